@@ -11,7 +11,8 @@ import (
 	"time"
 )
 
-// Point is a revision, and a time at which that revision was the newest, by the member's clock.
+// Point is a revision, together with a time at which it was the current revision. The time is from the
+// member's clock.
 type Point struct {
 	Revision int64     `json:"revision"`
 	Time     time.Time `json:"time"`
@@ -19,23 +20,23 @@ type Point struct {
 
 // Catalog lists the content of a repository.
 type Catalog struct {
-	// IDs lists all backups, the oldest first. Backups has the intact manifests, and Damaged has the errors
-	// of the other manifests by ID.
+	// IDs lists all backups, oldest first. Backups holds the intact manifests. Damaged maps the ID of each
+	// damaged manifest to its error.
 	IDs     []string
 	Backups []*Manifest
 	Damaged map[string]error
-	// Lines are sorted by their newest backups, the oldest first.
+	// Lines holds the lines, sorted from oldest to newest by the newest backup of each.
 	Lines []*Line
 
 	repository *Repository
-	// orphans are the segments of lines without a backup.
+	// orphans holds the segments whose line has no backup.
 	orphans []Segment
-	// vanished is the error of a manifest that was listed and then not found, or nil.
+	// vanished is the error from reading a manifest that was listed but then not found, or nil.
 	vanished error
 }
 
-// Line is one history of a cluster. A cluster that was restored or replaced begins a new line. A backup
-// that an older version wrote is a line by itself, named by the backup's ID.
+// Line is one unbroken history of a cluster. A cluster that was restored or replaced begins a new line. A
+// backup written by an older release forms a line by itself, named after the backup's ID.
 type Line struct {
 	Name string
 	// Backups is sorted by revision, and is not empty. Segments is sorted by To and then by Time.
@@ -100,14 +101,15 @@ type Span struct {
 	steps []step
 }
 
-// step is the end of a backup or of a segment.
+// step is the point at which a backup or a segment ends, together with that backup or segment.
 type step struct {
 	Point
 	backup  *Manifest
 	segment *Segment
 }
 
-// Spans returns the line's spans, in order. There are gaps between them.
+// Spans returns the parts of the line that can be restored, in order. The revisions between two spans cannot
+// be restored.
 func (l *Line) Spans() (spans []Span) {
 	var steps []step
 	for _, m := range l.Backups {
@@ -147,7 +149,8 @@ func (l *Line) Spans() (spans []Span) {
 // Hole is a gap between a span and later segments, which therefore cannot be restored. Either a segment was
 // lost, or the follower has fallen behind a compaction and its next backup has not finished.
 type Hole struct {
-	// From is the end of the span. Next is the first segment after the gap, and To is the end of the last.
+	// From is the end of the span before the gap. Next is the first segment after the gap. To is the end of
+	// the last segment that cannot be restored.
 	From, To Point
 	Next     Segment
 	// Bridged is true if the line has a later backup.
@@ -161,8 +164,8 @@ func (l *Line) HoleAfter(span Span) *Hole {
 		return sort.Search(len(segments), func(i int) bool { return segments[i].To > rev })
 	}
 	if i := slices.IndexFunc(l.Backups, func(m *Manifest) bool { return m.Revision > span.To.Revision }); i >= 0 {
-		// Ignore segments that reach the backup. Prune keeps them while it removes earlier segments, so they
-		// are no sign of a loss.
+		// Ignore segments that reach the later backup. Prune keeps such segments when it removes earlier
+		// ones, so they do not indicate a loss.
 		h.Bridged, segments = true, segments[:upTo(l.Backups[i].Revision-1)]
 	}
 	if segments = segments[upTo(span.To.Revision):]; len(segments) == 0 {

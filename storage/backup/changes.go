@@ -44,17 +44,19 @@ const (
 
 // ChangesHead describes a change set.
 type ChangesHead struct {
-	// The set has the changes after After, up to and including To.
+	// After and To bound the set, which holds the changes of the revisions (After, To].
 	After Mark `json:"after"`
 	To    Mark `json:"to"`
 	// Time is the member's time when To was the newest revision.
 	Time time.Time `json:"time"`
-	// Compacted is the compacted revision at that time.
+	// Compacted is the member's compacted revision at Time.
 	Compacted int64 `json:"compacted"`
 	// Gap is true if a compaction has freed some of the changes, which may include deletions. The set then
-	// also lists the older versions that still exist. It can restore To, but no earlier revision.
+	// also lists the older versions that still exist. Such a set can restore revision To, but no earlier
+	// revision.
 	Gap bool `json:"gap,omitempty"`
-	// AllLeases is true if State.Leases lists all leases, and not the changes since After.
+	// AllLeases is true if State.Leases lists all leases, rather than only the changes to leases since
+	// revision After.
 	AllLeases bool `json:"all_leases,omitempty"`
 	// TablesSum is the checksum of State.Tables.
 	TablesSum uint32 `json:"tables_sum"`
@@ -65,10 +67,10 @@ const RevokedTTL = -1
 
 // State is the part of a store that has no revisions.
 type State struct {
-	// Leases has the new state of a lease for each grant, checkpoint and revocation, in order. A member
+	// Leases holds the new state of a lease after each grant, checkpoint and revocation, in order. A member
 	// that does not know these changes lists all leases instead: see ChangesHead.AllLeases.
 	Leases []mvcc.Lease
-	// Tables has all users, roles and alarms.
+	// Tables holds all users, roles and alarms.
 	Tables []mvcc.Table
 }
 
@@ -89,7 +91,7 @@ type ChangesWriter struct {
 	err     error
 }
 
-// changesBuffer is the size of the writes of a ChangesWriter.
+// changesBuffer is the size of a ChangesWriter's output buffer.
 const changesBuffer = 128 << 10
 
 // NewChangesWriter begins a change set. It fills in head.TablesSum.
@@ -125,7 +127,7 @@ func (w *ChangesWriter) state(s *State) {
 	}
 }
 
-// Kept lists a version up to After that still exists.
+// Kept records that a version at or before ChangesHead.After still exists.
 // REQUIRES: the calls are in revision order.
 func (w *ChangesWriter) Kept(rev mvcc.Revision) error {
 	w.revision(rev)
@@ -166,7 +168,7 @@ func (w *ChangesWriter) text(b []byte) {
 	w.payload = append(w.payload, b...)
 }
 
-// record writes the collected payload, followed by rest.
+// record writes one record, whose payload is w.payload followed by rest.
 func (w *ChangesWriter) record(kind byte, rest []byte) {
 	w.frame = binary.AppendUvarint(append(w.frame[:0], kind), uint64(len(w.payload)+len(rest)))
 	for _, part := range [...][]byte{w.frame, w.payload, rest} {

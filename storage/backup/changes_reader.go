@@ -23,11 +23,12 @@ type ChangesReader struct {
 	Moments []mvcc.Moment
 
 	in *bufio.Reader
-	// kind and rest are the current record, and the unread part of its payload.
+	// kind is the kind of the current record. rest is the unread part of its payload.
 	kind    byte
 	rest    []byte
 	payload bytes.Buffer
-	// sum is the checksum of the records before the current one. next includes the current record.
+	// sum is the checksum of the records before the current one. next is the checksum that also includes the
+	// current record.
 	sum, next uint32
 	main      int64
 	err       error
@@ -72,7 +73,8 @@ func NewChangesReader(in io.Reader) (*ChangesReader, error) {
 	return nil, r.err
 }
 
-// Kept returns the next version up to After that still exists, and ok is false after the last.
+// Kept returns the revision of the next version at or before Head.After that still exists. ok is false after
+// the last one.
 func (r *ChangesReader) Kept() (rev mvcc.Revision, ok bool, err error) {
 	if r.kind != kindKept || r.err != nil {
 		return rev, false, r.err
@@ -118,7 +120,8 @@ func (r *ChangesReader) Versions(fn func(v *mvcc.Version, leaseTTL int64) error)
 	return nil
 }
 
-// advance reads the next record. It allocates only for bytes that arrive, so a corrupt length is harmless.
+// advance reads the next record. It allocates memory only as bytes arrive, so a corrupt length cannot cause a
+// huge allocation.
 func (r *ChangesReader) advance() {
 	if r.err != nil {
 		return

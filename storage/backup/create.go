@@ -21,15 +21,15 @@ type Creation struct {
 	*Repository
 	// Previous is the newest backup whose manifest is intact, or nil.
 	Previous *Manifest
-	// Interval is the time between backups, if they follow a schedule. See steady in retention.go.
+	// Interval is the time between backups, if they follow a schedule. See the function steady in retention.go.
 	Interval time.Duration
 
 	lock Lock
-	// stored has the sizes of the objects in files/.
+	// stored maps the name of each object in files/ to its size.
 	stored map[string]int64
-	// generations has the generations of the files of Previous.
+	// generations maps the checksum of each file of the previous backup to the file's generation.
 	generations map[Sum]string
-	// next holds the files, the increments and the new bytes so far.
+	// next collects the files, the increments and the count of new bytes for the new manifest.
 	next Manifest
 }
 
@@ -58,12 +58,13 @@ func (r *Repository) Create(ctx context.Context) (*Creation, error) {
 	return c, nil
 }
 
-// generationOf returns the generation in which the backup finds or stores a file. In a bucket that is the
-// file's generation in Previous, or else a generation that no Prune has removed files from.
+// generationOf returns the generation under which the backup looks up or stores a file. In a bucket, a file
+// of the previous backup keeps its generation. Any other file gets a generation from which no Prune has
+// removed files.
 func (c *Creation) generationOf(f File) string {
 	switch generation, ok := c.generations[f.SHA]; {
 	case !c.store.LocksExpire():
-		return "" // Older versions read only these names.
+		return "" // Older releases read only names without a generation.
 	case ok:
 		return generation
 	case c.Previous == nil:
@@ -98,8 +99,9 @@ func (r *Repository) storedFiles(ctx context.Context) (map[string]int64, error) 
 	return sizes, nil
 }
 
-// has reports whether a file is stored with its size. A file with a wrong size is written again,
-// which also repairs the older backups that use it. Encryption makes an object larger than its file.
+// has reports whether a file is stored and has the expected size. A file with a wrong size is written again,
+// which also repairs the older backups that use it. An encrypted object is larger than its file, so its size
+// is checked only against that lower bound.
 func (c *Creation) has(f File) bool {
 	size, ok := c.stored[f.object()]
 	if c.key != nil {
@@ -118,7 +120,7 @@ func (c *Creation) Has(f File) (bool, error) {
 	return true, nil
 }
 
-// Write adds a file to the backup, and checks it against f.
+// Write adds a file to the backup, and checks that content matches the size and the checksum in f.
 func (c *Creation) Write(ctx context.Context, f File, content io.Reader) error {
 	f.Generation = c.generationOf(f)
 	if err := f.check(); err != nil {
@@ -165,19 +167,20 @@ func (w *summedWriter) Write(p []byte) (int, error) {
 
 func (w *summedWriter) sum() Sum { return Sum(w.hash.Sum(nil)) }
 
-// maxIncrements bounds the increments of a backup.
+// maxIncrements is the maximum number of increments in one backup.
 const maxIncrements = 500
 
-// CanExtend reports whether an increment may follow Previous. All its files must exist, and a restore
-// must not take much longer than that of a full backup.
+// CanExtend reports whether the new backup may be an increment on top of c.Previous. That requires that all
+// files of c.Previous exist, and that a restore would not take much longer than from a full backup.
 func (c *Creation) CanExtend() bool {
 	p := c.Previous
 	return p != nil && p.Line != "" && len(p.Increments) < maxIncrements && sizeOf(p.Increments) < sizeOf(p.Files) &&
 		!slices.ContainsFunc(p.allFiles(), func(f File) bool { return !c.has(f) })
 }
 
-// WriteIncrement makes the backup consist of Previous and the change set that follows Previous.
-// REQUIRES: CanExtend.
+// WriteIncrement stores a change set that continues c.Previous. The new backup then consists of c.Previous
+// and that change set.
+// REQUIRES: CanExtend returns true.
 func (c *Creation) WriteIncrement(ctx context.Context, changes io.Reader) error {
 	// The name is random, because the checksum is not known until the increment is written.
 	f := File{Name: incrementPrefix + strings.ToLower(rand.Text())}
@@ -222,7 +225,7 @@ func (c *Creation) Finish(ctx context.Context, m *Manifest) error {
 	return c.writeError(c.write(ctx, manifestName(m.ID), content))
 }
 
-// idLayout makes IDs that sort by time.
+// idLayout is the time layout of a backup's ID. IDs in this layout sort by time.
 const idLayout = "20060102T150405.000Z"
 
 // name gives m an ID that sorts after all others, even if the clock was set back.

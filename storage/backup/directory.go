@@ -17,7 +17,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// The names that exist in a directory but not in a bucket. Part of the file format.
+// These names exist only in a repository in a directory, not in a bucket. They are part of the file format.
 const (
 	lockName       = "lock"
 	createLockName = "create.lock"
@@ -212,7 +212,7 @@ func (d *directory) Lock(_ context.Context, use Use) (Lock, error) {
 
 func (*directory) LocksExpire() bool { return false }
 
-// flocks are locked files.
+// flocks holds the open files that are locked with flock.
 type flocks []*os.File
 
 // take locks a file. A reader of a read-only repository needs no lock.

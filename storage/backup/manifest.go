@@ -16,7 +16,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
-// The formats of manifests. A full backup has fullFormat, so that older versions can restore it.
+// The format versions of manifests. A full backup uses fullFormat, so that older releases can restore it.
 const (
 	fullFormat        = 1
 	incrementalFormat = 2
@@ -28,7 +28,7 @@ type Manifest struct {
 	Format int `json:"format"`
 	// ID names the backup. IDs sort in the order in which the backups were added.
 	ID string `json:"id"`
-	// Time is the writer's time when the backup was added.
+	// Time is when the backup was added, by the writer's clock.
 	Time time.Time `json:"time"`
 	// ClusterID, MemberID, Member and Version describe the member that sent the backup.
 	ClusterID string `json:"cluster_id"`
@@ -38,19 +38,19 @@ type Manifest struct {
 	// Revision is the backup's revision. Compacted is the compacted revision, or 0.
 	Revision  int64 `json:"revision"`
 	Compacted int64 `json:"compacted"`
-	// Routes is the cluster's route.Table.
+	// Routes is the cluster's encoded route.Table.
 	Routes string `json:"routes"`
-	// Alarms are the active alarms, for people to read. A restore takes them from the files.
+	// Alarms lists the active alarms, for information only. A restore reads the alarms from the backup's files.
 	Alarms []string `json:"alarms,omitempty"`
-	// BasedOn is the previous backup in the repository, or "". NewBytes counts the bytes that this
+	// BasedOn is the ID of the previous backup in the repository, or "". NewBytes counts the bytes that this
 	// backup has added.
 	BasedOn  string `json:"based_on,omitempty"`
 	NewBytes int64  `json:"new_bytes"`
 	// Files are the files of a Pebble checkpoint, sorted by name.
 	Files []File `json:"files"`
 
-	// Line names the history that the backup belongs to. Mark identifies Revision in it, and MemberTime
-	// is the member's time at Revision. Older versions leave all three out.
+	// Line names the history that the backup belongs to. Mark identifies the backup's revision in that
+	// history. MemberTime is the member's time at that revision. Older releases omit all three fields.
 	Line       string    `json:"line,omitempty"`
 	Mark       Mark      `json:"mark,omitzero"`
 	MemberTime time.Time `json:"member_time,omitzero"`
@@ -59,13 +59,13 @@ type Manifest struct {
 	Unconfirmed bool `json:"unconfirmed,omitempty"`
 	// Hash is the member's HashKV at Revision, or nil.
 	Hash *Hash `json:"hash,omitempty"`
-	// SteadyTime is Time without jumps of the clock, and Interval is the time since the previous
-	// backup. See steady in retention.go.
+	// SteadyTime is like Time, but with jumps of the clock removed. Interval is the time since the previous
+	// backup. See the function steady in retention.go.
 	SteadyTime time.Time     `json:"steady_time,omitzero"`
 	Interval   time.Duration `json:"interval,omitempty"`
 
-	// Full describes the checkpoint of an incremental backup. Increments are the change sets that lead
-	// from there to Revision, in order.
+	// Full describes the checkpoint on which an incremental backup is based. Increments lists the change sets
+	// that lead from that checkpoint to Revision, in order.
 	Full       *Checkpoint `json:"full,omitempty"`
 	Increments []File      `json:"increments,omitempty"`
 }
@@ -122,19 +122,20 @@ type File struct {
 	Name string `json:"name"`
 	Size int64  `json:"size"`
 	SHA  Sum    `json:"sha256"`
-	// Generation is part of the file's name in a bucket, and "" in a directory. It is the ID of the newest
-	// backup when the file was written, or firstGeneration. See Prune for the reason.
+	// Generation is part of the file's name in a bucket, and is "" in a directory. It is the ID of the backup
+	// that was newest when the file was written, or firstGeneration. Prune explains why it is needed.
 	Generation string `json:"generation,omitempty"`
 }
 
 const (
-	// firstGeneration sorts before all IDs.
+	// firstGeneration is the generation of files written before the first backup exists. It sorts before all
+	// backup IDs.
 	firstGeneration = "0"
 	// generationSeparator separates the checksum and the generation in a name.
 	generationSeparator = "_"
 )
 
-// incrementPrefix begins the name of an increment. The rest is random.
+// incrementPrefix is the prefix of an increment's name. The rest of the name is random.
 const incrementPrefix = "increment-"
 
 // object returns the file's name in the repository. The first two digits of the checksum name a

@@ -9,17 +9,18 @@ import (
 	"time"
 )
 
-// Latest stands for the newest moment of a repository that has one cluster.
+// Latest can be used in place of a backup ID. It selects the newest moment of a repository that holds only
+// one cluster.
 const Latest = "latest"
 
 // Plan describes how to restore a moment.
 type Plan struct {
-	// Point is the moment. Its Time is the time at which the leases, users and roles were read.
+	// Point is the moment to restore. Its Time is when the leases, users and roles were read.
 	Point
 	Line   string
 	Backup *Manifest
-	// Segments follow the backup. They may overlap. If Partial is true, the last one ends after the
-	// moment: only its changes up to Revision are applied.
+	// Segments are applied after the backup, and may overlap. If Partial is true, the last segment ends after
+	// the moment to restore, and only its changes up to Revision are applied.
 	Segments []Segment
 	Partial  bool
 }
@@ -38,7 +39,7 @@ func (p *Plan) Bytes() int64 {
 	return n
 }
 
-// Find returns the plan for the backup with an ID, or for Latest.
+// Find returns the plan that restores the backup with the given ID. id may also be Latest.
 func (c *Catalog) Find(id string) (*Plan, error) {
 	r := c.repository
 	if id != Latest {
@@ -60,7 +61,7 @@ func (c *Catalog) Find(id string) (*Plan, error) {
 	return c.Now("")
 }
 
-// lines returns the line with a name, or all lines for "".
+// lines returns the line with the given name, or all lines if name is empty.
 func (c *Catalog) lines(name string) ([]*Line, error) {
 	if len(c.Lines) == 0 {
 		return nil, fmt.Errorf("repository %s has no backups", c.repository)
@@ -74,8 +75,9 @@ func (c *Catalog) lines(name string) ([]*Line, error) {
 	return nil, fmt.Errorf("repository %s has no line %q; see \"pebbledash backup list\"", c.repository, name)
 }
 
-// Now returns the plan for the newest moment of a line. "" selects the line with the newest backup,
-// unless another line has a later state of the same cluster. Now fails if a hole precedes that moment.
+// Now returns the plan for the newest moment of a line. If line is empty, Now uses the line with the newest
+// backup, unless another line has a later state of the same cluster. Now fails if a hole precedes that
+// moment.
 func (c *Catalog) Now(line string) (*Plan, error) {
 	if n := len(c.IDs); line == "" && n > 0 && c.Damaged[c.IDs[n-1]] != nil {
 		return nil, fmt.Errorf("%w; this backup may have begun a new line, so set --line, or give --at a time or a revision", c.Damaged[c.IDs[n-1]])
@@ -123,8 +125,8 @@ func (e lineEnd) isBehind(earlier lineEnd) bool {
 		(mayLag || e.Time.Before(earlier.Time))
 }
 
-// At returns the plan for a revision, or for a time if at.Revision is 0. A time stands for the newest
-// revision then, to about a second. line may be "" if only one line covers the moment.
+// At returns the plan for at.Revision or, if that is 0, for at.Time. A time selects the revision that was
+// current at that time, accurate to about a second. line may be empty if only one line covers the moment.
 func (c *Catalog) At(ctx context.Context, line string, at Point) (*Plan, error) {
 	lines, err := c.lines(line)
 	if err != nil {
@@ -150,7 +152,7 @@ func (c *Catalog) At(ctx context.Context, line string, at Point) (*Plan, error) 
 	return nil, fmt.Errorf("several lines cover that moment (%s): set --line; see \"pebbledash backup list\"", strings.Join(names, " and "))
 }
 
-// lineAt returns nil if the line does not cover the moment.
+// lineAt returns the plan that restores the given moment from line l, or nil if l does not cover the moment.
 func (c *Catalog) lineAt(ctx context.Context, l *Line, at Point) (*Plan, error) {
 	// After a jump of the clock, several pairs of steps may enclose a time. Choose the closest pair.
 	var found *Span
@@ -184,11 +186,11 @@ func (c *Catalog) lineAt(ctx context.Context, l *Line, at Point) (*Plan, error) 
 	return found.plan(l, before, rev), nil
 }
 
-// minJump is the time by which two steps must differ before jumpsOver suspects a jump of the clock.
+// minJump is the minimum time between two steps for which jumpsOver suspects a jump of the clock.
 const minJump = time.Minute
 
-// jumpsOver reports whether a time lies between a step and the next one only because a clock has jumped.
-// The evidence is an earlier step that is after the time, or a later step that is before it.
+// jumpsOver reports whether t lies between step i and the next step only because a clock has jumped. It
+// assumes a jump if an earlier step has a time after t, or a later step has a time before t.
 func (span *Span) jumpsOver(i int, t time.Time) bool {
 	from, to := span.steps[i].Time, span.steps[min(i+1, len(span.steps)-1)].Time
 	if from.Equal(t) || to.Sub(from) <= minJump {
@@ -198,7 +200,7 @@ func (span *Span) jumpsOver(i int, t time.Time) bool {
 		slices.ContainsFunc(span.steps[i+2:], func(s step) bool { return s.Time.After(from) && s.Time.Before(t) })
 }
 
-// revisionAt returns the newest revision at time t, which lies between the step before and the next step.
+// revisionAt returns the newest revision at time t, which lies between span.steps[before] and the next step.
 func (c *Catalog) revisionAt(ctx context.Context, span *Span, before int, t time.Time) (int64, error) {
 	from := span.steps[before]
 	s := span.covering(before)
@@ -217,7 +219,7 @@ func (c *Catalog) revisionAt(ctx context.Context, span *Span, before int, t time
 	return rev, err
 }
 
-// covering returns the first segment with the changes that follow a step, or nil.
+// covering returns the first segment that contains the changes directly after step i, or nil.
 func (span *Span) covering(i int) *Segment {
 	rev := span.steps[i].Revision
 	for _, s := range span.steps[i+1:] {
@@ -237,7 +239,8 @@ func (span *Span) plan(l *Line, last int, rev int64) *Plan {
 	p := &Plan{Point: span.steps[first].Point, Line: l.Name, Backup: span.steps[first].backup}
 	reached := first
 	for i := first + 1; i <= last; i++ {
-		// Skip a segment that begins after the reached revision. A longer segment of a second writer covers it.
+		// Skip a segment that begins after the revision reached so far. A longer segment from a second writer
+		// covers its changes.
 		if s := span.steps[i]; s.segment.After <= p.Revision {
 			p.Point, p.Segments, reached = s.Point, append(p.Segments, *s.segment), i
 		}
@@ -248,7 +251,7 @@ func (span *Span) plan(l *Line, last int, rev int64) *Plan {
 	return p
 }
 
-// notCovered returns an error that names the nearest moments that are covered.
+// notCovered returns the error for a moment that cannot be restored. The error names the nearest moments that can.
 func notCovered(lines []*Line, at Point) error {
 	compare := func(a, b Point) int {
 		if at.Revision != 0 {

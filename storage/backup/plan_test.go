@@ -58,14 +58,14 @@ func TestPlans(t *testing.T) {
 	addSegment(t, cfg, "a", 20, 20, second(20))
 	addToLine(t, cfg, "a", 25, second(25)) // within a segment
 	addSegment(t, cfg, "a", 20, 30, second(30))
-	addSegment(t, cfg, "a", 30, 35, second(1e9)) // The clock jumps forward,
+	addSegment(t, cfg, "a", 30, 35, second(1e9)) // The clock jumps forward.
 	addSegment(t, cfg, "a", 35, 40, second(40))
-	addSegment(t, cfg, "a", 40, 45, second(-1e9)) // and back.
+	addSegment(t, cfg, "a", 40, 45, second(-1e9)) // The clock jumps back.
 	addSegment(t, cfg, "a", 45, 50, second(50))
 	addSegment(t, cfg, "a", 50, 60, second(60))
 	addSegment(t, cfg, "a", 70, 80, second(80)) // after a gap, without a backup
 	addToLine(t, cfg, "a", 90, second(90))
-	addSegment(t, cfg, "a", 93, 96, second(96)) // of a second writer
+	addSegment(t, cfg, "a", 93, 96, second(96)) // A second writer added this segment.
 	addSegment(t, cfg, "a", 90, 99, second(99))
 	addToLine(t, cfg, "b", 99, second(200))
 	require.Equal(t, "a:10-60 a:90-99 b:99-99 ", coverage(t, cfg))
@@ -90,7 +90,7 @@ func TestPlans(t *testing.T) {
 		{Revision: 75}:     "nearest before it is revision 60 (2026-01-02T03:05:05Z); the nearest after it is revision 90",
 		{Revision: 96}:     "96 from 90,99 partial=true",
 		{Revision: 99}:     "set --line",
-		{Time: second(-1)}: "does not cover", // Only a jump of the clock encloses this time and the next.
+		{Time: second(-1)}: "does not cover", // This time and the next one fall into a jump of the clock.
 		{Time: second(75)}: "does not cover",
 		{Time: second(1)}:  "10 from 10 partial=false",
 		{Time: second(5)}:  "15 from 10,20 partial=true",
@@ -123,8 +123,8 @@ func TestRetention(t *testing.T) {
 		hour(now)
 		now = now.Add(time.Hour)
 	}
-	// Kept are the last backups of the previous week and the previous day, five hourly backups, and every
-	// moment of the last three hours.
+	// The rule keeps the last backups of the previous week and the previous day, five hourly backups, and
+	// every moment of the last three hours.
 	require.Equal(t, "a:1680-1680 a:2160-2160 a:2240-2240 a:2250-2290 ", coverage(t, cfg))
 
 	hour(now.AddDate(10, 0, 0))
@@ -152,8 +152,8 @@ func TestRetentionWithoutSchedule(t *testing.T) {
 	require.Equal(t, "c:3-3 c:4-4 c:5-5 c:6-6 ", coverage(t, cfg))
 }
 
-// TestRetentionKeepsTheFollowedLine checks that the follower's line stays restorable when a member without
-// a quorum, or an older version, adds a backup to another line.
+// TestRetentionKeepsTheFollowedLine checks that the follower's line stays restorable when a backup is added
+// to another line. That happens if the member has no quorum, or runs an older release.
 func TestRetentionKeepsTheFollowedLine(t *testing.T) {
 	cfg := backup.Config{Dir: "r", FS: engine.NewMem()}
 	addToLine(t, cfg, "a", 10, second(0))

@@ -75,7 +75,7 @@ func (r *Repository) Prune(ctx context.Context, rule Retention) (p Pruned, err e
 	return p, r.writeError(r.store.Clean(ctx))
 }
 
-// listAndLock returns the catalog and the result of storedFiles, and locks the repository for a Prune.
+// listAndLock reads the catalog and lists the stored files, and then locks the repository for a Prune.
 func (r *Repository) listAndLock(ctx context.Context) (c *Catalog, stored map[string]int64, lock Lock, err error) {
 	before, err := r.IDs(ctx)
 	if err == nil {
@@ -114,8 +114,9 @@ func (c *Catalog) checkPrunable(rule Retention, stored map[string]int64) error {
 		return c.vanished
 	}
 	for _, id := range c.IDs {
-		// A manifest that looks damaged may only need another key or a newer version. Its time and its files
-		// are unknown, so only a rule with Last alone may remove it, and only if Last newer backups are intact.
+		// A manifest that looks damaged may only need another key or a newer release, and its time and files
+		// are unknown. So it may be removed only if the rule sets nothing but Last, and at least rule.Last
+		// newer backups are intact.
 		err, n := c.Damaged[id], len(c.Backups)
 		if err != nil && (rule != Retention{Last: rule.Last} || n < rule.Last || id > c.Backups[n-rule.Last].ID) {
 			return fmt.Errorf("%w; to discard this backup, remove its manifest and prune again", err)
@@ -134,10 +135,11 @@ func (c *Catalog) checkPrunable(rule Retention, stored map[string]int64) error {
 	return nil
 }
 
-// unneededSegments returns the segments that no kept backup needs. In each line these are the segments
-// before the first backup whose entry in kept is true.
+// unneededSegments returns the segments that no kept backup needs. In each line these are the segments that
+// precede the first backup for which kept[ID] is true.
 func (c *Catalog) unneededSegments(kept map[string]bool) []Segment {
-	// Orphans are useless, because the next backup of their line will be newer than they are.
+	// Segments of a line without a backup are useless, because any future backup of that line will be newer
+	// than they are.
 	unneeded := slices.Clone(c.orphans)
 	for _, l := range c.Lines {
 		first := slices.IndexFunc(l.Backups, func(m *Manifest) bool { return kept[m.ID] })

@@ -13,8 +13,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/backup"
 )
 
-// memBucket is a Store in memory, for one goroutine. Like a bucket it lets creators run beside each other.
-// The lock of a Prune has always expired, and its holder never notices.
+// memBucket is an in-memory Store that is not safe for concurrent use. Like a bucket, it lets several
+// processes create backups at once. It treats the lock of a Prune as expired, and the holder never notices.
 type memBucket struct {
 	objects  map[string][]byte
 	creators int
@@ -90,7 +90,7 @@ func (b *memBucket) Lock(_ context.Context, use backup.Use) (backup.Lock, error)
 	return memLock(func() {}), nil
 }
 
-// memLock is the function that releases the lock.
+// memLock is a Lock that consists only of its release function.
 type memLock func()
 
 func (memLock) Err() error { return nil }
@@ -109,8 +109,9 @@ func begin(t *testing.T, cfg backup.Config, c content) *backup.Creation {
 	return to
 }
 
-// TestFrozenPrune freezes a Prune before each of its requests. Meanwhile a backup begins that contains the
-// files which the Prune is about to remove. The backup ends before the Prune continues, or afterwards.
+// TestFrozenPrune freezes a Prune before each of its requests. While the Prune is frozen, a backup starts
+// that contains the files that the Prune is about to remove. The backup finishes either before or after the
+// Prune continues.
 func TestFrozenPrune(t *testing.T) {
 	all := content{"pruned": "1", "kept": "2", "of an old failure": "3", "of a recent failure": "4", "new": "5"}
 	only := func(name string) content { return content{name: all[name]} }
@@ -135,7 +136,8 @@ func TestFrozenPrune(t *testing.T) {
 				if left--; left != -1 {
 					return
 				}
-				// A second writer ends the generation of the first.
+				// A second writer finishes a backup, so the first writer's files are no longer in the current
+				// generation.
 				to = begin(t, cfg, all)
 				_, err := create(t.Context(), cfg, only("kept"), 6, epoch)
 				require.NoError(t, err)

@@ -19,7 +19,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// The names in a repository. Part of the file format.
+// The names of the objects and directories in a repository. They are part of the file format.
 const (
 	labelName   = "REPOSITORY"
 	backupsName = "backups"
@@ -34,8 +34,8 @@ const maxManifestBytes = 256 << 20
 
 // Config describes the location and the key of a repository.
 type Config struct {
-	// Store holds the repository. If Store is nil, the repository is the directory Dir on FS. FS defaults
-	// to the operating system's file system. Directories on other file systems are not locked.
+	// Store holds the repository. If Store is nil, the repository is the directory Dir on FS. FS defaults to
+	// the operating system's file system; with any other FS the directory is not locked.
 	Store Store
 	Dir   string
 	FS    engine.FS
@@ -54,10 +54,10 @@ type Repository struct {
 	encoders, decoders sync.Pool
 }
 
-// label is the content of REPOSITORY.
+// label is the content of the file named REPOSITORY.
 type label struct {
 	Format int `json:"format"`
-	// KeyCheck is an empty message, encrypted with the repository's key.
+	// KeyCheck is an empty message encrypted with the repository's key. Open decrypts it to check the key.
 	KeyCheck []byte `json:"key_check,omitempty"`
 }
 
@@ -112,7 +112,7 @@ func open(ctx context.Context, cfg Config, mayMake bool) (*Repository, error) {
 // String names the repository in messages.
 func (r *Repository) String() string { return r.store.String() }
 
-// plain returns the repository without encryption.
+// plain returns a copy of r that does not encrypt or decrypt.
 func (r *Repository) plain() *Repository { return &Repository{store: r.store, clock: r.clock} }
 
 func (r *Repository) readError(err error) error {
@@ -147,7 +147,7 @@ func (r *Repository) checkLabel(content []byte) error {
 	return nil
 }
 
-// make writes the label, unless the store contains foreign objects.
+// make creates the repository by writing its REPOSITORY file. It fails if the store contains unrelated objects.
 func (r *Repository) make(ctx context.Context) error {
 	err := r.store.List(ctx, "", func(name string, _ int64) error {
 		top, _, _ := strings.Cut(name, "/")
@@ -178,8 +178,7 @@ func (r *Repository) make(ctx context.Context) error {
 	return nil
 }
 
-// Lock locks the repository, or returns ErrInUse. A reader takes ToRead to keep Prune from running in a
-// directory meanwhile.
+// Lock locks the repository, or returns ErrInUse. In a directory, a ToRead lock keeps Prune from running.
 func (r *Repository) Lock(ctx context.Context, use Use) (Lock, error) {
 	lock, err := r.store.Lock(ctx, use)
 	if err != nil {
@@ -217,7 +216,8 @@ func (r *Repository) get(ctx context.Context, name string, fn func(io.Reader) er
 	return err
 }
 
-// watchedReader records a read error of the store. Decryption and decompression would report it as damage.
+// watchedReader remembers a read error from the store. Decryption and decompression would otherwise make that
+// error look like damaged data.
 type watchedReader struct {
 	io.Reader
 	err error
@@ -225,7 +225,7 @@ type watchedReader struct {
 
 func (w *watchedReader) Read(p []byte) (int, error) {
 	n, err := w.Reader.Read(p)
-	if err != nil && err != io.EOF { // Only the plain EOF is the end.
+	if err != nil && err != io.EOF { // A wrapped io.EOF is an error, not the end of the object.
 		w.err = err
 	}
 	return n, err

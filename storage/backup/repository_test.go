@@ -92,7 +92,7 @@ func catalog(t *testing.T, cfg backup.Config) *backup.Catalog {
 	return c
 }
 
-// check requires that a backup has the given content.
+// check fails the test unless a backup has the given content.
 func check(t *testing.T, cfg backup.Config, id string, c content) {
 	t.Helper()
 	r := open(t, cfg)
@@ -112,7 +112,7 @@ func check(t *testing.T, cfg backup.Config, id string, c content) {
 	}
 }
 
-// whole requires that all backups can be read.
+// whole fails the test unless all backups can be read.
 func whole(t *testing.T, cfg backup.Config) {
 	t.Helper()
 	if _, err := cfg.FS.Stat("r/REPOSITORY"); err != nil {
@@ -165,7 +165,8 @@ func TestRepository(t *testing.T) {
 	require.ErrorContains(t, err, "at least one must be positive")
 }
 
-// TestLocks checks that a prune excludes everything, and that a backup excludes other backups.
+// TestLocks checks that a prune excludes all other users of the repository, and that a backup excludes other
+// backups.
 func TestLocks(t *testing.T) {
 	cfg := backup.Config{Dir: t.TempDir()}
 	_, err := create(t.Context(), cfg, content{"x": "1"}, 5, epoch)
@@ -290,8 +291,8 @@ func TestPruneKeepsWhatItCantRead(t *testing.T) {
 	check(t, cfg, first.ID, one)
 }
 
-// history adds backups and prunes until the first error, and returns the backups that must exist then.
-// A backup whose creation has failed may exist too.
+// history adds backups and prunes until the first error. It returns the backups that must exist at that
+// point. A backup whose creation has failed may exist too.
 func history(ctx context.Context, cfg backup.Config, steps int) (kept []string, of map[string]content, err error) {
 	of = map[string]content{}
 	for i := range steps {
@@ -369,7 +370,7 @@ func TestCrashes(t *testing.T) {
 	}
 }
 
-// FuzzManifest checks that no changed manifest is accepted.
+// FuzzManifest checks that a modified manifest is never accepted.
 func FuzzManifest(f *testing.F) {
 	fs := engine.NewMem()
 	cfg := backup.Config{Dir: "r", FS: fs}

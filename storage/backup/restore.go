@@ -16,8 +16,9 @@ import (
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
-// Copy writes the checkpoint of a backup into an existing directory, durably, and checks it. It reports
-// the bytes that it reads to progress. It never uses hard links, through which a member could damage the backup.
+// Copy durably writes the checkpoint of a backup into an existing directory, and verifies the checksums. It
+// calls progress with the size of each read. It never uses hard links, through which a member could damage
+// the backup.
 func (r *Repository) Copy(ctx context.Context, m *Manifest, to engine.FS, dir string, progress func(n int64)) error {
 	buf := make([]byte, 256<<10)
 	for _, f := range m.Files {
@@ -38,7 +39,7 @@ func (r *Repository) Copy(ctx context.Context, m *Manifest, to engine.FS, dir st
 	return engine.SyncDir(to, dir)
 }
 
-// readFile calls fn, which must read the whole file, and then checks its size and its checksum.
+// readFile passes the content of f to fn, which must read all of it. It then checks the file's size and checksum.
 func (r *Repository) readFile(ctx context.Context, f File, progress func(int64), fn func(io.Reader) error) error {
 	name, opened := r.nameOf(f.object()), false
 	err := r.get(ctx, f.object(), func(in io.Reader) error {
@@ -80,9 +81,9 @@ func (f readerFunc) Read(p []byte) (int, error) { return f(p) }
 type Restore struct {
 	Repository *Repository
 	DB         *engine.DB
-	// Keep selects the checkpoint's records, as in mvcc.Adoption.
+	// Keep selects which of the checkpoint's records to keep, as in mvcc.Adoption.
 	Keep func(table, row string) bool
-	// Bump is added to the revision. If it is not 0, the new revision is compacted.
+	// Bump is added to the restored revision. If Bump is not 0, the state is also compacted at the new revision.
 	Bump int64
 	// Progress is called with the number of bytes of each read.
 	Progress func(n int64)
@@ -128,9 +129,9 @@ func (rs *Restore) Run(ctx context.Context, p *Plan) error {
 	return err
 }
 
-// Source describes the restored state, after Run. Members with different sources refuse each other. So
-// Source identifies leases and records by their content, which several segments may share. It is part of the
-// protocol between members.
+// Source returns a text that identifies the restored state. Call it after Run. Members with different sources
+// refuse each other, so the text identifies leases and records by their content, not by the segment that
+// supplied them. It is part of the protocol between members.
 func (rs *Restore) Source(p *Plan) string {
 	if len(p.Segments) == 0 {
 		return fmt.Sprintf("backup %s of member %s", p.Backup.ID, p.Backup.MemberID)
@@ -189,7 +190,7 @@ func (rs *Restore) advance(ctx context.Context, routes *route.Table, increments 
 	return rs.replay.Finish(ctx, leasesOf(rs.leases.spare))
 }
 
-// apply applies the changes that follow the reached revision. If partial is true, it stops at upTo.
+// apply applies the changes after revision rs.at. If partial is true, it stops at revision upTo.
 func (rs *Restore) apply(ctx context.Context, changes *ChangesReader, upTo int64, partial bool) error {
 	head, from := changes.Head, rs.at
 	if head.After.Revision > from.Revision || head.To.Revision < from.Revision || head.Gap && head.After.Revision != from.Revision {
@@ -213,7 +214,7 @@ func (rs *Restore) apply(ctx context.Context, changes *ChangesReader, upTo int64
 	for _, l := range changes.State.Leases {
 		rs.leases.mention(l)
 	}
-	// sum is the ChangeSum of revision from according to this set. It must equal from.Sum.
+	// sum is the ChangeSum that this change set has for from.Revision. It must equal from.Sum.
 	sum, seen := uint32(0), head.After.Revision == from.Revision
 	if seen {
 		sum = head.After.Sum
@@ -243,8 +244,8 @@ func (rs *Restore) apply(ctx context.Context, changes *ChangesReader, upTo int64
 	return rs.replay.Compact(ctx, rs.Compacted)
 }
 
-// A restore reads up to readAhead segments of at most readAheadBytes at once, because a bucket takes tens
-// of milliseconds for each.
+// A restore reads up to readAhead segments concurrently, because a bucket takes tens of milliseconds for
+// each. Only segments of at most readAheadBytes are read ahead.
 const (
 	readAhead      = 16
 	readAheadBytes = 2 << 20

@@ -10,11 +10,12 @@ import (
 
 // leaseSet holds the leases of a restore while it applies change sets.
 type leaseSet struct {
-	// live are the leases at the end of the last complete change set.
+	// live holds the leases that exist at the end of the last complete change set.
 	live map[int64]mvcc.Lease
-	// spare are the leases that were mentioned since the backup. A key whose lease is not in live gets it
-	// from here. That happens if the moment is inside a segment. It also happens if the restore has missed
-	// a grant: segments with the same revision are ordered by the members' clocks, which may differ.
+	// spare holds every lease that a change set has mentioned since the backup. If a key's lease is not in
+	// live, it is taken from spare. That happens if the moment to restore is inside a segment. It also
+	// happens if the restore has missed a grant, because segments with the same revision are ordered by the
+	// members' clocks, which may differ.
 	spare map[int64]mvcc.Lease
 }
 
@@ -36,7 +37,7 @@ func newLeaseSet(initial []mvcc.Lease) *leaseSet {
 	return s
 }
 
-// apply applies the leases of a complete change set. all is its ChangesHead.AllLeases.
+// apply applies the lease changes of a complete change set. The last argument is the set's ChangesHead.AllLeases.
 func (s *leaseSet) apply(changes []mvcc.Lease, all bool) {
 	if all {
 		clear(s.live)
@@ -50,7 +51,7 @@ func (s *leaseSet) apply(changes []mvcc.Lease, all bool) {
 	}
 }
 
-// mention adds a lease to spare, unless it is revoked.
+// mention adds a lease to s.spare, unless the lease is revoked.
 func (s *leaseSet) mention(l mvcc.Lease) {
 	if l.ID != 0 && l.TTL != RevokedTTL {
 		s.spare[l.ID] = l

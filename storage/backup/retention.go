@@ -10,14 +10,14 @@ import (
 type Retention struct {
 	// Last keeps this many of the newest backups, and every moment since the oldest of them.
 	Last int
-	// Within keeps every moment that is at most this much older than the newest backup.
+	// Within keeps every moment in this period before the newest backup.
 	Within time.Duration
 	// Hourly, Daily and Weekly keep the last backup of each of this many hours, days and weeks. Periods
 	// without a backup do not count.
 	Hourly, Daily, Weekly int
 }
 
-// minInterval is the least limit that steady puts on the time between two unscheduled backups.
+// minInterval is the minimum interval that the function steady expects between two unscheduled backups.
 const minInterval = time.Hour
 
 // steady returns the SteadyTime and the Interval of a backup that is added now.
@@ -37,8 +37,8 @@ func steady(previous *Manifest, now time.Time, scheduled time.Duration) (time.Ti
 	return previous.steadyTime().Add(min(interval, scheduled)), interval
 }
 
-// keeps returns the IDs of the backups to keep. An entry is true if the segments that follow the backup
-// are kept too.
+// keeps returns the IDs of the backups to keep, as the keys of a map. The value is true if the segments that
+// follow the backup are kept too.
 func (rule Retention) keeps(c *Catalog) map[string]bool {
 	kept := map[string]bool{}
 	if len(c.Backups) == 0 {
@@ -58,20 +58,22 @@ func (rule Retention) keeps(c *Catalog) map[string]bool {
 	newest := c.Backups[len(c.Backups)-1].steadyTime()
 	var first *Manifest
 	for i, m := range slices.Backward(c.Backups) {
-		// The backup before the window is kept too: the window's first moments need it.
+		// Also keep the last backup before the period of rule.Within, because the period's first moments are
+		// restored from it.
 		if len(c.Backups)-i > max(rule.Last, 1) && newest.Sub(c.Backups[i+1].steadyTime()) >= rule.Within {
 			break
 		}
 		kept[m.ID], first = true, m
 	}
-	// The end of a line may be the last moment before a disaster. Keep it as long as any older backup is kept.
+	// The end of a line may be the last moment before a disaster. So keep each line's last backup as long as
+	// any older backup is kept.
 	oldest := c.Backups[slices.IndexFunc(c.Backups, func(m *Manifest) bool { _, ok := kept[m.ID]; return ok })].ID
 	for _, l := range c.Lines {
 		if last := l.Backups[len(l.Backups)-1]; last.Line != "" && last.ID >= oldest {
 			kept[last.ID] = true
 		}
-		// A follower may have continued this line while another writer added the backup first to another line.
-		// Keep the backup on which the follower's segments are based.
+		// A follower may have continued this line while another writer added the backup named "first" to a
+		// different line. Keep the backup on which the follower's segments are based.
 		if n := len(l.Segments); l.Name != first.Line && n > 0 && l.Segments[n-1].Time.After(first.Point().Time) {
 			for _, m := range slices.Backward(l.Backups) {
 				if m.ID < first.ID {

@@ -17,7 +17,7 @@ const (
 	scratchMemTableBytes = 16 << 20
 )
 
-// Scratch is a directory into which moments are restored for reading.
+// Scratch configures a temporary directory, into which a backup is restored so that it can be read.
 type Scratch struct {
 	FS engine.FS
 	// Dir is created for each restore, and removed with all its content afterwards.
@@ -26,13 +26,13 @@ type Scratch struct {
 	Progress func(n int64)
 }
 
-// Restored is a moment in a scratch directory.
+// Restored is a state that has been restored into a scratch directory.
 type Restored struct {
 	restore *Restore
 	routes  *route.Table
 }
 
-// Visit restores a moment into a scratch directory, and calls fn with it.
+// Visit restores the plan p into a scratch directory, and calls fn with the restored state.
 func (r *Repository) Visit(ctx context.Context, p *Plan, s Scratch, fn func(*Restored) error) (err error) {
 	routes, err := route.Decode(p.Backup.Routes)
 	if err != nil {
@@ -71,7 +71,7 @@ func (r *Restored) advance(ctx context.Context, p *Plan) error {
 	return r.restore.adopt(ctx, 0)
 }
 
-// stores opens the groups, in the order of the routes.
+// stores opens the store of each group, in the order of the route table.
 func (r *Restored) stores() (stores []*mvcc.Store, err error) {
 	for _, g := range r.restore.groups {
 		s, err := mvcc.Open(r.restore.DB, g)
@@ -86,7 +86,7 @@ func (r *Restored) stores() (stores []*mvcc.Store, err error) {
 // Compacted returns the compacted revision, or 0.
 func (r *Restored) Compacted() int64 { return r.restore.Compacted }
 
-// Hash returns etcd's HashKV at the restored revision, as if the store were compacted at compacted.
+// Hash returns etcd's HashKV at the restored revision, as if the store had been compacted at the given revision.
 func (r *Restored) Hash(ctx context.Context, compacted int64) (uint32, error) {
 	stores, err := r.stores()
 	if err != nil {
@@ -96,8 +96,8 @@ func (r *Restored) Hash(ctx context.Context, compacted int64) (uint32, error) {
 	return sum, err
 }
 
-// Keys calls fn for each existing key in span that wanted accepts, group by group. The version
-// is valid only during the call.
+// Keys calls fn for each existing key in span for which wanted returns true, one group after another. The
+// Version is valid only during the call.
 func (r *Restored) Keys(ctx context.Context, span mvcc.Span, wanted func(key []byte) bool, fn func(*mvcc.Version) error) error {
 	stores, err := r.stores()
 	var last []byte

@@ -15,7 +15,7 @@ import (
 	"github.com/klauspost/compress/zstd"
 )
 
-// Segment is a change set without a gap, which a follower has stored between backups.
+// Segment is a change set that a follower has stored between backups. Its ChangesHead.Gap is never set.
 type Segment struct {
 	Line string
 	// After, To and Time are copied from the segment's ChangesHead.
@@ -25,8 +25,8 @@ type Segment struct {
 	Size int64
 }
 
-// segmentLayout is a segment's name below its line: To, Time in milliseconds, After. Part of the file
-// format.
+// segmentLayout is the format of a segment's name in its line's directory. The fields are To, Time in
+// milliseconds, and After. It is part of the file format.
 const segmentLayout = "%019d-%d-%d"
 
 func (s Segment) object() string {
@@ -53,7 +53,8 @@ func isLine(name string) bool {
 	return len(name) == lineLength && strings.Trim(name, "0123456789abcdef") == ""
 }
 
-// Segments returns the segments of a line, or of all lines for "", sorted by To and then by Time.
+// Segments returns the segments of a line, sorted by To and then by Time. If line is empty, it returns the
+// segments of all lines.
 func (r *Repository) Segments(ctx context.Context, line string) (all []Segment, err error) {
 	err = r.store.List(ctx, path.Join(changesName, line), func(name string, size int64) error {
 		if s, ok := parseSegment(name, size); ok {
@@ -92,7 +93,7 @@ func (r *Repository) Tip(ctx context.Context, line string, m *Manifest) (tip Mar
 	return tip, err
 }
 
-// AddSegment stores a change set without a gap, durably, and returns its stored size.
+// AddSegment durably stores a change set as a segment, and returns its stored size. head.Gap must be false.
 func (r *Repository) AddSegment(ctx context.Context, line string, head ChangesHead, changes io.Reader) (int64, error) {
 	s := Segment{Line: line, After: head.After.Revision, To: head.To.Revision, Time: head.Time}
 	w, err := r.putChanges(ctx, s.object(), changes)
@@ -133,7 +134,7 @@ func (r *Repository) putChanges(ctx context.Context, name string, changes io.Rea
 	return w, r.writeError(u.Commit())
 }
 
-// decodeChanges decompresses stored, and calls fn with the change set.
+// decodeChanges decompresses the stored object, and calls fn with a reader for its change set.
 func (r *Repository) decodeChanges(name string, stored io.Reader, fn func(*ChangesReader) error) (err error) {
 	z, ok := r.decoders.Get().(*zstd.Decoder)
 	if !ok {

@@ -11,8 +11,8 @@ import (
 type Store interface {
 	// String names the store in messages. It contains no credentials.
 	String() string
-	// List calls fn for every object below dir, at any depth and in any order. "" is the root. It
-	// returns nil only if the list is complete.
+	// List calls fn for every object below dir, at any depth and in any order. An empty dir means the root.
+	// List returns nil only if it has listed every object.
 	List(ctx context.Context, dir string, fn func(name string, size int64) error) error
 	// Get opens an object, or returns fs.ErrNotExist.
 	Get(ctx context.Context, name string) (io.ReadCloser, error)
@@ -20,9 +20,9 @@ type Store interface {
 	Put(ctx context.Context, name string) (Upload, error)
 	// Remove removes objects durably. They need not exist.
 	Remove(ctx context.Context, names []string) error
-	// Lock locks the repository for a use, or returns ErrInUse. It does not wait.
+	// Lock locks the repository for the given purpose, or returns ErrInUse. It does not wait.
 	Lock(ctx context.Context, use Use) (Lock, error)
-	// LocksExpire reports whether a process can lose its lock without noticing, because it was frozen.
+	// LocksExpire reports whether locks expire. If they do, a frozen process can lose its lock without noticing.
 	LocksExpire() bool
 	// Clean removes the unfinished uploads of killed writers.
 	// REQUIRES: the repository is locked with ToCreate or ToPrune.

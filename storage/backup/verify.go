@@ -26,7 +26,7 @@ type Verified struct {
 	Damage []string
 }
 
-// Check is a backup to verify, with the segments up to the next backup or gap.
+// Check is a backup to verify, together with the segments that follow it up to the next backup or gap.
 type Check struct {
 	Plan *Plan
 	// next is the backup at which the plan ends, or nil.
@@ -35,7 +35,7 @@ type Check struct {
 	hole *Hole
 }
 
-// Checks returns the checks of the backups with the given IDs, line by line.
+// Checks returns a Check for each backup with one of the given IDs, grouped by Line.
 func (c *Catalog) Checks(ids []string) (checks []Check) {
 	for _, l := range c.Lines {
 		for _, span := range l.Spans() {
@@ -97,7 +97,7 @@ func (r *Repository) Verify(ctx context.Context, checks []Check, s Scratch, done
 	return nil
 }
 
-// isHarmless reports whether a hole is an ordinary gap: a compaction explains it, and a backup has ended it.
+// isHarmless reports whether a hole is expected: a compaction caused it, and a later backup follows it.
 func (r *Repository) isHarmless(ctx context.Context, h *Hole) bool {
 	var compacted int64
 	err := r.readSegment(ctx, h.Next, func(changes *ChangesReader) error {
@@ -133,7 +133,7 @@ func (v *Verified) backup(ctx context.Context, restored *Restored, m *Manifest, 
 	return err
 }
 
-// maxDamage bounds the messages about one group.
+// maxDamage limits the number of problems that are reported for one group.
 const maxDamage = 20
 
 func (v *Verified) rows(ctx context.Context, restored *Restored) (all mvcc.Rows, err error) {

@@ -27,12 +27,11 @@ const blobSuffix = ".blob"
 type failStop struct {
 	vfs.FS
 	fatal func(error)
-	// opening is set while Open runs. During that time the first failure is sent to refused. Afterwards
-	// failures are passed to fatal.
+	// opening is set while Open runs. During that time the first failure is sent on the channel refused.
+	// Later failures are passed to fs.fatal.
 	refused chan error
 	opening atomic.Bool
-	// mu orders reports of failures with changes of opening. No other lock is taken while it is
-	// held.
+	// mu keeps fs.opening from changing while a failure is reported. No other lock is taken while it is held.
 	mu sync.Mutex
 	// failed is set once a failure has been reported.
 	failed atomic.Bool
@@ -44,7 +43,7 @@ func newFailStop(fatal func(error)) *failStop {
 	return fs
 }
 
-// fail reports a failure.
+// fail reports a failure to Open or, if the database is already open, to Config.Fatal.
 func (fs *failStop) fail(err error) {
 	fs.failed.Store(true)
 	if !fs.refuse(err) {
@@ -66,7 +65,7 @@ func (fs *failStop) refuse(err error) bool {
 	return true
 }
 
-// opened marks the database as open, and returns any failure so far.
+// opened marks the database as open. It returns the first failure during Open, if there was one.
 func (fs *failStop) opened() error {
 	fs.mu.Lock()
 	defer fs.mu.Unlock()
@@ -79,8 +78,8 @@ func (fs *failStop) opened() error {
 	}
 }
 
-// check returns err, or blocks forever if err is fatal. Errors are fatal during Open, or if always
-// is set.
+// check returns err, or blocks forever if err is fatal. An error is fatal during Open, or if the second
+// argument is true.
 func (fs *failStop) check(err error, always bool) error {
 	if err != nil && (always || fs.opening.Load()) {
 		fs.fail(fmt.Errorf("engine: the disk has failed: %w", err))
@@ -121,7 +120,7 @@ func (fs *failStop) OpenDir(name string) (vfs.File, error) {
 type failStopFile struct {
 	vfs.File
 	fs *failStop
-	// always is set if failures are fatal even after Open.
+	// always is set if a failure of this file is fatal even after Open has returned.
 	always bool
 }
 

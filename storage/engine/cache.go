@@ -15,8 +15,9 @@ const (
 	heldGrowth = 16 << 20
 	// evictionStep is the minimum step by which shrinkLocked lowers the limit.
 	evictionStep = 1 << 20
-	// A full cache doubles when misses exceed busyMisses per second, which costs about 1% of a CPU. It shrinks
-	// by a quarter when misses stay below calmMisses per second for calmTime.
+	// A full cache doubles in size when it misses more than busyMisses times per second; that many misses
+	// cost about 1% of a CPU. It shrinks by a quarter when misses stay below calmMisses per second for
+	// calmTime.
 	busyMisses, calmMisses = 2000, 200
 	calmTime               = 30 * time.Second
 )
@@ -28,14 +29,15 @@ type Cache struct {
 
 	// mu guards the following fields. No lock is taken under it.
 	mu sync.Mutex
-	// budget is the size that Fit allows, in bytes. Pebble charges memtables to it too.
+	// budget is the cache size that Fit currently allows, in bytes. Pebble counts memtables against it too.
 	budget int64
-	// memTables is Pebble's usual charge for memtables, in bytes.
+	// memTables is the number of bytes that Pebble typically reserves in the cache for memtables.
 	memTables int64
-	// holders counts the unreleased calls of Hold. before is the cache's size when the first of them began.
+	// holders counts the calls of Hold that are not released yet. before is the cache's size at the first of
+	// those calls.
 	holders int
 	before  int64
-	// unreserve ends the reservation that keeps Pebble within the limit.
+	// unreserve releases the space that limitLocked has reserved to keep the cache below its limit.
 	unreserve func()
 	// misses is Pebble's miss count at the last Fit. calm is how long the miss rate has been below calmMisses.
 	misses int64
@@ -58,8 +60,8 @@ func (c *Cache) addDatabase(memTableBytes uint64) {
 	c.memTables += 2 * int64(memTableBytes)
 }
 
-// limitLocked evicts blocks until they fit into the given size together with the memtables, and keeps the cache
-// from growing beyond it.
+// limitLocked limits the combined size of blocks and memtables to the given number of bytes. It evicts blocks
+// if needed.
 func (c *Cache) limitLocked(bytes int64) {
 	c.unreserve()
 	c.unreserve = c.blocks.Reserve(int(max(c.blocks.MaxSize()-bytes, 0)))
@@ -78,14 +80,14 @@ func (c *Cache) Hold() (release func()) {
 		c.mu.Lock()
 		defer c.mu.Unlock()
 		if c.holders--; c.holders == 0 {
-			c.shrinkLocked(c.before) // Otherwise successive walks would fill it.
+			c.shrinkLocked(c.before) // Otherwise successive full scans would fill the cache.
 			c.misses = c.blocks.Metrics().Misses
 		}
 	})
 }
 
-// shrinkLocked evicts the blocks above the given size, and restores the budget as the limit. Pebble does not
-// report what it charges for memtables at the moment, so the limit is lowered in steps.
+// shrinkLocked evicts blocks until the cache is no larger than size, and then resets the limit to c.budget.
+// It lowers the limit in steps, because Pebble does not report how much it currently reserves for memtables.
 func (c *Cache) shrinkLocked(size int64) {
 	limit := c.blocks.Size() + c.memTables
 	for excess := c.blocks.Size() - size; excess > 0 && limit > size; excess = c.blocks.Size() - size {
@@ -95,8 +97,8 @@ func (c *Cache) shrinkLocked(size int64) {
 	c.limitLocked(c.budget)
 }
 
-// Fit adjusts the cache's size to the miss rate. elapsed is the time since the previous call; if it is 0, Fit
-// sets the size to least. The size never drops below least. Fit reports whether blocks may have been freed.
+// Fit adjusts the cache's size to the miss rate, and reports whether blocks may have been freed. least is the
+// minimum size. elapsed is the time since the previous call; if it is 0, Fit sets the size to the minimum.
 func (c *Cache) Fit(elapsed time.Duration, least int64) (freed bool) {
 	m := c.blocks.Metrics()
 	c.mu.Lock()
@@ -111,7 +113,8 @@ func (c *Cache) Fit(elapsed time.Duration, least int64) (freed bool) {
 		c.budget = least
 	case c.holders > 0: // Ignore the misses of a full scan.
 	case float64(misses) > busyMisses*elapsed.Seconds():
-		// LSM compactions also cause misses, but add no blocks. Grow only if the previous growth is in use.
+		// LSM compactions also cause misses, but add no blocks. So grow only if the cache has filled the
+		// space that it gained last time.
 		if m.Size >= (c.budget-least)/2 {
 			c.budget *= 2
 		}

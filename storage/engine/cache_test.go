@@ -11,7 +11,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// TestCacheFollowsMisses reads a database of 24 MiB through a cache with a maximum size of 64 MiB.
+// TestCacheFollowsMisses checks that the cache's size follows the miss rate. The database holds 24 MiB, and
+// the cache may grow to 64 MiB.
 func TestCacheFollowsMisses(t *testing.T) {
 	const least, rows, rowBytes = 4 << 20, 3000, 8 << 10
 	cache := engine.NewCache(64 << 20)
@@ -58,8 +59,8 @@ func TestCacheFollowsMisses(t *testing.T) {
 	require.LessOrEqual(t, db.Metrics().BlockCache.Size, int64(least), "no more misses")
 }
 
-// TestHoldAllowsForMemTables uses memtables that are larger than the growth that Hold allows. Pebble charges
-// them to the cache.
+// TestHoldAllowsForMemTables uses memtables that are larger than the growth that Hold allows. Pebble counts
+// memtables against the cache's size.
 func TestHoldAllowsForMemTables(t *testing.T) {
 	const memTableBytes, rows, rowBytes = 16 << 20, 4500, 8 << 10
 	cache := engine.NewCache(128 << 20)

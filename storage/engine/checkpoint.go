@@ -15,7 +15,7 @@ func Checkpoint(db *DB, dir string) error {
 	return nil
 }
 
-// SyncDir makes the names in a directory durable.
+// SyncDir syncs a directory, which makes its entries durable.
 func SyncDir(fs FS, dir string) error {
 	f, err := fs.OpenDir(dir)
 	if err != nil {

@@ -138,7 +138,7 @@ func TestDurableReads(t *testing.T) {
 	require.True(t, durable())
 }
 
-// TestFlushed waits for the notification of a flush.
+// TestFlushed checks that Config.Flushed is called after a flush.
 func TestFlushed(t *testing.T) {
 	cfg := config(engine.NewMem(), false)
 	var flushes atomic.Int32
@@ -188,7 +188,7 @@ func TestFailedLog(t *testing.T) {
 // finish.
 func TestFailedValues(t *testing.T) {
 	broken := errors.New("the disk is gone")
-	// flush flushes a large value while the at-th operation fails.
+	// flush flushes a large value. The argument is the number of the file operation that fails, or 0 for none.
 	flush := func(at int64) (ops int64, flushed <-chan struct{}, fatal chan error) {
 		var count atomic.Int64
 		fs := engine.WrapFaulty(engine.NewMem(), errorfs.InjectorFunc(func(op errorfs.Op) error {
@@ -215,7 +215,7 @@ func TestFailedValues(t *testing.T) {
 		return count.Load(), flushed, fatal
 	}
 	ops, _, _ := flush(0)
-	require.GreaterOrEqual(t, ops, int64(2)) // The file for reading is closed, too.
+	require.GreaterOrEqual(t, ops, int64(2)) // The count includes closing the file that was opened for reading.
 	for at := int64(1); at < ops; at++ {
 		_, flushed, fatal := flush(at)
 		require.ErrorIs(t, <-fatal, broken, "operation %d", at)

@@ -21,16 +21,16 @@ type DB struct {
 	// packed is Config.Packed.
 	packed bool
 
-	// replacing is held exclusively by Replace, and shared by NewFileIters and Checkpoint, during
-	// which Pebble must not replace rows. No other lock is taken while it is held.
+	// replacing is locked exclusively by Replace. NewFileIters and Checkpoint take a read lock, because
+	// Pebble must not replace rows while they run. No other lock is taken while it is held.
 	replacing sync.RWMutex
 	// replaced changes whenever a Replace begins or ends, and is never nil. Readers check it before
 	// and after they open a view, which is cheaper than a lock.
 	replaced atomic.Pointer[replacement]
 }
 
-// replacement describes a running Replace of [lower, upper). over is closed when the Replace ends. If over is
-// nil, no Replace is running.
+// replacement describes a running Replace of [lower, upper). Its channel is closed when the Replace ends, and
+// is nil if no Replace is running.
 type replacement struct {
 	lower, upper []byte
 	over         chan struct{}

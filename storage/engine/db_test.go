@@ -19,8 +19,9 @@ import (
 // replaceRows is the number of rows that each Replace writes.
 const replaceRows = 50
 
-// replaced runs a loop until enough returns true: it replaces span b with rows of a new value, and then writes
-// one more row of that value. Meanwhile it calls each function in beside repeatedly, on its own goroutine.
+// replaced repeatedly replaces span b with rows of a new value, and then writes one more row with that value.
+// It stops when the function enough returns true. Meanwhile it calls each of the other functions in a loop,
+// on a goroutine of its own.
 func replaced(t *testing.T, enough func() bool, beside ...func(db *engine.DB) error) {
 	t.Helper()
 	fs := engine.NewMem()
@@ -52,7 +53,7 @@ func replaced(t *testing.T, enough func() bool, beside ...func(db *engine.DB) er
 	wg.Wait()
 }
 
-// whole returns an error unless the rows of span b are those of one Replace, with or without later writes.
+// whole returns an error unless all rows of span b come from a single Replace, possibly followed by later writes.
 func whole(it *pebble.Iterator) error {
 	rows, value := 0, ""
 	for ok := it.First(); ok; ok = it.Next() {

@@ -14,7 +14,7 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
-// Pebble's types, under this package's name.
+// Aliases for Pebble's types.
 type (
 	// Batch is a set of writes that become visible, and durable, together.
 	Batch = pebble.Batch
@@ -30,7 +30,7 @@ type (
 	Metrics = pebble.Metrics
 )
 
-// ErrNotFound is the error of DB.Get for a missing key.
+// ErrNotFound is returned by DB.Get for a missing key.
 var ErrNotFound = pebble.ErrNotFound
 
 // IsDamage reports whether an error means that the data is corrupt, rather than inaccessible.
@@ -52,22 +52,22 @@ const formatVersion = pebble.FormatValueSeparation
 var separation = pebble.ValueSeparationPolicy{
 	Enabled:     true,
 	MinimumSize: 256,
-	// The number of blob files that a key range may reference before its values are rewritten. Open raises it
-	// for small memtables. With a depth of 20, sustained puts of 1 KiB take twice the CPU in the database, and
-	// lists are no faster, because each file is in key order.
+	// MaxBlobReferenceDepth is the number of blob files that a key range may reference before its values are
+	// rewritten. Open raises it for small memtables. A depth of 20 would double the database's CPU time for
+	// sustained puts of 1 KiB. It would not speed up lists, because each file is in key order.
 	MaxBlobReferenceDepth: 80,
-	// Blob files with 30 % garbage are rewritten, but not while they are young. MVCC compactions
-	// are minutes apart, and may soon free most of the rest.
+	// Rewrite a blob file once 30% of it is garbage, but not in its first minutes. MVCC compactions are
+	// minutes apart, and the next one may free most of the remaining values.
 	TargetGarbageRatio: 0.3,
 	RewriteMinimumAge:  5 * time.Minute,
 }
 
-// Pebble starts an LSM compaction after a number of flushes. Config.runs chooses that number so that
-// they add up to unsortedBytes. With a fixed number, small memtables would amplify writes: with 8 MiB
-// instead of 32, puts of 1 KiB write 1.3 times the bytes.
+// Pebble starts an LSM compaction after a number of flushes. Config.runs chooses that number so that the
+// flushed data adds up to unsortedBytes. With a fixed number, small memtables would increase write
+// amplification: puts of 1 KiB would write 1.3 times as much with memtables of 8 MiB as with 32 MiB.
 const (
-	// unsortedBytes is the amount of flushed data that triggers an LSM compaction. It is also the
-	// size of the memtables at which writers stall.
+	// unsortedBytes is the amount of flushed data that triggers an LSM compaction. Writers also stall when
+	// the memtables reach this total size.
 	unsortedBytes = 128 << 20
 	// leastRuns and mostRuns bound the number of flushes that trigger an LSM compaction. Each flush adds a
 	// sorted run that reads must visit.
@@ -101,7 +101,7 @@ type Config struct {
 	// Flushed is called after each flush that made data durable. It must not
 	// block.
 	Flushed func()
-	// Stalls, if not nil, records write stalls. Clock times them.
+	// Stalls, if not nil, records write stalls. Clock measures their duration.
 	Stalls *Stalls
 	Clock  clock.Clock
 	// Fatal is called when writes to the disk have failed and the database cannot continue. The
@@ -109,7 +109,7 @@ type Config struct {
 	// Fatal returns. Fatal must not block, and is required.
 	Fatal func(err error)
 
-	// manifestBytes and longManifest replace the constants of these names in tests, if they are not 0.
+	// manifestBytes and longManifest, if not 0, override the constants of the same names. Only tests set them.
 	manifestBytes, longManifest int64
 }
 
@@ -137,8 +137,8 @@ func Open(cfg Config) (*DB, error) {
 		Logger:                      logger{cfg.Logger, cfg.Fatal},
 		EventListener:               listener(cfg),
 	}
-	// WithFSDefaults adds the detection of slow disk operations, until the database is closed. Pebble calls it
-	// only for the default file system.
+	// WithFSDefaults enables the detection of slow disk operations, which runs until the database is closed.
+	// Pebble itself calls WithFSDefaults only for the default file system.
 	opts.WithFSDefaults()
 	stop.FS = &longLogs{opts.FS}
 	manifests := &shortManifests{FS: &markers{&pieces{stop}}, from: cmp.Or(cfg.longManifest, longManifest)}
@@ -158,8 +158,8 @@ func Open(cfg Config) (*DB, error) {
 			disableCompression(opts)
 		}
 	}
-	// Pebble can queue ingested tables like memtables and report success. Without a write-ahead log
-	// they would not be durable then.
+	// By default Pebble may queue ingested tables like memtables, and report success at once. Without a
+	// write-ahead log, those tables would not be durable yet.
 	opts.Experimental.DisableIngestAsFlushable = func() bool { return !cfg.Log }
 	db, err := stop.open(cfg.Dir, opts)
 	if err != nil {

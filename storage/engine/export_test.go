@@ -11,8 +11,8 @@ type (
 // ListenerOf returns the listener for a database's events.
 func ListenerOf(cfg Config) *pebble.EventListener { return listener(cfg) }
 
-// WithManifests returns cfg with other manifest sizes: a new manifest starts at next bytes, and a manifest is
-// shortened from long bytes on.
+// WithManifests returns cfg with different manifest sizes. next is the size at which Pebble starts a new
+// manifest. long is the minimum size of a manifest that is shortened.
 func WithManifests(cfg Config, next, long int64) Config {
 	cfg.manifestBytes, cfg.longManifest = next, long
 	return cfg
@@ -27,7 +27,7 @@ func WithLongManifest(cfg ReadConfig, long int64) ReadConfig {
 // ShortManifest returns an equivalent manifest without the deleted files.
 var ShortManifest = shortManifest
 
-// NewDB returns a DB over an open Pebble.
+// NewDB wraps an open Pebble database in a DB.
 func NewDB(db *pebble.DB) *DB { return newDB(db) }
 
 // PebbleOf returns the Pebble database of a DB.

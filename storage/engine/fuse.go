@@ -6,14 +6,14 @@ import (
 	"sync/atomic"
 )
 
-// Fuse isolates a database that the member can do without. After the database has failed, every
-// call of Do fails, and the process continues. Unlike a Guard, a Fuse may be used concurrently.
+// Fuse isolates the failure of an optional database. After the database has failed, every call of Do fails,
+// but the process continues. Unlike a Guard, a Fuse may be used concurrently.
 type Fuse struct {
 	// onFailure maps the first failure to the error that Do and Err return afterwards.
 	onFailure func(error) error
 	blowing   atomic.Bool
 	blown     chan struct{}
-	err       error // is set before blown is closed
+	err       error // set before blown is closed
 }
 
 // NewFuse returns a Fuse that calls onFailure for the first failure. Later calls of Do and Err return the

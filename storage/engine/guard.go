@@ -9,7 +9,7 @@ import (
 // goroutine.
 type Guard struct{ fatal chan error }
 
-// NewGuard returns a Guard. The databases must use its Fatal.
+// NewGuard returns a Guard. Each database that it protects must be configured with the Guard's Fatal method.
 func NewGuard() *Guard { return &Guard{make(chan error, 1)} }
 
 // Fatal records a failure. Pass it as Config.Fatal or ReadConfig.Fatal.

@@ -28,8 +28,8 @@ func (v version) key() []byte {
 	return engine.AppendVersion([]byte(v.prefix), v.main, v.sub)
 }
 
-// compare is the required order of keys: by prefix, then the key without a version, then from the newest
-// version to the oldest.
+// compare defines the expected order of keys. They sort by prefix. Within a prefix, the key without a version
+// comes first, followed by the versions from newest to oldest.
 func compare(a, b version) int {
 	if c := cmp.Compare(a.prefix, b.prefix); c != 0 {
 		return c
@@ -109,7 +109,8 @@ func TestSplitVersion(t *testing.T) {
 	require.Len(t, version{"abc", 1, 1}.key(), 3+engine.MaxSuffix)
 }
 
-// FuzzSplitVersion splits arbitrary bytes. They are refused, or the parts encode to the same key.
+// FuzzSplitVersion passes arbitrary bytes to SplitVersion. It must either refuse them, or return parts that
+// encode to the same key.
 func FuzzSplitVersion(f *testing.F) {
 	for _, key := range []string{"", "\x00", "\x09", "\x0d", "123456789\x09", "12345678\x09", "1234567890123\x0d", "a\x00\x00\x00\x00\x00\x00\x00\x00\x01\x09"} {
 		f.Add([]byte(key))

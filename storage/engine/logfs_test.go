@@ -12,8 +12,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// A write-ahead log file is longer than its contents. The excess must never be replayed, whether the log is new
-// or recycled, and whether the database was closed or crashed.
+// A write-ahead log file is longer than its contents. The unused tail must never be replayed, whether the log
+// is new or recycled, and whether the database was closed or crashed.
 func TestLogsAreLong(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "db")
 	const memtable = 1 << 20
@@ -35,7 +35,7 @@ func TestLogsAreLong(t *testing.T) {
 		}
 	}
 	db := open(dir)
-	// Few flushes, so that nothing is compacted while the directory is copied.
+	// Flush only a few times, so that no LSM compaction runs while the directory is copied.
 	for round := range 4 {
 		for range 3 {
 			rows++

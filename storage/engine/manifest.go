@@ -13,9 +13,11 @@ import (
 	"github.com/cockroachdb/pebble/v2/record"
 )
 
-// A manifest lists the files of a database. Its first record lists all of them, and each flush and LSM compaction adds
-// a record with its changes, an edit. These are the tags of an edit's fields, as Pebble 2.1.7 writes them
-// (internal/manifest/version_edit.go). Numbers are varints. A string is preceded by its length.
+// A manifest lists the files of a database. Its first record lists all of them. Each flush and LSM compaction
+// then appends a record with its changes, which is called an edit.
+//
+// These are the tags of an edit's fields, as Pebble 2.1.7 writes them (internal/manifest/version_edit.go).
+// Numbers are varints. A string is preceded by its length.
 const (
 	tagComparer       = 1   // string
 	tagLog            = 2   // number of the oldest write-ahead log that is needed
@@ -23,7 +25,7 @@ const (
 	tagLastSequence   = 4   // sequence number
 	tagDeletedTable   = 6   // level, number
 	tagNewTable       = 100 // level, number, size, least key, greatest key, least and greatest sequence number
-	tagNewTableFields = 103 // the same, and fields with tags of their own, until tableEnd
+	tagNewTableFields = 103 // like tagNewTable, followed by tagged fields up to tableEnd
 	tagNewBacking     = 105 // number of a backing file of virtual tables, size
 	tagDeletedBacking = 106 // number
 	tagNewBlob        = 107 // id, number, size, size of the values, time
@@ -32,8 +34,8 @@ const (
 	tableEnd    = 1
 	tableMarked = 2  // string
 	tableTime   = 6  // string
-	tablePartOf = 66 // number of a backing
-	tableBlobs  = 69 // depth, count, and for each id and size
+	tablePartOf = 66 // number of the backing file
+	tableBlobs  = 69 // depth, count, then the id and size of each blob file
 	bottommost  = 6  // level
 )
 
@@ -44,15 +46,15 @@ var errUnknownManifest = errors.New("engine: unsupported edit in the manifest")
 // listing is the result of applying all edits of a manifest.
 type listing struct {
 	comparer []byte
-	// numbers has the newest value of tagLog, tagNextFile and tagLastSequence, by tag.
+	// numbers holds the newest values of tagLog, tagNextFile and tagLastSequence, indexed by tag.
 	numbers  [tagLastSequence + 1]uint64
 	tables   map[uint64]tableField // by number
 	backings map[uint64]uint64     // sizes by number
 	blobs    map[uint64]blobField  // by id
 }
 
-// edit has the fields of one edit that change the list of files. Their slices are valid until the next edit
-// is read.
+// edit holds the fields of a manifest record that change the list of files. Their byte slices are valid until
+// the next record is read.
 type edit struct {
 	newTables, deletedTables     []tableField
 	newBackings, deletedBackings []backingField
@@ -75,8 +77,9 @@ type (
 	}
 )
 
-// shortManifest reads a manifest, and returns an equivalent one without the deleted files. While it opens a database,
-// Pebble holds the metadata of every file that the manifest ever listed, which takes ten times the manifest's size.
+// shortManifest reads a manifest, and returns an equivalent one without the deleted files. This saves memory:
+// while Pebble opens a database, it holds the metadata of every file that the manifest ever listed, which
+// takes ten times the manifest's size.
 func shortManifest(in io.Reader) ([]byte, error) {
 	l := listing{tables: map[uint64]tableField{}, backings: map[uint64]uint64{}, blobs: map[uint64]blobField{}}
 	records := record.NewReader(in, 0)
@@ -196,7 +199,7 @@ func (l *listing) apply(e *edit) error {
 		if !ok {
 			return wrong("invalid deletion of blob file", b.id)
 		}
-		if have.number == b.number { // Otherwise another file has replaced it.
+		if have.number == b.number { // If the numbers differ, another file has replaced this blob file.
 			delete(l.blobs, b.id)
 		}
 	}
@@ -259,7 +262,8 @@ func (l *listing) encode() []byte {
 	return out
 }
 
-// fieldReader decodes numbers and strings. If the edit ends too early, short is set and rest is empty.
+// fieldReader decodes the numbers and strings of an edit. If the edit is truncated, it sets the short field
+// and empties rest.
 type fieldReader struct {
 	rest  []byte
 	short bool

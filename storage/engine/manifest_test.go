@@ -92,9 +92,9 @@ func writeEdit(t *testing.T, w *record.Writer, edit []byte) {
 	require.NoError(t, err)
 }
 
-// opening returns the first two records of a manifest, shortened. They hold the files at the time of Open, the
-// next file number and the last sequence number. sorted holds the raw bytes of both records in sorted order,
-// because Pebble lists the files in random order.
+// opening reads the first two records of a manifest, which hold the files at the time of Open, the next file
+// number and the last sequence number. short is these records as a shortened manifest. sorted is their raw
+// bytes, sorted because Pebble lists the files in random order.
 func opening(t *testing.T, manifest []byte) (short, sorted []byte) {
 	t.Helper()
 	r := record.NewReader(bytes.NewReader(manifest), 0)
@@ -114,8 +114,8 @@ func opening(t *testing.T, manifest []byte) (short, sorted []byte) {
 	return short, slices.Sorted(slices.Values(both.Bytes()))
 }
 
-// sameFromShort opens two copies of a database, one with its own manifest and one with the short one. Tables, rows and
-// metrics must be equal, and so must the manifests that Pebble writes next.
+// sameFromShort opens two copies of a database, one with the original manifest and one with the shortened
+// manifest. Their tables, rows and metrics must be equal, and so must the manifests that Pebble writes next.
 func sameFromShort(t *testing.T, fs *engine.MemFS, dir string) {
 	t.Helper()
 	type seen struct {
@@ -164,7 +164,8 @@ func sameFromShort(t *testing.T, fs *engine.MemFS, dir string) {
 	require.True(t, bytes.Equal(all[0].sorted, all[1].sorted))
 }
 
-// TestShortManifestSaysTheSame opens random databases with their own manifests and with short ones.
+// TestShortManifestSaysTheSame checks that random databases open to the same state with their original
+// manifests and with shortened ones.
 func TestShortManifestSaysTheSame(t *testing.T) {
 	var moved, rewritten, parts, ingested, shorter int64
 	seeds := uint64(2)
@@ -250,8 +251,8 @@ func appendEdits(t *testing.T, fs engine.FS, path string, content []byte, edits 
 	return int(w.Size())
 }
 
-// successors returns edits that each replace a table with the next one, as months of flushes would. The last
-// edit only deletes.
+// successors returns edits that each replace a table with a new one, as months of flushes would. The last
+// edit only deletes a table.
 func successors(tables int) iter.Seq[[]byte] {
 	const first = 1 << 20
 	number := binary.AppendUvarint
@@ -319,7 +320,7 @@ func TestOldManifest(t *testing.T) {
 func TestManifestsAreShort(t *testing.T) {
 	fs := engine.NewMem()
 	db := open(t, fs, false)
-	key := engine.AppendVersion(bytes.Repeat([]byte("k"), 20_000), 1, 0) // A manifest has the bounds of each table.
+	key := engine.AppendVersion(bytes.Repeat([]byte("k"), 20_000), 1, 0) // A long key makes each edit large, because an edit holds a table's bounds.
 	names, written := map[string]bool{}, 0
 	for range 150 {
 		require.NoError(t, db.Set(key, nil, engine.NoSync))
@@ -372,7 +373,7 @@ func FuzzShortManifest(f *testing.F) {
 		require.NoError(t, w.Close())
 		return out.Bytes()
 	}
-	begin := []byte("\x01\x01c\x02\x07\x03\x08\x04\x09") // all numbers
+	begin := []byte("\x01\x01c\x02\x07\x03\x08\x04\x09") // the comparer, and each of the three numbers
 	table := []byte("\x64\x00\x05\x10\x01a\x01b\x01\x02")
 	part := []byte("\x69\x0a\x20\x67\x06\x0b\x10\x01a\x01b\x01\x02\x06\x01\x05\x42\x0a\x45\x01\x01\x07\x10\x01\x6b\x07\x0c\x10\x10\x01")
 	for _, edit := range [][]byte{nil, table, part, append(bytes.Clone(table), part...), []byte("\x06\x00\x05"), []byte("\x6a\x0a\x6c\x07\x0c"), []byte("\x6b\xff\xff\xff\xff\x0f")} {

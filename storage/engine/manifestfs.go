@@ -14,14 +14,16 @@ const (
 	// the manifest has changes. Open reads the whole manifest, and each checkpoint copies it. With Pebble's
 	// default of 128 MiB, Open can take 1.2 GB of memory and 20 s.
 	manifestBytes = 1 << 20
-	// longManifest is the size from which Open skips the deleted files in a manifest. Earlier releases used
-	// Pebble's default size, and may have left such a manifest.
+	// longManifest is the minimum size of a manifest in which Open skips the deleted files. Earlier releases
+	// used Pebble's default size, and may have left such a manifest.
 	longManifest = 4 * manifestBytes
 )
 
-// shortManifests is a file system that shortens a long manifest while Pebble reads it to open a database. The file does
-// not change: Pebble begins a new one as soon as the database is open. A manifest that shortManifest does not
-// understand is read unchanged. shortManifests is used as a pointer, because Pebble compares file systems.
+// shortManifests is a file system that gives Pebble a shortened version of a long manifest while Pebble opens
+// a database. The file on disk does not change; Pebble starts a new manifest as soon as the database is open.
+// If shortManifest cannot parse a manifest, Pebble reads the original.
+//
+// shortManifests is used as a pointer, because Pebble compares file systems.
 type shortManifests struct {
 	vfs.FS
 	// from is the minimum size of a manifest that is shortened.

@@ -26,7 +26,7 @@ func TestMetrics(t *testing.T) {
 	listener.WriteStallBegin(engine.WriteStallBeginInfo{Reason: "memtable count limit reached"})
 	c.Advance(1500 * time.Millisecond)
 	listener.WriteStallEnd()
-	listener.WriteStallEnd() // Pebble may report it again.
+	listener.WriteStallEnd() // Pebble may report the end of a stall twice.
 	listener.DiskSlow(engine.DiskSlowInfo{})
 
 	reg := prometheus.NewRegistry()

@@ -16,7 +16,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// warned is a slog.Handler that closes seen when message is first logged.
+// warned is a slog.Handler that closes its channel when the expected message is first logged.
 type warned struct {
 	slog.Handler
 	message string

@@ -17,8 +17,8 @@ func setTableOptions(opts *pebble.Options) {
 	opts.Comparer = &cockroachkvs.Comparer
 	opts.KeySchema = cockroachkvs.KeySchema.Name
 	opts.KeySchemas = sstable.MakeKeySchemas(&cockroachkvs.KeySchema)
-	// With the default of 2 MiB, the values of one memtable are scattered over many files and
-	// rewritten sooner, which writes 1.2 times the bytes.
+	// With the default file size of 2 MiB, the values of one memtable are scattered over many files and
+	// rewritten sooner. Pebble then writes 1.2 times as much.
 	for i := range opts.TargetFileSizes {
 		opts.TargetFileSizes[i] = 32 << 20
 	}
@@ -27,21 +27,22 @@ func setTableOptions(opts *pebble.Options) {
 		opts.Levels[i].IndexBlockSize = 64 << 10
 		opts.Levels[i].FilterPolicy = bloom.FilterPolicy(10)
 		opts.Levels[i].FilterType = pebble.TableFilter
-		// Compared with Pebble's default, Snappy, this makes Kubernetes' objects a tenth smaller
-		// and decompresses twice as fast.
+		// This compression makes Kubernetes objects a tenth smaller than Pebble's default, Snappy, and
+		// decompresses twice as fast.
 		opts.Levels[i].Compression = func() *sstable.CompressionProfile { return sstable.FastestCompression }
 	}
 }
 
-// packedBlockBytes is large enough to put the versions of an object, and similar objects, into one
-// block. A day's versions then compress 20-fold. Reading one row decompresses a whole block.
+// packedBlockBytes is the block size of a packed database. It is large enough to hold the versions of an
+// object, and of similar objects, so that a day's versions compress 20-fold. The cost is that reading one row
+// decompresses a whole block.
 const packedBlockBytes = 128 << 10
 
-// pack changes the options for Config.Packed.
+// pack adjusts opts for a database with Config.Packed set.
 func pack(opts *pebble.Options) {
 	for i := range opts.Levels {
 		opts.Levels[i].BlockSize = packedBlockBytes
-		// Zstandard would compress 30-fold, but take four times as long.
+		// Zstandard would compress 30-fold instead of 20-fold, but would take four times as long.
 		opts.Levels[i].Compression = func() *sstable.CompressionProfile { return sstable.FastCompression }
 	}
 	// Avoid LSM compactions, which would compress everything again.
@@ -60,7 +61,7 @@ func disableCompression(opts *pebble.Options) {
 	}
 }
 
-// bottomLevel is where Pebble puts the tables of Replace.
+// bottomLevel is the LSM level in which Pebble puts the tables that Replace ingests.
 const bottomLevel = 6
 
 // TableWriter writes one table for Replace or Ingest.
@@ -79,7 +80,7 @@ func NewTableWriter(db *DB, fs FS, path string) (*TableWriter, error) {
 		return nil, fmt.Errorf("engine: create table: %w", err)
 	}
 	options := opts.MakeWriterOptions(bottomLevel, db.pebble.TableFormat())
-	// Value blocks would separate older versions from the similar newest one.
+	// Value blocks would store older versions apart from the newest one, so they would compress less well.
 	options.DisableValueBlocks = db.packed
 	if db.packed {
 		// Sync in steps, so that other syncs do not wait for the whole table.
@@ -114,8 +115,8 @@ func (t *TableWriter) Close() error {
 // iterators stay valid. When Replace returns, the new rows are durable, and so are all earlier
 // commits in any span. REQUIRES: lower and upper have no version, and nothing writes to the span.
 func Replace(ctx context.Context, db *DB, lower, upper []byte, paths []string) error {
-	// Besides making earlier commits durable, this avoids a stall. Pebble must flush any memtable
-	// with rows of the span before the ingest, and blocks all commits while it waits for that.
+	// Flush first. This makes earlier commits durable, and also avoids a stall: before the ingest, Pebble
+	// must flush any memtable with rows of the span, and it blocks all commits until that flush is done.
 	if err := db.Flush(); err != nil {
 		return fmt.Errorf("engine: replace: %w", err)
 	}

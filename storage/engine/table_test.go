@@ -86,7 +86,7 @@ func TestReplace(t *testing.T) {
 			require.NoError(t, fs.MkdirAll("in", 0o700))
 			lower, upper := spanBounds('b')
 			require.NoError(t, engine.Replace(context.Background(), db, lower, upper, []string{
-				table(t, db, fs, "in/2", 'b', 401, 99, "new"), // between two versions of a key
+				table(t, db, fs, "in/2", 'b', 401, 99, "new"), // This table begins between two versions of a key.
 				table(t, db, fs, "in/1", 'b', 1, 400, "new"),
 			}))
 
@@ -171,7 +171,7 @@ func TestReplaceOverMemtable(t *testing.T) {
 	require.NoError(t, db.Close())
 }
 
-// TestReplaceBesideCommits: writes to another span continue.
+// TestReplaceBesideCommits checks that writes to another span continue during a Replace.
 func TestReplaceBesideCommits(t *testing.T) {
 	fs := engine.NewMem()
 	db := open(t, fs, false)

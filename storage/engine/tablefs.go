@@ -42,8 +42,8 @@ type piecesFile struct {
 // Write implements File. Writes are buffered, so an error may stem from an earlier Write.
 func (f *piecesFile) Write(p []byte) (int, error) { return f.w.Write(p) }
 
-// flush writes the buffer, and closes the file if that fails. Pebble does not close an abandoned
-// file that it cannot sync, so its space would leak.
+// flush writes the buffer, and closes the file if that fails. Pebble does not close an abandoned file that it
+// cannot sync, so the file's disk space would otherwise leak.
 func (f *piecesFile) flush() error {
 	err := f.w.Flush()
 	if err != nil {

@@ -41,7 +41,7 @@ func (f *countingFile) Write(p []byte) (int, error) {
 	return f.File.Write(p)
 }
 
-// A flush writes its table and its values completely, in few writes.
+// A flush writes its table and its blob file completely, with few calls of Write.
 func TestTablesAreWrittenInLargePieces(t *testing.T) {
 	fs := &countingFS{FS: engine.NewMem(), writes: map[string]int{}, bytes: map[string]int{}}
 	cfg := config(fs, false)
@@ -106,7 +106,8 @@ func (f *openFile) Close() error {
 	return f.File.Close()
 }
 
-// A table that did not fit on the disk is closed exactly once. An open file would keep its space.
+// A table that did not fit on the disk is closed exactly once. If the file stayed open, its disk space would
+// not be freed.
 func TestTablesThatFailAreClosed(t *testing.T) {
 	random := make([]byte, 2000*200)
 	_, err := rand.NewChaCha8([32]byte{}).Read(random)

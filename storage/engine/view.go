@@ -8,16 +8,16 @@ import (
 	"github.com/cockroachdb/pebble/v2"
 )
 
-// Range is the keys in [Lower, Upper).
+// Range is the key range [Lower, Upper).
 type Range struct{ Lower, Upper []byte }
 
 // flushWithin is how long NewFileIters waits before it forces a flush. It must not be zero, or Pebble would
 // never force the flush.
 const flushWithin = time.Millisecond
 
-// NewFileIter returns an iterator over [lower, upper) that may be kept for hours. An ordinary
-// iterator pins memtables, which may be several times Config.MemTableBytes. This one waits until
-// its view is flushed, and pins only files.
+// NewFileIter returns an iterator over [lower, upper) that may be kept for hours. An ordinary iterator pins
+// memtables, whose total size may be several times Config.MemTableBytes. NewFileIter waits until the
+// iterator's view is flushed, so that the iterator pins only files.
 func NewFileIter(ctx context.Context, db *DB, lower, upper []byte) (*Iterator, error) {
 	its, err := NewFileIters(ctx, db, []Range{{lower, upper}})
 	if err != nil {

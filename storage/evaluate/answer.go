@@ -26,14 +26,14 @@ func MaxAnswer(ctx context.Context) int {
 
 type againKey struct{}
 
-// Again marks a read that repeats an earlier read of the same request, so that caches do not count
-// it as demand.
+// Again marks ctx as belonging to a read that repeats an earlier read of the same request, so that caches do
+// not count the request twice.
 func Again(ctx context.Context) context.Context { return context.WithValue(ctx, againKey{}, true) }
 
 // IsAgain reports whether Again has marked ctx.
 func IsAgain(ctx context.Context) bool { return ctx.Value(againKey{}) != nil }
 
-// answers reports whether res is within the limit of WithMaxAnswer.
+// answers reports whether the size of res is within the limit set by WithMaxAnswer.
 func (r *request) answers(res *Result) bool {
 	if !r.steps && len(res.PrevKVs) < 2 {
 		return true // A single key and value always fit.

@@ -64,7 +64,7 @@ func BenchmarkReadList100(b *testing.B) {
 	}
 }
 
-// BenchmarkUpdate evaluates kube-apiserver's update of a key, 100 to an entry.
+// BenchmarkUpdate evaluates the transaction with which kube-apiserver updates a key, with 100 updates per entry.
 func BenchmarkUpdate(b *testing.B) {
 	s := filled(b)
 	value := make([]byte, 512)

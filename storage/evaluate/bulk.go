@@ -48,7 +48,7 @@ func (c *counted) name() countedKey {
 	return k
 }
 
-// Counts holds the counts for one request.
+// Counts holds the key counts for the bulk deletes of one request.
 type Counts map[countedKey]*counted
 
 type countsKey struct{}
@@ -63,7 +63,8 @@ func countsOf(ctx context.Context) Counts {
 	return counts
 }
 
-// Count counts the missing selections. The result also includes the counts from earlier attempts in ctx.
+// Count counts the keys of the selections that u lists. The result also includes the counts from earlier
+// attempts in ctx.
 func (u *Uncounted) Count(ctx context.Context) (Counts, error) {
 	counts := Counts{}
 	maps.Copy(counts, countsOf(ctx))
@@ -96,12 +97,12 @@ func (c *counted) count(ctx context.Context) (mvcc.Selected, error) {
 }
 
 const (
-	// maxRecounted is the maximum number of changes for which evaluation corrects a count.
+	// maxRecounted is the maximum number of changes since a count for which evaluation still corrects that count.
 	maxRecounted = 4096
-	// maxBulk bounds the BulkDeletes of one request.
+	// maxBulk is the maximum number of BulkDeletes in one request.
 	maxBulk = 256
-	// maxDeadSteps bounds the length of a scan that lists keys, measured in checks of its context. Deleted keys
-	// that are still on disk can make such a scan long.
+	// maxDeadSteps limits how long a scan that lists keys may run, as a number of checks of its context.
+	// Deleted keys that are still on disk can make such a scan long.
 	maxDeadSteps = 16
 )
 
@@ -113,7 +114,7 @@ func (r *request) mayList() int {
 	if r.s.limits.Listed == 0 {
 		return -1
 	}
-	// The minimum keeps many small ranges from becoming many BulkDeletes.
+	// Always allow a few keys, so that many small ranges do not become many BulkDeletes.
 	return max(r.s.limits.Listed-len(r.changes), r.s.limits.Listed/64)
 }
 
@@ -178,7 +179,8 @@ func (r *request) countFirst() error {
 	return nil
 }
 
-// areFew reports whether the keys of all spans can be listed, together with the other ops.
+// areFew reports whether the spans contain few enough keys to delete them one by one, given the request's
+// other ops.
 func (r *request) areFew(spans []mvcc.Span) (bool, error) {
 	left := r.s.limits.Listed - (len(r.ops) - len(spans))
 	for _, span := range spans {
@@ -211,8 +213,8 @@ func (r *request) deleteMany(sel mvcc.Selection) (keys int64, err error) {
 	return keys, nil
 }
 
-// countAll returns a BulkDelete for each counted part of a selection, in key order, and the parts
-// that still need counting.
+// countAll splits a selection by store. It returns the parts that still need counting, and a BulkDelete for
+// each counted part, in key order.
 func (r *request) countAll(sel mvcc.Selection) (need []*counted, found []*mvcc.BulkDelete, err error) {
 	for _, seg := range r.s.state.StoresOf(sel.Span) {
 		if sel.Lease != 0 && !r.s.scope.takesPart(sel.Lease, seg.Store.Group()) {
@@ -234,8 +236,8 @@ func (r *request) countAll(sel mvcc.Selection) (need []*counted, found []*mvcc.B
 	return need, found, nil
 }
 
-// recount updates c from its earlier count and the changes since. ok is false if it must be counted
-// again.
+// recount updates c from its earlier count and the changes made since then. ok is false if the keys must be
+// counted again.
 func (r *request) recount(c *counted) (ok bool, err error) {
 	if known := r.counts[c.name()]; known != nil {
 		c.Selected = known.Selected
@@ -276,8 +278,8 @@ func (r *request) recount(c *counted) (ok bool, err error) {
 		}
 		c.Change(c.Selection, key, was, there, now, is)
 	}
-	// Cache the count for the rest of the request. The request does not change these keys, or mustList would
-	// have had them listed.
+	// Cache the count for the rest of the request. It stays valid, because mustList rules out a bulk delete
+	// of keys that the request changes.
 	if r.counts == nil {
 		r.counts = Counts{}
 	}

@@ -13,8 +13,8 @@ var (
 	// ErrDrain means that a request reads at a revision that is not applied yet. The caller must
 	// retry when nothing is in flight.
 	ErrDrain = errors.New("evaluate: the request must wait until all entries in flight are applied")
-	// ErrMultiGroup means that a request needs a MultiGroup, because other groups take part in its
-	// lease.
+	// ErrMultiGroup means that a request needs a MultiGroup, for example because its lease has keys in other
+	// groups.
 	ErrMultiGroup = errors.New("evaluate: the request needs other groups")
 )
 
@@ -23,7 +23,7 @@ type Leases interface {
 	Exists(id int64) bool
 	// Joined reports whether group g may attach keys to the lease.
 	Joined(id int64, g mvcc.GroupID) bool
-	// Groups returns the groups other than core that take part in the lease.
+	// Groups returns the groups other than core that have joined the lease.
 	Groups(id int64) []mvcc.GroupID
 }
 
@@ -35,13 +35,14 @@ type Config struct {
 	MinTTL int64
 	// Present returns the greatest revision that clients may see. It may be nil if there is only one group.
 	Present func() int64
-	// Compacted returns the revision of the last compaction that core has applied here, even if it
-	// is not in effect yet. If it is nil, the state's compacted revision is used. NB: checking only
-	// the effective revision could log a compaction below a pending one, which no replica can
-	// apply.
+	// Compacted returns the revision of the last compaction that core has applied on this member, even if it
+	// is not in effect yet. If Compacted is nil, the state's compacted revision is used.
+	//
+	// NB: if evaluation checked only the compaction in effect, it could log a compaction below a pending one.
+	// No replica could apply that entry.
 	Compacted func() int64
-	// Mirroring reports whether the applied state mirrors another cluster. No other writes are
-	// allowed then.
+	// Mirroring reports whether the cluster is mirroring another cluster, according to the applied state.
+	// Ordinary writes are refused while it is.
 	Mirroring func() bool
 	// Limits returns the limits for the requests of the next entry.
 	Limits func() Limits
@@ -56,8 +57,8 @@ type Config struct {
 	// NextAt reserves the given revision for a Mirror. The revision is above all earlier ones. NextAt is nil
 	// for an Evaluator, because a Mirror involves all groups.
 	NextAt func(revision int64)
-	// Meanwhile is called periodically during long work on many keys, so that the caller can do
-	// urgent work. It must not call the evaluator.
+	// Meanwhile is called periodically during a long evaluation, so that the caller can attend to urgent
+	// tasks. It must not call the evaluator.
 	Meanwhile func()
 }
 
@@ -66,13 +67,13 @@ type Limits struct {
 	// Bytes limits the size of the changes. A request that exceeds it fails with TooLarge.
 	Bytes    int
 	TooLarge error
-	// Listed limits the keys that are deleted one by one. Beyond it, Do returns an *Uncounted. Zero
-	// means no limit.
+	// Listed limits the number of keys that a request deletes one by one. If there are more, Do returns an
+	// *Uncounted. Zero means no limit.
 	Listed int
 }
 
-// Evaluator evaluates the requests of one group into that group's entries, in log order. Only the
-// group's loop may use it.
+// Evaluator evaluates the requests of one group in log order, and builds the group's log entries from their
+// effects. Only the group's loop may use it.
 type Evaluator struct {
 	stage
 	group mvcc.GroupID
@@ -97,10 +98,10 @@ func (e *Evaluator) Reset() {
 	e.effects, e.told = nil, 0
 }
 
-// InFlight returns how many sealed entries are not applied.
+// InFlight returns the number of sealed entries that are not applied yet.
 func (e *Evaluator) InFlight() int { return len(e.entries) }
 
-// Begin starts an entry whose effects are encoded onto dst.
+// Begin starts a new entry. Its encoded effects are appended to dst.
 func (e *Evaluator) Begin(dst []byte) {
 	e.begin()
 	e.effects, e.main = mvcc.NewEffects(dst), 0
@@ -127,7 +128,7 @@ func (e *Evaluator) Applied() {
 	e.entries = slices.Delete(e.entries, 0, 1)
 	many := len(done.keys.keys) > keptKeys || done.bulk
 	if many {
-		// This many keys would evict everything else from the cache, and a bulk delete invalidates it.
+		// Reset the cache. So many keys would evict everything else from it, and a bulk delete makes it stale.
 		e.w.heads.reset()
 	}
 	if done.bulk {
@@ -194,8 +195,8 @@ func (e *Evaluator) change(c *change) {
 // timeStep is the minimum interval between two recorded times, in milliseconds.
 const timeStep = 1000
 
-// recordTime records the current time in the entry, unless the last recorded time is recent and not
-// in the future.
+// recordTime records the current time in the entry, unless a time was recorded less than timeStep ago. If the
+// clock has gone backwards, it always records the time.
 func (e *Evaluator) recordTime() {
 	now := e.cfg.Time()
 	if now != 0 && (now >= e.told+timeStep || now < e.told) {

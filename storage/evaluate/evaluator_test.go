@@ -24,9 +24,9 @@ type bench struct {
 	entries  [][]byte
 	applied  uint64
 	panicked int
-	// taken counts the revisions that were taken.
+	// taken counts the revisions that were assigned to requests.
 	taken int
-	// meanwhile counts the calls of Config.Meanwhile; limit, if not 0, is Limits.Bytes.
+	// meanwhile counts the calls of Config.Meanwhile. limit, if not 0, is the value of Limits.Bytes.
 	meanwhile, limit int
 	// maxListed is Limits.Listed, and lease is the ID of the only lease that exists.
 	maxListed int
@@ -136,7 +136,7 @@ func TestPanicIsContained(t *testing.T) {
 	require.Equal(t, []string{"a=1@2", "b=2@3"}, b.keys())
 	require.EqualValues(t, 3, b.store.Revision())
 
-	// The next request does not see the lost key.
+	// The next request does not see the key that the failed request put.
 	results, errs = b.entry(&evaluate.DeleteRange{Key: []byte("lost")})
 	require.NoError(t, errs[0])
 	require.Zero(t, results[0].Deleted)

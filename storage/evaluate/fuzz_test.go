@@ -38,8 +38,8 @@ func FuzzEvaluate(f *testing.F) {
 	})
 }
 
-// choices is a random source that the fuzzer controls. The top byte of each number comes from data, until data
-// is used up.
+// choices is a random source that the fuzzer controls. The top byte of each number comes from the fuzzer's
+// input, until that input is used up.
 type choices struct {
 	data []byte
 	rest rand.Source
@@ -54,7 +54,7 @@ func (c *choices) Uint64() uint64 {
 	return v
 }
 
-// fuzzHistory is a script with a model beside it.
+// fuzzHistory runs the same requests against a script and against the reference model.
 type fuzzHistory struct {
 	t   *testing.T
 	src *choices
@@ -185,7 +185,7 @@ func (h *fuzzHistory) panic() {
 	t.Failure = append(t.Failure, (*evaluate.DeleteRange)(nil))
 	_, err := h.s.eval.Do(context.Background(), t)
 	if !errors.Is(err, evaluate.ErrInternal) {
-		// It failed before the panic.
+		// The request failed before it reached the op that panics.
 		require.Error(h.t, err)
 		require.Len(h.t, h.s.panicked, before)
 	}

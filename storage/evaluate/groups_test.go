@@ -29,7 +29,7 @@ func TestGroupsDataDriven(t *testing.T) {
 	})
 }
 
-// groupScript is several groups, each with its Evaluator and its entries in flight, and a MultiGroup.
+// groupScript holds several groups and a MultiGroup. Each group has an Evaluator and its entries in flight.
 type groupScript struct {
 	tb     testing.TB
 	table  *route.Table
@@ -202,7 +202,7 @@ func (s *groupScript) run(t *testing.T, d *datadriven.TestData) string {
 		s.revision = max(s.revision, s.shown)
 		return ""
 
-	// effective makes the last compaction effective.
+	// effective makes the last compaction take effect.
 	case "effective":
 		s.space.SetCompacted(s.compacted)
 		return ""
@@ -229,7 +229,7 @@ func (s *groupScript) group(t *testing.T, d *datadriven.TestData) *scriptGroup {
 	return s.groups[mvcc.GroupID(id)]
 }
 
-// do passes each line to the function one, and returns the answers.
+// do runs each line of input through the given function, and returns the answers.
 func (s *groupScript) do(
 	t *testing.T, input string, one func(context.Context, evaluate.Op) (evaluate.Result, error),
 ) string {
@@ -306,7 +306,8 @@ func TestPanicOverGroups(t *testing.T) {
 	require.Empty(t, s.multi.Seal(), "a batch is sealed once")
 }
 
-// A batch does not see an earlier batch that was never applied, sealed or not.
+// A batch does not see the changes of an earlier batch that was never applied, whether or not that batch was
+// sealed.
 func TestBatchIsGivenUp(t *testing.T) {
 	s := newGroupScript(t)
 	s.leases[7] = nil
@@ -435,7 +436,7 @@ func TestRangeUpToARevisionToCome(t *testing.T) {
 	s := newGroupScript(t)
 	events, pods := s.groups[2], s.groups[3]
 	pods.eval.Begin(nil)
-	_, err := pods.eval.Do(t.Context(), put("/r/pods/a", "1")) // 2, in flight: events cannot see it
+	_, err := pods.eval.Do(t.Context(), put("/r/pods/a", "1")) // Revision 2 stays in flight, so the events group cannot see it.
 	require.NoError(t, err)
 	events.eval.Begin(nil)
 	of := func(r evaluate.Range) *evaluate.Range {

@@ -2,8 +2,8 @@ package evaluate
 
 import "github.com/pebbledash/pebbledash/storage/mvcc"
 
-// headsBytes bounds each of the two generations of a heads cache: about 100,000
-// keys of the length that Kubernetes uses.
+// headsBytes limits the size of each of the two generations of a heads cache. It is enough for about 100,000
+// typical Kubernetes keys.
 const headsBytes = 16 << 20
 
 // headOverhead is the approximate memory of a cache entry without its key.

@@ -80,7 +80,7 @@ func TestRangesOfATransaction(t *testing.T) {
 	require.Empty(t, b.keys())
 }
 
-// TestLimit: a request that changes too much changes nothing, and takes no revision.
+// TestLimit checks that a request that exceeds Limits.Bytes has no effect, and takes no revision.
 func TestLimit(t *testing.T) {
 	b := newBench(t)
 	b.putMany()

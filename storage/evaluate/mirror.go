@@ -10,11 +10,12 @@ import (
 )
 
 var (
-	// ErrMirroring refuses writes while the cluster mirrors another one.
+	// ErrMirroring is returned for a write while the cluster mirrors another cluster.
 	ErrMirroring = errors.New("evaluate: another cluster is being mirrored")
-	// ErrNotMirroring refuses a Mirror while no migration is running.
+	// ErrNotMirroring is returned for a Mirror while no migration is running.
 	ErrNotMirroring = errors.New("evaluate: no cluster is being mirrored")
-	// ErrMirrorGap means that changes of the source are missing between the state and a Mirror.
+	// ErrMirrorGap means that a Mirror does not continue from the current revision: some changes of the
+	// source cluster are missing.
 	ErrMirrorGap = errors.New("evaluate: earlier changes of the source cluster have not been mirrored")
 )
 
@@ -26,12 +27,12 @@ var (
 type Mirror struct {
 	// After is the revision that precedes Revisions. The source has no changes between After and Revisions[0].
 	After int64
-	// Grants are leases to create, or to give a new TTL.
+	// Grants lists the leases to create. A lease that already exists gets the new TTL.
 	Grants []LeaseGrant
-	// Revisions is in increasing order.
+	// Revisions lists the source's revisions, in increasing order.
 	Revisions []MirrorRevision
-	// Revokes are the leases that were revoked or have expired. A lease that still has keys here is kept,
-	// because a later revision deletes them.
+	// Revokes lists the leases that were revoked or have expired at the source. A lease that still has keys
+	// in this cluster is kept, because a later revision will delete those keys.
 	Revokes []int64
 	// Compact is the source's compacted revision; 0 for none.
 	Compact int64
@@ -87,7 +88,8 @@ func (m *Mirror) Check() error {
 	return nil
 }
 
-// mayRun returns an error if op is not allowed in the current state of migration.
+// mayRun returns an error if op is not allowed during a migration and one is running, or if op requires a
+// migration and none is running.
 func (s *stage) mayRun(op Op) error {
 	mirroring := s.cfg.Mirroring != nil && s.cfg.Mirroring()
 	switch op.(type) {
@@ -106,7 +108,7 @@ func (s *stage) mayRun(op Op) error {
 // mirror evaluates a Mirror.
 func (r *request) mirror(ctx context.Context, m *Mirror, res *Result) error {
 	if r.s.cfg.NextAt == nil {
-		return ErrMultiGroup // All groups must be held.
+		return ErrMultiGroup // A Mirror needs exclusive access to all groups.
 	}
 	if err := m.Check(); err != nil {
 		return err

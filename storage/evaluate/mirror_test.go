@@ -14,7 +14,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/sim"
 )
 
-// mirror evaluates and applies a Mirror alone.
+// mirror evaluates a Mirror in a batch of its own, and applies it.
 func (s *groupScript) mirror(op *evaluate.Mirror) (evaluate.Result, []evaluate.GroupEffects, error) {
 	s.tb.Helper()
 	s.multi.Begin()
@@ -130,7 +130,7 @@ func version(sub int64, key string, create, number, of int64) evaluate.MirrorCha
 	return evaluate.MirrorChange{Sub: sub, Key: []byte(key), Value: []byte("x"), Create: create, Version: number, Lease: of}
 }
 
-// TestMirrorJumps: a compacted history has gaps between revisions and within them.
+// TestMirrorJumps mirrors a compacted history, in which some revisions and sub-revisions are missing.
 func TestMirrorJumps(t *testing.T) {
 	s := newGroupScript(t)
 	s.mirroring = true
@@ -150,7 +150,7 @@ func TestMirrorJumps(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, []int64{2, 5, 4, 7}, []int64{kv.CreateRevision, kv.ModRevision, kv.Version, kv.Lease})
 
-	// A lease that has keys is revoked only together with their deletion.
+	// A lease that still has keys is not revoked until the keys are deleted.
 	_, effects, err = s.mirror(&evaluate.Mirror{After: 12, Revokes: []int64{7}})
 	require.NoError(t, err)
 	require.Empty(t, effects)

@@ -14,14 +14,15 @@ type Space interface {
 	Router
 }
 
-// MultiGroup evaluates batches of requests over several groups, always including core. The groups
-// that a batch touches are held, with nothing in flight, until all its effects are applied. A
-// MultiGroup is not safe for concurrent use.
+// MultiGroup evaluates batches of requests that span several groups, always including core. The groups that a
+// batch touches are held until all its effects are applied: they have nothing in flight, and evaluate no
+// other requests. A MultiGroup is not safe for concurrent use.
 type MultiGroup struct {
 	stage
 	router  Router
 	effects []*building
-	// joined maps each lease whose groups the batch has changed to its new list of groups, without core.
+	// joined maps a lease to the groups other than core that have joined it. It has an entry only if the
+	// batch has changed that list.
 	joined map[int64][]mvcc.GroupID
 }
 
@@ -74,8 +75,8 @@ func (c *MultiGroup) Len() int {
 	return n
 }
 
-// Groups returns the groups other than core that take part in a lease, after the requests evaluated
-// so far. The caller must not modify the result.
+// Groups returns the groups other than core that have joined a lease, including the effects of the requests
+// evaluated so far. The caller must not modify the result.
 func (c *MultiGroup) Groups(id int64) []mvcc.GroupID {
 	if groups, ok := c.joined[id]; ok {
 		return groups
@@ -147,10 +148,10 @@ func (c *MultiGroup) at(p *building, main int64) {
 	}
 }
 
-// jump implements scope. Core records revisions without changes.
+// jump implements scope. A revision without changes is recorded in the core group.
 func (c *MultiGroup) jump(main int64) { c.at(c.of(mvcc.CoreGroup), main) }
 
-// join records in core that g takes part in a lease, unless it already does.
+// join records in core that group g has joined a lease, unless g has joined it before.
 func (c *MultiGroup) join(id int64, g mvcc.GroupID) {
 	before := c.Groups(id)
 	if slices.Contains(before, g) {

@@ -4,9 +4,9 @@ import "github.com/pebbledash/pebbledash/storage/mvcc"
 
 // Router maps keys to groups. *route.Table implements it.
 type Router interface {
-	// Of returns the owner of a key.
+	// Of returns the group that owns key.
 	Of(key []byte) mvcc.GroupID
-	// Touches returns the owners of a span's keys.
+	// Touches returns the groups that own keys in span.
 	Touches(span mvcc.Span) mvcc.GroupSet
 }
 
@@ -39,7 +39,7 @@ func needs(op Op, r Router) (groups mvcc.GroupSet) {
 	case *Range:
 		return touches(r, op.Key, op.End)
 	case *Mirror:
-		return r.Touches(mvcc.SpanOf([]byte{0}, []byte{0})) // All groups are held.
+		return r.Touches(mvcc.SpanOf([]byte{0}, []byte{0})) // A Mirror needs all groups.
 	case *Txn:
 		for i := range op.Compare {
 			groups |= touches(r, op.Compare[i].Key, op.Compare[i].End)

@@ -21,18 +21,18 @@ type version struct {
 	entry uint64
 }
 
-// overlay holds the newest version of each key in flight, on top of the applied state. It covers
-// all unapplied changes. It may also hold a version that was just applied, which equals the
-// store's.
+// overlay holds the newest version of each key that an entry in flight changes. It takes precedence over the
+// applied state, and covers all unapplied changes. It may also hold a version that was just applied, and so
+// is also in the store.
 type overlay struct {
 	keys map[string]*version
-	// attached indexes keys by the lease of their version.
+	// attached maps each lease to the keys whose version in the overlay is attached to it.
 	attached map[int64]map[string]struct{}
 	// leases holds the grants and revocations in flight.
 	leases map[int64]leaseInFlight
-	// records holds the new versions of the tables changed in flight.
+	// records holds the new version of each table of records that an entry in flight changes.
 	records map[string]recordsInFlight
-	// bulk holds the BulkDeletes in flight. They hide older versions in keys.
+	// bulk holds the BulkDeletes in flight. They hide older versions in the keys map.
 	bulk []bulkInFlight
 }
 
@@ -71,7 +71,7 @@ func (o *overlay) remove(key string) {
 	delete(o.keys, key)
 }
 
-// detach removes a key from attached.
+// detach removes key from the index o.attached.
 func (o *overlay) detach(key string) {
 	if len(o.attached) == 0 {
 		return
@@ -86,8 +86,8 @@ func (o *overlay) detach(key string) {
 	}
 }
 
-// keptKeys is the size up to which maps and slices are reused. Clearing a map takes time
-// proportional to its peak size.
+// keptKeys is the maximum number of keys for which a map or slice is reused. Larger ones are discarded,
+// because clearing a map takes time proportional to its peak size.
 const keptKeys = 16 << 10
 
 func (o *overlay) reset() {
@@ -103,15 +103,16 @@ func (o *overlay) reset() {
 type working struct {
 	state State
 	heads heads
-	// over holds the changes in flight, and entries holds their entries. The last entry is still being built.
+	// over holds the changes in flight. entries lists the log entries that contain them; the last one is
+	// still being built.
 	over    *overlay
 	entries *[]entry
 	own     map[string]*version
-	// changed lists the keys of own.
+	// changed lists the keys that the request itself has changed.
 	changed keyRuns
 	// bulk are the request's own BulkDeletes.
 	bulk []*mvcc.BulkDelete
-	// gone is the tombstone that unapplied returns for a version that a BulkDelete has deleted.
+	// gone is the tombstone that working.unapplied returns in place of a version that a BulkDelete has deleted.
 	gone *version
 }
 
@@ -222,7 +223,7 @@ type merged struct {
 	baseKey  []byte
 	baseOK   bool
 	baseRead bool
-	// current is the unapplied version at the cursor, or nil if the cursor is on base.
+	// current is the unapplied version at the cursor, or nil if the current key comes from base.
 	current    *version
 	currentKey []byte
 	err        error
@@ -255,7 +256,7 @@ func (m *merged) Next() bool {
 			return true
 		}
 		if order == 0 {
-			m.baseRead = false // the store's version is hidden
+			m.baseRead = false // Skip the store's version, which the unapplied one replaces.
 		}
 		key := m.over[0]
 		m.over = m.over[1:]

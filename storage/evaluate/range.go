@@ -37,8 +37,8 @@ func (s snapshot) scan(ctx context.Context, span mvcc.Span) (mvcc.Cursor, error)
 func (s snapshot) knownCount(span mvcc.Span) (int64, bool) { return s.state.KnownCount(span, s.rev) }
 func (s snapshot) noteCount(span mvcc.Span, n int64)       { s.state.NoteCount(span, s.rev, n) }
 
-// at returns the snapshot for a Range at revision rev, where head is the current revision. The checks are in etcd's
-// order.
+// at returns the snapshot for a Range at revision rev, where head is the current revision. It checks rev in
+// the same order as etcd.
 func at(state Reader, rev, head int64) (snapshot, error) {
 	switch {
 	case rev > head:
@@ -61,28 +61,30 @@ func Read(ctx context.Context, state Reader, head int64, r *Range) (Result, erro
 	return res, err
 }
 
-// MaxExcess is the maximum overestimate of Extent.Bytes per key.
+// MaxExcess is the maximum number of bytes per key by which Extent.Bytes overestimates the size.
 const MaxExcess = 5
 
 // Extent is the size of a range's result.
 type Extent struct {
 	// Revision is the revision of the result.
 	Revision int64
-	// Keys is the number of keys that will be passed to Take. Bytes is an upper bound of their size as protobuf fields
-	// with one-byte tags. Count is the result's count.
+	// Keys is the number of keys that will be passed to Walk.Take. Bytes is an upper bound on their size as
+	// protobuf fields with one-byte tags. Count is the value of Result.Count.
 	Keys, Bytes, Count int64
 }
 
 // Walk holds the callbacks that receive the keys of a range.
 type Walk struct {
-	// Begin, if set, receives the extent before the first key. That costs an extra scan.
+	// Begin, if set, is called with the size of the result before the first call of Take. Setting it costs an
+	// extra scan.
 	Begin func(Extent) error
 	// Take receives one key. kv and its bytes are valid only during the call.
 	Take func(kv *mvccpb.KeyValue) error
 }
 
-// Stream is like Read, but passes the keys to w one by one, in ascending order. An error from w ends it. The result has
-// the count and no keys. REQUIRES: r has no sort and no revision filters.
+// Stream is like Read, but passes the keys to w one by one, in ascending order. It stops if w returns an
+// error. The Result contains the count but no keys.
+// REQUIRES: r has no sort and no revision filters.
 func Stream(ctx context.Context, state Reader, head int64, r *Range, w *Walk) (Result, error) {
 	res := Result{Revision: head}
 	src, err := at(state, r.Revision, head)
@@ -207,8 +209,9 @@ func runGet(src source, r *Range) (Result, error) {
 	return res, nil
 }
 
-// collect reads the keys of a range. It returns ErrAnswerTooLong if they exceed most bytes, unless most is 0 or
-// the range is sorted or filtered. As in etcd, a sort or a filter reads all keys before the limit applies.
+// collect reads the keys of a range. It returns ErrAnswerTooLong if their size in bytes exceeds most. That
+// check is skipped if most is 0, or if the range is sorted or filtered. As in etcd, a sorted or filtered
+// range reads all keys before r.Limit applies.
 func collect(src source, cur mvcc.Cursor, span mvcc.Span, r *Range, most int) (Result, error) {
 	// etcd sorts by a target other than the key even if no order is given.
 	sorted := r.SortTarget != SortByKey || r.SortOrder == SortDescend
@@ -262,8 +265,8 @@ func collect(src source, cur mvcc.Cursor, span mvcc.Span, r *Range, most int) (R
 	return res, nil
 }
 
-// countFrom returns the number of keys in span, and caches the count for the next page. cur has returned n keys, ending
-// with last. countFrom ends the scan.
+// countFrom returns the number of keys in span, and caches the count for the next page. cur must have
+// returned n keys already, and last is the last of them. countFrom may exhaust cur.
 func countFrom(src source, cur mvcc.Cursor, span mvcc.Span, n int64, last []byte) (int64, error) {
 	total, known := src.knownCount(span)
 	if !known {

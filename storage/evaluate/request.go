@@ -148,8 +148,8 @@ type Result struct {
 	// otherwise the store's revision when the op was evaluated.
 	Revision int64
 
-	// KVs, More and Count answer a Range. The KeyValues belong to the caller;
-	// their bytes may be shared and must not be changed.
+	// KVs, More and Count are set for a Range. The KeyValues belong to the caller, but their bytes may be
+	// shared and must not be changed.
 	KVs   []*mvccpb.KeyValue
 	More  bool
 	Count int64
@@ -165,7 +165,7 @@ type Result struct {
 	Succeeded bool
 	Responses []Result
 
-	// TTL answers a LeaseGrant, in seconds. It is at least Config.MinTTL.
+	// TTL is the TTL that a LeaseGrant granted, in seconds. It is at least Config.MinTTL.
 	TTL int64
 }
 

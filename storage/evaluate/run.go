@@ -96,7 +96,7 @@ func (r *request) put(p *Put, res *Result) error {
 	if !ok {
 		before = mvcc.Head{}
 		if p.IgnoreValue || p.IgnoreLease {
-			return ErrKeyNotFound // deleted by the same transaction
+			return ErrKeyNotFound // The same transaction has deleted the key.
 		}
 	}
 	v := &version{value: value, head: mvcc.Head{Create: before.Create, Version: before.Version + 1, Lease: p.Lease}}
@@ -134,7 +134,7 @@ func (r *request) deleteRange(d *DeleteRange, res *Result) error {
 func (r *request) list(d *DeleteRange) ([]*mvccpb.KeyValue, error) {
 	span := mvcc.SpanOf(d.Key, d.End)
 	if most := r.mayList(); most >= 0 && !d.PrevKV {
-		kvs, err := []*mvccpb.KeyValue(nil), errMany // On a retry, the keys are known to be too many.
+		kvs, err := []*mvccpb.KeyValue(nil), errMany // A retry already knows that there are too many keys.
 		if countsOf(r.ctx) == nil {
 			kvs, err = r.listSome(&boundedContext{r.scanContext(), maxDeadSteps}, d, span, most)
 		}
@@ -245,8 +245,8 @@ func (r *request) readRange(g *Range, res *Result) error {
 	return nil
 }
 
-// limited is a range with revision filters that must be applied later, because the request's own versions still
-// have a provisional revision.
+// limited is a range whose revision filters must be applied later, because the versions that the request
+// writes have only a provisional revision so far.
 type limited struct {
 	op  *Range
 	res *Result
@@ -335,13 +335,13 @@ func (r *request) someLeaseKeys(id int64) ([][]byte, error) {
 	case most < 0:
 		return r.leaseKeys(r.scanContext(), id, most)
 	case countsOf(r.ctx) != nil:
-		return nil, errMany // On a retry, the keys are known to be too many.
+		return nil, errMany // A retry already knows that there are too many keys.
 	default:
 		return r.leaseKeys(&boundedContext{r.scanContext(), maxDeadSteps}, id, most)
 	}
 }
 
-// leaseKeys returns the keys of a lease, or errMany if there are more than most. If most is -1, there is no limit.
+// leaseKeys returns the keys of a lease, or errMany if their number exceeds most. If most is -1, there is no limit.
 func (r *request) leaseKeys(ctx context.Context, id int64, most int) ([][]byte, error) {
 	w := &r.s.w
 	keys, err := r.s.state.AttachedKeys(ctx, id, most+1)

@@ -6,8 +6,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// keyRuns holds keys in the order of their changes. A range delete or a revocation adds a sorted
-// run, which a binary search can query.
+// keyRuns holds keys in the order in which they were changed, as a sequence of sorted runs. A range delete or
+// a revocation adds one long run, which allows a binary search.
 type keyRuns struct {
 	keys []string
 	// starts holds the index at which each sorted run begins.
@@ -21,7 +21,7 @@ func (k *keyRuns) add(key string) {
 	k.keys = append(k.keys, key)
 }
 
-// reset empties k. It keeps the memory if that is small.
+// reset empties k. It reuses the slices unless they are large.
 func (k *keyRuns) reset() {
 	if len(k.keys) > keptKeys {
 		*k = keyRuns{}

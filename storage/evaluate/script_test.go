@@ -29,7 +29,7 @@ func TestDataDriven(t *testing.T) {
 	})
 }
 
-// script is an Evaluator, a store, and the entries between them.
+// script holds an Evaluator, a store, and the entries that are evaluated but not yet applied.
 type script struct {
 	tb    testing.TB
 	db    *engine.DB
@@ -301,7 +301,7 @@ func (p *parser) op() evaluate.Op {
 	}
 }
 
-// list parses a list such as { a; b }, and calls the function one for each element.
+// list parses a list such as { a; b }, and calls the given function for each element.
 func (p *parser) list(one func()) {
 	p.t.Helper()
 	require.Equal(p.t, "{", p.next())

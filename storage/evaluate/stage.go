@@ -13,14 +13,14 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// Reader is a state that is immutable at the revisions that are read. *mvcc.Store and
-// *keyspace.Space implement it. The caller must not modify the KeyValues that it and its cursors
-// return.
+// Reader reads a state at revisions that no longer change. *mvcc.Store and *keyspace.Space implement it. The
+// caller must not modify the KeyValues that a Reader or its cursors return.
 type Reader interface {
 	// Get returns the key at revision rev, or nil if it does not exist.
 	Get(key []byte, rev int64) (*mvccpb.KeyValue, error)
 	Scan(ctx context.Context, span mvcc.Span, rev int64) (mvcc.Cursor, error)
-	// KnownCount and NoteCount cache the count from one page of a list for the next.
+	// KnownCount and NoteCount read and write a cache of key counts, so that the next page of a list need not
+	// count the keys again.
 	KnownCount(span mvcc.Span, rev int64) (int64, bool)
 	NoteCount(span mvcc.Span, rev, n int64)
 	Compacted() int64
@@ -35,7 +35,8 @@ type State interface {
 	Head(key []byte) (mvcc.Head, bool, error)
 	Latest(key []byte) (*mvccpb.KeyValue, error)
 	ScanLatest(ctx context.Context, span mvcc.Span) (*mvcc.Scanner, error)
-	// AttachedKeys returns up to most keys of a lease, in order, or all if most is 0.
+	// AttachedKeys returns the keys that are attached to a lease, in order. most limits their number; 0 means
+	// no limit.
 	AttachedKeys(ctx context.Context, id int64, most int) ([][]byte, error)
 	// StoresOf returns the stores that hold the keys of a span, in key order.
 	StoresOf(span mvcc.Span) []mvcc.Segment
@@ -54,16 +55,16 @@ type scope interface {
 	grow(bytes int)
 	// jump advances the revision to main without a change.
 	jump(main int64)
-	// core returns the destination of effects that are not about keys.
+	// core returns the buffer for effects on leases, compaction and records.
 	core() *mvcc.Effects
-	// revoked is called after the effect of a revocation.
+	// revoked is called after the effect that revokes the lease has been encoded.
 	revoked(lease int64)
 	// takesPart reports whether keys of a group may be attached to the lease.
 	takesPart(lease int64, group mvcc.GroupID) bool
 }
 
-// stage evaluates requests one after another. It holds the applied state, the changes in flight,
-// and those of the entry being built.
+// stage evaluates requests one after another. It holds the applied state, the changes in flight, and the
+// changes of the entry being built.
 type stage struct {
 	cfg   Config
 	state State
@@ -73,14 +74,17 @@ type stage struct {
 	// keys.
 	steps, pace int
 	scope       scope
-	// limits are those of the entry that is being built.
+	// limits applies to the requests of the entry being built.
 	limits Limits
 
 	overlay overlay
 	w       working
 	// newest is the greatest revision that was applied, or assigned by this stage. For a MultiGroup it covers
-	// only revisions that clients may see, and base is the greatest revision that any group had applied at
-	// Begin. compact is the revision of the last compaction that this stage evaluated, or 0.
+	// only revisions that clients may see.
+	//
+	// base is set only for a MultiGroup. It is the greatest revision that any group had applied at Begin.
+	//
+	// compact is the revision of the last compaction that this stage evaluated, or 0.
 	newest, base, compact int64
 	// entries holds the entries in flight, followed by the entry being built. number is the number of the last
 	// entry.
@@ -129,11 +133,11 @@ func (s *stage) begin() {
 	}
 }
 
-// keptChanges is the capacity up to which stage.changes is reused.
+// keptChanges is the maximum capacity of a stage.changes buffer that is reused.
 const keptChanges = 128
 
-// defaultPace is the number of keys between two calls of Config.Meanwhile. That many keys take a fraction of a
-// millisecond.
+// defaultPace is the number of keys processed between two calls of Config.Meanwhile. Processing them takes a
+// fraction of a millisecond.
 const defaultPace = 256
 
 // SetPace sets the number of keys between two calls of Config.Meanwhile.
@@ -199,10 +203,10 @@ func (s *stage) Do(ctx context.Context, op Op) (Result, error) {
 	return res, nil
 }
 
-// forget returns the buffer of the request's changes to the stage.
+// forget clears the request's changes, and hands their buffer back to the stage for reuse.
 func (r *request) forget() {
 	if cap(r.changes) > keptChanges {
-		r.changes = r.s.changes[:cap(r.s.changes)] // Keep the small buffer, which still holds the first changes.
+		r.changes = r.s.changes[:cap(r.s.changes)] // Drop the grown buffer, and reuse the original one.
 	}
 	clear(r.changes)
 	r.s.changes = r.changes[:0]
@@ -239,9 +243,9 @@ func (c *change) renumber(from, to int64) {
 	}
 }
 
-// settle sets the final revisions in an answer. The ops of a transaction that precede its first change report
-// revision r.main-1, as they would with a single group. The revisions between r.head and r.main belong to other
-// groups, and a caller that sees r.main may see them too.
+// settle sets the final revisions in an answer. If an op of a transaction runs before the transaction's first
+// change, it reports revision r.main-1, as it would with a single group. That is safe: the revisions between
+// r.head and r.main belong to other groups, and a caller that sees r.main may see them too.
 func (r *request) settle(res *Result, assumed int64) {
 	switch {
 	case res.Revision == assumed:
@@ -270,16 +274,16 @@ func renumber(kvs []*mvccpb.KeyValue, from, to int64) {
 	}
 }
 
-// request is a request under evaluation. It collects changes, which commit then adds to the entry
-// and the overlay together.
+// request is a request under evaluation. It collects its changes, and commit then adds all of them to the
+// entry and to the overlay.
 type request struct {
 	s   *stage
 	ctx context.Context
-	// head and compacted are the current and the compacted revision as the request sees them.
+	// head is the current revision as the request sees it. compacted is the compacted revision that it sees.
 	head, compacted int64
-	// main is the request's own revision, or 0 before its first change. Until takeRevision it is
-	// provisional, and greater than every revision that the request can see. A Mirror has none,
-	// because its changes carry their own.
+	// main is the request's own revision, or 0 before its first change. Until takeRevision it is provisional,
+	// and greater than every revision that the request can see. A Mirror leaves it at 0, because each
+	// mirrored change already has a revision.
 	main int64
 	// last is the revision that a Mirror jumps to, 0 for none.
 	last    int64
@@ -301,13 +305,13 @@ type request struct {
 	counts Counts
 	// deleted is the tombstone that all the request's deletions share.
 	deleted *version
-	// before and after hold the effects on leases, compaction and records that precede and follow
-	// the changes of keys.
+	// before holds the effects to write before the changes of keys, and after holds those to write
+	// afterwards. They concern leases, compaction and records.
 	before, after []func(*mvcc.Effects)
 	// leases maps the granted leases to true, and the revoked ones to false.
 	leases  map[int64]bool
 	compact int64
-	// table and version are the changed table of records, if any, and its new version.
+	// table is the table of records that the request changes, if any. version is the table's new version.
 	table   string
 	version int64
 }
@@ -354,7 +358,7 @@ func (r *request) evaluate(op Op) (res Result, err error) {
 	return res, err
 }
 
-// gone returns the request's tombstone.
+// gone returns the tombstone that all deletions of the request share.
 func (r *request) gone() *version {
 	if r.deleted == nil {
 		r.deleted = &version{deleted: true}
@@ -392,7 +396,7 @@ func (r *request) commit() {
 	if n := len(r.changes); n > 0 {
 		s.take(in, r.changes[0].main, r.changes[n-1].main)
 		if n > 1 {
-			s.scope.grow(r.size) // Not for a single change: append is cheaper, because it does not zero the memory.
+			s.scope.grow(r.size) // Skip this for a single change, where append is cheaper: it does not zero memory.
 		}
 	}
 	for i := range r.changes {
@@ -489,7 +493,7 @@ func (r *request) add(c change) {
 // changeBytes returns the approximate encoded size of a change.
 func changeBytes(key, value []byte) int { return 24 + len(key) + len(value) }
 
-// lease records that the request grants a lease or, if there is false, revokes it.
+// lease records that the request grants or revokes a lease. The last argument is true for a grant.
 func (r *request) lease(id int64, there bool) {
 	if r.leases == nil {
 		r.leases = map[int64]bool{}

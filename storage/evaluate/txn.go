@@ -15,8 +15,8 @@ import (
 // run on the state before the transaction. Then every op of the chosen branches is checked, so that
 // nothing can fail halfway. Finally the ops run in order, each seeing the earlier ones.
 
-// branches records which branch a transaction takes. nested holds the same for each transaction nested in that
-// branch, in order.
+// branches records which branch a transaction takes. Its nested field has one element for each transaction
+// nested in that branch, in order.
 type branches struct {
 	succeeded bool
 	nested    []branches
@@ -88,7 +88,7 @@ func (r *request) txn(t *Txn, res *Result) error {
 	return nil
 }
 
-// holds reports whether a condition holds. Most conditions need only the head of one key.
+// holds reports whether the comparison c is true. Most comparisons need only the metadata of one key.
 func (r *request) holds(c *Compare) (bool, error) {
 	if len(c.End) == 0 && c.Target != CompareValue {
 		h, ok, err := r.s.w.head(c.Key)
@@ -144,8 +144,8 @@ func (r *request) runTxn(t *Txn, b *branches, res *Result) error {
 	return nil
 }
 
-// holds reports whether a condition holds in src. head reads a key without its value, which is
-// cheaper.
+// holds reports whether the comparison c is true in src. The function head must read a key without its value,
+// which is cheaper than src.get.
 func holds(ctx context.Context, src source, head func([]byte) (mvcc.Head, bool, error), c *Compare) (bool, error) {
 	if len(c.End) == 0 && c.Target != CompareValue {
 		h, ok, err := head(c.Key)
@@ -225,8 +225,8 @@ func relation(order int, want CompareResult) bool {
 	return true
 }
 
-// ReadTxn answers a transaction that contains only Ranges, at any depth, from the state at revision
-// head. The requirements on head are those of Read.
+// ReadTxn answers a transaction that contains only Ranges, at any depth, from the state at revision head.
+// head must meet the same requirements as for Read.
 func ReadTxn(ctx context.Context, state Reader, head int64, t *Txn) (Result, error) {
 	src := snapshot{state, head}
 	b, err := decide(t, func(c *Compare) (bool, error) {
@@ -272,7 +272,7 @@ func readTxn(ctx context.Context, state Reader, head int64, t *Txn, b *branches,
 	return nil
 }
 
-// DeletesRanges reports whether a request may delete any number of keys.
+// DeletesRanges reports whether a request may delete an unbounded number of keys.
 func DeletesRanges(op Op) bool {
 	switch op := op.(type) {
 	case *DeleteRange:

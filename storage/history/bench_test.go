@@ -131,7 +131,7 @@ func BenchmarkVersions(b *testing.B) {
 	}
 }
 
-// openLarge returns an empty on-disk store, its database, and the configuration of a history beside it.
+// openLarge returns an empty on-disk store, its database, and a configuration for its history.
 func openLarge(b *testing.B, now clock.Clock) (*engine.DB, *mvcc.Store, history.Config) {
 	b.Helper()
 	dir := b.TempDir()

@@ -10,7 +10,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// Interval is the revisions (From, To] of a group. Since is the approximate time of revision From.
+// Interval is a range (From, To] of a group's revisions. Since is the approximate time of revision From.
 type Interval struct {
 	From, To int64
 	Since    time.Time
@@ -26,9 +26,10 @@ func contains(all []Interval, rev int64) bool {
 	return false
 }
 
-// A 'c' row is an interval of changes whose replaced versions are all kept, here or in the state. The key
-// has From, and the value has To and Since. The intervals of a group do not touch. Versions in a gap were
-// deleted while the history was off or had failed, or before this member received a snapshot.
+// A 'c' row records an interval of revisions whose replaced versions are all kept, in the history or in the
+// state. The row's key holds From, and its value holds To and Since. The intervals of a group are never
+// adjacent. The versions in a gap between intervals were deleted while the history was off or had failed, or
+// before this member received a snapshot.
 
 func intervalKey(g mvcc.GroupID, from int64) []byte {
 	key := binary.BigEndian.AppendUint16([]byte{tableCoverage}, uint16(g))
@@ -71,7 +72,8 @@ func readIntervals(db *engine.DB) (intervals, error) {
 	return all, err
 }
 
-// cover adds an interval to those of a group, merges adjacent ones, and writes the difference to the batch.
+// cover adds an interval to a group's intervals, and merges adjacent ones. It returns the new list, and
+// writes the changed rows to the batch.
 func cover(batch *engine.Batch, g mvcc.GroupID, have []Interval, more Interval) ([]Interval, error) {
 	var out []Interval
 	add := true

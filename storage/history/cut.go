@@ -17,7 +17,8 @@ import (
 // writes. Such a slot is cut instead: the versions that were replaced up to some revision are deleted, and the
 // newer ones stay.
 
-// isLarge reports whether a slot of n bytes is too large to delete whole, given the limit most.
+// isLarge reports whether a slot of n bytes is too large to delete whole. most is the size limit that applies
+// to the slot.
 func isLarge(n, most int64) bool { return n > most/4 }
 
 // afterCut returns the target size after a cut. It is well below the limit so that cuts are rare, because a cut
@@ -27,7 +28,7 @@ func afterCut(most int64) int64 { return most - most/4 }
 // cut describes the partial deletion of a slot.
 type cut struct {
 	slot slot
-	// class is the class of the versions, or -1 for all.
+	// class is the class whose versions are cut, or -1 for all classes.
 	class int
 	// keep is the approximate number of bytes to keep on disk.
 	keep int64
@@ -113,8 +114,9 @@ func (a *Store) noteCut(c *cut, rev int64, until time.Time) error {
 	})
 }
 
-// deleteReplaced deletes the versions that were replaced up to a revision. It deletes each key's newest
-// version last, because that may be a tombstone. Otherwise a crash could make the key seem to exist.
+// deleteReplaced deletes the versions that were replaced at or before rev. It deletes the newest version of
+// each key last, because that version may be a tombstone. A crash after deleting only the tombstone would
+// make the key seem to exist.
 func (a *Store) deleteReplaced(ctx context.Context, in engine.Range, rev int64) error {
 	var keys [][]byte
 	var newest replacedRow
@@ -159,7 +161,8 @@ type replacedRow struct {
 	key  []byte // the engine key
 	size int64
 	rev  mvcc.Revision
-	// by is the revision that replaced the version, or a later one. For a tombstone it is its own revision.
+	// by is the revision that replaced the version, or an upper bound on that revision. For a tombstone it is
+	// the tombstone's own revision.
 	by int64
 }
 
@@ -194,7 +197,7 @@ func (a *Store) replaced(ctx context.Context, in engine.Range, fn func(*replaced
 		if err != nil {
 			return err
 		}
-		// Read the state outside of a.do, whose function may outlive the call.
+		// Read the state outside a.do, because a function passed to a.do may still be running after a.do returns.
 		if err := a.findReplacing(&last, rows); err != nil {
 			return err
 		}
@@ -213,8 +216,8 @@ func (a *Store) replaced(ctx context.Context, in engine.Range, fn func(*replaced
 	return nil
 }
 
-// rows reads a batch of rows, and sets by for tombstones. next is the start of the next batch, or nil at the
-// end.
+// rows reads a batch of rows, and sets the by field of tombstones. next is the first key of the next batch,
+// or nil at the end.
 func (a *Store) rows(lower, upper []byte) (rows []replacedRow, next []byte, err error) {
 	it, err := a.db.NewIter(&engine.IterOptions{LowerBound: lower, UpperBound: upper})
 	if err != nil {
@@ -259,8 +262,8 @@ func (a *Store) findReplacing(last *replacedRow, rows []replacedRow) error {
 		case bytes.Equal(key, before):
 			row.by = last.rev.Main
 		default:
-			// The replacing version is in the state or in a later slot. In the latter case the state has an
-			// even newer version, whose revision serves as an upper bound.
+			// The replacing version is in the state or in a later slot. If it is in a later slot, the state
+			// has an even newer version, whose revision serves as an upper bound.
 			newest, of = append(newest, mvcc.KeyRevision{Key: key, Rev: row.rev}), append(of, row)
 		}
 		last, before = row, key
@@ -312,11 +315,11 @@ func (a *Store) latestTimeUpTo(rev int64) (t time.Time, err error) {
 	return t, nil
 }
 
-// sizes is a histogram of bytes by replacing revision. It widens its buckets when there are more than
-// mostSizes.
+// sizes is a histogram of the bytes of versions, bucketed by the revision that replaced them. It widens its
+// buckets when their number exceeds mostSizes.
 type sizes struct {
-	of map[int64]int64 // by revision >> shift
-	// later counts the bytes whose replacing revision is unknown, and all counts all bytes.
+	of map[int64]int64 // bytes per bucket, keyed by revision >> shift
+	// later counts the bytes whose replacing revision is unknown. all is the total number of bytes.
 	later, all int64
 	// last is the greatest known replacing revision.
 	last  int64

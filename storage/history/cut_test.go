@@ -133,7 +133,7 @@ func (m *member) storm(n int) {
 	m.scrub(1000, nil)
 }
 
-// TestCutWhereClocksDiffer uses times that often go back.
+// TestCutWhereClocksDiffer cuts a slot in which the times of revisions often go backwards.
 func TestCutWhereClocksDiffer(t *testing.T) {
 	h := newTimeline(7)
 	m := newMember(t, h, func(cfg *history.Config) { cfg.Limits.MaxBytes = 100 << 10 })
@@ -165,7 +165,7 @@ func TestNoCut(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			m := newMember(t, newTimeline(8), nil)
 			m.storm(1000)
-			require.NoError(t, m.state.Flush()) // Otherwise the log replays everything.
+			require.NoError(t, m.state.Flush()) // Flush, or the restart would replay the whole log.
 			m.close()
 			m.cfg.FS, m.cfg.Limits.MaxBytes = &smallDisk{FS: m.fs, left: left}, 300<<10
 			if name == "bad sectors" {

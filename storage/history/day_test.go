@@ -126,7 +126,7 @@ func (d *today) pod(namespace, app, hash string) *corev1.Pod {
 	return p
 }
 
-// replace replaces a pod. Both pods go through all their states.
+// replace replaces a pod with a new one, and writes each state that the two pods go through.
 func (d *today) replace(old, p *corev1.Pod) {
 	key := func(p *corev1.Pod) string { return "/registry/pods/" + p.Namespace + "/" + p.Name }
 	d.put(key(p), "Pod", p)
@@ -178,7 +178,7 @@ func BenchmarkDay(b *testing.B) {
 		for i := range images {
 			images[i] = corev1.ContainerImage{Names: []string{"registry.example.com/shop/app@sha256:" + d.id() + d.id()}, SizeBytes: d.rng.Int64N(1 << 30)}
 		}
-		// Every five minutes each node reports, and some deployments are updated.
+		// Every five minutes each node reports its status, and some deployments are updated.
 		const steps = 24 * 12
 		for step := range steps {
 			for n := range nodes {

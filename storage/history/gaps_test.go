@@ -15,8 +15,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// checkCovered checks that the history has every version that a covered change has replaced. It returns the
-// number of missing versions outside the coverage.
+// checkCovered checks that the history has every version that was replaced within its covered intervals. It
+// returns the number of versions that are missing outside those intervals.
 func (m *member) checkCovered() (missing int) {
 	m.t.Helper()
 	there := m.read(all, time.Time{}, always, true)
@@ -35,7 +35,7 @@ func (m *member) checkCovered() (missing int) {
 	return missing
 }
 
-// TestBegunLater checks that a history does not claim versions that were deleted before it existed.
+// TestBegunLater checks that a history does not claim to cover versions that were deleted before it was created.
 func TestBegunLater(t *testing.T) {
 	h := newTimeline(1)
 	m := newMember(t, h, nil)
@@ -47,7 +47,7 @@ func TestBegunLater(t *testing.T) {
 		m.apply()
 		m.scrub(5, nil)
 		if m.checkCovered() == 0 {
-			require.NoError(t, m.state.Flush()) // Otherwise the log replays everything.
+			require.NoError(t, m.state.Flush()) // Flush, or the restart would replay the whole log.
 			m.close()
 			require.NoError(t, m.fs.RemoveAll("history"))
 			m.open()
@@ -57,7 +57,8 @@ func TestBegunLater(t *testing.T) {
 	require.Len(t, m.history.Covered(mvcc.CoreGroup), 1)
 }
 
-// TestPartFails loses one part of a long revision. The later parts must not mark the revision as covered.
+// TestPartFails makes the history lose one part of a revision that is scrubbed in several parts. The later
+// parts must not mark the revision as covered.
 func TestPartFails(t *testing.T) {
 	h := newTimeline(1)
 	m := newMember(t, h, nil)
@@ -143,7 +144,7 @@ func TestLimitsChange(t *testing.T) {
 	for i, limits := range []map[string]history.Limits{
 		{"secrets": {}, "pods": short}, {"nodes": long}, {"secrets": long, "pods": long}, {}, {"nodes": {}, "pods": long}, {"nodes": long},
 	} {
-		require.NoError(t, m.state.Flush()) // Otherwise the log replays everything.
+		require.NoError(t, m.state.Flush()) // Flush, or the restart would replay the whole log.
 		m.close()
 		m.cfg.Resources = limits
 		m.open()

@@ -9,14 +9,14 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// Keep makes the scrubs of a group's store pass versions to the history before they delete them.
+// Keep makes the scrubs of a group's store pass each version to the history before deleting it.
 // REQUIRES: no scrub has run yet.
 func (a *Store) Keep(g mvcc.GroupID, store *mvcc.Store) {
 	a.stores = append(a.stores, store)
 	store.SetKeeper(&keeper{a: a, group: g, store: store})
 }
 
-// keeper writes the versions from scrubs straight to tables. It holds none in memory.
+// keeper writes the versions that a scrub passes to it directly to tables. It does not buffer them in memory.
 type keeper struct {
 	a     *Store
 	group mvcc.GroupID
@@ -28,7 +28,7 @@ type keeper struct {
 	covered  []Interval
 	// err is the first error of this scrub. Once it is set, no more versions are kept.
 	err error
-	// missing is the last revision whose replaced versions may be deleted without a copy here.
+	// missing is the last revision whose replaced versions may have been deleted without a copy in the history.
 	missing int64
 	// slot is the slot of the current batch, and next is the lowest slot that a later batch may use. now is the
 	// slot in which the scrub began.
@@ -46,13 +46,14 @@ func (k *keeper) Begin(from, to int64) {
 	}
 	*k = keeper{
 		a: a, group: k.group, store: k.store, from: from, to: to, covered: a.Covered(k.group), err: a.checkSpace(),
-		// An earlier scrub may have deleted past from, possibly while the history was off.
+		// An earlier scrub may have deleted versions beyond the start of this round, possibly while the
+		// history was off.
 		missing: max(k.missing, k.store.Scrubbed()), now: slotOf(a.cfg.Clock.Now()),
 	}
 	k.run = newRunWriter(a)
 }
 
-// maxScrubBytes bounds the bytes that a scrub passes at once.
+// maxScrubBytes limits the bytes that one round of a scrub passes to the history.
 const maxScrubBytes = 256 << 20
 
 // Most implements mvcc.Keeper. The limit lets the history be trimmed between two rounds.
@@ -94,7 +95,7 @@ func (k *keeper) slotOf(m mvcc.Moment) slot { return min(slotOf(m.Time), k.now) 
 
 // Wants implements mvcc.Keeper.
 func (k *keeper) Wants(key []byte, by int64) bool {
-	// Skip covered revisions, which a scrub passes again after a crash.
+	// Skip revisions that the history already covers. A scrub passes them again after a crash.
 	return k.err == nil && k.a.classes.keeps(k.a.classes.near(key, &k.piece), key) && !contains(k.covered, by)
 }
 
@@ -127,7 +128,7 @@ func (k *keeper) Kept(to int64) {
 	}
 	k.missing = max(k.missing, k.to)
 	if errors.Is(k.err, errNoTimes) {
-		// The cluster has, or recently had, a member of an older version, so no times were recorded.
+		// The cluster has, or recently had, a member that runs an older release, so no times were recorded.
 		a.cfg.Logger.Info("the history skips this compaction, because the cluster does not record revision times yet",
 			"group", k.group, "up_to_revision", to)
 	} else {
@@ -142,7 +143,7 @@ var errNoTimes = errors.New("history: no revision times were recorded, because a
 
 var errNoSpace = fmt.Errorf("history: less than %d MiB of disk space is free", leastSpace>>20)
 
-// checkSpace fails if the disk is nearly full, or the database has failed.
+// checkSpace returns an error if the disk is nearly full or the database has failed.
 func (a *Store) checkSpace() error {
 	left, _, known, err := engine.SpaceLeft(a.cfg.FS, a.cfg.Dir)
 	if err == nil && known && left < leastSpace {

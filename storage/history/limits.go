@@ -41,12 +41,12 @@ type classes struct {
 	prefix route.Prefix
 	all    []class
 	byName map[string]int
-	// pieces cover all keys, in order.
+	// pieces partitions the key space, in key order.
 	pieces []piece
 }
 
-// most returns the limit on the total size on disk: the common limit or, if that is 0, the sum of the
-// per-resource limits.
+// most returns the limit on the total size on disk. That is the common limit or, if the common limit is 0,
+// the sum of the per-resource limits.
 func (c *classes) most() (n int64) {
 	if n = c.all[0].MaxBytes; n > 0 {
 		return n
@@ -69,7 +69,7 @@ func newClasses(prefix route.Prefix, common Limits, own map[string]Limits) *clas
 		c.all = append(c.all, class{name, own[name]})
 	}
 	root := strings.TrimSuffix(string(prefix), "/") + "/"
-	other := c.byName[Other] // 0 if it has no limits of its own
+	other := c.byName[Other] // class 0, unless Other has its own limits
 	c.pieces = []piece{{"", other}, {root, 0}, {upTo(root), other}}
 	for name, i := range c.byName {
 		if name != Other {
@@ -78,7 +78,8 @@ func newClasses(prefix route.Prefix, common Limits, own map[string]Limits) *clas
 		}
 	}
 	slices.SortStableFunc(c.pieces, func(a, b piece) int { return cmp.Compare(a.start, b.start) })
-	// If one class begins where another ends, keep the piece of the class that begins.
+	// If one class begins at the key where another ends, two pieces have the same start. Keep the piece of
+	// the class that begins there.
 	for i := 0; i+1 < len(c.pieces); {
 		if c.pieces[i].start != c.pieces[i+1].start {
 			i++
@@ -103,7 +104,8 @@ func (c *classes) resource(key []byte) []byte {
 	return name
 }
 
-// near returns the class of a key. last caches the index of the previous key's piece.
+// near returns the class of a key. It is fast for consecutive keys, because *last caches the index of the
+// previous key's piece.
 func (c *classes) near(key []byte, last *int) int {
 	if string(key) < c.pieces[*last].start || *last+1 < len(c.pieces) && string(key) >= c.pieces[*last+1].start {
 		*last = c.pieceOf(key)
@@ -111,7 +113,7 @@ func (c *classes) near(key []byte, last *int) int {
 	return c.pieces[*last].class
 }
 
-// keeps reports whether the history keeps a key of the class.
+// keeps reports whether the history keeps the versions of key, which belongs to the given class.
 func (c *classes) keeps(class int, key []byte) bool {
 	return c.all[class].keeps() && string(key) != compactor
 }

@@ -14,8 +14,9 @@ import (
 // Latest is a time after all real times.
 var Latest = time.UnixMilli(int64(1<<32-2) * slotSpan.Milliseconds())
 
-// Since returns the time since which the limits have not deleted any version of the keys in span, or the zero
-// time if they have never deleted one. ok is false if some keys in span have no history.
+// Since returns the time from which the history of span is complete: the limits have deleted no later version
+// of its keys. It returns the zero time if they have never deleted a version. ok is false if some keys in
+// span have no history.
 func (a *Store) Since(span mvcc.Span) (since time.Time, ok bool) {
 	now := a.cfg.Clock.Now()
 	later := func(forgotten time.Time, l Limits) {
@@ -78,15 +79,15 @@ func (a *Store) ShortestRetention() time.Duration {
 // ErrNextSlot can be returned by Read's callback to skip the rest of a slot.
 var ErrNextSlot = errors.New("history: skip to the next slot")
 
-// Read calls fn for the versions of the keys in span that were replaced between from and to. It reads whole
-// slots, so it may also pass versions just outside that period. The order is by slot, then by key, then newest
-// first. A version may be passed twice. fn must not retain its argument.
+// Read calls fn for the versions of the keys in span that were replaced in the period [from, to]. It reads
+// whole slots, so it may also pass versions just outside that period. The order is by slot, then by key, then
+// newest first. A version may be passed twice. fn must not retain its argument.
 func (a *Store) Read(ctx context.Context, span mvcc.Span, from, to time.Time, fn func(*mvcc.Version) error) error {
 	return a.do(func() error { return a.read(ctx, span, slotOf(from), slotOf(to), fn) })
 }
 
-// slack is how far before its start time ReadSince begins, because a sequencer with a slow clock puts versions
-// into earlier slots.
+// slack is how much earlier than requested ReadSince starts reading. It is needed because a sequencer with a
+// slow clock puts versions into earlier slots.
 const slack = time.Hour + slotSpan
 
 // ReadSince is like Read for all replaced versions that were current at or after since. It may also pass some

@@ -10,7 +10,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// The tables; see doc.go. Part of the file format, and should not be changed.
+// The bytes that identify the tables; see doc.go. They are part of the file format, and should not be changed.
 const (
 	tableCoverage  = 'c'
 	tableForgotten = 'd'
@@ -22,7 +22,7 @@ const (
 // slotSpan is the duration of a slot. Part of the file format.
 const slotSpan = 10 * time.Minute
 
-// slot is a time in units of slotSpan since 1970.
+// slot identifies a period of length slotSpan. Slots are numbered from the Unix epoch.
 type slot uint32
 
 func slotOf(t time.Time) slot { return slot(max(t.UnixMilli(), 0) / slotSpan.Milliseconds()) }
@@ -30,7 +30,8 @@ func slotOf(t time.Time) slot { return slot(max(t.UnixMilli(), 0) / slotSpan.Mil
 // begin returns the start of the slot.
 func (s slot) begin() time.Time { return time.UnixMilli(int64(s) * slotSpan.Milliseconds()) }
 
-// slotPrefixLen is the length of a row's key before the user key or the resource.
+// slotPrefixLen is the length of the table byte and the slot number, which precede the user key or the
+// resource in a row's key.
 const slotPrefixLen = 5
 
 func (s slot) table(dst []byte, table byte) []byte {

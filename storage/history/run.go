@@ -18,13 +18,13 @@ type run struct {
 	usage map[usageKey]*Usage
 }
 
-// runWriter writes a run to tables that do not overlap. A table has one slot and one class, so its file
-// is deleted when these expire.
+// runWriter writes a run to tables that do not overlap. Each table holds versions of only one slot and one
+// class, so its whole file can be deleted when they expire.
 type runWriter struct {
 	a *Store
 	run
 	table *engine.TableWriter // nil if none is open
-	// class and resource belong to the last version added, and used is the usage of that resource.
+	// class, piece and resource describe the last version added. used points to the usage of that resource.
 	class, piece int
 	resource     []byte
 	used         *Usage
@@ -46,7 +46,7 @@ func (w *runWriter) close() error {
 	return closing.Close()
 }
 
-// next begins another table.
+// next closes the current table and starts a new one.
 func (w *runWriter) next() (err error) {
 	if err := w.close(); err != nil {
 		return err
@@ -61,7 +61,7 @@ func (w *runWriter) next() (err error) {
 // checkEvery is the number of bytes between two checks of the disk space.
 const checkEvery = 32 << 20
 
-// add adds a version. The order must be by slot, then by key, then from the newest to the oldest.
+// add adds a version. Versions must be added in order: by slot, then by key, then from newest to oldest.
 func (w *runWriter) add(s slot, key []byte, rev mvcc.Revision, record []byte) error {
 	if w.unchecked += len(key) + len(record); w.unchecked >= checkEvery {
 		w.unchecked = 0
@@ -93,14 +93,14 @@ func (w *runWriter) add(s slot, key []byte, rev mvcc.Revision, record []byte) er
 	return w.table.Set(w.key, record)
 }
 
-// drop removes the tables of a run that is not ingested.
+// drop removes the table files of a run that will not be ingested.
 func (a *Store) drop(r *run) {
 	for _, path := range r.paths {
 		_ = a.cfg.FS.Remove(path) // If this fails, the next Open removes the file.
 	}
 }
 
-// add ingests a run, and then records that the group's changes in done are covered.
+// add ingests a run, and then records that the history covers the given interval of group g.
 func (a *Store) add(g mvcc.GroupID, done Interval, r *run) error {
 	a.writing.Lock()
 	defer a.writing.Unlock()

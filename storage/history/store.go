@@ -53,8 +53,8 @@ func (c *Config) complete() {
 const (
 	cacheBytes    = 16 << 20
 	memTableBytes = 1 << 20
-	// leastSpace is the free disk space that the history leaves to the member. Below it, the oldest versions
-	// are deleted.
+	// leastSpace is the disk space that the history leaves free for the member. If less is free, the history
+	// deletes its oldest versions.
 	leastSpace = 512 << 20
 )
 
@@ -68,23 +68,22 @@ type Store struct {
 
 	// stores are the groups' MVCC stores, which hold the times of revisions and the newer versions.
 	stores []*mvcc.Store
-	// grown means that versions were added since the last check of the size.
+	// grown is set if versions were added since the size was last checked.
 	grown atomic.Bool
 
 	trimming sync.Mutex // held by Trim; writing and mu may be taken while it is held
-	// writing serialises writes. Only mu may be taken after it.
+	// writing serialises writes. Only mu may be locked while it is held.
 	writing sync.Mutex
-	mu      sync.Mutex // guards the fields below; nothing is taken after it
+	mu      sync.Mutex // guards the fields below; no other lock is taken while it is held
 	// covered holds the revisions whose replaced versions are all kept.
 	covered intervals
-	// forgotten has, for each current or former class, the time up to which its versions may be missing
-	// (trim.go).
+	// forgotten maps each current or former class to the time up to which its versions may be missing (trim.go).
 	forgotten map[string]time.Time
 	// present lists the slots that may have versions, in order. It is copied on write.
 	present []slot
 
 	// Versions and Bytes count the versions and bytes added since Open. Lost counts the scrubs whose versions
-	// could not be kept, and Slots counts the deleted slots.
+	// could not be kept. Slots counts the deleted slots.
 	Versions, Bytes, Lost, Slots atomic.Int64
 	// tables is the number of the last table file written.
 	tables atomic.Int64
@@ -193,13 +192,14 @@ func (a *Store) Run(ctx context.Context) {
 	}
 }
 
-// errBehind means that the state is behind the history, and so lacks the times of its revisions.
+// errBehind means that the state has not yet replayed its log up to the history's revisions, so the times of
+// those revisions are unknown.
 var errBehind = errors.New("history: the state is behind the history")
 
 // behindRetryDelay is the delay before the next attempt after errBehind.
 const behindRetryDelay = 100 * time.Millisecond
 
-// tryTrim calls Trim. It returns false if the state is behind, and the caller must try again.
+// tryTrim calls Trim. It returns false after errBehind, in which case the caller must try again.
 func (a *Store) tryTrim(ctx context.Context) bool {
 	err := a.Trim(ctx)
 	if errors.Is(err, errBehind) {
@@ -250,7 +250,7 @@ func each(db *engine.DB, table byte, fn func(key, row []byte) error) (err error)
 	return it.Error()
 }
 
-// Covered returns the changes of a group whose replaced versions are all kept, in order.
+// Covered returns the intervals of a group's revisions whose replaced versions are all kept, in order.
 func (a *Store) Covered(g mvcc.GroupID) []Interval {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -266,7 +266,7 @@ func (a *Store) DiskUsage() (n uint64, err error) {
 	return n, err
 }
 
-// MaxBytes returns the limit of DiskUsage.
+// MaxBytes returns the limit on the history's size on disk.
 func (a *Store) MaxBytes() int64 { return a.classes.most() }
 
 func (a *Store) diskUsage() (uint64, error) {

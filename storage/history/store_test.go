@@ -50,7 +50,7 @@ type timeline struct {
 	rng  *rand.Rand
 
 	compacted int64
-	// timeless means that changes have no times, as in a cluster with members of earlier versions.
+	// timeless is set if changes have no times, as in a cluster with members of earlier releases.
 	timeless bool
 }
 
@@ -100,7 +100,7 @@ func (h *timeline) compact(rev int64) {
 	h.log = append(h.log, e.Bytes())
 }
 
-// member is a state and its history.
+// member holds a state and its history.
 type member struct {
 	t       *testing.T
 	h       *timeline
@@ -109,7 +109,7 @@ type member struct {
 	state   *engine.DB
 	store   *mvcc.Store
 	history *history.Store
-	// faulty means that closing may fail.
+	// faulty is set if errors are expected when the member is closed.
 	faulty bool
 }
 
@@ -153,7 +153,7 @@ func (m *member) close() {
 	require.NoError(m.t, m.state.Close())
 }
 
-// apply applies the log up to now, in batches.
+// apply applies the remaining entries of the log, in batches.
 func (m *member) apply() {
 	m.t.Helper()
 	for i := m.store.Applied().Index; i < uint64(len(m.h.log)); {
@@ -190,7 +190,7 @@ func (m *member) crashed() *engine.MemFS {
 	return m.fs.CrashClone(engine.CrashCloneCfg{UnsyncedDataPercent: m.h.rng.IntN(101), RNG: m.h.rng})
 }
 
-// read returns the history's versions in the order of revisions, and optionally those of the state too.
+// read returns the history's versions in revision order. If state is true, it includes the versions in the state.
 func (m *member) read(span mvcc.Span, from, to time.Time, state bool) (all []string) {
 	m.t.Helper()
 	found := map[mvcc.Revision]string{}
@@ -221,7 +221,7 @@ func (m *member) read(span mvcc.Span, from, to time.Time, state bool) (all []str
 	return all
 }
 
-// want returns the matching versions.
+// want returns the versions for which fits returns true.
 func (h *timeline) want(fits func(*version) bool) (all []string) {
 	for _, v := range h.all {
 		if fits(v) {
@@ -331,7 +331,7 @@ func TestWhole(t *testing.T) {
 	}
 }
 
-// retaining is a member that keeps resources for different times.
+// retaining is a member whose resources have different retention periods.
 type retaining struct {
 	*member
 	start time.Time
@@ -379,7 +379,7 @@ func (m *member) whole(key string) (since time.Time, got []string) {
 	return since, got
 }
 
-// have checks that a key's history begins at the given age, and is complete since then.
+// have checks that a key's history begins the given duration ago, and is complete since then.
 func (m *retaining) have(key string, ago time.Duration) {
 	m.t.Helper()
 	since, got := m.whole(key)
@@ -396,7 +396,7 @@ func (m *retaining) have(key string, ago time.Duration) {
 	}
 }
 
-// kept maps the keys that live writes to their retention.
+// kept maps each key that retaining.live writes to the key's retention.
 var kept = map[string]time.Duration{
 	"/registry/pods/a": 2 * time.Hour, "/registry/secrets/a": 3 * day, "/registry/nodes/a": day,
 	"/registry/nodes/slow": day, "/registry/pods/slow": 2 * time.Hour, "/registry/secretsx/a": day,
@@ -410,11 +410,11 @@ func (m *retaining) check() {
 }
 
 // TestRetentionKilled kills a member before each file operation of a trim. The history must be complete from
-// the time that Since returns, and the next trim must delete the rest.
+// the time that Since returns, and the next trim must finish the deletion.
 func TestRetentionKilled(t *testing.T) {
 	m := newRetaining(t)
 	m.live(8)
-	require.NoError(t, m.state.Flush()) // Otherwise the log replays everything.
+	require.NoError(t, m.state.Flush()) // Flush, or the restart would replay the whole log.
 	before := m.fs.CrashClone(engine.CrashCloneCfg{UnsyncedDataPercent: 100, RNG: m.h.rng})
 	kills := 0
 	for {
@@ -451,7 +451,7 @@ func TestRetentionKilled(t *testing.T) {
 	require.Greater(t, kills, 10)
 }
 
-// TestRetention checks the common retention, and those of single resources.
+// TestRetention checks the common retention and the per-resource retentions.
 func TestRetention(t *testing.T) {
 	m := newRetaining(t)
 	check, have := m.check, m.have
@@ -544,8 +544,8 @@ func (h *timeline) randomDigits(n int) string {
 	return b.String()
 }
 
-// TestStorm writes more within one slot than the common limit, or a resource's limit, allows. The newest
-// versions that fit must stay, and Since must report from when the history is complete.
+// TestStorm writes more data within one slot than the common limit or a resource's limit allows. The newest
+// versions that fit must stay, and Since must return the time from which the history is complete.
 func TestStorm(t *testing.T) {
 	const most = 400 << 10
 	for name, keys := range map[string]int{"few objects": 3, "many objects": 1000} {
@@ -610,7 +610,8 @@ func TestStorm(t *testing.T) {
 	}
 }
 
-// TestMakeRoom lets one scrub free much more than the limit. The disk usage must stay near the limit.
+// TestMakeRoom lets one scrub pass far more data to the history than its size limit allows. The disk usage
+// must stay near the limit.
 func TestMakeRoom(t *testing.T) {
 	const most = 400 << 10
 	h := newTimeline(5)

@@ -15,8 +15,8 @@ import (
 // missing, and Latest while the class has no history. A resource keeps its row when its own limits are removed,
 // in case they are set again.
 
-// retentionMargin keeps a slot slightly past its retention, because the times of revisions are exact only
-// to a second, and the clocks of sequencers differ.
+// retentionMargin is how long a slot is kept past its retention. It is needed because the times of revisions
+// are exact only to a second, and the clocks of sequencers differ.
 const retentionMargin = time.Minute
 
 // readForgotten reads the 'd' rows.
@@ -42,7 +42,8 @@ func setForgotten(batch *engine.Batch, class string, t time.Time) error {
 	return batch.Set(engine.AppendPrefix(append([]byte{tableForgotten}, class...)), binary.BigEndian.AppendUint64(nil, ms), nil)
 }
 
-// changeLimits updates the 'd' rows for the configured limits, which may differ from those of the last run.
+// changeLimits updates the 'd' rows to match the configured limits, which may have changed since the history
+// was last opened.
 func (a *Store) changeLimits() error {
 	now := a.cfg.Clock.Now()
 	after := map[string]time.Time{}
@@ -107,8 +108,8 @@ func (a *Store) Trim(ctx context.Context) error {
 	}
 }
 
-// trim deletes whole slots. It stops at the first slot that must be cut, and returns the cut. If wholly is set,
-// it deletes that slot instead.
+// trim deletes whole slots. When it reaches a slot that should be deleted only in part, it stops and returns
+// a cut for that slot. If wholly is set, it deletes the whole slot instead.
 func (a *Store) trim(ctx context.Context, wholly bool) (*cut, error) {
 	slots, err := a.slots()
 	if err != nil || len(slots) == 0 {
@@ -118,7 +119,7 @@ func (a *Store) trim(ctx context.Context, wholly bool) (*cut, error) {
 	// until holds, for each class, the first slot to keep.
 	until := make([]slot, len(a.classes.all))
 	for i, c := range a.classes.all {
-		until[i] = slots[len(slots)-1] + 1 // nothing stays
+		until[i] = slots[len(slots)-1] + 1 // By default, keep no slot.
 		if c.keeps() {
 			until[i] = min(until[i], slotOf(now.Add(-c.Retention-retentionMargin)))
 		}
@@ -168,8 +169,8 @@ func (a *Store) slots() (all []slot, err error) {
 	return all, errors.Join(it.Error(), it.Close())
 }
 
-// shorten advances until[class] so that the class fits its size limit, most. If a slot must be cut for that, it
-// returns the cut.
+// shorten advances until[class] so that the class fits its size limit. most is that limit, in bytes. If a
+// slot must be deleted in part to achieve that, it returns a cut for that slot.
 func (a *Store) shorten(slots []slot, until []slot, class int, most int64) (*cut, error) {
 	left := most
 	for i := len(slots) - 1; i >= 0 && slots[i] >= until[class]; i-- {
@@ -253,8 +254,8 @@ func (a *Store) excise(ctx context.Context, s slot, until []slot, lower, upper [
 	return err
 }
 
-// note records that versions older than until may be missing from the classes for which goes returns true. It
-// also deletes their usage rows in slot s, up to revision rev.
+// note records that versions before the given time may be missing from each class that the function goes
+// selects. It also deletes the usage rows of those classes in slot s, up to revision rev.
 // REQUIRES: writing is held.
 func (a *Store) note(s slot, until time.Time, goes func(class int) bool, rev int64) error {
 	batch := a.db.NewBatch()
@@ -288,7 +289,7 @@ func (a *Store) note(s slot, until time.Time, goes func(class int) bool, rev int
 	return nil
 }
 
-// forgetUsage deletes the usage rows of a slot's deleted classes, up to a revision.
+// forgetUsage deletes the usage rows in slot s, up to revision rev, of each class that the function goes selects.
 func (a *Store) forgetUsage(batch *engine.Batch, s slot, goes func(class int) bool, rev int64) error {
 	lower, upper := engine.AppendPrefix(s.table(nil, tableUsage)), engine.AppendPrefix((s+1).table(nil, tableUsage))
 	it, err := a.db.NewIter(&engine.IterOptions{LowerBound: lower, UpperBound: upper})
@@ -316,8 +317,9 @@ func (a *Store) forgetUsage(batch *engine.Batch, s slot, goes func(class int) bo
 	return errors.Join(err, it.Error(), it.Close())
 }
 
-// trimAll deletes the oldest slots of all classes until the history fits its limit. It stops at the first slot
-// that must be cut, and returns the cut. If wholly is set, it deletes that slot instead.
+// trimAll deletes the oldest slots of all classes until the history fits its limit. When it reaches a slot
+// that should be deleted only in part, it stops and returns a cut for that slot. If wholly is set, it deletes
+// the whole slot instead.
 func (a *Store) trimAll(ctx context.Context, slots, until []slot, wholly bool) (*cut, error) {
 	most := a.MaxBytes()
 	for _, s := range slots {

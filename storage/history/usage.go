@@ -13,7 +13,8 @@ import (
 
 // Usage is the size of one resource's history.
 type Usage struct {
-	// Versions includes tombstones. Bytes counts keys and values before compression.
+	// Versions counts the versions, including tombstones. Bytes is the size of their keys and values before
+	// compression.
 	Versions, Bytes int64
 }
 
@@ -22,7 +23,7 @@ func (u *Usage) add(more Usage) {
 	u.Bytes += more.Bytes
 }
 
-// usageKey identifies a row of usage. A group writes such rows with each run.
+// usageKey identifies a usage row. Each run of a group writes one such row per slot and resource.
 type usageKey struct {
 	slot     slot
 	resource string

@@ -14,9 +14,8 @@ import (
 type Adoption struct {
 	// At is the revision of the backup. Newer versions in the checkpoint are dropped.
 	At int64
-	// Revision and Compacted are the initial revision and compacted revision of the new state.
-	//
-	// Invariant: At <= Revision, Compacted <= Revision.
+	// Revision is the initial revision of the new state, and Compacted is its compacted revision. Invariant:
+	// At <= Revision, Compacted <= Revision.
 	Revision, Compacted int64
 	// Keep reports whether to keep a row of a table of records. An empty row name stands for the table's
 	// version. If Keep is nil, all records are dropped.
@@ -35,7 +34,7 @@ type Adopted struct {
 // real TTL is unknown.
 const revokedTTL = 1
 
-// adopter is the state of one Adopt. It writes in batches of limited size.
+// adopter holds the state of one call of Adopt. It writes in batches of limited size.
 type adopter struct {
 	Adoption
 	ctx   context.Context
@@ -111,14 +110,14 @@ func (ad *adopter) maybeCommit() error {
 	return ad.commit()
 }
 
-// group performs steps 1 and 2 for a group.
+// group performs steps 1 and 2 of Adopt for one group.
 func (ad *adopter) group(s *Store) error {
 	if s.Scrubbed() > ad.At {
 		return fmt.Errorf("the state is compacted at revision %d, after the backup's revision %d", s.Scrubbed(), ad.At)
 	}
 	// Ignore a compaction that was decided after the backup's revision.
 	s.DeferCompactions()
-	// If a raft snapshot was ingested while the checkpoint was taken, its rows may lack tombstones.
+	// If a raft snapshot was ingested while the checkpoint was taken, the checkpoint may lack tombstones.
 	err := s.FinishDeletes(ad.ctx, ad.At)
 	for errors.Is(err, ErrBulkDiffers) {
 		err = s.FinishDeletes(ad.ctx, ad.At)
@@ -169,8 +168,8 @@ func (ad *adopter) group(s *Store) error {
 	return ad.batch.Set(s.group.metaKey(metaApplied), applied.encode(), nil)
 }
 
-// detach deletes the 'a' rows that only d still needed: the rows of keys that are not attached to d's lease at
-// the backup's revision.
+// detach deletes the 'a' rows that were kept only for the bulk delete d. Those are the rows of keys that are
+// not attached to d's lease at the backup's revision.
 func (ad *adopter) detach(s *Store, d *bulkDelete) error {
 	lower, upper := s.group.attachBounds(d.Lease)
 	return s.each(lower, upper, func(row, _ []byte) error {
@@ -219,7 +218,7 @@ func (ad *adopter) drop(s *Store, revs, key []byte) (freed int64, err error) {
 	return freed, ad.batch.Set(g.attachKey(nil, stays.Lease, key), nil, nil)
 }
 
-// core performs step 2 for the data that only core has.
+// core performs step 2 of Adopt for the data that only the core group stores.
 func (ad *adopter) core() error {
 	err := ad.batch.Set(CoreGroup.metaKey(metaClosed), encodeRevision(ad.Revision), nil)
 	if ad.Compacted > 0 {
@@ -241,8 +240,8 @@ func (ad *adopter) core() error {
 	})
 }
 
-// leases performs step 3 for the keys of a group. It also records again that the group takes part
-// in each lease, because the ID may have been granted again since.
+// leases performs step 3 of Adopt for the keys of a group. It also rewrites the group's join row for each
+// lease, because the lease may have been revoked and granted again with the same ID.
 func (ad *adopter) leases(g GroupID) error {
 	s := &Store{db: ad.db, group: g}
 	return s.attachedLeases(func(id int64) error {

@@ -16,14 +16,14 @@ import (
 type Batch struct {
 	store *Store
 	pb    *engine.Batch
-	// rows receives the rows of keys. It is pb, or a separate batch for a long entry (long.go). written is the
-	// number of bytes of the long entry that are already committed.
+	// rows is the batch that receives the rows of keys. It is the same as pb, except for a long entry
+	// (long.go). written counts the bytes of the long entry that are already committed.
 	rows    *engine.Batch
 	long    bool
 	written int
 	out     Outcome
 	next    Applied
-	// main is the revision of the changes being added, and sub is the lowest sub-revision that the next change
+	// main is the revision of the changes being added. sub is the lowest sub-revision that the next change
 	// may have.
 	main, sub int64
 	// time is the time of the next revision, or 0 if the entry has none.
@@ -33,7 +33,7 @@ type Batch struct {
 	// and in order, which is cheapest for a memtable.
 	indexed int
 
-	// bulk are the BulkDeletes of the batch.
+	// bulk holds the BulkDeletes that were added to the batch.
 	bulk bulkDeletes
 	// kept holds the 'a' rows of detached keys. Commit deletes them unless a BulkDelete still needs them.
 	kept map[string]struct{}
@@ -49,7 +49,7 @@ type Batch struct {
 	*scratch
 }
 
-// scratch is shared by all batches of a store.
+// scratch holds memory that the batches of a store reuse.
 type scratch struct {
 	// keyBuf and valueBuf are reusable buffers.
 	keyBuf, valueBuf []byte
@@ -69,7 +69,7 @@ type madeEvent struct {
 // maxMade is the number of events that are allocated together. One retained event pins them all.
 const maxMade = 16
 
-// event adds an event to the outcome, and returns its Kv for the caller to fill.
+// event adds an event to the batch's Outcome, and returns the event's Kv for the caller to fill in.
 func (b *Batch) event(kind mvccpb.Event_EventType, sub int64) *mvccpb.KeyValue {
 	n := len(b.out.Events)
 	if n == 0 {
@@ -98,8 +98,8 @@ type Outcome struct {
 	Leases []LeaseChange
 	// Records are the tables of records that were changed.
 	Records []string
-	// Compactions are the revisions of the batch's compactions, in order. Compacted is the last of them, 0
-	// for none.
+	// Compactions lists the revisions of the batch's compactions, in order. Compacted is the last of them, or
+	// 0 if there are none.
 	Compactions []int64
 	Compacted   int64
 	// Revision is the store's revision after the batch.
@@ -111,7 +111,7 @@ type LeaseChange struct {
 	ID int64
 	// TTL is the granted TTL, in seconds.
 	TTL int64
-	// Remaining is the remaining time in a checkpoint, in seconds.
+	// Remaining is the lease's remaining TTL in seconds, as recorded by a checkpoint.
 	Remaining int64
 	// Group is the group that joined or left.
 	Group GroupID
@@ -296,7 +296,7 @@ func (b *Batch) addDelete(r *effectReader) error {
 	return nil
 }
 
-// checkRevision returns an error unless rev may follow the previous change, and records it.
+// checkRevision returns an error unless rev may follow the previous change. It records rev as the latest change.
 func (b *Batch) checkRevision(rev Revision) error {
 	if rev.Main == 0 || rev.Sub < b.sub || rev.Sub > maxSub {
 		return fmt.Errorf("a change has the invalid revision %d.%d", rev.Main, rev.Sub)
@@ -335,8 +335,8 @@ func (b *Batch) detach(lease int64, key []byte) error {
 	return b.rows.Delete(b.keyBuf, nil)
 }
 
-// Place returns the group's epoch, the number of its last entry, and the last
-// decision that it has completed, as of this batch.
+// Place returns the group's epoch, the number of the group's last entry, and the ID of the last multi-group
+// decision that the group has completed. The values include this batch.
 func (b *Batch) Place() (epoch, number, completed uint64) {
 	return b.next.Epoch, b.next.Number, b.next.Completed
 }
@@ -453,8 +453,8 @@ func (b *Batch) commitBulk() error {
 	return nil
 }
 
-// commitRows commits a batch for the applying goroutine. It takes the lock only if a BulkDelete is pending:
-// otherwise WriteTombstones has nothing to write, and only the calling goroutine can add a BulkDelete.
+// commitRows commits a batch on the applying goroutine. It locks s.committing only if a BulkDelete is
+// pending. Otherwise WriteTombstones has nothing to write, and no other goroutine can add a BulkDelete.
 func (s *Store) commitRows(rows *engine.Batch) error {
 	if len(s.pending()) > 0 {
 		s.committing.Lock()

@@ -15,15 +15,15 @@ import (
 // returns them in revision order.
 
 const (
-	// maxBatchBytes limits the keys and rows of a batch; a single row may exceed it. Two batches are in memory, one
-	// being filled and one being consumed.
+	// maxBatchBytes limits the total size of the keys and rows in a batch; a single row may exceed it. Two
+	// batches are in memory at a time: one is filled while the other is consumed.
 	maxBatchBytes = 32 << 20
 	maxBatchRows  = 64 << 10
 	// firstBatchRows is the initial value of batcher.rows.
 	firstBatchRows = 1 << 10
 )
 
-// batch is a run of revisions and their rows.
+// batch holds consecutive revisions and their 'k' rows.
 type batch struct {
 	rows []batchRow
 	// data holds the keys and the rows.
@@ -38,7 +38,7 @@ type batchRow struct {
 	key, rec, end int
 }
 
-// batcher reads batches. It is not safe for concurrent use.
+// batcher reads the revisions of a walk in batches. It is not safe for concurrent use.
 type batcher struct {
 	w *walk
 	// ahead[next:] holds the revisions that have been read from the index but are not yet in a batch. Their key
@@ -95,7 +95,7 @@ func (r *batcher) look() error {
 	return nil
 }
 
-// fetch fills b with the rows of the given revisions. It returns false if they do not fit.
+// fetch fills b with the 'k' rows of the given revisions. It returns false if the rows do not fit in one batch.
 func (r *batcher) fetch(b *batch, rows []batchRow) (fits bool, err error) {
 	b.rows, b.data = append(b.rows[:0], rows...), b.data[:0]
 	key := func(i int) []byte { return r.keys[rows[i].key:rows[i].rec] }

@@ -27,15 +27,16 @@ import (
 // BulkDelete deletes the keys in [First, Last] that exist before its revision. If Lease is not 0, it deletes only the
 // keys of that lease.
 type BulkDelete struct {
-	// Rev is the revision of the first deletion. The others follow in key order, with consecutive sub-revisions.
+	// Rev is the revision of the first key's deletion. The other keys follow in key order, with consecutive
+	// sub-revisions.
 	Rev Revision
-	// Keys is the number of keys, and KeyBytes their total length.
+	// Keys is the number of deleted keys. KeyBytes is their total length.
 	Keys, KeyBytes int64
 	Lease          int64
 	First, Last    []byte
 }
 
-// Span returns the span that contains the keys.
+// Span returns the span that contains all keys that d deletes.
 func (d *BulkDelete) Span() Span { return Span{d.First, append(bytes.Clone(d.Last), 0)} }
 
 func (d *BulkDelete) spans(key []byte) bool {
@@ -52,7 +53,7 @@ func (d *BulkDelete) Touches(span Span) bool {
 	return bytes.Compare(span.Key, d.Last) <= 0 && (span.End == nil || bytes.Compare(d.First, span.End) < 0)
 }
 
-// versionBytes returns the size of the tombstones and their index rows.
+// versionBytes returns the total size of d's tombstones and their index rows.
 func (d *BulkDelete) versionBytes() int64 { return d.Keys*versionBytes(nil, 0) + 2*d.KeyBytes }
 
 // check returns an error if d is invalid.
@@ -63,11 +64,12 @@ func (d *BulkDelete) check() error {
 	return nil
 }
 
-// bulkDelete is a pending BulkDelete, which still lacks tombstones.
+// bulkDelete is a pending BulkDelete: some of its tombstones are not written yet.
 type bulkDelete struct {
 	BulkDelete
-	// written and writtenBytes are the number and the total key length of the tombstones written so far. at is
-	// the last key processed. Writers hold both Store.scrubbing and Store.committing; readers hold either.
+	// written counts the tombstones written so far, and writtenBytes is the total length of their keys. at is
+	// the last key processed. Writers hold both Store.scrubbing and Store.committing; readers hold at least
+	// one.
 	written, writtenBytes int64
 	at                    []byte
 }
@@ -117,12 +119,13 @@ func (l bulkDeletes) next(key []byte, h Head, upTo int64) int64 {
 	return 0
 }
 
-// mayUseRow reports whether a BulkDelete may use the 'a' row of lease and key to find the key.
+// mayUseRow reports whether a BulkDelete in l may need the 'a' row of (lease, key) in order to find the key.
 func (l bulkDeletes) mayUseRow(lease int64, key []byte) bool {
 	return slices.ContainsFunc(l, func(d *bulkDelete) bool { return d.Lease == lease && d.spans(key) })
 }
 
-// needs is like mayUseRow, but ignores BulkDeletes that have already passed key. REQUIRES: Store.committing is held.
+// needs is like mayUseRow, but ignores BulkDeletes that have already processed key.
+// REQUIRES: Store.committing is held.
 func (l bulkDeletes) needs(lease int64, key []byte) bool {
 	return slices.ContainsFunc(l, func(d *bulkDelete) bool {
 		return d.Lease == lease && d.spans(key) && bytes.Compare(key, d.at) > 0
@@ -161,7 +164,7 @@ func (s *Store) pending() bulkDeletes {
 	return nil
 }
 
-// view returns an iterator, and the BulkDeletes whose tombstones it may lack.
+// view opens an iterator. It also returns the pending BulkDeletes, whose tombstones the iterator may not see.
 func (s *Store) view(opts *engine.IterOptions) (*engine.Iterator, bulkDeletes, error) {
 	for {
 		replaced := s.replaced.Load()
@@ -202,7 +205,7 @@ func (s *Store) setPending(l bulkDeletes) {
 // LastBulk returns an upper bound on the revisions of the store's BulkDeletes, pending or finished.
 func (s *Store) LastBulk() int64 { return s.lastBulk.Load() }
 
-// noteBulk raises lastBulk. Only Open and the applying goroutine call it.
+// noteBulk raises s.lastBulk to the highest revision in l. Only Open and the applying goroutine call it.
 func (s *Store) noteBulk(l ...*bulkDelete) {
 	for _, d := range l {
 		s.lastBulk.Store(max(s.lastBulk.Load(), d.Rev.Main))
@@ -228,7 +231,7 @@ func (b *Batch) addBulk(r *effectReader) error {
 	b.next.Written += d.versionBytes()
 	b.deletes += d.Keys
 	b.bulk = append(b.bulk, d)
-	b.store.noteBulk(d) // before the rows are committed
+	b.store.noteBulk(d) // LastBulk must include d before its rows are committed.
 	b.out.Bulk = append(b.out.Bulk, d.BulkDelete)
 	return b.pb.Set(b.store.group.bulkKey(nil, d.Rev), d.encode(), nil)
 }

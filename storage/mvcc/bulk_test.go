@@ -17,8 +17,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/sim"
 )
 
-// twins are two stores with the same keys. The store named gets one delete effect per key. The store bulk gets
-// bulk deletes, and writes their tombstones only when the test asks for them.
+// twins holds two stores with the same keys. The store "named" receives one delete effect per key. The store
+// "bulk" receives bulk deletes, and writes their tombstones only when the test asks for them.
 type twins struct {
 	t           *testing.T
 	rng         *rand.Rand
@@ -187,8 +187,8 @@ func (tw *twins) all(s *mvcc.Store, from, to int64, one string) (out []string) {
 	return append(out, fmt.Sprintf("%x %d %+v %+v", hash, compacted, n, m))
 }
 
-// TestBulkDeletes: a store that deletes in bulk reads the same as one that deletes key by key, at every revision,
-// however many tombstones are written, and after crashes.
+// TestBulkDeletes checks that a store that deletes in bulk returns the same results as a store that deletes
+// key by key. This must hold at every revision, with any number of tombstones written, and after crashes.
 func TestBulkDeletes(t *testing.T) {
 	missing, seeds := 0, 30
 	if testing.Short() {
@@ -256,7 +256,7 @@ func TestTombstonesAreWrittenInSteps(t *testing.T) {
 		e.Put(i, fmt.Appendf(nil, "k%02d", i), mvcc.Head{Create: 2, Version: 1, Lease: 7}, 0, nil)
 	}
 	commit()
-	e.Revision(3) // all but the first and the last
+	e.Revision(3) // Delete all keys but the first and the last.
 	e.Bulk(&mvcc.BulkDelete{Keys: keys - 2, KeyBytes: 3 * (keys - 2), First: []byte("k01"), Last: []byte("k98")})
 	e.Revision(4)
 	e.Bulk(&mvcc.BulkDelete{Keys: 2, KeyBytes: 6, Lease: 7, First: []byte("k00"), Last: []byte("k99")})
@@ -323,7 +323,8 @@ func TestBackupAmidTombstones(t *testing.T) {
 		}
 		at := tw.main
 		want := tw.all(tw.named, 1, at, "k07")
-		// Finish the deletes up to at before the later changes (0), after them (1), or never (2).
+		// when selects the moment at which the deletes up to the backup's revision are finished: before the
+		// later changes (0), after them (1), or never (2).
 		when := seed % 3
 		if when == 0 {
 			require.NoError(t, tw.bulk.FinishDeletes(t.Context(), at))
@@ -357,8 +358,8 @@ func TestBackupAmidTombstones(t *testing.T) {
 	require.Greater(t, before, 5)
 }
 
-// TestReadsAmidAnIngest: ingested rows may lack tombstones that the old rows had. A read that began before the ingest
-// must not find the deleted keys either.
+// TestReadsAmidAnIngest ingests rows that lack tombstones that the old rows had. A read that began before the
+// ingest must still not find the deleted keys.
 func TestReadsAmidAnIngest(t *testing.T) {
 	tw := newTwins(t, 1)
 	e := mvcc.NewEffects(nil)

@@ -10,10 +10,9 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// Changes calls fn for every change of a key in span in the main revisions [from, to], in revision
-// order and without PrevKv. It stops at fn's first error and returns it. It returns ErrCompacted,
-// before the first call, if from is below the compacted revision. to may be any revision that
-// readers may see.
+// Changes calls fn for every change of a key in span in the main revisions [from, to], in revision order and
+// without PrevKv. It stops at fn's first error and returns it. If from is below the compacted revision, it
+// returns ErrCompacted without calling fn. The argument to may be any revision that readers may see.
 func (s *Store) Changes(ctx context.Context, span Span, from, to int64, fn func(*mvccpb.Event) error) error {
 	if span.Single() {
 		return s.changesOfKey(ctx, span.Key, from, to, fn)
@@ -80,8 +79,8 @@ func (v *ChangesView) Each(ctx context.Context, span Span, fn func(*mvccpb.Event
 // Close releases the view.
 func (v *ChangesView) Close() { v.w.close() }
 
-// changesOfKey is Changes for one key. Its versions are adjacent, newest first, so it iterates
-// backwards and needs no revision index.
+// changesOfKey implements Changes for a single key. The versions of a key are stored together, newest first,
+// so it iterates over them backwards and does not need the revision index.
 func (s *Store) changesOfKey(ctx context.Context, key []byte, from, to int64, fn func(*mvccpb.Event) error) error {
 	from = max(from, 1)
 	k := keyChanges{key: key, from: from, to: to, fn: fn}
@@ -101,7 +100,7 @@ func (s *Store) changesOfKey(ctx context.Context, key []byte, from, to int64, fn
 	if len(k.bulk) == 0 {
 		ok = it.Last()
 	} else {
-		// A BulkDelete may have deleted the key's last version before from.
+		// A BulkDelete may have deleted the key's last version before revision from, so read that version too.
 		if it.SeekGE(s.group.dataSeek(nil, key, from-1)) {
 			if _, err := k.look(it); err != nil {
 				return err
@@ -165,7 +164,7 @@ func (k *keyChanges) look(it *engine.Iterator) (*mvccpb.Event, error) {
 	return ev, nil
 }
 
-// deleted calls fn with a deletion if a BulkDelete up to revision upTo deletes version.
+// deleted passes a delete event to k.fn if a BulkDelete at or before revision upTo deletes the given version.
 func (k *keyChanges) deleted(version *Head, upTo int64) error {
 	if version == nil || len(k.bulk) == 0 {
 		return nil

@@ -86,7 +86,7 @@ func TestReadersBesideWritersAndScrubs(t *testing.T) {
 type readers struct {
 	store  *mvcc.Store
 	states sync.Map // int64 -> string
-	// kvs is the newest state, for the writer.
+	// kvs holds the newest keys and values. Only the writer uses it.
 	kvs map[string]string
 	// served counts the reads that were answered.
 	served atomic.Int64
@@ -142,7 +142,7 @@ func (r *readers) at(rev int64) (map[string]string, error) {
 	return kvs, errors.Join(sc.Err(), sc.Close())
 }
 
-// refused reports whether err is a justified ErrCompacted for a read at rev.
+// refused reports whether err is ErrCompacted and rev is indeed below the compacted revision.
 func (r *readers) refused(err error, rev int64) bool {
 	return errors.Is(err, mvcc.ErrCompacted) && rev < r.store.Compacted()
 }

@@ -2,12 +2,13 @@ package mvcc
 
 import "sync"
 
-// A client that pages through n keys reads every page at the same revision, and each page carries
-// the count of the remaining keys. Counting for each page would cost n²/page. So a page that ends
-// with key k caches the count of [k+"\x00", end) at that revision: its own count minus the keys
-// that it returned.
+// A client that pages through n keys reads every page at the same revision, and each page reports the number
+// of remaining keys. Counting them for each page would take n²/(page size) steps. So after a page that ends
+// with key k, the count of [k+"\x00", end) at that revision is cached. It is the page's count minus the
+// number of keys that the page returned.
 
-// countsSize is the maximum number of cached counts. If a list's count is evicted, its next page counts again.
+// countsSize is the maximum number of cached counts. If the count for a paged list is evicted, the keys are
+// counted again for its next page.
 const countsSize = 1024
 
 type countKey struct {

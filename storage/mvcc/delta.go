@@ -5,8 +5,8 @@ import (
 	"slices"
 )
 
-// Delta is a view of the versions in a range of revisions, for an incremental backup. Unlike a View it does not
-// wait for a flush. It must be closed, and is not safe for concurrent use.
+// Delta is a view of the versions in a range of revisions, for an incremental backup. Unlike a View, it does
+// not wait for a flush. It must be closed, and is not safe for concurrent use.
 type Delta struct{ w *walk }
 
 // OpenDelta pins a view of the versions with a main revision in [from, to]. ok is false if a bulk delete in the
@@ -40,7 +40,7 @@ func (d *Delta) Read(v *Version) error {
 	return v.set(d.w.rev, d.w.key, rec)
 }
 
-// Err returns the error that ended Next, if any.
+// Err returns the error that made Next return false, if any.
 func (d *Delta) Err() error { return d.w.err }
 
 // Close releases the view.

@@ -9,18 +9,18 @@ import (
 
 // Effects is a list of changes in the order in which they are applied. It is the payload of a raft
 // entry. Its encoding is part of the log's format, and should not be changed; a kind may be added.
-// Numbers are varints, byte strings are preceded by their length.
+// Numbers are varints. Byte strings are preceded by their length.
 //
 //	put         sub, key, create, version, lease, lease before, value
 //	delete      sub, key, lease before
-//	revision    main: that of the puts and deletes that follow
+//	revision    main revision of the puts and deletes that follow
 //	grant       lease, TTL
 //	revoke      lease
 //	checkpoint  lease, remaining TTL
 //	compact     main
 //	join        lease, group
 //	leave       lease, group
-//	records     table, version, number of rows, each: name, and 0 or 1 and value
+//	records     table, version, number of rows; per row: name, then 0 (delete) or 1 and value
 //	bulk delete sub, keys, bytes of keys, lease, first key, last key
 //	time        Unix milliseconds: when the following revision was made
 type Effects struct{ buf []byte }
@@ -109,7 +109,7 @@ func (e *Effects) LeaseGrant(id, ttl int64) {
 	e.num(ttl)
 }
 
-// LeaseRevoke removes a lease, not its keys.
+// LeaseRevoke removes a lease. It does not delete the lease's keys.
 func (e *Effects) LeaseRevoke(id int64) {
 	e.kind(effectRevoke)
 	e.num(id)

@@ -137,7 +137,7 @@ func (s *etcdScript) hashes(t *testing.T, lines []string) string {
 	return strings.Join(out, "\n") + "\n"
 }
 
-// apply runs one line of a script's apply.
+// apply sends one line of a script's apply command to etcd.
 func (s *etcdScript) apply(ctx context.Context, line string) error {
 	var ops []clientv3.Op
 	for part := range strings.SplitSeq(line, ";") {

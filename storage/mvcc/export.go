@@ -59,18 +59,18 @@ type Export struct {
 	maxBytes int
 	applied  Applied
 	conf     []byte
-	// closed and restored are the keys of the rows that are left out.
+	// closed and restored are the keys of the two meta rows that are not exported.
 	closed, restored []byte
 	sums             chunkSums
 	rows             uint64
 	buf              []byte
-	// started is set once the iterator is positioned, and ended once the last chunk is returned.
+	// started is set once the iterator is positioned. ended is set once the last chunk has been returned.
 	started, ended bool
 }
 
-// Export pins a view of the applied state, after waiting for a flush. Chunks have about maxBytes,
-// unless a single row is larger. It may be called concurrently with any method. REQUIRES: maxBytes
-// > 0.
+// Export pins a view of the applied state, after waiting for a flush. Each chunk holds about maxBytes bytes,
+// unless a single row is larger. Export may be called concurrently with any method.
+// REQUIRES: maxBytes > 0.
 func (s *Store) Export(maxBytes int) (*Export, error) {
 	lower, upper := s.group.span()
 	it, err := engine.NewFileIter(context.Background(), s.db, lower, upper)
@@ -114,8 +114,7 @@ func (e *Export) Applied() Applied { return e.applied }
 // ConfState returns raft's configuration in the view, nil if there is none.
 func (e *Export) ConfState() []byte { return e.conf }
 
-// Next returns the next chunk, valid until the next call, and io.EOF after the
-// last.
+// Next returns the next chunk, which is valid until the next call. After the last chunk it returns io.EOF.
 func (e *Export) Next() ([]byte, error) {
 	if e.ended {
 		return nil, io.EOF

@@ -9,11 +9,10 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// HashKV returns a checksum of the versions at or below rev that survive the last compaction, whose
-// revision it also returns. A rev of 0 means the current revision. The checksum is the same on
-// every member, regardless of Scrub's progress. Given the same requests it equals etcd's: the
-// CRC-32C of its rows, each a revision and a KeyValue, in revision order (etcd,
-// storage/mvcc/hash.go).
+// HashKV returns a checksum of the versions at or below rev that survive the last compaction. It also returns
+// the compacted revision. A rev of 0 means the current revision. The checksum is the same on every member,
+// regardless of Scrub's progress. After the same requests it equals etcd's checksum, which is the CRC-32C of
+// each revision and its KeyValue, in revision order (etcd, storage/mvcc/hash.go).
 func (s *Store) HashKV(ctx context.Context, rev int64) (hash uint32, hashRev, compacted int64, err error) {
 	if rev <= 0 {
 		rev = s.Revision()
@@ -25,8 +24,9 @@ func (s *Store) HashKV(ctx context.Context, rev int64) (hash uint32, hashRev, co
 	return hash, rev, compacted, err
 }
 
-// HashKV is Store.HashKV over several stores. It returns the greatest of compacted and the stores'
-// compacted revisions. REQUIRES: all changes up to rev are applied.
+// HashKV is like Store.HashKV for several stores. The result at is the greatest of compacted and the stores'
+// compacted revisions.
+// REQUIRES: all changes up to rev are applied.
 func HashKV(
 	ctx context.Context, stores []*Store, rev, compacted int64,
 ) (hash uint32, at int64, err error) {
@@ -35,8 +35,8 @@ func HashKV(
 		return 0, 0, err
 	}
 	defer w.close()
-	// The views were opened before this check, so they contain every version that is readable from revision at
-	// on.
+	// The views were opened before this check, so they contain every version that a read at or above the
+	// compacted revision needs.
 	if at = compactedIn(stores, compacted); rev < at {
 		return 0, 0, ErrCompacted
 	}
@@ -91,8 +91,8 @@ type hasher struct {
 // newHasher returns a hasher that begins with the name of etcd's bucket, as etcd's hash does.
 func newHasher() hasher { return hasher{sum: crc32.Checksum([]byte("key"), castagnoli)} }
 
-// addAll hashes the changes of a walk. Those at or below compacted count only if they are live at
-// anchor.
+// addAll hashes the changes of a walk. A change at or below compacted is included only if it is live at
+// revision anchor.
 func (h *hasher) addAll(w *walk, compacted, anchor int64) error {
 	for w.next() {
 		if w.rev.Main <= compacted {

@@ -43,7 +43,7 @@ type Ingest struct {
 	db    *engine.DB
 	fs    engine.FS
 	group GroupID
-	// dir is the directory of this ingest.
+	// dir is the temporary directory that holds the new tables.
 	dir        string
 	tableBytes uint64
 
@@ -51,23 +51,23 @@ type Ingest struct {
 	paths []string
 	sums  chunkSums
 	rows  uint64
-	// last is the greatest key so far.
+	// last is the greatest key received so far.
 	last []byte
 	// keys holds the keys of the meta rows that the ingest inspects.
 	keys struct{ applied, closed, confState, restored, scrubbed []byte }
 
-	// applied, conf, scrubbed and bulk are decoded from the rows.
+	// applied, conf, scrubbed and bulk are decoded from the received rows.
 	applied  Applied
 	conf     []byte
 	scrubbed int64
 	bulk     bulkDeletes
-	// marked is set once metaRestored is written, complete once the last chunk has arrived, and
-	// finished once the tables are durable.
+	// marked is set once metaRestored is written. complete is set once the last chunk has arrived. finished
+	// is set once the tables are durable.
 	marked, complete, finished bool
 	// err is the error that ended the ingest.
 	err error
-	// replaced, if set, is called when the new rows are readable and the store has not reloaded
-	// yet. For tests.
+	// replaced is a test hook. If set, it is called when the new rows are readable but the store has not
+	// reloaded yet.
 	replaced func()
 }
 
@@ -182,7 +182,7 @@ func (in *Ingest) addRow(key, value []byte) error {
 	return in.write(key, value)
 }
 
-// note decodes the rows that describe the state.
+// note decodes a row into the fields of in, if it is a metadata row that the ingest needs.
 func (in *Ingest) note(key, value []byte) (err error) {
 	switch {
 	case key[2] == tableBulk:
@@ -246,18 +246,17 @@ func (in *Ingest) closeTable() error {
 	return table.Close()
 }
 
-// Applied returns the applied position of the rows. It is valid after the last chunk.
+// Applied returns the applied position that the received rows record. It is valid after the last chunk.
 func (in *Ingest) Applied() Applied { return in.applied }
 
-// ConfState returns raft's configuration in the rows, or nil. It is valid after the last chunk.
+// ConfState returns the raft configuration that the received rows record, or nil. It is valid after the last chunk.
 func (in *Ingest) ConfState() []byte { return in.conf }
 
 // Scrubbed returns the revision below which the rows may lack versions. It is valid after the last
 // chunk.
 func (in *Ingest) Scrubbed() int64 { return in.scrubbed }
 
-// Finish makes the tables durable. It fails if the last chunk has not arrived. It may be called
-// again.
+// Finish makes the tables durable. It fails if the last chunk has not arrived. It may be called more than once.
 func (in *Ingest) Finish() error {
 	if in.err != nil || in.finished {
 		return in.err
@@ -284,9 +283,9 @@ func (in *Ingest) finish() error {
 	return nil
 }
 
-// Commit replaces the state of s with the rows, and reloads s. After an error s must not be used.
-// Only the applying goroutine may call it. REQUIRES: s is the group's store in the database of
-// NewIngest.
+// Commit replaces the state of s with the received rows, and reloads s. After an error, s must not be used.
+// Only the applying goroutine may call it.
+// REQUIRES: s is the group's store in the database that was passed to NewIngest.
 func (in *Ingest) Commit(ctx context.Context, s *Store) error {
 	if err := in.Finish(); err != nil {
 		return err
@@ -330,7 +329,7 @@ func (in *Ingest) Drop() {
 	if in.err == nil {
 		in.err = errors.New("mvcc: the ingest was dropped")
 	}
-	// RemoveIngests removes any leftovers.
+	// If this fails, RemoveIngests removes the directory at the next start.
 	_ = in.fs.RemoveAll(in.dir)
 }
 

@@ -56,7 +56,7 @@ type ingestCrash struct {
 	mem *engine.MemFS
 	db  *engine.DB
 	fs  engine.FS
-	// applied is each group's applied index, and durable is the index of its last ingest.
+	// applied holds each group's applied index. durable holds the index of each group's last ingest.
 	applied, durable [crashGroups]atomic.Uint64
 	committing       atomic.Int32
 	linking          sync.RWMutex // see linkFS; a leaf lock
@@ -204,7 +204,7 @@ func (c *ingestCrash) runGroup(g int, ahead *engine.DB) error {
 	return nil
 }
 
-// apply applies the next entries in one batch.
+// apply applies the next few entries of group g in one batch.
 func (c *ingestCrash) apply(s *mvcc.Store, g int, rng *rand.Rand, member bool) error {
 	b := s.NewBatch()
 	from := s.Applied().Index
@@ -242,7 +242,7 @@ func (c *ingestCrash) ingest(s, source *mvcc.Store, id mvcc.GroupID) error {
 	for {
 		chunk, err := e.Next()
 		if err != nil {
-			break // If this is not io.EOF, Commit fails.
+			break // If err is not io.EOF, Commit fails.
 		}
 		if err := in.Add(chunk); err != nil {
 			return err

@@ -57,7 +57,7 @@ func sameRows(t *testing.T, want, got []rawRow) {
 	require.Len(t, got, len(want))
 }
 
-// chunks exports a store.
+// chunks exports a store, and returns the chunks of the export.
 func chunks(t *testing.T, s *mvcc.Store, maxBytes int) (out [][]byte) {
 	t.Helper()
 	e, err := s.Export(maxBytes)
@@ -205,7 +205,7 @@ func TestExportAndIngest(t *testing.T) {
 			to, fs := openMem(t)
 			for _, g := range groups {
 				fill(t, openStore(t, from, g), rng, 30+rng.IntN(300))
-				// A part of the state is in files, and part in memory.
+				// In half of the runs, flush so that part of the state is in files and the rest is in memory.
 				if rng.IntN(2) == 0 {
 					require.NoError(t, from.Flush())
 				}
@@ -265,7 +265,7 @@ func TestExportAndIngest(t *testing.T) {
 			}
 		})
 	}
-	// All tables except that of bulk deletes, which bulk_test.go covers.
+	// The runs must have filled every table except the table of bulk deletes, which bulk_test.go covers.
 	require.Len(t, tables, 10, "not every table was filled: %v", tables)
 }
 
@@ -644,7 +644,7 @@ func TestReadersBesideAnIngest(t *testing.T) {
 			looked := false
 			ingestAnd(t, db, fs, s, 1, 300, chunks(t, from.store, 200), func() {
 				looked = true
-				// The rows are the new ones already.
+				// The new rows are already readable.
 				kv, err := s.Latest([]byte("key0"))
 				require.NoError(t, err)
 				require.EqualValues(t, 37, kv.ModRevision)

@@ -12,21 +12,24 @@ import (
 //
 // A version may be passed twice if a crash or a snapshot precedes its deletion.
 type Keeper interface {
-	// Begin starts a round, which passes the versions that were replaced in the revisions (from, to]. If the
-	// previous round did not end with Kept, its versions are passed again, in this round or a later one.
+	// Begin starts a round, in which Keep receives the versions that were replaced in the revisions (from,
+	// to]. If the previous round did not end with Kept, its versions are passed again, in this round or a
+	// later one.
 	Begin(from, to int64)
 	// Most returns the approximate maximum number of bytes to pass between Begin and Kept.
 	Most() int64
-	// BatchEnd returns the last revision of the batch of changes that starts at rev. The versions
-	// that a batch replaced are passed in key order, newest first within a key.
+	// BatchEnd returns the last revision of the batch of changes that starts at rev. Keep receives the
+	// versions that one batch replaced in key order, newest first within a key.
 	BatchEnd(rev int64) (last int64)
-	// Wants reports whether to keep a version of key. by is the lowest compacted revision that frees the
-	// version: the revision that replaced it or, for a tombstone, the revision after its own.
+	// Wants reports whether to keep a version of key. The argument by is the lowest revision at which a
+	// compaction frees the version. That is the revision that replaced it or, for a tombstone, the
+	// tombstone's revision plus one.
 	Wants(key []byte, by int64) bool
-	// Keep receives a version as its key and its 'k' row. Both are valid only during the call.
+	// Keep receives the key, the revision and the 'k' row of a version. key and record are valid only during
+	// the call.
 	Keep(key []byte, rev Revision, record []byte)
-	// Kept signals that all versions up to revision to have been passed. The scrub may delete them once Kept
-	// returns, so Kept must make them durable or accept their loss.
+	// Kept signals that Keep has received all versions up to the given revision. The scrub may delete them
+	// once Kept returns, so Kept must make them durable or accept their loss.
 	Kept(to int64)
 }
 
@@ -42,7 +45,7 @@ type KeyRevision struct {
 	Newer int64
 }
 
-// Newer fills in the missing Newer fields from the versions in the store.
+// Newer sets the Newer field of each element that lacks one, by looking up the key's next version in the store.
 func (s *Store) Newer(all []KeyRevision) error {
 	lower, upper := s.group.bounds(tableData)
 	it, err := s.db.NewIter(&engine.IterOptions{LowerBound: lower, UpperBound: upper})

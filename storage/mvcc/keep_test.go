@@ -29,8 +29,8 @@ type keeper struct {
 	versions, again int
 
 	rng *rand.Rand
-	// together is the last revision of the current batch. last and lastRev identify the last version received
-	// in it.
+	// together is the last revision of the current batch. last and lastRev are the key and the revision of
+	// the last version received in that batch.
 	together int64
 	last     []byte
 	lastRev  mvcc.Revision
@@ -93,8 +93,8 @@ func (k *keeper) Kept(to int64) {
 	k.to = max(k.to, to)
 }
 
-// TestKeeper compacts random changes in steps of any size, with crashes in between. Exactly the removed
-// versions must have been kept.
+// TestKeeper compacts random changes in steps of any size, with crashes in between. The Keeper must receive
+// exactly the versions that were removed.
 func TestKeeper(t *testing.T) {
 	seeds := uint64(60)
 	if testing.Short() {
@@ -167,7 +167,8 @@ func TestKeeper(t *testing.T) {
 	}
 }
 
-// TestKeeperReplaced ingests between two steps. Steps that were prepared for the old rows are dropped.
+// TestKeeperReplaced ingests new rows between two steps of a scrub. The scrub must drop the steps that it
+// prepared for the old rows.
 func TestKeeperReplaced(t *testing.T) {
 	s, other := newScript(t), newScript(t)
 	for _, s := range []*script{s, other} {

@@ -12,7 +12,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// The tables; see doc.go. Part of the file format, and should not be changed.
+// The bytes that identify the tables; see doc.go. They are part of the file format, and should not be changed.
 const (
 	tableAttach = 'a'
 	tableBulk   = 'b'
@@ -64,7 +64,7 @@ func (s GroupSet) All() iter.Seq[GroupID] {
 	}
 }
 
-// Only returns the group of a set with one member. For any other set ok is false.
+// Only returns the only group in the set. ok is false unless the set contains exactly one group.
 func (s GroupSet) Only() (g GroupID, ok bool) {
 	return GroupID(bits.TrailingZeros64(uint64(s))), s != 0 && s&(s-1) == 0
 }

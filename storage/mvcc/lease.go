@@ -23,8 +23,8 @@ func appendLease(dst []byte, ttl, remaining int64) []byte {
 	return binary.AppendUvarint(binary.AppendUvarint(dst, uint64(ttl)), uint64(remaining))
 }
 
-// lostTTL is the least substitute, in seconds, for a stored TTL of 0, which c6eac26 could write with a
-// checkpoint. By default only leases with a longer TTL get checkpoints.
+// lostTTL is the minimum TTL, in seconds, that replaces a stored TTL of 0. The build at commit c6eac26 could
+// store a TTL of 0 with a lease checkpoint. By default, only leases with a TTL above lostTTL get checkpoints.
 const lostTTL = 300
 
 func splitLease(row []byte) (ttl, remaining int64, err error) {
@@ -72,7 +72,7 @@ func (s *Store) Leases(fn func(id, ttl, remaining int64)) error {
 	})
 }
 
-// Joins calls fn for every pair of a lease and a group that takes part in it.
+// Joins calls fn once for each lease and each group that has joined that lease.
 func (s *Store) Joins(fn func(id int64, g GroupID)) error {
 	lower, upper := s.group.bounds(tableJoin)
 	return s.each(lower, upper, func(key, _ []byte) error {
@@ -93,7 +93,7 @@ func (s *Store) LeaseKeys(id int64) ([][]byte, error) {
 // errEnough stops an iteration early.
 var errEnough = errors.New("mvcc: iteration stopped early")
 
-// AttachedKeys returns up to most keys of a lease, in order, or all if most is 0.
+// AttachedKeys returns the keys that are attached to a lease, in order. most limits their number; 0 means no limit.
 func (s *Store) AttachedKeys(ctx context.Context, id int64, most int) ([][]byte, error) {
 	lower, upper := s.group.attachBounds(id)
 	it, pending, err := s.view(&engine.IterOptions{LowerBound: lower, UpperBound: upper})

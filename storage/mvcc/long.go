@@ -16,8 +16,8 @@ import "errors"
 //  4. WriteTombstones may run in between. It keeps the 'a' rows that the entry may need
 //     (attachedAgain).
 
-// defaultLongBytes is the size of effects above which an entry is long, and the approximate size of
-// each of its batches.
+// defaultLongBytes is the size of effects above which an entry is written in several batches. It is also the
+// approximate size of each of those batches.
 const defaultLongBytes = 16 << 20
 
 // SetLongBytes sets the size of effects above which an entry is long. It must be called before the
@@ -34,7 +34,7 @@ func (b *Batch) beginLong() {
 	b.rows, b.long = b.store.db.NewBatch(), true
 }
 
-// maybeWriteLong commits the pending rows of a long entry if there are enough.
+// maybeWriteLong commits the pending rows of a long entry once their size reaches longBytes.
 func (b *Batch) maybeWriteLong() error {
 	if b.rows.Len() < b.store.longBytes {
 		return nil
@@ -57,8 +57,8 @@ func (b *Batch) writeLong() error {
 	return nil
 }
 
-// endLong commits the remaining rows of a long entry. It clears metaUnfinished in the main batch,
-// once that covers the unfinished revision.
+// endLong commits the remaining rows of a long entry. It also clears metaUnfinished in the main batch, if
+// that batch reaches the unfinished revision.
 func (b *Batch) endLong() error {
 	if b.long {
 		if err := errors.Join(b.writeLong(), b.rows.Close()); err != nil {

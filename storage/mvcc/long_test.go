@@ -104,10 +104,10 @@ func changesOfKey(lists ...string) (entries [][]byte) {
 			e.Revision(main)
 			next := mvcc.Head{}
 			switch step {
-			case "attach": // Put it with a lease.
+			case "attach": // Put the key with a lease.
 				next.Lease = 7
 				fallthrough
-			case "put": // Put it without a lease.
+			case "put": // Put the key without a lease.
 				next.Create, next.Version = cmp.Or(now.Create, main), now.Version+1
 				e.Put(0, key, next, now.Lease, nil)
 			case "delete":

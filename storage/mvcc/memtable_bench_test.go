@@ -56,7 +56,7 @@ func BenchmarkMemTables(b *testing.B) {
 				m := db.Metrics()
 				t := m.Total()
 				b.ReportMetric(float64(used.Nanoseconds())/1000/float64(puts), "cpu-µs/put")
-				// Pebble counts values that flushes write as compacted, too.
+				// Pebble includes the values that flushes write to blob files in BlobBytesCompacted.
 				b.ReportMetric(float64(t.TableBytesFlushed+t.TableBytesCompacted+t.BlobBytesCompacted)/float64(puts), "written-B/put")
 				b.ReportMetric(0, "ns/op")
 				require.NoError(b, db.Close())

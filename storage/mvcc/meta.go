@@ -22,7 +22,7 @@ const (
 	metaFreed = "freed"
 	// metaConfState: raft's configuration as of the applied index.
 	metaConfState = "confstate"
-	// metaDecision: core's last multi-group decision. It is an ID of 8 bytes, and the effects on
+	// metaDecision: core's last multi-group decision. The row holds an 8-byte ID, followed by the effects on
 	// the other groups in the format of core's log.
 	metaDecision = "decision"
 	// metaRestored: the index and the term of the last ingested snapshot, 8 bytes each; see
@@ -35,12 +35,12 @@ const (
 
 // Applied is the position up to which the log has been applied.
 type Applied struct {
-	// Index and Term are those of the last applied entry.
+	// Index and Term identify the last applied raft entry.
 	Index, Term uint64
 	// Revision is the greatest revision applied.
 	Revision int64
-	// Epoch is the epoch of the group's last fence, and Number the number of the last entry applied
-	// in it (docs/protocol.md, 2).
+	// Epoch is the epoch of the group's last fence. Number is the number of the last entry applied in that
+	// epoch (docs/protocol.md, 2).
 	Epoch, Number uint64
 	// Completed is the id of the last decision that the group has completed.
 	Completed uint64

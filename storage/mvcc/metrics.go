@@ -5,7 +5,7 @@ import (
 	"sync/atomic"
 )
 
-// Tally holds a store's counters since it was opened.
+// Tally counts a store's activity since it was opened.
 type Tally struct {
 	// Puts and Deletes count the applied changes. PutBytes is the size of the puts' keys and
 	// values.
@@ -14,7 +14,7 @@ type Tally struct {
 	Scrubbed int64
 }
 
-// tally is updated once per batch.
+// tally holds the counters behind Tally. They are updated once per batch.
 type tally struct {
 	puts, deletes, putBytes, scrubbed atomic.Int64
 }
@@ -37,8 +37,8 @@ func (s *Store) Tally() Tally {
 	}
 }
 
-// versionBytes returns the size of a version's two rows: 'k' has the key and the record, and 'r'
-// the key again.
+// versionBytes returns the size of a version's two rows. The 'k' row holds the key and the record, and the
+// 'r' row holds the key again.
 func versionBytes(key []byte, record int) int64 {
 	const fixed = 2*tablePrefixLen + 24 // the revisions and the keys' terminators
 	return int64(fixed + 2*len(key) + record)
@@ -48,8 +48,8 @@ func versionBytes(key []byte, record int) int64 {
 // Replicas differ only by the versions that they have not scrubbed yet.
 func (s *Store) Bytes() int64 { return s.bytes.Load() }
 
-// loadBytes loads the result of Bytes from the rows. It publishes the size with a single atomic write, because
-// a mix of old and new counters could exceed any quota.
+// loadBytes computes the value that Bytes returns from the stored counters. It publishes the value with a
+// single atomic write, because a mix of old and new counters could exceed any quota.
 func (s *Store) loadBytes() error {
 	freed, err := s.readMetaRevision(metaFreed)
 	s.freed = freed

@@ -15,9 +15,9 @@ import (
 
 // RecordWrite sets or deletes one row of a table of records.
 type RecordWrite struct {
-	// Key is not empty.
+	// Key is the name of the row. It must not be empty.
 	Key string
-	// Value is nil to remove the row.
+	// Value is the new content of the row. A nil Value removes the row.
 	Value []byte
 }
 

@@ -18,14 +18,14 @@ type Replay struct {
 	compacted int64
 }
 
-// NewReplay begins a replay on groups that are at the given revision. The function of maps a key to its group.
+// NewReplay begins a replay on groups that are at the given revision. The "of" argument maps a key to its group.
 func NewReplay(db *engine.DB, groups []GroupID, of func(key []byte) GroupID, revision int64) *Replay {
 	r := &Replay{rows: NewRestore(db, groups, of), revision: revision}
 	r.rows.last = Revision{Main: revision, Sub: maxSub}
 	return r
 }
 
-// Version adds a version, which must be later than all others.
+// Version adds a version, whose revision must be above that of every version added before.
 func (r *Replay) Version(v *Version) error {
 	if err := r.rows.Version(v); err != nil {
 		return err
@@ -98,7 +98,7 @@ func (r *Replay) Compact(ctx context.Context, rev int64) error {
 	return ctx.Err()
 }
 
-// stores commits everything, and opens the groups.
+// stores commits the pending rows, and opens the store of each group.
 func (r *Replay) stores() (stores []*Store, err error) {
 	db := r.rows.db
 	if err := r.rows.commit(); err != nil {
@@ -156,8 +156,8 @@ func (r *Replay) Replace(leases []Lease, tables []Table) error {
 	return nil
 }
 
-// Finish deletes the stale 'a' rows of keys that were detached or deleted. If a key is attached to a lease that
-// is missing from the state but listed in later, Finish adds that lease.
+// Finish deletes the stale 'a' rows of keys that were detached or deleted. If a key is attached to a lease
+// that is missing from the state, Finish adds that lease if the slice later contains it.
 func (r *Replay) Finish(ctx context.Context, later []Lease) error {
 	stores, err := r.stores()
 	if err != nil {

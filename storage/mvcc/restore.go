@@ -28,7 +28,7 @@ type Restore struct {
 	keyBuf, valueBuf []byte
 }
 
-// NewRestore begins a restore into groups in db. The function of maps a key to its group.
+// NewRestore begins a restore into groups in db. The "of" argument maps a key to its group.
 func NewRestore(db *engine.DB, groups []GroupID, of func(key []byte) GroupID) *Restore {
 	return &Restore{
 		db: db, groups: groups, of: of, batch: db.NewBatch(),
@@ -105,9 +105,9 @@ func (r *Restore) commit() error {
 	return err
 }
 
-// Finish adds the derived rows, sets the groups' revision, and makes everything durable. compacted
-// is the compacted revision, and scrubbed the revision of the last finished compaction; either may
-// be 0. REQUIRES: scrubbed <= compacted <= revision, and no version is above revision.
+// Finish adds the derived rows, sets the groups' revision, and makes everything durable. compacted is the
+// compacted revision. scrubbed is the revision of the last finished compaction. Either may be 0.
+// REQUIRES: scrubbed <= compacted <= revision, and no version is above revision.
 func (r *Restore) Finish(revision, compacted, scrubbed int64) error {
 	if revision < r.last.Main || scrubbed > compacted || compacted > revision {
 		return fmt.Errorf("mvcc: restore: inconsistent revisions: current %d, compacted %d, scrubbed %d, last version %d",
@@ -146,7 +146,7 @@ func (r *Restore) Finish(revision, compacted, scrubbed int64) error {
 	return nil
 }
 
-// attach settles the 'a' rows of a group, and joins the group to the leases of its keys.
+// attach deletes a group's stale 'a' rows, and records that the group has joined the leases of its keys.
 func (r *Restore) attach(g GroupID) error {
 	s, err := Open(r.db, g)
 	if err != nil {
@@ -162,8 +162,9 @@ func (r *Restore) attach(g GroupID) error {
 	})
 }
 
-// settleAttachments deletes the 'a' rows of keys that a later version has detached or deleted, and calls attached
-// with the lease of each other row. It reads only the keys that had a lease. REQUIRES: the rows are committed.
+// settleAttachments deletes the 'a' rows of keys that a later version has detached or deleted. For each
+// remaining row it calls attached with the row's lease. It reads only the keys that had a lease.
+// REQUIRES: the rows are committed.
 func (r *Restore) settleAttachments(ctx context.Context, s *Store, attached func(lease int64) error) error {
 	lower, upper := s.group.bounds(tableAttach)
 	return s.each(lower, upper, func(row, _ []byte) error {

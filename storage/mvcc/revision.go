@@ -26,8 +26,8 @@ var (
 // Span is the interval [Key, End) of user keys; a nil End is unbounded.
 type Span struct{ Key, End []byte }
 
-// SpanOf converts etcd's key and range_end to a Span. An empty end means the single key, and "\x00"
-// all keys from key on.
+// SpanOf converts etcd's key and range_end to a Span. An empty end selects only key. An end of "\x00" selects
+// key and all keys after it.
 func SpanOf(key, end []byte) Span {
 	switch {
 	case len(end) == 0:

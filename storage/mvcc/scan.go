@@ -11,7 +11,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// Segment is a part of a span, and the store that has its keys.
+// Segment is a part of a span, together with the store that holds the keys of that part.
 type Segment struct {
 	Store *Store
 	Span  Span
@@ -57,7 +57,7 @@ type Scanner struct {
 	main int64
 	err  error
 
-	// started is set once the iterator is positioned, and done when no rows are left.
+	// started is set once the iterator is positioned. done is set when no rows are left.
 	started, done bool
 	// steps counts the rows between checks of ctx.
 	steps int
@@ -71,7 +71,7 @@ type Scanner struct {
 type openSegment struct {
 	store *Store
 	it    *engine.Iterator
-	// deletes holds the pending BulkDeletes that may delete its keys.
+	// deletes holds the pending BulkDeletes that may delete keys in the segment.
 	deletes bulkDeletes
 }
 
@@ -264,8 +264,8 @@ func (sc *Scanner) Look(kv *mvccpb.KeyValue, keysOnly bool) error {
 	return nil
 }
 
-// MaxSize implements Cursor. A 'k' row encodes its numbers as varints, like a KeyValue, which adds only the
-// tags, the lengths, the key and the mod revision.
+// MaxSize implements Cursor. A 'k' row and a KeyValue both encode numbers as varints. So a KeyValue is larger
+// only by its tags, its lengths, the key and the mod revision.
 func (sc *Scanner) MaxSize() int {
 	const tags = 6
 	value := sc.it.LazyValue()

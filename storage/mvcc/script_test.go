@@ -40,7 +40,7 @@ type script struct {
 	fs    *engine.MemFS
 	db    *engine.DB
 	store *mvcc.Store
-	// log has the effects of every entry ever applied; entry i has index i+1.
+	// log holds the effects of every entry ever applied; entry i has index i+1.
 	log [][]byte
 }
 
@@ -75,15 +75,14 @@ func (s *script) run(t *testing.T, d *datadriven.TestData) string {
 	// apply applies the lines below, each an entry of its own, in one batch, and prints the events. A line
 	// is a transaction or another kind of entry, its parts separated by ";":
 	//
-	//	put KEY VALUE [lease=ID]    the new version's create revision, version and
-	//	                            lease before are those that follow from the
-	//	                            versions before it
+	//	put KEY VALUE [lease=ID]    the create revision, the version and the previous
+	//	                            lease are derived from the key's earlier versions
 	//	del KEY
 	//	grant ID TTL, revoke ID, checkpoint ID REMAINING, join ID GROUP, leave ID GROUP
 	//	compact REVISION
 	//	nothing                     an entry without effects
-	//	@REVISION                   first in the line: the revision, if it is not
-	//	                            to be the next one
+	//	@REVISION                   at the start of a line: use this revision instead
+	//	                            of the next one
 	//
 	// With times=N the lines are applied N times, and only the last result is printed.
 	case "apply":
@@ -98,16 +97,16 @@ func (s *script) run(t *testing.T, d *datadriven.TestData) string {
 	//
 	//	get KEY [@REVISION]
 	//	range KEY END [@REVISION] [limit=N] [keys-only]
-	//	                            END is etcd's range_end: "" is the one key, "\x00"
-	//	                            all from KEY on
-	//	count KEY END [@REVISION]   counts by walking
+	//	                            END is etcd's range_end: "" selects only KEY, and
+	//	                            "\x00" selects all keys from KEY on
+	//	count KEY END [@REVISION]   counts the keys by scanning them
 	//	known-count KEY END @REVISION
 	//	note-count KEY END @REVISION N
 	//	changes FROM TO [KEY END]
 	//	hash [@REVISION]
-	//	leases                      with the keys that are attached to each
-	//	revision                    the store's, and the compacted one
-	//	durable                     the entry up to which a crash would keep all
+	//	leases                      lists the leases and their keys
+	//	revision                    prints the current and the compacted revision
+	//	durable                     prints the last entry that would survive a crash
 	case "read":
 		var out []string
 		for _, line := range lines(d.Input) {
@@ -139,7 +138,7 @@ func (s *script) run(t *testing.T, d *datadriven.TestData) string {
 		require.NoError(t, s.db.Flush())
 		return ""
 
-	// crash loses unflushed data and replays the log, one entry to a batch.
+	// crash discards the unflushed data and replays the log, one entry per batch.
 	case "crash":
 		lost := s.db
 		s.fs = s.fs.CrashClone(engine.CrashCloneCfg{})

@@ -102,28 +102,30 @@ func (s *Store) scrubSome(to int64, stepRows int, pause func() bool) (goOn bool,
 	return true, nil
 }
 
-// scrubRound scrubs a range of revisions in steps. After each step the state equals that of a compaction at the
-// step's last revision, so a reopened store can be read from that revision on (doc.go, invariant 4).
+// scrubRound scrubs a range of revisions in steps. After each step the state looks as if it had been
+// compacted at the step's last revision, so a reopened store can be read from that revision on (doc.go,
+// invariant 4).
 type scrubRound struct {
 	store *Store
-	// keeper is nil if nothing is to be kept.
+	// keeper receives the versions before they are deleted. It may be nil.
 	keeper Keeper
-	// from is the end of the previous round or compaction, and to the last revision of this round.
+	// from is the revision at which the previous round or compaction ended. to is the last revision of this round.
 	from, to int64
 	// done is the revision that is passed to Keeper.Kept at the end of prepare.
 	done int64
-	// changes holds the remaining changes, in revision order. Those at revision from are included again, because their
-	// tombstones were kept.
+	// changes holds the changes that remain to be scrubbed, in revision order. It includes the changes at
+	// r.from, because the previous round kept their tombstones.
 	changes []scrubChange
 	// long is set if a revision has too many changes for a round. scrubLong handles it.
 	long bool
-	// last is the last finished revision.
+	// last is the last revision that is completely scrubbed.
 	last int64
 	// looked counts the examined changes.
 	looked int
-	// bytes is the number of bytes passed to the Keeper, and most is the limit on it.
+	// bytes counts the bytes passed to the Keeper. most is the limit for that count.
 	bytes, most int64
-	// kept holds the tombstones of the last revision. They are deleted once a step passes it.
+	// kept holds the tombstones of the latest scrubbed revision. They are deleted once a step moves past that
+	// revision.
 	kept []*scrubChange
 }
 
@@ -139,7 +141,8 @@ type scrubChange struct {
 	tombstone bool
 }
 
-// prepare lists the next changes, about most of them, and finds the versions that they free.
+// prepare lists the next changes, and finds the versions that they free. most is the approximate limit on the
+// number of changes.
 func (r *scrubRound) prepare(most int) (err error) {
 	s := r.store
 	it, err := s.db.NewIter(&engine.IterOptions{
@@ -218,7 +221,7 @@ func (r *scrubRound) lookAll(it *engine.Iterator) error {
 	return nil
 }
 
-// list reads the round's changes. It never splits a revision, and includes at least one after r.last.
+// list reads the round's changes. It never splits a revision, and includes at least one revision after r.last.
 func (r *scrubRound) list(it *engine.Iterator, most int) error {
 	for ok := it.First(); ok; ok = it.Next() {
 		rev, err := splitRevsKey(it.Key())
@@ -248,8 +251,9 @@ func (r *scrubRound) list(it *engine.Iterator, most int) error {
 // looksPerYield is the number of lookups between two yields of the processor.
 const looksPerYield = 16
 
-// look finds the versions that changes have replaced, and passes the wanted ones to the Keeper. It works in the order
-// of the table, by key and newest first, so that the iterator only moves forward.
+// look finds the versions that the changes have replaced, and passes those that the Keeper wants to it. It
+// visits the changes in the order of the 'k' table, by key and newest first, so that the iterator only moves
+// forward.
 func (r *scrubRound) look(data *engine.Iterator, changes []scrubChange) error {
 	byKey := make([]*scrubChange, len(changes))
 	for i := range changes {
@@ -311,7 +315,7 @@ func (r *scrubRound) look(data *engine.Iterator, changes []scrubChange) error {
 	return nil
 }
 
-// keep passes the iterator's current version to the Keeper. by is the revision that frees the version.
+// keep passes the iterator's current version to the Keeper. The argument by is the revision that frees the version.
 func (r *scrubRound) keep(data *engine.Iterator, key []byte, rev Revision, by int64) error {
 	k := r.keeper
 	if k == nil || !k.Wants(key, by) {
@@ -331,8 +335,8 @@ func (r *scrubRound) keep(data *engine.Iterator, key []byte, rev Revision, by in
 // scrubStep is one batch of deletions.
 type scrubStep struct {
 	batch *engine.Batch
-	// rows counts the examined and deleted rows. versions counts the deleted versions, of two rows each, and freed
-	// their bytes.
+	// rows counts the examined and deleted rows. versions counts the deleted versions, which have two rows
+	// each. freed is their total size in bytes.
 	rows, versions int
 	freed          int64
 }
@@ -375,7 +379,7 @@ func (r *scrubRound) step(stepRows int) error {
 	return nil
 }
 
-// drop deletes the tombstones in r.kept whose revision is less than before.
+// drop deletes the tombstones in r.kept that are older than the given revision.
 func (r *scrubRound) drop(step *scrubStep, before int64) error {
 	for len(r.kept) > 0 && r.kept[0].rev.Main < before {
 		if err := r.delete(step, r.kept[0].key, r.kept[0].rev, 0); err != nil {
@@ -386,7 +390,7 @@ func (r *scrubRound) drop(step *scrubStep, before int64) error {
 	return nil
 }
 
-// delete deletes the two rows of a version of size bytes.
+// delete deletes the 'k' row and the 'r' row of a version. size is the size of the 'k' row's value.
 func (r *scrubRound) delete(step *scrubStep, key []byte, rev Revision, size int) error {
 	g := r.store.group
 	err := step.batch.DeleteSized(g.dataKey(nil, key, rev), uint32(size), nil)
@@ -402,7 +406,8 @@ func (r *scrubRound) delete(step *scrubStep, key []byte, rev Revision, size int)
 	return nil
 }
 
-// commitScrub commits a step and records to as the scrubbed revision. REQUIRES: scrubbing is held.
+// commitScrub commits a step, and records the given revision as scrubbed.
+// REQUIRES: scrubbing is held.
 func (s *Store) commitScrub(step *scrubStep, to int64) error {
 	freed := s.freed + step.freed
 	err := step.batch.Set(s.group.metaKey(metaScrubbed), encodeRevision(to), nil)

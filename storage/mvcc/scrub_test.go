@@ -29,7 +29,8 @@ func TestPartScrubKeepsTombstone(t *testing.T) {
 				revs = append(revs, e.Kv.ModRevision)
 				return nil
 			}))
-			// All later revisions, and this one if it is a deletion or its key's newest version.
+			// Changes must deliver every revision after the compacted one. It must also deliver the compacted
+			// revision if that is a deletion or the newest version of its key.
 			for rev := max(2, store.Compacted()); rev <= 7; rev++ {
 				if rev != 2 && rev != 4 && rev != 6 || rev > store.Compacted() {
 					require.Contains(t, revs, rev, "compacted at %d", store.Compacted())
@@ -133,7 +134,7 @@ func TestScrubOfManyKeys(t *testing.T) {
 				}
 				at += 1 + rng.Int64N(2)
 			}
-			// A later compaction also removes the rows that a crash has left.
+			// A later compaction also removes the rows that an interrupted scrub left behind.
 			require.NotContains(t, s.apply([]string{"put z 1", "put z 2", fmt.Sprintf("compact %d", s.store.Revision()+2)}), "error")
 			require.NoError(t, s.store.Scrub(1, func() bool { return true }))
 			s.checkLayout(t)

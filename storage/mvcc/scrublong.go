@@ -21,8 +21,8 @@ func (s *Store) scrubFrom() int64 {
 	return from
 }
 
-// cutLong ends a round before a revision that is too long for it. If that leaves nothing to do, it
-// marks the round as long.
+// cutLong ends the round before revision main, which has too many changes for one round. If that leaves
+// nothing to do, it marks the round as long.
 func (r *scrubRound) cutLong(main int64) {
 	if r.long = main-1 <= r.last; r.long {
 		r.changes = nil
@@ -34,9 +34,9 @@ func (r *scrubRound) cutLong(main int64) {
 	}
 }
 
-// scrubLong advances the scrub by one revision, from from to from+1. It passes all freed versions to the Keeper
-// before it deletes any, so that the history never has a gap. It returns early if s.replaced no longer equals
-// replaced.
+// scrubLong scrubs the single revision from+1. It passes all freed versions to the Keeper before it deletes
+// any, so that the history never has a gap. It returns early if an ingest has changed s.replaced from the
+// given value.
 func (s *Store) scrubLong(from, replaced int64, stepRows int, pause func() bool) (goOn bool, err error) {
 	keepers := []Keeper{s.keeper, nil}
 	if s.keeper == nil {
@@ -113,8 +113,8 @@ func (r *scrubRound) listPart(it *engine.Iterator, most int) (next []byte, err e
 	return next, nil
 }
 
-// stepOfLong deletes the versions that the next changes free, unless this pass is for the Keeper.
-// It returns false if an ingest has replaced the rows.
+// stepOfLong deletes the versions that the next changes free. In the pass that only feeds the Keeper, it
+// deletes nothing. It returns false if an ingest has replaced the rows.
 func (r *scrubRound) stepOfLong(replaced int64, stepRows int, isLast bool) (bool, error) {
 	s := r.store
 	s.scrubbing.Lock()

@@ -21,14 +21,14 @@ func (s Selection) has(key []byte, h Head, live bool) bool {
 
 // Selected summarizes the keys of a Selection at a revision.
 type Selected struct {
-	// At is the revision, Keys the number of keys, and KeyBytes their total length.
+	// At is the revision at which the keys were counted. Keys is their number, and KeyBytes is their total length.
 	At, Keys, KeyBytes int64
-	// All keys are in [First, Last].
+	// First and Last are inclusive bounds of the selected keys.
 	First, Last []byte
 }
 
-// Change updates n for a key whose version has changed from before to now. was and is report whether the key
-// existed before and after the change.
+// Change updates n after a change of key. before and now are the key's old and new versions. The flag "was"
+// is set if the key existed before the change, and "is" if it exists afterwards.
 func (n *Selected) Change(s Selection, key []byte, before Head, was bool, now Head, is bool) {
 	had, has := s.has(key, before, was), s.has(key, now, is)
 	switch {
@@ -83,16 +83,16 @@ func (s *Store) Select(ctx context.Context, sel Selection) (Selected, error) {
 	return n, sc.Err()
 }
 
-// head returns an uncompacted revision up to which the store has all its changes.
+// head returns a revision that is not compacted, and up to which the store has applied all its changes.
 func (s *Store) head() int64 {
 	// A compaction takes effect once everything up to it is applied, but this group's own revision
 	// may be lower.
 	return max(s.Revision(), s.Compacted())
 }
 
-// selectAttached counts through the lease's 'a' rows, which reflect only the newest state.
+// selectAttached counts the keys of a lease by reading its 'a' rows, which reflect only the newest state.
 func (s *Store) selectAttached(ctx context.Context, sel Selection) (n Selected, err error) {
-	compacted := s.Compacted() // before the view
+	compacted := s.Compacted() // Read this before opening the view.
 	lower, upper := s.group.span()
 	view, err := s.db.NewIter(&engine.IterOptions{LowerBound: lower, UpperBound: upper})
 	if err != nil {
@@ -142,8 +142,8 @@ func (s *Store) selectAttached(ctx context.Context, sel Selection) (n Selected, 
 	return n, keys.err
 }
 
-// ChangedSince finds the keys in span that may have changed after revision rev, and adds them to the set keys.
-// ok is false if the number of changes exceeds most, or if the changes cannot be listed.
+// ChangedSince finds the keys in span that may have changed after revision rev, and adds them to keys. ok is
+// false if the number of changes exceeds most, or if the changes cannot be listed.
 func (s *Store) ChangedSince(ctx context.Context, span Span, rev int64, most int, keys map[string]struct{}) (ok bool, err error) {
 	_, upper := s.group.bounds(tableRevs)
 	it, pending, err := s.view(&engine.IterOptions{LowerBound: s.group.revsKey(nil, Revision{Main: rev + 1}), UpperBound: upper})
@@ -182,9 +182,9 @@ func (s *Store) ChangedSince(ctx context.Context, span Span, rev int64, most int
 // false if there are too many changes, or if they cannot be listed.
 func (s *Store) Reselect(ctx context.Context, sel Selection, old Selected) (n Selected, ok bool, err error) {
 	n = old
-	n.At = s.head() // before reading the changes
+	n.At = s.head() // Read this before listing the changes.
 	keys := map[string]struct{}{}
-	// One change costs about as much as sixteen keys of a scan.
+	// Processing one change costs about as much as scanning sixteen keys.
 	ok, err = s.ChangedSince(ctx, sel.Span, old.At, int(old.Keys/16)+stepsPerCheck, keys)
 	for key := range keys {
 		if !ok || err != nil {

@@ -8,14 +8,14 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// An entry that is too long for the log arrives in pieces (docs/protocol.md, 2). They are stored in
-// the 's' table until the last one arrives. So the log can be truncated, a configuration applied
-// and a snapshot sent between two pieces.
+// An entry that is too long for the log arrives in pieces (docs/protocol.md, 2). The pieces are stored in the
+// 's' table until the last one arrives. So between two pieces it is safe to truncate the log, apply a
+// configuration, or send a snapshot.
 
-// Stage appends a piece. The caller must not modify it afterwards.
+// Stage stores the next piece of an incomplete entry. The caller must not modify piece afterwards.
 func (b *Batch) Stage(piece []byte) error {
 	b.keyBuf = b.store.group.stagedKey(b.keyBuf[:0], len(b.staged))
-	// NB: copy the slice, which a dropped Batch may have shared.
+	// NB: force a copy, because a dropped Batch may share the backing array.
 	b.staged = append(b.staged[:len(b.staged):len(b.staged)], piece)
 	return b.pb.Set(b.keyBuf, piece, nil)
 }

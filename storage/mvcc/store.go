@@ -28,15 +28,17 @@ type Store struct {
 	scrubbed atomic.Int64
 	cut      atomic.Bool
 	resumed  bool
-	// roundChanges limits the changes of a round of Scrub to fit the Keeper, or is 0.
+	// roundChanges limits the number of changes in a round of Scrub, so that the round stays within the
+	// Keeper's size limit. It is 0 if there is no limit.
 	roundChanges int
-	// scrubbing is held by each step of Scrub, by WriteTombstones, and while an Ingest replaces the
-	// rows. It is taken before committing.
+	// scrubbing is held by each step of Scrub, by WriteTombstones, and while an Ingest replaces the rows.
+	// Lock order: scrubbing, then committing.
 	scrubbing sync.Mutex
-	// replaced counts the Ingests that have replaced the rows, or are about to. It is incremented
-	// under scrubbing, after bulk is updated.
+	// replaced counts the Ingests that have replaced the rows, or are about to. It is incremented with the
+	// scrubbing mutex held, after the bulk field is updated.
 	replaced atomic.Int64
-	// listed, if not nil, is called between the two steps of view. For tests.
+	// listed is a test hook. If set, view calls it after loading the pending BulkDeletes and before opening
+	// the iterator.
 	listed func()
 	// keeper is set by SetKeeper.
 	keeper Keeper
@@ -44,13 +46,13 @@ type Store struct {
 	// committing is held while the applying goroutine or WriteTombstones writes rows. No other lock
 	// is taken while it is held.
 	committing sync.Mutex
-	// bulk holds the pending BulkDeletes, and missing counts their unwritten tombstones (bulk.go).
-	// They are written by Open, under committing, or by the applying goroutine under scrubbing.
+	// bulk holds the pending BulkDeletes, and missing counts their unwritten tombstones (bulk.go). Both are
+	// written only by Open, by a holder of committing, or by the applying goroutine while it holds scrubbing.
 	bulk    atomic.Pointer[bulkDeletes]
 	missing atomic.Int64
 	// lastBulk is the result of LastBulk.
 	lastBulk atomic.Int64
-	// worked increases during long operations.
+	// worked is the progress counter that Worked returns.
 	worked atomic.Int64
 
 	// applied is the applied position, and decided is the revision of the last compaction in the log. The
@@ -129,8 +131,9 @@ func (s *Store) DeferCompactions() (decided int64) {
 // call it.
 func (s *Store) Decided() int64 { return s.decided }
 
-// Compact makes a compaction at rev take effect: reads below it are refused, and Scrub may delete.
-// It does nothing if a later one is in effect. REQUIRES: the store has all its changes up to rev.
+// Compact makes a compaction at rev take effect: reads below rev are refused, and Scrub may delete the freed
+// versions. It does nothing if a later compaction is in effect.
+// REQUIRES: the store has applied all its changes up to rev.
 func (s *Store) Compact(rev int64) {
 	for {
 		before := s.compacted.Load()
@@ -140,7 +143,7 @@ func (s *Store) Compact(rev int64) {
 	}
 }
 
-// Worked returns a counter that increases while many keys are counted or a long entry is applied.
+// Worked returns a progress counter. It increases while the store counts many keys or applies a long entry.
 func (s *Store) Worked() int64 { return s.worked.Load() }
 
 // Group returns the store's group.
@@ -162,8 +165,8 @@ func (s *Store) Applied() Applied { return s.applied }
 // Batch.SetConfState, nil if it never was.
 func (s *Store) ConfState() ([]byte, error) { return s.readMeta(metaConfState) }
 
-// Decision returns the id of the last decision and its effects on the other groups
-// (Batch.SetDecision), 0 if there never was one.
+// Decision returns the ID of the last multi-group decision, and its effects on the other groups
+// (Batch.SetDecision). The ID is 0 if there has been no decision.
 func (s *Store) Decision() (id uint64, others []byte, err error) {
 	row, err := s.readMeta(metaDecision)
 	if err != nil || row == nil {

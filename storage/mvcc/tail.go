@@ -2,13 +2,14 @@ package mvcc
 
 import "context"
 
-// HashTail preserves the hash at a compacted revision, as etcd does. It is the checksum of the
-// changes that the compaction frees, taken before they are deleted. The other rows in the hash are
-// at or below From and live at To, so they survive the compaction and can be read later.
+// HashTail preserves the hash at a compacted revision, as etcd does. It holds the checksum of the changes in
+// (From, To], computed before the compaction deletes them. The hash also covers rows at or below From that
+// are live at To. Those survive the compaction, so they can be read later.
 type HashTail struct {
-	// From is the previous compaction, and To the compaction whose hash this is.
+	// From is the revision of the previous compaction. To is the revision of the compaction whose hash is
+	// preserved.
 	From, To int64
-	// sum is the checksum of the changes in (From, To], and size their length.
+	// sum is the checksum of the changes in (From, To]. size is the number of bytes that it covers.
 	sum  uint32
 	size int64
 	// whole is set if no key exists at To. In that case the hash also covers rows below From that the
@@ -16,9 +17,9 @@ type HashTail struct {
 	whole bool
 }
 
-// NewHashTail reads the changes that a compaction at revision to is about to free. It returns nil if some of
-// them are already deleted, for example after a restart during a scrub. REQUIRES: all changes up to that
-// revision are applied, and no scrub is running.
+// NewHashTail reads the changes that a compaction at the given revision is about to free. It returns nil if
+// some of them are already deleted, for example after a restart during a scrub.
+// REQUIRES: all changes up to that revision are applied, and no scrub is running.
 func NewHashTail(ctx context.Context, stores []*Store, to int64) (*HashTail, error) {
 	t := &HashTail{From: stores[0].Scrubbed(), To: to}
 	if t.From >= to || !areScrubbed(stores, t.From) {
@@ -60,8 +61,8 @@ func areScrubbed(stores []*Store, rev int64) bool {
 	return true
 }
 
-// HashKV returns the hash at To as it was before the compaction. compacted returns the current
-// compacted revision.
+// HashKV returns the hash at t.To as it was before the compaction. The function compacted must return the
+// current compacted revision.
 func (t *HashTail) HashKV(ctx context.Context, stores []*Store, compacted func() int64) (uint32, error) {
 	if t.whole {
 		return t.sum, nil
@@ -97,7 +98,7 @@ func joinChecksums(first, second uint32, size int64) uint32 {
 	return multiply(first, shift) ^ second
 }
 
-// multiply multiplies two polynomials modulo that of CRC-32C.
+// multiply multiplies two polynomials modulo the CRC-32C polynomial.
 func multiply(a, b uint32) (product uint32) {
 	const polynomial = 0x82f63b78
 	for ; a != 0; a <<= 1 {

@@ -116,8 +116,8 @@ func (s *Store) MomentAfter(t time.Time) (m Moment, ok bool, err error) {
 // timesSlack delays the deletion of old times, so that many are deleted at once.
 const timesSlack = time.Hour
 
-// ForgetTimes deletes the recorded times before t, even if their revisions can still be read. It keeps the last
-// such time, which also applies to the revisions that follow it.
+// ForgetTimes deletes the recorded times before t, even if their revisions can still be read. It keeps the
+// last time before t, because that time also applies to the revisions that follow it.
 func (s *Store) ForgetTimes(t time.Time) error {
 	// Keep an Ingest from replacing the rows meanwhile.
 	s.scrubbing.Lock()

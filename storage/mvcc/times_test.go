@@ -10,7 +10,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// timed applies the revisions [from, to]. at maps some of them to their times, in seconds.
+// timed applies the revisions [from, to]. The map at gives the times of some of these revisions, in seconds.
 func timed(t *testing.T, s *mvcc.Store, index uint64, at map[int64]int64, from, to int64) {
 	t.Helper()
 	b := s.NewBatch()

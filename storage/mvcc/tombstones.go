@@ -16,15 +16,15 @@ import (
 type bulkKeys struct {
 	store *Store
 	d     *bulkDelete
-	// If d deletes a range, scan reads the keys as of the revision before d. If d deletes a lease's keys,
-	// attached reads the 'a' rows and data reads the versions. before holds the BulkDeletes of earlier
-	// revisions.
+	// If d deletes a range, the scan field reads the keys as of the revision before d. If d deletes a lease's
+	// keys, attached iterates over the 'a' rows, and data iterates over the versions. The before field holds
+	// the BulkDeletes of earlier revisions.
 	scan           *Scanner
 	attached, data *engine.Iterator
 	before         bulkDeletes
 	begun          bool
-	// If all is set, next stops at every 'a' row of the lease, and sets other if d does not delete the row's
-	// key.
+	// If the field all is set, next stops at every 'a' row of the lease. It then sets the field other if d
+	// does not delete the row's key.
 	all, other bool
 
 	key  []byte
@@ -73,8 +73,8 @@ func (s *Store) bulkKeysIn(ctx context.Context, it *engine.Iterator, d *bulkDele
 	return k, nil
 }
 
-// next moves to the next key, which is valid until the following move. It returns false at the end,
-// or after setting err.
+// next moves to the next key, and stores it in k.key until the following call. It returns false at the end,
+// or after setting k.err.
 func (k *bulkKeys) next() bool {
 	if k.err != nil {
 		return false
@@ -114,8 +114,7 @@ func (k *bulkKeys) nextAttached() (ok bool) {
 	return true
 }
 
-// newestVersion returns the head of a key's version at a revision, read through data. seek is
-// scratch space.
+// newestVersion uses the iterator data to read the head of key's version at revision main. seek is scratch space.
 func newestVersion(s *Store, data *engine.Iterator, seek *[]byte, key []byte, main int64) (h Head, live bool, err error) {
 	*seek = s.group.dataSeek((*seek)[:0], key, main)
 	if !data.SeekPrefixGE(*seek) {
@@ -133,7 +132,7 @@ func newestVersion(s *Store, data *engine.Iterator, seek *[]byte, key []byte, ma
 	return h, err == nil, err
 }
 
-// lease returns the lease that the key was attached to.
+// lease returns the lease that the current key was attached to.
 func (k *bulkKeys) lease() (int64, error) {
 	if k.scan != nil {
 		return k.scan.lease()
@@ -174,8 +173,8 @@ func (s *Store) WriteTombstones(ctx context.Context, n int) (more bool, err erro
 	var keys []bulkKey
 	all := false
 	if d.Lease == 0 {
-		// Scan before taking committing, because any number of deleted keys may lie between two
-		// live ones.
+		// Scan before locking s.committing. The scan may be slow, because any number of deleted keys may lie
+		// between two live keys.
 		keys, all, err = s.nextBulkKeys(ctx, d, n)
 	}
 	s.committing.Lock()
@@ -204,16 +203,17 @@ func (s *Store) WriteTombstones(ctx context.Context, n int) (more bool, err erro
 	return len(later) > 0, err
 }
 
-// bulkKey is a key and the lease that it was attached to, if any. other is set if the key has an 'a' row for
-// the BulkDelete's lease, but the BulkDelete does not delete the key.
+// bulkKey is a key and the lease that it was attached to, if any. The field other is set if the key has an
+// 'a' row for the BulkDelete's lease, but the BulkDelete does not delete the key.
 type bulkKey struct {
 	key   []byte
 	lease int64
 	other bool
 }
 
-// nextBulkKeys returns the next n keys of d, which must be the first pending BulkDelete. all reports whether
-// they are its last keys. REQUIRES: scrubbing is held.
+// nextBulkKeys returns the next n keys of d, which must be the first pending BulkDelete. The result all is
+// true if d has no further keys.
+// REQUIRES: scrubbing is held.
 func (s *Store) nextBulkKeys(ctx context.Context, d *bulkDelete, n int) (found []bulkKey, all bool, err error) {
 	lower, upper := s.group.span()
 	view, err := s.db.NewIter(&engine.IterOptions{LowerBound: lower, UpperBound: upper})
@@ -226,7 +226,7 @@ func (s *Store) nextBulkKeys(ctx context.Context, d *bulkDelete, n int) (found [
 		return nil, false, err
 	}
 	defer func() { err = errors.Join(err, keys.close()) }()
-	keys.all = true // Batch.detach has kept 'a' rows for d.
+	keys.all = true // Also visit the 'a' rows that Batch.detach has kept for d.
 	for len(found) < n && keys.next() {
 		lease, err := keys.lease()
 		if err != nil {
@@ -237,8 +237,9 @@ func (s *Store) nextBulkKeys(ctx context.Context, d *bulkDelete, n int) (found [
 	return found, len(found) < n, keys.err
 }
 
-// writeTombstones writes the tombstones for the next keys of d. done is set if they are the last.
-// later holds the BulkDeletes after d. REQUIRES: scrubbing and committing are held.
+// writeTombstones writes the tombstones for the next keys of d. The caller sets done if d has no further
+// keys. later holds the pending BulkDeletes after d.
+// REQUIRES: scrubbing and committing are held.
 func (s *Store) writeTombstones(d *bulkDelete, later bulkDeletes, keys []bulkKey, done bool) (err error) {
 	b := s.db.NewBatch()
 	defer func() { err = errors.Join(err, b.Close()) }()
@@ -278,7 +279,8 @@ func (s *Store) detachDeleted(b *engine.Batch, d *bulkDelete, later bulkDeletes,
 	if len(keys) == 0 {
 		return nil
 	}
-	// NB: Store.Revision may lag, because Batch.Commit raises it after releasing committing.
+	// NB: read the applied revision from its row. Store.Revision may lag, because Batch.Commit raises it
+	// after unlocking s.committing.
 	row, err := s.readMeta(metaApplied)
 	if err != nil {
 		return err
@@ -310,9 +312,10 @@ func (s *Store) detachDeleted(b *engine.Batch, d *bulkDelete, later bulkDeletes,
 	return nil
 }
 
-// attachedAgain reports whether the key at seek was put with lease at revision since or later, and may still need
-// its 'a' row. The newest applied version counts, and so does every version of an unfinished long entry: that
-// entry may hold a BulkDelete that needs the row and is not pending yet (TestTombstonesAmidLongEntry).
+// attachedAgain reports whether the key at seek was put with the given lease at or after revision "since",
+// and so may still need its 'a' row. It checks the newest applied version, and every version of an unfinished
+// long entry. Such an entry may hold a BulkDelete that needs the row but is not pending yet
+// (TestTombstonesAmidLongEntry).
 func attachedAgain(data *engine.Iterator, seek []byte, lease, since, applied int64) (bool, error) {
 	for ok := data.SeekPrefixGE(seek); ok; ok = data.Next() {
 		_, rev, err := splitDataKey(data.Key())

@@ -13,18 +13,18 @@ import (
 
 // Rows holds the row counts that Verify returns.
 type Rows struct {
-	// Keys counts the live keys, Versions all stored versions, and Tombstones the deletions among
-	// them.
+	// Keys counts the live keys. Versions counts all stored versions, and Tombstones counts the deletions
+	// among them.
 	Keys, Versions, Tombstones int64
-	// Attached counts the keys with a lease, Leases the leases, and Records the rows of all tables
+	// Attached counts the keys with a lease. Leases counts the leases. Records counts the rows of all tables
 	// of records.
 	Attached, Leases, Records int64
 	// Bytes is the expected value of Store.Bytes.
 	Bytes int64
 }
 
-// verifier is the state of one Verify. It passes damage to report and continues. Its methods return
-// an error only if something cannot be read.
+// verifier holds the state of one call of Verify. When it finds damage, it calls report and continues. Its
+// methods return an error only if something cannot be read.
 type verifier struct {
 	*Store
 	ctx    context.Context
@@ -50,7 +50,8 @@ type version struct {
 	tombstone bool
 }
 
-// errUnfinished means that the member stopped during a large change, which its next start finishes.
+// errUnfinished means that the member stopped while it was applying a large change. It finishes the change at
+// its next start.
 var errUnfinished = errors.New("mvcc: the member stopped while applying a large change; start and stop the member, then try again")
 
 // Verify reads all rows of the store and checks them against the package's invariants. It calls

@@ -8,15 +8,13 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// Versions calls fn for every stored version of the keys in span, including compacted ones that are
-// not scrubbed yet. The order is by key, newest first within a key. The Version is valid only
-// during the call.
+// Versions calls fn for every stored version of the keys in span, including compacted ones that are not
+// scrubbed yet. The order is by key, newest first within a key. The Version is valid only during the call. If
+// wanted is not nil, it filters the versions before their values are read. An error from wanted or fn ends
+// the iteration.
 //
-// If wanted is not nil, it filters the versions before their values are read. An error from wanted
-// or fn ends the iteration.
-//
-// Versions first writes any missing tombstones up to revision upTo. If that returns ErrBulkDiffers,
-// neither function was called, and the caller may retry.
+// Versions first writes any missing tombstones up to revision upTo. If that fails with ErrBulkDiffers,
+// neither wanted nor fn has been called, and the caller may retry.
 func (s *Store) Versions(
 	ctx context.Context, span Span, upTo int64, wanted func(key []byte, rev Revision) (bool, error), fn func(*Version) error,
 ) error {

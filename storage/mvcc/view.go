@@ -14,7 +14,7 @@ import (
 // for concurrent use.
 type View struct {
 	walk walk
-	// core iterates over the first store.
+	// core iterates over the rows of the core group, whose store comes first.
 	core *engine.Iterator
 	// Revision is the view's revision, and Compacted is its compacted revision. Scrubbed is the revision up to
 	// which freed rows are deleted. Compacted and Scrubbed may be 0.
@@ -33,9 +33,10 @@ type Version struct {
 	Tombstone bool
 }
 
-// NewView pins a view of stores at rev, after waiting for a flush. The first store must be core's.
-// compacted returns the revision below which reads are refused. NewView returns ErrCompacted if a
-// compaction has overtaken rev. REQUIRES: every change up to rev is applied.
+// NewView pins a view of stores at rev, after waiting for a flush. The first store must be core's. The
+// function compacted must return the revision below which reads are refused. NewView returns ErrCompacted if
+// rev has been compacted meanwhile.
+// REQUIRES: every change up to rev is applied.
 func NewView(ctx context.Context, stores []*Store, rev int64, compacted func() int64) (*View, error) {
 	its, err := wholeIters(ctx, stores, rev)
 	if err != nil {
@@ -52,8 +53,8 @@ func NewView(ctx context.Context, stores []*Store, rev int64, compacted func() i
 	return v, nil
 }
 
-// wholeIters returns an iterator over all rows of each store, from one view that has all tombstones
-// up to rev.
+// wholeIters returns one iterator per store, over all of the store's rows. The iterators share one view,
+// which contains all tombstones up to rev.
 func wholeIters(ctx context.Context, stores []*Store, rev int64) ([]*engine.Iterator, error) {
 	for {
 		replaced := ReplacedIn(stores)
@@ -97,7 +98,8 @@ func (v *View) open(stores []*Store, its []*engine.Iterator, compacted func() in
 		if i == 0 || scrubbed < v.Scrubbed {
 			v.Scrubbed = scrubbed
 		}
-		// The view was opened before these values were read, so it is complete from their maximum on.
+		// The view was opened before these revisions were read, so it can serve reads at or above the
+		// greatest of them.
 		v.Compacted = max(v.Compacted, s.Compacted(), scrubbed)
 	}
 	if v.Compacted = max(v.Compacted, compacted()); v.Compacted > v.Revision {

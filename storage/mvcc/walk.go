@@ -36,7 +36,7 @@ type storeWalk struct {
 	data *engine.Iterator
 	// place is the sort key of the current revision, or nil at the end.
 	place []byte
-	// number is the index in walk.stores.
+	// number is the index of this storeWalk in walk.stores.
 	number int
 	// bulk holds the BulkDeletes that are pending in the view. If keys is set, this storeWalk
 	// yields the missing tombstones of one BulkDelete, and revs is unused.
@@ -46,8 +46,8 @@ type storeWalk struct {
 }
 
 // newWalk begins a walk over the main revisions [from, to]. To be sure that no change is missing, the caller
-// must check afterwards that no store is compacted above from. The walk may omit bulk-deleted keys outside
-// span.
+// must check afterwards that no store is compacted beyond the start of that range. The walk may omit
+// bulk-deleted keys outside span.
 func newWalk(ctx context.Context, stores []*Store, span Span, from, to int64) (*walk, error) {
 	w := &walk{ctx: ctx, stores: make([]storeWalk, 0, len(stores))}
 	for _, s := range stores {
@@ -70,7 +70,7 @@ func newWalk(ctx context.Context, stores []*Store, span Span, from, to int64) (*
 	return w, nil
 }
 
-// addBulk adds the missing tombstones in span of the store at index i to the walk.
+// addBulk makes the walk also yield the unwritten tombstones of w.stores[i] that lie in span.
 func (w *walk) addBulk(i int, span Span, from, to int64) error {
 	s := w.stores[i].store
 	view, err := s.viewBulk(w.stores[i].revs)
@@ -135,7 +135,7 @@ func (w *walk) next() bool {
 	return w.err == nil
 }
 
-// move moves a store's iterator and updates its place.
+// move advances the iterator of s by calling the given function, and updates s.place.
 func (w *walk) move(s *storeWalk, to func(*engine.Iterator) bool) {
 	if s.keys != nil {
 		w.moveBulk(s)
@@ -202,8 +202,7 @@ func (w *walk) record() ([]byte, error) {
 	return recordAt(data, w.seekBuf, w.key, w.rev)
 }
 
-// live reports whether the current revision is the version of its key at main revision main, and
-// not a tombstone.
+// live reports whether the current change is a put, and is still the newest version of its key at revision main.
 func (w *walk) live(main int64) (bool, error) {
 	if w.at.keys != nil {
 		return false, nil

@@ -20,17 +20,18 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
-// Scheme begins the location of a repository in a bucket.
+// Scheme is the URL prefix of a repository in a bucket.
 const Scheme = "s3://"
 
 const (
-	// maxAttempts bounds the attempts of one request. If half of all attempts fail, one request in a million fails.
+	// maxAttempts limits the number of attempts for one request. If half of all attempts fail, one request in
+	// a million fails.
 	maxAttempts = 20
 	// silenceLimit is how long the bucket may take to begin or to continue a response.
 	silenceLimit = 30 * time.Second
-	// requestLimit bounds a request with all its attempts, except for a download.
+	// requestLimit is the time limit for a request, including all its attempts. It does not apply to downloads.
 	requestLimit = 5 * time.Minute
-	// maxRemovals bounds the concurrent requests of Remove.
+	// maxRemovals limits the number of concurrent requests in Remove.
 	maxRemovals = 8
 	// uploadLife is the age at which Clean aborts a multipart upload.
 	uploadLife = 24 * time.Hour
@@ -40,13 +41,14 @@ const (
 type Config struct {
 	// Location is s3://bucket or s3://bucket/prefix.
 	Location string
-	// Endpoint is the service's URL. "" is Amazon S3.
+	// Endpoint is the service's URL. If it is empty, Amazon S3 is used.
 	Endpoint string
-	// Region is looked up if it is "".
+	// Region is the bucket's region. If it is empty, it is looked up.
 	Region string
-	// RootCAs verify the endpoint. nil means the system's roots.
+	// RootCAs verifies the endpoint's certificate. If it is nil, the system's roots are used.
 	RootCAs *x509.CertPool
-	// PathStyle puts the bucket's name into the path. Without it the library decides by the endpoint.
+	// PathStyle puts the bucket's name into the URL's path instead of its host name. If it is false, minio-go
+	// chooses the style based on the endpoint.
 	PathStyle bool
 	// Getenv reads the AWS_ variables that select credentials.
 	Getenv func(string) string
@@ -62,7 +64,7 @@ type Bucket struct {
 	clock  clock.Clock
 }
 
-// New returns the store at a location. It sends no request.
+// New returns the Bucket that cfg describes. It sends no request.
 func New(cfg Config) (*Bucket, error) {
 	name, prefix, _ := strings.Cut(strings.TrimPrefix(cfg.Location, Scheme), "/")
 	// The errors do not quote the URLs, because they may contain a password.
@@ -132,19 +134,20 @@ func (b *Bucket) list(ctx context.Context, dir string, fn func(string, minio.Obj
 			}
 		}
 		if !isBrokenOff(err) || attempt == maxAttempts {
-			// The library ends the list without an error if the context ends.
+			// If the context is canceled, minio-go ends the listing without an error.
 			return cmp.Or(context.Cause(ctx), err)
 		}
 	}
 }
 
-// isBrokenOff reports whether the body of a response was cut short. The library does not retry that.
+// isBrokenOff reports whether the body of a response was cut short. minio-go does not retry such a request.
 func isBrokenOff(err error) bool {
 	_, ofRequest := errors.AsType[*url.Error](err)
 	return !ofRequest && (errors.Is(err, io.ErrUnexpectedEOF) || errors.Is(err, syscall.ECONNRESET))
 }
 
-// regionRetries retries the lookup of the bucket's region if the connection fails, because the library does not.
+// regionRetries retries the lookup of the bucket's region if the connection fails, because minio-go does not
+// retry it.
 type regionRetries struct{ http.RoundTripper }
 
 func (t regionRetries) RoundTrip(r *http.Request) (*http.Response, error) {
@@ -192,8 +195,8 @@ func (b *Bucket) Remove(ctx context.Context, names []string) error {
 
 func isMissing(err error) bool { return minio.ToErrorResponse(err).Code == minio.NoSuchKey }
 
-// Clean implements backup.Store. It aborts old multipart uploads, whose parts are billed, if it has the
-// permission.
+// Clean implements backup.Store. It aborts old multipart uploads, because their parts are billed as storage.
+// It does nothing if it lacks the permission.
 func (b *Bucket) Clean(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, requestLimit)
 	defer cancel()

@@ -12,12 +12,12 @@ import (
 	"github.com/minio/minio-go/v7/pkg/credentials"
 )
 
-// roleLimit bounds a request for the credentials of a role.
+// roleLimit is the time limit for fetching the credentials of a role.
 const roleLimit = 10 * time.Second
 
-// chain finds credentials in the order of Amazon's SDKs: variables, web identity, shared files, the
-// container's role, the instance's role. The library's own chain is not used, because it drops all errors
-// and continues without credentials.
+// chain looks for credentials in the same order as Amazon's SDKs: environment variables, web identity, shared
+// files, the container's role, the instance's role. The chain in minio-go is not used, because it drops all
+// errors and continues without credentials.
 type chain struct {
 	getenv  func(string) string
 	current credentials.Provider

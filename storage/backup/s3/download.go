@@ -12,14 +12,15 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
-// download reads an object. If the response is cut short, it requests the rest.
+// download reads an object. If the response is cut short, it requests the remaining bytes.
 type download struct {
 	ctx          context.Context //nolint:containedctx // Read has no context.
 	b            *Bucket
 	key          string
 	offset, size int64
 
-	// body is the current response, or nil. The timer silence cancels the request if the bucket stops sending.
+	// body is the body of the current response, or nil. silence is a timer that cancels the request if the
+	// bucket stops sending.
 	body    io.ReadCloser
 	silence clock.Timer
 	cancel  context.CancelCauseFunc

@@ -27,7 +27,7 @@ const (
 	lockRefresh = 15 * time.Second
 	// lockTrust is how long the holder considers its lock valid after writing it.
 	lockTrust = time.Minute
-	// removeLimit bounds a call of Remove.
+	// removeLimit is the time limit for a call of Remove.
 	removeLimit = time.Minute
 	// lockLife is how long other processes consider a lock valid after it was written.
 	lockLife = 3 * time.Minute
@@ -45,13 +45,13 @@ type lock struct {
 	lost    bool
 }
 
-// noLock is the lock of readers, whose credentials may not allow writes.
+// noLock is the lock that readers get. It writes nothing, because their credentials may not allow writes.
 type noLock struct{}
 
 func (noLock) Err() error   { return nil }
 func (noLock) Close() error { return nil }
 
-// Lock implements backup.Store. Creators do not exclude each other.
+// Lock implements backup.Store. Several processes may hold a ToCreate lock at the same time.
 func (b *Bucket) Lock(ctx context.Context, use backup.Use) (backup.Lock, error) {
 	if use == backup.ToRead {
 		return noLock{}, nil
@@ -114,8 +114,8 @@ func (b *Bucket) listLocks(ctx context.Context) (map[string]time.Time, error) {
 	})
 }
 
-// checkOthers returns backup.ErrInUse if a valid lock excludes this one. It removes expired locks.
-// before lists the locks before this one was written.
+// checkOthers returns backup.ErrInUse if another valid lock conflicts with l. It removes expired locks. The
+// map before is the result of listLocks from before l was written.
 func (l *lock) checkOthers(ctx context.Context, use backup.Use, before map[string]time.Time) error {
 	written, err := l.b.listLocks(ctx)
 	if err != nil {
@@ -128,8 +128,9 @@ func (l *lock) checkOthers(ctx context.Context, use backup.Use, before map[strin
 	delete(written, l.name)
 	var expired []string
 	for name, at := range written {
-		// A lock from the future has expired if the bucket's clock was set back. It is valid if it was written
-		// while this process was frozen, and then it differs from before.
+		// A lock with a time in the future has two possible causes. If the bucket's clock was set back, the
+		// lock has expired. If it was written while this process was frozen, it is valid, and its time
+		// differs from before[name].
 		if at.Equal(before[name]) && now.Sub(at).Abs() > lockLife {
 			expired = append(expired, name)
 		} else if use == backup.ToPrune || strings.HasPrefix(path.Base(name), string(backup.ToPrune)) {

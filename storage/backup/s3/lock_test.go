@@ -16,12 +16,13 @@ import (
 	"github.com/pebbledash/pebbledash/storage/backup/s3"
 )
 
-// TestLockAges locks a mock bucket for a prune, beside the lock of a creator whose age differs.
+// TestLockAges locks a mock bucket for a prune while a creator's lock exists. The cases vary the age of the
+// creator's lock.
 func TestLockAges(t *testing.T) {
 	now := time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC)
 	for name, c := range map[string]struct {
 		age time.Duration
-		// late is true if the creator writes its lock after the prune.
+		// late is true if the creator writes its lock after the prune has written its own.
 		late bool
 		want error
 	}{

@@ -13,14 +13,15 @@ import (
 )
 
 const (
-	// partBytes is the size of a part. S3 allows 10,000 parts, so an object has at most 156 GiB.
+	// partBytes is the size of each part of a multipart upload. S3 allows 10,000 parts, so an object can hold
+	// at most 156 GiB.
 	partBytes = 16 << 20
-	// abortLimit bounds the request that drops an upload.
+	// abortLimit is the time limit for the request that aborts an upload.
 	abortLimit = 5 * time.Second
 )
 
-// upload collects a part in memory, so that a request can be repeated. An object of one part takes one
-// request.
+// upload buffers each part in memory, so that a failed request can be repeated. An object that fits in one
+// part takes only one request.
 type upload struct {
 	ctx  context.Context //nolint:containedctx // Write has no context.
 	b    *Bucket

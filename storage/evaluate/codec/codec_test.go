@@ -51,8 +51,8 @@ func kinds() []evaluate.Op {
 	}
 }
 
-// TestEveryKindIsEncoded compares kinds with the source of evaluate, because reflection cannot list the
-// types that implement an interface.
+// TestEveryKindIsEncoded checks that the function kinds lists every type of op. It parses the source of
+// package evaluate, because reflection cannot list the types that implement an interface.
 func TestEveryKindIsEncoded(t *testing.T) {
 	pkgs, err := parser.ParseDir(token.NewFileSet(), "..", nil, 0) //nolint:staticcheck // Build tags do not matter here.
 	require.NoError(t, err)
@@ -80,7 +80,8 @@ func TestEveryKindIsEncoded(t *testing.T) {
 	require.Equal(t, declared, known)
 }
 
-// TestEveryFieldIsEncoded sets each field of each op alone, at any depth, and checks that it is decoded.
+// TestEveryFieldIsEncoded sets one field of an op at a time, including nested fields, and checks that the
+// field survives encoding and decoding.
 func TestEveryFieldIsEncoded(t *testing.T) {
 	for _, op := range kinds() {
 		eachField(t, reflect.TypeOf(op).Elem(), func(path string, v reflect.Value) {

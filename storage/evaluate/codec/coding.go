@@ -44,7 +44,7 @@ func appendBytes(b, s []byte) []byte {
 	return append(binary.AppendUvarint(b, uint64(len(s))), s...)
 }
 
-// grow preallocates an empty list for n announced elements.
+// grow allocates capacity for up to n elements if list is nil. n comes from the input, so it is capped at maxAhead.
 func grow[T any](list []T, n int) []T {
 	if list == nil {
 		return slices.Grow(list, min(n, maxAhead))

@@ -5,25 +5,24 @@
 // The format is part of the protocol between members, and should not be changed; add a new version
 // instead.
 //
-//	op              kind byte, and then
-//	  range         flags (keys only, count only, and which of the next are
-//	                there), key, end, [limit], [revision], [target, order: a byte
-//	                each], [least and greatest mod, least and greatest create]
+//	op              kind byte, followed by one of:
+//	  range         flags (keys only, count only, which optional fields follow),
+//	                key, end, [limit], [revision], [target, order: a byte each],
+//	                [min mod, max mod, min create, max create]
 //	  put           flags, key, value, lease
 //	  delete range  flags, key, end
-//	  txn           compares, ops of success, ops of failure: a count each and
-//	                then so many of them
+//	  txn           list of compares, list of success ops, list of failure ops
 //	  compact       revision
 //	  lease grant   id, ttl
 //	  lease revoke  id
-//	  checkpoint    count, and so many of id and seconds
-//	records         table, version, count, and so many of: flags (set), key, value
-//	mirror          after, count and so many of lease and ttl, count and so many
-//	                revisions, count and so many leases, compacted revision
-//	  revision      revision, count, and so many of: flags (deleted), sub, key,
-//	                and of one that is not deleted value, create, version, lease
+//	  checkpoint    list of (id, seconds)
+//	records         table, version, list of (flags (set), key, value)
+//	mirror          after, list of (lease, ttl), list of revisions,
+//	                list of revoked leases, compacted revision
+//	  revision      revision, list of (flags (deleted), sub, key and,
+//	                unless deleted, value, create, version, lease)
 //	compare         target and result: a byte each, key, end, number, value
-//	result          flags (more, succeeded, and which of the next are there),
+//	result          flags (more, succeeded, which optional fields follow),
 //	                revision, [kvs], [count], [previous kvs], [deleted],
 //	                [results], [ttl]
 //	kv              key, create, mod, version, value, lease

@@ -11,8 +11,8 @@ import (
 // version is the first byte of every encoding.
 const version = 1
 
-// MaxTxnDepth limits the nesting of transactions, as the gateway does. A deeper op can be encoded
-// but not decoded.
+// MaxTxnDepth limits the nesting of transactions. The gateway has the same limit. A more deeply nested op can
+// be encoded but not decoded.
 const MaxTxnDepth = 128
 
 // The kinds of ops. They are part of the protocol, and should not be changed.

@@ -143,7 +143,7 @@ func (m maker) kvs() []*mvccpb.KeyValue {
 	var kvs []*mvccpb.KeyValue
 	n := m.IntN(4)
 	if m.IntN(10) == 0 {
-		n = 60 + m.IntN(80) // More than one block.
+		n = 60 + m.IntN(80) // More KeyValues than the decoder allocates at once.
 	}
 	for range n {
 		kvs = append(kvs, &mvccpb.KeyValue{

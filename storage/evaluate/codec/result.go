@@ -26,7 +26,7 @@ func AppendResult(dst []byte, r *evaluate.Result) []byte {
 	return appendResult(append(dst, version), r)
 }
 
-// DecodeResult decodes the result of AppendResult. The result aliases b, which must not be modified
+// DecodeResult decodes the output of AppendResult. The returned Result aliases b, which must not be modified
 // afterwards.
 func DecodeResult(b []byte) (evaluate.Result, error) {
 	d := newDecoder(b)
@@ -124,7 +124,7 @@ func (d *decoder) kvs() []*mvccpb.KeyValue {
 		return nil
 	}
 	list := make([]*mvccpb.KeyValue, 0, min(n, maxAhead))
-	// Allocate in blocks, which saves allocations and does not trust n.
+	// Allocate the KeyValues in blocks. This saves allocations, and a corrupt n cannot cause a huge allocation.
 	var block []mvccpb.KeyValue
 	for left := n; left > 0 && d.err == nil; left-- {
 		if len(block) == 0 {
