@@ -19,10 +19,9 @@ type applier struct {
 	flight flight
 	// index is the index of the last applied entry.
 	index atomic.Uint64
-	// applying is held while entries are applied. It guards the fields up to mu, and is taken
-	// before mu.
+	// applying is held while entries are applied. It guards the fields between here and mu. Acquire it before mu.
 	applying sync.Mutex
-	// conf is the configuration as of the last applied entry. Raft's may already be that of a
+	// conf is the configuration as of the last applied entry. Raft's own configuration may be newer, if it comes from a
 	// snapshot that is not restored yet.
 	conf *raftpb.ConfState
 	// entries is scratch space. It lists the entries of the current batch that take effect.
@@ -86,7 +85,7 @@ func (a *applier) run() {
 	}
 }
 
-// applyQueued runs the queued tasks. It returns their slice for reuse.
+// applyQueued runs the queued tasks. It returns the slice that held them, so that the next call can reuse it as free.
 func (a *applier) applyQueued(free []task) (work []task, closed bool) {
 	a.applying.Lock()
 	defer a.applying.Unlock()
@@ -132,7 +131,7 @@ func (a *applier) doLocked(t task) {
 	if a.failed {
 		return
 	}
-	a.failed = true // Stays set if a failed commit ends this goroutine.
+	a.failed = true // The flag stays set if a failed commit terminates this goroutine.
 	err := a.do(t)
 	if a.failed = err != nil; a.failed && !errors.Is(err, ErrStopped) {
 		a.g.cfg.Fatal(fmt.Errorf("group: apply: %w", err))
@@ -159,8 +158,8 @@ func (a *applier) do(t task) error {
 // the compressed size of entries.
 const maxBatchBytes = 16 << 20
 
-// applySome applies a prefix of entries in one batch, answers their callers, and returns the length
-// of the prefix. If that is all of entries, response is passed to raft.
+// applySome applies a prefix of entries in one batch, answers their callers, and returns the length of the prefix. If
+// it has applied all entries, it passes response to raft.
 func (a *applier) applySome(entries []*raftpb.Entry, response *raftpb.Message) (n int, err error) {
 	if first, before := entries[0].GetIndex(), a.index.Load(); first != before+1 {
 		return 0, fmt.Errorf("cannot apply entry %d: the last applied entry is %d", first, before)
@@ -197,13 +196,13 @@ func (a *applier) applySome(entries []*raftpb.Entry, response *raftpb.Message) (
 	}
 	a.index.Store(last.GetIndex())
 	a.g.cfg.Log.setApplied(last.GetIndex())
-	// Update the line last, because it wakes the goroutines that wait for this index.
+	// Update the revision line last, because that wakes the goroutines that wait for this index.
 	a.g.cfg.Observer.Applied(last.GetIndex(), &out)
 	a.g.cfg.Line.Applied(a.g.cfg.ID, a.g.cfg.Store.Applied(), &out)
 	answered := 0
 	var later []*Proposal
-	// Remove the entries from the flight only now that they are readable. Until then, requests that
-	// read their effects and changed nothing must be able to wait for them.
+	// Remove the entries from the flight only now that they are readable. Until then, a request that has read their
+	// effects and changed nothing must still find them there, to wait for them.
 	for _, e := range a.entries {
 		f, own := a.flight.take(e.epoch, e.number, e.piece)
 		if !own {
@@ -231,7 +230,7 @@ func (a *applier) applySome(entries []*raftpb.Entry, response *raftpb.Message) (
 	if configured {
 		a.g.cfg.Observer.Configured()
 	}
-	notify(later) // Last, so that the loop can continue while the listeners run.
+	notify(later) // Notify the listeners last, so that the loop can continue while they run.
 	return n, nil
 }
 

@@ -11,7 +11,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 )
 
-// BenchmarkEntry evaluates the puts of 64 clients, or as many as fit, into one entry and packs it.
+// BenchmarkEntry measures evaluating up to 64 puts into one entry, and compressing the entry.
 func BenchmarkEntry(b *testing.B) {
 	const clients = 64
 	random := make([]byte, 4<<20)

@@ -22,26 +22,25 @@ import (
 	"github.com/pebbledash/pebbledash/storage/revline"
 )
 
-// cluster is a group of several replicas without goroutines: one seed decides what happens next, to
-// which replica, and the fate of each message. So a seed replays exactly.
+// cluster is a group of several replicas that run without goroutines. A seed determines which replica acts next, what
+// it does, and what happens to each message. So a seed replays exactly.
 //
-// It records every replica's events by revision, and every client's answer, and compares the two.
+// The cluster records each replica's events by revision, and compares them with the answers that clients get.
 type cluster struct {
 	t     *testing.T
 	seed  uint64
 	rng   *rand.Rand
 	nodes []*node
 	net   []packet
-	// roaming is set if the test chooses the sequencer, as in a group other than core. epoch is
-	// then the greatest epoch so far. Otherwise the raft leader is the sequencer.
+	// roaming is set if the test chooses the sequencer, as happens in groups other than core. If it is not set, the
+	// raft leader is the sequencer. epoch is the greatest epoch so far in a roaming cluster.
 	roaming bool
 	epoch   uint64
-	// asked holds the unanswered confirmations of a roaming sequencer.
+	// asked holds the pending requests to confirm an epoch, in a roaming cluster.
 	asked []question
-	// cut has the pairs of replicas, as from*10+to, that cannot talk.
+	// cut holds the links that drop all messages. The key is from*10+to.
 	cut map[uint64]bool
-	// history has the changes of each revision, as the first replica that
-	// applied it published them.
+	// history holds the changes of each revision, as published by the first replica that applied it.
 	history map[int64]string
 	events  map[int64][]*mvccpb.Event
 	calls   []*call
@@ -61,7 +60,7 @@ type question struct {
 	answer func(error)
 }
 
-// packet is a message, with rows if it is a snapshot's.
+// packet is a raft message in the network. rows is set if the message is a snapshot.
 type packet struct {
 	to      uint64
 	message *raftpb.Message
@@ -87,7 +86,7 @@ type node struct {
 type call struct {
 	n int
 	p *Proposal
-	// read receives the outcome of a read, and at is the revision that was read.
+	// read receives the outcome of a read, and at holds the revision that was read.
 	read chan error
 	at   int64
 	// shown is the greatest revision shown to any client when the call began.
@@ -149,7 +148,7 @@ func (n *node) Confirm(answer func(error)) {
 	n.group.Confirm(answer)
 }
 
-// Send implements Transport: messages are copied, as the network would.
+// Send implements Transport: it copies the messages, as a real network would.
 func (n *node) Send(id mvcc.GroupID, ms []*raftpb.Message) {
 	require.Equal(n.c.t, mvcc.CoreGroup, id)
 	for _, m := range ms {
@@ -262,14 +261,14 @@ func (n *node) Fenced(epoch, completed uint64) { n.seq.Fenced(epoch, completed) 
 // isSequencer reports whether a replica evaluates requests.
 func (n *node) isSequencer() bool { return n.group.seq.begun }
 
-// enthrone makes a replica the sequencer, in a roaming cluster.
+// enthrone makes a replica the sequencer of a new epoch. The cluster must be roaming.
 func (c *cluster) enthrone(n *node) {
 	c.epoch++
 	c.tally.Epochs++
 	n.seq.setEpoch(c.epoch)
 }
 
-// answerOne answers a roaming sequencer's question.
+// answerOne answers the oldest pending request to confirm an epoch.
 func (c *cluster) answerOne() {
 	q := c.asked[0]
 	c.asked = slices.Delete(c.asked, 0, 1)
@@ -287,7 +286,7 @@ func (n *node) close() {
 	n.leads = 0
 }
 
-// turn is one turn of the group's loop.
+// turn runs one iteration of the group's loop.
 func (n *node) turn() {
 	var box inputs
 	n.group.inbox.take(&box)
@@ -423,8 +422,8 @@ func (c *cluster) fault() {
 	}
 }
 
-// succeed replaces or ends a roaming sequencer. The old sequencer may notice only from the entries
-// that it applies.
+// succeed replaces the sequencer of a roaming cluster, or ends its epoch. The old sequencer may learn of this only from
+// the entries that it applies.
 func (c *cluster) succeed() {
 	n := c.nodes[c.rng.IntN(len(c.nodes))]
 	if c.rng.IntN(3) == 0 {
@@ -434,7 +433,7 @@ func (c *cluster) succeed() {
 	}
 }
 
-// leader returns a replica that leads the group's raft, nil if none does.
+// leader returns a replica that is the raft leader, or nil if there is none.
 func (c *cluster) leader() *node {
 	i := slices.IndexFunc(c.nodes, func(n *node) bool { return n.leads != 0 })
 	if i < 0 {
@@ -549,7 +548,7 @@ func (c *cluster) answered(k *call) {
 	}
 }
 
-// unknown reports whether a request with that answer may have taken effect.
+// unknown reports whether a request that failed with err may still have taken effect.
 func unknown(err error) bool { return errors.Is(err, ErrStopped) || errors.Is(err, ErrLeaderChanged) }
 
 // settle ends all faults and runs until all replicas have applied the same entries. It fails the test if they never do.
@@ -596,12 +595,12 @@ func (c *cluster) quiet() bool {
 	return sequencers == 1
 }
 
-// state is the values of all keys at one revision.
+// state holds the values of all keys at one revision.
 type state map[string]string
 
 func (s state) clone() state { return maps.Clone(s) }
 
-// states replays the history.
+// states replays the recorded events, and returns the revisions and the state at each of them.
 func (c *cluster) states() (revisions []int64, at map[int64]state) {
 	at = map[int64]state{1: {}}
 	now := state{}
@@ -757,7 +756,7 @@ func TestReplicas(t *testing.T) {
 		for seed := range uint64(seeds) {
 			t.Run(fmt.Sprintf("roaming=%t/seed=%d", roaming, seed), func(t *testing.T) {
 				c := newCluster(t, seed, 3, roaming)
-				// Half of the seeds only lose and reorder messages.
+				// With an even seed, the only faults are those of the network.
 				c.run(seed%2 == 1)
 				total.add(c.tally)
 			})
@@ -767,7 +766,7 @@ func TestReplicas(t *testing.T) {
 	}
 }
 
-// run runs one history and judges it.
+// run runs one random history and checks the answers.
 func (c *cluster) run(faults bool) {
 	for range 20_000 {
 		c.step(true)

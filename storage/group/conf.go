@@ -14,7 +14,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// Replicas are the members that have a replica of a group.
+// Replicas lists the members that have a replica of a group.
 type Replicas struct {
 	Voters, Learners []uint64
 }
@@ -40,7 +40,7 @@ func (r Replicas) Equal(s Replicas) bool {
 	return slices.Equal(r.Voters, s.Voters) && slices.Equal(r.Learners, s.Learners)
 }
 
-// Replicas returns the applied configuration of the group, or that of a snapshot that is being
+// Replicas returns the applied configuration of the group, or the snapshot's configuration while a snapshot is being
 // restored. The caller must not modify it.
 func (g *Group) Replicas() Replicas { return *g.replicas.Load() }
 
@@ -66,11 +66,10 @@ var confChangeTypes = map[ConfChange]raftpb.ConfChangeType{
 	RemoveReplica: raftpb.ConfChangeRemoveNode, UpdateMember: raftpb.ConfChangeUpdateNode,
 }
 
-// ProposeConfChange proposes one change, in this member's epoch. from is the configuration that the
-// change applies to. Raft may drop the proposal, and accepts only one at a time, so the caller must
-// check the result (Observer.Configured) and retry. The change has no effect if the epoch has ended
-// or the configuration has changed by the time it is applied. In core, row is stored as the
-// member's row.
+// ProposeConfChange proposes one configuration change in this member's epoch. from is the configuration that the change
+// applies to. Raft may drop the proposal, and accepts only one at a time, so the caller must check the result
+// (Observer.Configured) and retry. The change has no effect if the epoch has ended or the configuration has changed by
+// the time it is applied. In core, row is stored as the member's row.
 func (g *Group) ProposeConfChange(from Replicas, change ConfChange, member uint64, row []byte) {
 	g.post(func() {
 		if !g.seq.begun {
@@ -84,10 +83,9 @@ func (g *Group) ProposeConfChange(from Replicas, change ConfChange, member uint6
 	})
 }
 
-// confGuard is the precondition of a configuration change: the epoch of the sequencer that proposed
-// it, and the digest of the configuration that it changes. It makes a late or repeated change
-// harmless. The two fields are encoded at the start of the change's context, 8 bytes each. Part of
-// the log's format, and should not be changed.
+// confGuard is the precondition of a configuration change: the epoch of the sequencer that proposed it, and the digest
+// of the configuration that it changes. It makes a late or repeated change harmless. The two fields are encoded at the
+// start of the change's context, 8 bytes each. The encoding is part of the log's format, and should not be changed.
 type confGuard struct{ epoch, from uint64 }
 
 func (c confGuard) append(row []byte) []byte {
@@ -115,7 +113,7 @@ func decodeConf(e *raftpb.Entry) (cc *raftpb.ConfChange, guard confGuard, row []
 	return cc, guard, row, nil
 }
 
-// digest identifies a configuration by the FNV-1a hash of its members. Part of the log's format.
+// digest identifies a configuration by the FNV-1a hash of its members. The hash is part of the log's format.
 func (r Replicas) digest() uint64 {
 	h := fnv.New64a()
 	for _, ids := range [...][]uint64{r.Voters, {0}, r.Learners} {
@@ -144,7 +142,7 @@ func (a *applier) configure(batch *mvcc.Batch, e *raftpb.Entry) error {
 		a.g.cfg.Logger.Error("ignored an invalid configuration change", "index", e.GetIndex(), "error", err)
 		cc.NodeId = nil
 	}
-	// A forced change carries no row for the member that stays.
+	// A change that MakeSole has forced carries no row, so the remaining member keeps its existing row.
 	keepRow := forced && cc.GetType() != raftpb.ConfChangeRemoveNode
 	if a.g.cfg.ID == mvcc.CoreGroup && cc.GetNodeId() != 0 && !keepRow {
 		// NB: a removed member keeps an empty row.

@@ -11,7 +11,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// members returns the rows of the members that core has.
+// members returns the members' rows that are stored in core.
 func (r *replica) members(t *testing.T) map[uint64]string {
 	t.Helper()
 	rows := map[uint64]string{}
@@ -29,7 +29,7 @@ func (r *replica) conf(t *testing.T) Replicas {
 	return Replicas{conf.GetVoters(), conf.GetLearners()}
 }
 
-// change proposes a step and waits until everything proposed is applied.
+// change proposes a configuration change and waits until all proposed entries are applied.
 func (r *replica) change(t *testing.T, from Replicas, change ConfChange, member uint64, row string) {
 	t.Helper()
 	before := r.AppliedIndex()
@@ -102,7 +102,7 @@ func TestConfChange(t *testing.T) {
 	r.change(t, r.Replicas(), UpdateMember, 1, "one")
 	require.Equal(t, map[uint64]string{1: "one", 2: "two"}, r.members(t))
 	require.Equal(t, Replicas{[]uint64{1}, []uint64{2}}, r.conf(t))
-	// A member that was removed keeps an empty row, whatever the proposal says.
+	// A removed member keeps an empty row, even if the proposal carries a row.
 	r.change(t, r.Replicas(), RemoveReplica, 2, "gone")
 	require.Equal(t, map[uint64]string{1: "one", 2: ""}, r.members(t))
 	require.True(t, alone.Equal(r.Replicas()))
@@ -128,8 +128,8 @@ func TestConfChange(t *testing.T) {
 	require.ErrorIs(t, <-unanswered, ErrStopped)
 }
 
-// TestConfChangeOutOfPlace: a change from another epoch, or for another configuration, changes
-// neither the replicas nor the rows.
+// TestConfChangeOutOfPlace checks that a change from another epoch, or for another configuration, affects neither the
+// replicas nor the members' rows.
 func TestConfChangeOutOfPlace(t *testing.T) {
 	r := startReplica(t, engine.NewMem())
 	defer r.stop(t)
@@ -186,7 +186,7 @@ func TestConfChangeOutOfPlace(t *testing.T) {
 	require.Equal(t, r.AppliedIndex(), last)
 }
 
-// TestUnreadableConfChange commits changes that this version cannot read.
+// TestUnreadableConfChange commits configuration changes that this version cannot decode.
 func TestUnreadableConfChange(t *testing.T) {
 	for name, c := range map[string]struct {
 		change raftpb.ConfChangeI

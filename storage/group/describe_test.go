@@ -8,7 +8,7 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 )
 
-// Described is an entry of a log as a script shows it.
+// Described describes a log entry for the output of a script.
 type Described struct {
 	Kind          Kind
 	Epoch, Number uint64
@@ -18,8 +18,8 @@ type Described struct {
 	Text string
 }
 
-// Describe describes an entry. The text names each of keys that the entry changes. The keys are
-// given without their leading slash.
+// Describe describes an entry. The text lists the elements of keys that the entry changes. The keys are given without
+// their leading slash.
 func Describe(re *raftpb.Entry, keys []string) Described {
 	if re.GetType() != raftpb.EntryNormal {
 		cc, _, _, err := decodeConf(re)
@@ -47,7 +47,7 @@ func describe(data []byte, keys []string) Described {
 	name := fmt.Sprintf("%d.%d", e.epoch, e.number)
 	var changed []string
 	for _, key := range keys {
-		// mvcc.Effects encodes a key with its length first.
+		// mvcc.Effects prefixes each key with its length.
 		if bytes.Contains(e.effects, append([]byte{byte(len(key) + 1), '/'}, key...)) {
 			changed = append(changed, key)
 		}
@@ -74,7 +74,7 @@ func describe(data []byte, keys []string) Described {
 	return d
 }
 
-// Flying names the entries in flight.
+// Flying returns a description of each entry in flight.
 func (h *Hand) Flying(keys []string) (all []string) {
 	f := &h.applier.flight
 	f.mu.Lock()

@@ -13,7 +13,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// These tests check the duties that raft's documentation names. doc.go lists them all.
+// These tests check the requirements that raft's documentation places on its user. doc.go lists them all.
 
 // crash cuts a replica's power, which loses all unsynced data, and restarts it.
 func (n *node) crash() {
@@ -62,8 +62,8 @@ func TestTermIsKept(t *testing.T) {
 	}
 }
 
-// TestVoteIsStoredFirst: a vote is sent only after it is durable. So a replica that loses power has voted for nobody,
-// or remembers its vote.
+// TestVoteIsStoredFirst: a vote is sent only after it is durable. So after a power loss, a replica remembers any vote
+// that it has sent.
 func TestVoteIsStoredFirst(t *testing.T) {
 	c := newCluster(t, 1, 3, false)
 	defer c.end()
@@ -82,7 +82,7 @@ func TestVoteIsStoredFirst(t *testing.T) {
 	}
 	ask(1, 0)
 	require.True(t, refuses(), "the candidate lacks entries")
-	// The term is stored already, the vote is not.
+	// The term is already stored, but the vote is not.
 	ask(1, 4)
 	require.Empty(t, c.net)
 	n.crash()
@@ -96,7 +96,8 @@ func TestVoteIsStoredFirst(t *testing.T) {
 	require.False(t, refuses())
 }
 
-// auditor checks that votes, and some other answers, would still be true if the replica lost power now.
+// auditor is a Transport that checks that each vote, and every tenth acknowledgement of entries, would survive a power
+// loss at the moment when it is sent.
 type auditor struct {
 	*node
 	votes, acks *int
@@ -123,7 +124,7 @@ func (a *auditor) audit(m *raftpb.Message, check func(*Log)) {
 	l := openLogs(a.c.t, a.fs.CrashClone(engine.CrashCloneCfg{}))
 	defer l.close(a.c.t)
 	require.GreaterOrEqual(a.c.t, l.log.hard.GetTerm(), m.GetTerm())
-	if l.log.hard.GetTerm() == m.GetTerm() { // The next term may have changed the rest.
+	if l.log.hard.GetTerm() == m.GetTerm() { // A later term may have replaced the vote and the entries.
 		check(l.log)
 	}
 }
@@ -175,7 +176,7 @@ func TestReturnedEntriesStay(t *testing.T) {
 	}
 }
 
-// recorder keeps each message that it sends, and a copy.
+// recorder is a Transport that keeps each message that it sends, together with a copy made at that time.
 type recorder struct {
 	Transport
 	sent, copies []*raftpb.Message
@@ -238,7 +239,7 @@ func TestAppliedInOrder(t *testing.T) {
 func TestSnapshotIsReported(t *testing.T) {
 	c, leader, lags := lagging(t)
 	defer c.end()
-	c.snapshot(leader, lags) // It is lost.
+	c.snapshot(leader, lags) // This snapshot is never delivered.
 	wait := func() {
 		for range 5 {
 			leader.tick()
@@ -253,7 +254,7 @@ func TestSnapshotIsReported(t *testing.T) {
 	require.Equal(t, leader.store.Applied(), lags.store.Applied())
 }
 
-// TestSnapshotIsOfItsMessage: a snapshot's message and its rows agree on the entry and the configuration. If they
+// TestSnapshotIsOfItsMessage: a snapshot's message and its rows must agree on the entry and the configuration. If they
 // differ, the replica stops, and uses the rows when it restarts.
 func TestSnapshotIsOfItsMessage(t *testing.T) {
 	for name, change := range map[string]func(*raftpb.SnapshotMetadata){
@@ -278,8 +279,8 @@ func TestSnapshotIsOfItsMessage(t *testing.T) {
 	}
 }
 
-// TestLostMemberIsSentLittle: raft learns that a member is gone. Otherwise the leader would send it every entry, as if
-// the earlier ones had arrived.
+// TestLostMemberIsSentLittle checks that raft is told when a member is gone. Otherwise the leader would keep sending
+// the member every new entry, as if the earlier ones had arrived.
 func TestLostMemberIsSentLittle(t *testing.T) {
 	c := newCluster(t, 1, 3, false)
 	defer c.end()
@@ -303,7 +304,7 @@ func TestLostMemberIsSentLittle(t *testing.T) {
 	c.judge()
 }
 
-// TestInFlightIsBounded: raft sends no more unanswered entries than the queue to a member has room for.
+// TestInFlightIsBounded checks that the unacknowledged entries that raft sends to a member fit in the send queue.
 func TestInFlightIsBounded(t *testing.T) {
 	const entries = maxInflightBytes/maxMessageBytes + 8
 	c := newCluster(t, 1, 3, false)
@@ -325,8 +326,8 @@ func TestInFlightIsBounded(t *testing.T) {
 	require.Less(t, sent, maxInflightBytes+2*maxMessageBytes)
 }
 
-// TestConfChangeIsDecidedByTheState: the state alone decides whether a change of the configuration has an
-// effect. So a replica that applies it again after a crash decides like the others.
+// TestConfChangeIsDecidedByTheState: the state alone decides whether a change of the configuration has an effect. So a
+// replica that applies it again after a crash reaches the same result as the other replicas.
 func TestConfChangeIsDecidedByTheState(t *testing.T) {
 	c := newCluster(t, 1, 3, false)
 	defer c.end()
@@ -381,8 +382,8 @@ func TestRemovedLeaderStepsDown(t *testing.T) {
 	require.ErrorIs(t, <-answer, ErrNotSequencer)
 }
 
-// TestCutOff: a replica that is cut off from a majority does not lead for longer than an election timeout, and does not
-// disturb the others when it reconnects.
+// TestCutOff checks that a replica that was cut off from the majority does not disturb the others when it reconnects,
+// and that a leader that is cut off steps down.
 func TestCutOff(t *testing.T) {
 	c := newCluster(t, 1, 3, false)
 	defer c.end()

@@ -9,8 +9,8 @@ import (
 	"github.com/klauspost/compress/s2"
 )
 
-// An entry's data begins with a byte for the format, one for the kind, and
-// varints. Part of the log's format, and should not be changed.
+// An entry's data begins with a format byte, a kind byte, and some varints. This layout is part of the log's format,
+// and should not be changed.
 //
 //	fence       epoch
 //	effects     epoch | number | effects
@@ -25,15 +25,15 @@ import (
 // An entry that is too long is split into pieces and an end, all with its epoch and number. Together they hold its
 // uncompressed data (pieces.go).
 //
-// epoch is that of the sequencer that made the entry. number counts the group's entries in that epoch
-// (docs/protocol.md, 1). effects are mvcc.Effects.
+// epoch is the epoch of the sequencer that created the entry. number counts the group's entries in that epoch
+// (docs/protocol.md, 1). effects is an encoded mvcc.Effects.
 const (
 	entryFormat      = 1
 	compressedFormat = 2
 )
 
 const (
-	// worthCompressing is the size of the smallest data that is compressed.
+	// worthCompressing is the minimum size of data that is compressed.
 	worthCompressing = 512
 	// maxExpansion exceeds S2's highest compression ratio: a five-byte instruction repeats about 1<<24 bytes. Data that
 	// claims a higher ratio is damaged.
@@ -46,7 +46,7 @@ type compressor struct{ spare, scratch []byte }
 // maxScratch is the size of the largest buffer that is kept: enough for an entry of maxEntryBytes.
 const maxScratch = 2 * maxEntryBytes
 
-// room returns a buffer for an entry of the given size. The caller owns it until pack or free.
+// room returns a buffer for an entry of the given size. The caller owns the buffer until it calls pack or free.
 func (c *compressor) room(bytes int) []byte {
 	if b := c.spare; cap(b) >= bytes {
 		c.spare = nil
@@ -62,8 +62,8 @@ func (c *compressor) free(b []byte) {
 	}
 }
 
-// pack returns data as it is logged, compressed if worthwhile, in a buffer that is never reused and has little spare
-// capacity. It takes ownership of data.
+// pack returns data in the form in which it is logged, compressed if that is worthwhile. The returned buffer is never
+// reused and has little spare capacity. pack takes ownership of data.
 func (c *compressor) pack(data []byte) []byte {
 	packed := c.compress(data)
 	if len(packed) == len(data) {
@@ -76,7 +76,7 @@ func (c *compressor) pack(data []byte) []byte {
 	return packed
 }
 
-// compress returns data compressed, or unchanged if that saves less than an eighth.
+// compress returns the compressed data, or data itself if compression would save less than an eighth.
 func (c *compressor) compress(data []byte) []byte {
 	if len(data) < worthCompressing || len(data) >= worthSampling && looksRandom(data) {
 		return data
@@ -100,7 +100,7 @@ func (c *compressor) compress(data []byte) []byte {
 }
 
 const (
-	// sampled is the number of bytes that looksRandom samples, at least eight apart.
+	// sampled is the number of bytes that looksRandom examines. The samples are at least eight bytes apart on average.
 	sampled       = 512
 	worthSampling = 8 * sampled
 )
@@ -151,7 +151,7 @@ func entryLength(data []byte) int {
 // Kind is the type of an entry.
 type Kind byte
 
-// The kinds. Part of the log's format.
+// The kinds of entries. Their values are part of the log's format.
 const (
 	KindEffects    Kind = 1
 	KindFence      Kind = 2
@@ -165,11 +165,12 @@ const (
 type entry struct {
 	kind          Kind
 	epoch, number uint64
-	// id is the decision's ID in a completion, and the number of earlier pieces in a piece or an end.
+	// id holds the decision's ID if the entry is a completion. In a piece or an end, it holds the number of earlier
+	// pieces.
 	id uint64
 	// In a piece or an end, effects holds an S2-compressed part of the whole entry.
 	effects []byte
-	// others are a decision's effects on the other groups.
+	// others holds the effects on the other groups, if the entry is a decision.
 	others []byte
 }
 

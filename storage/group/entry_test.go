@@ -80,7 +80,7 @@ func TestCompress(t *testing.T) {
 			}
 		}
 	}
-	// A few bytes that claim a huge length.
+	// A short entry that claims a huge uncompressed length is rejected.
 	_, err := decodeEntry(append([]byte{compressedFormat}, binary.AppendUvarint(nil, 1<<30)...))
 	require.ErrorContains(t, err, "5 bytes cannot expand to an entry of 1073741824")
 }
@@ -106,12 +106,12 @@ func TestLooksRandom(t *testing.T) {
 	}
 }
 
-// TestEntriesKeepTheirMemory: the buffers for building entries are reused, but never those that the
-// log or an observer holds. The held buffers have little spare capacity.
+// TestEntriesKeepTheirMemory checks that a buffer is not reused while the log or an observer refers to it, and that
+// such buffers have little spare capacity.
 func TestEntriesKeepTheirMemory(t *testing.T) {
 	r := startReplica(t, engine.NewMem())
 	defer r.stop(t)
-	r.log.setAlone(false) // so that it keeps entries in memory
+	r.log.setAlone(false) // Make the log cache its entries.
 	rng := rand.New(rand.NewPCG(3, 0))
 	random := make([]byte, 1<<20)
 	_, _ = rand.NewChaCha8([32]byte{3}).Read(random)
@@ -164,8 +164,8 @@ func TestEntryOfAnyLength(t *testing.T) {
 	require.Greater(t, length, 1<<30)
 	header := appendHeader(nil, 300, 2)
 	data := binary.AppendUvarint([]byte{compressedFormat}, uint64(len(header)+length))
-	// In S2: the header and an "e", a copy of four bytes at offset one, and then many repeats of
-	// the maximum length.
+	// Build the S2 data by hand: the header and an "e" as a literal, a copy of four bytes at offset one, and then many
+	// repeats of the maximum length.
 	data = append(append(data, byte(len(header))<<2), header...)
 	data = append(data, 'e', 1, 1)
 	data = append(data, bytes.Repeat([]byte{7<<2 | 1, 0, 0xff, 0xff, 0xff}, repeats)...)
@@ -176,7 +176,7 @@ func TestEntryOfAnyLength(t *testing.T) {
 	require.Equal(t, byte('e'), e.effects[length-1])
 }
 
-// TestEntryIsAsWritten: the format of the log cannot change without a new first byte.
+// TestEntryIsAsWritten pins the encoding of entries. A different encoding needs a new format byte.
 func TestEntryIsAsWritten(t *testing.T) {
 	for _, c := range []struct {
 		e    entry

@@ -47,7 +47,7 @@ func (w *LogWriter) first(n int) []appendRequest {
 	return work
 }
 
-// Hand runs a Group without goroutines. Each turn of the loop or the applier is a call.
+// Hand runs a Group without goroutines. The test calls a method for each iteration of the loop or the applier.
 type Hand struct {
 	*Group
 	box   inputs
@@ -61,7 +61,7 @@ func OpenByHand(cfg Config, between func()) (*Hand, error) {
 	if err != nil {
 		return nil, err
 	}
-	// As in Open, except for between.
+	// Create the evaluator as Open does, but make it call between too.
 	evaluation := cfg.Evaluation
 	evaluation.Next = func() int64 { return cfg.Line.Next(cfg.ID) }
 	evaluation.Meanwhile = func() { between(); g.meanwhile() }
@@ -87,7 +87,7 @@ func (h *Hand) TickBetween() {
 	}
 }
 
-// Wake performs the loop's work before its first turn.
+// Wake does the work that the loop does before its first iteration.
 func (h *Hand) Wake() {
 	if h.isAlone() {
 		h.campaignAlone()
@@ -95,7 +95,7 @@ func (h *Hand) Wake() {
 	h.handleReady()
 }
 
-// HasMail reports whether something has arrived for the loop.
+// HasMail reports whether the loop's inbox holds any input.
 func (h *Hand) HasMail() bool {
 	h.inbox.mu.Lock()
 	defer h.inbox.mu.Unlock()
@@ -151,11 +151,10 @@ func (h *Hand) InFlight() int {
 	return n
 }
 
-// Held reports whether a request of several groups keeps the group from evaluating others.
+// Held reports whether a multi-group request keeps the group from evaluating other requests.
 func (h *Hand) Held() bool { return h.seq.hold != nil }
 
-// Quiet reports whether the group has no pending requests and has applied all that it knows to be
-// committed.
+// Quiet reports whether the group has no pending requests and has applied all entries that it knows to be committed.
 func (h *Hand) Quiet() bool {
 	n, _ := h.applier.flight.size()
 	return n == 0 && len(h.queue)+len(h.reads.waiting)+len(h.reads.asked)+len(h.incoming)+h.restoring == 0 &&

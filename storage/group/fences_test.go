@@ -10,7 +10,7 @@ import (
 
 func fence(epoch uint64) []byte { return (&entry{kind: KindFence, epoch: epoch}).encode() }
 
-// place returns a replica's epoch and number.
+// place returns the epoch and the number of the last entry that took effect on a replica.
 func (n *node) place() [2]uint64 {
 	at := n.store.Applied()
 	return [2]uint64{at.Epoch, at.Number}
@@ -63,7 +63,7 @@ func TestBehindAFence(t *testing.T) {
 	a.group.queue = append(a.group.queue, &Proposal{ctx: t.Context(), Op: put("queued", 1), done: make(chan struct{})})
 	queued := a.group.queue[0]
 	a.group.inbox.queued.Add(1)
-	a.group.seq.drain = true // so that it waits
+	a.group.seq.drain = true // Keep the request in the queue.
 
 	c.enthrone(d)
 	d.turn()
@@ -89,8 +89,8 @@ func TestBehindAFence(t *testing.T) {
 	c.judge()
 }
 
-// TestDeposedUnheard: the entries of a sequencer that does not know that it is
-// deposed are dropped, however many it makes, until it applies the fence.
+// TestDeposedUnheard checks a sequencer that does not know that it has been replaced. All entries that it proposes
+// before it applies the new fence are dropped.
 func TestDeposedUnheard(t *testing.T) {
 	c, a, b := remote(t)
 	defer c.end()
@@ -151,7 +151,7 @@ func TestFenceIsRepeated(t *testing.T) {
 	require.Len(t, c.net, sent, "an applied fence is not proposed again")
 }
 
-// TestBegin: only the epoch that the group is fenced with begins.
+// TestBegin checks that Begin has an effect only for the epoch of the group's current fence.
 func TestBegin(t *testing.T) {
 	c, a, _ := remote(t)
 	defer c.end()
@@ -174,7 +174,7 @@ func TestBegin(t *testing.T) {
 	require.False(t, a.isSequencer())
 }
 
-// hold holds a replica, and returns a counter of the calls of its callback.
+// hold calls Hold on a replica, and returns a counter of the calls of the callback.
 func (n *node) hold(epoch uint64) *int {
 	held := new(int)
 	n.group.Hold(epoch, func() { *held++ })
@@ -254,7 +254,7 @@ func TestHoldOfAnIdleGroup(t *testing.T) {
 	c.settle()
 	require.EqualValues(t, 2, p.succeeded(t).Revision, "the group is no longer held")
 
-	// A hold that is ended before it takes effect.
+	// The epoch ends before this hold takes effect.
 	p = a.propose(put("k", 2))
 	held := a.hold(c.epoch)
 	c.enthrone(a)
@@ -263,8 +263,8 @@ func TestHoldOfAnIdleGroup(t *testing.T) {
 	require.Zero(t, *held)
 }
 
-// TestDecisionsAndCompletions: a decision's ID is the index of its entry. A repeated completion is
-// dropped, though its number counts.
+// TestDecisionsAndCompletions: a decision's ID is the index of its entry. A repeated completion has no effect, but
+// still uses up an entry number.
 func TestDecisionsAndCompletions(t *testing.T) {
 	c, a, _ := remote(t)
 	defer c.end()
@@ -296,14 +296,14 @@ func TestDecisionsAndCompletions(t *testing.T) {
 		require.EqualValues(t, 8, n.store.Applied().Completed)
 		require.Equal(t, [2]uint64{epoch, 5}, n.place())
 	}
-	// A fence keeps the last completion, and reports it.
+	// A fence preserves the ID of the last completed decision, and reports it.
 	c.enthrone(a)
 	c.settle()
 	require.EqualValues(t, 8, a.store.Applied().Completed)
 }
 
-// TestEvaluatedOnTheNextEpoch: before it learns that its epoch is over, a loop may evaluate on the
-// next sequencer's changes. The resulting entry is dropped.
+// TestEvaluatedOnTheNextEpoch checks a loop that has not learned yet that its epoch is over. It may evaluate a request
+// against the next sequencer's changes. The resulting entry must be dropped.
 func TestEvaluatedOnTheNextEpoch(t *testing.T) {
 	c, a, b := remote(t)
 	defer c.end()

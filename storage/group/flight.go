@@ -8,8 +8,8 @@ type flight struct {
 	mu      sync.Mutex // guards the fields below. No other lock is taken while it is held
 	entries []flying
 	bytes   int
-	// fed is the number of entries, oldest first, that were proposed to raft since the last rewind.
-	// fedBytes is their size.
+	// fed counts the entries at the front of entries that were proposed to raft since the last rewind. fedBytes is
+	// their total size.
 	fed, fedBytes int
 }
 
@@ -34,7 +34,7 @@ func (f *flight) add(e flying) {
 	f.bytes += len(e.data)
 }
 
-// size returns how many entries are in flight, and their bytes.
+// size returns the number of entries in flight and their total size in bytes.
 func (f *flight) size() (entries, bytes int) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -65,14 +65,14 @@ func (f *flight) hasUnfed() bool {
 	return f.fed < len(f.entries)
 }
 
-// rewind makes next start again with the oldest entry.
+// rewind marks all entries as not proposed, so that the next method starts again at the oldest entry.
 func (f *flight) rewind() {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.fed, f.fedBytes = 0, 0
 }
 
-// wait attaches proposals to the newest entry. It returns false if none is in flight.
+// wait attaches proposals to the newest entry. It returns false if no entry is in flight.
 func (f *flight) wait(ps []*Proposal) bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()

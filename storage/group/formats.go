@@ -16,22 +16,23 @@ import "github.com/pebbledash/pebbledash/pkg/clock"
 //     otherwise. Check each time: the level rises while members run, and never falls.
 type Formats int
 
-// The levels. Part of the file format, and should not be changed.
+// The format levels. Their values are part of the file format, and should not be changed.
 const (
-	// FirstFormats has the entry formats 1 and 2 (entry.go), with the kinds up to KindCompletion.
+	// FirstFormats is the initial level. It includes the entry formats 1 and 2 (entry.go), and the kinds up to
+	// KindCompletion.
 	FirstFormats Formats = 1
 	// TokenKeyFormats adds a signing key for tokens per member. Each member announces its key to
 	// the others, and no key is stored (storage/auth, token.go).
 	TokenKeyFormats Formats = 2
-	// PieceFormats adds entries in pieces: KindPiece and KindEnd, and the rows that stage them
+	// PieceFormats adds entries that are split into pieces: KindPiece, KindEnd, and the rows that stage the pieces
 	// (storage/mvcc, staged.go).
 	PieceFormats Formats = 3
 	// TimeFormats adds the times of revisions to entries and to the state (storage/mvcc, times.go).
 	TimeFormats Formats = 4
 	// BulkFormats adds bulk deletes, which do not list their keys (storage/mvcc, bulk.go).
 	BulkFormats Formats = 5
-	// LogFileFormats adds raft logs in files (storage/raftlog). This concerns only the data
-	// directory, so a new cluster uses them at any level.
+	// LogFileFormats adds raft logs in files (storage/raftlog). The files are local to a data directory, so a new
+	// cluster uses them at any level.
 	LogFileFormats Formats = 6
 
 	// NewestFormats is the newest level that this binary reads.

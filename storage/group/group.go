@@ -43,7 +43,7 @@ var (
 const (
 	// maxQueued limits the number of requests that wait for evaluation.
 	maxQueued = 5000
-	// maxEntryRequests and maxEntryBytes limit one entry, which always takes at least one request.
+	// maxEntryRequests and maxEntryBytes limit the size of one entry. The first request is always accepted.
 	maxEntryRequests = 2048
 	maxEntryBytes    = 1 << 20
 	// maxMessageBytes bounds the entries of one raft message.
@@ -64,8 +64,8 @@ type Observer interface {
 	Restoring(floor int64)
 	// Restored is called instead of Applied after a snapshot.
 	Restored(applied mvcc.Applied)
-	// Leads is called on the loop with the raft term once this replica leads and has applied all entries of earlier
-	// terms. It is called with 0 when the replica stops leading.
+	// Leads is called on the loop with the raft term once this replica is the leader and has applied all entries of
+	// earlier terms. It is called with 0 when the replica stops leading.
 	Leads(term uint64)
 	// Fenced is called on the loop when the group has applied the fence of epoch. completed is the ID of the last
 	// decision that the group has completed.
@@ -106,9 +106,9 @@ type Config struct {
 	Observer   Observer
 	// PieceBytes is the size of the pieces of a long entry. The default is 1 MiB.
 	PieceBytes int
-	// Core is this member's replica of core, or nil for core itself.
+	// Core is this member's replica of the core group. It is nil in the Config of core itself.
 	Core Core
-	// Transport may be nil in a group of one.
+	// Transport may be nil if the group has only one replica.
 	Transport Transport
 	Clock     clock.Clock
 	Tick      time.Duration
@@ -122,7 +122,7 @@ type Config struct {
 	// Formats returns the format level that may be written now. If it is nil, NewestFormats is used.
 	Formats func() Formats
 	// Behind, if set, reports whether this member lags in other groups and would be a poor leader. The replica then
-	// lets others win elections, if they can.
+	// lets other replicas win elections if they can.
 	Behind func() bool
 	// Fatal is called on an unrecoverable error.
 	Fatal func(error)
@@ -141,8 +141,8 @@ type Group struct {
 	stopped chan struct{}
 	once    sync.Once
 
-	// The loop owns the fields from here to unlogged. writing counts the appends that the log writer has not finished,
-	// and appending those of them that carry entries.
+	// The loop owns the fields from here to unlogged. writing counts the appends that the log writer has not finished.
+	// appending counts only the unfinished appends that carry entries.
 	appending int
 	writing   int
 	// unwritten is a hard state that differs from the written one only in its commit index. It is written with the next
@@ -151,15 +151,15 @@ type Group struct {
 	// taken is the number of requests in the most recently evaluated batch.
 	taken      int
 	compressor compressor
-	// lent holds the entries for which raft has placeholders (lent.go). lentTerm is their term and lentSize their total
-	// size. lendFrom is the minimum size of a lent entry.
+	// lent holds the entries for which raft has placeholders (lent.go). lentTerm is their term, and lentSize is their
+	// total size. lendFrom is the minimum size of a lent entry.
 	lent               [][]byte
 	lentTerm           uint64
 	lentSize, lendFrom int
 	role               raft.StateType
-	// leaderless counts the ticks since a leader was known.
+	// leaderless counts the ticks for which no leader has been known.
 	leaderless int
-	// ticks is the ticker's channel, nil until the loop runs. between is scratch space for Group.meanwhile.
+	// ticks is the ticker's channel. It is nil until the loop runs. between is scratch space for Group.meanwhile.
 	ticks   <-chan time.Time
 	between inputs
 	// ledTerm is the term last passed to Observer.Leads.
@@ -183,20 +183,20 @@ type Group struct {
 
 	// status is published by the loop for Status.
 	status atomic.Pointer[Status]
-	// sole is set if this member is the sequencer and the only voter. No other member can then end the epoch, so it
-	// needs no confirmation.
+	// sole is set if this member is the sequencer and the only voter. No other member can then end the epoch, so the
+	// epoch needs no confirmation.
 	sole atomic.Bool
 	// replicas mirrors conf for other goroutines.
 	replicas atomic.Pointer[Replicas]
 	counts   counts
-	// ready is closed when the group can first serve.
+	// ready is closed when the group becomes able to evaluate requests for the first time.
 	ready     chan struct{}
 	readyOnce sync.Once
 }
 
 // Status is a replica's raft status.
 type Status struct {
-	// Leader is the replica that leads, 0 if none is known.
+	// Leader is the ID of the leader, or 0 if no leader is known.
 	Leader uint64
 	Term   uint64
 	// Commit is the index of the last committed entry.
@@ -262,7 +262,7 @@ func Open(cfg Config) (*Group, error) {
 	evaluation.Next = func() int64 { return cfg.Line.Next(cfg.ID) }
 	evaluation.Meanwhile = g.meanwhile
 	g.eval = evaluate.New(cfg.Store, cfg.ID, evaluation)
-	// Start at random, so that a late answer from before a restart matches no new request.
+	// Start at a random round number, so that a late answer from before a restart matches no new round.
 	g.reads.number = rand.Uint64()
 	g.applier.init(g)
 	return g, nil
@@ -280,7 +280,7 @@ func (g *Group) Learns() bool { return slices.Contains(g.replicas.Load().Learner
 // ID returns the group's id.
 func (g *Group) ID() mvcc.GroupID { return g.cfg.ID }
 
-// Ready returns a channel that is closed once the group can first evaluate requests here.
+// Ready returns a channel that is closed when this replica becomes able to evaluate requests for the first time.
 func (g *Group) Ready() <-chan struct{} { return g.ready }
 
 // Sole reports whether this member is the sequencer and the only voter, in which case no other member can acknowledge a
@@ -330,7 +330,7 @@ func (g *Group) run() {
 			g.tick()
 		case <-g.inbox.wake:
 		}
-		// Take the inputs after a tick too, to drop requests that were abandoned during a long append.
+		// Process the inbox after a tick too, so that requests that were abandoned during a long append are dropped.
 		g.inbox.take(&box)
 		g.handle(&box)
 		g.evaluate()
@@ -374,7 +374,7 @@ func (g *Group) tick() {
 // handle processes the inputs from the inbox.
 func (g *Group) handle(box *inputs) {
 	g.handleRaft(box)
-	// Handle applied batches before the calls, because a caller may already know that these entries are applied.
+	// Handle the applied batches before box.calls, because the poster of a call may already know that they are applied.
 	for _, a := range box.applied {
 		g.noteApplied(a)
 	}
@@ -392,7 +392,7 @@ func (g *Group) written(m *raftpb.Message) {
 	g.stored(m)
 }
 
-// stored delivers the responses of a durable append.
+// stored delivers the raft responses that are attached to an append, once the append is durable.
 func (g *Group) stored(m *raftpb.Message) {
 	if len(m.GetEntries()) > 0 {
 		g.appending--
@@ -428,7 +428,7 @@ func (g *Group) send(ms []*raftpb.Message) {
 	}
 }
 
-// handleReady processes raft's Ready until there is none.
+// handleReady processes raft's Ready values until raft has no more work.
 func (g *Group) handleReady() {
 	for {
 		for g.rn.HasReady() {
@@ -466,7 +466,7 @@ func (g *Group) handleOne(rd raft.Ready) {
 			case m.Snapshot != nil:
 				g.restore(m)
 			case g.restoring > 0:
-				g.appends = append(g.appends, m) // It must follow the earlier snapshots.
+				g.appends = append(g.appends, m) // The write must wait for the snapshots that are being restored.
 			default:
 				g.log(m)
 			}
@@ -528,7 +528,7 @@ func (g *Group) log(m *raftpb.Message) {
 	// A sole voter's loop can write the log itself, because it evaluates nothing until the append is durable.
 	if g.writing == 0 && g.isAlone() {
 		g.addCommit(m)
-		g.writing++ // Stays counted if the write fails.
+		g.writing++ // The count is not decremented if the write fails.
 		if g.cfg.Writer.writeNow(appendRequest{log: g.cfg.Log, msg: m, done: g.written}) {
 			return
 		}
@@ -548,7 +548,7 @@ func (g *Group) addCommit(m *raftpb.Message) {
 	}
 }
 
-// write hands an append to the log writer, which sends it back when it is durable.
+// write hands an append to the log writer, which returns it to the inbox once it is durable.
 func (g *Group) write(m *raftpb.Message) {
 	g.addCommit(m)
 	g.writing++
@@ -558,8 +558,8 @@ func (g *Group) write(m *raftpb.Message) {
 // fewRequests is the size of the largest batch that is faster to apply on the loop than to pass to the applier.
 const fewRequests = 2
 
-// mayApplyInline reports whether the loop may apply entries itself: no other voter waits for it, the last batch was
-// small, and no request is queued.
+// mayApplyInline reports whether the loop may apply entries itself. It may if this replica is the only voter, the last
+// batch was small, and no request is queued.
 func (g *Group) mayApplyInline() bool {
 	return g.isAlone() && g.taken <= fewRequests && g.inbox.queued.Load() == 0
 }

@@ -31,7 +31,7 @@ func TestAnswers(t *testing.T) {
 	require.True(t, r.Sole())
 	require.EqualValues(t, 2, r.do(t, put("a", 1)).Revision)
 	require.EqualValues(t, 3, r.do(t, put("b", 1)).Revision)
-	// A request that changes nothing shows the revision that it saw, and makes no entry.
+	// A request that changes nothing returns the revision that it saw, and creates no entry.
 	index := r.AppliedIndex()
 	require.EqualValues(t, 3, r.do(t, unchanged("a")).Revision)
 	require.EqualValues(t, 3, r.do(t, &evaluate.DeleteRange{Key: []byte("zz")}).Revision)
@@ -52,8 +52,8 @@ func TestAnswers(t *testing.T) {
 	require.EqualValues(t, 3, r.line.Closed())
 }
 
-// TestRestartReplays repeatedly stops a replica or cuts its power. All acknowledged writes survive,
-// and revisions continue where they were.
+// TestRestartReplays repeatedly stops a replica or cuts its power. All acknowledged writes survive, and revisions
+// continue from the last one.
 func TestRestartReplays(t *testing.T) {
 	for seed := range uint64(5) {
 		t.Run(fmt.Sprintf("seed=%d", seed), func(t *testing.T) {
@@ -258,8 +258,8 @@ func TestUnchangedBacklog(t *testing.T) {
 	wg.Wait()
 }
 
-// TestQueueIsBounded checks that a request beyond maxQueued is refused at once, wherever the
-// earlier requests wait.
+// TestQueueIsBounded checks that a request beyond maxQueued is refused at once, whether the earlier requests wait in
+// the inbox or in the loop's queue.
 func TestQueueIsBounded(t *testing.T) {
 	r := startReplica(t, engine.NewMem())
 	defer r.stop(t)
@@ -362,8 +362,8 @@ func (r *replica) inLoop(tb testing.TB, f func()) {
 	<-done
 }
 
-// TestAnswersAreVisible: a caller that gets a revision finds the store at it, whether or not it
-// changed anything.
+// TestAnswersAreVisible checks that the store has reached a revision by the time a caller receives it, whether or not
+// the request changed anything.
 func TestAnswersAreVisible(t *testing.T) {
 	r := startReplica(t, engine.NewMem())
 	defer r.stop(t)
@@ -564,7 +564,7 @@ func TestDrain(t *testing.T) {
 	require.Equal(t, "a=1@2 b=1@3 c=1@4 d=1@5 ", contents(t, r.store))
 }
 
-// TestPanic makes one of several requests of an entry panic.
+// TestPanic makes the evaluation of one request panic, in a batch of several requests.
 func TestPanic(t *testing.T) {
 	r := startReplica(t, engine.NewMem())
 	defer r.stop(t)

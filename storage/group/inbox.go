@@ -13,7 +13,7 @@ type inputs struct {
 	reads     []*read
 	steps     []*raftpb.Message
 	applied   []appliedNote
-	// calls are run by the loop.
+	// calls holds functions for the loop to run.
 	calls []func()
 }
 
@@ -30,11 +30,10 @@ func (l *inputs) reset() {
 
 // appliedNote describes an applied batch to the loop.
 type appliedNote struct {
-	// response is the message for raft, or nil.
+	// response is the message that tells raft that the entries are applied, or nil.
 	response *raftpb.Message
-	// own counts the batch's entries that this member proposed, all in the given epoch. evaluated
-	// counts the own entries that the evaluator produced. calls holds the callbacks of the own
-	// entries.
+	// own counts the entries of the batch that this member proposed. They all belong to epoch. evaluated counts those
+	// of them that the evaluator produced, and calls holds their callbacks.
 	epoch          uint64
 	own, evaluated int
 	calls          []appliedCall
@@ -53,14 +52,14 @@ type appliedCall struct {
 // inbox passes inputs from other goroutines to the loop.
 type inbox struct {
 	wake chan struct{}
-	// queued counts the requests that await evaluation. reading counts the reads that await
-	// confirmation. Both include those that the loop has already taken.
+	// queued counts the requests that await evaluation. reading counts the reads that await confirmation. Both counts
+	// include items that the loop has already taken from the inbox.
 	queued, reading atomic.Int64
 
 	mu     sync.Mutex // guards the fields below. No other lock is taken while it is held
 	box    inputs
 	closed bool
-	// appends is set while the loop waits for an append. It evaluates nothing until then, so new
+	// appends is set while the loop waits for a log append. The loop evaluates nothing during that wait, so new
 	// requests need not wake it.
 	appends bool
 }
@@ -75,7 +74,7 @@ func (in *inbox) signal() {
 // put adds inputs, and wakes the loop.
 func (in *inbox) put(add func(*inputs) error) error { return in.leave(true, add) }
 
-// leave is like put. But if the loop is waiting for an append, leave wakes it only if urgent is set.
+// leave adds inputs like put. But if the loop is waiting for a log append, leave wakes it only if urgent is set.
 func (in *inbox) leave(urgent bool, add func(*inputs) error) error {
 	in.mu.Lock()
 	if in.closed {
@@ -91,7 +90,7 @@ func (in *inbox) leave(urgent bool, add func(*inputs) error) error {
 	return err
 }
 
-// rest is called by the loop before it blocks. appends is set if it waits for an append.
+// rest records whether the loop is about to wait for a log append. The loop calls it before it blocks.
 func (in *inbox) rest(appends bool) {
 	in.mu.Lock()
 	defer in.mu.Unlock()
@@ -125,7 +124,7 @@ func (in *inbox) call(f func()) error {
 	return in.put(func(l *inputs) error { l.calls = append(l.calls, f); return nil })
 }
 
-// take swaps the pending inputs for an empty box.
+// take moves the pending inputs into box, which must be empty.
 func (in *inbox) take(box *inputs) {
 	in.mu.Lock()
 	in.box, *box = *box, in.box
@@ -133,7 +132,7 @@ func (in *inbox) take(box *inputs) {
 	in.mu.Unlock()
 }
 
-// takeRaft takes only raft messages and reads. REQUIRES: box is empty.
+// takeRaft moves only the pending raft messages and reads into box. REQUIRES: box is empty.
 func (in *inbox) takeRaft(box *inputs) {
 	in.mu.Lock()
 	defer in.mu.Unlock()

@@ -7,7 +7,8 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 )
 
-// TestInboxWakes: a loop that waits for an append is woken only by that and by urgent inputs.
+// TestInboxWakes checks that a loop that waits for an append is woken only by the append's completion and by urgent
+// inputs.
 func TestInboxWakes(t *testing.T) {
 	in := inbox{wake: make(chan struct{}, 1)}
 	var box inputs

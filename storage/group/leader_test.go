@@ -77,7 +77,7 @@ func (c *cluster) calm(nodes ...*node) {
 	}
 }
 
-// TestNothingIsWrittenForACommit: a replica answers a new commit index without a write.
+// TestNothingIsWrittenForACommit checks that a replica acknowledges a new commit index without writing to its log.
 func TestNothingIsWrittenForACommit(t *testing.T) {
 	c := newCluster(t, 1, 3, false)
 	p := c.elect(1).propose(&evaluate.Put{Key: []byte("a")})
@@ -134,7 +134,7 @@ func (n *node) propose(op evaluate.Op) *Proposal {
 	return p
 }
 
-// in runs fn in a replica's loop.
+// in runs fn as if on the replica's loop, and then processes raft's output.
 func (n *node) in(fn func(*Group)) {
 	fn(n.group)
 	n.group.handleReady()
@@ -146,7 +146,7 @@ func (n *node) inFlight() int {
 	return entries
 }
 
-// succeeded requires that a request was answered, and not with an error.
+// succeeded asserts that a request was answered without an error, and returns the result.
 func (p *Proposal) succeeded(t *testing.T) evaluate.Result {
 	t.Helper()
 	require.True(t, p.Answered())
@@ -167,7 +167,7 @@ func (c *cluster) end() {
 	}
 }
 
-// TestRefusedProposal has raft drop an entry during a transfer of the lead. The entry is proposed again afterwards,
+// TestRefusedProposal makes raft drop an entry during a leadership transfer. The entry is proposed again afterwards,
 // ahead of those that were evaluated later.
 func TestRefusedProposal(t *testing.T) {
 	c := newCluster(t, 1, 3, false)
@@ -205,7 +205,7 @@ func TestRefusedProposal(t *testing.T) {
 }
 
 // TestLostEntry deposes a leader whose newest entry no other replica has. The caller is answered as soon as the old
-// leader notices, and the entry does not return when it leads again.
+// leader notices, and the entry does not reappear when that replica is the leader again.
 func TestLostEntry(t *testing.T) {
 	c := newCluster(t, 1, 3, false)
 	defer c.end()
@@ -238,8 +238,8 @@ func TestLostEntry(t *testing.T) {
 	c.judge()
 }
 
-// TestNewSequencerWaits: a new leader evaluates only after it has applied its own fence, and so all entries of earlier
-// sequencers.
+// TestNewSequencerWaits: a new leader evaluates only after it has applied its own fence, and therefore all entries of
+// earlier sequencers.
 func TestNewSequencerWaits(t *testing.T) {
 	c := newCluster(t, 1, 3, false)
 	defer c.end()
@@ -256,7 +256,7 @@ func TestNewSequencerWaits(t *testing.T) {
 	c.cut[12], c.cut[13], c.cut[21], c.cut[31] = true, true, true, true
 	c.net = nil
 
-	// The others forget the first replica as their leader. The second campaigns and wins.
+	// The other replicas forget their leader. Then replica 2 campaigns and wins.
 	b := c.nodes[1]
 	for _, n := range c.nodes[1:] {
 		require.NoError(t, n.group.rn.ForgetLeader())
@@ -292,8 +292,8 @@ func TestNewSequencerWaits(t *testing.T) {
 	c.judge()
 }
 
-// TestLostConfirmation loses a round of confirmation. It is repeated, and reads that arrive meanwhile share the next
-// round. Followers are not confirmed, and answers from before a restart do not count.
+// TestLostConfirmation drops the messages of a confirmation round. The round must be repeated, and reads that arrive
+// meanwhile share the next round. A follower gets no confirmation, and answers from before a restart are ignored.
 func TestLostConfirmation(t *testing.T) {
 	c := newCluster(t, 1, 3, false)
 	defer c.end()
@@ -323,7 +323,7 @@ func TestLostConfirmation(t *testing.T) {
 	}
 	require.Zero(t, a.group.inbox.reading.Load())
 
-	// Round numbers differ from those before the restart.
+	// After a restart, the round numbers do not continue the earlier sequence.
 	number := a.group.reads.number
 	a.close()
 	a.open()
@@ -353,7 +353,7 @@ func TestForgottenConfirmation(t *testing.T) {
 	require.NoError(t, <-answer)
 }
 
-// TestAnswersOfADeposedLeader: a sequencer that was deposed unnoticed never answers successfully.
+// TestAnswersOfADeposedLeader: a sequencer that was replaced without noticing it never answers a request successfully.
 func TestAnswersOfADeposedLeader(t *testing.T) {
 	for _, roaming := range []bool{false, true} {
 		c := newCluster(t, 1, 3, roaming)
@@ -375,7 +375,7 @@ func TestAnswersOfADeposedLeader(t *testing.T) {
 		c.calm(c.nodes...)
 		q.succeeded(t)
 		if !roaming {
-			// Its ReadIndex request gets no answer.
+			// The deposed leader's ReadIndex request gets no answer.
 			require.False(t, stale.Answered())
 		}
 		clear(c.cut)
@@ -386,7 +386,7 @@ func TestAnswersOfADeposedLeader(t *testing.T) {
 	}
 }
 
-// TestStep drops messages that no other member may send, and accepts forwarded proposals.
+// TestStep checks that Step drops messages that no other member may send, and accepts forwarded proposals.
 func TestStep(t *testing.T) {
 	c := newCluster(t, 1, 3, false)
 	defer c.end()
@@ -432,8 +432,8 @@ func mvccPut(key string, revision int64) []byte {
 	return e.Bytes()
 }
 
-// TestOutOfPlace appends entries that are not the next of the group's epoch: every replica drops their effects and
-// continues.
+// TestOutOfPlace appends entries whose epoch or number is not the expected one. Every replica must drop their effects
+// and continue.
 func TestOutOfPlace(t *testing.T) {
 	c := newCluster(t, 1, 3, false)
 	defer c.end()
@@ -469,7 +469,7 @@ func TestOutOfPlace(t *testing.T) {
 	require.EqualValues(t, 3, p.succeeded(t).Revision)
 }
 
-// TestFailedApplyInLoop fails an entry that the loop applies itself. No later entry may be applied.
+// TestFailedApplyInLoop makes the loop fail to apply an entry. No later entry may be applied.
 func TestFailedApplyInLoop(t *testing.T) {
 	r := startReplica(t, engine.NewMem())
 	r.do(t, put("before", 1))
@@ -477,7 +477,7 @@ func TestFailedApplyInLoop(t *testing.T) {
 	require.ErrorContains(t, <-r.fatal, "format 99, kind 1 is not known")
 	p := later(put("after", 1))
 	r.DoAsync([]*Proposal{p})
-	for range 2 { // The second call runs after all that arrived with the first.
+	for range 2 { // The second posted call runs after all inputs that arrived with the first.
 		turned := make(chan struct{})
 		r.post(func() { close(turned) })
 		<-turned
@@ -497,7 +497,7 @@ func TestFailedApply(t *testing.T) {
 	n.group.handleReady()
 	c.calm(n)
 	require.True(t, n.isSequencer())
-	n.group.applier.applying.Lock() // so that the applier does the work
+	n.group.applier.applying.Lock() // Keep the loop from applying the entries itself.
 	p := n.propose(put("k", 1))
 	require.NoError(t, n.group.rn.Propose([]byte{99, 1}))
 	n.group.handleReady()
@@ -523,7 +523,7 @@ func TestManyLentEntries(t *testing.T) {
 	defer c.end()
 	a := c.elect(1)
 	a.in(func(g *Group) {
-		g.rn.ReportUnreachable(2) // Raft now sends it one message and waits for the answer.
+		g.rn.ReportUnreachable(2) // Raft now sends replica 2 one message and waits for the answer.
 		for range entries {
 			require.NoError(t, g.offer(make([]byte, size)))
 		}
@@ -542,8 +542,8 @@ func TestManyLentEntries(t *testing.T) {
 	require.Greater(t, most, 1, "a message has several entries")
 }
 
-// TestNothingIsSaidBehindAFailedWrite: a sole voter acknowledges nothing after a write of the log has failed, even
-// another group's.
+// TestNothingIsSaidBehindAFailedWrite: a sole voter acknowledges nothing after a write of the log has failed, even if
+// the write was for another group.
 func TestNothingIsSaidBehindAFailedWrite(t *testing.T) {
 	c := newCluster(t, 1, 1, false)
 	n := c.elect(1)
@@ -554,7 +554,7 @@ func TestNothingIsSaidBehindAFailedWrite(t *testing.T) {
 	require.Len(t, c.net, 1, "nothing has failed yet")
 
 	n.writer.failed = true
-	n.writer.writing.Unlock() // The loop writes by itself.
+	n.writer.writing.Unlock() // Let the loop write the log itself.
 	n.group.log(&raftpb.Message{Term: proto.Uint64(99), Vote: proto.Uint64(2), Commit: proto.Uint64(1)})
 	ask()
 	require.Len(t, c.net, 1, "the vote is not on the disk")
@@ -581,7 +581,7 @@ func TestCommitIndexIsStored(t *testing.T) {
 }
 
 // TestCommitIndexOfTheStart: the commit index that a replica infers at its start is written with the next entries too.
-// They may replace the entries from which it was inferred.
+// This is needed because those entries may replace the ones from which the index was inferred.
 func TestCommitIndexOfTheStart(t *testing.T) {
 	c := newCluster(t, 1, 3, false)
 	defer c.end()
@@ -605,8 +605,8 @@ func TestCommitIndexOfTheStart(t *testing.T) {
 }
 
 // TestMarkAtANewLeader: the sequencer has applied an entry, but the group's new leader does not know yet that it is
-// committed. Once a later mark is applied, every majority must include a member that knows of the commit, even after a
-// crash.
+// committed. Once the entry of a later call of Mark is applied, every majority must include a member that knows of the
+// commit, even after a crash.
 func TestMarkAtANewLeader(t *testing.T) {
 	c := newCluster(t, 1, 3, true)
 	defer c.end()
@@ -656,7 +656,7 @@ func TestMarkAtANewLeader(t *testing.T) {
 	for i := 0; i < 30 && !marked; i++ {
 		turn(b)
 		turn(d)
-		if i > 3 { // So d has the mark before anything of b's term is committed.
+		if i > 3 { // Delay a, so that d logs Mark's entry before any entry of b's term is committed.
 			turn(a)
 		}
 	}

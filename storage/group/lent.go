@@ -25,9 +25,9 @@ const (
 
 // offer proposes an entry.
 func (g *Group) offer(data []byte) error {
-	// NB: only a leader may lend, because a follower would forward the placeholder. The lent bytes
-	// are limited too: raft counts only the placeholders' size, and may put all entries since the
-	// last Ready into one message.
+	// NB: only a leader may use placeholders, because a follower would forward them. The total size of the lent entries
+	// is limited too, because raft counts only the placeholders' size, and may put all entries since the last Ready
+	// into one message.
 	if len(data) < g.lendFrom || len(g.lent) > 0 && g.lentSize+len(data) > maxMessageBytes ||
 		g.rn.BasicStatus().RaftState != raft.StateLeader {
 		return g.rn.Propose(data)
@@ -63,8 +63,8 @@ func (g *Group) redeem(rd *raft.Ready) {
 	g.lent, g.lentSize = g.lent[:0], 0
 }
 
-// redeemAll replaces the placeholders in entries. It skips those of other terms, which an older
-// version may have logged.
+// redeemAll replaces the placeholders in entries. It skips placeholders from other terms, which an older version of
+// this program may have logged.
 func (g *Group) redeemAll(entries []*raftpb.Entry) {
 	for _, e := range entries {
 		if isLent(e) && e.GetTerm() == g.lentTerm {

@@ -9,9 +9,9 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// TestLentEntriesOfADeposedLeader: a leader learns of the next one after it has offered a long
-// entry to raft, and before raft has handed it out. Its messages must still contain the whole
-// entry, because replicas that do not know the new leader yet will accept them.
+// TestLentEntriesOfADeposedLeader makes a leader learn of its successor after it has offered a long entry to raft, but
+// before raft has returned the entry in a Ready. The old leader's messages must still contain the whole entry, because
+// replicas that do not know the new leader yet will accept them.
 func TestLentEntriesOfADeposedLeader(t *testing.T) {
 	c := newCluster(t, 1, 3, false)
 	defer c.end()
@@ -44,7 +44,7 @@ func TestLentEntriesOfADeposedLeader(t *testing.T) {
 	c.net = nil
 }
 
-// TestBadMessages drops messages that would make raft or this package panic.
+// TestBadMessages checks that Step drops messages that would make raft or this package panic.
 func TestBadMessages(t *testing.T) {
 	c := newCluster(t, 1, 3, false)
 	defer c.end()

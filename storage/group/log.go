@@ -35,41 +35,42 @@ type Logs interface {
 	Behind(g mvcc.GroupID, index uint64) int64
 }
 
-// Log is one group's raft log on this member. It implements raft.Storage over Logs, and caches the
-// newest entries. Its methods may be called concurrently.
+// Log is one group's raft log on this member. It implements raft.Storage on top of Logs, and caches the newest entries.
+// Its methods may be called concurrently.
 type Log struct {
 	logs  Logs
 	group mvcc.GroupID
-	// written is the last entry passed to logs, stable or not. The log writer owns it.
+	// written is the index of the last entry that was passed to logs, whether or not it is durable yet. Only the log
+	// writer uses it.
 	written uint64
 	// appended counts the bytes of the entries passed to logs.
 	appended atomic.Int64
 	// truncations counts the truncations of the log.
 	truncations atomic.Int64
-	// truncating is held by Truncate and beginRestart. It is taken before mu.
+	// truncating is held by Truncate and beginRestart. Acquire it before mu.
 	truncating sync.Mutex
 
 	mu sync.Mutex // guards the fields below. No other lock is taken while it is held
 	// hard is the last written hard state.
 	hard *raftpb.HardState
 	conf *raftpb.ConfState
-	// truncated and last bound the entries that are stored: (truncated, last].
+	// The stored entries have the indexes in (truncated, last].
 	truncated, last uint64
-	// terms are the runs of equal terms over [truncated, last].
+	// terms holds the terms of the entries in [truncated, last], as runs of equal terms.
 	terms []termRun
-	// tail are the newest entries, up to last.
+	// tail caches the newest entries. It ends at index last.
 	tail     []*raftpb.Entry
 	tailSize int
 	// alone is set if there is no other replica, so applied entries need not be cached.
 	alone bool
-	// bytes is the running total of stored entry bytes, and sizes samples it at some entries.
-	// Invariant: the first sample is at or below truncated.
+	// bytes is the running total of the sizes of the stored entries. sizes records that total at some indexes.
+	// Invariant: the first element of sizes is at or below truncated.
 	bytes int64
 	sizes []sizeMark
-	// applied is the last entry that may leave the tail.
+	// applied is the index of the last applied entry. Entries up to it may be evicted from tail.
 	applied uint64
-	// known is raft's applied index. It is valid once isRead is set. Raft may request later entries, so they are not
-	// truncated.
+	// known is raft's applied index. It is valid once isRead is set. Entries after it are not truncated, because raft
+	// may request them.
 	known  uint64
 	isRead bool
 	// begun is set once the log has been bootstrapped.
@@ -124,7 +125,7 @@ func OpenLog(logs Logs, group mvcc.GroupID) (*Log, error) {
 		l.note(e.Term, sizes[i])
 	}
 	l.written = l.last
-	// Raft assumes that the log's initial term is stored, and requests writes only for later ones.
+	// Raft assumes that the term at which the log begins is already stored. It requests a write only for later terms.
 	if term := stored.Begins.Term; l.hard.GetTerm() < term {
 		l.hard.Term, l.hard.Vote = &term, nil
 	}
@@ -167,7 +168,8 @@ func (l *Log) start(applied uint64, conf *raftpb.ConfState) error {
 
 // knownCommitted returns the last entry that is provably committed, given that the entry at index is committed. A
 // leader proposes a configuration change only after applying the previous one, so every change but the last is
-// committed. This matters for logs of older versions, which did not write the commit index with their entries.
+// committed. This matters for logs from older versions of this program, which did not write the commit index with their
+// entries.
 func (l *Log) knownCommitted(index uint64) (uint64, error) {
 	last := uint64(0)
 	_, err := l.readEntries(index+1, l.last+1, func(e *raftpb.Entry) (done bool) {
@@ -179,8 +181,8 @@ func (l *Log) knownCommitted(index uint64) (uint64, error) {
 	return index, err
 }
 
-// change converts a raft message to a change of the log. It returns false if there is nothing to
-// write. Only the log writer calls it.
+// change converts a raft message to a raftlog.Change. It returns false if there is nothing to write. Only the log
+// writer calls it.
 func (l *Log) change(m *raftpb.Message) (c raftlog.Change, ok bool) {
 	c.Group, c.Before, c.Entries = l.group, l.written, m.GetEntries()
 	if m.Term != nil {
@@ -250,7 +252,7 @@ func (l *Log) put(e *raftpb.Entry) {
 	l.tailSize += len(e.GetData())
 }
 
-// cut drops the entries from index on, which a new leader has replaced.
+// cut drops the entries at and after index, because a new leader has replaced them.
 func (l *Log) cut(index uint64) {
 	for n := len(l.tail); n > 0 && l.tail[n-1].GetIndex() >= index; n-- {
 		l.tailSize -= len(l.tail[n-1].GetData())
@@ -293,7 +295,7 @@ func (l *Log) BytesBehind(index uint64) int64 {
 // BytesKept returns the disk space that cannot be freed while the entry at index is kept.
 func (l *Log) BytesKept(index uint64) int64 { return l.logs.Behind(l.group, index) }
 
-// setApplied records the state's applied index. Entries up to it may leave the tail.
+// setApplied records the state's applied index. Entries up to it may be evicted from the tail.
 func (l *Log) setApplied(index uint64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -315,8 +317,8 @@ func (l *Log) setKnown(index uint64) {
 }
 
 // Truncate drops the entries up to index, but not beyond raft's applied index. It does nothing if the log ends before
-// index: a snapshot was then ingested, and the log is about to be restarted. REQUIRES: the entries are applied to the
-// durable state.
+// index, which happens when a snapshot has been ingested and the log is about to be restarted. REQUIRES: the entries
+// are applied to the durable state.
 func (l *Log) Truncate(index uint64) error {
 	l.truncating.Lock()
 	defer l.truncating.Unlock()
@@ -366,8 +368,8 @@ func (l *Log) InitialState() (*raftpb.HardState, *raftpb.ConfState, error) {
 	return l.hard, l.conf, nil
 }
 
-// Entries implements raft.Storage. It reads old entries from disk without the lock, so writers do
-// not wait.
+// Entries implements raft.Storage. It does not hold mu while it reads old entries from disk, so writers are not
+// blocked.
 func (l *Log) Entries(lo, hi, maxSize uint64) ([]*raftpb.Entry, error) {
 	var out []*raftpb.Entry
 	var size uint64
@@ -394,7 +396,7 @@ func (l *Log) Entries(lo, hi, maxSize uint64) ([]*raftpb.Entry, error) {
 		return nil, err
 	}
 	if !done {
-		// If the remaining entries have left the tail since the first call, raft requests them again.
+		// The remaining entries may have been evicted from the tail during the read. Raft then requests them again.
 		_, _ = l.tailEntries(from, hi, full)
 	}
 	return out, nil

@@ -27,8 +27,7 @@ func logEntry(index, term uint64, size int) *raftpb.Entry {
 	return &raftpb.Entry{Index: &index, Term: &term, Type: raftpb.EntryNormal.Enum(), Data: data}
 }
 
-// appendMessage returns raft's request to write entries and a hard state. If term is 0, it has no
-// hard state.
+// appendMessage returns raft's request to write entries and a hard state. If term is 0, the request has no hard state.
 func appendMessage(term, vote, commit uint64, entries ...*raftpb.Entry) *raftpb.Message {
 	m := &raftpb.Message{Type: raftpb.MsgStorageAppend.Enum(), Entries: entries}
 	if term > 0 {
@@ -37,7 +36,7 @@ func appendMessage(term, vote, commit uint64, entries ...*raftpb.Entry) *raftpb.
 	return m
 }
 
-// logs are the files of one log, written without a writer's goroutine.
+// logs holds one log, its files, and a LogWriter that has no goroutine.
 type logs struct {
 	fs     *engine.MemFS
 	store  closingLogs
@@ -91,7 +90,7 @@ func (l *logs) reopen(t *testing.T) *logs {
 	return l.on(t, l.fs)
 }
 
-// on opens the logs on another file system.
+// on opens logs of the same kind as l on another file system.
 func (l *logs) on(t *testing.T, fs *engine.MemFS) *logs {
 	t.Helper()
 	if l.db != nil {
@@ -100,7 +99,7 @@ func (l *logs) on(t *testing.T, fs *engine.MemFS) *logs {
 	return openLogs(t, fs)
 }
 
-// render reads a log through raft's interface.
+// render reads a log through the raft.Storage interface, and formats it as text.
 func render(t *testing.T, l *Log) string {
 	t.Helper()
 	first, err := l.FirstIndex()
@@ -167,7 +166,7 @@ func TestLogOverwritten(t *testing.T) {
 			require.NoError(t, err)
 			require.Equal(t, "5 1 3", fmt.Sprint(hard.GetTerm(), hard.GetVote(), hard.GetCommit()))
 
-			// The reopened log continues.
+			// The reopened log accepts further entries.
 			l.write(appendMessage(6, 1, 6, logEntry(7, 6, 0)))
 			require.Equal(t, "(1.1 2.2 3.2 4.3 5.4 6.5 7.6]", render(t, l.log))
 			l.close(t)
@@ -224,7 +223,7 @@ func testLogTruncated(t *testing.T, l *logs) {
 	l.close(t)
 }
 
-// TestLogStarts compares the log with the state's applied index.
+// TestLogStarts checks that Log.start validates the state's applied index against the log.
 func TestLogStarts(t *testing.T) {
 	l := openLogs(t, engine.NewMem())
 	require.NoError(t, l.log.Bootstrap(1, 1))
@@ -336,8 +335,7 @@ func TestLogsShareADatabase(t *testing.T) {
 	l.close(t)
 }
 
-// TestWritesShareASync blocks the disk during one sync. All appends that arrive meanwhile share the
-// next.
+// TestWritesShareASync blocks the disk during one sync. All appends that arrive meanwhile must share the next sync.
 func TestWritesShareASync(t *testing.T) {
 	var counting atomic.Bool
 	var syncs atomic.Int32
@@ -407,7 +405,7 @@ type logHistory struct {
 	t   *testing.T
 	rng *rand.Rand
 	*logs
-	// entries are those of (truncated, last].
+	// entries holds the expected entries, with the indexes in (truncated, last].
 	entries         []*raftpb.Entry
 	truncated       uint64
 	truncatedTerm   uint64
@@ -489,7 +487,7 @@ func (h *logHistory) forget(index uint64) {
 	}
 }
 
-// restarted adopts the log's beginning, because a crash may have lost a truncation.
+// restarted updates the expected beginning of the log after a restart, because a crash may have lost a truncation.
 func (h *logHistory) restarted() {
 	first, err := h.log.FirstIndex()
 	require.NoError(h.t, err)
@@ -547,7 +545,7 @@ func (h *logHistory) compare() {
 	for i := range want {
 		require.True(t, proto.Equal(want[i], got[i]), "entry %d", want[i].GetIndex())
 	}
-	// Applied entries leave memory.
+	// Applied entries are evicted from memory.
 	if unapplied := h.last() - h.applied; unapplied == 0 {
 		require.LessOrEqual(t, h.log.Bytes(), tailBytes+4*5*300<<10)
 	}
@@ -604,7 +602,7 @@ func TestLogRowsAreAsWritten(t *testing.T) {
 	l.close(t)
 }
 
-// heldLogs calls its function before each read.
+// heldLogs wraps logs, and calls during before each read.
 type heldLogs struct {
 	closingLogs
 	during func()

@@ -13,8 +13,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/raftlog"
 )
 
-// LogWriter writes the logs of all groups of a member. The appends that arrive during one sync form
-// the next batch, which shares one sync.
+// LogWriter writes the logs of all groups of a member. All appends that arrive during a sync are written as the next
+// batch, with a single sync.
 type LogWriter struct {
 	logs  Logs
 	clock clock.Clock
@@ -22,8 +22,8 @@ type LogWriter struct {
 	seconds prometheus.Observer
 	// began is the start time of the current write, or nil.
 	began atomic.Pointer[time.Time]
-	// writing is held during a write. It guards the fields up to mu, and is taken before mu. failed
-	// is set once a write has failed; nothing may be written after that.
+	// writing is held during a write. It guards the fields between here and mu. Acquire it before mu. failed is set
+	// once a write has failed; nothing may be written after that.
 	writing sync.Mutex
 	failed  bool
 	changes []raftlog.Change // scratch
@@ -89,7 +89,7 @@ func (w *LogWriter) writeNow(r appendRequest) bool {
 	if !w.writing.TryLock() {
 		return false
 	}
-	defer w.writing.Unlock() // Deferred, because a failed commit ends this goroutine.
+	defer w.writing.Unlock() // Use defer, because a failed write terminates this goroutine.
 	w.mu.Lock()
 	waiting := len(w.queue) > 0
 	w.mu.Unlock()
@@ -101,7 +101,7 @@ func (w *LogWriter) writeNow(r appendRequest) bool {
 }
 
 func (w *LogWriter) run() {
-	// Deferred, because a failed commit ends this goroutine (engine.Config.Fatal).
+	// Use defer, because a failed write terminates this goroutine (engine.Config.Fatal).
 	defer close(w.stopped)
 	var work []appendRequest
 	for range w.wake {
@@ -114,7 +114,8 @@ func (w *LogWriter) run() {
 	}
 }
 
-// writeQueued writes the queued messages. It returns their slice for reuse.
+// writeQueued writes the queued messages. It returns the slice that held them, so that the next call can reuse it as
+// free.
 func (w *LogWriter) writeQueued(free []appendRequest) (work []appendRequest, closed bool) {
 	w.writing.Lock()
 	defer w.writing.Unlock()
@@ -161,7 +162,7 @@ func (w *LogWriter) commit() {
 			}
 		}()
 	}
-	// Write does not return if the disk fails.
+	// Set failed in advance, because Write does not return if the disk fails.
 	w.failed = true
 	if err := w.logs.Write(w.changes, true); err != nil {
 		panic(err)

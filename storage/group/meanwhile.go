@@ -2,9 +2,9 @@ package group
 
 import "go.etcd.io/raft/v3/raftpb"
 
-// meanwhile keeps raft running during a long operation on the loop. It ticks and handles raft
-// messages, so that a leader keeps its leadership. It changes nothing that evaluation depends on.
-// Evaluation and cut call it, never from within handleReady.
+// meanwhile keeps raft running during a long operation on the loop. It ticks and handles raft messages, so that a
+// leader keeps its leadership. It changes nothing that evaluation depends on. The evaluator and Group.cut call it. It
+// must not be called from within handleReady.
 func (g *Group) meanwhile() {
 	g.counts.worked.Add(1)
 	select {

@@ -15,14 +15,14 @@ type counts struct {
 	// raft dropped.
 	evaluated, committed, lost, refused, abandoned atomic.Int64
 	leaderChanges, fences                          atomic.Int64
-	// worked increases during a long evaluation.
+	// worked keeps increasing during a long evaluation, which shows that the loop is not stuck.
 	worked                  atomic.Int64
 	snapshotsSent, restored atomic.Int64
 	// restoring counts the snapshots that are being restored.
 	restoring atomic.Int64
 }
 
-// Worked returns a counter that increases during a long evaluation.
+// Worked returns a counter that keeps increasing during a long evaluation, which shows that the loop is not stuck.
 func (g *Group) Worked() int64 { return g.counts.worked.Load() }
 
 // Refused returns how many entries raft has refused to log.
@@ -34,7 +34,7 @@ func (g *Group) LeaderChanges() int64 { return g.counts.leaderChanges.Load() }
 // Restoring returns the number of snapshots that are being restored.
 func (g *Group) Restoring() int64 { return g.counts.restoring.Load() }
 
-// Failed returns the number of requests that were lost or abandoned.
+// Failed returns the number of requests whose epoch ended while they were in flight, or whose caller stopped waiting.
 func (g *Group) Failed() int64 { return g.counts.lost.Load() + g.counts.abandoned.Load() }
 
 // InFlight returns how many entries were proposed here and are not applied yet.
@@ -57,7 +57,7 @@ type collected struct {
 	value func(*sample) float64
 }
 
-// sample is the state of a group, read once for all metrics.
+// sample holds the state of a group. Collect reads the state once and computes all metrics from it.
 type sample struct {
 	*Group
 	status         Status

@@ -10,11 +10,11 @@ import (
 // timeout.
 const MaxLeadLag = 1000
 
-// yieldTimeouts is the number of election timeouts for which a lagging member leaves an
-// election to others. It is limited, because that member may be the only one that can win.
+// yieldTimeouts is the number of election timeouts for which a lagging member refrains from campaigning. The time is
+// limited, because that member may be the only one that can win.
 const yieldTimeouts = 5
 
-// isNear reports whether a replica is close enough to this leader's log to take over soon.
+// isNear reports whether a replica's log is so close to this leader's log that the replica could take over soon.
 func (g *Group) isNear(id uint64) bool {
 	pr, ok := g.rn.Status().Progress[id]
 	if !ok || pr.State == tracker.StateSnapshot {
@@ -29,7 +29,7 @@ func (g *Group) isNear(id uint64) bool {
 	return has+1 >= first && has+MaxLeadLag >= last
 }
 
-// yieldsElection reports whether this replica leaves an election to others. It still votes.
+// yieldsElection reports whether this replica refrains from campaigning, so that another one wins. It still votes.
 func (g *Group) yieldsElection() bool {
 	return g.cfg.Behind != nil && g.leaderless < yieldTimeouts*g.cfg.ElectionTicks && g.cfg.Behind()
 }

@@ -14,8 +14,8 @@ func (c *cluster) isolate(n *node) {
 	c.net = nil
 }
 
-// TestStandsBack: a lagging member leaves an election to others for a while, and campaigns if none
-// of them does.
+// TestStandsBack checks that a lagging member does not campaign at first, but does so after a while if no other member
+// has.
 func TestStandsBack(t *testing.T) {
 	c := newCluster(t, 1, 3, false)
 	defer c.end()
@@ -33,8 +33,8 @@ func TestStandsBack(t *testing.T) {
 	clear(c.cut)
 }
 
-// TestGiveLeadToNobodyFar: the lead is not transferred to a replica that needs a snapshot, which
-// would block the group meanwhile.
+// TestGiveLeadToNobodyFar checks that leadership is not transferred to a replica that needs a snapshot. Such a transfer
+// would block the group.
 func TestGiveLeadToNobodyFar(t *testing.T) {
 	c := newCluster(t, 1, 3, false)
 	defer c.end()

@@ -10,9 +10,9 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// The changes of one request may be too large for a message between members, or may delay other
-// groups for too long. Its entry is then cut into pieces. Each piece is a raft entry with the same
-// epoch and number, and the change is applied with the last one (docs/protocol.md, 2).
+// The changes of one request may be too large for a message between members, or may delay other groups for too long.
+// The request's entry is then cut into pieces. Each piece is a raft entry with the same epoch and number, and the
+// change is applied with the last one (docs/protocol.md, 2).
 
 const (
 	// defaultPieceBytes is the uncompressed size of a piece.
@@ -22,8 +22,9 @@ const (
 	// maxFedBytes limits the size of the pieces that are proposed but not yet applied. Entries of other groups wait
 	// behind them for the disk and the network.
 	maxFedBytes = 4 << 20
-	// maxChangeBytes limits the changes of one request, because several copies of them are in memory while they are in
-	// flight. maxWholeBytes is the limit if entries cannot be cut; it fits in a message between members.
+	// maxChangeBytes limits the size of one request's changes, because several copies of them are in memory while they
+	// are in flight. maxWholeBytes applies instead if the format level does not allow pieces. An entry of that size
+	// fits in a message between members.
 	maxChangeBytes = 1 << 30
 	maxWholeBytes  = 48 << 20
 )
@@ -31,12 +32,13 @@ const (
 var (
 	// ErrTooLarge means that a request's changes exceed maxChangeBytes. The request had no effect.
 	ErrTooLarge = errors.New("group: the changes of the request exceed the limit of 1 GiB")
-	// ErrTooLargeYet means that a request's changes exceed the limit of older members. The request had no effect.
+	// ErrTooLargeYet means that a request's changes exceed maxWholeBytes, the limit that applies while some members run
+	// an older version. The request had no effect.
 	ErrTooLargeYet = errors.New("group: the changes of the request exceed the limit of 48 MiB, " +
 		"which applies until all members are upgraded")
 )
 
-// Limits returns the limits of one request at a format level.
+// Limits returns the limits that apply to one request at the given format level.
 func Limits(formats Formats) evaluate.Limits {
 	switch {
 	case formats >= BulkFormats:

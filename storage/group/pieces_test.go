@@ -16,7 +16,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// scales wraps wires, and records the size of the longest message.
+// scales is a Transport that wraps wires and records the size of the longest message.
 type scales struct {
 	wires
 	longest atomic.Int64
@@ -30,7 +30,7 @@ func (s *scales) Send(g mvcc.GroupID, ms []*raftpb.Message) {
 	s.wires.Send(g, ms)
 }
 
-// startThree starts three replicas, of which the first leads.
+// startThree starts three replicas, and makes the first one the leader.
 func startThree(t *testing.T, w *scales, pieceBytes int) []*replica {
 	t.Helper()
 	w.to = map[uint64]*Group{}

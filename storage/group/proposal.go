@@ -21,7 +21,7 @@ type Proposal struct {
 
 	ctx  context.Context
 	size int
-	// res and err are set when done is closed, or listener is called.
+	// res and err are set before done is closed or the listener is called.
 	res      evaluate.Result
 	err      error
 	done     chan struct{}
@@ -69,9 +69,8 @@ func (p *Proposal) Context() context.Context { return p.ctx }
 // Size returns the approximate size of the request.
 func (p *Proposal) Size() int { return p.size }
 
-// Outcome returns the result as Do would. Unlike Do, a proposal does not finish when its context
-// ends: the caller calls GiveUp, and may still be notified. REQUIRES: the listener has received the
-// proposal.
+// Outcome returns the result as Do would. Unlike Do, a proposal does not finish when its context ends. The caller must
+// then call GiveUp, and the listener may still receive the proposal. REQUIRES: the listener has received the proposal.
 func (p *Proposal) Outcome() (*evaluate.Result, error) { return &p.res, p.err }
 
 // GiveUp records that the caller has stopped waiting. A request has no effect if its context ends
@@ -81,7 +80,7 @@ func (p *Proposal) GiveUp() { p.Executor.Abandoned() }
 // Abandoned implements Executor.
 func (g *Group) Abandoned() { g.counts.abandoned.Add(1) }
 
-// Answer sets the outcome of a proposal that is not in a Group. The caller must then call Finish.
+// Answer sets the outcome of a proposal that was not submitted to a Group. The caller must then call Finish.
 func (p *Proposal) Answer(res evaluate.Result, err error) { p.res, p.err = res, err }
 
 func (p *Proposal) fail(err error) {
@@ -134,8 +133,8 @@ func (g *Group) DoAsync(ps []*Proposal) {
 // Finish delivers the outcomes of proposals: it wakes their waiting callers, or calls their listeners.
 func Finish(ps ...*Proposal) { notify(finishNow(nil, ps)) }
 
-// finishNow wakes the blocked callers of ps. It appends the proposals that have a listener to
-// later, for notify.
+// finishNow wakes the callers that are blocked on ps. Proposals that have a listener are appended to later instead,
+// which the caller must pass to notify.
 func finishNow(later, ps []*Proposal) []*Proposal {
 	for i, p := range ps {
 		if p.listener == nil {

@@ -37,8 +37,8 @@ func (c *cluster) forwarded(to uint64) (ps []packet) {
 	return ps
 }
 
-// TestForwarded has a sequencer that is a raft follower propose to the leader. It keeps evaluating
-// while entries are in flight, up to a limit.
+// TestForwarded makes a sequencer that is a raft follower forward its proposals to the leader. The sequencer keeps
+// evaluating while entries are in flight, up to a limit.
 func TestForwarded(t *testing.T) {
 	c, a, b := remote(t)
 	defer c.end()
@@ -131,7 +131,7 @@ func TestForwardedOutOfOrder(t *testing.T) {
 			require.Equal(t, fmt.Sprint(i-1), string(p.res.PrevKVs[0].Value))
 		}
 	}
-	// Nothing was evaluated again: no revision is missing.
+	// No request was evaluated twice, so no revision was skipped.
 	next := a.propose(put("k", "next"))
 	c.settle()
 	require.EqualValues(t, 5, next.succeeded(t).Revision)
@@ -165,7 +165,7 @@ func TestLeaderOfTheGroupLost(t *testing.T) {
 	c.judge()
 }
 
-// TestSequencerUnderAnotherLeader: a sequencer loses the raft lead with an entry that the others
+// TestSequencerUnderAnotherLeader: a sequencer loses the raft leadership while it has an entry that the other replicas
 // lack. It stays the sequencer, and proposes the lost entry to the new leader.
 func TestSequencerUnderAnotherLeader(t *testing.T) {
 	c := newCluster(t, 1, 3, true)
@@ -212,7 +212,7 @@ func TestNoLeaderToProposeTo(t *testing.T) {
 	c.judge()
 }
 
-// TestFlightIsBounded: the bytes in flight are limited too.
+// TestFlightIsBounded checks the limit on the total size of the entries in flight.
 func TestFlightIsBounded(t *testing.T) {
 	c, a, _ := remote(t)
 	defer c.end()

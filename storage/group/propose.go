@@ -9,31 +9,33 @@ import (
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 )
 
-// seqState is the loop's state as the sequencer (docs/protocol.md, 3).
+// seqState holds the state that the loop needs while this member is the sequencer (docs/protocol.md, 3).
 type seqState struct {
 	// epoch is 0 while this member is not the sequencer.
 	epoch uint64
-	// fenced is set once the group has applied the epoch's fence. begun is set once it may evaluate requests.
+	// fenced is set once the group has applied the epoch's fence. begun is set once the group may evaluate requests.
 	fenced, begun bool
 	// number is the number of the last proposed entry.
 	number uint64
-	// hold is the callback of Hold, to be called once nothing is in flight. held is set from then until Release.
+	// hold is the callback that was passed to Hold. It is called once nothing is in flight. held is set from that call
+	// until Release.
 	hold func()
 	held bool
-	// turn is set after a Release, so that queued requests get a turn before the next hold. Otherwise a series of holds
-	// could starve them.
+	// turn is set after a Release, so that queued requests are evaluated before the next Hold takes effect. Otherwise a
+	// series of holds could starve them.
 	turn bool
 	// drain pauses evaluation until nothing is in flight.
 	drain bool
-	// lead and term are raft's leader and term when the entries in flight were last proposed. quiet counts the ticks
-	// since an entry in flight was last applied.
+	// lead and term record raft's leader and term at the time when the entries in flight were last proposed. quiet
+	// counts the ticks since an entry in flight was last applied.
 	lead, term uint64
 	quiet      int
 	// dropped is set if raft has dropped a proposal that must be repeated.
 	dropped bool
 }
 
-// Fence begins an epoch of this member by proposing its fence. Observer.Fenced is called when the fence is applied.
+// Fence proposes the fence that begins an epoch in which this member is the sequencer. Observer.Fenced is called when
+// the fence is applied.
 func (g *Group) Fence(epoch uint64) {
 	g.post(func() {
 		if epoch <= g.seq.epoch {
@@ -58,7 +60,7 @@ func (g *Group) Begin(epoch uint64) {
 	})
 }
 
-// End ends this member's epoch, if any. Requests in flight fail with ErrLeaderChanged, and queued ones with
+// End ends this member's epoch, if any. Requests in flight fail with ErrLeaderChanged, and queued requests fail with
 // ErrNotSequencer.
 func (g *Group) End() { g.post(func() { g.endEpoch(ErrLeaderChanged) }) }
 
@@ -131,8 +133,8 @@ func (g *Group) Mark(applied func()) {
 		g.seq.number++
 		e := entry{kind: KindEffects, epoch: g.seq.epoch, number: g.seq.number}
 		g.propose(flying{epoch: e.epoch, number: e.number, data: e.encode(), applied: func(index uint64) {
-			// The leader sends its commit index with the entry. A new leader may not know the commit index until it has
-			// committed an entry of its own term, so try again.
+			// The leader sends its commit index with the entry. But a new leader may not know the commit index until it
+			// has committed an entry of its own term. So try again if the term has changed.
 			if term, err := g.cfg.Log.Term(index); err != nil || term != known {
 				g.Mark(applied)
 				return
@@ -163,7 +165,8 @@ func (g *Group) propose(e flying) {
 	g.feed()
 }
 
-// feed proposes, in order, the entries in flight that raft does not have yet. It stops if pieces exceed maxFedBytes.
+// feed proposes, in order, the entries in flight that raft does not have yet. It stops at a piece that would exceed
+// maxFedBytes.
 func (g *Group) feed() {
 	for !g.seq.dropped {
 		data, ok := g.applier.flight.next()
@@ -180,8 +183,8 @@ func (g *Group) feed() {
 	}
 }
 
-// proposeAgain proposes all entries in flight again if they may be lost, because the leader has changed or none was
-// applied for a while. Replicas drop the duplicates (docs/protocol.md, 2).
+// proposeAgain proposes all entries in flight again if they may have been lost: after a change of the leader, or if no
+// entry was applied for a while. Replicas drop the duplicates (docs/protocol.md, 2).
 func (g *Group) proposeAgain() {
 	n, _ := g.applier.flight.size()
 	if n == 0 {
@@ -203,8 +206,8 @@ func (g *Group) proposeAgain() {
 // count as lost.
 const quietTicks = 3
 
-// Limits on the entries in flight per group. maxForwarded applies if another member leads; a leader appends one entry
-// at a time anyway.
+// Limits on the entries in flight per group. maxForwarded applies only if another member is the raft leader. A leader
+// needs no such limit, because it appends one entry at a time.
 const (
 	maxForwarded   = 4
 	maxFlight      = 256
@@ -223,8 +226,8 @@ func (g *Group) canEvaluate() bool {
 	return n < maxForwarded
 }
 
-// dropAbandoned removes the requests whose context has ended from the queue, which they would otherwise fill while
-// evaluation is stalled. It scans the queue only when its length has doubled.
+// dropAbandoned removes canceled requests from the queue. Otherwise they would fill it while evaluation is stalled. It
+// scans the queue only when the queue's length has doubled.
 func (g *Group) dropAbandoned() {
 	const few = 64
 	g.kept = min(g.kept, len(g.queue))
@@ -262,8 +265,8 @@ func (g *Group) evaluate() {
 	}
 }
 
-// largeRequest is the request size from which the buffer of a single-request entry is not preallocated. make would zero
-// the buffer needlessly, and append allocates enough for the value.
+// largeRequest is a size threshold. If an entry has only one request, and that request is this large, the buffer is not
+// preallocated. make would zero the buffer needlessly, and append allocates enough for the value.
 const largeRequest = 32 << 10
 
 // evaluateEntry evaluates queued requests into one entry and proposes it.

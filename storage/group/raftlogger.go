@@ -21,7 +21,7 @@ func (l raftLogger) Error(v ...any) { l.log.Error("raft", "message", fmt.Sprint(
 
 func (l raftLogger) Errorf(f string, v ...any) { l.log.Error("raft", "message", fmt.Sprintf(f, v...)) }
 
-// Raft calls these when its invariants are violated. Continuing would risk the data.
+// Raft calls the following methods when its invariants are violated. They panic, because continuing could corrupt data.
 func (l raftLogger) Fatal(v ...any)            { panic(fmt.Sprint(v...)) }
 func (l raftLogger) Fatalf(f string, v ...any) { panic(fmt.Sprintf(f, v...)) }
 func (l raftLogger) Panic(v ...any)            { panic(fmt.Sprint(v...)) }

@@ -14,12 +14,12 @@ func (r *read) finish(g *Group, err error) {
 	r.answer(err)
 }
 
-// readQueue batches confirmations: reads that arrive during one round share the next (Ongaro,
-// "Consensus: Bridging Theory and Practice", 6.4). The loop owns it.
+// readQueue batches confirmations: all reads that arrive during one round share the next round (Ongaro, "Consensus:
+// Bridging Theory and Practice", 6.4). The loop owns it.
 type readQueue struct {
 	waiting []*read
-	// asked holds the reads of the current round. number identifies the round, and ticks is its
-	// age.
+	// asked holds the reads of the current round. number identifies the round, and ticks counts the ticks since it
+	// began.
 	asked  []*read
 	number uint64
 	ticks  int
@@ -40,7 +40,7 @@ func (q *readQueue) tick(limit int) {
 	}
 }
 
-// serve starts the next round.
+// serve starts a round of confirmation for the waiting reads, unless a round is in progress.
 func (q *readQueue) serve(g *Group) {
 	if len(q.waiting) == 0 || len(q.asked) > 0 {
 		return

@@ -24,7 +24,8 @@ func (g *Group) Step(m *raftpb.Message) {
 var (
 	errEmptyProposal = errors.New("the proposal is empty")
 	errLocalMessage  = errors.New("the message type is local to a replica")
-	// errLent rejects a placeholder, which an older version could send (lent.go).
+	// errLent is the error for an entry that is only a placeholder (lent.go). An older version of this program could
+	// send one.
 	errLent = errors.New("an entry holds a placeholder instead of its data")
 )
 

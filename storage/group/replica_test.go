@@ -69,8 +69,8 @@ func (f files) close(tb testing.TB) {
 	require.NoError(tb, f.state.Close())
 }
 
-// idleWriter is a LogWriter without a goroutine. The test writes the queued requests; the loop writes
-// none.
+// idleWriter is a LogWriter without a goroutine. The test must write the queued requests. The writer stays locked, so
+// that the loop cannot write any itself.
 func idleWriter(logs Logs) *LogWriter {
 	w := &LogWriter{logs: logs, wake: make(chan struct{}, 1)}
 	w.writing.Lock()
@@ -83,7 +83,7 @@ type seen struct {
 	events []*mvccpb.Event
 	// batches counts the calls of Applied.
 	batches int
-	// leads holds the terms passed to Leads, and fences the epochs passed to Fenced.
+	// leads holds the terms passed to Leads, and fences holds the epochs passed to Fenced.
 	leads, fences []uint64
 	leases        map[int64]bool
 }
@@ -222,7 +222,7 @@ type replica struct {
 	fatal  chan error
 }
 
-// startReplica starts a group of one on fs. Its clock stands still.
+// startReplica starts a group with a single replica on fs. The replica's clock does not advance.
 func startReplica(tb testing.TB, fs *engine.MemFS) *replica {
 	tb.Helper()
 	r := newReplica(tb, fs, fs)
@@ -259,8 +259,8 @@ func makeReplica(
 	return r
 }
 
-// replicaConfig opens a replica's store and log, bootstraps them, and fills in a Config except for
-// the test's own fields.
+// replicaConfig opens a replica's store and log, bootstraps them, and fills in a Config except for the fields that
+// differ between tests.
 func replicaConfig(tb testing.TB, f files, id uint64, voters []uint64, s *seen) Config {
 	tb.Helper()
 	store, err := mvcc.Open(f.state, mvcc.CoreGroup)
@@ -288,7 +288,7 @@ func replicaConfig(tb testing.TB, f files, id uint64, voters []uint64, s *seen) 
 	}
 }
 
-// confirm waits until it is confirmed that the replica leads.
+// confirm calls Confirm and waits for the answer.
 func (r *replica) confirm() error {
 	done := make(chan error, 1)
 	r.Confirm(func(err error) { done <- err })
@@ -327,7 +327,7 @@ func unchanged(key string) *evaluate.Txn {
 	}
 }
 
-// contents renders everything that a store holds at its head.
+// contents formats all keys and values of a store at its latest revision.
 func contents(tb testing.TB, store *mvcc.Store) string {
 	tb.Helper()
 	sc, err := store.ScanLatest(context.Background(), mvcc.Span{})

@@ -45,10 +45,10 @@ func (l *Log) finishRestore(store *mvcc.Store) error {
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	// A replica bootstraps its log before it receives snapshots (BeginEmpty). So if the log is not
-	// bootstrapped, it was lost, together with the replica's vote.
+	// A replica bootstraps its log before it receives snapshots (BeginEmpty). So a log that is not bootstrapped here
+	// has been lost, together with the replica's vote.
 	if !l.begun || index < l.truncated {
-		return nil // start reports the damage.
+		return nil // Log.start reports the damage.
 	}
 	got, err := l.termLocked(index)
 	switch {
@@ -59,8 +59,8 @@ func (l *Log) finishRestore(store *mvcc.Store) error {
 	case index == l.truncated:
 		return fmt.Errorf("group: the data directory is damaged: entry %d is of term %d in the state, of term %d in the log", index, term, got)
 	}
-	// The term may have come with the snapshot. Adopting it is safe, because the replica has not
-	// voted in it.
+	// The snapshot's term may be newer than the stored term. Adopting it is safe, because the replica has not voted in
+	// it.
 	hard := &raftpb.HardState{Term: l.hard.Term, Vote: l.hard.Vote, Commit: &index}
 	if hard.GetTerm() < term {
 		hard.Term, hard.Vote = &term, nil
@@ -87,7 +87,7 @@ func (l *Log) beginRestart() {
 	l.restarting = true
 }
 
-// restartLocked does in memory what raftlog.Change.Restart has done on disk.
+// restartLocked updates the state in memory after a raftlog.Change with Restart has been written.
 func (l *Log) restartLocked(index, term uint64) {
 	l.truncated, l.last = index, index
 	l.terms = []termRun{{index, term}}

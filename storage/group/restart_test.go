@@ -101,10 +101,10 @@ func TestTruncateBesideARestart(t *testing.T) {
 	l := openLogs(t, engine.NewMem())
 	require.NoError(t, l.log.Bootstrap(1, 1))
 	l.write(appendMessage(2, 1, 1, logEntry(2, 2, 0), logEntry(3, 2, 0), logEntry(4, 2, 0)))
-	// The state is at 20 already.
+	// The state is already at index 20, ahead of the log.
 	require.NoError(t, l.log.Truncate(20))
 	require.Equal(t, "(1.1 2.2 3.2 4.2]", render(t, l.log))
-	// The log's new beginning is being written.
+	// Begin to restart the log after a snapshot, but do not finish the write yet.
 	m := snapshotMessage(20, 4)
 	change, ok := l.log.change(m)
 	require.True(t, ok)
@@ -270,8 +270,8 @@ func transfer(t *testing.T, source, store *mvcc.Store, db *engine.DB, fs engine.
 	in.Drop()
 }
 
-// TestFinishRestore checks that finishRestore restarts a log only if a crash has left it behind an
-// ingested state.
+// TestFinishRestore checks that finishRestore restarts a log only if a crash came between ingesting a snapshot and
+// restarting the log.
 func TestFinishRestore(t *testing.T) {
 	begin := appendMessage(2, 1, 1, logEntry(2, 2, 0), logEntry(3, 2, 0), logEntry(4, 2, 0), logEntry(5, 2, 0), logEntry(6, 2, 0))
 	for _, c := range []struct {
@@ -328,7 +328,7 @@ func TestFinishRestore(t *testing.T) {
 			store, closeState := restoredState(t, max(c.index, 1), max(c.term, 1), c.upTo)
 			defer closeState()
 			if c.index == 0 {
-				// A state that was not ingested.
+				// Use a state that did not come from a snapshot.
 				db := openDB(t, engine.NewMem(), "state", func(err error) { t.Error(err) })
 				defer func() { require.NoError(t, db.Close()) }()
 				var err error
@@ -380,10 +380,10 @@ type raftReplica struct {
 	rn *raft.RawNode
 	// sent holds the messages to the other replica.
 	sent []*raftpb.Message
-	// source is the replica from which snapshots take their rows.
+	// source is the replica that supplies the rows of snapshots.
 	source *raftReplica
-	// dieBeforeLog cuts the power once a snapshot's rows are in the state. dead is set then, and
-	// left is the surviving file system.
+	// If dieBeforeLog is set, the replica loses power as soon as a snapshot's rows are in the state. dead is then set,
+	// and left holds the file system after the power loss.
 	dieBeforeLog, dead bool
 	left               *engine.MemFS
 	// appends records the log writes that raft has requested.
@@ -424,7 +424,7 @@ func (r *raftReplica) close() {
 	r.logs.close(r.t)
 }
 
-// work processes raft's Ready until there is none.
+// work processes raft's Ready values until raft has no more work.
 func (r *raftReplica) work() {
 	for !r.dead && r.rn.HasReady() {
 		for _, m := range r.rn.Ready().Messages {
@@ -585,7 +585,7 @@ func TestRaftRestores(t *testing.T) {
 	require.Equal(t, "(16.2 17.2]", span(t, learner.log))
 	learner.close()
 
-	// It restarts.
+	// Restart the learner.
 	learner = openReplica(t, 2, learner.fs, nil)
 	meet(t, leader, learner)
 	require.Equal(t, "(16.2 18.2]", span(t, learner.log))
@@ -608,7 +608,7 @@ func TestPowerLostWhileRaftRestores(t *testing.T) {
 
 	learner = openReplica(t, 2, learner.left, nil)
 	require.Equal(t, "(10.2 10.2]", span(t, learner.log))
-	// Raft waits for the snapshot's outcome.
+	// The leader sends nothing more until it is told the snapshot's outcome.
 	leader.rn.ReportSnapshot(2, raft.SnapshotFinish)
 	meet(t, leader, learner)
 	for _, m := range learner.appends {

@@ -12,9 +12,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/raftlog"
 )
 
-// The rows of a group's log. A key is the group (2 bytes), the table (1 byte)
-// and, for an entry, its index (8 bytes). Part of the file format, and should
-// not be changed.
+// The rows of a group's log. A key consists of the group (2 bytes), the table (1 byte) and, for an entry, its index (8
+// bytes). This layout is part of the file format, and should not be changed.
 //
 //	'e' index   term and type as varints, then the entry's data
 //	'h'         raft's HardState, as protobuf
@@ -69,7 +68,7 @@ func (r RowLogs) get(g mvcc.GroupID, table byte) ([]byte, error) {
 	return out, closer.Close()
 }
 
-// each calls fn for the entries of the rows in [lower, upper).
+// each calls fn for each entry whose row key is in [lower, upper).
 func (r RowLogs) each(lower, upper []byte, fn func(*raftpb.Entry) error) error {
 	it, err := r.db.NewIter(&engine.IterOptions{LowerBound: lower, UpperBound: upper})
 	if err != nil {

@@ -36,9 +36,9 @@ func (w *wires) SendSnapshot(mvcc.GroupID, *raftpb.Message) {
 	panic("unexpected snapshot: no replica should lag")
 }
 
-// TestRunningReplicas runs three replicas with all their goroutines, transfers the lead, and
-// compares them. No time passes, so nothing is retried. The values vary in length. Published events
-// must not change afterwards.
+// TestRunningReplicas runs three replicas with all their goroutines, transfers the leadership, and compares the
+// replicas. The clock does not advance, so nothing is retried. The values vary in length. Events must not change after
+// they are published.
 func TestRunningReplicas(t *testing.T) {
 	random := make([]byte, 1<<20)
 	_, _ = rand.NewChaCha8([32]byte{4}).Read(random)

@@ -18,8 +18,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 )
 
-// TestScripts runs the scenarios in testdata. The members are those of TestSimulation: complete
-// except for sockets and clocks. They act only on the script's commands.
+// TestScripts runs the scenarios in testdata. It uses the same members as TestSimulation, which lack only sockets and
+// clocks. They act only on the script's commands.
 //
 // A step is one command or several, one per line. Its output says what has changed, by member and
 // group:
@@ -52,7 +52,7 @@ type script struct {
 	groups []string
 	// keys lists the keys that clients have put.
 	keys []string
-	// calls are the requests that are not answered.
+	// calls holds the requests that are not answered yet.
 	calls []*scriptCall
 	tells scriptTeller
 }
@@ -107,10 +107,11 @@ func (s *script) run(t *testing.T, d *datadriven.TestData) {
 	case "run":
 		s.act(members, func(a action) bool { return !d.HasArg("but") || a.kind != applies && a.kind != appliesOn })
 
-	// The steps of run. receive [MEMBER...] [from=MEMBER] [n=N] delivers all pending messages to a
-	// member, or N from each sender. turn [MEMBER...] [GROUP...] lets the groups' loops process
-	// their inboxes. write [MEMBER...] lets the log writer write and sync its queue. apply
-	// [MEMBER...] [GROUP...] lets the appliers apply the committed entries.
+	// The following commands are the single steps that run combines.
+	// receive [MEMBER...] [from=MEMBER] [n=N] delivers all pending messages to a member, or N from each sender.
+	// turn [MEMBER...] [GROUP...] lets the groups' loops process their inboxes.
+	// write [MEMBER...] lets the log writer write and sync its queue.
+	// apply [MEMBER...] [GROUP...] lets the appliers apply the committed entries.
 	case "receive":
 		s.receive(d, members)
 	case "turn":
@@ -136,7 +137,7 @@ func (s *script) run(t *testing.T, d *datadriven.TestData) {
 		k := s.c.send(members[0], &evaluate.Range{Key: []byte("/" + args[0])}, readsSerializable)
 		s.calls = append(s.calls, &scriptCall{k, "read " + args[0]})
 
-	// change MEMBER add-voter=MEMBER: the member, the sequencer, changes the members.
+	// change MEMBER add-voter=MEMBER: the first member, which must be the sequencer, adds the second as a voter.
 	// add-learner and remove are similar.
 	case "change":
 		s.change(d, members[0])
@@ -144,7 +145,8 @@ func (s *script) run(t *testing.T, d *datadriven.TestData) {
 	default:
 		s.fault(d, members, args)
 	}
-	s.act(s.c.members, func(a action) bool { return a.kind == goesOn }) // the requests that wait for a group
+	// Resume the requests that were waiting for a group.
+	s.act(s.c.members, func(a action) bool { return a.kind == goesOn })
 	s.c.after()
 	s.tell()
 }
@@ -153,13 +155,13 @@ func (s *script) run(t *testing.T, d *datadriven.TestData) {
 func (s *script) fault(d *datadriven.TestData, members []*member, args []string) {
 	for _, m := range members {
 		switch d.Cmd {
-		// stand MEMBER [GROUP...]: the member campaigns in these groups, or all.
+		// stand MEMBER [GROUP...]: the member campaigns in the named groups, or in all groups if none is named.
 		case "stand":
 			for _, g := range s.places(args) {
 				m.groups[g].TakeLead(true)
 			}
 
-		// tick MEMBER... [n=N]: time passes, N ticks. After 10 without a leader members elect one.
+		// tick MEMBER... [n=N]: N ticks pass at these members. An election starts after 10 ticks without a leader.
 		case "tick":
 			n := 1
 			d.MaybeScanArgs(s.t, "n", &n)
@@ -176,8 +178,8 @@ func (s *script) fault(d *datadriven.TestData, members []*member, args []string)
 		case "lose":
 			s.lose(m)
 
-		// flush MEMBER: the state is flushed, and survives a crash as it is. truncate MEMBER: the
-		// logs drop the entries that the flushed state covers.
+		// flush MEMBER: the member's state is flushed, so that it survives a crash.
+		// truncate MEMBER: the logs drop the entries that the flushed state covers.
 		case "flush":
 			must(m.state.Flush())
 		case "truncate":
@@ -187,8 +189,8 @@ func (s *script) fault(d *datadriven.TestData, members []*member, args []string)
 				must(m.logOf[g].Truncate(durable.Index))
 			}
 
-		// crash MEMBER: the member loses its power, and everything that it has not synced. start
-		// MEMBER starts it again.
+		// crash MEMBER: the member loses power, and with it all unsynced data.
+		// start MEMBER: the member starts again.
 		case "crash":
 			m.close(false, false)
 			s.tells.forget(m.id)
@@ -209,7 +211,7 @@ func (s *script) lose(m *member) {
 	}
 }
 
-// member returns a member by its name, nil if there is none.
+// member returns the member with the given name, or nil if there is none.
 func (s *script) member(name string) *member {
 	i := slices.IndexFunc(s.c.members, func(m *member) bool { return m.name() == name })
 	if i < 0 {
@@ -233,7 +235,7 @@ func (s *script) places(names []string) (all []int) {
 
 func everything(action) bool { return true }
 
-// act lets members perform all possible actions for which may returns true.
+// act lets members perform actions until none is left. It skips actions for which the function may returns false.
 func (s *script) act(members []*member, may func(action) bool) {
 	for range 100_000 {
 		s.c.look()

@@ -6,12 +6,12 @@ import (
 	"github.com/pebbledash/pebbledash/storage/group"
 )
 
-// Loops, appliers and callers run concurrently, and messages arrive at any time. So the cluster
-// lets others act within a loop's turn too: when the loop sends messages, during an evaluation, and
-// after an applier has committed and before it reports that. At these points the product calls the
-// simulation and holds no lock that others need.
+// In production, loops, appliers and callers run concurrently, and messages arrive at any time. So the simulation also
+// runs other actions in the middle of a turn: when a loop sends messages, during an evaluation, and after an applier
+// has committed a batch but before it reports that. At these points the production code calls into the simulation, and
+// holds no lock that other actions need.
 
-// busy records whether a group's loop or applier is in a turn.
+// busy records whether a group's loop and its applier are in the middle of a turn.
 type busy struct{ loop, applier bool }
 
 // within runs a turn of a loop or an applier, and sets busy for its duration.
@@ -24,8 +24,8 @@ func within(busy *bool, turn func()) {
 // nobody is the group index for a turn that belongs to no group.
 const nobody = -1
 
-// between lets others act during a turn of a member's group g, or of a multi-group request if g is
-// nobody.
+// between may run other actions in the middle of a turn. The turn belongs to the member's group g, or to a multi-group
+// request if g is nobody.
 func (c *cluster) between(m *member, g int) {
 	// Skip an applier that runs on its own goroutine, because the cluster is waiting for it.
 	if c.inside || !m.up || g != nobody && m.waits[g] != nil {
@@ -65,14 +65,14 @@ func (c *cluster) beforePieces(m *member, g int) group.Formats {
 	return group.NewestFormats
 }
 
-// follows reports whether a member has succeeded before as a group's leader, while before still
-// considers itself the leader.
+// follows reports whether m has replaced the member before as the leader of group g, while that member still considers
+// itself the leader.
 func (m *member) follows(before *member, g int) bool {
 	now, old := m.groups[g].Status(), before.groups[g].Status()
 	return now.Leader == m.id && old.Leader == before.id && now.Term > old.Term
 }
 
-// mayBeWithin reports whether an action may run inside the current turns.
+// mayBeWithin reports whether an action may run in the middle of the turns that are in progress.
 func (a action) mayBeWithin() bool {
 	switch a.kind { //nolint:exhaustive // The other kinds are not turns.
 	case turns:

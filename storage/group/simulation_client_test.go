@@ -19,15 +19,15 @@ type call struct {
 	task *task
 	// cancel makes the client give up.
 	cancel context.CancelFunc
-	// began is the step in which the call began. The next three fields are maxima at that step:
-	// shown of the revisions in answers, ever of the revisions exposed anywhere, and compacted of
-	// the acknowledged compactions.
+	// began is the step in which the call began. The next three fields record the cluster's state at that step. shown
+	// is the greatest revision in any answer, ever is the greatest revision exposed in any way, and compacted is the
+	// greatest acknowledged compaction.
 	began                  int
 	shown, ever, compacted int64
-	// own is the greatest revision that was answered by the same member since it started.
+	// own is the greatest revision that the call's member had returned since its start, when the call began.
 	own int64
-	// leaseStood is set if the request's lease existed and no revocation had been sent. leaseGone
-	// is set if a revocation had been answered.
+	// leaseStood is set if, when the call began, its lease existed and no revocation had been sent. leaseGone is set if
+	// a revocation had been answered by then.
 	leaseStood, leaseGone bool
 
 	ended bool
@@ -87,7 +87,7 @@ func (k *call) begin(c *cluster, m *member) {
 	})
 }
 
-// leaseTruth is the clients' knowledge of a lease.
+// leaseTruth records what the clients know about a lease.
 type leaseTruth struct {
 	granted, revoked bool
 	// revokes counts the requests to revoke the lease.
@@ -124,17 +124,17 @@ func (c *cluster) end(k *call, res evaluate.Result, err error) {
 	default:
 		c.tally.Unknown++
 		if k.kind == probes {
-			c.again = append(c.again, k.task.at) // there is another sequencer
+			c.again = append(c.again, k.task.at) // The sequencer has changed, so retry the probe.
 		}
 	}
 }
 
-// isRefusal reports whether an error says that nothing was changed.
+// isRefusal reports whether err guarantees that the request changed nothing.
 func isRefusal(err error) bool {
 	return sim.Semantic(err) != nil || errors.Is(err, evaluate.ErrAnswerTooLong)
 }
 
-// endWell checks a successful answer against the order of real time.
+// endWell checks that a successful answer is consistent with the answers that were given before the call began.
 func (c *cluster) endWell(k *call) {
 	rev := k.res.Revision
 	c.truth.show(rev, fmt.Sprintf("the answer to call %d", k.n))
@@ -150,7 +150,7 @@ func (c *cluster) endWell(k *call) {
 	}
 	k.checkMember()
 	if changed(k.op, k.res) {
-		// An answered revision is applied somewhere, and can no longer be lost.
+		// A revision in an answer must have been applied by some member, so that it can no longer be lost.
 		if c.truth.at[rev] == nil {
 			violated("call %d is answered with revision %d, which nobody has applied", k.n, rev)
 		}
@@ -185,8 +185,8 @@ func (c *cluster) endWell(k *call) {
 	}
 }
 
-// checkMember checks that the answering member shows nothing older from then on, and that a
-// compaction is in effect there. That matters to serializable reads and new watches.
+// checkMember checks that the member that answered the call exposes no older revision afterwards. For a compaction, it
+// checks that the compaction is in effect on that member. Serializable reads and new watches rely on both.
 func (k *call) checkMember() {
 	m, rev := k.task.at, k.res.Revision
 	if k.kind == readsSerializable && rev < k.own && !k.task.lapsed {
@@ -204,7 +204,7 @@ func (k *call) checkMember() {
 	}
 }
 
-// endRefused checks that an error is justified.
+// endRefused checks that a call was refused for a valid reason.
 func (c *cluster) endRefused(k *call) {
 	bad := false
 	switch err := k.err; {
@@ -214,7 +214,7 @@ func (c *cluster) endRefused(k *call) {
 			bad = bad || r.Revision <= 0 || r.Revision >= c.compacting
 		}
 	case errors.Is(err, mvcc.ErrFutureRevision):
-		// A revision may be refused as a future revision only if it had not been reached.
+		// ErrFutureRevision is valid only if no answer had contained the revision when the call began.
 		if r, ok := k.op.(*evaluate.Range); ok && k.kind != readsSerializable {
 			bad = r.Revision <= k.shown
 		}

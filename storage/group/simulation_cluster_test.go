@@ -18,7 +18,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/sim"
 )
 
-// maxMembers limits the members over the life of a cluster.
+// maxMembers limits the total number of members that a cluster ever has.
 const maxMembers = 14
 
 // cluster is a cluster of several members and groups in which one source of random numbers chooses each
@@ -35,13 +35,13 @@ type cluster struct {
 	net      network
 	faults   faults
 	requests requests
-	// Settings for the life of the cluster.
+	// The following settings stay fixed for the life of the cluster.
 	electionTicks int
 	heldBytes     int
 	// pieceBytes and longBytes are small, so that many entries are cut into pieces and written in
 	// several batches.
 	pieceBytes, longBytes int
-	// maxListed is how many keys a request deletes one by one, 0 for any number.
+	// maxListed is the maximum number of deleted keys that an entry lists individually. 0 means no limit.
 	maxListed    int
 	reconfigures bool
 
@@ -53,19 +53,18 @@ type cluster struct {
 
 	truth truth
 	model *sim.Model
-	// open holds the unanswered calls, sent all calls of this schedule, and answers the successful
-	// ones. owners maps a revision to the call that was answered with it, and made maps a call to
-	// the revision that it made.
+	// open holds the unanswered calls. sent holds all calls of this schedule, and answers holds the successful ones.
+	// owners maps a revision to the call that was answered with it. made maps a call to the revision that it created.
 	open []*call
 	sent map[int]*call
 	// deposing is the member that will be deposed when it has nothing in flight. deposed is the
 	// most recently deposed member, which may not have noticed.
 	deposing, deposed *member
-	// newsWaits is set if messages to deposed are delayed rather than lost. It continues as before,
+	// newsWaits is set if messages to deposed are delayed rather than lost. That member keeps acting as the sequencer,
 	// and may receive them in the middle of a turn.
 	newsWaits bool
-	// apart is set if a deposed member gets no requests of several groups. The first of them would wait
-	// for a confirmation and hold the groups meanwhile, so that no other request is evaluated.
+	// apart is set if a deposed member gets no multi-group requests. Such a request would hold the groups while it
+	// waits for a confirmation, so no other request would be evaluated.
 	apart bool
 	// overtaken is a sequencer whose core loop is paused.
 	overtaken *member
@@ -73,18 +72,17 @@ type cluster struct {
 	calmUntil int
 	// inside is set during an action in the middle of a turn.
 	inside bool
-	// behind is the member that is cut off until it needs a snapshot, and back is a member that is
-	// restoring a snapshot.
+	// behind is a member that stays cut off until it needs a snapshot. back is a member that is restoring a snapshot.
 	behind, back *member
-	// again lists the members at which a probe has failed.
+	// again lists the members at which a probe has failed and must be retried.
 	again []*member
-	// watched is the newest change of the members.
+	// watched is the most recently proposed membership change.
 	watched watchedChange
 	answers []*call
 	owners  map[int64]*call
 	made    map[int]int64
-	// answered and compacted are the greatest revision and compaction in any answer. compacting is
-	// the greatest compaction that a client has requested.
+	// answered is the greatest revision in any answer. compacted is the greatest acknowledged compaction, and
+	// compacting is the greatest compaction that a client has requested.
 	answered, compacted, compacting int64
 	leases                          map[int64]*leaseTruth
 	newestLease                     int64
@@ -107,36 +105,36 @@ type tally struct {
 	Revisions, MultiGroup, Compactions, Revoked             int
 	Elections, Epochs, Starts, Crashes, Stops               int
 	Snapshots, Restored, ConfChanges, Dropped, Cuts, Pauses int
-	// Staged counts the starts and snapshots between the pieces of an entry. RestoresCrashed counts
-	// the crashes during the restore of a snapshot.
+	// Staged counts the restarts and restored snapshots that fell between two pieces of an entry. RestoresCrashed
+	// counts the crashes while a snapshot was being restored.
 	Staged, RestoresCrashed int
 	// Bulk counts the bulk deletes that members have applied. Recounted counts the retries of
 	// requests whose keys had to be counted first.
 	Bulk, Recounted int
-	// Outages counts the schedules with a power failure during membership changes. FirstBack counts
-	// the members that then restarted before the others. Failed counts the power failures right
-	// after each step of a change. LostForGood counts the members that never came back.
+	// Outages counts the schedules with a power failure during membership changes. FirstBack counts the members that
+	// then restarted before the others. The Failed fields count the power failures right after each step of a change.
+	// LostForGood counts the members that never came back.
 	Outages, FirstBack, LostForGood                                              int
 	FailedProposed, FailedLogged, FailedCommitted, FailedApplied, FailedAnswered int
-	// ReadsOfOwn counts the serializable reads of a former sequencer's own revisions. ConfNotes
-	// counts the membership changes after which all groups have committed another entry.
+	// ReadsOfOwn counts the serializable reads that a former sequencer served at a revision from its own epoch.
+	// ConfNotes counts the membership changes after which all groups have committed another entry.
 	ReadsOfOwn, ConfNotes int
-	// Overthrown counts the sequencers that were replaced without noticing. Overtaken counts those
-	// that noticed through a fence in a group other than core.
+	// Overthrown counts the sequencers that were replaced without noticing. Overtaken counts the sequencers that
+	// learned of their successor from a fence in a group other than core.
 	Overthrown, Overtaken int
 	// LateNews counts the leaders that learned of their successor in the middle of a turn.
 	LateNews int
-	// Between counts the actions in the middle of a turn.
+	// Between counts the actions that ran in the middle of a turn.
 	Between     int
 	LongestHeal int
 }
 
-// faults sets the rates of faults in a schedule. A rate n means once in n, and 0 never.
+// faults sets the rates of faults in a schedule. A rate of n means a probability of 1/n. A rate of 0 means never.
 type faults struct {
-	// tick, request and some are rates per step. some covers all faults other than those of single
-	// packets.
+	// tick, request and some are rates per step. The field some covers all faults that affect more than a single
+	// packet.
 	tick, request, some int
-	// between is the rate at which others act in the middle of a turn.
+	// between is the rate at which other actions run in the middle of a turn.
 	between                  int
 	lose, duplicate, reorder int
 	// guided makes core's leader take over the leadership of the other groups.
@@ -207,8 +205,8 @@ func (c *cluster) newMember(joined bool) *member {
 	return m
 }
 
-// synced waits until all other goroutines are idle: the product's short-lived ones, and those of
-// the databases.
+// synced waits until all other goroutines are idle. These are the short-lived goroutines of the code under test, and
+// the goroutines of the databases.
 func (c *cluster) synced() {
 	synctest.Wait()
 	if c.failure != nil {
@@ -243,7 +241,7 @@ func (c *cluster) begun(m *member, epoch uint64) {
 	c.trace("member %d is the sequencer of epoch %d from revision %d on", m.id, epoch, m.line.Present())
 }
 
-// closes checks that a member permanently has everything up to rev, in every group.
+// closes checks that a member that declares rev closed has applied all changes up to rev, in every group.
 func (c *cluster) closes(m *member, rev int64, what string) {
 	t := &c.truth
 	t.show(rev, fmt.Sprintf("member %d, %s,", m.id, what))
@@ -253,7 +251,7 @@ func (c *cluster) closes(m *member, rev int64, what string) {
 	t.closed = max(t.closed, rev)
 }
 
-// hasAll checks that a member permanently has everything of a group up to rev.
+// hasAll checks that a member has applied all changes of group g up to rev.
 func (c *cluster) hasAll(m *member, g int, rev int64, what string) {
 	t := &c.truth.groups[g]
 	if n := t.upTo(rev); m.pos[g] < n {
@@ -398,11 +396,11 @@ func (c *cluster) tick() {
 	}
 }
 
-// maxOpen bounds the calls at a member that are not answered.
+// maxOpen limits the number of unanswered calls at one member.
 const maxOpen = 6
 
-// request sends a random request to a member. If several believe that they are the sequencer, it
-// usually picks one of those.
+// request sends a random request to a member. If several members consider themselves the sequencer, it usually picks
+// one of them.
 func (c *cluster) request() {
 	open := map[*member]int{}
 	for _, k := range c.open {
@@ -446,7 +444,7 @@ func (c *cluster) request() {
 	c.send(m, op, kind)
 }
 
-// after runs after each step.
+// after does the checks and the bookkeeping that follow each step.
 func (c *cluster) after() {
 	c.synced()
 	for _, m := range c.members {
@@ -467,7 +465,7 @@ func (c *cluster) after() {
 		return k.ended
 	})
 	if canceled {
-		c.synced() // Another member may still be serving such a call, on a goroutine.
+		c.synced() // Another member may still be serving a canceled call on a goroutine.
 	}
 }
 

@@ -2,7 +2,7 @@ package group_test
 
 import "github.com/pebbledash/pebbledash/storage/evaluate"
 
-// maxPending is smaller than storage/member's, so that it is reached.
+// maxPending is smaller than the same limit in storage/member, so that the simulation reaches it.
 const maxPending = 3
 
 // compact mirrors member.compactions.advance.
@@ -20,7 +20,7 @@ func (m *member) waitCompacted(t *task, rev int64, next func()) {
 	t.wait(func() bool { return m.space.Compacted() >= rev }, next)
 }
 
-// compacts returns the revision at which a request compacts, 0 if it does not.
+// compacts returns the revision at which a request compacts, or 0 if it is not a compaction.
 func compacts(op evaluate.Op) int64 {
 	if c, ok := op.(*evaluate.Compact); ok {
 		return c.Revision

@@ -11,11 +11,11 @@ import (
 // elections checks raft's guarantees for a group: a term has at most one leader, a replica votes
 // once in a term, and a majority of the voters elects each leader.
 type elections struct {
-	// leaders holds the leader of each term, and votes the votes cast in each term.
+	// leaders holds the leader of each term, and votes holds the votes cast in each term.
 	leaders map[uint64]uint64
 	votes   map[uint64]map[uint64]uint64
-	// confs holds the initial voters, and then the voters after each configuration change that some
-	// replica has applied. newest is the last entry whose configuration is known.
+	// confs holds the initial voters, and then the voters after each configuration change that some replica has
+	// applied. newest is the index of the last entry whose configuration is known.
 	confs  [][]uint64
 	newest uint64
 }
@@ -57,7 +57,7 @@ func (c *cluster) said(g int, m *raftpb.Message) {
 	}
 }
 
-// votes checks that a replica gives one vote in a term, also after a restart.
+// votes records a vote, and checks that the voter votes for only one candidate per term, even across restarts.
 func (c *cluster) votes(g int, term, voter, candidate uint64) {
 	e := &c.truth.groups[g].elections
 	if e.votes[term] == nil {
@@ -69,10 +69,10 @@ func (c *cluster) votes(g int, term, voter, candidate uint64) {
 	e.votes[term][voter] = candidate
 }
 
-// leads checks that a leader is the only one of its term, and that a majority has elected it. The
-// majority may be one of the newest configuration that any replica has applied, or of the previous
-// one. A leader proposes a change only after applying the previous one, so an up-to-date candidate
-// knows that all changes but the last are committed.
+// leads checks that a leader is the only one of its term, and that a majority has elected it. The majority may be
+// counted in the newest configuration that any replica has applied, or in the previous configuration. A leader proposes
+// a change only after applying the previous one, so an up-to-date candidate knows that all changes but the last are
+// committed.
 func (c *cluster) leads(g int, term, leader uint64) {
 	e := &c.truth.groups[g].elections
 	if before, ok := e.leaders[term]; ok {

@@ -34,7 +34,8 @@ func (c *cluster) plan() {
 		all = append(all, (*cluster).reconfigure, (*cluster).reconfigure)
 	}
 	if *simRestores || r.IntN(4) == 0 {
-		// The other faults seldom leave a member behind.
+		// Add leaveBehind several times, because the other faults seldom make a member lag far enough to need a
+		// snapshot.
 		f.kinds = append(f.kinds, (*cluster).leaveBehind, (*cluster).leaveBehind, (*cluster).leaveBehind)
 	}
 	if r.IntN(4) == 0 {
@@ -48,7 +49,7 @@ func (c *cluster) plan() {
 	}
 }
 
-// one returns a random member for which is returns true, or nil.
+// one returns a random member that satisfies the predicate, or nil if there is none.
 func (c *cluster) one(is func(*member) bool) *member {
 	var some []*member
 	for _, m := range c.members {
@@ -64,7 +65,7 @@ func (c *cluster) one(is func(*member) bool) *member {
 
 func isUp(m *member) bool { return m.up }
 
-// likely returns a running member, usually one that considers itself the sequencer.
+// likely returns a random running member. It prefers members that consider themselves the sequencer.
 func (c *cluster) likely() *member {
 	if c.rng.IntN(2) == 0 {
 		if m := c.one(func(m *member) bool { return m.up && m.isSequencer }); m != nil {
@@ -153,7 +154,7 @@ func (c *cluster) cutOne() {
 	c.net.cutOff(a.id, b.id, true)
 }
 
-// cutSome partitions the members.
+// cutSome splits the network into two random partitions.
 func (c *cluster) cutSome() {
 	side := map[uint64]bool{}
 	if m := c.likely(); m != nil {
@@ -197,7 +198,7 @@ func (c *cluster) breakConnection() {
 	c.net.drop(b.id, a.id)
 }
 
-// aWhile returns a random step in the near future.
+// aWhile returns a random step number in the near future.
 func (c *cluster) aWhile() int { return c.now + 1<<c.rng.IntN(10) + c.rng.IntN(50) }
 
 // pauseMember pauses a whole member.
@@ -278,9 +279,9 @@ func (c *cluster) standForCore() {
 	}
 }
 
-// depose makes another member the sequencer without telling the old one, which keeps receiving
-// requests. Its entries in flight would never be committed, and would block all its answers. So
-// clients usually stop writing until it has none.
+// depose makes another member the sequencer without telling the old sequencer, which keeps receiving requests. If the
+// old sequencer had entries in flight, they would never be committed, and would block all its answers. So depose
+// usually stops the clients' writes first, and waits until nothing is in flight.
 func (c *cluster) depose() {
 	m := c.one(func(m *member) bool { return m.up && m.isSequencer })
 	if m == nil {
@@ -315,7 +316,7 @@ func (c *cluster) deposeNow(m *member) {
 	c.trace("member %d is deposed by %d, and not told", m.id, other.id)
 	c.deposed, c.newsWaits = m, c.pieceBytes > 0 && c.rng.IntN(2) == 0
 	if c.newsWaits {
-		c.calmUntil += 500 // until there are new leaders
+		c.calmUntil += 500 // Leave time to elect new leaders.
 	}
 	for _, o := range c.members {
 		if o == m {
@@ -328,7 +329,7 @@ func (c *cluster) deposeNow(m *member) {
 			c.net.cutOff(o.id, m.id, true)
 		}
 	}
-	// An epoch begins when all groups have reachable leaders.
+	// Usually take over all groups, because an epoch begins only when every group has a reachable leader.
 	all := c.rng.IntN(4) > 0
 	for g, h := range other.groups {
 		if all || g == 0 || c.rng.IntN(2) == 0 {
@@ -337,14 +338,14 @@ func (c *cluster) deposeNow(m *member) {
 	}
 }
 
-// overthrow deposes a sequencer whose clock stands still, without other faults. So there are soon
-// two, and clients use both. Under random faults the old one has usually stepped down by then.
+// overthrow stops the sequencer's clock and deposes it, with no other faults. Soon two members act as the sequencer,
+// and clients use both. Random faults rarely achieve this, because the old sequencer usually steps down first.
 func (c *cluster) overthrow() {
 	f := &c.faults
 	f.tick, f.request, f.some, f.lose, f.duplicate, f.reorder, f.guided = 60, 0, 0, 0, 0, 0, true
 	m := c.sequencer()
 	for ; m == nil; m = c.sequencer() {
-		c.step() // It was lost for good.
+		c.step() // The sequencer is down for good. Wait for a new one.
 	}
 	if c.rng.IntN(2) == 0 {
 		c.overtake(m)
@@ -387,11 +388,11 @@ func (c *cluster) overtake(m *member) {
 	for ; c.now < began+2000 && c.epochs == epochs; c.step() {
 		if (c.now-began)%200 == 0 {
 			for _, h := range other.groups {
-				h.TakeLead(true) // No effect in groups that it already leads.
+				h.TakeLead(true) // This has no effect in groups that the member already leads.
 			}
 		}
 		if other.core().Status().Leader == other.id {
-			c.faults.request = 3 // The fences are on their way.
+			c.faults.request = 3 // Send more requests while the new fences are in flight.
 		}
 	}
 	if c.epochs > epochs {
@@ -402,7 +403,7 @@ func (c *cluster) overtake(m *member) {
 	}
 }
 
-// hearNews lets a deposed member learn that it is deposed.
+// hearNews releases the delayed messages to the deposed member, so that it learns of its successor.
 func (c *cluster) hearNews() {
 	c.newsWaits = false
 	c.tally.LateNews++
@@ -449,8 +450,8 @@ func (c *cluster) truncate() {
 // lead is the number of entries by which a cut-off member must lag before the others truncate their logs.
 const lead = 5
 
-// leaveBehind cuts a member off, or reconnects it once the others have truncated entries that it
-// lacks. It then needs a snapshot.
+// leaveBehind cuts a member off, or reconnects it once the others have truncated entries that it lacks. The member then
+// needs a snapshot.
 func (c *cluster) leaveBehind() {
 	m := c.behind
 	if m == nil || !m.up {
@@ -483,7 +484,7 @@ func (c *cluster) leaveBehind() {
 	}
 }
 
-// reach connects a member with all others, or cuts it off.
+// reach connects a member to all others if reached is set, and cuts it off otherwise.
 func (c *cluster) reach(m *member, reached bool) {
 	for _, o := range c.members {
 		if o != m {
@@ -576,7 +577,7 @@ func (c *cluster) heal() {
 	c.tally.LongestHeal = max(c.tally.LongestHeal, c.tally.Ticks-before)
 }
 
-// patience is the maximum wait, in election timeouts.
+// patience is the number of election timeouts after which until gives up.
 const patience = 30
 
 func (c *cluster) until(what string, is func() bool) {

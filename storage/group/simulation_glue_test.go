@@ -12,18 +12,18 @@ import (
 	"github.com/pebbledash/pebbledash/storage/revline"
 )
 
-// This file mirrors the path of a request through storage/member, with a task in place of each
-// wait. The cluster thus decides when a caller resumes after its wait is over.
+// This file mirrors the path of a request through storage/member. Wherever the real code blocks, this code suspends a
+// task instead. So the simulation decides when a caller resumes after its wait is over.
 
 // task stands in for a goroutine of a member. It continues when its condition holds.
 type task struct {
 	at   *member
 	life int
-	// ready reports whether next is due. It is nil once the task is finished.
+	// ready reports whether the function next may run. It is nil once the task is finished.
 	ready func() bool
 	next  func()
-	// lapsed is set when a read has timed out waiting for the member to reach a revision that it
-	// showed before.
+	// lapsed is set when a read has timed out waiting for the member to reach a revision that the member had exposed
+	// before.
 	lapsed bool
 }
 
@@ -125,7 +125,7 @@ func (m *member) cross(ctx context.Context, t *task, op evaluate.Op, done func(e
 	t.wait(over.Load, func() { done(res, err) })
 }
 
-// doThere forwards the request to the sequencer and waits until this member shows its result.
+// doThere forwards the request to the sequencer and waits until the result can be read at this member.
 func (m *member) doThere(ctx context.Context, t *task, op evaluate.Op, done func(evaluate.Result, error)) {
 	m.call(t, &remoteCall{ctx: ctx, op: op}, func(k *remoteCall) {
 		if k.err != nil {
@@ -195,7 +195,7 @@ func (m *member) readRevision(t *task, groups mvcc.GroupSet, serializable bool, 
 // shownRevision mirrors member.readPath.serializableRevision, for a caller without a deadline.
 func (m *member) shownRevision(t *task, groups mvcc.GroupSet, done func(int64, error)) {
 	closed := func() {
-		// A member that was the sequencer until now already has everything that it acknowledged.
+		// A member that has just stopped being the sequencer has already applied everything that it acknowledged.
 		if rev := m.line.Present(); rev > m.line.Closed() && rev >= m.space.Compacted() && m.line.HasOwn(groups, rev) {
 			m.c.tally.ReadsOfOwn++
 			done(rev, nil)
@@ -259,7 +259,7 @@ func (m *member) confirmed(t *task, groups mvcc.GroupSet, done func(int64, error
 	})
 }
 
-// gaveUp is a canceled context. It turns a wait into a poll.
+// gaveUp is a canceled context. A blocking call that is given this context returns at once.
 var gaveUp = func() context.Context {
 	ctx, cancel := context.WithCancel(context.Background())
 	cancel()
@@ -270,8 +270,7 @@ func (m *member) hasPoint(groups mvcc.GroupSet, p revline.Point) bool {
 	return m.line.WaitPoint(gaveUp, groups, p) == nil
 }
 
-// points asks the sequencer for read points. Reads that arrive while a request is in flight share
-// the next one.
+// points asks the sequencer for read points. All reads that arrive while a request is in flight share the next request.
 type points struct {
 	waiting []*pointWait
 	asking  bool
@@ -299,7 +298,7 @@ func (m *member) point(t *task, groups mvcc.GroupSet, done func(revline.Point, e
 	t.wait(func() bool { return w.over }, func() { done(w.point, w.err) })
 }
 
-// askPoints asks until no read is waiting.
+// askPoints keeps requesting read points from the sequencer until no read is waiting.
 func (m *member) askPoints(t *task) {
 	waiting := m.points.waiting
 	m.points.waiting = nil
@@ -314,7 +313,7 @@ func (m *member) askPoints(t *task) {
 	m.call(t, &remoteCall{ctx: context.Background(), groups: groups}, func(k *remoteCall) {
 		err := k.err
 		if errors.Is(err, group.ErrLeaderChanged) {
-			err = group.ErrNotSequencer // nothing was done
+			err = group.ErrNotSequencer // The request had no effect, so it may be retried.
 		}
 		for _, w := range waiting {
 			w.over, w.err = true, err
@@ -340,7 +339,7 @@ func (m *member) pointHere(t *task, groups mvcc.GroupSet, done func(revline.Poin
 	t.wait(func() bool { return w.over }, func() { done(w.point, w.err) })
 }
 
-// guide is the state of the loop that gathers the groups' leaderships.
+// guide holds the state of the loop that moves the leadership of all groups to core's leader.
 type guide struct {
 	since   []int
 	ledCore bool
@@ -414,7 +413,7 @@ func (m *member) checkSequencer() {
 	}
 }
 
-// another returns another voter, 0 if there is none.
+// another returns the ID of a voter other than m, or 0 if there is none.
 func (m *member) another() uint64 {
 	others := m.core().Replicas().Without(m.id).Voters
 	if len(others) == 0 {

@@ -109,7 +109,7 @@ func (c *cluster) revoker(r *revision, seen []*call) *call {
 	return nil
 }
 
-// judgeUnowned applies to the model a revision that no answer has claimed.
+// judgeUnowned applies a revision to the model when no answered call is known to have created it.
 func (c *cluster) judgeUnowned(main int64, events []*mvccpb.Event) {
 	t := &evaluate.Txn{}
 	for _, e := range events {
@@ -187,7 +187,8 @@ func (c *cluster) judgeAnswer(k *call) {
 	}
 }
 
-// judgeOld compares a serializable answer of a member that was behind.
+// judgeOld checks the answer to a serializable read at a lagging member against the model's state at that older
+// revision.
 func (c *cluster) judgeOld(k *call, r *evaluate.Range) {
 	if k.kind != readsSerializable {
 		violated("call %d, %s, shows revision %d, behind %d", k.n, sim.FormatOp(r), k.res.Revision, c.model.Revision())
@@ -207,8 +208,8 @@ func (c *cluster) compare(k *call, want evaluate.Result) {
 	}
 }
 
-// inside returns an answer without the revisions of a transaction's steps. Steps before the first change
-// show the revision that was applied at evaluation, which the model does not know.
+// inside returns a copy of res without the revisions in a transaction's nested responses. Responses before the first
+// change carry the revision that was applied at the time of evaluation, which the model does not know.
 func inside(res evaluate.Result) evaluate.Result {
 	res.Responses = slices.Clone(res.Responses)
 	for i := range res.Responses {
@@ -246,7 +247,7 @@ func (c *cluster) judgeMembers(thoroughly bool) {
 	}
 }
 
-// checkLeases checks that each key's lease exists, and that the key's group takes part in it.
+// checkLeases checks that each key's lease exists, and that the key's group has joined that lease.
 func (m *member) checkLeases() {
 	for g, s := range m.stores {
 		for id := range m.c.newestLease + 1 {

@@ -33,17 +33,17 @@ type member struct {
 	id uint64
 	// logFS and stateFS lose their unsynced writes independently.
 	logFS, stateFS *engine.MemFS
-	// joined is set if it was added to an existing cluster.
+	// joined is set if the member was added to an existing cluster.
 	joined bool
-	// up is set while it runs, and life counts its runs. gone is set once it was removed and will
-	// not run again.
+	// up is set while the member runs. gone is set once it has been removed and will not run again. life counts how
+	// often it has been started.
 	up, gone bool
-	// away is set if it restarts later than the others.
+	// away is set if the member restarts later than the other members.
 	away  bool
 	life  int
 	drift int
 
-	// The remaining fields belong to the current run.
+	// The remaining fields are reset at each start of the member.
 	logs        logStore
 	state       *engine.DB
 	writer      *group.LogWriter
@@ -64,11 +64,11 @@ type member struct {
 	ticks         int
 	points        points
 	guide         guide
-	// removed are the members that core lists as removed. connected are those with a connection to
-	// this one.
+	// removed marks the members that core lists as removed. connected marks the members that have a connection to this
+	// one.
 	removed, connected [maxMembers + 1]bool
-	// standing is the number of ticks for which it still campaigns for core, in place of a lost
-	// member.
+	// standing is the number of ticks for which this member will keep campaigning for core, to replace the lost member
+	// standsFor.
 	standing  int
 	standsFor uint64
 	// changing is set during a membership change.
@@ -77,21 +77,21 @@ type member struct {
 	pause    pause
 	// waits holds the appliers that are waiting for their loop.
 	waits []*waitingApplier
-	// busy records which of its loops and appliers are running.
+	// busy records, for each group, whether its loop and its applier are running.
 	busy []busy
-	// dead is closed when the run ends.
+	// dead is closed when the member stops or crashes.
 	dead chan struct{}
 
-	// The checkers' view of the member. pos counts the revisions that it has applied, by group.
-	// published is the last revision passed to the sink.
+	// The checks use the following fields. pos counts the revisions that the member has applied, by group. published is
+	// the last revision passed to the sink.
 	pos       []int
 	published int64
 	// answered is the highest revision in a response of this member. All revisions from own on were
 	// created in this member's epoch.
 	answered, own int64
-	// told holds the calls of the sink that are not checked yet.
+	// told holds the calls to the sink that have not been checked yet.
 	told []told
-	// shown holds the revisions that were shown and are not checked yet.
+	// shown holds the revisions that the member has exposed and that have not been checked yet.
 	shown []int64
 }
 
@@ -101,18 +101,18 @@ type pause struct {
 	loops, appliers  []int
 }
 
-// told is one call of the sink.
+// told records one call to the sink.
 type told struct {
 	events   []*mvccpb.Event
 	revision int64
 	restored bool
-	// bulk are the spans in which the revision deleted keys without events.
+	// bulk holds the spans in which the revision deleted keys without producing events.
 	bulk []mvcc.Span
 }
 
 var quietLog = slog.New(slog.DiscardHandler)
 
-// open starts a run.
+// open starts the member.
 func (m *member) open() {
 	c := m.c
 	m.life++
@@ -162,7 +162,7 @@ func (c *cluster) openLogs(fs engine.FS) logStore {
 func (c *cluster) openDB(fs engine.FS, dir string) *engine.DB {
 	db, err := engine.Open(engine.Config{
 		Dir: dir, FS: fs, Log: dir == "log", CacheBytes: 8 << 10, Logger: quietLog, Fatal: c.fatal,
-		// NB: it is flushed before it is full, because Pebble's own flushes depend on random
+		// NB: the simulation flushes the memtable before it is full, because Pebble's own flushes depend on random
 		// numbers.
 		MemTableBytes: 1 << 20,
 	})
@@ -229,7 +229,7 @@ func (m *member) openLine() {
 	})
 }
 
-// evaluation mirrors the method of member.Member.
+// evaluation mirrors member.Member.evaluation.
 func (m *member) evaluation() evaluate.Config {
 	return evaluate.Config{
 		Leases: &m.leases, MinTTL: 2, Present: m.line.Present, Compacted: func() int64 { return m.compactions.Decided }, Panicked: m.c.panicked,
@@ -241,7 +241,7 @@ func (m *member) evaluation() evaluate.Config {
 	}
 }
 
-// found updates the position of a group whose rows did not come through its log.
+// found updates m.pos[g] from the group's state, after a start or a snapshot.
 func (m *member) found(g int) {
 	a := m.stores[g].Applied()
 	t := &m.c.truth
@@ -291,7 +291,7 @@ func (m *member) openGroups() {
 
 func (m *member) core() *group.Hand { return m.groups[0] }
 
-// maybeReady mirrors the method of member.Member.
+// maybeReady mirrors member.readiness.update.
 func (m *member) maybeReady() {
 	if m.firstPromise > 0 && m.line.Closed() >= m.firstPromise {
 		m.ready = true
@@ -332,7 +332,7 @@ func (m *member) loadMembers() {
 	m.removed = removed
 }
 
-// meetRefusal stops a removed member when it talks to one that knows of the removal.
+// meetRefusal stops a removed member if it can reach another member that knows of the removal.
 func (m *member) meetRefusal() {
 	for _, o := range m.c.members {
 		if o != m && o.up && o.removed[m.id] && !m.c.net.links[m.id][o.id].cut && !m.c.net.links[o.id][m.id].cut {
@@ -349,13 +349,13 @@ func (m *member) revisions() []int64 {
 	return revs
 }
 
-// close ends a run with a crash. keptLog and keptState decide whether unsynced writes survive.
+// close crashes the member. keptLog and keptState decide whether unsynced writes to the log and to the state survive.
 func (m *member) close(keptLog, keptState bool) {
 	crash := func(fs *engine.MemFS, kept bool) *engine.MemFS {
 		cfg := engine.CrashCloneCfg{}
 		if kept {
-			// NB: keep all or nothing, with a private random source. Anything in between depends on
-			// map order.
+			// NB: keep either all unsynced data or none, and use a private random source. If only a part were kept, the
+			// choice would depend on map order.
 			cfg.UnsyncedDataPercent, cfg.RNG = 100, rand.New(rand.NewPCG(0, 0))
 		}
 		return fs.CrashClone(cfg)
@@ -366,7 +366,7 @@ func (m *member) close(keptLog, keptState bool) {
 	m.logFS, m.stateFS = logFS, stateFS
 }
 
-// end ends a run; the files are left as they are.
+// end stops the member, and leaves its files as they are.
 func (m *member) end() {
 	m.up, m.pause.all = false, 0
 	close(m.dead)
@@ -405,7 +405,7 @@ func (m *member) SendSnapshot(g mvcc.GroupID, msg *raftpb.Message) {
 	m.exports = append(m.exports, export{int(g - mvcc.CoreGroup), msg})
 }
 
-// sink records what a member publishes. It is checked after the step, when the truth has caught up.
+// sink records what a member publishes. The records are checked after the step, once cluster.truth is up to date.
 type sink struct{ m *member }
 
 // Publish implements revline.Sink.
@@ -460,8 +460,8 @@ func (m *member) checkOwn() {
 	}
 }
 
-// checkDense checks that the revisions an epoch has closed have no gaps. Only those outstanding
-// when it ends may be lost.
+// checkDense checks that there are no gaps among the revisions that an epoch has closed. Only revisions that are still
+// outstanding when the epoch ends may be lost.
 func (m *member) checkDense() {
 	if m.line.Epoch() == 0 || !m.isSequencer {
 		return
@@ -500,7 +500,7 @@ func (m *member) checkTold(t told) {
 	m.published = t.revision
 }
 
-// checkChanges checks that a watcher finds in the store the events that were not published.
+// checkChanges checks that a watcher can read from the store the events that the member did not publish.
 func (m *member) checkChanges(after, upTo int64, want []*mvccpb.Event) {
 	var got []*mvccpb.Event
 	from := after + 1
@@ -518,7 +518,7 @@ func (m *member) checkChanges(after, upTo int64, want []*mvccpb.Event) {
 	}
 }
 
-// leases are the leases that a member's core has applied.
+// leases holds the leases that a member has applied in core.
 type leases struct {
 	there  map[int64]int64
 	joined map[int64][]mvcc.GroupID
@@ -588,7 +588,7 @@ func (o observer) Applied(_ uint64, out *mvcc.Outcome) {
 	m.c.between(m, o.place)
 }
 
-// named returns out with an added event for each key of its bulk deletes.
+// named returns out with a delete event added for each key that its bulk deletes remove.
 func (m *member) named(g int, out *mvcc.Outcome) *mvcc.Outcome {
 	if len(out.Bulk) == 0 {
 		return out
@@ -642,7 +642,8 @@ func (o observer) Restored(mvcc.Applied) {
 // Leads implements group.Observer.
 func (o observer) Leads(term uint64) {
 	if term != 0 {
-		o.m.c.leads(o.place, term, o.m.id) // the only replica sends no messages
+		// Check here too, because a sole replica sends no messages that would reveal it as the leader.
+		o.m.c.leads(o.place, term, o.m.id)
 		o.m.c.tally.Elections++
 		o.m.c.trace("member %d leads group %d in term %d", o.m.id, o.place, term)
 	}
@@ -676,7 +677,7 @@ type waitingApplier struct {
 	open   chan struct{}
 }
 
-// gate is the clock of a group. The applier reads it just before it commits.
+// gate is a group's clock. The applier reads the clock just before it commits, so the simulation can pause it there.
 type gate struct {
 	clock.Clock
 	m     *member
@@ -689,7 +690,7 @@ func (g gate) Now() time.Time {
 		w.atGate.Store(true)
 		select {
 		case <-w.open:
-			w.atGate.Store(false) // it may commit again, and wait for its loop before that
+			w.atGate.Store(false) // The applier may wait for its loop again before its next commit.
 		case <-g.m.dead:
 			runtime.Goexit()
 		}

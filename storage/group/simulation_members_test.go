@@ -9,13 +9,13 @@ import (
 	"github.com/pebbledash/pebbledash/storage/group"
 )
 
-// memberChange is one change of the members.
+// memberChange is one change of the cluster's membership.
 type memberChange struct {
 	kind group.ConfChange
 	id   uint64
 }
 
-// reconfigure makes the sequencer change the membership in a way that cannot cost it the quorum.
+// reconfigure makes the sequencer change the membership in a way that cannot cause a loss of quorum.
 func (c *cluster) reconfigure() {
 	m := c.one(func(m *member) bool { return m.up && m.isSequencer })
 	if m == nil || m.changing {
@@ -54,8 +54,8 @@ func (c *cluster) reconfigure() {
 	}
 }
 
-// change mirrors member.reconfig.serveChange. A new member exists from the start of the change, as
-// if its operator were very quick.
+// change mirrors member.reconfig.serveChange. A new member is created at the start of the change, and may start as soon
+// as core lists it.
 func (c *cluster) change(m *member, change memberChange) {
 	c.trace("member %d changes the members: %+v", m.id, change)
 	m.changing = true
@@ -69,7 +69,7 @@ func (c *cluster) change(m *member, change memberChange) {
 	}
 	if int(change.id) > len(c.members) {
 		o := c.newMember(true)
-		o.gone = true // until core knows it
+		o.gone = true // Keep it from starting until core lists it.
 	}
 	last := func(err error) {
 		if err != nil {
@@ -224,7 +224,7 @@ func (m *member) until(t *task, tick int, is func() bool, propose func(), done f
 	t.wait(func() bool { return m.changed != changed || m.ticks != ticks }, func() { m.until(t, tick, is, propose, done) })
 }
 
-// admit lets the members in core's configuration start.
+// admit allows new members to start once they are in core's configuration r.
 func (c *cluster) admit(r group.Replicas) {
 	for _, m := range c.members {
 		if m.life == 0 && r.Has(m.id) {

@@ -27,7 +27,7 @@ type link struct {
 	queue []*packet
 	// promise is the newest undelivered promise. It replaces its predecessor.
 	promise *packet
-	// If cut is set, the link drops all packets. held is the step before which nothing is delivered.
+	// If cut is set, the link drops all packets. The link delivers nothing before the step number held.
 	cut  bool
 	held int
 }
@@ -36,7 +36,7 @@ type link struct {
 type packet struct {
 	kind  packetKind
 	group int
-	// raft is a message as it was sent, and payload its encoding.
+	// raft is the message as it was sent. payload is its encoding.
 	raft    *raftpb.Message
 	payload []byte
 	promise revline.Promise
@@ -89,7 +89,7 @@ func (n *network) lose(p *packet) {
 	}
 }
 
-// deliver takes the next packet of a link.
+// deliver delivers the next packet of a link, subject to the schedule's faults.
 func (n *network) deliver(from, to uint64) {
 	f, l := &n.c.faults, &n.links[from][to]
 	i, stays := 0, false
@@ -201,10 +201,10 @@ type remoteCall struct {
 	life   int
 	server uint64
 	ctx    context.Context
-	// op is the request. If it is nil, the call asks for a read point in groups.
+	// op is the request. If it is nil, the call asks for a read point that covers groups.
 	op     evaluate.Op
 	groups mvcc.GroupSet
-	// reply is in flight once it is set. over is set when the caller has the outcome.
+	// reply is set once the server has sent its reply. over is set once the caller has the outcome.
 	reply *reply
 	over  bool
 	err   error
@@ -287,7 +287,7 @@ func (r *rowsOnTheirWay) sent(ok bool) {
 	r.over = true
 }
 
-// export sends the next snapshot, of the current state.
+// export sends the next pending snapshot. The snapshot contains the group's current state.
 func (m *member) export() {
 	e := m.exports[0]
 	m.exports = slices.Delete(m.exports, 0, 1)

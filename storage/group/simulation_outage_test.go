@@ -6,7 +6,7 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 )
 
-// changeStep is the progress of a group's membership change at the sequencer.
+// changeStep indicates how far a group's membership change has progressed at the sequencer.
 type changeStep int
 
 const (
@@ -18,7 +18,7 @@ const (
 	changeSteps
 )
 
-// watchedChange is the newest change of the members that was proposed to a group.
+// watchedChange is the membership change that was most recently proposed to a group.
 type watchedChange struct {
 	m *member
 	g int
@@ -26,7 +26,7 @@ type watchedChange struct {
 	before, index uint64
 }
 
-// proposes is called when a member proposes a change to a group, possibly again.
+// proposes is called when a member proposes a change to a group. It is also called for repeated proposals.
 func (c *cluster) proposes(m *member, g int) {
 	if w := &c.watched; w.m == m && w.g == g && w.index == 0 {
 		return
@@ -65,9 +65,9 @@ func (w *watchedChange) has(step changeStep) bool {
 	return true
 }
 
-// outage changes the membership several times while no state is flushed and some members are down.
-// Then all lose power right after some step of a change. The least up-to-date members restart
-// first: those that were down, or the voters from before the changes.
+// outage changes the membership several times while no state is flushed and some members are down. Then all members
+// lose power right after some step of a change. The least up-to-date members restart first: those that were down, or
+// the voters from before the changes.
 func (c *cluster) outage() {
 	c.tally.Outages++
 	f := &c.faults
@@ -93,7 +93,7 @@ func (c *cluster) outage() {
 	c.failInChange()
 	first := away
 	if len(away) == 0 || c.rng.IntN(2) == 0 {
-		// A majority of the voters before the changes.
+		// Restart first a majority of the members that were voters before the changes.
 		c.rng.Shuffle(len(before), func(i, j int) { before[i], before[j] = before[j], before[i] })
 		first = before[:min(len(before), len(before)/2+1)]
 	}
@@ -121,10 +121,10 @@ func (c *cluster) changeMembers(times int) {
 	}
 }
 
-// changeOn runs one step during membership changes.
+// changeOn runs one step of the simulation while the membership is being changed.
 func (c *cluster) changeOn() {
 	if m := c.one(func(m *member) bool { return !m.up && !m.gone && !m.away }); m != nil {
-		m.open() // a new one
+		m.open() // Start a newly added member.
 	}
 	c.reconfigure()
 	c.step()
@@ -153,7 +153,7 @@ func (c *cluster) failInChange() {
 	}
 }
 
-// loseOne takes a member down for good, if the others can do without it. REQUIRES: c.quiet.
+// loseOne takes a member down permanently, if the remaining voters still form a quorum. REQUIRES: c.quiet returns true.
 func (c *cluster) loseOne() {
 	m := c.one(isUp)
 	voters := m.core().Replicas().Voters

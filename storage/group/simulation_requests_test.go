@@ -21,7 +21,7 @@ var simulatedKeys = [][]string{
 // requests generates the clients' requests.
 type requests struct {
 	c *cluster
-	// put counts the puts of the call that is being made.
+	// put counts the puts in the request that is being generated.
 	put int
 }
 
@@ -48,7 +48,7 @@ func (r *requests) long() *evaluate.Put {
 	return p
 }
 
-// maker returns the call that has written a value.
+// maker returns the number of the call that wrote a value.
 func maker(value []byte) int {
 	n, _, _ := bytes.Cut(value, []byte("."))
 	i, err := strconv.Atoi(string(n))
@@ -56,7 +56,7 @@ func maker(value []byte) int {
 	return i
 }
 
-// span returns the keys of one group, or of several.
+// span returns a key range within group g, or across several groups if g is negative.
 func (r *requests) span(g int) (key, end []byte) {
 	switch {
 	case g < 0 && r.oneIn(2):
@@ -112,7 +112,7 @@ func (r *requests) compare(g int) evaluate.Compare {
 	return c
 }
 
-// txn makes a transaction of one group, or, if g is negative, of several.
+// txn returns a transaction within group g, or across several groups if g is negative.
 func (r *requests) txn(g int) *evaluate.Txn {
 	of := func() int {
 		if g >= 0 {
@@ -131,7 +131,7 @@ func (r *requests) txn(g int) *evaluate.Txn {
 			key, end := r.span(k)
 			t.Success = append(t.Success, &evaluate.Range{Key: key, End: end})
 		case 1:
-			// A deleted key is not put again.
+			// Mark the key as used, so that the transaction does not also put it.
 			if key := r.key(k); !used[string(key)] {
 				used[string(key)] = true
 				t.Success = append(t.Success, &evaluate.DeleteRange{Key: key, PrevKV: true})
@@ -302,7 +302,7 @@ func branch(t *evaluate.Txn, res *evaluate.Result) []evaluate.Op {
 	return t.Failure
 }
 
-// readsOf appends the ranges that were answered.
+// readsOf appends to dst the Range requests in op that were executed.
 func readsOf(dst []*evaluate.Range, op evaluate.Op, res *evaluate.Result) []*evaluate.Range {
 	switch op := op.(type) {
 	case *evaluate.Range:
@@ -315,7 +315,7 @@ func readsOf(dst []*evaluate.Range, op evaluate.Op, res *evaluate.Result) []*eva
 	return dst
 }
 
-// leaseOf returns the lease that a request is about, 0 for none.
+// leaseOf returns the ID of the lease that a request refers to, or 0 if there is none.
 func leaseOf(op evaluate.Op) int64 {
 	switch op := op.(type) {
 	case *evaluate.Put:

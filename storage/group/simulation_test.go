@@ -24,9 +24,9 @@ var (
 
 var errGaveUp = errors.New("the client gave up")
 
-// TestSimulation runs clusters of members that share nothing but a source of random numbers, through
-// schedules of faults, and compares everything that clients, watchers and other members receive with a
-// model. A seed replays exactly.
+// TestSimulation runs simulated clusters through schedules of faults. The members share nothing but a source of random
+// numbers. The test compares everything that clients, watchers and other members receive with a model. A seed replays
+// exactly.
 func TestSimulation(t *testing.T) {
 	clusters := *simClusters
 	first := *simFirst
@@ -61,7 +61,8 @@ func TestSimulation(t *testing.T) {
 	}
 }
 
-// enough is the number of clusters after which every counted event must have occurred.
+// enough is the number of clusters that a run needs before the test requires every kind of counted event to have
+// occurred.
 const enough = 25
 
 // simulate runs one cluster through its schedules.
@@ -82,7 +83,7 @@ func simulate(t *testing.T, seed uint64) tally {
 			what := fmt.Sprintf("in step %d of schedule %d, %d steps after its begin:\n%v\n%s\ngo test ./storage/group -run TestSimulation -seed %d -schedules %d",
 				now, schedule, now-began, found, stack, seed, *simSchedules)
 			if _, ok := found.(violation); !ok {
-				// An assertion in the product failed. It may hold locks, so a clean shutdown is
+				// An assertion in the code under test failed. That code may still hold locks, so a clean shutdown is
 				// impossible.
 				fmt.Fprintln(os.Stdout, what)
 				panic(found)

@@ -25,7 +25,7 @@ type truth struct {
 	// at holds the changes by revision. revisions lists its keys in order.
 	at        map[int64]*revision
 	revisions []int64
-	// shown is the greatest revision that any client has seen, and closed the greatest that was declared
+	// shown is the greatest revision that any client has seen, and closed is the greatest revision that was declared
 	// closed.
 	shown, closed int64
 }
@@ -36,7 +36,7 @@ type groupTruth struct {
 	revisions []int64
 	// places holds the applied state at some indexes of the log.
 	places map[uint64]mvcc.Applied
-	// closed is the highest revision up to which a member has claimed to have all of the group.
+	// closed is the highest revision up to which a member has claimed to have all of the group's changes.
 	closed    int64
 	elections elections
 }
@@ -44,13 +44,13 @@ type groupTruth struct {
 // revision holds the changes of one revision.
 type revision struct {
 	main int64
-	// groups are the groups' shares.
+	// groups holds the changes that the revision made in each group.
 	groups []groupEvents
 	// judged is set once the revision is applied to the model.
 	judged bool
 }
 
-// groupEvents is one group's share of a revision.
+// groupEvents holds the changes that one revision made in one group.
 type groupEvents struct {
 	group  int
 	events []*mvccpb.Event
@@ -65,7 +65,7 @@ func newTruth(groups int, founders []uint64) truth {
 	return t
 }
 
-// last is the greatest revision that some replica has applied.
+// last returns the greatest revision that any replica has applied.
 func (t *truth) last() int64 {
 	if len(t.revisions) == 0 {
 		return mvcc.FirstRevision
@@ -149,7 +149,7 @@ func (t *truth) add(g int, main int64, p groupEvents) {
 	r.groups = append(r.groups, p)
 }
 
-// show checks that a revision may be shown.
+// show checks that a revision that is being exposed has been applied by some replica, and records it.
 func (t *truth) show(rev int64, what string) {
 	if rev > t.last() {
 		violated("%s shows revision %d, but the greatest applied revision is %d", what, rev, t.last())
@@ -183,7 +183,7 @@ func (r *revision) events() []*mvccpb.Event {
 	return events
 }
 
-// same checks that another replica applied the same share.
+// same checks that another replica applied the same changes for this revision and group.
 func (r *revision) same(p groupEvents) {
 	for _, q := range r.groups {
 		if q.group == p.group {
@@ -228,13 +228,13 @@ func (t *truth) count(from, to int64) int {
 	return after(to) - after(from)
 }
 
-// violation is a checker's finding.
+// violation describes a failed check.
 type violation string
 
-// violated ends the schedule.
+// violated reports a failed check by panicking, which ends the schedule.
 func violated(format string, args ...any) { panic(violation(fmt.Sprintf(format, args...))) }
 
-// must checks the error of a call that cannot fail.
+// must reports a violation if err is not nil.
 func must(err error) {
 	if err != nil {
 		violated("unexpected error: %v", err)

@@ -36,10 +36,9 @@ func (g *Group) snapshotSource() (index, term uint64, conf *raftpb.ConfState) {
 	return index, term, g.conf
 }
 
-// unreadable is called on the loop when raft cannot read entries of the log from index on. If the
-// entries are not applied here, the error is fatal. Otherwise raft wanted them for another member.
-// unreadable then returns raft.ErrCompacted, the only error that raft tolerates, and that member
-// gets a snapshot.
+// unreadable is called on the loop when raft cannot read the log from index on. If this replica has not applied those
+// entries yet, the error is fatal. Otherwise raft needs them only for another member. In that case unreadable returns
+// raft.ErrCompacted, the only error that raft tolerates, and that member gets a snapshot.
 func (g *Group) unreadable(index uint64, err error) error {
 	if index > g.rn.BasicStatus().Applied {
 		g.cfg.Fatal(err)
@@ -56,7 +55,7 @@ func (g *Group) StepSnapshot(in *Incoming) {
 		g.incoming = append(g.incoming, in)
 		g.step(in.Message)
 		g.handleReady()
-		// Raft has rejected the remaining snapshots as stale.
+		// Raft has rejected as stale any snapshot that is still in g.incoming.
 		for _, in := range g.incoming {
 			in.Rows.Drop()
 		}
@@ -75,7 +74,7 @@ func (g *Group) restore(m *raftpb.Message) {
 			g.incoming = append(g.incoming[:i], g.incoming[i+1:]...)
 			g.setConf(m.GetSnapshot().GetMetadata().GetConfState())
 			if g.restoring++; g.restoring > 1 {
-				g.appends = append(g.appends, m) // Keeps its place among the log writes.
+				g.appends = append(g.appends, m) // Queue it, so that it stays in order with the other log writes.
 			}
 			g.counts.restoring.Add(1)
 			g.applier.submit(task{m, in})
@@ -159,7 +158,7 @@ func (g *Group) restored(m *raftpb.Message) {
 		next := g.appends[0]
 		g.appends = g.appends[1:]
 		if next.Snapshot != nil {
-			return // This snapshot's message is written after its own restore.
+			return // The next snapshot's message is written after that snapshot is restored.
 		}
 		g.log(next)
 	}
@@ -188,8 +187,8 @@ func (g *Group) TakeLead(gone bool) {
 		switch {
 		case s.Lead == g.cfg.Replica:
 		case gone || s.Lead == raft.None:
-			// Act as after a transfer: no pre-vote, and voters do not wait for the leader lease to
-			// expire.
+			// Campaign as if leadership had been transferred. This skips the pre-vote, and voters do not wait for the
+			// leader lease to expire.
 			g.step(&raftpb.Message{
 				Type: raftpb.MsgTimeoutNow.Enum(), From: &g.cfg.Replica, To: &g.cfg.Replica, Term: s.Term,
 			})
@@ -209,13 +208,13 @@ func (g *Group) GiveLead(to uint64) {
 	})
 }
 
-// Lost notifies the group that a member is known to be down. If it was the leader, the group need
-// not wait for an election timeout. If campaign is set, this replica starts an election at once.
+// Lost notifies the group that a member is known to be down. If that member was the leader, the group need not wait for
+// an election timeout. If campaign is set, this replica starts an election at once.
 func (g *Group) Lost(member uint64, campaign bool) {
 	g.post(func() {
-		g.rn.ReportUnreachable(member) // A leader then sends it one message at a time.
+		g.rn.ReportUnreachable(member) // A leader then sends the member only one message at a time.
 		if g.rn.BasicStatus().LeadTransferee == member {
-			g.rn.TransferLeader(g.cfg.Replica) // This ends the transfer, during which raft drops proposals.
+			g.rn.TransferLeader(g.cfg.Replica) // Abort the transfer, because raft drops proposals during it.
 		}
 		if s := g.rn.BasicStatus(); s.Lead != member && s.Lead != raft.None {
 			return
@@ -233,10 +232,10 @@ func (g *Group) Lost(member uint64, campaign bool) {
 
 // Progress is a leader's view of another replica.
 type Progress struct {
-	// Leads is false if this replica does not lead. The other fields are then meaningless.
+	// Leads is false if the local replica is not the leader. The other fields are then meaningless.
 	Leads bool
-	// Match is the last entry that the other replica is known to have, and Last the last local
-	// entry.
+	// Match is the index of the last entry that the other replica is known to have. Last is the index of the last entry
+	// in the local log.
 	Match, Last uint64
 	// Active is set if the other replica has answered within an election timeout.
 	Active bool

@@ -25,8 +25,7 @@ func (n *node) truncate() {
 	require.NoError(n.c.t, n.log.Truncate(durable.Index))
 }
 
-// snapshot lets the leader find out that a replica lags behind its log, and
-// returns the snapshot that it sends.
+// snapshot ticks the leader until it notices that the lagging replica needs a snapshot, and returns that snapshot.
 func (c *cluster) snapshot(leader, lags *node) packet {
 	for range 100 {
 		leader.tick()
@@ -190,8 +189,8 @@ func TestSnapshotAnswers(t *testing.T) {
 	c.judge()
 }
 
-// TestSnapshotEndsAnEpoch: a sequencer that learns from a snapshot that it is deposed credits nothing in the snapshot
-// to its epoch.
+// TestSnapshotEndsAnEpoch: a sequencer that learns from a snapshot that it is deposed does not treat any change in the
+// snapshot as its own.
 func TestSnapshotEndsAnEpoch(t *testing.T) {
 	c, a, b := remote(t)
 	defer c.end()
@@ -264,7 +263,7 @@ func TestAppendsAmongSnapshots(t *testing.T) {
 		c.calm(c.nodes[0], c.nodes[1])
 		p.succeeded(t)
 	}
-	// The leader's message after it has learned that the snapshot at index has arrived.
+	// step delivers the append that the leader would send after it learns that the snapshot at index has arrived.
 	step := func(index uint64) {
 		before, err := leader.log.Term(index)
 		require.NoError(t, err)
@@ -322,7 +321,8 @@ func TestAppendsAmongSnapshots(t *testing.T) {
 	c.judge()
 }
 
-// applyAll applies a replica's queue while its loop runs concurrently, which a configuration change requires.
+// applyAll applies a replica's queued tasks, and runs its loop concurrently, because a configuration change waits for
+// the loop.
 func (n *node) applyAll() {
 	for len(n.group.applier.queue) > 0 {
 		work := n.group.applier.queue[0]
@@ -407,7 +407,7 @@ func TestConfChangeBehindSnapshot(t *testing.T) {
 	lags.take(c.snapshot(leader, lags))
 	lags.turn()
 	require.Equal(t, 1, lags.group.restoring)
-	// Apply only the change, which leaves the state of a crash at this point.
+	// Apply only the configuration change, not the snapshot. A crash at this point would leave the same state.
 	tasks := lags.group.applier.queue
 	last := len(tasks) - 1
 	require.NotNil(t, tasks[last].snapshot)

@@ -20,9 +20,9 @@ var ErrNoReplica = errors.New("group: no replica")
 // always takes effect.
 var forcedGuard = confGuard{epoch: ^uint64(0)}
 
-// Others returns the other members that may have a replica, according to the state in store and the
-// log after it. It returns ErrNoReplica if member itself has no replica. It must be called before
-// the group is opened.
+// Others returns the other members that may have a replica, according to the state in store and the log entries that
+// are not applied yet. It returns ErrNoReplica if member itself has no replica. It must be called before the group is
+// opened.
 func (l *Log) Others(member uint64, store *mvcc.Store) ([]uint64, error) {
 	if err := l.finishRestore(store); err != nil {
 		return nil, err
@@ -38,16 +38,16 @@ func (l *Log) Others(member uint64, store *mvcc.Store) ([]uint64, error) {
 	return slices.Sorted(maps.Keys(replicas)), nil
 }
 
-// MakeSole durably makes member the only replica of the group, by appending the removal of others
-// (see Others). All entries in the log count as committed, because only the other members could
-// tell which entries were committed.
+// MakeSole durably makes member the only replica of the group. It appends configuration changes that remove the members
+// in others (see Others). All entries in the log count as committed, because only the other members could tell which
+// entries were committed.
 //
-// The others must never run again. MakeSole must be called before the group is opened.
+// The removed members must never run again. MakeSole must be called before the group is opened.
 func (l *Log) MakeSole(member uint64, others []uint64) error {
 	l.mu.Lock()
 	last, term := l.last, l.hard.GetTerm()+1
 	l.mu.Unlock()
-	// A learner must become a voter before the last of the others is removed.
+	// If member is a learner, it must become a voter before the last other voter is removed.
 	changes := []*raftpb.ConfChange{{Type: raftpb.ConfChangeAddNode.Enum(), NodeId: &member}}
 	for _, id := range others {
 		changes = append(changes, &raftpb.ConfChange{Type: raftpb.ConfChangeRemoveNode.Enum(), NodeId: &id})

@@ -2,7 +2,7 @@ package group
 
 import "github.com/pebbledash/pebbledash/pkg/tracing"
 
-// mark records a step of the traced requests.
+// mark records step s in the trace of each request that is traced.
 func mark(ps []*Proposal, s tracing.Step) {
 	for _, p := range ps {
 		p.trace.Mark(s)
@@ -19,9 +19,9 @@ func (g *Group) noteTraced(ps []*Proposal) {
 	}
 }
 
-// logged is called when an append of entries is durable. A leader appends its own entries one batch
-// at a time, so the append contains all proposed requests. Entries that were forwarded to another
-// leader are not marked.
+// logged marks the traces in g.unlogged as logged. It is called when an append of entries is durable. A leader appends
+// its own entries one batch at a time, so the append contains all proposed requests. Requests whose entries were
+// forwarded to another leader are not marked.
 func (g *Group) logged() {
 	if len(g.unlogged) == 0 || g.appending > 0 {
 		return

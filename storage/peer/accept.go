@@ -86,8 +86,8 @@ func (t *Transport) newServer() *grpc.Server {
 	return s
 }
 
-// serverCredentials implements gRPC's TransportCredentials. It completes TLS handshakes, and lets handlers
-// find the connection under a stream.
+// serverCredentials implements gRPC's TransportCredentials. It completes TLS handshakes, and lets handlers find the
+// underlying connection of a stream.
 type serverCredentials struct{ t *Transport }
 
 var _ credentials.TransportCredentials = (*serverCredentials)(nil)
@@ -132,13 +132,13 @@ func (*serverCredentials) ClientHandshake(context.Context, string, net.Conn) (ne
 // Info implements credentials.TransportCredentials.
 func (*serverCredentials) Info() credentials.ProtocolInfo { return credentials.ProtocolInfo{} }
 
-// Clone returns the serverCredentials itself.
+// Clone returns its receiver.
 func (d *serverCredentials) Clone() credentials.TransportCredentials { return d }
 
 // OverrideServerName does nothing. It applies only to clients.
 func (*serverCredentials) OverrideServerName(string) error { return nil }
 
-// rawConn returns the connection under a stream.
+// rawConn returns the underlying connection of the stream whose context is ctx.
 func rawConn(ctx context.Context) net.Conn {
 	p, ok := grpcpeer.FromContext(ctx)
 	if !ok {
@@ -197,13 +197,13 @@ func (t *Transport) admit(s stream, raw net.Conn) (h hello, ok bool, err error) 
 // inbound is a connection that another member has dialed, or has asked this one to dial.
 type inbound struct {
 	session
-	// ctx ends with the connection.
+	// ctx is canceled when the connection closes.
 	ctx context.Context
 	// callsBack is set if the member supports callbacks.
 	callsBack bool
 	// finished is closed when the connection delivers no more input.
 	finished chan struct{}
-	// came collects the calls of the frame being read. The reader owns it.
+	// came collects the calls in the frame that is being read. Only the reader goroutine uses it.
 	came []*Incoming
 
 	// mu guards the fields below. No other lock is taken while it is held.
@@ -211,11 +211,11 @@ type inbound struct {
 	// open holds the calls being handled, and bytes is the size of their payloads.
 	open  map[uint64]*Incoming
 	bytes int
-	// count is the number of calls whose answers the writer has not taken yet.
+	// count is the number of calls that are being handled, or whose answers are still queued for the writer.
 	count int
 }
 
-// talk serves a connection of another member.
+// talk serves a Talk stream from another member.
 func (t *Transport) talk(st stream, raw net.Conn) error {
 	h, ok, err := t.admit(st, raw)
 	if !ok {
@@ -235,7 +235,7 @@ func (t *Transport) talk(st stream, raw net.Conn) error {
 				_ = raw.Close()
 				cancel()
 			},
-			// This exceeds the number of calls that a member can have outstanding, including refused ones.
+			// The outbox has room for more answers than a member can have outstanding calls, including refused calls.
 			out:      newOutbox(2<<slotBits, t.cfg.MaxCallBytes, t.cfg.LazyDelay, t.clock),
 			sent:     t.metrics.sentBytes.WithLabelValues(id),
 			received: t.metrics.receivedBytes.WithLabelValues(id),
@@ -265,8 +265,8 @@ func (t *Transport) talk(st stream, raw net.Conn) error {
 	return err
 }
 
-// enter registers in as its member's connection, and waits for the previous one to end. It returns
-// false if the Transport is closed.
+// enter registers its argument as the current connection from its member, and waits for the previous connection to end.
+// It returns false if the Transport is closed.
 func (t *Transport) enter(in *inbound) bool {
 	t.mu.Lock()
 	old := t.accepted[in.member]
@@ -382,7 +382,7 @@ func (s *inbound) answer(answers []record) {
 	queued, _ := s.out.pushAll(answers)
 	for i, r := range answers[queued:] {
 		if i > 0 && s.out.push(r, false) == nil {
-			continue // The first answer did not fit, but this shorter one did.
+			continue // An earlier answer did not fit in the queue, but this one does.
 		}
 		if r.kind == recordFailure {
 			s.cut() // The caller gets ErrUnknown.
@@ -413,7 +413,7 @@ func (s *inbound) repliesTaken(batch []record) {
 	}
 }
 
-// limitedListener closes connections over the limit.
+// limitedListener closes connections that exceed Config.MaxConnections.
 type limitedListener struct {
 	net.Listener
 	entrance *entrance.Entrance

@@ -12,9 +12,8 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
-// Ask makes an anonymous call to the member at one of the URLs. The member's Handler sees 0 as the
-// sender. It tries the URLs in order until one accepts the call. The errors are those of
-// Transport.Call.
+// Ask makes an anonymous call to the member at one of the URLs. The member's Handler sees 0 as the sender. Ask tries
+// the URLs in order until one accepts the call. It returns the same errors as Transport.Call.
 func Ask(ctx context.Context, urls []string, origin Origin, method byte, payload []byte) ([]byte, error) {
 	d := dialer{origin: origin, timeout: defaultDialTimeout, clock: clock.Real{}, buffers: new(bufferpool.Pool)}
 	if len(payload) > MaxPayloadBytes {
@@ -52,7 +51,7 @@ func (d *dialer) ask(ctx context.Context, url string, method byte, payload []byt
 	return answer(m.take())
 }
 
-// reach connects a link, within the dial timeout.
+// reach waits until the link is connected, for at most the dial timeout.
 func (d *dialer) reach(ctx context.Context, l *link) error {
 	bounded, cancel := context.WithCancel(ctx)
 	defer cancel()

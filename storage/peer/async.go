@@ -11,7 +11,7 @@ import (
 // can receive the answers of one frame as a batch (CallAsync), and the other side can handle and
 // answer calls in batches (Config.HandleBatch, Answers). On the wire they are ordinary calls.
 
-// AsyncCall is a call whose caller does not wait.
+// AsyncCall is a call whose caller does not block until the answer arrives.
 type AsyncCall struct {
 	// Caller is arbitrary data for the caller's use.
 	Caller any
@@ -21,7 +21,7 @@ type AsyncCall struct {
 
 	pending pendingCall
 	id      uint64
-	// via is the connection on which id is valid.
+	// via is the connection that carries the call. id is valid only on that connection.
 	via atomic.Pointer[outbound]
 }
 
@@ -61,7 +61,7 @@ func (t *Transport) CallAsync(to uint64, calls []*AsyncCall) {
 	if len(records) > 0 {
 		queued, err := s.out.pushAll(records)
 		for _, r := range records[queued:] {
-			// If the call is gone, the loss of the connection has already failed it.
+			// If the call is no longer in the table, it was already failed when the connection broke.
 			if c := s.calls.remove(r.id); c != nil {
 				fail(c.later, notSent(err))
 			}
@@ -70,8 +70,8 @@ func (t *Transport) CallAsync(to uint64, calls []*AsyncCall) {
 	t.answered(failed)
 }
 
-// GiveUp cancels a call. If it is not answered yet, the other side is notified, and Config.Answered
-// does not receive it.
+// GiveUp cancels a call. If the call is not answered yet, the other side is notified, and Config.Answered does not
+// receive the call.
 func (c *AsyncCall) GiveUp() {
 	s := c.via.Load()
 	if s == nil || s.calls.remove(c.id) == nil {
@@ -161,8 +161,8 @@ func (x *callContext) Err() error {
 // Done implements context.Context.
 func (x *callContext) Done() <-chan struct{} { return x.make().Done() }
 
-// make returns a standard context that ends with this one. Contexts derived from it need no
-// goroutine.
+// make returns a standard library context that is canceled together with x. Unlike deriving a context from x, deriving
+// one from the result starts no goroutine.
 func (x *callContext) make() context.Context {
 	x.mu.Lock()
 	defer x.mu.Unlock()

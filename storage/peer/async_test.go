@@ -124,7 +124,7 @@ func TestCallsThatAreNotSent(t *testing.T) {
 	}
 }
 
-// passOn makes a member send its incoming calls to the channel instead of answering them.
+// passOn returns an option that makes a member send its incoming calls to the channel came instead of answering them.
 func passOn(came chan<- *peer.Incoming) func(*peer.Config) {
 	return func(c *peer.Config) {
 		c.HandleBatch = func(_ uint64, calls []*peer.Incoming) {
@@ -155,7 +155,7 @@ func TestLaterCallersGiveUp(t *testing.T) {
 	calls[2].GiveUp()
 	receive(t, incoming[2].Context().Done())
 	require.ErrorIs(t, incoming[2].Context().Err(), context.Canceled)
-	receive(t, incoming[1].Context().Done()) // Done is first called after the cancellation.
+	receive(t, incoming[1].Context().Done()) // This is the first call of Done, and it comes after the cancellation.
 	var all peer.Answers
 	for _, call := range incoming {
 		all.Add(call, call.Payload(), nil)

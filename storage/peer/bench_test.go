@@ -75,7 +75,7 @@ func BenchmarkCallAlone(b *testing.B) {
 	b.ReportMetric((cpu(b)-before)/float64(b.N), "cpu-ns/op")
 }
 
-// BenchmarkSend has one sender of small raft messages, which waits when the queue is half full.
+// BenchmarkSend measures one goroutine that sends small raft messages. The goroutine waits when the queue is half full.
 func BenchmarkSend(b *testing.B) {
 	var got atomic.Int64
 	progress := make(chan struct{}, 1)

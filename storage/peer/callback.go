@@ -39,8 +39,8 @@ func (c *callback) close() {
 // watch does nothing, because gRPC's keepalive watches accepted connections.
 func (*callback) watch(context.Context, *Config, func(time.Duration)) {}
 
-// askForCallback asks the member to call back, and returns a stream for method on which the greeting is complete. It
-// waits at most DialTimeout. The stream ends with ctx.
+// askForCallback asks the member to call back, and returns a stream for the given method. Greetings have already been
+// exchanged on the stream. askForCallback waits at most DialTimeout. The stream ends when ctx ends.
 func (p *peer) askForCallback(ctx context.Context, method string) (*callback, error) {
 	in := p.t.inbound(p.id)
 	if in == nil || !in.callsBack || in.out.push(record{kind: recordCallBack}, false) != nil {
@@ -116,13 +116,13 @@ type calledBack struct {
 	member uint64
 }
 
-// evadesListeners reports whether a callback to rawURL would bypass the TLS that all listeners require.
+// evadesListeners reports whether a callback to rawURL would be unencrypted although all listeners require TLS.
 func (t *Transport) evadesListeners(rawURL string) bool {
 	u, err := url.Parse(rawURL)
 	return t.cfg.TLSOnly && (err != nil || !isSecure(u))
 }
 
-// serveCallback dials the member, and serves the method that it names.
+// serveCallback dials the member, and serves the gRPC method that the member requests.
 func (p *peer) serveCallback() error {
 	l, st, err := p.dial(p.ctx, slices.DeleteFunc(slices.Clone(p.routes()), p.t.evadesListeners), callBackMethod)
 	if err != nil {

@@ -8,21 +8,21 @@ import (
 
 // pendingCall is the caller's side of a call.
 type pendingCall struct {
-	// done has a buffer of one, and is signaled when reply and err are set. An asynchronous call
-	// sets later instead of done.
+	// done is signaled when reply and err are set. It has a buffer of one. An asynchronous call has later set instead
+	// of done.
 	done  chan struct{}
 	later *AsyncCall
 	reply []byte
 	err   error
-	// method is set before the call enters the table.
+	// method is set before the call is added to the callTable.
 	method byte
 
-	// sent is set once the writer has taken the call, and withdrawn if the writer must skip it. The
-	// outbox's lock guards both.
+	// sent is set once the writer has taken the call from the queue. withdrawn is set if the writer must skip the call.
+	// The outbox's lock guards both.
 	sent, withdrawn bool
 }
 
-// finish wakes the caller of a synchronous call, or appends an asynchronous call to later.
+// finish wakes the caller if the call is synchronous. If it is asynchronous, finish appends it to later.
 func (c *pendingCall) finish(later []*AsyncCall) []*AsyncCall {
 	if c.later != nil {
 		return append(later, c.later)
@@ -31,8 +31,8 @@ func (c *pendingCall) finish(later []*AsyncCall) []*AsyncCall {
 	return later
 }
 
-// callTable assigns IDs to the calls of a connection. An ID combines a slot with its use count, so
-// that a late reply matches no call.
+// callTable assigns IDs to the calls of a connection. An ID combines a slot number with the number of times that the
+// slot was used, so that a late reply matches no newer call.
 type callTable struct {
 	// max limits the concurrent calls. It is at most 1 << slotBits.
 	max int
@@ -74,8 +74,8 @@ func (t *callTable) add(c *pendingCall) (uint64, error) {
 	return s.uses<<slotBits | uint64(slot), nil
 }
 
-// remove removes and returns the call with the ID, or nil if it is gone. The caller must then
-// finish the call.
+// remove removes and returns the call with the given ID, or returns nil if there is none. The caller must then finish
+// the call.
 func (t *callTable) remove(id uint64) *pendingCall {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -166,7 +166,7 @@ func (s *outbound) call(ctx context.Context, method byte, payload []byte) ([]byt
 	}
 	if err := s.out.push(record{kind: recordCall, method: method, id: id, payload: payload, call: c}, false); err != nil {
 		if s.calls.remove(id) == nil {
-			<-c.done // The loss of the connection fails the call.
+			<-c.done // The connection has broken, and the call is being failed.
 		}
 		s.t.calls.put(c)
 		return nil, notSent(err)

@@ -183,7 +183,7 @@ func TestManyBusyAnswersAtOnce(t *testing.T) {
 	}
 }
 
-// TestTooManyBytesOfReplies blocks the return path.
+// TestTooManyBytesOfReplies blocks the traffic back to the caller, so that the queue of replies overflows.
 func TestTooManyBytesOfReplies(t *testing.T) {
 	reply := make([]byte, 5<<20)
 	handled := make(chan struct{}, 100)
@@ -300,7 +300,7 @@ func TestAsk(t *testing.T) {
 	require.ErrorIs(t, err, context.Canceled)
 }
 
-// TestAskOfABusyMember checks that the next member is asked.
+// TestAskOfABusyMember checks that Ask tries the next URL if a member is busy.
 func TestAskOfABusyMember(t *testing.T) {
 	w := newWaiting()
 	b := start(t, 2, &handler{call: w.call}, func(c *peer.Config) { c.MaxAsks = 1 })

@@ -17,9 +17,9 @@ import (
 	"github.com/pebbledash/pebbledash/storage/peer"
 )
 
-// TestCutAnywhere breaks the connection repeatedly, after random numbers of bytes, under messages
-// and calls. Messages may be lost but not duplicated or reordered. A call is handled at most once:
-// exactly once if it was answered, and never if it was reported as not sent.
+// TestCutAnywhere sends messages and calls, and keeps breaking the connection after random numbers of bytes. Messages
+// may be lost but not duplicated or reordered. A call is handled at most once: exactly once if it was answered, and
+// never if it was reported as not sent.
 func TestCutAnywhere(t *testing.T) {
 	for seed := range uint64(4) {
 		t.Run(fmt.Sprintf("seed=%d", seed), func(t *testing.T) { cutAnywhere(t, rand.New(rand.NewPCG(seed, 0))) })
@@ -79,7 +79,7 @@ func cutAnywhere(t *testing.T, rng *rand.Rand) {
 	}
 	close(stop)
 	load.Wait()
-	// Handlers of the old connection have ended once this connection has been replaced.
+	// Force a new connection. Once a call succeeds on it, the previous connection delivers nothing more.
 	p.cut()
 	a.await(t, "connected 2")
 	_, err := a.Call(t.Context(), 2, 1, numbered(1<<60, 0))

@@ -24,8 +24,8 @@ import (
 )
 
 const (
-	// streamWindow and connWindow are the flow control windows, which limit what the other side can
-	// make us buffer. They are static, so gRPC sends no pings to size them.
+	// streamWindow and connWindow are the flow control windows, which limit how much data the other side can make us
+	// buffer. They are static, so gRPC sends no pings to size them.
 	streamWindow = 2 << 20
 	connWindow   = 4 << 20
 	// ioBuffer is the size of gRPC's read and write buffers.
@@ -58,12 +58,12 @@ type dialer struct {
 	buffers *bufferpool.Pool
 }
 
-// line is the connection under an outbound stream. It is a link or a callback.
+// line is the underlying connection of an outbound stream. *link and *callback implement it.
 type line interface {
 	// cut ends the stream at once. close also releases the line.
 	cut()
 	close()
-	// watch cuts the line if the other side is silent. It returns when ctx ends, or earlier.
+	// watch cuts the line if the other side stops responding. It returns when ctx ends, at the latest.
 	watch(ctx context.Context, cfg *Config, answered func(roundTrip time.Duration))
 }
 
@@ -76,7 +76,7 @@ type link struct {
 	conn atomic.Pointer[meter]
 	// refused is set if nothing listens at the address.
 	refused atomic.Bool
-	// failed is the error of the TLS handshake.
+	// failed holds the error if the TLS handshake has failed.
 	failed atomic.Pointer[error]
 }
 
@@ -153,7 +153,8 @@ func (d *dialer) open(rawURL string) (*link, error) {
 		return t, nil
 	}
 	l.cc, err = grpc.NewClient("passthrough:///"+cmp.Or(u.Host, "localhost"),
-		// connect handles TLS, because gRPC's credentials would require ALPN from the server.
+		// The connect function performs the TLS handshake, because gRPC's TLS credentials would require ALPN from the
+		// server.
 		grpc.WithTransportCredentials(insecure.NewCredentials()),
 		grpc.WithContextDialer(connect),
 		grpc.WithNoProxy(),
@@ -180,8 +181,8 @@ func (d *dialer) open(rawURL string) (*link, error) {
 	return l, nil
 }
 
-// cut ends the stream and closes the raw connection. Closing TLS or gRPC would wait for unwritten
-// data.
+// cut ends the stream and closes the raw connection. Closing the TLS or gRPC connection instead would block on
+// unwritten data.
 func (l *link) cut() {
 	l.cancel()
 	if c := l.conn.Load(); c != nil {
@@ -239,8 +240,8 @@ type unreachableError struct{ error }
 
 func (e *unreachableError) Unwrap() error { return e.error }
 
-// watch pings the other side, and cuts the connection after several pings without any input. Any
-// input counts as a sign of life, because a long message may delay the answer to a ping.
+// watch pings the other side, and cuts the connection if nothing is received for several ping intervals. Any input
+// counts as a sign of life, because a long message may delay the answer to a ping.
 func (l *link) watch(ctx context.Context, cfg *Config, answered func(time.Duration)) {
 	c := cfg.Clock
 	ticker := c.NewTicker(cfg.PingInterval)

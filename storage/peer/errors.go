@@ -35,8 +35,7 @@ type RemoteError struct {
 
 func (e *RemoteError) Error() string { return fmt.Sprintf("%s (code %d)", e.Message, e.Code) }
 
-// Classes of failures, and reasons why a connection is refused. They are part of the
-// protocol, and should not be changed.
+// The classes of failed calls and refused connections. They are part of the protocol, and should not be changed.
 const (
 	classNone    = 0
 	classRemote  = 1
@@ -92,7 +91,7 @@ func (f failure) err() error {
 	}
 }
 
-// record returns f as the answer to a call.
+// record returns the record that answers the call id with the failure f.
 func (f failure) record(id uint64) record {
 	return record{kind: recordFailure, id: id, method: f.class, code: f.code, payload: []byte(f.message)}
 }
@@ -102,7 +101,7 @@ func (f failure) append(b []byte) []byte {
 	return append(append(b, f.class, f.code), f.message...)
 }
 
-// answer returns the payload of an answer, or its error.
+// answer decodes an answer, and returns the payload or the error that it contains.
 func answer(b []byte) ([]byte, error) {
 	if len(b) > 0 && b[0] == classNone {
 		return b[1:], nil

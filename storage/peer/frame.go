@@ -50,7 +50,7 @@ type record struct {
 	// id is the ID of a call, or the group of a raft message.
 	id      uint64
 	payload []byte
-	// call is the caller's side of a call, while it is queued.
+	// call points to the caller's state while a call record is queued.
 	call *pendingCall
 }
 
@@ -126,22 +126,23 @@ func encode(records []record, pool *bufferpool.Pool) mem.BufferSlice {
 // decoder reads the records of a received frame. It stops at the first error.
 type decoder struct {
 	rest mem.BufferSlice
-	// cur is the unread part of the buffer before rest. left counts the unread bytes of the frame.
+	// cur is the unread part of the current buffer, and rest holds the following buffers. left counts the unread bytes
+	// of the frame.
 	cur  []byte
 	left int
-	// block is memory for the next small payloads.
+	// block is the unused part of the allocation that small payloads share.
 	block []byte
 	err   error
 }
 
-// Payloads up to smallBytes are allocated from blocks of blockBytes. A retained payload pins its
-// block.
+// Payloads up to smallBytes are allocated from blocks of blockBytes. A payload that is still referenced keeps its whole
+// block in memory.
 const (
 	blockBytes = 8 << 10
 	smallBytes = 1 << 10
 )
 
-// begin begins a frame, which must not be freed before the last call of next.
+// begin starts decoding the frame m. m must not be freed before the last call of next.
 func (d *decoder) begin(m *message) {
 	d.rest, d.cur, d.left, d.err = m.buffers, nil, m.buffers.Len(), nil
 }

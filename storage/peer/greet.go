@@ -13,7 +13,8 @@ const (
 	callbackVersion = 2
 )
 
-// wrongClusterRemedy is logged by both sides, because neither knows which has the wrong flags.
+// wrongClusterRemedy is the advice that is logged when cluster IDs differ. Both sides log it, because neither knows
+// which of them has the wrong flags.
 const wrongClusterRemedy = "if either member is new and has never served clients, stop it, correct its --initial-cluster, " +
 	"--initial-cluster-token and --initial-cluster-state, and delete its data directory, which keeps the flags of the first start"
 
@@ -21,7 +22,7 @@ const wrongClusterRemedy = "if either member is new and has never served clients
 type hello struct {
 	newest, oldest    byte
 	cluster, from, to uint64
-	// firstState is Config.FirstState. If it is not empty, it comes last, after two bytes of length.
+	// firstState is Config.FirstState. If it is not empty, it is encoded last, with a two-byte length prefix.
 	firstState string
 }
 

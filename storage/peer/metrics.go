@@ -11,7 +11,7 @@ import (
 // formatID formats an ID as etcd does in labels and logs.
 func formatID(id uint64) string { return strconv.FormatUint(id, 16) }
 
-// metrics holds etcd's peer metrics, under etcd's names, and our own.
+// metrics holds the peer metrics that etcd also exports, with the same names, and some additional metrics.
 type metrics struct {
 	local string
 
@@ -49,7 +49,7 @@ func newMetrics(reg prometheus.Registerer, t *Transport) *metrics {
 			Namespace: "etcd", Subsystem: "network", Name: name, Help: help, Buckets: buckets,
 		}, []string{label})
 	}
-	// The buckets are etcd's.
+	// Use the same buckets as etcd.
 	snapshotBuckets := prometheus.ExponentialBuckets(0.1, 2, 10)
 	m := &metrics{
 		local:         formatID(t.cfg.MemberID),

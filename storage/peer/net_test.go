@@ -140,7 +140,7 @@ func connect(tb testing.TB, a, b *node) {
 	a.expect(tb, "connected %d", b.id)
 }
 
-// expect waits for the next event and compares it.
+// expect waits for the next event and checks that it has the given text.
 func (n *node) expect(tb testing.TB, format string, args ...any) {
 	tb.Helper()
 	require.Equal(tb, fmt.Sprintf(format, args...), receive(tb, n.h.events))
@@ -171,8 +171,8 @@ func eventually(tb testing.TB, ok func() bool) {
 	}
 }
 
-// yield lets other goroutines run between two polls. With Gosched alone, a scheduler with one processor
-// would never poll the network.
+// yield lets other goroutines run between two polls. It sleeps, because with only Gosched a scheduler with one
+// processor would never poll the network.
 func yield() { <-clock.Real{}.After(200 * time.Microsecond) }
 
 // gathered returns the sum of a metric's values.
@@ -191,7 +191,7 @@ func (n *node) gathered(tb testing.TB, name string) float64 {
 	return sum
 }
 
-// proxy stands between two members. It can cut the connections, hold their data, and refuse new ones.
+// proxy forwards connections between two members. It can cut them, delay their data, and refuse new connections.
 type proxy struct {
 	l   net.Listener
 	to  string
@@ -199,8 +199,8 @@ type proxy struct {
 
 	mu    sync.Mutex
 	conns map[net.Conn]struct{}
-	// heldThere is closed while traffic from the dialing side flows, and heldBack while traffic to
-	// the dialing side flows.
+	// heldThere is closed while data may flow from the dialing side. heldBack is closed while data may flow to the
+	// dialing side.
 	heldThere, heldBack chan struct{}
 	// cutAfter cuts all connections after this many bytes from the dialing side; 0 disables it.
 	cutAfter int64
@@ -285,7 +285,7 @@ func (p *proxy) copy(to, from net.Conn, there bool) {
 			p.cut()
 			return
 		}
-		<-held // A close is held back too.
+		<-held // Delay the close of the connection too.
 		if err != nil {
 			return
 		}
@@ -327,7 +327,7 @@ func (p *proxy) hold(on bool) {
 	setHeld(&p.heldBack, on)
 }
 
-// holdBack is like hold, for the data to the dialing side.
+// holdBack is like hold, but affects only the data that flows to the dialing side.
 func (p *proxy) holdBack(on bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -347,7 +347,7 @@ func setHeld(held *chan struct{}, on bool) {
 	}
 }
 
-// pair makes a connected pair.
+// pair starts two members, and connects the first to the second.
 func pair(tb testing.TB, a, b *handler, change ...func(*peer.Config)) (from, to *node) {
 	tb.Helper()
 	from, to = start(tb, 1, a, change...), start(tb, 2, b, change...)

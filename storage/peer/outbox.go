@@ -8,11 +8,11 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
-// outbox is the queue of one stream's writer. It holds records in order, and the newest notice with
-// its position among them.
+// outbox queues the records that one stream's writer will send, in order. It also holds the newest notice, and
+// remembers its position among the records.
 type outbox struct {
-	// The limits do not apply to the first record in the queue or to cancels, and maxBytes does not
-	// apply to failures. These records are few and small.
+	// maxMessages and maxBytes limit the queue. An empty queue accepts any record. Cancels are exempt from both limits,
+	// and failures are exempt from maxBytes, because these records are few and small.
 	maxMessages, maxBytes int
 	lazyDelay             time.Duration
 	// timer fires when lazy records have waited for lazyDelay. Only the writer receives from it.
@@ -20,7 +20,7 @@ type outbox struct {
 	// wake wakes the idle writer. It has a buffer of one.
 	wake chan struct{}
 
-	// bytes and messages measure the queue. They are written under mu.
+	// bytes and messages are the size and the number of the queued records. They are written under mu.
 	bytes, messages atomic.Int64
 
 	// mu guards the fields below, and the sent and withdrawn flags of the queued calls. Only a
@@ -29,11 +29,11 @@ type outbox struct {
 	// queue[head:] holds the queued records.
 	queue []record
 	head  int
-	// pushed and taken count all records that have entered and left the queue.
+	// pushed counts all records that were ever added to the queue, and taken counts all that were removed.
 	pushed, taken uint64
-	// first is the next notice to send. A newer notice normally replaces it. But once a frame has
-	// been sent without first, passedOver is set, first keeps its position, and newer notices
-	// replace second. Otherwise a steady stream of notices could postpone all of them forever.
+	// first is the next notice to send. A newer notice normally replaces it. But if a frame is sent while first is not
+	// yet due, passedOver is set. From then on first keeps its position, and newer notices are stored in second.
+	// Otherwise a steady stream of notices could postpone all of them forever.
 	first, second notice
 	passedOver    bool
 	// urgent is set if something must be sent without delay. armed is set while timer runs for lazy
@@ -42,7 +42,7 @@ type outbox struct {
 	idle, closed  bool
 }
 
-// notice is an unsent notice. It is due once outbox.taken reaches after.
+// notice is an unsent notice. It may be sent once outbox.taken >= after.
 type notice struct {
 	payload []byte
 	after   uint64
@@ -119,8 +119,8 @@ func (o *outbox) hasRoomLocked(r *record, size int64) bool {
 	return n < int64(o.maxMessages) && (r.kind == recordFailure || o.bytes.Load()+size <= int64(o.maxBytes))
 }
 
-// pushLocked queues r. If more than half of a full array is consumed, it compacts the array instead
-// of growing it.
+// pushLocked queues r. If the array is full but more than half of its records have been taken, it compacts the array
+// instead of growing it.
 func (o *outbox) pushLocked(r record, size int64) {
 	if len(o.queue) == cap(o.queue) && o.head > len(o.queue)/2 {
 		n := copy(o.queue, o.queue[o.head:])
@@ -146,7 +146,7 @@ func (o *outbox) unlockAndWake() {
 	}
 }
 
-// notify queues a notice after all queued records. It replaces an unsent one.
+// notify queues a notice after all queued records. The notice replaces any earlier notice that is still unsent.
 func (o *outbox) notify(payload []byte) error {
 	o.mu.Lock()
 	if o.closed {
@@ -163,7 +163,7 @@ func (o *outbox) notify(payload []byte) error {
 	return nil
 }
 
-// withdraw removes an abandoned call, and reports whether it was still queued.
+// withdraw makes the writer skip a call, unless the writer has already taken it. It reports whether it succeeded.
 func (o *outbox) withdraw(c *pendingCall) bool {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -174,8 +174,7 @@ func (o *outbox) withdraw(c *pendingCall) bool {
 	return true
 }
 
-// wait blocks until there is something to take, and returns false when the outbox
-// is closed.
+// wait blocks until there are records to send. It returns false if the outbox is closed.
 func (o *outbox) wait() bool {
 	for {
 		o.mu.Lock()
@@ -200,7 +199,7 @@ func (o *outbox) wait() bool {
 	}
 }
 
-// take appends the records of the next frame to batch. There may be none.
+// take appends the records of the next frame to batch. It may append nothing.
 func (o *outbox) take(batch []record) []record {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -258,8 +257,8 @@ func (o *outbox) takeNoticeLocked() ([]byte, bool) {
 	}
 }
 
-// close stops the writer. It returns how many raft messages are lost, and the newest notice that
-// was not sent.
+// close stops the writer. It returns the number of raft messages that were still queued, and the newest notice that was
+// not sent.
 func (o *outbox) close() (lost int, unsent notice) {
 	o.mu.Lock()
 	if o.closed {

@@ -208,7 +208,7 @@ func TestLazyRecordsWait(t *testing.T) {
 	require.NoError(t, o.push(raftRecord("d"), false))
 	require.Equal(t, "c, d", <-woken)
 
-	// The message that started the timer has been sent. The next lazy message waits the full time.
+	// The message that started the timer has been sent, so the next lazy message must wait for a full delay.
 	idle()
 	c.Advance(time.Millisecond / 2)
 	require.NoError(t, o.push(raftRecord("e"), true))
@@ -254,8 +254,8 @@ func TestCallTable(t *testing.T) {
 	require.ErrorIs(t, err, errClosed)
 }
 
-// TestAnswersThatFindNoRoom checks that each answer that fits in the queue is sent. The other callers get ErrUnknown,
-// and the connection stays open.
+// TestAnswersThatFindNoRoom checks that each answer that fits in the queue is sent. Callers whose answers do not fit
+// get ErrUnknown, and the connection stays open.
 func TestAnswersThatFindNoRoom(t *testing.T) {
 	o := newOutbox(100, 1000, time.Millisecond, clock.NewManual(time.Unix(0, 0)))
 	s := &inbound{session: session{out: o, cut: func() { t.Error("the connection was cut") }}, open: map[uint64]*Incoming{}}

@@ -24,14 +24,14 @@ type peer struct {
 	complaints throttle.Throttle
 	ctx        context.Context
 	cancel     context.CancelFunc
-	// kicked shortens the pause between two attempts to connect. It has a buffer of one.
+	// kicked is signaled to shorten the pause between two attempts to connect. It has a buffer of one.
 	kicked chan struct{}
 	// callbacks passes the member's callback streams to askForCallback.
 	callbacks chan *callback
 	// callingBack is a semaphore that limits the concurrent callbacks to the member.
 	callingBack chan struct{}
 
-	// session is the connection, nil if there is none. It is written under mu.
+	// session is the current connection, or nil if there is none. It is written under mu.
 	session atomic.Pointer[outbound]
 
 	// mu guards the fields below. The outbox's lock may be taken while it is held.
@@ -40,8 +40,8 @@ type peer struct {
 	// notice is the newest unsent notice while there is no connection.
 	notice notice
 
-	// failures holds the last error for each URL, so that repeats are not logged. The goroutine
-	// that runs the peer owns it.
+	// failures holds the last error for each URL, so that repeats are not logged. Only the goroutine of peer.run uses
+	// it.
 	failures map[string]string
 }
 
@@ -52,7 +52,7 @@ type outbound struct {
 	url   string
 	since time.Time
 	calls callTable
-	// answers collects the asynchronous calls that the current frame answers. The reader owns it.
+	// answers collects the asynchronous calls that the current frame answers. Only the reader goroutine uses it.
 	answers []*AsyncCall
 }
 
@@ -82,7 +82,8 @@ const (
 	dropLong        = "too long"
 )
 
-// drop counts and logs dropped raft messages. A missing connection is logged elsewhere.
+// drop counts and logs dropped raft messages. It does not log drops that are due to a missing connection, because that
+// is logged elsewhere.
 func (p *peer) drop(why string, n int) {
 	p.dropped.Add(float64(n))
 	p.t.metrics.dropped.WithLabelValues(formatID(p.id), why).Add(float64(n))
@@ -94,8 +95,8 @@ func (p *peer) drop(why string, n int) {
 	}
 }
 
-// setURLs changes the URLs. An open connection stays: it is known to lead to the member, and may
-// carry the very call that changed the URLs.
+// setURLs changes the member's URLs. It keeps an open connection, which is known to reach the member and may be
+// carrying the call that changed the URLs.
 func (p *peer) setURLs(urls []string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -130,8 +131,8 @@ func (p *peer) run() {
 		pause time.Duration
 		// gone is set if a connection has broken and Handler.Lost has not been called.
 		gone bool
-		// grace is the deadline for the member to dial again after a callback broke. Until then it
-		// is not reported as lost, because its URLs may refuse connections although it is running.
+		// grace is the time by which the member must dial again after a callback connection broke. Until then the
+		// member is not reported as lost, because its URLs may refuse connections although it is running.
 		grace time.Time
 	)
 	for {
@@ -168,8 +169,8 @@ func (p *peer) run() {
 	}
 }
 
-// sleep pauses for d, and returns false if the peer is removed meanwhile. A kick shortens the pause
-// to RedialMin, not to zero, because kicks may come as fast as connections fail.
+// sleep pauses for d, and returns false if the peer is removed meanwhile. A call of kick shortens the pause to
+// RedialMin. It does not end the pause, because kick may be called as fast as connections fail.
 func (p *peer) sleep(d time.Duration) bool {
 	select {
 	case <-p.kicked:
@@ -197,8 +198,8 @@ func (p *peer) hello() hello {
 	return hello{version, oldestVersion, p.t.cfg.ClusterID, p.t.cfg.MemberID, p.id, p.t.cfg.FirstState}
 }
 
-// connect tries each URL, and then a callback. If all fail, it reports whether every URL refused
-// the connection.
+// connect tries each URL, and then asks for a callback. If all attempts fail, the second result reports whether every
+// URL refused the connection.
 func (p *peer) connect() (s *outbound, nobody bool) {
 	urls := p.routes()
 	nobody = len(urls) > 0
@@ -247,7 +248,7 @@ func (p *peer) dial(ctx context.Context, urls []string, method string) (l *link,
 	return l, st, err
 }
 
-// failed reports a failed attempt to connect.
+// failed logs a failed attempt to connect, unless it repeats the previous failure.
 func (p *peer) failed(url string, err error, unreachable bool) {
 	kind := "failed"
 	switch {

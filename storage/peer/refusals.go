@@ -8,7 +8,7 @@ import (
 	"time"
 )
 
-// The log gets at most maxRefusals lines about refused connections in a refusalPeriod.
+// At most maxRefusals refused connections are logged per refusalPeriod.
 const (
 	refusalPeriod = time.Minute
 	maxRefusals   = 16

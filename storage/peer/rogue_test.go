@@ -50,7 +50,7 @@ type rogue struct {
 	other *Transport
 }
 
-// newRogue starts a member that waits greetedWithin for a greeting, and returns a rogue that can dial it.
+// newRogue starts a member that waits at most greetedWithin for each greeting, and returns a rogue that can dial it.
 func newRogue(t *testing.T, greetedWithin time.Duration) *rogue {
 	t.Helper()
 	l, err := ports.Listen()
@@ -134,7 +134,7 @@ func TestNoGreeting(t *testing.T) {
 	require.NoError(t, err)
 	defer l.close()
 	st, err := l.cc.NewStream(t.Context(), &grpc.StreamDesc{ClientStreams: true, ServerStreams: true}, talkMethod)
-	if err == nil { // It may be closed already.
+	if err == nil { // Opening the stream fails if the connection is already closed.
 		err = ended(st)
 	}
 	require.Error(t, err, "the connection is eventually closed")
@@ -175,8 +175,8 @@ func TestFramesThatEndTheConnection(t *testing.T) {
 	require.Equal(t, codes.ResourceExhausted, status.Code(err))
 }
 
-// TestMoreCallsThanReplies makes calls beyond the bound and reads no answers. The refusals must not pile
-// up without a bound.
+// TestMoreCallsThanReplies makes more calls than the limit allows, and reads no answers. The queued refusals must not
+// grow without bound.
 func TestMoreCallsThanReplies(t *testing.T) {
 	r := newRogue(t, time.Minute)
 	st := r.stream(t, talkMethod)

@@ -9,7 +9,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 )
 
-// stream has the methods that both sides of a gRPC stream share.
+// stream is the set of methods that gRPC's client streams and server streams have in common.
 type stream interface {
 	Context() context.Context
 	SendMsg(m any) error
@@ -19,11 +19,11 @@ type stream interface {
 // session is one end of a connection that carries frames.
 type session struct {
 	t *Transport
-	// member is the other side.
+	// member is the ID of the member at the other end.
 	member uint64
 	stream stream
-	// cut closes the raw connection, so that nothing blocks on the other side, and ends the
-	// stream's context. It may be called more than once.
+	// cut closes the raw connection, so that no goroutine stays blocked on the other member, and cancels the stream's
+	// context. It may be called more than once.
 	cut func()
 	out *outbox
 

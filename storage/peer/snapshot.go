@@ -15,13 +15,14 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/bufferpool"
 )
 
-// The first byte of a snapshot's messages. It is part of the protocol, and should not be changed.
+// The kinds of message in a snapshot stream. The kind is the first byte of each message. The values are part of the
+// protocol, and should not be changed.
 const (
 	snapshotHeader = 1
 	snapshotChunk  = 2
 	snapshotEnd    = 3
-	// A chunk that is too long for one message is sent as parts, followed by a chunk with the rest.
-	// Older members do not know parts, but could not receive such a chunk anyway.
+	// A chunk that is too long for one message is split. Its last piece is sent as a snapshotChunk, and each earlier
+	// piece as a snapshotPart. Older members do not support snapshotPart, but could not receive such a chunk anyway.
 	snapshotPart = 4
 )
 
@@ -61,7 +62,7 @@ func (p *peer) sendSnapshot(ctx context.Context, header []byte, next func() ([]b
 	defer helpers.Wait()
 	defer l.cut()
 	helpers.Go(func() { l.watch(st.Context(), &p.t.cfg, func(time.Duration) {}) })
-	// The receiver may answer before all chunks are sent. Cutting the line then stops the sender.
+	// The receiver may answer before all chunks are sent. In that case, cut the connection to stop the sender.
 	answered := make(chan error, 1)
 	helpers.Go(func() {
 		defer l.cut()
@@ -102,8 +103,8 @@ func sendingFailed(ctx context.Context, err error) error {
 	return fmt.Errorf("%w: %w", ErrUnknown, orContext(ctx, err))
 }
 
-// dialForSnapshot opens a line by dialing or by callback. It first tries the method that the raft
-// connection uses.
+// dialForSnapshot opens a connection for a snapshot, either by dialing or by asking for a callback. It first tries the
+// way in which the raft connection was opened.
 func (p *peer) dialForSnapshot(ctx context.Context) (line, stream, error) {
 	s := p.session.Load()
 	viaCallback := s != nil && s.url == callbackURL
@@ -127,8 +128,7 @@ type snapshotSender struct {
 	buffers *bufferpool.Pool
 }
 
-// send sends a copy of b. It returns io.EOF if the stream has ended; the stream's reader gets the
-// cause.
+// send sends a copy of b. It returns io.EOF if the stream has ended; the cause is then returned by RecvMsg.
 func (s *snapshotSender) send(kind byte, b []byte) error {
 	if len(b) > MaxPayloadBytes {
 		return fmt.Errorf("peer: a snapshot message of %d bytes is too large", len(b))
@@ -174,11 +174,11 @@ func (t *Transport) snapshot(st stream, raw net.Conn) error {
 	return st.SendMsg(outgoing([]byte{classNone}))
 }
 
-// snapshotErrorInterval is the minimum time between two logs of the same snapshot error from one member.
+// snapshotErrorInterval is the minimum time between two log lines about the same snapshot error from one member.
 const snapshotErrorInterval = 10 * time.Minute
 
-// snapshotErrors limits the log lines about failed snapshots, which are retried and may fail for the same reason for
-// hours. A success does not reset it, because the successful snapshot may belong to another group.
+// snapshotErrors limits the log lines about failed snapshots. A snapshot is retried, and may fail for the same reason
+// for hours. A success does not reset the limit, because the successful snapshot may belong to another group.
 type snapshotErrors struct {
 	mu   sync.Mutex
 	last map[uint64]loggedError // by sender

@@ -180,7 +180,8 @@ func TestSnapshotIsCutShort(t *testing.T) {
 	require.InDelta(t, 4, a.gathered(t, "etcd_network_snapshot_send_failures"), 0)
 }
 
-// TestReceiverRefusesTheRest checks that the sender gets an error that the receiver returns mid-stream.
+// TestReceiverRefusesTheRest checks that if the receiver returns an error in the middle of a snapshot, the sender gets
+// that error.
 func TestReceiverRefusesTheRest(t *testing.T) {
 	from, to := pair(t, &handler{}, &handler{
 		snapshot: func(_ context.Context, _ uint64, _ []byte, next func() ([]byte, error)) error {
@@ -246,7 +247,7 @@ func TestTooManySnapshots(t *testing.T) {
 	require.NoError(t, receive(t, result))
 }
 
-// A chunk of any length arrives unchanged.
+// TestSnapshotOfLongChunks checks that a chunk of any length arrives unchanged.
 func TestSnapshotOfLongChunks(t *testing.T) {
 	const most = 1000
 	var sent, got [][]byte

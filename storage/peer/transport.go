@@ -23,29 +23,30 @@ import (
 // Handler receives the input from other members. Its methods are called concurrently, unless noted.
 // They must not call Close.
 type Handler interface {
-	// Raft receives a raft message of a group, and owns the payload. It is not called concurrently
-	// for one member. It must not block.
+	// Raft receives a raft message for a group, and takes ownership of the payload. It is not called concurrently for
+	// one member. It must not block.
 	Raft(from uint64, group uint16, payload []byte)
-	// Notice receives the newest notice of a member, in order with its raft messages, and owns the
+	// Notice receives the newest notice of a member, in order with its raft messages, and takes ownership of the
 	// payload. It must not block.
 	Notice(from uint64, payload []byte)
-	// Call answers a call; from is 0 for an Ask. ctx ends when the caller gives up or is lost. A
-	// *RemoteError or ErrBusy reaches the caller unchanged, and any other error as a *RemoteError
+	// Call answers a call. from is 0 if the call was made with Ask. ctx ends when the caller gives up or becomes
+	// unreachable. A *RemoteError or ErrBusy reaches the caller unchanged. Any other error arrives as a *RemoteError
 	// with code 0. The handler owns the payload, and must not modify the reply afterwards.
 	Call(ctx context.Context, from uint64, method byte, payload []byte) ([]byte, error)
-	// Snapshot receives a snapshot. next returns its chunks, which the handler owns, and then
-	// io.EOF if the snapshot is complete, or another error. The result of Snapshot is returned by
-	// the sender's SendSnapshot.
+	// Snapshot receives a snapshot. Each call of next returns one chunk, which the handler owns. After the last chunk,
+	// next returns io.EOF if the snapshot is complete, and another error otherwise. The sender's SendSnapshot returns
+	// the result of Snapshot.
 	Snapshot(ctx context.Context, from uint64, header []byte, next func() ([]byte, error)) error
 	// Admit decides whether a member may connect. If it returns an error, the member is refused and
 	// receives the error, encoded like an error of Call. Admit must not block.
 	Admit(from uint64) error
 
-	// Connected is called when a connection to a member is established. Lost is called once when a
-	// connection has broken and nothing listens at the member's URLs, so its process is gone.
-	// Refused is called each time a member refuses a connection, with the error of its Admit (a
-	// *RemoteError or ErrBusy) or ErrClusterMismatch. One goroutine per member calls all three, and
-	// they must not block.
+	// Connected is called when a connection to a member is established.
+	// Lost is called once when a connection has broken and nothing listens at the member's URLs, which means that its
+	// process is gone.
+	// Refused is called each time a member refuses a connection. err is ErrClusterMismatch, or the error of that
+	// member's Admit as a *RemoteError or ErrBusy.
+	// For each member, one goroutine calls all three methods. They must not block.
 	Connected(member uint64)
 	Lost(member uint64)
 	Refused(by uint64, err error)
@@ -56,15 +57,13 @@ type Handler interface {
 type Config struct {
 	ClusterID, MemberID uint64
 	Handler             Handler
-	// FirstState is a short text that each greeting carries. AdmitFirstState, if set, checks a
-	// connecting member's non-empty FirstState. An error refuses the member with
-	// ErrClusterMismatch.
+	// FirstState is a short text that each greeting carries. AdmitFirstState, if set, checks a connecting member's
+	// non-empty FirstState. If it returns an error, the member is refused with ErrClusterMismatch.
 	FirstState      string
 	AdmitFirstState func(theirs string) error
-	// HandleBatch, if set, receives the calls of one frame instead of Handler.Call. Each call must
-	// be either answered once through Answers or passed to Incoming.Serve. HandleBatch is not
-	// called concurrently for one member. Answered receives the outcomes of CallAsync. Neither may
-	// block.
+	// HandleBatch, if set, replaces Handler.Call, and receives all calls of a frame together. Each call must be either
+	// answered once through Answers or passed to Incoming.Serve. HandleBatch is not called concurrently for one member.
+	// Answered receives the outcomes of CallAsync. Neither function may block.
 	HandleBatch func(from uint64, calls []*Incoming)
 	Answered    func(calls []*AsyncCall)
 	// TLSOnly is set if all Listeners use TLS. Callbacks are then served only over TLS.
@@ -78,8 +77,8 @@ type Config struct {
 
 	// DialTimeout bounds connecting and greeting.
 	DialTimeout time.Duration
-	// RedialMin and RedialMax bound the pause between two attempts to connect; it
-	// doubles with each.
+	// RedialMin and RedialMax bound the pause between two attempts to connect. The pause doubles after each failed
+	// attempt.
 	RedialMin, RedialMax time.Duration
 	// PingInterval is the time between two pings.
 	PingInterval time.Duration
@@ -91,14 +90,15 @@ type Config struct {
 
 	// MaxQueuedMessages and MaxQueuedBytes limit the send queue to one member.
 	MaxQueuedMessages, MaxQueuedBytes int
-	// MaxCalls limits the concurrent calls to each member, and separately those from each member.
-	// An incoming call counts until its reply is sent. It must not exceed 65536. MaxCallBytes
-	// limits the payloads of a member's incoming calls, and separately those of the queued replies.
+	// MaxCalls limits the concurrent calls to each member, and separately the calls from each member. It must not
+	// exceed 65536. An incoming call counts until its reply is sent.
+	// MaxCallBytes limits the total payload of a member's incoming calls, and separately the total payload of the
+	// queued replies.
 	MaxCalls, MaxCallBytes int
-	// MaxIdleWorkers bounds the goroutines that wait for calls.
+	// MaxIdleWorkers limits the number of idle goroutines that are kept for handling calls.
 	MaxIdleWorkers int
-	// MaxAsks and MaxSnapshots limit the concurrent Asks and incoming snapshots. MaxConnections
-	// limits the accepted connections; at the limit, a new connection evicts the oldest silent one
+	// MaxAsks limits the concurrent incoming Asks, and MaxSnapshots limits the concurrent incoming snapshots.
+	// MaxConnections limits the accepted connections. At that limit, a new connection evicts the oldest silent one
 	// (pkg/entrance).
 	MaxAsks, MaxSnapshots, MaxConnections int
 	// MaxChunkBytes limits the snapshot data in one message.
@@ -182,10 +182,10 @@ type Transport struct {
 
 	// peers holds the members to dial. The map is copy-on-write, under mu.
 	peers atomic.Pointer[map[uint64]*peer]
-	// mu guards changes of peers and accepted, and orders additions to background with Close. No
+	// mu guards changes to peers and accepted. It also keeps goroutines from being added to background after Close. No
 	// other lock is taken while it is held.
 	mu sync.Mutex
-	// accepted has the newest connection from each member.
+	// accepted holds the newest connection from each member.
 	accepted map[uint64]*inbound
 }
 
@@ -301,7 +301,7 @@ func (t *Transport) inbound(id uint64) *inbound {
 	return t.accepted[id]
 }
 
-// Send queues a raft message, or drops it. It does not block. The payload must not be modified
+// Send queues a raft message, or drops it if it cannot be queued. It does not block. The payload must not be modified
 // afterwards. A lazy message may wait briefly for others.
 func (t *Transport) Send(to uint64, group uint16, payload []byte, lazy bool) {
 	p := t.peer(to)
@@ -323,9 +323,9 @@ func (t *Transport) Send(to uint64, group uint16, payload []byte, lazy bool) {
 	}
 }
 
-// Notify queues a notice after all earlier messages. A newer notice replaces it if it is unsent.
-// Without a connection it is kept for the next one. The payload must not be modified afterwards.
-// REQUIRES: it is not longer than MaxNoticeBytes.
+// Notify queues a notice after all earlier messages. A newer notice replaces one that is still unsent. If there is no
+// connection, the notice is kept until there is one. The payload must not be modified afterwards. REQUIRES:
+// len(payload) <= MaxNoticeBytes.
 func (t *Transport) Notify(to uint64, payload []byte) {
 	if len(payload) > MaxNoticeBytes {
 		panic(fmt.Sprintf("peer: a notice of %d bytes exceeds MaxNoticeBytes", len(payload)))
@@ -356,8 +356,8 @@ func (t *Transport) Calling(to uint64, matches func(method byte) bool) bool {
 	return s != nil && len(s.calls.find(matches)) > 0
 }
 
-// Abandon fails the calls to a member that have a matching method, with ErrNotSent or ErrUnknown. The connection stays
-// open.
+// Abandon fails all pending calls to a member whose method satisfies the predicate matches. They fail with ErrNotSent
+// or ErrUnknown. The connection stays open.
 func (t *Transport) Abandon(to uint64, matches func(method byte) bool) {
 	if s := t.session(to); s != nil {
 		s.abandon(matches)

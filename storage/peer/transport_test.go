@@ -184,7 +184,7 @@ func TestNoticesWhileNothingGoesThrough(t *testing.T) {
 	p.hold(false)
 	require.Equal(t, "left", receive(t, notices))
 
-	// A notice that finds no connection waits for the next one.
+	// A notice that is queued while there is no connection is sent on the next connection.
 	a.await(t, "connected 2")
 	p.refuse(true)
 	p.cut()
@@ -237,7 +237,8 @@ func TestStalledMemberHoldsUpNothing(t *testing.T) {
 	require.Equal(t, uint16(5), receive(t, got))
 	_, err := a.Call(t.Context(), 3, 1, nil)
 	require.NoError(t, err)
-	// The writer may still take a few messages from the queue, so use a call that fits only in an empty one.
+	// The writer may still take a few messages from the queue, so use a call that is so large that it fits only in an
+	// empty queue.
 	_, err = a.Call(t.Context(), 2, 1, make([]byte, peer.MaxPayloadBytes))
 	require.ErrorIs(t, err, peer.ErrBusy, "there is no room for the call")
 
@@ -290,7 +291,7 @@ func TestSilentConnectionIsGivenUp(t *testing.T) {
 	require.ErrorIs(t, receive(t, w.ended), context.Canceled)
 }
 
-// TestIdleConnectionLives keeps a connection idle for many intervals.
+// TestIdleConnectionLives keeps a connection idle for many ping intervals, and checks that it stays open.
 func TestIdleConnectionLives(t *testing.T) {
 	c := clock.NewManual(time.Unix(1, 0))
 	a, b := start(t, 1, &handler{}, func(cfg *peer.Config) { cfg.Clock = c }), start(t, 2, &handler{})
@@ -318,7 +319,7 @@ func TestClusterMismatch(t *testing.T) {
 	require.ErrorIs(t, err, peer.ErrNotSent)
 	require.ErrorIs(t, err, peer.ErrClusterMismatch)
 
-	// Finding another member at the URL does not count as a refusal.
+	// If a different member answers at the URL, Handler.Refused is not called.
 	a.SetPeer(3, []string{b.url, c.url})
 	a.await(t, "connected 3")
 	a.SetPeer(4, []string{c.url})
@@ -366,7 +367,7 @@ func TestLost(t *testing.T) {
 	require.Empty(t, a.h.events, "Lost is called once per loss")
 }
 
-// TestBrokenConnectionIsNotLost breaks connections, while the member keeps listening.
+// TestBrokenConnectionIsNotLost checks that Lost is not called if connections break while the member keeps listening.
 func TestBrokenConnectionIsNotLost(t *testing.T) {
 	a, b := start(t, 1, &handler{}), start(t, 2, &handler{})
 	p := newProxy(t, b)
@@ -378,7 +379,7 @@ func TestBrokenConnectionIsNotLost(t *testing.T) {
 	}
 	require.InDelta(t, 3, a.gathered(t, "etcd_network_disconnected_peers_total"), 0)
 
-	// A member is not lost either if only some of its URLs refuse connections.
+	// Lost is not called either if only some of the member's URLs refuse connections.
 	nowhere := start(t, 9, &handler{})
 	nowhere.Close()
 	a.SetPeer(2, []string{nowhere.url, p.url, nowhere.url})
@@ -409,7 +410,7 @@ func TestOtherURLs(t *testing.T) {
 	_, err := a.Call(t.Context(), 2, 1, nil)
 	require.NoError(t, err)
 	require.Empty(t, a.h.events)
-	// The next connection uses the new URL.
+	// Cut the connection. a must reconnect at the proxy's URL, which was set above.
 	b.RemovePeer(1)
 	a.expect(t, "connected 2")
 	p.cut()
@@ -523,7 +524,7 @@ func TestOldConnectionEndsFirst(t *testing.T) {
 	receive(t, begun)
 	second.SetPeer(2, []string{b.url})
 	receive(t, admitted)
-	// The second process must not connect yet. Watch for a short time.
+	// The second process must not be connected yet. Wait briefly to check that no event arrives.
 	select {
 	case e := <-second.h.events:
 		t.Errorf("got event %q while the old connection is open", e)

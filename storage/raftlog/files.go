@@ -39,7 +39,7 @@ type Change struct {
 
 // Stored is the state of a group's log, without its entries.
 type Stored struct {
-	// Begins is the entry after which the log begins.
+	// Begins is the position just before the first entry of the log.
 	Begins    Position
 	HardState []byte
 }
@@ -51,7 +51,7 @@ type Config struct {
 	FS  engine.FS
 	// SegmentBytes defaults to DefaultSegmentBytes.
 	SegmentBytes int64
-	// ReadOnly opens the files without writing.
+	// ReadOnly opens the files only for reading.
 	ReadOnly bool
 	// Fatal is called when a write or sync fails. The writing goroutine exits after Fatal returns. Fatal must not
 	// block. It is required unless ReadOnly is set.
@@ -64,9 +64,9 @@ type Files struct {
 	// written counts the bytes written, and size is the total size of the segments.
 	written, size atomic.Int64
 
-	// writing serializes writers. It guards the fields up to mu, and is taken before mu.
+	// writing serializes writers. It guards the fields between here and mu. Acquire it before mu.
 	writing sync.Mutex
-	// w writes to the newest segment. Its file is nil if there is none.
+	// w writes to the newest segment. Its file is nil if there is no segment.
 	w recordWriter
 	// unsynced is set if the last record was not synced.
 	unsynced bool
@@ -88,11 +88,12 @@ type Files struct {
 type groupLog struct {
 	Stored
 	id mvcc.GroupID
-	// dropped is the truncated index as recorded on disk.
+	// dropped is the index up to which the log is truncated on disk.
 	dropped uint64
 	// needs is the number of the oldest segment that is needed to load this log from disk.
 	needs uint64
-	// entries locates the entries after Begins. Their segment numbers never decrease. A missing entry has segment 0.
+	// entries holds the locations of the entries after Begins. Their segment numbers never decrease. A missing entry
+	// has segment 0.
 	entries []place
 }
 
@@ -175,7 +176,7 @@ func (f *Files) Written() int64 { return f.written.Load() }
 // Size returns the total size of the segments.
 func (f *Files) Size() int64 { return f.size.Load() }
 
-// search returns the index in f.groups at which a group's log is or belongs.
+// search returns the index of a group's log in f.groups, or the index at which it would be inserted.
 func (f *Files) search(id mvcc.GroupID) (i int, found bool) {
 	return slices.BinarySearchFunc(f.groups, id, func(l *groupLog, id mvcc.GroupID) int { return int(l.id) - int(id) })
 }
@@ -189,7 +190,7 @@ func (f *Files) group(id mvcc.GroupID) *groupLog {
 	return f.groups[i]
 }
 
-// find returns the log of a group, nil if there is none.
+// find returns the log of a group, or nil if there is none.
 func (f *Files) find(id mvcc.GroupID) *groupLog {
 	if i, found := f.search(id); found {
 		return f.groups[i]
@@ -339,7 +340,7 @@ func (f *Files) Write(changes []Change, sync bool) error {
 	if f.failed {
 		runtime.Goexit() // Fatal was called.
 	}
-	f.failed = true // Stays set if the write fails.
+	f.failed = true // The flag stays set if the write fails.
 	if err := f.write(changes, sync); err != nil {
 		f.cfg.Fatal(fmt.Errorf("raftlog: write to %s: %w", f.cfg.Dir, err))
 		runtime.Goexit()
@@ -364,11 +365,11 @@ func (c *Change) check() error {
 
 func (f *Files) write(changes []Change, sync bool) error {
 	if !sync && !slices.ContainsFunc(changes, needsRecord) {
-		f.truncate(changes) // The next record includes the truncation.
+		f.truncate(changes) // The truncation is written to disk with the next record.
 		return nil
 	}
 	if f.unsynced {
-		// Only the last record may be incomplete after a crash.
+		// Sync the previous record first, so that only the last record can be incomplete after a crash.
 		if err := f.w.file.SyncData(); err != nil {
 			return err
 		}

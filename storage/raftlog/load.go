@@ -68,7 +68,7 @@ func (f *Files) load() error {
 	return f.openForAppend(last, end)
 }
 
-// openForAppend opens the newest segment for appending. Its last record is at the offsets [last, end).
+// openForAppend opens the newest segment for appending. The segment's last record occupies the offsets [last, end).
 func (f *Files) openForAppend(last, end int64) error {
 	s := f.segments[len(f.segments)-1]
 	var err error
@@ -119,9 +119,8 @@ func (f *Files) firstNeeded() (int, error) {
 // errEnough stops eachRecord early.
 var errEnough = errors.New("enough")
 
-// replay applies the records of a segment, and returns the start and end offsets of the last
-// record. In the first segment the recorded states of the logs are trusted; in later ones they are
-// checked.
+// replay applies the records of a segment, and returns the start and end offsets of the last record. If first is set,
+// it adopts the log states that the segment begins with. Otherwise it checks them against the earlier segments.
 func (f *Files) replay(s *segment, first bool) (last, end int64, err error) {
 	return f.eachRecord(s, func(items []item) error {
 		for i := range items {

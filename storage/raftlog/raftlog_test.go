@@ -301,11 +301,12 @@ func TestKilledThenPowerLost(t *testing.T) {
 	require.NoError(t, errors.Join(f.Close(), lost.Close()))
 }
 
-// cachedFS imitates Linux after a failed sync: the data remains readable from the cache, but no later sync writes it.
+// cachedFS imitates Linux after a failed sync: the data remains readable from the cache, but later syncs do not write
+// it to disk.
 type cachedFS struct {
 	*engine.MemFS
 	failing bool
-	// disk is the durable content of the only file, and dirty the ranges that the next sync writes.
+	// disk is the durable content of the only file. dirty holds the byte ranges that the next sync will write.
 	disk  []byte
 	dirty [][2]int64
 }
@@ -468,8 +469,8 @@ func TestFilesMissing(t *testing.T) {
 	}
 }
 
-// TestLastReplacementLost damages the last record of a segment, which replaced an entry. Only the next segment reveals
-// that this is not a torn write.
+// TestLastReplacementLost damages the last record of a segment. That record had replaced an entry. Only the next
+// segment reveals that the damage is not a torn write.
 func TestLastReplacementLost(t *testing.T) {
 	fs := engine.NewMem()
 	f := openFiles(t, fs, 1<<20)
@@ -525,8 +526,8 @@ func TestShortLogIsCarriedAlong(t *testing.T) {
 	require.NoError(t, f.Close())
 }
 
-// TestReadWhileOthersWrite: writers do not wait for a reader of an old entry on a slow disk, and do not overwrite its
-// segment, even if it is no longer needed.
+// TestReadWhileOthersWrite reads an old entry from a slow disk. Writers must not wait for the reader, and must not
+// overwrite the segment that it reads, even if that segment becomes obsolete.
 func TestReadWhileOthersWrite(t *testing.T) {
 	reading, goOn := make(chan struct{}), make(chan struct{})
 	f := openFiles(t, engine.WrapFaulty(engine.NewMem(), errorfs.InjectorFunc(func(op errorfs.Op) error {
@@ -561,10 +562,10 @@ func TestReadWhileOthersWrite(t *testing.T) {
 	require.NoError(t, f.Close())
 }
 
-// TestDiskHangs: while any file operation of a writer or a reader hangs, Behind, Load and Read return. Raft calls them on
-// the goroutine that sends heartbeats.
+// TestDiskHangs checks that Behind, Load and Read return while any file operation of another writer or reader hangs.
+// Raft calls them on the goroutine that sends heartbeats.
 func TestDiskHangs(t *testing.T) {
-	var asking atomic.Bool // The operations of the test's own calls do not hang.
+	var asking atomic.Bool // While asking is set, file operations do not hang.
 	asking.Store(true)
 	hangs, goOn := make(chan errorfs.Op), make(chan struct{})
 	f := openFiles(t, engine.WrapFaulty(engine.NewMem(), errorfs.InjectorFunc(func(op errorfs.Op) error {
@@ -631,7 +632,7 @@ func TestDiskHangs(t *testing.T) {
 	}
 }
 
-// FuzzSegment opens a file of any content.
+// FuzzSegment opens a segment file with arbitrary content.
 func FuzzSegment(f *testing.F) {
 	id := "ABCDEFGH"
 	var w recordWriter

@@ -25,7 +25,7 @@ const (
 
 const (
 	idBytes = 8
-	// entryBytes is the length of an entry's item without its data.
+	// entryBytes is the encoded length of an itemEntry, not counting the entry's data.
 	entryBytes = 3 + 8 + 8 + 1 + 4 + 4
 	// bufferBytes is the approximate size of the write buffer. Data of that size or more is written
 	// without a copy.
@@ -111,7 +111,7 @@ func (w *recordWriter) write(p []byte) {
 	w.offset += int64(len(p))
 }
 
-// end finishes the record and writes the rest of it.
+// end finishes the record and writes its remaining buffered bytes.
 func (w *recordWriter) end() error {
 	w.buf = append(w.buf, itemEnd)
 	w.addSum()
@@ -124,7 +124,7 @@ func (w *recordWriter) end() error {
 type item struct {
 	kind  byte
 	group mvcc.GroupID
-	// last is set only for an itemState, and from only for an itemFrom.
+	// last is set only for an itemState. from is set only for an itemFrom.
 	position  Position
 	last      Position
 	from      uint64

@@ -19,14 +19,14 @@ const (
 	carriedShare = 1. / 16
 	// spareSegments limits the obsolete segments that are kept for reuse.
 	spareSegments = 4
-	// fillBytes is the number of zeros by which a new segment is extended at a time. Overwriting them later takes half
-	// the time of appending.
+	// fillBytes is the number of zero bytes by which a new segment is extended at a time. Overwriting the zeros later
+	// takes half as long as appending.
 	fillBytes = 1 << 20
 	// diskWriteCategory labels these writes in the file system's statistics.
 	diskWriteCategory = "pebbledash-raftlog"
 )
 
-// segment is one file.
+// segment is one log file.
 type segment struct {
 	number, id uint64
 	// size is the file's size. It changes only while the segment is the newest, under Files.writing.
@@ -98,7 +98,8 @@ func (f *Files) writeStates() {
 	}
 }
 
-// fill extends the segment with zeros ahead of a short record. A long record is not worth writing twice.
+// fill extends the segment with zeros before a short record is written. It does nothing for a long record, because
+// writing that much space twice costs more than it saves.
 func (f *Files) fill(s *segment, bytes int64) error {
 	zeros := min(fillBytes, f.cfg.SegmentBytes/4)
 	if f.w.offset+bytes < s.size || bytes > zeros/4 || s.size >= f.cfg.SegmentBytes {
@@ -151,8 +152,8 @@ func (f *Files) beginSegment() error {
 	return nil
 }
 
-// carried returns the entries to copy to a new segment: those of short logs that begin in an old segment. Without the
-// copy, a few entries of an idle group would pin all later segments.
+// carried returns the entries to copy to a new segment: all entries of each short log that begins in an old segment.
+// Without the copy, a few entries of an idle group would pin all later segments.
 func (f *Files) carried(to *segment) (changes []Change) {
 	left := int64(float64(f.cfg.SegmentBytes) * carriedShare)
 	for _, l := range f.groups {
@@ -197,8 +198,8 @@ func (f *Files) needless() int {
 	return 0
 }
 
-// takeNeedless removes the oldest segment from the list and returns it, if more than spare are obsolete. Otherwise it
-// returns nil. The caller then owns the file.
+// takeNeedless removes the oldest segment from f.segments and returns it, if the number of obsolete segments exceeds
+// spare. Otherwise it returns nil. The caller owns the file of the returned segment.
 func (f *Files) takeNeedless(spare int) *segment {
 	f.mu.Lock()
 	defer f.mu.Unlock()

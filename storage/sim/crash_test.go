@@ -17,13 +17,13 @@ import (
 	"github.com/pebbledash/pebbledash/storage/sim"
 )
 
-// generations is how often one data directory crashes in a test.
+// generations is the number of crashes that one data directory goes through in a test.
 const generations = 6
 
-// TestCrashes runs several callers against a member until the power fails at some write to the file
-// system, possibly during the start. The next member must find all acknowledged changes at the same
-// revisions. Unacknowledged changes must be whole and in order, or absent. With several groups, one of
-// them may be missing before later ones. The next member then crashes too.
+// TestCrashes runs several callers against a member until the power fails at some write to the file system, possibly
+// during startup. After the restart, the member must have all acknowledged changes at the same revisions.
+// Unacknowledged changes must be complete and in order, or absent. With several groups, an unacknowledged change may be
+// missing although later changes are present. The restarted member then crashes too.
 func TestCrashes(t *testing.T) {
 	var total sim.Tally
 	for i := range histories(40) {
@@ -40,9 +40,9 @@ func TestCrashes(t *testing.T) {
 	t.Logf("%+v", total)
 }
 
-// TestFaults runs several callers against a member until one write to the file system fails, or all writes
-// from there on. The member may continue only if it keeps its guarantees. If it cannot write, it must not
-// acknowledge anything.
+// TestFaults runs several callers against a member until one write to the file system fails, or until all writes start
+// to fail. The member may continue only if it keeps its guarantees. If it cannot write, it must not acknowledge
+// anything.
 func TestFaults(t *testing.T) {
 	var total sim.Tally
 	for i := range histories(40) {
@@ -59,12 +59,12 @@ func TestFaults(t *testing.T) {
 	t.Logf("%+v", total)
 }
 
-// lineage is one data directory over its crashes.
+// lineage follows one data directory through a series of crashes.
 type lineage struct {
 	tb   testing.TB
 	rng  *rand.Rand
 	disk disk
-	// routes are nil half of the time: core alone.
+	// routes is nil for half of the seeds. Core is then the only group.
 	routes *route.Table
 	// model is the expected state on disk.
 	model *sim.Model
@@ -81,7 +81,7 @@ func newLineage(tb testing.TB, seed uint64) *lineage {
 	return l
 }
 
-// moment picks the number of the write at which the disk fails. Low numbers fall into the member's start.
+// moment picks the number of the write at which the disk fails. A low number makes it fail during the member's startup.
 func (l *lineage) moment() int64 {
 	switch l.rng.IntN(4) {
 	case 0:
@@ -93,7 +93,7 @@ func (l *lineage) moment() int64 {
 	}
 }
 
-// crash runs one member until the power fails, and checks the state that the next one finds.
+// crash runs a member until the power fails, restarts it, and checks the recovered state.
 func (l *lineage) crash() {
 	l.tb.Helper()
 	l.tally.Crashes++
@@ -121,7 +121,7 @@ func (l *lineage) crash() {
 	crew.stop()
 	calls := recorder.Calls()
 
-	// The crash only cloned the disk. The original member kept running, so it must match all calls.
+	// The crash only cloned the disk. The original member kept running, so its state must reflect all calls.
 	whole := l.model.Clone()
 	require.NoError(l.tb, (&sim.Replay{Model: whole, Calls: calls}).Run())
 	require.NoError(l.tb, sim.Same(target, whole))
@@ -133,8 +133,8 @@ func (l *lineage) crash() {
 	l.recover(calls, from, to)
 }
 
-// recover opens a member on the crashed disk and checks it against calls. Calls that had ended at from
-// must have taken effect, and calls that began after to must not.
+// recover opens a member on the crashed disk and checks it against calls. The power failed between the logical times
+// from and to. Calls that ended before that interval must have taken effect, and calls that began after it must not.
 func (l *lineage) recover(calls []*sim.Call, from, to int64) {
 	l.tb.Helper()
 	l.tally.Add(tally(calls))
@@ -174,7 +174,7 @@ func (l *lineage) recover(calls []*sim.Call, from, to int64) {
 	require.NoError(l.tb, target.sink.check(l.model.History()))
 }
 
-// witness returns the store's events of a revision.
+// witness returns a function for Replay.Witness, which reads the store's events at a revision.
 func witness(target *memberTarget) func(int64) ([]*mvccpb.Event, error) {
 	return func(revision int64) ([]*mvccpb.Event, error) {
 		return target.Changes([]byte{0}, []byte{0}, revision, revision)
@@ -219,7 +219,7 @@ func (l *lineage) checkHash(target *memberTarget) {
 	l.tally.Hashes++
 }
 
-// exhaust writes to a member on a permanently broken disk until it fails. It must fail at once if it
+// exhaust writes to a member on a permanently broken disk until the member fails. The member must fail at once if it
 // cannot write its log. If it cannot write its state, it must fail instead of blocking for ever.
 func (l *lineage) exhaust(target *memberTarget, crew *crew) {
 	l.tb.Helper()
@@ -236,7 +236,7 @@ func (l *lineage) exhaust(target *memberTarget, crew *crew) {
 	l.tb.Fatal("the member keeps acknowledging writes on a broken disk")
 }
 
-// fault runs one member until the disk fails, and checks the state that the next one finds.
+// fault runs a member until the disk fails, restarts it, and checks the recovered state.
 func (l *lineage) fault() {
 	l.tb.Helper()
 	broken := &fault{
@@ -260,7 +260,7 @@ func (l *lineage) fault() {
 	if err := target.Close(); err != nil {
 		require.True(l.tb, broken.hit.Load(), err)
 	}
-	broken.armed.Store(false) // Let its remaining goroutines end.
+	broken.armed.Store(false) // Let the member's remaining goroutines finish.
 	l.disk = l.disk.afterCrash(l.rng)
 	l.recover(recorder.Calls(), recorder.Now(), recorder.Now())
 }

@@ -27,13 +27,13 @@ type crew struct {
 	revision, compacted atomic.Int64
 }
 
-// leasesEach is how many lease ids a worker has.
+// leasesEach is the number of lease IDs that each worker uses.
 const leasesEach = 8
 
-// crewSize is how many workers a crew has.
+// crewSize is the number of workers in a crew.
 const crewSize = 6
 
-// newCrew prepares workers whose calls go to recorder. model describes the store.
+// newCrew prepares workers whose calls go to recorder. model holds the store's initial state.
 func newCrew(seed uint64, recorder *sim.Recorder, target *memberTarget, model *sim.Model) *crew {
 	c := &crew{target: target, recorder: recorder}
 	c.revision.Store(model.Revision())

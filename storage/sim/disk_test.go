@@ -29,7 +29,7 @@ func newDisk(rng *rand.Rand) disk {
 	return disk{mem: guarded{engine.NewCrashableMem(), new(sync.Mutex)}, journal: rng.IntN(2) == 0}
 }
 
-// fs is the disk as a member sees it.
+// fs returns the file system that a member uses.
 func (d disk) fs() engine.FS {
 	if d.journal {
 		return journaled{d.mem}
@@ -37,8 +37,8 @@ func (d disk) fs() engine.FS {
 	return d.mem
 }
 
-// guarded prevents a deadlock in MemFS. Lock and ReuseForWrite take a lock recursively, and block
-// if CrashClone waits for it in between.
+// guarded wraps a MemFS to prevent a deadlock. MemFS.Lock and MemFS.ReuseForWrite acquire a lock twice, and block
+// forever if CrashClone starts to wait for that lock in between.
 type guarded struct {
 	*engine.MemFS
 	mu *sync.Mutex
@@ -100,11 +100,11 @@ func (fs journaled) Rename(from, to string) error { return fs.sync(to, fs.FS.Ren
 func (fs journaled) Remove(name string) error     { return fs.sync(name, fs.FS.Remove(name)) }
 func (fs journaled) RemoveAll(name string) error  { return fs.sync(name, fs.FS.RemoveAll(name)) }
 
-// outage is a loss of power at one write.
+// outage simulates a power loss at the write with a given number.
 type outage struct {
 	at    int64
 	count atomic.Int64
-	// strike is called by the goroutine that performs write number at.
+	// strike is called when count reaches at, on the goroutine that performs that write.
 	strike func()
 	struck chan struct{}
 }
@@ -120,7 +120,7 @@ func (o *outage) MaybeError(op errorfs.Op) error {
 
 // fail triggers the power loss now, unless it has already happened.
 func (o *outage) fail() {
-	if o.count.Add(o.at) < 2*o.at { // The count is now past at, so no write can trigger it.
+	if o.count.Add(o.at) < 2*o.at { // The count now exceeds o.at, so no write can trigger the power loss again.
 		o.strike()
 		close(o.struck)
 	}
@@ -151,11 +151,11 @@ func (yielding) String() string { return "syncs take time" }
 // errFault is the error of a faulty disk.
 var errFault = errors.New("the disk is broken")
 
-// fault fails write number at and, if lasting is set, all later writes.
+// fault is an injector that fails the write whose number is f.at. If lasting is set, it also fails all later writes.
 type fault struct {
 	at      int64
 	lasting bool
-	// path is the required prefix of the file's name.
+	// path restricts the fault to files whose names begin with it.
 	path string
 	// armed enables the counting of writes.
 	armed atomic.Bool

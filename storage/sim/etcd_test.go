@@ -26,7 +26,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/sim"
 )
 
-// etcdVariable holds the path of the etcd that the model is compared with.
+// etcdVariable names the environment variable that holds the path of the etcd binary to compare the model with.
 const etcdVariable = "PEBBLEDASH_ETCD"
 
 // TestModelAgreesWithEtcd runs random requests against a real etcd and the
@@ -58,7 +58,7 @@ type etcdHistory struct {
 	gen    *sim.Generator
 	tally  sim.Tally
 
-	// live delivers every event from the first on.
+	// live is a watch that delivers all events since the first revision.
 	live clientv3.WatchChan
 	// compactions holds every revision at which the store was compacted.
 	compactions map[int64]bool
@@ -144,8 +144,8 @@ func (h *etcdHistory) do(op evaluate.Op) (evaluate.Result, error) {
 	}
 }
 
-// hash compares the checksum of the history. At a compaction's own revision etcd may answer with its hash
-// from before the compaction.
+// hash compares etcd's HashKV with the model's. It skips revisions at which the store was compacted, because etcd may
+// answer those with a hash from before the compaction.
 func (h *etcdHistory) hash() {
 	rev := max(0, h.gen.Revision(h.model))
 	if h.compactions[rev] || rev == 0 && h.compactions[h.model.Revision()] {

@@ -9,8 +9,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/sim"
 )
 
-// FuzzEvaluate lets the fuzzer choose the requests of a history, how many entries are in flight, and when
-// they are applied; every answer must be the model's.
+// FuzzEvaluate lets the fuzzer choose the requests of a history, how many entries are in flight, and when they are
+// applied; every answer must match the model's.
 func FuzzEvaluate(f *testing.F) {
 	for seed := range uint64(16) {
 		rng := rand.New(rand.NewPCG(seed, 3))

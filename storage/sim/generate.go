@@ -32,8 +32,8 @@ func Keys() [][]byte {
 	}
 }
 
-// State is a Generator's view of the store, which lets it aim at existing keys and revisions. It may be
-// out of date.
+// State is a Generator's view of the store, which the Generator uses to pick existing keys and revisions. The view may
+// be out of date.
 type State interface {
 	Revision() int64
 	Compacted() int64
@@ -102,7 +102,7 @@ func (g *Generator) Key() []byte { return g.Keys[g.rng.IntN(len(g.Keys))] }
 // Span picks a key and a range end, in any of the forms that a request allows.
 func (g *Generator) Span() (key, end []byte) {
 	if key = g.Key(); g.oneIn(8) {
-		key = append(bytes.Clone(key), 0) // The start key of a following page.
+		key = append(bytes.Clone(key), 0) // Start just after the key, as the next page of a list does.
 	}
 	switch g.rng.IntN(8) {
 	case 0, 1:
@@ -114,7 +114,7 @@ func (g *Generator) Span() (key, end []byte) {
 	case 4:
 		return key, append(bytes.Clone(key), 0)
 	case 5:
-		// All keys with the prefix key.
+		// Select all keys that have key as a prefix.
 		end = bytes.Clone(key)
 		for i := len(end) - 1; i >= 0; i-- {
 			if end[i] < 0xff {
@@ -192,7 +192,7 @@ func (g *Generator) Put(s State) *evaluate.Put {
 	return p
 }
 
-// Delete returns a random DeleteRange. At least half of them delete a single key.
+// Delete returns a random DeleteRange. At least half of the results delete a single key.
 func (g *Generator) Delete(State) *evaluate.DeleteRange {
 	d := &evaluate.DeleteRange{Key: g.Key(), PrevKV: g.oneIn(2)}
 	if g.oneIn(2) {
@@ -332,7 +332,7 @@ func writes(ops []evaluate.Op) (puts []string, dels []*evaluate.DeleteRange, ok 
 	return puts, dels, true
 }
 
-// Compact returns a random Compact, usually of a valid revision.
+// Compact returns a random Compact request. Its revision is usually valid.
 func (g *Generator) Compact(s State) *evaluate.Compact {
 	low := max(1, s.Compacted())
 	switch g.rng.IntN(10) {

@@ -56,7 +56,7 @@ func TestGroups(t *testing.T) {
 	}
 }
 
-// groupsKeys are on both sides of the borders between groups.
+// groupsKeys holds keys on both sides of each boundary between groups.
 var groupsKeys = []string{
 	"\x00", "/registry", "/registry/events", "/registry/events/", "/registry/events/a", "/registry/events/b",
 	"/registry/events0", "/registry/leases/a", "/registry/leases/a\x00", "/registry/minions/n", "/registry/pods",
@@ -71,10 +71,10 @@ func groupsTable(tb testing.TB) *route.Table {
 	return table
 }
 
-// groupsTally counts events that need several groups.
+// groupsTally counts the events that occur only in a store with several groups.
 type groupsTally struct {
-	// multiGroup counts requests that span several groups, batched those that were not first in
-	// their batch, and drains those that had to wait for entries in flight.
+	// multiGroup counts the requests that span several groups. batched counts the multi-group requests that were not
+	// the first in their batch. drains counts the requests that had to wait for entries in flight.
 	multiGroup, batched, drains, joins, leaves int
 	// counted counts the evaluations that were retried after an evaluate.Uncounted error.
 	counted int
@@ -108,7 +108,7 @@ type groupsTarget struct {
 	batch mvcc.GroupSet
 	// last is the last revision handed out. compacted is the revision of the last compaction that core has applied.
 	last, compacted int64
-	// leases are those that core has applied.
+	// leases holds the leases that core has applied.
 	leases map[int64]*leaseTarget
 	counts groupsTally
 }
@@ -117,7 +117,7 @@ type groupTarget struct {
 	id    mvcc.GroupID
 	store *mvcc.Store
 	eval  *evaluate.Evaluator
-	// log has every entry; entry i has index i+1.
+	// log holds all entries. log[i] has the raft index i+1.
 	log []groupEntry
 }
 
@@ -307,7 +307,7 @@ func (s *groupsTarget) applyLeases(changes []mvcc.LeaseChange) {
 	}
 }
 
-// closed is the greatest revision up to which everything is applied.
+// closed returns the greatest revision up to which all groups have applied all changes.
 func (s *groupsTarget) closed() int64 {
 	closed := s.last
 	for _, g := range s.groups {
@@ -467,7 +467,7 @@ func (s *groupsTarget) evaluate(ctx context.Context, op evaluate.Op) (evaluate.R
 	return s.cross(ctx, op, groups)
 }
 
-// cross evaluates a request in the batch.
+// cross evaluates a multi-group request as part of the open batch.
 func (s *groupsTarget) cross(ctx context.Context, op evaluate.Op, groups mvcc.GroupSet) (evaluate.Result, error) {
 	s.counts.multiGroup++
 	if s.batch != 0 {

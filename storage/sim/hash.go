@@ -15,8 +15,8 @@ import (
 // same value, unless it has stored a hash during a compaction.
 func (m *Model) HashKV(revision int64) (uint32, error) { return m.hashKV(revision, m.compacted) }
 
-// IsHashKV reports whether hash is a valid result of HashKV at a revision. At the compacted
-// revision, a hash that was computed before the last compaction is valid too.
+// IsHashKV reports whether hash is a valid result of HashKV at a revision. If that revision is the compacted revision,
+// a hash that was computed before the last compaction is valid too.
 func (m *Model) IsHashKV(revision int64, hash uint32) bool {
 	if revision <= 0 {
 		revision = m.revision

@@ -35,8 +35,8 @@ type Target interface {
 	Crash(rng *rand.Rand) error
 }
 
-// Chances control the additional actions of a History. A value of n runs the action before one in n
-// requests, and 0 disables it.
+// Chances control the additional actions of a History. With a value of n, the action runs before a request with
+// probability 1/n. 0 disables the action.
 type Chances struct {
 	Stream, Pages, Changes, Hash, Leases, Restart, Crash int
 }
@@ -68,7 +68,7 @@ func (t *Tally) Add(o Tally) {
 	t.Faults += o.Faults
 }
 
-// Count counts a request.
+// Count adds one request and its outcome to the tally.
 func (t *Tally) Count(op evaluate.Op, err error) {
 	t.Ops++
 	if err != nil {
@@ -89,7 +89,7 @@ type History struct {
 	Tally     Tally
 
 	rng *rand.Rand
-	// trace holds the last lines of the history.
+	// trace holds a description of the most recent steps.
 	trace []string
 }
 
@@ -116,8 +116,8 @@ func NewHistoryFrom(src rand.Source, target Target) *History {
 	return h
 }
 
-// Run runs n requests and the actions between them. It returns the first difference, with the steps that
-// led to it.
+// Run runs n requests and the actions between them. It returns an error that describes the first difference from the
+// model, and the steps that led to it.
 func (h *History) Run(n int) error {
 	h.Tally.Histories++
 	for range n {
@@ -216,7 +216,7 @@ func (h *History) pages() error {
 	}
 }
 
-// changes compares the events of a span between two revisions.
+// changes compares the target's events with the model's, for a random span and range of revisions.
 func (h *History) changes() error {
 	key, end := h.Generator.Span()
 	from, to := h.Generator.Revision(h.Model), h.Generator.Revision(h.Model)

@@ -28,7 +28,7 @@ const callTimeout = 20 * time.Second
 // process would exit instead.
 const graceTimeout = 200 * time.Millisecond
 
-// memberTarget is a member on a disk in memory.
+// memberTarget is a sim.Target that runs a member on an in-memory disk.
 type memberTarget struct {
 	*member.Member
 	disk disk
@@ -39,7 +39,7 @@ type memberTarget struct {
 	sink      *sink
 	// failure receives the member's fatal error.
 	failure chan error
-	// broken is that error, once it has been received.
+	// broken holds the error that was received from failure, if any.
 	broken error
 }
 
@@ -103,7 +103,8 @@ func (t *memberTarget) failed() error {
 	return t.broken
 }
 
-// awaitFailure waits for the member's fatal error. Waiting calls fail before it is reported.
+// awaitFailure waits for the member's fatal error. The wait is needed because pending calls fail before the error is
+// reported.
 func (t *memberTarget) awaitFailure() {
 	ctx, cancel := limited()
 	defer cancel()
@@ -223,7 +224,7 @@ type sink struct {
 	more chan struct{}
 
 	mu sync.Mutex // guards the fields below
-	// events holds all published events, and revision the last published revision.
+	// events holds all published events, and revision is the last published revision.
 	events   []*mvccpb.Event
 	revision int64
 	// bulk holds the spans of bulk deletes by revision. Their events are not published.

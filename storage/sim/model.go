@@ -15,8 +15,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// Semantic returns the sentinel of err if it belongs to etcd's semantics, and nil for a failure of the
-// environment.
+// Semantic returns the sentinel error that err wraps, if it is one of the errors that etcd's API defines. For any other
+// error, such as a disk failure, it returns nil.
 func Semantic(err error) error {
 	for _, e := range []error{
 		mvcc.ErrCompacted, mvcc.ErrFutureRevision, evaluate.ErrKeyNotFound,
@@ -47,9 +47,9 @@ type Model struct {
 	// omit leases, and a limit without a sort order is applied in key order, before sorting.
 	Quirks bool
 
-	// revision is that of the last change, 1 on a fresh store.
+	// revision is the revision of the last change, or 1 in a new store.
 	revision int64
-	// compacted is the last compaction's revision, -1 if there was none.
+	// compacted is the revision of the last compaction, or -1 if there was none.
 	compacted int64
 	// compactions holds the revisions of all compactions, after an initial -1.
 	compactions []int64
@@ -83,16 +83,16 @@ func (m *Model) Clone() *Model {
 	return &c
 }
 
-// Revision is the revision of the last change, 1 on a fresh store.
+// Revision returns the revision of the last change, or 1 in a new store.
 func (m *Model) Revision() int64 { return m.revision }
 
-// Compacted is the revision of the last compaction, -1 if there was none.
+// Compacted returns the revision of the last compaction, or -1 if there was none.
 func (m *Model) Compacted() int64 { return m.compacted }
 
 // Leases returns the IDs of all leases, in ascending order.
 func (m *Model) Leases() []int64 { return slices.Sorted(maps.Keys(m.leases)) }
 
-// Get returns the key's present state, nil if it does not exist.
+// Get returns the key's current state, or nil if it does not exist.
 func (m *Model) Get(key []byte) *mvccpb.KeyValue { return m.at(string(key), m.revision) }
 
 // Do runs one request.
@@ -125,7 +125,7 @@ func (m *Model) Do(op evaluate.Op) (evaluate.Result, error) {
 	}
 }
 
-// at returns the key's state at a revision, nil if it did not exist then.
+// at returns the key's state at a revision, or nil if it did not exist then.
 func (m *Model) at(key string, revision int64) *mvccpb.KeyValue {
 	for _, c := range slices.Backward(m.keys[key]) {
 		if c.kv.ModRevision <= revision {
@@ -138,7 +138,7 @@ func (m *Model) at(key string, revision int64) *mvccpb.KeyValue {
 	return nil
 }
 
-// within reports whether k lies in a request's span from key to end.
+// within reports whether k is in the range that a request specifies with key and end.
 func within(k string, key, end []byte) bool {
 	switch {
 	case len(end) == 0:
@@ -170,7 +170,7 @@ func (m *Model) now() int64 {
 	return m.revision
 }
 
-// A step is an op whose compares have been decided.
+// A step is an op whose compares have already been evaluated.
 type step struct {
 	op        evaluate.Op
 	succeeded bool
@@ -194,7 +194,7 @@ func (m *Model) run(t *evaluate.Txn) (evaluate.Result, error) {
 	return res, nil
 }
 
-// undo reverts all changes from index n on.
+// undo reverts the changes in m.history[n:].
 func (m *Model) undo(n int) {
 	for _, c := range m.history[n:] {
 		k := string(c.kv.Key)
@@ -416,7 +416,7 @@ func (m *Model) read(r *evaluate.Range) evaluate.Result {
 	return res
 }
 
-// sortBy sorts keys that are in key order. The sort is stable.
+// sortBy stably sorts kvs by target. REQUIRES: kvs is sorted by key.
 func sortBy(kvs []*mvccpb.KeyValue, target evaluate.SortTarget, order evaluate.SortOrder) {
 	slices.SortStableFunc(kvs, func(a, b *mvccpb.KeyValue) int {
 		var c int
@@ -486,8 +486,7 @@ func (m *Model) attached(id int64) [][]byte {
 	return keys
 }
 
-// Lease returns the time to live that a lease was granted, in seconds, and its
-// keys in ascending order.
+// Lease returns the TTL with which a lease was granted, in seconds, and the lease's keys in ascending order.
 func (m *Model) Lease(id int64) (ttl int64, keys [][]byte, err error) {
 	ttl, ok := m.leases[id]
 	if !ok {
@@ -568,8 +567,8 @@ func (m *Model) supersededAt(i int) bool {
 	return false
 }
 
-// Previous returns the key's state just before a revision, nil if it did not
-// exist or that has been compacted.
+// Previous returns the key's state just before a revision. It returns nil if the key did not exist then, or if that
+// state has been compacted.
 func (m *Model) Previous(key []byte, revision int64) *mvccpb.KeyValue {
 	if revision-1 < m.compacted {
 		return nil

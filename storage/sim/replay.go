@@ -19,7 +19,7 @@ type Call struct {
 	Worker int
 	Op     evaluate.Op
 	Result evaluate.Result
-	// Err is a semantic failure, or nil.
+	// Err is an error that etcd's API defines (see Semantic), or nil.
 	Err error
 	// Unknown is set if the call failed with a non-semantic error, so it may or may not have taken
 	// effect. The worker makes no further calls.
@@ -80,22 +80,22 @@ type Replay struct {
 	Calls []*Call
 	// UpTo is the store's last revision; later calls are ignored. 0 means no limit.
 	UpTo int64
-	// Witness returns the store's events at a revision that no acknowledged call created. If Witness is
-	// nil, there must be no such revision.
+	// Witness returns the store's events at a revision. It is called for revisions that no acknowledged call created.
+	// If Witness is nil, there must be no such revision.
 	Witness func(revision int64) ([]*mvccpb.Event, error)
 	// Crash, if not 0, is the logical time of a crash. The crash may have lost an unacknowledged
 	// change, and kept a later one of another group. Calls that were answered afterwards may have seen
 	// the lost change.
 	Crash int64
 
-	// queues holds each worker's calls that are not placed yet.
+	// queues holds, for each worker, the calls that have not been run through the model yet.
 	queues [][]*Call
 	// changed maps a revision to the acknowledged call that created it.
 	changed map[int64]*Call
 	bounds  bounds
-	// gap is set if the crash has lost a revision.
+	// gap is set if a revision was lost in the crash.
 	gap bool
-	// compacted holds the compactions that a read may see as the latest, judging by logical time.
+	// compacted holds the compactions that a read may have seen as the latest one, given the read's logical times.
 	compacted []compaction
 }
 
@@ -131,7 +131,7 @@ func (r *Replay) Run() error {
 	return r.rest()
 }
 
-// sort fills the queues and finds the call of each revision.
+// sort distributes the calls to r.queues, and records in r.changed which call created each revision.
 func (r *Replay) sort() error {
 	r.changed = map[int64]*Call{}
 	for _, c := range r.Calls {
@@ -219,7 +219,7 @@ func (r *Replay) advance() (done bool, err error) {
 	return r.witnessed(revision)
 }
 
-// lost reports whether the crash has lost a revision, and skips it if so.
+// lost reports whether a revision was lost in the crash. If so, it advances the model past that revision.
 func (r *Replay) lost(revision int64) (bool, error) {
 	if r.Crash == 0 || revision >= r.UpTo {
 		return false, nil
@@ -255,7 +255,7 @@ func (r *Replay) made(c *Call, revision int64) error {
 	return nil
 }
 
-// witnessed finds the unanswered call that made a revision.
+// witnessed finds the unanswered call that created a revision, by comparing with the events that Witness returns.
 func (r *Replay) witnessed(revision int64) (done bool, err error) {
 	events, err := r.Witness(revision)
 	if err != nil || len(events) == 0 {
@@ -278,8 +278,8 @@ func (r *Replay) witnessed(revision int64) (done bool, err error) {
 	return false, fmt.Errorf("sim: no call wrote revision %d:\n%s", revision, want)
 }
 
-// place checks the calls that made no revision and can have run at the model's
-// current one, and removes them from the workers' queues.
+// place checks the calls that created no revision and may have run at the model's current revision. It removes them
+// from the workers' queues.
 func (r *Replay) place() error {
 	for w := range r.queues {
 		for len(r.queues[w]) > 0 {
@@ -302,7 +302,7 @@ func (r *Replay) placeOne(c *Call) (bool, error) {
 	case c.Unknown:
 		return !Writes(c.Op), nil
 	case r.gap && c.End > r.Crash && r.changed[c.Result.Revision] != c && (c.Err != nil || c.Result.Revision <= now):
-		_ = r.try(c) // it may have seen the lost change
+		_ = r.try(c) // Ignore a difference, because the call may have seen the lost change.
 		return true, nil
 	case c.Err != nil:
 		if now < low {
@@ -322,9 +322,9 @@ func (r *Replay) placeOne(c *Call) (bool, error) {
 	}
 }
 
-// try runs a call in the model, and returns an error if the answer differs; the model is then unchanged. A
-// compaction is complete only when it is answered. So a read of an old revision during a compaction may or
-// may not see it, even at a later revision than the compaction's.
+// try runs a call in the model, and returns an error if the answer differs; the model is then unchanged. A compaction
+// is complete only when it is answered. So a read of an old revision during a compaction may or may not see the
+// compaction, even if the read returns a later revision than the compaction does.
 func (r *Replay) try(c *Call) error {
 	var diff error
 	latest := r.Model.compacted
@@ -351,7 +351,8 @@ func (r *Replay) try(c *Call) error {
 	return diff
 }
 
-// rest returns an error if a call remains that should have been placed.
+// rest returns an error if a call with a known outcome is still queued, which means that it fits nowhere in the
+// history.
 func (r *Replay) rest() error {
 	for _, q := range r.queues {
 		if len(q) == 0 || q[0].Unknown {
@@ -369,7 +370,7 @@ func (r *Replay) rest() error {
 	return nil
 }
 
-// mark returns a function that resets the model to its current state.
+// mark returns a function that rolls the model back to the state that it had when mark was called.
 func (m *Model) mark() (back func()) {
 	n, revision, compacted, leases := len(m.history), m.revision, m.compacted, maps.Clone(m.leases)
 	return func() {
@@ -378,8 +379,8 @@ func (m *Model) mark() (back func()) {
 	}
 }
 
-// Adopt copies the state that revisions do not determine from t: the compacted revision, and the leases
-// for which unsure returns true.
+// Adopt copies from t the state that cannot be derived from the revisions: the compacted revision, and the leases for
+// which unsure returns true.
 func (m *Model) Adopt(t Target, unsure func(lease int64) bool) error {
 	if m.compacted = t.Compacted(); m.compacted == 0 {
 		m.compacted = -1
@@ -405,8 +406,8 @@ func (m *Model) Adopt(t Target, unsure func(lease int64) bool) error {
 
 // bounds computes the range of revisions at which a call can have taken effect.
 type bounds struct {
-	// ended and begun are sorted by the time at which the calls ended or began. Each element holds
-	// the greatest revision so far.
+	// ended is sorted by the time at which the calls ended, and begun is sorted by the time at which they began. Each
+	// element holds the greatest revision among itself and the elements before it.
 	ended, begun []bound
 }
 
@@ -445,8 +446,7 @@ func (b bounds) of(c *Call) (low, high int64) {
 	return before(b.ended, c.Begin).revision, before(b.begun, c.End).revision
 }
 
-// last returns the call with the greatest revision that was answered before c
-// began.
+// last returns, among the calls that were answered before c began, the one with the greatest revision.
 func (b bounds) last(c *Call) *Call { return before(b.ended, c.Begin).call }
 
 func before(bs []bound, moment int64) bound {

@@ -10,7 +10,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 )
 
-// Same compares everything that a store keeps with the model.
+// Same compares a store's whole content with the model, and returns an error if they differ.
 func Same(t Target, m *Model) error {
 	all := []byte{0}
 	first := max(1, m.Compacted())

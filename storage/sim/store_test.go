@@ -18,9 +18,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/sim"
 )
 
-// TestStore runs histories against evaluation and state alone, with no raft
-// between them: the test decides how many entries are in flight and when they
-// are applied, so a seed replays exactly.
+// TestStore runs histories against only an evaluator and a store, with no raft between them. The test decides how many
+// entries are in flight and when they are applied, so a seed replays exactly.
 func TestStore(t *testing.T) {
 	var total sim.Tally
 	bulk := 0
@@ -44,8 +43,7 @@ func TestStore(t *testing.T) {
 	}
 }
 
-// storeTarget is an Evaluator and a Store, and a log in memory between them
-// that never loses anything.
+// storeTarget connects an Evaluator to a Store through an in-memory log that never loses entries.
 type storeTarget struct {
 	tb    testing.TB
 	rng   *rand.Rand
@@ -53,7 +51,7 @@ type storeTarget struct {
 	db    *engine.DB
 	store *mvcc.Store
 	eval  *evaluate.Evaluator
-	// log has the effects of every entry; entry i has index i+1.
+	// log holds the effects of all entries. log[i] has the raft index i+1.
 	log [][]byte
 	// proposed is the revision of the last entry of the log.
 	proposed int64
@@ -61,7 +59,7 @@ type storeTarget struct {
 	leases map[int64]int64
 	// maxListed is the evaluator's Limits.Listed.
 	maxListed int
-	// bulk counts the requests after which tombstones of bulk deletes were missing.
+	// bulk counts the requests after which some tombstones of bulk deletes were not written yet.
 	bulk int
 }
 
