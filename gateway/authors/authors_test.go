@@ -22,7 +22,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/auditlog"
 )
 
-// noon is the time of every change, in milliseconds since 1970. The change has revision 20.
+// noon is the time of every change in these tests, in milliseconds since 1970. Every such change has revision 20.
 const noon = 1767268800000
 
 // memoryLog is a Sink and a Source.
@@ -56,13 +56,13 @@ func (l *memoryLog) post(name, body string) *httptest.ResponseRecorder {
 	return w
 }
 
-// call describes an audit event for the pod shop/web. Empty fields have the usual values.
+// call describes an audit event for the pod shop/web. Empty fields get default values.
 type call struct {
 	user, verb, sub, query, agent string
 	unnamed                       bool
 	code                          int
 	after                         time.Duration
-	// requestVersion is the resource version in an update's body, and removed the UID in a status.
+	// requestVersion is the resource version in the body of an update. removed is the UID in a Status response.
 	requestVersion, removed string
 	request, response       string
 }
@@ -93,7 +93,7 @@ func list(calls ...call) string {
 	return `{"kind":"EventList","apiVersion":"audit.k8s.io/v1","metadata":{},"items":[` + strings.Join(items, ",") + `]}`
 }
 
-// pod returns the pod with further fields of its metadata.
+// pod returns the JSON of the test pod, with the given additional metadata fields.
 func pod(metadata ...string) string {
 	return `{"apiVersion":"v1","kind":"Pod","metadata":{` + strings.Join(append(metadata, `"name":"web","uid":"u"`), ",") + `}}`
 }
@@ -115,7 +115,7 @@ func TestAuthors(t *testing.T) {
 	}
 	alice, bob := call{user: "alice", verb: "patch"}, call{user: "bob", verb: "patch"}
 	for _, c := range []struct {
-		// An empty before is a creation, and an empty after a deletion.
+		// before is empty for a creation. after is empty for a deletion.
 		name, before, after string
 		calls               []call
 		want                string
@@ -202,7 +202,7 @@ func TestClusterScopedEvents(t *testing.T) {
 		{"namespaces", `{"kind":"Namespace",` + terminating + `,"spec":{"finalizers":["kubernetes"]}}`, auditlog.Update},
 		{"namespaces", `{"kind":"PartialObjectMetadata",` + terminating + `}`, auditlog.Update},
 	} {
-		// The event's namespace is from the request's body.
+		// For these cluster-scoped resources, the namespace in the event comes from the request body.
 		scoped := strings.NewReplacer("namespaces/sh%6fp/pods", c.resource+"/web", "pods", c.resource)
 		var log memoryLog
 		log.post("apiserver", scoped.Replace(list(call{user: "alice", verb: "update", response: c.response})))

@@ -17,14 +17,15 @@ import (
 )
 
 const (
-	// maxTextBytes bounds each name of a request, and maxGroups its groups.
+	// maxTextBytes limits the length of each name in a recorded request. maxGroups limits the number of the user's
+	// groups.
 	maxTextBytes = 256
 	maxGroups    = 32
-	// maxKeyBytes bounds a key and a label selector.
+	// maxKeyBytes limits the length of a key or a label selector.
 	maxKeyBytes = 2048
-	// maxManagerBytes is kube-apiserver's limit for a field manager.
+	// maxManagerBytes is kube-apiserver's limit on the length of a field manager's name.
 	maxManagerBytes = 128
-	// maxItems is the largest number of objects in a deletecollection that are recorded individually.
+	// maxItems limits how many objects of one deletecollection request are recorded individually.
 	maxItems = 1000
 )
 
@@ -120,7 +121,7 @@ func (e *event) requests(prefix route.Prefix) []*auditlog.Request {
 	return []*auditlog.Request{r}
 }
 
-// verb returns "" for an event that cannot change a stored object.
+// verb returns the verb to record for the event, or "" if the event cannot change a stored object.
 func (e *event) verb() auditlog.Verb {
 	ref := e.ObjectRef
 	if ref.APIGroup == "authentication.k8s.io" || ref.APIGroup == "authorization.k8s.io" || ref.Subresource == "proxy" {
@@ -187,8 +188,8 @@ func (e *event) isDryRun(query url.Values) bool {
 	case len(e.RequestObject) > 0:
 		return len(decodeBody[options](e.RequestObject).DryRun) > 0
 	}
-	// kube-apiserver ignores the query of a delete request that has a body. Only an event that records bodies
-	// shows that there was none.
+	// kube-apiserver ignores the query of a delete request that has a body. We can tell that the request had no body
+	// only if the event records bodies.
 	return query.Has("dryRun") && len(e.ResponseObject) > 0
 }
 
@@ -227,15 +228,15 @@ func (e *event) caller() *auditlog.Request {
 	for _, group := range user.Groups[:min(len(user.Groups), maxGroups)] {
 		r.Groups = append(r.Groups, clip(group, maxTextBytes))
 	}
-	// Use only the last address. The others come from headers, which any client can set.
+	// Use only the last source IP. The earlier ones come from headers, which any client can set.
 	if n := len(e.SourceIPs); n > 0 {
 		r.Address = clip(e.SourceIPs[n-1], maxTextBytes)
 	}
 	return r
 }
 
-// deletedItems returns a request for each object in the response to a deletecollection. Without such a
-// list it returns one request for the collection.
+// deletedItems returns a request for each object in the response to a deletecollection. If the response lists no
+// objects, it returns one request for the whole collection.
 func (e *event) deletedItems(r *auditlog.Request, folder, selector string) (all []*auditlog.Request) {
 	type list struct {
 		Items []response `json:"items"`

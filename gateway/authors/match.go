@@ -44,7 +44,8 @@ func (f Finder) Authors(before, after *historypb.Version) []*historypb.Author {
 	if err != nil {
 		return nil
 	}
-	// Check this error later: failing to read the collection's requests must not hide a certain match.
+	// Check this error later. If a request for the key itself is a definite match, the collection's requests are not
+	// needed.
 	collection, err := f.Source.Find(key[:strings.LastIndexByte(key, '/')+1], from, to)
 	if len(requests)+len(collection) == 0 {
 		return nil
@@ -81,10 +82,10 @@ const (
 	certain
 )
 
-// change is a version and its difference from the previous one.
+// change holds a version of an object, and describes how it differs from the previous version.
 type change struct {
 	*historypb.Version
-	// before and after are nil if they are absent, unknown or encrypted.
+	// before and after are the decoded objects. Each is nil if that version is absent, unknown or encrypted.
 	before, after *unstructured.Unstructured
 	// managers are the field managers that made the change, if they are known.
 	managers []objects.Manager
@@ -94,7 +95,8 @@ type change struct {
 
 func newChange(before, after *historypb.Version) *change {
 	c := &change{Version: after, after: decode(after)}
-	// After a gap in the history, the difference includes the changes of others.
+	// Compare only consecutive versions. Across a gap in the history, the difference would include other users'
+	// changes.
 	if before != nil && bytes.Equal(before.Key, after.Key) && (after.Deleted || before.Version+1 == after.Version) {
 		c.before = decode(before)
 	}
@@ -149,8 +151,8 @@ func selects(r *auditlog.Request, obj *unstructured.Unstructured) bool {
 	return err != nil || selector.Matches(labels.Set(obj.GetLabels()))
 }
 
-// byRevision judges a request by whether its response names the change's revision. A response without a
-// revision neither proves nor excludes that the request made the change.
+// byRevision judges a request by whether its response names the change's revision. A response without a revision is
+// inconclusive.
 func (c *change) byRevision(r *auditlog.Request) verdict {
 	switch {
 	case r.Revision == 0:
@@ -178,7 +180,8 @@ func (c *change) matchUpdate(r *auditlog.Request) verdict {
 	case c.isMarked || !c.allowsManager(r) || r.Revision == 0 && !c.allowsSubresource(r):
 		return no
 	case !c.showsTraceOf(r):
-		// A patch that changes nothing also returns the current version, so the revision is no proof.
+		// A patch that changes nothing also returns the current version, so a matching revision does not prove
+		// authorship.
 		return min(c.byRevision(r), maybe)
 	}
 	return c.byRevision(r)
@@ -187,7 +190,7 @@ func (c *change) matchUpdate(r *auditlog.Request) verdict {
 // showsTraceOf reports whether the managed fields show that the request's field manager made the change, no
 // earlier than the second in which the request began.
 func (c *change) showsTraceOf(r *auditlog.Request) bool {
-	if r.Subresource == "scale" { // Scaling records no time, and no manager for zero replicas.
+	if r.Subresource == "scale" { // Scaling records no time. Scaling to zero also records no manager.
 		return c.before != nil && c.after != nil && c.allowsSubresource(r)
 	}
 	return len(c.managers) > 0 && slices.ContainsFunc(c.after.GetManagedFields(), func(e metav1.ManagedFieldsEntry) bool {
@@ -218,7 +221,8 @@ func (c *change) allowsSubresource(r *auditlog.Request) bool {
 	return true
 }
 
-// matchMark judges a delete request for a version in which the object still exists.
+// matchMark judges whether a delete request produced a version in which the object still exists, for example by
+// marking it for deletion.
 func (c *change) matchMark(r *auditlog.Request) verdict {
 	switch {
 	case c.after == nil || c.before == nil && c.after.GetDeletionTimestamp() != nil:
@@ -230,7 +234,8 @@ func (c *change) matchMark(r *auditlog.Request) verdict {
 		}
 		return no
 	case r.Revision > c.Revision:
-		// A request without a grace period marks a pod, and then removes it.
+		// A delete request without a grace period first marks the pod for deletion, and then removes it at a later
+		// revision.
 		if grace := c.after.GetDeletionGracePeriodSeconds(); grace != nil && *grace == 0 {
 			return maybe
 		}
@@ -251,15 +256,15 @@ func (c *change) matchRemoval(r *auditlog.Request) verdict {
 	hadFinalizers := c.before != nil && (len(c.before.GetFinalizers()) > 0 || hasNamespaceFinalizers(c.before))
 	switch r.Verb {
 	case auditlog.Finalize:
-		// Without finalizers this is no proof: an update that races with the removal of a pod can succeed without
-		// causing it.
+		// The match is certain only if the object had finalizers. Otherwise an update that races with the removal of
+		// a pod can succeed without causing the removal.
 		if hadFinalizers {
 			return certain
 		}
 		return maybe
 	case auditlog.Remove:
-		// Without the bodies, a dry run looks like a deletion. Without the previous version's UID, the request may
-		// be for another object of the same name.
+		// The match is certain only with enough evidence. Without the bodies, a dry run looks like a deletion.
+		// Without the previous version's UID, the request may have deleted another object of the same name.
 		if r.HadBodies && c.before != nil || r.Revision == c.Revision {
 			return certain
 		}

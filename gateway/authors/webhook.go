@@ -20,12 +20,12 @@ import (
 const Path = "/audit"
 
 const (
-	// maxEventBytes bounds one event with its bodies. A batch is read event by event.
+	// maxEventBytes limits the size of one event, including its bodies. Batches are read one event at a time.
 	maxEventBytes = 8 << 20
-	// maxBatches bounds the batches that are read concurrently. A further batch waits for at most maxWait.
+	// maxBatches limits how many batches are read concurrently. Any additional batch waits for at most maxWait.
 	maxBatches = 4
 	maxWait    = 2 * time.Second
-	// readTimeout is kube-apiserver's timeout for a batch.
+	// readTimeout limits the time to read a batch. It equals kube-apiserver's timeout for sending one.
 	readTimeout = 30 * time.Second
 	// maxAhead is how far in the future an event's timestamp may be.
 	maxAhead = time.Minute
@@ -60,7 +60,7 @@ type WebhookConfig struct {
 // Webhook is the HTTP handler for kube-apiserver's audit webhook.
 type Webhook struct {
 	cfg WebhookConfig
-	// reading has a token for each batch that is being read.
+	// reading is a semaphore that holds one token for each batch being read.
 	reading chan struct{}
 	warned  throttle.Throttle
 }
@@ -112,7 +112,7 @@ func (h *Webhook) receive(w http.ResponseWriter, r *http.Request) (code int, err
 	case <-timer.C():
 		return http.StatusTooManyRequests, errBusy
 	}
-	_ = http.NewResponseController(w).SetReadDeadline(h.cfg.Clock.Now().Add(readTimeout)) // Fails only for the writers of tests.
+	_ = http.NewResponseController(w).SetReadDeadline(h.cfg.Clock.Now().Add(readTimeout)) // This fails only for the ResponseWriters in tests.
 	err = readEvents(r.Body, func(e *event) {
 		if e.StageTimestamp.After(h.cfg.Clock.Now().Add(maxAhead)) {
 			h.cfg.Sink.Drop(1, errFuture)
@@ -128,11 +128,11 @@ func (h *Webhook) receive(w http.ResponseWriter, r *http.Request) (code int, err
 	case errors.Is(err, errEventTooLarge):
 		return http.StatusRequestEntityTooLarge, err
 	default:
-		return http.StatusBadRequest, errNoEventList // A decoder's error may quote a Secret.
+		return http.StatusBadRequest, errNoEventList // Hide the decoder's error, which may quote a Secret.
 	}
 }
 
-// readEvents calls fn for each event of an EventList, and holds only one in memory.
+// readEvents calls fn for each event of an EventList, and keeps only one event in memory at a time.
 func readEvents(body io.Reader, fn func(*event)) error {
 	limited := &io.LimitedReader{R: body, N: maxEventBytes}
 	err := decodeList(json.NewDecoder(limited), func(e *event) {

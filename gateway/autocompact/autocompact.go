@@ -24,7 +24,7 @@ type Config struct {
 	Period    time.Duration
 	Revisions int64
 
-	// Leads reports whether this member is the one that compacts.
+	// Leads reports whether this member is the leader. Only the leader compacts.
 	Leads func() bool
 	// Revision returns the newest revision.
 	Revision func() int64
@@ -65,12 +65,12 @@ func newRunner(cfg Config) *runner {
 
 type runner struct {
 	Config
-	// noted holds the revision at each recent tick. Once it has keep+1 entries, the first is Period
-	// old.
+	// noted holds the revision that was sampled at each recent tick. Once it has keep+1 entries, the first entry is
+	// one Period old.
 	noted []int64
 	keep  int
-	// last is the time of this member's last compaction, or of its start. every is the minimum time
-	// between two compactions, and tick the sampling interval.
+	// last is when this member last compacted, or when it started. every is the minimum time between two compactions.
+	// tick is the sampling interval.
 	last        time.Time
 	every, tick time.Duration
 	// done is the revision of the last compaction.

@@ -73,7 +73,7 @@ func TestRevisions(t *testing.T) {
 	require.Equal(t, []int64{51, 101}, r.pass(t, 10*time.Minute))
 }
 
-// Only the leader compacts. A new leader uses the revisions that it sampled as a follower.
+// Only the leader compacts. A new leader uses the revisions that it sampled while it was a follower.
 func TestOnlyTheLeaderCompacts(t *testing.T) {
 	r := newRig(10*time.Minute, 0)
 	r.leads = false

@@ -13,13 +13,13 @@ import (
 	"github.com/pebbledash/pebbledash/storage/backup"
 )
 
-// errOldMember has the code that makes dial.First try the next endpoint.
+// errOldMember uses the code Unavailable, so that dial.First tries the next endpoint.
 var errOldMember = status.Error(codes.Unavailable, "the server cannot be followed: it is an older Pebbledash, or etcd")
 
-// isDiverged reports whether the cluster's history does not contain a mark.
+// isDiverged reports whether err means that the cluster's history does not contain the requested mark.
 func isDiverged(err error) bool { return status.Code(err) == codes.Aborted }
 
-// isCompacted reports whether a compaction has freed changes after a mark.
+// isCompacted reports whether err means that some changes after the requested mark have been compacted.
 func isCompacted(err error) bool { return status.Code(err) == codes.OutOfRange }
 
 func markProto(m backup.Mark) *backuppb.Mark {
@@ -63,7 +63,7 @@ type changeStream struct {
 	received int64
 }
 
-// openChanges asks for the changes after a mark, and waits for their head.
+// openChanges requests the changes after a mark, and waits for the head record of the change set.
 func openChanges(ctx context.Context, client backuppb.BackupClient, after backup.Mark, allowGap bool) (_ *changeStream, err error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer func() {

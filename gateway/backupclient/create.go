@@ -16,8 +16,8 @@ import (
 
 // Progress describes a running backup.
 type Progress struct {
-	// Total is the size of the backup, or 0 for an incremental backup, whose size is not known in advance.
-	// Bytes counts the bytes that are in the repository so far, and New the ones that were transferred.
+	// Total is the size of the backup, or 0 for an incremental backup, whose size is not known in advance. Bytes
+	// counts the bytes that are in the repository so far. New counts how many of those had to be transferred.
 	Bytes, Total, New int64
 }
 
@@ -28,12 +28,13 @@ type Options struct {
 	// Progress, if not nil, is called on the caller's goroutine.
 	Progress func(Progress)
 
-	// begun, if not nil, is called before the transfer. Only a Follower sets it. Run then fails if the
-	// member cannot check a mark, instead of beginning a new line.
+	// begun, if not nil, is called before the transfer. Only a Follower sets it. Run then fails if the member cannot
+	// check a mark, instead of beginning a new line of backups.
 	begun func(line string, mark backup.Mark)
 }
 
-// Run adds a backup to a repository. The backup is incremental if the cluster continues the previous one.
+// Run adds a backup to a repository. The backup is incremental if the cluster's history continues from the previous
+// backup.
 func Run(ctx context.Context, cfg dial.Config, to *backup.Creation, opts Options) (*backup.Manifest, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -65,7 +66,7 @@ func Run(ctx context.Context, cfg dial.Config, to *backup.Creation, opts Options
 type creator struct {
 	Options
 	to *backup.Creation
-	// tip is the newest mark in the line of the previous backup, or zero.
+	// tip is the newest mark in the line that the previous backup belongs to, or zero.
 	tip backup.Mark
 
 	// manifest and transfer are set by begin.
@@ -88,9 +89,9 @@ func (c *creator) begin(ctx context.Context, conn *grpc.ClientConn) error {
 	return err
 }
 
-// isFatal reports whether an error of Changes ends the backup. A member without a quorum, a learner and
-// an older version fail Changes but can send a full backup. That backup would begin a new line, which is
-// acceptable for "backup create" but not for a Follower.
+// isFatal reports whether an error of Changes ends the backup. Changes fails on a member without a quorum, on a
+// learner and on an older version, but those members can still send a full backup. That backup would begin a new
+// line, which is acceptable for "backup create" but not for a Follower.
 func (c *creator) isFatal(err error) bool {
 	return c.begun != nil && err != nil && !isDiverged(err)
 }
@@ -124,10 +125,11 @@ func manifestOf(head *backuppb.Head) *backup.Manifest {
 	}
 }
 
-// chooseLine returns the line of a full backup. That is the previous backup's line if the member
-// continues it, and otherwise a new line. It sets m.Unconfirmed if the member cannot check the previous line.
+// chooseLine returns the line of backups that a new full backup belongs to. It keeps the previous backup's line if
+// the member's history continues that line, and otherwise starts a new line. It sets m.Unconfirmed if the member
+// cannot check the previous line.
 func (c *creator) chooseLine(ctx context.Context, client backuppb.BackupClient, m *backup.Manifest) (string, error) {
-	// Two writers that begin at the same time derive the same name.
+	// Derive the line's name deterministically, so that two writers that begin at the same time agree on it.
 	seed := m.ClusterID
 	if p := c.to.Previous; p != nil {
 		if seed += p.ID; p.Line != "" {
@@ -139,7 +141,8 @@ func (c *creator) chooseLine(ctx context.Context, client backuppb.BackupClient, 
 		}
 	}
 	for line := backup.LineName(seed); ; line = backup.LineName(line) {
-		// A failed backup may have left segments in this line. Use the line only if the member continues them.
+		// A failed backup may have left segments in this line. Use the line only if the member's history continues
+		// from those segments.
 		tip, err := c.to.Tip(ctx, line, nil)
 		if err != nil || tip.Revision == 0 {
 			return line, err

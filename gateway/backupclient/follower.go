@@ -18,8 +18,9 @@ import (
 const (
 	// maxBackoff bounds the pause after a failed backup.
 	maxBackoff = time.Minute
-	// minSpacing is the least number of intervals between a backup and the next one that ends a gap.
-	// Otherwise a client that keeps compacting the newest revision would cause a backup in every interval.
+	// minSpacing is the minimum time, in multiples of Interval, between a backup and a following backup that is taken
+	// to close a gap. Without it, a client that keeps compacting the newest revision would cause a backup in every
+	// interval.
 	minSpacing = 5
 )
 
@@ -28,7 +29,8 @@ type FollowConfig struct {
 	// Dial is called for each connection, so it may load certificates that have changed.
 	Dial       func() (dial.Config, error)
 	Repository backup.Config
-	// Interval, IncrementalEvery and FullEvery are the periods of segments, of backups, and of full backups.
+	// Interval is the time between segments. IncrementalEvery is the time between backups. FullEvery is the time
+	// between full backups.
 	Interval, IncrementalEvery, FullEvery time.Duration
 	// Retention is applied after each backup. The zero value keeps everything.
 	Retention backup.Retention
@@ -38,8 +40,8 @@ type FollowConfig struct {
 	Registerer prometheus.Registerer
 }
 
-// Follower keeps a repository seconds behind a cluster. One goroutine adds backups and prunes, another
-// adds segments (segments.go). So segments continue during a long backup.
+// Follower keeps a repository within seconds of a cluster's current state. One goroutine adds backups and prunes old
+// ones. A second goroutine adds segments (segments.go), so that segments continue during a long backup.
 type Follower struct {
 	cfg     FollowConfig
 	metrics *metrics
@@ -49,16 +51,16 @@ type Follower struct {
 	mu sync.Mutex // guards the fields below; no other lock is taken while it is held
 	// at is the position from which the next segment starts. It is nil while segments wait for a backup.
 	at *position
-	// based is true if that position can be restored from a stored backup and the segments since.
+	// based is true if the position f.at can be restored from a stored backup and the segments after it.
 	based bool
-	// covered is the last time at which the repository had every write; backedUp is when the last backup
-	// began. Both have monotonic readings.
+	// covered is the last time at which the repository contained every write. backedUp is when the last backup began.
+	// Both include monotonic clock readings.
 	covered, backedUp time.Time
 	// following is true once the repository has caught up in this process.
 	following bool
 }
 
-// position is a mark and the line that it belongs to.
+// position is a mark, together with the line of backups that it belongs to.
 type position struct {
 	line string
 	mark backup.Mark
@@ -79,8 +81,8 @@ func (f *Follower) Following() bool {
 	return f.following
 }
 
-// Run follows until ctx ends. It retries all failures, and returns an error only if the repository
-// does not match the configuration.
+// Run copies the cluster's changes to the repository until ctx ends. It retries all failures, and returns an error
+// only if the repository does not match the configuration.
 func (f *Follower) Run(ctx context.Context) error {
 	var repository *backup.Repository
 	var due time.Duration
@@ -111,7 +113,8 @@ func (f *Follower) Run(ctx context.Context) error {
 			f.failed(ctx, taskBackup, err)
 			due, pause = pause, min(2*pause, maxBackoff)
 		}
-		// Do not prune after a failure, because the next attempt reuses the files. Prune if the disk is full.
+		// After a failure, keep the partial files, because the next attempt reuses them. Prune anyway if the disk is
+		// full.
 		if err == nil || errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT) {
 			f.prune(ctx, repository)
 		}
@@ -123,7 +126,7 @@ func (f *Follower) Run(ctx context.Context) error {
 	return nil
 }
 
-// sleep waits for d, or for wake. It returns false if ctx has ended.
+// sleep waits until d has passed or wake is signaled. It returns false if ctx has ended.
 func (f *Follower) sleep(ctx context.Context, d time.Duration, wake <-chan struct{}) bool {
 	timer := f.cfg.Clock.NewTimer(d)
 	defer timer.Stop()
@@ -135,7 +138,8 @@ func (f *Follower) sleep(ctx context.Context, d time.Duration, wake <-chan struc
 	return ctx.Err() == nil
 }
 
-// resume continues the line of the newest backup, and returns the time until the next backup is due.
+// resume positions the Follower at the end of the newest backup's line. It returns the time until the next backup is
+// due.
 func (f *Follower) resume(ctx context.Context, r *backup.Repository) (time.Duration, error) {
 	c, err := r.Catalog(ctx)
 	if err != nil || len(c.Backups) == 0 {
@@ -155,7 +159,7 @@ func (f *Follower) resume(ctx context.Context, r *backup.Repository) (time.Durat
 
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	// Start from the repository's times, so that a restart does not reset the lag.
+	// Initialize the times from the repository, so that a restart does not reset the reported lag.
 	now := f.cfg.Clock.Now()
 	f.covered, f.backedUp = now.Add(-max(now.Sub(end.Time), 0)), now.Add(-max(now.Sub(newest.Time), 0))
 	f.at, f.based = &position{newest.Line, tip}, end.Revision == tip.Revision
@@ -184,7 +188,8 @@ func (f *Follower) backUp(ctx context.Context, began time.Time) (err error) {
 	to.Interval = f.cfg.IncrementalEvery
 	opts := Options{begun: f.begun}
 	if p := to.Previous; p != nil {
-		// Take a full backup if this one is the closest to FullEvery. The extra half interval allows for jitter.
+		// Take a full backup now if this backup is the one closest to the time when FullEvery expires. The extra half
+		// interval allows for jitter.
 		opts.Full = p.SteadyTime.Sub(p.Checkpoint().SteadyTime)+to.Interval*3/2 > f.cfg.FullEvery
 	}
 	m, err := Run(ctx, from, to, opts)
@@ -202,8 +207,8 @@ func (f *Follower) backUp(ctx context.Context, began time.Time) (err error) {
 	return nil
 }
 
-// begun makes the segments continue from a backup that has just begun, unless they are already in its line.
-// They cannot wait until the backup ends, because its revision might be compacted by then.
+// begun moves the segment position to a backup that has just begun, unless the position is already in that backup's
+// line. Segments cannot wait until the backup ends, because its revision might be compacted by then.
 func (f *Follower) begun(line string, mark backup.Mark) {
 	f.mu.Lock()
 	defer f.mu.Unlock()

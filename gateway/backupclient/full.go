@@ -14,7 +14,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/backup"
 )
 
-// beginFull asks the member for a checkpoint, and waits for it. That takes as long as a flush.
+// beginFull asks the member for a checkpoint, and waits for it. This takes as long as the member needs to flush its
+// memtables.
 func (c *creator) beginFull(ctx context.Context, conn *grpc.ClientConn) error {
 	client := backuppb.NewBackupClient(conn)
 	stream, err := client.Create(ctx)
@@ -108,7 +109,7 @@ func (r *receiver) recv() (*backuppb.CreateResponse, error) {
 	return msg, nil
 }
 
-// receive asks for the announced files that the repository lacks, and stores them.
+// receive requests those announced files that the repository does not have yet, and stores them.
 func (r *receiver) receive(ctx context.Context, announced []*backuppb.File) error {
 	var wanted backuppb.CreateRequest
 	files := make([]backup.File, len(announced))

@@ -9,7 +9,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/backup"
 )
 
-// The values of the labels task and kind. The other kinds are backup.KindFull and backup.KindIncremental.
+// Values of the metric labels "task" and "kind". "kind" can also be backup.KindFull or backup.KindIncremental.
 const (
 	taskSegment = "segment"
 	taskBackup  = "backup"

@@ -15,12 +15,12 @@ import (
 )
 
 const (
-	// idleInterval is the time between two segments without changes. Empty segments record that the repository
-	// covers an idle period.
+	// idleInterval is the time between two segments while the cluster has no changes. These empty segments record
+	// that the repository covers the idle period.
 	idleInterval = 10 * time.Second
 	// headLimit is how long a member may take to begin a segment, before the next endpoint is tried.
 	headLimit = 10 * time.Second
-	// lastSegmentLimit is how long a stopping follower works on its last segment.
+	// lastSegmentLimit is how long a stopping Follower may take to store its last segment.
 	lastSegmentLimit = 5 * time.Second
 	// logInterval is the time between two log lines about segments that keep failing.
 	logInterval = time.Minute
@@ -62,7 +62,7 @@ func (s *segmenter) run(ctx context.Context) {
 	}
 }
 
-// step adds one segment, and moves the position.
+// step stores one segment, and advances the Follower's position to its end.
 func (s *segmenter) step(ctx context.Context) {
 	s.mu.Lock()
 	from := s.at
@@ -138,7 +138,8 @@ func (s *segmenter) add(ctx context.Context, from *position) (backup.Mark, error
 	}
 	defer changes.close()
 	head := changes.head
-	// A mark also changes with the leases, so equal marks and sums mean that the set is empty.
+	// Skip an empty change set until idleInterval has passed. A mark also reflects lease changes, so equal marks and
+	// table sums mean that nothing has changed.
 	if head.To == head.After && head.To == s.last.To && head.TablesSum == s.last.TablesSum && s.cfg.Clock.Since(s.stored) < idleInterval {
 		return head.To, nil
 	}

@@ -6,7 +6,7 @@ import (
 )
 
 const (
-	// daily is the age at which a backup is late if backups have no regular interval.
+	// daily is the age at which the last backup counts as overdue, if backups do not follow a regular schedule.
 	daily = 25 * time.Hour
 	// followPause is how long "backup follow" may go without fetching before it counts as late.
 	followPause = 5 * time.Minute
@@ -19,7 +19,7 @@ const (
 func (c *Cluster) backups(now time.Time) []Finding {
 	var times []time.Time
 	var followed time.Time
-	var known time.Time // times is complete from this time on
+	var known time.Time // The times slice lacks no backup after this time.
 	for _, m := range c.Members {
 		if m.Report == nil {
 			known = now
@@ -64,8 +64,8 @@ func (c *Cluster) backups(now time.Time) []Finding {
 	return []Finding{f}
 }
 
-// regularInterval returns the interval of the last maxBackups times, or 0 if they look like backups
-// taken by hand.
+// regularInterval returns the interval between the last maxBackups backups. It returns 0 if there are too few, or if
+// they look as if they were taken by hand.
 func regularInterval(times []time.Time) time.Duration {
 	if len(times) < maxBackups {
 		return 0
@@ -76,7 +76,7 @@ func regularInterval(times []time.Time) time.Duration {
 	}
 	slices.Sort(gaps)
 	least, median, most := gaps[0], gaps[len(gaps)/2], gaps[len(gaps)-1]
-	// A member notices a backup up to sampleInterval late.
+	// Allow some slack, because a member notices a backup up to sampleInterval after it happened.
 	if least < 4*sampleInterval || most-least > median/10+2*sampleInterval {
 		return 0
 	}

@@ -20,7 +20,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
-// fake is a member whose condition a test sets.
+// fake is a fake member whose state the test controls.
 type fake struct {
 	*Monitor
 	id      uint64
@@ -212,7 +212,7 @@ func TestLateBackups(t *testing.T) {
 	require.Equal(t, "warn [] The continuous backup has fetched nothing for 10 minutes.", c.findings(t))
 }
 
-// A hung disk blocks one report's goroutine, but no caller.
+// A hung disk blocks the one goroutine that builds a report, but does not block any caller.
 func TestHangingDisk(t *testing.T) {
 	f, release := newCluster()[0], make(chan struct{})
 	ctx, cancel := context.WithCancel(t.Context())

@@ -18,28 +18,28 @@ import (
 const (
 	// freshFor is how long collected reports are reused.
 	freshFor = time.Second
-	// askTimeout is how long another member may take to report.
+	// askTimeout is how long to wait for another member's report.
 	askTimeout = readTimeout + 2*time.Second
 	// maxOffset is the largest tolerated clock difference, as in etcd.
 	maxOffset = time.Second
 	// maxBehind is the largest tolerated lag of a member, in revisions.
 	maxBehind = 1000
-	// fullPercent is how much of the quota may be used without a finding.
+	// fullPercent is the percentage of the quota that may be used before it is reported as a finding.
 	fullPercent = 80
 )
 
-// Cluster is the condition of all members. It must not be changed.
+// Cluster describes the health of all members. Callers must not modify it.
 type Cluster struct {
 	// Findings is sorted by urgency. A finding that several members share appears once.
 	Findings []Finding
 	Members  []Member
 	// LastBackup is when a member last served a backup or a snapshot. It is zero if no member has a record of one.
 	LastBackup time.Time
-	// Followed is set while a backup follows the cluster's changes.
+	// Followed is set while "backup follow" is copying the cluster's changes.
 	Followed bool
 }
 
-// Member is the condition of one member.
+// Member describes the health of one member.
 type Member struct {
 	ID   uint64
 	Name string
@@ -65,7 +65,7 @@ func (m *Member) Level(topic string) Level {
 	return level
 }
 
-// Cluster returns the condition of all members.
+// Cluster returns the health of all members.
 func (m *Monitor) Cluster(ctx context.Context) *Cluster {
 	m.collecting.Lock()
 	defer m.collecting.Unlock()
@@ -95,7 +95,7 @@ func (m *Monitor) collect(ctx context.Context) *Cluster {
 		}
 	}
 	asking.Wait()
-	// Read the local revision last, so that this member has had as much time to catch up as the others.
+	// Read the local revision last, so that this member has had as much time to catch up as the other members.
 	closed, newest := source.Closed(), int64(0)
 	for _, one := range c.Members {
 		if one.Report != nil {
@@ -115,7 +115,8 @@ func (m *Monitor) collect(ctx context.Context) *Cluster {
 	return c
 }
 
-// ask fills in another member's report, or the reason for its absence if that is known.
+// ask requests another member's report and stores it in other. If there is no report, it records the reason, if
+// known.
 func (m *Monitor) ask(ctx context.Context, other *Member) {
 	if !m.cfg.Source.IsConnected(other.ID) {
 		other.absent("not connected", "The member is down, or cannot be reached from this one.",
@@ -132,10 +133,10 @@ func (m *Monitor) ask(ctx context.Context, other *Member) {
 		other.absent("older version", "The member runs an older version, which does not report its disk, certificates and clock.",
 			"Upgrade it. Until then, use its own /readyz and metrics.")
 	case err != nil || json.Unmarshal(reply, &r) != nil:
-		// judge reports the missing answer.
+		// Member.judge adds a finding for the missing report.
 	default:
 		other.Report, other.Behind = &r, max(0, closed-r.Revision)
-		// The report was made at some time between asked and answered.
+		// The member built its report at some point between the times asked and answered.
 		other.Offset = max(0, r.Time.Sub(answered)) + min(0, r.Time.Sub(asked))
 	}
 }
@@ -144,7 +145,7 @@ func (m *Member) absent(absence, what, advice string) {
 	m.Absence, m.Findings = absence, []Finding{{Level: Warn, What: what, Advice: advice}}
 }
 
-// judge completes the findings of a member.
+// judge adds the findings that follow from a member's report, or from its absence.
 func (m *Member) judge() {
 	if m.Report == nil {
 		if m.Absence == "" {
@@ -172,7 +173,7 @@ func (m *Member) judge() {
 	}
 }
 
-// add adds the findings of a member.
+// add merges a member's findings into the cluster's findings.
 func (c *Cluster) add(m *Member) {
 	for _, f := range m.Findings {
 		i := slices.IndexFunc(c.Findings, func(other Finding) bool { return other.What == f.What })

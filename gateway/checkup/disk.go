@@ -12,12 +12,12 @@ import (
 const (
 	// diskInterval is how often Run checks the free space.
 	diskInterval = time.Second
-	// repeatInterval is how often the log repeats a warning while nothing gets worse.
+	// repeatInterval is how often the log repeats a warning if the free space does not shrink further.
 	repeatInterval = time.Hour
 )
 
-// diskLevel rates the free space. 15% is the threshold of the alerts. The lower bounds give an early warning on a
-// small volume. The upper bounds avoid a warning on a large volume that still has plenty of room.
+// diskLevel rates the free space. The threshold is 15%, as in the monitoring alerts. The lower bounds give an early
+// warning on a small volume. The upper bounds avoid a warning on a large volume that still has plenty of room.
 func diskLevel(left, total uint64) Level {
 	switch {
 	case total == 0:
@@ -46,7 +46,8 @@ func diskFindings(left, total uint64) []Finding {
 	}}
 }
 
-// diskLog warns in the log when the free space gets low, each time it halves, and once an hour.
+// diskLog logs a warning when the free space gets low. It repeats the warning each time the free space halves, and
+// once an hour.
 type diskLog struct {
 	logger *slog.Logger
 	// level, left and at describe the last warning. level is Good if no warning is active.

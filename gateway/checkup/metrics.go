@@ -19,7 +19,7 @@ const (
 )
 
 const (
-	// short and long are the windows of the alerts.
+	// short and long are the time windows that the monitoring alerts use.
 	short = 5 * time.Minute
 	long  = 15 * time.Minute
 	// slowSync and slowWait are thresholds, in seconds, for the 99th percentile of log syncs and of admission
@@ -33,8 +33,8 @@ const (
 	expiresNow  = 48 * time.Hour
 )
 
-// A rule reports its Finding if any series of a counter has grown by more than limit within window. If window is
-// 0, the metric is a gauge, whose value is compared with limit.
+// A rule reports its Finding if any series of a counter has grown by more than limit within window. If window is 0,
+// the metric is a gauge, and its current value is compared with limit.
 type rule struct {
 	metric string
 	window time.Duration
@@ -44,7 +44,7 @@ type rule struct {
 
 const fasterDisk = "Give the member a faster or dedicated disk, and check what else uses the disk."
 
-// rules follow the alerts in manifests/monitoring/rules.yaml.
+// rules mirror the alerts in manifests/monitoring/rules.yaml.
 var rules = []rule{
 	{"pebbledash_engine_failed_compactions_total", long, 0, Finding{
 		Level: Bad, What: "LSM compactions have failed in the last 15 minutes.", Advice: "The member's log has the cause. Check the disk and its free space.",
@@ -88,11 +88,11 @@ const overloadAdvice = "/debug/flowcontrol/ on --listen-metrics-urls shows which
 // sample holds the values of the metrics at one time.
 type sample struct {
 	at time.Time
-	// series has the values of the rules' metrics, by metric and labels.
+	// series holds the values of the metrics that rules refer to, indexed by metric name and then by labels.
 	series map[string]map[string]float64
-	// syncs and waits are histograms: the counts of observations up to each bound.
+	// syncs and waits are cumulative histograms. Each maps a bucket's upper bound to its number of observations.
 	syncs, waits map[float64]float64
-	// expires holds the expiry times of the certificates, by side.
+	// expires holds the expiry times of the certificates, indexed by side: "clients" or "members".
 	expires map[string]time.Time
 	// backups counts completed backups and snapshots. fetches counts the calls of Backup.Changes.
 	backups, fetches float64
@@ -161,9 +161,9 @@ func addHistogram(to map[float64]float64, h *dto.Histogram) {
 	to[math.Inf(1)] += float64(h.GetSampleCount())
 }
 
-// p99 returns the upper bound of the bucket that holds the 99th percentile of the observations made since before.
-// It disregards at least ignored outliers. It returns the last finite bound if the percentile is beyond it, and 0
-// if there were no observations.
+// p99 returns the upper bound of the bucket that holds the 99th percentile of the observations made since before. The
+// argument ignored is the minimum number of outliers to disregard. It returns the last finite bound if the percentile
+// is beyond it, and 0 if there were no observations.
 func p99(now, before map[float64]float64, ignored float64) (bound float64) {
 	total := now[math.Inf(1)] - before[math.Inf(1)]
 	if total == 0 {

@@ -18,12 +18,12 @@ import (
 const (
 	// sampleInterval is how often the metrics are sampled.
 	sampleInterval = time.Minute
-	// readTimeout is how long the linearizable read of a report may take.
+	// readTimeout limits the linearizable read that a member performs to build its report.
 	readTimeout = time.Second
 	// maxBackups is how many backups a member remembers.
 	maxBackups = 4
-	// minFetches is the number of fetches in five minutes that distinguishes "backup follow" from a single backup,
-	// which also fetches changes.
+	// minFetches is how many times changes must be fetched in five minutes to conclude that "backup follow" is
+	// running. A single backup also fetches changes, but fewer times.
 	minFetches = 5
 )
 
@@ -41,13 +41,13 @@ type Source interface {
 	AskReport(ctx context.Context, id uint64) ([]byte, error)
 }
 
-// Config of a Monitor. All fields are required.
+// Config configures a Monitor. All fields are required.
 type Config struct {
 	Source Source
 	// Space returns the free and the total bytes of the data directory's file system, or zeros if they are
 	// unknown.
 	Space func() (left, total uint64, err error)
-	// QuotaBytes bounds Source.Bytes, if it is positive.
+	// QuotaBytes is the quota that Source.Bytes is compared with. There is no quota unless it is positive.
 	QuotaBytes int64
 	Version    string
 	Gatherer   prometheus.Gatherer
@@ -55,7 +55,7 @@ type Config struct {
 	Clock      clock.Clock
 }
 
-// Monitor watches one member.
+// Monitor tracks the health of one member.
 type Monitor struct {
 	cfg     Config
 	started time.Time
@@ -65,7 +65,7 @@ type Monitor struct {
 	mu sync.Mutex // guards the fields below, and is held while the metrics are gathered
 	// samples covers the last 15 minutes, oldest first. The initial sample is empty, because counters start at 0.
 	samples []*sample
-	// latest is the newest sample, which need not be among samples.
+	// latest is the newest sample. It is not always stored in samples.
 	latest *sample
 	// backups and followed are copied to Report.Backups and Report.Followed.
 	backups  []time.Time
@@ -89,7 +89,7 @@ func (m *Monitor) Run(ctx context.Context) {
 	disk := diskLog{logger: m.cfg.Logger}
 	for sampled := m.started; ; {
 		now := m.cfg.Clock.Now()
-		if left, total, err := m.cfg.Space(); err == nil { // The check "disk" reports a failure.
+		if left, total, err := m.cfg.Space(); err == nil { // The "disk" health check reports any error.
 			disk.note(ctx, now, left, total)
 		}
 		if now.Sub(sampled) >= sampleInterval {
@@ -110,7 +110,7 @@ func (m *Monitor) measure(r *Report) {
 	defer m.mu.Unlock()
 	families, _ := m.cfg.Gatherer.Gather() // Use the partial result if there is an error.
 	s := newSample(m.cfg.Clock.Now(), families)
-	// ago returns the newest sample that is at least d old, or else the oldest.
+	// ago returns the newest sample that is at least d old, or the oldest sample if none is that old.
 	ago := func(d time.Duration) *sample {
 		for _, old := range slices.Backward(m.samples) {
 			if s.at.Sub(old.at) >= d {
@@ -132,13 +132,13 @@ func (m *Monitor) measure(r *Report) {
 	}
 }
 
-// Encoded returns the member's Report for member.Config.Report.
+// Encoded returns this member's Report as JSON, for use as member.Config.Report.
 func (m *Monitor) Encoded(ctx context.Context) []byte {
 	r := m.report(ctx)
 	if r == nil {
 		return nil
 	}
-	text, _ := json.Marshal(r) // The asking member treats an empty answer as none.
+	text, _ := json.Marshal(r) // On an error text is empty, which the requesting member treats as no report.
 	return text
 }
 
@@ -165,7 +165,7 @@ func (m *Monitor) report(ctx context.Context) *Report {
 
 func (m *Monitor) examine(ctx context.Context) *Report {
 	r := &Report{Version: m.cfg.Version, Started: m.started}
-	r.DiskLeft, r.DiskTotal, _ = m.cfg.Space() // The check "disk" reports a failure.
+	r.DiskLeft, r.DiskTotal, _ = m.cfg.Space() // The "disk" health check reports any error.
 	r.Findings = diskFindings(r.DiskLeft, r.DiskTotal)
 	m.check(ctx, r)
 	m.measure(r)

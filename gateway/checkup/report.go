@@ -8,14 +8,14 @@ import (
 // Level is the urgency of a finding.
 type Level string
 
-// Levels. Good is the absence of findings.
+// The values of Level. Good means that there are no findings.
 const (
 	Good Level = ""
 	Warn Level = "warn"
 	Bad  Level = "bad"
 )
 
-// Topics of the findings that concern a field of a Report.
+// A topic links a finding to the field of the Report that it concerns.
 const (
 	TopicDisk        = "disk"
 	TopicSync        = "sync"
@@ -27,26 +27,28 @@ const (
 // A Finding describes one problem.
 type Finding struct {
 	Level Level `json:"level"`
-	// Topic may be empty.
+	// Topic is one of the Topic constants, or empty.
 	Topic string `json:"topic,omitempty"`
-	// Members are the names of the members that have this finding; none if it concerns the cluster.
+	// Members names the members that have this finding. It is empty if the finding concerns the whole cluster.
 	Members []string `json:"members,omitempty"`
 	What    string   `json:"what"`
 	// Advice describes the consequences and the remedy.
 	Advice string `json:"advice"`
 }
 
-// Report is a member's condition. Its JSON is part of the protocol between members, so fields may only be added.
+// Report describes the health of a member. Its JSON is part of the protocol between members, so fields may only be
+// added.
 type Report struct {
 	Version string    `json:"version"`
 	Started time.Time `json:"started"`
-	// Time is the member's clock when the report was complete, and Revision its closed revision.
+	// Time is the time on the member's clock when the report was completed. Revision is the member's closed revision.
 	Time     time.Time `json:"time"`
 	Revision int64     `json:"revision"`
-	// DiskLeft and DiskTotal are bytes of the data directory's file system. Both are 0 if they are unknown.
+	// DiskLeft and DiskTotal are the free and total bytes of the data directory's file system. Both are 0 if they are
+	// unknown.
 	DiskLeft  uint64 `json:"diskLeft"`
 	DiskTotal uint64 `json:"diskTotal"`
-	// Sync is an upper bound for 99% of the recent syncs of the log, 0 if there were none.
+	// Sync is an upper bound on the 99th percentile of recent log sync durations. It is 0 if there were no syncs.
 	Sync time.Duration `json:"sync"`
 	// Expires is the earliest expiry of the member's certificates, or zero if it has none.
 	Expires time.Time `json:"expires,omitzero"`

@@ -19,16 +19,17 @@ type conn struct {
 	// tls and tlsOptional are copied from the listener.
 	tls         *tls.Config
 	tlsOptional bool
-	// peeked has bytes that were read ahead. Read returns them first.
+	// peeked holds bytes that were read ahead. Read returns them first.
 	peeked []byte
-	// passedToHTTP is set once the HTTP server has the connection. Only the goroutine of the handshake
-	// uses it.
+	// passedToHTTP is set once the connection has been handed to the HTTP server. Only the goroutine that runs the
+	// handshake accesses it.
 	passedToHTTP bool
-	// offersBoth is set if the client has offered HTTP/2 and HTTP/1.1.
+	// offersBoth is set if the client offered both HTTP/2 and HTTP/1.1 in the TLS handshake.
 	offersBoth bool
 }
 
-// sniff reports whether the client sends the preface of HTTP/2. It stops reading at the first difference.
+// sniff reports whether the client starts with the HTTP/2 preface. It stops reading at the first byte that differs
+// from the preface.
 func (c *conn) sniff() (bool, error) {
 	buf := make([]byte, len(http2Preface))
 	for n := 0; n < len(buf); {
@@ -55,8 +56,8 @@ func (c *conn) Read(b []byte) (int, error) {
 	return c.Conn.Read(b)
 }
 
-// SetDeadline is called by gRPC twice: with the deadline of the handshake, and with zero after the
-// handshake.
+// SetDeadline implements net.Conn. gRPC calls it twice: first to set the deadline for the handshake, and afterwards
+// to clear it.
 func (c *conn) SetDeadline(t time.Time) error {
 	if c.passedToHTTP {
 		return nil // The HTTP server now controls the deadlines.
@@ -110,7 +111,7 @@ func (u *peekedConn) Read(b []byte) (int, error) {
 	return u.Conn.Read(b)
 }
 
-// httpConn is a connection of the HTTP server.
+// httpConn is a connection that has been handed to the HTTP server.
 type httpConn struct {
 	peekedConn
 	accepted *conn

@@ -21,9 +21,9 @@ func (m *Mux) HTTPListener() net.Listener { return httpListener{m} }
 type listener struct {
 	net.Listener
 	mux *Mux
-	// tls secures the connections. It is nil for plain text, and if Listener has TLS itself.
+	// tls secures the connections. It is nil for plain text, and also if the embedded Listener already provides TLS.
 	tls *tls.Config
-	// tlsOptional lets the first byte decide between TLS and plain text.
+	// tlsOptional allows both TLS and plain text. The client's first byte decides which is used.
 	tlsOptional bool
 }
 

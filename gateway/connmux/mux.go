@@ -31,11 +31,11 @@ var (
 
 // Config configures a Mux.
 type Config struct {
-	// TLS, if set, secures the connections of Listener.
+	// TLS, if set, secures the connections accepted through Mux.Listener.
 	TLS *tls.Config
-	// OnlyGRPC is set if the gRPC server cannot serve pages.
+	// OnlyGRPC is set if the gRPC server cannot also serve plain HTTP requests.
 	OnlyGRPC bool
-	// MaxConnections bounds the connections of all listeners, and MaxPending those whose protocol is
+	// MaxConnections limits the connections across all listeners. MaxPending limits the connections whose protocol is
 	// not known yet.
 	MaxConnections, MaxPending int
 
@@ -51,7 +51,7 @@ type Mux struct {
 	stopping chan struct{}
 	log      *slog.Logger
 	clock    clock.Clock
-	// failed throttles the log of failed handshakes.
+	// failed limits how often failed handshakes are logged.
 	failed throttle.Throttle
 
 	onlyGRPC bool
@@ -59,8 +59,8 @@ type Mux struct {
 	// its *conn.
 	mixed sync.Map
 
-	// entrance bounds the connections. A connection is pending until gRPC has set it up or the HTTP
-	// server has it. gRPC waits for pending connections when it stops.
+	// entrance limits the number of connections. A connection counts as pending until gRPC has set it up or it has
+	// been handed to the HTTP server. gRPC waits for pending connections when it stops.
 	entrance *entrance.Entrance
 }
 
@@ -90,11 +90,11 @@ func (m *Mux) Close() {
 	m.entrance.Close()
 }
 
-// Connections returns the counts of connections.
+// Connections returns the Entrance that counts the Mux's connections.
 func (m *Mux) Connections() *entrance.Entrance { return m.entrance }
 
-// ServerHandshake prepares a connection for gRPC, or passes it to the HTTP server. gRPC has set a deadline
-// for it.
+// ServerHandshake prepares a connection for gRPC, or passes it to the HTTP server. gRPC has already set a deadline on
+// the connection.
 func (m *Mux) ServerHandshake(accepted net.Conn) (net.Conn, credentials.AuthInfo, error) {
 	c, ok := accepted.(*conn)
 	if !ok {
@@ -144,12 +144,12 @@ func (m *Mux) ServerHandshake(accepted net.Conn) (net.Conn, credentials.AuthInfo
 	return nil, nil, m.passToHTTP(c, hc)
 }
 
-// passToHTTP hands c to the HTTP server; the argument as is the wrapper of c that the server receives. It returns
-// the error that ends gRPC's handshake.
+// passToHTTP hands c to the HTTP server, which receives it wrapped as the second argument. It returns the error that
+// makes gRPC abandon its handshake.
 func (m *Mux) passToHTTP(c *conn, as net.Conn) error {
 	c.passedToHTTP = true
 	c.guest.Settle()
-	_ = c.Conn.SetDeadline(time.Time{}) // The HTTP server notices a closed connection.
+	_ = c.Conn.SetDeadline(time.Time{}) // This fails only on a closed connection, which the HTTP server will notice.
 	select {
 	case m.http <- as:
 		return credentials.ErrConnDispatched

@@ -5,7 +5,7 @@ import (
 	"slices"
 )
 
-// connKey is the key of the conn in the context of a TLS handshake.
+// connKey is the context key under which a TLS handshake finds its *conn.
 type connKey struct{}
 
 // ServerTLS returns a copy of base that negotiates HTTP/2 or HTTP/1.1 (ALPN). A TLS listener that is passed to

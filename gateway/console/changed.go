@@ -22,14 +22,14 @@ import (
 )
 
 const (
-	// maxRows bounds the changes on a page, and tellTime the time for describing them.
+	// maxRows limits the number of changes on a page. tellTime limits the time spent describing them.
 	maxRows  = 500
 	tellTime = 150 * time.Millisecond
-	// maxPairs and maxPairBytes bound the versions in memory.
+	// maxPairs and maxPairBytes limit the number and the size of the version pairs that are held in memory.
 	maxPairs     = 2000
 	maxPairBytes = 4 << 20
-	// maxChangesRead and maxVersionsRead bound the reads of one page. Changes are read newest first, in steps that
-	// start at firstRevisions revisions and double.
+	// maxChangesRead and maxVersionsRead limit how much is read for one page. Changes are read in batches, newest
+	// first. The first batch covers firstRevisions revisions, and each further batch covers twice as many.
 	maxChangesRead  = 10_000
 	maxVersionsRead = 10_000
 	firstRevisions  = 64
@@ -38,7 +38,7 @@ const (
 type changesPage struct {
 	problem
 	scope scope
-	// Of names the scope; empty for all objects.
+	// Of is the scope as the user entered it. It is empty for all objects.
 	Of, From, To string
 	Status       bool
 	Changes      []versionRow // the newest first
@@ -53,7 +53,7 @@ type changesPage struct {
 	BringBack string
 }
 
-// maxNamed is how many objects a command on the page may name.
+// maxNamed is the maximum number of objects that a command shown on the page may name.
 const maxNamed = 5
 
 // arguments returns the arguments of "pebbledash history" that select the page's scope, or nil if there are none.
@@ -78,10 +78,10 @@ func (p *changesPage) arguments() (args []string) {
 	return args
 }
 
-// root returns kube-apiserver's --etcd-prefix with a slash.
+// root returns kube-apiserver's --etcd-prefix with a trailing slash.
 func (c *console) root() string { return strings.TrimSuffix(string(c.Prefix), "/") + "/" }
 
-// changed shows what has changed between two moments.
+// changed builds the page that lists the changes between two moments.
 func (c *console) changed(r *http.Request) (string, any, error) {
 	q := r.URL.Query()
 	p := &changesPage{Of: strings.TrimSpace(q.Get("of")), From: cmp.Or(q.Get("from"), "5m"), To: q.Get("to"), Status: q.Get("status") == "yes"}
@@ -113,8 +113,8 @@ func (c *console) fillChanges(r *http.Request, p *changesPage) (err error) {
 	}
 	ask.From, ask.To = member.Moment{Revision: p.Head.From}, member.Moment{Revision: p.Head.To}
 	ask.Changed = true
-	// The cost of c.older grows with the number of keys, and that of c.recent with the number of changes. A narrow
-	// scope has few keys, so it uses c.older.
+	// c.older takes time in proportion to the number of keys, and c.recent in proportion to the number of changes. A
+	// narrow scope has few keys, so use c.older for it.
 	isNarrow := p.scope.Namespace != "" || p.scope.Name != ""
 	var all pairs
 	if !isNarrow {
@@ -155,7 +155,7 @@ type pair struct{ before, after *historypb.Version }
 
 func (p *pair) size() int { return len(p.before.GetValue()) + len(p.after.Value) }
 
-// pairs keeps the newest pairs that fit into the bounds.
+// pairs holds the newest version pairs, up to maxPairs and maxPairBytes.
 type pairs struct {
 	all   []pair
 	bytes int
@@ -170,7 +170,7 @@ func (p *pairs) add(one pair) {
 	}
 }
 
-// newest sorts the pairs, newest first, and drops those that do not fit.
+// newest sorts the pairs, newest first, and drops those that exceed the limits.
 func (p *pairs) newest() {
 	slices.SortStableFunc(p.all, func(a, b pair) int { return cmp.Compare(b.after.Revision, a.after.Revision) })
 	p.bytes = 0
@@ -184,7 +184,7 @@ func (p *pairs) newest() {
 	}
 }
 
-// isWanted reports whether a page shows a key of its range.
+// isWanted reports whether the page should show a key that was read from its key range.
 func (c *console) isWanted(p *changesPage, key []byte) bool {
 	hidesHeartbeats := p.Of == "" || p.scope.Namespace != ""
 	return p.scope.has(c.Prefix, key) && (!hidesHeartbeats || !historyclient.IsHeartbeat(c.root(), string(key)))
@@ -218,7 +218,7 @@ func (c *console) recent(ctx context.Context, ask *member.VersionsRequest, p *ch
 	return all, nil
 }
 
-// before looks up the predecessor of a version that recent has found.
+// before looks up the previous version for a change that c.recent has found.
 func (c *console) before(one *pair) error {
 	if one.before != nil || one.after.Version == 1 || one.after.Revision <= c.Source.Compacted() {
 		return nil
@@ -264,7 +264,7 @@ func (c *console) older(ctx context.Context, by gateway.Caller, ask *member.Vers
 	return all, err
 }
 
-// tell describes the newest changes until tellTime has passed.
+// tell adds the changes to the page as rows, newest first. It stops once tellTime has passed.
 func (c *console) tell(ctx context.Context, p *changesPage, all *pairs) error {
 	all.newest()
 	began := c.Clock.Now()

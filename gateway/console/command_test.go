@@ -7,7 +7,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// A shell passes a copied command's key unchanged, whatever it contains.
+// A key in a copied command reaches the program unchanged through the shell, whatever characters it contains.
 func TestCommand(t *testing.T) {
 	require.Equal(t, "pebbledash history apply /registry/pods/a/b --at=7", commandFor("/registry/pods/a/b", "apply", at(7)))
 	for _, key := range []string{"--endpoints=http://example.com", "", "/registry/pods/", "/a\x00", "/a\n"} {

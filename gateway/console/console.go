@@ -52,17 +52,17 @@ type Source interface {
 	Replaced(ctx context.Context, fn func(begin time.Time, resource string, bytes int64)) (ok bool, err error)
 }
 
-// Config of the pages. All fields are required unless noted.
+// Config configures the console. All fields are required unless noted.
 type Config struct {
 	Source Source
 	// Name is the name of the member.
 	Name string
-	// API is the operators' API. It receives the credentials of the page's request.
+	// API is the handler of the operators' API. The console calls it with the credentials of the browser's request.
 	API http.Handler
 	// Caller authenticates a request; see operators.Server.Caller.
 	Caller func(*http.Request) (gateway.Caller, error)
 	Prefix route.Prefix
-	// QuotaBytes bounds the size of all versions of keys, if it is positive.
+	// QuotaBytes is the quota on the total size of all versions of all keys. There is no quota unless it is positive.
 	QuotaBytes int64
 	Gatherer   prometheus.Gatherer
 	// History reads old versions of keys; see gateway.Server.History.
@@ -76,7 +76,7 @@ type Config struct {
 	Resources func(ctx context.Context, name string, visible search.Visible) (paths []string, err error)
 	// Shares returns the largest namespaces and the busiest field managers; see operators.Server.Shares.
 	Shares func(resources []string) (namespaces, managers []v1alpha1.Share)
-	// Checkup returns the condition of all members; see checkup.Monitor.Cluster.
+	// Checkup returns the health of all members; see checkup.Monitor.Cluster.
 	Checkup func(context.Context) *checkup.Cluster
 	Logger  *slog.Logger
 	Clock   clock.Clock
@@ -118,7 +118,7 @@ func (c *console) parse(page string) (*template.Template, error) {
 		ParseFS(files, "pages/layout.html", "pages/"+page+".html")
 }
 
-// served is a route below Path: a page, data for the script, or a file.
+// served describes one route below Path. A route serves an HTML page, data for the browser script, or a static file.
 type served struct {
 	path, page string
 	fill       func(*console, *http.Request) (title string, data any, err error)
@@ -142,7 +142,7 @@ var routes = []served{
 	{path: "icon.svg"},
 }
 
-// Routes returns all paths below Path, for tests of permissions.
+// Routes returns all paths below Path. Tests use it to check the permissions of every route.
 func Routes() (all []string) {
 	for _, r := range routes {
 		all = append(all, r.path)
@@ -165,7 +165,7 @@ func callerOf(r *http.Request) gateway.Caller {
 	return c
 }
 
-// policy lets a page load only the console's own files.
+// policy is the Content-Security-Policy. It lets a page load only the console's own files.
 const policy = "default-src 'none'; style-src 'self'; script-src 'self'; connect-src 'self'; img-src 'self'; " +
 	"form-action 'self'; base-uri 'none'; frame-ancestors 'none'"
 
@@ -179,7 +179,7 @@ func (c *console) guard(next http.Handler) http.Handler {
 		h.Set("Referrer-Policy", "no-referrer")
 		h.Set("X-Content-Type-Options", "nosniff")
 		h.Set("Cache-Control", "no-store")
-		// Other sites may link to the console. Their other requests are refused.
+		// Other sites may link to the console. Refuse every other kind of cross-site request.
 		if isForeign(r) {
 			http.Error(w, "requests from pages of other sites are refused", http.StatusForbidden)
 			return
@@ -199,8 +199,8 @@ func (c *console) guard(next http.Handler) http.Handler {
 	})
 }
 
-// isForeign reports whether a request comes from a page of another site. Old browsers send no Sec-Fetch-Site, and
-// may omit Origin; in that case they hide the response from the requesting page.
+// isForeign reports whether a request comes from a page of another site. Old browsers may send neither Sec-Fetch-Site
+// nor Origin. Such a request is not detected, but the browser hides the response from the requesting page.
 func isForeign(r *http.Request) bool {
 	site := r.Header.Get("Sec-Fetch-Site")
 	if site != "" && site != "same-origin" && site != "none" && r.Header.Get("Sec-Fetch-Mode") != "navigate" {
@@ -212,7 +212,7 @@ func isForeign(r *http.Request) bool {
 // errForbidden means that the caller may not read the keys.
 var errForbidden = errors.New("you may not read these keys")
 
-// errNotFound means that a key does not exist, and errNotThen that it did not exist at the chosen moment.
+// errNotFound means that a key does not exist. errNotThen means that it did not exist at the chosen moment.
 var (
 	errNotFound = errors.New("there is no such key")
 	errNotThen  = errors.New("there was no such key")
@@ -220,7 +220,7 @@ var (
 	errNoResource = errors.New("no such resource is stored, or you may not read it")
 )
 
-// notFound wraps the error for a missing key, whose history the page then links to.
+// notFound wraps the error for a missing key. The error page links to that key's history.
 type notFound struct {
 	error
 	key string
@@ -258,7 +258,7 @@ func codeOf(err error) int {
 // failure is the content of the error page.
 type failure struct {
 	Text string
-	// Key is a missing key, whose history the page links to.
+	// Key, if set, is the key that was not found. The page links to its history.
 	Key string
 }
 
@@ -283,7 +283,7 @@ type problem struct {
 	code    int
 }
 
-// take records an error that the user can correct, and returns nil. It returns any other error unchanged.
+// take stores err in p and returns nil if the user can correct the error. It returns any other error unchanged.
 func (p *problem) take(err error) error {
 	if code := codeOf(err); code == http.StatusBadRequest || code == http.StatusNotFound {
 		p.Problem, p.code = failureOf(err).Text, code
@@ -299,12 +299,12 @@ func (c *console) age(ms int64) string {
 	return duration.HumanDuration(max(0, c.Clock.Now().Sub(time.UnixMilli(ms))))
 }
 
-// iso and utc format a time in milliseconds since 1970, for programs and for people. The script converts
-// it to the browser's time zone.
+// iso formats a time, given in Unix milliseconds, for programs. utc formats it for people. The browser script
+// converts the displayed time to the local time zone.
 func iso(ms int64) string { return time.UnixMilli(ms).UTC().Format(time.RFC3339) }
 func utc(ms int64) string { return time.UnixMilli(ms).UTC().Format("2006-01-02 15:04:05 MST") }
 
-// parts splits a key after its slashes, where a line may break.
+// parts splits a key after each slash, so that the page can wrap it there.
 func parts(key string) []string { return strings.SplitAfter(key, "/") }
 
 // view is the data of a page's template.

@@ -29,8 +29,8 @@ const (
 	gap     = "gap"
 )
 
-// line is a row of a diff, with one version or both side by side. A line number is 0 if that version has
-// no line there.
+// line is one row of a diff. It shows a line of one version, or of both versions side by side. A line number is 0 if
+// that version has no line in this row.
 type line struct {
 	Kind, Before, After     string
 	BeforeLine, AfterLine   int
@@ -44,7 +44,7 @@ type diffPage struct {
 	First, Last int64
 	Columns     bool
 	Lines       []line
-	// Covered is set if the page hides secrets, and Reveal if the user has asked to see them.
+	// Covered is set if the page hides secret values. Reveal is set if the user has asked to see them.
 	Covered, Reveal bool
 	Note            string
 	Lacks           bool
@@ -55,7 +55,7 @@ type diffPage struct {
 // Earlier returns the revision just before p.Before.
 func (p diffPage) Earlier() int64 { return p.Before.Revision - 1 }
 
-// diff shows how a key differs between two moments.
+// diff builds the page that compares a key's versions at two moments.
 func (c *console) diff(r *http.Request) (string, any, error) {
 	q := r.URL.Query()
 	key := []byte(q.Get("key"))
@@ -146,7 +146,7 @@ func (c *console) contentOf(p *diffPage, v *historypb.Version) (obj *unstructure
 	return nil, text, isSecret
 }
 
-// compare fills in the lines that differ, with their context.
+// compare diffs a and b, and fills p.Lines with the differing lines and their context.
 func (p *diffPage) compare(a, b []string) {
 	first := 0
 	for first < min(len(a), len(b)) && a[first] == b[first] {

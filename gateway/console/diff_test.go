@@ -9,8 +9,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// TestCompare rebuilds both versions from a diff, in both views. It checks the lines, their numbers and
-// the amount of context.
+// TestCompare rebuilds both versions from a diff, in both the unified and the side-by-side view. It checks the lines,
+// their numbers and the amount of context.
 func TestCompare(t *testing.T) {
 	random := rand.New(rand.NewPCG(1, 1))
 	tooLong := 0
@@ -73,7 +73,7 @@ func TestCompare(t *testing.T) {
 	require.Equal(t, line{Kind: removed, Before: "50000", BeforeLine: 50_001}, p.Lines[diffContext])
 }
 
-// BenchmarkCompare compares maxDiffLines lines of the worst known kind.
+// BenchmarkCompare diffs maxDiffLines lines, using the slowest known input.
 func BenchmarkCompare(b *testing.B) {
 	var before, after []string
 	for i := range maxDiffLines / 2 {

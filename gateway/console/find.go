@@ -13,7 +13,7 @@ import (
 type findPage struct {
 	problem
 	search.Query
-	// Text is the part of the query that has no field of its own in the form.
+	// Text holds the query terms for which the form has no dedicated field.
 	Text  string
 	Found *searchpb.FindResponse
 	// Next is the URL of the next page, if there is one.
@@ -21,14 +21,14 @@ type findPage struct {
 	Command string
 }
 
-// Narrowed returns the link to the same search in one resource or one namespace.
+// Narrowed returns a link to the same search, restricted to one resource or one namespace.
 func (p *findPage) Narrowed(kind, namespace string) string {
 	q := p.Query
 	q.Kinds, q.Namespace = cmp.Or(kind, q.Kinds), cmp.Or(namespace, q.Namespace)
 	return Path + "find?" + url.Values{"q": {q.String()}}.Encode()
 }
 
-// find lists the objects that match the search field, and the fields of the form.
+// find builds the page of objects that match both the search box and the form's other fields.
 func (c *console) find(r *http.Request) (string, any, error) {
 	form := r.URL.Query()
 	fields := search.Query{

@@ -15,7 +15,7 @@ import (
 )
 
 const (
-	// maxVersions bounds the versions of a key on a page, and maxVersionBytes roughly bounds their memory.
+	// maxVersions limits how many versions of a key one page shows. maxVersionBytes roughly limits their total size.
 	maxVersions     = 100
 	maxVersionBytes = 16 << 20
 )
@@ -33,7 +33,7 @@ type versionRow struct {
 	X int64
 }
 
-// Before returns the preceding revision.
+// Before returns the revision just before this version's.
 func (t *versionRow) Before() int64 { return t.Revision - 1 }
 
 func (c *console) rowOf(r *historyclient.Record) versionRow {
@@ -50,7 +50,7 @@ func (c *console) isSecretKey(key []byte) bool {
 	return string(path) == "secrets"
 }
 
-// note summarizes a value that is not an object. It never quotes a possible secret.
+// note summarizes a value that is not an object. It never quotes a value that may be a Secret.
 func (c *console) note(key, value []byte) string {
 	if c.isSecretKey(key) {
 		return "no object"
@@ -58,7 +58,7 @@ func (c *console) note(key, value []byte) string {
 	return shorten(value)
 }
 
-// shorten cuts a value to one short line.
+// shorten truncates a value to one short line.
 func shorten(value []byte) string {
 	const most = 60
 	text, cut := plain(value[:min(len(value), most)])
@@ -79,7 +79,7 @@ type versionsPage struct {
 	Command  string
 }
 
-// versions lists the versions of a key.
+// versions builds the page that lists the versions of a key.
 func (c *console) versions(r *http.Request) (string, any, error) {
 	q := r.URL.Query()
 	key := []byte(q.Get("key"))
@@ -95,7 +95,7 @@ func (c *console) versions(r *http.Request) (string, any, error) {
 		func(v *historypb.Version) error {
 			last = append(last, v)
 			bytes += len(v.Value)
-			// Keep one extra version, to compute the change of the oldest version shown.
+			// Keep one extra version, so that the oldest version on the page can be compared with its predecessor.
 			for len(last) > maxVersions+1 || bytes > maxVersionBytes && len(last) > 2 {
 				bytes -= len(last[0].Value)
 				last, isCut = slices.Delete(last, 0, 1), true
@@ -119,14 +119,14 @@ func (c *console) versions(r *http.Request) (string, any, error) {
 	return "History of " + c.short(p.Key), p, nil
 }
 
-// place positions versions on the timeline.
+// place sets each row's X position on the timeline.
 func place(all []versionRow) {
 	if len(all) == 0 {
 		return
 	}
 	first, last := all[0].Millis, all[len(all)-1].Millis
 	for i := range all {
-		all[i].X = int64(i+1) * 1000 / int64(len(all)+1) // in case all times are equal or unknown
+		all[i].X = int64(i+1) * 1000 / int64(len(all)+1) // Even spacing is the fallback if all times are equal or unknown.
 		if last > first && first > 0 {
 			all[i].X = max(0, all[i].Millis-first) * 1000 / (last - first)
 		}
@@ -138,7 +138,7 @@ func at(revision int64) string { return "--at=" + strconv.FormatInt(revision, 10
 // plainWord matches the words that need no quotes in a shell.
 var plainWord = regexp.MustCompile(`^[A-Za-z0-9/._:=-]+$`)
 
-// command returns a command of "pebbledash history" for a shell.
+// command returns a "pebbledash history" command line, quoted for a shell.
 func command(name string, args ...string) string { return shell("pebbledash history "+name, args...) }
 
 // shell appends quoted arguments to a command. The result has only printable characters, because a
@@ -160,7 +160,7 @@ func shell(text string, args ...string) string {
 	return text
 }
 
-// octal returns a format for the shell's printf that prints s.
+// octal returns a printf(1) format string that prints s, using octal escapes.
 func octal(s string) string {
 	var format []byte
 	for i := range len(s) {
@@ -173,7 +173,8 @@ func octal(s string) string {
 	return string(format)
 }
 
-// commandFor returns a command for one key, or "" if the command would not parse its argument as that key.
+// commandFor returns a command line for one key. It returns "" if the command would interpret the key as something
+// else, such as a flag or a prefix.
 func commandFor(key, name string, args ...string) string {
 	if !strings.HasPrefix(key, "/") || strings.HasSuffix(key, "/") {
 		return ""

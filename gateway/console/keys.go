@@ -17,7 +17,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// pageLength bounds the entries on a page.
+// pageLength is the maximum number of entries on a page.
 const pageLength = 200
 
 // entry is a key or a folder. A folder is a prefix that ends with a slash.
@@ -30,7 +30,7 @@ type entry struct {
 	IsPartly     bool
 	// Created and Changed are in milliseconds since 1970, or 0 if they are not known.
 	Created, Changed int64
-	// create and mod are the revisions of a key.
+	// create and mod are the revisions at which the key was created and last modified.
 	create, mod int64
 }
 
@@ -41,9 +41,9 @@ type keysPage struct {
 	More    string // the name after which the next page begins
 	After   string
 	Then    then
-	// Filters has the kind and the namespace of the prefix.
+	// Filters holds the kind and the namespace that Prefix refers to.
 	Filters search.Query
-	// Total adds up the entries.
+	// Total holds the sums over all entries.
 	Total entry
 	// HasKeys is set unless all entries are folders.
 	HasKeys bool
@@ -115,13 +115,13 @@ func (c *console) keys(r *http.Request) (string, any, error) {
 // describe fills in an entry's size, revisions and creation time from a version of its key.
 func (e *entry) describe(value []byte, create, mod int64) {
 	e.Count, e.Bytes, e.create, e.mod = 1, int64(len(value)), create, mod
-	plain, _ := objects.Plain(value) // On an error, date derives the age from the revision.
+	plain, _ := objects.Plain(value) // On an error, c.date later derives the creation time from the revision.
 	if metadata, _ := objects.MetadataOf(plain); !metadata.Created.IsZero() {
 		e.Created = metadata.Created.UnixMilli()
 	}
 }
 
-// date fills in the times of a key from its revisions.
+// date looks up when a key was created and changed, from its revisions.
 func (c *console) date(ctx context.Context, e *entry) (err error) {
 	if e.mod > 0 {
 		e.Changed, err = c.madeAt(ctx, e.mod)
@@ -132,7 +132,7 @@ func (c *console) date(ctx context.Context, e *entry) (err error) {
 	return err
 }
 
-// behind returns the first key after an entry of a prefix.
+// behind returns the first key that sorts after the entry prefix+name. For a folder, it skips all keys inside.
 func behind(prefix, name string) []byte {
 	if strings.HasSuffix(name, "/") {
 		return endOf(prefix + name)
@@ -159,7 +159,7 @@ func (l *lister) add(key []byte) bool {
 	}
 	name := string(key[len(l.prefix):])
 	e := entry{Name: name, Key: string(key)}
-	// A name may begin with a slash itself.
+	// Skip the first byte in the search, because a name may itself begin with a slash.
 	if i := strings.IndexByte(name[min(1, len(name)):], '/'); i >= 0 {
 		e.Name = name[:i+2]
 		e.Key, e.IsFolder = l.prefix+e.Name, true
@@ -173,8 +173,8 @@ func (l *lister) add(key []byte) bool {
 }
 
 const (
-	// countTime is how long a page counts the keys in its folders. After that, it counts at most
-	// fewKeys more in each.
+	// countTime limits the time that a page spends counting the keys in its folders. After that, it counts at most
+	// fewKeys more keys in each folder.
 	countTime = 500 * time.Millisecond
 	fewKeys   = 250
 )
@@ -217,7 +217,7 @@ func (l *lister) isInLast(key []byte) bool {
 	return last.IsFolder && len(key) >= len(last.Key) && string(key[:len(last.Key)]) == last.Key
 }
 
-// maxSkipped is how many keys of a folder listThen reads before it starts a new read after that folder.
+// maxSkipped is how many keys inside a folder listThen reads before it seeks past the folder with a new read.
 const maxSkipped = 20
 
 // listThen lists the keys at an earlier moment.

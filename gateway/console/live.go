@@ -16,10 +16,12 @@ import (
 )
 
 const (
-	// maxChanges bounds the changes in one response. The script asks again for the rest.
+	// maxChanges limits the number of changes in one response. The browser script fetches the remaining changes with
+	// another request.
 	maxChanges = 200
-	// The page initially shows fewChanges changes, if the last maxRecent revisions have that many. They are read
-	// newest first, in steps that start at recent revisions and double.
+	// The page initially shows up to fewChanges changes from the last maxRecent revisions. They are read in batches,
+	// newest first. The constant recent is the number of revisions in the first batch, and each further batch is
+	// twice as large.
 	fewChanges = 50
 	recent     = 100
 	maxRecent  = 1500
@@ -27,7 +29,7 @@ const (
 
 type livePage struct {
 	problem
-	// Of names the scope; empty for all keys.
+	// Of is the scope as the user entered it. It is empty for all keys.
 	Of    string
 	Scope scope
 	changes
@@ -37,7 +39,7 @@ type livePage struct {
 	Denied bool
 }
 
-// live shows the latest changes, newest first. The page's script adds later changes.
+// live builds the page of the latest changes, newest first. The browser script then adds new changes as they happen.
 func (c *console) live(r *http.Request) (string, any, error) {
 	q := r.URL.Query()
 	p := &livePage{Of: cmp.Or(strings.TrimSpace(q.Get("of")), q.Get("prefix")), Scope: scope{Prefix: q.Get("prefix")}, All: q.Get("all") == "yes"}
@@ -69,7 +71,7 @@ type change struct {
 
 type changes struct {
 	Changes []change `json:"changes"`
-	// Next is the first revision of the next request.
+	// Next is the revision at which the next request should start.
 	Next int64 `json:"next"`
 	// Missed is set if the requested revisions are compacted.
 	Missed bool `json:"missed,omitempty"`
@@ -109,7 +111,7 @@ func (c *console) since(r *http.Request, of scope, from int64) (answer changes, 
 			older := changes{Next: closed + 1}
 			s.from = max(first, s.to-revisions+1)
 			err = c.changesIn(r.Context(), &s, &older)
-			if older.Next <= closed { // Not all changes fit.
+			if older.Next <= closed { // The changes of this batch did not all fit.
 				if s.to == closed {
 					answer = older
 				}
@@ -138,7 +140,7 @@ func (c *console) since(r *http.Request, of scope, from int64) (answer changes, 
 	return answer, nil
 }
 
-// stretch is a range of revisions and of keys.
+// stretch selects changes by a range of revisions and a range of keys.
 type stretch struct {
 	scope           scope
 	start, end      []byte
@@ -146,8 +148,8 @@ type stretch struct {
 	hidesHeartbeats bool
 }
 
-// changesIn adds the changes of a stretch. If they do not fit, it sets Next to the revision to continue
-// at.
+// changesIn appends the changes that s selects to the response. If they do not all fit, it sets to.Next to the
+// revision at which to continue.
 func (c *console) changesIn(ctx context.Context, s *stretch, to *changes) error {
 	err := c.eachChange(ctx, s.start, s.end, s.from, s.to, func(e *mvccpb.Event) error {
 		if !s.scope.has(c.Prefix, e.Kv.Key) || s.hidesHeartbeats && historyclient.IsHeartbeat(c.root(), string(e.Kv.Key)) {

@@ -58,7 +58,7 @@ type cell struct {
 	Level checkup.Level `json:"level"`
 }
 
-// conditions returns the cells of the table of members, by member and column.
+// conditions returns the cells of the members table, indexed by member and then by column.
 func conditions(c *checkup.Cluster) map[string]map[string]cell {
 	all := map[string]map[string]cell{}
 	for i := range c.Members {
@@ -94,7 +94,7 @@ func condition(m *checkup.Member) map[string]cell {
 	return cells
 }
 
-// lastBackup returns the text of the overview's tile.
+// lastBackup returns the text for the overview's backup tile.
 func lastBackup(c *checkup.Cluster, now time.Time) string {
 	switch {
 	case c.Followed:

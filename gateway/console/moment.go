@@ -15,8 +15,8 @@ import (
 // moments are the query parameters that hold a moment.
 var moments = []string{"at", "from", "to"}
 
-// zoned interprets times of day in the browser's time zone, which the script sends. It redirects to the
-// same page with times in UTC, so that the link means the same to everybody.
+// zoned wraps next so that times of day are interpreted in the browser's time zone, which is sent in the "zone"
+// parameter. It redirects to the same page with times in UTC, so that the link means the same to everybody.
 func (c *console) zoned(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		q := r.URL.Query()
@@ -44,7 +44,7 @@ func (c *console) zoned(next http.Handler) http.Handler {
 	})
 }
 
-// momentOf parses the end of a period. The zero Moment is now.
+// momentOf parses the end of a period. It returns the zero Moment to mean now.
 func (c *console) momentOf(text string) (member.Moment, error) {
 	if strings.TrimSpace(text) == "now" {
 		return member.Moment{}, nil
@@ -52,7 +52,7 @@ func (c *console) momentOf(text string) (member.Moment, error) {
 	return c.beginOf(text)
 }
 
-// beginOf parses the start of a period. The zero Moment is the beginning of the history.
+// beginOf parses the start of a period. It returns the zero Moment to mean the beginning of the history.
 func (c *console) beginOf(text string) (member.Moment, error) {
 	m, err := historyclient.MomentOf(text, c.Clock.Now().UTC())
 	if err != nil {
@@ -65,12 +65,13 @@ func (c *console) beginOf(text string) (member.Moment, error) {
 type then struct {
 	// At is the moment as it appears in links; empty for now.
 	At string
-	// Revision is the newest revision at that moment. Millis is its time, if the user gave a time.
+	// Revision is the newest revision at the shown moment. Millis is the moment in Unix milliseconds, if the user
+	// gave a time.
 	Revision, Millis int64
-	// Lacks is set if the history begins after the moment. Since holds its beginning.
+	// Lacks is set if the history begins after the shown moment. Since records where the history begins.
 	Lacks bool
 	Since *historypb.Head
-	// Action and Fields make the link back to the present.
+	// Action and Fields are the target and the parameters of the link that returns to the present.
 	Action string
 	Fields []field
 
@@ -94,7 +95,7 @@ func (c *console) then(r *http.Request, action string, fields ...field) (then, e
 // isNow reports whether the page shows the present.
 func (t *then) isNow() bool { return t.At == "" }
 
-// begin fixes the moment at the revision of a history's head, so that later reads see the same revision.
+// begin pins the moment to the revision that the history resolved it to, so that later reads see the same revision.
 func (t *then) begin(h *historypb.Head) error {
 	t.Revision, t.Lacks, t.Since = h.From, h.From < h.Since, h
 	t.moment = member.Moment{Revision: h.From}

@@ -17,7 +17,7 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/terminal"
 )
 
-// maxShown bounds the bytes shown of a value that is not an object.
+// maxShown limits how many bytes are shown of a value that is not an object.
 const maxShown = 64 << 10
 
 type objectPage struct {
@@ -31,7 +31,7 @@ type objectPage struct {
 	// Covered is set if the page hides secrets.
 	Covered, IsSecret bool
 	Cut               bool
-	// Millis is the time of the last write, and Born the time of creation; each is 0 if unknown. BringBack is the
+	// Millis is the time of the last write. Born is the time of creation. Each is 0 if unknown. BringBack is the
 	// command that restores this version.
 	Millis, Born int64
 	BringBack    string
@@ -144,7 +144,7 @@ func plain(value []byte) (text string, cut bool) {
 	}
 	valid := value
 	for n := 0; cut && n < utf8.UTFMax-1 && !utf8.Valid(valid); n++ {
-		valid = valid[:len(valid)-1] // a character may be cut in two
+		valid = valid[:len(valid)-1] // The truncation may have split a multi-byte character.
 	}
 	if utf8.Valid(valid) && !bytes.ContainsFunc(valid, isControl) {
 		return string(valid), cut

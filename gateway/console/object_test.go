@@ -42,7 +42,7 @@ func TestShow(t *testing.T) {
 	for _, c := range []struct {
 		name             string
 		value            []byte
-		isSecret, reveal bool // the key is a Secret's; the user asks to see it
+		isSecret, reveal bool // isSecret: the key holds a Secret. reveal: the user asks to see it.
 		want, not, note  string
 		covered          bool
 	}{

@@ -27,7 +27,7 @@ func (c *console) data(fill func(*console, *http.Request) (any, error)) http.Han
 	})
 }
 
-// list lists a resource of the operators' API with the credentials of r.
+// list fetches all objects of a resource from the operators' API, using the credentials of r.
 func (c *console) list(r *http.Request, resource string, into any) error {
 	ask := r.Clone(r.Context())
 	ask.Method, ask.Body = http.MethodGet, http.NoBody
@@ -80,7 +80,8 @@ type overview struct {
 // Percent returns the used share of the quota.
 func (o overview) Percent() share { return percent(o.Now.Bytes, o.Quota) }
 
-// placedCell is a cell with its path in the JSON of state, by which the script updates it.
+// placedCell is a cell together with its path in the JSON encoding of state. The browser script uses the path to
+// update the cell.
 type placedCell struct {
 	cell
 	Path string
@@ -130,7 +131,7 @@ func (c *console) state(r *http.Request) (any, error) {
 	return o.Now, err
 }
 
-// look fills in the current state.
+// look fills o with the current state of the cluster.
 func (c *console) look(r *http.Request, o *overview) error {
 	var members v1alpha1.ClusterMemberList
 	var groups v1alpha1.RaftGroupList
@@ -173,26 +174,26 @@ type state struct {
 	// Syncs counts the syncs of the log, and SyncSeconds is their total duration.
 	Syncs       uint64  `json:"syncs"`
 	SyncSeconds float64 `json:"syncSeconds"`
-	Waiting     float64 `json:"waiting"` // requests
+	Waiting     float64 `json:"waiting"` // number of waiting requests
 	Watches     float64 `json:"watches"`
-	// Members has the cells of the table of members, by id and column.
+	// Members holds the cells of the members table, indexed by member ID and then by column.
 	Members map[string]map[string]cell `json:"members"`
 	Backup  string                     `json:"backup"`
-	// Levels are the priority levels of requests, by their names.
+	// Levels holds the priority levels of requests, indexed by name.
 	Levels map[string]*level `json:"levels"`
 }
 
 // groupState is the state of a raft group.
 type groupState struct {
 	Leader  cell  `json:"leader"`
-	Entries int64 `json:"entries"` // committed
+	Entries int64 `json:"entries"` // number of committed entries
 	Behind  int64 `json:"behind"`  // entries that this member has not applied yet
 	Bytes   int64 `json:"bytes"`
 }
 
 // level is the state of a priority level.
 type level struct {
-	Seats   float64 `json:"seats"` // the limit
+	Seats   float64 `json:"seats"` // maximum number of seats
 	Used    float64 `json:"used"`
 	Waiting float64 `json:"waiting"`
 	// Who is the resource with the most waiting requests, if there are any.

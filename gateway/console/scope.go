@@ -16,7 +16,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
-// scope selects the keys whose changes History and Live show.
+// scope selects the keys whose changes are shown on the History and Live pages.
 type scope struct {
 	// Prefix is the common prefix of the scope's keys. Namespace and Name, if set, narrow the scope to matching
 	// objects.
@@ -31,8 +31,8 @@ func (s scope) keys() (key, end []byte) {
 	return []byte(s.Prefix), endOf(s.Prefix)
 }
 
-// has reports whether a key from the scope's range is in the scope. A namespace's scope includes the Namespace
-// object.
+// has reports whether the scope includes a key, which must lie in the range from s.keys. The scope of a namespace
+// includes the Namespace object itself.
 func (s scope) has(prefix route.Prefix, key []byte) bool {
 	at := search.PlaceOf(prefix, key)
 	if s.Name != "" && string(at.Name) != s.Name {
@@ -120,7 +120,7 @@ func (c *console) resourcePath(r *http.Request, name string) (string, error) {
 	if err == nil {
 		return paths[0], nil
 	}
-	// The history may have a custom resource whose definition is deleted.
+	// The history may still contain a custom resource whose definition has been deleted.
 	if path, bad := route.PathOf(objects.Resource(name)); bad == nil && status.Code(err) == codes.NotFound {
 		if ok, _ := c.existed(r, scope{Prefix: c.root() + path + "/"}, member.Moment{}); ok {
 			return path, nil

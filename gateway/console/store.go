@@ -15,25 +15,25 @@ import (
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
-// replacedSpan is the period of the plots of replaced bytes.
+// replacedSpan is the time span that the plots of replaced bytes cover.
 const replacedSpan = 24 * time.Hour
 
-// filler is the row of a stored resource.
+// filler is the table row for one stored resource.
 type filler struct {
 	v1alpha1.StoredResource
-	// Percent is the resource's share of the column that the rows are sorted by.
+	// Percent is the resource's share of the total in the column by which the rows are sorted.
 	Percent share
-	Prefix  string // of its keys
-	// Plot is the SVG path of the replaced bytes over time, or empty if they are unknown. Most is their
-	// maximum.
+	Prefix  string // common prefix of the resource's keys
+	// Plot is an SVG path that shows the replaced bytes over time, or empty if they are unknown. Most is the largest
+	// value in the plot.
 	Plot string
 	Most int64
 }
 
 type storePage struct {
-	// Counting is set while the store is being counted.
+	// Counting is set while the keys in the store are still being counted.
 	Counting bool
-	// Of is the resource that the page is about, empty for all.
+	// Of is the resource that the page shows. It is empty if the page shows all resources.
 	Of        string
 	Columns   []column
 	CountedAt int64
@@ -45,7 +45,7 @@ type storePage struct {
 	Namespaces, Managers []v1alpha1.Share
 }
 
-// Under returns the link to the page's objects in a namespace.
+// Under returns a link to the objects in a namespace. If the page shows one resource, the link is limited to it.
 func (p storePage) Under(namespace string) string {
 	if p.Of == "" {
 		return Path + "find?" + url.Values{"namespace": {namespace}}.Encode()
@@ -69,7 +69,8 @@ func (c column) Show(s v1alpha1.StoredResourceStatus) string {
 	return count(c.number(&s))
 }
 
-// columns returns the sortable columns and the column to sort by, which is the first if by names none.
+// columns returns the sortable columns, and the column that the argument by names. If it names no column, the first
+// column is used for sorting.
 func columns(by string) (all []column, sorted *column) {
 	type status = v1alpha1.StoredResourceStatus
 	all = []column{
@@ -89,7 +90,7 @@ func columns(by string) (all []column, sorted *column) {
 	return all, sorted
 }
 
-// add adds a resource to the total.
+// add adds a resource's numbers to p.Total.
 func (p *storePage) add(s *v1alpha1.StoredResourceStatus) {
 	p.Total.Bytes += s.Bytes
 	p.Total.Keys += s.Keys
@@ -131,7 +132,7 @@ func (c *console) counted(r *http.Request) (*v1alpha1.StoredResourceList, error)
 	}
 }
 
-// fillers shows what fills the store.
+// fillers builds the page that shows which resources use the most space in the store.
 func (c *console) fillers(r *http.Request) (title string, data any, err error) {
 	q := r.URL.Query()
 	p := storePage{Of: q.Get("of")}
@@ -207,7 +208,7 @@ func (c *console) keysOf(name string) string {
 	}
 	path, err := route.PathOf(name)
 	if err != nil {
-		return "" // all
+		return "" // An empty prefix selects all keys.
 	}
 	return c.Prefix.Join(path) + "/"
 }

@@ -20,10 +20,10 @@ import (
 
 // Config holds the endpoints and credentials of a command.
 type Config struct {
-	// Endpoints are URLs or addresses of members. The first that answers is used.
+	// Endpoints are URLs or addresses of members. The first endpoint that answers is used.
 	Endpoints []string
-	// TLS applies to https endpoints and, if set, to bare addresses. If it is nil, https uses the
-	// system's CAs.
+	// TLS is used for https endpoints. If it is set, it is also used for addresses without a scheme. If it is nil,
+	// https endpoints are verified with the system's CAs.
 	TLS *tls.Config
 	// User is empty for anonymous access.
 	User, Password string
@@ -55,7 +55,7 @@ func First(ctx context.Context, cfg Config, open func(ctx context.Context, conn 
 		}
 		_ = conn.Close()
 		err = fmt.Errorf("%s: %w", endpoint, err)
-		// Try the next endpoint only if this one is unreachable. Other errors, such as a bad password, would
+		// Try the next endpoint only if this endpoint is unreachable. Other errors, such as a bad password, would
 		// recur.
 		if c := status.Code(err); c != codes.Unavailable && c != codes.DeadlineExceeded || ctx.Err() != nil {
 			return nil, err
@@ -107,7 +107,7 @@ func identify(ctx context.Context, cfg Config, conn *grpc.ClientConn) (context.C
 	}
 	r, err := auth.Authenticate(asking, &pb.AuthenticateRequest{Name: cfg.User, Password: cfg.Password})
 	switch {
-	case status.Code(err) == codes.FailedPrecondition: // Authentication is off. etcdctl continues too.
+	case status.Code(err) == codes.FailedPrecondition: // Authentication is off. Continue without a token, as etcdctl does.
 		return ctx, nil
 	case err != nil:
 		return nil, err

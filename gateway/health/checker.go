@@ -16,13 +16,13 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/pages"
 )
 
-// Member is the target of the probes.
+// Member is the member whose health the probes check.
 type Member interface {
-	// Alive fails only if a restart may help.
+	// Alive returns an error only for problems that a restart may fix.
 	Alive() error
 	// Read fails if a read by a newly connected client would fail.
 	Read(ctx context.Context, serializable bool) error
-	// Alarms returns etcd's names of the raised alarms.
+	// Alarms returns the active alarms, under the names that etcd uses.
 	Alarms() []string
 	HasLeader() bool
 	IsLearner() bool
@@ -63,7 +63,7 @@ func New(member Member, reg prometheus.Registerer, log *slog.Logger) *Checker {
 	}
 }
 
-// Install adds /health, /livez and /readyz to mux. /readyz runs etcd's checks, and then the extra ones.
+// Install adds /health, /livez and /readyz to mux. /readyz runs etcd's checks, followed by the checks in extra.
 func (c *Checker) Install(mux *pages.Mux, extra ...Check) {
 	mux.Handle("/health", pages.GetOnly(c.serveHealth))
 	c.install(mux, "livez", c.alive())
@@ -118,8 +118,8 @@ func (c *Checker) serveHealth(w http.ResponseWriter, r *http.Request) {
 	_, _ = w.Write(body)
 }
 
-// whyUnhealthy returns "" for a healthy member. With ?serializable=true it checks only this process.
-// ?exclude= names an alarm to ignore.
+// whyUnhealthy returns the reason why the member is unhealthy, or "" if it is healthy. With ?serializable=true it
+// checks only this process. ?exclude= names an alarm to ignore.
 func (c *Checker) whyUnhealthy(r *http.Request) string {
 	query := r.URL.Query()
 	for _, alarm := range c.member.Alarms() {
@@ -142,7 +142,8 @@ func (c *Checker) whyUnhealthy(r *http.Request) string {
 	return ""
 }
 
-// install adds /kind, which runs all checks that ?exclude= does not name, and /kind/name for each check.
+// install registers /<kind>, which runs all checks except those named in ?exclude=. It also registers /<kind>/<name>
+// for each single check.
 func (c *Checker) install(mux *pages.Mux, kind string, checks ...Check) {
 	serve := func(checks []Check) http.Handler {
 		return pages.GetOnly(func(w http.ResponseWriter, r *http.Request) { c.serveChecks(w, r, kind, checks) })

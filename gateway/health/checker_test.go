@@ -16,7 +16,7 @@ import (
 )
 
 type fakeMember struct {
-	// noQuorum is the result of linearizable reads.
+	// noQuorum is the error that linearizable reads return.
 	noQuorum          error
 	alarms            []string
 	noLeader, learner bool

@@ -7,8 +7,8 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/historypb"
 )
 
-// AuthorsFunc returns the users who may have written the version after. before is the previous version of the key.
-// If the previous version is unknown, before is nil or belongs to another key.
+// AuthorsFunc returns the users who may have written the version "after". "before" is the previous version of the
+// same key. If the previous version is unknown, "before" is nil or belongs to another key.
 type AuthorsFunc func(before, after *historypb.Version) []*historypb.Author
 
 // Managers returns the names of the field managers that made the change.

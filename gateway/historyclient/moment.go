@@ -14,7 +14,7 @@ import (
 // MomentHelp lists the forms that ParseMoment accepts.
 const MomentHelp = `now, "10 minutes ago", 90m, 14:05, "2026-12-01 14:05", 2026-12-01T14:05:00Z, or a revision`
 
-// momentUnits are the units of time by their names.
+// momentUnits maps the names of time units to their durations.
 var momentUnits = map[string]time.Duration{
 	"s": time.Second, "sec": time.Second, "second": time.Second,
 	"m": time.Minute, "min": time.Minute, "minute": time.Minute,
@@ -29,7 +29,7 @@ func ParseMoment(text string, now time.Time) (*historypb.Moment, error) {
 	case "":
 		return nil, nil
 	case "now":
-		// This is later than any member's clock.
+		// Represent "now" by a time that is later than any member's clock.
 		return &historypb.Moment{At: &historypb.Moment_Time{Time: 1 << 52}}, nil
 	}
 	if rev, err := strconv.ParseInt(text, 10, 64); err == nil && rev > 0 {
@@ -60,7 +60,7 @@ func MomentOf(text string, now time.Time) (at member.Moment, err error) {
 	return at, nil
 }
 
-// ago reads "1h30m", "10 minutes ago", "1.5 hours" and the like.
+// ago parses a duration such as "1h30m", "10 minutes ago" or "1.5 hours", and returns the time that long before now.
 func ago(text string, now time.Time) (time.Time, bool) {
 	text = strings.TrimSpace(strings.TrimSuffix(text, "ago"))
 	if d, err := time.ParseDuration(text); err == nil && d >= 0 {
@@ -89,7 +89,7 @@ func ago(text string, now time.Time) (time.Time, bool) {
 // zone matches a time zone after a time of day.
 var zone = regexp.MustCompile(`(:[0-9.]+) ?(Z|UTC|GMT|[+-][0-9]{2}:?[0-9]{2})$`)
 
-// clockTime parses a date or a time of day. Without a zone in the text, it uses the zone of now.
+// clockTime parses a date or a time of day. If the text has no time zone, it uses now.Location().
 func clockTime(text string, now time.Time) (time.Time, bool) {
 	if m := zone.FindStringSubmatchIndex(text); m != nil {
 		offset, err := time.Parse("-0700", strings.Replace(text[m[4]:], ":", "", 1))

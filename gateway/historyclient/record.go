@@ -34,21 +34,23 @@ type Record struct {
 	// Authors are the users who may have made the change. If there are several, one of them did.
 	Authors []*historypb.Author `json:"authors,omitempty"`
 	Changes []objects.Change    `json:"changes,omitempty"`
-	// Note explains why there are no Changes.
+	// Note explains why Changes is empty, for example because the value is not an object.
 	Note string `json:"note,omitempty"`
 
-	// Millis is Time in milliseconds since 1970, 0 if it is not known.
+	// Millis is Time in milliseconds since 1970, or 0 if it is not known.
 	Millis int64 `json:"-"`
 }
 
-// Past remembers the previous version of a key.
+// Past describes a sequence of versions. It remembers the previous version of the key, to compare the next version
+// with it.
 type Past struct {
 	// Plain returns the note for a value that is not an object.
 	Plain func(key, value []byte) string
-	// Authors finds the authors of a change at a member. If it is nil, the versions carry them.
+	// Authors looks up the authors of a change, and is set only inside a member. If it is nil, the authors are taken
+	// from the versions themselves.
 	Authors AuthorsFunc
-	// Object is the last version passed to Tell, and Before its predecessor. Each is nil if it is absent or
-	// unreadable.
+	// Object is the decoded last version passed to Tell. Before is the version that preceded it. Each is nil if it is
+	// absent or unreadable.
 	Object, Before *unstructured.Unstructured
 
 	key string
@@ -113,7 +115,7 @@ func (r *Record) OnlyStatus() bool {
 	return r.What == Unchanged || r.What == Changed && r.Note == "" && objects.OnlyStatus(r.Changes)
 }
 
-// mostChanges bounds the fields in a summary.
+// mostChanges is the maximum number of changed fields that a summary lists.
 const mostChanges = 3
 
 // Summary describes the change in one line.
@@ -124,7 +126,7 @@ func (r *Record) Summary() string {
 	if len(r.Changes) == 0 {
 		return r.What
 	}
-	// The spec comes first, because the status only follows from it.
+	// List changes of the spec first, because changes of the status are only their consequence.
 	all := slices.Clone(r.Changes)
 	slices.SortStableFunc(all, func(a, b objects.Change) int { return cmp.Compare(weight(a), weight(b)) })
 	var parts []string
@@ -149,8 +151,8 @@ func weight(c objects.Change) int {
 	}
 }
 
-// IsHeartbeat reports whether "history changes" leaves out a key unless its resource is named. root is
-// --etcd-prefix with a slash.
+// IsHeartbeat reports whether a key belongs to a frequently renewed resource, such as leases. "history changes" omits
+// these keys unless the user names their resource. root is --etcd-prefix with a trailing slash.
 func IsHeartbeat(root, key string) bool {
 	resource, _, _ := strings.Cut(strings.TrimPrefix(key, root), "/")
 	return slices.Contains(route.Heartbeats(), resource)

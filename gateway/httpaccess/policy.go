@@ -11,7 +11,7 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/throttle"
 )
 
-// wildcard stands for all origins, or all hosts.
+// wildcard matches every origin or host.
 const wildcard = "*"
 
 // Config configures a Policy.
@@ -23,7 +23,7 @@ type Config struct {
 	Clock  clock.Clock
 }
 
-// A Policy allows requests by their origin and host.
+// A Policy decides whether to allow a request, based on its origin and host.
 type Policy struct {
 	origins, hosts []string
 	// protection refuses state-changing requests from pages of other origins; it is nil if all origins are
@@ -94,7 +94,8 @@ func (p *Policy) CheckOrigin(w http.ResponseWriter, r *http.Request) bool {
 	return true
 }
 
-// CheckHost reports whether a request has TLS or an allowed host. If not, it refuses the request.
+// CheckHost reports whether a request uses TLS or names an allowed host. Otherwise it writes an error response and
+// returns false.
 func (p *Policy) CheckHost(w http.ResponseWriter, r *http.Request) bool {
 	if host := hostname(r); r.TLS == nil && !allowed(p.hosts, host) {
 		p.refuseHost(w, host)

@@ -19,7 +19,7 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/lockpb"
 )
 
-// Path is where the API is served. alias is its older name.
+// Path is the URL prefix of the API. alias is an older prefix that is still accepted.
 const (
 	Path  = "/v3/"
 	alias = "/v3beta/"
@@ -29,7 +29,7 @@ const (
 // only 4/3.
 const jsonGrowth = 2
 
-// errTooLargeJSON aborts the reading of a message that is too large for the server.
+// errTooLargeJSON stops the reading of a message that exceeds the server's size limit.
 var errTooLargeJSON = bodyError(status.Convert(rpctypes.ErrGRPCRequestTooLarge).Message())
 
 type bodyError string
@@ -52,7 +52,7 @@ type Handler struct {
 	cfg      Config
 	lifetime context.Context //nolint:containedctx // It is the server's.
 
-	// once sets handler, or err.
+	// once guards the lazy initialization, which sets either handler or err.
 	once    sync.Once
 	handler http.Handler
 	err     error
@@ -113,8 +113,8 @@ func (h *Handler) init() {
 	}))
 }
 
-// boundedMarshaler bounds each message of a request's body separately, because a stream of requests may be
-// endless.
+// boundedMarshaler limits the size of each message in a request body. It cannot limit the whole body, because a
+// stream of requests may be endless.
 type boundedMarshaler struct{ *runtime.HTTPBodyMarshaler }
 
 // NewDecoder implements runtime.Marshaler.
@@ -130,7 +130,8 @@ func (m boundedMarshaler) NewDecoder(r io.Reader) runtime.Decoder {
 	})
 }
 
-// boundedBody fails when more than left bytes are read. It belongs to one goroutine.
+// boundedBody is a request body that returns an error once its byte budget, left, is used up. It is not safe for
+// concurrent use.
 type boundedBody struct {
 	io.ReadCloser
 	max, left int64

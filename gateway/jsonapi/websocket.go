@@ -61,7 +61,8 @@ func (h *Handler) webSockets(limit int64, next http.Handler) http.Handler {
 }
 
 func serveWebSocket(lifetime context.Context, conn *websocket.Conn, r *http.Request, next http.Handler) {
-	// The HTTP server does not close a hijacked connection.
+	// Close the WebSocket ourselves when the server stops, because the HTTP server does not close hijacked
+	// connections.
 	ctx, cancel := context.WithCancel(r.Context())
 	defer cancel()
 	stop := context.AfterFunc(lifetime, func() {
@@ -137,7 +138,7 @@ func (w *webSocketWriter) Write(b []byte) (int, error) {
 	}
 }
 
-// end sends an incomplete last line.
+// end sends the last line if it has no trailing newline.
 func (w *webSocketWriter) end() error { return w.send() }
 
 func (w *webSocketWriter) send() error {

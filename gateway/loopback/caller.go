@@ -14,11 +14,11 @@ import (
 const (
 	// callerKey is the metadata key that identifies the original caller of a trusted call.
 	callerKey = "pebbledash-caller"
-	// forwardedFor is the metadata to which grpc-gateway appends the address of its client.
+	// forwardedFor is the metadata key to which grpc-gateway appends the address of its client.
 	forwardedFor = "x-forwarded-for"
 )
 
-// forwarded is the metadata that ActFor passes on: the token and the client's version.
+// forwarded lists the metadata keys that ActFor passes on: the token and the client's API version.
 var forwarded = []string{
 	rpctypes.TokenFieldNameGRPC, rpctypes.TokenFieldNameSwagger, rpctypes.MetadataClientAPIVersionKey,
 }
@@ -55,7 +55,7 @@ func (l *Loopback) RestorePeer(ctx context.Context, header metadata.MD) context.
 	switch {
 	case !ok:
 	case !info.trusted && len(addresses) > 0:
-		// Trust only the last address: the client controls the others.
+		// Trust only the last address in the header, because the client controls the earlier ones.
 		list := addresses[len(addresses)-1]
 		address := strings.TrimSpace(list[strings.LastIndexByte(list, ',')+1:])
 		return peer.NewContext(ctx, &peer.Peer{Addr: &net.IPAddr{IP: net.ParseIP(address)}, LocalAddr: p.LocalAddr, AuthInfo: info})

@@ -25,12 +25,13 @@ const (
 // ErrClosed is returned by Trusted and Untrusted after Shutdown.
 var ErrClosed = errors.New("gateway: the server has stopped")
 
-// A Loopback has two connections from a server to itself, a trusted and an untrusted one.
+// A Loopback holds two connections from a server to itself. One is trusted, and the other is untrusted.
 type Loopback struct {
 	serve   func(net.Listener)
 	options []grpc.DialOption
 
-	// callers maps the value of callerKey to the caller's *peer.Peer, while its call lasts.
+	// callers maps each value of callerKey to the original caller's *peer.Peer. An entry exists only while the
+	// original call runs.
 	callers    sync.Map
 	lastCaller atomic.Uint64
 
@@ -77,7 +78,7 @@ func (l *Loopback) dial(trusted bool) (*grpc.ClientConn, error) {
 	return cc, nil
 }
 
-// Shutdown makes Trusted and Untrusted fail. Calls on existing connections continue.
+// Shutdown makes later calls of Trusted and Untrusted fail. Calls on existing connections continue.
 func (l *Loopback) Shutdown() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -113,7 +114,7 @@ type serverConn struct {
 	trusted bool
 }
 
-// authInfo marks the peer of a call over a Loopback.
+// authInfo identifies the peer of a call that arrived over a Loopback.
 type authInfo struct {
 	credentials.CommonAuthInfo
 	trusted bool

@@ -12,16 +12,16 @@ import (
 )
 
 const (
-	// batchBytes is the size of a batch. messageBytes is the size of one of its messages, below a
-	// server's default limit. A single revision may exceed both.
+	// batchBytes is the target size of a batch. A batch is sent in messages of about messageBytes, which is below a
+	// server's default limit. A single revision may exceed both sizes.
 	batchBytes   = 4 << 20
 	messageBytes = 1 << 20
 	// changeBytes is the approximate size of a change without its key and value.
 	changeBytes = 64
-	// maxUnanswered limits the batches in flight.
+	// maxUnanswered limits the number of batches that were sent but not yet acknowledged.
 	maxUnanswered = 2
-	// lostTTL is the TTL, in seconds, of a lease that an old version of a key refers to but that no longer exists
-	// at the source.
+	// lostTTL is a substitute TTL, in seconds. It is used when an old version of a key refers to a lease that no
+	// longer exists at the source.
 	lostTTL = 3600
 )
 
@@ -29,19 +29,19 @@ const (
 type batch struct {
 	m      *mirror
 	stream grpc.BidiStreamingClient[migrationpb.MirrorRequest, migrationpb.MirrorResponse]
-	// next is the request being built, and size its approximate size.
+	// next is the request being built. size is its approximate size in bytes.
 	next *migrationpb.MirrorRequest
 	size int
-	// after is the last revision added, and answered the last that the destination has
+	// after is the last revision that was added to the batch. answered is the last revision that the destination has
 	// acknowledged.
 	after, answered int64
 	unanswered      int
 	// subs is the next free sub-revision of the last revision added.
 	subs int64
-	// gapEnd is the end of the gap that is being filled, if any.
+	// gapEnd is the last revision of the gap that is being filled, if there is one. See type gap.
 	gapEnd int64
-	// oldest is the arrival time of the first change in next. underway holds the same for each
-	// batch in flight.
+	// oldest is the arrival time of the first change in b.next. underway holds that arrival time for each batch in
+	// flight.
 	oldest   time.Time
 	underway []time.Time
 	// known holds the leases that were sent to the destination.
@@ -67,7 +67,7 @@ func (b *batch) begin() {
 // add adds a change at a revision and sub-revision. It may flush earlier revisions.
 func (b *batch) add(ctx context.Context, revision, sub int64, kv *mvccpb.KeyValue, deleted bool, came time.Time) error {
 	if revision <= b.answered {
-		return nil // The destination has it already.
+		return nil // The destination already has this revision.
 	}
 	if revision < b.after {
 		return fmt.Errorf("the source has sent revision %d after %d", revision, b.after)
@@ -102,7 +102,7 @@ func (b *batch) nextSub(revision int64) int64 {
 	return b.subs
 }
 
-// jump begins a revision.
+// jump starts a new revision in the batch. It first flushes the batch if that is full.
 func (b *batch) jump(ctx context.Context, revision int64) error {
 	if b.size >= batchBytes {
 		if err := b.flush(ctx); err != nil {
@@ -115,7 +115,7 @@ func (b *batch) jump(ctx context.Context, revision int64) error {
 	return nil
 }
 
-// needLease grants the lease of a key, unless it was sent to the destination before.
+// needLease queues a grant for the lease, unless the lease was already sent to the destination.
 func (b *batch) needLease(ctx context.Context, id int64) error {
 	if id == 0 || b.known[id] {
 		return nil
@@ -161,13 +161,13 @@ func (b *batch) isEmpty() bool {
 	return len(n.Grants)+len(n.Revisions)+len(n.Revokes) == 0 && n.CompactRevision == 0
 }
 
-// flush sends the batch. It waits for an answer if too many are in flight.
+// flush sends the batch. If too many batches are in flight, it waits for an acknowledgement.
 func (b *batch) flush(context.Context) error {
 	if b.isEmpty() {
 		return nil
 	}
-	// A gap lacks some versions, which is valid only for compacted revisions. So compact the filled part of the
-	// gap.
+	// A filled gap lacks some versions, which is valid only if those revisions are compacted. So compact the part of
+	// the gap that has been filled.
 	if upTo := min(b.after, b.gapEnd); upTo > b.m.told {
 		b.next.CompactRevision, b.m.told = upTo, upTo
 	}
@@ -198,8 +198,8 @@ func (b *batch) drain(ctx context.Context) error {
 	return nil
 }
 
-// receive reads one response. If failed is the error of a Send, it keeps reading until the stream returns the
-// cause.
+// receive reads one response. If a Send has failed, the caller passes its error as failed, and receive keeps reading
+// until the stream returns the real cause.
 func (b *batch) receive(failed error) error {
 	for {
 		r, err := b.stream.Recv()

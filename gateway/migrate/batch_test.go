@@ -12,7 +12,7 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/migrationpb"
 )
 
-// leaseRange is a cluster's leases, with consecutive ids.
+// leaseRange is a fake lease client for a cluster whose leases have consecutive IDs.
 type leaseRange struct {
 	pb.LeaseClient
 	first, count int64
@@ -30,7 +30,8 @@ func (leaseRange) LeaseTimeToLive(context.Context, *pb.LeaseTimeToLiveRequest, .
 	return &pb.LeaseTimeToLiveResponse{TTL: 60, GrantedTTL: 60}, nil
 }
 
-// countingStream measures the messages of a mirror.
+// countingStream is a fake Mirror stream. It counts the leases that are sent, and records the size of the largest
+// message.
 type countingStream struct {
 	grpc.ClientStream
 	leases, largest int

@@ -24,11 +24,11 @@ import (
 
 // Endpoint holds the addresses of a cluster and the credentials for it.
 type Endpoint struct {
-	// URLs are the members' client URLs. Each attempt uses the next one.
+	// URLs are the members' client URLs. Successive attempts rotate through them.
 	URLs []string
-	// TLS is for URLs that begin with https.
+	// TLS is used for https URLs.
 	TLS *tls.Config
-	// User may be empty.
+	// User and Password are the login credentials. If User is empty, no login is attempted.
 	User, Password string
 }
 
@@ -41,7 +41,7 @@ type cluster struct {
 	maintenance pb.MaintenanceClient
 	auth        pb.AuthClient
 	migration   migrationpb.MigrationClient
-	// ours is set if the cluster is a Pebbledash, whose revisions may have gaps.
+	// ours is set if the cluster runs Pebbledash. Unlike etcd, Pebbledash may skip revisions.
 	ours bool
 }
 
@@ -73,7 +73,7 @@ func connect(ctx context.Context, e Endpoint, attempt int) (*cluster, error) {
 		grpc.WithTransportCredentials(transport),
 		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(math.MaxInt32)),
 		grpc.WithUnaryInterceptor(repeatTimeouts),
-		// A host that loses power does not close its connections.
+		// Send keepalives, because a host that loses power does not close its connections.
 		grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: 10 * time.Second, Timeout: 10 * time.Second}),
 	}
 	conn, err := grpc.NewClient(u.Host, options...)
@@ -97,8 +97,8 @@ func connect(ctx context.Context, e Endpoint, attempt int) (*cluster, error) {
 // maxTimeouts is how many times a call may time out before the attempt fails.
 const maxTimeouts = 6
 
-// repeatTimeouts repeats a call that has timed out at a busy member. A failed attempt loses its spool, which
-// may cost a new snapshot. All calls of a migration are safe to repeat.
+// repeatTimeouts is an interceptor that retries a call which has timed out at a busy member. Failing the whole
+// attempt would discard the spool, and might require a new snapshot. All calls of a migration are safe to repeat.
 func repeatTimeouts(ctx context.Context, method string, req, reply any, conn *grpc.ClientConn, call grpc.UnaryInvoker, opts ...grpc.CallOption) error {
 	for n := 1; ; n++ {
 		err := call(ctx, method, req, reply, conn, opts...)
@@ -146,7 +146,7 @@ func (c *cluster) leases(ctx context.Context) (map[int64]bool, error) {
 	return ids, err
 }
 
-// timeToLive describes a lease. It returns nil if the lease has expired or was revoked.
+// timeToLive returns the TTL information of a lease, or nil if the lease has expired or was revoked.
 func (c *cluster) timeToLive(ctx context.Context, id int64) (*pb.LeaseTimeToLiveResponse, error) {
 	r, err := c.lease.LeaseTimeToLive(ctx, &pb.LeaseTimeToLiveRequest{ID: id})
 	if status.Code(err) == codes.NotFound || err == nil && r.TTL < 0 {
@@ -178,9 +178,11 @@ func (c *cluster) watchAll(ctx context.Context, r *pb.WatchCreateRequest) (pb.Wa
 	return w, watchEnded(created)
 }
 
-// compacted returns the compacted revision if it is above known, and 0 otherwise.
+// compacted returns the cluster's compacted revision if it is greater than the argument known. Otherwise it returns
+// 0.
 func (c *cluster) compacted(ctx context.Context, known int64) (int64, error) {
-	// A read is the cheap way to learn whether known is compacted. Only a watch reports the compacted revision.
+	// First check cheaply, with a read, whether revision known has been compacted. If so, a watch is needed, because
+	// only a watch reports the compacted revision.
 	known = max(known, 1)
 	_, err := c.kv.Range(ctx, &pb.RangeRequest{Key: []byte{0}, Revision: known, CountOnly: true})
 	if !isCompacted(err) {

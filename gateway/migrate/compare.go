@@ -65,15 +65,16 @@ func (c *cluster) hash(ctx context.Context, revision, compacted int64) (r *pb.Ha
 	return r, err
 }
 
-// compareLeases checks that the destination has every lease of the source, and returns their number. The
-// destination may have extra leases that have just expired at the source and will expire there too.
+// compareLeases checks that the destination has every lease of the source, and returns the number of leases. The
+// destination may have extra leases: they have just expired at the source, and will soon expire at the destination.
 func (m *mirror) compareLeases(ctx context.Context) (int, error) {
 	ids, err := m.src.leases(ctx)
 	if err != nil {
 		return 0, fmt.Errorf("source: %w", err)
 	}
 	for id := range ids {
-		// Ask the destination first, because a lease is removed there only after it is removed at the source.
+		// Ask the destination first, because a lease disappears from the destination only after it has disappeared
+		// from the source.
 		has, err := m.dst.ttl(ctx, id)
 		if err != nil {
 			return 0, fmt.Errorf("destination: %w", err)

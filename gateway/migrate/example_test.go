@@ -12,7 +12,7 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
-// This example copies a cluster until the destination is in step, and then finishes the migration.
+// This example copies a cluster until the destination has caught up, and then finishes the migration.
 func Example() {
 	source, stopSource := server.MustStartTemporary() // or the URL of an etcd
 	defer stopSource()

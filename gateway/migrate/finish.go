@@ -14,14 +14,14 @@ import (
 	"github.com/pebbledash/pebbledash/storage/snapshot"
 )
 
-// ErrStillWritten means that a client has written to the source while it was compared.
+// ErrStillWritten means that a client has written to the source while the clusters were being compared.
 var ErrStillWritten = errors.New("the source is still written to: stop its writers, and finish again")
 
 // Finished is the result of Finish.
 type Finished struct {
 	// Revision and Compacted are the revision and the compacted revision of both clusters.
 	Revision, Compacted int64
-	// Hash is the hash of both clusters at revision Compared. Leases may have expired between that
+	// Hash is the hash that both clusters have at the revision in Compared. Leases may have expired between Compared
 	// and Revision.
 	Hash     uint32
 	Compared int64
@@ -29,8 +29,8 @@ type Finished struct {
 	// Lost counts the revisions that clients have written to the source after Revision. The
 	// destination lacks them.
 	Lost int64
-	// Users is set if users and roles were copied. Authentication is then enabled if it was at the
-	// source.
+	// Users is set if users and roles were copied. In that case, authentication is enabled at the destination if it
+	// was enabled at the source.
 	Users bool
 	// asked is set once the destination has been asked to finish.
 	asked bool
@@ -53,12 +53,12 @@ func Finish(ctx context.Context, cfg Config, force bool) (done Finished, err err
 		return err
 	})
 	if errors.Is(err, ErrFinished) && done.asked {
-		done.Lost, err = askLost(ctx, cfg, done.Revision) // Finish succeeded, but its response was lost
+		done.Lost, err = askLost(ctx, cfg, done.Revision) // The migration was finished, but the response did not arrive.
 	}
 	return done, err
 }
 
-// askLost calls lost over a new connection.
+// askLost opens a new connection and calls mirror.lost.
 func askLost(ctx context.Context, cfg Config, revision int64) (int64, error) {
 	m, ctx, err := open(ctx, cfg, 0)
 	if err != nil {
@@ -124,7 +124,7 @@ func (m *mirror) finish(ctx context.Context, guard *writeGuard) (done Finished, 
 	return done, nil
 }
 
-// catchUp mirrors the changes up to a revision, and the leases. allLeases is as in followLeases.
+// catchUp mirrors the changes up to a revision, and then mirrors the leases. allLeases is passed to followLeases.
 func (m *mirror) catchUp(ctx context.Context, revision int64, allLeases bool) error {
 	m.head = revision
 	if err := m.follow(ctx, revision); err != nil {
@@ -167,13 +167,13 @@ type users struct {
 // authRevision returns the source's auth revision, or 0 if it does not report one.
 func (m *mirror) authRevision(ctx context.Context) (uint64, error) {
 	st, err := m.src.auth.AuthStatus(ctx, &pb.AuthStatusRequest{})
-	if status.Code(err) == codes.Unimplemented { // before etcd 3.5
+	if status.Code(err) == codes.Unimplemented { // etcd before 3.5 has no AuthStatus.
 		return 0, nil
 	}
 	return st.GetAuthRevision(), err
 }
 
-// users reads the source's users from a snapshot, the only way to get their password hashes.
+// users reads the source's users from a snapshot, because that is the only way to get their password hashes.
 func (m *mirror) users(ctx context.Context) (u users, err error) {
 	if u.revision, err = m.authRevision(ctx); err != nil {
 		return u, fmt.Errorf("source: %w", err)
@@ -221,8 +221,8 @@ func Status(ctx context.Context, to Endpoint) (*migrationpb.StatusResponse, erro
 	return c.migration.Status(ctx, &migrationpb.StatusRequest{})
 }
 
-// Abort abandons a migration. It fails as Status does, and with FailedPrecondition if no migration
-// is running.
+// Abort abandons a migration. It returns the same errors as Status. It also returns FailedPrecondition if no
+// migration is running.
 func Abort(ctx context.Context, to Endpoint) error {
 	c, err := connect(ctx, to, 0)
 	if err != nil {

@@ -34,16 +34,18 @@ const (
 // still has a gap, and finds the remaining keys again.
 type gap struct {
 	batch *batch
-	// kept maps each key to the revision of its newest version up to end. It is nil after the second listing.
+	// kept maps each key in the snapshot to the revision of its newest version at or before g.end. It is set to nil
+	// once the destination's keys have been listed a second time.
 	kept map[string]int64
-	// keys are still to be deleted, perRevision at a time.
+	// keys lists the keys that still have to be deleted. Each revision deletes perRevision of them.
 	keys        []string
 	perRevision int
-	// next is the revision of the next deletions, and end is the source's compacted revision.
+	// next is the revision that gets the next deletions. end is the source's compacted revision.
 	next, end int64
 }
 
-// findGap compares the destination with a snapshot that is compacted at a revision.
+// findGap compares the destination with a snapshot, and returns the gap between them. compacted is the snapshot's
+// compacted revision.
 func (m *mirror) findGap(ctx context.Context, file *snapshot.File, compacted int64) (*gap, error) {
 	at := m.batch.answered
 	g := &gap{batch: m.batch, next: at + 1, end: compacted}
@@ -83,7 +85,8 @@ func (m *mirror) findGap(ctx context.Context, file *snapshot.File, compacted int
 	return g, nil
 }
 
-// plan spreads the deletions of the destination's keys that the snapshot lacks over the remaining revisions.
+// plan finds the keys that the destination has but the snapshot lacks, and spreads their deletions over the remaining
+// revisions of the gap.
 func (g *gap) plan(have map[string]int64) {
 	g.keys = nil
 	for key := range have {
@@ -144,7 +147,7 @@ func (g *gap) deleteBefore(ctx context.Context, revision int64) error {
 	return nil
 }
 
-// keys returns the revision of each key.
+// keys lists all keys of the cluster, each with its mod revision.
 func (c *cluster) keys(ctx context.Context) (map[string]int64, error) {
 	keys := map[string]int64{}
 	for from := []byte{0}; ; {

@@ -26,7 +26,7 @@ import (
 const (
 	// pollInterval is the time between two polls of the source's revision.
 	pollInterval = time.Second
-	// followLooks is the number of polls between two checks of leases and compactions.
+	// followLooks is how many polls pass between two checks of the source's leases and compactions.
 	followLooks = 5
 	// retryInterval is the pause after a failed attempt.
 	retryInterval = time.Second
@@ -58,19 +58,19 @@ const (
 // Progress describes the state of a migration.
 type Progress struct {
 	Phase Phase
-	// Revision and Source are the revisions of the destination and the source, or 0 if unknown.
+	// Revision is the destination's revision. Source is the source's revision. Each is 0 if unknown.
 	Revision, Source int64
-	// Bytes is the downloaded part of the snapshot, and Of its total size.
+	// Bytes is how much of the snapshot has been downloaded. Of is the snapshot's total size.
 	Bytes, Of int64
-	// Lag is the time from receiving a change from the source until the destination acknowledged it, for the
-	// latest batch.
+	// Lag is measured on the latest batch. It is the time from receiving a change from the source until the
+	// destination acknowledged it.
 	Lag time.Duration
 	// NoRoom explains why the destination would soon refuse writes. Finish fails unless it is
 	// empty.
 	NoRoom string
 }
 
-// mirror is the state of one attempt, with its connections to both clusters.
+// mirror holds the state of one migration attempt, including its connections to both clusters.
 type mirror struct {
 	cfg      Config
 	src, dst *cluster
@@ -81,13 +81,13 @@ type mirror struct {
 	workers  sync.WaitGroup
 	cancel   context.CancelFunc
 
-	// noRoom is as in Progress.
+	// noRoom is the current value for Progress.NoRoom.
 	noRoom string
 	// head and compacted are the source's last known revision and compacted revision. told is the
 	// last compacted revision sent to the destination.
 	head, compacted, told int64
 	lag                   time.Duration
-	// revision and sub identify the last watched change.
+	// revision and sub are the revision and sub-revision of the last change received from the watch.
 	revision, sub int64
 }
 
@@ -101,7 +101,8 @@ func Run(ctx context.Context, cfg Config) error {
 func attempts(ctx context.Context, cfg Config, do func(context.Context, *mirror) error) error {
 	for n := 0; ; n++ {
 		err := attempt(ctx, cfg, n, do)
-		// The end of a migration may enable authentication. The next attempt then logs in.
+		// Finishing a migration may enable authentication at the destination. Retry in that case, because the next
+		// attempt logs in.
 		unknown := cfg.To.User != "" && err != nil && strings.HasSuffix(err.Error(), rpctypes.ErrorDesc(rpctypes.ErrGRPCUserEmpty))
 		if err == nil || ctx.Err() != nil || !isTransient(err) && !unknown {
 			return err
@@ -187,7 +188,7 @@ func (m *mirror) prepare(ctx context.Context) error {
 	return m.follow(ctx, m.head)
 }
 
-// open connects to both sides.
+// open connects to the source and the destination.
 func open(ctx context.Context, cfg Config, n int) (*mirror, context.Context, error) {
 	m := &mirror{cfg: cfg}
 	ctx, m.cancel = context.WithCancel(ctx)
@@ -256,8 +257,9 @@ func (m *mirror) begin(ctx context.Context) error {
 // errRestored means that the source has lost changes which the destination has.
 var errRestored = errors.New("it was restored or replaced; empty the destination and start over")
 
-// resume continues a migration whose destination is at a revision. It takes the missing changes from
-// the snapshot that was kept, or else from the source's history, or else from a new snapshot.
+// resume continues an earlier migration. The argument at is the destination's revision. resume takes the missing
+// changes from the first of these that has them: a snapshot from an earlier attempt, the source's history, or a new
+// snapshot.
 func (m *mirror) resume(ctx context.Context, at, base int64) error {
 	head, err := m.src.head(ctx)
 	if err == nil {
@@ -336,7 +338,7 @@ func (m *mirror) follow(ctx context.Context, until int64) error {
 		}
 		m.head = head.Revision
 		if m.src.ours && m.head > m.batch.answered {
-			// Only a progress notification reveals revisions without changes.
+			// Request a progress notification, because nothing else reveals revisions that have no changes.
 			err := m.watch.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_ProgressRequest{}})
 			if err != nil {
 				return err
@@ -357,7 +359,7 @@ func (m *mirror) phase() Phase {
 	return CatchUp
 }
 
-// mirrorWatched mirrors the contents of the spool.
+// mirrorWatched sends the changes that are queued in the spool to the destination.
 func (m *mirror) mirrorWatched(ctx context.Context) error {
 	for {
 		r, came, err := m.spool.take()
@@ -388,7 +390,7 @@ func (m *mirror) mirrorWatched(ctx context.Context) error {
 	}
 }
 
-// followOthers mirrors leases and compactions, which have no events.
+// followOthers mirrors leases and compactions, which produce no watch events.
 func (m *mirror) followOthers(ctx context.Context) error {
 	st, err := m.dst.migration.Status(ctx, &migrationpb.StatusRequest{})
 	if err != nil {

@@ -25,7 +25,7 @@ func noRoom(ctx context.Context, to Endpoint) string {
 	return ""
 }
 
-// refuseNoRoom turns a result of noRoom into an error.
+// refuseNoRoom converts a reason returned by noRoom into an error. It returns nil for "".
 func refuseNoRoom(why string) error {
 	if why == "" {
 		return nil

@@ -45,8 +45,8 @@ func (m *mirror) newSnapshot(ctx context.Context) (*snapshot.File, error) {
 	return snapshot.Open(ctx, m.snapshotPath(), false)
 }
 
-// keptSnapshot opens the snapshot of an earlier attempt, and watches the changes after it. It returns nil unless
-// the snapshot is intact, is newer than revision at, and ends at a revision that the source has not compacted.
+// keptSnapshot opens the snapshot of an earlier attempt, and watches the changes after it. It returns nil unless the
+// snapshot is intact, is newer than the given revision, and ends at a revision that the source has not compacted.
 func (m *mirror) keptSnapshot(ctx context.Context, at int64) *snapshot.File {
 	file, err := snapshot.Open(ctx, m.snapshotPath(), false)
 	if err != nil {

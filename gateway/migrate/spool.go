@@ -26,8 +26,8 @@ type spool struct {
 	// mu guards the fields below, and the file.
 	mu            sync.Mutex
 	read, written int64
-	// whole is the end of the last complete response. The fragments after it may end in the middle
-	// of a revision.
+	// whole is the file offset at which the last complete response ends. The fragments after that offset may end in
+	// the middle of a revision.
 	whole int64
 	// err is the error that ended the watch.
 	err error
@@ -35,7 +35,7 @@ type spool struct {
 
 const spoolHead = 4 + 8
 
-// spoolShrink is the size above which the file is truncated once it has been read.
+// spoolShrink is the file size above which the spool is truncated, once all of it has been read.
 const spoolShrink = 16 << 20
 
 func newSpool(dir string) (*spool, error) {
@@ -86,8 +86,8 @@ func (s *spool) end(err error) {
 	s.tell()
 }
 
-// take returns the oldest response, or nil if none is complete. Once all are read, it returns the
-// error that ended the watch, if any.
+// take removes and returns the oldest response, or nil if no complete response is queued. Once the spool is empty, it
+// returns the error that ended the watch, if any.
 func (s *spool) take() (*pb.WatchResponse, time.Time, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -112,7 +112,8 @@ func (s *spool) take() (*pb.WatchResponse, time.Time, error) {
 	return r, time.Unix(0, int64(binary.BigEndian.Uint64(head[4:]))), proto.Unmarshal(data, r)
 }
 
-// errLeftBehind means that the source no longer has the next changes. The next attempt finds a gap.
+// errLeftBehind means that the source no longer has the next changes. The next attempt fills the gap from a new
+// snapshot.
 const errLeftBehind = transientError("the source has compacted changes that were not mirrored yet")
 
 // watchFrom fills the spool with the source's changes from a revision on, until ctx ends. It

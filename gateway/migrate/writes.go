@@ -15,9 +15,9 @@ import (
 
 // A writeGuard detects clients' writes to the source, across all attempts of one Finish.
 type writeGuard struct {
-	// force allows writes.
+	// force disables the check, so that writes are tolerated.
 	force bool
-	// head is the source's revision at the last successful check, 0 before the first.
+	// head is the source's revision at the last successful check. It is 0 before the first check.
 	head int64
 }
 
@@ -45,7 +45,7 @@ func (g *writeGuard) check(ctx context.Context, m *mirror) error {
 	return nil
 }
 
-// writes describes the source's revisions after a given one.
+// writes summarizes the client writes that mirror.writesAfter has found at the source.
 type writes struct {
 	// head is the last revision that was examined.
 	head int64
@@ -55,7 +55,7 @@ type writes struct {
 	key   []byte
 }
 
-// writesAfter examines the source's changes after a revision, up to the current one.
+// writesAfter examines the source's changes after a revision, up to the source's current revision.
 func (m *mirror) writesAfter(ctx context.Context, revision int64) (writes, error) {
 	head, err := m.src.head(ctx)
 	found := writes{head: head.GetRevision()}
@@ -94,7 +94,8 @@ func (m *mirror) writesAfter(ctx context.Context, revision int64) (writes, error
 	return found, nil
 }
 
-// askProgress makes a watch report revisions without changes, until ctx ends.
+// askProgress periodically requests progress notifications on w until ctx ends, so that the watch reports revisions
+// without changes.
 func (m *mirror) askProgress(ctx context.Context, w pb.Watch_WatchClient) {
 	ticker := m.cfg.Clock.NewTicker(pollInterval)
 	defer ticker.Stop()
@@ -107,8 +108,8 @@ func (m *mirror) askProgress(ctx context.Context, w pb.Watch_WatchClient) {
 	}
 }
 
-// isExpiry reports whether an event deletes a key whose lease has ended. ended caches the answers
-// by lease.
+// isExpiry reports whether an event deletes a key whose lease has ended. The map ended caches the result for each
+// lease ID.
 func (c *cluster) isExpiry(ctx context.Context, e *mvccpb.Event, ended map[int64]bool) (bool, error) {
 	if e.Type != mvccpb.Event_DELETE {
 		return false, nil

@@ -90,10 +90,11 @@ func (c *comparison) values(path string, before, after any) {
 	c.all = append(c.all, Change{Path: path, Before: before, After: after})
 }
 
-// identities are the fields that can identify the items of a list. The first that all items have is used.
+// identities are the fields that can identify the items of a list. The comparison uses the first field that all items
+// have.
 var identities = []string{"name", "type", "key", "containerPort", "port", "uid", "ip"}
 
-// lists compares two lists item by item. It returns false if the items have no identities.
+// lists compares two lists item by item. It returns false if no field identifies the items.
 func (c *comparison) lists(path string, before, after []any) bool {
 	for _, field := range identities {
 		b, order, ok := byField(before, field, nil)
@@ -139,7 +140,7 @@ func OnlyStatus(changes []Change) bool {
 	})
 }
 
-// valueLen is the number of characters that String shows of a value.
+// valueLen is the maximum number of characters of a value that Change.String shows.
 const valueLen = 48
 
 // String formats a change in one line.

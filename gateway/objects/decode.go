@@ -21,11 +21,11 @@ import (
 var (
 	protobufMagic = []byte("k8s\x00") // a runtime.Unknown follows
 	cborMagic     = []byte("\xd9\xd9\xf7")
-	encrypted     = []byte("k8s:enc:") // provider, version and the key's name follow, with colons
+	encrypted     = []byte("k8s:enc:") // followed by the provider, its version and the key's name, separated by colons
 	frameMagic    = []byte("\x00k8s")  // see unframe
 )
 
-// maxInflated bounds a value after decompression. It is far above etcd's default limit of 1.5 MiB.
+// maxInflated limits the size of a value after decompression. It is far above etcd's default limit of 1.5 MiB.
 const maxInflated = 64 << 20
 
 var (
@@ -37,13 +37,13 @@ var (
 
 // EncryptedError means that kube-apiserver has encrypted a value.
 type EncryptedError struct {
-	// By is the provider, its version and the key's name, such as aescbc:v1:key1.
+	// By names the encryption provider, its version and the key, as in aescbc:v1:key1.
 	By string
 }
 
 func (e *EncryptedError) Error() string { return "kube-apiserver has encrypted it (" + e.By + ")" }
 
-// Decode decodes a stored object. With ErrPartly the result has only the metadata.
+// Decode decodes a stored object. If the error is ErrPartly, the returned object holds only the metadata.
 func Decode(value []byte) (*unstructured.Unstructured, error) {
 	if rest, ok := bytes.CutPrefix(value, encrypted); ok {
 		return nil, &EncryptedError{By: providerOf(rest)}
@@ -147,7 +147,8 @@ func fromProtobuf(value []byte) (*unstructured.Unstructured, error) {
 	return &unstructured.Unstructured{Object: content}, ErrPartly
 }
 
-// dropNulls removes the nulls that stand for absent fields. In a custom resource a null may be a value.
+// dropNulls removes null values that merely stand for absent fields. It keeps them in the content of a custom
+// resource, where null may be meaningful.
 func dropNulls(obj *unstructured.Unstructured) {
 	fields := obj.Object
 	if !scheme.Scheme.Recognizes(obj.GroupVersionKind()) {
@@ -156,7 +157,7 @@ func dropNulls(obj *unstructured.Unstructured) {
 	withoutNulls(fields)
 }
 
-// withoutNulls removes fields that have no value.
+// withoutNulls recursively removes the fields whose value is null.
 func withoutNulls(fields map[string]any) {
 	for name, v := range fields {
 		switch v := v.(type) {

@@ -10,8 +10,8 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/terminal"
 )
 
-// Diff returns a unified diff of two versions of an object as YAML. An absent version is nil. The diff is
-// empty if only the managed fields differ. It hides the data of Secrets.
+// Diff returns a unified diff of two versions of an object as YAML. Pass nil for a version that does not exist. The
+// diff is empty if only the managed fields differ. It hides the data of Secrets.
 func Diff(before, after *unstructured.Unstructured, nameBefore, nameAfter string) (string, error) {
 	a, b, err := Lines(before, after, false)
 	if err != nil {
@@ -38,7 +38,7 @@ func forDiff(obj *unstructured.Unstructured) *unstructured.Unstructured {
 	}
 	obj = obj.DeepCopy()
 	unstructured.RemoveNestedField(obj.Object, "metadata", "managedFields")
-	// This annotation repeats the whole manifest in one line.
+	// Leave out this annotation, because it repeats the whole manifest in one line.
 	unstructured.RemoveNestedField(obj.Object, "metadata", "annotations", corev1.LastAppliedConfigAnnotation)
 	return obj
 }

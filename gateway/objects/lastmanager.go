@@ -8,12 +8,12 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 )
 
-// Numbers of fields in Kubernetes' protobuf messages.
+// Field numbers in Kubernetes' protobuf messages.
 const (
-	unknownRaw       = 2  // of runtime.Unknown: the object
-	objectMetadata   = 1  // of every object
-	metaFields       = 17 // of ObjectMeta: managedFields
-	entryManager     = 1  // of ManagedFieldsEntry
+	unknownRaw       = 2  // runtime.Unknown.Raw, which holds the object
+	objectMetadata   = 1  // the metadata of every object
+	metaFields       = 17 // ObjectMeta.ManagedFields
+	entryManager     = 1  // ManagedFieldsEntry.Manager
 	entryTime        = 4
 	timestampSeconds = 1
 )
@@ -70,8 +70,8 @@ func managerOfProtobuf(unknown []byte) string {
 	return name
 }
 
-// find returns the content of the first length-delimited field with the number, and the rest of the message.
-// content is nil only if the field is absent or the message is damaged.
+// find returns the content of the first length-delimited field with the given field number. It also returns the rest
+// of the message. content is nil only if the field is absent or the message is damaged.
 func find(message []byte, field protowire.Number) (rest, content []byte) {
 	for len(message) > 0 {
 		num, kind, n := protowire.ConsumeTag(message)

@@ -15,7 +15,7 @@ import (
 	"k8s.io/client-go/kubernetes/scheme"
 )
 
-// A Loss is a part of a stored value that the result of Decode lacks.
+// A Loss is a part of a stored value that Decode drops.
 type Loss struct {
 	// Reason names the part, as in "this program does not know field 45 of spec".
 	Reason string
@@ -75,7 +75,7 @@ func (l *losses) message(path string, typ reflect.Type, message []byte) {
 }
 
 func (l *losses) value(path string, typ reflect.Type, content []byte) {
-	const mapValue = 2 // the field of a map's entry
+	const mapValue = 2 // field number of the value in a protobuf map entry
 	switch typ.Kind() {
 	case reflect.Pointer, reflect.Slice:
 		l.value(path, typ.Elem(), content)
@@ -94,7 +94,8 @@ func (l *losses) value(path string, typ reflect.Type, content []byte) {
 	}
 }
 
-// protobufFields returns the fields of a struct by the numbers in their tags, such as "bytes,2,opt".
+// protobufFields returns the fields of a struct, indexed by the field numbers in their protobuf tags, such as
+// "bytes,2,opt".
 func protobufFields(typ reflect.Type) map[protowire.Number]reflect.StructField {
 	fields := map[protowire.Number]reflect.StructField{}
 	for field := range typ.Fields() {

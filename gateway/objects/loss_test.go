@@ -15,7 +15,8 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/objects"
 )
 
-// storedWith returns a stored object whose only content is text, in the nested field with the given field numbers.
+// storedWith returns a stored object that contains only the given text. numbers is the path of protobuf field numbers
+// that leads to the text.
 func storedWith(tb testing.TB, apiVersion, kind, text string, numbers ...protowire.Number) []byte {
 	tb.Helper()
 	envelope := runtime.Unknown{TypeMeta: runtime.TypeMeta{APIVersion: apiVersion, Kind: kind}, Raw: []byte(text)}

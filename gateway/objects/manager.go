@@ -20,7 +20,7 @@ type Manager struct {
 	Subresource string `json:"subresource,omitempty"`
 }
 
-// String formats a manager as in kubectl or kubelet(status).
+// String formats a manager, for example as "kubectl" or "kubelet(status)".
 func (m Manager) String() string {
 	if m.Subresource != "" {
 		return m.Name + "(" + m.Subresource + ")"
@@ -33,18 +33,19 @@ func managerOf(e metav1.ManagedFieldsEntry) Manager {
 }
 
 const (
-	// placeholderManager becomes the owner of the existing fields when an object is first applied. It never
-	// writes.
+	// placeholderManager is the manager that Kubernetes assigns to the existing fields when an object is first
+	// applied. It is not a real writer.
 	placeholderManager = "before-first-apply"
-	// longestCreate is the maximum time between the creator's managed fields entry and the object's creation.
-	// Older entries were copied from the manifest.
+	// longestCreate is how much older than the object its creator's managed fields entry can be. An entry that is
+	// even older was copied from the manifest.
 	longestCreate = time.Minute
-	// maxSearchedItems bounds the lists that changedIn searches, because its time is quadratic.
+	// maxSearchedItems limits the length of the lists that changedIn searches, because the search takes quadratic
+	// time.
 	maxSearchedItems = 1000
 )
 
-// Managers returns the field managers that wrote the version after, or nil if the managed fields do not identify
-// them. before is the previous version, or nil if after is the first.
+// Managers returns the field managers that wrote the version "after", or nil if the managed fields do not identify
+// them. "before" is the previous version, or nil if there is none.
 func Managers(before, after *unstructured.Unstructured) (all []Manager) {
 	var old []metav1.ManagedFieldsEntry
 	since := after.GetCreationTimestamp().Add(-longestCreate)
@@ -59,7 +60,8 @@ func Managers(before, after *unstructured.Unstructured) (all []Manager) {
 			since = e.Time.Time
 		}
 	}
-	// A write sets the time of its manager's entry. The scale subresource sets none.
+	// A write updates the timestamp in its manager's entry, except that writes to the scale subresource set no
+	// timestamp.
 	recent := slices.DeleteFunc(after.GetManagedFields(), func(e metav1.ManagedFieldsEntry) bool {
 		return e.Manager == placeholderManager || e.Time != nil && e.Time.Time.Before(since)
 	})
@@ -87,14 +89,14 @@ func Managers(before, after *unstructured.Unstructured) (all []Manager) {
 	return all
 }
 
-// IsMarked reports whether a delete request made the version after. Such a request only marks an
-// object that has finalizers or a grace period.
+// IsMarked reports whether a delete request produced the version "after". If an object has finalizers or a grace
+// period, a delete request only marks it for deletion.
 func IsMarked(before, after *unstructured.Unstructured) bool {
 	return !before.GetDeletionTimestamp().Equal(after.GetDeletionTimestamp()) ||
 		!reflect.DeepEqual(before.GetDeletionGracePeriodSeconds(), after.GetDeletionGracePeriodSeconds())
 }
 
-// ownsChange reports whether an entry owns a field that has a new value.
+// ownsChange reports whether a managed fields entry owns a field whose value has changed.
 func ownsChange(e metav1.ManagedFieldsEntry, before, after *unstructured.Unstructured) bool {
 	var owned fieldpath.Set
 	if e.FieldsV1 == nil || owned.FromJSON(bytes.NewReader(e.FieldsV1.GetRawBytes())) != nil {

@@ -36,7 +36,7 @@ var (
 	}
 	// jobLabels are the generated labels that refer to the old Job.
 	jobLabels = []string{"controller-uid", "job-name", "batch.kubernetes.io/controller-uid", "batch.kubernetes.io/job-name"}
-	// serverFinalizers are finalizers that controllers add again.
+	// serverFinalizers lists the finalizers that the control plane adds by itself, so a manifest does not need them.
 	serverFinalizers = []string{
 		"foregroundDeletion", "orphan", "kubernetes.io/pvc-protection", "kubernetes.io/pv-protection",
 		"batch.kubernetes.io/job-tracking", "service.kubernetes.io/load-balancer-cleanup",
@@ -46,9 +46,9 @@ var (
 		"Namespace/": {{"spec"}},
 		"Pod/":       {{"spec", "nodeName"}},
 		"Service/":   {{"spec", "clusterIP"}, {"spec", "clusterIPs"}, {"spec", "healthCheckNodePort"}},
-		// The volume stays reserved for the claim of that name. Otherwise any claim could bind it.
+		// Keep the claim's name, so that the volume stays reserved for it. Otherwise any claim could bind the volume.
 		"PersistentVolume/": {{"spec", "claimRef", "uid"}, {"spec", "claimRef", "resourceVersion"}},
-		// Argo CD would repeat the sync that was under way.
+		// With this field, Argo CD would repeat the sync that was under way.
 		"Application/argoproj.io": {{"operation"}},
 	}
 )
@@ -65,11 +65,12 @@ func Manifest(obj *unstructured.Unstructured) *unstructured.Unstructured {
 	switch kindOf(obj) {
 	case "Service/":
 		if headless == "None" {
-			_ = unstructured.SetNestedField(obj.Object, headless, "spec", "clusterIP") // There is a spec.
+			_ = unstructured.SetNestedField(obj.Object, headless, "spec", "clusterIP") // This cannot fail, because spec exists.
 		}
 	case "Secret/":
 		if obj.Object["type"] == string(corev1.SecretTypeServiceAccountToken) {
-			// The token controller issues a new token, and deletes a Secret that names an old UID.
+			// Drop the token and the UID. The token controller issues a new token, and would delete a Secret that
+			// names an old UID.
 			delete(obj.Object, "data")
 			unstructured.RemoveNestedField(obj.Object, "metadata", "annotations", corev1.ServiceAccountUIDKey)
 		}
@@ -81,7 +82,7 @@ func Manifest(obj *unstructured.Unstructured) *unstructured.Unstructured {
 		renewDefinition(obj)
 	case "ClusterRole/rbac.authorization.k8s.io":
 		if obj.Object["aggregationRule"] != nil {
-			delete(obj.Object, "rules") // The rules come from other roles.
+			delete(obj.Object, "rules") // The rules are aggregated from other roles.
 		}
 	}
 	annotations := obj.GetAnnotations()
@@ -113,7 +114,7 @@ func kindOf(obj *unstructured.Unstructured) string {
 	return k.Kind + "/" + k.Group
 }
 
-// cleanJob removes the generated selector of a Job, and its labels.
+// cleanJob removes a Job's generated selector, and the generated labels that match it.
 func cleanJob(obj *unstructured.Unstructured) {
 	if manual, _, _ := unstructured.NestedBool(obj.Object, "spec", "manualSelector"); manual {
 		return
@@ -126,7 +127,8 @@ func cleanJob(obj *unstructured.Unstructured) {
 	}
 }
 
-// tokenVolume is the name prefix of the volume with a service account's token. Each Pod gets a new one.
+// tokenVolume is the name prefix of the volume with a service account's token. Each new Pod gets such a volume
+// automatically.
 const tokenVolume = "kube-api-access-"
 
 func cleanPod(obj *unstructured.Unstructured) {
@@ -160,7 +162,7 @@ func dropToken(in map[string]any, list string) {
 	}
 }
 
-// IsMade reports whether the object's owner or the control plane recreates it.
+// IsMade reports whether the object's owner or the control plane would recreate the object by itself.
 func IsMade(obj *unstructured.Unstructured) bool {
 	// Objects without a name are internal to kube-apiserver.
 	if metav1.GetControllerOf(obj) != nil || obj.GetName() == "" {
@@ -172,7 +174,8 @@ func IsMade(obj *unstructured.Unstructured) bool {
 	case "APIService/apiregistration.k8s.io":
 		return obj.GetLabels()["kube-aggregator.kubernetes.io/automanaged"] != ""
 	case "Endpoints/":
-		// Kubernetes 1.32 and older has no such label, and not always the annotation.
+		// Check both the label and the annotation. Kubernetes 1.32 and older does not set the label, and does not
+		// always set the annotation.
 		_, triggered := obj.GetAnnotations()["endpoints.kubernetes.io/last-change-trigger-time"]
 		return triggered || obj.GetLabels()["endpoints.kubernetes.io/managed-by"] != ""
 	case "ClusterTrustBundle/certificates.k8s.io":

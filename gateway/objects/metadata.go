@@ -8,12 +8,12 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 )
 
-// Numbers of fields in Kubernetes' protobuf messages.
+// Field numbers in Kubernetes' protobuf messages.
 const (
-	unknownType = 1  // of runtime.Unknown
-	typeKind    = 2  // of its TypeMeta
-	metaCreated = 8  // of ObjectMeta: creationTimestamp
-	metaLabels  = 11 // of ObjectMeta
+	unknownType = 1  // runtime.Unknown.TypeMeta
+	typeKind    = 2  // TypeMeta.Kind
+	metaCreated = 8  // ObjectMeta.CreationTimestamp
+	metaLabels  = 11 // ObjectMeta.Labels
 	mapKey      = 1
 	mapValue    = 2
 )
@@ -27,7 +27,7 @@ func Plain(value []byte) ([]byte, error) {
 	return unframe(value)
 }
 
-// Metadata is the part of an object that lists show and select by.
+// Metadata holds the fields of an object that are needed to list it and to match selectors.
 type Metadata struct {
 	Kind   string
 	Labels map[string]string
@@ -68,7 +68,8 @@ func metadataOfProtobuf(unknown []byte) (Metadata, bool) {
 	return m, metadata != nil
 }
 
-// metadataOfJSON stops once it has the kind and the metadata, which kube-apiserver writes before the spec.
+// metadataOfJSON decodes the metadata of a JSON object. It stops once it has read the kind and the metadata, which
+// kube-apiserver writes before the spec.
 func metadataOfJSON(text []byte) (m Metadata, ok bool) {
 	d := json.NewDecoder(bytes.NewReader(text))
 	if first, err := d.Token(); err != nil || first != json.Delim('{') {

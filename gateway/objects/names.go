@@ -33,10 +33,10 @@ func plurals() map[string]string {
 	return all
 }
 
-// version matches an API version before a group, which kubectl also accepts.
+// version matches the API version in a name of the form resource.version.group, which kubectl also accepts.
 var version = regexp.MustCompile(`^v[0-9]+((alpha|beta)[0-9]+)?\.`)
 
-// Resource converts kubectl's name of a resource to the form of route.PathOf. The name may be plural,
+// Resource converts kubectl's name of a resource to the form that route.PathOf accepts. The name may be plural,
 // singular or short, and may end with a dot and the API group.
 func Resource(name string) string {
 	name, group, grouped := strings.Cut(strings.ToLower(name), ".")
@@ -52,7 +52,7 @@ func Resource(name string) string {
 	return name
 }
 
-// Resources returns Kubernetes' own resources by their paths below kube-apiserver's --etcd-prefix.
+// Resources returns Kubernetes' built-in resources, indexed by their paths below kube-apiserver's --etcd-prefix.
 func Resources() map[string]schema.GroupResource {
 	all := map[string]schema.GroupResource{}
 	for kind := range scheme.Scheme.AllKnownTypes() {
@@ -62,7 +62,8 @@ func Resources() map[string]schema.GroupResource {
 		if err != nil {
 			continue
 		}
-		// Events, and the resources that began in extensions, are in two groups.
+		// Events, and the resources that originated in the extensions group, exist in two API groups. Choose one
+		// deterministically.
 		if other, ok := all[path]; !ok || other.Group == "extensions" || r.Group != "extensions" && r.Group < other.Group {
 			all[path] = r
 		}
@@ -76,8 +77,8 @@ func IsOwn(path string) bool {
 	return ok || slices.Contains(clusterWide, path) || slices.Contains(route.Heartbeats(), path)
 }
 
-// clusterWide are Kubernetes' own resources that are in no namespace, by their paths below
-// kube-apiserver's --etcd-prefix.
+// clusterWide lists the paths, below kube-apiserver's --etcd-prefix, of the built-in resources that are not
+// namespaced.
 var clusterWide = []string{
 	"apiextensions.k8s.io/customresourcedefinitions", "apiregistration.k8s.io/apiservices", "certificatesigningrequests",
 	"clusterrolebindings", "clusterroles", "clustertrustbundles", "csidrivers", "csinodes", "deviceclasses", "devicetaintrules",
@@ -91,7 +92,7 @@ var clusterWide = []string{
 // Scope indicates whether the objects of a resource are namespaced.
 type Scope int
 
-// Scopes.
+// The values of Scope.
 const (
 	Namespaced  Scope = iota
 	ClusterWide       // in no namespace

@@ -9,7 +9,7 @@ import (
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
 )
 
-// hidden replaces the data of Secrets.
+// hidden is the placeholder that is shown instead of a Secret's data.
 const hidden = "***"
 
 // IsSecret reports whether an object is a Secret.
@@ -44,7 +44,7 @@ func secretFields(obj *unstructured.Unstructured) [3]map[string]any {
 	for i, name := range []string{"data", "stringData"} {
 		fields, ok := obj.Object[name].(map[string]any)
 		if all[i] = fields; !ok && obj.Object[name] != nil {
-			obj.Object[name] = hidden // kube-apiserver writes no such value.
+			obj.Object[name] = hidden // kube-apiserver never writes such a value, so hide all of it.
 		}
 	}
 	annotations, _, _ := unstructured.NestedFieldNoCopy(obj.Object, "metadata", "annotations")
@@ -52,7 +52,7 @@ func secretFields(obj *unstructured.Unstructured) [3]map[string]any {
 	return all
 }
 
-// each calls fn for the fields to be hidden, in the maps that secretFields returned.
+// each calls fn for every field that must be hidden. fields is a result of secretFields.
 func each(fields [3]map[string]any, fn func(in int, name string)) {
 	for i, in := range fields {
 		for name := range in {

@@ -16,11 +16,11 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/httpaccess"
 )
 
-// caller is a user of the store who has sent a request.
+// caller is a user of the store (not of kube-apiserver) who has sent a request.
 type caller struct {
 	user.DefaultInfo
 	gateway.Caller
-	// seesValues is Caller.MaySeeValues of the request.
+	// seesValues holds the result of Caller.MaySeeValues for the request.
 	seesValues bool
 }
 
@@ -30,7 +30,7 @@ type direct struct{ *Config }
 // proxiedUser is the header in which kube-apiserver names its user.
 const proxiedUser = "X-Remote-User"
 
-// errAnonymous keeps anonymous callers from bypassing kube-apiserver's RBAC.
+// errAnonymous is returned to anonymous direct callers, so that they cannot bypass kube-apiserver's RBAC.
 var errAnonymous = errors.New("with --operators-kubeconfig a direct request needs a client certificate or a user of the store")
 
 // identify returns the caller of a direct request, for the API and the console.
@@ -61,8 +61,8 @@ func (d direct) refuseForeignPages(next http.Handler) http.Handler {
 // AuthenticateRequest implements authenticator.Request.
 func (d direct) AuthenticateRequest(r *http.Request) (*authenticator.Response, bool, error) {
 	if _, proxied := r.Header[proxiedUser]; proxied {
-		// The request came through a kube-apiserver that is not trusted, or not yet. Its users have no rights in
-		// the store.
+		// The request came through a kube-apiserver that this member does not trust, or does not trust yet. Its users
+		// have no rights in the store.
 		return nil, false, nil
 	}
 	who, err := d.identify(r)
@@ -80,8 +80,8 @@ func (d direct) AuthenticateRequest(r *http.Request) (*authenticator.Response, b
 	return &authenticator.Response{User: &caller{user.DefaultInfo{Name: name, Groups: []string{user.AllAuthenticated}}, who, who.MaySeeValues(r)}}, true, nil
 }
 
-// readOnly denies all writes, and allows reads by users of the store. Reads by other users are decided by others,
-// or denied if it is nil.
+// readOnly returns an authorizer that denies all writes, and allows reads by users of the store. It delegates reads
+// by all other users to its argument, and denies them if that is nil.
 func readOnly(others authorizer.Authorizer) authorizer.Authorizer {
 	return authorizer.AuthorizerFunc(func(ctx context.Context, what authorizer.Attributes) (authorizer.Decision, string, error) {
 		if !what.IsReadOnly() {
@@ -109,7 +109,7 @@ func (c *counter) mayRead(ctx context.Context, o object) bool {
 	if !ok {
 		return false
 	}
-	key, end := []byte{0}, []byte{0} // everything
+	key, end := []byte{0}, []byte{0} // By default, require the right to read all keys.
 	if p, _ := path.(string); p != "" {
 		key, end = []byte(p), []byte(p[:len(p)-1]+string(rune('/'+1)))
 	}

@@ -14,13 +14,13 @@ import (
 	"k8s.io/apimachinery/pkg/watch"
 )
 
-// object is an object of v1alpha1.
+// object is any of the API types in package v1alpha1.
 type object interface {
 	runtime.Object
 	metav1.Object
 }
 
-// maxGone bounds the deleted objects that are remembered for watchers.
+// maxGone limits how many deleted objects are remembered for watchers.
 const maxGone = 64
 
 // collection holds the objects of one kind. It rereads them on each request, and gives a new resource version to
@@ -32,14 +32,15 @@ type collection struct {
 	// mu guards the fields below, and is held while look runs.
 	mu      sync.Mutex
 	version uint64
-	// oldest is the first version from which all deletions are known.
+	// oldest is the earliest resource version after which all deletions are still remembered.
 	oldest  uint64
 	objects map[string]object
 	gone    []object
 }
 
-// newCollection returns a collection whose versions start at first. first must exceed the versions of all earlier
-// collections of the kind, even in earlier processes, so that a watch from such a version has to restart.
+// newCollection returns a collection whose resource versions start at the value first. That value must exceed all
+// versions that were used for this kind before, even by earlier processes, so that a watch from such an old version
+// has to restart.
 func newCollection(first uint64, look func(context.Context) ([]object, error)) *collection {
 	return &collection{look: look, version: first, oldest: first, objects: map[string]object{}}
 }

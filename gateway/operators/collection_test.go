@@ -12,7 +12,7 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/operators/v1alpha1"
 )
 
-// looked is a fake source: the terms of the groups, by name.
+// looked is a fake source of raft groups. It maps each group's name to its term.
 type looked map[string]int64
 
 func (l looked) look(context.Context) ([]object, error) {
@@ -33,7 +33,7 @@ func names(events []watch.Event) (all []string) {
 	return all
 }
 
-// A watcher gets each change since the last poll once, in order.
+// A watcher receives each change since its last poll exactly once, and in order.
 func TestCollection(t *testing.T) {
 	ctx := t.Context()
 	there := looked{"a": 1, "b": 1}
@@ -62,7 +62,7 @@ func TestCollection(t *testing.T) {
 	require.Empty(t, events)
 }
 
-// A watcher that has missed too much, or comes from another member, must list again.
+// A watcher must list again if it has missed too many changes, or if its resource version comes from another member.
 func TestExpired(t *testing.T) {
 	ctx := t.Context()
 	there := looked{"a": 1}

@@ -20,12 +20,13 @@ import (
 )
 
 const (
-	// After a count the counter rests for restFactor times its duration, and for at least minRest.
+	// After each count, the next count is delayed by restFactor times the duration of the count, and by at least
+	// minRest.
 	restFactor = 30
 	minRest    = 10 * time.Second
-	// maxShares is the number of namespaces, and of field managers, that are shown for a resource.
+	// maxShares is how many namespaces and how many field managers are shown for each resource.
 	maxShares = 10
-	// otherKeys is the name for keys that belong to no resource.
+	// otherKeys is the name under which keys that belong to no resource are counted.
 	otherKeys = "other"
 )
 
@@ -37,7 +38,7 @@ type counter struct {
 	clock  clock.Clock
 	// paths maps the name of each resource to the prefix of its keys.
 	paths sync.Map
-	// shares has the shares of the last count, by resource name.
+	// shares holds the results of the last count per namespace and field manager, indexed by resource name.
 	shares atomic.Pointer[map[string]shares]
 
 	// mu guards the fields below, and is held during a count.
@@ -94,7 +95,7 @@ func copies(all []object) []object {
 	return out
 }
 
-// nameOf returns a resource as kubectl names it: widgets.example.com.
+// nameOf returns kubectl's name for the resource at a path, such as widgets.example.com.
 func (c *counter) nameOf(path string) string {
 	if path == "" {
 		return otherKeys
@@ -110,8 +111,8 @@ func (c *counter) nameOf(path string) string {
 func (c *counter) count(ctx context.Context) (map[string]*tally, error) {
 	since := c.source.Compacted() + 1
 	tallies := map[string]*tally{}
-	// newer is the previous version in the scan, which visits a key's newest version first. Its memory is
-	// reused, so a count of a large store allocates little.
+	// newer is the version that the scan visited last. The scan visits each key's versions from newest to oldest. The
+	// memory of newer is reused, so that counting a large store allocates little.
 	var newer mvcc.Version
 	err := c.source.EachVersion(ctx, func(v *mvcc.Version) error {
 		isNewest := !bytes.Equal(v.Key, newer.Key)
@@ -197,7 +198,7 @@ func share(shares map[string]*v1alpha1.Share, name string) *v1alpha1.Share {
 	return s
 }
 
-// largest returns the top maxShares shares by number, in descending order.
+// largest sorts the shares by the value that number returns, and returns the maxShares largest in descending order.
 func largest(shares map[string]*v1alpha1.Share, number func(*v1alpha1.Share) int64) []v1alpha1.Share {
 	all := flatten(shares)
 	slices.SortFunc(all, func(a, b v1alpha1.Share) int {

@@ -15,13 +15,13 @@ import (
 	"k8s.io/client-go/tools/clientcmd"
 )
 
-// kube-apiserver publishes its front proxy's authorities and headers in this ConfigMap.
+// kube-apiserver publishes its front proxy's CA certificates and header names in this ConfigMap.
 const (
 	authenticationNamespace = "kube-system"
 	authenticationConfigMap = "extension-apiserver-authentication"
 )
 
-// Authorization decisions are cached for these times.
+// How long kube-apiserver's decisions to allow or deny a request are cached.
 const (
 	allowedFor = 10 * time.Second
 	deniedFor  = 10 * time.Second
@@ -64,8 +64,8 @@ func delegate(ctx context.Context, kubeconfig string, logger *slog.Logger) (*gat
 	}
 	logger.Info("the operators' API delegates authorization to kube-apiserver", "server", config.Host)
 	return &gate{
-		// kube-aggregator requests OpenAPI without groups, and RBAC grants it to system:authenticated, so add that
-		// group.
+		// Add the group system:authenticated. RBAC grants access to OpenAPI to that group, but kube-aggregator sends
+		// its OpenAPI requests without groups.
 		authenticator: group.NewAuthenticatedGroupAdder(headerrequest.NewDynamicVerifyOptionsSecure(authorities.VerifyOptions,
 			headerrequest.StringSliceProviderFunc(headers.AllowedClientNames),
 			headerrequest.StringSliceProviderFunc(headers.UsernameHeaders),

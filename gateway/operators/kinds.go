@@ -16,7 +16,7 @@ func column(name, kind, description string) metav1.TableColumnDefinition {
 	return metav1.TableColumnDefinition{Name: name, Type: kind, Description: description}
 }
 
-// wide is a column that is only shown with -o wide.
+// wide returns a column that kubectl shows only with -o wide.
 func wide(name, kind, description string) metav1.TableColumnDefinition {
 	c := column(name, kind, description)
 	c.Priority = 1
@@ -57,7 +57,7 @@ func clusterMembers() kind {
 	}
 }
 
-// lookAtMembers returns the members as the source knows them.
+// lookAtMembers returns a function that lists the members that source currently knows.
 func lookAtMembers(source Source) func(context.Context) ([]object, error) {
 	return func(context.Context) ([]object, error) {
 		status := source.Status()
@@ -104,7 +104,7 @@ func raftGroups() kind {
 	}
 }
 
-// lookAtGroups returns the groups as the source knows them.
+// lookAtGroups returns a function that lists the raft groups that source currently knows.
 func lookAtGroups(source Source) func(context.Context) ([]object, error) {
 	return func(context.Context) ([]object, error) {
 		var all []object

@@ -16,18 +16,19 @@ import (
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
-// namespacesPath is the path of the Namespace objects.
+// namespacesPath is the storage path of Namespace objects, below --etcd-prefix.
 const namespacesPath = "namespaces"
 
 // everything is the wildcard resource. Reading it needs the right to read all resources.
 var everything = schema.GroupResource{Group: "*", Resource: "*"}
 
-// rights lets a user read the versions of the objects that the user may read.
+// rights decides which versions a user may read. A user may read the versions of an object only if they may read the
+// object itself.
 type rights struct {
 	prefix route.Prefix
 	// kube authorizes the users of kube-apiserver. It is nil without a kubeconfig.
 	kube authorizer.Authorizer
-	// resources are Kubernetes' own, by their paths below the prefix.
+	// resources holds Kubernetes' built-in resources, indexed by their paths below the prefix.
 	resources map[string]schema.GroupResource
 }
 
@@ -35,8 +36,8 @@ func newRights(prefix route.Prefix, kube authorizer.Authorizer) *rights {
 	return &rights{prefix: prefix, kube: kube, resources: objects.Resources()}
 }
 
-// resource returns the resource at a path, or everything if the path is unknown. It uses the path of the
-// keys and not the name in the request, so one resource's name cannot reveal another resource.
+// resource returns the resource at a storage path, or the wildcard resource if the path is unknown. It relies on the
+// path of the keys instead of the name in the request, so that naming one resource cannot reveal another.
 func (r *rights) resource(path string) schema.GroupResource {
 	if known, ok := r.resources[path]; ok {
 		return known
@@ -75,8 +76,8 @@ func (r *rights) check(ctx context.Context, q *query) (visible func(key []byte) 
 	return visible, err
 }
 
-// grants returns the places that contain an object. Permission to read any of them makes the object visible. The
-// widest comes first, because its cached decision covers most objects.
+// grants returns the places that contain an object, from the widest to the narrowest. Permission to read any of them
+// makes the object visible. The widest place comes first, because its cached decision covers the most objects.
 func (q *query) grants(at *place) (all []place) {
 	if at == nil {
 		return nil
@@ -131,7 +132,7 @@ func (u *kubeUser) mayReadAny(ctx context.Context, places ...place) (bool, error
 	return false, nil
 }
 
-// attributes describes the request that would read a place from kube-apiserver.
+// attributes returns the authorization attributes of a request to kube-apiserver that reads the given place.
 func (u *kubeUser) attributes(at place) authorizer.AttributesRecord {
 	resource := u.resource(at.path)
 	a := authorizer.AttributesRecord{
@@ -142,7 +143,7 @@ func (u *kubeUser) attributes(at place) authorizer.AttributesRecord {
 		a.Verb, a.Name = "get", at.name
 	}
 	if at.path == namespacesPath {
-		a.Namespace = at.name // kube-apiserver treats a Namespace as being in itself
+		a.Namespace = at.name // kube-apiserver authorizes a Namespace object within that same namespace.
 	}
 	return a
 }

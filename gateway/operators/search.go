@@ -20,7 +20,7 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/searchpb"
 )
 
-// searchOf returns the query of a list, and reports whether the list is a search.
+// searchOf returns the search query in a list request, and reports whether the request has one.
 func searchOf(options *internalversion.ListOptions) (string, bool) {
 	if options == nil || options.FieldSelector == nil {
 		return "", false
@@ -28,7 +28,7 @@ func searchOf(options *internalversion.ListOptions) (string, bool) {
 	return options.FieldSelector.RequiresExactMatch(v1alpha1.FieldSearch)
 }
 
-// find lists the current versions that match a query, without their objects.
+// find lists the current versions that match a query. The results omit the objects' contents.
 func (s *versions) find(ctx context.Context, text string, options *internalversion.ListOptions) (*v1alpha1.ObjectVersionList, error) {
 	for _, r := range options.FieldSelector.Requirements() {
 		if r.Field != v1alpha1.FieldSearch || r.Value != text {

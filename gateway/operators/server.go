@@ -41,11 +41,11 @@ type Source interface {
 	Versions(ctx context.Context, r *member.VersionsRequest, begin func(*member.VersionsHead) error, emit func(*member.PastVersion) error) error
 }
 
-// Config of a Server. All fields are required unless noted.
+// Config configures a Server. All fields are required unless noted.
 type Config struct {
 	Source Source
-	// HistoryTurn waits until a history may be read. The caller calls done afterwards. gateway.Server
-	// implements it.
+	// HistoryTurn waits for a free slot for reading the history. The caller must call done to release the slot.
+	// gateway.Server implements it.
 	HistoryTurn func(context.Context) (done func(), err error)
 	// Authors finds the authors of a change. It may be nil.
 	Authors historyclient.AuthorsFunc
@@ -59,7 +59,8 @@ type Config struct {
 	CheckHost func(http.ResponseWriter, *http.Request) bool
 	Routes    *route.Table
 	Prefix    route.Prefix
-	// Kubeconfig is the kubeconfig file of a kube-apiserver that may proxy requests for its users, or empty.
+	// Kubeconfig names the kubeconfig file for a kube-apiserver that may proxy requests for its users. It may be
+	// empty.
 	Kubeconfig string
 	Logger     *slog.Logger
 	Clock      clock.Clock
@@ -81,7 +82,7 @@ type Server struct {
 const (
 	// maxRequests bounds the concurrent requests, not counting watches.
 	maxRequests = 100
-	// requestTimeout is how long the first count of a large store may take.
+	// requestTimeout limits each request. It must allow for the first count of a large store.
 	requestTimeout = time.Minute
 	headerTimeout  = 10 * time.Second
 	idleTimeout    = 2 * time.Minute
@@ -119,7 +120,7 @@ func (s *Server) build(cfg *Config) error {
 
 	server := genericapiserver.NewConfig(codecs)
 	server.EffectiveVersion = compatibility.DefaultBuildEffectiveVersion()
-	server.ExternalAddress = "localhost:443" // required, but unused
+	server.ExternalAddress = "localhost:443" // k8s.io/apiserver requires a value, but it is not used.
 	server.LoopbackClientConfig = &restclient.Config{}
 	server.EnableProfiling, server.EnableMetrics = false, false // the member serves both elsewhere
 	server.MaxRequestsInFlight, server.RequestTimeout = maxRequests, requestTimeout
@@ -160,7 +161,7 @@ func (s *Server) build(cfg *Config) error {
 }
 
 func storages(cfg *Config, g *gate, mayRead *rights, count *counter) map[string]rest.Storage {
-	// Versions start at the current time, so they exceed those of an earlier process.
+	// Start the resource versions at the current time, so that they exceed those of any earlier process.
 	first := uint64(cfg.Clock.Now().UnixMilli())
 	all := map[string]rest.Storage{}
 	for _, s := range []*storage{

@@ -2,7 +2,8 @@ package operators
 
 import "github.com/pebbledash/pebbledash/gateway/operators/v1alpha1"
 
-// shares are all namespaces and field managers of a resource. The API shows only the first maxShares.
+// shares holds the counts for all namespaces and field managers of a resource. The API shows only the maxShares
+// largest of each.
 type shares struct{ namespaces, managers []v1alpha1.Share }
 
 func flatten(byName map[string]*v1alpha1.Share) []v1alpha1.Share {

@@ -12,7 +12,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
-// The largest namespace need not be among the largest of any resource.
+// The namespace that is largest overall is found even if it is not among the largest namespaces of any single
+// resource.
 func TestSharesOfAllResources(t *testing.T) {
 	source := &storedVersions{}
 	add := func(key string, bytes int) {

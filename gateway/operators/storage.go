@@ -23,7 +23,7 @@ import (
 // watchInterval is how often a watch checks for changes.
 const watchInterval = time.Second
 
-// kind is one kind of object, as kubectl shows it.
+// kind describes one kind of object: its names, and the columns that kubectl shows for it.
 type kind struct {
 	singular, plural string
 	shortNames       []string
@@ -40,7 +40,7 @@ type storage struct {
 	collection *collection
 	clock      clock.Clock
 	gate       *gate
-	// visible reports whether the caller may see an object. It is nil if every caller may.
+	// visible reports whether the caller may see an object. It is nil if all objects are visible to all callers.
 	visible func(context.Context, object) bool
 }
 
@@ -114,7 +114,7 @@ func (s *storage) shows(ctx context.Context, o object) bool {
 	return s.visible == nil || s.visible(ctx, o)
 }
 
-// selects reports whether an object matches the request's selectors. No object has labels.
+// selects reports whether an object matches the request's selectors. These objects never have labels.
 func selects(options *internalversion.ListOptions, o object) bool {
 	if options == nil {
 		return true
@@ -151,13 +151,13 @@ func (s *storage) Watch(ctx context.Context, options *internalversion.ListOption
 	return w.out, nil
 }
 
-// watcher is one watch.
+// watcher holds the state of one watch.
 type watcher struct {
 	storage *storage
 	options *internalversion.ListOptions
 	events  chan watch.Event
 	out     *watch.ProxyWatcher
-	// version is the last version that the client has received.
+	// version is the last resource version that the client has received.
 	version uint64
 }
 
@@ -180,7 +180,7 @@ func (w *watcher) begin(ctx context.Context, bookmark bool) ([]watch.Event, erro
 	return events, nil
 }
 
-// run sends events until the client or the server ends the watch, or the user loses the right to it.
+// run sends events until the client or the server ends the watch, or the user is no longer authorized.
 func (w *watcher) run(ctx context.Context, events []watch.Event) {
 	defer close(w.events)
 	if err := w.follow(ctx, events); err != nil && ctx.Err() == nil {
@@ -219,7 +219,8 @@ func (w *watcher) follow(ctx context.Context, events []watch.Event) error {
 	}
 }
 
-// send returns false if the watch has ended.
+// send sends an event to the client, unless the client may not see or has not selected the object. It returns false
+// if the watch has ended.
 func (w *watcher) send(ctx context.Context, e watch.Event) bool {
 	if o, ok := e.Object.(object); ok {
 		if e.Type != watch.Bookmark && (!selects(w.options, o) || !w.storage.shows(ctx, o)) {

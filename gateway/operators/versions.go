@@ -39,7 +39,7 @@ const (
 	pageVersions = 500
 	pageBytes    = 8 << 20
 	scanBytes    = 64 << 20
-	// A page of at most fewVersions versions reads with a small buffer.
+	// A page that is limited to fewVersions versions or less is read with a small buffer.
 	fewVersions = 20
 )
 
@@ -68,7 +68,7 @@ func objectVersions(now func() time.Time) kind {
 	}
 }
 
-// versions serves the history of the objects that the caller may read now.
+// versions serves the history of objects. A caller sees only the objects that they are currently allowed to read.
 type versions struct {
 	kind
 	source Source
@@ -112,7 +112,7 @@ func (s *versions) Get(ctx context.Context, name string, _ *metav1.GetOptions) (
 		return nil, missing
 	}
 	q := query{namespace: request.NamespaceValue(ctx), name: name[first+1 : last], to: member.Moment{Revision: rev}, limit: pageVersions}
-	q.from.Revision = rev - 1 // the previous version, for the difference
+	q.from.Revision = rev - 1 // Also read the previous version, to compute the changes.
 	if err := q.of(name[:first]); err != nil {
 		return nil, missing
 	}
@@ -161,11 +161,11 @@ func asStatus(err error) error {
 	}
 }
 
-// query selects the versions of a list.
+// query selects the versions that a list request returns.
 type query struct {
 	// path is the resource's path below the prefix, or "" for all resources.
 	path string
-	// namespace and name are "" for all.
+	// namespace and name restrict the query. An empty string matches all.
 	namespace, name string
 	from, to        member.Moment
 	changed         bool
@@ -183,7 +183,7 @@ type bookmark struct {
 	Revision int64 `json:"revision"`
 }
 
-// of sets the resource from its name in kubectl.
+// of sets q.path from kubectl's name for a resource.
 func (q *query) of(resource string) (err error) {
 	q.path, err = route.PathOf(objects.Resource(resource))
 	return err
@@ -258,13 +258,13 @@ func moment(text string, now time.Time) (m member.Moment, err error) {
 	return historyclient.MomentOf(text, now)
 }
 
-// place is the resource, namespace and name in a key.
+// place identifies an object by the resource, namespace and name in its key.
 type place struct {
-	path            string // of its resource, below the prefix
+	path            string // the resource's path below the prefix
 	namespace, name string
 }
 
-// placeOf returns nil if the key is not that of an object.
+// placeOf parses a key. It returns nil if the key does not belong to an object.
 func placeOf(prefix route.Prefix, key []byte) *place {
 	path, isObject := prefix.ResourceOf(key)
 	if !isObject {
@@ -277,7 +277,7 @@ func placeOf(prefix route.Prefix, key []byte) *place {
 	return p
 }
 
-// keys returns the range of a place, as in a Range. Empty fields stand for all.
+// keys returns the key range of a place, in the form of a Range request. Empty fields of p match everything.
 func (p place) keys(prefix route.Prefix) (key, end []byte) {
 	folder := strings.TrimSuffix(string(prefix), "/")
 	for _, part := range []string{p.path, p.namespace} {
@@ -291,10 +291,10 @@ func (p place) keys(prefix route.Prefix) (key, end []byte) {
 	return []byte(folder + "/"), append([]byte(folder), '/'+1)
 }
 
-// errFull ends a page.
+// errFull stops the read once a page is full.
 var errFull = errors.New("the page is full")
 
-// page is a list under construction.
+// page is one page of a list response while it is being built.
 type page struct {
 	*versions
 	*query
@@ -306,7 +306,7 @@ type page struct {
 	marked  bookmark
 }
 
-// read returns a page.
+// read returns one page of the versions that q selects.
 func (s *versions) read(ctx context.Context, q *query) (*v1alpha1.ObjectVersionList, error) {
 	may, err := s.rights.check(ctx, q)
 	if err != nil {
@@ -323,7 +323,8 @@ func (s *versions) read(ctx context.Context, q *query) (*v1alpha1.ObjectVersionL
 	p.list.Items = []v1alpha1.ObjectVersion{}
 	r := p.span()
 	if q.after != nil {
-		// The versions of one object may be on several pages.
+		// First read the remaining versions of the previous page's last object, because an object's versions may span
+		// pages.
 		rest := member.VersionsRequest{Key: q.after.Key, From: member.Moment{Revision: q.after.Revision}, To: q.to, Visible: p.visible}
 		err = s.source.Versions(ctx, &rest, p.begin, func(v *member.PastVersion) error {
 			return p.add(v, v.Rev.Main <= q.after.Revision)
@@ -355,7 +356,7 @@ func (p *page) span() member.VersionsRequest {
 	case p.path == "":
 		r.Namespace, at = p.namespace, place{}
 	case p.namespace == "" && objects.ScopeOf(p.path) != objects.ClusterWide:
-		at.name = "" // Any namespace may have an object of the name.
+		at.name = "" // An object with this name may be in any namespace.
 	}
 	r.Key, r.End = at.keys(p.prefix)
 	return r
@@ -386,8 +387,8 @@ func microTime(t time.Time) *metav1.MicroTime {
 	return &metav1.MicroTime{Time: t}
 }
 
-// wants reports whether the query selects an object. The range that was read does not ensure this, because
-// the client's token sets its start.
+// wants reports whether the query selects an object. Being in the range that was read is not enough, because the
+// client's continue token sets the start of that range.
 func (q *query) wants(at *place) bool {
 	switch {
 	case q.path == "" && historyclient.IsHeartbeat("", at.path),
@@ -419,8 +420,8 @@ func (p *page) add(v *member.PastVersion, before bool) error {
 	return nil
 }
 
-// tell converts a version to the API's type. labelled reports whether it or its predecessor has the selected
-// labels.
+// tell converts a version to the API's type. labelled is true if this version or the previous version matches the
+// label selector.
 func (p *page) tell(v *member.PastVersion, at *place) (item *v1alpha1.ObjectVersion, labelled bool, err error) {
 	version := &historypb.Version{
 		Key: v.Key, Value: v.Value, Revision: v.Rev.Main, Version: v.Head.Version, CreateRevision: v.Head.Create, Deleted: v.Tombstone,

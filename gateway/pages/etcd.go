@@ -16,7 +16,7 @@ type Etcd struct {
 	ServerVersion, ClusterVersion, StorageVersion string
 	// Metrics serves /metrics.
 	Metrics http.Handler
-	// Status is shown at /debug/vars.
+	// Status returns the member's status, which is shown at /debug/vars.
 	Status func() member.Status
 	// Profiling adds /debug/pprof/.
 	Profiling bool

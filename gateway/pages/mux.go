@@ -59,6 +59,6 @@ func NewServer(handler http.Handler) *http.Server {
 		ReadHeaderTimeout: headerTimeout,
 		IdleTimeout:       idleTimeout,
 		MaxHeaderBytes:    maxHeaderBytes,
-		ErrorLog:          log.New(io.Discard, "", 0), // It would log the mistakes of clients.
+		ErrorLog:          log.New(io.Discard, "", 0), // Otherwise net/http would log errors that clients cause.
 	}
 }

@@ -5,8 +5,8 @@ import (
 	"google.golang.org/protobuf/encoding/protowire"
 )
 
-// The tags of the fields of mvccpb.KeyValue; all field numbers fit into a byte. They
-// are part of etcd's protocol, and should not be changed.
+// The protobuf tags of the fields of mvccpb.KeyValue. Each tag fits into one byte. They are part of etcd's protocol,
+// and must not be changed.
 const (
 	KVKey     = 1<<3 | 2
 	KVCreate  = 2 << 3
@@ -23,7 +23,7 @@ const (
 	eventPrevKV = 3<<3 | 2
 )
 
-// SizeNum returns the size of a varint field, which is omitted if it is 0.
+// SizeNum returns the encoded size of a varint field. It returns 0 if v is 0, because the field is then omitted.
 func SizeNum(v uint64) int {
 	if v == 0 {
 		return 0
@@ -31,7 +31,8 @@ func SizeNum(v uint64) int {
 	return 1 + protowire.SizeVarint(v)
 }
 
-// SizeBytes returns the size of a field of n bytes, which is omitted if it is empty.
+// SizeBytes returns the encoded size of a field of n bytes. It returns 0 if n is 0, because the field is then
+// omitted.
 func SizeBytes(n int) int {
 	if n == 0 {
 		return 0
@@ -56,13 +57,13 @@ func AppendNum(b []byte, tag byte, v uint64) []byte {
 	return protowire.AppendVarint(append(b, tag), v)
 }
 
-// AppendHead appends tag and length of a field of n bytes.
+// AppendHead appends the tag and the length prefix for a field of n bytes.
 func AppendHead(b []byte, tag byte, n int) []byte {
 	return protowire.AppendVarint(append(b, tag), uint64(n))
 }
 
-// largeValue is the size from which Event lets append allocate the memory for a value. Unlike make, append does
-// not zero the memory first.
+// largeValue is the value size at which Event starts to allocate with append instead of make. append is faster for
+// large values, because it does not zero the memory first.
 const largeValue = 16 << 10
 
 // Event encodes ev without its PrevKv, and without tag and length. It also returns a copy of ev.Kv that shares no

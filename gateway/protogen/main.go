@@ -12,7 +12,7 @@ import (
 
 	"github.com/bufbuild/protocompile"
 	"github.com/bufbuild/protocompile/protoutil"
-	_ "go.etcd.io/etcd/api/v3/etcdserverpb" // Its descriptors are imported.
+	_ "go.etcd.io/etcd/api/v3/etcdserverpb" // Registers the descriptors that our .proto files import.
 	_ "google.golang.org/genproto/googleapis/api/annotations"
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protodesc"

@@ -15,10 +15,10 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/objects"
 )
 
-// word is a text to look for, in lower case.
+// word is a search term, in lower case.
 type word struct {
 	text []byte
-	// escaped is text with JSON escapes, or nil if it needs none.
+	// escaped is the term as it appears inside a JSON string, or nil if that equals text.
 	escaped []byte
 }
 
@@ -29,7 +29,7 @@ type matcher struct {
 	namespace string
 	name      []byte
 	selector  labels.Selector
-	// required are texts that any object with the selected labels contains.
+	// required lists byte strings that must occur in any object that matches the label selector.
 	required [][]byte
 	words    []word
 
@@ -86,8 +86,8 @@ func (m *matcher) needsValue(key []byte) bool {
 	return len(m.missing) > 0 || !m.selector.Empty()
 }
 
-// matches reports whether the current key's value, a result of objects.Plain, has the labels and the
-// missing words.
+// matches reports whether the current key's value matches the label selector and contains the words in m.missing.
+// plain must be a result of objects.Plain.
 func (m *matcher) matches(plain []byte) bool {
 	if !m.selector.Empty() {
 		if slices.ContainsFunc(m.required, func(text []byte) bool { return !bytes.Contains(plain, text) }) {
@@ -132,7 +132,8 @@ func lower(buf, text []byte) []byte {
 	for ; i+8 <= len(text); i += 8 {
 		x := binary.LittleEndian.Uint64(text[i:])
 		low := x &^ high
-		// A byte's high bit is set in the first sum if it is >= 'A', and in the second sum if it is > 'Z'.
+		// For each byte, the first sum sets the high bit if the byte is >= 'A'. The second sum sets it if the byte is
+		// > 'Z'.
 		upper := (low + (0x80-'A')*ones) &^ (low + (0x7f-'Z')*ones) &^ x & high
 		binary.LittleEndian.PutUint64(buf[i:], x|upper>>2)
 	}
@@ -161,7 +162,7 @@ func explain(plain, word []byte) string {
 	return strings.TrimPrefix(found, ".")
 }
 
-// maxPathBytes bounds the path of a field, and with it the depth to which explainField descends.
+// maxPathBytes limits the length of a field's path, which also limits how deep explainField recurses.
 const maxPathBytes = 200
 
 func explainField(path string, value any, word []byte) string {
@@ -192,7 +193,7 @@ func explainField(path string, value any, word []byte) string {
 	return ""
 }
 
-// excerpt returns a word with the text around it on one line, or nothing if text does not have the word.
+// excerpt returns the word and its surrounding text on one line. It returns "" if text does not contain the word.
 func excerpt(text string, word []byte) string {
 	const around = 30
 	i := bytes.Index(lower(nil, []byte(text)), word)

@@ -14,16 +14,16 @@ import (
 
 const (
 	maxQueryBytes = 2048
-	// maxWords bounds the words of a query. Each word costs one pass over all values.
+	// maxWords limits the number of words in a query, because each word costs one pass over all values.
 	maxWords = 8
 )
 
-// Query has the conditions of a search. Empty fields match everything.
+// Query holds the conditions of a search. Empty fields match everything.
 type Query struct {
-	// Kinds are resources, as the user has named them, separated by commas.
+	// Kinds is a comma-separated list of resources, as the user named them.
 	Kinds     string
 	Namespace string
-	// Name is a part of the name.
+	// Name must occur as a substring of the object's name.
 	Name string
 	// Labels is a label selector.
 	Labels string
@@ -31,7 +31,7 @@ type Query struct {
 	Words []string
 }
 
-// Parse reads a query, as the package's documentation describes it.
+// Parse parses a query. The package documentation describes the syntax.
 func Parse(text string) (q Query, err error) {
 	if len(text) > maxQueryBytes {
 		return q, fmt.Errorf("the query is longer than %d bytes", maxQueryBytes)
@@ -61,7 +61,7 @@ func Parse(text string) (q Query, err error) {
 	return q, nil
 }
 
-// cutTerm returns the first term of text, without its quotes, and the rest.
+// cutTerm splits off the first term of text. It returns the term without its quotes, and the remaining text.
 func cutTerm(text string) (term, rest string, err error) {
 	if !strings.HasPrefix(text, `"`) {
 		if i := strings.IndexFunc(text, unicode.IsSpace); i >= 0 {
@@ -119,7 +119,7 @@ func setOnce(field *string, name, value string) error {
 	return nil
 }
 
-// isSelector reports whether a bare term compares labels, as app=web does.
+// isSelector reports whether an unquoted term is a label selector, such as app=web.
 func isSelector(term string) bool {
 	if !strings.Contains(term, "=") || strings.HasSuffix(term, "=") {
 		return false
@@ -128,7 +128,8 @@ func isSelector(term string) bool {
 	return err == nil
 }
 
-// isObject reports whether a bare term begins with one of Kubernetes' own resources, as deployments/web does.
+// isObject reports whether an unquoted term has the form resource/name with a built-in resource, such as
+// deployments/web.
 func isObject(term string) bool {
 	kind, _, ok := strings.Cut(term, "/")
 	if ok {
@@ -151,7 +152,7 @@ func (q Query) String() string {
 	return strings.Join(terms, " ")
 }
 
-// quote puts a term in quotes if it has a blank, a character that needs an escape, or one of special.
+// quote quotes a term if it contains a space, a character that must be escaped, or any character in special.
 func quote(term, special string) string {
 	if quoted := strconv.Quote(term); len(quoted) != len(term)+2 || strings.ContainsAny(term, " "+special) {
 		return quoted

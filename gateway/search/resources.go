@@ -16,7 +16,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
-// definitionsPath is where the definitions of custom resources are.
+// definitionsPath is the storage path of CustomResourceDefinitions, below --etcd-prefix.
 const definitionsPath = "apiextensions.k8s.io/customresourcedefinitions"
 
 // errStop ends a scan early.
@@ -45,13 +45,14 @@ func PlaceOf(prefix route.Prefix, key []byte) Place {
 	return p
 }
 
-// ownPath returns the path of one of Kubernetes' own resources, and reports whether name is one.
+// ownPath returns the storage path of the built-in resource with the given name, and reports whether such a resource
+// exists.
 func ownPath(name string) (string, bool) {
 	path, err := route.PathOf(objects.Resource(name))
 	return path, err == nil && objects.IsOwn(path)
 }
 
-// ResourceName returns the resource at a path below the prefix as kubectl names it.
+// ResourceName returns kubectl's name for the resource that is stored at path below the prefix.
 func ResourceName(prefix route.Prefix, path string) string {
 	name := prefix.ResourceName(strings.TrimSuffix(string(prefix), "/") + "/" + path)
 	if group, resource, ok := strings.Cut(name, "/"); ok {
@@ -67,7 +68,7 @@ func (s *Searcher) folder(path string) string {
 	return strings.TrimSuffix(strings.TrimSuffix(string(s.prefix), "/")+"/"+path, "/") + "/"
 }
 
-// endOf returns the first key after those in a folder, which ends with a slash.
+// endOf returns the first key after all keys in a folder. folder must end with a slash.
 func endOf(folder string) []byte { return append([]byte(folder[:len(folder)-1]), '/'+1) }
 
 // Resources returns the paths of the resources that name refers to in kubectl. Several API groups may have a
@@ -99,8 +100,8 @@ func (s *Searcher) resources(ctx context.Context, name string, visible Visible) 
 	return paths, err
 }
 
-// storedAs returns the paths of the stored resources that have a name, with or without their API group.
-// It reads one key of each resource.
+// storedAs returns the paths of the stored resources that match name, which may include the API group. It reads one
+// key of each resource.
 func (s *Searcher) storedAs(ctx context.Context, name string, visible Visible) (paths []string, err error) {
 	from, end := []byte(s.folder("")), endOf(s.folder(""))
 	for err = errStop; errors.Is(err, errStop); {
@@ -131,7 +132,7 @@ func (s *Searcher) definedAs(ctx context.Context, name string, visible Visible) 
 		if err := c.Look(&kv, false); err != nil {
 			return err
 		}
-		// Definitions are large, and most need not be decoded.
+		// Search the raw bytes first. Definitions are large, and this avoids decoding most of them.
 		plain, _ := objects.Plain(kv.Value)
 		if folded = lower(folded, plain); !bytes.Contains(folded, needle) {
 			return nil
@@ -147,7 +148,7 @@ func (s *Searcher) definedAs(ctx context.Context, name string, visible Visible) 
 	return slices.Compact(paths), err
 }
 
-// checkNamespace fails with the code NotFound if the caller sees neither a namespace nor an object in it.
+// checkNamespace returns a NotFound error unless the caller can see the namespace or an object in it.
 func (s *Searcher) checkNamespace(ctx context.Context, name string, visible Visible) error {
 	inside := func(key []byte) (bool, error) {
 		at := PlaceOf(s.prefix, key)
@@ -171,7 +172,7 @@ func (s *Searcher) scan(ctx context.Context, key, end []byte, visible Visible, f
 	return err
 }
 
-// only returns a function for Source.Scan that calls fn for the visible keys, until ctx ends.
+// only returns a callback for Source.Scan that calls fn for visible keys only. The callback fails once ctx ends.
 func only(ctx context.Context, visible Visible, fn func(mvcc.Cursor) error) func(mvcc.Cursor) error {
 	return func(c mvcc.Cursor) error {
 		if err := ctx.Err(); err != nil {

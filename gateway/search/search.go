@@ -24,20 +24,20 @@ import (
 const (
 	// DefaultLimit is the number of objects in a response if the request sets no limit.
 	DefaultLimit = 500
-	// MaxLimit is the most objects that a request may ask for.
+	// MaxLimit is the largest number of objects that a request may ask for.
 	MaxLimit = 10_000
 	// maxResponseBytes bounds the size of the objects in a response. gRPC clients accept 4 MiB by default.
 	maxResponseBytes = 2 << 20
-	// maxExplainedBytes bounds the values that one search decodes to name the matching field.
+	// maxExplainedBytes limits how many bytes of values one search decodes in order to report which field matched.
 	maxExplainedBytes = 2 << 20
-	// maxDuration is how long a search may run, and maxWait how long it may wait for its turn.
+	// maxDuration is how long a search may run. maxWait is how long it may wait for other searches to finish.
 	maxDuration = 10 * time.Second
 	maxWait     = 15 * time.Second
-	// maxSearches bounds the searches that run at a time, however many processors there are.
+	// maxSearches limits the number of concurrent searches, regardless of the number of processors.
 	maxSearches = 4
-	// maxShares is the number of resources, and of namespaces, for which a response reports counts.
+	// maxShares is how many resources and how many namespaces a response reports match counts for.
 	maxShares = 10
-	// maxTallyBytes bounds the memory for counting the matches of each resource, and of each namespace.
+	// maxTallyBytes limits the memory of each tally, which counts matches by resource or by namespace.
 	maxTallyBytes = 4 << 20
 )
 
@@ -49,7 +49,7 @@ type Source interface {
 	Scan(ctx context.Context, key, end []byte, serializable bool, fn func(mvcc.Cursor) error) (revision int64, err error)
 }
 
-// Searcher searches one member.
+// Searcher searches the objects that one member stores.
 type Searcher struct {
 	source Source
 	prefix route.Prefix
@@ -63,7 +63,7 @@ func New(source Source, prefix route.Prefix, c clock.Clock) *Searcher {
 	return &Searcher{source: source, prefix: prefix, clock: c, running: make(chan struct{}, min(max(1, runtime.GOMAXPROCS(0)/2), maxSearches))}
 }
 
-// inTurn waits until another search may run, and calls fn with a context that ends after maxDuration.
+// inTurn waits for a free search slot, and then calls fn with a context that ends after maxDuration.
 func (s *Searcher) inTurn(ctx context.Context, fn func(context.Context) error) error {
 	wait := s.clock.NewTimer(maxWait)
 	defer wait.Stop()
@@ -94,8 +94,8 @@ func (s *Searcher) inTurn(ctx context.Context, fn func(context.Context) error) e
 	return err
 }
 
-// Find searches the keys that visible allows. Errors in the request have the codes InvalidArgument and
-// NotFound of gRPC.
+// Find searches the keys that visible allows. For an invalid request it returns the gRPC code InvalidArgument or
+// NotFound.
 func (s *Searcher) Find(ctx context.Context, r *searchpb.FindRequest, visible Visible) (*searchpb.FindResponse, error) {
 	q, err := Parse(r.Query)
 	if err != nil {
@@ -113,7 +113,7 @@ func (s *Searcher) Find(ctx context.Context, r *searchpb.FindRequest, visible Vi
 	return f.found, nil
 }
 
-// finder is one search.
+// finder holds the state of one search.
 type finder struct {
 	*Searcher
 	request *searchpb.FindRequest
@@ -123,7 +123,7 @@ type finder struct {
 	resources, namespaces tally
 	// responseBytes and explainedBytes are limited by maxResponseBytes and maxExplainedBytes.
 	responseBytes, explainedBytes int
-	// at is the place of the current key, and kv its value if that has been read.
+	// at is the parsed form of the current key. kv holds the key's value, once that has been read.
 	at Place
 	kv mvccpb.KeyValue
 }
@@ -171,7 +171,7 @@ func (f *finder) consider(c mvcc.Cursor) error {
 	key := c.Key()
 	below := key
 	if f.at.Path != nil {
-		below = key[len(strings.TrimSuffix(string(f.prefix), "/"))+1:] // Every key has the prefix.
+		below = key[len(strings.TrimSuffix(string(f.prefix), "/"))+1:] // Strip the prefix, which would match in every key.
 	}
 	decides := f.matcher.needsValue(below)
 	if len(f.matcher.missing) > 0 && isSecretKey(key, f.at) {
@@ -209,13 +209,13 @@ func (f *finder) consider(c mvcc.Cursor) error {
 
 // Size returns the size of the cursor's value, or a few bytes more, without reading it.
 func Size(c mvcc.Cursor) int64 {
-	const leastOverhead = 12 // tags, lengths and revisions
+	const leastOverhead = 12 // minimum bytes for tags, lengths and revisions
 	return int64(max(0, c.MaxSize()-len(c.Key())-leastOverhead))
 }
 
 // list adds the current object to the response.
 func (f *finder) list(plain []byte) {
-	text := func(b []byte) string { return strings.ToValidUTF8(string(b), "\ufffd") } // as protobuf requires
+	text := func(b []byte) string { return strings.ToValidUTF8(string(b), "\ufffd") } // protobuf strings must be valid UTF-8
 	o := &searchpb.Object{
 		Key: bytes.Clone(f.kv.Key), Resource: text([]byte(f.nameOf(string(f.at.Path)))), Namespace: text(f.at.Namespace),
 		Bytes: int64(len(f.kv.Value)), Revision: f.kv.ModRevision,
@@ -226,7 +226,8 @@ func (f *finder) list(plain []byte) {
 	if metadata, _ := objects.MetadataOf(plain); !metadata.Created.IsZero() {
 		o.Created = metadata.Created.UnixMilli()
 	}
-	// This never quotes a Secret: a Secret matches only if its key contains all words.
+	// The excerpt never quotes a Secret. A Secret matches only if its key contains all words, so no words are missing
+	// for it.
 	if missing := f.matcher.missing; len(missing) > 0 && f.explainedBytes+len(plain) <= maxExplainedBytes {
 		f.explainedBytes += len(plain)
 		o.Match = text([]byte(explain(plain, missing[0].text)))
@@ -235,7 +236,7 @@ func (f *finder) list(plain []byte) {
 	f.found.Objects = append(f.found.Objects, o)
 }
 
-// tally counts matches by a name.
+// tally counts matches per resource or per namespace.
 type tally struct {
 	counts map[string]*int64
 	bytes  int
@@ -256,7 +257,7 @@ func (t *tally) add(name []byte) {
 	t.counts[string(name)] = new(int64(1))
 }
 
-// largest returns the greatest counts, or nothing if there were too many names to count.
+// largest returns the names with the most matches, or nil if there were too many names to count.
 func (t *tally) largest(display func(string) string) (all []*searchpb.Share) {
 	if t.bytes > maxTallyBytes {
 		return nil

@@ -32,7 +32,7 @@ type store struct {
 	values map[string]string
 	key    string
 	read   []string
-	// each is called before each key.
+	// each is a hook that Scan calls before it visits a key.
 	each func(context.Context, string)
 }
 

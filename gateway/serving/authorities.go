@@ -12,9 +12,8 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/pemfile"
 )
 
-// authorities is a CA file. It replaces dynamiccertificates.DynamicFileCAContent, which silently
-// skips the first certificate of a file with a byte order mark. All methods but load may be called
-// concurrently.
+// authorities holds the content of a CA file. It replaces dynamiccertificates.DynamicFileCAContent, which silently
+// skips the first certificate of a file with a byte order mark. All methods but load may be called concurrently.
 type authorities struct {
 	file string
 	// listeners are notified when the content changes.

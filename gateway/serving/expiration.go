@@ -7,8 +7,8 @@ import (
 	"k8s.io/client-go/util/cert"
 )
 
-// Expiration returns the earliest expiry of the serving and dialing certificates in use, including
-// intermediates. It returns false if there are none.
+// Expiration returns the earliest expiry of the serving and dialing certificates in use, including intermediates. It
+// returns false if no certificate is configured.
 func (t *TLS) Expiration() (first time.Time, shown bool) {
 	for _, pair := range []*dynamiccertificates.DynamicCertKeyPairContent{t.cert, t.dialCert} {
 		if end := expirationOf(pair); !end.IsZero() && (!shown || end.Before(first)) {
@@ -26,7 +26,7 @@ func expirationOf(pair *dynamiccertificates.DynamicCertKeyPairContent) (first ti
 	content, _ := pair.CurrentCertKeyContent()
 	chain, err := cert.ParseCertsPEM(content)
 	if err != nil {
-		return first // It was loaded, so it can be parsed.
+		return first // Not reached: the content was parsed when it was loaded.
 	}
 	for _, c := range chain {
 		if first.IsZero() || c.NotAfter.Before(first) {
@@ -36,13 +36,14 @@ func expirationOf(pair *dynamiccertificates.DynamicCertKeyPairContent) (first ti
 	return first
 }
 
-// validFrom returns when the last certificate of a chain becomes valid, and zero if there is none.
+// validFrom returns the time from which all certificates in the chain are valid. It returns the zero time if there
+// are no certificates.
 func validFrom(pair *dynamiccertificates.DynamicCertKeyPairContent) (last time.Time) {
 	if pair == nil {
 		return last
 	}
 	content, _ := pair.CurrentCertKeyContent()
-	chain, _ := cert.ParseCertsPEM(content) // It was loaded, so it can be parsed.
+	chain, _ := cert.ParseCertsPEM(content) // This cannot fail: the content was parsed when it was loaded.
 	for _, c := range chain {
 		if c.NotBefore.After(last) {
 			last = c.NotBefore

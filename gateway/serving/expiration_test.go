@@ -50,11 +50,11 @@ func TestExpired(t *testing.T) {
 	s, manual := open(now)
 	s.check(t.Context())
 	require.Zero(t, log.count(said))
-	manual.Advance(400 * 24 * time.Hour) // while it runs
+	manual.Advance(400 * 24 * time.Hour) // The certificate expires while the member runs.
 	s.check(t.Context())
 	s.check(t.Context())
 	require.Equal(t, 1, log.count(said))
-	open(now.AddDate(2, 0, 0)) // at the start
+	open(now.AddDate(2, 0, 0)) // The certificate has already expired at startup.
 	require.Equal(t, 2, log.count(said))
 
 	const early = "a certificate is not valid yet"

@@ -21,14 +21,14 @@ type Mux interface {
 	Paths() []string
 }
 
-// InstallPages adds /flagz and /statusz to mux. /flagz omits the flags that are marked as
-// classified. Call it last, because /statusz lists the registered paths. binary is this program's
-// version, and emulated the version of etcd that it behaves like.
+// InstallPages adds /flagz and /statusz to mux. /flagz omits the flags that are marked as classified. Call it last,
+// because /statusz lists the registered paths. binary is this program's version. emulated is the version of etcd that
+// it behaves like.
 func InstallPages(mux Mux, flags cliflag.NamedFlagSets, binary, emulated string) {
 	flagz.Install(mux, component, flagz.NamedFlagSetsReader{FlagSets: flags})
 	v, err := version.ParseSemantic(binary)
 	if err != nil {
-		v = version.MajorMinor(0, 0) // built without make
+		v = version.MajorMinor(0, 0) // The program was built without make, so it has no version.
 	}
 	effective := compatibility.NewEffectiveVersionFromString(v.String(), "", "")
 	if v, err := version.ParseSemantic(emulated); err == nil {

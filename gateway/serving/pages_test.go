@@ -28,7 +28,7 @@ func TestPages(t *testing.T) {
 		return w.Body.String()
 	}
 	page := get("/flagz")
-	// The delimiter varies between requests.
+	// The page varies the delimiter between a name and its value, so accept any.
 	require.Regexp(t, `\nname[:= ]+m1\n`, page)
 	require.Regexp(t, `\npassword[:= ]+CLASSIFIED\n`, page)
 	require.NotContains(t, page, "hush")

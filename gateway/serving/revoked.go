@@ -12,7 +12,7 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/pemfile"
 )
 
-// revoked is a file of certificate revocation lists.
+// revoked holds the content of a file of certificate revocation lists.
 type revoked struct {
 	file string
 	// news is called when the content changes.
@@ -20,7 +20,7 @@ type revoked struct {
 
 	// mu guards the fields below. No other lock is taken while it is held.
 	mu sync.Mutex
-	// content is the file from which serials was parsed.
+	// content holds the raw bytes of the file from which serials was parsed.
 	content []byte
 	serials map[string]struct{}
 }
@@ -52,7 +52,8 @@ func (r *revoked) load() error {
 	return nil
 }
 
-// parseRevoked parses one list in DER, or any number in PEM.
+// parseRevoked parses one revocation list in DER, or any number of them in PEM. It returns the revoked serial
+// numbers.
 func parseRevoked(content []byte) (map[string]struct{}, error) {
 	var lists [][]byte
 	for rest := content; ; {
@@ -78,8 +79,8 @@ func parseRevoked(content []byte) (map[string]struct{}, error) {
 	return serials, nil
 }
 
-// check returns an error if one of the certificates is revoked. It rereads the file first, because
-// revocation is urgent. Run logs errors in the file.
+// check returns an error if one of the certificates is revoked. It rereads the file first, because revocation is
+// urgent. It ignores errors in the file, which TLS.Run logs.
 func (r *revoked) check(shown []*x509.Certificate) error {
 	_ = r.load()
 	r.mu.Lock()

@@ -20,17 +20,17 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/pemfile"
 )
 
-// checkInterval is the time between two polls of the files. Watching them is not enough: some file
+// checkInterval is the time between two polls of the files. File change notifications are not enough: some file
 // systems report no changes, and errors must be logged.
 const checkInterval = 2 * time.Second
 
 // TLSConfig configures TLS between a member and its clients or its peers.
 type TLSConfig struct {
-	// CertFile and KeyFile are the serving certificate. They are empty if the member does not serve
-	// TLS.
+	// CertFile and KeyFile name the files of the serving certificate and its key. They are empty if the member does
+	// not serve TLS.
 	CertFile string
 	KeyFile  string
-	// DialCertFile and DialKeyFile are the client certificate for outgoing connections. They
+	// DialCertFile and DialKeyFile name the files of the client certificate and key for outgoing connections. They
 	// default to CertFile and KeyFile.
 	DialCertFile string
 	DialKeyFile  string
@@ -39,14 +39,14 @@ type TLSConfig struct {
 	TrustedCAFile string
 	// CRLFile lists revoked certificates, in PEM or DER. As in etcd, only their serial numbers are compared.
 	CRLFile string
-	// AllowedNames lists the common names that the other side may have. AllowedHosts lists hosts,
-	// one of which its certificate must name. At most one of the two is set. If neither is, any
-	// valid certificate is accepted.
+	// AllowedNames lists the common names that the other side may have. AllowedHosts lists host names, and the other
+	// side's certificate must cover at least one of them. At most one of the two fields is set. If neither is set,
+	// any valid certificate is accepted.
 	AllowedNames []string
 	AllowedHosts []string
 	// DialHost is the name that a server's certificate must have. It defaults to the dialed host.
 	DialHost string
-	// CheckAddress refuses a client whose certificate names hosts but whose address matches none of them.
+	// CheckAddress rejects a client if its certificate names hosts and the client does not connect from any of them.
 	CheckAddress bool
 	// SelfSigned is set if both sides use self-signed certificates, which cannot be verified.
 	SelfSigned bool
@@ -80,15 +80,15 @@ type source struct {
 	// keyFile is empty unless file is a certificate with a key.
 	keyFile string
 	load    func(context.Context) error
-	// run watches the files until the context ends. May be nil.
+	// run watches the files until the context ends. It may be nil.
 	run func(context.Context)
-	// pair is the loaded certificate and key, or nil for other files. expired is the expiry that
-	// was last logged.
+	// pair holds the loaded certificate and key. It is nil for other kinds of files. expired is the expiry time that
+	// was last logged, so that it is not logged again.
 	pair    *dynamiccertificates.DynamicCertKeyPairContent
 	expired time.Time
-	// premature is the start of validity that was last logged as being in the future.
+	// premature is the start time of the last certificate that was logged as not yet valid.
 	premature time.Time
-	// broken is the error of the last check. The goroutine of Run owns it.
+	// broken is the error message from the last check of the file. Only Run's goroutine accesses it.
 	broken string
 }
 
@@ -130,8 +130,8 @@ func NewTLS(cfg TLSConfig, logger *slog.Logger, clk clock.Clock) (*TLS, error) {
 	return t, t.control()
 }
 
-// checkFiles returns an error for problems in a PEM file that the loaders would not explain. It ignores unreadable
-// files, which the loaders report.
+// checkFiles looks for problems in PEM files for which the loaders would return an unhelpful error. It ignores
+// unreadable files, because the loaders report those clearly.
 func checkFiles(names ...string) error {
 	for _, name := range names {
 		content, err := os.ReadFile(name)
@@ -155,15 +155,15 @@ func (t *TLS) pair(purpose, certFile, keyFile string) (*dynamiccertificates.Dyna
 	return p, nil
 }
 
-// control sets up the controller, which follows the certificate and the CAs.
+// control creates the controller that rebuilds the serving configuration when the certificate or the CAs change.
 func (t *TLS) control() error {
 	base := t.base()
 	base.NextProtos = []string{"h2", "http/1.1"}
-	var authorities dynamiccertificates.CAContentProvider // not a nil *authorities
+	var authorities dynamiccertificates.CAContentProvider // Without a CA file this must be a nil interface, not a nil pointer.
 	if t.ca != nil {
 		authorities = t.ca
 		base.ClientAuth = tls.RequireAndVerifyClientCert
-		base.SessionTicketsDisabled = true // invariant 2
+		base.SessionTicketsDisabled = true // A resumed session would skip the check against the newest files.
 	}
 	t.controller = dynamiccertificates.NewDynamicServingCertificateController(base, authorities, t.cert, nil, nil)
 	if err := t.controller.RunOnce(); err != nil {
@@ -280,7 +280,7 @@ func (t *TLS) Asking() *tls.Config {
 	return c
 }
 
-// Verify checks a request's certificate as a handshake with the configuration from Server would, and adds the
+// Verify checks a request's client certificate in the same way as a handshake with t.Server() would. It adds the
 // verified chains to the request. If CAs are configured, a request without TLS fails.
 func (t *TLS) Verify(r *http.Request) error {
 	if t.ca == nil {

@@ -38,7 +38,7 @@ func (f folder) write(t *testing.T, name string, content []byte) {
 	require.NoError(t, os.Rename(f.path(name+".new"), f.path(name)))
 }
 
-// authority signs certificates.
+// authority is a CA that signs certificates for tests.
 type authority struct {
 	cert *x509.Certificate
 	key  *ecdsa.PrivateKey
@@ -77,7 +77,7 @@ func (a *authority) pool() *x509.CertPool {
 	return pool
 }
 
-// issue makes a certificate for hosts, which may be none.
+// issue creates a certificate for the given hosts. hosts may be empty.
 func (a *authority) issue(t *testing.T, name string, hosts ...string) tls.Certificate {
 	t.Helper()
 	a.last++
@@ -141,7 +141,7 @@ func (l *lines) count(part string) int {
 	return strings.Count(l.b.String(), part)
 }
 
-// side is a TLS listener that greets each client, together with its certificates and its log.
+// side holds a TLS listener that greets each client, and the listener's certificates and log.
 type side struct {
 	*TLS
 	folder folder
@@ -151,7 +151,7 @@ type side struct {
 	log    *lines
 }
 
-// newSide listens with a certificate for 127.0.0.1, and asks clients for one.
+// newSide starts a listener that has a certificate for 127.0.0.1 and requests client certificates.
 func newSide(t *testing.T, change func(folder, *TLSConfig)) *side {
 	t.Helper()
 	s := &side{folder: folder(t.TempDir()), ca: newAuthority(t, "first"), log: &lines{}}
@@ -227,7 +227,7 @@ func (s *side) greet(t *testing.T, client tls.Certificate) error {
 
 const soon, often = 20 * time.Second, 5 * time.Millisecond
 
-// New connections use a replaced certificate and key, and then a replaced CA.
+// After the certificate and key are replaced, new connections use them. The same holds for a replaced CA.
 func TestFilesAreFollowed(t *testing.T) {
 	s := newSide(t, nil)
 	s.follow(t)
@@ -255,7 +255,7 @@ func TestFilesAreFollowed(t *testing.T) {
 	require.Positive(t, s.log.count("loaded changed certificates"))
 }
 
-// Outgoing connections follow the files too.
+// Outgoing connections also use the new files after they are replaced.
 func TestDialFollows(t *testing.T) {
 	s := newSide(t, nil)
 	s.follow(t)

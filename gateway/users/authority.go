@@ -27,7 +27,7 @@ type Store interface {
 type Config struct {
 	Store  Store
 	Tokens auth.Tokens
-	// CommonNames makes the common name of a client's certificate its user name, if it sends no token.
+	// CommonNames identifies a client that sends no token by the common name in its certificate.
 	CommonNames bool
 	// BcryptCost is the cost of new password hashes. 0 or a cost out of range means bcrypt's default.
 	BcryptCost int
@@ -43,7 +43,8 @@ type Authority struct {
 	cfg    Config
 	logins logins
 
-	// state is nil if the table has changed since it was read. changes counts these changes.
+	// state caches the users and roles. It is nil if the auth table has changed since it was last read. changes
+	// counts the changes of that table.
 	state   atomic.Pointer[auth.State]
 	changes atomic.Uint64
 	// mu is held while the table is read. It is taken before the store's locks.
@@ -105,8 +106,8 @@ func (a *Authority) load(version int64, rows map[string][]byte, err error) *auth
 	return st
 }
 
-// Check applies a rule to the users that this member has applied, which may be stale. That is enough for requests
-// that return only this member's data, and for requests that etcd also checks only once.
+// Check applies a rule to the users as this member currently has them, which may be stale. That is enough for
+// requests that return only this member's data, and for requests that etcd also checks only once.
 func (a *Authority) Check(ctx context.Context, may Rule) error {
 	by, err := a.Identify(ctx)
 	if err != nil {
@@ -115,19 +116,19 @@ func (a *Authority) Check(ctx context.Context, may Rule) error {
 	return may(by)
 }
 
-// Write calls write if the rule permits it. write must pass checked to the store. If write returns
-// evaluate.ErrRecordsChanged, Write repeats both steps with the latest users.
+// Write checks the rule and, if the rule permits the request, calls write. write must pass its argument, checked, to
+// the store. If write returns evaluate.ErrRecordsChanged, Write repeats both steps with the latest users.
 func (a *Authority) Write(ctx context.Context, by Caller, may Rule, write func(checked member.TableVersion) error) error {
 	return a.run(ctx, by, false, may, write)
 }
 
-// Read is like Write, for a read. read may return evaluate.ErrRecordsChanged only if it has sent nothing to the
-// client.
+// Read is like Write, but runs a read. The callback may return evaluate.ErrRecordsChanged only if it has sent nothing
+// to the client.
 func (a *Authority) Read(ctx context.Context, by Caller, serializable bool, may Rule, read func(checked member.TableVersion) error) error {
 	return a.run(ctx, by, serializable, func(by Caller) error {
 		err := may(by)
 		if err == nil && by.Identity.Revision > by.State.Revision() {
-			err = auth.ErrAuthOldRevision // The token is from another cluster. As in etcd, it may still write.
+			err = auth.ErrAuthOldRevision // The token is from another cluster. As in etcd, only its reads are refused.
 		}
 		return err
 	}, read)
@@ -175,7 +176,7 @@ func (a *Authority) Change(ctx context.Context, change func(*auth.State) ([]auth
 	}
 }
 
-// write changes the table, if it still has the version of st.
+// write applies the writes to the auth table, provided that the table has not changed since st was read.
 func (a *Authority) write(ctx context.Context, st *auth.State, writes []auth.Write) error {
 	rows := make([]mvcc.RecordWrite, len(writes))
 	for i, w := range writes {

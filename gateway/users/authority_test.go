@@ -23,7 +23,7 @@ import (
 )
 
 // fakeStore has one table, and one lease with the key "b". It does not call Invalidate, so its Authority is stale
-// until the test calls it.
+// until the test calls Invalidate.
 type fakeStore struct {
 	version int64
 	rows    map[string][]byte
@@ -93,7 +93,7 @@ func grant(key string) change {
 	}
 }
 
-// enable adds root and alice, who may read and write "a", and turns authentication on.
+// enable adds the users root and alice, and turns authentication on. alice may read and write the key "a".
 func enable(t *testing.T, a *Authority) {
 	t.Helper()
 	hash, err := a.HashPassword(t.Context(), "password")
@@ -134,7 +134,7 @@ func TestAuthWhenOff(t *testing.T) {
 	}))
 }
 
-// A member that lags accepts a token for a password that it has not applied yet.
+// A lagging member accepts a token even if it has not yet applied the password that the token was issued for.
 func TestTokenFromElsewhere(t *testing.T) {
 	a, _ := newAuthority(t)
 	enable(t, a)
@@ -152,7 +152,7 @@ func TestTokenFromElsewhere(t *testing.T) {
 	require.Equal(t, "alice", by.User())
 }
 
-// On a member that lags, a new permission works and a revoked one does not.
+// Even on a lagging member, a newly granted permission works and a revoked permission does not.
 func TestWriteUsesTheLatestUsers(t *testing.T) {
 	a, store := newAuthority(t)
 	enable(t, a)

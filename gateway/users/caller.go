@@ -18,14 +18,15 @@ import (
 // call identifies no user, because it may be a proxy's.
 const jsonHeader = "grpcgateway-accept"
 
-// errWouldBlock is returned instead of blocking, by TryIdentify and by checks on a Caller that it returned.
+// errWouldBlock is returned by TryIdentify if it would have to block. Checks on a Caller from TryIdentify return it
+// too.
 var errWouldBlock = errors.New("users: the check would block")
 
 // A Caller is the sender of a request.
 type Caller struct {
 	// Identity is zero while authentication is off, and for a caller without credentials.
 	Identity auth.Identity
-	// State has the users and roles with which the caller was identified.
+	// State holds the users and roles that were used to identify the caller.
 	State *auth.State
 
 	nonblocking bool
@@ -34,13 +35,13 @@ type Caller struct {
 // User returns the user name. It is empty while authentication is off.
 func (c Caller) User() string { return c.Identity.User }
 
-// TableVersion returns the version of c.State, for the store to compare.
+// TableVersion returns the version of c.State. The store compares it with the current version of the auth table.
 func (c Caller) TableVersion() member.TableVersion {
 	return member.TableVersion{Table: auth.Table, Version: c.State.Version()}
 }
 
-// Identify returns the caller of a gRPC call. It checks an invalid token again with the latest users,
-// because this member may not have applied the user or the password yet.
+// Identify returns the caller of a gRPC call. If the token is invalid, it retries with the latest users, because this
+// member may not have applied the user or the password yet.
 func (a *Authority) Identify(ctx context.Context) (Caller, error) {
 	by, err := a.identify(ctx, a.Current())
 	if err == nil {
@@ -53,8 +54,8 @@ func (a *Authority) Identify(ctx context.Context) (Caller, error) {
 	return a.identify(ctx, st)
 }
 
-// TryIdentify is like Identify, but fails instead of blocking. So do checks on the Caller that it returns. An
-// error is therefore not final: retry with Identify.
+// TryIdentify is like Identify, but fails instead of blocking. Checks on the returned Caller also fail instead of
+// blocking. An error is therefore not final: retry with Identify.
 func (a *Authority) TryIdentify(ctx context.Context) (Caller, error) {
 	st := a.state.Load()
 	if st == nil {
@@ -74,8 +75,8 @@ func (a *Authority) IdentifyLatest(ctx context.Context) (Caller, error) {
 	return a.identify(ctx, st)
 }
 
-// PredatesUsers reports whether the caller was identified before the first change of users and roles,
-// and this member has applied that change since.
+// PredatesUsers reports whether the caller was identified while this member had no users or roles, and the member has
+// applied some since.
 func (a *Authority) PredatesUsers(by Caller) bool {
 	return by.State.Version() == 0 && a.Current().Version() > 0
 }

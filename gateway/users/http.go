@@ -43,22 +43,22 @@ func (a *Authority) IdentifyHTTP(r *http.Request, logIn LogIn) (Caller, error) {
 		err = Known(by)
 	}
 	if err == nil && by.State.Enabled() {
-		_, err = by.State.User(by.User()) // A certificate or a JSON Web Token outlives its user.
+		_, err = by.State.User(by.User()) // Check that the user still exists: a certificate or JSON Web Token can outlive its user.
 	}
 	if err == nil && by.State.Enabled() && by.Identity.Revision < by.State.Revision() {
-		err = auth.ErrAuthOldRevision // Such a token permits nothing, so every list would be empty.
+		err = auth.ErrAuthOldRevision // An outdated token permits nothing. Fail instead of showing empty lists.
 	}
 	return by, err
 }
 
-// IsKnown reports whether a request comes from a user, or with a verified certificate.
+// IsKnown reports whether the request comes from an authenticated user or has a verified client certificate.
 func (c Caller) IsKnown(r *http.Request) bool {
 	return c.User() != "" || r.TLS != nil && len(r.TLS.VerifiedChains) > 0
 }
 
-// MaySeeValues reports whether the response to a request may contain values of keys. The caller must be known, or
-// be on this machine. In the latter case the Host header must be an IP address or localhost, because a foreign web
-// page could point any other name at this machine.
+// MaySeeValues reports whether the response to a request may contain values of keys. The caller must either pass
+// IsKnown or connect from this machine. For an unknown local caller, the Host header must be an IP address or
+// localhost, because a foreign web page could point any other name at this machine.
 func (c Caller) MaySeeValues(r *http.Request) bool {
 	return c.IsKnown(r) || isLocal(r) && isAddress(r.Host)
 }
@@ -83,7 +83,8 @@ func isAddress(host string) bool {
 func (a *Authority) tokenFor(ctx context.Context, name, password string, logIn LogIn) (string, error) {
 	key := sha256.Sum256([]byte(name + "\x00" + password))
 	if token, ok := a.logins.get(key); ok {
-		// A JSON Web Token stays valid after a change of users and roles, but permits nothing.
+		// Check the token's revision too: after a change of users or roles, a JSON Web Token still verifies but
+		// permits nothing.
 		st := a.Current()
 		if who, good := a.cfg.Tokens.Verify(st, token); good && who.Revision >= st.Revision() {
 			return token, nil
@@ -97,7 +98,7 @@ func (a *Authority) tokenFor(ctx context.Context, name, password string, logIn L
 	return token, nil
 }
 
-// maxLogins bounds the cached tokens. A user whose token was dropped is logged in again.
+// maxLogins limits the number of cached tokens. If a user's token is evicted, the next request logs in again.
 const maxLogins = 256
 
 // logins caches tokens by a hash of name and password.

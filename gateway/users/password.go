@@ -59,7 +59,8 @@ func (a *Authority) Authenticate(ctx context.Context, name, password string) (to
 			return "", err
 		}
 		if st.NeedsSecret() {
-			// The users come from a snapshot. A concurrent login may write the secret first.
+			// Users that were restored from a snapshot have no token secret yet, so create one. A concurrent login
+			// may do so first.
 			if err := a.write(ctx, st, st.GiveSecret(NewSecret())); err != nil && !errors.Is(err, evaluate.ErrRecordsChanged) {
 				return "", err
 			}
@@ -79,9 +80,9 @@ func (a *Authority) Authenticate(ctx context.Context, name, password string) (to
 	}
 }
 
-// isPassword reports whether a password matches a hash. After a mismatch it waits for as long as the comparison
-// took, while keeping its admission seat. Wrong guesses therefore use at most half of the CPU that password checks
-// may use. Cancelling the call does not end the wait, or an attacker could skip it.
+// isPassword reports whether a password matches a hash. After a mismatch it waits for as long as the comparison took,
+// and keeps its seat in gateway/admission meanwhile. Wrong guesses therefore use at most half of the CPU that
+// password checks may use. Cancelling the call does not end the wait, or an attacker could skip it.
 func (a *Authority) isPassword(password string, hash []byte) bool {
 	start := a.cfg.Clock.Now()
 	if bcrypt.CompareHashAndPassword(hash, []byte(password)) == nil {

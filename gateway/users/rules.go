@@ -14,7 +14,7 @@ import (
 // A Rule returns an error unless it permits the caller's request.
 type Rule func(by Caller) error
 
-// Known permits every identified user.
+// Known is a Rule that permits every identified user.
 func Known(by Caller) error {
 	if by.State.Enabled() && by.Identity.Revision == 0 {
 		return auth.ErrUserEmpty
@@ -22,13 +22,13 @@ func Known(by Caller) error {
 	return nil
 }
 
-// Admin permits administrators.
+// Admin is a Rule that permits only administrators.
 func Admin(by Caller) error { return by.State.CheckAdmin(by.Identity) }
 
 // CheckRange checks that the caller may read the keys from key to end, or the one key if end is empty.
 func (c Caller) CheckRange(key, end []byte) error { return c.State.CheckRange(c.Identity, key, end) }
 
-// MayRead reports whether CheckRange passes.
+// MayRead reports whether CheckRange returns nil.
 func (c Caller) MayRead(key, end []byte) bool { return c.CheckRange(key, end) == nil }
 
 // Visible is MayRead for one key, with the signature that member.VersionsRequest needs.
@@ -105,8 +105,8 @@ func (a *Authority) checkOp(ctx context.Context, by Caller, op *pb.RequestOp) er
 	return nil
 }
 
-// CheckLease checks that the caller may write all keys of a lease, because revoking it deletes them.
-// It misses a key that is attached after the check.
+// CheckLease checks that the caller may write all keys of a lease, because revoking it deletes them. Keys that are
+// attached to the lease after the check are not covered.
 func (a *Authority) CheckLease(ctx context.Context, by Caller, id int64) error {
 	if Admin(by) == nil {
 		return nil
@@ -180,8 +180,9 @@ func (a *Authority) CheckStream(ctx context.Context, r *pb.RangeRequest) (Caller
 	return by, err
 }
 
-// RecheckStream must be called before each message of a streamed range. CheckStream does not fetch the latest
-// users if this member has none yet, and the member may have applied the first users while the read waited.
+// RecheckStream must be called before each message of a streamed range. It covers one case that CheckStream misses:
+// CheckStream does not fetch the latest users if this member has no users yet, but the member may apply the first
+// users while the read waits.
 func (a *Authority) RecheckStream(ctx context.Context, by Caller, r *pb.RangeRequest) error {
 	if !a.PredatesUsers(by) {
 		return nil

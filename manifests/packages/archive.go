@@ -57,7 +57,7 @@ func (t *tarWriter) header(h *tar.Header) bool {
 	return t.err == nil
 }
 
-// folder writes a folder whose user and group are both owner.
+// folder writes a directory entry. owner is used as both its user ID and its group ID.
 func (t *tarWriter) folder(name string, mode int64, owner int) {
 	t.header(&tar.Header{Typeflag: tar.TypeDir, Name: name + "/", Mode: mode, Uid: owner, Gid: owner})
 }

@@ -18,12 +18,12 @@ import (
 	"golang.org/x/crypto/x509roots/fallback/bundle"
 )
 
-// nobody is the user and group of the image. It is numeric, so that Kubernetes can verify that it
-// is not root.
+// nobody is the ID of the user and the group that the image runs as. It is numeric, so that Kubernetes can verify
+// that the user is not root.
 const nobody = 65532
 
-// image writes an OCI archive for "podman load", "docker load" and "ctr images import". Like
-// manifests/Containerfile, it has no other program, and its user is not root.
+// image writes an OCI archive for "podman load", "docker load" and "ctr images import". Like manifests/Containerfile,
+// the image contains no other program and does not run as root.
 func (r *release) image(p *program) error {
 	base, err := r.layer(func(t *tarWriter) {
 		t.folder("etc", 0o755, 0)
@@ -79,7 +79,7 @@ func (r *release) image(p *program) error {
 		return err
 	}
 
-	// Both annotations name the image when it is loaded. podman and docker read the first.
+	// Two annotations below give the image this name when it is loaded. podman and docker read the first annotation.
 	name := "localhost/pebbledash:" + r.version
 	folder := filepath.Join(r.work, "image-"+p.arch)
 	files, err := layout.Write(folder, empty.Index)

@@ -60,7 +60,7 @@ func one(t *testing.T, pattern string) string {
 	return path
 }
 
-// programOf unpacks the program for this machine.
+// programOf unpacks the released binary for this machine's architecture, and returns its path.
 func programOf(t *testing.T) string {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "pebbledash")
@@ -76,8 +76,8 @@ func programOf(t *testing.T) string {
 	}
 }
 
-// boot starts systemd on a copy of this machine's file system, which has the script as a
-// service, and ends with its exit code.
+// boot starts systemd on a copy of this machine's file system, and runs testdata/installed.sh there as a service. The
+// test fails if the script fails.
 func boot(t *testing.T, args ...string) {
 	t.Helper()
 	top := t.TempDir()
@@ -92,7 +92,7 @@ func boot(t *testing.T, args ...string) {
 	root := filepath.Join(top, "root")
 	mount("overlay", root, fmt.Sprintf("lowerdir=/,upperdir=%s/upper,workdir=%s/work", top, top))
 
-	// The copy has its own /tmp, so the files must be copied into it.
+	// The container has its own /tmp, so copy the script and its input files to a directory that it can see.
 	command := "/files/installed.sh"
 	for _, path := range append([]string{"testdata/installed.sh"}, args...) {
 		content, err := os.ReadFile(path)

@@ -18,21 +18,21 @@ import (
 
 // release describes the inputs and outputs of a build.
 type release struct {
-	// root is the checkout, out the output directory, and work a temporary directory.
+	// root is the directory of the checkout. out is the output directory. work is a temporary directory.
 	root, out, work string
 	// version is the output of "git describe".
 	version string
 	// ldflags are the linker flags that set the program's version.
 	ldflags string
-	// time is the time of the commit, and of all files.
+	// time is the time of the commit. All files of the release get it as their modification time.
 	time  time.Time
 	archs []string
 }
 
-// program is the program for one architecture, with its documentation.
+// program describes the binary for one architecture, together with its documentation.
 type program struct {
 	arch string
-	// binary is its path, and libc the version of the C library in it.
+	// binary is the path of the executable. libc is the version of the C library that is linked into it.
 	binary, libc string
 	// manual and completions are the same for all architectures. completions is indexed by shell.
 	manual      []byte
@@ -69,7 +69,8 @@ func (r *release) make() error {
 	if err := os.Mkdir(r.out, 0o755); err != nil {
 		return err
 	}
-	// This machine's program comes first, because it writes the manual for all.
+	// Build for this machine's architecture first, because that binary is run to generate the manual for all
+	// architectures.
 	others := slices.DeleteFunc(slices.Clone(r.archs), func(arch string) bool { return arch == runtime.GOARCH })
 	p := &program{}
 	for _, arch := range append([]string{runtime.GOARCH}, others...) {
@@ -103,7 +104,7 @@ func (r *release) check() error {
 	return nil
 }
 
-// commitTime is SOURCE_DATE_EPOCH or, without that, the time of the last commit.
+// commitTime returns SOURCE_DATE_EPOCH if it is set, and otherwise the time of the last commit.
 func commitTime(root string) (time.Time, error) {
 	text := os.Getenv("SOURCE_DATE_EPOCH")
 	if text == "" {
@@ -121,7 +122,7 @@ func commitTime(root string) (time.Time, error) {
 // compiler is a cross compiler.
 type compiler struct {
 	command string
-	// packages are the Debian packages that provide it.
+	// packages names the Debian packages that provide the compiler.
 	packages string
 }
 
@@ -149,8 +150,8 @@ func (r *release) build(p *program) error {
 		return err
 	}
 	log.Printf("%s: compiling", p.arch)
-	// The linker warns that the C library needs modules to look up hosts and users. Go looks up
-	// hosts (see cmd/pebbledash/static.go), and nothing looks up users.
+	// Ignore the output on success. The linker warns that the C library needs dynamic modules to look up hosts and
+	// users, but the program uses Go's resolver for hosts (see cmd/pebbledash/static.go) and never looks up users.
 	if out, err := cmd.CombinedOutput(); err != nil {
 		return fmt.Errorf("go build: %w\n%s", err, out)
 	}

@@ -11,9 +11,9 @@ import (
 	"path/filepath"
 
 	"github.com/goreleaser/nfpm/v2"
-	_ "github.com/goreleaser/nfpm/v2/deb" // registers itself
+	_ "github.com/goreleaser/nfpm/v2/deb" // registers the deb format
 	"github.com/goreleaser/nfpm/v2/files"
-	_ "github.com/goreleaser/nfpm/v2/rpm" // registers itself
+	_ "github.com/goreleaser/nfpm/v2/rpm" // registers the rpm format
 )
 
 const (
@@ -27,11 +27,11 @@ const plugin = "kubectl-pebbledash"
 //go:embed files/pebbledash.env
 var variables []byte
 
-// packaged is a file of a package.
+// packaged describes one file in a .deb or .rpm package.
 type packaged struct {
 	path string
 	mode fs.FileMode
-	// content is nil if source names the file.
+	// content holds the file's bytes. It is nil if the file is copied from the path in source.
 	content []byte
 	source  string
 	// kind is one of the files.Type constants, or "" for a plain file.
@@ -112,7 +112,7 @@ func (r *release) contents(p *program) (files.Contents, error) {
 		{path: "/usr/lib/systemd/system/pebbledash@.service", mode: 0o644, content: template},
 		{path: "/usr/lib/systemd/system/pebbledash-backup.service", mode: 0o644, content: follower},
 		{path: "/usr/lib/sysusers.d/pebbledash.conf", mode: 0o644, content: sysusers},
-		// Variables may hold secrets. systemd reads them as root.
+		// Only root may read this file, because its variables may hold secrets. systemd reads it as root.
 		{path: "/etc/pebbledash/pebbledash.env", mode: 0o600, content: variables, kind: files.TypeConfigNoReplace},
 		{path: "/usr/share/man/man1/pebbledash.1.gz", mode: 0o644, content: manual},
 		{path: "/usr/share/bash-completion/completions/pebbledash", mode: 0o644, content: p.completions["bash"]},
@@ -151,20 +151,22 @@ func compressed(content []byte) ([]byte, error) {
 	return b.Bytes(), nil
 }
 
-// followerUnit returns manifests/backup/pebbledash-backup.service with the packaged path of the program.
+// followerUnit returns manifests/backup/pebbledash-backup.service with the program's path changed to where the
+// package installs it.
 func (r *release) followerUnit() ([]byte, error) {
 	unit, err := os.ReadFile(filepath.Join(r.root, "manifests/backup/pebbledash-backup.service"))
 	return bytes.Replace(unit, []byte("ExecStart=pebbledash "), []byte("ExecStart=/usr/bin/pebbledash "), 1), err
 }
 
-// units returns manifests/systemd/pebbledash@.service with the packaged path of the program, and
-// the unit derived from it for the member in pebbledash.env.
+// units returns two systemd units. template is manifests/systemd/pebbledash@.service, with the program's path changed
+// to where the package installs it. unit is derived from template, and runs the member that pebbledash.env
+// configures.
 func (r *release) units() (template, unit []byte, err error) {
 	template, err = os.ReadFile(filepath.Join(r.root, "manifests/systemd/pebbledash@.service"))
 	if err != nil {
 		return nil, nil, err
 	}
-	// replace requires that old occurs exactly once.
+	// replace substitutes by for old, and sets err unless old occurs exactly once.
 	replace := func(in []byte, old, by string) []byte {
 		if n := bytes.Count(in, []byte(old)); n != 1 && err == nil {
 			err = fmt.Errorf("pebbledash@.service contains %q %d times, expected once", old, n)

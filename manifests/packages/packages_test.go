@@ -22,8 +22,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// made builds a release with a dummy file as the program. The bill of materials is that of the test
-// binary.
+// made builds a release with a dummy file as the program. The bill of materials is generated from the test binary.
 func made(t *testing.T, version string) *release {
 	t.Helper()
 	r := &release{root: "../..", out: t.TempDir(), work: t.TempDir(), version: version, time: time.Unix(1_800_000_000, 0).UTC()}

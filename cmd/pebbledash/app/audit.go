@@ -12,14 +12,14 @@ import (
 
 // audit connects kube-apiserver's audit webhook to the history.
 type audit struct {
-	// log and authors are nil without an audit log. webhook then refuses every request.
+	// log and authors are nil if the member has no audit log. In that case webhook refuses every request.
 	log     *auditlog.Log
 	authors historyclient.AuthorsFunc
 	webhook http.Handler
 }
 
-// openAudit opens the audit log if the flags enable it, and otherwise deletes it. A failure is logged and does not
-// stop the member.
+// openAudit opens the audit log if the flags enable it, and otherwise deletes any existing audit log. A failure is
+// logged and does not stop the member.
 func openAudit(env *Env, m *member.Member, prefix route.Prefix) audit {
 	refuse := func(code int, reason string) audit {
 		return audit{webhook: http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { http.Error(w, reason, code) })}

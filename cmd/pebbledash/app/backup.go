@@ -115,7 +115,7 @@ func readBackupKey(path string) (*backup.Key, error) {
 	return backup.ParseKey(file)
 }
 
-// open opens the repository with backup.Open or backup.OpenOrMake.
+// open opens the repository by calling its argument, which is backup.Open or backup.OpenOrMake.
 func (f *repositoryFlags) open(ctx context.Context, open func(context.Context, backup.Config) (*backup.Repository, error)) (*backup.Repository, error) {
 	cfg, err := f.config()
 	if err != nil {
@@ -124,7 +124,8 @@ func (f *repositoryFlags) open(ctx context.Context, open func(context.Context, b
 	return open(ctx, cfg)
 }
 
-// A reader waits up to readLockWait for a prune to end, and tries the lock every readLockPause.
+// A command that reads the repository waits up to readLockWait for a running prune to finish. It retries the lock
+// every readLockPause.
 const (
 	readLockWait  = time.Minute
 	readLockPause = 100 * time.Millisecond
@@ -151,7 +152,8 @@ func (f *repositoryFlags) read(ctx context.Context, fn func(*backup.Repository, 
 	return errors.Join(err, lock.Close())
 }
 
-// writeOut adds --write-out, whose default is the first format. It checks the flag before it calls run.
+// writeOut adds the --write-out flag to cmd, with formats[0] as its default. The command validates the flag and then
+// calls run.
 func writeOut(cmd *cobra.Command, formats []string, run func(cmd *cobra.Command, args []string, format string) error) {
 	format := cmd.Flags().StringP("write-out", "w", formats[0], "Format of the output: "+strings.Join(formats, ", ")+".")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {

@@ -20,7 +20,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/backup"
 )
 
-// minFollowInterval is the least value of --interval, --incremental-every and --full-every.
+// minFollowInterval is the minimum value of --interval, --incremental-every and --full-every.
 const minFollowInterval = 10 * time.Millisecond
 
 func newBackupFollow(environ []string) *cobra.Command {
@@ -74,8 +74,8 @@ Name all members in --endpoints. With users enabled, only root may follow.`
 	return cmd
 }
 
-// reloading returns a function that builds the configuration, and reloads the certificates on each call.
-// The user is asked for a password only once.
+// reloading returns a function that builds the client configuration. Each call of that function reloads the
+// certificates, but the user is asked for a password only once.
 func (f *clientFlags) reloading(cmd *cobra.Command, environ []string) (func() (dial.Config, error), error) {
 	if err := f.fromEnv(cmd.Flags(), environ); err != nil {
 		return nil, err

@@ -13,7 +13,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/backup"
 )
 
-// backupReport describes a backup. Its JSON is for programs: fields are only added.
+// backupReport describes a backup. Programs parse its JSON, so fields may only be added.
 type backupReport struct {
 	ID         string    `json:"id"`
 	Time       time.Time `json:"time"`
@@ -42,11 +42,13 @@ func reportOf(m *backup.Manifest) backupReport {
 	}
 }
 
-// spanReport describes a span or a gap. Its JSON is for programs: fields are only added.
+// spanReport describes a period that the repository covers, or a gap between such periods. Programs parse its JSON,
+// so fields may only be added.
 type spanReport struct {
 	Line      string `json:"line"`
 	ClusterID string `json:"cluster_id"`
-	// Covered is false for a gap. From and To of a gap can be restored, except To if the gap ends a line.
+	// Covered is false for a gap. Both ends of a gap, From and To, can still be restored. The exception is To if the
+	// gap is at the end of a line of backups.
 	Covered bool         `json:"covered"`
 	From    backup.Point `json:"from"`
 	To      backup.Point `json:"to"`
@@ -122,7 +124,8 @@ func (r spanReport) row() []string {
 	if !r.Covered {
 		moments = "gap"
 	}
-	// Print milliseconds, so that both times can be passed to --at. A rounded time might not be covered.
+	// Print milliseconds, so that both times can be passed to --at. A rounded time might lie outside the restorable
+	// period.
 	const layout = "2006-01-02T15:04:05.000Z"
 	return []string{
 		r.Line, r.ClusterID, moments, r.From.Time.UTC().Format(layout), r.To.Time.UTC().Format(layout),

@@ -22,7 +22,7 @@ func (j *joined) forgetUnusedCode() {
 			case <-j.lifetime.Done():
 				return
 			case <-ready:
-				ready = nil // once
+				ready = nil // A nil channel blocks, so this case runs only once.
 			case <-ticker.C():
 			}
 			if err := p.forget(); err != nil {

@@ -70,7 +70,8 @@ func Main(ctx context.Context, args, environ []string, stdout, stderr io.Writer)
 	return exitFailed
 }
 
-// within returns the result of fn, or an error if fn still runs stopLimit after ctx is done.
+// within runs fn and returns its result. If fn is still running stopLimit after ctx is done, within returns an error
+// instead.
 func within(ctx context.Context, c clock.Clock, fn func() error) error {
 	done := make(chan error, 1)
 	go func() { done <- fn() }()
@@ -102,7 +103,7 @@ const etcdctlCommands = `
 alarm auth check compaction defrag del elect endpoint get lease lock make-mirror member move-leader put role txn user watch
 `
 
-// runFunc serves until ctx is done. It is Run, except in tests.
+// runFunc runs the server until ctx is done. Production code uses Run, and tests substitute their own function.
 type runFunc func(context.Context, *options.CompletedConfig) error
 
 // NewCommand returns the server's command. It calls run with the configuration from the arguments
@@ -152,7 +153,7 @@ ETCD_DATA_DIR. A flag overrides its variable.`,
 			o.HostAddress = hostAddress
 			o.HoldsMember = func(dir string) bool {
 				old, err := member.HoldsMember(dir)
-				return old && err == nil // the member's start reports the error
+				return old && err == nil // Any error is reported later, when the member starts.
 			}
 			completed := o.Complete(flags.Changed)
 			if errs := completed.Validate(); len(errs) > 0 {
@@ -183,7 +184,7 @@ ETCD_DATA_DIR. A flag overrides its variable.`,
 	return cmd
 }
 
-// commandsTitle begins the list of commands in the help.
+// commandsTitle is the heading above the list of commands in the help text.
 const commandsTitle = "\n\nOther commands, each with its own --help:\n"
 
 func commandList(cmd *cobra.Command) string {
@@ -196,7 +197,7 @@ func commandList(cmd *cobra.Command) string {
 	return list
 }
 
-// addSections adds the flags of o, and returns them by section.
+// addSections adds the flags of o to flags, and returns them grouped by section.
 func addSections(flags *pflag.FlagSet, o *options.Options) cliflag.NamedFlagSets {
 	sections := o.Flags()
 	for _, name := range sections.Order {
@@ -227,7 +228,8 @@ func hostAddress() string {
 	return ip.String()
 }
 
-// terminalWidth returns 0, which disables wrapping, if standard output is not a terminal.
+// terminalWidth returns the width of the terminal. If standard output is not a terminal, it returns 0, which disables
+// wrapping.
 func terminalWidth() int {
 	width, _, err := term.GetSize(int(os.Stdout.Fd()))
 	if err != nil {

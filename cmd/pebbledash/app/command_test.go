@@ -28,7 +28,7 @@ func runMain(t *testing.T, environ []string, args ...string) (code int, stdout, 
 }
 
 func TestVersion(t *testing.T) {
-	// Programs read these lines; etcd prints the same four.
+	// Programs parse this output, so its first four lines must have the same form as etcd's.
 	code, stdout, stderr := runMain(t, []string{"ETCD_MAX_TXN_OPS=wrong"}, "--version")
 	require.Zero(t, code)
 	require.Empty(t, stderr)
@@ -179,7 +179,8 @@ func TestErrors(t *testing.T) {
 	}
 }
 
-// A service manager must not restart after wrong flags, but must after a panic, which exits with 2.
+// A service manager must not restart the process after invalid flags. It must restart it after a panic, which exits
+// with code 2.
 func TestExitCodes(t *testing.T) {
 	require.NotContains(t, []int{0, exitFailed, 2}, exitUsage)
 	unit, err := os.ReadFile("../../../manifests/systemd/pebbledash@.service")
@@ -239,7 +240,7 @@ func TestCommandReadsAFile(t *testing.T) {
 	}
 }
 
-// A member with data ignores the --discovery of its first start. A new member refuses it.
+// A member that has data ignores a --discovery flag left over from its first start. A new member rejects the flag.
 func TestOldMemberIgnoresDiscovery(t *testing.T) {
 	dir := t.TempDir()
 	start := func() (cfg *options.CompletedConfig, err error) {

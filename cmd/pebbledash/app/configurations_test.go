@@ -61,9 +61,10 @@ func TestConfigurations(t *testing.T) {
 	})
 }
 
-// stage is the environment of one member. The script's paths and addresses are placeholders.
+// stage is the environment in which one member runs. It maps the placeholder paths and addresses in the script to
+// real ones.
 type stage struct {
-	// names are pairs of a real name and its placeholder.
+	// names holds pairs of a real path or address and its placeholder.
 	names   []string
 	metrics string
 }

@@ -93,7 +93,7 @@ func (f *clientFlags) config(ask io.Writer) (dial.Config, error) {
 	return cfg, err
 }
 
-// tls returns nil if no TLS flag is set.
+// tls returns the TLS configuration that the flags describe, or nil if no TLS flag is set.
 func (f *clientFlags) tls() (*tls.Config, error) {
 	if (f.cert == "") != (f.key == "") {
 		return nil, usageError{errors.New("--cert and --key must be set together")}

@@ -42,7 +42,7 @@ Secrets are never searched. It fails if nothing matches.`
 	f.add(cmd, environ)
 	flags := cmd.Flags()
 	flags.Lookup("namespace").Usage = "Namespace. Empty for all."
-	flags.Lookup("etcd-prefix").Hidden = true // The member knows its own prefix.
+	flags.Lookup("etcd-prefix").Hidden = true // The member uses its own prefix, so this flag is not needed.
 	kinds := flags.String("kind", "", "Resources, comma-separated, as in kubectl.")
 	selector := selectorFlag(cmd)
 	limit := flags.Int64("limit", search.DefaultLimit, fmt.Sprintf("Number of objects to list, at most %d.", search.MaxLimit))
@@ -92,7 +92,7 @@ func findAtMember(a *askHistory, q search.Query, limit int64) (*searchpb.FindRes
 	}
 }
 
-// find searches through kube-apiserver.
+// find runs a search through kube-apiserver.
 func (k *kubeHistory) find(ctx context.Context, q search.Query, limit int64) (*searchpb.FindResponse, error) {
 	options := metav1.ListOptions{FieldSelector: fields.OneTermEqualSelector(v1alpha1.FieldSearch, q.String()).String(), Limit: limit}
 	var list v1alpha1.ObjectVersionList

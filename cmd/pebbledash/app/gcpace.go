@@ -15,14 +15,14 @@ import (
 // which shrinks the stacks of waiting calls and costs a third of the CPU of a get. A large, stable
 // heap takes twice the memory that it needs.
 const (
-	// The headroom is at least minHeadroom, and at least the live heap divided by minShare. minHeadroom is a large
-	// part of the memory that a small store uses.
+	// The headroom is never less than minHeadroom, and never less than the live heap divided by minShare. In a small
+	// store, minHeadroom accounts for much of the memory in use.
 	minHeadroom = 24 << 20
 	minShare    = 8
 	// extraHeadroom is the maximum amount by which the headroom may exceed the live heap.
 	extraHeadroom = 128 << 20
-	// leastLive is the smallest live heap from which the GC percentage is computed. It caps the percentage,
-	// because the live heap may grow before the next sample.
+	// leastLive is a lower bound on the live heap size that is used to compute the GC percentage. Without it, a tiny
+	// heap would get a huge percentage, and the heap may grow before the next sample.
 	leastLive = 8 << 20
 
 	paceInterval = 250 * time.Millisecond
@@ -43,7 +43,7 @@ type pacer struct {
 	collections uint64
 }
 
-// look records a sample and returns the GC percentage, by which the heap may grow before the next collection.
+// look records a sample and returns the new GC percentage: how much the heap may grow before the next collection.
 func (p *pacer) look(elapsed time.Duration, collections, live uint64) int {
 	p.since += elapsed
 	p.collections += collections

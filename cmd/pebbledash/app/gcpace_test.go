@@ -39,7 +39,7 @@ func TestPacer(t *testing.T) {
 	require.Equal(t, 12, look(1, 0, 400*mib))
 	require.Equal(t, 12, look(1, 0, 8000*mib), "the minimum applies even before the headroom is adjusted")
 
-	// Few collections of a large live heap count as busy too.
+	// With a large live heap, even infrequent collections count as a busy collector.
 	for range 6 {
 		look(1, 1, 400*mib)
 		look(7, 0, 400*mib)
@@ -52,7 +52,7 @@ func TestPacer(t *testing.T) {
 	require.Equal(t, 240, look(1, 0, 10*mib))
 }
 
-// paceHeap sets the percentage only when it changes.
+// paceHeap sets the GC percentage only when its value changes.
 func TestPaceHeap(t *testing.T) {
 	clk := clock.NewManual(time.Unix(0, 0))
 	ctx, cancel := context.WithCancel(t.Context())

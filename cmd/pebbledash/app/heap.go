@@ -20,8 +20,8 @@ const (
 type heapUse struct {
 	// collections is how often the collector has run.
 	collections uint64
-	// returnable is an upper bound on the bytes that a collection would free, plus the free bytes that have not
-	// been returned to the operating system.
+	// returnable estimates how many bytes could be returned to the operating system. It is an upper bound on the
+	// garbage, plus the free bytes that the runtime still holds.
 	returnable uint64
 }
 

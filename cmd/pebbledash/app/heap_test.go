@@ -27,7 +27,7 @@ func TestReturnMemory(t *testing.T) {
 		use  heapUse
 		want bool
 	}{
-		{heapUse{2, worthReturning}, false}, // busy
+		{heapUse{2, worthReturning}, false}, // A collection ran, so the process is not idle.
 		{heapUse{2, worthReturning - 1}, false},
 		{heapUse{2, worthReturning}, true},
 		{heapUse{3, 0}, false},

@@ -86,7 +86,7 @@ type undoing struct {
 	config  undo.Config
 }
 
-// show writes a line for each object of the plan, and then the differences.
+// show writes one line for each object in the plan, followed by the diffs.
 func (u *undoing) show(out io.Writer, plan *undo.Plan) error {
 	if plan.Count(undo.Follow) == len(plan.Steps) {
 		_, err := fmt.Fprintln(out, "Nothing differs.")
@@ -207,7 +207,7 @@ func notRestored(n int) error {
 	return fmt.Errorf("%d of the objects cannot be put back; see the reasons above", n)
 }
 
-// objectBar shows how many objects are done.
+// objectBar is a progress bar that counts objects.
 type objectBar struct{ *liveLine }
 
 func newObjectBar(out io.Writer) objectBar {

@@ -46,7 +46,7 @@ func (f *historyFlags) add(cmd *cobra.Command, environ []string) {
 	f.kube.add(fs)
 }
 
-// PluginEnv is in the environment if the program runs as a plugin of kubectl.
+// PluginEnv is set in the environment when the program runs as a kubectl plugin.
 const PluginEnv = "PEBBLEDASH_KUBECTL_PLUGIN=1"
 
 // asksKube reports whether the command reads the history through kube-apiserver.
@@ -63,15 +63,16 @@ type target struct {
 	key, end string
 	// namespace limits the range to one namespace and its objects.
 	namespace string
-	// otherwise is a fallback target, which is read if the range is empty.
+	// otherwise is a fallback target. It is read if this target's range is empty.
 	otherwise *target
-	// custom is set if the resource is not built in, so its name must be looked up. defined is set if it has a
-	// CustomResourceDefinition, or if the user may not read definitions.
+	// custom is set if the resource is not built in, so its name must be looked up. defined is set if the resource
+	// has a CustomResourceDefinition, or if the user is not allowed to check that.
 	custom, defined bool
-	// named means that the user has named the resource. shallow excludes keys with a further slash.
+	// named is set if the user named the resource. shallow excludes keys that have another slash after the prefix.
 	named, shallow bool
 
-	// resource, object and in are the resource, name and namespace for kube-apiserver. "" selects all.
+	// resource, object and in hold the resource, the object's name and its namespace, for requests to kube-apiserver.
+	// An empty string selects all.
 	resource, object, in string
 }
 
@@ -117,7 +118,7 @@ func (f *historyFlags) targets(args []string) (all []target, err error) {
 		if isObject && (strings.HasSuffix(arg, "/") || strings.Contains(arg, "//")) {
 			return nil, usageError{fmt.Errorf("%q does not name an object: write deployments/web, or a key that begins with a slash", arg)}
 		}
-		if strings.Contains(name, "/") { // the form that "history changes" prints
+		if strings.Contains(name, "/") { // resource/namespace/name, as "history changes" prints it
 			all = append(all, ofKey(prefix, keyOf(prefix, arg)))
 			continue
 		}
@@ -152,7 +153,7 @@ func keyOf(prefix route.Prefix, object string) string {
 	return key
 }
 
-// ofKey returns the target of a key, with its resource, namespace and name.
+// ofKey returns a target for a single key, and fills in the resource, namespace and name from the key.
 func ofKey(prefix route.Prefix, key string) target {
 	t := exactly(key)
 	path := prefix.ResourcePath([]byte(key))
@@ -170,8 +171,8 @@ func ofKey(prefix route.Prefix, key string) target {
 	return t
 }
 
-// namesOf returns the arguments after a resource if they are names of objects, as in kubectl. It refuses a
-// name that is also a resource, because "apply deployment ingress" could change every deployment.
+// namesOf returns the object names that follow the resource in args, as in kubectl. It rejects a name that is also
+// the name of a resource, because "apply deployment ingress" could change every deployment.
 func namesOf(args []string) ([]string, error) {
 	resource, names := args[0], args[1:]
 	if slices.ContainsFunc(names, func(name string) bool { return strings.ContainsAny(name, "/,") }) {
@@ -267,17 +268,18 @@ func (f *historyFlags) target(path string, scope objects.Scope, name string) tar
 // askHistory is a connection to a member, directly or through kube-apiserver.
 type askHistory struct {
 	conn *grpc.ClientConn
-	kube *kubeHistory // nil with conn
+	kube *kubeHistory // nil if conn is set
 	// local, if not nil, reads versions from a restored backup instead of a member.
 	local func(target, func(*historypb.Version) error) error
-	// ctx is the context of the calls.
+	// ctx is the context for all calls to the member.
 	ctx          context.Context //nolint:containedctx // It carries the credentials.
 	serializable bool
 	// changed allows the server to leave out keys that have not changed since from.
 	changed bool
-	// authors asks for the authors of the versions.
+	// authors asks the server to include the users who wrote each version.
 	authors bool
-	// from and to bound the time range. After the first response they are pinned to its revisions.
+	// from and to bound the time range. After the first response they are replaced by the revisions that the server
+	// resolved them to.
 	from, to *historypb.Moment
 	head     *historypb.Head
 }
@@ -353,7 +355,7 @@ func (a *askHistory) define(f *historyFlags, t *target) error {
 	isNamed := strings.Contains(t.resource, ".")
 	switch {
 	case isForbidden(err) && isNamed:
-		t.defined = true // Assume that the user gave the plural and the group.
+		t.defined = true // Assume that the user gave the full name, plural.group.
 		return nil
 	case isForbidden(err):
 		return fmt.Errorf("%q is not a built-in resource, and you may not read custom resource definitions: use the plural and the group, as in widgets.example.com: %w", t.resource, err)
@@ -387,7 +389,7 @@ func (a *askHistory) definitions(f *historyFlags, name string) (found []objects.
 	if err != nil {
 		return nil, usageError{err}
 	}
-	ask := *a // a copy, so that a's moments stay unchanged
+	ask := *a // Copy a, so that its time range stays unchanged.
 	ask.to, ask.changed = nil, false
 	look := func(definition string) error {
 		of, err := f.objects(prefix, "customresourcedefinitions", []string{definition})
@@ -475,7 +477,7 @@ func (a *askHistory) versionsOf(t target, fn func(*historypb.Version) error) (fo
 	}
 }
 
-// settle pins the moments to the revisions of the first answer.
+// settle replaces a.from and a.to by the revisions in the first response, so that later requests read the same range.
 func (a *askHistory) settle(h *historypb.Head) {
 	if a.head != nil {
 		h.Since, h.SinceTime = max(h.Since, a.head.Since), max(h.SinceTime, a.head.SinceTime)
@@ -487,7 +489,8 @@ func (a *askHistory) settle(h *historypb.Head) {
 	a.to = &historypb.Moment{At: &historypb.Moment_Revision{Revision: max(h.To, 1)}}
 }
 
-// lacks returns a note if the history begins after the start of the requested range, and otherwise "".
+// lacks returns a note for the user if the history begins after the start of the requested range. Otherwise it
+// returns "".
 func (a *askHistory) lacks() string {
 	h := a.head
 	if h == nil || h.From >= h.Since {

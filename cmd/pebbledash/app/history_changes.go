@@ -19,8 +19,8 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/terminal"
 )
 
-// shown returns the summary of r, escaped for a terminal. Its colour codes would break the alignment of a table in
-// any column but the last.
+// shown returns the summary of r, escaped for a terminal. Use it only in the last column of a table, because colour
+// codes break the alignment.
 func shown(r *historyclient.Record, coloured bool) string {
 	text := printable([]byte(r.Summary()))
 	if !coloured {
@@ -29,7 +29,7 @@ func shown(r *historyclient.Record, coloured bool) string {
 	return colour(text, map[string]string{historyclient.Created: green, historyclient.Deleted: red}[r.What])
 }
 
-// wideTable is the value of --wide. Its methods add the last columns to a table of changes.
+// wideTable is the value of --wide. If it is true, its methods append extra columns to a table of changes.
 type wideTable bool
 
 func wideFlag(cmd *cobra.Command) *wideTable {

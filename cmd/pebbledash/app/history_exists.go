@@ -14,8 +14,9 @@ import (
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
-// mayExist reports whether the history has any version of a target. It also returns true if the user may not read
-// the target. Otherwise hint states where this member's history begins, because another member's may be longer.
+// mayExist reports whether the history has any version of a target. It also returns true if the user may not read the
+// target. If it returns false, hint may state where this member's history begins, because another member may have a
+// longer history.
 func (a *askHistory) mayExist(t target) (ok bool, hint string, err error) {
 	ask, errFound := *a, errors.New("found")
 	ask.from, ask.to, ask.changed, ask.authors = nil, nil, false, false
@@ -81,7 +82,7 @@ func (a *askHistory) checkObjects(notes io.Writer, targets []target) error {
 	return nil
 }
 
-// require returns the error missing, with a hint, if the target does not exist.
+// require checks that the target exists. If it does not, require returns its argument missing, with a hint appended.
 func (a *askHistory) require(t target, missing error) error {
 	ok, hint, err := a.mayExist(t)
 	if ok || err != nil {
@@ -90,7 +91,7 @@ func (a *askHistory) require(t target, missing error) error {
 	return fmt.Errorf("%w%s", missing, hint)
 }
 
-// memberError is an error of the History service without gRPC's preamble.
+// memberError wraps an error from the History service. Its message omits gRPC's "rpc error" prefix.
 type memberError struct{ error }
 
 func (e memberError) Unwrap() error { return e.error }

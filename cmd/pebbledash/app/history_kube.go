@@ -58,7 +58,7 @@ func (f *kubeFlags) config(warnings io.Writer) (*rest.Config, error) {
 	if err != nil {
 		return nil, fmt.Errorf("kubeconfig: %w", err)
 	}
-	config.QPS = -1 // The commands have few requests in flight, and kube-apiserver has fair queues.
+	config.QPS = -1 // No client-side rate limit: few requests are in flight, and kube-apiserver queues them fairly.
 	config.WarningHandler = rest.NewWarningWriter(warnings, rest.WarningWriterOptions{Deduplicate: true})
 	return config, nil
 }
@@ -68,7 +68,8 @@ type kubeHistory struct {
 	client rest.Interface
 	params runtime.ParameterCodec
 	prefix route.Prefix
-	// exact makes requests fail on older members, which silently drop unknown fields of objects.
+	// exact makes requests fail if the member runs an older version. Such members silently drop the fields of objects
+	// that they do not know.
 	exact bool
 }
 
@@ -84,7 +85,7 @@ func newKubeHistory(config *rest.Config, prefix route.Prefix) (*kubeHistory, err
 	return &kubeHistory{client: client, params: runtime.NewParameterCodec(scheme), prefix: prefix}, err
 }
 
-// versions calls head once, and fn for the versions of a target.
+// versions calls head once, and then calls fn for each version in the target.
 func (k *kubeHistory) versions(ctx context.Context, t *target, from, to *historypb.Moment, changed bool, head func(*historypb.Head), fn func(*historypb.Version) error) error {
 	if t.resource == "" && t.named {
 		return usageError{fmt.Errorf("%s is a key, which kube-apiserver cannot look up: name an object, such as deployments/web, or set --endpoints", t.key)}

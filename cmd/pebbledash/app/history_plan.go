@@ -65,7 +65,7 @@ func (u *undoing) planOnce(prefix route.Prefix) (*undo.Plan, error) {
 	bar := newObjectBar(u.cmd.ErrOrStderr())
 	defer bar.erase()
 	plan, read, existed := undo.NewPlan(u.config), 0, false
-	u.history.to = nil // now
+	u.history.to = nil // Read up to the present.
 	for _, t := range u.targets {
 		before := read
 		err := u.history.changes(prefix, t, func(c *undo.Change) {
@@ -169,7 +169,7 @@ func (a *askHistory) changes(prefix route.Prefix, t target, fn func(*undo.Change
 			key = string(v.Key)
 			c = &undo.Change{Ref: refOf(prefix, key), Existed: v.CreateRevision <= a.head.From}
 			if v.Revision <= a.head.From {
-				c.Was = append([]byte{}, v.Value...) // not nil, even if it is empty
+				c.Was = append([]byte{}, v.Value...) // Was must be non-nil even for an empty value.
 			}
 		}
 		if c.Deleted = v.Deleted; v.Deleted {

@@ -15,8 +15,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
-// times matches timestamps. withoutTimes masks those in tables with the same number of characters, and those in
-// JSON, whose length varies, with one character.
+// times matches timestamps. withoutTimes masks a timestamp in a table with a string of the same length. It masks a
+// timestamp in JSON with one character, because there the length varies.
 var times = regexp.MustCompile(`\d{4}-\d\d-\d\d \d\d:\d\d:\d\d|"time":"[^"]*"`)
 
 func withoutTimes(text string) string {
@@ -107,7 +107,7 @@ func TestHistoryForgotten(t *testing.T) {
 	}
 }
 
-// words splits a command line, in which quotes keep words together.
+// words splits a command line into words. Quoted text counts as one word.
 func words(line string) (all []string) {
 	for _, w := range regexp.MustCompile(`(?:[^\s"]|"[^"]*")+`).FindAllString(line, -1) {
 		all = append(all, strings.ReplaceAll(w, `"`, ""))

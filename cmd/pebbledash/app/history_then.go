@@ -51,7 +51,7 @@ differs.
 		return output(cmd, environ, func(out io.Writer) error {
 			d := differ{a: a, out: out, coloured: isColoured(cmd.OutOrStdout(), environ)}
 			for _, t := range targets {
-				// Only the first and the last version of each object count.
+				// Only the first and the last version of each object are compared.
 				var first, last *historypb.Version
 				show := func() error {
 					if last == nil || last.Revision <= a.head.From || !t.named && historyclient.IsHeartbeat(t.key, string(last.Key)) {
@@ -82,7 +82,7 @@ differs.
 				fmt.Fprintln(cmd.ErrOrStderr(), "note: the store was still empty at the end of this period")
 			}
 			if note := a.lacks(); note != "" {
-				return errors.New(note) // An empty diff would be wrong.
+				return errors.New(note) // An empty diff would wrongly suggest that nothing changed.
 			}
 			return nil
 		})
@@ -97,8 +97,8 @@ type differ struct {
 	coloured bool
 }
 
-// show writes the diff of an object. first is the version at the start of the range or, if the object did not
-// exist then, its first later version.
+// show writes the diff of one object. first is the object's version at the start of the range. If the object did not
+// exist then, first is its earliest version within the range.
 func (d *differ) show(first, last *historypb.Version, wanted func(...*unstructured.Unstructured) bool) error {
 	if first.Revision > d.a.head.From {
 		first = nil
@@ -139,7 +139,7 @@ func (d *differ) title(name string, v *historypb.Version, at int64) string {
 	return fmt.Sprintf("%s\trevision %d, %s", name, v.Revision, formatTime(v.Time))
 }
 
-// readable returns the object of a version, or a note on why it cannot be read.
+// readable decodes the object in a version. If it cannot, note gives the reason.
 func readable(v *historypb.Version) (obj *unstructured.Unstructured, note string) {
 	if v == nil || v.Deleted {
 		return nil, ""
@@ -153,7 +153,7 @@ func readable(v *historypb.Version) (obj *unstructured.Unstructured, note string
 
 // diffLine escapes and colours a line of a diff.
 func diffLine(line string, coloured bool) string {
-	// Stored text must not control the terminal.
+	// Escape control characters, so that stored text cannot control the terminal.
 	if text := strings.TrimSuffix(line, "\n"); strings.ContainsFunc(text, func(r rune) bool { return r < ' ' && r != '\t' || r == 0x7f || 0x80 <= r && r < 0xa0 }) {
 		line = text[:1] + printable([]byte(text[1:])) + "\n"
 	}
@@ -216,8 +216,8 @@ func leftOut(unreadable []string) error {
 	return fmt.Errorf("%d objects are left out:\n%s", len(unreadable), strings.Join(unreadable, "\n"))
 }
 
-// then returns the objects at a's moment, in an order in which they can be applied. It also returns a reason
-// for each object that it cannot read.
+// then returns the objects as they were at the requested moment, in an order in which they can be applied. unreadable
+// has a reason for each object that could not be read.
 func (a *askHistory) then(targets []target, selector labels.Selector) (all []*unstructured.Unstructured, unreadable []string, err error) {
 	seen := map[string]bool{}
 	var missing []string
@@ -235,7 +235,7 @@ func (a *askHistory) then(targets []target, selector labels.Selector) (all []*un
 			obj, err := objects.Decode(v.Value)
 			switch {
 			case err != nil && !t.named && errors.Is(err, objects.ErrNoObject):
-				// Not an object, such as a key that kube-apiservers use to coordinate.
+				// Skip values that are not objects, such as those that kube-apiservers use to coordinate.
 			case err != nil:
 				unreadable = append(unreadable, fmt.Sprintf("%s: %v", printable(v.Key), err))
 			case matches(selector, obj) && t.prints(obj):
@@ -248,7 +248,7 @@ func (a *askHistory) then(targets []target, selector labels.Selector) (all []*un
 			return nil
 		})
 		if note := a.lacks(); err == nil && note != "" {
-			err = errors.New(note) // The object may have existed.
+			err = errors.New(note) // The object may have existed before the history begins.
 		}
 		if err != nil {
 			return nil, nil, err
@@ -271,7 +271,7 @@ func (t *target) prints(obj *unstructured.Unstructured) bool {
 	return t.naming() == undo.ByName || !objects.IsMade(obj) && !objects.IsDone(obj) && (!omit || t.naming() == undo.ByResource)
 }
 
-// nothing returns the error for targets without objects.
+// nothing returns the error to show when the targets matched no objects.
 func (a *askHistory) nothing(targets []target) error {
 	var names []string
 	for i := range targets {

@@ -23,7 +23,7 @@ func newInspectCommands(environ []string) []*cobra.Command {
 	return []*cobra.Command{newVerify(), newDump(), newHistory(environ), newGroups()}
 }
 
-// formats of --write-out.
+// The values of --write-out.
 const (
 	formatSimple = "simple"
 	formatJSON   = "json"
@@ -67,7 +67,7 @@ func newDataDirCommand(
 	return cmd
 }
 
-// withoutPipe returns err, or nil if the reader has closed the pipe.
+// withoutPipe returns nil if err means that the reader closed the pipe. Otherwise it returns err.
 func withoutPipe(err error) error {
 	if errors.Is(err, syscall.EPIPE) {
 		return nil
@@ -75,7 +75,7 @@ func withoutPipe(err error) error {
 	return err
 }
 
-// noteUnapplied prints a note if the state may be behind the log.
+// noteUnapplied prints a note if the log may hold entries that have not been applied to the state.
 func noteUnapplied(w io.Writer, dir *inspect.Dir) error {
 	groups, err := dir.Groups()
 	if err != nil {
@@ -142,10 +142,10 @@ func (t *tabs) flush() error {
 	return t.Flush()
 }
 
-// printable is terminal.Line for keys and values.
+// printable escapes a key or a value for display on one line of a terminal.
 func printable(b []byte) string { return terminal.Line(string(b)) }
 
-// keyJSON is etcdctl's JSON for a key. Bytes are in base64.
+// keyJSON is a key in etcdctl's JSON format. Byte slices are encoded in base64.
 type keyJSON struct {
 	Key            []byte `json:"key"`
 	CreateRevision int64  `json:"create_revision,omitempty"`
@@ -164,7 +164,7 @@ func writeJSON(out io.Writer, kv *mvccpb.KeyValue) error {
 	})
 }
 
-// formatLease writes an id as etcdctl does.
+// formatLease formats a lease ID as etcdctl does.
 func formatLease(id int64) string {
 	if id == 0 {
 		return "-"

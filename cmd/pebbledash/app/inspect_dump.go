@@ -41,7 +41,7 @@ func newDump() *cobra.Command {
 	return cmd
 }
 
-// keyWriter writes the keys of "dump".
+// keyWriter prints keys for the "dump" command.
 type keyWriter struct {
 	out      io.Writer
 	format   string

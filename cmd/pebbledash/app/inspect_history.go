@@ -13,8 +13,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// newHistory returns the command "history". It reads a data directory, and its subcommands ask a
-// running member.
+// newHistory returns the "history" command. The command itself reads a data directory, whereas its subcommands query
+// a running member.
 func newHistory(environ []string) *cobra.Command {
 	cmd := newDataDirCommand("history", "Show what changed, when and by whom, and restore earlier versions of objects",
 		[]string{"DATA_DIR", "KEY"}, []string{formatTable, formatSimple, formatJSON, formatYAML},
@@ -53,7 +53,7 @@ of the key that a stopped member has.`
 	return cmd
 }
 
-// versionWriter writes the versions of "history".
+// versionWriter prints the versions of a key for the "history" command.
 type versionWriter struct {
 	out    io.Writer
 	format string
@@ -101,7 +101,7 @@ func (w *versionWriter) flush() error {
 	return nil
 }
 
-// shorten cuts a value to fit into a line.
+// shorten truncates a value so that it fits on one line.
 func shorten(b []byte) string {
 	const most = 60
 	s := printable(b[:min(len(b), 4*most)])

@@ -157,7 +157,7 @@ func TestInspectBrokenPipe(t *testing.T) {
 		require.Zero(t, Main(t.Context(), args, nil, io.Writer(closedPipe{}), &errs), errs.String())
 		require.Empty(t, errs.String())
 	}
-	// The exit code still reports damage.
+	// Even with a closed pipe, the exit code must report a damaged data directory.
 	db, err := engine.Open(engine.Config{
 		Dir: filepath.Join(dir, "state"), CacheBytes: 1 << 20, MemTableBytes: 1 << 20,
 		Logger: slog.New(slog.DiscardHandler), Fatal: func(err error) { panic(err) },

@@ -19,14 +19,14 @@ import (
 // journalHandler sends log lines to systemd's journal, with the same fields as etcd: PRIORITY, PACKAGE and
 // SYSLOG_IDENTIFIER.
 type journalHandler struct {
-	// lines writes a line to shared.line.
+	// lines formats each record into shared.line.
 	lines  slog.Handler
 	shared *journalWriter
 }
 
 type journalWriter struct {
 	send func(message string, p journal.Priority, vars map[string]string) error
-	// fallback gets the lines that cannot be sent to the journal.
+	// fallback receives the lines that cannot be sent to the journal.
 	fallback io.Writer
 	name     string
 
@@ -35,8 +35,8 @@ type journalWriter struct {
 	line bytes.Buffer
 }
 
-// newJournalHandler returns a handler for the journal, which must exist. If the journal fails
-// later, lines go to fallback.
+// newJournalHandler returns a handler that writes to the journal. It fails if the journal is not available. If the
+// journal fails later, lines are written to fallback.
 func newJournalHandler(cfg options.LogConfig, fallback io.Writer) (*journalHandler, error) {
 	if !journal.Enabled() {
 		return nil, errors.New("cannot open log: --log-outputs=systemd/journal: the journal is not available")

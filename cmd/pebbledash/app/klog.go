@@ -9,8 +9,8 @@ import (
 	"k8s.io/klog/v2"
 )
 
-// routeKlog sends the logs of Kubernetes' libraries and of gRPC to logger. Both are global, so it
-// affects the whole process.
+// routeKlog sends the logs of Kubernetes' libraries and of gRPC to logger. Both libraries have global loggers, so the
+// call affects the whole process.
 func routeKlog(logger *slog.Logger) {
 	klog.SetSlogLogger(slog.New(libraryHandler{logger.Handler()}))
 	// Lower gRPC's errors to debug level, because they include mistakes of clients.
@@ -25,7 +25,7 @@ func Quiet() {
 }
 
 // libraryHandler lowers the level of a library's log lines. Errors become warnings, because they are not errors of
-// the member, and all other lines become debug lines.
+// the member. All other lines become debug lines.
 type libraryHandler struct{ slog.Handler }
 
 // retried is the message that Kubernetes' libraries log on every failed retry. It is lowered to debug level,

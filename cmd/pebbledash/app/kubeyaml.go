@@ -31,8 +31,8 @@ func writeYAML(out io.Writer, kv *mvccpb.KeyValue, keysOnly bool) error {
 	return err
 }
 
-// valueYAML returns a value as YAML. A value that is not an object goes into the field "value", or
-// in base64 into "binary".
+// valueYAML converts a value to YAML. If the value is not an object, it is shown in the field "value", or
+// base64-encoded in the field "binary".
 func valueYAML(value []byte) []byte {
 	obj, err := objects.Decode(value)
 	note := ""

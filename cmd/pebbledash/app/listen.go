@@ -20,17 +20,17 @@ import (
 // and negotiates h2 or http/1.1.
 type Listener struct {
 	net.Listener
-	// URL is the one from the command line; a port of 0 is still 0.
+	// URL is the URL as given on the command line. Port 0 is not replaced by the actual port.
 	URL url.URL
-	// Group is the name of the listener's group, or empty.
+	// Group names the raft group that the listener serves. It is empty for other listeners.
 	Group string
 	// Either is the TLS configuration of an address that serves both TLS and plain text. It is nil
 	// otherwise.
 	Either *tls.Config
 }
 
-// listen opens a socket for each URL, or none if one fails. A TLS URL and a plain URL with the same
-// address share a socket. tlsConfig may be nil if no URL asks for TLS.
+// listen opens a socket for each URL. If any fails, it closes those already opened. A TLS URL and a plain URL with
+// the same address share a socket. tlsConfig may be nil if no URL asks for TLS.
 func listen(urls []url.URL, tlsConfig *tls.Config) ([]Listener, error) {
 	var opened []Listener
 	for i, u := range urls {

@@ -20,7 +20,7 @@ import (
 	"github.com/pebbledash/pebbledash/cmd/pebbledash/app/options"
 )
 
-// newLogger opens the log. The caller closes it, after the last line.
+// newLogger opens the log. The caller must close the returned Closer after logging the last line.
 func newLogger(cfg options.LogConfig, stdout, stderr io.Writer) (*slog.Logger, io.Closer, error) {
 	if slices.Contains(cfg.Outputs, options.LogOutputJournal) {
 		h, err := newJournalHandler(cfg, stderr)
@@ -40,7 +40,7 @@ func newLogger(cfg options.LogConfig, stdout, stderr io.Writer) (*slog.Logger, i
 				return nil, nil, errors.Join(fmt.Errorf("cannot open log: %w", err), files.Close())
 			}
 			if cfg.Rotation != nil {
-				// lumberjack opens the file at the first line.
+				// lumberjack does not open the file until the first line is written.
 				r := rotated(output, cfg.Rotation)
 				files, writers = append(files, f, r), append(writers, r)
 				break
@@ -56,7 +56,7 @@ func newLogger(cfg options.LogConfig, stdout, stderr io.Writer) (*slog.Logger, i
 	return slog.New(newHandler(cfg, w)), files, nil
 }
 
-// newHandler writes each line to w in one call.
+// newHandler returns a handler that writes each log line to w in a single Write.
 func newHandler(cfg options.LogConfig, w io.Writer) slog.Handler {
 	if cfg.JSON {
 		return newMachineHandler(w, cfg.Level)
@@ -123,7 +123,7 @@ func newMachineHandler(w io.Writer, level slog.Level) slog.Handler {
 //
 // slog.TextHandler formats the attributes, and escapes characters that would break the line.
 type personHandler struct {
-	// attrs writes " key=value" pairs and a newline to shared.line.
+	// attrs formats a record's attributes into shared.line, as " key=value" pairs followed by a newline.
 	attrs  slog.Handler
 	shared *personWriter
 }

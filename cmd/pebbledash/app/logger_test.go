@@ -40,12 +40,12 @@ func TestPersonHandler(t *testing.T) {
 			func() { logger.With("name", "a").WithGroup("log").Warn("slow", "index", 7) },
 			"WARN  slow  name=a log.index=7\n",
 		},
-		// The fields at the start of a line do not hide an attribute of the same name.
+		// Attributes named level, msg or time are printed, although the line starts with fields of those names.
 		{
 			func() { logger.Info("compacted", "level", 6, "msg", "m", "time", "t") }, //nolint:sloglint // These keys are the point.
 			"INFO  compacted  level=6 msg=m time=t\n",
 		},
-		// A value cannot start a line of its own.
+		// A newline in a value is escaped, so the value cannot forge a log line.
 		{func() { logger.Info("key", "key", "a\nINFO  forged") }, "INFO  key  key=\"a\\nINFO  forged\"\n"},
 	} {
 		out.Reset()

@@ -18,9 +18,9 @@ import (
 // manyProcessors is the processor count at and above which GOMAXPROCS keeps Go's default.
 const manyProcessors = 8
 
-// shareProcessors doubles GOMAXPROCS on a machine with few processors, unless it is set. With one
-// thread for each processor, a long list, a flush or a compaction blocks other goroutines for ten
-// milliseconds. The kernel switches between threads much sooner.
+// shareProcessors doubles GOMAXPROCS on a machine with few processors, unless the environment sets it. With one
+// thread for each processor, a long list, a flush or a compaction blocks other goroutines for ten milliseconds. The
+// kernel switches between threads much sooner.
 func shareProcessors(logger *slog.Logger) {
 	before := runtime.GOMAXPROCS(0)
 	n, why := threads(runtime.NumCPU(), before, os.Getenv("GOMAXPROCS") != "")
@@ -30,15 +30,15 @@ func shareProcessors(logger *slog.Logger) {
 	logger.Info("using GOMAXPROCS", "threads", n, "processors", runtime.NumCPU(), "reason", why)
 }
 
-// threads returns the value for GOMAXPROCS, and the reason. now is Go's choice: the number of
-// processors, or less under a container's quota.
+// threads chooses the value for GOMAXPROCS, and returns it with the reason. The argument now is Go's default: the
+// number of processors, or fewer if the container has a CPU quota.
 func threads(processors, now int, given bool) (n int, why string) {
 	switch {
 	case given:
 		return now, "GOMAXPROCS is set"
 	case now < processors:
-		// More threads would use up the quota sooner. The kernel would then stop the whole process,
-		// heartbeats too, for the rest of the period.
+		// More threads would use up the quota sooner. The kernel would then stop the whole process, including
+		// heartbeats, for the rest of the quota period.
 		return now, "the control group has a CPU quota"
 	case now < manyProcessors:
 		return 2 * now, "extra threads reduce latency on few processors"
@@ -46,20 +46,20 @@ func threads(processors, now int, given bool) (n int, why string) {
 	return now, "one thread per processor"
 }
 
-// The default of each memory flag is capped at the memory limit divided by its share. The caps have no effect if
-// the limit is 2 GiB or more.
+// The default of each memory flag is capped at a fraction of the memory limit: 1/cacheShare or 1/memTableShare. The
+// caps have no effect if the limit is 2 GiB or more.
 const (
 	cacheShare    = 8
 	memTableShare = 64
 	minCacheMiB   = 8
 	minTableMiB   = 4
-	// memTables is the peak memory of memtables, in units of --memtable-mib: two of the state, and
-	// two of the log, which are twice as large.
+	// memTables is the peak memory of all memtables, in units of --memtable-mib. The state has two memtables of one
+	// unit each, and the log has two of two units each.
 	memTables = 6
-	// 1/spareShare of the limit is reserved for stacks, code and kernel memory.
+	// 1/spareShare of the memory limit is reserved for stacks, code and kernel memory.
 	spareShare = 10
-	// The heap gets at least 1/minHeapShare of the limit, regardless of the flags. With less, the collector would
-	// run all the time.
+	// The heap gets at least 1/minHeapShare of the memory limit, regardless of the flags. With less, the collector
+	// would run all the time.
 	minHeapShare = 4
 )
 
@@ -85,8 +85,8 @@ func useMemory(c *options.CompletedConfig, logger *slog.Logger) {
 		"block_cache_mib", c.CacheBytes>>20, "memtable_mib", c.MemTableBytes>>20, "watch_cache_mib", c.WatchCacheBytes>>20)
 }
 
-// fitMemory lowers the memory flags that were not set explicitly so that they fit into limit, in bytes. It returns
-// the bytes that remain for Go's heap.
+// fitMemory lowers the memory flags to fit into limit, which is in bytes. It leaves explicitly set flags unchanged.
+// It returns the bytes that remain for Go's heap.
 func fitMemory(c *options.CompletedConfig, limit uint64) (heap int64) {
 	limitMiB := int64(min(limit, math.MaxInt64) >> 20)
 	fit := func(flag string, bytes, share, least int64) int64 {
@@ -96,7 +96,7 @@ func fitMemory(c *options.CompletedConfig, limit uint64) (heap int64) {
 			if f == nil || f.Changed || bytes>>20 <= most {
 				continue
 			}
-			_ = f.Value.Set(strconv.FormatInt(most, 10)) // for /flagz; a number always parses
+			_ = f.Value.Set(strconv.FormatInt(most, 10)) // Update the flag so that /flagz shows it. A number always parses.
 			return most << 20
 		}
 		return bytes

@@ -33,7 +33,7 @@ func TestManual(t *testing.T) {
 	}
 }
 
-// A shell asks the program for completions.
+// The completion script for each shell calls the program to get completions.
 func TestCompletion(t *testing.T) {
 	for _, shell := range []string{"bash", "fish", "zsh"} {
 		code, script, stderr := runMain(t, nil, "completion", shell)

@@ -90,7 +90,8 @@ func connect(t *testing.T, config *tls.Config, endpoints ...string) *clientv3.Cl
 	return client
 }
 
-// requireCluster puts a key at one member and reads it from each; the members must have these names.
+// requireCluster writes a key at the first endpoint and reads it from every endpoint. It also checks that the members
+// have the given names.
 func requireCluster(t *testing.T, names []string, endpoints ...string) {
 	t.Helper()
 	_, err := connect(t, nil, endpoints[0]).Put(t.Context(), "k", "v")
@@ -111,8 +112,8 @@ func requireCluster(t *testing.T, names []string, endpoints ...string) {
 	}
 }
 
-// A member is ready once it has been compared with the others, which takes long for a large store.
-// Stopping it meanwhile is not a failure.
+// A member becomes ready only after its data has been compared with that of the other members, which is slow for a
+// large store. Stopping the member during the comparison is not a failure.
 func TestInitialCorruptCheck(t *testing.T) {
 	at := freeAddresses(t, 2)
 	args := []string{
@@ -184,8 +185,8 @@ func TestUnixPeers(t *testing.T) {
 	requireCluster(t, []string{"m1", "m2", "m3"}, clients...)
 }
 
-// Three members find each other from the domain alone. With TLS and no CA file, their certificate names the
-// domain, not its hosts.
+// Three members find each other, given only a DNS domain. With TLS and no CA file, their certificate must name that
+// domain instead of their hosts.
 func TestDiscoveryInDNS(t *testing.T) {
 	certs := systemCertificate(t)
 	for _, c := range []struct {

@@ -20,7 +20,7 @@ func newRegistry() *prometheus.Registry {
 		collectors.NewGoCollector(),
 		collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}),
 	)
-	// etcd has these too.
+	// etcd exports the following metrics too.
 	auto := promauto.With(reg)
 	auto.NewGaugeFunc(prometheus.GaugeOpts{
 		Namespace: "os", Subsystem: "fd", Name: "used", Help: "The number of used file descriptors.",
@@ -48,7 +48,7 @@ func (cs *certificates) register(reg prometheus.Registerer) {
 	}
 }
 
-// usedFiles returns 0 if the system does not report the number.
+// usedFiles returns the number of open file descriptors, or 0 if the system does not report it.
 func usedFiles() float64 {
 	names, err := os.ReadDir("/proc/self/fd")
 	if err != nil {

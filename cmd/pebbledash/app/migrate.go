@@ -19,7 +19,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
-// sideFlags are the flags for the source or for the destination.
+// sideFlags holds the connection flags of one cluster: the source or the destination.
 type sideFlags struct {
 	side                      string
 	urls                      []string
@@ -216,7 +216,7 @@ func newMigrateAbort() *cobra.Command {
 type migrateProgress struct {
 	line  *liveLine
 	clock clock.Clock
-	// hint is the next step once both clusters are in sync.
+	// hint tells the user what to do next. It is shown once both clusters are in sync.
 	hint string
 	// wasInStep is set once the two clusters have been in sync.
 	wasInStep bool

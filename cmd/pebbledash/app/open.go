@@ -31,7 +31,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
-// streamWorkers is the number of goroutines that are kept, with their stacks, to serve calls.
+// streamWorkers is the number of long-lived goroutines that serve calls. Reusing them saves growing a new stack for
+// each call.
 const streamWorkers = 256
 
 // joined ties together a member, its gateway, and the watch hub between them.
@@ -49,7 +50,7 @@ type joined struct {
 	search  *search.Searcher
 	// checkup is nil until the member is open.
 	checkup atomic.Pointer[checkup.Monitor]
-	// ready is closed once clients are served.
+	// ready is closed once the member serves clients.
 	ready chan struct{}
 	// failed receives the member's fatal error.
 	failed chan error
@@ -120,7 +121,7 @@ func open(ctx context.Context, env *Env) (server, error) {
 	j.audit = openAudit(env, j.member, prefix)
 	j.gateway = gateway.New(j.gatewayConfig(ver, prefix, limits, tokens), j.member)
 	j.serving.Store(j.gateway)
-	// The gateway was not notified of record changes before it was stored in j.serving.
+	// The gateway missed any record changes that happened before it was stored in j.serving, so read the records now.
 	j.gateway.ReadRecords()
 	if c.CompactionPeriod > 0 || c.CompactionRevisions > 0 {
 		j.compact()
@@ -258,7 +259,7 @@ func (j *joined) gatewayConfig(ver string, prefix route.Prefix, limits *admissio
 	}
 }
 
-// recordsChanged notifies the gateway, if it exists.
+// recordsChanged notifies the gateway that a table has changed. It does nothing if the gateway does not exist yet.
 func (j *joined) recordsChanged(table string) {
 	if g := j.serving.Load(); g != nil {
 		g.RecordsChanged(table)
@@ -321,7 +322,7 @@ func (j *joined) Ready() <-chan struct{} { return j.ready }
 func (j *joined) Serve() error {
 	env := j.env
 	served := make(chan error, len(env.ClientListeners)+len(env.GroupListeners)+len(env.MetricsListeners)+len(env.OperatorListeners))
-	// Health and metrics are served from the start: a member that waits for the others is alive.
+	// Serve health and metrics right away, so that a member that is waiting for its peers passes liveness probes.
 	for _, l := range env.MetricsListeners {
 		go func() { served <- j.gateway.ServeOps(l) }()
 	}
@@ -338,7 +339,7 @@ func (j *joined) Serve() error {
 				j.logMissingMembers()
 			}
 		case <-ready:
-			ready = nil // once
+			ready = nil // A nil channel blocks, so this case runs only once.
 			if err := j.checkSelf(); err != nil {
 				return err
 			}
@@ -368,7 +369,7 @@ func (j *joined) Serve() error {
 	return nil
 }
 
-// soonReady is how long a start may take before the log names the members that are missing.
+// soonReady is how long a starting member waits before it logs which members are missing.
 const soonReady = 10 * time.Second
 
 func (j *joined) logMissingMembers() {
@@ -385,7 +386,7 @@ func (j *joined) logMissingMembers() {
 	}
 }
 
-// checkSelf returns an error if this member's data differs from that of the others.
+// checkSelf returns an error if this member's data differs from that of the other members.
 func (j *joined) checkSelf() error {
 	if !j.env.Config.InitialCorruptCheck {
 		return nil

@@ -31,7 +31,7 @@ func isTerminal(out io.Writer) bool {
 	return ok && term.IsTerminal(int(f.Fd()))
 }
 
-// screenOf returns the screen of out, or nil if out is not a terminal.
+// screenOf describes the terminal that out writes to. It returns nil if out is not a terminal.
 func screenOf(out io.Writer, environ []string) *screen {
 	if !isTerminal(out) {
 		return nil
@@ -54,7 +54,7 @@ func screenOf(out io.Writer, environ []string) *screen {
 		s.pager = pager
 	}
 	if _, given := env("LESS"); !given {
-		// less exits if the text fits on the screen, shows colours, and leaves the text there.
+		// With FRX, less exits if the text fits on the screen, shows colours, and does not clear the screen on exit.
 		s.environ = append(slices.Clone(environ), "LESS=FRX")
 	}
 	return s
@@ -80,8 +80,8 @@ func colour(text, code string) string {
 	return style(code) + text + style(uncoloured)
 }
 
-// output buffers and escapes a command's output, and shows it in a pager on a terminal. A reader that stops early
-// does not cause an error.
+// output calls write with a writer that buffers and escapes the command's output. On a terminal, the output is shown
+// in a pager. It is not an error if the reader stops early.
 func output(cmd *cobra.Command, environ []string, write func(io.Writer) error) error {
 	to := terminal.Raw(cmd.OutOrStdout())
 	withColours := func(out *terminal.Writer) error {
@@ -104,7 +104,7 @@ func buffered(to io.Writer, write func(*terminal.Writer) error) error {
 // page runs the pager until the user quits it or the command is stopped.
 func (s *screen) page(cmd *cobra.Command, to io.Writer, write func(*terminal.Writer) error) error {
 	pager := exec.CommandContext(cmd.Context(), "/bin/sh", "-c", s.pager)
-	// A pager that is killed does not restore the terminal.
+	// Send SIGTERM instead of SIGKILL, so that the pager can restore the terminal.
 	pager.Cancel = func() error { return pager.Process.Signal(syscall.SIGTERM) }
 	pager.Env, pager.Stdout, pager.Stderr = s.environ, to, terminal.Raw(cmd.ErrOrStderr())
 	in, err := pager.StdinPipe()

@@ -13,8 +13,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// openTerminal returns the two ends of a terminal. The first reads the output that is written to
-// the second.
+// openTerminal returns the two ends of a pseudo-terminal. Output that is written to terminal can be read from screen.
 func openTerminal(t *testing.T) (screen, terminal *os.File) {
 	t.Helper()
 	screen, err := os.OpenFile("/dev/ptmx", os.O_RDWR|unix.O_NOCTTY, 0)
@@ -63,7 +62,7 @@ func TestPager(t *testing.T) {
 		require.False(t, isColoured(terminal, []string{plain}))
 	}
 
-	// Without a terminal the variables have no effect.
+	// If the output is not a terminal, PAGER is ignored.
 	var out bytes.Buffer
 	cmd.SetOut(&out)
 	require.NoError(t, output(cmd, []string{"PAGER=/there/is/none"}, write))

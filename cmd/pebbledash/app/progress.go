@@ -22,12 +22,12 @@ type liveLine struct {
 }
 
 const (
-	// A bar has minBarWidth to maxBarWidth columns. It leaves at least barTextWidth columns for the text, so
-	// that its width does not change with the numbers.
+	// A progress bar is between minBarWidth and maxBarWidth columns wide. It leaves at least barTextWidth columns for
+	// the text, so that its width does not change with the numbers.
 	minBarWidth  = 10
 	maxBarWidth  = 30
 	barTextWidth = 52
-	// The intervals between updates.
+	// A terminal is redrawn every barInterval. Other outputs get a new line every lineInterval.
 	barInterval  = 100 * time.Millisecond
 	lineInterval = 5 * time.Second
 )
@@ -95,7 +95,7 @@ func (l *liveLine) end() {
 	l.drawn = false
 }
 
-// progress shows how many bytes of a total are done.
+// progress displays how many bytes have been processed out of a total.
 type progress struct {
 	line        *liveLine
 	what, note  string
@@ -110,7 +110,7 @@ func newProgress(out io.Writer, what string, total int64) *progress {
 	return p
 }
 
-// set updates the bytes done, the total and the note.
+// set records the number of processed bytes, the total and the note, and redraws the display if an update is due.
 func (p *progress) set(done, total int64, note string) {
 	p.done, p.total, p.note = done, total, note
 	if now := time.Now(); p.line.due(now) {
@@ -118,7 +118,7 @@ func (p *progress) set(done, total int64, note string) {
 	}
 }
 
-// add adds n to the bytes done.
+// add adds n to the number of processed bytes.
 func (p *progress) add(n int64) { p.set(p.done+n, p.total, p.note) }
 
 func (p *progress) show(now time.Time) {

@@ -36,8 +36,8 @@ type Env struct {
 	Logger   *slog.Logger
 	Clock    clock.Clock
 	Registry *prometheus.Registry
-	// ClientListeners and GroupListeners serve clients, MetricsListeners only metrics and health,
-	// and PeerListeners other members. The server closes them, and Run closes any that it leaves
+	// ClientListeners and GroupListeners serve clients. MetricsListeners serve only metrics and health checks.
+	// PeerListeners serve other members. The server closes the listeners, and Run closes any that the server leaves
 	// open.
 	ClientListeners  []Listener
 	GroupListeners   []Listener
@@ -58,7 +58,7 @@ func (e *Env) closeListeners() error {
 
 // server is the part of the gateway and its member that Run uses.
 type server interface {
-	// Serve serves until it fails, or returns nil after Stop. It is called once.
+	// Serve serves requests until it fails or Stop is called. After Stop it returns nil. It is called only once.
 	Serve() error
 	// Ready is closed once requests can be answered: the log is replayed, and
 	// there is a leader.
@@ -68,7 +68,7 @@ type server interface {
 	Stop(ctx context.Context) error
 }
 
-// Run serves until ctx is done, and stops in an orderly way.
+// Run runs the server until ctx is done, and then shuts it down gracefully.
 func Run(ctx context.Context, cfg *options.CompletedConfig) error {
 	r := runner{
 		open:         open,
@@ -83,11 +83,11 @@ func Run(ctx context.Context, cfg *options.CompletedConfig) error {
 
 // runner holds the dependencies of Run that tests replace.
 type runner struct {
-	// open returns early if the context ends.
+	// open opens the server. It returns early if the context is canceled.
 	open           func(context.Context, *Env) (server, error)
 	clock          clock.Clock
 	stdout, stderr io.Writer
-	// routeKlog may be nil.
+	// routeKlog redirects the logs of libraries to the given logger. It may be nil.
 	routeKlog    func(*slog.Logger)
 	notifySocket string
 	// resolver looks up the members of a cluster in DNS. If it is nil, the system's resolver is used.
@@ -139,7 +139,7 @@ func (r *runner) run(ctx context.Context, cfg *options.CompletedConfig) (err err
 	return withRemedy(r.serve(ctx, env, srv), cfg.DataDir)
 }
 
-// withRemedy adds advice to an error of the data directory's file system.
+// withRemedy adds advice for the operator if err comes from the data directory's file system.
 func withRemedy(err error, dir string) error {
 	var denied *fs.PathError
 	switch {
@@ -166,7 +166,7 @@ func unlessStopped(ctx context.Context, logger *slog.Logger, err error) error {
 	return nil
 }
 
-// follow reloads changed certificates until stop is called.
+// follow starts reloading certificates whenever their files change, until stop is called.
 func follow(cs *certificates) (stop func()) {
 	ctx, cancel := context.WithCancel(context.Background())
 	done := make(chan struct{})
@@ -180,7 +180,7 @@ func follow(cs *certificates) (stop func()) {
 	}
 }
 
-// newEnv opens everything but the store.
+// newEnv creates the metrics registry and opens the listeners. It does not open the store.
 func (r *runner) newEnv(cfg *options.CompletedConfig, certs *certificates, logger *slog.Logger) (*Env, error) {
 	env := &Env{Config: cfg, Logger: logger, Clock: r.clock, Registry: newRegistry()}
 	certs.register(env.Registry)
@@ -190,7 +190,7 @@ func (r *runner) newEnv(cfg *options.CompletedConfig, certs *certificates, logge
 	return env, nil
 }
 
-// serve runs the server until ctx is done or it fails, and stops it.
+// serve runs the server until ctx is done or the server fails, and then stops the server.
 func (r *runner) serve(ctx context.Context, env *Env, srv server) error {
 	served := make(chan error, 1)
 	go func() { served <- srv.Serve() }()
@@ -199,7 +199,7 @@ func (r *runner) serve(ctx context.Context, env *Env, srv server) error {
 	for running := true; running; {
 		select {
 		case <-ready:
-			ready = nil // once
+			ready = nil // A nil channel blocks, so this case runs only once.
 			for _, l := range env.ClientListeners {
 				env.Logger.Info("serving clients", "url", l.URL.String(), "address", l.Addr().String())
 			}
@@ -234,11 +234,11 @@ func (r *runner) serve(ctx context.Context, env *Env, srv server) error {
 	r.notify(env.Logger, "STOPPING=1")
 	stopCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), stopGrace)
 	defer cancel()
-	// The limit also applies after a failure, when no supervisor is about to kill the process.
+	// Enforce stopLimit here too: after a failure, no supervisor is about to kill a process that hangs.
 	err := within(stopCtx, r.clock, func() error { return errors.Join(srv.Stop(stopCtx), <-served) })
 	env.Logger.Info("stopped")
 	if errors.Is(err, failure) {
-		failure = nil // err already contains it
+		failure = nil // err already wraps failure.
 	}
 	return errors.Join(failure, err)
 }

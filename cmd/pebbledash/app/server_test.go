@@ -45,7 +45,7 @@ func (s *fakeServer) Serve() error {
 				if err != nil {
 					return
 				}
-				// A failed handshake is checked on the client's side.
+				// Ignore errors. The tests check for a failed handshake on the client side.
 				_, _ = io.WriteString(conn, "hello")
 				_ = conn.Close()
 			}
@@ -99,7 +99,7 @@ type running struct {
 	cfg    *options.CompletedConfig
 }
 
-// notified returns the next message to the service manager.
+// notified returns the next message that the server sends to the service manager.
 func (r *running) notified(t *testing.T) string {
 	t.Helper()
 	b := make([]byte, 100)
@@ -225,7 +225,7 @@ func TestRunFailsOfAFullDisk(t *testing.T) {
 		"the file system of --data-dir="+r.cfg.DataDir+" is full; free some space and restart: write x: no space left on device")
 }
 
-// Only errors of the data directory get advice about its owner.
+// The advice to check ownership is added only to permission errors that concern the data directory.
 func TestRemedyOfMissingRights(t *testing.T) {
 	for path, helps := range map[string]bool{"/a/data/x": true, "/a/data": true, "/a": true, "/a/data-keys": false, "/etc/key.pem": false} {
 		err := fmt.Errorf("cannot start: %w", &os.PathError{Op: "open", Path: path, Err: syscall.EACCES})
@@ -282,8 +282,8 @@ func TestRunDoesNotStart(t *testing.T) {
 	require.NoDirExists(t, filepath.Join(crowded, "fixtures"))
 }
 
-// An existing member may start with the flags that it joined with, and with flags that would be
-// wrong for a new one.
+// An existing member may restart with the flags that it joined with, even with flags that would be invalid for a new
+// member.
 func TestRunExistingMember(t *testing.T) {
 	for _, flag := range []string{"--initial-cluster-state=existing", "--initial-cluster=default=http://10.0.0.1:2380"} {
 		cfg := testConfig(t, flag)
@@ -295,7 +295,7 @@ func TestRunExistingMember(t *testing.T) {
 	}
 }
 
-// A new member may join a cluster. The URLs of the others are not checked.
+// A new member may join a cluster. The URLs of the other members are not checked.
 func TestRunJoiningMember(t *testing.T) {
 	cfg := testConfig(t, "--initial-cluster-state=existing",
 		"--initial-cluster=default=http://10.0.0.1:2380,a=http://10.0.0.2:2380")

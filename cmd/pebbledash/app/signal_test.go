@@ -22,7 +22,7 @@ func TestSignals(t *testing.T) {
 		fmt.Println("waiting")
 		<-ctx.Done()
 		fmt.Println("stopping")
-		select {} // a stop that hangs
+		select {} // Simulate a shutdown that hangs.
 	}
 	for _, sig := range []os.Signal{os.Interrupt, syscall.SIGTERM} {
 		t.Run(sig.String(), func(t *testing.T) {

@@ -13,7 +13,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
-// restoringSuffix names the directory beside --data-dir that --skip-existing restores into.
+// restoringSuffix is appended to --data-dir to name the staging directory that --skip-existing restores into.
 const restoringSuffix = ".restoring"
 
 // addSkipExisting adds --skip-existing to a restore command, so that it can run before every start of a member.

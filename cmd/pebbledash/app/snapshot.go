@@ -28,13 +28,13 @@ func newSnapshotCommand() *cobra.Command {
 	return cmd
 }
 
-// refuseOthers makes cmd fail on anything but its subcommands. cobra would show the help and
-// succeed, and a script would assume that its snapshot was saved.
+// refuseOthers makes cmd fail unless it is given one of its subcommands. By default cobra would print the help and
+// succeed, so a script would wrongly assume that its snapshot was saved.
 func refuseOthers(cmd *cobra.Command, hint string) {
 	cmd.DisableFlagsInUseLine = true
 	cmd.SetFlagErrorFunc(func(given *cobra.Command, err error) error {
 		err = options.Explain(given.Flags(), err)
-		if given == cmd { // and not a subcommand
+		if given == cmd { // The hint does not apply to subcommands.
 			err = fmt.Errorf("%w; %s", err, hint)
 		}
 		return usageError{err}
@@ -150,7 +150,7 @@ func writeTable(w io.Writer, header []string, rows [][]string) error {
 	return err
 }
 
-// humanBytes writes a size as etcdutl does.
+// humanBytes formats a size as etcdutl does.
 func humanBytes(n int64) string { return humanize.Bytes(uint64(n)) }
 
 // restoreFlags are the flags of "snapshot restore" and "backup restore" that describe the new
@@ -173,7 +173,7 @@ func (f *restoreFlags) add(fs *pflag.FlagSet) {
 	fs.BoolVar(&f.markCompacted, "mark-compacted", false, "Compact the history at the new revision. Must be set together with --bump-revision.")
 }
 
-// config returns the configuration that the flags describe, without the source.
+// config returns the configuration that the flags describe. The caller sets the data to restore from.
 func (f *restoreFlags) config() (member.RestoreConfig, error) {
 	if (f.bump > 0) != f.markCompacted {
 		return member.RestoreConfig{}, usageError{errors.New("--bump-revision and --mark-compacted must be set together")}

@@ -28,8 +28,7 @@ func snapshotOf36(t *testing.T) string {
 	return path
 }
 
-// TestSnapshotStatus writes a status in all formats. The conformance tests compare them with
-// etcdutl's.
+// TestSnapshotStatus writes a status in all formats. The conformance tests compare the output with etcdutl's.
 func TestSnapshotStatus(t *testing.T) {
 	path := snapshotOf36(t)
 	outputs := map[string]string{}
@@ -113,7 +112,7 @@ func TestRestoreSkipsExisting(t *testing.T) {
 	require.Equal(t, exitFailed, code)
 	require.NoError(t, os.Remove(stray))
 
-	// A killed restore has left this behind.
+	// Simulate the staging directory that a killed restore leaves behind.
 	require.NoError(t, os.MkdirAll(dir+restoringSuffix+"/state", 0o700))
 	code, stdout, stderr := restore(path)
 	require.Zero(t, code, stderr)

@@ -15,7 +15,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
-// certificates are the TLS files for clients and for members.
+// certificates holds the TLS configurations for connections with clients and with other members.
 type certificates struct{ clients, members *serving.TLS }
 
 // newCertificates loads the configured files, and creates self-signed ones if the flags ask for
@@ -79,7 +79,7 @@ func (cs *certificates) run(ctx context.Context) {
 	both.Wait()
 }
 
-// listen opens every socket. If it fails, some may be open.
+// listen opens every socket. If it fails, the caller must close the sockets that it has already opened.
 func (e *Env) listen(cs *certificates) error {
 	clientTLS, peerTLS := cs.clients.Server(), cs.members.Server()
 	e.PeerDialTLS = cs.members.Dial

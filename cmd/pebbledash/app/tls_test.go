@@ -75,7 +75,7 @@ func (p *pki) issue(t *testing.T, name string, hosts ...string) tls.Certificate 
 	return cert
 }
 
-// greet connects and returns the server's certificate.
+// greet connects to address, and returns the certificate that the server presents.
 func greet(t *testing.T, address string, client *tls.Config) (*x509.Certificate, error) {
 	t.Helper()
 	conn, err := tls.Dial("tcp", address, client)
@@ -117,7 +117,8 @@ func TestTLS(t *testing.T) {
 	_, err = greet(t, address, &tls.Config{RootCAs: trust(old)})
 	require.ErrorContains(t, err, "certificate required")
 
-	// Renew the certificate, and then the CA. Clients that only the old CA trusted are then refused.
+	// Renew the certificate, and then the CA. After that, clients whose certificates only the old CA accepts are
+	// refused.
 	renewed := p.issue(t, "server")
 	client.RootCAs = trust(old, renewed)
 	require.Eventually(t, func() bool {
@@ -266,7 +267,7 @@ func TestTLSErrors(t *testing.T) {
 	}
 }
 
-// The lines of Kubernetes' libraries appear in our log, at a lower level.
+// Log lines from Kubernetes' libraries appear in the member's log, at a lower level.
 func TestLibraryLog(t *testing.T) {
 	var out bytes.Buffer
 	log := slog.New(libraryHandler{newPersonHandler(&out, slog.LevelInfo)}).With("from", "library")

@@ -21,7 +21,7 @@ import (
 // serviceName is the default name of the service in traces.
 const serviceName = "pebbledash"
 
-// traces exports the traces of requests. nil disables tracing.
+// traces exports the traces of requests. A nil *traces means that tracing is disabled.
 type traces struct {
 	tracing.TracerProvider
 	// perMillion is the sampling rate for requests whose clients do not ask for a trace.
@@ -84,7 +84,7 @@ func newTraces(c *options.CompletedConfig, logger *slog.Logger) (*traces, error)
 	return &traces{provider, perMillion}, nil
 }
 
-// tracingConfigFile is kube-apiserver's file format, which is the same in all API versions.
+// tracingConfigFile is the format of kube-apiserver's tracing configuration file. It is the same in all API versions.
 type tracingConfigFile struct {
 	APIVersion string `json:"apiVersion"`
 	Kind       string `json:"kind"`

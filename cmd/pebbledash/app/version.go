@@ -12,7 +12,7 @@ import (
 	etcdversion "go.etcd.io/etcd/api/v3/version"
 )
 
-// Set by the linker (see the Makefile), and never written after that.
+// The linker sets these variables (see the Makefile). They are never written at run time.
 var (
 	version = ""
 	gitSHA  = ""
@@ -29,7 +29,7 @@ func Version() (ver, commit string) {
 	return cmp.Or(version, ver), cmp.Or(gitSHA, commit)
 }
 
-// pseudoVersion matches the version of a commit without a tag.
+// pseudoVersion matches the version that Go gives to an untagged commit.
 var pseudoVersion = regexp.MustCompile(`\d{14}-([0-9a-f]{12})(\+dirty)?$`)
 
 func recorded(info *debug.BuildInfo) (ver, commit string) {
@@ -55,7 +55,7 @@ func newVersionCommand() *cobra.Command {
 	return cmd
 }
 
-// printVersion prints etcd's lines, because programs parse them, and then Pebbledash's version. The
+// printVersion prints the same lines as etcd, because programs parse them. It then prints Pebbledash's version. The
 // first line names the compatible version of etcd.
 func printVersion(w io.Writer) error {
 	ver, commit := Version()

@@ -16,10 +16,10 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
-// Config describes the member, and where it looks for the others.
+// Config describes this member, and where to look for the other members.
 type Config struct {
 	options.DiscoveryConfig
-	// Name and PeerURLs are this member's.
+	// Name and PeerURLs identify this member.
 	Name     string
 	PeerURLs []url.URL
 	// ClusterToken is --initial-cluster-token.
@@ -38,8 +38,7 @@ type Cluster struct {
 	Self string
 }
 
-// Find returns the cluster.
-// REQUIRES: DiscoveryConfig.Used.
+// Find discovers the members of the new cluster. REQUIRES: cfg.Used returns true.
 func Find(ctx context.Context, cfg Config) (Cluster, error) {
 	if cfg.SRV != "" {
 		return findInDomain(ctx, cfg)

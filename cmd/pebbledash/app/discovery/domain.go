@@ -13,7 +13,7 @@ import (
 // services are the SRV records to look up, with their schemes.
 var services = []struct{ name, scheme string }{{"etcd-server-ssl", "https"}, {"etcd-server", "http"}}
 
-// findInDomain reads the SRV records of a domain. It needs records for at least one of the services.
+// findInDomain reads the SRV records of a domain. The domain must have records for at least one entry of services.
 func findInDomain(ctx context.Context, cfg Config) (Cluster, error) {
 	resolver := cfg.Resolver
 	if resolver == nil {

@@ -32,7 +32,7 @@ const maxBackoff = 30 * time.Second
 type service struct {
 	cfg    Config
 	client *clientv3.Client
-	// id is the member's ID, and self is the value that it registers: name=url,name=url.
+	// id is this member's ID. self is the value that the member registers, in the form name=url,name=url.
 	id, self string
 }
 
@@ -115,8 +115,8 @@ func (s *service) size(ctx context.Context) (int, error) {
 	return size, nil
 }
 
-// members returns up to size members in the order of their registration, and the revision of the
-// read. It fails if the cluster is full without this member.
+// members returns up to size members in the order of their registration. It also returns the revision at which it
+// read them. It fails if the cluster is full without this member.
 func (s *service) members(ctx context.Context, size int) ([]string, int64, error) {
 	var answer *clientv3.GetResponse
 	err := s.ask(ctx, func(ctx context.Context) (err error) {
@@ -141,13 +141,13 @@ func (s *service) members(ctx context.Context, size int) ([]string, int64, error
 	return members, answer.Header.Revision, nil
 }
 
-// wait returns when a member has registered after revision.
+// wait blocks until a member registers after the given revision, or the watch fails.
 func (s *service) wait(ctx context.Context, revision int64) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	for answer := range s.client.Watch(ctx, s.prefix()+"members/", clientv3.WithPrefix(), clientv3.WithRev(revision+1)) {
 		if answer.Err() != nil || len(answer.Events) > 0 {
-			break // the next call of members reports an error
+			break // If the error persists, the next call of s.members returns it.
 		}
 	}
 	return ctx.Err()
@@ -184,7 +184,7 @@ func connect(ctx context.Context, cfg Config) (*clientv3.Client, error) {
 	})
 }
 
-// tlsOf returns nil if TLS is not used.
+// tlsOf returns the TLS configuration for the discovery service, or nil if TLS is not used.
 func tlsOf(cfg options.DiscoveryConfig) (*tls.Config, error) {
 	if cfg.Insecure && cfg.CertFile == "" && cfg.TrustedCAFile == "" && !cfg.SkipVerify && cfg.ServerName == "" {
 		return nil, nil

@@ -82,10 +82,9 @@ func (o *ClientOptions) AddFlags(fs *pflag.FlagSet) {
 		"Interval of progress notifications on idle watches; at least 100ms.")
 }
 
-// Complete fills in the values that depend on other flags. As in etcd, the default of
-// --advertise-client-urls applies only with the default of --listen-client-urls. A configuration
-// file may omit it: the member then advertises the URLs that it listens on. host is this machine's
-// address.
+// Complete fills in the values that depend on other flags. As in etcd, the default of --advertise-client-urls applies
+// only with the default of --listen-client-urls. A configuration file may omit advertise-client-urls: the member then
+// advertises the URLs that it listens on. host is this machine's address.
 func (o *ClientOptions) Complete(wasSet func(flag string) bool, fromFile bool, host string) {
 	switch {
 	case !wasSet("listen-client-urls") || wasSet("advertise-client-urls"):
@@ -172,7 +171,7 @@ func (o *ClientOptions) applyTo(c *CompletedConfig) {
 	c.KeepAlive = o.KeepAlive.withDefaults()
 	c.WatchProgressNotifyInterval = o.WatchProgressInterval
 	switch {
-	case o.WatchProgressInterval == 0: // the default, as in etcd
+	case o.WatchProgressInterval == 0: // As in etcd, 0 selects the default.
 		c.WatchProgressNotifyInterval = newClientOptions().WatchProgressInterval
 	case o.WatchProgressInterval < minWatchProgressInterval:
 		c.WatchProgressNotifyInterval = minWatchProgressInterval

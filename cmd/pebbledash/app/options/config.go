@@ -13,8 +13,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
-// CompletedConfig holds every setting of the server, resolved and checked.
-// Only [CompletedOptions.Config] makes one.
+// CompletedConfig holds every setting of the server, resolved and checked. Only [CompletedOptions.Config] creates a
+// CompletedConfig.
 type CompletedConfig struct {
 	// Name is the member's name, which is unique in its cluster.
 	Name    string
@@ -24,12 +24,12 @@ type CompletedConfig struct {
 	AdvertisePeerURLs []url.URL
 	// PeerLocalAddr is the source address of connections to other members, or zero.
 	PeerLocalAddr netip.Addr
-	// PeerTLS is for serving other members and for connecting to them. With PeerAutoTLS the file names are filled
-	// in at startup.
+	// PeerTLS secures connections to and from other members. If PeerAutoTLS is set, its file names are filled in at
+	// startup.
 	PeerTLS     serving.TLSConfig
 	PeerAutoTLS bool
-	// InitialCluster lists all members as "name=url,name=url", sorted by name. With Discovery it is
-	// empty until the members are found.
+	// InitialCluster lists all members as "name=url,name=url", sorted by name. If discovery is used, it is empty
+	// until the members are found.
 	InitialCluster string
 	// PresumedCluster is set if no flag names the members. InitialCluster then contains only this member.
 	PresumedCluster bool
@@ -44,22 +44,22 @@ type CompletedConfig struct {
 	HeartbeatInterval time.Duration
 	// ElectionTimeout is at least five heartbeat intervals.
 	ElectionTimeout time.Duration
-	// ForceNewCluster makes this member the only one of a cluster that has lost its quorum.
+	// ForceNewCluster removes all other members, to recover a cluster that has lost its quorum.
 	ForceNewCluster bool
 	// StrictReconfigCheck refuses membership changes that would cause a loss of quorum.
 	StrictReconfigCheck bool
 	// MaxLearners is the maximum number of non-voting members.
 	MaxLearners int
 
-	// ResourceGroups and EtcdPrefix are the flags' values, and Routes is their parsed form. They
-	// apply to a new cluster. An existing member has its routes in its data directory.
+	// ResourceGroups and EtcdPrefix hold the values of their flags. Routes is parsed from them. They apply only to a
+	// new cluster, because an existing member reads its routes from its data directory.
 	ResourceGroups string
 	EtcdPrefix     string
 	Routes         *route.Table
-	// GroupListenClientURLs are sorted. Every group is in Routes.
+	// GroupListenClientURLs is sorted. Every group that it names exists in Routes.
 	GroupListenClientURLs []GroupURL
-	// SpreadLeaders distributes the groups' leaders over the members. Otherwise core's leader leads
-	// all groups.
+	// SpreadLeaders distributes the groups' leaders over the members. If it is false, the leader of the core group
+	// leads all groups.
 	SpreadLeaders bool
 
 	ListenClientURLs    []url.URL
@@ -67,37 +67,37 @@ type CompletedConfig struct {
 	ListenMetricsURLs   []url.URL
 	ListenOperatorsURLs []url.URL
 	OperatorsKubeconfig string
-	// AuditWebhookAllowedCN are the common names that may send audit events.
+	// AuditWebhookAllowedCN lists the common names of the client certificates that may send audit events.
 	AuditWebhookAllowedCN []string
 	Console               bool
 	EnablePprof           bool
 	// ExtensiveMetrics adds histograms of the time that calls take.
 	ExtensiveMetrics bool
-	// TLS is for serving clients. With AutoTLS the file names are filled in at startup.
+	// TLS secures connections from clients. If AutoTLS is set, its file names are filled in at startup.
 	TLS     serving.TLSConfig
 	AutoTLS bool
 	// SelfSignedYears is the lifetime of self-signed certificates.
 	SelfSignedYears int
 
-	// MaxRequestBytes bounds one request of a client.
+	// MaxRequestBytes limits the size of a client request.
 	MaxRequestBytes int
 	// MaxTxnOps is the maximum number of operations in each branch of a transaction.
 	MaxTxnOps int
-	// MaxConcurrentStreams bounds the streams of one connection.
+	// MaxConcurrentStreams limits the number of concurrent streams on one connection.
 	MaxConcurrentStreams uint32
 	KeepAlive            KeepAliveConfig
-	// GRPCTransport names the implementation of gRPC for clients.
+	// GRPCTransport selects the gRPC implementation that serves clients.
 	GRPCTransport string
 	// WatchProgressNotifyInterval is the interval of progress notifications on idle watches.
 	WatchProgressNotifyInterval time.Duration
 
-	// EnableGRPCGateway serves the API as JSON. CORS lists the origins that may use it from a
-	// browser. HostWhitelist lists the host names for HTTP without TLS. An empty list allows all.
+	// EnableGRPCGateway serves the API as JSON. CORS lists the origins that may use it from a browser. HostWhitelist
+	// lists the host names that are accepted in HTTP requests without TLS. An empty list allows all.
 	EnableGRPCGateway   bool
 	CORS, HostWhitelist []string
 
-	// MaxRequestsInflight and MaxMutatingRequestsInflight bound the requests that run at a time; 0
-	// is no limit. ResourceMaxInflight adds limits for single resources.
+	// MaxRequestsInflight and MaxMutatingRequestsInflight limit the number of concurrent reads and writes. 0 means no
+	// limit. ResourceMaxInflight adds limits for single resources.
 	MaxRequestsInflight         int
 	MaxMutatingRequestsInflight int
 	ResourceMaxInflight         route.Numbers
@@ -108,11 +108,11 @@ type CompletedConfig struct {
 	WatchCacheSize  int
 	WatchCacheSizes route.Numbers
 	WatchCacheBytes int64
-	// History selects the versions that outlive compactions; nil keeps none. Its Prefix is not set
-	// yet.
+	// History configures which versions are kept after compactions. If it is nil, none are kept. History.Prefix is
+	// not filled in yet.
 	History *member.HistoryConfig
 
-	// CacheBytes bounds the store's block cache, MemTableBytes its memtable.
+	// CacheBytes limits the size of the store's block cache. MemTableBytes limits the size of its memtable.
 	CacheBytes    int64
 	MemTableBytes uint64
 
@@ -140,8 +140,8 @@ type CompletedConfig struct {
 	// CatchUpEntries is the number of entries that each log retains for lagging members.
 	CatchUpEntries uint64
 
-	// AuthToken selects the kind of tokens. AuthTokenTTL is how long an unused simple token lasts.
-	// BcryptCost is the cost of hashing a password.
+	// AuthToken selects the type of authentication token. AuthTokenTTL is how long an unused simple token stays
+	// valid. BcryptCost is the cost of hashing a password.
 	AuthToken    string
 	AuthTokenTTL time.Duration
 	BcryptCost   int
@@ -151,7 +151,7 @@ type CompletedConfig struct {
 	Tracing TracingConfig
 	Log     LogConfig
 
-	// Flags are all flags with their values, as they were given.
+	// Flags holds all flags with the values that the user gave.
 	Flags cliflag.NamedFlagSets
 
 	// Warnings are logged when the server starts, for example about a flag without effect.
@@ -169,10 +169,10 @@ type KeepAliveConfig struct {
 	Timeout time.Duration
 }
 
-// TracingConfig configures traces, by ConfigFile or by the other fields. The zero value disables
-// them.
+// TracingConfig configures tracing, either through ConfigFile or through the other fields. The zero value disables
+// tracing.
 type TracingConfig struct {
-	// ConfigFile holds kube-apiserver's TracingConfiguration.
+	// ConfigFile names a file with a TracingConfiguration, in kube-apiserver's format.
 	ConfigFile string
 
 	Address, ServiceName, InstanceID string
@@ -185,28 +185,28 @@ type LogConfig struct {
 	Level slog.Level
 	// JSON selects JSON instead of human-readable lines.
 	JSON bool
-	// Outputs are "stderr", "stdout" or paths of files, or the journal alone. Never
-	// empty.
+	// Outputs lists the log's destinations, and is never empty. Each is "stderr", "stdout" or a file path. The
+	// journal is also allowed, but only as the single output.
 	Outputs []string
 	// Rotation is nil if files are not rotated.
 	Rotation *LogRotation
 }
 
-// LogRotation configures when a log file is rotated, and how long old files are kept. Its JSON is
-// etcd's.
+// LogRotation configures when a log file is rotated, and how long old files are kept. It has the same JSON format as
+// in etcd.
 type LogRotation struct {
-	// MaxMegabytes is the size at which a file is rotated; 0 is 100.
+	// MaxMegabytes is the size at which a file is rotated. 0 selects the default of 100.
 	MaxMegabytes int `json:"maxsize"`
-	// MaxDays and MaxBackups bound the old files; 0 is no bound.
+	// MaxDays and MaxBackups limit the age and the number of rotated files. 0 means no limit.
 	MaxDays    int `json:"maxage"`
 	MaxBackups int `json:"maxbackups"`
-	// LocalTime names the old files by local time instead of UTC.
+	// LocalTime uses local time instead of UTC in the names of rotated files.
 	LocalTime bool `json:"localtime"`
 	Compress  bool `json:"compress"`
 }
 
-// ElectionTicks is the election timeout in heartbeat intervals, rounded down as
-// in etcd; at least five.
+// ElectionTicks returns the election timeout as a number of heartbeat intervals, rounded down as in etcd. The result
+// is at least 5.
 func (c *CompletedConfig) ElectionTicks() int {
 	return int(c.ElectionTimeout / c.HeartbeatInterval)
 }

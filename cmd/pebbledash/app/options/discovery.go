@@ -13,17 +13,17 @@ import (
 // passwordFlag is the only flag whose value keeps its surrounding blanks and quotation marks.
 const passwordFlag = "discovery-password"
 
-// DiscoveryOptions configure how a new cluster finds its members without --initial-cluster: in DNS,
-// or at a discovery service, which is an etcd or a Pebbledash.
+// DiscoveryOptions configure how a new cluster finds its members without --initial-cluster: through DNS, or through a
+// discovery service. That service is another etcd or Pebbledash cluster.
 type DiscoveryOptions struct {
 	DiscoveryConfig
-	// user may be name:password.
+	// user is a user name, optionally followed by a colon and the password.
 	user string
 }
 
 const whyNoV2Service = "the v2 discovery service no longer exists; use --initial-cluster, --discovery-srv or --discovery-endpoints"
 
-// DiscoveryConfig is empty if --initial-cluster names the members.
+// DiscoveryConfig configures the discovery of members. It is empty if --initial-cluster names the members.
 type DiscoveryConfig struct {
 	// V2 is the URL of a v2 discovery service, as used by etcd 3.6 and older. It is ignored if the member has
 	// data, and is an error otherwise.
@@ -47,7 +47,7 @@ type DiscoveryConfig struct {
 	User, Password, AuthToken        string
 }
 
-// Used reports whether the members are discovered.
+// Used reports whether any kind of discovery is configured.
 func (c *DiscoveryConfig) Used() bool { return c.SRV != "" || len(c.Endpoints) > 0 || c.V2 != "" }
 
 func newDiscoveryOptions() *DiscoveryOptions {
@@ -84,8 +84,8 @@ func (o *DiscoveryOptions) AddFlags(fs *pflag.FlagSet) {
 		"Token for the discovery service, instead of a user. etcd accepts this only in its configuration file.")
 }
 
-// Validate returns all errors. named reports whether --initial-cluster was given, and old whether
-// the member has data.
+// Validate returns all errors. named is true if --initial-cluster was given. old is true if the member already has
+// data.
 func (o *DiscoveryOptions) Validate(named, old bool) []error {
 	var errs []error
 	if o.V2 != "" && !old {

@@ -9,7 +9,7 @@ import (
 	"github.com/spf13/pflag"
 )
 
-// Explain rewrites an error of fs for a user who has mistyped a flag or its value.
+// Explain rewrites a parse error from fs into a message that helps a user who has mistyped a flag or its value.
 func Explain(fs *pflag.FlagSet, err error) error {
 	var unknown *pflag.NotExistError
 	var invalid *pflag.InvalidValueError
@@ -23,7 +23,7 @@ func Explain(fs *pflag.FlagSet, err error) error {
 			}
 		})
 		given := unknown.GetSpecifiedName()
-		if short := unknown.GetSpecifiedShortnames(); short != "" { // a long name after one dash, as etcd accepts
+		if short := unknown.GetSpecifiedShortnames(); short != "" { // This may be a long name with one dash, which etcd accepts.
 			given, _, _ = strings.Cut(short, "=")
 		}
 		if meant := nearest(given, names); meant != "" {
@@ -35,7 +35,7 @@ func Explain(fs *pflag.FlagSet, err error) error {
 	return err
 }
 
-// wanted describes the values that strconv accepts.
+// wanted describes the kind of value that the failed strconv call expected.
 func wanted(err *strconv.NumError) string {
 	switch {
 	case errors.Is(err, strconv.ErrRange):

@@ -24,11 +24,11 @@ const ConfigFileFlag = "config-file"
 // section is a part of the configuration file: the file itself, or a key that holds
 // further keys.
 type section struct {
-	// prefix turns the section's keys into the names of flags.
+	// prefix is prepended to a key of this section to form the name of its flag.
 	prefix string
-	// flags maps the keys that are not named after their flags.
+	// flags maps a key to the name of its flag, for keys that are not named after their flags.
 	flags map[string]string
-	// idle maps etcd's keys that have no flag and no effect here to the reason.
+	// idle lists etcd's keys that have no flag and no effect here. Each value explains why.
 	idle map[string]string
 	// sections are the nested sections, by key.
 	sections map[string]section
@@ -97,7 +97,7 @@ func (o *Options) ApplyFile(fs *pflag.FlagSet, data []byte) (warnings []string, 
 	return r.warnings, nil
 }
 
-// parse returns the first document, or nil if it is empty.
+// parse returns the first YAML document in data, or nil if that document is empty.
 func (r *fileReader) parse(data []byte) (*yaml.Node, error) {
 	documents := yaml.NewDecoder(bytes.NewReader(data))
 	var first, second yaml.Node
@@ -162,7 +162,7 @@ func (r *fileReader) read(path string, n *yaml.Node, s section) {
 	}
 }
 
-// set sets the flag of a key.
+// set sets the flag that corresponds to a key.
 func (r *fileReader) set(path, key string, n *yaml.Node, s section) {
 	if why := s.idle[key]; why != "" {
 		r.warnings = append(r.warnings, path+" has no effect: "+why)
@@ -206,7 +206,7 @@ func (r *fileReader) lookup(key string, s section) *pflag.Flag {
 	return flag
 }
 
-// isCommandFlag reports whether a flag is only for the command line.
+// isCommandFlag reports whether a flag is valid only on the command line.
 func isCommandFlag(name string) bool {
 	return name == ConfigFileFlag || name == "version" || name == "help"
 }
@@ -244,7 +244,7 @@ func isEmpty(n *yaml.Node) bool {
 	return !slices.ContainsFunc(n.Content, func(n *yaml.Node) bool { return resolve(n).Kind != yaml.ScalarNode || !isEmpty(n) })
 }
 
-// fileValue converts a YAML value to its form on the command line.
+// fileValue converts a YAML value to the text that the flag would have on the command line.
 func fileValue(flag *pflag.Flag, n *yaml.Node) (string, error) {
 	n = resolve(n)
 	switch n.Kind {
@@ -267,7 +267,7 @@ func fileValue(flag *pflag.Flag, n *yaml.Node) (string, error) {
 	return "", errors.New("must be a value or a list of values")
 }
 
-// scalar converts one value. Strings stay as they are, and numbers are never rounded.
+// scalar converts one YAML scalar to a flag value. Strings are not changed, and numbers are never rounded.
 func scalar(flag *pflag.Flag, n *yaml.Node) string {
 	text := strings.TrimSpace(n.Value)
 	if flag.Name == passwordFlag {
@@ -293,7 +293,7 @@ func scalar(flag *pflag.Flag, n *yaml.Node) string {
 	return wholeNumber(text)
 }
 
-// wholeNumber writes 8e9 and 5.0 without exponent and point, and returns everything else as it is.
+// wholeNumber rewrites numbers such as 8e9 and 5.0 as plain integers. It returns any other text unchanged.
 func wholeNumber(text string) string {
 	if !strings.ContainsAny(text, ".eE") || strings.HasPrefix(text, "0x") {
 		return text

@@ -30,7 +30,7 @@ func wide(order binary.AppendByteOrder, s string) string {
 	return string(b)
 }
 
-// The encoding and layout of a file do not change its meaning.
+// A configuration file means the same regardless of its encoding and layout.
 func TestFileAsPeopleSaveIt(t *testing.T) {
 	const plain = `name: infra-ä
 data-dir: /var/lib/etcd
@@ -70,7 +70,7 @@ client-transport-security:
 	}
 }
 
-// Null, empty and absent are the same, for each kind of value.
+// For every kind of value, null, an empty value and an absent key all mean the same.
 func TestEmptyValuesCountAsNone(t *testing.T) {
 	want := config(t, "")
 	require.Equal(t, []string{"the configuration file is empty: all settings have their defaults"}, want.Warnings)
@@ -91,7 +91,7 @@ func TestEmptyValuesCountAsNone(t *testing.T) {
 		file.WriteString("discovery-config: {}\nsocket-options:\n")
 		require.Equal(t, want, config(t, file.String()), empty)
 	}
-	// An empty string means no groups, for compatibility with released versions.
+	// An empty resource-groups string means that there is only the core group, as in released versions.
 	require.Equal(t, "core=1", config(t, `resource-groups: ""`).Routes.String())
 	require.Equal(t, want.Routes.String(), config(t, "resource-groups:").Routes.String())
 }
@@ -165,7 +165,7 @@ func TestAdvertisedHost(t *testing.T) {
 	require.Equal(t, []string{"http://192.0.2.7:7002"}, Strings(c.AdvertiseClientURLs))
 }
 
-// Errors name their cause and line.
+// Errors in a configuration file name the cause and the line.
 func TestFileErrors(t *testing.T) {
 	for _, bad := range []struct{ file, want string }{
 		{"name: a\npeer-transport-security:\n\tcert-file: x\n", "line 3 is indented with a tab, but YAML needs spaces"},
@@ -183,7 +183,7 @@ func TestFileErrors(t *testing.T) {
 	} {
 		o, flags := allFlags()
 		_, err := o.ApplyFile(flags, []byte(bad.file))
-		if bad.want == "a" { // an unknown key, whose value is never read
+		if bad.want == "a" { // This case has an unknown key, so its value is never read.
 			continue
 		}
 		require.ErrorContains(t, err, bad.want, bad.file)

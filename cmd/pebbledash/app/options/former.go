@@ -9,15 +9,15 @@ import (
 	"github.com/spf13/pflag"
 )
 
-// former is a flag that etcd 3.4, 3.5 or 3.6 has but 3.7 lacks, or that every etcd ignores. It is accepted as a
-// flag, a variable and a configuration key, and takes effect if it has a successor.
+// former is a flag that etcd 3.4, 3.5 or 3.6 has but 3.7 lacks, or that every etcd ignores. It is accepted as a flag,
+// a variable and a configuration key, and takes effect if a newer flag (its successor) has replaced it.
 type former struct {
 	name string
-	// now is the name of the successor, optionally with "=" and a fixed value.
+	// now names the flag that has replaced this one, optionally followed by "=" and a fixed value.
 	now string
 	// gate is the feature gate that has replaced this boolean flag.
 	gate string
-	// why explains why the flag has neither a successor nor a gate. It ends a sentence.
+	// why explains why no flag or feature gate has replaced this flag. It is worded as the end of a sentence.
 	why string
 	// text is set if a flag without a successor requires a value. Otherwise the value is optional.
 	text bool
@@ -33,7 +33,7 @@ const (
 	whyNoTimes = "there is no v2 proxy"
 )
 
-// formerFlags are in the order of their names.
+// formerFlags is sorted by name.
 var formerFlags = []former{
 	{name: "cluster-active-size", why: whyIgnored},
 	{name: "cluster-remove-delay", why: whyIgnored},
@@ -91,7 +91,7 @@ var formerFlags = []former{
 
 // FormerOptions are the values of formerFlags.
 type FormerOptions struct {
-	// fs has all flags. It is nil if AddFlags was not called.
+	// fs contains all flags, not only the former ones. It is nil until AddFlags is called.
 	fs       *pflag.FlagSet
 	warnings []string
 	errs     []error
@@ -118,7 +118,7 @@ func (o *FormerOptions) AddFlags(fs *pflag.FlagSet) {
 	}
 }
 
-// effect describes the flag's effect here.
+// effect describes what the flag does in Pebbledash.
 func (f *former) effect() string {
 	switch name, _, fixed := strings.Cut(f.now, "="); {
 	case fixed:
@@ -171,7 +171,7 @@ func (o *FormerOptions) Validate() []error { return o.errs }
 
 func (o *FormerOptions) applyTo(c *CompletedConfig) { c.Warnings = append(o.warnings, c.Warnings...) }
 
-// formerValue is the value and the type of a former flag.
+// formerValue implements pflag.Value for a former flag. It holds the flag's text and the name of its type.
 type formerValue struct{ text, kind string }
 
 // Set implements pflag.Value. It validates only boolean flags; the successor validates other values.

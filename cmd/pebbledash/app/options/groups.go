@@ -87,7 +87,7 @@ func (o *GroupOptions) applyTo(c *CompletedConfig) {
 	c.GroupQuotaBytes = o.QuotaBytes
 }
 
-// GroupURL is a URL to listen on for a group.
+// GroupURL is a URL on which to listen for the clients of one raft group.
 type GroupURL struct {
 	Group string
 	URL   url.URL
@@ -96,7 +96,7 @@ type GroupURL struct {
 // String returns u in its command-line form, group=url.
 func (u GroupURL) String() string { return u.Group + "=" + u.URL.String() }
 
-// GroupURLs is a sorted list without duplicates. Set adds to it, and the empty string clears it.
+// GroupURLs is a sorted list without duplicates. Set adds to the list, except that Set("") clears it.
 type GroupURLs []GroupURL
 
 // Set implements pflag.Value.

@@ -7,7 +7,7 @@ import (
 	"github.com/spf13/pflag"
 )
 
-// all stands for every origin, and for every host.
+// all is the wildcard that matches every origin or host.
 const all = "*"
 
 // HTTPOptions configure HTTP and JSON on the clients' ports.

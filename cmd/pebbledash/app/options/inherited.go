@@ -13,11 +13,11 @@ import (
 // etcd work.
 type inherited struct {
 	name string
-	// standard is etcd's default; its type is the flag's.
+	// standard is etcd's default value. Its Go type determines the type of the flag.
 	standard any
-	// why is the reason why the flag has no effect, as the end of a sentence.
+	// why explains why the flag has no effect. It is worded as the end of a sentence.
 	why string
-	// values are the values that etcd 3.4 to 3.7 accept; nil for any.
+	// values lists the values that etcd 3.4 to 3.7 accept. If it is nil, any value is accepted.
 	values []string
 }
 
@@ -26,7 +26,7 @@ const (
 	whyPeers = "members detect broken connections by pings"
 )
 
-// inheritedFlags are in the order of their names.
+// inheritedFlags is sorted by name.
 var inheritedFlags = []inherited{
 	{name: "backend-batch-interval", standard: time.Duration(0), why: whyBolt},
 	{name: "backend-batch-limit", standard: 0, why: whyBolt},

@@ -9,10 +9,10 @@ import (
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
-// maxInflight bounds the limits themselves.
+// maxInflight is the largest allowed value of a limit on concurrent requests.
 const maxInflight = 1 << 20
 
-// LimitOptions bound the requests that run at a time.
+// LimitOptions limit the number of concurrent requests.
 type LimitOptions struct {
 	MaxRequestsInflight         int
 	MaxMutatingRequestsInflight int

@@ -37,7 +37,7 @@ func (l *list) Set(s string) error {
 
 // String implements pflag.Value. It returns "" for an empty list, so that --help shows no default.
 func (l *list) String() string {
-	if l.values == nil || len(*l.values) == 0 { // pflag also calls it on a zero value
+	if l.values == nil || len(*l.values) == 0 { // pflag also calls String on a zero value.
 		return ""
 	}
 	return "[" + strings.Join(*l.values, ",") + "]"

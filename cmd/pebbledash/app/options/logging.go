@@ -17,7 +17,7 @@ const (
 	logOutputStdout  = "stdout"
 )
 
-// LogOutputJournal names systemd's journal in Outputs.
+// LogOutputJournal is the value in LogConfig.Outputs that selects systemd's journal.
 const LogOutputJournal = "systemd/journal"
 
 // formerLogger is the default logger of etcd 3.4.

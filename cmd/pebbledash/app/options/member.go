@@ -22,7 +22,7 @@ type MemberOptions struct {
 	ElectionMS     uint
 	ListenPeerURLs URLs
 	PreVote        bool
-	// ElectionTickAdvance has no effect: it is always on.
+	// ElectionTickAdvance is ignored, because the feature is always enabled.
 	ElectionTickAdvance bool
 }
 

@@ -14,11 +14,12 @@ type MonitoringOptions struct {
 	EnablePprof       bool
 	// Metrics is basic or extensive.
 	Metrics string
-	// ListenOperatorsURLs and OperatorsKubeconfig are for the operators' API.
+	// ListenOperatorsURLs and OperatorsKubeconfig configure the operators' API.
 	ListenOperatorsURLs URLs
 	OperatorsKubeconfig string
 	Console             bool
-	// AuditWebhookAllowedCN switches the audit webhook on.
+	// AuditWebhookAllowedCN lists the common names that may send audit events. If it is empty, the webhook is
+	// disabled.
 	AuditWebhookAllowedCN []string
 }
 

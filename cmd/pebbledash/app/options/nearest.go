@@ -8,11 +8,11 @@ func nearest(given string, names []string) string {
 		return strings.ToLower(strings.NewReplacer("-", "", "_", "", ".", "", " ", "").Replace(s))
 	}
 	given = squeeze(given)
-	// Allow edits to a quarter of the letters, but at least one edit.
+	// Allow an edit distance of up to a quarter of the length, and always allow a distance of 1.
 	best, meant := max(1, len(given)/4)+1, ""
 	for _, name := range names {
 		if len(given)-len(name) > best {
-			continue // skips the comparison of a very long name
+			continue // The lengths differ too much, so skip the costly comparison.
 		}
 		if d := distance(given, squeeze(name)); d < best || d == best && meant != "" && name < meant {
 			best, meant = d, name
@@ -24,7 +24,7 @@ func nearest(given string, names []string) string {
 // distance returns the number of insertions, deletions, replacements and swaps of adjacent letters
 // that turn a into b.
 func distance(a, b string) int {
-	// Each row has the distances from a prefix of a to every prefix of b.
+	// Each row holds the edit distances from a prefix of a to every prefix of b.
 	before, last, row := make([]int, len(b)+1), make([]int, len(b)+1), make([]int, len(b)+1)
 	for j := range row {
 		row[j] = j

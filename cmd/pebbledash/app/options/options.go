@@ -35,14 +35,13 @@ type Options struct {
 	// HostAddress returns the address at which other hosts reach this machine, or "" if it is unknown. The
 	// function may be nil.
 	HostAddress func() string
-	// HoldsMember reports whether a data directory holds a member. If it is nil, no directory is assumed to hold
-	// one.
+	// HoldsMember reports whether a data directory holds a member. If it is nil, the member is assumed to be new.
 	HoldsMember func(dir string) bool
 	// fromFile is set if the flags came from a configuration file.
 	fromFile bool
 }
 
-// New returns the defaults.
+// New returns Options with all values set to their defaults.
 func New() *Options {
 	return &Options{
 		Member:     newMemberOptions(),
@@ -111,12 +110,11 @@ func classify(fss *cliflag.NamedFlagSets) {
 	}
 }
 
-// CompletedOptions are options whose empty values have been filled in. Only
-// Complete makes them.
+// CompletedOptions are options whose empty values have been filled in. Only Options.Complete creates them.
 type CompletedOptions struct{ o *Options }
 
-// Complete fills in the values that depend on others. wasSet reports whether a flag was given, on
-// the command line or in the environment.
+// Complete fills in the values that depend on other flags. wasSet reports whether a flag was given, on the command
+// line or in the environment.
 func (o *Options) Complete(wasSet func(flag string) bool) CompletedOptions {
 	o.Former.Complete()
 	o.Member.Complete()

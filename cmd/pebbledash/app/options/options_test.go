@@ -67,7 +67,7 @@ func runParse(input string) string {
 	return b.String()
 }
 
-// parse does what the command does with its arguments.
+// parse parses flags and variables in the same way as the command.
 func parse(args, environ []string) (*CompletedConfig, []error) {
 	o := New()
 	fs := pflag.NewFlagSet("", pflag.ContinueOnError)

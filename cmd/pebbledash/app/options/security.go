@@ -24,7 +24,7 @@ type SecurityOptions struct {
 	CipherSuites  []string
 }
 
-// sideOptions are the flags that exist twice: for clients, and for other members.
+// sideOptions holds the TLS flags that exist in two variants: one for clients and one for peers.
 type sideOptions struct {
 	// prefix is the prefix of the flags' names.
 	prefix string
@@ -39,7 +39,7 @@ type sideOptions struct {
 	AllowedNames   []string
 	AllowedHosts   []string
 	AutoTLS        bool
-	// SkipAddress is for members only.
+	// SkipAddress applies only to peers.
 	SkipAddress bool
 }
 
@@ -47,10 +47,10 @@ func newSecurityOptions() *SecurityOptions {
 	return &SecurityOptions{Peer: sideOptions{prefix: "peer-"}, ValidityYears: 1, MinVersion: tlsVersions[0].name}
 }
 
-// maxValidityYears keeps a certificate's expiry within the range of its encoding.
+// maxValidityYears limits the lifetime of a self-signed certificate, so that its expiry date can still be encoded.
 const maxValidityYears = 100
 
-// tlsVersions are etcd's names, in order.
+// tlsVersions lists the TLS versions under etcd's names, oldest first.
 var tlsVersions = []struct {
 	name    string
 	version uint16
@@ -171,7 +171,8 @@ func (o *sideOptions) validate() []error {
 	return errs
 }
 
-// flag returns the name, without o.prefix, of a flag that restricts the certificates of incoming connections.
+// flag returns the name of a flag that restricts incoming certificates, without o.prefix. For clients, such names
+// begin with "client-".
 func (o *sideOptions) flag(name string) string {
 	if o.prefix == "" {
 		return "client-" + name
@@ -179,7 +180,7 @@ func (o *sideOptions) flag(name string) string {
 	return name
 }
 
-// hasCert reports whether there is, or will be, a certificate to serve with.
+// hasCert reports whether a serving certificate is configured or will be generated.
 func (o *sideOptions) hasCert() bool { return o.CertFile != "" || o.AutoTLS }
 
 // applyTo must run after the sections that set listeners.
@@ -187,11 +188,12 @@ func (o *SecurityOptions) applyTo(c *CompletedConfig) {
 	c.TLS, c.PeerTLS = o.config(&o.Client), o.config(&o.Peer)
 	c.TLS.DialCertFile, c.TLS.DialKeyFile = "", "" // the member makes no TLS connections to itself
 	if !o.Client.hasCert() {
-		c.TLS.TrustedCAFile, c.TLS.CRLFile = "", "" // As in etcd, they are not even read.
+		c.TLS.TrustedCAFile, c.TLS.CRLFile = "", "" // As in etcd, these files are not read without a serving certificate.
 	}
 	c.PeerTLS.CheckAddress = !o.Peer.SkipAddress
 	if o.Peer.TrustedCAFile == "" {
-		// As in etcd, peers' certificates are then verified against the SRV domain, not against their host names.
+		// As in etcd, without a CA file the peers' certificates are verified against the SRV domain instead of their
+		// host names.
 		c.PeerTLS.DialHost = c.Discovery.SRV
 	}
 	c.ClientCertAuth = o.Client.ClientCertAuth
@@ -245,7 +247,7 @@ func (o *sideOptions) warn(c *CompletedConfig, urls []url.URL) {
 	}
 }
 
-// tlsVersion parses the name of a TLS version. The empty name is 0.
+// tlsVersion parses the name of a TLS version. It returns 0 for an empty name.
 func tlsVersion(flag, name string) (uint16, error) {
 	if name == "" {
 		return 0, nil
@@ -258,7 +260,8 @@ func tlsVersion(flag, name string) (uint16, error) {
 	return math.MaxUint16, fmt.Errorf("--%s: unexpected TLS version %q (must be one of: TLS1.2, TLS1.3)", flag, name)
 }
 
-// cipherSuite returns 0 for an unknown name. Like etcd, it accepts Go's older names.
+// cipherSuite returns the ID of the named cipher suite, or 0 if the name is unknown. Like etcd, it accepts Go's older
+// names.
 func cipherSuite(name string) uint16 {
 	switch name {
 	case "TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305", "TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305":

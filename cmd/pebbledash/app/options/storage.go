@@ -30,8 +30,8 @@ type StorageOptions struct {
 	MemTableMiB         int
 }
 
-// Bounds of the memory flags. A smaller memtable would be flushed every few requests. With a larger one, replaying
-// the log at a restart could outlast a supervisor's timeout.
+// Bounds of the memory flags. A smaller memtable would be flushed every few requests. With a larger memtable,
+// replaying the log at a restart could outlast a supervisor's timeout.
 const (
 	maxBlockCacheMiB = 1 << 24
 	minMemTableMiB   = 4
@@ -87,7 +87,8 @@ func (o *StorageOptions) Validate() []error {
 	return errs
 }
 
-// retention returns the history that automatic compaction keeps. 0 and 0 keep all.
+// retention returns how much history automatic compaction keeps, as a period or as a number of revisions. If both are
+// 0, all history is kept.
 func (o *StorageOptions) retention() (period time.Duration, revisions int64, err error) {
 	if n, err := strconv.ParseInt(o.CompactionRetention, 10, 64); err == nil && n >= 0 {
 		switch {

@@ -7,10 +7,10 @@ import (
 	"github.com/spf13/pflag"
 )
 
-// maxTracesPerMillion traces every request.
+// maxTracesPerMillion is the sampling rate at which every request is traced.
 const maxTracesPerMillion = 1_000_000
 
-// TracingOptions configure OpenTelemetry, by kube-apiserver's file or by etcd's flags.
+// TracingOptions configure OpenTelemetry, either with a file in kube-apiserver's format or with etcd's flags.
 type TracingOptions struct {
 	ConfigFile string
 

@@ -11,8 +11,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
-// URLs is a flag's list of URLs, sorted and without repetitions, as etcd keeps
-// them. Setting it replaces the list; the empty string empties it.
+// URLs is a flag value that holds a list of URLs. As in etcd, the list is sorted and has no duplicates. Set replaces
+// the whole list, and Set("") clears it.
 type URLs []url.URL
 
 // Set implements pflag.Value.
@@ -61,8 +61,8 @@ func (us *URLs) checkAdvertised(flag string) []error {
 	return errs
 }
 
-// reachBy replaces localhost in the default advertised URL with host if the member listens on all
-// addresses, as etcd does.
+// reachBy replaces localhost with host in the default advertised URL. Like etcd, it does so only if the member
+// listens on all addresses.
 func (us *URLs) reachBy(host string, listen URLs, standard string) {
 	if us.String() == standard && len(listen) > 0 && listen[0].Hostname() == net.IPv4zero.String() {
 		(*us)[0].Host = net.JoinHostPort(host, listen[0].Port())
@@ -78,7 +78,7 @@ func Strings(urls []url.URL) []string {
 	return list
 }
 
-// Address returns the arguments of net.Listen for u.
+// Address returns the arguments to pass to net.Listen in order to listen on u.
 func Address(u url.URL) (network, address string) {
 	if isUnix(u) {
 		return "unix", u.Host + u.Path // unix://relative and unix:///absolute
@@ -86,7 +86,7 @@ func Address(u url.URL) (network, address string) {
 	return "tcp", u.Host
 }
 
-// SameAddress reports whether both URLs listen on the same address. Port 0 never collides.
+// SameAddress reports whether both URLs listen on the same address. URLs with port 0 never count as the same.
 func SameAddress(u, other url.URL) bool {
 	network, address := Address(u)
 	otherNetwork, otherAddress := Address(other)

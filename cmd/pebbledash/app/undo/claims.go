@@ -15,11 +15,11 @@ import (
 	"k8s.io/apimachinery/pkg/util/validation"
 )
 
-// claimUsers indexes the writing steps by the claims that their objects use.
+// claimUsers maps each PersistentVolumeClaim to the steps that write an object which uses it.
 type claimUsers struct {
 	// mounting maps each claim to the workloads that mount it.
 	mounting map[Ref][]*Step
-	// sets maps a claim's name, without its ordinal, to the StatefulSet that creates the claim.
+	// sets maps a claim's name, without the trailing pod ordinal, to the StatefulSet that creates the claim.
 	sets map[Ref][]*Step
 	// created maps the old UID of a deleted object to the step that recreates it.
 	created map[types.UID][]*Step
@@ -39,7 +39,7 @@ func (p *Plan) claimUsers() claimUsers {
 		}
 		for _, template := range itemsAt(s.After, "spec", "volumeClaimTemplates") {
 			u.sets[Ref{claims, s.Namespace, template.GetName() + "-" + s.Name + "-"}] = []*Step{s}
-			if s.grows() && (s.naming != ByScope || !p.Selector.Empty()) { // The plan may not have seen the claims.
+			if s.grows() && (s.naming != ByScope || !p.Selector.Empty()) { // The selection may exclude the claims.
 				s.Risk = "it replaces any missing claims with new, empty ones"
 			}
 		}
@@ -71,7 +71,8 @@ func (p *Plan) resolveClaims(ctx context.Context) {
 		}
 		makers := users.makers(s)
 		all := slices.Concat(makers, users.mounting[s.Ref])
-		// A claim that a controller created is restored only with a workload that uses it, or with its namespace.
+		// A claim that a controller created is restored only if the plan also restores its namespace or a workload
+		// that uses it.
 		if s.onDemand = s.onDemand && len(all)+len(s.needs) == 0; s.onDemand && s.Writes() {
 			continue
 		}
@@ -110,10 +111,10 @@ func (p *Plan) bindOrRefuse(ctx context.Context, s *Step, past func() (pastVolum
 }
 
 // protect warns if deleting a claim will erase its disk. Running pods delay that deletion, so protect also refuses
-// the steps that would replace them.
+// the steps that would replace those pods.
 func (p *Plan) protect(ctx context.Context, claim *Step, users []*Step) {
 	name := text(claim.is, "spec", "volumeName")
-	if len(validation.IsDNS1123Subdomain(name)) > 0 { // No volume, or a name that is unsafe in the command below.
+	if len(validation.IsDNS1123Subdomain(name)) > 0 { // The claim has no volume, or the name is unsafe in the command below.
 		return
 	}
 	if volume, err := p.get(ctx, Ref{Resource: volumes, Name: name}); err == nil && (volume == nil || isRetained(volume)) {

@@ -17,13 +17,13 @@ import (
 )
 
 const (
-	// fieldManager is the name under which objects are written.
+	// fieldManager is the field manager name that the undo uses for its writes.
 	fieldManager = "pebbledash-history"
-	// maxRequests bounds the requests in flight to kube-apiserver.
+	// maxRequests limits the number of concurrent requests to kube-apiserver.
 	maxRequests = 8
 	// pollInterval is the time between two polls of kube-apiserver.
 	pollInterval = 500 * time.Millisecond
-	// patience is how long the control plane may take to notice a new object.
+	// patience is how long to wait for the control plane to notice a new object.
 	patience = 30 * time.Second
 	// deletionPatience is how long to wait for a namespace whose deletion makes no progress. By default, pods have
 	// 30 seconds to terminate.
@@ -48,16 +48,17 @@ func updateOptions(dryRun ...string) metav1.UpdateOptions {
 	return metav1.UpdateOptions{FieldManager: fieldManager, FieldValidation: metav1.FieldValidationStrict, DryRun: dryRun}
 }
 
-// clientFor returns the client for a step's object, in the API version that it was stored in.
+// clientFor returns the client for a step's object. It uses the API version in which the object was stored.
 func (p *Plan) clientFor(s *Step) dynamic.ResourceInterface {
 	version := s.was.GroupVersionKind().Version
 	if s.Resource == definitions {
-		version = "v1" // Definitions are stored in a version that is not served.
+		version = "v1" // CustomResourceDefinitions are stored in a version that is not served.
 	}
 	return p.Client.Resource(s.Resource.WithVersion(version)).Namespace(s.Namespace)
 }
 
-// get returns a live namespace, definition or volume; nil if there is none.
+// get fetches a namespace, CustomResourceDefinition or volume from the cluster. It returns nil if the object does not
+// exist.
 func (p *Plan) get(ctx context.Context, ref Ref) (*unstructured.Unstructured, error) {
 	obj, err := p.Client.Resource(ref.Resource.WithVersion("v1")).Get(ctx, ref.Name, metav1.GetOptions{})
 	if apierrors.IsNotFound(err) {
@@ -84,7 +85,7 @@ func inParallel(ctx context.Context, steps []*Step, fn func(context.Context, *St
 			return nil
 		})
 	}
-	_ = g.Wait() // report has seen the errors.
+	_ = g.Wait() // The errors were already passed to report.
 }
 
 // AwaitDeletions waits until the terminating namespaces and definitions that Resolve found are gone, or until

@@ -27,7 +27,7 @@ func (p *Plan) Do(ctx context.Context, report func(*Step, error)) error {
 		for n < len(steps) && steps[n].Resource == steps[0].Resource {
 			n++
 		}
-		// All steps of a resource share one wait for the control plane to catch up.
+		// The steps of one resource share a single deadline for the control plane to catch up.
 		patient, cancel := context.WithTimeout(ctx, patience)
 		inParallel(ctx, steps[:n], func(ctx context.Context, s *Step) error { return p.do(ctx, patient, s) }, func(s *Step, err error) {
 			s.failed = err != nil
@@ -39,7 +39,8 @@ func (p *Plan) Do(ctx context.Context, report func(*Step, error)) error {
 	return ctx.Err()
 }
 
-// do executes a step. If the control plane is not ready for the write yet, do retries it until patient is done.
+// do executes a step. If the control plane is not ready for the write yet, do retries until the context patient is
+// done.
 func (p *Plan) do(ctx, patient context.Context, s *Step) (err error) {
 	for _, need := range s.needs {
 		if need.failed {
@@ -50,7 +51,7 @@ func (p *Plan) do(ctx, patient context.Context, s *Step) (err error) {
 	if s.Action == Create {
 		write = p.create
 	}
-	_ = wait.PollUntilContextCancel(patient, pollInterval, true, func(context.Context) (bool, error) { // err holds the outcome.
+	_ = wait.PollUntilContextCancel(patient, pollInterval, true, func(context.Context) (bool, error) { // The outcome is stored in err.
 		err = write(ctx, s)
 		return !s.isEarly(err), nil
 	})
@@ -63,8 +64,9 @@ func (p *Plan) do(ctx, patient context.Context, s *Step) (err error) {
 	return nil
 }
 
-// isEarly reports whether an error may clear once earlier steps have taken effect: when kube-apiserver serves a
-// new definition, or when controllers have added a namespace's service account and quota status.
+// isEarly reports whether err may be temporary because earlier steps have not taken effect yet. kube-apiserver may
+// not serve a new CustomResourceDefinition yet, or controllers may not have added a new namespace's service account
+// and quota status.
 func (s *Step) isEarly(err error) bool {
 	return s.awaitsDefinition() && (apierrors.IsNotFound(err) || apierrors.IsBadRequest(err) || apierrors.IsInvalid(err) || apierrors.IsMethodNotSupported(err)) ||
 		apierrors.IsForbidden(err) && matchesAny([]string{"*status unknown for quota*", "*looking up service account*", "*being terminated*"}, err.Error())
@@ -102,8 +104,8 @@ func (p *Plan) update(ctx context.Context, s *Step) error {
 		}
 		obj := changed(is, s.Before, s.After)
 		if s.reserves {
-			// With this annotation, Kubernetes would release the volume to any claim if the intended claim bound
-			// elsewhere.
+			// Remove this annotation. With it, Kubernetes would make the volume available to any claim if the
+			// intended claim bound to another volume.
 			unstructured.RemoveNestedField(obj.Object, "metadata", "annotations", "pv.kubernetes.io/bound-by-controller")
 		}
 		_, err = client.Update(ctx, obj, updateOptions())

@@ -18,7 +18,7 @@ import (
 func manifest(obj *unstructured.Unstructured) *unstructured.Unstructured {
 	m := objects.Manifest(obj)
 	m.SetFinalizers(nil)
-	// "kubectl apply" removes fields by this annotation.
+	// Keep this annotation: "kubectl apply" uses it to decide which fields to remove.
 	copyField(m, obj, "metadata", "annotations", corev1.LastAppliedConfigAnnotation)
 	if kindOf(obj) == kindVolume {
 		unstructured.RemoveNestedField(m.Object, "spec", "claimRef")
@@ -26,10 +26,10 @@ func manifest(obj *unstructured.Unstructured) *unstructured.Unstructured {
 	return m
 }
 
-// assigned are the fields of a spec that the control plane fills in unless people choose a value.
+// assigned lists, by kind, the spec fields that the control plane fills in unless the user sets them.
 var assigned = map[string][]string{kindService: {"clusterIP", "clusterIPs", "healthCheckNodePort"}, kindPod: {"nodeName"}}
 
-// forCreation completes the manifest m of a deleted object.
+// forCreation adjusts the manifest m so that it can recreate the deleted object was.
 func forCreation(m, was *unstructured.Unstructured, by owners) {
 	for _, name := range assigned[kindOf(was)] {
 		if by.field("spec", name).hasPerson() {
@@ -54,7 +54,7 @@ func dropControllerAnnotations(m *unstructured.Unstructured, by owners) {
 	m.SetAnnotations(annotations)
 }
 
-// changed returns a copy of live with the differences between the manifests before and after applied.
+// changed returns a copy of live to which the changes from manifest before to manifest after have been applied.
 func changed(live, before, after *unstructured.Unstructured) *unstructured.Unstructured {
 	obj := live.DeepCopy()
 	overlay(obj.Object, before.Object, after.DeepCopy().Object)
@@ -79,7 +79,7 @@ func kindOf(obj *unstructured.Unstructured) string {
 	return obj.GroupVersionKind().GroupKind().String()
 }
 
-// nested returns a field of an object; nil if either is missing.
+// nested returns the field of obj at path. It returns nil if obj is nil or has no such field.
 func nested(obj *unstructured.Unstructured, path ...string) any {
 	if obj == nil {
 		return nil
@@ -93,7 +93,7 @@ func text(obj *unstructured.Unstructured, path ...string) string {
 	return s
 }
 
-// itemsAt returns the maps in a list. They share memory with obj.
+// itemsAt returns the items of the list at path that are maps. They share memory with obj.
 func itemsAt(obj *unstructured.Unstructured, path ...string) (items []*unstructured.Unstructured) {
 	list, _ := nested(obj, path...).([]any)
 	for _, item := range list {
@@ -109,7 +109,7 @@ func replicasOf(obj *unstructured.Unstructured) int64 {
 	return n
 }
 
-// copyField copies a field, if from has it.
+// copyField copies the field at path from one object to the other. It does nothing if the source lacks the field.
 func copyField(to, from *unstructured.Unstructured, path ...string) {
 	if v := nested(from, path...); v != nil {
 		_ = unstructured.SetNestedField(to.Object, v, path...) // Both objects have the same kind, so the parents are maps.

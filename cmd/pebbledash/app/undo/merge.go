@@ -24,10 +24,11 @@ func (f field) child(name string) field {
 	return field{v, ok, f.owners.field(name)}
 }
 
-// A merger combines two versions of an object. It takes user-owned fields from the old version and
-// controller-owned fields from the current one. The results share memory with the inputs.
+// A merger combines two versions of an object. It takes user-owned fields from the old version and controller-owned
+// fields from the current version. The results share memory with the inputs.
 type merger struct {
-	// kept lists the fields that differ but keep their current value, with their managers.
+	// kept lists the fields that differ between the versions but keep their current value. Each entry also names the
+	// field's managers.
 	kept []string
 }
 
@@ -36,7 +37,7 @@ func (m *merger) merge(path string, was, is field) field {
 	if !both.hasController() || was.exists == is.exists && reflect.DeepEqual(was.value, is.value) {
 		return was
 	}
-	// Managed fields show how a value is divided: atomic maps and lists have no owners below them.
+	// The managed fields show whether a value can be merged in parts: an atomic map or list has no owners below it.
 	if element, divided := anyElement(both); divided && both.hasPerson() {
 		if element.FieldName != nil && isA[map[string]any](was) && isA[map[string]any](is) {
 			return m.mergeMaps(path, was, is)
@@ -53,7 +54,7 @@ func isA[T any](f field) bool {
 	return ok || !f.exists
 }
 
-// anyElement returns one of the owned fields or items one level down.
+// anyElement returns an arbitrary direct subfield or list item that one of the owners owns.
 func anyElement(all owners) (element fieldpath.PathElement, ok bool) {
 	take := func(e fieldpath.PathElement) { element, ok = e, true }
 	for _, o := range all {
@@ -95,8 +96,8 @@ func (m *merger) mergeMaps(path string, was, is field) field {
 	return field{value: merged, exists: len(merged) > 0 || was.exists && (is.exists || len(before) == 0)}
 }
 
-// mergeLists merges lists item by item. sample shows how items are identified. It returns false if two items have
-// the same identity.
+// mergeLists merges lists item by item. sample is the path element of any one item, and determines which fields
+// identify an item. It returns false if two items have the same identity.
 func (m *merger) mergeLists(path string, sample fieldpath.PathElement, was, is field) (field, bool) {
 	before, orderBefore, okBefore := itemsOf(was, sample)
 	after, orderAfter, okAfter := itemsOf(is, sample)

@@ -12,13 +12,13 @@ import (
 	"sigs.k8s.io/structured-merge-diff/v6/fieldpath"
 )
 
-// tools are patterns for the field managers that write on behalf of people. Every other manager
-// counts as a controller.
+// tools lists name patterns for the field managers that write on behalf of people. Every other manager counts as a
+// controller.
 var tools = []string{
 	"kubectl*", "oc", "kubeadm", "calicoctl*", "istioctl", "k9s",
 	"helm*", "argocd*", "flux", "kustomize-controller", "kapp", "tanka", "skaffold",
-	"terraform*", "hashicorp", "pulumi*", "openapi-generator", // the last is Ansible
-	"dashboard", "headlamp", "mozilla", "node-fetch", // browsers, and Lens
+	"terraform*", "hashicorp", "pulumi*", "openapi-generator", // Ansible uses openapi-generator.
+	"dashboard", "headlamp", "mozilla", "node-fetch", // web consoles and Lens
 	"curl", "python-*", "before-first-apply", fieldManager,
 }
 
@@ -36,7 +36,7 @@ type owner struct {
 // owners are the owners of one field, or of an object.
 type owners []owner
 
-// ownersOf reads the managed fields of an object. more holds patterns that count as tools too.
+// ownersOf returns the owners that an object's managed fields list. more holds additional patterns for tools.
 func ownersOf(obj *unstructured.Unstructured, more []string) (all owners) {
 	for _, entry := range obj.GetManagedFields() {
 		o := owner{manager: entry.Manager, below: fieldsOf(entry)}
@@ -65,14 +65,14 @@ func matchesAny(patterns []string, name string) bool {
 	})
 }
 
-// hasToolAnnotation reports whether the owner of an object has written one of toolAnnotations.
+// hasToolAnnotation reports whether o owns one of the annotations in toolAnnotations.
 func (o owner) hasToolAnnotation() bool {
 	return slices.ContainsFunc(toolAnnotations, func(name string) bool {
 		return o.below.Has(fieldpath.MakePathOrDie("metadata", "annotations", name))
 	})
 }
 
-// at returns the owners of a field or list item one level down.
+// at returns the owners of a direct subfield or list item.
 func (all owners) at(element fieldpath.PathElement) (found owners) {
 	for _, o := range all {
 		if o.below == nil {
@@ -104,7 +104,7 @@ func (all owners) hasController() bool {
 
 func (all owners) onlyControllers() bool { return len(all) > 0 && !all.hasPerson() }
 
-// names lists the managers that are tools if people is set, and the controllers otherwise.
+// names lists the names of the managers. If people is true it lists only tools, and otherwise only controllers.
 func (all owners) names(people bool) string {
 	var names []string
 	for _, o := range all {
@@ -115,7 +115,7 @@ func (all owners) names(people bool) string {
 	return strings.Join(names, ", ")
 }
 
-// declare reports whether a person declared the object that has these owners. A label that a person added to a
+// declare reports whether a person declared the object obj, judging by its owners. A label that a person added to a
 // controller's object is not enough. An object with nothing but a name has no owners, and counts as declared.
 func (all owners) declare(obj *unstructured.Unstructured) bool {
 	var content owners
@@ -127,8 +127,9 @@ func (all owners) declare(obj *unstructured.Unstructured) bool {
 	return slices.ContainsFunc(all, owner.hasToolAnnotation) || !all.onlyControllers() && !content.onlyControllers()
 }
 
-// transferFields reassigns the fields that fieldManager owns in entries. Each goes to the manager that owned it in
-// first or, failing that, in second. Defaulted fields had no manager, and get none.
+// transferFields reassigns the fields that fieldManager owns in entries. Each field is given to its manager in the
+// list first or, if it has none there, to its manager in the list second. Defaulted fields had no manager, and stay
+// without one.
 func transferFields(entries, first, second []metav1.ManagedFieldsEntry) ([]metav1.ManagedFieldsEntry, error) {
 	ours := slices.IndexFunc(entries, func(e metav1.ManagedFieldsEntry) bool { return e.Manager == fieldManager })
 	if ours < 0 {

@@ -19,21 +19,21 @@ import (
 type Change struct {
 	// Ref names the object. The API group may be missing.
 	Ref
-	// Existed is set if the object existed at the moment. Was is its stored value at that moment, or nil if the
-	// history does not have it.
+	// Existed is set if the object existed at the target moment. Was holds its stored value at that moment, or nil if
+	// the history lacks that value.
 	Existed bool
 	Was     []byte
 	// Last is the newest stored value. Deleted is set if the object was deleted afterwards.
 	Last    []byte
 	Deleted bool
-	// Between holds the values that precede Last. They are needed only for volumes.
+	// Between holds the values that were stored before Last. They are needed only for volumes.
 	Between [][]byte
 }
 
 // Config holds the dependencies and settings of a plan.
 type Config struct {
 	Client dynamic.Interface
-	// Volumes calls its argument for each PersistentVolume that has changed since the moment.
+	// Volumes calls its argument for each PersistentVolume that has changed since the target moment.
 	Volumes func(func(*Change)) error
 	// Selector limits the plan to objects that had these labels.
 	Selector labels.Selector
@@ -41,18 +41,19 @@ type Config struct {
 	Managers []string
 }
 
-// A Plan has a step for each object that differs from its version at the moment.
+// A Plan has a step for each object that differs from its version at the target moment, which is the moment that the
+// undo returns to.
 type Plan struct {
 	Config
-	// Steps are complete and sorted after Resolve.
+	// Steps is complete and sorted only after Resolve has returned.
 	Steps []*Step
 
 	byRef map[Ref]*Step
-	// releases are the Helm releases that have a revision newer than the moment.
+	// releases holds the Helm releases that got a new revision after the target moment.
 	releases map[string]bool
 	// deleting are the namespaces and definitions whose deletion is under way.
 	deleting []Ref
-	// autoscaled holds the targets of autoscalers.
+	// autoscaled holds the workloads that an autoscaler scales.
 	autoscaled map[scaleTarget]bool
 }
 
@@ -95,7 +96,7 @@ func (p *Plan) insert(s *Step) {
 	p.Steps, p.byRef[s.Ref] = append(p.Steps, s), s
 }
 
-// judgeNew chooses the action for an object that did not exist at the moment.
+// judgeNew chooses the action for an object that did not exist at the target moment.
 func (p *Plan) judgeNew(s *Step, c *Change) {
 	s.Action = same
 	if s.naming == ByName {
@@ -115,7 +116,7 @@ func (p *Plan) judgeNew(s *Step, c *Change) {
 	}
 }
 
-// judge chooses the action for an object that existed at the moment.
+// judge chooses the action for an object that existed at the target moment.
 func (p *Plan) judge(s *Step, c *Change) {
 	if c.Was == nil {
 		s.skip(Refuse, "the history has no version of it from that moment; see --history-retention")
@@ -133,7 +134,8 @@ func (p *Plan) judge(s *Step, c *Change) {
 		s.skip(Refuse, unreadable.Error())
 		return
 	}
-	// The history's newest version stands in for the live object, if it can be compared with the old one.
+	// Use the newest version in the history in place of the live object, provided that it is comparable with the old
+	// version.
 	is, err := objects.Decode(c.Last)
 	losses := objects.Losses(c.Was)
 	alike := err == nil && is.GetAPIVersion() == s.was.GetAPIVersion() && slices.Equal(losses, objects.Losses(c.Last))
@@ -160,7 +162,7 @@ func (p *Plan) judge(s *Step, c *Change) {
 	}
 }
 
-// applyRules skips an object that falls under a rule or that no person declared. The argument is holds the current
+// applyRules skips an object that falls under a rule or that no person declared. The parameter "is" holds the current
 // version, or nil if the object was deleted.
 func (p *Plan) applyRules(s *Step, is *unstructured.Unstructured) {
 	r := ruleFor(s.was, is)
@@ -187,7 +189,7 @@ func (p *Plan) applyRules(s *Step, is *unstructured.Unstructured) {
 	by, kind := p.owners(s.was), kindOf(s.was)
 	switch {
 	case by.declare(s.was), is != nil && p.owners(is).hasPerson(), is != nil && by.hasPerson():
-	case kind == kindClaim && strings.HasPrefix(by.field("spec", "accessModes").names(false), "kube-controller-manager"): // of a StatefulSet
+	case kind == kindClaim && strings.HasPrefix(by.field("spec", "accessModes").names(false), "kube-controller-manager"): // A StatefulSet created the claim.
 	case kind == kindNamespace, kind == kindDefinition, kind == kindClaim:
 		s.onDemand = true
 	default:
@@ -201,12 +203,13 @@ func undeclared(by owners) string {
 
 func (p *Plan) owners(obj *unstructured.Unstructured) owners { return ownersOf(obj, p.Managers) }
 
-// desire sets the manifest that a step will write, and its reason. It returns the fields that keep their current
-// values.
+// desire sets the manifest that a step will write, and the step's Reason. It returns the fields that keep their
+// current values.
 func (p *Plan) desire(s *Step) (kept []string) {
 	was, is, by := manifest(s.was), manifest(s.is), p.owners(s.was)
 	s.After = was
-	// A named object is restored as a whole, except for a Node, in which many controllers keep state.
+	// An object that the user named is restored as a whole. Nodes are the exception, because many controllers keep
+	// state in them.
 	if s.naming != ByName || kindOf(was) == "Node" {
 		var m merger
 		merged := m.mergeMaps("", field{was.Object, true, by}, field{is.Object, true, p.owners(s.is)})
@@ -218,7 +221,8 @@ func (p *Plan) desire(s *Step) (kept []string) {
 		copyField(s.After, is, "spec", "replicas")
 		kept = append(kept, "spec.replicas (an autoscaler)")
 	case n == 0 && len(p.owners(s.is).field("spec", "replicas")) == 0:
-		// Scaling to 0 leaves the field without a manager, and turns an autoscaler off.
+		// Restore the old replica count. Scaling to 0 leaves the field without a manager, and also disables any
+		// autoscaler.
 		copyField(s.After, was, "spec", "replicas")
 		kept = slices.DeleteFunc(kept, func(field string) bool { return strings.HasPrefix(field, "spec.replicas ") })
 	}
@@ -241,7 +245,8 @@ func (p *Plan) desire(s *Step) (kept []string) {
 	return kept
 }
 
-// prepareUpdate compares the object at the moment with s.is, and sets the step's manifests.
+// prepareUpdate compares the object's version at the target moment with its newest version, and sets the step's
+// manifests.
 func (p *Plan) prepareUpdate(s *Step) {
 	kept := p.desire(s)
 	s.Before = manifest(s.is)
@@ -280,7 +285,7 @@ func (p *Plan) prepareCreation(s *Step) {
 	}
 }
 
-// some joins the first three strings, and counts the rest.
+// some joins the first three strings, and appends the number of strings that it left out.
 func some(all []string) string {
 	const few = 3
 	if len(all) > few {

@@ -51,12 +51,13 @@ func (p *Plan) Resolve(ctx context.Context, progress func(done, total int)) erro
 	return ctx.Err()
 }
 
-// writing returns the steps that write.
+// writing returns the steps that create or update an object.
 func (p *Plan) writing() []*Step {
 	return slices.DeleteFunc(slices.Clone(p.Steps), func(s *Step) bool { return !s.Writes() })
 }
 
-// finish leaves out the parents that no step needs, marks risks, and sorts the steps.
+// finish marks risky steps and sorts the plan. It also leaves out the on-demand objects, such as namespaces, that no
+// step needs.
 func (p *Plan) finish() {
 	for _, s := range p.writing() {
 		s.Risk = cmp.Or(riskOf(s.Before, s.After), s.Risk)
@@ -134,7 +135,7 @@ func (p *Plan) resolve(ctx context.Context, s *Step) error {
 	})
 }
 
-// awaitsDefinition reports whether the plan first writes the definition of the step's resource.
+// awaitsDefinition reports whether the step depends on another step that writes its CustomResourceDefinition.
 func (s *Step) awaitsDefinition() bool {
 	return slices.ContainsFunc(s.needs, func(need *Step) bool { return need.Resource == definitions })
 }
@@ -154,7 +155,7 @@ func (p *Plan) findParents(ctx context.Context, steps []*Step) error {
 			}
 			if _, known := live[ref]; !known {
 				obj, err := p.get(ctx, ref)
-				if apierrors.IsForbidden(err) { // The user may still have rights to the objects in it.
+				if apierrors.IsForbidden(err) { // The user may still be allowed to write the objects inside it.
 					obj, err = &unstructured.Unstructured{}, nil
 				}
 				if err != nil {
@@ -168,7 +169,7 @@ func (p *Plan) findParents(ctx context.Context, steps []*Step) error {
 	return nil
 }
 
-// parents returns the namespace and the definition of a step's object, if it has them.
+// parents returns the namespace and the CustomResourceDefinition of a step's object, where they apply.
 func (s *Step) parents() (refs []Ref) {
 	if s.Namespace != "" {
 		refs = append(refs, Ref{Resource: namespaces, Name: s.Namespace})
@@ -179,8 +180,8 @@ func (s *Step) parents() (refs []Ref) {
 	return refs
 }
 
-// checkParent refuses a creation if its namespace or definition cannot accept new objects. live is that parent, or
-// nil if it was deleted.
+// checkParent refuses a creation if its namespace or definition cannot accept new objects. live is the current
+// namespace or definition, or nil if it was deleted.
 func (p *Plan) checkParent(s *Step, ref Ref, live *unstructured.Unstructured) {
 	switch {
 	case live == nil:
@@ -195,7 +196,7 @@ func (p *Plan) checkParent(s *Step, ref Ref, live *unstructured.Unstructured) {
 
 type scaleTarget struct{ namespace, kind, name string }
 
-// findAutoscalers notes the targets of the autoscalers that exist, or that the plan creates.
+// findAutoscalers records which workloads are scaled by an autoscaler that exists or that the plan creates.
 func (p *Plan) findAutoscalers(ctx context.Context) error {
 	note := func(autoscaler *unstructured.Unstructured) {
 		target := func(field string) string { return text(autoscaler, "spec", "scaleTargetRef", field) }
@@ -212,7 +213,7 @@ func (p *Plan) findAutoscalers(ctx context.Context) error {
 		listed[s.Namespace] = true
 		list, err := p.Client.Resource(autoscalers.WithVersion("v2")).Namespace(s.Namespace).List(ctx, metav1.ListOptions{})
 		if apierrors.IsForbidden(err) {
-			continue // Managed fields still show most autoscalers.
+			continue // Most autoscaled workloads can still be recognized by their managed fields.
 		}
 		if err != nil {
 			return fmt.Errorf("list autoscalers: %w", err)

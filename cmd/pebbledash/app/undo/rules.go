@@ -15,7 +15,7 @@ import (
 // Naming is how precisely the user selected an object.
 type Naming int
 
-// Namings, from the widest to the most precise.
+// The values of Naming, from the least to the most precise.
 const (
 	ByScope    Naming = iota // -n shop, -A
 	ByResource               // rolebindings
@@ -23,7 +23,7 @@ const (
 	never
 )
 
-// Kinds with rules of their own, as kindOf returns them.
+// The kinds that get special treatment, in the form that kindOf returns.
 const (
 	kindAutoscaler  = "HorizontalPodAutoscaler.autoscaling"
 	kindClaim       = "PersistentVolumeClaim"
@@ -40,7 +40,7 @@ const (
 type rule struct {
 	reason string
 	unless Naming
-	// risk is the irreversible effect of including an object.
+	// risk describes the irreversible effect of restoring an object that falls under the rule.
 	risk string
 	// kinds are patterns for the kinds that always fall under the rule.
 	kinds []string
@@ -87,11 +87,12 @@ var (
 	leaving = rule{reason: "it was being deleted at that moment", unless: ByName}
 )
 
-// schedules are kinds that match the patterns of runsOnce but only schedule runs.
+// schedules lists kinds that match the patterns of runsOnce but are exempt from that rule, because they only schedule
+// runs.
 var schedules = []string{"*Cron*.*", "Scheduled*", "Recurring*", "ScaledJob.*"}
 
-// ruleFor returns the rule that an object falls under, or nil. was is the old version; the current version, is, is
-// nil if the object was deleted.
+// ruleFor returns the rule that an object falls under, or nil. "was" is the old version. "is" is the current version,
+// or nil if the object was deleted.
 func ruleFor(was, is *unstructured.Unstructured) *rule {
 	kind := kindOf(was)
 	controller := metav1.GetControllerOf(was)
@@ -150,7 +151,7 @@ func regainsAddress(was, is *unstructured.Unstructured) bool {
 	})
 }
 
-// advice returns the rule's reason, and how to overrule it.
+// advice returns the rule's reason, followed by a hint on how to override the rule.
 func (r *rule) advice() string {
 	switch {
 	case r == &made || r.unless == never:
@@ -203,14 +204,14 @@ func isDefaultAccount(obj *unstructured.Unstructured) bool {
 	return kindOf(obj) == "ServiceAccount" && obj.GetName() == "default"
 }
 
-// isBare reports whether an object consists of its kind and name.
+// isBare reports whether an object contains nothing but its kind and name.
 func isBare(obj *unstructured.Unstructured) bool {
 	const apiVersionKindAndMetadata = 3
 	return len(obj.Object) == apiVersionKindAndMetadata && len(obj.GetLabels())+len(obj.GetAnnotations()) == 0
 }
 
-// helmRelease returns the name and namespace of the release if obj is one of Helm's release records, and otherwise
-// "".
+// helmRelease returns the name and namespace of the release if obj is one of Helm's release records. Otherwise it
+// returns "".
 func helmRelease(obj *unstructured.Unstructured) string {
 	if labels := obj.GetLabels(); labels["owner"] == "helm" && strings.HasPrefix(obj.GetName(), "sh.helm.release.") {
 		return labels["name"] + " -n " + obj.GetNamespace()

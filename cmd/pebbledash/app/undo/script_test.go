@@ -70,12 +70,12 @@ func TestScripts(t *testing.T) {
 	})
 }
 
-// model is a cluster with a history.
+// model simulates a Kubernetes cluster and its history.
 type model struct {
 	t        *testing.T
 	mu       sync.Mutex // held while a request is served
 	live     map[Ref]*unstructured.Unstructured
-	changes  map[Ref]*Change // since the moment; nil before it
+	changes  map[Ref]*Change // changes since the target moment; nil until that is set
 	revision int
 	refused  string
 	// raced holds the objects whose first dry run was answered with a conflict.

@@ -18,13 +18,13 @@ const (
 	Refuse
 	// Leave means that the object differs but is deliberately not restored.
 	Leave
-	// Follow means that the object's controller brings it up to date.
+	// Follow means that the object is not written, because its controller will update it.
 	Follow
 	// same means that the object turned out not to differ.
 	same
 )
 
-// String returns the word that a plan shows.
+// String returns the word that the printed plan uses for the action.
 func (a Action) String() string {
 	return [...]string{Create: "create", Update: "change", Refuse: "refuse", Leave: "leave", Follow: "leave", same: "leave"}[a]
 }
@@ -35,7 +35,7 @@ type Ref struct {
 	Namespace, Name string
 }
 
-// String returns the arguments by which kubectl names the object.
+// String formats r as kubectl arguments.
 func (r Ref) String() string {
 	name := strings.TrimPrefix(r.Resource.String()+"/"+r.Name, "/")
 	if r.Namespace != "" {
@@ -44,7 +44,7 @@ func (r Ref) String() string {
 	return name
 }
 
-// A Step is the part of a plan about one object.
+// A Step describes what a plan does with one object.
 type Step struct {
 	Ref
 	Action Action
@@ -58,15 +58,16 @@ type Step struct {
 	Before, After *unstructured.Unstructured
 
 	naming Naming
-	// "was" is the object at the moment, and "is" its newest known version, even if it has since been deleted.
+	// "was" is the object's version at the target moment. "is" is its newest known version, even if the object has
+	// since been deleted.
 	was, is *unstructured.Unstructured
 	// onDemand marks a namespace, definition or claim that is created only if other steps need it.
 	onDemand bool
 	// needs are steps that must succeed first.
 	needs []*Step
-	// reserves marks a step that sets the claim of a volume.
+	// reserves is set if the step reserves a volume for a claim.
 	reserves bool
-	// bound marks a claim that exists and has its old volume.
+	// bound is set for an existing claim that is still bound to its old volume.
 	bound bool
 	// refusal is the error that was passed to refuse.
 	refusal error

@@ -14,13 +14,13 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/objects"
 )
 
-// The states of the disk of a deleted volume.
+// These errors describe what may have happened to the disk of a deleted volume.
 var (
 	errDiskErased  = errors.New("its disk has probably been erased")
 	errDiskUnknown = errors.New("its disk may be gone")
 )
 
-// pastVolume is the history of a PersistentVolume since the moment.
+// pastVolume is the history of a PersistentVolume since the target moment.
 type pastVolume struct {
 	// versions are sorted from the oldest to the newest. There is at least one.
 	versions []*unstructured.Unstructured
@@ -28,10 +28,10 @@ type pastVolume struct {
 	err error
 }
 
-// pastVolumes are the volumes that have changed since the moment.
+// pastVolumes are the volumes that have changed since the target moment.
 type pastVolumes struct {
 	byName map[string]*pastVolume
-	// newer maps a disk to the name of a volume that has begun to use it since the moment.
+	// newer maps a disk to the name of a volume that started to use it after the target moment.
 	newer map[string]string
 }
 
@@ -58,7 +58,7 @@ func (p *Plan) readVolumes() (pastVolumes, error) {
 	return all, err
 }
 
-// bind adds the step that reserves a deleted claim's volume for it.
+// bind adds a step that reserves the volume of a deleted claim for the recreated claim.
 func (p *Plan) bind(ctx context.Context, claim *Step, readPast func() (pastVolumes, error)) error {
 	name := cmp.Or(text(claim.was, "spec", "volumeName"), text(claim.is, "spec", "volumeName"))
 	if name == "" {
@@ -90,7 +90,7 @@ func (p *Plan) bind(ctx context.Context, claim *Step, readPast func() (pastVolum
 		volume.Action, volume.Before, volume.Risk = Update, volume.view(live), ""
 	}
 	volume.reserve(claim.Ref)
-	volume.needs = slices.Clone(claim.needs) // Keep the data locked if someone else takes the namespace's name.
+	volume.needs = slices.Clone(claim.needs) // If someone else has taken the namespace's name, do not expose the data to them.
 	claim.needs = append(claim.needs, volume)
 	claim.Reason += "; bound to its volume " + name
 	return unstructured.SetNestedField(claim.After.Object, name, "spec", "volumeName")
@@ -161,7 +161,7 @@ func isRetained(volume *unstructured.Unstructured) bool {
 	return text(volume, "spec", "persistentVolumeReclaimPolicy") == "Retain"
 }
 
-// diskOf identifies the storage that a volume names.
+// diskOf returns a string that identifies the storage behind a volume.
 func diskOf(volume *unstructured.Unstructured) string {
 	if handle := text(volume, "spec", "csi", "volumeHandle"); handle != "" {
 		return text(volume, "spec", "csi", "driver") + " " + handle
