@@ -15,8 +15,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 )
 
-// This file applies admission control (see [2]) to calls that have their own goroutine. Unary calls go
-// through admit. RangeStream goes through admittedKV, because only its handler sees the request.
+// This file applies admission control (see [2] in doc.go) to calls that have their own goroutine. Unary calls
+// go through admit. RangeStream goes through admittedKV, because only its handler sees the request.
 
 // admit runs a call once it is admitted. The call holds its seats until its handler returns, and a list
 // holds them until its answer is sent.
@@ -45,7 +45,8 @@ func (s *Server) waitForSeat(ctx context.Context, v *admission.Visit, req any) e
 	return err
 }
 
-// waitEnded records the end of a wait for a seat: it traces an admission, and logs a refusal.
+// waitEnded records the end of a wait for a seat. An admission is marked in the call's trace, and a refusal is
+// logged.
 func (s *Server) waitEnded(ctx context.Context, req any, err error) {
 	if err == nil {
 		s.trace(ctx).Mark(tracing.Admitted)
@@ -84,7 +85,7 @@ func (s *Server) serveList(ctx context.Context, v admission.Visit, req any, hand
 	if mayBeLong {
 		ctx = evaluate.WithMaxAnswer(ctx, maxAtOnce)
 	}
-	// Read into memory first, unless earlier lists suggest that the answer is too long for that.
+	// Try to build the answer in memory first, unless earlier lists suggest that it is too long.
 	var resp any
 	err := errAnswerTooLong
 	if !mayBeLong || v.Expected(list) <= maxAtOnce {
@@ -128,7 +129,7 @@ func (s *Server) serveLongList(
 	return l, nil
 }
 
-// cpuShare is a long list's share of the processors.
+// cpuShare tracks whether a long list holds one of the processors that lists may use.
 type cpuShare struct {
 	visit *admission.Visit
 	// resting is set while the list holds no processor. It is always set for a short list.
@@ -153,8 +154,8 @@ func (s *cpuShare) compute(ctx context.Context) error {
 	return err
 }
 
-// compute waits until a long list gets a processor. A linearizable list waits for the quorum first.
-// Otherwise, without a quorum, it would hold a processor that serializable lists could use.
+// compute waits until a long list gets a processor. A linearizable list waits for the quorum first. Otherwise,
+// during a loss of quorum, it would hold a processor that serializable lists could use.
 func (s *Server) compute(ctx context.Context, v *admission.Visit, req any) error {
 	if r, ok := req.(*pb.RangeRequest); ok && !r.Serializable {
 		if _, err := s.store.ReadIndex(ctx); err != nil {
@@ -164,7 +165,7 @@ func (s *Server) compute(ctx context.Context, v *admission.Visit, req any) error
 	return v.Compute(ctx)
 }
 
-// bytesOf returns the bytes of the keys and values in r.
+// bytesOf returns the total size of the keys and values in r.
 func bytesOf(r *pb.RangeResponse) int64 {
 	var sum int
 	for _, kv := range r.Kvs {
@@ -173,10 +174,11 @@ func bytesOf(r *pb.RangeResponse) int64 {
 	return int64(sum)
 }
 
-// admittedKV is the KV service with admission for RangeStream.
+// admittedKV wraps the KV service to apply admission control to RangeStream.
 type admittedKV struct{ *kvServer }
 
-// RangeStream holds its seats until the last chunk is passed to gRPC.
+// RangeStream waits for admission and serves the call. It holds the call's seats until the last chunk is passed
+// to gRPC.
 func (s admittedKV) RangeStream(r *pb.RangeRequest, stream grpc.ServerStreamingServer[pb.RangeStreamResponse]) error {
 	if s.cfg.Admission == nil {
 		return s.kvServer.RangeStream(r, stream)

@@ -60,7 +60,7 @@ func TestAdmit(t *testing.T) {
 		leave <- why
 		require.Equal(t, why == "panic", <-ended != nil)
 	}
-	// With enough time to wait, a queued call is served when a seat is free.
+	// With a longer MaxWait, a queued call is served once a seat becomes free.
 	_, addr = serve(t, Config{Admission: limiter(t, time.Minute)}, store)
 	kv = pb.NewKVClient(dial(t, addr))
 	go put(within(t), ended)
@@ -94,13 +94,13 @@ func TestListsHoldSeats(t *testing.T) {
 	store.stream = func(_ context.Context, _ *evaluate.Range, emit func(...*mvccpb.KeyValue) error) (evaluate.Result, error) {
 		return evaluate.Result{Revision: fakeRevision, Count: 2}, errors.Join(emit(chunk()...), emit(chunk()...))
 	}
-	store.extent = evaluate.Extent{Revision: fakeRevision, Keys: 2, Count: 2, Bytes: 3 << 20} // Used once the list is expected to be long.
+	store.extent = evaluate.Extent{Revision: fakeRevision, Keys: 2, Count: 2, Bytes: 3 << 20} // The store reports this extent once the list is expected to be long.
 	store.read = func(context.Context, evaluate.Op, bool) (evaluate.Result, error) {
 		return evaluate.Result{Revision: fakeRevision, Count: 1, KVs: chunk()}, nil
 	}
 	for _, method := range []string{pb.KV_Range_FullMethodName, pb.KV_RangeStream_FullMethodName} {
 		t.Run(method, func(t *testing.T) {
-			l, err := admission.New(admission.Config{MaxInflight: 16}) // Eight seats for lists, and at most two per list.
+			l, err := admission.New(admission.Config{MaxInflight: 16}) // Lists get eight seats, and one list takes at most two.
 			require.NoError(t, err)
 			_, addr := serve(t, Config{Admission: l}, store)
 			all := &pb.RangeRequest{Key: []byte("a"), RangeEnd: []byte("b")}

@@ -38,7 +38,7 @@ type alarms struct {
 	log    *slog.Logger
 	gauge  *prometheus.GaugeVec
 	now    atomic.Pointer[alarmSet]
-	// raising lets only one of many concurrent requests raise an alarm.
+	// raising serializes the calls of raise, so that concurrent requests raise an alarm only once.
 	raising sync.Mutex
 }
 
@@ -49,7 +49,7 @@ func newAlarms(store Store, routes *route.Table, log *slog.Logger, gauge *promet
 	return a
 }
 
-// load reads the alarms. It is called after each change of their table.
+// load refreshes the cache from the store. It is called after each change of the alarm table.
 func (a *alarms) load() {
 	_, rows, err := a.store.Records(alarm.Table)
 	if err != nil {
@@ -91,7 +91,7 @@ func (a *alarms) load() {
 	}
 }
 
-// quotaReached reports whether an alarm NOSPACE is raised, for the store or for a group.
+// quotaReached reports whether a NOSPACE alarm is raised, for the store or for a group.
 func (a *alarms) quotaReached() bool {
 	now := a.now.Load()
 	return now.noSpace || now.groups != 0
@@ -130,7 +130,7 @@ func (a *alarms) change(ctx context.Context, raise bool, al alarm.Alarm) ([]alar
 			}
 		}
 		if len(writes) == 0 && raise {
-			return []alarm.Alarm{al}, nil // It is raised already.
+			return []alarm.Alarm{al}, nil // The alarm is already raised.
 		}
 		if len(writes) == 0 {
 			return nil, nil
@@ -161,8 +161,7 @@ var (
 
 // Alarm lists, raises and disarms alarms.
 //
-// It refuses an unknown action. etcd appends such a request to its raft log, and then fails at every
-// restart.
+// Alarm refuses an unknown action. etcd appends such a request to its raft log, and then fails at every restart.
 func (s *maintenanceServer) Alarm(ctx context.Context, r *pb.AlarmRequest) (*pb.AlarmResponse, error) {
 	may := users.Admin
 	if r.Action == pb.AlarmRequest_GET {

@@ -19,8 +19,8 @@ func requireRefusal(t *testing.T, want, err error) {
 	require.Equal(t, status.Convert(want).Message(), status.Convert(err).Message())
 }
 
-// A comparison raises the CORRUPT alarm for a member whose data differs. As in etcd, keys can then be
-// neither read nor written.
+// A periodic comparison of the members raises the CORRUPT alarm for a member whose data differs. As in etcd,
+// keys can then be neither read nor written.
 func TestCorrupt(t *testing.T) {
 	clk := clock.NewManual(time.Unix(0, 0))
 	store := newFakeStore()

@@ -54,9 +54,8 @@ type txnAnswer struct {
 	opPtrs [1]*pb.ResponseOp
 }
 
-// fill builds the response to txn, except for the contents of its header. As in etcd, the header of each
-// operation holds only the revision that the operation read or wrote. The header of a nested transaction is
-// empty.
+// fill builds the response to txn, but leaves its top-level header empty. As in etcd, the header of each operation
+// holds only the revision that the operation read or wrote. The header of a nested transaction is empty.
 func (a *txnAnswer) fill(txn *evaluate.Txn, res *evaluate.Result) *pb.TxnResponse {
 	a.resp.Header = &a.header
 	a.resp.Succeeded = res.Succeeded
@@ -116,12 +115,12 @@ func fillOp(to *pb.ResponseOp, op evaluate.Op, res *evaluate.Result) {
 		a.op.ResponseTxn = a.fill(op, res)
 		to.Response = &a.op
 	default:
-		// toTxn makes no other operations.
+		// toTxn produces only the operations above.
 		panic("gateway: unknown operation in a transaction")
 	}
 }
 
-// reusedAnswers holds memory for answers that are encoded one after the other.
+// reusedAnswers holds responses whose memory can be reused, because each is encoded before the next is built.
 type reusedAnswers struct {
 	put *putAnswer
 	txn *txnAnswer

@@ -23,8 +23,8 @@ import (
 //  3. The goroutine that assigns it a seat starts it, as part of a callBatch.
 //  4. The goroutine that applies its commit answers it (writeListener).
 //
-// A call that fails step 1 goes to Server.unary, which reports the error. A call that has to wait for
-// more than a seat or its commit gets a goroutine (finishBlocking).
+// A call that fails step 1 goes to Server.unary, which reports the error. A call that has to wait for anything
+// other than a seat or its commit gets a goroutine (finishBlocking).
 type asyncCall struct {
 	unaryCall
 	// proposal holds the operation of a write, and later its outcome. Its Op is nil for a read.
@@ -32,10 +32,10 @@ type asyncCall struct {
 	call     *transport.Call
 	// checked is the version of the auth table against which the write was authorized.
 	checked member.TableVersion
-	// visit holds the call's seat. It is empty while the call waits in a queue with ticket.
+	// visit holds the call's seat. While the call waits in a queue, visit is empty and ticket holds its place.
 	visit  admission.Visit
 	ticket *admission.Ticket
-	// settled decides the race between the outcome of a proposed write and abandon. The first to set it
+	// settled is set when a proposed write either finishes or is abandoned. The goroutine that sets it first
 	// answers the call.
 	settled atomic.Bool
 	// put holds the request of a Put, which saves an allocation.
@@ -52,7 +52,7 @@ func (s *Server) newAsyncCall(call *transport.Call, now time.Time) *asyncCall {
 // prepare decodes and checks the request, and tries to take a seat. It does not block. If it returns false,
 // it has had no effect.
 func (c *asyncCall) prepare() (ok bool) {
-	defer func() { _ = recover() }() // The handler will panic too, and Server.unary logs it.
+	defer func() { _ = recover() }() // The handler will hit the same panic, and Server.unary logs it.
 	s := c.server
 	if !c.decode() || s.checkAvailable(c.req) != nil {
 		return false
@@ -101,8 +101,8 @@ func (c *asyncCall) enqueue() {
 	c.ticket.Enqueue(c.ctx, c.req, s.startAdmitted)
 }
 
-// dequeue ends a queued call that its client has cancelled, or that has waited too long. If the call has
-// just been admitted, dequeue does nothing, and a write still gets the whole RequestTimeout.
+// dequeue ends a queued call that its client has cancelled, or that has waited too long. If the call has just
+// been admitted, dequeue does nothing, so an admitted write still gets the whole RequestTimeout.
 func (c *asyncCall) dequeue(err error) {
 	timedOut := errors.Is(err, transport.ErrLate)
 	if !c.ticket.Cancel(timedOut) {
@@ -164,14 +164,15 @@ func (c *asyncCall) answerNow(resp any, err error) {
 	handoff.Notify()
 }
 
-// answer ends the call. It adds the response to answers, and releases the seat to handoff.
+// answer ends the call. It adds the response to answers and frees the seat. Waiting calls that receive the seat
+// are added to handoff.
 func (c *asyncCall) answer(answers *transport.Answers, handoff *admission.Handoff, took time.Duration, resp any, err error) {
 	c.end(took, err)
 	c.visit.LeaveTo(handoff)
 	answers.Add(c.call, resp, err)
 }
 
-// deadlineIn returns the time d from now on the real clock, which contexts use.
+// deadlineIn returns the time d from now. It reads the real clock, because contexts do.
 func deadlineIn(d time.Duration) time.Time {
 	return time.Now().Add(d) //nolint:forbidigo // Contexts use the real clock.
 }

@@ -56,18 +56,20 @@ func openMember(tb testing.TB, fs engine.FS, changed func(table string), prepare
 	return m
 }
 
-// asyncRig is a server whose calls are asynchronous, and a client of it.
+// asyncRig is a server that serves calls asynchronously, together with a client that is connected to it.
 type asyncRig struct {
 	pb.KVClient
 	server *Server
 	addr   string
 	member *member.Member
-	// taken counts the asynchronous calls. If instead is set, it replaces serveBatch.
+	// taken counts the asynchronous calls. The function in instead, if set, is called in place of serveBatch.
 	taken   atomic.Int64
 	instead atomic.Pointer[func([]*transport.Call)]
-	// counting is read-locked until a batch is counted in taken. A client may get its answer before that.
+	// counting is read-locked while a batch is served and counted in taken. The lock is needed because a client
+	// may get its answer before its call is counted.
 	counting sync.RWMutex
-	// While stuck is set, writes to the disk block until over is closed. The first such write sets blocked.
+	// While stuck is set, writes to the disk block until the channel over is closed. The first such write sets
+	// the flag blocked.
 	stuck, blocked atomic.Bool
 	over           chan struct{}
 	once           sync.Once
@@ -121,7 +123,7 @@ func newAsyncRig(t *testing.T, cfg Config, prepare ...func(*Server)) *asyncRig {
 	return r
 }
 
-// resetTaken returns the number of asynchronous calls since the last reset.
+// resetTaken resets the count of asynchronous calls, and returns its previous value.
 func (r *asyncRig) resetTaken() int64 {
 	r.counting.Lock()
 	defer r.counting.Unlock()
@@ -228,12 +230,12 @@ func TestAsyncCallsAreChecked(t *testing.T) {
 		_, err := r.Put(ctx, putOf(key))
 		return err
 	}
-	require.NoError(t, put(ctx, "k")) // The first put reads the users.
+	require.NoError(t, put(ctx, "k")) // The first put loads the users into memory.
 	r.resetTaken()
 	require.NoError(t, put(ctx, "k"))
 	r.requireTaken(t, 1)
 
-	// The alarms CORRUPT and NOSPACE.
+	// Check that writes obey the CORRUPT and NOSPACE alarms.
 	alarms := s.alarms.now.Load()
 	s.alarms.now.Store(&alarmSet{corrupt: true})
 	requireRPC(t, rpctypes.ErrGRPCCorrupt, put(ctx, "k"))
@@ -254,13 +256,13 @@ func TestAsyncCallsAreChecked(t *testing.T) {
 	require.NoError(t, err)
 	s.quota.bytes = 0
 
-	// alice may change the key a until her role is revoked.
+	// alice may change the key "a" until her role is revoked.
 	conn := dial(t, r.addr)
 	populate(t, s, pb.NewAuthClient(conn))
 	login, err := pb.NewAuthClient(conn).Authenticate(ctx, &pb.AuthenticateRequest{Name: "alice", Password: "alice"})
 	require.NoError(t, err)
 	alice := metadata.AppendToOutgoingContext(ctx, rpctypes.TokenFieldNameGRPC, login.Token)
-	for range 2 { // The first round may have to read the users.
+	for range 2 { // The first round may have to load the users into memory.
 		r.resetTaken()
 		require.NoError(t, put(alice, "a"))
 		_, err = r.Txn(alice, kubeTxn("a", 0))
@@ -305,7 +307,7 @@ func TestAsyncCallsPanic(t *testing.T) {
 	limiter, err := admission.New(admission.Config{QuotaReached: func() bool { panic("in prepare") }})
 	require.NoError(t, err)
 	r := newAsyncRig(t, Config{Admission: limiter}, func(s *Server) {
-		s.users.Current() // Without the users in memory no write is asynchronous.
+		s.users.Current() // Load the users, because writes are asynchronous only once they are in memory.
 		s.quota = nil
 	})
 	_, err = r.DeleteRange(within(t), &pb.DeleteRangeRequest{Key: []byte("k")})
@@ -320,7 +322,7 @@ func TestAsyncCallsPanic(t *testing.T) {
 
 // A panic after the wait for a seat fails only that call, and frees the seat.
 func TestAsyncCallsPanicLater(t *testing.T) {
-	limiter, err := admission.New(admission.Config{MaxMutatingInflight: 2}) // One seat, and one for leases.
+	limiter, err := admission.New(admission.Config{MaxMutatingInflight: 2}) // Writes get one seat; the other is reserved for leases.
 	require.NoError(t, err)
 	r := newAsyncRig(t, Config{Admission: limiter}, func(s *Server) { s.users.Current() })
 	v := limiter.Arrive("", putOf("k"))
@@ -381,7 +383,7 @@ func asRoot(ctx context.Context, t *testing.T, client pb.AuthClient) context.Con
 // While the disk hangs, calls end in time and free their seats, whether they wait for a seat or for a
 // commit.
 func TestAsyncCallsEnd(t *testing.T) {
-	limiter, err := admission.New(admission.Config{MaxMutatingInflight: 4, MaxWait: 200 * time.Millisecond}) // Three seats, and one for leases.
+	limiter, err := admission.New(admission.Config{MaxMutatingInflight: 4, MaxWait: 200 * time.Millisecond}) // Writes get three seats; the fourth is reserved for leases.
 	require.NoError(t, err)
 	r := newAsyncRig(t, Config{RequestTimeout: 4 * time.Second, Admission: limiter}) // The second call is cancelled before this timeout.
 	free := func() bool {
@@ -408,7 +410,7 @@ func TestAsyncCallsEnd(t *testing.T) {
 	r.resetTaken()
 	r.stuck.Store(true)
 
-	// Three calls have seats. The first is being logged, and the other two wait behind it.
+	// Start three calls, which take all seats. The first blocks in the log write, and the other two wait behind it.
 	first := begin(t.Context(), "first")
 	require.Eventually(t, func() bool { return r.taken.Load() == 1 && r.blocked.Load() }, 20*time.Second, time.Millisecond)
 	ctx, cancel := context.WithCancel(t.Context())
@@ -424,7 +426,7 @@ func TestAsyncCallsEnd(t *testing.T) {
 	fifth := begin(leaves, "fifth")
 	require.Eventually(t, func() bool { return r.taken.Load() == 5 }, 20*time.Second, time.Millisecond)
 	leave()
-	// Its wait may have timed out by then.
+	// The fifth call may have timed out before it was cancelled.
 	require.Contains(t, []codes.Code{codes.Canceled, codes.ResourceExhausted}, status.Code(<-fifth))
 	cancel()
 	require.Equal(t, codes.Canceled, status.Code(<-second))
@@ -481,7 +483,7 @@ func TestAsyncCallsTakeTurns(t *testing.T) {
 					time.AfterFunc(time.Duration(rand.IntN(3000))*time.Microsecond, cancel)
 				}
 				resp, err := kv.Txn(ctx, kubeTxn(key, mod))
-				if err == nil && !resp.Succeeded { // A cancelled write has taken effect.
+				if err == nil && !resp.Succeeded { // An earlier write took effect although it was cancelled.
 					resp, err = kv.Txn(ctx, kubeTxn(key, resp.Responses[0].GetResponseRange().Kvs[0].ModRevision))
 				}
 				if err == nil {

@@ -111,7 +111,7 @@ func (s *authServer) UserDelete(ctx context.Context, r *pb.AuthUserDeleteRequest
 // UserChangePassword changes a user's password, which invalidates the user's tokens.
 func (s *authServer) UserChangePassword(ctx context.Context, r *pb.AuthUserChangePasswordRequest) (*pb.AuthUserChangePasswordResponse, error) {
 	var hash []byte
-	var bad error // Reported only to an administrator, and only if the user has a password.
+	var bad error // bad is reported only to an administrator, and only if the user has a password.
 	if r.Password == "" {
 		if hash, bad = base64.StdEncoding.DecodeString(r.HashedPassword); bad != nil {
 			hash, bad = nil, auth.ErrNoPasswordUser // As in etcd.
@@ -233,7 +233,7 @@ func (s *Server) changeAuth(ctx context.Context, change func(st *auth.State) ([]
 	ctx, cancel := context.WithTimeout(ctx, s.cfg.RequestTimeout)
 	defer cancel()
 	return toGRPC(s.users.Change(ctx, func(st *auth.State) ([]auth.Write, error) {
-		if err := s.mayChange(ctx); err != nil { // A migration copies the users of its source.
+		if err := s.mayChange(ctx); err != nil { // Refuse during a migration, which copies the users of its source.
 			return nil, err
 		}
 		return change(st)

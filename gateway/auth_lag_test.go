@@ -41,8 +41,8 @@ func toRecords(writes []auth.Write) (records []mvcc.RecordWrite) {
 	return records
 }
 
-// If a member has not yet learned that authentication is enabled, the store refuses the writes that the
-// member lets through.
+// If a member has not yet learned that authentication is enabled, it lets anonymous writes through. The store
+// must refuse them.
 func TestMemberThatLags(t *testing.T) {
 	store := newFakeStore()
 	done := 0

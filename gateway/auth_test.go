@@ -22,7 +22,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// populate adds the users root and alice, and enables authentication. alice may read and write the key a.
+// populate adds the users root and alice, and enables authentication. alice may read and write the key "a".
 func populate(t *testing.T, s *Server, client pb.AuthClient) {
 	t.Helper()
 	ctx := within(t)
@@ -55,7 +55,7 @@ func (f *fakeStore) revoke(t *testing.T) {
 	require.NoError(t, err)
 }
 
-// A server refuses requests that need a revoked role, even before it has applied the revocation.
+// A server refuses requests that need a revoked role, even if it has not applied the revocation yet.
 func TestRevokedWhereItLags(t *testing.T) {
 	for name, call := range map[string]func(ctx context.Context, kv pb.KVClient) error{
 		"put": func(ctx context.Context, kv pb.KVClient) error {
@@ -126,7 +126,7 @@ func TestUnreadableUsers(t *testing.T) {
 type passwordStore struct {
 	*fakeStore
 	goOn chan struct{}
-	// now counts the blocked logins.
+	// now counts the logins that are currently blocked.
 	now atomic.Int64
 }
 

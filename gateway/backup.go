@@ -16,10 +16,10 @@ import (
 )
 
 const (
-	// backupChunk bounds the bytes of a file in one message.
+	// backupChunk is the maximum number of file bytes in one message.
 	backupChunk = 128 << 10
-	// backupFiles bounds the files that one message announces. backupAhead bounds the bytes that are read
-	// to compute the checksums of one such message.
+	// backupFiles is the maximum number of files that one message announces. backupAhead limits the bytes that
+	// are read to compute the checksums for that message.
 	backupFiles = 1000
 	backupAhead = 64 << 20
 )
@@ -50,7 +50,8 @@ func (s *backupServer) Create(stream backupStream) error {
 }
 
 func (s *backupServer) backup(b *backupSender) (err error) {
-	// Read the alarms first, so that the head includes any alarm that is disarmed after the checkpoint.
+	// Read the alarms before the checkpoint is taken. Otherwise the Head message could miss an alarm that was
+	// disarmed in between.
 	alarms := s.activeAlarms()
 	if b.Checkpoint, err = s.store.Checkpoint(b.stream.Context()); err != nil {
 		return err
@@ -114,7 +115,7 @@ func (b *backupSender) sendAll() error {
 	return nil
 }
 
-// announce sends the names and checksums of the next files, and returns their number.
+// announce sends the names and checksums of a prefix of files, and returns how many files it announced.
 func (b *backupSender) announce(files []member.CheckpointFile) (n int, err error) {
 	var msg backuppb.Files
 	for read := int64(0); n < len(files) && n < backupFiles && read < backupAhead; n++ {

@@ -12,7 +12,7 @@ import (
 
 type changesStream = grpc.ServerStreamingServer[backuppb.ChangesResponse]
 
-// Changes sends the changes after a mark.
+// Changes streams the changes that were made after the position r.After.
 func (s *backupServer) Changes(r *backuppb.ChangesRequest, stream changesStream) error {
 	ctx := stream.Context()
 	if err := s.permitted(ctx, users.Admin); err != nil {
@@ -29,7 +29,7 @@ func (s *backupServer) Changes(r *backuppb.ChangesRequest, stream changesStream)
 	return toGRPC(s.store.WriteChanges(ctx, after, r.AllowGap, out))
 }
 
-// source describes this member.
+// source returns a Head that identifies this member as the source of the changes.
 func (s *backupServer) source() *backuppb.Head {
 	status := s.store.Status()
 	head := &backuppb.Head{ClusterId: status.ClusterID, MemberId: status.MemberID, Version: s.cfg.ProductVersion, Alarms: s.activeAlarms()}

@@ -45,7 +45,7 @@ func TestSlowCopiesEnd(t *testing.T) {
 
 	t.Run("snapshot", func(t *testing.T) {
 		stream, err := pb.NewMaintenanceClient(conn).Snapshot(t.Context(), &pb.SnapshotRequest{})
-		for ; err == nil; manual.Advance(pause / 2) { // Snapshot messages are half as large as backup messages.
+		for ; err == nil; manual.Advance(pause / 2) { // Advance half as far, because snapshot messages are half as large as backup messages.
 			_, err = stream.Recv()
 		}
 		require.ErrorContains(t, err, errStalled.Error())
@@ -59,7 +59,7 @@ func TestSlowCopiesEnd(t *testing.T) {
 				for i := range r.GetFiles().Files {
 					all.Wanted = append(all.Wanted, uint32(i))
 				}
-				_ = stream.Send(all) // Recv reports a failure.
+				_ = stream.Send(all) // If Send fails, the next Recv returns the error.
 			}
 		}
 		require.ErrorContains(t, err, errStalled.Error())

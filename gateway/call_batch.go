@@ -13,11 +13,11 @@ import (
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
-// maxAsyncBytes bounds the responses that a batch encodes, and the requests that it copies. Larger messages
-// would delay the other calls on the same connection or in the same commit.
+// maxAsyncBytes is the size limit for a response that a batch encodes, and for a request that a batch copies.
+// Larger messages would delay the other calls on the same connection or in the same commit.
 const maxAsyncBytes = 32 << 10
 
-// A callBatch starts several asyncCalls together. They arrived in one read from a connection, or were
+// A callBatch starts several asyncCalls together. These calls arrived in one read from a connection, or were
 // admitted at the same time.
 type callBatch struct {
 	server *Server
@@ -40,8 +40,8 @@ func (s *Server) newBatch() callBatch {
 	return callBatch{server: s, writes: s.member.NewWriteBatch(), deadline: deadlineIn(s.cfg.RequestTimeout)}
 }
 
-// serveBatch serves the calls of one read from a connection. It does not block. It returns how many
-// of them have become asyncCalls.
+// serveBatch starts the calls that arrived in one read from a connection. It does not block. It returns how
+// many of them became asyncCalls.
 func (s *Server) serveBatch(calls []*transport.Call) (async int) {
 	b, now := s.newBatch(), s.clock.Now()
 	for _, call := range calls {
@@ -93,7 +93,7 @@ func (b *callBatch) add(c *asyncCall) {
 
 // addWrite adds a write to the batch. It returns false if the write exceeds a quota or cannot be batched.
 func (b *callBatch) addWrite(c *asyncCall) (ok bool) {
-	defer func() { _ = recover() }() // The handler will panic too, and that panic is logged.
+	defer func() { _ = recover() }() // The handler will hit the same panic, and log it.
 	p := &c.proposal
 	p.Set(c.ctx, p.Op, writeListener{b.server})
 	fits, _ := b.server.quota.fits(p.Op)
@@ -128,9 +128,9 @@ func (l writeListener) Finished(proposals []*group.Proposal) {
 		switch {
 		case errors.Is(err, group.ErrNotSequencer), errors.Is(err, evaluate.ErrMultiGroup), errors.Is(err, evaluate.ErrMirroring),
 			errors.Is(err, evaluate.ErrRecordsChanged):
-			go c.finishBlocking() // The write had no effect.
+			go c.finishBlocking() // The write had no effect, so it can run again.
 		case c.traced != nil, took >= l.server.cfg.SlowRequest, res.Bytes() > maxAsyncBytes:
-			// Spans, log lines and large responses would delay the other writes.
+			// Ending a trace, logging a slow call or encoding a large response here would delay the other writes.
 			go func() { c.answerNow(c.response(new(reusedAnswers))) }()
 		default:
 			resp, err := c.response(&reuse)

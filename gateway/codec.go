@@ -28,7 +28,7 @@ type codec struct {
 
 var _ encoding.CodecV2 = (*codec)(nil)
 
-// Name returns the content subtype that clients ask for.
+// Name returns the gRPC content subtype that selects this codec.
 func (*codec) Name() string { return "proto" }
 
 // Marshal encodes v into buffers of the pool.
@@ -54,7 +54,8 @@ func (c *codec) Marshal(v any) (mem.BufferSlice, error) {
 			return buffers, nil
 		}
 	}
-	// Size caches its results in m for UseCachedSize. A response does not change in between.
+	// proto.Size caches the sizes in m for UseCachedSize. This is safe because m does not change before it is
+	// marshaled.
 	size := proto.Size(m)
 	c.sent.Add(int64(size))
 	b := c.buffers.Get(size)
@@ -67,8 +68,7 @@ func (c *codec) Marshal(v any) (mem.BufferSlice, error) {
 	return mem.BufferSlice{mem.NewBuffer(b, &c.buffers)}, nil
 }
 
-// Unmarshal decodes into v. v shares no bytes with data, which goes back to
-// the pool.
+// Unmarshal decodes data into v. It copies the bytes, because data is returned to the pool.
 func (c *codec) Unmarshal(data mem.BufferSlice, v any) error {
 	m, ok := v.(proto.Message)
 	if !ok {

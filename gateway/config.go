@@ -19,9 +19,9 @@ import (
 
 // Config configures a Server. A zero field means the default, which is etcd's if etcd has the setting.
 type Config struct {
-	// MaxRequestBytes bounds the size of a write, measured as etcd's log entry.
+	// MaxRequestBytes limits the size of a write. The size is that of the log entry that etcd would write for it.
 	MaxRequestBytes int
-	// MaxTxnOps bounds the operations of a transaction's branch.
+	// MaxTxnOps limits the number of operations in each branch of a transaction.
 	MaxTxnOps int
 	// StreamChunkBytes is the approximate size of a RangeStream's messages.
 	StreamChunkBytes int
@@ -31,12 +31,12 @@ type Config struct {
 	// MaxConnections bounds the connections of all listeners together. Further connections are closed at
 	// once. A single address may use three quarters of the limit.
 	MaxConnections int
-	// MaxPendingConnections bounds the connections whose protocol is not known yet, and HandshakeTimeout
-	// bounds how long a connection may stay in that state. At the limit, a new connection replaces the
-	// oldest silent connection (pkg/entrance).
+	// MaxPendingConnections limits the connections whose protocol is not known yet. At the limit, a new
+	// connection replaces the oldest silent connection (pkg/entrance). HandshakeTimeout limits how long a
+	// connection may stay pending.
 	MaxPendingConnections int
 	HandshakeTimeout      time.Duration
-	// Transport selects the implementation of gRPC. The default is our own.
+	// Transport selects the implementation of gRPC. The default is TransportPebbledash.
 	Transport Transport
 	// StreamWorkers is the number of long-lived goroutines that serve calls. If it is 0, each call starts a
 	// new goroutine.
@@ -50,53 +50,54 @@ type Config struct {
 	// is treated like a closed channel.
 	Serving <-chan struct{}
 
-	// RequestTimeout bounds a write whose client sets no earlier deadline.
+	// RequestTimeout limits the duration of a write. An earlier deadline of the client takes precedence.
 	RequestTimeout time.Duration
 	// ElectionTimeout is the store's election timeout. A stream that requires a leader is ended after three
 	// election timeouts without a leader.
 	ElectionTimeout time.Duration
 	// SlowRequest is the threshold for logging a call as slow. At most one slow call is logged per second.
 	SlowRequest time.Duration
-	// WatchProgressInterval is how long a watch may be silent, if its client
-	// wants progress notifications.
+	// WatchProgressInterval is the interval between progress notifications on an idle watch that asks for them.
 	WatchProgressInterval time.Duration
-	// MaxWatchResponseBytes bounds a response with the events of one revision. The default is 2 GiB, the
-	// limit of etcd's clients.
+	// MaxWatchResponseBytes limits the size of a watch response that holds all events of one revision. The
+	// default is 2 GiB, the limit of etcd's clients.
 	MaxWatchResponseBytes int
 
-	// ServerVersion, ClusterVersion and StorageVersion are shown to clients. kube-apiserver enables some
-	// features by the etcd version in ServerVersion.
+	// ServerVersion, ClusterVersion and StorageVersion are reported to clients. kube-apiserver enables some
+	// features depending on the etcd version in ServerVersion.
 	ServerVersion, ClusterVersion, StorageVersion string
 	// ProductVersion is Pebbledash's own version. Backups record it.
 	ProductVersion string
-	// QuotaBytes bounds the size of all versions of all keys; a negative value means no limit.
-	// GroupQuotaBytes does the same for single groups, by name.
+	// QuotaBytes limits the total size of all versions of all keys; a negative value means no limit.
+	// GroupQuotaBytes maps the name of a group to the same kind of limit for that group.
 	QuotaBytes      int64
 	GroupQuotaBytes map[string]int64
 
-	// The leader compares the members' data every CorruptCheckTime, and every CompactHashCheckTime if
-	// there was a compaction. 0 means never.
+	// CorruptCheckTime is the interval at which the leader compares the members' data. CompactHashCheckTime is
+	// the interval of a second such check, which runs only if there was a compaction. 0 disables a check.
 	CorruptCheckTime, CompactHashCheckTime time.Duration
 
-	// Hub fans out the events of the store. The caller creates it, because the store needs it first.
+	// Hub fans out the events of the store. The caller creates it, because the store needs it before the Server
+	// exists.
 	Hub *watchcache.Hub
 	// Prefix is kube-apiserver's --etcd-prefix. If it is empty, reads do not trigger progress
 	// notifications.
 	Prefix route.Prefix
-	// Authors returns the users who may have written the version after. It may be nil.
+	// Authors returns the users who may have changed a key from the version before to the version after. It may
+	// be nil.
 	Authors func(before, after *historypb.Version) []*historypb.Author
 
 	// Search implements the Search service. If it is nil, searches are refused.
 	Search SearchFunc
 
-	// Admission decides when requests may run. Nil admits all at once.
+	// Admission decides when requests may run. If it is nil, every request runs immediately.
 	Admission *admission.Limiter
 
-	// TLS, if set, secures the listeners of Serve. Certificates are read at
-	// each handshake, so its functions may renew them.
+	// TLS, if set, secures the listeners passed to Serve. Certificates are fetched at each handshake, so
+	// callbacks such as GetCertificate can rotate them.
 	TLS *tls.Config
 
-	// Tokens issues the tokens of users. Nil means simple tokens.
+	// Tokens issues authentication tokens. Nil selects etcd's "simple" tokens.
 	Tokens auth.Mint
 	// BcryptCost is the cost of password hashes. A value out of range means bcrypt's default. If
 	// CommonNames is set, a client without a token is identified by the common name of its certificate.
@@ -105,14 +106,14 @@ type Config struct {
 
 	// DisableJSON turns off the JSON API below /v3/.
 	DisableJSON bool
-	// CORSOrigins are the origins whose web pages may use the client ports. HostWhitelist has the host
-	// names that HTTP requests without TLS may use. "*" or an empty list allows all.
+	// CORSOrigins are the origins whose web pages may use the client ports. HostWhitelist lists the host names
+	// that HTTP requests without TLS may use. "*" or an empty list allows all.
 	CORSOrigins, HostWhitelist []string
 
 	// Profiling serves profiles of the process below /debug/pprof/.
 	Profiling bool
-	// TracerProvider receives the spans of calls; nil turns tracing off. TracesPerMillion is the sampling
-	// rate for calls whose clients send no trace context.
+	// TracerProvider receives the spans of calls. Nil turns tracing off. TracesPerMillion is the sampling rate
+	// for calls whose clients send no trace context.
 	TracerProvider   trace.TracerProvider
 	TracesPerMillion int32
 	// Routes determines which resources have their own request counters.
@@ -143,7 +144,8 @@ const DefaultQuotaBytes = 2 << 30
 
 const (
 	defaultMaxRequestBytes = 1536 << 10
-	// recvOverhead is how far a message may exceed MaxRequestBytes before gRPC refuses to read it.
+	// recvOverhead is the number of bytes by which a message may exceed MaxRequestBytes before gRPC refuses to
+	// read it.
 	recvOverhead = 512 << 10
 )
 

@@ -176,14 +176,14 @@ func TestSilentConnections(t *testing.T) {
 		require.NoError(t, c.SetDeadline(time.Now().Add(20*time.Second))) //nolint:forbidigo // A socket's deadline.
 		n, err := io.Copy(io.Discard, c)
 		require.LessOrEqual(t, n, int64(100), "the server sent more than gRPC's SETTINGS")
-		require.NotErrorIs(t, err, os.ErrDeadlineExceeded, "the connection is still open") // A reset counts as closed.
+		require.NotErrorIs(t, err, os.ErrDeadlineExceeded, "the connection is still open") // A TCP reset also counts as closing the connection.
 	}
 	pending := func() bool { return s.mux.Connections().Pending() == 2 }
 	first := open("")
 	require.Eventually(t, func() bool { return s.mux.Connections().Pending() == 1 }, 20*time.Second, time.Millisecond)
 	second := open("")
 	require.Eventually(t, pending, 20*time.Second, time.Millisecond)
-	// A third pending connection exceeds the limit, so it replaces the oldest.
+	// A third pending connection exceeds the limit, so it replaces the oldest pending connection.
 	require.NoError(t, put(t, addr))
 	ended(first)
 	third := open("PRI *")

@@ -8,8 +8,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/alarm"
 )
 
-// watchMembers compares the members' data while this member leads: every CorruptCheckTime, and every
-// CompactHashCheckTime if there was a compaction. It raises the alarm CORRUPT for a member that differs.
+// watchMembers periodically compares the members' data while this member is the leader (see
+// Config.CorruptCheckTime). It raises the CORRUPT alarm for a member whose data differs.
 func (s *Server) watchMembers() {
 	always, stopAlways := s.every(s.cfg.CorruptCheckTime)
 	defer stopAlways()
@@ -34,7 +34,7 @@ func (s *Server) watchMembers() {
 	}
 }
 
-// every returns a channel that ticks every d, or never if d is 0.
+// every returns a channel that ticks at the interval d. If d is 0, the channel never ticks.
 func (s *Server) every(d time.Duration) (when <-chan time.Time, stop func()) {
 	if d == 0 {
 		return nil, func() {}

@@ -22,7 +22,7 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
-// socket is a connection from which its client can stop reading.
+// socket is a connection whose reads the test can block.
 type socket struct {
 	net.Conn
 	held atomic.Pointer[chan struct{}]
@@ -35,7 +35,7 @@ func (s *socket) Read(b []byte) (int, error) {
 	return s.Conn.Read(b)
 }
 
-// line is a client's connection.
+// line is a client's gRPC connection, with access to its underlying socket.
 type line struct {
 	*grpc.ClientConn
 	socket atomic.Pointer[socket]
@@ -83,10 +83,10 @@ type worker struct {
 
 func (w *worker) kv() pb.KVClient { return pb.NewKVClient(w.line) }
 
-// lastsAtMost bounds the duration of a call that is not cancelled.
+// lastsAtMost is the timeout of a call that the worker does not cancel on purpose.
 const lastsAtMost = time.Minute
 
-// call makes a call and reports whether it was answered. It cancels some calls.
+// call makes a call and reports whether it was answered. It cancels some calls on purpose, at random.
 func (w *worker) call(what string, do func(context.Context) error) bool {
 	ctx, cancel := context.WithTimeout(w.ctx, lastsAtMost)
 	defer cancel()
@@ -145,7 +145,7 @@ func (w *worker) value(at spot) []byte {
 	case 0:
 		size = 200 << 10
 	case 1, 2, 3:
-		size = 40 << 10 // More than maxAsyncBytes.
+		size = 40 << 10 // This size exceeds maxAsyncBytes.
 	}
 	return fmt.Appendf(make([]byte, 0, 100+size), "%v %d %s", at, w.puts, slices.Repeat([]byte{byte('a' + w.puts%26)}, size))
 }
@@ -164,7 +164,7 @@ func (w *worker) wrote(call string, at spot, rev, before int64, value []byte) er
 	return nil
 }
 
-// read records an answer with at most one key.
+// read records the answer to a single-key read, for the judge to check.
 func (w *worker) read(call string, at spot, rev int64, kvs []*mvccpb.KeyValue) error {
 	c := claim{call: call, at: at, rev: rev, want: standing{changed: unknown}}
 	w.mods[at] = 0
@@ -224,7 +224,7 @@ func (w *worker) update(ctx context.Context) error {
 	return w.wrong("an update of %v at revision %d failed, although the key is unchanged", at, mod)
 }
 
-// both changes keys of two resources at once.
+// both changes two keys of different resources in one transaction.
 func (w *worker) both(ctx context.Context) error {
 	at, before := w.key(), w.latest.Load()
 	other := at
@@ -274,7 +274,8 @@ func (w *worker) forbidden(ctx context.Context) error {
 	return err
 }
 
-// list lists the worker's keys of a resource, or the many configmaps: at once, in pages, or as a stream.
+// list lists the worker's keys of a resource, or else the large set of configmaps. It uses a single Range,
+// several pages, or a RangeStream.
 func (w *worker) list(ctx context.Context) error {
 	at := spot{w.key().resource, w.client, ""}
 	if w.dice.IntN(4) == 0 {
@@ -347,7 +348,7 @@ func (w *worker) list(ctx context.Context) error {
 	return nil
 }
 
-// pause waits for a while.
+// pause sleeps for a random time below most, or until the worker's context ends.
 func (w *worker) pause(most time.Duration) {
 	select {
 	case <-clock.Real{}.After(time.Duration(w.dice.Int64N(int64(most)))):
@@ -397,7 +398,7 @@ func (w *worker) watch(ctx context.Context) error {
 			}
 			return nil
 		case !resp.Created:
-			seen.to = max(seen.to, resp.Header.Revision) // A progress notification.
+			seen.to = max(seen.to, resp.Header.Revision) // This response is a progress notification.
 		}
 		if w.dice.IntN(5) == 0 {
 			w.pause(50 * time.Millisecond)
@@ -507,7 +508,7 @@ func (c *crowd) visit(client string, dice *rand.Rand, workers []*worker) {
 	pause := func(most time.Duration) { <-clock.Real{}.After(time.Duration(dice.Int64N(int64(most)))) }
 	silent := time.Second
 	if c.long && dice.IntN(4) == 0 {
-		silent = 3 * maxHold / 2 // Lists give up their seats in this time.
+		silent = 3 * maxHold / 2 // This is long enough for lists to lose their seats.
 	}
 	pause(1500 * time.Millisecond)
 	switch dice.IntN(6) {

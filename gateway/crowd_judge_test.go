@@ -49,7 +49,7 @@ func (s spot) keys() (key, end []byte) {
 	return key, end
 }
 
-// fact is an event: the new state of a key.
+// fact is one event in the store's history: the new state of a key.
 type fact struct {
 	at  spot
 	rev int64
@@ -95,7 +95,8 @@ type claim struct {
 	call string
 	at   spot
 	rev  int64
-	// want.changed may be unknown.
+	// want is the state that the answer showed. want.changed is the constant unknown if the answer does not
+	// reveal it.
 	want standing
 }
 

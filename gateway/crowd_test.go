@@ -45,8 +45,8 @@ var (
 	crowdSeed = flag.Uint64("crowd-seed", 0, "seed of TestCrowd; 0 picks a new seed. An odd seed disables TLS and authentication")
 )
 
-// crowd is a server and clients that act at random. There are far fewer seats than calls. TLS and
-// authentication are either both enabled or both disabled.
+// crowd is a test fixture with one server and many clients that act at random. There are far fewer seats than
+// calls. TLS and authentication are either both enabled or both disabled.
 type crowd struct {
 	t       *testing.T
 	server  *Server
@@ -55,13 +55,14 @@ type crowd struct {
 	judge   *judge
 	// identities are the clients' certificates.
 	identities map[string]*tls.Config
-	// plain is set if there are neither TLS nor users. The server then sends from memory without copying.
+	// plain is set if TLS and authentication are disabled. The server then sends values from memory without
+	// copying them.
 	plain bool
-	// long is set if the run is long enough for clients that stall.
+	// long is set if the test runs long enough to let clients stall for longer than maxHold.
 	long bool
 
-	// latest is the greatest revision that any client has seen. since is the revision at which the round
-	// began.
+	// latest is the greatest revision that any client has seen. since is the revision at which the current
+	// round began.
 	latest, since          atomic.Int64
 	calls, failed, refused atomic.Int64
 	complaints             atomic.Int64
@@ -69,7 +70,7 @@ type crowd struct {
 	stopped atomic.Bool
 }
 
-// complain fails the test.
+// complain reports a test failure. Only the first 20 failures are printed.
 func (c *crowd) complain(format string, args ...any) {
 	if c.complaints.Add(1) <= 20 {
 		c.t.Errorf(format, args...)
@@ -85,7 +86,7 @@ func (c *crowd) told(rev int64) {
 	}
 }
 
-// newCrowd runs a server for these clients.
+// newCrowd starts a server for the named clients.
 func newCrowd(t *testing.T, clients []string, plain bool) *crowd {
 	t.Helper()
 	c := &crowd{t: t, plain: plain, metrics: prometheus.NewRegistry(), judge: newJudge(), identities: map[string]*tls.Config{}}
@@ -204,8 +205,8 @@ func (c *crowd) furnish() {
 	}
 }
 
-// follow passes all events, starting at revision from, to the judge. The returned function waits for the
-// remaining events and stops the watch.
+// follow watches all keys, starting at the given revision, and passes the events to the judge. The returned
+// function waits for the remaining events and stops the watch.
 func (c *crowd) follow(from int64) (finish func()) {
 	t := c.t
 	root := c.dial(auth.Root)
@@ -249,7 +250,7 @@ func (c *crowd) follow(from int64) (finish func()) {
 	}
 }
 
-// compact compacts the revisions that the judge has seen, now and then, until ctx ends.
+// compact periodically compacts the revisions that the judge has already seen, until ctx ends.
 func (c *crowd) compact(ctx context.Context, root *line, seen *atomic.Int64) <-chan struct{} {
 	ended := make(chan struct{})
 	go func() {
@@ -313,7 +314,7 @@ func (c *crowd) waited() (all, givenUp int) {
 	return all, givenUp
 }
 
-// busy lists the running calls, and the metrics of atZero that are not 0.
+// busy describes the calls that are still running, and each metric named in atZero that is not 0.
 func (c *crowd) busy(atZero ...string) (list []string) {
 	families, err := c.metrics.Gather()
 	require.NoError(c.t, err)
@@ -337,8 +338,8 @@ func (c *crowd) busy(atZero ...string) (list []string) {
 	return list
 }
 
-// storeAtZero are the metrics that are 0 when the store is idle. They may lag behind serverAtZero, because
-// the store finishes writes whose callers have cancelled.
+// storeAtZero are the metrics that are 0 when the store is idle. They may reach 0 later than those in
+// serverAtZero, because the store still finishes writes whose callers have cancelled.
 var storeAtZero = []string{
 	"etcd_server_proposals_pending",
 	"pebbledash_group_inflight_bytes",

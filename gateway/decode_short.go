@@ -12,7 +12,8 @@ import (
 // one operation in each branch. This file decodes them without copying: keys and values point into the
 // message. It leaves any other message to protobuf.
 
-// errLong means that a request needs the generic protobuf decoder, and is too large to copy in a batch.
+// errLong means that a request needs the generic protobuf decoder, but is too large for the connection's reader
+// to copy.
 var errLong = errors.New("gateway: the request is too large to decode on the connection's reader")
 
 // The decode functions return requests that point into b. They reject the same input as protobuf does. They
@@ -43,7 +44,7 @@ func decodeTxn(b []byte) (*pb.TxnRequest, error) {
 	return &t.txn, f.end(b, &t.txn)
 }
 
-// end falls back to protobuf if b has fields that f could not decode.
+// end finishes decoding b. If f met a field that it cannot decode, end decodes b again with protobuf.
 func (f *fields) end(b []byte, into proto.Message) error {
 	if !f.other {
 		return nil
@@ -65,7 +66,7 @@ func (c *codec) unmarshalSharing(b []byte, v any) bool {
 		t := new(shortTxn)
 		f.txn(t)
 		r.Compare, r.Success, r.Failure = t.txn.Compare, t.txn.Success, t.txn.Failure
-	default: // Other requests have no values.
+	default: // Other requests carry no values, so copying them is cheap.
 		return false
 	}
 	if f.other {
@@ -88,7 +89,7 @@ type shortTxn struct {
 type shortOp struct {
 	op  pb.RequestOp
 	ops [1]*pb.RequestOp
-	// The operation is one of these.
+	// Only one of these three pairs is used, depending on the kind of the operation.
 	put      pb.PutRequest
 	ofPut    pb.RequestOp_RequestPut
 	get      pb.RangeRequest
@@ -97,8 +98,8 @@ type shortOp struct {
 	ofDelete pb.RequestOp_RequestDeleteRange
 }
 
-// fields reads the fields of a message. The tags are part of etcd's protocol, and should not be
-// changed.
+// fields reads the fields of an encoded message. The tags that it matches are part of etcd's protocol, and
+// should not be changed.
 type fields struct {
 	b []byte
 	// other is set if the message has a field that this file cannot decode.

@@ -8,7 +8,7 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// decoded decodes a request of each kind, with our decoders and with protobuf.
+// decoded decodes b as each of four kinds of request, once with our decoders and once with protobuf.
 func decoded(b []byte) (ours, theirs [4]proto.Message, errs [4][2]error) {
 	put, get, del := new(pb.PutRequest), new(pb.RangeRequest), new(pb.DeleteRangeRequest)
 	errs[0][0] = decodePut(b, put)

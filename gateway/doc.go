@@ -13,24 +13,24 @@
 //	 [8] gateway/watchcache  keeps recent events and listed objects in memory, and serves watchers
 //	 [9] gateway             sends events to clients (watch_stream.go)
 //
-// A read passes through [1] to [3], and gets its revision from the sequencer [6] and a confirmation from
-// raft [4]. It is served from [8] if its objects are in memory, and from [7] otherwise. In each process,
-// one *member.Member (storage/member) contains [4] to [7].
+// A read passes through [1] to [3], and gets its revision from the sequencer [6]. Raft [4] confirms that this
+// revision is current. It is served from [8] if its objects are in memory, and from [7] otherwise. In each
+// process, one *member.Member (storage/member) contains [4] to [7].
 //
 // # Files and packages
 //
-// This package has the methods of the API (range.go, write.go, watch.go, lease.go, auth.go, ...). Each
-// checks its request (validate.go) and its caller (gateway/users), translates the request
-// (translate.go), calls the [Store], and fills the header (header.go). Only errors.go turns errors into
-// etcd's. Three requests show how the parts are joined:
+// This package implements the methods of the API (range.go, write.go, watch.go, lease.go, auth.go, ...). Each
+// checks its request (validate.go) and its caller (gateway/users), translates the request (translate.go), calls
+// the [Store], and fills the header (header.go). Only errors.go turns errors into etcd's. Three requests show
+// how the parts are joined:
 //
 //	a put    gateway/connmux -> gateway/transport -> call_batch.go, async_call.go -> write.go -> [2] -> [3]
 //	a watch  gateway/connmux -> gateway/transport -> server_stream.go -> watch.go, watch_stream.go -> [8]
 //	a login  gateway/connmux -> gateway/transport -> unary_call.go -> admit.go -> auth.go -> gateway/users
 //
-// docs/architecture.md lists the functions of a put. HTTP requests pass http.go and gateway/httpaccess,
-// and reach gateway/health, gateway/pages or gateway/jsonapi. JSON, locks and elections call this server
-// again, over gateway/loopback. None of these packages imports this one.
+// docs/architecture.md lists the functions of a put. HTTP requests pass through http.go and gateway/httpaccess,
+// and reach gateway/health, gateway/pages or gateway/jsonapi. JSON, locks and elections call this server again,
+// over gateway/loopback. None of these packages imports this one.
 //
 // # Promises to clients
 //

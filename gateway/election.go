@@ -19,7 +19,7 @@ type electionServer struct {
 
 var errNoLeaderKey = errors.New(`"leader" field must be provided`)
 
-// nobody is the lease ID of a session that does not campaign.
+// nobody is a placeholder lease ID for a session that only observes an election.
 const nobody = -1
 
 // Campaign waits until the caller is the leader. A cancelled call withdraws the candidate.
@@ -94,7 +94,7 @@ func (s *electionServer) Observe(r *electionpb.LeaderRequest, stream grpc.Server
 	if err != nil {
 		return callError(ctx, err)
 	}
-	// The channel is closed when ctx or the underlying watch ends.
+	// The channel from Observe is closed when ctx or the underlying watch ends.
 	for resp := range concurrency.NewElection(session, string(r.Name)).Observe(ctx) {
 		if err := stream.Send(&electionpb.LeaderResponse{Header: resp.Header, Kv: resp.Kvs[0]}); err != nil {
 			return err
@@ -103,7 +103,7 @@ func (s *electionServer) Observe(r *electionpb.LeaderRequest, stream grpc.Server
 	return callError(ctx, ctx.Err())
 }
 
-// resume returns the election that the owner of key leads.
+// resume reconstructs an election from the key of its leader.
 func resume(ctx context.Context, client *clientv3.Client, key *electionpb.LeaderKey) (*concurrency.Election, error) {
 	if key == nil {
 		return nil, errNoLeaderKey

@@ -10,8 +10,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 )
 
-// Lists are most of the bytes that a server sends, so this file encodes them without reflection. It
-// encodes into chunks: a large list needs no large buffer, and each chunk is freed as soon as it is sent.
+// Lists make up most of the bytes that a server sends, so this file encodes them without reflection. It encodes
+// into chunks: a large list needs no large buffer, and each chunk is freed as soon as it is sent.
 
 const (
 	// listChunk is the size of a chunk.
@@ -21,14 +21,14 @@ const (
 	aliasValue = 1 << 10
 )
 
-// The tags of the fields that are written. They are part of etcd's protocol,
-// and should not be changed.
+// These are the protobuf tags of the fields that this file writes. They are part of etcd's protocol, and should
+// not be changed.
 const (
 	rangeHeader, rangeKVs, rangeMore, rangeCount = 1<<3 | 2, 2<<3 | 2, 3 << 3, 4 << 3
 	streamRange                                  = 1<<3 | 2
 )
 
-// sizeRange is the size of a RangeResponse.
+// sizeRange returns the encoded size of r.
 func sizeRange(r *pb.RangeResponse) int {
 	n := pbencode.SizeNum(uint64(r.Count))
 	if r.Header != nil {
@@ -43,7 +43,7 @@ func sizeRange(r *pb.RangeResponse) int {
 	return n
 }
 
-// encodeRange encodes a RangeResponse. If stream is set, it wraps it in a RangeStreamResponse.
+// encodeRange encodes r. If stream is set, r is wrapped in a RangeStreamResponse.
 func encodeRange(r *pb.RangeResponse, stream bool, pool *bufferpool.Pool) (mem.BufferSlice, int) {
 	size := sizeRange(r)
 	total := size
@@ -89,16 +89,16 @@ const maxNumber = 1 + 10
 type listWriter struct {
 	pool *bufferpool.Pool
 	out  mem.BufferSlice
-	// b is the written part of chunk.
+	// chunk is the current buffer from the pool. b is the part of it that has been written.
 	chunk *[]byte
 	b     []byte
 	// aliases are the uncopied values that must be inserted between the bytes of b.
 	aliases []alias
-	// left is the number of bytes that are not in out yet.
+	// left is the number of the message's bytes that have not been moved to out yet.
 	left int
 }
 
-// alias is an uncopied value that is inserted at offset at of a chunk.
+// alias is a value that is sent without being copied. It belongs at the offset at in the current chunk.
 type alias struct {
 	at    int
 	value []byte
@@ -114,7 +114,7 @@ func (w *listWriter) room() {
 	}
 }
 
-// cut moves the written bytes to out.
+// cut moves the current chunk to out, with its aliases inserted.
 func (w *listWriter) cut() {
 	if w.chunk == nil {
 		return

@@ -12,8 +12,8 @@ import (
 // Most responses have only a key or two. This file encodes them straight into the output buffer of
 // gateway/transport.
 
-// The tags of the fields that are written. They are part of etcd's protocol, and should not be
-// changed.
+// These are the protobuf tags of the fields that this file writes. They are part of etcd's protocol, and should
+// not be changed.
 const (
 	putPrevious                                = 2<<3 | 2
 	deletedCount, deletedKVs                   = 2 << 3, 3<<3 | 2
@@ -54,7 +54,8 @@ func appendAnswerHeader(b []byte, h *pb.ResponseHeader) []byte {
 	return pbencode.AppendNum(b, headTerm, h.RaftTerm)
 }
 
-// appendKVs returns false if the keys and values are too large together.
+// appendKVs appends kvs as fields with the given tag. It returns false if their total size exceeds
+// transport.MaxShort.
 func appendKVs(b []byte, tag byte, kvs ...*mvccpb.KeyValue) ([]byte, bool) {
 	n := len(b) + transport.MaxShort
 	for _, kv := range kvs {
@@ -115,14 +116,14 @@ func appendOp(b []byte, op *pb.ResponseOp) (to []byte, ok bool) {
 		to, ok = appendRange(append(b, opRangeAnswer, 0), r.ResponseRange)
 	case *pb.ResponseOp_ResponseDeleteRange:
 		to, ok = appendDeleted(append(b, opDeleteAnswer, 0), r.ResponseDeleteRange)
-	default: // A nested transaction.
+	default: // Nested transactions are left to the generic encoder.
 		return b, false
 	}
 	return endField(to, at), ok
 }
 
-// endField writes the length of the field whose contents are b[at:]. One byte before at is reserved for
-// it.
+// endField writes the length of the field whose contents are b[at:]. The caller has reserved b[at-1] for the
+// length; the contents are moved if it needs more bytes.
 func endField(b []byte, at int) []byte {
 	n := len(b) - at
 	if more := protowire.SizeVarint(uint64(n)) - 1; more > 0 {

@@ -20,11 +20,12 @@ import (
 // errInternal is returned for a request that caused a panic. The cause appears only in the log.
 var errInternal = status.Error(codes.Internal, "pebbledash: internal error; see the server's log")
 
-// errAnswerTooLong refuses a request whose answer exceeds a limit.
+// errAnswerTooLong is returned for a request whose answer exceeds a size limit.
 var errAnswerTooLong = status.Error(codes.InvalidArgument, "pebbledash: the answer is too long for this member: its keys and values exceed the limit of 64 MiB; "+
 	"nothing was changed; send the request to the leader, or request fewer keys")
 
-// errMirroring refuses a write during a migration whose source is not known.
+// errMirroring is returned for a write during a migration. Server.errMigrating is preferred, because it names
+// the source.
 var errMirroring = status.Error(codes.FailedPrecondition, "pebbledash: a migration is running; other writes are refused until it ends")
 
 // A translation maps a sentinel error of the storage packages to etcd's gRPC error.
@@ -54,7 +55,7 @@ var translations = [...]translation{
 	{group.ErrTooLargeYet, status.Error(codes.InvalidArgument, "pebbledash: request is too large: at most 48 MiB of keys and values "+
 		"may be changed at once until all members have been upgraded; delete a smaller range")},
 	{evaluate.ErrAnswerTooLong, errAnswerTooLong},
-	{group.ErrNotSequencer, rpctypes.ErrGRPCLeaderChanged}, // The member usually retries instead.
+	{group.ErrNotSequencer, rpctypes.ErrGRPCLeaderChanged}, // This is rare, because the member usually retries.
 	{revline.ErrEnded, rpctypes.ErrGRPCLeaderChanged},
 	{member.ErrRemoved, rpctypes.ErrGRPCStopped},
 	{auth.ErrPermissionDenied, rpctypes.ErrGRPCPermissionDenied},
@@ -74,7 +75,7 @@ var translations = [...]translation{
 	{auth.ErrRoleNotGranted, rpctypes.ErrGRPCRoleNotGranted},
 	{auth.ErrPermissionNotGranted, rpctypes.ErrGRPCPermissionNotGranted},
 	{auth.ErrInvalidAuthMgmt, rpctypes.ErrGRPCInvalidAuthMgmt},
-	// etcd has no code for these.
+	// etcd has no gRPC code for the next two errors.
 	{auth.ErrNoPasswordUser, status.Error(codes.Unknown, auth.ErrNoPasswordUser.Error())},
 	{auth.ErrVerifyOnly, status.Error(codes.Unknown, auth.ErrVerifyOnly.Error())},
 	{member.ErrMemberNotFound, rpctypes.ErrGRPCMemberNotFound},
@@ -90,13 +91,13 @@ var translations = [...]translation{
 	{member.ErrNoTimestamps, status.Error(codes.FailedPrecondition, member.ErrNoTimestamps.Error())},
 	{member.ErrForgotten, status.Error(codes.Aborted, member.ErrForgotten.Error())},
 	{member.ErrFromAfterTo, status.Error(codes.InvalidArgument, member.ErrFromAfterTo.Error())},
-	// As in etcd, gRPC itself translates these two.
+	// As in etcd, context errors pass unchanged, and gRPC translates them.
 	{context.Canceled, context.Canceled},
 	{context.DeadlineExceeded, context.DeadlineExceeded},
 }
 
-// toGRPC translates an error of the storage. A gRPC status passes unchanged. As in etcd, any other error
-// becomes Unknown with its text.
+// toGRPC translates a storage error into a gRPC error. A gRPC status passes unchanged. As in etcd, any other
+// error becomes Unknown with its text.
 func toGRPC(err error) error {
 	if err == nil {
 		return nil
@@ -106,13 +107,13 @@ func toGRPC(err error) error {
 			return translations[i].grpc
 		}
 	}
-	if s, ok := err.(interface{ GRPCStatus() *status.Status }); ok { // A wrapped status does not count.
+	if s, ok := err.(interface{ GRPCStatus() *status.Status }); ok { // Unlike errors.As, this ignores a wrapped status.
 		return s.GRPCStatus().Err()
 	}
 	return status.Error(codes.Unknown, err.Error())
 }
 
-// unimplemented refuses a request that this server does not support.
+// unimplemented returns the error for a request that this server does not support.
 func unimplemented(text string) error {
 	return status.Error(codes.Unimplemented, "pebbledash: "+text)
 }

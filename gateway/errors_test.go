@@ -81,7 +81,7 @@ func TestEverySentinelHasARow(t *testing.T) {
 	}
 }
 
-// sentinels returns the exported package-level variables named Err... of a file.
+// sentinels returns the names of a file's package-level variables that begin with Err.
 func sentinels(t *testing.T, path string) (names []string) {
 	t.Helper()
 	file, err := parser.ParseFile(token.NewFileSet(), path, nil, parser.SkipObjectResolution)

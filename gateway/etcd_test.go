@@ -22,14 +22,14 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// record is the address of an empty etcd 3.7.4 with default flags. Its answers replace
-// testdata/etcd-3.7.txt:
+// record is the address of an empty etcd 3.7.4 with default flags. If the flag is set, that etcd's answers are
+// written to testdata/etcd-3.7.txt:
 //
 //	go test ./gateway -run TestAnswersLikeEtcd -args -record=127.0.0.1:2379
 var record = flag.String("record", "", "endpoint of a fresh etcd whose answers to record")
 
-// TestAnswersLikeEtcd sends the recorded requests to a member, and requires exactly etcd's answers.
-// Deliberate differences are tested beside the code that makes them.
+// TestAnswersLikeEtcd sends the recorded requests to a member, and requires exactly etcd's answers. Deliberate
+// differences are tested next to the code that causes them.
 func TestAnswersLikeEtcd(t *testing.T) {
 	golden := filepath.Join("testdata", "etcd-3.7.txt")
 	if *record != "" {
@@ -46,7 +46,7 @@ func TestAnswersLikeEtcd(t *testing.T) {
 	}
 }
 
-// These parts of the answers differ from run to run.
+// variable matches the parts of the answers that differ from run to run.
 var variable = []struct {
 	pattern *regexp.Regexp
 	name    string
@@ -108,7 +108,7 @@ func (i *interviewer) stream(question string, r *pb.RangeRequest) {
 	for err == nil {
 		var m *pb.RangeStreamResponse
 		if m, err = stream.Recv(); err == nil {
-			proto.Merge(whole, m.RangeResponse) // Chunks may differ in size.
+			proto.Merge(whole, m.RangeResponse) // Merge the chunks, because their sizes may differ from etcd's.
 		}
 	}
 	if errors.Is(err, io.EOF) {
@@ -285,7 +285,7 @@ func (i *interviewer) askRanges() {
 	r.SortOrder, r.SortTarget, r.Limit = pb.RangeRequest_ASCEND, pb.RangeRequest_VALUE, 3
 	i.rng("by value", r)
 	r = all()
-	r.SortTarget = pb.RangeRequest_VALUE // With a limit etcd sorts only the keys that it has read.
+	r.SortTarget = pb.RangeRequest_VALUE // With a limit, etcd sorts only the keys that it has read.
 	i.rng("by value, without an order", r)
 }
 

@@ -29,16 +29,16 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// fakeStore is a Store that calls the functions that a test sets. If a function is nil, the result has only
-// the revision fakeRevision.
+// fakeStore is a Store whose methods call the functions that a test sets. If such a function is nil, the
+// method's result is empty except for the revision, fakeRevision.
 type fakeStore struct {
-	// dead is the result of Alive.
+	// dead is the error that Alive returns.
 	dead error
 
 	do     func(context.Context, evaluate.Op) (evaluate.Result, error)
 	read   func(context.Context, evaluate.Op, bool) (evaluate.Result, error)
 	stream func(context.Context, *evaluate.Range, func(...*mvccpb.KeyValue) error) (evaluate.Result, error)
-	// extent is the measurement of a long list. streams counts the long lists.
+	// extent is the size that the store reports for a long list. streams counts the long lists that were read.
 	extent  evaluate.Extent
 	streams atomic.Int64
 	// confirm waits for a quorum. If it is nil, a quorum is always available.
@@ -60,7 +60,7 @@ type fakeStore struct {
 
 	// changed is called after each change of records.
 	changed   func(table string)
-	recordsMu sync.Mutex // It guards the fields below.
+	recordsMu sync.Mutex // guards the fields below
 	tables    map[string]map[string][]byte
 	versions  map[string]int
 }
@@ -360,7 +360,7 @@ func within(tb testing.TB) context.Context {
 	return ctx
 }
 
-// tapWith passes a call with that client version to tap.
+// tapWith calls s.tap for a Put that carries the given client version.
 func tapWith(s *Server, version string) error {
 	_, err := s.tap(context.Background(), &tap.Info{
 		FullMethodName: pb.KV_Put_FullMethodName,

@@ -27,7 +27,8 @@ func seed(f *testing.F, messages ...proto.Message) {
 	f.Add([]byte("\xff\xff\xff\xff"))
 }
 
-// known drops unknown fields. They do not reach the log, so the quick size checks do not count them.
+// known unmarshals a message and drops its unknown fields. Such fields do not reach the log, so the quick size
+// checks do not count them.
 var known = proto.UnmarshalOptions{DiscardUnknown: true}
 
 func FuzzRange(f *testing.F) {

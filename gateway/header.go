@@ -6,7 +6,7 @@ import pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 type headers struct {
 	clusterID, memberID uint64
 	raft                raftStatus
-	// revision returns the current revision, for answers that have none of their own.
+	// revision returns the current revision. It is used for answers that are not tied to a revision.
 	revision func() int64
 }
 
@@ -20,8 +20,8 @@ func newHeaders(store Store) headers {
 	}
 }
 
-// fill completes h, which may be part of a larger allocation. revision must come from the store's answer to
-// this request, or be 0 for the current revision. Any other revision may not be safe to show to the client.
+// fill sets all fields of h, and returns h. revision must come from the store's answer to this request, or be 0
+// for the current revision. Any other revision may not be safe to show to the client.
 func (hs *headers) fill(h *pb.ResponseHeader, revision int64) *pb.ResponseHeader {
 	if revision == 0 {
 		revision = hs.revision()
@@ -30,7 +30,8 @@ func (hs *headers) fill(h *pb.ResponseHeader, revision int64) *pb.ResponseHeader
 	return hs.fillMember(h)
 }
 
-// fillMember completes h except for the revision, which the answers of the Cluster service do not have.
+// fillMember sets all fields of h except the revision. The Cluster service uses it, because its answers have no
+// revision.
 func (hs *headers) fillMember(h *pb.ResponseHeader) *pb.ResponseHeader {
 	h.ClusterId = hs.clusterID
 	h.MemberId = hs.memberID
@@ -38,8 +39,7 @@ func (hs *headers) fillMember(h *pb.ResponseHeader) *pb.ResponseHeader {
 	return h
 }
 
-// header returns the header of an answer at revision; 0 is the store's
-// current revision.
+// header returns a new header for an answer at revision. A revision of 0 means the store's current revision.
 func (s *Server) header(revision int64) *pb.ResponseHeader {
 	return s.headers.fill(new(pb.ResponseHeader), revision)
 }

@@ -16,8 +16,8 @@ import (
 // read cannot block other clients.
 const maxHold = 10 * time.Second
 
-// heldVisit is a visit that any of several goroutines may end. leave takes no lock because it can be
-// reentered: freeing seats starts other calls, which may in turn free this answer.
+// heldVisit is a visit that any of several goroutines may end. leave takes no lock because it can be reentered:
+// freeing seats starts other calls, which may in turn free the answer that holds this visit.
 type heldVisit struct {
 	visit admission.Visit
 	left  atomic.Bool
@@ -38,8 +38,8 @@ type heldAnswer struct {
 
 var _ wireMessage = (*heldAnswer)(nil)
 
-// holdUntilSent encodes r and appends an empty buffer as a marker. gRPC frees the marker when it has sent
-// the answer, which releases the seats of v.
+// holdUntilSent encodes r and appends an empty buffer as a marker. gRPC frees the marker when it has sent the
+// answer. Freeing the marker releases the seats of v.
 func holdUntilSent(r *pb.RangeResponse, pool *bufferpool.Pool, v admission.Visit) *heldAnswer {
 	h := &heldAnswer{heldVisit: heldVisit{visit: v}}
 	h.buffers, _ = encodeRange(r, false, pool)
@@ -69,7 +69,8 @@ func (p *markPool) Put(b *[]byte) {
 	p.answer.leave()
 }
 
-// heldStream counts the keys and bytes that are sent, and gives up its processor while it sends.
+// heldStream wraps the stream of a RangeStream call. It counts the keys and bytes that are sent, and releases
+// the list's processor during each send.
 type heldStream struct {
 	grpc.ServerStreamingServer[pb.RangeStreamResponse]
 	heldVisit

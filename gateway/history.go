@@ -22,16 +22,15 @@ import (
 const (
 	// maxHistories bounds the concurrent reads of the history, and so their memory.
 	maxHistories = 4
-	// maxHistoryWait is how long a read beyond maxHistories waits for its turn.
+	// maxHistoryWait is how long a read may wait while maxHistories other reads are running.
 	maxHistoryWait = 15 * time.Second
 )
 
-// historyServer serves the History service. A user may read the history of the keys that the user may
-// currently read.
+// historyServer serves the History service. The current permission to read a key also grants access to its history.
 type historyServer struct {
 	*Server
 	historypb.UnsafeHistoryServer
-	// running has a token for each running read.
+	// running is a semaphore. It holds one token for each running read.
 	running chan struct{}
 }
 
@@ -41,7 +40,7 @@ func newHistoryServer(s *Server) *historyServer {
 
 type versionsStream = grpc.ServerStreamingServer[historypb.VersionsResponse]
 
-// Versions sends the versions of keys.
+// Versions streams the past and current versions of the requested keys.
 func (s *historyServer) Versions(r *historypb.VersionsRequest, stream versionsStream) error {
 	req, err := toVersions(r)
 	if err != nil {
@@ -82,8 +81,8 @@ func (s *historyServer) Versions(r *historypb.VersionsRequest, stream versionsSt
 	return err
 }
 
-// readVersions reads the versions of keys. It returns errors of begin and emit unchanged, and translates
-// all others to gRPC.
+// readVersions reads the versions of keys. It returns errors of begin and emit unchanged, and translates all
+// other errors to gRPC errors.
 func (s *historyServer) readVersions(ctx context.Context, req *member.VersionsRequest, begin func(*historypb.Head) error, emit func(*historypb.Version) error) error {
 	if s.alarms.now.Load().corrupt {
 		return rpctypes.ErrGRPCCorrupt
@@ -114,8 +113,8 @@ func (s *historyServer) readVersions(ctx context.Context, req *member.VersionsRe
 	return toGRPC(err)
 }
 
-// History serves the versions of keys to an HTTP caller, from this member's state. An error of emit ends
-// the read, and is returned unchanged.
+// History serves the versions of keys to an HTTP caller, from this member's state. If emit returns an error,
+// History stops and returns that error unchanged.
 func (s *Server) History(ctx context.Context, by Caller, r *member.VersionsRequest, begin func(*historypb.Head) error, emit func(*historypb.Version) error) error {
 	req := *r
 	req.Serializable, req.Visible = true, by.Visible
@@ -132,13 +131,14 @@ func (s *Server) History(ctx context.Context, by Caller, r *member.VersionsReque
 	}
 	return s.history.readVersions(ctx, &req, func(h *historypb.Head) error {
 		if s.users.PredatesUsers(by) {
-			return rpctypes.ErrGRPCPermissionDenied // There were no users when the request began.
+			return rpctypes.ErrGRPCPermissionDenied // The first users or roles were added after the request began.
 		}
 		return begin(h)
 	}, emit)
 }
 
-// HistoryTurn waits until one more read of the history may run. The caller must call done after its read.
+// HistoryTurn waits until fewer than maxHistories reads of the history are running, and takes a slot. The
+// caller must call done after its read.
 func (s *Server) HistoryTurn(ctx context.Context) (done func(), err error) {
 	timer := s.clock.NewTimer(maxHistoryWait)
 	defer timer.Stop()

@@ -70,7 +70,7 @@ func TestHistoryPermission(t *testing.T) {
 	requireRPC(t, rpctypes.ErrGRPCPermissionDenied, err)
 }
 
-// patient is a clock that signals on waits whenever a read of the history asks for its turn.
+// patient is a manual clock that sends on the channel waits whenever a read of the history calls HistoryTurn.
 type patient struct {
 	*clock.Manual
 	waits chan struct{}

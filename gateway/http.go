@@ -26,8 +26,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
-// initHTTP builds the two HTTP servers. The client ports serve the same pages as etcd's. The metrics
-// listeners omit the JSON API, and add more checks behind /readyz and the pages of a Kubernetes component.
+// initHTTP builds the two HTTP servers. The client ports serve the same pages as etcd's. The metrics listeners omit
+// the JSON API. They run more checks for /readyz, and also serve the standard pages of a Kubernetes component.
 func (s *Server) initHTTP() {
 	cfg := &s.cfg
 	s.access = httpaccess.New(httpaccess.Config{Origins: cfg.CORSOrigins, Hosts: cfg.HostWhitelist, Logger: s.log, Clock: s.clock})
@@ -95,7 +95,7 @@ func (s *Server) serveHTTP(w http.ResponseWriter, r *http.Request) {
 
 // serveGRPCOverHTTP serves a gRPC call on a connection that connmux has given to net/http.
 func (s *Server) serveGRPCOverHTTP(w http.ResponseWriter, r *http.Request) {
-	// grpc-go does not call the tap on this path, so call it here.
+	// grpc-go's ServeHTTP does not call the tap handler, so call it here.
 	md := metadata.MD{}
 	for name, values := range r.Header {
 		md.Set(name, values...)

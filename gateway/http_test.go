@@ -19,7 +19,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
-// ask requests a page as on a client port.
+// ask requests a page from the handler of the client ports.
 func ask(s *Server, method, path string) (code int, body string) {
 	return askHandler(s.http.Handler, method, path)
 }
@@ -48,8 +48,8 @@ func TestProbesOfStore(t *testing.T) {
 	require.Equal(t, http.StatusNotFound, code, "profiles must not be served by default")
 }
 
-// This test covers the states in the table of probes in docs/http.md that are too brief to observe in a
-// real process.
+// The table of probes in docs/http.md lists some states that are too brief to observe in a real process. This
+// test covers them.
 func TestProbesFromStartToStop(t *testing.T) {
 	store, serving := newFakeStore(), make(chan struct{})
 	s := New(Config{Serving: serving}, store)
@@ -126,7 +126,8 @@ func TestMetrics(t *testing.T) {
 	}
 	require.NotContains(t, metrics, "etcd_network_client_grpc_received_bytes_total 0\n")
 	require.NotContains(t, metrics, "etcd_network_client_grpc_sent_bytes_total 0\n")
-	// etcd 3.7.4 shows 45 methods, and the 7 of locks and elections once they are called. The others are our own.
+	// etcd 3.7.4 has metrics for 45 methods, plus 7 for locks and elections once those are called. All other
+	// methods belong to Pebbledash's own services.
 	all := strings.Count(metrics, "\ngrpc_server_started_total{")
 	own := regexp.MustCompile(`\ngrpc_server_started_total\{.*grpc_service="pebbledash`).FindAllString(metrics, -1)
 	require.NotEmpty(t, own)
@@ -151,7 +152,8 @@ func (s *checkedStore) Checks() []member.Check {
 	}
 }
 
-// The metrics listeners have all pages and the store's checks. The client ports have only etcd's.
+// The metrics listeners serve all pages, and run the store's checks. The client ports serve only the pages and
+// checks that etcd has.
 func TestOps(t *testing.T) {
 	store := &checkedStore{fakeStore: newFakeStore()}
 	s := New(Config{Profiling: true}, store)

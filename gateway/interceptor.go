@@ -14,15 +14,15 @@ import (
 	"google.golang.org/grpc/tap"
 )
 
-// Every call first passes through tap, before it has a goroutine. It then passes through Server.unary
-// (unary_call.go) or Server.stream (server_stream.go), unless it becomes an asyncCall.
+// Every call first passes through tap, before a goroutine is started for it. It then passes through
+// Server.unary (unary_call.go) or Server.stream (server_stream.go), unless it becomes an asyncCall.
 
-// tap refuses calls because of their metadata, and counts the versions of clients. It runs on the
-// connection's reader and must not block.
+// tap refuses calls whose metadata is invalid or requires a missing leader, and counts calls by client version.
+// It runs on the connection's reader and must not block.
 func (s *Server) tap(ctx context.Context, info *tap.Info) (context.Context, error) {
 	m := s.metrics.methods[info.FullMethodName]
 	if m == nil {
-		return ctx, nil // gRPC answers that there is no such method.
+		return ctx, nil // gRPC itself rejects the unknown method.
 	}
 	ctx = s.loopback.RestorePeer(ctx, info.Header)
 	version := "unknown"

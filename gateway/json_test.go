@@ -19,7 +19,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 )
 
-// postJSON returns the answer's code and body.
+// postJSON posts body to url, and returns the status code and the body of the response.
 func postJSON(t *testing.T, url string, body io.Reader) (int, string) {
 	t.Helper()
 	req, err := http.NewRequestWithContext(within(t), http.MethodPost, url, body)
@@ -101,7 +101,7 @@ func TestJSONIsBounded(t *testing.T) {
 
 	conn := openWebSocket(t, "ws://"+addr+"/v3/watch", nil)
 	create := `{"create_request":{"key":"aw=="}` + strings.Repeat(" ", limit/2) + `}`
-	for range 4 { // Together they exceed the limit.
+	for range 4 { // Each message is within the limit, but together they exceed it.
 		require.NoError(t, conn.WriteMessage(websocket.TextMessage, []byte(create)))
 		_, answer, err := conn.ReadMessage()
 		require.NoError(t, err)
@@ -143,7 +143,7 @@ func TestPagesOfOtherOriginsChangeNothing(t *testing.T) {
 		header http.Header
 		code   int
 	}{
-		{nil, http.StatusOK}, // Not a browser.
+		{nil, http.StatusOK}, // The client is not a browser.
 		{http.Header{"Origin": {"https://example.com"}}, http.StatusOK},
 		{http.Header{"Origin": {"https://example.com"}, "Sec-Fetch-Site": {"cross-site"}}, http.StatusOK},
 		{http.Header{"Origin": {"http://example.com:8080"}}, http.StatusOK},
@@ -168,7 +168,7 @@ func TestPagesOfOtherOriginsChangeNothing(t *testing.T) {
 	}
 }
 
-// Endless requests end when the server stops.
+// JSON requests that would never finish are ended when the server stops.
 func TestStopEndsJSON(t *testing.T) {
 	w := serveWatch(t, Config{}, watchcache.Config{})
 	waiting := make(chan struct{}, 1)

@@ -15,8 +15,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/lease"
 )
 
-// maxLeaseIDs bounds the random IDs that are tried for a lease. Among 2^63 IDs even one collision is
-// unlikely.
+// maxLeaseIDs is how many random IDs are tried for a new lease. Among 2^63 IDs even one collision is unlikely.
 const maxLeaseIDs = 4
 
 // leaseServer serves etcd's Lease service.
@@ -40,7 +39,7 @@ func (s *leaseServer) LeaseGrant(ctx context.Context, r *pb.LeaseGrantRequest) (
 	began, id, lost := s.clock.Now(), r.ID, false
 	for try := 1; ; try++ {
 		if r.ID == 0 && !lost {
-			id = rand.Int64() // Like etcd's IDs, it is never negative.
+			id = rand.Int64() // Like etcd's lease IDs, the result is never negative.
 		}
 		res, err := s.doAs(ctx, by, &evaluate.LeaseGrant{ID: id, TTL: r.TTL}, users.Known)
 		switch {
@@ -49,8 +48,8 @@ func (s *leaseServer) LeaseGrant(ctx context.Context, r *pb.LeaseGrantRequest) (
 		case r.ID != 0:
 			return nil, err
 		case err == rpctypes.ErrGRPCLeaseExist && lost: //nolint:errorlint // doAs returns the sentinel.
-			// No client knows this ID, so the lease was granted by the earlier attempt, whose answer was
-			// lost in a leader change.
+			// The ID is random, so the lease must come from this call's earlier attempt. The answer to that
+			// attempt was lost in a leader change.
 			info, err := s.store.LeaseTimeToLive(ctx, id, false)
 			if err != nil {
 				return nil, toGRPC(err)
@@ -159,8 +158,8 @@ func (s *leaseServer) keepAlive(stream grpc.BidiStreamingServer[pb.LeaseKeepAliv
 			s.streamFailed(stream.Context(), err, s.metrics.keepAliveReceive)
 			return err
 		}
-		// Take the header before the renewal. A client must not see a renewal at a revision at which the
-		// lease was already gone.
+		// Build the header before renewing the lease. A client must not see a renewal at a revision at which
+		// the lease was already gone.
 		resp := &pb.LeaseKeepAliveResponse{Header: s.header(0), ID: r.ID}
 		if err := s.permitted(stream.Context(), func(by Caller) error { return s.users.CheckRenewal(by, r.ID) }); err != nil {
 			return err

@@ -12,16 +12,16 @@ import (
 // firstPart is the size of a list's first buffer. Most lists are short.
 const firstPart = 4 << 10
 
-// listPart holds a part of a list, encoded as the key-value fields of a RangeResponse. Each key and value
-// is copied once, from the store. A listPart is ready to use once pool and most are set.
+// listPart holds a part of a list, encoded as the key-value fields of a RangeResponse. Each key and value is
+// copied once, from the store. A listPart is ready to use once the fields pool and most are set.
 type listPart struct {
 	pool *bufferpool.Pool
-	// most bounds the bytes of a part, unless it has only one key.
+	// most is the maximum size of a part in bytes. A part with a single key may be larger.
 	most int
-	// b is the written part of buffer.
+	// buffer comes from the pool. b is the part of it that has been written.
 	buffer *[]byte
 	b      []byte
-	// keys counts the keys in the part, and bytes the size of keys and values.
+	// keys counts the keys in the part. bytes is the total size of these keys and their values.
 	keys, bytes int64
 }
 
@@ -44,7 +44,7 @@ func (p *listPart) grow(n int) {
 	if n += len(p.b); n <= cap(p.b) {
 		return
 	}
-	// A list that outgrows its first buffer is usually long.
+	// A list that outgrows its first buffer is usually long, so grow by a large factor.
 	size := max(n, min(16*cap(p.b), p.most), firstPart)
 	buffer := p.pool.Get(size)
 	b := append((*buffer)[:0], p.b...)
@@ -54,7 +54,7 @@ func (p *listPart) grow(n int) {
 	p.buffer, p.b = buffer, b
 }
 
-// take returns the written bytes, or nil, and empties the part.
+// take returns the written bytes and empties the part. It returns nil if the part has no buffer.
 func (p *listPart) take() mem.Buffer {
 	var b mem.Buffer
 	if p.buffer != nil {
@@ -74,12 +74,12 @@ func (p *listPart) drop() {
 
 // listEnd holds the fields of a RangeResponse other than keys and values.
 type listEnd struct {
-	header *pb.ResponseHeader // It may be nil.
+	header *pb.ResponseHeader // may be nil
 	more   bool
 	count  int64
 }
 
-// before appends the fields that precede the keys. behind appends the fields that follow them.
+// before appends the fields that precede the keys. The method behind appends the fields that follow the keys.
 func (e *listEnd) before(b []byte) []byte { return appendAnswerHeader(b, e.header) }
 
 func (e *listEnd) behind(b []byte) []byte {
@@ -92,7 +92,7 @@ func (e *listEnd) behind(b []byte) []byte {
 // rangeChunk is an encoded RangeStreamResponse.
 type rangeChunk struct {
 	buffers mem.BufferSlice
-	// keys, bytes and count describe the contents.
+	// keys and bytes measure the key-value pairs in the chunk. count is its Count field.
 	keys, bytes, count int64
 }
 

@@ -12,9 +12,9 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// callAs returns a client of this server that acts for the caller of ctx, until end is called. The client
-// outlives ctx, so that it can clean up after a cancelled call. The context bound is cancelled when ctx
-// ends or the server stops.
+// callAs returns a client that calls this server with the identity of ctx's caller, until end is called. The
+// client outlives ctx, so that it can clean up after a cancelled call. The returned context, bound, is
+// cancelled when ctx ends or the server stops.
 func (s *Server) callAs(ctx context.Context) (client *clientv3.Client, bound context.Context, end func(), err error) {
 	conn, err := s.loopback.Trusted()
 	if err != nil {
@@ -30,7 +30,7 @@ func (s *Server) callAs(ctx context.Context) (client *clientv3.Client, bound con
 	end = func() {
 		stop()
 		cancel(nil)
-		_ = client.Close() // Close only reports that the client's context has ended.
+		_ = client.Close() // The only error of Close is that the client's context has ended.
 		release()
 	}
 	return client, bound, end, nil
@@ -49,15 +49,14 @@ func (kv detachedKV) Txn(ctx context.Context) clientv3.Txn {
 // maxPlaceTries bounds the attempts to join the queue of a lock or an election.
 const maxPlaceTries = 3
 
-// retryingTxn retries a transaction that joins a queue if the leader changes. The retry is safe, because a
-// caller that is already in the queue keeps its place.
+// retryingTxn retries after a leader change, if the transaction joins the queue of a lock or an election. The
+// retry is safe, because a caller that is already in the queue keeps its place.
 type retryingTxn struct {
 	clientv3.Txn
 	takesPlace bool
 }
 
-// If implements clientv3.Txn. It recognizes a transaction that joins a queue by its condition that a key is
-// absent.
+// If implements clientv3.Txn. A transaction whose only condition is that a key is absent counts as joining a queue.
 func (t *retryingTxn) If(cs ...clientv3.Cmp) clientv3.Txn {
 	if len(cs) == 1 {
 		c := cs[0].GetCompare()
@@ -103,8 +102,8 @@ func asCaller[R any](
 	return r, callError(ctx, err)
 }
 
-// callError translates the error of a call that callAs served. etcd's client strips the gRPC status from
-// errors, which makes them Unknown. Temporary errors get their code back, so that clients retry.
+// callError translates an error from the client of callAs. etcd's client strips the gRPC status from errors, so
+// they would be sent as Unknown. callError restores the code of temporary errors, so that clients retry.
 func callError(bound context.Context, err error) error {
 	if err != nil && context.Cause(bound) == rpctypes.ErrGRPCStopped { //nolint:errorlint // The cause is never wrapped.
 		return rpctypes.ErrGRPCStopped

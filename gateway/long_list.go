@@ -21,9 +21,9 @@ import (
 // larger than maxAtOnce is sent while it is being read. It then needs only a few buffers, and the client
 // receives the first keys while the server still reads the last.
 //
-// A message begins with its length, so the store first walks over the keys without reading their values.
-// The resulting length is a few bytes too high for each key. The difference is padded with repeated count
-// fields, of which protobuf keeps only the last.
+// A message begins with its length, so the store first walks over the keys without reading their values. The
+// resulting length is a few bytes too high for each key. The difference is filled with extra Count fields. They
+// are harmless, because protobuf keeps only the last value of a field.
 
 // maxAtOnce bounds the bytes of keys and values in an answer that is built in memory.
 const maxAtOnce = 256 << 10
@@ -35,13 +35,13 @@ const usualLimit = 4 << 20
 // built in memory.
 var errPadded = errors.New("gateway: the padded list exceeds the default message size limit of gRPC clients")
 
-// mayBeLong reports whether a range can be sent while it is read. Sorting and filtering need the whole
-// range, and a range without values is not long.
+// mayBeLong reports whether the answer to r may be sent while it is still being read. Sorted and filtered
+// ranges do not qualify, because they need all keys first. Ranges without values are never treated as long.
 func mayBeLong(r *pb.RangeRequest) bool {
 	return len(r.RangeEnd) > 0 && !r.CountOnly && !r.KeysOnly && checkRangeStream(r) == nil && r.SortTarget == pb.RangeRequest_KEY
 }
 
-// longList is an answer to a Range that is sent while it is read.
+// longList is an answer to a Range that is sent while it is still being read from the store.
 type longList struct {
 	server *Server
 	ctx    context.Context //nolint:containedctx // It is the call's context.
@@ -49,7 +49,8 @@ type longList struct {
 	guard  stallGuard
 	part   listPart
 	out    *transport.Long
-	// left is the part of the announced length that remains for keys. missing counts the keys not yet read.
+	// left is how many bytes of the announced length are still available for keys and padding. missing counts
+	// the keys that have not been read yet.
 	left, missing int64
 	end           listEnd
 	// waited is the time spent waiting for the client. keys and bytes count what was sent.
@@ -59,7 +60,7 @@ type longList struct {
 	padded bool
 }
 
-// sendLong answers a range with a longList.
+// sendLong reads the range r from the store, and sends it to the client in parts.
 func (s *Server) sendLong(ctx context.Context, r *pb.RangeRequest, share *cpuShare) (*longList, error) {
 	by, err := s.users.Identify(ctx)
 	if err != nil {
@@ -139,11 +140,11 @@ func (l *longList) send() error {
 	return l.out.Send(b)
 }
 
-// errMeasured means that the keys of a list do not match the store's measurement.
+// errMeasured means that the keys read for a list do not match the size that the store measured beforehand.
 var errMeasured = status.Error(codes.Internal, "pebbledash: the size of a list changed while it was being sent")
 
-// finish sends the rest. It fails if keys are missing, so that no client mistakes a part for the whole
-// list.
+// finish sends the padding and the final fields. It fails if keys are missing, so that no client mistakes a
+// part for the whole list.
 func (l *longList) finish() error {
 	if l.left < minPadding || l.missing != 0 {
 		return errMeasured
@@ -177,7 +178,7 @@ func (l *longList) behind(b []byte) []byte {
 }
 
 const (
-	// minPadding is the size of the smallest field.
+	// minPadding is the size of the shortest padding: one field with a one-byte value.
 	minPadding = 2
 	// paddingPart bounds the bytes of padding that are appended at a time.
 	paddingPart = 16 << 10
@@ -191,7 +192,7 @@ func appendPadding(b []byte, n int) []byte {
 		if n-size == 1 {
 			size--
 		}
-		// The smallest number whose field takes size bytes.
+		// Use the smallest number whose field is exactly size bytes long.
 		b = protowire.AppendVarint(append(b, rangeCount), 1<<(7*(size-2)))
 		n -= size
 	}

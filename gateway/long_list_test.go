@@ -26,7 +26,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 )
 
-// longStore has a list that is too long to be answered at once.
+// longStore returns a store in which kvs form a list that is too long to be built in memory.
 func longStore(kvs []*mvccpb.KeyValue) *fakeStore {
 	store := newFakeStore()
 	res := evaluate.Result{Revision: fakeRevision, Count: int64(len(kvs)) + 5, More: true}
@@ -57,7 +57,7 @@ func manyKVs(n, bytes int) (kvs []*mvccpb.KeyValue) {
 	return kvs
 }
 
-// A list that is sent while it is read looks the same to the client.
+// A list that is sent while it is being read looks the same to the client as a list that is built in memory.
 func TestLongLists(t *testing.T) {
 	kvs := manyKVs(3000, 1000)
 	kvs[7].Value, kvs[8].Value = nil, make([]byte, 3*streamChunkBytes)
@@ -95,7 +95,7 @@ func TestLongLists(t *testing.T) {
 			require.Equal(t, code, status.Code(err), err)
 		}
 	}
-	// A failure in the middle has a code that makes clients retry.
+	// A failure in the middle of a list has a code that makes clients retry.
 	var failed atomic.Bool
 	store.stream = func(ctx context.Context, r *evaluate.Range, emit func(...*mvccpb.KeyValue) error) (evaluate.Result, error) {
 		if !failed.Swap(true) {

@@ -67,7 +67,7 @@ func TestCallsInTheNameOfTheCaller(t *testing.T) {
 	}()
 	require.Equal(t, call{"gateway", "secret", "3.7"}, <-calls)
 
-	// Other calls cannot borrow the identity while that call runs.
+	// Other calls cannot borrow the caller's identity while the Unlock call is running.
 	id := <-ids
 	require.NotEmpty(t, id)
 	kv := pb.NewKVClient(dial(t, plain.Addr().String(), grpc.WithTransportCredentials(insecure.NewCredentials())))

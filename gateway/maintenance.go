@@ -13,8 +13,8 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/users"
 )
 
-// maintenanceServer serves etcd's Maintenance service. Every user may ask for the status and list alarms.
-// The rest is for administrators.
+// maintenanceServer serves etcd's Maintenance service. Every user may ask for the status and list alarms. All
+// other requests require an administrator.
 type maintenanceServer struct {
 	*Server
 	pb.UnsafeMaintenanceServer
@@ -49,9 +49,9 @@ func (s *maintenanceServer) Status(ctx context.Context, _ *pb.StatusRequest) (*p
 	return resp, nil
 }
 
-// Defragment only waits until the last compaction has freed its space, because the store reclaims space by
-// itself. Cron jobs written for etcd keep working, as does the usual sequence of compact, defragment and
-// alarm disarm.
+// Defragment does not rewrite anything, because the store reclaims space by itself. It only waits until the
+// last compaction has freed its space. So cron jobs written for etcd keep working, as does the usual sequence
+// of compact, defragment and alarm disarm.
 func (s *maintenanceServer) Defragment(ctx context.Context, _ *pb.DefragmentRequest) (*pb.DefragmentResponse, error) {
 	if err := s.permitted(ctx, users.Admin); err != nil {
 		return nil, err

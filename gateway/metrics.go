@@ -18,11 +18,11 @@ import (
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
-// maxClientVersions bounds the number of values of the label client_api_version, which clients choose.
-// Further values count as "other".
+// maxClientVersions bounds the number of values of the label client_api_version, which clients choose. Further
+// values are counted as "other".
 const maxClientVersions = 32
 
-// maxClientVersion bounds the length of a client_api_version value. A longer value counts as "other".
+// maxClientVersion bounds the length of a client_api_version value. A longer value is counted as "other".
 const maxClientVersion = 32
 
 // serverMetrics are the metrics of client traffic, with etcd's names where etcd has them. Counters are
@@ -37,26 +37,27 @@ type serverMetrics struct {
 	largeWatchBytes                 prometheus.Gauge
 
 	clientRequests *prometheus.CounterVec
-	// versions maps a client version to a *[2]prometheus.Counter, for unary calls and for streams. It only
-	// grows.
+	// versions maps a client version to a *[2]prometheus.Counter, which counts unary calls first and streams
+	// second. Entries are never removed.
 	versions     sync.Map
 	versionCount atomic.Int32
 }
 
 // methodMetrics are the counters of one method.
 type methodMetrics struct {
-	// method is the full name.
+	// method is the full gRPC name of the method.
 	method                  string
 	stream                  bool
 	started, received, sent prometheus.Counter
 	handled                 [codes.Unauthenticated + 1]prometheus.Counter
-	// handling is nil unless metrics are extensive.
+	// handling observes the duration of calls. It is nil unless Config.ExtensiveMetrics is set.
 	handling prometheus.Observer
 	// request measures the duration of requests. It is nil for methods that etcd does not measure.
 	request *requestSeconds
-	// readonly replaces request for a transaction that only reads.
+	// readonly is used instead of the field request for a read-only transaction.
 	readonly *requestSeconds
-	// resources has a counter for each resource, by its number. It is nil for a method without keys.
+	// resources holds a counter for each resource, indexed by the resource's number. It is nil for a method
+	// whose requests have no keys.
 	resources []prometheus.Counter
 	routed    *route.Resources
 }
@@ -266,7 +267,7 @@ func (m *methodMetrics) countResource(req any) {
 	}
 }
 
-// firstKey returns the first key that a request names, nil if it names none.
+// firstKey returns the first key that a request names, or nil if it names none.
 func firstKey(req any) []byte {
 	switch r := req.(type) {
 	case *pb.RangeRequest:
@@ -325,7 +326,7 @@ func (m *methodMetrics) observe(req any, took time.Duration, err error) {
 	}
 }
 
-// onlyRanges reports whether the branches of a transaction have only ranges.
+// onlyRanges reports whether req is a transaction whose operations are all ranges.
 func onlyRanges(req any) bool {
 	txn, ok := req.(*pb.TxnRequest)
 	if !ok {

@@ -24,21 +24,21 @@ import (
 const (
 	// finishedRow is the row of member.MirrorTable that describes the last finished migration.
 	finishedRow = "finished"
-	// maxMirrorBytes bounds one batch of a mirror, and so one revision. It must be less than
-	// peer.MaxPayloadBytes, because a batch may be forwarded.
+	// maxMirrorBytes limits the size of one batch of a Mirror stream, and therefore of one revision. It must be
+	// less than peer.MaxPayloadBytes, because a batch may be forwarded to the sequencer.
 	maxMirrorBytes = 32 << 20
 	// maxMirrors bounds the concurrent Mirror streams, and so the memory of their batches. A migration
 	// needs only one, but it may reconnect before the server notices that the previous stream is broken.
 	maxMirrors = 4
-	// maxSourceName bounds the name of a source.
+	// maxSourceName limits the length of the name of a migration's source.
 	maxSourceName = 4 << 10
 )
 
-// migrationServer serves the Migration service, to administrators.
+// migrationServer serves the Migration service. Only administrators may call it.
 type migrationServer struct {
 	*Server
 	migrationpb.UnsafeMigrationServer
-	// mirrors holds a token for each further Mirror stream that may begin.
+	// mirrors is a semaphore. Each Mirror stream takes a token from it, and returns the token when it ends.
 	mirrors chan struct{}
 }
 
@@ -63,10 +63,10 @@ type migration struct {
 	Revision int64 `json:"revision,omitempty"`
 }
 
-// migrations are the rows of member.MirrorTable at a version.
+// migrations holds the rows of member.MirrorTable at one version of that table.
 type migrations struct {
 	version int64
-	// on is the running migration, or nil.
+	// on is the running migration, and finished is the last finished migration. Either may be nil.
 	on, finished *migration
 }
 
@@ -81,7 +81,7 @@ func loadMigrations(version int64, rows map[string][]byte, err error) (migration
 	return m, err
 }
 
-// migrations returns the migrations that this member has applied. migrationsNow is linearizable.
+// migrations returns the migrations as this member has applied them. Use migrationsNow for a linearizable read.
 func (s *Server) migrations() (migrations, error) {
 	return loadMigrations(s.store.Records(member.MirrorTable))
 }
@@ -101,7 +101,7 @@ func (s *Server) errMigrating() error {
 		m.on.Name, member.FormatID(m.on.ClusterID))
 }
 
-// mayChange refuses a change of users or roles during a migration.
+// mayChange returns an error if users and roles may not be changed because a migration is running.
 func (s *Server) mayChange(ctx context.Context) error {
 	m, err := loadMigrations(s.store.RecordsNow(ctx, member.MirrorTable))
 	if err == nil && m.on != nil {
@@ -110,7 +110,7 @@ func (s *Server) mayChange(ctx context.Context) error {
 	return err
 }
 
-// writeRow writes a row, if the table still has the version of m.
+// writeRow writes a row of member.MirrorTable. It fails if the table has changed since m was read.
 func (s *migrationServer) writeRow(ctx context.Context, m migrations, name string, row *migration) error {
 	w := mvcc.RecordWrite{Key: name}
 	var err error
@@ -146,8 +146,8 @@ func (s *migrationServer) retry(ctx context.Context, do func(context.Context, mi
 	}
 }
 
-// Begin starts or resumes a migration. The order matters: the cluster first refuses other writes, then
-// waits for those in flight, and only then checks that it is empty.
+// Begin starts or resumes a migration. The order matters: the cluster first refuses other writes, then waits
+// for the writes in flight, and only then checks that it is empty.
 func (s *migrationServer) Begin(ctx context.Context, r *migrationpb.BeginRequest) (*migrationpb.StatusResponse, error) {
 	from := r.GetSource()
 	if from.GetClusterId() == 0 || len(from.GetName()) > maxSourceName || r.Base < 0 {
@@ -195,7 +195,7 @@ func (s *migrationServer) Begin(ctx context.Context, r *migrationpb.BeginRequest
 	return s.Status(ctx, &migrationpb.StatusRequest{})
 }
 
-// contents describes the data of the cluster. It returns "" if the cluster is empty.
+// contents returns a short description of the data in the cluster, or "" if the cluster is empty.
 func (s *migrationServer) contents(ctx context.Context) (string, error) {
 	revision, err := s.store.ReadIndex(ctx)
 	if err != nil {
@@ -257,7 +257,7 @@ func (m *migrations) mustBeFrom(clusterID uint64) error {
 	return nil
 }
 
-// Mirror applies batches, one after another.
+// Mirror receives batches of changes from the migration's source, and applies them in order.
 func (s *migrationServer) Mirror(stream grpc.BidiStreamingServer[migrationpb.MirrorRequest, migrationpb.MirrorResponse]) error {
 	// Check the permission before the first batch is read, and again for each batch.
 	if err := s.permitted(stream.Context(), users.Admin); err != nil {
@@ -329,7 +329,8 @@ func receiveMirror(stream grpc.BidiStreamingServer[migrationpb.MirrorRequest, mi
 	}
 }
 
-// appendMirrored appends revisions to op. The first may continue op's last revision.
+// appendMirrored appends revisions to op. If the first of them has the number of op's last revision, the two
+// are merged.
 func appendMirrored(op *evaluate.Mirror, revisions []*migrationpb.Revision) {
 	for _, rev := range revisions {
 		n := len(op.Revisions)
@@ -352,7 +353,7 @@ func (s *migrationServer) Finish(ctx context.Context, r *migrationpb.FinishReque
 	var revision int64
 	err := s.retry(ctx, func(ctx context.Context, m migrations) error {
 		if m.on == nil && m.finished != nil && m.finished.ClusterID == r.ClusterId && m.finished.Revision == r.Revision {
-			return nil // The answer to an earlier call was lost.
+			return nil // An earlier call finished the migration, but its answer was lost.
 		}
 		err := m.mustBeFrom(r.ClusterId)
 		if err == nil {
@@ -384,7 +385,7 @@ func (s *migrationServer) Finish(ctx context.Context, r *migrationpb.FinishReque
 	return &migrationpb.FinishResponse{Header: s.header(revision)}, nil
 }
 
-// takeUsers writes the source's users and roles, unless the cluster has them already.
+// takeUsers copies the source's users and roles into this cluster, unless they are already there.
 func (s *migrationServer) takeUsers(ctx context.Context, rows []*migrationpb.Row) error {
 	version, there, err := s.store.RecordsNow(ctx, auth.Table)
 	if err != nil {

@@ -8,20 +8,19 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 )
 
-// A transaction may not change a key twice. A put is therefore refused if the same execution could also run
-// another put of its key, or a delete that covers the key, at any depth. The two branches of a nested
-// transaction never run together. Deletes may overlap, because the second delete finds nothing.
+// A transaction may not change a key twice. So it is refused if it could run a put together with another put of
+// the same key, or with a delete that covers that key. This applies at any depth of nesting. The two branches
+// of a nested transaction never run together. Deletes may overlap, because the second delete finds nothing.
 //
-// The order of the operations does not matter here, unlike in etcd. etcd refuses a delete in one nested
-// transaction followed by a put in the next, but accepts the reverse order. It also mistakes the open range
-// end "\x00" for a key. In both cases etcd fails when it applies the transaction, and again at every
-// restart.
+// Unlike etcd's check, this check does not depend on the order of the operations. etcd refuses a delete in one nested
+// transaction followed by a put in the next, but accepts the reverse order. It also mistakes the open range end
+// "\x00" for a key. In both cases etcd fails when it applies the transaction, and again at every restart.
 
 // A span is the key range of a delete.
 type span struct {
 	start, end []byte
-	// point is set if the span is the single key start. open is set if it has no upper bound. In both cases
-	// end is nil.
+	// point is set if the span is the single key start. open is set if the span has no upper bound. In both
+	// cases end is nil.
 	point, open bool
 	// owner has the same meaning as putKey.owner.
 	owner int32
@@ -75,8 +74,8 @@ func (s *span) farther(t *span) bool {
 // A putKey is the key of a put.
 type putKey struct {
 	key []byte
-	// owner is the index of the top-level operation that contains the put. Two changes with the same owner
-	// need no check: either they were checked already, or they are in branches that exclude each other.
+	// owner is the index of the top-level operation that contains the put. Two changes with the same owner need
+	// not be compared: either they were compared already, or they are in branches that exclude each other.
 	owner int32
 }
 
@@ -86,10 +85,10 @@ type changes struct {
 	dels []span
 }
 
-// smallTxn is the number of operations up to which comparing all pairs is cheapest.
+// smallTxn is the largest number of operations for which checkSmall is faster than sorting.
 const smallTxn = 8
 
-// checkOverlaps checks a branch of a transaction.
+// checkOverlaps returns an error if a branch of a transaction could change a key twice.
 func checkOverlaps(ops []*pb.RequestOp) error {
 	if len(ops) <= smallTxn && !nests(ops) {
 		return checkSmall(ops)
@@ -107,8 +106,8 @@ func nests(ops []*pb.RequestOp) bool {
 	return false
 }
 
-// checkSmall checks a short list without nested transactions, and allocates
-// nothing.
+// checkSmall is checkOverlaps for a short list without nested transactions. It compares all pairs, and
+// allocates nothing.
 func checkSmall(ops []*pb.RequestOp) error {
 	for i, op := range ops {
 		put, ok := op.Request.(*pb.RequestOp_RequestPut)
@@ -170,8 +169,8 @@ func (c *changes) check() error {
 	slices.SortFunc(c.puts, func(a, b putKey) int { return bytes.Compare(a.key, b.key) })
 	slices.SortFunc(c.dels, func(a, b span) int { return bytes.Compare(a.start, b.start) })
 
-	// Among the deletes that start at or before the current key, far is the one that ends last. next is the
-	// one that ends last among those whose owner differs from far's.
+	// far and next are chosen from the deletes that start at or before the current key. far is the delete that
+	// ends last. next is the delete that ends last if those with far's owner are ignored.
 	var far, next *span
 	dels, puts := c.dels, c.puts[:0]
 	for _, put := range c.puts {

@@ -61,7 +61,7 @@ func TestCheckOverlaps(t *testing.T) {
 			want = nil
 		}
 		require.Equal(t, want, checkOverlaps(c.list), c.name)
-		// A longer list exercises changesOf instead of checkSmall.
+		// Pad the list, so that the check uses changesOf instead of checkSmall.
 		require.Equal(t, want, checkOverlaps(append(filler[:len(filler):len(filler)], c.list...)), c.name)
 	}
 }

@@ -12,12 +12,12 @@ import (
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
-// These functions call gateway/users and translate its errors to gRPC.
+// The functions in this file call gateway/users, and translate its errors to gRPC errors.
 
 func newAuthority(cfg *Config, store Store, stopping <-chan struct{}) *users.Authority {
 	mint := cfg.Tokens
 	if mint == nil {
-		mint, _ = auth.NewMint(auth.TokenConfig{Spec: "simple", Clock: cfg.Clock}) // This specification is valid.
+		mint, _ = auth.NewMint(auth.TokenConfig{Spec: "simple", Clock: cfg.Clock}) // "simple" is a valid Spec, so this cannot fail.
 	}
 	return users.New(users.Config{
 		Store: store, Tokens: mint(store.Status().MemberID, store), CommonNames: cfg.CommonNames,
@@ -30,7 +30,7 @@ func (s *Server) permitted(ctx context.Context, may users.Rule) error {
 	return toGRPC(s.users.Check(ctx, may))
 }
 
-// doAs runs the write op for the caller by, if the rule permits it.
+// doAs runs the write op on behalf of a caller, if that caller passes the given rule.
 func (s *Server) doAs(ctx context.Context, by Caller, op evaluate.Op, may users.Rule) (res evaluate.Result, err error) {
 	err = s.users.Write(ctx, by, may, func(checked member.TableVersion) (err error) {
 		res, err = s.do(ctx, op, checked)
@@ -39,7 +39,7 @@ func (s *Server) doAs(ctx context.Context, by Caller, op evaluate.Op, may users.
 	return res, toGRPC(err)
 }
 
-// read runs a range or a read-only transaction, if the rule permits it.
+// read runs a range or a read-only transaction, if the caller passes the given rule.
 func (s *Server) read(ctx context.Context, op evaluate.Op, serializable bool, may users.Rule) (res evaluate.Result, err error) {
 	by, err := s.users.Identify(ctx)
 	if err == nil {
@@ -60,7 +60,8 @@ func (s *Server) Caller(r *http.Request) (Caller, error) {
 	return by, toGRPC(err)
 }
 
-// logIn calls Authenticate over the loopback, so that admission and metrics apply.
+// logIn calls Authenticate over the loopback connection, so that the login passes admission control and is
+// counted in the metrics.
 func (s *Server) logIn(ctx context.Context, name, password string) (string, error) {
 	conn, err := s.loopback.Trusted()
 	if err != nil {

@@ -12,7 +12,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
-// These are the bytes that a request is assumed to add besides its keys and values, as in etcd.
+// As in etcd, each lease and each key is assumed to add this many bytes, besides the key and the value themselves.
 const (
 	leaseOverhead = 64
 	keyOverhead   = 256
@@ -25,7 +25,7 @@ type quota struct {
 	alarms *alarms
 	routes *route.Table
 	member uint64
-	// bytes is the quota of the store, or 0 for no limit. of maps groups to their quotas.
+	// bytes is the quota of the whole store, or 0 for no limit. quota.of holds the quotas of individual groups.
 	bytes int64
 	of    map[mvcc.GroupID]int64
 }
@@ -103,8 +103,8 @@ func (q *quota) check(ctx context.Context, op evaluate.Op) error {
 	return rpctypes.ErrGRPCNoSpace
 }
 
-// shortage describes why writes will soon be refused, and the remedy. It returns "" if a tenth of every
-// quota is free and no NOSPACE alarm is raised.
+// shortage returns a warning that explains why writes are or will soon be refused, and how to fix that. It
+// returns "" if at least a tenth of every quota is free and no NOSPACE alarm is raised.
 func (q *quota) shortage() string {
 	const text = "%s uses %d bytes, over 90%% of its quota of %d: restart the members with a higher %s"
 	short := func(used, most int64) bool { return most > 0 && used > most-most/10 }

@@ -14,8 +14,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
-// streamChunkBytes bounds the keys and values in one message of a RangeStream, unless a single key is
-// larger. A stream holds up to two such chunks.
+// streamChunkBytes limits the size of one message of a RangeStream. A message with a single key may be larger.
+// A stream holds up to two such chunks.
 const streamChunkBytes = 256 << 10
 
 // kvServer serves etcd's KV service.
@@ -24,8 +24,8 @@ type kvServer struct {
 	pb.UnsafeKVServer
 }
 
-// Range reads keys at one revision. The header has the current revision, even if the client reads at an
-// older one.
+// Range reads keys at one revision. The response header carries the current revision, even if the client reads
+// at an older revision.
 func (s *kvServer) Range(ctx context.Context, r *pb.RangeRequest) (*pb.RangeResponse, error) {
 	if err := checkRange(r); err != nil {
 		return nil, err
@@ -93,7 +93,7 @@ func (s *kvServer) RangeStream(r *pb.RangeRequest, stream grpc.ServerStreamingSe
 		err = send(listEnd{s.header(res.Revision), res.More, res.Count})
 	}
 	if err == nil && by.Identity.Revision != 0 && by.Identity.Revision != s.users.Current().Revision() {
-		err = rpctypes.ErrGRPCAuthOldRevision // As in etcd, although everything was sent.
+		err = rpctypes.ErrGRPCAuthOldRevision // As in etcd, the call fails although all chunks were sent.
 	}
 	var sending streamError
 	if errors.As(err, &sending) {
@@ -102,7 +102,7 @@ func (s *kvServer) RangeStream(r *pb.RangeRequest, stream grpc.ServerStreamingSe
 	return toGRPC(err)
 }
 
-// walk passes the keys of a range to w. A range with a sort target is read and sorted in memory first.
+// walk passes the keys of a range to w. A range that is not sorted by key is read and sorted in memory first.
 func (s *kvServer) walk(ctx context.Context, op *evaluate.Range, serializable bool, w *evaluate.Walk) (evaluate.Result, error) {
 	if op.SortTarget == evaluate.SortByKey {
 		return s.store.RangeStream(ctx, op, serializable, member.TableVersion{}, w)

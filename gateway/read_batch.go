@@ -9,7 +9,7 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/transport"
 )
 
-// readDelayLimit bounds how long a read waits for those before it in its batch. A read usually takes
+// readDelayLimit bounds how long a read waits for the earlier reads in its batch. A read usually takes
 // microseconds, but it may need the disk.
 const readDelayLimit = time.Millisecond
 
@@ -19,14 +19,14 @@ type readBatch struct {
 	reads []*asyncCall
 	next  atomic.Int64
 
-	// mu guards handoff, which collects the seats of answered reads.
+	// mu guards handoff, which collects the waiting calls that receive the seats of answered reads.
 	mu      sync.Mutex
 	handoff admission.Handoff
 }
 
 func (b *readBatch) answer() {
 	var answers transport.Answers
-	var relieved atomic.Bool // Another goroutine has taken over.
+	var relieved atomic.Bool // relieved is set once another goroutine has taken over.
 	if b.next.Load() < int64(len(b.reads))-1 {
 		defer time.AfterFunc(readDelayLimit, func() {
 			relieved.Store(true)

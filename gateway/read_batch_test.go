@@ -29,9 +29,9 @@ func (s slowStore) Read(ctx context.Context, op evaluate.Op, serializable bool, 
 	return s.Store.Read(ctx, op, serializable, checked)
 }
 
-// A read that inherits its seat from a batch does not wait for a slow read in that batch.
+// A waiting read gets its seat from a finished read of a batch, without waiting for a slow read in the same batch.
 func TestSeatOfReadBeforeSlowOne(t *testing.T) {
-	limiter, err := admission.New(admission.Config{MaxInflight: 4}) // Two seats, and two for lists.
+	limiter, err := admission.New(admission.Config{MaxInflight: 4}) // Single-key reads get two seats, and lists get the other two.
 	require.NoError(t, err)
 	slow := slowStore{over: make(chan struct{})}
 	r := newAsyncRig(t, Config{Admission: limiter}, func(s *Server) {

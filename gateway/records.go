@@ -5,8 +5,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/auth"
 )
 
-// RecordsChanged must be called after each change of a table of records (member.Config). It does not
-// block.
+// RecordsChanged updates the server's cached copy of a table of records. It must be called after each change of
+// the table (see member.Config). It does not block.
 func (s *Server) RecordsChanged(table string) {
 	switch table {
 	case alarm.Table:
@@ -16,8 +16,8 @@ func (s *Server) RecordsChanged(table string) {
 	}
 }
 
-// ReadRecords reads all tables again. Call it once RecordsChanged is connected, to catch up with earlier
-// changes.
+// ReadRecords refreshes the cached copies of all tables. Call it once the store has begun to call
+// RecordsChanged, to catch up with earlier changes.
 func (s *Server) ReadRecords() {
 	s.alarms.load()
 	s.users.Invalidate()

@@ -25,7 +25,7 @@ func (s searchServer) Find(ctx context.Context, r *searchpb.FindRequest) (*searc
 	by, err := s.server.users.CheckStream(ctx, &pb.RangeRequest{Key: []byte{0}, RangeEnd: []byte{0}, Serializable: r.Serializable})
 	if errors.Is(err, auth.ErrPermissionDenied) {
 		if _, unknown := by.State.User(by.User()); unknown == nil {
-			err = nil // A user need not be allowed to read everything.
+			err = nil // Any known user may search; the result has only the keys that the user may read.
 		}
 	}
 	if err != nil {
@@ -47,7 +47,7 @@ func (s *Server) Find(ctx context.Context, by Caller, r *searchpb.FindRequest) (
 		return nil, toGRPC(err)
 	}
 	if s.users.PredatesUsers(by) {
-		return nil, rpctypes.ErrGRPCPermissionDenied // There were no users when the request began.
+		return nil, rpctypes.ErrGRPCPermissionDenied // The first users or roles were added after the request began.
 	}
 	return found, nil
 }

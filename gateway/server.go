@@ -36,8 +36,8 @@ import (
 )
 
 const (
-	// streamWindow and connWindow are the flow control windows, which bound the memory of a connection.
-	// They are fixed, whereas by default gRPC estimates them with pings and grows them up to 16 MiB.
+	// streamWindow and connWindow are the flow control windows, which bound the memory of a connection. They
+	// are fixed. By default gRPC would estimate them with pings, and grow them up to 16 MiB.
 	streamWindow = 1 << 20
 	connWindow   = 4 << 20
 )
@@ -46,7 +46,7 @@ const (
 type Server struct {
 	cfg   Config
 	store Store
-	// member is the store if that is a *member.Member, and otherwise nil. asyncCalls need it.
+	// member is the store as a *member.Member, or nil if the store has another type. Only asyncCalls need it.
 	member  *member.Member
 	log     *slog.Logger
 	clock   clock.Clock
@@ -56,15 +56,15 @@ type Server struct {
 	codec   *codec
 
 	mux *connmux.Mux
-	// grpc serves clients, and inner serves the calls over loopback. inner does not limit streams: all its
-	// calls share two connections, so waiting Lock calls would block all other calls. Its load is still
-	// bounded, because each of its calls serves a client's call.
+	// grpc serves clients. inner serves the calls that this server makes to itself over loopback. inner does
+	// not limit streams, because its calls share two connections, and waiting Lock calls could use up the
+	// limit. Its load is still bounded, because each of its calls is made on behalf of a client's call.
 	grpc     grpcServer
 	inner    *grpc.Server
 	loopback *loopback.Loopback
 	health   *health.Server
-	// http serves clientPages on the client ports, behind access. ops serves opsPages on the metrics
-	// listeners.
+	// http serves clientPages on the client ports, after the checks of access. ops serves opsPages on the
+	// metrics listeners.
 	http, ops             *http.Server
 	clientPages, opsPages *pages.Mux
 	access                *httpaccess.Policy
@@ -82,7 +82,7 @@ type Server struct {
 	leaderStreams leaderStreams
 	defragmented  sync.Once
 
-	// stopping is closed when the server begins to stop. It ends long-lived calls, such as watches.
+	// stopping is closed when the server begins to stop. Closing it ends long-lived calls, such as watches.
 	stopping chan struct{}
 	stopOnce sync.Once
 	// lifetime ends when stopping is closed.
@@ -192,7 +192,7 @@ func (s *Server) newGRPCServer() grpcServer {
 	})
 }
 
-// options returns the options for a server of grpc-go.
+// options returns the options for a grpc-go server.
 func (s *Server) options(creds credentials.TransportCredentials) []grpc.ServerOption {
 	return []grpc.ServerOption{
 		grpc.Creds(creds),
@@ -208,7 +208,7 @@ func (s *Server) options(creds credentials.TransportCredentials) []grpc.ServerOp
 		grpc.StaticConnWindowSize(connWindow),
 		grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{
 			MinTime: s.cfg.KeepaliveMinTime,
-			// kube-apiserver pings connections that have no call.
+			// kube-apiserver also pings on idle connections.
 			PermitWithoutStream: true,
 		}),
 		grpc.KeepaliveParams(keepalive.ServerParameters{
@@ -218,8 +218,8 @@ func (s *Server) options(creds credentials.TransportCredentials) []grpc.ServerOp
 	}
 }
 
-// Serve serves gRPC and HTTP on l, over TLS if Config.TLS is set, until the
-// server stops; then it returns nil. It may be called for several listeners.
+// Serve serves gRPC and HTTP on l, over TLS if Config.TLS is set, and returns nil when the server stops. It may
+// be called for several listeners.
 func (s *Server) Serve(l net.Listener) error {
 	return s.serveGRPC(s.mux.Listener(l))
 }
@@ -248,8 +248,8 @@ func (s *Server) ServeOps(l net.Listener) error {
 	return err
 }
 
-// Stop refuses new calls, ends watches and keep-alives, and waits until the other calls are answered. When
-// ctx ends, it cuts off the remaining ones.
+// Stop refuses new calls, ends watches and keep-alives, and waits until the other calls are answered. If ctx
+// ends first, Stop aborts the calls that are still running.
 func (s *Server) Stop(ctx context.Context) {
 	s.beginStop()
 	done := make(chan struct{})
@@ -266,7 +266,7 @@ func (s *Server) Stop(ctx context.Context) {
 	s.Close()
 }
 
-// Close cuts off every call and returns when the server has stopped.
+// Close aborts every call and returns when the server has stopped.
 func (s *Server) Close() {
 	s.beginStop()
 	s.grpc.Stop()

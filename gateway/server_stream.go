@@ -13,8 +13,8 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/backuppb"
 )
 
-// leaderlessTimeouts is how many election timeouts a stream that requires a leader survives without a
-// leader. New calls are refused at once; streams get this grace period because they are costlier to
+// leaderlessTimeouts is the number of election timeouts without a leader after which the streams that require a
+// leader are ended. New calls are refused at once. Streams get this grace period because they are costlier to
 // restart.
 const leaderlessTimeouts = 3
 
@@ -38,7 +38,7 @@ type serverStream struct {
 	ctx     context.Context
 	began   time.Time
 	traced  *tracedCall
-	// cancel ends ctx when there is no leader. It is nil if the client does not require a leader.
+	// cancel is called to end ctx when the cluster has no leader. It is nil if the client does not require a leader.
 	cancel context.CancelCauseFunc
 }
 
@@ -63,7 +63,7 @@ func (ss *serverStream) end(err *error) {
 	if p := recover(); p != nil {
 		*err = s.panicError(ss.method, p)
 	}
-	// The handler saw only that its context had ended, so return the real cause.
+	// The handler reports only that its context has ended. Replace that error with the real cause.
 	if *err != nil && context.Cause(ss.ctx) == rpctypes.ErrGRPCNoLeader { //nolint:errorlint // The cause is never wrapped.
 		*err = rpctypes.ErrGRPCNoLeader
 	}
@@ -101,7 +101,7 @@ func (ss *serverStream) received(m any) {
 	ss.metrics.countResource(m)
 }
 
-// leaderStreams are the streams that end when there is no leader.
+// leaderStreams tracks the streams that must end when the cluster has no leader.
 type leaderStreams struct {
 	// mu guards streams. No other lock is taken while it is held.
 	mu      sync.Mutex

@@ -253,7 +253,7 @@ func TestWritesAreBounded(t *testing.T) {
 			<-ctx.Done()
 			return evaluate.Result{}, ctx.Err()
 		}
-		// The store itself bounds the time to delete many keys.
+		// A range delete gets no deadline, because the store itself limits its duration.
 		_, ok := ctx.Deadline()
 		assert.False(t, ok)
 		return evaluate.Result{Deleted: 7}, nil
@@ -304,7 +304,7 @@ func TestRequireLeader(t *testing.T) {
 	_, err = kv.Range(ctx, &pb.RangeRequest{Key: []byte("k")})
 	require.NoError(t, err, "a call that requires no leader must pass")
 
-	// An existing stream survives for a while.
+	// A stream that already exists is not ended at once when the leader is lost.
 	require.NoError(t, stream.Send(&pb.LeaseKeepAliveRequest{ID: 1}))
 	_, err = stream.Recv()
 	require.NoError(t, err)
@@ -315,7 +315,7 @@ func TestRequireLeader(t *testing.T) {
 	}()
 	manual.WaitForTimers(1)
 	for err = nil; err == nil; {
-		manual.Advance(time.Second) // The ticker drops ticks that are not received.
+		manual.Advance(time.Second) // Advance repeatedly, because the ticker drops ticks that are not received.
 		select {
 		case err = <-ended:
 		case <-ctx.Done():
@@ -332,7 +332,7 @@ func TestRequireLeader(t *testing.T) {
 func TestBadClientVersion(t *testing.T) {
 	s := New(Config{}, newFakeStore())
 	t.Cleanup(s.Close)
-	// gRPC's own client refuses to send such a version.
+	// Call tap directly, because gRPC's client refuses to send a version that is not valid UTF-8.
 	require.Equal(t, rpctypes.ErrGRPCInvalidClientAPIVersion, tapWith(s, "\xff"))
 	require.NoError(t, tapWith(s, "3.7.0"))
 	require.NoError(t, tapWith(s, strings.Repeat("x", 100_000)))

@@ -11,14 +11,14 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/lockpb"
 )
 
-// loggedKeyBytes bounds the bytes of a key in a log line.
+// loggedKeyBytes is the length to which a key is truncated in a log line.
 const loggedKeyBytes = 256
 
 // logSlow logs a slow call. The log is rate-limited, because logging every call would further slow an
-// overloaded server. Each line reports how many calls were suppressed.
+// overloaded server. Each line reports how many slow calls were not logged since the previous line.
 func (s *Server) logSlow(method string, req any, took time.Duration, err error) {
 	if method == lockpb.Lock_Lock_FullMethodName || method == electionpb.Election_Campaign_FullMethodName {
-		return // These wait for other clients by design.
+		return // These calls are slow by design: they wait for other clients.
 	}
 	suppressed, ok := s.slowCalls.Allow(s.clock.Now())
 	if !ok {
@@ -33,7 +33,7 @@ func (s *Server) logSlow(method string, req any, took time.Duration, err error) 
 	s.log.LogAttrs(context.Background(), slog.LevelWarn, "slow request", append(attrs, subject(req)...)...)
 }
 
-// subject describes a request for the log, with its keys but never its values.
+// subject returns the log attributes of a request. They include its keys, but never its values.
 func subject(req any) []slog.Attr {
 	key := func(k []byte) slog.Attr { return slog.String("key", string(k[:min(len(k), loggedKeyBytes)])) }
 	end := func(e []byte) slog.Attr { return slog.String("range_end", string(e[:min(len(e), loggedKeyBytes)])) }

@@ -11,11 +11,10 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/users"
 )
 
-// snapshotChunk bounds the bytes of a snapshot in one message. etcd's messages are half this size.
+// snapshotChunk is the maximum number of snapshot bytes in one message. etcd's messages are half this size.
 const snapshotChunk = 64 << 10
 
-// Snapshot sends a backup in etcd's file format. As in etcd, the checksum at its end is a message of its
-// own.
+// Snapshot sends a backup in etcd's file format. As in etcd, the final checksum is sent in a separate message.
 func (s *maintenanceServer) Snapshot(_ *pb.SnapshotRequest, stream grpc.ServerStreamingServer[pb.SnapshotResponse]) error {
 	if err := s.permitted(stream.Context(), users.Admin); err != nil {
 		return err
@@ -55,7 +54,7 @@ type snapshotSender struct {
 // snapshotSum is the length of the checksum at the end of a snapshot.
 const snapshotSum = 32
 
-// Write implements io.Writer. It does not buffer data that fills a whole message.
+// Write implements io.Writer. Data that fills a whole message is sent directly, without being buffered.
 func (s *snapshotSender) Write(p []byte) (int, error) {
 	n := len(p)
 	for len(p) > 0 {

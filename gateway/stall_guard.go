@@ -19,9 +19,9 @@ import (
 // meanwhile. So the server waits only a limited time for a client that does not read.
 
 const (
-	// maxStall is the total time that a call in holdsStore may wait for its client. Each message that the
-	// client reads restores stallCredit, up to maxStall. So a slow client can finish, but a stalled client
-	// is cut off.
+	// maxStall is the total time that a call of a method in holdsStore may wait for its client. Each message
+	// that the client reads adds stallCredit to the remaining time, up to maxStall. So a slow client can
+	// finish, but a stalled client is cut off.
 	maxStall    = time.Minute
 	stallCredit = 10 * time.Second
 )
@@ -37,14 +37,13 @@ var holdsStore = map[string]bool{
 
 var errStalled = status.Error(codes.DeadlineExceeded, "pebbledash: the client has stopped reading or sending")
 
-// stallGuard ends a call whose client keeps it waiting. It belongs to the handler's goroutine.
+// stallGuard ends a call whose client keeps it waiting too long. Only the handler's goroutine may use it.
 type stallGuard struct {
 	server *Server
 	method string
 	// left is how much longer the call may wait.
 	left time.Duration
-	// stopping aborts the wait when it is closed. It is nil for a call that may finish during a graceful
-	// stop.
+	// Closing stopping aborts the wait. It is nil for a call that may finish during a graceful stop.
 	stopping <-chan struct{}
 }
 
@@ -79,8 +78,8 @@ func (s *guardedStream) RecvMsg(m any) error {
 	return s.wait(func() error { return s.ServerStream.RecvMsg(m) })
 }
 
-// wait runs do, which blocks on the client. If do takes too long, wait returns an error and leaves do
-// running. gRPC unblocks do when the handler returns.
+// wait calls do, which blocks until the client reads or sends. If do takes too long, wait returns an error and
+// leaves it running. gRPC unblocks it when the handler returns.
 func (p *stallGuard) wait(do func() error) error {
 	done := make(chan error, 1)
 	start := p.server.clock.Now()

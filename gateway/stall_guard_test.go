@@ -18,7 +18,7 @@ import (
 // A list and a snapshot release the store if their client stays connected but reads nothing. A slow client
 // receives everything.
 func TestStalledClientReleasesStore(t *testing.T) {
-	const chunks = 600 // More than the client's largest window and the sockets hold.
+	const chunks = 600 // This exceeds what the client's largest window and the sockets can hold.
 	chunk := make([]byte, 64<<10)
 	store, manual := newFakeStore(), clock.NewManual(time.Unix(1, 0))
 	sent, ended := make(chan struct{}), make(chan error, 1)

@@ -16,7 +16,7 @@ import (
 // Store is the part of *member.Member that the gateway uses. All methods may be called concurrently.
 type Store interface {
 	// Do runs a write, and returns when its effects are committed and applied here. It returns
-	// evaluate.ErrRecordsChanged, without any effect, if the checked table has a newer version.
+	// evaluate.ErrRecordsChanged, without any effect, if the table named in checked has changed since that version.
 	Do(ctx context.Context, op evaluate.Op, checked member.TableVersion) (evaluate.Result, error)
 	// Read answers a *evaluate.Range or a read-only *evaluate.Txn. The store bounds the wait of a
 	// linearizable read, and then returns group.ErrTimeout.
@@ -25,7 +25,7 @@ type Store interface {
 	// More and Count, but no KVs.
 	RangeStream(ctx context.Context, r *evaluate.Range, serializable bool, checked member.TableVersion,
 		w *evaluate.Walk) (evaluate.Result, error)
-	// Alive reads a key from the local state, without contacting other members.
+	// Alive checks that the store responds. It reads key from the local state, without contacting other members.
 	Alive(key []byte) error
 	// ReadIndex waits until everything that was acknowledged before the call
 	// has been applied here.
@@ -34,9 +34,8 @@ type Store interface {
 	// WantProgress passes its arguments to Server.ProgressWanted on the other members. It does not block.
 	WantProgress(key []byte, revision int64)
 
-	// Revision is the highest revision that may be shown to clients. Closed is the highest revision up to
-	// which every change can be read on this member. Compacted is the revision of the last compaction, or
-	// 0.
+	// Revision returns the highest revision that may be shown to clients. Closed returns the highest revision up to
+	// which every change can be read on this member. Compacted returns the revision of the last compaction, or 0.
 	Revision() int64
 	Closed() int64
 	Compacted() int64
@@ -56,22 +55,23 @@ type Store interface {
 	auth.Members
 	HashKV(ctx context.Context, rev int64) (member.HashResult, error)
 	Hash(ctx context.Context) (hash uint32, revision int64, err error)
-	// Members returns this member's view of the membership. MembersNow is linearizable.
+	// Members returns this member's view of the membership. MembersNow returns the membership from a
+	// linearizable read.
 	Members() []member.Info
 	MembersNow(ctx context.Context) ([]member.Info, error)
-	// These methods return the members after the change.
+	// These four methods change the membership, and return the resulting list of members.
 	MemberAdd(ctx context.Context, peerURLs []string, learner bool) (added member.Info, members []member.Info, err error)
 	MemberRemove(ctx context.Context, id uint64) ([]member.Info, error)
 	MemberUpdate(ctx context.Context, id uint64, peerURLs []string) ([]member.Info, error)
 	MemberPromote(ctx context.Context, id uint64) ([]member.Info, error)
-	// Records returns a table and its version, as this member has applied them. RecordsNow is
-	// linearizable. WriteRecords changes a table if it still has that version, and otherwise returns
+	// Records returns a table and its version, as this member has applied them. RecordsNow does the same with a
+	// linearizable read. WriteRecords changes a table if it still has the given version, and otherwise returns
 	// evaluate.ErrRecordsChanged.
 	Records(table string) (version int64, rows map[string][]byte, err error)
 	RecordsNow(ctx context.Context, table string) (version int64, rows map[string][]byte, err error)
 	WriteRecords(ctx context.Context, table string, version int64, writes []mvcc.RecordWrite) (now int64, err error)
-	// Bytes returns the size of all versions of keys that no compaction has freed. GroupBytes does so for
-	// one group.
+	// Bytes returns the size of all versions of keys that no compaction has freed. GroupBytes returns that size
+	// for one group.
 	Bytes() int64
 	GroupBytes(group mvcc.GroupID) int64
 	// Snapshot writes a backup in etcd's file format to the writer that begin returns. begin receives the
@@ -80,13 +80,13 @@ type Store interface {
 	Snapshot(ctx context.Context, storageVersion, clusterVersion string, begin func(size int64) io.Writer) error
 	// Checkpoint pins the files of the state for a backup. It includes the same writes as a Snapshot would.
 	Checkpoint(ctx context.Context) (*member.Checkpoint, error)
-	// WriteChanges writes the changes after a mark to out. CheckMark only checks that the history contains
-	// the mark.
+	// WriteChanges writes the changes made after the given mark to out. CheckMark only checks that mark is a
+	// position in this cluster's history.
 	WriteChanges(ctx context.Context, after backup.Mark, allowGap bool, out io.Writer) error
 	CheckMark(ctx context.Context, mark backup.Mark) error
 	// Versions reads the versions of keys, including those that compactions have freed.
 	Versions(ctx context.Context, r *member.VersionsRequest, begin func(*member.VersionsHead) error, emit func(*member.PastVersion) error) error
-	// Compare compares the data of the members.
+	// Compare checks whether all members have the same data.
 	Compare(ctx context.Context) (member.Comparison, error)
 	// MoveLeader transfers this member's leadership to another voter.
 	MoveLeader(ctx context.Context, to uint64) error
@@ -94,15 +94,15 @@ type Store interface {
 	CompactWait(ctx context.Context, rev int64) error
 }
 
-// raftStatus provides the parts of raft's status that every call needs. A Store should implement it with
-// atomic loads. Otherwise each call fetches the whole Status.
+// raftStatus provides the parts of raft's status that every call needs. A Store should implement it with atomic
+// loads. For a Store that does not implement it, each call fetches the whole Status.
 type raftStatus interface {
 	Leader() uint64
 	Term() uint64
 	IsLearner() bool
 }
 
-// statusOnly implements raftStatus with Status.
+// statusOnly implements raftStatus by calling Store.Status.
 type statusOnly struct{ Store }
 
 func (s statusOnly) Leader() uint64  { return s.Status().Leader }

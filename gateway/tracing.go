@@ -41,7 +41,7 @@ func newTracer(cfg *Config) *tracer {
 	}
 }
 
-// tracedCall is a traced call. A nil *tracedCall stands for an untraced one, and end may be called on it.
+// tracedCall is a traced call. A nil *tracedCall stands for an untraced call; calling end on it does nothing.
 type tracedCall struct {
 	*tracer
 	ctx   context.Context
@@ -49,8 +49,8 @@ type tracedCall struct {
 	marks *tracing.Request
 }
 
-// begin starts the span of a call if the call is sampled. The client's trace context decides that; without
-// one, calls are sampled at random.
+// begin starts the span of a call if the call is sampled. If the client sent a trace context, that context
+// decides. Otherwise calls are sampled at random.
 func (t *tracer) begin(ctx context.Context, method string) (context.Context, *tracedCall) {
 	parents := metadata.ValueFromIncomingContext(ctx, "traceparent")
 	if len(parents) > 0 && isUnwanted(parents[0]) {
@@ -100,8 +100,8 @@ func (t *tracer) withParent(ctx context.Context, parents []string) (context.Cont
 	return ctx, trace.SpanContextFromContext(ctx).IsValid()
 }
 
-// stretches defines the child spans of a call. A span starts at the first step of the list from that the
-// call passed, and ends at the first step of the list to that it passed. If the call failed before any end
+// stretches defines the child spans of a call. Each span has a list of start steps (from) and a list of end
+// steps (to). From each list, the first step that the call passed is used. If the call failed before any end
 // step, the span ends with the call.
 var stretches = []struct {
 	name     string

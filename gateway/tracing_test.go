@@ -26,7 +26,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// Trace contexts of a sampled and an unsampled call.
+// These are the traceparent headers of a sampled call and of an unsampled call.
 const (
 	wantedParent   = "00-0123456789abcdef0123456789abcdef-00f067aa0ba902b7-01"
 	unwantedParent = "00-0123456789abcdef0123456789abcdef-00f067aa0ba902b7-00"
@@ -37,7 +37,7 @@ func recorder() (*tracetest.SpanRecorder, *sdktrace.TracerProvider) {
 	return r, sdktrace.NewTracerProvider(sdktrace.WithSpanProcessor(r))
 }
 
-// steps marks steps of a request, one each millisecond.
+// steps marks the given steps in a request's trace, one millisecond apart.
 func steps(ctx context.Context, c *clock.Manual, passed ...tracing.Step) {
 	for _, s := range passed {
 		c.Advance(time.Millisecond)
@@ -45,13 +45,13 @@ func steps(ctx context.Context, c *clock.Manual, passed ...tracing.Step) {
 	}
 }
 
-// stretch is a span, in milliseconds since the start of its call.
+// stretch is a child span. Its times are in milliseconds since the start of its call.
 type stretch struct {
 	name     string
 	from, to int
 }
 
-// stretchesOf returns the children of a call's span, and the span.
+// stretchesOf returns a call's root span, and its child spans as stretches.
 func stretchesOf(t *testing.T, spans []sdktrace.ReadOnlySpan) (root sdktrace.ReadOnlySpan, got []stretch) {
 	t.Helper()
 	require.NotEmpty(t, spans)
@@ -99,7 +99,7 @@ func TestSpans(t *testing.T) {
 		{"pending", 1, 2}, {"evaluate", 2, 3}, {"log", 4, 5}, {"commit", 5, 6}, {"apply", 6, 7},
 	}, got)
 
-	// The entry commits before this member has logged it, so there is no step Logged.
+	// The entry commits before this member has logged it, so the step Logged is missing.
 	store.do = func(ctx context.Context, _ evaluate.Op) (evaluate.Result, error) {
 		steps(ctx, c, tracing.Submitted, tracing.Evaluating, tracing.Evaluated, tracing.Proposed,
 			tracing.Committed, tracing.Applied)
@@ -135,7 +135,7 @@ func TestSpans(t *testing.T) {
 	require.Equal(t, "etcdserverpb.KV/Range", root.Name())
 	require.Equal(t, []stretch{{"point", 1, 2}, {"wait", 2, 3}, {"read", 4, 5}}, got)
 
-	// A write at a member that is not the sequencer.
+	// Trace a write that a member forwards to the sequencer.
 	store.do = func(ctx context.Context, _ evaluate.Op) (evaluate.Result, error) {
 		steps(ctx, c, tracing.Forwarded, tracing.Returned, tracing.Ready)
 		return evaluate.Result{Revision: fakeRevision}, nil
@@ -274,7 +274,7 @@ func TestNotTracedIsFree(t *testing.T) {
 	require.LessOrEqual(t, testing.AllocsPerRun(100, func() { _, _ = tr.begin(ctx, "/p.S/M") }), 1.0)
 }
 
-// docs/monitoring.md lists exactly the stretches.
+// The table of spans in docs/monitoring.md lists exactly the entries of the variable stretches.
 func TestStretchesAreDocumented(t *testing.T) {
 	page, err := os.ReadFile("../docs/monitoring.md")
 	require.NoError(t, err)

@@ -9,8 +9,8 @@ import (
 // This file turns requests into the store's operations. Every request that has passed validate.go can be
 // translated. The operations share the request's bytes, which must not change afterwards.
 
-// toRange translates a range request. It preserves a negative revision, which normally means the current
-// revision, but inside a transaction counts as compacted once there has been a compaction.
+// toRange translates a range request. It preserves a negative revision. Such a revision normally means the
+// current revision, but inside a transaction it is refused as compacted once there has been a compaction.
 func toRange(r *pb.RangeRequest) evaluate.Range {
 	return evaluate.Range{
 		Key:        r.Key,
@@ -57,7 +57,7 @@ type txnCall struct {
 	put      [1]evaluate.Put
 	del      [1]evaluate.DeleteRange
 	ranges   [2]evaluate.Range
-	// These count the used elements of put, del and ranges.
+	// These fields count the elements of put, del and ranges that are in use.
 	usedPuts, usedDels, usedRanges int
 }
 
@@ -141,11 +141,12 @@ func toCompares(from []*pb.Compare, to []evaluate.Compare) []evaluate.Compare {
 	return to
 }
 
-// toCompare translates a comparison. holds is set if it is always true, and so needs no evaluation.
+// toCompare translates a comparison. The result holds is set if the comparison is always true, and so needs no
+// evaluation.
 //
-// Values outside the enums behave as in etcd. An unknown target equals everything. An unknown result always
-// holds, except when it compares the value of a key that does not exist. An operand that is missing or
-// belongs to another target counts as 0 or as the empty value.
+// Values outside the enums behave as in etcd. With an unknown Target, the two sides count as equal. With an
+// unknown Result, the comparison is true, unless it compares the value of a key that does not exist. An operand
+// that is missing or belongs to another target counts as 0 or as the empty value.
 func toCompare(c *pb.Compare) (cmp evaluate.Compare, holds bool) {
 	cmp = evaluate.Compare{Key: c.Key, End: c.RangeEnd}
 	switch c.Target {

@@ -23,7 +23,7 @@ func TestToRange(t *testing.T) {
 	require.Equal(t, evaluate.Range{Key: []byte("k"), Revision: -4},
 		toRange(&pb.RangeRequest{Key: []byte("k"), Limit: -3, Revision: -4}), "a negative limit must mean no limit")
 
-	// The enums are translated by their numbers.
+	// toRange converts the enums by number, so our numbers must equal etcd's.
 	for number := range pb.RangeRequest_SortTarget_name {
 		require.LessOrEqual(t, evaluate.SortTarget(number), evaluate.SortByValue)
 	}
@@ -137,7 +137,8 @@ func requireSameKeys(t *testing.T, from ops, to []evaluate.Op) {
 	}
 }
 
-// As in etcd 3.7.3, inner headers have only a revision, and those of nested transactions are empty.
+// As in etcd 3.7.3, the header of each operation holds only a revision, and the header of a nested transaction
+// is empty.
 func TestTxnAnswer(t *testing.T) {
 	kv := &mvccpb.KeyValue{Key: []byte("k"), ModRevision: 8}
 	call := toTxn(&pb.TxnRequest{Success: ops{opRange("k", ""), opPut("k"), opDel("d", ""), opTxn(nil, ops{opPut("n")})}})

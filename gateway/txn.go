@@ -6,7 +6,8 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
 
-// Txn runs a transaction. A read-only transaction bypasses the log; any other is a write (write.go).
+// Txn runs a transaction. A read-only transaction bypasses the raft log. Any other transaction is handled as a
+// write (write.go).
 func (s *kvServer) Txn(ctx context.Context, r *pb.TxnRequest) (*pb.TxnResponse, error) {
 	if !isReadOnly(r) {
 		return typed[*pb.TxnResponse](s.write(ctx, r))

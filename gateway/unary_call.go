@@ -20,7 +20,7 @@ type unaryCall struct {
 	began   time.Time
 }
 
-// unary is the interceptor of the unary calls that have a goroutine.
+// unary is the interceptor of the unary calls that run on their own goroutine.
 func (s *Server) unary(ctx context.Context, req any, info *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (resp any, err error) {
 	c := unaryCall{server: s, ctx: ctx, metrics: s.metrics.methods[info.FullMethod], req: req, began: s.clock.Now()}
 	c.begin()
@@ -66,7 +66,7 @@ func (c *unaryCall) recoverPanic(err *error) {
 	}
 }
 
-// checkAvailable refuses the requests that etcd refuses on a learner, or while the alarm CORRUPT is raised.
+// checkAvailable refuses the requests that etcd refuses on a learner, or while the CORRUPT alarm is raised.
 func (s *Server) checkAvailable(req any) error {
 	if s.headers.raft.IsLearner() && !servedByLearner(req) {
 		return rpctypes.ErrGRPCNotSupportedForLearner
@@ -77,7 +77,7 @@ func (s *Server) checkAvailable(req any) error {
 	return nil
 }
 
-// servedByLearner reports whether a learner answers a request, as in etcd.
+// servedByLearner reports whether a learner may serve req. The rule is etcd's.
 func servedByLearner(req any) bool {
 	switch r := req.(type) {
 	case *pb.StatusRequest:
@@ -88,7 +88,7 @@ func servedByLearner(req any) bool {
 	return false
 }
 
-// refusedWhenCorrupt reports whether etcd refuses a request while the alarm CORRUPT is raised.
+// refusedWhenCorrupt reports whether etcd refuses a request while the CORRUPT alarm is raised.
 func refusedWhenCorrupt(req any) bool {
 	switch req.(type) {
 	case *pb.RangeRequest, *pb.PutRequest, *pb.DeleteRangeRequest, *pb.TxnRequest, *pb.CompactionRequest,

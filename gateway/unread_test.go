@@ -18,7 +18,8 @@ func dialNarrow(t *testing.T, addr string) *grpc.ClientConn {
 	return dial(t, addr, grpc.WithTransportCredentials(insecure.NewCredentials()), grpc.WithStaticStreamWindowSize(1<<16))
 }
 
-// A put overtakes reads whose answers are not read. Reads whose answers were dropped run again.
+// A put is answered while earlier reads wait for their client to read the answers. A read whose answer was
+// dropped runs again.
 func TestUnreadReads(t *testing.T) {
 	const calls, size = 100, 1 << 20
 	r := newAsyncRig(t, Config{})
@@ -41,7 +42,7 @@ func TestUnreadReads(t *testing.T) {
 	for _, s := range streams {
 		readers.Go(func() error { return s.RecvMsg(new(pb.RangeResponse)) })
 	}
-	if err := readers.Wait(); err != nil { // On a slow machine the first ones have stalled.
+	if err := readers.Wait(); err != nil { // On a slow machine the first reads may have been reset as stalled.
 		require.ErrorContains(t, err, "INTERNAL_ERROR")
 	}
 	require.Greater(t, r.server.codec.sent.Load(), int64((calls+1)*size), "no read was repeated")

@@ -17,11 +17,12 @@ const (
 	maxTxnTotal = 64
 	// maxLeaseTTL is etcd's limit on the TTL of a lease, in seconds.
 	maxLeaseTTL = 9_000_000_000
-	// logOverhead is the bytes that etcd's log entry adds to a request. etcd's limit applies to the entry.
+	// logOverhead is the number of bytes that etcd's log entry adds to a request. etcd's size limit applies to
+	// the whole entry.
 	logOverhead = 18
 )
 
-// Refusals of RangeStream, with etcd's texts.
+// RangeStream returns these errors for options that it does not support. The texts are etcd's.
 var (
 	errStreamSorted   = status.Error(codes.Unimplemented, "RangeStream does not support custom sort orders")
 	errStreamFiltered = status.Error(codes.Unimplemented, "RangeStream does not support revision filters")
@@ -38,8 +39,8 @@ func checkRange(r *pb.RangeRequest) error {
 	return nil
 }
 
-// checkRangeStream refuses the sort orders and filters that etcd refuses. A sort target without an
-// order passes, as in etcd, and means ascending order.
+// checkRangeStream refuses the sort orders and filters that etcd refuses. As in etcd, a sort target without an
+// order is accepted, and means ascending order.
 func checkRangeStream(r *pb.RangeRequest) error {
 	if err := checkRange(r); err != nil {
 		return err
@@ -86,8 +87,9 @@ func checkTxn(r *pb.TxnRequest, maxOps int) error {
 	return checkOverlaps(r.GetFailure())
 }
 
-// checkTxnOps checks each operation of r in isolation. As in etcd, the limit for a nested transaction is
-// maxOps minus the length of its parent's longest list. total is the remaining budget for all operations.
+// checkTxnOps checks each operation of r in isolation. As in etcd, the limit for a nested transaction is maxOps
+// minus the length of its parent's longest list. *total is the number of operations that the outermost
+// transaction may still contain.
 func checkTxnOps(r *pb.TxnRequest, maxOps, maxDepth int, total *int) error {
 	longest := max(len(r.GetCompare()), len(r.GetSuccess()), len(r.GetFailure()))
 	*total -= len(r.GetCompare()) + len(r.GetSuccess()) + len(r.GetFailure())
@@ -136,7 +138,7 @@ func checkLeaseGrant(r *pb.LeaseGrantRequest) error {
 
 // checkPutSize refuses a Put whose log entry would be larger than limit.
 func checkPutSize(r *pb.PutRequest, limit int) error {
-	// The other fields take less than 64 bytes.
+	// Skip the exact computation if the put clearly fits. The fields besides key and value take less than 64 bytes.
 	if len(r.Key)+len(r.Value)+64 <= limit {
 		return nil
 	}
@@ -145,8 +147,8 @@ func checkPutSize(r *pb.PutRequest, limit int) error {
 
 // checkTxnSize refuses a transaction whose log entry would be larger than limit.
 func checkTxnSize(r *pb.TxnRequest, limit int) error {
-	// An operation takes less than 128 bytes besides its keys and values. A request with nested
-	// transactions is measured exactly.
+	// Compute a cheap upper bound first. An operation takes less than 128 bytes besides its keys and values. A
+	// request with nested transactions is measured exactly.
 	bound := 64
 	for _, c := range r.Compare {
 		v, _ := c.TargetUnion.(*pb.Compare_Value)

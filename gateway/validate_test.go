@@ -44,7 +44,7 @@ func TestCheckRange(t *testing.T) {
 		name string
 		req  *pb.RangeRequest
 		want error
-		// stream is the result for RangeStream.
+		// stream is the error that is expected for a RangeStream.
 		stream error
 	}{
 		{"nothing", &pb.RangeRequest{}, rpctypes.ErrGRPCEmptyKey, rpctypes.ErrGRPCEmptyKey},
@@ -130,7 +130,8 @@ func TestCheckTxnOperations(t *testing.T) {
 		require.Equal(t, c.want, checkTxn(c.req, maxOps), c.name)
 	}
 
-	// etcd's rule bounds only each path from the root, so 64 lists of 64 lists and so on pass it.
+	// etcd limits only the operations along each path through the nested transactions. So it would accept 64
+	// transactions of 64 transactions each, and so on.
 	wide := func(n, depth int) *pb.RequestOp {
 		op := opTxn(many(n), nil)
 		for range depth {

@@ -15,12 +15,13 @@ import (
 )
 
 const (
-	// minProgressInterval is the minimum of Config.WatchProgressInterval.
+	// minProgressInterval is the lowest allowed value of Config.WatchProgressInterval.
 	minProgressInterval = 100 * time.Millisecond
-	// maxWatchRequests bounds the received requests of a stream that are not handled yet. The server stops
+	// maxWatchRequests limits the requests of a stream that are received but not yet handled. The server stops
 	// reading from a client that sends more without reading the answers.
 	maxWatchRequests = 16
-	// maxEndedIDs bounds the IDs of watches that the server has ended and their client has not cancelled.
+	// maxEndedIDs limits the size of watchStream.ended, the set of watches that the server has ended but the
+	// client has not cancelled.
 	maxEndedIDs = 1 << 16
 
 	// autoWatchID in a request asks the server to choose an ID. noWatchID marks a response that concerns
@@ -35,16 +36,15 @@ const (
 	reasonDuplicateID = "mvcc: duplicate watch ID provided on the WatchStream"
 )
 
-// watchServer serves etcd's Watch service (see [9] in doc.go). It turns requests into watchers of
-// gateway/watchcache, and their deliveries into responses. The cache decides which events a watch gets,
-// and when.
+// watchServer serves etcd's Watch service (see [9] in doc.go). It creates a watcher in gateway/watchcache for each
+// watch, and turns the watchers' deliveries into responses. The cache decides which events a watch gets, and when.
 type watchServer struct {
 	*Server
 	pb.UnsafeWatchServer
 	interval                  time.Duration
 	receiveFailed, sendFailed prometheus.Counter
-	// largeResponse is a semaphore for the single response that may be assembled without being measured
-	// first. measuredBytes bounds the total size of all other assembled responses (watch_large.go).
+	// largeResponse is a semaphore of size one. Its holder may assemble a response in memory without measuring
+	// it first. measuredBytes limits the total size of all other assembled responses (watch_large.go).
 	largeResponse chan struct{}
 	measuredBytes *semaphore.Weighted
 
@@ -116,9 +116,8 @@ func (s *watchServer) remove(ws *watchStream) {
 // watchRPC is the server's end of a Watch call.
 type watchRPC = grpc.BidiStreamingServer[pb.WatchRequest, pb.WatchResponse]
 
-// Watch serves one stream. It starts a second goroutine for receiving only if the transport cannot signal
-// incoming requests. While it is blocked on a client that does not read, its watchers fall behind at no
-// cost, and catch up later.
+// Watch serves one stream. It starts a second goroutine for receiving only if the transport cannot signal incoming
+// requests. If the client stops reading, Watch blocks without buffering events, and its watchers catch up later.
 func (s *watchServer) Watch(rpc watchRPC) error {
 	ws := &watchStream{
 		server:   s,
@@ -129,7 +128,7 @@ func (s *watchServer) Watch(rpc watchRPC) error {
 		notified: map[*watch]struct{}{},
 	}
 	defer ws.events.Close()
-	ws.woken.Store(true) // The server may have stopped by now.
+	ws.woken.Store(true) // Make the first turn check whether the server has already stopped.
 	s.add(ws)
 	defer s.remove(ws)
 	defer context.AfterFunc(rpc.Context(), ws.wake)()

@@ -22,8 +22,8 @@ type eventsMessage struct {
 
 var _ wireMessage = (*eventsMessage)(nil)
 
-// The tags of the fields that are written. They are part of etcd's protocol, and
-// should not be changed.
+// These are the protobuf tags of the fields that this file writes. They are part of etcd's protocol, and should
+// not be changed.
 const (
 	respHeader, respID, respFragment, respEvents    = 1<<3 | 2, 2 << 3, 7 << 3, 11<<3 | 2
 	headCluster, headMember, headRevision, headTerm = 1 << 3, 2 << 3, 3 << 3, 4 << 3
@@ -34,7 +34,7 @@ func sizeHeader(h *pb.ResponseHeader) int {
 		pbencode.SizeNum(h.RaftTerm)
 }
 
-// sizeBare is the size of the message without its events.
+// sizeBare returns the encoded size of the message without its events.
 func (m *eventsMessage) sizeBare() int {
 	n := pbencode.SizeField(sizeHeader(&m.header)) + pbencode.SizeNum(uint64(m.id))
 	if m.fragment {

@@ -130,7 +130,7 @@ func TestSendFragments(t *testing.T) {
 	require.ErrorIs(t, m.sendFragments(1, func(any) error { return errInternal }), errInternal)
 }
 
-// cutLikeEtcd returns the fragments that etcd would send, by protobuf's own sizes.
+// cutLikeEtcd returns the fragments that etcd would send, using protobuf's own computation of sizes.
 func cutLikeEtcd(whole *pb.WatchResponse, limit int) (parts []*pb.WatchResponse) {
 	if proto.Size(whole) < limit || len(whole.Events) < 2 {
 		return []*pb.WatchResponse{whole}

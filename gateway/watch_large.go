@@ -27,7 +27,7 @@ import (
 //  4. A response that exceeds the limit of gRPC clients ends the watch, with a reason. The client then
 //     lists the keys again. With etcd it would ask for the same events forever.
 //
-// In all cases the call is ended if the client stops reading, like a list (stall_guard.go).
+// In all cases the call is ended if the client stops reading, just as for a list (stall_guard.go).
 
 const (
 	// responseBufferBytes is the size of the parts of an assembled response.
@@ -38,8 +38,8 @@ const (
 
 var (
 	errLargeResponse = errors.New("gateway: a watch response is too long")
-	// errResponseChanged means that a compaction has removed previous values since the response was
-	// measured. The client resumes its watches.
+	// errResponseChanged means that a compaction has removed previous values since the response was measured.
+	// The code Unavailable makes the client resume its watches.
 	errResponseChanged = status.Error(codes.Unavailable, "pebbledash: the size of a watch response changed while it was being sent")
 )
 
@@ -101,8 +101,8 @@ func (ws *watchStream) stallGuard() stallGuard {
 	return p
 }
 
-// encoding returns a function that encodes events for w and passes them to take. It fails when the server
-// stops.
+// encoding returns a function that encodes events for w and passes them to take. That function fails once the
+// server is stopping.
 func (ws *watchStream) encoding(w *watch, take func(ev []byte) error) func([]*watchcache.Event) error {
 	return func(events []*watchcache.Event) error {
 		if ws.server.lifetime.Err() != nil {
@@ -198,7 +198,7 @@ func appendEvent(b, ev []byte) []byte {
 	return append(pbencode.AppendHead(b, respEvents, len(ev)), ev...)
 }
 
-// sendAssembled assembles a response in memory, and returns when the client has taken it.
+// sendAssembled assembles a response in memory and sends it. It returns when the client has read the response.
 func (ws *watchStream) sendAssembled(
 	ctx context.Context, w *watch, d *watchcache.Delivery, head *eventsMessage,
 ) (compacted int64, err error) {
@@ -221,7 +221,7 @@ func (ws *watchStream) sendAssembled(
 	return 0, ws.sendAndWait(ctx, m)
 }
 
-// sendAndWait sends m and returns when the client has taken it.
+// sendAndWait sends m and returns when the client has read it.
 func (ws *watchStream) sendAndWait(ctx context.Context, m *wholeResponse) error {
 	left := len(m.parts)
 	m.taken = make(chan struct{}, left)
@@ -282,7 +282,7 @@ func (m *wholeResponse) WireBuffers() mem.BufferSlice {
 	for i := range m.parts {
 		buffers[i] = mem.NewBuffer(&m.parts[i], m)
 	}
-	m.parts = nil // Each part can be collected once it is sent.
+	m.parts = nil // Drop the references, so that each part can be garbage collected once it is sent.
 	return buffers
 }
 

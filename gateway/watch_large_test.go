@@ -63,7 +63,7 @@ func TestWatchLargeRevision(t *testing.T) {
 			for rev := int64(2); rev <= 3; rev++ {
 				events, responses := w.next(w.stream)
 				require.Len(t, events, keys)
-				// The values are 3 MiB.
+				// The values total 3 MiB, so a response that includes them is fragmented.
 				require.Equal(t, fragment && (rev == 2 || prev), responses > 1)
 				for i, e := range events {
 					key := fmt.Sprintf("%04d", i)
@@ -147,7 +147,7 @@ func TestLargeResponsesAreTaken(t *testing.T) {
 	require.Len(t, events, 1000)
 }
 
-// watchLarge watches a largeRevision on its own connection, which buffers little.
+// watchLarge watches the keys of largeRevision on a new connection with a small window.
 func (w *watched) watchLarge() pb.Watch_WatchClient {
 	w.Helper()
 	stream, err := pb.NewWatchClient(dialNarrow(w.T, w.addr)).Watch(within(w.T))
@@ -159,8 +159,8 @@ func (w *watched) watchLarge() pb.Watch_WatchClient {
 	return stream
 }
 
-// A client gets its large responses while two other clients do not read theirs. The clock is stopped, so no
-// timeout helps.
+// A client gets its large responses while two other clients do not read theirs. The clock is stopped, so the
+// two stalled calls never time out.
 func TestSlowReaderDelaysNoOtherWatch(t *testing.T) {
 	for _, by := range []Transport{TransportPebbledash, TransportGRPCGo} {
 		t.Run(string(by), func(t *testing.T) {

@@ -8,10 +8,10 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
 
-// kube-apiserver answers a consistent GET or LIST from its cache. It reads the resource's root key, such
-// as /registry/pods, only for the revision in the header, and then waits until its watch of
-// /registry/pods/ has reached that revision. It asks for progress ten times a second, so with etcd such a
-// request waits for up to 100 ms. Here the read itself makes the watch report its progress:
+// kube-apiserver answers a consistent GET or LIST from its cache. It reads the resource's root key, such as
+// /registry/pods, only for the revision in the header, and then waits until its watch of /registry/pods/ has
+// reached that revision. It asks for progress ten times a second, so with etcd such a request waits for up to
+// 100 ms. In this server, the read itself makes the watch report its progress:
 //
 //  1. Range passes the root key and the revision to ProgressWanted, on this member and on all others,
 //     because etcd's client spreads its calls over all endpoints.
@@ -21,7 +21,7 @@ import (
 //
 // If any step is lost, the read is merely slower, because kube-apiserver still asks for progress.
 
-// resourceWatches are the watches of whole resources that accept progress notifications.
+// resourceWatches indexes the watches that cover a whole resource and accept progress notifications.
 type resourceWatches struct {
 	// mu guards byRoot. No other lock is taken while it is held.
 	mu     sync.RWMutex
@@ -30,10 +30,10 @@ type resourceWatches struct {
 
 // watchProgress is the progress state of a watch in resourceWatches.
 type watchProgress struct {
-	// root is the root key of the resource; "" for other watches.
+	// root is the root key of the watched resource. It is "" if the watch is not in resourceWatches.
 	root string
-	// wanted is the highest revision that a reader waits for. reported is the highest revision that the
-	// client knows the watch has reached.
+	// wanted is the highest revision that a reader waits for. reported is the highest revision that has been
+	// reported to the client for this watch.
 	wanted, reported atomic.Int64
 }
 
@@ -43,10 +43,11 @@ func (s *Server) isRootKey(key []byte) bool {
 		return false
 	}
 	path, isObject := s.cfg.Prefix.ResourceOf(key)
-	return len(path) > 0 && !isObject && string(path) != "health" // kube-apiserver's probes read health.
+	return len(path) > 0 && !isObject && string(path) != "health" // kube-apiserver's probes read the key "health", which is not a resource.
 }
 
-// maybeWantProgress implements step 1 above, for a read that was answered at revision.
+// maybeWantProgress asks the watches of a resource to report progress, if r is a linearizable read of its root
+// key (step 1 above). revision is the revision at which r was answered.
 func (s *Server) maybeWantProgress(r *pb.RangeRequest, revision int64) {
 	if len(r.RangeEnd) == 0 && !r.Serializable && r.Revision <= 0 && s.isRootKey(r.Key) {
 		s.store.WantProgress(r.Key, revision)
@@ -54,8 +55,8 @@ func (s *Server) maybeWantProgress(r *pb.RangeRequest, revision int64) {
 	}
 }
 
-// ProgressWanted makes this member's watches of a resource report progress as soon as they reach revision.
-// root is the resource's root key. It does not block.
+// ProgressWanted makes this member's watches of a resource report progress as soon as they reach revision. root
+// is the resource's root key. ProgressWanted does not block.
 func (s *Server) ProgressWanted(root []byte, revision int64) {
 	all := &s.resourceWatches
 	all.mu.RLock()
@@ -81,7 +82,7 @@ func (p *watchProgress) want(revision int64) bool {
 	}
 }
 
-// maybeEnlist adds a new watch to the resourceWatches, if it covers exactly one resource.
+// maybeEnlist adds a new watch to resourceWatches, if it covers exactly one resource.
 func (ws *watchStream) maybeEnlist(w *watch, r *pb.WatchCreateRequest) {
 	root, isPath := bytes.CutSuffix(r.Key, []byte("/"))
 	if !isPath || !ws.server.isRootKey(root) || string(r.RangeEnd) != string(root)+"0" {
@@ -112,8 +113,8 @@ func (all *resourceWatches) remove(w *watch) {
 	}
 }
 
-// pushProgress implements step 3 above. A busy stream with n watches checks them only every n turns, so
-// that a turn takes constant time on average.
+// pushProgress sends the progress notifications that readers wait for (step 3 above). A busy stream with n
+// watches checks them only once in n calls, so that a call takes constant time on average.
 func (ws *watchStream) pushProgress(idle bool) error {
 	if !ws.progressWanted.Load() || !idle && ws.turn%uint(len(ws.notified)+1) != 0 {
 		return nil

@@ -28,7 +28,8 @@ func TestReadPushesProgress(t *testing.T) {
 		require.NoError(t, err)
 	}
 	root := &pb.RangeRequest{Key: []byte("/r/pods"), Limit: 1}
-	// A pending notification would arrive within a few turns of the stream.
+	// expectNothing checks that no notification is pending. A pending notification would arrive within these
+	// few round trips.
 	expectNothing := func(revision string) {
 		t.Helper()
 		for range 8 {
@@ -64,13 +65,14 @@ func TestReadPushesProgress(t *testing.T) {
 	}
 	expectNothing("3")
 
-	// An event makes the notification unnecessary.
+	// An event at the wanted revision makes the notification unnecessary.
 	w.store.write("/r/pods/a=1")
 	readAt(4, root)
 	w.expect("#0@4 /r/pods/a=1")
 	expectNothing("4")
 
-	// The read may be ahead of this member's events. The notification waits for them.
+	// A read may have a revision that this member has not published yet. The notification then waits for the
+	// missing events.
 	readAt(6, root)
 	expectNothing("4")
 	w.store.write("/r/pods/a=2")

@@ -25,37 +25,38 @@ type watch struct {
 	prevKV   bool
 	fragment bool
 	notify   bool
-	// quiet is set if no events were sent since the last tick.
+	// quiet is set if no events were sent since the last tick of the progress ticker.
 	quiet    bool
 	progress watchProgress
 }
 
-// watchStream is one Watch call. Except for channels and atomics, its fields belong to the goroutine of
-// serve.
+// watchStream is the state of one Watch call. Except for channels and atomics, only the goroutine that runs
+// serve may use its fields.
 type watchStream struct {
 	server *watchServer
 	rpc    watchRPC
-	// below is the underlying stream, if the transport signals incoming requests through arrivals. It
-	// becomes nil when the client half-closes the stream. With other transports, the goroutine receive
-	// sends the requests to requests, and its final error to received.
+	// Requests arrive in one of two ways. If the transport can signal them, they are read from arrivals, and
+	// below is the underlying stream; below becomes nil when the client half-closes. Otherwise a goroutine (see
+	// receive) passes them on the channel requests, and passes its final error on the channel received.
 	below    *serverStream
 	arrivals transport.Arrivals
 	requests chan *pb.WatchRequest
 	received chan error
-	// corker combines the responses to one publication into one write. It is nil with grpc-go.
+	// corker combines the responses that one publication of events causes into one socket write. It is nil with
+	// grpc-go.
 	corker transport.Corker
 
 	// woken is set if handlePending may have work; see wake.
 	woken atomic.Bool
-	// progressWanted is set while a watch may be due a notification; see pushProgress.
+	// progressWanted is set while a reader may be waiting for a progress notification; see pushProgress.
 	progressWanted atomic.Bool
 	// turn counts the calls of handlePending.
 	turn    uint
 	events  *watchcache.Stream
 	watches map[int64]*watch
 	nextID  int64
-	// ended has the IDs of the watches that the server has ended. As in etcd, such an ID stays in use
-	// until the client cancels it.
+	// ended holds the IDs of the watches that the server has ended. As in etcd, such an ID stays in use until
+	// the client cancels it.
 	ended map[int64]struct{}
 	// notified holds the watches that want progress notifications. The first such watch starts ticker, and
 	// ticks is the ticker's channel.
@@ -119,7 +120,7 @@ func (ws *watchStream) next(ctx context.Context) (*pb.WatchRequest, error) {
 	return nil, err
 }
 
-// receive hands requests to serve. It ends with the call.
+// receive reads requests from the stream and passes them to serve, until the call ends.
 func (ws *watchStream) receive() {
 	defer ws.wake()
 	defer func() {
@@ -185,7 +186,7 @@ func (ws *watchStream) serve(ctx context.Context) error {
 	}
 }
 
-// wait returns when handlePending or Next may have work. It selects on as few channels as possible,
+// wait blocks until handlePending or Stream.Next may have work. It selects on as few channels as possible,
 // because each one adds to the cost of every event.
 func (ws *watchStream) wait() error {
 	if ws.ticks == nil {
@@ -203,7 +204,8 @@ func (ws *watchStream) wait() error {
 // deliveriesPerTick is the number of deliveries between two checks of the ticker.
 const deliveriesPerTick = 16
 
-// handlePending handles ticks. After wake it also handles requests and the end of the call.
+// handlePending checks the progress ticker. If wake has been called, it also handles new requests and checks
+// whether the call has ended.
 func (ws *watchStream) handlePending(ctx context.Context) error {
 	if ws.turn++; ws.ticks != nil && ws.turn%deliveriesPerTick == 0 {
 		select {
@@ -270,7 +272,7 @@ func (ws *watchStream) handle(r *pb.WatchRequest) error {
 func (ws *watchStream) create(r *pb.WatchCreateRequest) error {
 	key, end := r.Key, r.RangeEnd
 	if len(key) == 0 {
-		key = []byte{0} // The smallest key.
+		key = []byte{0} // An empty key means the smallest possible key.
 	}
 	fromKey := len(end) == 1 && end[0] == 0
 	if r.StartRevision < 0 {
@@ -363,7 +365,7 @@ func (ws *watchStream) deliver(ctx context.Context, d *watchcache.Delivery) erro
 	}
 	if d.Large {
 		if ws.corker != nil {
-			ws.corker.Uncork() // A large delivery takes long, and must not hold up other streams.
+			ws.corker.Uncork() // Sending a large delivery is slow, and must not hold up other streams.
 		}
 		return ws.deliverLarge(ctx, w, d)
 	}
@@ -424,7 +426,7 @@ func (ws *watchStream) encoded(w *watch, e *watchcache.Event) ([]byte, error) {
 	return ev, nil
 }
 
-// trim empties m.events, and frees the slice if it has grown very large.
+// trim empties m.events, and drops the slice if it has grown very large.
 func (ws *watchStream) trim(m *eventsMessage) {
 	const keep = 1024
 	clear(m.events)

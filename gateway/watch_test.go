@@ -25,7 +25,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// watchStore is a store that has only a history.
+// watchStore is a fake store that keeps only a history of events.
 type watchStore struct {
 	*fakeStore
 	hub *watchcache.Hub
@@ -37,7 +37,7 @@ type watchStore struct {
 	compacted int64
 }
 
-// write puts "key=value" and deletes "-key", all at one revision.
+// write applies the changes at one revision. "key=value" puts a key, and "-key" deletes a key.
 func (s *watchStore) write(changes ...string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -126,7 +126,7 @@ func (s *watchStore) Previous(key []byte, rev int64) (prev *mvccpb.KeyValue, err
 	return prev, nil
 }
 
-// watched is a server of a watchStore, with one Watch stream to that server.
+// watched is a server backed by a watchStore, together with one Watch stream to that server.
 type watched struct {
 	*testing.T
 	store  *watchStore
@@ -167,7 +167,7 @@ func (w *watched) requestProgress() {
 	}}))
 }
 
-// expect receives one response for each string in want, and compares them.
+// expect receives one response for each string in want, and requires that renderWatch formats it as that string.
 func (w *watched) expect(want ...string) {
 	w.Helper()
 	for _, s := range want {
@@ -186,7 +186,7 @@ func (w *watched) expectError(want error) {
 	require.Equal(w, status.Convert(want).String(), status.Convert(err).String())
 }
 
-// renderWatch formats a response as #id@revision and its contents.
+// renderWatch formats a response as #id@revision, followed by its contents.
 func renderWatch(r *pb.WatchResponse) string {
 	s := fmt.Sprintf("#%d@%d", r.WatchId, r.Header.GetRevision())
 	for word, set := range map[string]bool{"created": r.Created, "fragment": r.Fragment} {
@@ -279,7 +279,7 @@ func TestWatchRefused(t *testing.T) {
 	w.expect("#1@1 created", "#-1@1 created canceled: mvcc: duplicate watch ID provided on the WatchStream",
 		"#-7@1 created", "#0@1 created", "#-1@1 created canceled: etcdserver: too many requests")
 	w.cancel(-7)
-	w.create(withID(0)) // 1 is in use.
+	w.create(withID(0)) // The automatic ID skips 1, which is in use.
 	w.expect("#-7@1 canceled", "#2@1 created")
 
 	// An empty request is ignored.
@@ -325,7 +325,7 @@ func TestWatchCompacted(t *testing.T) {
 	w.expect("#1@4 created", "#1@4 -a")
 	w.requestProgress()
 	w.expect("#-1@4")
-	// The ID stays in use until the client cancels it.
+	// The ID of a compacted watch stays in use until the client cancels it.
 	r := from(0)
 	w.create(from(2))
 	w.expect("#2@4 created", "#2@4 canceled compacted=4")
@@ -350,7 +350,7 @@ func TestWatchFragments(t *testing.T) {
 	w.expect("#0@3 a=1")
 }
 
-// tickerSpy is a manual clock that passes its tickers with a period below an hour to the test.
+// tickerSpy is a manual clock that passes each new ticker to the test, if the ticker's period is below an hour.
 type tickerSpy struct {
 	*clock.Manual
 	tickers chan clock.Ticker
@@ -379,7 +379,7 @@ func TestWatchProgressNotify(t *testing.T) {
 	const jittered = 1100 * time.Millisecond
 	c.Advance(jittered)
 	w.expect("#0@1")
-	// Events replace the next notification.
+	// A watch that has received events skips its next notification.
 	w.store.write("a=1")
 	got := map[string]bool{}
 	for range 2 {
@@ -394,7 +394,7 @@ func TestWatchProgressNotify(t *testing.T) {
 	w.cancel(2)
 	w.expect("#2@3 canceled")
 	// Before the next tick, the hub must have reached revision 3, and the stream must have received the
-	// previous tick. Otherwise the ticker would drop the next.
+	// previous tick. Otherwise the ticker would drop the next tick.
 	w.requestProgress()
 	w.expect("#-1@3")
 	require.Eventually(t, func() bool { return len(ticker.C()) == 0 }, 20*time.Second, time.Millisecond)

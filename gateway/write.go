@@ -51,8 +51,8 @@ func (s *Server) write(ctx context.Context, req any) (any, error) {
 	return s.writeResponse(op, &res, new(reusedAnswers)), nil
 }
 
-// prepareWrite checks and translates a write. It blocks only if identify does. As in etcd, a
-// malformed request is reported first, then a bad token, then a request that is too large.
+// prepareWrite checks and translates a write. It blocks only if identify does. As in etcd, it checks the form
+// of the request first, then the token, then the size.
 func (s *Server) prepareWrite(
 	ctx context.Context, req any, identify func(context.Context) (Caller, error),
 ) (op evaluate.Op, by Caller, err error) {
@@ -82,8 +82,8 @@ func (s *Server) prepareWrite(
 	return op, by, tooLarge
 }
 
-// writeResponse builds the response to a write. The response is valid until the next call with the same
-// reuse.
+// writeResponse builds the response to a write. The response may live in reuse, so it is valid only until reuse
+// is used again.
 func (s *Server) writeResponse(op evaluate.Op, res *evaluate.Result, reuse *reusedAnswers) any {
 	switch op := op.(type) {
 	case *evaluate.Txn:
@@ -101,8 +101,8 @@ func (s *Server) writeResponse(op evaluate.Op, res *evaluate.Result, reuse *reus
 	}
 }
 
-// do runs an operation that may change something, within the quotas. It waits at most RequestTimeout,
-// whatever the client's deadline. It does not translate the store's errors.
+// do checks the quotas, and passes a write to the store. It waits at most RequestTimeout, even if the client's
+// deadline is later. It does not translate the store's errors.
 func (s *Server) do(ctx context.Context, op evaluate.Op, checked member.TableVersion) (res evaluate.Result, err error) {
 	if err := s.quota.check(ctx, op); err != nil {
 		return evaluate.Result{}, err

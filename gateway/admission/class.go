@@ -10,7 +10,7 @@ import (
 // kube-apiserver calls this a priority level.
 type Class uint8
 
-// The classes. The package comment explains them.
+// These are the classes of requests. The package comment explains them.
 const (
 	Exempt Class = iota
 	Leases
@@ -25,20 +25,20 @@ var classNames = [classes]string{"exempt", "leases", "mutating", "readonly", "li
 
 func (c Class) String() string { return classNames[c] }
 
-// kvService is the prefix of the KV service's methods. Methods of other services are exempt, unless
-// classify lists their requests.
+// kvService is the prefix of the KV service's methods. Methods of other services are exempt, unless classify
+// has a case for their request type.
 const kvService = "/etcdserverpb.KV/"
 
 // call describes a request to the limiter.
 type call struct {
 	class Class
 	key   []byte
-	// list is set if the request is a list, and txn if it is a transaction with lists.
+	// list is set if the request is a list. txn is set if the request is a transaction that contains lists.
 	list *pb.RangeRequest
 	txn  *pb.TxnRequest
 }
 
-// classify describes a request. It is cheap and allocates nothing.
+// classify determines the class and the key of a request. It is cheap and allocates nothing.
 func (l *Limiter) classify(method string, req any) call {
 	switch r := req.(type) {
 	case *pb.RangeRequest:
@@ -126,10 +126,11 @@ func (l *Limiter) classifyTxn(r *pb.TxnRequest) call {
 	return c
 }
 
-// pointClass returns the class of a request for one key: Leases for a lease's key, and otherwise class.
+// pointClass returns the class of a single-key request. That is Leases if key belongs to a Kubernetes Lease
+// object, and the given class otherwise.
 func (l *Limiter) pointClass(class Class, key []byte) Class {
 	for _, root := range l.leaseRoots {
-		// kube-apiserver reads the root key itself before it answers a GET from its cache.
+		// The root key itself counts too, because kube-apiserver reads it before it answers a GET from its cache.
 		if n := len(root); len(key) >= n && string(key[:n]) == root && (len(key) == n || key[n] == '/') {
 			return Leases
 		}

@@ -10,7 +10,7 @@ import (
 	"text/tabwriter"
 )
 
-// Handler serves a text page with the gates, the busy queues, the flows, and the estimates of lists.
+// Handler serves a text page that shows the gates, the busy queues, the flows, and the estimated sizes of lists.
 func (l *Limiter) Handler() http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.Method != http.MethodGet && r.Method != http.MethodHead {
@@ -31,7 +31,7 @@ func (l *Limiter) all() []*resource {
 	return append(list, l.other)
 }
 
-// allGates returns the gates of the classes, and then those of resources.
+// allGates returns the gates of the classes, followed by the gates of the resources.
 func (l *Limiter) allGates() []*gate {
 	var list []*gate
 	for _, g := range l.gates {
@@ -91,7 +91,7 @@ func (l *Limiter) dump(to io.Writer) {
 				r.whole.keys.Load(), r.whole.bytes.Load(), r.part.keys.Load(), r.part.bytes.Load())
 		}
 	}
-	_ = w.Flush() // The client may have left.
+	_ = w.Flush() // An error only means that the client has disconnected.
 }
 
 // dump writes the busy queues, and returns the number of waiting requests in each flow.

@@ -4,15 +4,14 @@
 //
 // # Seats and queues
 //
-// A running request occupies one seat. A list occupies one seat for each 256 KiB that it is expected to
-// return, judged by earlier lists of the same kind (width.go). A request that finds no free seat waits in a
-// fair queue (fair.go), as in kube-apiserver. A flow is the requests of one client for one resource
-// (flow.go). Shuffle sharding gives each flow a few of the many queues, so that a flood fills only its own
-// queues. Queues are bounded in length, bytes and time. A request that exceeds a bound gets etcd's error
-// "too many requests".
+// A running request occupies one seat. A list occupies one seat for each 256 KiB that it is expected to return,
+// judged by earlier lists of the same kind (width.go). A request that finds no free seat waits in a fair queue
+// (fair.go), as in kube-apiserver. A flow consists of the requests of one client for one resource (flow.go).
+// Shuffle sharding gives each flow a few of the many queues, so that a flood fills only its own queues. Queues
+// are bounded in length, bytes and time. A request that exceeds a bound gets etcd's error "too many requests".
 //
-// While seats are free and nobody waits, a request needs only one atomic operation (gate.go).
-// Otherwise a [Ticket] takes it through the queues, with or without a goroutine.
+// While seats are free and nobody waits, a request needs only one atomic operation (gate.go). Otherwise it
+// waits in the queues with a [Ticket], which does not need a goroutine.
 //
 // # Classes
 //
@@ -26,25 +25,25 @@
 //	readonly  reads of one key                             1/2 of it
 //	passwords logins, and passwords that are set           1/4 of the processors
 //
-// Leases are separate because Kubernetes considers a node lost if its lease is renewed late. Lists are
-// separate because one list takes as long as thousands of single reads. Exempt requests are health checks,
-// and requests that an operator needs in an emergency. Once the quota is reached, requests that free space
-// are exempt too. Watches, lease keep-alives and snapshots are long-lived: they are exempt here, and their
-// handlers limit their number. Traffic between members uses other listeners.
+// Leases have their own class because Kubernetes considers a node lost if its lease is renewed late. Lists are
+// separate because one list takes as long as thousands of single reads. Exempt requests are health checks, and
+// requests that an operator needs in an emergency. Once the quota is reached, requests that free space are
+// exempt too. Watches, lease keep-alives and snapshots are long-lived: they are exempt here, and their handlers
+// limit their number. Traffic between members uses other listeners.
 //
-// Checking a password deliberately takes a tenth of a second of CPU time, and any client may send a
-// password. So the class passwords always has a limit, regardless of the flags.
+// Checking a password deliberately takes a tenth of a second of CPU time, and any client may send a password.
+// So the passwords class always has a limit, regardless of the flags.
 //
 // A limit on a resource is an additional gate, which a request passes before the gate of its class. A
 // request that waits at a resource's gate occupies no seat of its class.
 //
 // # Processors
 //
-// Seats bound memory and the disk's queue, but Go's scheduler does not distinguish classes. So long lists
-// may use at most half of the processors, but at least one ([Visit.Compute]), and they yield periodically.
-// On machines with few processors, Go runs twice as many threads (cmd/pebbledash/app), so that the kernel
-// also shares out the CPU. Reducing the seats of writes while many goroutines are runnable does not help:
-// writes become a third slower, and lease renewals not measurably faster.
+// Seats bound memory and the disk's queue, but Go's scheduler does not distinguish classes. So long lists may
+// use at most half of the processors, but at least one ([Visit.Compute]), and they yield periodically. On
+// machines with few processors, GOMAXPROCS is doubled (cmd/pebbledash/app), so that the kernel's scheduler
+// helps to share the CPU. Reducing the seats of writes while many goroutines are runnable does not help: writes
+// become a third slower, and lease renewals do not become measurably faster.
 //
 // # Invariants
 //

@@ -8,8 +8,9 @@ import (
 )
 
 const (
-	// queues and handSize match kube-apiserver's busier priority levels. The chance that two flows share
-	// all their queues is one in several billion.
+	// queues is the number of queues at a gate. handSize is how many of them one flow may use. Both match
+	// kube-apiserver's busier priority levels. The chance that two flows share all their queues is one in
+	// several billion.
 	queues   = 64
 	handSize = 8
 	// queueLength bounds the requests in one queue. So one flow may have up to handSize*queueLength waiting
@@ -22,7 +23,7 @@ const (
 var dealer = func() *shufflesharding.Dealer {
 	d, err := shufflesharding.NewDealer(queues, handSize)
 	if err != nil {
-		panic(err) // Only the constants could be wrong.
+		panic(err) // NewDealer fails only if the constants above are invalid.
 	}
 	return d
 }()
@@ -30,40 +31,40 @@ var dealer = func() *shufflesharding.Dealer {
 // waiter is a request in a queue.
 type waiter struct {
 	next, prev *waiter
-	queue      *queue // It is nil after the request has left its queue.
+	queue      *queue // nil after the request has left its queue
 	seats      int64
 	ticket     *Ticket
 	turn       turn
-	// arrived numbers the requests in their order of arrival. It breaks ties between queues.
+	// arrived is the request's sequence number in the order of arrival. It breaks ties between queues.
 	arrived uint64
 }
 
-// queue is first come, first served.
+// queue is a FIFO list of waiting requests.
 type queue struct {
 	first, last *waiter
 	length      int
-	// number is the queue's index. start is the virtual time at which its first request has its turn.
+	// number is the queue's index. start is the virtual time at which its first request is due.
 	number int
 	start  time.Duration
-	// executing and seats count the running requests that came from this queue.
+	// executing counts the running requests that came from this queue. seats counts the seats that they hold.
 	executing, seats int64
 }
 
-// fairQueues decide which request is next. They implement start-time fair queueing (P. Goyal, H. Vin, H.
-// Cheng: Start-Time Fair Queueing, SIGCOMM 1996, section 2); the cost of a request is its seats multiplied
-// by its duration. As in k8s.io/apiserver, a request is charged an estimate when it starts, and the charge
-// is corrected when it finishes. Shuffle sharding deals each flow a hand of queues, and a request joins the
-// shortest of them.
+// fairQueues decide which request is next. They implement start-time fair queueing (P. Goyal, H. Vin, H. Cheng:
+// Start-Time Fair Queueing, SIGCOMM 1996, section 2); the cost of a request is its seats multiplied by its
+// duration. As in k8s.io/apiserver, a request is charged an estimate when it starts, and the charge is
+// corrected when it finishes. Shuffle sharding assigns a few queues (a hand) to each flow, and a request joins
+// the shortest queue in its flow's hand.
 //
 // k8s.io/apiserver's own queues are not used because they cost 25 µs of CPU for each waiting request, half
 // as much as a whole put. gate.mu guards the fairQueues.
 type fairQueues struct {
 	all [queues]queue
-	// busy has a bit for each queue that is not empty.
+	// busy is a bit mask of the queues that are not empty.
 	busy uint64
-	// now is the virtual time at which the last turn began.
+	// now is the virtual time at which the most recent request was dispatched.
 	now time.Duration
-	// latest is an upper bound on the start of all queues.
+	// latest is an upper bound on the field start of every queue.
 	latest time.Duration
 	// guess is how long a request is expected to hold its seats.
 	guess    time.Duration
@@ -72,12 +73,12 @@ type fairQueues struct {
 
 // turn records what a queue was charged for a request.
 type turn struct {
-	queue   *queue // It is nil for a request that did not wait.
+	queue   *queue // nil for a request that did not wait
 	charged time.Duration
 	began   time.Time
 }
 
-// push appends w to the shortest queue of its flow's hand. It returns false if all are full.
+// push appends w to the shortest queue of its flow's hand. It returns false if all queues of the hand are full.
 func (f *fairQueues) push(w *waiter, flow uint64) bool {
 	var q *queue
 	dealer.Deal(flow, func(i int) {
@@ -129,7 +130,7 @@ func (f *fairQueues) dispatch(w *waiter, at time.Time) {
 	q.seats += w.seats
 	f.charge(q, w.turn.charged)
 	if f.busy == 0 {
-		f.now = f.latest // No request waits, so all debts are forgiven.
+		f.now = f.latest // No request waits, so past charges no longer count.
 	}
 }
 
@@ -157,9 +158,9 @@ func (f *fairQueues) remove(w *waiter) {
 	}
 }
 
-// settle corrects the charge for a request that leaves now.
+// settle replaces the estimated charge of a finished request with its actual cost.
 func (f *fairQueues) settle(t turn, seats int64, now time.Time) {
-	const weight = 16 // The guess is a moving average.
+	const weight = 16 // f.guess is a moving average, in which each request counts 1/weight.
 	took := now.Sub(t.began)
 	t.queue.executing--
 	t.queue.seats -= seats

@@ -9,9 +9,9 @@ import (
 	"google.golang.org/grpc/peer"
 )
 
-// A flow is the requests of one client for one resource. Each flow gets a fair share, so a client that
-// floods the events resource delays neither other clients nor its own requests for pods. A client is
-// identified by its certificate's common name, or else by its address without the port.
+// A flow consists of the requests of one client for one resource. Each flow gets a fair share, so a client that
+// floods the events resource delays neither other clients nor its own requests for pods. A client is identified
+// by its certificate's common name, or else by its address without the port.
 
 // clientOf returns the client of a call, or nil if it is not known.
 func clientOf(ctx context.Context) *peer.Peer {
@@ -54,7 +54,7 @@ func (l *Limiter) flowOf(resource string, client *peer.Peer) uint64 {
 	if name := commonName(client); name != "" {
 		_, _ = h.WriteString(name)
 	} else if client != nil {
-		// This is the usual case. Formatting the address would double the cost.
+		// Most clients use TCP. Hash the IP directly, because formatting it would double the cost.
 		if tcp, ok := client.Addr.(*net.TCPAddr); ok {
 			_, _ = h.Write(tcp.IP)
 		} else {

@@ -15,9 +15,9 @@ const maxWaitingBytes = 64 << 20
 
 // A gate has a number of seats, and fair queues for them.
 //
-// While seats are free and no request waits, a request enters with one atomic operation on state, and
-// bypasses the queues. Otherwise it waits in a queue, and leaving requests pass their seats on. Only state
-// counts the seats:
+// While seats are free and no request waits, a request enters with one atomic operation on state, and bypasses
+// the queues. Otherwise it waits in a queue, and finished requests pass their seats on. The field state is the
+// only record of the seats in use:
 //
 //  1. While state counts a waiting request, no request bypasses the queues.
 //  2. A request takes its seats and stops counting as waiting in one step.
@@ -28,7 +28,7 @@ type gate struct {
 	limit int64
 	clock clock.Clock
 
-	// state is waiting<<32 | seats in use.
+	// state packs two counts: waiting requests in the high 32 bits, and seats in use in the low 32 bits.
 	// Invariant: seats in use <= limit.
 	state atomic.Uint64
 	// waitingBytes is the total size of the waiting requests.
@@ -46,13 +46,12 @@ const oneWaiting = 1 << 32
 func waitingIn(state uint64) int64 { return int64(state >> 32) }
 func seatsIn(state uint64) int64   { return int64(state & (oneWaiting - 1)) }
 
-// newGate makes a gate of limit seats.
-// REQUIRES: 0 < limit.
+// newGate returns a gate with limit seats. REQUIRES: limit > 0.
 func newGate(name string, limit int, clock clock.Clock) *gate {
 	return &gate{name: name, limit: int64(limit), clock: clock, fair: fairQueues{guess: firstGuess}}
 }
 
-// tryEnter takes seats, if they are free and nobody waits.
+// tryEnter takes the given number of seats if they are free and no request waits. It reports whether it took them.
 func (g *gate) tryEnter(seats int64) bool {
 	for {
 		old := g.state.Load()
@@ -65,7 +64,8 @@ func (g *gate) tryEnter(seats int64) bool {
 	}
 }
 
-// leave frees the seats that were taken in turn t.
+// leave frees the seats of a finished request, and passes them on to waiting requests. t records what the
+// request's queue was charged, if it waited.
 func (g *gate) leave(seats int64, t turn, h *Handoff) {
 	waiting := waitingIn(g.state.Add(^uint64(seats-1))) != 0
 	if !waiting && t.queue == nil {
@@ -101,7 +101,7 @@ func (g *gate) seatLocked(now time.Time, h *Handoff) {
 	}
 }
 
-// arrival is a request that has to wait.
+// arrival describes a request that has to wait.
 type arrival struct {
 	// bytes is the size of the request.
 	bytes int64
@@ -111,8 +111,8 @@ type arrival struct {
 	client   *peer.Peer
 }
 
-// enqueue puts a request into a queue and adds its size to waitingBytes. It returns admitted if the
-// request is queued, and otherwise the reason for refusing it.
+// enqueue puts a request into a queue and adds its size to waitingBytes. It returns the reason for refusing the
+// request, or the constant admitted if the request was queued.
 func (g *gate) enqueue(w *waiter, a *arrival, h *Handoff) reason {
 	if g.waitingBytes.Add(a.bytes) > maxWaitingBytes && a.bytes > 0 {
 		g.waitingBytes.Add(-a.bytes)

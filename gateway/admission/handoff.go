@@ -16,13 +16,13 @@ func (h *Handoff) add(w *waiter) {
 	h.last = w
 }
 
-// Notify advances the collected requests to their next gates, and reports those that are admitted or
-// refused.
+// Notify advances each collected request to its next gate. It then calls the notify function for the requests
+// that were admitted or refused.
 func (h *Handoff) Notify() {
 	for h.first != nil {
 		w := h.first
 		h.first, w.next = w.next, nil
-		w.ticket.seated(h) // This may add other requests.
+		w.ticket.seated(h) // This may add more requests to h.
 	}
 	if finished := h.finished; len(finished) > 0 {
 		h.finished = nil

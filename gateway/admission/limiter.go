@@ -28,7 +28,7 @@ const (
 // maxLimit bounds the seats of any gate.
 const maxLimit = 1 << 20
 
-// Passwords may use at most 1/passwordShare of the processors.
+// Password checks may use at most 1/passwordShare of the processors.
 const passwordShare = 4
 
 // defaultMaxWait equals the longest time that requests wait in kube-apiserver's queues.
@@ -36,23 +36,25 @@ const defaultMaxWait = 15 * time.Second
 
 // Config configures a Limiter.
 type Config struct {
-	// MaxInflight is the number of seats for reads, and MaxMutatingInflight for writes. 0 means no limit.
+	// MaxInflight is the number of seats for reads. MaxMutatingInflight is the number of seats for writes. 0
+	// means no limit.
 	MaxInflight, MaxMutatingInflight int
-	// Resources has additional limits for single resources.
+	// Resources sets additional limits for individual resources.
 	Resources route.Numbers
 	// Prefix is the prefix of the resources' keys. "" means kube-apiserver's default.
 	Prefix route.Prefix
-	// MaxWait bounds the time that a request waits; 0 is the default.
+	// MaxWait limits how long a request may wait for a seat. 0 means defaultMaxWait.
 	MaxWait time.Duration
 	// QuotaReached reports whether the store is out of quota. While it is, requests that free space are
 	// exempt. It may be nil.
 	QuotaReached func() bool
 
-	Registerer prometheus.Registerer // It may be nil.
+	Registerer prometheus.Registerer // may be nil
 	Clock      clock.Clock           // Nil means the real clock.
 }
 
-// ParseResourceLimits parses the limits of single resources: resource#n, group/resource#n.
+// ParseResourceLimits parses a comma-separated list of limits for individual resources. Each has the form
+// resource#n or group/resource#n.
 func ParseResourceLimits(text string) (route.Numbers, error) {
 	return route.ParseNumbers(text, 1, maxLimit)
 }
@@ -69,7 +71,7 @@ const (
 	admitted
 )
 
-// reasonNames are the values of the label reason, modeled on kube-apiserver's.
+// reasonNames are the values of the metric label "reason", modeled on kube-apiserver's.
 var reasonNames = [reasons]string{"queue-full", "bytes-full", "time-out", "cancelled"}
 
 // A Limiter decides when requests may run. All methods may be called concurrently.
@@ -81,11 +83,11 @@ type Limiter struct {
 	prefix     route.Prefix
 	healthKey  string
 	leaseRoots []string
-	// gates has the gate of each class, or nil for a class without a limit.
+	// gates holds the gate of each class, or nil for a class without a limit.
 	gates    [classes]*gate
 	maxWidth int
 
-	// computing has a token for each long list that uses a processor.
+	// computing is a semaphore. It holds one token for each long list that is using a processor.
 	computing chan struct{}
 
 	// tickets is a pool of Tickets for Visit.Wait.

@@ -72,7 +72,7 @@ func serve(ctx context.Context, l *Limiter, req any, run func()) error {
 	return nil
 }
 
-// waitAsync is like Wait, but uses the calls of the gateway's asynchronous path.
+// waitAsync is like Wait, but uses a Ticket the way the gateway's asynchronous calls do.
 func (v *Visit) waitAsync(ctx context.Context, req any) (err error) {
 	refused, notified := make(chan error, 1), make(chan struct{})
 	maxWait := v.limiter.MaxWait()
@@ -260,7 +260,7 @@ func TestLimitsHold(t *testing.T) {
 	})
 }
 
-// A client that sends one request at a time waits only for a few requests of a flood.
+// A client that sends one request at a time waits behind only a few requests of a flooding client.
 func TestFairness(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := newLimiter(t, Config{MaxInflight: 1, MaxMutatingInflight: 8, MaxWait: time.Hour})
@@ -364,13 +364,13 @@ func TestRefused(t *testing.T) {
 		require.ErrorIs(t, err, rpctypes.ErrGRPCRequestTooManyRequests)
 		require.Equal(t, time.Second, time.Since(began))
 
-		// The client's deadline comes first.
+		// A wait also ends if the client's deadline comes before MaxWait.
 		ctx, cancel := context.WithTimeout(t.Context(), time.Millisecond)
 		defer cancel()
 		err = serve(ctx, l, put("/registry/pods/a"), func() { t.Error("the request was admitted") })
 		require.ErrorIs(t, err, context.DeadlineExceeded)
 
-		// The queues of a flow hold exactly this many.
+		// many is the exact number of requests that the queues of one flow can hold.
 		const many = handSize * queueLength
 		var refused atomic.Int64
 		var all sync.WaitGroup
@@ -386,7 +386,7 @@ func TestRefused(t *testing.T) {
 		all.Wait()
 		require.Equal(t, int64(100), refused.Load())
 
-		// Large requests reach the limit on bytes first.
+		// Large requests reach maxWaitingBytes before the queues are full.
 		big := put("/registry/pods/a")
 		big.Value = make([]byte, maxWaitingBytes/2)
 		for range 3 {
@@ -443,7 +443,7 @@ func TestNoOvertaking(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := newLimiter(t, Config{MaxInflight: 80})
 		require.Equal(t, 10, l.maxWidth)
-		l.resourceOf([]byte("/registry/pods/")).whole.learn(1000, 1000, 1<<30) // The greatest width.
+		l.resourceOf([]byte("/registry/pods/")).whole.learn(1000, 1000, 1<<30) // Make this list take the most seats possible.
 		l.resourceOf([]byte("/registry/nodes/")).whole.learn(1, 1, 1)
 		wide, narrow := all("/registry/pods/"), all("/registry/nodes/")
 		var inside []Visit
@@ -456,7 +456,7 @@ func TestNoOvertaking(t *testing.T) {
 		for i := range inside {
 			require.True(t, inside[i].Inside())
 		}
-		var mu sync.Mutex // It guards order.
+		var mu sync.Mutex // guards order
 		var order []string
 		var waiting sync.WaitGroup
 		arrive := func(name string, req any) {
@@ -469,7 +469,7 @@ func TestNoOvertaking(t *testing.T) {
 			})
 			synctest.Wait()
 		}
-		arrive("wide", wide) // It needs ten seats, and five are free.
+		arrive("wide", wide) // This list needs ten seats, but only five are free.
 		arrive("narrow", narrow)
 		require.Empty(t, order)
 		inside[3].Leave()
@@ -490,7 +490,7 @@ func TestGivingUp(t *testing.T) {
 		l.resourceOf([]byte("/registry/pods/")).whole.learn(1000, 1000, 1<<30)
 		l.resourceOf([]byte("/registry/nodes/")).whole.learn(1, 1, 1)
 		var inside []Visit
-		for range 35 { // There are forty seats.
+		for range 35 { // Take 35 of the 40 seats of lists.
 			inside = append(inside, l.Arrive("", all("/registry/nodes/")))
 		}
 		ctx, cancel := context.WithCancel(t.Context())
@@ -588,7 +588,7 @@ func TestWidth(t *testing.T) {
 	v := l.Arrive("", pods)
 	v.Learn(10_000, 10_000, 10_000<<10)
 	v.Leave()
-	require.Equal(t, 1+10_000<<10/seatBytes, width(pods)) // Ten megabytes.
+	require.Equal(t, 1+10_000<<10/seatBytes, width(pods)) // The list is now estimated at ten megabytes.
 	require.Equal(t, 2, width(page))
 	require.Equal(t, 2, width(count))
 	require.Equal(t, 5, width(keys))
@@ -597,7 +597,7 @@ func TestWidth(t *testing.T) {
 	v = l.Arrive("", pods)
 	v.Learn(1_000_000, 10_000, 10_000<<10)
 	v.Leave()
-	require.Equal(t, 50, width(pods)) // The maximum.
+	require.Equal(t, 50, width(pods)) // No list takes more seats than this.
 	for range 60 {
 		v = l.Arrive("", pods)
 		v.Learn(1, 1, 100)
@@ -692,7 +692,7 @@ func BenchmarkContended(b *testing.B) {
 	})
 }
 
-// A resource may be called "other".
+// A resource called "other" does not collide with the catch-all resource of that name in the metrics.
 func TestResourceCalledOther(t *testing.T) {
 	reg := prometheus.NewRegistry()
 	l := newLimiter(t, Config{Registerer: reg, Prefix: "/registry"})

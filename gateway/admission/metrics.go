@@ -5,8 +5,8 @@ import (
 	"github.com/prometheus/client_golang/prometheus/promauto"
 )
 
-// The metrics mirror kube-apiserver's: the prefix pebbledash_ replaces apiserver_, and the label resource
-// replaces flow_schema. A scrape reads the limiter's counters directly.
+// The metrics mirror kube-apiserver's, with the prefix pebbledash_ instead of apiserver_, and the label
+// "resource" instead of "flow_schema". A scrape reads the limiter's counters directly.
 
 const flowcontrol = "pebbledash_flowcontrol_"
 
@@ -54,7 +54,7 @@ func (l *Limiter) register(reg prometheus.Registerer) {
 	reg.MustRegister(collector{l})
 }
 
-// collector reads the limiter's numbers.
+// collector exports the limiter's counters to Prometheus.
 type collector struct{ *Limiter }
 
 // Describe implements prometheus.Collector.
@@ -84,7 +84,7 @@ func (c collector) Collect(to chan<- prometheus.Metric) {
 				kinds["mutating"] += n.executing.Load()
 			case ReadOnly, Lists:
 				kinds["readOnly"] += n.executing.Load()
-			default: // Exempt counts for neither.
+			default: // Exempt requests count as neither mutating nor read-only.
 			}
 			gauge(descExecuting, n.executing.Load(), labels...)
 			gauge(descSeats, n.seats.Load(), labels...)

@@ -8,23 +8,23 @@ import (
 )
 
 // maxResources bounds the resources that are tracked separately; the rest count as "other". Kubernetes has
-// about eighty, plus the custom resources.
+// about eighty built-in resources; custom resources add to that.
 const maxResources = 1 << 9
 
-// other is the name for keys outside any resource, and for resources beyond maxResources.
+// other is the resource name under which keys outside any resource are counted, as are resources beyond maxResources.
 const other = "other"
 
-// resource has the limiter's state for one resource. Its name is its path in kube-apiserver's keys: pods,
+// resource holds the limiter's state for one resource. Its name is its path in kube-apiserver's keys: pods,
 // minions, services/specs, example.com/widgets.
 type resource struct {
 	name string
-	// gate is the resource's own limit; nil if it has none.
+	// gate enforces the resource's own limit. It is nil if the resource has no limit.
 	gate *gate
 	// whole is the estimate for lists of the whole resource, and part is the estimate for all other lists.
 	whole, part estimate
 
 	counts [classes]counts
-	// swept is the number of requests at the last sweep. It is guarded by Limiter.mu.
+	// swept is the total number of requests that the resource had received at the last Sweep. Limiter.mu guards it.
 	swept int64
 }
 
@@ -67,8 +67,8 @@ func (l *Limiter) addResource(name string, limit int) *resource {
 	return r
 }
 
-// Sweep forgets the resources that had no request since the previous call, such as those of deleted
-// CRDs. That frees their metrics and their places among maxResources. A resource with a limit stays.
+// Sweep forgets the resources that had no request since the previous call, such as those of deleted CRDs. Their
+// metrics disappear, and they no longer count towards maxResources. A resource with a limit is never forgotten.
 func (l *Limiter) Sweep() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -92,7 +92,7 @@ func (l *Limiter) isWhole(key []byte, r *resource) bool {
 	return r != l.other && len(key) > 0 && len(l.prefix.ResourcePath(key)) == len(key)
 }
 
-// plain reports whether a name is safe as a label. Keys can contain any bytes.
+// plain reports whether name is safe to use as a metric label. Names come from keys, which can contain any bytes.
 func plain(name []byte) bool {
 	const maxNameBytes = 128
 	return len(name) > 0 && len(name) <= maxNameBytes && bytes.IndexFunc(name, func(r rune) bool {

@@ -10,15 +10,14 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
-// A Ticket takes a request through the queues of its gates. It needs no goroutine, because each request
-// that frees seats advances the next tickets through a Handoff. Visit.Wait is the blocking form, and uses a
-// Ticket internally.
+// A Ticket takes a request through the queues of its gates. It needs no goroutine, because the goroutine that frees
+// seats advances the waiting tickets (see Handoff). Visit.Wait is the blocking form, and uses a Ticket internally.
 type Ticket struct {
-	// Caller identifies the request to the notify function of Enqueue.
+	// Caller is opaque to the limiter. It lets the notify function of Enqueue find the ticket's request.
 	Caller any
 
-	// notify receives the ticket when the request is admitted or refused. Tickets of Visit.Wait use done
-	// and timer instead.
+	// notify receives the ticket when the request is admitted or refused. Visit.Wait uses the fields done and
+	// timer instead.
 	notify func([]*Ticket)
 	done   chan struct{}
 	timer  clock.Timer
@@ -68,7 +67,7 @@ func (v *Visit) Wait(ctx context.Context, req any) (err error) {
 	return err
 }
 
-// Ticket moves the visit into a new ticket, and leaves v empty. Enqueue must follow.
+// Ticket moves the visit into a new ticket, and leaves v empty. The caller must call Enqueue next.
 func (v *Visit) Ticket(caller any) *Ticket {
 	t := &Ticket{Caller: caller, visit: *v}
 	*v = Visit{}
@@ -76,8 +75,8 @@ func (v *Visit) Ticket(caller any) *Ticket {
 }
 
 // Enqueue queues the request without blocking. notify is called when the request is admitted or refused,
-// possibly before Enqueue returns. Tickets that finish together share one call, so all tickets of a Limiter
-// must have the same notify. The caller enforces MaxWait with Cancel.
+// possibly before Enqueue returns. Tickets that finish together are passed to one call of notify, so all
+// tickets of a Limiter must use the same function. The caller must call Cancel when MaxWait has passed.
 func (t *Ticket) Enqueue(ctx context.Context, req any, notify func([]*Ticket)) {
 	var h Handoff
 	t.mu.Lock()
@@ -146,7 +145,7 @@ func (t *Ticket) advanceLocked(h *Handoff) {
 	}
 }
 
-// seated continues after a gate has given the request its seats.
+// seated records that a gate has given the request its seats, and advances the request to its next gate.
 func (t *Ticket) seated(h *Handoff) {
 	t.mu.Lock()
 	defer t.mu.Unlock()

@@ -11,7 +11,7 @@ type Visit struct {
 	limiter  *Limiter
 	resource *resource
 	list     *estimate
-	// gates are the gates to pass, in order. The request has seats at gates[:entered].
+	// gates lists the gates that the request must pass, in order. The request holds seats at gates[:entered].
 	gates   [2]*gate
 	seats   [2]int64
 	turns   [2]turn
@@ -22,8 +22,8 @@ type Visit struct {
 	inside bool
 }
 
-// Arrive classifies a request, and admits it at once if seats are free and no request is waiting. If Inside
-// reports true, the caller must call Leave. Otherwise it must call Wait or Ticket.
+// Arrive classifies a request, and admits it at once if seats are free and no request is waiting. If the visit's
+// Inside method reports true, the caller must later call Leave. Otherwise the caller must call Wait or Ticket.
 func (l *Limiter) Arrive(method string, req any) Visit {
 	c := l.classify(method, req)
 	v := Visit{limiter: l, class: c.class, resource: l.other}
@@ -52,7 +52,7 @@ func (v *Visit) pass(g *gate, width int) {
 // Inside reports whether the request is admitted.
 func (v *Visit) Inside() bool { return v.inside }
 
-// IsList reports whether the request is a list. The size of its answer should be passed to Learn.
+// IsList reports whether the request is a list. If so, the caller should pass the size of the answer to Learn.
 func (v *Visit) IsList() bool { return v.list != nil }
 
 // width returns the number of seats that the request takes.
@@ -103,9 +103,9 @@ func (v *Visit) LeaveTo(h *Handoff) {
 // Long reports whether the request is a list that takes more than one seat.
 func (v *Visit) Long() bool { return v.list != nil && v.count > 0 && v.seats[v.count-1] > 1 }
 
-// Compute waits until a long list may use a processor. Lists get only half of the processors, so that
-// urgent requests always find one free. The list must call Rest to release the processor before it sends,
-// unless Compute returned an error. REQUIRES: v.Long().
+// Compute waits until a long list may use a processor. Lists get only half of the processors, so that urgent
+// requests always find one free. If Compute succeeds, the caller must release the processor with Rest before it
+// sends. REQUIRES: v.Long().
 func (v *Visit) Compute(ctx context.Context) error {
 	select {
 	case v.limiter.computing <- struct{}{}:
@@ -118,8 +118,8 @@ func (v *Visit) Compute(ctx context.Context) error {
 // Rest gives back the processor that Compute has taken.
 func (v *Visit) Rest() { <-v.limiter.computing }
 
-// Learn records the size of a list: the keys in its range, and the number and bytes of the key-value pairs
-// that were sent.
+// Learn records the size of a list, to estimate later lists. keys is the number of keys in its range. sent and
+// sentBytes are the number and the total size of the key-value pairs that were sent.
 func (v *Visit) Learn(keys, sent, sentBytes int64) {
 	if v.list != nil {
 		v.list.learn(keys, sent, sentBytes)

@@ -7,28 +7,28 @@ import (
 )
 
 const (
-	// seatBytes is the size of an answer that one seat stands for. So the lists of a class take about
-	// seatBytes of memory per seat.
+	// seatBytes is the number of answer bytes for which a list takes one seat. So lists use about seatBytes of
+	// memory per seat.
 	seatBytes = 256 << 10
-	// seatKeys is the number of keys that a count-only list may count per seat.
+	// seatKeys is the number of keys for which a count-only list takes one seat.
 	seatKeys = 10_000
 	// keyBytes is the assumed size of a key in an answer without values.
 	keyBytes = 128
-	// unknownSeats is the width of a list without an estimate.
+	// unknownSeats is the number of seats that a list takes if its size cannot be estimated.
 	unknownSeats = 8
 	// One list takes at most 1/listShare of its class's seats.
 	listShare = 4
 )
 
-// estimate is the recent size of lists. It rises at once and falls slowly, because an overestimate only
-// causes waiting, whereas an underestimate costs memory.
+// estimate predicts the size of a list from recent lists. It rises at once and falls slowly, because an
+// overestimate only causes waiting, whereas an underestimate costs memory.
 type estimate struct {
-	// keys is the number of keys in the range, and bytes the average size of a key with its value. Both
-	// are zero until the first list.
+	// keys is the number of keys in the range. bytes is the average size of a key with its value. Both are zero
+	// until the first list has finished.
 	keys, bytes atomic.Int64
 }
 
-// learn records the number of keys in a range, and the number and bytes of those that were sent.
+// learn updates the estimate from one list. See Visit.Learn for the arguments.
 func (e *estimate) learn(keys, sent, sentBytes int64) {
 	settle(&e.keys, max(keys, 1))
 	if sent > 0 {
@@ -36,7 +36,8 @@ func (e *estimate) learn(keys, sent, sentBytes int64) {
 	}
 }
 
-// settle moves an estimate towards seen. One of two concurrent updates may be lost.
+// settle moves the estimate *to towards the observed value seen. If two updates run concurrently, one of them
+// may be lost.
 func settle(to *atomic.Int64, seen int64) {
 	if old := to.Load(); seen < old {
 		seen = old - max((old-seen)/4, 1)
@@ -74,7 +75,7 @@ func (e *estimate) width(r *pb.RangeRequest) int {
 	case r.KeysOnly:
 		size = keyBytes
 	case size == 0:
-		size = seatBytes / 256 // A kilobyte, until more is known.
+		size = seatBytes / 256 // Assume 1 KiB per key until a list has been measured.
 	}
 	return int(1 + keys*size/seatBytes)
 }

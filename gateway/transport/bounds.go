@@ -7,20 +7,20 @@ const MaxShort = 4 << 10
 
 // These limits apply to each connection. doc.go describes what happens when a limit is reached.
 const (
-	// streamWindow and connWindow are the receive windows of a stream and of the connection.
+	// streamWindow is the receive window of each stream. connWindow is that of the whole connection.
 	streamWindow = 256 << 10
 	connWindow   = 4 << 20
-	// maxHeaderBlock limits an encoded header block, and maxHeaderList a decoded one.
+	// maxHeaderBlock limits the size of an encoded header block. maxHeaderList limits its size after decoding.
 	maxHeaderBlock = 64 << 10
 	maxHeaderList  = 64 << 10
-	// maxUploads limits the concurrent messages that are larger than a stream's window.
-	// maxUnfinished limits the memory of all incomplete messages.
+	// maxUploads limits how many messages larger than a stream's window may be received at once. maxUnfinished
+	// limits the memory of all incomplete messages.
 	maxUploads    = 64
 	maxUnfinished = 128 << 20
 	// shortReserve is extra memory, beyond maxUnfinished, for messages that fit into one frame.
 	shortReserve = 8 << 20
-	// turnTicks is the number of ticks after which an upload that has not sent a full frame loses its turn.
-	// It is two because the first tick may occur immediately.
+	// turnTicks is how many server ticks an upload may go without sending a full frame. After that, a waiting
+	// upload gets its slot. The value is two because the first tick may occur immediately.
 	turnTicks = 2
 	// callBytes is the approximate memory of a call without its message.
 	callBytes = 1 << 10
@@ -29,17 +29,18 @@ const (
 	maxPages = 250
 	// maxOrphans limits the calls that are still running although their client has canceled them.
 	maxOrphans = 1000
-	// maxUnsent is the amount of unwritten output past which the connection is not read.
+	// maxUnsent limits the unwritten output. Above it, the server stops reading from the connection.
 	maxUnsent = 1 << 20
 	// maxUntaken is the size of each budget for unread answers (budget.go). One answer counts for at
 	// most maxCharge, so that a single large list delays no other call.
 	maxUntaken = 64 << 20
 	maxCharge  = maxUntaken / 8
-	// maxOverdrawn is the hard limit of a budget. Only calls that cannot be repeated can reach it.
+	// maxOverdrawn is the hard limit of a budget. Only calls that cannot be repeated may exceed maxUntaken, up
+	// to this limit.
 	maxOverdrawn = 4 * maxUntaken
 	// streamQueue is the number of queued bytes at which a stream's handler blocks.
 	streamQueue = 16 << 10
-	// maxIdleFrames limits the consecutive frames within idleTime that make no progress.
+	// maxIdleFrames limits how many frames that make no progress a client may send in a row within idleTime.
 	maxIdleFrames = 1000
 	idleTime      = time.Minute
 	// largestFrame limits the size of outgoing frames, even if the client accepts larger ones.

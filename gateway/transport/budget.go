@@ -11,9 +11,10 @@ import (
 // calls at once. So the bound on unread answers is enforced when an answer is ready. If the answer to a
 // read does not fit, it is dropped, and the read runs a second time once room has been reserved for it.
 
-// A budget bounds one kind of a connection's unread unary answers. conn.mu guards it.
+// A budget limits the memory of a connection's unread unary answers. Each kind of answer has its own budget.
+// conn.mu guards it.
 //
-// Invariant: while the connection lives, waiting is empty unless the budget is full.
+// Invariant: while the connection is open, the list waiting is empty unless the budget is full.
 type budget struct {
 	// bytes is the total charge of the calls that have an answer queued or are running for the second time.
 	bytes   int
@@ -22,20 +23,23 @@ type budget struct {
 
 func (b *budget) full() bool { return b.bytes >= maxUntaken }
 
-// The kinds of answers. Each has its own budget, so that a slow reader behind a proxy delays as few
+// These are the kinds of answers. Each has its own budget, so that a slow reader behind a proxy delays as few
 // other calls as possible.
 const (
-	// keptAnswers are short, or come from calls that cannot be repeated. New calls wait for this budget.
+	// keptAnswers are never dropped for a second run, because they are short or come from calls that cannot be
+	// repeated. New calls wait while this budget is full.
 	keptAnswers = iota
-	// fittingReads fit into their stream's window, and so wait only for the connection's window.
+	// fittingReads are answers to reads that fit into their stream's window, and so wait only for the
+	// connection's window.
 	fittingReads
-	// wideReads exceed their stream's window, and so wait until the client reads that stream.
+	// wideReads are answers to reads that exceed their stream's window, and so wait until the client reads that
+	// stream.
 	wideReads
 	answerKinds
 )
 
-// errUnread replaces a dropped answer. Its code must not suggest a refusal, or clients would retry the
-// write.
+// errUnread is sent instead of a dropped answer. Its code must not suggest that the call was refused, or
+// clients would repeat a write that has taken effect.
 var errUnread = status.Error(codes.Unknown,
 	"transport: the call was carried out, but its answer was dropped: the connection has too many unread answers")
 
@@ -43,7 +47,7 @@ var errUnread = status.Error(codes.Unknown,
 // it.
 func (s *Call) budgetLocked(size int, repeatable bool) (b *budget, wait bool) {
 	switch {
-	case s.budget != nil: // No call runs a third time.
+	case s.budget != nil: // This is the call's second run, for which room was reserved.
 		return s.budget, false
 	case !repeatable || s.headerSent:
 		return &s.conn.budgets[keptAnswers], false
@@ -55,8 +59,8 @@ func (s *Call) budgetLocked(size int, repeatable bool) (b *budget, wait bool) {
 	return b, b.full()
 }
 
-// chargeOf returns the charge for an answer of size bytes. The charge stays until the last byte is
-// sent, because one byte may pin the whole buffer.
+// chargeOf returns how much an answer of size bytes counts against its budget. The whole charge remains until
+// the last byte is sent, because one unsent byte may pin the whole buffer.
 func chargeOf(size int) int32 { return int32(min(size+callBytes, maxCharge)) }
 
 // chargeLocked charges an answer to b. The charge replaces the call's reservation, if it has one.
@@ -77,8 +81,8 @@ func (c *conn) dischargeLocked(s *Call) {
 	c.resumeLocked(b)
 }
 
-// postponeLocked makes a call wait for room in b. Meanwhile its request counts as an incomplete
-// message. If that exceeds maxUnfinished, it resets the call and returns false.
+// postponeLocked makes a call wait for room in b. Meanwhile its request counts as an incomplete message. If the
+// incomplete messages then exceed maxUnfinished, postponeLocked resets the call and returns false.
 func (c *conn) postponeLocked(s *Call, b *budget) bool {
 	c.releaseLocked(s)
 	s.keep()

@@ -36,7 +36,7 @@ type Call struct {
 	// is set.
 	kept bool
 	body []byte
-	// received counts the bytes of DATA without padding. window is the remaining receive window.
+	// received counts the payload bytes of DATA frames, without padding. window is the remaining receive window.
 	received, window int
 	// refusal, if set, is sent as the answer instead of calling the method.
 	refusal *status.Status
@@ -45,13 +45,15 @@ type Call struct {
 	// compressor compresses answers. It is nil if they are sent uncompressed.
 	compressor encoding.Compressor
 
-	// conn.mu guards the remaining fields. Until the call is in conn.calls, the reader owns them.
+	// conn.mu guards the remaining fields. Until the call is added to conn.calls, only the connection's reader
+	// uses them.
 
 	// complete is set when the client has sent the whole request. over is set when the server will send
 	// nothing more. running is set while a handler runs the call. expired is set when the deadline has
 	// passed.
 	complete, over, running, expired bool
-	// lined is set while the call is in conn.line, and large while it holds a turn of conn.large.
+	// lined is set while the call is in conn.line. large is set while the call holds one of the upload slots of
+	// conn.large.
 	lined, large bool
 	// headerSent is set once the answer has begun. If ending is set, status and trailer are sent as
 	// soon as queue is empty.
@@ -61,14 +63,14 @@ type Call struct {
 	// queue holds the data that waits for flow control, and queued is its size in bytes.
 	queue  []piece
 	queued int
-	// first backs a short queue, and prefix holds the prefix of a unary answer. Both save
+	// first is the initial backing array of queue. prefix holds the gRPC prefix of a unary answer. Both save
 	// allocations.
 	first  [2]piece
 	prefix [messagePrefix]byte
 	// repeated is set if the call's first answer exceeded its budget and was dropped.
 	repeated bool
-	// The call either holds charge bytes of budget, or waits for them. While it waits, postponed is its
-	// element in budget.waiting.
+	// charge is the number of bytes that the call holds in budget, or is waiting for. While the call waits,
+	// postponed is its element in budget.waiting.
 	budget    *budget
 	postponed *list.Element
 	charge    int32
@@ -80,8 +82,8 @@ type Call struct {
 	// request or the queue last made progress.
 	sent  int64
 	moved uint32
-	// held is the memory reserved for an incomplete request. need is the window that the request still
-	// needs and has not been granted. place is the call's element in conn.large.waiting.
+	// held is the memory reserved for an incomplete request. need is how much more receive window the request
+	// needs than it has been granted. place is the call's element in conn.large.waiting.
 	held  int32
 	need  int
 	place *list.Element
@@ -92,7 +94,8 @@ type Call struct {
 	corked atomic.Bool
 	// long is the latest message begun with SendLong.
 	long *Long
-	// ended is the callback passed to OnEnd. It is called at most once, no later than the time late.
+	// ended is the callback passed to OnEnd. It is called at most once. late is the time at which it is called
+	// with ErrLate.
 	ended func(error)
 	late  time.Time
 }
@@ -100,8 +103,7 @@ type Call struct {
 // Method returns the full name of the method.
 func (s *Call) Method() string { return s.request.method.name }
 
-// Context returns the call's context: it has the client's metadata and peer, and ends with
-// the call.
+// Context returns the call's context. The context carries the client's metadata and peer, and ends with the call.
 func (s *Call) Context() context.Context { return &s.callContext }
 
 // keep copies the body out of the read buffer.
@@ -112,7 +114,7 @@ func (s *Call) keep() {
 	}
 }
 
-// checkBody returns an error status unless the body is exactly one message within the size limit most.
+// checkBody returns an error status unless the body is exactly one message. most is the size limit of that message.
 func (s *Call) checkBody(most int) *status.Status {
 	switch b := s.body; {
 	case len(b) == 0:
@@ -171,7 +173,7 @@ func (s *Call) sendAnswer(answer any, err error) (again bool) {
 	var data mem.BufferSlice
 	var prefix [messagePrefix]byte
 	c := s.conn
-	if s.long != nil { // Only the handler sets it.
+	if s.long != nil { // No lock is needed, because only the handler sets s.long.
 		c.mu.Lock()
 		defer c.mu.Unlock()
 		c.returnedLocked(s)
@@ -212,7 +214,7 @@ func (s *Call) sendAnswer(answer any, err error) (again bool) {
 		}
 	}
 	c.mu.Unlock()
-	data.Free() // The buffers' pool may need the lock.
+	data.Free() // Free after unlocking, because the buffers' pool may take c.mu.
 	return again
 }
 

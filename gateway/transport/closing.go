@@ -5,15 +5,15 @@ import (
 	"time"
 )
 
-// A graceful close takes three steps, so that no call is lost. First, GOAWAY and a ping tell the
-// client to open no more streams. When the ping is answered, a second GOAWAY names the last stream
-// that is served. When all calls are answered, the server shuts down its side and lets the client
-// close: closing the socket with unread input could discard the last answers.
+// A graceful close takes three steps, so that no call is lost. First, GOAWAY and a ping tell the client to open
+// no more streams. When the ping is answered, a second GOAWAY names the last stream that is served. When all
+// calls are answered, the server shuts down its sending side and waits for the client to close, because closing
+// the socket with unread input could discard the last answers.
 
 // closingPing is the payload of the ping that follows the first GOAWAY.
 const closingPing = "draining"
 
-// closingPatience limits the wait for the answer to that ping.
+// closingPatience limits the wait for the answer to closingPing.
 const closingPatience = 5 * time.Second
 
 // closing is the state of a graceful close. conn.mu guards it.
@@ -72,7 +72,7 @@ func (cl *closing) tickLocked(c *conn, now uint32) {
 		return
 	}
 	if c.writing || c.unreached > 0 {
-		cl.since = now // conn.tick limits how long the client may take to read.
+		cl.since = now // The client is still reading, so restart the wait. conn.tick limits the reading time.
 	}
 	if now-cl.since >= c.server.inTicks(2*lingerTime) { // Double the time, because the first tick may occur immediately.
 		go c.close(errDrained)

@@ -56,7 +56,7 @@ func testLastAnswer(t *testing.T, read bool) {
 	_, err = r.write(appendPing(nil, flagAck, []byte(closingPing)))
 	require.NoError(t, err)
 	require.Eventually(t, reached(stepEmpty), patience, pollInterval)
-	for i := range uint32(5) { // frames that the server would answer
+	for i := range uint32(5) { // Send frames that the server would normally answer.
 		advance(srv, clk)
 		setting := appendSetting(nil, settingInitialWindow, maxWindow-i-1)
 		_, _ = r.write(appendPing(nil, 0, make([]byte, 8)), appendFrame(nil, len(setting), frameSettings, 0, 0), setting)

@@ -14,7 +14,7 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// encode returns an encoded message and its prefix.
+// encode encodes m, and compresses it if by is not nil. It also returns the gRPC prefix of the message.
 func (s *Server) encode(m any, by encoding.Compressor) (data mem.BufferSlice, prefix [messagePrefix]byte, err error) {
 	data, err = s.cfg.Codec.Marshal(m)
 	if err != nil {
@@ -54,7 +54,8 @@ func compress(data mem.BufferSlice, by encoding.Compressor) (mem.BufferSlice, er
 	return mem.BufferSlice{mem.SliceBuffer(out.Bytes())}, nil
 }
 
-// decode decodes data into m, for a call with the header r. m does not alias data.
+// decode decodes data into m, and decompresses it first if necessary. r is the call's request header. m does
+// not alias data.
 func (s *Server) decode(r *request, compressed byte, data []byte, m any) error {
 	switch compressed {
 	case 0:
@@ -75,7 +76,8 @@ func (s *Server) decode(r *request, compressed byte, data []byte, m any) error {
 	return nil
 }
 
-// decompress fails if the result exceeds the limit most, because a small input can expand enormously.
+// decompress decompresses data. It fails if the result is longer than most bytes, because a small input can
+// expand enormously.
 func decompress(data []byte, by encoding.Compressor, most int) ([]byte, error) {
 	r, err := by.Decompress(bytes.NewReader(data))
 	if err == nil {

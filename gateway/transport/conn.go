@@ -15,8 +15,8 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// lingerBytes and lingerTime limit the input that is discarded after GOAWAY. Closing a socket with
-// unread input would discard the GOAWAY too.
+// lingerBytes and lingerTime limit how much input is read and discarded after GOAWAY, and for how long. Closing
+// a socket with unread input would also discard the GOAWAY.
 const (
 	lingerBytes = 1 << 20
 	lingerTime  = time.Second
@@ -28,8 +28,8 @@ type conn struct {
 	nc     net.Conn
 	// base is the parent context of all calls. It carries the peer.
 	base context.Context //nolint:containedctx // It is the parent of the calls' contexts.
-	// copies is set if the output is copied into one buffer, because a layer such as TLS would
-	// write the pieces separately.
+	// copies is set if all output is copied into one buffer before it is written. That is needed with a layer
+	// such as TLS, which would write each piece separately.
 	copies bool
 	// heard is the tick at which input last arrived.
 	heard atomic.Uint32
@@ -41,18 +41,18 @@ type conn struct {
 	// settled is set once the client's first SETTINGS frame has arrived.
 	settled bool
 	block   headerBlock
-	// lastID is the last stream opened. neverOpened is the last stream that was reset without being
-	// opened.
+	// lastID is the ID of the last stream that the client opened. neverOpened is the highest ID that the client
+	// has reset without opening the stream.
 	lastID, neverOpened uint32
 	// window is the connection's remaining receive window. received counts the bytes since the last
 	// WINDOW_UPDATE.
 	window, received int
-	// idle counts the consecutive frames without progress since the tick idleSince. resettable is
-	// the number of calls that the client has opened and not reset.
+	// idle counts the consecutive frames that made no progress, since the tick stored in idleSince. resettable
+	// is the number of calls that the client has opened and not reset.
 	idle, resettable int
 	idleSince        uint32
 	pings            pings
-	// opened holds the calls that the last read opened, and ready those that can be started.
+	// opened holds the calls that were opened by the last socket read. ready holds the calls that can be started.
 	opened, ready []*Call
 	// heardClosing is set when the client has acknowledged closingPing.
 	heardClosing bool
@@ -75,7 +75,7 @@ type conn struct {
 	forgotten  recentStreams
 	deadlines  deadlines
 	closing    closing
-	// pinged is the tick of the outstanding keepalive ping, or 0.
+	// pinged is the tick at which the unanswered keepalive ping was sent, or 0 if there is none.
 	pinged uint32
 	// gathered is the last Answers that added an answer to this connection and has not flushed it yet.
 	gathered *Answers
@@ -134,7 +134,7 @@ func (c *conn) serve(ready func()) {
 	for _, s := range left {
 		c.abandon(s, context.Canceled)
 	}
-	c.flush() // Frees the unsent output.
+	c.flush() // The connection is closed, so this only frees the unsent output.
 	c.in.from = c.in.to
 	c.in.release()
 }
@@ -216,7 +216,7 @@ func (c *conn) removeLocked(s *Call) {
 	}
 }
 
-// releaseLocked frees the memory quota and the upload turn of the call's request.
+// releaseLocked stops counting the call's request as an incomplete message, and frees its upload slot.
 func (c *conn) releaseLocked(s *Call) {
 	c.unfinished -= int(s.held)
 	s.held = 0

@@ -11,15 +11,15 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// callContext is a call's context. It is embedded in Call and allocates lazily, because most calls end
-// before anything waits on Done. The connection cancels it and enforces its deadline (deadline.go).
+// callContext is a call's context. It is embedded in Call, and creates its channel lazily, because most calls
+// end before anything waits on Done. The connection cancels it and enforces its deadline (deadline.go).
 type callContext struct {
 	// base carries the peer and the metadata.
 	base     context.Context //nolint:containedctx // callContext is itself a context.
 	deadline time.Time
 	call     *Call
 
-	// ended guards the fields below. No other lock is taken while it is held.
+	// The mutex ended guards the fields below. No other lock is taken while it is held.
 	ended sync.Mutex
 	done  chan struct{}
 	err   error
@@ -177,7 +177,8 @@ func (t transportStream) SetTrailer(md metadata.MD) error {
 	return t.call.joinLocked(&t.call.trailer, md)
 }
 
-// joinLocked adds md to the call's header or trailer, unless that exceeds the client's limit.
+// joinLocked adds md to the call's header or trailer, unless the result would exceed the client's limit on
+// header lists.
 func (s *Call) joinLocked(to *metadata.MD, md metadata.MD) error {
 	md = metadata.Join(*to, md)
 	if s.headerRoomLocked(md) < 0 {

@@ -23,7 +23,7 @@ func (c *conn) takeWindowUpdate(stream uint32, p []byte) error {
 		if c.sendWindow += n; c.sendWindow > maxWindow {
 			return errWindow
 		}
-		c.wrote = c.server.ticks.Load() // The client is reading, whatever the socket reports.
+		c.wrote = c.server.ticks.Load() // This frame shows that the client is reading, even if the socket does not.
 		c.pumpLocked()
 		return nil
 	}
@@ -122,7 +122,7 @@ func (c *conn) takeReset(stream uint32, p []byte) error {
 	if len(p) != 4 {
 		return errFrameSize
 	}
-	if stream > c.lastID { // A call was canceled before it was sent. That is allowed once per stream.
+	if stream > c.lastID { // The client canceled a call before sending it. That is allowed once per stream.
 		if stream > c.neverOpened {
 			c.neverOpened = stream
 			return nil
@@ -132,7 +132,7 @@ func (c *conn) takeReset(stream uint32, p []byte) error {
 	if s := c.find(stream); s != nil {
 		c.drop(s)
 	}
-	if c.resettable > 0 { // A client may cancel each call once, and many in a row.
+	if c.resettable > 0 { // One reset for each opened call does not count as an idle frame.
 		c.resettable--
 		return nil
 	}
@@ -163,7 +163,7 @@ func (c *conn) takePriority(stream uint32, p []byte) error {
 	return c.countIdle()
 }
 
-// grant sends a WINDOW_UPDATE of n bytes.
+// grant sends a WINDOW_UPDATE that widens the window of stream by n bytes.
 func (c *conn) grant(stream uint32, n int) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

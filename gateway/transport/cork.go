@@ -2,15 +2,14 @@ package transport
 
 import "time"
 
-// corkPatience bounds how long a message is held back for the messages of other streams.
+// corkPatience limits how long a message is held back while it waits for the messages of other streams.
 const corkPatience = 5 * time.Millisecond
 
 // Corker is implemented by a Server's streams. When one event causes messages on many streams of a
 // connection, corking combines them into one write.
 type Corker interface {
-	// UseCorks makes SendMsg hold a small message back while any stream of the connection is corked, and
-	// write it at once otherwise.
-	// REQUIRES: the stream has sent nothing yet.
+	// UseCorks makes SendMsg hold back small messages while any stream of the connection is corked. When no
+	// stream is corked, SendMsg writes at once. REQUIRES: the stream has sent nothing yet.
 	UseCorks()
 	// Cork announces that the stream is about to send. Any goroutine may call it, even after the stream has
 	// ended.
@@ -21,7 +20,7 @@ type Corker interface {
 
 var _ Corker = (*serverStream)(nil)
 
-// corks is the state of a connection's corks. conn.mu guards it.
+// corks tracks the corked streams of a connection. conn.mu guards it.
 type corks struct {
 	// count is the number of corked calls.
 	count int

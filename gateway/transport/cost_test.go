@@ -16,16 +16,16 @@ import (
 	"google.golang.org/grpc"
 )
 
-// peers makes TestCosts use a grpc-go server, for comparison. No limits are checked then.
+// peers makes TestCosts run against a grpc-go server, for comparison. The test then checks no limits.
 var peers = flag.Bool("peers", false, "run TestCosts against a grpc-go server, without checking limits")
 
-// cost is a kind of abusive client, with the limit on its cost.
+// cost describes a kind of abusive client, and the most memory that it may cost the server.
 type cost struct {
 	name string
-	// conns is the number of concurrent connections. most limits the KiB per connection, including the
-	// client's side.
+	// conns is the number of concurrent connections. most is the memory limit per connection in KiB, including
+	// the client's memory.
 	conns, most int
-	// deaf clients do not read.
+	// deaf is set if the client never reads.
 	deaf bool
 	next func(r *raw, i int) []byte
 }
@@ -135,7 +135,7 @@ func TestCosts(t *testing.T) {
 			t.Logf("%-32s %7d KiB a connection, others' p99 %v", c.name, each, p99.Round(10*time.Microsecond))
 			if !*peers {
 				require.LessOrEqual(t, each, c.most)
-				require.Less(t, p99, 5*time.Second) // Generous, for a busy machine.
+				require.Less(t, p99, 5*time.Second) // The bound is generous, because the machine may be busy.
 			}
 		})
 	}

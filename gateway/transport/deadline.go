@@ -7,20 +7,21 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// deadlines enforces the deadlines of a connection's calls with one timer, set to the earliest.
-// Most calls end long before their deadline, so the timer is rarely reset.
+// deadlines enforces the deadlines of a connection's calls with one timer, which is set to the earliest
+// deadline. Most calls end long before their deadline, so the timer is rarely reset.
 type deadlines struct {
-	next    time.Time // zero if there is none
+	next    time.Time // when the timer fires; zero if it is not set
 	rest    time.Time // the calls are not scanned again before this time
 	timer   *time.Timer
 	stopped bool
 }
 
-// now returns the system time, which contexts and sockets use for deadlines.
+// now returns the system time. Contexts and sockets measure their deadlines by it.
 func now() time.Time { return time.Now() } //nolint:forbidigo // Deadlines need the real clock.
 
-// scanPause, multiplied by the number of calls, is the minimum pause between two scans. It is several times
-// the cost of scanning one call, so the lock is mostly free however many calls have deadlines.
+// scanPause, multiplied by the number of calls, is the minimum pause between two scans for expired deadlines.
+// It is several times the cost of scanning one call, so scans hold the lock only a small part of the time, even
+// with many calls.
 const scanPause = 500 * time.Nanosecond
 
 func (d *deadlines) addLocked(c *conn, at time.Time) {
@@ -46,8 +47,8 @@ func (d *deadlines) stopLocked() {
 	}
 }
 
-// expire ends the calls whose deadline has passed. It also reports ErrLate to the calls that have exceeded
-// the time passed to OnEnd.
+// expire ends the calls whose deadline has passed. It also reports ErrLate to the calls that have outlasted the
+// time limit given to OnEnd.
 func (c *conn) expire() {
 	present := now()
 	var expired, late []*Call

@@ -5,10 +5,10 @@ import (
 	"time"
 )
 
-// Direct registers handle for the given methods. handle receives all calls of these methods from one socket
-// read as a batch, without a goroutine per call. It usually runs on the connection's reader and must not
-// block. It must either pass each call to Call.Serve, or arrange for it to be answered exactly once through
-// Answers, possibly later and on another goroutine. REQUIRES: Server.Serve has not been called.
+// Direct registers handle for the given methods. The calls of these methods that arrive in one socket read are
+// passed to handle as a batch, without a goroutine per call. It usually runs on the connection's reader and
+// must not block. It must either pass each call to Call.Serve, or arrange for it to be answered exactly once
+// through Answers, possibly later and on another goroutine. REQUIRES: Server.Serve has not been called.
 func (s *Server) Direct(handle func(calls []*Call), methods ...string) {
 	s.direct = handle
 	for _, name := range methods {
@@ -30,12 +30,12 @@ func (s *Call) Len() int { return len(s.body) - messagePrefix }
 // answered, and the Direct handler has not returned.
 func (s *Call) Serve() { s.conn.server.assign(s) }
 
-// ErrLate reports that a call has outlasted the time passed to OnEnd.
+// ErrLate reports that a call has outlasted the time limit given to OnEnd.
 var ErrLate = errors.New("transport: the call exceeded its time limit")
 
-// OnEnd arranges for ended to be called at most once. If the call is or has been canceled, or its deadline
-// passes, ended receives the context's error. If the time late is reached first, ended receives ErrLate,
-// and the context stays valid. ended may run while the call is being answered.
+// OnEnd registers the callback ended, which is called at most once. If the call is canceled (even before OnEnd) or
+// its deadline passes, the callback receives the context's error. If the time limit late is reached first, the
+// callback receives ErrLate, and the context stays valid. The callback may run while the call is being answered.
 func (s *Call) OnEnd(ended func(error), late time.Time) {
 	c := s.conn
 	c.mu.Lock()
@@ -51,7 +51,7 @@ func (s *Call) notifyEnded(err error) {
 	s.conn.mu.Lock()
 	if err == ErrLate && !s.late.IsZero() { //nolint:errorlint // The sentinel is never wrapped.
 		s.conn.mu.Unlock()
-		return // OnEnd has been called again with another time.
+		return // OnEnd was called again with a different time limit.
 	}
 	ended := s.ended
 	s.ended = nil
@@ -61,7 +61,8 @@ func (s *Call) notifyEnded(err error) {
 	}
 }
 
-// Flush writes the answers that are pending on the call's connection, from any Answers. It does not block.
+// Flush writes the answers that are pending on the call's connection, whichever Answers value they were added
+// to. It does not block.
 func (s *Call) Flush() { s.conn.flushAsync() }
 
 // Answers batches the answers to Direct calls, so that each connection needs one write. It is not
@@ -81,7 +82,7 @@ func (a *Answers) Add(s *Call, answer any, err error) {
 	}
 }
 
-// Send flushes the answers. It does not block.
+// Send writes the added answers to their connections. It does not block.
 func (a *Answers) Send() {
 	for i, c := range a.conns {
 		c.mu.Lock()

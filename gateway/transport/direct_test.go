@@ -90,7 +90,7 @@ func TestDirect(t *testing.T) {
 		})
 	}
 	wg.Wait()
-	srv.GracefulStop() // It waits until all calls are answered.
+	srv.GracefulStop() // GracefulStop waits until all calls are answered.
 	close(stop)
 	<-stopped
 	require.NoError(t, <-served)

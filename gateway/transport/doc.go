@@ -31,8 +31,8 @@
 //  7. Draining a connection takes three steps (closing.go), so that no call is lost.
 //  8. The connection's window is reopened as soon as data arrives. A stream's window is reopened when its handler has
 //     consumed the data.
-//  9. A reset of a stream that was never opened is ignored, against RFC 9113. gRPC's C core sends one for a call that
-//     is canceled before it is sent.
+//  9. A reset of a stream that was never opened is ignored, although RFC 9113 makes it an error. gRPC's C core
+//     sends such a reset for a call that is canceled before it is sent.
 //  10. A header list is no larger than the client's SETTINGS_MAX_HEADER_LIST_SIZE: the text of a
 //     status is cut, and metadata is refused.
 //
@@ -51,37 +51,37 @@
 //  5. Unwritten output: 1 MiB; past that, the server stops reading from the connection. The connection is
 //     closed if the client reads nothing for Config.WriteTimeout. A slow client stays connected, because
 //     the socket's send queue shows its progress (keepalive.go).
-//  6. Frames that make no progress: 1,000 in a row within a minute; canceling a call does not count. Pings: two that
-//     follow the previous one within Config.KeepaliveMinTime, unless the server sent something in between.
+//  6. Frames that make no progress: 1,000 in a row within a minute; canceling a call does not count. At most two
+//     pings may follow the previous ping within Config.KeepaliveMinTime, unless the server sent something in between.
 //
 // A slow reader delays only its own connection. Goroutines that answer other clients never wait for it.
 //
 // # Waits
 //
-// Every wait has an event that ends it, and no call waits while nothing is queued
-// (TestNoCallWaitsForNothing). Any wait of an unanswered call also ends when the call is reset, its
-// deadline passes, or the connection ends. Below, "late" means after Config.WriteTimeout without progress,
-// and "early" means after a twelfth of that time (stall.go).
+// Each wait below is ended by a specific event, and no call waits while nothing is queued
+// (TestNoCallWaitsForNothing). Any wait of an unanswered call also ends when the call is reset, its deadline
+// passes, or the connection ends. Below, "late" means after Config.WriteTimeout without progress, and "early"
+// means after a twelfth of that time (stall.go).
 //
 //  1. A new call waits while the budget of keptAnswers is full. dischargeLocked starts it. If the client
 //     never reads, see 3. TestPostponedCallsResume.
 //  2. A read whose answer was dropped waits for room in its budget. dischargeLocked starts it again. If
 //     the client never reads, see 3. TestBurstOfReads.
 //  3. A queued answer waits for the windows and for its turn to send. WINDOW_UPDATE, SETTINGS and the end of a write
-//     resume it. If the client never reads, it is reset: early if a call waits for its budget and its own window is
-//     shut, else late. TestStalledAnswers.
+//     resume it. If the client never reads, the call is reset. The reset is early if another call waits for the
+//     same budget and the stream's window is closed, and late otherwise. TestStalledAnswers.
 //  4. SendMsg and a page's Write wait until the stream's queue is short. sentLocked wakes them. If the client
 //     never reads, the stream is reset early while all streams queue more than 64 MiB. Otherwise it
 //     stays, and nothing waits for it. TestUnreadStreams, TestHTTP.
 //  5. Long.Wait waits as in 4, but a unary call is reset late in any case. TestSendersAreWoken.
-//  6. A large upload waits for one of 64 turns. endTurnLocked passes a turn on when its upload ends, or
-//     brings less than 16 KiB in two ticks. TestStalledUploads.
-//  7. A unary call waits for the rest of its message. DATA completes it, and a second message refuses it.
+//  6. A large upload waits for one of 64 slots. endTurnLocked passes a slot on when its upload ends, or
+//     delivers less than 16 KiB in two ticks. TestStalledUploads.
+//  7. A unary call waits for the rest of its message. DATA completes it, and a second message fails it.
 //     If the client never sends, it is reset: early while such messages hold more than 64 MiB, else late.
 //     TestStalledUploadsGiveMemoryBack, TestSecondMessage.
 //  8. RecvMsg and a request's Body wait for DATA, or for the handler to return. If the client never sends,
 //     the stream stays, and nothing waits for it. TestReceiverEndsWithHandler.
-//  9. The writer waits for the socket. If the client never reads, the connection is closed late.
+//  9. The writer waits for the socket. If the client never reads, the connection is closed (late).
 //     TestSlowReader.
 //  10. The reader waits while 1 MiB is unwritten. The writer wakes it; see 9. TestReaderWaitsForWriter.
 //  11. The reader waits while 1,000 canceled calls run. Their contexts have ended, and returnedLocked

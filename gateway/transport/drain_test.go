@@ -20,7 +20,7 @@ import (
 
 // TestNoCallIsLost checks that every call that the server ran before a graceful stop is answered.
 func TestNoCallIsLost(t *testing.T) {
-	from := httptest.NewTLSServer(nil) // Only its certificate is used.
+	from := httptest.NewTLSServer(nil) // The test needs only this server's certificate.
 	defer from.Close()
 	roots := x509.NewCertPool()
 	roots.AddCert(from.Certificate())

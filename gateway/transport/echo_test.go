@@ -22,7 +22,8 @@ import (
 
 // echo is the test service. It echoes a request, or follows the instruction in it.
 type echo struct {
-	// entered receives when a call starts to wait, and left receives the reason why the wait ended.
+	// The channel entered is signaled when a call starts to wait. The channel left receives the reason why the
+	// wait ended.
 	entered chan struct{}
 	left    chan error
 }
@@ -31,7 +32,7 @@ type echoServer interface{ isEcho() }
 
 func (*echo) isEcho() {}
 
-// The instructions that a call of Unary may carry.
+// A request to Unary may carry one of these instructions.
 const (
 	askFail   = "fail"
 	askDetail = "detail"

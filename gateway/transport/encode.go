@@ -20,10 +20,10 @@ import (
 //
 // Blocks must be sent in the order in which they were encoded.
 type encoder struct {
-	// inserted counts the entries in the client's table. typeAt and okAt are the numbers of the entries for the content
-	// type and the OK status, or 0.
+	// inserted counts the entries in the client's table. typeAt is the number of the content-type entry, and
+	// okAt is the number of the entry for the OK status. Each is 0 until its entry is inserted.
 	inserted, typeAt, okAt int
-	// plain is set if the client's table is too small for these entries. tell is set while the encoder
+	// plain is set if the client's table is too small for those two entries. tell is set while the encoder
 	// still has to announce a table size of zero.
 	plain, tell bool
 }
@@ -66,7 +66,8 @@ func endBlock(b []byte, at int) []byte {
 	return b
 }
 
-// common appends a field that is kept in the client's table. *at is the number of its entry.
+// common appends one of the two fields that are kept in the client's table, and inserts it there on first use.
+// *at is the number of its entry, or 0.
 func (e *encoder) common(b []byte, at *int, name, value string) []byte {
 	if e.plain {
 		return appendField(b, name, value)
@@ -79,7 +80,7 @@ func (e *encoder) common(b []byte, at *int, name, value string) []byte {
 	return appendString(appendString(append(b, 0x40), name), value)
 }
 
-// status200 is ":status: 200" in the static table.
+// status200 is the encoding of ":status: 200", as an index into the static table.
 const status200 = 0x88
 
 // header appends the HEADERS frame with which an answer begins.
@@ -131,8 +132,8 @@ func (e *encoder) page(b []byte, stream uint32, status int, fields metadata.MD) 
 // of content-type and grpc-message.
 const ownFields = len(":status200"+"content-type"+"grpc-status16"+"grpc-message") + 4*entryOverhead
 
-// headerRoomLocked returns how many bytes can be added to a header list with md before it exceeds the
-// client's limit. Some clients close the connection if the limit is exceeded (RFC 9113, section 6.5.2).
+// headerRoomLocked returns how many more bytes fit into a header list that contains md, within the client's
+// limit. Some clients close the connection if the limit is exceeded (RFC 9113, section 6.5.2).
 func (s *Call) headerRoomLocked(md metadata.MD) int {
 	room := s.conn.headerList - ownFields - len(s.request.contentType)
 	for name, values := range md {
@@ -181,7 +182,7 @@ func appendMetadata(b []byte, md metadata.MD) []byte {
 	return b
 }
 
-// isSent reports whether a handler may set the field.
+// isSent reports whether metadata with this name is sent to the client. Reserved names are not sent.
 func isSent(name string) bool {
 	switch name {
 	case "content-type", "user-agent", "grpc-message-type", "grpc-encoding", "grpc-message", "grpc-status", headerTimeout, "te":
@@ -190,13 +191,14 @@ func isSent(name string) bool {
 	return !strings.HasPrefix(name, ":")
 }
 
-// detailsField carries a status with its details.
+// detailsField is the header field that carries a status with its details.
 const detailsField = "grpc-status-details-bin"
 
 // maxText limits the text of a status, before percent-encoding.
 const maxText = 4 << 10
 
-// appendStatus appends a status with as much of its text as fits in room, and its details if they fit too.
+// appendStatus appends a status, using at most room bytes for its text and details. The text is truncated to
+// fit. The details are omitted if they do not fit.
 func appendStatus(b []byte, st *status.Status, room int) []byte {
 	b = appendField(b, "grpc-status", strconv.Itoa(int(st.Code())))
 	text := encodeMessage(st.Message(), room)
@@ -235,7 +237,7 @@ func encodeMessage(text string, room int) string {
 	return string(b)
 }
 
-// statusOf converts a handler's error to a status. nil means success.
+// statusOf converts a handler's error to a status. It returns nil for success.
 func statusOf(err error) *status.Status {
 	if err == nil {
 		return nil

@@ -23,7 +23,7 @@ const (
 	fieldLength
 	// fieldReserved belongs to gRPC or HTTP, and is ignored.
 	fieldReserved
-	// fieldBad makes a request malformed.
+	// fieldBad is a field that makes the request malformed.
 	fieldBad
 )
 
@@ -34,9 +34,9 @@ const headerTimeout = "grpc-timeout"
 type field struct {
 	name, value string
 	kind        fieldKind
-	// timeout is the value of a fieldTimeout, negative if it is malformed.
+	// timeout is the parsed value of a fieldTimeout. It is negative if the value is malformed.
 	timeout time.Duration
-	// raw is the encoded value, for fields in decoder.recent.
+	// raw is the encoded value. It is set for the fields in decoder.recent.
 	raw string
 }
 
@@ -96,8 +96,8 @@ func kindOf(name, value string) fieldKind {
 	return fieldMetadata
 }
 
-// parseTimeout reads a number of up to eight digits and a unit. It returns a negative duration for
-// anything else.
+// parseTimeout parses a grpc-timeout value: up to eight digits, followed by a unit. It returns a negative
+// duration for anything else.
 func parseTimeout(s string) time.Duration {
 	const most = 1<<63 - 1
 	if len(s) < 2 || len(s) > 9 {

@@ -39,7 +39,7 @@ func TestFloods(t *testing.T) {
 		return append(appendFrame(nil, len(b), frameHeaders, flags, id), b...)
 	}
 	for name, c := range map[string]struct {
-		most int // bytes
+		most int // the most bytes that the server may accept
 		next func(r *raw, i int) []byte
 	}{
 		"pings": {1 << 10, func(*raw, int) []byte { return appendPing(nil, 0, make([]byte, 8)) }},
@@ -102,7 +102,7 @@ func TestUnreadOutputStopsInput(t *testing.T) {
 			r := dialRaw(t, srv, true)
 			taken, err := r.push(awhile, 64<<20, func(int) []byte { return next(r) })
 			require.True(t, isBlocked(err), "%v", err)
-			require.Less(t, taken, 8*maxUnsent) // A call may be shorter than its answer.
+			require.Less(t, taken, 8*maxUnsent) // The bound is loose, because a request and its answer differ in size.
 			requireServed(t, srv)
 		})
 	}
@@ -157,14 +157,14 @@ func TestHeaderBomb(t *testing.T) {
 		b, id := r.request(pathUnary, 0, "x", strings.Repeat("y", 3900))
 		bomb := make([]byte, 10_000)
 		for i := range bomb {
-			bomb[i] = 0x80 | staticEntries + 1 // "x", the newest entry
+			bomb[i] = 0x80 | staticEntries + 1 // the index of "x", the newest table entry
 		}
 		bomb = append(b[frameHeader:], bomb...)
 		_, err := r.write(append(appendFrame(nil, len(bomb), frameHeaders, flagEndHeaders|flagEndStream, id), bomb...))
 		require.NoError(t, err)
 	}
 	require.NoError(t, r.Close())
-	require.Eventually(t, func() bool { return len(connsOf(srv)) == 0 }, patience, pollInterval) // Now c may be read without a lock.
+	require.Eventually(t, func() bool { return len(connsOf(srv)) == 0 }, patience, pollInterval) // Once the connection is gone, c may be read without a lock.
 	for _, f := range c.decoder.recent {
 		require.True(t, f == nil || len(f.raw) <= recentBytes)
 	}

@@ -5,8 +5,8 @@ import (
 	"fmt"
 )
 
-// Frames of HTTP/2 (RFC 9113, sections 4 and 6). The numbers are part of the protocol, and
-// should not be changed.
+// This file defines the frames of HTTP/2 (RFC 9113, sections 4 and 6). The numbers are part of the protocol,
+// and should not be changed.
 
 // preface is the first thing that a client sends.
 const preface = "PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
@@ -61,7 +61,7 @@ const (
 // errorCode is the error code of RST_STREAM and GOAWAY (RFC 9113, section 7).
 type errorCode uint32
 
-// The error codes that are sent.
+// These are the error codes that this server sends.
 const (
 	codeNone        errorCode = 0x0
 	codeProtocol    errorCode = 0x1
@@ -85,7 +85,7 @@ func (e *connError) Error() string {
 	return fmt.Sprintf("transport: the client broke the protocol (code %d): %s", e.code, e.reason)
 }
 
-// The protocol violations that end a connection.
+// These protocol violations end a connection.
 var (
 	errPreface      = &connError{codeProtocol, "the connection does not begin with HTTP/2's preface"}
 	errNoSettings   = &connError{codeProtocol, "the first frame is not SETTINGS"}
@@ -108,7 +108,7 @@ var (
 	errPings        = &connError{codeCalm, "too_many_pings"} // grpc-go's clients look for this text
 )
 
-// appendFrame appends the header of a frame of length bytes.
+// appendFrame appends a frame header that announces a payload of length bytes.
 func appendFrame(b []byte, length int, kind, flags byte, stream uint32) []byte {
 	return append(b, byte(length>>16), byte(length>>8), byte(length), kind, flags,
 		byte(stream>>24), byte(stream>>16), byte(stream>>8), byte(stream))

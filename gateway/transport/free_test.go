@@ -27,8 +27,8 @@ func (marked) Get(n int) *[]byte { b := make([]byte, n); return &b }
 
 func (m marked) Put(*[]byte) { m.freed() }
 
-// TestAnswersAreFreedOutside checks that the callback that frees an answer may use the connection, as gateway does
-// when it passes a seat on. This holds whether or not the answer was sent.
+// TestAnswersAreFreedOutside checks that the callback that frees an answer may use the connection, as package
+// gateway does when it hands a seat to a waiting call. This holds whether or not the answer was sent.
 func TestAnswersAreFreedOutside(t *testing.T) {
 	for name, end := range map[string]func(t *testing.T, e *echo, c *conn, r *raw){
 		"given up before": func(t *testing.T, e *echo, _ *conn, r *raw) {

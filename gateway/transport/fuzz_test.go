@@ -12,7 +12,7 @@ import (
 )
 
 const (
-	// patience bounds a test's waits, and pollInterval is the interval of polling.
+	// patience limits how long a test waits for a condition. pollInterval is how often the condition is checked.
 	patience     = time.Minute
 	pollInterval = time.Millisecond
 )
@@ -68,7 +68,7 @@ func FuzzHeaderBlocks(f *testing.F) {
 		var got []hpack.HeaderField
 		theirs := hpack.NewDecoder(tableBytes, func(f hpack.HeaderField) { got = append(got, f) })
 		at := min(int(cut), len(b))
-		for _, block := range [][]byte{b[:at], b[at:]} { // Two blocks, because the table outlives a block.
+		for _, block := range [][]byte{b[:at], b[at:]} { // Decode two blocks, because the table carries over from one to the next.
 			got = nil
 			_, err := theirs.Write(block)
 			if err == nil {
@@ -76,7 +76,7 @@ func FuzzHeaderBlocks(f *testing.F) {
 			}
 			mine := ours.decode(block, 1<<30)
 			if mine != nil || err != nil {
-				return // The other implementation also accepts some input that the RFC forbids.
+				return // The results are not comparable: x/net accepts some input that the RFC forbids.
 			}
 			fields := ours.fields
 			for _, want := range got {

@@ -14,21 +14,23 @@ import (
 const (
 	// staticEntries is the length of the static table.
 	staticEntries = 61
-	// tableBytes is the maximum size of the dynamic table, the protocol's default. An entry counts
-	// at least 32 bytes, so tableSlots slots suffice.
+	// tableBytes is the maximum size of the dynamic table; it is the protocol's default. Each entry counts as
+	// at least 32 bytes, so the table never has more than tableSlots entries.
 	tableBytes = 4096
 	tableSlots = 128
 	// entryOverhead is the size of an entry without its name and value.
 	entryOverhead = 32
 
-	// recentSlots and recentBytes limit the cache of recent literal fields.
+	// recentSlots is the size of the cache of recent literal fields. recentBytes limits the size of a field in
+	// that cache.
 	recentSlots = 32
 	recentBytes = 256
 )
 
 var (
 	errMalformedBlock = errors.New("transport: malformed header block")
-	// errLargeList rejects a header list. The dynamic table stays in sync with the client's.
+	// errLargeList reports a header list that exceeds the limit. After this error the dynamic table is still in
+	// sync with the client's.
 	errLargeList = errors.New("transport: the header list is too large")
 )
 
@@ -41,7 +43,7 @@ var staticTable = func() (table [staticEntries + 1]*field) {
 	})
 	for i := range staticEntries {
 		if _, err := d.Write([]byte{0x80 | byte(i+1)}); err != nil {
-			panic(err) // The table is part of the protocol.
+			panic(err) // This cannot fail, because every index is in the static table.
 		}
 	}
 	return table
@@ -49,8 +51,8 @@ var staticTable = func() (table [staticEntries + 1]*field) {
 
 // decoder decodes a client's header blocks. The connection's reader owns it.
 type decoder struct {
-	// table is the dynamic table, a ring whose latest entry is table[newest]. entries is its
-	// length, size its size in bytes, and max the limit of size.
+	// table is the dynamic table, a ring whose latest entry is table[newest]. entries is the number of its
+	// entries. size is its size in bytes, which may not exceed max.
 	table           [tableSlots]*field
 	newest, entries int
 	size, max       int
@@ -123,7 +125,7 @@ func (d *decoder) decode(b []byte, maxList int) error {
 			d.max = int(size)
 			d.shrink(d.max)
 			continue
-		case c&0x40 != 0: // a literal that becomes an entry
+		case c&0x40 != 0: // a literal field that is added to the table
 			if f, b, err = d.literal(b, 6); err != nil {
 				return err
 			}
@@ -212,7 +214,7 @@ func readNumber(b []byte, bits uint) (n uint64, rest []byte, err error) {
 	return 0, nil, errMalformedBlock
 }
 
-// readString returns the next string still encoded, including its length prefix (RFC 7541, 5.2).
+// readString returns the next string without decoding it. The result includes the length prefix (RFC 7541, 5.2).
 func readString(b []byte) (raw, rest []byte, err error) {
 	if len(b) == 0 {
 		return nil, nil, errMalformedBlock
@@ -224,7 +226,7 @@ func readString(b []byte) (raw, rest []byte, err error) {
 	return b[:len(b)-len(rest)+int(n)], rest[n:], nil
 }
 
-// decodeString decodes the result of readString. The decoded string is at most 8/5 times as long.
+// decodeString decodes the result of readString. The decoded string is at most 8/5 times as long as raw.
 func decodeString(raw []byte) (string, error) {
 	n, text, err := readNumber(raw, 7)
 	if err != nil || n != uint64(len(text)) {

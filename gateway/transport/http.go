@@ -62,7 +62,7 @@ func (s *Call) httpRequest() (*http.Request, error) {
 	return r.WithContext(s.Context()), err
 }
 
-// Read implements io.Reader, for the body of a request.
+// Read implements io.Reader. It reads the body of a plain HTTP request.
 func (in *incoming) Read(b []byte) (int, error) {
 	if in.at == len(in.taken) {
 		if err := in.take(true); err != nil {
@@ -83,7 +83,7 @@ type responseWriter struct {
 	fields metadata.MD
 	// head is set for a HEAD request, whose response has no body. sent is set once sendHeader has run.
 	head, sent bool
-	// err is why the header could not be sent.
+	// err is set if the header could not be sent.
 	err error
 }
 
@@ -107,7 +107,8 @@ func (w *responseWriter) WriteHeader(status int) {
 	}
 }
 
-// sendHeader sends the header, once. body is the beginning of the body.
+// sendHeader sends the header, unless it was already sent. body is the start of the response body, from which
+// the content type may be detected.
 func (w *responseWriter) sendHeader(body []byte) {
 	if w.sent {
 		return
@@ -127,7 +128,7 @@ func (w *responseWriter) sendHeader(body []byte) {
 	}
 }
 
-// Write implements http.ResponseWriter. Like a stream's SendMsg, it blocks while the client is behind.
+// Write implements http.ResponseWriter. Like a stream's SendMsg, it blocks while the client is slow to read.
 func (w *responseWriter) Write(b []byte) (n int, err error) {
 	if w.sendHeader(b); w.err != nil {
 		return 0, w.err

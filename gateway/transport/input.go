@@ -8,8 +8,8 @@ import (
 const (
 	// inputBytes is the size of the read buffer. It holds a few of the largest frames.
 	inputBytes = 64 << 10
-	// leastFirst and mostFirst limit the size of input.first, so that idle connections hold no
-	// large buffer.
+	// leastFirst and mostFirst are the minimum and maximum size of input.first. They are small, so that idle
+	// connections hold no large buffer.
 	leastFirst, mostFirst = 512, 8 << 10
 )
 
@@ -23,7 +23,7 @@ type input struct {
 	// buffer[from:to] is the unparsed input. buffer is nil while there is none.
 	buffer   *inputBuffer
 	from, to int
-	// first is the buffer for blocking reads from nc. It grows when a read fills it.
+	// first is a small buffer for the read from nc that waits for new input. It grows when a read fills it.
 	first []byte
 }
 
@@ -62,8 +62,8 @@ func (in *input) rest() []byte {
 	return in.buffer[in.from:in.to]
 }
 
-// next blocks until more input arrives, so the caller must first start all complete calls. It
-// invalidates the slices that rest has returned.
+// next blocks until more input arrives, so the caller must first start all complete calls. It invalidates the
+// slices that the method rest has returned.
 func (in *input) next() error {
 	in.release()
 	if in.from > 0 {
@@ -85,7 +85,7 @@ func (in *input) next() error {
 		if n == len(in.first) && n < mostFirst {
 			in.first = make([]byte, 2*n)
 		}
-		return nil // The next read repeats any error.
+		return nil // Any error can wait, because the next read will return it again.
 	}
 	n, err := in.nc.Read(in.buffer[in.to:])
 	in.to += n

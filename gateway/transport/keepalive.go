@@ -8,11 +8,11 @@ import (
 // Pings detect dead connections. Clients may ping at a limited rate, and the server pings clients that have
 // been silent for a long time.
 
-// maxStrikes limits the pings that may arrive too early.
+// maxStrikes is how many pings may arrive too early before the connection is closed.
 const maxStrikes = 2
 
-// ackPatience is how long a ping ack is held back to be sent with other output. Clients ping after nearly
-// every response to size their windows, and a separate write would cost as much as a call.
+// ackPatience is how long a ping ack is held back to be sent with other output. Clients ping after nearly every
+// response to size their windows, and a separate write for each ack would cost as much as a call.
 const ackPatience = 2 * time.Millisecond
 
 // ackBytes is the size of the answer to a ping.
@@ -66,8 +66,8 @@ func (c *conn) takePing(flags byte, p []byte) error {
 
 // windowProbe is the payload of the ping that grpc-go sends whenever it receives data and has no probe
 // outstanding. grpc-go widens its windows if 42 KiB arrive before the ack. With small calls every response
-// would trigger a probe, which doubles the wake-ups on both sides. So the ack is delayed until probeBytes
-// have been sent, or until the next tick.
+// would trigger a probe, which doubles the wake-ups on both sides. So the server delays the ack until it has
+// sent probeBytes, or until the next tick.
 const (
 	windowProbe = "\x02\x04\x10\x10\x09\x0e\x07\x07"
 	probeBytes  = 32 << 10
@@ -102,7 +102,7 @@ func (c *conn) flushBatch() {
 	}
 }
 
-// tick checks that the client is alive and reads its output.
+// tick runs the connection's periodic checks: that the client is alive, and that it reads the server's output.
 func (c *conn) tick(now uint32) {
 	cfg := &c.server.cfg
 	c.mu.Lock()
@@ -136,8 +136,9 @@ func (c *conn) tick(now uint32) {
 	c.flushAsync()
 }
 
-// reachedLocked returns the output offset that the client has received, and records progress. A slow client may need
-// minutes to drain the socket buffers, during which no write completes.
+// reachedLocked returns the output offset up to which the client has received data, and records any progress in
+// c.wrote. It checks the socket's send queue, because a slow client may need minutes to drain it, and no write
+// completes during that time.
 func (c *conn) reachedLocked(now uint32) int64 {
 	if !c.writing && c.queued == 0 && c.closing.step != stepEmpty {
 		return c.flushed

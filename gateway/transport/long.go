@@ -12,14 +12,15 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// Long is a message that is sent while it is being produced. Only Wait may be called concurrently.
+// Long is a message that is sent while it is being produced. Wait is its only method that may be called
+// concurrently with the others.
 //
 // The response that a unary handler returns after SendLong is ignored. If the handler returns an error, the
-// call ends after the parts already sent. The client may automatically retry after Unavailable, so a call
-// that returns this code must have changed nothing.
+// call ends after the parts already sent. The client may automatically retry a call that fails with
+// Unavailable, so a handler may return that code only if it has changed nothing.
 //
-// A stream may send any of its messages as a Long. It is reset if its handler returns in the middle of a
-// message.
+// A stream may send any of its messages as a Long. The stream is reset if its handler returns in the middle of
+// a message.
 type Long struct {
 	call *Call
 	// left is the number of bytes still to be sent.
@@ -38,7 +39,7 @@ func longCall(ctx context.Context) *Call {
 	return t.call
 }
 
-// SendLong begins an answer of size bytes. REQUIRES: CanSendLong.
+// SendLong begins an answer of size bytes. REQUIRES: CanSendLong(ctx) is true.
 func SendLong(ctx context.Context, size int) (*Long, error) {
 	s := longCall(ctx)
 	if uint64(size) > math.MaxUint32 {
@@ -76,7 +77,7 @@ func (s *Call) sendPart(part mem.Buffer) error {
 		part.Free()
 		return s.endedErr()
 	}
-	if part.Len() == 0 { // An empty part would wait in the queue for a frame of its own.
+	if part.Len() == 0 { // Do not queue an empty part, which would wait there for a frame of its own.
 		c.mu.Unlock()
 		part.Free()
 		return nil
@@ -87,8 +88,8 @@ func (s *Call) sendPart(part mem.Buffer) error {
 	return nil
 }
 
-// Ready reports whether the client has read nearly everything. Parts that are sent while it is false are
-// buffered in memory.
+// Ready reports whether nearly all earlier parts have been sent to the client. Parts passed to Send while Ready
+// is false are buffered in memory.
 func (l *Long) Ready() bool {
 	c := l.call.conn
 	c.mu.Lock()
@@ -130,11 +131,11 @@ func (s *Call) endLongLocked(err error) {
 		err = status.Error(codes.Internal, "transport: the message is shorter than announced")
 	}
 	if err != nil {
-		// The queued parts are useless now.
+		// The message cannot be completed, so drop its queued parts.
 		s.conn.dropQueueLocked(s)
 		if s.expired {
-			// Send no reset. The client will end the call itself with the right error, whereas an earlier
-			// reset would make it report a broken message.
+			// Send no reset. The client will notice the deadline itself and report the right error. If a reset
+			// arrived first, the client would report a broken message instead.
 			s.conn.forgotten.add(s.id)
 			s.conn.removeLocked(s)
 			return
@@ -146,9 +147,9 @@ func (s *Call) endLongLocked(err error) {
 	s.endLocked(nil)
 }
 
-// resetCode returns the HTTP/2 error code that clients map to code, or to the closest gRPC code. A call
-// that fails in the middle of a message needs a reset, because clients would ignore a status and report a
-// broken message.
+// resetCode returns the HTTP/2 error code that clients translate to the given gRPC code, or to a similar code.
+// A call that fails in the middle of a message needs a reset, because clients would ignore a status and report
+// a broken message.
 func resetCode(code codes.Code) errorCode {
 	switch code {
 	case codes.Unavailable:

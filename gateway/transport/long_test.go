@@ -29,7 +29,8 @@ func TestLongRefusal(t *testing.T) {
 	require.Equal(t, codes.Canceled, status.Code(<-waits))
 }
 
-// TestLastStreams checks that a connection answers up to the greatest stream ID, and older streams continue.
+// TestLastStreams checks that a connection serves calls up to the highest stream ID, and that older streams
+// keep working.
 func TestLastStreams(t *testing.T) {
 	srv, e := run(t, Config{})
 	r := dialRaw(t, srv, true)
@@ -41,7 +42,7 @@ func TestLastStreams(t *testing.T) {
 	for range 2 {
 		require.True(t, r.answered(t))
 	}
-	// Open the last stream, and cancel it and the first stream in the same write.
+	// Open the stream with the highest ID. Then cancel both that stream and the first stream in one write.
 	given, id := r.call(askWait)
 	_, err = r.write(given, appendReset(nil, id, codeCancel), appendReset(nil, first, codeCancel))
 	require.NoError(t, err)

@@ -74,7 +74,7 @@ func TestIdleFramesOverTime(t *testing.T) {
 			_, err := r.write(appendFrame(nil, 0, frameSettings, 0, 0))
 			require.NoError(t, err)
 		}
-		_, err := r.write(appendFrame(nil, 0, frameSettings, flagAck, 0)) // This returns once the earlier frames are processed.
+		_, err := r.write(appendFrame(nil, 0, frameSettings, flagAck, 0)) // This write returns once the server has processed the earlier frames.
 		require.NoError(t, err)
 		require.Eventually(t, func() bool {
 			c.mu.Lock()
@@ -95,7 +95,8 @@ func advance(srv *Server, clk *clock.Manual) {
 	}
 }
 
-// TestSettingsOfManyCalls checks that the cost of a SETTINGS frame is proportional to its effect.
+// TestSettingsOfManyCalls checks that a SETTINGS frame that changes the initial window many times is cheap,
+// even with many open calls.
 func TestSettingsOfManyCalls(t *testing.T) {
 	srv, _ := run(t, Config{})
 	r := dialRaw(t, srv, false)

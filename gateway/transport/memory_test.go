@@ -111,7 +111,8 @@ func (usedAgain) Put(b *[]byte) {
 	}
 }
 
-// TestResetWhileWritten checks that if an answer is cancelled while part of it is queued, that part is sent intact.
+// TestResetWhileWritten checks that if a call is cancelled while part of its answer is already in the output,
+// that part is sent intact.
 func TestResetWhileWritten(t *testing.T) {
 	srv, _, address := serve(t, Config{Codec: usedAgain{defaultCodec()}})
 	nc, err := net.Dial("tcp", address)
@@ -166,7 +167,7 @@ func TestResetWhileWritten(t *testing.T) {
 	require.Zero(t, others, "freed buffers were sent")
 }
 
-// TestPostponedBound checks that calls that wait for the client to read are bounded by their memory.
+// TestPostponedBound checks that the memory of postponed calls is bounded while the client does not read.
 func TestPostponedBound(t *testing.T) {
 	srv, _, address := serve(t, Config{Clock: clock.NewManual(now()), Codec: usedAgain{defaultCodec()}})
 	nc, err := net.Dial("tcp", address)

@@ -7,10 +7,10 @@ import "google.golang.org/grpc/mem"
 // pieces are referenced until they are written.
 
 const (
-	// copiedBytes is the size up to which a piece is copied.
+	// copiedBytes is the size of the largest piece that is copied into the output buffer.
 	copiedBytes = 512
-	// keptOutput is the largest capacity of a buffer that is reused. It is enough for a full write, even if
-	// all pieces are copied.
+	// keptOutput is the largest capacity at which an output buffer is still reused. It is enough for a full
+	// write, even if all pieces are copied.
 	keptOutput = 2 * maxOutput
 )
 
@@ -65,7 +65,7 @@ func (o *output) add(p piece, copies bool) {
 	o.referenced += len(p.data)
 }
 
-// parts appends the slices to write, in order.
+// parts appends the slices that make up the output to its argument, in the order in which they must be written.
 func (o *output) parts(to [][]byte) [][]byte {
 	from := 0
 	for i := range o.references {

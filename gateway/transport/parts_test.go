@@ -38,7 +38,7 @@ func sendParts(ctx context.Context, r any, _ *grpc.UnaryServerInfo, handle grpc.
 	return nil, err
 }
 
-// plainCredentials hide the socket.
+// plainCredentials wrap a connection without encrypting it, so that the server cannot use its socket directly.
 type plainCredentials struct {
 	credentials.TransportCredentials
 }

@@ -19,7 +19,7 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
-// blank is an answer of zeros. All blanks share their memory.
+// blank is a test answer that consists of zero bytes. All blanks share the same memory.
 type blank struct {
 	size int
 	read bool
@@ -34,12 +34,12 @@ func (c blankCodec) Marshal(m any) (mem.BufferSlice, error) {
 	return mem.BufferSlice{mem.SliceBuffer(c.zeros[:m.(blank).size])}, nil
 }
 
-// These are the first byte of a request to a server of blanks. The size of the answer follows that byte.
+// A request to a server configured by blanks begins with one of these bytes. The size of the wanted answer follows.
 const (
 	askRead  = 'r'
 	askWrite = 'w'
-	// askLong is answered by a Long with two parts of that size, and askStream by two messages of that
-	// size.
+	// askLong is answered by a Long with two parts of the requested size. askStream is answered by two messages
+	// of that size.
 	askLong   = 'l'
 	askStream = 's'
 )
@@ -82,7 +82,8 @@ func blanks(enter func()) Config {
 	}
 }
 
-// order returns a request to a server of blanks, padded with padding bytes.
+// order returns a request for an answer of the given kind and size (see blanks). padding zero bytes are
+// appended to the request.
 func order(kind byte, size, padding int) []byte {
 	return message(string(append(binary.BigEndian.AppendUint32([]byte{kind}, uint32(size)), make([]byte, padding)...)))
 }
@@ -101,7 +102,7 @@ type proxy struct {
 // seen holds the data that a proxy has received on a stream.
 type seen struct {
 	bytes, granted int
-	// end is the gRPC status, or the name of the reset's code.
+	// end is the stream's gRPC status code, or the name of the HTTP/2 error code if it was reset.
 	end string
 }
 
@@ -151,7 +152,7 @@ func (p *proxy) send(frames ...[]byte) {
 	p.t.Helper()
 	_, err := p.write(frames...)
 	require.NoError(p.t, err)
-	_, err = p.write(appendFrame(nil, 0, frameSettings, flagAck, 0)) // This returns once the earlier frames are processed.
+	_, err = p.write(appendFrame(nil, 0, frameSettings, flagAck, 0)) // This write returns once the server has processed the earlier frames.
 	require.NoError(p.t, err)
 }
 
@@ -217,7 +218,7 @@ func (p *proxy) until(what string, cond func() bool) {
 	require.Eventually(p.t, func() bool { return locked(p.conn, cond) }, patience, pollInterval, what)
 }
 
-// settle waits until the server can do nothing without the client.
+// settle waits until the server can make no more progress without the client.
 func (p *proxy) settle() {
 	p.t.Helper()
 	p.until("the server did not become idle", func() bool {
@@ -230,7 +231,7 @@ func (p *proxy) settle() {
 	})
 }
 
-// pass runs one tick of the connection for each second.
+// pass simulates the given number of seconds, with one tick of the connection per second.
 func (p *proxy) pass(seconds int) {
 	p.t.Helper()
 	for range seconds {

@@ -18,7 +18,7 @@ func TestNoCallWaitsForNothing(t *testing.T) {
 	waited := map[string]bool{}
 	first := seeds.First()
 	waits := []string{"to start", "to repeat", "to upload", "to send"}
-	unseen := func(wait string) bool { return !waited[wait] } // The waits also depend on the scheduler.
+	unseen := func(wait string) bool { return !waited[wait] } // Which waits occur depends on the scheduler as well as on the seed.
 	for seed := first; seed < first+8 || seed < first+100 && slices.ContainsFunc(waits, unseen); seed++ {
 		t.Run(fmt.Sprint("PEBBLEDASH_SEED=", seed), func(t *testing.T) { actAtRandom(t, seed, waited) })
 	}
@@ -76,7 +76,7 @@ func actAtRandom(t *testing.T, seed uint64, waited map[string]bool) {
 		p.pass(1)
 		for id, s := range p.conn.callsNow() {
 			if seconds > 100 && locked(p.conn, func() bool { return s.incoming != nil && s.running }) {
-				p.cancel(id) // Only streams may pause forever.
+				p.cancel(id) // A stream may stay paused forever, so cancel it.
 			}
 		}
 		requireInvariants(t, p.conn, waited)

@@ -85,7 +85,7 @@ func (r *raw) request(path string, flags byte, more ...string) ([]byte, uint32) 
 	return append(b, r.headers.Bytes()...), id
 }
 
-// call returns a whole call of Unary.
+// call returns the frames of a complete Unary call, and its stream ID.
 func (r *raw) call(value string) ([]byte, uint32) {
 	h, id := r.request(pathUnary, 0)
 	return append(h, data(id, flagEndStream, message(value))...), id
@@ -102,12 +102,12 @@ func data(id uint32, flags byte, b []byte) []byte {
 	return append(appendFrame(nil, len(b), frameData, flags, id), b...)
 }
 
-// awhile is how long a write must block to show that the server has stopped reading. A busy machine can
-// cause the same delay, and tests must tolerate that.
+// awhile is how long a write must block before a test concludes that the server has stopped reading. A busy
+// machine can cause the same delay, and tests must tolerate that.
 const awhile = 500 * time.Millisecond
 
-// push writes the results of next until a write blocks for wait, the connection ends, or most bytes are
-// written.
+// push repeatedly writes the result of next. It stops when a write blocks for the duration wait, when the
+// connection ends, or when most bytes have been written.
 func (r *raw) push(wait time.Duration, most int, next func(i int) []byte) (taken int, err error) {
 	for i := 0; taken < most; i++ {
 		_ = r.SetWriteDeadline(now().Add(wait))
@@ -120,8 +120,8 @@ func (r *raw) push(wait time.Duration, most int, next func(i int) []byte) (taken
 	return taken, nil
 }
 
-// awaitWritten waits until c has written all its output. Ticks that pass before that count as a stalled
-// write, however quickly a test lets them pass.
+// awaitWritten waits until c has written all its output. If a test advanced the clock before then, the server
+// would take the pending write for a stalled one.
 func awaitWritten(t *testing.T, c *conn) {
 	t.Helper()
 	written := func() bool { return !c.writing && c.out == nil }
@@ -130,7 +130,7 @@ func awaitWritten(t *testing.T, c *conn) {
 
 func isBlocked(err error) bool { return errors.Is(err, os.ErrDeadlineExceeded) }
 
-// run returns a server with echo that is served over pipes.
+// run starts a server with the echo service, for clients that connect with dialRaw.
 func run(t *testing.T, cfg Config) (*Server, *echo) {
 	t.Helper()
 	srv, e, _ := serve(t, cfg)
@@ -161,7 +161,7 @@ func (*script) SetWriteDeadline(time.Time) error { return nil }
 func (*script) RemoteAddr() net.Addr             { return &net.TCPAddr{} }
 func (*script) LocalAddr() net.Addr              { return &net.TCPAddr{} }
 
-// check parses the server's output with another implementation.
+// check parses the server's output with x/net's HTTP/2 framer.
 func (s *script) check(t *testing.T) (frames []http2.Frame) {
 	t.Helper()
 	s.mu.Lock()

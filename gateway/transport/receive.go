@@ -14,7 +14,7 @@ import (
 
 // headerBlock collects a header block that spans several frames.
 type headerBlock struct {
-	stream uint32 // 0 if there is none
+	stream uint32 // 0 if no block is being collected
 	flags  byte
 	b      []byte
 }
@@ -52,8 +52,8 @@ func (c *conn) read(ready func()) error {
 	}
 }
 
-// readPreface reads exactly the preface through nc, which may have buffered it. Later reads may
-// bypass nc.
+// readPreface reads the client's preface and nothing more. It reads through nc, which may have buffered the
+// preface. Later reads may bypass nc.
 func (c *conn) readPreface() error {
 	var b [len(preface)]byte
 	for n := 0; n < len(b); {
@@ -168,7 +168,8 @@ func (c *conn) find(stream uint32) *Call {
 	return c.calls[stream]
 }
 
-// isNew reports whether the call was opened by the current read, and so is visible only to the reader.
+// isNew reports whether the call was opened by the current socket read, and so is visible only to the
+// connection's reader.
 func (c *conn) isNew(s *Call) bool { return len(c.opened) > 0 && s.id >= c.opened[0].id }
 
 func living(s *Call) *Call {
@@ -267,7 +268,8 @@ func (c *conn) wasForgotten(stream uint32) bool {
 	return c.forgotten.has(stream)
 }
 
-// open creates a call. startOpened starts it after all frames of the read are processed.
+// open creates the call for a new stream. startOpened starts the call later, when all frames of the current
+// socket read have been processed.
 func (c *conn) open(stream uint32, complete bool) {
 	r := c.requestOf()
 	if r.malformed || complete && r.length > 0 {
@@ -346,8 +348,8 @@ func (c *conn) completed(s *Call) {
 	c.ready = append(c.ready, s)
 }
 
-// startOpened registers the calls of the last read, and starts the streams and the complete unary
-// calls.
+// startOpened registers the calls that the last socket read has opened. It then starts the streams, and the
+// unary calls whose request is complete.
 func (c *conn) startOpened() {
 	if len(c.opened) == 0 && len(c.ready) == 0 {
 		return
@@ -374,7 +376,7 @@ func (c *conn) registerLocked(s *Call) {
 	if s.over {
 		return
 	}
-	s.sendWindow += c.initialWindow // Added only now, so that all SETTINGS of this read count.
+	s.sendWindow += c.initialWindow // Add the initial window only now, so that all SETTINGS frames of this read apply.
 	var code errorCode
 	switch most := c.server.cfg.MaxStreams; {
 	case c.closing.refuses():
@@ -404,10 +406,10 @@ func (c *conn) registerLocked(s *Call) {
 	c.sendResetLocked(s.id, code)
 }
 
-// beginLocked reports whether a call may start now. Otherwise it refuses or postpones the call.
+// beginLocked reports whether a call may start now. If not, it refuses or postpones the call.
 func (c *conn) beginLocked(s *Call) bool {
 	switch {
-	case s.over, s.ending: // It was refused before it was complete.
+	case s.over, s.ending: // The call was refused before its request was complete.
 		return false
 	case s.refusal != nil || s.request.httpStatus != 0:
 		s.refuseLocked()

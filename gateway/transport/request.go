@@ -29,8 +29,8 @@ type request struct {
 	// length is the content-length, or -1 if there is none.
 	length int
 
-	// malformed is set if the fields are not a valid request. If there is no method to call, a non-gRPC
-	// request is answered with httpStatus, and a gRPC request with refusal.
+	// malformed is set if the fields are not a valid request. httpStatus and refusal are set if there is no
+	// method to call: httpStatus answers a non-gRPC request, and refusal answers a gRPC request.
 	malformed  bool
 	httpStatus int
 	refusal    *status.Status
@@ -44,7 +44,7 @@ const (
 	knownBytes    = 4 << 10
 )
 
-// requestOf returns the request for the fields that were decoded last.
+// requestOf returns the request for the most recently decoded header fields, from the cache if possible.
 func (c *conn) requestOf() *request {
 	fields := c.decoder.fields
 	for i := range c.known {
@@ -75,7 +75,7 @@ func (c *conn) newRequest(fields []*field) *request {
 		case fieldBad:
 			r.malformed = true
 		case fieldMethod, fieldPath, fieldScheme, fieldAuthority:
-			// Pseudo-headers come first, and only once.
+			// Pseudo-headers must precede all other fields, and must not be repeated.
 			if seen[f.kind] != nil || seen[fieldMetadata] != nil {
 				r.malformed = true
 			}

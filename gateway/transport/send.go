@@ -10,32 +10,33 @@ const (
 	maxOutput = 256 << 10
 	// firstFrames is how many frames a call may send before it takes turns with others.
 	firstFrames = 4
-	// mostRounds limits the consecutive writes of a goroutine that has other work, while other goroutines
-	// keep adding output.
+	// mostRounds limits how many writes in a row a goroutine with other work performs, while other goroutines
+	// keep adding output. After that, a new goroutine takes over.
 	mostRounds = 4
 )
 
 // sender is the sending half of a connection. conn.mu guards its fields, except for parts.
 type sender struct {
 	encoder encoder
-	// out is the pending output, or nil. writing is set while a goroutine writes; it also writes any output added
-	// meanwhile. promised is set while a goroutine is about to write.
+	// out is the pending output, or nil. writing is set while a goroutine writes; that goroutine also writes
+	// any output added meanwhile. promised is set while a goroutine is about to write.
 	out               *output
 	writing, promised bool
 	// ended is set once the sending side is shut down. A further write would fail, and close the connection before the
 	// client has read everything.
 	ended bool
 	// wrote is the last tick at which output made progress. backlog measures the socket's send queue, and
-	// unreached is the most recent measurement.
+	// unreached is its most recently measured size.
 	wrote     uint32
 	backlog   backlog
 	unreached int64
-	// given counts the bytes handed to writers, and flushed those that are written. sent is the output offset at which
-	// the last DATA frame ends, and moved the tick at which that frame was added.
+	// given counts the bytes that were handed to a writing goroutine. flushed counts the bytes that have been
+	// written. sent is the output offset at which the last DATA frame ends. moved is the tick at which that
+	// frame was added.
 	given, flushed, sent int64
 	moved                uint32
-	// acks counts the ping acks in out. If out holds nothing else, they are flushed by the timer named
-	// later. busy is set if a call has sent anything since the last ping.
+	// acks counts the ping acks in out. If out holds nothing else, the timer in the field later flushes them.
+	// busy is set if a call has sent anything since the last ping.
 	acks  int
 	later *time.Timer
 	busy  bool
@@ -51,8 +52,9 @@ type sender struct {
 	maxFrame                  int
 	// headerList is the size of the largest header list that the client accepts.
 	headerList int
-	// line holds the calls that wait only for the connection. They send in round-robin order, and turn is
-	// the index of the next call. queued is the total size of all calls' queues.
+	// line holds the calls that have queued data and an open stream window, and so wait only for the
+	// connection. They send in round-robin order, and turn is the index of the next call. queued is the total
+	// size of all calls' queues.
 	line   []*Call
 	turn   int
 	queued int
@@ -75,7 +77,7 @@ func (c *conn) outputLen() int {
 	return c.out.len()
 }
 
-// sendQueueLocked sends the first frames of a call's queue, and puts the call in line for the rest.
+// sendQueueLocked sends the first frames of a call's queue, and adds the call to c.line if data remains.
 func (c *conn) sendQueueLocked(s *Call) {
 	if s.lined {
 		return
@@ -88,7 +90,7 @@ func (c *conn) sendQueueLocked(s *Call) {
 	c.lineUpLocked(s)
 }
 
-// lineUpLocked puts a call in line if it has data and its own window is open.
+// lineUpLocked adds a call to c.line if it has queued data and its stream's window is open.
 func (c *conn) lineUpLocked(s *Call) {
 	if len(s.queue) > 0 && !s.lined && s.sendWindow > 0 {
 		s.lined, s.lineAt = true, int32(len(c.line))
@@ -130,7 +132,7 @@ func (c *conn) sendFrameLocked(s *Call) bool {
 	return true
 }
 
-// pumpLocked lets the calls in line send, one frame each in turn.
+// pumpLocked sends data for the calls in c.line, round-robin, one frame at a time.
 func (c *conn) pumpLocked() {
 	for len(c.line) > 0 && c.sendWindow > 0 && c.outputLen() < maxOutput {
 		if c.turn >= len(c.line) {
@@ -146,7 +148,7 @@ func (c *conn) pumpLocked() {
 	}
 }
 
-// leaveLineLocked removes the call at an index of the line.
+// leaveLineLocked removes the call at the given index from c.line.
 func (c *conn) leaveLineLocked(at int) {
 	last := len(c.line) - 1
 	c.line[at].lined, c.line[last].lineAt = false, int32(at)
@@ -154,8 +156,8 @@ func (c *conn) leaveLineLocked(at int) {
 	c.line = c.line[:last]
 }
 
-// sentLocked wakes a call's sender if its queue is short, and finishes an ending call if its queue is
-// empty.
+// sentLocked is called after a call has sent data. It wakes the call's sender if the queue is now short, and
+// finishes an ending call if the queue is empty.
 func (c *conn) sentLocked(s *Call) {
 	if s.drained != nil && s.queued < streamQueue {
 		s.drained.Broadcast()
@@ -174,7 +176,7 @@ func (c *conn) dropQueueLocked(s *Call) {
 			c.outLocked().add(piece{buffer: p.buffer}, false)
 			p.buffer = nil
 		}
-		go freeAll(s.queue) // The buffers' pool may need the lock.
+		go freeAll(s.queue) // Use a goroutine, because the buffers' pool may take c.mu.
 	}
 	c.queued -= s.queued
 	s.queue, s.queued = nil, 0
@@ -200,8 +202,8 @@ func (c *conn) flushSoon() {
 	c.flush()
 }
 
-// flush writes the pending output, or leaves it to the goroutine that is already writing. It does not block, except for
-// small writes to a connection without direct access to its socket.
+// flush writes the pending output, or leaves it to the goroutine that is already writing. It may block only on
+// a small write to a connection whose socket is not directly accessible, as with TLS.
 func (c *conn) flush() { c.write(false) }
 
 // flushAll is like flush, but blocks if the client does not read.
@@ -234,9 +236,9 @@ func (c *conn) write(wait bool) {
 	c.writeLocked(wait)
 }
 
-// writeLocked writes until no output is left, and releases mu. Unless wait is set, it hands long writes to a new
-// goroutine, so that the output of other calls cannot hold up the reader or a handler. REQUIRES: the caller has set
-// writing.
+// writeLocked writes until no output is left, and releases mu. Unless wait is set, it hands long writes to a
+// new goroutine, so that the output of other calls cannot hold up the reader or a handler. REQUIRES: the caller
+// has set c.writing.
 func (c *conn) writeLocked(wait bool) {
 	for rounds := 0; c.out != nil && c.err == nil; rounds++ {
 		if !wait && (rounds == mostRounds || c.in.socket == nil && c.outputLen() > minMaxFrame) {
@@ -276,15 +278,16 @@ func (c *conn) writeLocked(wait bool) {
 // dropOutLocked discards the pending output.
 func (c *conn) dropOutLocked() {
 	if c.out != nil && len(c.out.references) > 0 {
-		go c.out.release() // as in dropQueueLocked
+		go c.out.release() // Use a goroutine, because the buffers' pool may take c.mu.
 	}
 	c.out = nil
 }
 
-// writeOut writes an output. Unless wait is set, it returns the parts that would block.
+// writeOut writes out to the connection. Unless wait is set, it returns the parts that it cannot write without
+// blocking.
 func (c *conn) writeOut(out *output, wait bool) (left [][]byte, err error) {
 	if c.in.socket == nil {
-		_, err := c.nc.Write(out.b) // out has no references.
+		_, err := c.nc.Write(out.b) // Without a socket all pieces are copied, so out.b is the whole output.
 		return nil, err
 	}
 	c.parts = out.parts(c.parts[:0])

@@ -31,13 +31,13 @@ type Config struct {
 	// Codec encodes and decodes messages. The default is protobuf.
 	Codec encoding.CodecV2
 	// Sharing, if set, decodes a request without copying. The request may alias the message, which is never
-	// overwritten. To fall back to Codec, Sharing returns false and leaves the request empty.
+	// overwritten. If Sharing returns false, it must leave the request empty, and Codec is used instead.
 	Sharing func(message []byte, request any) bool
 	// Short, if set, appends an encoded answer of at most MaxShort bytes, or returns false to fall
 	// back to Codec. It runs with the connection locked.
 	Short func(b []byte, answer any) ([]byte, bool)
-	// Tap sees the header of each call. It runs on the connection's reader and must not block.
-	// Unary and Stream wrap the handlers.
+	// Tap is called with the header of each call. It runs on the connection's reader and must not block. Unary
+	// and Stream wrap the handlers.
 	Tap    tap.ServerInHandle
 	Unary  grpc.UnaryServerInterceptor
 	Stream grpc.StreamServerInterceptor
@@ -45,8 +45,8 @@ type Config struct {
 	// exceeds its budget, it is dropped and the call runs again later. If Repeatable is nil, no call is
 	// repeated.
 	Repeatable func(answer any) bool
-	// Stalled, if set, is called for each call that is reset because its client neither reads nor
-	// sends. It must not block.
+	// Stalled, if set, is called for each call that is reset because its client has stopped reading or sending.
+	// It must not block.
 	Stalled func(method string)
 	// HTTP serves requests other than gRPC. If it is nil, they are refused.
 	HTTP http.Handler
@@ -54,9 +54,9 @@ type Config struct {
 	MaxMessageBytes int
 	// MaxStreams limits the concurrent calls of a connection. Zero means no limit.
 	MaxStreams uint32
-	// KeepaliveMinTime (default five minutes) is the minimum time between a client's pings. A
-	// client that is silent for KeepaliveInterval (two hours) is pinged, and must answer within
-	// KeepaliveTimeout (20 seconds).
+	// KeepaliveMinTime is the minimum time between a client's pings; the default is five minutes. A client that
+	// is silent for KeepaliveInterval (default two hours) is pinged, and must answer within KeepaliveTimeout
+	// (default 20 seconds).
 	KeepaliveMinTime, KeepaliveInterval, KeepaliveTimeout time.Duration
 	// WriteTimeout is how long a client may stop reading, or leave a request incomplete. The
 	// default is a minute.
@@ -117,7 +117,7 @@ type Server struct {
 
 	// handlers counts the running handlers. accepting counts the goroutines that may still add connections.
 	handlers, accepting sync.WaitGroup
-	// stopping is closed when the server begins to stop, and stopped when it has finished stopping.
+	// stopping is closed when the server begins to stop, and stopped is closed when it has finished stopping.
 	stopping, stopped chan struct{}
 	stopOnce          sync.Once
 	begin             sync.Once
@@ -310,7 +310,7 @@ func (s *Server) serveConn(raw net.Conn) {
 	s.mu.Unlock()
 }
 
-// start dispatches calls to their handlers.
+// start dispatches the given calls to their handlers.
 func (c *conn) start(ready []*Call) {
 	direct := ready[:0]
 	for _, s := range ready {
@@ -381,11 +381,11 @@ func (s *Server) tick() {
 	}
 }
 
-// Stop ends all connections, and returns when they have ended. Handlers may still run.
+// Stop closes all connections, and returns when they have ended. Handlers may still be running then.
 func (s *Server) Stop() { s.stop(false) }
 
-// GracefulStop refuses new connections and calls, and returns when all running calls are answered.
-// Stop interrupts it.
+// GracefulStop refuses new connections and calls, and returns when all running calls are answered. Calling Stop
+// meanwhile ends the wait.
 func (s *Server) GracefulStop() { s.stop(true) }
 
 func (s *Server) stop(graceful bool) {

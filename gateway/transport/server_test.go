@@ -184,7 +184,7 @@ func TestGracefulStop(t *testing.T) {
 	<-stopped
 }
 
-// TestStopEndsGracefulStop checks that Stop cuts off the calls that a graceful stop still waits for.
+// TestStopEndsGracefulStop checks that Stop aborts the calls that a graceful stop is still waiting for.
 func TestStopEndsGracefulStop(t *testing.T) {
 	srv, e, address := serve(t, Config{})
 	c := dial(t, address)
@@ -201,7 +201,8 @@ func TestStopEndsGracefulStop(t *testing.T) {
 	<-stopped
 }
 
-// TestArrivals checks that a handler that uses arrival notifications misses neither a message nor the end.
+// TestArrivals checks that a handler that uses arrival notifications misses neither a message nor the end of
+// the stream.
 func TestArrivals(t *testing.T) {
 	srv := New(Config{})
 	srv.RegisterService(&grpc.ServiceDesc{ServiceName: "test.Echo", HandlerType: (*any)(nil), Streams: []grpc.StreamDesc{{

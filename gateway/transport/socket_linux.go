@@ -16,21 +16,23 @@ import (
 type socket struct {
 	raw syscall.RawConn
 
-	// The reader's state. into returns the buffer to read into, and back releases it if there was no data.
+	// These fields belong to the reading goroutine. The callback into returns the buffer to read into. The
+	// callback back releases that buffer if there was no data.
 	into     func() []byte
 	back     func()
 	readFunc func(fd uintptr) bool
 	read     int
 	readErr  error
 
-	// The writer's state. parts remain to be written, and wait is set if the write may block.
+	// These fields belong to the writing goroutine. parts holds the data that remains to be written. wait is
+	// set if the write may block.
 	parts     [][]byte
 	wait      bool
 	writeFunc func(fd uintptr) bool
 	writeErr  error
 }
 
-// newSocket returns the socket of a connection, or nil if a layer such as TLS is in between.
+// newSocket returns the socket of a connection, or nil if a layer such as TLS wraps the socket.
 func newSocket(nc net.Conn) *socket {
 	sc, ok := nc.(syscall.Conn)
 	if !ok {
@@ -99,7 +101,7 @@ func (b backlog) bytes() (n int64) {
 	if b.raw == nil {
 		return 0
 	}
-	_ = b.raw.Control(func(fd uintptr) { // It fails once the connection is closed.
+	_ = b.raw.Control(func(fd uintptr) { // Control fails only if the connection is closed.
 		if k, err := unix.IoctlGetInt(int(fd), unix.SIOCOUTQ); err == nil {
 			n = int64(k)
 		}

@@ -2,8 +2,8 @@ package transport
 
 import "context"
 
-// crowdedShare shortens the timeout of a stalled call to Config.WriteTimeout/crowdedShare, if other calls
-// need its memory.
+// crowdedShare divides Config.WriteTimeout to give the shorter timeout for a stalled call whose memory other
+// calls need.
 const crowdedShare = 12
 
 // resetStalledLocked resets the calls whose client has stopped reading or sending, and returns them for
@@ -43,8 +43,8 @@ func (c *conn) resetStalledLocked(reached int64, now uint32) (stalled []*Call) {
 	return stalled
 }
 
-// streamedLocked returns how many queued bytes of a stream or a Long count against the limit for all
-// streams.
+// streamedLocked returns how many of the call's queued bytes count against the limit that all streams and Longs
+// share.
 func (s *Call) streamedLocked() int {
 	if s.budget != nil {
 		return 0
@@ -52,12 +52,11 @@ func (s *Call) streamedLocked() int {
 	return min(s.queued, maxCharge)
 }
 
-// unreadForLocked returns the number of ticks for which the client has read nothing of a call with
-// queued data. Time with data in flight does not count, because the client cannot open its window
-// before it has received that data.
+// unreadForLocked returns for how many ticks the client has read none of the call's queued data. Time during which
+// data is in flight does not count, because the client cannot open its window before it has received that data.
 func (c *conn) unreadForLocked(s *Call, reached int64, now uint32) uint32 {
 	sent, moved := s.sent, s.moved
-	if s.lined { // The connection's window is closed, or other calls are sending.
+	if s.lined { // The call waits only for the connection, so use the connection's progress.
 		sent, moved = c.sent, max(s.moved, c.moved)
 	}
 	if sent > reached {

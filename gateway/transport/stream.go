@@ -42,8 +42,8 @@ func (s *Call) openStream() {
 	s.drained = sync.NewCond(&s.conn.mu)
 }
 
-// put buffers the payload of a DATA frame, whose length includes padding. It returns false if the
-// client has exceeded its window.
+// put buffers p, the payload of a DATA frame. length is the size of the frame including padding. put returns
+// false if the client has exceeded its window.
 func (in *incoming) put(p []byte, length int) bool {
 	in.mu.Lock()
 	in.window -= length
@@ -137,7 +137,7 @@ func (in *incoming) take(wait bool) error {
 		in.window += in.owed
 		in.call.conn.grant(in.call.id, in.owed)
 		in.owed = 0
-		go in.call.conn.flush() // A write here would hold the lock, which the reader needs.
+		go in.call.conn.flush() // Writing here would hold in.mu, which the connection's reader needs.
 	}
 	return nil
 }
@@ -157,8 +157,8 @@ func (s *Call) serveStream() {
 	s.endStream(err, s.long != nil && s.long.left != 0)
 }
 
-// endStream ends a stream whose handler has returned. broken is set if the handler stopped in the middle of
-// a message, where clients would ignore a status.
+// endStream ends a stream whose handler has returned. broken is set if the handler stopped in the middle of a
+// message. The stream is then reset, because clients would ignore a status at that point.
 func (s *Call) endStream(err error, broken bool) {
 	c := s.conn
 	c.mu.Lock()
@@ -180,7 +180,7 @@ type serverStream struct {
 	call *Call
 	// received is set once the request of a server-streaming call has been read.
 	received bool
-	// behind is set if the last message filled the queue. The sending goroutine owns it.
+	// behind is set if the last message filled the send queue. Only the sending goroutine uses it.
 	behind    bool
 	usesCorks bool
 }
@@ -209,7 +209,7 @@ func (ss *serverStream) SetTrailer(md metadata.MD) {
 func (ss *serverStream) SendMsg(m any) error {
 	s := ss.call
 	if ss.behind {
-		s.waitReady() // Wait before encoding, to hold less memory.
+		s.waitReady() // Wait before encoding, so that no encoded message is held during the wait.
 	}
 	data, prefix, err := s.conn.server.encode(m, s.compressor)
 	if err != nil {
@@ -232,15 +232,15 @@ func (ss *serverStream) SendMsg(m any) error {
 	c.mu.Unlock()
 	switch {
 	case large, ss.usesCorks && !held:
-		c.flush() // Batching would gain little.
+		c.flush() // Write now, because waiting for more output would gain little.
 	case !held:
 		c.flushSoon()
 	}
 	return nil
 }
 
-// Readier is implemented by a Server's streams. It lets a handler skip the preparations for a
-// blocking send.
+// Readier is implemented by a Server's streams. It lets a handler skip work, such as starting a timer, that is
+// needed only if the send blocks.
 type Readier interface {
 	// Ready reports whether SendMsg would return without blocking.
 	Ready() bool

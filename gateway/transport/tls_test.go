@@ -24,7 +24,7 @@ func (c tlsCredentials) ServerHandshake(raw net.Conn) (net.Conn, credentials.Aut
 
 // TestOverTLS checks that calls and streams work without direct access to the socket.
 func TestOverTLS(t *testing.T) {
-	from := httptest.NewTLSServer(nil) // Only its certificate is used.
+	from := httptest.NewTLSServer(nil) // The test needs only this server's certificate.
 	defer from.Close()
 	_, _, address := serve(t, Config{Credentials: tlsCredentials{credentials.NewTLS(&tls.Config{
 		Certificates: from.TLS.Certificates, NextProtos: []string{"h2"}, MinVersion: tls.VersionTLS12,

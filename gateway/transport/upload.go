@@ -107,7 +107,7 @@ func (c *conn) collect(s *Call, p []byte) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if s.over {
-		return false // The deadline has passed.
+		return false // The call's deadline has passed.
 	}
 	if progress {
 		s.moved = c.server.ticks.Load()
@@ -116,15 +116,15 @@ func (c *conn) collect(s *Call, p []byte) bool {
 		s.need += need - s.window
 		s.window = need
 	}
-	// A client queues for a turn only after it has used half of its window.
+	// If all upload slots are taken, the call queues for one only after it has used half of its window.
 	if s.need > 0 && (s.large || c.large.coming < maxUploads || s.window-s.need <= streamWindow/2) {
 		c.large.askLocked(c, s)
 	}
 	return true
 }
 
-// lengthOf returns the length of the message whose first bytes are b followed by p, or 0 if the prefix is
-// incomplete.
+// lengthOf returns the length that a message's gRPC prefix announces. The message begins with b followed by p.
+// It returns 0 if the prefix is incomplete.
 func lengthOf(b, p []byte) int {
 	var prefix [messagePrefix]byte
 	if n := copy(prefix[:], b); n+copy(prefix[n:], p) < messagePrefix {
@@ -137,13 +137,13 @@ func lengthOf(b, p []byte) int {
 // long message and never send it.
 const ahead = 8
 
-// makeRoom grows the buffer to hold the first n bytes of a message whose total size is whole. It returns
-// false if the call has ended.
+// makeRoom grows the call's buffer to hold the first n bytes of a message. whole is the message's total size.
+// makeRoom returns false if the call has ended.
 func (c *conn) makeRoom(s *Call, n, whole int) bool {
 	c.mu.Lock()
 	if s.over {
 		c.mu.Unlock()
-		return false // The deadline has passed.
+		return false // The call's deadline has passed.
 	}
 	if s.window < s.need { // The client has exceeded the granted window.
 		c.resetLocked(s.id, codeFlowControl)
@@ -169,14 +169,15 @@ func (c *conn) makeRoom(s *Call, n, whole int) bool {
 	return true
 }
 
-// uploads limits the concurrent requests that are larger than a stream's window, so that a connection does
-// not buffer a large request for every stream.
+// uploads limits the concurrent requests that are larger than a stream's window, so that a connection does not
+// buffer a large request for every stream. Each such request needs one of maxUploads slots, also called turns.
 type uploads struct {
 	coming  int
 	waiting list.List // of *Call
 }
 
-// askLocked grants the window for the rest of a request, or queues the call for a turn.
+// askLocked grants a call the window for the rest of its request. If the call has no upload slot and none is
+// free, the call is queued instead.
 func (u *uploads) askLocked(c *conn, s *Call) {
 	if !s.large {
 		if u.coming >= maxUploads {
@@ -192,7 +193,7 @@ func (u *uploads) askLocked(c *conn, s *Call) {
 	s.need = 0
 }
 
-// leaveLocked removes a call from the queue.
+// leaveLocked removes a call from the queue for upload slots.
 func (u *uploads) leaveLocked(s *Call) {
 	if s.place != nil {
 		u.waiting.Remove(s.place)
@@ -200,7 +201,8 @@ func (u *uploads) leaveLocked(s *Call) {
 	}
 }
 
-// endTurnLocked passes the upload turn of s, if it has one, to the next waiting call. s keeps its window.
+// endTurnLocked passes the upload slot of s, if it has one, to the next waiting call. s keeps the window that
+// it was granted.
 func (u *uploads) endTurnLocked(c *conn, s *Call) {
 	if !s.large {
 		return

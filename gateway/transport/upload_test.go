@@ -9,8 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// TestUploadsGivenUp checks that messages that wait for their turn leave nothing behind when their calls are
-// cancelled.
+// TestUploadsGivenUp checks that nothing leaks when calls are cancelled while they wait for an upload slot.
 func TestUploadsGivenUp(t *testing.T) {
 	srv, _ := run(t, Config{})
 	r := dialRaw(t, srv, false)
@@ -34,7 +33,7 @@ func TestUploadsGivenUp(t *testing.T) {
 	require.LessOrEqual(t, c.large.waiting.Len(), 1)
 }
 
-// TestUploadsWaitTheirTurn checks that a stream that sends more of a large message than its window allows is reset.
+// TestUploadsWaitTheirTurn checks that a stream is reset if it sends more of a large message than its window allows.
 func TestUploadsWaitTheirTurn(t *testing.T) {
 	srv, _ := run(t, Config{})
 	r := dialRaw(t, srv, true)
@@ -86,7 +85,7 @@ func TestPaddedUploads(t *testing.T) {
 	_, err := r.write(b, data(id, 0, prefix))
 	require.NoError(t, err)
 	sent, padding := len(prefix), 0
-	for range 150 { // Use more than half of the window, so that the call queues for a turn.
+	for range 150 { // Use more than half of the window, so that the call queues for an upload slot.
 		p := make([]byte, 1+1000+200)
 		p[0] = 200
 		_, err = r.write(append(appendFrame(nil, len(p), frameData, flagPadded, id), p...))

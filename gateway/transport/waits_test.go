@@ -22,7 +22,7 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
-// Tests of the waits that doc.go lists.
+// This file tests the waits that doc.go lists.
 
 // TestUnreadStreams checks that unread streams delay no other call. Streams beyond the memory limit are
 // reset, and the others may pause forever.
@@ -47,7 +47,8 @@ func TestUnreadStreams(t *testing.T) {
 	require.EqualValues(t, 36, stalled.Load())
 }
 
-// burst makes n calls, whose handlers all start before any of them answers. runs counts the handler runs.
+// burst makes n calls, whose handlers all start before any of them answers. The result runs counts how often a
+// handler was called.
 func burst(t *testing.T, n int, kind byte) (p *proxy, ids []uint32, runs *atomic.Int64) {
 	t.Helper()
 	var gate sync.WaitGroup
@@ -131,7 +132,7 @@ func TestSendersAreWoken(t *testing.T) {
 	}
 }
 
-// TestStalledUploads checks that stalled uploads lose their turn, and are eventually reset.
+// TestStalledUploads checks that stalled uploads lose their upload slots, and are eventually reset.
 func TestStalledUploads(t *testing.T) {
 	p := newProxy(t, blanks(func() {}))
 	m := order(askWrite, 1, 2*streamWindow)
@@ -146,7 +147,7 @@ func TestStalledUploads(t *testing.T) {
 	p.until("the upload did not get a turn", func() bool { return p.seen(id).granted >= len(m)-streamWindow })
 	p.send(dataFrames(id, flagEndStream, m[streamWindow:]))
 	p.requireOK(id)
-	// An upload that has lost its turn may continue, however slowly.
+	// An upload that has lost its slot may continue, however slowly.
 	for m = m[100:]; len(m) > 100_000; m = m[100_000:] {
 		p.send(dataFrames(stalled[0], 0, m[:100_000]))
 		p.pass(50)
@@ -180,7 +181,7 @@ func TestSecondMessage(t *testing.T) {
 		s, err := c.NewStream(within(t), &grpc.StreamDesc{ClientStreams: true}, pathUnary)
 		require.NoError(t, err)
 		for range 2 {
-			_ = s.SendMsg(wrapperspb.Bytes(make([]byte, size))) // RecvMsg returns the error.
+			_ = s.SendMsg(wrapperspb.Bytes(make([]byte, size))) // If SendMsg fails, RecvMsg returns the error.
 		}
 		err = s.RecvMsg(new(wrapperspb.BytesValue))
 		require.Equal(t, codes.Internal, status.Code(err), "%d bytes", size)
@@ -188,7 +189,7 @@ func TestSecondMessage(t *testing.T) {
 	}
 }
 
-// TestReaderWaitsForOrphans checks that the connection is read again when canceled calls have returned.
+// TestReaderWaitsForOrphans checks that the server resumes reading once the handlers of canceled calls have returned.
 func TestReaderWaitsForOrphans(t *testing.T) {
 	gate := make(chan struct{})
 	p := newProxy(t, blanks(func() { <-gate }))
@@ -271,8 +272,8 @@ func TestCallWithoutMessage(t *testing.T) {
 	require.Equal(t, map[string]int{"REFUSED_STREAM": 1}, p.ends(id))
 }
 
-// TestWindowProbe checks that the acks of a real client's probes are delayed, and that its windows still
-// grow.
+// TestWindowProbe checks that the acks of a grpc-go client's window probes are delayed, and that the client's
+// windows still grow.
 func TestWindowProbe(t *testing.T) {
 	srv, _ := run(t, blanks(func() {}))
 	client, err := grpc.NewClient("passthrough:///pipe", grpc.WithTransportCredentials(insecure.NewCredentials()),
@@ -315,7 +316,7 @@ func TestEndingIsLinear(t *testing.T) {
 		s := &Call{conn: c, id: id, sendWindow: 1, headerSent: true}
 		c.calls[id] = s
 		s.sendLocked(s.prefix[:], nil)
-		s.queue = nil // A goroutine would free it, at a cost that depends on the machine's load.
+		s.queue = nil // Otherwise a goroutine would free the queue, at a cost that depends on the machine's load.
 	}
 	require.Len(t, c.line, len(c.calls))
 	queued := cpuTime()

@@ -13,8 +13,8 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
-// TestReaderGoesOnReading checks that a connection's reader does not write other goroutines' data. Otherwise it would
-// read nothing while a large list is sent over TLS.
+// TestReaderGoesOnReading checks that a connection's reader does not get stuck writing the output of other
+// goroutines. Otherwise it would read nothing while a large list is sent over TLS.
 func TestReaderGoesOnReading(t *testing.T) {
 	const large = 8 << 20
 	begin := make(chan struct{})
@@ -109,7 +109,7 @@ func TestEndsBeforeItIsTaken(t *testing.T) {
 		_, err := r.write(b, data(id, flagEndStream, message("hello")))
 		require.NoError(t, err)
 		done := <-ended
-		_, err = r.write(appendFrame(nil, 0, frameSettings, flagAck, 0)) // The reader now waits for more.
+		_, err = r.write(appendFrame(nil, 0, frameSettings, flagAck, 0)) // After this write, the server's reader is waiting for more input.
 		require.NoError(t, err)
 		goOn <- struct{}{}
 		select {
@@ -130,7 +130,7 @@ func TestBeginsToWriteAfterLong(t *testing.T) {
 	awaitWritten(t, connsOf(srv)[0])
 	pass(srv, clk, int(2*srv.inTicks(srv.cfg.WriteTimeout)))
 	c := connsOf(srv)[0]
-	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(1)) // The writer has to wait for this goroutine.
+	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(1)) // With one processor, the writer cannot run until this goroutine blocks.
 	c.mu.Lock()
 	out := c.outLocked()
 	for out.len() <= minMaxFrame {

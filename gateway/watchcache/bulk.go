@@ -27,7 +27,7 @@ import (
 //  4. Events that exceed Config.MaxRevisionBytes in total are not kept. Each watcher then reads the events
 //     that it needs from the store (large.go).
 
-// view is a view of the changes of one revision; see Source.ChangesAt.
+// view is a pinned snapshot of one revision's changes; see Source.ChangesAt.
 type view struct {
 	each func(context.Context, func(*mvccpb.Event) error) error
 	done func()
@@ -41,7 +41,7 @@ func (h *Hub) viewOf(revision int64) (*view, error) {
 	return &view{each, done}, nil
 }
 
-// bulk is a revision with a bulk delete. spans cover the deleted keys.
+// bulk describes a revision with a bulk delete. Its spans cover the deleted keys.
 type bulk struct {
 	spans    []mvcc.Span
 	revision int64
@@ -63,7 +63,7 @@ type bulk struct {
 	waiting []*Stream
 }
 
-// touches reports whether a watch of key and end may want the events.
+// touches reports whether the deleted spans overlap the watched range of key and end.
 func (b *bulk) touches(key, end []byte) bool {
 	for _, s := range b.spans {
 		if len(end) == 0 {
@@ -77,12 +77,12 @@ func (b *bulk) touches(key, end []byte) bool {
 	return false
 }
 
-// PublishBulk is like Publish for a revision with a bulk delete in spans. events omits those
-// deletions; the hub reads them from the Source.
+// PublishBulk is like Publish, for a revision that contains a bulk delete. spans cover the deleted keys. The
+// argument events omits those deletions; the hub reads them from the Source.
 func (h *Hub) PublishBulk(events []*mvccpb.Event, spans []mvcc.Span, revision int64) {
 	b := &bulk{spans: spans, revision: revision}
 	if h.watchers.Load() > 0 {
-		// If this fails, the events are read later, like those of any revision.
+		// An error is harmless: the events are then read from the store later, like those of any other revision.
 		b.view, _ = h.viewOf(revision)
 	}
 	h.undecidedMu.Lock()
@@ -91,7 +91,7 @@ func (h *Hub) PublishBulk(events []*mvccpb.Event, spans []mvcc.Span, revision in
 	h.mustDecide.Store(true)
 	select {
 	case <-h.stop:
-		b.releaseView() // Close may have emptied the list already.
+		b.releaseView() // Close may already have emptied h.undecided, and would then miss b.
 	default:
 	}
 	h.publishMu.Lock()
@@ -124,8 +124,8 @@ func (h *Hub) endBulkLocked(b *bulk) {
 	}
 }
 
-// decide handles the bulk deletes that the hub has passed. It loads the events that watchers want,
-// and releases the other views.
+// decide handles the bulk deletes at or below h.appended. It loads the events of those that affected a watcher,
+// and releases the views of the others.
 func (h *Hub) decide() {
 	if !h.mustDecide.Load() {
 		return
@@ -249,8 +249,8 @@ func bulkOf(seg *segment, batches []batch) *bulk {
 	return seg.bulk
 }
 
-// readBulk adds the events of b that w wants to the chunk. ok is false if w must wait for the next
-// chunk, or for the events to be loaded.
+// readBulk adds the events of b that w wants to the stream's next delivery (the chunk). ok is false if w must
+// wait for the next chunk, or for the events to be loaded.
 func (s *Stream) readBulk(w *Watcher, b *bulk) (ok bool, err error) {
 	switch {
 	case s.fullAt(b.revision, 0):

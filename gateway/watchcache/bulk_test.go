@@ -9,8 +9,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// deleteAll deletes keys and puts the key rest, at one revision. It publishes the revision as a bulk
-// delete, with only the event of the put.
+// deleteAll deletes the given keys and puts the key named by rest, all at one revision. It publishes that
+// revision as a bulk delete, so only the put is passed as an event.
 func (r *rig) deleteAll(rest string, keys ...string) {
 	r.t.Helper()
 	var changes []change
@@ -22,7 +22,7 @@ func (r *rig) deleteAll(rest string, keys ...string) {
 	r.hub.PublishBulk([]*mvccpb.Event{events[len(events)-1]}, spans, r.store.Revision())
 }
 
-// await returns at least n deliveries of s. It waits for events that are being loaded.
+// await collects deliveries of s until it has at least n. It waits for events that are being loaded.
 func (r *rig) await(s *Stream, n int) []string {
 	r.t.Helper()
 	got := r.drain(s)
@@ -43,7 +43,7 @@ func TestBulk(t *testing.T) {
 	r.add(s, "c", "", 0)
 	r.add(s, "x", "\x00", 0)
 	r.add(other, "d", "\x00", 0)
-	r.hub.reads <- struct{}{} // nothing can be loaded yet
+	r.hub.reads <- struct{}{} // Take the only slot for store reads, so that nothing can be loaded yet.
 
 	r.deleteAll("x", "a", "b", "c")
 	r.put("b=2 x=2")
@@ -82,7 +82,7 @@ func TestBulkOfNobody(t *testing.T) {
 	require.Zero(t, r.store.views.Load())
 	require.Empty(t, r.drain(s))
 
-	// A later watcher causes them to be loaded.
+	// A watcher that is added later causes the events to be loaded.
 	r.add(s, "a", "c", 2)
 	require.Equal(t, []string{"a@2: 2:a=1 2:b=1", "a@4: 3:-a 3:-b 4:a=2 4:b=2", "a@5: 5:-a 5:-b"}, r.await(s, 3))
 	r.hub.resources.close()
@@ -115,7 +115,7 @@ func TestLargeRevisions(t *testing.T) {
 	r.add(s, "a", "\x00", 0)
 	r.add(s, "b", "d", 0)
 	r.add(s, "x", "", 0)
-	r.hub.reads <- struct{}{} // nothing can be loaded yet
+	r.hub.reads <- struct{}{} // Take the only slot for store reads, so that nothing can be loaded yet.
 	r.deleteAll("x", "a", "b", "c", "d", "e")
 	r.put("a=2")
 	r.pass()
@@ -124,7 +124,7 @@ func TestLargeRevisions(t *testing.T) {
 	require.ElementsMatch(t, []string{"a@3: 3:-a 3:-b 3:-c 3:-d 3:-e 3:x=put", "a@4: 4:a=2", "b@3: 3:-b 3:-c"}, r.await(s, 3))
 	require.EqualValues(t, 5+1+1, r.hub.window.events.Load(), "the events of the large revision must not be kept")
 
-	// A watcher from the past reads from the store. The first revision, which puts the keys, is large too.
+	// A watcher that starts in the past reads from the store. The first revision, which puts the keys, is large too.
 	r.hub.Restored(r.store.Revision())
 	past := r.hub.NewStream()
 	r.add(past, "a", "\x00", 1)

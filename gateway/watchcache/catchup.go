@@ -8,8 +8,8 @@ import (
 	"go.etcd.io/etcd/api/v3/mvccpb"
 )
 
-// catchUp reads the next chunk for a watcher that is behind, and lets it join its span if it has
-// caught up. It returns the revision up to which the watcher has received everything, or the
+// catchUp reads the next chunk of events for a watcher that is behind. If the watcher has then caught up, it
+// joins its span. catchUp returns the revision up to which the watcher has received everything, or else the
 // compacted revision that ended the watch.
 func (s *Stream) catchUp(ctx context.Context, w *Watcher) (revision, compacted int64, err error) {
 	h := s.hub
@@ -49,8 +49,8 @@ func (s *Stream) catchUp(ctx context.Context, w *Watcher) (revision, compacted i
 	return s.caughtUp(w), 0, nil
 }
 
-// failed handles a failed read. If w's next revision is compacted, it ends only w. Otherwise it
-// returns err, which ends the stream.
+// failed handles an error from reading events for w. If w's next revision is compacted, it ends only w.
+// Otherwise it returns err, which ends the stream.
 func (s *Stream) failed(ctx context.Context, w *Watcher, err error) (revision, compacted int64, _ error) {
 	if compacted = s.hub.source.Compacted(); ctx.Err() == nil && w.next < compacted {
 		s.dropEvents()
@@ -79,13 +79,13 @@ func (s *Stream) maybeJoin(w *Watcher) bool {
 	return true
 }
 
-// fullAt reports whether the chunk is full, so that an event at revision must go into the next chunk. last
-// is the revision of the preceding event.
+// fullAt reports whether an event at revision must wait for the next chunk, because the current chunk is full.
+// last is the revision of the preceding event; a revision is never split.
 func (s *Stream) fullAt(revision, last int64) bool {
 	return revision != last && (len(s.events) >= s.hub.cfg.ChunkEvents || s.bytes >= s.hub.cfg.ChunkBytes)
 }
 
-// give adds an event to the chunk, if w wants it.
+// give adds e to the chunk if w wants it, and reports whether it did.
 func (s *Stream) give(w *Watcher, e *Event) bool {
 	if !w.wants(e) {
 		return false
@@ -93,7 +93,7 @@ func (s *Stream) give(w *Watcher, e *Event) bool {
 	s.events = append(s.events, e)
 	s.bytes += e.bytes
 	if w.previous {
-		s.bytes += e.bytes // the previous value is likely to be as large
+		s.bytes += e.bytes // Assume that the previous value has the same size.
 	}
 	return true
 }
@@ -108,7 +108,7 @@ func (s *Stream) readWindow(w *Watcher, p position) error {
 	next := w.next
 	var last, visited int64
 	for {
-		following := p.seg.next.Load() // Load before n: once next is set, n is final.
+		following := p.seg.next.Load() // Load next before n, because n is final once next is set.
 		batches := p.seg.batches[p.i:p.seg.n.Load()]
 		if b := bulkOf(p.seg, batches); b != nil && b.revision >= w.next && b.touches(w.key, w.end) {
 			if ok, err := s.readBulk(w, b); !ok || err != nil {
@@ -173,7 +173,7 @@ func (s *Stream) readHistory(w *Watcher) bool {
 	most := 4 * h.cfg.ChunkEvents
 	events, ok := r.history.read(w.next, most, s.recent[:0])
 	if ok && len(events) == most {
-		// The last revision may be incomplete.
+		// The read hit its limit, so its last revision may be incomplete. Leave that revision for the next read.
 		next = events[most-1].revision
 		ok = events[0].revision < next
 	}
@@ -216,7 +216,7 @@ func (s *Stream) readStore(ctx context.Context, w *Watcher) error {
 	to := max(h.source.Closed(), h.window.published.Load())
 	to = min(to, w.next+h.cfg.ChunkRevisions-1)
 	if start := h.window.start.Load(); start >= w.next {
-		to = min(to, start) // the rest is in memory
+		to = min(to, start) // Later revisions are in the window.
 	}
 	next := to + 1
 	var last int64

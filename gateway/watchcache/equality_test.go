@@ -34,15 +34,15 @@ var (
 	equalityOps  = flag.Int("equality.ops", 1000, "how many writes TestEquality makes")
 )
 
-// both is a member that publishes to two hubs. The hub cached keeps as much in memory as fits, and the hub
-// plain keeps almost nothing.
+// both is a member that publishes to two hubs. One hub (cached) keeps as much in memory as fits. The other
+// (plain) keeps almost nothing.
 type both struct {
 	t             *testing.T
 	rng           *rand.Rand
 	m             *member.Member
 	cached, plain *watchcache.Hub
 	reg           *prometheus.Registry
-	// through reads through the cache, and store bypasses it.
+	// The reader named through uses the cache. The reader named store bypasses it.
 	through, store evaluate.Reader
 	paths          []string
 	revision       int64
@@ -105,14 +105,14 @@ func (b *both) close() {
 
 func key(rng *rand.Rand, path string) []byte {
 	if rng.IntN(20) == 0 {
-		return []byte(path[:len(path)-1]) // the bare path
+		return []byte(path[:len(path)-1]) // the resource's path without its final slash
 	}
 	return fmt.Appendf(nil, "%sns%d/%c", path, rng.IntN(3), 'a'+rng.IntN(20))
 }
 
 func (b *both) path(rng *rand.Rand) string { return b.paths[rng.IntN(len(b.paths))] }
 
-// write makes a change, of one key or of several.
+// write makes a random change to one key or to several keys.
 func (b *both) write() {
 	put := func() evaluate.Op {
 		return &evaluate.Put{Key: key(b.rng, b.path(b.rng)), Value: fmt.Append(nil, b.rng.Int32())}
@@ -160,12 +160,12 @@ func (b *both) span(rng *rand.Rand) (start, end []byte) {
 	case n < 9:
 		ns := fmt.Sprintf("%sns%d", path, rng.IntN(3))
 		return []byte(ns + "/"), []byte(ns + "0")
-	case n < 10: // a page
+	case n < 10: // a later page of a list
 		end := []byte(path)
 		end[len(end)-1]++
 		return append(key(rng, path), 0), end
 	case n < 11:
-		// From one resource to the end of another, which may come before it.
+		// Return a range from the start of one resource to the end of another. The end may sort before the start.
 		end := []byte(b.path(rng))
 		end[len(end)-1]++
 		return []byte(path), end

@@ -21,14 +21,14 @@ type Event struct {
 	wire []byte
 	// bytes is the approximate memory of the event.
 	bytes int
-	// single is set if only one watcher uses the event.
+	// single is set if the event is not shared, because it was read for a single watcher.
 	single bool
 
 	// prev is the key's previous version, if it is known. It is cleared when the field full is set.
 	prev atomic.Pointer[mvccpb.KeyValue]
-	// full caches the encoded event with PrevKv. It is wire if the key did not exist before.
+	// full caches the encoded event with PrevKv. It points to wire if the key did not exist before.
 	full atomic.Pointer[[]byte]
-	// attached is the memory of prev and full, as counted by attachments. attachments.mu guards it.
+	// attached is the number of bytes that Hub.attachments has counted for this event. attachments.mu guards it.
 	attached int64
 }
 
@@ -38,7 +38,7 @@ type plainEvent struct {
 	Kv   *mvccpb.KeyValue
 }
 
-// noPrevious stands for a key that did not exist.
+// noPrevious is the previous value of a key that did not exist.
 var noPrevious = &mvccpb.KeyValue{}
 
 // newEvent encodes an event, once for all watchers. It copies the key and the value, so that the event does
@@ -54,8 +54,8 @@ func newEvent(ev *mvccpb.Event) *Event {
 	return e
 }
 
-// Wire returns the event as an encoded mvccpb.Event without PrevKv, and without tag and length. The
-// caller must not modify it.
+// Wire returns the event as an encoded mvccpb.Event without PrevKv. The result has no field tag or length
+// prefix. The caller must not modify it.
 func (e *Event) Wire() []byte { return e.wire }
 
 // Revision returns the event's main revision.
@@ -66,8 +66,8 @@ func (e *Event) creates() bool {
 	return e.plain.Type == mvccpb.Event_PUT && e.plain.Kv.CreateRevision == e.plain.Kv.ModRevision
 }
 
-// previousLocks limits the concurrent reads of previous values. Watchers that want the same value
-// wait for one read.
+// previousLocks is the number of locks for reading previous values, and so limits the concurrent reads.
+// Watchers that want the same value share one read.
 const previousLocks = 64
 
 // WithPrevious is like Event.Wire, but includes PrevKv if the key existed before and its previous value has

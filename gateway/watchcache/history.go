@@ -10,19 +10,20 @@ import (
 // flood the window with events.
 type history struct {
 	maxEvents int
-	// total counts the bytes of all resources. allEvents counts the bytes of all histories.
+	// total and allEvents point to counters that all resources share. total counts the bytes of all histories
+	// and objects. allEvents counts only those of the histories.
 	total, allEvents *atomic.Int64
 
 	// mu guards the fields below; end and bytes may also be loaded without it. It is held only
 	// briefly, and no other lock is taken meanwhile.
 	mu sync.Mutex
-	// events[head:] are numbered first, first+1 and so on.
+	// events[head:] are the retained events. Each has a sequence number: first, first+1 and so on.
 	events []*Event
 	head   int
 	first  int64
 	// Invariant: the history has every event with a revision above start.
 	start int64
-	// end is the number of the next event. bytes is the memory of the events.
+	// end is the sequence number of the next event. bytes is the memory that the retained events use.
 	end, bytes atomic.Int64
 }
 
@@ -76,7 +77,7 @@ func (h *history) dropLocked(n int) {
 	}
 }
 
-// reset forgets everything up to revision.
+// reset drops all events. The history then starts after revision.
 func (h *history) reset(revision int64) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -84,8 +85,8 @@ func (h *history) reset(revision int64) {
 	h.start = revision
 }
 
-// prepend inserts the events of the revisions (base, to] at the front. It does nothing if events
-// above to have been dropped already.
+// prepend inserts the events of the revisions (base, to] at the front. It does nothing if that would leave a
+// gap, because later events have already been dropped.
 func (h *history) prepend(base, to int64, events []*Event) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -111,7 +112,7 @@ func (h *history) fromLocked(revision int64) (at int, ok bool) {
 	return h.head + sort.Search(len(rest), func(i int) bool { return rest[i].revision >= revision }), true
 }
 
-// read appends to the slice up to n events, starting at revision. ok is false if some of them have been
+// read appends at most n events to the given slice, starting at revision. ok is false if some of them have been
 // dropped.
 func (h *history) read(revision int64, n int, to []*Event) (events []*Event, ok bool) {
 	h.mu.Lock()
@@ -123,8 +124,8 @@ func (h *history) read(revision int64, n int, to []*Event) (events []*Event, ok 
 	return append(to, h.events[at:min(at+n, len(h.events))]...), true
 }
 
-// since appends to the slice all events, starting with the given number. ok is false if some of them have
-// been dropped.
+// since appends the events from the given sequence number on to the given slice. ok is false if some of them
+// have been dropped.
 func (h *history) since(number int64, to []*Event) (events []*Event, ok bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -134,8 +135,7 @@ func (h *history) since(number int64, to []*Event) (events []*Event, ok bool) {
 	return append(to, h.events[h.head+int(number-h.first):]...), true
 }
 
-// numberAfter returns the number of the first event above revision. ok is false if it may have been
-// dropped.
+// numberAfter returns the sequence number of the first event above revision. ok is false if it may have been dropped.
 func (h *history) numberAfter(revision int64) (number int64, ok bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -143,7 +143,7 @@ func (h *history) numberAfter(revision int64) (number int64, ok bool) {
 	return h.first + int64(at-h.head), ok
 }
 
-// oldest returns the number of the oldest retained event.
+// oldest returns the sequence number of the oldest retained event.
 func (h *history) oldest() int64 {
 	h.mu.Lock()
 	defer h.mu.Unlock()

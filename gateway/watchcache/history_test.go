@@ -99,14 +99,14 @@ func TestReadHistory(t *testing.T) {
 		"p/@4: 4:p/b=3 4:p/c=3 4:p/d=3 4:p/e=3 4:p/f=3 4:p/g=3",
 		"p/@517: 5:p/a=4",
 	}, got)
-	// Most events that are read are not for this watcher.
+	// Most events in the history do not match this watcher's key.
 	r.add(s, "p/g", "", 2)
 	require.Equal(t, []string{"p/g@3: 3:p/g=2", "p/g@517: 4:p/g=3"}, r.drain(s))
 	require.Positive(t, r.hub.caughtUpHistory.Load())
 	require.Zero(t, r.hub.caughtUpStore.Load())
 }
 
-// oneResource has the keys below p/.
+// oneResource is a Resources with a single resource: the keys below p/.
 type oneResource struct{}
 
 func (oneResource) ResourcePath(key []byte) []byte {

@@ -17,7 +17,7 @@ type Source interface {
 	Revision() int64
 	Closed() int64
 	Compacted() int64
-	// Bytes returns the size of all keys with their history.
+	// Bytes returns the total size of all versions of all keys.
 	Bytes() int64
 	// Changes calls fn for every change of [key, end) in the revisions [from, to], in order and
 	// without PrevKv. It stops at fn's first error and returns it. It reads one consistent view,
@@ -26,8 +26,8 @@ type Source interface {
 	// Previous returns a key as it was just before revision rev, or nil if it did not exist. It may
 	// fail if rev-1 is compacted.
 	Previous(key []byte, rev int64) (*mvccpb.KeyValue, error)
-	// ChangesAt pins a view of one revision's changes, or fails if the revision is compacted. The function
-	// each iterates over the changes like Changes, and done releases the view.
+	// ChangesAt pins a view of one revision's changes, or fails if the revision is compacted. It returns two
+	// functions: each iterates over the changes like Changes, and done releases the view.
 	ChangesAt(revision int64) (each func(ctx context.Context, fn func(*mvccpb.Event) error) error, done func(), err error)
 }
 
@@ -35,31 +35,29 @@ type Source interface {
 type Config struct {
 	// Registerer, if set, registers the metrics.
 	Registerer prometheus.Registerer
-	// WindowBytes and WindowEvents limit the window. The defaults are 64 MiB and 100,000. A small
-	// store keeps less; see recent.
+	// WindowBytes and WindowEvents limit the window. The defaults are 64 MiB and 100,000. For a small store the
+	// window is smaller; see the type recent.
 	WindowBytes, WindowEvents int64
 	// PreloadRevisions is the number of past revisions that Start reads into the window, up to an eighth of
 	// WindowBytes. Watchers that reconnect after a restart then need not all read the store. The default is
 	// 10,000; a negative value disables preloading.
 	PreloadRevisions int64
-	// PreviousBytes limits the recent events that are remembered as the PrevKv of their key's next
-	// event. Most of them are in the window anyway. The default is 16 MiB; a small store keeps
-	// less.
+	// PreviousBytes limits the memory of the recent versions that are kept to serve as PrevKv for the next change of
+	// their key. Most of them are in the window anyway. The default is 16 MiB. For a small store the limit is lower.
 	PreviousBytes int
 	// Resources, if set, groups keys into resources. Each resource has its own history, and its
 	// objects are cached if it is listed repeatedly.
 	Resources Resources
-	// HistoryEvents limits the history of a resource. The default is 10,000; a negative value
-	// disables the cache of resources. HistorySizes overrides it by resource path, where 0 disables
-	// the cache.
+	// HistoryEvents limits the number of events in each resource's history. The default is 10,000; a negative
+	// value disables the cache of resources. HistorySizes overrides the limit for individual resource paths. A
+	// size of 0 there disables the cache for that resource.
 	HistoryEvents int
 	HistorySizes  map[string]int
-	// MaxBytes limits all histories, objects and attached previous values together. Previous values
-	// take at most a quarter. The default is 256 MiB; a small store keeps fewer events and previous
-	// values.
+	// MaxBytes limits all histories, objects and attached previous values together. Previous values take at
+	// most a quarter. The default is 256 MiB. For a small store, fewer events and previous values are kept.
 	MaxBytes int64
-	// MaxPendingEvents limits the log of a span. A revision with more events is read from the
-	// window. The default is 1024.
+	// MaxPendingEvents limits the number of events in the log of a span. A revision with more events is read
+	// from the window. The default is 1024.
 	MaxPendingEvents int
 	// MaxWatchers limits the watchers of all streams. The default is 1,000,000.
 	MaxWatchers int64
@@ -69,8 +67,8 @@ type Config struct {
 	// ChunkEvents and ChunkBytes limit one result of Next, except that a revision is never split.
 	// The defaults are 1000 and 1 MiB.
 	ChunkEvents, ChunkBytes int
-	// ChunkRevisions limits how far a watcher that is behind reads in one turn. The default is
-	// 10,000.
+	// ChunkRevisions limits how many revisions are read from the store in one step for a watcher that is
+	// behind. The default is 10,000.
 	ChunkRevisions int64
 	// MaxRevisionBytes limits the events of one revision that are loaded from the store at once.
 	// Stream.Each delivers a larger revision in parts. The default is 16 MiB.
@@ -104,7 +102,7 @@ func orDefault[T int | int64](v *T, def T) {
 	}
 }
 
-// Errors of a Stream.
+// A Stream returns these errors.
 var (
 	// ErrClosed is returned by a Stream after the hub was closed.
 	ErrClosed = errors.New("watchcache: closed")
@@ -112,11 +110,11 @@ var (
 	ErrTooManyWatchers = errors.New("watchcache: too many watchers")
 )
 
-// passEvents is the number of events after which a pass ends, at the next batch boundary.
+// passEvents limits the work of one pass of the hub. The pass ends at the first batch boundary after this many
+// events.
 const passEvents = 512
 
-// Hub delivers events to watchers. Publish may be called before Start; watchers may be added only
-// after it.
+// Hub delivers events to watchers. Publish may be called before Start; watchers may be added only after Start.
 type Hub struct {
 	cfg    Config
 	source Source // set by Start
@@ -125,10 +123,10 @@ type Hub struct {
 	// resources holds the histories and objects, which outlast the window.
 	resources resources
 
-	// fanned is the revision up to which watchers have been queued (invariant 4). It is stored
-	// under mu.
+	// fanned is the revision up to which all watchers with new events have been queued on their streams
+	// (invariant 4 in doc.go). It is written only while mu is held.
 	fanned atomic.Int64
-	// asleep is set while the hub's goroutine waits on wake, which has a buffer of one.
+	// asleep is set while the hub's goroutine waits on the channel wake, which has a buffer of one.
 	asleep atomic.Bool
 	wake   chan struct{}
 	stop   chan struct{}
@@ -157,8 +155,8 @@ type Hub struct {
 	// mu guards the fields below. The hub's goroutine holds it while it appends to the logs, not
 	// while it wakes streams. Locks of spans and of the window may be taken while it is held.
 	mu sync.Mutex
-	// at is the hub's position in the window. All earlier events, up to revision appended, have
-	// been appended to the spans.
+	// at is the hub's position in the window. All events before it have been appended to the spans. appended is
+	// the last revision of those events.
 	at       position
 	appended int64
 	index    index
@@ -168,8 +166,7 @@ type Hub struct {
 	// positive.
 	previousWanted int
 	previous       previousValues
-	// logs[logsAt:] lists, once each, the spans whose logs may hold events. dropOldLocked visits
-	// them.
+	// logs[logsAt:] lists the spans whose logs may hold events, without duplicates. dropOldLocked visits them.
 	logs   []*span
 	logsAt int
 
@@ -177,8 +174,8 @@ type Hub struct {
 	touched, found []*span
 	calls          []call
 
-	// waitMu guards waiting: the streams to wake once fanned reaches a revision. No other lock is
-	// taken while it is held.
+	// waitMu guards waiting, which maps a stream to the value of fanned at which it must be woken. No other
+	// lock is taken while waitMu is held.
 	waitMu  sync.Mutex
 	waiting map[*Stream]int64
 	// waitingCount is len(waiting), readable without the lock.
@@ -218,12 +215,11 @@ func NewHub(cfg Config) *Hub {
 	return h
 }
 
-// Publish passes events to the hub, in whole revisions and in revision order. revision is the
-// store's revision after them; events may be empty. Publish never waits for watchers. The hub takes
-// ownership of the events, and the caller must not modify them.
+// Publish passes events to the hub, in whole revisions and in revision order. revision is the store's revision
+// after them; events may be empty. Publish never waits for watchers. The hub takes ownership of the events, so
+// the caller must not modify them.
 //
-// REQUIRES: the changes can be read from the Source, and Publish follows every increase of
-// Source.Closed.
+// REQUIRES: the changes can be read from the Source, and Publish is called after every increase of Source.Closed.
 func (h *Hub) Publish(events []*mvccpb.Event, revision int64) {
 	h.publishMu.Lock()
 	if h.window.last == nil {
@@ -235,9 +231,9 @@ func (h *Hub) Publish(events []*mvccpb.Event, revision int64) {
 	}
 	extended := h.window.publish(events, revision, nil)
 	h.publishMu.Unlock()
-	// NB: Publish stores the batch and then loads h.watchers, while Stream.Add does the reverse, so at
-	// least one of them observes the other's write. Even without watchers the hub must advance now and
-	// then, because its position pins all later segments.
+	// NB: Publish stores the batch and then loads h.watchers, while Stream.Add increments h.watchers and then
+	// loads the published revision. So at least one of them observes the other's write. Even without watchers
+	// the hub must advance now and then, because its position pins all later segments.
 	if extended || h.watchers.Load() > 0 {
 		h.rouse()
 	}
@@ -258,15 +254,15 @@ func (h *Hub) rouse() {
 	}
 }
 
-// Start lets the hub serve watchers. revision is the store's revision, which may be above the
-// published one. Start must be called only once.
+// Start lets the hub serve watchers. revision is the store's revision, which may be above the last published
+// revision. Start must be called only once.
 func (h *Hub) Start(source Source, revision int64) {
 	h.bind(source, revision)
 	h.preload()
 	go h.run()
 }
 
-// preload prepends the store's latest events to the window, up to an eighth of its limit. On
+// preload prepends the store's latest events to the window, up to an eighth of the window's size limit. On
 // failure it leaves the window unchanged.
 func (h *Hub) preload() {
 	to := h.window.start.Load()
@@ -277,15 +273,15 @@ func (h *Hub) preload() {
 	const few = 16
 	budget := int(h.window.maxBytes / 8)
 	var revisions []batch
-	// Read backwards in small steps, because the sizes are unknown and events that do not fit should not be
-	// read.
+	// Read backwards in small steps. The sizes of the events are not known in advance, and reading events that
+	// do not fit would be wasted work.
 	last, size := to, 0
 	for step := int64(few); last >= from && size < budget; {
 		first := max(last-step+1, from)
 		part, partSize, err := h.changes(first, last, 2*budget)
 		if errors.Is(err, errEventsTooLarge) {
 			if step == 1 {
-				break // one revision alone does not fit
+				break // Even a single revision does not fit.
 			}
 			step /= 2
 			continue
@@ -315,8 +311,8 @@ func (h *Hub) preload() {
 // errEventsTooLarge reports that events exceed their memory limit.
 var errEventsTooLarge = errors.New("watchcache: the events are too large")
 
-// changes reads the events of [from, to] from the store and returns them with their size. It
-// returns errEventsTooLarge if the size exceeds most.
+// changes reads the events of the revisions [from, to] from the store, and returns them with their total size.
+// It returns errEventsTooLarge if they take more than most bytes.
 func (h *Hub) changes(from, to int64, most int) (revisions []batch, size int, err error) {
 	err = h.source.Changes(context.Background(), []byte{0}, []byte{0}, from, to, func(ev *mvccpb.Event) error {
 		rev := ev.Kv.ModRevision
@@ -378,7 +374,7 @@ func (h *Hub) Close() {
 	h.undecided = nil
 }
 
-// Done is closed when the hub is being closed.
+// Done returns a channel that is closed when Close is called.
 func (h *Hub) Done() <-chan struct{} { return h.stop }
 
 func (h *Hub) run() {
@@ -433,7 +429,7 @@ func (h *Hub) pass() (more bool) {
 	return more
 }
 
-// advance is the first half of a pass. It appends events and collects the wake-ups in calls.
+// advance is the first half of a pass. It appends events to the spans, and collects the pending wake-ups in h.calls.
 func (h *Hub) advance() (more bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -463,7 +459,8 @@ func (h *Hub) wakeStreams() {
 
 	h.mu.Lock()
 	h.passing = false
-	// If another goroutine has moved appended meanwhile, the index was empty.
+	// Another goroutine may have advanced h.appended meanwhile, but only if the index was empty. So no watcher
+	// is missed.
 	fanned := h.appended
 	h.fanned.Store(fanned)
 	h.mu.Unlock()
@@ -475,7 +472,8 @@ func (h *Hub) wakeStreams() {
 // minFanOut is the number of woken watchers at which it pays to batch their responses.
 const minFanOut = 8
 
-// announce calls the callbacks of Stream.OnFanOut.
+// announce calls the Stream.OnFanOut callbacks of the streams that are about to be woken, if the pass wakes at
+// least minFanOut watchers.
 func (h *Hub) announce() {
 	n := 0
 	for _, c := range h.calls {
@@ -543,8 +541,8 @@ func (h *Hub) appendLocked() {
 	h.touched = h.touched[:0]
 }
 
-// dropOldLocked removes the events that the window has dropped from up to n logs. Each pass visits
-// more logs than it filled, so every log gets its turn, and logs pin dropped events only briefly.
+// dropOldLocked visits up to n logs, and removes the events that the window has already dropped. Each pass
+// visits more logs than it appended to. So every log is visited soon, and pins dropped events only briefly.
 func (h *Hub) dropOldLocked(n int) {
 	start := h.window.start.Load()
 	for ; n > 0 && h.logsAt < len(h.logs); n-- {
@@ -580,11 +578,12 @@ func (h *Hub) overrunLocked() {
 	h.index.clear()
 	clear(h.logs)
 	h.logs, h.logsAt = h.logs[:0], 0
-	h.passing = true // fanned must not rise before the wake-ups
+	h.passing = true // Keep fanned from rising until the streams are woken.
 	h.skipToTailLocked()
 }
 
-// notify queues idle watchers that have new events, the first at or above revision from.
+// notify queues idle watchers on their streams, and wakes the streams. The watchers' new events are at or above
+// the revision from.
 func notify(idle []*Watcher, from int64) {
 	var s *Stream
 	for _, w := range idle {
@@ -657,7 +656,7 @@ func (h *Hub) join(w *Watcher) bool {
 	return true
 }
 
-// leave removes live watchers from their spans. It releases the lock between batches.
+// leave removes live watchers from their spans. It works in batches, so that it holds h.mu only briefly.
 func (h *Hub) leave(watchers ...*Watcher) {
 	const atOnce = 256
 	for len(watchers) > 0 {

@@ -164,8 +164,8 @@ func TestOpenRevisionsAfterRestore(t *testing.T) {
 	require.Equal(t, []string{"a@6: 6:a=6"}, r.drain(s))
 }
 
-// Start may be called when the store is ahead of the published revision, or when part of it was published
-// from the log.
+// Start may be called when the store is ahead of the published revision, or when some revisions were already
+// published while the log was replayed.
 func TestPublishBeforeStart(t *testing.T) {
 	store := newFakeStore()
 	var published []*mvccpb.Event
@@ -334,7 +334,7 @@ func TestChunks(t *testing.T) {
 	require.Equal(t, []string{"a@3: 2:a=2 3:a=3", "a@4: 4:a=4"}, r.drain(s))
 }
 
-// Catching up over many revisions takes many turns, but misses nothing.
+// Catching up over many revisions takes many calls of Next, but misses nothing.
 func TestChunkRevisions(t *testing.T) {
 	r := newRig(t, Config{ChunkRevisions: 10})
 	for range 300 {
@@ -352,8 +352,8 @@ func TestChunkRevisions(t *testing.T) {
 	require.EqualValues(t, 31, r.store.changes.Load())
 }
 
-// A watcher that does not read loses its place in the log. It catches up from the window, or from the store
-// if the window has dropped its events.
+// A watcher that does not read loses its place in its span's log. It catches up from the window, or from the
+// store if the window has dropped its events.
 func TestSlow(t *testing.T) {
 	for _, c := range []struct {
 		name      string
@@ -391,7 +391,7 @@ func TestSlow(t *testing.T) {
 	}
 }
 
-// The logs keep nothing alive that the window has dropped.
+// The spans' logs do not pin events that the window has dropped.
 func TestLogsFollowWindow(t *testing.T) {
 	r := newRig(t, Config{WindowBytes: 10 * eventOverhead})
 	slow := r.hub.NewStream()
@@ -540,7 +540,7 @@ func TestPrevious(t *testing.T) {
 	require.Equal(t, want, r.drain(other))
 	require.EqualValues(t, 2, r.store.previous.Load(), "once each for a=3 and b=6, whatever the number of watchers")
 
-	// The hub's memory of events must not survive a gap.
+	// The hub must forget its cached previous values when it skips events.
 	s.Remove(w)
 	other.Close()
 	r.put("a=7")
@@ -623,7 +623,7 @@ func TestProgress(t *testing.T) {
 	s.RequestProgress()
 	require.Equal(t, []string{"a@3: 2:other=1 3:a=3", "progress 3"}, r.drain(s))
 
-	// A watch that starts in the future has no progress.
+	// A watch that starts in the future gets no progress notification.
 	future := r.add(s, "f", "", 6)
 	s.RequestProgress()
 	require.Empty(t, r.drain(s))
@@ -692,7 +692,8 @@ func TestProgressInsidePass(t *testing.T) {
 	r.hub.wakeStreams()
 	require.Equal(t, []string{"a@2: 2:a=2", "progress 2"}, r.drain(s))
 
-	// The same holds after the hub was overrun, even if a watcher joins meanwhile.
+	// No watcher may count as up to date halfway through the pass after an overrun either, even if a watcher
+	// joins meanwhile.
 	for i := range 40 {
 		r.put(fmt.Sprintf("a=%d", i+3))
 	}

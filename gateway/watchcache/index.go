@@ -5,9 +5,8 @@ import (
 	"math/rand/v2"
 )
 
-// index finds the spans that an event's key lies in: a map for single keys and
-// a tree for ranges. Watchers of the same keys share a span, so that ten thousand
-// watchers of one prefix are one entry. Hub.mu guards it.
+// index finds the spans that contain an event's key. It uses a map for single keys and a tree for ranges. Watchers of
+// the same keys share a span, so that ten thousand watchers of one prefix are one entry. Hub.mu guards it.
 type index struct {
 	exact  map[string]*span
 	ranges map[rangeKey]*span
@@ -20,7 +19,7 @@ type rangeKey struct{ key, end string }
 // the greatest end in its subtree, so that stab can skip subtrees that end before a key.
 type node struct {
 	span        *span
-	maxEnd      []byte // nil is infinity
+	maxEnd      []byte // nil means unbounded
 	priority    uint32
 	left, right *node
 }
@@ -69,7 +68,7 @@ func (x *index) remove(sp *span) {
 	x.tree = remove(x.tree, sp)
 }
 
-// stab appends the spans that hold key to found.
+// stab appends to found the spans that contain key.
 func (x *index) stab(key []byte, found []*span) []*span {
 	if sp := x.exact[string(key)]; sp != nil {
 		found = append(found, sp)
@@ -91,7 +90,7 @@ func (n *node) stab(key []byte, found []*span) []*span {
 	return found
 }
 
-// less orders by key and then by end.
+// less orders spans by their key, and then by their end.
 func less(a, b *span) bool {
 	if c := bytes.Compare(a.key, b.key); c != 0 {
 		return c < 0
@@ -111,7 +110,7 @@ func (n *node) update() {
 	}
 }
 
-// split divides n into the nodes less than sp and the rest.
+// split divides the tree n in two: left holds the nodes that sort before sp, and right holds all others.
 func split(n *node, sp *span) (left, right *node) {
 	if n == nil {
 		return nil, nil

@@ -65,7 +65,7 @@ func TestWindow(t *testing.T) {
 		return &mvccpb.Event{Kv: &mvccpb.KeyValue{ModRevision: rev}}
 	}
 	w.reset(4)
-	// Publish skipped revisions, and batches with several revisions.
+	// Publish batches that skip revisions, and batches that hold several revisions.
 	w.publish([]*mvccpb.Event{event(5)}, 5, nil)
 	require.EqualValues(t, 4, w.start.Load())
 	w.publish([]*mvccpb.Event{event(7), event(7), event(8)}, 8, nil)
@@ -110,7 +110,7 @@ func TestWindow(t *testing.T) {
 	require.Equal(t, "no", from(2000))
 	require.Empty(t, from(2001))
 
-	// The limit on events applies too, with full segments.
+	// The limit on the number of events applies too. The window drops only whole segments.
 	w = &window{maxBytes: 1 << 40, maxEvents: 1000, recent: w.recent, fanned: w.fanned}
 	w.reset(1)
 	for rev := int64(2); rev < 5000; rev++ {

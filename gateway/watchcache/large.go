@@ -18,9 +18,9 @@ func (s *Stream) giveLarge(w *Watcher, d *Delivery) {
 	s.again = append(s.again, w)
 }
 
-// Each calls fn with the events of a Large delivery, in order and in chunks. It stops at fn's first
-// error and returns it. fn may keep the events but not the slice. If the revision was compacted
-// before the first call, Each removes the watcher and returns the compacted revision.
+// Each calls fn with the events of a Large delivery, in order and in chunks. It stops at fn's first error and
+// returns it. fn may keep the events but not the slice. If the revision is compacted before fn is first called,
+// Each removes the watcher and returns the compacted revision.
 func (s *Stream) Each(ctx context.Context, d *Delivery, fn func([]*Event) error) (compacted int64, err error) {
 	return s.Preview(ctx, d, func(events []*Event) error {
 		s.hub.sent.Add(int64(len(events)))

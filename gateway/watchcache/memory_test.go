@@ -10,7 +10,7 @@ import (
 	"go.etcd.io/etcd/api/v3/mvccpb"
 )
 
-// largeStore has a large previous value for every key, and keeps none of them.
+// largeStore returns a large previous value for every key, and keeps no reference to the values that it returns.
 type largeStore struct {
 	*fakeStore
 	value []byte
@@ -24,7 +24,7 @@ func (s largeStore) Previous(key []byte, rev int64) (*mvccpb.KeyValue, error) {
 
 func heapBytes() int64 {
 	runtime.GC()
-	runtime.GC() // frees what the first collection has finalized
+	runtime.GC() // The second collection frees what the first has finalized.
 	var stats runtime.MemStats
 	runtime.ReadMemStats(&stats)
 	return int64(stats.HeapAlloc)

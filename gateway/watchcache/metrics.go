@@ -12,7 +12,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus/promauto"
 )
 
-// counts holds the values of the metrics. They are read at scrape time, so counting costs only an
+// counts holds the values of the metrics. They are read at scrape time, so updating one costs only an atomic
 // addition.
 type counts struct {
 	watchers, streams, behind                      atomic.Int64
@@ -24,7 +24,7 @@ type counts struct {
 
 func (h *Hub) register(reg prometheus.Registerer) {
 	auto := promauto.With(reg)
-	// etcd's metrics keep their names, although the linter objects to some.
+	// These metrics keep etcd's names, although the linter objects to some of the names.
 	gauge := func(name, help string, value *atomic.Int64) {
 		auto.NewGaugeFunc(prometheus.GaugeOpts{
 			Namespace: "etcd_debugging", Subsystem: "mvcc", Name: name, Help: help,
@@ -116,14 +116,14 @@ func (m *resourceMetrics) Collect(metrics chan<- prometheus.Metric) {
 	}
 }
 
-// reported returns the resources that have metrics, in a stable order: built-in resources first, then
-// custom resources, each in the order of their first use.
+// reported returns the resources that have metrics, in a stable order: built-in resources first, then custom
+// resources. Within each kind they are ordered by first use.
 func (m *resourceMetrics) reported() []*resource {
 	custom := func(r *resource) int { return min(1, strings.Count(r.name, ".")) }
 	all := slices.SortedFunc(maps.Values(*m.of.byPath.Load()), func(a, b *resource) int {
 		return cmp.Or(cmp.Compare(custom(a), custom(b)), cmp.Compare(a.serial, b.serial))
 	})
-	// Keys can be anything, but a label must be valid and unique.
+	// Resource names come from arbitrary keys. Skip those that would be invalid or duplicate labels.
 	named := map[string]bool{}
 	all = slices.DeleteFunc(all, func(r *resource) bool {
 		if r.activity() == 0 || named[r.name] || !utf8.ValidString(r.name) {
@@ -135,7 +135,7 @@ func (m *resourceMetrics) reported() []*resource {
 	return all[:min(len(all), maxReported)]
 }
 
-// lag returns how many revisions the hub's goroutine is behind, or 0 without watchers.
+// lag returns how many published revisions the hub's goroutine has not processed yet, or 0 if there are no watchers.
 func (h *Hub) lag() int64 {
 	if h.watchers.Load() == 0 {
 		return 0

@@ -28,9 +28,9 @@ const (
 // that recent events replaced, so it can serve recent revisions too.
 type objects struct {
 	history *history
-	// total counts the bytes of all resources.
+	// total points to the byte count that all resources share.
 	total *atomic.Int64
-	// maxBytes limits bytes.
+	// maxBytes is the limit on the field bytes.
 	maxBytes int64
 
 	// mu guards the fields below. The history's lock may be taken while it is held.
@@ -39,8 +39,8 @@ type objects struct {
 	tree *btree.BTreeG[*mvccpb.KeyValue]
 	// full is true while tree is not nil. It is written under mu, and read without it.
 	full atomic.Bool
-	// next is the number of the next event to apply. old[i] is the version that event oldest+i
-	// replaced, or nil.
+	// next is the sequence number of the next event to apply. old[i] is the version that was replaced by the
+	// event with the number oldest+i, or nil if the key did not exist.
 	next, oldest int64
 	old          []*mvccpb.KeyValue
 	// bytes is the memory of tree and old.
@@ -62,8 +62,8 @@ func objectBytes(kv *mvccpb.KeyValue) int64 {
 	return int64(len(kv.Key) + len(kv.Value) + objectOverhead)
 }
 
-// fill installs a tree that was read at revision. ok is false if the history has already dropped later
-// events.
+// fill installs a tree of objects that was read from the store at revision. ok is false if the history has
+// already dropped events after that revision.
 func (o *objects) fill(tree *btree.BTreeG[*mvccpb.KeyValue], size, revision int64) (ok bool) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -78,7 +78,7 @@ func (o *objects) fill(tree *btree.BTreeG[*mvccpb.KeyValue], size, revision int6
 	return true
 }
 
-// follow applies all events, so that the history may drop them.
+// follow applies all new events to the tree, so that the history may drop them.
 func (o *objects) follow() {
 	if !o.isFull() {
 		return
@@ -148,7 +148,7 @@ func (o *objects) applyEventsLocked() (ok bool) {
 	clear(fresh)
 	o.fresh = fresh[:0]
 	o.growLocked(delta)
-	// Drop versions beyond maxUndo, in batches.
+	// Drop the replaced versions beyond maxUndo, but only once there are enough to drop many at a time.
 	if n := len(o.old) - maxUndo; n > maxUndo {
 		o.forgetLocked(n)
 	}
@@ -185,7 +185,7 @@ func (o *objects) undoLocked(revision int64) (changed []*Event, old []*mvccpb.Ke
 	if !ok {
 		return nil, nil, false
 	}
-	changed = changed[:o.next-number] // later events are not applied yet
+	changed = changed[:o.next-number] // Omit the events that have not been applied yet.
 	return changed, o.old[number-o.oldest:], true
 }
 
@@ -234,7 +234,7 @@ func (o *objects) scan(ctx context.Context, span mvcc.Span, revision int64) (cur
 	cur = &cursor{ctx: ctx, span: span}
 	seen := map[string]bool{}
 	for i, e := range changed {
-		// A key's first change after revision replaced the version that the view needs.
+		// For each key, the view needs the version that was replaced by the key's first change after revision.
 		if key := e.plain.Kv.Key; span.Contains(key) && !seen[string(key)] {
 			seen[string(key)] = true
 			cur.undo = append(cur.undo, undone{key, old[i]})
@@ -257,7 +257,7 @@ type cursor struct {
 	ctx  context.Context //nolint:containedctx // It is the context of the cursor's owner.
 	err  error
 	span mvcc.Span
-	// steps counts the keys between checks of ctx.
+	// steps counts the calls of Next, so that ctx is checked only every stepsPerCheck keys.
 	steps int
 	tree  btree.IterG[*mvccpb.KeyValue]
 	undo  []undone
@@ -270,7 +270,7 @@ type cursor struct {
 
 var _ mvcc.Cursor = (*cursor)(nil)
 
-// step moves the tree's iterator.
+// step advances the tree's iterator, and updates c.head.
 func (c *cursor) step() {
 	ok := false
 	if c.begun {

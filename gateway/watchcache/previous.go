@@ -7,15 +7,15 @@ import (
 	"go.etcd.io/etcd/api/v3/mvccpb"
 )
 
-// previousValues remembers the newest version of recently changed keys, so that the PrevKv of the
-// next change need not be read from the store. The hub's goroutine owns it and passes it every
-// event. After a gap it must be cleared.
+// previousValues remembers the newest version of recently changed keys, so that the PrevKv of the next change
+// need not be read from the store. The hub's goroutine owns it and passes it every event. It must be cleared
+// whenever the hub skips events.
 //
-// It has two generations: a key that has not changed while a whole generation
-// filled up is forgotten.
+// It keeps two generations of keys, young and old. A key is forgotten if it does not change during a whole
+// generation.
 type previousValues struct {
-	// maxBytes bounds the total size of the events in the two generations. Replaced versions count too,
-	// because a value may pin the whole entry that contained it.
+	// maxBytes bounds the total size of the events in the two generations. Replaced versions count too, because
+	// a value may pin the whole log entry that contained it.
 	maxBytes int64
 	recent   *recent
 	bytes    int64
@@ -60,13 +60,13 @@ func (p *previousValues) note(e *Event) (previous *mvccpb.KeyValue) {
 	return previous
 }
 
-// attachments limits the memory of the previous values that are attached to events for all watchers
-// to share. The oldest are dropped first, and are read from the store again if needed.
+// attachments limits the memory of the previous values that are attached to events for all watchers to share.
+// The oldest values are dropped first, and are read from the store again if needed.
 type attachments struct {
 	maxBytes int64
 	recent   *recent
-	// bytes is the memory of the attachments, including the events that they pin. total counts all memory
-	// outside the window.
+	// bytes is the memory of the attachments, including the events that they pin. total points to the shared
+	// count of all cached memory outside the window.
 	bytes atomic.Int64
 	total *atomic.Int64
 	// dropped counts the evicted attachments.
@@ -93,7 +93,7 @@ func (a *attachments) setPrevious(e *Event, prev *mvccpb.KeyValue) {
 	a.countLocked(e, int64(len(prev.Key)+len(prev.Value)+eventOverhead))
 }
 
-// setFull attaches the encoding with PrevKv to e. It replaces the previous version.
+// setFull attaches the encoding with PrevKv to e. The encoding makes e.prev unnecessary, so e.prev is cleared.
 func (a *attachments) setFull(e *Event, full []byte) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -111,7 +111,7 @@ func (a *attachments) countLocked(e *Event, n int64) {
 	n += int64(e.bytes)
 	a.growLocked(n - e.attached)
 	e.attached = n
-	// Keep the newest attachment, which is about to be used.
+	// Evict the oldest attachments, but keep the newest, which is about to be used.
 	for a.bytes.Load() > a.limit() && a.head < len(a.events)-1 {
 		old := a.events[a.head]
 		a.events[a.head] = nil

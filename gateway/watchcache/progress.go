@@ -1,14 +1,14 @@
 package watchcache
 
-// Progress at revision R tells a client that all watchers of the stream have received everything up
-// to R. The client may resume from R. So R must not be above an event that a watcher still lacks,
-// nor below a revision that the client has seen (Stream.shown).
+// Progress at revision R tells a client that all watchers of the stream have received everything up to R. The
+// client may resume from R. So R must be below every event that a watcher still lacks. It must also be at least
+// the highest revision that the client has seen (Stream.shown).
 //
-// Usually all watchers are idle between two events, and R is Hub.fanned. Under constant load, however,
-// there may never be an R within both bounds. For example, watcher A has received revision 15 while 11 is
-// pending for B, and by the time B has received 11, A is at 17. So a request that cannot be answered sets a
-// barrier, here at 15. No watcher receives anything above the barrier until all have reached it, which is
-// quick unless a watcher is behind.
+// Usually all watchers are idle between two events, and R is Hub.fanned. Under constant load, however, there
+// may never be an R within both bounds. For example, watcher A has received revision 15 while 11 is pending for
+// watcher B. By the time B has received 11, A is at 17. So a request that cannot be answered sets a barrier, in
+// this example at 15. No watcher receives anything above the barrier until all watchers have reached it. That
+// happens quickly, unless a watcher is behind.
 
 // RequestProgress asks for a progress Delivery at or above the current revision. Pending requests share one
 // answer. As in etcd, the request is dropped if the stream has no watchers, or if a watcher starts at a
@@ -25,7 +25,7 @@ func (s *Stream) RequestProgress() {
 // allBegun reports whether the stream has watchers and all of them start at or below revision.
 func (s *Stream) allBegun(revision int64) bool {
 	if s.latestStart > revision {
-		s.latestStart = 0 // Recompute it, because it may belong to a removed watcher.
+		s.latestStart = 0 // Recompute latestStart, because it may come from a removed watcher.
 		for _, w := range s.watchers {
 			s.latestStart = max(s.latestStart, w.start)
 		}
@@ -36,7 +36,7 @@ func (s *Stream) allBegun(revision int64) bool {
 // Synced reports whether w is up to date, and returns the revision to report as its progress. As in
 // etcd, a watcher that starts in the future is not synced.
 func (s *Stream) Synced(w *Watcher) (revision int64, ok bool) {
-	fanned := s.hub.fanned.Load() // Load fanned first; see invariant 4.
+	fanned := s.hub.fanned.Load() // Load fanned first; see invariant 4 in doc.go.
 	s.mu.Lock()
 	queued := w.queued
 	s.mu.Unlock()
@@ -48,8 +48,8 @@ func (s *Stream) Synced(w *Watcher) (revision int64, ok bool) {
 	return revision, true
 }
 
-// Reached is like Synced, but requires a revision of at least need. If it returns false, either
-// Next has more events for w, or Wake fires once the hub reaches need. REQUIRES: need is not below
+// Reached is like Synced, but succeeds only once w has reached the revision need. If it returns false, either
+// Next has more events for w, or Wake will fire once the hub reaches that revision. REQUIRES: need is not below
 // the start of w.
 func (s *Stream) Reached(w *Watcher, need int64) (revision int64, ok bool) {
 	if s.hub.fanned.Load() < need {
@@ -66,7 +66,7 @@ func (s *Stream) maybeProgress(d *Delivery) bool {
 		return false
 	}
 	need := max(s.need, s.shown)
-	fanned := s.hub.fanned.Load() // Load fanned first; see invariant 4.
+	fanned := s.hub.fanned.Load() // Load fanned first; see invariant 4 in doc.go.
 	if fanned < need {
 		s.hub.await(s, need)
 		fanned = s.hub.fanned.Load()
@@ -91,7 +91,7 @@ func (s *Stream) maybeProgress(d *Delivery) bool {
 	}
 	s.need, s.barrier = 0, 0
 	if !s.allBegun(reached) {
-		return false // Watchers were added since the request.
+		return false // A watcher that was added after the request starts at a later revision.
 	}
 	s.shown = reached
 	*d = Delivery{Revision: reached}

@@ -85,7 +85,7 @@ func randomRound(t *testing.T, seed uint64) {
 		hub.sent.Load(), hub.overruns.Load(), hub.caughtUpWindow.Load(), hub.caughtUpStore.Load(), hub.previousRead.Load())
 }
 
-// model is the writer's side of the test.
+// model is the state of the test's writer, which the clients check their events against.
 type model struct {
 	store *fakeStore
 	mu    sync.Mutex
@@ -185,7 +185,7 @@ func (m *model) write(hub *Hub, rnd *rand.Rand, revisions int64) {
 	m.move(true)
 }
 
-// watched is a client's state for one watcher.
+// watched is the test client's state for one watcher.
 type watched struct {
 	watch Watch
 	// at is the index in the history of the first event that the watcher may still receive. from is the
@@ -203,7 +203,7 @@ func (w *watched) wants(ev *mvccpb.Event) bool {
 	return ev.Kv.ModRevision >= w.from && contains(w.watch.Key, w.watch.End, ev.Kv.Key)
 }
 
-// client is the reader's side: one stream.
+// client is a reader in the test. It owns one stream.
 type client struct {
 	m       *model
 	hub     *Hub
@@ -234,7 +234,7 @@ func (c *client) run(ctx context.Context) error {
 			}
 		case n < 8:
 			c.stream.RequestProgress()
-		case n == 8: // a slow reader
+		case n == 8: // Act as a slow reader.
 			c.m.reached(c.m.store.Revision() + int64(c.rnd.IntN(300)))
 		case n == 9:
 			if err := c.synced(); err != nil {
@@ -430,7 +430,7 @@ func (c *client) checkProgress(w *watched, revision int64) error {
 	return nil
 }
 
-// synced checks the progress of each individual watcher.
+// synced checks the revision that Stream.Synced reports for each watcher.
 func (c *client) synced() error {
 	for watcher, w := range c.watches {
 		if rev, ok := c.stream.Synced(watcher); ok {

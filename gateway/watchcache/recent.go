@@ -13,7 +13,7 @@ const (
 // histories together, and to the previous values.
 type recent struct{ bytes atomic.Int64 }
 
-// follow updates the limit for the store's size.
+// follow recomputes the limit from the store's current size.
 func (r *recent) follow(storeBytes int64) { r.bytes.Store(max(storeBytes/recentShare, minRecentBytes)) }
 
 // limit returns the smaller of the current limit and most.

@@ -9,7 +9,7 @@ import (
 	"go.etcd.io/etcd/api/v3/mvccpb"
 )
 
-// threeResources are p/, q/ and r/.
+// threeResources is a Resources with three resources: p/, q/ and r/.
 type threeResources struct{}
 
 func (threeResources) ResourcePath(key []byte) []byte {
@@ -21,7 +21,8 @@ func (threeResources) ResourcePath(key []byte) []byte {
 
 func (threeResources) ResourceName(path string) string { return path }
 
-// TestRecentEventsFollowTheStore checks that a smaller store keeps fewer recent events, but the hub is not overrun.
+// TestRecentEventsFollowTheStore checks that fewer recent events are kept for a smaller store, and that the
+// lower limit does not overrun the hub.
 func TestRecentEventsFollowTheStore(t *testing.T) {
 	const mib = 1 << 20
 	store := newFakeStore()
@@ -48,7 +49,7 @@ func TestRecentEventsFollowTheStore(t *testing.T) {
 			}
 		}
 	}
-	// The window never drops its last two segments.
+	// The window may exceed its limit, because it never drops its last two segments.
 	const slack = 1.3
 	change(40*mib, true)
 	require.InDelta(t, minRecentBytes, hub.window.bytes.Load(), slack*mib*2)

@@ -25,15 +25,15 @@ const (
 	// maxResources limits the cached resources. Further resources, and keys outside any, are read
 	// from the store.
 	maxResources = 4096
-	// loadAfter is the number of lists from the store after which a resource's objects are cached. It is
-	// above one because a first list might not be repeated.
+	// loadAfter is the number of lists from the store after which a resource's objects are cached. It is more
+	// than one, because a resource that is listed only once is not worth caching.
 	loadAfter = 2
-	// retryAfter is the number of lists before another attempt, if the objects did not fit.
+	// retryAfter is the number of lists to wait before loading a resource's objects again, after they did not fit.
 	retryAfter = 100
-	// The objects of one resource are loaded only if they fit in 1/objectsShare of Config.MaxBytes, and may
-	// then grow to twice that size. Larger lists are read from the store, whose block cache holds the same
-	// data more compactly. Caching them here would save a third of a list's CPU time, but would more than
-	// double the memory of a small store.
+	// The objects of one resource are loaded only if they fit in 1/objectsShare of Config.MaxBytes, but may
+	// then grow to twice that size. Larger lists are read from the store, whose block cache holds the same data
+	// more compactly. Caching them here would save a third of a list's CPU time, but would more than double the
+	// memory of a small store.
 	objectsShare = 8
 	// unusedAfter is how many reads of other resources must occur before a resource counts as unused. Only then
 	// may its objects be evicted to load another resource.
@@ -47,16 +47,16 @@ type resource struct {
 	history    history
 	objects    objects
 
-	// hits and misses count reads. lists counts the missed lists since the last load, and is
-	// negative after a load has failed.
+	// hits and misses count reads. lists counts the lists that missed the cache since the last load. A failed
+	// load makes it negative, which delays the next attempt.
 	hits, misses, lists atomic.Int64
-	// used is the time of the last read, by resources.clock.
+	// used is the value of resources.clock at the last read.
 	used    atomic.Int64
 	loading atomic.Bool
 
 	// serial numbers the resources in the order of their creation.
 	serial int64
-	// swept is the result of activity at the last sweep. It is guarded by resources.mu.
+	// swept is the value that the method activity returned at the last Sweep. resources.mu guards it.
 	swept int64
 }
 
@@ -70,12 +70,12 @@ type resources struct {
 	events int
 	sizes  map[string]int
 
-	// store serves the reads that miss. Through sets it.
+	// store serves the reads that miss the cache. Hub.Through sets it.
 	store evaluate.Reader
 	// published points to window.published.
 	published *atomic.Int64
 	bytes     atomic.Int64
-	// eventBytes is the histories' part of bytes.
+	// eventBytes is the part of the field bytes that the histories use.
 	eventBytes atomic.Int64
 	clock      atomic.Int64
 	evicted    atomic.Int64 // counts evictions of a resource's objects
@@ -83,14 +83,14 @@ type resources struct {
 	// byPath is copy-on-write. mu serializes its writers.
 	byPath atomic.Pointer[map[string]*resource]
 	mu     sync.Mutex
-	// Invariant: a resource without a history has no events above origin.
+	// origin is the revision after which a newly created history starts. Invariant: a resource without a
+	// history has no events above origin.
 	origin int64
 	// created counts the resources that were created.
 	created int64
 
-	// ctx is canceled when the hub closes, and loads tracks the loading goroutines. loadsMu is held while
-	// one is started. loadMu serializes loads, because the memory of a load is counted only when it
-	// finishes.
+	// ctx is canceled when the hub closes. loads tracks the goroutines that load objects, and loadsMu is held while
+	// one is started. loadMu serializes the loads, because the memory of a load is counted only when it finishes.
 	ctx             context.Context //nolint:containedctx // It is the hub's lifetime.
 	cancel          context.CancelFunc
 	loads           sync.WaitGroup
@@ -111,7 +111,7 @@ func (rs *resources) close() {
 	rs.loads.Wait()
 }
 
-// get returns the resource of a path, nil if there is none yet.
+// get returns the resource of a path, or nil if it has not been created yet.
 func (rs *resources) get(path []byte) *resource { return (*rs.byPath.Load())[string(path)] }
 
 // at returns the resource of a path, creating it if needed. It returns nil if the path is nil or is
@@ -148,7 +148,7 @@ func (rs *resources) at(path []byte) *resource {
 	return r
 }
 
-// ofSpan returns the resource that a span lies in, nil if it lies in none.
+// ofSpan returns the resource that contains the whole span, or nil if there is none.
 func (rs *resources) ofSpan(span mvcc.Span) *resource {
 	if rs.of == nil || span.End == nil {
 		return nil
@@ -171,7 +171,7 @@ func (rs *resources) ofWatch(w *Watcher) *resource {
 	return rs.at(rs.of.ResourcePath(w.key))
 }
 
-// isEndOf reports whether end is the range end of the prefix path, which ends with a slash.
+// isEndOf reports whether end is the range end for all keys with the prefix path. REQUIRES: path ends with a slash.
 func isEndOf(end, path []byte) bool {
 	n := len(path) - 1
 	return len(end) == len(path) && end[n] == path[n]+1 && bytes.Equal(end[:n], path[:n])
@@ -197,8 +197,8 @@ func (rs *resources) keep(events []*Event) {
 	}
 }
 
-// forget drops the events and objects of the resources that a bulk delete touches, because its
-// events are not kept. Only the publisher calls it.
+// forget drops the events and objects of the resources that a bulk delete touches, because the deletions are
+// not added to the histories. Only the publisher calls it.
 func (rs *resources) forget(b *bulk) {
 	rs.mu.Lock()
 	defer rs.mu.Unlock()
@@ -221,8 +221,8 @@ func (rs *resources) shrinkHistories() {
 		if size <= limit {
 			return
 		}
-		// The histories above half of a fair share together hold at least half of the limit. So a
-		// round frees a quarter of the limit, and is rarely needed.
+		// Shrink the histories that hold more than half of an equal share of the limit. Together they hold at
+		// least half of the limit, so one round frees about a quarter of it, and rounds are rare.
 		all := *rs.byPath.Load()
 		for _, r := range all {
 			if r.history.bytes.Load() > limit/2/int64(len(all)) {
@@ -233,8 +233,7 @@ func (rs *resources) shrinkHistories() {
 	}
 }
 
-// makeRoom enforces maxBytes. It evicts the least recently read objects first, and then events of
-// r.
+// makeRoom enforces maxBytes. It evicts the least recently read objects first, and then the oldest events of r.
 func (rs *resources) makeRoom(r *resource) {
 	for rs.bytes.Load() > rs.maxBytes {
 		if oldest := rs.oldest(nil); oldest != nil {
@@ -253,7 +252,7 @@ func (rs *resources) evict(r *resource) {
 	r.objects.empty()
 }
 
-// oldest returns the least recently read resource with objects, other than except.
+// oldest returns the least recently read resource whose objects are cached. It ignores the resource passed as except.
 func (rs *resources) oldest(except *resource) (oldest *resource) {
 	for _, r := range *rs.byPath.Load() {
 		if r != except && r.objects.isFull() && (oldest == nil || r.used.Load() < oldest.used.Load()) {
@@ -274,8 +273,8 @@ func (rs *resources) reset(revision int64) {
 	}
 }
 
-// prepend inserts the revisions (base, to] before the published events. The publisher calls it
-// once.
+// prepend inserts the events of the revisions (base, to] at the front of their resources' histories. The
+// publisher calls it once.
 func (rs *resources) prepend(base, to int64, revisions []batch) {
 	if rs.of == nil {
 		return
@@ -305,7 +304,8 @@ func (rs *resources) hit(r *resource) {
 	r.hits.Add(1)
 }
 
-// missed records a list from the store, and loads the objects after repeated misses.
+// missed records a list that had to be read from the store. After repeated misses, it starts to load the
+// resource's objects.
 func (rs *resources) missed(r *resource) {
 	r.misses.Add(1)
 	if r.lists.Add(1) < loadAfter || !r.loading.CompareAndSwap(false, true) {

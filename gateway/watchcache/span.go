@@ -5,24 +5,23 @@ import (
 	"sync"
 )
 
-// span is the set of keys that one or more live watchers watch, with the log of
-// its recent events. Events stay in the log until all watchers have read them,
-// the log is too long, or the window has dropped them.
+// span is the set of keys that one or more live watchers watch, with the log of its recent events. An event
+// leaves the log when all watchers have read it, when the log grows too long, or when the window drops it.
 type span struct {
-	key, end  []byte // end is empty, "\x00" or an end, as in etcd
+	key, end  []byte // as in Watch.Key and Watch.End
 	maxEvents int
 
 	// fresh holds the events of the hub's current pass. listed is set while the span is in
 	// Hub.logs. Hub.mu guards both.
 	fresh  []*Event
 	listed bool
-	// spare is an empty slice that idle reuses. The hub's goroutine owns it.
+	// spare is an empty slice whose memory is reused for the field idle. The hub's goroutine owns it.
 	spare []*Watcher
 
 	// mu guards the fields below, and each watcher's place in idle. It may be taken while Hub.mu is
 	// held. No other lock is taken while it is held.
 	mu sync.Mutex
-	// log[head:] are the events numbered base, base+1 and so on.
+	// log[head:] are the retained events. Each has a sequence number: base, base+1 and so on.
 	log  []*Event
 	head int
 	base int64
@@ -32,8 +31,8 @@ type span struct {
 	round uint64
 	// watchers counts the span's watchers.
 	watchers int
-	// ended is set if the span has left the index while it had watchers. Its log was complete up to
-	// endedAt, and the watchers must catch up by themselves.
+	// ended is set if the span was removed from the index while it still had watchers. Its log was complete up
+	// to endedAt, and the watchers must catch up by themselves.
 	ended   bool
 	endedAt int64
 }
@@ -61,8 +60,8 @@ func contains(start, end, key []byte) bool {
 
 func (sp *span) endLocked() int64 { return sp.base + int64(len(sp.log)-sp.head) }
 
-// flush moves the pass's events to the log, and returns the watchers that were idle until now. The
-// hub's goroutine calls it with Hub.mu held.
+// flush moves the events of the hub's current pass to the log, and returns the watchers that were idle until
+// now. The hub's goroutine calls it with Hub.mu held.
 func (sp *span) flush() (idle []*Watcher) {
 	sp.mu.Lock()
 	defer sp.mu.Unlock()
@@ -85,8 +84,8 @@ func (sp *span) takeIdleLocked() []*Watcher {
 	return idle
 }
 
-// finish ends the span, whose log was complete up to revision at, and returns its idle watchers.
-// The hub's goroutine calls it with Hub.mu held.
+// finish ends the span and returns its idle watchers. at is the revision up to which the span's log was
+// complete. The hub's goroutine calls finish with Hub.mu held.
 func (sp *span) finish(at int64) (idle []*Watcher) {
 	sp.mu.Lock()
 	defer sp.mu.Unlock()

@@ -21,9 +21,9 @@ type fakeStore struct {
 	// open is the number of latest revisions that cannot be read yet.
 	open              atomic.Int64
 	bytes             atomic.Int64 // the result of Bytes
-	changes, previous atomic.Int64 // the calls of Changes and Previous
-	events            atomic.Int64 // the events that Changes has delivered
-	views             atomic.Int64 // the open views
+	changes, previous atomic.Int64 // count the calls of Changes and Previous
+	events            atomic.Int64 // counts the events that Changes has delivered
+	views             atomic.Int64 // counts the open views
 
 	mu      sync.RWMutex
 	history []*mvccpb.Event
@@ -210,7 +210,7 @@ func readLarge(ctx context.Context, s *Stream, d *Delivery) (err error) {
 	return err
 }
 
-// drain renders the results of Next until it is Idle.
+// drain calls Next until it returns Idle, and returns the deliveries as strings.
 func (r *rig) drain(s *Stream) []string {
 	r.t.Helper()
 	var out []string

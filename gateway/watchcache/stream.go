@@ -18,7 +18,7 @@ type Watch struct {
 	Key, End []byte
 	// Start is the first revision. Zero means the revision after the current one.
 	Start int64
-	// NoPut and NoDelete leave out events of one type.
+	// NoPut filters out puts. NoDelete filters out deletions.
 	NoPut, NoDelete bool
 	// Previous is set if the caller will call WithPrevious for the events.
 	Previous bool
@@ -30,7 +30,7 @@ type Watch struct {
 type Watcher struct {
 	stream            *Stream
 	key, end          []byte
-	start             int64 // 0 if it began at the current revision
+	start             int64 // 0 if the watch began at the current revision
 	noPut, noDelete   bool
 	previous, removed bool
 	owner             any
@@ -38,22 +38,23 @@ type Watcher struct {
 
 	// next is the first revision that the watcher has not received.
 	next int64
-	// given is the revision of the last delivery. Only check uses it.
+	// given is the revision of the last delivery. Only the method check uses it.
 	given int64
-	// span is nil while the watcher is behind. begun is set once it has been live or has started to catch up.
+	// span is nil while the watcher is behind. begun is set once the watcher has been in a span or has started
+	// to catch up.
 	span  *span
 	begun bool
-	// idle is set if the watcher has read its span's log. queued overrides it.
+	// idle is set if the watcher has read all of its span's log. It is out of date while queued is set.
 	idle bool
 	// waits is the bulk delete whose events must be loaded before the watcher can continue, or nil.
 	waits *bulk
 	// large is the watcher's next revision if that revision is too large for memory, and otherwise 0.
 	large int64
 
-	// cursor numbers the next event in the span's log. While the watcher is
-	// idle the span's lock guards cursor, round and place.
+	// cursor is the sequence number of the next event to read from the span's log. While the watcher is idle,
+	// the span's lock guards cursor, round and place.
 	cursor int64
-	// place is the watcher's index in span.idle. It is valid while round equals the span's.
+	// place is the watcher's index in span.idle. It is valid only while round equals span.round.
 	round uint64
 	place int
 
@@ -75,18 +76,18 @@ func (w *Watcher) wants(e *Event) bool {
 
 // Delivery is a result of Next: events for a watcher, the end of a watcher, or progress of the stream.
 type Delivery struct {
-	// Watcher is nil for progress: all watchers of the stream have received everything up to Revision.
+	// Watcher is nil in a progress delivery, which means that all watchers of the stream have received
+	// everything up to Revision.
 	Watcher *Watcher
-	// Events are whole revisions in order. The slice is valid until the next
-	// call of Next.
+	// Events holds the events of whole revisions, in order. The slice is valid until the next call of Next.
 	Events []*Event
 	// Large is set if Revision has too many events for memory. The caller must read them with Stream.Each before it
 	// calls Next again.
 	Large bool
 	// Revision is the revision up to which the watcher has received everything.
 	Revision int64
-	// Compacted, if not 0, is the compacted revision that has overtaken the watcher. Events is then empty, and the
-	// watcher has been removed.
+	// Compacted is not 0 if the watcher's next revision was compacted; it is then the revision of that
+	// compaction. In that case Events is empty, and the watcher has been removed.
 	Compacted int64
 }
 
@@ -109,7 +110,8 @@ const maxSteps = 64
 // Stream is a set of watchers that one goroutine serves. The goroutine calls Next, and waits for Wake when Next returns
 // Idle. Other goroutines may call only Poke.
 //
-// Watchers with events are served once per cycle, so that a busy one cannot starve the others.
+// Next serves the watchers with events in cycles, each watcher once per cycle, so that a busy watcher cannot
+// starve the others.
 type Stream struct {
 	hub  *Hub
 	wake chan struct{}
@@ -119,8 +121,8 @@ type Stream struct {
 	watchers []*Watcher
 	// behind counts the watchers that are in no span.
 	behind int
-	// work[workAt:] holds the watchers left in this cycle, and again holds those of the next cycle. Every
-	// watcher that is not idle appears exactly once in work, again or inbox.
+	// work[workAt:] holds the watchers left in this cycle, and the field again holds those of the next cycle.
+	// Every watcher that is not idle appears exactly once in work, again or inbox.
 	work   []*Watcher
 	workAt int
 	again  []*Watcher
@@ -128,17 +130,18 @@ type Stream struct {
 	// shown is the highest revision that the stream has shown to its client. latestStart is an upper bound
 	// on the start revisions of all watchers.
 	shown, latestStart int64
-	// need is the revision of a pending progress request, or 0. asked is set until Next has first tried to answer it.
+	// need is the revision of a pending progress request, or 0. asked is set until Next has made its first
+	// attempt to answer the request.
 	need  int64
 	asked bool
-	// barrier, if not 0, is the revision at which watchers wait for each other
-	// so that progress can be shown: see progress.go.
+	// barrier, if not 0, is a revision that no watcher may pass until all have reached it, so that progress can
+	// be reported. See progress.go.
 	barrier int64
 	// waits is set if a watcher may be waiting for events to be loaded (bulk.go).
 	waits bool
 
-	// events backs the last Delivery, and bytes is its approximate size. given is the number of its events that count
-	// as pending.
+	// events is the slice behind the last Delivery, and bytes is its approximate size. given is how many of its
+	// events the metric of pending events still counts.
 	events []*Event
 	bytes  int
 	given  int64
@@ -146,9 +149,10 @@ type Stream struct {
 	hits   []keyed
 	recent []*Event
 
-	// mu guards the fields below, and queued and queuedFrom of the watchers. No other lock is taken while it is held.
+	// mu guards the fields below, and each watcher's fields queued and queuedFrom. No other lock is taken while
+	// it is held.
 	mu sync.Mutex
-	// inbox holds watchers that were idle until the hub had events for them.
+	// inbox holds the idle watchers for which the hub has reported new events.
 	inbox []*Watcher
 	// sleeping is set from the time Next returns Idle until wake is signaled.
 	sleeping bool
@@ -243,7 +247,8 @@ func (s *Stream) Remove(w *Watcher) {
 	s.watchers = s.watchers[:last]
 }
 
-// forget is the common part of Remove and Close. If w is queued, Next skips it later.
+// forget marks w as removed, and updates the hub's counts. Remove and Close call it. If w is queued, Next skips
+// it later.
 func (s *Stream) forget(w *Watcher) {
 	w.removed = true
 	s.hub.watchers.Add(-1)
@@ -252,7 +257,7 @@ func (s *Stream) forget(w *Watcher) {
 	}
 }
 
-// Close ends the stream and all its watches. It must not be used afterwards.
+// Close ends the stream and all its watches. The stream must not be used afterwards.
 func (s *Stream) Close() {
 	s.mu.Lock()
 	if s.closed {
@@ -274,8 +279,8 @@ func (s *Stream) Close() {
 	s.watchers, s.work, s.again, s.events = nil, nil, nil, nil
 }
 
-// Next delivers the next events, end of a watch, or progress. It may block to read from the store. An error ends the
-// stream.
+// Next fills d with the next delivery: events, the end of a watch, or progress. It may block to read from the
+// store. An error ends the stream.
 func (s *Stream) Next(ctx context.Context, d *Delivery) (Status, error) {
 	s.settle()
 	select {
@@ -357,7 +362,7 @@ func (s *Stream) settle() {
 	}
 	s.dropEvents()
 	if cap(s.events) > 2*s.hub.cfg.ChunkEvents {
-		s.events = nil // It grew for a very large revision.
+		s.events = nil // Free a slice that has grown for a very large revision.
 	}
 }
 
@@ -366,7 +371,7 @@ func (s *Stream) dropEvents() {
 	s.events, s.bytes = s.events[:0], 0
 }
 
-// collectLocked moves the inbox to again.
+// collectLocked moves the watchers in s.inbox to s.again, so that the next cycle serves them.
 func (s *Stream) collectLocked() {
 	for i, w := range s.inbox {
 		w.queued, w.idle = false, false
@@ -404,7 +409,7 @@ func (s *Stream) beginCycle() bool {
 // read fills the chunk from the log of w's span. It returns the revision of the last event added.
 func (s *Stream) read(w *Watcher) (revision int64) {
 	sp := w.span
-	fanned := s.hub.fanned.Load() // Load fanned before reading the log; see invariant 4.
+	fanned := s.hub.fanned.Load() // Load fanned before reading the log; see invariant 4 in doc.go.
 	sp.mu.Lock()
 	if w.cursor < sp.base {
 		sp.mu.Unlock()
@@ -418,7 +423,7 @@ func (s *Stream) read(w *Watcher) (revision int64) {
 	for ; at < len(sp.log); at++ {
 		e := sp.log[at]
 		if e.revision < w.next {
-			continue // before the watcher's start
+			continue // The event precedes the watcher's next revision.
 		}
 		if s.fullAt(e.revision, last) || s.barrier != 0 && e.revision > s.barrier {
 			more = true

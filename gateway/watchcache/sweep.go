@@ -2,8 +2,8 @@ package watchcache
 
 import "math"
 
-// Sweep forgets the resources that had no event and no read since the previous call, such as those
-// of deleted CRDs. That frees their memory, their metrics and their places among maxResources.
+// Sweep forgets the resources that had no event and no read since the previous call, such as those of deleted
+// CRDs. Their memory is freed, their metrics disappear, and they no longer count towards maxResources.
 func (h *Hub) Sweep() {
 	h.publishMu.Lock()
 	defer h.publishMu.Unlock()
@@ -12,8 +12,8 @@ func (h *Hub) Sweep() {
 	defer rs.mu.Unlock()
 	all, kept := *rs.byPath.Load(), map[string]*resource{}
 	if len(all) >= maxResources {
-		// The events of resources beyond maxResources were not kept. Such resources may be cached from now
-		// on.
+		// While maxResources was reached, the events of further resources were not kept. Such resources may be
+		// cached from now on, so their histories must start at the current revision.
 		rs.origin = max(rs.origin, rs.published.Load())
 	}
 	for path, r := range all {
@@ -21,8 +21,8 @@ func (h *Hub) Sweep() {
 			r.swept, kept[path] = now, r
 			continue
 		}
-		// A resource that is later created for this path starts at origin, and lacks the events that are
-		// dropped here.
+		// Raise origin, so that a history that is later created for this path does not claim to have the events
+		// that are dropped here.
 		rs.origin = max(rs.origin, r.history.retire())
 		r.objects.empty()
 	}

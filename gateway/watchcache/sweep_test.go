@@ -46,7 +46,7 @@ func TestMetricsOfManyResources(t *testing.T) {
 	require.Len(t, *r.hub.resources.byPath.Load(), 2)
 }
 
-// A watch that starts before a sweep still receives the events that the sweep has dropped.
+// A watch whose start revision precedes a sweep still receives the events that the sweep has dropped.
 func TestSweepLosesNoEvent(t *testing.T) {
 	r := newRig(t, Config{WindowEvents: 1, WindowBytes: 1, Resources: oneResource{}})
 	r.put("p/a=1")

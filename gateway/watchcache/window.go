@@ -20,8 +20,8 @@ type batch struct {
 	revision int64
 }
 
-// segment is a piece of the window. The publisher appends to it. Readers that have found it read
-// it, and the following segments, without a lock.
+// segment is a piece of the window. The publisher appends to it. Once a reader has found a segment, it reads
+// that segment and the following ones without a lock.
 type segment struct {
 	// base separates the segment from its predecessors: its events are above base, and all earlier events
 	// are at or below base.
@@ -37,8 +37,8 @@ type segment struct {
 	// bulk is set if the segment's only batch is a bulk delete. The batch then holds the revision's other
 	// events. bulk may be read once n is positive.
 	bulk *bulk
-	// bytes and events count the segment's contents. The publisher writes them; for a bulk delete,
-	// window.grow does too.
+	// bytes and events count the segment's contents. The publisher updates them. For a bulk delete, window.grow
+	// also updates them.
 	bytes, events int64
 }
 
@@ -109,8 +109,8 @@ func (k keyedEvents) find(start, end []byte, to []keyed) []keyed {
 
 // window holds the recent batches in order.
 type window struct {
-	// maxBytes and maxEvents limit the window, except for its last segments. Events up to fanned have been
-	// read by the hub, and are already dropped at the lower limit that recent sets.
+	// maxBytes and maxEvents limit the window, but its last two segments are always kept. recent sets a lower
+	// limit, which applies only to the events that the hub has already read (those up to fanned).
 	maxBytes, maxEvents int64
 	recent              *recent
 	fanned              *atomic.Int64
@@ -133,11 +133,11 @@ type window struct {
 	segments []*segment
 }
 
-// publish appends a batch and reports whether it began a new segment. deleted is set for a bulk
-// delete. Only the publisher calls it. REQUIRES: reset was called.
+// publish appends a batch and reports whether it began a new segment. The argument deleted is nil unless the
+// batch is a bulk delete. Only the publisher calls it. REQUIRES: reset was called.
 func (w *window) publish(events []*mvccpb.Event, revision int64, deleted *bulk) (extended bool) {
 	before := w.published.Load()
-	// Skip the revisions from before the window's start.
+	// Skip the events of revisions that are already published.
 	for len(events) > 0 && events[0].Kv.ModRevision <= before {
 		events = events[1:]
 	}
@@ -181,17 +181,17 @@ func (w *window) publish(events []*mvccpb.Event, revision int64, deleted *bulk) 
 	return extended
 }
 
-// limit returns the window's size limit while the hub keeps up.
+// limit returns the window's size limit for the events that the hub has already read.
 func (w *window) limit() int64 { return w.recent.limit(w.maxBytes) }
 
 // isFullLocked reports whether the segment that ends at revision end should be dropped.
 func (w *window) isFullLocked(end int64) bool {
 	size := w.bytes.Load()
-	// NB: if fanned equals end, the hub may still be in the segment.
+	// NB: if fanned equals end, the hub's position may still be in this segment.
 	return size > w.maxBytes || w.events.Load() > w.maxEvents || size > w.limit() && end < w.fanned.Load()
 }
 
-// extend adds a segment after seg, and drops old segments over the limit.
+// extend adds a segment after seg, and drops old segments while the window exceeds its limit.
 func (w *window) extend(seg *segment, base int64) *segment {
 	next := &segment{base: base}
 	w.mu.Lock()
@@ -243,8 +243,8 @@ func (w *window) reset(base int64) {
 	w.last = seg
 }
 
-// prepend inserts the revisions (base, to] at the front if the window still starts at to, and
-// reports whether it did. Only the publisher calls it.
+// prepend inserts the revisions (base, to] at the front, and reports whether it did. It does nothing if the
+// start of the window has moved meanwhile. Only the publisher calls it.
 func (w *window) prepend(base, to int64, revisions []batch) (done bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -281,8 +281,8 @@ func (w *window) prepend(base, to int64, revisions []batch) (done bool) {
 	return true
 }
 
-// find returns the position of the first batch that may hold revision from; ok is false if the
-// window does not reach back to it.
+// find returns the position of the first batch that may hold the given revision. ok is false if the window does
+// not reach back that far.
 func (w *window) find(from int64) (p position, ok bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -313,7 +313,7 @@ type position struct {
 	i   int
 }
 
-// next returns the batch at p and steps over it, nil if there is none yet.
+// next returns the batch at p, and advances p past it. It returns nil if there is no batch yet.
 func (p *position) next() *batch {
 	for {
 		if p.i < int(p.seg.n.Load()) {
