@@ -162,7 +162,7 @@ func toVersions(r *historypb.VersionsRequest) (*member.VersionsRequest, error) {
 	if r.Namespace != "" {
 		_, err := route.ParsePrefix(string(r.Key))
 		if err != nil || r.Key[len(r.Key)-1] != '/' || strings.Contains(r.Namespace, "/") {
-			return nil, status.Error(codes.InvalidArgument, "pebbledash: with a namespace, the key must be kube-apiserver's --etcd-prefix followed by a slash")
+			return nil, status.Error(codes.InvalidArgument, "pebbledash: if a namespace is given, the key must be kube-apiserver's --etcd-prefix followed by a slash")
 		}
 	}
 	to := &member.VersionsRequest{Key: r.Key, End: r.RangeEnd, Namespace: r.Namespace, Serializable: r.Serializable, Changed: r.Changed}

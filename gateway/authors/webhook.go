@@ -34,7 +34,7 @@ const (
 var (
 	errNoEventList   = errors.New("the body is not an EventList of audit.k8s.io/v1 in JSON")
 	errEventTooLarge = fmt.Errorf("an event is larger than %d MiB; set kube-apiserver's --audit-webhook-truncate-enabled", maxEventBytes>>20)
-	errBusy          = errors.New("too many batches of audit events at once")
+	errBusy          = errors.New("too many batches of audit events are being received at once")
 	errFuture        = errors.New("an event's timestamp is in the future; synchronise the clocks of kube-apiserver and this member")
 )
 

@@ -14,7 +14,7 @@ import (
 )
 
 // errOldMember uses the code Unavailable, so that dial.First tries the next endpoint.
-var errOldMember = status.Error(codes.Unavailable, "the server cannot be followed: it is an older Pebbledash, or etcd")
+var errOldMember = status.Error(codes.Unavailable, "the server does not support \"backup follow\": it is etcd, or an older Pebbledash")
 
 // isDiverged reports whether err means that the cluster's history does not contain the requested mark.
 func isDiverged(err error) bool { return status.Code(err) == codes.Aborted }

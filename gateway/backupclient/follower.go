@@ -235,7 +235,7 @@ func (f *Follower) prune(ctx context.Context, r *backup.Repository) {
 	switch {
 	case errors.Is(err, backup.ErrInUse):
 		f.metrics.failures.WithLabelValues(taskPrune).Inc()
-		f.cfg.Logger.Info("cannot prune now; will try again after the next backup", "error", err)
+		f.cfg.Logger.Info("cannot prune the repository now; will try again after the next backup", "error", err)
 	case err != nil:
 		f.failed(ctx, taskPrune, err)
 	case p.Files > 0 || len(p.Removed) > 0:

@@ -85,7 +85,7 @@ func (r *receiver) run(ctx context.Context, total uint64) error {
 		}
 		files := msg.GetFiles().GetFiles()
 		if len(files) == 0 || uint64(len(files)) > left {
-			return fmt.Errorf("the server announced %d files, but %d remain", len(files), left)
+			return fmt.Errorf("the server announced %d more files, but the backup has %d left", len(files), left)
 		}
 		left -= uint64(len(files))
 		if err := r.receive(ctx, files); err != nil {
@@ -154,7 +154,7 @@ func (r *receiver) Read(p []byte) (int, error) {
 			return 0, err
 		}
 		if r.chunk = msg.GetChunk(); len(r.chunk) == 0 || int64(len(r.chunk)) > r.left {
-			return 0, fmt.Errorf("the server sent %d bytes of a file, but %d remain", len(r.chunk), r.left)
+			return 0, fmt.Errorf("the server sent a chunk of %d bytes, but the file has %d bytes left", len(r.chunk), r.left)
 		}
 		r.progress.Bytes += int64(len(r.chunk))
 		r.progress.New += int64(len(r.chunk))

@@ -94,9 +94,9 @@ func (s *segmenter) step(ctx context.Context) {
 		s.at, s.based = nil, false
 		s.metrics.gaps.Inc()
 		if isDiverged(err) {
-			s.cfg.Logger.Warn("the cluster was restored or replaced; starting a new line with a full backup", "line", from.line, "revision", from.mark.Revision)
+			s.cfg.Logger.Warn("the cluster was restored or replaced; taking a full backup to start a new line of backups", "line", from.line, "revision", from.mark.Revision)
 		} else {
-			s.cfg.Logger.Warn("changes were compacted before they were stored; taking a backup to end the gap", "line", from.line, "revision", from.mark.Revision)
+			s.cfg.Logger.Warn("changes were compacted before they were stored; taking a backup to continue after the gap", "line", from.line, "revision", from.mark.Revision)
 		}
 		select {
 		case s.wanted <- struct{}{}:

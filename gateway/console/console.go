@@ -181,7 +181,7 @@ func (c *console) guard(next http.Handler) http.Handler {
 		h.Set("Cache-Control", "no-store")
 		// Other sites may link to the console. Refuse every other kind of cross-site request.
 		if isForeign(r) {
-			http.Error(w, "requests from pages of other sites are refused", http.StatusForbidden)
+			http.Error(w, "cross-site requests are refused", http.StatusForbidden)
 			return
 		}
 		who, err := c.Caller(r)
@@ -191,7 +191,7 @@ func (c *console) guard(next http.Handler) http.Handler {
 			return
 		}
 		if !who.MaySeeValues(r) {
-			http.Error(w, "the console answers only this machine while the store has no users: enable authentication, "+
+			http.Error(w, "the console accepts only requests from this machine while the store has no users: enable authentication, "+
 				"or require client certificates", http.StatusForbidden)
 			return
 		}

@@ -15,7 +15,7 @@ import (
 )
 
 // ErrStillWritten means that a client has written to the source while the clusters were being compared.
-var ErrStillWritten = errors.New("the source is still written to: stop its writers, and finish again")
+var ErrStillWritten = errors.New("the source is still receiving writes: stop its writers, and run \"pebbledash migrate finish\" again")
 
 // Finished is the result of Finish.
 type Finished struct {
@@ -45,7 +45,7 @@ func Finish(ctx context.Context, cfg Config, force bool) (done Finished, err err
 		return done, fmt.Errorf("destination: %w", err)
 	}
 	if !st.On {
-		return done, errors.New("no migration is on at the destination")
+		return done, errors.New("no migration is running at the destination")
 	}
 	guard := &writeGuard{force: force}
 	err = attempts(ctx, cfg, func(ctx context.Context, m *mirror) error {

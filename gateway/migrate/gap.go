@@ -77,7 +77,7 @@ func (m *mirror) findGap(ctx context.Context, file *snapshot.File, compacted int
 	}
 	for key, revision := range g.kept {
 		if revision <= at && revision != have[key] {
-			return nil, fmt.Errorf("key %q is back at revision %d at the source: %w", key, revision, errRestored)
+			return nil, fmt.Errorf("key %q has reverted to revision %d at the source: %w", key, revision, errRestored)
 		}
 	}
 	m.batch.gapEnd = compacted

@@ -37,7 +37,7 @@ func (g *writeGuard) check(ctx context.Context, m *mirror) error {
 	case since.count > 0:
 		return fmt.Errorf("%w (%d writes after revision %d, the last to %q)", ErrStillWritten, since.count, g.head, since.key)
 	case errors.Is(err, errLeftBehind): // A retry could not examine the compacted changes either.
-		return fmt.Errorf("%w (it has changed after revision %d, and has compacted the changes)", ErrStillWritten, g.head)
+		return fmt.Errorf("%w (the source changed after revision %d, and those changes are already compacted)", ErrStillWritten, g.head)
 	case err != nil:
 		return fmt.Errorf("source: %w", err)
 	}

@@ -49,7 +49,7 @@ func lines(obj *unstructured.Unstructured) ([]string, error) {
 	}
 	text, err := terminal.YAML(obj.Object)
 	if err != nil {
-		return nil, fmt.Errorf("write an object as YAML: %w", err)
+		return nil, fmt.Errorf("cannot write an object as YAML: %w", err)
 	}
 	all := difflib.SplitLines(string(text))
 	return all[:len(all)-1], nil // The last element is the text after the last newline.

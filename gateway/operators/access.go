@@ -31,7 +31,7 @@ type direct struct{ *Config }
 const proxiedUser = "X-Remote-User"
 
 // errAnonymous is returned to anonymous direct callers, so that they cannot bypass kube-apiserver's RBAC.
-var errAnonymous = errors.New("with --operators-kubeconfig a direct request needs a client certificate or a user of the store")
+var errAnonymous = errors.New("a direct request needs a client certificate or a store user's credentials, because --operators-kubeconfig is set")
 
 // identify returns the caller of a direct request, for the API and the console.
 func (d direct) identify(r *http.Request) (gateway.Caller, error) {
@@ -51,7 +51,7 @@ func (d direct) identify(r *http.Request) (gateway.Caller, error) {
 func (d direct) refuseForeignPages(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if _, proxied := r.Header[proxiedUser]; !proxied && httpaccess.HasForeignOrigin(r) {
-			http.Error(w, "requests from pages of other sites are refused", http.StatusForbidden)
+			http.Error(w, "cross-site requests are refused", http.StatusForbidden)
 		} else if d.CheckHost(w, r) {
 			next.ServeHTTP(w, r)
 		}

@@ -60,7 +60,7 @@ func (r *rights) check(ctx context.Context, q *query) (visible func(key []byte) 
 	if by, ok := who.(*caller); ok {
 		if !by.seesValues {
 			return nil, apierrors.NewForbidden(v1alpha1.GroupVersion.WithResource("objectversions").GroupResource(), "",
-				errors.New("objects are shown only to this machine while the store has no users: enable authentication, or require client certificates"))
+				errors.New("objects are shown only to clients on this machine while the store has no users: enable authentication, or require client certificates"))
 		}
 		visible, allowed = by.Visible, allowed || by.MayRead(named.keys(r.prefix))
 	} else {
@@ -71,7 +71,7 @@ func (r *rights) check(ctx context.Context, q *query) (visible func(key []byte) 
 		}
 	}
 	if err == nil && !allowed {
-		err = apierrors.NewForbidden(r.resource(q.path), q.name, errors.New("reading versions needs the permission to read the object"))
+		err = apierrors.NewForbidden(r.resource(q.path), q.name, errors.New("you need permission to read the object in order to read its versions"))
 	}
 	return visible, err
 }

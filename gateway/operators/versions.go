@@ -200,7 +200,7 @@ func (q *query) parse(options *internalversion.ListOptions, now time.Time) error
 		}
 	}
 	if strings.Contains(q.name, "/") || q.name != "" && q.path == "" {
-		return errors.New("objectName needs resource, and cannot contain a slash")
+		return errors.New("the objectName selector requires the resource selector, and cannot contain a slash")
 	}
 	if q.namespace != "" && objects.ScopeOf(q.path) == objects.ClusterWide {
 		return errors.New("the resource is not namespaced: ask for all namespaces")

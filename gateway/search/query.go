@@ -80,7 +80,7 @@ func cutTerm(text string) (term, rest string, err error) {
 func (q *Query) add(field, term string, isQuoted bool) error {
 	switch {
 	case term == "" && field != "":
-		return fmt.Errorf("%s: needs a value right after the colon", field)
+		return fmt.Errorf("\"%s:\" needs a value right after the colon", field)
 	case term == "":
 	case field == "kind":
 		q.Kinds = join(q.Kinds, term)

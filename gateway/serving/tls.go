@@ -345,7 +345,7 @@ func (t *TLS) admit(shown []*x509.Certificate) error {
 	case len(names) > 0 && !slices.Contains(names, own.Subject.CommonName):
 		return fmt.Errorf("the certificate's common name %q is not allowed", own.Subject.CommonName)
 	case len(hosts) > 0 && !slices.ContainsFunc(hosts, isFor):
-		return fmt.Errorf("the certificate of %q names none of the allowed hosts", own.Subject.CommonName)
+		return fmt.Errorf("the certificate of %q is not valid for any of the allowed hosts", own.Subject.CommonName)
 	case t.revoked == nil:
 		return nil
 	}
@@ -382,5 +382,5 @@ func checkAddress(ctx context.Context, cert *x509.Certificate, from string) erro
 			return nil
 		}
 	}
-	return fmt.Errorf("the certificate is for %v and %q, but was presented by %s", cert.IPAddresses, cert.DNSNames, host)
+	return fmt.Errorf("the certificate is valid for the IP addresses %v and the DNS names %q, but was presented by %s", cert.IPAddresses, cert.DNSNames, host)
 }

@@ -334,7 +334,7 @@ func TestWhoMayComeIn(t *testing.T) {
 		{"the name", func(c *TLSConfig) { c.AllowedNames = []string{"bob", "alice"} }, nil, ""},
 		{"another name", func(c *TLSConfig) { c.AllowedNames = []string{"bob"} }, nil, `"alice" is not allowed`},
 		{"the host", func(c *TLSConfig) { c.AllowedHosts = []string{"h", "a.example"} }, []string{"*.example"}, ""},
-		{"another host", func(c *TLSConfig) { c.AllowedHosts = []string{"h"} }, []string{"a.example"}, "names none of the allowed hosts"},
+		{"another host", func(c *TLSConfig) { c.AllowedHosts = []string{"h"} }, []string{"a.example"}, "is not valid for any of the allowed hosts"},
 		{"from its address", func(c *TLSConfig) { c.CheckAddress = true }, []string{"192.0.2.1", "127.0.0.1"}, ""},
 		{"from a name's address", func(c *TLSConfig) { c.CheckAddress = true }, []string{"192.0.2.1", "localhost"}, ""},
 		{"from another address", func(c *TLSConfig) { c.CheckAddress = true }, []string{"192.0.2.1"}, "was presented by 127.0.0.1"},

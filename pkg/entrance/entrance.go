@@ -84,7 +84,7 @@ func (e *Entrance) Enter(c net.Conn) (g *Guest, ok bool) {
 // logClosed logs that c was closed because there are too many connections.
 func (e *Entrance) logClosed(now time.Time, which string, c net.Conn) {
 	if skipped, ok := e.log.Allow(now); ok {
-		e.cfg.Logger.Warn("too many connections: one was closed", slog.String("which", which), slog.String("address", c.RemoteAddr().String()),
+		e.cfg.Logger.Warn("closed a connection because too many are open", slog.String("which", which), slog.String("address", c.RemoteAddr().String()),
 			slog.Int("connections", e.Open()), slog.Int("suppressed", skipped))
 	}
 }

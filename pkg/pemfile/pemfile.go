@@ -13,7 +13,7 @@ import (
 
 // The errors of Check.
 var (
-	ErrMarked    = errors.New("the file begins with a byte order mark, which hides its first block: save it as plain text, in UTF-8 without a mark")
+	ErrMarked    = errors.New("the file begins with a byte order mark, which hides its first PEM block: save it as plain text, in UTF-8 without a byte order mark")
 	ErrWide      = errors.New("the file is text in UTF-16: save it as plain text, in UTF-8 without a byte order mark")
 	ErrEncrypted = errors.New("the private key is encrypted; store it without a password (openssl pkey -in ENCRYPTED -out KEY)")
 )

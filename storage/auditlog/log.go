@@ -54,10 +54,10 @@ const (
 
 var (
 	// ErrTooMany means that Find matched more than maxFound requests.
-	ErrTooMany = errors.New("auditlog: too many requests for the key at that time")
+	ErrTooMany = errors.New("auditlog: too many recorded requests match this key and time")
 
 	errClosed    = errors.New("auditlog: closed")
-	errQueueFull = errors.New("auditlog: requests arrive faster than they can be written to disk")
+	errQueueFull = errors.New("auditlog: audit events arrive faster than they can be written to disk")
 	errNoSpace   = fmt.Errorf("auditlog: less than %d MiB are left on the disk", minFreeBytes>>20)
 )
 

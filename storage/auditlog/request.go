@@ -74,7 +74,7 @@ type row struct {
 	key, value []byte
 }
 
-var errNoObject = errors.New("auditlog: the key of a request belongs to no resource")
+var errNoObject = errors.New("auditlog: the key in an audit event does not belong to any resource")
 
 func newRow(prefix route.Prefix, r *Request) (row, error) {
 	resource := prefix.ResourcePath([]byte(r.Key))

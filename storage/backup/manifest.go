@@ -185,9 +185,9 @@ func (m *Manifest) check() error {
 	case m.Format > incrementalFormat:
 		return fmt.Errorf("it has format %d, but this binary supports only formats up to %d: use a newer pebbledash", m.Format, incrementalFormat)
 	case m.Format < fullFormat || (m.Format == incrementalFormat) != (m.Full != nil) || (m.Full != nil) != (len(m.Increments) > 0):
-		return fmt.Errorf("its format %d does not match its %d increments", m.Format, len(m.Increments))
+		return fmt.Errorf("its format (%d) is inconsistent with its number of increments (%d)", m.Format, len(m.Increments))
 	case m.Line != "" && (!isLine(m.Line) || m.Mark.Revision != m.Revision):
-		return fmt.Errorf("its line %q or its mark of revision %d is invalid", m.Line, m.Mark.Revision)
+		return fmt.Errorf("its line ID %q is invalid, or its mark has the wrong revision %d", m.Line, m.Mark.Revision)
 	case m.Revision < 1 || m.Compacted < 0 || m.Compacted > m.Revision:
 		return fmt.Errorf("its revision %d or its compacted revision %d is invalid", m.Revision, m.Compacted)
 	case len(m.Files) == 0:

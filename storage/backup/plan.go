@@ -80,7 +80,7 @@ func (c *Catalog) lines(name string) ([]*Line, error) {
 // moment.
 func (c *Catalog) Now(line string) (*Plan, error) {
 	if n := len(c.IDs); line == "" && n > 0 && c.Damaged[c.IDs[n-1]] != nil {
-		return nil, fmt.Errorf("%w; this backup may have begun a new line, so set --line, or give --at a time or a revision", c.Damaged[c.IDs[n-1]])
+		return nil, fmt.Errorf("%w; this backup may have begun a new line of backups, so set --line, or give --at a time or a revision", c.Damaged[c.IDs[n-1]])
 	}
 	lines, err := c.lines(line)
 	if err != nil {
@@ -149,7 +149,7 @@ func (c *Catalog) At(ctx context.Context, line string, at Point) (*Plan, error) 
 	case 1:
 		return plans[0], nil
 	}
-	return nil, fmt.Errorf("several lines cover that moment (%s): set --line; see \"pebbledash backup list\"", strings.Join(names, " and "))
+	return nil, fmt.Errorf("several lines of backups cover that moment (%s): set --line; see \"pebbledash backup list\"", strings.Join(names, " and "))
 }
 
 // lineAt returns the plan that restores the given moment from line l, or nil if l does not cover the moment.

@@ -194,7 +194,7 @@ func (rs *Restore) advance(ctx context.Context, routes *route.Table, increments 
 func (rs *Restore) apply(ctx context.Context, changes *ChangesReader, upTo int64, partial bool) error {
 	head, from := changes.Head, rs.at
 	if head.After.Revision > from.Revision || head.To.Revision < from.Revision || head.Gap && head.After.Revision != from.Revision {
-		return fmt.Errorf("the changes from revision %d to %d do not follow revision %d", head.After.Revision, head.To.Revision, from.Revision)
+		return fmt.Errorf("cannot apply the changes from revision %d to %d: the restored data is at revision %d", head.After.Revision, head.To.Revision, from.Revision)
 	}
 	if !partial {
 		upTo = head.To.Revision
@@ -233,7 +233,7 @@ func (rs *Restore) apply(ctx context.Context, changes *ChangesReader, upTo int64
 		return err
 	}
 	if sum != from.Sum {
-		return fmt.Errorf("the changes do not continue the restored history: revision %d differs, so the cluster was replaced or restored in between", from.Revision)
+		return fmt.Errorf("cannot apply the changes: their checksum for revision %d does not match the restored data; the cluster was replaced or restored before they were recorded", from.Revision)
 	}
 	if partial {
 		rs.at = Mark{Revision: upTo}

@@ -128,7 +128,7 @@ func (r Replicas) digest() uint64 {
 // raft.
 func (a *applier) configure(batch *mvcc.Batch, e *raftpb.Entry) error {
 	if e.GetType() != raftpb.EntryConfChange {
-		return fmt.Errorf("entry %d: unknown kind of configuration change: written by a newer version?", e.GetIndex())
+		return fmt.Errorf("entry %d: unknown kind of configuration change; a newer version may have written it", e.GetIndex())
 	}
 	cc, guard, row, err := decodeConf(e)
 	if err != nil {

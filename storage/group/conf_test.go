@@ -198,7 +198,7 @@ func TestUnreadableConfChange(t *testing.T) {
 		}, "cut short"},
 		"a joint change": {&raftpb.ConfChangeV2{Changes: []*raftpb.ConfChangeSingle{{
 			Type: raftpb.ConfChangeAddLearnerNode.Enum(), NodeId: proto.Uint64(2),
-		}}}, "written by a newer version?"},
+		}}}, "a newer version may have written it"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			r := startReplica(t, engine.NewMem())

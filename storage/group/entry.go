@@ -127,7 +127,7 @@ func looksRandom(data []byte) bool {
 func decompress(data []byte) ([]byte, error) {
 	n, err := s2.DecodedLen(data)
 	if err == nil && n/maxExpansion > len(data) {
-		err = fmt.Errorf("%d bytes cannot expand to an entry of %d bytes", len(data), n)
+		err = fmt.Errorf("a compressed entry of %d bytes declares an impossible uncompressed size of %d bytes", len(data), n)
 	}
 	if err == nil {
 		data, err = s2.Decode(nil, data)
@@ -221,7 +221,7 @@ func decodeEntry(data []byte) (entry, error) {
 	}
 	e.kind = Kind(data[1])
 	if data[0] != entryFormat || e.kind < KindEffects || e.kind > KindEnd {
-		return e, fmt.Errorf("format %d, kind %d is not known: written by a newer version?", data[0], data[1])
+		return e, fmt.Errorf("unknown entry format %d or kind %d; a newer version may have written it", data[0], data[1])
 	}
 	data = data[2:]
 	var length uint64

@@ -82,7 +82,7 @@ func TestCompress(t *testing.T) {
 	}
 	// A short entry that claims a huge uncompressed length is rejected.
 	_, err := decodeEntry(append([]byte{compressedFormat}, binary.AppendUvarint(nil, 1<<30)...))
-	require.ErrorContains(t, err, "5 bytes cannot expand to an entry of 1073741824")
+	require.ErrorContains(t, err, "5 bytes declares an impossible uncompressed size of 1073741824")
 }
 
 // TestLooksRandom: only incompressible data bypasses S2.
@@ -210,9 +210,9 @@ func TestEntryRefused(t *testing.T) {
 		}
 	}
 	for data, want := range map[string]string{
-		"\x03\x01\x01\x01":                      "format 3, kind 1 is not known",
-		"\x01\x00\x01\x01":                      "format 1, kind 0 is not known",
-		"\x01\x07\x01\x01":                      "format 1, kind 7 is not known",
+		"\x03\x01\x01\x01":                      "unknown entry format 3 or kind 1",
+		"\x01\x00\x01\x01":                      "unknown entry format 1 or kind 0",
+		"\x01\x07\x01\x01":                      "unknown entry format 1 or kind 7",
 		"\x01\x02\x01x":                         "fence entry has effects",
 		"\x01\x01" + strings.Repeat("\xff", 11): "cut short",
 		"\x01\x03\x01\x01\x04own":               "cut short",

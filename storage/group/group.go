@@ -350,7 +350,7 @@ func (g *Group) campaignAlone() {
 		return
 	}
 	if err := g.rn.Campaign(); err != nil {
-		g.cfg.Logger.Warn("could not campaign", "error", err)
+		g.cfg.Logger.Warn("could not start an election", "error", err)
 	}
 }
 

@@ -474,7 +474,7 @@ func TestFailedApplyInLoop(t *testing.T) {
 	r := startReplica(t, engine.NewMem())
 	r.do(t, put("before", 1))
 	r.post(func() { require.NoError(t, r.rn.Propose([]byte{99, 1})) })
-	require.ErrorContains(t, <-r.fatal, "format 99, kind 1 is not known")
+	require.ErrorContains(t, <-r.fatal, "unknown entry format 99 or kind 1")
 	p := later(put("after", 1))
 	r.DoAsync([]*Proposal{p})
 	for range 2 { // The second posted call runs after all inputs that arrived with the first.
@@ -509,7 +509,7 @@ func TestFailedApply(t *testing.T) {
 	}
 	require.Len(t, n.group.applier.queue, 1)
 	require.Len(t, n.group.applier.queue[0].m.GetEntries(), 2)
-	require.ErrorContains(t, n.group.applier.do(n.group.applier.queue[0]), "format 99, kind 1 is not known")
+	require.ErrorContains(t, n.group.applier.do(n.group.applier.queue[0]), "unknown entry format 99 or kind 1")
 	require.False(t, p.Answered())
 	require.Empty(t, contents(t, n.store))
 	n.close()

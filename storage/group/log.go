@@ -154,7 +154,7 @@ func (l *Log) start(applied uint64, conf *raftpb.ConfState) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if applied < l.truncated || applied > l.last {
-		return fmt.Errorf("group: the data directory is damaged: the state is applied up to entry %d, the log has (%d, %d]",
+		return fmt.Errorf("group: the data directory is damaged: the last applied entry is %d, but the log starts after entry %d and ends at entry %d",
 			applied, l.truncated, l.last)
 	}
 	l.applied, l.conf = applied, conf

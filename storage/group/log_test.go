@@ -230,8 +230,8 @@ func TestLogStarts(t *testing.T) {
 	l.write(appendMessage(2, 1, 1, logEntry(2, 2, 0), logEntry(3, 2, 0), logEntry(4, 2, 0)))
 	require.NoError(t, l.log.Truncate(2))
 	conf := &raftpb.ConfState{Voters: []uint64{1}}
-	require.ErrorContains(t, l.log.start(1, conf), "the state is applied up to entry 1, the log has (2, 4]")
-	require.ErrorContains(t, l.log.start(5, conf), "the state is applied up to entry 5, the log has (2, 4]")
+	require.ErrorContains(t, l.log.start(1, conf), "the last applied entry is 1, but the log starts after entry 2 and ends at entry 4")
+	require.ErrorContains(t, l.log.start(5, conf), "the last applied entry is 5, but the log starts after entry 2 and ends at entry 4")
 	require.NoError(t, l.log.start(3, conf))
 	hard, gotConf, err := l.log.InitialState()
 	require.NoError(t, err)

@@ -44,6 +44,6 @@ func (g *Group) maybeCampaignInstead(term uint64) {
 		return
 	}
 	if err := g.rn.Campaign(); err != nil {
-		g.cfg.Logger.Debug("could not campaign", "error", err)
+		g.cfg.Logger.Debug("could not start an election", "error", err)
 	}
 }

@@ -88,7 +88,7 @@ func joinPieces(pieces [][]byte) (entry, error) {
 	for _, p := range pieces {
 		n, err := s2.DecodedLen(p)
 		if err == nil && n/maxExpansion > len(p) {
-			err = fmt.Errorf("%d bytes cannot expand to %d bytes", len(p), n)
+			err = fmt.Errorf("a compressed piece of %d bytes declares an impossible uncompressed size of %d bytes", len(p), n)
 		}
 		if err != nil {
 			return entry{}, fmt.Errorf("piece: %w", err)

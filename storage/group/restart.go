@@ -57,7 +57,7 @@ func (l *Log) finishRestore(store *mvcc.Store) error {
 	case err != nil && !errors.Is(err, raft.ErrUnavailable):
 		return fmt.Errorf("group: finish restore: %w", err)
 	case index == l.truncated:
-		return fmt.Errorf("group: the data directory is damaged: entry %d is of term %d in the state, of term %d in the log", index, term, got)
+		return fmt.Errorf("group: the data directory is damaged: entry %d has term %d in the state, but term %d in the log", index, term, got)
 	}
 	// The snapshot's term may be newer than the stored term. Adopting it is safe, because the replica has not voted in
 	// it.

@@ -189,7 +189,7 @@ func TestBeginEmpty(t *testing.T) {
 	// A state with applied entries does not match an empty log.
 	l = openLogs(t, engine.NewMem())
 	require.NoError(t, l.log.BeginEmpty())
-	require.ErrorContains(t, l.log.start(1, &raftpb.ConfState{}), "the state is applied up to entry 1, the log has (0, 0]")
+	require.ErrorContains(t, l.log.start(1, &raftpb.ConfState{}), "the last applied entry is 1, but the log starts after entry 0 and ends at entry 0")
 	l.close(t)
 }
 
@@ -303,20 +303,20 @@ func TestFinishRestore(t *testing.T) {
 		{name: "restarted, and applied since", index: 20, term: 4, upTo: 21, want: "(20.4 21.4]", wantHard: "5 1 21", log: func(_ *testing.T, l *logs) {
 			l.write(snapshotMessage(20, 4), appendMessage(5, 1, 20, logEntry(21, 4, 0)))
 		}},
-		{name: "behind, and the state was applied since", index: 20, term: 4, upTo: 21, damaged: "the state is applied up to entry 21, the log has (1, 6]"},
-		{name: "lost", index: 20, term: 4, damaged: "the state is applied up to entry 20, the log has (0, 0]", log: func(t *testing.T, l *logs) {
+		{name: "behind, and the state was applied since", index: 20, term: 4, upTo: 21, damaged: "the last applied entry is 21, but the log starts after entry 1 and ends at entry 6"},
+		{name: "lost", index: 20, term: 4, damaged: "the last applied entry is 20, but the log starts after entry 0 and ends at entry 0", log: func(t *testing.T, l *logs) {
 			t.Helper()
 			*l = *openLogs(t, engine.NewCrashableMem())
 		}},
-		{name: "truncated too far", index: 4, term: 2, damaged: "the state is applied up to entry 4, the log has (5, 6]", log: func(t *testing.T, l *logs) {
+		{name: "truncated too far", index: 4, term: 2, damaged: "the last applied entry is 4, but the log starts after entry 5 and ends at entry 6", log: func(t *testing.T, l *logs) {
 			t.Helper()
 			require.NoError(t, l.log.Truncate(5))
 		}},
-		{name: "truncated there, in another term", index: 4, term: 3, damaged: "entry 4 is of term 3 in the state, of term 2 in the log", log: func(t *testing.T, l *logs) {
+		{name: "truncated there, in another term", index: 4, term: 3, damaged: "entry 4 has term 3 in the state, but term 2 in the log", log: func(t *testing.T, l *logs) {
 			t.Helper()
 			require.NoError(t, l.log.Truncate(4))
 		}},
-		{name: "behind, and nothing was ingested", damaged: "the state is applied up to entry 20, the log has (1, 6]"},
+		{name: "behind, and nothing was ingested", damaged: "the last applied entry is 20, but the log starts after entry 1 and ends at entry 6"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			l := openLogs(t, engine.NewCrashableMem())

@@ -224,7 +224,7 @@ func (g *Group) Lost(member uint64, campaign bool) {
 		}
 		if campaign {
 			if err := g.rn.Campaign(); err != nil {
-				g.cfg.Logger.Debug("could not campaign", "error", err)
+				g.cfg.Logger.Debug("could not start an election", "error", err)
 			}
 		}
 	})

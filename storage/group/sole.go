@@ -14,7 +14,7 @@ import (
 )
 
 // ErrNoReplica means that a member has no replica of a group.
-var ErrNoReplica = errors.New("group: no replica")
+var ErrNoReplica = errors.New("group: this member has no replica of the group")
 
 // forcedGuard marks a configuration change that MakeSole wrote without a proposal. Such a change
 // always takes effect.

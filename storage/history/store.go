@@ -194,7 +194,7 @@ func (a *Store) Run(ctx context.Context) {
 
 // errBehind means that the state has not yet replayed its log up to the history's revisions, so the times of
 // those revisions are unknown.
-var errBehind = errors.New("history: the state is behind the history")
+var errBehind = errors.New("history: the member has not yet applied all revisions that the history contains")
 
 // behindRetryDelay is the delay before the next attempt after errBehind.
 const behindRetryDelay = 100 * time.Millisecond

@@ -133,7 +133,7 @@ func (m *Member) WriteChanges(ctx context.Context, after backup.Mark, allowGap b
 }
 
 // errCompactedMeanwhile makes WriteChanges start again.
-var errCompactedMeanwhile = errors.New("member: a compaction has overtaken the changes")
+var errCompactedMeanwhile = errors.New("member: the changes were compacted while they were being read")
 
 func (bk *backups) writeChanges(ctx context.Context, head backup.ChangesHead, allowGap bool, out io.Writer) error {
 	after, to := head.After.Revision, head.To.Revision

@@ -138,7 +138,7 @@ func checkNotMeantToJoin(running joinAnswer, self InitialMember, others []string
 // sameRoutes returns an error if the routes of the flags differ from the cluster's.
 func sameRoutes(cfg Config, answer joinAnswer) error {
 	if flags := cfg.Routes.String(); answer.Routes != flags {
-		return fmt.Errorf("the cluster has other routes than the flags say, and all members must agree: correct --resource-groups and --etcd-prefix; the cluster has %q, the flags say %q",
+		return fmt.Errorf("--resource-groups or --etcd-prefix differs from the cluster's; all members must use the same values: the cluster has the routes %q, but the flags specify %q",
 			answer.Routes, flags)
 	}
 	return nil

@@ -808,8 +808,7 @@ func TestRoutesAreChecked(t *testing.T) {
 	require.NoError(t, err)
 	ours := c.routes
 	c.routes = route.CoreOnly()
-	added.refused("the cluster has other routes than the flags say, and all members must agree: " +
-		"correct --resource-groups and --etcd-prefix")
+	added.refused("--resource-groups or --etcd-prefix differs from the cluster's; all members must use the same values")
 	c.routes = ours
 	c.open(added)
 	require.Equal(t, "x", added.get("/registry/pods/p"))
@@ -823,8 +822,7 @@ func TestRoutesAreChecked(t *testing.T) {
 	for _, routes := range []*route.Table{other, route.CoreOnly()} {
 		c.routes = routes
 		for _, n := range c.nodes {
-			n.refused("has other routes than the flags say; routes are chosen when a cluster is bootstrapped and cannot be " +
-				"changed: correct --resource-groups and --etcd-prefix")
+			n.refused("was created with different --resource-groups or --etcd-prefix, and these cannot be changed")
 		}
 	}
 	c.routes = ours

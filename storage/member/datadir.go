@@ -181,7 +181,7 @@ func OpenDataDir(cfg DataDirConfig) (*DataDir, error) {
 		return nil, err
 	}
 	if len(d.others) > 0 {
-		cfg.Logger.Warn("ignoring foreign files in the data directory", "dir", d.dir, "files", enumerate(d.others))
+		cfg.Logger.Warn("ignoring unknown files in the data directory", "dir", d.dir, "files", enumerate(d.others))
 	}
 	d.warnOfMode(cfg.Logger)
 	if version == nil {
@@ -308,7 +308,7 @@ func (d *DataDir) path(name string) string { return d.fs.PathJoin(d.dir, name) }
 func (d *DataDir) check(want Identity) error {
 	have := d.version.identity
 	mismatch := func(what, have, want string) error {
-		return fmt.Errorf("data directory %s belongs to another member: its %s is %s, and the flags say %s; correct the flags, or give another data directory", d.dir, what, have, want)
+		return fmt.Errorf("data directory %s belongs to another member: its %s is %s, but the flags specify %s; correct the flags, or give another data directory", d.dir, what, have, want)
 	}
 	switch {
 	case want.Name != "" && want.Name != have.Name:
@@ -318,7 +318,7 @@ func (d *DataDir) check(want Identity) error {
 	case want.MemberID != 0 && want.MemberID != have.MemberID:
 		return mismatch("member ID", FormatID(have.MemberID), FormatID(want.MemberID))
 	case want.Routes != "" && want.Routes != have.Routes:
-		return fmt.Errorf("data directory %s has other routes than the flags say; routes are chosen when a cluster is bootstrapped and cannot be changed: correct --resource-groups and --etcd-prefix, or bootstrap a new cluster with them and move the data there; the directory has %q, the flags say %q",
+		return fmt.Errorf("data directory %s was created with different --resource-groups or --etcd-prefix, and these cannot be changed: correct the flags, or bootstrap a new cluster with them and move the data there; the directory has the routes %q, but the flags specify %q",
 			d.dir, have.Routes, want.Routes)
 	}
 	return nil
@@ -355,7 +355,7 @@ func (d *DataDir) inspect() (*versionFile, error) {
 		default:
 			return v, nil
 		}
-		return nil, fmt.Errorf("data directory %s is missing the subdirectory %s/: restore it from a backup, or replace the member with an empty one", d.dir, lost)
+		return nil, fmt.Errorf("data directory %s is missing the subdirectory %s/: restore it from a backup, or remove the member and add it again with an empty data directory", d.dir, lost)
 	}
 	return nil, d.inspectNew(names)
 }
@@ -478,7 +478,7 @@ func (d *DataDir) create(v *versionFile) error {
 	content := v.encode()
 	// Check that the content decodes to v again. JSON cannot hold invalid UTF-8, and a name may be too long.
 	if again, err := decodeVersion(content, d.newest); err != nil || !reflect.DeepEqual(again, v) {
-		return fmt.Errorf("%s with name %q cannot be decoded after encoding", versionName, v.identity.Name)
+		return fmt.Errorf("%s cannot store the member name %q, which may be too long or not valid UTF-8", versionName, v.identity.Name)
 	}
 	logs, others := logName, logFilesName
 	if v.format >= group.LogFileFormats {
@@ -524,7 +524,7 @@ func (d *DataDir) Formats() group.Formats {
 // REQUIRES: the directory is not new.
 func (d *DataDir) Raise(level group.Formats) error {
 	if level > d.newest {
-		return fmt.Errorf("%w (formats of level %d, this binary reads %d): upgrade the binary", errNewerFormat, level, d.newest)
+		return fmt.Errorf("%w (format level %d, but this binary reads only up to level %d): upgrade the binary", errNewerFormat, level, d.newest)
 	}
 	if level <= d.version.format {
 		return nil

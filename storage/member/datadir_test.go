@@ -89,7 +89,7 @@ func TestDataDir(t *testing.T) {
 	_, _, err = d.Bind(Identity{Name: "default", ClusterID: 1}, "1.2.3")
 	require.EqualError(t, err, "data directory /var/lib/pebbledash is new, and cannot be initialized: the name, cluster ID or member ID is missing")
 	_, _, err = d.Bind(Identity{Name: "caf\xe9", ClusterID: 1, MemberID: 2, Routes: "core=1", Joined: true}, "1.2.3")
-	require.EqualError(t, err, `cannot create data directory /var/lib/pebbledash: VERSION with name "caf\xe9" cannot be decoded after encoding`)
+	require.EqualError(t, err, `cannot create data directory /var/lib/pebbledash: VERSION cannot store the member name "caf\xe9", which may be too long or not valid UTF-8`)
 	id, created, err := d.Bind(testIdentity, "1.2.3")
 	require.NoError(t, err)
 	require.True(t, created)
@@ -138,9 +138,9 @@ func TestDataDir(t *testing.T) {
 		// The initial members are not checked again.
 		{Identity{Routes: testIdentity.Routes, Joined: true}, ""},
 		{Identity{Voters: []InitialMember{{7, "x", nil}}}, ""},
-		{Identity{Name: "infra0", ClusterID: testIdentity.ClusterID}, `its name is "default", and the flags say "infra0"`},
-		{Identity{Name: "default", ClusterID: 7}, "its cluster ID is cdf818194e3a8c32, and the flags say 7"},
-		{Identity{MemberID: 0xabc}, "its member ID is 8e9e05c52164694d, and the flags say abc"},
+		{Identity{Name: "infra0", ClusterID: testIdentity.ClusterID}, `its name is "default", but the flags specify "infra0"`},
+		{Identity{Name: "default", ClusterID: 7}, "its cluster ID is cdf818194e3a8c32, but the flags specify 7"},
+		{Identity{MemberID: 0xabc}, "its member ID is 8e9e05c52164694d, but the flags specify abc"},
 	} {
 		d, _, err = openAndBind(fsys, testDir, c.want)
 		if c.err == "" {
@@ -162,10 +162,10 @@ func TestDataDirRoutes(t *testing.T) {
 	require.NoError(t, err)
 	require.NoError(t, d.Close())
 	_, _, err = openAndBind(fsys, testDir, Identity{Routes: "core=1"})
-	require.EqualError(t, err, "data directory /var/lib/pebbledash has other routes than the flags say; "+
-		"routes are chosen when a cluster is bootstrapped and cannot be changed: correct --resource-groups and --etcd-prefix, "+
+	require.EqualError(t, err, "data directory /var/lib/pebbledash was created with different "+
+		"--resource-groups or --etcd-prefix, and these cannot be changed: correct the flags, "+
 		"or bootstrap a new cluster with them and move the data there; "+
-		`the directory has "etcd-prefix=/registry core=1 pods=2:/registry/pods,/registry/pods/", the flags say "core=1"`)
+		`the directory has the routes "etcd-prefix=/registry core=1 pods=2:/registry/pods,/registry/pods/", but the flags specify "core=1"`)
 }
 
 // The identity survives a restart, both for one of three founders and for a member that has joined later.
@@ -214,7 +214,7 @@ func TestDataDirRefuses(t *testing.T) {
 		{"a state without VERSION", "state/ is not empty", map[string]string{"state/MANIFEST-000001": ""}},
 		{"a file in place of a directory", "log/ is not empty", map[string]string{"log": ""}},
 		{
-			"the log is gone", "data directory /var/lib/pebbledash is missing the subdirectory log/: restore it from a backup, or replace the member with an empty one",
+			"the log is gone", "data directory /var/lib/pebbledash is missing the subdirectory log/: restore it from a backup, or remove the member and add it again with an empty data directory",
 			map[string]string{"VERSION": testVersion, "state/x": ""},
 		},
 		{"the log files are gone", "is missing the subdirectory raft/", map[string]string{"VERSION": version(`"format": 1`, `"format": 6`, "46bebc5b", "1e9db2f8"), "state/x": ""}},

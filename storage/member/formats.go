@@ -143,7 +143,7 @@ func (fm *formats) maybeRaise(ctx context.Context) error {
 	row := []byte(strconv.Itoa(int(level)))
 	_, err = fm.writes.writeRecords(ctx, formatsTable, version, []mvcc.RecordWrite{{Key: formatsLevel, Value: row}})
 	if err == nil {
-		fm.cfg.Logger.Info("all members read newer formats; writing them from now on", "formats", level)
+		fm.cfg.Logger.Info("all members support a newer format level; using it from now on", "formats", level)
 	}
 	return err
 }

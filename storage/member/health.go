@@ -78,9 +78,9 @@ func (hl *health) groupProblem(leader, committed, applied uint64, stalled time.D
 	case leader == 0:
 		return errors.New("no leader is known")
 	case lag > maxLag:
-		return fmt.Errorf("%d entries behind: applied %d of %d committed", lag, applied, committed)
+		return fmt.Errorf("%d entries behind: the applied index is %d, but the commit index is %d", lag, applied, committed)
 	case lag > 0 && stalled >= hl.stallTimeout():
-		return fmt.Errorf("nothing was applied for %v: applied %d of %d committed", stalled, applied, committed)
+		return fmt.Errorf("nothing was applied for %v: the applied index is %d, but the commit index is %d", stalled, applied, committed)
 	}
 	return nil
 }

@@ -29,7 +29,7 @@ const (
 )
 
 var (
-	errTermEnded   = errors.New("member: the group's term ended during the snapshot")
+	errTermEnded   = errors.New("member: the group's raft term ended while the snapshot was being sent")
 	errLogReleased = errors.New("member: the log entries after the snapshot are no longer retained")
 	errNoRoom      = errors.New("member: not enough disk space for the snapshot")
 )

@@ -167,7 +167,7 @@ func (g *leadKeeper) checkSequencer() {
 	}
 	g.waiting = 0
 	if to := g.handover.successorNow(); to != 0 {
-		g.cfg.Logger.Warn("this member leads core but cannot be the sequencer of all groups; transferring leadership", "to", FormatID(to))
+		g.cfg.Logger.Warn("this member leads the core group but cannot become the sequencer of all groups; transferring leadership", "to", FormatID(to))
 		g.backend.core.GiveLead(to)
 	}
 }

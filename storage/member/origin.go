@@ -59,7 +59,7 @@ func (o origin) admit(encoded string) error {
 	if o.Revision == 0 || other.Revision == 0 || sameSource && o.Revision == other.Revision && o.Compacted == other.Compacted {
 		return nil
 	}
-	return fmt.Errorf("the members have different origins: the refused member was created from %s, the other from %s: restore all members from the same backup or snapshot, with the same --bump-revision", other, o)
+	return fmt.Errorf("the members have different origins: the refused member was created from %s, but the member that refused it was created from %s; restore all members from the same backup or snapshot, with the same --bump-revision", other, o)
 }
 
 // writeOrigin writes ORIGIN durably.

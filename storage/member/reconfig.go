@@ -358,7 +358,7 @@ func (rc *reconfig) followCore(ctx context.Context) {
 		news, changed := rc.seq.changed.wait(), rc.membership.changed.wait()
 		if rc.seq.isLocal.Load() && rc.begin(ctx) == nil {
 			if err := rc.followInAll(ctx, rc.backend.core.Replicas()); err != nil {
-				rc.cfg.Logger.Debug("some groups' replicas still differ from core's", "error", err)
+				rc.cfg.Logger.Debug("some groups do not have the same replicas as the core group yet", "error", err)
 			}
 			rc.end()
 		}

@@ -77,7 +77,7 @@ func Restore(ctx context.Context, cfg RestoreConfig) (_ Restored, err error) {
 		cfg.Routes = route.CoreOnly()
 	}
 	if f := cfg.Files; f != nil && f.Plan.Backup.Routes != cfg.Routes.String() {
-		return Restored{}, fmt.Errorf("the backup has other routes than the flags say: leave out --resource-groups and --etcd-prefix; to change the routes, restore the backup without these flags, run \"etcdctl snapshot save\", and restore that snapshot with the new routes (pebbledash snapshot restore); the backup has %q, the flags say %q",
+		return Restored{}, fmt.Errorf("--resource-groups or --etcd-prefix differs from the backup's: leave out both flags; to change them, restore the backup first, run \"etcdctl snapshot save\", and restore that snapshot with the new values (pebbledash snapshot restore); the backup has the routes %q, but the flags specify %q",
 			f.Plan.Backup.Routes, cfg.Routes.String())
 	}
 	initial, err := ParseInitialCluster(cfg.InitialCluster, cfg.ClusterToken)

@@ -55,7 +55,7 @@ func (be *backend) logMismatch(r *replica, err error) error {
 	if !errors.Is(err, mvcc.ErrBulkDiffers) {
 		return err
 	}
-	be.cfg.Logger.Error("a bulk delete has removed different keys here than at the sequencer: compare the hashes of all members",
+	be.cfg.Logger.Error("a bulk delete removed different keys on this member than on the sequencer; compare the hashes of all members",
 		"group", r.name, "error", err)
 	return nil
 }

@@ -248,7 +248,7 @@ func TestStrangerIsLoggedOnce(t *testing.T) {
 		c.eventually(func() bool { return h.accepted.Load() >= want }, "no more attempts to connect")
 	}
 	for _, n := range []*node{leader, stranger} {
-		require.Equal(t, 1, n.log.count("a member's connection is refused"), n.name)
+		require.Equal(t, 1, n.log.count("refused a connection from a member"), n.name)
 	}
 }
 

@@ -327,7 +327,7 @@ func (in *Ingest) Drop() {
 		_ = in.closeTable()
 	}
 	if in.err == nil {
-		in.err = errors.New("mvcc: the ingest was dropped")
+		in.err = errors.New("mvcc: the snapshot ingest was aborted")
 	}
 	// If this fails, RemoveIngests removes the directory at the next start.
 	_ = in.fs.RemoveAll(in.dir)

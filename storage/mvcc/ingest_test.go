@@ -522,7 +522,7 @@ func TestIngestNeedsTheEnd(t *testing.T) {
 	require.ErrorContains(t, in.Commit(t.Context(), s.store), "the snapshot's index 2 is below the applied index 3")
 	require.Panics(t, func() { _ = in.Commit(t.Context(), from.store) }, "another database")
 	in.Drop()
-	require.ErrorContains(t, in.Commit(t.Context(), s.store), "dropped")
+	require.ErrorContains(t, in.Commit(t.Context(), s.store), "aborted")
 
 	// A group to which nothing was ever applied has nothing to send.
 	empty := newScript(t)

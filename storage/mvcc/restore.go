@@ -47,7 +47,7 @@ func (r *Restore) Version(v *Version) error {
 	case len(v.Key) == 0:
 		return fmt.Errorf("mvcc: restore: revision %d.%d has no key", rev.Main, rev.Sub)
 	case !v.Tombstone && (v.Head.Mod != rev.Main || v.Head.Create <= 0 || v.Head.Create > rev.Main || v.Head.Version <= 0):
-		return fmt.Errorf("mvcc: restore: revision %d.%d of key %q cannot be version %d, created at %d, modified at %d",
+		return fmt.Errorf("mvcc: restore: revision %d.%d of key %q has inconsistent metadata: version %d, create revision %d, mod revision %d",
 			rev.Main, rev.Sub, v.Key, v.Head.Version, v.Head.Create, v.Head.Mod)
 	}
 	r.last = rev

@@ -164,7 +164,7 @@ func (r *scrubRound) prepare(most int) (err error) {
 }
 
 // errTooMuch means that the replaced versions exceed the Keeper's limit.
-var errTooMuch = errors.New("mvcc: the scrub round exceeds the keeper's size limit")
+var errTooMuch = errors.New("mvcc: the compacted versions of one scrub round exceed the history's size limit for a round")
 
 // bounded calls fn, which lists and examines about the given number of changes. If the replaced versions exceed
 // the Keeper's limit, bounded retries with a smaller number.

@@ -24,7 +24,7 @@ func (s *Store) Versions(
 }
 
 // ErrNoTombstones means that a BulkDelete still lacks tombstones.
-var ErrNoTombstones = errors.New("mvcc: tombstones are missing")
+var ErrNoTombstones = errors.New("mvcc: a bulk delete has not written all its tombstones yet")
 
 // VersionsIn calls fn for every version of the keys in span. It reads from db, which is the store's database or
 // a copy. If db lacks tombstones up to revision upTo, it returns ErrNoTombstones without calling fn.

@@ -188,7 +188,7 @@ func (t *Transport) admit(s stream, raw net.Conn) (h hello, ok bool, err error) 
 		return h, true, nil
 	}
 	if skipped, ok := t.refusals.allow(t.clock.Now(), raw.RemoteAddr(), refused.err()); ok {
-		t.log.Warn("a member's connection is refused", slog.String("peer", formatID(h.from)),
+		t.log.Warn("refused a connection from a member", slog.String("peer", formatID(h.from)),
 			slog.String("address", raw.RemoteAddr().String()), slog.Any("error", refused.err()), slog.Int("suppressed", skipped))
 	}
 	return h, false, s.SendMsg(outgoing(refused.append(nil)))

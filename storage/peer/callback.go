@@ -104,7 +104,7 @@ func (p *peer) callBack() {
 	p.t.background.Go(func() {
 		defer func() { <-p.callingBack }()
 		if err := p.serveCallback(); err != nil {
-			p.log.Debug("a callback has ended", slog.Any("error", err))
+			p.log.Debug("a callback connection to a member has ended", slog.Any("error", err))
 		}
 	})
 }

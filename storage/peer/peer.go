@@ -159,7 +159,7 @@ func (p *peer) run() {
 			}
 		case refused && gone && !p.t.clock.Now().Before(grace):
 			gone = false
-			p.log.Warn("a member is gone")
+			p.log.Warn("a member is down: its address refuses connections")
 			p.t.cfg.Handler.Lost(p.id)
 		}
 		pause = min(max(2*pause, p.t.cfg.RedialMin), p.t.cfg.RedialMax)

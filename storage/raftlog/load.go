@@ -140,7 +140,7 @@ func (f *Files) replayItem(s *segment, it *item, first bool) error {
 	switch it.kind {
 	case itemState:
 		if it.last.Index < it.position.Index || it.last.Index-it.position.Index > maxEntries {
-			return fmt.Errorf("the log of group %d cannot have entries %d to %d", l.id, it.position.Index+1, it.last.Index)
+			return fmt.Errorf("the log of group %d has an invalid range of entries, %d to %d", l.id, it.position.Index+1, it.last.Index)
 		}
 		if first {
 			l.Begins, l.entries = it.position, make([]place, it.last.Index-it.position.Index)

@@ -73,7 +73,7 @@ func TestParseNumbers(t *testing.T) {
 		"Pods#5":               `resource "Pods"`,
 		"apps.k8s/pods x#5":    `resource "apps.k8s/pods x"`,
 		"nodes#5,minions#6":    "both nodes#5 and minions#6 refer to the keys minions/",
-		"deploy/deployments#5": `Kubernetes has no API group "deploy"`,
+		"deploy/deployments#5": `"deploy" is neither a built-in API group`,
 	} {
 		_, err := ParseNumbers(text, 0, 10)
 		require.ErrorContains(t, err, want, text)

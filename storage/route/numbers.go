@@ -33,7 +33,7 @@ func ParseNumbers(text string, least, most int) (Numbers, error) {
 		s = strings.TrimSpace(s)
 		resource, number, ok := strings.Cut(s, "#")
 		if !ok || resource == "" || number == "" {
-			return nil, fmt.Errorf("%q is not of the form resource#n; write commas between several, as in events#50,leases#100", s)
+			return nil, fmt.Errorf("%q is not of the form resource#n; separate several entries with commas, as in events#50,leases#100", s)
 		}
 		n, err := strconv.Atoi(number)
 		if err != nil || n < least || n > most {

@@ -44,7 +44,7 @@ func Parse(resourceGroups, etcdPrefix string) (*Table, error) {
 		}
 	}
 	if len(byName) > MaxGroups-1 {
-		return nil, fmt.Errorf("--resource-groups names %d groups, and the limit is %d besides core; give several resources to one group", len(byName), MaxGroups-1)
+		return nil, fmt.Errorf("--resource-groups names %d groups, but at most %d are allowed besides core; put several resources into one group", len(byName), MaxGroups-1)
 	}
 	if len(byName) == 0 {
 		return CoreOnly(), nil
@@ -94,7 +94,7 @@ func parseEntries(value, prefix string) (map[string]entry, error) {
 func parseEntry(s string) (entry, error) {
 	resource, group, ok := strings.Cut(s, "#")
 	if !ok || resource == "" || group == "" || strings.ContainsAny(group, "#,") {
-		return entry{}, fmt.Errorf("%q is not of the form resource#group; write semicolons between several, as in %s",
+		return entry{}, fmt.Errorf("%q is not of the form resource#group; separate several entries with semicolons, as in %s",
 			s, DefaultResourceGroups)
 	}
 	if err := checkLabel(group); err != nil {
@@ -125,7 +125,7 @@ func isLowerAlnum(r rune) bool { return '0' <= r && r <= '9' || 'a' <= r && r <=
 func checkLabel(s string) error {
 	odd := func(r rune) bool { return !isLowerAlnum(r) && r != '-' }
 	if s == "" || len(s) > maxLabelBytes || strings.IndexFunc(s, odd) >= 0 || s[0] == '-' || s[len(s)-1] == '-' {
-		return fmt.Errorf("%q is not a valid name; use up to %d lower-case letters, digits and, inside, hyphens", s, maxLabelBytes)
+		return fmt.Errorf("%q is not a valid name; use up to %d lower-case letters, digits and hyphens, with no hyphen at either end", s, maxLabelBytes)
 	}
 	return nil
 }

@@ -133,7 +133,7 @@ func TestParseErrors(t *testing.T) {
 	}
 	_, err := Parse(many(14), "/registry")
 	require.NoError(t, err)
-	notOfForm := `is not of the form resource#group; write semicolons between several, as in events#events;leases#leases;pods#pods`
+	notOfForm := `is not of the form resource#group; separate several entries with semicolons, as in events#events;leases#leases;pods#pods`
 	for _, c := range []struct{ flags, prefix, want string }{
 		{"pods", "", `--resource-groups: "pods" ` + notOfForm},
 		{"pods#", "", `--resource-groups: "pods#" ` + notOfForm},
@@ -142,7 +142,7 @@ func TestParseErrors(t *testing.T) {
 		{"pods#pods,leases#leases", "", `--resource-groups: "pods#pods,leases#leases" ` + notOfForm},
 		{"pods#a,b", "", `--resource-groups: "pods#a,b" ` + notOfForm},
 		{"pods#a#b", "", `--resource-groups: "pods#a#b" ` + notOfForm},
-		{"pods#Pods", "", `--resource-groups: group of "pods#Pods": "Pods" is not a valid name; use up to 63 lower-case letters, digits and, inside, hyphens`},
+		{"pods#Pods", "", `--resource-groups: group of "pods#Pods": "Pods" is not a valid name; use up to 63 lower-case letters, digits and hyphens, with no hyphen at either end`},
 		{"pods#-a", "", `"-a" is not a valid name`},
 		{"pods#a-", "", `"a-" is not a valid name`},
 		{"pods#a.b", "", `"a.b" is not a valid name`},
@@ -156,7 +156,7 @@ func TestParseErrors(t *testing.T) {
 		{strings.Repeat("a.", 150) + "b/x#a", "", "the name is too long"},
 		{
 			"app/deployments#a", "",
-			`--resource-groups: resource "app/deployments": Kubernetes has no API group "app", and the groups of custom resources have a dot in their name; give the group in full, or the resource alone if it is Kubernetes' own`,
+			`--resource-groups: resource "app/deployments": "app" is neither a built-in API group nor a custom one, which would contain a dot; write the full group name, or omit the group for a built-in resource`,
 		},
 		{
 			"events#a;events.k8s.io/events#b", "/registry",
@@ -170,14 +170,14 @@ func TestParseErrors(t *testing.T) {
 			"apps/services#a;services#b", "/registry",
 			"--resource-groups: /registry/services/ (of group a) and /registry/services/specs (of group b) have keys in common; leave one of them out",
 		},
-		{many(15), "/registry", "--resource-groups names 15 groups, and the limit is 14 besides core; give several resources to one group"},
+		{many(15), "/registry", "--resource-groups names 15 groups, but at most 14 are allowed besides core; put several resources into one group"},
 		{"pods#a", "/reg istry", `--etcd-prefix: "/reg istry" has characters that cannot be used; use letters, digits and any of ._-~:@+/`},
 		{"", "/a,b", `--etcd-prefix: "/a,b" has characters`},
 		{"", "/caf\u00e9", "--etcd-prefix"},
 		{"", "/\xff", "--etcd-prefix"},
 		{
 			"pods#a", "/" + strings.Repeat("x", 1<<14),
-			"the routes take 49191 bytes as text, and the limit is 32768",
+			"the encoded routes have 49191 bytes, which exceeds the limit of 32768",
 		},
 	} {
 		_, err := Parse(c.flags, c.prefix)

@@ -73,7 +73,7 @@ func PathOf(resource string) (string, error) {
 	case strings.Contains(group, "."):
 		return group + "/" + name, nil
 	default:
-		return "", fmt.Errorf("resource %q: Kubernetes has no API group %q, and the groups of custom resources have a dot in their name; give the group in full, or the resource alone if it is Kubernetes' own", resource, group)
+		return "", fmt.Errorf("resource %q: %q is neither a built-in API group nor a custom one, which would contain a dot; write the full group name, or omit the group for a built-in resource", resource, group)
 	}
 }
 

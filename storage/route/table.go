@@ -87,7 +87,7 @@ func build(prefix string, groups []routed) (*Table, error) {
 	}
 	t.text = encode(prefix, groups)
 	if len(t.text) > maxTextBytes {
-		return nil, fmt.Errorf("the routes take %d bytes as text, and the limit is %d", len(t.text), maxTextBytes)
+		return nil, fmt.Errorf("the encoded routes have %d bytes, which exceeds the limit of %d", len(t.text), maxTextBytes)
 	}
 	return t, nil
 }

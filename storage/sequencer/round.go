@@ -375,7 +375,7 @@ func decodeEffects(data []byte) ([]evaluate.GroupEffects, error) {
 			return nil, errShortEffects
 		}
 		if g == 0 || g > 1<<16-1 {
-			return nil, fmt.Errorf("effects on group %d, which is not a valid ID", g)
+			return nil, fmt.Errorf("the effects of a decision have the invalid group ID %d", g)
 		}
 		data = data[n+m:]
 		effects = append(effects, evaluate.GroupEffects{Group: mvcc.GroupID(g), Effects: data[:size:size]})

@@ -670,7 +670,7 @@ func TestDecisionEffects(t *testing.T) {
 	})))
 	for _, data := range []string{"\x00\x01x", "\x80\x80\x04\x01x"} {
 		_, err := decodeEffects([]byte(data))
-		require.ErrorContains(t, err, "effects on group")
+		require.ErrorContains(t, err, "invalid group ID")
 	}
 }
 

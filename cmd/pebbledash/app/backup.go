@@ -203,7 +203,7 @@ The newest backup is always kept. Hours, days and weeks without a backup do not 
 	addRetentionFlags(cmd.Flags(), &retention)
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		if retention == (backup.Retention{}) && !cmd.Flags().Changed("keep") {
-			return usageError{errors.New("--keep is required, or one of --keep-within, --keep-hourly, --keep-daily and --keep-weekly")}
+			return usageError{errors.New("at least one of --keep, --keep-within, --keep-hourly, --keep-daily and --keep-weekly is required")}
 		}
 		r, err := where.open(cmd.Context(), backup.Open)
 		if err != nil {

@@ -47,7 +47,7 @@ running cluster. The moment must not be compacted there.`
 	client.add(cmd.Flags())
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		if *live && len(args) > 0 {
-			return usageError{errors.New("--against-cluster takes no IDs")}
+			return usageError{errors.New("--against-cluster cannot be combined with backup IDs")}
 		}
 		return where.read(cmd.Context(), func(r *backup.Repository, c *backup.Catalog) error {
 			if !*live {

@@ -86,7 +86,7 @@ func within(ctx context.Context, c clock.Clock, fn func() error) error {
 	case err := <-done:
 		return err
 	case <-limit.C():
-		return fmt.Errorf("gave up waiting after %v: a call has not returned; the disk may be stalled", stopLimit)
+		return fmt.Errorf("gave up after waiting %v for the process to stop; the disk may be stalled", stopLimit)
 	}
 }
 
@@ -127,7 +127,7 @@ ETCD_DATA_DIR. A flag overrides its variable.`,
 		SilenceUsage:  true,
 		Args: func(_ *cobra.Command, args []string) error {
 			if len(args) > 0 && slices.Contains(strings.Fields(etcdctlCommands), args[0]) {
-				return usageError{fmt.Errorf("%q is a command of the client: run etcdctl %s", args[0], args[0])}
+				return usageError{fmt.Errorf("%q is an etcdctl command: run etcdctl %s", args[0], args[0])}
 			}
 			if len(args) > 0 {
 				return usageError{fmt.Errorf("%q is not a flag", args[0])}

@@ -101,11 +101,11 @@ func TestErrors(t *testing.T) {
 		},
 		{
 			name: "a misspelt flag", args: []string{"--data-dri=x"}, code: exitUsage,
-			stderr: "error: unknown flag: --data-dri; --data-dir is probably meant\nsee pebbledash --help\n",
+			stderr: "error: unknown flag: --data-dri; did you mean --data-dir?\nsee pebbledash --help\n",
 		},
 		{
 			name: "a misspelt flag with one dash", args: []string{"-data-dri=x"}, code: exitUsage,
-			stderr: "error: unknown shorthand flag: 'd' in -data-dri=x; --data-dir is probably meant\nsee pebbledash --help\n",
+			stderr: "error: unknown shorthand flag: 'd' in -data-dri=x; did you mean --data-dir?\nsee pebbledash --help\n",
 		},
 		{
 			name: "an unknown short flag", args: []string{"-x"}, code: exitUsage,
@@ -117,7 +117,7 @@ func TestErrors(t *testing.T) {
 		},
 		{
 			name: "a misspelt flag of a subcommand", args: []string{"snapshot", "restore", "--data-dri=x"}, code: exitUsage,
-			stderr: "error: unknown flag: --data-dri; --data-dir is probably meant\nsee pebbledash --help\n",
+			stderr: "error: unknown flag: --data-dri; did you mean --data-dir?\nsee pebbledash --help\n",
 		},
 		{
 			name: "an unknown command", args: []string{"snapshot", "save", "x.db"}, code: exitUsage,
@@ -129,7 +129,7 @@ func TestErrors(t *testing.T) {
 		},
 		{
 			name: "a command of etcdctl", args: []string{"get", "k"}, code: exitUsage,
-			stderr: "error: \"get\" is a command of the client: run etcdctl get\nsee pebbledash --help\n",
+			stderr: "error: \"get\" is an etcdctl command: run etcdctl get\nsee pebbledash --help\n",
 		},
 		{
 			name: "a unit", args: []string{"--heartbeat-interval=100ms"}, code: exitUsage,
@@ -205,7 +205,7 @@ func TestCommandEnds(t *testing.T) {
 	c.Advance(stopLimit - 1)
 	require.Empty(t, ended)
 	c.Advance(1)
-	require.ErrorContains(t, <-ended, "gave up waiting after 25s")
+	require.ErrorContains(t, <-ended, "gave up after waiting 25s")
 
 	failure := errors.New("no luck")
 	require.ErrorIs(t, within(ctx, c, func() error { return failure }), failure)

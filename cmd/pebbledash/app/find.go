@@ -169,7 +169,7 @@ func summarize(notes io.Writer, found *searchpb.FindResponse) error {
 	}
 	switch {
 	case found.Incomplete:
-		return errors.New("the search ran out of time, and there may be more matches: name a kind or a namespace")
+		return errors.New("the search timed out, so there may be more matches; narrow it to a kind or a namespace")
 	case found.Count == 0:
 		return errors.New("nothing matches")
 	}

@@ -213,7 +213,7 @@ func leftOut(unreadable []string) error {
 	if len(unreadable) == 0 {
 		return nil
 	}
-	return fmt.Errorf("%d objects are left out:\n%s", len(unreadable), strings.Join(unreadable, "\n"))
+	return fmt.Errorf("%d objects were left out of the output:\n%s", len(unreadable), strings.Join(unreadable, "\n"))
 }
 
 // then returns the objects as they were at the requested moment, in an order in which they can be applied. unreadable
@@ -284,7 +284,7 @@ func writeManifests(out io.Writer, all []*unstructured.Unstructured) error {
 	for _, obj := range all {
 		text, err := terminal.YAML(objects.Manifest(obj).Object)
 		if err != nil {
-			return fmt.Errorf("write an object as YAML: %w", err)
+			return fmt.Errorf("cannot write an object as YAML: %w", err)
 		}
 		if _, err := fmt.Fprintf(out, "---\n%s", text); err != nil {
 			return err

@@ -50,7 +50,7 @@ func newDataDirCommand(
 	}
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		if len(formats) > 0 && !slices.Contains(formats, *format) {
-			return usageError{fmt.Errorf("--write-out: there is no format %q for %s, only %s", *format, name, strings.Join(formats, ", "))}
+			return usageError{fmt.Errorf("--write-out: format %q is not supported by %s; use one of %s", *format, name, strings.Join(formats, ", "))}
 		}
 		dir, err := inspect.Open(inspect.Config{Dir: args[0]})
 		if err != nil {

@@ -202,7 +202,7 @@ func newMigrateStatus() *cobra.Command {
 		case st.FinishedRevision > 0:
 			return fmt.Sprintf("the migration from %s was finished at revision %d", from, st.FinishedRevision), nil
 		}
-		return "no migration is on", nil
+		return "no migration is running", nil
 	})
 }
 

@@ -403,7 +403,7 @@ func (j *joined) checkSelf() error {
 		return fmt.Errorf("the data of member %s at revision %d differs from that of the others: remove the member, "+
 			"and add it again with an empty data directory", member.FormatID(self), c.Revision)
 	}
-	j.env.Logger.Info("compared with the other members", "revision", c.Revision,
+	j.env.Logger.Info("this member's data was compared with the other members", "revision", c.Revision,
 		"members", len(c.Compared), "missing", len(c.Missing))
 	return nil
 }

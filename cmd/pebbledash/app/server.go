@@ -146,7 +146,7 @@ func withRemedy(err error, dir string) error {
 	case errors.Is(err, syscall.ENOSPC):
 		return fmt.Errorf("the file system of --data-dir=%s is full; free some space and restart: %w", dir, err)
 	case errors.Is(err, fs.ErrPermission) && errors.As(err, &denied) && (isBelow(dir, denied.Path) || isBelow(denied.Path, dir)):
-		return fmt.Errorf("this process runs as user %d, who may not use --data-dir=%s; make that user the owner, or choose another directory: %w", os.Geteuid(), dir, err)
+		return fmt.Errorf("this process runs as user %d, which has no permission to use --data-dir=%s; make that user the owner, or choose another directory: %w", os.Geteuid(), dir, err)
 	}
 	return err
 }
@@ -162,7 +162,7 @@ func unlessStopped(ctx context.Context, logger *slog.Logger, err error) error {
 	if ctx.Err() == nil {
 		return err
 	}
-	logger.Warn("stopped while starting", "error", err)
+	logger.Warn("stopped before startup was complete", "error", err)
 	return nil
 }
 

@@ -249,7 +249,7 @@ func TestRunDoesNotStart(t *testing.T) {
 		args []string
 		want string
 	}{
-		{"port in use", []string{"--listen-metrics-urls=http://" + taken.Addr().String()}, "stop the process that uses it, or choose another address"},
+		{"port in use", []string{"--listen-metrics-urls=http://" + taken.Addr().String()}, "stop the process that uses this address, or choose another one"},
 		{"no directory", []string{"--data-dir=" + file}, "--data-dir: stat "},
 		{"a directory of others", []string{"--data-dir=" + crowded, "--auto-tls"}, "--data-dir: " + crowded + " is full of other files ("},
 		{"no cluster to join", []string{"--initial-cluster-state=existing"}, "--initial-cluster names only this member"},

@@ -59,7 +59,7 @@ func newOffline(use, short string) *cobra.Command {
 // oneFile requires exactly one argument, a file name.
 func oneFile(_ *cobra.Command, args []string) error {
 	if len(args) != 1 {
-		return usageError{fmt.Errorf("one file name is required, but got %d", len(args))}
+		return usageError{fmt.Errorf("expected one file name, but got %d", len(args))}
 	}
 	return nil
 }
@@ -71,7 +71,7 @@ func newSnapshotStatus() *cobra.Command {
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		write, ok := statusFormats[*format]
 		if !ok {
-			return usageError{fmt.Errorf("--write-out: there is no format %q", *format)}
+			return usageError{fmt.Errorf("--write-out: unknown format %q", *format)}
 		}
 		path, done, err := snapshot.Unpack(cmd.Context(), args[0])
 		if err != nil {

@@ -79,7 +79,7 @@ func newTraces(c *options.CompletedConfig, logger *slog.Logger) (*traces, error)
 	provider, err := tracing.NewProvider(context.Background(), config, nil,
 		[]resource.Option{resource.WithAttributes(of...)})
 	if err != nil {
-		return nil, fmt.Errorf("cannot trace: %w", err)
+		return nil, fmt.Errorf("cannot set up tracing: %w", err)
 	}
 	return &traces{provider, perMillion}, nil
 }

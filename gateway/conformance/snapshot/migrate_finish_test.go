@@ -55,7 +55,7 @@ func testLeasesEnd(t *testing.T, b binaries, from, to string) {
 		"HashKV": func() error { _, err := source.Delete(t.Context(), "/registry/events/3"); return err },
 	})
 	require.Error(t, err, out)
-	require.Contains(t, out, "still written to")
+	require.Contains(t, out, "still receiving writes")
 
 	// Write to the source after the last check of "migrate finish", and let the running migration copy the write before
 	// it ends.
@@ -79,7 +79,7 @@ func testLeasesEnd(t *testing.T, b binaries, from, to string) {
 		return err
 	}})
 	require.Error(t, err, out)
-	require.Contains(t, out, "still written to")
+	require.Contains(t, out, "still receiving writes")
 	do(t, source, clientv3.OpPut("compacted", "2"))
 
 	end := func(i int) func() error {

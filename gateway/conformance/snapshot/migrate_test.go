@@ -282,7 +282,7 @@ func TestMigration(t *testing.T) {
 
 	out, err := m.try(append([]string{"finish"}, m.flags...)...)
 	require.Error(t, err, out)
-	require.Contains(t, out, "still written to")
+	require.Contains(t, out, "still receiving writes")
 	w.finish()
 	compact(t, old, 150)
 	out, err = m.try(append([]string{"finish"}, m.flags...)...)
@@ -330,8 +330,8 @@ func TestMigrationIsRefused(t *testing.T) {
 		require.Error(t, err, out)
 		require.Contains(t, out, text)
 	}
-	refused("no migration is on", append([]string{"finish"}, m.flags...)...)
-	refused("no migration is on", "abort", "--to="+to[0].client)
+	refused("no migration is running", append([]string{"finish"}, m.flags...)...)
+	refused("no migration is running", "abort", "--to="+to[0].client)
 	lease, err := dst.Grant(t.Context(), 60)
 	require.NoError(t, err)
 	refused("1 leases", m.flags...)

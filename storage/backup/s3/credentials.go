@@ -67,7 +67,7 @@ func (c *chain) RetrieveWithCredContext(cc *credentials.CredContext) (credential
 	}
 	role.Endpoint = c.getenv("AWS_EC2_METADATA_SERVICE_ENDPOINT")
 	if value, err = c.use(cc, role); err != nil {
-		return value, fmt.Errorf("%s; the instance has no role: %w", hint, err)
+		return value, fmt.Errorf("%s; cannot get credentials from the instance's IAM role: %w", hint, err)
 	}
 	return value, nil
 }

@@ -123,7 +123,7 @@ func (l *lock) checkOthers(ctx context.Context, use backup.Use, before map[strin
 	}
 	now, ok := written[l.name]
 	if !ok {
-		return errors.New("cannot lock the bucket: it does not list the lock that was just written")
+		return errors.New("cannot lock the bucket: the lock object that was just written is missing from the bucket's listing")
 	}
 	delete(written, l.name)
 	var expired []string

@@ -106,7 +106,7 @@ func (s *service) size(ctx context.Context) (int, error) {
 		return 0, err
 	}
 	if value == "" {
-		return 0, errors.New("the service has no cluster with this --discovery-token: put the number of members at " + registry + "TOKEN/_config/size first")
+		return 0, errors.New("the service has no cluster with this --discovery-token: first write the number of members to the key " + registry + "TOKEN/_config/size")
 	}
 	size, err := strconv.Atoi(strings.TrimSpace(value))
 	if err != nil || size <= 0 {

@@ -27,7 +27,7 @@ func Explain(fs *pflag.FlagSet, err error) error {
 			given, _, _ = strings.Cut(short, "=")
 		}
 		if meant := nearest(given, names); meant != "" {
-			return fmt.Errorf("%w; --%s is probably meant", err, meant)
+			return fmt.Errorf("%w; did you mean --%s?", err, meant)
 		}
 	case errors.As(err, &invalid) && errors.As(err, &number):
 		return fmt.Errorf("--%s must be %s, not %q", invalid.GetFlag().Name, wanted(number), invalid.GetValue())

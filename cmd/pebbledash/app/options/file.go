@@ -116,7 +116,7 @@ func (r *fileReader) parse(data []byte) (*yaml.Node, error) {
 // explain adds the probable cause to a YAML error.
 func explain(data []byte, err error) error {
 	if bytes.IndexByte(data, 0) >= 0 {
-		return fmt.Errorf("the file is not text in UTF-8, or in UTF-16 with a byte order mark: %w", err)
+		return fmt.Errorf("the file is neither UTF-8 nor UTF-16 with a byte order mark: %w", err)
 	}
 	for i, line := range bytes.Split(data, []byte("\n")) {
 		switch {
@@ -127,7 +127,7 @@ func explain(data []byte, err error) error {
 		case bytes.Contains(line, []byte("\u00a0")):
 			return fmt.Errorf("line %d has a non-breaking space, which YAML does not accept as a space: %w", i+1, err)
 		case bytes.HasPrefix(line, []byte("```")):
-			return fmt.Errorf("line %d is not YAML, but markup from the page that it was copied from: %w", i+1, err)
+			return fmt.Errorf("line %d is a Markdown code fence, not YAML; remove it: %w", i+1, err)
 		}
 	}
 	return err
@@ -221,7 +221,7 @@ func (r *fileReader) unknown(path, key string, n *yaml.Node, s section) {
 		}
 	})
 	if meant := nearest(key, known); meant != "" {
-		r.complain(n, path, ": there is no such key; %s is probably meant", strings.TrimSuffix(path, path[strings.LastIndex(path, ".")+1:])+meant)
+		r.complain(n, path, ": there is no such key; did you mean %s?", strings.TrimSuffix(path, path[strings.LastIndex(path, ".")+1:])+meant)
 		return
 	}
 	r.warnings = append(r.warnings, path+" has no effect: neither Pebbledash nor etcd has this key")

@@ -169,13 +169,13 @@ func TestAdvertisedHost(t *testing.T) {
 func TestFileErrors(t *testing.T) {
 	for _, bad := range []struct{ file, want string }{
 		{"name: a\npeer-transport-security:\n\tcert-file: x\n", "line 3 is indented with a tab, but YAML needs spaces"},
-		{wide(binary.LittleEndian, "name: a\n"), "not text in UTF-8, or in UTF-16 with a byte order mark"},
+		{wide(binary.LittleEndian, "name: a\n"), "neither UTF-8 nor UTF-16 with a byte order mark"},
 		{"name: f\xfcr", "line 1 is not in UTF-8"},
 		{"name: a\ndata-dir:\u00a0b", "line 2 has a non-breaking space"},
-		{"```yaml\nname: a\n```\n", "line 1 is not YAML, but markup from the page"},
+		{"```yaml\nname: a\n```\n", "line 1 is a Markdown code fence, not YAML"},
 		{"ETCD_NAME=a\nETCD_DATA_DIR=/data\n", `line 1: the file must hold keys, as in "name: value"`},
-		{"name: a\nlisten-client-url: http://a:1", "line 2: listen-client-url: there is no such key; listen-client-urls is probably meant"},
-		{"peer-transport-security:\n  cert_file: a", "peer-transport-security.cert_file: there is no such key; peer-transport-security.cert-file is probably meant"},
+		{"name: a\nlisten-client-url: http://a:1", "line 2: listen-client-url: there is no such key; did you mean listen-client-urls?"},
+		{"peer-transport-security:\n  cert_file: a", "peer-transport-security.cert_file: there is no such key; did you mean peer-transport-security.cert-file?"},
 		{"Name: a\nname: b", "line 2: name: sets the same flag as Name"},
 		{"name: “a”\nmax-txn-ops: “7”", `line 2: max-txn-ops: --max-txn-ops must be a whole number, 0 or more, not "“7”"`},
 		{"a: &a [*a]\nname: *a", "name: list elements must be plain values"},

@@ -84,7 +84,7 @@ func (o *LoggingOptions) Validate() []error {
 		errs = append(errs, fmt.Errorf("--log-rotation-config-json: %w", err))
 	}
 	if o.Rotate && files != 1 {
-		errs = append(errs, fmt.Errorf("--enable-log-rotation needs one file in --log-outputs, which names %d", files))
+		errs = append(errs, fmt.Errorf("--enable-log-rotation needs exactly one file in --log-outputs, but got %d", files))
 	}
 	return errs
 }

@@ -80,7 +80,7 @@ func (o *MemberOptions) Validate() []error {
 			o.ElectionMS, o.HeartbeatMS))
 	}
 	if !o.PreVote {
-		errs = append(errs, errors.New("--pre-vote=false is not supported: without it, a member that was cut off would disrupt the cluster when it reconnects"))
+		errs = append(errs, errors.New("--pre-vote=false is not supported: without pre-vote, a member that was cut off would disrupt the cluster when it reconnects"))
 	}
 	if len(o.ListenPeerURLs) == 0 {
 		errs = append(errs, errors.New("--listen-peer-urls must not be empty"))

@@ -44,7 +44,7 @@ func (o *WatchCacheOptions) Validate() []error {
 		errs = append(errs, fmt.Errorf("--default-watch-cache-size must be between 0 and %d, not %d", maxWatchCacheSize, o.DefaultSize))
 	}
 	if o.MaxMiB < 1 || o.MaxMiB > maxWatchCacheMiB {
-		errs = append(errs, fmt.Errorf("--watch-cache-max-mib must be between 1 and %d, not %d; --watch-cache=false keeps nothing in memory",
+		errs = append(errs, fmt.Errorf("--watch-cache-max-mib must be between 1 and %d, not %d; to disable the cache, set --watch-cache=false",
 			maxWatchCacheMiB, o.MaxMiB))
 	}
 	if _, err := o.sizes(); err != nil {

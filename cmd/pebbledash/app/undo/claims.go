@@ -104,7 +104,7 @@ func (p *Plan) bindOrRefuse(ctx context.Context, s *Step, past func() (pastVolum
 		s.refuse(err)
 	case s.naming == ByName:
 		unstructured.RemoveNestedField(s.After.Object, "spec", "volumeName")
-		s.Reason, s.Risk = err.Error(), "it gets another volume, without its data"
+		s.Reason, s.Risk = err.Error(), "the claim gets another volume, without its data"
 	default:
 		s.refuse(fmt.Errorf("%w; name the claim to get a new volume, or name both claim and volume if the disk exists", err))
 	}

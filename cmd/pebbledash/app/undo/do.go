@@ -59,7 +59,7 @@ func (p *Plan) do(ctx, patient context.Context, s *Step) (err error) {
 		return err
 	}
 	if err := p.returnFields(ctx, s); err != nil {
-		return fmt.Errorf("it was put back, but not its managed fields: %w", err)
+		return fmt.Errorf("the object was put back, but its managed fields could not be restored: %w", err)
 	}
 	return nil
 }

@@ -216,7 +216,7 @@ func (p *Plan) findAutoscalers(ctx context.Context) error {
 			continue // Most autoscaled workloads can still be recognized by their managed fields.
 		}
 		if err != nil {
-			return fmt.Errorf("list autoscalers: %w", err)
+			return fmt.Errorf("cannot list autoscalers: %w", err)
 		}
 		for i := range list.Items {
 			note(&list.Items[i])

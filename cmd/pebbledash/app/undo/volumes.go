@@ -117,7 +117,7 @@ func (past pastVolumes) check(claim Ref, name string, live *unstructured.Unstruc
 			return nil, fmt.Errorf("has been given to %s", other)
 		}
 		if diskOf(version) != diskOf(last) {
-			return nil, errors.New("names another disk now")
+			return nil, errors.New("now refers to another disk")
 		}
 	}
 	if other := past.newer[diskOf(last)]; other != "" && other != name {
