@@ -410,7 +410,7 @@ func TestOtherURLs(t *testing.T) {
 	_, err := a.Call(t.Context(), 2, 1, nil)
 	require.NoError(t, err)
 	require.Empty(t, a.h.events)
-	// Cut the connection. a must reconnect at the proxy's URL, which was set above.
+	// Make b close the connection. a must reconnect through the proxy, and again after the proxy cuts it.
 	b.RemovePeer(1)
 	a.expect(t, "connected 2")
 	p.cut()

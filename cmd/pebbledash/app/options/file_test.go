@@ -179,20 +179,16 @@ func TestFileErrors(t *testing.T) {
 		{"Name: a\nname: b", "line 2: name: sets the same flag as Name"},
 		{"name: “a”\nmax-txn-ops: “7”", `line 2: max-txn-ops: --max-txn-ops must be a whole number, 0 or more, not "“7”"`},
 		{"a: &a [*a]\nname: *a", "name: list elements must be plain values"},
-		{"a: &a\n  <<: *a\n", "a"},
 	} {
 		o, flags := allFlags()
 		_, err := o.ApplyFile(flags, []byte(bad.file))
-		if bad.want == "a" { // This case has an unknown key, so its value is never read.
-			continue
-		}
 		require.ErrorContains(t, err, bad.want, bad.file)
 	}
 }
 
 func FuzzApplyFile(f *testing.F) {
 	for _, seed := range []string{
-		"name: a\nclient-transport-security: {auto-tls: true}\n", "\xff\xfen\x00", "a: &a [*a]\nname: *a", "<<: &a {<<: *a}", "? [a]\n: b",
+		"name: a\nclient-transport-security: {auto-tls: true}\n", "\xff\xfen\x00", "a: &a [*a]\nname: *a", "<<: &a {<<: *a}", "a: &a\n  <<: *a\n", "? [a]\n: b",
 		"quota-backend-bytes: 1e999\nsnapshot-count: -0x1", "discovery-config:\n  client: {auth: {token: t}}", "---\n---\n", "\ttab: 1",
 	} {
 		f.Add([]byte(seed))
