@@ -11,7 +11,7 @@ import (
 )
 
 // fixture writes keys that sort differently by key, version, create revision, mod revision and
-// value. At revision 13, its last, the store has
+// value. The last revision is 13. The store then holds these keys, as key=value@create/mod/version:
 //
 //	a=9@10/10/1 b=8@3/5/3 c=3@2/11/2 d=4@6/9/4
 //

@@ -87,8 +87,8 @@ type Call struct {
 	held  int32
 	need  int
 	place *list.Element
-	// drained is signaled when the queue shrinks or the call is over. It is nil except for streams and
-	// calls that send a Long.
+	// drained is signaled when the queue shrinks or the call is over. It is set only if the call is a
+	// stream or sends a Long.
 	drained *sync.Cond
 	// corked is set between Cork and Uncork. It may be read without the lock.
 	corked atomic.Bool

@@ -167,8 +167,8 @@ func (c Caller) CheckLeaseKeys(keys [][]byte) error {
 	return nil
 }
 
-// CheckStream identifies and checks the caller of a streamed range. A stream cannot be retried when users change,
-// so a linearizable stream is checked against the latest users.
+// CheckStream identifies and checks the caller of a streamed range. A stream cannot be retried if the table of
+// users and roles changes, so a linearizable stream is checked against the latest version of that table.
 func (a *Authority) CheckStream(ctx context.Context, r *pb.RangeRequest) (Caller, error) {
 	by, err := a.Identify(ctx)
 	if err == nil && by.State.Version() > 0 && !r.Serializable {

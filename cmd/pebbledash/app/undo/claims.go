@@ -106,7 +106,7 @@ func (p *Plan) bindOrRefuse(ctx context.Context, s *Step, past func() (pastVolum
 		unstructured.RemoveNestedField(s.After.Object, "spec", "volumeName")
 		s.Reason, s.Risk = err.Error(), "the claim gets another volume, without its data"
 	default:
-		s.refuse(fmt.Errorf("%w; name the claim to get a new volume, or name both claim and volume if the disk exists", err))
+		s.refuse(fmt.Errorf("%w; to get a new, empty volume, pass only the claim as an argument; if the disk still exists, pass both the claim and the volume", err))
 	}
 }
 
