@@ -200,16 +200,24 @@ func TestReceiverRefusesTheRest(t *testing.T) {
 	require.InDelta(t, 1, to.gathered(t, "etcd_network_snapshot_receive_failures"), 0)
 }
 
+// lineCounter counts the log lines that contain text.
+type lineCounter struct {
+	text  string
+	count *atomic.Int32
+}
+
+func (c lineCounter) Write(line []byte) (int, error) {
+	if bytes.Contains(line, []byte(c.text)) {
+		c.count.Add(1)
+	}
+	return len(line), nil
+}
+
 // TestSnapshotErrorIsLoggedOnce checks that a repeated error is logged once, even if other snapshots of
 // the same sender succeed in between.
 func TestSnapshotErrorIsLoggedOnce(t *testing.T) {
 	var warnings atomic.Int32
-	logger := slog.New(slog.NewTextHandler(io.Discard, &slog.HandlerOptions{ReplaceAttr: func(_ []string, a slog.Attr) slog.Attr {
-		if a.Key == slog.MessageKey && a.Value.String() == "cannot accept a snapshot" {
-			warnings.Add(1)
-		}
-		return a
-	}}))
+	logger := slog.New(slog.NewTextHandler(lineCounter{"cannot accept a snapshot", &warnings}, nil))
 	from, to := pair(t, &handler{}, &handler{
 		snapshot: func(_ context.Context, _ uint64, header []byte, _ func() ([]byte, error)) error {
 			if len(header) > 0 {
