@@ -15,8 +15,8 @@ const blobSuffix = ".blob"
 // failStop is a file system that hides fatal failures from Pebble. It reports them to Config.Fatal and blocks
 // the failing goroutine forever, so that no failed write is taken as durable. These failures are fatal:
 //
-//   - a failed write to a blob file, because Pebble 2.1.7 dereferences nil when it abandons the file
-//     (sstable/blob.FileWriter.Close calls Abort after a failed Finish);
+//   - a failed write, sync or close of a blob file, because Pebble 2.1.7 dereferences nil when it abandons the
+//     file (sstable/blob.FileWriter.Close calls Abort after a failed Finish);
 //   - a failed sync of a directory, after which Pebble panics;
 //   - any failed write during Open, after which Pebble tears down state that its flushes and compactions still
 //     use.

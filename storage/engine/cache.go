@@ -113,8 +113,8 @@ func (c *Cache) Fit(elapsed time.Duration, least int64) (freed bool) {
 		c.budget = least
 	case c.holders > 0: // Ignore the misses of a full scan.
 	case float64(misses) > busyMisses*elapsed.Seconds():
-		// LSM compactions also cause misses, but add no blocks. So grow only if the cache has filled the
-		// space that it gained last time.
+		// LSM compactions also cause misses, but add no blocks. So grow only if blocks fill at least half
+		// of the budget above the minimum size.
 		if m.Size >= (c.budget-least)/2 {
 			c.budget *= 2
 		}

@@ -53,7 +53,8 @@ func pack(opts *pebble.Options) {
 	opts.Experimental.ReadSamplingMultiplier = -1
 }
 
-// disableCompression disables compression. Open uses it for a database with a write-ahead log. It does not affect the
+// disableCompression disables compression for a database that has a write-ahead log and is not packed. This suits
+// raft logs, whose entries are already compressed where that pays, and are deleted soon. It does not affect the
 // tables of a TableWriter.
 func disableCompression(opts *pebble.Options) {
 	for i := range opts.Levels {

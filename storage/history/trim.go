@@ -254,8 +254,8 @@ func (a *Store) excise(ctx context.Context, s slot, until []slot, lower, upper [
 	return err
 }
 
-// note records that versions before the given time may be missing from each class that the function goes
-// selects. It also deletes the usage rows of those classes in slot s, up to revision rev.
+// note records that versions before the given time may be missing from each class for which goes(class) is
+// true. It also deletes the usage rows of those classes in slot s, up to revision rev.
 // REQUIRES: writing is held.
 func (a *Store) note(s slot, until time.Time, goes func(class int) bool, rev int64) error {
 	batch := a.db.NewBatch()
@@ -289,7 +289,7 @@ func (a *Store) note(s slot, until time.Time, goes func(class int) bool, rev int
 	return nil
 }
 
-// forgetUsage deletes the usage rows in slot s, up to revision rev, of each class that the function goes selects.
+// forgetUsage deletes the usage rows in slot s, up to revision rev, of each class for which goes(class) is true.
 func (a *Store) forgetUsage(batch *engine.Batch, s slot, goes func(class int) bool, rev int64) error {
 	lower, upper := engine.AppendPrefix(s.table(nil, tableUsage)), engine.AppendPrefix((s+1).table(nil, tableUsage))
 	it, err := a.db.NewIter(&engine.IterOptions{LowerBound: lower, UpperBound: upper})

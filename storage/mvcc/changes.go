@@ -12,7 +12,7 @@ import (
 
 // Changes calls fn for every change of a key in span in the main revisions [from, to], in revision order and
 // without PrevKv. It stops at fn's first error and returns it. If from is below the compacted revision, it
-// returns ErrCompacted without calling fn. The argument to may be any revision that readers may see.
+// returns ErrCompacted without calling fn. The range may end at any revision that readers may see.
 func (s *Store) Changes(ctx context.Context, span Span, from, to int64, fn func(*mvccpb.Event) error) error {
 	if span.Single() {
 		return s.changesOfKey(ctx, span.Key, from, to, fn)

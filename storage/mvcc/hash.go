@@ -24,8 +24,8 @@ func (s *Store) HashKV(ctx context.Context, rev int64) (hash uint32, hashRev, co
 	return hash, rev, compacted, err
 }
 
-// HashKV is like Store.HashKV for several stores. The result at is the greatest of compacted and the stores'
-// compacted revisions.
+// HashKV is like Store.HashKV for several stores. Its second result is the greatest of compacted and the
+// stores' compacted revisions.
 // REQUIRES: all changes up to rev are applied.
 func HashKV(
 	ctx context.Context, stores []*Store, rev, compacted int64,

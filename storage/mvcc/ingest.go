@@ -182,7 +182,7 @@ func (in *Ingest) addRow(key, value []byte) error {
 	return in.write(key, value)
 }
 
-// note decodes a row into the fields of in, if it is a metadata row that the ingest needs.
+// note decodes and remembers the rows that describe the state: the meta rows that the ingest needs, and 'b' rows.
 func (in *Ingest) note(key, value []byte) (err error) {
 	switch {
 	case key[2] == tableBulk:

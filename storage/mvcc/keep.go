@@ -12,9 +12,9 @@ import (
 //
 // A version may be passed twice if a crash or a snapshot precedes its deletion.
 type Keeper interface {
-	// Begin starts a round, in which Keep receives the versions that were replaced in the revisions (from,
-	// to]. If the previous round did not end with Kept, its versions are passed again, in this round or a
-	// later one.
+	// Begin starts a round, in which Keep receives the versions that were replaced in the revisions
+	// (from, to]. If the previous round did not end with Kept, its versions are passed again, in this round or
+	// a later one.
 	Begin(from, to int64)
 	// Most returns the approximate maximum number of bytes to pass between Begin and Kept.
 	Most() int64

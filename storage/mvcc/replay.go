@@ -157,7 +157,7 @@ func (r *Replay) Replace(leases []Lease, tables []Table) error {
 }
 
 // Finish deletes the stale 'a' rows of keys that were detached or deleted. If a key is attached to a lease
-// that is missing from the state, Finish adds that lease if the slice later contains it.
+// that is missing from the state, Finish adds that lease, provided that the "later" argument lists it.
 func (r *Replay) Finish(ctx context.Context, later []Lease) error {
 	stores, err := r.stores()
 	if err != nil {

@@ -111,7 +111,7 @@ type scrubRound struct {
 	keeper Keeper
 	// from is the revision at which the previous round or compaction ended. to is the last revision of this round.
 	from, to int64
-	// done is the revision that is passed to Keeper.Kept at the end of prepare.
+	// done is the argument for Keeper.Kept: after lookAll, the Keeper has received all versions up to this revision.
 	done int64
 	// changes holds the changes that remain to be scrubbed, in revision order. It includes the changes at
 	// r.from, because the previous round kept their tombstones.

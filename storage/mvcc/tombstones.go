@@ -211,7 +211,7 @@ type bulkKey struct {
 	other bool
 }
 
-// nextBulkKeys returns the next n keys of d, which must be the first pending BulkDelete. The result all is
+// nextBulkKeys returns the next n keys of d, which must be the first pending BulkDelete. The second result is
 // true if d has no further keys.
 // REQUIRES: scrubbing is held.
 func (s *Store) nextBulkKeys(ctx context.Context, d *bulkDelete, n int) (found []bulkKey, all bool, err error) {
