@@ -56,8 +56,8 @@ func (noTokens) Verify(*State, string) (Identity, bool) { return Identity{}, fal
 //
 // Older members support only versionShared: they sign with the table's secret alone, which is in
 // every backup. All members use that format while the cluster may contain an older member. After
-// the switch such tokens stay valid for one more TTL, and only on members that were running at the
-// switch.
+// the switch such tokens stay valid for at most one more TTL. Only a member that has issued or
+// checked one before the switch, and has not restarted since, accepts them.
 //
 // As in etcd, a token is valid for a TTL after its last use, but each member sees only the requests
 // that it serves. If a member has not seen a token yet, it measures the age from the time of issue
@@ -78,7 +78,7 @@ type simpleTokens struct {
 
 // seenToken is a cached token whose signature has been verified.
 type seenToken struct {
-	// secret is the auth table's secret at the time when the token was signed.
+	// secret is the auth table's secret at the time when the token was signed. version is the token's format.
 	secret, user string
 	version      byte
 	since        uint64
@@ -200,7 +200,7 @@ func (t *simpleTokens) Verify(st *State, token string) (Identity, bool) {
 }
 
 // parse verifies a token that is not cached. It returns nil if the signature is wrong, or if the
-// token's age is unknown because this member has had no contact with the issuer since it started.
+// token's age is unknown because this process has had no contact with the issuer yet.
 func (t *simpleTokens) parse(secret, token string) *seenToken {
 	b, err := base64.RawURLEncoding.DecodeString(token)
 	if err != nil || len(b) < tokenUser+tokenSignature || !t.accepts(b[0], t.now()) || secret == "" {

@@ -8,9 +8,9 @@
 // A request that changes a key takes the next revision only when it can no longer fail, so that no
 // revision is skipped. Until then it is evaluated with a provisional revision.
 //
-// A MultiGroup evaluates requests whose keys are in several groups (Needs), and requests on leases that have
-// keys in several groups (ErrMultiGroup). It reads the states of all groups (storage/keyspace) while the
-// affected groups are held. It shares its code with Evaluator (stage.go).
+// A MultiGroup evaluates requests whose keys are in several groups (Needs), and requests that need other groups
+// because of a lease (ErrMultiGroup). It reads the states of all groups (storage/keyspace) while the affected
+// groups are held. It shares its code with Evaluator (stage.go).
 //
 // The same code answers reads, from the applied state at one revision.
 //

@@ -88,8 +88,8 @@ func (m *Mirror) Check() error {
 	return nil
 }
 
-// mayRun returns an error if op is not allowed during a migration and one is running, or if op requires a
-// migration and none is running.
+// mayRun returns ErrMirroring for an ordinary write during a migration, and ErrNotMirroring for a Mirror while no
+// migration is running.
 func (s *stage) mayRun(op Op) error {
 	mirroring := s.cfg.Mirroring != nil && s.cfg.Mirroring()
 	switch op.(type) {

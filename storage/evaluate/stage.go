@@ -213,7 +213,8 @@ func (r *request) forget() {
 }
 
 // takeRevision assigns the request's revision, and replaces the provisional revision in the changes and the
-// answer. It runs only when the request can no longer fail, because an unused revision would leave a gap.
+// answer. It runs only when the request can no longer fail, because an unused revision would leave a gap:
+// another group may already have taken the next revision.
 func (r *request) takeRevision(res *Result) {
 	assumed := r.main
 	// NB: Next may return less than assumed if the epoch has ended without this member noticing. The state may

@@ -42,7 +42,7 @@ func (f *flight) size() (entries, bytes int) {
 }
 
 // next returns the data of the next entry to propose. It returns false if there is none, or if the
-// entry is a piece that would exceed maxFedBytes.
+// entry is a piece that would raise fedBytes above maxFedBytes. The oldest entry is exempt from that limit.
 func (f *flight) next() ([]byte, bool) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -65,7 +65,7 @@ func (f *flight) hasUnfed() bool {
 	return f.fed < len(f.entries)
 }
 
-// rewind marks all entries as not proposed, so that the next method starts again at the oldest entry.
+// rewind marks all entries as not proposed, so that flight.next starts again at the oldest entry.
 func (f *flight) rewind() {
 	f.mu.Lock()
 	defer f.mu.Unlock()

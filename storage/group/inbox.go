@@ -32,8 +32,8 @@ func (l *inputs) reset() {
 type appliedNote struct {
 	// response is the message that tells raft that the entries are applied, or nil.
 	response *raftpb.Message
-	// own counts the entries of the batch that this member proposed. They all belong to epoch. evaluated counts those
-	// of them that the evaluator produced, and calls holds their callbacks.
+	// own counts the entries of the batch that were in this member's flight. They all belong to epoch. evaluated
+	// counts those of them that the evaluator produced, and calls holds their callbacks.
 	epoch          uint64
 	own, evaluated int
 	calls          []appliedCall

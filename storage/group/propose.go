@@ -122,8 +122,8 @@ func (g *Group) Submit(epoch uint64, kind Kind, id uint64, effects, others []byt
 }
 
 // Mark proposes an empty entry, and calls applied on the loop when it is applied. applied is not called if the epoch
-// has not begun or ends first. The entry carries the commit index: a member that has logged it knows, even after a
-// crash, that all entries applied here before the call are committed.
+// has not begun or ends first. The leader sends its commit index along with the entry. So a member that has logged the
+// entry knows, even after a crash, that all entries applied here before the call are committed.
 func (g *Group) Mark(applied func()) {
 	g.post(func() {
 		if !g.seq.begun {
@@ -226,8 +226,8 @@ func (g *Group) canEvaluate() bool {
 	return n < maxForwarded
 }
 
-// dropAbandoned removes canceled requests from the queue. Otherwise they would fill it while evaluation is stalled. It
-// scans the queue only when the queue's length has doubled.
+// dropAbandoned removes the requests whose context has ended from the queue. Otherwise they would fill it while
+// evaluation is stalled. It scans the queue only when the queue's length has doubled.
 func (g *Group) dropAbandoned() {
 	const few = 64
 	g.kept = min(g.kept, len(g.queue))

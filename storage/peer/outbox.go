@@ -146,7 +146,8 @@ func (o *outbox) unlockAndWake() {
 	}
 }
 
-// notify queues a notice after all queued records. The notice replaces any earlier notice that is still unsent.
+// notify queues a notice after all queued records. It replaces an earlier notice that is still unsent, unless that
+// notice was passed over (see outbox.first).
 func (o *outbox) notify(payload []byte) error {
 	o.mu.Lock()
 	if o.closed {
@@ -174,7 +175,7 @@ func (o *outbox) withdraw(c *pendingCall) bool {
 	return true
 }
 
-// wait blocks until there are records to send. It returns false if the outbox is closed.
+// wait blocks until records or a notice are due to be sent. It returns false if the outbox is closed.
 func (o *outbox) wait() bool {
 	for {
 		o.mu.Lock()

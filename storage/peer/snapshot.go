@@ -174,7 +174,8 @@ func (t *Transport) snapshot(st stream, raw net.Conn) error {
 	return st.SendMsg(outgoing([]byte{classNone}))
 }
 
-// snapshotErrorInterval is the minimum time between two log lines about the same snapshot error from one member.
+// snapshotErrorInterval is the minimum time between two log lines about a snapshot error that keeps repeating for one
+// member. An error that differs from the last logged one is logged at once.
 const snapshotErrorInterval = 10 * time.Minute
 
 // snapshotErrors limits the log lines about failed snapshots. A snapshot is retried, and may fail for the same reason

@@ -61,8 +61,9 @@ type Config struct {
 	// non-empty FirstState. If it returns an error, the member is refused with ErrClusterMismatch.
 	FirstState      string
 	AdmitFirstState func(theirs string) error
-	// HandleBatch, if set, replaces Handler.Call, and receives all calls of a frame together. Each call must be either
-	// answered once through Answers or passed to Incoming.Serve. HandleBatch is not called concurrently for one member.
+	// HandleBatch, if set, receives all calls of a frame together. Each call must be either answered once through
+	// Answers, or passed to Incoming.Serve, which hands it to Handler.Call. HandleBatch is not called concurrently for
+	// one member.
 	// Answered receives the outcomes of CallAsync. Neither function may block.
 	HandleBatch func(from uint64, calls []*Incoming)
 	Answered    func(calls []*AsyncCall)

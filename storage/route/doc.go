@@ -22,7 +22,7 @@
 // # Resources
 //
 // kube-apiserver keeps a resource at <prefix>/<path>/, where <prefix> is --etcd-prefix. A resource is named as in
-// its --etcd-servers-overrides:
+// kube-apiserver's --etcd-servers-overrides:
 //
 //  1. group/resource, where the group is built into Kubernetes (builtinGroups; /resource means the
 //     unnamed group). The path is the resource, with a few historical exceptions (builtinPaths).

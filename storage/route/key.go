@@ -50,9 +50,9 @@ func (p Prefix) ResourceOf(key []byte) (path []byte, isObject bool) {
 	return path[:i], true
 }
 
-// ResourcePath returns the prefix of key that all objects of its resource share, including the trailing slash.
-// It returns nil if key is not an object, for example if it is the bare path of a resource. It does not
-// allocate.
+// ResourcePath returns the prefix of key that all objects of its resource share, and no other resource's objects do.
+// The prefix includes the trailing slash. ResourcePath returns nil if key is not an object, for example if it is the
+// bare path of a resource. It does not allocate.
 func (p Prefix) ResourcePath(key []byte) []byte {
 	below, isObject := p.ResourceOf(key)
 	if !isObject || len(below) == 0 || below[len(below)-1] == '/' {

@@ -43,8 +43,8 @@ func encode(prefix string, groups []routed) string {
 	return b.String()
 }
 
-// Decode parses the result of [Table.String]. The empty text yields a table without routes. Data directories that
-// predate routes contain it.
+// Decode parses the result of [Table.String]. An empty text, as found in data directories that predate routes,
+// yields a table without routes.
 func Decode(text string) (*Table, error) {
 	t, err := decode(text)
 	if err != nil {
