@@ -228,7 +228,7 @@ func (s *authServer) RoleRevokePermission(ctx context.Context, r *pb.AuthRoleRev
 	return &pb.AuthRoleRevokePermissionResponse{Header: s.header(0)}, nil
 }
 
-// changeAuth applies a change to users or roles. The caller must be an administrator.
+// changeAuth applies a change to users or roles. It fails unless the client is an administrator.
 func (s *Server) changeAuth(ctx context.Context, change func(st *auth.State) ([]auth.Write, error)) error {
 	ctx, cancel := context.WithTimeout(ctx, s.cfg.RequestTimeout)
 	defer cancel()

@@ -83,8 +83,8 @@ type Config struct {
 	// Prefix is kube-apiserver's --etcd-prefix. If it is empty, reads do not trigger progress
 	// notifications.
 	Prefix route.Prefix
-	// Authors returns the users who may have changed a key from the version before to the version after. It may
-	// be nil.
+	// Authors returns the users who may have written a version of a key (after). The argument before is the
+	// preceding version in the same answer, which may be nil or belong to another key. Authors may be nil.
 	Authors func(before, after *historypb.Version) []*historypb.Author
 
 	// Search implements the Search service. If it is nil, searches are refused.

@@ -14,7 +14,7 @@
 //	 [9] gateway             sends events to clients (watch_stream.go)
 //
 // A read passes through [1] to [3], and gets its revision from the sequencer [6]. Raft [4] confirms that this
-// revision is current. It is served from [8] if its objects are in memory, and from [7] otherwise. In each
+// revision is current. The read is served from [8] if its objects are in memory, and from [7] otherwise. In each
 // process, one *member.Member (storage/member) contains [4] to [7].
 //
 // # Files and packages

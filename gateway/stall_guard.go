@@ -19,9 +19,9 @@ import (
 // meanwhile. So the server waits only a limited time for a client that does not read.
 
 const (
-	// maxStall is the total time that a call of a method in holdsStore may wait for its client. Each message
-	// that the client reads adds stallCredit to the remaining time, up to maxStall. So a slow client can
-	// finish, but a stalled client is cut off.
+	// maxStall is the total time that a call with a stallGuard may wait for its client. Each message that the
+	// client reads adds stallCredit to the remaining time, up to maxStall. So a slow client can finish, but a
+	// stalled client is cut off.
 	maxStall    = time.Minute
 	stallCredit = 10 * time.Second
 )

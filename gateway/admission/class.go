@@ -127,7 +127,7 @@ func (l *Limiter) classifyTxn(r *pb.TxnRequest) call {
 }
 
 // pointClass returns the class of a single-key request. That is Leases if key belongs to a Kubernetes Lease
-// object, and the given class otherwise.
+// object or to kube-apiserver's masterleases, and the given class otherwise.
 func (l *Limiter) pointClass(class Class, key []byte) Class {
 	for _, root := range l.leaseRoots {
 		// The root key itself counts too, because kube-apiserver reads it before it answers a GET from its cache.

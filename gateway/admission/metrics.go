@@ -84,7 +84,7 @@ func (c collector) Collect(to chan<- prometheus.Metric) {
 				kinds["mutating"] += n.executing.Load()
 			case ReadOnly, Lists:
 				kinds["readOnly"] += n.executing.Load()
-			default: // Exempt requests count as neither mutating nor read-only.
+			default: // The classes Exempt and Passwords count as neither mutating nor read-only.
 			}
 			gauge(descExecuting, n.executing.Load(), labels...)
 			gauge(descSeats, n.seats.Load(), labels...)

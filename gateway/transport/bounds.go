@@ -20,7 +20,7 @@ const (
 	// shortReserve is extra memory, beyond maxUnfinished, for messages that fit into one frame.
 	shortReserve = 8 << 20
 	// turnTicks is how many server ticks an upload may go without sending a full frame. After that, a waiting
-	// upload gets its slot. The value is two because the first tick may occur immediately.
+	// upload gets its turn. The value is two because the first tick may occur immediately.
 	turnTicks = 2
 	// callBytes is the approximate memory of a call without its message.
 	callBytes = 1 << 10
@@ -35,8 +35,8 @@ const (
 	// most maxCharge, so that a single large list delays no other call.
 	maxUntaken = 64 << 20
 	maxCharge  = maxUntaken / 8
-	// maxOverdrawn is the hard limit of a budget. Only calls that cannot be repeated may exceed maxUntaken, up
-	// to this limit.
+	// maxOverdrawn is how far calls that cannot be repeated may overdraw a budget. Once a budget holds this many
+	// bytes, a long answer is replaced by errUnread.
 	maxOverdrawn = 4 * maxUntaken
 	// streamQueue is the number of queued bytes at which a stream's handler blocks.
 	streamQueue = 16 << 10

@@ -52,7 +52,7 @@ type Call struct {
 	// nothing more. running is set while a handler runs the call. expired is set when the deadline has
 	// passed.
 	complete, over, running, expired bool
-	// lined is set while the call is in conn.line. large is set while the call holds one of the upload slots of
+	// lined is set while the call is in conn.line. large is set while the call holds one of the upload turns of
 	// conn.large.
 	lined, large bool
 	// headerSent is set once the answer has begun. If ending is set, status and trailer are sent as

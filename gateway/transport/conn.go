@@ -216,7 +216,7 @@ func (c *conn) removeLocked(s *Call) {
 	}
 }
 
-// releaseLocked stops counting the call's request as an incomplete message, and frees its upload slot.
+// releaseLocked stops counting the call's request as an incomplete message, and ends its upload turn.
 func (c *conn) releaseLocked(s *Call) {
 	c.unfinished -= int(s.held)
 	s.held = 0

@@ -14,7 +14,8 @@ type Corker interface {
 	// Cork announces that the stream is about to send. Any goroutine may call it, even after the stream has
 	// ended.
 	Cork()
-	// Uncork undoes Cork. When the last stream of a connection is uncorked, the held messages are written.
+	// Uncork undoes Cork, and does nothing if the stream is not corked. Uncorking the last corked stream of a
+	// connection writes the held messages.
 	Uncork()
 }
 

@@ -74,7 +74,7 @@
 //     never reads, the stream is reset early while all streams queue more than 64 MiB. Otherwise it
 //     stays, and nothing waits for it. TestUnreadStreams, TestHTTP.
 //  5. Long.Wait waits as in 4, but a unary call is reset late in any case. TestSendersAreWoken.
-//  6. A large upload waits for one of 64 slots. endTurnLocked passes a slot on when its upload ends, or
+//  6. A large upload waits for one of 64 turns. endTurnLocked passes a turn on when its upload ends, or
 //     delivers less than 16 KiB in two ticks. TestStalledUploads.
 //  7. A unary call waits for the rest of its message. DATA completes it, and a second message fails it.
 //     If the client never sends, it is reset: early while such messages hold more than 64 MiB, else late.

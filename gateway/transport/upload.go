@@ -116,7 +116,7 @@ func (c *conn) collect(s *Call, p []byte) bool {
 		s.need += need - s.window
 		s.window = need
 	}
-	// If all upload slots are taken, the call queues for one only after it has used half of its window.
+	// If all upload turns are taken, the call queues for one only after it has used half of its window.
 	if s.need > 0 && (s.large || c.large.coming < maxUploads || s.window-s.need <= streamWindow/2) {
 		c.large.askLocked(c, s)
 	}
@@ -170,13 +170,14 @@ func (c *conn) makeRoom(s *Call, n, whole int) bool {
 }
 
 // uploads limits the concurrent requests that are larger than a stream's window, so that a connection does not
-// buffer a large request for every stream. Each such request needs one of maxUploads slots, also called turns.
+// buffer a large request for every stream. Each such request needs a turn, and at most maxUploads
+// requests have a turn at the same time.
 type uploads struct {
 	coming  int
 	waiting list.List // of *Call
 }
 
-// askLocked grants a call the window for the rest of its request. If the call has no upload slot and none is
+// askLocked grants a call the window for the rest of its request. If the call has no upload turn and none is
 // free, the call is queued instead.
 func (u *uploads) askLocked(c *conn, s *Call) {
 	if !s.large {
@@ -193,7 +194,7 @@ func (u *uploads) askLocked(c *conn, s *Call) {
 	s.need = 0
 }
 
-// leaveLocked removes a call from the queue for upload slots.
+// leaveLocked removes a call from the queue for upload turns.
 func (u *uploads) leaveLocked(s *Call) {
 	if s.place != nil {
 		u.waiting.Remove(s.place)
@@ -201,7 +202,7 @@ func (u *uploads) leaveLocked(s *Call) {
 	}
 }
 
-// endTurnLocked passes the upload slot of s, if it has one, to the next waiting call. s keeps the window that
+// endTurnLocked passes the upload turn of s, if it has one, to the next waiting call. s keeps the window that
 // it was granted.
 func (u *uploads) endTurnLocked(c *conn, s *Call) {
 	if !s.large {

@@ -9,7 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// TestUploadsGivenUp checks that nothing leaks when calls are cancelled while they wait for an upload slot.
+// TestUploadsGivenUp checks that nothing leaks when calls are cancelled while they wait for an upload turn.
 func TestUploadsGivenUp(t *testing.T) {
 	srv, _ := run(t, Config{})
 	r := dialRaw(t, srv, false)
@@ -85,7 +85,7 @@ func TestPaddedUploads(t *testing.T) {
 	_, err := r.write(b, data(id, 0, prefix))
 	require.NoError(t, err)
 	sent, padding := len(prefix), 0
-	for range 150 { // Use more than half of the window, so that the call queues for an upload slot.
+	for range 150 { // Use more than half of the window, so that the call queues for an upload turn.
 		p := make([]byte, 1+1000+200)
 		p[0] = 200
 		_, err = r.write(append(appendFrame(nil, len(p), frameData, flagPadded, id), p...))

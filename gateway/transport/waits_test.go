@@ -132,7 +132,7 @@ func TestSendersAreWoken(t *testing.T) {
 	}
 }
 
-// TestStalledUploads checks that stalled uploads lose their upload slots, and are eventually reset.
+// TestStalledUploads checks that stalled uploads lose their turns, and are eventually reset.
 func TestStalledUploads(t *testing.T) {
 	p := newProxy(t, blanks(func() {}))
 	m := order(askWrite, 1, 2*streamWindow)
@@ -147,7 +147,7 @@ func TestStalledUploads(t *testing.T) {
 	p.until("the upload did not get a turn", func() bool { return p.seen(id).granted >= len(m)-streamWindow })
 	p.send(dataFrames(id, flagEndStream, m[streamWindow:]))
 	p.requireOK(id)
-	// An upload that has lost its slot may continue, however slowly.
+	// An upload that has lost its turn may continue, however slowly.
 	for m = m[100:]; len(m) > 100_000; m = m[100_000:] {
 		p.send(dataFrames(stalled[0], 0, m[:100_000]))
 		p.pass(50)

@@ -27,7 +27,7 @@ import (
 //  4. Events that exceed Config.MaxRevisionBytes in total are not kept. Each watcher then reads the events
 //     that it needs from the store (large.go).
 
-// view is a pinned snapshot of one revision's changes; see Source.ChangesAt.
+// view is a pinned read view of one revision's changes; see Source.ChangesAt.
 type view struct {
 	each func(context.Context, func(*mvccpb.Event) error) error
 	done func()

@@ -10,8 +10,8 @@ import (
 // flood the window with events.
 type history struct {
 	maxEvents int
-	// total and allEvents point to counters that all resources share. total counts the bytes of all histories
-	// and objects. allEvents counts only those of the histories.
+	// total and allEvents point to counters that all resources share. total counts the bytes of all histories,
+	// objects and attached previous values. allEvents counts only those of the histories.
 	total, allEvents *atomic.Int64
 
 	// mu guards the fields below; end and bytes may also be loaded without it. It is held only

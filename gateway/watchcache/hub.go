@@ -67,8 +67,8 @@ type Config struct {
 	// ChunkEvents and ChunkBytes limit one result of Next, except that a revision is never split.
 	// The defaults are 1000 and 1 MiB.
 	ChunkEvents, ChunkBytes int
-	// ChunkRevisions limits how many revisions are read from the store in one step for a watcher that is
-	// behind. The default is 10,000.
+	// ChunkRevisions limits one catch-up step of a watcher that is behind: the revisions read from the store,
+	// and roughly the events scanned in the window. The default is 10,000.
 	ChunkRevisions int64
 	// MaxRevisionBytes limits the events of one revision that are loaded from the store at once.
 	// Stream.Each delivers a larger revision in parts. The default is 16 MiB.
