@@ -24,7 +24,7 @@ type release struct {
 	version string
 	// ldflags are the linker flags that set the program's version.
 	ldflags string
-	// time is the time of the commit. All files of the release get it as their modification time.
+	// time is the time of the commit. It is the modification time of all files inside archives, packages and images.
 	time  time.Time
 	archs []string
 }

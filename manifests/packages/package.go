@@ -166,7 +166,7 @@ func (r *release) units() (template, unit []byte, err error) {
 	if err != nil {
 		return nil, nil, err
 	}
-	// replace substitutes by for old, and sets err unless old occurs exactly once.
+	// replace is like bytes.Replace, but sets err unless old occurs exactly once.
 	replace := func(in []byte, old, by string) []byte {
 		if n := bytes.Count(in, []byte(old)); n != 1 && err == nil {
 			err = fmt.Errorf("pebbledash@.service contains %q %d times, expected once", old, n)

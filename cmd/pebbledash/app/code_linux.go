@@ -58,8 +58,8 @@ func (p program) forget() error {
 // mapping is a range of addresses.
 type mapping struct{ start, end uintptr }
 
-// mappings returns the address ranges of code and constants whose pages still equal the executable file. NB:
-// debuggers and kernel probes modify code in memory, and dropping those pages would undo their changes.
+// mappings returns the address ranges of code and constants whose pages still equal the executable file.
+// NB: debuggers and kernel probes modify code in memory, and dropping those pages would undo their changes.
 func (p program) mappings(smaps io.Reader) (found []mapping, err error) {
 	lines := bufio.NewScanner(smaps)
 	for constant := false; lines.Scan(); {

@@ -68,8 +68,8 @@ type kubeHistory struct {
 	client rest.Interface
 	params runtime.ParameterCodec
 	prefix route.Prefix
-	// exact makes requests fail if the member runs an older version. Such members silently drop the fields of objects
-	// that they do not know.
+	// exact makes requests fail if the member runs an older version. Such members silently drop unknown fields
+	// from objects.
 	exact bool
 }
 

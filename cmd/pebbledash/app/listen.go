@@ -22,7 +22,8 @@ type Listener struct {
 	net.Listener
 	// URL is the URL as given on the command line. Port 0 is not replaced by the actual port.
 	URL url.URL
-	// Group names the raft group that the listener serves. It is empty for other listeners.
+	// Group is the raft group that --group-listen-client-urls names for this URL, or "". The listener serves the keys
+	// of all groups either way.
 	Group string
 	// Either is the TLS configuration of an address that serves both TLS and plain text. It is nil
 	// otherwise.

@@ -54,7 +54,7 @@ const (
 	minCacheMiB   = 8
 	minTableMiB   = 4
 	// memTables is the peak memory of all memtables, in units of --memtable-mib. The state has two memtables of one
-	// unit each, and the log has two of two units each.
+	// unit each. A log that has not been moved from a database to files adds two memtables of two units each.
 	memTables = 6
 	// 1/spareShare of the memory limit is reserved for stacks, code and kernel memory.
 	spareShare = 10

@@ -343,7 +343,9 @@ func (j *joined) Serve() error {
 			if err := j.checkSelf(); err != nil {
 				return err
 			}
-			close(j.ready) // Close first, so that probes on the client ports see the member as ready.
+			// Close j.ready before serving, so that probes on the client ports see the member as ready. No connection
+			// is refused in between, because the sockets are already listening.
+			close(j.ready)
 			for _, ls := range [...][]Listener{env.ClientListeners, env.GroupListeners} {
 				for _, l := range ls {
 					go func() {

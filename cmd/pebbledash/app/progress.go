@@ -69,8 +69,8 @@ func columnsOf(out io.Writer) int {
 	return 80
 }
 
-// withBar returns a bar followed by an ASCII text. The result is shorter than columns, because a line that
-// wraps cannot be redrawn.
+// withBar returns a bar followed by text, which must be ASCII. The result is shorter than columns, because a line
+// that wraps cannot be redrawn. If space is short, withBar omits the bar and then truncates text.
 func withBar(share float64, text string, columns int) string {
 	if width := min(maxBarWidth, columns-1-len("[] ")-max(len(text), barTextWidth)); width >= minBarWidth {
 		full := int(min(1, share) * float64(width))

@@ -38,7 +38,8 @@ type Cluster struct {
 	Self string
 }
 
-// Find discovers the members of the new cluster. REQUIRES: cfg.Used returns true.
+// Find discovers the members of the new cluster.
+// REQUIRES: cfg.Used returns true.
 func Find(ctx context.Context, cfg Config) (Cluster, error) {
 	if cfg.SRV != "" {
 		return findInDomain(ctx, cfg)

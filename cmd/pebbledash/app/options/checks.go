@@ -112,8 +112,8 @@ func (o *CheckOptions) applyTo(c *CompletedConfig) {
 	}
 }
 
-// setPeerLocalAddr chooses the source address for connections to other members, as etcd does. REQUIRES:
-// AdvertisePeerURLs is set.
+// setPeerLocalAddr chooses the source address for connections to other members, as etcd does.
+// REQUIRES: AdvertisePeerURLs is set.
 func (c *CompletedConfig) setPeerLocalAddr() {
 	for _, u := range c.AdvertisePeerURLs {
 		if addr, err := netip.ParseAddr(u.Hostname()); err == nil && !addr.IsLoopback() && !addr.IsUnspecified() {

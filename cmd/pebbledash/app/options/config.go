@@ -132,7 +132,7 @@ type CompletedConfig struct {
 	InitialCorruptCheck                    bool
 	CorruptCheckTime, CompactHashCheckTime time.Duration
 
-	// SlowRequest is the duration above which a call is logged; 0 selects the default.
+	// SlowRequest is the duration at or above which a call is logged; 0 selects the default.
 	SlowRequest time.Duration
 
 	// SnapshotCount is how many entries of a group are applied before its log is truncated.

@@ -192,8 +192,8 @@ func (o *SecurityOptions) applyTo(c *CompletedConfig) {
 	}
 	c.PeerTLS.CheckAddress = !o.Peer.SkipAddress
 	if o.Peer.TrustedCAFile == "" {
-		// As in etcd, without a CA file the peers' certificates are verified against the SRV domain instead of their
-		// host names.
+		// As in etcd, with --discovery-srv and no CA file, the system's authorities verify the peers' certificates
+		// against the SRV domain instead of their host names.
 		c.PeerTLS.DialHost = c.Discovery.SRV
 	}
 	c.ClientCertAuth = o.Client.ClientCertAuth

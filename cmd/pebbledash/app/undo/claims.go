@@ -71,7 +71,7 @@ func (p *Plan) resolveClaims(ctx context.Context) {
 		}
 		makers := users.makers(s)
 		all := slices.Concat(makers, users.mounting[s.Ref])
-		// A claim that a controller created is restored only if the plan also restores its namespace or a workload
+		// A claim that is marked onDemand is restored only if the plan also restores its namespace or a workload
 		// that uses it.
 		if s.onDemand = s.onDemand && len(all)+len(s.needs) == 0; s.onDemand && s.Writes() {
 			continue

@@ -29,7 +29,8 @@ func manifest(obj *unstructured.Unstructured) *unstructured.Unstructured {
 // assigned lists, by kind, the spec fields that the control plane fills in unless the user sets them.
 var assigned = map[string][]string{kindService: {"clusterIP", "clusterIPs", "healthCheckNodePort"}, kindPod: {"nodeName"}}
 
-// forCreation adjusts the manifest m so that it can recreate the deleted object was.
+// forCreation completes the manifest m of a deleted object. From the old version, "was", it restores the finalizers
+// that do not belong to controllers, and the assigned fields that a person chose.
 func forCreation(m, was *unstructured.Unstructured, by owners) {
 	for _, name := range assigned[kindOf(was)] {
 		if by.field("spec", name).hasPerson() {

@@ -97,7 +97,7 @@ func (m *merger) mergeMaps(path string, was, is field) field {
 }
 
 // mergeLists merges lists item by item. sample is the path element of any one item, and determines which fields
-// identify an item. It returns false if two items have the same identity.
+// identify an item. It returns false if a value is not a list, or if two items of a list have the same identity.
 func (m *merger) mergeLists(path string, sample fieldpath.PathElement, was, is field) (field, bool) {
 	before, orderBefore, okBefore := itemsOf(was, sample)
 	after, orderAfter, okAfter := itemsOf(is, sample)

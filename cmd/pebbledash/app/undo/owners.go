@@ -66,6 +66,7 @@ func matchesAny(patterns []string, name string) bool {
 }
 
 // hasToolAnnotation reports whether o owns one of the annotations in toolAnnotations.
+// REQUIRES: o is an owner of a whole object, as returned by ownersOf.
 func (o owner) hasToolAnnotation() bool {
 	return slices.ContainsFunc(toolAnnotations, func(name string) bool {
 		return o.below.Has(fieldpath.MakePathOrDie("metadata", "annotations", name))

@@ -24,7 +24,7 @@ var (
 type pastVolume struct {
 	// versions are sorted from the oldest to the newest. There is at least one.
 	versions []*unstructured.Unstructured
-	// err is set if a version cannot be decoded without loss.
+	// err is set if a version is missing from the history or cannot be decoded without loss.
 	err error
 }
 
