@@ -113,7 +113,7 @@ func (f *Follower) Run(ctx context.Context) error {
 			f.failed(ctx, taskBackup, err)
 			due, pause = pause, min(2*pause, maxBackoff)
 		}
-		// After a failure, keep the partial files, because the next attempt reuses them. Prune anyway if the disk is
+		// Do not prune after a failed backup, because the next attempt reuses its files. Prune anyway if the disk is
 		// full.
 		if err == nil || errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT) {
 			f.prune(ctx, repository)

@@ -56,7 +56,7 @@ type ChangesHead struct {
 	// revision.
 	Gap bool `json:"gap,omitempty"`
 	// AllLeases is true if State.Leases lists all leases, rather than only the changes to leases since
-	// revision After.
+	// the mark After.
 	AllLeases bool `json:"all_leases,omitempty"`
 	// TablesSum is the checksum of State.Tables.
 	TablesSum uint32 `json:"tables_sum"`

@@ -33,8 +33,8 @@
 //     the existing objects intact.
 //  2. A manifest exists only if all its files do. A backup writes its manifest last. Only Prune removes
 //     objects, and it removes manifests first.
-//  3. Prune does not begin to remove beside a Creation, whose files no manifest names yet. If Prune loses
-//     its lock later, it still removes nothing that a new backup uses: see [Repository.Prune].
+//  3. Prune does not start while a Creation holds a lock, because no manifest names that backup's files yet.
+//     If Prune loses its lock later, it still removes nothing that a new backup uses: see [Repository.Prune].
 //  4. Segments need no lock. The segments of two writers overlap, and a restore skips duplicate changes.
 //  5. Retention does not read the clock: see steady in retention.go.
 //

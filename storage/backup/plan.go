@@ -76,8 +76,8 @@ func (c *Catalog) lines(name string) ([]*Line, error) {
 }
 
 // Now returns the plan for the newest moment of a line. If line is empty, Now uses the line with the newest
-// backup, unless another line has a later state of the same cluster. Now fails if a hole precedes that
-// moment.
+// backup, unless another line has a later state of the same cluster. Now fails if that moment cannot be
+// restored because of a Hole.
 func (c *Catalog) Now(line string) (*Plan, error) {
 	if n := len(c.IDs); line == "" && n > 0 && c.Damaged[c.IDs[n-1]] != nil {
 		return nil, fmt.Errorf("%w; this backup may have begun a new line of backups, so set --line, or give --at a time or a revision", c.Damaged[c.IDs[n-1]])
@@ -186,7 +186,7 @@ func (c *Catalog) lineAt(ctx context.Context, l *Line, at Point) (*Plan, error) 
 	return found.plan(l, before, rev), nil
 }
 
-// minJump is the minimum time between two steps for which jumpsOver suspects a jump of the clock.
+// minJump is a threshold: jumpsOver suspects a jump of the clock only if two steps are further apart than this.
 const minJump = time.Minute
 
 // jumpsOver reports whether t lies between step i and the next step only because a clock has jumped. It

@@ -21,8 +21,8 @@ type Pruned struct {
 // Prune removes the backups that the rule does not keep, and then the files and segments that no
 // backup needs. If it is interrupted, the next Prune completes the work.
 //
-// A Prune may be frozen at any point until its lock in a bucket has expired, and then continue beside new
-// backups. That is safe without any clock:
+// A Prune may be frozen at any point until its lock in a bucket has expired, and then continue while new
+// backups are added. That is safe without any clock:
 //
 //  1. It lists the content first, and takes the lock afterwards. It gives up if a backup was added in
 //     between. So every backup is either in its catalog, or begins after the listing.

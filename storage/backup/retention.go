@@ -10,7 +10,7 @@ import (
 type Retention struct {
 	// Last keeps this many of the newest backups, and every moment since the oldest of them.
 	Last int
-	// Within keeps every moment in this period before the newest backup.
+	// Within keeps every moment in this period before the newest backup, and every later moment.
 	Within time.Duration
 	// Hourly, Daily and Weekly keep the last backup of each of this many hours, days and weeks. Periods
 	// without a backup do not count.
@@ -72,8 +72,8 @@ func (rule Retention) keeps(c *Catalog) map[string]bool {
 		if last := l.Backups[len(l.Backups)-1]; last.Line != "" && last.ID >= oldest {
 			kept[last.ID] = true
 		}
-		// A follower may have continued this line while another writer added the backup named "first" to a
-		// different line. Keep the backup on which the follower's segments are based.
+		// A follower may have continued this line while another writer added a backup (the variable first) to
+		// a different line. Keep the backup on which the follower's segments are based.
 		if n := len(l.Segments); l.Name != first.Line && n > 0 && l.Segments[n-1].Time.After(first.Point().Time) {
 			for _, m := range slices.Backward(l.Backups) {
 				if m.ID < first.ID {
