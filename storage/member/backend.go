@@ -30,7 +30,7 @@ type backend struct {
 	cache *engine.Cache
 	// flushed is signalled after each flush of state.
 	flushed chan struct{}
-	// replicas is sorted by group ID, so core comes first.
+	// replicas is sorted by group ID, so core comes first. groups is the set of their IDs.
 	replicas []*replica
 	core     *replica
 	groups   mvcc.GroupSet

@@ -63,7 +63,7 @@ type Config struct {
 	// members need no snapshot. It defaults to 5,000.
 	CatchUpEntries uint64
 	// HeldLogBytes bounds the size of the log entries that a group retains for replicas that are receiving a
-	// snapshot. It defaults to 1 GiB.
+	// snapshot, or catching up after one. It defaults to 1 GiB.
 	HeldLogBytes int64
 	// Version is the program's version. A new data directory records it.
 	Version string

@@ -230,7 +230,7 @@ func (b *WriteBatch) addIncoming(c *peer.Incoming) bool {
 	return b.addLocal(p)
 }
 
-// serveWrite runs a forwarded write that cannot be part of a WriteBatch, and blocks until it is done.
+// serveWrite runs a forwarded write that may have to wait for more than its commit, and blocks until it is done.
 func (wp *writePath) serveWrite(ctx context.Context, method byte, payload []byte) ([]byte, error) {
 	op, checked, err := decodeWrite(method, payload)
 	if err != nil {

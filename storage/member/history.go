@@ -213,7 +213,7 @@ func (kh *keyHistory) since(span mvcc.Span, h *VersionsHead) (err error) {
 	if errors.Is(err, ErrNoTimestamps) && !later {
 		return nil
 	}
-	// Many revisions share a timestamp, so SinceTime may be later than the true time.
+	// Compare both the revisions and the times: many revisions share a timestamp, and SinceTime may be too late.
 	if rev > h.Since || later {
 		h.Since, h.SinceTime = max(h.Since, rev), at
 	}

@@ -8,8 +8,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// leadKeeper moves the leadership of each group to the member that should lead it. Only the goroutine that runs
-// loop accesses its fields.
+// leadKeeper moves the leadership of each group to the member that should lead it. Only the goroutine that runs loop
+// accesses its mutable fields.
 type leadKeeper struct {
 	*env
 	backend  *backend

@@ -101,7 +101,7 @@ func (rs *records) get(name string) (version int64, rows map[string][]byte, err 
 }
 
 // read loads a table from core's state into the cache.
-// REQUIRES: the caller has called env.hold.
+// REQUIRES: the databases stay open during the call (see env.hold).
 func (rs *records) read(name string) (version int64, rows map[string][]byte, err error) {
 	rs.mu.Lock()
 	defer rs.mu.Unlock()

@@ -11,8 +11,8 @@ import (
 const cachedScanKeys = 1000
 
 // Scan calls fn for each key of a range, in order, and returns the revision at which it has read. fn may read the
-// value from the cursor, but must not move the cursor. A long scan bypasses the watch cache, and evicts little from
-// the block cache.
+// value from the cursor, but must not move the cursor. Scan bypasses the watch cache, and even a long scan evicts
+// little from the block cache.
 func (m *Member) Scan(ctx context.Context, key, end []byte, serializable bool, fn func(mvcc.Cursor) error) (int64, error) {
 	res, err := m.reads.atHead(ctx, m.backend.groups, serializable, func(head int64) (evaluate.Result, error) {
 		res := evaluate.Result{Revision: head}

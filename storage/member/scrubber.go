@@ -86,8 +86,8 @@ func (s *scrubber) pending() bool {
 	return slices.ContainsFunc(s.backend.replicas, func(r *replica) bool { return r.store.ScrubPending() })
 }
 
-// remember saves checksum data from the versions that are about to be deleted, so that HashKV still works at the
-// compacted revision rev. Nothing else uses this data.
+// remember saves checksum data from the versions that are about to be deleted, so that HashKV at the compacted
+// revision rev returns the same checksum as before the compaction. Nothing else uses this data.
 func (s *scrubber) remember(ctx context.Context, rev int64) error {
 	if t := s.tail.Load(); t != nil && t.To >= rev {
 		return nil

@@ -38,7 +38,7 @@ func (b *WriteBatch) Add(p *group.Proposal, checked TableVersion) bool {
 	return !wp.pauses.mayBeDeposed() && wp.records.knowsNewest(checked) && b.addLocal(p)
 }
 
-// isShort reports whether op is a put, a delete or a transaction that does not delete a range of keys.
+// isShort reports whether op is a put, a delete or a transaction. It returns false if op deletes a range of keys.
 func isShort(op evaluate.Op) bool {
 	switch op.(type) {
 	case *evaluate.Put, *evaluate.DeleteRange, *evaluate.Txn:

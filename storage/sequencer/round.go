@@ -137,8 +137,8 @@ func (s *Sequencer) stepLocked() {
 		if c.rests {
 			break
 		}
-		// NB: Needs must not be called at enqueue time, because an earlier round may change which groups hold keys
-		// attached to a lease. Nothing but a round changes that.
+		// NB: Needs must not be called at enqueue time, because an earlier round may change which groups have joined
+		// a lease. Nothing but a round changes that.
 		rd.groups |= s.cfg.MultiGroup.Needs(c.op)
 		size += c.size
 	}
