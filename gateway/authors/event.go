@@ -235,8 +235,8 @@ func (e *event) caller() *auditlog.Request {
 	return r
 }
 
-// deletedItems returns a request for each object in the response to a deletecollection. If the response lists no
-// objects, it returns one request for the whole collection.
+// deletedItems returns a request for each object in the response to a deletecollection. If the response has no list of
+// items, or more than maxItems of them, it returns one request for the whole collection.
 func (e *event) deletedItems(r *auditlog.Request, folder, selector string) (all []*auditlog.Request) {
 	type list struct {
 		Items []response `json:"items"`

@@ -19,7 +19,7 @@ const (
 func (c *Cluster) backups(now time.Time) []Finding {
 	var times []time.Time
 	var followed time.Time
-	var known time.Time // The times slice lacks no backup after this time.
+	var known time.Time // Every backup after this time is in times.
 	for _, m := range c.Members {
 		if m.Report == nil {
 			known = now

@@ -46,8 +46,8 @@ type Member struct {
 	// Report is nil if the member sent none. Absence then gives a brief reason.
 	Report  *Report
 	Absence string
-	// Offset is a lower bound on how far the member's clock is ahead of the local clock. It is negative if the
-	// clock is behind.
+	// Offset is how far the member's clock is ahead of the local clock, or behind it if Offset is negative. The real
+	// difference may be larger, by up to the round-trip time.
 	Offset time.Duration
 	// Behind is a lower bound on the member's lag, in revisions.
 	Behind   int64

@@ -144,8 +144,8 @@ func (m *Mux) ServerHandshake(accepted net.Conn) (net.Conn, credentials.AuthInfo
 	return nil, nil, m.passToHTTP(c, hc)
 }
 
-// passToHTTP hands c to the HTTP server, which receives it wrapped as the second argument. It returns the error that
-// makes gRPC abandon its handshake.
+// passToHTTP hands c to the HTTP server. The parameter as is the wrapper of c that the server receives. passToHTTP
+// returns the error that makes gRPC abandon its handshake.
 func (m *Mux) passToHTTP(c *conn, as net.Conn) error {
 	c.passedToHTTP = true
 	c.guest.Settle()

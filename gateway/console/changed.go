@@ -155,7 +155,8 @@ type pair struct{ before, after *historypb.Version }
 
 func (p *pair) size() int { return len(p.before.GetValue()) + len(p.after.Value) }
 
-// pairs holds the newest version pairs, up to maxPairs and maxPairBytes.
+// pairs collects the newest version pairs. It is trimmed to maxPairs and maxPairBytes whenever it reaches twice either
+// limit.
 type pairs struct {
 	all   []pair
 	bytes int

@@ -19,9 +19,9 @@ const (
 	// maxChanges limits the number of changes in one response. The browser script fetches the remaining changes with
 	// another request.
 	maxChanges = 200
-	// The page initially shows up to fewChanges changes from the last maxRecent revisions. They are read in batches,
-	// newest first. The constant recent is the number of revisions in the first batch, and each further batch is
-	// twice as large.
+	// To fill a new page, changes are read in batches, newest first, until at least fewChanges are found or the last
+	// maxRecent revisions have been read. The first batch covers "recent" revisions, and each further batch covers twice
+	// as many.
 	fewChanges = 50
 	recent     = 100
 	maxRecent  = 1500

@@ -54,7 +54,7 @@ type Past struct {
 	Object, Before *unstructured.Unstructured
 
 	key string
-	// last is the last version passed to Tell. known is set if it could be decoded.
+	// last is the last version passed to Tell. known is set if it is a deletion, or was decoded completely.
 	last  *historypb.Version
 	known bool
 }
@@ -151,7 +151,7 @@ func weight(c objects.Change) int {
 	}
 }
 
-// IsHeartbeat reports whether a key belongs to a frequently renewed resource, such as leases. "history changes" omits
+// IsHeartbeat reports whether a key belongs to one of route.Heartbeats: leases and events. "history changes" omits
 // these keys unless the user names their resource. root is --etcd-prefix with a trailing slash.
 func IsHeartbeat(root, key string) bool {
 	resource, _, _ := strings.Cut(strings.TrimPrefix(key, root), "/")

@@ -65,8 +65,9 @@ func (c *cluster) hash(ctx context.Context, revision, compacted int64) (r *pb.Ha
 	return r, err
 }
 
-// compareLeases checks that the destination has every lease of the source, and returns the number of leases. The
-// destination may have extra leases: they have just expired at the source, and will soon expire at the destination.
+// compareLeases checks that the destination has every lease of the source, and returns the number of the source's
+// leases. The destination may have extra leases, which have just expired or been revoked at the source, and will end
+// at the destination too.
 func (m *mirror) compareLeases(ctx context.Context) (int, error) {
 	ids, err := m.src.leases(ctx)
 	if err != nil {

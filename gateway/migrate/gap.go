@@ -16,7 +16,7 @@ import (
 const (
 	// keysPerPage is how many keys of the destination are listed at once.
 	keysPerPage = 1000
-	// minDeletions is the minimum number of deletions per revision when a gap is filled.
+	// minDeletions is the lower bound for gap.perRevision.
 	minDeletions = 1000
 )
 

@@ -18,8 +18,8 @@ const (
 	timestampSeconds = 1
 )
 
-// LastManager returns the field manager that wrote an object last, or "". It decodes as little as possible,
-// because it is called for every object in the store.
+// LastManager returns the field manager with the newest timestamp in an object's managed fields, or "". It decodes as
+// little as possible, because it is called for every object in the store.
 func LastManager(value []byte) string {
 	value, err := unframe(value)
 	if err != nil {

@@ -36,8 +36,8 @@ const (
 	// placeholderManager is the manager that Kubernetes assigns to the existing fields when an object is first
 	// applied. It is not a real writer.
 	placeholderManager = "before-first-apply"
-	// longestCreate is how much older than the object its creator's managed fields entry can be. An entry that is
-	// even older was copied from the manifest.
+	// longestCreate is the longest time between the timestamp in the creator's managed fields entry and the object's
+	// creation. Older entries were copied from the manifest.
 	longestCreate = time.Minute
 	// maxSearchedItems limits the length of the lists that changedIn searches, because the search takes quadratic
 	// time.

@@ -30,7 +30,8 @@ type direct struct{ *Config }
 // proxiedUser is the header in which kube-apiserver names its user.
 const proxiedUser = "X-Remote-User"
 
-// errAnonymous is returned to anonymous direct callers, so that they cannot bypass kube-apiserver's RBAC.
+// errAnonymous is returned to anonymous direct callers if Config.Kubeconfig is set, so that they cannot bypass
+// kube-apiserver's RBAC.
 var errAnonymous = errors.New("a direct request needs a client certificate or a store user's credentials, because --operators-kubeconfig is set")
 
 // identify returns the caller of a direct request, for the API and the console.

@@ -198,7 +198,8 @@ func (s *Server) Serve(l net.Listener) error {
 	return nil
 }
 
-// Stop ends watches immediately, and waits for other requests until they finish or ctx is done.
+// Stop cancels the contexts of all requests, which ends watches immediately, and waits for the handlers to return. If
+// ctx is done first, it closes their connections.
 func (s *Server) Stop(ctx context.Context) {
 	s.stop()
 	if s.http.Shutdown(ctx) != nil {
