@@ -96,11 +96,12 @@ func (bk *backups) checkpoint(ctx context.Context) (_ *Checkpoint, err error) {
 	defer cancel()
 	defer context.AfterFunc(bk.stopCtx, cancel)()
 	for tries := 1; ; tries++ {
+		leases := bk.leases.journal.cursor()
 		if c.Revision, err = bk.revision(ctx); err != nil {
 			return nil, err
 		}
 		c.Time = bk.cfg.Clock.Now()
-		if c.Mark, err = bk.mark(ctx, c.Revision); errors.Is(err, mvcc.ErrCompacted) {
+		if c.Mark, err = bk.mark(ctx, c.Revision, leases); errors.Is(err, mvcc.ErrCompacted) {
 			continue
 		} else if err != nil {
 			return nil, err

@@ -29,17 +29,19 @@ type lineage struct {
 	// Moment holds a revision and its time in Unix milliseconds. It is the last revision up to the mark whose time
 	// was recorded.
 	Moment [2]int64 `json:"moment"`
-	// Leases is the cursor at the end of the member's leaseJournal. It is not part of the history, so checkMark
-	// ignores it.
+	// Leases is the position in the member's leaseJournal at which the next change set starts. It is not part of
+	// the history, so checkMark ignores it.
 	Leases leaseCursor `json:"leases"`
 }
 
 // mark returns the mark of a closed revision. If the revision is compacted, it returns
 // mvcc.ErrCompacted and a mark without a sum.
-// REQUIRES: the caller has called env.hold.
-func (bk *backups) mark(ctx context.Context, rev int64) (backup.Mark, error) {
+//
+// REQUIRES: the caller has called env.hold, and took the cursor leases before it chose rev. A restore skips a
+// change set that ends before its backup, so that set must not claim lease changes that the backup lacks.
+func (bk *backups) mark(ctx context.Context, rev int64, leases leaseCursor) (backup.Mark, error) {
 	mark := backup.Mark{Revision: rev}
-	l := lineage{Cluster: bk.id.ClusterID, Routes: bk.id.Routes, Origin: bk.backend.origin.encode(), Leases: bk.leases.journal.cursor()}
+	l := lineage{Cluster: bk.id.ClusterID, Routes: bk.id.Routes, Origin: bk.backend.origin.encode(), Leases: leases}
 	for _, s := range bk.backend.stores() {
 		at, ok, err := s.MomentOf(rev)
 		if err != nil {
@@ -76,7 +78,7 @@ func (bk *backups) checkMark(ctx context.Context, theirs backup.Mark, head int64
 	if theirs.Revision > head || theirs.Revision < mvcc.FirstRevision {
 		return ErrDiverged
 	}
-	ours, err := bk.mark(ctx, theirs.Revision)
+	ours, err := bk.mark(ctx, theirs.Revision, leaseCursor{})
 	if errors.Is(err, mvcc.ErrCompacted) {
 		ours.Sum, err = theirs.Sum, nil
 	}
@@ -120,12 +122,13 @@ func (m *Member) CheckMark(ctx context.Context, mark backup.Mark) error {
 // ErrDiverged.
 func (m *Member) WriteChanges(ctx context.Context, after backup.Mark, allowGap bool, out io.Writer) error {
 	for {
+		leases := m.backups.leases.journal.cursor()
 		to, err := m.ReadIndex(ctx)
 		if err != nil {
 			return err
 		}
 		head := backup.ChangesHead{After: after, To: backup.Mark{Revision: to}, Time: m.cfg.Clock.Now().UTC()}
-		err = m.reading(ctx, func(ctx context.Context) error { return m.backups.writeChanges(ctx, head, allowGap, out) })
+		err = m.reading(ctx, func(ctx context.Context) error { return m.backups.writeChanges(ctx, head, leases, allowGap, out) })
 		if !errors.Is(err, errCompactedMeanwhile) {
 			return err
 		}
@@ -135,7 +138,7 @@ func (m *Member) WriteChanges(ctx context.Context, after backup.Mark, allowGap b
 // errCompactedMeanwhile makes WriteChanges start again.
 var errCompactedMeanwhile = errors.New("member: the changes were compacted while they were being read")
 
-func (bk *backups) writeChanges(ctx context.Context, head backup.ChangesHead, allowGap bool, out io.Writer) error {
+func (bk *backups) writeChanges(ctx context.Context, head backup.ChangesHead, leases leaseCursor, allowGap bool, out io.Writer) error {
 	after, to := head.After.Revision, head.To.Revision
 	err := bk.checkMark(ctx, head.After, to)
 	if err != nil {
@@ -149,7 +152,7 @@ func (bk *backups) writeChanges(ctx context.Context, head backup.ChangesHead, al
 		from = 0
 		defer bk.backend.cache.Hold()()
 	}
-	if head.To, err = bk.mark(ctx, to); errors.Is(err, mvcc.ErrCompacted) {
+	if head.To, err = bk.mark(ctx, to, leases); errors.Is(err, mvcc.ErrCompacted) {
 		return errCompactedMeanwhile
 	} else if err != nil {
 		return err
@@ -166,8 +169,7 @@ func (bk *backups) writeChanges(ctx context.Context, head backup.ChangesHead, al
 	if err != nil {
 		return err
 	}
-	// The leases are read after head.To was created, so they include every change up to the lease cursor in
-	// head.To.
+	// The state may include lease changes after the cursor. The next change set repeats them, which is harmless.
 	state, err := bk.backupState(&head)
 	if err != nil {
 		return err

@@ -5,6 +5,8 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
+	"runtime/debug"
+	"sync"
 	"testing"
 	"time"
 
@@ -218,6 +220,37 @@ func TestRestoreLeasesAndUsers(t *testing.T) {
 		}
 		require.Equal(t, want.ttls, ttls)
 		require.NoError(t, again.Close())
+	}
+	require.NoError(t, m.Close())
+}
+
+// changesClock calls hook when WriteChanges reads the time, which it does after it has chosen its revision.
+type changesClock struct {
+	clock.Real
+	hook func()
+}
+
+func (c changesClock) Now() time.Time {
+	if bytes.Contains(debug.Stack(), []byte(").WriteChanges(")) {
+		c.hook()
+	}
+	return c.Real.Now()
+}
+
+// TestLeaseDuringChanges grants a lease while a change set is being made. The next set must contain the lease too,
+// because a restore from a concurrent backup skips the first set.
+func TestLeaseDuringChanges(t *testing.T) {
+	var m *member.Member
+	grant := sync.OnceFunc(func() { do(t, m, &evaluate.LeaseGrant{ID: 1, TTL: 100}) })
+	m = start(t, engine.NewMem(), nil, func(c *member.Config) { c.Clock = changesClock{hook: grant} })
+	mark := backUp(t, m, engine.NewMem()).Mark
+	for range 2 {
+		var set bytes.Buffer
+		require.NoError(t, m.WriteChanges(t.Context(), mark, false, &set))
+		changes, err := backup.NewChangesReader(&set)
+		require.NoError(t, err)
+		require.Equal(t, []mvcc.Lease{{ID: 1, TTL: 100}}, changes.State.Leases)
+		mark = changes.Head.To
 	}
 	require.NoError(t, m.Close())
 }
