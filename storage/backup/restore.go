@@ -162,6 +162,7 @@ func (rs *Restore) advance(ctx context.Context, routes *route.Table, increments 
 	rs.replay = mvcc.NewReplay(rs.DB, rs.groups, routes.Of, rs.at.Revision)
 	defer rs.replay.Drop()
 	for _, f := range increments {
+		clear(rs.leases.spare) // Only the last increment matters, because increments are complete and in order.
 		err := r.readFile(ctx, f, rs.Progress, func(in io.Reader) error {
 			return r.decodeChanges(f.object(), in, func(changes *ChangesReader) error {
 				return rs.apply(ctx, changes, changes.Head.To.Revision, false)
@@ -170,7 +171,6 @@ func (rs *Restore) advance(ctx context.Context, routes *route.Table, increments 
 		if err != nil {
 			return fmt.Errorf("backup %s: %w", p.Backup.ID, err)
 		}
-		clear(rs.leases.spare) // Increments are never partial, and never out of order.
 	}
 	err = r.eachSegment(ctx, p.Segments, func(i int, changes *ChangesReader) error {
 		rs.Progress(p.Segments[i].Size)

@@ -12,10 +12,10 @@ import (
 type leaseSet struct {
 	// live holds the leases that exist at the end of the last complete change set.
 	live map[int64]mvcc.Lease
-	// spare holds every lease that a change set has mentioned since the backup. If a key's lease is not in
-	// live, it is taken from spare. That happens if the moment to restore is inside a segment. It also
-	// happens if the restore has missed a grant, because segments with the same revision are ordered by the
-	// members' clocks, which may differ.
+	// spare holds the leases that change sets have mentioned or dropped since the backup. If a key's lease is not in
+	// live, it is taken from spare. That happens if the moment to restore is inside a segment, or if the lease
+	// was revoked while the last change set was read. It also happens if the restore has missed a grant, because
+	// segments with the same revision are ordered by the members' clocks, which may differ.
 	spare map[int64]mvcc.Lease
 }
 
@@ -40,10 +40,12 @@ func newLeaseSet(initial []mvcc.Lease) *leaseSet {
 // apply applies the lease changes of a complete change set. The last argument is the set's ChangesHead.AllLeases.
 func (s *leaseSet) apply(changes []mvcc.Lease, all bool) {
 	if all {
+		maps.Copy(s.spare, s.live)
 		clear(s.live)
 	}
 	for _, l := range changes {
 		if l.TTL == RevokedTTL {
+			s.mention(s.live[l.ID])
 			delete(s.live, l.ID)
 		} else {
 			s.live[l.ID] = l
