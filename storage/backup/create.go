@@ -209,20 +209,39 @@ func (c *Creation) Finish(ctx context.Context, m *Manifest) error {
 	}
 	err := c.name(ctx, m)
 	if err == nil {
-		c.stored, err = c.storedFiles(ctx)
+		err = c.checkStored(ctx, m)
 	}
 	if err != nil {
 		return err
-	}
-	// If this process was frozen, its lock in a bucket has expired, and a Prune may have run.
-	if i := slices.IndexFunc(m.allFiles(), func(f File) bool { return !c.has(f) }); i >= 0 {
-		return fmt.Errorf("%s was removed during the backup", c.nameOf(m.allFiles()[i].object()))
 	}
 	content, err := m.encode()
 	if err = errors.Join(err, c.lock.Err()); err != nil {
 		return err
 	}
-	return c.writeError(c.write(ctx, manifestName(m.ID), content))
+	if err := c.write(ctx, manifestName(m.ID), content); err != nil || c.lock.Err() == nil {
+		return c.writeError(err)
+	}
+	// The lock expired while the manifest was written.
+	if err = c.checkStored(ctx, m); errors.Is(err, errRemoved) {
+		return errors.Join(err, c.store.Remove(ctx, []string{manifestName(m.ID)}))
+	}
+	return err
+}
+
+var errRemoved = errors.New("a file was removed during the backup")
+
+// checkStored returns errRemoved if the repository lacks a file of m. If this process was frozen, its lock in a
+// bucket has expired, and a Prune may have run.
+func (c *Creation) checkStored(ctx context.Context, m *Manifest) (err error) {
+	if c.stored, err = c.storedFiles(ctx); err != nil {
+		return err
+	}
+	for _, f := range m.allFiles() {
+		if !c.has(f) {
+			return fmt.Errorf("%w: %s", errRemoved, c.nameOf(f.object()))
+		}
+	}
+	return nil
 }
 
 // idLayout is the time layout of a backup's ID. IDs in this layout sort by time.

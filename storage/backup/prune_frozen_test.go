@@ -3,8 +3,10 @@ package backup_test
 import (
 	"bytes"
 	"context"
+	"errors"
 	"io"
 	"io/fs"
+	"maps"
 	"strings"
 	"testing"
 
@@ -20,6 +22,10 @@ type memBucket struct {
 	creators int
 	// beforeRequest, if not nil, is called before each request.
 	beforeRequest func()
+	// beforeCommit, if not nil, is called before an object is stored.
+	beforeCommit func(name string)
+	// lockErr is the result of Err for all locks of backups.
+	lockErr error
 }
 
 func (b *memBucket) request() {
@@ -74,6 +80,9 @@ type memUpload struct {
 func (*memUpload) Abort() {}
 
 func (u *memUpload) Commit() error {
+	if u.bucket.beforeCommit != nil {
+		u.bucket.beforeCommit(u.name)
+	}
 	u.bucket.objects[u.name] = u.Bytes()
 	return nil
 }
@@ -82,7 +91,7 @@ func (b *memBucket) Lock(_ context.Context, use backup.Use) (backup.Lock, error)
 	b.request()
 	if use == backup.ToCreate {
 		b.creators++
-		return memLock(func() { b.creators-- }), nil
+		return expiringLock{func() { b.creators-- }, b}, nil
 	}
 	if b.creators > 0 {
 		return nil, backup.ErrInUse
@@ -99,6 +108,14 @@ func (l memLock) Close() error {
 	l()
 	return nil
 }
+
+// expiringLock is a memLock that is lost once its bucket has a lockErr.
+type expiringLock struct {
+	memLock
+	bucket *memBucket
+}
+
+func (l expiringLock) Err() error { return l.bucket.lockErr }
 
 // begin starts a full backup, and stores its files.
 func begin(t *testing.T, cfg backup.Config, c content) *backup.Creation {
@@ -164,6 +181,35 @@ func TestFrozenPrune(t *testing.T) {
 			}
 		}
 		require.GreaterOrEqual(t, completed, 3, "the Prune was not frozen before each of its removals")
+	}
+}
+
+// TestFrozenBackup lets the lock of a backup expire just before its manifest is stored. The backup must fail,
+// and leave no manifest, if its files were removed in the meantime.
+func TestFrozenBackup(t *testing.T) {
+	for _, pruned := range []bool{false, true} {
+		bucket := &memBucket{objects: map[string][]byte{}}
+		cfg := backup.Config{Store: bucket}
+		_, err := create(t.Context(), cfg, content{"old": "1"}, 5, epoch)
+		require.NoError(t, err)
+		before := maps.Clone(bucket.objects)
+		m := &backup.Manifest{Revision: 7, Routes: catalog(t, cfg).Backups[0].Routes}
+		to := begin(t, cfg, content{"new": "2"})
+		bucket.beforeCommit = func(string) {
+			if bucket.lockErr = errors.New("expired"); pruned {
+				bucket.objects = maps.Clone(before)
+			}
+		}
+		err = to.Finish(t.Context(), m)
+		require.NoError(t, to.Close())
+		require.Error(t, bucket.lockErr, "no manifest was written")
+		if pruned {
+			require.ErrorContains(t, err, "a file was removed during the backup")
+			require.Equal(t, before, bucket.objects)
+		} else {
+			require.NoError(t, err)
+			check(t, cfg, m.ID, content{"new": "2"})
+		}
 	}
 }
 
