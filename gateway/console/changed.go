@@ -160,8 +160,8 @@ func (p *pair) size() int { return len(p.before.GetValue()) + len(p.after.Value)
 type pairs struct {
 	all   []pair
 	bytes int
-	// cut is set if pairs were dropped.
-	cut bool
+	// dropped is the newest revision of a dropped pair, or 0.
+	dropped int64
 }
 
 func (p *pairs) add(one pair) {
@@ -178,8 +178,9 @@ func (p *pairs) newest() {
 	for i := range p.all {
 		if p.bytes += p.all[i].size(); i > 0 && (i == maxPairs || p.bytes > maxPairBytes) {
 			p.bytes -= p.all[i].size()
+			p.dropped = max(p.dropped, p.all[i].after.Revision)
 			clear(p.all[i:])
-			p.all, p.cut = p.all[:i], true
+			p.all = p.all[:i]
 			return
 		}
 	}
@@ -197,7 +198,7 @@ func (c *console) recent(ctx context.Context, ask *member.VersionsRequest, p *ch
 		return all, mvcc.ErrCompacted
 	}
 	read, to := 0, p.Head.To
-	for revisions := int64(firstRevisions); to > p.Head.From && read < maxChangesRead && len(all.all) < maxPairs && !all.cut; revisions *= 2 {
+	for revisions := int64(firstRevisions); to > p.Head.From && read < maxChangesRead && len(all.all) < maxPairs && all.dropped == 0; revisions *= 2 {
 		from := max(p.Head.From+1, to-revisions+1)
 		err := c.eachChange(ctx, ask.Key, ask.End, from, to, func(e *mvccpb.Event) error {
 			read++
@@ -271,7 +272,7 @@ func (c *console) tell(ctx context.Context, p *changesPage, all *pairs) error {
 	began := c.Clock.Now()
 	for i, one := range all.all {
 		if len(p.Changes) == maxRows || i%16 == 15 && c.Clock.Now().Sub(began) > tellTime {
-			p.Older = one.after.Revision
+			p.continueAt(max(one.after.Revision, all.dropped), all.all[0].after.Revision)
 			return nil
 		}
 		if err := c.before(&one); err != nil {
@@ -295,8 +296,16 @@ func (c *console) tell(ctx context.Context, p *changesPage, all *pairs) error {
 		}
 		p.Changes = append(p.Changes, c.rowOf(record))
 	}
-	if n := len(all.all); all.cut {
-		p.Older = all.all[n-1].after.Revision - 1
+	if all.dropped != 0 {
+		p.continueAt(all.dropped, all.all[0].after.Revision)
 	}
 	return nil
+}
+
+// continueAt makes the next page start at the revision next, of which this page lacks changes. If that is also this
+// page's newest revision, the next page would be the same. The rest of the revision is then skipped, with a warning.
+func (p *changesPage) continueAt(next, newest int64) {
+	if p.Older = next; next == newest {
+		p.Older, p.Partly = next-1, true
+	}
 }

@@ -1,0 +1,29 @@
+package console
+
+import (
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/pebbledash/pebbledash/gateway/historypb"
+)
+
+// TestNextPageOfChanges cuts the changes inside a revision. The next page must repeat that revision, unless it would
+// then be the same page.
+func TestNextPageOfChanges(t *testing.T) {
+	for _, tc := range []struct {
+		newest, older int64
+		partly        bool
+	}{{newest: 9, older: 8}, {newest: 8, older: 7, partly: true}} {
+		var all pairs
+		for range maxPairs {
+			all.add(pair{after: &historypb.Version{Revision: 8}})
+		}
+		all.add(pair{after: &historypb.Version{Revision: tc.newest}})
+		all.newest()
+		var p changesPage
+		p.continueAt(all.dropped, all.all[0].after.Revision)
+		require.Equal(t, tc.older, p.Older)
+		require.Equal(t, tc.partly, p.Partly)
+	}
+}
