@@ -22,8 +22,6 @@ const (
 	// renewalRate is the number of lease renewals per second during the reads. apiRate is the number of mixed
 	// calls per second.
 	renewalRate, apiRate = 50, 200
-	// readPause is the pause between two reads.
-	readPause = 5 * time.Millisecond
 )
 
 var (
@@ -109,16 +107,28 @@ func measureReads(ctx context.Context, t *turn, api *apiserver.Server, name stri
 	if err != nil {
 		return err
 	}
-	length := t.measure / 3
+	// Each read follows a renewal that ended after the previous read, as in a busy cluster. Otherwise
+	// kube-apiserver's cache would often be current already.
+	renewed := make(chan struct{})
 	var g errgroup.Group
 	g.Go(func() error {
-		_, err := callAt(ctx, renewalRate, length, api.Renew)
+		defer close(renewed)
+		_, err := callAt(ctx, renewalRate, t.measure/3, func(ctx context.Context, i int) error {
+			err := api.Renew(ctx, i)
+			select {
+			case renewed <- struct{}{}:
+			default: // A read is in progress.
+			}
+			return err
+		})
 		return err
 	})
 	var latencies []time.Duration
-	for end := time.Now().Add(length); err == nil && time.Now().Before(end); time.Sleep(readPause) {
+	for range renewed {
 		began := time.Now()
-		err = read(ctx, len(latencies))
+		if err = read(ctx, len(latencies)); err != nil {
+			break
+		}
 		latencies = append(latencies, time.Since(began))
 	}
 	if err = errors.Join(err, g.Wait()); err != nil {
