@@ -91,9 +91,9 @@ func (a *Store) cut(ctx context.Context, c *cut) (ok bool, err error) {
 	if err := a.noteCut(c, rev, since); err != nil {
 		return false, err
 	}
-	a.cfg.Logger.Debug("deleting the oldest part of the history", "from", c.slot.begin(), "up_to_revision", rev)
+	a.cfg.Logger.Debug("deleting a part of the history", "from", c.slot.begin(), "up_to_revision", rev)
 	defer func() {
-		a.cfg.Logger.Debug("deleted the oldest part of the history", "from", c.slot.begin(), "error", err)
+		a.cfg.Logger.Debug("deleted a part of the history", "from", c.slot.begin(), "error", err)
 	}()
 	for _, r := range all {
 		if err := a.deleteReplaced(ctx, r, rev); err != nil {

@@ -248,9 +248,9 @@ func (a *Store) excise(ctx context.Context, s slot, until []slot, lower, upper [
 	if err := a.note(s, (s + 1).begin(), func(class int) bool { return s < until[class] }, math.MaxInt64); err != nil {
 		return err
 	}
-	a.cfg.Logger.Debug("forgetting history", "from", s.begin())
+	a.cfg.Logger.Debug("deleting a part of the history", "from", s.begin())
 	err = a.db.Excise(ctx, lower, upper)
-	a.cfg.Logger.Debug("forgot history", "from", s.begin(), "error", err)
+	a.cfg.Logger.Debug("deleted a part of the history", "from", s.begin(), "error", err)
 	return err
 }
 

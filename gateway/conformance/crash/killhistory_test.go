@@ -41,7 +41,10 @@ type phase struct {
 var phases = []phase{
 	{name: "compaction", begin: "deleting compacted versions", end: "deleted compacted versions", members: 1, whole: true},
 	{name: "restore", begin: "receiving a snapshot", end: "applied a snapshot", members: 3, shortLogs: true, again: []string{}},
-	{name: "retention", begin: "forgetting ", end: "forgot ", members: 1, again: []string{"--history-max-bytes=1048576"}},
+	{
+		name: "retention", begin: "deleting a part of the history", end: "deleted a part of the history", members: 1,
+		again: []string{"--history-max-bytes=1048576"},
+	},
 }
 
 // TestKillHistory repeatedly kills a member while it changes its history. Afterwards verify must find no
