@@ -5,7 +5,9 @@ package kube
 import (
 	"bufio"
 	"context"
+	"errors"
 	"fmt"
+	"io"
 	"net/http"
 	"strings"
 	"testing"
@@ -36,9 +38,6 @@ func (c *cluster) testWatch(t *testing.T) {
 
 	written := c.writeWatched(t, path)
 	c.wantChanges(t, "a live watch", live, written)
-	// kube-apiserver sends a bookmark shortly before it ends a watch. Open this watch after the writes,
-	// which may take longer than its timeout.
-	ending := open("resourceVersion", start.Metadata.ResourceVersion, "allowWatchBookmarks", "true", "timeoutSeconds", "6")
 	c.wantChanges(t, "a watch from a past revision", open("resourceVersion", start.Metadata.ResourceVersion), written)
 	half := len(written) / 2
 	c.wantChanges(t, "a watch from a revision in the middle", open("resourceVersion", written[half-1].revision), written[half:])
@@ -58,8 +57,15 @@ func (c *cluster) testWatch(t *testing.T) {
 	}
 	c.wantRefused(t, err, http.StatusGone)
 
-	c.wantChanges(t, "a watch with bookmarks", ending, written)
-	c.wantBookmark(t, ending, parseRevision(t, written[len(written)-1].revision))
+	// kube-apiserver sends a bookmark 2 s before it ends a watch, but only if its cache has advanced since the watch
+	// began. One more write advances it.
+	ending := open("resourceVersion", written[len(written)-1].revision, "allowWatchBookmarks", "true", "timeoutSeconds", "6")
+	last, err := c.api.patch(ctx, path+"/watched-1", `{"data":{"step":"last"}}`)
+	if err != nil {
+		t.Fatal(err)
+	}
+	c.wantChanges(t, "a watch with bookmarks", ending, []change{{"MODIFIED", "watched-1", last.Metadata.ResourceVersion}})
+	c.wantBookmark(t, ending, last.revision(t))
 }
 
 // writeWatched creates, changes and deletes config maps.
@@ -126,8 +132,11 @@ func (c *cluster) wantBookmark(t *testing.T, w *watch, behind int64) {
 	seen := 0
 	for {
 		e, err := w.next()
-		if err != nil {
+		if errors.Is(err, io.EOF) {
 			break
+		}
+		if err != nil {
+			t.Fatal(err)
 		}
 		if e.Type != "BOOKMARK" || e.Object.revision(t) < behind {
 			t.Fatalf("got %s, want a bookmark at revision %d or later", e, behind)
