@@ -128,7 +128,7 @@ func main() {
 	case os.Getenv(envInside) != "":
 		err = run(p)
 	case os.Geteuid() != 0:
-		err = errors.New("root is needed, for a network namespace; try sudo -E")
+		err = errors.New("only root can create a network namespace; try sudo -E")
 	default:
 		code, err = netns.Rerun(envInside + "=1")
 	}

@@ -28,9 +28,10 @@ func aResult(scale float64) *result {
 		storage: map[string]exposition.Histogram{"create pods": h},
 		own:     map[string][]time.Duration{"create pods": {time.Second, 2 * time.Second}},
 		startup: []time.Duration{time.Second, 7 * time.Second}, lag: []time.Duration{time.Millisecond},
-		groups:   map[string]float64{"pods": 3},
-		failures: map[string]int{"create pods: 500 <no>": 2},
-		series:   []moment{{at: time.Second, storeCores: 0.5, pods: 10}, {at: 2 * time.Second, storeCores: 1, pods: 20}},
+		fillStartup: []time.Duration{time.Second},
+		groups:      map[string]float64{"pods": 3},
+		failures:    map[string]int{"create pods: 500 <no>": 2},
+		series:      []moment{{at: time.Second, storeCores: 0.5, pods: 10}, {at: 2 * time.Second, storeCores: 1, pods: 20}},
 	}
 }
 
@@ -53,6 +54,7 @@ func TestReport(t *testing.T) {
 		" store CPU µs/request 100000 300000 (200000-400000) 0.38 (0.25-0.50)\n",
 		" calls of the load that failed 0.00 0.00 -\n",
 		" pod start p99 s 7.00 7.00 1.00\n",
+		" the same before the steady load 1.00 1.00 1.00\n",
 		" changes 1 s 0.91 s kept POST pods 0.91 s kept POST pods\n",
 		" start of a pod 5 s 7 s broken 1.4 times over of 4 pods",
 		" POST pods 200 55.6 910 200 55.6 910\n",

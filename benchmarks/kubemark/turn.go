@@ -6,6 +6,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math"
 	"slices"
 	"sync"
 	"time"
@@ -38,6 +39,8 @@ type result struct {
 	own                         map[string][]time.Duration // sorted latencies of the load's calls, by kind
 	startup, lag                []time.Duration            // pod startup times and watch lags, sorted
 	groups                      map[string]float64         // evaluated requests per second, by raft group
+	fillStartup                 []time.Duration            // the startup times of the pods created before the steady load, sorted
+	fillIdle, steadyIdle        float64                    // the average number of idle processors in these two phases
 	series                      []moment
 	failures                    map[string]int
 	steps                       []step // the steps of the maintenance operation, if any
@@ -115,12 +118,13 @@ func (t *turn) phases(ctx context.Context) error {
 	progress := func(what string) func(done, all int) {
 		return func(done, all int) { t.say(fmt.Sprintf("%s %s", bar(done, all), what)) }
 	}
+	idle := idleMeter()
 	if err := t.load.fill(ctx, progress("pods run")); err != nil {
 		return err
 	}
-	t.result.fill = time.Since(began)
+	t.result.fill, t.result.fillStartup, t.result.fillIdle = time.Since(began), t.load.watch.startups(), idle()
 
-	steady := time.Now()
+	steady, idle := time.Now(), idleMeter()
 	due, over := context.WithCancel(ctx)
 	defer over()
 	operated := make(chan error, 1)
@@ -142,6 +146,7 @@ func (t *turn) phases(ctx context.Context) error {
 	}()
 	t.load.run(ctx, due)
 	stop()
+	t.result.steadyIdle = idle()
 	if err := errors.Join(ctx.Err(), <-operated); err != nil {
 		return err
 	}
@@ -153,6 +158,20 @@ func (t *turn) phases(ctx context.Context) error {
 	}
 	t.result.removal = time.Since(removal)
 	return nil
+}
+
+// idleMeter starts a measurement. The returned function reports the average number of idle processors since then,
+// or NaN if that is unknown.
+func idleMeter() func() float64 {
+	began := time.Now()
+	before, beforeErr := process.IdleCPU()
+	return func() float64 {
+		after, err := process.IdleCPU()
+		if beforeErr != nil || err != nil {
+			return math.NaN()
+		}
+		return (after - before).Seconds() / time.Since(began).Seconds()
+	}
 }
 
 // reading holds the counters at one time.

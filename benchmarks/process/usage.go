@@ -63,6 +63,19 @@ func cpuTime(pid int) (time.Duration, error) {
 // OwnCPU is the CPU time of this process.
 func OwnCPU() (time.Duration, error) { return cpuTime(os.Getpid()) }
 
+// IdleCPU returns the time that the machine's processors have been idle since it started, summed over all of them.
+func IdleCPU() (time.Duration, error) {
+	text, err := os.ReadFile("/proc/uptime")
+	if err != nil {
+		return 0, err
+	}
+	var up, idle float64
+	if _, err := fmt.Sscan(string(text), &up, &idle); err != nil {
+		return 0, fmt.Errorf("cannot parse /proc/uptime: %w", err)
+	}
+	return time.Duration(idle * float64(time.Second)), nil
+}
+
 // ResetPeak resets PeakBytes.
 func (s *Server) ResetPeak() error {
 	return os.WriteFile(s.proc("clear_refs"), []byte("5"), 0o200)
