@@ -137,7 +137,7 @@ func (s *segmenter) add(ctx context.Context, from *position) (backup.Mark, error
 		return backup.Mark{}, err
 	}
 	defer changes.close()
-	head := changes.head
+	head := changes.head.Following(s.last)
 	// Skip an empty change set until idleInterval has passed. A mark also reflects lease changes, so equal marks and
 	// table sums mean that nothing has changed.
 	if head.To == head.After && head.To == s.last.To && head.TablesSum == s.last.TablesSum && s.cfg.Clock.Since(s.stored) < idleInterval {

@@ -74,8 +74,13 @@ type State struct {
 	Tables []mvcc.Table
 }
 
-// Sum returns a checksum of the state.
-func (s *State) Sum() uint32 {
+// sumOfLeases returns a checksum of leases.
+func sumOfLeases(leases []mvcc.Lease) uint32 { return (&State{Leases: leases}).sum() }
+
+// sumOfTables returns a checksum of tables.
+func sumOfTables(tables []mvcc.Table) uint32 { return (&State{Tables: tables}).sum() }
+
+func (s *State) sum() uint32 {
 	w := ChangesWriter{out: bufio.NewWriter(io.Discard)}
 	w.state(s)
 	return w.sum
@@ -96,7 +101,7 @@ const changesBuffer = 128 << 10
 
 // NewChangesWriter begins a change set. It fills in head.TablesSum.
 func NewChangesWriter(out io.Writer, head ChangesHead, state *State, moments []mvcc.Moment) (*ChangesWriter, error) {
-	head.TablesSum = (&State{Tables: state.Tables}).Sum()
+	head.TablesSum = sumOfTables(state.Tables)
 	text, err := json.Marshal(head)
 	if err != nil {
 		return nil, err

@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"hash"
 	"io"
+	mathrand "math/rand/v2"
 	"slices"
 	"strings"
 	"time"
@@ -184,6 +185,7 @@ func (c *Creation) CanExtend() bool {
 func (c *Creation) WriteIncrement(ctx context.Context, changes io.Reader) error {
 	// The name is random, because the checksum is not known until the increment is written.
 	f := File{Name: incrementPrefix + strings.ToLower(rand.Text())}
+	f.Generation = c.generationOf(f)
 	w, err := c.putChanges(ctx, f.object(), changes)
 	if err != nil {
 		return err
@@ -197,12 +199,10 @@ func (c *Creation) WriteIncrement(ctx context.Context, changes io.Reader) error 
 // Finish adds the backup to the repository, durably. It fills in m's ID, times and files.
 func (c *Creation) Finish(ctx context.Context, m *Manifest) error {
 	now := c.clock.Now().UTC()
-	m.Format, m.Time = fullFormat, now
+	m.Time = now
 	m.SteadyTime, m.Interval = steady(c.Previous, now, c.Interval)
 	m.NewBytes, m.Files, m.Full, m.Increments = c.next.NewBytes, slices.Clone(c.next.Files), c.next.Full, c.next.Increments
-	if m.Full != nil {
-		m.Format = incrementalFormat
-	}
+	m.Format = m.leastFormat()
 	slices.SortFunc(m.Files, func(a, b File) int { return strings.Compare(a.Name, b.Name) })
 	if err := m.check(); err != nil {
 		return fmt.Errorf("the backup is invalid: %w", err)
@@ -221,9 +221,22 @@ func (c *Creation) Finish(ctx context.Context, m *Manifest) error {
 	if err := c.write(ctx, manifestName(m.ID), content); err != nil || c.lock.Err() == nil {
 		return c.writeError(err)
 	}
-	// The lock expired while the manifest was written.
-	if err = c.checkStored(ctx, m); errors.Is(err, errRemoved) {
+	return c.checkUnlocked(ctx, m)
+}
+
+// checkUnlocked reports an error unless m is safe from a Prune that began without seeing it. It is called if the lock
+// expired while the manifest was written.
+func (c *Creation) checkUnlocked(ctx context.Context, m *Manifest) error {
+	switch err := c.checkStored(ctx, m); {
+	case errors.Is(err, errRemoved):
 		return errors.Join(err, c.store.Remove(ctx, []string{manifestName(m.ID)}))
+	case err != nil:
+		return err
+	}
+	// A Prune that is still running spares m's files only if c.Previous is the newest backup that it knows.
+	ids, err := c.IDs(ctx)
+	if slices.ContainsFunc(ids, func(id string) bool { return id != m.ID && (c.Previous == nil || id > c.Previous.ID) }) {
+		return c.lock.Err()
 	}
 	return err
 }
@@ -261,6 +274,11 @@ func (c *Creation) name(ctx context.Context, m *Manifest) error {
 	if err != nil {
 		return fmt.Errorf("cannot name the backup: repository %s has a backup %q whose ID is not a time; rename its manifest", c, m.BasedOn)
 	}
-	m.ID = last.Add(time.Millisecond).Format(idLayout)
+	step := time.Millisecond
+	if c.store.LocksExpire() {
+		// A bucket admits several writers at once. With a fixed step they would all choose the same ID.
+		step += mathrand.N(time.Second)
+	}
+	m.ID = last.Add(step).Format(idLayout)
 	return nil
 }

@@ -19,7 +19,7 @@
 //	REPOSITORY              the format (JSON)
 //	backups/<id>.json       a manifest: manifest.go
 //	files/<ab>/<abcd...>    a file of a checkpoint, named by its SHA-256 and, in a bucket, its generation
-//	files/increments/<name> an increment, compressed with zstd
+//	files/increments/<name> an increment, compressed with zstd; in a bucket its name has a generation too
 //	changes/<line>/<name>   a segment, compressed with zstd: segment.go
 //	lock, create.lock, tmp/ in a directory: locks, and objects that are being written
 //	locks/                  in a bucket: locks

@@ -16,10 +16,13 @@ import (
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
-// The format versions of manifests. A full backup uses fullFormat, so that older releases can restore it.
+// The format versions of manifests.
 const (
-	fullFormat        = 1
-	incrementalFormat = 2
+	// basicFormat is the only format that older releases accept.
+	basicFormat = 1
+	// extendedFormat adds increments and generations. An older release that accepted such a manifest would
+	// not find its files, and would prune them.
+	extendedFormat = 2
 )
 
 // Manifest describes a backup, and names every file that it needs. So a backup does not depend on other
@@ -141,14 +144,15 @@ const incrementPrefix = "increment-"
 // object returns the file's name in the repository. The first two digits of the checksum name a
 // subdirectory, so that no directory grows too large.
 func (f File) object() string {
-	if strings.HasPrefix(f.Name, incrementPrefix) {
-		return path.Join(filesName, "increments", f.Name)
-	}
 	name := f.SHA.String()
+	dir := name[:2]
+	if strings.HasPrefix(f.Name, incrementPrefix) {
+		dir, name = "increments", f.Name
+	}
 	if f.Generation != "" {
 		name += generationSeparator + f.Generation
 	}
-	return path.Join(filesName, name[:2], name)
+	return path.Join(filesName, dir, name)
 }
 
 // Sum is the SHA-256 of a file's content.
@@ -179,13 +183,21 @@ func sizeOf(files []File) (n int64) {
 	return n
 }
 
+// leastFormat returns the oldest format that can express m.
+func (m *Manifest) leastFormat() int {
+	if m.Full != nil || slices.ContainsFunc(m.Files, func(f File) bool { return f.Generation != "" }) {
+		return extendedFormat
+	}
+	return basicFormat
+}
+
 // check validates the manifest.
 func (m *Manifest) check() error {
 	switch {
-	case m.Format > incrementalFormat:
-		return fmt.Errorf("it has format %d, but this binary supports only formats up to %d: use a newer pebbledash", m.Format, incrementalFormat)
-	case m.Format < fullFormat || (m.Format == incrementalFormat) != (m.Full != nil) || (m.Full != nil) != (len(m.Increments) > 0):
-		return fmt.Errorf("its format (%d) is inconsistent with its number of increments (%d)", m.Format, len(m.Increments))
+	case m.Format > extendedFormat:
+		return fmt.Errorf("it has format %d, but this binary supports only formats up to %d: use a newer pebbledash", m.Format, extendedFormat)
+	case m.Format < m.leastFormat() || (m.Full != nil) != (len(m.Increments) > 0):
+		return fmt.Errorf("its format (%d), its files and its number of increments (%d) are inconsistent", m.Format, len(m.Increments))
 	case m.Line != "" && (!isLine(m.Line) || m.Mark.Revision != m.Revision):
 		return fmt.Errorf("its line ID %q is invalid, or its mark has the wrong revision %d", m.Line, m.Mark.Revision)
 	case m.Revision < 1 || m.Compacted < 0 || m.Compacted > m.Revision:

@@ -125,7 +125,7 @@ func (rs *Restore) Run(ctx context.Context, p *Plan) error {
 		return err
 	}
 	leases, err := storedLeases(rs.DB)
-	rs.leasesSum = (&State{Leases: leases}).Sum()
+	rs.leasesSum = sumOfLeases(leases)
 	return err
 }
 
@@ -138,7 +138,7 @@ func (rs *Restore) Source(p *Plan) string {
 	}
 	users := "of backup " + p.Backup.ID
 	if rs.state != nil {
-		users = fmt.Sprintf("%08x", (&State{Tables: rs.state.Tables}).Sum())
+		users = fmt.Sprintf("%08x", sumOfTables(rs.state.Tables))
 	}
 	return fmt.Sprintf("line %s at revision %d, with leases %08x and users %s", p.Line, p.Revision, rs.leasesSum, users)
 }

@@ -20,15 +20,12 @@ type leaseSet struct {
 }
 
 // storedLeases returns the leases in a database, sorted by ID.
-func storedLeases(db *engine.DB) (all []mvcc.Lease, err error) {
+func storedLeases(db *engine.DB) ([]mvcc.Lease, error) {
 	core, err := mvcc.Open(db, mvcc.CoreGroup)
 	if err != nil {
 		return nil, err
 	}
-	err = core.Leases(func(id, ttl, remaining int64) {
-		all = append(all, mvcc.Lease{ID: id, TTL: ttl, Remaining: remaining})
-	})
-	return all, err
+	return core.AllLeases()
 }
 
 func newLeaseSet(initial []mvcc.Lease) *leaseSet {

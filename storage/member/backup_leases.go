@@ -95,8 +95,6 @@ func (l *leases) changedSince(c leaseCursor) (changes []mvcc.Lease, all bool, er
 	if changes, ok := l.journal.since(c); ok {
 		return changes, false, nil
 	}
-	err = l.backend.core.store.Leases(func(id, ttl, remaining int64) {
-		changes = append(changes, mvcc.Lease{ID: id, TTL: ttl, Remaining: remaining})
-	})
+	changes, err = l.backend.core.store.AllLeases()
 	return changes, true, err
 }

@@ -72,6 +72,14 @@ func (s *Store) Leases(fn func(id, ttl, remaining int64)) error {
 	})
 }
 
+// AllLeases returns all leases, sorted by ID.
+func (s *Store) AllLeases() (all []Lease, err error) {
+	err = s.Leases(func(id, ttl, remaining int64) {
+		all = append(all, Lease{ID: id, TTL: ttl, Remaining: remaining})
+	})
+	return all, err
+}
+
 // Joins calls fn once for each lease and each group that has joined that lease.
 func (s *Store) Joins(fn func(id int64, g GroupID)) error {
 	lower, upper := s.group.bounds(tableJoin)

@@ -9,10 +9,13 @@ import (
 	"maps"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/pebbledash/pebbledash/storage/backup"
+	"github.com/pebbledash/pebbledash/storage/engine"
+	"github.com/pebbledash/pebbledash/storage/route"
 )
 
 // memBucket is an in-memory Store that is not safe for concurrent use. Like a bucket, it lets several
@@ -24,6 +27,8 @@ type memBucket struct {
 	beforeRequest func()
 	// beforeCommit, if not nil, is called before an object is stored.
 	beforeCommit func(name string)
+	// beforeRemove, if not nil, is called before objects are removed.
+	beforeRemove func()
 	// lockErr is the result of Err for all locks of backups.
 	lockErr error
 }
@@ -60,6 +65,9 @@ func (b *memBucket) Get(_ context.Context, name string) (io.ReadCloser, error) {
 }
 
 func (b *memBucket) Remove(_ context.Context, names []string) error {
+	if b.beforeRemove != nil {
+		b.beforeRemove()
+	}
 	for _, name := range names {
 		b.request()
 		delete(b.objects, name)
@@ -210,6 +218,83 @@ func TestFrozenBackup(t *testing.T) {
 			require.NoError(t, err)
 			check(t, cfg, m.ID, content{"new": "2"})
 		}
+	}
+}
+
+// beginIncrement starts an incremental backup, and stores its increment.
+func beginIncrement(t *testing.T, cfg backup.Config) *backup.Creation {
+	t.Helper()
+	to := begin(t, cfg, nil)
+	require.True(t, to.CanExtend())
+	require.NoError(t, to.WriteIncrement(t.Context(), strings.NewReader("changes")))
+	return to
+}
+
+func onLine(revision int64) *backup.Manifest {
+	return &backup.Manifest{Revision: revision, Routes: route.CoreOnly().String(), Line: backup.LineName("x"), Mark: backup.Mark{Revision: revision}}
+}
+
+// TestLateManifest lets a manifest arrive after its backup's lock has expired, and after a Prune has decided which
+// files to remove. If the backup succeeds, the Prune must spare its increment.
+func TestLateManifest(t *testing.T) {
+	for _, overtaken := range []bool{false, true} {
+		bucket := &memBucket{objects: map[string][]byte{}}
+		cfg := backup.Config{Store: bucket}
+		for _, revision := range []int64{4, 5} {
+			_, err := add(t.Context(), cfg, content{"x": strings.Repeat("larger than the increment", 10)}, onLine(revision), epoch, 0)
+			require.NoError(t, err)
+		}
+		late, m := beginIncrement(t, cfg), onLine(7)
+		if overtaken {
+			_, err := add(t.Context(), cfg, content{"y": "another checkpoint"}, onLine(6), epoch, 0)
+			require.NoError(t, err)
+		}
+		require.NoError(t, late.Close())
+		finished := errors.New("the Prune removed nothing")
+		bucket.beforeRemove = func() {
+			bucket.beforeRemove = nil
+			bucket.beforeCommit = func(string) { bucket.lockErr = errors.New("expired") }
+			finished = late.Finish(t.Context(), m)
+		}
+		_, err := prune(t.Context(), cfg, 1)
+		require.NoError(t, err)
+		if overtaken {
+			require.EqualError(t, finished, "expired")
+			continue
+		}
+		require.NoError(t, finished)
+		next := begin(t, cfg, nil)
+		require.Equal(t, m.ID, next.Previous.ID)
+		require.True(t, next.CanExtend(), "a file of the newest backup is missing")
+	}
+}
+
+// TestIDsOfTwoWriters checks that writers that finish at the same time, with a clock that is behind the newest
+// backup, do not all choose the same ID.
+func TestIDsOfTwoWriters(t *testing.T) {
+	bucket := &memBucket{objects: map[string][]byte{}}
+	first, err := create(t.Context(), backup.Config{Store: bucket}, content{"x": "1"}, 5, epoch.Add(time.Hour))
+	require.NoError(t, err)
+	ids := map[string]bool{}
+	for range 10 {
+		m, err := create(t.Context(), backup.Config{Store: &memBucket{objects: maps.Clone(bucket.objects)}}, content{"x": "1"}, 6, epoch)
+		require.NoError(t, err)
+		require.Greater(t, m.ID, first.ID)
+		ids[m.ID] = true
+	}
+	require.Greater(t, len(ids), 1)
+}
+
+// TestFormatOfFullBackups checks that only a backup without generations has format 1. The prune of the released
+// version would remove the files of a backup with generations, if a bucket were copied to a directory.
+func TestFormatOfFullBackups(t *testing.T) {
+	for format, cfg := range map[int]backup.Config{
+		1: {Dir: "r", FS: engine.NewMem()},
+		2: {Store: &memBucket{objects: map[string][]byte{}}},
+	} {
+		m, err := create(t.Context(), cfg, content{"x": "1"}, 5, epoch)
+		require.NoError(t, err)
+		require.Equal(t, format, m.Format)
 	}
 }
 

@@ -1,0 +1,38 @@
+package backup_test
+
+import (
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/pebbledash/pebbledash/storage/backup"
+	"github.com/pebbledash/pebbledash/storage/engine"
+)
+
+// TestSegmentsAfterClockWentBack stores segments that end at one revision, as changes of leases do, while the clock
+// goes back. A restore must apply all of them, in order.
+func TestSegmentsAfterClockWentBack(t *testing.T) {
+	cfg := backup.Config{Dir: "r", FS: engine.NewMem()}
+	m, err := add(t.Context(), cfg, content{"x": "1"}, onLine(5), epoch, 0)
+	require.NoError(t, err)
+	r := open(t, cfg)
+	last := backup.ChangesHead{To: m.Mark}
+	var want []int64
+	for i, seconds := range []time.Duration{100, 97, 97, 98, 101} {
+		head := backup.ChangesHead{After: last.To, To: backup.Mark{Revision: 9}, Time: epoch.Add(seconds * time.Second)}
+		last = head.Following(last)
+		// The sizes of the segments identify them.
+		size, err := r.AddSegment(t.Context(), m.Line, last, strings.NewReader("abcde"[:i+1]))
+		require.NoError(t, err)
+		want = append(want, size)
+	}
+	plan, err := catalog(t, cfg).At(t.Context(), "", backup.Point{Revision: 9})
+	require.NoError(t, err)
+	var got []int64
+	for _, s := range plan.Segments {
+		got = append(got, s.Size)
+	}
+	require.Equal(t, want, got)
+}
