@@ -15,8 +15,8 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// lingerBytes and lingerTime limit how much input is read and discarded after GOAWAY, and for how long. Closing
-// a socket with unread input would also discard the GOAWAY.
+// lingerBytes and lingerTime limit how much input is read and discarded after GOAWAY, and for how long. The input is
+// read because closing a socket with unread input discards its output too, including the GOAWAY.
 const (
 	lingerBytes = 1 << 20
 	lingerTime  = time.Second
@@ -34,7 +34,7 @@ type conn struct {
 	// heard is the tick at which input last arrived.
 	heard atomic.Uint32
 
-	// The reader goroutine owns the fields from here to mu (receive.go).
+	// The reader goroutine (receive.go) owns the fields between here and mu.
 	in      input
 	decoder decoder
 	known   [knownRequests]*request
@@ -47,8 +47,8 @@ type conn struct {
 	// window is the connection's remaining receive window. received counts the bytes since the last
 	// WINDOW_UPDATE.
 	window, received int
-	// idle counts the consecutive frames that made no progress, since the tick stored in idleSince. resettable
-	// is the number of calls that the client has opened and not reset.
+	// idle counts the consecutive frames that made no progress. idleSince is the tick at which that count began.
+	// resettable is the number of calls that the client has opened and not reset.
 	idle, resettable int
 	idleSince        uint32
 	pings            pings
@@ -77,7 +77,8 @@ type conn struct {
 	closing    closing
 	// pinged is the tick at which the unanswered keepalive ping was sent, or 0 if there is none.
 	pinged uint32
-	// gathered is the last Answers that added an answer to this connection and has not flushed it yet.
+	// gathered is the Answers value that most recently added an answer to this connection. Its Send method sets the
+	// field back to nil.
 	gathered *Answers
 
 	sender

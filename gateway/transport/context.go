@@ -19,7 +19,7 @@ type callContext struct {
 	deadline time.Time
 	call     *Call
 
-	// The mutex ended guards the fields below. No other lock is taken while it is held.
+	// ended is the mutex that guards the fields below. No other lock is taken while it is held.
 	ended sync.Mutex
 	done  chan struct{}
 	err   error

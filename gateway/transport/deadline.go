@@ -19,9 +19,9 @@ type deadlines struct {
 // now returns the system time. Contexts and sockets measure their deadlines by it.
 func now() time.Time { return time.Now() } //nolint:forbidigo // Deadlines need the real clock.
 
-// scanPause, multiplied by the number of calls, is the minimum pause between two scans for expired deadlines.
-// It is several times the cost of scanning one call, so scans hold the lock only a small part of the time, even
-// with many calls.
+// scanPause, multiplied by the number of calls, is the minimum pause between two scans for expired deadlines. The
+// constant is several times as long as the scan of one call takes, so scans hold the lock only a small part of the
+// time, even with many calls.
 const scanPause = 500 * time.Nanosecond
 
 func (d *deadlines) addLocked(c *conn, at time.Time) {

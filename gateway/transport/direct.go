@@ -5,9 +5,9 @@ import (
 	"time"
 )
 
-// Direct registers handle for the given methods. The calls of these methods that arrive in one socket read are
-// passed to handle as a batch, without a goroutine per call. It usually runs on the connection's reader and
-// must not block. It must either pass each call to Call.Serve, or arrange for it to be answered exactly once
+// Direct registers handle for the given methods. The calls of these methods that arrive in one socket read are passed
+// to handle as a batch, without a goroutine per call. The function handle usually runs on the connection's reader and
+// must not block. For each call it must either invoke Call.Serve, or arrange for the call to be answered exactly once
 // through Answers, possibly later and on another goroutine. REQUIRES: Server.Serve has not been called.
 func (s *Server) Direct(handle func(calls []*Call), methods ...string) {
 	s.direct = handle
@@ -33,9 +33,10 @@ func (s *Call) Serve() { s.conn.server.assign(s) }
 // ErrLate reports that a call has outlasted the time limit given to OnEnd.
 var ErrLate = errors.New("transport: the call exceeded its time limit")
 
-// OnEnd registers the callback ended, which is called at most once. If the call is canceled (even before OnEnd) or
-// its deadline passes, the callback receives the context's error. If the time limit late is reached first, the
-// callback receives ErrLate, and the context stays valid. The callback may run while the call is being answered.
+// OnEnd registers a callback, which is called at most once. If the call is canceled (even before OnEnd) or its
+// deadline passes, the callback receives the context's error. The argument late is an additional time limit. If that
+// limit is reached first, the callback receives ErrLate, and the context stays valid. The callback may run while the
+// call is being answered.
 func (s *Call) OnEnd(ended func(error), late time.Time) {
 	c := s.conn
 	c.mu.Lock()

@@ -21,8 +21,8 @@
 //
 //  1. SETTINGS are acknowledged before any frame that depends on them is sent.
 //  2. A change of the initial window also changes the windows of open streams.
-//  3. Frames that arrive for a stream that we have reset are not an error. Its header blocks are still decoded, because
-//     all streams share the HPACK table.
+//  3. Frames that arrive for a stream that we have reset are not an error. The header blocks of such a stream are still
+//     decoded, because all streams share the HPACK table.
 //  4. Header blocks are sent in the order in which they were encoded.
 //  5. If an answer ends before its request is complete, RST_STREAM with NO_ERROR follows, so that the client can stop
 //     sending.
@@ -43,8 +43,8 @@
 //  1. A header block: 64 KiB, both encoded and decoded. A larger one ends the connection or the call.
 //  2. Concurrent calls: Config.MaxStreams; more are refused. While 1,000 canceled calls are still running,
 //     the server stops reading from the connection.
-//  3. Incomplete messages: one stream window each, except for 64 larger uploads at a time. Past 128 MiB in total, a
-//     call is reset.
+//  3. Incomplete messages: each may fill its stream's window, and only 64 at a time may be larger. A call that would
+//     take their total past 128 MiB is reset.
 //  4. Unread unary answers: three budgets of 64 MiB (budget.go). Running calls that cannot be repeated may
 //     overdraw their budget up to 256 MiB; past that, a long answer is replaced by an error. A stream
 //     queues one message. When all streams together queue more than 64 MiB, the stalled streams are reset.
@@ -52,7 +52,8 @@
 //     closed if the client reads nothing for Config.WriteTimeout. A slow client stays connected, because
 //     the socket's send queue shows its progress (keepalive.go).
 //  6. Frames that make no progress: 1,000 in a row within a minute; canceling a call does not count. At most two
-//     pings may follow the previous ping within Config.KeepaliveMinTime, unless the server sent something in between.
+//     pings may arrive too early. A ping is too early if it follows the previous ping within Config.KeepaliveMinTime,
+//     and the server has sent nothing in between.
 //
 // A slow reader delays only its own connection. Goroutines that answer other clients never wait for it.
 //
@@ -61,7 +62,7 @@
 // Each wait below is ended by a specific event, and no call waits while nothing is queued
 // (TestNoCallWaitsForNothing). Any wait of an unanswered call also ends when the call is reset, its deadline
 // passes, or the connection ends. Below, "late" means after Config.WriteTimeout without progress, and "early"
-// means after a twelfth of that time (stall.go).
+// means after a twelfth of that time (stall.go). The tests that cover a wait are named at the end of its item.
 //
 //  1. A new call waits while the budget of keptAnswers is full. dischargeLocked starts it. If the client
 //     never reads, see 3. TestPostponedCallsResume.
@@ -70,9 +71,9 @@
 //  3. A queued answer waits for the windows and for its turn to send. WINDOW_UPDATE, SETTINGS and the end of a write
 //     resume it. If the client never reads, the call is reset. The reset is early if another call waits for the
 //     same budget and the stream's window is closed, and late otherwise. TestStalledAnswers.
-//  4. SendMsg and a page's Write wait until the stream's queue is short. sentLocked wakes them. If the client
-//     never reads, the stream is reset early while all streams queue more than 64 MiB. Otherwise it
-//     stays, and nothing waits for it. TestUnreadStreams, TestHTTP.
+//  4. SendMsg and the Write of a plain HTTP response wait until the stream's queue is short. sentLocked wakes them.
+//     If the client never reads, the stream is reset early while all streams together queue more than 64 MiB.
+//     Otherwise the stream stays open, and nothing waits for it. TestUnreadStreams, TestHTTP.
 //  5. Long.Wait waits as in 4, but a unary call is reset late in any case. TestSendersAreWoken.
 //  6. A large upload waits for one of 64 turns. endTurnLocked passes a turn on when its upload ends, or
 //     delivers less than 16 KiB in two ticks. TestStalledUploads.
@@ -80,7 +81,7 @@
 //     If the client never sends, it is reset: early while such messages hold more than 64 MiB, else late.
 //     TestStalledUploadsGiveMemoryBack, TestSecondMessage.
 //  8. RecvMsg and a request's Body wait for DATA, or for the handler to return. If the client never sends,
-//     the stream stays, and nothing waits for it. TestReceiverEndsWithHandler.
+//     the stream stays open, and nothing waits for it. TestReceiverEndsWithHandler.
 //  9. The writer waits for the socket. If the client never reads, the connection is closed (late).
 //     TestSlowReader.
 //  10. The reader waits while 1 MiB is unwritten. The writer wakes it; see 9. TestReaderWaitsForWriter.

@@ -15,13 +15,15 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// encoder encodes the header blocks of answers. Only the two fields that nearly every answer has enter the client's
-// HPACK table; all others are sent as literals. So the table never changes again, and the encoder needs no copy of it.
+// encoder encodes the header blocks of answers. It inserts only two fields into the client's HPACK table: the content
+// type and the OK status, which occur in nearly every answer. All other fields are sent as literals. So the table
+// never changes after these two insertions, and the encoder needs no copy of it.
 //
 // Blocks must be sent in the order in which they were encoded.
 type encoder struct {
-	// inserted counts the entries in the client's table. typeAt is the number of the content-type entry, and
-	// okAt is the number of the entry for the OK status. Each is 0 until its entry is inserted.
+	// inserted counts the entries in the client's table. typeAt and okAt are the positions of the entries for the
+	// content type and the OK status, counted from 1 in the order of insertion. Each is 0 until its entry is
+	// inserted.
 	inserted, typeAt, okAt int
 	// plain is set if the client's table is too small for those two entries. tell is set while the encoder
 	// still has to announce a table size of zero.
@@ -66,8 +68,8 @@ func endBlock(b []byte, at int) []byte {
 	return b
 }
 
-// common appends one of the two fields that are kept in the client's table, and inserts it there on first use.
-// *at is the number of its entry, or 0.
+// common appends one of the two fields that are kept in the client's table, and inserts it there on first use. The
+// pointer argument refers to e.typeAt or e.okAt, whichever belongs to the field.
 func (e *encoder) common(b []byte, at *int, name, value string) []byte {
 	if e.plain {
 		return appendField(b, name, value)
@@ -101,7 +103,7 @@ func (e *encoder) contentType(b []byte, value string) []byte {
 	return e.common(b, &e.typeAt, "content-type", baseContentType)
 }
 
-// trailer appends the HEADERS frame that ends an answer. whole is set for a trailers-only answer.
+// trailer appends the HEADERS frame that ends an answer. The argument whole is true for a trailers-only answer.
 func (e *encoder) trailer(b []byte, s *Call, whole bool) []byte {
 	at := len(b)
 	b = e.begin(b, flagEndStream, s.id)

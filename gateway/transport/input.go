@@ -23,7 +23,8 @@ type input struct {
 	// buffer[from:to] is the unparsed input. buffer is nil while there is none.
 	buffer   *inputBuffer
 	from, to int
-	// first is a small buffer for the read from nc that waits for new input. It grows when a read fills it.
+	// first is a small buffer that is used to read from nc while there is no unparsed input. It grows when a read
+	// fills it.
 	first []byte
 }
 

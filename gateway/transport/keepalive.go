@@ -64,10 +64,10 @@ func (c *conn) takePing(flags byte, p []byte) error {
 	return nil
 }
 
-// windowProbe is the payload of the ping that grpc-go sends whenever it receives data and has no probe
-// outstanding. grpc-go widens its windows if 42 KiB arrive before the ack. With small calls every response
-// would trigger a probe, which doubles the wake-ups on both sides. So the server delays the ack until it has
-// sent probeBytes, or until the next tick.
+// windowProbe is the payload of the ping that grpc-go sends whenever it receives data and has no probe outstanding.
+// grpc-go widens its windows if 42 KiB arrive before the ack. If probes were acknowledged at once, every response to
+// a small call would trigger a new probe, and that would double the wake-ups on both sides. So the server delays the
+// ack until it has sent probeBytes, or until the next tick.
 const (
 	windowProbe = "\x02\x04\x10\x10\x09\x0e\x07\x07"
 	probeBytes  = 32 << 10

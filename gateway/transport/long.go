@@ -30,7 +30,7 @@ type Long struct {
 // CanSendLong reports whether the handler of ctx may call SendLong.
 func CanSendLong(ctx context.Context) bool { return longCall(ctx) != nil }
 
-// longCall returns the call of ctx, or nil if it is compressed or not served by this package.
+// longCall returns the call of ctx, or nil if the call uses compression or is not served by this package.
 func longCall(ctx context.Context) *Call {
 	t, ok := grpc.ServerTransportStreamFromContext(ctx).(transportStream)
 	if !ok || t.call.compressor != nil {

@@ -9,8 +9,8 @@ import "google.golang.org/grpc/mem"
 const (
 	// copiedBytes is the size of the largest piece that is copied into the output buffer.
 	copiedBytes = 512
-	// keptOutput is the largest capacity at which an output buffer is still reused. It is enough for a full
-	// write, even if all pieces are copied.
+	// keptOutput limits the capacity of the output buffers that are kept for reuse. It is enough for a write of
+	// maxOutput bytes, even if all pieces are copied.
 	keptOutput = 2 * maxOutput
 )
 
@@ -53,8 +53,8 @@ type output struct {
 
 func (o *output) len() int { return len(o.b) + o.referenced }
 
-// add adds a piece and takes ownership of its buffer. If copies is set, it copies pieces of any size. An
-// empty piece sends nothing; its buffer is freed once the preceding data is written.
+// add adds a piece and takes ownership of its buffer. If the argument copies is true, the piece is copied whatever
+// its size. An empty piece sends nothing; its buffer is freed once the preceding data is written.
 func (o *output) add(p piece, copies bool) {
 	if len(p.data) > 0 && (copies || len(p.data) <= copiedBytes && !p.divided) {
 		o.b = append(o.b, p.data...)

@@ -22,7 +22,7 @@ type request struct {
 	fields []*field
 	method *method
 	tap    tap.Info
-	// base carries the client's peer and the metadata.
+	// base carries the client's peer.Peer and the request's metadata.
 	base context.Context //nolint:containedctx // It is the parent of the calls' contexts.
 	// contentType is the content type of the answer. encoding names the compression of messages.
 	contentType, encoding string

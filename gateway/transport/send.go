@@ -10,8 +10,8 @@ const (
 	maxOutput = 256 << 10
 	// firstFrames is how many frames a call may send before it takes turns with others.
 	firstFrames = 4
-	// mostRounds limits how many writes in a row a goroutine with other work performs, while other goroutines
-	// keep adding output. After that, a new goroutine takes over.
+	// mostRounds limits the consecutive writes by a goroutine that has other work to do, such as the reader or a
+	// handler. If output is still pending after that many writes, a new goroutine takes over.
 	mostRounds = 4
 )
 
@@ -25,8 +25,8 @@ type sender struct {
 	// ended is set once the sending side is shut down. A further write would fail, and close the connection before the
 	// client has read everything.
 	ended bool
-	// wrote is the last tick at which output made progress. backlog measures the socket's send queue, and
-	// unreached is its most recently measured size.
+	// wrote is the last tick at which output made progress. backlog measures the socket's send queue. unreached is
+	// the size of that queue at the last measurement.
 	wrote     uint32
 	backlog   backlog
 	unreached int64
@@ -35,13 +35,13 @@ type sender struct {
 	// frame was added.
 	given, flushed, sent int64
 	moved                uint32
-	// acks counts the ping acks in out. If out holds nothing else, the timer in the field later flushes them.
-	// busy is set if a call has sent anything since the last ping.
+	// acks counts the ping acks in the pending output. later is the timer that flushes them if there is no other
+	// output. busy is set if a call has sent anything since the last ping.
 	acks  int
 	later *time.Timer
 	busy  bool
-	// probed is set while the answer to a windowProbe is delayed. probedAt is the output offset after the last such
-	// answer.
+	// probed is set while the ack of a windowProbe ping is delayed. probedAt is the output offset at which the last
+	// such ack ends.
 	probed   bool
 	probedAt int64
 	corks    corks
@@ -156,8 +156,8 @@ func (c *conn) leaveLineLocked(at int) {
 	c.line = c.line[:last]
 }
 
-// sentLocked is called after a call has sent data. It wakes the call's sender if the queue is now short, and
-// finishes an ending call if the queue is empty.
+// sentLocked is called after a call has sent data. If the call's queue is now short, it wakes the goroutine that
+// waits to send more. If the queue is empty and s.ending is set, it finishes the call.
 func (c *conn) sentLocked(s *Call) {
 	if s.drained != nil && s.queued < streamQueue {
 		s.drained.Broadcast()
@@ -283,8 +283,8 @@ func (c *conn) dropOutLocked() {
 	c.out = nil
 }
 
-// writeOut writes out to the connection. Unless wait is set, it returns the parts that it cannot write without
-// blocking.
+// writeOut writes the given output to the connection. Unless wait is set, it returns the parts that it cannot write
+// without blocking.
 func (c *conn) writeOut(out *output, wait bool) (left [][]byte, err error) {
 	if c.in.socket == nil {
 		_, err := c.nc.Write(out.b) // Without a socket all pieces are copied, so out.b is the whole output.

@@ -41,9 +41,9 @@ type Config struct {
 	Tap    tap.ServerInHandle
 	Unary  grpc.UnaryServerInterceptor
 	Stream grpc.StreamServerInterceptor
-	// Repeatable reports whether the unary call that produced answer has changed nothing. If such an answer
-	// exceeds its budget, it is dropped and the call runs again later. If Repeatable is nil, no call is
-	// repeated.
+	// Repeatable reports whether the unary call that produced the given answer has changed nothing. If such an answer
+	// does not fit into the connection's budget for unread answers, it is dropped and the call runs again later. If
+	// Repeatable is nil, no call is repeated.
 	Repeatable func(answer any) bool
 	// Stalled, if set, is called for each call that is reset because its client has stopped reading or sending.
 	// It must not block.

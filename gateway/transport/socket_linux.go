@@ -16,8 +16,8 @@ import (
 type socket struct {
 	raw syscall.RawConn
 
-	// These fields belong to the reading goroutine. The callback into returns the buffer to read into. The
-	// callback back releases that buffer if there was no data.
+	// These fields belong to the reading goroutine. Two of them are callbacks: into() returns the buffer for a read,
+	// and back() releases that buffer if there was no data.
 	into     func() []byte
 	back     func()
 	readFunc func(fd uintptr) bool

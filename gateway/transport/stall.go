@@ -2,8 +2,8 @@ package transport
 
 import "context"
 
-// crowdedShare divides Config.WriteTimeout to give the shorter timeout for a stalled call whose memory other
-// calls need.
+// crowdedShare shortens the timeout of a stalled call that holds memory needed by other calls. Such a call is reset
+// after Config.WriteTimeout / crowdedShare.
 const crowdedShare = 12
 
 // resetStalledLocked resets the calls whose client has stopped reading or sending, and returns them for
@@ -52,7 +52,7 @@ func (s *Call) streamedLocked() int {
 	return min(s.queued, maxCharge)
 }
 
-// unreadForLocked returns for how many ticks the client has read none of the call's queued data. Time during which
+// unreadForLocked returns the number of ticks since the client last read any of the call's data. Time during which
 // data is in flight does not count, because the client cannot open its window before it has received that data.
 func (c *conn) unreadForLocked(s *Call, reached int64, now uint32) uint32 {
 	sent, moved := s.sent, s.moved

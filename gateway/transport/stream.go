@@ -99,7 +99,7 @@ func (in *incoming) next(most int, wait bool) (compressed byte, message []byte, 
 	}
 }
 
-// take moves the newly arrived data to taken. If wait is set, it blocks until there is some.
+// take moves the data from in.arrived to in.taken. If wait is set, it blocks until there is data to move.
 func (in *incoming) take(wait bool) error {
 	in.mu.Lock()
 	defer in.mu.Unlock()

@@ -116,15 +116,16 @@ func (c *conn) collect(s *Call, p []byte) bool {
 		s.need += need - s.window
 		s.window = need
 	}
-	// If all upload turns are taken, the call queues for one only after it has used half of its window.
+	// A large request needs a turn before its window is widened (see the type uploads). If no turn is free, the call
+	// joins the queue only after it has used half of its window.
 	if s.need > 0 && (s.large || c.large.coming < maxUploads || s.window-s.need <= streamWindow/2) {
 		c.large.askLocked(c, s)
 	}
 	return true
 }
 
-// lengthOf returns the length that a message's gRPC prefix announces. The message begins with b followed by p.
-// It returns 0 if the prefix is incomplete.
+// lengthOf returns the length that a message's gRPC prefix announces. The start of the message is the concatenation
+// of b and p. lengthOf returns 0 if the prefix is incomplete.
 func lengthOf(b, p []byte) int {
 	var prefix [messagePrefix]byte
 	if n := copy(prefix[:], b); n+copy(prefix[n:], p) < messagePrefix {
@@ -133,8 +134,8 @@ func lengthOf(b, p []byte) int {
 	return int(binary.BigEndian.Uint32(prefix[1:]))
 }
 
-// ahead limits a message's buffer to this multiple of the bytes received, because a client may announce a
-// long message and never send it.
+// ahead is the largest ratio of a message's buffer size to the bytes received so far. The limit is needed because a
+// client may announce a long message and never send it.
 const ahead = 8
 
 // makeRoom grows the call's buffer to hold the first n bytes of a message. whole is the message's total size.

@@ -27,7 +27,7 @@ type Store interface {
 type Config struct {
 	Store  Store
 	Tokens auth.Tokens
-	// CommonNames identifies a client that sends no token by the common name in its certificate.
+	// CommonNames, if set, lets the common name in a client's certificate identify the client when it sends no token.
 	CommonNames bool
 	// BcryptCost is the cost of new password hashes. 0 or a cost out of range means bcrypt's default.
 	BcryptCost int
@@ -43,8 +43,8 @@ type Authority struct {
 	cfg    Config
 	logins logins
 
-	// state caches the users and roles. It is nil if the auth table has changed since it was last read. changes
-	// counts the changes of that table.
+	// state caches the users and roles. It is nil if the auth table has changed since it was last read. The field
+	// changes counts how often that table has changed.
 	state   atomic.Pointer[auth.State]
 	changes atomic.Uint64
 	// mu is held while the table is read. It is taken before the store's locks.
@@ -116,8 +116,9 @@ func (a *Authority) Check(ctx context.Context, may Rule) error {
 	return may(by)
 }
 
-// Write checks the rule and, if the rule permits the request, calls write. write must pass its argument, checked, to
-// the store. If write returns evaluate.ErrRecordsChanged, Write repeats both steps with the latest users.
+// Write checks the rule and, if the rule permits the request, calls the callback. The callback receives the table
+// version that the check used, and must pass it to the store. If the callback returns evaluate.ErrRecordsChanged,
+// Write repeats both steps with the latest users.
 func (a *Authority) Write(ctx context.Context, by Caller, may Rule, write func(checked member.TableVersion) error) error {
 	return a.run(ctx, by, false, may, write)
 }
@@ -155,8 +156,8 @@ func (a *Authority) run(ctx context.Context, by Caller, final bool, may Rule, do
 	}
 }
 
-// Change modifies users or roles if the caller is an administrator. change returns the writes, and is called again
-// after a concurrent change.
+// Change modifies users or roles if the caller is an administrator. The callback returns the writes to make. It is
+// called again if another request modifies users or roles meanwhile.
 func (a *Authority) Change(ctx context.Context, change func(*auth.State) ([]auth.Write, error)) error {
 	for {
 		by, err := a.IdentifyLatest(ctx)

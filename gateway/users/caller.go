@@ -40,8 +40,8 @@ func (c Caller) TableVersion() member.TableVersion {
 	return member.TableVersion{Table: auth.Table, Version: c.State.Version()}
 }
 
-// Identify returns the caller of a gRPC call. If the token is invalid, it retries with the latest users, because this
-// member may not have applied the user or the password yet.
+// Identify returns the caller of a gRPC call. If the token is invalid, Identify retries with the latest users,
+// because this member may not have applied the user or the password yet.
 func (a *Authority) Identify(ctx context.Context) (Caller, error) {
 	by, err := a.identify(ctx, a.Current())
 	if err == nil {

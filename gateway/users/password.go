@@ -82,7 +82,7 @@ func (a *Authority) Authenticate(ctx context.Context, name, password string) (to
 
 // isPassword reports whether a password matches a hash. After a mismatch it waits for as long as the comparison took,
 // and keeps its seat in gateway/admission meanwhile. Wrong guesses therefore use at most half of the CPU that
-// password checks may use. Cancelling the call does not end the wait, or an attacker could skip it.
+// password checks may use. Canceling the call does not end the wait, because an attacker could otherwise skip it.
 func (a *Authority) isPassword(password string, hash []byte) bool {
 	start := a.cfg.Clock.Now()
 	if bcrypt.CompareHashAndPassword(hash, []byte(password)) == nil {

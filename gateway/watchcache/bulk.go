@@ -45,7 +45,7 @@ func (h *Hub) viewOf(revision int64) (*view, error) {
 type bulk struct {
 	spans    []mvcc.Span
 	revision int64
-	// ready is set once events and err are final.
+	// ready is set once the fields events and err are final.
 	ready  atomic.Bool
 	events keyedEvents
 	err    error
@@ -63,7 +63,7 @@ type bulk struct {
 	waiting []*Stream
 }
 
-// touches reports whether the deleted spans overlap the watched range of key and end.
+// touches reports whether the deleted spans overlap the range of a watch with the given key and range end.
 func (b *bulk) touches(key, end []byte) bool {
 	for _, s := range b.spans {
 		if len(end) == 0 {
@@ -77,8 +77,8 @@ func (b *bulk) touches(key, end []byte) bool {
 	return false
 }
 
-// PublishBulk is like Publish, for a revision that contains a bulk delete. spans cover the deleted keys. The
-// argument events omits those deletions; the hub reads them from the Source.
+// PublishBulk is like Publish, for a revision that contains a bulk delete. The given spans cover the deleted keys.
+// The given events do not include those deletions; the hub reads them from the Source.
 func (h *Hub) PublishBulk(events []*mvccpb.Event, spans []mvcc.Span, revision int64) {
 	b := &bulk{spans: spans, revision: revision}
 	if h.watchers.Load() > 0 {

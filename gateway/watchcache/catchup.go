@@ -8,9 +8,9 @@ import (
 	"go.etcd.io/etcd/api/v3/mvccpb"
 )
 
-// catchUp reads the next chunk of events for a watcher that is behind. If the watcher has then caught up, it
-// joins its span. catchUp returns the revision up to which the watcher has received everything, or else the
-// compacted revision that ended the watch.
+// catchUp reads the next chunk of events for a watcher that is behind. If the watcher has then caught up, it joins
+// its span. catchUp returns the revision up to which the watcher has received everything. If a compaction has ended
+// the watch, it returns the compacted revision instead.
 func (s *Stream) catchUp(ctx context.Context, w *Watcher) (revision, compacted int64, err error) {
 	h := s.hub
 	// As in etcd, a watch that begins below the compacted revision is refused, even if the window could
@@ -49,8 +49,8 @@ func (s *Stream) catchUp(ctx context.Context, w *Watcher) (revision, compacted i
 	return s.caughtUp(w), 0, nil
 }
 
-// failed handles an error from reading events for w. If w's next revision is compacted, it ends only w.
-// Otherwise it returns err, which ends the stream.
+// failed handles an error from reading events for w. If w's next revision is compacted, only w is ended. Otherwise
+// the method returns err, which ends the stream.
 func (s *Stream) failed(ctx context.Context, w *Watcher, err error) (revision, compacted int64, _ error) {
 	if compacted = s.hub.source.Compacted(); ctx.Err() == nil && w.next < compacted {
 		s.dropEvents()
@@ -79,8 +79,9 @@ func (s *Stream) maybeJoin(w *Watcher) bool {
 	return true
 }
 
-// fullAt reports whether an event at revision must wait for the next chunk, because the current chunk is full.
-// last is the revision of the preceding event; a revision is never split.
+// fullAt reports whether an event at revision must wait for the next chunk, because the current chunk is full. The
+// argument last is the revision of the preceding event. An event of that same revision never waits, because a
+// revision is never split.
 func (s *Stream) fullAt(revision, last int64) bool {
 	return revision != last && (len(s.events) >= s.hub.cfg.ChunkEvents || s.bytes >= s.hub.cfg.ChunkBytes)
 }

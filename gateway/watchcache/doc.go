@@ -28,14 +28,14 @@
 //
 // # Invariants
 //
-//  1. The window holds every event with a revision above its start, up to published. Batches hold
-//     whole revisions. For a bulk delete, the window may hold only the spans of the deleted keys
-//     (bulk.go).
+//  1. The window holds every event with a revision above window.start, up to window.published.
+//     Batches hold whole revisions. For a bulk delete, the window may hold the spans of the deleted
+//     keys instead of the events (bulk.go).
 //  2. A span's log holds, from its base on, every event of the span with a revision up to
 //     Hub.appended. It grows by whole revisions.
 //  3. A watcher joins a span at the end of its log, under Hub.mu, and only if its next revision is
-//     above Hub.appended. So there is no gap, and repeated events are below its next revision and
-//     skipped.
+//     above Hub.appended. So it misses no event. If the log later receives an event that the watcher
+//     has already read, that event is below the watcher's next revision and is skipped.
 //  4. Hub.fanned is raised to R after all watchers with events at or below R are queued. So if
 //     fanned is loaded first, and a watcher is then neither queued nor behind, the watcher has
 //     received everything up to fanned.
@@ -43,9 +43,10 @@
 //     below R to the watchers concerned. R is not below any revision that the stream has shown.
 //  6. Publish waits only for short look-ups in the window or in a history, and for updates of
 //     objects.
-//  7. A history holds every event of its resource above its start, up to published, in order. An
-//     event is in its history before it is published. The objects of a resource are the objects
-//     that were read from the store, changed by all events since, up to objects.next.
+//  7. A history holds every event of its resource with a revision above history.start, up to
+//     window.published, in order. An event is in its history before it is published. The cached
+//     objects of a resource are those that were read from the store, with all later events applied
+//     whose sequence number is below objects.next.
 //
 // # Concurrency
 //

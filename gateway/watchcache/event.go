@@ -17,7 +17,7 @@ const eventOverhead = 200
 type Event struct {
 	plain    plainEvent
 	revision int64
-	// wire is the encoded event without PrevKv. plain aliases it.
+	// wire is the encoded event without PrevKv. The field plain shares its memory.
 	wire []byte
 	// bytes is the approximate memory of the event.
 	bytes int
@@ -26,7 +26,7 @@ type Event struct {
 
 	// prev is the key's previous version, if it is known. It is cleared when the field full is set.
 	prev atomic.Pointer[mvccpb.KeyValue]
-	// full caches the encoded event with PrevKv. It points to wire if the key did not exist before.
+	// full caches the encoded event with PrevKv. It points to the field wire if the key did not exist before.
 	full atomic.Pointer[[]byte]
 	// attached is the number of bytes that Hub.attachments has counted for this event. attachments.mu guards it.
 	attached int64

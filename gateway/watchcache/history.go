@@ -85,8 +85,8 @@ func (h *history) reset(revision int64) {
 	h.start = revision
 }
 
-// prepend inserts the events of the revisions (base, to] at the front. It does nothing if that would leave a
-// gap, because later events have already been dropped.
+// prepend adds older events, whose revisions are in (base, to], to the front. If the history has already dropped later
+// events, prepend does nothing, because it would leave a gap.
 func (h *history) prepend(base, to int64, events []*Event) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -102,8 +102,8 @@ func (h *history) prepend(base, to int64, events []*Event) {
 	h.growLocked(bytesOf(events))
 }
 
-// fromLocked returns the index in events of the first event at or above revision. ok is false if
-// such events have been dropped.
+// fromLocked returns the index in h.events of the first event at or above revision. ok is false if such events have
+// been dropped.
 func (h *history) fromLocked(revision int64) (at int, ok bool) {
 	if revision <= h.start {
 		return 0, false
@@ -112,8 +112,8 @@ func (h *history) fromLocked(revision int64) (at int, ok bool) {
 	return h.head + sort.Search(len(rest), func(i int) bool { return rest[i].revision >= revision }), true
 }
 
-// read appends at most n events to the given slice, starting at revision. ok is false if some of them have been
-// dropped.
+// read appends to the given slice the first n events at or above revision, or all of them if there are fewer. ok is
+// false if some of them have been dropped.
 func (h *history) read(revision int64, n int, to []*Event) (events []*Event, ok bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -124,8 +124,8 @@ func (h *history) read(revision int64, n int, to []*Event) (events []*Event, ok 
 	return append(to, h.events[at:min(at+n, len(h.events))]...), true
 }
 
-// since appends the events from the given sequence number on to the given slice. ok is false if some of them
-// have been dropped.
+// since appends events to the given slice, starting with the event that has the given sequence number. ok is false if
+// some of them have been dropped.
 func (h *history) since(number int64, to []*Event) (events []*Event, ok bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()

@@ -26,8 +26,8 @@ type Source interface {
 	// Previous returns a key as it was just before revision rev, or nil if it did not exist. It may
 	// fail if rev-1 is compacted.
 	Previous(key []byte, rev int64) (*mvccpb.KeyValue, error)
-	// ChangesAt pins a view of one revision's changes, or fails if the revision is compacted. It returns two
-	// functions: each iterates over the changes like Changes, and done releases the view.
+	// ChangesAt pins a view of one revision's changes, or fails if the revision is compacted. Calling each() iterates
+	// over the changes, as Changes does. Calling done() releases the view.
 	ChangesAt(revision int64) (each func(ctx context.Context, fn func(*mvccpb.Event) error) error, done func(), err error)
 }
 
@@ -39,7 +39,7 @@ type Config struct {
 	// window is smaller; see the type recent.
 	WindowBytes, WindowEvents int64
 	// PreloadRevisions is the number of past revisions that Start reads into the window, up to an eighth of
-	// WindowBytes. Watchers that reconnect after a restart then need not all read the store. The default is
+	// WindowBytes. This keeps the watchers that reconnect after a restart from all reading the store. The default is
 	// 10,000; a negative value disables preloading.
 	PreloadRevisions int64
 	// PreviousBytes limits the memory of the recent versions that are kept to serve as PrevKv for the next change of
@@ -64,11 +64,11 @@ type Config struct {
 	// MaxStoreReads limits the streams that read events from the store concurrently. The default is
 	// 4.
 	MaxStoreReads int
-	// ChunkEvents and ChunkBytes limit one result of Next, except that a revision is never split.
-	// The defaults are 1000 and 1 MiB.
+	// ChunkEvents and ChunkBytes limit a chunk: the events that one call of Stream.Next returns. A revision
+	// is never split, even if it exceeds these limits. The defaults are 1000 and 1 MiB.
 	ChunkEvents, ChunkBytes int
-	// ChunkRevisions limits one catch-up step of a watcher that is behind: the revisions read from the store,
-	// and roughly the events scanned in the window. The default is 10,000.
+	// ChunkRevisions limits one catch-up step of a watcher that is behind. A step reads at most this many revisions
+	// from the store, or scans roughly this many events in the window. The default is 10,000.
 	ChunkRevisions int64
 	// MaxRevisionBytes limits the events of one revision that are loaded from the store at once.
 	// Stream.Each delivers a larger revision in parts. The default is 16 MiB.
@@ -142,8 +142,8 @@ type Hub struct {
 
 	counts
 
-	// undecided holds the bulk deletes that decide has not handled yet. undecidedMu guards it, and
-	// no other lock is taken while it is held. mustDecide is set after each addition.
+	// undecided holds the bulk deletes that Hub.decide has not handled yet. undecidedMu guards it, and no other lock
+	// is taken while it is held. mustDecide is set after each addition.
 	undecidedMu sync.Mutex
 	undecided   []*bulk
 	mustDecide  atomic.Bool
@@ -162,11 +162,11 @@ type Hub struct {
 	index    index
 	// passing is set from the time a pass changes the spans until it has woken all streams.
 	passing bool
-	// previousWanted counts the watchers that want PrevKv. previous is maintained only while the count is
+	// previousWanted counts the watchers that want PrevKv. The field previous is updated only while that count is
 	// positive.
 	previousWanted int
 	previous       previousValues
-	// logs[logsAt:] lists the spans whose logs may hold events, without duplicates. dropOldLocked visits them.
+	// logs[logsAt:] lists the spans whose logs may hold events. No span is listed twice. dropOldLocked visits them.
 	logs   []*span
 	logsAt int
 
@@ -182,8 +182,7 @@ type Hub struct {
 	waitingCount atomic.Int32
 }
 
-// call is a pending wake-up for the idle watchers of a span. from is the revision of their first
-// new event.
+// call is a pending wake-up for the idle watchers of a span. The field from is the revision of their first new event.
 type call struct {
 	sp   *span
 	idle []*Watcher
@@ -231,9 +230,9 @@ func (h *Hub) Publish(events []*mvccpb.Event, revision int64) {
 	}
 	extended := h.window.publish(events, revision, nil)
 	h.publishMu.Unlock()
-	// NB: Publish stores the batch and then loads h.watchers, while Stream.Add increments h.watchers and then
-	// loads the published revision. So at least one of them observes the other's write. Even without watchers
-	// the hub must advance now and then, because its position pins all later segments.
+	// NB: Publish stores the batch and then loads h.watchers, while Stream.Add increments h.watchers and then loads
+	// the published revision. So at least one of them observes the other's write. Even without watchers the hub must
+	// advance whenever the window gets a new segment, because the hub's position keeps all later segments in memory.
 	if extended || h.watchers.Load() > 0 {
 		h.rouse()
 	}
@@ -311,8 +310,8 @@ func (h *Hub) preload() {
 // errEventsTooLarge reports that events exceed their memory limit.
 var errEventsTooLarge = errors.New("watchcache: the events are too large")
 
-// changes reads the events of the revisions [from, to] from the store, and returns them with their total size.
-// It returns errEventsTooLarge if they take more than most bytes.
+// changes reads the events of the revisions [from, to] from the store, and returns them with their total size. It
+// returns errEventsTooLarge if that size would exceed the given limit.
 func (h *Hub) changes(from, to int64, most int) (revisions []batch, size int, err error) {
 	err = h.source.Changes(context.Background(), []byte{0}, []byte{0}, from, to, func(ev *mvccpb.Event) error {
 		rev := ev.Kv.ModRevision
@@ -406,7 +405,7 @@ func (h *Hub) behindWindow() bool {
 	return h.at.more() || h.at.seg.evicted.Load()
 }
 
-// skipToTailLocked moves to the end of the window without reading the events in between. REQUIRES:
+// skipToTailLocked moves the hub's position to the end of the window without reading the events in between. REQUIRES:
 // the index is empty.
 func (h *Hub) skipToTailLocked() {
 	at, appended := h.window.tail()
@@ -446,7 +445,7 @@ func (h *Hub) advance() (more bool) {
 	return h.at.more()
 }
 
-// wakeStreams is the second half of a pass. It wakes the streams, and then raises fanned.
+// wakeStreams is the second half of a pass. It wakes the streams, and then raises h.fanned.
 func (h *Hub) wakeStreams() {
 	h.announce()
 	for i, c := range h.calls {
@@ -459,8 +458,8 @@ func (h *Hub) wakeStreams() {
 
 	h.mu.Lock()
 	h.passing = false
-	// Another goroutine may have advanced h.appended meanwhile, but only if the index was empty. So no watcher
-	// is missed.
+	// Another goroutine may have advanced h.appended meanwhile, but only while h.index held no spans. No watcher was
+	// waiting for the skipped events, so h.fanned may pass them too.
 	fanned := h.appended
 	h.fanned.Store(fanned)
 	h.mu.Unlock()
@@ -541,8 +540,9 @@ func (h *Hub) appendLocked() {
 	h.touched = h.touched[:0]
 }
 
-// dropOldLocked visits up to n logs, and removes the events that the window has already dropped. Each pass
-// visits more logs than it appended to. So every log is visited soon, and pins dropped events only briefly.
+// dropOldLocked visits up to n logs, and removes the events that the window has already dropped. In each pass of the
+// hub, n is greater than the number of logs that received new events. So every log is visited soon, and no log keeps
+// dropped events in memory for long.
 func (h *Hub) dropOldLocked(n int) {
 	start := h.window.start.Load()
 	for ; n > 0 && h.logsAt < len(h.logs); n-- {
@@ -582,8 +582,8 @@ func (h *Hub) overrunLocked() {
 	h.skipToTailLocked()
 }
 
-// notify queues idle watchers on their streams, and wakes the streams. The watchers' new events are at or above
-// the revision from.
+// notify queues idle watchers on their streams, and wakes the streams. The argument from is a lower bound on the
+// revisions of the watchers' new events.
 func notify(idle []*Watcher, from int64) {
 	var s *Stream
 	for _, w := range idle {
@@ -604,8 +604,8 @@ func notify(idle []*Watcher, from int64) {
 	}
 }
 
-// await arranges for s to be woken when fanned reaches revision. If s already waits for a lower revision,
-// await has no effect.
+// await arranges for s to be woken when h.fanned reaches revision. If s already waits for a lower revision, await has
+// no effect.
 func (h *Hub) await(s *Stream, revision int64) {
 	h.waitMu.Lock()
 	defer h.waitMu.Unlock()

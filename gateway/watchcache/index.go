@@ -33,7 +33,7 @@ func (x *index) clear() {
 	x.exact, x.ranges, x.tree = nil, nil, nil
 }
 
-// get returns the span of key and end, adding it if there is none.
+// get returns the span with the given key and range end, adding it if there is none.
 func (x *index) get(key, end []byte, maxEvents int) *span {
 	if len(end) == 0 {
 		sp := x.exact[string(key)]
@@ -68,7 +68,7 @@ func (x *index) remove(sp *span) {
 	x.tree = remove(x.tree, sp)
 }
 
-// stab appends to found the spans that contain key.
+// stab appends the spans that contain key to the given slice.
 func (x *index) stab(key []byte, found []*span) []*span {
 	if sp := x.exact[string(key)]; sp != nil {
 		found = append(found, sp)

@@ -30,7 +30,7 @@ type objects struct {
 	history *history
 	// total points to the byte count that all resources share.
 	total *atomic.Int64
-	// maxBytes is the limit on the field bytes.
+	// maxBytes limits the memory of this resource's objects, which is counted in objects.bytes.
 	maxBytes int64
 
 	// mu guards the fields below. The history's lock may be taken while it is held.
@@ -43,7 +43,7 @@ type objects struct {
 	// event with the number oldest+i, or nil if the key did not exist.
 	next, oldest int64
 	old          []*mvccpb.KeyValue
-	// bytes is the memory of tree and old.
+	// bytes is the memory used by the fields tree and old.
 	bytes int64
 	// fresh is scratch space.
 	fresh []*Event
@@ -148,7 +148,7 @@ func (o *objects) applyEventsLocked() (ok bool) {
 	clear(fresh)
 	o.fresh = fresh[:0]
 	o.growLocked(delta)
-	// Drop the replaced versions beyond maxUndo, but only once there are enough to drop many at a time.
+	// Only the newest maxUndo replaced versions are needed. Let the older ones accumulate, and drop them in bulk.
 	if n := len(o.old) - maxUndo; n > maxUndo {
 		o.forgetLocked(n)
 	}
@@ -234,7 +234,7 @@ func (o *objects) scan(ctx context.Context, span mvcc.Span, revision int64) (cur
 	cur = &cursor{ctx: ctx, span: span}
 	seen := map[string]bool{}
 	for i, e := range changed {
-		// For each key, the view needs the version that was replaced by the key's first change after revision.
+		// A key's first change after the requested revision replaced the version that the view must show.
 		if key := e.plain.Kv.Key; span.Contains(key) && !seen[string(key)] {
 			seen[string(key)] = true
 			cur.undo = append(cur.undo, undone{key, old[i]})

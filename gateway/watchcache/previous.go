@@ -52,8 +52,8 @@ func (p *previousValues) note(e *Event) (previous *mvccpb.KeyValue) {
 	if e.plain.Type == mvccpb.Event_DELETE {
 		last.kv = nil
 	}
-	// PrevKv is the key before the transaction, so a version of the same revision does not count.
-	// If no version is remembered, only the store can tell whether one existed.
+	// PrevKv is the key's version from before the transaction, so a version written at the same revision does not
+	// count. If no version is remembered, only the store can tell whether one existed.
 	if e.creates() || previous == nil || previous.ModRevision >= e.revision {
 		return nil
 	}

@@ -48,9 +48,8 @@ func (s *Stream) Synced(w *Watcher) (revision int64, ok bool) {
 	return revision, true
 }
 
-// Reached is like Synced, but succeeds only once w has reached the revision need. If it returns false, either
-// Next has more events for w, or Wake will fire once the hub reaches that revision. REQUIRES: need is not below
-// the start of w.
+// Reached is like Synced, but succeeds only once w has reached the given revision. If it returns false, either Next
+// has more events for w, or Wake will fire once the hub reaches that revision. REQUIRES: need >= w.start.
 func (s *Stream) Reached(w *Watcher, need int64) (revision int64, ok bool) {
 	if s.hub.fanned.Load() < need {
 		if s.hub.await(s, need); s.hub.fanned.Load() < need {

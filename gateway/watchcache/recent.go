@@ -16,5 +16,5 @@ type recent struct{ bytes atomic.Int64 }
 // follow recomputes the limit from the store's current size.
 func (r *recent) follow(storeBytes int64) { r.bytes.Store(max(storeBytes/recentShare, minRecentBytes)) }
 
-// limit returns the smaller of the current limit and most.
+// limit returns the smaller of the current limit and its argument.
 func (r *recent) limit(most int64) int64 { return min(r.bytes.Load(), most) }

@@ -47,14 +47,14 @@ type resource struct {
 	history    history
 	objects    objects
 
-	// hits and misses count reads. lists counts the lists that missed the cache since the last load. A failed
-	// load makes it negative, which delays the next attempt.
+	// hits and misses count reads. The field lists counts the list requests that missed the cache since the objects
+	// were last loaded. A failed load makes that count negative, which delays the next attempt.
 	hits, misses, lists atomic.Int64
 	// used is the value of resources.clock at the last read.
 	used    atomic.Int64
 	loading atomic.Bool
 
-	// serial numbers the resources in the order of their creation.
+	// serial is the resource's position in the order of creation.
 	serial int64
 	// swept is the value that the method activity returned at the last Sweep. resources.mu guards it.
 	swept int64
@@ -75,7 +75,7 @@ type resources struct {
 	// published points to window.published.
 	published *atomic.Int64
 	bytes     atomic.Int64
-	// eventBytes is the part of the field bytes that the histories use.
+	// eventBytes is the memory that the histories use. It is included in the field bytes.
 	eventBytes atomic.Int64
 	clock      atomic.Int64
 	evicted    atomic.Int64 // counts evictions of a resource's objects
@@ -114,8 +114,8 @@ func (rs *resources) close() {
 // get returns the resource of a path, or nil if it has not been created yet.
 func (rs *resources) get(path []byte) *resource { return (*rs.byPath.Load())[string(path)] }
 
-// at returns the resource of a path, creating it if needed. It returns nil if the path is nil or is
-// not cached.
+// at returns the resource of a path, creating it if needed. It returns nil if the path is nil, if caching is disabled
+// for it, or if there are already maxResources resources.
 func (rs *resources) at(path []byte) *resource {
 	if path == nil {
 		return nil
@@ -202,7 +202,7 @@ func (rs *resources) keep(events []*Event) {
 func (rs *resources) forget(b *bulk) {
 	rs.mu.Lock()
 	defer rs.mu.Unlock()
-	// The delete may also have touched resources that have no cache yet.
+	// The delete may also have touched resources that have no cache yet, so their histories must start after it.
 	rs.origin = b.revision
 	for _, r := range *rs.byPath.Load() {
 		end := []byte(r.path)
@@ -221,8 +221,9 @@ func (rs *resources) shrinkHistories() {
 		if size <= limit {
 			return
 		}
-		// Shrink the histories that hold more than half of an equal share of the limit. Together they hold at
-		// least half of the limit, so one round frees about a quarter of it, and rounds are rare.
+		// Halve each history that is larger than half of its fair share, which is limit/len(all). The other histories
+		// hold at most limit/2 bytes together, so the large ones hold at least limit/2. One round therefore frees
+		// about a quarter of the limit, and rounds are rare.
 		all := *rs.byPath.Load()
 		for _, r := range all {
 			if r.history.bytes.Load() > limit/2/int64(len(all)) {
@@ -273,7 +274,7 @@ func (rs *resources) reset(revision int64) {
 	}
 }
 
-// prepend inserts the events of the revisions (base, to] at the front of their resources' histories. The
+// prepend adds older events, whose revisions are in (base, to], to the front of their resources' histories. The
 // publisher calls it once.
 func (rs *resources) prepend(base, to int64, revisions []batch) {
 	if rs.of == nil {
@@ -321,7 +322,8 @@ func (rs *resources) missed(r *resource) {
 	})
 }
 
-// begin runs load on a goroutine that ends with the hub. It returns false if the hub is closed.
+// begin runs the given function on a new goroutine, with a context that is canceled when the hub closes. It returns
+// false if the hub is already closed.
 func (rs *resources) begin(load func(context.Context)) bool {
 	rs.loadsMu.Lock()
 	defer rs.loadsMu.Unlock()
@@ -332,8 +334,7 @@ func (rs *resources) begin(load func(context.Context)) bool {
 	return true
 }
 
-// mayFit reports whether the objects of a span might fit in the cache, without reading their
-// values.
+// mayFit reports whether the objects of a span might fit in the cache. It does not read their values.
 func (rs *resources) mayFit(span mvcc.Span, revision int64) bool {
 	cur, err := rs.store.Scan(rs.ctx, span, revision)
 	if err != nil {

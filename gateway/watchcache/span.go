@@ -15,7 +15,7 @@ type span struct {
 	// Hub.logs. Hub.mu guards both.
 	fresh  []*Event
 	listed bool
-	// spare is an empty slice whose memory is reused for the field idle. The hub's goroutine owns it.
+	// spare is an empty slice that will replace the field idle, to save an allocation. The hub's goroutine owns it.
 	spare []*Watcher
 
 	// mu guards the fields below, and each watcher's place in idle. It may be taken while Hub.mu is
@@ -50,7 +50,7 @@ func (sp *span) upper() []byte {
 	return sp.end
 }
 
-// contains reports whether key is in the span of start and end.
+// contains reports whether key is in the range [start, end), where end has the meaning of etcd's range end.
 func contains(start, end, key []byte) bool {
 	if len(end) == 0 {
 		return bytes.Equal(start, key)
