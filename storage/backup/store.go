@@ -38,7 +38,7 @@ type Upload interface {
 	Abort()
 }
 
-// Use is the purpose of a lock. ToPrune excludes every other writer.
+// Use is the purpose of a lock. A ToPrune lock conflicts with the lock of any other writer.
 type Use string
 
 // The purposes of locks. Segments are added without a lock.

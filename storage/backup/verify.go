@@ -26,7 +26,7 @@ type Verified struct {
 	Damage []string
 }
 
-// Check is a backup to verify, together with the segments that follow it up to the next backup or gap.
+// Check is a backup to verify, together with the segments that follow it up to the next backup or hole.
 type Check struct {
 	Plan *Plan
 	// next is the backup at which the plan ends, or nil.

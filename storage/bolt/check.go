@@ -12,10 +12,9 @@ import (
 // maxDepth limits the depth of a tree. No valid file that fits on a disk reaches it.
 const maxDepth = 40
 
-// Check validates the structure of a file of size bytes, so that bbolt can read it safely. It
-// detects pages that are missing, of the wrong kind or referenced twice, elements that exceed their
-// page, and unsorted keys. bbolt's own check trusts the lengths in the file. Check uses one bit of
-// memory per page.
+// Check validates the structure of a file of size bytes, so that bbolt can read it safely. It detects pages that are
+// missing, of the wrong kind or referenced twice, elements that exceed their page, and unsorted keys. bbolt's own
+// check is not enough, because it trusts the lengths in the file. Check uses one bit of memory per page.
 func Check(r io.ReaderAt, size int64) error {
 	c := checker{r: r}
 	root, err := c.meta(size)
@@ -36,8 +35,8 @@ type checker struct {
 	seen     []uint64
 }
 
-// meta reads the root and the page count from the meta pages. Page 0 may be damaged, and the offset of page 1 depends
-// on the page size, so meta tries all usual page sizes.
+// meta reads the root and the page count from the meta pages. If page 0 is damaged, the page size is unknown, and so
+// is the offset of page 1. So meta looks for page 1 at each usual page size.
 func (c *checker) meta(size int64) (root uint64, err error) {
 	var txid uint64
 	found := false
@@ -124,8 +123,8 @@ func element(kind uint16, e []byte) (at, keyLen, valueLen uint32) {
 	return binary.LittleEndian.Uint32(e), binary.LittleEndian.Uint32(e[4:]), 0
 }
 
-// page checks the tree below a page. buckets is set for the tree of buckets, and first is the key
-// under which the parent refers to the page.
+// page checks the tree below a page. The parameter buckets is true in the tree of bucket names. The parameter first
+// is the key under which the parent refers to the page.
 func (c *checker) page(id uint64, depth int, buckets bool, first []byte) error {
 	b, err := c.take(id)
 	if err == nil && depth > maxDepth {

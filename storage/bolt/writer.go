@@ -34,15 +34,16 @@ const (
 	// maxKey and maxValue are bbolt's limits.
 	maxKey   = 32768
 	maxValue = math.MaxInt32 - 2
-	// minBranch is the minimum number of elements of a branch. A full branch is written only once it has more.
+	// minBranch is the minimum number of elements of a branch. A full branch passes its last element to the next
+	// page, so it is written only once it has more than minBranch elements.
 	minBranch = 2
 
 	// At most 1/maxWaste of a leaf's pages is empty, except in the last leaf of a tree.
 	maxWaste = 16
 )
 
-// Layout is the result of Plan. Its field names is the first page of the tree of bucket names, which follows any
-// unused pages.
+// Layout is the result of Plan. Layout.names is the number of the first page of the tree of bucket names. Any unused
+// pages lie before that page.
 type Layout struct{ root, names, pages uint64 }
 
 // Size returns the length of the file.
@@ -105,7 +106,8 @@ func (w *Writer) Bucket(name string) error {
 	return w.err
 }
 
-// closeBucket finishes the current bucket. Unused pages before end become overflow pages of its root.
+// closeBucket finishes the current bucket. Any unused pages before page number end become overflow pages of the
+// bucket's root.
 func (w *Writer) closeBucket(end uint64) {
 	if !w.inBucket {
 		return
@@ -148,8 +150,8 @@ func (w *Writer) Bulk(rows, bytes int64, maxKey int) error {
 	return w.err
 }
 
-// Put adds a row whose value has size bytes. The function value appends those bytes to dst. It is
-// called before Put returns, and not during Plan.
+// Put adds a row whose value has size bytes. The callback must append those bytes to dst. Put calls it before
+// returning, except during Plan.
 func (w *Writer) Put(key []byte, size int, value func(dst []byte) []byte) error {
 	if !w.inBucket {
 		return errors.New("bolt: cannot add a row before the first bucket")
@@ -174,8 +176,8 @@ func (w *Writer) put(t *tree, flags uint32, key []byte, size int, value func([]b
 	if w.err != nil {
 		return
 	}
-	// If the row does not fit, close the leaf only if it is nearly full, and otherwise extend it
-	// with overflow pages. Without this, values of three quarters of a page would each waste a
+	// If the row does not fit, close the leaf only if it is nearly full, and otherwise extend it with overflow pages.
+	// If the leaf were always closed, each value that takes three quarters of a page would waste the remaining
 	// quarter.
 	pages, grown := roundUp(l.size()), l.size()+elementLen+len(key)+size
 	if l.count > 0 && grown > pages && (pages-l.size())*maxWaste <= pages {
@@ -256,7 +258,7 @@ func (w *Writer) push(t *tree, level int, key []byte, page uint64) {
 	b.size += e.size()
 }
 
-// finish writes the rest of a tree, resets it, and returns its root. Unused pages before end become
+// finish writes the rest of a tree, resets it, and returns its root. Any unused pages before page number end become
 // overflow pages of the root.
 func (w *Writer) finish(t *tree, end uint64) uint64 {
 	upTo := func(level int) uint64 {
@@ -327,7 +329,7 @@ func (w *Writer) writeBranch(b *branch, end uint64) (page uint64) {
 	return page
 }
 
-// begin allocates enough pages for size bytes, and extends the allocation up to page end. It puts the first page's
+// begin allocates enough pages for size bytes, and any further pages before page number end. It puts the first page's
 // header into w.buf.
 func (w *Writer) begin(kind uint16, count, size int, end uint64) (page uint64) {
 	page = w.next
@@ -354,7 +356,8 @@ func (w *Writer) writeMeta(l Layout, page uint64) {
 	for _, v := range [...]uint32{magic, version, PageSize, 0} {
 		w.buf = binary.LittleEndian.AppendUint32(w.buf, v)
 	}
-	// The last field is the transaction ID. bbolt uses the meta page with the greater ID.
+	// The last field is the transaction ID, for which the page number is used. bbolt reads the meta page with the
+	// greater ID.
 	for _, v := range [...]uint64{l.root, 0, freelistPage, l.pages, page} {
 		w.buf = binary.LittleEndian.AppendUint64(w.buf, v)
 	}
@@ -373,7 +376,8 @@ func (w *Writer) flush(b []byte) {
 
 var zeros [PageSize]byte
 
-// pad fills the pages from page to w.next with zeros, after the size bytes already written.
+// pad writes zeros up to the start of page w.next. The caller has already written size bytes, beginning at the given
+// page.
 func (w *Writer) pad(page uint64, size int) {
 	w.flush(zeros[:roundUp(size)-size])
 	for range w.next - page - uint64(roundUp(size)/PageSize) {

@@ -21,14 +21,13 @@ const blobSuffix = ".blob"
 //   - any failed write during Open, after which Pebble tears down state that its flushes and compactions still
 //     use.
 //
-// Once the database has failed, for any reason, Create blocks too. Otherwise Pebble would retry a
-// failing flush in a tight loop. failStop is used as a pointer, because Pebble compares file
-// systems.
+// Once the database has failed, for any reason, Create blocks too. Otherwise Pebble would retry a failing flush in a
+// tight loop. failStop is used as a pointer, because Pebble compares FS values with ==.
 type failStop struct {
 	vfs.FS
 	fatal func(error)
-	// opening is set while Open runs. During that time the first failure is sent on the channel refused.
-	// Later failures are passed to fs.fatal.
+	// fs.opening is set while Open runs. During that time, the first failure is sent on fs.refused. Failures after
+	// Open has returned are passed to fs.fatal.
 	refused chan error
 	opening atomic.Bool
 	// mu keeps fs.opening from changing while a failure is reported. No other lock is taken while it is held.
@@ -43,7 +42,7 @@ func newFailStop(fatal func(error)) *failStop {
 	return fs
 }
 
-// fail reports a failure to Open or, if the database is already open, to Config.Fatal.
+// fail passes err to the running call of Open or, if the database is already open, to Config.Fatal.
 func (fs *failStop) fail(err error) {
 	fs.failed.Store(true)
 	if !fs.refuse(err) {
@@ -51,7 +50,7 @@ func (fs *failStop) fail(err error) {
 	}
 }
 
-// refuse reports a failure to Open. It returns false if the database is already open.
+// refuse makes the running call of Open fail with err. It returns false if the database is already open.
 func (fs *failStop) refuse(err error) bool {
 	fs.mu.Lock()
 	defer fs.mu.Unlock()

@@ -33,8 +33,8 @@ type Cache struct {
 	budget int64
 	// memTables is the number of bytes that Pebble typically reserves in the cache for memtables.
 	memTables int64
-	// holders counts the calls of Hold that are not released yet. before is the cache's size at the first of
-	// those calls.
+	// holders counts the calls of Hold that are not released yet. The field before is the cache's size at the first
+	// of those calls.
 	holders int
 	before  int64
 	// unreserve releases the space that limitLocked has reserved to keep the cache below its limit.
@@ -97,8 +97,8 @@ func (c *Cache) shrinkLocked(size int64) {
 	c.limitLocked(c.budget)
 }
 
-// Fit adjusts the cache's size to the miss rate, and reports whether blocks may have been freed. least is the
-// minimum size. elapsed is the time since the previous call; if it is 0, Fit sets the size to the minimum.
+// Fit adjusts the cache's size to the miss rate, and reports whether blocks may have been freed. The parameter least
+// is the minimum size. elapsed is the time since the previous call; if it is 0, Fit sets the size to the minimum.
 func (c *Cache) Fit(elapsed time.Duration, least int64) (freed bool) {
 	m := c.blocks.Metrics()
 	c.mu.Lock()
@@ -113,8 +113,8 @@ func (c *Cache) Fit(elapsed time.Duration, least int64) (freed bool) {
 		c.budget = least
 	case c.holders > 0: // Ignore the misses of a full scan.
 	case float64(misses) > busyMisses*elapsed.Seconds():
-		// LSM compactions also cause misses, but add no blocks. So grow only if blocks fill at least half
-		// of the budget above the minimum size.
+		// LSM compactions also cause misses, but add no blocks. So grow only if the cached blocks take at least half
+		// of the amount by which the budget exceeds the minimum size.
 		if m.Size >= (c.budget-least)/2 {
 			c.budget *= 2
 		}

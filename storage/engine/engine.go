@@ -53,8 +53,8 @@ var separation = pebble.ValueSeparationPolicy{
 	Enabled:     true,
 	MinimumSize: 256,
 	// MaxBlobReferenceDepth is the number of blob files that a key range may reference before its values are
-	// rewritten. Open raises it for small memtables. A depth of 20 would double the database's CPU time for
-	// sustained puts of 1 KiB. It would not speed up lists, because each file is in key order.
+	// rewritten. Open raises it for small memtables. A depth of 20 would double the database's CPU time for sustained
+	// puts of 1 KiB. That lower depth would not speed up lists, because each file is in key order.
 	MaxBlobReferenceDepth: 80,
 	// Rewrite a blob file once 30% of it is garbage, but not in its first minutes. MVCC compactions are
 	// minutes apart, and the next one may free most of the remaining values.
@@ -104,9 +104,9 @@ type Config struct {
 	// Stalls, if not nil, records write stalls. Clock measures their duration.
 	Stalls *Stalls
 	Clock  clock.Clock
-	// Fatal is called when writes to the disk have failed and the database cannot continue. The
-	// commit in progress is not durable, and must not be acknowledged. Its goroutine exits after
-	// Fatal returns. Fatal must not block, and is required.
+	// Fatal is called when writes to the disk have failed and the database cannot continue. The commit in progress is
+	// not durable, and must not be acknowledged. The committing goroutine exits after Fatal returns. Fatal must not
+	// block, and is required.
 	Fatal func(err error)
 
 	// manifestBytes and longManifest, if not 0, override the constants of the same names. Only tests set them.
@@ -206,7 +206,7 @@ func listener(cfg Config) *pebble.EventListener {
 	}
 	l := &pebble.EventListener{
 		BackgroundError: func(err error) {
-			// Pebble reports one failure several times. Log only the first.
+			// Pebble reports one failure several times. Log only the first report.
 			switch failures.Add(1) {
 			case 1:
 				cfg.Logger.Error("a background write to the database failed; retrying", "dir", cfg.Dir, "error", err.Error())

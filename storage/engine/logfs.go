@@ -9,9 +9,9 @@ import (
 // logSuffix is the extension of write-ahead logs.
 const logSuffix = ".log"
 
-// longLogs is a file system that extends a write-ahead log to its preallocated size at once. Otherwise each
-// sync would also journal the file's new length, which takes a third of the sync's time. Pebble reads zeros as
-// the end of a log. longLogs is used as a pointer, because Pebble compares file systems.
+// longLogs is a file system that extends a write-ahead log to its preallocated size at once. Otherwise each sync
+// would also journal the file's new length, which takes a third of the sync's time. Pebble reads zeros as the end of
+// a log. longLogs is used as a pointer, because Pebble compares FS values with ==.
 type longLogs struct{ vfs.FS }
 
 // Create implements FS.

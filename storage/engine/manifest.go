@@ -262,8 +262,8 @@ func (l *listing) encode() []byte {
 	return out
 }
 
-// fieldReader decodes the numbers and strings of an edit. If the edit is truncated, it sets the short field
-// and empties rest.
+// fieldReader decodes the numbers and strings of an edit. If the edit is truncated, it sets r.short and empties
+// r.rest.
 type fieldReader struct {
 	rest  []byte
 	short bool

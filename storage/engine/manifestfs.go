@@ -10,20 +10,20 @@ import (
 const (
 	// manifestPrefix is the prefix of manifests' names.
 	manifestPrefix = "MANIFEST-"
-	// manifestBytes is the size at which Pebble starts a new manifest, unless the database has more files than
-	// the manifest has changes. Open reads the whole manifest, and each checkpoint copies it. With Pebble's
-	// default of 128 MiB, Open can take 1.2 GB of memory and 20 s.
+	// manifestBytes is the size at which Pebble starts a new manifest. Pebble postpones this while the database has
+	// more files than the manifest has changes. The size matters because Open reads the whole manifest, and each
+	// checkpoint copies it. With Pebble's default of 128 MiB, Open can take 1.2 GB of memory and 20 s.
 	manifestBytes = 1 << 20
-	// longManifest is the minimum size of a manifest in which Open skips the deleted files. Earlier releases
-	// used Pebble's default size, and may have left such a manifest.
+	// longManifest is the size from which Open shortens a manifest, by omitting the files that have been deleted.
+	// Earlier releases used Pebble's default size, and may have left such a manifest.
 	longManifest = 4 * manifestBytes
 )
 
-// shortManifests is a file system that gives Pebble a shortened version of a long manifest while Pebble opens
-// a database. The file on disk does not change; Pebble starts a new manifest as soon as the database is open.
-// If shortManifest cannot parse a manifest, Pebble reads the original.
+// shortManifests is a file system that gives Pebble a shortened version of a long manifest while Pebble opens a
+// database. The file on disk does not change; Pebble starts a new manifest as soon as the database is open. If the
+// manifest cannot be parsed, Pebble reads the original.
 //
-// shortManifests is used as a pointer, because Pebble compares file systems.
+// shortManifests is used as a pointer, because Pebble compares FS values with ==.
 type shortManifests struct {
 	vfs.FS
 	// from is the minimum size of a manifest that is shortened.

@@ -10,11 +10,11 @@ import (
 // manifest and format version.
 const markerPrefix = "marker."
 
-// markers is a file system that syncs the directory before a marker is created, and before one is removed. Pebble 2.1.7
-// creates the new marker, removes the old one, and syncs the directory only then (its issue 5825). A file system may
-// reorder those operations. After a loss of power a marker could then name a missing manifest, so that the database
-// does not open. With no marker at all, Pebble would create an empty database. markers is used as a pointer, because
-// Pebble compares file systems.
+// markers is a file system that syncs the directory before a marker is created, and before one is removed. Pebble
+// 2.1.7 creates the new marker, removes the old one, and syncs the directory only then (its issue 5825). A file
+// system may reorder those operations. After a loss of power a marker could then name a missing manifest, so that the
+// database does not open. With no marker at all, Pebble would create an empty database. markers is used as a pointer,
+// because Pebble compares FS values with ==.
 type markers struct{ vfs.FS }
 
 // settle syncs the parent directory if name is a marker.

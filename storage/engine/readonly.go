@@ -62,8 +62,8 @@ func CheckLevels(db *DB) error {
 	return nil
 }
 
-// ReadOnlyFS wraps fs so that modifications fail with [io/fs.ErrPermission]. Lock does nothing if
-// the lock file is missing or on a read-only mount, because no process can hold the lock then.
+// ReadOnlyFS wraps fs so that modifications fail with [io/fs.ErrPermission]. The wrapper's Lock method does nothing
+// if the lock file is missing or on a read-only mount, because no process can hold the lock then.
 func ReadOnlyFS(fs FS) FS { return readOnlyFS{fs} }
 
 type readOnlyFS struct{ vfs.FS }

@@ -27,8 +27,8 @@ func setTableOptions(opts *pebble.Options) {
 		opts.Levels[i].IndexBlockSize = 64 << 10
 		opts.Levels[i].FilterPolicy = bloom.FilterPolicy(10)
 		opts.Levels[i].FilterType = pebble.TableFilter
-		// This compression makes Kubernetes objects a tenth smaller than Pebble's default, Snappy, and
-		// decompresses twice as fast.
+		// Compared with Snappy, which is Pebble's default, this compression makes Kubernetes objects a tenth smaller
+		// and decompresses twice as fast.
 		opts.Levels[i].Compression = func() *sstable.CompressionProfile { return sstable.FastestCompression }
 	}
 }
@@ -81,7 +81,8 @@ func NewTableWriter(db *DB, fs FS, path string) (*TableWriter, error) {
 		return nil, fmt.Errorf("engine: create table: %w", err)
 	}
 	options := opts.MakeWriterOptions(bottomLevel, db.pebble.TableFormat())
-	// Value blocks would store older versions apart from the newest one, so they would compress less well.
+	// Value blocks would store older versions apart from the newest one, and the versions of a key compress better
+	// together.
 	options.DisableValueBlocks = db.packed
 	if db.packed {
 		// Sync in steps, so that other syncs do not wait for the whole table.

@@ -15,8 +15,8 @@ const tableSuffix = ".sst"
 // block in two calls, which takes four times as much kernel CPU. A larger buffer gains nothing.
 const pieceBytes = 64 << 10
 
-// pieces is a file system that buffers writes to tables and blob files. It is used as a pointer,
-// because Pebble compares file systems.
+// pieces is a file system that buffers writes to tables and blob files. It is used as a pointer, because Pebble
+// compares FS values with ==.
 type pieces struct{ vfs.FS }
 
 // Create implements FS.

@@ -15,7 +15,7 @@ import (
 //  1. Do returns an Uncounted. The request had no effect.
 //  2. The caller counts the keys (Uncounted.Count) while the group continues, and retries with the
 //     counts in the context.
-//  3. Evaluation corrects the counts for the changes since, and produces an effect that does not
+//  3. Evaluation corrects the counts for any changes made meanwhile, and produces an effect that does not
 //     list its keys (mvcc.BulkDelete). If too much has changed, the caller counts again, which is
 //     faster each time.
 
@@ -26,14 +26,16 @@ type Uncounted struct{ need []*counted }
 // Error implements error.
 func (*Uncounted) Error() string { return "evaluate: the keys to delete must be counted first" }
 
-// counted is the key count of a selection in one store. At is 0 until the selection has been counted.
+// counted is the number of keys that an mvcc.Selection matches in one store. The field At, the revision of the count,
+// is 0 until the keys have been counted.
 type counted struct {
 	store *mvcc.Store
 	mvcc.Selection
 	mvcc.Selected
 }
 
-// countedKey identifies a selection. An unbounded end is "\x00", which is never a real end.
+// countedKey identifies a selection. If its span has no upper bound, the field end is "\x00", which is never the end
+// of a bounded span.
 type countedKey struct {
 	group      mvcc.GroupID
 	lease      int64
@@ -63,8 +65,8 @@ func countsOf(ctx context.Context) Counts {
 	return counts
 }
 
-// Count counts the keys of the selections that u lists. The result also includes the counts from earlier
-// attempts in ctx.
+// Count counts the keys that the request would delete. The result also includes the counts that ctx carries from
+// earlier attempts.
 func (u *Uncounted) Count(ctx context.Context) (Counts, error) {
 	counts := Counts{}
 	maps.Copy(counts, countsOf(ctx))
@@ -81,7 +83,8 @@ func (u *Uncounted) Count(ctx context.Context) (Counts, error) {
 	return counts, nil
 }
 
-// Unsettled reports whether Count had to skip a selection that cannot be counted yet.
+// Unsettled reports whether Count skipped some of the keys to delete because they cannot be counted yet
+// (mvcc.ErrUnsettled). The parameter counts is the result of Count.
 func (u *Uncounted) Unsettled(ctx context.Context, counts Counts) bool {
 	before := countsOf(ctx)
 	return slices.ContainsFunc(u.need, func(c *counted) bool { return counts[c.name()] == before[c.name()] })
@@ -97,12 +100,13 @@ func (c *counted) count(ctx context.Context) (mvcc.Selected, error) {
 }
 
 const (
-	// maxRecounted is the maximum number of changes since a count for which evaluation still corrects that count.
+	// maxRecounted limits the work of correcting a count. If more changes than this were made since the keys were
+	// counted, the caller must count them again.
 	maxRecounted = 4096
 	// maxBulk is the maximum number of BulkDeletes in one request.
 	maxBulk = 256
-	// maxDeadSteps limits how long a scan that lists keys may run, as a number of checks of its context.
-	// Deleted keys that are still on disk can make such a scan long.
+	// maxDeadSteps is how many times a scan for keys to delete may check its context before it is aborted. This
+	// bounds the scan's duration, which can be long if it has to skip deleted keys that are still on disk.
 	maxDeadSteps = 16
 )
 
@@ -333,7 +337,7 @@ func (w *working) deletedInBulk(key []byte, mod int64, head func() (mvcc.Head, e
 	return false, nil
 }
 
-// hides reports whether an unapplied BulkDelete deletes a version.
+// hides reports whether an unapplied BulkDelete deletes the version h of key.
 func (w *working) hides(key []byte, h mvcc.Head) bool {
 	if !w.hasBulk() {
 		return false

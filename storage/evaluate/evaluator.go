@@ -21,7 +21,7 @@ var (
 // Leases is the applied state of the leases.
 type Leases interface {
 	Exists(id int64) bool
-	// Joined reports whether group g may attach keys to the lease.
+	// Joined reports whether group g has joined the lease, which allows g to attach keys to it.
 	Joined(id int64, g mvcc.GroupID) bool
 	// Groups returns the groups other than core that have joined the lease.
 	Groups(id int64) []mvcc.GroupID
@@ -128,7 +128,8 @@ func (e *Evaluator) Applied() {
 	e.entries = slices.Delete(e.entries, 0, 1)
 	many := len(done.keys.keys) > keptKeys || done.bulk
 	if many {
-		// Reset the cache. So many keys would evict everything else from it, and a bulk delete makes it stale.
+		// Reset the cache instead of updating it. Adding this many keys would evict everything else, and a bulk
+		// delete makes the cached versions stale.
 		e.w.heads.reset()
 	}
 	if done.bulk {
@@ -216,7 +217,7 @@ func (e *Evaluator) jump(main int64) {
 // core implements scope.
 func (e *Evaluator) core() *mvcc.Effects { return e.effects }
 
-// revoked implements scope. It does nothing, because mayRevoke has ruled out other groups.
+// revoked implements scope. It does nothing, because mayRevoke allows only leases that no other group has joined.
 func (e *Evaluator) revoked(int64) {}
 
 // takesPart implements scope.

@@ -9,9 +9,8 @@ const headsBytes = 16 << 20
 // headOverhead is the approximate memory of a cache entry without its key.
 const headOverhead = 96
 
-// heads caches the newest applied versions of recently used keys, without their values. Most writes
-// need nothing else from the store, and a lookup there costs more than the rest of their
-// evaluation.
+// heads caches the newest applied versions of recently used keys, without their values. Most writes need only this
+// metadata, and looking it up in the store costs more than the rest of their evaluation.
 //
 // Every write to a group passes through its evaluator or is followed by Reset, so the cache stays
 // valid. It has two generations: when the young one is full, it replaces the old one.

@@ -75,8 +75,8 @@ func (c *MultiGroup) Len() int {
 	return n
 }
 
-// Groups returns the groups other than core that have joined a lease, including the effects of the requests
-// evaluated so far. The caller must not modify the result.
+// Groups returns the groups other than core that have joined a lease. It takes the requests evaluated so far into
+// account. The caller must not modify the result.
 func (c *MultiGroup) Groups(id int64) []mvcc.GroupID {
 	if groups, ok := c.joined[id]; ok {
 		return groups
@@ -135,7 +135,8 @@ func (c *MultiGroup) change(ch *change) {
 // grow implements scope. It does nothing, because the groups of the changes are not known yet.
 func (c *MultiGroup) grow(int) {}
 
-// at sets the revision of the effects that follow in p. Before p's first revision it records the time.
+// at sets the revision of the effects that are added to p next. If this is p's first revision, it records the current
+// time first.
 func (c *MultiGroup) at(p *building, main int64) {
 	if len(p.revisions) == 0 && c.cfg.Time != nil {
 		if now := c.cfg.Time(); now != 0 {
@@ -166,7 +167,7 @@ func (c *MultiGroup) takesPart(id int64, g mvcc.GroupID) bool {
 	return g == mvcc.CoreGroup || slices.Contains(c.Groups(id), g)
 }
 
-// revoked implements scope. All groups leave the lease.
+// revoked implements scope. It records in core that every group that had joined the lease has left it.
 func (c *MultiGroup) revoked(id int64) {
 	for _, g := range slices.Sorted(slices.Values(c.Groups(id))) {
 		c.core().LeaseLeave(id, g)

@@ -10,9 +10,9 @@ type Router interface {
 	Touches(span mvcc.Span) mvcc.GroupSet
 }
 
-// Needs returns the groups that a request touches: the owners of all keys that it names. For a
-// transaction that includes all compares and both branches. A revocation touches the groups that
-// take part in the lease. Leases, compactions and requests without keys belong to core.
+// Needs returns the groups that a request touches: the owners of all keys that it names. A transaction names the keys
+// of all its compares and of both branches. A revocation touches core and the groups that have joined the lease.
+// Leases, compactions and requests without keys belong to core.
 //
 // A put also needs core if it attaches a group's first key to a lease. Evaluation reports that with
 // ErrMultiGroup.

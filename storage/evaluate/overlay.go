@@ -32,7 +32,7 @@ type overlay struct {
 	leases map[int64]leaseInFlight
 	// records holds the new version of each table of records that an entry in flight changes.
 	records map[string]recordsInFlight
-	// bulk holds the BulkDeletes in flight. They hide older versions in the keys map.
+	// bulk holds the BulkDeletes in flight. A version in o.keys counts as deleted if a later BulkDelete covers it.
 	bulk []bulkInFlight
 }
 
@@ -190,8 +190,8 @@ func (v *version) show(key []byte) *mvccpb.KeyValue {
 }
 
 func (w *working) scan(ctx context.Context, span mvcc.Span) (mvcc.Cursor, error) {
-	// Collect the unapplied keys before opening the store. A key leaves the overlay only on this
-	// goroutine, after it was applied, so none is missed.
+	// Collect the unapplied keys before opening the store. No key is missed, because only this goroutine removes keys
+	// from the overlay, and only after their changes are in the store.
 	over := w.keysIn(span)
 	base, err := w.state.ScanLatest(ctx, span)
 	if err != nil {

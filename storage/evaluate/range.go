@@ -50,7 +50,7 @@ func at(state Reader, rev, head int64) (snapshot, error) {
 }
 
 // Read answers a Range at r.Revision, or at head if that is not set. The result's revision is head. REQUIRES:
-// clients may see head, and the groups that r touches have applied everything up to it.
+// revision head is visible to clients, and the groups that r touches have applied everything up to that revision.
 func Read(ctx context.Context, state Reader, head int64, r *Range) (Result, error) {
 	src, err := at(state, r.Revision, head)
 	if err != nil {
@@ -96,7 +96,7 @@ func Stream(ctx context.Context, state Reader, head int64, r *Range, w *Walk) (R
 		res.Count, err = countAll(ctx, src, span)
 		return res, err
 	}
-	// Open the cursor before measuring, so that a compaction cannot fail the read after Begin.
+	// Open the cursor before measuring, so that a compaction cannot fail the read after w.Begin has been called.
 	cur, err := src.scan(ctx, span)
 	if err != nil {
 		return res, err
@@ -160,9 +160,9 @@ func measure(ctx context.Context, src source, span mvcc.Span, r *Range) (Extent,
 	return e, err
 }
 
-// yieldEvery is the number of keys after which a list yields the processor. The Go scheduler preempts a
-// goroutine only after several milliseconds, which would delay a 10 µs write at every handoff between
-// goroutines.
+// yieldEvery is the number of keys after which a list yields the processor. The Go scheduler preempts a goroutine
+// only after several milliseconds, so a write that takes 10 µs could otherwise wait that long each time it passes
+// from one goroutine to another.
 const yieldEvery = 64
 
 // Yield yields the processor periodically. n is the number of keys listed so far.
@@ -209,11 +209,11 @@ func runGet(src source, r *Range) (Result, error) {
 	return res, nil
 }
 
-// collect reads the keys of a range. It returns ErrAnswerTooLong if their size in bytes exceeds most. That
-// check is skipped if most is 0, or if the range is sorted or filtered. As in etcd, a sorted or filtered
+// collect reads the keys of a range. It returns ErrAnswerTooLong if their size in bytes exceeds the given maximum.
+// That check is skipped if the maximum is 0, or if the range is sorted or filtered. As in etcd, a sorted or filtered
 // range reads all keys before r.Limit applies.
 func collect(src source, cur mvcc.Cursor, span mvcc.Span, r *Range, most int) (Result, error) {
-	// etcd sorts by a target other than the key even if no order is given.
+	// If the sort target is not the key, etcd sorts even if no order is given.
 	sorted := r.SortTarget != SortByKey || r.SortOrder == SortDescend
 	filtered := r.MinMod != 0 || r.MaxMod != 0 || r.MinCreate != 0 || r.MaxCreate != 0
 	limit := r.Limit
@@ -265,8 +265,8 @@ func collect(src source, cur mvcc.Cursor, span mvcc.Span, r *Range, most int) (R
 	return res, nil
 }
 
-// countFrom returns the number of keys in span, and caches the count for the next page. cur must have
-// returned n keys already, and last is the last of them. countFrom may exhaust cur.
+// countFrom returns the number of keys in span, and caches the count for the next page. The cursor cur must have
+// returned n keys already, and the parameter last is the last of those keys. countFrom may exhaust cur.
 func countFrom(src source, cur mvcc.Cursor, span mvcc.Span, n int64, last []byte) (int64, error) {
 	total, known := src.knownCount(span)
 	if !known {

@@ -205,7 +205,8 @@ func (r *request) checkRange(g *Range) error {
 	if err := checkRange(g, r.head, r.compacted); err != nil {
 		return err
 	}
-	// Changes up to head can be unapplied only if this stage has them in flight.
+	// A read at a given revision uses the applied state, so all changes up to that revision must be applied. Only
+	// this stage's entries in flight can hold unapplied changes at or below r.head.
 	if g.Revision > 0 && r.s.unsettled(g.Revision) {
 		return ErrDrain
 	}
@@ -341,7 +342,8 @@ func (r *request) someLeaseKeys(id int64) ([][]byte, error) {
 	}
 }
 
-// leaseKeys returns the keys of a lease, or errMany if their number exceeds most. If most is -1, there is no limit.
+// leaseKeys returns the keys of a lease, or errMany if there are more than the given maximum. A maximum of -1 means
+// no limit.
 func (r *request) leaseKeys(ctx context.Context, id int64, most int) ([][]byte, error) {
 	w := &r.s.w
 	keys, err := r.s.state.AttachedKeys(ctx, id, most+1)

@@ -35,8 +35,8 @@ type State interface {
 	Head(key []byte) (mvcc.Head, bool, error)
 	Latest(key []byte) (*mvccpb.KeyValue, error)
 	ScanLatest(ctx context.Context, span mvcc.Span) (*mvcc.Scanner, error)
-	// AttachedKeys returns the keys that are attached to a lease, in order. most limits their number; 0 means
-	// no limit.
+	// AttachedKeys returns the keys that are attached to a lease, in order. The parameter most limits their number; 0
+	// means no limit.
 	AttachedKeys(ctx context.Context, id int64, most int) ([][]byte, error)
 	// StoresOf returns the stores that hold the keys of a span, in key order.
 	StoresOf(span mvcc.Span) []mvcc.Segment
@@ -70,8 +70,8 @@ type stage struct {
 	state State
 	// records returns the version of a table. It is nil for a MultiGroup.
 	records func(table string) (int64, error)
-	// steps counts the keys processed since the last call of Config.Meanwhile. The next call is due after pace
-	// keys.
+	// steps counts the keys processed since the last call of Config.Meanwhile. The next call is due when the count
+	// reaches s.pace.
 	steps, pace int
 	scope       scope
 	// limits applies to the requests of the entry being built.
@@ -86,8 +86,8 @@ type stage struct {
 	//
 	// compact is the revision of the last compaction that this stage evaluated, or 0.
 	newest, base, compact int64
-	// entries holds the entries in flight, followed by the entry being built. number is the number of the last
-	// entry.
+	// number identifies the newest entry. The slice entries holds the entries in flight, followed by the entry being
+	// built.
 	number  uint64
 	entries []entry
 	// changes is a buffer that requests reuse.
@@ -174,7 +174,8 @@ func (s *stage) leaseExists(id int64) bool {
 // them. After an error nothing has changed. The caller may send the answer only when everything now
 // in flight is committed.
 //
-// REQUIRES: all groups that op Needs are the Evaluator's group, or are held for the MultiGroup.
+// REQUIRES: for an Evaluator, op touches only the Evaluator's group (see Needs). For a MultiGroup, every group that
+// op touches is held.
 func (s *stage) Do(ctx context.Context, op Op) (Result, error) {
 	r := request{s: s, ctx: ctx, head: s.newest, compacted: max(s.compact, s.cfg.Compacted()), changes: s.changes}
 	if s.cfg.Present != nil {
@@ -212,13 +213,13 @@ func (r *request) forget() {
 	r.s.changes = r.changes[:0]
 }
 
-// takeRevision assigns the request's revision, and replaces the provisional revision in the changes and the
-// answer. It runs only when the request can no longer fail, because an unused revision would leave a gap:
-// another group may already have taken the next revision.
+// takeRevision assigns the request's revision, and replaces the provisional revision in the changes and the answer.
+// It runs only when the request can no longer fail, because an unused revision would leave a gap. A revision cannot
+// be given back, since another group may already have taken the next revision.
 func (r *request) takeRevision(res *Result) {
 	assumed := r.main
-	// NB: Next may return less than assumed if the epoch has ended without this member noticing. The state may
-	// then contain the next sequencer's changes, and this entry will be dropped.
+	// NB: Next may return less than the provisional revision if the epoch has ended without this member noticing,
+	// because the state may then contain the next sequencer's changes. In that case this entry will be dropped.
 	r.main = max(r.s.cfg.Next(), assumed)
 	if r.main != assumed {
 		for i := range r.changes {
@@ -244,9 +245,9 @@ func (c *change) renumber(from, to int64) {
 	}
 }
 
-// settle sets the final revisions in an answer. If an op of a transaction runs before the transaction's first
-// change, it reports revision r.main-1, as it would with a single group. That is safe: the revisions between
-// r.head and r.main belong to other groups, and a caller that sees r.main may see them too.
+// settle sets the final revisions in an answer. If an op of a transaction runs before the transaction's first change,
+// the op's result has revision r.main-1, as it would with a single group. That is safe: the revisions between r.head
+// and r.main belong to other groups, and a caller that sees r.main may see them too.
 func (r *request) settle(res *Result, assumed int64) {
 	switch {
 	case res.Revision == assumed:
@@ -293,7 +294,7 @@ type request struct {
 	size int
 	// steps is set if the request has several ops, which see each other's changes.
 	steps bool
-	// limited holds the ranges whose filters are applied once the request's revision is known.
+	// limited holds the Range ops whose revision filters can be applied only when the request's revision is known.
 	limited []limited
 	// sub is the sub-revision of the next change.
 	sub int64
@@ -306,8 +307,8 @@ type request struct {
 	counts Counts
 	// deleted is the tombstone that all the request's deletions share.
 	deleted *version
-	// before holds the effects to write before the changes of keys, and after holds those to write
-	// afterwards. They concern leases, compaction and records.
+	// These functions write the effects on leases, compaction and records. Those in r.before run before the changes
+	// of keys are written, and those in r.after run afterwards.
 	before, after []func(*mvcc.Effects)
 	// leases maps the granted leases to true, and the revoked ones to false.
 	leases  map[int64]bool

@@ -144,8 +144,8 @@ func (r *request) runTxn(t *Txn, b *branches, res *Result) error {
 	return nil
 }
 
-// holds reports whether the comparison c is true in src. The function head must read a key without its value,
-// which is cheaper than src.get.
+// holds reports whether the comparison c is true in src. The parameter head is a function that reads only a key's
+// metadata, which is cheaper than src.get.
 func holds(ctx context.Context, src source, head func([]byte) (mvcc.Head, bool, error), c *Compare) (bool, error) {
 	if len(c.End) == 0 && c.Target != CompareValue {
 		h, ok, err := head(c.Key)

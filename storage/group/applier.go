@@ -85,7 +85,8 @@ func (a *applier) run() {
 	}
 }
 
-// applyQueued runs the queued tasks. It returns the slice that held them, so that the next call can reuse it as free.
+// applyQueued runs the queued tasks. It returns the slice that held them, which the caller passes to the next call
+// for reuse.
 func (a *applier) applyQueued(free []task) (work []task, closed bool) {
 	a.applying.Lock()
 	defer a.applying.Unlock()
@@ -201,8 +202,8 @@ func (a *applier) applySome(entries []*raftpb.Entry, response *raftpb.Message) (
 	a.g.cfg.Line.Applied(a.g.cfg.ID, a.g.cfg.Store.Applied(), &out)
 	answered := 0
 	var later []*Proposal
-	// Remove the entries from the flight only now that they are readable. Until then, a request that has read their
-	// effects and changed nothing must still find them there, to wait for them.
+	// Remove the entries from a.flight only now that their effects are readable. A request that saw those effects
+	// during evaluation, and changed nothing, must wait for the entries, and it finds them in a.flight.
 	for _, e := range a.entries {
 		f, own := a.flight.take(e.epoch, e.number, e.piece)
 		if !own {

@@ -57,7 +57,7 @@ const (
 	AddVoter ConfChange = iota
 	AddLearner
 	RemoveReplica
-	// UpdateMember changes the member's row only.
+	// UpdateMember changes only the row that describes the member in core.
 	UpdateMember
 )
 
@@ -66,10 +66,11 @@ var confChangeTypes = map[ConfChange]raftpb.ConfChangeType{
 	RemoveReplica: raftpb.ConfChangeRemoveNode, UpdateMember: raftpb.ConfChangeUpdateNode,
 }
 
-// ProposeConfChange proposes one configuration change in this member's epoch. from is the configuration that the change
-// applies to. Raft may drop the proposal, and accepts only one at a time, so the caller must check the result
-// (Observer.Configured) and retry. The change has no effect if the epoch has ended or the configuration has changed by
-// the time it is applied. In core, row is stored as the member's row.
+// ProposeConfChange proposes one configuration change in this member's epoch. The parameter from is the configuration
+// that the change applies to. Raft may drop the proposal, and accepts only one at a time, so the caller must check
+// the result (Observer.Configured) and retry. The change has no effect if the epoch has ended or the configuration
+// has changed by the time it is applied. In the group core, the parameter row is stored as the row that describes the
+// member.
 func (g *Group) ProposeConfChange(from Replicas, change ConfChange, member uint64, row []byte) {
 	g.post(func() {
 		if !g.seq.begun {
@@ -145,7 +146,7 @@ func (a *applier) configure(batch *mvcc.Batch, e *raftpb.Entry) error {
 	// A change that MakeSole has forced carries no row, so the remaining member keeps its existing row.
 	keepRow := forced && cc.GetType() != raftpb.ConfChangeRemoveNode
 	if a.g.cfg.ID == mvcc.CoreGroup && cc.GetNodeId() != 0 && !keepRow {
-		// NB: a removed member keeps an empty row.
+		// NB: the row of a removed member is emptied, not deleted.
 		if cc.GetType() == raftpb.ConfChangeRemoveNode {
 			row = nil
 		}
@@ -189,7 +190,8 @@ func changed(conf *raftpb.ConfState, cc *raftpb.ConfChange) (*raftpb.ConfState, 
 // runs on the loop.
 func (g *Group) applyConfChange(cc *raftpb.ConfChange, conf *raftpb.ConfState) {
 	if g.restoring > 0 {
-		// Raft already has the configuration of a later snapshot, which must not be changed.
+		// Raft already has the configuration of a snapshot that is newer than this change. Do not modify that
+		// configuration.
 		return
 	}
 	if err := conf.Equivalent(g.rn.ApplyConfChange(cc)); err != nil {

@@ -35,8 +35,8 @@ const (
 const (
 	// worthCompressing is the minimum size of data that is compressed.
 	worthCompressing = 512
-	// maxExpansion exceeds S2's highest compression ratio: a five-byte instruction repeats about 1<<24 bytes. Data that
-	// claims a higher ratio is damaged.
+	// maxExpansion exceeds S2's highest compression ratio: at best, five compressed bytes expand to about 1<<24
+	// bytes. Data that claims a higher ratio is damaged.
 	maxExpansion = 1 << 24
 )
 
@@ -113,7 +113,7 @@ func looksRandom(data []byte) bool {
 	for i := range sampled {
 		counts[data[i*step&^7+i%8]]++ // Vary the offset, in case the data is an array of integers.
 	}
-	// For random bytes the sum of the squares is close to expected. For text it is many times that.
+	// For random bytes, the sum of the squared counts is close to this constant. For text it is many times larger.
 	const expected = sampled + sampled*(sampled-1)/256
 	sum := 0
 	for _, n := range counts {
@@ -165,10 +165,11 @@ const (
 type entry struct {
 	kind          Kind
 	epoch, number uint64
-	// id holds the decision's ID if the entry is a completion. In a piece or an end, it holds the number of earlier
-	// pieces.
+	// id holds the decision's ID if the entry is a completion. In a piece of a split entry, or in the end of one, it
+	// holds the number of earlier pieces.
 	id uint64
-	// In a piece or an end, effects holds an S2-compressed part of the whole entry.
+	// effects holds the encoded effects. In a piece of a split entry, or in the end of one, it holds an S2-compressed
+	// part of the whole entry instead.
 	effects []byte
 	// others holds the effects on the other groups, if the entry is a decision.
 	others []byte

@@ -19,8 +19,8 @@ import (
 // writes its own lock, and then lists the others. So if two locks conflict, at least one process sees both.
 // The age of a lock is measured by the bucket's clock, so the clocks of the writers do not matter.
 //
-// A process that is frozen for longer than lockLife loses its lock. It usually notices that (Err), but
-// backup.Repository.Prune does not rely on it.
+// A process that is frozen for longer than lockLife loses its lock. The lock's Err method usually reports the loss,
+// but backup.Repository.Prune does not rely on that.
 const (
 	locksName = "locks"
 	// lockRefresh is the interval between two writes of a lock.
@@ -114,8 +114,8 @@ func (b *Bucket) listLocks(ctx context.Context) (map[string]time.Time, error) {
 	})
 }
 
-// checkOthers returns backup.ErrInUse if another valid lock conflicts with l. It removes expired locks. The
-// map before is the result of listLocks from before l was written.
+// checkOthers returns backup.ErrInUse if another valid lock conflicts with l. It removes expired locks. The last
+// parameter is the result of a call of listLocks that was made before l was written.
 func (l *lock) checkOthers(ctx context.Context, use backup.Use, before map[string]time.Time) error {
 	written, err := l.b.listLocks(ctx)
 	if err != nil {
@@ -128,9 +128,9 @@ func (l *lock) checkOthers(ctx context.Context, use backup.Use, before map[strin
 	delete(written, l.name)
 	var expired []string
 	for name, at := range written {
-		// A lock with a time in the future has two possible causes. If the bucket's clock was set back, the
-		// lock has expired. If it was written while this process was frozen, it is valid, and its time
-		// differs from before[name].
+		// Another lock can have a much later time than l for two reasons. Either the bucket's clock was set back, and
+		// that lock has expired. Or that lock was written while this process was frozen. Then it is valid, and its
+		// time differs from before[name].
 		if at.Equal(before[name]) && now.Sub(at).Abs() > lockLife {
 			expired = append(expired, name)
 		} else if use == backup.ToPrune || strings.HasPrefix(path.Base(name), string(backup.ToPrune)) {

@@ -100,7 +100,7 @@ func (d *decoder) byte() byte {
 	return v
 }
 
-// flags reads a byte of flags, and fails if a bit outside known is set.
+// flags reads a byte of flags, and fails if it has a bit that is not in the given mask.
 func (d *decoder) flags(known byte) byte {
 	v := d.byte()
 	if v&^known != 0 {
@@ -142,7 +142,7 @@ func (d *decoder) bytes() []byte {
 	return s
 }
 
-// count reads the length of a list. least is the minimum encoded size of an element.
+// count reads the length of a list. The parameter least is the minimum encoded size of an element.
 func (d *decoder) count(least int) int {
 	n := d.uint()
 	if n > uint64(len(d.b)/least) {
