@@ -40,11 +40,12 @@ type Watcher struct {
 	next int64
 	// given is the revision of the last delivery. Only the method check uses it.
 	given int64
-	// span is nil while the watcher is behind. begun is set once the watcher has been in a span or has started
-	// to catch up.
+	// span is nil while the watcher is behind and has to catch up. The field begun is set once the watcher has been
+	// in a span or has started to catch up.
 	span  *span
 	begun bool
-	// idle is set if the watcher has read all of its span's log. It is out of date while queued is set.
+	// idle is set if the watcher has read all of its span's log. Its value is out of date while the field queued is
+	// set.
 	idle bool
 	// waits is the bulk delete whose events must be loaded before the watcher can continue, or nil.
 	waits *bulk
@@ -58,8 +59,8 @@ type Watcher struct {
 	round uint64
 	place int
 
-	// queued is set while the watcher is in the stream's inbox. Its new events are at or above queuedFrom. The stream's
-	// lock guards both.
+	// queued is set while the watcher is in the stream's inbox. The watcher's new events then have revisions at or
+	// above queuedFrom. The stream's lock guards both fields.
 	queued     bool
 	queuedFrom int64
 }
@@ -103,8 +104,8 @@ const (
 	More
 )
 
-// maxSteps is the number of live watchers that Next visits before it returns More. A watcher that is behind counts as
-// several.
+// maxSteps is the number of live watchers that Next visits before it returns More. A visit to a watcher that is
+// behind counts as several steps.
 const maxSteps = 64
 
 // Stream is a set of watchers that one goroutine serves. The goroutine calls Next, and waits for Wake when Next returns
@@ -121,8 +122,8 @@ type Stream struct {
 	watchers []*Watcher
 	// behind counts the watchers that are in no span.
 	behind int
-	// work[workAt:] holds the watchers left in this cycle, and the field again holds those of the next cycle.
-	// Every watcher that is not idle appears exactly once in work, again or inbox.
+	// work[workAt:] holds the watchers left in this cycle, and the field again holds those of the next cycle. Every
+	// watcher that is not idle appears exactly once in s.work, s.again or s.inbox.
 	work   []*Watcher
 	workAt int
 	again  []*Watcher
@@ -130,7 +131,7 @@ type Stream struct {
 	// shown is the highest revision that the stream has shown to its client. latestStart is an upper bound
 	// on the start revisions of all watchers.
 	shown, latestStart int64
-	// need is the revision of a pending progress request, or 0. asked is set until Next has made its first
+	// need is the revision of a pending progress request, or 0. The field asked is set until Next has made its first
 	// attempt to answer the request.
 	need  int64
 	asked bool
@@ -140,8 +141,8 @@ type Stream struct {
 	// waits is set if a watcher may be waiting for events to be loaded (bulk.go).
 	waits bool
 
-	// events is the slice behind the last Delivery, and bytes is its approximate size. given is how many of its
-	// events the metric of pending events still counts.
+	// events is the slice behind the last Delivery, and bytes is its approximate size. The field given is the number
+	// of these events that are still counted in the hub's metric of pending events.
 	events []*Event
 	bytes  int
 	given  int64
@@ -353,7 +354,7 @@ func (w *Watcher) check(d *Delivery) {
 	w.given = max(last, d.Revision)
 }
 
-// settle releases the last Delivery.
+// settle counts the events of the last Delivery as sent, and drops the stream's references to them.
 func (s *Stream) settle() {
 	if s.given > 0 {
 		s.hub.pending.Add(-s.given)
@@ -406,7 +407,7 @@ func (s *Stream) beginCycle() bool {
 	return len(s.work) > 0
 }
 
-// read fills the chunk from the log of w's span. It returns the revision of the last event added.
+// read adds w's next events from the log of its span to s.events. It returns the revision of the last event added.
 func (s *Stream) read(w *Watcher) (revision int64) {
 	sp := w.span
 	fanned := s.hub.fanned.Load() // Load fanned before reading the log; see invariant 4 in doc.go.

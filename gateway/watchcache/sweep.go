@@ -21,8 +21,8 @@ func (h *Hub) Sweep() {
 			r.swept, kept[path] = now, r
 			continue
 		}
-		// Raise origin, so that a history that is later created for this path does not claim to have the events
-		// that are dropped here.
+		// Raise rs.origin, the revision after which new histories start, so that a history that is later created for
+		// this path does not claim to have the events that are dropped here.
 		rs.origin = max(rs.origin, r.history.retire())
 		r.objects.empty()
 	}
@@ -32,8 +32,8 @@ func (h *Hub) Sweep() {
 // activity counts the events and reads of r.
 func (r *resource) activity() int64 { return r.hits.Load() + r.misses.Load() + r.history.end.Load() }
 
-// retire drops all events, and returns a revision at or above the last dropped event. Readers that still
-// hold the history get no answers from it, because it will not receive later events.
+// retire drops all events, and returns a revision at or above that of the last dropped event. The history receives no
+// further events, so it also stops answering readers that still have a pointer to it.
 func (h *history) retire() (last int64) {
 	h.mu.Lock()
 	defer h.mu.Unlock()

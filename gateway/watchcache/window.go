@@ -23,19 +23,19 @@ type batch struct {
 // segment is a piece of the window. The publisher appends to it. Once a reader has found a segment, it reads
 // that segment and the following ones without a lock.
 type segment struct {
-	// base separates the segment from its predecessors: its events are above base, and all earlier events
-	// are at or below base.
+	// base is the revision that separates the segment from its predecessors. The segment's events have revisions
+	// above base, and all earlier events have revisions at or below base.
 	base    int64
 	batches [segmentBatches]batch
-	// n is the number of batches that may be read. It does not change once next is set.
+	// n is the number of batches that may be read. It does not change once the field next is set.
 	n    atomic.Int32
 	next atomic.Pointer[segment]
 	// evicted is set when the segment leaves the window.
 	evicted atomic.Bool
 	// sorted caches the result of byKey.
 	sorted atomic.Pointer[keyedEvents]
-	// bulk is set if the segment's only batch is a bulk delete. The batch then holds the revision's other
-	// events. bulk may be read once n is positive.
+	// bulk is set if the segment's only batch is a bulk delete. The batch then holds only those events of its
+	// revision that are not part of the bulk delete. The field bulk may be read once n is positive.
 	bulk *bulk
 	// bytes and events count the segment's contents. The publisher updates them. For a bulk delete, window.grow
 	// also updates them.
@@ -51,8 +51,7 @@ type keyed struct {
 // keyedEvents holds the events of a segment, sorted by key and then by position.
 type keyedEvents []keyed
 
-// byKey returns the segment's events sorted by key. REQUIRES: next is set, so the segment is
-// complete.
+// byKey returns the segment's events sorted by key. REQUIRES: seg.next is set, so the segment is complete.
 func (seg *segment) byKey() keyedEvents {
 	if sorted := seg.sorted.Load(); sorted != nil {
 		return *sorted
@@ -87,7 +86,8 @@ func sortEvents(events []*Event) keyedEvents {
 	return sorted
 }
 
-// find appends the events whose keys are in the range of start and end, in their original order.
+// find selects the events whose keys are in the range given by start and end. It appends them to the given slice, in
+// their original order.
 func (k keyedEvents) find(start, end []byte, to []keyed) []keyed {
 	from := sort.Search(len(k), func(i int) bool { return bytes.Compare(k[i].event.plain.Kv.Key, start) >= 0 })
 	keys := 0
@@ -109,8 +109,9 @@ func (k keyedEvents) find(start, end []byte, to []keyed) []keyed {
 
 // window holds the recent batches in order.
 type window struct {
-	// maxBytes and maxEvents limit the window, but its last two segments are always kept. recent sets a lower
-	// limit, which applies only to the events that the hub has already read (those up to fanned).
+	// maxBytes and maxEvents limit the window, but its last two segments are always kept. The field recent provides a
+	// smaller size limit, which applies only to the events that the hub has already read. The hub has read the events
+	// up to the revision in the field fanned.
 	maxBytes, maxEvents int64
 	recent              *recent
 	fanned              *atomic.Int64
@@ -133,8 +134,8 @@ type window struct {
 	segments []*segment
 }
 
-// publish appends a batch and reports whether it began a new segment. The argument deleted is nil unless the
-// batch is a bulk delete. Only the publisher calls it. REQUIRES: reset was called.
+// publish appends a batch and reports whether the batch began a new segment. The argument deleted is nil unless the
+// batch is a bulk delete. Only the publisher calls this method. REQUIRES: reset was called.
 func (w *window) publish(events []*mvccpb.Event, revision int64, deleted *bulk) (extended bool) {
 	before := w.published.Load()
 	// Skip the events of revisions that are already published.
@@ -184,10 +185,12 @@ func (w *window) publish(events []*mvccpb.Event, revision int64, deleted *bulk) 
 // limit returns the window's size limit for the events that the hub has already read.
 func (w *window) limit() int64 { return w.recent.limit(w.maxBytes) }
 
-// isFullLocked reports whether the segment that ends at revision end should be dropped.
+// isFullLocked reports whether the window is so full that its oldest segment should be dropped. The argument end is
+// the last revision of that segment.
 func (w *window) isFullLocked(end int64) bool {
 	size := w.bytes.Load()
-	// NB: if fanned equals end, the hub's position may still be in this segment.
+	// NB: the comparison with w.fanned is strict. If the hub has read exactly up to the segment's last revision, its
+	// position may still be in the segment.
 	return size > w.maxBytes || w.events.Load() > w.maxEvents || size > w.limit() && end < w.fanned.Load()
 }
 
@@ -243,8 +246,8 @@ func (w *window) reset(base int64) {
 	w.last = seg
 }
 
-// prepend inserts the revisions (base, to] at the front, and reports whether it did. It does nothing if the
-// start of the window has moved meanwhile. Only the publisher calls it.
+// prepend inserts the revisions (base, to] at the front of the window, and reports whether it did. It does nothing if
+// w.start no longer equals the argument to. Only the publisher calls it.
 func (w *window) prepend(base, to int64, revisions []batch) (done bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()

@@ -79,7 +79,8 @@ func (r *release) image(p *program) error {
 		return err
 	}
 
-	// Two annotations below give the image this name when it is loaded. podman and docker read the first annotation.
+	// The two annotations in the call of AppendImage below name the image when it is loaded. podman and docker read
+	// the first one, which holds this name.
 	name := "localhost/pebbledash:" + r.version
 	folder := filepath.Join(r.work, "image-"+p.arch)
 	files, err := layout.Write(folder, empty.Index)
@@ -98,7 +99,7 @@ func (r *release) image(p *program) error {
 	})
 }
 
-// layer returns a layer with the files that fill writes.
+// layer returns an image layer with the files that the callback fill writes.
 func (r *release) layer(fill func(*tarWriter)) (v1.Layer, error) {
 	var content bytes.Buffer
 	t := &tarWriter{Writer: tar.NewWriter(&content), r: r}

@@ -131,9 +131,9 @@ var compilers = map[string]compiler{
 	"arm64": {"aarch64-linux-gnu-gcc", "gcc-aarch64-linux-gnu libc6-dev-arm64-cross"},
 }
 
-// build compiles the program as "make build" does, with cgo, so that Pebble keeps memtables and
-// blocks outside Go's heap. It links statically and without symbols. Only the linking differs, so
-// the build cache of "make build" is reused.
+// build compiles the program as "make build" does, with cgo, so that Pebble keeps memtables and blocks outside Go's
+// heap. Unlike "make build", it links statically and without symbols. Nothing else differs, so the build cache of
+// "make build" is reused.
 func (r *release) build(p *program) error {
 	p.binary = filepath.Join(r.work, "pebbledash-"+p.arch)
 	cmd := exec.Command("go", "build", "-trimpath", "-buildvcs=false", "-pgo=cmd/pebbledash/cpu.pgo", "-tags=static",

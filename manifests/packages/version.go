@@ -11,8 +11,8 @@ var (
 	tagged    = regexp.MustCompile(`^v?(\d+\.\d+\.\d+)(?:-(.+))?$`)
 )
 
-// packageVersion is a version in the form of deb and rpm. Versions sort as: 1.0.0~rc.1, 1.0.0,
-// 1.0.0+5.gabc, 1.0.1. Before the first tag they are 0.0.0~TIME.COMMIT.
+// packageVersion is a version in the form that deb and rpm packages use. Versions sort in this order: 1.0.0~rc.1,
+// 1.0.0, 1.0.0+5.gabc, 1.0.1. A commit before the first git tag has the version 0.0.0~TIME.COMMIT.
 type packageVersion struct{ number, prerelease, metadata string }
 
 func (r *release) packageVersion() packageVersion {

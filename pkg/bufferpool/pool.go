@@ -26,7 +26,7 @@ func (p *Pool) keeps(size int) bool {
 	return size >= MinBytes && size <= cmp.Or(p.MaxBytes, defaultMaxBytes)
 }
 
-// Get returns a buffer of that length. It may contain old data, so the caller must fill it.
+// Get returns a buffer of the given length. It may contain old data, so the caller must fill it.
 func (p *Pool) Get(length int) *[]byte {
 	tier := bits.Len(uint(max(length, 1) - 1))
 	if !p.keeps(1 << tier) {

@@ -22,7 +22,7 @@ type Manual struct {
 	// seq numbers the alarms as they are started, so that those due at the same
 	// moment fire in the order in which they were started.
 	seq uint64
-	// changed is closed and replaced whenever waiting grows.
+	// changed is closed and replaced whenever an alarm is added to the map waiting.
 	changed chan struct{}
 }
 

@@ -31,8 +31,7 @@ type Entrance struct {
 	refused, dropped atomic.Int64
 	log              throttle.Throttle
 
-	// mu guards the fields below, and place and left of each Guest. No other lock is taken while it
-	// is held.
+	// mu guards the fields below, and also Guest.place and Guest.left. No other lock is taken while it is held.
 	mu   sync.Mutex
 	open int
 	// pending holds the pending *Guests, oldest first.
@@ -50,8 +49,8 @@ type Guest struct {
 	conn     net.Conn
 	since    time.Time
 	from     netip.Addr
-	// place is the guest's element in Entrance.pending, or nil once the guest is no longer pending. left is set once
-	// the guest no longer counts against the limits. Entrance.mu guards both fields.
+	// place is the guest's element in Entrance.pending, or nil once the guest is no longer pending. The field left is
+	// set once the guest no longer counts against the limits. Entrance.mu guards both fields.
 	place *list.Element
 	left  bool
 }
@@ -123,7 +122,7 @@ func (e *Entrance) enterLocked(g *Guest) (victim *Guest, ok bool) {
 func share(n int) int { return n - n/4 }
 
 // victimLocked picks the pending connection to evict. It prefers the oldest one that has sent no data. Otherwise it
-// picks the oldest one, if that has been pending for longer than patience. If of is not nil, only that host's
+// picks the oldest one, if that has been pending for longer than the constant patience. If a host is given, only its
 // connections are candidates.
 func (e *Entrance) victimLocked(now time.Time, of *host) *Guest {
 	var oldest *Guest
@@ -210,8 +209,8 @@ func (e *Entrance) Refused() int64 { return e.refused.Load() }
 // Dropped returns the number of pending connections that were evicted.
 func (e *Entrance) Dropped() int64 { return e.dropped.Load() }
 
-// networkBits is the IPv6 prefix length that counts as one address, because one client may own a
-// whole network.
+// networkBits is the length of an IPv6 network prefix. All addresses with the same prefix count as one address,
+// because one client may own a whole network.
 const networkBits = 64
 
 // hostOf returns the address that a connection counts against, or the zero Addr if it is not TCP.

@@ -17,7 +17,8 @@ const (
 
 // HTTP bounds the connections of an HTTP server. It never refuses a new connection, because a health probe may come
 // from the same address as a flood of connections. At the limit it closes the connection that has been idle longest.
-// If over three quarters are busy in a handler, it closes the one that has been busy longest.
+// But if over three quarters of the connections are busy in a handler, it closes the one that has been busy longest
+// instead.
 type HTTP struct {
 	limit int
 
@@ -32,8 +33,8 @@ type HTTP struct {
 type visitor struct {
 	place    *list.Element
 	handlers int
-	// hijacked is set if the server will not report that the connection is closed. The visitor is
-	// then removed when its handler returns.
+	// hijacked is set if a handler has taken over the connection, so the server will not report when it is closed.
+	// The visitor is then removed when its handler returns.
 	hijacked bool
 }
 

@@ -40,8 +40,8 @@ func (c *conn) Read(b []byte) (int, error) {
 	return n, err
 }
 
-// SyscallConn implements syscall.Conn. Reads through the raw connection do not set heard. That is harmless, because
-// they happen only after the protocol is known.
+// SyscallConn implements syscall.Conn. Reads through the raw connection do not set c.heard. That is harmless: the
+// flag matters only while the connection is pending, and such reads happen only after the protocol is known.
 func (c *conn) SyscallConn() (syscall.RawConn, error) {
 	sc, ok := c.Conn.(syscall.Conn)
 	if !ok {

@@ -57,8 +57,8 @@ func Writev(fd uintptr, parts [][]byte) (int, error) {
 		return result(syscall.RawSyscall(unix.SYS_WRITEV, fd, uintptr(unsafe.Pointer(&vector[0])), uintptr(len(parts))))
 	}
 	if invariants.Enabled {
-		// The race detector orders a read after a write only if package syscall made the write. This empty write
-		// provides that ordering.
+		// The race detector knows that a write happens before a read only if package syscall made the write.
+		// unix.Writev does not go through syscall.Write, so this empty write provides that ordering.
 		_, _ = syscall.Write(-1, nil)
 	}
 	return unix.Writev(int(fd), parts)

@@ -78,8 +78,8 @@ func read(file string) ([]byte, error) {
 	return content, nil
 }
 
-// Key skips the PARAMETERS blocks at the start of a file. OpenSSL writes one before an elliptic
-// curve key, where some parsers expect the key itself.
+// Key returns the content of a key file without the PARAMETERS blocks at its start. OpenSSL writes such a block
+// before an elliptic curve key, but some parsers expect the key to be the first block.
 func Key(content []byte) []byte {
 	for {
 		block, rest := pem.Decode(content)

@@ -18,8 +18,8 @@ func Line(s string) string {
 	return s
 }
 
-// Text escapes invalid UTF-8 and all control characters except newline and tab, in Go's notation.
-// The output of a JSON or YAML encoder keeps its meaning.
+// Text escapes invalid UTF-8 and all control characters except newline and tab, in Go's notation. If s is the output
+// of a JSON or YAML encoder, the escaping does not change its meaning.
 func Text(s string) string { return escape(s, nil) }
 
 func escape(s string, allowed []string) string {

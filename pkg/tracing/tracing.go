@@ -36,7 +36,8 @@ const (
 	Confirmed
 
 	// Asked is when a read asks the sequencer for its revision. Pointed is when the answer arrives. Ready is when the
-	// local state has reached that revision, or the revision of a forwarded request.
+	// local state has reached that revision. For a forwarded request, Ready is when the local state has reached the
+	// revision of its answer.
 	Asked
 	Pointed
 	Ready
@@ -50,22 +51,22 @@ const (
 // is not traced, and its methods do nothing.
 type Request struct {
 	clock clock.Clock
-	// at holds Unix nanoseconds, or 0 for a step that was not passed.
+	// at holds the time of each step in Unix nanoseconds, or 0 for a step that was not passed.
 	at [steps]atomic.Int64
 }
 
 // New returns a Request without marks.
 func New(c clock.Clock) *Request { return &Request{clock: c} }
 
-// Mark records that the request passes a step now. If a retry passes it again, the last time
-// counts.
+// Mark records that the request passes a step now. If a retry passes the step again, the later time replaces the
+// earlier one.
 func (r *Request) Mark(s Step) {
 	if r != nil {
 		r.at[s].Store(r.clock.Now().UnixNano())
 	}
 }
 
-// MarkAt is like Mark for an earlier time.
+// MarkAt is like Mark, but records the given time instead of the current time.
 func (r *Request) MarkAt(s Step, at time.Time) {
 	if r != nil {
 		r.at[s].Store(at.UnixNano())

@@ -16,7 +16,7 @@ const (
 	// followInterval is how often a member asks the others for new requests.
 	followInterval = time.Second
 	fetchTimeout   = 5 * time.Second
-	// maxFetches limits how often follow calls Fetch for one member before it returns.
+	// maxFetches is the maximum number of calls of Fetch in one call of Log.follow.
 	maxFetches = 32
 	cursorLen  = 8
 )

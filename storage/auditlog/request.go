@@ -43,8 +43,8 @@ type Request struct {
 	// Revision and UID identify the object in the response. They are zero if unknown.
 	Revision int64  `json:"rev,omitempty"`
 	UID      string `json:"uid,omitempty"`
-	// Wrote is set if the request is known to have created Revision. That is the case if the request was conditional
-	// on a different revision.
+	// Wrote is set if the request is known to have created Revision. That is known if the request was conditional on
+	// one revision and its response has another.
 	Wrote bool `json:"wrote,omitempty"`
 	// HadBodies is set if the audit event included the request and response bodies.
 	HadBodies bool `json:"bodies,omitempty"`

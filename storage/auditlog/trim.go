@@ -28,7 +28,7 @@ func (l *Log) tryTrim(ctx context.Context) {
 	}
 }
 
-// trim deletes the requests that are older than the history. Then, while the log is too large, it
+// trim deletes the requests that ended before the history of their key begins. Then, while the log is too large, it
 // deletes the oldest quarter of the remaining time range.
 func (l *Log) trim(ctx context.Context) error {
 	l.trimming.Lock()
@@ -57,8 +57,8 @@ func (l *Log) trim(ctx context.Context) error {
 	}
 }
 
-// deleteBefore deletes the requests that ended before minute number floor, or before the history of their key begins.
-// No remaining request ended before the minute that it returns.
+// deleteBefore deletes the requests that ended before the given minute, or before the history of their key begins. It
+// returns a lower bound on the minutes in which the remaining requests ended.
 func (l *Log) deleteBefore(ctx context.Context, floor int64) (oldest int64, err error) {
 	resources, err := l.resources()
 	if err != nil {

@@ -84,8 +84,8 @@ func (st *State) CheckRole(who Identity, role string) error {
 	return err
 }
 
-// Credentials returns a user's password hash. The caller compares it with the password, because that is slow. The
-// error is ErrAuthNotEnabled, ErrAuthFailed if there is no such user, or ErrNoPasswordUser.
+// Credentials returns a user's password hash. Comparing the hash with a password is slow, so that is left to the
+// caller. The error is ErrAuthNotEnabled, ErrAuthFailed if there is no such user, or ErrNoPasswordUser.
 func (st *State) Credentials(name string) ([]byte, error) {
 	if !st.enabled {
 		return nil, ErrAuthNotEnabled

@@ -34,8 +34,8 @@ func (p *Permission) isValid() bool {
 	return len(p.Key) > 0 && (len(p.End) == 0 || bytes.Equal(p.End, fromKeyOn) || bytes.Compare(p.Key, p.End) < 0)
 }
 
-// grant returns a copy of permissions with p added. As in etcd, p replaces the first permission with the same key if
-// their ranges are equal.
+// grant returns a copy of permissions with p added. As in etcd, p is compared only with the first permission that has
+// the same Key, and replaces that permission if End is equal too.
 func grant(permissions []Permission, p Permission) []Permission {
 	i := sort.Search(len(permissions), func(i int) bool { return bytes.Compare(permissions[i].Key, p.Key) >= 0 })
 	with := slices.Clone(permissions)
@@ -83,8 +83,8 @@ func (s spans) merge() spans {
 // endsBefore reports whether s ends before begin, with a gap between them.
 func (s span) endsBefore(begin []byte) bool { return s.end != nil && bytes.Compare(s.end, begin) < 0 }
 
-// contain reports whether s covers [key, end), or just key if end is empty. If the range is empty,
-// only key is checked.
+// contain reports whether s covers [key, end), or just key if end is empty. Likewise, if the range contains no keys
+// because end <= key, only key is checked.
 func (s spans) contain(key, end []byte) bool {
 	i := sort.Search(len(s), func(i int) bool { return bytes.Compare(s[i].begin, key) > 0 }) - 1
 	if i < 0 || s[i].end != nil && bytes.Compare(s[i].end, key) <= 0 {

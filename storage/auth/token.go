@@ -29,8 +29,8 @@ type Members interface {
 	// nil if they are unknown. The local member's keys are always known. Keys exist only in memory,
 	// and are rotated.
 	TokenKeys(member uint64) [][]byte
-	// HaveTokenKeys reports whether all members have signing keys. If so, no member that supports
-	// only versionShared can rejoin the cluster.
+	// HaveTokenKeys reports whether all members have signing keys. Once that is true, a member that supports only the
+	// token format versionShared cannot rejoin the cluster.
 	HaveTokenKeys() bool
 }
 
@@ -54,10 +54,10 @@ func (noTokens) Verify(*State, string) (Identity, bool) { return Identity{}, fal
 // never in a file or backup, and is discarded on rotation or when the process exits. The signature
 // also covers the table's secret, so disabling authentication invalidates all tokens.
 //
-// Older members support only versionShared: they sign with the table's secret alone, which is in
-// every backup. All members use that format while the cluster may contain an older member. After
-// the switch such tokens stay valid for at most one more TTL. Only a member that has issued or
-// checked one before the switch, and has not restarted since, accepts them.
+// Older members support only versionShared: they sign with the table's secret alone, which is in every backup. All
+// members use that format while the cluster may contain an older member. After the cluster switches to versionOwn,
+// tokens in the old format stay valid for at most one more TTL. A member accepts them only if it issued or checked
+// such a token before the switch, and has not restarted since.
 //
 // As in etcd, a token is valid for a TTL after its last use, but each member sees only the requests
 // that it serves. If a member has not seen a token yet, it measures the age from the time of issue
@@ -67,8 +67,8 @@ func (noTokens) Verify(*State, string) (Identity, bool) { return Identity{}, fal
 type simpleTokens struct {
 	ttl     time.Duration
 	cluster Members
-	// shared is the last time at which tokens were signed with the secret alone, in Unix
-	// nanoseconds on this member's clock. It is 0 if that was before this process started.
+	// shared is the last time at which this member found that the cluster still uses the format versionShared, in
+	// Unix nanoseconds on this member's clock. It is 0 if that has not happened since this process started.
 	shared atomic.Int64
 	// member is this member's ID. life is a random ID of this process. Every issued token contains both.
 	member, life uint64

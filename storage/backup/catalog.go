@@ -25,7 +25,7 @@ type Catalog struct {
 	IDs     []string
 	Backups []*Manifest
 	Damaged map[string]error
-	// Lines holds the lines, sorted from oldest to newest by the newest backup of each.
+	// Lines is sorted by each line's newest backup, in ascending order.
 	Lines []*Line
 
 	repository *Repository
@@ -125,7 +125,8 @@ func (l *Line) Spans() (spans []Span) {
 		if s.segment != nil {
 			begins = s.segment.After
 		}
-		// Merge all spans that s overlaps. There may be several, because a backup may lie within a segment.
+		// Merge all spans that s overlaps. There may be several, because a backup whose revision lies within the
+		// segment s may have begun a span of its own.
 		first := len(spans)
 		for first > 0 && spans[first-1].To.Revision >= begins {
 			first--
@@ -164,8 +165,8 @@ func (l *Line) HoleAfter(span Span) *Hole {
 		return sort.Search(len(segments), func(i int) bool { return segments[i].To > rev })
 	}
 	if i := slices.IndexFunc(l.Backups, func(m *Manifest) bool { return m.Revision > span.To.Revision }); i >= 0 {
-		// Ignore segments that reach the later backup. Prune keeps such segments when it removes earlier
-		// ones, so they do not indicate a loss.
+		// Ignore the segments that end at or after the next backup. Prune keeps these segments when it removes
+		// earlier segments, so a gap before them does not indicate a loss.
 		h.Bridged, segments = true, segments[:upTo(l.Backups[i].Revision-1)]
 	}
 	if segments = segments[upTo(span.To.Revision):]; len(segments) == 0 {

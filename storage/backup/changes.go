@@ -65,10 +65,10 @@ type ChangesHead struct {
 // RevokedTTL is the TTL of a lease that does not exist.
 const RevokedTTL = -1
 
-// State is the part of a store that has no revisions.
+// State holds the data of a store that is not versioned by revision: leases, users, roles and alarms.
 type State struct {
-	// Leases holds the new state of a lease after each grant, checkpoint and revocation, in order. A member
-	// that does not know these changes lists all leases instead: see ChangesHead.AllLeases.
+	// Leases has one element for each grant, checkpoint and revocation, in order. The element is the lease's new
+	// state. A member that does not know these changes lists all leases instead: see ChangesHead.AllLeases.
 	Leases []mvcc.Lease
 	// Tables holds all users, roles and alarms.
 	Tables []mvcc.Table
@@ -132,7 +132,7 @@ func (w *ChangesWriter) state(s *State) {
 	}
 }
 
-// Kept records that a version at or before ChangesHead.After still exists.
+// Kept records that the version with revision rev still exists. rev is at or before ChangesHead.After.
 // REQUIRES: the calls are in revision order.
 func (w *ChangesWriter) Kept(rev mvcc.Revision) error {
 	w.revision(rev)

@@ -27,8 +27,8 @@ type ChangesReader struct {
 	kind    byte
 	rest    []byte
 	payload bytes.Buffer
-	// sum is the checksum of the records before the current one. next is the checksum that also includes the
-	// current record.
+	// sum is the checksum of the records before the current one. The field next is the checksum that also includes
+	// the current record.
 	sum, next uint32
 	main      int64
 	err       error
@@ -73,8 +73,8 @@ func NewChangesReader(in io.Reader) (*ChangesReader, error) {
 	return nil, r.err
 }
 
-// Kept returns the revision of the next version at or before Head.After that still exists. ok is false after
-// the last one.
+// Kept iterates over the versions that still exist and have a revision at or before Head.After. Each call returns the
+// revision of the next such version. ok is false after the last one.
 func (r *ChangesReader) Kept() (rev mvcc.Revision, ok bool, err error) {
 	if r.kind != kindKept || r.err != nil {
 		return rev, false, r.err

@@ -59,9 +59,9 @@ func (r *Repository) Create(ctx context.Context) (*Creation, error) {
 	return c, nil
 }
 
-// generationOf returns the generation under which the backup looks up or stores a file. In a bucket, a file
-// of the previous backup keeps its generation. Any other file gets a generation from which no Prune has
-// removed files.
+// generationOf returns the generation under which the backup looks up or stores a file. In a bucket, a file of the
+// previous backup keeps its generation. Any other file gets the current generation, whose files Prune does not
+// remove.
 func (c *Creation) generationOf(f File) string {
 	switch generation, ok := c.generations[f.SHA]; {
 	case !c.store.LocksExpire():
@@ -100,9 +100,9 @@ func (r *Repository) storedFiles(ctx context.Context) (map[string]int64, error) 
 	return sizes, nil
 }
 
-// has reports whether a file is stored and has the expected size. A file with a wrong size is written again,
-// which also repairs the older backups that use it. An encrypted object is larger than its file, so its size
-// is checked only against that lower bound.
+// has reports whether a file is stored and has the expected size. A file with a wrong size is written again, which
+// also repairs the older backups that use it. An encrypted object is larger than its file, so for such an object the
+// method checks only that it is larger.
 func (c *Creation) has(f File) bool {
 	size, ok := c.stored[f.object()]
 	if c.key != nil {
@@ -243,8 +243,8 @@ func (c *Creation) checkUnlocked(ctx context.Context, m *Manifest) error {
 
 var errRemoved = errors.New("a file was removed during the backup")
 
-// checkStored returns errRemoved if the repository lacks a file of m. If this process was frozen, its lock in a
-// bucket has expired, and a Prune may have run.
+// checkStored returns errRemoved if the repository lacks a file of m. That can happen in a bucket: if this process
+// was frozen until its lock expired, a Prune may have run in the meantime.
 func (c *Creation) checkStored(ctx context.Context, m *Manifest) (err error) {
 	if c.stored, err = c.storedFiles(ctx); err != nil {
 		return err

@@ -193,8 +193,8 @@ func (d *directory) Clean(context.Context) error {
 	return err
 }
 
-// Lock uses flock, so a lock is released when its process exits. ToPrune also excludes readers, and ToCreate excludes
-// other creators.
+// Lock uses flock, so a lock is released when its process exits. A ToPrune lock excludes all other locks, even those
+// of readers. A ToCreate lock also excludes other ToCreate locks.
 func (d *directory) Lock(_ context.Context, use Use) (Lock, error) {
 	var held flocks
 	if !d.flocks {
@@ -215,7 +215,8 @@ func (*directory) LocksExpire() bool { return false }
 // flocks holds the open files that are locked with flock.
 type flocks []*os.File
 
-// take locks a file. A reader of a read-only repository needs no lock.
+// take locks a file. If the lock is shared and the repository is read-only, take succeeds without a lock when it
+// cannot open the file.
 func (l *flocks) take(path string, exclusive bool) error {
 	how, flags := syscall.LOCK_SH, os.O_RDONLY|os.O_CREATE
 	if exclusive {

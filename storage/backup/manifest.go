@@ -100,7 +100,7 @@ func (m *Manifest) Kind() string {
 	return KindFull
 }
 
-// Checkpoint returns the description of m.Files.
+// Checkpoint returns the description of the Pebble checkpoint that m.Files holds.
 func (m *Manifest) Checkpoint() Checkpoint {
 	if m.Full != nil {
 		return *m.Full
@@ -125,8 +125,9 @@ type File struct {
 	Name string `json:"name"`
 	Size int64  `json:"size"`
 	SHA  Sum    `json:"sha256"`
-	// Generation is part of the file's name in a bucket, and is "" in a directory. It is the ID of the backup
-	// that was newest when the file was written, or firstGeneration. Prune explains why it is needed.
+	// Generation is part of the file's name in a bucket, and is "" in a directory. It is the ID of the backup that
+	// was newest when the file was written, or firstGeneration. The comment on Repository.Prune explains why
+	// generations are needed.
 	Generation string `json:"generation,omitempty"`
 }
 

@@ -15,7 +15,8 @@ const Latest = "latest"
 
 // Plan describes how to restore a moment.
 type Plan struct {
-	// Point is the moment to restore. Its Time is when the leases, users and roles were read.
+	// Point is the moment to restore. Point.Time is when the member read the leases, users and roles that will be
+	// restored.
 	Point
 	Line   string
 	Backup *Manifest
@@ -99,8 +100,8 @@ func (c *Catalog) Now(line string) (*Plan, error) {
 	return newest.plan, nil
 }
 
-// lineEnd is the newest point of a line. plan restores that point or, if hole is not nil, the last point
-// before the hole.
+// lineEnd is the newest point of a line. The field plan restores that point or, if the field hole is not nil, the
+// last point before the hole.
 type lineEnd struct {
 	Point
 	plan *Plan
@@ -117,16 +118,17 @@ func (l *Line) end() lineEnd {
 	return e
 }
 
-// isBehind reports whether e is an older state than the end of an earlier line. A lower revision alone
-// does not show that: the cluster may have been restored.
+// isBehind reports whether e is an older state of the same cluster than the argument, which is the end of a line that
+// sorts before e's line. A lower revision alone does not prove that, because a restore of the cluster also lowers the
+// revision.
 func (e lineEnd) isBehind(earlier lineEnd) bool {
 	mayLag := e.plan.Backup.Unconfirmed && len(e.plan.Segments) == 0
 	return e.plan.Backup.ClusterID == earlier.plan.Backup.ClusterID && e.Revision < earlier.Revision &&
 		(mayLag || e.Time.Before(earlier.Time))
 }
 
-// At returns the plan for at.Revision or, if that is 0, for at.Time. A time selects the revision that was
-// current at that time, accurate to about a second. line may be empty if only one line covers the moment.
+// At returns the plan for at.Revision or, if that is 0, for at.Time. A time selects the revision that was current at
+// that time, accurate to about a second. The argument line may be empty if only one line covers the moment.
 func (c *Catalog) At(ctx context.Context, line string, at Point) (*Plan, error) {
 	lines, err := c.lines(line)
 	if err != nil {
@@ -154,7 +156,8 @@ func (c *Catalog) At(ctx context.Context, line string, at Point) (*Plan, error) 
 
 // lineAt returns the plan that restores the given moment from line l, or nil if l does not cover the moment.
 func (c *Catalog) lineAt(ctx context.Context, l *Line, at Point) (*Plan, error) {
-	// After a jump of the clock, several pairs of steps may enclose a time. Choose the closest pair.
+	// After a jump of the clock, several pairs of steps may enclose a time. Choose the pair whose times are closest
+	// together.
 	var found *Span
 	var before int
 	var width time.Duration
@@ -186,7 +189,7 @@ func (c *Catalog) lineAt(ctx context.Context, l *Line, at Point) (*Plan, error) 
 	return found.plan(l, before, rev), nil
 }
 
-// minJump is a threshold: jumpsOver suspects a jump of the clock only if two steps are further apart than this.
+// minJump is the time between two steps above which jumpsOver suspects a jump of the clock.
 const minJump = time.Minute
 
 // jumpsOver reports whether t lies between step i and the next step only because a clock has jumped. It
@@ -200,7 +203,8 @@ func (span *Span) jumpsOver(i int, t time.Time) bool {
 		slices.ContainsFunc(span.steps[i+2:], func(s step) bool { return s.Time.After(from) && s.Time.Before(t) })
 }
 
-// revisionAt returns the newest revision at time t, which lies between span.steps[before] and the next step.
+// revisionAt returns the revision that was current at time t. t must lie between the times of span.steps[before] and
+// the next step.
 func (c *Catalog) revisionAt(ctx context.Context, span *Span, before int, t time.Time) (int64, error) {
 	from := span.steps[before]
 	s := span.covering(before)

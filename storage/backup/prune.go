@@ -21,15 +21,15 @@ type Pruned struct {
 // Prune removes the backups that the rule does not keep, and then the files and segments that no
 // backup needs. If it is interrupted, the next Prune completes the work.
 //
-// A Prune may be frozen at any point until its lock in a bucket has expired, and then continue while new
-// backups are added. That is safe without any clock:
+// The process that runs Prune may freeze at any point, for so long that its lock in a bucket expires. It may then
+// continue while new backups are added. That is safe, without relying on any clock:
 //
-//  1. It lists the content first, and takes the lock afterwards. It gives up if a backup was added in
+//  1. Prune lists the content first, and takes the lock afterwards. It gives up if a backup was added in
 //     between. So every backup is either in its catalog, or begins after the listing.
 //  2. A backup that begins later uses only the files of the previous backup, and files of the current
 //     generation (Creation.generationOf). Prune keeps both: the newest backup, and the files of its generation.
 //
-// TestFrozenPrune freezes it before each request.
+// TestFrozenPrune freezes Prune before each of its requests to the store.
 func (r *Repository) Prune(ctx context.Context, rule Retention) (p Pruned, err error) {
 	if min(rule.Last, rule.Hourly, rule.Daily, rule.Weekly) < 0 || rule.Within < 0 || rule == (Retention{}) {
 		return p, errors.New("the --keep flags must not be negative, and at least one must be positive")
@@ -110,13 +110,13 @@ func (c *Catalog) isCurrent(name string) bool {
 // storedFiles.
 func (c *Catalog) checkPrunable(rule Retention, stored map[string]int64) error {
 	if c.vanished != nil {
-		// The manifest is still listed, so it may exist and need its files.
+		// A manifest was listed but could not be found. It may exist after all, and then its files are still needed.
 		return c.vanished
 	}
 	for _, id := range c.IDs {
-		// A manifest that looks damaged may only need another key or a newer release, and its time and files
-		// are unknown. So it may be removed only if the rule sets nothing but Last, and at least rule.Last
-		// newer backups are intact.
+		// A manifest that looks damaged may be intact, and merely need another key or a newer release. Its time and
+		// files are unknown. So Prune removes it only if Last is the only field set in the rule, and at least
+		// rule.Last newer backups are intact.
 		err, n := c.Damaged[id], len(c.Backups)
 		if err != nil && (rule != Retention{Last: rule.Last} || n < rule.Last || id > c.Backups[n-rule.Last].ID) {
 			return fmt.Errorf("%w; to discard this backup, remove its manifest and prune again", err)

@@ -93,7 +93,7 @@ type Restore struct {
 
 	groups []mvcc.GroupID
 	replay *mvcc.Replay
-	// at is the revision that the state has reached. Its Lineage is not used.
+	// at marks the revision that the restored state has reached. at.Lineage is not used.
 	at     Mark
 	leases *leaseSet
 	// state is the State of the last complete change set, or nil.
@@ -129,9 +129,9 @@ func (rs *Restore) Run(ctx context.Context, p *Plan) error {
 	return err
 }
 
-// Source returns a text that identifies the restored state. Call it after Run. Members with different sources
-// refuse each other, so the text identifies leases and records by their content, not by the segment that
-// supplied them. It is part of the protocol between members.
+// Source returns a text that identifies the restored state. Call it after Run. Members whose texts differ refuse each
+// other, so equal states must have equal texts. Therefore the text identifies leases and records by their content,
+// not by the segment that supplied them. The text is part of the protocol between members.
 func (rs *Restore) Source(p *Plan) string {
 	if len(p.Segments) == 0 {
 		return fmt.Sprintf("backup %s of member %s", p.Backup.ID, p.Backup.MemberID)
@@ -190,7 +190,8 @@ func (rs *Restore) advance(ctx context.Context, routes *route.Table, increments 
 	return rs.replay.Finish(ctx, leasesOf(rs.leases.spare))
 }
 
-// apply applies the changes after revision rs.at. If partial is true, it stops at revision upTo.
+// apply applies those changes of the set that are newer than rs.at.Revision. If partial is true, it stops at revision
+// upTo.
 func (rs *Restore) apply(ctx context.Context, changes *ChangesReader, upTo int64, partial bool) error {
 	head, from := changes.Head, rs.at
 	if head.After.Revision > from.Revision || head.To.Revision < from.Revision || head.Gap && head.After.Revision != from.Revision {
@@ -214,7 +215,8 @@ func (rs *Restore) apply(ctx context.Context, changes *ChangesReader, upTo int64
 	for _, l := range changes.State.Leases {
 		rs.leases.mention(l)
 	}
-	// sum is the ChangeSum that this change set has for from.Revision. It must equal from.Sum.
+	// sum is this change set's checksum (ChangeSum) for the revision that the restore has already reached. It must
+	// equal the restored data's checksum for that revision, from.Sum.
 	sum, seen := uint32(0), head.After.Revision == from.Revision
 	if seen {
 		sum = head.After.Sum

@@ -13,9 +13,10 @@ type leaseSet struct {
 	// live holds the leases that exist at the end of the last complete change set.
 	live map[int64]mvcc.Lease
 	// spare holds the leases that change sets have mentioned or dropped since the backup. If a key's lease is not in
-	// live, it is taken from spare. That happens if the moment to restore is inside a segment, or if the lease
-	// was revoked while the last change set was read. It also happens if the restore has missed a grant, because
-	// segments with the same revision are ordered by the members' clocks, which may differ.
+	// the map live, the restore takes it from the map spare. That happens if the moment to restore is inside a
+	// segment, or if the lease was revoked while the last change set was read. It also happens if the restore has
+	// missed a grant. A grant can be missed because segments that end at the same revision are ordered by the
+	// members' clocks, which may differ.
 	spare map[int64]mvcc.Lease
 }
 

@@ -10,10 +10,11 @@ import (
 type Retention struct {
 	// Last keeps this many of the newest backups, and every moment since the oldest of them.
 	Last int
-	// Within keeps every moment in this period before the newest backup, and every later moment.
+	// Within keeps every moment that is at most this much older than the newest backup, including all moments after
+	// that backup.
 	Within time.Duration
-	// Hourly, Daily and Weekly keep the last backup of each of this many hours, days and weeks. Periods
-	// without a backup do not count.
+	// Hourly, Daily and Weekly are numbers of recent hours, days and weeks. The last backup of each such period is
+	// kept. Periods without a backup do not count.
 	Hourly, Daily, Weekly int
 }
 
@@ -22,10 +23,10 @@ const minInterval = time.Hour
 
 // steady returns the SteadyTime and the Interval of a backup that is added now.
 //
-// Retention reads only steady times, and never the clock. From one backup to the next, steady time
-// advances with the clock, but never backwards, and by at most the expected interval. That is the scheduled
-// interval or, without a schedule, the previous interval. So neither a jump of the clock nor a long pause
-// makes the backups more than one interval older.
+// Retention reads only steady times, and never the clock. From one backup to the next, steady time advances with the
+// clock, but never backwards, and by at most the expected interval. The expected interval is that of the schedule or,
+// without a schedule, the Interval of the previous backup. So neither a jump of the clock nor a long pause ages the
+// existing backups by more than one interval.
 func steady(previous *Manifest, now time.Time, scheduled time.Duration) (time.Time, time.Duration) {
 	if previous == nil {
 		return now, 0
@@ -72,8 +73,9 @@ func (rule Retention) keeps(c *Catalog) map[string]bool {
 		if last := l.Backups[len(l.Backups)-1]; last.Line != "" && last.ID >= oldest {
 			kept[last.ID] = true
 		}
-		// A follower may have continued this line while another writer added a backup (the variable first) to
-		// a different line. Keep the backup on which the follower's segments are based.
+		// The variable first is the oldest backup that rule.Last or rule.Within keeps. Another writer may have added
+		// that backup to a different line while a follower continued line l. In that case, keep the backup on which
+		// the follower's segments are based.
 		if n := len(l.Segments); l.Name != first.Line && n > 0 && l.Segments[n-1].Time.After(first.Point().Time) {
 			for _, m := range slices.Backward(l.Backups) {
 				if m.ID < first.ID {
