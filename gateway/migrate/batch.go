@@ -32,8 +32,8 @@ type batch struct {
 	// next is the request being built. size is its approximate size in bytes.
 	next *migrationpb.MirrorRequest
 	size int
-	// after is the last revision that was added to the batch. answered is the last revision that the destination has
-	// acknowledged.
+	// b.after is the last revision that was added to the batch. b.answered is the last revision that the destination
+	// has acknowledged.
 	after, answered int64
 	unanswered      int
 	// subs is the next free sub-revision of the last revision added.
@@ -139,8 +139,8 @@ func (b *batch) grant(id, ttl int64) {
 	b.next.Grants = append(b.next.Grants, &migrationpb.Lease{Id: id, Ttl: ttl})
 }
 
-// revoke queues the revocation of a lease that no longer exists at the source. A key with that lease may still
-// arrive later.
+// revoke queues the revocation of a lease that no longer exists at the source. It also forgets the lease, so that
+// needLease grants it again if a key with that lease arrives later.
 func (b *batch) revoke(id int64) {
 	delete(b.known, id)
 	delete(b.ttls, id)
@@ -198,8 +198,8 @@ func (b *batch) drain(ctx context.Context) error {
 	return nil
 }
 
-// receive reads one response. If a Send has failed, the caller passes its error as failed, and receive keeps reading
-// until the stream returns the real cause.
+// receive reads one response. If a Send has failed, the caller passes that error as the argument. receive then keeps
+// reading until the stream returns the real cause.
 func (b *batch) receive(failed error) error {
 	for {
 		r, err := b.stream.Recv()

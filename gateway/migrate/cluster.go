@@ -181,8 +181,8 @@ func (c *cluster) watchAll(ctx context.Context, r *pb.WatchCreateRequest) (pb.Wa
 // compacted returns the cluster's compacted revision if it is greater than the argument known. Otherwise it returns
 // 0.
 func (c *cluster) compacted(ctx context.Context, known int64) (int64, error) {
-	// First check cheaply, with a read, whether revision known has been compacted. If so, a watch is needed, because
-	// only a watch reports the compacted revision.
+	// First check cheaply, with a read, whether the given revision has been compacted. If so, a watch is needed,
+	// because only a watch reports the compacted revision.
 	known = max(known, 1)
 	_, err := c.kv.Range(ctx, &pb.RangeRequest{Key: []byte{0}, Revision: known, CountOnly: true})
 	if !isCompacted(err) {

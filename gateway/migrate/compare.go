@@ -46,8 +46,8 @@ func (m *mirror) compareKeys(ctx context.Context, revision int64) (hash uint32, 
 
 // hash returns the hash of the versions that a cluster keeps, up to a revision.
 //
-// NB: at the compacted revision, HashKV returns the hash from before that compaction, which the
-// destination may never have had. So hash uses the current state in that case.
+// NB: if HashKV is asked for the compacted revision, it returns the hash of the state before that compaction. The
+// destination may never have had that state. So in that case this method hashes the current state instead.
 func (c *cluster) hash(ctx context.Context, revision, compacted int64) (r *pb.HashKVResponse, err error) {
 	switch {
 	case revision > compacted:

@@ -21,8 +21,8 @@ var ErrStillWritten = errors.New("the source is still receiving writes: stop its
 type Finished struct {
 	// Revision and Compacted are the revision and the compacted revision of both clusters.
 	Revision, Compacted int64
-	// Hash is the hash that both clusters have at the revision in Compared. Leases may have expired between Compared
-	// and Revision.
+	// Hash is the hash that both clusters have at revision Compared. Compared may be less than Revision, because leases
+	// may expire after the comparison.
 	Hash     uint32
 	Compared int64
 	Leases   int
@@ -58,7 +58,8 @@ func Finish(ctx context.Context, cfg Config, force bool) (done Finished, err err
 	return done, err
 }
 
-// askLost opens a new connection and calls mirror.lost.
+// askLost connects to the clusters again, and counts the revisions that clients have written to the source after the
+// given revision. See mirror.lost.
 func askLost(ctx context.Context, cfg Config, revision int64) (int64, error) {
 	m, ctx, err := open(ctx, cfg, 0)
 	if err != nil {
@@ -82,7 +83,7 @@ func (m *mirror) finish(ctx context.Context, guard *writeGuard) (done Finished, 
 	if err := refuseNoRoom(m.noRoom); err != nil {
 		return done, err
 	}
-	// Do the slow steps first, because the clients are waiting.
+	// The clients are waiting for the switch, so do the slow step first: reading the users may download a snapshot.
 	users, err := m.users(ctx)
 	if err != nil {
 		return done, err

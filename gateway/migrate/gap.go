@@ -27,11 +27,12 @@ const (
 // revisions. The destination is then compacted at the source's compacted revision. That drops the added deletions,
 // and leaves both clusters with the same history.
 //
-// A late batch or a second migration may write those revisions first, and the destination then skips the
-// deletions. So the destination's keys are listed again just before the gap ends.
+// A delayed batch or a second migration may write the gap's first revisions before this migration does. The destination
+// then skips those revisions, including the added deletions. So the destination's keys are listed again just before the
+// gap ends.
 //
-// Invariant: all deletions are added before any revision after end. A migration that stops earlier
-// still has a gap, and finds the remaining keys again.
+// Invariant: all deletions are added before any revision greater than gap.end. So a migration that stops before it has
+// added them all still has a gap when it resumes, and finds the remaining keys again.
 type gap struct {
 	batch *batch
 	// kept maps each key in the snapshot to the revision of its newest version at or before g.end. It is set to nil
@@ -95,7 +96,8 @@ func (g *gap) plan(have map[string]int64) {
 		}
 	}
 	slices.Sort(g.keys)
-	// Avoid revision g.end if possible, because a compaction keeps the deletions at the compacted revision.
+	// Delete enough keys per revision to finish before g.end, if possible. The destination will be compacted at g.end,
+	// and a compaction does not drop the deletions at exactly that revision.
 	g.perRevision = max(minDeletions, int(int64(len(g.keys))/max(g.end-g.next, 1))+1)
 }
 
@@ -110,7 +112,8 @@ func (g *gap) advance(ctx context.Context, revision int64) error {
 	return g.deleteBefore(ctx, revision)
 }
 
-// planAgain fills the gap up to, but not including, a revision, and plans the remaining deletions for that revision.
+// planAgain sends the part of the gap that precedes the given revision. It then lists the destination's keys again, and
+// plans the deletions that are still needed, starting at that revision.
 func (g *gap) planAgain(ctx context.Context, revision int64) error {
 	err := g.deleteBefore(ctx, revision)
 	if err == nil && g.batch.after < revision-1 {

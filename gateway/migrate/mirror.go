@@ -60,7 +60,7 @@ type Progress struct {
 	Phase Phase
 	// Revision is the destination's revision. Source is the source's revision. Each is 0 if unknown.
 	Revision, Source int64
-	// Bytes is how much of the snapshot has been downloaded. Of is the snapshot's total size.
+	// Bytes is how much of the snapshot has been downloaded. The field Of is the snapshot's total size.
 	Bytes, Of int64
 	// Lag is measured on the latest batch. It is the time from receiving a change from the source until the
 	// destination acknowledged it.
@@ -96,8 +96,8 @@ func Run(ctx context.Context, cfg Config) error {
 	return attempts(ctx, cfg, func(ctx context.Context, m *mirror) error { return m.follow(ctx, 0) })
 }
 
-// attempts calls do with a mirror that has caught up. It retries after transient failures of the
-// network or a member.
+// attempts creates a mirror, lets it catch up with the source, and passes it to the callback do. It retries after
+// transient failures of the network or a member.
 func attempts(ctx context.Context, cfg Config, do func(context.Context, *mirror) error) error {
 	for n := 0; ; n++ {
 		err := attempt(ctx, cfg, n, do)
@@ -135,7 +135,8 @@ func isTransient(err error) bool {
 	switch s.Code() {
 	case codes.Unavailable, codes.DeadlineExceeded, codes.Canceled, codes.Aborted, codes.Unauthenticated,
 		codes.NotFound, codes.Internal:
-		// NotFound means that another mirror has revoked a lease. The next attempt grants it again.
+		// NotFound means that a concurrent migration has revoked a lease at the destination. The next attempt grants
+		// the lease again.
 		return true
 	default:
 		return false
@@ -170,8 +171,8 @@ func (m *mirror) prepare(ctx context.Context) error {
 		return err
 	}
 	defer func() { _ = dir.Close() }()
-	// Ignore other errors: some network file systems cannot lock a directory. A collision then shows as a wrong
-	// snapshot hash.
+	// Ignore all errors but EWOULDBLOCK, because some network file systems cannot lock a directory. If two migrations
+	// then write the same snapshot file, the snapshot fails its hash check.
 	if err := syscall.Flock(int(dir.Fd()), syscall.LOCK_EX|syscall.LOCK_NB); errors.Is(err, syscall.EWOULDBLOCK) {
 		return transientError("another migration in the work directory is still copying")
 	}
@@ -250,7 +251,8 @@ func (m *mirror) begin(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	// The snapshot is no longer needed. It may also be left over from a killed migration.
+	// The snapshot file is no longer needed. Even if this attempt has used none, a killed migration may have left one
+	// behind.
 	return removeSnapshot(m.snapshotPath())
 }
 
@@ -312,8 +314,8 @@ func (m *mirror) forwardCompaction() {
 	}
 }
 
-// follow mirrors the watched changes until the destination reaches revision until, or forever if
-// that is 0.
+// follow mirrors the watched changes until the destination reaches the given revision. If that revision is 0, follow
+// continues indefinitely.
 func (m *mirror) follow(ctx context.Context, until int64) error {
 	ticker := m.cfg.Clock.NewTicker(pollInterval)
 	defer ticker.Stop()
@@ -379,8 +381,8 @@ func (m *mirror) mirrorWatched(ctx context.Context) error {
 				return err
 			}
 		}
-		// NB: etcd may send a progress notification before the last events (etcd issue 15220). Ignore etcd's
-		// notifications; they are not needed, because its revisions have no gaps.
+		// NB: etcd may send a progress notification before the last events (etcd issue 15220). So use the notifications
+		// only if the source is a Pebbledash. They are not needed from etcd, which never skips a revision.
 		if at := r.Header.GetRevision(); m.src.ours && len(r.Events) == 0 && at > max(m.batch.after, m.batch.answered) {
 			if err := m.batch.jump(ctx, at); err != nil {
 				return err
@@ -414,8 +416,8 @@ func (m *mirror) followOthers(ctx context.Context) error {
 	return m.batch.drain(ctx)
 }
 
-// followLeases grants and revokes leases to match the source. If all is set, it also refreshes the
-// TTLs of leases that the destination has, because an ID may have been granted again.
+// followLeases grants and revokes leases to match the source. If the argument all is true, it also refreshes the TTLs
+// of leases that the destination already has, because the source may have reused an ID for a new lease.
 func (m *mirror) followLeases(ctx context.Context, all bool) error {
 	there, err := m.dst.leases(ctx)
 	if err != nil {

@@ -26,8 +26,8 @@ type spool struct {
 	// mu guards the fields below, and the file.
 	mu            sync.Mutex
 	read, written int64
-	// whole is the file offset at which the last complete response ends. The fragments after that offset may end in
-	// the middle of a revision.
+	// whole is the file offset at which the last complete response ends. Any records after that offset are fragments of
+	// an incomplete response, and may end in the middle of a revision.
 	whole int64
 	// err is the error that ended the watch.
 	err error

@@ -9,9 +9,9 @@ import (
 	"go.etcd.io/etcd/api/v3/mvccpb"
 )
 
-// Leases keep expiring at the source for an hour after the last kube-apiserver has stopped. Those
-// revisions are not client writes. The destination has the same leases, and expires them itself if
-// it misses the revisions.
+// Leases keep expiring at the source for an hour after the last kube-apiserver has stopped. The revisions that these
+// expiries create do not count as client writes. The destination has the same leases, so it expires them itself if it
+// does not receive those revisions.
 
 // A writeGuard detects clients' writes to the source, across all attempts of one Finish.
 type writeGuard struct {
@@ -21,8 +21,7 @@ type writeGuard struct {
 	head int64
 }
 
-// check advances head to the source's current revision. It fails if a client has written since the
-// first check.
+// check advances g.head to the source's current revision. It fails if a client has written since the first check.
 func (g *writeGuard) check(ctx context.Context, m *mirror) error {
 	if g.force || g.head == 0 {
 		head, err := m.src.head(ctx)
@@ -49,8 +48,8 @@ func (g *writeGuard) check(ctx context.Context, m *mirror) error {
 type writes struct {
 	// head is the last revision that was examined.
 	head int64
-	// count is the number of revisions that are not lease expiries. key is a key that the last such revision
-	// changed.
+	// count is the number of revisions that clients have written, which excludes lease expiries. key is one of the keys
+	// that changed in the last of these revisions.
 	count int64
 	key   []byte
 }
@@ -94,8 +93,8 @@ func (m *mirror) writesAfter(ctx context.Context, revision int64) (writes, error
 	return found, nil
 }
 
-// askProgress periodically requests progress notifications on w until ctx ends, so that the watch reports revisions
-// without changes.
+// askProgress periodically requests progress notifications on w until ctx ends, so that the watch also reports the
+// revisions in which no key has changed.
 func (m *mirror) askProgress(ctx context.Context, w pb.Watch_WatchClient) {
 	ticker := m.cfg.Clock.NewTicker(pollInterval)
 	defer ticker.Stop()

@@ -113,7 +113,8 @@ func (c *comparison) lists(path string, before, after []any) bool {
 	return false
 }
 
-// byField indexes the items of a list by a field, and appends new identities to order.
+// byField indexes the items of a list by their value of the given field. It also appends each new value to the given
+// slice. It returns false if an item lacks the field, or if two items have the same value.
 func byField(list []any, field string, order []string) (map[string]any, []string, bool) {
 	items := map[string]any{}
 	for _, item := range list {

@@ -71,7 +71,8 @@ func Decode(value []byte) (*unstructured.Unstructured, error) {
 	return obj, err
 }
 
-// providerOf returns the provider, version and key name from the bytes after the magic prefix.
+// providerOf returns the provider, version and key name of an encrypted value. The argument rest is the value without
+// the prefix that marks it as encrypted.
 func providerOf(rest []byte) string {
 	fields := bytes.SplitN(rest[:min(len(rest), 512)], []byte(":"), 4)
 	if len(fields) < 4 {
@@ -136,7 +137,7 @@ func fromProtobuf(value []byte) (*unstructured.Unstructured, error) {
 	if uerr := u.Unmarshal(value[len(protobufMagic):]); uerr != nil || u.Kind == "" {
 		return nil, err
 	}
-	// The first field of every object is its metadata.
+	// In protobuf, the metadata is field 1 of every kind of object. So it can be decoded without knowing the kind.
 	part := metav1.PartialObjectMetadata{}
 	_ = part.Unmarshal(u.Raw) // On an error the metadata stays empty.
 	part.APIVersion, part.Kind = u.APIVersion, u.Kind

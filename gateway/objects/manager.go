@@ -36,8 +36,8 @@ const (
 	// placeholderManager is the manager that Kubernetes assigns to the existing fields when an object is first
 	// applied. It is not a real writer.
 	placeholderManager = "before-first-apply"
-	// longestCreate is the longest time between the timestamp in the creator's managed fields entry and the object's
-	// creation. Older entries were copied from the manifest.
+	// longestCreate is the longest time by which the creator's managed fields entry may precede the object's creation
+	// timestamp. An older entry is assumed to have been copied from the manifest that created the object.
 	longestCreate = time.Minute
 	// maxSearchedItems limits the length of the lists that changedIn searches, because the search takes quadratic
 	// time.
@@ -60,8 +60,8 @@ func Managers(before, after *unstructured.Unstructured) (all []Manager) {
 			since = e.Time.Time
 		}
 	}
-	// A write updates the timestamp in its manager's entry, except that writes to the scale subresource set no
-	// timestamp.
+	// A write updates the timestamp in its manager's entry, so an entry with an old timestamp cannot belong to this
+	// write. Keep the entries that have no timestamp, because a write to the scale subresource sets none.
 	recent := slices.DeleteFunc(after.GetManagedFields(), func(e metav1.ManagedFieldsEntry) bool {
 		return e.Manager == placeholderManager || e.Time != nil && e.Time.Time.Before(since)
 	})
@@ -80,8 +80,8 @@ func Managers(before, after *unstructured.Unstructured) (all []Manager) {
 	if len(all) > 0 || before == nil {
 		return all
 	}
-	// Times have a resolution of one second, so a quick second write leaves them unchanged. Fall back on
-	// ownership: a write takes over the fields that it changes.
+	// Timestamps have a resolution of one second, so another write within the same second leaves them unchanged. Look
+	// for the owner of the changed fields instead: a manager becomes the owner of the fields that it changes.
 	add(func(e metav1.ManagedFieldsEntry) bool { return ownsChange(e, before, after) })
 	if len(all) > 1 {
 		return nil
@@ -105,8 +105,8 @@ func ownsChange(e metav1.ManagedFieldsEntry, before, after *unstructured.Unstruc
 	return changedIn(&owned, before.Object, after.Object)
 }
 
-// changedIn reports whether any leaf in the owned set differs. Maps are not leaves, because other managers may own
-// their fields.
+// changedIn reports whether any of the owned leaf fields has a different value in the two versions. A map does not
+// count as a leaf, because other managers may own its fields.
 func changedIn(owned *fieldpath.Set, before, after any) (changed bool) {
 	old, _ := before.([]any)
 	items, _ := after.([]any)

@@ -34,7 +34,8 @@ var (
 		"volume.kubernetes.io/storage-provisioner",
 		"volume.kubernetes.io/selected-node",
 	}
-	// jobLabels are the generated labels that refer to the old Job.
+	// jobLabels are the labels that Kubernetes generates for a Job. They identify the original Job, and not one that is
+	// created from the manifest.
 	jobLabels = []string{"controller-uid", "job-name", "batch.kubernetes.io/controller-uid", "batch.kubernetes.io/job-name"}
 	// serverFinalizers lists the finalizers that the control plane adds by itself, so a manifest does not need them.
 	serverFinalizers = []string{
@@ -46,9 +47,10 @@ var (
 		"Namespace/": {{"spec"}},
 		"Pod/":       {{"spec", "nodeName"}},
 		"Service/":   {{"spec", "clusterIP"}, {"spec", "clusterIPs"}, {"spec", "healthCheckNodePort"}},
-		// Keep the claim's name, so that the volume stays reserved for it. Otherwise any claim could bind the volume.
+		// Remove only these fields of claimRef. The claim's name stays, so that the volume remains reserved for that
+		// claim. Otherwise any claim could bind the volume.
 		"PersistentVolume/": {{"spec", "claimRef", "uid"}, {"spec", "claimRef", "resourceVersion"}},
-		// With this field, Argo CD would repeat the sync that was under way.
+		// If the manifest kept the field "operation", Argo CD would repeat the sync that was under way.
 		"Application/argoproj.io": {{"operation"}},
 	}
 )
@@ -69,8 +71,8 @@ func Manifest(obj *unstructured.Unstructured) *unstructured.Unstructured {
 		}
 	case "Secret/":
 		if obj.Object["type"] == string(corev1.SecretTypeServiceAccountToken) {
-			// Drop the token and the UID. The token controller issues a new token, and would delete a Secret that
-			// names an old UID.
+			// Drop the token and the service account's UID. The token controller issues a new token, and it would
+			// delete the Secret if the UID were out of date.
 			delete(obj.Object, "data")
 			unstructured.RemoveNestedField(obj.Object, "metadata", "annotations", corev1.ServiceAccountUIDKey)
 		}
@@ -174,8 +176,8 @@ func IsMade(obj *unstructured.Unstructured) bool {
 	case "APIService/apiregistration.k8s.io":
 		return obj.GetLabels()["kube-aggregator.kubernetes.io/automanaged"] != ""
 	case "Endpoints/":
-		// Check both the label and the annotation. Kubernetes 1.32 and older does not set the label, and does not
-		// always set the annotation.
+		// The endpoints controller marks its objects with a label and an annotation. Check both, because Kubernetes
+		// 1.32 and older does not set the label, and does not always set the annotation.
 		_, triggered := obj.GetAnnotations()["endpoints.kubernetes.io/last-change-trigger-time"]
 		return triggered || obj.GetLabels()["endpoints.kubernetes.io/managed-by"] != ""
 	case "ClusterTrustBundle/certificates.k8s.io":
@@ -207,7 +209,8 @@ func IsDone(obj *unstructured.Unstructured) bool {
 	return false
 }
 
-// first and last list kinds in the order in which to create them. All other kinds come between the two lists.
+// The lists first and last give the order in which kinds of objects are created. All other kinds are created between
+// these two lists.
 var (
 	first = []string{
 		"Namespace", "CustomResourceDefinition", "PriorityClass", "StorageClass", "RuntimeClass", "IngressClass",

@@ -52,7 +52,8 @@ func secretFields(obj *unstructured.Unstructured) [3]map[string]any {
 	return all
 }
 
-// each calls fn for every field that must be hidden. fields is a result of secretFields.
+// each calls fn for every field of a Secret that must be hidden. The argument fields is a result of secretFields. fn
+// receives the index of a map in that array, and the field's name.
 func each(fields [3]map[string]any, fn func(in int, name string)) {
 	for i, in := range fields {
 		for name := range in {

@@ -46,9 +46,9 @@ func (d direct) identify(r *http.Request) (gateway.Caller, error) {
 	return who, err
 }
 
-// refuseForeignPages refuses requests from web pages of other sites, because a browser opens a WebSocket for any
-// page and adds its user's credentials. Requests with the proxiedUser header are exempt: kube-apiserver forwards
-// the Origin of its own clients, and a web page cannot set that header.
+// refuseForeignPages refuses requests from web pages of other sites, because a browser lets any page open a WebSocket
+// to this server, and adds the user's credentials to that request. Requests with the proxiedUser header are exempt:
+// kube-apiserver forwards the Origin of its own clients, and a web page cannot set that header.
 func (d direct) refuseForeignPages(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if _, proxied := r.Header[proxiedUser]; !proxied && httpaccess.HasForeignOrigin(r) {

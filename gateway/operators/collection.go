@@ -32,7 +32,7 @@ type collection struct {
 	// mu guards the fields below, and is held while look runs.
 	mu      sync.Mutex
 	version uint64
-	// oldest is the earliest resource version after which all deletions are still remembered.
+	// oldest is the earliest resource version from which a watch can start. All later deletions are still remembered.
 	oldest  uint64
 	objects map[string]object
 	gone    []object

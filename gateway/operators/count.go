@@ -38,7 +38,7 @@ type counter struct {
 	clock  clock.Clock
 	// paths maps the name of each resource to the prefix of its keys.
 	paths sync.Map
-	// shares holds the results of the last count per namespace and field manager, indexed by resource name.
+	// shares maps the name of each resource to its totals per namespace and per field manager, as of the last count.
 	shares atomic.Pointer[map[string]shares]
 
 	// mu guards the fields below, and is held during a count.
@@ -54,7 +54,8 @@ type tally struct {
 	managers   map[string]*v1alpha1.Share
 }
 
-// look returns the counts, which may be stale.
+// look returns a StoredResource for each resource. If it is too early to count the store again, look returns the
+// results of the last count.
 func (c *counter) look(ctx context.Context) ([]object, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -111,8 +112,8 @@ func (c *counter) nameOf(path string) string {
 func (c *counter) count(ctx context.Context) (map[string]*tally, error) {
 	since := c.source.Compacted() + 1
 	tallies := map[string]*tally{}
-	// newer is the version that the scan visited last. The scan visits each key's versions from newest to oldest. The
-	// memory of newer is reused, so that counting a large store allocates little.
+	// The scan visits each key's versions from newest to oldest. The variable newer holds the version that was visited
+	// just before the current one. Its memory is reused, so that counting a large store allocates little.
 	var newer mvcc.Version
 	err := c.source.EachVersion(ctx, func(v *mvcc.Version) error {
 		isNewest := !bytes.Equal(v.Key, newer.Key)

@@ -65,8 +65,8 @@ func delegate(ctx context.Context, kubeconfig string, logger *slog.Logger) (*gat
 	}
 	logger.Info("the operators' API delegates authorization to kube-apiserver", "server", config.Host)
 	return &gate{
-		// Add the group system:authenticated. RBAC grants access to OpenAPI to that group, but kube-aggregator sends
-		// its OpenAPI requests without groups.
+		// Add every authenticated user to the group system:authenticated. RBAC allows that group to read the OpenAPI
+		// documents, but kube-aggregator names no groups when it requests them.
 		authenticator: group.NewAuthenticatedGroupAdder(headerrequest.NewDynamicVerifyOptionsSecure(authorities.VerifyOptions,
 			headerrequest.StringSliceProviderFunc(headers.AllowedClientNames),
 			headerrequest.StringSliceProviderFunc(headers.UsernameHeaders),

@@ -19,7 +19,7 @@ import (
 // namespacesPath is the storage path of Namespace objects, below --etcd-prefix.
 const namespacesPath = "namespaces"
 
-// everything is the wildcard resource. Reading it needs the right to read all resources.
+// everything is the wildcard resource "*". Only a user who may read all resources is allowed to read it.
 var everything = schema.GroupResource{Group: "*", Resource: "*"}
 
 // rights decides which versions a user may read. A user may read the versions of an object only if they may read the
@@ -48,9 +48,9 @@ func (r *rights) resource(path string) schema.GroupResource {
 	return everything
 }
 
-// check returns the caller's key filter, which alone decides which keys are read. If the query names a resource or
-// an object that the caller may not read, check returns an error, so that the caller does not get a misleading
-// empty list.
+// check returns a filter that reports whether the request's user may read a key. This filter alone enforces the
+// permissions. If the query names a resource or an object that the user may not read, check also returns an error, so
+// that the user does not get a misleading empty list.
 func (r *rights) check(ctx context.Context, q *query) (visible func(key []byte) (bool, error), err error) {
 	who, ok := request.UserFrom(ctx)
 	if !ok {

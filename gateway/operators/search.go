@@ -49,7 +49,8 @@ func (s *versions) find(ctx context.Context, text string, options *internalversi
 	}
 	r := &searchpb.FindRequest{Query: scope.String() + " " + text, After: after, Limit: min(options.Limit, search.MaxLimit)}
 	found, err := s.search(ctx, r, func(key []byte) (bool, error) {
-		// Cluster-wide objects stay visible, because they include the definitions of custom resources.
+		// Hide the objects of other namespaces, but not cluster-wide objects: the search needs the
+		// CustomResourceDefinitions to resolve the names of custom resources.
 		if at := placeOf(s.prefix, key); at == nil || scope.Namespace != "" && at.namespace != "" && at.namespace != scope.Namespace {
 			return false, nil
 		}

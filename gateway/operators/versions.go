@@ -183,7 +183,7 @@ type bookmark struct {
 	Revision int64 `json:"revision"`
 }
 
-// of sets q.path from kubectl's name for a resource.
+// of restricts the query to the resource with the given kubectl name, by setting q.path.
 func (q *query) of(resource string) (err error) {
 	q.path, err = route.PathOf(objects.Resource(resource))
 	return err
@@ -362,8 +362,8 @@ func (p *page) span() member.VersionsRequest {
 	return r
 }
 
-// visible reports whether the query selects a key and the caller may read it. The page sees no other keys, so its
-// continue token cannot reveal one.
+// visible reports whether the query selects a key and the caller may read it. Only such keys reach the page, so the
+// page's continue token cannot reveal a hidden key.
 func (p *page) visible(key []byte) (bool, error) {
 	if at := placeOf(p.prefix, key); at == nil || !p.wants(at) {
 		return false, nil
@@ -387,8 +387,8 @@ func microTime(t time.Time) *metav1.MicroTime {
 	return &metav1.MicroTime{Time: t}
 }
 
-// wants reports whether the query selects an object. Being in the range that was read is not enough, because the
-// client's continue token sets the start of that range.
+// wants reports whether the query selects an object. An object in the key range that was read still needs this check,
+// because the start of that range comes from the client's continue token, which is not trusted.
 func (q *query) wants(at *place) bool {
 	switch {
 	case q.path == "" && historyclient.IsHeartbeat("", at.path),
@@ -401,8 +401,8 @@ func (q *query) wants(at *place) bool {
 	return at.path == namespacesPath && at.name == q.namespace
 }
 
-// add adds a version to the page. If before is set, the version was on an earlier page, and only serves to compute
-// the next difference.
+// add adds a version to the page. If the argument before is true, an earlier page has already covered the version. It
+// is then not listed again, and is only needed to compute how the next version differs from it.
 func (p *page) add(v *member.PastVersion, before bool) error {
 	p.scanned += len(v.Key) + len(v.Value)
 	item, labelled, err := p.tell(v, placeOf(p.prefix, v.Key))

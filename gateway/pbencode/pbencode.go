@@ -101,8 +101,8 @@ func AppendKV(b []byte, kv *mvccpb.KeyValue) []byte {
 	return b
 }
 
-// appendKV is like AppendKV, and also returns the key and value as slices of the encoding. The key may alias an
-// array that append has outgrown.
+// appendKV is like AppendKV, and also returns the key and value as slices of the encoding. If append reallocates b
+// after the key was written, the returned key still points into the old array.
 func appendKV(b []byte, kv *mvccpb.KeyValue) (to, key, value []byte) {
 	b, key = appendBytes(b, KVKey, kv.Key)
 	b = AppendNum(b, KVCreate, uint64(kv.CreateRevision))

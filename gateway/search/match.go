@@ -33,7 +33,7 @@ type matcher struct {
 	required [][]byte
 	words    []word
 
-	// missing are the words that the current key does not contain.
+	// missing lists the search words that the current key does not contain.
 	missing []word
 	folded  []byte
 }
@@ -145,8 +145,8 @@ func lower(buf, text []byte) []byte {
 	return buf
 }
 
-// explain returns the field of a value that contains word, with an excerpt. It returns "" if word occurs only in
-// the encoding.
+// explain returns the field of a value that contains word, with an excerpt. It returns "" if word occurs in the encoded
+// bytes, but in none of the decoded fields.
 func explain(plain, word []byte) string {
 	obj, err := objects.Decode(plain)
 	if err != nil {

@@ -71,8 +71,8 @@ func (s *Searcher) folder(path string) string {
 // endOf returns the first key after all keys in a folder. folder must end with a slash.
 func endOf(folder string) []byte { return append([]byte(folder[:len(folder)-1]), '/'+1) }
 
-// Resources returns the paths of the resources that name refers to in kubectl. Several API groups may have a
-// resource of that name. The error has the code NotFound if no such resource is visible to the caller.
+// Resources returns the storage paths of the resources that kubectl knows by the given name. Several API groups may
+// have a resource of that name. The error has the code NotFound if no such resource is visible to the caller.
 func (s *Searcher) Resources(ctx context.Context, name string, visible Visible) ([]string, error) {
 	if path, ok := ownPath(name); ok {
 		return []string{path}, nil
@@ -121,7 +121,8 @@ func (s *Searcher) storedAs(ctx context.Context, name string, visible Visible) (
 	return paths, err
 }
 
-// definedAs returns the paths of the custom resources whose definitions declare name.
+// definedAs returns the paths of the custom resources that have the given name, according to their
+// CustomResourceDefinitions.
 func (s *Searcher) definedAs(ctx context.Context, name string, visible Visible) (paths []string, err error) {
 	short, _, _ := strings.Cut(name, ".")
 	needle := lower(nil, []byte(short))

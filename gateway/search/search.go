@@ -35,7 +35,7 @@ const (
 	maxWait     = 15 * time.Second
 	// maxSearches limits the number of concurrent searches, regardless of the number of processors.
 	maxSearches = 4
-	// maxShares is how many resources and how many namespaces a response reports match counts for.
+	// maxShares limits the length of the two lists of match counts in a response: by resource, and by namespace.
 	maxShares = 10
 	// maxTallyBytes limits the memory of each tally, which counts matches by resource or by namespace.
 	maxTallyBytes = 4 << 20
@@ -123,7 +123,7 @@ type finder struct {
 	resources, namespaces tally
 	// responseBytes and explainedBytes are limited by maxResponseBytes and maxExplainedBytes.
 	responseBytes, explainedBytes int
-	// at is the parsed form of the current key. kv holds the key's value, once that has been read.
+	// f.at is the parsed form of the current key. f.kv holds the key's value, once that has been read.
 	at Place
 	kv mvccpb.KeyValue
 }
@@ -154,7 +154,8 @@ func (f *finder) run(ctx context.Context, q Query, visible Visible) (err error) 
 	return err
 }
 
-// span returns one range that contains the objects of all paths, so that they are read at one revision.
+// span returns a single key range that contains the objects of all the given resource paths, so that one scan reads
+// them all at the same revision.
 func (f *finder) span(paths []string, namespace string) (key, end []byte) {
 	if len(paths) == 0 {
 		return []byte{0}, []byte{0}
@@ -226,8 +227,8 @@ func (f *finder) list(plain []byte) {
 	if metadata, _ := objects.MetadataOf(plain); !metadata.Created.IsZero() {
 		o.Created = metadata.Created.UnixMilli()
 	}
-	// The excerpt never quotes a Secret. A Secret matches only if its key contains all words, so no words are missing
-	// for it.
+	// The excerpt shows a search word that is in the value but not in the store key. A Secret matches search words only
+	// by its store key, so it never gets an excerpt.
 	if missing := f.matcher.missing; len(missing) > 0 && f.explainedBytes+len(plain) <= maxExplainedBytes {
 		f.explainedBytes += len(plain)
 		o.Match = text([]byte(explain(plain, missing[0].text)))

@@ -20,8 +20,8 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/pemfile"
 )
 
-// checkInterval is the time between two polls of the files. File change notifications are not enough: some file
-// systems report no changes, and errors must be logged.
+// checkInterval is the time between two polls of the files. File change notifications are not enough, because some file
+// systems send none. The polls also log any errors in the files.
 const checkInterval = 2 * time.Second
 
 // TLSConfig configures TLS between a member and its clients or its peers.
@@ -34,8 +34,8 @@ type TLSConfig struct {
 	// default to CertFile and KeyFile.
 	DialCertFile string
 	DialKeyFile  string
-	// TrustedCAFile holds the CAs that verify the other side. If it is set, clients must present a
-	// certificate. If not, the system's CAs verify servers.
+	// TrustedCAFile holds the CAs that verify the other side of a connection. If it is set, clients must present a
+	// certificate. If it is empty, outgoing connections verify the server with the system's CAs.
 	TrustedCAFile string
 	// CRLFile lists revoked certificates, in PEM or DER. As in etcd, only their serial numbers are compared.
 	CRLFile string

@@ -19,8 +19,8 @@ const (
 	maxUnfinished = 128 << 20
 	// shortReserve is extra memory, beyond maxUnfinished, for messages that fit into one frame.
 	shortReserve = 8 << 20
-	// turnTicks is how many server ticks an upload may go without sending a full frame. After that, a waiting
-	// upload gets its turn. The value is two because the first tick may occur immediately.
+	// turnTicks is how many server ticks an upload may go without sending a full frame. After that, it must give up its
+	// turn to a waiting upload. The value is 2 rather than 1, because the first tick may occur immediately.
 	turnTicks = 2
 	// callBytes is the approximate memory of a call without its message.
 	callBytes = 1 << 10
@@ -35,12 +35,13 @@ const (
 	// most maxCharge, so that a single large list delays no other call.
 	maxUntaken = 64 << 20
 	maxCharge  = maxUntaken / 8
-	// maxOverdrawn is how far calls that cannot be repeated may overdraw a budget. Once a budget holds this many
-	// bytes, a long answer is replaced by errUnread.
+	// maxOverdrawn limits how far a budget may be overdrawn. The answers of calls that cannot be repeated are queued
+	// even if their budget is full. But once the budget holds maxOverdrawn bytes, a long answer is replaced by
+	// errUnread.
 	maxOverdrawn = 4 * maxUntaken
 	// streamQueue is the number of queued bytes at which a stream's handler blocks.
 	streamQueue = 16 << 10
-	// maxIdleFrames limits how many frames that make no progress a client may send in a row within idleTime.
+	// maxIdleFrames limits the frames that make no progress. A client may send this many in a row within idleTime.
 	maxIdleFrames = 1000
 	idleTime      = time.Minute
 	// largestFrame limits the size of outgoing frames, even if the client accepts larger ones.

@@ -14,7 +14,7 @@ import (
 // A budget limits the memory of a connection's unread unary answers. Each kind of answer has its own budget.
 // conn.mu guards it.
 //
-// Invariant: while the connection is open, the list waiting is empty unless the budget is full.
+// Invariant: while the connection is open, calls wait in budget.waiting only if the budget is full.
 type budget struct {
 	// bytes is the total charge of the calls that have an answer queued or are running for the second time.
 	bytes   int
@@ -26,14 +26,13 @@ func (b *budget) full() bool { return b.bytes >= maxUntaken }
 // These are the kinds of answers. Each has its own budget, so that a slow reader behind a proxy delays as few
 // other calls as possible.
 const (
-	// keptAnswers are never dropped for a second run, because they are short or come from calls that cannot be
-	// repeated. New calls wait while this budget is full.
+	// keptAnswers are answers that are short, or that come from calls that cannot be repeated. Such an answer is never
+	// dropped in order to run its call again later. New calls wait while this budget is full.
 	keptAnswers = iota
-	// fittingReads are answers to reads that fit into their stream's window, and so wait only for the
-	// connection's window.
+	// fittingReads are read answers that fit into their stream's send window. They wait only for the connection's
+	// window.
 	fittingReads
-	// wideReads are answers to reads that exceed their stream's window, and so wait until the client reads that
-	// stream.
+	// wideReads are read answers that exceed their stream's send window. They wait until the client reads that stream.
 	wideReads
 	answerKinds
 )
@@ -43,8 +42,8 @@ const (
 var errUnread = status.Error(codes.Unknown,
 	"transport: the call was carried out, but its answer was dropped: the connection has too many unread answers")
 
-// budgetLocked returns the budget for an answer of size bytes, and whether the call has to wait for
-// it.
+// budgetLocked returns the budget for an answer of size bytes, and reports whether the call has to wait for room in
+// that budget.
 func (s *Call) budgetLocked(size int, repeatable bool) (b *budget, wait bool) {
 	switch {
 	case s.budget != nil: // This is the call's second run, for which room was reserved.

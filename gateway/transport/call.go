@@ -32,8 +32,7 @@ type Call struct {
 
 	// The connection's reader owns the following fields until the call runs.
 
-	// body is the part of a unary request received so far. It aliases the read buffer unless kept
-	// is set.
+	// body is the part of a unary request received so far. It aliases the read buffer, unless s.kept is set.
 	kept bool
 	body []byte
 	// received counts the payload bytes of DATA frames, without padding. window is the remaining receive window.
@@ -52,11 +51,11 @@ type Call struct {
 	// nothing more. running is set while a handler runs the call. expired is set when the deadline has
 	// passed.
 	complete, over, running, expired bool
-	// lined is set while the call is in conn.line. large is set while the call holds one of the upload turns of
-	// conn.large.
+	// lined is set while the call is in conn.line, where it waits to send its queued data. large is set while the call
+	// holds one of the limited turns for receiving a large message (see conn.large).
 	lined, large bool
-	// headerSent is set once the answer has begun. If ending is set, status and trailer are sent as
-	// soon as queue is empty.
+	// headerSent is set once the answer has begun. If s.ending is set, the status and the trailer are sent as soon as
+	// the queue is empty.
 	headerSent, ending bool
 	header, trailer    metadata.MD
 	status             *status.Status
@@ -69,8 +68,8 @@ type Call struct {
 	prefix [messagePrefix]byte
 	// repeated is set if the call's first answer exceeded its budget and was dropped.
 	repeated bool
-	// charge is the number of bytes that the call holds in budget, or is waiting for. While the call waits,
-	// postponed is its element in budget.waiting.
+	// charge is the number of bytes that the call has taken from its budget, or is waiting to take. While the call
+	// waits, the field postponed is its element in the list budget.waiting.
 	budget    *budget
 	postponed *list.Element
 	charge    int32
@@ -78,12 +77,12 @@ type Call struct {
 	lineAt int32
 	// sendWindow is the stream's send window.
 	sendWindow int64
-	// sent is the output offset at which the call's last frame ends. moved is the tick at which the
-	// request or the queue last made progress.
+	// sent is the offset in the connection's output at which the call's last frame ends. moved is the server tick at
+	// which the call last made progress in receiving its request or sending its queue.
 	sent  int64
 	moved uint32
-	// held is the memory reserved for an incomplete request. need is how much more receive window the request
-	// needs than it has been granted. place is the call's element in conn.large.waiting.
+	// held is the memory reserved for an incomplete request. need is the additional receive window that the request
+	// needs but has not been granted yet. place is the call's element in conn.large.waiting.
 	held  int32
 	need  int
 	place *list.Element
@@ -94,8 +93,8 @@ type Call struct {
 	corked atomic.Bool
 	// long is the latest message begun with SendLong.
 	long *Long
-	// ended is the callback passed to OnEnd. It is called at most once. late is the time at which it is called
-	// with ErrLate.
+	// ended is the callback passed to OnEnd. It is called at most once. late is the time limit passed to OnEnd. If that
+	// limit is reached first, the callback receives ErrLate.
 	ended func(error)
 	late  time.Time
 }
@@ -114,7 +113,8 @@ func (s *Call) keep() {
 	}
 }
 
-// checkBody returns an error status unless the body is exactly one message. most is the size limit of that message.
+// checkBody returns an error status unless the body is exactly one message. The parameter most is the size limit of
+// that message.
 func (s *Call) checkBody(most int) *status.Status {
 	switch b := s.body; {
 	case len(b) == 0:

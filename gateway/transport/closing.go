@@ -21,7 +21,8 @@ type closing struct {
 	step closingStep
 	// last is the ID of the last stream that was accepted.
 	last uint32
-	// since is the tick at which the step began, or at which the client last had output to read.
+	// since is the server tick from which the current step's timeout is measured: the tick at which the step began, or
+	// at which the client last had output to read.
 	since uint32
 }
 

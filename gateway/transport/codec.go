@@ -14,7 +14,7 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// encode encodes m, and compresses it if by is not nil. It also returns the gRPC prefix of the message.
+// encode encodes m, and compresses it if a compressor is given. It also returns the gRPC prefix of the message.
 func (s *Server) encode(m any, by encoding.Compressor) (data mem.BufferSlice, prefix [messagePrefix]byte, err error) {
 	data, err = s.cfg.Codec.Marshal(m)
 	if err != nil {
@@ -76,8 +76,8 @@ func (s *Server) decode(r *request, compressed byte, data []byte, m any) error {
 	return nil
 }
 
-// decompress decompresses data. It fails if the result is longer than most bytes, because a small input can
-// expand enormously.
+// decompress decompresses data. It fails if the result is longer than the limit given by the parameter most, because a
+// small input can expand enormously.
 func decompress(data []byte, by encoding.Compressor, most int) ([]byte, error) {
 	r, err := by.Decompress(bytes.NewReader(data))
 	if err == nil {

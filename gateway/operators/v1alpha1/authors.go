@@ -2,7 +2,7 @@ package v1alpha1
 
 import "github.com/pebbledash/pebbledash/gateway/historypb"
 
-// FromProto converts the authors of the History service.
+// FromProto converts authors from the History service's type to the type of this API.
 func FromProto(authors []*historypb.Author) (all []Author) {
 	for _, a := range authors {
 		all = append(all, Author{

@@ -8,10 +8,10 @@ import (
 	"k8s.io/apimachinery/pkg/runtime/schema"
 )
 
-// GroupVersion is that of the objects in this package.
+// GroupVersion is the API group and version of the objects in this package.
 var GroupVersion = schema.GroupVersion{Group: "pebbledash.github.io", Version: "v1alpha1"}
 
-// AddToScheme registers the objects, for clients too.
+// AddToScheme registers the types of this package with a scheme. Both the server and clients can use it.
 func AddToScheme(s *runtime.Scheme) error {
 	s.AddKnownTypes(GroupVersion,
 		&ClusterMember{}, &ClusterMemberList{},

@@ -19,14 +19,14 @@ type ClusterMember struct {
 type ClusterMemberStatus struct {
 	// MemberName is the member's --name. It is empty until the member has started once.
 	MemberName string `json:"memberName"`
-	// Role is Leader, Voter or Learner, in the group core.
+	// Role is the member's role in the raft group "core": Leader, Voter or Learner.
 	Role MemberRole `json:"role"`
 	// Connected is true for the answering member, and for the members that it is connected to.
 	Connected bool `json:"connected"`
-	// PeerURLs are where the other members reach it.
+	// PeerURLs are the URLs at which the other members reach this member.
 	// +listType=atomic
 	PeerURLs []string `json:"peerURLs,omitempty"`
-	// ClientURLs are where clients reach it.
+	// ClientURLs are the URLs at which clients reach this member.
 	// +listType=atomic
 	ClientURLs []string `json:"clientURLs,omitempty"`
 }
@@ -34,7 +34,7 @@ type ClusterMemberStatus struct {
 // MemberRole is the role of a member in the cluster.
 type MemberRole string
 
-// The roles. The leader of the group core evaluates all writes.
+// These are the roles of a member. The leader of the raft group "core" evaluates all writes.
 const (
 	RoleLeader  MemberRole = "Leader"
 	RoleVoter   MemberRole = "Voter"
@@ -77,13 +77,12 @@ type RaftGroupStatus struct {
 	AppliedIndex int64 `json:"appliedIndex"`
 	// LogEntries is how many entries this member keeps in the log.
 	LogEntries int64 `json:"logEntries"`
-	// Bytes is the size of all keys, values and their history, before compression. The
-	// quotas count it.
+	// Bytes is the size of all keys, values and their history, before compression. This size counts against the quotas.
 	Bytes int64 `json:"bytes"`
 	// Voters are the ids of the members that vote in the group.
 	// +listType=atomic
 	Voters []string `json:"voters,omitempty"`
-	// Learners are the ids of the members that only follow it.
+	// Learners are the ids of the members that replicate the group but do not vote.
 	// +listType=atomic
 	Learners []string `json:"learners,omitempty"`
 }
@@ -109,8 +108,8 @@ type StoredResource struct {
 	// +optional
 	metav1.ObjectMeta `json:"metadata,omitempty"`
 
-	// Status has the counts. The store is counted on request, and then not again for
-	// some time: see countedAt.
+	// Status has the counts. A request makes the member count the store, and later requests reuse the result for some
+	// time. See countedAt.
 	Status StoredResourceStatus `json:"status"`
 }
 
@@ -128,15 +127,15 @@ type StoredResourceStatus struct {
 	Writes int64 `json:"writes"`
 	// NoOpWrites is the number of those changes that wrote the value that was there before.
 	NoOpWrites int64 `json:"noOpWrites"`
-	// HistorySince is the first revision whose changes are counted: the last compaction.
+	// HistorySince is the first revision whose changes are counted. It is the revision after the compacted revision.
 	HistorySince int64 `json:"historySince"`
 	// CountedAt is when the store was counted.
 	CountedAt metav1.Time `json:"countedAt"`
-	// Namespaces are those whose objects take most room, the largest first.
+	// Namespaces lists the namespaces whose objects take the most room, the largest first.
 	// +listType=map
 	// +listMapKey=name
 	Namespaces []Share `json:"namespaces,omitempty"`
-	// FieldManagers are those that have written most objects last, the most frequent first.
+	// FieldManagers lists the field managers with the most writes since historySince, the busiest first.
 	// +listType=map
 	// +listMapKey=name
 	FieldManagers []Share `json:"fieldManagers,omitempty"`
@@ -144,13 +143,13 @@ type StoredResourceStatus struct {
 
 // Share is the part of a resource that belongs to one namespace or field manager.
 type Share struct {
-	// Name is the namespace's or the field manager's.
+	// Name is the name of the namespace or the field manager.
 	Name string `json:"name"`
 	// Keys is the number of objects.
 	Keys int64 `json:"keys"`
-	// Bytes is their size.
+	// Bytes is the total size of the objects.
 	Bytes int64 `json:"bytes"`
-	// Writes is the number of their changes since historySince.
+	// Writes is the number of changes in the namespace, or by the field manager, since historySince.
 	Writes int64 `json:"writes"`
 }
 

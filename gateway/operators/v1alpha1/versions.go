@@ -7,21 +7,21 @@ import (
 
 // Fields that select versions of objects, with --field-selector.
 const (
-	// FieldResource is a resource, as deployments or widgets.example.com, and FieldObjectName the
-	// name of one of its objects.
+	// FieldResource selects a resource, such as deployments or widgets.example.com. FieldObjectName selects one of its
+	// objects by name.
 	FieldResource   = "resource"
 	FieldObjectName = "objectName"
-	// FieldFrom and FieldTo are moments: a revision, a time, or how long ago.
+	// FieldFrom and FieldTo select a period. Each is a moment: a revision, a time, or a duration before now.
 	FieldFrom = "from"
 	FieldTo   = "to"
-	// FieldChanged, if true, leaves out the objects that have not changed between the moments.
+	// FieldChanged, if true, leaves out the objects that have not changed between FieldFrom and FieldTo.
 	FieldChanged = "changed"
-	// FieldSearch is a query of "pebbledash find". The list then has the current versions that match,
-	// without their objects, and Change names the matching field.
+	// FieldSearch is a query of "pebbledash find". The list then has the current versions that match. Each version
+	// omits its Object, and its Change names the field that matched.
 	FieldSearch = "search"
 )
 
-// BytesAnnotation has the size of the value of a version that a search has found.
+// BytesAnnotation is an annotation on each version that a search returns. It holds the size of the stored value.
 const BytesAnnotation = "pebbledash.github.io/bytes"
 
 // ObjectVersion is an object of Kubernetes as it was at a revision. Its name is the resource, the
@@ -34,13 +34,13 @@ type ObjectVersion struct {
 	// +optional
 	metav1.ObjectMeta `json:"metadata,omitempty"`
 
-	// Resource is the object's, with its API group, as deployments.apps.
+	// Resource is the object's resource and API group, such as deployments.apps.
 	Resource string `json:"resource"`
 	// ObjectName is the name of the object.
 	ObjectName string `json:"objectName"`
-	// Revision is when the version was made: the resource version of the object.
+	// Revision is the revision at which the version was written. It is the object's resource version.
 	Revision int64 `json:"revision"`
-	// Time is when the version was made, to a second. It is missing if that is unknown.
+	// Time is when the version was written, with a precision of one second. It is missing if the time is unknown.
 	// +optional
 	Time *metav1.MicroTime `json:"time,omitempty"`
 	// CreateRevision is the revision that created the object. It is 0 for a deletion.
@@ -48,7 +48,7 @@ type ObjectVersion struct {
 	// Version is the number of writes to the object, its creation included. It is 0 for a
 	// deletion.
 	Version int64 `json:"version,omitempty"`
-	// By are the field managers that made the version.
+	// By lists the field managers that made the version.
 	// +listType=atomic
 	By []string `json:"by,omitempty"`
 	// Authors are the users who may have made the version, according to kube-apiserver's audit
@@ -60,35 +60,35 @@ type ObjectVersion struct {
 	// Object is the object as it was. It is missing for a deletion.
 	// +optional
 	Object *runtime.RawExtension `json:"object,omitempty"`
-	// Raw is the value in the store, if Object cannot show all of it, such as one that
-	// kube-apiserver encrypted.
+	// Raw is the value in the store. It is set only if Object cannot show the whole value, for example because
+	// kube-apiserver has encrypted it.
 	// +optional
 	Raw []byte `json:"raw,omitempty"`
 }
 
-// Author is a user of kube-apiserver, and the request that may have made a version. If several
-// requests of the user fit the version, the fields in which they differ are missing.
+// Author describes a user of kube-apiserver, and that user's request that may have made a version. If several of the
+// user's requests match the version, the fields in which these requests differ are omitted.
 type Author struct {
 	// User is the name of the user.
 	User string `json:"user"`
 	// Groups are the user's groups.
 	// +listType=atomic
 	Groups []string `json:"groups,omitempty"`
-	// Impersonator is the authenticated user, if it has impersonated User.
+	// Impersonator is the user who actually authenticated, if the request impersonated another user.
 	Impersonator string `json:"impersonator,omitempty"`
-	// Address is the peer of kube-apiserver's connection.
+	// Address is the IP address from which kube-apiserver received the request.
 	Address string `json:"address,omitempty"`
 	// UserAgent is the name that the client gave itself.
 	UserAgent string `json:"userAgent,omitempty"`
 	// AuditID identifies the request in kube-apiserver's audit log.
 	AuditID string `json:"auditID,omitempty"`
-	// Exact means that the response to the request names this version, or this deleted object.
-	// Otherwise only the object, the verb, the field manager and the time fit.
+	// Exact is true if kube-apiserver's response to the request names this version, or this deleted object. Otherwise
+	// the request was matched to the version only by its object, verb, field manager and time.
 	Exact bool `json:"exact,omitempty"`
 }
 
-// ObjectVersionList is a list of versions: by object, and of an object from the oldest to the
-// newest.
+// ObjectVersionList is a list of versions, grouped by object. The versions of each object are sorted from the oldest to
+// the newest.
 //
 // +k8s:deepcopy-gen:interfaces=k8s.io/apimachinery/pkg/runtime.Object
 type ObjectVersionList struct {
@@ -104,11 +104,11 @@ type ObjectVersionList struct {
 
 // HistoryRange is a part of the history that a member has.
 type HistoryRange struct {
-	// From and To are the revisions of the moments that were asked for.
+	// From and To are the start and the end of the requested period, as revisions.
 	From int64 `json:"from"`
 	To   int64 `json:"to"`
-	// Since is the revision at which the member's complete history begins, or 0 if nothing is
-	// missing. SinceTime is its time.
+	// Since is the revision at which the member's complete history begins, or 0 if nothing is missing. SinceTime is the
+	// time of that revision.
 	Since int64 `json:"since"`
 	// +optional
 	SinceTime *metav1.MicroTime `json:"sinceTime,omitempty"`
