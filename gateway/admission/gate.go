@@ -64,8 +64,8 @@ func (g *gate) tryEnter(seats int64) bool {
 	}
 }
 
-// leave frees the seats of a finished request, and passes them on to waiting requests. t records what the
-// request's queue was charged, if it waited.
+// leave frees the seats of a finished request, and passes them on to waiting requests. If the request had waited, t
+// holds the estimated cost that was charged to its queue, and leave replaces that estimate with the actual cost.
 func (g *gate) leave(seats int64, t turn, h *Handoff) {
 	waiting := waitingIn(g.state.Add(^uint64(seats-1))) != 0
 	if !waiting && t.queue == nil {

@@ -45,8 +45,8 @@ type Config struct {
 	Prefix route.Prefix
 	// MaxWait limits how long a request may wait for a seat. 0 means defaultMaxWait.
 	MaxWait time.Duration
-	// QuotaReached reports whether the store is out of quota. While it is, requests that free space are
-	// exempt. It may be nil.
+	// QuotaReached reports whether the store is out of quota. While the store is out of quota, requests that free space
+	// are exempt from the limits. QuotaReached may be nil.
 	QuotaReached func() bool
 
 	Registerer prometheus.Registerer // may be nil
@@ -97,7 +97,7 @@ type Limiter struct {
 	other     *resource
 	waits     [classes]prometheus.Observer
 
-	// mu serializes changes of resources. No other lock is taken while it is held.
+	// mu serializes updates of the map in the field resources. No other lock is taken while it is held.
 	mu sync.Mutex
 }
 

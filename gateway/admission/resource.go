@@ -11,7 +11,8 @@ import (
 // about eighty built-in resources; custom resources add to that.
 const maxResources = 1 << 9
 
-// other is the resource name under which keys outside any resource are counted, as are resources beyond maxResources.
+// other is the name of the catch-all resource. It counts the requests for keys outside any resource, and for resources
+// that are not tracked because maxResources is reached.
 const other = "other"
 
 // resource holds the limiter's state for one resource. Its name is its path in kube-apiserver's keys: pods,
@@ -42,7 +43,8 @@ func (l *Limiter) resourceOf(key []byte) *resource {
 	if r := known[string(name)]; r != nil {
 		return r
 	}
-	// A resource named "other" would duplicate the labels of l.other.
+	// A resource that is really named "other" is also counted in l.other. If it were tracked separately, both would
+	// export metrics with the same labels.
 	if len(known) >= maxResources || !plain(name) || string(name) == other {
 		return l.other
 	}

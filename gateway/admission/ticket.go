@@ -90,12 +90,12 @@ func (t *Ticket) Enqueue(ctx context.Context, req any, notify func([]*Ticket)) {
 	h.Notify()
 }
 
-// Outcome returns the visit of an admitted request, or the error for the client. The caller must call Leave
-// on the visit. REQUIRES: the ticket was passed to notify.
+// Outcome returns the visit of an admitted request, or the error for the client. The caller must call Leave on the
+// visit. REQUIRES: Enqueue's notify function has received the ticket.
 func (t *Ticket) Outcome() (Visit, error) { return t.visit, t.err }
 
-// Cancel ends the wait because the request's context has ended, or because the wait has timed out. It
-// returns false if the request was already admitted or refused; in that case notify receives the ticket.
+// Cancel ends the wait because the request's context has ended, or because the wait has timed out. It returns false if
+// the request was already admitted or refused; in that case Enqueue's notify function receives the ticket.
 func (t *Ticket) Cancel(timedOut bool) bool {
 	var h Handoff
 	defer h.Notify()
@@ -115,7 +115,8 @@ func (t *Ticket) Cancel(timedOut bool) bool {
 		why = timeout
 	}
 	v.waited(t.began, why)
-	// If the ticket is already in a Handoff, dequeue fails, and Ticket.seated releases the seats.
+	// dequeue fails if the gate has already given the request its seats. The ticket is then in a Handoff, and
+	// Ticket.seated will release the seats.
 	if g := v.gates[v.entered]; g.dequeue(&t.waiter, why, &h) {
 		g.waitingBytes.Add(-t.arrival.bytes)
 		v.LeaveTo(&h)

@@ -63,8 +63,8 @@ func (v *Visit) width() int {
 	return int(v.seats[v.count-1])
 }
 
-// tryGates passes the remaining gates until it reaches one without free seats. If the request has passed
-// all gates, tryGates counts it as executing and returns true.
+// tryGates takes the request through its remaining gates, and stops at the first one where it would have to wait. If
+// the request has passed all gates, tryGates counts it as executing and returns true.
 func (v *Visit) tryGates() bool {
 	for ; v.entered < v.count; v.entered++ {
 		if !v.gates[v.entered].tryEnter(v.seats[v.entered]) {
@@ -103,9 +103,9 @@ func (v *Visit) LeaveTo(h *Handoff) {
 // Long reports whether the request is a list that takes more than one seat.
 func (v *Visit) Long() bool { return v.list != nil && v.count > 0 && v.seats[v.count-1] > 1 }
 
-// Compute waits until a long list may use a processor. Lists get only half of the processors, so that urgent
-// requests always find one free. If Compute succeeds, the caller must release the processor with Rest before it
-// sends. REQUIRES: v.Long().
+// Compute waits until a long list may use a processor. Lists get only half of the processors, so that urgent requests
+// always find one free. If Compute succeeds, the caller must call Rest to release the processor before it sends data to
+// the client. REQUIRES: v.Long().
 func (v *Visit) Compute(ctx context.Context) error {
 	select {
 	case v.limiter.computing <- struct{}{}:

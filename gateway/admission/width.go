@@ -7,10 +7,10 @@ import (
 )
 
 const (
-	// seatBytes is the number of answer bytes for which a list takes one seat. So lists use about seatBytes of
-	// memory per seat.
+	// seatBytes converts the size of a list into seats: a list takes one seat per seatBytes of its answer. So lists use
+	// about seatBytes of memory per seat.
 	seatBytes = 256 << 10
-	// seatKeys is the number of keys for which a count-only list takes one seat.
+	// seatKeys is like seatBytes, but for a count-only list, which takes one seat per seatKeys keys.
 	seatKeys = 10_000
 	// keyBytes is the assumed size of a key in an answer without values.
 	keyBytes = 128

@@ -12,7 +12,8 @@
 //  3. A request is an author unless something shows that it did not make the change. So two
 //     requests that fit equally are both shown.
 //  4. An author is exact only if the response to the request names the version or the deleted object.
-//     A patch may have had no effect, so the managed fields must also show its tool and its time.
+//     A patch may have had no effect, so for a patch the object's managed fields must also show the
+//     request's field manager and time.
 //
 // A Webhook and a Finder may be used concurrently.
 package authors

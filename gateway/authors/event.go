@@ -69,8 +69,8 @@ func (r response) revision() int64 {
 	return revision
 }
 
-// decodeBody returns the zero T if the body is missing or does not match T. Users control the bodies, so field
-// names are case-sensitive, as in kube-apiserver.
+// decodeBody decodes a JSON body. It returns the zero T if the body is missing or does not match T. Users control the
+// bodies, so decodeBody must read them as kube-apiserver does, with case-sensitive field names.
 func decodeBody[T any](body []byte) T {
 	var decoded, zero T
 	if len(body) == 0 || utiljson.Unmarshal(body, &decoded) != nil {
@@ -188,8 +188,9 @@ func (e *event) isDryRun(query url.Values) bool {
 	case len(e.RequestObject) > 0:
 		return len(decodeBody[options](e.RequestObject).DryRun) > 0
 	}
-	// kube-apiserver ignores the query of a delete request that has a body. We can tell that the request had no body
-	// only if the event records bodies.
+	// The query counts only if the delete request had no body, because kube-apiserver ignores it otherwise. A missing
+	// RequestObject proves that there was no body only if the event records bodies, which the presence of
+	// ResponseObject shows.
 	return query.Has("dryRun") && len(e.ResponseObject) > 0
 }
 

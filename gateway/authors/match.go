@@ -44,8 +44,8 @@ func (f Finder) Authors(before, after *historypb.Version) []*historypb.Author {
 	if err != nil {
 		return nil
 	}
-	// Check this error later. If a request for the key itself is a definite match, the collection's requests are not
-	// needed.
+	// Also find the requests for the key's whole collection. The error is checked only at the end, because these
+	// requests are not needed if a request for the key itself is a certain match.
 	collection, err := f.Source.Find(key[:strings.LastIndexByte(key, '/')+1], from, to)
 	if len(requests)+len(collection) == 0 {
 		return nil
@@ -204,7 +204,8 @@ func (c *change) allowsManager(r *auditlog.Request) bool {
 	})
 }
 
-// allowsSubresource reports whether the request's subresource can change the fields that differ.
+// allowsSubresource reports whether the request's subresource can change the fields that differ between c.before and
+// c.after.
 func (c *change) allowsSubresource(r *auditlog.Request) bool {
 	if c.before == nil || c.after == nil || len(c.managers) > 0 {
 		return true
@@ -228,14 +229,14 @@ func (c *change) matchMark(r *auditlog.Request) verdict {
 	case c.after == nil || c.before == nil && c.after.GetDeletionTimestamp() != nil:
 		return min(c.byRevision(r), maybe) // The change may or may not have marked the object for deletion.
 	case !c.isMarked:
-		// An eviction first adds a condition to the pod.
+		// An eviction adds a condition to the pod's status before it deletes the pod, so it may have made this change.
 		if r.Subresource == "eviction" && c.before != nil && len(c.managers) == 0 && objects.OnlyStatus(objects.Changes(c.before, c.after)) {
 			return maybe
 		}
 		return no
 	case r.Revision > c.Revision:
-		// A delete request without a grace period first marks the pod for deletion, and then removes it at a later
-		// revision.
+		// The response names a later revision than this change. The request may still match: a delete request without a
+		// grace period first marks the pod for deletion, and then removes it at a later revision.
 		if grace := c.after.GetDeletionGracePeriodSeconds(); grace != nil && *grace == 0 {
 			return maybe
 		}
@@ -256,8 +257,8 @@ func (c *change) matchRemoval(r *auditlog.Request) verdict {
 	hadFinalizers := c.before != nil && (len(c.before.GetFinalizers()) > 0 || hasNamespaceFinalizers(c.before))
 	switch r.Verb {
 	case auditlog.Finalize:
-		// The match is certain only if the object had finalizers. Otherwise an update that races with the removal of
-		// a pod can succeed without causing the removal.
+		// The match is certain only if the object had finalizers. If it had none, the request may be an update that
+		// raced with the removal of a pod. Such an update can succeed without causing the removal.
 		if hadFinalizers {
 			return certain
 		}

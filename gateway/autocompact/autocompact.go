@@ -65,12 +65,12 @@ func newRunner(cfg Config) *runner {
 
 type runner struct {
 	Config
-	// noted holds the revision that was sampled at each recent tick. Once it has keep+1 entries, the first entry is
-	// one Period old.
+	// noted holds the revisions that were sampled at the recent ticks, oldest first. keep is the number of ticks in one
+	// Period. So once noted has keep+1 entries, its first entry is one Period old.
 	noted []int64
 	keep  int
-	// last is when this member last compacted, or when it started. every is the minimum time between two compactions.
-	// tick is the sampling interval.
+	// last is the time of this member's latest compaction, or the start time before the first one. The field every is
+	// the minimum time between two compactions. tick is the sampling interval.
 	last        time.Time
 	every, tick time.Duration
 	// done is the revision of the last compaction.

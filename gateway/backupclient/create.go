@@ -28,8 +28,8 @@ type Options struct {
 	// Progress, if not nil, is called on the caller's goroutine.
 	Progress func(Progress)
 
-	// begun, if not nil, is called before the transfer. Only a Follower sets it. Run then fails if the member cannot
-	// check a mark, instead of beginning a new line of backups.
+	// begun, if not nil, is called before the transfer. Only a Follower sets it. If it is set and the member cannot
+	// check a mark, Run fails instead of beginning a new line of backups.
 	begun func(line string, mark backup.Mark)
 }
 
@@ -89,9 +89,9 @@ func (c *creator) begin(ctx context.Context, conn *grpc.ClientConn) error {
 	return err
 }
 
-// isFatal reports whether an error of Changes ends the backup. Changes fails on a member without a quorum, on a
-// learner and on an older version, but those members can still send a full backup. That backup would begin a new
-// line, which is acceptable for "backup create" but not for a Follower.
+// isFatal reports whether an error from the RPC Changes must make the backup fail. The RPC fails on a member that has
+// no quorum, is a learner or runs an older version, but such a member can still send a full backup. That backup would
+// begin a new line, which is acceptable for "backup create" but not for a Follower.
 func (c *creator) isFatal(err error) bool {
 	return c.begun != nil && err != nil && !isDiverged(err)
 }

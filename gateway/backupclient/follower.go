@@ -18,9 +18,9 @@ import (
 const (
 	// maxBackoff bounds the pause after a failed backup.
 	maxBackoff = time.Minute
-	// minSpacing is the minimum time, in multiples of Interval, between a backup and a following backup that is taken
-	// to close a gap. Without it, a client that keeps compacting the newest revision would cause a backup in every
-	// interval.
+	// minSpacing limits the extra backups that are taken when the segments have a gap. Such a backup begins at least
+	// minSpacing times Interval after the previous backup. Without this limit, a client that keeps compacting the
+	// newest revision would cause a gap, and so a backup, in every Interval.
 	minSpacing = 5
 )
 
@@ -49,7 +49,8 @@ type Follower struct {
 	wanted chan struct{}
 
 	mu sync.Mutex // guards the fields below; no other lock is taken while it is held
-	// at is the position from which the next segment starts. It is nil while segments wait for a backup.
+	// at is the position from which the next segment starts. If it is nil, no segment is stored until a new backup
+	// begins.
 	at *position
 	// based is true if the position f.at can be restored from a stored backup and the segments after it.
 	based bool
@@ -113,8 +114,8 @@ func (f *Follower) Run(ctx context.Context) error {
 			f.failed(ctx, taskBackup, err)
 			due, pause = pause, min(2*pause, maxBackoff)
 		}
-		// Do not prune after a failed backup, because the next attempt reuses its files. Prune anyway if the disk is
-		// full.
+		// Do not prune after a failed backup, because the next attempt reuses the files that the failed backup has
+		// stored. Prune anyway if the disk is full.
 		if err == nil || errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT) {
 			f.prune(ctx, repository)
 		}
@@ -188,8 +189,8 @@ func (f *Follower) backUp(ctx context.Context, began time.Time) (err error) {
 	to.Interval = f.cfg.IncrementalEvery
 	opts := Options{begun: f.begun}
 	if p := to.Previous; p != nil {
-		// Take a full backup now if this backup is the one closest to the time when FullEvery expires. The extra half
-		// interval allows for jitter.
+		// The next full backup is due FullEvery after the last one. This backup comes about one interval after p. Make
+		// it a full backup if one is due within another half interval, which allows for jitter.
 		opts.Full = p.SteadyTime.Sub(p.Checkpoint().SteadyTime)+to.Interval*3/2 > f.cfg.FullEvery
 	}
 	m, err := Run(ctx, from, to, opts)
@@ -207,8 +208,9 @@ func (f *Follower) backUp(ctx context.Context, began time.Time) (err error) {
 	return nil
 }
 
-// begun moves the segment position to a backup that has just begun, unless the position is already in that backup's
-// line. Segments cannot wait until the backup ends, because its revision might be compacted by then.
+// begun is called when a backup has begun. It makes the next segment start at the backup's mark, unless the segments
+// are already in the backup's line. This cannot wait until the backup ends, because the backup's revision might be
+// compacted by then.
 func (f *Follower) begun(line string, mark backup.Mark) {
 	f.mu.Lock()
 	defer f.mu.Unlock()

@@ -34,7 +34,8 @@ type segmenter struct {
 	// conn is nil after a failure. token is the metadata that authenticates the calls on conn.
 	conn  *grpc.ClientConn
 	token metadata.MD
-	// first selects the endpoint to try first. It is incremented whenever a member fails.
+	// first is the index, modulo the number of endpoints, of the endpoint at which connect starts. It is incremented
+	// whenever a member fails.
 	first int
 	// last is the head of the last stored segment, and stored is the time when it was stored.
 	last   backup.ChangesHead
@@ -138,8 +139,8 @@ func (s *segmenter) add(ctx context.Context, from *position) (backup.Mark, error
 	}
 	defer changes.close()
 	head := changes.head.Following(s.last)
-	// Skip an empty change set until idleInterval has passed. A mark also reflects lease changes, so equal marks and
-	// table sums mean that nothing has changed.
+	// Skip an empty change set until idleInterval has passed. A change set is empty if neither the mark nor the
+	// checksum of the tables has changed. Leases need no separate check, because the mark also reflects their changes.
 	if head.To == head.After && head.To == s.last.To && head.TablesSum == s.last.TablesSum && s.cfg.Clock.Since(s.stored) < idleInterval {
 		return head.To, nil
 	}

@@ -12,10 +12,10 @@ const (
 	followPause = 5 * time.Minute
 )
 
-// backups fills in the last backup, and returns a finding if the next one is late.
+// backups sets c.LastBackup and c.Followed, and returns a finding if the next backup is late.
 //
-// Members forget their backups when they restart. So a backup counts as late only if every member has reported,
-// and has been running for the whole period without a backup.
+// Members forget their backups when they restart. So the time without a backup is counted from the last backup or from
+// the latest start of any member, whichever is later. If a member has sent no report, no backup counts as late.
 func (c *Cluster) backups(now time.Time) []Finding {
 	var times []time.Time
 	var followed time.Time
@@ -65,7 +65,7 @@ func (c *Cluster) backups(now time.Time) []Finding {
 }
 
 // regularInterval returns the interval between the last maxBackups backups. It returns 0 if there are too few, or if
-// they look as if they were taken by hand.
+// they are so irregular or so close together that they were probably taken by hand.
 func regularInterval(times []time.Time) time.Duration {
 	if len(times) < maxBackups {
 		return 0

@@ -95,7 +95,8 @@ func (m *Monitor) collect(ctx context.Context) *Cluster {
 		}
 	}
 	asking.Wait()
-	// Read the local revision last, so that this member has had as much time to catch up as the other members.
+	// Read the local revision only after all reports have arrived. If it were read earlier, the other members would
+	// have had more time to catch up, and this member would seem to lag.
 	closed, newest := source.Closed(), int64(0)
 	for _, one := range c.Members {
 		if one.Report != nil {
@@ -136,7 +137,8 @@ func (m *Monitor) ask(ctx context.Context, other *Member) {
 		// Member.judge adds a finding for the missing report.
 	default:
 		other.Report, other.Behind = &r, max(0, closed-r.Revision)
-		// The member built its report at some point between the times asked and answered.
+		// The member built its report at some point between the request and the reply. So its clock is known to be off
+		// only by the amount by which r.Time lies outside that interval.
 		other.Offset = max(0, r.Time.Sub(answered)) + min(0, r.Time.Sub(asked))
 	}
 }

@@ -16,8 +16,9 @@ const (
 	repeatInterval = time.Hour
 )
 
-// diskLevel rates the free space. The threshold is 15%, as in the monitoring alerts. The lower bounds give an early
-// warning on a small volume. The upper bounds avoid a warning on a large volume that still has plenty of room.
+// diskLevel rates the free space. It warns below 15%, as the monitoring alerts do. Each percentage is clamped to a
+// range of bytes. The minimum gives an early warning on a small volume. The maximum avoids a warning on a large volume
+// that still has plenty of room.
 func diskLevel(left, total uint64) Level {
 	switch {
 	case total == 0:
@@ -50,7 +51,8 @@ func diskFindings(left, total uint64) []Finding {
 // once an hour.
 type diskLog struct {
 	logger *slog.Logger
-	// level, left and at describe the last warning. level is Good if no warning is active.
+	// These fields hold the level, the free bytes and the time of the last warning. level is Good if no warning is
+	// active.
 	level Level
 	left  uint64
 	at    time.Time

@@ -7,7 +7,8 @@
 //
 // # Invariants
 //
-//  1. A member that sends no report is a finding. An empty list of findings covers every member.
+//  1. A member that sends no report causes a finding. So an empty list of findings means that every member
+//     has reported and is healthy.
 //  2. Findings contain no keys and no values: every user may see them.
 //  3. However many callers there are, a member asks the others at most once per freshFor.
 //

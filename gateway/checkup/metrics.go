@@ -10,7 +10,7 @@ import (
 	dto "github.com/prometheus/client_model/go"
 )
 
-// Metrics that are read in addition to those in rules.
+// Names of the metrics that are sampled in addition to those listed in the variable rules.
 const (
 	syncMetric        = "etcd_disk_wal_fsync_duration_seconds"
 	waitMetric        = "pebbledash_flowcontrol_request_wait_duration_seconds"
@@ -19,22 +19,24 @@ const (
 )
 
 const (
-	// short and long are the time windows that the monitoring alerts use.
+	// The constants short and long are the two time windows that the monitoring alerts use.
 	short = 5 * time.Minute
 	long  = 15 * time.Minute
 	// slowSync and slowWait are thresholds, in seconds, for the 99th percentile of log syncs and of admission
 	// waits.
 	slowSync = 0.512
 	slowWait = 1.0
-	// fewOutliers is the number of slow observations that are ignored, even if they exceed 1% on an idle member.
+	// fewOutliers is the number of slow observations that never cause a finding. On an idle member, even so few could
+	// be more than 1% of all observations, and so determine the 99th percentile.
 	fewOutliers = 2
 	// A certificate causes a warning if it expires within expiresSoon, and an urgent finding within expiresNow.
 	expiresSoon = 28 * 24 * time.Hour
 	expiresNow  = 48 * time.Hour
 )
 
-// A rule reports its Finding if any series of a counter has grown by more than limit within window. If window is 0,
-// the metric is a gauge, and its current value is compared with limit.
+// A rule turns a metric into a Finding. If the field window is positive, the metric is a counter, and the rule fires if
+// any of its series has grown by more than the limit within that window. If window is 0, the metric is a gauge, and the
+// rule fires if a current value exceeds the limit.
 type rule struct {
 	metric string
 	window time.Duration
@@ -161,9 +163,10 @@ func addHistogram(to map[float64]float64, h *dto.Histogram) {
 	to[math.Inf(1)] += float64(h.GetSampleCount())
 }
 
-// p99 returns the upper bound of the bucket that holds the 99th percentile of the observations made since before. The
-// argument ignored is the minimum number of outliers to disregard. It returns the last finite bound if the percentile
-// is beyond it, and 0 if there were no observations.
+// p99 returns the upper bound of the bucket that holds the 99th percentile of the observations made between two samples
+// of a histogram, "before" and "now". It disregards the slowest 1% of the observations, or the number given in
+// "ignored" if that is more. It returns the last finite bound if the percentile is beyond that bound, and 0 if there
+// were no observations.
 func p99(now, before map[float64]float64, ignored float64) (bound float64) {
 	total := now[math.Inf(1)] - before[math.Inf(1)]
 	if total == 0 {

@@ -144,7 +144,7 @@ func (m *Mux) ServerHandshake(accepted net.Conn) (net.Conn, credentials.AuthInfo
 	return nil, nil, m.passToHTTP(c, hc)
 }
 
-// passToHTTP hands c to the HTTP server. The parameter as is the wrapper of c that the server receives. passToHTTP
+// passToHTTP hands c to the HTTP server. The server receives the second argument, which is a wrapper of c. passToHTTP
 // returns the error that makes gRPC abandon its handshake.
 func (m *Mux) passToHTTP(c *conn, as net.Conn) error {
 	c.passedToHTTP = true

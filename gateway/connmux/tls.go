@@ -9,8 +9,8 @@ import (
 type connKey struct{}
 
 // ServerTLS returns a copy of base that negotiates HTTP/2 or HTTP/1.1 (ALPN). A TLS listener that is passed to
-// Mux.Listener must use it; a Mux applies it to its own configurations. On a connection that no Mux handles, it
-// prefers HTTP/1.1.
+// Mux.Listener must use such a copy. A Mux calls ServerTLS itself for the configurations that it is given. On a
+// connection that no Mux handles, the copy prefers HTTP/1.1.
 func ServerTLS(base *tls.Config) *tls.Config {
 	with := func(c *tls.Config, proto string) *tls.Config {
 		c = c.Clone()

@@ -56,7 +56,8 @@ type changesPage struct {
 // maxNamed is the maximum number of objects that a command shown on the page may name.
 const maxNamed = 5
 
-// arguments returns the arguments of "pebbledash history" that select the page's scope, or nil if there are none.
+// arguments returns the arguments of "pebbledash history" that select the page's scope, or nil if the scope cannot be
+// expressed as arguments.
 func (p *changesPage) arguments() (args []string) {
 	switch s := p.scope; {
 	case p.Of == "":
@@ -186,7 +187,7 @@ func (p *pairs) newest() {
 	}
 }
 
-// isWanted reports whether the page should show a key that was read from its key range.
+// isWanted reports whether the page should show a key. The key must lie in the key range of the page's scope.
 func (c *console) isWanted(p *changesPage, key []byte) bool {
 	hidesHeartbeats := p.Of == "" || p.scope.Namespace != ""
 	return p.scope.has(c.Prefix, key) && (!hidesHeartbeats || !historyclient.IsHeartbeat(c.root(), string(key)))
@@ -241,7 +242,8 @@ func versionOf(kv *mvccpb.KeyValue) *historypb.Version {
 	}
 }
 
-// older reads the versions of all keys of a range, compacted ones included.
+// older reads the changes in a key range from the history, key by key. Unlike c.recent, it also finds changes that have
+// been compacted.
 func (c *console) older(ctx context.Context, by gateway.Caller, ask *member.VersionsRequest, p *changesPage) (all pairs, err error) {
 	var before *historypb.Version
 	read := 0
@@ -302,8 +304,9 @@ func (c *console) tell(ctx context.Context, p *changesPage, all *pairs) error {
 	return nil
 }
 
-// continueAt makes the next page start at the revision next, of which this page lacks changes. If that is also this
-// page's newest revision, the next page would be the same. The rest of the revision is then skipped, with a warning.
+// continueAt sets the revision at which the following page starts. The parameter next is the newest revision whose
+// changes did not all fit on this page. If it is also this page's newest revision, the following page would repeat this
+// one. In that case the rest of that revision is skipped, and the page shows a warning.
 func (p *changesPage) continueAt(next, newest int64) {
 	if p.Older = next; next == newest {
 		p.Older, p.Partly = next-1, true

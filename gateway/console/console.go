@@ -283,7 +283,8 @@ type problem struct {
 	code    int
 }
 
-// take stores err in p and returns nil if the user can correct the error. It returns any other error unchanged.
+// take handles an error that the user can correct: it stores the error in p and returns nil. It returns any other error
+// unchanged.
 func (p *problem) take(err error) error {
 	if code := codeOf(err); code == http.StatusBadRequest || code == http.StatusNotFound {
 		p.Problem, p.code = failureOf(err).Text, code
@@ -294,7 +295,7 @@ func (p *problem) take(err error) error {
 
 func (p *problem) status() int { return cmp.Or(p.code, http.StatusOK) }
 
-// age formats the time since ms, in Unix milliseconds, in the style of kubectl.
+// age formats the time that has passed since ms, in the style of kubectl. ms is a Unix time in milliseconds.
 func (c *console) age(ms int64) string {
 	return duration.HumanDuration(max(0, c.Clock.Now().Sub(time.UnixMilli(ms))))
 }

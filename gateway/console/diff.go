@@ -29,8 +29,8 @@ const (
 	gap     = "gap"
 )
 
-// line is one row of a diff. It shows a line of one version, or of both versions side by side. A line number is 0 if
-// that version has no line in this row.
+// line is one row of a diff. It shows a line of text from one version, or a line from each version side by side. A line
+// number is 0 if that version has no line in this row.
 type line struct {
 	Kind, Before, After     string
 	BeforeLine, AfterLine   int
@@ -40,7 +40,7 @@ type line struct {
 type diffPage struct {
 	Key, From, To string
 	Before, After *historypb.Version
-	// First and Last are the requested revisions.
+	// First and Last are the revisions of the moments From and To.
 	First, Last int64
 	Columns     bool
 	Lines       []line

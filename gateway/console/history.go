@@ -182,7 +182,7 @@ func commandFor(key, name string, args ...string) string {
 	return command(name, append([]string{key}, args...)...)
 }
 
-// versionAt returns the version of a key at a moment, or nil if it did not exist.
+// versionAt returns the version of a key at a moment, or nil if the key did not exist then.
 func (c *console) versionAt(r *http.Request, key []byte, t *then) (found *historypb.Version, err error) {
 	err = c.History(r.Context(), callerOf(r), &member.VersionsRequest{Key: key, From: t.moment, To: t.moment, Few: true}, t.begin,
 		func(v *historypb.Version) error { found = v; return nil })

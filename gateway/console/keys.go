@@ -147,7 +147,7 @@ type lister struct {
 	// in a Range request.
 	at, end []byte
 	all     []entry
-	// more is the last name on the page if more entries follow.
+	// more is the name of the page's last entry if another page follows. Otherwise it is empty.
 	more string
 }
 
@@ -159,7 +159,8 @@ func (l *lister) add(key []byte) bool {
 	}
 	name := string(key[len(l.prefix):])
 	e := entry{Name: name, Key: string(key)}
-	// Skip the first byte in the search, because a name may itself begin with a slash.
+	// A slash ends the name of a folder. Search for it from the second byte on, because a name may itself begin with a
+	// slash.
 	if i := strings.IndexByte(name[min(1, len(name)):], '/'); i >= 0 {
 		e.Name = name[:i+2]
 		e.Key, e.IsFolder = l.prefix+e.Name, true

@@ -20,8 +20,8 @@ const (
 	// another request.
 	maxChanges = 200
 	// To fill a new page, changes are read in batches, newest first, until at least fewChanges are found or the last
-	// maxRecent revisions have been read. The first batch covers "recent" revisions, and each further batch covers twice
-	// as many.
+	// maxRecent revisions have been read. The constant recent is the number of revisions in the first batch, and each
+	// further batch is twice as large as the one before.
 	fewChanges = 50
 	recent     = 100
 	maxRecent  = 1500
@@ -148,8 +148,8 @@ type stretch struct {
 	hidesHeartbeats bool
 }
 
-// changesIn appends the changes that s selects to the response. If they do not all fit, it sets to.Next to the
-// revision at which to continue.
+// changesIn finds the changes that s selects, and appends them to the slice to.Changes. If they do not all fit, it sets
+// to.Next to the revision at which to continue.
 func (c *console) changesIn(ctx context.Context, s *stretch, to *changes) error {
 	err := c.eachChange(ctx, s.start, s.end, s.from, s.to, func(e *mvccpb.Event) error {
 		if !s.scope.has(c.Prefix, e.Kv.Key) || s.hidesHeartbeats && historyclient.IsHeartbeat(c.root(), string(e.Kv.Key)) {

@@ -28,7 +28,7 @@ type part struct {
 // flagPattern matches a command-line flag. console.js has the same pattern.
 var flagPattern = regexp.MustCompile(`--[a-z-]+`)
 
-// Parts splits the advice at its flags.
+// Parts splits f.Advice into command-line flags and the text between them.
 func (f finding) Parts() (all []part) {
 	at := 0
 	for _, flag := range flagPattern.FindAllStringIndex(f.Advice, -1) {

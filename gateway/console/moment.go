@@ -63,7 +63,7 @@ func (c *console) beginOf(text string) (member.Moment, error) {
 
 // then is the moment that a page shows.
 type then struct {
-	// At is the moment as it appears in links; empty for now.
+	// At is the moment as it appears in links. It is empty if the page shows the present.
 	At string
 	// Revision is the newest revision at the shown moment. Millis is the moment in Unix milliseconds, if the user
 	// gave a time.
@@ -95,7 +95,8 @@ func (c *console) then(r *http.Request, action string, fields ...field) (then, e
 // isNow reports whether the page shows the present.
 func (t *then) isNow() bool { return t.At == "" }
 
-// begin pins the moment to the revision that the history resolved it to, so that later reads see the same revision.
+// begin receives the head of a response from the history, which gives the revision of the moment. It replaces the
+// moment with that revision, so that later reads see the same revision.
 func (t *then) begin(h *historypb.Head) error {
 	t.Revision, t.Lacks, t.Since = h.From, h.From < h.Since, h
 	t.moment = member.Moment{Revision: h.From}

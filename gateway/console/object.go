@@ -28,7 +28,7 @@ type objectPage struct {
 	Kind, Text, ManagedFields string
 	// Note explains why the value is unreadable or only partly readable.
 	Note string
-	// Covered is set if the page hides secrets.
+	// Covered is set if the value is a secret and the page hides it.
 	Covered, IsSecret bool
 	Cut               bool
 	// Millis is the time of the last write. Born is the time of creation. Each is 0 if unknown. BringBack is the

@@ -80,8 +80,8 @@ type overview struct {
 // Percent returns the used share of the quota.
 func (o overview) Percent() share { return percent(o.Now.Bytes, o.Quota) }
 
-// placedCell is a cell together with its path in the JSON encoding of state. The browser script uses the path to
-// update the cell.
+// placedCell is a table cell together with the path of its value in the JSON that the overview polls (the type state).
+// The browser script uses the path to update the cell.
 type placedCell struct {
 	cell
 	Path string

@@ -71,13 +71,14 @@ func (c *console) existed(r *http.Request, s scope, since member.Moment) (bool, 
 //	deployments/web        its objects of that name, in any namespace
 //	deployments/shop/web   one object
 //
-// A deleted namespace or resource exists as long as the history has it.
+// A deleted namespace or resource can still be named as long as the history has any of its keys.
 func (c *console) scopeOf(r *http.Request, of string) (scope, error) {
 	if of == "" || strings.HasPrefix(of, "/") {
 		return scope{Prefix: of}, nil
 	}
 	resource, rest, hasSlash := strings.Cut(of, "/")
-	// First try a namespace, or a key in the form that the History page shows, such as services/specs/shop/web.
+	// First try the text as a namespace or, if it has a slash, as a key without kube-apiserver's prefix. The History
+	// page shows keys in that form, such as services/specs/shop/web.
 	guess, at := scope{Prefix: c.root(), Namespace: of}, search.PlaceOf(c.Prefix, []byte(c.root()+of))
 	if hasSlash {
 		guess = scope{Prefix: c.root() + of, Name: string(at.Name)}
@@ -140,7 +141,8 @@ func (c *console) scopeIn(r *http.Request, path, rest string) (scope, error) {
 		return s, nil
 	}
 	s.Prefix, s.Name = s.Prefix+rest, name
-	// Ignore errors: a user who may read only this resource cannot check whether the namespace exists.
+	// Report a namespace that does not exist. Ignore an error from this check, because it fails for a user who may read
+	// only this resource.
 	if ok, err := c.existed(r, scope{Prefix: c.root(), Namespace: namespace}, member.Moment{}); !ok && err == nil {
 		return s, status.Errorf(codes.NotFound, "no such namespace: %q", namespace)
 	}

@@ -15,7 +15,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
-// replacedSpan is the time span that the plots of replaced bytes cover.
+// replacedSpan is the time span of each resource's plot, which shows how many bytes were replaced or deleted.
 const replacedSpan = 24 * time.Hour
 
 // filler is the table row for one stored resource.
@@ -24,8 +24,8 @@ type filler struct {
 	// Percent is the resource's share of the total in the column by which the rows are sorted.
 	Percent share
 	Prefix  string // common prefix of the resource's keys
-	// Plot is an SVG path that shows the replaced bytes over time, or empty if they are unknown. Most is the largest
-	// value in the plot.
+	// Plot is an SVG path that shows, over time, how many of the resource's bytes were replaced or deleted. It is empty
+	// if that is unknown. Most is the largest value in the plot.
 	Plot string
 	Most int64
 }
@@ -69,8 +69,8 @@ func (c column) Show(s v1alpha1.StoredResourceStatus) string {
 	return count(c.number(&s))
 }
 
-// columns returns the sortable columns, and the column that the argument by names. If it names no column, the first
-// column is used for sorting.
+// columns returns all sortable columns, and the one to sort by. That is the column whose field By equals the argument,
+// or the first column if none matches.
 func columns(by string) (all []column, sorted *column) {
 	type status = v1alpha1.StoredResourceStatus
 	all = []column{
@@ -182,7 +182,8 @@ func (c *console) fillers(r *http.Request) (title string, data any, err error) {
 	if p.Of != "" && len(p.Rows) == 0 {
 		return "", nil, errNoResource
 	}
-	// The API has listed only the resources that the caller may read.
+	// c.Shares does not check permissions. That is safe, because the rows come from the operators' API, which has
+	// listed only the resources that the caller may read.
 	var names []string
 	for i := range p.Rows {
 		names = append(names, p.Rows[i].Name)

@@ -37,8 +37,9 @@ const keepaliveTime, keepaliveTimeout = 30 * time.Second, 20 * time.Second
 // maxMessage limits the size of a received message.
 const maxMessage = 16 << 20
 
-// First connects to the first member that answers and for which open succeeds. Calls must use the
-// context passed to open, which carries the user's token.
+// First tries the endpoints in order, and returns the connection to the first member that answers and for which the
+// callback open succeeds. RPCs on the connection must use the context that the callback receives, because it carries
+// the user's token.
 func First(ctx context.Context, cfg Config, open func(ctx context.Context, conn *grpc.ClientConn) error) (*grpc.ClientConn, error) {
 	var errs []error
 	for _, endpoint := range cfg.Endpoints {

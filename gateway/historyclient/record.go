@@ -49,12 +49,13 @@ type Past struct {
 	// Authors looks up the authors of a change, and is set only inside a member. If it is nil, the authors are taken
 	// from the versions themselves.
 	Authors AuthorsFunc
-	// Object is the decoded last version passed to Tell. Before is the version that preceded it. Each is nil if it is
-	// absent or unreadable.
+	// Object is the object in the version that was last passed to Tell. Before is the object in the preceding version.
+	// Each is nil if it is absent or unreadable.
 	Object, Before *unstructured.Unstructured
 
 	key string
-	// last is the last version passed to Tell. known is set if it is a deletion, or was decoded completely.
+	// last is the version that was most recently passed to Tell. The flag known is set if that version is a deletion,
+	// or if its value was decoded completely.
 	last  *historypb.Version
 	known bool
 }

@@ -5,7 +5,7 @@
 // # Invariants
 //
 //  1. Only a token identifies the user, never the client's certificate.
-//  2. Each message is bounded. A stream of messages is not.
+//  2. The size of each message is limited. The length of a stream of messages is not.
 //  3. Nothing is set up before the first request.
 //
 // A [Handler] may serve requests concurrently.

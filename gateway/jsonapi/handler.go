@@ -25,8 +25,8 @@ const (
 	alias = "/v3beta/"
 )
 
-// jsonGrowth bounds the size of a message in JSON, as a multiple of its size in protobuf. base64 needs
-// only 4/3.
+// jsonGrowth bounds the size of a message in JSON, as a multiple of its size in protobuf. This leaves a margin, because
+// base64 grows keys and values only by a factor of 4/3.
 const jsonGrowth = 2
 
 // errTooLargeJSON stops the reading of a message that exceeds the server's size limit.

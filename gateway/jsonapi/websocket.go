@@ -14,7 +14,7 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
-// A browser needs a WebSocket to keep sending while it reads the response. As in etcd, the client's
+// Without a WebSocket, a browser cannot keep sending a request while it reads the response. As in etcd, the client's
 // messages form the body of one POST request, and each line of the response becomes a message.
 
 const (

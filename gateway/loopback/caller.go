@@ -40,8 +40,9 @@ func (l *Loopback) ActFor(ctx context.Context) (outgoing context.Context, releas
 	return metadata.NewOutgoingContext(ctx, md), release
 }
 
-// RestorePeer replaces the peer of an incoming loopback call with that of its original caller. An untrusted call
-// gets only the address, which admission uses to distinguish clients. Other calls are unchanged.
+// RestorePeer replaces the peer of an incoming loopback call with that of its original caller. On the untrusted
+// connection, it restores only the caller's address, which admission uses to distinguish clients. For a call that did
+// not arrive over the loopback, it returns ctx unchanged.
 func (l *Loopback) RestorePeer(ctx context.Context, header metadata.MD) context.Context {
 	ids, addresses := header[callerKey], header[forwardedFor]
 	if len(ids) == 0 && len(addresses) == 0 {
