@@ -115,7 +115,7 @@ func readBackupKey(path string) (*backup.Key, error) {
 	return backup.ParseKey(file)
 }
 
-// open opens the repository by calling its argument, which is backup.Open or backup.OpenOrMake.
+// open opens the repository with the given function, which is backup.Open or backup.OpenOrMake.
 func (f *repositoryFlags) open(ctx context.Context, open func(context.Context, backup.Config) (*backup.Repository, error)) (*backup.Repository, error) {
 	cfg, err := f.config()
 	if err != nil {

@@ -47,8 +47,8 @@ func reportOf(m *backup.Manifest) backupReport {
 type spanReport struct {
 	Line      string `json:"line"`
 	ClusterID string `json:"cluster_id"`
-	// Covered is false for a gap. Both ends of a gap, From and To, can still be restored. The exception is To if the
-	// gap is at the end of a line of backups.
+	// Covered is false for a gap. The moments From and To at the ends of a gap can still be restored, except that To
+	// cannot if the gap is at the end of a line of backups.
 	Covered bool         `json:"covered"`
 	From    backup.Point `json:"from"`
 	To      backup.Point `json:"to"`

@@ -15,7 +15,7 @@ import (
 // program is the executable of this process.
 type program struct {
 	path string
-	// constant holds the file offsets of code and constants, which the process never writes.
+	// constant holds the file offsets of the executable's read-only segments, which contain its code and constants.
 	constant map[uint64]bool
 }
 

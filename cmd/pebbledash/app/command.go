@@ -33,7 +33,7 @@ const (
 // usageError is an error in the command line.
 type usageError struct{ error }
 
-// configError is an error in the configuration that results from flags and variables.
+// configError reports that the flags and environment variables describe an invalid configuration.
 type configError struct{ error }
 
 // Unwrap returns the underlying error.
@@ -46,7 +46,7 @@ const stopLimit = 25 * time.Second
 // Main runs the command and returns the process's exit code, at the latest stopLimit after
 // ctx is done.
 func Main(ctx context.Context, args, environ []string, stdout, stderr io.Writer) int {
-	// Any output, errors included, may quote stored text.
+	// Escape all output for the terminal, because even an error message may quote stored text.
 	stdout, stderr = &terminal.Writer{To: stdout}, &terminal.Writer{To: stderr}
 	err := within(ctx, clock.Real{}, func() error { return execute(ctx, Run, args, environ, stdout, stderr) })
 	if err == nil {
@@ -207,7 +207,7 @@ func addSections(flags *pflag.FlagSet, o *options.Options) cliflag.NamedFlagSets
 	return sections
 }
 
-// readConfig applies a configuration file to flags, which holds the flags of o.
+// readConfig sets the flags of o from the configuration file at path. The given flag set must hold these flags.
 func readConfig(o *options.Options, flags *pflag.FlagSet, path string) (warnings []string, err error) {
 	data, err := os.ReadFile(path)
 	if err != nil {

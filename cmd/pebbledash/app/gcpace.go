@@ -10,10 +10,10 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
-// The heap's headroom is the memory that may be allocated between two collections. Go's default,
-// the size of the live heap, fits neither extreme. A small heap is collected many times a second,
-// which shrinks the stacks of waiting calls and costs a third of the CPU of a get. A large, stable
-// heap takes twice the memory that it needs.
+// The heap's headroom is the memory that may be allocated between two collections. By default Go makes it as large as
+// the live heap, which suits neither small nor large heaps. A small heap is collected many times a second. These
+// collections shrink the goroutine stacks of waiting calls, and account for a third of the CPU time of a get request. A
+// large, stable heap takes twice the memory that it needs.
 const (
 	// The headroom is never less than minHeadroom, and never less than the live heap divided by minShare. In a small
 	// store, minHeadroom accounts for much of the memory in use.
@@ -22,14 +22,15 @@ const (
 	// extraHeadroom is the maximum amount by which the headroom may exceed the live heap.
 	extraHeadroom = 128 << 20
 	// leastLive is a lower bound on the live heap size that is used to compute the GC percentage. Without it, a tiny
-	// heap would get a huge percentage, and the heap may grow before the next sample.
+	// heap would get a huge percentage, which would allow far too much headroom if the live heap grew before the next
+	// sample.
 	leastLive = 8 << 20
 
 	paceInterval = 250 * time.Millisecond
 	// calmTime is how long the load must be low before the headroom shrinks.
 	calmTime = 5 * time.Second
-	// The headroom grows when the collector exceeds busyRate collections or busyMarking marked bytes per second.
-	// It may shrink when the collector stays below both calmRate and calmMarking.
+	// The headroom grows when the collector runs more than busyRate times per second, or marks more than busyMarking
+	// bytes per second. It may shrink when the collector stays below both calmRate and calmMarking.
 	busyRate, calmRate       = 4.0, 1.0
 	busyMarking, calmMarking = 64 << 20, 16 << 20
 )
@@ -37,8 +38,8 @@ const (
 // pacer chooses the headroom. It is not safe for concurrent use.
 type pacer struct {
 	headroom, live uint64
-	// since is the time since the headroom last changed. collections counts the collections in that
-	// time.
+	// The field "since" holds the time that has passed since the headroom was last set. The field "collections" counts
+	// the collections in that time.
 	since       time.Duration
 	collections uint64
 }

@@ -20,8 +20,8 @@ const (
 type heapUse struct {
 	// collections is how often the collector has run.
 	collections uint64
-	// returnable estimates how many bytes could be returned to the operating system. It is an upper bound on the
-	// garbage, plus the free bytes that the runtime still holds.
+	// returnable estimates how many bytes could be returned to the operating system. It is the sum of the free bytes
+	// that the runtime still holds and an upper bound on the size of the garbage.
 	returnable uint64
 }
 
@@ -37,8 +37,8 @@ func readHeap() heapUse {
 	return heapUse{cycles, objects + free - min(live, objects)}
 }
 
-// returnMemory returns unused heap to the operating system when the process is idle. Otherwise the
-// next collection may be hours away, because it waits for the heap to grow.
+// returnMemory returns unused heap to the operating system when the process is idle. The heap of an idle process does
+// not grow, so the runtime would not collect the garbage until its next periodic collection.
 func returnMemory(ctx context.Context, c clock.Clock, read func() heapUse, free func()) {
 	ticker := c.NewTicker(restInterval)
 	defer ticker.Stop()

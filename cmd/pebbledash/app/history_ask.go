@@ -63,16 +63,17 @@ type target struct {
 	key, end string
 	// namespace limits the range to one namespace and its objects.
 	namespace string
-	// otherwise is a fallback target. It is read if this target's range is empty.
+	// The field "otherwise" holds a second target, which is read only if this target has no versions.
 	otherwise *target
-	// custom is set if the resource is not built in, so its name must be looked up. defined is set if the resource
-	// has a CustomResourceDefinition, or if the user is not allowed to check that.
+	// The field "custom" is set if the resource is not built in, so its name must be looked up. The field "defined" is
+	// set if the resource has a CustomResourceDefinition, or if the user is not allowed to check that.
 	custom, defined bool
-	// named is set if the user named the resource. shallow excludes keys that have another slash after the prefix.
+	// The field "named" is set if the user named the resource. The field "shallow" excludes the keys that have another
+	// slash after the prefix t.key.
 	named, shallow bool
 
-	// resource, object and in hold the resource, the object's name and its namespace, for requests to kube-apiserver.
-	// An empty string selects all.
+	// These fields describe the target in requests to kube-apiserver: its resource, its object's name, and (in the
+	// field "in") its namespace. An empty field matches everything.
 	resource, object, in string
 }
 
@@ -171,8 +172,9 @@ func ofKey(prefix route.Prefix, key string) target {
 	return t
 }
 
-// namesOf returns the object names that follow the resource in args, as in kubectl. It rejects a name that is also
-// the name of a resource, because "apply deployment ingress" could change every deployment.
+// namesOf returns the object names that follow the resource in args, as in kubectl. It rejects a name that is also the
+// name of a resource, because the arguments are then ambiguous: "deployment ingress" may mean the deployment called
+// ingress, or all deployments and all ingresses.
 func namesOf(args []string) ([]string, error) {
 	resource, names := args[0], args[1:]
 	if slices.ContainsFunc(names, func(name string) bool { return strings.ContainsAny(name, "/,") }) {
@@ -274,9 +276,9 @@ type askHistory struct {
 	// ctx is the context for all calls to the member.
 	ctx          context.Context //nolint:containedctx // It carries the credentials.
 	serializable bool
-	// changed allows the server to leave out keys that have not changed since from.
+	// If changed is set, the server may leave out the keys that have not changed since the start of the time range.
 	changed bool
-	// authors asks the server to include the users who wrote each version.
+	// If authors is set, the server includes the users who wrote each version.
 	authors bool
 	// from and to bound the time range. After the first response they are replaced by the revisions that the server
 	// resolved them to.
@@ -284,8 +286,8 @@ type askHistory struct {
 	head     *historypb.Head
 }
 
-// open connects to a member, resolves the custom resources in the targets, and checks their names. from and to are
-// parsed by historyclient.ParseMoment.
+// open connects to a member, resolves the custom resources in the targets, and checks the names in the targets. The
+// parameters from and to are parsed by historyclient.ParseMoment.
 func (f *historyFlags) open(cmd *cobra.Command, from, to string, targets []target) (*askHistory, error) {
 	a, err := f.connect(cmd, from, to)
 	if err != nil {
@@ -349,7 +351,7 @@ func (f *historyFlags) connect(cmd *cobra.Command, from, to string) (*askHistory
 	return a, err
 }
 
-// define resolves the custom resource that a target names, even if its definition has been deleted.
+// define resolves the custom resource that a target names, even if its CustomResourceDefinition has been deleted.
 func (a *askHistory) define(f *historyFlags, t *target) error {
 	all, err := a.definitions(f, t.resource)
 	isNamed := strings.Contains(t.resource, ".")
@@ -383,7 +385,7 @@ func isForbidden(err error) bool {
 	return status.Code(err) == codes.PermissionDenied || apierrors.IsForbidden(err)
 }
 
-// definitions returns the custom resources that name has referred to at any time since a.from.
+// definitions returns the custom resources that have had the given name at any time since a.from.
 func (a *askHistory) definitions(f *historyFlags, name string) (found []objects.Custom, err error) {
 	prefix, err := route.ParsePrefix(f.etcdPrefix)
 	if err != nil {

@@ -35,7 +35,8 @@ func (a *askHistory) mayExist(t target) (ok bool, hint string, err error) {
 func (a *askHistory) checkNames(prefix route.Prefix, targets []target) error {
 	checked := map[string]bool{"": true, "default": true}
 	for _, t := range targets {
-		// A resource without a definition may belong to an aggregated API server.
+		// A resource that is not built in and has no CustomResourceDefinition may still belong to an aggregated API
+		// server, so look for its objects before rejecting it.
 		if path, err := route.PathOf(objects.Resource(t.resource)); err == nil && !t.defined && !objects.IsOwn(path) {
 			all := below(prefix.Join(path) + "/")
 			all.resource = t.resource
@@ -82,7 +83,7 @@ func (a *askHistory) checkObjects(notes io.Writer, targets []target) error {
 	return nil
 }
 
-// require checks that the target exists. If it does not, require returns its argument missing, with a hint appended.
+// require checks that the target exists. If it does not, require returns the given error with a hint appended.
 func (a *askHistory) require(t target, missing error) error {
 	ok, hint, err := a.mayExist(t)
 	if ok || err != nil {

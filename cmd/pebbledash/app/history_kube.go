@@ -68,8 +68,8 @@ type kubeHistory struct {
 	client rest.Interface
 	params runtime.ParameterCodec
 	prefix route.Prefix
-	// exact makes requests fail if the member runs an older version. Such members silently drop unknown fields
-	// from objects.
+	// If exact is set, requests fail if the member runs an older version of Pebbledash. Such members silently drop
+	// unknown fields from objects.
 	exact bool
 }
 

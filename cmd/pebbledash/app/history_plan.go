@@ -19,8 +19,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
-// plan builds the plan of "history apply". If a namespace or definition is being deleted, it waits for the
-// deletion to finish and plans again.
+// plan builds the plan of "history apply". If a namespace or CustomResourceDefinition is being deleted, it waits for
+// the deletion to finish and plans again.
 func (u *undoing) plan() (*undo.Plan, error) {
 	prefix, err := route.ParsePrefix(u.flags.etcdPrefix)
 	if err != nil {
@@ -38,7 +38,8 @@ func (u *undoing) plan() (*undo.Plan, error) {
 		ask.to = nil
 		return ask.changes(prefix, t, fn)
 	}
-	// If an object is selected both by name and by its resource, the name takes precedence.
+	// An object may be selected both by name and by its resource. The first selection wins, so sort the targets that
+	// name an object to the front.
 	slices.SortStableFunc(u.targets, func(a, b target) int { return cmp.Compare(b.naming(), a.naming()) })
 
 	plan, err := u.planOnce(prefix)

@@ -97,8 +97,8 @@ type differ struct {
 	coloured bool
 }
 
-// show writes the diff of one object. first is the object's version at the start of the range. If the object did not
-// exist then, first is its earliest version within the range.
+// show writes the diff of one object. The parameter first is the object's version at the start of the time range or, if
+// the object did not exist then, its earliest version within that range.
 func (d *differ) show(first, last *historypb.Version, wanted func(...*unstructured.Unstructured) bool) error {
 	if first.Revision > d.a.head.From {
 		first = nil
@@ -216,8 +216,8 @@ func leftOut(unreadable []string) error {
 	return fmt.Errorf("%d objects were left out of the output:\n%s", len(unreadable), strings.Join(unreadable, "\n"))
 }
 
-// then returns the objects as they were at the requested moment, in an order in which they can be applied. unreadable
-// has a reason for each object that could not be read.
+// then returns the objects as they were at the requested moment, in an order in which they can be applied. The result
+// unreadable holds a reason for each object that could not be read.
 func (a *askHistory) then(targets []target, selector labels.Selector) (all []*unstructured.Unstructured, unreadable []string, err error) {
 	seen := map[string]bool{}
 	var missing []string
@@ -265,7 +265,7 @@ func (a *askHistory) then(targets []target, selector labels.Selector) (all []*un
 	return all, unreadable, nil
 }
 
-// prints reports whether "history manifests" prints an object of the target.
+// prints reports whether "history manifests" should print obj, which is one of the target's objects.
 func (t *target) prints(obj *unstructured.Unstructured) bool {
 	_, omit := undo.Caution(obj)
 	return t.naming() == undo.ByName || !objects.IsMade(obj) && !objects.IsDone(obj) && (!omit || t.naming() == undo.ByResource)

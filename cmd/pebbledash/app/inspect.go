@@ -31,8 +31,9 @@ const (
 	formatYAML   = "yaml"
 )
 
-// newDataDirCommand returns a command that opens a data directory and calls look with a buffered writer. args are
-// the names of the positional arguments. formats are the values of --write-out, with the default first.
+// newDataDirCommand returns a command that opens a data directory and passes it to the callback look, together with a
+// buffered writer. args holds the names of the positional arguments. formats holds the values of --write-out, with the
+// default first.
 func newDataDirCommand(
 	name, short string, args, formats []string,
 	look func(cmd *cobra.Command, dir *inspect.Dir, out io.Writer, format string, args []string) error,

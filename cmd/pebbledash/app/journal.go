@@ -19,7 +19,7 @@ import (
 // journalHandler sends log lines to systemd's journal, with the same fields as etcd: PRIORITY, PACKAGE and
 // SYSLOG_IDENTIFIER.
 type journalHandler struct {
-	// lines formats each record into shared.line.
+	// lines is the handler that formats each record. It writes to the buffer shared.line.
 	lines  slog.Handler
 	shared *journalWriter
 }

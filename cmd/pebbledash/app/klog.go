@@ -18,8 +18,8 @@ func routeKlog(logger *slog.Logger) {
 	grpclog.SetLoggerV2(grpclog.NewLoggerV2(io.Discard, io.Discard, errs.Writer()))
 }
 
-// Quiet discards gRPC's log, because commands return their errors. The server later redirects gRPC's log to the
-// member's log.
+// Quiet discards gRPC's log, which subcommands do not need because they report their own errors. If the process runs
+// the server, it later redirects gRPC's log to the member's log.
 func Quiet() {
 	grpclog.SetLoggerV2(grpclog.NewLoggerV2(io.Discard, io.Discard, io.Discard))
 }
@@ -28,8 +28,8 @@ func Quiet() {
 // the member. All other lines become debug lines.
 type libraryHandler struct{ slog.Handler }
 
-// retried is the message that Kubernetes' libraries log on every failed retry. It is lowered to debug level,
-// because gateway/serving already logs a file that stays broken.
+// retried is the message that Kubernetes' libraries log on every failed retry. It is lowered to debug level: if retries
+// keep failing because a file cannot be loaded, gateway/serving already logs that.
 const retried = "Unhandled Error"
 
 func libraryLevel(l slog.Level) slog.Level {

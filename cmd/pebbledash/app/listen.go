@@ -22,11 +22,11 @@ type Listener struct {
 	net.Listener
 	// URL is the URL as given on the command line. Port 0 is not replaced by the actual port.
 	URL url.URL
-	// Group is the raft group that --group-listen-client-urls names for this URL, or "". The listener serves the keys
-	// of all groups either way.
+	// Group is the raft group that --group-listen-client-urls names for this URL, or "". Even if Group is set, the
+	// listener serves the keys of all groups.
 	Group string
-	// Either is the TLS configuration of an address that serves both TLS and plain text. It is nil
-	// otherwise.
+	// The field Either holds the TLS configuration if the listener serves both TLS and plain text. It is nil for all
+	// other listeners.
 	Either *tls.Config
 }
 

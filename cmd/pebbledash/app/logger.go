@@ -40,7 +40,8 @@ func newLogger(cfg options.LogConfig, stdout, stderr io.Writer) (*slog.Logger, i
 				return nil, nil, errors.Join(fmt.Errorf("cannot open log: %w", err), files.Close())
 			}
 			if cfg.Rotation != nil {
-				// lumberjack does not open the file until the first line is written.
+				// lumberjack does not open the file until the first line is written. Opening f above reveals an
+				// unusable path at startup.
 				r := rotated(output, cfg.Rotation)
 				files, writers = append(files, f, r), append(writers, r)
 				break
@@ -141,8 +142,9 @@ func newPersonHandler(w io.Writer, level slog.Level) *personHandler {
 		shared: shared,
 		attrs: slog.NewTextHandler(&shared.line, &slog.HandlerOptions{
 			Level: level,
-			// Drop the level and the message, which Handle prints at the start of the line. Handle passes a record
-			// with an empty message and no time, so ordinary attributes named "msg" or "time" are kept.
+			// Drop the level and the message, which Handle prints at the start of the line. The record that Handle
+			// passes to this handler has an empty message and no time. So an attribute named "time", or a non-empty one
+			// named "msg", is an ordinary attribute and is kept.
 			ReplaceAttr: func(groups []string, a slog.Attr) slog.Attr {
 				_, isLevel := a.Value.Any().(slog.Level)
 				isMessage := a.Key == slog.MessageKey && a.Value.Kind() == slog.KindString && a.Value.String() == ""

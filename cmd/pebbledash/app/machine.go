@@ -18,9 +18,9 @@ import (
 // manyProcessors is the processor count at and above which GOMAXPROCS keeps Go's default.
 const manyProcessors = 8
 
-// shareProcessors doubles GOMAXPROCS on a machine with few processors, unless the environment sets it. With one
-// thread for each processor, a long list, a flush or a compaction blocks other goroutines for ten milliseconds. The
-// kernel switches between threads much sooner.
+// shareProcessors doubles GOMAXPROCS on a machine with few processors, unless the environment sets it. With only one
+// thread for each processor, long work such as a list, a flush or an LSM compaction keeps other goroutines waiting for
+// ten milliseconds, until Go preempts it. Extra threads help because the kernel switches between threads much sooner.
 func shareProcessors(logger *slog.Logger) {
 	before := runtime.GOMAXPROCS(0)
 	n, why := threads(runtime.NumCPU(), before, os.Getenv("GOMAXPROCS") != "")
@@ -30,7 +30,7 @@ func shareProcessors(logger *slog.Logger) {
 	logger.Info("using GOMAXPROCS", "threads", n, "processors", runtime.NumCPU(), "reason", why)
 }
 
-// threads chooses the value for GOMAXPROCS, and returns it with the reason. The argument now is Go's default: the
+// threads chooses the value for GOMAXPROCS, and returns it with the reason. The parameter "now" holds Go's default: the
 // number of processors, or fewer if the container has a CPU quota.
 func threads(processors, now int, given bool) (n int, why string) {
 	switch {
@@ -54,7 +54,8 @@ const (
 	minCacheMiB   = 8
 	minTableMiB   = 4
 	// memTables is the peak memory of all memtables, in units of --memtable-mib. The state has two memtables of one
-	// unit each. A log that has not been moved from a database to files adds two memtables of two units each.
+	// unit each. If the raft log is still in a Pebble database and has not been moved to files, that database adds two
+	// memtables of two units each.
 	memTables = 6
 	// 1/spareShare of the memory limit is reserved for stacks, code and kernel memory.
 	spareShare = 10

@@ -162,7 +162,7 @@ over 90% of a quota of the new one. Expiring leases do not count as writes.`
 // askTimeout is the timeout of "migrate status" and "migrate abort".
 const askTimeout = 10 * time.Second
 
-// newMigrateAsk returns a command that calls answer with the new cluster's endpoint and prints the result.
+// newMigrateAsk returns a command that calls the given function with the new cluster's endpoint and prints the result.
 func newMigrateAsk(use, short string, answer func(context.Context, migrate.Endpoint) (string, error)) *cobra.Command {
 	cmd := newOffline(use, short)
 	cmd.Args = noArguments

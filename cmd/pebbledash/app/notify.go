@@ -11,7 +11,7 @@ func notifySystemd(socket, state string) error {
 	if socket == "" {
 		return nil
 	}
-	// Package net also treats a leading @ as the abstract namespace.
+	// A name that begins with @ denotes an abstract socket. Package net follows the same convention as systemd.
 	conn, err := net.DialUnix("unixgram", nil, &net.UnixAddr{Name: socket, Net: "unixgram"})
 	if err != nil {
 		return fmt.Errorf("cannot notify the service manager: %w", err)

@@ -45,7 +45,8 @@ type joined struct {
 	operators *operators.Server
 	audit     audit
 	traces    *traces
-	// serving is an atomic copy of gateway, for callbacks that may run before the gateway exists.
+	// The field "serving" holds the same pointer as j.gateway. It is atomic for the sake of callbacks that may run
+	// before the gateway exists.
 	serving atomic.Pointer[gateway.Server]
 	search  *search.Searcher
 	// checkup is nil until the member is open.

@@ -44,7 +44,8 @@ func (l *liveLine) due(now time.Time) bool {
 	return now.Sub(l.shown) >= lineInterval
 }
 
-// show prints text. On a terminal it also draws a bar filled to the fraction share, unless share is negative.
+// show prints text. On a terminal it also draws a bar. The parameter share is the fraction of the bar to fill; if it is
+// negative, no bar is drawn.
 func (l *liveLine) show(now time.Time, share float64, text string) {
 	l.shown = now
 	if !l.terminal {
@@ -69,8 +70,9 @@ func columnsOf(out io.Writer) int {
 	return 80
 }
 
-// withBar returns a bar followed by text, which must be ASCII. The result is shorter than columns, because a line
-// that wraps cannot be redrawn. If space is short, withBar omits the bar and then truncates text.
+// withBar returns a bar followed by text, which must be ASCII. The result is shorter than columns, because a line that
+// wraps cannot be redrawn. If space is short, withBar omits the bar. If the text alone is still too long, it is
+// truncated.
 func withBar(share float64, text string, columns int) string {
 	if width := min(maxBarWidth, columns-1-len("[] ")-max(len(text), barTextWidth)); width >= minBarWidth {
 		full := int(min(1, share) * float64(width))

@@ -60,8 +60,7 @@ func (e *Env) closeListeners() error {
 type server interface {
 	// Serve serves requests until it fails or Stop is called. After Stop it returns nil. It is called only once.
 	Serve() error
-	// Ready is closed once requests can be answered: the log is replayed, and
-	// there is a leader.
+	// Ready returns a channel that is closed once requests can be answered: the log is replayed, and there is a leader.
 	Ready() <-chan struct{}
 	// Stop ends requests and streams, waiting at most until ctx is done, and then closes the store. It makes Serve
 	// return. It is called once, even if Serve has failed.
@@ -234,7 +233,8 @@ func (r *runner) serve(ctx context.Context, env *Env, srv server) error {
 	r.notify(env.Logger, "STOPPING=1")
 	stopCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), stopGrace)
 	defer cancel()
-	// Enforce stopLimit here too: after a failure, no supervisor is about to kill a process that hangs.
+	// Main enforces stopLimit only after a request to stop. Enforce it here too, because a server that stops after a
+	// failure could otherwise hang forever: no supervisor is waiting to kill it.
 	err := within(stopCtx, r.clock, func() error { return errors.Join(srv.Stop(stopCtx), <-served) })
 	env.Logger.Info("stopped")
 	if errors.Is(err, failure) {

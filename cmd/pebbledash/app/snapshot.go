@@ -28,8 +28,8 @@ func newSnapshotCommand() *cobra.Command {
 	return cmd
 }
 
-// refuseOthers makes cmd fail unless it is given one of its subcommands. By default cobra would print the help and
-// succeed, so a script would wrongly assume that its snapshot was saved.
+// refuseOthers makes cmd fail if it is given an unknown subcommand. By default cobra would print the help and succeed,
+// so a script that runs "snapshot save" would wrongly assume that its snapshot was saved.
 func refuseOthers(cmd *cobra.Command, hint string) {
 	cmd.DisableFlagsInUseLine = true
 	cmd.SetFlagErrorFunc(func(given *cobra.Command, err error) error {

@@ -7,8 +7,9 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
-// sweepInterval is how long a resource must be unused before the member drops its in-memory state for it.
-// kube-apiserver counts the objects of every resource that it serves about once a minute.
+// sweepInterval is how long a resource must be unused before the member drops its in-memory state for it. A resource
+// that kube-apiserver serves is never unused for that long, because kube-apiserver counts its objects about once a
+// minute.
 const sweepInterval = 30 * time.Minute
 
 // sweep calls the sweepers every sweepInterval until ctx is done.

@@ -13,7 +13,8 @@ import (
 // services are the SRV records to look up, with their schemes.
 var services = []struct{ name, scheme string }{{"etcd-server-ssl", "https"}, {"etcd-server", "http"}}
 
-// findInDomain reads the SRV records of a domain. The domain must have records for at least one entry of services.
+// findInDomain reads the SRV records of a domain. The domain must have records for at least one of the SRV services
+// listed above.
 func findInDomain(ctx context.Context, cfg Config) (Cluster, error) {
 	resolver := cfg.Resolver
 	if resolver == nil {
@@ -64,7 +65,7 @@ func findInDomain(ctx context.Context, cfg Config) (Cluster, error) {
 	return found, nil
 }
 
-// addressesOf returns this member's resolved peer addresses, with their schemes.
+// addressesOf resolves this member's peer URLs. It returns a map from each ip:port to the scheme of its URL.
 func addressesOf(ctx context.Context, resolver *net.Resolver, cfg Config) (map[string]string, error) {
 	own := map[string]string{}
 	for _, u := range cfg.PeerURLs {

@@ -115,8 +115,9 @@ func (s *service) size(ctx context.Context) (int, error) {
 	return size, nil
 }
 
-// members returns up to size members in the order of their registration. It also returns the revision at which it
-// read them. It fails if the cluster is full without this member.
+// members returns the registered members in the order of their registration, but no more than the given cluster size.
+// It also returns the revision at which it read them. It fails if the cluster is full and this member is not part of
+// it.
 func (s *service) members(ctx context.Context, size int) ([]string, int64, error) {
 	var answer *clientv3.GetResponse
 	err := s.ask(ctx, func(ctx context.Context) (err error) {

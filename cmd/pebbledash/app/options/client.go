@@ -143,9 +143,9 @@ func defaultKeepAlive() KeepAliveConfig {
 	return KeepAliveConfig{MinTime: 5 * time.Second, Interval: 2 * time.Hour, Timeout: 20 * time.Second}
 }
 
-// withDefaults applies etcd's rule that pings cannot be disabled: if the interval or the timeout is 0, both get
-// their defaults. Unlike in etcd, a MinTime of 0 also gets the default instead of gRPC's five minutes, because
-// kube-apiserver pings twice a minute and existing configurations rely on that being allowed.
+// withDefaults applies etcd's rule that pings cannot be disabled: if the interval or the timeout is 0, both get their
+// defaults. Unlike in etcd, a MinTime of 0 also gets the default instead of gRPC's five minutes, because kube-apiserver
+// pings twice a minute. Existing configurations rely on the server accepting these pings.
 func (k KeepAliveConfig) withDefaults() KeepAliveConfig {
 	d := defaultKeepAlive()
 	if k.MinTime == 0 {

@@ -16,7 +16,8 @@ const (
 	clusterStateNew      = "new"
 	clusterStateExisting = "existing"
 
-	// maxMembers is the largest cluster that etcd recommends: each write waits for a majority.
+	// maxMembers is the largest cluster size that etcd recommends. Larger clusters are slower, because each write waits
+	// for a majority of the members.
 	maxMembers = 7
 )
 

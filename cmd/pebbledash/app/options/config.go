@@ -108,8 +108,8 @@ type CompletedConfig struct {
 	WatchCacheSize  int
 	WatchCacheSizes route.Numbers
 	WatchCacheBytes int64
-	// History configures which versions are kept after compactions. If it is nil, none are kept. History.Prefix is
-	// not filled in yet.
+	// History configures which versions are kept after compactions. If it is nil, none are kept. This package leaves
+	// History.Prefix empty; it is set when the member is opened.
 	History *member.HistoryConfig
 
 	// CacheBytes limits the size of the store's block cache. MemTableBytes limits the size of its memtable.
@@ -121,14 +121,14 @@ type CompletedConfig struct {
 	QuotaBytes      int64
 	GroupQuotaBytes map[string]int64
 
-	// CompactionPeriod or CompactionRevisions sets how much automatic compaction retains. Automatic compaction is
-	// disabled if both are 0.
+	// Automatic compaction retains either the revisions of the last CompactionPeriod, or the last CompactionRevisions
+	// revisions. Automatic compaction is disabled if both are 0.
 	CompactionPeriod    time.Duration
 	CompactionRevisions int64
 
-	// InitialCorruptCheck compares the member's data with that of the other members before it serves.
-	// CorruptCheckTime is how often the leader compares all members. CompactHashCheckTime is how often the leader
-	// checks for a new compaction, which triggers a comparison. 0 disables either check.
+	// InitialCorruptCheck compares the member's data with that of the other members before it serves. CorruptCheckTime
+	// is how often the leader compares all members. CompactHashCheckTime is how often the leader checks for a new
+	// compaction, which triggers a comparison. An interval of 0 disables its check.
 	InitialCorruptCheck                    bool
 	CorruptCheckTime, CompactHashCheckTime time.Duration
 
@@ -160,8 +160,8 @@ type CompletedConfig struct {
 
 // KeepAliveConfig configures gRPC's detection of dead connections.
 type KeepAliveConfig struct {
-	// MinTime is the shortest allowed interval between a client's pings. Pings are allowed without
-	// streams.
+	// MinTime is the shortest allowed interval between a client's pings. A client may ping even if it has no open
+	// stream.
 	MinTime time.Duration
 	// Interval is the idle time after which the server pings a client.
 	Interval time.Duration

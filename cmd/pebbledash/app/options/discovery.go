@@ -84,8 +84,8 @@ func (o *DiscoveryOptions) AddFlags(fs *pflag.FlagSet) {
 		"Token for the discovery service, instead of a user. etcd accepts this only in its configuration file.")
 }
 
-// Validate returns all errors. named is true if --initial-cluster was given. old is true if the member already has
-// data.
+// Validate returns all errors. The parameter "named" is true if --initial-cluster was given. The parameter "old" is
+// true if the member already has data.
 func (o *DiscoveryOptions) Validate(named, old bool) []error {
 	var errs []error
 	if o.V2 != "" && !old {

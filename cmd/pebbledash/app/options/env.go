@@ -10,12 +10,12 @@ import (
 
 const envPrefix = "ETCD_"
 
-// ApplyEnv sets the flags that the command line did not give from their ETCD_ variables: --data-dir
-// is ETCD_DATA_DIR. An empty variable counts as unset. If a configuration file is named, all other
-// variables are ignored. environ has the form of os.Environ.
+// ApplyEnv sets flags from their ETCD_ variables, such as --data-dir from ETCD_DATA_DIR. It skips the flags that were
+// given on the command line. An empty variable counts as unset. If a configuration file is named, all other variables
+// are ignored. environ has the form of os.Environ.
 //
-// The warnings are about variables without effect or with stray characters, and contain no values.
-// The error joins all errors.
+// The warnings are about variables without effect or with stray characters, and contain no values. The returned error
+// combines all errors that were found.
 func ApplyEnv(fs *pflag.FlagSet, environ []string) (warnings []string, err error) {
 	if file := fs.Lookup(ConfigFileFlag); file != nil && !file.Changed {
 		for _, kv := range environ {

@@ -28,7 +28,7 @@ type section struct {
 	prefix string
 	// flags maps a key to the name of its flag, for keys that are not named after their flags.
 	flags map[string]string
-	// idle lists etcd's keys that have no flag and no effect here. Each value explains why.
+	// idle holds etcd's keys that have no flag and no effect here. It maps each key to the reason.
 	idle map[string]string
 	// sections are the nested sections, by key.
 	sections map[string]section
@@ -79,10 +79,9 @@ type fileReader struct {
 	errs     []error
 }
 
-// ApplyFile sets the flags of o, which are in fs, from etcd's YAML configuration file. Its keys are
-// the names of flags, some of them in sections. An empty value counts as unset. As in etcd, keys
-// are case-insensitive and unknown keys are ignored, but a key that looks misspelt is an error. The
-// error joins all errors.
+// ApplyFile sets the flags of o, which are in fs, from etcd's YAML configuration file. Its keys are the names of flags,
+// some of them in sections. An empty value counts as unset. As in etcd, keys are case-insensitive and unknown keys are
+// ignored, but a key that looks misspelt is an error. The returned error combines all errors that were found.
 func (o *Options) ApplyFile(fs *pflag.FlagSet, data []byte) (warnings []string, err error) {
 	o.fromFile = true
 	r := &fileReader{fs: fs, setBy: map[string]string{}}

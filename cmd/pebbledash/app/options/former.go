@@ -10,19 +10,21 @@ import (
 )
 
 // former is a flag that etcd 3.4, 3.5 or 3.6 has but 3.7 lacks, or that every etcd ignores. It is accepted as a flag,
-// a variable and a configuration key, and takes effect if a newer flag (its successor) has replaced it.
+// an environment variable and a configuration key. If a newer flag has replaced it, then setting it sets that newer
+// flag, which is called its successor.
 type former struct {
 	name string
-	// now names the flag that has replaced this one, optionally followed by "=" and a fixed value.
+	// The field "now" holds the name of the successor, optionally followed by "=" and a fixed value for the successor.
 	now string
 	// gate is the feature gate that has replaced this boolean flag.
 	gate string
-	// why explains why no flag or feature gate has replaced this flag. It is worded as the end of a sentence.
+	// The field "why" gives the reason that no flag or feature gate has replaced this flag. It is worded as the end of
+	// a sentence.
 	why string
-	// text is set if a flag without a successor requires a value. Otherwise the value is optional.
+	// The field "text" applies to a flag without a successor. If it is set, the flag requires a value. Otherwise the
+	// value is optional.
 	text bool
-	// only lists the accepted values, starting with etcd's default. If it is empty, all are
-	// accepted.
+	// The field "only" holds the accepted values, starting with etcd's default. If it is empty, any value is accepted.
 	only []string
 }
 
@@ -174,7 +176,8 @@ func (o *FormerOptions) applyTo(c *CompletedConfig) { c.Warnings = append(o.warn
 // formerValue implements pflag.Value for a former flag. It holds the flag's text and the name of its type.
 type formerValue struct{ text, kind string }
 
-// Set implements pflag.Value. It validates only boolean flags; the successor validates other values.
+// Set implements pflag.Value. It validates only boolean values. Other values are validated later, when they are copied
+// to the flag that has replaced this one.
 func (v *formerValue) Set(s string) error {
 	v.text = s
 	if v.kind != "bool" {

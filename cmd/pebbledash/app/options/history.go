@@ -50,7 +50,8 @@ func (o *HistoryOptions) Validate() []error {
 	return errs
 }
 
-// perResource parses a list of resource#value. One element may be a plain value, which applies to all resources.
+// perResource parses a comma-separated list whose elements have the form resource#value. One element may be a value
+// without a resource, which applies to all resources.
 func perResource(text string, each func(path, value string) error) error {
 	seen := map[string]string{}
 	for s := range strings.SplitSeq(text, ",") {

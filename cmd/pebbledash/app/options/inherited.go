@@ -15,7 +15,7 @@ type inherited struct {
 	name string
 	// standard is etcd's default value. Its Go type determines the type of the flag.
 	standard any
-	// why explains why the flag has no effect. It is worded as the end of a sentence.
+	// The field "why" gives the reason that the flag has no effect. It is worded as the end of a sentence.
 	why string
 	// values lists the values that etcd 3.4 to 3.7 accept. If it is nil, any value is accepted.
 	values []string

@@ -22,7 +22,7 @@ type MemberOptions struct {
 	ElectionMS     uint
 	ListenPeerURLs URLs
 	PreVote        bool
-	// ElectionTickAdvance is ignored, because the feature is always enabled.
+	// ElectionTickAdvance is ignored, because a starting member that finds no leader always starts an election early.
 	ElectionTickAdvance bool
 }
 

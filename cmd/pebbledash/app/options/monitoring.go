@@ -60,7 +60,8 @@ func (o *MonitoringOptions) Validate() []error {
 	return errs
 }
 
-// validateAuditWebhook checks the flags of other sections that the audit webhook needs.
+// validateAuditWebhook checks that the flags which the audit webhook depends on are set, including those of other
+// sections.
 func (c CompletedOptions) validateAuditWebhook() (errs []error) {
 	if len(c.o.Monitoring.AuditWebhookAllowedCN) == 0 {
 		return nil

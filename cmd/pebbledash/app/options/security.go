@@ -39,7 +39,8 @@ type sideOptions struct {
 	AllowedNames   []string
 	AllowedHosts   []string
 	AutoTLS        bool
-	// SkipAddress applies only to peers.
+	// SkipAddress accepts a member that connects from an address which its certificate does not name. It applies only
+	// to peers.
 	SkipAddress bool
 }
 
@@ -171,8 +172,8 @@ func (o *sideOptions) validate() []error {
 	return errs
 }
 
-// flag returns the name of a flag that restricts incoming certificates, without o.prefix. For clients, such names
-// begin with "client-".
+// flag returns this side's name for a flag that restricts incoming certificates, such as crl-file. For clients it
+// prepends "client-". For peers it returns name unchanged, without prepending o.prefix.
 func (o *sideOptions) flag(name string) string {
 	if o.prefix == "" {
 		return "client-" + name
@@ -183,7 +184,7 @@ func (o *sideOptions) flag(name string) string {
 // hasCert reports whether a serving certificate is configured or will be generated.
 func (o *sideOptions) hasCert() bool { return o.CertFile != "" || o.AutoTLS }
 
-// applyTo must run after the sections that set listeners.
+// applyTo must run after the applyTo methods of the sections that set the listen URLs.
 func (o *SecurityOptions) applyTo(c *CompletedConfig) {
 	c.TLS, c.PeerTLS = o.config(&o.Client), o.config(&o.Peer)
 	c.TLS.DialCertFile, c.TLS.DialKeyFile = "", "" // the member makes no TLS connections to itself
@@ -192,8 +193,8 @@ func (o *SecurityOptions) applyTo(c *CompletedConfig) {
 	}
 	c.PeerTLS.CheckAddress = !o.Peer.SkipAddress
 	if o.Peer.TrustedCAFile == "" {
-		// As in etcd, with --discovery-srv and no CA file, the system's authorities verify the peers' certificates
-		// against the SRV domain instead of their host names.
+		// As in etcd, with --discovery-srv and no CA file, a peer's certificate is verified with the system's
+		// authorities, and must name the SRV domain instead of the peer's host.
 		c.PeerTLS.DialHost = c.Discovery.SRV
 	}
 	c.ClientCertAuth = o.Client.ClientCertAuth

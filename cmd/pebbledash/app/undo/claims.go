@@ -19,7 +19,8 @@ import (
 type claimUsers struct {
 	// mounting maps each claim to the workloads that mount it.
 	mounting map[Ref][]*Step
-	// sets maps a claim's name, without the trailing pod ordinal, to the StatefulSet that creates the claim.
+	// The field "sets" maps a claim's name, without the trailing pod ordinal, to the StatefulSet that creates the
+	// claim.
 	sets map[Ref][]*Step
 	// created maps the old UID of a deleted object to the step that recreates it.
 	created map[types.UID][]*Step
@@ -110,8 +111,8 @@ func (p *Plan) bindOrRefuse(ctx context.Context, s *Step, past func() (pastVolum
 	}
 }
 
-// protect warns if deleting a claim will erase its disk. Running pods delay that deletion, so protect also refuses
-// the steps that would replace those pods.
+// protect handles a claim that is being deleted, and warns if the deletion will erase the claim's disk. The deletion
+// cannot finish while running pods use the claim, so protect also refuses the steps that would replace those pods.
 func (p *Plan) protect(ctx context.Context, claim *Step, users []*Step) {
 	name := text(claim.is, "spec", "volumeName")
 	if len(validation.IsDNS1123Subdomain(name)) > 0 { // The claim has no volume, or the name is unsafe in the command below.

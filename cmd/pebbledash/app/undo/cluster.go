@@ -88,9 +88,9 @@ func inParallel(ctx context.Context, steps []*Step, fn func(context.Context, *St
 	_ = g.Wait() // The errors were already passed to report.
 }
 
-// AwaitDeletions waits until the terminating namespaces and definitions that Resolve found are gone, or until
-// their deletion stops making progress. It calls waiting with each status update. It reports whether it waited, in
-// which case the plan is out of date.
+// AwaitDeletions waits until the terminating namespaces and CustomResourceDefinitions that Resolve found are gone, or
+// until their deletion stops making progress. It passes each status update to the callback. It reports whether it
+// waited, in which case the plan is out of date.
 func (p *Plan) AwaitDeletions(ctx context.Context, waiting func(ref Ref, remaining string)) (bool, error) {
 	left := map[Ref]string{}
 	for _, ref := range p.deleting {

@@ -39,8 +39,8 @@ func (p *Plan) Do(ctx context.Context, report func(*Step, error)) error {
 	return ctx.Err()
 }
 
-// do executes a step. If the control plane is not ready for the write yet, do retries until the context patient is
-// done.
+// do executes a step. If the control plane is not ready for the write yet, it retries until the second context,
+// patient, is done.
 func (p *Plan) do(ctx, patient context.Context, s *Step) (err error) {
 	for _, need := range s.needs {
 		if need.failed {
@@ -78,7 +78,7 @@ func (p *Plan) create(ctx context.Context, s *Step) error {
 	if !apierrors.IsAlreadyExists(err) || !isDefaultAccount(s.After) {
 		return err
 	}
-	// Kubernetes has already created an empty default service account in the new namespace.
+	// Kubernetes has already created an empty default service account in the new namespace, so update that one.
 	is, err := client.Get(ctx, s.Name, metav1.GetOptions{})
 	if err != nil {
 		return err
@@ -104,8 +104,8 @@ func (p *Plan) update(ctx context.Context, s *Step) error {
 		}
 		obj := changed(is, s.Before, s.After)
 		if s.reserves {
-			// Remove this annotation. With it, Kubernetes would make the volume available to any claim if the
-			// intended claim bound to another volume.
+			// Remove this annotation so that the volume stays reserved. With the annotation, Kubernetes would make the
+			// volume available to any claim if the intended claim got bound to another volume.
 			unstructured.RemoveNestedField(obj.Object, "metadata", "annotations", "pv.kubernetes.io/bound-by-controller")
 		}
 		_, err = client.Update(ctx, obj, updateOptions())

@@ -8,7 +8,7 @@
 //	Do       writes the objects
 //
 // rules.go decides about whole objects, owners.go and merge.go about single fields, and claims.go and
-// volumes.go about the bond between the two.
+// volumes.go about the binding of PersistentVolumeClaims to PersistentVolumes.
 //
 // Invariants:
 //

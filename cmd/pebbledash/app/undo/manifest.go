@@ -13,8 +13,8 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/objects"
 )
 
-// manifest returns the fields of an existing object that an undo may change. It excludes finalizers: a removed
-// finalizer has done its work, and an added finalizer still has work to do.
+// manifest returns the fields of an existing object that an undo may change. It excludes finalizers, which must not be
+// reverted: one that has since been removed has done its work, and one that has since been added still has work to do.
 func manifest(obj *unstructured.Unstructured) *unstructured.Unstructured {
 	m := objects.Manifest(obj)
 	m.SetFinalizers(nil)
@@ -29,8 +29,9 @@ func manifest(obj *unstructured.Unstructured) *unstructured.Unstructured {
 // assigned lists, by kind, the spec fields that the control plane fills in unless the user sets them.
 var assigned = map[string][]string{kindService: {"clusterIP", "clusterIPs", "healthCheckNodePort"}, kindPod: {"nodeName"}}
 
-// forCreation completes the manifest m of a deleted object. From the old version, "was", it restores the finalizers
-// that do not belong to controllers, and the assigned fields that a person chose.
+// forCreation completes the manifest m of a deleted object. It copies two things from the old version, "was": the
+// finalizers that do not belong to controllers, and the fields that the control plane normally assigns, if a person had
+// set them.
 func forCreation(m, was *unstructured.Unstructured, by owners) {
 	for _, name := range assigned[kindOf(was)] {
 		if by.field("spec", name).hasPerson() {
@@ -45,7 +46,8 @@ func forCreation(m, was *unstructured.Unstructured, by owners) {
 	}
 }
 
-// dropControllerAnnotations removes the annotations that controllers set, because they describe the deleted object.
+// dropControllerAnnotations removes the controllers' annotations from m, the manifest of a deleted object. They
+// describe the deleted object, and not the one that will be created.
 func dropControllerAnnotations(m *unstructured.Unstructured, by owners) {
 	annotations := m.GetAnnotations()
 	maps.DeleteFunc(annotations, func(name, _ string) bool { return by.field("metadata", "annotations", name).onlyControllers() })
@@ -55,7 +57,8 @@ func dropControllerAnnotations(m *unstructured.Unstructured, by owners) {
 	m.SetAnnotations(annotations)
 }
 
-// changed returns a copy of live to which the changes from manifest before to manifest after have been applied.
+// changed returns a copy of the live object, with the differences between the manifests "before" and "after" applied to
+// it.
 func changed(live, before, after *unstructured.Unstructured) *unstructured.Unstructured {
 	obj := live.DeepCopy()
 	overlay(obj.Object, before.Object, after.DeepCopy().Object)

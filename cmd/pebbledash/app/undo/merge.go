@@ -96,8 +96,9 @@ func (m *merger) mergeMaps(path string, was, is field) field {
 	return field{value: merged, exists: len(merged) > 0 || was.exists && (is.exists || len(before) == 0)}
 }
 
-// mergeLists merges lists item by item. sample is the path element of any one item, and determines which fields
-// identify an item. It returns false if a value is not a list, or if two items of a list have the same identity.
+// mergeLists merges lists item by item. The parameter sample is the path element of an arbitrary item, and shows which
+// fields identify an item. mergeLists returns false if either version is not a list, or if two items of one list have
+// the same identity.
 func (m *merger) mergeLists(path string, sample fieldpath.PathElement, was, is field) (field, bool) {
 	before, orderBefore, okBefore := itemsOf(was, sample)
 	after, orderAfter, okAfter := itemsOf(is, sample)
@@ -122,7 +123,8 @@ func (m *merger) mergeLists(path string, sample fieldpath.PathElement, was, is f
 	return field{value: merged, exists: len(merged) > 0 || was.exists && (is.exists || len(before) == 0)}, true
 }
 
-// itemsOf returns the items of a list by identity, and the identities in list order.
+// itemsOf returns a map from each list item's identity to the item, and the identities in list order. An item's
+// identity consists of the key fields that sample names or, if sample has none, of the item's whole value.
 func itemsOf(list field, sample fieldpath.PathElement) (items map[string]field, order []string, ok bool) {
 	values, _ := list.value.([]any)
 	items = make(map[string]field, len(values))

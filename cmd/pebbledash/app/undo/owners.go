@@ -22,7 +22,8 @@ var tools = []string{
 	"curl", "python-*", "before-first-apply", fieldManager,
 }
 
-// toolAnnotations identify kubectl and Helm even if they use another manager name.
+// toolAnnotations are annotations that kubectl and Helm write. A field manager that owns one of them counts as a tool,
+// whatever its name.
 var toolAnnotations = []string{corev1.LastAppliedConfigAnnotation, "meta.helm.sh/release-name"}
 
 // An owner is a field manager that owns a field, or a field below it.
@@ -36,7 +37,8 @@ type owner struct {
 // owners are the owners of one field, or of an object.
 type owners []owner
 
-// ownersOf returns the owners that an object's managed fields list. more holds additional patterns for tools.
+// ownersOf returns the owners that are listed in an object's managedFields. The parameter "more" holds name patterns
+// that extend the list of tools.
 func ownersOf(obj *unstructured.Unstructured, more []string) (all owners) {
 	for _, entry := range obj.GetManagedFields() {
 		o := owner{manager: entry.Manager, below: fieldsOf(entry)}
@@ -105,7 +107,8 @@ func (all owners) hasController() bool {
 
 func (all owners) onlyControllers() bool { return len(all) > 0 && !all.hasPerson() }
 
-// names lists the names of the managers. If people is true it lists only tools, and otherwise only controllers.
+// names returns the managers' names, separated by commas. If the parameter people is true, it includes only the tools
+// that write on behalf of people. Otherwise it includes only the controllers.
 func (all owners) names(people bool) string {
 	var names []string
 	for _, o := range all {
@@ -116,8 +119,9 @@ func (all owners) names(people bool) string {
 	return strings.Join(names, ", ")
 }
 
-// declare reports whether a person declared the object obj, judging by its owners. A label that a person added to a
-// controller's object is not enough. An object with nothing but a name has no owners, and counts as declared.
+// declare reports whether a person declared the object obj, judging by its owners. A controller's object does not count
+// as declared just because a person has added a label to it. An object with nothing but a name has no owners, and
+// counts as declared.
 func (all owners) declare(obj *unstructured.Unstructured) bool {
 	var content owners
 	for name := range obj.Object {
@@ -128,9 +132,9 @@ func (all owners) declare(obj *unstructured.Unstructured) bool {
 	return slices.ContainsFunc(all, owner.hasToolAnnotation) || !all.onlyControllers() && !content.onlyControllers()
 }
 
-// transferFields reassigns the fields that fieldManager owns in entries. Each field is given to its manager in the
-// list first or, if it has none there, to its manager in the list second. Defaulted fields had no manager, and stay
-// without one.
+// transferFields takes the fields that the undo's own manager (fieldManager) owns in entries, and gives them to other
+// managers. Each field goes to the manager that owns it in the list "first" or, failing that, in the list "second". A
+// field that is in neither list, such as a defaulted field, is left without a manager.
 func transferFields(entries, first, second []metav1.ManagedFieldsEntry) ([]metav1.ManagedFieldsEntry, error) {
 	ours := slices.IndexFunc(entries, func(e metav1.ManagedFieldsEntry) bool { return e.Manager == fieldManager })
 	if ours < 0 {

@@ -26,7 +26,8 @@ type Change struct {
 	// Last is the newest stored value. Deleted is set if the object was deleted afterwards.
 	Last    []byte
 	Deleted bool
-	// Between holds the values that were stored before Last. They are needed only for volumes.
+	// Between holds the object's earlier values, oldest first, up to but not including Last. They are needed only for
+	// volumes.
 	Between [][]byte
 }
 
@@ -35,7 +36,7 @@ type Config struct {
 	Client dynamic.Interface
 	// Volumes calls its argument for each PersistentVolume that has changed since the target moment.
 	Volumes func(func(*Change)) error
-	// Selector limits the plan to objects that had these labels.
+	// Selector limits the plan to the objects whose labels matched it.
 	Selector labels.Selector
 	// Managers are patterns for further field managers that write on behalf of people.
 	Managers []string
@@ -51,7 +52,7 @@ type Plan struct {
 	byRef map[Ref]*Step
 	// releases holds the Helm releases that got a new revision after the target moment.
 	releases map[string]bool
-	// deleting are the namespaces and definitions whose deletion is under way.
+	// deleting lists the namespaces and CustomResourceDefinitions whose deletion is under way.
 	deleting []Ref
 	// autoscaled holds the workloads that an autoscaler scales.
 	autoscaled map[scaleTarget]bool
@@ -134,8 +135,8 @@ func (p *Plan) judge(s *Step, c *Change) {
 		s.skip(Refuse, unreadable.Error())
 		return
 	}
-	// Use the newest version in the history in place of the live object, provided that it is comparable with the old
-	// version.
+	// Use the newest version in the history in place of the live object, provided that it can be compared with the old
+	// version: both must have the same API version, and lose the same parts when decoded.
 	is, err := objects.Decode(c.Last)
 	losses := objects.Losses(c.Was)
 	alike := err == nil && is.GetAPIVersion() == s.was.GetAPIVersion() && slices.Equal(losses, objects.Losses(c.Last))
@@ -162,8 +163,8 @@ func (p *Plan) judge(s *Step, c *Change) {
 	}
 }
 
-// applyRules skips an object that falls under a rule or that no person declared. The parameter "is" holds the current
-// version, or nil if the object was deleted.
+// applyRules skips an object if a rule in rules.go excludes it, or if no person declared it. The parameter "is" holds
+// the current version, or nil if the object was deleted.
 func (p *Plan) applyRules(s *Step, is *unstructured.Unstructured) {
 	r := ruleFor(s.was, is)
 	if r == nil && hasRun(s.is) {
@@ -221,8 +222,8 @@ func (p *Plan) desire(s *Step) (kept []string) {
 		copyField(s.After, is, "spec", "replicas")
 		kept = append(kept, "spec.replicas (an autoscaler)")
 	case n == 0 && len(p.owners(s.is).field("spec", "replicas")) == 0:
-		// Restore the old replica count. Scaling to 0 leaves the field without a manager, and also disables any
-		// autoscaler.
+		// The workload was scaled to 0, which leaves spec.replicas without a manager. Restore the old replica count
+		// even if there is an autoscaler, because scaling to 0 disables autoscalers.
 		copyField(s.After, was, "spec", "replicas")
 		kept = slices.DeleteFunc(kept, func(field string) bool { return strings.HasPrefix(field, "spec.replicas ") })
 	}
