@@ -18,8 +18,8 @@ import (
 // This file applies admission control (see [2] in doc.go) to calls that have their own goroutine. Unary calls
 // go through admit. RangeStream goes through admittedKV, because only its handler sees the request.
 
-// admit runs a call once it is admitted. The call holds its seats until its handler returns, and a list
-// holds them until its answer is sent.
+// admit runs a call once it is admitted. A list holds its seats until its answer is sent. Any other call holds its
+// seats until its handler returns.
 func (s *Server) admit(ctx context.Context, method string, req any, handler grpc.UnaryHandler) (any, error) {
 	if s.cfg.Admission == nil {
 		return handler(ctx, req)
@@ -144,7 +144,7 @@ func (s *cpuShare) rest() {
 	}
 }
 
-// compute waits until a resting list gets a processor again.
+// compute waits until a long list that has released its processor gets one again.
 func (s *cpuShare) compute(ctx context.Context) error {
 	if !s.resting || !s.visit.Long() {
 		return nil

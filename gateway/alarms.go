@@ -109,8 +109,8 @@ func (r *alarmSet) members() []*pb.AlarmMember {
 	return out
 }
 
-// change raises al if raise is set. Otherwise it disarms the alarms with al's kind and member in all
-// groups. It returns the alarms that it raised or disarmed.
+// change raises the alarm al if raise is true. Otherwise it disarms every alarm that has the same kind and member as
+// al, regardless of its group. It returns the alarms that it raised or disarmed.
 func (a *alarms) change(ctx context.Context, raise bool, al alarm.Alarm) ([]alarm.Alarm, error) {
 	for {
 		version, rows, err := a.store.RecordsNow(ctx, alarm.Table)
@@ -161,7 +161,8 @@ var (
 
 // Alarm lists, raises and disarms alarms.
 //
-// Alarm refuses an unknown action. etcd appends such a request to its raft log, and then fails at every restart.
+// Alarm refuses an unknown action. In contrast, etcd appends such a request to its raft log, and then fails at every
+// restart.
 func (s *maintenanceServer) Alarm(ctx context.Context, r *pb.AlarmRequest) (*pb.AlarmResponse, error) {
 	may := users.Admin
 	if r.Action == pb.AlarmRequest_GET {

@@ -71,7 +71,7 @@ func (s *authServer) UserAdd(ctx context.Context, r *pb.AuthUserAddRequest) (*pb
 	return &pb.AuthUserAddResponse{Header: s.header(0)}, nil
 }
 
-// UserGet returns a user's roles. Only root and the user may call it.
+// UserGet returns a user's roles. Only root may ask for the roles of another user.
 func (s *authServer) UserGet(ctx context.Context, r *pb.AuthUserGetRequest) (*pb.AuthUserGetResponse, error) {
 	by, err := s.users.IdentifyLatest(ctx)
 	if err == nil {

@@ -50,8 +50,8 @@ func (s *backupServer) Create(stream backupStream) error {
 }
 
 func (s *backupServer) backup(b *backupSender) (err error) {
-	// Read the alarms before the checkpoint is taken. Otherwise the Head message could miss an alarm that was
-	// disarmed in between.
+	// Read the alarms before the checkpoint is taken. If they were read afterwards, the Head message could miss an
+	// alarm that was active at the checkpoint but has been disarmed since.
 	alarms := s.activeAlarms()
 	if b.Checkpoint, err = s.store.Checkpoint(b.stream.Context()); err != nil {
 		return err
@@ -115,7 +115,7 @@ func (b *backupSender) sendAll() error {
 	return nil
 }
 
-// announce sends the names and checksums of a prefix of files, and returns how many files it announced.
+// announce sends one message with the names and checksums of the first n files, and returns n.
 func (b *backupSender) announce(files []member.CheckpointFile) (n int, err error) {
 	var msg backuppb.Files
 	for read := int64(0); n < len(files) && n < backupFiles && read < backupAhead; n++ {

@@ -20,7 +20,7 @@ type wireMessage interface {
 	WireBuffers() mem.BufferSlice
 }
 
-// codec encodes and decodes protobuf in pooled buffers, and counts the bytes as etcd does.
+// codec encodes and decodes protobuf in pooled buffers. It counts the bytes sent and received, as etcd does.
 type codec struct {
 	sent, received atomic.Int64
 	buffers        bufferpool.Pool

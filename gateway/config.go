@@ -80,11 +80,11 @@ type Config struct {
 	// Hub fans out the events of the store. The caller creates it, because the store needs it before the Server
 	// exists.
 	Hub *watchcache.Hub
-	// Prefix is kube-apiserver's --etcd-prefix. If it is empty, reads do not trigger progress
-	// notifications.
+	// Prefix is kube-apiserver's --etcd-prefix. The server needs it to recognize a read of a resource's root key,
+	// which makes that resource's watches report their progress. An empty Prefix turns this off.
 	Prefix route.Prefix
-	// Authors returns the users who may have written a version of a key (after). The argument before is the
-	// preceding version in the same answer, which may be nil or belong to another key. Authors may be nil.
+	// Authors, if set, returns the users who may have written the version "after". The argument "before" is the
+	// preceding version in the same answer. That version may be nil, or belong to another key.
 	Authors func(before, after *historypb.Version) []*historypb.Author
 
 	// Search implements the Search service. If it is nil, searches are refused.

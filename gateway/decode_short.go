@@ -44,7 +44,8 @@ func decodeTxn(b []byte) (*pb.TxnRequest, error) {
 	return &t.txn, f.end(b, &t.txn)
 }
 
-// end finishes decoding b. If f met a field that it cannot decode, end decodes b again with protobuf.
+// end finishes decoding the message b. If b has a field that this file cannot decode, the whole message is decoded
+// again with protobuf.
 func (f *fields) end(b []byte, into proto.Message) error {
 	if !f.other {
 		return nil

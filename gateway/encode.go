@@ -16,8 +16,8 @@ import (
 const (
 	// listChunk is the size of a chunk.
 	listChunk = 64 << 10
-	// aliasValue is the minimum size of a value that is passed to gRPC without a copy. All readers of a
-	// cached list share such values.
+	// aliasValue is the minimum size of a value that is passed to gRPC without a copy. So the answers to all clients
+	// that read a cached list share the memory of its large values.
 	aliasValue = 1 << 10
 )
 
@@ -94,11 +94,12 @@ type listWriter struct {
 	b     []byte
 	// aliases are the uncopied values that must be inserted between the bytes of b.
 	aliases []alias
-	// left is the number of the message's bytes that have not been moved to out yet.
+	// left counts the bytes of the message that have not been appended to listWriter.out yet.
 	left int
 }
 
-// alias is a value that is sent without being copied. It belongs at the offset at in the current chunk.
+// An alias is a value that is sent without being copied. alias.at is the offset in the current chunk where the value
+// belongs.
 type alias struct {
 	at    int
 	value []byte
@@ -108,13 +109,15 @@ type alias struct {
 func (w *listWriter) room() {
 	if cap(w.b)-len(w.b) < maxNumber {
 		w.cut()
-		// Add maxNumber, so that a message that fits into one chunk does not allocate a second chunk.
+		// Ask for maxNumber spare bytes. Without them, the check above would start another chunk just before the end
+		// of a message that fits into this one.
 		w.chunk = w.pool.Get(min(w.left+maxNumber, listChunk))
 		w.b = (*w.chunk)[:0]
 	}
 }
 
-// cut moves the current chunk to out, with its aliases inserted.
+// cut ends the current chunk and appends it to w.out. It splits the chunk wherever an uncopied value from w.aliases
+// belongs, and inserts that value.
 func (w *listWriter) cut() {
 	if w.chunk == nil {
 		return

@@ -16,8 +16,9 @@ import (
 // read cannot block other clients.
 const maxHold = 10 * time.Second
 
-// heldVisit is a visit that any of several goroutines may end. leave takes no lock because it can be reentered:
-// freeing seats starts other calls, which may in turn free the answer that holds this visit.
+// heldVisit is an admission.Visit that any of several goroutines may end. Its method leave takes no lock because it
+// can be reentered: freeing seats starts other calls, and these may free the answer that holds this visit, which
+// calls leave again.
 type heldVisit struct {
 	visit admission.Visit
 	left  atomic.Bool

@@ -81,8 +81,8 @@ func (s *historyServer) Versions(r *historypb.VersionsRequest, stream versionsSt
 	return err
 }
 
-// readVersions reads the versions of keys. It returns errors of begin and emit unchanged, and translates all
-// other errors to gRPC errors.
+// readVersions reads the versions of keys. It returns errors from the callbacks begin and emit unchanged, and
+// translates all other errors to gRPC errors.
 func (s *historyServer) readVersions(ctx context.Context, req *member.VersionsRequest, begin func(*historypb.Head) error, emit func(*historypb.Version) error) error {
 	if s.alarms.now.Load().corrupt {
 		return rpctypes.ErrGRPCCorrupt

@@ -12,13 +12,13 @@ import (
 // firstPart is the size of a list's first buffer. Most lists are short.
 const firstPart = 4 << 10
 
-// listPart holds a part of a list, encoded as the key-value fields of a RangeResponse. Each key and value is
-// copied once, from the store. A listPart is ready to use once the fields pool and most are set.
+// listPart holds a part of a list, encoded as the key-value fields of a RangeResponse. Each key and value is copied
+// once, from the store. To create a listPart, set only the fields "pool" and "most".
 type listPart struct {
 	pool *bufferpool.Pool
 	// most is the maximum size of a part in bytes. A part with a single key may be larger.
 	most int
-	// buffer comes from the pool. b is the part of it that has been written.
+	// buffer comes from the pool. b holds the bytes that have been written to the buffer.
 	buffer *[]byte
 	b      []byte
 	// keys counts the keys in the part. bytes is the total size of these keys and their values.

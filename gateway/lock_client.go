@@ -12,8 +12,8 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// callAs returns a client that calls this server with the identity of ctx's caller, until end is called. The
-// client outlives ctx, so that it can clean up after a cancelled call. The returned context, bound, is
+// callAs returns a client that calls this server with the identity of ctx's caller. The returned function end closes
+// the client. The client outlives ctx, so that it can clean up after a cancelled call. The returned context is
 // cancelled when ctx ends or the server stops.
 func (s *Server) callAs(ctx context.Context) (client *clientv3.Client, bound context.Context, end func(), err error) {
 	conn, err := s.loopback.Trusted()
@@ -36,9 +36,9 @@ func (s *Server) callAs(ctx context.Context) (client *clientv3.Client, bound con
 	return client, bound, end, nil
 }
 
-// detachedKV completes transactions even if the caller has cancelled. A transaction enqueues the caller for
-// a lock, and the caller can be dequeued only if the outcome of that transaction is known. The server
-// bounds the wait.
+// detachedKV completes transactions even if the caller has cancelled. A caller joins the queue of a lock with a
+// transaction, and can be removed from the queue only once the outcome of that transaction is known. The server's own
+// timeout still limits how long the transaction takes.
 type detachedKV struct{ clientv3.KV }
 
 // Txn implements clientv3.KV.
@@ -56,7 +56,8 @@ type retryingTxn struct {
 	takesPlace bool
 }
 
-// If implements clientv3.Txn. A transaction whose only condition is that a key is absent counts as joining a queue.
+// If implements clientv3.Txn. It also detects a transaction that joins the queue of a lock or an election: the only
+// condition of such a transaction is that a key does not exist.
 func (t *retryingTxn) If(cs ...clientv3.Cmp) clientv3.Txn {
 	if len(cs) == 1 {
 		c := cs[0].GetCompare()

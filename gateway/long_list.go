@@ -168,8 +168,8 @@ func (l *longList) finish() error {
 	return l.send()
 }
 
-// behind appends the fields that follow the padding. They always include a count, which overrides the
-// padding.
+// behind appends the fields that follow the padding. It always appends Count, even if it is 0, because the padding
+// consists of Count fields and the client keeps only the last one.
 func (l *longList) behind(b []byte) []byte {
 	if l.end.count == 0 {
 		return append(b, rangeCount, 0)
@@ -184,8 +184,8 @@ const (
 	paddingPart = 16 << 10
 )
 
-// appendPadding appends n bytes of count fields.
-// REQUIRES: another count follows, and n is at least minPadding.
+// appendPadding appends n bytes of padding, which consists of extra Count fields.
+// REQUIRES: the caller appends the real Count field afterwards, and n is at least minPadding.
 func appendPadding(b []byte, n int) []byte {
 	for n > 0 {
 		size := min(n, maxNumber)

@@ -54,7 +54,7 @@ type methodMetrics struct {
 	handling prometheus.Observer
 	// request measures the duration of requests. It is nil for methods that etcd does not measure.
 	request *requestSeconds
-	// readonly is used instead of the field request for a read-only transaction.
+	// readonly measures the duration of read-only transactions, which methodMetrics.request leaves out.
 	readonly *requestSeconds
 	// resources holds a counter for each resource, indexed by the resource's number. It is nil for a method
 	// whose requests have no keys.

@@ -56,8 +56,8 @@ type migration struct {
 	Name      string `json:"name"`
 	// Base is the compacted revision of the migration's first snapshot.
 	Base int64 `json:"base"`
-	// Empty is set once the cluster is known to have been empty at the start. Nothing may be mirrored
-	// before that.
+	// Empty is set once Begin has verified that this cluster holds no data. Nothing may be mirrored until Empty is
+	// set.
 	Empty bool `json:"empty,omitempty"`
 	// Revision is the revision at which the migration finished.
 	Revision int64 `json:"revision,omitempty"`
@@ -66,7 +66,7 @@ type migration struct {
 // migrations holds the rows of member.MirrorTable at one version of that table.
 type migrations struct {
 	version int64
-	// on is the running migration, and finished is the last finished migration. Either may be nil.
+	// on points to the running migration, and finished points to the last finished one. Either may be nil.
 	on, finished *migration
 }
 
@@ -329,8 +329,8 @@ func receiveMirror(stream grpc.BidiStreamingServer[migrationpb.MirrorRequest, mi
 	}
 }
 
-// appendMirrored appends revisions to op. If the first of them has the number of op's last revision, the two
-// are merged.
+// appendMirrored appends revisions to op. If the first of them has the same revision number as the last one in op,
+// their changes are merged.
 func appendMirrored(op *evaluate.Mirror, revisions []*migrationpb.Revision) {
 	for _, rev := range revisions {
 		n := len(op.Revisions)
@@ -347,8 +347,8 @@ func appendMirrored(op *evaluate.Mirror, revisions []*migrationpb.Revision) {
 	}
 }
 
-// Finish ends the migration. If it is interrupted after it has copied the source's users, an administrator
-// among those users must call it again.
+// Finish copies the source's users and ends the migration. If the call is interrupted between these steps, the copied
+// users are already in effect, so it must be repeated by an administrator of the source.
 func (s *migrationServer) Finish(ctx context.Context, r *migrationpb.FinishRequest) (*migrationpb.FinishResponse, error) {
 	var revision int64
 	err := s.retry(ctx, func(ctx context.Context, m migrations) error {

@@ -19,8 +19,8 @@ import (
 // A span is the key range of a delete.
 type span struct {
 	start, end []byte
-	// point is set if the span is the single key start. open is set if the span has no upper bound. In both
-	// cases end is nil.
+	// point is set if the span covers only one key, span.start. open is set if the span has no upper bound. In both
+	// cases span.end is nil.
 	point, open bool
 	// owner has the same meaning as putKey.owner.
 	owner int32
@@ -67,7 +67,7 @@ func (s *span) farther(t *span) bool {
 	if c := bytes.Compare(sEnd, tEnd); c != 0 {
 		return c > 0
 	}
-	// A point includes its end; a range does not.
+	// Both spans end at the same key. A single-key span includes that key, but a range excludes it.
 	return s.point && !t.point
 }
 
@@ -163,14 +163,15 @@ func changesOf(ops []*pb.RequestOp) (changes, error) {
 	return all, all.check()
 }
 
-// check sorts c and drops repeated keys of the same owner. It returns an error if a put overlaps a change
-// of another owner.
+// check sorts c, and drops duplicate puts that have the same owner (see putKey.owner). It returns an error if a put
+// overlaps a put or a delete with a different owner.
 func (c *changes) check() error {
 	slices.SortFunc(c.puts, func(a, b putKey) int { return bytes.Compare(a.key, b.key) })
 	slices.SortFunc(c.dels, func(a, b span) int { return bytes.Compare(a.start, b.start) })
 
-	// far and next are chosen from the deletes that start at or before the current key. far is the delete that
-	// ends last. next is the delete that ends last if those with far's owner are ignored.
+	// Of the deletes that start at or before the current put's key, "far" is the one that ends last. "next" is the
+	// one that ends last among those whose owner differs from far.owner. It is needed because a put is not compared
+	// with deletes of its own owner.
 	var far, next *span
 	dels, puts := c.dels, c.puts[:0]
 	for _, put := range c.puts {

@@ -12,7 +12,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
-// As in etcd, each lease and each key is assumed to add this many bytes, besides the key and the value themselves.
+// These are the bytes that a new lease and a put are assumed to add to the store, as in etcd. The key and value of a
+// put count in addition.
 const (
 	leaseOverhead = 64
 	keyOverhead   = 256
@@ -25,7 +26,7 @@ type quota struct {
 	alarms *alarms
 	routes *route.Table
 	member uint64
-	// bytes is the quota of the whole store, or 0 for no limit. quota.of holds the quotas of individual groups.
+	// bytes is the quota of the whole store, or 0 for no limit. The map "of" holds the quotas of individual groups.
 	bytes int64
 	of    map[mvcc.GroupID]int64
 }

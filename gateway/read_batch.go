@@ -58,7 +58,8 @@ func (b *readBatch) notify() {
 	handoff.Notify()
 }
 
-// relieve sends the finished answers, and takes over the remaining reads.
+// relieve runs on a new goroutine when the batch has taken longer than readDelayLimit. It sends the finished answers,
+// and takes over the remaining reads.
 func (b *readBatch) relieve() {
 	for _, c := range b.reads[:min(b.next.Load(), int64(len(b.reads)))] {
 		c.call.Flush()

@@ -56,14 +56,15 @@ type Server struct {
 	codec   *codec
 
 	mux *connmux.Mux
-	// grpc serves clients. inner serves the calls that this server makes to itself over loopback. inner does
-	// not limit streams, because its calls share two connections, and waiting Lock calls could use up the
-	// limit. Its load is still bounded, because each of its calls is made on behalf of a client's call.
+	// grpc serves clients. inner serves the calls that this server makes to itself over loopback. The inner server
+	// does not limit the streams per connection, because all its calls share two connections, and waiting Lock calls
+	// could use up such a limit. Its load is still bounded, because each of its calls is made on behalf of a client's
+	// call.
 	grpc     grpcServer
 	inner    *grpc.Server
 	loopback *loopback.Loopback
 	health   *health.Server
-	// http serves clientPages on the client ports, after the checks of access. ops serves opsPages on the
+	// http serves clientPages on the client ports, for requests that Server.access allows. ops serves opsPages on the
 	// metrics listeners.
 	http, ops             *http.Server
 	clientPages, opsPages *pages.Mux

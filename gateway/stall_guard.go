@@ -43,7 +43,8 @@ type stallGuard struct {
 	method string
 	// left is how much longer the call may wait.
 	left time.Duration
-	// Closing stopping aborts the wait. It is nil for a call that may finish during a graceful stop.
+	// stopping is closed when the server stops, which aborts the wait. The channel is nil for a call that is allowed
+	// to finish during a graceful stop.
 	stopping <-chan struct{}
 }
 
@@ -78,8 +79,8 @@ func (s *guardedStream) RecvMsg(m any) error {
 	return s.wait(func() error { return s.ServerStream.RecvMsg(m) })
 }
 
-// wait calls do, which blocks until the client reads or sends. If do takes too long, wait returns an error and
-// leaves it running. gRPC unblocks it when the handler returns.
+// wait runs do(), which blocks until the client reads or sends. If that takes too long, wait returns an error while
+// do() is still blocked. gRPC unblocks do() when the handler returns.
 func (p *stallGuard) wait(do func() error) error {
 	done := make(chan error, 1)
 	start := p.server.clock.Now()

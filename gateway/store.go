@@ -15,11 +15,12 @@ import (
 
 // Store is the part of *member.Member that the gateway uses. All methods may be called concurrently.
 type Store interface {
-	// Do runs a write, and returns when its effects are committed and applied here. It returns
-	// evaluate.ErrRecordsChanged, without any effect, if the table named in checked has changed since that version.
+	// Do runs a write, and returns when its effects are committed and applied here. The argument checked is the table
+	// version against which the request was checked. If that table has changed since, the write has no effect and Do
+	// returns evaluate.ErrRecordsChanged.
 	Do(ctx context.Context, op evaluate.Op, checked member.TableVersion) (evaluate.Result, error)
-	// Read answers a *evaluate.Range or a read-only *evaluate.Txn. The store bounds the wait of a
-	// linearizable read, and then returns group.ErrTimeout.
+	// Read answers a *evaluate.Range or a read-only *evaluate.Txn. It returns group.ErrTimeout if a linearizable read
+	// has to wait too long.
 	Read(ctx context.Context, op evaluate.Op, serializable bool, checked member.TableVersion) (evaluate.Result, error)
 	// RangeStream is like Read, but passes the keys of a range to w, in order. The Result has Revision,
 	// More and Count, but no KVs.
@@ -39,8 +40,8 @@ type Store interface {
 	Revision() int64
 	Closed() int64
 	Compacted() int64
-	// Changes calls fn, in order, for every change of a key in [key, end) at the revisions [from, to]. The
-	// revision to must be closed.
+	// Changes calls fn, in order, for every change of a key in [key, end) at the revisions [from, to]. None of these
+	// revisions may be higher than Closed().
 	Changes(ctx context.Context, key, end []byte, from, to int64, fn func(*mvccpb.Event) error) error
 	// Previous returns a key as it was just before revision rev, or nil.
 	Previous(key []byte, rev int64) (*mvccpb.KeyValue, error)
@@ -80,8 +81,8 @@ type Store interface {
 	Snapshot(ctx context.Context, storageVersion, clusterVersion string, begin func(size int64) io.Writer) error
 	// Checkpoint pins the files of the state for a backup. It includes the same writes as a Snapshot would.
 	Checkpoint(ctx context.Context) (*member.Checkpoint, error)
-	// WriteChanges writes the changes made after the given mark to out. CheckMark only checks that mark is a
-	// position in this cluster's history.
+	// WriteChanges writes the changes that were made after a mark to the writer "out". CheckMark only checks that a
+	// mark is a position in this cluster's history.
 	WriteChanges(ctx context.Context, after backup.Mark, allowGap bool, out io.Writer) error
 	CheckMark(ctx context.Context, mark backup.Mark) error
 	// Versions reads the versions of keys, including those that compactions have freed.

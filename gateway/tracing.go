@@ -100,9 +100,9 @@ func (t *tracer) withParent(ctx context.Context, parents []string) (context.Cont
 	return ctx, trace.SpanContextFromContext(ctx).IsValid()
 }
 
-// stretches defines the child spans of a call. Each span has a list of start steps (from) and a list of end
-// steps (to). From each list, the first step that the call passed is used. If the call failed before any end
-// step, the span ends with the call.
+// stretches defines the child spans of a call. A span starts at the first step in the list "from" that the call
+// passed, and ends at the first such step in the list "to". If the call failed before it passed any step in "to", the
+// span ends with the call.
 var stretches = []struct {
 	name     string
 	from, to []tracing.Step

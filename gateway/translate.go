@@ -141,7 +141,7 @@ func toCompares(from []*pb.Compare, to []evaluate.Compare) []evaluate.Compare {
 	return to
 }
 
-// toCompare translates a comparison. The result holds is set if the comparison is always true, and so needs no
+// toCompare translates a comparison. Its second result reports whether the comparison is always true, and so needs no
 // evaluation.
 //
 // Values outside the enums behave as in etcd. With an unknown Target, the two sides count as equal. With an

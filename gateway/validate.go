@@ -87,9 +87,9 @@ func checkTxn(r *pb.TxnRequest, maxOps int) error {
 	return checkOverlaps(r.GetFailure())
 }
 
-// checkTxnOps checks each operation of r in isolation. As in etcd, the limit for a nested transaction is maxOps
-// minus the length of its parent's longest list. *total is the number of operations that the outermost
-// transaction may still contain.
+// checkTxnOps checks each operation of r in isolation. maxOps limits the length of each of the lists Compare, Success
+// and Failure. As in etcd, the limit for a nested transaction is maxOps minus the length of the longest of these
+// lists. *total is the number of operations that the outermost transaction may still contain.
 func checkTxnOps(r *pb.TxnRequest, maxOps, maxDepth int, total *int) error {
 	longest := max(len(r.GetCompare()), len(r.GetSuccess()), len(r.GetFailure()))
 	*total -= len(r.GetCompare()) + len(r.GetSuccess()) + len(r.GetFailure())

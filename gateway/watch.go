@@ -17,8 +17,8 @@ import (
 const (
 	// minProgressInterval is the lowest allowed value of Config.WatchProgressInterval.
 	minProgressInterval = 100 * time.Millisecond
-	// maxWatchRequests limits the requests of a stream that are received but not yet handled. The server stops
-	// reading from a client that sends more without reading the answers.
+	// maxWatchRequests limits the requests of a stream that are received but not yet handled. If a client keeps
+	// sending requests and does not read the answers, the server stops receiving at this limit.
 	maxWatchRequests = 16
 	// maxEndedIDs limits the size of watchStream.ended, the set of watches that the server has ended but the
 	// client has not cancelled.

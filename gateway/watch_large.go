@@ -19,11 +19,11 @@ import (
 // One revision may have any number of events. A client that accepts fragments gets them while they are
 // read from the store. For other clients etcd's protocol requires one response with all events:
 //
-//  1. One such response at a time is assembled in memory, which reads the events once.
-//  2. Further responses do not wait for the first response's client. They read the events twice: once to
-//     measure the response, and once to send it in parts.
-//  3. grpc-go, JSON and compression need a whole message. Such responses are measured, and assembled as
-//     soon as they fit into Config.MaxWatchResponseBytes together.
+//  1. The server assembles one such response at a time in memory. For that it reads the events only once.
+//  2. If another response is due meanwhile, it does not wait until the first has been sent. The server reads
+//     its events twice: once to measure the response, and once to send it in parts.
+//  3. With grpc-go, JSON or compression, a response cannot be sent in parts. So it is measured, and then
+//     assembled in memory as soon as the total size of such responses fits into Config.MaxWatchResponseBytes.
 //  4. A response that exceeds the limit of gRPC clients ends the watch, with a reason. The client then
 //     lists the keys again. With etcd it would ask for the same events forever.
 //
@@ -38,8 +38,8 @@ const (
 
 var (
 	errLargeResponse = errors.New("gateway: a watch response is too long")
-	// errResponseChanged means that a compaction has removed previous values since the response was measured.
-	// The code Unavailable makes the client resume its watches.
+	// errResponseChanged means that a compaction has removed the PrevKv of some events since the response was
+	// measured. The code Unavailable makes the client resume its watches.
 	errResponseChanged = status.Error(codes.Unavailable, "pebbledash: the size of a watch response changed while it was being sent")
 )
 
@@ -101,8 +101,8 @@ func (ws *watchStream) stallGuard() stallGuard {
 	return p
 }
 
-// encoding returns a function that encodes events for w and passes them to take. That function fails once the
-// server is stopping.
+// encoding returns a function that encodes events for w and calls take(ev) for each. The returned function fails once
+// the server is stopping.
 func (ws *watchStream) encoding(w *watch, take func(ev []byte) error) func([]*watchcache.Event) error {
 	return func(events []*watchcache.Event) error {
 		if ws.server.lifetime.Err() != nil {
@@ -151,7 +151,7 @@ func (ws *watchStream) sendWhole(ctx context.Context, w *watch, d *watchcache.De
 	return ws.sendAssembled(ctx, w, d, head)
 }
 
-// sendInParts sends a response of size bytes while it reads the events.
+// sendInParts sends one response, part by part, while it reads the events. size is the total length of the response.
 func (ws *watchStream) sendInParts(
 	ctx context.Context, w *watch, d *watchcache.Delivery, head *eventsMessage, size int,
 ) (compacted int64, err error) {

@@ -32,12 +32,12 @@ type resourceWatches struct {
 type watchProgress struct {
 	// root is the root key of the watched resource. It is "" if the watch is not in resourceWatches.
 	root string
-	// wanted is the highest revision that a reader waits for. reported is the highest revision that has been
-	// reported to the client for this watch.
+	// wanted is the highest revision that a consistent read in kube-apiserver waits for. reported is the highest
+	// revision that has been reported to the client for this watch.
 	wanted, reported atomic.Int64
 }
 
-// isRootKey reports whether key is the path of a resource without its last slash.
+// isRootKey reports whether key is the path of a resource without the trailing slash, such as /registry/pods.
 func (s *Server) isRootKey(key []byte) bool {
 	if s.cfg.Prefix == "" {
 		return false
@@ -113,8 +113,9 @@ func (all *resourceWatches) remove(w *watch) {
 	}
 }
 
-// pushProgress sends the progress notifications that readers wait for (step 3 above). A busy stream with n
-// watches checks them only once in n calls, so that a call takes constant time on average.
+// pushProgress sends the progress notifications that consistent reads wait for (step 3 above). If a stream with n
+// watches is busy, only about every nth call of pushProgress checks the watches, so that it takes constant time on
+// average.
 func (ws *watchStream) pushProgress(idle bool) error {
 	if !ws.progressWanted.Load() || !idle && ws.turn%uint(len(ws.notified)+1) != 0 {
 		return nil

@@ -35,20 +35,22 @@ type watch struct {
 type watchStream struct {
 	server *watchServer
 	rpc    watchRPC
-	// Requests arrive in one of two ways. If the transport can signal them, they are read from arrivals, and
-	// below is the underlying stream; below becomes nil when the client half-closes. Otherwise a goroutine (see
-	// receive) passes them on the channel requests, and passes its final error on the channel received.
+	// Requests arrive in one of two ways. If the transport can signal their arrival, they are read from the field
+	// "arrivals". The field "below" is then the underlying stream, and becomes nil when the client half-closes.
+	// Otherwise a goroutine (watchStream.receive) sends them to the channel "requests", and sends its final error to
+	// the channel "received".
 	below    *serverStream
 	arrivals transport.Arrivals
 	requests chan *pb.WatchRequest
 	received chan error
-	// corker combines the responses that one publication of events causes into one socket write. It is nil with
+	// corker combines responses into one socket write if they result from the same Hub.Publish. It is nil with
 	// grpc-go.
 	corker transport.Corker
 
 	// woken is set if handlePending may have work; see wake.
 	woken atomic.Bool
-	// progressWanted is set while a reader may be waiting for a progress notification; see pushProgress.
+	// progressWanted is set while a consistent read in kube-apiserver may be waiting for a progress notification; see
+	// pushProgress.
 	progressWanted atomic.Bool
 	// turn counts the calls of handlePending.
 	turn    uint
@@ -58,8 +60,8 @@ type watchStream struct {
 	// ended holds the IDs of the watches that the server has ended. As in etcd, such an ID stays in use until
 	// the client cancels it.
 	ended map[int64]struct{}
-	// notified holds the watches that want progress notifications. The first such watch starts ticker, and
-	// ticks is the ticker's channel.
+	// notified holds the watches that want progress notifications. The ticker is started when the first of them is
+	// created. ticks is the ticker's channel.
 	notified map[*watch]struct{}
 	ticker   clock.Ticker
 	ticks    <-chan time.Time
@@ -75,8 +77,8 @@ func (ws *watchStream) wake() {
 	ws.events.Poke()
 }
 
-// connect arranges for wake to be called when a request arrives. It also enables corking, if the transport
-// supports it.
+// connect arranges for ws.wake to be called when a request arrives. It also sets ws.corker, if the transport can
+// combine several responses into one socket write.
 func (ws *watchStream) connect() {
 	if rpc, ok := ws.rpc.(*grpc.GenericServerStream[pb.WatchRequest, pb.WatchResponse]); ok {
 		if below, ok := rpc.ServerStream.(*serverStream); ok {

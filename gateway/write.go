@@ -82,8 +82,8 @@ func (s *Server) prepareWrite(
 	return op, by, tooLarge
 }
 
-// writeResponse builds the response to a write. The response may live in reuse, so it is valid only until reuse
-// is used again.
+// writeResponse builds the response to a write. The response may point into *reuse, so it is valid only until the
+// next response is built with the same reusedAnswers.
 func (s *Server) writeResponse(op evaluate.Op, res *evaluate.Result, reuse *reusedAnswers) any {
 	switch op := op.(type) {
 	case *evaluate.Txn:

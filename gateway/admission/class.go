@@ -29,7 +29,7 @@ func (c Class) String() string { return classNames[c] }
 // has a case for their request type.
 const kvService = "/etcdserverpb.KV/"
 
-// call describes a request to the limiter.
+// call holds the properties of a request that the limiter needs.
 type call struct {
 	class Class
 	key   []byte
@@ -126,8 +126,8 @@ func (l *Limiter) classifyTxn(r *pb.TxnRequest) call {
 	return c
 }
 
-// pointClass returns the class of a single-key request. That is Leases if key belongs to a Kubernetes Lease
-// object or to kube-apiserver's masterleases, and the given class otherwise.
+// pointClass returns the class of a single-key request. It returns Leases if key belongs to a Kubernetes Lease object
+// or to kube-apiserver's masterleases. Otherwise it returns the given class.
 func (l *Limiter) pointClass(class Class, key []byte) Class {
 	for _, root := range l.leaseRoots {
 		// The root key itself counts too, because kube-apiserver reads it before it answers a GET from its cache.

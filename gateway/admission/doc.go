@@ -19,10 +19,10 @@
 // might not be available when its owner needs it.
 //
 //	exempt    health checks, status, members, lease revokes; no limit
-//	leases    node leases, and those of kube-apiserver     1/4 of the mutating limit
-//	mutating  all other requests that may change keys      3/4 of it
-//	lists     ranges of more than one key                  1/2 of the other limit
-//	readonly  reads of one key                             1/2 of it
+//	leases    node leases, and those of kube-apiserver     1/4 of Config.MaxMutatingInflight
+//	mutating  all other requests that may change keys      3/4 of Config.MaxMutatingInflight
+//	lists     ranges of more than one key                  1/2 of Config.MaxInflight
+//	readonly  reads of one key                             1/2 of Config.MaxInflight
 //	passwords logins, and passwords that are set           1/4 of the processors
 //
 // Leases have their own class because Kubernetes considers a node lost if its lease is renewed late. Lists are
@@ -34,8 +34,8 @@
 // Checking a password deliberately takes a tenth of a second of CPU time, and any client may send a password.
 // So the passwords class always has a limit, regardless of the flags.
 //
-// A limit on a resource is an additional gate, which a request passes before the gate of its class. A
-// request that waits at a resource's gate occupies no seat of its class.
+// A gate is a set of seats with its queues. A limit on a resource is an additional gate, which a request passes
+// before the gate of its class. A request that waits at a resource's gate occupies no seat of its class.
 //
 // # Processors
 //

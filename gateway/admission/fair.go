@@ -43,7 +43,8 @@ type waiter struct {
 type queue struct {
 	first, last *waiter
 	length      int
-	// number is the queue's index. start is the virtual time at which its first request is due.
+	// number is the queue's index in fairQueues.all. start is the virtual time at which the queue's first request is
+	// due. The non-empty queue with the lowest start is served next.
 	number int
 	start  time.Duration
 	// executing counts the running requests that came from this queue. seats counts the seats that they hold.
@@ -64,7 +65,7 @@ type fairQueues struct {
 	busy uint64
 	// now is the virtual time at which the most recent request was dispatched.
 	now time.Duration
-	// latest is an upper bound on the field start of every queue.
+	// latest is an upper bound on queue.start for all queues.
 	latest time.Duration
 	// guess is how long a request is expected to hold its seats.
 	guess    time.Duration
@@ -78,7 +79,7 @@ type turn struct {
 	began   time.Time
 }
 
-// push appends w to the shortest queue of its flow's hand. It returns false if all queues of the hand are full.
+// push appends w to the shortest of the queues that its flow may use. It returns false if they are all full.
 func (f *fairQueues) push(w *waiter, flow uint64) bool {
 	var q *queue
 	dealer.Deal(flow, func(i int) {

@@ -140,8 +140,8 @@ func (s *Step) awaitsDefinition() bool {
 	return slices.ContainsFunc(s.needs, func(need *Step) bool { return need.Resource == definitions })
 }
 
-// findParents makes each step depend on the steps that write its namespace and its definition. It refuses a
-// creation if either would be missing.
+// findParents makes each step depend on the steps that write its object's namespace and CustomResourceDefinition. It
+// refuses to create an object whose namespace or definition would be missing.
 func (p *Plan) findParents(ctx context.Context, steps []*Step) error {
 	live := map[Ref]*unstructured.Unstructured{}
 	for _, s := range steps {
@@ -180,8 +180,8 @@ func (s *Step) parents() (refs []Ref) {
 	return refs
 }
 
-// checkParent refuses a creation if its namespace or definition cannot accept new objects. live is the current
-// namespace or definition, or nil if it was deleted.
+// checkParent refuses to create the object of s if its parent, a namespace or CustomResourceDefinition, cannot accept
+// new objects. The argument live is the current version of the parent, or nil if the parent was deleted.
 func (p *Plan) checkParent(s *Step, ref Ref, live *unstructured.Unstructured) {
 	switch {
 	case live == nil:

@@ -35,8 +35,8 @@ const (
 	kindVolume      = "PersistentVolume"
 )
 
-// A rule keeps objects out of a plan, regardless of their field managers, unless the user names them precisely
-// enough.
+// A rule keeps certain objects out of a plan, regardless of their field managers. The user can override the rule by
+// selecting an object at least as precisely as rule.unless requires.
 type rule struct {
 	reason string
 	unless Naming
@@ -162,8 +162,8 @@ func (r *rule) advice() string {
 	return r.reason + "; name it to include it"
 }
 
-// Caution returns why applying an object's old manifest may do harm, or "". omit is true for objects that nobody
-// declares: controllers' state and certificate requests.
+// Caution returns the reason why applying an object's old manifest may do harm, or "". The result omit is true for
+// objects that users do not write manifests for: the state of controllers, and certificate requests.
 func Caution(obj *unstructured.Unstructured) (reason string, omit bool) {
 	r := ruleFor(obj, nil)
 	if r == nil || r == &made {
@@ -172,7 +172,8 @@ func Caution(obj *unstructured.Unstructured) (reason string, omit bool) {
 	return r.reason, r == &signed || r == &notes
 }
 
-// riskOf returns the irreversible effect of a change, or "". before is nil for a creation.
+// riskOf returns the irreversible effect of a change, or "". The argument "before" is nil if the change creates the
+// object.
 func riskOf(before, after *unstructured.Unstructured) string {
 	switch kindOf(after) {
 	case kindService:

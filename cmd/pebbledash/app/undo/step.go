@@ -20,7 +20,7 @@ const (
 	Leave
 	// Follow means that the object is not written, because its controller will update it.
 	Follow
-	// same means that the object turned out not to differ.
+	// same means that the object turned out to be unchanged.
 	same
 )
 
@@ -61,7 +61,8 @@ type Step struct {
 	// "was" is the object's version at the target moment. "is" is its newest known version, even if the object has
 	// since been deleted.
 	was, is *unstructured.Unstructured
-	// onDemand marks a namespace, definition or claim that is created only if other steps need it.
+	// onDemand marks a namespace, CustomResourceDefinition or PersistentVolumeClaim that is created only if other
+	// steps need it.
 	onDemand bool
 	// needs are steps that must succeed first.
 	needs []*Step
@@ -69,7 +70,7 @@ type Step struct {
 	reserves bool
 	// bound is set for an existing claim that is still bound to its old volume.
 	bound bool
-	// refusal is the error that was passed to refuse.
+	// refusal is the error that was passed to Step.refuse, if any.
 	refusal error
 	failed  bool
 }

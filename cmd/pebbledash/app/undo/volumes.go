@@ -82,7 +82,8 @@ func (p *Plan) bind(ctx context.Context, claim *Step, readPast func() (pastVolum
 	if p.byRef[ref] == nil {
 		p.insert(volume)
 	}
-	// The volume keeps its last settings. An older reclaim policy could erase the disk.
+	// Use the volume's newest version, not the one at the target moment, because restoring an older reclaim policy
+	// could erase the disk.
 	volume.was, volume.is, volume.reserves = last, last, true
 	volume.Action, volume.Before, volume.After = Create, nil, manifest(last)
 	volume.Reason, volume.Risk = "it is the volume of "+claim.String(), outside.risk
@@ -96,9 +97,9 @@ func (p *Plan) bind(ctx context.Context, claim *Step, readPast func() (pastVolum
 	return unstructured.SetNestedField(claim.After.Object, name, "spec", "volumeName")
 }
 
-// check returns the newest version of a volume if it still holds the claim's data. live is nil if the volume was
-// deleted. If the user named the volume, check assumes that its disk exists. Each error text continues the phrase
-// "its volume NAME".
+// check returns the newest version of a volume if the volume still holds the claim's data. The argument live is nil
+// if the volume was deleted. If the user selected the volume by name, its disk is assumed to exist. The caller puts
+// "its volume NAME" in front of the error's text.
 func (past pastVolumes) check(claim Ref, name string, live *unstructured.Unstructured, named bool) (*unstructured.Unstructured, error) {
 	v := cmp.Or(past.byName[name], &pastVolume{})
 	versions := v.versions
@@ -141,7 +142,8 @@ func (past pastVolumes) check(claim Ref, name string, live *unstructured.Unstruc
 	return last, nil
 }
 
-// reserve makes the step reserve its volume for a claim. Kubernetes binds the two once the claim exists.
+// reserve sets the claimRef of the volume that s writes, which reserves the volume for the claim. Kubernetes binds
+// the two once the claim exists.
 func (s *Step) reserve(claim Ref) {
 	if claim != (Ref{}) {
 		ref := map[string]string{"apiVersion": "v1", "kind": kindClaim, "namespace": claim.Namespace, "name": claim.Name}
