@@ -8,8 +8,8 @@ type flight struct {
 	mu      sync.Mutex // guards the fields below. No other lock is taken while it is held
 	entries []flying
 	bytes   int
-	// fed counts the entries at the front of entries that were proposed to raft since the last rewind. fedBytes is
-	// their total size.
+	// fed is the number of entries that were proposed to raft since the last rewind: they are entries[:fed]. fedBytes
+	// is their total size.
 	fed, fedBytes int
 }
 
@@ -106,8 +106,9 @@ func (f *flight) takeLocked() flying {
 	return e
 }
 
-// takeUpTo removes the oldest entry if a snapshot covers it. The snapshot holds the entries of
-// epoch up to number, and the given number of pieces of the following entry.
+// takeUpTo removes the oldest entry if a snapshot covers it. The arguments describe the snapshot: it holds the epoch's
+// entries up to the one with the given number, and the first few pieces of the next entry. The parameter pieces is
+// the number of those pieces.
 func (f *flight) takeUpTo(epoch, number uint64, pieces int) (flying, bool) {
 	f.mu.Lock()
 	defer f.mu.Unlock()

@@ -10,7 +10,7 @@ import "github.com/pebbledash/pebbledash/pkg/clock"
 //
 // To add a format:
 //
-//  1. Add a level below, describe it, and set NewestFormats to it.
+//  1. Add a level to the constants below, describe it, and set NewestFormats to it.
 //  2. Read the format at any level, because another member may learn of the new level first.
 //  3. Write it only if Config.Formats returns that level or a higher one, and the old format
 //     otherwise. Check each time: the level rises while members run, and never falls.
@@ -21,8 +21,8 @@ const (
 	// FirstFormats is the initial level. It includes the entry formats 1 and 2 (entry.go), and the kinds up to
 	// KindCompletion.
 	FirstFormats Formats = 1
-	// TokenKeyFormats adds a signing key for tokens per member. Each member announces its key to
-	// the others, and no key is stored (storage/auth, token.go).
+	// TokenKeyFormats gives each member a key of its own for signing tokens. Each member announces its key to the
+	// others, and no key is stored (storage/auth, token.go).
 	TokenKeyFormats Formats = 2
 	// PieceFormats adds entries that are split into pieces: KindPiece, KindEnd, and the rows that stage the pieces
 	// (storage/mvcc, staged.go).
@@ -31,8 +31,8 @@ const (
 	TimeFormats Formats = 4
 	// BulkFormats adds bulk deletes, which do not list their keys (storage/mvcc, bulk.go).
 	BulkFormats Formats = 5
-	// LogFileFormats adds raft logs in files (storage/raftlog). The files are local to a data directory, so a new
-	// cluster uses them at any level.
+	// LogFileFormats adds raft logs in files (storage/raftlog). Other members never read these files, so a new cluster
+	// uses them whatever its format level is.
 	LogFileFormats Formats = 6
 
 	// NewestFormats is the newest level that this binary reads.

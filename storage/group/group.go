@@ -43,15 +43,17 @@ var (
 const (
 	// maxQueued limits the number of requests that wait for evaluation.
 	maxQueued = 5000
-	// maxEntryRequests and maxEntryBytes limit the size of one entry. The first request is always accepted.
+	// maxEntryRequests and maxEntryBytes limit the size of one entry. An entry always takes at least one request,
+	// however large.
 	maxEntryRequests = 2048
 	maxEntryBytes    = 1 << 20
 	// maxMessageBytes bounds the entries of one raft message.
 	maxMessageBytes = 1 << 20
 	// maxInflightMessages bounds raft's unacknowledged messages to a peer.
 	maxInflightMessages = 256
-	// maxInflightBytes limits the entry bytes in unacknowledged messages. Lent entries do not count (lent.go). All
-	// groups share one queue to a member, which drops messages when it is full (storage/peer).
+	// maxInflightBytes limits the total size of the entries in unacknowledged messages. The limit is needed because all
+	// groups share one send queue to a member, and a full queue drops messages (storage/peer). Entries that were
+	// proposed as placeholders do not count (lent.go).
 	maxInflightBytes = 16 << 20
 )
 
@@ -79,8 +81,9 @@ type Observer interface {
 // Transport carries raft messages to other members. It must not block.
 type Transport interface {
 	Send(group mvcc.GroupID, messages []*raftpb.Message)
-	// SendSnapshot sends m, a MsgSnap, with the group's rows, and sets m's index, term and configuration to match them.
-	// It must always end with a call of Group.SnapshotSent, because raft sends the replica nothing else until then.
+	// SendSnapshot sends the MsgSnap m together with the group's rows. It sets m's index, term and configuration to
+	// match those rows. Every attempt must end with a call of Group.SnapshotSent, because until then raft sends nothing
+	// else to the receiving replica.
 	SendSnapshot(group mvcc.GroupID, m *raftpb.Message)
 }
 
@@ -101,7 +104,7 @@ type Config struct {
 	Store   *mvcc.Store
 	// Line hands out revisions and tracks the closed revision.
 	Line *revline.Line
-	// Evaluation configures the evaluator. The group sets its Next and Meanwhile.
+	// Evaluation configures the evaluator. The group itself sets the fields Evaluation.Next and Evaluation.Meanwhile.
 	Evaluation evaluate.Config
 	Observer   Observer
 	// PieceBytes is the size of the pieces of a long entry. The default is 1 MiB.
@@ -141,8 +144,8 @@ type Group struct {
 	stopped chan struct{}
 	once    sync.Once
 
-	// The loop owns the fields from here to unlogged. writing counts the appends that the log writer has not finished.
-	// appending counts only the unfinished appends that carry entries.
+	// The loop owns the fields from here to Group.unlogged. The field writing counts the appends that the log writer
+	// has not finished. The field appending counts only those of them that carry entries.
 	appending int
 	writing   int
 	// unwritten is a hard state that differs from the written one only in its commit index. It is written with the next
@@ -159,7 +162,8 @@ type Group struct {
 	role               raft.StateType
 	// leaderless counts the ticks for which no leader has been known.
 	leaderless int
-	// ticks is the ticker's channel. It is nil until the loop runs. between is scratch space for Group.meanwhile.
+	// ticks is the ticker's channel. It is nil until the loop runs. The field between is scratch space for
+	// Group.meanwhile.
 	ticks   <-chan time.Time
 	between inputs
 	// ledTerm is the term last passed to Observer.Leads.
@@ -181,7 +185,7 @@ type Group struct {
 	// unlogged holds the traces of requests whose entries are not synced yet.
 	unlogged []*tracing.Request
 
-	// status is published by the loop for Status.
+	// status is the value that Group.Status returns. The loop updates it.
 	status atomic.Pointer[Status]
 	// sole is set if this member is the sequencer and the only voter. No other member can then end the epoch, so the
 	// epoch needs no confirmation.
@@ -251,7 +255,7 @@ func Open(cfg Config) (*Group, error) {
 		MaxInflightBytes:         maxInflightBytes,
 		CheckQuorum:              true,
 		PreVote:                  true,
-		// A leader that is no longer a voter would confirm its own leadership.
+		// Without this option, a leader that is no longer a voter would still confirm its own leadership.
 		StepDownOnRemoval: true,
 		Logger:            raftLogger{cfg.Logger},
 	})
@@ -330,7 +334,8 @@ func (g *Group) run() {
 			g.tick()
 		case <-g.inbox.wake:
 		}
-		// Process the inbox after a tick too, so that requests that were abandoned during a long append are dropped.
+		// Process the inbox after a tick too. New requests do not wake the loop during a long append, but those whose
+		// callers have given up must still be dropped.
 		g.inbox.take(&box)
 		g.handle(&box)
 		g.evaluate()
@@ -343,8 +348,9 @@ func (g *Group) isAlone() bool {
 	return len(v) == 1 && v[0] == g.cfg.Replica
 }
 
-// campaignAlone makes the only voter the leader without waiting for an election timeout. Raft refuses while a committed
-// configuration change is unapplied, which is common after a restart; noteApplied then tries again.
+// campaignAlone makes the only voter the leader without waiting for an election timeout. Raft refuses to campaign while
+// a committed configuration change is not applied yet, which is common after a restart. In that case noteApplied tries
+// again later.
 func (g *Group) campaignAlone() {
 	if s := g.rn.BasicStatus(); s.RaftState != raft.StateFollower || s.Applied < s.GetCommit() {
 		return
@@ -374,7 +380,8 @@ func (g *Group) tick() {
 // handle processes the inputs from the inbox.
 func (g *Group) handle(box *inputs) {
 	g.handleRaft(box)
-	// Handle the applied batches before box.calls, because the poster of a call may already know that they are applied.
+	// Handle the applied batches before box.calls, because the goroutine that posted a call may already know that those
+	// batches are applied.
 	for _, a := range box.applied {
 		g.noteApplied(a)
 	}
@@ -434,7 +441,7 @@ func (g *Group) handleReady() {
 		for g.rn.HasReady() {
 			g.handleOne(g.rn.Ready())
 		}
-		// Confirming a read produces another Ready.
+		// Starting a round of confirmation for the waiting reads may give raft more work, so check again.
 		g.reads.serve(g)
 		if !g.rn.HasReady() {
 			break
@@ -507,8 +514,8 @@ func (g *Group) apply(m *raftpb.Message) {
 // entries.
 //
 // Deferring the commit index is safe for elections (docs/protocol.md, 8). A leader proposes a configuration change only
-// after the previous one is committed, so the append that carries a change also records that commit. A restarted member
-// therefore knows every configuration that it has acted on, except perhaps the last.
+// after the previous one is committed, so the append that carries a change also records that the previous change is
+// committed. A restarted member therefore knows every configuration that it has acted on, except perhaps the last.
 func (g *Group) log(m *raftpb.Message) {
 	if len(m.GetEntries()) == 0 && !g.cfg.Log.changesVote(m) {
 		if m.Term != nil {
@@ -537,7 +544,7 @@ func (g *Group) log(m *raftpb.Message) {
 	g.write(m)
 }
 
-// addCommit adds the unwritten hard state to an append that has entries but no hard state.
+// addCommit adds the deferred hard state g.unwritten to m, if m has entries but no hard state of its own.
 func (g *Group) addCommit(m *raftpb.Message) {
 	switch {
 	case m.Term != nil:
@@ -662,8 +669,9 @@ func (g *Group) failAll() {
 // post runs fn on the loop. It drops fn if the group has stopped.
 func (g *Group) post(fn func()) { _ = g.inbox.call(fn) }
 
-// Bootstrap writes the initial state and log of a group. All voters must pass the same arguments. members holds the
-// members' rows, if any, and flush makes the state durable. Bootstrap may be repeated until it succeeds.
+// Bootstrap writes the initial state and log of a group. All voters must pass the same arguments. The parameter members
+// holds the row to store for each member, if any. The function flush must make the state durable. Bootstrap may be
+// repeated until it succeeds.
 func Bootstrap(l *Log, store *mvcc.Store, voters []uint64, members map[uint64][]byte, flush func() error) error {
 	const index, term = 1, 1
 	if l.Bootstrapped() {

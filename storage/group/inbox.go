@@ -32,8 +32,9 @@ func (l *inputs) reset() {
 type appliedNote struct {
 	// response is the message that tells raft that the entries are applied, or nil.
 	response *raftpb.Message
-	// own counts the entries of the batch that were in this member's flight. They all belong to epoch. evaluated
-	// counts those of them that the evaluator produced, and calls holds their callbacks.
+	// The field own counts the entries of the batch that this member had in flight, and epoch is the epoch of all of
+	// them. The field evaluated counts how many of them the evaluator produced. The field calls holds the callbacks of
+	// the entries that were in flight.
 	epoch          uint64
 	own, evaluated int
 	calls          []appliedCall
@@ -74,7 +75,8 @@ func (in *inbox) signal() {
 // put adds inputs, and wakes the loop.
 func (in *inbox) put(add func(*inputs) error) error { return in.leave(true, add) }
 
-// leave adds inputs like put. But if the loop is waiting for a log append, leave wakes it only if urgent is set.
+// leave adds inputs to the inbox, as inbox.put does. But while the loop waits for a log append, it is woken only if
+// urgent is set.
 func (in *inbox) leave(urgent bool, add func(*inputs) error) error {
 	in.mu.Lock()
 	if in.closed {
@@ -114,8 +116,8 @@ func (in *inbox) step(m *raftpb.Message) {
 }
 
 func (in *inbox) apply(a appliedNote) error {
-	// Wake the loop for fences, callbacks and pieces. Other notes matter only to the next
-	// evaluation.
+	// Wake the loop at once if the applied batch has a fence, a callback or a piece of an entry. Other batches matter
+	// only to the next evaluation.
 	urgent := a.fence != 0 || len(a.calls) > 0 || a.own > a.evaluated
 	return in.leave(urgent, func(l *inputs) error { l.applied = append(l.applied, a); return nil })
 }

@@ -23,13 +23,13 @@ const sizeStep = 1 << 20
 // Logs stores the logs of a member's groups on disk. raftlog.Files and RowLogs implement it. Its
 // methods may be called concurrently.
 type Logs interface {
-	// Load calls entry for each entry of a group's log, in order. begun is false if the log was
+	// Load calls the given function for each entry of a group's log, in order. The result begun is false if the log was
 	// never written.
 	Load(g mvcc.GroupID, entry func(p raftlog.Position, bytes int) error) (s raftlog.Stored, begun bool, err error)
-	// Read calls fn for the entries in [lo, hi) until it returns false.
+	// Read calls fn for the entries in [lo, hi) until fn returns false.
 	Read(g mvcc.GroupID, lo, hi uint64, fn func(*raftpb.Entry) bool) error
-	// Write writes changes atomically. With sync they are durable when it returns. It does not
-	// return if the disk fails.
+	// Write writes the changes atomically. If sync is set, they are durable when Write returns. If the disk fails,
+	// Write never returns.
 	Write(changes []raftlog.Change, sync bool) error
 	// Behind returns the disk space that cannot be freed while the entry at index is kept.
 	Behind(g mvcc.GroupID, index uint64) int64
@@ -40,10 +40,10 @@ type Logs interface {
 type Log struct {
 	logs  Logs
 	group mvcc.GroupID
-	// written is the index of the last entry that was passed to logs, whether or not it is durable yet. Only the log
-	// writer uses it.
+	// written is the index of the last entry that was passed to Logs.Write, whether or not it is durable yet. Only the
+	// log writer uses it.
 	written uint64
-	// appended counts the bytes of the entries passed to logs.
+	// appended counts the bytes of the entries passed to Logs.Write.
 	appended atomic.Int64
 	// truncations counts the truncations of the log.
 	truncations atomic.Int64
@@ -64,13 +64,13 @@ type Log struct {
 	// alone is set if there is no other replica, so applied entries need not be cached.
 	alone bool
 	// bytes is the running total of the sizes of the stored entries. sizes records that total at some indexes.
-	// Invariant: the first element of sizes is at or below truncated.
+	// Invariant: sizes[0].index <= truncated.
 	bytes int64
 	sizes []sizeMark
 	// applied is the index of the last applied entry. Entries up to it may be evicted from tail.
 	applied uint64
-	// known is raft's applied index. It is valid once isRead is set. Entries after it are not truncated, because raft
-	// may request them.
+	// known is the applied index as raft knows it, and is valid once isRead is set. Entries after this index are not
+	// truncated, because raft may request them.
 	known  uint64
 	isRead bool
 	// begun is set once the log has been bootstrapped.
@@ -80,8 +80,8 @@ type Log struct {
 	// source, if set, describes the snapshot that could be sent now.
 	source func() (index, term uint64, conf *raftpb.ConfState)
 
-	// unreadable returns the error that raft gets if entries from index on cannot be read. It is set
-	// before raft reads the log, and may be nil.
+	// unreadable is called if the entries starting at index cannot be read, and returns the error to pass to raft. The
+	// field is set before raft reads the log, and may be nil.
 	unreadable func(index uint64, err error) error
 }
 
@@ -125,7 +125,8 @@ func OpenLog(logs Logs, group mvcc.GroupID) (*Log, error) {
 		l.note(e.Term, sizes[i])
 	}
 	l.written = l.last
-	// Raft assumes that the term at which the log begins is already stored. It requests a write only for later terms.
+	// Raise the hard state's term to the term at which the log begins. Raft assumes that this term is already stored,
+	// and requests a write only for later terms.
 	if term := stored.Begins.Term; l.hard.GetTerm() < term {
 		l.hard.Term, l.hard.Vote = &term, nil
 	}
@@ -166,10 +167,10 @@ func (l *Log) start(applied uint64, conf *raftpb.ConfState) error {
 	return nil
 }
 
-// knownCommitted returns the last entry that is provably committed, given that the entry at index is committed. A
-// leader proposes a configuration change only after applying the previous one, so every change but the last is
-// committed. This matters for logs from older versions of this program, which did not write the commit index with their
-// entries.
+// knownCommitted returns the highest index that is provably committed, given that the entry at index is committed. A
+// leader proposes a configuration change only after applying the previous one, so every configuration change in the
+// log, except the last one, is committed. This matters for logs from older versions of this program, which did not
+// write the commit index with their entries.
 func (l *Log) knownCommitted(index uint64) (uint64, error) {
 	last := uint64(0)
 	_, err := l.readEntries(index+1, l.last+1, func(e *raftpb.Entry) (done bool) {
@@ -396,14 +397,15 @@ func (l *Log) Entries(lo, hi, maxSize uint64) ([]*raftpb.Entry, error) {
 		return nil, err
 	}
 	if !done {
-		// The remaining entries may have been evicted from the tail during the read. Raft then requests them again.
+		// The remaining entries may have been evicted from the tail during the disk read. The result then lacks them,
+		// and raft requests them again.
 		_, _ = l.tailEntries(from, hi, full)
 	}
 	return out, nil
 }
 
-// tailEntries returns the first index in [lo, hi) that is in memory, or hi if there is none. If that index is lo, it
-// also calls full for each entry in the range until full returns true.
+// tailEntries returns the first index in [lo, hi) that is in memory, or hi if there is none. If that index is lo,
+// tailEntries also passes each entry in the range to the callback, until the callback returns true.
 func (l *Log) tailEntries(lo, hi uint64, full func(*raftpb.Entry) bool) (from uint64, err error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -425,8 +427,7 @@ func (l *Log) tailEntries(lo, hi uint64, full func(*raftpb.Entry) bool) (from ui
 	return from, nil
 }
 
-// readEntries reads the entries in [lo, hi) from disk and calls full for each until it returns
-// true.
+// readEntries reads the entries in [lo, hi) from disk and passes each to the callback, until the callback returns true.
 func (l *Log) readEntries(lo, hi uint64, full func(*raftpb.Entry) bool) (done bool, err error) {
 	if lo >= hi {
 		return false, nil

@@ -22,8 +22,8 @@ type LogWriter struct {
 	seconds prometheus.Observer
 	// began is the start time of the current write, or nil.
 	began atomic.Pointer[time.Time]
-	// writing is held during a write. It guards the fields between here and mu. Acquire it before mu. failed is set
-	// once a write has failed; nothing may be written after that.
+	// writing is held during a write, and guards the fields between here and mu. Acquire it before mu. The flag failed
+	// is set once a write has failed; nothing may be written after that.
 	writing sync.Mutex
 	failed  bool
 	changes []raftlog.Change // scratch
@@ -82,9 +82,8 @@ func (w *LogWriter) submit(r appendRequest) {
 	w.signal()
 }
 
-// writeNow writes a message on the caller's goroutine, and returns after calling done. It does
-// nothing and returns false if another write is under way or queued. REQUIRES: no message of this
-// log is queued.
+// writeNow writes a message on the caller's goroutine, and returns after calling r.done. It does nothing and returns
+// false if another write is under way or queued. REQUIRES: no message of r.log is queued.
 func (w *LogWriter) writeNow(r appendRequest) bool {
 	if !w.writing.TryLock() {
 		return false
@@ -114,8 +113,8 @@ func (w *LogWriter) run() {
 	}
 }
 
-// writeQueued writes the queued messages. It returns the slice that held them, so that the next call can reuse it as
-// free.
+// writeQueued writes the queued messages. The parameter free is a spare slice, which becomes the new queue. The result
+// work is the old queue's slice, which the caller can pass as the spare slice of the next call.
 func (w *LogWriter) writeQueued(free []appendRequest) (work []appendRequest, closed bool) {
 	w.writing.Lock()
 	defer w.writing.Unlock()
@@ -162,7 +161,7 @@ func (w *LogWriter) commit() {
 			}
 		}()
 	}
-	// Set failed in advance, because Write does not return if the disk fails.
+	// Set w.failed in advance, because Write does not return if the disk fails.
 	w.failed = true
 	if err := w.logs.Write(w.changes, true); err != nil {
 		panic(err)

@@ -5,9 +5,8 @@ import (
 	"go.etcd.io/raft/v3/tracker"
 )
 
-// MaxLeadLag is the maximum number of entries by which the target of a leadership transfer may lag.
-// During a transfer raft drops proposals until the replica has caught up, for up to an election
-// timeout.
+// MaxLeadLag is the maximum number of entries by which the target of a leadership transfer may lag. The lag is limited
+// because during a transfer raft drops proposals until the target has caught up, for up to an election timeout.
 const MaxLeadLag = 1000
 
 // yieldTimeouts is the number of election timeouts for which a lagging member refrains from campaigning. The time is
@@ -34,10 +33,10 @@ func (g *Group) yieldsElection() bool {
 	return g.cfg.Behind != nil && g.leaderless < yieldTimeouts*g.cfg.ElectionTicks && g.cfg.Behind()
 }
 
-// maybeCampaignInstead starts an election if this replica has just rejected a candidate of the given
-// term because the candidate's log is behind. The sequencer campaigns without a pre-vote when a
-// group's leader is gone (TakeLead). If the sequencer cannot win, the group would otherwise wait
-// for another election timeout.
+// maybeCampaignInstead starts an election if this replica has just rejected a candidate of the given term because the
+// candidate's log is behind. Such a candidate may be the sequencer, which campaigns without a pre-vote when a group's
+// leader is gone (TakeLead). If the sequencer cannot win and no other replica campaigns, the group waits for another
+// election timeout.
 func (g *Group) maybeCampaignInstead(term uint64) {
 	s := g.rn.BasicStatus()
 	if s.RaftState != raft.StateFollower || s.GetTerm() != term || s.Lead != raft.None || s.GetVote() != raft.None {

@@ -19,12 +19,12 @@ const (
 	defaultPieceBytes = 1 << 20
 	// An entry of at most wholePieces * Config.PieceBytes bytes is not cut. Few requests are larger than that.
 	wholePieces = 4
-	// maxFedBytes limits the size of the pieces that are proposed but not yet applied. Entries of other groups wait
-	// behind them for the disk and the network.
+	// maxFedBytes limits the size of the pieces that are proposed but not yet applied. The limit is needed because
+	// entries of other groups queue behind these pieces for the disk and the network.
 	maxFedBytes = 4 << 20
 	// maxChangeBytes limits the size of one request's changes, because several copies of them are in memory while they
-	// are in flight. maxWholeBytes applies instead if the format level does not allow pieces. An entry of that size
-	// fits in a message between members.
+	// are in flight. maxWholeBytes applies instead if the format level does not allow pieces. An entry of maxWholeBytes
+	// fits in one message between members.
 	maxChangeBytes = 1 << 30
 	maxWholeBytes  = 48 << 20
 )
@@ -82,7 +82,8 @@ func (c *compressor) encodePiece(kind Kind, epoch, number, before uint64, bytes 
 	return e.encode()
 }
 
-// joinPieces reassembles an entry from its pieces. Like decompress, it has no size limit.
+// joinPieces reassembles an entry from its pieces. It sets no limit on the entry's size, for the same reason as the
+// function decompress.
 func joinPieces(pieces [][]byte) (entry, error) {
 	length := 0
 	for _, p := range pieces {

@@ -69,8 +69,9 @@ func (p *Proposal) Context() context.Context { return p.ctx }
 // Size returns the approximate size of the request.
 func (p *Proposal) Size() int { return p.size }
 
-// Outcome returns the result as Do would. Unlike Do, a proposal does not finish when its context ends. The caller must
-// then call GiveUp, and the listener may still receive the proposal. REQUIRES: the listener has received the proposal.
+// Outcome returns the result as Do would. Do returns when its context ends, but a proposal with a listener does not
+// finish at that point. A caller that stops waiting must call GiveUp, and the listener may still receive the proposal
+// afterwards. REQUIRES: the listener has received the proposal.
 func (p *Proposal) Outcome() (*evaluate.Result, error) { return &p.res, p.err }
 
 // GiveUp records that the caller has stopped waiting. A request has no effect if its context ends
@@ -88,9 +89,9 @@ func (p *Proposal) fail(err error) {
 	Finish(p)
 }
 
-// Do evaluates, logs and applies a request, and returns its answer. If evaluation fails, the
-// request has no effect. If ctx ends, it may or may not take effect. Each error of this package
-// documents which case applies.
+// Do evaluates, logs and applies a request, and returns its answer. If evaluation fails, the request has no effect. If
+// ctx ends, the request may or may not take effect. The comment on each error of this package says whether the request
+// may have taken effect.
 func (g *Group) Do(ctx context.Context, op evaluate.Op) (evaluate.Result, error) {
 	p := &Proposal{Executor: g}
 	p.Set(ctx, op, nil)
@@ -133,8 +134,8 @@ func (g *Group) DoAsync(ps []*Proposal) {
 // Finish delivers the outcomes of proposals: it wakes their waiting callers, or calls their listeners.
 func Finish(ps ...*Proposal) { notify(finishNow(nil, ps)) }
 
-// finishNow wakes the callers that are blocked on ps. Proposals that have a listener are appended to later instead,
-// which the caller must pass to notify.
+// finishNow wakes the goroutines that wait for the proposals in ps. A proposal that has a listener is instead appended
+// to the first argument. The caller must pass the resulting slice to notify.
 func finishNow(later, ps []*Proposal) []*Proposal {
 	for i, p := range ps {
 		if p.listener == nil {

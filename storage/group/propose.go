@@ -17,12 +17,12 @@ type seqState struct {
 	fenced, begun bool
 	// number is the number of the last proposed entry.
 	number uint64
-	// hold is the callback that was passed to Hold. It is called once nothing is in flight. held is set from that call
-	// until Release.
+	// hold is the callback that was passed to Hold. The loop calls it once nothing is in flight. The flag held is set
+	// from then until Release.
 	hold func()
 	held bool
-	// turn is set after a Release, so that queued requests are evaluated before the next Hold takes effect. Otherwise a
-	// series of holds could starve them.
+	// turn is set after a Release, and means that it is the turn of the queued requests: they are evaluated before the
+	// next Hold takes effect. Otherwise a series of holds could starve them.
 	turn bool
 	// drain pauses evaluation until nothing is in flight.
 	drain bool
@@ -121,9 +121,10 @@ func (g *Group) Submit(epoch uint64, kind Kind, id uint64, effects, others []byt
 	})
 }
 
-// Mark proposes an empty entry, and calls applied on the loop when it is applied. applied is not called if the epoch
-// has not begun or ends first. The leader sends its commit index along with the entry. So a member that has logged the
-// entry knows, even after a crash, that all entries applied here before the call are committed.
+// Mark proposes an empty entry, and runs the callback on the loop when that entry is applied. The callback does not run
+// if the epoch has not begun or ends first. The leader sends its commit index along with the entry. So a member that
+// has logged the entry knows, even after a crash, that all entries that were applied here before Mark was called are
+// committed.
 func (g *Group) Mark(applied func()) {
 	g.post(func() {
 		if !g.seq.begun {
@@ -146,7 +147,7 @@ func (g *Group) Mark(applied func()) {
 
 func (g *Group) proposeFence() {
 	e := entry{kind: KindFence, epoch: g.seq.epoch}
-	// If raft drops it, tick proposes it again.
+	// If raft drops the fence, Group.tick proposes it again.
 	_ = g.rn.Propose(e.encode())
 }
 
@@ -206,8 +207,8 @@ func (g *Group) proposeAgain() {
 // count as lost.
 const quietTicks = 3
 
-// Limits on the entries in flight per group. maxForwarded applies only if another member is the raft leader. A leader
-// needs no such limit, because it appends one entry at a time.
+// Limits on the entries in flight per group. maxForwarded applies only if another member is the raft leader. If this
+// member is the leader, that limit is not needed, because the member appends one entry at a time.
 const (
 	maxForwarded   = 4
 	maxFlight      = 256
@@ -226,8 +227,8 @@ func (g *Group) canEvaluate() bool {
 	return n < maxForwarded
 }
 
-// dropAbandoned removes the requests whose context has ended from the queue. Otherwise they would fill it while
-// evaluation is stalled. It scans the queue only when the queue's length has doubled.
+// dropAbandoned removes queued requests whose context has ended. Otherwise they would fill the queue while evaluation
+// is stalled. The queue is scanned only if its length has doubled since the last scan.
 func (g *Group) dropAbandoned() {
 	const few = 64
 	g.kept = min(g.kept, len(g.queue))
@@ -265,8 +266,9 @@ func (g *Group) evaluate() {
 	}
 }
 
-// largeRequest is a size threshold. If an entry has only one request, and that request is this large, the buffer is not
-// preallocated. make would zero the buffer needlessly, and append allocates enough for the value.
+// largeRequest is a size threshold. If an entry has only one request, of at least this size, only a small buffer is
+// preallocated. The built-in make would zero a large one needlessly, and the later append allocates enough for the
+// request's value.
 const largeRequest = 32 << 10
 
 // evaluateEntry evaluates queued requests into one entry and proposes it.
@@ -343,8 +345,8 @@ func isRedirect(err error) bool {
 }
 
 // answerUnchanged answers requests that changed nothing, once the epoch is confirmed and all effects that they read are
-// applied. The commit of an entry in flight does not confirm the epoch: another sequencer may have begun earlier, and
-// acknowledged writes that these requests have not seen.
+// applied. The commit of an entry in flight does not confirm the epoch: a newer sequencer may have begun its epoch
+// before that commit, and may have acknowledged writes that these requests have not seen.
 func (g *Group) answerUnchanged(ps []*Proposal) {
 	if len(ps) == 0 {
 		return

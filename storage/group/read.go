@@ -32,7 +32,8 @@ func (q *readQueue) leaderChanged(g *Group) {
 	}
 }
 
-// tick repeats a round that is unanswered after limit ticks, because its messages may be lost.
+// tick counts one tick. If the current round is still unanswered after more ticks than the limit, its reads are queued
+// for a new round, because its messages may have been lost.
 func (q *readQueue) tick(limit int) {
 	if q.ticks++; q.ticks > limit {
 		q.waiting = append(q.asked, q.waiting...)

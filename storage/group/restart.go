@@ -20,9 +20,9 @@ import (
 // Dropping the entries after the snapshot is safe. Raft restores a snapshot only if the log lacks
 // the snapshot's last entry, so any later entries are from another leader and were never committed.
 //
-// Raft hands out no entries to apply between the two steps. So if the state is still at the marker
-// and the log does not match it, the member crashed between the steps, and finishRestore does step
-// 2. In any other case, a log that lags its state is damaged.
+// Raft hands out no entries to apply between the two steps. So if the state's applied index and term still equal those
+// in the marker, and the log has no such entry, the member crashed between the steps, and finishRestore does step 2. In
+// any other case, a log that lags its state is damaged.
 
 // BeginEmpty bootstraps an empty log at index 0, for a replica that will receive a snapshot. It
 // does nothing if the log is already bootstrapped.
@@ -33,8 +33,8 @@ func (l *Log) BeginEmpty() error {
 	return l.Bootstrap(0, 0)
 }
 
-// finishRestore restarts the log after an ingested snapshot, if a crash prevented that. It must be
-// called before start.
+// finishRestore restarts the log if the member crashed after it had ingested a snapshot and before it restarted the
+// log. It must be called before Log.start.
 func (l *Log) finishRestore(store *mvcc.Store) error {
 	index, term, err := store.Restored()
 	if err != nil {
@@ -45,8 +45,8 @@ func (l *Log) finishRestore(store *mvcc.Store) error {
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	// A replica bootstraps its log before it receives snapshots (BeginEmpty). So a log that is not bootstrapped here
-	// has been lost, together with the replica's vote.
+	// A replica bootstraps its log before it receives snapshots (BeginEmpty). So if the log is not bootstrapped at this
+	// point, it has been lost, and the replica's vote with it.
 	if !l.begun || index < l.truncated {
 		return nil // Log.start reports the damage.
 	}
@@ -59,8 +59,8 @@ func (l *Log) finishRestore(store *mvcc.Store) error {
 	case index == l.truncated:
 		return fmt.Errorf("group: the data directory is damaged: entry %d has term %d in the state, but term %d in the log", index, term, got)
 	}
-	// The snapshot's term may be newer than the stored term. Adopting it is safe, because the replica has not voted in
-	// it.
+	// The snapshot's term may be newer than the stored term. Adopting the newer term is safe, because the replica has
+	// not voted in that term.
 	hard := &raftpb.HardState{Term: l.hard.Term, Vote: l.hard.Vote, Commit: &index}
 	if hard.GetTerm() < term {
 		hard.Term, hard.Vote = &term, nil

@@ -193,7 +193,7 @@ func encodeRows(batch *engine.Batch, c *raftlog.Change) error {
 	return nil
 }
 
-// dropRows drops the entries up to upTo, and makes the log begin after p.
+// dropRows drops the entries whose index is <= upTo, and makes the log begin after position p.
 func dropRows(batch *engine.Batch, g mvcc.GroupID, upTo uint64, p *raftlog.Position) error {
 	upper := logKey(g, tableEntry+1)
 	if upTo != ^uint64(0) {

@@ -55,7 +55,7 @@ func (g *Group) StepSnapshot(in *Incoming) {
 		g.incoming = append(g.incoming, in)
 		g.step(in.Message)
 		g.handleReady()
-		// Raft has rejected as stale any snapshot that is still in g.incoming.
+		// If a snapshot is still in g.incoming, raft has rejected it as stale.
 		for _, in := range g.incoming {
 			in.Rows.Drop()
 		}
@@ -66,7 +66,7 @@ func (g *Group) StepSnapshot(in *Incoming) {
 	}
 }
 
-// restore passes a snapshot that raft has accepted to the applier.
+// restore hands a snapshot to the applier, after raft has accepted the snapshot.
 func (g *Group) restore(m *raftpb.Message) {
 	index := m.GetSnapshot().GetMetadata().GetIndex()
 	for i, in := range g.incoming {
@@ -124,9 +124,8 @@ func (a *applier) restore(m *raftpb.Message, in *Incoming) error {
 	return nil
 }
 
-// checkRestored returns an error unless the state matches the index, term and configuration in the
-// snapshot's message. Raft takes these values from the message now, and from the state after a
-// restart.
+// checkRestored returns an error unless the state matches the index, term and configuration in the snapshot's message.
+// They must match because raft takes these values from the message now, but from the state after a restart.
 func (a *applier) checkRestored(meta *raftpb.SnapshotMetadata) error {
 	row, err := a.g.cfg.Store.ConfState()
 	if err != nil {
@@ -144,8 +143,8 @@ func (a *applier) checkRestored(meta *raftpb.SnapshotMetadata) error {
 	return nil
 }
 
-// restored restarts the log after a restored snapshot. It then releases the queued log writes up to
-// the next snapshot, because raft requires them in order.
+// restored restarts the log once a snapshot has been restored. It then starts the log writes that were queued during
+// the restore. It stops at the next queued snapshot, because raft requires the writes to be done in order.
 func (g *Group) restored(m *raftpb.Message) {
 	if len(m.GetEntries()) > 0 {
 		g.appending++
@@ -179,8 +178,8 @@ func (g *Group) SnapshotSent(to uint64, ok bool) {
 	})
 }
 
-// TakeLead tries to make this replica the leader. It asks the leader for a transfer or, if the
-// leader is gone, starts an election at once.
+// TakeLead tries to make this replica the leader. It asks the current leader for a transfer. If the caller reports that
+// leader as gone, or no leader is known, it starts an election at once instead.
 func (g *Group) TakeLead(gone bool) {
 	g.post(func() {
 		s := g.rn.BasicStatus()

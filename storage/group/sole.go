@@ -38,9 +38,9 @@ func (l *Log) Others(member uint64, store *mvcc.Store) ([]uint64, error) {
 	return slices.Sorted(maps.Keys(replicas)), nil
 }
 
-// MakeSole durably makes member the only replica of the group. It appends configuration changes that remove the members
-// in others (see Others). All entries in the log count as committed, because only the other members could tell which
-// entries were committed.
+// MakeSole durably makes the given member the only replica of the group. It appends configuration changes that remove
+// the other members, which the caller gets from Log.Others. It treats all entries in the log as committed, because only
+// the other members could tell which entries really were.
 //
 // The removed members must never run again. MakeSole must be called before the group is opened.
 func (l *Log) MakeSole(member uint64, others []uint64) error {
@@ -72,8 +72,8 @@ func (l *Log) MakeSole(member uint64, others []uint64) error {
 	return nil
 }
 
-// possibleReplicas returns the members in the state's configuration, and those that a later change
-// in the log adds, whether or not it takes effect. It returns ErrNoReplica if the log removes
+// possibleReplicas returns the members in the state's configuration, and the members that later configuration changes
+// in the log add, whether or not those changes take effect. It returns ErrNoReplica if the log removes the given
 // member.
 func (l *Log) possibleReplicas(store *mvcc.Store, member uint64) (map[uint64]bool, error) {
 	row, err := store.ConfState()

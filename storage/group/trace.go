@@ -19,9 +19,9 @@ func (g *Group) noteTraced(ps []*Proposal) {
 	}
 }
 
-// logged marks the traces in g.unlogged as logged. It is called when an append of entries is durable. A leader appends
-// its own entries one batch at a time, so the append contains all proposed requests. Requests whose entries were
-// forwarded to another leader are not marked.
+// logged records the step tracing.Logged in the traces in g.unlogged. It is called when an append of entries is
+// durable. A leader appends its own entries one batch at a time, so the append contains all requests that were
+// proposed so far. Requests whose entries were forwarded to another leader are not marked.
 func (g *Group) logged() {
 	if len(g.unlogged) == 0 || g.appending > 0 {
 		return

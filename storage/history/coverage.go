@@ -26,10 +26,10 @@ func contains(all []Interval, rev int64) bool {
 	return false
 }
 
-// A 'c' row records an interval of revisions whose replaced versions are all kept, in the history or in the
-// state. The row's key holds From, and its value holds To and Since. The intervals of a group are never
-// adjacent. The versions in a gap between intervals were deleted while the history was off or had failed, or
-// before this member received a snapshot.
+// A 'c' row records an interval of revisions whose replaced versions are all kept, in the history or in the state. The
+// row's key holds Interval.From, and its value holds Interval.To and Interval.Since. The intervals of a group are never
+// adjacent. The versions in a gap between intervals were deleted while the history was off or had failed, or before
+// this member received a snapshot.
 
 func intervalKey(g mvcc.GroupID, from int64) []byte {
 	key := binary.BigEndian.AppendUint16([]byte{tableCoverage}, uint16(g))

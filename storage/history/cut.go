@@ -17,8 +17,8 @@ import (
 // writes. Such a slot is cut instead: the versions that were replaced up to some revision are deleted, and the
 // newer ones stay.
 
-// isLarge reports whether a slot of n bytes is too large to delete whole. most is the size limit that applies
-// to the slot.
+// isLarge reports whether a slot of n bytes is too large to delete whole. The parameter most is the size limit that
+// applies to the slot.
 func isLarge(n, most int64) bool { return n > most/4 }
 
 // afterCut returns the target size after a cut. It is well below the limit so that cuts are rare, because a cut
@@ -75,7 +75,7 @@ func (a *Store) cut(ctx context.Context, c *cut) (ok bool, err error) {
 	if err != nil {
 		return false, err
 	}
-	// The remaining versions are rewritten before any space is freed.
+	// A cut needs free disk space, because it rewrites the remaining versions before it frees anything.
 	left, _, known, err := engine.SpaceLeft(a.cfg.FS, a.cfg.Dir)
 	if err != nil || known && int64(left) < leastSpace+disk {
 		return false, err
@@ -107,7 +107,8 @@ func (a *Store) cut(ctx context.Context, c *cut) (ok bool, err error) {
 	return true, nil
 }
 
-// noteCut records that versions replaced up to rev may be missing. until is an upper bound on the time of rev.
+// noteCut records that versions replaced up to rev may be missing. The parameter until is an upper bound on the time at
+// which rev was written.
 func (a *Store) noteCut(c *cut, rev int64, until time.Time) error {
 	return a.do(func() error {
 		a.writing.Lock()
@@ -116,9 +117,9 @@ func (a *Store) noteCut(c *cut, rev int64, until time.Time) error {
 	})
 }
 
-// deleteReplaced deletes the versions that were replaced at or before rev. It deletes the newest version of
-// each key last, because that version may be a tombstone. A crash after deleting only the tombstone would
-// make the key seem to exist.
+// deleteReplaced deletes the versions that were replaced at or before rev. It deletes the newest such version of each
+// key last, because that version may be a tombstone. If the tombstone were deleted first and the member then crashed,
+// the older versions would make the key seem to exist.
 func (a *Store) deleteReplaced(ctx context.Context, in engine.Range, rev int64) error {
 	var keys [][]byte
 	var newest replacedRow
@@ -218,8 +219,8 @@ func (a *Store) replaced(ctx context.Context, in engine.Range, fn func(*replaced
 	return nil
 }
 
-// rows reads a batch of rows, and sets the by field of tombstones. next is the first key of the next batch,
-// or nil at the end.
+// rows reads a batch of rows. It sets replacedRow.by only for tombstones. The result next is the first key of the next
+// batch, or nil at the end.
 func (a *Store) rows(lower, upper []byte) (rows []replacedRow, next []byte, err error) {
 	it, err := a.db.NewIter(&engine.IterOptions{LowerBound: lower, UpperBound: upper})
 	if err != nil {
@@ -245,7 +246,7 @@ func (a *Store) rows(lower, upper []byte) (rows []replacedRow, next []byte, err 
 	return rows, nil, it.Error()
 }
 
-// findReplacing sets the by field of each row. last is the row that precedes rows[0].
+// findReplacing sets replacedRow.by in each row. The parameter last is the row that precedes rows[0].
 func (a *Store) findReplacing(last *replacedRow, rows []replacedRow) error {
 	var newest []mvcc.KeyRevision
 	var of []*replacedRow
@@ -264,8 +265,8 @@ func (a *Store) findReplacing(last *replacedRow, rows []replacedRow) error {
 		case bytes.Equal(key, before):
 			row.by = last.rev.Main
 		default:
-			// The replacing version is in the state or in a later slot. If it is in a later slot, the state
-			// has an even newer version, whose revision serves as an upper bound.
+			// The replacing version is in the state or in a later slot. If it is in a later slot, the state has an even
+			// newer version, whose revision serves as an upper bound on the replacing revision.
 			newest, of = append(newest, mvcc.KeyRevision{Key: key, Rev: row.rev}), append(of, row)
 		}
 		last, before = row, key
@@ -283,7 +284,7 @@ func (a *Store) findReplacing(last *replacedRow, rows []replacedRow) error {
 	return nil
 }
 
-// latestTimeUpTo returns the latest time of the revisions up to rev, or the zero time if that is unknown.
+// latestTimeUpTo returns the latest time that is recorded for any revision <= rev, or the zero time if it is unknown.
 func (a *Store) latestTimeUpTo(rev int64) (t time.Time, err error) {
 	for _, s := range a.stores {
 		last, ok, err := s.MomentOf(rev)
@@ -321,7 +322,8 @@ func (a *Store) latestTimeUpTo(rev int64) (t time.Time, err error) {
 // buckets when their number exceeds mostSizes.
 type sizes struct {
 	of map[int64]int64 // bytes per bucket, keyed by revision >> shift
-	// later counts the bytes whose replacing revision is unknown. all is the total number of bytes.
+	// The field later counts the bytes of the versions whose replacing revision is unknown. The field all counts the
+	// bytes of all versions.
 	later, all int64
 	// last is the greatest known replacing revision.
 	last  int64
@@ -348,8 +350,9 @@ func (s *sizes) add(rev, size int64) {
 	s.of = coarse
 }
 
-// upTo returns the revision by which the given fraction of all bytes had been replaced. It returns 0 if the
-// known revisions do not add up to that fraction, or if no bytes would remain.
+// upTo returns the revision at which to cut: the versions that were replaced up to it make up the given fraction of all
+// bytes. It returns 0 if the versions with a known replacing revision make up less than that fraction, or if the cut
+// would leave no bytes.
 func (s *sizes) upTo(part float64) int64 {
 	sum, needed := int64(0), int64(part*float64(s.all))
 	for _, at := range slices.Sorted(maps.Keys(s.of)) {

@@ -29,10 +29,10 @@
 //
 // # Invariants
 //
-//  1. If a key has a history, each of its versions is durable here before a scrub deletes it, or else the
-//     coverage omits the revision that replaced the version.
-//  2. A version that was current at or after Since is here or in the state.
-//  3. Passing a version twice writes the same row.
+//  1. If a key has a history, each of its versions is durable here before a scrub deletes it. If that fails, the
+//     revision that replaced the version is left out of the intervals that Store.Covered returns.
+//  2. A version that was current at or after the time that Store.Since returns is here or in the state.
+//  3. If scrubs pass the same version twice, the same row is written both times.
 //  4. Only scrubs wait for the history, and only while it writes or trims.
 //
 // A Store may be used concurrently. A keeper is used only by the scrubs of its group.

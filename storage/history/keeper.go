@@ -16,22 +16,22 @@ func (a *Store) Keep(g mvcc.GroupID, store *mvcc.Store) {
 	store.SetKeeper(&keeper{a: a, group: g, store: store})
 }
 
-// keeper writes the versions that a scrub passes to it directly to tables. It does not buffer them in memory.
+// keeper receives versions from a scrub and writes them straight to table files. It does not buffer them in memory.
 type keeper struct {
 	a     *Store
 	group mvcc.GroupID
 	store *mvcc.Store
 
-	// The scrub deletes the versions that the changes in (from, to] have replaced. covered holds the revisions
-	// whose replaced versions earlier scrubs have already kept.
+	// The scrub deletes the versions that were replaced at the revisions in (from, to]. The field covered lists the
+	// revisions for which earlier scrubs have already copied the replaced versions to the history.
 	from, to int64
 	covered  []Interval
 	// err is the first error of this scrub. Once it is set, no more versions are kept.
 	err error
 	// missing is the last revision whose replaced versions may have been deleted without a copy in the history.
 	missing int64
-	// slot is the slot of the current batch, and next is the lowest slot that a later batch may use. now is the
-	// slot in which the scrub began.
+	// slot is the slot of the current batch. The field next is the lowest slot that a later batch may use. The field
+	// now is the slot in which the scrub began.
 	slot, next, now slot
 	run             runWriter
 	piece           int
@@ -46,8 +46,8 @@ func (k *keeper) Begin(from, to int64) {
 	}
 	*k = keeper{
 		a: a, group: k.group, store: k.store, from: from, to: to, covered: a.Covered(k.group), err: a.checkSpace(),
-		// An earlier scrub may have deleted versions beyond the start of this round, possibly while the
-		// history was off.
+		// An earlier scrub may already have deleted versions that were replaced after this round's first revision,
+		// possibly while the history was off.
 		missing: max(k.missing, k.store.Scrubbed()), now: slotOf(a.cfg.Clock.Now()),
 	}
 	k.run = newRunWriter(a)
@@ -56,13 +56,15 @@ func (k *keeper) Begin(from, to int64) {
 // maxScrubBytes limits the bytes that one round of a scrub passes to the history.
 const maxScrubBytes = 256 << 20
 
-// Most implements mvcc.Keeper. The limit lets the history be trimmed between two rounds.
+// Most implements mvcc.Keeper. It limits the bytes of one round of a scrub, so that the history can be trimmed between
+// rounds.
 func (k *keeper) Most() int64 { return min(k.a.MaxBytes()/4, maxScrubBytes) }
 
 // momentsPerRead is the number of recorded times to read at once.
 const momentsPerRead = 1 << 10
 
-// BatchEnd implements mvcc.Keeper. A batch never spans two slots, because each slot is sorted by key.
+// BatchEnd implements mvcc.Keeper. A batch never spans two slots, because a scrub passes a batch in key order, and the
+// history sorts by slot first.
 func (k *keeper) BatchEnd(rev int64) (last int64) {
 	last = math.MaxInt64
 	for from := rev; k.err == nil; {

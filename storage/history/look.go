@@ -84,7 +84,8 @@ func (a *Store) Verify(ctx context.Context, report func(damage string)) (v Verif
 	return v, err
 }
 
-// verifyTables reports unknown tables, and coverage intervals that overlap or are adjacent.
+// verifyTables reports rows whose first byte names no known table (see doc.go), and coverage intervals that overlap or
+// are adjacent.
 func (a *Store) verifyTables(report func(damage string)) (err error) {
 	it, err := a.db.NewIter(nil)
 	if err != nil {

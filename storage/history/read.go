@@ -14,16 +14,16 @@ import (
 // Latest is a time after all real times.
 var Latest = time.UnixMilli(int64(1<<32-2) * slotSpan.Milliseconds())
 
-// Since returns the time from which the history of span is complete: the limits have deleted no later version
-// of its keys. It returns the zero time if they have never deleted a version. ok is false if some keys in
-// span have no history.
+// Since returns the time from which the history of span is complete: no later version of a key in span was deleted
+// because of the age and size limits. It returns the zero time if no version was ever deleted because of those limits.
+// ok is false if some keys in span have no history.
 func (a *Store) Since(span mvcc.Span) (since time.Time, ok bool) {
 	now := a.cfg.Clock.Now()
 	later := func(forgotten time.Time, l Limits) {
 		if forgotten.IsZero() {
 			return
 		}
-		// Versions older than the retention may be incomplete.
+		// Some of the versions that are older than the retention may be missing.
 		for _, t := range []time.Time{forgotten, now.Add(-l.Retention)} {
 			if t.After(since) {
 				since = t
@@ -90,8 +90,8 @@ func (a *Store) Read(ctx context.Context, span mvcc.Span, from, to time.Time, fn
 // slow clock puts versions into earlier slots.
 const slack = time.Hour + slotSpan
 
-// ReadSince is like Read for all replaced versions that were current at or after since. It may also pass some
-// older versions. If since is the zero time, it reads the whole history.
+// ReadSince is like Read for all replaced versions that were current at or after the given time. It may also pass some
+// older versions. If the time is zero, it reads the whole history.
 func (a *Store) ReadSince(ctx context.Context, span mvcc.Span, since time.Time, fn func(*mvcc.Version) error) error {
 	if !since.IsZero() {
 		since = since.Add(-slack)

@@ -143,7 +143,7 @@ func (a *Store) add(g mvcc.GroupID, done Interval, r *run) error {
 	return nil
 }
 
-// addSlots records slots before their versions are ingested.
+// addSlots adds slots to a.present. It is called before their versions are ingested.
 func (a *Store) addSlots(more []slot) {
 	a.mu.Lock()
 	defer a.mu.Unlock()

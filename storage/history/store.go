@@ -24,14 +24,14 @@ type Config struct {
 	FS engine.FS
 	// Prefix is kube-apiserver's --etcd-prefix.
 	Prefix route.Prefix
-	// Limits are the common limits. Resources overrides them for single resources, keyed by the resource's path
-	// below Prefix (route.PathOf).
+	// Limits holds the common limits. The map Resources overrides them for individual resources. Its key is the
+	// resource's path below Prefix (route.PathOf).
 	Limits    Limits
 	Resources map[string]Limits
 	Clock     clock.Clock
 	Logger    *slog.Logger
-	// Closed returns the revision up to which the state is complete. After a crash the state is behind the
-	// history until it has replayed its log. Closed may be nil if that cannot happen.
+	// Closed returns the revision up to which the state is complete. After a crash the state is behind the history
+	// until the member has replayed its log. Closed may be nil if the state can never be behind the history.
 	Closed func() int64
 }
 

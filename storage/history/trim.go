@@ -116,7 +116,7 @@ func (a *Store) trim(ctx context.Context, wholly bool) (*cut, error) {
 		return nil, err
 	}
 	now := a.cfg.Clock.Now()
-	// until holds, for each class, the first slot to keep.
+	// until[i] is the first slot to keep for class i.
 	until := make([]slot, len(a.classes.all))
 	for i, c := range a.classes.all {
 		until[i] = slots[len(slots)-1] + 1 // By default, keep no slot.
@@ -169,8 +169,8 @@ func (a *Store) slots() (all []slot, err error) {
 	return all, errors.Join(it.Error(), it.Close())
 }
 
-// shorten advances until[class] so that the class fits its size limit. most is that limit, in bytes. If a
-// slot must be deleted in part to achieve that, it returns a cut for that slot.
+// shorten advances until[class], the first slot to keep, so that the class fits its size limit. The parameter most is
+// that limit, in bytes. If a slot must be deleted in part, shorten returns a cut for that slot.
 func (a *Store) shorten(slots []slot, until []slot, class int, most int64) (*cut, error) {
 	left := most
 	for i := len(slots) - 1; i >= 0 && slots[i] >= until[class]; i-- {
@@ -256,7 +256,7 @@ func (a *Store) excise(ctx context.Context, s slot, until []slot, lower, upper [
 
 // note records that versions before the given time may be missing from each class for which goes(class) is
 // true. It also deletes the usage rows of those classes in slot s, up to revision rev.
-// REQUIRES: writing is held.
+// REQUIRES: a.writing is held.
 func (a *Store) note(s slot, until time.Time, goes func(class int) bool, rev int64) error {
 	batch := a.db.NewBatch()
 	defer func() { _ = batch.Close() }()

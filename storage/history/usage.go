@@ -23,7 +23,8 @@ func (u *Usage) add(more Usage) {
 	u.Bytes += more.Bytes
 }
 
-// usageKey identifies a usage row. Each run of a group writes one such row per slot and resource.
+// usageKey identifies a usage row. When a group's run of tables is ingested, one such row is written per slot and
+// resource.
 type usageKey struct {
 	slot     slot
 	resource string
@@ -59,8 +60,8 @@ func splitUsage(key, row []byte) (at usageKey, u Usage, err error) {
 	return usageKey{slot(binary.BigEndian.Uint32(prefix[1:])), string(prefix[slotPrefixLen:])}, u, nil
 }
 
-// addWritten adds the counts in the row at key, if it exists, to u. The row may exist because a scrub can reach
-// the same revision again after a snapshot.
+// addWritten reads the usage row at key, if there is one, and adds its counts to u. The row may exist because a scrub
+// can reach the same revision again after a snapshot.
 func (a *Store) addWritten(key []byte, u *Usage) error {
 	row, closer, err := a.db.Get(key)
 	if errors.Is(err, engine.ErrNotFound) {

@@ -97,8 +97,8 @@ func (d *Dir) Close() error {
 	if d.history != nil {
 		_ = d.history.Close() // Nothing was written, so the error does not matter.
 	}
-	// Nothing was written, so errors do not matter. After damage Pebble reports leaked iterators
-	// here.
+	// Nothing was written, so errors do not matter. If a read has hit damage, Pebble reports leaked iterators when it
+	// is closed.
 	if d.state != nil {
 		_ = d.guard(d.state.Close)
 	}

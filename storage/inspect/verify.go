@@ -31,8 +31,8 @@ type Verified struct {
 	Damaged int
 }
 
-// Verify reads all logs and the state. It calls report for each problem. It calls group once for each group that it
-// has checked. It returns an error only if ctx is done.
+// Verify reads all logs and the state. It calls the first callback for each problem, and the second one once for each
+// group that it has checked. It returns an error only if ctx is done.
 func (d *Dir) Verify(ctx context.Context, report func(Damage), group func(Verified)) error {
 	for _, part := range []struct {
 		name  string

@@ -14,8 +14,8 @@
 //  2. A compaction takes effect in all groups at once: Space.Compacted is raised before any store
 //     is compacted, and every read checks it before it reads a store. Once a revision is refused, or
 //     Compacted has returned a higher one, that revision is refused in every group.
-//  3. No row is deleted that an accepted read needs: the store checks again after it has opened its
-//     view.
+//  3. No row is deleted that an accepted read needs: the store checks the compacted revision again
+//     after it has opened its read view.
 //
 // All methods may be called concurrently.
 package keyspace

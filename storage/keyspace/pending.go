@@ -2,9 +2,9 @@ package keyspace
 
 import "slices"
 
-// Pending is a queue of compactions that are decided but not yet in effect. Each waits until this member has
-// applied everything up to its revision. Keeping only the newest is not enough: with frequent compactions a
-// lagging member would never reach it. A Pending must not be used concurrently.
+// Pending is a queue of compactions that are decided but not yet in effect. Each waits until this member has applied
+// everything up to its revision. Keeping only the newest compaction is not enough: if compactions are frequent, a
+// lagging member would never reach the newest one's revision. A Pending must not be used concurrently.
 type Pending struct {
 	// Decided is the greatest revision that was added.
 	Decided int64

@@ -28,11 +28,11 @@ const maxGroups = 64
 // Space is the key space of all groups.
 type Space struct {
 	Router
-	// stores is indexed by group ID. all lists the same stores in the order of their IDs.
+	// stores is indexed by group ID. The slice all lists the same stores in the order of their IDs.
 	stores [maxGroups]*mvcc.Store
 	all    []*mvcc.Store
 
-	// compacted is the compacted revision of all groups (invariant 2).
+	// compacted is the compacted revision of all groups (invariant 2 in doc.go).
 	compacted atomic.Int64
 	counts    mvcc.Counts
 }
@@ -178,8 +178,8 @@ func (s *Space) LeaseKeys(id int64) ([][]byte, error) {
 	return s.AttachedKeys(context.Background(), id, 0)
 }
 
-// AttachedKeys returns the keys that are attached to a lease, in order. If most is not 0, it returns no more than
-// that many keys.
+// AttachedKeys returns the keys that are attached to a lease, in order. The parameter most limits the number of keys; 0
+// means no limit.
 func (s *Space) AttachedKeys(ctx context.Context, id int64, most int) ([][]byte, error) {
 	var keys [][]byte
 	for _, st := range s.all {

@@ -31,8 +31,8 @@ var (
 const (
 	defaultCheckpointInterval = 5 * time.Minute
 	defaultRetryInterval      = 500 * time.Millisecond
-	// After Promote at most 750 leases expire per second, as in etcd, which can revoke 1000 per second. The
-	// remaining capacity is left for ordinary expiries.
+	// Promote schedules at most 750 leases to expire per second, as etcd does. etcd can revoke 1000 leases per second,
+	// and leaves the rest of that capacity for ordinary expiries.
 	defaultMaxExpiriesPerSecond = 750
 	// maxCheckpointsPerSecond bounds the rate of the checkpoints that Promote schedules.
 	maxCheckpointsPerSecond = 1000
@@ -59,14 +59,15 @@ type Config struct {
 	Registerer prometheus.Registerer
 }
 
-// MinTTL returns the minimum TTL, in seconds, that etcd would grant. tick is the heartbeat interval, and
-// electionTicks is the election timeout in ticks. A shorter lease could end before its owner finds a new leader.
+// MinTTL returns the minimum TTL, in seconds, that etcd would grant. tick is the heartbeat interval, and electionTicks
+// is the election timeout in ticks. A shorter lease could expire during an election, before its client can renew it at
+// the new leader.
 func MinTTL(tick time.Duration, electionTicks int) int64 {
 	return int64(math.Ceil((time.Duration(3*electionTicks/2) * tick).Seconds()))
 }
 
-// GrantTTL returns the TTL to grant for a request: the greater of ttl and least. It returns ErrTTLTooLarge if ttl
-// exceeds MaxTTL.
+// GrantTTL returns the TTL to grant for a request: the requested ttl, or the given minimum if that is greater. It
+// returns ErrTTLTooLarge if ttl exceeds MaxTTL.
 func GrantTTL(ttl, least int64) (int64, error) {
 	if ttl > MaxTTL {
 		return 0, ErrTTLTooLarge
@@ -92,16 +93,16 @@ type Lessor struct {
 	leases map[int64]*lease
 	// queues holds the scheduled expiries and checkpoints. The queues are empty unless this member is the primary.
 	queues [numQueues]queue
-	// revoking counts the leases that Expired has returned.
+	// revoking counts the leases that Expired has returned and that are not revoked yet.
 	revoking int
-	// waiting has a channel for each lease that renewals wait for. It is closed when the lease's
+	// waiting holds a channel for each lease that has waiting renewals. The channel is closed when the lease's
 	// revocation or checkpoint completes.
 	waiting map[int64]chan struct{}
 	// armed is the deadline until which Wait sleeps.
 	armed time.Duration
 }
 
-// lease is kept at 64 bytes, because there may be millions.
+// lease holds the state of one lease. The struct is kept to 64 bytes, because there may be millions of leases.
 type lease struct {
 	id  int64
 	ttl int64 // seconds
@@ -218,9 +219,9 @@ func (le *Lessor) Reset() {
 	le.settleAllLocked()
 }
 
-// Promote makes this member the primary. Every lease gets its full TTL, or the time left at its
-// last checkpoint, plus extend. If more than MaxExpiriesPerSecond leases would expire within a
-// second, as after an outage, the later ones are extended further.
+// Promote makes this member the primary. Every lease gets its full TTL, or the time left at its last checkpoint. The
+// duration extend is added in both cases. If more than MaxExpiriesPerSecond leases would expire within a second, as
+// after an outage, the later ones are extended further.
 //
 // REQUIRES: all entries of earlier leaders are applied, so that none of their revocations can be applied later.
 func (le *Lessor) Promote(extend time.Duration) {
@@ -252,7 +253,8 @@ func (le *Lessor) promoteLocked(extend time.Duration) {
 
 	all := le.entriesLocked(func(l *lease) time.Duration { return after(now, seconds(l.left()), extend) })
 	sortEntries(all)
-	// A sorted slice is a valid heap. It stays sorted, because both arguments of max grow with i.
+	// A sorted slice is a valid heap. The loop below delays some expiries but keeps the slice sorted, because both
+	// arguments of max grow with i.
 	items := make([]*lease, len(all))
 	for i, rate := 0, le.cfg.MaxExpiriesPerSecond; i < len(all); i++ {
 		if i >= rate {

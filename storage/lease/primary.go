@@ -13,9 +13,9 @@ type Remaining struct{ ID, Seconds int64 }
 // If reset is true, the caller must apply a checkpoint of 0 for this lease before it acknowledges
 // the renewal. Otherwise the next primary would use an earlier checkpoint with less time.
 //
-// The caller must also confirm that this member still leads core, by a round of heartbeats that
-// begins after Renew returns, or by an applied reset. That ensures that any other member's Promote
-// follows the renewal.
+// The caller must also confirm that this member still leads core. A round of heartbeats that begins after Renew returns
+// confirms this, and so does applying the checkpoint of 0. The confirmation ensures that Promote runs on another member
+// only after the renewal.
 //
 // A lease whose time is up can be renewed until Expired returns it, because its keys still exist.
 // After that, Renew waits until the revocation is applied and returns ErrNotFound. If this member
@@ -50,8 +50,8 @@ func (le *Lessor) renew(id int64) (ttl int64, reset bool, wait <-chan struct{}, 
 	now := le.now()
 	le.expireAtLocked(l, after(now, seconds(l.ttl)))
 	if l.checkpointing {
-		// The lease is renewed in memory, but its checkpoint cannot be reset yet. A checkpoint is in flight, and
-		// would undo the reset if it were applied later.
+		// The lease is renewed in memory, but its stored checkpoint cannot be reset yet. Another checkpoint is in
+		// flight, and would undo the reset if it were applied after the reset.
 		return 0, false, le.waitingLocked(id), nil
 	}
 	if l.pos[byCheckpoint] < 0 {
@@ -156,9 +156,10 @@ func (le *Lessor) DueCheckpoints(limit int) []Remaining {
 		left := ceilSeconds(l.due[byExpiry] - now)
 		switch {
 		case left <= 0:
-			// Expired is about to return the lease. A renewal before then schedules the next checkpoint.
+			// The lease's time is up, so Lessor.Expired is about to return it. If it is renewed first, the renewal
+			// schedules the next checkpoint.
 		case left >= l.left():
-			// The lease has been renewed, so a checkpoint would not shorten it.
+			// The lease has been renewed, so a checkpoint would not shorten the time that a new primary gives it.
 			le.planCheckpointLocked(l, now)
 		default:
 			l.checkpointing = true
