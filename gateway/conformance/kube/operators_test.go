@@ -49,7 +49,8 @@ func (c *cluster) installOperators(t *testing.T) {
 		t.Fatal(err)
 	}
 	text := regexp.MustCompile(`caBundle:.*`).ReplaceAllString(string(manifest), "caBundle: "+base64.StdEncoding.EncodeToString(ca))
-	// This cluster has no service routing, and a loopback address cannot be an endpoint.
+	// Make the Service an ExternalName for localhost. This cluster has no service routing, and a loopback address
+	// cannot be an endpoint of a Service.
 	text = strings.Replace(text, "spec:\n  ports:", "spec:\n  type: ExternalName\n  externalName: localhost\n  ports:", 1)
 	c.kubectlIn(t, text, "apply", "-f", "-")
 	c.kubectl(t, "create", "clusterrolebinding", "store-asks", "--clusterrole=system:auth-delegator", "--user="+storeUser)
@@ -113,8 +114,8 @@ func (c *cluster) testOperatorsDirectly(t *testing.T) {
 	}
 }
 
-// testOperatorsRights checks the permissions that ../rights lists, for users of kube-apiserver. In one namespace, the
-// user "reader" has the role view, and the user "owner" has the role admin.
+// testOperatorsRights checks the permissions of kube-apiserver's users, as the package gateway/conformance/rights does
+// for other callers. In one namespace, the user "reader" has the role view, and the user "owner" has the role admin.
 func (c *cluster) testOperatorsRights(t *testing.T) {
 	const ns = "tenant"
 	c.kubectl(t, "create", "namespace", ns)

@@ -129,7 +129,7 @@ func (p *process) tail(n int) string {
 }
 
 // poll calls ready every 50 ms until it returns true. If the timeout expires first, it fails the test. The argument
-// what describes the condition in the failure message. Use poll for states that no event announces.
+// "what" describes the condition in the failure message. Use poll for states that no event announces.
 func poll(t *testing.T, within time.Duration, what string, ready func(context.Context) bool) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), within)

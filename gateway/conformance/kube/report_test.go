@@ -61,8 +61,8 @@ func (c *cluster) begin(t *testing.T) {
 // counts reveal failures that kube-apiserver works around without logging them.
 type storeRequests struct{ all, failed map[string]float64 }
 
-// countStoreRequests reads the counts from kube-apiserver's metrics. The metrics count a watch that kube-apiserver
-// cancels itself as a failure. Each such cancellation is logged, and is subtracted here.
+// countStoreRequests reads the counts from kube-apiserver's metrics. If kube-apiserver cancels one of its own watches,
+// the metrics count a failure. Each such cancellation is also logged, and is subtracted here.
 func (c *cluster) countStoreRequests(t *testing.T) storeRequests {
 	t.Helper()
 	resp, err := c.api.open(t.Context(), http.MethodGet, "/metrics", nil, "", nil)

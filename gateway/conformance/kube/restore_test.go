@@ -73,10 +73,11 @@ func (c *cluster) place(m *storeMember) int {
 	return -1
 }
 
-// soon is how many entries of a group a member may still receive before the pause takes effect.
+// soon is the number of log entries per group that a member may still receive before SIGSTOP takes effect.
 const soon = 30
 
-// restoreOnce pauses a member, writes with the client filler until the member needs a snapshot, and resumes the member.
+// restoreOnce pauses a member, writes through the given client until the member needs a snapshot, and resumes the
+// member.
 func (c *cluster) restoreOnce(t *testing.T, victim int, filler *clientv3.Client) {
 	t.Helper()
 	p := c.store[victim].process

@@ -26,7 +26,7 @@ const baselineHead = `# What kube-apiserver says about its storage, at levels W 
 # PEBBLEDASH_CONFORMANCE_TARGET=etcd only.
 `
 
-// The sections of the baseline.
+// The section headings in the baseline file.
 const (
 	sectionAlways = "[always]"
 	sectionAway   = "[store away]"
@@ -36,8 +36,8 @@ var (
 	// klogLine matches kube-apiserver's own log lines. Its etcd client logs JSON instead.
 	klogLine = regexp.MustCompile(`^([IWEF])\d{4} \d\d:\d\d:\d\d\.\d+ +\d+ ([^ ]+\.go):\d+\] (.*)$`)
 
-	// aboutStorage selects the log lines about storage, by their source file or text. The expression beside excludes
-	// false matches.
+	// aboutStorage selects the log lines about storage, by their source file or text. False matches are excluded by the
+	// next regular expression, "beside".
 	aboutStorage = regexp.MustCompile(`(?i)etcd|storage|cacher|watch ?cache|compact|grpc|lease|rpc error|revision|` +
 		`resource ?version|healthz|readyz|reflector|transport|status\.go|timeout|timed out|deadline`)
 	// beside matches lines that are not the store's fault. "Use of closed" and "canceled" mean that kube-apiserver
@@ -48,8 +48,8 @@ var (
 		`createTransport failed to connect .*(use of closed network connection|operation was canceled|context canceled)|` +
 		`apiservices\.apiregistration\.k8s\.io \\"v1alpha1\.pebbledash\.github\.io\\": the object has been modified`)
 
-	// connectionLost matches messages that are allowed while the store or its leader is down. A client
-	// that misses the response to a lease renewal retries, and finds the lease modified.
+	// connectionLost matches messages that are allowed while the store or its leader is down. The last pattern occurs
+	// when a client misses the response to a lease renewal: it retries, and finds the lease modified.
 	connectionLost = regexp.MustCompile(`(?i)connection refused|connection reset|connection error|error reading from server|` +
 		`transport is closing|\bEOF\b|code = Unavailable|context deadline exceeded|context canceled|DeadlineExceeded|timed out|` +
 		`broken pipe|use of closed network connection|no leader|leader changed|timeout|` +
@@ -223,8 +223,8 @@ func TestUnknown(t *testing.T) {
 	}
 }
 
-// readStorageLog returns the warnings and errors about storage in kube-apiserver's log, up to the given offset. away
-// holds those logged during an outage of the store, and always holds the others.
+// readStorageLog returns the warnings and errors about storage in kube-apiserver's log, up to the given offset. The
+// second result holds those logged during an outage of the store, and the first result holds all others.
 func (c *cluster) readStorageLog(t *testing.T, to int64) (always, away complaints) {
 	t.Helper()
 	log, err := os.ReadFile(c.apiserver.log)
@@ -242,8 +242,8 @@ func (c *cluster) readStorageLog(t *testing.T, to int64) (always, away complaint
 	return always, away
 }
 
-// explain logs the messages of kube-apiserver that do not occur with etcd, if the test has failed. They often show the
-// cause of the failure.
+// explain does nothing unless the test has failed. It then logs the messages of kube-apiserver that do not occur with
+// etcd. They often show the cause of the failure.
 func (c *cluster) explain(t *testing.T) {
 	t.Helper()
 	if !t.Failed() || c.apiserver == nil || c.logged != 0 {

@@ -25,14 +25,13 @@ import (
 type layout struct {
 	name    string
 	members int
-	// overrides is set if each resource in the list overridden has its own client port.
+	// overrides is set if the store has a separate client port for each resource in the variable "overridden".
 	overrides bool
 	// flags are additional flags for Pebbledash members. etcd does not get them.
 	flags []string
 	// eventTTL overrides kube-apiserver's --event-ttl, unless it is zero.
 	eventTTL time.Duration
-	// brief is set if the layout runs even with -short. With -short it skips the tests that do not depend on the
-	// layout.
+	// brief is set if the layout runs even with -short. Such a run skips the tests that do not depend on the layout.
 	brief bool
 }
 
@@ -118,7 +117,8 @@ func (c *cluster) makeStore() {
 		client, peer := scheme()+address(clientPort, i), scheme()+address(peerPort, i)
 		listen := client
 		if c.layout.overrides {
-			// etcd has no groups, so it only listens on the additional URLs.
+			// Pebbledash ties each additional URL to a group. etcd has no groups, so it gets them as ordinary client
+			// URLs.
 			for j, o := range overridden {
 				url := scheme() + address(groupPort+j, i)
 				if targetIsEtcd() {

@@ -27,9 +27,9 @@ const (
 	besidePause = 50 * time.Millisecond
 )
 
-// TestStorm creates and deletes many objects at once: pods, and events that expire together because a
-// restart of the store renews all leases. No call to kube-apiserver may fail while the store is up, and
-// another client's changes must continue.
+// TestStorm creates and deletes many pods and events at once. The events expire together, because a restart of the
+// store renews all leases. No call to kube-apiserver may fail while the store is up, and a separate client must be able
+// to keep changing its own object.
 func TestStorm(t *testing.T) {
 	if os.Getenv(envRun) != "1" || os.Getenv(envStorm) != "1" {
 		t.Skipf("takes a quarter of an hour: use `make kube-storm`, or set %s=1 and %s=1", envRun, envStorm)

@@ -125,8 +125,8 @@ func (c *cluster) wantChanges(t *testing.T, what string, w *watch, want []change
 	c.report.verified.Add(int64(len(want)))
 }
 
-// wantBookmark requires that the watch delivers only bookmarks until it ends, and at least one. No bookmark may be
-// older than the given revision.
+// wantBookmark requires that the watch delivers at least one bookmark, and nothing else, before it ends. No bookmark
+// may be older than the given revision.
 func (c *cluster) wantBookmark(t *testing.T, w *watch, behind int64) {
 	t.Helper()
 	seen := 0
@@ -189,7 +189,8 @@ func (c *cluster) testKubectlWatch(t *testing.T) {
 	if _, err := c.api.create(ctx, configMaps(nsSession), newConfigMap("followed", dict{"step": "0"})); err != nil {
 		t.Fatal(err)
 	}
-	// Use a selector. For a named object kubectl omits the first event, which may carry the first change.
+	// Select the object with a field selector. If the name is an argument instead, kubectl omits the first event, which
+	// may carry the first change.
 	cmd := c.kubectlCommand(ctx, "get", "configmaps", "--field-selector", "metadata.name=followed", "-n", nsSession, "--watch",
 		"-o", `jsonpath={.data.step}{"\n"}`)
 	out, err := cmd.StdoutPipe()

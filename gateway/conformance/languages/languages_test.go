@@ -15,7 +15,7 @@ func TestClients(t *testing.T) {
 	require.NoError(t, err)
 	defer func() { require.NoError(t, binary.Close()) }()
 	for name, c := range map[string]struct {
-		// The command in the field "there" succeeds if the client is installed.
+		// The field "there" is a command that succeeds if the client library is installed.
 		there, run []string
 	}{
 		"javascript": {[]string{"node", "--input-type=module", "-e", "import 'etcd3'"}, []string{"node", "client.js"}},

@@ -85,8 +85,8 @@ var ill = map[string]string{
 	"PebbledashBackupPruneFails": `pebbledash_backup_failures_total{job="pebbledash-backup",instance="f1",task="prune"} 0+1x60`,
 }
 
-// TestAlerts checks that each alert fires on its series in ill, and that no unrelated alert fires with it. No alert
-// may fire on the series in healthy.
+// TestAlerts checks that each alert fires on its series in the map "ill", and that no unrelated alert fires with it. No
+// alert may fire on the series in the constant "healthy".
 func TestAlerts(t *testing.T) {
 	groups, errs := rulefmt.Parse([]byte(read(t, root+"/monitoring/rules.yaml")), false, model.LegacyValidation, language, slog.New(slog.DiscardHandler))
 	require.Empty(t, errs)
@@ -109,7 +109,7 @@ func TestAlerts(t *testing.T) {
 	}
 }
 
-// firing returns the alerts that fire after an hour.
+// firing evaluates the alerts on the given series at the one-hour mark, and returns the names of those that fire.
 func firing(t *testing.T, alerts map[string]string, series string) []string {
 	t.Helper()
 	storage := promqltest.LoadedStorage(t, series)

@@ -76,7 +76,7 @@ func checkEnv(_ *testing.T, content string) error {
 	return complete(o, flags)
 }
 
-// checkServerFlags lets kube-apiserver parse the flags. With --version it exits after parsing.
+// checkServerFlags lets kube-apiserver parse the flags. It adds --version, so that kube-apiserver exits after parsing.
 func checkServerFlags(t *testing.T, content string) error {
 	t.Helper()
 	script := read(t, "../../../benchmarks/peers/build.sh")

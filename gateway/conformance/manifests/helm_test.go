@@ -164,13 +164,14 @@ func TestChartRefuses(t *testing.T) {
 	}
 }
 
-// Helm's way to unset a value is null.
+// The chart must accept null for restore.at, because that is how a value is unset in Helm.
 func TestChartWithoutRestore(t *testing.T) {
 	all := render(t, "pebbledash", "{restore: {at: null}, backup: {repository: 's3://b'}}")
 	require.Empty(t, all.pods[0].spec.InitContainers)
 }
 
-// TestChartScales renders a copy of the chart whose lookup finds a StatefulSet of three members.
+// TestChartScales checks which changes of the number of members the chart accepts. It renders a copy of the chart in
+// which the call of Helm's lookup function is replaced by a StatefulSet of three members.
 func TestChartScales(t *testing.T) {
 	dir := t.TempDir()
 	require.NoError(t, os.CopyFS(dir, os.DirFS(chart)))

@@ -70,7 +70,7 @@ var unchecked = map[string]string{
 	".sh": "TestClusterScript runs it",
 }
 
-// files returns the names, below manifests/, of the files of a kind.
+// files returns the paths of the files in manifests/ that are of this kind.
 func (k kind) files(t *testing.T) []string {
 	t.Helper()
 	found, err := filepath.Glob(filepath.Join(root, k.match))

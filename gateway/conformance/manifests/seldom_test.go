@@ -13,8 +13,8 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
-// TestSeldomMetrics raises an alarm in a cluster of two, and checks the metrics that appear only then.
-// gateway/admission tests the metric of refused requests.
+// TestSeldomMetrics raises an alarm in a cluster of two, and checks the metrics that appear only then. It skips the
+// metric of refused requests, which gateway/admission tests.
 func TestSeldomMetrics(t *testing.T) {
 	binary, err := server.Resolve(t.Context())
 	require.NoError(t, err)

@@ -83,7 +83,8 @@ func (c *collector) call(t *testing.T, method string) (span *tracepb.Span, child
 	return span, children
 }
 
-// requireStretches checks that children are the named steps of a call, in order, and that they lie within span.
+// requireStretches checks that the child spans have the given space-separated names, in order, and that they lie within
+// span. Each child is one step of the call.
 func requireStretches(t *testing.T, span *tracepb.Span, children []*tracepb.Span, names string) {
 	t.Helper()
 	var got []string
@@ -114,8 +115,8 @@ func within(ctx context.Context, parent string) context.Context {
 	return metadata.AppendToOutgoingContext(ctx, "traceparent", parent)
 }
 
-// TestTracingConfigFile starts a member with kube-apiserver's tracing file. Exactly the requests that
-// clients have sampled are traced.
+// TestTracingConfigFile starts a member with a tracing configuration file in kube-apiserver's format. The member must
+// trace a request if and only if the client has marked it as sampled.
 func TestTracingConfigFile(t *testing.T) {
 	binary, to := resolve(t), newCollector(t)
 	file := filepath.Join(t.TempDir(), "tracing.yaml")

@@ -26,7 +26,7 @@ func Rerun(marker string) (int, error) {
 	signal.Notify(signals, syscall.SIGINT, syscall.SIGTERM)
 	defer close(signals)
 	defer signal.Stop(signals)
-	// The kernel sends Pdeathsig when the thread that started the child ends.
+	// Stay on this thread, because the kernel sends Pdeathsig to the child when the thread that started it ends.
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
 	cmd := exec.Command(self, os.Args[1:]...)

@@ -60,8 +60,8 @@ func TestRollingRestartOfEtcd(t *testing.T) {
 	runPage(t, etcd.Path, filepath.Join(pages, "rolling-restart.md"), false)
 }
 
-// runPage runs a page on new machines, whose units start program. If known is set, no write may have
-// an unknown outcome.
+// runPage runs a page on new simulated machines, whose systemd units start the given program. If the parameter "known"
+// is set, no write may have an unknown outcome.
 func runPage(t *testing.T, program, file string, known bool) {
 	t.Helper()
 	// The systemd page creates its own certificates.

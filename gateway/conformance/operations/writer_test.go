@@ -159,8 +159,8 @@ func code(err error) codes.Code {
 	return status.Code(err)
 }
 
-// stop stops the writer and returns a summary of its calls. It fails if any call has failed, or if the number of
-// writes with an unknown outcome exceeds the argument.
+// stop stops the writer and returns a summary of its calls. It fails if any call has failed, or if the number of writes
+// with an unknown outcome exceeds the given limit.
 func (w *writer) stop(unknown int) (string, error) {
 	w.cancel()
 	w.all.Wait()

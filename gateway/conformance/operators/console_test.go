@@ -18,7 +18,7 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/console"
 )
 
-// planted would change a page's title if a browser ran it.
+// planted is a script that would change a page's title if a browser ran it.
 const planted = `<script>document.title="broken"</script>`
 
 const password = "hunter2"
@@ -51,7 +51,7 @@ func startConsole(t *testing.T) (*clientv3.Client, string) {
 
 func pageOf(key string) string { return "object?key=" + url.QueryEscape(key) }
 
-// The pages show the stored data, as text.
+// The console's pages show the stored data as text, and do not interpret it as HTML.
 func TestConsole(t *testing.T) {
 	_, port := startConsole(t)
 	base := "http://127.0.0.1:" + port + "/console/"

@@ -76,7 +76,7 @@ func TestFind(t *testing.T) {
 	require.NotContains(t, page, planted)
 }
 
-// linked returns the keys in page's links to the console page that "to" names. It strips /registry/ from them.
+// linked finds the links in page that point to /console/<to>, and returns their keys without the prefix /registry/.
 func linked(t *testing.T, page, to string) (keys []string) {
 	t.Helper()
 	for _, match := range regexp.MustCompile(`href="/console/`+to+`\?key=([^"&]+)"`).FindAllStringSubmatch(page, -1) {
@@ -88,8 +88,8 @@ func linked(t *testing.T, page, to string) (keys []string) {
 	return slices.Compact(keys)
 }
 
-// The pages History and Live accept objects, resources, namespaces and prefixes, and report those
-// that do not exist.
+// The console's History and Live pages can be limited to an object, a resource, a namespace or a prefix. If that does
+// not exist, they show an error.
 func TestConsoleScopes(t *testing.T) {
 	c, port := startConsole(t)
 	base := "http://127.0.0.1:" + port + "/console/"

@@ -103,7 +103,7 @@ func TestObjectVersions(t *testing.T) {
 	// A store without users serves anonymous callers, but refuses the proxy headers of an unknown kube-apiserver.
 	code, body := ask(t, http.DefaultClient, api+group+"objectversions", func(r *http.Request) { r.Header.Set("X-Remote-User", "somebody") })
 	require.Equal(t, http.StatusUnauthorized, code, body)
-	// The member also refuses a request under a foreign host name, as a web page could send.
+	// The member also refuses a request with a foreign Host header. A web page could send such a request.
 	code, body = ask(t, http.DefaultClient, api+group+"objectversions", func(r *http.Request) { r.Host = "example.com" })
 	require.Equal(t, http.StatusForbidden, code, body)
 

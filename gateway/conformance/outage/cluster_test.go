@@ -24,7 +24,7 @@ import (
 )
 
 const (
-	// founders is the initial number of members. most is the final number.
+	// founders is the initial number of members. The constant "most" is their final number.
 	founders, most = 3, 5
 	// patience is the timeout of every wait.
 	patience = time.Minute
@@ -156,7 +156,7 @@ func (c *cluster) running() []*member {
 	return slices.DeleteFunc(slices.Clone(c.members), func(m *member) bool { return !m.runs() })
 }
 
-// votes counts the given members that are in voters.
+// votes returns how many of the members in the second list are also in the first.
 func votes(voters, some []*member) (n int) {
 	for _, m := range some {
 		if slices.Contains(voters, m) {
@@ -176,8 +176,8 @@ func (c *cluster) isMinority(some []*member) bool {
 	return !slices.ContainsFunc(c.voters, func(v []*member) bool { return votes(v, some) > len(v)/2 })
 }
 
-// change sends a membership change to each member in the list by in turn, until it succeeds or ctx is cancelled. An
-// error that contains the string done means that an earlier attempt succeeded.
+// change sends a membership change to the given members, one after another, until it succeeds or ctx is cancelled. If
+// an error contains the text in the parameter "done", an earlier attempt has succeeded.
 func (c *cluster) change(ctx context.Context, by []*member, done string, do func(context.Context, pb.ClusterClient) error) error {
 	for i := 0; ; i++ {
 		bounded, cancel := context.WithTimeout(ctx, patience/4)

@@ -33,7 +33,8 @@ type round struct {
 // first rounds.
 const stream = 265
 
-// play runs a round. The members run the program before until they are killed. They restart with the program after.
+// play runs a round. The parameters "before" and "after" are the programs that the members run before and after they
+// are killed.
 func play(t *testing.T, before, after string, seed uint64) *figures {
 	t.Helper()
 	r := &round{
@@ -93,7 +94,7 @@ func (r *round) awaitWrites(n int) {
 	}
 }
 
-// grow adds members. It may return right after the last change, or kill all members during that change.
+// grow adds members. It may return right after the last membership change, or kill all members during that change.
 func (r *round) grow() {
 	for i, m := range r.members[founders:] {
 		ctx, cancel := context.WithTimeout(r.t.Context(), 2*patience)
@@ -135,8 +136,8 @@ func (r *round) grow() {
 	}
 }
 
-// amid kills all members during a membership change. now lists the voters before the change, and with lists the voters
-// after it.
+// amid kills all members during a membership change. The parameters "now" and "with" list the voters before and after
+// the change.
 func (r *round) amid(ctx context.Context, change func(context.Context) error, now, with []*member) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -174,7 +175,8 @@ func (r *round) end() {
 	case 1:
 		r.early = []*member{running[r.rng.IntN(len(running))]}
 	case 2, 3:
-		// Choose founding members that are not the leader: their state on disk may date from the cluster's creation.
+		// Kill founding members early, because their state on disk may still date from the cluster's creation. Leave
+		// out the leader.
 		for _, m := range running[:founders] {
 			if leads, _ := r.isSet(r.t.Context(), m, "etcd_server_is_leader"); !leads && len(r.early) < founders-1 {
 				r.early = append(r.early, m)

@@ -29,7 +29,8 @@ var families = []string{"/registry/configmaps/", "/registry/events/", "/registry
 type ledger struct {
 	mu      sync.Mutex // guards the fields below; no other lock is taken while it is held
 	written map[string]int64
-	// reached is closed when goal writes have been acknowledged; nil if there is no waiter.
+	// The channel reached is closed when the number of acknowledged writes is at least goal. It is nil if no caller is
+	// waiting.
 	goal    int
 	reached chan struct{}
 }

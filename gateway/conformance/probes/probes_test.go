@@ -34,7 +34,8 @@ func TestStartWhileLagging(t *testing.T) {
 	for range 8 {
 		c.until(m, m.link.turn)
 	}
-	// At one chunk per poll, replicating these writes takes longer than the request timeout.
+	// The link passes only one chunk each time the test polls, so replicating these writes to m takes longer than the
+	// request timeout.
 	for range 24 {
 		c.put(leader, 20)
 		m.link.turn()
@@ -60,7 +61,7 @@ func TestQuorumLost(t *testing.T) {
 		if m.link.turn() {
 			c.put(leader, 4)
 		}
-		// A linearizable read learns the leader's revision, and then waits for it.
+		// A linearizable read makes m learn the leader's revision. The read then waits until m has reached it.
 		ctx, cancel := context.WithTimeout(c.ctx, 10*pace)
 		defer cancel()
 		_, _ = m.client.Get(ctx, "key")
@@ -75,7 +76,7 @@ func TestQuorumLost(t *testing.T) {
 	if ours {
 		require.Less(t, c.shown(m), c.status(m).Header.Revision)
 	}
-	// If each request waited for an election timeout, this loop would exceed the test's timeout, patience.
+	// If each request waited for an election timeout, this loop would take longer than the timeout of the whole test.
 	for range int(patience.Seconds()) {
 		c.shown(m)
 		require.Equal(t, ok, m.probe(c.ctx, "/health?serializable=true"))

@@ -85,7 +85,8 @@ func flags(t *testing.T, binary string, command []string) map[string]flag {
 	return found
 }
 
-// release is a released program. It lists the pages and gRPC methods, which the test cannot query from the program.
+// release is a released program. Its pages and gRPC methods are listed here, because the test cannot query them from
+// the program.
 type release struct {
 	path string
 	// operatorPages are the paths that the operators' port serves.

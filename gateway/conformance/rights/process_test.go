@@ -22,8 +22,8 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
-// after returns the path of a script that runs a shell command, and then the server binary. Call it before
-// t.Parallel. If another test forks while the script is open for writing, running the script fails with ETXTBSY.
+// after returns the path of a script that runs a shell command, and then the server binary. Call this function before
+// t.Parallel: if another test forks while the script is open for writing, running the script fails with ETXTBSY.
 func after(t *testing.T, command string) string {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "pebbledash")

@@ -24,7 +24,7 @@ import (
 	"google.golang.org/protobuf/types/dynamicpb"
 )
 
-// fetch returns the status and the body of a page, or "-" if the connection is refused. For a watch it
+// fetch returns the status and the body of a page. The status is "-" if the connection is refused. For a watch, fetch
 // reads the initial events.
 func fetch(t *testing.T, as *tls.Config, url string) (result, body string) {
 	t.Helper()

@@ -17,7 +17,7 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/console"
 )
 
-// objects lists the test's objects. They are stored in this order, from revision 2 on. The user shop may read only
+// objects lists the test's objects. They are stored in this order, from revision 2 on. The user "shop" may read only
 // the first.
 var objects = []struct {
 	name, key string
@@ -78,7 +78,7 @@ func TestTable(t *testing.T) {
 	}
 }
 
-// ask sends a request to the listener that a command of the table names.
+// ask sends a request to a listener. The listener's name is a command in testdata/table.txt.
 func (m *member) ask(t *testing.T, listener string, c caller, request string) (result, body string) {
 	t.Helper()
 	switch listener {

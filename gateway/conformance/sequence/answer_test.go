@@ -98,7 +98,7 @@ func normalRange(req *pb.RangeRequest, r *pb.RangeResponse) {
 	}
 }
 
-// targetOf returns the comparison for a sort target, or nil for the key.
+// targetOf returns the comparison function for a sort target, or nil if the target is the key.
 //
 // NB: a keys-only response that is sorted by value has no values, because etcd removes them after
 // sorting. So all its elements compare equal here.

@@ -11,8 +11,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/sim"
 )
 
-// families holds sets of related keys. Each resource group has one set, which includes the keys at its borders. The
-// last set belongs to the group core.
+// families holds sets of related keys. There is one set for the raft group of each resource, and it includes keys at
+// the borders of that group's range. The last set belongs to the group core.
 var families = [][]string{
 	{
 		"/registry/event", "/registry/events", "/registry/events/", "/registry/events/default/a",
@@ -211,7 +211,7 @@ func (p *planner) arrange(op evaluate.Op) {
 		if op.SortTarget == evaluate.SortByKey {
 			return
 		}
-		// Leave room for keys that a transaction puts before it reads.
+		// Stay below sortedExactly, because a transaction may put more keys into the range before it reads the range.
 		const most = sortedExactly - 8
 		res, err := p.model.Do(&evaluate.Range{Key: op.Key, End: op.End, CountOnly: true, Revision: op.Revision})
 		if op.SortOrder == evaluate.SortNone || err == nil && res.Count > most {

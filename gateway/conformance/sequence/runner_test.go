@@ -184,7 +184,8 @@ func (r *runner) step(ctx context.Context, st step) (*difference, error) {
 	return nil, r.follow(st, answers[0])
 }
 
-// leases reports whether a step reads or renews leases. Changes of leases do not advance the revision.
+// leases reports whether a step reads or renews leases. Changes of leases do not advance the revision, so a member that
+// has reached the current revision may still lag for such a step.
 func leases(st step) bool {
 	switch st.req.(type) {
 	case *pb.LeaseTimeToLiveRequest, *pb.LeaseLeasesRequest, *pb.LeaseKeepAliveRequest:
@@ -194,8 +195,8 @@ func leases(st step) bool {
 	}
 }
 
-// leaveOut reports whether a step must be skipped, because it is an exception in doc.go or cancels a watch that was
-// refused.
+// leaveOut reports whether a step must be skipped, because it is one of the exceptions listed in doc.go, or because it
+// cancels a watch that was refused.
 func (r *runner) leaveOut(st step) bool {
 	switch req := st.req.(type) {
 	case *pb.HashKVRequest:
@@ -418,7 +419,7 @@ func (r *runner) count(notes, fragments int) {
 	r.tally.fragments += fragments
 }
 
-// awaitProgress requests progress until the stream reports head. A lagging member may report an
+// awaitProgress requests progress until the stream reports the given head revision. A lagging member may report an
 // earlier revision first.
 func (s *system) awaitProgress(ctx context.Context, l *lane, head int64) error {
 	for {

@@ -21,7 +21,7 @@ import (
 type step struct {
 	// member is the index of the member that receives the request.
 	member int
-	// req is a request of one of the types in send, or a WatchCreateRequest or
+	// req is a request of one of the types that the function send handles, or a WatchCreateRequest or
 	// WatchCancelRequest.
 	req proto.Message
 	// op is the same request in the model's form, or nil if the model does not need it.

@@ -19,7 +19,7 @@ type lane struct {
 	control chan *pb.WatchResponse
 	done    chan struct{}
 
-	// mu guards the fields below. The channel changed is signalled whenever they change.
+	// mu guards the fields below. Every change to them is signalled on the channel "changed".
 	mu       sync.Mutex
 	changed  chan struct{}
 	err      error
@@ -226,7 +226,7 @@ func (l *lane) inbox(number int) inbox {
 	return *l.byNumber[number]
 }
 
-// until waits for a condition, which it checks under the lock.
+// until waits for the given function to return true. It calls that function with l.mu held.
 func (l *lane) until(ctx context.Context, holds func() bool) error {
 	for {
 		l.mu.Lock()

@@ -83,7 +83,7 @@ func shown(t *testing.T, endpoint string, config *tls.Config) (string, error) {
 	return conn.(*tls.Conn).ConnectionState().PeerCertificates[0].Subject.CommonName, nil
 }
 
-// refused waits until a server rejects the client with an error that contains why.
+// refused waits until a server rejects the client with an error that contains the text in the parameter "why".
 func refused(t *testing.T, endpoint string, config *tls.Config, why string) {
 	t.Helper()
 	var err error
@@ -171,8 +171,8 @@ func (l *load) put(key string) {
 	}
 }
 
-// during calls change while the load runs. It waits for some requests to complete before the call, and again after
-// it.
+// during calls the given function while the load runs. It waits for some requests to complete before the call, and
+// again after it.
 func (l *load) during(change func()) {
 	l.t.Helper()
 	for range 2 {

@@ -271,7 +271,7 @@ func TestBackupBesideWrites(t *testing.T) {
 	run(t, binary, "backup", "verify", "--repository="+repository)
 }
 
-// enough is an amount of data, in MiB, that makes LSM compactions rewrite tables.
+// enough is the number of MiB that a test writes to make LSM compactions rewrite tables.
 const enough = 48
 
 // fillLarge writes mib MiB of incompressible values.

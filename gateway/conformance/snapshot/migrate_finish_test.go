@@ -58,7 +58,7 @@ func testLeasesEnd(t *testing.T, b binaries, from, to string) {
 	require.Contains(t, out, "still receiving writes")
 
 	// Write to the source after the last check of "migrate finish", and let the running migration copy the write before
-	// it ends.
+	// the migration ends.
 	dst := client(t, to, "")
 	out, err = finish(map[string]func() error{"Finish": func() error {
 		put, err := source.Put(t.Context(), "copied", "1")
