@@ -59,7 +59,8 @@ type writer struct {
 	shorts int
 }
 
-// run sends requests until the server goes down or stop is closed. An op that fails before the kill is a violation.
+// run sends requests until the server goes down or stop is closed. An op that fails before the test kills the server is
+// a violation.
 func (w *writer) run(ctx context.Context, stop <-chan struct{}) {
 	for {
 		select {
@@ -333,8 +334,8 @@ func (w *writer) useLease(ctx context.Context) error {
 		o := w.op()
 		o.steps = []step{w.leased(o, l)}
 		if l.short() {
-			// The lease may expire at any time, so no later request uses it. It gets a key at once, so
-			// that the history shows its expiry.
+			// The lease may expire at any time, so no later request uses it. Attach a key to it now, so that the expiry
+			// appears in the history as the deletion of that key.
 			w.shorts++
 			return w.writeShort(ctx, o)
 		}

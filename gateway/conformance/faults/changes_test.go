@@ -157,8 +157,8 @@ func (s *session) destroy(m *member) error {
 	return errors.Join(s.kill(m), os.RemoveAll(m.srv.DataDir()))
 }
 
-// reconfigure calls ask with each running voter in turn until a call succeeds. An error whose text ends with the string
-// done means that an earlier attempt succeeded.
+// reconfigure calls ask with each running voter in turn until a call succeeds. If an error's text ends with the
+// parameter done, an earlier attempt has succeeded, and reconfigure returns nil.
 func (s *session) reconfigure(ctx context.Context, done string, ask func(context.Context, pb.ClusterClient) error) error {
 	ctx, cancel := context.WithTimeout(ctx, patience)
 	defer cancel()

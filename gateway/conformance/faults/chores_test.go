@@ -65,8 +65,8 @@ func (s *statefulSet) replaceLeader() {
 	p.release()
 	require.NoError(s.t, s.kill(p.member))
 	require.NoError(s.t, os.RemoveAll(p.srv.DataDir()))
-	// step retries do until it succeeds or fails with the error done. That error means that an earlier attempt
-	// succeeded, although it timed out.
+	// step retries the function do until it succeeds, or until its error matches the parameter done. That error means
+	// that an earlier attempt succeeded, although it timed out.
 	step := func(done error, do func(context.Context) (any, error)) {
 		s.await(func(ctx context.Context) error {
 			if _, err := do(ctx); !errors.Is(err, done) {

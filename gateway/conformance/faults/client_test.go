@@ -72,8 +72,8 @@ func classify(q *request, err error) outcome {
 	case strings.Contains(text, compactedText):
 		return refused
 	case q.revoke == 0 && strings.Contains(text, leaseNotFound):
-		// client/v3 never retries a put, so the put had no effect. It does retry a revocation, whose first attempt
-		// may have succeeded.
+		// client/v3 never retries a put, so a put with this error had no effect. Revocations are excluded because
+		// client/v3 does retry them, and the first attempt may have succeeded.
 		return refused
 	default:
 		return unknown

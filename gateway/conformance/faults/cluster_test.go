@@ -55,7 +55,8 @@ type member struct {
 
 	srv *server.Server
 	// up is set if the member should be running.
-	// full is set if the member's disk has been full since its start, in which case the process may have exited.
+	// full is set if the member's disk was full at any time since the process started. The process may then have
+	// exited.
 	up, full atomic.Bool
 	// leaving is set while the member is being removed or its place is vacant. The member must not be started while
 	// leaving is set.

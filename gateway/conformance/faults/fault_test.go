@@ -24,11 +24,11 @@ type fault struct {
 	disks bool
 	// calm is set if nothing fails: every request must be answered, and revisions have no gaps.
 	calm bool
-	// stages names the operations that the fault interrupts. It is empty if the fault strikes at any time. If there are
-	// stages, members keep short raft logs.
+	// stages names the operations that the fault interrupts. It is empty if the fault strikes at any time. If it is not
+	// empty, the members are configured to keep short raft logs.
 	stages []string
-	// spares is the number of extra places for members that the fault adds. At the end of each round no place is
-	// vacant.
+	// spares is the number of extra places (see member) for members that the fault adds. These places are vacant at the
+	// start, and occupied at the end of each round of the fault.
 	spares int
 	// outages is set if the fault kills members whose state on disk lacks membership changes.
 	outages bool
@@ -45,8 +45,8 @@ const (
 	// deposed is how long a leader must be unreachable to lose its leadership.
 	deposed = 2500 * time.Millisecond
 
-	// One call of flood writes up to floods values of floodBytes each. maxFloods limits the number of such values in a
-	// session, because the test keeps the history in memory.
+	// floods is the maximum number of values that one call of flood writes, and floodBytes is the size of each value.
+	// maxFloods limits the number of such values in a session, because the test keeps the history in memory.
 	floods, maxFloods, floodBytes = 150, 1000, 250 << 10
 )
 
@@ -147,8 +147,8 @@ func killMajority(ctx context.Context, s *session, n int) error {
 	return s.strike(ctx, func() error { return s.restart(ctx, victims...) })
 }
 
-// noWrites waits for d, and checks that no request except serializable reads is answered meanwhile. The failure message
-// reports some as the number of running members, and all as the size of the cluster.
+// noWrites waits for d, and checks that no request except serializable reads is answered meanwhile. The parameters some
+// (the number of running members) and all (the size of the cluster) appear only in the failure message.
 func (s *session) noWrites(ctx context.Context, d time.Duration, some, all int) error {
 	since := s.recorder.now()
 	if err := s.wait(ctx, d); err != nil {

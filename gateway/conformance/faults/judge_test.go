@@ -85,7 +85,7 @@ func pass(v *verdict, h *history) *judge {
 	return j
 }
 
-// sort indexes the requests.
+// sort fills j.byID, j.changes, j.removers and j.floors from the history.
 func (j *judge) sort() {
 	var all []sighting
 	for _, o := range j.ops {
@@ -265,7 +265,8 @@ func (j *judge) compare(o *op, x execution) {
 // attach checks that no key is attached to a revoked lease.
 func (j *judge) attach(rev int64, events []event) {
 	j.removers = slices.DeleteFunc(j.removers, func(o *op) bool {
-		// The revocation was acknowledged, and had no keys to delete.
+		// If an acknowledged revocation from before rev is still in j.removers, it created no revision, because its
+		// lease had no keys. Record that the lease is revoked.
 		ended := o.revoke != 0 && o.outcome == answered && o.rev < rev
 		if ended {
 			j.revokedAt[o.revoke] = o.rev

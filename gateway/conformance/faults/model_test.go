@@ -65,7 +65,7 @@ func removal(key string, rev int64) event {
 	return event{Item: item{Key: key, Mod: rev}, Removed: true}
 }
 
-// overlay is a snapshot with the changes of earlier steps.
+// overlay is a snapshot plus the changes that the earlier steps of the same request have made.
 type overlay struct {
 	snapshot
 	events []event

@@ -37,9 +37,9 @@ const (
 //	          |             3 |-- eth0, 10.97.0.3  namespace pbf0m3
 //	          +---------------+
 //
-// Nodes have static entries for each other's hardware addresses. To cut one direction, the sender is given
-// an address that no node has. Packets are then lost silently, also on open connections, which continue
-// when the right address is back.
+// Nodes have static ARP entries for each other. To cut one direction of a link, the sender's entry for the receiver is
+// set to a hardware address that no node has. Packets are then lost silently, even on open connections. Those
+// connections continue when the entry is restored.
 //
 // Names and addresses include a slot number, which a file lock reserves for this network.
 type network struct {
@@ -297,7 +297,7 @@ func (n *network) clear() error {
 	return errors.Join(errs...)
 }
 
-// killAll kills the members that an earlier, killed run has left in a namespace of this slot.
+// killAll kills the processes in a network namespace, such as members that an aborted test run has left behind.
 func killAll(namespace string) error {
 	out, err := exec.Command("ip", "netns", "pids", namespace).Output()
 	if err != nil {

@@ -21,8 +21,8 @@ type (
 
 const everything = keystate.Everything
 
-// stored is an interned item. Interning saves memory, because a history holds each item many times. Two stored values
-// are equal if their items are equal.
+// stored is an interned item. Interning saves memory, because a history holds each item many times. Two handles of this
+// type are equal if their items are equal.
 type stored = unique.Handle[item]
 
 func storedOf(kv *mvccpb.KeyValue) stored { return unique.Make(keystate.ItemOf(kv)) }

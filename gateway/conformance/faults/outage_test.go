@@ -29,8 +29,8 @@ const (
 	slowly = 3
 )
 
-// outageArgs returns flags that allow membership changes in quick succession. Without shortLogs the flags also keep the
-// state in memory, so that a killed member loses the entries that it has applied.
+// outageArgs returns flags that allow membership changes in quick succession. Unless shortLogs is set, the flags also
+// make members write their state to disk rarely, so that a killed member's state lacks entries that it had applied.
 func outageArgs(shortLogs bool) []string {
 	args := []string{"--strict-reconfig-check=false"}
 	if !shortLogs {
@@ -79,8 +79,8 @@ func addMembers(ctx context.Context, s *session, n int) error {
 
 // loseMembers destroys and replaces a majority of the members, one at a time, and then kills all members.
 //
-// A leader writes its state to disk when it sends a snapshot to a new member. Some members must keep an old state
-// on disk, so the leader is destroyed last, and a new member then takes over.
+// The test needs some members whose state on disk stays old, but a leader writes its state to disk when it sends a
+// snapshot to a new member. So the leader stays the same until it is destroyed last, and a new member then takes over.
 func loseMembers(ctx context.Context, s *session, _ int) error {
 	s.beginChanges()
 	old := slices.Clone(s.voters)
@@ -149,16 +149,16 @@ func killAfterChange(ctx context.Context, s *session, n int) error {
 	if err := s.perform(ctx, acts[last:last+1]); err != nil {
 		return err
 	}
-	// After a removal, kill all members together: any that kept running would soon learn everything that the
-	// others have forgotten.
+	// After a removal, kill all members at the same time. A member that kept running would soon learn everything that
+	// the killed members have forgotten.
 	if err := s.outage(ctx, leader, change == memberRemoved || s.rounds%2 == 0); err != nil {
 		return fmt.Errorf("after the %s: %w", change, err)
 	}
 	return s.perform(ctx, acts[last+1:])
 }
 
-// oldest returns the oldest members, as many as the fault has spare places. If n is even it leaves out the leader,
-// because an election makes the remaining members write their commit index to disk.
+// oldest returns the s.fault.spares oldest voters, for the caller to remove. If n is even, it leaves out the leader:
+// removing the leader causes an election, which makes the remaining members write their commit index to disk.
 func (s *session) oldest(ctx context.Context, n int) ([]*member, error) {
 	leader, err := s.leader(ctx)
 	if err != nil {
@@ -324,8 +324,8 @@ func (s *session) starting(ctx context.Context, members ...*member) <-chan error
 	return done
 }
 
-// beginChanges pauses the load in two of three rounds. This exposes members that learn the commit index while idle, but
-// fail to write it to disk.
+// beginChanges pauses the load in two of three rounds, because every new entry also writes the commit index to disk.
+// The pause exposes a member that learns the commit index while idle, but fails to write it to disk.
 func (s *session) beginChanges() {
 	if s.rounds%3 != 0 {
 		s.recorder.pauseWorkers()

@@ -549,7 +549,8 @@ func TestPlantedInCrowd(t *testing.T) {
 			o := pick(random, s.ops, func(o *op) bool {
 				return o.outcome == answered && len(o.then) == 1 && o.then[0].verb == get && o.rev > 20
 			})
-			// Return the state from before the latest change that was acknowledged before the read was sent.
+			// Find the latest change that was acknowledged before the read was sent. Make the read return the state
+			// from just before that change.
 			var known int64
 			for _, other := range s.ops {
 				if other.changes() && other.ret < o.call {

@@ -52,8 +52,8 @@ func (l *line) attached(lease int64) []stored {
 	return slices.DeleteFunc(slices.Clone(l.items), func(s stored) bool { return s.Value().Lease != lease })
 }
 
-// order returns the requests sorted by their places. It leaves out serializable reads, and requests of
-// unknown outcome that are not in the history.
+// order returns the requests sorted by the revisions at which they are placed (see placed). It leaves out serializable
+// reads, and requests of unknown outcome that are not in the history.
 func order(h *history) []placed {
 	var all []placed
 	changes := []int64{firstRevision - 1}
@@ -95,7 +95,7 @@ func order(h *history) []placed {
 // revision before its own, and a read only to the one in its header. The search runs in windows of
 // revisions. Each window starts with the state in which the previous one must end.
 //
-// REQUIRES: pass has set the place of each op.
+// REQUIRES: the function pass has run on h, and has set op.place.
 func linearize(v *verdict, h *history, m *model, window int) (windows int) {
 	begin := int64(firstRevision - 1)
 	for all := order(h); ; {
@@ -147,8 +147,8 @@ func operations(all []placed, end int64, last past) []porcupine.Operation {
 
 // storeModel returns porcupine's model of the store, starting from the state begin.
 func storeModel(all []placed, begin past) porcupine.Model {
-	// A change must follow all reads of the previous revision, which could not succeed later. This
-	// excludes no valid order, and prunes the search.
+	// Count the reads of each revision. The model accepts a change only after all reads of the previous revision,
+	// because those reads could not succeed after the change. This rule excludes no valid order, and prunes the search.
 	reads := map[int64]int{}
 	for _, p := range all {
 		if !p.change {
@@ -206,7 +206,8 @@ func (l *line) read(p *placed) (bool, any) {
 			at = at.parent
 		}
 	}
-	// at is nil if the read's revision is older than this search's first state. Only the judge checks such reads.
+	// If the read asks for a revision older than this search's first state, at == nil. Only the judge checks such
+	// reads.
 	if at != nil && !p.agrees(execute(at, &p.request, 0)) {
 		return false, nil
 	}

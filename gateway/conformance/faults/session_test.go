@@ -106,7 +106,7 @@ func (s *session) play(ctx context.Context, duration time.Duration, seed uint64)
 		workers.Go(func() { w.run(working, stop) })
 	}
 	err := s.await(ctx, warm)
-	// Start with a random variant, because a short run injects the fault only once.
+	// Start with a random variant of the fault, because a short run injects the fault only once.
 	first := s.random.IntN(6)
 	// A stage may end before its interruption begins. In that case run more rounds, up to this limit.
 	const most = 12
@@ -243,7 +243,7 @@ func (s *session) strike(ctx context.Context, do func() error) error {
 	return s.nextWrite(ctx, since)
 }
 
-// nextWrite waits until a write is answered, and records how long after the time since that was.
+// nextWrite waits until a write is answered. It records the delay of that answer, measured from the parameter since.
 func (s *session) nextWrite(ctx context.Context, since time.Duration) error {
 	at, err := s.write(ctx)
 	if err == nil {
@@ -364,7 +364,7 @@ func (s *session) readAtAllMembers(ctx context.Context, c *client) error {
 	return err
 }
 
-// history collects the history to judge. It starts over if a request of unknown outcome takes effect
+// history collects the history that the judge will check. It starts over if a request of unknown outcome takes effect
 // meanwhile.
 func (s *session) history(ctx context.Context) (*history, error) {
 	ctx, cancel := context.WithTimeout(ctx, patience)

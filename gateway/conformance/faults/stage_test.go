@@ -57,7 +57,7 @@ func (s *session) disturb(ctx context.Context, st *stage) error {
 	begin := func() { go func() { over <- st.do(ctx) }() }
 	var err error
 	if i.slow && st.under == nil {
-		// Interrupt first, or the stage would end before the disk is full or slow.
+		// Begin the interruption before the stage. Otherwise the stage would end before the disk is full or slow.
 		err = i.begin(ctx, s, who)
 		begin()
 		s.reached[spot{st.name, i.name}]++
@@ -101,8 +101,9 @@ func (s *session) revive(ctx context.Context, m *member) {
 	}
 }
 
-// meet tries to start an interruption while a stage is running. It finds a suitable delay by trial and error. If the
-// stage had already ended, the next delay is shorter. Otherwise it is longer.
+// meet tries to start an interruption while a stage is running. It waits for a random delay first, and adjusts the
+// upper bound of that delay by trial and error. If the stage ended before the interruption began, meet lowers the bound
+// for the next call. Otherwise it raises the bound.
 func (s *session) meet(ctx context.Context, st *stage, i *interruption, who *member, over chan error) error {
 	began := s.recorder.now()
 	if st.under != nil {
@@ -135,7 +136,7 @@ func (s *session) meet(ctx context.Context, st *stage, i *interruption, who *mem
 	return nil
 }
 
-// rarest returns an interruption that has hit a stage least often.
+// rarest returns one of the interruptions that have hit the named stage least often.
 func (s *session) rarest(name string) *interruption {
 	var best *interruption
 	for _, n := range s.random.Perm(len(interruptions)) {
@@ -208,8 +209,8 @@ func (s *session) forceSnapshot(ctx context.Context, m *member, n int) (back fun
 	return back, s.sever(m.node)
 }
 
-// stall pauses a member and makes sure that it receives nothing more. Open connections would buffer
-// messages until it resumes, and new ones cannot be made while it is paused.
+// stall pauses a member and resets its connections to other members, so that it receives nothing more. Open connections
+// would buffer messages until the member resumes. New connections cannot be made while it is paused.
 func (s *session) stall(m *member) error {
 	if err := s.pause(m); err != nil {
 		return err
@@ -220,11 +221,12 @@ func (s *session) stall(m *member) error {
 // soon is the number of log entries that a member may still receive before a cut, pause or kill takes effect.
 const soon = 30
 
-// lacking returns a function that returns an error until all other members have truncated the entries that m would need
-// if it went down now. All must have done so, because any of them may lead when m returns.
+// lacking returns a check for the caller to poll. The check fails until all other members have truncated the entries
+// that m would need if it went down now. It covers all other members, because any of them may lead when m returns.
 func (s *session) lacking(ctx context.Context, m *member) (func(context.Context) error, error) {
 	if s.target == server.Etcd {
-		// etcd logs each truncation. Wait for two, because the first may only reach the member's current position.
+		// etcd reports each truncation in its output. Wait for two, because the first may remove only entries that m
+		// already has.
 		had := map[*member]int{}
 		for _, o := range s.others(m) {
 			had[o] = o.witness.count(func() int { return o.witness.truncated })
@@ -310,9 +312,9 @@ func (s *session) restoring(name string, m *member, back func(context.Context) e
 	}
 }
 
-// closeClients is the number of clients that send requests back to back. During a restore they read the member's own
-// state, to catch the short moment in which rows are replaced. While a member is unreachable they write, so that the
-// logs are truncated soon.
+// closeClients is the number of clients that session.closely starts. They send requests back to back. While a member
+// restores a snapshot, they read its local state, to catch the short moment in which rows are replaced. While a member
+// is unreachable, they write to the others, so that the logs are truncated soon.
 const closeClients = 8
 
 // closely starts closeClients clients, which send requests to the given members until ctx is done.

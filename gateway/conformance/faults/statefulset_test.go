@@ -96,7 +96,8 @@ func (s *statefulSet) writeWrappers() {
 	require.NoError(s.t, os.WriteFile(path, []byte(hosts), 0o600))
 }
 
-// issue puts new certificates into the secret volumes. Like the kubelet, it replaces a symbolic link.
+// issue puts new certificates into the secret volumes. Like the kubelet, it updates a volume by replacing a symbolic
+// link.
 func (s *statefulSet) issue() {
 	t := s.t
 	for _, v := range s.manifest.Spec.Template.Spec.Volumes {

@@ -32,8 +32,8 @@ type watchJudge struct {
 	begun  bool     // set once next is known
 }
 
-// passWatch checks the responses to a watch. A session-long watch must have reached the revision until. passWatch
-// returns the number of correct events.
+// passWatch checks the responses to a watch, and returns the number of correct events. The parameter until is the
+// revision that a session-long watch must have reached.
 func passWatch(v *verdict, w *watchLog, t *truth, m *model, until int64) int {
 	j := &watchJudge{verdict: v, watchLog: w, truth: t, model: m}
 	for _, d := range w.deliveries {
@@ -132,7 +132,7 @@ func (j *watchJudge) happened(d delivery) bool {
 	return true
 }
 
-// before checks an event's previous state.
+// before reports whether got is the correct previous state (PrevKv) for the event e.
 func (j *watchJudge) before(e event, got stored) bool {
 	var want stored
 	if j.prev {

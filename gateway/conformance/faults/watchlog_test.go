@@ -68,7 +68,7 @@ func (w *watchLog) open(at time.Duration) int64 {
 	return w.next
 }
 
-// take records a response. Like a client, it tracks where to resume, and it checks nothing.
+// take records a response without checking it. Like a client, it tracks the revision at which to resume.
 func (w *watchLog) take(d delivery) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -138,8 +138,8 @@ func (w *watchLog) sightings() []sighting {
 	return all
 }
 
-// truth returns the watcher's events up to a revision, for use after the members have compacted them. It skips
-// duplicates and events out of order; passWatch reports those.
+// truth returns the events that the watcher has received up to revision upTo. They serve as the reference for revisions
+// that the members have compacted. truth skips duplicates and events out of order; passWatch reports those.
 //
 // REQUIRES: w watches all keys, without fragments, and has received a revision after upTo.
 func (w *watchLog) truth(upTo int64) *truth {

@@ -22,8 +22,8 @@ import (
 var (
 	takingLines = [][]byte{[]byte(`"receiving a snapshot"`), []byte(`"taking a snapshot"`), []byte(`"receiving database snapshot"`)}
 	tookLines   = [][]byte{[]byte(`"applied a snapshot"`), []byte(`"took a snapshot"`), []byte(`"applied snapshot"`)}
-	// etcd truncates its log after saving a snapshot, unless it logs that it skips this. For Pebbledash a metric
-	// counts truncations.
+	// etcd truncates its raft log after saving a snapshot, unless it prints one of notTruncatedLines. Pebbledash's
+	// truncations are read from a metric instead.
 	truncatedLines    = [][]byte{[]byte(`"saved snapshot to disk"`)}
 	notTruncatedLines = [][]byte{[]byte(`"skip compaction since there is an inflight snapshot"`)}
 	brokenLines       = [][]byte{[]byte("panic: "), []byte("fatal error: "), []byte("WARNING: DATA RACE")}
@@ -68,7 +68,7 @@ func indexIn(line []byte) uint64 {
 	return index
 }
 
-// line receives each log line.
+// line is called for each line of the member's log.
 func (w *witness) line(line []byte) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -123,8 +123,8 @@ func (w *witness) panicked() string {
 	return w.broken
 }
 
-// pending returns the groups that are being restored, including those whose snapshot was obsolete when it
-// arrived.
+// pending returns the snapshot index of each group whose restore has begun but is not logged as finished. This includes
+// groups whose snapshot was obsolete when it arrived.
 func (w *witness) pending() map[string]uint64 {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -218,7 +218,8 @@ func (c *cluster) keepLogs(t *testing.T) {
 	}
 }
 
-// trims counts the truncations of the members' raft logs. It misses those between the last sample and a kill.
+// trims counts the truncations of the members' raft logs by sampling their metrics. If a member is killed, its
+// truncations since the last sample are missed.
 type trims struct {
 	last  map[string]float64 // the last sampled value of each counter, by member and group
 	count int

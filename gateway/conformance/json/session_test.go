@@ -224,7 +224,7 @@ func (s *session) each(ctx context.Context, method, path, input, show string) st
 	return out.String()
 }
 
-// ask sends one request, and prints the answer.
+// ask sends one request, and returns the answer as text for the script's output.
 func (s *session) ask(ctx context.Context, method, path string, header http.Header, body, show string) string {
 	req, err := http.NewRequestWithContext(ctx, method, s.server.Endpoint()+path, strings.NewReader(body))
 	if err != nil {

@@ -35,8 +35,8 @@ type accident struct {
 	// commands make the mistake. Each is a list of kubectl arguments, or a command line that begins with "helm".
 	// $CLAIMED stands for the volume that is bound to the claim in the namespace billing.
 	commands []string
-	// byName holds the arguments of a second undo. They name the objects that "apply -A" must skip, and that are
-	// restored only when named.
+	// byName holds the arguments of a second undo, which runs after "apply -A". The arguments list the objects that
+	// "apply -A" must skip, because such objects are restored only when they are named explicitly.
 	byName string
 	// stays is a regular expression for the keys of objects that the undo must not change.
 	stays string
@@ -78,8 +78,8 @@ func startUndoCluster(t *testing.T) *cluster {
 	return startCluster(t, layout{members: 1}, workFolder(t), b, &report{})
 }
 
-// TestAccidents undoes mistakes in a cluster that keeps changing after the moment to which the undo returns. Afterwards
-// every object in the store must be as it was just before the mistake.
+// TestAccidents records a moment, makes changes that an undo must keep, makes a mistake, and then undoes to that
+// moment. Afterwards every object in the store must be as it was just before the mistake.
 func TestAccidents(t *testing.T) {
 	c := startUndoCluster(t)
 	c.populate(t)

@@ -203,13 +203,13 @@ func (c *audited) testTwoWriters(t *testing.T) {
 	require.Less(t, len(slices.CompactFunc(records[1:], func(a, b *historyclient.Record) bool { return a.Time.Equal(*b.Time) })), 10,
 		"no two writes have the same timestamp")
 
-	// The audit events of Secrets have no bodies.
+	// Now write a Secret. The audit events of Secrets have no bodies, so the authors of its versions are less certain.
 	for i, client := range clients {
 		_, err := client.patch(t.Context(), "/api/v1/namespaces/shop/secrets/turns", fmt.Sprintf(`{"stringData":{"turn":"%s-%d"}}`, confidential, i))
 		require.NoError(t, err)
 	}
-	// On a slow machine the writes may be far enough apart to tell their authors apart. So accept "probably bob" as
-	// well as "or bob".
+	// If both requests fit the last version, its author is printed as "alice or bob". On a slow machine the writes may
+	// be far enough apart to identify the author, so accept "probably bob" too.
 	secret := regexp.MustCompile(`(?s)probably carol .*\n.*probably alice [^\n]*\n[^\n]*(probably|or) bob `)
 	waitFor(t, "the authors of the Secret", func() bool { return secret.MatchString(c.versionsAt(t, 2, "secrets/turns")) })
 	t.Log("\n" + c.versionsAt(t, 2, "secrets/turns"))
@@ -240,8 +240,8 @@ func (c *audited) testDeletionAuthors(t *testing.T) {
 	c.wantAuthors(t, 1, "pods/evicted", creator, "probably bob", "probably bob", "bob")
 }
 
-// testWebhookOutage kills the member that receives the audit events, and keeps it down for a minute. With -short
-// it restarts as soon as the users' requests are done.
+// testWebhookOutage kills the member that receives the audit events, and keeps it down for a minute. With -short the
+// member is restarted as soon as the users' requests are done.
 func (c *audited) testWebhookOutage(t *testing.T) {
 	c.store[0].process.kill(t)
 	killed, receiver := now(), c.store[0]

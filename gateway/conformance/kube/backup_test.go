@@ -32,8 +32,8 @@ type backedUp struct {
 	follower   *backups.Follower
 }
 
-// TestBackups continuously backs up a loaded cluster into a bucket, with faults, and compares 20 restored
-// revisions with the history. It then destroys all members and their disks, and restores them.
+// TestBackups continuously backs up a cluster under load into a bucket, while it injects faults. It restores 20
+// revisions and compares them with a member's history. It then destroys all members and their disks, and restores them.
 func TestBackups(t *testing.T) {
 	if os.Getenv(envRun) != "1" || os.Getenv(envFollow) == "" || targetIsEtcd() {
 		t.Skip("follows a cluster for ten minutes: use `make kube-backup`")

@@ -222,8 +222,8 @@ func (c *cluster) refuseKubectl(t *testing.T, text, stdin string, args ...string
 
 var hollowNodeFolder = regexp.MustCompile(`Using (\S+) as root dir for hollow-kubelet`)
 
-// tidyNodes removes the files that hollow nodes leave in /tmp, regardless of TMPDIR. It finds each node's folder in the
-// node's log. It recognises the sockets of the nodes' runtimes because nothing listens on them.
+// tidyNodes removes the files that hollow nodes leave in /tmp, which they use regardless of TMPDIR. It finds each
+// node's folder in the node's log. Of the container runtimes' sockets, it removes those on which nothing listens.
 func (c *cluster) tidyNodes(t *testing.T) {
 	t.Helper()
 	for _, p := range c.others {

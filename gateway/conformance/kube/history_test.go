@@ -95,7 +95,7 @@ func testHistory(t *testing.T, dir string, b binaries) {
 
 	c.testHistoryByKubeconfig(t, changed, good)
 
-	// kubectl must accept the same objects as manifests. Apply them to another namespace.
+	// kubectl must accept the manifests that "history manifests" prints. Apply them to another namespace.
 	manifests := c.history(t, "manifests", "-n", nsShop, good)
 	manifests = strings.NewReplacer("name: "+nsShop+"\n", "name: copy\n", "namespace: "+nsShop+"\n", "namespace: copy\n").Replace(manifests)
 	for _, want := range []string{" created\n", " unchanged\n"} {

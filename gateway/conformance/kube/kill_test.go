@@ -30,8 +30,8 @@ const (
 type span struct{ from, to int64 }
 
 // testKill kills the store's leader twice while config maps are created. After the first kill it restarts the member at
-// once. After the second kill the member stays down until kube-apiserver reports that it is not ready, or until the
-// other members have worked for a while.
+// once. After the second kill the member stays down until the other members have served writes for a while. If there
+// are no other members, it stays down until kube-apiserver's /readyz fails.
 func (c *cluster) testKill(t *testing.T) {
 	c.begin(t)
 	before := c.takeCensus(t)
@@ -355,8 +355,8 @@ func (c *cluster) compareRevisions(t *testing.T, what string, want, got map[stri
 	}
 }
 
-// censusPaths lists the collections that takeCensus reads. The field still is set if nothing writes to the collection
-// between two calls of takeCensus.
+// censusPaths lists the collections that takeCensus reads. The field "still" is true if nothing writes to the
+// collection between two calls of takeCensus.
 var censusPaths = []struct {
 	path  string
 	still bool

@@ -64,7 +64,7 @@ func (c *cluster) testPaging(t *testing.T) {
 	}
 	c.report.verified.Add(int64(len(got)))
 
-	// List the first page's revision explicitly, and then the current revision.
+	// List at the first page's revision, and then at the current revision.
 	c.wantListAt(t, path, want, "resourceVersion", first.Metadata.ResourceVersion, "resourceVersionMatch", "Exact")
 	present := append(slices.Clone(want[:len(want)-1]), "page-0599-late")
 	slices.Sort(present)
@@ -169,8 +169,8 @@ func difference(want, got []string) string {
 		missing[:min(5, len(missing))], extra[:min(5, len(extra))])
 }
 
-// testCompaction waits until kube-apiserver has compacted the first page's revision, and checks that
-// requests for it are refused as expired.
+// testCompaction waits until kube-apiserver has compacted the revision of testPaging's first page, and checks that
+// requests for that revision are refused as expired.
 func (c *cluster) testCompaction(t *testing.T) {
 	c.begin(t)
 	ctx, path := t.Context(), configMaps(nsPages)
