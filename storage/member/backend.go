@@ -26,9 +26,9 @@ type backend struct {
 	logs   logStore
 	writer *group.LogWriter
 	state  *engine.DB
-	// cache is the block cache of state.
+	// cache is the block cache of the state database.
 	cache *engine.Cache
-	// flushed is signalled after each flush of state.
+	// flushed is signalled after each flush of the state database.
 	flushed chan struct{}
 	// replicas is sorted by group ID, so core comes first. groups is the set of their IDs.
 	replicas []*replica
@@ -130,7 +130,8 @@ func (be *backend) stores() []*mvcc.Store {
 	return stores
 }
 
-// compactedFor returns the greatest revision below which rows may be missing in any group.
+// compactedFor returns the greatest compacted revision of the key space and of the groups' stores. Below that
+// revision, some group may lack versions.
 func (be *backend) compactedFor() int64 {
 	compacted := be.space.Compacted()
 	for _, s := range be.stores() {

@@ -54,7 +54,7 @@ func (be *backend) withCopiedStores(fn func([]*mvcc.Store) error) error {
 	})
 }
 
-// copyState opens a copy of the state that consists of hard links. Call remove after closing it.
+// copyState makes a copy of the state from hard links, and opens it. The caller must close db and then call remove.
 func (be *backend) copyState() (db *engine.DB, remove func() error, err error) {
 	dir, err := be.linkState()
 	if dir == "" {

@@ -113,8 +113,8 @@ func (bk *backups) checkpoint(ctx context.Context) (_ *Checkpoint, err error) {
 		if c.dir, err = bk.backend.linkState(); err != nil {
 			return nil, err
 		}
-		// Compacted is read after the files were linked, so they contain every version above c.Compacted. If it is
-		// greater than c.Revision, try again.
+		// Read the compacted revision after linking the files, so that the files contain every version above it. If
+		// c.Compacted is greater than c.Revision, try again.
 		c.Compacted = bk.backend.compactedFor()
 		named := bk.backend.noBulkDeleteAfter(c.Revision) && mvcc.ReplacedIn(bk.backend.stores()) == replaced
 		if c.Compacted <= c.Revision && (named || tries >= maxBulkTries) {
@@ -126,8 +126,9 @@ func (bk *backups) checkpoint(ctx context.Context) (_ *Checkpoint, err error) {
 	}
 }
 
-// maxBulkTries bounds the attempts to get a checkpoint without bulk deletes. Older releases leave bulk deletes in
-// a restored state, where they would delete later puts. This release removes them in mvcc.Adopt.
+// maxBulkTries bounds the attempts to get a checkpoint without bulk deletes. If an older release restores a
+// checkpoint, it leaves any bulk deletes in the state, where they would delete keys that are put later. This release
+// removes bulk deletes in mvcc.Adopt.
 const maxBulkTries = 5
 
 // revision chooses the revision of a backup, and waits until this member has applied it.
@@ -219,7 +220,8 @@ func (c *Checkpoint) Sum(ctx context.Context, f CheckpointFile) (sum [sha256.Siz
 		return sum, read, fmt.Errorf("member: checkpoint: %s has %d bytes, expected %d", f.Name, read, f.Size)
 	}
 	sum = [sha256.Size]byte(hash.Sum(nil))
-	// Only tables are immutable. Other files reuse their names in every checkpoint.
+	// Cache only the sums of tables, which are immutable. Other files have the same name in every checkpoint, but may
+	// have different content.
 	if strings.HasSuffix(f.Name, ".sst") || strings.HasSuffix(f.Name, ".blob") {
 		s.mu.Lock()
 		defer s.mu.Unlock()

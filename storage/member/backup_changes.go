@@ -26,19 +26,20 @@ type lineage struct {
 	Cluster uint64          `json:"cluster"`
 	Routes  string          `json:"routes"`
 	Origin  json.RawMessage `json:"origin"`
-	// Moment holds a revision and its time in Unix milliseconds. It is the last revision up to the mark whose time
-	// was recorded.
+	// Moment holds a revision and its time in Unix milliseconds. The revision is the newest one that has a recorded
+	// time and is not above the mark's revision.
 	Moment [2]int64 `json:"moment"`
-	// Leases is the position in the member's leaseJournal at which the next change set starts. It is not part of
-	// the history, so checkMark ignores it.
+	// Leases is the position in the member's leaseJournal at which the next change set starts. The position does not
+	// identify the cluster's history, so checkMark ignores it.
 	Leases leaseCursor `json:"leases"`
 }
 
 // mark returns the mark of a closed revision. If the revision is compacted, it returns
 // mvcc.ErrCompacted and a mark without a sum.
 //
-// REQUIRES: the caller has called env.hold, and took the cursor leases before it chose rev. A restore skips a
-// change set that ends before its backup, so that set must not claim lease changes that the backup lacks.
+// REQUIRES: the caller has called env.hold, and obtained the lease cursor before it chose rev. The order matters
+// because a restore skips any change set that ends before the full backup being restored. The cursor of a skipped set
+// must not be past a lease change that the full backup lacks.
 func (bk *backups) mark(ctx context.Context, rev int64, leases leaseCursor) (backup.Mark, error) {
 	mark := backup.Mark{Revision: rev}
 	l := lineage{Cluster: bk.id.ClusterID, Routes: bk.id.Routes, Origin: bk.backend.origin.encode(), Leases: leases}
@@ -73,7 +74,7 @@ func (bk *backups) mark(ctx context.Context, rev int64, leases leaseCursor) (bac
 	return mark, err
 }
 
-// checkMark returns ErrDiverged unless the history up to head contains the mark.
+// checkMark returns ErrDiverged unless the given mark belongs to this cluster's history, at or before revision head.
 func (bk *backups) checkMark(ctx context.Context, theirs backup.Mark, head int64) error {
 	if theirs.Revision > head || theirs.Revision < mvcc.FirstRevision {
 		return ErrDiverged
@@ -94,7 +95,8 @@ func (bk *backups) checkMark(ctx context.Context, theirs backup.Mark, head int64
 	return nil
 }
 
-// openDelta opens a view of the revisions [from, to]. The view may lack versions below compacted.
+// openDelta opens a view of the revisions [from, to]. The view may lack versions below the compacted revision, which
+// is returned with it.
 func (bk *backups) openDelta(ctx context.Context, from, to int64) (d *mvcc.Delta, compacted int64, err error) {
 	for ok := false; !ok; {
 		if err := bk.backend.finishDeletes(ctx, to); err != nil {

@@ -38,7 +38,7 @@ func bindDir(ctx context.Context, dir *DataDir, cfg Config) (Identity, error) {
 		return known, nil
 	}
 	if cfg.ForceNewCluster {
-		// Starting a new member here would let a mistyped path serve an empty cluster.
+		// Do not create a new member: if --data-dir is mistyped, clients would be served by an empty cluster.
 		return Identity{}, fmt.Errorf("--force-new-cluster: %s holds no member: correct --data-dir, or restore a snapshot there (pebbledash snapshot restore)", cfg.Dir)
 	}
 	if err != nil {
@@ -77,8 +77,8 @@ func bindDir(ctx context.Context, dir *DataDir, cfg Config) (Identity, error) {
 	return id, nil
 }
 
-// newTimeout bounds the check for an existing cluster at a first start. It is short, as in etcd, because members
-// that start at the same time accept the connection but cannot answer yet.
+// newTimeout bounds the check for an existing cluster at a first start. It is short, as in etcd, because the check
+// often times out: members that are starting at the same time accept connections, but cannot answer yet.
 const newTimeout = time.Second
 
 // checkNew returns an error if the cluster already runs with different routes, or if this member has served in it
@@ -107,9 +107,9 @@ func checkNew(ctx context.Context, cfg Config, initial InitialCluster, self Init
 	return sameRoutes(cfg, answer)
 }
 
-// checkNotMeantToJoin returns an error if the flags of a first start describe a new cluster, but the
-// other members belong to a running one. It refuses only if the new cluster cannot form: a single
-// member with wrong flags must not keep the others from starting.
+// checkNotMeantToJoin returns an error if the flags of a first start describe a new cluster, but the other members
+// belong to a running one. It returns the error only if the new cluster cannot form, because a single member with
+// wrong flags must not keep the others from starting.
 func checkNotMeantToJoin(running joinAnswer, self InitialMember, others []string) error {
 	if !slices.ContainsFunc(running.Members, hasServed) {
 		return nil

@@ -11,8 +11,8 @@ import (
 )
 
 // clocks tracks the offsets of the other members' clocks. Wall clocks differ, and may be set at any time. So each
-// member counts monotonically from its start, and reports its time to the others when they connect. A time that a
-// member has recorded is compared only with the same member's clock.
+// member reads its wall clock at startup, adds the monotonic time since then, and reports the result to the others
+// when they connect. A timestamp that a member has made is compared only with that member's clock.
 type clocks struct {
 	*env
 	network *network
@@ -51,8 +51,8 @@ func (ck *clocks) learn(ctx context.Context, id uint64) error {
 	return nil
 }
 
-// ask returns how far another member's time is ahead of this member's. Members of the first release do not
-// implement the method. They use their wall clocks, so their offset is taken to be 0.
+// ask returns how far another member's time is ahead of this member's. Members of the first release do not implement
+// methodTime. They use their wall clocks, so their offset is taken to be 0.
 func (ck *clocks) ask(ctx context.Context, id uint64) (time.Duration, error) {
 	ctx, cancel := context.WithTimeout(ctx, ck.cfg.electionTimeout())
 	defer cancel()

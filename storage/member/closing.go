@@ -83,7 +83,7 @@ func (m *Member) awaitClosed(closed *task) error {
 	return closed.err
 }
 
-// close waits for all users of the databases, and closes them.
+// close waits for all users of the databases, and then closes the databases.
 // REQUIRES: stop was called.
 func (m *Member) close() error {
 	if m.network.peers != nil {

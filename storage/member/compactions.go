@@ -18,7 +18,8 @@ type compactions struct {
 	*env
 	backend *backend
 
-	// decided and next mirror pending.Decided and pending.First(), so that they can be read without mu.
+	// The fields decided and next are copies of pending.Decided and pending.First(), so that they can be read without
+	// mu.
 	decided, next atomic.Int64
 	// effective is notified when the compacted revision has grown.
 	effective notifier
@@ -47,7 +48,7 @@ func (c *compactions) advance() {
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	// NB: after a snapshot the space may already refuse reads below rev. SetCompacted must still be called,
+	// NB: after a snapshot, backend.space may already refuse reads below rev. SetCompacted must still be called,
 	// because nothing else passes the compaction to the stores.
 	rev := c.pending.Take(published)
 	c.next.Store(c.pending.First())

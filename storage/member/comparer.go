@@ -101,9 +101,10 @@ type hashAnswer struct {
 	err error
 }
 
-// compareAt asks all members concurrently to hash their keys up to rev. It returns when all have answered, or when
-// enough members, counting this one, have either the same checksum or a different compacted revision. The other
-// members may take twice as long as this member, plus the request timeout.
+// compareAt asks all members concurrently to hash their keys up to rev. It returns when all have answered, or earlier
+// if sufficiently many have either this member's checksum or a different compacted revision. The parameter enough
+// gives that number, which includes this member. The other members may take twice as long as this member, plus the
+// request timeout.
 func (cp *comparer) compareAt(ctx context.Context, rev int64, members []Info, enough int) (Comparison, recheck, error) {
 	var calls sync.WaitGroup
 	defer calls.Wait()

@@ -16,15 +16,16 @@ import (
 // only a moment, but it persists if the members began with different states. Such members are compared by the keys
 // that are live at a revision, because no compaction up to that revision changes those keys.
 
-// liveQuestion is the payload of methodHash that asks for the checksum of the live keys. Older versions answer it
-// with an error. It is part of the protocol between members.
+// liveQuestion is the payload of methodHash that asks for the checksum of the live keys. Members that run an older
+// release answer with an error. The JSON is part of the protocol between members.
 type liveQuestion struct {
 	Revision int64 `json:"live_at"`
 }
 
 // recheck lists the members that compareAt could not compare because of their compacted revision.
 type recheck struct {
-	// The members in unlike can still read the compared revision. The members in beyond have compacted past it.
+	// The field unlike lists the members that have a different compacted revision, but can still read the compared
+	// revision. The field beyond lists those that have compacted past the compared revision.
 	unlike, beyond []uint64
 	// limit is how long these members may take to compute another checksum.
 	limit time.Duration

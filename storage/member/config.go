@@ -123,8 +123,9 @@ const (
 	defaultCatchUp       = 5000
 	// logCacheBytes is small, because a log is read only at startup and for lagging replicas.
 	logCacheBytes = 8 << 20
-	// logMemTables is the size of the log's memtable, as a multiple of the state's memtable. The state is therefore
-	// flushed first. That truncates the log, so the log's own flush has little to write.
+	// logMemTables is the size of the log's memtable, as a multiple of the state's memtable. The state's memtable is
+	// the smaller one, so it is flushed first. That flush lets the log be truncated, so the log's own flush has little
+	// to write.
 	logMemTables = 2
 )
 

@@ -199,7 +199,7 @@ func OpenDataDir(cfg DataDirConfig) (*DataDir, error) {
 	return d, nil
 }
 
-// settle inspects the directory again, under the lock.
+// settle inspects the directory a second time, now that this process holds the directory's lock.
 func (d *DataDir) settle() error {
 	if err := d.writeHolder(); err != nil {
 		return fmt.Errorf("cannot write to data directory %s: %w", d.dir, err)
@@ -239,9 +239,10 @@ func (d *DataDir) CreatedBy() string {
 	return d.version.createdBy
 }
 
-// Bind durably stores the identity want in a new directory; want must then be complete, and created is true. For an
-// existing directory Bind only compares the stored identity with the fields that are set in want. It ignores Voters
-// and Joined there: as in etcd, the initial members matter only at the first start.
+// Bind ties the directory to the identity given in want. If the directory is new, that identity must be complete: Bind
+// stores it durably, and returns created = true. If the directory already has an identity, Bind only compares it with
+// the fields that are set in want. The comparison ignores Voters and Joined because, as in etcd, the initial members
+// matter only at the first start.
 func (d *DataDir) Bind(want Identity, createdBy string) (id Identity, created bool, err error) {
 	if d.version != nil {
 		if err := d.check(want); err != nil {
@@ -256,8 +257,8 @@ func (d *DataDir) Bind(want Identity, createdBy string) (id Identity, created bo
 		want.Voters = nil // An empty slice would be read back as nil.
 	}
 	v := &versionFile{format: group.FirstFormats, identity: want, createdBy: createdBy}
-	// A joining member takes the cluster's format level (see bindDir), so that it can be downgraded to the version
-	// of the other members.
+	// Do not raise the format level of a joining member. It takes the cluster's level (see bindDir), so that it can be
+	// downgraded to the release that the other members run.
 	if d.newest >= group.LogFileFormats && !want.Joined {
 		v.format = group.LogFileFormats
 	}
@@ -271,8 +272,9 @@ func (d *DataDir) Bind(want Identity, createdBy string) (id Identity, created bo
 // LogDir returns the directory of the database that stores the raft logs until they are moved to LogFiles.
 func (d *DataDir) LogDir() string { return d.path(logName) }
 
-// LogFiles returns the directory of the raft log files, and reports whether the logs are there. An empty
-// directory may be a mount point while the logs are still in a database.
+// LogFiles returns the directory of the raft log files, and reports whether the logs are there. The directory's
+// existence does not prove that they are: it may be an empty mount point, while the logs are still in the database in
+// LogDir.
 func (d *DataDir) LogFiles() (dir string, there bool, err error) {
 	dir = d.path(logFilesName)
 	if _, err := d.fs.Stat(dir); errors.Is(err, fs.ErrNotExist) || err == nil && d.Formats() < group.LogFileFormats {
@@ -295,7 +297,7 @@ func (d *DataDir) HistoryDir() string { return d.path(historyName) }
 // checkpointsDir returns the directory of checkpoints, which may not exist.
 func (d *DataDir) checkpointsDir() string { return d.path(checkpointsName) }
 
-// Close unlocks the directory. The databases in it must be closed.
+// Close unlocks the directory. The caller must close the databases in the directory first.
 func (d *DataDir) Close() error {
 	// Ignore the error, because a leftover file does no harm.
 	_ = d.fs.Remove(d.path(holderName))
@@ -341,8 +343,8 @@ func (d *DataDir) inspect() (*versionFile, error) {
 		if err := errors.Join(err, serr); err != nil {
 			return nil, fmt.Errorf("cannot read data directory %s: %w", d.dir, err)
 		}
-		// A joining member has an empty log/ until its first start. After that, an empty log/ is a mount
-		// point.
+		// An empty log/ counts as the place of the logs only while state/ is empty too, as it is before a joining
+		// member's first start. If state/ has data, an empty log/ is just a mount point.
 		hasRows := slices.Contains(names, logName) && (len(rows) > 0 || len(state) == 0)
 		lost := ""
 		switch {
@@ -360,9 +362,9 @@ func (d *DataDir) inspect() (*versionFile, error) {
 	return nil, d.inspectNew(names)
 }
 
-// inspectNew returns an error if a directory without VERSION holds etcd's data, data under one of our names, or too
-// many foreign files. A few foreign files are allowed, because RKE2, OpenShift and Bitnami's images keep some
-// there.
+// inspectNew returns an error if a directory without VERSION holds etcd's data, data in one of Pebbledash's
+// subdirectories, or too many foreign files. A few foreign files are allowed, because RKE2, OpenShift and Bitnami's
+// images keep some there.
 func (d *DataDir) inspectNew(names []string) error {
 	for _, sub := range []string{"snap", "wal"} {
 		data, err := d.list(d.fs.PathJoin("member", sub))
@@ -412,7 +414,8 @@ func (d *DataDir) list(sub string) ([]string, error) {
 	return names, err
 }
 
-// holds is like list, but omits lost+found, which exists in a mount point.
+// holds returns the names in a subdirectory, as list does, but omits lost+found. A mount point has that entry even if
+// it is otherwise empty.
 func (d *DataDir) holds(sub string) ([]string, error) {
 	names, err := d.list(sub)
 	return slices.DeleteFunc(names, func(name string) bool { return name == lostAndFound }), err
@@ -466,8 +469,8 @@ func (d *DataDir) makeDir() error {
 	return nil
 }
 
-// cantSync reports whether err means that a directory's mode or file system forbids a sync. An earlier start
-// cannot have created an entry in such a directory.
+// cantSync reports whether err means that a directory's mode or file system forbids a sync. Such a directory needs no
+// sync, because an earlier start cannot have created an entry in it.
 func cantSync(err error) bool {
 	return errors.Is(err, fs.ErrPermission) || errors.Is(err, errors.ErrUnsupported) ||
 		errors.Is(err, syscall.EINVAL) || errors.Is(err, syscall.EROFS)
@@ -543,7 +546,7 @@ func (d *DataDir) writeFile(name string, content []byte, sync bool) error {
 	if err != nil {
 		return err
 	}
-	// The file system may modify the buffer.
+	// Write a copy, because the file system may modify the buffer that it is given.
 	_, err = f.Write(bytes.Clone(content))
 	if err == nil && sync {
 		err = f.Sync()

@@ -25,8 +25,8 @@ type env struct {
 	stop    context.CancelFunc
 	// workers counts the goroutines started by run, and the calls of hold that have not been released yet.
 	workers sync.WaitGroup
-	// starting is read-locked while a worker is added. Member.close locks it once after stopCtx has ended, so that
-	// no worker starts afterwards.
+	// The mutex starting is read-locked while a worker is added. After stopCtx has ended, Member.close briefly takes
+	// the write lock, so that no worker starts afterwards.
 	starting sync.RWMutex
 	failure  atomic.Pointer[error]
 	// failed is closed when failure is set.

@@ -7,10 +7,10 @@ import (
 	"github.com/pebbledash/pebbledash/storage/group"
 )
 
-// forceNewCluster implements --force-new-cluster. It removes the other members from every group, after the last
-// entry of the group's log, committed or not. A sequencer then begins as after any failure, and completes
-// unfinished multi-group changes. Core is changed last, so that this member cannot become the sequencer alone
-// before all groups are changed.
+// forceNewCluster implements --force-new-cluster. It removes the other members from every group. The removal follows
+// the last entry of the group's log, whether or not that entry is committed. The sequencer then starts as it does
+// after any failure, and completes unfinished multi-group changes. Core is changed last, so that this member cannot
+// become the sequencer alone before all groups are changed.
 func (be *backend) forceNewCluster() error {
 	if !be.cfg.ForceNewCluster {
 		return nil
@@ -34,8 +34,8 @@ func (be *backend) forceNewCluster() error {
 		}
 		alone = alone && len(others[i]) == 0
 	}
-	// A group that has completed a decision beyond core's log was restored from a snapshot that is newer
-	// than core.
+	// If a group has completed a decision that core's log does not contain yet, the group has received a snapshot that
+	// is newer than this member's replica of core.
 	last, _ := be.core.log.LastIndex()
 	for _, r := range be.replicas {
 		if r.store.Applied().Completed > last {

@@ -45,9 +45,9 @@ type formats struct {
 	writes     *writePath
 	reconfig   *reconfig
 
-	// applied is the level in this member's replica of core.
+	// applied is the format level recorded in this member's replica of core.
 	applied atomic.Int64
-	// binding is held while the format level of the data directory is raised.
+	// binding is the lock that bind holds while the format level of the data directory is raised.
 	binding sync.Mutex
 }
 
@@ -63,8 +63,8 @@ func (fm *formats) load() error {
 	if err != nil {
 		return err
 	}
-	// Usually the directory was bound to this level before the record was written. It was not if this member joined
-	// through a lagging member.
+	// Usually the data directory already has this level, because it was raised before the record was written. But a
+	// member that joined through a lagging member may still have an older level.
 	if err := fm.bind(level); err != nil {
 		return err
 	}
@@ -148,8 +148,8 @@ func (fm *formats) maybeRaise(ctx context.Context) error {
 	return err
 }
 
-// ask returns the newest level that a member can read. If bind is not 0, the member also records that level in its
-// data directory.
+// ask returns the newest format level that a member can read. If the parameter bind is not 0, it is a level that the
+// member must also record in its data directory.
 func (fm *formats) ask(ctx context.Context, id uint64, bind group.Formats) (group.Formats, error) {
 	payload := binary.AppendUvarint(nil, uint64(bind))
 	if id == fm.id.MemberID {

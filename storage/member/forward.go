@@ -40,7 +40,7 @@ func (f *forwarded) Abandoned() {
 	f.pending.abandon(f)
 }
 
-// appendWrite encodes a write for the sequencer. It is part of the protocol between members.
+// appendWrite encodes a write for the sequencer. The encoding is part of the protocol between members.
 func appendWrite(dst []byte, op evaluate.Op, checked TableVersion) (method byte, _ []byte) {
 	if checked.Table == "" {
 		return methodDo, codec.AppendOp(dst, op)
@@ -78,7 +78,7 @@ func (wp *writePath) forward(fs []*forwarded) {
 	wp.network.peers.CallAsync(wp.seq.remote(), calls) // Without a known sequencer, the calls fail as not sent.
 }
 
-// returned receives the sequencer's answers. It must not block, so a long answer gets a goroutine.
+// returned receives the sequencer's answers. It must not block, so each long answer is decoded on its own goroutine.
 func (wp *writePath) returned(calls []*peer.AsyncCall) {
 	wp.takeAnswers(slices.DeleteFunc(calls, func(c *peer.AsyncCall) bool {
 		reply, _ := c.Outcome()
@@ -89,7 +89,8 @@ func (wp *writePath) returned(calls []*peer.AsyncCall) {
 	}))
 }
 
-// takeAnswers decodes answers. It delivers failures at once, and results when this member has applied them.
+// takeAnswers decodes answers. It delivers a failure at once. It delivers a successful answer once this member has
+// applied the answer's revision.
 func (wp *writePath) takeAnswers(calls []*peer.AsyncCall) {
 	var failed []*group.Proposal
 	done := make([]*forwarded, 0, len(calls))
@@ -156,7 +157,8 @@ type pendingAnswers struct {
 
 func isAbandoned(f *forwarded) bool { return f.abandoned }
 
-// abandon marks a write as abandoned. Abandoned writes are dropped once they may make up half of the list.
+// abandon marks a write as abandoned. It removes all abandoned writes from u.list once the counter u.abandoned exceeds
+// half of the list's length.
 func (u *pendingAnswers) abandon(f *forwarded) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
@@ -181,7 +183,7 @@ func (u *pendingAnswers) add(fs []*forwarded) {
 	}
 }
 
-// upTo removes and returns the writes whose answers are at or below revision.
+// upTo removes and returns the writes whose answer has a revision <= revision.
 func (u *pendingAnswers) upTo(revision int64) []*group.Proposal {
 	u.mu.Lock()
 	defer u.mu.Unlock()
@@ -230,7 +232,8 @@ func (b *WriteBatch) addIncoming(c *peer.Incoming) bool {
 	return b.addLocal(p)
 }
 
-// serveWrite runs a forwarded write that may have to wait for more than its commit, and blocks until it is done.
+// serveWrite runs a forwarded write, and blocks until it is done. It handles the writes that may have to wait for
+// something besides their own commit.
 func (wp *writePath) serveWrite(ctx context.Context, method byte, payload []byte) ([]byte, error) {
 	op, checked, err := decodeWrite(method, payload)
 	if err != nil {
@@ -273,8 +276,8 @@ func (peerReplier) Finished(ps []*group.Proposal) {
 	answers.Send()
 }
 
-// needsGoroutine reports whether a group has refused a write that must be retried with doLocal, on its own
-// goroutine.
+// needsGoroutine reports whether err means that a group has refused a write, and that the write must be retried with
+// doLocal on a separate goroutine.
 func needsGoroutine(err error) bool {
 	_, uncounted := errors.AsType[*evaluate.Uncounted](err)
 	return uncounted || errors.Is(err, evaluate.ErrMultiGroup)

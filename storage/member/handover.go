@@ -11,8 +11,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/group"
 )
 
-// handOverLimit bounds the leadership transfer of a stopping member, during which requests wait. Only a busy
-// machine needs this long; an idle member takes over at once.
+// handOverLimit bounds the leadership transfer of a stopping member, during which requests wait. The transfer takes
+// this long only on a busy machine. An idle successor takes over at once.
 const handOverLimit = 5 * time.Second
 
 // handover transfers the leadership of this member's groups to a successor.
@@ -81,7 +81,7 @@ func (ho *handover) moveLeader(ctx context.Context, to uint64) error {
 // moveLead pauses the sequencer, and transfers core's leadership to another voter. If the transfer fails, the
 // sequencer resumes.
 func (ho *handover) moveLead(ctx context.Context, to uint64) error {
-	// Raft abandons a transfer after an election timeout.
+	// Allow two election timeouts, because raft abandons an attempt to transfer the leadership after one.
 	ctx, cancel := context.WithTimeoutCause(ctx, 2*ho.cfg.electionTimeout(), group.ErrTimeout)
 	defer cancel()
 	// Writes in flight at the end of an epoch have an unknown outcome. So let them finish first.
@@ -113,8 +113,9 @@ func (ho *handover) giveLead(ctx context.Context, to uint64) error {
 	}
 }
 
-// giveGroups transfers the groups that this member leads to core's leader. It waits until other members lead all
-// groups, because the elections may need this member's vote. It returns early if core's leader cannot take over.
+// giveGroups transfers the leadership of this member's groups to the member that now leads core. It waits until other
+// members lead all groups, because the elections may need this member's vote. It returns early if core's leader cannot
+// take over.
 func (ho *handover) giveGroups(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, ho.cfg.electionTimeout())
 	defer cancel()
@@ -137,8 +138,8 @@ func (ho *handover) giveGroups(ctx context.Context) {
 	}
 }
 
-// announceStop notifies the other members that this member is stopping, and waits until they have received the
-// answers to their forwarded requests. Older members reply at once, with an error.
+// announceStop notifies the other members that this member is stopping, and waits until they have received the answers
+// to their forwarded requests. Members that run an older release reply at once, with an error.
 func (ho *handover) announceStop(ctx context.Context, ids []uint64) {
 	ctx, cancel := context.WithTimeout(ctx, ho.cfg.electionTimeout())
 	defer cancel()
@@ -196,7 +197,8 @@ func (ho *handover) candidates(ctx context.Context) []uint64 {
 	if err != nil {
 		return nil
 	}
-	// NB: raft's Active is false for a moment after every election timeout.
+	// NB: use isAway and not the Active flag of raft's progress, which is false for a moment after every election
+	// timeout.
 	ids = slices.DeleteFunc(ids, ho.network.isAway)
 	slices.SortStableFunc(ids, func(a, b uint64) int { return cmp.Compare(all[b].Match, all[a].Match) })
 	return ids

@@ -27,9 +27,9 @@ type HashResult struct {
 	Revision, HashRevision, CompactRevision int64
 }
 
-// HashKV returns a checksum of this member's history up to rev, or up to the newest revision if rev is 0.
-// At the revision of the last compaction it returns the checksum and the compacted revision from before
-// that compaction, unless the member has restarted since.
+// HashKV returns a checksum of this member's history up to rev, or up to the newest revision if rev is 0. If rev is
+// the revision of the last compaction, HashKV returns the checksum and the compacted revision as they were before that
+// compaction, unless the member has restarted since the compaction.
 func (m *Member) HashKV(ctx context.Context, rev int64) (HashResult, error) {
 	began := m.cfg.Clock.Now()
 	res, err := m.hasher.hashAt(ctx, rev, m.hasher.rememberedHash)
@@ -46,7 +46,7 @@ func (hs *hasher) hashNow(ctx context.Context, rev int64) (HashResult, error) {
 // hashCopy is like Space.HashKV, but reads a copy of the state, so that it evicts nothing from the block cache.
 func (hs *hasher) hashCopy(ctx context.Context, rev int64) (hash uint32, compacted int64, err error) {
 	err = hs.backend.withCopiedStores(func(stores []*mvcc.Store) (err error) {
-		// The compacted revision is read after the copy was made, so the copy has every version above it.
+		// Read the compacted revision after making the copy. Then the copy has every version above that revision.
 		hash, compacted, err = mvcc.HashKV(ctx, stores, rev, hs.backend.compactedFor())
 		return err
 	})
@@ -136,7 +136,7 @@ func (hs *hasher) hashLive(ctx context.Context, rev int64) (HashResult, error) {
 	})
 }
 
-// sharedHashes lets concurrent callers share one walk over the keys. After a power cut all members
+// sharedHashes lets concurrent callers share one walk over the keys. This matters after a power cut, when all members
 // ask each other for the same checksum at the same time.
 type sharedHashes struct {
 	mu      sync.Mutex // guards running and each sharedHash.callers
@@ -153,8 +153,8 @@ type sharedHash struct {
 	cancel  context.CancelFunc
 }
 
-// do returns the result of hash, or joins a running call for the same span. The context of hash is cancelled when
-// all callers have returned.
+// do calls the function hash and returns its result. If a call for the same span is already running, do waits for the
+// result of that call instead. The context passed to the function is cancelled once no caller is waiting.
 func (s *sharedHashes) do(ctx context.Context, span hashSpan, hash func(context.Context) (HashResult, error)) (HashResult, error) {
 	s.mu.Lock()
 	h := s.running[span]

@@ -27,7 +27,8 @@ type health struct {
 	*env
 	backend *backend
 
-	// applying and committing hold one counter for each replica. closing counts the stalls of the closed revision.
+	// The slices applying and committing hold one counter for each replica. The counter closing measures how long the
+	// closed revision has been stalled.
 	applying, committing []stallCounter
 	closing              stallCounter
 }
@@ -119,7 +120,7 @@ func (hl *health) stallTimeout() time.Duration { return stallTimeouts * hl.cfg.e
 
 // stallCounter counts the ticks for which a position has not advanced towards its goal.
 type stallCounter struct {
-	// at is the position at the last tick. Only look accesses it.
+	// at is the position at the last tick. Only the method look accesses it.
 	at    uint64
 	ticks atomic.Int64
 }

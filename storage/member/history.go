@@ -100,7 +100,8 @@ func (kh *keyHistory) revisionAt(at Moment, unset, head int64) (int64, error) {
 	}
 	rev, known := head, head <= 1 // A new store has no revision that could have a timestamp.
 	for _, r := range kh.backend.replicas {
-		// All groups share one revision line, so the first later change in any group bounds the revision.
+		// All groups share one revision line, so the result must be below every revision that any group has recorded
+		// with a time after at.Time.
 		after, later, err := r.store.MomentAfter(at.Time)
 		if err != nil {
 			return 0, err
@@ -148,11 +149,11 @@ func (kh *keyHistory) timeOf(rev int64) (t time.Time, err error) {
 
 // extent describes how far back the history reaches. If the extent has changed, versions may have been dropped.
 type extent struct {
-	// unbroken is the revision since which the member has seen all changes without a gap. The field since is its
-	// approximate time, or zero if that is unknown.
+	// unbroken is the revision from which the member has seen all changes without a gap. The field since holds the
+	// approximate time of that revision, or zero if that is unknown.
 	unbroken int64
 	since    time.Time
-	// forgotten counts the slots that the history store has dropped.
+	// forgotten counts the time slots (ten minutes of versions each) that the history store has dropped.
 	forgotten int64
 }
 
@@ -175,8 +176,8 @@ func (kh *keyHistory) extent() (e extent) {
 	return e
 }
 
-// checkNotForgotten returns ErrForgotten if the history has dropped versions that h promises. have is the extent
-// from before the versions were read.
+// checkNotForgotten returns ErrForgotten if the history has dropped requested versions from the interval that h
+// describes as complete. The parameter have is the history's extent before the versions were read.
 func (kh *keyHistory) checkNotForgotten(have extent, span mvcc.Span, h *VersionsHead) error {
 	if h.From == 0 || kh.extent() == have {
 		return nil
@@ -213,16 +214,17 @@ func (kh *keyHistory) since(span mvcc.Span, h *VersionsHead) (err error) {
 	if errors.Is(err, ErrNoTimestamps) && !later {
 		return nil
 	}
-	// Compare both the revisions and the times: many revisions share a timestamp, and SinceTime may be too late.
+	// Move the start of the history forward if either the revision or the time is later. The times alone are not
+	// enough, because many revisions share a timestamp, and h.SinceTime may be later than the real time of h.Since.
 	if rev > h.Since || later {
 		h.Since, h.SinceTime = max(h.Since, rev), at
 	}
 	return err
 }
 
-// Replaced calls fn with the bytes of keys and values that were replaced or deleted, for each resource and each
-// interval of history.Step. A resource is named by its path below --etcd-prefix. Replaced covers only the versions
-// in the history, and returns false if the member has no usable history.
+// Replaced calls fn for each resource and each interval of length history.Step, with the total size of the keys and
+// values that were replaced or deleted in that interval. A resource is named by its path below --etcd-prefix. Replaced
+// covers only the versions in the history, and returns false if the member has no usable history.
 func (m *Member) Replaced(ctx context.Context, fn func(begin time.Time, resource string, bytes int64)) (ok bool, err error) {
 	err = m.reading(ctx, func(ctx context.Context) error {
 		a := m.history.usable()

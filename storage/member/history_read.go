@@ -22,7 +22,7 @@ type Moment struct {
 	Time     time.Time
 }
 
-// VersionsRequest asks for the versions of keys that were current at From, and all later ones up to To.
+// VersionsRequest asks, for each key, for the version that was current at From and all later versions up to To.
 type VersionsRequest struct {
 	// Key and End select the keys, as in a Range request.
 	Key, End []byte
@@ -36,7 +36,7 @@ type VersionsRequest struct {
 	Serializable bool
 	// Changed omits the keys that have no version after From. Their values are not read.
 	Changed bool
-	// Few makes the reads small, for a caller that needs only the first versions.
+	// Few makes Versions read in small batches. It suits a caller that needs only the first few versions.
 	Few bool
 	// Visible reports whether the caller may see a key; nil allows all keys. Versions of hidden keys are neither
 	// buffered nor emitted. Visible may be called several times for a key, and must not retain the key.
@@ -51,7 +51,8 @@ type VersionsHead struct {
 	// SinceTime is its approximate time, or zero if that is unknown.
 	Since     int64
 	SinceTime time.Time
-	// Partly means that some of the keys have no history from before the last compaction.
+	// Partly is true if no history is kept for some of the keys, so that their versions reach back only to the last
+	// compaction.
 	Partly bool
 }
 
@@ -76,8 +77,8 @@ const (
 	fewBytes      = 64 << 10
 )
 
-// Versions calls begin once, and then calls emit for each version, ordered by key and then from oldest to newest.
-// It includes deletions after From, and the compacted versions that the history still has. emit may retain its
+// Versions calls begin once, and then calls emit for each version, ordered by key and then from oldest to newest. The
+// versions include deletions after r.From, and the compacted versions that the history still has. emit may retain its
 // argument.
 func (m *Member) Versions(ctx context.Context, r *VersionsRequest, begin func(*VersionsHead) error, emit func(*PastVersion) error) error {
 	return m.history.versions(ctx, r, begin, emit)
@@ -90,7 +91,8 @@ func (kh *keyHistory) versions(ctx context.Context, r *VersionsRequest, begin fu
 	}
 	h := VersionsHead{Revision: head, To: head}
 	spans := []mvcc.Span{mvcc.SpanOf(r.Key, r.End)}
-	// For a single key, read the first versions before computing Since, so that Since is valid for them.
+	// For a single key, delay computing h.Since and calling begin until the first versions have been read, so that
+	// h.Since is valid for those versions.
 	begun := !spans[0].Single() || len(r.Start) > 0 || r.Namespace != ""
 	var have extent
 	err = kh.reading(ctx, func(ctx context.Context) (err error) {
@@ -134,7 +136,8 @@ func (kh *keyHistory) versions(ctx context.Context, r *VersionsRequest, begin fu
 		for more := true; more; {
 			err := kh.reading(ctx, func(ctx context.Context) error {
 				if !r.Few && !span.Single() {
-					// The blocks that are read also hold other keys' values. Keep them from filling the cache.
+					// The blocks that this scan reads also contain the values of other keys. Keep these blocks from
+					// filling the cache.
 					defer kh.backend.cache.Hold()()
 				}
 				if err := kh.fill(ctx, &w, span); err != nil {
@@ -183,7 +186,8 @@ func (m *Member) EachVersion(ctx context.Context, fn func(*mvcc.Version) error) 
 				}
 				return nil
 			})
-			// Retry if a group has received a snapshot that lacks tombstones.
+			// Retry if a group has meanwhile received a snapshot with a bulk delete whose tombstones are not written
+			// yet.
 			if !errors.Is(err, mvcc.ErrNoTombstones) {
 				return err
 			}
@@ -191,7 +195,8 @@ func (m *Member) EachVersion(ctx context.Context, fn func(*mvcc.Version) error) 
 	})
 }
 
-// namespace returns the spans within registry that hold a namespace and its objects.
+// namespace returns the spans that hold a Kubernetes namespace and its objects. The parameter registry is the span of
+// all keys under --etcd-prefix.
 func (kh *keyHistory) namespace(ctx context.Context, registry mvcc.Span, name string) ([]mvcc.Span, error) {
 	prefix := route.Prefix(strings.TrimSuffix(string(registry.Key), "/"))
 	if prefix == "" {
@@ -250,7 +255,8 @@ func (kh *keyHistory) fill(ctx context.Context, w *window, span mvcc.Span) error
 	if span.Empty() {
 		return nil
 	}
-	// A version is copied to the history before it leaves the state. So read the state first.
+	// A version is copied to the history before it leaves the state. So read the state first: a version that moves
+	// between the two reads is then found in the history.
 	for _, r := range kh.backend.replicas {
 		if err := kh.versionsOf(ctx, r, span, w); err != nil && !errors.Is(err, history.ErrNextSlot) {
 			return err

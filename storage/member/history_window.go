@@ -31,14 +31,14 @@ type window struct {
 	// limit is the approximate capacity in bytes.
 	limit int
 	lo    place
-	// hi is the end of the window, if ended is set. The versions from there on did not fit.
+	// hi is the end of the window: the versions from hi on did not fit. It is valid only if the field ended is true.
 	hi    place
 	ended bool
 	all   []PastVersion
 	bytes int
 
-	// last is the key that was last passed to wants. isNewer reports whether this key has a requested version after
-	// From. isOlder reports whether it has one at or before From.
+	// last is the key of the most recent call of w.wants. isNewer reports whether this key has a requested version
+	// after From. isOlder reports whether it has one at or before From.
 	last             []byte
 	isNewer, isOlder bool
 }
@@ -58,8 +58,8 @@ func (w *window) has(key []byte, rev mvcc.Revision) (bool, error) {
 	return w.visible(key)
 }
 
-// wants reports whether add needs a version from the state. It must be called with the newest version of a
-// key first.
+// wants reports whether a version in the state should be read and passed to w.add. The caller must present the
+// versions of each key from the newest to the oldest.
 func (w *window) wants(key []byte, rev mvcc.Revision) (bool, error) {
 	if !bytes.Equal(key, w.last) {
 		w.last, w.isNewer, w.isOlder = append(w.last[:0], key...), false, false
@@ -121,7 +121,8 @@ func (w *window) shrink() {
 		if len(kept) > 0 && w.bytes+v.size() > w.limit {
 			w.hi, w.ended = place{v.Key, v.Rev}, true
 			if v.Rev.Main <= w.wanted.From {
-				// The version that was current at From may still be added.
+				// A newer version of this key may be added later, and replace v as the version that was current at
+				// From. So end the window before all versions of this key.
 				w.hi.rev = mvcc.Revision{}
 			}
 			break

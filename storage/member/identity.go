@@ -76,7 +76,8 @@ func ParseInitialCluster(value, token string) (InitialCluster, error) {
 
 	ids := make([]uint64, len(c.Members))
 	for i, m := range c.Members {
-		// Different lists of URLs can have the same concatenation. Raft reserves the ID 0 to mean no member.
+		// Two members can get the same ID, because it is a hash of the concatenated URLs, and different lists can have
+		// the same concatenation. The ID 0 is refused too, because raft reserves it to mean no member.
 		if j := slices.Index(ids[:i], m.ID); j >= 0 || m.ID == 0 {
 			return InitialCluster{}, fmt.Errorf("error setting up initial cluster: the id %s of member %q cannot be used; change its peer URLs", FormatID(m.ID), m.Name)
 		}
@@ -179,7 +180,8 @@ func sameEndpoints(ctx context.Context, a, b []string, resolve Resolver) error {
 	})
 }
 
-// differ compares two lists of URLs after applying the function host to each.
+// differ returns an error if two lists of URLs differ. Before comparing, it replaces each URL's host with the result
+// of the function host.
 func differ(a, b []string, host func(*url.URL) (string, error)) error {
 	var lists [2][]string
 	for i, urls := range [][]string{a, b} {

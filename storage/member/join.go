@@ -44,7 +44,8 @@ func (m *Member) serveJoin(ctx context.Context, payload []byte) ([]byte, error) 
 		theirs = group.Formats(level)
 	}
 	if len(payload) > 0 && joinQuestion(payload[0]) == currentMembers {
-		// There may be no sequencer until the caller has joined, as with a cluster's second member.
+		// Limit the wait for the sequencer, because there may be none until the caller has joined. This is the case
+		// when the caller is the cluster's second member.
 		ctx, cancel := context.WithTimeout(ctx, m.cfg.electionTimeout())
 		defer cancel()
 		if members, err := m.MembersNow(ctx); err == nil {

@@ -45,7 +45,7 @@ type laggards struct {
 type laggard struct {
 	to, term uint64
 	state    laggardState
-	// behind is the index after which the log is kept, unless state is laggardFailed.
+	// behind is a log index: the entries after it are kept for this replica, unless state is laggardFailed.
 	behind uint64
 	// failures counts consecutive failed snapshots. reason is the text of the last error.
 	failures int
@@ -132,8 +132,8 @@ func (ls *laggards) keptBehind() uint64 {
 	return behind
 }
 
-// lacks reports whether a replica is waiting for another snapshot because the last one failed in term. A transfer
-// in progress is reported by the replica itself (serveReach).
+// lacks reports whether a replica is waiting for another snapshot because the last one failed in the given term. It
+// returns false during a transfer, which the receiving member reports itself (serveReach).
 func (ls *laggards) lacks(id, term uint64) bool {
 	ls.mu.Lock()
 	defer ls.mu.Unlock()
@@ -141,9 +141,10 @@ func (ls *laggards) lacks(id, term uint64) bool {
 	return l != nil && l.term == term && l.state == laggardFailed
 }
 
-// follow drops the laggards that have caught up or are gone, according to the replication progress in all. A
-// replica that is receiving a snapshot never counts as gone, because the transfer may delay all its other messages.
-// A replica has caught up when its index is at least enough, because later entries are kept anyway.
+// follow drops the laggards that have caught up or are gone, according to the given replication progress. A replica
+// that is receiving a snapshot never counts as gone, because the transfer may delay all its other messages. The
+// parameter enough is the log index at which a replica counts as caught up, because the entries after that index are
+// kept anyway.
 func (ls *laggards) follow(all map[uint64]group.Progress, enough uint64, isGone func(uint64) bool) {
 	ls.mu.Lock()
 	defer ls.mu.Unlock()

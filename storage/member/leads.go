@@ -65,7 +65,7 @@ func (g *leadKeeper) loop(ctx context.Context) {
 func (g *leadKeeper) look() {
 	leads := g.backend.core.Status().Leader == g.id.MemberID
 	if leads && !g.ledCore {
-		// A new leader of core acts at once.
+		// This member has just become core's leader. Let it move the groups' leadership without the usual delay.
 		for i := range g.since {
 			g.since[i] = g.cfg.ElectionTicks
 		}
@@ -85,7 +85,7 @@ func (g *leadKeeper) lookAt(i int, r *replica, leadsCore bool) {
 	if !leaderless {
 		g.leader[i], g.since[i] = s.Leader, max(g.since[i], 0) // An election is over.
 	} else if last := g.leader[i]; last != 0 && isLost(last) {
-		// The leader is lost, so stop waiting for a transfer that this member asked it for.
+		// This member may have asked the leader for a transfer. Stop waiting for that, because the leader is lost.
 		g.leader[i], g.since[i] = 0, g.cfg.ElectionTicks
 	}
 	if g.since[i] < g.cfg.ElectionTicks/2 {
@@ -99,8 +99,8 @@ func (g *leadKeeper) lookAt(i int, r *replica, leadsCore bool) {
 		}
 	case !leadsCore || s.Leader == g.id.MemberID:
 	case leaderless:
-		// This member cannot win if its log is behind. The other members then need up to two election timeouts to
-		// elect a leader.
+		// Delay the next attempt by two election timeouts. This member cannot win if its log is behind, and the other
+		// members then need up to that long to elect a leader.
 		g.since[i] = -2 * g.cfg.ElectionTicks
 		if !g.promises.lagsIn(i) {
 			r.TakeLead(true)
@@ -215,9 +215,9 @@ func (g *leadKeeper) campaign(ctx context.Context, gone uint64, rank int) {
 }
 
 // abandonDeposed fails the calls that wait for a silent former sequencer, once core has another leader. Idempotent
-// calls are then retried at the new sequencer, and writes that were already sent fail. Calls to a former sequencer
-// that was responsive until the election are left alone: it answers them, and knows which writes had no effect.
-// Its silence after the election means nothing, because followers send each other no raft messages.
+// calls are then retried at the new sequencer, and writes that were already sent fail. If the former sequencer was
+// responsive until the election, the calls to it are left alone, because it will answer them and knows which writes
+// had no effect. Silence that begins after the election is normal, because followers send each other no raft messages.
 func (g *leadKeeper) abandonDeposed() {
 	leader, now := g.backend.core.Status().Leader, g.network.ticks.Load()
 	if leader != g.leader[0] {

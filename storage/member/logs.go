@@ -23,7 +23,7 @@ type logStore interface {
 // logFiles stores the logs in the files of package raftlog.
 type logFiles struct{ *raftlog.Files }
 
-// Metrics reports the size of the files in the fields that a database uses for its write-ahead log.
+// Metrics reports the size of the log files. It fills in the fields in which a database reports its write-ahead log.
 func (f logFiles) Metrics() *engine.Metrics {
 	m := &engine.Metrics{}
 	m.WAL.PhysicalSize, m.WAL.BytesWritten = uint64(f.Size()), uint64(f.Written())
@@ -123,8 +123,8 @@ func (be *backend) moveLogs(from group.Logs) error {
 		}
 	}
 	if err == nil && to.Size() == 0 {
-		// All logs are empty. Create a file anyway, or the next start would open the database, which may be half
-		// removed by then.
+		// All logs are empty. Create a file anyway. If the directory were empty, the next start would open the old log
+		// database, which may be partly removed by then.
 		err = to.Write(nil, true)
 	}
 	if err := errors.Join(err, to.Close()); err != nil {

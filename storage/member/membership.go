@@ -41,8 +41,8 @@ type membership struct {
 	mu sync.Mutex // guards the fields below; no lock is taken after it
 	// members is sorted by ID.
 	members []Info
-	// removed holds the former members. refused holds those whose connections are refused, because no local group
-	// needs them any more.
+	// The set removed holds the former members. The set refused holds the former members that may no longer connect,
+	// because no local group needs them any more.
 	removed, refused map[uint64]bool
 }
 

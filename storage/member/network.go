@@ -57,7 +57,8 @@ func (nw *network) untilAnswered(ctx context.Context, id uint64, ask func(ctx co
 	}
 }
 
-// noteConnected records a new connection. It replaces an earlier one, whose loss may have gone unnoticed.
+// noteConnected records a new connection. The new connection replaces any earlier one, whose loss may have gone
+// unnoticed.
 func (nw *network) noteConnected(id uint64) {
 	nw.mu.Lock()
 	nw.since[id] = nw.cfg.Clock.Now()
@@ -103,7 +104,7 @@ func (nw *network) silentTicks(id uint64) int {
 	return int(nw.ticks.Load() - at.(uint64))
 }
 
-// isGone reports whether a member has been silent for so long that no log is kept for it.
+// isGone reports whether a member has been silent for so long that leaders no longer keep log entries for it.
 func (nw *network) isGone(id uint64) bool {
 	at, ok := nw.heard.Load(id)
 	return !ok || nw.ticks.Load()-at.(uint64) > uint64(laggardPatience*nw.cfg.ElectionTicks)

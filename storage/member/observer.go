@@ -36,7 +36,7 @@ func (o observer) Restoring(floor int64) {
 // Restored implements group.Observer.
 func (o observer) Restored(at mvcc.Applied) {
 	o.m.cfg.Logger.Info("applied a snapshot", "group", o.m.backend.replicas[o.place].name, "index", at.Index)
-	// The snapshot may contain compacted versions that this member had already deleted.
+	// Scrub again, because the snapshot may have brought back compacted versions that this member had already deleted.
 	o.m.compactions.wakeScrubber()
 	o.m.tombstones.wake()
 	if !o.isCore() {

@@ -267,7 +267,8 @@ func (m *Member) openPeers() error {
 		Listeners: m.cfg.PeerListeners, TLSOnly: m.cfg.PeerTLSOnly, Origin: m.cfg.origin(),
 		FirstState: string(m.backend.origin.encode()), AdmitFirstState: m.backend.origin.admit,
 		Logger: m.cfg.Logger, Clock: m.cfg.Clock, Registerer: m.cfg.Registerer,
-		// A follower waits for its leader for up to two election timeouts.
+		// Tolerate a silent member for as long as a raft follower may wait for its leader, which is two election
+		// timeouts.
 		MaxSilence: 2 * m.cfg.electionTimeout(),
 	})
 	return nil

@@ -19,8 +19,8 @@ import (
 // part of the file format and of the protocol between members, and should not be changed.
 const originName = "ORIGIN"
 
-// origin describes the state that a cluster began with. A member that first ran under an older version has
-// the zero value, which agrees with every origin.
+// origin describes the state that a cluster began with. A member that first ran under an older release has the zero
+// value, which agrees with every origin.
 type origin struct {
 	Revision  int64 `json:"revision,omitempty"`
 	Compacted int64 `json:"compacted,omitempty"`
@@ -92,7 +92,7 @@ func (be *backend) loadOrigin(core *replica) error {
 }
 
 // checkRestored refuses the first start after a restore if this member has already served in the cluster that began
-// with the same restore. It would have forgotten its votes and the writes that it acknowledged. This happens if a
+// with the same restore. Such a member has forgotten its votes and the writes that it acknowledged. This happens if a
 // volume is lost and an init container runs the restore again.
 // REQUIRES: loadOrigin has been called.
 func (be *backend) checkRestored(core *replica) error {

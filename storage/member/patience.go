@@ -18,7 +18,8 @@ type patienceKey struct{}
 // isPatient reports whether a request times out on lack of progress instead of after a fixed time.
 func isPatient(ctx context.Context) bool { return ctx.Value(patienceKey{}) != nil }
 
-// patiently runs fn with a context that outlasts the request timeout for as long as the sequencer makes progress.
+// patiently runs fn with a context that does not end at the request timeout, as long as the sequencer keeps making
+// progress.
 func (wp *writePath) patiently(ctx context.Context, fn func(context.Context) error) error {
 	patient, cancel := context.WithCancelCause(context.WithValue(ctx, patienceKey{}, true))
 	defer cancel(nil)
@@ -35,8 +36,8 @@ func (wp *writePath) patiently(ctx context.Context, fn func(context.Context) err
 	return err
 }
 
-// waitForIdle polls worked. The parameter first is the delay before the first call, and step is the interval
-// between later calls. It returns when two calls in a row return the same value, worked fails, or ctx ends.
+// waitForIdle calls the function worked repeatedly, until two calls in a row return the same value, a call fails, or
+// ctx ends. The parameter first is the delay before the first call, and step is the interval between later calls.
 func waitForIdle(ctx context.Context, clk clock.Clock, first, step time.Duration, worked func(context.Context) (int64, error)) {
 	timer := clk.NewTimer(first)
 	defer timer.Stop()

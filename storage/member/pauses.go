@@ -30,8 +30,8 @@ func (p *pauses) isTickOverdue(now time.Duration) bool {
 	return last > 0 && now-last > p.cfg.electionTimeout()/2
 }
 
-// mayBeDeposed reports whether this member is the sequencer, but was just paused for so long that another member
-// may have replaced it. It then confirms its epoch before it evaluates writes, because a deposed sequencer would
+// mayBeDeposed reports whether this member is the sequencer, but was just paused for so long that another member may
+// have replaced it. If so, the member confirms its epoch before it evaluates writes, because a deposed sequencer would
 // fail all writes that arrived during the pause. Safety does not depend on this check.
 func (p *pauses) mayBeDeposed() bool {
 	if !p.seq.isLocal.Load() || p.backend.core.Sole() {

@@ -65,7 +65,7 @@ func (rt *raftTransport) streamSnapshot(ctx context.Context, r *replica, msg *ra
 		return err
 	}
 	applied := export.Applied()
-	// The snapshot may be newer than the one that raft has requested.
+	// Replace raft's metadata, because the exported state may be newer than the snapshot that raft has requested.
 	msg.Snapshot = &raftpb.Snapshot{Data: r.encodedSnapshotSize(), Metadata: &raftpb.SnapshotMetadata{
 		ConfState: conf, Index: &applied.Index, Term: &applied.Term,
 	}}

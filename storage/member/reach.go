@@ -9,9 +9,9 @@ import (
 	"github.com/pebbledash/pebbledash/storage/peer"
 )
 
-// Core's leader becomes the sequencer only after it has applied its fence in every group (docs/protocol.md, 3). If
-// it lagged in a group, or was receiving a snapshot, all requests would wait for it. So leadership is not
-// transferred to such a member, and the member delays its own campaigns.
+// Core's leader becomes the sequencer only after it has applied its fence in every group (docs/protocol.md, 3). If it
+// lagged in a group, or was receiving a snapshot, all requests would wait for it. So leadership is not transferred to
+// such a member, and such a member delays its own campaigns.
 
 // serveReach returns the applied index of each group, in the order of their IDs, or nil if this member cannot be
 // the sequencer. The encoding is part of the protocol between members.
@@ -42,7 +42,8 @@ func (ho *handover) canBeSequencer(ctx context.Context, id uint64) bool {
 	defer cancel()
 	reply, err := ho.network.peers.Call(ctx, id, methodReach, nil)
 	if err != nil {
-		// An older version does not implement the method. Assume that it can take over.
+		// A member that runs an older release rejects methodReach with a RemoteError. Assume that such a member can
+		// take over.
 		var remote *peer.RemoteError
 		return errors.As(err, &remote)
 	}

@@ -31,9 +31,9 @@ type readPath struct {
 // Read answers an *evaluate.Range, or a read-only *evaluate.Txn, at one revision. Unless serializable is
 // set, that revision includes every write acknowledged before the call.
 //
-// If the request was checked against a table of records, it fails with evaluate.ErrRecordsChanged if this
-// member applies a newer version before the read ends. A linearizable read also fails if any member
-// acknowledged a change before the call, unless the checked version is 0.
+// If the request was checked against a table of records, checked gives the version of that table. Read fails with
+// evaluate.ErrRecordsChanged if this member applies a newer version of the table before the read ends. A linearizable
+// read also fails if any member acknowledged a newer version before the call, unless checked.Version is 0.
 func (m *Member) Read(ctx context.Context, op evaluate.Op, serializable bool, checked TableVersion) (evaluate.Result, error) {
 	groups := m.leases.groupsOf(op)
 	if checked.Version > 0 && !serializable {
@@ -51,9 +51,9 @@ func (m *Member) Read(ctx context.Context, op evaluate.Op, serializable bool, ch
 	return res, err
 }
 
-// atHead calls read with the revision to read at. It retries at a newer revision if that revision was compacted
-// during the read. The compaction may have deleted versions that the read needs, or a transaction may have chosen
-// its branch before the compaction and failed in the branch after it.
+// atHead chooses a revision and passes it to the function read. If the read fails with mvcc.ErrCompacted because of a
+// concurrent compaction, atHead retries at a newer revision. The compaction may have deleted versions that the read
+// needs. Or a transaction may have chosen its branch before the compaction, and run that branch after it.
 func (rp *readPath) atHead(
 	ctx context.Context, groups mvcc.GroupSet, serializable bool, read func(head int64) (evaluate.Result, error),
 ) (evaluate.Result, error) {
@@ -109,7 +109,8 @@ func (m *Member) RangeStream(
 		}
 	}
 	res, err := m.reads.atHead(ctx, groups, serializable, func(head int64) (evaluate.Result, error) {
-		// A retry is safe, because ErrCompacted can only occur before the first key.
+		// atHead may safely retry this function, because ErrCompacted can only occur before the first key is passed to
+		// w.
 		return evaluate.Stream(ctx, m.reads.reader, head, r, &walk)
 	})
 	if err == nil && !begun {

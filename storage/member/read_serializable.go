@@ -25,22 +25,25 @@ func (rp *readPath) serializableRevision(ctx context.Context, groups mvcc.GroupS
 			return 0, rp.cause(wait)
 		}
 	}
-	// A former sequencer has applied every write that it has answered.
+	// A former sequencer may be able to read above its closed revision, because it has applied every write that it has
+	// answered.
 	shown := rp.backend.line.Present()
 	if shown > rp.backend.line.Closed() && shown >= rp.backend.space.Compacted() && rp.backend.line.HasOwn(groups, shown) {
 		return shown, nil
 	}
 	rev, err := rp.closedRevision(ctx)
 	if err == nil && rev < shown {
-		// The revision in the response header may then decrease. But a read within one group never returns an older
-		// version of a key than before.
+		// The member has not caught up with the revision that it has reported, so read at an older one. Clients may
+		// see the revision in the response header decrease. But a read within one group never returns an older version
+		// of a key than before.
 		rev = rp.backend.line.Complete(groups)
 	}
 	return rev, err
 }
 
 // closedRevision returns the closed revision once it has reached every revision that the member has reported to
-// clients. It waits for at most an election timeout, and not at all while the member is stuck.
+// clients. It waits at most an election timeout for that, and not at all while the member is stuck, so the result may
+// be lower.
 func (rp *readPath) closedRevision(ctx context.Context) (int64, error) {
 	if err := rp.readiness.wait(ctx); err != nil {
 		return 0, err

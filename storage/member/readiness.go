@@ -27,8 +27,8 @@ type readiness struct {
 // cluster knows its name and client URLs.
 func (m *Member) Ready() <-chan struct{} { return m.readiness.ready }
 
-// update closes the ready channel once published is set and the member has caught up. It has caught up if it has
-// been the sequencer, or if its closed revision has reached firstPromise.
+// update closes the ready channel once rd.published is set and the member has caught up. The member has caught up if
+// it has been the sequencer, or if its closed revision has reached firstPromise.
 func (rd *readiness) update() {
 	first := rd.firstPromise.Load()
 	current := rd.wasSequencer.Load() || first > 0 && rd.backend.line.Closed() >= first
