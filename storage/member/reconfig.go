@@ -72,8 +72,9 @@ func (m *Member) MemberAdd(ctx context.Context, peerURLs []string, learner bool)
 	for now := m.cfg.Clock.Now(); ; now = now.Add(time.Second) {
 		info := Info{ID: addedMemberID(peerURLs, now), PeerURLs: peerURLs}
 		members, err := m.reconfig.request(ctx, memberChange{Kind: kind, Info: info})
-		// A member with these URLs was added in the same second, by some member's clock, and then removed.
-		// IDs are never reused.
+		// The ID is a hash of the URLs and the time in seconds. That ID already exists if a member with these URLs was
+		// added in the same second, by some member's clock, and then removed. IDs are never reused, so try the next
+		// second.
 		if errors.Is(err, ErrMemberExists) && ctx.Err() == nil {
 			continue
 		}
@@ -179,10 +180,10 @@ func (rc *reconfig) serveChange(ctx context.Context, payload []byte) ([]byte, er
 	return rc.membership.encode()
 }
 
-// noteChange waits until each group has committed an entry after the change. A member that has such an entry knows
-// after a crash that the change is committed. So any majority of the new members can elect a leader, even if all
-// members are killed right after the change is acknowledged. A cluster of two needs no such entry, because its
-// majority consists of both members.
+// noteChange waits until each group has committed an entry that follows the membership change in its log. A member that
+// has such an entry knows after a crash that the change is committed. So any majority of the new members can elect a
+// leader, even if all members are killed right after the change is acknowledged. A cluster of two needs no such entry,
+// because its majority consists of both members.
 //
 // As in etcd, a change is acknowledged even if it loses the quorum because the new member has not started. In that
 // case noteChange returns at once, because without a quorum this member soon stops leading. If the quorum is lost
@@ -228,16 +229,16 @@ func (rc *reconfig) isMade(change memberChange) bool {
 	}
 }
 
-// makeChange checks a membership change, makes the changes that the other groups need first, and then makes it in
-// core.
+// makeChange checks a membership change and makes it in core. Before that, it makes any changes in the other groups
+// that must come first.
 func (rc *reconfig) makeChange(ctx context.Context, change memberChange) error {
 	if err := rc.checkChange(ctx, &change); err != nil {
 		return err
 	}
 	if change.Kind == group.RemoveReplica && change.Info.ID == rc.id.MemberID {
 		// The sequencer must not remove itself. A removed member may be needed to commit its own removal, so the
-		// sequencer has to apply the removal in every group before that member stops. Otherwise the survivor of
-		// two members might never learn of the commit.
+		// sequencer has to apply the removal in every group before that member stops. Otherwise, in a cluster of two,
+		// the remaining member might never learn that the removal is committed.
 		if to := rc.handover.successor(ctx); to != 0 {
 			if rc.handover.moveLead(ctx, to) == nil && !rc.cfg.SpreadLeaders {
 				rc.handover.giveGroups(ctx)
@@ -248,8 +249,8 @@ func (rc *reconfig) makeChange(ctx context.Context, change memberChange) error {
 			return ErrUnhealthy // The remaining members lag, and could not continue alone.
 		}
 	}
-	// Without a quorum the change would stay in the log, and take effect when the quorum is back, long
-	// after its caller got a timeout.
+	// Confirm that there is a quorum. Without one, the change would stay in the log, and take effect when the quorum is
+	// back, long after its caller got a timeout.
 	if _, err := rc.seq.localPoint(ctx, 0); err != nil {
 		return cmp.Or(rc.cause(ctx), err)
 	}

@@ -8,8 +8,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/group"
 )
 
-// caughtUp is the percentage of the log that a learner must have received before it can be promoted, as in etcd. A
-// learner that lacks at most underWay entries also qualifies, because these may still be in flight.
+// A learner can be promoted once it has received caughtUp percent of the log, as in etcd. It also qualifies if the
+// number of entries that it lacks is at most underWay, because those entries may still be in flight.
 const (
 	caughtUp = 90
 	underWay = 16
@@ -46,8 +46,8 @@ func (rc *reconfig) inSync(ctx context.Context, learner uint64) error {
 	return nil
 }
 
-// waitInSync waits until this member is a voter, or a learner that could be promoted. Tools promote a learner as
-// soon as it reports that it is ready.
+// waitInSync waits until this member is a voter, or a learner that could be promoted. The member is not ready before
+// that, because tools promote a learner as soon as it reports that it is ready.
 func (rc *reconfig) waitInSync(ctx context.Context) {
 	for {
 		self, found := find(rc.membership.list(), rc.id.MemberID)
@@ -103,7 +103,7 @@ func (rc *reconfig) isCaughtUp(ctx context.Context, q caughtUpQuestion) error {
 		return group.ErrNoLeader // Another member leads by now.
 	}
 	pr, ok := all[q.Learner]
-	// NB: raft's Active is false for a moment after every election timeout.
+	// NB: check the connection and not raft's Active flag, which is false for a moment after every election timeout.
 	if !ok || pr.Match == 0 || !rc.network.isConnected(q.Learner) ||
 		pr.Match*100 < pr.Last*caughtUp && pr.Last-pr.Match > underWay {
 		return ErrLearnerNotReady

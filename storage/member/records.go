@@ -105,8 +105,8 @@ func (rs *records) get(name string) (version int64, rows map[string][]byte, err 
 func (rs *records) read(name string) (version int64, rows map[string][]byte, err error) {
 	rs.mu.Lock()
 	defer rs.mu.Unlock()
-	// Core invalidates a table after it has applied a change, under the same lock. So a stale read does not
-	// stay in the cache.
+	// This read may miss a concurrent change. But after core has applied that change, it invalidates the table under
+	// rs.mu. So the stale rows do not stay in the cache.
 	t := new(table)
 	if t.version, t.rows, err = rs.backend.core.store.Records(name); err != nil {
 		return 0, nil, err
@@ -151,8 +151,8 @@ func (rs *records) serveVersion(ctx context.Context, payload []byte) ([]byte, er
 }
 
 // WriteRecords changes a table if it still has the given version, and returns the new version once the change is
-// applied here. Otherwise it changes nothing, and returns evaluate.ErrRecordsChanged. After any error that does
-// not come from package evaluate, the outcome is unknown.
+// applied here. If the table has another version, WriteRecords changes nothing, and returns evaluate.ErrRecordsChanged.
+// After any error that does not come from package evaluate, the outcome is unknown.
 func (m *Member) WriteRecords(
 	ctx context.Context, name string, version int64, writes []mvcc.RecordWrite,
 ) (now int64, err error) {
@@ -169,7 +169,7 @@ func (wp *writePath) writeRecords(
 	return version + 1, wp.records.wait(ctx, name, version+1)
 }
 
-// wait blocks until this member has applied version least of a table, or a later version.
+// wait blocks until this member has applied the given version of a table, or a later version.
 func (rs *records) wait(ctx context.Context, name string, least int64) error {
 	ctx, cancel := rs.bounded(ctx)
 	defer cancel()

@@ -7,9 +7,9 @@ import (
 	"github.com/pebbledash/pebbledash/storage/group"
 )
 
-// load reads the members from core's state, and connects to them. It refuses a removed member once no local group
-// lists it as a replica. The refusal makes that member stop, after which no group can get its vote or its commit
-// index. So the removal must first be durable here, in every group.
+// load reads the members from core's state, and connects to them. Once no local group lists a removed member as a
+// replica, load refuses that member's connections. The refusal makes the removed member stop, after which no group can
+// get its vote or its commit index. So before the refusal, the removal must be durable here in every group.
 func (ms *membership) load() error {
 	ms.loading.Lock()
 	defer ms.loading.Unlock()
@@ -31,8 +31,9 @@ func (ms *membership) load() error {
 	news := len(removed) > len(ms.removed)
 	refuses := slices.ContainsFunc(ids, func(id uint64) bool { return refused[id] && !ms.refused[id] })
 	ms.mu.Unlock()
-	// Flush only when one more removed member is about to be refused. After a restart, a group that still needs a
-	// member can reach it only if core still has the member's row.
+	// Flush only when a removed member is about to be refused for the first time. An earlier flush would drop the
+	// member's row from core's state on disk while a group may still need the member. After a restart, that group could
+	// not reach the member without the row.
 	if refuses {
 		if err := ms.backend.flushState(); err != nil {
 			return err
@@ -84,8 +85,8 @@ func (ms *membership) needed(removed map[uint64]bool) (map[uint64]bool, error) {
 	return all, nil
 }
 
-// refusesAll reports whether all removed members are refused. It waits for a running load, which may have read a
-// group's replicas before they changed.
+// refusesAll reports whether all removed members are refused. It waits for a running call of load, because that call
+// may have read a group's replicas before they changed.
 func (ms *membership) refusesAll() bool {
 	ms.loading.Lock()
 	defer ms.loading.Unlock()

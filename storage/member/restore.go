@@ -48,7 +48,7 @@ type Restored struct {
 	// Versions and Leases count the key versions and the leases that were restored from File.
 	Versions, Leases int64
 
-	// source names the backup or the snapshot, for the member's origin.
+	// source names the backup or the snapshot. It is recorded in the member's ORIGIN file (origin.go).
 	source string
 }
 
@@ -61,7 +61,7 @@ type BackupFiles struct {
 }
 
 // Restore creates the data directory of a new cluster's member from a backup. All members must be restored from the
-// same backup (see origin). Keys and their revisions are restored, but the old membership is not. If Restore fails,
+// same backup (see origin.go). Keys and their revisions are restored, but the old membership is not. If Restore fails,
 // it leaves nothing behind.
 //
 // VERSION is created last, as for a new member. The first start then bootstraps the logs over the restored state.
@@ -148,8 +148,8 @@ func prepareCleanup(fsys engine.FS, dir string) (remove func() error, err error)
 			return errors.Join(errs...)
 		}, nil
 	}
-	// The parent directories may be missing, too. They are removed only if they are empty, because other processes
-	// may have put files there in the meantime.
+	// The parent directories may be missing, too. The cleanup removes those that the restore has created, but only if
+	// they are empty, because other processes may have put files there in the meantime.
 	var made []string
 	for parent := fsys.PathDir(dir); parent != fsys.PathDir(parent); parent = fsys.PathDir(parent) {
 		if _, err := fsys.Stat(parent); err == nil {

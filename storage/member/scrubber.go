@@ -52,13 +52,13 @@ func (s *scrubber) loop(ctx context.Context) {
 	}
 }
 
-// scrub deletes everything that effective compactions have freed.
+// scrub deletes all versions freed by the compactions that have taken effect.
 func (s *scrubber) scrub(ctx context.Context) error {
 	if !s.pending() {
 		return nil
 	}
-	// Hashing and copying to the history read each freed version only once. Keep these blocks from filling the
-	// cache.
+	// The scrub reads the freed versions to hash them and to copy them to the history. Their blocks are not needed
+	// afterwards, so keep them from filling the cache.
 	defer s.backend.cache.Hold()()
 	for s.pending() && ctx.Err() == nil {
 		to := s.compactions.lastEffective()

@@ -61,8 +61,8 @@ func (sl *sequencerLink) retry(ctx context.Context, fn func(context.Context) err
 	}
 }
 
-// call runs a method at the sequencer. If the sequencer is lost during the call, the outcome is unknown, and the
-// error is group.ErrLeaderChanged. See ask.
+// call runs a method at the sequencer. If the sequencer is lost during the call, the outcome is unknown, and the error
+// is group.ErrLeaderChanged. For an idempotent method, use sequencerLink.ask, which retries in that case.
 func (sl *sequencerLink) call(ctx context.Context, method byte, payload []byte) (reply []byte, err error) {
 	err = sl.retry(ctx, func(ctx context.Context) error {
 		reply, err = sl.callOnce(ctx, method, payload)
@@ -93,7 +93,8 @@ func (sl *sequencerLink) ask(ctx context.Context, method byte, payload []byte) (
 	return reply, err
 }
 
-// asRetryable turns the error for an unknown outcome into one that retry repeats. Use it only for idempotent calls.
+// asRetryable turns group.ErrLeaderChanged, which means an unknown outcome, into group.ErrNotSequencer, so that
+// sequencerLink.retry repeats the call. Use it only for idempotent calls.
 func asRetryable(err error) error {
 	if errors.Is(err, group.ErrLeaderChanged) {
 		return group.ErrNotSequencer

@@ -22,8 +22,8 @@ import (
 
 // Snapshot writes the store in etcd's snapshot format. It calls begin with the snapshot's size, and writes to the
 // writer that begin returns. The snapshot holds all groups at one revision, which includes every write acknowledged
-// before the call. Without a quorum, it is this member's closed revision instead. storageVersion and clusterVersion
-// are recorded in the file.
+// before the call. Without a quorum, the snapshot is taken at this member's closed revision instead. The file also
+// records storageVersion and clusterVersion.
 func (m *Member) Snapshot(
 	ctx context.Context, storageVersion, clusterVersion string, begin func(size int64) io.Writer,
 ) error {

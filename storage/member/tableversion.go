@@ -26,7 +26,7 @@ func (rs *records) isNewest(v TableVersion) error {
 	return err
 }
 
-// knowsNewest reports whether isNewest would return nil, without blocking. It returns false if the table is not
+// knowsNewest reports whether isNewest would return nil. It never blocks, so it returns false if the table is not
 // cached.
 func (rs *records) knowsNewest(v TableVersion) bool {
 	t := rs.all()[v.Table]

@@ -37,10 +37,11 @@ type tokenKey struct {
 
 const (
 	tokenKeyBytes = 32
-	// tokenKeyLife is how long a member signs with a key. The key is then accepted for the same time again.
+	// tokenKeyLife is how long a member signs with a key. After that, the key is still accepted for another
+	// tokenKeyLife.
 	tokenKeyLife = 24 * time.Hour
-	// tokenKeyAhead is how long before its first use a key is offered to the other members. They fetch the keys
-	// every tokenKeyInterval.
+	// tokenKeyAhead is the time between offering a new key to the other members and first signing with it. The other
+	// members fetch the keys every tokenKeyInterval.
 	tokenKeyAhead    = time.Hour
 	tokenKeyInterval = 10 * time.Minute
 	// maxTokenKeys bounds the number of a member's keys. It allows for the previous, the current and the next key.
@@ -139,5 +140,5 @@ func (k *tokenKeys) learn(ctx context.Context, id uint64) error {
 	return nil
 }
 
-// serve returns this member's keys, concatenated. It handles the request that learn sends.
+// serve returns this member's keys, concatenated. It handles the request that tokenKeys.learn sends.
 func (k *tokenKeys) serve() []byte { return bytes.Join(k.ownKeys(k.now()), nil) }

@@ -17,9 +17,9 @@ type truncator struct {
 }
 
 // The logs are truncated after each flush of the state, which happens when the memtable is full. If a log grows by
-// Config.SnapshotCount entries before that, the state is flushed early. The larger SnapshotCount is, the less
-// often the logs' lengths are checked. Each flush costs several syncs and a table to compact, and a busy cluster
-// soon fills the memtable anyway.
+// Config.SnapshotCount entries before that, the state is flushed early. The larger SnapshotCount is, the less often the
+// logs' lengths are checked. There is no hurry to flush early: each flush costs several syncs and adds a table for LSM
+// compaction, and a busy cluster soon fills the memtable anyway.
 const (
 	lookPerEntry    = time.Millisecond
 	minLookInterval = 100 * time.Millisecond
@@ -101,8 +101,8 @@ func (tr *truncator) truncatableUpTo(rep *replica, index uint64) uint64 {
 	return min(tr.cfg.catchUpBehind(rep.log, index), rep.laggards.keptBehind())
 }
 
-// catchUpBehind returns the index after which a log is kept for slightly lagging replicas. index is the last entry
-// that the state no longer needs.
+// catchUpBehind returns the index up to which the log may be truncated, so that slightly lagging replicas can still
+// catch up from it. The parameter index identifies the last entry that the state no longer needs.
 func (c *Config) catchUpBehind(log *group.Log, index uint64) uint64 {
 	first, _ := log.FirstIndex()
 	from := min(max(index-min(index, c.CatchUpEntries), first-1), index)
@@ -111,14 +111,14 @@ func (c *Config) catchUpBehind(log *group.Log, index uint64) uint64 {
 	}))
 }
 
-// bytesFor returns the disk space needed to keep the entries after the index behind. That is the size of the
+// bytesFor returns the disk space needed to keep the log's entries after the given index. That is the size of the
 // entries, or the size of their files if it is larger.
 func bytesFor(log *group.Log, behind uint64) int64 {
 	return max(log.BytesBehind(behind), log.BytesKept(behind+1))
 }
 
-// followLaggards stops keeping log entries for lagging replicas that no longer need them, or if the entries exceed
-// HeldLogBytes.
+// followLaggards releases the log entries that are kept for lagging replicas, once those replicas no longer need them.
+// It also gives up on lagging replicas if the kept entries exceed HeldLogBytes.
 func (tr *truncator) followLaggards(ctx context.Context) {
 	for _, r := range tr.backend.replicas {
 		if r.laggards.isEmpty() {

@@ -84,7 +84,7 @@ func (v *versionFile) encode() []byte {
 
 var errNewerFormat = errors.New("written by a newer Pebbledash")
 
-// decodeVersion parses VERSION, for a binary that reads formats up to newest.
+// decodeVersion parses the VERSION file. The parameter newest is the highest format that the binary can read.
 func decodeVersion(content []byte, newest group.Formats) (*versionFile, error) {
 	if len(content) > maxVersionBytes {
 		return nil, fmt.Errorf("it has more than %d bytes", maxVersionBytes)

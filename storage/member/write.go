@@ -128,8 +128,8 @@ func (wp *writePath) tryLocal(ctx context.Context, op evaluate.Op) (res evaluate
 	return res, err
 }
 
-// unsettledPause is the delay before a request counts its keys again, while it waits for a long log entry to be
-// applied.
+// unsettledPause is how long a request waits before it counts the keys to delete again, if a long log entry is still
+// being applied.
 const unsettledPause = 10 * time.Millisecond
 
 // count counts the keys that a request deletes, for the next attempt.

@@ -21,9 +21,9 @@ func (m *Member) NewWriteBatch() WriteBatch { return m.writes.newBatch() }
 
 func (wp *writePath) newBatch() WriteBatch { return WriteBatch{writes: wp} }
 
-// Add adds a request to the batch; checked is the table version that it was checked against. Add returns false if
-// the caller must use Member.Do instead: the request touches several groups or may delete many keys, the member
-// was paused, or the table may have changed.
+// Add adds a request to the batch; checked is the table version that it was checked against. Add returns false if the
+// caller must use Member.Do instead: the request touches several groups or may delete many keys, this member is the
+// sequencer and may have been replaced while its process was paused, or the table may have changed.
 //
 // The caller must also retry with Member.Do if the outcome is group.ErrNotSequencer, evaluate.ErrMultiGroup or
 // evaluate.ErrRecordsChanged. In these cases the request had no effect.
@@ -38,7 +38,7 @@ func (b *WriteBatch) Add(p *group.Proposal, checked TableVersion) bool {
 	return !wp.pauses.mayBeDeposed() && wp.records.knowsNewest(checked) && b.addLocal(p)
 }
 
-// isShort reports whether op is a put, a delete or a transaction. It returns false if op deletes a range of keys.
+// isShort reports whether op is a put, a delete or a transaction, and does not delete a range of keys.
 func isShort(op evaluate.Op) bool {
 	switch op.(type) {
 	case *evaluate.Put, *evaluate.DeleteRange, *evaluate.Txn:

@@ -43,9 +43,8 @@ type adopter struct {
 	found Adopted
 }
 
-// Adopt turns a checkpoint of another member's state into the initial state of new groups, at one
-// revision. Its cost grows with the number of changes after that revision, not with the number of
-// keys.
+// Adopt turns a checkpoint of another member's state into the initial state of new groups, at the backup's revision
+// a.At. Its cost grows with the number of changes after that revision, not with the number of keys.
 //
 //  1. It drops the versions after the revision, with their index rows and times. Their keys are
 //     attached to their earlier leases again.
@@ -151,7 +150,7 @@ func (ad *adopter) group(s *Store) error {
 				return err
 			}
 		}
-		// Subtract the bytes counted in advance for unwritten tombstones.
+		// applied.Written already includes the size of all of d's tombstones. Subtract those that were never written.
 		left := BulkDelete{Keys: d.Keys - d.written, KeyBytes: d.KeyBytes - d.writtenBytes}
 		applied.Written -= left.versionBytes()
 	}

@@ -16,8 +16,8 @@ import (
 type Batch struct {
 	store *Store
 	pb    *engine.Batch
-	// rows is the batch that receives the rows of keys. It is the same as pb, except for a long entry
-	// (long.go). written counts the bytes of the long entry that are already committed.
+	// rows is the Pebble batch that receives the rows of keys. It is the same as pb, except while a long entry is
+	// applied (long.go). written counts the bytes of the long entry that are already committed.
 	rows    *engine.Batch
 	long    bool
 	written int
@@ -26,7 +26,7 @@ type Batch struct {
 	// main is the revision of the changes being added. sub is the lowest sub-revision that the next change
 	// may have.
 	main, sub int64
-	// time is the time of the next revision, or 0 if the entry has none.
+	// time is when the next revision was made, in Unix milliseconds. It is 0 if the entry records no time.
 	time int64
 
 	// indexed is the number of events whose index rows are written. Those rows are added together
@@ -40,7 +40,7 @@ type Batch struct {
 	// staged holds the pieces of an incomplete entry (staged.go).
 	staged [][]byte
 
-	// puts, deletes and putBytes count the batch's changes.
+	// puts and deletes count the batch's changes. putBytes is the size of the puts' keys and values.
 	puts, deletes, putBytes int64
 
 	// made holds preallocated events.
@@ -136,9 +136,9 @@ func (s *Store) NewBatch() *Batch {
 	return &Batch{store: s, pb: pb, rows: pb, next: s.applied, staged: s.staged, scratch: &s.scratch}
 }
 
-// Add adds the effects of the entry at index, which may be empty. An error means that the entry is
-// damaged or from a newer version, and the batch must be dropped. REQUIRES: index is above the
-// previous one, and effects is not modified afterwards.
+// Add adds the effects of the entry at index. The effects may be empty. An error means that the entry is damaged or was
+// written by a newer release, and the batch must be dropped. REQUIRES: index is above the previous one, and effects is
+// not modified afterwards.
 func (b *Batch) Add(index, term uint64, effects []byte) error {
 	if index <= b.next.Index {
 		return fmt.Errorf("mvcc: entry %d is out of order: the previous entry is %d", index, b.next.Index)
@@ -453,8 +453,9 @@ func (b *Batch) commitBulk() error {
 	return nil
 }
 
-// commitRows commits a batch on the applying goroutine. It locks s.committing only if a BulkDelete is
-// pending. Otherwise WriteTombstones has nothing to write, and no other goroutine can add a BulkDelete.
+// commitRows commits a batch on the applying goroutine. It locks s.committing only if a BulkDelete is pending. If none
+// is pending, the lock is not needed: WriteTombstones has nothing to write, and no other goroutine can add a
+// BulkDelete.
 func (s *Store) commitRows(rows *engine.Batch) error {
 	if len(s.pending()) > 0 {
 		s.committing.Lock()

@@ -30,8 +30,8 @@ type batch struct {
 	data []byte
 }
 
-// batchRow is one revision in a batch. store is an index into walk.stores. The key is data[key:rec], and the
-// 'k' row is data[rec:end].
+// batchRow is one revision in a batch. The field store is an index into walk.stores. The key is batch.data[key:rec],
+// and the 'k' row is batch.data[rec:end].
 type batchRow struct {
 	rev           Revision
 	store         int
@@ -41,8 +41,8 @@ type batchRow struct {
 // batcher reads the revisions of a walk in batches. It is not safe for concurrent use.
 type batcher struct {
 	w *walk
-	// ahead[next:] holds the revisions that have been read from the index but are not yet in a batch. Their key
-	// and rec fields are offsets into keys.
+	// ahead[next:] holds the revisions that have been read from the index but are not yet in a batch. In these
+	// elements, the fields key and rec are offsets into batcher.keys.
 	ahead []batchRow
 	next  int
 	keys  []byte

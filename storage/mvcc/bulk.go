@@ -67,9 +67,9 @@ func (d *BulkDelete) check() error {
 // bulkDelete is a pending BulkDelete: some of its tombstones are not written yet.
 type bulkDelete struct {
 	BulkDelete
-	// written counts the tombstones written so far, and writtenBytes is the total length of their keys. at is
-	// the last key processed. Writers hold both Store.scrubbing and Store.committing; readers hold at least
-	// one.
+	// written counts the tombstones written so far, and writtenBytes is the total length of their keys. The field at
+	// holds the last key processed. Writing these fields requires both Store.scrubbing and Store.committing. Reading
+	// them requires at least one of the two locks.
 	written, writtenBytes int64
 	at                    []byte
 }
@@ -77,8 +77,8 @@ type bulkDelete struct {
 // bulkDeletes holds the pending BulkDeletes of a store, in revision order.
 type bulkDeletes []*bulkDelete
 
-// deletes reports whether a BulkDelete at or before revision upTo deletes the version of key that was written
-// at revision mod. It calls lease only if it needs the lease of that version.
+// deletes reports whether a BulkDelete at or before revision upTo deletes the version of key that was written at
+// revision mod. It calls the function lease only if it needs to know that version's lease.
 func (l bulkDeletes) deletes(key []byte, mod, upTo int64, lease func() (int64, error)) (bool, error) {
 	h := Head{Mod: mod}
 	known := false
@@ -100,7 +100,7 @@ func (l bulkDeletes) deletes(key []byte, mod, upTo int64, lease func() (int64, e
 	return false, nil
 }
 
-// deletesHead is like deletes for a version whose head is known.
+// deletesHead is like bulkDeletes.deletes, for a version whose Head is already known.
 func (l bulkDeletes) deletesHead(key []byte, h Head, upTo int64) bool {
 	return l.next(key, h, upTo) != 0
 }
@@ -147,7 +147,7 @@ func (l bulkDeletes) in(span Span, upTo int64) (some bulkDeletes) {
 	return some
 }
 
-// before returns the BulkDeletes of revisions before main.
+// before returns the BulkDeletes whose main revision is below the given one.
 func (l bulkDeletes) before(main int64) bulkDeletes {
 	n := 0
 	for n < len(l) && l[n].Rev.Main < main {
@@ -164,7 +164,8 @@ func (s *Store) pending() bulkDeletes {
 	return nil
 }
 
-// view opens an iterator. It also returns the pending BulkDeletes, whose tombstones the iterator may not see.
+// view opens an iterator. It also returns the pending BulkDeletes, because some of their tombstones may be missing from
+// the iterator's read view.
 func (s *Store) view(opts *engine.IterOptions) (*engine.Iterator, bulkDeletes, error) {
 	for {
 		replaced := s.replaced.Load()

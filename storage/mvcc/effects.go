@@ -122,7 +122,7 @@ func (e *Effects) LeaseCheckpoint(id, remaining int64) {
 	e.num(remaining)
 }
 
-// Compact drops the history below main.
+// Compact records a compaction at the given main revision.
 func (e *Effects) Compact(main int64) {
 	e.kind(effectCompact)
 	e.num(main)

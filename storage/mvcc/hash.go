@@ -91,8 +91,8 @@ type hasher struct {
 // newHasher returns a hasher that begins with the name of etcd's bucket, as etcd's hash does.
 func newHasher() hasher { return hasher{sum: crc32.Checksum([]byte("key"), castagnoli)} }
 
-// addAll hashes the changes of a walk. A change at or below compacted is included only if it is live at
-// revision anchor.
+// addAll hashes the changes of a walk. A change at or below the compacted revision is included only if its version is
+// live at the anchor revision.
 func (h *hasher) addAll(w *walk, compacted, anchor int64) error {
 	for w.next() {
 		if w.rev.Main <= compacted {

@@ -163,7 +163,7 @@ func (in *Ingest) addRows(body []byte) error {
 }
 
 func (in *Ingest) addRow(key, value []byte) error {
-	// NB: an invalid key must not reach the comparer.
+	// NB: an invalid key must not reach Pebble's comparer.
 	if err := in.group.checkKey(key); err != nil {
 		return err
 	}
@@ -333,8 +333,8 @@ func (in *Ingest) Drop() {
 	_ = in.fs.RemoveAll(in.dir)
 }
 
-// ReplacedIn counts the ingests that have replaced the stores' rows, or are about to. The
-// tombstones that FinishDeletes wrote remain as long as the count is unchanged.
+// ReplacedIn counts the ingests that have replaced the stores' rows, or are about to. As long as the count is
+// unchanged, the stores still have the tombstones that FinishDeletes wrote.
 func ReplacedIn(stores []*Store) (n int64) {
 	for _, s := range stores {
 		n += s.replaced.Load()
@@ -342,8 +342,8 @@ func ReplacedIn(stores []*Store) (n int64) {
 	return n
 }
 
-// reload reloads the store after an ingest. The cached counts stay valid, because the old rows were
-// complete at their revisions. Only the applying goroutine may call it.
+// reload reloads the store after an ingest. The cached counts stay valid, because each was taken at a revision up to
+// which the old rows already had all changes. Only the applying goroutine may call it.
 func (s *Store) reload() error {
 	applied, compacted, scrubbed, err := s.load()
 	if err != nil {

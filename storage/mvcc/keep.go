@@ -10,7 +10,7 @@ import (
 // Keeper receives the versions that a scrub is about to delete. Its methods run on the scrubbing
 // goroutine.
 //
-// A version may be passed twice if a crash or a snapshot precedes its deletion.
+// The Keeper may receive a version twice, if the member crashes or ingests a snapshot before that version is deleted.
 type Keeper interface {
 	// Begin starts a round, in which Keep receives the versions that were replaced in the revisions
 	// (from, to]. If the previous round did not end with Kept, its versions are passed again, in this round or
@@ -18,12 +18,11 @@ type Keeper interface {
 	Begin(from, to int64)
 	// Most returns the approximate maximum number of bytes to pass between Begin and Kept.
 	Most() int64
-	// BatchEnd returns the last revision of the batch of changes that starts at rev. Keep receives the
-	// versions that one batch replaced in key order, newest first within a key.
+	// BatchEnd returns the last revision of the batch of changes that starts at rev. For each batch, Keep receives the
+	// replaced versions in key order, and the versions of one key newest first.
 	BatchEnd(rev int64) (last int64)
-	// Wants reports whether to keep a version of key. The argument by is the lowest revision at which a
-	// compaction frees the version. That is the revision that replaced it or, for a tombstone, the
-	// tombstone's revision plus one.
+	// Wants reports whether to keep a version of key. The argument "by" is the lowest revision at which a compaction
+	// frees the version. That is the revision that replaced it or, for a tombstone, the tombstone's revision plus one.
 	Wants(key []byte, by int64) bool
 	// Keep receives the key, the revision and the 'k' row of a version. key and record are valid only during
 	// the call.

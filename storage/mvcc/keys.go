@@ -182,8 +182,7 @@ type Head struct {
 	Mod, Create, Version, Lease int64
 }
 
-// appendRecord encodes a 'k' row. It is never empty: an empty row is a
-// tombstone.
+// appendRecord encodes a 'k' row. The encoding is never empty, because an empty row is a tombstone.
 func appendRecord(dst []byte, h Head, value []byte) []byte {
 	dst = binary.AppendUvarint(dst, uint64(h.Create))
 	dst = binary.AppendUvarint(dst, uint64(h.Version))

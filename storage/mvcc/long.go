@@ -5,14 +5,14 @@ import "errors"
 // An entry may be larger than a Pebble batch should be. So the key rows of a long entry are written
 // in several batches, and only the last marks the entry as applied:
 //
-//  1. Readers do not see the rows before that, because their revisions are above the store's.
+//  1. Readers do not see the rows until then, because the rows' revisions are above the store's revision.
 //     Evaluation does read the newest versions, but it overlays them with the unapplied entries
 //     anyway.
 //  2. A crash in between leaves some of the rows. The entry is committed, so it is applied again
 //     after the start and writes the same rows. Rows without a revision, such as records and
 //     compactions, are in the last batch.
-//  3. Until then metaUnfinished holds the highest revision of such rows, so that Verify does not
-//     report them as damage.
+//  3. Until the entry is applied, metaUnfinished holds the highest revision of the rows written so far,
+//     so that Verify does not report them as damage.
 //  4. WriteTombstones may run in between. It keeps the 'a' rows that the entry may need
 //     (attachedAgain).
 
@@ -57,8 +57,8 @@ func (b *Batch) writeLong() error {
 	return nil
 }
 
-// endLong commits the remaining rows of a long entry. It also clears metaUnfinished in the main batch, if
-// that batch reaches the unfinished revision.
+// endLong commits the remaining rows of a long entry. It also deletes the metaUnfinished row in b.pb, if b has reached
+// the revision that this row holds.
 func (b *Batch) endLong() error {
 	if b.long {
 		if err := errors.Join(b.writeLong(), b.rows.Close()); err != nil {

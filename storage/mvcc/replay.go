@@ -39,8 +39,8 @@ func (r *Replay) Moment(m Moment) error {
 	return r.rows.set(CoreGroup.timeKey(nil, m.Revision), binary.BigEndian.AppendUint64(nil, uint64(m.Time.UnixMilli())))
 }
 
-// Retain deletes all versions except those whose revisions next returns. next must return the revisions in
-// ascending order, and false after the last one.
+// Retain deletes all versions except those whose revisions are returned by the function next. That function must return
+// the revisions in ascending order, and false after the last one.
 func (r *Replay) Retain(ctx context.Context, next func() (Revision, bool, error)) error {
 	stores, err := r.stores()
 	if err != nil {

@@ -187,9 +187,9 @@ func (sc *Scanner) nextSegment() {
 	sc.started = false
 }
 
-// settle moves from a key's newest version to its version at the scan's revision, or on to the next key if
-// there is no such version. live reports whether the key exists at that revision. moved is false at the end of
-// the segment and after an error.
+// settle moves from a key's newest version to its version at the scan's revision, or on to the next key if there is no
+// such version. The result live reports whether the key exists at that revision. The result moved is false at the end
+// of the segment and after an error.
 func (sc *Scanner) settle() (live, moved bool) {
 	for {
 		key, rev, err := splitDataKey(sc.it.Key())

@@ -57,7 +57,8 @@ func (s *Store) scrubLimit(to int64) int64 {
 	return to
 }
 
-// roundSteps limits the steps of a round. Larger rounds find versions faster, because more of them share blocks.
+// roundSteps limits the number of steps in a round. Larger rounds find the replaced versions faster, because more of
+// these versions lie in the same blocks.
 const roundSteps = 32
 
 // scrubSome runs one round: it finds the replaced versions, passes them to the Keeper if there is one, and deletes
@@ -122,7 +123,7 @@ type scrubRound struct {
 	last int64
 	// looked counts the examined changes.
 	looked int
-	// bytes counts the bytes passed to the Keeper. most is the limit for that count.
+	// bytes counts the bytes passed to the Keeper. The field most is the limit for that count.
 	bytes, most int64
 	// kept holds the tombstones of the latest scrubbed revision. They are deleted once a step moves past that
 	// revision.
@@ -133,16 +134,17 @@ type scrubRound struct {
 type scrubChange struct {
 	key []byte
 	rev Revision
-	// older is the revision of the replaced version, and size is the size of that version. older is zero if
-	// there is no such version, or if it is a tombstone that this round deletes as a separate change.
+	// older is the revision of the version that the change replaced, and size is the size of that version. The field
+	// older is zero if the change replaced nothing, or if it replaced a tombstone that this round deletes as a separate
+	// change.
 	older Revision
 	size  int
 	// tombstone is set if the change is a deletion, whose row is deleted too.
 	tombstone bool
 }
 
-// prepare lists the next changes, and finds the versions that they free. most is the approximate limit on the
-// number of changes.
+// prepare lists the next changes, and finds the versions that they free. The parameter most is the approximate limit on
+// the number of changes.
 func (r *scrubRound) prepare(most int) (err error) {
 	s := r.store
 	it, err := s.db.NewIter(&engine.IterOptions{
@@ -292,7 +294,8 @@ func (r *scrubRound) look(data *engine.Iterator, changes []scrubChange) error {
 				}
 			}
 		}
-		// Earlier rounds left at most one version of the key that precedes the changes of this round.
+		// The next row is the version that c replaced, if there is one. No older versions need a visit: earlier rounds
+		// left at most one version of the key from before this round's changes.
 		if ok = data.Next(); !ok {
 			if err := data.Error(); err != nil {
 				return fmt.Errorf("mvcc: scrub: %w", err)
@@ -315,7 +318,7 @@ func (r *scrubRound) look(data *engine.Iterator, changes []scrubChange) error {
 	return nil
 }
 
-// keep passes the iterator's current version to the Keeper. The argument by is the revision that frees the version.
+// keep passes the iterator's current version to the Keeper. The argument "by" is the revision that frees the version.
 func (r *scrubRound) keep(data *engine.Iterator, key []byte, rev Revision, by int64) error {
 	k := r.keeper
 	if k == nil || !k.Wants(key, by) {
@@ -341,14 +344,14 @@ type scrubStep struct {
 	freed          int64
 }
 
-// step deletes the versions that the next changes free.
+// step takes the next few changes from r.changes, and deletes the versions that they free.
 func (r *scrubRound) step(stepRows int) error {
 	step := scrubStep{batch: r.store.db.NewBatch()}
 	defer func() { _ = step.batch.Close() }()
 	to, at := r.to, int64(0)
 	for len(r.changes) > 0 {
 		c := &r.changes[0]
-		// A step ends between revisions, and only after it has finished at least one.
+		// A step ends only between two revisions, and only after it has finished at least one revision.
 		if step.rows >= stepRows && c.rev.Main != at && c.rev.Main-1 > r.last {
 			to = c.rev.Main - 1
 			break

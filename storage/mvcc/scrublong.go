@@ -21,8 +21,8 @@ func (s *Store) scrubFrom() int64 {
 	return from
 }
 
-// cutLong ends the round before revision main, which has too many changes for one round. If that leaves
-// nothing to do, it marks the round as long.
+// cutLong ends the round before the given revision, which has too many changes for one round. If that leaves the round
+// nothing to do, it sets r.long, so that scrubLong handles the revision.
 func (r *scrubRound) cutLong(main int64) {
 	if r.long = main-1 <= r.last; r.long {
 		r.changes = nil
@@ -34,9 +34,9 @@ func (r *scrubRound) cutLong(main int64) {
 	}
 }
 
-// scrubLong scrubs the single revision from+1. It passes all freed versions to the Keeper before it deletes
-// any, so that the history never has a gap. It returns early if an ingest has changed s.replaced from the
-// given value.
+// scrubLong scrubs the single revision from+1. It passes all freed versions to the Keeper before it deletes any, so
+// that the history never has a gap. It returns early if an ingest has replaced the rows, that is, if s.replaced no
+// longer has the given value.
 func (s *Store) scrubLong(from, replaced int64, stepRows int, pause func() bool) (goOn bool, err error) {
 	keepers := []Keeper{s.keeper, nil}
 	if s.keeper == nil {
@@ -69,8 +69,8 @@ func (s *Store) scrubLong(from, replaced int64, stepRows int, pause func() bool)
 	return true, nil
 }
 
-// part reads a limited number of changes, starting at the index key first, and finds the versions that they
-// replaced. It returns the next index key, or nil at the end.
+// part reads a limited number of changes, starting at the given key of the revision index, and finds the versions that
+// they replaced. It returns the index key at which to continue, or nil at the end.
 func (r *scrubRound) part(first []byte, most int) (next []byte, err error) {
 	s := r.store
 	it, err := s.db.NewIter(&engine.IterOptions{LowerBound: first, UpperBound: s.group.revsKey(nil, Revision{Main: r.to + 1})})
@@ -90,7 +90,7 @@ func (r *scrubRound) part(first []byte, most int) (next []byte, err error) {
 	return next, err
 }
 
-// listPart reads up to most changes. It returns the next index key, or nil at the end.
+// listPart reads at most the given number of changes. It returns the index key at which to continue, or nil at the end.
 func (r *scrubRound) listPart(it *engine.Iterator, most int) (next []byte, err error) {
 	for ok := it.First(); ok; ok = it.Next() {
 		if len(r.changes) == most {
@@ -113,8 +113,9 @@ func (r *scrubRound) listPart(it *engine.Iterator, most int) (next []byte, err e
 	return next, nil
 }
 
-// stepOfLong deletes the versions that the next changes free. In the pass that only feeds the Keeper, it
-// deletes nothing. It returns false if an ingest has replaced the rows.
+// stepOfLong takes the next few changes from r.changes, and deletes the versions that they free. If r.keeper is set, it
+// deletes nothing, because that pass of scrubLong only hands the versions to the Keeper. It returns false if an ingest
+// has replaced the rows.
 func (r *scrubRound) stepOfLong(replaced int64, stepRows int, isLast bool) (bool, error) {
 	s := r.store
 	s.scrubbing.Lock()

@@ -27,8 +27,8 @@ type Selected struct {
 	First, Last []byte
 }
 
-// Change updates n after a change of key. before and now are the key's old and new versions. The flag "was"
-// is set if the key existed before the change, and "is" if it exists afterwards.
+// Change updates n after a change of key. The arguments "before" and "now" are the key's old and new versions. The flag
+// "was" is set if the key existed before the change, and "is" if it exists afterwards.
 func (n *Selected) Change(s Selection, key []byte, before Head, was bool, now Head, is bool) {
 	had, has := s.has(key, before, was), s.has(key, now, is)
 	switch {
@@ -85,8 +85,8 @@ func (s *Store) Select(ctx context.Context, sel Selection) (Selected, error) {
 
 // head returns a revision that is not compacted, and up to which the store has applied all its changes.
 func (s *Store) head() int64 {
-	// A compaction takes effect once everything up to it is applied, but this group's own revision
-	// may be lower.
+	// A compaction takes effect only when all changes up to its revision are applied. This group's own revision may
+	// still be lower, if the latest of those changes were in other groups.
 	return max(s.Revision(), s.Compacted())
 }
 
@@ -107,7 +107,7 @@ func (s *Store) selectAttached(ctx context.Context, sel Selection) (n Selected, 
 	if err != nil {
 		return n, err
 	}
-	// Some rows of a long entry exist before it is applied.
+	// A long entry writes some of its rows before it is applied. The keys cannot be counted in that state.
 	unfinished, err := viewRevision(view, s.group.metaKey(metaUnfinished))
 	if err != nil {
 		return n, err
@@ -119,7 +119,8 @@ func (s *Store) selectAttached(ctx context.Context, sel Selection) (n Selected, 
 	if err != nil {
 		return n, err
 	}
-	// A BulkDelete at the next revision would find exactly the lease's current keys.
+	// List the lease's current keys with the help of an imaginary BulkDelete at the next revision, which would delete
+	// exactly those keys.
 	all := &bulkDelete{BulkDelete: BulkDelete{Rev: Revision{Main: n.At + 1}, Lease: sel.Lease, First: sel.Span.Key}}
 	keys, err := s.bulkKeysIn(ctx, view, all, sel.Span, pending)
 	if err != nil {
@@ -142,8 +143,8 @@ func (s *Store) selectAttached(ctx context.Context, sel Selection) (n Selected, 
 	return n, keys.err
 }
 
-// ChangedSince finds the keys in span that may have changed after revision rev, and adds them to keys. ok is
-// false if the number of changes exceeds most, or if the changes cannot be listed.
+// ChangedSince finds the keys in span that may have changed after revision rev, and adds them to keys. ok is false if
+// there are more changes than the given limit, or if the changes cannot be listed.
 func (s *Store) ChangedSince(ctx context.Context, span Span, rev int64, most int, keys map[string]struct{}) (ok bool, err error) {
 	_, upper := s.group.bounds(tableRevs)
 	it, pending, err := s.view(&engine.IterOptions{LowerBound: s.group.revsKey(nil, Revision{Main: rev + 1}), UpperBound: upper})

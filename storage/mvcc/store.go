@@ -22,9 +22,9 @@ type Store struct {
 	revision atomic.Int64
 	// compacted is the compacted revision, 0 if there never was a compaction.
 	compacted atomic.Int64
-	// scrubbed is the revision up to which Scrub has run. cut is set while that revision is only partly
-	// scrubbed. resumed is set once any work left by an earlier process is done (scrublong.go), and is guarded
-	// by scrubbing.
+	// scrubbed is the revision up to which Scrub has run. The flag cut is set while that revision is only partly
+	// scrubbed. The flag resumed is set once any work left by an earlier process is done (scrublong.go); the scrubbing
+	// mutex guards it.
 	scrubbed atomic.Int64
 	cut      atomic.Bool
 	resumed  bool
@@ -70,8 +70,8 @@ type Store struct {
 	// deferred is set by DeferCompactions.
 	deferred bool
 
-	// bytes is the result of Bytes: Applied.Written minus freed. freed is the total that scrubs
-	// have deleted; scrubbing guards it.
+	// bytes is the result of Bytes, and equals Applied.Written - freed. The field freed is the total size of the
+	// versions that scrubs have deleted; the scrubbing mutex guards it.
 	bytes atomic.Int64
 	freed int64
 
@@ -258,8 +258,8 @@ func (s *Store) Latest(key []byte) (*mvccpb.KeyValue, error) { return s.Get(key,
 // maxRevision stands for the newest applied state. No change ever gets this revision.
 const maxRevision = 1<<63 - 1
 
-// point calls found with the version of key at rev, if the key existed. The value is valid only
-// during the call.
+// point looks up the version of key at rev. If the key existed, point passes that version to the callback. The value is
+// valid only during the callback.
 func (s *Store) point(key []byte, rev int64, found func(Head, []byte)) error {
 	if len(key) == 0 {
 		return nil

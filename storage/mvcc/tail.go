@@ -2,9 +2,9 @@ package mvcc
 
 import "context"
 
-// HashTail preserves the hash at a compacted revision, as etcd does. It holds the checksum of the changes in
-// (From, To], computed before the compaction deletes them. The hash also covers rows at or below From that
-// are live at To. Those survive the compaction, so they can be read later.
+// HashTail preserves the hash at a compacted revision, as etcd does. It holds the checksum of the changes in the
+// revisions (From, To], computed before the compaction deletes them. The full hash also covers the versions at or below
+// From that are still live at To. HashTail omits those, because they survive the compaction and can be read later.
 type HashTail struct {
 	// From is the revision of the previous compaction. To is the revision of the compaction whose hash is
 	// preserved.
@@ -12,7 +12,7 @@ type HashTail struct {
 	// sum is the checksum of the changes in (From, To]. size is the number of bytes that it covers.
 	sum  uint32
 	size int64
-	// whole is set if no key exists at To. In that case the hash also covers rows below From that the
+	// whole is set if no key exists at revision To. In that case the hash also covers rows below From that the
 	// compaction frees, and sum is the entire hash.
 	whole bool
 }
