@@ -19,8 +19,8 @@ import (
 )
 
 const (
-	// renewalRate is the number of lease renewals per second during the reads. apiRate is the number of mixed
-	// calls per second.
+	// renewalRate is the number of lease renewals per second while reads are measured. apiRate is the number of calls
+	// of apiserver.Server.Mixed per second.
 	renewalRate, apiRate = 50, 200
 )
 

@@ -20,8 +20,8 @@ import (
 	"github.com/pebbledash/pebbledash/benchmarks/process"
 )
 
-// backupEvery is the distance between the keys that are rewritten, so about 1% change. It is coprime to the numbers
-// of families and namespaces, so all of them are affected.
+// backupEvery selects the keys that are rewritten between two backups: one in every 101, or about 1%. It is coprime to
+// the number of resources (see families) and to the number of namespaces, so that keys change in each of them.
 const backupEvery = 101
 
 // followEvery is like backupEvery for the measurement of "backup follow". It selects about 10% of the keys.
@@ -101,7 +101,7 @@ func (r backupRun) snapshots(ctx context.Context) error {
 	return errors.Join(err, os.RemoveAll(r.out))
 }
 
-// backup returns a subcommand of "pebbledash backup".
+// backup returns a command that runs "pebbledash backup" with args.
 func (r backupRun) backup(ctx context.Context, args ...string) *exec.Cmd {
 	cmd := exec.CommandContext(ctx, r.peer().binary, slices.Concat([]string{"backup"}, args, []string{"--repository=" + filepath.Join(r.out, "repository")})...)
 	cmd.Env = append(process.Environ(), "ETCDCTL_ENDPOINTS="+r.server[0].Address)
@@ -171,7 +171,7 @@ func (r backupRun) awaitFollower(ctx context.Context) error {
 	return err
 }
 
-// command measures a command.
+// command runs cmd, and adds its measurements to the table as a row with the given name.
 func (r backupRun) command(name string, cmd *exec.Cmd) error {
 	return r.addRow(name, cmd, func() error {
 		if out, err := cmd.CombinedOutput(); err != nil {
@@ -181,8 +181,8 @@ func (r backupRun) command(name string, cmd *exec.Cmd) error {
 	})
 }
 
-// addRow measures do and adds a row. If cmd is not nil, do must run it to completion, and its
-// resource usage is recorded too.
+// addRow calls the function do, and adds the measurements to the table as a row. If cmd is not nil, the function must
+// run cmd to completion, and the row also includes the resource usage of cmd.
 func (r backupRun) addRow(name string, cmd *exec.Cmd, do func() error) error {
 	before, err := bytesIn(r.out)
 	if err != nil {

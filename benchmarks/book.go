@@ -75,7 +75,7 @@ func (b *book) add(s sheet, name string, who int, one sample) {
 	p.rows[j].samples[who] = append(p.rows[j].samples[who], one)
 }
 
-// page returns a sheet's page, and appends a new one if there is none.
+// page returns the page that holds the rows of the sheet s. It adds that page to the book if there is none yet.
 func (b *book) page(s sheet) *page {
 	i := slices.IndexFunc(b.pages, func(p *page) bool { return p.name == s.name })
 	if i < 0 {

@@ -315,8 +315,8 @@ func keepBulk(ctx context.Context, client pb.LeaseClient, ids []int64) (letEnd f
 	}), nil
 }
 
-// waitBulk waits until n leases have expired with their keys. It calls begins at the first expiry, and
-// returns the time of that expiry.
+// waitBulk waits until n leases have expired with their keys. When the first lease expires, it calls the function
+// begins. It returns the time of that first expiry.
 func waitBulk(ctx context.Context, client pb.LeaseClient, n int, begins func()) (first time.Time, err error) {
 	begins = sync.OnceFunc(begins)
 	for {
@@ -342,7 +342,8 @@ func waitBulk(ctx context.Context, client pb.LeaseClient, n int, begins func()) 
 type beside struct {
 	stop context.CancelFunc
 	all  sync.WaitGroup
-	// puts is the longest put since the last reset. watches is the longest gap between two events since then.
+	// puts holds the duration of the longest put, and watches holds the longest gap between two events. The method
+	// reset clears both.
 	puts, watches atomic.Int64
 	// late counts the puts that were not answered in time.
 	late           int
@@ -398,20 +399,21 @@ func beginBeside(ctx context.Context, address string) (*beside, error) {
 	return b, nil
 }
 
-// end stops the client, and returns the longest put and the longest gap between events.
+// end stops the client, and returns two durations: the longest put, and the longest gap between events.
 func (b *beside) end() (puts, watches time.Duration, err error) {
 	b.stop()
 	b.all.Wait()
 	return time.Duration(b.puts.Load()), time.Duration(b.watches.Load()), errors.Join(b.putErr, b.gotErr)
 }
 
-// reset returns the duration of the longest put so far, and clears both maximums.
+// reset returns the duration of the longest put so far, and clears b.puts and b.watches.
 func (b *beside) reset() time.Duration {
 	b.watches.Store(0)
 	return time.Duration(b.puts.Swap(0))
 }
 
-// longest raises v to d if d is greater. It is not atomic, so the only other writer of v must be beside.reset.
+// longest raises v to d if d is greater. The comparison and the store are not one atomic step, so no other goroutine
+// may write v, except through beside.reset.
 func longest(v *atomic.Int64, d time.Duration) {
 	if int64(d) > v.Load() {
 		v.Store(int64(d))

@@ -25,7 +25,7 @@ const (
 	growthValue = 1 << 10
 	// growthBytes bounds the total size of large values.
 	growthBytes = 256 << 20
-	// watchersPerConn is about the number of watches on a connection of kube-apiserver.
+	// watchersPerConn approximates the number of watches on a connection of kube-apiserver.
 	watchersPerConn = 100
 )
 
@@ -96,7 +96,7 @@ func (t *turn) grownAfresh(ctx context.Context, s sheet, row string, p workload.
 	return t.grown(ctx, server, s, row, p)
 }
 
-// populate puts the keys of p, starting with key number from.
+// populate puts the keys of p, starting at the index given by the parameter from.
 func (t *turn) populate(ctx context.Context, server process.Cluster, p workload.Population, from int) error {
 	return fill.Run(ctx, fill.Config{
 		Address: server[0].Address, From: from, To: p.Keys, Key: p.Key, Stride: max(1, p.Resources),

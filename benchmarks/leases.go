@@ -66,7 +66,8 @@ func runLeases(ctx context.Context, t *turn) (err error) {
 	return keepAlive(ctx, t, server, clients[:], ids)
 }
 
-// grantAll measures the grants, and the cost of idle leases.
+// grantAll grants all leases and returns their IDs. It measures the grants, and then the cost of the leases while they
+// are idle.
 func grantAll(ctx context.Context, t *turn, server process.Cluster, clients []pb.LeaseClient) ([]int64, error) {
 	if err := server.ResetPeak(); err != nil {
 		return nil, err
@@ -138,7 +139,7 @@ func keepAlive(ctx context.Context, t *turn, server process.Cluster, clients []p
 		if err != nil {
 			return err
 		}
-		// A lease rarely has more than one keep-alive in flight.
+		// The channel has room for two keep-alives per lease, because a lease rarely has more than one in flight.
 		streams[i] = &aliveStream{stream: s, due: make(chan time.Time, 2*len(ids)/leaseStreams+1024)}
 		go func() { errs <- streams[i].receive(recorder) }()
 	}

@@ -45,7 +45,7 @@ type listSet struct{ keys, bytes int }
 
 func (s listSet) name() string { return fmt.Sprintf("%s × %d KiB", count(s.keys), s.bytes>>10) }
 
-// count formats a number with the suffix k or M if it is round.
+// count formats n. It abbreviates a round number with the suffix k or M.
 func count(n int) string {
 	switch {
 	case n >= 1_000_000 && n%100_000 == 0:

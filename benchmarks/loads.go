@@ -120,8 +120,8 @@ func prepare(ctx context.Context, leader *process.Server) error {
 	return errors.Join(workload.Prepare(ctx, conn), conn.Close())
 }
 
-// whole records the server's usage over all loads, including flushes and compactions that it defers until
-// after a measurement.
+// whole returns the server's total usage over all loads. This includes the flushes and LSM compactions that the server
+// defers until after a measurement.
 func whole(server process.Cluster, before process.Usage, writes int) (sample, error) {
 	after, space, err := settledOnDisk(server)
 	if err != nil {

@@ -122,7 +122,7 @@ func TestWithOverrides(t *testing.T) {
 	require.Equal(t, []string{"a", "a-overrides", "b-overrides", "b"}, names)
 }
 
-// storeKey returns unique keys that cover all families, even if only every n-th key is put.
+// The keys that storeKey returns are unique and cover all resources in families, even if only every n-th key is put.
 func TestStoreKey(t *testing.T) {
 	const keys = 20_000
 	for _, scatter := range []bool{false, true} {

@@ -17,7 +17,8 @@ const (
 	// mixLimit is the highest p99 latency at which a cluster size counts as served in time. The p99 of all requests
 	// except lists must meet it, and so must the p99 of node leases alone.
 	mixLimit = 100 * time.Millisecond
-	// findMost is the largest number of nodes that the search tries. findSteps is the number of bisection steps.
+	// findMost is the largest number of nodes that the search of -find tries. findSteps is the number of bisection
+	// steps.
 	findMost  = 200_000
 	findSteps = 4
 )

@@ -66,7 +66,7 @@ func runOverload(ctx context.Context, t *turn) (err error) {
 		return err
 	}
 
-	// The overloading clients start before the nodes, and continue until the nodes are done.
+	// The overloading clients start before the clients that renew node leases, and continue until those are done.
 	const slack = 2 * time.Second
 	around := make([]overload.Report, len(p.around))
 	ended := make(chan error, len(p.around))

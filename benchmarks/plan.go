@@ -60,9 +60,9 @@ type plan struct {
 	revisions, puts int
 	// kills is how often the leader is killed.
 	kills int
-	// nodes lists the cluster sizes for the mode "mix". If find is set, the mode searches for the largest size that
-	// is served in time, starting at nodes[0]. If overrides is set, each server is measured a second time, with
-	// separate addresses for ownGroups.
+	// nodes lists the cluster sizes for the mode "mix". If find is set, the mode searches for the largest size whose
+	// latency is within mixLimit, starting at nodes[0]. If overrides is set, each server is measured a second time,
+	// with a separate address for each resource in ownGroups.
 	nodes           []int
 	podsPerNode     int
 	find, overrides bool
@@ -137,7 +137,7 @@ var (
 	}
 )
 
-// parse reads [mode] [flags].
+// parse parses the command line: an optional mode, followed by flags.
 func parse(args []string) (p *plan, name string, err error) {
 	name = quickMode
 	if len(args) > 0 && !strings.HasPrefix(args[0], "-") {
@@ -244,7 +244,8 @@ func (p *plan) addPeer(text string) error {
 	return nil
 }
 
-// withOverrides adds a variant with overrides for each peer. The last peer stays last, because it is the baseline.
+// withOverrides returns peers with an additional copy of each peer, in which the field overrides is set. The last peer
+// stays last, because it is the baseline.
 func withOverrides(peers []peer) []peer {
 	var all []peer
 	for i, p := range peers {

@@ -42,7 +42,8 @@ const (
 	proxyRate   = 200
 )
 
-// proxy is a program in front of the server. FRONT, BACK, DIR and FILE are replaced in args and config.
+// proxy is a program in front of the server. Its args and config may contain placeholders: FRONT for the proxy's
+// address, BACK for the server's address, DIR for the proxy's directory, and FILE for its configuration file.
 type proxy struct{ name, args, config string }
 
 // noProxy names the case without a proxy, in which all clients share one connection to the server.
@@ -207,7 +208,7 @@ func (p proxy) start(ctx context.Context, dir, back string) (string, error) {
 	}
 }
 
-// dialNarrow opens a connection with a stream window of 64 KiB. It is closed when ctx is done.
+// dialNarrow opens a connection with a stream window of 64 KiB. The connection is closed when ctx is done.
 func dialNarrow(ctx context.Context, address string) (*grpc.ClientConn, error) {
 	conn, err := grpc.NewClient(address, grpc.WithTransportCredentials(insecure.NewCredentials()),
 		grpc.WithStaticStreamWindowSize(64<<10), grpc.WithStaticConnWindowSize(4<<20))

@@ -45,8 +45,8 @@ func storeKey(i int, scatter bool) []byte {
 // storeSettle bounds the wait until flushes and compactions of a filled store are done.
 const storeSettle = 2 * time.Minute
 
-// cost holds the duration of an operation and the server's CPU time for it. before is the server's resident memory
-// before the operation. above is how far the peak exceeded that level.
+// cost holds the duration of an operation and the server's CPU time for it. It also holds the server's resident memory
+// at the start (cost.before), and how far the peak exceeded that level (cost.above).
 type cost struct {
 	took, cpu     time.Duration
 	before, above int64

@@ -18,8 +18,8 @@ import (
 	"github.com/pebbledash/pebbledash/benchmarks/stats"
 )
 
-// turn is one run of a benchmark against one server. number counts the repetitions, and who is the server's index in
-// peers.
+// turn is one run of a benchmark against one server. The field number counts the repetitions. The field who is the
+// server's index in plan.peers.
 type turn struct {
 	*plan
 	book        *book
@@ -66,7 +66,7 @@ func (t *turn) roomy() string {
 // settleTimeout bounds the wait for a server to finish its deferred work.
 const settleTimeout = 10 * time.Second
 
-// settle waits until the server is idle, or until the timeout within expires.
+// settle waits until the server is idle, but no longer than the given timeout.
 func settle(server process.Cluster, within time.Duration) (process.Usage, error) {
 	const interval, idle = 250 * time.Millisecond, 0.04
 	for end := time.Now().Add(within); ; {
@@ -131,7 +131,7 @@ func peakAndRest(ctx context.Context, server process.Cluster) (peak, idle int64,
 	return peak, idle, err
 }
 
-// used calls do, and returns the server's resource usage during the call and the call's duration.
+// used calls the function do, and returns the server's resource usage during the call and the call's duration.
 func used(server process.Cluster, do func() error) (process.Usage, time.Duration, error) {
 	before, err := server.Usage()
 	if err != nil {

@@ -83,8 +83,8 @@ func versions(text string) string {
 	return strings.Join(told, ", ")
 }
 
-// Command returns the command line that repeats a measurement. The script fills in some flags with local paths. The
-// map "instead" gives a replacement for each of them; "" drops the flag.
+// Command returns the command line that repeats a measurement. The script fills in some flags with local paths. The map
+// named "instead" holds a replacement for each such flag. An empty replacement drops the flag.
 func Command(script string, args []string, instead map[string]string) string {
 	words := []string{script}
 	for i := 0; i < len(args); i++ {

@@ -24,7 +24,7 @@ const (
 	prefix     = "/registry/pods/fanout/"
 	keys       = 1000
 	valueBytes = 256
-	// streamsPerConn is about the number of streams on a connection of kube-apiserver.
+	// streamsPerConn approximates the number of streams on a connection of kube-apiserver.
 	streamsPerConn = 100
 	// maxInFlight bounds the unanswered puts, so that a slow server is not overwhelmed.
 	maxInFlight = 64

@@ -95,7 +95,8 @@ func (c *child) kill() error {
 	return err
 }
 
-// wait polls until ready returns true. It fails if ctx is done, the timeout within expires, or the process exits.
+// wait polls until the function ready returns true. It fails if ctx is done, the given timeout expires, or the process
+// exits.
 func (c *child) wait(ctx context.Context, within time.Duration, ready func(context.Context) bool) error {
 	ctx, cancel := context.WithTimeout(ctx, within)
 	defer cancel()

@@ -21,7 +21,7 @@ import (
 // callTimeout equals kube-apiserver's timeout for requests other than watches.
 const callTimeout = time.Minute
 
-// client talks to kube-apiserver on connections of its own. It does not retry, and counts failures.
+// client talks to kube-apiserver on connections of its own. It counts failed calls, and does not retry them.
 type client struct {
 	token  string
 	http   *http.Client
@@ -87,8 +87,8 @@ func (c *client) open(ctx context.Context, method, path string, body any) (*http
 // patch is a JSON merge patch.
 type patch string
 
-// do sends one request and reads the whole response. It decodes the response into answer unless that is
-// nil, and records the duration in the ledger under kind.
+// do sends one request and reads the whole response. If answer is not nil, the response is decoded into it. The
+// duration is recorded in the ledger under the given kind.
 func (c *client) do(ctx context.Context, kind, method, path string, body, answer any) error {
 	timed, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
@@ -151,8 +151,8 @@ func (c *client) readyNodes(ctx context.Context) (int, error) {
 }
 
 // The histograms that are read from kube-apiserver. requestHistogram has the durations of requests. promiseHistogram
-// has the same durations without webhooks and queues, as the SLOs define them; its lowest bucket is 50 ms.
-// storeHistogram has the durations of requests to the store.
+// has the durations by the SLOs' definition, which excludes the time in webhooks and queues. The lowest of its buckets
+// is 50 ms. storeHistogram has the durations of requests to the store.
 const (
 	requestHistogram = "apiserver_request_duration_seconds"
 	promiseHistogram = "apiserver_request_sli_duration_seconds"

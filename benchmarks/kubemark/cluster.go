@@ -136,7 +136,7 @@ func (c *cluster) stop() error {
 		errs = append(errs, c.others[i].kill())
 	}
 	if c.apiserver != nil {
-		// A graceful shutdown of kube-apiserver would wait for its watchers.
+		// Kill kube-apiserver, because a graceful shutdown would wait for its watchers.
 		errs = append(errs, c.apiserver.kill())
 	}
 	if c.store != nil {

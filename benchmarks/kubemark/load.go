@@ -128,7 +128,7 @@ type activity struct {
 	do       func(ctx context.Context, n int)
 }
 
-// activities returns the steady load. Scaling and rollouts each create pods at half of l.rate.
+// activities returns the actions that make up the steady load. Scaling and rollouts each create pods at half of l.rate.
 func (l *load) activities() []activity {
 	pods := func(n int) time.Duration { return time.Duration(float64(n) / (l.rate / 2) * float64(time.Second)) }
 	const more = 5
@@ -162,7 +162,8 @@ func (l *load) scale(ctx context.Context, n int) {
 		patch(fmt.Sprintf(`{"spec":{"replicas":%d}}`, replicas)), nil)
 }
 
-// roll makes a deployment replace all its pods. It goes through the deployments in the opposite order to scale.
+// roll makes a deployment replace all its pods. It goes through the deployments from last to first, whereas load.scale
+// goes from first to last.
 func (l *load) roll(ctx context.Context, n int) {
 	which := l.deployments() - 1 - n%l.deployments()
 	_ = l.client(n).do(ctx, "patch deployments", http.MethodPatch, deploymentPath(which),

@@ -34,7 +34,8 @@ type step struct {
 	failed int // calls of the load that failed before the next step began or the load ended
 }
 
-// step runs and times one step. Calls of the load that fail before the next step begins count against it.
+// step runs and times one step. The step's failure count includes every call of the load that fails from now until the
+// next step begins.
 func (t *turn) step(name string, do func() error) error {
 	t.settleFailures()
 	_, failed := t.ledger.counts()
@@ -63,8 +64,8 @@ func (t *turn) inOrder(all ...named) error {
 	return nil
 }
 
-// settleFailures finishes the failure count of the latest step. The count starts as the negated total at
-// the step's start, so adding the current total gives the difference.
+// settleFailures computes the number of calls that have failed since the latest step began. turn.step has stored the
+// negative of the ledger's failure count at that time, so adding the current count gives the difference.
 func (t *turn) settleFailures() {
 	if n := len(t.result.steps); n > 0 {
 		_, failed := t.ledger.counts()
@@ -160,7 +161,7 @@ func restoreSnapshot(ctx context.Context, t *turn) error {
 	}
 	return t.inOrder(
 		named{"kube-apiserver and the members end", func() error {
-			// A graceful shutdown of kube-apiserver would wait for its watchers.
+			// Kill kube-apiserver, because a graceful shutdown would wait for its watchers.
 			if err := api.kill(); err != nil {
 				return err
 			}

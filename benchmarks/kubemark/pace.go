@@ -12,8 +12,8 @@ import (
 // not overwhelmed.
 const maxInflight = 64
 
-// every calls f in a new goroutine once per interval, until the context named due ends. It then waits for all calls,
-// so that slow ones at the end count too. n counts from 0.
+// every calls f in a new goroutine once per interval, until the context named due ends. It then waits for all calls, so
+// that slow calls at the end are measured too. The argument n numbers the calls, starting at 0.
 func every(ctx, due context.Context, interval time.Duration, f func(ctx context.Context, n int)) {
 	ticker := time.NewTicker(interval)
 	defer ticker.Stop()

@@ -51,7 +51,8 @@ func table(w io.Writer, title string, head []string, rows [][]string) error {
 	return t.Flush()
 }
 
-// perStore returns a header row: first, followed by the columns for each store.
+// perStore returns a header row. The row starts with the titles in the parameter first, and then repeats columns for
+// each store.
 func (r *report) perStore(first []string, columns ...string) []string {
 	head := first
 	for _, store := range r.plan.stores {

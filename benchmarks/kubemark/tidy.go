@@ -14,8 +14,8 @@ import (
 
 var nodeFolder = regexp.MustCompile(`Using (\S+) as root dir for hollow-kubelet`)
 
-// tidyNodes removes the files that hollow nodes leave in /tmp, because they ignore TMPDIR. The nodes' log names the
-// folders. It also removes the sockets of container runtimes that have no listener.
+// tidyNodes removes the folders of the hollow nodes, which it finds in their log. The nodes ignore TMPDIR, so they
+// leave these folders in /tmp. tidyNodes also removes the container runtime sockets on which nothing listens.
 //
 // REQUIRES: the nodes have ended.
 func (c *cluster) tidyNodes() error {

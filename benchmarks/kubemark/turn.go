@@ -33,8 +33,8 @@ type result struct {
 	storeUsed, apiUsed   process.Usage // resources used in the measured period
 	peakBytes, diskBytes int64         // the store's peak memory and size on disk
 	answered, failed     int           // numbers of the load's calls
-	// requests holds kube-apiserver's request durations by kind. promised holds the same durations as the SLOs define
-	// them. storage holds the store's durations by operation and resource.
+	// requests holds kube-apiserver's request durations by kind. promised holds the durations of the same requests,
+	// measured in the way that the SLOs define. storage holds the store's durations by operation and resource.
 	requests, promised, storage map[string]exposition.Histogram
 	own                         map[string][]time.Duration // sorted latencies of the load's calls, by kind
 	startup, lag                []time.Duration            // pod startup times and watch lags, sorted
