@@ -35,7 +35,7 @@ type call struct {
 	err  error
 	// trace is nil if the request is not traced.
 	trace *tracing.Request
-	// rests is set for a call of Rest.
+	// rests is set if Sequencer.Rest created this call. Such a call has no op.
 	rests bool
 }
 
@@ -44,7 +44,8 @@ func (c *call) fail(err error) {
 	close(c.done)
 }
 
-// round is a batch of requests that run together while their groups are held.
+// round is a batch of requests that run together. The round holds the groups that they touch, so these groups evaluate
+// no other requests meanwhile.
 type round struct {
 	epoch uint64
 	// groups is the set of groups that are still held for the round.
@@ -54,8 +55,8 @@ type round struct {
 	// waiting counts the callbacks that must still arrive before the round can take its next step.
 	waiting int
 	effects []evaluate.GroupEffects
-	// own holds a decision's effects on core. others holds its effects on the other groups. encoded is the encoding
-	// of others for core's log.
+	// The field own holds a decision's effects on core, and the field others holds its effects on the other groups. The
+	// field encoded holds the same effects as others, encoded for core's log.
 	own, encoded []byte
 	others       []evaluate.GroupEffects
 	// evaluating is the context for the round's evaluation. It is cancelled when the round ends.
@@ -63,8 +64,8 @@ type round struct {
 	stop       context.CancelFunc
 	// began is the time at which the round began to hold groups. It is set only if Config.Clock is set.
 	began time.Time
-	// rest is set if this round serves a call of Rest. Such a round holds all groups until it is resumed or the
-	// epoch ends.
+	// rest is the call from Sequencer.Rest that this round serves, or nil. Such a round holds all groups until the
+	// caller of Rest calls resume, or the epoch ends.
 	rest *call
 }
 
@@ -137,8 +138,8 @@ func (s *Sequencer) stepLocked() {
 		if c.rests {
 			break
 		}
-		// NB: Needs must not be called at enqueue time, because an earlier round may change which groups have joined
-		// a lease. Nothing but a round changes that.
+		// NB: Needs must not be called at enqueue time, because its result depends on which groups have joined a lease,
+		// and an earlier round may still change those. Only rounds change them, so the result is stable here.
 		rd.groups |= s.cfg.MultiGroup.Needs(c.op)
 		size += c.size
 	}
@@ -163,7 +164,8 @@ func (s *Sequencer) holdCoreLocked(rd *round) {
 	s.groups[0].Hold(rd.epoch, func() { s.next(rd, s.evaluateLocked) })
 }
 
-// next counts one callback of the round's current step. After the last callback it runs step.
+// next records that one of the callbacks that the round waits for has arrived. After the last one, it calls the
+// function step to continue the round.
 func (s *Sequencer) next(rd *round, step func(*round)) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -175,8 +177,8 @@ func (s *Sequencer) next(rd *round, step func(*round)) {
 	}
 }
 
-// evaluateLocked starts the round's evaluation once its groups are held. It uses another goroutine,
-// because evaluation may take long and the calling loop must not block.
+// evaluateLocked starts the round's evaluation once its groups are held. It uses another goroutine, because evaluation
+// may take long and the caller is a group's loop, which must not block.
 func (s *Sequencer) evaluateLocked(rd *round) {
 	if rd.rest != nil {
 		rd.answer()
@@ -229,7 +231,8 @@ func (s *Sequencer) evaluate(rd *round, calls []*call) {
 	defer s.mu.Unlock()
 	s.evaluating = false
 	if s.round != rd {
-		// The epoch has ended, and the next epoch may be waiting for the MultiGroup.
+		// The round's epoch has ended. The next epoch cannot begin while the MultiGroup is in use, so it may be waiting
+		// for this evaluation.
 		if s.counted {
 			s.maybeBeginLocked()
 		}
@@ -281,7 +284,7 @@ func (s *Sequencer) proposeLocked(rd *round) {
 // answerUnchangedLocked answers a round that has changed nothing, once the epoch
 // is confirmed.
 func (s *Sequencer) answerUnchangedLocked(rd *round) {
-	// The round stays current, so that endLocked fails its calls if the epoch ends first.
+	// Leave the round in s.round, so that endLocked fails its calls if the epoch ends before it is confirmed.
 	s.groups[0].Confirm(func(err error) {
 		s.cfg.Go(func() { s.confirmed(rd, err) })
 	})
@@ -321,7 +324,8 @@ func (s *Sequencer) decideLocked(rd *round) {
 }
 
 // releaseCoreLocked releases core once it has applied its part of the decision. The other groups are still applying
-// their parts. The revisions stay outstanding, and the next round waits.
+// their parts. Until they finish, the round's revisions stay outstanding in these groups, and the next round does not
+// begin.
 func (s *Sequencer) releaseCoreLocked(rd *round) {
 	rd.groups = rd.groups.Without(mvcc.CoreGroup)
 	s.cfg.Line.BeginMultiGroup(rd.groups)

@@ -28,12 +28,13 @@ type Config struct {
 	Fatal func(error)
 	// Traced is set if the contexts of requests may carry a tracing.Request.
 	Traced bool
-	// Clock, if set, measures how long groups are held.
+	// Clock, if set, measures how long multi-group requests hold up their groups.
 	Clock clock.Clock
 	// Go runs a function on a new goroutine. It defaults to the go statement; simulations replace
 	// it.
 	Go func(func())
-	// Evaluate is like Go, but is used to start the evaluation of a round. It defaults to Go.
+	// Evaluate is like Go, but is used to start the evaluation of a round, which is a batch of multi-group requests. It
+	// defaults to Go.
 	Evaluate func(func())
 }
 
@@ -45,8 +46,8 @@ type Sequencer struct {
 	// all is the set of all groups.
 	all mvcc.GroupSet
 
-	// mu guards the fields below. The locks of the line and of the groups' inboxes may be taken
-	// while it is held.
+	// mu guards the fields below. The locks of the revision line and of the groups' inboxes may be taken while it is
+	// held.
 	mu sync.Mutex
 	// epoch is the current epoch, or 0 if there is none. It is set when the epoch's fences are proposed.
 	epoch uint64
@@ -57,7 +58,7 @@ type Sequencer struct {
 	completed []uint64
 	// missing counts the groups that have yet to apply their part of core's last decision.
 	missing int
-	// counted is set once all groups that lack the last decision have been counted in missing.
+	// counted is set once the field missing includes every group that lacks its part of the last decision.
 	counted bool
 	queue   []*call
 	round   *round
@@ -244,8 +245,8 @@ func (s *Sequencer) ReadPoint(groups mvcc.GroupSet, fn func(revline.Point, error
 		return
 	}
 	s.counts.points.Add(1)
-	// Load the revision first. It must cover everything acknowledged before the call, and the confirmation must
-	// begin after the load.
+	// The revision must cover every write that was acknowledged before this call. It must be read before raft is asked
+	// to confirm the epoch.
 	revision := s.cfg.Line.Present()
 	s.groups[0].Confirm(func(err error) {
 		if err != nil {

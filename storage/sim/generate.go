@@ -192,7 +192,7 @@ func (g *Generator) Put(s State) *evaluate.Put {
 	return p
 }
 
-// Delete returns a random DeleteRange. At least half of the results delete a single key.
+// Delete returns a random DeleteRange. At least half of the time it names a single key.
 func (g *Generator) Delete(State) *evaluate.DeleteRange {
 	d := &evaluate.DeleteRange{Key: g.Key(), PrevKV: g.oneIn(2)}
 	if g.oneIn(2) {
@@ -311,7 +311,7 @@ func writes(ops []evaluate.Op) (puts []string, dels []*evaluate.DeleteRange, ok 
 		if !is {
 			continue
 		}
-		// The branches were validated when they were generated.
+		// Ignore the result ok, because the branches were validated when they were generated.
 		then, thenDels, _ := writes(t.Success)
 		other, otherDels, _ := writes(t.Failure)
 		nested := append(then, other...)

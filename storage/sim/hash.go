@@ -16,7 +16,8 @@ import (
 func (m *Model) HashKV(revision int64) (uint32, error) { return m.hashKV(revision, m.compacted) }
 
 // IsHashKV reports whether hash is a valid result of HashKV at a revision. If that revision is the compacted revision,
-// a hash that was computed before the last compaction is valid too.
+// the hash may have been computed before the last compaction. So IsHashKV also accepts the results that HashKV would
+// have given then.
 func (m *Model) IsHashKV(revision int64, hash uint32) bool {
 	if revision <= 0 {
 		revision = m.revision
@@ -40,8 +41,9 @@ func (m *Model) hashKV(revision, compacted int64) (uint32, error) {
 	case revision <= 0:
 		revision = m.revision
 	}
-	// A change at or before the compacted revision is hashed only if it is still its key's current
-	// version at revision. If no key exists at revision, the compacted revision is used instead.
+	// A change at or before the compacted revision is hashed only if it is still its key's current version at a certain
+	// revision, the anchor. The anchor is the requested revision, or the compacted revision if no key exists at the
+	// requested one.
 	anchor := revision
 	if len(m.live([]byte{0}, []byte{0}, revision)) == 0 {
 		anchor = compacted

@@ -53,8 +53,8 @@ type Model struct {
 	compacted int64
 	// compactions holds the revisions of all compactions, after an initial -1.
 	compactions []int64
-	// history holds every change in order, and keys indexes the changes by key. The changes of the
-	// running txn have the mod revision revision+1.
+	// history holds every change in order. The map keys holds the same changes, by key. The changes of the running txn
+	// have the mod revision revision+1.
 	history []change
 	keys    map[string][]change
 	// leases maps a lease to its time to live in seconds.
@@ -495,9 +495,9 @@ func (m *Model) Lease(id int64) (ttl int64, keys [][]byte, err error) {
 	return ttl, m.attached(id), nil
 }
 
-// Changes returns the events in a span with from <= mod revision <= to, in order. from may equal the
-// compacted revision, because a key's change at that revision is kept, even a deletion. PrevKv is the
-// key's state before the event's revision, unless that state is compacted.
+// Changes returns the events of a span in the revisions [from, to], in order. The range may start at the compacted
+// revision, because a key's change at that revision is kept, even if it is a deletion. PrevKv is the key's state before
+// the event's revision, unless that state is compacted.
 func (m *Model) Changes(key, end []byte, from, to int64) ([]*mvccpb.Event, error) {
 	if from < m.compacted {
 		return nil, mvcc.ErrCompacted

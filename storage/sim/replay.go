@@ -48,7 +48,7 @@ func NewRecorder(n int) *Recorder { return &Recorder{calls: make([][]*Call, n)} 
 // Now advances the logical clock and returns its time.
 func (r *Recorder) Now() int64 { return r.clock.Add(1) }
 
-// Do runs op through do, and records the call.
+// Do passes op to the function do, and records the call.
 func (r *Recorder) Do(worker int, op evaluate.Op, do func(evaluate.Op) (evaluate.Result, error)) *Call {
 	c := &Call{Worker: worker, Op: op, Begin: r.Now()}
 	c.Result, c.Err = do(op)
@@ -83,9 +83,9 @@ type Replay struct {
 	// Witness returns the store's events at a revision. It is called for revisions that no acknowledged call created.
 	// If Witness is nil, there must be no such revision.
 	Witness func(revision int64) ([]*mvccpb.Event, error)
-	// Crash, if not 0, is the logical time of a crash. The crash may have lost an unacknowledged
-	// change, and kept a later one of another group. Calls that were answered afterwards may have seen
-	// the lost change.
+	// Crash, if not 0, is the logical time of a crash. An unacknowledged change may be lost in the crash while a later
+	// change in another group survives. Calls whose answers arrived after the crash may still have seen the lost
+	// change.
 	Crash int64
 
 	// queues holds, for each worker, the calls that have not been run through the model yet.
@@ -95,11 +95,13 @@ type Replay struct {
 	bounds  bounds
 	// gap is set if a revision was lost in the crash.
 	gap bool
-	// compacted holds the compactions that a read may have seen as the latest one, given the read's logical times.
+	// compacted lists the compactions so far, oldest first. Replay.try uses it to find those that may have been in
+	// force while a call ran.
 	compacted []compaction
 }
 
-// compaction is a compacted revision, and the logical time at which the next compaction was acknowledged.
+// compaction records the revision of a compaction. The field until is the logical time at which the next compaction was
+// acknowledged.
 type compaction struct{ revision, until int64 }
 
 // Run runs the calls. Afterwards the model has the store's expected state.
@@ -164,8 +166,8 @@ func (r *Replay) sort() error {
 	return nil
 }
 
-// changes reports whether the answer shows that the call changed a key. A LeaseRevoke's answer does not
-// show it.
+// changes reports whether the answer shows that the call changed a key. It returns false for a LeaseRevoke, whose
+// answer does not show whether keys were deleted.
 func changes(op evaluate.Op, res evaluate.Result) bool {
 	switch op := op.(type) {
 	case *evaluate.Put:
@@ -224,8 +226,8 @@ func (r *Replay) lost(revision int64) (bool, error) {
 	if r.Crash == 0 || revision >= r.UpTo {
 		return false, nil
 	}
-	// shown marks the workers whose next call returned this revision. If that was after the crash,
-	// the call and all later calls of the worker are discarded.
+	// shown[w] is set if the next call of worker w returned this revision. If that answer came after the crash and the
+	// revision is lost, the call and all later calls of the worker are discarded.
 	shown := make([]bool, len(r.queues))
 	for w, q := range r.queues {
 		shown[w] = len(q) > 0 && !q[0].Unknown && q[0].Err == nil && q[0].Result.Revision == revision
@@ -246,7 +248,7 @@ func (r *Replay) lost(revision int64) (bool, error) {
 	return true, nil
 }
 
-// made checks that c created the revision in the model, and removes c from its queue.
+// made checks that running c has brought the model to the given revision, and removes c from its worker's queue.
 func (r *Replay) made(c *Call, revision int64) error {
 	if r.Model.revision != revision {
 		return fmt.Errorf("sim: the call should have made revision %d, the model is at %d:\n%s", revision, r.Model.revision, c)
@@ -255,7 +257,8 @@ func (r *Replay) made(c *Call, revision int64) error {
 	return nil
 }
 
-// witnessed finds the unanswered call that created a revision, by comparing with the events that Witness returns.
+// witnessed finds the unanswered call that created a revision, and runs it in the model. The right call is the one that
+// produces the events that Witness returns.
 func (r *Replay) witnessed(revision int64) (done bool, err error) {
 	events, err := r.Witness(revision)
 	if err != nil || len(events) == 0 {
@@ -322,9 +325,11 @@ func (r *Replay) placeOne(c *Call) (bool, error) {
 	}
 }
 
-// try runs a call in the model, and returns an error if the answer differs; the model is then unchanged. A compaction
-// is complete only when it is answered. So a read of an old revision during a compaction may or may not see the
-// compaction, even if the read returns a later revision than the compaction does.
+// try runs a call in the model. If the model's answer differs from the recorded one, try returns an error and leaves
+// the model unchanged.
+//
+// A compaction is complete only when it is answered. So a concurrent read of an old revision may or may not see the
+// compaction, even if the read's answer has a later revision than the compaction's answer. Both outcomes are accepted.
 func (r *Replay) try(c *Call) error {
 	var diff error
 	latest := r.Model.compacted
@@ -406,8 +411,9 @@ func (m *Model) Adopt(t Target, unsure func(lease int64) bool) error {
 
 // bounds computes the range of revisions at which a call can have taken effect.
 type bounds struct {
-	// ended is sorted by the time at which the calls ended, and begun is sorted by the time at which they began. Each
-	// element holds the greatest revision among itself and the elements before it.
+	// Both slices have one element for each call. The slice ended is sorted by Call.End, and the slice begun by
+	// Call.Begin. An element's revision is a running maximum: the greatest revision of the calls up to and including
+	// its own.
 	ended, begun []bound
 }
 

@@ -22,8 +22,8 @@
 //	cluster           clusterVersion                       such as 3.7.0
 //	alarm, auth, authUsers, authRoles                      see Tables
 //
-// Integers are big-endian. A tombstone of an empty key stands for revisions that
-// changed nothing.
+// Integers are big-endian. If the store's latest revisions changed no key, the bucket "key" ends with a tombstone of an
+// empty key, which records the store's revision.
 //
 // # Invariants
 //

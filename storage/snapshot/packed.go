@@ -16,9 +16,8 @@ import (
 // recommends.
 const maxUnpackedBytes = 64 << 30
 
-// Unpack returns the path of the plain snapshot in a file. If the content is zip or gzip, it
-// unpacks it to a temporary file; otherwise it returns path itself. The caller must call done
-// afterwards.
+// Unpack returns the path of an uncompressed snapshot. If the file at path is in zip or gzip format, Unpack extracts
+// the snapshot to a temporary file. Otherwise it returns path itself. The caller must call done afterwards.
 func Unpack(ctx context.Context, path string) (plain string, done func(), err error) {
 	return unpack(ctx, path, maxUnpackedBytes)
 }

@@ -12,7 +12,7 @@ import (
 
 // Status is the output of `etcdutl snapshot status`, with etcd's JSON names.
 type Status struct {
-	// Hash is a CRC-32C of all rows with the names of their buckets.
+	// Hash is a CRC-32C over the name and the rows of each bucket.
 	Hash      uint32 `json:"hash"`
 	Revision  int64  `json:"revision"`
 	TotalKey  int    `json:"totalKey"`
@@ -20,8 +20,8 @@ type Status struct {
 	Version   string `json:"version"`
 }
 
-// ReadStatus reads a whole file, which need not end with a checksum. It holds all live keys in
-// memory.
+// ReadStatus computes the Status of a snapshot by reading the whole file. The file need not end with a checksum.
+// ReadStatus holds all live keys in memory.
 func ReadStatus(ctx context.Context, path string) (Status, error) {
 	size, _, err := checkHash(ctx, path, false)
 	if err != nil {

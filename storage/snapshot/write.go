@@ -62,7 +62,7 @@ type Writer struct {
 	src    Source
 	layout bolt.Layout
 	leases []Lease
-	// known holds the IDs in leases.
+	// known is the set of the IDs of the leases above.
 	known map[int64]bool
 	// rows and bytes are the row count and the size of the key bucket.
 	rows, bytes int64
@@ -143,7 +143,7 @@ func (wr *Writer) noteLease(id int64) {
 	wr.leases = slices.Insert(wr.leases, at, Lease{ID: id, TTL: revokedTTL})
 }
 
-// fill writes all buckets. It calls keys for the rows of the key bucket.
+// fill writes all buckets. It calls the function keys to write the rows of the key bucket.
 func (wr *Writer) fill(w *bolt.Writer, keys func() error) error {
 	for _, bucket := range []string{bucketAlarm, bucketAuth, bucketAuthRoles, bucketAuthUsers} {
 		if err := fillRows(w, bucket, wr.src.Tables[bucket]); err != nil {
