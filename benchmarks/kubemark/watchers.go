@@ -18,7 +18,7 @@ import (
 )
 
 // podWatcher measures the time from a pod's first watch event to the event in which it is Running.
-// Only the watcher's goroutine uses seen and counted.
+// Only the watcher's goroutine uses the maps "seen" and "counted".
 type podWatcher struct {
 	mu      sync.Mutex           // guards startup
 	seen    map[string]time.Time // the time of the first event of each pod that is not running yet, by UID
@@ -55,7 +55,7 @@ func (w *podWatcher) run(ctx context.Context, c *client) error {
 	for ctx.Err() == nil {
 		revision, err = w.watch(ctx, c, revision)
 		if hasCode(err, http.StatusGone) {
-			// The store was restored from a snapshot, so list again.
+			// The watch cannot resume from its revision, because the store was restored from a snapshot. List again.
 			var listed string
 			if listed, err = w.list(ctx, c); err == nil {
 				revision = listed
@@ -169,7 +169,7 @@ type lagWatchers struct {
 	reopened atomic.Int64
 }
 
-// sentMark comes before the time, in nanoseconds, in an object's JSON.
+// sentMark is the text that precedes the send time in an object's JSON. The time is in Unix nanoseconds.
 const sentMark = `"sent":"`
 
 // run runs one watcher. It measures only the updates that were sent while it was watching.

@@ -73,7 +73,8 @@ func (r *Report) Of(k Kind) []time.Duration {
 const (
 	// patience is how long a run waits for outstanding responses and events after the measurement has ended.
 	patience = 20 * time.Second
-	// eventTTL is the TTL of kube-apiserver's leases for events, which it reuses for a minute.
+	// eventTTL is the TTL, in seconds, of kube-apiserver's leases for events. kube-apiserver reuses each lease for a
+	// minute.
 	eventTTL = 3660
 )
 
@@ -407,7 +408,7 @@ func (r *run) event(ctx context.Context, i int, due time.Time) error {
 	return err
 }
 
-// grant grants a new lease for all further events.
+// grant grants a new lease. Kubernetes events that are created from now on are attached to it.
 func (r *run) grant(ctx context.Context) error {
 	g, err := pb.NewLeaseClient(r.resources[events].conn).LeaseGrant(ctx, &pb.LeaseGrantRequest{TTL: eventTTL})
 	if err != nil {

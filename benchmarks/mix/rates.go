@@ -39,8 +39,8 @@ const (
 
 	// nodePeriod is how often a node renews its lease, in seconds.
 	nodePeriod = 10
-	// leastASecond is the minimum rate of revision reads and of progress requests, which even an
-	// idle cluster sends.
+	// leastASecond is the minimum number of revision reads per second, and also of progress requests. Even an idle
+	// cluster sends that many.
 	leastASecond = 1
 )
 

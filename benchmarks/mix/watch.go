@@ -17,8 +17,9 @@ import (
 // watcher is the watch that kube-apiserver's cache keeps on a resource.
 type watcher struct {
 	stream grpc.ClientStream
-	// wrote holds the time at which each write was due. arrived holds the time at which its event arrived. Both are
-	// keyed by revision, and are matched at the end, because an event may arrive before the write's response.
+	// The map "wrote" holds the time at which each write was due. The map "arrived" holds the time at which the
+	// write's event arrived. Both are keyed by revision. They are matched only at the end of the run, because an event
+	// may arrive before the write's response.
 	mu             sync.Mutex // guards the fields below, and sends on stream
 	wrote, arrived map[int64]time.Time
 	// asked holds the due times of the unanswered progress requests.
@@ -77,8 +78,8 @@ func (w *watcher) follow() error {
 			w.arrived[mod] = now
 		}
 		if len(mods) == 0 {
-			// One notification answers all pending requests for progress, because kube-apiserver needs
-			// only a revision.
+			// A response without events is a progress notification. It answers all pending progress requests, because
+			// kube-apiserver needs only to learn a revision, and not to get one response for each request.
 			for _, due := range w.asked {
 				w.progress.Took(due, now.Sub(due))
 			}

@@ -31,8 +31,8 @@ func (a *Arrivals) Next() time.Duration {
 // measured from when they were due.
 const maxOutstanding = 4096
 
-// Run calls do in a new goroutine for each request that is due before end, and waits for all calls.
-// i counts from 0. Run stops early if ctx is done.
+// Run calls the function do, in a new goroutine, for each request that is due between begin and end. It waits for all
+// these calls. The argument i numbers the requests from 0. Run stops early if ctx is done.
 func Run(ctx context.Context, rate float64, seed uint64, begin, end time.Time, do func(i int, due time.Time)) {
 	if rate <= 0 {
 		return

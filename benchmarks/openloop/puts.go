@@ -23,11 +23,11 @@ type Puts struct {
 }
 
 const (
-	// valueOffsets is the number of distinct values.
+	// valueOffsets is the number of distinct values. Each starts at a different offset in one random buffer.
 	valueOffsets = 1 << 16
 	// keyStep is a prime, which spreads the puts over all keys.
 	keyStep = 7919
-	// farOff is longer than any run.
+	// farOff is longer than any run. RunUntil gives it to Run as the duration, so that only the context ends the puts.
 	farOff = 24 * time.Hour
 )
 

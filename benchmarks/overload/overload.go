@@ -35,8 +35,9 @@ const (
 	nodes      = 100
 	period     = 2 * time.Second
 	leaseBytes = 512
-	// nodesNice is the nice value of the process that simulates the nodes. The other clients get CPU time only while
-	// that process and the server are idle. In a real cluster they would run on separate machines.
+	// nodesNice is the nice value of the process that simulates the nodes. The other clients run with SCHED_IDLE, so
+	// they get CPU time only while that process and the server are idle. This imitates a real cluster, in which they
+	// would run on separate machines.
 	nodesNice = -10
 
 	// writers is the number of clients that create events in a closed loop. It is ten times
@@ -134,7 +135,7 @@ func idle() error {
 // client holds the state that the clients of one process share.
 type client struct {
 	address string
-	// from and to bound the measurement.
+	// The measurement covers the interval [from, to).
 	from, to time.Time
 
 	done, refused, bytes atomic.Int64
@@ -227,7 +228,8 @@ func renew(ctx context.Context, c *client) error {
 	})
 }
 
-// storm runs the clients that create events. They wait until they are connected, which can take long under overload.
+// storm runs the clients that create events. Their requests wait for the connection to be ready, which can take long
+// under overload.
 func storm(ctx context.Context, c *client) error {
 	conns, err := dial(c.address, writersConns)
 	if err != nil {

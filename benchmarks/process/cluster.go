@@ -116,7 +116,7 @@ func (c Cluster) ResetPeak() error {
 	return errors.Join(errs...)
 }
 
-// PeakBytes returns the sum of the members' peaks.
+// PeakBytes returns the sum of the members' peak resident memory.
 func (c Cluster) PeakBytes() (int64, error) { return c.sum((*Server).PeakBytes) }
 
 // RSSBytes returns the sum of the members' resident memory.

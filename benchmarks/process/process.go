@@ -124,9 +124,9 @@ func Environ() []string {
 	return env
 }
 
-// Launch starts a process, and returns a channel that is closed when it exits or fails to start. NB: with
-// Pdeathsig the kernel kills the process when the thread that started it ends, so Launch keeps that
-// thread.
+// Launch starts a process, and returns a channel that is closed when the process exits or fails to start. NB: with
+// Pdeathsig the kernel kills the process when the thread that started it ends. So Launch locks a goroutine to that
+// thread until the process has exited.
 func Launch(cmd *exec.Cmd) (exited chan struct{}, err error) {
 	exited = make(chan struct{})
 	started := make(chan error)

@@ -51,7 +51,7 @@ func (s *Server) Usage() (Usage, error) {
 // cpuTime returns the CPU time of a process. /proc/<pid>/stat shows the same counter, but only in hundredths of a
 // second.
 func cpuTime(pid int) (time.Duration, error) {
-	// From clock_getcpuclockid(3): the process's scheduler clock.
+	// Build the ID of the process's scheduler clock in the same way as clock_getcpuclockid(3).
 	const schedulerClock = 2
 	var ts unix.Timespec
 	if err := unix.ClockGettime(int32(^pid)<<3|schedulerClock, &ts); err != nil {
@@ -63,7 +63,7 @@ func cpuTime(pid int) (time.Duration, error) {
 // OwnCPU is the CPU time of this process.
 func OwnCPU() (time.Duration, error) { return cpuTime(os.Getpid()) }
 
-// IdleCPU returns the time that the machine's processors have been idle since it started, summed over all of them.
+// IdleCPU returns the idle time since the machine booted, summed over all processors.
 func IdleCPU() (time.Duration, error) {
 	text, err := os.ReadFile("/proc/uptime")
 	if err != nil {

@@ -68,7 +68,8 @@ const (
 	manyLines = 10
 )
 
-// dots draws a row for each line. Each server has a dot at its median, and a bar from its minimum to its maximum.
+// dots draws a row for each element of c.lines. In a row, each server has a dot at its median, and a bar from its
+// minimum to its maximum.
 func (c *chart) dots() string {
 	peers := c.peers()
 	longest := 0

@@ -111,7 +111,7 @@ func Page(w io.Writer, dir string, files []*record.File) error {
 	return err
 }
 
-// withRest returns sections, plus new sections for the tables that belong to none.
+// withRest returns the predefined sections, plus a new section for each table that is in none of them.
 func withRest(files []*record.File) []section {
 	all := slices.Clone(sections)
 	has := func(sheet string) bool {

@@ -56,7 +56,7 @@ func TestJudge(t *testing.T) {
 	against := less
 	against.Against = "1/1"
 	require.InDelta(t, 0.6, Judge([]Goal{against}, []*record.File{groups})[0].Measured.Median, 1e-9, "against another row")
-	// The latest result that measures the goal counts, even if a later one does not measure it.
+	// Judge uses the latest result that measures the goal. It skips a later result that does not measure it.
 	files := []*record.File{
 		file("1", "full", "put256", "8/64", "CPU µs/op", []float64{10}, []float64{100}),
 		file("2", "quick", "put256", "8/64", "CPU µs/op", []float64{90}, []float64{100}),

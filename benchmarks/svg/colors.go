@@ -25,7 +25,7 @@ func ColorOf(peer string) string {
 	return otherColor
 }
 
-// Rank returns a server's position in the order of charts.
+// Rank returns a server's position in the order in which charts show the servers.
 func Rank(peer string) int {
 	i := slices.IndexFunc(peerColors, func(p struct{ peer, color string }) bool { return p.peer == peer })
 	if i < 0 {

@@ -24,7 +24,7 @@ func (c *Canvas) Dot(x, y float64, color, title string) {
 	fmt.Fprintf(&c.drawn, `<circle cx="%.1f" cy="%.1f" r="3.6" fill="%s"><title>%s</title></circle>`, x, y, color, html.EscapeString(title))
 }
 
-// Text writes a text whose start, middle or end is at x.
+// Text draws a text. The anchor selects whether the start, the middle or the end of the text is at x.
 func (c *Canvas) Text(x, y float64, anchor, class, text string) {
 	fmt.Fprintf(&c.drawn, `<text x="%.1f" y="%.1f" text-anchor="%s" class="%s">%s</text>`, x, y, anchor, class, html.EscapeString(text))
 }

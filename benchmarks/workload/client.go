@@ -35,8 +35,8 @@ type client struct {
 	kv     pb.KVClient
 	random *rand.Rand
 	values []byte // random bytes that client.value takes slices of
-	// keys holds one key buffer for each folder. Each request overwrites the last keyDigits bytes of a buffer. key is
-	// the buffer that was set last.
+	// keys holds one key buffer for each folder. Each request overwrites the last keyDigits bytes of a buffer. The
+	// field key is the buffer that setKey wrote last.
 	keys [][]byte
 	key  []byte
 

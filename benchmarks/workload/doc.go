@@ -6,5 +6,5 @@
 //	client.go   one client of each kind
 //	run.go      runs the clients: prepare, warm up, measure
 //
-// Every load leaves the store so that any other may follow.
+// Loads may run on the same store in any order.
 package workload

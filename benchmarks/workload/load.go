@@ -70,8 +70,8 @@ var Huge = []Load{
 // All returns Loads, Large, Huge and Grouped.
 func All() []Load { return slices.Concat(Loads, Large, Huge, Grouped) }
 
-// Population describes a set of keys that are spread over a number of resources. Before it runs their Loads, the
-// caller must put the keys with fill.Run and Population.Key.
+// Population describes a set of keys that are spread over a number of resources. The caller must put the keys, with
+// fill.Run and Population.Key, before it runs the loads from Population.Loads.
 type Population struct {
 	Keys, ValueBytes int
 	// Resources is the number of resources, which are named by Resource. If it is 0, all keys share
@@ -128,7 +128,7 @@ func (l Load) folders() []string {
 	return folders
 }
 
-// ParseLoads finds loads by their names, separated by commas.
+// ParseLoads returns the loads that a comma-separated list of names selects.
 func ParseLoads(names string) ([]Load, error) {
 	return Pick("load", All(), func(l Load) string { return l.Name }, names)
 }
@@ -176,8 +176,7 @@ func (s Shape) String() string {
 	return text
 }
 
-// ParseShapes reads shapes, as conns/clients or conns/clients@leader, separated by
-// commas.
+// ParseShapes parses a comma-separated list of shapes. Each has the form conns/clients or conns/clients@leader.
 func ParseShapes(text string) ([]Shape, error) {
 	var shapes []Shape
 	for one := range strings.SplitSeq(text, ",") {

@@ -88,12 +88,12 @@ const (
 // progress coordinates the clients of a run.
 type progress struct {
 	phase atomic.Int32
-	// Each client sends on the channel begun after its first response. It sends on the channel measured after its
-	// first response during the measurement.
+	// Each client signals on "begun" after its first response, and on "measured" after its first response during the
+	// measurement.
 	begun, measured chan struct{}
 }
 
-// answerTimeout is how much longer than Warmup and Measure a run may take.
+// answerTimeout is how long a run may take in addition to Warmup and Measure.
 const answerTimeout = 30 * time.Second
 
 // Run runs a load. It fails if any request fails.

@@ -18,7 +18,7 @@ type Sample struct {
 // maxLineBytes limits the length of a line. kube-apiserver's lines are much shorter.
 const maxLineBytes = 1 << 20
 
-// Parse returns the samples for whose names keep returns true.
+// Parse reads samples from r. It returns only those for which keep(name) is true.
 func Parse(r io.Reader, keep func(name string) bool) ([]Sample, error) {
 	var samples []Sample
 	lines := bufio.NewScanner(r)

@@ -15,8 +15,8 @@ type Histogram struct {
 	Sum float64
 }
 
-// Histograms sums the series of the histogram name, grouped by the result of key for their labels. It skips a series
-// if key returns "".
+// Histograms groups the series of the named histogram by key(labels), and returns the sum of each group. It skips a
+// series if key returns "".
 func Histograms(samples []Sample, name string, key func(labels map[string]string) string) map[string]Histogram {
 	all := map[string]Histogram{}
 	for _, s := range samples {

@@ -10,7 +10,7 @@
 // -first-port, so run this in a network namespace.
 //
 // NB: the build tag excludes this file from the enclosing module, which does not depend on
-// Kubernetes. ../../build.sh builds the file in the wrapper module.
+// Kubernetes. ../../build.sh builds the file in a generated module that does (see ../wrapper.sh).
 package main
 
 import (
@@ -37,7 +37,8 @@ import (
 //go:linkname defaultRegistry k8s.io/component-base/metrics/legacyregistry.defaultRegistry
 var defaultRegistry metrics.KubeRegistry
 
-// firstOnly ignores a collector whose name is already registered. Nothing reads the metrics of hollow kubelets.
+// firstOnly ignores a collector whose name is already registered. That does no harm, because nothing reads the metrics
+// of hollow kubelets.
 type firstOnly struct{ metrics.KubeRegistry }
 
 func (r firstOnly) CustomMustRegister(cs ...metrics.StableCollector) {
