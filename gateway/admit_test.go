@@ -73,7 +73,7 @@ func TestAdmit(t *testing.T) {
 	go put(within(t), next)
 	leave <- ""
 	require.NoError(t, <-ended)
-	// A cancelled call may be served first, if the server has not seen the cancellation yet.
+	// The put that timed out above may still be served first, if the server has not seen its cancellation yet.
 	for served := false; !served; {
 		select {
 		case <-enter:
@@ -123,7 +123,7 @@ func TestListsHoldSeats(t *testing.T) {
 				streams = append(streams, stream)
 			}
 			require.Eventually(t, func() bool { return !free() }, 20*time.Second, time.Millisecond)
-			// The client does not read, so the server sends only what fits the windows.
+			// The client does not read, so the server sends only what fits into the HTTP/2 flow-control windows.
 			require.Never(t, free, 50*time.Millisecond, time.Millisecond)
 			leave()
 			require.Eventually(t, free, 20*time.Second, time.Millisecond)
@@ -188,8 +188,8 @@ func TestListsWithoutQuorum(t *testing.T) {
 	waiting.Wait()
 }
 
-// The call that inherits a long list's seats may free that list's answer, because it writes to the same
-// connection. This must not deadlock.
+// When a long list releases its seats, a waiting call gets them. That call may write to the same connection, and
+// thereby free the buffers of the list's answer while the list is still releasing its seats. This must not deadlock.
 func TestSeatsMeetTheAnswer(t *testing.T) {
 	limits, err := admission.ParseResourceLimits("pods#1")
 	require.NoError(t, err)

@@ -62,14 +62,15 @@ type asyncRig struct {
 	server *Server
 	addr   string
 	member *member.Member
-	// taken counts the asynchronous calls. The function in instead, if set, is called in place of serveBatch.
+	// taken counts the asynchronous calls. If the field "instead" holds a function, that function is called in place of
+	// serveBatch.
 	taken   atomic.Int64
 	instead atomic.Pointer[func([]*transport.Call)]
-	// counting is read-locked while a batch is served and counted in taken. The lock is needed because a client
-	// may get its answer before its call is counted.
+	// counting is read-locked while a batch is served and its calls are added to the counter "taken". The lock is
+	// needed because a client may get its answer before its call is counted.
 	counting sync.RWMutex
-	// While stuck is set, writes to the disk block until the channel over is closed. The first such write sets
-	// the flag blocked.
+	// While stuck is set, disk writes hang until the channel "over" is closed. The first such write sets the flag
+	// "blocked".
 	stuck, blocked atomic.Bool
 	over           chan struct{}
 	once           sync.Once
@@ -271,7 +272,8 @@ func TestAsyncCallsAreChecked(t *testing.T) {
 		require.NoError(t, err)
 	}
 	r.requireTaken(t, 3)
-	// Checking the keys of a lease needs a linearizable read, so the call is not asynchronous.
+	// If alice puts a key with a lease, the server checks her permission for the lease's keys. That needs a
+	// linearizable read, so her put is not asynchronous.
 	root := asRoot(ctx, t, pb.NewAuthClient(conn))
 	lease, err := pb.NewLeaseClient(conn).LeaseGrant(root, &pb.LeaseGrantRequest{TTL: 600})
 	require.NoError(t, err)
@@ -302,7 +304,7 @@ func TestAsyncCallsAreChecked(t *testing.T) {
 	refused(alice, "a", rpctypes.ErrGRPCPermissionDenied)
 }
 
-// A panic in the checks fails only that call.
+// A panic while a call is being checked fails only that call.
 func TestAsyncCallsPanic(t *testing.T) {
 	limiter, err := admission.New(admission.Config{QuotaReached: func() bool { panic("in prepare") }})
 	require.NoError(t, err)
@@ -320,7 +322,7 @@ func TestAsyncCallsPanic(t *testing.T) {
 	r.requireTaken(t, 2)
 }
 
-// A panic after the wait for a seat fails only that call, and frees the seat.
+// If a call panics after it has waited for a seat, only that call fails, and its seat is freed.
 func TestAsyncCallsPanicLater(t *testing.T) {
 	limiter, err := admission.New(admission.Config{MaxMutatingInflight: 2}) // Writes get one seat; the other is reserved for leases.
 	require.NoError(t, err)

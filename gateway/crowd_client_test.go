@@ -348,7 +348,7 @@ func (w *worker) list(ctx context.Context) error {
 	return nil
 }
 
-// pause sleeps for a random time below most, or until the worker's context ends.
+// pause sleeps for a random time that is shorter than the given duration, or until the worker's context ends.
 func (w *worker) pause(most time.Duration) {
 	select {
 	case <-clock.Real{}.After(time.Duration(w.dice.Int64N(int64(most)))):

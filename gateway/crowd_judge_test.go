@@ -95,8 +95,8 @@ type claim struct {
 	call string
 	at   spot
 	rev  int64
-	// want is the state that the answer showed. want.changed is the constant unknown if the answer does not
-	// reveal it.
+	// want is the state that the answer showed. If the answer does not reveal the revision of the last change,
+	// want.changed == unknown.
 	want standing
 }
 
@@ -161,7 +161,7 @@ func (j *judge) apply(f fact) {
 	}
 }
 
-// settle checks the collected answers and forgets them. The history must be complete.
+// settle checks the collected answers and forgets them. The caller must first wait until j.history has all events.
 func (j *judge) settle() (verdicts []string) {
 	j.mu.Lock()
 	defer j.mu.Unlock()

@@ -61,7 +61,7 @@ type crowd struct {
 	// long is set if the test runs long enough to let clients stall for longer than maxHold.
 	long bool
 
-	// latest is the greatest revision that any client has seen. since is the revision at which the current
+	// latest is the greatest revision that any client has seen. The field "since" is the revision at which the current
 	// round began.
 	latest, since          atomic.Int64
 	calls, failed, refused atomic.Int64

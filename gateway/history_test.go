@@ -70,7 +70,8 @@ func TestHistoryPermission(t *testing.T) {
 	requireRPC(t, rpctypes.ErrGRPCPermissionDenied, err)
 }
 
-// patient is a manual clock that sends on the channel waits whenever a read of the history calls HistoryTurn.
+// patient is a manual clock that signals on its channel "waits" whenever a read of the history starts its timer in
+// HistoryTurn.
 type patient struct {
 	*clock.Manual
 	waits chan struct{}
@@ -84,7 +85,8 @@ func (p patient) NewTimer(d time.Duration) clock.Timer {
 	return timer
 }
 
-// TestHistoryWaits requests more histories than may be read at once.
+// TestHistoryWaits starts more reads of the history than may run at once. An extra read waits for its turn, and is
+// refused after maxHistoryWait.
 func TestHistoryWaits(t *testing.T) {
 	store, manual := newFakeStore(), patient{clock.NewManual(time.Unix(1, 0)), make(chan struct{}, 1)}
 	running, goOn := make(chan struct{}), make(chan struct{})

@@ -95,7 +95,7 @@ func TestJSONIsBounded(t *testing.T) {
 	code, body := postJSON(t, "http://"+addr+"/v3/kv/range", strings.NewReader(padded(limit)))
 	require.Equal(t, http.StatusBadRequest, code)
 	require.Contains(t, body, "etcdserver: request is too large")
-	// Data after the message is bounded too.
+	// The limit also bounds how much the server reads after the end of the message. The request still succeeds.
 	code, _ = postJSON(t, "http://"+addr+"/v3/kv/range", strings.NewReader(`{"key":"aw=="}`+strings.Repeat(" ", 2*limit)))
 	require.Equal(t, http.StatusOK, code)
 

@@ -12,7 +12,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/group"
 )
 
-// Clients retry a call that fails with Unavailable, but not one that fails with Unknown.
+// Without a quorum, lock and election calls fail with etcd's timeout error, whose code is Unavailable. The code
+// matters, because clients retry after Unavailable but not after Unknown.
 func TestLocksWithoutQuorum(t *testing.T) {
 	store := newFakeStore()
 	store.do = func(context.Context, evaluate.Op) (evaluate.Result, error) {

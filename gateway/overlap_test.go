@@ -96,7 +96,7 @@ func allChanges(list ops, path []step) (all []change) {
 	return all
 }
 
-// collide reports whether both changes can run and change the same key.
+// collide reports whether a and b can both run in one execution of the transaction, and change the same key.
 func collide(a, b change) bool {
 	for i := range min(len(a.path), len(b.path)) {
 		if a.path[i].txn != b.path[i].txn {

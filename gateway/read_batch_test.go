@@ -16,7 +16,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
-// slowStore blocks reads of the key "slow" until over is closed.
+// slowStore blocks reads of the key "slow" until the channel "over" is closed.
 type slowStore struct {
 	Store
 	over chan struct{}
@@ -29,7 +29,8 @@ func (s slowStore) Read(ctx context.Context, op evaluate.Op, serializable bool, 
 	return s.Store.Read(ctx, op, serializable, checked)
 }
 
-// A waiting read gets its seat from a finished read of a batch, without waiting for a slow read in the same batch.
+// A batch has three reads, but there are only two seats. The last read gets the seat of the first as soon as the first
+// has finished, and does not wait for the slow read between them.
 func TestSeatOfReadBeforeSlowOne(t *testing.T) {
 	limiter, err := admission.New(admission.Config{MaxInflight: 4}) // Single-key reads get two seats, and lists get the other two.
 	require.NoError(t, err)

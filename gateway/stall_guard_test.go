@@ -67,7 +67,8 @@ func TestStalledClientReleasesStore(t *testing.T) {
 			before := testutil.ToFloat64(s.metrics.stalledStreams)
 			recv := begin()
 			late := within(t).Done()
-			// Do not advance the clock before the call reaches the store, or the wait for its request may time out.
+			// Do not advance the clock before the call reaches the store. Otherwise the server may time out while it is
+			// still waiting for the call's request message.
 			select {
 			case <-sent:
 			case <-late:

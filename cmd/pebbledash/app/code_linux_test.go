@@ -10,7 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// Code that was used is dropped from memory, and the program keeps running.
+// program.forget drops the resident pages of the executable from memory, and the program keeps running.
 func TestForgetCode(t *testing.T) {
 	resident := func() int {
 		status, err := os.ReadFile("/proc/self/status")

@@ -261,7 +261,7 @@ func TestOldMemberIgnoresDiscovery(t *testing.T) {
 	require.NoError(t, r.discover(t.Context(), cfg, slog.New(slog.DiscardHandler)))
 }
 
-// The command passes the flags to run, and returns run's error.
+// The command calls the function run with the parsed flags, and returns that function's error.
 func TestCommandRuns(t *testing.T) {
 	var got *options.CompletedConfig
 	failure := errors.New("no luck")

@@ -11,7 +11,8 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
-// TestPacer checks the headroom while a store becomes busy, grows, and becomes idle again.
+// TestPacer checks the heap's headroom (the memory that may be allocated between two garbage collections) while a store
+// becomes busy, grows, and becomes idle again.
 func TestPacer(t *testing.T) {
 	const mib = 1 << 20
 	p := pacer{headroom: 64 * mib}
@@ -39,7 +40,7 @@ func TestPacer(t *testing.T) {
 	require.Equal(t, 12, look(1, 0, 400*mib))
 	require.Equal(t, 12, look(1, 0, 8000*mib), "the minimum applies even before the headroom is adjusted")
 
-	// With a large live heap, even infrequent collections count as a busy collector.
+	// With a large live heap, the collector counts as busy even if it runs rarely, because each run marks many bytes.
 	for range 6 {
 		look(1, 1, 400*mib)
 		look(7, 0, 400*mib)

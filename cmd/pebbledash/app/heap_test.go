@@ -11,7 +11,8 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
-// Memory is returned after an interval without a collection, if enough of it is unused.
+// Unused memory is returned to the operating system after an interval without a garbage collection, if the amount is at
+// least worthReturning.
 func TestReturnMemory(t *testing.T) {
 	clk := clock.NewManual(time.Unix(0, 0))
 	ctx, cancel := context.WithCancel(t.Context())

@@ -30,10 +30,11 @@ func withoutTimes(text string) string {
 
 // TestHistoryCommands runs the history commands against a running member. The commands of its script are:
 //
-//	put KEY       writes the object of its input, as kube-apiserver does; raw writes it as it is
+//	put KEY       writes the object in the input, encoded as kube-apiserver would encode it
+//	raw KEY       writes the input unchanged
 //	delete KEY
-//	compact       compacts at the newest revision, and waits until the rest is deleted
-//	run           runs the command of its input, and shows the exit code if it is not 0
+//	compact       compacts at the newest revision, and waits until the superseded versions are deleted
+//	run           runs the command line in the input, and shows the exit code if it is not 0
 func TestHistoryCommands(t *testing.T) {
 	at := freeAddresses(t, 2)
 	start(t, nil, "--data-dir="+t.TempDir(), "--listen-client-urls=http://"+at[0], "--advertise-client-urls=http://"+at[0],

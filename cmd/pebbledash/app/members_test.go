@@ -221,7 +221,8 @@ var domain struct {
 	cert, key []byte
 }
 
-// systemCertificate writes domain.crt and domain.key.
+// systemCertificate writes the certificate for example.test, which this process trusts as a system root, to the files
+// domain.crt and domain.key in a new directory.
 func systemCertificate(t *testing.T) *pki {
 	t.Helper()
 	certs := &pki{dir: t.TempDir()}

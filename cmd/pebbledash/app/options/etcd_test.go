@@ -110,7 +110,8 @@ func allFlags() (*Options, *pflag.FlagSet) {
 	return o, flags
 }
 
-// meaningOf describes the effect of a configuration key. path separates its sections with dots.
+// meaningOf describes the effect of a configuration key. The path consists of the key's sections and its name, joined
+// by dots.
 func meaningOf(t *testing.T, flags *pflag.FlagSet, path string) string {
 	t.Helper()
 	parts := strings.Split(path, ".")

@@ -152,7 +152,7 @@ func TestFileWithoutAdvertisedURLs(t *testing.T) {
 	}
 }
 
-// The host's address is advertised in the same cases as in etcd.
+// The member advertises the machine's own address in the same cases as etcd does.
 func TestAdvertisedHost(t *testing.T) {
 	o, flags := allFlags()
 	o.HostAddress = func() string { return "192.0.2.7" }
@@ -201,7 +201,8 @@ func FuzzApplyFile(f *testing.F) {
 	})
 }
 
-// Programs that read a file of variables may leave quotes and blanks in the values.
+// Quotes and blanks around the values of environment variables are ignored. A program that loads the variables from a
+// file may have left them there.
 func TestVariablesAsPeopleSaveThem(t *testing.T) {
 	want, errs := parse(nil, []string{"ETCD_NAME=a", "ETCD_LISTEN_PEER_URLS=http://127.0.0.1:1", "ETCD_MAX_TXN_OPS=7"})
 	require.Empty(t, errs)

@@ -29,18 +29,18 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/objects"
 )
 
-// TestScripts plans and writes against a model of kube-apiserver with Kubernetes' own field management.
-// Each line of a command's input is one of
+// TestScripts plans undos and carries them out against a model of kube-apiserver. The model uses Kubernetes' own field
+// management. Each line of a command's input is one of
 //
 //	MANAGER API-VERSION KIND [NAMESPACE/]NAME [YAML]   creates the object, or merges the YAML into it
 //	delete NAME...
-//	moment                                             the moment to go back to
+//	moment                                             marks the moment to go back to
 //
 // The commands are
 //
-//	plan [named=(NAME,...)] [resources] [managers=(...)]   in a new cluster, after the input
+//	plan [named=(NAME,...)] [resources] [managers=(...)]   applies the input to a new cluster, and plans an undo
 //	again                                                  plans once more in the same cluster
-//	do [refuse=NAME]                                       carries out the plan after the input, and shows the writes
+//	do [refuse=NAME]                                       applies the input, carries out the plan, shows the writes
 func TestScripts(t *testing.T) {
 	datadriven.Walk(t, "testdata", func(t *testing.T, path string) {
 		var c *model
