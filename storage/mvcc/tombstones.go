@@ -16,15 +16,15 @@ import (
 type bulkKeys struct {
 	store *Store
 	d     *bulkDelete
-	// If d deletes a range, the scan field reads the keys as of the revision before d. If d deletes a lease's
-	// keys, attached iterates over the 'a' rows, and data iterates over the versions. The before field holds
-	// the BulkDeletes of earlier revisions.
+	// If d deletes a range, the field scan reads the keys as of the revision before d. If d deletes a lease's keys, the
+	// field attached iterates over the 'a' rows, which attach keys to the lease, and the field data iterates over the
+	// versions. The field before holds the BulkDeletes of earlier revisions.
 	scan           *Scanner
 	attached, data *engine.Iterator
 	before         bulkDeletes
 	begun          bool
-	// If the field all is set, next stops at every 'a' row of the lease. It then sets the field other if d
-	// does not delete the row's key.
+	// If the field all is set, the method next stops at every 'a' row of the lease, even if d does not delete the row's
+	// key. The field other is set while the iterator is at such a key.
 	all, other bool
 
 	key  []byte
@@ -32,8 +32,8 @@ type bulkKeys struct {
 	err  error
 }
 
-// bulkKeys returns an iterator over the keys of d. It reads from the same view as the given iterator. view
-// holds the BulkDeletes that are pending in that view.
+// bulkKeys returns an iterator over the keys of d. The new iterator shares the read view of the given iterator. The
+// parameter view lists the BulkDeletes that were pending when that read view was taken.
 func (s *Store) bulkKeys(ctx context.Context, it *engine.Iterator, d *bulkDelete, view bulkDeletes) (*bulkKeys, error) {
 	return s.bulkKeysIn(ctx, it, d, d.rest(), view)
 }
@@ -47,7 +47,7 @@ func (d *bulkDelete) rest() Span {
 	return span
 }
 
-// bulkKeysIn is like bulkKeys for the keys in span.
+// bulkKeysIn is like bulkKeys, but iterates only over the keys in span.
 func (s *Store) bulkKeysIn(ctx context.Context, it *engine.Iterator, d *bulkDelete, span Span, view bulkDeletes) (*bulkKeys, error) {
 	k := &bulkKeys{store: s, d: d, before: view.before(d.Rev.Main)}
 	lower, upper := s.group.dataBounds(span)
@@ -114,7 +114,8 @@ func (k *bulkKeys) nextAttached() (ok bool) {
 	return true
 }
 
-// newestVersion uses the iterator data to read the head of key's version at revision main. seek is scratch space.
+// newestVersion returns the head of the newest version of key at or below the given main revision. It reads from the
+// given iterator, and uses *seek as scratch space.
 func newestVersion(s *Store, data *engine.Iterator, seek *[]byte, key []byte, main int64) (h Head, live bool, err error) {
 	*seek = s.group.dataSeek((*seek)[:0], key, main)
 	if !data.SeekPrefixGE(*seek) {
@@ -163,7 +164,8 @@ func (s *Store) WriteTombstones(ctx context.Context, n int) (more bool, err erro
 	if len(s.pending()) == 0 {
 		return false, nil
 	}
-	// NB: the lock excludes ingests, Scrub and other calls, so nothing else can remove a pending BulkDelete.
+	// NB: the lock excludes ingests, Scrub and other calls of WriteTombstones, so nothing else can remove a pending
+	// BulkDelete.
 	s.scrubbing.Lock()
 	defer s.scrubbing.Unlock()
 	if len(s.pending()) == 0 {
@@ -180,8 +182,9 @@ func (s *Store) WriteTombstones(ctx context.Context, n int) (more bool, err erro
 	s.committing.Lock()
 	defer s.committing.Unlock()
 	if d.Lease != 0 {
-		// NB: scan while holding committing. A batch that detaches a key keeps the 'a' row only if the
-		// BulkDelete has not passed that key yet (bulkDeletes.needs).
+		// NB: scan while holding s.committing, so that no batch commits between the scan and the update of d's
+		// position. A batch that detaches a key from the lease keeps the key's 'a' row only if d has not passed that
+		// key yet (bulkDeletes.needs).
 		keys, all, err = s.nextBulkKeys(ctx, d, n)
 	}
 	if err != nil {
@@ -237,8 +240,8 @@ func (s *Store) nextBulkKeys(ctx context.Context, d *bulkDelete, n int) (found [
 	return found, len(found) < n, keys.err
 }
 
-// writeTombstones writes the tombstones for the next keys of d. The caller sets done if d has no further
-// keys. later holds the pending BulkDeletes after d.
+// writeTombstones writes the tombstones for the next keys of d. The parameter done is true if d has no further keys.
+// The parameter later holds the pending BulkDeletes after d.
 // REQUIRES: scrubbing and committing are held.
 func (s *Store) writeTombstones(d *bulkDelete, later bulkDeletes, keys []bulkKey, done bool) (err error) {
 	b := s.db.NewBatch()
@@ -272,8 +275,8 @@ func (s *Store) writeTombstones(d *bulkDelete, later bulkDeletes, keys []bulkKey
 	return nil
 }
 
-// detachDeleted deletes the 'a' rows of keys, except for keys that were put again with the same
-// lease, and rows that a later BulkDelete needs. REQUIRES: scrubbing and committing are held.
+// detachDeleted deletes the 'a' rows of the given keys. It keeps a row if the key was put again with the same lease, or
+// if a later BulkDelete needs the row. REQUIRES: scrubbing and committing are held.
 func (s *Store) detachDeleted(b *engine.Batch, d *bulkDelete, later bulkDeletes, keys []bulkKey) (err error) {
 	keys = slices.DeleteFunc(keys, func(k bulkKey) bool { return k.lease == 0 || later.mayUseRow(k.lease, k.key) })
 	if len(keys) == 0 {
@@ -313,9 +316,9 @@ func (s *Store) detachDeleted(b *engine.Batch, d *bulkDelete, later bulkDeletes,
 }
 
 // attachedAgain reports whether the key at seek was put with the given lease at or after revision "since",
-// and so may still need its 'a' row. It checks the newest applied version, and every version of an unfinished
-// long entry. Such an entry may hold a BulkDelete that needs the row but is not pending yet
-// (TestTombstonesAmidLongEntry).
+// and so may still need its 'a' row. It checks the newest applied version of the key, and also every newer version,
+// which a long log entry has written while it is still being applied. Such an entry may hold a BulkDelete that needs
+// the row but is not pending yet (TestTombstonesAmidLongEntry).
 func attachedAgain(data *engine.Iterator, seek []byte, lease, since, applied int64) (bool, error) {
 	for ok := data.SeekPrefixGE(seek); ok; ok = data.Next() {
 		_, rev, err := splitDataKey(data.Key())

@@ -38,8 +38,8 @@ type verifier struct {
 	paired, joined int64
 	keyBuf         []byte
 
-	// key is the user key whose versions are being checked, newest first. newer is the version that was checked
-	// last.
+	// key is the user key whose versions are being checked, from the newest to the oldest. The field newer holds the
+	// version that was checked just before the current one.
 	key   []byte
 	newer version
 }
@@ -54,10 +54,9 @@ type version struct {
 // its next start.
 var errUnfinished = errors.New("mvcc: the member stopped while applying a large change; start and stop the member, then try again")
 
-// Verify reads all rows of the store and checks them against the package's invariants. It calls
-// report for each violation, and returns an error only if something cannot be read. owns reports
-// whether a key belongs to the group. Verify uses little memory. The store must not change
-// meanwhile.
+// Verify reads all rows of the store and checks them against the package's invariants. It calls the function report for
+// each violation, and returns an error only if something cannot be read. The function owns must report whether a key
+// belongs to the group. Verify uses little memory. The store must not change meanwhile.
 func (s *Store) Verify(ctx context.Context, owns func(key []byte) bool, report func(damage string)) (Rows, error) {
 	if s.unfinished > s.applied.Revision || len(s.pending()) > 0 {
 		return Rows{}, errUnfinished
@@ -73,7 +72,8 @@ func (s *Store) Verify(ctx context.Context, owns func(key []byte) bool, report f
 		func() error { return v.table(tableRevs, func(_, _ []byte) error { revs++; return nil }) },
 		func() error { return v.table(tableAttach, func(_, _ []byte) error { attached++; return nil }) },
 		func() error {
-			// Each 'r' row matches at most one 'k' row, so stray 'r' rows exist only if the counts differ.
+			// Each 'r' row matches at most one 'k' row. So if there are as many 'r' rows as 'k' rows that have found
+			// their 'r' row, no 'r' row is stray.
 			if revs == v.paired {
 				return nil
 			}
@@ -106,7 +106,7 @@ func (v *verifier) check() error {
 	return nil
 }
 
-// table calls fn for every row of a table that has a valid key.
+// table calls fn for every row of the given table. It reports a row with an invalid key as damage, and skips it.
 func (v *verifier) table(table byte, fn func(key, row []byte) error) error {
 	lower, upper := v.group.bounds(table)
 	return v.each(lower, upper, func(key, row []byte) error {
@@ -121,7 +121,7 @@ func (v *verifier) table(table byte, fn func(key, row []byte) error) error {
 	})
 }
 
-// known reports rows outside the known tables as damage.
+// known checks that every row belongs to a known table.
 func (v *verifier) known() error {
 	lower, upper := v.group.span()
 	it, err := v.db.NewIter(&engine.IterOptions{LowerBound: lower, UpperBound: upper})
@@ -197,7 +197,7 @@ func (v *version) possible() bool {
 		(v.Version == 1) == (v.Create == v.Mod) && v.Version-1 <= v.Mod-v.Create
 }
 
-// chain checks that older is the direct predecessor of v.newer.
+// chain checks that the given version is the direct predecessor of v.newer.
 func (v *verifier) chain(older version) {
 	newer := v.newer
 	if older.Mod == 0 && !older.tombstone || newer.Mod == 0 && !newer.tombstone {
@@ -208,8 +208,8 @@ func (v *verifier) chain(older version) {
 	}
 	switch {
 	case newer.rev.Main <= v.compacted:
-		// The older version is compacted and awaits Scrub. A migration may have skipped the versions in
-		// between.
+		// The older version is compacted and awaits Scrub. A migration may have skipped versions between the two, so
+		// there is nothing to check.
 	case newer.tombstone && older.tombstone:
 		at("is deleted twice")
 	case newer.tombstone:
@@ -390,8 +390,8 @@ func (s *Store) History(ctx context.Context, key []byte, fn func(*Version) error
 		return fmt.Errorf("mvcc: history: %w", err)
 	}
 	defer func() { _ = it.Close() }()
-	// A pending BulkDelete may have deleted the last version. The sub-revision of that deletion is
-	// not known yet.
+	// A pending BulkDelete may have deleted the version that was last passed to fn. That deletion has no tombstone yet,
+	// so its sub-revision is not known.
 	var last *Head
 	deleted := func(upTo int64) error {
 		if last == nil {

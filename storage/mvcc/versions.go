@@ -9,12 +9,12 @@ import (
 )
 
 // Versions calls fn for every stored version of the keys in span, including compacted ones that are not
-// scrubbed yet. The order is by key, newest first within a key. The Version is valid only during the call. If
-// wanted is not nil, it filters the versions before their values are read. An error from wanted or fn ends
+// scrubbed yet. The order is by key, newest first within a key. The Version is valid only during the call. If the
+// function wanted is not nil, it filters the versions before their values are read. An error from either function ends
 // the iteration.
 //
 // Versions first writes any missing tombstones up to revision upTo. If that fails with ErrBulkDiffers,
-// neither wanted nor fn has been called, and the caller may retry.
+// neither function has been called, and the caller may retry.
 func (s *Store) Versions(
 	ctx context.Context, span Span, upTo int64, wanted func(key []byte, rev Revision) (bool, error), fn func(*Version) error,
 ) error {
@@ -76,8 +76,8 @@ func (s *Store) versionsIn(
 	})
 }
 
-// Skim calls next with the first key in span that has versions. It then seeks to the key that next
-// returns, and repeats until no key is left. The key is valid only during the call.
+// Skim calls the given function with the first key in span that has versions. It then seeks to the key that the
+// function returns, and repeats until no key is left. The key is valid only during the call.
 func (s *Store) Skim(ctx context.Context, span Span, next func(key []byte) (from []byte)) error {
 	return s.eachRow(ctx, s.db.NewIter, span, func(it *engine.Iterator) (bool, error) {
 		user, _, err := splitDataKey(it.Key())
@@ -110,10 +110,11 @@ func (s *Store) eachRow(ctx context.Context, rows rowsOf, span Span, step func(*
 	return errors.Join(err, it.Error())
 }
 
-// viewWithTombstones opens a view that has all tombstones in span up to a revision.
+// viewWithTombstones opens a view that has all tombstones in span up to revision upTo.
 func (s *Store) viewWithTombstones(ctx context.Context, opts *engine.IterOptions, span Span, upTo int64) (*engine.Iterator, error) {
 	for {
-		// NB: an ingest between FinishDeletes and the view may bring rows with fewer tombstones.
+		// NB: check again after each FinishDeletes. Before the view is opened, an ingest may replace the rows with ones
+		// that lack the tombstones.
 		it, pending, err := s.view(opts)
 		if err != nil || len(pending.in(span, upTo)) == 0 {
 			return it, err

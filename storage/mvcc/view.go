@@ -14,7 +14,7 @@ import (
 // for concurrent use.
 type View struct {
 	walk walk
-	// core iterates over the rows of the core group, whose store comes first.
+	// core iterates over the rows of the core group, whose store is the first in walk.stores.
 	core *engine.Iterator
 	// Revision is the view's revision, and Compacted is its compacted revision. Scrubbed is the revision up to
 	// which freed rows are deleted. Compacted and Scrubbed may be 0.
@@ -33,9 +33,9 @@ type Version struct {
 	Tombstone bool
 }
 
-// NewView pins a view of stores at rev, after waiting for a flush. The first store must be core's. The
-// function compacted must return the revision below which reads are refused. NewView returns ErrCompacted if
-// rev has been compacted meanwhile.
+// NewView waits for a flush of the memtables, and then pins a view of the stores at rev. The first store must be
+// core's. The function compacted must return the revision below which reads are refused. NewView returns ErrCompacted
+// if rev has been compacted meanwhile.
 // REQUIRES: every change up to rev is applied.
 func NewView(ctx context.Context, stores []*Store, rev int64, compacted func() int64) (*View, error) {
 	its, err := wholeIters(ctx, stores, rev)
@@ -72,7 +72,8 @@ func wholeIters(ctx context.Context, stores []*Store, rev int64) ([]*engine.Iter
 		if ReplacedIn(stores) == replaced {
 			return its, nil
 		}
-		// An ingest has replaced the rows, and the new rows may have fewer tombstones. Try again.
+		// An ingest has replaced a store's rows, and the new rows may lack the tombstones that FinishDeletes has just
+		// written. Try again.
 		for _, it := range its {
 			if err := it.Close(); err != nil {
 				return nil, fmt.Errorf("mvcc: view: %w", err)
@@ -98,8 +99,8 @@ func (v *View) open(stores []*Store, its []*engine.Iterator, compacted func() in
 		if i == 0 || scrubbed < v.Scrubbed {
 			v.Scrubbed = scrubbed
 		}
-		// The view was opened before these revisions were read, so it can serve reads at or above the
-		// greatest of them.
+		// The compacted and scrubbed revisions are read after the view was opened, so they cover every compaction that
+		// has removed rows from it. The view can therefore serve reads at or above the greatest of these revisions.
 		v.Compacted = max(v.Compacted, s.Compacted(), scrubbed)
 	}
 	if v.Compacted = max(v.Compacted, compacted()); v.Compacted > v.Revision {
@@ -156,8 +157,8 @@ func (v *View) Versions(ctx context.Context, fn func(*Version) error) error {
 	return eachVersion(ctx, &v.walk, fn)
 }
 
-// VersionsByKey calls fn for every version, newest first within a key. newest is set for a key's
-// first version. It is faster than Versions.
+// VersionsByKey calls fn for every version, key by key, and from the newest to the oldest within a key. The argument
+// newest is true in the first call for each key. VersionsByKey is faster than Versions.
 func (v *View) VersionsByKey(ctx context.Context, fn func(row *Version, newest bool) error) error {
 	w := &v.walk
 	var row Version

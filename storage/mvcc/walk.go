@@ -16,8 +16,8 @@ import (
 type walk struct {
 	ctx    context.Context
 	stores []storeWalk
-	// rev is the current revision, and at is the store that holds it, or nil before the first move. key is the
-	// user key that rev changed, and is valid until the next move.
+	// The field at points to the store that holds the current revision, rev. It is nil before the first move. The field
+	// key is the user key that rev changed, and is valid until the next move.
 	at  *storeWalk
 	rev Revision
 	key []byte
@@ -38,8 +38,8 @@ type storeWalk struct {
 	place []byte
 	// number is the index of this storeWalk in walk.stores.
 	number int
-	// bulk holds the BulkDeletes that are pending in the view. If keys is set, this storeWalk
-	// yields the missing tombstones of one BulkDelete, and revs is unused.
+	// bulk holds the BulkDeletes that are pending in the view. If the field keys is not nil, this storeWalk yields the
+	// missing tombstones of one BulkDelete, and revs is unused.
 	bulk bulkDeletes
 	keys *bulkKeys
 	sub  int64
@@ -90,8 +90,8 @@ func (w *walk) addBulk(i int, span Span, from, to int64) error {
 		if err != nil {
 			return err
 		}
-		// NB: if span skips earlier keys, these sub-revisions are too low, but still sort correctly
-		// among other changes.
+		// NB: the tombstones' sub-revisions are counted up from sub. If span excludes earlier keys of d, those keys are
+		// not counted and the sub-revisions are too low. They still sort correctly among other changes.
 		w.stores = append(w.stores, storeWalk{store: s, number: len(w.stores), keys: keys, sub: d.Rev.Sub + d.written - 1})
 	}
 	return nil
@@ -188,8 +188,8 @@ func (w *walk) event() (*mvccpb.Event, error) {
 	return makeEvent(w.key, rec, w.rev)
 }
 
-// record returns the 'k' row of the current revision, which is empty for a deletion. It is valid until
-// the next call of a method.
+// record returns the 'k' row of the current revision, which is empty for a deletion. The row is valid until the next
+// call of any method of w.
 func (w *walk) record() ([]byte, error) {
 	if w.at.keys != nil {
 		return nil, nil

@@ -41,9 +41,8 @@ func (t *Transport) newServer() *grpc.Server {
 		grpc.ReadBufferSize(ioBuffer),
 		grpc.WriteBufferSize(ioBuffer),
 		grpc.WaitForHandlers(true),
-		// The accepting side waits twice as long as the dialing side. A new connection replaces a
-		// dead one anyway, and the longer timeout lets a member that was paused receive the answers
-		// to its calls.
+		// The accepting side tolerates silence for twice as long as the dialing side. A new connection replaces a dead
+		// one anyway, and the longer timeout lets a member that was paused receive the answers to its calls.
 		grpc.KeepaliveParams(keepalive.ServerParameters{
 			Time:    t.cfg.PingInterval,
 			Timeout: 2 * time.Duration(t.cfg.silentPings()) * t.cfg.PingInterval,
@@ -101,7 +100,8 @@ type acceptedConn struct {
 // AuthType implements credentials.AuthInfo.
 func (acceptedConn) AuthType() string { return "peer" }
 
-// ServerHandshake completes the TLS handshake, if there is one. gRPC has set a deadline.
+// ServerHandshake completes the TLS handshake, if there is one. The handshake cannot hang, because gRPC has set a
+// deadline on c.
 func (d *serverCredentials) ServerHandshake(c net.Conn) (net.Conn, credentials.AuthInfo, error) {
 	inner := c
 	if l, ok := c.(*limitedConn); ok {
@@ -230,12 +230,13 @@ func (t *Transport) talk(st stream, raw net.Conn) error {
 			member: from,
 			stream: st,
 			cut: func() {
-				// Close first, so that a handler's cancellation error is not sent to the caller as
-				// its answer.
+				// Close the connection before canceling the handlers. Otherwise a handler's cancellation error could be
+				// sent to the caller as the answer to its call.
 				_ = raw.Close()
 				cancel()
 			},
-			// The outbox has room for more answers than a member can have outstanding calls, including refused calls.
+			// A member has at most 1<<slotBits outstanding calls, including those that we refuse. The outbox has room
+			// for twice as many answers.
 			out:      newOutbox(2<<slotBits, t.cfg.MaxCallBytes, t.cfg.LazyDelay, t.clock),
 			sent:     t.metrics.sentBytes.WithLabelValues(id),
 			received: t.metrics.receivedBytes.WithLabelValues(id),
@@ -402,7 +403,8 @@ func (s *inbound) fail(id uint64, f failure) error {
 	return err
 }
 
-// repliesTaken records that the writer has taken answers.
+// repliesTaken is called with the records that the writer has taken from the outbox. It subtracts the calls that they
+// answer from s.count.
 func (s *inbound) repliesTaken(batch []record) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -105,8 +105,8 @@ func (c *Incoming) Method() byte { return c.method }
 // Payload returns the call's payload, which the handler owns.
 func (c *Incoming) Payload() []byte { return c.payload }
 
-// Serve passes a call from Config.HandleBatch to Handler.Call, on a worker goroutine. REQUIRES: the
-// call is not answered.
+// Serve passes a call from Config.HandleBatch to Handler.Call, on a worker goroutine. REQUIRES: the call has not been
+// answered yet.
 func (c *Incoming) Serve() { c.in.t.workers.do(c) }
 
 // Answers batches the answers to calls from Config.HandleBatch. It is not safe for concurrent use.
@@ -161,8 +161,8 @@ func (x *callContext) Err() error {
 // Done implements context.Context.
 func (x *callContext) Done() <-chan struct{} { return x.make().Done() }
 
-// make returns a standard library context that is canceled together with x. Unlike deriving a context from x, deriving
-// one from the result starts no goroutine.
+// make returns a standard library context that is canceled together with x. Deriving a context from the result starts
+// no goroutine, whereas deriving one from x would.
 func (x *callContext) make() context.Context {
 	x.mu.Lock()
 	defer x.mu.Unlock()

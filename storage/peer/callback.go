@@ -25,7 +25,7 @@ var errNoCallback = errors.New("peer: the member did not call back")
 type callback struct {
 	stream
 	raw net.Conn
-	// release lets the stream's handler return.
+	// release unblocks takeCallback, the gRPC handler that keeps the stream open.
 	release func()
 }
 
@@ -70,7 +70,8 @@ func (p *peer) askForCallback(ctx context.Context, method string) (*callback, er
 	return c, nil
 }
 
-// takeCallback passes a stream to askForCallback, and keeps it open while it is in use.
+// takeCallback serves a CallBack stream. It passes the stream to askForCallback, and keeps the stream open until its
+// user releases it.
 func (t *Transport) takeCallback(st stream, raw net.Conn) error {
 	h, ok, err := t.admit(st, raw)
 	if !ok {
@@ -144,7 +145,8 @@ func (p *peer) serveCallback() error {
 	default:
 		err = ErrProtocol
 	}
-	// The last answer may still be in flight. The other side ends the stream when it has received it.
+	// Our last answer may still be in flight, so do not close the connection yet. Wait for the other side to end the
+	// stream, which it does after it has received that answer.
 	for err == nil && st.RecvMsg(&m) == nil {
 		m.free()
 	}

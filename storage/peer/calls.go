@@ -8,8 +8,8 @@ import (
 
 // pendingCall is the caller's side of a call.
 type pendingCall struct {
-	// done is signaled when reply and err are set. It has a buffer of one. An asynchronous call has later set instead
-	// of done.
+	// done is signaled when reply and err are set. It has a buffer of one. An asynchronous call does not use this
+	// channel, and sets the field later instead.
 	done  chan struct{}
 	later *AsyncCall
 	reply []byte
@@ -22,7 +22,8 @@ type pendingCall struct {
 	sent, withdrawn bool
 }
 
-// finish wakes the caller if the call is synchronous. If it is asynchronous, finish appends it to later.
+// finish wakes the caller if the call is synchronous. If the call is asynchronous, finish appends it to the given
+// slice. It returns the slice in both cases.
 func (c *pendingCall) finish(later []*AsyncCall) []*AsyncCall {
 	if c.later != nil {
 		return append(later, c.later)
@@ -187,8 +188,8 @@ func (s *outbound) call(ctx context.Context, method byte, payload []byte) ([]byt
 }
 
 // retract cancels a call. If the call is still queued, retract withdraws it and returns ErrNotSent.
-// Otherwise it notifies the other member and returns ErrUnknown. REQUIRES: the caller has removed
-// it from the table.
+// Otherwise it notifies the other member and returns ErrUnknown. REQUIRES: the call has been removed from the
+// callTable.
 func (s *outbound) retract(id uint64, c *pendingCall) error {
 	if s.out.withdraw(c) {
 		return ErrNotSent

@@ -19,7 +19,7 @@ func outgoing(b []byte) *message {
 	return &message{buffers: mem.BufferSlice{mem.SliceBuffer(b)}}
 }
 
-// take returns the bytes of a received message, and frees it.
+// take returns a copy of the bytes of a received message, and frees the message.
 func (m *message) take() []byte {
 	b := m.buffers.Materialize()
 	m.free()

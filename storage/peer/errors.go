@@ -101,7 +101,7 @@ func (f failure) append(b []byte) []byte {
 	return append(append(b, f.class, f.code), f.message...)
 }
 
-// answer decodes an answer, and returns the payload or the error that it contains.
+// answer decodes b, which is in the format "answer" of doc.go. It returns the payload or the error that b contains.
 func answer(b []byte) ([]byte, error) {
 	if len(b) > 0 && b[0] == classNone {
 		return b[1:], nil

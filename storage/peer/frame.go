@@ -21,8 +21,8 @@ const (
 	maxFrameBytes = 1 << 20
 	// maxMessageBytes limits the size of a gRPC message.
 	maxMessageBytes = MaxPayloadBytes + MaxNoticeBytes + maxFrameBytes
-	// maxRecordHead is the maximum size of a record without its payload: the kind, an ID, two
-	// bytes, and a length.
+	// maxRecordHead is the maximum size of a record without its payload: the kind, an ID, the method and code bytes,
+	// and a length.
 	maxRecordHead = 1 + binary.MaxVarintLen64 + 2 + binary.MaxVarintLen64
 	// copyBelow is the size below which a payload is copied into the frame. Larger ones are sent by
 	// reference.

@@ -11,8 +11,8 @@ import (
 // outbox queues the records that one stream's writer will send, in order. It also holds the newest notice, and
 // remembers its position among the records.
 type outbox struct {
-	// maxMessages and maxBytes limit the queue. An empty queue accepts any record. Cancels are exempt from both limits,
-	// and failures are exempt from maxBytes, because these records are few and small.
+	// maxMessages and maxBytes limit the queue. An empty queue accepts any record. A recordCancel is exempt from both
+	// limits, and a recordFailure is exempt from maxBytes, because these records are few and small.
 	maxMessages, maxBytes int
 	lazyDelay             time.Duration
 	// timer fires when lazy records have waited for lazyDelay. Only the writer receives from it.
@@ -23,17 +23,18 @@ type outbox struct {
 	// bytes and messages are the size and the number of the queued records. They are written under mu.
 	bytes, messages atomic.Int64
 
-	// mu guards the fields below, and the sent and withdrawn flags of the queued calls. Only a
-	// manual clock's lock may be taken while it is held.
+	// mu guards the fields below, and the sent and withdrawn flags of the queued calls. While mu is held, the only
+	// other lock that may be taken is that of the manual clock in tests.
 	mu sync.Mutex
 	// queue[head:] holds the queued records.
 	queue []record
 	head  int
 	// pushed counts all records that were ever added to the queue, and taken counts all that were removed.
 	pushed, taken uint64
-	// first is the next notice to send. A newer notice normally replaces it. But if a frame is sent while first is not
-	// yet due, passedOver is set. From then on first keeps its position, and newer notices are stored in second.
-	// Otherwise a steady stream of notices could postpone all of them forever.
+	// first holds the next notice to send, which is due once all records queued before it are taken. A newer notice
+	// normally replaces it, and moves to the end of the queue. Under a steady stream of notices, none might ever become
+	// due. So if a frame is sent while the notice is not yet due, passedOver is set. From then on that notice keeps its
+	// position, and newer notices are stored in the field second.
 	first, second notice
 	passedOver    bool
 	// urgent is set if something must be sent without delay. armed is set while timer runs for lazy
@@ -42,7 +43,8 @@ type outbox struct {
 	idle, closed  bool
 }
 
-// notice is an unsent notice. It may be sent once outbox.taken >= after.
+// notice is an unsent notice. It may be sent once the records queued before it have left the queue, that is, once
+// outbox.taken >= notice.after.
 type notice struct {
 	payload []byte
 	after   uint64
@@ -119,8 +121,8 @@ func (o *outbox) hasRoomLocked(r *record, size int64) bool {
 	return n < int64(o.maxMessages) && (r.kind == recordFailure || o.bytes.Load()+size <= int64(o.maxBytes))
 }
 
-// pushLocked queues r. If the array is full but more than half of its records have been taken, it compacts the array
-// instead of growing it.
+// pushLocked queues r. If the queue's array is full but more than half of its records have been taken, pushLocked moves
+// the remaining records to the front instead of growing the array.
 func (o *outbox) pushLocked(r record, size int64) {
 	if len(o.queue) == cap(o.queue) && o.head > len(o.queue)/2 {
 		n := copy(o.queue, o.queue[o.head:])
@@ -234,7 +236,7 @@ func (o *outbox) take(batch []record) []record {
 		batch = append(batch, record{kind: recordNotice, payload: n})
 	}
 	if o.head == len(o.queue) {
-		// All records are taken, so no notice is pending either.
+		// The queue is empty. A notice waits only for the records before it, so no notice is left to send either.
 		o.queue, o.head = o.queue[:0], 0
 		o.urgent, o.armed = false, false
 	}

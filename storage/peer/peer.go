@@ -129,10 +129,11 @@ func (p *peer) run() {
 	defer p.cancel()
 	var (
 		pause time.Duration
-		// gone is set if a connection has broken and Handler.Lost has not been called.
+		// gone is set from the time that a connection breaks until Handler.Lost is called.
 		gone bool
-		// grace is the time by which the member must dial again after a callback connection broke. Until then the
-		// member is not reported as lost, because its URLs may refuse connections although it is running.
+		// grace is set when a callback connection breaks: it is the deadline for the other member to dial us again.
+		// Until then that member is not reported as lost, because its URLs may refuse connections although it is
+		// running.
 		grace time.Time
 	)
 	for {
@@ -170,7 +171,8 @@ func (p *peer) run() {
 }
 
 // sleep pauses for d, and returns false if the peer is removed meanwhile. A call of kick shortens the pause to
-// RedialMin. It does not end the pause, because kick may be called as fast as connections fail.
+// RedialMin. It does not end the pause at once, because kick may be called as fast as connections fail, and the peer
+// would then redial in a tight loop.
 func (p *peer) sleep(d time.Duration) bool {
 	select {
 	case <-p.kicked:

@@ -57,8 +57,8 @@ func (s *session) write(taken func(batch []record)) {
 	}
 }
 
-// read is the reader's loop. It passes records to handle until the connection is lost, and calls
-// end after each frame.
+// read is the reader's loop. Until the connection is lost, it calls the function handle for each record, and the
+// function end after each frame.
 func (s *session) read(handle func(r *record) error, end func()) error {
 	var (
 		m message

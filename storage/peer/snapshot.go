@@ -26,9 +26,10 @@ const (
 	snapshotPart = 4
 )
 
-// SendSnapshot sends the chunks that next returns, until io.EOF, over a separate connection. It
-// returns the result of the other side's Handler.Snapshot, or one of the errors of Call. It reads
-// at most a few MiB ahead of the receiver. next may reuse a chunk's memory for the following chunk.
+// SendSnapshot sends a snapshot over a separate connection. It calls the function next for each chunk, until that
+// returns io.EOF. SendSnapshot returns the result of the other side's Handler.Snapshot, or one of the errors of Call.
+// It reads at most a few MiB ahead of the receiver. The function next may reuse a chunk's memory for the following
+// chunk.
 func (t *Transport) SendSnapshot(ctx context.Context, to uint64, header []byte, next func() ([]byte, error)) error {
 	p := t.peer(to)
 	if p == nil {
@@ -103,8 +104,8 @@ func sendingFailed(ctx context.Context, err error) error {
 	return fmt.Errorf("%w: %w", ErrUnknown, orContext(ctx, err))
 }
 
-// dialForSnapshot opens a connection for a snapshot, either by dialing or by asking for a callback. It first tries the
-// way in which the raft connection was opened.
+// dialForSnapshot opens a connection for a snapshot, either by dialing or by asking for a callback. It starts with
+// whichever of the two opened the current connection for raft messages.
 func (p *peer) dialForSnapshot(ctx context.Context) (line, stream, error) {
 	s := p.session.Load()
 	viaCallback := s != nil && s.url == callbackURL

@@ -84,7 +84,8 @@ type Config struct {
 	// PingInterval is the time between two pings.
 	PingInterval time.Duration
 	// MaxSilence is how long a member may be silent without losing its connections. The minimum is
-	// two ping intervals. The dialing side cuts a connection one to two intervals after that.
+	// two ping intervals. The dialing side cuts a silent connection one to two ping intervals after MaxSilence has
+	// passed.
 	MaxSilence time.Duration
 	// LazyDelay is how long a lazy message waits for others to share its frame.
 	LazyDelay time.Duration
@@ -183,8 +184,8 @@ type Transport struct {
 
 	// peers holds the members to dial. The map is copy-on-write, under mu.
 	peers atomic.Pointer[map[uint64]*peer]
-	// mu guards changes to peers and accepted. It also keeps goroutines from being added to background after Close. No
-	// other lock is taken while it is held.
+	// mu guards changes to the fields peers and accepted. It also ensures that no goroutine is added to the WaitGroup
+	// background after Close. No other lock is taken while it is held.
 	mu sync.Mutex
 	// accepted holds the newest connection from each member.
 	accepted map[uint64]*inbound
@@ -303,7 +304,7 @@ func (t *Transport) inbound(id uint64) *inbound {
 }
 
 // Send queues a raft message, or drops it if it cannot be queued. It does not block. The payload must not be modified
-// afterwards. A lazy message may wait briefly for others.
+// afterwards. If lazy is set, the message may wait briefly, so that it can share a frame with other messages.
 func (t *Transport) Send(to uint64, group uint16, payload []byte, lazy bool) {
 	p := t.peer(to)
 	if p == nil {
@@ -357,7 +358,7 @@ func (t *Transport) Calling(to uint64, matches func(method byte) bool) bool {
 	return s != nil && len(s.calls.find(matches)) > 0
 }
 
-// Abandon fails all pending calls to a member whose method satisfies the predicate matches. They fail with ErrNotSent
+// Abandon fails each pending call to the given member for which matches(method) is true. The calls fail with ErrNotSent
 // or ErrUnknown. The connection stays open.
 func (t *Transport) Abandon(to uint64, matches func(method byte) bool) {
 	if s := t.session(to); s != nil {

@@ -76,7 +76,7 @@ type Files struct {
 
 	// mu guards the fields below. No other lock is taken while it is held. No file operation may run while it is held:
 	// the goroutine that sends raft's heartbeats takes it, and must keep running while the disk hangs. Changing the
-	// fields requires both writing and mu, so either lock suffices for reading them.
+	// fields requires both locks, Files.writing and mu, so either lock suffices for reading them.
 	mu sync.Mutex
 	// segments is sorted by number, the newest last.
 	segments []*segment
@@ -209,7 +209,8 @@ func (f *Files) Groups() []mvcc.GroupID {
 	return all
 }
 
-// Load calls entry for each entry of a group's log, in order. begun is false if the log was never written.
+// Load calls the given function for each entry of a group's log, in order. The result begun is false if the log was
+// never written.
 func (f *Files) Load(g mvcc.GroupID, entry func(p Position, bytes int) error) (s Stored, begun bool, err error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -225,8 +226,8 @@ func (f *Files) Load(g mvcc.GroupID, entry func(p Position, bytes int) error) (s
 	return l.Stored, true, nil
 }
 
-// Behind returns the size of the segments that cannot be freed while an entry is kept. The newest segment does not
-// count, because it is never freed.
+// Behind returns the size of the segments that cannot be freed as long as group g keeps the entry at index. The newest
+// segment does not count, because it is never freed.
 func (f *Files) Behind(g mvcc.GroupID, index uint64) int64 {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -243,7 +244,7 @@ func (f *Files) Behind(g mvcc.GroupID, index uint64) int64 {
 	return bytes
 }
 
-// Read calls fn for the entries in [lo, hi) until it returns false.
+// Read calls fn for the entries in [lo, hi), until fn returns false.
 func (f *Files) Read(g mvcc.GroupID, lo, hi uint64, fn func(*raftpb.Entry) bool) error {
 	for ; lo < hi; lo++ {
 		e, err := f.readEntry(g, lo)

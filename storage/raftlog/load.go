@@ -75,8 +75,8 @@ func (f *Files) openForAppend(last, end int64) error {
 	if f.w.file, err = f.cfg.FS.OpenReadWrite(f.path(s), diskWriteCategory); err != nil {
 		return err
 	}
-	// The last record and the file's name may not be durable yet. Write the record again, because
-	// after a failed sync the kernel does not retry the dirty pages.
+	// The last record and the file's name may not be durable yet. Write the record again before syncing it: if an
+	// earlier sync failed, the kernel does not retry those dirty pages.
 	buf := make([]byte, readBytes)
 	for f.w.offset = last; f.w.offset < end; {
 		part := buf[:min(end-f.w.offset, readBytes)]
@@ -90,9 +90,10 @@ func (f *Files) openForAppend(last, end int64) error {
 	return errors.Join(f.w.file.Sync(), engine.SyncDir(f.cfg.FS, f.cfg.Dir))
 }
 
-// firstNeeded returns the index of the first needed segment, as recorded in the newest segment that
-// has a complete record. Segments may have been removed since that record was written. A crash may
-// undo one removal but not the next, so firstNeeded stops at a gap in the numbers.
+// firstNeeded returns the index in f.segments of the oldest segment that is needed. It reads that segment's number from
+// the newest segment that has a complete record. Segments may have been removed since that record was written, and a
+// crash may undo one removal but not the next. So firstNeeded walks back toward that number, and stops early at a gap
+// in the segment numbers.
 func (f *Files) firstNeeded() (int, error) {
 	for i, s := range slices.Backward(f.segments) {
 		from := uint64(0)
@@ -119,8 +120,9 @@ func (f *Files) firstNeeded() (int, error) {
 // errEnough stops eachRecord early.
 var errEnough = errors.New("enough")
 
-// replay applies the records of a segment, and returns the start and end offsets of the last record. If first is set,
-// it adopts the log states that the segment begins with. Otherwise it checks them against the earlier segments.
+// replay applies the records of a segment, and returns the start and end offsets of the last record. Each segment
+// begins with the state of every log. If s is the first segment to be replayed, replay adopts these states. Otherwise
+// it checks them against the earlier segments.
 func (f *Files) replay(s *segment, first bool) (last, end int64, err error) {
 	return f.eachRecord(s, func(items []item) error {
 		for i := range items {

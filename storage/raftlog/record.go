@@ -124,7 +124,7 @@ func (w *recordWriter) end() error {
 type item struct {
 	kind  byte
 	group mvcc.GroupID
-	// last is set only for an itemState. from is set only for an itemFrom.
+	// The field last is set only for an itemState, and the field from is set only for an itemFrom.
 	position  Position
 	last      Position
 	from      uint64

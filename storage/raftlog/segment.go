@@ -99,14 +99,14 @@ func (f *Files) writeStates() {
 }
 
 // fill extends the segment with zeros before a short record is written. It does nothing for a long record, because
-// writing that much space twice costs more than it saves.
+// writing that much space twice, first with zeros, costs more than overwriting saves over appending.
 func (f *Files) fill(s *segment, bytes int64) error {
 	zeros := min(fillBytes, f.cfg.SegmentBytes/4)
 	if f.w.offset+bytes < s.size || bytes > zeros/4 || s.size >= f.cfg.SegmentBytes {
 		return nil
 	}
-	// Write page by page. The kernel caches a large write as one unit, and counts all of it as written again whenever a
-	// part changes.
+	// Write the zeros page by page. The kernel would cache one large write as a unit, and count the whole unit as
+	// written again whenever a record overwrites a part of it.
 	page := make([]byte, 4<<10)
 	for end := s.size + zeros; s.size < end; s.size += int64(len(page)) {
 		if _, err := f.w.file.WriteAt(page, s.size); err != nil {

@@ -12,8 +12,8 @@ import (
 
 // Sink receives the merged events of all groups. Its methods must not block.
 type Sink interface {
-	// Publish receives events in revision order and in whole revisions. revision is the closed revision. events may
-	// be empty.
+	// Publish receives events in revision order. The events of one revision are never split between calls. The second
+	// argument is the closed revision. The slice of events may be empty.
 	Publish(events []*mvccpb.Event, revision int64)
 	// PublishBulk is like Publish, for one revision that contains a bulk delete of the given spans. The keys of the
 	// bulk delete have no events; the sink can read them from the stores.
@@ -58,13 +58,14 @@ type Line struct {
 	// mu guards the fields below. It is taken before publishMu.
 	mu     sync.Mutex
 	groups []groupLine
-	// epoch is this member's epoch, or 0 if it is not the sequencer. last is the last revision handed out in it.
+	// epoch is this member's epoch, or 0 if the member is not the sequencer. The field last is the last revision handed
+	// out in that epoch.
 	epoch uint64
 	last  int64
 	// begun is the last epoch that this member has begun.
 	begun uint64
-	// own is 0 during an epoch. After the epoch it is the greatest revision of that epoch that has been applied
-	// here. A later sequencer hands out only greater revisions.
+	// own holds, after this member's epoch has ended, the greatest revision of that epoch that has been applied here. A
+	// later sequencer hands out only greater revisions. The field is 0 while this member is the sequencer.
 	own int64
 	// seen is the greatest revision that a later sequencer has reported during this member's epoch.
 	seen int64
@@ -76,8 +77,8 @@ type Line struct {
 	merge            merge
 	waiters          waiters
 
-	// publishMu serializes the calls of the sink, in the order in which mu was held. No other lock is taken while it is
-	// held.
+	// publishMu serializes the calls of the sink. A goroutine takes it before releasing mu, so goroutines call the sink
+	// in the order in which they held mu. No other lock is taken while publishMu is held.
 	publishMu sync.Mutex
 }
 
@@ -193,8 +194,8 @@ func (l *Line) Next(g mvcc.GroupID) int64 {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.last++
-	// A group keeps evaluating until it learns of the next sequencer's fence. A revision that it takes after that fence
-	// is never applied, and the next sequencer may reuse it.
+	// A group keeps evaluating until it learns of the next sequencer's fence. A revision that the group takes after
+	// that fence is never applied, and the next sequencer may reuse it. So it does not count as outstanding.
 	if s := &l.groups[l.place(g)]; s.epoch == l.begun {
 		s.outstanding = append(s.outstanding, l.last)
 	}
@@ -266,7 +267,8 @@ func (l *Line) appliedLocked(s *groupLine, applied mvcc.Applied) {
 		l.endLocked()
 	}
 	if fenced {
-		// The fence is first in its batch, so all outstanding revisions are lost. The next sequencer may reuse them.
+		// The fence is the first entry of its batch, so the batch contains none of the group's outstanding revisions,
+		// and they will never be applied. The next sequencer may reuse them.
 		s.outstanding = s.outstanding[:0]
 		return
 	}
@@ -290,15 +292,15 @@ func (l *Line) answeredLocked(revision int64) {
 	l.own = max(l.own, revision)
 }
 
-// update calls change while it holds mu, and then calls settleAndUnlock.
+// update calls the given function with mu held, and then calls settleAndUnlock.
 func (l *Line) update(change func()) {
 	l.mu.Lock()
 	change()
 	l.settleAndUnlock(0, &mvcc.Outcome{})
 }
 
-// settleAndUnlock recomputes the closed revision, releases mu, publishes events and wakes waiters. out holds the new
-// changes of l.groups[at].
+// settleAndUnlock recomputes the closed revision, releases mu, publishes events and wakes waiters. The parameter out
+// holds the new changes of l.groups[at].
 func (l *Line) settleAndUnlock(at int, out *mvcc.Outcome) {
 	before := l.closed.Load()
 	if l.epoch != 0 {
@@ -369,8 +371,8 @@ func (l *Line) Saw(revision int64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.epoch != 0 {
-		// The revision comes from a later sequencer, and its fences have not arrived yet. Until they do, present must
-		// not exceed the applied revision, because closed derives from it.
+		// The revision comes from a later sequencer, and its fences have not arrived yet. Until they do, this member
+		// derives the closed revision from l.present, so l.present must not exceed the applied revision.
 		l.seen = max(l.seen, revision)
 		return
 	}

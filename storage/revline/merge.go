@@ -14,11 +14,11 @@ import (
 // releases them in revision order.
 type merge struct {
 	queues []eventQueue
-	// held is the size of all events in queues. maxBytes limits held. The revision with the most bytes is not
-	// counted, so that it can be published even if it alone exceeds the limit.
+	// held is the size of all events in the queues, and maxBytes limits that size. The revision with the most bytes
+	// does not count toward the limit, so that it can be published even if it alone exceeds the limit.
 	held, maxBytes int
-	// largest is the held revision with the most bytes, if known. last is the revision of the
-	// latest event.
+	// last is the revision of the most recently added event. The field largest is the queued revision with the most
+	// bytes, if known.
 	last, largest heldRevision
 	// bulk holds the bulk deletes in revision order. They have no events in queues.
 	bulk []mvcc.BulkDelete
@@ -63,12 +63,12 @@ func (m *merge) missed(revision, closed int64) {
 	m.gone(m.missing)
 }
 
-// pass adds a group's next events, and returns the publications up to the closed revision, in order. forgot reports
-// whether events were dropped because they exceeded the size limit.
+// pass adds a group's next events, and returns the publications up to the closed revision, in order. The result forgot
+// reports whether events were dropped because they exceeded the size limit.
 func (m *merge) pass(group int, out *mvcc.Outcome, closed int64) (all []publication, forgot bool) {
 	n := len(out.Events)
 	if m.held == 0 && m.missing == 0 && len(m.bulk)+len(out.Bulk) == 0 && (n == 0 || out.Events[n-1].Kv.ModRevision <= closed) {
-		// Usually nothing has to wait for another group.
+		// In the usual case no event has to wait for another group, so bypass the queues.
 		return []publication{{events: out.Events, revision: closed}}, false
 	}
 	m.add(group, out)
@@ -80,8 +80,9 @@ func (m *merge) pass(group int, out *mvcc.Outcome, closed int64) (all []publicat
 	return all, m.bound()
 }
 
-// add queues a group's next events. The caller must take the closed events before it calls bound,
-// because one revision may exceed the limit.
+// add queues a group's next events. The caller must remove the events of closed revisions with m.take before it calls
+// m.bound. Even a single revision may exceed the size limit, so m.bound could otherwise drop events that are ready to
+// be published.
 func (m *merge) add(group int, out *mvcc.Outcome) {
 	for _, d := range out.Bulk {
 		if d.Rev.Main > m.missing {
@@ -140,8 +141,8 @@ func (m *merge) bound() (forgot bool) {
 	return true
 }
 
-// publication is one update for the sink: the events up to revision, and the spans of that revision's bulk deletes.
-// restored, if not 0, is the revision up to which events are missing.
+// publication is one update for the sink: the events up to revision, and the spans of that revision's bulk deletes. The
+// field restored, if not 0, is the revision up to which events are missing.
 type publication struct {
 	events             []*mvccpb.Event
 	bulk               []mvcc.Span
@@ -167,7 +168,7 @@ func (m *merge) takeBulk(closed int64) (all []publication) {
 	return all
 }
 
-// take returns the events up to the closed revision. restored, if not 0, is the revision up to
+// take removes and returns the events up to the closed revision. The result restored, if not 0, is the revision up to
 // which events are missing.
 func (m *merge) take(closed int64) (events []*mvccpb.Event, restored int64) {
 	if m.missing > 0 {
@@ -176,7 +177,8 @@ func (m *merge) take(closed int64) (events []*mvccpb.Event, restored int64) {
 			m.missing = 0
 		}
 	}
-	// Usually one group has events, and all of them are closed.
+	// Usually only one group has events, and all their revisions are closed. The loop then takes them in one step,
+	// without a copy.
 	for {
 		q, upTo := m.next(closed)
 		if q == nil {
@@ -227,8 +229,9 @@ func (q *eventQueue) drop(m *merge, n int) {
 	q.events, q.subs = q.events[n:], q.subs[n:]
 }
 
-// next returns the queue with the oldest event, or nil if that event's revision is not closed. The caller may take
-// that queue's events before upTo. From there on, events belong to another queue or are not closed.
+// next returns the queue with the oldest event, or nil if that event's revision is not closed. The caller may take the
+// events of that queue that sort before upTo. The result upTo is the position of the oldest event in any other queue,
+// or the start of the first revision that is not closed, whichever is earlier.
 func (m *merge) next(closed int64) (least *eventQueue, upTo place) {
 	upTo = place{closed + 1, 0}
 	for i := range m.queues {

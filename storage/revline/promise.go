@@ -51,8 +51,8 @@ func (l *Line) Promised(p Promise) {
 	})
 }
 
-// reachedLocked returns the greatest Closed among the promises whose indexes this member has applied, and drops the
-// promises up to that revision.
+// reachedLocked returns the greatest closed revision among the promises whose indexes this member has applied, and
+// drops the promises up to that revision.
 func (l *Line) reachedLocked() int64 {
 	var closed int64
 	for _, p := range l.promises {

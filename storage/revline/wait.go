@@ -51,7 +51,7 @@ func (ws *waiters) take() (due []*waiter) {
 	return due
 }
 
-// when calls fn once ready returns true, which may be immediately.
+// when arranges for fn to be called as soon as the function ready returns true, which may be immediately.
 func (l *Line) when(ready func(w *waiter) bool, fn func(error)) *waiter {
 	w := &waiter{ready: ready, fn: fn}
 	l.mu.Lock()
@@ -86,8 +86,8 @@ func (l *Line) wait(ctx context.Context, ready func(w *waiter) bool) error {
 	}
 }
 
-// Settled calls fn with a read point once nothing at or below revision is outstanding in the given groups, or with
-// ErrEnded if the epoch ends first.
+// Settled calls fn with the Point for a read, as soon as nothing at or below revision is outstanding in the given
+// groups. If the epoch ends first, it calls fn with ErrEnded.
 func (l *Line) Settled(epoch uint64, groups mvcc.GroupSet, revision int64, fn func(Point, error)) {
 	p := Point{Revision: revision}
 	l.when(func(w *waiter) bool {
@@ -126,8 +126,9 @@ func (l *Line) WaitSettled(ctx context.Context, groups mvcc.GroupSet, revision i
 	})
 }
 
-// HasOwn reports whether this member has every change of the groups up to revision, because it was the sequencer when
-// revision was handed out. A later sequencer hands out only greater revisions.
+// HasOwn reports whether revision is covered by this member's own, ended epoch, and nothing at or below it is
+// outstanding in the given groups. If so, the member has every change of these groups up to revision, because a later
+// sequencer hands out only greater revisions.
 func (l *Line) HasOwn(groups mvcc.GroupSet, revision int64) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()

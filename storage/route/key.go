@@ -24,8 +24,8 @@ func ParsePrefix(s string) (Prefix, error) {
 func (p Prefix) Join(below string) string { return path.Join(string(p), below) }
 
 // ResourceOf returns the path of a key's resource in the form that PathOf returns, or nil if the key is not below
-// the prefix. isObject is set if the key is below that path, rather than the path itself. ResourceOf does not
-// allocate.
+// the prefix. isObject is true if the key is below the resource's path, and false if the key is that path itself.
+// ResourceOf does not allocate.
 func (p Prefix) ResourceOf(key []byte) (path []byte, isObject bool) {
 	n := len(p)
 	if n > 1 {
@@ -50,9 +50,9 @@ func (p Prefix) ResourceOf(key []byte) (path []byte, isObject bool) {
 	return path[:i], true
 }
 
-// ResourcePath returns the prefix of key that all objects of its resource share, and no other resource's objects do.
-// The prefix includes the trailing slash. ResourcePath returns nil if key is not an object, for example if it is the
-// bare path of a resource. It does not allocate.
+// ResourcePath returns the prefix of key that identifies its resource: the keys of all objects of that resource begin
+// with it, and those of other resources do not. The prefix includes the trailing slash. ResourcePath returns nil if key
+// is not an object, for example if it is the bare path of a resource. It does not allocate.
 func (p Prefix) ResourcePath(key []byte) []byte {
 	below, isObject := p.ResourceOf(key)
 	if !isObject || len(below) == 0 || below[len(below)-1] == '/' {

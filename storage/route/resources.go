@@ -8,11 +8,11 @@ import (
 )
 
 // Resources assigns a number to each resource that has a route. There are only a few such resources, regardless
-// of the keys that clients write. It is immutable, and may be used concurrently.
+// of the keys that clients write. A Resources value is immutable, and may be used concurrently.
 type Resources struct {
 	table *Table
 	names []string
-	// numbers holds the resource number for each of the table's borders.
+	// numbers[i] is the resource number of the keys from table.borders[i] up to the next border.
 	numbers []int
 }
 

@@ -104,7 +104,7 @@ func (t *Table) extend(border string, owner mvcc.GroupID) {
 	if n > 0 && t.owners[n-1] == owner {
 		return
 	}
-	// Clip the border, because segments alias it and callers may append to them.
+	// Clip the border, because the results of Segments alias it, and callers may append to their keys.
 	t.borders = append(t.borders, slices.Clip([]byte(border)))
 	t.owners = append(t.owners, owner)
 }
@@ -129,7 +129,7 @@ func (t *Table) EtcdPrefix() string { return t.prefix }
 // Equal reports whether two tables have the same groups with the same keys.
 func (t *Table) Equal(other *Table) bool { return t.text == other.text }
 
-// find returns the greatest i whose border is not above key.
+// find returns the greatest i for which t.borders[i] <= key.
 func (t *Table) find(key []byte) int {
 	lo, hi := 0, len(t.borders)
 	for hi-lo > 1 {

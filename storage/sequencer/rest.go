@@ -9,7 +9,7 @@ import (
 
 // Rest pauses evaluation in all groups, and returns once nothing is in flight. A change of the sequencer then
 // leaves no request with an unknown outcome. New requests wait: they fail with group.ErrNotSequencer when the epoch
-// ends, or are served after resume. If Rest returns an error, the caller must not call resume.
+// ends, or are served after the caller calls resume. If Rest returns an error, the caller must not call resume.
 func (s *Sequencer) Rest(ctx context.Context) (resume func(), err error) {
 	c := &call{ctx: ctx, done: make(chan struct{}), rests: true}
 	s.mu.Lock()
