@@ -131,7 +131,7 @@ func TestCheckTxnOperations(t *testing.T) {
 	}
 
 	// etcd limits only the operations along each path through the nested transactions. So it would accept 64
-	// transactions of 64 transactions each, and so on.
+	// transactions of 64 transactions each, and so on. checkTxn also limits the total number of operations.
 	wide := func(n, depth int) *pb.RequestOp {
 		op := opTxn(many(n), nil)
 		for range depth {
@@ -145,7 +145,7 @@ func TestCheckTxnOperations(t *testing.T) {
 	}
 	require.NoError(t, checkTxn(&pb.TxnRequest{Success: ops{wide(19, 2)}}, maxOps))
 	require.Equal(t, rpctypes.ErrGRPCTooManyOps, checkTxn(&pb.TxnRequest{Success: ops{wide(19, 3)}}, maxOps))
-	// With a higher limit on operations, the limit on depth applies.
+	// Even if the limit on operations is high enough for this transaction, the limit on nesting depth refuses it.
 	require.Equal(t, rpctypes.ErrGRPCTooManyOps, checkTxn(&pb.TxnRequest{Success: ops{nested(200)}}, 1000))
 }
 

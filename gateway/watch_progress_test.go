@@ -45,7 +45,8 @@ func TestReadPushesProgress(t *testing.T) {
 	w.create(on("/r/pods/", "/r/pods0"))
 	w.expect("#0@1 created", "#1@1 created", "#2@1 created", "#3@1 created")
 
-	// Only the watch that covers the resource and accepts notifications is notified, and only once.
+	// A read of the resource's root key triggers a progress notification. Only the watch that covers the whole resource
+	// and has set ProgressNotify gets it. A second read at the same revision triggers none.
 	w.store.write("/r/leases/a=1")
 	readAt(2, root)
 	w.expect("#0@2")
@@ -65,7 +66,7 @@ func TestReadPushesProgress(t *testing.T) {
 	}
 	expectNothing("3")
 
-	// An event at the wanted revision makes the notification unnecessary.
+	// No notification is needed if the watch has received an event at the revision of the read.
 	w.store.write("/r/pods/a=1")
 	readAt(4, root)
 	w.expect("#0@4 /r/pods/a=1")

@@ -393,8 +393,8 @@ func TestWatchProgressNotify(t *testing.T) {
 	w.requestProgress() // The request is dropped, because one watch starts in the future.
 	w.cancel(2)
 	w.expect("#2@3 canceled")
-	// Before the next tick, the hub must have reached revision 3, and the stream must have received the
-	// previous tick. Otherwise the ticker would drop the next tick.
+	// Before the next tick, the hub must have reached revision 3, and the stream must have taken the previous tick from
+	// the ticker's channel. A ticker drops a tick if its channel is still full.
 	w.requestProgress()
 	w.expect("#-1@3")
 	require.Eventually(t, func() bool { return len(ticker.C()) == 0 }, 20*time.Second, time.Millisecond)
@@ -407,8 +407,8 @@ func TestWatchProgressNotify(t *testing.T) {
 	w.expect("#1@3 canceled")
 }
 
-// A client that sends many requests and then half-closes the stream still gets events. Only grpc-go needs a
-// goroutine to receive the requests.
+// A client that sends many requests and then half-closes the stream still gets events. The test also checks that the
+// server has a goroutine for receiving the requests only if the transport is grpc-go.
 func TestWatchHalfClosed(t *testing.T) {
 	for _, by := range []Transport{TransportPebbledash, TransportGRPCGo} {
 		t.Run(string(by), func(t *testing.T) {

@@ -253,7 +253,8 @@ func TestLimitsHold(t *testing.T) {
 		}
 		all.Wait()
 		for i := range 6 {
-			// Events and pods share the seats of their class.
+			// The lower bound is loose, because requests in the same class, such as the puts of events and pods,
+			// compete for its seats.
 			require.LessOrEqual(t, most[i].Load(), want[i], "%T", reqs[i])
 			require.GreaterOrEqual(t, most[i].Load(), min(want[i], 3)-1, "seats were left empty: %v", reqs[i])
 		}
@@ -288,7 +289,8 @@ func TestFairness(t *testing.T) {
 		}
 		stop.Store(true)
 		all.Wait()
-		// With a single queue the wait would be 600/6 times the duration of a request.
+		// The 600 flooding requests share 6 seats. So with a single queue the polite client would wait 100 times the
+		// duration of a request.
 		require.LessOrEqual(t, longest, 8*took)
 		require.Greater(t, flood.Load(), 4*polite.Load())
 	})
@@ -370,7 +372,7 @@ func TestRefused(t *testing.T) {
 		err = serve(ctx, l, put("/registry/pods/a"), func() { t.Error("the request was admitted") })
 		require.ErrorIs(t, err, context.DeadlineExceeded)
 
-		// many is the exact number of requests that the queues of one flow can hold.
+		// The queues of one flow can hold exactly this many requests.
 		const many = handSize * queueLength
 		var refused atomic.Int64
 		var all sync.WaitGroup
@@ -417,7 +419,7 @@ func TestExempt(t *testing.T) {
 	}
 }
 
-// Floods in other classes do not take the seats of leases.
+// Writes of leases have their own seats, which a flood of requests in other classes cannot take.
 func TestLeasesHaveSeatsOfTheirOwn(t *testing.T) {
 	l := newLimiter(t, Config{MaxInflight: 20, MaxMutatingInflight: 10})
 	var visits []Visit
@@ -707,7 +709,7 @@ func TestResourceCalledOther(t *testing.T) {
 	require.ErrorContains(t, err, "\"other\" cannot have its own limit")
 }
 
-// A huge limit does not overflow the width of a list.
+// A huge Limit in a range request does not overflow the computation of the seats that the request needs.
 func TestAnyLimit(t *testing.T) {
 	var e estimate
 	for _, limit := range []int64{math.MaxInt64, math.MaxInt64 / 2, 1 << 53} {

@@ -62,7 +62,8 @@ type call struct {
 	unnamed                       bool
 	code                          int
 	after                         time.Duration
-	// requestVersion is the resource version in the body of an update. removed is the UID in a Status response.
+	// requestVersion is the resource version in the body of an update. The field removed is the UID of the deleted
+	// object, as a Status response reports it.
 	requestVersion, removed string
 	request, response       string
 }
@@ -115,7 +116,7 @@ func TestAuthors(t *testing.T) {
 	}
 	alice, bob := call{user: "alice", verb: "patch"}, call{user: "bob", verb: "patch"}
 	for _, c := range []struct {
-		// before is empty for a creation. after is empty for a deletion.
+		// The field before is empty for a creation, and the field after is empty for a deletion.
 		name, before, after string
 		calls               []call
 		want                string
@@ -180,7 +181,7 @@ func TestAuthors(t *testing.T) {
 	}
 }
 
-// TestGapInHistory uses a history that lacks the version in which a delete request marked the pod.
+// TestGapInHistory uses a history that lacks the version in which a delete request set the pod's deletionTimestamp.
 func TestGapInHistory(t *testing.T) {
 	marked := pod(`"deletionTimestamp":"2026-01-01T12:00:00Z","deletionGracePeriodSeconds":30,"resourceVersion":"20"`)
 	var log memoryLog
@@ -202,7 +203,8 @@ func TestClusterScopedEvents(t *testing.T) {
 		{"namespaces", `{"kind":"Namespace",` + terminating + `,"spec":{"finalizers":["kubernetes"]}}`, auditlog.Update},
 		{"namespaces", `{"kind":"PartialObjectMetadata",` + terminating + `}`, auditlog.Update},
 	} {
-		// For these cluster-scoped resources, the namespace in the event comes from the request body.
+		// These resources are cluster-scoped, so the URI has no namespace. The event still has one, which comes from
+		// the request body. That namespace must not become part of the key.
 		scoped := strings.NewReplacer("namespaces/sh%6fp/pods", c.resource+"/web", "pods", c.resource)
 		var log memoryLog
 		log.post("apiserver", scoped.Replace(list(call{user: "alice", verb: "update", response: c.response})))

@@ -164,7 +164,8 @@ func TestFindings(t *testing.T) {
 	}
 }
 
-// Each rule fires above its limit. A rule on a counter stops firing after its window.
+// Each rule produces a finding when its metric exceeds the rule's limit. If the rule has a time window, the finding
+// disappears once the increase is older than that window.
 func TestRules(t *testing.T) {
 	documented, err := os.ReadFile("../../manifests/monitoring/rules.yaml")
 	require.NoError(t, err)

@@ -59,7 +59,7 @@ func testCacher(t *testing.T) *cachedStore {
 	return newCachedStore(t, cacherDefaults(t))
 }
 
-// indexedCacher mirrors the indexes of kube-apiserver's pods.
+// indexedCacher returns a cache with the indexes that kube-apiserver uses for pods.
 func indexedCacher(t *testing.T) *cachedStore {
 	t.Helper()
 	opts := cacherDefaults(t)
@@ -209,7 +209,8 @@ func (s *cachedStore) compactAndRestart(ctx context.Context, t *testing.T, resou
 	s.open(t)
 }
 
-// settled makes Create wait until the cache has the object. Some suites watch from the cache right after Create.
+// settled is a store whose Create waits until the cache has the new object. Some suites need this, because they start a
+// watch on the cache right after Create.
 type settled struct{ *cachedStore }
 
 func (s *settled) Create(ctx context.Context, key string, obj, out runtime.Object, ttl uint64) error {
@@ -227,7 +228,7 @@ func (s *settled) Create(ctx context.Context, key string, obj, out runtime.Objec
 }
 
 // ignoreKey and ignoreCalls disable a suite's checks of the underlying store. The cache passes writes and paged lists
-// to that store, and TestEtcd3 already checks them.
+// to that store, and TestEtcd3 already runs these checks on it.
 func ignoreKey(context.Context, *testing.T, string) {}
 func ignoreCalls(*testing.T, uint64, uint64)        {}
 

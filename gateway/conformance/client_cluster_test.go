@@ -130,7 +130,8 @@ func TestHash(t *testing.T) {
 		other := start(t)
 		other.fixture(t)
 		other.must(t, &pb.CompactionRequest{Revision: 7, Physical: true}, "rev=13")
-		// Skip revision 7: until it restarts, etcd returns the hash that it computed during the compaction.
+		// Skip the compacted revision 7. For that revision etcd returns the hash that it computed during the
+		// compaction, until etcd is restarted.
 		for rev := int64(8); rev <= 13; rev++ {
 			one, err := pb.NewMaintenanceClient(m.conn).HashKV(within(t), at(rev))
 			require.NoError(t, err)

@@ -15,8 +15,8 @@ func renderGrant(r *pb.LeaseGrantResponse) string {
 	return fmt.Sprintf("lease=%d ttl=%d", r.ID, r.TTL)
 }
 
-// renderTimeToLive shows only whether the lease is alive, because its remaining time depends on the test's
-// speed. That time must be between zero and the TTL.
+// renderTimeToLive renders a remaining time between zero and the granted TTL as "alive", because the exact value
+// depends on the test's speed. It renders any other remaining time as a number.
 func renderTimeToLive(r *pb.LeaseTimeToLiveResponse) string {
 	left := fmt.Sprintf("left=%d", r.TTL)
 	if r.TTL >= 0 && r.TTL <= r.GrantedTTL {

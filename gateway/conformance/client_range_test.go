@@ -155,7 +155,7 @@ func (m *member) stream(t *testing.T, req *pb.RangeRequest) string {
 	return m.drain(t, rs, &pb.RangeResponse{})
 }
 
-// drain reads the rest of a stream, and appends it to the chunks already read.
+// drain reads the remaining chunks of a stream, appends them to the response read so far, and renders the result.
 func (m *member) drain(t *testing.T, rs pb.KV_RangeStreamClient, whole *pb.RangeResponse) string {
 	t.Helper()
 	for {
@@ -242,7 +242,8 @@ func TestRangeStreamLarge(t *testing.T) {
 	t.Parallel()
 	once(t)
 	m := start(t)
-	// The server streams a response of this size while it reads the store, even if it is one message.
+	// With this many keys, the server sends the response while it still reads the store. It does so even for a Range,
+	// whose response is one message.
 	const keys = 3000
 	rev := m.manyKeys(t, keys, 1000)
 	kv := pb.NewKVClient(m.conn)

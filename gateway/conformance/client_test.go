@@ -75,7 +75,7 @@ func (m *member) connect(t *testing.T) {
 	require.NotZero(t, m.memberID)
 }
 
-// client opens etcd's own client library.
+// client connects to the member with etcd's own client library.
 func (m *member) client(t *testing.T) *clientv3.Client {
 	t.Helper()
 	c, err := clientv3.New(clientv3.Config{

@@ -79,7 +79,7 @@ func TestTxnCompare(t *testing.T) {
 	m.must(t, &pb.PutRequest{Key: b("l"), Value: b("1"), Lease: 7}, "rev=14")
 	m.must(t, &pb.LeaseGrantRequest{ID: 5, TTL: 1000}, "rev=14 lease=5 ttl=1000")
 
-	// relations lists whether each relation holds if the key's value is less than, equal to or
+	// relations lists each operator with its expected result in three cases: the key's value is less than, equal to, or
 	// greater than the operand.
 	relations := []struct {
 		how             string

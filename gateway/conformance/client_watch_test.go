@@ -78,7 +78,7 @@ func (w *watchStream) next(t *testing.T) *pb.WatchResponse {
 	}
 }
 
-// expect receives one response for each line of want, and compares them.
+// expect receives one response for each string in want, and requires that renderWatch formats it as that string.
 func (w *watchStream) expect(t *testing.T, want ...string) {
 	t.Helper()
 	for _, s := range want {
@@ -340,7 +340,7 @@ func TestWatchIDs(t *testing.T) {
 	m.must(t, put("b", "1"), "rev=5")
 	w.expect(t, "#0 rev=5 put b=1@5/5/1")
 
-	// A canceled id is free again.
+	// The ID of a canceled watch can be used again.
 	w.create(t, withID(1, "a"))
 	w.expect(t, "#1 created rev=5")
 	m.must(t, put("a", "3"), "rev=6")
@@ -531,8 +531,8 @@ func TestWatchRequestProgress(t *testing.T) {
 	w.expect(t, "#-1 rev=3 progress")
 }
 
-// A progress notification promises that every event up to its revision has been sent. Every
-// revision here is an event of the watch, so each notification can be checked.
+// A progress notification promises that every event up to its revision has been sent. In this test every revision
+// changes a watched key, so each notification can be checked against the last event received.
 func TestWatchProgressNeverRunsAhead(t *testing.T) {
 	t.Parallel()
 	once(t)

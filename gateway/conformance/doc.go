@@ -9,7 +9,7 @@
 //	suites_test.go     checks that every suite is run or listed as skipped
 //	skips_test.go      the skipped cases, by target, with reasons
 //
-// The same tests must pass unchanged against the real etcd. If etcd fails one, either the test is
-// wrong, or etcd has a bug that skips_test.go lists. See README.md for how to run the tests, and
-// package server for the process.
+// The same tests must pass unchanged against the real etcd. If etcd fails one, either the test is wrong, or etcd has a
+// bug that skips_test.go lists. See README.md for how to run the tests, and the package conformance/server for how the
+// server process is started.
 package conformance

@@ -38,8 +38,8 @@ func progressNotified(t *testing.T) *etcd3Store {
 	return newEtcd3Store(t, opts)
 }
 
-// storedObjectIsClean reads a key directly, and checks that fields which the server fills in are not
-// stored.
+// storedObjectIsClean reads a key directly, and checks that the stored object has no resource version. The etcd3 store
+// fills in that field when it reads the object.
 func (s *etcd3Store) storedObjectIsClean(ctx context.Context, t *testing.T, key string) {
 	t.Helper()
 	r, err := s.client.KV.Get(ctx, key)

@@ -51,7 +51,7 @@ func everythingRan() bool {
 	return !testing.Short()
 }
 
-// tally counts the outcomes of cases. A case is a test or subtest that calls the function once.
+// tally counts the outcomes of cases. A case is a test or subtest that calls once(t).
 type tally struct {
 	mu      sync.Mutex
 	passed  int
@@ -76,7 +76,7 @@ func (c *tally) add(t *testing.T, reason string) {
 	}
 }
 
-// watch lists t in the summary if t fails outside of any case.
+// watch makes the summary list t as failed if t fails and none of its subtests is listed as failed.
 func (c *tally) watch(t *testing.T) {
 	t.Helper()
 	t.Cleanup(func() {
@@ -145,7 +145,7 @@ var shortSuites = []string{
 	"List", "ConsistentList", "NamespaceScopedWatch", "WatchFromZero", "WatchSemantics", "Correctness",
 }
 
-// longUnlessChosen is like long, except for the suites in shortSuites.
+// longUnlessChosen skips the test if -short is set, unless the test is one of shortSuites.
 func longUnlessChosen(t *testing.T) {
 	t.Helper()
 	if !slices.Contains(shortSuites, t.Name()[strings.LastIndexByte(t.Name(), '/')+1:]) {

@@ -15,8 +15,8 @@ import (
 
 // Some of Kubernetes' suites assume an idle machine. The store wrappers in this file make them pass on a busy one.
 
-// prompt makes Create wait until all watches have received the new object. The watch semantics suites wait only 0.15
-// seconds for the event.
+// prompt is a store whose Create waits until all watches have received the new object. The watch semantics suites need
+// this, because they wait only 0.15 seconds for the event.
 type prompt struct {
 	storage.Interface
 
@@ -110,8 +110,8 @@ func versionOf(obj runtime.Object) string {
 	return ""
 }
 
-// unhurried lets Create finish after its caller's deadline. The bookmarks suite allows three seconds for a hundred
-// calls of Create, and fails if any of them times out.
+// unhurried is a store whose Create ignores its caller's deadline. The bookmarks suite allows three seconds for a
+// hundred calls of Create, and fails if any of them times out.
 type unhurried struct{ storage.Interface }
 
 // Create implements storage.Interface.

@@ -137,7 +137,7 @@ func (s *etcd3Store) increaseRV(ctx context.Context, t *testing.T) int64 {
 	return r.Header.Revision
 }
 
-// keys lists the keys for the size estimator.
+// keys lists the resource's keys. Kubernetes' size estimator calls it.
 func (s *etcd3Store) keys(ctx context.Context) ([]string, error) {
 	r, err := s.client.KV.Get(ctx, resourcePrefix, clientv3.WithPrefix(), clientv3.WithKeysOnly())
 	if err != nil {
@@ -155,8 +155,8 @@ func (s *etcd3Store) compact(ctx context.Context, t *testing.T, resourceVersion 
 	t.Helper()
 	rv, err := storage.APIObjectVersioner{}.ParseResourceVersion(resourceVersion)
 	require.NoError(t, err)
-	// Compact only returns the current version of compact_rev_key if the given version is wrong. In that case, call
-	// it again.
+	// If the given version of compact_rev_key is wrong, Compact compacts nothing and returns the current version. In
+	// that case, call it again with the current version.
 	version, _, compacted, err := etcd3.Compact(ctx, s.client.Client, 0, int64(rv))
 	if err == nil && compacted != int64(rv) {
 		_, _, _, err = etcd3.Compact(ctx, s.client.Client, version, int64(rv))
@@ -194,7 +194,7 @@ func swap(t value.Transformer) *swappable {
 	return s
 }
 
-// set replaces the transformer, and returns a function that restores it.
+// set replaces the transformer, and returns a function that restores the previous one.
 func (s *swappable) set(t value.Transformer) func() {
 	old := s.inside.Swap(&t)
 	return func() { s.inside.Store(old) }
@@ -271,8 +271,8 @@ func (f *failingCodec) Decode(data []byte, defaults *schema.GroupVersionKind, in
 	return f.Codec.Decode(data, defaults, into)
 }
 
-// corruptObject returns the error that the etcd3 store uses for an unreadable object. Its type is
-// unexported, so package etcd3 has to create it.
+// corruptObject returns the error that the etcd3 store uses for an unreadable object. The error's type is unexported,
+// so corruptObject provokes the error from package etcd3.
 func corruptObject(t *testing.T) error {
 	t.Helper()
 	broken := &failingTransformer{}

@@ -17,11 +17,11 @@ import (
 
 const suitesPackage = "k8s.io/apiserver/pkg/storage/testing"
 
-// fromMemory is the reason for not running the suites with a failing transformer over the watch cache.
+// fromMemory explains why the suites that use a failing transformer are not run over the watch cache.
 const fromMemory = "the cache answers from objects it has read before, so it does not see the transformer fail; upstream does not run it either"
 
-// notRun lists the suites that are not run, with the reasons. It is keyed by the test file of a layer: the etcd3
-// store or the watch cache.
+// notRun lists the suites that are not run, with the reasons. The outer key is the file that tests one storage layer,
+// either the etcd3 store or the watch cache. The inner key is the suite's name.
 var notRun = map[string]map[string]string{
 	"etcd3_test.go": {
 		"RunTestOptionalWatchBookmarksWithCorrectResourceVersion": "bookmarks while objects are written are the cache's; upstream runs it there only",
@@ -38,11 +38,12 @@ var notRun = map[string]map[string]string{
 	},
 }
 
-// ofVersion maps a layer's test file to the function in versionFile that runs its version-specific suites.
+// ofVersion maps the test file of each storage layer to a function in versionFile. That function runs the layer's
+// suites that are specific to one version of Kubernetes.
 var ofVersion = map[string]string{"etcd3_test.go": "runEtcd3OfVersion", "cacher_test.go": "runCacherOfVersion"}
 
-// Every suite that Kubernetes exports must run over each layer, or have a row in notRun. So a new
-// suite in k8s.io/apiserver cannot go unnoticed.
+// Every suite that Kubernetes exports must run over both the etcd3 store and the watch cache, or have a row in notRun.
+// So a new suite in k8s.io/apiserver cannot go unnoticed.
 func TestNoSuiteIsForgotten(t *testing.T) {
 	suites := exportedSuites(t)
 	t.Logf("%d suites", len(suites))

@@ -53,7 +53,7 @@ func quiet[Resp any, P interface {
 	}}
 }
 
-// streaming is a call that sends its requests and shows the first response.
+// streaming returns a call that sends reqs on a stream. The call's output is the first response.
 func streaming[Resp any, P interface {
 	*Resp
 	proto.Message
@@ -219,7 +219,7 @@ func ranged(r *pb.RangeRequest, change func(*pb.RangeRequest)) call {
 	return unary[pb.RangeResponse](pb.KV_Range_FullMethodName, r)
 }
 
-// streamed is a RangeStream call. It shows all responses, and the error if there is one.
+// streamed returns a RangeStream call. The call's output has all responses, and the error if there is one.
 func streamed(r *pb.RangeRequest) call {
 	return call{pb.KV_RangeStream_FullMethodName, func(ctx context.Context, conn *grpc.ClientConn) string {
 		stream, err := pb.NewKVClient(conn).RangeStream(ctx, r)
@@ -246,7 +246,7 @@ func transacted(r *pb.TxnRequest) call {
 
 const fromKey = "\x00"
 
-// calls holds all calls by name. Lease calls show neither the ID nor the TTL.
+// calls holds all calls by name. The output of a lease call has neither the lease's ID nor its TTL.
 var calls = map[string]call{
 	"get-a":             unary[pb.RangeResponse](pb.KV_Range_FullMethodName, get("a", "")),
 	"get-a-to-d":        unary[pb.RangeResponse](pb.KV_Range_FullMethodName, get("a", "d")),
@@ -387,7 +387,8 @@ func keeping(lease int64) call {
 		&pb.LeaseKeepAliveRequest{ID: lease})
 }
 
-// forOthers wraps a call that cannot be undone. Root skips the call, because it would succeed.
+// forOthers wraps a call that cannot be undone. The wrapper skips the call if the caller is root, because root's call
+// would succeed.
 func forOthers(c call) call {
 	do := c.do
 	c.do = func(ctx context.Context, conn *grpc.ClientConn) string {

@@ -49,8 +49,8 @@ func write(t *testing.T, conn *grpc.ClientConn, token, key string) error {
 	return err
 }
 
-// TestCluster checks that three members all accept a token that one has issued, and all enforce a revoked
-// permission at once. This must also hold after one or all members were killed.
+// TestCluster checks that each of three members accepts a token that one of them has issued, and that the revocation of
+// a permission takes effect on all of them immediately. This must also hold after one or all members were killed.
 func TestCluster(t *testing.T) {
 	if testing.Short() {
 		t.Skip("starts three servers")

@@ -93,7 +93,7 @@ func fill(t *testing.T, conn *grpc.ClientConn) {
 	for _, p := range []*pb.AuthRoleGrantPermissionRequest{
 		permission("reader", "a", "d", authpb.Permission_READ), permission("reader", "x", "", authpb.Permission_READ),
 		permission("writer", "b", fromKey, authpb.Permission_WRITE),
-		// Adjacent ranges merge.
+		// These two adjacent ranges must act as one range from k to m.
 		permission("owner", "k", "l", authpb.Permission_READWRITE), permission("owner", "l", "m", authpb.Permission_READWRITE),
 	} {
 		if r, _ := auth.RoleGet(ctx, &pb.AuthRoleGetRequest{Role: p.Name}); r == nil {

@@ -28,8 +28,8 @@ const (
 	SecretKey  = "test-secret-key"
 )
 
-// patience is the time after which a test assumes a hang. It is longer than the time until the repository lock of a
-// killed command expires.
+// patience is the time after which a test assumes a hang. A killed command may leave its repository lock behind, and
+// patience is long enough for that lock to expire.
 const patience = 5 * time.Minute
 
 // Bucket is a running S3 server with an empty bucket.

@@ -85,7 +85,8 @@ func load(ctx context.Context, c *clientv3.Client) {
 }
 
 // testFollow runs "backup follow" on three members under load, with faults. It restores random moments, and compares
-// them with the cluster's history. Then it loses all members, and restores them to the newest moment.
+// them with the cluster's history. Then it simulates the loss of all members, and restores the cluster to the newest
+// moment.
 func testFollow(t *testing.T, b *Bucket) {
 	t.Helper()
 	members := server.RunCluster(t, server.Config{Binary: program(t), Args: []string{WholeHistory}}, 3)
@@ -198,7 +199,7 @@ func TestGapsAndLines(t *testing.T) {
 	red := object("shop", "red")
 	r.WaitFor(t, red)
 	green := object("shop", "green")
-	// The follower stores the last changes before it exits, unless the machine stalls beyond its time limit.
+	// The follower stores the last changes before it exits, unless the machine is so slow that the follower times out.
 	stored := green
 	if strings.Contains(f.End(t, syscall.SIGTERM), "timed out storing the last changes") {
 		stored = r.WaitFor(t, red)[0].To.Revision
@@ -249,8 +250,8 @@ func TestGapsAndLines(t *testing.T) {
 	require.NotContains(t, log, "yellow")
 }
 
-// TestFullDisk checks that the lag grows while the disk is full, and that the follower then catches up
-// without a gap.
+// TestFullDisk checks that a follower's lag grows while the repository's disk is full, and that the follower then
+// catches up without a gap.
 func TestFullDisk(t *testing.T) {
 	member := server.Run(t, server.Config{Binary: program(t)})
 	c, dir, registry := connect(t, clientv3.Config{}, member), filepath.Join(t.TempDir(), "r"), prometheus.NewRegistry()
@@ -295,8 +296,8 @@ func TestFullDisk(t *testing.T) {
 		return nil
 	})
 	full.Store(false)
-	// A full backup may store the write before a segment of changes does. Until the segment is stored, "backup list
-	// --coverage" shows a gap.
+	// The write that was made while the disk was full may reach the repository first in a full backup, and only later
+	// in a segment of changes. Until that segment is stored, "backup list --coverage" shows a gap.
 	Eventually(t, "the coverage has no gap", func(context.Context) error {
 		if spans := r.WaitFor(t, during); len(spans) != 1 {
 			return fmt.Errorf("the coverage is %v", spans)

@@ -27,7 +27,8 @@ type Proxy struct {
 	failed int
 }
 
-// The ways in which a request fails.
+// These constants say what the proxy does with a request: it passes the request on, or makes it fail in one of four
+// ways.
 const (
 	passes = iota
 	slowDown

@@ -108,8 +108,8 @@ type Span struct {
 	From, To backup.Point
 }
 
-// WaitFor waits until the repository's newest revision line can be restored to the given revision. It returns the rows
-// of "backup list --coverage".
+// WaitFor waits until the last row of "backup list --coverage" is a restorable span that reaches the given revision. It
+// returns all rows.
 func (r Repository) WaitFor(tb testing.TB, revision int64) (spans []Span) {
 	tb.Helper()
 	Eventually(tb, fmt.Sprint("the repository reaches revision ", revision), func(ctx context.Context) error {
@@ -130,7 +130,7 @@ func (r Repository) WaitFor(tb testing.TB, revision int64) (spans []Span) {
 const WholeHistory = "--history-retention=24h,events#24h,leases#24h,masterleases#24h,peerserverleases#24h"
 
 // CompareMoments restores n random moments within spans, alternately by revision and by time. Each restored store must
-// have the keys that the source's history has for that moment.
+// have the keys that existed at that moment, according to the history of the source cluster.
 func (r Repository) CompareMoments(tb testing.TB, source *clientv3.Client, spans []Span, n int) {
 	tb.Helper()
 	random := rand.New(rand.NewPCG(seeds.First(), 1))
@@ -168,7 +168,8 @@ func (r Repository) CompareMoments(tb testing.TB, source *clientv3.Client, spans
 	}
 }
 
-// lacksHistory reports whether a string from describe refers to compact_rev_key, which the history never keeps.
+// lacksHistory reports whether a string that the function describe has returned refers to compact_rev_key, which the
+// history never keeps.
 func lacksHistory(key string) bool { return strings.HasPrefix(key, `"compact_rev_key" `) }
 
 func describe(key []byte, create, mod, version, lease int64, value []byte) string {

@@ -62,7 +62,8 @@ func TestPut(t *testing.T) {
 	for length() == 0 {
 		put()
 	}
-	// Record an idle second, to exclude background work from the calls of a put.
+	// Record the calls of an idle second. They are background work, and are later removed from the calls that are
+	// recorded during a put.
 	rest(100 * time.Millisecond)
 	marks := []int64{length()}
 	rest(time.Second)
@@ -198,7 +199,8 @@ func run(t *testing.T, dir, name string, args ...string) string {
 	return string(out)
 }
 
-// instrument returns a file in which each function begins with a call of the recorder.
+// instrument returns the source of the file at path, with a call of the recorder inserted at the start of each
+// function.
 func instrument(t *testing.T, path string) []byte {
 	t.Helper()
 	src, err := os.ReadFile(path)

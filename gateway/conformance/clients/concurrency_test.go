@@ -32,7 +32,7 @@ func TestMutex(t *testing.T) {
 	require.True(t, queue().IsCreate())
 	cancel()
 	require.ErrorIs(t, <-left, context.Canceled)
-	// The waiter's key remains if it gave up before the put was acknowledged, so delete it.
+	// If the waiter gave up before the put of its key was acknowledged, the key remains. So delete the key.
 	_, err = c.Delete(within(t), fmt.Sprintf("/door/%x", second.Lease()))
 	require.NoError(t, err)
 
@@ -83,7 +83,7 @@ func TestElection(t *testing.T) {
 	require.ErrorIs(t, err, concurrency.ErrElectionNoLeader)
 }
 
-// between runs an STM transaction. It calls the function meanwhile once, after the first read of the first attempt.
+// between runs an STM transaction. It calls meanwhile() only after the first read of the first attempt.
 func between(t *testing.T, c *clientv3.Client, level concurrency.Isolation, reads []string, meanwhile func(), writes func(stm concurrency.STM)) (attempts int, saw []string, err error) {
 	t.Helper()
 	_, err = concurrency.NewSTM(c, func(stm concurrency.STM) error {
@@ -108,8 +108,9 @@ func TestIsolation(t *testing.T) {
 	for _, l := range []struct {
 		name  string
 		level concurrency.Isolation
-		// These are the expected numbers of attempts. After the transaction has read a, another client changes a
-		// (changedRead), b (changedUnread), or the key that the transaction writes (changedWritten).
+		// These are the expected numbers of attempts. The transaction reads the key "a" and then the key "b". Between
+		// these reads, another client changes "a" (changedRead), "b" (changedUnread), or the key that the transaction
+		// writes (changedWritten).
 		changedRead, changedUnread, changedWritten int
 	}{
 		{"serializable snapshot", concurrency.SerializableSnapshot, 2, 2, 2},

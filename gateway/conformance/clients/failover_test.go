@@ -27,13 +27,13 @@ import (
 const (
 	// enough is the number of rounds that each client must finish before the next kill or restart.
 	enough = 5
-	// attempt is the timeout of one try. again is the pause before the next try.
+	// attempt is the timeout of one try. The constant again is the pause before the next try.
 	attempt = 5 * time.Second
 	again   = 10 * time.Millisecond
 )
 
 // play holds a cluster whose leader is killed and restarted twice, while clients work in rounds. Before each kill or
-// restart, every client must finish the number of rounds that the constant enough sets.
+// restart, every client must finish a minimum number of rounds (the constant enough).
 type play struct {
 	members   []*server.Server
 	endpoints []string
@@ -83,7 +83,7 @@ func TestFailover(t *testing.T) {
 	require.NoError(t, err)
 }
 
-// round reports a finished round, and returns whether to run another.
+// round tells p that the named client has finished a round. It reports whether the client should run another round.
 func (p *play) round(ctx context.Context, name string) bool {
 	select {
 	case p.rounds <- name:
@@ -116,8 +116,8 @@ func (p *play) direct(ctx context.Context, c *clientv3.Client) error {
 	return p.until(ctx, nil)
 }
 
-// until counts the rounds that clients finish, until a result arrives on acted. If acted is nil, it returns once
-// every client has finished enough rounds.
+// until lets the clients run rounds, and returns the first result that arrives on the channel acted. If that channel is
+// nil, it returns when every client has finished enough rounds.
 func (p *play) until(ctx context.Context, acted <-chan error) error {
 	counts := map[string]int{}
 	for done := 0; acted != nil || done < len(parts); {
@@ -217,7 +217,8 @@ func electionPart(ctx context.Context, _ *play, c *clientv3.Client, round func()
 		}
 		candidates.Go(func() error {
 			for {
-				// Use a new Election for each campaign, because a resigned one does not notice that it leads again.
+				// Use a new Election for each campaign, because an Election that has resigned does not notice when it
+				// wins again.
 				e := concurrency.NewElection(s, "/election")
 				if err := persist(ctx, func(ctx context.Context) error { return e.Campaign(ctx, strconv.Itoa(i)) }); err != nil {
 					return err

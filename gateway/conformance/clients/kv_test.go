@@ -64,7 +64,7 @@ func TestLeasing(t *testing.T) {
 	owned, err := plain.Get(within(t), "leases/k")
 	require.NoError(t, err)
 	require.Len(t, owned.Kvs, 1)
-	// reader does not see a write by a plain client, because it reads from memory.
+	// The reader serves the key from memory, so it does not see a write by a plain client.
 	put(t, plain, "k", "behind its back")
 	require.Equal(t, "1", get(t, reader, "k"))
 
@@ -145,7 +145,7 @@ func base(ctx context.Context, t *testing.T, s mirror.Syncer) map[string]string 
 	return copied
 }
 
-// apply applies events to copied, and reports whether one of them was for the key k-end.
+// apply applies events to the given map, and reports whether one of them was a put of the key "k-end".
 func apply(copied map[string]string, events []*clientv3.Event) (end bool) {
 	for _, e := range events {
 		if e.Type == clientv3.EventTypeDelete {

@@ -31,8 +31,9 @@ func (s *session) expand(line string) string {
 
 var variable = regexp.MustCompile(`\$(m\d|leader|follower)(\.peer|\.client)?\b`)
 
-// etcdctl runs one etcdctl command line. The argument at selects the members to contact; "" selects all running
-// members. If it is "leader" or "follower", the output names these two members by their roles.
+// etcdctl runs one etcdctl command line. The parameter "at" lists the members to contact; if it is empty, all running
+// members are contacted. If it is "leader" or "follower", the output shows these roles instead of the names of the
+// leader and the follower.
 func (s *session) etcdctl(line, at, retry string) string {
 	s.t.Helper()
 	members := s.running()

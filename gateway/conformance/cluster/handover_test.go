@@ -60,7 +60,7 @@ func (s *session) handOver(old *member) (elected, gone time.Duration) {
 	return slices.Max(took), gone
 }
 
-// awaitNewLeader waits until m reports a new leader in a later term, and returns the time since began.
+// awaitNewLeader waits until m reports a new leader in a later term, and returns time.Since(began).
 func (s *session) awaitNewLeader(m *member, before *pb.StatusResponse, began time.Time) (time.Duration, error) {
 	conn, err := grpc.NewClient("passthrough:///"+strings.TrimPrefix(m.client, "http://"),
 		grpc.WithTransportCredentials(insecure.NewCredentials()))

@@ -16,19 +16,19 @@ import (
 // started. In the input of a command, $m1 is a member's ID, $m1.peer its peer URL, and $m1.client its client URL.
 // $leader and $follower are the results of the last `leader` command. The commands are:
 //
-//	cluster    n=3 [tls] [without=m3]: m1 to mn form a new cluster. A member in without
-//	           belongs to it, but is not started. The input has further flags, also
-//	           for members that are started later
+//	cluster    n=3 [tls] [without=m3]: m1 to mn form a new cluster. The member that
+//	           without= names belongs to the cluster, but is not started. The input has
+//	           further flags, which also apply to members that are started later
 //	start      m4...: starts members that were added, or that have exited. The
 //	           input has further flags. says=text: the member must not serve,
 //	           and its log must contain the text, in which _ stands for
 //	           a space. strange: its certificates are from another CA.
 //	           new: it starts with --initial-cluster-state=new
-//	etcdctl    at=m1,...: each line of the input is a command line for etcdctl
-//	           with the endpoints of all members that run, or of some. While
-//	           the output contains retry=text, the line is tried again
-//	leader     waits until all members that run name the same leader, a voter
-//	           that runs
+//	etcdctl    at=m1,...: each line of the input is a command line for etcdctl.
+//	           It contacts the members that at= names, or else all running members.
+//	           retry=text: the line is tried again while its output contains the text
+//	leader     waits until all running members report the same leader, which must
+//	           be a running voter
 //	hashes     compares the hash of all members at the current revision
 //	stop       m1...: SIGTERM, and waits until they have exited
 //	kill       m1...: SIGKILL

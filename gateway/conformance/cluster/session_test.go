@@ -47,7 +47,7 @@ type session struct {
 	seen map[uint64]bool
 	// filled lists the keys that the last `fill` command wrote.
 	filled []string
-	// leading and following are the results of the last `leader` command.
+	// leading and following are the leader and the follower that the last `leader` command found.
 	leading, following *member
 }
 
@@ -116,7 +116,7 @@ func list(members []*member) string {
 	return strings.Join(all, ", ")
 }
 
-// each calls do for the named members concurrently, and returns a line "<name> <done>" for each.
+// each calls the function do concurrently for the named members. It returns one line "<name> <done>" per member.
 func (s *session) each(names []string, done string, do func(*member) error) string {
 	s.t.Helper()
 	var out strings.Builder
@@ -177,8 +177,8 @@ func (s *session) newCluster(n int, tls bool, without string) string {
 	return list(s.running()) + " serve\n"
 }
 
-// start starts the named members. If the argument says is not empty, the first member must log that text and must not
-// serve.
+// start starts the named members. If the parameter "says" is not empty, only the first of them is started. That member
+// must log the given text, and must not serve.
 func (s *session) start(names []string, state string, flags []string, says string) string {
 	s.t.Helper()
 	if len(s.running()) > 0 {
@@ -290,14 +290,14 @@ func (s *session) status(m *member) (r *pb.StatusResponse, err error) {
 	return r, err
 }
 
-// memberLists asks every running member for its member list. A member that is being removed may fail, but at least one
-// must answer.
+// memberLists asks every running member for its member list. The request to a member that is being removed may fail,
+// but at least one member must answer.
 func (s *session) memberLists() (lists [][]*pb.Member) {
 	s.t.Helper()
 	var errs error
 	for _, m := range s.running() {
 		err := s.ask(m, func(ctx context.Context, c *clientv3.Client) error {
-			// The list is not linearizable, because there may be no quorum.
+			// Do not ask for a linearizable list, because there may be no quorum.
 			r, err := pb.NewClusterClient(c.ActiveConnection()).MemberList(ctx, &pb.MemberListRequest{})
 			if err == nil {
 				lists = append(lists, r.Members)

@@ -132,14 +132,15 @@ func quoted(text string) string {
 	return `concat("", "` + strings.ReplaceAll(text, `"`, `", '"', "`) + `")`
 }
 
-// click follows a link or presses a button, and waits until the page shows the string seen.
+// click follows the link or presses the button that is labelled text. It then waits until the page shows the text in
+// the parameter seen.
 func (b *browser) click(text, seen string) {
 	b.t.Helper()
 	b.do(chromedp.Click(`(//a[not(ancestor::details[not(@open)])]|//button|//summary)[normalize-space()=`+quoted(text)+`]`, chromedp.NodeVisible))
 	b.see(seen)
 }
 
-// back navigates back, and waits until the page shows the string seen. It must be the last step of a test, because
+// back navigates back, and waits until the page shows the given text. It must be the last step of a test, because
 // chromedp cannot find the elements of the restored page.
 func (b *browser) back(seen string) {
 	b.t.Helper()
@@ -163,8 +164,8 @@ func (b *browser) hides(texts ...string) {
 	}
 }
 
-// fill fills in a form, submits it, and waits until the page shows the string seen. fields holds pairs of name and
-// value.
+// fill fills in a form, submits it, and waits until the page shows the text in the parameter seen. The remaining
+// arguments are pairs of a field's name and its value.
 func (b *browser) fill(seen string, fields ...string) {
 	b.t.Helper()
 	for i := 0; i < len(fields); i += 2 {

@@ -154,8 +154,8 @@ func TestConsole(t *testing.T) {
 	b.click("Live", "/registry/secrets/shop/password")
 	b.see(plantedName)
 	k.change(t, in+"/configmaps/settings", `{"data":{"colour":"blue"}}`)
-	// Accept any of the first three rows, because a lease renewal may follow at once. The previous change of settings
-	// is further down.
+	// Look for this change in the first three rows, because a lease renewal may push it down at once. The previous
+	// change of the ConfigMap "settings" is further down, so it cannot match.
 	b.do(chromedp.WaitVisible(chromedp.CSS(`#changes tbody tr:nth-child(-n+3) a[href*="settings"]`)))
 	b.look("live")
 	b.click("Pause", "/registry/secrets/shop/password")

@@ -35,8 +35,8 @@ type kube struct {
 	client *http.Client
 }
 
-// findCached returns the path of a cached file that matches pattern. The argument "what" names the command that creates
-// the file.
+// findCached returns the path of a cached file that matches pattern. If there is none, it skips the test, and the
+// message names the command that creates the file (the parameter "what").
 func findCached(t *testing.T, pattern, what string) string {
 	t.Helper()
 	cache := os.Getenv("PEBBLEDASH_CACHE")

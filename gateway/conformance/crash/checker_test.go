@@ -60,7 +60,7 @@ func (c *checker) advance(rev int64) {
 	clear(c.revokes)
 }
 
-// unattached returns all items at the revision of the revocation o, except those attached to the revoked lease.
+// unattached returns the keys that exist at revision o.rev and are not attached to the lease that o revokes.
 func (c *checker) unattached(o *op) []item {
 	all := c.model.scan(everything, everything, o.rev)
 	return slices.DeleteFunc(all, func(i item) bool { return i.Lease == o.revoke })
@@ -188,7 +188,8 @@ func (c *checker) compare(o *op, rev int64, got []event) {
 	}
 }
 
-// expiry reports whether a revision is the expiry of a lease, and checks that it did not come early.
+// expiry reports whether the expiry of a lease created revision rev. If so, it checks that the lease did not expire
+// early.
 func (c *checker) expiry(rev int64, seen account) bool {
 	for _, id := range sortedKeys(c.leases) {
 		l := c.leases[id]

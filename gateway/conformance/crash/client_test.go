@@ -166,8 +166,8 @@ func (s step) deleteRequest() *pb.DeleteRangeRequest {
 	return &pb.DeleteRangeRequest{Key: []byte(s.key), RangeEnd: []byte(s.end), PrevKv: true}
 }
 
-// txnRequest builds the transaction that kube-apiserver would send. If the comparison fails, it reads the
-// key.
+// txnRequest builds the transaction that kube-apiserver would send. If its comparison fails, the transaction reads the
+// compared key.
 func (o *op) txnRequest() *pb.TxnRequest {
 	txn := &pb.TxnRequest{}
 	if o.guard != nil {

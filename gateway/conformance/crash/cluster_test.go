@@ -19,14 +19,15 @@ import (
 )
 
 const (
-	// founders is the initial size of a cluster. most is its maximum size.
+	// founders is the initial size of a cluster. The constant most is its maximum size.
 	founders, most = 3, 5
 
 	// killsPerOutage converts the requested number of kills to a number of cluster outages: one outage counts as this
 	// many kills.
 	killsPerOutage = 3
 
-	// alone is how long the members that restart first run without the others. It is long enough for an election.
+	// After an outage, a minority of the members restarts first, and runs alone for this long. The time is long enough
+	// for an election.
 	alone = 3 * time.Second
 
 	retryPause = 100 * time.Millisecond
@@ -89,8 +90,8 @@ func newClusterSession(t *testing.T, seed uint64) *session {
 	s := newIdleSession(seed)
 	s.ledger.clustered = true
 	cfg := serverConfig(t)
-	// Allow membership changes in quick succession. Keep the state in memory, so that a killed member loses the
-	// entries that it has applied.
+	// Allow membership changes in quick succession. The high snapshot count delays writing the state to disk, so that a
+	// killed member loses the effects of the entries that it has applied.
 	cfg.Args = append(cfg.Args, "--strict-reconfig-check=false", "--snapshot-count=100000")
 	s.cluster = &cluster{clk: s.clk, cfg: cfg, joined: founders}
 	for i, m := range server.RunCluster(t, cfg, founders) {
@@ -104,8 +105,9 @@ func newClusterSession(t *testing.T, seed uint64) *session {
 	return s
 }
 
-// clusterRound changes the membership and kills all members under load. A minority is killed early, and restarts
-// first. Some other members restart only when the cluster works again.
+// clusterRound changes the membership and kills all members under load. A minority of the members is killed before the
+// load begins, and is the first to restart. Then just enough members restart to form a majority. The rest restart only
+// when the cluster works again.
 func (s *session) clusterRound(t *testing.T) {
 	t.Helper()
 	c := s.cluster
@@ -161,7 +163,8 @@ func (s *session) clusterRound(t *testing.T) {
 }
 
 // changeMembers removes the oldest members until the cluster has its initial size, and then adds members up to the
-// maximum size. If the cluster had the maximum size before, it skips the additions one time in three.
+// maximum size. If the cluster had the maximum size before the call, changeMembers skips the additions with a
+// probability of 1/3.
 func (s *session) changeMembers(ctx context.Context, t *testing.T) error {
 	t.Helper()
 	c := s.cluster
@@ -182,8 +185,8 @@ func (s *session) changeMembers(ctx context.Context, t *testing.T) error {
 	return nil
 }
 
-// retry repeats a membership change until it succeeds. An error whose text ends with the string done means that an
-// earlier attempt succeeded.
+// retry repeats a membership change until it succeeds. The parameter done, if not empty, is the end of the error text
+// that shows that an earlier attempt succeeded. Such an error counts as success.
 func (c *cluster) retry(ctx context.Context, done string, ask func(context.Context) error) error {
 	for {
 		once, cancel := context.WithTimeout(ctx, requestTimeout/5)
@@ -200,8 +203,8 @@ func (c *cluster) retry(ctx context.Context, done string, ask func(context.Conte
 	}
 }
 
-// idOf returns the ID of the member with a peer URL, or 0 if there is none. initial lists the other members for
-// --initial-cluster.
+// idOf returns the ID of the member with the given peer URL, or 0 if there is none. It also returns the other members,
+// in the format of --initial-cluster.
 func (c *cluster) idOf(ctx context.Context, url string) (id uint64, initial []string, err error) {
 	r, err := c.client.MemberList(ctx, &pb.MemberListRequest{Linearizable: true})
 	if err != nil {

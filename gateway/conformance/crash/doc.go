@@ -14,7 +14,8 @@
 //	model_test.go     the states of all keys, derived from these events
 //	checker_test.go   compares ledger, history and model
 //	verify_test.go    compares the restarted server with the model
-//	archive_test.go   a member that is killed while it changes its history of freed versions
+//	killhistory_test.go
+//	                  a member that is killed while it changes its history of freed versions
 //	judge_test.go     faulty histories that the checker must reject
 //	report_test.go    the summary at the end of a run
 //

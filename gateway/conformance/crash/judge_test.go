@@ -270,7 +270,7 @@ func TestJudge(t *testing.T) {
 	}
 }
 
-// expiring puts a key with a lease of two seconds. expire lets that lease expire.
+// expiring puts a key with a lease of two seconds. The method expire also lets that lease expire.
 func (s *scene) expiring() {
 	s.granting(&lease{id: 7, ttl: shortTTL, asked: s.clk.Now(), granted: true})
 	o := s.sent(putting("a", "/k"))

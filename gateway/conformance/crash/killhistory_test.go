@@ -25,14 +25,14 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/seeds"
 )
 
-// phase is an operation of a member that the test interrupts with a kill. The member logs the text begin when the
-// operation starts, and the text end when it finishes.
+// phase is an operation of a member that the test interrupts with a kill. The fields begin and end hold the texts that
+// the member logs when the operation starts and when it finishes.
 type phase struct {
 	name, begin, end string
 	members          int
 	shortLogs        bool
-	// again holds the flags that make the member begin the phase when it starts. It is nil if the phase needs no
-	// restart.
+	// again holds the extra flags with which the member is restarted to trigger the phase. It is nil if the phase is
+	// triggered without a restart.
 	again []string
 	// whole is set if the history must still have every version after the kill.
 	whole bool
@@ -47,7 +47,7 @@ var phases = []phase{
 	},
 }
 
-// TestKillHistory repeatedly kills a member while it changes its history. Afterwards verify must find no
+// TestKillHistory repeatedly kills a member while it changes its history. Afterwards "pebbledash verify" must find no
 // damage. Each acknowledged version must exist, unless the member reports that its history begins later.
 func TestKillHistory(t *testing.T) {
 	if target.Target != server.Pebbledash {
@@ -127,7 +127,7 @@ func newPast(t *testing.T, p phase, seed uint64) *past {
 	starts.Wait()
 	require.NoError(t, errors.Join(errs...))
 	s.victim = all[0]
-	// Write through the last member, which in a cluster of three stays up.
+	// Write through the last member. In a cluster of three, that member is never killed.
 	s.client = s.dial(all[p.members-1].Endpoint())
 	require.Eventually(t, func() bool {
 		s.write(1)
@@ -196,7 +196,7 @@ func (s *past) change(ctx context.Context) error {
 	return nil
 }
 
-// load changes keys in the background until end is called or a request fails.
+// load changes keys in the background until the returned function is called or a request fails.
 func (s *past) load() (end func()) {
 	ctx, cancel := context.WithCancel(s.t.Context())
 	done := make(chan struct{})

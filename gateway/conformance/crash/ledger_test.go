@@ -74,7 +74,7 @@ type ledger struct {
 
 	acks int // number of answered ops
 	goal int // the channel reached is closed when acks equals goal
-	// reached is the channel that afterAcks has returned, or nil if no caller is waiting.
+	// The channel reached is the one that afterAcks has returned. It is nil if no caller is waiting.
 	reached chan struct{}
 }
 
@@ -289,8 +289,8 @@ func (l *ledger) compacted(rev int64) {
 	}
 }
 
-// settleCompactions takes the server's actual compacted revision, and forgets the requested compactions above it, which
-// did not take effect.
+// settleCompactions records that the server is actually compacted at rev. It forgets the requested compactions above
+// rev, because they did not take effect.
 func (l *ledger) settleCompactions(rev int64) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -309,7 +309,8 @@ func (l *ledger) settleCompactions(rev int64) error {
 	return nil
 }
 
-// granting, granted, revoking and revoked record the state of a lease.
+// granting records that a lease is about to be requested. The methods granted, revoking and revoked record its later
+// states.
 func (l *ledger) granting(of *lease) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -119,7 +119,7 @@ func (o *op) String() string {
 	return b.String()
 }
 
-// idEnds separates the ID in a value from the filler.
+// idEnds separates the two parts of a value: the ID of the op that wrote it, and the filler that follows.
 const idEnds = "|"
 
 // idIn is the id of the op that wrote a value.

@@ -27,8 +27,8 @@ const (
 
 	maxMarks = 10 // how often the first write after a start is attempted
 
-	// The server is killed after a random number of responses, below maxAcks or sometimes below fewAcks. A random delay
-	// of up to maxDelay comes before the kill.
+	// Before it kills the server, a round waits for a random number of responses. That number is below maxAcks, and in
+	// some rounds below fewAcks. A random delay of up to maxDelay comes before the kill.
 	maxAcks, fewAcks = 1500, 20
 	maxDelay         = 20 * time.Millisecond
 )
@@ -207,7 +207,7 @@ func (s *session) round(t *testing.T) {
 	}
 }
 
-// load runs all writers until the function end returns, and then waits for the writers to stop.
+// load starts all writers and calls end(). When that call returns, load stops the writers and waits for them.
 func (s *session) load(t *testing.T, end func(context.Context)) {
 	t.Helper()
 	ctx, cancel := context.WithCancel(t.Context())
@@ -331,7 +331,7 @@ func (s *session) finish(t *testing.T) {
 	s.verify(t)
 }
 
-// waitForLeases waits until the history has the deletions of all short leases' keys.
+// waitForLeases waits until the history shows that every key with a short-lived lease has been deleted.
 func (s *session) waitForLeases(t *testing.T) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), requestTimeout)

@@ -94,7 +94,7 @@ func (s *session) verifyHistory(ctx context.Context, _ *client, upTo int64) erro
 	return s.ledger.settleCompactions(from)
 }
 
-// verifyStates lists all keys now and at old revisions.
+// verifyStates lists all keys at revision upTo and at some older revisions, and compares the results with the model.
 func (s *session) verifyStates(ctx context.Context, c *client, upTo int64) error {
 	low := max(s.ledger.compactedAtLeast(), firstRevision-1)
 	revisions := []int64{low, upTo}

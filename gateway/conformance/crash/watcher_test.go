@@ -116,7 +116,7 @@ func (w *watcher) wait(ctx context.Context, rev int64) error {
 	return nil
 }
 
-// check compares the received events in (above, upTo] with the model.
+// check compares the events that the watcher received with the model, for the revisions from above+1 through upTo.
 func (w *watcher) check(c *checker, above, upTo int64) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
