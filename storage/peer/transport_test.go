@@ -89,7 +89,7 @@ type sequence struct {
 	last [8]uint64
 	bad  string
 	got  int
-	// arrived has a buffer of one.
+	// arrived is signalled when a message arrives. It buffers one signal.
 	arrived chan struct{}
 }
 
@@ -410,7 +410,8 @@ func TestOtherURLs(t *testing.T) {
 	_, err := a.Call(t.Context(), 2, 1, nil)
 	require.NoError(t, err)
 	require.Empty(t, a.h.events)
-	// Make b close the connection. a must reconnect through the proxy, and again after the proxy cuts it.
+	// Make node b close the connection. Node a must reconnect through the proxy, and must reconnect again after the
+	// proxy cuts the new connection.
 	b.RemovePeer(1)
 	a.expect(t, "connected 2")
 	p.cut()

@@ -256,7 +256,8 @@ func TestCrashAnywhere(t *testing.T) {
 	for i := range 120 {
 		g := mvcc.GroupID(1 + i%2)
 		if f.w.offset >= segmentBytes && len(may) == 1 && i%2 == 0 {
-			// The next write starts a segment. The truncations are not on disk yet.
+			// The next write starts a new segment. Truncate all logs first. These truncations are not on disk yet when
+			// that write begins.
 			for g, l := range want {
 				l.begins, l.entries = Position{l.last(), 1}, nil
 				upTo := l.begins

@@ -109,8 +109,8 @@ func TestNew(t *testing.T) {
 	r := newRig(2, nil)
 	require.Equal(t, [2]int64{1, 1}, r.at())
 	require.Zero(t, r.Epoch())
-	// A reopened line starts at the closed revision, not at its groups' revisions, because changes in between may be
-	// missing.
+	// A reopened line starts at the closed revision. It does not start at the higher revisions that its groups have
+	// applied, because some changes below those may be missing.
 	l := New(Config{
 		Groups: []mvcc.GroupID{1, 2}, Applied: []mvcc.Applied{{Index: 9, Revision: 20, Epoch: 3}, {Index: 5, Revision: 12, Epoch: 3}},
 		Closed: 10,
@@ -221,13 +221,13 @@ func TestBegin(t *testing.T) {
 	require.False(t, r.Begin(3))
 	require.True(t, r.Begin(4))
 
-	// Another member's fence has come first.
+	// Epoch 5 cannot begin, because one group has already applied the fence of another member's epoch 6.
 	r.End()
 	require.Zero(t, r.Epoch())
 	r.fence(5, 0, 1)
 	r.fence(6, 2)
 	require.False(t, r.Begin(5))
-	// Revisions that a group took in one epoch are not outstanding in the next.
+	// A revision that was handed out to a group in one epoch is no longer outstanding in the next epoch.
 	r.next(0)
 	r.fence(6, 0, 1)
 	require.True(t, r.Begin(6))
@@ -237,8 +237,8 @@ func TestBegin(t *testing.T) {
 	require.PanicsWithValue(t, "revline: epoch 6 is not greater than the current epoch 6", func() { r.Begin(6) })
 }
 
-// TestNewerEpochEndsTheOlder: an applied entry of the next sequencer ends the epoch before the entry's revisions are
-// counted.
+// TestNewerEpochEndsTheOlder checks that applying an entry of the next sequencer ends this member's epoch, and that the
+// entry's revisions raise neither Present nor Closed.
 func TestNewerEpochEndsTheOlder(t *testing.T) {
 	for name, apply := range map[string]func(*rig){
 		"applied": func(r *rig) {
@@ -274,7 +274,7 @@ func TestNewerEpochEndsTheOlder(t *testing.T) {
 }
 
 // TestAppliedBehindTheEpoch covers changes that are applied after their epoch has ended, but before the next fence.
-// Their callers are answered, so they raise Present. They can be read if no earlier change is missing.
+// Such a change raises Present, because its caller gets an answer. It can be read if no earlier change is missing.
 func TestAppliedBehindTheEpoch(t *testing.T) {
 	r := newRig(3, nil)
 	r.begin(t, 1)
@@ -331,8 +331,8 @@ func TestNextBehindTheFence(t *testing.T) {
 	r.fence(2, 0)
 	require.EqualValues(t, 3, r.next(0))
 	r.End()
-	// The next sequencer gives revision 3 to the second group, which has not applied it on this member. It gives 4
-	// and 5 to the first group.
+	// The next sequencer gives revision 3 to the second group, and revisions 4 and 5 to the first group. This member
+	// has not applied revision 3.
 	r.apply(0, 4)
 	require.Equal(t, [2]int64{2, 2}, r.at())
 	require.False(t, r.HasOwn(0b110, 3), "3 is missing in the second group")
@@ -340,8 +340,9 @@ func TestNextBehindTheFence(t *testing.T) {
 	require.True(t, r.HasOwn(0b110, 2))
 }
 
-// TestSawDuringTheEpoch: an answer of a later sequencer may arrive before its fences. The answer's revision is not
-// applied here, so it is neither shown nor closed while the epoch lasts.
+// TestSawDuringTheEpoch covers an answer from a later sequencer that arrives before that sequencer's fences. This
+// member has not applied the answer's revision, so the revision raises neither Present nor Closed while the member's
+// own epoch lasts.
 func TestSawDuringTheEpoch(t *testing.T) {
 	r := newRig(2, nil)
 	r.begin(t, 1)
@@ -423,7 +424,7 @@ func TestRestored(t *testing.T) {
 	r.Promised(Promise{Closed: 10, Indexes: []uint64{21, 5}})
 	require.Equal(t, []string{"publish 10: b@9 b@10"}, r.hear())
 
-	// A snapshot that contains only closed revisions causes no events to be skipped.
+	// If all revisions in a snapshot are already closed, restoring it skips no events.
 	r.groups[1].Index++
 	r.Line.Restored(2, r.groups[1])
 	r.apply(0, 11)
@@ -674,8 +675,8 @@ func (s *ordered) PublishBulk(events []*mvccpb.Event, _ []mvcc.Span, revision in
 // Restored implements Sink.
 func (s *ordered) Restored(revision int64) { s.t.Errorf("restored at %d", revision) }
 
-// TestTakeMultiGroup: a revision that the request specifies is treated like an assigned one, and the line continues
-// from it.
+// TestTakeMultiGroup checks that a revision chosen by a request is treated like one that the line has handed out, and
+// that the line then hands out greater revisions.
 func TestTakeMultiGroup(t *testing.T) {
 	r := newRig(3, nil)
 	r.begin(t, 1)

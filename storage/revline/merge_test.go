@@ -373,7 +373,7 @@ func TestOneRevisionIsLargerThanTheBound(t *testing.T) {
 	require.Equal(t, many+2, published(r.hear()))
 	require.Zero(t, forgot)
 
-	// The events of many revisions are kept only up to the limit.
+	// If the buffered events of many revisions together exceed MaxHeldBytes, the line drops them.
 	for rev := int64(5); rev < 5+many; rev++ {
 		r.apply(0, rev)
 	}

@@ -114,9 +114,9 @@ func (s *script) run(t *testing.T, d *datadriven.TestData) {
 		args[i] = a.Key
 	}
 	switch d.Cmd {
-	// new groups=(GROUP,...) members=(MEMBER,...) [sequencer=MEMBER] [held=BYTES] makes the
-	// cluster. The sequencer, if there is one, has begun epoch 1, and all have applied its
-	// fences. held is how many bytes of events may wait for the closed revision at a member.
+	// new groups=(GROUP,...) members=(MEMBER,...) [sequencer=MEMBER] [held=BYTES] creates the cluster. The sequencer,
+	// if there is one, has begun epoch 1, and all members have applied its fences. The argument held limits the bytes
+	// of events that a member keeps while their revisions are not closed yet.
 	case "new":
 		held, sequencer := 0, ""
 		d.MaybeScanArgs(t, "held", &held)
@@ -127,8 +127,8 @@ func (s *script) run(t *testing.T, d *datadriven.TestData) {
 		}
 		return
 
-	// fence EPOCH [GROUP...]: the member that leads core in this term fences these groups,
-	// or all, and raft commits the fences.
+	// fence EPOCH [GROUP...]: the member that leads core in the term EPOCH fences the named groups, or all groups if
+	// none is named. Raft commits the fences.
 	case "fence":
 		for _, g := range s.places(args[1:]) {
 			s.log(g, scriptEntry{epoch: uint64(number(t, args[0]))})
@@ -154,21 +154,20 @@ func (s *script) run(t *testing.T, d *datadriven.TestData) {
 		m.line.End()
 		m.show()
 
-	// next MEMBER KEY...: the member, the sequencer, takes the next revision for a request
-	// that changes these keys, and proposes an entry in each of their groups.
+	// next MEMBER KEY...: the member, acting as the sequencer, takes the next revision for a request that changes these
+	// keys. It proposes an entry in each group that owns one of the keys.
 	case "next":
 		m.next(args)
 
-	// commit MEMBER GROUP: raft commits the first entry that the member has proposed in the
-	// group and that is not committed.
+	// commit MEMBER GROUP: raft commits the oldest uncommitted entry that the member has proposed in the group.
 	case "commit":
 		g := s.place(args[0])
 		s.log(g, m.proposed[g][0])
 		m.proposed[g] = m.proposed[g][1:]
 
-	// release MEMBER GROUP...: the transaction of several groups is applied in core, and core
-	// resumes. The named groups still wait for their parts. settle MEMBER: all groups have applied
-	// their parts.
+	// release MEMBER GROUP...: core has applied its part of a multi-group transaction, and resumes evaluating requests.
+	// The named groups have not applied their parts yet.
+	// settle MEMBER: all groups have applied their parts.
 	case "release":
 		m.line.BeginMultiGroup(s.set(args))
 	case "settle":
@@ -208,8 +207,7 @@ func (s *script) run(t *testing.T, d *datadriven.TestData) {
 		m.line.Promised(s.promise)
 		m.show()
 
-	// saw MEMBER REVISION: the member has shown an answer of the sequencer with this
-	// revision.
+	// saw MEMBER REVISION: the member has given a client an answer from the sequencer that carries this revision.
 	case "saw":
 		m.line.Saw(number(t, args[0]))
 		m.show()
@@ -388,7 +386,8 @@ func (m *scriptMember) apply(g int) {
 	m.line.Applied(mvcc.GroupID(g+1), m.applied[g], out)
 }
 
-// wait starts a wait, and prints whether it blocks. The step during which the wait ends prints its result.
+// wait calls the given function on a new goroutine, and prints a line if the call blocks. The result of the call is
+// printed by the step during which it returns.
 func (m *scriptMember) wait(what string, wait func() error) {
 	over := false
 	go func() {

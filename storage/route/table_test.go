@@ -82,7 +82,7 @@ func TestOf(t *testing.T) {
 	require.Equal(t, core, table.Of(nil))
 }
 
-// TestSegments also checks that Touches returns the groups of the segments.
+// TestSegments checks how Segments splits spans, and that Touches returns the groups that own the segments.
 func TestSegments(t *testing.T) {
 	table := mustParse(t, DefaultResourceGroups)
 	for _, c := range []struct{ key, end, want string }{
@@ -97,7 +97,7 @@ func TestSegments(t *testing.T) {
 		{"/registry/pods/default/", "/registry/pods/default0", `pods ["/registry/pods/default/","/registry/pods/default0")`},
 		{"/registry/pods0", "/registry/pods1", `core ["/registry/pods0","/registry/pods1")`},
 		{"/registry/minions/", "/registry/minions0", `core ["/registry/minions/","/registry/minions0")`},
-		// Without the slash, the span includes the bare key and its neighbours.
+		// A prefix without the trailing slash also covers the key /registry/pods itself, and neighbouring keys of core.
 		{
 			"/registry/pods", "/registry/podt",
 			`pods ["/registry/pods","/registry/pods\x00"); core ["/registry/pods\x00","/registry/pods/"); ` +

@@ -324,7 +324,7 @@ func (r *rig) until(done func() bool) {
 	}
 }
 
-// await is like until, but lets no sync pass the gate, however slow the machine is.
+// await is like rig.until, but lets no sync pass the gate, no matter how long the wait takes.
 func (r *rig) await(done func() bool) {
 	r.t.Helper()
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
@@ -382,7 +382,7 @@ func (r *rig) must(op evaluate.Op) evaluate.Result {
 	return res
 }
 
-// async runs do on a new goroutine.
+// async calls rig.do on a new goroutine.
 func (r *rig) async(op evaluate.Op) chan answer {
 	done := make(chan answer, 1)
 	go func() {
@@ -416,7 +416,7 @@ func (r *rig) get(key string) string {
 	return fmt.Sprintf("%s@%d", kv.Value, kv.ModRevision)
 }
 
-// all formats the value and the revision of each key in keys.
+// all returns the result of rig.get for each of the four test keys.
 func (r *rig) all() (out []string) {
 	for _, k := range keys {
 		out = append(out, r.get(k))

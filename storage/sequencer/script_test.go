@@ -42,7 +42,7 @@ func TestScripts(t *testing.T) {
 type script struct {
 	fs  *engine.MemFS
 	rig *rig
-	// evaluation runs the evaluation of the batch that is waiting for the evaluate command.
+	// evaluation evaluates the waiting batch. The script's command "evaluate" calls it.
 	evaluation func()
 	// keys lists the keys that clients have put.
 	keys  []string
@@ -97,8 +97,8 @@ func (s *script) run(t *testing.T, d *datadriven.TestData) {
 	case "put":
 		s.put(args)
 
-	// evaluate: the waiting batch is evaluated. With crash=N the power is lost before the N-th following sync of
-	// the log, and the member restarts.
+	// evaluate: the waiting batch is evaluated. With crash=N, the power is lost just before the N-th sync of the log,
+	// counted from this command, and the member restarts.
 	case "evaluate":
 		crash := 0
 		d.MaybeScanArgs(t, "crash", &crash)

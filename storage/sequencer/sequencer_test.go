@@ -280,8 +280,8 @@ func TestOneGroupAfterAll(t *testing.T) {
 	}
 }
 
-// TestLeases: a group joins a lease with the first key that it attaches. Attaching later keys involves no other
-// group, and the revocation deletes the keys of all groups atomically.
+// TestLeases checks that core notes a group as a user of a lease when the group's first key is attached to the lease.
+// Attaching further keys involves no other group. Revoking the lease deletes its keys in all groups atomically.
 func TestLeases(t *testing.T) {
 	fs := engine.NewMem()
 	r := newRig(t, fs)
@@ -546,13 +546,13 @@ func TestEndBeforeItBegins(t *testing.T) {
 	r.Lead(0)
 	require.ErrorIs(t, (<-multi).err, group.ErrLeaderChanged)
 
-	// End an epoch while it fences the groups.
+	// End an epoch while the sequencer is still fencing the groups.
 	r.lead()
 	r.settle(func() bool { return false })
 	_, err := r.Do(t.Context(), everywhere("z"))
 	require.ErrorIs(t, err, group.ErrNotSequencer)
 	r.Lead(0)
-	// End an epoch while it completes the decision.
+	// End an epoch while the sequencer is completing the transaction that was decided above.
 	r.lead()
 	r.until(func() bool {
 		r.mu.Lock()
@@ -599,7 +599,8 @@ func TestPowerLostBetweenDecisionAndCompletion(t *testing.T) {
 			require.NoError(t, r.state.Flush())
 		}
 		if i > 8 {
-			// With a lease, the decision also has effects on core other than keys.
+			// Attach the keys to a lease, so that the decision changes not only keys in core, but also the lease's
+			// data.
 			for _, op := range txn.Success {
 				op.(*evaluate.Put).Lease = 7
 			}
@@ -689,8 +690,9 @@ func FuzzDecodeEffects(f *testing.F) {
 	})
 }
 
-// TestAnsweredBehindTheEpoch ends the epoch with another member's fence in one group. A group without that fence
-// then applies a change. The change is acknowledged, and this member never reports a lower revision afterwards.
+// TestAnsweredBehindTheEpoch ends the epoch as if one group had applied another member's fence. A group that has not
+// applied that fence then applies a change. The change must be acknowledged, and afterwards this member must never
+// report a revision below that of the change.
 func TestAnsweredBehindTheEpoch(t *testing.T) {
 	r := newRig(t, engine.NewMem())
 	defer r.stop()

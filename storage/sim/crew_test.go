@@ -167,7 +167,7 @@ func (w *worker) Get(key []byte) *mvccpb.KeyValue {
 	return nil
 }
 
-// tally counts calls.
+// tally returns the statistics of one history that consists of the given calls.
 func tally(calls []*sim.Call) sim.Tally {
 	t := sim.Tally{Histories: 1}
 	for _, c := range calls {
@@ -233,7 +233,8 @@ func (f *follower) check(history []*mvccpb.Event) error {
 		want := slices.DeleteFunc(slices.Clone(history), func(e *mvccpb.Event) bool {
 			return e.Kv.ModRevision < r.from || e.Kv.ModRevision > r.to
 		})
-		// A compaction at r.from may have removed the versions that were superseded there.
+		// If revision r.from changed a key several times, a compaction at r.from may have removed all but the last of
+		// these versions. So compare only the last event of each key in each revision.
 		got, want := lastOfEach(r.events), lastOfEach(want)
 		if got, want := sim.FormatEvents(got, false), sim.FormatEvents(want, false); got != want {
 			return fmt.Errorf("the changes from %d to %d were read as\n%s\nnot\n%s", r.from, r.to, got, want)

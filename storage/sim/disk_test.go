@@ -104,7 +104,7 @@ func (fs journaled) RemoveAll(name string) error  { return fs.sync(name, fs.FS.R
 type outage struct {
 	at    int64
 	count atomic.Int64
-	// strike is called when count reaches at, on the goroutine that performs that write.
+	// strike is called at the write whose number is outage.at, on the goroutine that performs that write.
 	strike func()
 	struck chan struct{}
 }

@@ -49,7 +49,7 @@ func TestModelAgreesWithEtcd(t *testing.T) {
 	t.Logf("%+v", total)
 }
 
-// etcdHistory is one random history against a fresh etcd.
+// etcdHistory runs one random sequence of requests against a fresh etcd.
 type etcdHistory struct {
 	tb     testing.TB
 	conn   *grpc.ClientConn

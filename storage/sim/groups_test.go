@@ -22,8 +22,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/sim"
 )
 
-// TestGroups runs histories against the states of four groups and their evaluators, with no raft between
-// them. Their answers, revisions, events and checksums must equal those of the model, which has no groups.
+// TestGroups runs random sequences of requests against four groups. Each group has an evaluator and a state, but no
+// raft. The answers, revisions, events and checksums must equal those of the model, which has no groups.
 func TestGroups(t *testing.T) {
 	var total sim.Tally
 	var counts groupsTally
@@ -71,12 +71,12 @@ func groupsTable(tb testing.TB) *route.Table {
 	return table
 }
 
-// groupsTally counts the events that occur only in a store with several groups.
+// groupsTally counts the situations that arise only in a store with several groups.
 type groupsTally struct {
 	// multiGroup counts the requests that span several groups. batched counts the multi-group requests that were not
 	// the first in their batch. drains counts the requests that had to wait for entries in flight.
 	multiGroup, batched, drains, joins, leaves int
-	// counted counts the evaluations that were retried after an evaluate.Uncounted error.
+	// counted is the number of evaluations that were retried after an evaluate.Uncounted error.
 	counted int
 }
 
@@ -336,8 +336,8 @@ func (s *groupsTarget) settle() error {
 	return err
 }
 
-// hold applies the groups' entries in flight, and adds the groups to the batch. It starts a batch if there
-// is none.
+// hold adds the given groups to the multi-group batch, after applying the entries that they have in flight. It starts a
+// batch if none is open.
 func (s *groupsTarget) hold(groups mvcc.GroupSet) error {
 	if s.batch == 0 {
 		s.multi.Begin()

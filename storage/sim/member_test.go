@@ -220,7 +220,7 @@ func (t *memberTarget) Crash(rng *rand.Rand) error {
 
 // sink keeps the events that a member publishes.
 type sink struct {
-	// more is signalled when there are new events.
+	// more is a channel that is signalled when there are new events.
 	more chan struct{}
 
 	mu sync.Mutex // guards the fields below
@@ -273,7 +273,8 @@ func (s *sink) Restored(revision int64) {
 	s.revision = revision
 }
 
-// check compares the published events with the history. The member may have started in the middle of it.
+// check compares the published events with the history. It skips the revisions before the first published event,
+// because the member may have started in the middle of the history.
 func (s *sink) check(history []*mvccpb.Event) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()

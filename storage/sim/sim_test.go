@@ -17,7 +17,7 @@ var (
 // base is the first seed of this run.
 var base = seeds.First()
 
-// histories returns the number of histories to run, given the default n.
+// histories returns how many histories (random sequences of requests) a test runs. n is the test's default.
 func histories(n int) int {
 	switch {
 	case *seedFlag != 0:

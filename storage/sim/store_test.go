@@ -18,8 +18,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/sim"
 )
 
-// TestStore runs histories against only an evaluator and a store, with no raft between them. The test decides how many
-// entries are in flight and when they are applied, so a seed replays exactly.
+// TestStore runs random sequences of requests against just an evaluator and a store, without raft. The test decides how
+// many entries are in flight and when they are applied, so the same seed repeats a run exactly.
 func TestStore(t *testing.T) {
 	var total sim.Tally
 	bulk := 0

@@ -64,7 +64,7 @@ func (s *stores) view(rev int64) (*mvcc.View, error) {
 	return mvcc.NewView(s.t.Context(), s.all, rev, func() int64 { return s.compacted })
 }
 
-// write writes a backup at rev, and opens it.
+// write writes a snapshot file at revision rev, and opens it.
 func (s *stores) write(rev int64) (path string, f *snapshot.File) {
 	s.t.Helper()
 	view, err := s.view(rev)
@@ -198,8 +198,8 @@ func TestCompacted(t *testing.T) {
 	require.Len(t, all, 3)
 }
 
-// TestBatches puts rows of all sizes in random order, so that only a few rows fit into a batch. A snapshot at any
-// revision must contain exactly the written versions, in order.
+// TestBatches puts rows of all sizes in random order. View.Versions reads ahead in batches, and only a few of the large
+// rows fit into one batch. A snapshot at any revision must contain exactly the written versions, in order.
 func TestBatches(t *testing.T) {
 	s := newStores(t)
 	seed := seeds.First()
@@ -278,7 +278,8 @@ func TestBatches(t *testing.T) {
 	require.Len(t, want, n)
 }
 
-// TestRevisionWithoutChange checks that a file keeps a last revision that changed no key.
+// TestRevisionWithoutChange checks that a snapshot file records the store's last revision even if that revision changed
+// no key.
 func TestRevisionWithoutChange(t *testing.T) {
 	s := fill(t)
 	s.apply(0, func(e *mvcc.Effects) { e.Revision(9) })
