@@ -49,7 +49,7 @@ type cluster struct {
 	tally clusterTally
 }
 
-// clusterTally counts events, so that a test can show that it was not idle.
+// clusterTally counts events, so that a test can check that they really occurred.
 type clusterTally struct {
 	Answered, Unknown, Failed, Reads, Elections, Epochs, Crashes, Refused, Dropped, Snapshots int
 }
@@ -86,7 +86,7 @@ type node struct {
 type call struct {
 	n int
 	p *Proposal
-	// read receives the outcome of a read, and at holds the revision that was read.
+	// If the call is a read, the channel read receives its outcome, and the field at holds the revision that was read.
 	read chan error
 	at   int64
 	// shown is the greatest revision shown to any client when the call began.
@@ -405,7 +405,7 @@ func (c *cluster) fault() {
 	case 4:
 		require.NoError(c.t, n.files.state.Flush())
 	case 5:
-		// A replica that lacks the truncated entries gets a snapshot.
+		// Truncate the leader's log if there is a leader, so that a lagging replica needs a snapshot.
 		if l := c.leader(); l != nil {
 			n = l
 		}
@@ -739,7 +739,7 @@ func (c *cluster) judgeAnswer(k *call, before, now state) {
 	}
 }
 
-// only returns the keys of s in [from, to).
+// only returns a copy of s that is restricted to the keys in [from, to).
 func (s state) only(from, to string) state {
 	out := s.clone()
 	maps.DeleteFunc(out, func(k, _ string) bool { return k < from || k >= to })

@@ -107,7 +107,7 @@ func TestConfChange(t *testing.T) {
 	require.Equal(t, map[uint64]string{1: "one", 2: ""}, r.members(t))
 	require.True(t, alone.Equal(r.Replicas()))
 
-	// After adding a voter that never answers, nothing can be confirmed.
+	// Once the group has a second voter that never answers, the epoch cannot be confirmed.
 	r.change(t, r.Replicas(), AddVoter, 3, "three")
 	require.False(t, r.Sole())
 	answered := make(chan error, 1)

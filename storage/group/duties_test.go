@@ -82,7 +82,7 @@ func TestVoteIsStoredFirst(t *testing.T) {
 	}
 	ask(1, 0)
 	require.True(t, refuses(), "the candidate lacks entries")
-	// The term is already stored, but the vote is not.
+	// The refused request has stored the term. The answer to this one must still wait until the vote is stored.
 	ask(1, 4)
 	require.Empty(t, c.net)
 	n.crash()
@@ -235,7 +235,8 @@ func TestAppliedInOrder(t *testing.T) {
 	require.NoError(t, apply(at.Index+1))
 }
 
-// TestSnapshotIsReported: raft sends nothing to a replica that awaits a snapshot until it learns the outcome.
+// TestSnapshotIsReported: after sending a snapshot, the leader sends that replica nothing more until raft is told
+// whether the snapshot has arrived.
 func TestSnapshotIsReported(t *testing.T) {
 	c, leader, lags := lagging(t)
 	defer c.end()
@@ -254,8 +255,8 @@ func TestSnapshotIsReported(t *testing.T) {
 	require.Equal(t, leader.store.Applied(), lags.store.Applied())
 }
 
-// TestSnapshotIsOfItsMessage: a snapshot's message and its rows must agree on the entry and the configuration. If they
-// differ, the replica stops, and uses the rows when it restarts.
+// TestSnapshotIsOfItsMessage: a snapshot's raft message and its rows must have the same index, term and configuration.
+// If they differ, the replica stops. After a restart, it continues from the rows.
 func TestSnapshotIsOfItsMessage(t *testing.T) {
 	for name, change := range map[string]func(*raftpb.SnapshotMetadata){
 		"another entry":         func(m *raftpb.SnapshotMetadata) { *m.Index++ },
@@ -280,7 +281,7 @@ func TestSnapshotIsOfItsMessage(t *testing.T) {
 }
 
 // TestLostMemberIsSentLittle checks that raft is told when a member is gone. Otherwise the leader would keep sending
-// the member every new entry, as if the earlier ones had arrived.
+// every new entry to that member, as if the earlier ones had arrived.
 func TestLostMemberIsSentLittle(t *testing.T) {
 	c := newCluster(t, 1, 3, false)
 	defer c.end()
@@ -304,7 +305,8 @@ func TestLostMemberIsSentLittle(t *testing.T) {
 	c.judge()
 }
 
-// TestInFlightIsBounded checks that the unacknowledged entries that raft sends to a member fit in the send queue.
+// TestInFlightIsBounded checks that the unacknowledged entries that raft sends to a member stay near maxInflightBytes,
+// so that they fit in the send queue of storage/peer.
 func TestInFlightIsBounded(t *testing.T) {
 	const entries = maxInflightBytes/maxMessageBytes + 8
 	c := newCluster(t, 1, 3, false)
@@ -350,8 +352,8 @@ func TestConfChangeIsDecidedByTheState(t *testing.T) {
 	}
 }
 
-// TestLastVoterStays: a change that leaves no voter has no effect. Raft would panic on it, and again after every
-// restart.
+// TestLastVoterStays: a configuration change that would remove the last voter has no effect. Raft would panic on such a
+// change, and would panic again after every restart.
 func TestLastVoterStays(t *testing.T) {
 	r := startReplica(t, engine.NewMem())
 	defer r.stop(t)

@@ -24,8 +24,8 @@ func (w *LogWriter) Waiting() int {
 // Write writes the first n queued requests in one batch, with one sync, and completes them.
 func (w *LogWriter) Write(n int) { w.write(w.first(n)) }
 
-// WriteUnsynced writes the first n queued requests without syncing or completing them, as before a
-// crash. Only a crash may follow.
+// WriteUnsynced writes the first n queued requests without syncing or completing them. The caller must simulate a crash
+// next.
 func (w *LogWriter) WriteUnsynced(n int) error {
 	var changes []raftlog.Change
 	for _, r := range w.first(n) {
@@ -54,14 +54,14 @@ type Hand struct {
 	ticks chan time.Time
 }
 
-// OpenByHand is like Open, but returns a Group that the test drives instead of calling Start.
-// between is called in the middle of evaluations.
+// OpenByHand is like Open, but returns a Group that the test drives instead of calling Start. The given callback runs
+// in the middle of evaluations.
 func OpenByHand(cfg Config, between func()) (*Hand, error) {
 	g, err := Open(cfg)
 	if err != nil {
 		return nil, err
 	}
-	// Create the evaluator as Open does, but make it call between too.
+	// Create the evaluator as Open does, but make it also run the given callback.
 	evaluation := cfg.Evaluation
 	evaluation.Next = func() int64 { return cfg.Line.Next(cfg.ID) }
 	evaluation.Meanwhile = func() { between(); g.meanwhile() }

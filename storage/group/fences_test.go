@@ -112,8 +112,8 @@ func TestDeposedUnheard(t *testing.T) {
 	c.judge()
 }
 
-// TestFenceBeginsABatch: a deposed sequencer applies the fence and the next sequencer's entries. It
-// must not mistake them for its own entries with the same revisions, or expose those revisions.
+// TestFenceBeginsABatch: a deposed sequencer applies its successor's fence and entries. Those entries have the same
+// revisions as its own dropped entries. It must not mistake them for its own, and must not expose those revisions.
 func TestFenceBeginsABatch(t *testing.T) {
 	c, a, _ := remote(t)
 	defer c.end()
@@ -182,8 +182,8 @@ func (n *node) hold(epoch uint64) *int {
 	return held
 }
 
-// TestHold: a hold waits until nothing is in flight, and then nothing is evaluated until the
-// release. Later evaluations see the entries submitted meanwhile.
+// TestHold: Hold takes effect once no entry is in flight. The group then evaluates no request until Release is called.
+// Requests that are evaluated afterwards see the entries that were submitted during the hold.
 func TestHold(t *testing.T) {
 	c, a, _ := remote(t)
 	defer c.end()
@@ -234,8 +234,8 @@ func TestHold(t *testing.T) {
 	c.judge()
 }
 
-// TestHoldOfAnIdleGroup: a group with nothing in flight is held at once. The end of the epoch ends
-// the hold without a callback.
+// TestHoldOfAnIdleGroup: a group with nothing in flight is held at once. When the epoch ends, the hold ends too, and
+// pending callbacks are not called.
 func TestHoldOfAnIdleGroup(t *testing.T) {
 	c, a, _ := remote(t)
 	defer c.end()
@@ -296,7 +296,7 @@ func TestDecisionsAndCompletions(t *testing.T) {
 		require.EqualValues(t, 8, n.store.Applied().Completed)
 		require.Equal(t, [2]uint64{epoch, 5}, n.place())
 	}
-	// A fence preserves the ID of the last completed decision, and reports it.
+	// A fence preserves the ID of the last completed decision, which is passed to Observer.Fenced.
 	c.enthrone(a)
 	c.settle()
 	require.EqualValues(t, 8, a.store.Applied().Completed)

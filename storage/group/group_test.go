@@ -114,8 +114,8 @@ func TestReplayBeginsBehindTheState(t *testing.T) {
 	require.Greater(t, r.AppliedIndex(), applied)
 }
 
-// TestLargeMessage checks that batches are limited by the uncompressed size of entries, and that
-// raft gets one response per message.
+// TestLargeMessage gives the applier one raft message with several large entries. The applier must split them into
+// batches by their uncompressed size, and respond to raft only once, after the last batch.
 func TestLargeMessage(t *testing.T) {
 	r := makeReplica(t, engine.NewMem(), engine.NewMem(), 1, []uint64{1}, nil)
 	r.cfg.Formats = func() Formats { return FirstFormats } // This level has no pieces.
@@ -486,8 +486,8 @@ func TestFailedLog(t *testing.T) {
 	require.Equal(t, "a=1@2 ", contents(t, r.store))
 }
 
-// TestCommitIsSeenBeforeApply: Status shows the commit index before the entries are applied, even
-// if the loop applies them, because the state's disk may stall.
+// TestCommitIsSeenBeforeApply: Status shows the commit index before the entries are applied, even if the loop applies
+// them itself. Otherwise a stalled write to the state would hide the commit.
 func TestCommitIsSeenBeforeApply(t *testing.T) {
 	mem := engine.NewMem()
 	r := makeReplica(t, mem, mem, 1, []uint64{1}, nil)

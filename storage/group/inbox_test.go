@@ -7,8 +7,8 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 )
 
-// TestInboxWakes checks that a loop that waits for an append is woken only by the append's completion and by urgent
-// inputs.
+// TestInboxWakes checks which inputs wake the loop. While the loop waits for a write to the log, only the end of that
+// write and urgent inputs wake it.
 func TestInboxWakes(t *testing.T) {
 	in := inbox{wake: make(chan struct{}, 1)}
 	var box inputs

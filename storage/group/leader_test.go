@@ -107,7 +107,7 @@ func TestNothingIsWrittenForACommit(t *testing.T) {
 	require.Equal(t, 4, answers, "two replicas each acknowledge the entry and the commit index")
 }
 
-// until runs the cluster without faults until done is true.
+// until runs the cluster without faults. It stops when done returns true.
 func (c *cluster) until(done func() bool) {
 	for range 100_000 {
 		if done() {
@@ -118,7 +118,7 @@ func (c *cluster) until(done func() bool) {
 	c.t.Fatal("the condition was not reached")
 }
 
-// later returns a proposal whose outcome the test polls.
+// later returns a proposal without a listener. The test polls it for the outcome.
 func later(op evaluate.Op) *Proposal {
 	p := new(Proposal)
 	p.Set(context.Background(), op, nil)
@@ -180,7 +180,7 @@ func TestRefusedProposal(t *testing.T) {
 	require.False(t, before.Answered())
 	require.Equal(t, 1, a.group.eval.InFlight())
 
-	// The transfer's messages are lost.
+	// Start a leadership transfer whose messages are lost.
 	c.cut[12], c.cut[13] = true, true
 	a.group.rn.TransferLeader(2)
 	refused := a.propose(put("refused", 1))
@@ -293,7 +293,8 @@ func TestNewSequencerWaits(t *testing.T) {
 }
 
 // TestLostConfirmation drops the messages of a confirmation round. The round must be repeated, and reads that arrive
-// meanwhile share the next round. A follower gets no confirmation, and answers from before a restart are ignored.
+// meanwhile share the next round. The test also checks that Confirm fails at a follower, and that a restarted replica
+// does not reuse round numbers, so that it ignores answers to earlier rounds.
 func TestLostConfirmation(t *testing.T) {
 	c := newCluster(t, 1, 3, false)
 	defer c.end()
@@ -323,7 +324,7 @@ func TestLostConfirmation(t *testing.T) {
 	}
 	require.Zero(t, a.group.inbox.reading.Load())
 
-	// After a restart, the round numbers do not continue the earlier sequence.
+	// After a restart, the ReadIndex rounds get numbers that are far from the earlier ones.
 	number := a.group.reads.number
 	a.close()
 	a.open()
@@ -516,7 +517,8 @@ func TestFailedApply(t *testing.T) {
 	p.failed(t, ErrStopped)
 }
 
-// TestManyLentEntries: messages stay near their size limit, although raft counts only the placeholders.
+// TestManyLentEntries: messages stay near their size limit, although raft sees only short placeholders instead of the
+// long entries (see lent.go).
 func TestManyLentEntries(t *testing.T) {
 	const entries, size = 20, maxMessageBytes / 4
 	c := newCluster(t, 1, 3, false)
@@ -527,7 +529,7 @@ func TestManyLentEntries(t *testing.T) {
 		for range entries {
 			require.NoError(t, g.offer(make([]byte, size)))
 		}
-		// The answer arrives before the next Ready, as it can during a long evaluation.
+		// Replica 2's answer arrives before the next Ready, as it can during a long evaluation.
 		g.step(&raftpb.Message{
 			Type: raftpb.MsgHeartbeatResp.Enum(), From: proto.Uint64(2), To: proto.Uint64(1), Term: proto.Uint64(g.rn.BasicStatus().GetTerm()),
 		})
@@ -580,8 +582,8 @@ func TestCommitIndexIsStored(t *testing.T) {
 	}
 }
 
-// TestCommitIndexOfTheStart: the commit index that a replica infers at its start is written with the next entries too.
-// This is needed because those entries may replace the ones from which the index was inferred.
+// TestCommitIndexOfTheStart: a replica infers a commit index when it starts. It must store that index with the next
+// entries that it writes, because they may replace the entries from which the index was inferred.
 func TestCommitIndexOfTheStart(t *testing.T) {
 	c := newCluster(t, 1, 3, false)
 	defer c.end()
@@ -605,8 +607,8 @@ func TestCommitIndexOfTheStart(t *testing.T) {
 }
 
 // TestMarkAtANewLeader: the sequencer has applied an entry, but the group's new leader does not know yet that it is
-// committed. Once the entry of a later call of Mark is applied, every majority must include a member that knows of the
-// commit, even after a crash.
+// committed. The sequencer then calls Mark. Once Mark's entry is applied, every majority must include a member that
+// knows, even after a crash, that the first entry is committed.
 func TestMarkAtANewLeader(t *testing.T) {
 	c := newCluster(t, 1, 3, true)
 	defer c.end()

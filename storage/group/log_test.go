@@ -42,7 +42,7 @@ type logs struct {
 	store  closingLogs
 	writer *LogWriter
 	log    *Log
-	// db is nil unless these are RowLogs.
+	// db is the database of the store if the store uses RowLogs. Otherwise it is nil.
 	db *engine.DB
 }
 
@@ -451,7 +451,7 @@ func (h *logHistory) step() {
 	}
 }
 
-// message returns a random next append: new entries, or replacements for uncommitted ones.
+// message returns a random append request, which either adds new entries or replaces uncommitted ones.
 func (h *logHistory) message() *raftpb.Message {
 	from := h.last() + 1
 	if h.rng.IntN(4) == 0 {
@@ -487,7 +487,8 @@ func (h *logHistory) forget(index uint64) {
 	}
 }
 
-// restarted updates the expected beginning of the log after a restart, because a crash may have lost a truncation.
+// restarted starts the reopened log and checks its initial state. It first repeats the last truncation, if a crash has
+// lost it.
 func (h *logHistory) restarted() {
 	first, err := h.log.FirstIndex()
 	require.NoError(h.t, err)
@@ -602,7 +603,7 @@ func TestLogRowsAreAsWritten(t *testing.T) {
 	l.close(t)
 }
 
-// heldLogs wraps logs, and calls during before each read.
+// heldLogs wraps closingLogs. It runs a callback at the start of each Read.
 type heldLogs struct {
 	closingLogs
 	during func()
@@ -651,8 +652,8 @@ func TestLogIsFreeDuringRead(t *testing.T) {
 	require.Equal(t, 2, reads)
 }
 
-// TestCommittedChanges: a configuration change in the log implies that the earlier ones are
-// committed, even if no commit index was written since.
+// TestCommittedChanges: a configuration change in the log implies that the earlier configuration changes are committed,
+// even if the stored commit index does not cover them.
 func TestCommittedChanges(t *testing.T) {
 	change := func(index uint64) *raftpb.Entry {
 		e := logEntry(index, 1, 0)

@@ -16,7 +16,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// scales is a Transport that wraps wires and records the size of the longest message.
+// scales is a Transport that delivers messages through the embedded wires, and records the size of the longest message.
 type scales struct {
 	wires
 	longest atomic.Int64

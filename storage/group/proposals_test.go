@@ -138,8 +138,8 @@ func TestForwardedOutOfOrder(t *testing.T) {
 	c.judge()
 }
 
-// TestLeaderOfTheGroupLost deposes a leader that is the only one to have a forwarded entry. The sequencer
-// proposes the entry to the next leader at once.
+// TestLeaderOfTheGroupLost deposes the leader while no other replica has logged an entry that the sequencer forwarded
+// to it. The sequencer proposes the entry to the next leader at once.
 func TestLeaderOfTheGroupLost(t *testing.T) {
 	c, a, b := remote(t)
 	defer c.end()

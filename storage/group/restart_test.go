@@ -95,8 +95,8 @@ func TestLogRestartsBehindASnapshot(t *testing.T) {
 	}
 }
 
-// TestTruncateBesideARestart: a truncation does not move the beginning of a log that is being
-// restarted, and tolerates a state that is ahead of the log.
+// TestTruncateBesideARestart: a truncation does not move the beginning of a log that is being restarted at a snapshot's
+// index. A truncation also tolerates a state that is ahead of the log.
 func TestTruncateBesideARestart(t *testing.T) {
 	l := openLogs(t, engine.NewMem())
 	require.NoError(t, l.log.Bootstrap(1, 1))
@@ -124,7 +124,7 @@ func TestTruncateBesideARestart(t *testing.T) {
 	l.close(t)
 }
 
-// TestTruncationsRaceRestarts repeatedly runs a truncation concurrently with a restart.
+// TestTruncationsRaceRestarts repeatedly truncates the log while a snapshot restarts the log at a later index.
 func TestTruncationsRaceRestarts(t *testing.T) {
 	l := openLogs(t, engine.NewMem())
 	require.NoError(t, l.log.Bootstrap(1, 1))
@@ -220,8 +220,8 @@ func TestSnapshotSource(t *testing.T) {
 	l.close(t)
 }
 
-// restoredState returns a store that was restored from a snapshot at index, and has then applied
-// entries up to upTo.
+// restoredState returns a store that was restored from a snapshot at index, and has then applied the following entries
+// through index upTo.
 func restoredState(t *testing.T, index, term, upTo uint64) (*mvcc.Store, func()) {
 	t.Helper()
 	fs := engine.NewMem()
@@ -382,8 +382,8 @@ type raftReplica struct {
 	sent []*raftpb.Message
 	// source is the replica that supplies the rows of snapshots.
 	source *raftReplica
-	// If dieBeforeLog is set, the replica loses power as soon as a snapshot's rows are in the state. dead is then set,
-	// and left holds the file system after the power loss.
+	// If dieBeforeLog is set, the replica loses power as soon as a snapshot's rows are in the state. The field dead is
+	// then set, and the field left holds the file system as the power loss has left it.
 	dieBeforeLog, dead bool
 	left               *engine.MemFS
 	// appends records the log writes that raft has requested.
@@ -593,8 +593,8 @@ func TestRaftRestores(t *testing.T) {
 	leader.close()
 }
 
-// TestPowerLostWhileRaftRestores cuts the power after the rows are in the state and before the log
-// is restarted. The replica continues from the rows, without another snapshot.
+// TestPowerLostWhileRaftRestores cuts the power after a snapshot's rows are in the state, but before the log is
+// restarted at the snapshot's index. The replica continues from those rows, without another snapshot.
 func TestPowerLostWhileRaftRestores(t *testing.T) {
 	leader := newLeader(t)
 	learner := newLearner(t, engine.NewCrashableMem())

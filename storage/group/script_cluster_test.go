@@ -73,7 +73,7 @@ func (s *script) create(d *datadriven.TestData) {
 	s.tells.printf("m1 leads in term 2, and is the sequencer of epoch 2")
 }
 
-// receive runs the script command receive, which delivers pending messages to members.
+// receive runs the script command "receive", which delivers pending messages to members.
 func (s *script) receive(d *datadriven.TestData, members []*member) {
 	from, n := "", 0
 	d.MaybeScanArgs(s.t, "from", &from)
@@ -91,7 +91,7 @@ func (s *script) receive(d *datadriven.TestData, members []*member) {
 	}
 }
 
-// put runs the script command put, which sends a write request to m.
+// put runs the script command "put", which sends a write request to m.
 func (s *script) put(d *datadriven.TestData, m *member, keys []string) {
 	size, busy := 1, ""
 	d.MaybeScanArgs(s.t, "bytes", &size)
@@ -111,8 +111,8 @@ func (s *script) put(d *datadriven.TestData, m *member, keys []string) {
 	s.calls = append(s.calls, &scriptCall{k, "put " + strings.Join(keys, " ")})
 	if m := s.member(busy); m != nil {
 		k.task.run()
-		// Queue a second, canceled proposal. The loop checks its context right after it has evaluated the put, and that
-		// check delivers the messages.
+		// Queue a second proposal, whose context is canceled. The loop calls that context's Err method right after it
+		// has evaluated the put, and Err delivers the messages in flight to the busy member.
 		g, _ := m.needs(op).Only()
 		m.groups[g-mvcc.CoreGroup].Propose(givenUp{context.Background(), func() {
 			s.receive(&datadriven.TestData{}, []*member{m})
@@ -120,7 +120,7 @@ func (s *script) put(d *datadriven.TestData, m *member, keys []string) {
 	}
 }
 
-// givenUp is a canceled context. It calls asked whenever Err is called.
+// givenUp is a canceled context. Each call of its Err method runs a callback.
 type givenUp struct {
 	context.Context
 	asked func()
@@ -132,7 +132,7 @@ func (c givenUp) Err() error {
 	return context.Canceled
 }
 
-// change runs the script command change, which changes the cluster's membership.
+// change runs the script command "change", which changes the cluster's membership.
 func (s *script) change(d *datadriven.TestData, m *member) {
 	for _, a := range d.CmdArgs {
 		kind, ok := map[string]group.ConfChange{

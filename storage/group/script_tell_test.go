@@ -24,16 +24,16 @@ type replica struct {
 	group  int
 }
 
-// known is a snapshot of a replica's state, for printing.
+// known is a copy of a replica's state at one moment, for printing.
 type known struct {
 	leader, term     uint64
 	voters, learners []uint64
 	flying           []string
-	// terms holds the term of each log entry after the index begins.
+	// begins is the index after which the log starts. terms holds the term of each entry in the log.
 	begins          uint64
 	terms           []uint64
 	commit, applied uint64
-	// epoch, number and pieces identify the last entry that took effect (docs/protocol.md, 2).
+	// epoch, number and pieces identify the last entry that took effect (docs/protocol.md, section 2).
 	epoch, number, pieces uint64
 }
 
@@ -208,8 +208,8 @@ func (s *script) entry(m *member, g int, index uint64) group.Described {
 	return group.Describe(entries[0], s.keys)
 }
 
-// applied describes which entries a replica has applied or dropped, by the rules of docs/protocol.md, 2. It also checks
-// that the replica's epoch and number follow those rules.
+// applied describes which entries a replica has applied or dropped, by the rules in section 2 of docs/protocol.md. It
+// also checks that the replica's epoch and number follow those rules.
 func (s *script) applied(m *member, g int, before, now known) (all []string) {
 	at := before
 	var done runs

@@ -18,8 +18,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 )
 
-// TestScripts runs the scenarios in testdata. It uses the same members as TestSimulation, which lack only sockets and
-// clocks. They act only on the script's commands.
+// TestScripts runs the scenarios in testdata. It uses the same simulated members as TestSimulation. They are complete
+// except for sockets and clocks, and they act only when the script tells them to.
 //
 // A step is one command or several, one per line. Its output says what has changed, by member and
 // group:
@@ -107,7 +107,7 @@ func (s *script) run(t *testing.T, d *datadriven.TestData) {
 	case "run":
 		s.act(members, func(a action) bool { return !d.HasArg("but") || a.kind != applies && a.kind != appliesOn })
 
-	// The following commands are the single steps that run combines.
+	// The following commands are the single steps that the command "run" combines.
 	// receive [MEMBER...] [from=MEMBER] [n=N] delivers all pending messages to a member, or N from each sender.
 	// turn [MEMBER...] [GROUP...] lets the groups' loops process their inboxes.
 	// write [MEMBER...] lets the log writer write and sync its queue.
@@ -235,7 +235,7 @@ func (s *script) places(names []string) (all []int) {
 
 func everything(action) bool { return true }
 
-// act lets members perform actions until none is left. It skips actions for which the function may returns false.
+// act lets members perform actions until none is left. It skips the actions that the given predicate rejects.
 func (s *script) act(members []*member, may func(action) bool) {
 	for range 100_000 {
 		s.c.look()

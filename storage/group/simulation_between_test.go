@@ -14,7 +14,7 @@ import (
 // busy records whether a group's loop and its applier are in the middle of a turn.
 type busy struct{ loop, applier bool }
 
-// within runs a turn of a loop or an applier, and sets busy for its duration.
+// within runs a turn of a loop or an applier, and keeps *busy true during the turn.
 func within(busy *bool, turn func()) {
 	*busy = true
 	turn()
@@ -24,10 +24,11 @@ func within(busy *bool, turn func()) {
 // nobody is the group index for a turn that belongs to no group.
 const nobody = -1
 
-// between may run other actions in the middle of a turn. The turn belongs to the member's group g, or to a multi-group
-// request if g is nobody.
+// between sometimes runs other actions in the middle of a turn. The turn belongs to the member's group g, or to a
+// multi-group request if g == nobody.
 func (c *cluster) between(m *member, g int) {
-	// Skip an applier that runs on its own goroutine, because the cluster is waiting for it.
+	// Do nothing while the group's applier runs on its own goroutine, because the simulation is waiting for that
+	// goroutine.
 	if c.inside || !m.up || g != nobody && m.waits[g] != nil {
 		return
 	}
@@ -65,8 +66,8 @@ func (c *cluster) beforePieces(m *member, g int) group.Formats {
 	return group.NewestFormats
 }
 
-// follows reports whether m has replaced the member before as the leader of group g, while that member still considers
-// itself the leader.
+// follows reports whether m has replaced the given member as the leader of group g, while the given member still
+// considers itself the leader.
 func (m *member) follows(before *member, g int) bool {
 	now, old := m.groups[g].Status(), before.groups[g].Status()
 	return now.Leader == m.id && old.Leader == before.id && now.Term > old.Term

@@ -19,12 +19,13 @@ type call struct {
 	task *task
 	// cancel makes the client give up.
 	cancel context.CancelFunc
-	// began is the step in which the call began. The next three fields record the cluster's state at that step. shown
-	// is the greatest revision in any answer, ever is the greatest revision exposed in any way, and compacted is the
-	// greatest acknowledged compaction.
+	// began is the step in which the call began. The next three fields record the cluster's state at that step. In
+	// order, they are the greatest revision in any answer, the greatest revision exposed in any way, and the revision
+	// of the greatest acknowledged compaction.
 	began                  int
 	shown, ever, compacted int64
-	// own is the greatest revision that the call's member had returned since its start, when the call began.
+	// own is the greatest revision that the call's member had returned between the member's last start and the start of
+	// the call.
 	own int64
 	// leaseStood is set if, when the call began, its lease existed and no revocation had been sent. leaseGone is set if
 	// a revocation had been answered by then.
@@ -185,8 +186,9 @@ func (c *cluster) endWell(k *call) {
 	}
 }
 
-// checkMember checks that the member that answered the call exposes no older revision afterwards. For a compaction, it
-// checks that the compaction is in effect on that member. Serializable reads and new watches rely on both.
+// checkMember checks that the member that answered the call does not go back to a revision below that of its answer.
+// For a compaction, it checks that the compaction is in effect on that member. Serializable reads and new watches rely
+// on both.
 func (k *call) checkMember() {
 	m, rev := k.task.at, k.res.Revision
 	if k.kind == readsSerializable && rev < k.own && !k.task.lapsed {
@@ -214,7 +216,8 @@ func (c *cluster) endRefused(k *call) {
 			bad = bad || r.Revision <= 0 || r.Revision >= c.compacting
 		}
 	case errors.Is(err, mvcc.ErrFutureRevision):
-		// ErrFutureRevision is valid only if no answer had contained the revision when the call began.
+		// ErrFutureRevision is valid only if the requested revision is greater than that of every answer before the
+		// call began.
 		if r, ok := k.op.(*evaluate.Range); ok && k.kind != readsSerializable {
 			bad = r.Revision <= k.shown
 		}

@@ -53,31 +53,33 @@ type cluster struct {
 
 	truth truth
 	model *sim.Model
-	// open holds the unanswered calls. sent holds all calls of this schedule, and answers holds the successful ones.
-	// owners maps a revision to the call that was answered with it. made maps a call to the revision that it created.
+	// open holds the unanswered calls. sent holds all calls of this schedule, by their number.
 	open []*call
 	sent map[int]*call
 	// deposing is the member that will be deposed when it has nothing in flight. deposed is the
 	// most recently deposed member, which may not have noticed.
 	deposing, deposed *member
-	// newsWaits is set if messages to deposed are delayed rather than lost. That member keeps acting as the sequencer,
-	// and may receive them in the middle of a turn.
+	// newsWaits is set if messages to the deposed member are delayed rather than lost. That member keeps acting as the
+	// sequencer, and may receive the messages in the middle of a turn.
 	newsWaits bool
 	// apart is set if a deposed member gets no multi-group requests. Such a request would hold the groups while it
 	// waits for a confirmation, so no other request would be evaluated.
 	apart bool
-	// overtaken is a sequencer whose core loop is paused.
+	// overtaken is a sequencer whose core loop is paused while another member takes over (see cluster.overtake).
 	overtaken *member
 	// calmUntil is the step before which no further fault is injected.
 	calmUntil int
-	// inside is set during an action in the middle of a turn.
+	// inside is set while cluster.between runs an action in the middle of a turn of a loop, an applier or a request.
 	inside bool
-	// behind is a member that stays cut off until it needs a snapshot. back is a member that is restoring a snapshot.
+	// The field behind is a member that stays cut off until it needs a snapshot. The field back is a member that is
+	// restoring a snapshot.
 	behind, back *member
 	// again lists the members at which a probe has failed and must be retried.
 	again []*member
 	// watched is the most recently proposed membership change.
 	watched watchedChange
+	// answers holds the successful calls of this schedule. owners maps a revision to the write that was answered with
+	// it. The map made holds the revision that each call has created, by the number of the call.
 	answers []*call
 	owners  map[int64]*call
 	made    map[int]int64
@@ -98,15 +100,15 @@ type cluster struct {
 	failure any
 }
 
-// tally counts events, to show that the simulation was not idle.
+// tally counts events, so that the test can check that they really occurred.
 type tally struct {
 	Schedules, Steps, Ticks                                 int
 	Answered, Refused, Unknown, Reads                       int
 	Revisions, MultiGroup, Compactions, Revoked             int
 	Elections, Epochs, Starts, Crashes, Stops               int
 	Snapshots, Restored, ConfChanges, Dropped, Cuts, Pauses int
-	// Staged counts the restarts and restored snapshots that fell between two pieces of an entry. RestoresCrashed
-	// counts the crashes while a snapshot was being restored.
+	// Staged counts how often a replica restarted or restored a snapshot between two pieces of an entry.
+	// RestoresCrashed counts the crashes while a snapshot was being restored.
 	Staged, RestoresCrashed int
 	// Bulk counts the bulk deletes that members have applied. Recounted counts the retries of
 	// requests whose keys had to be counted first.
@@ -131,8 +133,8 @@ type tally struct {
 
 // faults sets the rates of faults in a schedule. A rate of n means a probability of 1/n. A rate of 0 means never.
 type faults struct {
-	// tick, request and some are rates per step. The field some covers all faults that affect more than a single
-	// packet.
+	// These are the rates per step of a tick, of a client's request, and of one of the faults in kinds. Those faults
+	// affect more than a single packet.
 	tick, request, some int
 	// between is the rate at which other actions run in the middle of a turn.
 	between                  int
@@ -432,11 +434,11 @@ func (c *cluster) request() {
 	op, kind := c.requests.next()
 	switch {
 	case c.overtaken != nil:
-		// A multi-group request would wait for core, and hold the other groups.
+		// Send a plain put. A multi-group request would hold the other groups while it waits for core's paused loop.
 		c.requests.put = 0
 		op, kind = c.requests.putOf(c.requests.group()), writes
 	case c.deposing != nil, m == c.deposed && m.isSequencer && !c.newsWaits:
-		// A write would never be committed, and would block the other requests.
+		// A deposed sequencer could never commit a write, and the write would block its other requests.
 		op, kind = c.requests.unchanging()
 	case m == c.deposed && m.isSequencer:
 		op, kind = c.requests.long(), writes

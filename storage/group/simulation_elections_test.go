@@ -70,9 +70,9 @@ func (c *cluster) votes(g int, term, voter, candidate uint64) {
 }
 
 // leads checks that a leader is the only one of its term, and that a majority has elected it. The majority may be
-// counted in the newest configuration that any replica has applied, or in the previous configuration. A leader proposes
-// a change only after applying the previous one, so an up-to-date candidate knows that all changes but the last are
-// committed.
+// counted in the newest configuration that any replica has applied, or in the one before it. The winner cannot have
+// used an older configuration: a leader proposes a change only after applying the previous one, so an up-to-date
+// candidate knows that all changes but the last are committed.
 func (c *cluster) leads(g int, term, leader uint64) {
 	e := &c.truth.groups[g].elections
 	if before, ok := e.leaders[term]; ok {

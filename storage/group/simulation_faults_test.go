@@ -447,7 +447,7 @@ func (c *cluster) truncate() {
 	}
 }
 
-// lead is the number of entries by which a cut-off member must lag before the others truncate their logs.
+// lead is the number of entries by which a cut-off member must lag before leaveBehind reconnects it.
 const lead = 5
 
 // leaveBehind cuts a member off, or reconnects it once the others have truncated entries that it lacks. The member then
@@ -484,7 +484,7 @@ func (c *cluster) leaveBehind() {
 	}
 }
 
-// reach connects a member to all others if reached is set, and cuts it off otherwise.
+// reach connects m to all other members if the parameter reached is true, and cuts m off from them otherwise.
 func (c *cluster) reach(m *member, reached bool) {
 	for _, o := range c.members {
 		if o != m {
@@ -494,7 +494,7 @@ func (c *cluster) reach(m *member, reached bool) {
 	}
 }
 
-// isRestored reports whether a member is restoring a snapshot, and sets c.back to it.
+// isRestored reports whether any member is restoring a snapshot, and stores that member in c.back.
 func (c *cluster) isRestored() bool {
 	c.back = c.one(func(m *member) bool {
 		return m.up && slices.ContainsFunc(m.groups, func(h *group.Hand) bool { return h.Restoring() > 0 })
@@ -577,7 +577,7 @@ func (c *cluster) heal() {
 	c.tally.LongestHeal = max(c.tally.LongestHeal, c.tally.Ticks-before)
 }
 
-// patience is the number of election timeouts after which until gives up.
+// patience is the number of election timeouts after which cluster.until gives up.
 const patience = 30
 
 func (c *cluster) until(what string, is func() bool) {

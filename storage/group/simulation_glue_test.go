@@ -19,11 +19,12 @@ import (
 type task struct {
 	at   *member
 	life int
-	// ready reports whether the function next may run. It is nil once the task is finished.
+	// The function next is the task's continuation, and ready reports whether it may run. Both are nil once the task is
+	// finished.
 	ready func() bool
 	next  func()
-	// lapsed is set when a read has timed out waiting for the member to reach a revision that the member had exposed
-	// before.
+	// lapsed is set if a read has timed out while it waited for the member's closed revision to reach a revision that
+	// the member had already exposed.
 	lapsed bool
 }
 
@@ -33,7 +34,7 @@ func (m *member) newTask() *task {
 	return t
 }
 
-// wait schedules next to run once ready returns true.
+// wait suspends the task. The task continues with the function next once the function ready returns true.
 func (t *task) wait(ready func() bool, next func()) { t.ready, t.next = ready, next }
 
 // over reports whether the task is finished or its member has stopped.
@@ -61,7 +62,7 @@ func (m *member) do(ctx context.Context, t *task, op evaluate.Op, done func(eval
 	}, func(err error) { done(res, err) })
 }
 
-// retryAtSequencer repeats try until it returns anything but group.ErrNotSequencer.
+// retryAtSequencer repeats an attempt for as long as it fails with group.ErrNotSequencer.
 func (m *member) retryAtSequencer(t *task, try func(tried func(error)), done func(error)) {
 	try(func(err error) {
 		if !errors.Is(err, group.ErrNotSequencer) {

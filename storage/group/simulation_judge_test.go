@@ -92,7 +92,8 @@ func (c *cluster) judgeChange(r *revision, seen []*call) []*call {
 	return slices.DeleteFunc(seen, func(k *call) bool { return k == owner })
 }
 
-// revoker finds a revocation that may have created a revision. A revocation's response does not show whether it did.
+// revoker returns a lease revocation among the given calls that may have created revision r, or nil. It compares the
+// lease's keys with r's events, because a revocation's response does not show whether it deleted keys.
 func (c *cluster) revoker(r *revision, seen []*call) *call {
 	for _, k := range seen {
 		op, ok := k.op.(*evaluate.LeaseRevoke)
@@ -208,8 +209,9 @@ func (c *cluster) compare(k *call, want evaluate.Result) {
 	}
 }
 
-// inside returns a copy of res without the revisions in a transaction's nested responses. Responses before the first
-// change carry the revision that was applied at the time of evaluation, which the model does not know.
+// inside returns a copy of res without the revisions in a transaction's nested responses. The responses that precede
+// the transaction's first write carry the revision that was applied at the time of evaluation, which the model does not
+// know.
 func inside(res evaluate.Result) evaluate.Result {
 	res.Responses = slices.Clone(res.Responses)
 	for i := range res.Responses {

@@ -35,8 +35,8 @@ type member struct {
 	logFS, stateFS *engine.MemFS
 	// joined is set if the member was added to an existing cluster.
 	joined bool
-	// up is set while the member runs. gone is set once it has been removed and will not run again. life counts how
-	// often it has been started.
+	// The field up is set while the member runs. The field gone is set once the member has been removed and will not
+	// run again. The field life counts how often the member has been started.
 	up, gone bool
 	// away is set if the member restarts later than the other members.
 	away  bool
@@ -59,7 +59,8 @@ type member struct {
 	// firstPromise is the closed revision of the first promise received.
 	firstPromise int64
 	ready        bool
-	// news and changed count the signals that member.Member sends on channels.
+	// news and changed are counters that stand in for the channels on which member.Member wakes waiting goroutines. The
+	// first counts news about leaders, the sequencer and connections. The second counts steps of membership changes.
 	news, changed int
 	ticks         int
 	points        points
@@ -67,8 +68,8 @@ type member struct {
 	// removed marks the members that core lists as removed. connected marks the members that have a connection to this
 	// one.
 	removed, connected [maxMembers + 1]bool
-	// standing is the number of ticks for which this member will keep campaigning for core, to replace the lost member
-	// standsFor.
+	// standing is the number of ticks for which this member will keep campaigning for core. standsFor is the ID of the
+	// lost member that it tries to replace.
 	standing  int
 	standsFor uint64
 	// changing is set during a membership change.
@@ -86,8 +87,8 @@ type member struct {
 	// the last revision passed to the sink.
 	pos       []int
 	published int64
-	// answered is the highest revision in a response of this member. All revisions from own on were
-	// created in this member's epoch.
+	// answered is the highest revision in a response of this member. The field own is the revision up to which
+	// checkDense has checked. While the member is the sequencer, all greater revisions belong to its epoch.
 	answered, own int64
 	// told holds the calls to the sink that have not been checked yet.
 	told []told
@@ -241,7 +242,7 @@ func (m *member) evaluation() evaluate.Config {
 	}
 }
 
-// found updates m.pos[g] from the group's state, after a start or a snapshot.
+// found sets m.pos[g] from the state of group g, after the member has started or has restored a snapshot.
 func (m *member) found(g int) {
 	a := m.stores[g].Applied()
 	t := &m.c.truth
@@ -255,7 +256,7 @@ func (m *member) found(g int) {
 	}
 }
 
-// foundConf records the configuration in a group's state.
+// foundConf reads the configuration from the state of group g, and records it for the checks of elections.
 func (m *member) foundConf(g int) {
 	row, err := m.stores[g].ConfState()
 	must(err)
@@ -313,7 +314,8 @@ func (m *member) ended() {
 // needs returns the groups that a request touches.
 func (m *member) needs(op evaluate.Op) mvcc.GroupSet { return evaluate.Needs(op, m.space, &m.leases) }
 
-// loadMembers mirrors member.membership.load. A removed member is refused once no group needs it.
+// loadMembers mirrors member.membership.load. Messages from a removed member are refused once no group needs that
+// member.
 func (m *member) loadMembers() {
 	removed := m.removed
 	must(m.stores[0].Members(func(id uint64, row []byte) { removed[id] = len(row) == 0 }))
@@ -445,9 +447,8 @@ func (m *member) check() {
 	m.checkOwn()
 }
 
-// checkOwn checks a member whose epoch has ended. If it claims to have all of a group's changes up
-// to its present revision, the claim must be true, because it serves serializable reads at that
-// revision.
+// checkOwn checks a member whose epoch has ended. If Line.HasOwn reports that the member has all of a group's changes
+// up to Line.Present, that must be true, because the member serves serializable reads at that revision.
 func (m *member) checkOwn() {
 	rev := m.line.Present()
 	if rev <= m.line.Closed() {
@@ -500,7 +501,8 @@ func (m *member) checkTold(t told) {
 	m.published = t.revision
 }
 
-// checkChanges checks that a watcher can read from the store the events that the member did not publish.
+// checkChanges checks that the store returns the wanted events for the revisions in (after, upTo]. Watchers depend on
+// the store after a snapshot or a bulk delete, whose events the member does not publish.
 func (m *member) checkChanges(after, upTo int64, want []*mvccpb.Event) {
 	var got []*mvccpb.Event
 	from := after + 1
@@ -588,7 +590,7 @@ func (o observer) Applied(_ uint64, out *mvcc.Outcome) {
 	m.c.between(m, o.place)
 }
 
-// named returns out with a delete event added for each key that its bulk deletes remove.
+// named returns the given outcome, extended by a delete event for each key that its bulk deletes remove.
 func (m *member) named(g int, out *mvcc.Outcome) *mvcc.Outcome {
 	if len(out.Bulk) == 0 {
 		return out

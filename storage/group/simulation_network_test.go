@@ -25,9 +25,11 @@ type network struct {
 
 type link struct {
 	queue []*packet
-	// promise is the newest undelivered promise. It replaces its predecessor.
+	// promise is the newest undelivered revline.Promise, which announces a closed revision. A new promise replaces an
+	// undelivered one.
 	promise *packet
-	// If cut is set, the link drops all packets. The link delivers nothing before the step number held.
+	// If cut is set, the link drops all packets. The field held is a step number. The link delivers nothing before that
+	// step.
 	cut  bool
 	held int
 }
@@ -201,10 +203,11 @@ type remoteCall struct {
 	life   int
 	server uint64
 	ctx    context.Context
-	// op is the request. If it is nil, the call asks for a read point that covers groups.
+	// op is the request. If it is nil, the call asks for a read point (revline.Point) that covers the groups in the
+	// next field.
 	op     evaluate.Op
 	groups mvcc.GroupSet
-	// reply is set once the server has sent its reply. over is set once the caller has the outcome.
+	// reply is set once the server has sent its reply. The field over is set once the caller has the outcome.
 	reply *reply
 	over  bool
 	err   error

@@ -22,7 +22,8 @@ const (
 type watchedChange struct {
 	m *member
 	g int
-	// before is the last log index at the time of the proposal. index is the index of the change.
+	// The field before is the log's last index when the change was proposed. The field index is the log index of the
+	// change's entry, or 0 until that entry is found.
 	before, index uint64
 }
 
@@ -36,7 +37,7 @@ func (c *cluster) proposes(m *member, g int) {
 	c.watched = watchedChange{m: m, g: g, before: last}
 }
 
-// has reports whether the change has reached step.
+// has reports whether the membership change has reached the given step.
 func (w *watchedChange) has(step changeStep) bool {
 	h, log := w.m.groups[w.g], w.m.logOf[w.g]
 	if step == changeProposed {
@@ -93,7 +94,7 @@ func (c *cluster) outage() {
 	c.failInChange()
 	first := away
 	if len(away) == 0 || c.rng.IntN(2) == 0 {
-		// Restart first a majority of the members that were voters before the changes.
+		// The first members to restart are a majority of those that were voters before the membership changes.
 		c.rng.Shuffle(len(before), func(i, j int) { before[i], before[j] = before[j], before[i] })
 		first = before[:min(len(before), len(before)/2+1)]
 	}

@@ -154,7 +154,7 @@ func (r *requests) txn(g int) *evaluate.Txn {
 	return t
 }
 
-// never makes a transaction that changes nothing.
+// never is a generator of transactions that change nothing.
 func (r *requests) never(g int) *evaluate.Txn {
 	key, end := r.span(g)
 	at := g
@@ -278,7 +278,8 @@ func (r *requests) next() (op evaluate.Op, kind callKind) {
 	}
 }
 
-// changed reports whether an answered request has changed a key. A revocation's answer does not show it.
+// changed reports whether an answered request has changed a key. It returns false for a lease revocation, whose answer
+// does not show whether keys were deleted.
 func changed(op evaluate.Op, res evaluate.Result) bool {
 	switch op := op.(type) {
 	case *evaluate.Put:

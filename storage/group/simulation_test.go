@@ -61,8 +61,7 @@ func TestSimulation(t *testing.T) {
 	}
 }
 
-// enough is the number of clusters that a run needs before the test requires every kind of counted event to have
-// occurred.
+// enough is a number of clusters. If a run simulates at least that many, every kind of event in the tally must occur.
 const enough = 25
 
 // simulate runs one cluster through its schedules.

@@ -22,7 +22,7 @@ import (
 //   - no gap below a closed revision is filled later.
 type truth struct {
 	groups []groupTruth
-	// at holds the changes by revision. revisions lists its keys in order.
+	// The map at holds the changes of each revision. revisions lists the keys of that map in order.
 	at        map[int64]*revision
 	revisions []int64
 	// shown is the greatest revision that any client has seen, and closed is the greatest revision that was declared
@@ -82,8 +82,8 @@ func (g *groupTruth) upTo(rev int64) int {
 	return n
 }
 
-// applied records the changes that a replica of group g has applied after its first pos revisions. It
-// returns the replica's new count.
+// applied records the changes that a replica of group g has just applied. pos is the number of revisions that the
+// replica had applied before. The result is that number including the new changes.
 func (t *truth) applied(g, pos int, place mvcc.Applied, out *mvcc.Outcome) int {
 	gt := &t.groups[g]
 	for i := 0; i < len(out.Events); pos++ {
@@ -183,7 +183,8 @@ func (r *revision) events() []*mvccpb.Event {
 	return events
 }
 
-// same checks that another replica applied the same changes for this revision and group.
+// same checks that the changes in p, which another replica has applied, equal those recorded for this revision and
+// group.
 func (r *revision) same(p groupEvents) {
 	for _, q := range r.groups {
 		if q.group == p.group {

@@ -67,8 +67,8 @@ func lagging(t *testing.T) (c *cluster, leader, lags *node) {
 	return c, leader, lags
 }
 
-// TestAppendsWaitForASnapshot: appends during a restore are written after the snapshot, and not before its
-// rows are in the state.
+// TestAppendsWaitForASnapshot: appends that arrive while a snapshot is being restored reach the log after the snapshot,
+// and only once the snapshot's rows are in the state.
 func TestAppendsWaitForASnapshot(t *testing.T) {
 	c, leader, lags := lagging(t)
 	defer c.end()
@@ -342,8 +342,8 @@ func (n *node) applyAll() {
 	}
 }
 
-// calmBut runs the cluster for a while, but the given node applies nothing. Messages to replicas outside the cluster
-// are dropped.
+// calmBut runs the cluster for a while, without letting the given node apply any entry. Messages to replicas outside
+// the cluster are dropped.
 func (c *cluster) calmBut(but *node) {
 	for range 300 {
 		c.net = slices.DeleteFunc(c.net, func(p packet) bool { return p.to > uint64(len(c.nodes)) })
@@ -367,9 +367,9 @@ func (c *cluster) calmBut(but *node) {
 	}
 }
 
-// TestConfChangeBehindSnapshot: a learner is added and removed. A third replica has committed but not applied the first
-// change when it gets a snapshot with both. The learner must not survive in raft or in the state, even after a crash in
-// between.
+// TestConfChangeBehindSnapshot: a learner is added and removed. A lagging replica has committed the addition but not
+// applied it, when it gets a snapshot that covers both changes. The learner must not survive in raft or in the state,
+// even if the replica crashes between applying the addition and restoring the snapshot.
 func TestConfChangeBehindSnapshot(t *testing.T) {
 	c := newCluster(t, 1, 3, false)
 	defer c.end()

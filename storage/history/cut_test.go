@@ -16,7 +16,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// endsLater is a context that is done after a number of checks.
+// endsLater is a context that reports cancellation after a given number of calls of Err.
 type endsLater struct {
 	context.Context
 	asks int

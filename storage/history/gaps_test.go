@@ -15,8 +15,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// checkCovered checks that the history has every version that was replaced within its covered intervals. It
-// returns the number of versions that are missing outside those intervals.
+// checkCovered checks that the history has every version that was replaced by a revision in one of the intervals that
+// Store.Covered returns. It returns the number of other replaced versions that are missing.
 func (m *member) checkCovered() (missing int) {
 	m.t.Helper()
 	there := m.read(all, time.Time{}, always, true)
