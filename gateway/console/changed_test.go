@@ -8,8 +8,8 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/historypb"
 )
 
-// TestNextPageOfChanges cuts the changes inside a revision. The next page must repeat that revision, unless it would
-// then be the same page.
+// TestNextPageOfChanges ends a page of changes in the middle of a revision. The next page must start with that revision
+// again, unless that would make it identical to the current page.
 func TestNextPageOfChanges(t *testing.T) {
 	for _, tc := range []struct {
 		newest, older int64

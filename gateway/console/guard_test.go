@@ -13,8 +13,8 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
-// TestStrangers sends requests that must be refused to every route of a store without users. The console has no
-// Source, so it must refuse them before it reads anything.
+// TestStrangers checks that, if the store has no users, every route of the console refuses requests from strangers. The
+// test configures no Source, so the console must refuse them before it reads anything.
 func TestStrangers(t *testing.T) {
 	pages, err := New(Config{
 		API:    http.NotFoundHandler(),

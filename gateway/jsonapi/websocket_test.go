@@ -44,7 +44,7 @@ func TestWebSocketMessagesAreBounded(t *testing.T) {
 	require.Empty(t, <-got)
 }
 
-// Browsers send their token in a cookie or in the protocol.
+// Browsers send their token in a cookie or in the Sec-WebSocket-Protocol header.
 func TestWebSocketTokens(t *testing.T) {
 	for _, header := range []http.Header{
 		{"Sec-Websocket-Protocol": {"Bearer, secret"}},

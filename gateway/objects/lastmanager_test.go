@@ -12,7 +12,8 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/objects"
 )
 
-// managed returns an object, as JSON, with the given field managers. Each has the form name@second.
+// managed returns an object, as JSON, with the given field managers. Each manager is written as "name@ss", where ss is
+// the seconds part of the time of its update.
 func managed(kind string, managers ...string) string {
 	var entries []string
 	for _, m := range managers {

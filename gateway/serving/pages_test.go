@@ -36,7 +36,7 @@ func TestPages(t *testing.T) {
 	require.Regexp(t, `Binary version[:= ]+1\.2\.3\n`, page)
 	require.Regexp(t, `Emulation version[:= ]+3\.7`, page)
 	require.Regexp(t, `Paths[:= ]+/readyz /statusz\n`, page)
-	// An invalid version, as in a build without make, is shown as 0.0.
+	// A binary that was built without make has no valid version. The page then shows 0.0.
 	m = mux{http.NewServeMux()}
 	InstallPages(m, flags, "unknown", "3.7.4")
 	require.Regexp(t, `Binary version[:= ]+0\.0\n`, get("/statusz"))

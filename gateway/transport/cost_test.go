@@ -22,8 +22,8 @@ var peers = flag.Bool("peers", false, "run TestCosts against a grpc-go server, w
 // cost describes a kind of abusive client, and the most memory that it may cost the server.
 type cost struct {
 	name string
-	// conns is the number of concurrent connections. most is the memory limit per connection in KiB, including
-	// the client's memory.
+	// conns is the number of concurrent connections. The field most is the memory limit per connection in KiB,
+	// including the client's memory.
 	conns, most int
 	// deaf is set if the client never reads.
 	deaf bool

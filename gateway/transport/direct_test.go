@@ -18,8 +18,8 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
-// TestDirect answers calls asynchronously, in batches. Some calls are cancelled meanwhile, and some are
-// passed on to their service.
+// TestDirect installs a Direct handler that answers calls asynchronously, in batches. Some calls are cancelled
+// meanwhile, and the handler passes some on to the registered gRPC service.
 func TestDirect(t *testing.T) {
 	type asked struct {
 		call  *Call

@@ -207,8 +207,8 @@ func TestUnfinishedMessages(t *testing.T) {
 	requireServed(t, srv)
 }
 
-// TestUntakenAnswers checks that a client with closed windows is served only until its budget is full, and
-// is served again once it reads its answers.
+// TestUntakenAnswers checks that a client whose flow control windows are closed is served only until its unread answers
+// fill their memory budget, and that it is served again once it reads its answers.
 func TestUntakenAnswers(t *testing.T) {
 	srv, _ := run(t, Config{})
 	r := dialRaw(t, srv, false)
@@ -245,8 +245,8 @@ func (c *conn) queuedNow() int {
 	return c.queued
 }
 
-// TestStalledAnswers checks that an answer is reset if it stays unread for a long time. An answer that was
-// queued recently is not reset, however long the server has run.
+// TestStalledAnswers checks that a stream is reset if its answer stays unread for a long time. That time counts from
+// when the answer was queued, not from the start of the server.
 func TestStalledAnswers(t *testing.T) {
 	time := clock.NewManual(now())
 	srv, _ := run(t, Config{Clock: time})
@@ -327,7 +327,8 @@ func TestSlowReader(t *testing.T) {
 		pass(srv, clk, 1)
 	}
 	require.Len(t, connsOf(srv), 1)
-	// The timeout starts when the writer has filled the socket again, so the clock must keep running.
+	// The client has stopped reading. The server's timeout starts only when its writer has filled the socket again, so
+	// keep advancing the clock until the connection is closed.
 	require.Eventually(t, func() bool {
 		clk.Advance(srv.tickLength)
 		return len(connsOf(srv)) == 0

@@ -46,8 +46,8 @@ const (
 
 const mib = 1 << 20
 
-// blanks returns the configuration of a server that answers with blanks and has a stopped clock. Unary
-// handlers call enter first.
+// blanks returns the configuration of a server that has a stopped clock, and whose answers are of type blank. Each
+// unary handler first calls the function enter.
 func blanks(enter func()) Config {
 	zeros := make([]byte, 8*mib)
 	parse := func(r any) (byte, int) {
@@ -82,8 +82,8 @@ func blanks(enter func()) Config {
 	}
 }
 
-// order returns a request for an answer of the given kind and size (see blanks). padding zero bytes are
-// appended to the request.
+// order returns a request for an answer of the given kind and size (see blanks). The parameter padding is the number of
+// zero bytes to append to the request.
 func order(kind byte, size, padding int) []byte {
 	return message(string(append(binary.BigEndian.AppendUint32([]byte{kind}, uint32(size)), make([]byte, padding)...)))
 }

@@ -12,8 +12,8 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/seeds"
 )
 
-// TestNoCallWaitsForNothing checks that, whatever a client does, no call waits while nothing is queued. All
-// calls must end, whether or not the client eventually reads.
+// TestNoCallWaitsForNothing checks that, whatever a client does, no call waits without a cause (see requireInvariants).
+// All calls must end, whether or not the client eventually reads.
 func TestNoCallWaitsForNothing(t *testing.T) {
 	waited := map[string]bool{}
 	first := seeds.First()
@@ -89,8 +89,8 @@ func actAtRandom(t *testing.T, seed uint64, waited map[string]bool) {
 	}
 }
 
-// requireInvariants recomputes the connection's counters, and checks that each wait has a cause. It records
-// the kinds of waits in waited.
+// requireInvariants recomputes the connection's counters, and checks that each wait has a cause. It adds the kinds of
+// waits that it finds to the map waited.
 func requireInvariants(t *testing.T, c *conn, waited map[string]bool) {
 	t.Helper()
 	c.mu.Lock()

@@ -106,8 +106,8 @@ func data(id uint32, flags byte, b []byte) []byte {
 // machine can cause the same delay, and tests must tolerate that.
 const awhile = 500 * time.Millisecond
 
-// push repeatedly writes the result of next. It stops when a write blocks for the duration wait, when the
-// connection ends, or when most bytes have been written.
+// push repeatedly calls the function next and writes its result. It stops when a write blocks for the given duration,
+// when the connection ends, or when the number of bytes written reaches the parameter most.
 func (r *raw) push(wait time.Duration, most int, next func(i int) []byte) (taken int, err error) {
 	for i := 0; taken < most; i++ {
 		_ = r.SetWriteDeadline(now().Add(wait))

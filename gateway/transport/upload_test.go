@@ -9,7 +9,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// TestUploadsGivenUp checks that nothing leaks when calls are cancelled while they wait for an upload turn.
+// TestUploadsGivenUp checks that nothing leaks when calls are cancelled while they wait for their turn to upload a
+// large message.
 func TestUploadsGivenUp(t *testing.T) {
 	srv, _ := run(t, Config{})
 	r := dialRaw(t, srv, false)

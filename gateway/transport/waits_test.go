@@ -24,8 +24,8 @@ import (
 
 // This file tests the waits that doc.go lists.
 
-// TestUnreadStreams checks that unread streams delay no other call. Streams beyond the memory limit are
-// reset, and the others may pause forever.
+// TestUnreadStreams checks that unread streams delay no other call. If they exceed the memory limit, some of them are
+// reset. The remaining streams may stay unread forever.
 func TestUnreadStreams(t *testing.T) {
 	cfg := blanks(func() {})
 	var stalled atomic.Int64
@@ -61,8 +61,8 @@ func burst(t *testing.T, n int, kind byte) (p *proxy, ids []uint32, runs *atomic
 	return p, ids, runs
 }
 
-// TestBurstOfReads checks that the budget also bounds reads that are already running. Other calls overtake
-// these reads, and all are answered.
+// TestBurstOfReads checks that unread answers stay within their memory budget even if all reads started before it was
+// full. Other calls overtake these reads, and every call is eventually answered.
 func TestBurstOfReads(t *testing.T) {
 	const n = 200
 	p, ids, runs := burst(t, n, askRead)
@@ -84,8 +84,8 @@ func TestBurstOfWrites(t *testing.T) {
 	require.EqualValues(t, 300, runs.Load())
 }
 
-// TestPostponedCallsResume checks that a call that waits for a budget resumes, however the earlier answers
-// end.
+// TestPostponedCallsResume checks that a call that waits for room in a memory budget resumes, whether the answers that
+// fill the budget are read, canceled, or reset as stalled.
 func TestPostponedCallsResume(t *testing.T) {
 	for name, end := range map[string]func(*proxy, ...uint32){
 		"read":     func(p *proxy, _ ...uint32) { p.setWindows(mib << 4) },
@@ -132,7 +132,8 @@ func TestSendersAreWoken(t *testing.T) {
 	}
 }
 
-// TestStalledUploads checks that stalled uploads lose their turns, and are eventually reset.
+// TestStalledUploads checks that stalled uploads lose their turns to waiting uploads, and are eventually reset. A large
+// upload needs a turn to get a larger window, and a connection has only maxUploads turns.
 func TestStalledUploads(t *testing.T) {
 	p := newProxy(t, blanks(func() {}))
 	m := order(askWrite, 1, 2*streamWindow)
@@ -272,8 +273,8 @@ func TestCallWithoutMessage(t *testing.T) {
 	require.Equal(t, map[string]int{"REFUSED_STREAM": 1}, p.ends(id))
 }
 
-// TestWindowProbe checks that the acks of a grpc-go client's window probes are delayed, and that the client's
-// windows still grow.
+// TestWindowProbe checks that the server delays its acks of window probes, the pings with which a grpc-go client sizes
+// its windows. The client's windows must still grow.
 func TestWindowProbe(t *testing.T) {
 	srv, _ := run(t, blanks(func() {}))
 	client, err := grpc.NewClient("passthrough:///pipe", grpc.WithTransportCredentials(insecure.NewCredentials()),

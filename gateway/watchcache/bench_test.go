@@ -100,7 +100,7 @@ func BenchmarkDistinct(b *testing.B) {
 	}
 }
 
-// BenchmarkPublish measures the writer's cost, with and without a watcher.
+// BenchmarkPublish measures the cost of Publish to its caller, with and without a watcher.
 func BenchmarkPublish(b *testing.B) {
 	for _, watchers := range []int{0, 1} {
 		b.Run(fmt.Sprintf("watchers=%d", watchers), func(b *testing.B) {

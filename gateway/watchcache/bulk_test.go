@@ -9,7 +9,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// deleteAll deletes the given keys and puts the key named by rest, all at one revision. It publishes that
+// deleteAll deletes the given keys and puts one other key (the parameter rest), all at one revision. It publishes that
 // revision as a bulk delete, so only the put is passed as an event.
 func (r *rig) deleteAll(rest string, keys ...string) {
 	r.t.Helper()
@@ -66,7 +66,8 @@ func TestBulk(t *testing.T) {
 	require.Zero(t, r.store.views.Load())
 }
 
-// TestBulkOfNobody checks that if no watcher wants the events, they are not read, and the view is released.
+// TestBulkOfNobody checks that if no watcher wants the events of a bulk delete, they are not read, and the hub releases
+// its read view of the store.
 func TestBulkOfNobody(t *testing.T) {
 	r := newRig(t, Config{})
 	r.put("a=1 b=1")
@@ -88,8 +89,8 @@ func TestBulkOfNobody(t *testing.T) {
 	r.hub.resources.close()
 }
 
-// TestBulkBesideClose checks that a publication during or after Close leaks no view. A leaked view would
-// keep the store from closing.
+// TestBulkBesideClose checks that a publication during or after Close leaks no read view of the store. A leaked view
+// would keep the store from closing.
 func TestBulkBesideClose(t *testing.T) {
 	r := newRig(t, Config{})
 	r.put("a=1 b=1")
@@ -140,7 +141,7 @@ func TestLargeRevisions(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, []int{2, 2, 1}, chunks)
 
-	// A compaction before the read ends the watch, as in etcd.
+	// If a large revision is compacted before its events are read, the watch ends, as in etcd.
 	status, err = past.Next(t.Context(), &d)
 	for status == More && err == nil {
 		status, err = past.Next(t.Context(), &d)

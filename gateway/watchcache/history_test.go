@@ -42,7 +42,7 @@ func TestHistory(t *testing.T) {
 	require.Equal(t, []int64{-1}, read(10), "events at revision 10 may have been dropped")
 	require.Empty(t, read(14))
 
-	// Half of revision 13 is dropped, so reads from 13 must fail.
+	// These events push out one of the two events of revision 13, so reads from 13 must fail.
 	h.add(changesAt(14, 15, 16, 17))
 	require.EqualValues(t, 13, h.start)
 	require.Equal(t, []int64{13, 14, 15, 16, 17}, revisionsOf(h.events[h.head:]))
@@ -82,7 +82,7 @@ func TestHistory(t *testing.T) {
 	require.Empty(t, read(41))
 }
 
-// A revision that is larger than one read is not split.
+// A revision is delivered whole, even if its events do not all fit into one read of the resource's history.
 func TestReadHistory(t *testing.T) {
 	r := newRig(t, Config{ChunkEvents: 2, WindowEvents: 1, WindowBytes: 1, Resources: oneResource{}})
 	r.put("p/a=1", "p/b=2 p/c=2 p/d=2 p/e=2 p/f=2 p/g=2", "p/b=3 p/c=3 p/d=3 p/e=3 p/f=3 p/g=3", "p/a=4")

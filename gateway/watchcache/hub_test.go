@@ -146,7 +146,8 @@ func TestOpenRevisions(t *testing.T) {
 	require.Equal(t, []string{"a@5: 5:a=5", "progress 5"}, r.drain(s))
 }
 
-// A watcher that missed a snapshot's events reads them from the store, and only up to the closed revision.
+// After the store was restored from a snapshot, a watcher reads the skipped events from the store, but only up to the
+// closed revision.
 func TestOpenRevisionsAfterRestore(t *testing.T) {
 	r := newRig(t, Config{})
 	s := r.hub.NewStream()
@@ -250,7 +251,7 @@ func TestPreload(t *testing.T) {
 	require.EqualValues(t, 499, hub.window.start.Load())
 }
 
-// Preloading stops at a very large revision, so the window holds only the later revisions.
+// Preloading does not go back past a revision with very many events, so the window holds only the revisions after it.
 func TestPreloadBehindALargeRevision(t *testing.T) {
 	store := newFakeStore()
 	store.apply(change{"a", "1"})
@@ -429,7 +430,8 @@ func TestNobodyWatches(t *testing.T) {
 	require.Zero(t, hub.overruns.Load())
 }
 
-// After the hub was overrun, every watcher catches up from its last position.
+// The hub is overrun if the window drops events before the hub has read them. Every watcher then catches up from its
+// last position.
 func TestOverrun(t *testing.T) {
 	r := newRig(t, Config{WindowBytes: 8 * eventOverhead})
 	idle, queued := r.hub.NewStream(), r.hub.NewStream()
@@ -672,8 +674,8 @@ func TestProgressBarrier(t *testing.T) {
 	require.Greater(t, events, 100)
 }
 
-// Halfway through a pass the events are in the logs, but the streams have not been woken. No watcher may
-// count as up to date then.
+// Halfway through Hub.pass the events are in the spans' logs, but the streams have not been woken. No watcher may count
+// as up to date then.
 func TestProgressInsidePass(t *testing.T) {
 	r := newRig(t, Config{WindowBytes: 8 * eventOverhead})
 	s, other := r.hub.NewStream(), r.hub.NewStream()
@@ -692,8 +694,8 @@ func TestProgressInsidePass(t *testing.T) {
 	r.hub.wakeStreams()
 	require.Equal(t, []string{"a@2: 2:a=2", "progress 2"}, r.drain(s))
 
-	// No watcher may count as up to date halfway through the pass after an overrun either, even if a watcher
-	// joins meanwhile.
+	// Overrun the hub, and stop halfway through the next Hub.pass. Again no watcher may count as up to date, even if a
+	// new watcher joins meanwhile.
 	for i := range 40 {
 		r.put(fmt.Sprintf("a=%d", i+3))
 	}

@@ -112,7 +112,7 @@ func (m *model) finished() bool {
 	return m.done
 }
 
-// move wakes the waiters when the revision has grown.
+// move wakes the callers of model.reached. It is called when the revision has grown or the writer has finished.
 func (m *model) move(done bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -262,7 +262,8 @@ func (c *client) run(ctx context.Context) error {
 			return nil
 		}
 		if status == Idle && (final || c.rnd.IntN(2) == 0) {
-			// While the writer runs, Wake may never fire, so wait for the writer instead.
+			// Wait for Wake only after the writer has finished. Before that, Wake may never fire, so wait for the
+			// writer's progress instead.
 			if final {
 				<-c.stream.Wake()
 			} else {

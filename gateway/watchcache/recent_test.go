@@ -21,8 +21,8 @@ func (threeResources) ResourcePath(key []byte) []byte {
 
 func (threeResources) ResourceName(path string) string { return path }
 
-// TestRecentEventsFollowTheStore checks that fewer recent events are kept for a smaller store, and that the
-// lower limit does not overrun the hub.
+// TestRecentEventsFollowTheStore checks that fewer recent events are kept for a smaller store, and that lowering the
+// limit drops no events that the hub has not read yet.
 func TestRecentEventsFollowTheStore(t *testing.T) {
 	const mib = 1 << 20
 	store := newFakeStore()
@@ -75,7 +75,8 @@ func TestRecentEventsFollowTheStore(t *testing.T) {
 	require.InDelta(t, minRecentBytes, hub.window.bytes.Load(), slack*mib*2)
 }
 
-// TestObjectsOutliveEvents checks that events are applied to the objects before they are dropped.
+// TestObjectsOutliveEvents checks that a resource's cached objects are updated with each event before its history drops
+// that event.
 func TestObjectsOutliveEvents(t *testing.T) {
 	hub := NewHub(Config{Resources: threeResources{}, HistoryEvents: 1 << 20})
 	hub.Publish(nil, 1)
@@ -93,8 +94,8 @@ func TestObjectsOutliveEvents(t *testing.T) {
 	require.EqualValues(t, 957, kv.ModRevision)
 }
 
-// TestObjectsOutliveTheirPast checks that the replaced versions of a few keys do not cause the objects to
-// be evicted.
+// TestObjectsOutliveTheirPast checks that a resource's cached objects are not evicted when frequent updates of a few
+// keys leave many old versions behind.
 func TestObjectsOutliveTheirPast(t *testing.T) {
 	hub := NewHub(Config{Resources: threeResources{}, HistoryEvents: 1 << 20, MaxBytes: 8 << 20})
 	hub.Publish(nil, 1)

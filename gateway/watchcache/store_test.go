@@ -152,7 +152,7 @@ func (s *fakeStore) view() []*mvccpb.Event {
 	return s.history
 }
 
-// rig is a hub over a fakeStore. The test runs the hub's passes itself.
+// rig is a hub over a fakeStore. The hub's goroutine does not run, so the test calls Hub.pass itself.
 type rig struct {
 	t     testing.TB
 	store *fakeStore

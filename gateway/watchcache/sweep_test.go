@@ -67,8 +67,8 @@ func TestSweepLosesNoEvent(t *testing.T) {
 	require.Positive(t, r.hub.caughtUpStore.Load())
 }
 
-// A resource that is first cached after a sweep has no history of its earlier events, so they are read from
-// the store.
+// A sweep makes room for a resource that the cache had no room for. The resource's history lacks the events from before
+// the sweep, so a watcher reads them from the store.
 func TestSweepFreesAPlace(t *testing.T) {
 	r := newRig(t, Config{WindowEvents: 1, WindowBytes: 1, Resources: route.Prefix("/registry")})
 	full := map[string]*resource{}

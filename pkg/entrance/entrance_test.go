@@ -60,8 +60,8 @@ func (h *house) enter(from string, speaks bool) (c *caller, g *Guest, ok bool) {
 	return c, g, ok
 }
 
-// TestTheOldestSilentOneGoes checks that the oldest silent connection is evicted first, and that a connection that
-// has sent data is not evicted until patience has passed.
+// TestTheOldestSilentOneGoes checks that the oldest silent connection is evicted first, and that a connection that has
+// sent data is not evicted until it has been pending for the time given by the constant patience.
 func TestTheOldestSilentOneGoes(t *testing.T) {
 	h := newHouse(t, 100, 4)
 	speaking, _, ok := h.enter("10.0.0.1", true)
@@ -112,7 +112,8 @@ func TestNoAddressTakesAll(t *testing.T) {
 	require.False(t, first.closed)
 	require.Equal(t, 4, h.Pending())
 
-	// Settled connections are never evicted, so an address at its limit is refused.
+	// A connection is never evicted after Settle. So an address that has reached its limit with such connections is
+	// refused.
 	h = newHouse(t, 8, 4)
 	var guests []*Guest
 	for range 6 {

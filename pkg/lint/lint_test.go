@@ -35,8 +35,8 @@ var onlyIn = map[string][]string{
 // lower one, never a higher one.
 var layer = map[string]int{"pkg": 0, "storage": 1, "gateway": 2, "cmd": 3, "benchmarks": 4}
 
-// before orders the packages below the gateway. Each may import only those that
-// come later in the request's path.
+// before lists the packages below the gateway in the order of a request's path. Each may import only those that come
+// later in the list.
 var before = []string{
 	"storage/inspect", "storage/member", "storage/peer", "storage/evaluate/codec", "storage/sequencer", "storage/group",
 	"storage/evaluate", "storage/keyspace", "storage/revline", "storage/lease", "storage/history", "storage/auditlog", "storage/backup", "storage/route",

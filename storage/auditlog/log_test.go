@@ -51,7 +51,7 @@ func request(key, user string, start time.Time, duration time.Duration) *Request
 	return &Request{Key: key, Verb: Update, User: user, Start: start.UnixMilli(), End: start.Add(duration).UnixMilli()}
 }
 
-// usersAt returns the users of the requests that were in progress in the second starting at at.
+// usersAt returns the users of the requests that were in progress within one second after the given time.
 func usersAt(t *testing.T, l *Log, key string, at time.Time) (users []string) {
 	t.Helper()
 	found, err := l.Find(key, at, at.Add(time.Second))

@@ -35,9 +35,9 @@ func mint(t *testing.T, spec string, c clock.Clock, files map[string][]byte) fun
 type ahead struct {
 	clock clock.Clock
 	by    map[uint64]time.Duration
-	// never is the ID of a member whose clock and keys are unknown.
+	// The field never is the ID of a member whose clock and keys are unknown.
 	never uint64
-	// first is set if the cluster may contain members that support only versionShared.
+	// The field first points to true if the cluster may contain members that support only versionShared.
 	first *bool
 	// renewed counts the key rotations. Members know the current and the previous key.
 	renewed int
@@ -196,8 +196,8 @@ func TestSimpleTokensOfOtherTimes(t *testing.T) {
 	refuses(t, m(1, times), st, issued(t, m(9, ahead{clock: clk}), st, "alice"))
 }
 
-// TestSimpleTokensOfBackups: once all members have their own keys, the table's secret from a backup cannot be used to
-// forge tokens. Clients do not notice the switch to the members' keys.
+// TestSimpleTokensOfBackups: a backup contains the secret of the auth table. Once all members have their own keys, that
+// secret cannot be used to forge tokens. Clients do not notice the switch to the members' keys.
 func TestSimpleTokensOfBackups(t *testing.T) {
 	clk, upgrading := clock.NewManual(begin), true
 	m, err := NewMint(TokenConfig{Spec: "simple", SimpleTTL: time.Minute, Clock: clk})
@@ -242,8 +242,8 @@ func TestSimpleTokensOfBackups(t *testing.T) {
 	refuses(t, first, st, base64.RawURLEncoding.EncodeToString(b))
 }
 
-// TestSimpleTokensOfOldKeys: a leaked key is soon useless, but a token that was made with it stays
-// valid while it is in use.
+// TestSimpleTokensOfOldKeys: after two key rotations, members refuse new tokens that are signed with the old key, so a
+// leaked key is soon useless. A token that is already in use at a member stays valid there.
 func TestSimpleTokensOfOldKeys(t *testing.T) {
 	clk := clock.NewManual(begin)
 	m, err := NewMint(TokenConfig{Spec: "simple", SimpleTTL: time.Minute, Clock: clk})

@@ -18,8 +18,9 @@ import (
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
-// memBucket is an in-memory Store that is not safe for concurrent use. Like a bucket, it lets several
-// processes create backups at once. It treats the lock of a Prune as expired, and the holder never notices.
+// memBucket is an in-memory Store that is not safe for concurrent use. Like a real bucket, it lets several processes
+// create backups at once. It treats the lock of a Prune as expired, but never tells the Prune that it has lost the
+// lock.
 type memBucket struct {
 	objects  map[string][]byte
 	creators int
@@ -134,9 +135,9 @@ func begin(t *testing.T, cfg backup.Config, c content) *backup.Creation {
 	return to
 }
 
-// TestFrozenPrune freezes a Prune before each of its requests. While the Prune is frozen, a backup starts
-// that contains the files that the Prune is about to remove. The backup finishes either before or after the
-// Prune continues.
+// TestFrozenPrune freezes a Prune before each of its requests to the store in turn. While the Prune is frozen, a new
+// backup starts. It contains the files that the Prune is about to remove. The backup finishes either before or after
+// the Prune continues.
 func TestFrozenPrune(t *testing.T) {
 	all := content{"pruned": "1", "kept": "2", "of an old failure": "3", "of a recent failure": "4", "new": "5"}
 	only := func(name string) content { return content{name: all[name]} }
@@ -161,7 +162,8 @@ func TestFrozenPrune(t *testing.T) {
 				if left--; left != -1 {
 					return
 				}
-				// A second writer finishes a backup, so the first writer's files are no longer in the current
+				// Begin one backup, and complete another meanwhile. The completed backup starts a new generation of
+				// files (see File.Generation), so the files of the unfinished one are no longer in the current
 				// generation.
 				to = begin(t, cfg, all)
 				_, err := create(t.Context(), cfg, only("kept"), 6, epoch)

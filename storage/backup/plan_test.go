@@ -40,7 +40,7 @@ func addToLine(t *testing.T, cfg backup.Config, line string, revision int64, now
 	require.NoError(t, err)
 }
 
-// coverage describes the spans of all lines.
+// coverage lists the restorable ranges of revisions of each backup.Line, in the form "cluster:from-to".
 func coverage(t *testing.T, cfg backup.Config) (text string) {
 	t.Helper()
 	for _, l := range catalog(t, cfg).Lines {
@@ -139,8 +139,8 @@ func TestRetention(t *testing.T) {
 	require.Equal(t, "a:1680-1680 a:2160-2160 a:2300-2310 b:2360-2360 b:2370-2410 ", coverage(t, cfg), "the end of the old line must be kept")
 }
 
-// TestRetentionWithoutSchedule checks that a "backup create" with a wrong clock ages the other backups by
-// only one interval.
+// TestRetentionWithoutSchedule checks that a "backup create" whose clock is far ahead does not make all older backups
+// expire. Retention treats the jump as only one usual interval between backups.
 func TestRetentionWithoutSchedule(t *testing.T) {
 	cfg := backup.Config{Dir: "r", FS: engine.NewMem()}
 	for i, days := range []int{0, 1, 2, 3, 4, 5000} {
@@ -152,8 +152,8 @@ func TestRetentionWithoutSchedule(t *testing.T) {
 	require.Equal(t, "c:3-3 c:4-4 c:5-5 c:6-6 ", coverage(t, cfg))
 }
 
-// TestRetentionKeepsTheFollowedLine checks that the follower's line stays restorable when a backup is added
-// to another line. That happens if the member has no quorum, or runs an older release.
+// TestRetentionKeepsTheFollowedLine checks that the backup.Line that a follower is extending stays restorable when a
+// backup is added to another Line. A backup goes to another Line if the member has no quorum, or runs an older release.
 func TestRetentionKeepsTheFollowedLine(t *testing.T) {
 	cfg := backup.Config{Dir: "r", FS: engine.NewMem()}
 	addToLine(t, cfg, "a", 10, second(0))
@@ -170,7 +170,7 @@ func TestRetentionKeepsTheFollowedLine(t *testing.T) {
 	require.Equal(t, "b:40-40 ", coverage(t, cfg))
 }
 
-// TestNowBehindDamage checks that Now does not fall back to an older line if the newest manifest is damaged.
+// TestNowBehindDamage checks that Catalog.Now does not fall back to an older Line if the newest manifest is damaged.
 func TestNowBehindDamage(t *testing.T) {
 	cfg := backup.Config{Dir: "r", FS: engine.NewMem()}
 	addToLine(t, cfg, "a", 10, second(0))
@@ -224,8 +224,8 @@ func TestHoles(t *testing.T) {
 	}
 }
 
-// TestLatestOfTwoLines checks which moment is Latest if the followed line ends at revision 30, and a later
-// backup begins another line.
+// TestLatestOfTwoLines checks which revision Find(Latest) selects if a follower has extended one Line up to revision
+// 30, and a later backup begins another Line.
 func TestLatestOfTwoLines(t *testing.T) {
 	for name, c := range map[string]struct {
 		revision, want int64

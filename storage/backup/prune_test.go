@@ -13,8 +13,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// TestPruneWithoutOneKey checks that Prune keeps backups that only look damaged, because the key file lacks
-// their identity.
+// TestPruneWithoutOneKey checks that Prune keeps intact backups that look damaged because the key file lacks the
+// identity that decrypts them.
 func TestPruneWithoutOneKey(t *testing.T) {
 	first, err := backup.NewKeyFile()
 	require.NoError(t, err)

@@ -291,8 +291,8 @@ func TestPruneKeepsWhatItCantRead(t *testing.T) {
 	check(t, cfg, first.ID, one)
 }
 
-// history adds backups and prunes until the first error. It returns the backups that must exist at that
-// point. A backup whose creation has failed may exist too.
+// history adds the given number of backups, and prunes the repository after every third. It stops at the first error.
+// It returns the backups that must exist at that point. A backup whose creation has failed may exist too.
 func history(ctx context.Context, cfg backup.Config, steps int) (kept []string, of map[string]content, err error) {
 	of = map[string]content{}
 	for i := range steps {

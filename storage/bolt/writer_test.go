@@ -158,7 +158,8 @@ func TestRandom(t *testing.T) {
 
 // TestGoOn modifies a written file with bbolt, as an etcd that was restored from it would.
 func TestGoOn(t *testing.T) {
-	// A leaf holds 30 rows and a branch 123 leaves. So with 3691 to 3720 rows the last leaf would have no sibling.
+	// A leaf holds 30 rows, and a branch holds 123 leaves. So with 3691 to 3720 rows the last leaf would be alone in a
+	// second branch, which the writer must avoid.
 	for _, rows := range []int{1, 2, 100, 3690, 3691, 3720, 8000} {
 		b := bucket{name: "key"}
 		for n := range rows {
@@ -239,7 +240,8 @@ func TestBulk(t *testing.T) {
 			db := open(t, writePlanned(t, layout, fillWith(buckets)), false)
 			checkFile(t, db)
 			same(t, db, buckets)
-			// Spare pages are overflow pages, so bbolt frees them when it rewrites their page.
+			// The pages that were planned but not needed are overflow pages of the last bucket's root. A write to that
+			// bucket rewrites the root, so bbolt frees them.
 			last := buckets[len(buckets)-1]
 			require.NoError(t, db.Update(func(tx *bbolt.Tx) error {
 				return tx.Bucket([]byte(last.name)).Put([]byte("zz"), []byte("1"))

@@ -59,8 +59,8 @@ func TestCacheFollowsMisses(t *testing.T) {
 	require.LessOrEqual(t, db.Metrics().BlockCache.Size, int64(least), "no more misses")
 }
 
-// TestHoldAllowsForMemTables uses memtables that are larger than the growth that Hold allows. Pebble counts
-// memtables against the cache's size.
+// TestHoldAllowsForMemTables uses memtables that are larger than the growth that Hold allows. Pebble counts memtables
+// against the cache's size, so Hold must leave room for blocks in addition to them.
 func TestHoldAllowsForMemTables(t *testing.T) {
 	const memTableBytes, rows, rowBytes = 16 << 20, 4500, 8 << 10
 	cache := engine.NewCache(128 << 20)

@@ -122,7 +122,8 @@ func losePower(t *testing.T, log bool, rng *rand.Rand) (lost int) {
 	return lost
 }
 
-// TestDurableReads reads only data that would survive a power loss.
+// TestDurableReads checks that an iterator with OnlyReadGuaranteedDurable sees only data that would survive a power
+// loss.
 func TestDurableReads(t *testing.T) {
 	db := open(t, engine.NewMem(), false)
 	commitBatch(t, db, 0, rand.New(rand.NewPCG(1, 1)), false)

@@ -19,9 +19,9 @@ import (
 // replaceRows is the number of rows that each Replace writes.
 const replaceRows = 50
 
-// replaced repeatedly replaces span b with rows of a new value, and then writes one more row with that value.
-// It stops when the function enough returns true. Meanwhile it calls each of the other functions in a loop,
-// on a goroutine of its own.
+// replaced repeatedly replaces span b with rows of a new value, and then writes one more row with that value. It stops
+// when the function enough returns true. Meanwhile each function in the parameter beside is called in a loop, on a
+// goroutine of its own.
 func replaced(t *testing.T, enough func() bool, beside ...func(db *engine.DB) error) {
 	t.Helper()
 	fs := engine.NewMem()

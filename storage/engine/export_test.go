@@ -11,8 +11,8 @@ type (
 // ListenerOf returns the listener for a database's events.
 func ListenerOf(cfg Config) *pebble.EventListener { return listener(cfg) }
 
-// WithManifests returns cfg with different manifest sizes. next is the size at which Pebble starts a new
-// manifest. long is the minimum size of a manifest that is shortened.
+// WithManifests returns cfg with different manifest sizes. The parameter next is the size at which Pebble starts a new
+// manifest. The parameter long is the size from which a manifest is shortened.
 func WithManifests(cfg Config, next, long int64) Config {
 	cfg.manifestBytes, cfg.longManifest = next, long
 	return cfg

@@ -92,9 +92,9 @@ func writeEdit(t *testing.T, w *record.Writer, edit []byte) {
 	require.NoError(t, err)
 }
 
-// opening reads the first two records of a manifest, which hold the files at the time of Open, the next file
-// number and the last sequence number. short is these records as a shortened manifest. sorted is their raw
-// bytes, sorted because Pebble lists the files in random order.
+// opening reads the first two records of a manifest, which hold the files at the time of Open, the next file number and
+// the last sequence number. The first result is a shortened manifest of these records. The second is their raw bytes in
+// sorted order, because Pebble lists the files in random order.
 func opening(t *testing.T, manifest []byte) (short, sorted []byte) {
 	t.Helper()
 	r := record.NewReader(bytes.NewReader(manifest), 0)

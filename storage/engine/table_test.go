@@ -143,8 +143,8 @@ func TestReplaceKeepsWhatCameBefore(t *testing.T) {
 	require.NoError(t, db.Close())
 }
 
-// TestReplaceOverMemtable: the tables are durable even if a memtable has gained rows of the span
-// meanwhile.
+// TestReplaceOverMemtable: the tables that Replace installs are durable even if rows of the span are written to a
+// memtable during the Replace.
 func TestReplaceOverMemtable(t *testing.T) {
 	mem := engine.NewCrashableMem()
 	var db *engine.DB

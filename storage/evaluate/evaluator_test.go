@@ -26,7 +26,8 @@ type bench struct {
 	panicked int
 	// taken counts the revisions that were assigned to requests.
 	taken int
-	// meanwhile counts the calls of Config.Meanwhile. limit, if not 0, is the value of Limits.Bytes.
+	// The field meanwhile counts the calls of Config.Meanwhile. The field limit, if not 0, is the value of
+	// Limits.Bytes.
 	meanwhile, limit int
 	// maxListed is Limits.Listed, and lease is the ID of the only lease that exists.
 	maxListed int
@@ -189,8 +190,8 @@ func TestInFlightIsSeen(t *testing.T) {
 	require.Equal(t, []string{"b=2@5", "d=1@4", "e=3@7"}, b.keys())
 }
 
-// TestValuesAreForgotten: reused memory does not retain the values of an applied request, however
-// many it had.
+// TestValuesAreForgotten: reused memory does not retain the values of an applied request, however many values the
+// request had.
 func TestValuesAreForgotten(t *testing.T) {
 	b := newBench(t)
 	for n := 1; n <= 1024; n *= 2 {

@@ -36,8 +36,8 @@ type groupScript struct {
 	space  *keyspace.Space
 	groups map[mvcc.GroupID]*scriptGroup
 	multi  *evaluate.MultiGroup
-	// revision is the last assigned revision, and shown is a lower bound for Config.Present. compacted is the
-	// revision of the last applied compaction.
+	// revision is the last assigned revision. The field shown is the lowest revision that Config.Present may return.
+	// The field compacted is the revision of the last applied compaction.
 	revision, shown, compacted int64
 	// leases maps each applied lease to the groups that have joined it.
 	leases   map[int64][]mvcc.GroupID

@@ -102,7 +102,8 @@ func TestLimit(t *testing.T) {
 	require.EqualValues(t, 20, results[0].Deleted)
 }
 
-// TestUnsettled: while an entry is half written, the number of a lease's keys is unknown.
+// TestUnsettled: the keys of a lease cannot be counted while a long entry that attaches keys to it is only partly
+// written to the store.
 func TestUnsettled(t *testing.T) {
 	const keys = 50
 	b := newBench(t)
@@ -143,8 +144,8 @@ func TestUnsettled(t *testing.T) {
 	require.Nil(t, revoke(counts.With(ctx)))
 }
 
-// TestCountsTakeNoRevision: a transaction whose deletes must be counted first takes no revision until the retry
-// that succeeds. An unused revision would leave a gap.
+// TestCountsTakeNoRevision: a transaction that deletes many keys fails with Uncounted, and is retried after these keys
+// have been counted. Only the attempt that succeeds takes a revision. An unused revision would leave a gap.
 func TestCountsTakeNoRevision(t *testing.T) {
 	b := newBench(t)
 	b.maxListed = 3

@@ -111,7 +111,8 @@ func (s *script) run(t *testing.T, d *datadriven.TestData) string {
 		s.revision = s.store.Revision()
 		return s.state()
 
-	// read answers ranges, and txns of ranges, from the applied state; stream answers a range key by key.
+	// The command "read" answers ranges, and txns of ranges, from the applied state. The command "stream" answers a
+	// range key by key.
 	case "read":
 		return s.read(t, d.Input)
 	case "stream":

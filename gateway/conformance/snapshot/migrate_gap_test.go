@@ -23,8 +23,8 @@ func mirrorOnce(t *testing.T, b binaries, from, to string) {
 	kill()
 }
 
-// TestMigrationRefusesRestoredSource restores the source from a snapshot, which rolls a key back but looks like a
-// compaction. migrate must refuse to continue.
+// TestMigrationRefusesRestoredSource restores the source from an old snapshot, with a bumped revision. This rolls a key
+// back, but to a client it looks like a compaction. The migrate command must refuse to continue.
 func TestMigrationRefusesRestoredSource(t *testing.T) {
 	t.Parallel()
 	b := resolve(t)
@@ -47,9 +47,10 @@ func TestMigrationRefusesRestoredSource(t *testing.T) {
 	require.Error(t, <-done)
 }
 
-// TestMigrationGapSurvivesLateBatch delivers a batch from a killed migrate process late, while the next process fills a
-// gap: revisions that the source has compacted. The batch takes the revision that was planned for the gap's deletions.
-// The test also verifies a backup taken while the gap is being filled.
+// TestMigrationGapSurvivesLateBatch simulates a batch that a killed migrate process has sent, and that arrives late. By
+// then the next process is filling a gap, which is a range of revisions that the source has compacted. The late batch
+// takes the revision at which that process had planned to write the gap's deletions. The test also verifies a backup
+// taken while the gap is being filled.
 func TestMigrationGapSurvivesLateBatch(t *testing.T) {
 	t.Parallel()
 	b := resolve(t)

@@ -135,7 +135,8 @@ func testResumes(t *testing.T, b binaries, from, to string) {
 }
 
 // TestSecondMigrationWaitsForTheCopy blocks the initial copy while the source takes a write. A second migrate process
-// with the same work directory must wait, and neither process may report "in step" at the snapshot's revision.
+// with the same work directory must wait. Neither process may report "in step" at the revision of the copied snapshot,
+// because the source is already past it.
 func TestSecondMigrationWaitsForTheCopy(t *testing.T) {
 	t.Parallel()
 	b := resolve(t)

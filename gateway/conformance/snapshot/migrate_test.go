@@ -149,7 +149,7 @@ func (w *writers) write(rng *rand.Rand) {
 		case k < 28:
 			_, err = w.c.Delete(ctx, key())
 		case k < 32:
-			// etcd refuses a transaction that writes a key twice.
+			// The four keys must differ, because etcd refuses a transaction that writes a key twice.
 			f := families[rng.IntN(len(families))]
 			_, err = w.c.Txn(ctx).Then(
 				clientv3.OpPut("txn/a", "1"), clientv3.OpPut(f+"b", "2"), clientv3.OpDelete("plain/c"), clientv3.OpPut("txn/d", "3"),
@@ -396,8 +396,8 @@ func TestMigrationKeepsLeases(t *testing.T) {
 	}
 }
 
-// TestMigrationOfLargeRevisions migrates a deletion so large that it arrives in several messages, and that no other
-// change follows. It runs with etcd and with Pebbledash as the source.
+// TestMigrationOfLargeRevisions migrates a deletion so large that it arrives in several messages. No other change
+// follows the deletion. The test runs with etcd and with Pebbledash as the source.
 func TestMigrationOfLargeRevisions(t *testing.T) {
 	if testing.Short() {
 		t.Skip("starts four members")

@@ -145,14 +145,15 @@ func TestEqualRestoresMakeACluster(t *testing.T) {
 
 	requireRefusal(t, odd)
 	require.NoError(t, odd.Kill())
-	// The released version can run on data that the current version has restored. It does not tell other members where
-	// its data came from.
+	// The released version can run on data that the current version has restored. A member of the released version does
+	// not tell the other members where its data came from.
 	mended := begin(t, byRelease(t, right)[0], restoreEach(t, ps[:3], nil, nil, right), ps[:3], 2)
 	waitForText(t, mended.LogPath(), readyText)
 }
 
 // TestCorruptCheckSeesDifferentRestores upgrades a cluster that the release at commit c6eac26 has formed from different
-// backups. The members are compacted at different revisions.
+// backups. The members are compacted at different revisions. After the upgrade, the corruption check must raise an
+// alarm for the member whose backup differs from that of the other two.
 func TestCorruptCheckSeesDifferentRestores(t *testing.T) {
 	t.Parallel()
 	b := resolve(t)

@@ -16,9 +16,9 @@ import (
 	"google.golang.org/protobuf/types/known/emptypb"
 )
 
-// relay starts a proxy that forwards gRPC calls to a member, and returns the proxy's URL. It calls pass before
-// each client message, with the method's short name and the message's size. If pass returns false, the rest of the
-// call's messages are dropped.
+// relay starts a proxy that forwards gRPC calls to a member, and returns the proxy's URL. Before the proxy forwards a
+// client's message, it calls the function pass with the method's short name and the message's size. If that returns
+// false, the proxy drops this message and the client's later messages in the same gRPC call.
 func relay(t *testing.T, url string, pass func(method string, size int) bool) string {
 	t.Helper()
 	conn, err := grpc.NewClient(strings.TrimPrefix(url, "http://"), grpc.WithTransportCredentials(insecure.NewCredentials()),

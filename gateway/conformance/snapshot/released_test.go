@@ -46,7 +46,8 @@ func testReleasedData(t *testing.T, b binaries, old string) {
 		backup(t, binary, one[0].client, dir("repository"), "--user=root:"+password)
 	}
 	var want seen
-	// shows starts a member, and requires that it has the original data.
+	// shows starts a member on the named data directory, and checks that its contents equal want. It runs the callback
+	// before it stops the member.
 	shows := func(binary, data string, then func()) {
 		t.Helper()
 		s := start(t, binary, dir(data), one, 0)

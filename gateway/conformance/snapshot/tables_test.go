@@ -57,7 +57,8 @@ func count(t *testing.T, dir, pattern string, is func(*testing.T, vfs.File, objs
 	return n
 }
 
-// isPackedTable reports whether an sstable has blocks that use the current version's compression.
+// isPackedTable reports whether an sstable has blocks that are compressed in the way that the current version of
+// Pebbledash compresses them.
 func isPackedTable(t *testing.T, _ vfs.File, source objstorage.Readable) bool {
 	t.Helper()
 	r, err := sstable.NewReader(t.Context(), source, sstable.ReaderOptions{
@@ -70,7 +71,8 @@ func isPackedTable(t *testing.T, _ vfs.File, source objstorage.Readable) bool {
 	return strings.Contains(p.CompressionStats, sstable.FastestCompression.DataBlocks.String())
 }
 
-// arePackedValues reports whether a blob file has blocks that use the current version's compression.
+// arePackedValues reports whether a blob file has blocks that are compressed in the way that the current version of
+// Pebbledash compresses them.
 func arePackedValues(t *testing.T, f vfs.File, source objstorage.Readable) bool {
 	t.Helper()
 	r, err := blob.NewFileReader(t.Context(), source, blob.FileReaderOptions{})

@@ -16,8 +16,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/backup/s3"
 )
 
-// TestLockAges locks a mock bucket for a prune while a creator's lock exists. The cases vary the age of the
-// creator's lock.
+// TestLockAges locks a mock bucket for a prune while the bucket contains the lock of a creator, a process that is
+// creating a backup. The cases vary the age of the creator's lock.
 func TestLockAges(t *testing.T) {
 	now := time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC)
 	for name, c := range map[string]struct {

@@ -120,7 +120,8 @@ func eachField(t *testing.T, typ reflect.Type, f func(path string, v reflect.Val
 	}
 }
 
-// values returns non-zero values of typ. owner is the struct type that contains the field.
+// values returns non-zero values of typ. The parameter owner is the struct type that has a field of type typ. It ends
+// the recursion if a struct contains its own type.
 func values(t *testing.T, typ, owner reflect.Type) map[string]reflect.Value {
 	t.Helper()
 	v := reflect.New(typ).Elem()
