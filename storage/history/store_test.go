@@ -451,7 +451,8 @@ func TestRetentionKilled(t *testing.T) {
 	require.Greater(t, kills, 10)
 }
 
-// TestRetention checks the common retention and the per-resource retentions.
+// TestRetention checks the retention periods of individual resources, and the common period that applies to all other
+// keys.
 func TestRetention(t *testing.T) {
 	m := newRetaining(t)
 	check, have := m.check, m.have
@@ -544,8 +545,9 @@ func (h *timeline) randomDigits(n int) string {
 	return b.String()
 }
 
-// TestStorm writes more data within one slot than the common limit or a resource's limit allows. The newest
-// versions that fit must stay, and Since must return the time from which the history is complete.
+// TestStorm writes more data within one slot (ten minutes of history) than the size limit allows. It tests both the
+// common limit and a resource's own limit. The newest versions that fit must stay, and Since must return the time from
+// which the history is complete.
 func TestStorm(t *testing.T) {
 	const most = 400 << 10
 	for name, keys := range map[string]int{"few objects": 3, "many objects": 1000} {
@@ -610,8 +612,8 @@ func TestStorm(t *testing.T) {
 	}
 }
 
-// TestMakeRoom lets one scrub pass far more data to the history than its size limit allows. The disk usage
-// must stay near the limit.
+// TestMakeRoom runs one scrub that passes far more data to the history than the history's size limit allows. The disk
+// usage must stay near the limit.
 func TestMakeRoom(t *testing.T) {
 	const most = 400 << 10
 	h := newTimeline(5)

@@ -209,7 +209,7 @@ func TestDamage(t *testing.T) {
 	sound := made(t, group.BulkFormats)
 	for _, c := range []struct {
 		name string
-		// log is set if plant damages the raft logs instead of the state.
+		// The field log is set if the function plant damages the raft logs instead of the state.
 		log   bool
 		plant func(t *testing.T, db *engine.DB)
 		want  []string

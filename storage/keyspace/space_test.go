@@ -449,7 +449,8 @@ func TestChangesKeepTheirView(t *testing.T) {
 	require.EqualValues(t, 42, next)
 }
 
-// A compaction that is effective in one group is effective in all, even before they apply it.
+// Once a compaction has taken effect in one group, the Space refuses older revisions in all groups, even in those that
+// have not applied the compaction yet.
 func TestCompactionOfOneIsOfAll(t *testing.T) {
 	_, stores := filled(t, 10)
 	table, err := route.Parse(route.DefaultResourceGroups, route.DefaultEtcdPrefix)
@@ -479,7 +480,8 @@ func TestCompactionOfOneIsOfAll(t *testing.T) {
 		}
 	}
 
-	// RaiseFloor also makes all groups refuse reads, but does not compact their stores.
+	// Like a compaction, RaiseFloor makes all groups refuse reads of older revisions. But it does not compact their
+	// stores.
 	space.RaiseFloor(35)
 	space.RaiseFloor(20)
 	require.EqualValues(t, 35, space.Compacted())

@@ -92,8 +92,8 @@ func TestRenewWaits(t *testing.T) {
 	}
 }
 
-// A renewal that waits for a checkpoint extends the lease at once, and must reset the checkpoint's
-// remaining time.
+// A renewal that waits for a checkpoint extends the lease at once. Renew must then return reset=true, because the
+// checkpoint has recorded the remaining time from before the renewal.
 func TestRenewWaitsForCheckpoint(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		clk := clock.NewManual(time.Unix(0, 0))
@@ -148,7 +148,7 @@ func TestWait(t *testing.T) {
 		clk.Advance(1)
 		require.NoError(t, <-woken)
 
-		// Wait returns at once until the expired lease has been returned by Expired.
+		// As long as Expired has not returned the expired lease, Wait does not sleep.
 		wait()
 		require.NoError(t, <-woken)
 		require.Equal(t, []int64{1}, le.Expired(1))
@@ -162,7 +162,7 @@ func TestWait(t *testing.T) {
 		require.Equal(t, []int64{1}, le.Expired(1))
 		le.Revoked(1)
 
-		// An earlier deadline shortens the sleep, and revoking that lease extends it again.
+		// A new lease with an earlier deadline shortens Wait's sleep. Revoking that lease extends the sleep again.
 		wait()
 		le.Granted(2, 10)
 		asleep()
@@ -176,7 +176,7 @@ func TestWait(t *testing.T) {
 		require.NoError(t, <-woken)
 		require.Equal(t, []int64{2}, le.Expired(1))
 
-		// A renewal extends the sleep, too.
+		// A renewal also extends Wait's sleep.
 		le.Granted(4, 5)
 		wait()
 		clk.Advance(4 * time.Second)

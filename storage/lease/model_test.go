@@ -60,7 +60,7 @@ func (m *model) grant(id, ttl, remaining int64) {
 	l.promised = m.now + time.Duration(l.left())*time.Second
 }
 
-// due returns when Expired should return the lease.
+// due returns the time at which Expired should return the lease.
 func (l *modelLease) due() time.Duration {
 	if l.lost {
 		return l.retry
@@ -134,9 +134,8 @@ func (m *model) demote() {
 	}
 }
 
-// TestModel applies the same random operations to a Lessor and to the model. Whenever a lease
-// expires, it also checks that the TTL of the grant and of every acknowledged renewal was honored,
-// over any number of primaries.
+// TestModel applies the same random operations to a Lessor and to the model. Whenever a lease expires, it also checks
+// that the TTL of the grant and of every acknowledged renewal was honored, however often the primary has changed.
 func TestModel(t *testing.T) {
 	runs := 50
 	if testing.Short() {
@@ -262,7 +261,8 @@ func runModel(t *testing.T, seed uint64) bool {
 				require.Nil(t, wait)
 				require.Equal(t, l.ttl, ttl)
 				require.Equal(t, l.remaining > 0 || l.unsettled, reset)
-				// If the reset fails, the client gets an error, and the renewal guarantees nothing.
+				// If reset is true, the caller must apply a checkpoint of 0. If that fails, the client gets an error,
+				// and the renewal guarantees nothing.
 				if reset && rng.IntN(3) == 0 {
 					break
 				}
@@ -305,7 +305,7 @@ func runModel(t *testing.T, seed uint64) bool {
 			settle(failed, !failed || rng.IntN(2) == 0)
 
 		case op < 97:
-			// The log is applied before a new primary begins.
+			// Complete the checkpoint in flight first, because the log is applied before a new primary begins.
 			settle(true, rng.IntN(2) == 0)
 			le.Demote()
 			m.demote()

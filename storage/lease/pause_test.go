@@ -9,7 +9,7 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
-// TestPause: no lease expires during a pause, under any primary, and afterwards each lease has its full TTL.
+// TestPause: no lease expires during a pause, even if the primary changes. After the pause each lease has its full TTL.
 func TestPause(t *testing.T) {
 	clk := clock.NewManual(time.Unix(0, 0))
 	le := New(Config{Clock: clk})

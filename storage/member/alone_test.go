@@ -29,7 +29,8 @@ func TestRestartAlone(t *testing.T) {
 		return m
 	}
 	m := open(clock.Real{})
-	// Write concurrently, so that the log records the commit index.
+	// Write concurrently, so that the log records the commit index. A new commit index is only written together with
+	// later entries.
 	var puts sync.WaitGroup
 	for range 20 {
 		puts.Go(func() {

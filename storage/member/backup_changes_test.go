@@ -237,8 +237,8 @@ func (c changesClock) Now() time.Time {
 	return c.Real.Now()
 }
 
-// TestLeaseDuringChanges grants a lease while a change set is being made. The next set must contain the lease too,
-// because a restore from a concurrent backup skips the first set.
+// TestLeaseDuringChanges grants a lease while a change set is being made. Both that set and the next one must contain
+// the lease, because a restore skips the first set if it starts from a full backup that was taken at the same time.
 func TestLeaseDuringChanges(t *testing.T) {
 	var m *member.Member
 	grant := sync.OnceFunc(func() { do(t, m, &evaluate.LeaseGrant{ID: 1, TTL: 100}) })
@@ -299,8 +299,8 @@ func TestIncrementCarriesChanges(t *testing.T) {
 	require.NoError(t, errors.Join(again.Close(), m.Close()))
 }
 
-// TestMarks checks that marks distinguish two clusters that were restored from one backup, although these have the
-// same ID, origin and revisions.
+// TestMarks checks that a backup.Mark distinguishes two clusters that were restored from one backup, although both
+// clusters have the same ID, origin and revisions.
 func TestMarks(t *testing.T) {
 	fs := engine.NewMem()
 	m, r := start(t, engine.NewMem(), nil), repositoryOn(t, fs)

@@ -42,7 +42,8 @@ func restoredTTLs(t *testing.T, r *backup.Repository, rev int64) map[int64]int64
 	return ttls
 }
 
-// TestSegmentsCarryChangedLeases checks that a segment lists all leases only after a restart of the member.
+// TestSegmentsCarryChangedLeases checks that a segment normally lists only the leases that have changed. The first
+// segment after a restart of the member lists all leases.
 func TestSegmentsCarryChangedLeases(t *testing.T) {
 	data, fs := engine.NewMem(), engine.NewMem()
 	m, r := start(t, data, nil), repositoryOn(t, fs)

@@ -65,7 +65,8 @@ func (c *mortals) mortal(join bool) *node {
 	return n
 }
 
-// joined asks the given member to add a new member, and starts the new one.
+// joined adds a new member to the cluster, starts it and returns it. The parameter by is the member that receives the
+// MemberAdd request.
 func (c *mortals) joined(by *node, learner bool) *node {
 	c.t.Helper()
 	n := c.mortal(true)
@@ -137,12 +138,13 @@ func (c *mortals) findNoLeader(nodes ...*node) {
 // crashes maps each kind of crash to the percentage of unsynced data that it loses.
 var crashes = map[string]int{"killed": 0, "power lost": 100}
 
-// TestMajorityBehindAPromotion crashes all members as soon as a promotion is acknowledged, and checks that a
-// majority without the founder can continue.
+// TestMajorityBehindAPromotion crashes all members as soon as the promotions of two learners are acknowledged. The
+// two promoted members are a majority, and must be able to continue without the member that founded the cluster.
 func TestMajorityBehindAPromotion(t *testing.T) {
 	for name, lost := range crashes {
 		t.Run(name, func(t *testing.T) {
-			// noteChange, on which this test depends, gives up after an election timeout.
+			// Use a long election timeout. This test needs noteChange to finish, and noteChange gives up after that
+			// timeout.
 			c := newMortals(t, lost, 1, steady)
 			a := c.nodes[0]
 			b := c.joined(a, true)
@@ -184,8 +186,9 @@ func TestFounderDoesNotElectItself(t *testing.T) {
 	}
 }
 
-// TestTwoOfFive crashes two of three founders after two members were added. After their restart these two must not
-// elect a leader: they are no longer a majority, and lack the writes that the others have acknowledged since.
+// TestTwoOfFive grows a cluster from three members to five, and then crashes two of the founders. After their restart
+// these two founders must not elect a leader: they are no longer a majority, and lack the writes that the others have
+// acknowledged since.
 func TestTwoOfFive(t *testing.T) {
 	for name, lost := range crashes {
 		t.Run(name, func(t *testing.T) {

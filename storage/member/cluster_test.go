@@ -124,7 +124,7 @@ func (s *sink) restores() int {
 	return s.restored
 }
 
-// from formats the published events at or after a revision.
+// from returns, as text, the published events at or after the given revision.
 func (s *sink) from(revision int64) (out []string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

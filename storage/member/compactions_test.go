@@ -9,8 +9,9 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// A lagging member learns from one promise that a bulk delete and a later compaction are closed. The publisher must
-// still find the events of the bulk delete, even if compactions.advance is called during the publication.
+// A lagging member learns from a single promise of the sequencer that the revisions of a bulk delete and of a later
+// compaction are both closed. The publisher must still find the events of the bulk delete, even if compactions.advance
+// is called during the publication.
 func TestPublishedBeforeCompacted(t *testing.T) {
 	l := newLagging(t)
 	published := 0

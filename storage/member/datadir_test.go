@@ -464,7 +464,8 @@ func TestDataDirKilled(t *testing.T) {
 	}
 }
 
-// TestDataDirBelowOthers: parents that can't be synced do not prevent a start, unless the disk fails.
+// TestDataDirBelowOthers: a parent directory that cannot be synced does not prevent a start, unless the cause is an I/O
+// error.
 func TestDataDirBelowOthers(t *testing.T) {
 	mem := engine.NewMem()
 	require.NoError(t, mem.MkdirAll(testDir, 0o700))

@@ -12,7 +12,7 @@ import (
 // MaxCatchUpBytes exports maxCatchUpBytes.
 const MaxCatchUpBytes = maxCatchUpBytes
 
-// CatchUpBehind returns the index after which a log is kept, if it is applied up to index.
+// CatchUpBehind returns the index up to which log may be truncated, if its entries are applied up to the given index.
 func (c *Config) CatchUpBehind(log *group.Log, index uint64) uint64 {
 	return c.catchUpBehind(log, index)
 }
@@ -50,7 +50,7 @@ func (m *Member) CountLeases(on bool) {
 	}
 }
 
-// Restored notifies the member as core does after it has applied a snapshot.
+// Restored sends the member the notification that core sends after applying a snapshot.
 func (m *Member) Restored() { observer{m, 0}.Restored(m.backend.core.store.Applied()) }
 
 // CachedBytes returns the size of the state's block cache.

@@ -35,7 +35,8 @@ func TestFirstStartBesideAStranger(t *testing.T) {
 	require.NotEqual(t, c.nodes[0].Status().ClusterID, second.Status().ClusterID)
 }
 
-// A restored member may start late, but must not be restored again once it has served.
+// A member that was restored from a snapshot may start later than the other members. But once it has served clients, it
+// is refused if it is restored a second time.
 func TestRestoredTwice(t *testing.T) {
 	source := newCluster(t, 1, nil)
 	file := save(t, source.nodes[0].Member)

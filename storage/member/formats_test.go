@@ -100,11 +100,11 @@ func TestJoinerGoesBack(t *testing.T) {
 	c.same()
 }
 
-// TestFormatsAlone: a single member raises the level at once.
+// TestFormatsAlone: a single member raises the format level at once.
 func TestFormatsAlone(t *testing.T) {
 	c := newCluster(t, 1, func(cfg *member.Config) { cfg.Formats = newer })
 	require.Equal(t, newer, c.nodes[0].Formats())
 }
 
-// levelStays is logged when the sequencer has polled the members and cannot raise the level.
+// levelStays is the message that the sequencer logs when it has polled the members and cannot raise the format level.
 const levelStays = "cannot raise the format level yet"

@@ -23,7 +23,7 @@ import (
 // crowd is a group.Listener that waits for the requests of a batch.
 type crowd struct {
 	sync.WaitGroup
-	// each, if not nil, is called for every answered request.
+	// The function each is called for every answered request. May be nil.
 	each func(*group.Proposal)
 }
 

@@ -12,8 +12,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
-// beside is a context that calls fn whenever its Value method is called. Evaluation looks up the answer's size
-// limit after the last step of a transaction.
+// beside is a context that calls fn whenever its Value method is called. Evaluation calls Value after the last step of
+// a transaction, to look up the answer's size limit. So fn runs at that moment.
 type beside struct {
 	context.Context
 	fn func()
@@ -25,8 +25,8 @@ func (b beside) Value(key any) any {
 	return b.Context.Value(key)
 }
 
-// TestNoRevisionIsMissing makes a transaction fail after its put, with an answer that is too long, while other
-// groups take revisions. The revisions must have no gap.
+// TestNoRevisionIsMissing makes a transaction fail after its put, because its answer is too long. Meanwhile writes to
+// another group get revisions. The revisions must have no gap.
 func TestNoRevisionIsMissing(t *testing.T) {
 	leader := newCluster(t, 1, nil).leader()
 	first := leader.put("/registry/pods/p", strings.Repeat("v", 2000))

@@ -14,8 +14,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
-// TestHashOfMuch checks that hashing a large state does not fill the block cache. The hash is the same at the last
-// compaction, and when the state cannot be copied.
+// TestHashOfMuch checks that hashing a large state does not fill the block cache. A compaction must not change the hash
+// at the compacted revision. HashKV must also return the same hash if it cannot copy the state.
 func TestHashOfMuch(t *testing.T) {
 	c := newCluster(t, 1, func(cfg *member.Config) { cfg.CacheBytes = 8 << 20 })
 	n := c.nodes[0]
@@ -36,7 +36,7 @@ func TestHashOfMuch(t *testing.T) {
 		require.InDelta(t, cached, n.CachedBytes(), 100_000)
 		return res
 	}
-	// This flushes the memtables.
+	// EachVersion is called only to flush the memtables.
 	require.NoError(t, n.EachVersion(t.Context(), func(*mvcc.Version) error { return nil }))
 	head, before := hash(0), hash(rev)
 	n.do(&evaluate.Compact{Revision: rev})
@@ -56,8 +56,8 @@ func TestHashOfMuch(t *testing.T) {
 	require.Equal(t, compacted, read)
 }
 
-// TestHashAtTheCompactedRevision: a compaction and its scrub do not change the hash at its revision, even if no key
-// remains, or if versions from before an earlier compaction remain.
+// TestHashAtTheCompactedRevision: a compaction and its scrub do not change the hash at the compacted revision. This
+// holds even if no key remains, or if versions from before an earlier compaction remain.
 func TestHashAtTheCompactedRevision(t *testing.T) {
 	bothRoutes(t, func(t *testing.T, routes *route.Table) {
 		t.Helper()

@@ -243,7 +243,8 @@ type frozen struct {
 
 func (c *frozen) Now() time.Time { return c.now }
 
-// TestSinceWithinASecond checks Since when the history starts and drops its oldest part at the same timestamp.
+// TestSinceWithinASecond stops the clock, so that the history starts and drops its oldest part at the same time.
+// VersionsHead.Since must still exclude the dropped part.
 func TestSinceWithinASecond(t *testing.T) {
 	now := &frozen{now: clock.Real{}.Now()}
 	c := newCluster(t, 1, func(cfg *member.Config) { cfg.Clock = now })

@@ -64,7 +64,7 @@ func TestHistory(t *testing.T) {
 	require.ErrorIs(t, err, fs.ErrNotExist)
 }
 
-// history verifies the data directory, and returns the versions of a key that it contains.
+// history verifies the member's data directory, and returns the versions of key that are stored there.
 func (n *node) history(key string) (all []string) {
 	t := n.c.t
 	t.Helper()

@@ -75,8 +75,8 @@ func TestWindow(t *testing.T) {
 	require.Greater(t, windows, 900, "too few cases needed several windows")
 }
 
-// TestWindowOfChanges spreads versions over the state and the history, with some in both. Unchanged keys
-// are omitted, wherever a window ends.
+// TestWindowOfChanges spreads versions over the state and the history, with some in both. Keys that did not change in
+// the requested revisions must be omitted, no matter where a window ends.
 func TestWindowOfChanges(t *testing.T) {
 	cut := 0
 	for seed := range uint64(500) {

@@ -102,7 +102,7 @@ func TestInitialClusterErrors(t *testing.T) {
 			"m1=http://a:1,m1=http://a:1",
 			"initial cluster m1=http://a:1,m1=http://a:1 has duplicate url http://a:1",
 		},
-		// Concatenating each member's URLs gives the same string, and so the same ID.
+		// The two URLs of m1, concatenated, equal the URL of m2. So both members get the same ID.
 		{
 			"m1=unix://a,m1=unix://b,m2=unix://aunix://b",
 			`error setting up initial cluster: the id 730c4f07a1e4cc85 of member "m2" cannot be used; change its peer URLs`,

@@ -9,8 +9,8 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// TestLastSnapshot checks that the outcome of a snapshot is reported to raft only until raft requests the next
-// snapshot.
+// TestLastSnapshot checks that the outcome of a snapshot is no longer reported to raft once raft has requested a newer
+// snapshot for the same member.
 func TestLastSnapshot(t *testing.T) {
 	var ls laggards
 	ask := func(to uint64) *laggard {

@@ -105,7 +105,8 @@ func TestMountPoints(t *testing.T) {
 				}
 				names, err := disk.List("data/log")
 				names = slices.DeleteFunc(names, func(name string) bool { return name == "lost+found" })
-				// The log files cannot replace a mount point, so the logs stay in their database.
+				// The directory of log files cannot replace a mount point. In that case the raft logs stay in the
+				// database in which the older binary kept them.
 				stay := older && dir == "raft"
 				require.Equal(t, stay, err == nil && len(names) > 0, "%v", names)
 			})

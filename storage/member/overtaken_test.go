@@ -27,8 +27,9 @@ func (r interrupted) Get(key []byte, rev int64) (*mvccpb.KeyValue, error) {
 	return kv, err
 }
 
-// TestCompactionOvertakesTransaction compacts after a transaction's comparison and before its branch reads an old
-// revision. By then the comparison is no longer true. Both steps must see the same state.
+// TestCompactionOvertakesTransaction interrupts a transaction after its comparison, before its branch reads an old
+// revision. During the interruption a put makes the comparison false, and a compaction frees the old revision. The
+// comparison and the branch must still see the same state.
 func TestCompactionOvertakesTransaction(t *testing.T) {
 	var then func()
 	m := start(t, engine.NewMem(), nil, func(cfg *member.Config) {

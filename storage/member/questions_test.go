@@ -72,7 +72,7 @@ func calls(t *testing.T, reg *prometheus.Registry) (n int) {
 }
 
 // TestQuestionsOutliveTheLeader stops the leader between an idempotent request and its answer. The request must be
-// retried at the next leader, or a client would mistake a failed renewal for the loss of its lock.
+// retried at the next leader. Otherwise a client would mistake a failed lease renewal for the loss of its lock.
 func TestQuestionsOutliveTheLeader(t *testing.T) {
 	listeners, registries := map[string]*deafListener{}, map[string]*prometheus.Registry{}
 	var mu sync.Mutex // guards the maps

@@ -8,8 +8,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
-// TestNoLeadDuringRestore checks that a member that is receiving a snapshot does not become the leader, whether
-// through MoveLeader or through a stopping leader.
+// TestNoLeadDuringRestore checks that a member that is receiving a snapshot does not become the leader. Neither
+// MoveLeader nor a stopping leader may transfer the leadership to it.
 func TestNoLeadDuringRestore(t *testing.T) {
 	fs, open := gate()
 	defer open()
@@ -31,6 +31,7 @@ func TestNoLeadDuringRestore(t *testing.T) {
 	open()
 	l.lags.ready()
 	require.Equal(t, "written at once", l.lags.get("k"))
-	// The member can become the leader once the transfer has ended, which may be after it has begun to serve.
+	// The member can become the leader once the snapshot's transfer has ended. That may be after the member has begun
+	// to serve.
 	l.eventually(func() bool { return other.MoveLeader(t.Context(), l.lags.id()) == nil }, "the leadership did not move")
 }

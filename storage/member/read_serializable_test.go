@@ -65,7 +65,8 @@ func (l *lagging) PublishBulk(events []*mvccpb.Event, _ []mvcc.Span, revision in
 // Restored implements revline.Sink.
 func (l *lagging) Restored(int64) {}
 
-// apply makes the group at index place apply an entry with the given revision.
+// apply makes one group apply an entry with the given revision. The parameter place is 0 for core, and 1 for the other
+// group.
 func (l *lagging) apply(place int, revision int64, out *mvcc.Outcome) {
 	a := &l.applied[place]
 	a.Index++

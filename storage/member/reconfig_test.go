@@ -64,8 +64,8 @@ func TestAddWhileOneIsDown(t *testing.T) {
 // acknowledged at once, as in etcd, so that the operator can start the new member. If the leader waited for a
 // quorum, it would step down and never answer.
 func TestAddThatLosesTheQuorum(t *testing.T) {
-	// With an election timeout of 12 s the first election still finishes in time, and a leader without a quorum
-	// stays long enough to answer.
+	// The election timeout is 12 s. That is short enough for the first election to finish before the test gives up, and
+	// long enough for a leader without a quorum to answer before it steps down.
 	c := newCluster(t, 3, func(cfg *member.Config) { cfg.ElectionTicks = 400 })
 	leader := c.leader()
 	down := c.nodes[0]

@@ -55,7 +55,8 @@ func newRemoval(t *testing.T, flushing func()) *removal {
 	return r
 }
 
-// apply sets the voters of the group at index place, and marks the members in removed as removed.
+// apply sets the voters of one group, and marks the given members as removed. The parameter place is the group's
+// position among the replicas; core is 0.
 func (r *removal) apply(place int, voters []uint64, removed ...uint64) {
 	r.t.Helper()
 	row, err := proto.Marshal(&raftpb.ConfState{Voters: voters})
@@ -96,8 +97,8 @@ func TestRemovalsAtOnce(t *testing.T) {
 	require.Error(t, handler{r.Member}.Admit(leaves))
 }
 
-// TestNeededMemberIsNotForgotten: no flush makes core's removal of a member durable while another group
-// needs the member's vote. After a restart nothing else would have the member's address.
+// TestNeededMemberIsNotForgotten: no flush makes core's removal of a member durable while another group needs the
+// member's vote. Otherwise the member's address would be lost after a restart, because only core stores it.
 func TestNeededMemberIsNotForgotten(t *testing.T) {
 	var flushes atomic.Int64
 	r := newRemoval(t, func() { flushes.Add(1) })
@@ -112,8 +113,9 @@ func TestNeededMemberIsNotForgotten(t *testing.T) {
 	require.Positive(t, flushes.Load())
 }
 
-// TestRefusalReplacesAnother makes a lagging group add one removed member and remove another in the same batch. The
-// number of refused members stays the same, but the second removal must still be durable before its refusal.
+// TestRefusalReplacesAnother starts with two members that core has removed. In a single batch, a lagging group adds one
+// of them and removes the other. The number of refused members stays the same. Even so, the second member must be
+// refused only after its removal from that group is durable.
 func TestRefusalReplacesAnother(t *testing.T) {
 	r := newRemoval(t, func() {})
 	r.apply(1, []uint64{stays, leaves})

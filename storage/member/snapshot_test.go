@@ -321,7 +321,7 @@ func churn(ctx context.Context, m *member.Member) error {
 		if _, err := m.Do(all, &evaluate.LeaseRevoke{ID: i}, member.TableVersion{}); err != nil {
 			return err
 		}
-		// Compact late enough that the copied revision can still be read.
+		// Compact far behind the current revision, so that the revision of a concurrent copy can still be read.
 		if rev := m.Revision() - 3000; i%10 == 0 && rev > 0 {
 			if _, err := m.Do(all, &evaluate.Compact{Revision: rev}, member.TableVersion{}); err != nil {
 				return err

@@ -46,8 +46,8 @@ func metricOf(t *testing.T, reg *prometheus.Registry, name, group string) (sum f
 	return sum
 }
 
-// TestSnapshotCount: a few small changes truncate the log although they fill no memtable. So a member that
-// has missed them needs a snapshot.
+// TestSnapshotCount: the log is truncated after a few small changes, although they fill no memtable. So a member that
+// has missed these changes needs a snapshot.
 func TestSnapshotCount(t *testing.T) {
 	registries := map[string]*prometheus.Registry{}
 	c := newCluster(t, 3, func(cfg *member.Config) {
@@ -82,7 +82,8 @@ type lagging struct {
 	lags       *node
 }
 
-// newLagging creates a cluster with a lagging member. fs is the third member's file system after its restart.
+// newLagging creates a cluster whose third member lags. The function fs wraps that member's file system when the member
+// restarts.
 func newLagging(t *testing.T, fs func(engine.FS) engine.FS, configure func(*member.Config)) *lagging {
 	t.Helper()
 	l := &lagging{registries: map[string]*prometheus.Registry{}}
@@ -160,7 +161,7 @@ func TestLogIsHeld(t *testing.T) {
 	l.eventually(func() bool { return l.lags.log.count("receiving a snapshot") > 0 }, "no snapshot is sent")
 	at := l.metric(leader, "pebbledash_group_applied_index")
 	l.write(200, 1000)
-	// The other follower sends no snapshot, and truncates at once.
+	// The up-to-date follower truncates its log at once, because it is not sending a snapshot.
 	l.truncated(l.nodes[1-slices.Index(l.nodes, leader)], at)
 	require.Greater(t, l.metric(leader, "pebbledash_member_held_log_bytes"), 100_000.0)
 	require.LessOrEqual(t, l.metric(leader, "pebbledash_group_log_first_index"), at+1)
@@ -195,7 +196,8 @@ func TestHeldLogIsBounded(t *testing.T) {
 	l.same()
 }
 
-// farLogs reports that keeping the entries up to some index costs too much.
+// farLogs wraps log files. Its method Behind reports more than MaxCatchUpBytes for the indexes in [first, upTo], so
+// these entries cost too much to keep.
 type farLogs struct {
 	*raftlog.Files
 	first, upTo uint64
@@ -208,7 +210,7 @@ func (l *farLogs) Behind(_ mvcc.GroupID, index uint64) int64 {
 	return member.MaxCatchUpBytes + 1
 }
 
-// TestIdleLogKeepsLittle: the log of a quiet group is truncated repeatedly while the others write.
+// TestIdleLogKeepsLittle: the log of a quiet group is truncated repeatedly while other groups write.
 func TestIdleLogKeepsLittle(t *testing.T) {
 	files, err := raftlog.Open(raftlog.Config{FS: engine.NewMem(), Fatal: func(err error) { t.Error(err) }})
 	require.NoError(t, err)
@@ -235,7 +237,7 @@ func TestIdleLogKeepsLittle(t *testing.T) {
 	require.NoError(t, files.Close())
 }
 
-// largeRows simulates a log in a database that has 100 entries of 100 MiB.
+// largeRows simulates a log that is stored in a database. The log has 100 entries of 100 MiB each.
 type largeRows struct{ group.RowLogs }
 
 func (largeRows) Load(_ mvcc.GroupID, entry func(raftlog.Position, int) error) (s raftlog.Stored, begun bool, err error) {
@@ -264,7 +266,8 @@ func TestNoRoom(t *testing.T) {
 	failures := func() float64 {
 		return metricOf(t, l.registries[leader.name], "etcd_network_snapshot_send_failures", "")
 	}
-	// The leader may have offered a snapshot before it noticed that the member had stopped.
+	// The count of failures may already be above 0, because the leader may have offered a snapshot before it noticed
+	// that the member had stopped.
 	failed := failures()
 	began := clock.Real{}.Now()
 	require.NoError(t, l.lags.open())
@@ -275,7 +278,8 @@ func TestNoRoom(t *testing.T) {
 	l.same()
 	// The leader may learn that the snapshot has succeeded only after the member has begun to serve.
 	l.eventually(func() bool { return leader.log.count("sent a snapshot after earlier failures") > 0 }, "the leader did not log the recovery")
-	// Other failures, such as those of other groups or of the stopped member, may add lines.
+	// Other failures, such as those of other groups or of the stopped member, may log the same messages. So do not
+	// require exactly one line.
 	for _, lines := range []int{leader.log.count("could not send a snapshot; retrying with backoff"), l.lags.log.count("cannot accept a snapshot")} {
 		require.Positive(t, lines)
 		require.Less(t, lines, int(failures()), "each attempt was logged")

@@ -74,7 +74,8 @@ func (c hostConn) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// Close waits for the end of a pause, because gRPC's keepalive runs on real time.
+// Close waits for the end of a pause. Otherwise gRPC's keepalive, which runs on real time, could close the connection
+// of a paused member.
 func (c hostConn) Close() error {
 	c.host.paused.RLock()
 	defer c.host.paused.RUnlock()
@@ -229,8 +230,8 @@ func TestStrangerIsLoggedOnce(t *testing.T) {
 	c, hosts := onHosts(t)
 	leader := c.leader()
 	stranger := c.except(leader)[0]
-	// Wait until all members know that the member that is about to be replaced has served. Otherwise the stranger
-	// would refuse to start.
+	// The stranger starts only if the member that it replaces is known to have served clients (checkNotMeantToJoin). So
+	// wait until all members know each other's client URLs.
 	for _, n := range c.nodes {
 		c.eventually(func() bool {
 			return !slices.ContainsFunc(n.Members(), func(i member.Info) bool { return len(i.ClientURLs) == 0 })

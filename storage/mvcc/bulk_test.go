@@ -153,7 +153,8 @@ func (tw *twins) compact() {
 	tw.apply(tw.bulk, uint64(len(tw.log)), e.Bytes())
 }
 
-// all returns the results of every kind of read at revision to, and the changes in [from, to].
+// all returns the results of every kind of read: the changes in the revisions [from, to], and the state at the end of
+// that range.
 func (tw *twins) all(s *mvcc.Store, from, to int64, one string) (out []string) {
 	ctx := context.Background()
 	sc, err := s.Scan(ctx, mvcc.Span{}, to)
@@ -240,8 +241,8 @@ func TestBulkDeletes(t *testing.T) {
 	require.Greater(t, missing, 16*seeds)
 }
 
-// TestTombstonesAreWrittenInSteps checks that a step visits no more rows than its limit, even if earlier
-// deletes have left many stale 'a' rows of the lease.
+// TestTombstonesAreWrittenInSteps checks that a step visits no more rows than its limit, even if earlier deletes have
+// left many stale 'a' rows, which attach keys to a lease.
 func TestTombstonesAreWrittenInSteps(t *testing.T) {
 	const keys, step = 100, 10
 	tw := newTwins(t, 1)
@@ -311,9 +312,9 @@ func verified(t *testing.T, s *mvcc.Store) mvcc.Rows {
 	return rows
 }
 
-// TestBackupAmidTombstones adopts a checkpoint that has some tombstones of bulk deletes after the backup's
-// revision. The restored state must not have those tombstones. It must have all deletions up to its revision,
-// even if their tombstones were not written yet.
+// TestBackupAmidTombstones adopts a checkpoint that contains bulk deletes later than the backup's revision, with some
+// of their tombstones already written. The restored state must not have those tombstones. It must have all deletions up
+// to its revision, even if their tombstones were not written yet.
 func TestBackupAmidTombstones(t *testing.T) {
 	amid, before := 0, 0
 	for seed := range uint64(40) {
@@ -323,8 +324,8 @@ func TestBackupAmidTombstones(t *testing.T) {
 		}
 		at := tw.main
 		want := tw.all(tw.named, 1, at, "k07")
-		// when selects the moment at which the deletes up to the backup's revision are finished: before the
-		// later changes (0), after them (1), or never (2).
+		// The variable when selects the moment at which the deletes up to the backup's revision are finished: before
+		// the later changes (0), after them (1), or never (2).
 		when := seed % 3
 		if when == 0 {
 			require.NoError(t, tw.bulk.FinishDeletes(t.Context(), at))
@@ -358,8 +359,8 @@ func TestBackupAmidTombstones(t *testing.T) {
 	require.Greater(t, before, 5)
 }
 
-// TestReadsAmidAnIngest ingests rows that lack tombstones that the old rows had. A read that began before the
-// ingest must still not find the deleted keys.
+// TestReadsAmidAnIngest replaces a store's rows with ingested rows in which some tombstones are not written yet,
+// although the old rows had them. A read that began before the ingest must still not find the deleted keys.
 func TestReadsAmidAnIngest(t *testing.T) {
 	tw := newTwins(t, 1)
 	e := mvcc.NewEffects(nil)
@@ -461,8 +462,8 @@ func (c whenAsked) Err() error {
 	return c.Context.Err()
 }
 
-// TestViewAmidAnIngest makes one store ingest rows that lack tombstones while NewView is writing the tombstones
-// of the next store. The view must still have all tombstones.
+// TestViewAmidAnIngest calls NewView on two stores. While NewView is writing the tombstones of the second store, the
+// first store ingests rows that lack tombstones. The view must still have all tombstones.
 func TestViewAmidAnIngest(t *testing.T) {
 	const keys = 1100 // enough for the walk to check the context
 	tw := newTwins(t, 1)

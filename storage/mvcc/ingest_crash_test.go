@@ -82,7 +82,7 @@ func (fs linkFS) Link(from, to string) error {
 // crash is the state after a power loss.
 type crash struct {
 	fs *engine.MemFS
-	// durable and applied are the values reported before the crash.
+	// durable and applied are copies of ingestCrash's fields of the same names, taken before the crash.
 	durable, applied [crashGroups]uint64
 	between          bool
 }
@@ -215,7 +215,7 @@ func (c *ingestCrash) apply(s *mvcc.Store, g int, rng *rand.Rand, member bool) e
 	}
 	closed := c.closedAt(func(g int) uint64 { return c.applied[g].Load() })
 	if !member {
-		// The source's closed revision is too high for the receiver, so it must not be exported.
+		// Give the source a closed revision that is too high for the receiver, to check that an export omits it.
 		closed = crashEntries
 	}
 	if rng.IntN(3) == 0 {

@@ -415,7 +415,7 @@ func TestChunksAreAsAgreed(t *testing.T) {
 	require.Len(t, chunks(t, s.store, 150), 3)
 }
 
-// TestIngestRefuses feeds an ingest chunks that no export produces.
+// TestIngestRefuses checks that an ingest refuses chunks that no export would produce.
 func TestIngestRefuses(t *testing.T) {
 	row := func(key, value string) rawRow { return rawRow{key, value} }
 	applied := row("\x00\x01mapplied\x00", strings.Repeat("\x00\x00\x00\x00\x00\x00\x00\x05", 7))
@@ -581,8 +581,8 @@ func TestIngestNoticesDamage(t *testing.T) {
 	sameRows(t, want, dump(t, s.db, 1))
 }
 
-// TestReadersBesideAnIngest reads when the new rows are in place but the store has not loaded them.
-// No read may be served from incomplete rows.
+// TestReadersBesideAnIngest runs reads during an ingest, at the moment when the new rows are in place but the store has
+// not loaded them yet. No read may be served from incomplete rows.
 func TestReadersBesideAnIngest(t *testing.T) {
 	for _, deferred := range []bool{true, false} {
 		t.Run(fmt.Sprintf("deferred=%t", deferred), func(t *testing.T) {
@@ -866,8 +866,8 @@ func TestBigIngest(t *testing.T) {
 
 var residentLine = regexp.MustCompile(`(?m)^VmRSS:\s+(\d+) kB$`)
 
-// residentBytes returns the resident memory of the process, including that outside the Go heap, but
-// not garbage.
+// residentBytes returns the resident memory of the process, including memory outside the Go heap. It frees garbage
+// first, so that garbage does not count.
 func residentBytes(t *testing.T) int {
 	t.Helper()
 	if runtime.GOOS != "linux" {

@@ -23,14 +23,14 @@ type keeper struct {
 	from    int64
 	to      int64
 
-	// most is the byte limit of a round. bytes and versions count the input since Begin. again counts the
-	// rounds that were retried.
+	// The field most is the byte limit of a round, which lasts from Begin to Kept. The fields bytes and versions count
+	// what Keep has received in this round. The field again counts the rounds that were retried.
 	most, bytes     int64
 	versions, again int
 
 	rng *rand.Rand
-	// together is the last revision of the current batch. last and lastRev are the key and the revision of
-	// the last version received in that batch.
+	// The field together is the last revision of the current batch. The fields last and lastRev are the key and the
+	// revision of the last version received in that batch.
 	together int64
 	last     []byte
 	lastRev  mvcc.Revision

@@ -34,8 +34,8 @@ func TestDataDriven(t *testing.T) {
 	})
 }
 
-// A script plays a log against a store. It replaces storage/evaluate, and derives the effects of a put or
-// a deletion from the store's newest versions.
+// A script plays a log against a store. It stands in for storage/evaluate, and derives the effects of a put or a
+// deletion from the store's newest versions.
 type script struct {
 	fs    *engine.MemFS
 	db    *engine.DB
@@ -221,8 +221,8 @@ func numbered(args []string, prefix string, otherwise int64) ([]string, int64, e
 	return slices.Delete(slices.Clone(args), i, i+1), n, err
 }
 
-// entry encodes the lines of one batch. heads holds the versions that earlier lines have written, and last is
-// the greatest revision so far.
+// entry encodes the lines of one batch. The field heads holds the versions that earlier lines have written. The field
+// last is the greatest revision so far.
 type entry struct {
 	s     *script
 	heads map[string]mvcc.Head

@@ -29,8 +29,8 @@ func TestPartScrubKeepsTombstone(t *testing.T) {
 				revs = append(revs, e.Kv.ModRevision)
 				return nil
 			}))
-			// Changes must deliver every revision after the compacted one. It must also deliver the compacted
-			// revision if that is a deletion or the newest version of its key.
+			// Changes must deliver every revision after the compacted one. It must also deliver the change at the
+			// compacted revision, if that change is a deletion or wrote the newest version of its key.
 			for rev := max(2, store.Compacted()); rev <= 7; rev++ {
 				if rev != 2 && rev != 4 && rev != 6 || rev > store.Compacted() {
 					require.Contains(t, revs, rev, "compacted at %d", store.Compacted())

@@ -11,7 +11,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/peer"
 )
 
-// oneWay connects two members. a cannot dial b, and b dials a through the proxy p.
+// oneWay connects two members. Member a cannot dial member b. Member b dials member a through the proxy p.
 func oneWay(t *testing.T, h *handler, change ...func(*peer.Config)) (a, b *node, p *proxy) {
 	t.Helper()
 	unhurried := func(c *peer.Config) { c.DialTimeout, c.MaxSilence = patience, time.Hour }

@@ -262,7 +262,7 @@ func TestConnectionBreaksUnderCalls(t *testing.T) {
 	}
 }
 
-// TestAskLeavesOutWhoIsStopped checks that Ask skips a silent member. It takes one dial timeout.
+// TestAskLeavesOutWhoIsStopped checks that Ask skips a silent member. The test lasts for one dial timeout.
 func TestAskLeavesOutWhoIsStopped(t *testing.T) {
 	t.Parallel()
 	b := start(t, 2, &handler{})

@@ -117,7 +117,7 @@ func startAt(tb testing.TB, l net.Listener, id uint64, h *handler, change ...fun
 	cfg := peer.Config{
 		ClusterID: cluster, MemberID: id, Handler: h, Listeners: []net.Listener{l}, Registerer: reg,
 		Logger: slog.New(slog.DiscardHandler),
-		// A busy machine can exceed the default, and snapshots are not dialed again.
+		// A busy machine can exceed the default dial timeout, and a failed dial for a snapshot is not retried.
 		DialTimeout: patience / 2,
 	}
 	for _, f := range change {
@@ -133,7 +133,7 @@ func startAt(tb testing.TB, l net.Listener, id uint64, h *handler, change ...fun
 	return n
 }
 
-// connect makes a dial b, and waits for the connection.
+// connect makes member a dial member b, and waits for the connection.
 func connect(tb testing.TB, a, b *node) {
 	tb.Helper()
 	a.SetPeer(b.id, []string{b.url})

@@ -72,6 +72,7 @@ func TestNoticesReplaceOlderOnes(t *testing.T) {
 }
 
 // TestNoticeIsNotPutOffForEver sends a newer notice after every frame, and always queues more than fits in one frame.
+// Notices must still be sent.
 func TestNoticeIsNotPutOffForEver(t *testing.T) {
 	o, _ := testOutbox()
 	half := strings.Repeat("x", maxFrameBytes/2-maxRecordHead)

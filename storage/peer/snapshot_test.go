@@ -87,7 +87,7 @@ func TestSnapshot(t *testing.T) {
 	}()
 	receive(t, stopped)
 	require.InDelta(t, 1, from.gathered(t, "etcd_network_snapshot_send_inflights_total"), 0)
-	// The data in flight is bounded by the windows and the kernel's buffers.
+	// The data in flight is bounded by gRPC's flow control windows and the kernel's buffers.
 	for last := int64(-1); last != taken.Load(); {
 		last = taken.Load()
 		for n := range 20 {
@@ -200,7 +200,7 @@ func TestReceiverRefusesTheRest(t *testing.T) {
 	require.InDelta(t, 1, to.gathered(t, "etcd_network_snapshot_receive_failures"), 0)
 }
 
-// lineCounter counts the log lines that contain text.
+// lineCounter counts the log lines that contain a given text.
 type lineCounter struct {
 	text  string
 	count *atomic.Int32
