@@ -2,6 +2,7 @@ package auditlog
 
 import (
 	"context"
+	"crypto/rand"
 	"fmt"
 	"log/slog"
 	"os"
@@ -116,14 +117,31 @@ func TestRequestsExpireWithTheHistory(t *testing.T) {
 	require.NoError(t, it.Close())
 }
 
+func TestAuditLogIsCompressed(t *testing.T) {
+	cfg, now := testConfig()
+	l := openIdle(t, cfg)
+	const requests, nameBytes = 1000, 100
+	for i := range requests {
+		l.Add(request(fmt.Sprint(pod, i), strings.Repeat("u", nameBytes), now.Now(), 0))
+	}
+	l.writeQueue()
+	require.NoError(t, l.trim(t.Context()))
+	require.Len(t, usersAt(t, l, pod+"0", now.Now()), 1)
+	require.Less(t, testutil.ToFloat64(cfg.Metrics.diskBytes), float64(requests*nameBytes))
+}
+
 func TestAuditLogIsBounded(t *testing.T) {
 	cfg, now := testConfig()
 	cfg.MaxBytes = 1 << 20
 	l, first := openIdle(t, cfg), now.Now()
-	name := strings.Repeat("u", 2000)
+	var name string
 	for range 100 {
 		now.Advance(time.Minute)
 		for i := range 20 {
+			// Random names do not compress.
+			for name = ""; len(name) < 2000; {
+				name += rand.Text()
+			}
 			l.Add(request(fmt.Sprint(pod, i), name, now.Now(), 0))
 		}
 		l.writeQueue()

@@ -154,9 +154,6 @@ func Open(cfg Config) (*DB, error) {
 		separation := separation
 		separation.MaxBlobReferenceDepth *= cfg.runs() / leastRuns
 		opts.Experimental.ValueSeparationPolicy = func() pebble.ValueSeparationPolicy { return separation }
-		if cfg.Log {
-			disableCompression(opts)
-		}
 	}
 	// By default Pebble may queue ingested tables like memtables, and report success at once. Without a
 	// write-ahead log, those tables would not be durable yet.

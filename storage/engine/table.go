@@ -53,15 +53,6 @@ func pack(opts *pebble.Options) {
 	opts.Experimental.ReadSamplingMultiplier = -1
 }
 
-// disableCompression disables compression for a database that has a write-ahead log and is not packed. This suits
-// raft logs, whose entries are already compressed where that pays, and are deleted soon. It does not affect the
-// tables of a TableWriter.
-func disableCompression(opts *pebble.Options) {
-	for i := range opts.Levels {
-		opts.Levels[i].Compression = func() *sstable.CompressionProfile { return sstable.NoCompression }
-	}
-}
-
 // bottomLevel is the LSM level in which Pebble puts the tables that Replace ingests.
 const bottomLevel = 6
 
