@@ -23,7 +23,7 @@ func describe(ctx context.Context, p *plan, args []string) (*about.About, error)
 	a.Machine()
 	a.Load("before")
 	a.Add("cluster", "%d hollow nodes, %d members of the store", p.nodes, p.members)
-	a.Add("load", "%d pods at %.3g a second, then everything for %v, %d watchers", p.pods, p.rate, p.steady, p.watchers)
+	a.Add("load", "%d pods at %.3g a second, then a steady load for %v, %d watchers", p.pods, p.rate, p.steady, p.watchers)
 	if p.during != "" {
 		a.Add("meanwhile", "%s, as docs/operations/%s.md says", p.during, p.during)
 	}

@@ -83,7 +83,7 @@ type Store struct {
 	present []slot
 
 	// Versions and Bytes count the versions and bytes added since Open. Lost counts the scrubs whose versions
-	// could not be kept. Slots counts the deleted slots.
+	// could not be kept. Slots counts the deletions of a slot or of a part of one.
 	Versions, Bytes, Lost, Slots atomic.Int64
 	// tables is the number of the last table file written.
 	tables atomic.Int64

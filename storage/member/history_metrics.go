@@ -15,7 +15,7 @@ func newHistoryMetrics() historyMetrics {
 		versions: desc("versions_total", "Versions that were added to the history."),
 		bytes:    desc("bytes_total", "Bytes of keys and values that were added to the history, before they are packed."),
 		lost:     desc("failures_total", "Failures to add compacted versions to the history."),
-		slots:    desc("forgotten_slots_total", "Ten-minute slots that were dropped from the history, entirely or for one resource."),
+		slots:    desc("forgotten_slots_total", "Deletions of old history. Each removes a ten-minute slot or a part of one."),
 		disk:     desc("disk_bytes", "Size of the history on disk."),
 		limit:    desc("disk_limit_bytes", "Maximum size of the history on disk."),
 	}

@@ -30,7 +30,8 @@
 //  1. A written file contains the store at one revision, with its history from the compacted
 //     revision on.
 //  2. If a file is restored and written again, both have the same rows in the buckets key and lease.
-//  3. Writing and reading need memory only for a few pages and for the IDs of the leases.
+//  3. Writing and reading need memory only for a few pages and for the IDs of the leases. ReadStatus is an
+//     exception: it holds all live keys.
 //
 // The members in a file are ignored when it is restored.
 //

@@ -90,7 +90,7 @@ func schema_pebbledash_gateway_operators_v1alpha1_Author(ref common.ReferenceCal
 	return common.OpenAPIDefinition{
 		Schema: spec.Schema{
 			SchemaProps: spec.SchemaProps{
-				Description: "Author is a user of kube-apiserver, and the request that may have made a version. If several requests of the user fit the version, the fields in which they differ are missing.",
+				Description: "Author describes a user of kube-apiserver, and that user's request that may have made a version. If several of the user's requests match the version, the fields in which these requests differ are omitted.",
 				Type:        []string{"object"},
 				Properties: map[string]spec.Schema{
 					"user": {
@@ -122,14 +122,14 @@ func schema_pebbledash_gateway_operators_v1alpha1_Author(ref common.ReferenceCal
 					},
 					"impersonator": {
 						SchemaProps: spec.SchemaProps{
-							Description: "Impersonator is the authenticated user, if it has impersonated User.",
+							Description: "Impersonator is the user who actually authenticated, if the request impersonated another user.",
 							Type:        []string{"string"},
 							Format:      "",
 						},
 					},
 					"address": {
 						SchemaProps: spec.SchemaProps{
-							Description: "Address is the peer of kube-apiserver's connection.",
+							Description: "Address is the IP address from which kube-apiserver received the request.",
 							Type:        []string{"string"},
 							Format:      "",
 						},
@@ -150,7 +150,7 @@ func schema_pebbledash_gateway_operators_v1alpha1_Author(ref common.ReferenceCal
 					},
 					"exact": {
 						SchemaProps: spec.SchemaProps{
-							Description: "Exact means that the response to the request names this version, or this deleted object. Otherwise only the object, the verb, the field manager and the time fit.",
+							Description: "Exact is true if kube-apiserver's response to the request names this version, or this deleted object. Otherwise the request was matched to the version only by its object, verb, field manager and time.",
 							Type:        []string{"boolean"},
 							Format:      "",
 						},
@@ -271,7 +271,7 @@ func schema_pebbledash_gateway_operators_v1alpha1_ClusterMemberStatus(ref common
 					},
 					"role": {
 						SchemaProps: spec.SchemaProps{
-							Description: "Role is Leader, Voter or Learner, in the group core.",
+							Description: "Role is the member's role in the raft group \"core\": Leader, Voter or Learner.",
 							Default:     "",
 							Type:        []string{"string"},
 							Format:      "",
@@ -292,7 +292,7 @@ func schema_pebbledash_gateway_operators_v1alpha1_ClusterMemberStatus(ref common
 							},
 						},
 						SchemaProps: spec.SchemaProps{
-							Description: "PeerURLs are where the other members reach it.",
+							Description: "PeerURLs are the URLs at which the other members reach this member.",
 							Type:        []string{"array"},
 							Items: &spec.SchemaOrArray{
 								Schema: &spec.Schema{
@@ -311,7 +311,7 @@ func schema_pebbledash_gateway_operators_v1alpha1_ClusterMemberStatus(ref common
 							},
 						},
 						SchemaProps: spec.SchemaProps{
-							Description: "ClientURLs are where clients reach it.",
+							Description: "ClientURLs are the URLs at which clients reach this member.",
 							Type:        []string{"array"},
 							Items: &spec.SchemaOrArray{
 								Schema: &spec.Schema{
@@ -339,7 +339,7 @@ func schema_pebbledash_gateway_operators_v1alpha1_HistoryRange(ref common.Refere
 				Properties: map[string]spec.Schema{
 					"from": {
 						SchemaProps: spec.SchemaProps{
-							Description: "From and To are the revisions of the moments that were asked for.",
+							Description: "From and To are the start and the end of the requested period, as revisions.",
 							Default:     0,
 							Type:        []string{"integer"},
 							Format:      "int64",
@@ -354,7 +354,7 @@ func schema_pebbledash_gateway_operators_v1alpha1_HistoryRange(ref common.Refere
 					},
 					"since": {
 						SchemaProps: spec.SchemaProps{
-							Description: "Since is the revision at which the member's complete history begins, or 0 if nothing is missing. SinceTime is its time.",
+							Description: "Since is the revision at which the member's complete history begins, or 0 if nothing is missing. SinceTime is the time of that revision.",
 							Default:     0,
 							Type:        []string{"integer"},
 							Format:      "int64",
@@ -403,7 +403,7 @@ func schema_pebbledash_gateway_operators_v1alpha1_ObjectVersion(ref common.Refer
 					},
 					"resource": {
 						SchemaProps: spec.SchemaProps{
-							Description: "Resource is the object's, with its API group, as deployments.apps.",
+							Description: "Resource is the object's resource and API group, such as deployments.apps.",
 							Default:     "",
 							Type:        []string{"string"},
 							Format:      "",
@@ -419,7 +419,7 @@ func schema_pebbledash_gateway_operators_v1alpha1_ObjectVersion(ref common.Refer
 					},
 					"revision": {
 						SchemaProps: spec.SchemaProps{
-							Description: "Revision is when the version was made: the resource version of the object.",
+							Description: "Revision is the revision at which the version was written. It is the object's resource version.",
 							Default:     0,
 							Type:        []string{"integer"},
 							Format:      "int64",
@@ -427,7 +427,7 @@ func schema_pebbledash_gateway_operators_v1alpha1_ObjectVersion(ref common.Refer
 					},
 					"time": {
 						SchemaProps: spec.SchemaProps{
-							Description: "Time is when the version was made, to a second. It is missing if that is unknown.",
+							Description: "Time is when the version was written, with a precision of one second. It is missing if the time is unknown.",
 							Ref:         ref(v1.MicroTime{}.OpenAPIModelName()),
 						},
 					},
@@ -452,7 +452,7 @@ func schema_pebbledash_gateway_operators_v1alpha1_ObjectVersion(ref common.Refer
 							},
 						},
 						SchemaProps: spec.SchemaProps{
-							Description: "By are the field managers that made the version.",
+							Description: "By lists the field managers that made the version.",
 							Type:        []string{"array"},
 							Items: &spec.SchemaOrArray{
 								Schema: &spec.Schema{
@@ -498,7 +498,7 @@ func schema_pebbledash_gateway_operators_v1alpha1_ObjectVersion(ref common.Refer
 					},
 					"raw": {
 						SchemaProps: spec.SchemaProps{
-							Description: "Raw is the value in the store, if Object cannot show all of it, such as one that kube-apiserver encrypted.",
+							Description: "Raw is the value in the store. It is set only if Object cannot show the whole value, for example because kube-apiserver has encrypted it.",
 							Type:        []string{"string"},
 							Format:      "byte",
 						},
@@ -516,7 +516,7 @@ func schema_pebbledash_gateway_operators_v1alpha1_ObjectVersionList(ref common.R
 	return common.OpenAPIDefinition{
 		Schema: spec.Schema{
 			SchemaProps: spec.SchemaProps{
-				Description: "ObjectVersionList is a list of versions: by object, and of an object from the oldest to the newest.",
+				Description: "ObjectVersionList is a list of versions, grouped by object. The versions of each object are sorted from the oldest to the newest.",
 				Type:        []string{"object"},
 				Properties: map[string]spec.Schema{
 					"kind": {
@@ -709,7 +709,7 @@ func schema_pebbledash_gateway_operators_v1alpha1_RaftGroupStatus(ref common.Ref
 					},
 					"bytes": {
 						SchemaProps: spec.SchemaProps{
-							Description: "Bytes is the size of all keys, values and their history, before compression. The quotas count it.",
+							Description: "Bytes is the size of all keys, values and their history, before compression. This size counts against the quotas.",
 							Default:     0,
 							Type:        []string{"integer"},
 							Format:      "int64",
@@ -741,7 +741,7 @@ func schema_pebbledash_gateway_operators_v1alpha1_RaftGroupStatus(ref common.Ref
 							},
 						},
 						SchemaProps: spec.SchemaProps{
-							Description: "Learners are the ids of the members that only follow it.",
+							Description: "Learners are the ids of the members that replicate the group but do not vote.",
 							Type:        []string{"array"},
 							Items: &spec.SchemaOrArray{
 								Schema: &spec.Schema{
@@ -769,7 +769,7 @@ func schema_pebbledash_gateway_operators_v1alpha1_Share(ref common.ReferenceCall
 				Properties: map[string]spec.Schema{
 					"name": {
 						SchemaProps: spec.SchemaProps{
-							Description: "Name is the namespace's or the field manager's.",
+							Description: "Name is the name of the namespace or the field manager.",
 							Default:     "",
 							Type:        []string{"string"},
 							Format:      "",
@@ -785,7 +785,7 @@ func schema_pebbledash_gateway_operators_v1alpha1_Share(ref common.ReferenceCall
 					},
 					"bytes": {
 						SchemaProps: spec.SchemaProps{
-							Description: "Bytes is their size.",
+							Description: "Bytes is the total size of the objects.",
 							Default:     0,
 							Type:        []string{"integer"},
 							Format:      "int64",
@@ -793,7 +793,7 @@ func schema_pebbledash_gateway_operators_v1alpha1_Share(ref common.ReferenceCall
 					},
 					"writes": {
 						SchemaProps: spec.SchemaProps{
-							Description: "Writes is the number of their changes since historySince.",
+							Description: "Writes is the number of changes in the namespace, or by the field manager, since historySince.",
 							Default:     0,
 							Type:        []string{"integer"},
 							Format:      "int64",
@@ -835,7 +835,7 @@ func schema_pebbledash_gateway_operators_v1alpha1_StoredResource(ref common.Refe
 					},
 					"status": {
 						SchemaProps: spec.SchemaProps{
-							Description: "Status has the counts. The store is counted on request, and then not again for some time: see countedAt.",
+							Description: "Status has the counts. A request makes the member count the store, and later requests reuse the result for some time. See countedAt.",
 							Default:     map[string]interface{}{},
 							Ref:         ref(StoredResourceStatus{}.OpenAPIModelName()),
 						},
@@ -955,7 +955,7 @@ func schema_pebbledash_gateway_operators_v1alpha1_StoredResourceStatus(ref commo
 					},
 					"historySince": {
 						SchemaProps: spec.SchemaProps{
-							Description: "HistorySince is the first revision whose changes are counted: the last compaction.",
+							Description: "HistorySince is the first revision whose changes are counted. It is the revision after the compacted revision.",
 							Default:     0,
 							Type:        []string{"integer"},
 							Format:      "int64",
@@ -977,7 +977,7 @@ func schema_pebbledash_gateway_operators_v1alpha1_StoredResourceStatus(ref commo
 							},
 						},
 						SchemaProps: spec.SchemaProps{
-							Description: "Namespaces are those whose objects take most room, the largest first.",
+							Description: "Namespaces lists the namespaces whose objects take the most room, the largest first.",
 							Type:        []string{"array"},
 							Items: &spec.SchemaOrArray{
 								Schema: &spec.Schema{
@@ -998,7 +998,7 @@ func schema_pebbledash_gateway_operators_v1alpha1_StoredResourceStatus(ref commo
 							},
 						},
 						SchemaProps: spec.SchemaProps{
-							Description: "FieldManagers are those that have written most objects last, the most frequent first.",
+							Description: "FieldManagers lists the field managers with the most writes since historySince, the busiest first.",
 							Type:        []string{"array"},
 							Items: &spec.SchemaOrArray{
 								Schema: &spec.Schema{
