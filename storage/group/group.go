@@ -334,8 +334,8 @@ func (g *Group) run() {
 			g.tick()
 		case <-g.inbox.wake:
 		}
-		// Process the inbox after a tick too. New requests do not wake the loop during a long append, but those whose
-		// callers have given up must still be dropped.
+		// Process the inbox after a tick too. During a long append, new requests do not wake the loop, so only a tick
+		// can drop the cancelled ones.
 		g.inbox.take(&box)
 		g.handle(&box)
 		g.evaluate()

@@ -93,7 +93,8 @@ func TestLongEntry(t *testing.T) {
 	require.Equal(t, 3, unfinished)
 }
 
-// changesOfKey returns one entry for each list of steps. Each step changes the key k in a revision of its own.
+// changesOfKey returns one log entry for each argument. An argument is a space-separated list of changes to the key
+// "k". Each change gets its own revision.
 func changesOfKey(lists ...string) (entries [][]byte) {
 	key := []byte("k")
 	main, now := int64(1), mvcc.Head{}

@@ -46,7 +46,7 @@ type routed struct {
 	names []string
 }
 
-// claim is the span of keys that one name of a routed group covers.
+// claim is the key span of one resource or prefix that is routed to a group.
 type claim struct {
 	start, end, name string
 	group            Group

@@ -100,8 +100,7 @@ func TestReleasedDataAfterKill(t *testing.T) {
 	})
 }
 
-// manyKeys is enough keys to make their deletion a bulk delete. The current version writes bulk deletes once all
-// members can read them.
+// Deleting manyKeys keys at once is a bulk delete. This release uses bulk deletes only if all members support them.
 const manyKeys = 6000
 
 // everyKind sends requests of all kinds, each as large as the limits allow.
