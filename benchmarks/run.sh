@@ -8,8 +8,8 @@
 #   benchmarks/run.sh full -save            keep the results in benchmarks/results
 #   benchmarks/run.sh quick -loads put1k -shapes 8/64 -turns 5
 #   benchmarks/run.sh all                   every mode, one after the other, kept; then the goals
-#   benchmarks/run.sh goals                 goals, met or not, of what was kept last
-#   benchmarks/run.sh page                  plots of all that was kept, benchmarks/results/index.html
+#   benchmarks/run.sh goals                 the goals, compared with the latest saved results
+#   benchmarks/run.sh page                  plots of all saved results, benchmarks/results/index.html
 #   benchmarks/run.sh -help                 all modes and flags
 #
 # It builds what it needs: bin/pebbledash, bin/benchmarks, and the peers, which

@@ -31,7 +31,7 @@ type FindRequest struct {
 	Limit int64 `protobuf:"varint,2,opt,name=limit,proto3" json:"limit,omitempty"`
 	// after leaves out the objects up to this key. They are still counted.
 	After []byte `protobuf:"bytes,3,opt,name=after,proto3" json:"after,omitempty"`
-	// serializable searches what the member has, even without a quorum.
+	// serializable searches the member's local data, even without a quorum.
 	Serializable  bool `protobuf:"varint,4,opt,name=serializable,proto3" json:"serializable,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -33,7 +33,7 @@ main() {
 	return "$failed"
 }
 
-# run_in_tree runs a test of the mutant; -trimpath has it built from what is cached.
+# run_in_tree runs a test of the mutant. With -trimpath the copy can use the build cache.
 run_in_tree() { (cd "$work/tree" && go test -trimpath -timeout 30m "$@" 2>&1); }
 
 simulate() {

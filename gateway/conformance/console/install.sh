@@ -1,8 +1,7 @@
 #!/usr/bin/env bash
 #
-# install.sh installs what the tests in this folder need where it is missing: Chromium, which they
-# drive, and axe-core, which looks for what keeps people from using a page. The first wants root, and
-# Debian or Ubuntu; the second npm.
+# install.sh installs the missing dependencies of the tests in this folder: Chromium, and axe-core,
+# which checks a page's accessibility. Chromium needs root on Debian or Ubuntu. axe-core needs npm.
 
 set -euo pipefail
 readonly axe=4.14.1

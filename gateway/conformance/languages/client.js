@@ -1,5 +1,5 @@
-// What a program in JavaScript does with an etcd: the library etcd3, over Node's own HTTP/2.
-// The address is the first argument; an error ends it.
+// A typical JavaScript client of etcd. It uses the library etcd3, over Node's own HTTP/2.
+// The first argument is the server's address. Any error ends the program.
 import assert from 'node:assert/strict';
 import { once } from 'node:events';
 import { Etcd3 } from 'etcd3';

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 #
-# install.sh installs what the clients in this folder need: for JavaScript beside them, by
-# npm, and for Python Debian's package. It wants Node, and root where the package is missing.
+# install.sh installs the libraries of the clients in this folder: JavaScript's with npm, into this
+# folder, and Python's as a Debian package. It needs Node, and root if the package is missing.
 
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")"
