@@ -12,6 +12,7 @@ import (
 	"github.com/KimMachineGun/automemlimit/memlimit"
 
 	"github.com/pebbledash/pebbledash/cmd/pebbledash/app/options"
+	"github.com/pebbledash/pebbledash/pkg/sysmon"
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
@@ -30,6 +31,16 @@ func shareProcessors(logger *slog.Logger) {
 	logger.Info("using GOMAXPROCS", "threads", n, "processors", runtime.NumCPU(), "reason", why)
 }
 
+// minCalmThreads is the least GOMAXPROCS at which one thread can be spared for calmMonitor.
+const minCalmThreads = 5
+
+// calmMonitor keeps the runtime's monitor thread from polling during each sync of the log. See package sysmon.
+func (j *joined) calmMonitor() {
+	if runtime.GOMAXPROCS(0) >= minCalmThreads {
+		j.background.Go(func() { sysmon.Calm(j.lifetime, j.env.Clock, j.member.Revision) })
+	}
+}
+
 // threads chooses the value for GOMAXPROCS, and returns it with the reason. The parameter "now" holds Go's default: the
 // number of processors, or fewer if the container has a CPU quota.
 func threads(processors, now int, given bool) (n int, why string) {
@@ -41,7 +52,8 @@ func threads(processors, now int, given bool) (n int, why string) {
 		// heartbeats, for the rest of the quota period.
 		return now, "the control group has a CPU quota"
 	case now < manyProcessors:
-		return 2 * now, "extra threads reduce latency on few processors"
+		// The additional thread is for calmMonitor.
+		return 2*now + 1, "extra threads reduce latency on few processors"
 	}
 	return now, "one thread per processor"
 }

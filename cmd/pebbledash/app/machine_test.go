@@ -15,7 +15,7 @@ func TestThreads(t *testing.T) {
 		given           bool
 		want            int
 	}{
-		{"a small machine", 2, 2, false, 4},
+		{"a small machine", 2, 2, false, 5},
 		{"a large one", 16, 16, false, 16},
 		{"a container with a quota on a large one", 16, 2, false, 2},
 		{"GOMAXPROCS on a small one", 2, 2, true, 2},

@@ -135,6 +135,7 @@ func open(ctx context.Context, env *Env) (server, error) {
 	}
 	env.Registry.MustRegister(operatorsConnections(j.operators))
 	j.keepHeap()
+	j.calmMonitor()
 	j.background.Go(func() { sweep(j.lifetime, env.Clock, j.hub.Sweep, limits.Sweep) })
 	serving.InstallPages(j.gateway.Ops(), c.Flags, ver, etcdversion.Version)
 	return j, nil

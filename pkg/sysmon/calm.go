@@ -1,0 +1,54 @@
+package sysmon
+
+import (
+	"context"
+	"runtime"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/pebbledash/pebbledash/pkg/clock"
+)
+
+const (
+	// A P is held only while the number of writes per second is between minRate and maxRate. Below minRate, holding
+	// it costs more than it saves. Above maxRate, the process is rarely idle anyway, and may need every P.
+	minRate, maxRate = 50, 5000
+	// sampleInterval is how often the rate is measured.
+	sampleInterval = 250 * time.Millisecond
+
+	// holdMillis is the length of one system call. It must be below 10 ms, after which the monitor takes the P back
+	// and resumes its fast polling.
+	holdMillis = 8
+)
+
+// Calm holds a P whenever the server writes at a moderate rate, until ctx ends. The function writes returns a running
+// count of the server's writes.
+func Calm(ctx context.Context, c clock.Clock, writes func() int64) { calm(ctx, c, writes, hold) }
+
+func calm(ctx context.Context, c clock.Clock, writes func() int64, hold func()) {
+	for moderate := false; ctx.Err() == nil; {
+		began, before := c.Now(), writes()
+		if moderate {
+			for ctx.Err() == nil && c.Since(began) < sampleInterval {
+				hold()
+			}
+		} else {
+			timer := c.NewTimer(sampleInterval)
+			select {
+			case <-timer.C():
+			case <-ctx.Done():
+				timer.Stop()
+			}
+		}
+		rate := float64(writes()-before) / c.Since(began).Seconds()
+		moderate = rate >= minRate && rate <= maxRate
+	}
+}
+
+// hold keeps the caller's P in a system call for holdMillis.
+func hold() {
+	_, _ = unix.Poll(nil, holdMillis) // An interrupted call is merely shorter.
+	// The monitor also takes a P back if one goroutine has had it for 10 ms, over any number of system calls.
+	runtime.Gosched()
+}

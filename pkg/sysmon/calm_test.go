@@ -1,0 +1,70 @@
+package sysmon
+
+import (
+	"context"
+	"fmt"
+	"runtime"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"golang.org/x/sys/unix"
+
+	"github.com/pebbledash/pebbledash/pkg/clock"
+)
+
+// TestCalm checks that a P is held only after an interval with a moderate rate, and only while that rate lasts.
+func TestCalm(t *testing.T) {
+	c := clock.NewManual(time.Unix(0, 0))
+	var writes atomic.Int64
+	holds := 0
+	// Each hold lasts a whole interval. The rate is moderate during the first two, and zero during the third.
+	hold := func() {
+		if holds++; holds%3 != 0 {
+			writes.Add(100)
+		}
+		c.Advance(sampleInterval)
+	}
+	ctx, cancel := context.WithCancel(t.Context())
+	var wg sync.WaitGroup
+	defer wg.Wait()
+	defer cancel()
+	wg.Go(func() { calm(ctx, c, writes.Load, hold) })
+	c.WaitForTimers(1)
+	for _, step := range []struct{ rate, holds int }{{0, 0}, {40, 0}, {400, 3}, {6000, 3}, {4000, 6}} {
+		writes.Add(int64(float64(step.rate) * sampleInterval.Seconds()))
+		c.Advance(sampleInterval)
+		c.WaitForTimers(1)
+		require.Equal(t, step.holds, holds, "after %d writes a second", step.rate)
+	}
+}
+
+// BenchmarkSyscall reports the context switches of a process that blocks in a system call of 1 ms, and is then idle
+// for 1 ms. With a held P there should be far fewer.
+func BenchmarkSyscall(b *testing.B) {
+	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(4))
+	switches := func() int64 {
+		var usage unix.Rusage
+		require.NoError(b, unix.Getrusage(unix.RUSAGE_SELF, &usage))
+		return usage.Nvcsw
+	}
+	for _, held := range []bool{false, true} {
+		b.Run(fmt.Sprint("held=", held), func(b *testing.B) {
+			ctx := b.Context()
+			go func() {
+				for held && ctx.Err() == nil {
+					hold()
+				}
+			}()
+			before := switches()
+			for b.Loop() {
+				runtime.Gosched() // Begin a new time slice, as a request from the network does.
+				_, _ = unix.Poll(nil, 1)
+				<-clock.Real{}.NewTimer(time.Millisecond).C()
+			}
+			b.ReportMetric(float64(switches()-before)/float64(b.N), "switches/op")
+		})
+	}
+}
