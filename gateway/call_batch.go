@@ -31,6 +31,7 @@ type callBatch struct {
 func (s *Server) enableAsync(t *transport.Server) {
 	if m, ok := s.store.(*member.Member); ok {
 		s.member = m
+		s.reader = &batchReader{work: make(chan *readBatch), stopping: s.stopping}
 		t.Direct(func(calls []*transport.Call) { s.serveBatch(calls) },
 			pb.KV_Range_FullMethodName, pb.KV_Put_FullMethodName, pb.KV_DeleteRange_FullMethodName, pb.KV_Txn_FullMethodName)
 	}
@@ -104,7 +105,7 @@ func (b *callBatch) addWrite(c *asyncCall) (ok bool) {
 func (b *callBatch) start() {
 	b.writes.Submit()
 	if len(b.reads) > 0 {
-		go (&readBatch{reads: b.reads}).answer()
+		b.server.reader.start(&readBatch{reads: b.reads})
 	}
 }
 

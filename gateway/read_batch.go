@@ -13,6 +13,39 @@ import (
 // microseconds, but it may need the disk.
 const readDelayLimit = time.Millisecond
 
+// A batchReader answers readBatches. It keeps one goroutine between batches, because a new goroutine has to grow
+// its stack, which costs as much as a read.
+type batchReader struct {
+	// work passes a batch to the kept goroutine, if that is idle. kept is set once the goroutine exists.
+	work     chan *readBatch
+	kept     atomic.Bool
+	stopping <-chan struct{}
+}
+
+// start answers b on another goroutine. It does not block.
+func (r *batchReader) start(b *readBatch) {
+	select {
+	case r.work <- b:
+	default:
+		go r.run(b)
+	}
+}
+
+func (r *batchReader) run(b *readBatch) {
+	b.answer()
+	if r.kept.Swap(true) {
+		return
+	}
+	for {
+		select {
+		case b = <-r.work:
+			b.answer()
+		case <-r.stopping:
+			return
+		}
+	}
+}
+
 // A readBatch is a list of single-key reads. One goroutine answers them in order. If that takes too long,
 // the finished answers are sent, and another goroutine takes over the remaining reads.
 type readBatch struct {

@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
@@ -76,4 +77,34 @@ func TestSeatOfReadBeforeSlowOne(t *testing.T) {
 			t.Errorf("the read of %s is blocked behind the slow read", key)
 		}
 	}
+}
+
+// TestSlowReadOnKeptGoroutine checks that a read that blocks the batchReader's kept goroutine delays no later batch.
+func TestSlowReadOnKeptGoroutine(t *testing.T) {
+	slow := slowStore{over: make(chan struct{})}
+	r := newAsyncRig(t, Config{}, func(s *Server) {
+		slow.Store = s.store
+		s.store = slow
+	})
+	get := func(key string) error {
+		_, err := r.Range(within(t), &pb.RangeRequest{Key: []byte(key)})
+		return err
+	}
+	require.NoError(t, get("first"))
+	held := make(chan struct{})
+	hold := func(calls []*transport.Call) {
+		c := r.server.newAsyncCall(calls[0], r.server.clock.Now())
+		assert.True(t, c.prepare())
+		c.begin()
+		r.server.reader.work <- &readBatch{reads: []*asyncCall{c}} // Only the kept goroutine receives from this channel.
+		close(held)
+	}
+	r.instead.Store(&hold)
+	ended := make(chan error, 1)
+	go func() { ended <- get("slow") }()
+	<-held
+	r.instead.Store(nil)
+	assert.NoError(t, get("later"))
+	close(slow.over)
+	require.NoError(t, <-ended)
 }

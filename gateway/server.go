@@ -47,7 +47,9 @@ type Server struct {
 	cfg   Config
 	store Store
 	// member is the store as a *member.Member, or nil if the store has another type. Only asyncCalls need it.
-	member  *member.Member
+	member *member.Member
+	// reader answers the asyncCalls that are reads.
+	reader  *batchReader
 	log     *slog.Logger
 	clock   clock.Clock
 	headers headers
