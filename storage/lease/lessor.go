@@ -207,18 +207,6 @@ func (le *Lessor) Checkpointed(id, remaining int64) {
 	}
 }
 
-// Reset forgets all leases, because a raft snapshot is about to replace the store. The caller then calls Load for
-// the new ones. REQUIRES: this member is not the primary.
-func (le *Lessor) Reset() {
-	le.mu.Lock()
-	defer le.mu.Unlock()
-	if le.primary {
-		panic("lease: the primary's leases cannot be replaced")
-	}
-	le.leases = map[int64]*lease{}
-	le.settleAllLocked()
-}
-
 // Promote makes this member the primary. Every lease gets its full TTL, or the time left at its last checkpoint. The
 // duration extend is added in both cases. If more than MaxExpiriesPerSecond leases would expire within a second, as
 // after an outage, the later ones are extended further.

@@ -74,20 +74,24 @@ func (s *script) run(t *testing.T, d *datadriven.TestData) string {
 		s.lessor.Revoked(id)
 		return ""
 
+	// revoked-all applies a revocation of every lease.
+	case "revoked-all":
+		for _, id := range s.lessor.Leases() {
+			s.lessor.Revoked(id)
+		}
+		return ""
+
 	// checkpointed id=N remaining=SECONDS applies a checkpoint.
 	case "checkpointed":
 		s.lessor.Checkpointed(id, remaining)
 		return ""
 
-	// promote [extend=DURATION], demote and reset call the Lessor's methods of the same names.
+	// promote [extend=DURATION] and demote call the Lessor's methods of the same names.
 	case "promote":
 		s.lessor.Promote(extend)
 		return ""
 	case "demote":
 		s.lessor.Demote()
-		return ""
-	case "reset":
-		s.lessor.Reset()
 		return ""
 
 	// renew id=N makes one attempt to renew. If it prints "waits", use settled to check on it.
