@@ -6,6 +6,7 @@ import (
 	"os"
 	"strings"
 	"time"
+	"unicode/utf8"
 
 	"golang.org/x/term"
 
@@ -19,6 +20,8 @@ type liveLine struct {
 	terminal bool
 	shown    time.Time
 	drawn    bool
+	// wrapped is the number of rows that the drawn line takes beyond its first.
+	wrapped int
 }
 
 const (
@@ -52,12 +55,23 @@ func (l *liveLine) show(now time.Time, share float64, text string) {
 		_, _ = fmt.Fprintln(l.out, text)
 		return
 	}
+	columns := columnsOf(l.out)
 	if share >= 0 {
-		text = withBar(share, text, columnsOf(l.out))
+		text = withBar(share, text, columns)
 	}
+	text = terminal.Text(text)
 	// \x1b[K clears the rest of the line.
-	_, _ = fmt.Fprintf(terminal.Raw(l.out), "\r%s\x1b[K", terminal.Text(text))
-	l.drawn = true
+	_, _ = fmt.Fprintf(terminal.Raw(l.out), "%s%s\x1b[K", l.rewind(), text)
+	l.drawn, l.wrapped = true, max(utf8.RuneCountInString(text)-1, 0)/columns
+}
+
+// rewind returns the control sequence that moves the cursor to the start of the line. If the line has wrapped, the
+// sequence also clears all its rows.
+func (l *liveLine) rewind() string {
+	if !l.drawn || l.wrapped == 0 {
+		return "\r"
+	}
+	return fmt.Sprintf("\r\x1b[%dA\x1b[J", l.wrapped)
 }
 
 // columnsOf returns the width of a terminal, or 80 if it is unknown.
@@ -70,9 +84,8 @@ func columnsOf(out io.Writer) int {
 	return 80
 }
 
-// withBar returns a bar followed by text, which must be ASCII. The result is shorter than columns, because a line that
-// wraps cannot be redrawn. If space is short, withBar omits the bar. If the text alone is still too long, it is
-// truncated.
+// withBar returns a bar followed by text, which must be ASCII. The result is shorter than columns. If space is short,
+// withBar omits the bar. If the text alone is still too long, it is truncated.
 func withBar(share float64, text string, columns int) string {
 	if width := min(maxBarWidth, columns-1-len("[] ")-max(len(text), barTextWidth)); width >= minBarWidth {
 		full := int(min(1, share) * float64(width))
@@ -84,7 +97,7 @@ func withBar(share float64, text string, columns int) string {
 // erase removes the line from the terminal, to make room for other output. The next update draws it again.
 func (l *liveLine) erase() {
 	if l.drawn {
-		_, _ = fmt.Fprint(terminal.Raw(l.out), "\r\x1b[K")
+		_, _ = fmt.Fprint(terminal.Raw(l.out), l.rewind(), "\x1b[K")
 	}
 	l.drawn = false
 }

@@ -32,3 +32,17 @@ func TestBarFitsTerminal(t *testing.T) {
 		require.Equal(t, "\r"+want+"\x1b[K\r\x1b[Kresult\r\n", got, "%d columns", columns)
 	}
 }
+
+// TestWrappedStatus checks that a status without a bar is shown whole, and that the next one replaces all its rows.
+func TestWrappedStatus(t *testing.T) {
+	screen, terminal := openTerminal(t)
+	require.NoError(t, unix.IoctlSetWinsize(int(terminal.Fd()), unix.TIOCSWINSZ, &unix.Winsize{Col: 10, Row: 24}))
+	line := newLiveLine(terminal)
+	line.show(time.Now(), -1, "this takes three rows")
+	line.show(time.Now(), -1, "one row")
+	line.show(time.Now(), -1, "done")
+	line.end()
+	got, err := bufio.NewReader(screen).ReadString('\n')
+	require.NoError(t, err)
+	require.Equal(t, "\rthis takes three rows\x1b[K"+"\r\x1b[2A\x1b[Jone row\x1b[K"+"\rdone\x1b[K\r\n", got)
+}
