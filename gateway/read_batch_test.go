@@ -104,7 +104,8 @@ func TestSlowReadOnKeptGoroutine(t *testing.T) {
 	go func() { ended <- get("slow") }()
 	<-held
 	r.instead.Store(nil)
-	assert.NoError(t, get("later"))
+	err := get("later")
 	close(slow.over)
+	require.NoError(t, err)
 	require.NoError(t, <-ended)
 }
