@@ -12,9 +12,11 @@ import (
 
 const (
 	// A P is held only while the number of writes per second is between minRate and maxRate. Below minRate, holding
-	// it costs more than it saves. Above maxRate, the process is rarely idle anyway, and may need every P.
+	// it costs more than it saves. Above maxRate, the process is rarely idle anyway.
 	minRate, maxRate = 50, 5000
-	// sampleInterval is how often the rate is measured.
+	// maxProcessors is the average CPU use above which no P is held, because the process may need them all.
+	maxProcessors = 1
+	// sampleInterval is how often the load is measured.
 	sampleInterval = 250 * time.Millisecond
 
 	// holdMillis is the length of one system call. It must be below 10 ms, after which the monitor takes the P back
@@ -22,13 +24,15 @@ const (
 	holdMillis = 8
 )
 
-// Calm holds a P whenever the server writes at a moderate rate, until ctx ends. The function writes returns a running
-// count of the server's writes.
-func Calm(ctx context.Context, c clock.Clock, writes func() int64) { calm(ctx, c, writes, hold) }
+// Calm holds a P whenever the server's load is moderate, until ctx ends. The function writes returns a running count
+// of the server's writes.
+func Calm(ctx context.Context, c clock.Clock, writes func() int64) {
+	calm(ctx, c, writes, cpuTime, hold)
+}
 
-func calm(ctx context.Context, c clock.Clock, writes func() int64, hold func()) {
+func calm(ctx context.Context, c clock.Clock, writes func() int64, cpuTime func() time.Duration, hold func()) {
 	for moderate := false; ctx.Err() == nil; {
-		began, before := c.Now(), writes()
+		began, writesBefore, cpuBefore := c.Now(), writes(), cpuTime()
 		if moderate {
 			for ctx.Err() == nil && c.Since(began) < sampleInterval {
 				hold()
@@ -41,9 +45,17 @@ func calm(ctx context.Context, c clock.Clock, writes func() int64, hold func()) 
 				timer.Stop()
 			}
 		}
-		rate := float64(writes()-before) / c.Since(began).Seconds()
-		moderate = rate >= minRate && rate <= maxRate
+		elapsed := c.Since(began)
+		rate := float64(writes()-writesBefore) / elapsed.Seconds()
+		moderate = rate >= minRate && rate <= maxRate && cpuTime()-cpuBefore <= maxProcessors*elapsed
 	}
+}
+
+// cpuTime returns the CPU time that the process has used.
+func cpuTime() time.Duration {
+	var usage unix.Rusage
+	_ = unix.Getrusage(unix.RUSAGE_SELF, &usage) // It fails only for invalid arguments.
+	return time.Duration(usage.Utime.Nano() + usage.Stime.Nano())
 }
 
 // hold keeps the caller's P in a system call for holdMillis.

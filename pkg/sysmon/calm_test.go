@@ -15,10 +15,10 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
-// TestCalm checks that a P is held only after an interval with a moderate rate, and only while that rate lasts.
+// TestCalm checks that a P is held only after an interval with a moderate load, and only while that load lasts.
 func TestCalm(t *testing.T) {
 	c := clock.NewManual(time.Unix(0, 0))
-	var writes atomic.Int64
+	var writes, cpu atomic.Int64
 	holds := 0
 	// Each hold lasts a whole interval. The rate is moderate during the first two, and zero during the third.
 	hold := func() {
@@ -31,13 +31,14 @@ func TestCalm(t *testing.T) {
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	defer cancel()
-	wg.Go(func() { calm(ctx, c, writes.Load, hold) })
+	wg.Go(func() { calm(ctx, c, writes.Load, func() time.Duration { return time.Duration(cpu.Load()) }, hold) })
 	c.WaitForTimers(1)
-	for _, step := range []struct{ rate, holds int }{{0, 0}, {40, 0}, {400, 3}, {6000, 3}, {4000, 6}} {
+	for _, step := range []struct{ rate, processors, holds int }{{0, 0, 0}, {40, 0, 0}, {400, 0, 3}, {6000, 0, 3}, {400, 2, 3}, {4000, 1, 6}} {
+		cpu.Add(int64(step.processors) * int64(sampleInterval))
 		writes.Add(int64(float64(step.rate) * sampleInterval.Seconds()))
 		c.Advance(sampleInterval)
 		c.WaitForTimers(1)
-		require.Equal(t, step.holds, holds, "after %d writes a second", step.rate)
+		require.Equal(t, step.holds, holds, "after %d writes a second on %d processors", step.rate, step.processors)
 	}
 }
 

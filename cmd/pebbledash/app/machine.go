@@ -52,8 +52,11 @@ func threads(processors, now int, given bool) (n int, why string) {
 		// heartbeats, for the rest of the quota period.
 		return now, "the control group has a CPU quota"
 	case now < manyProcessors:
-		// The additional thread is for calmMonitor.
-		return 2*now + 1, "extra threads reduce latency on few processors"
+		n = 2 * now
+		if n+1 >= minCalmThreads {
+			n++ // for calmMonitor
+		}
+		return n, "extra threads reduce latency on few processors"
 	}
 	return now, "one thread per processor"
 }

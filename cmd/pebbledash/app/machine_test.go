@@ -15,6 +15,7 @@ func TestThreads(t *testing.T) {
 		given           bool
 		want            int
 	}{
+		{"one processor", 1, 1, false, 2},
 		{"a small machine", 2, 2, false, 5},
 		{"a large one", 16, 16, false, 16},
 		{"a container with a quota on a large one", 16, 2, false, 2},
