@@ -20,8 +20,9 @@ type liveLine struct {
 	terminal bool
 	shown    time.Time
 	drawn    bool
-	// wrapped is the number of rows that the drawn line takes beyond its first.
-	wrapped int
+	// wrapped is the number of rows that the drawn line takes beyond its first. columns is the terminal's width when
+	// the line was drawn.
+	wrapped, columns int
 }
 
 const (
@@ -60,15 +61,18 @@ func (l *liveLine) show(now time.Time, share float64, text string) {
 		text = withBar(share, text, columns)
 	}
 	text = terminal.Text(text)
-	// \x1b[K clears the rest of the line.
+	// \x1b[K clears the rest of the row. If the row is full, it would clear the last character, so a space comes first.
+	if utf8.RuneCountInString(text)%columns == 0 {
+		text += " "
+	}
 	_, _ = fmt.Fprintf(terminal.Raw(l.out), "%s%s\x1b[K", l.rewind(), text)
-	l.drawn, l.wrapped = true, max(utf8.RuneCountInString(text)-1, 0)/columns
+	l.drawn, l.wrapped, l.columns = true, (utf8.RuneCountInString(text)-1)/columns, columns
 }
 
 // rewind returns the control sequence that moves the cursor to the start of the line. If the line has wrapped, the
-// sequence also clears all its rows.
+// sequence also clears all its rows. After the terminal was resized their number is unknown, so they stay.
 func (l *liveLine) rewind() string {
-	if !l.drawn || l.wrapped == 0 {
+	if !l.drawn || l.wrapped == 0 || l.columns != columnsOf(l.out) {
 		return "\r"
 	}
 	return fmt.Sprintf("\r\x1b[%dA\x1b[J", l.wrapped)
