@@ -54,6 +54,8 @@ type Follower struct {
 	at *position
 	// based is true if the position f.at can be restored from a stored backup and the segments after it.
 	based bool
+	// end is the point of the newest backup or segment in the current line.
+	end backup.Point
 	// covered is the last time at which the repository contained every write. backedUp is when the last backup began.
 	// Both include monotonic clock readings.
 	covered, backedUp time.Time
@@ -163,7 +165,7 @@ func (f *Follower) resume(ctx context.Context, r *backup.Repository) (time.Durat
 	// Initialize the times from the repository, so that a restart does not reset the reported lag.
 	now := f.cfg.Clock.Now()
 	f.covered, f.backedUp = now.Add(-max(now.Sub(end.Time), 0)), now.Add(-max(now.Sub(newest.Time), 0))
-	f.at, f.based = &position{newest.Line, tip}, end.Revision == tip.Revision
+	f.at, f.based, f.end = &position{newest.Line, tip}, end.Revision == tip.Revision, end
 	if !f.based {
 		return 0, nil
 	}
@@ -205,6 +207,7 @@ func (f *Follower) backUp(ctx context.Context, began time.Time) (err error) {
 	defer f.mu.Unlock()
 	f.based, f.backedUp = f.at != nil, began
 	f.coverLocked(began)
+	f.extendLocked(m.Point())
 	return nil
 }
 
@@ -215,11 +218,18 @@ func (f *Follower) begun(line string, mark backup.Mark) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if f.at == nil || f.at.line != line {
-		f.at, f.based = &position{line, mark}, false
+		f.at, f.based, f.end = &position{line, mark}, false, backup.Point{}
 	}
 	select {
 	case <-f.wanted:
 	default:
+	}
+}
+
+// extendLocked advances f.end to p, if p is later.
+func (f *Follower) extendLocked(p backup.Point) {
+	if p.Revision > f.end.Revision || p.Revision == f.end.Revision && p.Time.After(f.end.Time) {
+		f.end = p
 	}
 }
 

@@ -66,13 +66,13 @@ func (s *segmenter) run(ctx context.Context) {
 // step stores one segment, and advances the Follower's position to its end.
 func (s *segmenter) step(ctx context.Context) {
 	s.mu.Lock()
-	from := s.at
+	from, end := s.at, s.end
 	s.mu.Unlock()
 	if from == nil {
 		return
 	}
 	began := s.cfg.Clock.Now()
-	to, err := s.add(ctx, from)
+	to, err := s.add(ctx, from, end)
 	if err != nil && !isDiverged(err) && !isCompacted(err) {
 		s.failure(ctx, err)
 		return
@@ -87,6 +87,7 @@ func (s *segmenter) step(ctx context.Context) {
 	switch {
 	case s.at != from: // A backup has begun another line.
 	case err == nil:
+		s.extendLocked(backup.Point{Revision: s.last.To.Revision, Time: s.last.Time})
 		if s.at = (&position{from.line, to}); s.based {
 			s.coverLocked(began)
 			s.metrics.revision.Set(float64(to.Revision))
@@ -117,8 +118,9 @@ func (s *segmenter) failure(ctx context.Context, err error) {
 
 var errNoHead = errors.New("timed out waiting for the member to send changes")
 
-// add stores the changes after a position, and returns the mark at which they end.
-func (s *segmenter) add(ctx context.Context, from *position) (backup.Mark, error) {
+// add stores the changes after a position, and returns the mark at which they end. The new segment sorts after the
+// point previous.
+func (s *segmenter) add(ctx context.Context, from *position, previous backup.Point) (backup.Mark, error) {
 	if err := s.connect(ctx); err != nil {
 		return backup.Mark{}, err
 	}
@@ -138,7 +140,7 @@ func (s *segmenter) add(ctx context.Context, from *position) (backup.Mark, error
 		return backup.Mark{}, err
 	}
 	defer changes.close()
-	head := changes.head.Following(s.last)
+	head := changes.head.Following(previous)
 	// Skip an empty change set until idleInterval has passed. A change set is empty if neither the mark nor the
 	// checksum of the tables has changed. Leases need no separate check, because the mark also reflects their changes.
 	if head.To == head.After && head.To == s.last.To && head.TablesSum == s.last.TablesSum && s.cfg.Clock.Since(s.stored) < idleInterval {

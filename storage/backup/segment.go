@@ -103,11 +103,11 @@ func (r *Repository) AddSegment(ctx context.Context, line string, head ChangesHe
 	return w.size, nil
 }
 
-// Following returns h with a time that sorts its segment after the previous segment, whose head is given. Segments
-// that end at the same revision are ordered only by time. If a member's clock is behind, a restore would otherwise
-// skip the later segment and miss its lease changes.
-func (h ChangesHead) Following(previous ChangesHead) ChangesHead {
-	if earliest := previous.Time.Add(time.Millisecond); h.To.Revision == previous.To.Revision && h.Time.Before(earliest) {
+// Following returns h with a time that sorts its segment after the previous segment or backup. Those that end at
+// the same revision are ordered only by time. If a member's clock is behind, a restore would otherwise skip the later
+// segment and miss its lease changes.
+func (h ChangesHead) Following(previous Point) ChangesHead {
+	if earliest := previous.Time.Add(time.Millisecond); h.To.Revision == previous.Revision && h.Time.Before(earliest) {
 		h.Time = earliest
 	}
 	return h
