@@ -90,7 +90,7 @@ func (p *Proposal) fail(err error) {
 }
 
 // Do evaluates, logs and applies a request, and returns its answer. If evaluation fails, the request has no effect. If
-// ctx ends, the request may or may not take effect. The comment on each error of this package says whether the request
+// ctx ends, the request may or may not take effect. The comment on each error of this package states if the request
 // may have taken effect.
 func (g *Group) Do(ctx context.Context, op evaluate.Op) (evaluate.Result, error) {
 	p := &Proposal{Executor: g}
