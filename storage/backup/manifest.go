@@ -197,7 +197,7 @@ func (m *Manifest) check() error {
 	switch {
 	case m.Format > extendedFormat:
 		return fmt.Errorf("it has format %d, but this binary supports only formats up to %d: use a newer pebbledash", m.Format, extendedFormat)
-	case m.Format < m.leastFormat() || (m.Full != nil) != (len(m.Increments) > 0):
+	case m.Format != m.leastFormat() || (m.Full != nil) != (len(m.Increments) > 0):
 		return fmt.Errorf("its format (%d), its files and its number of increments (%d) are inconsistent", m.Format, len(m.Increments))
 	case m.Line != "" && (!isLine(m.Line) || m.Mark.Revision != m.Revision):
 		return fmt.Errorf("its line ID %q is invalid, or its mark has the wrong revision %d", m.Line, m.Mark.Revision)
