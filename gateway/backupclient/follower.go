@@ -228,7 +228,7 @@ func (f *Follower) begun(line string, mark backup.Mark) {
 
 // extendLocked advances f.end to p, if p is later.
 func (f *Follower) extendLocked(p backup.Point) {
-	if p.Revision > f.end.Revision || p.Revision == f.end.Revision && p.Time.After(f.end.Time) {
+	if p.Compare(f.end) > 0 {
 		f.end = p
 	}
 }

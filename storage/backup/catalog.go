@@ -119,7 +119,7 @@ func (l *Line) Spans() (spans []Span) {
 		s := &l.Segments[i]
 		steps = append(steps, step{Point: Point{s.To, s.Time}, segment: s})
 	}
-	slices.SortStableFunc(steps, func(a, b step) int { return cmp.Or(cmp.Compare(a.Revision, b.Revision), a.Time.Compare(b.Time)) })
+	slices.SortStableFunc(steps, func(a, b step) int { return a.Compare(b.Point) })
 	for _, s := range steps {
 		begins := s.Revision
 		if s.segment != nil {
