@@ -5,6 +5,7 @@ package faults
 import (
 	"errors"
 	"fmt"
+	"net"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -285,16 +286,21 @@ func (n *network) clear() error {
 	}
 	// Killed processes that hang on a frozen disk exit when clearDisks thaws it.
 	errs = append(errs, clearDisks(n.scratch()))
+	// The kernel removes the links of a deleted namespace after a delay, which would race with unplugClients.
+	errs = append(errs, n.unplugClients())
 	for _, name := range mine {
 		errs = append(errs, run("ip", "netns", "del", name))
 	}
-	if _, err := os.Stat("/sys/class/net/" + n.name("c")); err == nil {
-		// Delete the clients' link now. It would vanish with the switch's namespace, but only after a delay.
-		if err := run("ip", "link", "del", n.name("c")); err != nil && !strings.Contains(err.Error(), "Cannot find device") {
-			errs = append(errs, err)
-		}
-	}
 	return errors.Join(errs...)
+}
+
+// unplugClients deletes the link between the clients and the switch. It succeeds if the link does not exist.
+func (n *network) unplugClients() error {
+	err := run("ip", "link", "del", n.device(clients))
+	if _, missing := net.InterfaceByName(n.device(clients)); missing != nil {
+		return nil //nolint:nilerr // The link is gone, regardless of the command's result.
+	}
+	return err
 }
 
 // killAll kills the processes in a network namespace, such as members that an aborted test run has left behind.
