@@ -126,7 +126,7 @@ func (ad *adopter) group(s *Store) error {
 	}
 	applied := Applied{Revision: ad.Revision, Written: s.applied.Written}
 	lower, upper := s.group.revsKey(nil, Revision{Main: ad.At + 1}), s.group.revsKey(nil, Revision{Main: maxRevision})
-	// s.each iterates over a fixed view, so fn may commit batches.
+	// s.each iterates over a fixed view, so the callback may commit batches.
 	err = s.each(lower, upper, func(revs, key []byte) error {
 		freed, err := ad.drop(s, revs, key)
 		if rev, _ := splitRevsKey(revs); rev.Main <= s.applied.Revision {
@@ -167,8 +167,8 @@ func (ad *adopter) group(s *Store) error {
 	return ad.batch.Set(s.group.metaKey(metaApplied), applied.encode(), nil)
 }
 
-// detach deletes the 'a' rows that were kept only for the bulk delete d. Those are the rows of keys that are
-// not attached to d's lease at the backup's revision.
+// detach deletes the 'a' rows of d's lease whose keys are not attached to that lease at the backup's revision.
+// Only the bulk delete d needed these rows.
 func (ad *adopter) detach(s *Store, d *bulkDelete) error {
 	lower, upper := s.group.attachBounds(d.Lease)
 	return s.each(lower, upper, func(row, _ []byte) error {
@@ -208,8 +208,7 @@ func (ad *adopter) drop(s *Store, revs, key []byte) (freed int64, err error) {
 	if err != nil {
 		return 0, err
 	}
-	// Attach the surviving version after the deletions above, so that it keeps its 'a' row regardless of the
-	// order in which the newer versions are dropped.
+	// Attach the surviving version last, because the deletions above may have removed its 'a' row.
 	stays := Head{}
 	if err := s.point(key, ad.At, func(h Head, _ []byte) { stays = h }); err != nil || stays.Lease == 0 {
 		return freed, err
@@ -239,8 +238,7 @@ func (ad *adopter) core() error {
 	})
 }
 
-// leases performs step 3 of Adopt for the keys of a group. It also rewrites the group's join row for each
-// lease, because the lease may have been revoked and granted again with the same ID.
+// leases performs step 3 of Adopt for the keys of a group.
 func (ad *adopter) leases(g GroupID) error {
 	s := &Store{db: ad.db, group: g}
 	return s.attachedLeases(func(id int64) error {
@@ -261,6 +259,7 @@ func (ad *adopter) leases(g GroupID) error {
 		if g == CoreGroup {
 			return nil
 		}
+		// Always write the join row: the lease may have been revoked and granted again with the same ID.
 		return errors.Join(ad.batch.Set(CoreGroup.joinKey(nil, id, g), nil, nil), ad.maybeCommit())
 	})
 }

@@ -16,10 +16,10 @@ import (
 type Batch struct {
 	store *Store
 	pb    *engine.Batch
-	// rows is the Pebble batch that receives the rows of keys. It is the same as pb, except while a long entry is
-	// applied (long.go). written counts the bytes of the long entry that are already committed.
-	rows    *engine.Batch
-	long    bool
+	// rows receives the rows of keys. It is the same batch as pb, except during a long entry (long.go).
+	rows *engine.Batch
+	long bool
+	// written counts the bytes of the long entry that are already committed.
 	written int
 	out     Outcome
 	next    Applied
@@ -29,29 +29,27 @@ type Batch struct {
 	// time is when the next revision was made, in Unix milliseconds. It is 0 if the entry records no time.
 	time int64
 
-	// indexed is the number of events whose index rows are written. Those rows are added together
-	// and in order, which is cheapest for a memtable.
+	// indexed counts the events in out that already have a row in the revision index.
 	indexed int
 
 	// bulk holds the BulkDeletes that were added to the batch.
 	bulk bulkDeletes
-	// kept holds the 'a' rows of detached keys. Commit deletes them unless a BulkDelete still needs them.
-	kept map[string]struct{}
+	// detached holds the 'a' rows of keys that left a lease. Commit deletes each row unless a BulkDelete needs it.
+	detached map[string]struct{}
 	// staged holds the pieces of an incomplete entry (staged.go).
 	staged [][]byte
 
 	// puts and deletes count the batch's changes. putBytes is the size of the puts' keys and values.
 	puts, deletes, putBytes int64
 
-	// made holds preallocated events.
-	made []madeEvent
+	// freeEvents holds preallocated events.
+	freeEvents []eventWithKV
 
 	*scratch
 }
 
 // scratch holds memory that the batches of a store reuse.
 type scratch struct {
-	// keyBuf and valueBuf are reusable buffers.
 	keyBuf, valueBuf []byte
 	// expected is the number of events in the last batch, up to maxExpected. It sizes the next
 	// batch's slices.
@@ -60,14 +58,14 @@ type scratch struct {
 
 const maxExpected = 512
 
-// madeEvent is an event with its KeyValue, in one allocation.
-type madeEvent struct {
+// eventWithKV is an event with its KeyValue, in one allocation.
+type eventWithKV struct {
 	event mvccpb.Event
 	kv    mvccpb.KeyValue
 }
 
-// maxMade is the number of events that are allocated together. One retained event pins them all.
-const maxMade = 16
+// maxEventsPerAlloc limits how many events are allocated together. One retained event pins them all.
+const maxEventsPerAlloc = 16
 
 // event adds an event to the batch's Outcome, and returns the event's Kv for the caller to fill in.
 func (b *Batch) event(kind mvccpb.Event_EventType, sub int64) *mvccpb.KeyValue {
@@ -75,11 +73,11 @@ func (b *Batch) event(kind mvccpb.Event_EventType, sub int64) *mvccpb.KeyValue {
 	if n == 0 {
 		b.out.Events, b.out.Subs = make([]*mvccpb.Event, 0, b.expected), make([]uint32, 0, b.expected)
 	}
-	if len(b.made) == 0 {
-		b.made = make([]madeEvent, min(max(b.expected-n, n+1), maxMade))
+	if len(b.freeEvents) == 0 {
+		b.freeEvents = make([]eventWithKV, min(max(b.expected-n, n+1), maxEventsPerAlloc))
 	}
-	e := &b.made[0]
-	b.made = b.made[1:]
+	e := &b.freeEvents[0]
+	b.freeEvents = b.freeEvents[1:]
 	e.event.Type, e.event.Kv = kind, &e.kv
 	b.out.Events = append(b.out.Events, &e.event)
 	b.out.Subs = append(b.out.Subs, uint32(sub))
@@ -136,9 +134,11 @@ func (s *Store) NewBatch() *Batch {
 	return &Batch{store: s, pb: pb, rows: pb, next: s.applied, staged: s.staged, scratch: &s.scratch}
 }
 
-// Add adds the effects of the entry at index. The effects may be empty. An error means that the entry is damaged or was
-// written by a newer release, and the batch must be dropped. REQUIRES: index is above the previous one, and effects is
-// not modified afterwards.
+// Add adds the effects of the entry at index. The effects may be empty.
+//
+// An error means that the entry is damaged or comes from a newer release. The caller must then drop the batch.
+//
+// REQUIRES: index is above the previous entry's index. The caller does not modify effects afterwards.
 func (b *Batch) Add(index, term uint64, effects []byte) error {
 	if index <= b.next.Index {
 		return fmt.Errorf("mvcc: entry %d is out of order: the previous entry is %d", index, b.next.Index)
@@ -257,8 +257,8 @@ func (b *Batch) addPut(r *effectReader) error {
 		}
 		if h.Lease != 0 {
 			b.keyBuf = g.attachKey(b.keyBuf[:0], h.Lease, key)
-			if len(b.kept) > 0 {
-				delete(b.kept, string(b.keyBuf))
+			if len(b.detached) > 0 {
+				delete(b.detached, string(b.keyBuf))
 			}
 			if err := b.rows.Set(b.keyBuf, nil, nil); err != nil {
 				return err
@@ -309,6 +309,7 @@ func deletion(key []byte, main int64) *mvccpb.Event {
 	return &mvccpb.Event{Type: mvccpb.Event_DELETE, Kv: &mvccpb.KeyValue{Key: key, ModRevision: main}}
 }
 
+// addIndex adds the missing rows of the revision index. Adding them together and in order is cheapest for a memtable.
 func (b *Batch) addIndex() error {
 	for ; b.indexed < len(b.out.Events); b.indexed++ {
 		kv := b.out.Events[b.indexed].Kv
@@ -326,17 +327,17 @@ func (b *Batch) detach(lease int64, key []byte) error {
 	}
 	b.keyBuf = b.store.group.attachKey(b.keyBuf[:0], lease, key)
 	if b.bulk.mayUseRow(lease, key) || b.store.pending().mayUseRow(lease, key) {
-		if b.kept == nil {
-			b.kept = map[string]struct{}{}
+		if b.detached == nil {
+			b.detached = map[string]struct{}{}
 		}
-		b.kept[string(b.keyBuf)] = struct{}{}
+		b.detached[string(b.keyBuf)] = struct{}{}
 		return nil
 	}
 	return b.rows.Delete(b.keyBuf, nil)
 }
 
-// Place returns the group's epoch, the number of the group's last entry, and the ID of the last multi-group
-// decision that the group has completed. The values include this batch.
+// Place returns the group's position as of this batch: the epoch, the number of the last entry, and the ID of the
+// last completed multi-group decision.
 func (b *Batch) Place() (epoch, number, completed uint64) {
 	return b.next.Epoch, b.next.Number, b.next.Completed
 }
@@ -403,7 +404,7 @@ func (b *Batch) Commit() (Outcome, error) {
 	if err := b.setMeta(metaApplied, b.valueBuf); err != nil {
 		return Outcome{}, fmt.Errorf("mvcc: apply: %w", err)
 	}
-	if len(b.bulk)+len(b.kept) > 0 {
+	if len(b.bulk)+len(b.detached) > 0 {
 		err = b.commitBulk()
 	} else {
 		err = s.commitRows(b.pb)
@@ -435,7 +436,7 @@ func (b *Batch) commitBulk() error {
 	s := b.store
 	s.committing.Lock()
 	defer s.committing.Unlock()
-	for row := range b.kept {
+	for row := range b.detached {
 		lease, key := splitAttachKey([]byte(row))
 		if b.bulk.needs(lease, key) || s.pending().needs(lease, key) {
 			continue // WriteTombstones deletes it.
@@ -453,10 +454,10 @@ func (b *Batch) commitBulk() error {
 	return nil
 }
 
-// commitRows commits a batch on the applying goroutine. It locks s.committing only if a BulkDelete is pending. If none
-// is pending, the lock is not needed: WriteTombstones has nothing to write, and no other goroutine can add a
-// BulkDelete.
+// commitRows commits and closes a Pebble batch. Only the applying goroutine may call it.
 func (s *Store) commitRows(rows *engine.Batch) error {
+	// The lock excludes WriteTombstones, which writes only while a BulkDelete is pending. The check cannot race,
+	// because only this goroutine adds BulkDeletes.
 	if len(s.pending()) > 0 {
 		s.committing.Lock()
 		defer s.committing.Unlock()

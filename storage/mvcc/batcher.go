@@ -10,9 +10,9 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// The 'k' rows are in key order, but a View returns them in revision order. Looking each up on its own would decompress
-// a block for nearly every row. So a batch takes many revisions from the index, reads their rows in key order, and
-// returns them in revision order.
+// A View returns the 'k' rows in revision order, but they are stored in key order. Reading them one by one would
+// decompress a block for nearly every row. So the batcher takes many revisions from the index at once, and reads their
+// rows in key order.
 
 const (
 	// maxBatchBytes limits the total size of the keys and rows in a batch; a single row may exceed it. Two
@@ -30,21 +30,22 @@ type batch struct {
 	data []byte
 }
 
-// batchRow is one revision in a batch. The field store is an index into walk.stores. The key is batch.data[key:rec],
-// and the 'k' row is batch.data[rec:end].
+// batchRow locates one revision in a batch.
 type batchRow struct {
-	rev           Revision
-	store         int
+	rev Revision
+	// store is an index into walk.stores.
+	store int
+	// The key is batch.data[key:rec], and the 'k' row is batch.data[rec:end].
 	key, rec, end int
 }
 
 // batcher reads the revisions of a walk in batches. It is not safe for concurrent use.
 type batcher struct {
 	w *walk
-	// ahead[next:] holds the revisions that have been read from the index but are not yet in a batch. In these
-	// elements, the fields key and rec are offsets into batcher.keys.
+	// ahead[next:] holds the revisions that were read from the index but are not in a batch yet.
 	ahead []batchRow
 	next  int
+	// keys holds the keys of the revisions in ahead. The key of a row is keys[row.key:row.rec].
 	keys  []byte
 	ended bool
 	// rows is the target number of rows for the next batch. It adapts to the size of the rows.
@@ -58,7 +59,7 @@ func newBatcher(w *walk) *batcher { return &batcher{w: w, rows: firstBatchRows} 
 // read fills b with the next revisions. It leaves b empty when none remain.
 func (r *batcher) read(b *batch) error {
 	if r.next == len(r.ahead) && !r.ended {
-		if err := r.look(); err != nil {
+		if err := r.refill(); err != nil {
 			return err
 		}
 	}
@@ -79,8 +80,8 @@ func (r *batcher) read(b *batch) error {
 	return nil
 }
 
-// look refills r.ahead from the revision index.
-func (r *batcher) look() error {
+// refill replaces r.ahead with the next revisions from the revision index.
+func (r *batcher) refill() error {
 	r.ahead, r.next, r.keys = r.ahead[:0], 0, r.keys[:0]
 	for len(r.ahead) < r.rows {
 		if !r.w.next() {

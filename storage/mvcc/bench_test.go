@@ -14,8 +14,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// BenchmarkApply applies puts of 256 B to random keys, with one entry in each batch. cpu-ns is the applying thread's
-// time, without flushes and LSM compactions.
+// BenchmarkApply applies puts of 256 B to random keys, one entry per batch. The cpu-ns metric covers only the applying
+// thread, so it excludes flushes and LSM compactions.
 func BenchmarkApply(b *testing.B) {
 	for _, keys := range []int{10_000, 100_000, 1_000_000} {
 		for _, puts := range []int{1, 16, 64, 512} {

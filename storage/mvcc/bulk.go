@@ -67,19 +67,19 @@ func (d *BulkDelete) check() error {
 // bulkDelete is a pending BulkDelete: some of its tombstones are not written yet.
 type bulkDelete struct {
 	BulkDelete
-	// written counts the tombstones written so far, and writtenBytes is the total length of their keys. The field at
-	// holds the last key processed. Writing these fields requires both Store.scrubbing and Store.committing. Reading
-	// them requires at least one of the two locks.
-	written, writtenBytes int64
-	at                    []byte
+	// The fields below record the progress. Writing them requires both Store.scrubbing and Store.committing.
+	// Reading them requires either lock.
+	written      int64  // number of tombstones written so far
+	writtenBytes int64  // total length of their keys
+	at           []byte // last key processed
 }
 
 // bulkDeletes holds the pending BulkDeletes of a store, in revision order.
 type bulkDeletes []*bulkDelete
 
-// deletes reports whether a BulkDelete at or before revision upTo deletes the version of key that was written at
-// revision mod. It calls the function lease only if it needs to know that version's lease.
-func (l bulkDeletes) deletes(key []byte, mod, upTo int64, lease func() (int64, error)) (bool, error) {
+// deletes reports whether the version of key at revision mod is deleted by a BulkDelete up to revision upTo.
+// getLease returns the version's lease, and is called only if needed.
+func (l bulkDeletes) deletes(key []byte, mod, upTo int64, getLease func() (int64, error)) (bool, error) {
 	h := Head{Mod: mod}
 	known := false
 	for _, d := range l {
@@ -88,7 +88,7 @@ func (l bulkDeletes) deletes(key []byte, mod, upTo int64, lease func() (int64, e
 		}
 		if d.Lease != 0 && d.Rev.Main > mod && !known {
 			var err error
-			if h.Lease, err = lease(); err != nil {
+			if h.Lease, err = getLease(); err != nil {
 				return false, err
 			}
 			known = true
@@ -164,8 +164,7 @@ func (s *Store) pending() bulkDeletes {
 	return nil
 }
 
-// view opens an iterator. It also returns the pending BulkDeletes, because some of their tombstones may be missing from
-// the iterator's read view.
+// view opens an iterator, and returns it with the pending BulkDeletes. The iterator may not see all their tombstones.
 func (s *Store) view(opts *engine.IterOptions) (*engine.Iterator, bulkDeletes, error) {
 	for {
 		replaced := s.replaced.Load()

@@ -17,14 +17,14 @@ import (
 	"github.com/pebbledash/pebbledash/storage/sim"
 )
 
-// twins holds two stores with the same keys. The store "named" receives one delete effect per key. The store
-// "bulk" receives bulk deletes, and writes their tombstones only when the test asks for them.
+// twins holds two stores with the same keys. perKey receives one delete effect per key. The other store receives bulk
+// deletes, and writes their tombstones only on request.
 type twins struct {
-	t           *testing.T
-	rng         *rand.Rand
-	fs          *engine.MemFS
-	db          *engine.DB
-	named, bulk *mvcc.Store
+	t            *testing.T
+	rng          *rand.Rand
+	fs           *engine.MemFS
+	db           *engine.DB
+	perKey, bulk *mvcc.Store
 	// log holds the entries of the bulk store, to replay the unflushed ones after a crash.
 	log  [][]byte
 	keys map[string]mvcc.Head
@@ -39,7 +39,7 @@ func newTwins(t *testing.T, seed uint64) *twins {
 	db, err := openDB(engine.NewMem())
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, db.Close()) })
-	tw.named, err = mvcc.Open(db, mvcc.CoreGroup)
+	tw.perKey, err = mvcc.Open(db, mvcc.CoreGroup)
 	require.NoError(t, err)
 	tw.open()
 	t.Cleanup(func() { require.NoError(t, tw.db.Close()) })
@@ -75,8 +75,8 @@ func (tw *twins) crash() {
 	tw.open()
 }
 
-// restore replaces the bulk store's rows with an earlier export that may have fewer tombstones, like a snapshot
-// from a slower replica. Reads must return the same results throughout.
+// restore makes the bulk store ingest an earlier export of itself, which may have fewer tombstones. This imitates a
+// snapshot from a slower replica. It calls check during the ingest.
 func (tw *twins) restore(check func()) {
 	rows := chunks(tw.t, tw.bulk, 1000)
 	_, err := tw.bulk.WriteTombstones(tw.t.Context(), 1+tw.rng.IntN(20))
@@ -137,25 +137,25 @@ func (tw *twins) change() {
 	}
 	tw.main++
 	tw.log = append(tw.log, bulk.Bytes())
-	tw.apply(tw.named, uint64(len(tw.log)), named.Bytes())
+	tw.apply(tw.perKey, uint64(len(tw.log)), named.Bytes())
 	tw.apply(tw.bulk, uint64(len(tw.log)), bulk.Bytes())
 }
 
 func (tw *twins) compact() {
-	main := tw.named.Compacted() + 1 + tw.rng.Int64N(tw.main)
+	main := tw.perKey.Compacted() + 1 + tw.rng.Int64N(tw.main)
 	if main > tw.main {
 		return
 	}
 	e := mvcc.NewEffects(nil)
 	e.Compact(main)
 	tw.log = append(tw.log, e.Bytes())
-	tw.apply(tw.named, uint64(len(tw.log)), e.Bytes())
+	tw.apply(tw.perKey, uint64(len(tw.log)), e.Bytes())
 	tw.apply(tw.bulk, uint64(len(tw.log)), e.Bytes())
 }
 
-// all returns the results of every kind of read: the changes in the revisions [from, to], and the state at the end of
-// that range.
-func (tw *twins) all(s *mvcc.Store, from, to int64, one string) (out []string) {
+// readAll runs every kind of read, and returns the results as text. It reads the changes in [from, to], and the state
+// at the end of that range.
+func (tw *twins) readAll(s *mvcc.Store, from, to int64, one string) (out []string) {
 	ctx := context.Background()
 	sc, err := s.Scan(ctx, mvcc.Span{}, to)
 	require.NoError(tw.t, err)
@@ -200,11 +200,11 @@ func TestBulkDeletes(t *testing.T) {
 			tw := newTwins(t, uint64(seed))
 			same := func() {
 				to := tw.main - tw.rng.Int64N(min(tw.main, 5))
-				to = max(to, tw.named.Compacted(), 1)
+				to = max(to, tw.perKey.Compacted(), 1)
 				from := to - tw.rng.Int64N(min(to, 20))
-				from = max(from, tw.named.Compacted(), 1)
+				from = max(from, tw.perKey.Compacted(), 1)
 				one := tw.key()
-				require.Equal(t, tw.all(tw.named, from, to, one), tw.all(tw.bulk, from, to, one), "from %d to %d", from, to)
+				require.Equal(t, tw.readAll(tw.perKey, from, to, one), tw.readAll(tw.bulk, from, to, one), "from %d to %d", from, to)
 			}
 			for range 200 {
 				switch n := tw.rng.IntN(40); {
@@ -218,7 +218,7 @@ func TestBulkDeletes(t *testing.T) {
 					_, err := tw.bulk.WriteTombstones(t.Context(), 1+tw.rng.IntN(3))
 					require.NoError(t, err)
 				case n < 18:
-					for _, s := range []*mvcc.Store{tw.named, tw.bulk} {
+					for _, s := range []*mvcc.Store{tw.perKey, tw.bulk} {
 						require.NoError(t, s.Scrub(1+tw.rng.IntN(5), func() bool { return tw.rng.IntN(3) > 0 }))
 					}
 				default:
@@ -228,21 +228,21 @@ func TestBulkDeletes(t *testing.T) {
 					missing++
 				}
 				same()
-				require.Equal(t, tw.named.Applied(), tw.bulk.Applied())
+				require.Equal(t, tw.perKey.Applied(), tw.bulk.Applied())
 			}
 			require.NoError(t, tw.bulk.FinishDeletes(t.Context(), mvcc.Latest))
-			for _, s := range []*mvcc.Store{tw.named, tw.bulk} {
+			for _, s := range []*mvcc.Store{tw.perKey, tw.bulk} {
 				require.NoError(t, s.Scrub(10, func() bool { return true }))
 			}
-			require.Equal(t, verified(t, tw.named), verified(t, tw.bulk))
+			require.Equal(t, verified(t, tw.perKey), verified(t, tw.bulk))
 			require.Positive(t, tw.deletes)
 		})
 	}
 	require.Greater(t, missing, 16*seeds)
 }
 
-// TestTombstonesAreWrittenInSteps checks that a step visits no more rows than its limit, even if earlier deletes have
-// left many stale 'a' rows, which attach keys to a lease.
+// TestTombstonesAreWrittenInSteps checks that a step visits no more rows than its limit. The limit also covers the
+// stale 'a' rows (lease attachments) that an earlier delete has left.
 func TestTombstonesAreWrittenInSteps(t *testing.T) {
 	const keys, step = 100, 10
 	tw := newTwins(t, 1)
@@ -299,8 +299,8 @@ func TestTombstonesBesideChanges(t *testing.T) {
 			require.NoError(t, err)
 		}
 		require.NoError(t, tw.bulk.FinishDeletes(t.Context(), mvcc.Latest))
-		require.Equal(t, verified(t, tw.named), verified(t, tw.bulk))
-		require.Equal(t, tw.all(tw.named, 1, tw.main, "k00"), tw.all(tw.bulk, 1, tw.main, "k00"))
+		require.Equal(t, verified(t, tw.perKey), verified(t, tw.bulk))
+		require.Equal(t, tw.readAll(tw.perKey, 1, tw.main, "k00"), tw.readAll(tw.bulk, 1, tw.main, "k00"))
 	}
 }
 
@@ -312,9 +312,8 @@ func verified(t *testing.T, s *mvcc.Store) mvcc.Rows {
 	return rows
 }
 
-// TestBackupAmidTombstones adopts a checkpoint that contains bulk deletes later than the backup's revision, with some
-// of their tombstones already written. The restored state must not have those tombstones. It must have all deletions up
-// to its revision, even if their tombstones were not written yet.
+// TestBackupAmidTombstones adopts a checkpoint in which bulk deletes have only some of their tombstones. Deletes up to
+// the backup's revision must be completed, and later deletes must be undone.
 func TestBackupAmidTombstones(t *testing.T) {
 	amid, before := 0, 0
 	for seed := range uint64(40) {
@@ -323,11 +322,11 @@ func TestBackupAmidTombstones(t *testing.T) {
 			tw.change()
 		}
 		at := tw.main
-		want := tw.all(tw.named, 1, at, "k07")
-		// The variable when selects the moment at which the deletes up to the backup's revision are finished: before
-		// the later changes (0), after them (1), or never (2).
-		when := seed % 3
-		if when == 0 {
+		want := tw.readAll(tw.perKey, 1, at, "k07")
+		// finishMode selects when to finish the deletes up to the backup's revision: before the later changes (0),
+		// after them (1), or never (2).
+		finishMode := seed % 3
+		if finishMode == 0 {
 			require.NoError(t, tw.bulk.FinishDeletes(t.Context(), at))
 		} else if tw.bulk.MissingTombstones() > 0 {
 			before++
@@ -337,7 +336,7 @@ func TestBackupAmidTombstones(t *testing.T) {
 			_, err := tw.bulk.WriteTombstones(t.Context(), 1+tw.rng.IntN(2))
 			require.NoError(t, err)
 		}
-		if when == 1 {
+		if finishMode == 1 {
 			require.NoError(t, tw.bulk.FinishDeletes(t.Context(), at))
 		}
 		if tw.bulk.MissingTombstones() > 0 {
@@ -351,7 +350,7 @@ func TestBackupAmidTombstones(t *testing.T) {
 		s, err := mvcc.Open(db, mvcc.CoreGroup)
 		require.NoError(t, err)
 		require.Zero(t, s.MissingTombstones())
-		require.Equal(t, want, tw.all(s, 1, at, "k07"), "seed %d", seed)
+		require.Equal(t, want, tw.readAll(s, 1, at, "k07"), "seed %d", seed)
 		verified(t, s)
 		require.NoError(t, db.Close())
 	}
@@ -359,8 +358,8 @@ func TestBackupAmidTombstones(t *testing.T) {
 	require.Greater(t, before, 5)
 }
 
-// TestReadsAmidAnIngest replaces a store's rows with ingested rows in which some tombstones are not written yet,
-// although the old rows had them. A read that began before the ingest must still not find the deleted keys.
+// TestReadsAmidAnIngest ingests rows that lack some tombstones of the old rows. A read that began before the ingest
+// must not find the deleted keys.
 func TestReadsAmidAnIngest(t *testing.T) {
 	tw := newTwins(t, 1)
 	e := mvcc.NewEffects(nil)
@@ -451,19 +450,19 @@ func TestReadsAmidAnIngest(t *testing.T) {
 	}
 }
 
-// whenAsked is a context that calls fn on each call of Err.
-type whenAsked struct {
+// hookContext is a context that calls fn on each call of Err.
+type hookContext struct {
 	context.Context
 	fn func()
 }
 
-func (c whenAsked) Err() error {
+func (c hookContext) Err() error {
 	c.fn()
 	return c.Context.Err()
 }
 
-// TestViewAmidAnIngest calls NewView on two stores. While NewView is writing the tombstones of the second store, the
-// first store ingests rows that lack tombstones. The view must still have all tombstones.
+// TestViewAmidAnIngest checks that a view of two stores has all tombstones despite an ingest. The first store ingests
+// rows that lack tombstones while NewView works on the second store.
 func TestViewAmidAnIngest(t *testing.T) {
 	const keys = 1100 // enough for the walk to check the context
 	tw := newTwins(t, 1)
@@ -492,7 +491,7 @@ func TestViewAmidAnIngest(t *testing.T) {
 	tw.apply(second, 2, e.Bytes())
 
 	came := false
-	ctx := whenAsked{t.Context(), func() {
+	ctx := hookContext{t.Context(), func() {
 		if !came {
 			came = true
 			ingest(t, tw.db, tw.fs, tw.bulk, mvcc.CoreGroup, 1<<20, rows)

@@ -10,9 +10,11 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// Changes calls fn for every change of a key in span in the main revisions [from, to], in revision order and
-// without PrevKv. It stops at fn's first error and returns it. If from is below the compacted revision, it
-// returns ErrCompacted without calling fn. The range may end at any revision that readers may see.
+// Changes calls fn for every change in span during the main revisions [from, to]. The events are in revision order,
+// and have no PrevKv. The range may end at any revision that is visible to readers.
+//
+// If the range starts below the compacted revision, Changes returns ErrCompacted without calling fn. If fn fails,
+// Changes stops and returns that error.
 func (s *Store) Changes(ctx context.Context, span Span, from, to int64, fn func(*mvccpb.Event) error) error {
 	if span.Single() {
 		return s.changesOfKey(ctx, span.Key, from, to, fn)
@@ -79,8 +81,7 @@ func (v *ChangesView) Each(ctx context.Context, span Span, fn func(*mvccpb.Event
 // Close releases the view.
 func (v *ChangesView) Close() { v.w.close() }
 
-// changesOfKey implements Changes for a single key. The versions of a key are stored together, newest first,
-// so it iterates over them backwards and does not need the revision index.
+// changesOfKey implements Changes for a single key. It needs no revision index, because a key's versions are adjacent.
 func (s *Store) changesOfKey(ctx context.Context, key []byte, from, to int64, fn func(*mvccpb.Event) error) error {
 	from = max(from, 1)
 	k := keyChanges{key: key, from: from, to: to, fn: fn}
@@ -100,14 +101,15 @@ func (s *Store) changesOfKey(ctx context.Context, key []byte, from, to int64, fn
 	if len(k.bulk) == 0 {
 		ok = it.Last()
 	} else {
-		// A BulkDelete may have deleted the key's last version before revision from, so read that version too.
+		// Also read the last version before the range, because a BulkDelete in the range may delete it.
 		if it.SeekGE(s.group.dataSeek(nil, key, from-1)) {
-			if _, err := k.look(it); err != nil {
+			if _, err := k.readEvent(it); err != nil {
 				return err
 			}
 		}
 		ok = it.Prev()
 	}
+	// Versions are stored newest first, so iterate backwards.
 	for steps := 1; ok; ok = it.Prev() {
 		if steps++; steps%stepsPerCheck == 0 {
 			if err := ctx.Err(); err != nil {
@@ -115,11 +117,11 @@ func (s *Store) changesOfKey(ctx context.Context, key []byte, from, to int64, fn
 			}
 		}
 		before := k.last
-		ev, err := k.look(it)
+		ev, err := k.readEvent(it)
 		if err != nil {
 			return err
 		}
-		if err := k.deleted(before, ev.Kv.ModRevision-1); err != nil {
+		if err := k.maybeEmitDelete(before, ev.Kv.ModRevision-1); err != nil {
 			return err
 		}
 		if err := fn(ev); err != nil {
@@ -129,7 +131,7 @@ func (s *Store) changesOfKey(ctx context.Context, key []byte, from, to int64, fn
 	if err := it.Error(); err != nil {
 		return fmt.Errorf("mvcc: changes: %w", err)
 	}
-	return k.deleted(k.last, to)
+	return k.maybeEmitDelete(k.last, to)
 }
 
 // keyChanges is the state of changesOfKey.
@@ -143,8 +145,8 @@ type keyChanges struct {
 	last *Head
 }
 
-// look returns the event of the iterator's current version.
-func (k *keyChanges) look(it *engine.Iterator) (*mvccpb.Event, error) {
+// readEvent returns the event of the iterator's current version.
+func (k *keyChanges) readEvent(it *engine.Iterator) (*mvccpb.Event, error) {
 	_, rev, err := splitDataKey(it.Key())
 	if err != nil {
 		return nil, err
@@ -164,8 +166,8 @@ func (k *keyChanges) look(it *engine.Iterator) (*mvccpb.Event, error) {
 	return ev, nil
 }
 
-// deleted passes a delete event to k.fn if a BulkDelete at or before revision upTo deletes the given version.
-func (k *keyChanges) deleted(version *Head, upTo int64) error {
+// maybeEmitDelete passes a delete event to k.fn if a BulkDelete in [k.from, upTo] deletes the given version.
+func (k *keyChanges) maybeEmitDelete(version *Head, upTo int64) error {
 	if version == nil || len(k.bulk) == 0 {
 		return nil
 	}

@@ -2,10 +2,11 @@ package mvcc
 
 import "sync"
 
-// A client that pages through n keys reads every page at the same revision, and each page reports the number
-// of remaining keys. Counting them for each page would take n²/(page size) steps. So after a page that ends
-// with key k, the count of [k+"\x00", end) at that revision is cached. It is the page's count minus the
-// number of keys that the page returned.
+// Every page of a list reports how many keys remain. Counting them anew for each page would take n²/(page size) steps
+// for n keys. But all pages are read at the same revision, so each page can cache the count for the next page.
+//
+// After a page that ends with key k, the next page covers [k+"\x00", end). Its count is the previous count minus the
+// number of keys returned.
 
 // countsSize is the maximum number of cached counts. If the count for a paged list is evicted, the keys are
 // counted again for its next page.
@@ -63,9 +64,9 @@ func (c *Counts) Note(span Span, rev, n int64) {
 	c.next = (c.next + 1) % countsSize
 }
 
-// KnownCount returns the number of keys in span at rev, if an earlier page has counted them. It returns false
-// for a compacted revision, so that the caller scans and gets ErrCompacted.
+// KnownCount returns the cached number of keys in span at rev, if there is one.
 func (s *Store) KnownCount(span Span, rev int64) (int64, bool) {
+	// Report a miss for a compacted revision, so that the caller scans and gets ErrCompacted.
 	if s.checkCompacted(rev) != nil {
 		return 0, false
 	}

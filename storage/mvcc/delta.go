@@ -12,8 +12,8 @@ type Delta struct{ w *walk }
 // OpenDelta pins a view of the versions with a main revision in [from, to]. ok is false if a bulk delete in the
 // range lacks tombstones: call FinishDeletes and try again.
 //
-// NB: the view may lack versions below the compacted revision. So the caller must read that revision after OpenDelta
-// has returned.
+// NB: the view may lack versions below the compacted revision. Compactions may run concurrently, so check the
+// compacted revision only after OpenDelta has returned.
 func OpenDelta(ctx context.Context, stores []*Store, from, to int64) (d *Delta, ok bool, err error) {
 	w, err := newWalk(ctx, stores, Span{}, from, to)
 	if err != nil {

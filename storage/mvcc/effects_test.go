@@ -154,8 +154,8 @@ func FuzzAdd(f *testing.F) {
 	})
 }
 
-// readAll reads a whole store with every read method. If the outcome out has events and no compaction, those events
-// must match the store's changes.
+// readAll reads a whole store with every read method. It compares the store's changes with out.Events, unless the
+// outcome has a compaction or no events.
 func readAll(t *testing.T, store *mvcc.Store, out mvcc.Outcome) {
 	t.Helper()
 	ctx := context.Background()

@@ -66,8 +66,7 @@ func compareHashes(t *testing.T, etcd *etcdScript, s *script, rng *rand.Rand) {
 	s.checkLayout(t)
 }
 
-// randomTxn returns a script line that changes some keys, each at most once. It updates the map live, which holds the
-// keys that exist.
+// randomTxn returns a script line that changes some keys, each at most once. It updates the given set of live keys.
 func randomTxn(rng *rand.Rand, live map[string]bool) string {
 	keys := []string{"a", "aa", `"a\x00"`, "b", `"\xff"`, "c"}
 	rng.Shuffle(len(keys), func(i, j int) { keys[i], keys[j] = keys[j], keys[i] })

@@ -64,13 +64,13 @@ type Export struct {
 	sums             chunkSums
 	rows             uint64
 	buf              []byte
-	// started is set once the iterator is positioned. ended is set once the last chunk has been returned.
-	started, ended bool
+	started          bool // the iterator is positioned
+	ended            bool // the last chunk has been returned
 }
 
-// Export pins a view of the applied state, after waiting for a flush. Each chunk holds about maxBytes bytes,
-// unless a single row is larger. Export may be called concurrently with any method.
-// REQUIRES: maxBytes > 0.
+// Export waits for a flush, and pins a view of the applied state. It may be called concurrently with any method.
+//
+// maxBytes is the approximate size of a chunk, and must be positive. A single large row may exceed it.
 func (s *Store) Export(maxBytes int) (*Export, error) {
 	lower, upper := s.group.span()
 	it, err := engine.NewFileIter(context.Background(), s.db, lower, upper)

@@ -9,10 +9,11 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// HashKV returns a checksum of the versions at or below rev that survive the last compaction. It also returns
-// the compacted revision. A rev of 0 means the current revision. The checksum is the same on every member,
-// regardless of Scrub's progress. After the same requests it equals etcd's checksum, which is the CRC-32C of
-// each revision and its KeyValue, in revision order (etcd, storage/mvcc/hash.go).
+// HashKV returns a checksum of the versions up to rev that survive the last compaction. A rev of 0 means the current
+// revision.
+//
+// The checksum is the same on every member, regardless of Scrub's progress. etcd computes the same checksum after the
+// same requests: the CRC-32C of each revision and its KeyValue, in revision order (etcd, storage/mvcc/hash.go).
 func (s *Store) HashKV(ctx context.Context, rev int64) (hash uint32, hashRev, compacted int64, err error) {
 	if rev <= 0 {
 		rev = s.Revision()
@@ -24,33 +25,32 @@ func (s *Store) HashKV(ctx context.Context, rev int64) (hash uint32, hashRev, co
 	return hash, rev, compacted, err
 }
 
-// HashKV is like Store.HashKV for several stores. Its second result is the greatest of compacted and the
-// stores' compacted revisions.
+// HashKV is like Store.HashKV for several stores. It hashes as of maxCompacted, which is the greatest compacted
+// revision among the argument and the stores.
 // REQUIRES: all changes up to rev are applied.
 func HashKV(
 	ctx context.Context, stores []*Store, rev, compacted int64,
-) (hash uint32, at int64, err error) {
+) (hash uint32, maxCompacted int64, err error) {
 	w, err := newWalk(ctx, stores, Span{}, 0, rev)
 	if err != nil {
 		return 0, 0, err
 	}
 	defer w.close()
-	// The views were opened before this check, so they contain every version that a read at or above the
-	// compacted revision needs.
-	if at = compactedIn(stores, compacted); rev < at {
+	// Check for a compaction only after opening the walk. If the check passes, the walk has every version it needs.
+	if maxCompacted = compactedIn(stores, compacted); rev < maxCompacted {
 		return 0, 0, ErrCompacted
 	}
-	// Below the compacted revision etcd hashes only the versions that are live at rev. If no key exists at rev,
-	// it hashes the versions that are live at the compacted revision.
+	// Of the versions up to the compacted revision, etcd hashes only those that are live at an anchor revision.
+	// The anchor is rev, or the compacted revision if no key exists at rev.
 	anchor := rev
 	if live, err := anyLive(ctx, stores, rev); err != nil {
 		return 0, 0, err
 	} else if !live {
-		anchor = at
+		anchor = maxCompacted
 	}
 	h := newHasher()
-	err = h.addAll(w, at, anchor)
-	return h.sum, at, err
+	err = h.addAll(w, maxCompacted, anchor)
+	return h.sum, maxCompacted, err
 }
 
 // compactedIn returns the greatest of compacted and the stores' compacted revisions.
@@ -91,8 +91,7 @@ type hasher struct {
 // newHasher returns a hasher that begins with the name of etcd's bucket, as etcd's hash does.
 func newHasher() hasher { return hasher{sum: crc32.Checksum([]byte("key"), castagnoli)} }
 
-// addAll hashes the changes of a walk. A change at or below the compacted revision is included only if its version is
-// live at the anchor revision.
+// addAll hashes the changes of a walk. Up to the compacted revision, it skips versions that are not live at anchor.
 func (h *hasher) addAll(w *walk, compacted, anchor int64) error {
 	for w.next() {
 		if w.rev.Main <= compacted {

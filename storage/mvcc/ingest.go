@@ -61,19 +61,20 @@ type Ingest struct {
 	conf     []byte
 	scrubbed int64
 	bulk     bulkDeletes
-	// marked is set once metaRestored is written. complete is set once the last chunk has arrived. finished
-	// is set once the tables are durable.
-	marked, complete, finished bool
+
+	wroteRestored bool // the metaRestored row is written
+	complete      bool // the last chunk has arrived
+	finished      bool // the tables are durable
+
 	// err is the error that ended the ingest.
 	err error
-	// replaced is a test hook. If set, it is called when the new rows are readable but the store has not
-	// reloaded yet.
+	// replaced is an optional test hook. It runs when the new rows are readable but the store has not reloaded yet.
 	replaced func()
 }
 
-// NewIngest begins an ingest of a group's rows into db, whose file system is fs. The tables are
-// written to a new directory under dir, which must be on that file system. RemoveIngests cleans up
-// after a crash.
+// NewIngest begins an ingest of a group's rows into db. It writes the tables to a new directory under dir.
+// RemoveIngests cleans up after a crash.
+// REQUIRES: db and dir are both on fs.
 func NewIngest(db *engine.DB, fs engine.FS, dir string, g GroupID) (*Ingest, error) {
 	in := &Ingest{
 		db: db, fs: fs, group: g, sums: newChunkSums(), tableBytes: maxTableBytes,
@@ -173,8 +174,8 @@ func (in *Ingest) addRow(key, value []byte) error {
 	if err := in.note(key, value); err != nil {
 		return err
 	}
-	if !in.marked && engine.Compare(key, in.keys.restored) > 0 {
-		if err := in.mark(); err != nil {
+	if !in.wroteRestored && engine.Compare(key, in.keys.restored) > 0 {
+		if err := in.writeRestored(); err != nil {
 			return err
 		}
 	}
@@ -212,13 +213,13 @@ func (in *Ingest) note(key, value []byte) (err error) {
 	return nil
 }
 
-// mark records the snapshot's index and term in the metaRestored row. Tables are written in key order, so mark
-// must be called before writing any row that sorts after metaRestored.
-func (in *Ingest) mark() error {
+// writeRestored writes the metaRestored row, with the snapshot's index and term. Call it before writing any row that
+// sorts later, because tables are written in key order.
+func (in *Ingest) writeRestored() error {
 	if in.applied.Index == 0 {
 		return errors.New("the row of the applied index is missing")
 	}
-	in.marked = true
+	in.wroteRestored = true
 	row := binary.BigEndian.AppendUint64(nil, in.applied.Index)
 	return in.write(in.keys.restored, binary.BigEndian.AppendUint64(row, in.applied.Term))
 }
@@ -271,8 +272,8 @@ func (in *Ingest) finish() error {
 	if !in.complete {
 		return fmt.Errorf("the snapshot is incomplete: the last chunk is missing after %d rows", in.rows)
 	}
-	if !in.marked {
-		if err := in.mark(); err != nil {
+	if !in.wroteRestored {
+		if err := in.writeRestored(); err != nil {
 			return err
 		}
 	}
@@ -342,9 +343,9 @@ func ReplacedIn(stores []*Store) (n int64) {
 	return n
 }
 
-// reload reloads the store after an ingest. The cached counts stay valid, because each was taken at a revision up to
-// which the old rows already had all changes. Only the applying goroutine may call it.
+// reload reloads the store after an ingest. Only the applying goroutine may call it.
 func (s *Store) reload() error {
+	// Cached counts stay valid: an ingest does not change the revisions that they describe.
 	applied, compacted, scrubbed, err := s.load()
 	if err != nil {
 		return err

@@ -18,9 +18,11 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// TestPowerLostAroundIngests applies several groups concurrently, ingests snapshots from a member that is
-// ahead, and loses power at random moments. After each crash every group must match its log up to its applied
-// index. No ingest may be lost, and the closed revision must not be ahead of any group.
+// TestPowerLostAroundIngests cuts the power at random moments while several groups apply entries and ingest snapshots.
+// After each crash:
+//   - Every group matches its log up to its applied index.
+//   - No ingest is lost.
+//   - The closed revision is not ahead of any group.
 func TestPowerLostAroundIngests(t *testing.T) {
 	var seen crashesSeen
 	for seed := range uint64(6) {

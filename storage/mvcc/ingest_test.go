@@ -252,8 +252,8 @@ func TestExportAndIngest(t *testing.T) {
 				hash, _, _, err := openStore(t, to, g).HashKV(t.Context(), 0)
 				require.NoError(t, err)
 				require.Equal(t, wantHash, hash)
-				// Both stores must behave the same from here on. They share no history, so the receiver's old
-				// compacted revision may be higher; reopening resets it.
+				// Both stores must behave the same from here on. The receiver may still have a higher compacted
+				// revision from its old, unrelated rows. Reopening resets that revision.
 				if s.Compacted() > source.Compacted() {
 					s = openStore(t, to, g)
 				}
@@ -535,8 +535,8 @@ func TestIngestNeedsTheEnd(t *testing.T) {
 	in.Drop()
 }
 
-// TestIngestNoticesDamage flips every byte of every chunk, and truncates, omits, repeats and
-// reorders chunks, and mixes in one from another export.
+// TestIngestNoticesDamage checks that an ingest refuses damaged input. It flips every byte of every chunk. It also
+// tries chunks that are truncated, missing, repeated, reordered or from another export.
 func TestIngestNoticesDamage(t *testing.T) {
 	from := newScript(t)
 	fill(t, from.store, rand.New(rand.NewPCG(3, 0)), 12)
@@ -581,8 +581,8 @@ func TestIngestNoticesDamage(t *testing.T) {
 	sameRows(t, want, dump(t, s.db, 1))
 }
 
-// TestReadersBesideAnIngest runs reads during an ingest, at the moment when the new rows are in place but the store has
-// not loaded them yet. No read may be served from incomplete rows.
+// TestReadersBesideAnIngest checks that no read is served from incomplete rows during an ingest. It reads after the
+// rows are replaced, but before the store reloads.
 func TestReadersBesideAnIngest(t *testing.T) {
 	for _, deferred := range []bool{true, false} {
 		t.Run(fmt.Sprintf("deferred=%t", deferred), func(t *testing.T) {

@@ -12,23 +12,23 @@ import (
 //
 // The Keeper may receive a version twice, if the member crashes or ingests a snapshot before that version is deleted.
 type Keeper interface {
-	// Begin starts a round, in which Keep receives the versions that were replaced in the revisions
-	// (from, to]. If the previous round did not end with Kept, its versions are passed again, in this round or
-	// a later one.
+	// Begin starts a round, which covers the versions that were replaced in the revisions (from, to].
+	// A round ends with Kept. If a round is abandoned, later rounds pass its versions again.
 	Begin(from, to int64)
 	// Most returns the approximate maximum number of bytes to pass between Begin and Kept.
 	Most() int64
-	// BatchEnd returns the last revision of the batch of changes that starts at rev. For each batch, Keep receives the
-	// replaced versions in key order, and the versions of one key newest first.
+	// BatchEnd divides a round into batches: it returns the last revision of the batch that starts at rev.
+	// Within a batch, Keep receives the versions in key order, and each key's versions newest first.
 	BatchEnd(rev int64) (last int64)
-	// Wants reports whether to keep a version of key. The argument "by" is the lowest revision at which a compaction
-	// frees the version. That is the revision that replaced it or, for a tombstone, the tombstone's revision plus one.
-	Wants(key []byte, by int64) bool
+	// Wants reports whether to keep a version of key. freedAt is the lowest compaction revision that frees the
+	// version. For a put, this is the revision of the key's next change. For a tombstone, it is the tombstone's
+	// revision plus one.
+	Wants(key []byte, freedAt int64) bool
 	// Keep receives the key, the revision and the 'k' row of a version. key and record are valid only during
 	// the call.
 	Keep(key []byte, rev Revision, record []byte)
-	// Kept signals that Keep has received all versions up to the given revision. The scrub may delete them
-	// once Kept returns, so Kept must make them durable or accept their loss.
+	// Kept ends a round: Keep has received all versions up to the given revision. The scrub may delete them as soon
+	// as Kept returns, so make them durable first or accept their loss.
 	Kept(to int64)
 }
 
@@ -44,7 +44,7 @@ type KeyRevision struct {
 	Newer int64
 }
 
-// Newer sets the Newer field of each element that lacks one, by looking up the key's next version in the store.
+// Newer fills in each missing KeyRevision.Newer by looking up the key's next version in the store.
 func (s *Store) Newer(all []KeyRevision) error {
 	lower, upper := s.group.bounds(tableData)
 	it, err := s.db.NewIter(&engine.IterOptions{LowerBound: lower, UpperBound: upper})

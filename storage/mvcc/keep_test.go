@@ -14,8 +14,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// keeper is an mvcc.Keeper that records versions as text, by revision. Versions stay in pending until Kept is
-// called.
+// keeper is an mvcc.Keeper that records versions as text, by revision. A version is pending until its round ends.
 type keeper struct {
 	t       *testing.T
 	kept    map[mvcc.Revision]string
@@ -23,46 +22,46 @@ type keeper struct {
 	from    int64
 	to      int64
 
-	// The field most is the byte limit of a round, which lasts from Begin to Kept. The fields bytes and versions count
-	// what Keep has received in this round. The field again counts the rounds that were retried.
-	most, bytes     int64
-	versions, again int
+	maxBytes int64 // limit for one round, from Begin to Kept
+	bytes    int64 // bytes received in this round
+	versions int   // versions received in this round
+	retries  int   // rounds that were retried
 
 	rng *rand.Rand
-	// The field together is the last revision of the current batch. The fields last and lastRev are the key and the
-	// revision of the last version received in that batch.
-	together int64
-	last     []byte
-	lastRev  mvcc.Revision
+	// batchEnd is the last revision of the current batch.
+	batchEnd int64
+	// lastKey and lastRev identify the last version received in the current batch.
+	lastKey []byte
+	lastRev mvcc.Revision
 }
 
 func newKeeper(t *testing.T) *keeper {
 	t.Helper()
-	return &keeper{t: t, kept: map[mvcc.Revision]string{}, pending: map[mvcc.Revision]string{}, most: 1 << 30, rng: rand.New(rand.NewPCG(1, 2))}
+	return &keeper{t: t, kept: map[mvcc.Revision]string{}, pending: map[mvcc.Revision]string{}, maxBytes: 1 << 30, rng: rand.New(rand.NewPCG(1, 2))}
 }
 
 func (k *keeper) Begin(from, to int64) {
 	require.LessOrEqual(k.t, from, k.to, "the round skips revisions")
 	require.Less(k.t, from, to)
 	if len(k.pending) > 0 {
-		k.again++
+		k.retries++
 		clear(k.pending)
 	}
-	k.from, k.together = from, 0
+	k.from, k.batchEnd = from, 0
 	k.bytes, k.versions = 0, 0
 }
 
-func (k *keeper) Most() int64 { return k.most }
+func (k *keeper) Most() int64 { return k.maxBytes }
 
 func (k *keeper) BatchEnd(rev int64) int64 {
-	require.Greater(k.t, rev, k.together)
-	k.together, k.last = rev+int64(k.rng.IntN(40)), nil
-	return k.together
+	require.Greater(k.t, rev, k.batchEnd)
+	k.batchEnd, k.lastKey = rev+int64(k.rng.IntN(40)), nil
+	return k.batchEnd
 }
 
 func (k *keeper) Wants(key []byte, by int64) bool {
 	require.Greater(k.t, by, k.from)
-	require.LessOrEqual(k.t, by, k.together+1)
+	require.LessOrEqual(k.t, by, k.batchEnd+1)
 	return !strings.HasPrefix(string(key), "unwanted")
 }
 
@@ -72,13 +71,13 @@ func (k *keeper) Keep(key []byte, rev mvcc.Revision, record []byte) {
 	k.versions++
 	k.bytes += int64(len(key) + len(record))
 	// The smallest round has two changes, and may exceed the limit.
-	require.True(k.t, k.bytes <= k.most || k.versions <= 4, "%d bytes in %d versions", k.bytes, k.versions)
+	require.True(k.t, k.bytes <= k.maxBytes || k.versions <= 4, "%d bytes in %d versions", k.bytes, k.versions)
 	k.pending[rev] = fmt.Sprintf("%s deleted=%t v%d %s", v.Key, v.Tombstone, v.Head.Version, v.Value)
-	if k.last != nil {
-		order := cmp.Or(bytes.Compare(k.last, key), rev.Compare(k.lastRev))
-		require.Negative(k.t, order, "%s %v is out of order after %s %v", key, rev, k.last, k.lastRev)
+	if k.lastKey != nil {
+		order := cmp.Or(bytes.Compare(k.lastKey, key), rev.Compare(k.lastRev))
+		require.Negative(k.t, order, "%s %v is out of order after %s %v", key, rev, k.lastKey, k.lastRev)
 	}
-	k.last, k.lastRev = bytes.Clone(key), rev
+	k.lastKey, k.lastRev = bytes.Clone(key), rev
 }
 
 func (k *keeper) Kept(to int64) {
@@ -108,8 +107,8 @@ func TestKeeper(t *testing.T) {
 			s := newScript(t)
 			k := newKeeper(t)
 			if seed%2 == 0 {
-				k.most = 1 << rng.IntN(9)
-				defer func() { again += k.again }()
+				k.maxBytes = 1 << rng.IntN(9)
+				defer func() { again += k.retries }()
 			}
 			s.store.SetKeeper(k)
 			all := map[mvcc.Revision]string{}

@@ -23,9 +23,9 @@ func appendLease(dst []byte, ttl, remaining int64) []byte {
 	return binary.AppendUvarint(binary.AppendUvarint(dst, uint64(ttl)), uint64(remaining))
 }
 
-// lostTTL is the TTL, in seconds, that is assumed for a lease whose stored TTL is 0, unless its remaining TTL is
-// greater. The build at commit c6eac26 could store a TTL of 0 when it wrote a lease checkpoint. By default, only leases
-// with a TTL above lostTTL get checkpoints.
+// lostTTL is the minimum TTL, in seconds, to assume for a lease whose stored TTL is 0. The release at commit c6eac26
+// could store such a TTL in a lease checkpoint. By default only leases above 300 seconds get checkpoints, so the real
+// TTL was at least that long.
 const lostTTL = 300
 
 func splitLease(row []byte) (ttl, remaining int64, err error) {
@@ -102,9 +102,8 @@ func (s *Store) LeaseKeys(id int64) ([][]byte, error) {
 // errEnough stops an iteration early.
 var errEnough = errors.New("mvcc: iteration stopped early")
 
-// AttachedKeys returns the keys that are attached to a lease, in order. The parameter most limits their number; 0 means
-// no limit.
-func (s *Store) AttachedKeys(ctx context.Context, id int64, most int) ([][]byte, error) {
+// AttachedKeys returns up to limit keys that are attached to a lease, in order. A limit of 0 means all keys.
+func (s *Store) AttachedKeys(ctx context.Context, id int64, limit int) ([][]byte, error) {
 	lower, upper := s.group.attachBounds(id)
 	it, pending, err := s.view(&engine.IterOptions{LowerBound: lower, UpperBound: upper})
 	if err != nil {
@@ -125,7 +124,7 @@ func (s *Store) AttachedKeys(ctx context.Context, id int64, most int) ([][]byte,
 				return err
 			}
 		}
-		if keys = append(keys, key); len(keys) == most {
+		if keys = append(keys, key); len(keys) == limit {
 			return errEnough
 		}
 		return nil

@@ -57,14 +57,14 @@ func (b *Batch) writeLong() error {
 	return nil
 }
 
-// endLong commits the remaining rows of a long entry. It also deletes the metaUnfinished row in b.pb, if b has reached
-// the revision that this row holds.
+// endLong commits the remaining rows of a long entry. It deletes the metaUnfinished row once the entry is complete.
 func (b *Batch) endLong() error {
 	if b.long {
 		if err := errors.Join(b.writeLong(), b.rows.Close()); err != nil {
 			return err
 		}
 	}
+	// After a restart, this batch may end before the partly written entry. Keep metaUnfinished in that case.
 	if b.store.unfinished == 0 || b.store.unfinished > b.next.Revision {
 		return nil
 	}

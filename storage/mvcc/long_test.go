@@ -44,8 +44,8 @@ func beforeLongEntry(t *testing.T, s *mvcc.Store) {
 	require.NoError(t, err)
 }
 
-// TestLongEntry: writing an entry in several batches gives the same rows as writing it in one, even if the
-// member stops halfway and applies the entry again.
+// TestLongEntry checks that an entry gives the same rows whether it is written in one batch or in several. This must
+// also hold if the member stops halfway and applies the entry again.
 func TestLongEntry(t *testing.T) {
 	apply := func(s *mvcc.Store) {
 		b := s.NewBatch()
@@ -128,7 +128,7 @@ func changesOfKey(lists ...string) (entries [][]byte) {
 }
 
 // TestTombstonesAmidLongEntry finishes a bulk delete while a long entry is partly written, with and without a
-// restart. The rows must be the same as if it had finished before the entry.
+// restart. The rows must be the same as if the delete had finished first.
 func TestTombstonesAmidLongEntry(t *testing.T) {
 	for _, c := range []struct{ before, long string }{
 		{"attach range attach", "revoke put"},

@@ -28,8 +28,8 @@ const (
 	// metaRestored: the index and the term of the last ingested snapshot, 8 bytes each; see
 	// Store.Restored.
 	metaRestored = "restored"
-	// metaUnfinished: the highest revision of the rows of an unapplied long entry, 8 bytes
-	// (long.go). It is absent if there are none.
+	// metaUnfinished: the highest revision written so far for a partly applied long entry, 8 bytes (long.go).
+	// The row is absent if there is no such entry.
 	metaUnfinished = "unfinished"
 )
 
