@@ -12,9 +12,9 @@ import (
 
 // Sink receives the merged events of all groups. Its methods must not block.
 type Sink interface {
-	// Publish receives events in revision order. The events of one revision are never split between calls. The second
-	// argument is the closed revision. The slice of events may be empty.
-	Publish(events []*mvccpb.Event, revision int64)
+	// Publish receives the next events, possibly none, up to the closed revision. They are in revision order, and a
+	// revision is never split between calls.
+	Publish(events []*mvccpb.Event, closed int64)
 	// PublishBulk is like Publish, for one revision that contains a bulk delete of the given spans. The keys of the
 	// bulk delete have no events; the sink can read them from the stores.
 	PublishBulk(events []*mvccpb.Event, spans []mvcc.Span, revision int64)
@@ -37,9 +37,8 @@ type Config struct {
 	Advanced func()
 	// Tell, if set, is called when there is a new promise for the other members.
 	Tell func()
-	// MaxHeldBytes limits the size of the events that are buffered until their revision is closed. The revision
-	// with the most bytes is not counted. If the limit is exceeded, the events are dropped, and Sink.Restored is
-	// called in their place. The default is 64 MiB.
+	// MaxHeldBytes limits the size of the events that wait for their revision to close. The largest revision is not
+	// counted. Above the limit, the line drops the events and calls Sink.Restored instead. The default is 64 MiB.
 	MaxHeldBytes int
 	// Forgot, if set, is called when events are dropped.
 	Forgot func()
@@ -58,17 +57,17 @@ type Line struct {
 	// mu guards the fields below. It is taken before publishMu.
 	mu     sync.Mutex
 	groups []groupLine
-	// epoch is this member's epoch, or 0 if the member is not the sequencer. The field last is the last revision handed
-	// out in that epoch.
+	// epoch is this member's epoch, or 0 if the member is not the sequencer.
 	epoch uint64
-	last  int64
-	// begun is the last epoch that this member has begun.
-	begun uint64
-	// own holds, after this member's epoch has ended, the greatest revision of that epoch that has been applied here. A
-	// later sequencer hands out only greater revisions. The field is 0 while this member is the sequencer.
-	own int64
-	// seen is the greatest revision that a later sequencer has reported during this member's epoch.
-	seen int64
+	// lastRevision is the last revision that this member has handed out.
+	lastRevision int64
+	// lastEpoch is the last epoch that this member has begun.
+	lastEpoch uint64
+	// ownRevision is the greatest revision applied here from this member's ended epoch, or 0 while the epoch lasts. A
+	// later sequencer hands out only greater revisions.
+	ownRevision int64
+	// seenRevision is the greatest revision that a later sequencer has reported during this member's epoch.
+	seenRevision int64
 	// multiOutstanding holds the outstanding revisions of multi-group requests. These requests concern the groups
 	// in multiGroups.
 	multiOutstanding []int64
@@ -77,8 +76,8 @@ type Line struct {
 	merge            merge
 	waiters          waiters
 
-	// publishMu serializes the calls of the sink. A goroutine takes it before releasing mu, so goroutines call the sink
-	// in the order in which they held mu. No other lock is taken while publishMu is held.
+	// publishMu serializes the calls of the sink. It is taken before mu is released, which keeps the calls in order. No
+	// other lock is taken while publishMu is held.
 	publishMu sync.Mutex
 }
 
@@ -89,8 +88,8 @@ type groupLine struct {
 	index    uint64
 	revision int64
 	epoch    uint64
-	// outstanding holds the revisions that were handed out and are not applied, in increasing order. They are kept
-	// after the epoch ends, until the next sequencer's fence, because they may still be applied and answered.
+	// outstanding holds the revisions that are handed out but not yet applied, in increasing order. They may still be
+	// applied after the epoch ends, so they stay here until the next sequencer's fence.
 	outstanding []int64
 }
 
@@ -148,9 +147,9 @@ func (l *Line) revisionLocked() int64 {
 	return rev
 }
 
-// Begin begins this member's epoch. The line then hands out revisions above everything that is applied here. It returns
-// false if a group is fenced with another epoch, which means that the given epoch has already ended. REQUIRES: epoch is
-// greater than every earlier one, and all groups have completed core's decisions.
+// Begin begins this member's epoch, whose revisions start above everything applied here. It returns false if the epoch
+// has already ended.
+// REQUIRES: epoch is greater than all earlier epochs, and all groups have completed core's decisions.
 func (l *Line) Begin(epoch uint64) (ok bool) {
 	l.update(func() {
 		if epoch <= l.epoch {
@@ -158,11 +157,12 @@ func (l *Line) Begin(epoch uint64) (ok bool) {
 		}
 		for i := range l.groups {
 			if l.groups[i].epoch != epoch {
+				// Another epoch has fenced this group.
 				return
 			}
 		}
 		ok = true
-		l.epoch, l.begun, l.last = epoch, epoch, l.revisionLocked()
+		l.epoch, l.lastEpoch, l.lastRevision = epoch, epoch, l.revisionLocked()
 		l.promises = nil
 		l.clearLocked() // Drops revisions that a group took after the last epoch had ended.
 	})
@@ -176,12 +176,12 @@ func (l *Line) endLocked() {
 	if l.epoch == 0 {
 		return
 	}
-	l.epoch, l.own = 0, l.present.Load()
-	l.raisePresent(l.seen)
+	l.epoch, l.ownRevision = 0, l.present.Load()
+	l.raisePresent(l.seenRevision)
 }
 
 func (l *Line) clearLocked() {
-	l.own, l.seen = 0, 0
+	l.ownRevision, l.seenRevision = 0, 0
 	l.multiOutstanding = nil
 	for i := range l.groups {
 		l.groups[i].outstanding = nil
@@ -193,13 +193,13 @@ func (l *Line) clearLocked() {
 func (l *Line) Next(g mvcc.GroupID) int64 {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.last++
-	// A group keeps evaluating until it learns of the next sequencer's fence. A revision that the group takes after
-	// that fence is never applied, and the next sequencer may reuse it. So it does not count as outstanding.
-	if s := &l.groups[l.place(g)]; s.epoch == l.begun {
-		s.outstanding = append(s.outstanding, l.last)
+	l.lastRevision++
+	// A group may still ask for revisions just after the next sequencer's fence. Such a revision is not outstanding: it
+	// is never applied, and the next sequencer may reuse it.
+	if s := &l.groups[l.place(g)]; s.epoch == l.lastEpoch {
+		s.outstanding = append(s.outstanding, l.lastRevision)
 	}
-	return l.last
+	return l.lastRevision
 }
 
 // BeginMultiGroup sets the groups that the following multi-group requests may change.
@@ -214,17 +214,17 @@ func (l *Line) BeginMultiGroup(groups mvcc.GroupSet) {
 func (l *Line) NextMultiGroup() int64 {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.last++
-	l.multiOutstanding = append(l.multiOutstanding, l.last)
-	return l.last
+	l.lastRevision++
+	l.multiOutstanding = append(l.multiOutstanding, l.lastRevision)
+	return l.lastRevision
 }
 
-// TakeMultiGroup is like NextMultiGroup, but the request chooses the revision. Later calls hand out greater
-// revisions. REQUIRES: nothing is outstanding in any group, and revision is above every applied revision.
+// TakeMultiGroup is like NextMultiGroup, but the caller chooses the revision. Later revisions continue from there.
+// REQUIRES: nothing is outstanding in any group, and revision is above every applied revision.
 func (l *Line) TakeMultiGroup(revision int64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.last = revision
+	l.lastRevision = revision
 	if n := len(l.multiOutstanding); n == 0 || l.multiOutstanding[n-1] < revision {
 		l.multiOutstanding = append(l.multiOutstanding, revision)
 	}
@@ -240,7 +240,8 @@ func (l *Line) SettleMultiGroup() {
 	})
 }
 
-// Applied records a batch that group g has applied. The batch is readable, and its callers have not been answered yet.
+// Applied records that group g has applied a batch. Call it after the batch is readable and before its requests are
+// answered.
 // REQUIRES: a fence that changes the epoch is the first entry of its batch.
 func (l *Line) Applied(g mvcc.GroupID, applied mvcc.Applied, out *mvcc.Outcome) {
 	l.mu.Lock()
@@ -267,8 +268,8 @@ func (l *Line) appliedLocked(s *groupLine, applied mvcc.Applied) {
 		l.endLocked()
 	}
 	if fenced {
-		// The fence is the first entry of its batch, so the batch contains none of the group's outstanding revisions,
-		// and they will never be applied. The next sequencer may reuse them.
+		// The batch begins with a fence, so the group's outstanding revisions will never be applied. The next sequencer
+		// may reuse them.
 		s.outstanding = s.outstanding[:0]
 		return
 	}
@@ -289,7 +290,7 @@ func (l *Line) appliedLocked(s *groupLine, applied mvcc.Applied) {
 // answeredLocked notes that a revision is applied and will be answered, though its epoch has ended.
 func (l *Line) answeredLocked(revision int64) {
 	l.raisePresent(revision)
-	l.own = max(l.own, revision)
+	l.ownRevision = max(l.ownRevision, revision)
 }
 
 // update calls the given function with mu held, and then calls settleAndUnlock.
@@ -299,9 +300,9 @@ func (l *Line) update(change func()) {
 	l.settleAndUnlock(0, &mvcc.Outcome{})
 }
 
-// settleAndUnlock recomputes the closed revision, releases mu, publishes events and wakes waiters. The parameter out
-// holds the new changes of l.groups[at].
-func (l *Line) settleAndUnlock(at int, out *mvcc.Outcome) {
+// settleAndUnlock recomputes the closed revision, releases mu, publishes events and wakes waiters. Any new changes in
+// out belong to l.groups[group].
+func (l *Line) settleAndUnlock(group int, out *mvcc.Outcome) {
 	before := l.closed.Load()
 	if l.epoch != 0 {
 		l.raisePresent(l.revisionLocked())
@@ -313,10 +314,10 @@ func (l *Line) settleAndUnlock(at int, out *mvcc.Outcome) {
 	}
 	due := l.waiters.take()
 	sequencer := l.epoch != 0
-	var forgot bool
+	var dropped bool
 	if closed > before && l.cfg.Sink != nil {
 		var all []publication
-		all, forgot = l.merge.pass(at, out, closed)
+		all, dropped = l.merge.pass(group, out, closed)
 		l.publishMu.Lock()
 		l.mu.Unlock()
 		for _, p := range all {
@@ -328,11 +329,11 @@ func (l *Line) settleAndUnlock(at int, out *mvcc.Outcome) {
 		if l.cfg.Sink == nil {
 			l.published.Store(closed)
 		}
-		l.merge.add(at, out)
-		forgot = l.merge.bound()
+		l.merge.add(group, out)
+		dropped = l.merge.enforceLimit()
 		l.mu.Unlock()
 	}
-	if forgot {
+	if dropped {
 		l.forgotten.Add(1)
 		if l.cfg.Forgot != nil {
 			l.cfg.Forgot()
@@ -351,11 +352,11 @@ func (l *Line) settleAndUnlock(at int, out *mvcc.Outcome) {
 
 // publish passes a publication to the sink. REQUIRES: publishMu is held.
 func (l *Line) publish(p publication) {
-	if p.restored > 0 {
-		l.cfg.Sink.Restored(p.restored)
+	if p.missingRev > 0 {
+		l.cfg.Sink.Restored(p.missingRev)
 	}
 	switch {
-	case p.restored >= p.revision:
+	case p.missingRev >= p.revision:
 	case len(p.bulk) > 0:
 		l.cfg.Sink.PublishBulk(p.events, p.bulk, p.revision)
 	default:
@@ -371,9 +372,9 @@ func (l *Line) Saw(revision int64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.epoch != 0 {
-		// The revision comes from a later sequencer, and its fences have not arrived yet. Until they do, this member
-		// derives the closed revision from l.present, so l.present must not exceed the applied revision.
-		l.seen = max(l.seen, revision)
+		// The revision comes from a later sequencer whose fences have not arrived yet. Do not raise l.present now:
+		// during the epoch, that could close revisions that are not applied here.
+		l.seenRevision = max(l.seenRevision, revision)
 		return
 	}
 	l.raisePresent(revision)

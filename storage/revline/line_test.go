@@ -109,8 +109,8 @@ func TestNew(t *testing.T) {
 	r := newRig(2, nil)
 	require.Equal(t, [2]int64{1, 1}, r.at())
 	require.Zero(t, r.Epoch())
-	// A reopened line starts at the closed revision. It does not start at the higher revisions that its groups have
-	// applied, because some changes below those may be missing.
+	// A reopened line starts at the closed revision, even if its groups have applied more. Above the closed revision,
+	// some changes may be missing.
 	l := New(Config{
 		Groups: []mvcc.GroupID{1, 2}, Applied: []mvcc.Applied{{Index: 9, Revision: 20, Epoch: 3}, {Index: 5, Revision: 12, Epoch: 3}},
 		Closed: 10,
@@ -273,8 +273,8 @@ func TestNewerEpochEndsTheOlder(t *testing.T) {
 	}
 }
 
-// TestAppliedBehindTheEpoch covers changes that are applied after their epoch has ended, but before the next fence.
-// Such a change raises Present, because its caller gets an answer. It can be read if no earlier change is missing.
+// TestAppliedBehindTheEpoch applies changes between the end of their epoch and the next fence. Such a change is still
+// answered, so it must raise Present. It is readable if no earlier change is missing.
 func TestAppliedBehindTheEpoch(t *testing.T) {
 	r := newRig(3, nil)
 	r.begin(t, 1)
@@ -322,8 +322,8 @@ func TestAppliedBehindTheEpoch(t *testing.T) {
 	require.True(t, r.HasOwn(0b1110, 22))
 }
 
-// TestNextBehindTheFence: a group that has applied the next sequencer's fence may evaluate once more before its loop is
-// notified. The revision that it takes then is void, and the next sequencer reuses it.
+// TestNextBehindTheFence checks that a revision taken after the next sequencer's fence is void. A group can take such a
+// revision before its loop learns of the fence.
 func TestNextBehindTheFence(t *testing.T) {
 	r := newRig(2, nil)
 	r.begin(t, 1)
@@ -340,9 +340,8 @@ func TestNextBehindTheFence(t *testing.T) {
 	require.True(t, r.HasOwn(0b110, 2))
 }
 
-// TestSawDuringTheEpoch covers an answer from a later sequencer that arrives before that sequencer's fences. This
-// member has not applied the answer's revision, so the revision raises neither Present nor Closed while the member's
-// own epoch lasts.
+// TestSawDuringTheEpoch reports a later sequencer's revision before that sequencer's fences arrive. The revision is not
+// applied here, so it must not raise Present or Closed until the epoch ends.
 func TestSawDuringTheEpoch(t *testing.T) {
 	r := newRig(2, nil)
 	r.begin(t, 1)
@@ -432,8 +431,8 @@ func TestRestored(t *testing.T) {
 	require.Equal(t, []string{"publish 11: a@11"}, r.hear())
 }
 
-// TestOpenedAgain checks that no revision is published in part after a restart, when one group replays revisions that
-// another group had already applied.
+// TestOpenedAgain checks that a restart never publishes only part of a revision. One group replays revisions that
+// another group applied before the restart.
 func TestOpenedAgain(t *testing.T) {
 	r := newRig(2, func(c *Config) {
 		c.Applied = []mvcc.Applied{{Index: 9, Revision: 8}, {Index: 5, Revision: 5}}
@@ -675,8 +674,8 @@ func (s *ordered) PublishBulk(events []*mvccpb.Event, _ []mvcc.Span, revision in
 // Restored implements Sink.
 func (s *ordered) Restored(revision int64) { s.t.Errorf("restored at %d", revision) }
 
-// TestTakeMultiGroup checks that a revision chosen by a request is treated like one that the line has handed out, and
-// that the line then hands out greater revisions.
+// TestTakeMultiGroup checks that a revision chosen by the caller is treated like any other, and that later revisions
+// are greater.
 func TestTakeMultiGroup(t *testing.T) {
 	r := newRig(3, nil)
 	r.begin(t, 1)

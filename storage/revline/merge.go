@@ -10,21 +10,22 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// merge holds the events that the groups have applied, until the closed revision reaches them, and
-// releases them in revision order.
+// merge buffers the groups' applied events until their revision is closed. It releases them in revision order.
 type merge struct {
 	queues []eventQueue
-	// held is the size of all events in the queues, and maxBytes limits that size. The revision with the most bytes
-	// does not count toward the limit, so that it can be published even if it alone exceeds the limit.
-	held, maxBytes int
-	// last is the revision of the most recently added event. The field largest is the queued revision with the most
-	// bytes, if known.
-	last, largest heldRevision
+	// queuedBytes is the size of all events in the queues.
+	queuedBytes int
+	// maxBytes limits queuedBytes. The largest revision is not counted, so a revision of any size can be published.
+	maxBytes int
+	// last is the revision of the most recently added event.
+	last heldRevision
+	// largest is the queued revision with the most bytes, if known.
+	largest heldRevision
 	// bulk holds the bulk deletes in revision order. They have no events in queues.
 	bulk []mvcc.BulkDelete
-	// missing, if not 0, is the greatest revision whose events are unavailable. The queues hold no events up to
+	// missingRev, if not 0, is the greatest revision whose events are unavailable. The queues hold no events up to
 	// that revision.
-	missing int64
+	missingRev int64
 }
 
 // heldRevision records the total size of one revision's events.
@@ -49,43 +50,42 @@ func (m *merge) init(groups, maxBytes int) {
 	m.maxBytes = maxBytes
 }
 
-// missed records that some events up to revision are unavailable, and drops the held events up to it.
+// missed records that some events up to revision are unavailable. It drops all queued events up to that revision.
 func (m *merge) missed(revision, closed int64) {
 	if revision <= closed {
 		return
 	}
-	m.missing = max(m.missing, revision)
-	m.bulk = slices.DeleteFunc(m.bulk, func(d mvcc.BulkDelete) bool { return d.Rev.Main <= m.missing })
+	m.missingRev = max(m.missingRev, revision)
+	m.bulk = slices.DeleteFunc(m.bulk, func(d mvcc.BulkDelete) bool { return d.Rev.Main <= m.missingRev })
 	for i := range m.queues {
 		q := &m.queues[i]
-		q.drop(m, q.upTo(place{m.missing + 1, 0}))
+		q.drop(m, q.upTo(place{m.missingRev + 1, 0}))
 	}
-	m.gone(m.missing)
+	m.gone(m.missingRev)
 }
 
-// pass adds a group's next events, and returns the publications up to the closed revision, in order. The result forgot
-// reports whether events were dropped because they exceeded the size limit.
-func (m *merge) pass(group int, out *mvcc.Outcome, closed int64) (all []publication, forgot bool) {
+// pass adds a group's next events, and returns the publications up to the closed revision, in order. It also reports
+// whether the size limit made it drop events.
+func (m *merge) pass(group int, out *mvcc.Outcome, closed int64) (all []publication, dropped bool) {
 	n := len(out.Events)
-	if m.held == 0 && m.missing == 0 && len(m.bulk)+len(out.Bulk) == 0 && (n == 0 || out.Events[n-1].Kv.ModRevision <= closed) {
+	if m.queuedBytes == 0 && m.missingRev == 0 && len(m.bulk)+len(out.Bulk) == 0 &&
+		(n == 0 || out.Events[n-1].Kv.ModRevision <= closed) {
 		// In the usual case no event has to wait for another group, so bypass the queues.
 		return []publication{{events: out.Events, revision: closed}}, false
 	}
 	m.add(group, out)
 	all = m.takeBulk(closed)
-	events, restored := m.take(closed)
+	events, missingRev := m.take(closed)
 	if last := len(all) - 1; last < 0 || all[last].revision < closed {
-		all = append(all, publication{events: events, revision: closed, restored: restored})
+		all = append(all, publication{events: events, revision: closed, missingRev: missingRev})
 	}
-	return all, m.bound()
+	return all, m.enforceLimit()
 }
 
-// add queues a group's next events. The caller must remove the events of closed revisions with m.take before it calls
-// m.bound. Even a single revision may exceed the size limit, so m.bound could otherwise drop events that are ready to
-// be published.
+// add queues a group's next events. It does not enforce the size limit.
 func (m *merge) add(group int, out *mvcc.Outcome) {
 	for _, d := range out.Bulk {
-		if d.Rev.Main > m.missing {
+		if d.Rev.Main > m.missingRev {
 			at, _ := slices.BinarySearchFunc(m.bulk, d, func(a, b mvcc.BulkDelete) int {
 				return cmp.Or(cmp.Compare(a.Rev.Main, b.Rev.Main), cmp.Compare(a.Rev.Sub, b.Rev.Sub))
 			})
@@ -94,7 +94,7 @@ func (m *merge) add(group int, out *mvcc.Outcome) {
 	}
 	q := &m.queues[group]
 	for i, e := range out.Events {
-		if e.Kv.ModRevision <= m.missing {
+		if e.Kv.ModRevision <= m.missingRev {
 			continue
 		}
 		q.events = append(q.events, e)
@@ -106,7 +106,7 @@ func (m *merge) add(group int, out *mvcc.Outcome) {
 // hold adds the size of a new event to the totals.
 func (m *merge) hold(e *mvccpb.Event) {
 	n := eventBytes(e)
-	m.held += n
+	m.queuedBytes += n
 	if m.last.revision != e.Kv.ModRevision {
 		m.last = heldRevision{revision: e.Kv.ModRevision}
 	}
@@ -115,38 +115,41 @@ func (m *merge) hold(e *mvccpb.Event) {
 	}
 }
 
-// gone records that the events up to revision are no longer held.
+// gone records that the events up to revision have left the queues.
 func (m *merge) gone(revision int64) {
 	if m.largest.revision <= revision {
 		m.largest = heldRevision{}
 	}
 }
 
-// bound drops all events if they exceed maxBytes, and reports whether it did.
-func (m *merge) bound() (forgot bool) {
-	if m.held-m.largest.bytes <= m.maxBytes {
+// enforceLimit drops all events if they exceed maxBytes, and reports whether it did. Take the events of closed
+// revisions first, or they may be dropped although they are ready to be published.
+func (m *merge) enforceLimit() (dropped bool) {
+	if m.queuedBytes-m.largest.bytes <= m.maxBytes {
 		return false
 	}
 	for i := range m.queues {
 		if q := &m.queues[i]; len(q.events) > 0 {
-			m.missing = max(m.missing, q.at(len(q.events)-1).main)
+			m.missingRev = max(m.missingRev, q.at(len(q.events)-1).main)
 		}
 		m.queues[i] = eventQueue{}
 	}
 	if n := len(m.bulk); n > 0 {
-		m.missing = max(m.missing, m.bulk[n-1].Rev.Main)
+		m.missingRev = max(m.missingRev, m.bulk[n-1].Rev.Main)
 		m.bulk = nil
 	}
-	m.held, m.largest = 0, heldRevision{}
+	m.queuedBytes, m.largest = 0, heldRevision{}
 	return true
 }
 
-// publication is one update for the sink: the events up to revision, and the spans of that revision's bulk deletes. The
-// field restored, if not 0, is the revision up to which events are missing.
+// publication is one update for the sink. It carries the events up to its revision.
 type publication struct {
-	events             []*mvccpb.Event
-	bulk               []mvcc.Span
-	revision, restored int64
+	events []*mvccpb.Event
+	// bulk holds the spans of the revision's bulk deletes.
+	bulk     []mvcc.Span
+	revision int64
+	// missingRev, if not 0, is the revision up to which events are missing.
+	missingRev int64
 }
 
 // takeBulk removes and returns the events up to the last closed revision that contains a bulk delete. Each such
@@ -154,40 +157,40 @@ type publication struct {
 func (m *merge) takeBulk(closed int64) (all []publication) {
 	for len(m.bulk) > 0 && m.bulk[0].Rev.Main <= closed {
 		main := m.bulk[0].Rev.Main
-		if before, restored := m.take(main - 1); len(before) > 0 || restored > 0 {
-			all = append(all, publication{events: before, revision: main - 1, restored: restored})
+		if before, missingRev := m.take(main - 1); len(before) > 0 || missingRev > 0 {
+			all = append(all, publication{events: before, revision: main - 1, missingRev: missingRev})
 		}
 		p := publication{revision: main}
 		for len(m.bulk) > 0 && m.bulk[0].Rev.Main == main {
 			p.bulk = append(p.bulk, m.bulk[0].Span())
 			m.bulk = m.bulk[1:]
 		}
-		p.events, p.restored = m.take(main)
+		p.events, p.missingRev = m.take(main)
 		all = append(all, p)
 	}
 	return all
 }
 
-// take removes and returns the events up to the closed revision. The result restored, if not 0, is the revision up to
-// which events are missing.
-func (m *merge) take(closed int64) (events []*mvccpb.Event, restored int64) {
-	if m.missing > 0 {
-		restored = min(m.missing, closed)
-		if m.missing <= closed {
-			m.missing = 0
+// take removes and returns the events up to the closed revision. If missingRev is not 0, the events up to missingRev
+// are unavailable.
+func (m *merge) take(closed int64) (events []*mvccpb.Event, missingRev int64) {
+	if m.missingRev > 0 {
+		missingRev = min(m.missingRev, closed)
+		if m.missingRev <= closed {
+			m.missingRev = 0
 		}
 	}
 	// Usually only one group has events, and all their revisions are closed. The loop then takes them in one step,
 	// without a copy.
 	for {
-		q, upTo := m.next(closed)
+		q, end := m.next(closed)
 		if q == nil {
 			m.gone(closed)
-			return events, restored
+			return events, missingRev
 		}
-		n := q.upTo(upTo)
+		n := q.upTo(end)
 		if n == 0 {
-			panic(fmt.Sprintf("revline: two groups have an event at revision %d.%d", upTo.main, upTo.sub))
+			panic(fmt.Sprintf("revline: two groups have an event at revision %d.%d", end.main, end.sub))
 		}
 		if events == nil {
 			events = q.events[:n:n]
@@ -220,7 +223,7 @@ func (q *eventQueue) upTo(end place) int {
 // drop removes the first n events.
 func (q *eventQueue) drop(m *merge, n int) {
 	for _, e := range q.events[:n] {
-		m.held -= eventBytes(e)
+		m.queuedBytes -= eventBytes(e)
 	}
 	if n == len(q.events) {
 		*q = eventQueue{}
@@ -230,24 +233,24 @@ func (q *eventQueue) drop(m *merge, n int) {
 }
 
 // next returns the queue with the oldest event, or nil if that event's revision is not closed. The caller may take the
-// events of that queue that sort before upTo. The result upTo is the position of the oldest event in any other queue,
-// or the start of the first revision that is not closed, whichever is earlier.
-func (m *merge) next(closed int64) (least *eventQueue, upTo place) {
-	upTo = place{closed + 1, 0}
+// queue's events up to end, exclusive.
+func (m *merge) next(closed int64) (oldest *eventQueue, end place) {
+	// Stop at the first revision that is not closed, or earlier at the oldest event of another queue.
+	end = place{closed + 1, 0}
 	for i := range m.queues {
 		q := &m.queues[i]
 		if len(q.events) == 0 {
 			continue
 		}
 		switch first := q.at(0); {
-		case least == nil && first.less(upTo):
-			least = q
-		case least == nil:
-		case first.less(least.at(0)):
-			upTo, least = least.at(0), q
-		case first.less(upTo):
-			upTo = first
+		case oldest == nil && first.less(end):
+			oldest = q
+		case oldest == nil:
+		case first.less(oldest.at(0)):
+			end, oldest = oldest.at(0), q
+		case first.less(end):
+			end = first
 		}
 	}
-	return least, upTo
+	return oldest, end
 }

@@ -196,7 +196,7 @@ func (h *history) check() {
 			require.Greater(h.t, e.Kv.ModRevision, h.line.Closed(), "published already")
 		}
 	}
-	require.Equal(h.t, held, h.line.merge.held)
+	require.Equal(h.t, held, h.line.merge.queuedBytes)
 	if h.maxBytes > 0 {
 		largest := 0
 		for _, n := range revisions {
@@ -240,7 +240,7 @@ func TestMerge(t *testing.T) {
 			h.line.Promised(p)
 			require.Equal(t, last, h.published)
 			h.check()
-			require.Zero(t, h.line.merge.held)
+			require.Zero(t, h.line.merge.queuedBytes)
 			if h.maxBytes == 0 && !snapshots {
 				require.Zero(t, h.restored)
 				require.Equal(t, len(h.truth), h.together)
@@ -335,8 +335,8 @@ func TestMergeOfTheSamePlace(t *testing.T) {
 	})
 }
 
-// TestOneRevisionIsLargerThanTheBound: a revision of any size is published, and earlier events are not lost. This
-// holds on the sequencer, which closes the revision at once, and on a member that learns later that it is closed.
+// TestOneRevisionIsLargerThanTheBound checks that a revision of any size is published without loss of earlier events.
+// It covers both the sequencer and a member that closes the revision later.
 func TestOneRevisionIsLargerThanTheBound(t *testing.T) {
 	const many = 100
 	large := make([]int64, many)

@@ -34,7 +34,7 @@ func (l *Line) Register(reg prometheus.Registerer) {
 			return n
 		}))
 	gauge("waiters", "Requests that wait until a revision or an index is applied.", locked(func() int { return len(l.waiters.list) }))
-	gauge("held_bytes", "Bytes of events that wait for the closed revision.", locked(func() int { return l.merge.held }))
+	gauge("held_bytes", "Bytes of events that wait for the closed revision.", locked(func() int { return l.merge.queuedBytes }))
 	gauge("held_limit_bytes", "Limit of held_bytes. The largest revision does not count against it.",
 		locked(func() int { return l.merge.maxBytes }))
 	auto.NewCounterFunc(prometheus.CounterOpts{

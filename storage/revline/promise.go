@@ -16,9 +16,7 @@ type Promise struct {
 	Indexes []uint64
 }
 
-// maxPromises limits the stored promises whose indexes are not applied yet. At the limit, a new
-// promise replaces the newest one. The older ones are kept, so that the closed revision advances
-// even on a member that always lags.
+// maxPromises limits how many promises can wait for their indexes to be applied.
 const maxPromises = 64
 
 // Promise returns the current promise, or false if this member is not the sequencer.
@@ -45,14 +43,16 @@ func (l *Line) Promised(p Promise) {
 			return
 		}
 		if n := len(l.promises); n == maxPromises {
+			// Replace the newest promise. A member that always lags needs the older promises to advance its closed
+			// revision.
 			l.promises = l.promises[:n-1]
 		}
 		l.promises = append(l.promises, p)
 	})
 }
 
-// reachedLocked returns the greatest closed revision among the promises whose indexes this member has applied, and
-// drops the promises up to that revision.
+// reachedLocked returns the greatest closed revision of any reached promise. A promise is reached once this member has
+// applied its indexes. Promises up to the returned revision are dropped.
 func (l *Line) reachedLocked() int64 {
 	var closed int64
 	for _, p := range l.promises {

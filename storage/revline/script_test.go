@@ -50,15 +50,16 @@ type script struct {
 	// logs holds each group's committed entries.
 	logs    [][]scriptEntry
 	members map[string]*scriptMember
-	// promise is the last promise of a sequencer. point is the last read point that ask has
-	// returned.
+	// promise is the last promise of a sequencer.
 	promise Promise
-	point   Point
-	out     strings.Builder
+	// point is the read point from the last "ask" command.
+	point Point
+	out   strings.Builder
 
-	// ended has a line for each wait that has ended in this step.
-	mu    sync.Mutex
-	ended []string
+	// mu guards waitResults.
+	mu sync.Mutex
+	// waitResults has a line for each wait that has ended in this step.
+	waitResults []string
 }
 
 // scriptEntry is a fence, or the changes of one revision in one group.
@@ -114,9 +115,9 @@ func (s *script) run(t *testing.T, d *datadriven.TestData) {
 		args[i] = a.Key
 	}
 	switch d.Cmd {
-	// new groups=(GROUP,...) members=(MEMBER,...) [sequencer=MEMBER] [held=BYTES] creates the cluster. The sequencer,
-	// if there is one, has begun epoch 1, and all members have applied its fences. The argument held limits the bytes
-	// of events that a member keeps while their revisions are not closed yet.
+	// new groups=(GROUP,...) members=(MEMBER,...) [sequencer=MEMBER] [held=BYTES] creates the cluster.
+	// With sequencer=, that member begins epoch 1, and all members apply its fences.
+	// held= sets Config.MaxHeldBytes.
 	case "new":
 		held, sequencer := 0, ""
 		d.MaybeScanArgs(t, "held", &held)
@@ -127,8 +128,7 @@ func (s *script) run(t *testing.T, d *datadriven.TestData) {
 		}
 		return
 
-	// fence EPOCH [GROUP...]: the member that leads core in the term EPOCH fences the named groups, or all groups if
-	// none is named. Raft commits the fences.
+	// fence EPOCH [GROUP...]: raft commits a fence of the epoch in the named groups, by default in all groups.
 	case "fence":
 		for _, g := range s.places(args[1:]) {
 			s.log(g, scriptEntry{epoch: uint64(number(t, args[0]))})
@@ -217,8 +217,7 @@ func (s *script) run(t *testing.T, d *datadriven.TestData) {
 		rev := number(t, args[0])
 		m.wait(fmt.Sprintf("everything up to %d", rev), func() error { return m.line.WaitClosed(s.ctx, rev) })
 
-	// ask MEMBER GROUP...: a reader asks the sequencer for a read point for these groups, so that the answer shows
-	// every write that was acknowledged.
+	// ask MEMBER GROUP...: a reader asks the sequencer for a read point for a linearizable read of these groups.
 	case "ask":
 		m.ask(args)
 
@@ -232,11 +231,11 @@ func (s *script) run(t *testing.T, d *datadriven.TestData) {
 		d.Fatalf(t, "no such command")
 	}
 	synctest.Wait()
-	slices.Sort(s.ended)
-	for _, line := range s.ended {
+	slices.Sort(s.waitResults)
+	for _, line := range s.waitResults {
 		s.printf("%s", line)
 	}
-	s.ended = nil
+	s.waitResults = nil
 }
 
 func number(t *testing.T, s string) int64 {
@@ -357,8 +356,8 @@ func (m *scriptMember) next(keys []string) {
 	m.s.printf("%s takes revision %d for %s", m.name, rev, strings.Join(keys, " "))
 }
 
-// pass advances over the next entry of a group, and reports whether it takes effect. An entry takes effect only if
-// it belongs to the epoch of the last fence.
+// pass advances past the next entry of a group, and reports whether the entry takes effect. Only changes from the last
+// fence's epoch take effect.
 func (m *scriptMember) pass(g int) (e scriptEntry, counts bool) {
 	a := &m.applied[g]
 	e = m.s.logs[g][a.Index]
@@ -386,8 +385,8 @@ func (m *scriptMember) apply(g int) {
 	m.line.Applied(mvcc.GroupID(g+1), m.applied[g], out)
 }
 
-// wait calls the given function on a new goroutine, and prints a line if the call blocks. The result of the call is
-// printed by the step during which it returns.
+// wait runs the given function on a new goroutine, and prints a line if the function blocks. The result appears in the
+// step during which the function returns.
 func (m *scriptMember) wait(what string, wait func() error) {
 	over := false
 	go func() {
@@ -396,7 +395,7 @@ func (m *scriptMember) wait(what string, wait func() error) {
 			m.s.mu.Lock()
 			defer m.s.mu.Unlock()
 			over = true
-			m.s.ended = append(m.s.ended, fmt.Sprintf("%s has %s%s", m.name, what, orError(err)))
+			m.s.waitResults = append(m.s.waitResults, fmt.Sprintf("%s has %s%s", m.name, what, orError(err)))
 		}
 	}()
 	synctest.Wait()

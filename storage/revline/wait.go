@@ -11,11 +11,13 @@ import (
 // ErrEnded means that the epoch ended during the wait.
 var ErrEnded = errors.New("revline: the epoch has ended")
 
-// Point specifies the state in which to serve a read. The read runs at Revision, after the groups that it touches
-// have applied Indexes. Indexes is in the order of Config.Groups.
+// Point specifies the state in which to serve a read.
 type Point struct {
+	// Revision is the revision to read at.
 	Revision int64
-	Indexes  []uint64
+	// Indexes holds a log index for each group, in the order of Config.Groups. A read must wait until the groups that
+	// it touches have applied their indexes.
+	Indexes []uint64
 	// Compacted is the compacted revision at the sequencer.
 	Compacted int64
 }
@@ -51,11 +53,11 @@ func (ws *waiters) take() (due []*waiter) {
 	return due
 }
 
-// when arranges for fn to be called as soon as the function ready returns true, which may be immediately.
-func (l *Line) when(ready func(w *waiter) bool, fn func(error)) *waiter {
-	w := &waiter{ready: ready, fn: fn}
+// when arranges for fn to be called as soon as isReady returns true, which may be immediately.
+func (l *Line) when(isReady func(w *waiter) bool, fn func(error)) *waiter {
+	w := &waiter{ready: isReady, fn: fn}
 	l.mu.Lock()
-	done := ready(w)
+	done := isReady(w)
 	if !done {
 		l.waiters.list = append(l.waiters.list, w)
 	}
@@ -66,10 +68,10 @@ func (l *Line) when(ready func(w *waiter) bool, fn func(error)) *waiter {
 	return w
 }
 
-// wait blocks until ready returns true, or until ctx ends.
-func (l *Line) wait(ctx context.Context, ready func(w *waiter) bool) error {
+// wait blocks until isReady returns true, or until ctx ends.
+func (l *Line) wait(ctx context.Context, isReady func(w *waiter) bool) error {
 	done := make(chan error, 1)
-	w := l.when(ready, func(err error) { done <- err })
+	w := l.when(isReady, func(err error) { done <- err })
 	select {
 	case err := <-done:
 		return err
@@ -86,8 +88,8 @@ func (l *Line) wait(ctx context.Context, ready func(w *waiter) bool) error {
 	}
 }
 
-// Settled calls fn with the Point for a read, as soon as nothing at or below revision is outstanding in the given
-// groups. If the epoch ends first, it calls fn with ErrEnded.
+// Settled calls fn with a read point once the groups have nothing outstanding at or below revision. If the epoch ends
+// first, fn gets ErrEnded.
 func (l *Line) Settled(epoch uint64, groups mvcc.GroupSet, revision int64, fn func(Point, error)) {
 	p := Point{Revision: revision}
 	l.when(func(w *waiter) bool {
@@ -126,13 +128,14 @@ func (l *Line) WaitSettled(ctx context.Context, groups mvcc.GroupSet, revision i
 	})
 }
 
-// HasOwn reports whether revision is covered by this member's own, ended epoch, and nothing at or below it is
-// outstanding in the given groups. If so, the member has every change of these groups up to revision, because a later
-// sequencer hands out only greater revisions.
+// HasOwn reports whether this member's ended epoch gave it every change of the groups up to revision. It returns false
+// while the member is the sequencer.
 func (l *Line) HasOwn(groups mvcc.GroupSet, revision int64) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return l.epoch == 0 && revision <= l.own && !l.outstandingLocked(groups, revision)
+	// A later sequencer hands out only revisions above l.ownRevision. So up to there, only outstanding revisions can be
+	// missing.
+	return l.epoch == 0 && revision <= l.ownRevision && !l.outstandingLocked(groups, revision)
 }
 
 // Complete returns a revision up to which every change of the groups is applied here. It is between Closed and

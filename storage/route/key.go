@@ -23,9 +23,9 @@ func ParsePrefix(s string) (Prefix, error) {
 // Join returns the key at a path below the prefix.
 func (p Prefix) Join(below string) string { return path.Join(string(p), below) }
 
-// ResourceOf returns the path of a key's resource in the form that PathOf returns, or nil if the key is not below
-// the prefix. isObject is true if the key is below the resource's path, and false if the key is that path itself.
-// ResourceOf does not allocate.
+// ResourceOf returns the path of a key's resource, such as "pods", in the same form as PathOf. It returns nil for a key
+// outside the prefix. isObject is false for the resource's bare path, such as /registry/pods. ResourceOf does not
+// allocate.
 func (p Prefix) ResourceOf(key []byte) (path []byte, isObject bool) {
 	n := len(p)
 	if n > 1 {
@@ -50,9 +50,8 @@ func (p Prefix) ResourceOf(key []byte) (path []byte, isObject bool) {
 	return path[:i], true
 }
 
-// ResourcePath returns the prefix of key that identifies its resource: the keys of all objects of that resource begin
-// with it, and those of other resources do not. The prefix includes the trailing slash. ResourcePath returns nil if key
-// is not an object, for example if it is the bare path of a resource. It does not allocate.
+// ResourcePath returns the prefix of key that identifies its resource, such as "/registry/pods/". No other resource has
+// keys with that prefix. ResourcePath returns nil if key does not name an object. It does not allocate.
 func (p Prefix) ResourcePath(key []byte) []byte {
 	below, isObject := p.ResourceOf(key)
 	if !isObject || len(below) == 0 || below[len(below)-1] == '/' {

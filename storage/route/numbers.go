@@ -22,8 +22,8 @@ func (n Number) String() string { return n.Resource + "#" + strconv.Itoa(n.N) }
 // Numbers holds one Number per resource, sorted by resource.
 type Numbers []Number
 
-// ParseNumbers parses a comma-separated list of resource#n or group/resource#n. Each n must be in [least, most].
-func ParseNumbers(text string, least, most int) (Numbers, error) {
+// ParseNumbers parses a comma-separated list of resource#n or group/resource#n. Each n must be in [minN, maxN].
+func ParseNumbers(text string, minN, maxN int) (Numbers, error) {
 	if strings.TrimSpace(text) == "" {
 		return nil, nil
 	}
@@ -36,8 +36,8 @@ func ParseNumbers(text string, least, most int) (Numbers, error) {
 			return nil, fmt.Errorf("%q is not of the form resource#n; separate several entries with commas, as in events#50,leases#100", s)
 		}
 		n, err := strconv.Atoi(number)
-		if err != nil || n < least || n > most {
-			return nil, fmt.Errorf("%q: n must be a number between %d and %d", s, least, most)
+		if err != nil || n < minN || n > maxN {
+			return nil, fmt.Errorf("%q: n must be a number between %d and %d", s, minN, maxN)
 		}
 		path, err := PathOf(resource)
 		if err != nil {

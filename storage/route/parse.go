@@ -22,10 +22,10 @@ const (
 	maxDomainBytes = 253
 )
 
-// Parse parses the values of --resource-groups and --etcd-prefix. The first is a
-// semicolon-separated list of resource#group; the package's doc describes the names of resources.
-// An empty list gives all keys to core. A resource that is explicitly assigned to core has no
-// route.
+// Parse builds a table from the values of --resource-groups and --etcd-prefix.
+//
+// resourceGroups is a semicolon-separated list of resource#group. See the package documentation for the names of
+// resources. An empty list gives all keys to core. A resource assigned to core has no route.
 //
 // Groups are numbered in the order of their names, starting at 2.
 func Parse(resourceGroups, etcdPrefix string) (*Table, error) {

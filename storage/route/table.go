@@ -39,10 +39,10 @@ type Table struct {
 	owners  []mvcc.GroupID
 }
 
-// routed is a group with its keys. A name that ends in a slash stands for all keys with that prefix. Any other
-// name stands for a single key.
+// routed is a group with the keys that it owns.
 type routed struct {
 	Group
+	// names lists single keys and prefixes. A prefix ends in a slash.
 	names []string
 }
 

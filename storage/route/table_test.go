@@ -92,7 +92,7 @@ func TestSegments(t *testing.T) {
 		{"/registry/pods\x00", "", `core ["/registry/pods\x00","/registry/pods\x00\x00")`},
 		{"a", "", `core ["a","a\x00")`},
 		{"\x00", "", `core ["\x00","\x00\x00")`},
-		// One group, up to its last key.
+		// Spans that lie within one group. Some end exactly at its border.
 		{"/registry/pods/", "/registry/pods0", `pods ["/registry/pods/","/registry/pods0")`},
 		{"/registry/pods/default/", "/registry/pods/default0", `pods ["/registry/pods/default/","/registry/pods/default0")`},
 		{"/registry/pods0", "/registry/pods1", `core ["/registry/pods0","/registry/pods1")`},
@@ -178,8 +178,8 @@ func ownersOf(segments []Segment) (owners mvcc.GroupSet) {
 	return owners
 }
 
-// Segments must partition the span into maximal parts with one owner each. They must agree with Of, and Of must
-// agree with the table's text.
+// TestSegmentsAndOf checks that Segments splits a span into maximal parts with one owner each. Segments, Of and the
+// table's text must agree on the owners.
 func TestSegmentsAndOf(t *testing.T) {
 	const seed = 7
 	rng := rand.New(rand.NewPCG(seed, 0))

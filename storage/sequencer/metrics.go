@@ -17,8 +17,8 @@ type counts struct {
 	heldMicros    atomic.Int64
 }
 
-// subsystem is the prefix of these metrics' names. It differs from the package's name, but must not change, because
-// dashboards and alerts depend on it. For the same reason the metrics of multi-group requests keep the word "crossing".
+// subsystem is the prefix of the metrics' names. Dashboards and alerts depend on these names, so keep both "reign" and
+// "crossing" (for multi-group requests).
 const subsystem = "reign"
 
 // Register registers the sequencer's metrics.

@@ -7,11 +7,13 @@ import (
 	"github.com/pebbledash/pebbledash/storage/group"
 )
 
-// Rest pauses evaluation in all groups, and returns once nothing is in flight. A change of the sequencer then
-// leaves no request with an unknown outcome. New requests wait: they fail with group.ErrNotSequencer when the epoch
-// ends, or are served after the caller calls resume. If Rest returns an error, the caller must not call resume.
+// Rest pauses evaluation in all groups, and returns once nothing is in flight. The sequencer can then change without
+// leaving the outcome of any request unknown.
+//
+// New requests wait until resume is called. If the epoch ends first, they fail with group.ErrNotSequencer.
+// Do not call resume if Rest returns an error.
 func (s *Sequencer) Rest(ctx context.Context) (resume func(), err error) {
-	c := &call{ctx: ctx, done: make(chan struct{}), rests: true}
+	c := &call{ctx: ctx, done: make(chan struct{}), isRest: true}
 	s.mu.Lock()
 	if !s.begun {
 		s.mu.Unlock()

@@ -34,9 +34,10 @@ type gate struct {
 	closed  atomic.Bool
 	tokens  chan struct{}
 	waiting atomic.Int32
-	// syncs counts the syncs that have passed the gate. synced, if not nil, is called before each sync.
-	syncs  atomic.Int64
-	synced func()
+	// syncs counts the syncs that have passed the gate.
+	syncs atomic.Int64
+	// beforeSync, if not nil, is called before each sync.
+	beforeSync func()
 }
 
 // MaybeError implements errorfs.Injector.
@@ -45,8 +46,8 @@ func (g *gate) MaybeError(op errorfs.Op) error {
 	if !sync || filepath.Ext(op.Path) != ".log" || filepath.Dir(op.Path) != "log" {
 		return nil
 	}
-	if g.synced != nil {
-		g.synced()
+	if g.beforeSync != nil {
+		g.beforeSync()
 	}
 	if g.closed.Load() {
 		g.waiting.Add(1)
@@ -307,7 +308,7 @@ func (r *rig) begin() uint64 {
 	return epoch
 }
 
-// until waits until done returns true. While the gate is closed, it lets syncs pass one at a time.
+// until waits for done to return true. While the gate is closed, it lets syncs pass one at a time.
 func (r *rig) until(done func() bool) {
 	r.t.Helper()
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)

@@ -19,8 +19,8 @@ const (
 	maxQueued     = 5000
 	maxRound      = 512
 	maxRoundBytes = 4 << 20
-	// A round accepts no more requests once its changes reach maxRoundChangeBytes. Rounds must be short, because
-	// other requests to their groups wait until they end.
+	// A round accepts no more requests once its changes reach maxRoundChangeBytes. This keeps rounds short: a round
+	// blocks all other requests to its groups.
 	maxRoundChangeBytes = 1 << 20
 )
 
@@ -35,8 +35,8 @@ type call struct {
 	err  error
 	// trace is nil if the request is not traced.
 	trace *tracing.Request
-	// rests is set if Sequencer.Rest created this call. Such a call has no op.
-	rests bool
+	// isRest is set if Sequencer.Rest created this call. Such a call has no op.
+	isRest bool
 }
 
 func (c *call) fail(err error) {
@@ -44,8 +44,8 @@ func (c *call) fail(err error) {
 	close(c.done)
 }
 
-// round is a batch of requests that run together. The round holds the groups that they touch, so these groups evaluate
-// no other requests meanwhile.
+// round is a batch of multi-group requests that run together. It holds every group that the requests touch. A held
+// group evaluates no other requests.
 type round struct {
 	epoch uint64
 	// groups is the set of groups that are still held for the round.
@@ -55,17 +55,19 @@ type round struct {
 	// waiting counts the callbacks that must still arrive before the round can take its next step.
 	waiting int
 	effects []evaluate.GroupEffects
-	// The field own holds a decision's effects on core, and the field others holds its effects on the other groups. The
-	// field encoded holds the same effects as others, encoded for core's log.
-	own, encoded []byte
-	others       []evaluate.GroupEffects
-	// evaluating is the context for the round's evaluation. It is cancelled when the round ends.
-	evaluating context.Context
-	stop       context.CancelFunc
+	// coreEffects holds a decision's effects on core.
+	coreEffects []byte
+	// encodedEffects is otherEffects, encoded for core's log.
+	encodedEffects []byte
+	// otherEffects holds a decision's effects on the other groups.
+	otherEffects []evaluate.GroupEffects
+	// evalCtx is the context for the round's evaluation. It is cancelled when the round ends.
+	evalCtx context.Context
+	stop    context.CancelFunc
 	// began is the time at which the round began to hold groups. It is set only if Config.Clock is set.
 	began time.Time
-	// rest is the call from Sequencer.Rest that this round serves, or nil. Such a round holds all groups until the
-	// caller of Rest calls resume, or the epoch ends.
+	// rest is set if the round serves a call of Sequencer.Rest. Such a round holds all groups until it is resumed or
+	// the epoch ends.
 	rest *call
 }
 
@@ -82,8 +84,8 @@ func (rd *round) answer() {
 	}
 }
 
-// Do runs a request that may change something and concerns several groups, and returns when it is applied here in
-// all of them. It returns the same errors as group.Group.Do.
+// Do runs a multi-group request that may write. It returns once all the groups involved have applied the request on
+// this member. Its errors are those of group.Group.Do.
 func (s *Sequencer) Do(ctx context.Context, op evaluate.Op) (evaluate.Result, error) {
 	c, err := s.enqueue(ctx, op)
 	if err != nil {
@@ -122,11 +124,11 @@ func (s *Sequencer) stepLocked() {
 		return
 	}
 	rd := &round{epoch: s.epoch}
-	rd.evaluating, rd.stop = context.WithCancel(context.Background())
+	rd.evalCtx, rd.stop = context.WithCancel(context.Background())
 	size := 0
 	for len(s.queue) > 0 && len(rd.calls) < maxRound && size < maxRoundBytes && rd.rest == nil {
 		c := s.queue[0]
-		if c.rests {
+		if c.isRest {
 			if len(rd.calls) > 0 {
 				break
 			}
@@ -135,11 +137,11 @@ func (s *Sequencer) stepLocked() {
 		s.queue[0] = nil
 		s.queue = s.queue[1:]
 		rd.calls = append(rd.calls, c)
-		if c.rests {
+		if c.isRest {
 			break
 		}
-		// NB: Needs must not be called at enqueue time, because its result depends on which groups have joined a lease,
-		// and an earlier round may still change those. Only rounds change them, so the result is stable here.
+		// NB: call Needs here, not at enqueue time. Its result depends on which groups have joined a lease. Only a
+		// round can change that, and no round is running now.
 		rd.groups |= s.cfg.MultiGroup.Needs(c.op)
 		size += c.size
 	}
@@ -164,21 +166,19 @@ func (s *Sequencer) holdCoreLocked(rd *round) {
 	s.groups[0].Hold(rd.epoch, func() { s.next(rd, s.evaluateLocked) })
 }
 
-// next records that one of the callbacks that the round waits for has arrived. After the last one, it calls the
-// function step to continue the round.
-func (s *Sequencer) next(rd *round, step func(*round)) {
+// next counts the arrival of one callback for the round. After the last expected callback, it calls nextStep.
+func (s *Sequencer) next(rd *round, nextStep func(*round)) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.round != rd {
 		return
 	}
 	if rd.waiting--; rd.waiting == 0 {
-		step(rd)
+		nextStep(rd)
 	}
 }
 
-// evaluateLocked starts the round's evaluation once its groups are held. It uses another goroutine, because evaluation
-// may take long and the caller is a group's loop, which must not block.
+// evaluateLocked starts the round's evaluation once its groups are held.
 func (s *Sequencer) evaluateLocked(rd *round) {
 	if rd.rest != nil {
 		rd.answer()
@@ -188,6 +188,7 @@ func (s *Sequencer) evaluateLocked(rd *round) {
 	s.cfg.Line.BeginMultiGroup(rd.groups)
 	s.evaluating = true
 	calls := slices.Clone(rd.calls)
+	// Evaluation may take long, so use another goroutine. The caller is a group's loop, which must not block.
 	s.cfg.Evaluate(func() { s.evaluate(rd, calls) })
 }
 
@@ -203,7 +204,7 @@ func (s *Sequencer) evaluate(rd *round, calls []*call) {
 	s.cfg.MultiGroup.Begin()
 	var done []outcome
 	for _, c := range calls {
-		if rd.evaluating.Err() != nil || s.cfg.MultiGroup.Len() >= maxRoundChangeBytes {
+		if rd.evalCtx.Err() != nil || s.cfg.MultiGroup.Len() >= maxRoundChangeBytes {
 			break
 		}
 		o := s.evaluateCall(rd, c)
@@ -213,27 +214,26 @@ func (s *Sequencer) evaluate(rd *round, calls []*call) {
 		done = append(done, o)
 	}
 	effects := s.cfg.MultiGroup.Seal()
-	var own []byte
-	var others []evaluate.GroupEffects
+	var coreEffects []byte
+	var otherEffects []evaluate.GroupEffects
 	for _, p := range effects {
 		if p.Group == mvcc.CoreGroup {
-			own = p.Effects
+			coreEffects = p.Effects
 		} else {
-			others = append(others, p)
+			otherEffects = append(otherEffects, p)
 		}
 	}
 	var encoded []byte
 	if len(effects) > 1 {
-		encoded = encodeEffects(others)
+		encoded = encodeEffects(otherEffects)
 	}
 
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.evaluating = false
 	if s.round != rd {
-		// The round's epoch has ended. The next epoch cannot begin while the MultiGroup is in use, so it may be waiting
-		// for this evaluation.
-		if s.counted {
+		// The round's epoch has ended. The next epoch may have been waiting for this evaluation to free the MultiGroup.
+		if s.completionsProposed {
 			s.maybeBeginLocked()
 		}
 		return
@@ -244,14 +244,14 @@ func (s *Sequencer) evaluate(rd *round, calls []*call) {
 	// The calls that were not evaluated go into the next round.
 	s.queue = append(slices.Clone(rd.calls[len(done):]), s.queue...)
 	rd.calls = rd.calls[:len(done)]
-	rd.effects, rd.own, rd.others, rd.encoded = effects, own, others, encoded
+	rd.effects, rd.coreEffects, rd.otherEffects, rd.encodedEffects = effects, coreEffects, otherEffects, encoded
 	s.proposeLocked(rd)
 }
 
 func (s *Sequencer) evaluateCall(rd *round, c *call) (o outcome) {
 	ctx, cancel := context.WithCancel(c.ctx)
 	defer cancel()
-	defer context.AfterFunc(rd.evaluating, cancel)()
+	defer context.AfterFunc(rd.evalCtx, cancel)()
 	if o.err = ctx.Err(); o.err == nil {
 		c.trace.Mark(tracing.Evaluating)
 		o.res, o.err = s.cfg.MultiGroup.Do(ctx, c.op)
@@ -307,15 +307,15 @@ func (s *Sequencer) confirmed(rd *round, err error) {
 
 // decideLocked logs the decision in core, and then logs a completion in each other group that it changes.
 func (s *Sequencer) decideLocked(rd *round) {
-	s.groups[0].Submit(rd.epoch, group.KindDecision, 0, rd.own, rd.encoded, func(id uint64) {
+	s.groups[0].Submit(rd.epoch, group.KindDecision, 0, rd.coreEffects, rd.encodedEffects, func(id uint64) {
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		if s.round != rd {
 			return
 		}
-		rd.waiting = len(rd.others)
+		rd.waiting = len(rd.otherEffects)
 		s.releaseCoreLocked(rd)
-		for _, p := range rd.others {
+		for _, p := range rd.otherEffects {
 			s.groups[s.placeOf(p.Group)].Submit(rd.epoch, group.KindCompletion, id, p.Effects, nil, func(uint64) {
 				s.next(rd, s.finishLocked)
 			})
@@ -323,11 +323,11 @@ func (s *Sequencer) decideLocked(rd *round) {
 	})
 }
 
-// releaseCoreLocked releases core once it has applied its part of the decision. The other groups are still applying
-// their parts. Until they finish, the round's revisions stay outstanding in these groups, and the next round does not
-// begin.
+// releaseCoreLocked releases core once core has applied its part of the decision. The next round still waits for the
+// other groups to apply their parts.
 func (s *Sequencer) releaseCoreLocked(rd *round) {
 	rd.groups = rd.groups.Without(mvcc.CoreGroup)
+	// The round's revisions stay outstanding only in the other groups.
 	s.cfg.Line.BeginMultiGroup(rd.groups)
 	s.groups[0].Release(rd.epoch)
 }

@@ -10,8 +10,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// TestRoundsAreShort checks that a round ends at maxRoundChangeBytes, and that single-group requests that have
-// waited meanwhile run before the next round.
+// TestRoundsAreShort checks that a round ends at maxRoundChangeBytes. Waiting single-group requests must then run
+// before the next round.
 func TestRoundsAreShort(t *testing.T) {
 	r := newRig(t, engine.NewMem())
 	defer r.stop()

@@ -32,7 +32,7 @@ func TestScripts(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			s := &script{fs: engine.NewCrashableMem()}
 			s.start(t)
-			s.known = s.look(t)
+			s.lastState = s.look(t)
 			defer func() { s.rig.stop() }()
 			datadriven.RunTest(t, path, s.step)
 		})
@@ -47,9 +47,9 @@ type script struct {
 	// keys lists the keys that clients have put.
 	keys  []string
 	calls []scriptCall
-	// known is the state that was printed last.
-	known scriptKnown
-	out   strings.Builder
+	// lastState is the state that was printed last.
+	lastState scriptState
+	out       strings.Builder
 }
 
 type scriptCall struct {
@@ -57,14 +57,15 @@ type scriptCall struct {
 	done chan answer
 }
 
-// scriptKnown holds the parts of the member's state that the script prints.
-type scriptKnown struct {
+// scriptState holds the parts of the member's state that the script prints.
+type scriptState struct {
 	epoch uint64
 	held  mvcc.GroupSet
-	// revisions holds the revision of each key in script.keys, or "" if it does not exist. decided is the ID of the
-	// last decision. completed holds the last decision that each group has completed.
+	// revisions holds the revision of each key in script.keys, or "" for a missing key.
 	revisions []string
-	decided   uint64
+	// decided is the ID of the last decision.
+	decided uint64
+	// completed holds the last decision that each group has completed.
 	completed []uint64
 }
 
@@ -97,8 +98,8 @@ func (s *script) run(t *testing.T, d *datadriven.TestData) {
 	case "put":
 		s.put(args)
 
-	// evaluate: the waiting batch is evaluated. With crash=N, the power is lost just before the N-th sync of the log,
-	// counted from this command, and the member restarts.
+	// evaluate [crash=N]: the waiting batch is evaluated. With crash=N, the member loses power just before the N-th log
+	// sync from now, and restarts.
 	case "evaluate":
 		crash := 0
 		d.MaybeScanArgs(t, "crash", &crash)
@@ -123,7 +124,7 @@ func (s *script) put(names []string) {
 	for _, name := range names {
 		if !slices.Contains(s.keys, name) {
 			s.keys = append(s.keys, name)
-			s.known.revisions = append(s.known.revisions, "")
+			s.lastState.revisions = append(s.lastState.revisions, "")
 		}
 		txn.Success = append(txn.Success, put("/registry/"+name, "x"))
 	}
@@ -138,7 +139,7 @@ func (s *script) evaluate(t *testing.T, crash int) {
 	t.Helper()
 	var found *engine.MemFS
 	if crash > 0 {
-		s.rig.gate.synced = func() {
+		s.rig.gate.beforeSync = func() {
 			if crash--; crash == 0 {
 				found = s.fs.CrashClone(engine.CrashCloneCfg{})
 			}
@@ -160,7 +161,7 @@ func (s *script) evaluate(t *testing.T, crash int) {
 	s.printf("the power is lost, and the member starts again")
 }
 
-func (s *script) look(t *testing.T) (k scriptKnown) {
+func (s *script) look(t *testing.T) (k scriptState) {
 	t.Helper()
 	k.epoch = s.rig.begun.Load()
 	s.rig.mu.Lock()
@@ -185,27 +186,27 @@ func (s *script) look(t *testing.T) (k scriptKnown) {
 func (s *script) tell(t *testing.T) {
 	t.Helper()
 	now := s.look(t)
-	if now.decided != s.known.decided {
+	if now.decided != s.lastState.decided {
 		s.printf("core decides %d", now.decided)
 	}
 	for i, g := range s.rig.routes.Groups() {
-		if now.completed[i] != s.known.completed[i] {
+		if now.completed[i] != s.lastState.completed[i] {
 			s.printf("%s completes %d", g.Name, now.completed[i])
 		}
 	}
 	for i, key := range s.keys {
-		if now.revisions[i] != s.known.revisions[i] {
+		if now.revisions[i] != s.lastState.revisions[i] {
 			s.printf("%s@%s is there", key, now.revisions[i])
 		}
 	}
-	if now.epoch != s.known.epoch {
+	if now.epoch != s.lastState.epoch {
 		if now.epoch == 0 {
-			s.printf("epoch %d ends", s.known.epoch)
+			s.printf("epoch %d ends", s.lastState.epoch)
 		} else {
 			s.printf("epoch %d begins", now.epoch)
 		}
 	}
-	if now.held != s.known.held && now.held != 0 {
+	if now.held != s.lastState.held && now.held != 0 {
 		var names []string
 		for _, g := range s.rig.routes.Groups() {
 			if now.held.Has(g.ID) {
@@ -214,7 +215,7 @@ func (s *script) tell(t *testing.T) {
 		}
 		s.printf("a batch holds %s", strings.Join(names, " and "))
 	}
-	s.known = now
+	s.lastState = now
 	s.calls = slices.DeleteFunc(s.calls, func(c scriptCall) bool {
 		select {
 		case a := <-c.done:

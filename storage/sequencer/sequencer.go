@@ -33,8 +33,7 @@ type Config struct {
 	// Go runs a function on a new goroutine. It defaults to the go statement; simulations replace
 	// it.
 	Go func(func())
-	// Evaluate is like Go, but is used to start the evaluation of a round, which is a batch of multi-group requests. It
-	// defaults to Go.
+	// Evaluate starts the evaluation of a batch of multi-group requests on a new goroutine. It defaults to Config.Go.
 	Evaluate func(func())
 }
 
@@ -52,16 +51,16 @@ type Sequencer struct {
 	// epoch is the current epoch, or 0 if there is none. It is set when the epoch's fences are proposed.
 	epoch uint64
 	begun bool
-	// fenced is the set of groups that have applied the epoch's fence. completed holds, for each group, the last
-	// decision that it had completed when it applied the fence.
-	fenced    mvcc.GroupSet
+	// fenced is the set of groups that have applied the epoch's fence.
+	fenced mvcc.GroupSet
+	// completed holds each group's last completed decision, as of the fence.
 	completed []uint64
-	// missing counts the groups that have yet to apply their part of core's last decision.
-	missing int
-	// counted is set once the field missing includes every group that lacks its part of the last decision.
-	counted bool
-	queue   []*call
-	round   *round
+	// pendingCompletions counts the groups that have yet to apply their part of core's last decision.
+	pendingCompletions int
+	// completionsProposed is set once all missing completions are proposed and counted in pendingCompletions.
+	completionsProposed bool
+	queue               []*call
+	round               *round
 	// evaluating is set while a round of this or an earlier epoch uses the MultiGroup.
 	evaluating bool
 
@@ -91,8 +90,8 @@ func (s *Sequencer) Start(groups []*group.Group) {
 	s.completed = make([]uint64, len(groups))
 }
 
-// Epoch returns this member's epoch, or 0 if it is not the sequencer. begun reports whether the member already
-// hands out revisions in that epoch.
+// Epoch returns this member's epoch, or 0 if the member is not the sequencer. It also reports whether the epoch has
+// begun, that is, whether revisions are being handed out.
 func (s *Sequencer) Epoch() (epoch uint64, begun bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -117,9 +116,9 @@ func (s *Sequencer) Lead(term uint64) {
 	}
 }
 
-// Fenced records that the group at index i has applied the fence of an epoch. completed is the ID
-// of the last decision that the group has completed.
-func (s *Sequencer) Fenced(i int, epoch, completed uint64) {
+// Fenced records that the group at index i has applied the fence of an epoch. lastCompleted is the ID of the last
+// decision that the group has completed.
+func (s *Sequencer) Fenced(i int, epoch, lastCompleted uint64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	switch {
@@ -132,7 +131,7 @@ func (s *Sequencer) Fenced(i int, epoch, completed uint64) {
 	case s.begun:
 		return
 	}
-	s.completed[i] = completed
+	s.completed[i] = lastCompleted
 	s.fenced = s.fenced.With(s.groups[i].ID())
 	if s.fenced == s.all {
 		s.completeLocked()
@@ -164,17 +163,17 @@ func (s *Sequencer) proposeMissingLocked(id uint64, effects []evaluate.GroupEffe
 		if s.completed[i] >= id {
 			continue
 		}
-		s.missing++
+		s.pendingCompletions++
 		s.groups[i].Submit(epoch, group.KindCompletion, id, p.Effects, nil, func(uint64) {
 			s.mu.Lock()
 			defer s.mu.Unlock()
 			if s.epoch == epoch {
-				s.missing--
+				s.pendingCompletions--
 				s.maybeBeginLocked()
 			}
 		})
 	}
-	s.counted = true
+	s.completionsProposed = true
 	s.maybeBeginLocked()
 }
 
@@ -188,7 +187,7 @@ func (s *Sequencer) placeOf(id mvcc.GroupID) int {
 }
 
 func (s *Sequencer) maybeBeginLocked() {
-	if s.missing > 0 || s.begun || s.evaluating {
+	if s.pendingCompletions > 0 || s.begun || s.evaluating {
 		return
 	}
 	if !s.cfg.Line.Begin(s.epoch) {
@@ -224,7 +223,7 @@ func (s *Sequencer) endLocked() {
 	if s.begun && s.cfg.Ended != nil {
 		s.cfg.Ended()
 	}
-	s.epoch, s.begun, s.fenced, s.missing, s.counted = 0, false, 0, 0, false
+	s.epoch, s.begun, s.fenced, s.pendingCompletions, s.completionsProposed = 0, false, 0, 0, false
 	for _, c := range s.queue {
 		c.fail(group.ErrNotSequencer)
 	}

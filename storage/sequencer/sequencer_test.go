@@ -157,8 +157,8 @@ func sumAt(t *testing.T, r *rig, account func(int) string, n int, rev int64) (to
 	return total
 }
 
-// TestRounds checks that waiting requests share a round, and that each sees the requests before it. A request that
-// reads a revision written in the round waits for the next round.
+// TestRounds checks that waiting requests share a round, in which each request sees the earlier ones. A read at one of
+// the round's own revisions must wait for the next round.
 func TestRounds(t *testing.T) {
 	r := newRig(t, engine.NewMem())
 	defer r.stop()
@@ -228,8 +228,8 @@ func (r *rig) queued() int {
 	return len(r.queue)
 }
 
-// TestCoreGoesOn checks that core resumes evaluation as soon as it has applied its part of a decision, and that
-// its reads do not wait for the other groups. No reader sees a change that the other groups have not completed.
+// TestCoreGoesOn checks that core serves writes and reads as soon as it has applied its part of a decision. The other
+// groups must stay unreadable at that revision until they have applied their parts.
 func TestCoreGoesOn(t *testing.T) {
 	r := newRig(t, engine.NewMem())
 	defer r.stop()
@@ -280,8 +280,8 @@ func TestOneGroupAfterAll(t *testing.T) {
 	}
 }
 
-// TestLeases checks that core notes a group as a user of a lease when the group's first key is attached to the lease.
-// Attaching further keys involves no other group. Revoking the lease deletes its keys in all groups atomically.
+// TestLeases checks leases with keys in several groups. Core records a group when the group attaches its first key;
+// further keys involve no other group. Revoking the lease deletes all its keys atomically.
 func TestLeases(t *testing.T) {
 	fs := engine.NewMem()
 	r := newRig(t, fs)
@@ -386,8 +386,8 @@ func TestJoinsAndRevokesRace(t *testing.T) {
 	}
 }
 
-// TestQueueIsBounded: the queue for a round is bounded, and further requests are refused at once. The end of the
-// epoch answers each waiting request once.
+// TestQueueIsBounded checks that a full queue refuses requests immediately. When the epoch ends, each queued request
+// must get exactly one answer.
 func TestQueueIsBounded(t *testing.T) {
 	r := newRig(t, engine.NewMem())
 	defer r.stop()
@@ -438,8 +438,7 @@ func TestRoundIsBounded(t *testing.T) {
 		require.NoError(t, c.err)
 		require.EqualValues(t, i+3, c.res.Revision)
 	}
-	// The first round has 512 small requests. The second has one small and two large ones, the third has two large
-	// ones, and the last has one.
+	// The queued requests take four rounds: 512 small; one small and two large; two large; one large.
 	require.EqualValues(t, maxRound+1+5+2, r.line.Present())
 }
 
@@ -557,7 +556,7 @@ func TestEndBeforeItBegins(t *testing.T) {
 	r.until(func() bool {
 		r.mu.Lock()
 		defer r.mu.Unlock()
-		return r.missing > 0
+		return r.pendingCompletions > 0
 	})
 	_, err = r.Do(t.Context(), everywhere("z"))
 	require.ErrorIs(t, err, group.ErrNotSequencer)
@@ -574,9 +573,9 @@ func TestEndBeforeItBegins(t *testing.T) {
 	require.EqualValues(t, 4, r.must(everywhere("z")).Revision)
 }
 
-// TestPowerLostBetweenDecisionAndCompletion loses power at every sync of the log while transactions over
-// several groups come one after another. Only whole transactions may remain, including all that were
-// answered. A decision that was logged is completed before anything is served.
+// TestPowerLostBetweenDecisionAndCompletion runs multi-group transactions, and loses power at every log sync. Each
+// transaction must survive whole or not at all, and answered transactions must survive. After the restart, a logged
+// decision must be completed before any request is served.
 func TestPowerLostBetweenDecisionAndCompletion(t *testing.T) {
 	type crash struct {
 		fs    *engine.MemFS
@@ -588,7 +587,7 @@ func TestPowerLostBetweenDecisionAndCompletion(t *testing.T) {
 	mem := engine.NewCrashableMem()
 	r := newRig(t, mem)
 	r.begin()
-	r.gate.synced = func() {
+	r.gate.beforeSync = func() {
 		n := acked.Load() // Load this before the crash: later answers need not survive it.
 		crashes = append(crashes, crash{mem.CrashClone(engine.CrashCloneCfg{UnsyncedDataPercent: 25 * rng.IntN(5), RNG: rng}), n})
 	}
@@ -609,7 +608,7 @@ func TestPowerLostBetweenDecisionAndCompletion(t *testing.T) {
 		acked.Store(i)
 	}
 	r.stop()
-	r.gate.synced = nil
+	r.gate.beforeSync = nil
 	counted, lost := 0, 0
 	for _, c := range crashes {
 		r := newRig(t, c.fs)
@@ -690,9 +689,8 @@ func FuzzDecodeEffects(f *testing.F) {
 	})
 }
 
-// TestAnsweredBehindTheEpoch ends the epoch as if one group had applied another member's fence. A group that has not
-// applied that fence then applies a change. The change must be acknowledged, and afterwards this member must never
-// report a revision below that of the change.
+// TestAnsweredBehindTheEpoch ends the epoch while a change is being applied, as another member's fence in a different
+// group would. The change must still be acknowledged, and the member must not report a lower revision afterwards.
 func TestAnsweredBehindTheEpoch(t *testing.T) {
 	r := newRig(t, engine.NewMem())
 	defer r.stop()
