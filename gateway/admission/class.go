@@ -33,9 +33,10 @@ const kvService = "/etcdserverpb.KV/"
 type call struct {
 	class Class
 	key   []byte
-	// list is set if the request is a list. txn is set if the request is a transaction that contains lists.
+	// list is set if the request is a list.
 	list *pb.RangeRequest
-	txn  *pb.TxnRequest
+	// txn is set if the request is a transaction that contains lists.
+	txn *pb.TxnRequest
 }
 
 // classify determines the class and the key of a request. It is cheap and allocates nothing.
@@ -126,11 +127,11 @@ func (l *Limiter) classifyTxn(r *pb.TxnRequest) call {
 	return c
 }
 
-// pointClass returns the class of a single-key request. It returns Leases if key belongs to a Kubernetes Lease object
-// or to kube-apiserver's masterleases. Otherwise it returns the given class.
+// pointClass returns the class of a single-key request. Kubernetes Lease objects and masterleases have the class
+// Leases. All other keys have the given class.
 func (l *Limiter) pointClass(class Class, key []byte) Class {
 	for _, root := range l.leaseRoots {
-		// The root key itself counts too, because kube-apiserver reads it before it answers a GET from its cache.
+		// Match the root key too: kube-apiserver reads that key before answering a GET from its cache.
 		if n := len(root); len(key) >= n && string(key[:n]) == root && (len(key) == n || key[n] == '/') {
 			return Leases
 		}

@@ -8,20 +8,20 @@ import (
 )
 
 const (
-	// queues is the number of queues at a gate. handSize is how many of them one flow may use. Both match
-	// kube-apiserver's busier priority levels. The chance that two flows share all their queues is one in
-	// several billion.
-	queues   = 64
+	// numQueues is the number of queues at a gate, as in kube-apiserver's busier priority levels.
+	numQueues = 64
+	// handSize is the number of queues that one flow may use, also as in kube-apiserver. The chance that two flows
+	// share all their queues is one in several billion.
 	handSize = 8
 	// queueLength bounds the requests in one queue. So one flow may have up to handSize*queueLength waiting
 	// requests.
 	queueLength = 128
-	// firstGuess is the expected duration of a request until the first request has finished.
+	// firstGuess is the initial estimate of a request's duration.
 	firstGuess = time.Millisecond
 )
 
 var dealer = func() *shufflesharding.Dealer {
-	d, err := shufflesharding.NewDealer(queues, handSize)
+	d, err := shufflesharding.NewDealer(numQueues, handSize)
 	if err != nil {
 		panic(err) // NewDealer fails only if the constants above are invalid.
 	}
@@ -43,24 +43,24 @@ type waiter struct {
 type queue struct {
 	first, last *waiter
 	length      int
-	// number is the queue's index in fairQueues.all. start is the virtual time at which the queue's first request is
-	// due. The non-empty queue with the lowest start is served next.
+	// number is the queue's index in fairQueues.all.
 	number int
-	start  time.Duration
+	// start is the virtual time at which the first request is due. The non-empty queue with the lowest start is served
+	// next.
+	start time.Duration
 	// executing counts the running requests that came from this queue. seats counts the seats that they hold.
 	executing, seats int64
 }
 
-// fairQueues decide which request is next. They implement start-time fair queueing (P. Goyal, H. Vin, H. Cheng:
-// Start-Time Fair Queueing, SIGCOMM 1996, section 2); the cost of a request is its seats multiplied by its
-// duration. As in k8s.io/apiserver, a request is charged an estimate when it starts, and the charge is
-// corrected when it finishes. Shuffle sharding assigns a few queues (a hand) to each flow, and a request joins
-// the shortest queue in its flow's hand.
+// fairQueues decides which waiting request runs next. It is guarded by gate.mu.
 //
-// k8s.io/apiserver's own queues are not used because they cost 25 µs of CPU for each waiting request, half
-// as much as a whole put. gate.mu guards the fairQueues.
+// The algorithm is start-time fair queueing (Goyal, Vin and Cheng, SIGCOMM 1996, section 2). A request costs its seats
+// multiplied by its duration. As in k8s.io/apiserver, the queue is charged an estimate when the request starts, and the
+// charge is corrected when the request finishes.
+//
+// k8s.io/apiserver's own queues are too slow: they take 25 µs of CPU per waiting request, half the cost of a put.
 type fairQueues struct {
-	all [queues]queue
+	all [numQueues]queue
 	// busy is a bit mask of the queues that are not empty.
 	busy uint64
 	// now is the virtual time at which the most recent request was dispatched.
@@ -82,6 +82,7 @@ type turn struct {
 // push appends w to the shortest of the queues that its flow may use. It returns false if they are all full.
 func (f *fairQueues) push(w *waiter, flow uint64) bool {
 	var q *queue
+	// Shuffle sharding assigns a few queues to each flow.
 	dealer.Deal(flow, func(i int) {
 		other := &f.all[i]
 		other.number = i

@@ -51,7 +51,7 @@ func newGate(name string, limit int, clock clock.Clock) *gate {
 	return &gate{name: name, limit: int64(limit), clock: clock, fair: fairQueues{guess: firstGuess}}
 }
 
-// tryEnter takes the given number of seats if they are free and no request waits. It reports whether it took them.
+// tryEnter takes seats without waiting. It returns false if too few are free or another request is waiting.
 func (g *gate) tryEnter(seats int64) bool {
 	for {
 		old := g.state.Load()
@@ -64,8 +64,7 @@ func (g *gate) tryEnter(seats int64) bool {
 	}
 }
 
-// leave frees the seats of a finished request, and passes them on to waiting requests. If the request had waited, t
-// holds the estimated cost that was charged to its queue, and leave replaces that estimate with the actual cost.
+// leave frees the seats of a finished request, and passes them on to waiting requests.
 func (g *gate) leave(seats int64, t turn, h *Handoff) {
 	waiting := waitingIn(g.state.Add(^uint64(seats-1))) != 0
 	if !waiting && t.queue == nil {
@@ -75,6 +74,7 @@ func (g *gate) leave(seats int64, t turn, h *Handoff) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	if t.queue != nil {
+		// The request had waited, so its queue was charged an estimate. Correct that charge.
 		g.fair.settle(t, seats, now)
 	}
 	g.seatLocked(now, h)
@@ -111,8 +111,8 @@ type arrival struct {
 	client   *peer.Peer
 }
 
-// enqueue puts a request into a queue and adds its size to waitingBytes. It returns the reason for refusing the
-// request, or the constant admitted if the request was queued.
+// enqueue queues a request, and adds its size to waitingBytes. It returns the reason for a refusal, or "admitted" if
+// the request was queued.
 func (g *gate) enqueue(w *waiter, a *arrival, h *Handoff) reason {
 	if g.waitingBytes.Add(a.bytes) > maxWaitingBytes && a.bytes > 0 {
 		g.waitingBytes.Add(-a.bytes)

@@ -22,7 +22,7 @@ func (h *Handoff) Notify() {
 	for h.first != nil {
 		w := h.first
 		h.first, w.next = w.next, nil
-		w.ticket.seated(h) // This may add more requests to h.
+		w.ticket.onSeated(h) // This may add more requests to h.
 	}
 	if finished := h.finished; len(finished) > 0 {
 		h.finished = nil

@@ -45,8 +45,8 @@ type Config struct {
 	Prefix route.Prefix
 	// MaxWait limits how long a request may wait for a seat. 0 means defaultMaxWait.
 	MaxWait time.Duration
-	// QuotaReached reports whether the store is out of quota. While the store is out of quota, requests that free space
-	// are exempt from the limits. QuotaReached may be nil.
+	// QuotaReached, if not nil, reports whether the store is out of quota. In that state, deletes and compactions are
+	// exempt from the limits.
 	QuotaReached func() bool
 
 	Registerer prometheus.Registerer // may be nil
@@ -97,7 +97,7 @@ type Limiter struct {
 	other     *resource
 	waits     [classes]prometheus.Observer
 
-	// mu serializes updates of the map in the field resources. No other lock is taken while it is held.
+	// mu serializes updates of Limiter.resources. No other lock is taken while mu is held.
 	mu sync.Mutex
 }
 
@@ -107,7 +107,7 @@ func New(cfg Config) (*Limiter, error) {
 	l := &Limiter{
 		maxWait: cfg.MaxWait, clock: cfg.Clock, quota: cfg.QuotaReached, seed: maphash.MakeSeed(),
 		prefix: cmp.Or(cfg.Prefix, route.DefaultEtcdPrefix),
-		other:  &resource{name: other},
+		other:  &resource{name: otherName},
 	}
 	if l.maxWait <= 0 {
 		l.maxWait = defaultMaxWait
@@ -138,8 +138,8 @@ func New(cfg Config) (*Limiter, error) {
 	l.resources.Store(&map[string]*resource{})
 	for _, limit := range cfg.Resources {
 		path := strings.TrimSuffix(limit.Path, "/")
-		if path == other {
-			return nil, fmt.Errorf("admission: %q cannot have its own limit: the name stands for all untracked resources", other)
+		if path == otherName {
+			return nil, fmt.Errorf("admission: %q cannot have its own limit: the name stands for all untracked resources", otherName)
 		}
 		if r := l.addResource(path, limit.N); r.gate == nil || r.gate.limit != int64(limit.N) {
 			return nil, fmt.Errorf("admission: %s has two limits", path)

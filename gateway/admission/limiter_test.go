@@ -195,12 +195,12 @@ func TestResources(t *testing.T) {
 		"/registry/services/endpoints/":                      "services/endpoints",
 		"/registry/example.com/widgets/default/a":            "example.com/widgets",
 		"/registry/apiextensions.k8s.io/x":                   "apiextensions.k8s.io/x",
-		"/registry/":                                         other,
-		"/registry":                                          other,
-		"/elsewhere/pods/a":                                  other,
-		"/registry/\xff/a":                                   other,
-		"/registry/A/a":                                      other,
-		"/registry/" + strings.Repeat("a", 200) + "/default": other,
+		"/registry/":                                         otherName,
+		"/registry":                                          otherName,
+		"/elsewhere/pods/a":                                  otherName,
+		"/registry/\xff/a":                                   otherName,
+		"/registry/A/a":                                      otherName,
+		"/registry/" + strings.Repeat("a", 200) + "/default": otherName,
 	} {
 		require.Equal(t, want, l.resourceOf([]byte(key)).name, key)
 	}
@@ -208,7 +208,7 @@ func TestResources(t *testing.T) {
 		l.resourceOf(fmt.Appendf(nil, "/registry/r%d/a", i))
 	}
 	require.Len(t, *l.resources.Load(), maxResources)
-	require.Equal(t, other, l.resourceOf([]byte("/registry/one-more/a")).name)
+	require.Equal(t, otherName, l.resourceOf([]byte("/registry/one-more/a")).name)
 	require.Equal(t, "pods", l.resourceOf([]byte("/registry/pods/a")).name)
 
 	root, err := New(Config{Prefix: "/"})
@@ -253,15 +253,14 @@ func TestLimitsHold(t *testing.T) {
 		}
 		all.Wait()
 		for i := range 6 {
-			// The lower bound is loose, because requests in the same class, such as the puts of events and pods,
-			// compete for its seats.
+			// The lower bound is loose, because puts of events and puts of pods compete for the seats of one class.
 			require.LessOrEqual(t, most[i].Load(), want[i], "%T", reqs[i])
 			require.GreaterOrEqual(t, most[i].Load(), min(want[i], 3)-1, "seats were left empty: %v", reqs[i])
 		}
 	})
 }
 
-// A client that sends one request at a time waits behind only a few requests of a flooding client.
+// A flooding client delays a polite client by only a few requests. The polite client sends one request at a time.
 func TestFairness(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := newLimiter(t, Config{MaxInflight: 1, MaxMutatingInflight: 8, MaxWait: time.Hour})
@@ -517,7 +516,7 @@ func TestGivingUp(t *testing.T) {
 	})
 }
 
-// Seats are released however a request ends.
+// Seats are released no matter how a request ends.
 func TestSeatsComeBack(t *testing.T) {
 	limits, err := ParseResourceLimits("pods#2")
 	require.NoError(t, err)
@@ -709,7 +708,7 @@ func TestResourceCalledOther(t *testing.T) {
 	require.ErrorContains(t, err, "\"other\" cannot have its own limit")
 }
 
-// A huge Limit in a range request does not overflow the computation of the seats that the request needs.
+// A huge Limit in a range request does not overflow the seat count.
 func TestAnyLimit(t *testing.T) {
 	var e estimate
 	for _, limit := range []int64{math.MaxInt64, math.MaxInt64 / 2, 1 << 53} {

@@ -11,9 +11,9 @@ import (
 // about eighty built-in resources; custom resources add to that.
 const maxResources = 1 << 9
 
-// other is the name of the catch-all resource. It counts the requests for keys outside any resource, and for resources
-// that are not tracked because maxResources is reached.
-const other = "other"
+// otherName is the name of the catch-all resource. It covers keys outside any resource, and resources beyond
+// maxResources.
+const otherName = "other"
 
 // resource holds the limiter's state for one resource. Its name is its path in kube-apiserver's keys: pods,
 // minions, services/specs, example.com/widgets.
@@ -21,12 +21,14 @@ type resource struct {
 	name string
 	// gate enforces the resource's own limit. It is nil if the resource has no limit.
 	gate *gate
-	// whole is the estimate for lists of the whole resource, and part is the estimate for all other lists.
-	whole, part estimate
+	// whole estimates lists of the entire resource.
+	whole estimate
+	// part estimates all other lists.
+	part estimate
 
 	counts [classes]counts
-	// swept is the total number of requests that the resource had received at the last Sweep. Limiter.mu guards it.
-	swept int64
+	// requestsAtSweep is the resource's total request count at the last Sweep. Limiter.mu guards it.
+	requestsAtSweep int64
 }
 
 // counts holds the request counters of one resource and class.
@@ -43,9 +45,8 @@ func (l *Limiter) resourceOf(key []byte) *resource {
 	if r := known[string(name)]; r != nil {
 		return r
 	}
-	// A resource that is really named "other" is also counted in l.other. If it were tracked separately, both would
-	// export metrics with the same labels.
-	if len(known) >= maxResources || !plain(name) || string(name) == other {
+	// A real resource named "other" is not tracked separately. Its metric labels would collide with those of l.other.
+	if len(known) >= maxResources || !isSafeLabel(name) || string(name) == otherName {
 		return l.other
 	}
 	return l.addResource(string(name), 0)
@@ -69,8 +70,8 @@ func (l *Limiter) addResource(name string, limit int) *resource {
 	return r
 }
 
-// Sweep forgets the resources that had no request since the previous call, such as those of deleted CRDs. Their
-// metrics disappear, and they no longer count towards maxResources. A resource with a limit is never forgotten.
+// Sweep forgets resources that have been idle since the previous Sweep, such as deleted CRDs. This removes their
+// metrics and makes room under maxResources. Resources with a limit are never forgotten.
 func (l *Limiter) Sweep() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -82,8 +83,8 @@ func (l *Limiter) Sweep() {
 			requests += n.dispatched.Load() + n.rejectedAll()
 			present += n.executing.Load() + n.waiting.Load()
 		}
-		idle := requests == r.swept && present == 0
-		r.swept = requests
+		idle := requests == r.requestsAtSweep && present == 0
+		r.requestsAtSweep = requests
 		return idle && r.gate == nil
 	})
 	l.resources.Store(&kept)
@@ -94,8 +95,8 @@ func (l *Limiter) isWhole(key []byte, r *resource) bool {
 	return r != l.other && len(key) > 0 && len(l.prefix.ResourcePath(key)) == len(key)
 }
 
-// plain reports whether name is safe to use as a metric label. Names come from keys, which can contain any bytes.
-func plain(name []byte) bool {
+// isSafeLabel reports whether name is safe to use as a metric label. Names come from keys, which can contain any bytes.
+func isSafeLabel(name []byte) bool {
 	const maxNameBytes = 128
 	return len(name) > 0 && len(name) <= maxNameBytes && bytes.IndexFunc(name, func(r rune) bool {
 		return (r < 'a' || r > 'z') && (r < '0' || r > '9') && !strings.ContainsRune(".-/", r)

@@ -25,7 +25,7 @@ func TestSweep(t *testing.T) {
 		request(fmt.Sprint("gone", i))
 	}
 	l.Sweep()
-	require.Equal(t, other, l.resourceOf([]byte("/registry/late/a")).name)
+	require.Equal(t, otherName, l.resourceOf([]byte("/registry/late/a")).name)
 	request("pods")
 	l.Sweep()
 	request("late")

@@ -10,17 +10,17 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
-// A Ticket takes a request through the queues of its gates. It needs no goroutine, because the goroutine that frees
-// seats advances the waiting tickets (see Handoff). Visit.Wait is the blocking form, and uses a Ticket internally.
+// A Ticket lets a request wait for seats without blocking a goroutine. The goroutine that frees seats advances the
+// waiting tickets (see Handoff). For a blocking wait, use Visit.Wait.
 type Ticket struct {
 	// Caller is opaque to the limiter. It lets the notify function of Enqueue find the ticket's request.
 	Caller any
 
-	// notify receives the ticket when the request is admitted or refused. Visit.Wait uses the fields done and
-	// timer instead.
+	// notify receives the ticket when the request is admitted or refused. It is nil in Visit.Wait.
 	notify func([]*Ticket)
-	done   chan struct{}
-	timer  clock.Timer
+	// Only Visit.Wait uses the channel and the timer.
+	done  chan struct{}
+	timer clock.Timer
 
 	// mu guards the fields below until the wait is over. It is taken before the locks of gates.
 	mu           sync.Mutex
@@ -35,8 +35,8 @@ type Ticket struct {
 // MaxWait returns how long a request may wait.
 func (l *Limiter) MaxWait() time.Duration { return l.maxWait }
 
-// Wait blocks until the request is admitted or refused. If it returns nil, the caller must call Leave.
-// Otherwise it returns the error for the client. ctx is the request's context, and identifies its client.
+// Wait blocks until the request is admitted or refused. On success the caller must call Leave. An error is meant for
+// the client. ctx must be the request's context, which identifies the client.
 func (v *Visit) Wait(ctx context.Context, req any) (err error) {
 	l := v.limiter
 	t, ok := l.tickets.Get().(*Ticket)
@@ -74,9 +74,10 @@ func (v *Visit) Ticket(caller any) *Ticket {
 	return t
 }
 
-// Enqueue queues the request without blocking. notify is called when the request is admitted or refused,
-// possibly before Enqueue returns. Tickets that finish together are passed to one call of notify, so all
-// tickets of a Limiter must use the same function. The caller must call Cancel when MaxWait has passed.
+// Enqueue queues the request without blocking. The caller must call Cancel when MaxWait has passed.
+//
+// notify is called when the request is admitted or refused, possibly before Enqueue returns. One call may receive
+// several tickets, so all tickets of a Limiter must use the same notify function.
 func (t *Ticket) Enqueue(ctx context.Context, req any, notify func([]*Ticket)) {
 	var h Handoff
 	t.mu.Lock()
@@ -94,8 +95,8 @@ func (t *Ticket) Enqueue(ctx context.Context, req any, notify func([]*Ticket)) {
 // visit. REQUIRES: Enqueue's notify function has received the ticket.
 func (t *Ticket) Outcome() (Visit, error) { return t.visit, t.err }
 
-// Cancel ends the wait because the request's context has ended, or because the wait has timed out. It returns false if
-// the request was already admitted or refused; in that case Enqueue's notify function receives the ticket.
+// Cancel ends the wait after a timeout or a cancellation. It returns false if the request was already admitted or
+// refused. The ticket then still goes to Enqueue's notify function.
 func (t *Ticket) Cancel(timedOut bool) bool {
 	var h Handoff
 	defer h.Notify()
@@ -116,7 +117,7 @@ func (t *Ticket) Cancel(timedOut bool) bool {
 	}
 	v.waited(t.began, why)
 	// dequeue fails if the gate has already given the request its seats. The ticket is then in a Handoff, and
-	// Ticket.seated will release the seats.
+	// Ticket.onSeated will release the seats.
 	if g := v.gates[v.entered]; g.dequeue(&t.waiter, why, &h) {
 		g.waitingBytes.Add(-t.arrival.bytes)
 		v.LeaveTo(&h)
@@ -146,8 +147,8 @@ func (t *Ticket) advanceLocked(h *Handoff) {
 	}
 }
 
-// seated records that a gate has given the request its seats, and advances the request to its next gate.
-func (t *Ticket) seated(h *Handoff) {
+// onSeated is called when a gate has given the request its seats. It advances the request to the next gate.
+func (t *Ticket) onSeated(h *Handoff) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	v := &t.visit

@@ -22,8 +22,8 @@ type Visit struct {
 	inside bool
 }
 
-// Arrive classifies a request, and admits it at once if seats are free and no request is waiting. If the visit's
-// Inside method reports true, the caller must later call Leave. Otherwise the caller must call Wait or Ticket.
+// Arrive classifies a request, and admits it if it need not wait. Visit.Inside reports the outcome. The caller must
+// later call Leave for an admitted request, and must call Wait or Ticket for any other.
 func (l *Limiter) Arrive(method string, req any) Visit {
 	c := l.classify(method, req)
 	v := Visit{limiter: l, class: c.class, resource: l.other}
@@ -63,8 +63,8 @@ func (v *Visit) width() int {
 	return int(v.seats[v.count-1])
 }
 
-// tryGates takes the request through its remaining gates, and stops at the first one where it would have to wait. If
-// the request has passed all gates, tryGates counts it as executing and returns true.
+// tryGates takes seats at the remaining gates, as far as possible without waiting. It reports whether the request has
+// passed all gates and now counts as executing.
 func (v *Visit) tryGates() bool {
 	for ; v.entered < v.count; v.entered++ {
 		if !v.gates[v.entered].tryEnter(v.seats[v.entered]) {
@@ -103,9 +103,10 @@ func (v *Visit) LeaveTo(h *Handoff) {
 // Long reports whether the request is a list that takes more than one seat.
 func (v *Visit) Long() bool { return v.list != nil && v.count > 0 && v.seats[v.count-1] > 1 }
 
-// Compute waits until a long list may use a processor. Lists get only half of the processors, so that urgent requests
-// always find one free. If Compute succeeds, the caller must call Rest to release the processor before it sends data to
-// the client. REQUIRES: v.Long().
+// Compute waits until a long list may use a processor. On success, the caller must call Rest before sending data to the
+// client. REQUIRES: v.Long().
+//
+// Lists get only half of the processors, so that urgent requests always find a free processor.
 func (v *Visit) Compute(ctx context.Context) error {
 	select {
 	case v.limiter.computing <- struct{}{}:
@@ -118,8 +119,8 @@ func (v *Visit) Compute(ctx context.Context) error {
 // Rest gives back the processor that Compute has taken.
 func (v *Visit) Rest() { <-v.limiter.computing }
 
-// Learn records the size of a list, to estimate later lists. keys is the number of keys in its range. sent and
-// sentBytes are the number and the total size of the key-value pairs that were sent.
+// Learn records the size of a list, for estimating later lists. The arguments are the number of keys in the range, the
+// number of keys sent, and the bytes of the keys and values sent.
 func (v *Visit) Learn(keys, sent, sentBytes int64) {
 	if v.list != nil {
 		v.list.learn(keys, sent, sentBytes)

@@ -7,10 +7,9 @@ import (
 )
 
 const (
-	// seatBytes converts the size of a list into seats: a list takes one seat per seatBytes of its answer. So lists use
-	// about seatBytes of memory per seat.
+	// A list takes one seat per seatBytes of its answer, so a seat stands for about this much memory.
 	seatBytes = 256 << 10
-	// seatKeys is like seatBytes, but for a count-only list, which takes one seat per seatKeys keys.
+	// A count-only list takes one seat per seatKeys keys.
 	seatKeys = 10_000
 	// keyBytes is the assumed size of a key in an answer without values.
 	keyBytes = 128
@@ -23,9 +22,10 @@ const (
 // estimate predicts the size of a list from recent lists. It rises at once and falls slowly, because an
 // overestimate only causes waiting, whereas an underestimate costs memory.
 type estimate struct {
-	// keys is the number of keys in the range. bytes is the average size of a key with its value. Both are zero
-	// until the first list has finished.
-	keys, bytes atomic.Int64
+	// keys is the number of keys in the range, or 0 if not yet known.
+	keys atomic.Int64
+	// bytes is the average size of a key-value pair, or 0 if not yet known.
+	bytes atomic.Int64
 }
 
 // learn updates the estimate from one list. See Visit.Learn for the arguments.
@@ -36,13 +36,12 @@ func (e *estimate) learn(keys, sent, sentBytes int64) {
 	}
 }
 
-// settle moves the estimate *to towards the observed value seen. If two updates run concurrently, one of them
-// may be lost.
-func settle(to *atomic.Int64, seen int64) {
-	if old := to.Load(); seen < old {
-		seen = old - max((old-seen)/4, 1)
+// settle moves an estimate towards an observed value. Concurrent updates may be lost.
+func settle(value *atomic.Int64, observed int64) {
+	if old := value.Load(); observed < old {
+		observed = old - max((old-observed)/4, 1)
 	}
-	to.Store(seen)
+	value.Store(observed)
 }
 
 // Expected estimates the bytes of keys and values in the answer to a list, from recent lists. It returns 0

@@ -62,10 +62,11 @@ type call struct {
 	unnamed                       bool
 	code                          int
 	after                         time.Duration
-	// requestVersion is the resource version in the body of an update. The field removed is the UID of the deleted
-	// object, as a Status response reports it.
-	requestVersion, removed string
-	request, response       string
+	// requestVersion is the resource version in the body of an update.
+	requestVersion string
+	// deletedUID is the UID of the deleted object, as reported in a Status response.
+	deletedUID        string
+	request, response string
 }
 
 func (c call) String() string {
@@ -76,7 +77,7 @@ func (c call) String() string {
 	text := fmt.Sprintf(`{"stage":"ResponseComplete","auditID":"id","verb":%q,"requestURI":"/api/v1/namespaces/sh%%6fp/pods?%s","user":{"username":%q},"userAgent":"%s/1",
 		"objectRef":{"resource":"pods","namespace":"shop","name":%q,"subresource":%q,"resourceVersion":%q},
 		"responseStatus":{"code":%d,"details":{"uid":%q}},"requestReceivedTimestamp":%[10]q,"stageTimestamp":%[10]q`,
-		c.verb, c.query, c.user, cmp.Or(c.agent, "tool"), name, c.sub, c.requestVersion, cmp.Or(c.code, http.StatusOK), c.removed, at)
+		c.verb, c.query, c.user, cmp.Or(c.agent, "tool"), name, c.sub, c.requestVersion, cmp.Or(c.code, http.StatusOK), c.deletedUID, at)
 	if c.request != "" {
 		text += `,"requestObject":` + c.request
 	}
@@ -116,7 +117,7 @@ func TestAuthors(t *testing.T) {
 	}
 	alice, bob := call{user: "alice", verb: "patch"}, call{user: "bob", verb: "patch"}
 	for _, c := range []struct {
-		// The field before is empty for a creation, and the field after is empty for a deletion.
+		// A creation has no "before" object, and a deletion has no "after" object.
 		name, before, after string
 		calls               []call
 		want                string
@@ -143,7 +144,7 @@ func TestAuthors(t *testing.T) {
 		{"update without effect", pod(), pod(labelled), []call{{user: "bob", verb: "update", requestVersion: "20", response: pod(v20)}}, ""},
 		{"patch without effect", pod(), pod(labelled), []call{alice, {user: "bob", verb: "patch", response: pod(v20)}}, "probably alice or bob"},
 		{"delete beside an update", pod(), pod(labelled), []call{alice, {user: "bob", verb: "delete"}}, "probably alice"},
-		{"encrypted", encrypted, encrypted, []call{alice, {user: "bob", verb: "delete", removed: "u"}}, "probably alice"},
+		{"encrypted", encrypted, encrypted, []call{alice, {user: "bob", verb: "delete", deletedUID: "u"}}, "probably alice"},
 
 		{"created", "", pod(), []call{{user: "alice", verb: "create", response: pod(v20)}, {user: "bob", verb: "create"}}, "alice"},
 		{"created by apply", "", pod(), []call{{user: "alice", verb: "patch", code: http.StatusCreated}, bob}, "probably alice"},
@@ -152,12 +153,12 @@ func TestAuthors(t *testing.T) {
 		{"generated name in a body", "", pod(`"generateName":"w"`), []call{{user: "alice", verb: "create", unnamed: true, response: pod(v20)}}, "alice"},
 		{"another's generated name", "", pod(), []call{{user: "bob", verb: "create", unnamed: true}}, ""},
 
-		{"deleted", pod(), "", []call{{user: "alice", verb: "delete", removed: "u", response: status}, bob}, "alice"},
-		{"deleted without bodies", pod(), "", []call{{user: "alice", verb: "delete", removed: "u"}, bob}, "probably alice"},
-		{"encrypted and deleted", encrypted, "", []call{{user: "alice", verb: "delete", removed: "u", response: `{"metadata":{` + v20 + `}}`}}, "alice"},
-		{"namesake deleted", pod(), "", []call{{user: "bob", verb: "delete", removed: "old", response: status}}, ""},
-		{"dry delete", pod(), "", []call{{user: "bob", verb: "delete", removed: "u", request: `{"dryRun":["All"]}`, response: status}}, ""},
-		{"a body overrides the query", pod(), "", []call{{user: "bob", verb: "delete", query: "dryRun=All", removed: "u", request: `{}`, response: status}}, "bob"},
+		{"deleted", pod(), "", []call{{user: "alice", verb: "delete", deletedUID: "u", response: status}, bob}, "alice"},
+		{"deleted without bodies", pod(), "", []call{{user: "alice", verb: "delete", deletedUID: "u"}, bob}, "probably alice"},
+		{"encrypted and deleted", encrypted, "", []call{{user: "alice", verb: "delete", deletedUID: "u", response: `{"metadata":{` + v20 + `}}`}}, "alice"},
+		{"namesake deleted", pod(), "", []call{{user: "bob", verb: "delete", deletedUID: "old", response: status}}, ""},
+		{"dry delete", pod(), "", []call{{user: "bob", verb: "delete", deletedUID: "u", request: `{"dryRun":["All"]}`, response: status}}, ""},
+		{"a body overrides the query", pod(), "", []call{{user: "bob", verb: "delete", query: "dryRun=All", deletedUID: "u", request: `{}`, response: status}}, "bob"},
 		{"collection", pod(labelled), "", []call{{user: "alice", verb: "deletecollection", query: "labelSelector=a%3Db"}, {user: "bob", verb: "deletecollection", query: "labelSelector=c"}}, "probably alice"},
 		{"collection with bodies", pod(), "", []call{{user: "alice", verb: "deletecollection", response: `{"items":[` + pod(v19) + `]}`}, {user: "bob", verb: "deletecollection", response: `{"items":[]}`}}, "alice"},
 		{"marked", pod(), pod(graceful), []call{{user: "alice", verb: "delete", response: pod(graceful, v20)}, {user: "node", verb: "delete", response: pod(immediate, v21)}, bob}, "alice"},
@@ -181,7 +182,7 @@ func TestAuthors(t *testing.T) {
 	}
 }
 
-// TestGapInHistory uses a history that lacks the version in which a delete request set the pod's deletionTimestamp.
+// TestGapInHistory uses a history with a missing version: the one that set the pod's deletionTimestamp.
 func TestGapInHistory(t *testing.T) {
 	marked := pod(`"deletionTimestamp":"2026-01-01T12:00:00Z","deletionGracePeriodSeconds":30,"resourceVersion":"20"`)
 	var log memoryLog

@@ -17,10 +17,10 @@ import (
 )
 
 const (
-	// maxTextBytes limits the length of each name in a recorded request. maxGroups limits the number of the user's
-	// groups.
+	// maxTextBytes limits the length of each name in a recorded request.
 	maxTextBytes = 256
-	maxGroups    = 32
+	// maxGroups limits how many of the user's groups are recorded.
+	maxGroups = 32
 	// maxKeyBytes limits the length of a key or a label selector.
 	maxKeyBytes = 2048
 	// maxManagerBytes is kube-apiserver's limit on the length of a field manager's name.
@@ -69,9 +69,10 @@ func (r response) revision() int64 {
 	return revision
 }
 
-// decodeBody decodes a JSON body. It returns the zero T if the body is missing or does not match T. Users control the
-// bodies, so decodeBody must read them as kube-apiserver does, with case-sensitive field names.
+// decodeBody decodes a JSON body. It returns the zero T if the body is missing or does not match T.
 func decodeBody[T any](body []byte) T {
+	// Field names are case-sensitive, as in kube-apiserver. Users control the bodies, so this code must read a body
+	// exactly as kube-apiserver did.
 	var decoded, zero T
 	if len(body) == 0 || utiljson.Unmarshal(body, &decoded) != nil {
 		return zero
@@ -157,8 +158,8 @@ func (e *event) isNamespace() bool {
 	return e.ObjectRef.APIGroup == "" && e.ObjectRef.Resource == "namespaces"
 }
 
-// mayHaveNamespaceFinalizers reports whether the response is a namespace with finalizers in its spec, or a
-// namespace whose spec is not in the response.
+// mayHaveNamespaceFinalizers reports whether the object is a namespace that may have finalizers in its spec. If the
+// response does not show the spec, finalizers are assumed.
 func (e *event) mayHaveNamespaceFinalizers() bool {
 	type namespace struct {
 		Kind string `json:"kind"`
@@ -188,9 +189,8 @@ func (e *event) isDryRun(query url.Values) bool {
 	case len(e.RequestObject) > 0:
 		return len(decodeBody[options](e.RequestObject).DryRun) > 0
 	}
-	// The query counts only if the delete request had no body, because kube-apiserver ignores it otherwise. A missing
-	// RequestObject proves that there was no body only if the event records bodies, which the presence of
-	// ResponseObject shows.
+	// kube-apiserver ignores the query of a delete request that has a body. This event shows no request body, but
+	// perhaps no bodies were recorded. So trust the query only if the response body was recorded.
 	return query.Has("dryRun") && len(e.ResponseObject) > 0
 }
 
@@ -236,13 +236,13 @@ func (e *event) caller() *auditlog.Request {
 	return r
 }
 
-// deletedItems returns a request for each object in the response to a deletecollection. If the response has no list of
-// items, or more than maxItems of them, it returns one request for the whole collection.
+// deletedItems splits a deletecollection into one request per deleted object.
 func (e *event) deletedItems(r *auditlog.Request, folder, selector string) (all []*auditlog.Request) {
 	type list struct {
 		Items []response `json:"items"`
 	}
 	items := decodeBody[list](e.ResponseObject).Items
+	// If the objects are unknown or too many, record one request for the whole collection.
 	if items == nil || len(items) > maxItems {
 		if r.Key = folder; len(selector) <= maxKeyBytes {
 			r.Selector = selector

@@ -44,8 +44,8 @@ func (f Finder) Authors(before, after *historypb.Version) []*historypb.Author {
 	if err != nil {
 		return nil
 	}
-	// Also find the requests for the key's whole collection. The error is checked only at the end, because these
-	// requests are not needed if a request for the key itself is a certain match.
+	// Also find the requests for the key's whole collection. The error is checked only at the end, because a certain
+	// match for the key itself makes these requests unnecessary.
 	collection, err := f.Source.Find(key[:strings.LastIndexByte(key, '/')+1], from, to)
 	if len(requests)+len(collection) == 0 {
 		return nil
@@ -73,12 +73,12 @@ type verdict int
 
 const (
 	no verdict = iota
-	// maybe means that the object, the verb, the field manager and the time match.
+	// The verdict "maybe" means that the object, the verb, the field manager and the time match.
 	maybe
-	// named means that the response names the version or the object. The request may still have changed nothing,
-	// and merely returned a version that another request wrote.
+	// The verdict "named" means that the response names the version or the object. This is no proof: a request that
+	// changes nothing also returns the current version.
 	named
-	// certain means that the response shows that the request made the change.
+	// The verdict "certain" means that the response proves that the request made the change.
 	certain
 )
 
@@ -179,7 +179,7 @@ func (c *change) matchUpdate(r *auditlog.Request) verdict {
 		return certain
 	case c.isMarked || !c.allowsManager(r) || r.Revision == 0 && !c.allowsSubresource(r):
 		return no
-	case !c.showsTraceOf(r):
+	case !c.managedFieldsConfirm(r):
 		// A patch that changes nothing also returns the current version, so a matching revision does not prove
 		// authorship.
 		return min(c.byRevision(r), maybe)
@@ -187,9 +187,9 @@ func (c *change) matchUpdate(r *auditlog.Request) verdict {
 	return c.byRevision(r)
 }
 
-// showsTraceOf reports whether the managed fields show that the request's field manager made the change, no
-// earlier than the second in which the request began.
-func (c *change) showsTraceOf(r *auditlog.Request) bool {
+// managedFieldsConfirm reports whether the object's managed fields attribute the change to r's field manager. An entry
+// counts only if it is no older than r, compared in whole seconds.
+func (c *change) managedFieldsConfirm(r *auditlog.Request) bool {
 	if r.Subresource == "scale" { // Scaling records no time. Scaling to zero also records no manager.
 		return c.before != nil && c.after != nil && c.allowsSubresource(r)
 	}
@@ -204,8 +204,7 @@ func (c *change) allowsManager(r *auditlog.Request) bool {
 	})
 }
 
-// allowsSubresource reports whether the request's subresource can change the fields that differ between c.before and
-// c.after.
+// allowsSubresource reports whether a write to r's subresource could have made this change.
 func (c *change) allowsSubresource(r *auditlog.Request) bool {
 	if c.before == nil || c.after == nil || len(c.managers) > 0 {
 		return true
@@ -222,8 +221,8 @@ func (c *change) allowsSubresource(r *auditlog.Request) bool {
 	return true
 }
 
-// matchMark judges whether a delete request produced a version in which the object still exists, for example by
-// marking it for deletion.
+// matchMark matches a delete request against a change that did not remove the object. Such a change typically marks the
+// object for deletion.
 func (c *change) matchMark(r *auditlog.Request) verdict {
 	switch {
 	case c.after == nil || c.before == nil && c.after.GetDeletionTimestamp() != nil:
@@ -235,8 +234,8 @@ func (c *change) matchMark(r *auditlog.Request) verdict {
 		}
 		return no
 	case r.Revision > c.Revision:
-		// The response names a later revision than this change. The request may still match: a delete request without a
-		// grace period first marks the pod for deletion, and then removes it at a later revision.
+		// The response names a later revision, but the request may still match. A delete without a grace period writes
+		// twice: it marks the pod for deletion, and then removes the pod.
 		if grace := c.after.GetDeletionGracePeriodSeconds(); grace != nil && *grace == 0 {
 			return maybe
 		}
@@ -247,8 +246,8 @@ func (c *change) matchMark(r *auditlog.Request) verdict {
 	return c.byRevision(r)
 }
 
-// isListedBy reports whether the response to a deletecollection lists the object, and the object was not already
-// being deleted.
+// isListedBy reports whether r is a deletecollection whose response lists the object. It returns false if the object
+// was already being deleted.
 func (c *change) isListedBy(r *auditlog.Request) bool {
 	return r.Revision == 0 && r.UID != "" && c.before != nil && !c.wasMarked()
 }
@@ -257,15 +256,15 @@ func (c *change) matchRemoval(r *auditlog.Request) verdict {
 	hadFinalizers := c.before != nil && (len(c.before.GetFinalizers()) > 0 || hasNamespaceFinalizers(c.before))
 	switch r.Verb {
 	case auditlog.Finalize:
-		// The match is certain only if the object had finalizers. If it had none, the request may be an update that
-		// raced with the removal of a pod. Such an update can succeed without causing the removal.
+		// Without finalizers the match is uncertain. The request may be an update that succeeded while another request
+		// removed the pod.
 		if hadFinalizers {
 			return certain
 		}
 		return maybe
 	case auditlog.Remove:
-		// The match is certain only with enough evidence. Without the bodies, a dry run looks like a deletion.
-		// Without the previous version's UID, the request may have deleted another object of the same name.
+		// Certainty needs a matching revision, or both the bodies and the previous version. The bodies rule out a dry
+		// run. The previous version's UID rules out another object of the same name.
 		if r.HadBodies && c.before != nil || r.Revision == c.Revision {
 			return certain
 		}

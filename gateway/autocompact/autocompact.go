@@ -11,10 +11,10 @@ import (
 )
 
 const (
-	// most is the longest interval between two periodic compactions, as in etcd.
-	most = time.Hour
-	// samples is the number of times that the revision is sampled per interval.
-	samples = 10
+	// maxInterval is the longest interval between two periodic compactions, as in etcd.
+	maxInterval = time.Hour
+	// samplesPerInterval is how often the revision is sampled between two periodic compactions.
+	samplesPerInterval = 10
 	// revisionInterval is the interval between two compactions in revision mode, as in etcd.
 	revisionInterval = 5 * time.Minute
 )
@@ -46,40 +46,41 @@ func Run(ctx context.Context, cfg Config) {
 		case <-ctx.Done():
 			return
 		case <-ticker.C():
-			r.note()
+			r.sample()
 			r.compact(ctx)
 		}
 	}
 }
 
 func newRunner(cfg Config) *runner {
-	r := &runner{Config: cfg, tick: revisionInterval, last: cfg.Clock.Now()}
+	r := &runner{Config: cfg, tick: revisionInterval, lastTime: cfg.Clock.Now()}
 	if cfg.Revisions == 0 {
-		r.every = min(cfg.Period, most)
-		r.tick = r.every / samples
-		r.keep = int(cfg.Period / r.tick)
+		r.interval = min(cfg.Period, maxInterval)
+		r.tick = r.interval / samplesPerInterval
+		r.ticksPerPeriod = int(cfg.Period / r.tick)
 	}
-	r.note()
+	r.sample()
 	return r
 }
 
 type runner struct {
 	Config
-	// noted holds the revisions that were sampled at the recent ticks, oldest first. keep is the number of ticks in one
-	// Period. So once noted has keep+1 entries, its first entry is one Period old.
-	noted []int64
-	keep  int
-	// last is the time of this member's latest compaction, or the start time before the first one. The field every is
-	// the minimum time between two compactions. tick is the sampling interval.
-	last        time.Time
-	every, tick time.Duration
-	// done is the revision of the last compaction.
-	done int64
+	// samples holds the revision at each recent tick, oldest first. It reaches back at most one Period.
+	samples        []int64
+	ticksPerPeriod int
+	// lastTime is when this member last compacted. Initially it is the runner's start time.
+	lastTime time.Time
+	// interval is the minimum time between two compactions.
+	interval time.Duration
+	// tick is the time between two samples.
+	tick time.Duration
+	// lastRevision is the revision of the last compaction.
+	lastRevision int64
 }
 
-func (r *runner) note() {
-	if r.noted = append(r.noted, r.Revision()); len(r.noted) > r.keep+1 {
-		r.noted = r.noted[1:]
+func (r *runner) sample() {
+	if r.samples = append(r.samples, r.Revision()); len(r.samples) > r.ticksPerPeriod+1 {
+		r.samples = r.samples[1:]
 	}
 }
 
@@ -87,8 +88,8 @@ func (r *runner) target() int64 {
 	switch {
 	case r.Revisions > 0:
 		return r.Revision() - r.Revisions
-	case len(r.noted) > r.keep:
-		return r.noted[0]
+	case len(r.samples) > r.ticksPerPeriod:
+		return r.samples[0]
 	}
 	return 0
 }
@@ -97,7 +98,7 @@ func (r *runner) compact(ctx context.Context) {
 	now := r.Clock.Now()
 	target := r.target()
 	// Allow half a tick of slack, because a late tick shortens the next interval.
-	if now.Sub(r.last) < r.every-r.tick/2 || target <= r.done || target <= 1 {
+	if now.Sub(r.lastTime) < r.interval-r.tick/2 || target <= r.lastRevision || target <= 1 {
 		return
 	}
 	if !r.Leads() {
@@ -109,7 +110,7 @@ func (r *runner) compact(ctx context.Context) {
 		r.Logger.Warn("cannot compact the store", slog.Int64("revision", target), slog.Any("error", err))
 		return
 	}
-	r.last, r.done = now, target
+	r.lastTime, r.lastRevision = now, target
 	if err == nil {
 		r.Logger.Info("compacted the store", slog.Int64("revision", target), slog.Duration("took", r.Clock.Since(now)))
 	}

@@ -48,7 +48,7 @@ func (r *rig) pass(t *testing.T, d time.Duration) []int64 {
 	r.compacted = nil
 	for ; d > 0; d -= r.tick {
 		r.clk.Advance(r.tick)
-		r.note()
+		r.sample()
 		r.compact(t.Context())
 	}
 	return r.compacted

@@ -16,9 +16,12 @@ import (
 
 // Progress describes a running backup.
 type Progress struct {
-	// Total is the size of the backup, or 0 for an incremental backup, whose size is not known in advance. Bytes
-	// counts the bytes that are in the repository so far. New counts how many of those had to be transferred.
-	Bytes, Total, New int64
+	// Bytes is how much of the backup is in the repository so far.
+	Bytes int64
+	// Total is the size of a full backup. It is 0 for an incremental backup, whose size is not known in advance.
+	Total int64
+	// New is the part of Bytes that had to be transferred.
+	New int64
 }
 
 // Options configures Run.
@@ -28,9 +31,9 @@ type Options struct {
 	// Progress, if not nil, is called on the caller's goroutine.
 	Progress func(Progress)
 
-	// begun, if not nil, is called before the transfer. Only a Follower sets it. If it is set and the member cannot
-	// check a mark, Run fails instead of beginning a new line of backups.
-	begun func(line string, mark backup.Mark)
+	// onBegin, if not nil, is called before the transfer. Only a Follower sets it. Setting it also makes more errors
+	// fatal (see creator.isFatal).
+	onBegin func(line string, mark backup.Mark)
 }
 
 // Run adds a backup to a repository. The backup is incremental if the cluster's history continues from the previous
@@ -53,8 +56,8 @@ func Run(ctx context.Context, cfg dial.Config, to *backup.Creation, opts Options
 		return nil, err
 	}
 	defer func() { _ = conn.Close() }()
-	if c.begun != nil {
-		c.begun(c.manifest.Line, c.manifest.Mark)
+	if c.onBegin != nil {
+		c.onBegin(c.manifest.Line, c.manifest.Mark)
 	}
 	if err := c.transfer(ctx); err != nil {
 		return nil, err
@@ -66,10 +69,10 @@ func Run(ctx context.Context, cfg dial.Config, to *backup.Creation, opts Options
 type creator struct {
 	Options
 	to *backup.Creation
-	// tip is the newest mark in the line that the previous backup belongs to, or zero.
+	// tip is the newest mark in the previous backup's line of backups, or zero.
 	tip backup.Mark
 
-	// manifest and transfer are set by begin.
+	// creator.begin sets these fields.
 	manifest *backup.Manifest
 	transfer func(context.Context) error
 }
@@ -89,11 +92,11 @@ func (c *creator) begin(ctx context.Context, conn *grpc.ClientConn) error {
 	return err
 }
 
-// isFatal reports whether an error from the RPC Changes must make the backup fail. The RPC fails on a member that has
-// no quorum, is a learner or runs an older version, but such a member can still send a full backup. That backup would
-// begin a new line, which is acceptable for "backup create" but not for a Follower.
+// isFatal reports whether an error from the Changes RPC must fail the backup.
 func (c *creator) isFatal(err error) bool {
-	return c.begun != nil && err != nil && !isDiverged(err)
+	// The RPC fails if the member has no quorum, is a learner or runs an older version. Such a member can still send a
+	// full backup, which begins a new line of backups. "backup create" accepts a new line, but a Follower does not.
+	return c.onBegin != nil && err != nil && !isDiverged(err)
 }
 
 func (c *creator) beginIncremental(ctx context.Context, client backuppb.BackupClient) error {
@@ -125,9 +128,8 @@ func manifestOf(head *backuppb.Head) *backup.Manifest {
 	}
 }
 
-// chooseLine returns the line of backups that a new full backup belongs to. It keeps the previous backup's line if
-// the member's history continues that line, and otherwise starts a new line. It sets m.Unconfirmed if the member
-// cannot check the previous line.
+// chooseLine returns the line of backups for a new full backup. It keeps the previous line if the member confirms that
+// its history continues that line. If the member cannot check, chooseLine sets m.Unconfirmed.
 func (c *creator) chooseLine(ctx context.Context, client backuppb.BackupClient, m *backup.Manifest) (string, error) {
 	// Derive the line's name deterministically, so that two writers that begin at the same time agree on it.
 	seed := m.ClusterID

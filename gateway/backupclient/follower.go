@@ -18,9 +18,9 @@ import (
 const (
 	// maxBackoff bounds the pause after a failed backup.
 	maxBackoff = time.Minute
-	// minSpacing limits the extra backups that are taken when the segments have a gap. Such a backup begins at least
-	// minSpacing times Interval after the previous backup. Without this limit, a client that keeps compacting the
-	// newest revision would cause a gap, and so a backup, in every Interval.
+	// minSpacing is the minimum time between two backups, in multiples of Interval. It applies to the extra backups
+	// that follow a gap in the segments. Otherwise a client that keeps compacting the newest revision would cause a
+	// backup in every Interval.
 	minSpacing = 5
 )
 
@@ -29,9 +29,12 @@ type FollowConfig struct {
 	// Dial is called for each connection, so it may load certificates that have changed.
 	Dial       func() (dial.Config, error)
 	Repository backup.Config
-	// Interval is the time between segments. IncrementalEvery is the time between backups. FullEvery is the time
-	// between full backups.
-	Interval, IncrementalEvery, FullEvery time.Duration
+	// Interval is the time between segments.
+	Interval time.Duration
+	// IncrementalEvery is the time between backups.
+	IncrementalEvery time.Duration
+	// FullEvery is the time between full backups.
+	FullEvery time.Duration
 	// Retention is applied after each backup. The zero value keeps everything.
 	Retention backup.Retention
 
@@ -40,25 +43,25 @@ type FollowConfig struct {
 	Registerer prometheus.Registerer
 }
 
-// Follower keeps a repository within seconds of a cluster's current state. One goroutine adds backups and prunes old
-// ones. A second goroutine adds segments (segments.go), so that segments continue during a long backup.
+// Follower keeps a repository within seconds of a cluster's current state. It takes periodic backups, and stores the
+// changes between them as segments. Segments have their own goroutine, so that a long backup does not delay them.
 type Follower struct {
 	cfg     FollowConfig
 	metrics *metrics
-	// wanted receives a value when a backup is needed at once.
-	wanted chan struct{}
+	// backupNeeded signals that a backup is needed at once.
+	backupNeeded chan struct{}
 
 	mu sync.Mutex // guards the fields below; no other lock is taken while it is held
-	// at is the position from which the next segment starts. If it is nil, no segment is stored until a new backup
-	// begins.
-	at *position
-	// based is true if the position f.at can be restored from a stored backup and the segments after it.
-	based bool
+	// next is where the next segment starts. While next is nil, segments pause until a new backup begins.
+	next *position
+	// restorable is true if the stored backups and segments can restore the state at Follower.next.
+	restorable bool
 	// end is the point of the newest backup or segment in the current line.
 	end backup.Point
-	// covered is the last time at which the repository contained every write. backedUp is when the last backup began.
-	// Both include monotonic clock readings.
-	covered, backedUp time.Time
+	// covered is the last time at which the repository contained every write. It has a monotonic clock reading.
+	covered time.Time
+	// backedUp is when the last backup began. It has a monotonic clock reading.
+	backedUp time.Time
 	// following is true once the repository has caught up in this process.
 	following bool
 }
@@ -72,7 +75,7 @@ type position struct {
 // NewFollower returns a Follower, and registers its metrics.
 func NewFollower(cfg FollowConfig) *Follower {
 	now := cfg.Clock.Now()
-	f := &Follower{cfg: cfg, wanted: make(chan struct{}, 1), covered: now, backedUp: now}
+	f := &Follower{cfg: cfg, backupNeeded: make(chan struct{}, 1), covered: now, backedUp: now}
 	f.metrics = newMetrics(f)
 	return f
 }
@@ -107,7 +110,7 @@ func (f *Follower) Run(ctx context.Context) error {
 	var segments sync.WaitGroup
 	defer segments.Wait()
 	segments.Go(func() { (&segmenter{Follower: f, repository: repository}).run(ctx) })
-	for pause := f.cfg.Interval; f.sleep(ctx, due, f.wanted); {
+	for pause := f.cfg.Interval; f.sleep(ctx, due, f.backupNeeded); {
 		began := f.cfg.Clock.Now()
 		err := f.backUp(ctx, began)
 		if err == nil {
@@ -165,8 +168,8 @@ func (f *Follower) resume(ctx context.Context, r *backup.Repository) (time.Durat
 	// Initialize the times from the repository, so that a restart does not reset the reported lag.
 	now := f.cfg.Clock.Now()
 	f.covered, f.backedUp = now.Add(-max(now.Sub(end.Time), 0)), now.Add(-max(now.Sub(newest.Time), 0))
-	f.at, f.based, f.end = &position{newest.Line, tip}, end.Revision == tip.Revision, end
-	if !f.based {
+	f.next, f.restorable, f.end = &position{newest.Line, tip}, end.Revision == tip.Revision, end
+	if !f.restorable {
 		return 0, nil
 	}
 	return f.cfg.IncrementalEvery - now.Sub(f.backedUp), nil
@@ -189,10 +192,10 @@ func (f *Follower) backUp(ctx context.Context, began time.Time) (err error) {
 	}
 	defer func() { err = errors.Join(err, to.Close()) }()
 	to.Interval = f.cfg.IncrementalEvery
-	opts := Options{begun: f.begun}
+	opts := Options{onBegin: f.onBackupBegin}
 	if p := to.Previous; p != nil {
-		// The next full backup is due FullEvery after the last one. This backup comes about one interval after p. Make
-		// it a full backup if one is due within another half interval, which allows for jitter.
+		// Take a full backup if the last full backup is FullEvery old. Its age is measured up to the previous backup,
+		// plus one interval for the time since then. Another half interval allows for jitter.
 		opts.Full = p.SteadyTime.Sub(p.Checkpoint().SteadyTime)+to.Interval*3/2 > f.cfg.FullEvery
 	}
 	m, err := Run(ctx, from, to, opts)
@@ -205,23 +208,22 @@ func (f *Follower) backUp(ctx context.Context, began time.Time) (err error) {
 
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.based, f.backedUp = f.at != nil, began
+	f.restorable, f.backedUp = f.next != nil, began
 	f.coverLocked(began)
 	f.extendLocked(m.Point())
 	return nil
 }
 
-// begun is called when a backup has begun. It makes the next segment start at the backup's mark, unless the segments
-// are already in the backup's line. This cannot wait until the backup ends, because the backup's revision might be
-// compacted by then.
-func (f *Follower) begun(line string, mark backup.Mark) {
+// onBackupBegin is called when a backup begins. It makes the following segments belong to that backup's line.
+func (f *Follower) onBackupBegin(line string, mark backup.Mark) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if f.at == nil || f.at.line != line {
-		f.at, f.based, f.end = &position{line, mark}, false, backup.Point{}
+	// Start the segments at the backup's mark right away. By the end of the backup, that revision might be compacted.
+	if f.next == nil || f.next.line != line {
+		f.next, f.restorable, f.end = &position{line, mark}, false, backup.Point{}
 	}
 	select {
-	case <-f.wanted:
+	case <-f.backupNeeded:
 	default:
 	}
 }

@@ -37,7 +37,7 @@ func (c *creator) beginFull(ctx context.Context, conn *grpc.ClientConn) error {
 		if m.Line, err = c.chooseLine(ctx, client, m); err != nil {
 			return err
 		}
-	} else if c.begun != nil {
+	} else if c.onBegin != nil {
 		return errOldMember
 	}
 	// Request the hash now, because the revision may be compacted by the end of the transfer.
@@ -71,10 +71,10 @@ type receiver struct {
 	progress Progress
 	report   func(Progress)
 
-	// chunk is the unread part of the last message. left counts the unread bytes of the current file,
-	// including chunk.
+	// chunk is the unread part of the last message.
 	chunk []byte
-	left  int64
+	// left is the number of unread bytes in the current file, including chunk.
+	left int64
 }
 
 func (r *receiver) run(ctx context.Context, total uint64) error {
@@ -109,7 +109,7 @@ func (r *receiver) recv() (*backuppb.CreateResponse, error) {
 	return msg, nil
 }
 
-// receive requests those announced files that the repository does not have yet, and stores them.
+// receive fetches and stores the announced files that the repository lacks.
 func (r *receiver) receive(ctx context.Context, announced []*backuppb.File) error {
 	var wanted backuppb.CreateRequest
 	files := make([]backup.File, len(announced))

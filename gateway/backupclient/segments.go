@@ -34,14 +34,15 @@ type segmenter struct {
 	// conn is nil after a failure. token is the metadata that authenticates the calls on conn.
 	conn  *grpc.ClientConn
 	token metadata.MD
-	// first is the index, modulo the number of endpoints, of the endpoint at which connect starts. It is incremented
-	// whenever a member fails.
-	first int
-	// last is the head of the last stored segment, and stored is the time when it was stored.
-	last   backup.ChangesHead
-	stored time.Time
-	// logged is when a failure was last logged. It is zero while segments succeed.
-	logged time.Time
+	// firstEndpoint is the index of the endpoint to try first, modulo the number of endpoints. Each failure of a member
+	// increments it.
+	firstEndpoint int
+	// last is the head of the last stored segment.
+	last backup.ChangesHead
+	// storedAt is when that segment was stored.
+	storedAt time.Time
+	// loggedAt is when a failure was last logged. It is zero while segments succeed.
+	loggedAt time.Time
 }
 
 func (s *segmenter) run(ctx context.Context) {
@@ -66,7 +67,7 @@ func (s *segmenter) run(ctx context.Context) {
 // step stores one segment, and advances the Follower's position to its end.
 func (s *segmenter) step(ctx context.Context) {
 	s.mu.Lock()
-	from, end := s.at, s.end
+	from, end := s.next, s.end
 	s.mu.Unlock()
 	if from == nil {
 		return
@@ -77,23 +78,23 @@ func (s *segmenter) step(ctx context.Context) {
 		s.failure(ctx, err)
 		return
 	}
-	if !s.logged.IsZero() && err == nil {
-		s.logged = time.Time{}
+	if !s.loggedAt.IsZero() && err == nil {
+		s.loggedAt = time.Time{}
 		s.cfg.Logger.Info("resumed storing changes", "revision", to.Revision)
 	}
 
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	switch {
-	case s.at != from: // A backup has begun another line.
+	case s.next != from: // A backup has begun another line.
 	case err == nil:
 		s.extendLocked(backup.Point{Revision: s.last.To.Revision, Time: s.last.Time})
-		if s.at = (&position{from.line, to}); s.based {
+		if s.next = (&position{from.line, to}); s.restorable {
 			s.coverLocked(began)
 			s.metrics.revision.Set(float64(to.Revision))
 		}
 	default:
-		s.at, s.based = nil, false
+		s.next, s.restorable = nil, false
 		s.metrics.gaps.Inc()
 		if isDiverged(err) {
 			s.cfg.Logger.Warn("the cluster was restored or replaced; taking a full backup to start a new line of backups", "line", from.line, "revision", from.mark.Revision)
@@ -101,15 +102,15 @@ func (s *segmenter) step(ctx context.Context) {
 			s.cfg.Logger.Warn("changes were compacted before they were stored; taking a backup to continue after the gap", "line", from.line, "revision", from.mark.Revision)
 		}
 		select {
-		case s.wanted <- struct{}{}:
+		case s.backupNeeded <- struct{}{}:
 		default:
 		}
 	}
 }
 
 func (s *segmenter) failure(ctx context.Context, err error) {
-	if s.logged.IsZero() || s.cfg.Clock.Since(s.logged) >= logInterval {
-		s.logged = s.cfg.Clock.Now()
+	if s.loggedAt.IsZero() || s.cfg.Clock.Since(s.loggedAt) >= logInterval {
+		s.loggedAt = s.cfg.Clock.Now()
 		s.failed(ctx, taskSegment, err)
 	} else {
 		s.metrics.failures.WithLabelValues(taskSegment).Inc()
@@ -118,8 +119,7 @@ func (s *segmenter) failure(ctx context.Context, err error) {
 
 var errNoHead = errors.New("timed out waiting for the member to send changes")
 
-// add stores the changes after a position, and returns the mark at which they end. The new segment sorts after the
-// point previous.
+// add stores the changes after a position as one segment, and returns the mark at which they end.
 func (s *segmenter) add(ctx context.Context, from *position, previous backup.Point) (backup.Mark, error) {
 	if err := s.connect(ctx); err != nil {
 		return backup.Mark{}, err
@@ -136,21 +136,22 @@ func (s *segmenter) add(ctx context.Context, from *position, previous backup.Poi
 	if err != nil {
 		// Reconnect, which also replaces an expired token.
 		s.disconnect()
-		s.first++
+		s.firstEndpoint++
 		return backup.Mark{}, err
 	}
 	defer changes.close()
+	// Make the new segment sort after the previous backup or segment.
 	head := changes.head.Following(previous)
 	// Skip an empty change set until idleInterval has passed. A change set is empty if neither the mark nor the
 	// checksum of the tables has changed. Leases need no separate check, because the mark also reflects their changes.
-	if head.To == head.After && head.To == s.last.To && head.TablesSum == s.last.TablesSum && s.cfg.Clock.Since(s.stored) < idleInterval {
+	if head.To == head.After && head.To == s.last.To && head.TablesSum == s.last.TablesSum && s.cfg.Clock.Since(s.storedAt) < idleInterval {
 		return head.To, nil
 	}
 	size, err := s.repository.AddSegment(ctx, from.line, head, changes)
 	if err != nil {
 		return backup.Mark{}, err
 	}
-	s.last, s.stored = head, s.cfg.Clock.Now()
+	s.last, s.storedAt = head, s.cfg.Clock.Now()
 	s.metrics.added(kindSegment, size)
 	return head.To, nil
 }
@@ -163,14 +164,14 @@ func (s *segmenter) connect(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	first := s.first % max(len(cfg.Endpoints), 1)
+	first := s.firstEndpoint % max(len(cfg.Endpoints), 1)
 	cfg.Endpoints = slices.Concat(cfg.Endpoints[first:], cfg.Endpoints[:first])
 	s.conn, err = dial.First(ctx, cfg, func(ctx context.Context, _ *grpc.ClientConn) error {
 		s.token, _ = metadata.FromOutgoingContext(ctx)
 		return nil
 	})
 	if err != nil {
-		s.first++
+		s.firstEndpoint++
 	}
 	return err
 }

@@ -6,23 +6,23 @@ import (
 )
 
 const (
-	// daily is the age at which the last backup counts as overdue, if backups do not follow a regular schedule.
-	daily = 25 * time.Hour
+	// defaultMaxAge is the age at which the last backup is overdue, if backups follow no regular schedule.
+	defaultMaxAge = 25 * time.Hour
 	// followPause is how long "backup follow" may go without fetching before it counts as late.
 	followPause = 5 * time.Minute
 )
 
 // backups sets c.LastBackup and c.Followed, and returns a finding if the next backup is late.
-//
-// Members forget their backups when they restart. So the time without a backup is counted from the last backup or from
-// the latest start of any member, whichever is later. If a member has sent no report, no backup counts as late.
 func (c *Cluster) backups(now time.Time) []Finding {
 	var times []time.Time
 	var followed time.Time
-	var known time.Time // Every backup after this time is in times.
+	// All backups after knownSince are known. Earlier ones may be missing, because a restarted member forgets its
+	// backups.
+	var knownSince time.Time
 	for _, m := range c.Members {
 		if m.Report == nil {
-			known = now
+			// The silent member may have just served a backup, so no backup counts as late.
+			knownSince = now
 			continue
 		}
 		if t := m.Report.Followed; !t.IsZero() && t.Add(-m.Offset).After(followed) {
@@ -31,8 +31,8 @@ func (c *Cluster) backups(now time.Time) []Finding {
 		for _, t := range m.Report.Backups {
 			times = append(times, t.Add(-m.Offset))
 		}
-		if started := m.Report.Started.Add(-m.Offset); started.After(known) {
-			known = started
+		if started := m.Report.Started.Add(-m.Offset); started.After(knownSince) {
+			knownSince = started
 		}
 	}
 	slices.SortFunc(times, time.Time.Compare)
@@ -44,11 +44,11 @@ func (c *Cluster) backups(now time.Time) []Finding {
 	if isFollowLast {
 		c.LastBackup = followed
 	}
-	if c.LastBackup.After(known) {
-		known = c.LastBackup
+	if c.LastBackup.After(knownSince) {
+		knownSince = c.LastBackup
 	}
-	age := now.Sub(known)
-	due, f := daily, Finding{
+	age := now.Sub(knownSince)
+	due, f := defaultMaxAge, Finding{
 		Level: Warn, What: "No member has served a backup or a snapshot for " + Span(age) + ".",
 		Advice: `Check the job that takes them, or set one up with "pebbledash backup".`,
 	}
@@ -64,8 +64,7 @@ func (c *Cluster) backups(now time.Time) []Finding {
 	return []Finding{f}
 }
 
-// regularInterval returns the interval between the last maxBackups backups. It returns 0 if there are too few, or if
-// they are so irregular or so close together that they were probably taken by hand.
+// regularInterval returns the interval between the last maxBackups backups, or 0 if they show no schedule.
 func regularInterval(times []time.Time) time.Duration {
 	if len(times) < maxBackups {
 		return 0
@@ -76,7 +75,8 @@ func regularInterval(times []time.Time) time.Duration {
 	}
 	slices.Sort(gaps)
 	least, median, most := gaps[0], gaps[len(gaps)/2], gaps[len(gaps)-1]
-	// Allow some slack, because a member notices a backup up to sampleInterval after it happened.
+	// Backups that are very close together or irregular were probably taken by hand. The limits have some slack,
+	// because a member notices a backup up to sampleInterval late.
 	if least < 4*sampleInterval || most-least > median/10+2*sampleInterval {
 		return 0
 	}

@@ -130,7 +130,7 @@ func TestFindings(t *testing.T) {
 		{func(c *cluster) { c[1].diskErr = errors.New("stalled") }, "bad [m2] The disk does not work: stalled."},
 		{func(c *cluster) { c[1].sync(fewOutliers) }, ""},
 		{func(c *cluster) { c[1].sync(5) }, "warn [m2] The disk is slow: more than 1% of the log's syncs take over half a second."},
-		{func(c *cluster) { c[1].sync(5); c.pass(2 * short) }, ""},
+		{func(c *cluster) { c[1].sync(5); c.pass(2 * shortWindow) }, ""},
 		{func(c *cluster) { c[0].expireIn(29 * day) }, ""},
 		{func(c *cluster) { c[0].expireIn(6 * day); c[2].expireIn(6 * day) }, "warn [m1 m3] The certificate for members expires in 5 days."},
 		{func(c *cluster) { c[1].expireIn(-day) }, "bad [m2] The certificate for members has expired."},
@@ -164,8 +164,8 @@ func TestFindings(t *testing.T) {
 	}
 }
 
-// Each rule produces a finding when its metric exceeds the rule's limit. If the rule has a time window, the finding
-// disappears once the increase is older than that window.
+// Each rule produces a finding when its metric exceeds the limit. A finding about a counter disappears after the rule's
+// time window.
 func TestRules(t *testing.T) {
 	documented, err := os.ReadFile("../../manifests/monitoring/rules.yaml")
 	require.NoError(t, err)
@@ -179,7 +179,7 @@ func TestRules(t *testing.T) {
 		require.Empty(t, c.findings(t))
 		metric.Inc()
 		require.Equal(t, fmt.Sprint(r.Level, " [m2] ", r.What), c.findings(t))
-		c.pass(2 * long)
+		c.pass(2 * longWindow)
 		require.Equal(t, r.window == 0, c.findings(t) != "", r.metric)
 		require.LessOrEqual(t, len(c[1].samples), 4)
 	}

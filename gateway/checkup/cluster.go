@@ -46,8 +46,8 @@ type Member struct {
 	// Report is nil if the member sent none. Absence then gives a brief reason.
 	Report  *Report
 	Absence string
-	// Offset is how far the member's clock is ahead of the local clock, or behind it if Offset is negative. The real
-	// difference may be larger, by up to the round-trip time.
+	// Offset is how far the member's clock is ahead of the local clock. It is negative if the member's clock is behind.
+	// The real difference may be larger, by up to the round-trip time.
 	Offset time.Duration
 	// Behind is a lower bound on the member's lag, in revisions.
 	Behind   int64
@@ -95,8 +95,8 @@ func (m *Monitor) collect(ctx context.Context) *Cluster {
 		}
 	}
 	asking.Wait()
-	// Read the local revision only after all reports have arrived. If it were read earlier, the other members would
-	// have had more time to catch up, and this member would seem to lag.
+	// Read the local revision after all reports have arrived. An earlier reading would be older than the reports, and
+	// this member would seem to lag.
 	closed, newest := source.Closed(), int64(0)
 	for _, one := range c.Members {
 		if one.Report != nil {
@@ -116,8 +116,7 @@ func (m *Monitor) collect(ctx context.Context) *Cluster {
 	return c
 }
 
-// ask requests another member's report and stores it in other. If there is no report, it records the reason, if
-// known.
+// ask fetches another member's report into other.Report. On failure it records the reason, if known.
 func (m *Monitor) ask(ctx context.Context, other *Member) {
 	if !m.cfg.Source.IsConnected(other.ID) {
 		other.absent("not connected", "The member is down, or cannot be reached from this one.",
@@ -137,8 +136,8 @@ func (m *Monitor) ask(ctx context.Context, other *Member) {
 		// Member.judge adds a finding for the missing report.
 	default:
 		other.Report, other.Behind = &r, max(0, closed-r.Revision)
-		// The member built its report at some point between the request and the reply. So its clock is known to be off
-		// only by the amount by which r.Time lies outside that interval.
+		// With equal clocks, r.Time would lie between the request and the reply. Only its distance from that interval
+		// counts as an offset.
 		other.Offset = max(0, r.Time.Sub(answered)) + min(0, r.Time.Sub(asked))
 	}
 }

@@ -16,10 +16,10 @@ const (
 	repeatInterval = time.Hour
 )
 
-// diskLevel rates the free space. It warns below 15%, as the monitoring alerts do. Each percentage is clamped to a
-// range of bytes. The minimum gives an early warning on a small volume. The maximum avoids a warning on a large volume
-// that still has plenty of room.
+// diskLevel rates the free space. It warns below 15%, as the monitoring alerts do.
 func diskLevel(left, total uint64) Level {
+	// Each threshold is clamped to a range of bytes. So a small volume warns early, and a large volume does not warn
+	// while it has plenty of room.
 	switch {
 	case total == 0:
 		return Good
@@ -51,8 +51,7 @@ func diskFindings(left, total uint64) []Finding {
 // once an hour.
 type diskLog struct {
 	logger *slog.Logger
-	// These fields hold the level, the free bytes and the time of the last warning. level is Good if no warning is
-	// active.
+	// These fields describe the last warning. The level is Good if no warning is active.
 	level Level
 	left  uint64
 	at    time.Time

@@ -10,7 +10,7 @@ import (
 	dto "github.com/prometheus/client_model/go"
 )
 
-// Names of the metrics that are sampled in addition to those listed in the variable rules.
+// These metrics are sampled although no rule refers to them.
 const (
 	syncMetric        = "etcd_disk_wal_fsync_duration_seconds"
 	waitMetric        = "pebbledash_flowcontrol_request_wait_duration_seconds"
@@ -19,26 +19,25 @@ const (
 )
 
 const (
-	// The constants short and long are the two time windows that the monitoring alerts use.
-	short = 5 * time.Minute
-	long  = 15 * time.Minute
+	// shortWindow and longWindow are the time windows that the monitoring alerts use.
+	shortWindow = 5 * time.Minute
+	longWindow  = 15 * time.Minute
 	// slowSync and slowWait are thresholds, in seconds, for the 99th percentile of log syncs and of admission
 	// waits.
 	slowSync = 0.512
 	slowWait = 1.0
-	// fewOutliers is the number of slow observations that never cause a finding. On an idle member, even so few could
-	// be more than 1% of all observations, and so determine the 99th percentile.
+	// fewOutliers is how many slow observations are always tolerated. Otherwise a single slow sync could determine the
+	// 99th percentile of an idle member.
 	fewOutliers = 2
 	// A certificate causes a warning if it expires within expiresSoon, and an urgent finding within expiresNow.
 	expiresSoon = 28 * 24 * time.Hour
 	expiresNow  = 48 * time.Hour
 )
 
-// A rule turns a metric into a Finding. If the field window is positive, the metric is a counter, and the rule fires if
-// any of its series has grown by more than the limit within that window. If window is 0, the metric is a gauge, and the
-// rule fires if a current value exceeds the limit.
+// A rule produces a Finding if any series of a metric exceeds a limit.
 type rule struct {
 	metric string
+	// window is 0 for a gauge. For a counter, the limit applies to the increase within this window.
 	window time.Duration
 	limit  float64
 	Finding
@@ -48,23 +47,23 @@ const fasterDisk = "Give the member a faster or dedicated disk, and check what e
 
 // rules mirror the alerts in manifests/monitoring/rules.yaml.
 var rules = []rule{
-	{"pebbledash_engine_failed_compactions_total", long, 0, Finding{
+	{"pebbledash_engine_failed_compactions_total", longWindow, 0, Finding{
 		Level: Bad, What: "LSM compactions have failed in the last 15 minutes.", Advice: "The member's log has the cause. Check the disk and its free space.",
 	}},
-	{"pebbledash_engine_slow_disk_operations_total", long, 0, Finding{
+	{"pebbledash_engine_slow_disk_operations_total", longWindow, 0, Finding{
 		Level: Warn, Topic: TopicSync, What: "Writes to the disk have taken more than 5 seconds in the last 15 minutes.", Advice: fasterDisk,
 	}},
-	{"pebbledash_engine_write_stall_seconds_total", short, 3, Finding{
+	{"pebbledash_engine_write_stall_seconds_total", shortWindow, 3, Finding{
 		Level: Warn, Topic: TopicSync, What: "Writes have waited for the disk in the last 5 minutes.", Advice: fasterDisk,
 	}},
-	{"pebbledash_archive_failures_total", long, 0, Finding{
+	{"pebbledash_archive_failures_total", longWindow, 0, Finding{
 		Level: Warn, What: "Old versions could not be added to the history in the last 15 minutes.", Advice: "The history has a gap. The member's log has the cause.",
 	}},
-	{"pebbledash_group_leader_changes_total", long, 4, Finding{
+	{"pebbledash_group_leader_changes_total", longWindow, 4, Finding{
 		Level: Warn, What: "A raft group has changed its leader more than 4 times in 15 minutes.",
 		Advice: "Unless members were restarted, look for a slow disk or a slow network, or raise --election-timeout.",
 	}},
-	{"etcd_server_proposals_failed_total", long, 90, Finding{
+	{"etcd_server_proposals_failed_total", longWindow, 90, Finding{
 		Level: Warn, What: "Many writes have failed in the last 15 minutes.", Advice: "Look for changes of the leader and for members that cannot reach each other.",
 	}},
 	{"pebbledash_group_apply_lag_entries", 0, 1000, Finding{
@@ -73,13 +72,13 @@ var rules = []rule{
 	{"pebbledash_watchcache_lag_revisions", 0, 1000, Finding{
 		Level: Warn, What: "Watchers are more than 1000 revisions behind.", Advice: "Give the member more CPU, or spread the watches over the members.",
 	}},
-	{"pebbledash_watchcache_overruns_total", long, 0, Finding{
+	{"pebbledash_watchcache_overruns_total", longWindow, 0, Finding{
 		Level: Warn, What: "All watchers have had to catch up in the last 15 minutes.", Advice: "Changes came faster than they could be sent. Give the member more CPU.",
 	}},
-	{"pebbledash_flowcontrol_rejected_requests_total", short, 0, Finding{
+	{"pebbledash_flowcontrol_rejected_requests_total", shortWindow, 0, Finding{
 		Level: Warn, What: "Requests have been rejected for overload in the last 5 minutes.", Advice: overloadAdvice,
 	}},
-	{"pebbledash_gateway_refused_connections_total", short, 0, Finding{
+	{"pebbledash_gateway_refused_connections_total", shortWindow, 0, Finding{
 		Level: Warn, What: "Client connections have been refused in the last 5 minutes: there are too many.",
 		Advice: "Look for a client that leaks connections, or raise the process's limit of open files.",
 	}},
@@ -163,18 +162,17 @@ func addHistogram(to map[float64]float64, h *dto.Histogram) {
 	to[math.Inf(1)] += float64(h.GetSampleCount())
 }
 
-// p99 returns the upper bound of the bucket that holds the 99th percentile of the observations made between two samples
-// of a histogram, "before" and "now". It disregards the slowest 1% of the observations, or the number given in
-// "ignored" if that is more. It returns the last finite bound if the percentile is beyond that bound, and 0 if there
-// were no observations.
-func p99(now, before map[float64]float64, ignored float64) (bound float64) {
-	total := now[math.Inf(1)] - before[math.Inf(1)]
+// p99 returns the 99th percentile of the observations between two samples of a histogram, or 0 if there are none. The
+// result is a bucket's upper bound, and at most the last finite bound.
+func p99(newer, older map[float64]float64, minOutliers float64) (bound float64) {
+	total := newer[math.Inf(1)] - older[math.Inf(1)]
 	if total == 0 {
 		return 0
 	}
-	bounds := slices.Sorted(maps.Keys(now))
+	bounds := slices.Sorted(maps.Keys(newer))
 	for _, bound = range bounds[:len(bounds)-1] {
-		if total-(now[bound]-before[bound]) <= max(total/100, ignored) {
+		// Ignore the slowest 1% of the observations, but at least minOutliers of them.
+		if total-(newer[bound]-older[bound]) <= max(total/100, minOutliers) {
 			break
 		}
 	}
@@ -183,14 +181,14 @@ func p99(now, before map[float64]float64, ignored float64) (bound float64) {
 
 // judge adds the findings from the metrics to a report. ago(d) returns the sample taken d earlier.
 func (s *sample) judge(r *Report, ago func(time.Duration) *sample) {
-	r.Sync = time.Duration(p99(s.syncs, ago(short).syncs, 0) * float64(time.Second))
-	if p99(s.syncs, ago(short).syncs, fewOutliers) > slowSync {
+	r.Sync = time.Duration(p99(s.syncs, ago(shortWindow).syncs, 0) * float64(time.Second))
+	if p99(s.syncs, ago(shortWindow).syncs, fewOutliers) > slowSync {
 		r.Findings = append(r.Findings, Finding{
 			Level: Warn, Topic: TopicSync, What: "The disk is slow: more than 1% of the log's syncs take over half a second.",
 			Advice: "Every write waits for a sync. " + fasterDisk,
 		})
 	}
-	if p99(s.waits, ago(short).waits, fewOutliers) > slowWait {
+	if p99(s.waits, ago(shortWindow).waits, fewOutliers) > slowWait {
 		r.Findings = append(r.Findings, Finding{Level: Warn, What: "Requests wait more than a second for their turn.", Advice: overloadAdvice})
 	}
 	for _, rule := range rules {

@@ -22,8 +22,8 @@ const (
 	readTimeout = time.Second
 	// maxBackups is how many backups a member remembers.
 	maxBackups = 4
-	// minFetches is how many times changes must be fetched in five minutes to conclude that "backup follow" is
-	// running. A single backup also fetches changes, but fewer times.
+	// "backup follow" counts as running if changes are fetched at least minFetches times in five minutes. A single
+	// backup also fetches changes, but fewer times.
 	minFetches = 5
 )
 
@@ -123,12 +123,12 @@ func (m *Monitor) measure(r *Report) {
 	if s.backups > m.latest.backups {
 		m.backups = append(m.backups[max(0, len(m.backups)+1-maxBackups):], s.at)
 	}
-	if s.fetches > m.latest.fetches && s.fetches-ago(short).fetches >= minFetches {
+	if s.fetches > m.latest.fetches && s.fetches-ago(shortWindow).fetches >= minFetches {
 		m.followed = s.at
 	}
 	m.latest, r.Backups, r.Followed = s, slices.Clone(m.backups), m.followed
 	if s.at.Sub(m.samples[len(m.samples)-1].at) >= sampleInterval {
-		m.samples = append(slices.Clone(m.samples[slices.Index(m.samples, ago(long)):]), s)
+		m.samples = append(slices.Clone(m.samples[slices.Index(m.samples, ago(longWindow)):]), s)
 	}
 }
 
@@ -142,8 +142,10 @@ func (m *Monitor) Encoded(ctx context.Context) []byte {
 	return text
 }
 
-// report builds this member's report. It returns nil if ctx is done first. I/O on a hung disk cannot be
-// interrupted, so at most one goroutine blocks in it, and later reports wait for that goroutine.
+// report builds this member's report. It returns nil if ctx is done first.
+//
+// Only one report is built at a time. I/O on a hung disk cannot be interrupted, so blocked goroutines would otherwise
+// pile up.
 func (m *Monitor) report(ctx context.Context) *Report {
 	select {
 	case m.reporting <- struct{}{}:

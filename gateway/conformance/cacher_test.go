@@ -209,11 +209,11 @@ func (s *cachedStore) compactAndRestart(ctx context.Context, t *testing.T, resou
 	s.open(t)
 }
 
-// settled is a store whose Create waits until the cache has the new object. Some suites need this, because they start a
-// watch on the cache right after Create.
-type settled struct{ *cachedStore }
+// settledStore is a store whose Create waits until the cache has the new object. Some suites need this, because they
+// watch the cache right after Create.
+type settledStore struct{ *cachedStore }
 
-func (s *settled) Create(ctx context.Context, key string, obj, out runtime.Object, ttl uint64) error {
+func (s *settledStore) Create(ctx context.Context, key string, obj, out runtime.Object, ttl uint64) error {
 	if err := s.cachedStore.Create(ctx, key, obj, out, ttl); err != nil {
 		return err
 	}
@@ -227,8 +227,8 @@ func (s *settled) Create(ctx context.Context, key string, obj, out runtime.Objec
 	})
 }
 
-// ignoreKey and ignoreCalls disable a suite's checks of the underlying store. The cache passes writes and paged lists
-// to that store, and TestEtcd3 already runs these checks on it.
+// ignoreKey and ignoreCalls replace a suite's checks of the underlying store with no-ops. TestEtcd3 already runs those
+// checks.
 func ignoreKey(context.Context, *testing.T, string) {}
 func ignoreCalls(*testing.T, uint64, uint64)        {}
 
@@ -389,19 +389,19 @@ func TestCacher(t *testing.T) {
 		storagetesting.RunTestWatchDispatchBookmarkEvents(t.Context(), t, testCacher(t), true)
 	})
 	t.Run("WatchBookmarksWithCorrectResourceVersion", func(t *testing.T) {
-		storagetesting.RunTestOptionalWatchBookmarksWithCorrectResourceVersion(t.Context(), t, unhurried{testCacher(t)})
+		storagetesting.RunTestOptionalWatchBookmarksWithCorrectResourceVersion(t.Context(), t, noDeadlineStore{testCacher(t)})
 	})
 	t.Run("SendInitialEventsBackwardCompatibility", func(t *testing.T) {
 		storagetesting.RunSendInitialEventsBackwardCompatibility(t.Context(), t, testCacher(t))
 	})
 	t.Run("WatchSemantics", func(t *testing.T) {
-		storagetesting.RunWatchSemantics(t.Context(), t, &prompt{Interface: &settled{testCacher(t)}})
+		storagetesting.RunWatchSemantics(t.Context(), t, &promptStore{Interface: &settledStore{testCacher(t)}})
 	})
 	t.Run("WatchSemanticInitialEventsExtended", func(t *testing.T) {
-		storagetesting.RunWatchSemanticInitialEventsExtended(t.Context(), t, &settled{testCacher(t)})
+		storagetesting.RunWatchSemanticInitialEventsExtended(t.Context(), t, &settledStore{testCacher(t)})
 	})
 	t.Run("WatchListMatchSingle", func(t *testing.T) {
-		storagetesting.RunWatchListMatchSingle(t.Context(), t, &settled{testCacher(t)})
+		storagetesting.RunWatchListMatchSingle(t.Context(), t, &settledStore{testCacher(t)})
 	})
 
 	// Upstream does not run these suites over the cache (kubernetes issue 109831), but they pass.

@@ -12,7 +12,7 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// authAnswer is like answer, for the requests of the Auth service.
+// authAnswer is like member.answer, for the requests of the Auth service.
 func (m *member) authAnswer(ctx context.Context, req proto.Message) string {
 	auth := pb.NewAuthClient(m.conn)
 	switch req := req.(type) {

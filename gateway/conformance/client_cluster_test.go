@@ -130,8 +130,8 @@ func TestHash(t *testing.T) {
 		other := start(t)
 		other.fixture(t)
 		other.must(t, &pb.CompactionRequest{Revision: 7, Physical: true}, "rev=13")
-		// Skip the compacted revision 7. For that revision etcd returns the hash that it computed during the
-		// compaction, until etcd is restarted.
+		// Skip the compacted revision 7. Until its next restart, etcd answers for that revision with a hash saved
+		// during the compaction.
 		for rev := int64(8); rev <= 13; rev++ {
 			one, err := pb.NewMaintenanceClient(m.conn).HashKV(within(t), at(rev))
 			require.NoError(t, err)

@@ -15,8 +15,8 @@ func renderGrant(r *pb.LeaseGrantResponse) string {
 	return fmt.Sprintf("lease=%d ttl=%d", r.ID, r.TTL)
 }
 
-// renderTimeToLive renders a remaining time between zero and the granted TTL as "alive", because the exact value
-// depends on the test's speed. It renders any other remaining time as a number.
+// renderTimeToLive renders a lease. A plausible remaining time is shown as "alive", because the exact value depends on
+// the test's speed.
 func renderTimeToLive(r *pb.LeaseTimeToLiveResponse) string {
 	left := fmt.Sprintf("left=%d", r.TTL)
 	if r.TTL >= 0 && r.TTL <= r.GrantedTTL {
@@ -156,8 +156,7 @@ func TestLeaseExpiry(t *testing.T) {
 	w.create(t, onRange("\x00", "\x00"))
 	w.expect(t, "#0 created rev=2")
 
-	// Renew lease 8 until lease 7 has expired, and then until a third lease has expired too. By
-	// then lease 8 has outlived its TTL.
+	// Keep renewing lease 8 while lease 7 and then lease 9 expire. By then lease 8 has outlived its TTL.
 	stream, err := pb.NewLeaseClient(m.conn).LeaseKeepAlive(t.Context())
 	require.NoError(t, err)
 	keep := func() {

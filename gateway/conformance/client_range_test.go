@@ -242,8 +242,8 @@ func TestRangeStreamLarge(t *testing.T) {
 	t.Parallel()
 	once(t)
 	m := start(t)
-	// With this many keys, the server sends the response while it still reads the store. It does so even for a Range,
-	// whose response is one message.
+	// With this many keys, the server begins to send before it has read them all. This also holds for Range, although
+	// its response is a single message.
 	const keys = 3000
 	rev := m.manyKeys(t, keys, 1000)
 	kv := pb.NewKVClient(m.conn)

@@ -96,16 +96,15 @@ func within(t *testing.T) context.Context {
 	return ctx
 }
 
-// step is one line of a specification: a request, and the response that etcd gives. The response is written as the
-// render functions below format it.
+// step is a request and the response that etcd gives to it. The response is in the format of member.answer.
 type step struct {
 	name string
 	req  proto.Message
 	want string
 }
 
-// tell runs the steps in order, each as a subtest, and compares the responses. On a fresh member
-// the revisions are predictable: the first write is 2, and there are no gaps.
+// tell runs the steps in order, each as a subtest, and checks the responses. Revisions are predictable on a fresh
+// member: the first write gets revision 2, and there are no gaps.
 func tell(t *testing.T, m *member, steps []step) {
 	t.Helper()
 	for _, s := range steps {
@@ -183,8 +182,8 @@ func (m *member) answer(ctx context.Context, req proto.Message) string {
 // response is the common interface of etcd's responses.
 type response interface{ GetHeader() *pb.ResponseHeader }
 
-// render returns a function that formats a call's results. A response becomes "rev=N", followed by the text that body
-// returns. An error becomes "Code: text". An incomplete header is shown in full.
+// render returns a function that formats a call's results. A response becomes "rev=N" followed by body(response). An
+// error becomes "Code: text".
 func render[R response](m *member, body func(R) string) func(R, error) string {
 	return func(r R, err error) string {
 		if err != nil {

@@ -78,7 +78,7 @@ func (w *watchStream) next(t *testing.T) *pb.WatchResponse {
 	}
 }
 
-// expect receives one response for each string in want, and requires that renderWatch formats it as that string.
+// expect checks that the next responses equal want, in the format of renderWatch.
 func (w *watchStream) expect(t *testing.T, want ...string) {
 	t.Helper()
 	for _, s := range want {
@@ -86,8 +86,8 @@ func (w *watchStream) expect(t *testing.T, want ...string) {
 	}
 }
 
-// events reads responses until it has n events of watch id, and renders them. Use it for past events,
-// which may arrive in one response or in several.
+// events receives n events of the watch with the given ID, and renders them. Use it for past events, which may be
+// spread over several responses.
 func (w *watchStream) events(t *testing.T, id int64, n int) string {
 	t.Helper()
 	var all []*mvccpb.Event

@@ -296,11 +296,11 @@ func TestEtcd3(t *testing.T) {
 				storagetesting.RunTestConsistentList(t.Context(), t, s, s.increaseRV, false, true, false)
 			})
 			t.Run("WatchSemantics", func(t *testing.T) {
-				storagetesting.RunWatchSemantics(t.Context(), t, &prompt{Interface: testEtcd3(t)})
+				storagetesting.RunWatchSemantics(t.Context(), t, &promptStore{Interface: testEtcd3(t)})
 			})
 			t.Run("WatchSemantics/ConcurrentWatchObjectDecode", func(t *testing.T) {
 				gate(t, features.ConcurrentWatchObjectDecode, true)
-				storagetesting.RunWatchSemantics(t.Context(), t, &prompt{Interface: testEtcd3(t)})
+				storagetesting.RunWatchSemantics(t.Context(), t, &promptStore{Interface: testEtcd3(t)})
 			})
 			t.Run("WatchSemanticInitialEventsExtended", func(t *testing.T) {
 				storagetesting.RunWatchSemanticInitialEventsExtended(t.Context(), t, testEtcd3(t))

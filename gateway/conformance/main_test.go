@@ -76,7 +76,7 @@ func (c *tally) add(t *testing.T, reason string) {
 	}
 }
 
-// watch makes the summary list t as failed if t fails and none of its subtests is listed as failed.
+// watch records a failure of t in the summary, unless a failed subtest of t is already recorded.
 func (c *tally) watch(t *testing.T) {
 	t.Helper()
 	t.Cleanup(func() {
@@ -118,8 +118,8 @@ func (c *tally) report(w io.Writer) {
 	}
 }
 
-// once counts the calling test as one case, and skips it if skips_test.go lists it. Every case must
-// call it, directly or through a helper, so that the summary is complete.
+// once counts the test as one case in the summary, and skips the test if skips_test.go lists it. Every case must call
+// once(t), directly or through a helper.
 func once(t *testing.T) {
 	t.Helper()
 	reason := "by the suite itself"

@@ -15,9 +15,9 @@ import (
 
 // Some of Kubernetes' suites assume an idle machine. The store wrappers in this file make them pass on a busy one.
 
-// prompt is a store whose Create waits until all watches have received the new object. The watch semantics suites need
-// this, because they wait only 0.15 seconds for the event.
-type prompt struct {
+// promptStore is a store whose Create waits until all watches have received the new object. The watch semantics suites
+// need this, because they wait only 0.15 seconds for the event.
+type promptStore struct {
 	storage.Interface
 
 	mu      sync.Mutex // guards watches
@@ -25,7 +25,7 @@ type prompt struct {
 }
 
 // Watch implements storage.Interface.
-func (s *prompt) Watch(ctx context.Context, key string, opts storage.ListOptions) (watch.Interface, error) {
+func (s *promptStore) Watch(ctx context.Context, key string, opts storage.ListOptions) (watch.Interface, error) {
 	inner, err := s.Interface.Watch(ctx, key, opts)
 	if err != nil {
 		return nil, err
@@ -42,7 +42,7 @@ func (s *prompt) Watch(ctx context.Context, key string, opts storage.ListOptions
 }
 
 // Create implements storage.Interface.
-func (s *prompt) Create(ctx context.Context, key string, obj, out runtime.Object, ttl uint64) error {
+func (s *promptStore) Create(ctx context.Context, key string, obj, out runtime.Object, ttl uint64) error {
 	if err := s.Interface.Create(ctx, key, obj, out, ttl); err != nil {
 		return err
 	}
@@ -60,7 +60,7 @@ func (s *prompt) Create(ctx context.Context, key string, obj, out runtime.Object
 type promptWatch struct {
 	watch.Interface
 
-	store  *prompt
+	store  *promptStore
 	prefix string
 	events chan watch.Event
 
@@ -110,11 +110,11 @@ func versionOf(obj runtime.Object) string {
 	return ""
 }
 
-// unhurried is a store whose Create ignores its caller's deadline. The bookmarks suite allows three seconds for a
-// hundred calls of Create, and fails if any of them times out.
-type unhurried struct{ storage.Interface }
+// noDeadlineStore is a store whose Create ignores the caller's deadline. The bookmarks suite allows only three seconds
+// for a hundred calls of Create, and fails on a timeout.
+type noDeadlineStore struct{ storage.Interface }
 
 // Create implements storage.Interface.
-func (s unhurried) Create(ctx context.Context, key string, obj, out runtime.Object, ttl uint64) error {
+func (s noDeadlineStore) Create(ctx context.Context, key string, obj, out runtime.Object, ttl uint64) error {
 	return s.Interface.Create(context.WithoutCancel(ctx), key, obj, out, ttl)
 }

@@ -155,8 +155,8 @@ func (s *etcd3Store) compact(ctx context.Context, t *testing.T, resourceVersion 
 	t.Helper()
 	rv, err := storage.APIObjectVersioner{}.ParseResourceVersion(resourceVersion)
 	require.NoError(t, err)
-	// If the given version of compact_rev_key is wrong, Compact compacts nothing and returns the current version. In
-	// that case, call it again with the current version.
+	// Compact needs the current version of compact_rev_key. Given a wrong version, it only returns the right one, so a
+	// second call may be needed.
 	version, _, compacted, err := etcd3.Compact(ctx, s.client.Client, 0, int64(rv))
 	if err == nil && compacted != int64(rv) {
 		_, _, _, err = etcd3.Compact(ctx, s.client.Client, version, int64(rv))
@@ -167,7 +167,7 @@ func (s *etcd3Store) compact(ctx context.Context, t *testing.T, resourceVersion 
 	}
 }
 
-// pollPeriod is the polling interval of eventually.
+// pollPeriod is how often the tests poll for a condition.
 const pollPeriod = 10 * time.Millisecond
 
 // eventually polls for a change that Kubernetes makes in the background.
@@ -218,8 +218,7 @@ func newPrefixTransformer() *storagetesting.PrefixTransformer {
 }
 
 // withPrefixTransformer is a store whose PrefixTransformer a suite may change. The store must have been created with
-// newPrefixTransformer. Each change starts from a fresh transformer, because the current one cannot be copied while a
-// cache reads in the background.
+// newPrefixTransformer.
 type withPrefixTransformer struct {
 	storage.Interface
 
@@ -227,6 +226,7 @@ type withPrefixTransformer struct {
 }
 
 func (s *withPrefixTransformer) UpdatePrefixTransformer(modify storagetesting.PrefixTransformerModifier) func() {
+	// Start from a fresh transformer. The current one cannot be copied while a cache reads in the background.
 	return s.transformer.set(modify(newPrefixTransformer()))
 }
 
@@ -271,8 +271,8 @@ func (f *failingCodec) Decode(data []byte, defaults *schema.GroupVersionKind, in
 	return f.Codec.Decode(data, defaults, into)
 }
 
-// corruptObject returns the error that the etcd3 store uses for an unreadable object. The error's type is unexported,
-// so corruptObject provokes the error from package etcd3.
+// corruptObject returns the etcd3 store's error for an unreadable object. The error's type is unexported, so
+// corruptObject makes package etcd3 produce the error.
 func corruptObject(t *testing.T) error {
 	t.Helper()
 	broken := &failingTransformer{}

@@ -20,8 +20,7 @@ const suitesPackage = "k8s.io/apiserver/pkg/storage/testing"
 // fromMemory explains why the suites that use a failing transformer are not run over the watch cache.
 const fromMemory = "the cache answers from objects it has read before, so it does not see the transformer fail; upstream does not run it either"
 
-// notRun lists the suites that are not run, with the reasons. The outer key is the file that tests one storage layer,
-// either the etcd3 store or the watch cache. The inner key is the suite's name.
+// notRun gives the reason for each suite that is not run, by test file and then by suite name.
 var notRun = map[string]map[string]string{
 	"etcd3_test.go": {
 		"RunTestOptionalWatchBookmarksWithCorrectResourceVersion": "bookmarks while objects are written are the cache's; upstream runs it there only",
@@ -38,9 +37,9 @@ var notRun = map[string]map[string]string{
 	},
 }
 
-// ofVersion maps the test file of each storage layer to a function in versionFile. That function runs the layer's
-// suites that are specific to one version of Kubernetes.
-var ofVersion = map[string]string{"etcd3_test.go": "runEtcd3OfVersion", "cacher_test.go": "runCacherOfVersion"}
+// versionFuncs names, for each test file, the function that runs its version-specific suites. These functions are in
+// versionFile.
+var versionFuncs = map[string]string{"etcd3_test.go": "runEtcd3OfVersion", "cacher_test.go": "runCacherOfVersion"}
 
 // Every suite that Kubernetes exports must run over both the etcd3 store and the watch cache, or have a row in notRun.
 // So a new suite in k8s.io/apiserver cannot go unnoticed.
@@ -55,7 +54,7 @@ func TestNoSuiteIsForgotten(t *testing.T) {
 			versioned := parse(t, versionFile).Decls
 			i := slices.IndexFunc(versioned, func(d ast.Decl) bool {
 				f, ok := d.(*ast.FuncDecl)
-				return ok && f.Name.Name == ofVersion[file]
+				return ok && f.Name.Name == versionFuncs[file]
 			})
 			require.GreaterOrEqual(t, i, 0)
 			maps.Copy(called, suitesCalled(t, versioned[i]))
