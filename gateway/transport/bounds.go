@@ -13,31 +13,29 @@ const (
 	// maxHeaderBlock limits the size of an encoded header block. maxHeaderList limits its size after decoding.
 	maxHeaderBlock = 64 << 10
 	maxHeaderList  = 64 << 10
-	// maxUploads limits how many messages larger than a stream's window may be received at once. maxUnfinished
-	// limits the memory of all incomplete messages.
-	maxUploads    = 64
+	// maxUploads limits the concurrent uploads. An upload is a request that is larger than a stream's window.
+	maxUploads = 64
+	// maxUnfinished limits the memory of all incomplete messages.
 	maxUnfinished = 128 << 20
 	// shortReserve is extra memory, beyond maxUnfinished, for messages that fit into one frame.
 	shortReserve = 8 << 20
-	// turnTicks is how many server ticks an upload may go without sending a full frame. After that, it must give up its
-	// turn to a waiting upload. The value is 2 rather than 1, because the first tick may occur immediately.
+	// turnTicks is how many server ticks an upload may stall before it loses its turn. An upload stalls while it sends
+	// less than a full frame. One tick would be too few, because the first may come immediately.
 	turnTicks = 2
 	// callBytes is the approximate memory of a call without its message.
 	callBytes = 1 << 10
-	// maxPages bounds the concurrent non-gRPC requests, because each handler may buffer a body. net/http
-	// has the same limit.
+	// maxPages limits the concurrent plain HTTP requests, each of which may buffer a body. net/http has the same limit.
 	maxPages = 250
 	// maxOrphans limits the calls that are still running although their client has canceled them.
 	maxOrphans = 1000
 	// maxUnsent limits the unwritten output. Above it, the server stops reading from the connection.
 	maxUnsent = 1 << 20
-	// maxUntaken is the size of each budget for unread answers (budget.go). One answer counts for at
-	// most maxCharge, so that a single large list delays no other call.
+	// maxUntaken is the size of each budget for unread answers (budget.go).
 	maxUntaken = 64 << 20
-	maxCharge  = maxUntaken / 8
-	// maxOverdrawn limits how far a budget may be overdrawn. The answers of calls that cannot be repeated are queued
-	// even if their budget is full. But once the budget holds maxOverdrawn bytes, a long answer is replaced by
-	// errUnread.
+	// maxCharge caps what one answer counts against a budget, so that a single large list delays no other call.
+	maxCharge = maxUntaken / 8
+	// maxOverdrawn is the budget usage at which long answers are replaced by errUnread. Usage can exceed maxUntaken
+	// because calls that cannot be repeated queue their answers even if the budget is full.
 	maxOverdrawn = 4 * maxUntaken
 	// streamQueue is the number of queued bytes at which a stream's handler blocks.
 	streamQueue = 16 << 10

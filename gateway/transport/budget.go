@@ -7,27 +7,27 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// The length of an answer is not known before its handler has run, and a client may start thousands of
-// calls at once. So the bound on unread answers is enforced when an answer is ready. If the answer to a
-// read does not fit, it is dropped, and the read runs a second time once room has been reserved for it.
-
-// A budget limits the memory of a connection's unread unary answers. Each kind of answer has its own budget.
-// conn.mu guards it.
+// This file limits the memory of unread answers. A client may start thousands of calls at once, and the size of an
+// answer is unknown until its handler has run. So the limit is checked when the answer is ready.
 //
-// Invariant: while the connection is open, calls wait in budget.waiting only if the budget is full.
+// If a read's answer does not fit, the answer is dropped. The read runs again once room is reserved for it.
+
+// A budget limits the memory of one kind of unread unary answers on a connection. conn.mu guards it.
+//
+// Invariant: on an open connection, calls wait only if the budget is full.
 type budget struct {
-	// bytes is the total charge of the calls that have an answer queued or are running for the second time.
+	// bytes is the memory charged for queued answers, plus the memory reserved for calls that are running again.
 	bytes   int
 	waiting list.List // of *Call
 }
 
 func (b *budget) full() bool { return b.bytes >= maxUntaken }
 
-// These are the kinds of answers. Each has its own budget, so that a slow reader behind a proxy delays as few
-// other calls as possible.
+// These are the kinds of answers. Each kind has its own budget. A proxy's clients share a connection, and separate
+// budgets let one slow client delay fewer calls of the others.
 const (
-	// keptAnswers are answers that are short, or that come from calls that cannot be repeated. Such an answer is never
-	// dropped in order to run its call again later. New calls wait while this budget is full.
+	// keptAnswers are short answers, and the answers of calls that cannot be repeated. They are queued even if their
+	// budget is full. New calls wait instead.
 	keptAnswers = iota
 	// fittingReads are read answers that fit into their stream's send window. They wait only for the connection's
 	// window.
@@ -37,8 +37,8 @@ const (
 	answerKinds
 )
 
-// errUnread is sent instead of a dropped answer. Its code must not suggest that the call was refused, or
-// clients would repeat a write that has taken effect.
+// errUnread replaces a dropped answer. Its code must not look like a refusal: clients would retry a write that has
+// already taken effect.
 var errUnread = status.Error(codes.Unknown,
 	"transport: the call was carried out, but its answer was dropped: the connection has too many unread answers")
 
@@ -58,8 +58,8 @@ func (s *Call) budgetLocked(size int, repeatable bool) (b *budget, wait bool) {
 	return b, b.full()
 }
 
-// chargeOf returns how much an answer of size bytes counts against its budget. The whole charge remains until
-// the last byte is sent, because one unsent byte may pin the whole buffer.
+// chargeOf returns how much an answer of size bytes counts against its budget. The charge does not shrink while the
+// answer is sent, because one unsent byte may pin the whole buffer.
 func chargeOf(size int) int32 { return int32(min(size+callBytes, maxCharge)) }
 
 // chargeLocked charges an answer to b. The charge replaces the call's reservation, if it has one.
@@ -71,27 +71,28 @@ func (s *Call) chargeLocked(b *budget, charge int32) {
 // dischargeLocked removes a finished call from its budget.
 func (c *conn) dischargeLocked(s *Call) {
 	b := s.budget
-	if s.postponed != nil {
-		b.waiting.Remove(s.postponed)
+	if s.budgetElem != nil {
+		b.waiting.Remove(s.budgetElem)
 	} else {
 		b.bytes -= int(s.charge)
 	}
-	s.budget, s.charge, s.postponed = nil, 0, nil
+	s.budget, s.charge, s.budgetElem = nil, 0, nil
 	c.resumeLocked(b)
 }
 
-// postponeLocked makes a call wait for room in b. Meanwhile its request counts as an incomplete message. If the
-// incomplete messages then exceed maxUnfinished, postponeLocked resets the call and returns false.
+// postponeLocked makes a call wait for room in b. If the connection has no memory left for the call's request,
+// postponeLocked resets the call and returns false.
 func (c *conn) postponeLocked(s *Call, b *budget) bool {
 	c.releaseLocked(s)
-	s.keep()
-	s.held = int32(len(s.body) + callBytes)
-	if c.unfinished += int(s.held); c.unfinished > maxUnfinished {
+	s.copyBody()
+	// While the call waits, its request counts as an incomplete message.
+	s.heldBytes = int32(len(s.body) + callBytes)
+	if c.unfinished += int(s.heldBytes); c.unfinished > maxUnfinished {
 		c.removeLocked(s)
 		c.sendResetLocked(s.id, codeCalm)
 		return false
 	}
-	s.budget, s.postponed = b, b.waiting.PushBack(s)
+	s.budget, s.budgetElem = b, b.waiting.PushBack(s)
 	return true
 }
 
@@ -100,7 +101,7 @@ func (c *conn) resumeLocked(b *budget) {
 	var ready []*Call
 	for b.waiting.Len() > 0 && !b.full() && c.err == nil {
 		s := b.waiting.Remove(b.waiting.Front()).(*Call)
-		s.postponed = nil
+		s.budgetElem = nil
 		if s.repeated {
 			b.bytes += int(s.charge)
 		} else {

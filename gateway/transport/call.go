@@ -32,8 +32,9 @@ type Call struct {
 
 	// The connection's reader owns the following fields until the call runs.
 
-	// body is the part of a unary request received so far. It aliases the read buffer, unless s.kept is set.
-	kept bool
+	// ownsBody is set if body does not alias the read buffer.
+	ownsBody bool
+	// body is the part of a unary request received so far.
 	body []byte
 	// received counts the payload bytes of DATA frames, without padding. window is the remaining receive window.
 	received, window int
@@ -47,56 +48,60 @@ type Call struct {
 	// conn.mu guards the remaining fields. Until the call is added to conn.calls, only the connection's reader
 	// uses them.
 
-	// complete is set when the client has sent the whole request. over is set when the server will send
-	// nothing more. running is set while a handler runs the call. expired is set when the deadline has
-	// passed.
-	complete, over, running, expired bool
-	// lined is set while the call is in conn.line, where it waits to send its queued data. large is set while the call
-	// holds one of the limited turns for receiving a large message (see conn.large).
-	lined, large bool
-	// headerSent is set once the answer has begun. If s.ending is set, the status and the trailer are sent as soon as
-	// the queue is empty.
-	headerSent, ending bool
-	header, trailer    metadata.MD
-	status             *status.Status
+	complete bool // the client has sent the whole request
+	over     bool // the server will send nothing more
+	running  bool // a handler is running the call
+	expired  bool // the deadline has passed
+	// inLine is set while the call is in conn.line, waiting for its turn to send.
+	inLine bool
+	// hasUploadTurn is set while the call is allowed to receive a large request. See the type uploads.
+	hasUploadTurn bool
+	// headerSent is set once the answer has begun.
+	headerSent bool
+	// ending is set once the call has its status. The status and the trailer are sent when the queue is empty.
+	ending          bool
+	header, trailer metadata.MD
+	status          *status.Status
 	// queue holds the data that waits for flow control, and queued is its size in bytes.
 	queue  []piece
 	queued int
-	// first is the initial backing array of queue. prefix holds the gRPC prefix of a unary answer. Both save
-	// allocations.
-	first  [2]piece
+	// queueArray is the initial backing array of queue. It saves an allocation.
+	queueArray [2]piece
+	// prefix holds the gRPC prefix of a unary answer. It saves an allocation.
 	prefix [messagePrefix]byte
 	// repeated is set if the call's first answer exceeded its budget and was dropped.
 	repeated bool
-	// charge is the number of bytes that the call has taken from its budget, or is waiting to take. While the call
-	// waits, the field postponed is its element in the list budget.waiting.
-	budget    *budget
-	postponed *list.Element
-	charge    int32
+	// budget is the budget that the call is charged to or waits for, if any.
+	budget *budget
+	// budgetElem is the call's element in budget.waiting, or nil if the call is not waiting.
+	budgetElem *list.Element
+	// charge is the number of bytes that the call has taken from its budget, or is waiting to take.
+	charge int32
 	// lineAt is the call's index in conn.line.
 	lineAt int32
 	// sendWindow is the stream's send window.
 	sendWindow int64
-	// sent is the offset in the connection's output at which the call's last frame ends. moved is the server tick at
-	// which the call last made progress in receiving its request or sending its queue.
-	sent  int64
+	// sent is the offset in the connection's output at which the call's last frame ends.
+	sent int64
+	// moved is the server tick of the call's latest progress in receiving or sending.
 	moved uint32
-	// held is the memory reserved for an incomplete request. need is the additional receive window that the request
-	// needs but has not been granted yet. place is the call's element in conn.large.waiting.
-	held  int32
-	need  int
-	place *list.Element
-	// drained is signaled when the queue shrinks or the call is over. It is set only if the call is a
-	// stream or sends a Long.
+	// heldBytes is the memory reserved for an incomplete request.
+	heldBytes int32
+	// neededWindow is the receive window that the request needs and has not been granted yet.
+	neededWindow int
+	// uploadElem is the call's element in the queue for upload turns, or nil.
+	uploadElem *list.Element
+	// drained is signaled when the queue shrinks or the call ends. It is nil for a unary call, unless the call uses
+	// SendLong.
 	drained *sync.Cond
 	// corked is set between Cork and Uncork. It may be read without the lock.
 	corked atomic.Bool
 	// long is the latest message begun with SendLong.
 	long *Long
-	// ended is the callback passed to OnEnd. It is called at most once. late is the time limit passed to OnEnd. If that
-	// limit is reached first, the callback receives ErrLate.
-	ended func(error)
-	late  time.Time
+	// onEnd is the callback passed to OnEnd. It is called at most once.
+	onEnd func(error)
+	// timeLimit is the time at which onEnd receives ErrLate.
+	timeLimit time.Time
 }
 
 // Method returns the full name of the method.
@@ -105,17 +110,16 @@ func (s *Call) Method() string { return s.request.method.name }
 // Context returns the call's context. The context carries the client's metadata and peer, and ends with the call.
 func (s *Call) Context() context.Context { return &s.callContext }
 
-// keep copies the body out of the read buffer.
-func (s *Call) keep() {
-	if !s.kept {
+// copyBody copies the body out of the read buffer, if it is still there.
+func (s *Call) copyBody() {
+	if !s.ownsBody {
 		s.body = bytes.Clone(s.body)
-		s.kept = true
+		s.ownsBody = true
 	}
 }
 
-// checkBody returns an error status unless the body is exactly one message. The parameter most is the size limit of
-// that message.
-func (s *Call) checkBody(most int) *status.Status {
+// checkBody returns an error status unless the body is exactly one message of at most maxSize bytes.
+func (s *Call) checkBody(maxSize int) *status.Status {
 	switch b := s.body; {
 	case len(b) == 0:
 		return cardinality("no request message")
@@ -124,8 +128,8 @@ func (s *Call) checkBody(most int) *status.Status {
 	default:
 		n := uint64(binary.BigEndian.Uint32(b[1:]))
 		switch rest := uint64(len(b) - messagePrefix); {
-		case n > uint64(most):
-			return tooLarge(n, most)
+		case n > uint64(maxSize):
+			return tooLarge(n, maxSize)
 		case rest < n:
 			return status.New(codes.Internal, io.ErrUnexpectedEOF.Error())
 		case rest > n:
@@ -141,8 +145,8 @@ func cardinality(received string) *status.Status {
 	return status.Newf(codes.Internal, "cardinality violation: received %s from non-client-streaming RPC", received)
 }
 
-func tooLarge(n uint64, most int) *status.Status {
-	return status.Newf(codes.ResourceExhausted, "grpc: received message larger than max (%d vs. %d)", n, most)
+func tooLarge(n uint64, maxSize int) *status.Status {
+	return status.Newf(codes.ResourceExhausted, "grpc: received message larger than max (%d vs. %d)", n, maxSize)
 }
 
 // run calls the registered handler of a unary call and sends its answer.
@@ -153,7 +157,7 @@ func (s *Call) run() {
 	s.conn.flushSoon()
 }
 
-// decode decodes the request. REQUIRES: keep was called.
+// decode decodes the request. REQUIRES: copyBody was called.
 func (s *Call) decode(v any) error {
 	srv := s.conn.server
 	if srv.cfg.Sharing != nil && s.body[0] == 0 && srv.cfg.Sharing(s.body[messagePrefix:], v) {
@@ -200,7 +204,7 @@ func (s *Call) sendAnswer(answer any, err error) (again bool) {
 		s.endLocked(statusOf(context.DeadlineExceeded))
 	case wait:
 		s.repeated, s.charge = true, chargeOf(size)
-		s.header, s.trailer, s.ended, s.late = nil, nil, nil, time.Time{}
+		s.header, s.trailer, s.onEnd, s.timeLimit = nil, nil, nil, time.Time{}
 		again = c.postponeLocked(s, b)
 	case large && b.bytes >= maxOverdrawn:
 		s.endLocked(statusOf(errUnread))
@@ -218,8 +222,8 @@ func (s *Call) sendAnswer(answer any, err error) (again bool) {
 	return again
 }
 
-// answerShort is the fast path of answer: it encodes directly into the output buffer. If that is
-// not possible, it returns false and changes nothing.
+// answerShort tries to encode an answer directly into the output buffer, and reports whether it succeeded. A failed
+// attempt changes nothing.
 func (s *Call) answerShort(answer any) bool {
 	c := s.conn
 	c.mu.Lock()
@@ -253,7 +257,7 @@ func (s *Call) answerShort(answer any) bool {
 func (s *Call) sendLocked(prefix []byte, data mem.BufferSlice) {
 	s.sendHeaderLocked()
 	s.beginQueueLocked()
-	if s.queuePiece(piece{data: prefix}); len(data) > len(s.first) {
+	if s.queuePiece(piece{data: prefix}); len(data) > len(s.queueArray) {
 		s.queue = slices.Grow(s.queue, len(data))
 	}
 	for _, b := range data {
@@ -271,7 +275,7 @@ func (s *Call) sendPartLocked(part mem.Buffer) {
 
 func (s *Call) beginQueueLocked() {
 	if s.queue == nil {
-		s.queue, s.moved = s.first[:0], s.conn.server.ticks.Load()
+		s.queue, s.moved = s.queueArray[:0], s.conn.server.ticks.Load()
 	}
 }
 

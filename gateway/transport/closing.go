@@ -5,10 +5,12 @@ import (
 	"time"
 )
 
-// A graceful close takes three steps, so that no call is lost. First, GOAWAY and a ping tell the client to open
-// no more streams. When the ping is answered, a second GOAWAY names the last stream that is served. When all
-// calls are answered, the server shuts down its sending side and waits for the client to close, because closing
-// the socket with unread input could discard the last answers.
+// A graceful close takes three steps, so that no call is lost:
+//
+//  1. The server sends GOAWAY and a ping. GOAWAY tells the client to open no more streams.
+//  2. When the ping is answered, a second GOAWAY names the last stream that will be served.
+//  3. When all calls are answered, the server shuts down its sending side and waits for the client to close.
+//     Closing the socket with unread input could discard the last answers.
 
 // closingPing is the payload of the ping that follows the first GOAWAY.
 const closingPing = "draining"
@@ -21,9 +23,8 @@ type closing struct {
 	step closingStep
 	// last is the ID of the last stream that was accepted.
 	last uint32
-	// since is the server tick from which the current step's timeout is measured: the tick at which the step began, or
-	// at which the client last had output to read.
-	since uint32
+	// waitStart is the server tick at which the current step's timeout started.
+	waitStart uint32
 }
 
 type closingStep uint8
@@ -43,7 +44,7 @@ func (cl *closing) refuses() bool { return cl.step >= stepRefusing }
 func (c *conn) drain() {
 	c.mu.Lock()
 	if c.closing.step == stepOpen {
-		c.closing.step, c.closing.since = stepAnnounced, c.server.ticks.Load()
+		c.closing.step, c.closing.waitStart = stepAnnounced, c.server.ticks.Load()
 		out := c.outLocked()
 		out.b = appendGoAway(out.b, maxStreamID, codeNone, "")
 		out.b = appendPing(out.b, 0, []byte(closingPing))
@@ -66,16 +67,17 @@ func (cl *closing) refuseLocked(c *conn) {
 }
 
 func (cl *closing) tickLocked(c *conn, now uint32) {
-	if cl.step == stepAnnounced && now-cl.since >= c.server.inTicks(closingPatience) {
+	if cl.step == stepAnnounced && now-cl.waitStart >= c.server.inTicks(closingPatience) {
 		cl.refuseLocked(c)
 	}
 	if cl.step != stepEmpty {
 		return
 	}
 	if c.writing || c.unreached > 0 {
-		cl.since = now // The client is still reading, so restart the wait. conn.tick limits the reading time.
+		cl.waitStart = now // The client is still reading, so restart the wait. conn.tick limits the reading time.
 	}
-	if now-cl.since >= c.server.inTicks(2*lingerTime) { // Double the time, because the first tick may occur immediately.
+	// Double the time, because the first tick may occur immediately.
+	if now-cl.waitStart >= c.server.inTicks(2*lingerTime) {
 		go c.close(errDrained)
 	}
 }
@@ -85,6 +87,6 @@ func (cl *closing) emptyLocked(c *conn) {
 	if cl.step != stepRefusing {
 		return
 	}
-	cl.step, cl.since = stepEmpty, c.server.ticks.Load()
+	cl.step, cl.waitStart = stepEmpty, c.server.ticks.Load()
 	go c.endSending()
 }

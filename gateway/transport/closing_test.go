@@ -11,8 +11,8 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
-// TestLastAnswerArrives checks that an answer sent before the server stopped still arrives, however late
-// the client reads it and whatever the client sends meanwhile.
+// TestLastAnswerArrives checks that a graceful stop does not lose the last answer. The client reads the answer late,
+// and keeps sending in the meantime.
 func TestLastAnswerArrives(t *testing.T) { testLastAnswer(t, true) }
 
 // TestLastAnswerNotTaken checks that a client that does not read the last answer does not block the stop.

@@ -54,8 +54,7 @@ func compress(data mem.BufferSlice, by encoding.Compressor) (mem.BufferSlice, er
 	return mem.BufferSlice{mem.SliceBuffer(out.Bytes())}, nil
 }
 
-// decode decodes data into m, and decompresses it first if necessary. r is the call's request header. m does
-// not alias data.
+// decode decodes data into m, decompressing it first if necessary. The decoded message does not alias data.
 func (s *Server) decode(r *request, compressed byte, data []byte, m any) error {
 	switch compressed {
 	case 0:
@@ -76,18 +75,17 @@ func (s *Server) decode(r *request, compressed byte, data []byte, m any) error {
 	return nil
 }
 
-// decompress decompresses data. It fails if the result is longer than the limit given by the parameter most, because a
-// small input can expand enormously.
-func decompress(data []byte, by encoding.Compressor, most int) ([]byte, error) {
+// decompress decompresses data. A small input can expand enormously, so a result longer than maxSize is an error.
+func decompress(data []byte, by encoding.Compressor, maxSize int) ([]byte, error) {
 	r, err := by.Decompress(bytes.NewReader(data))
 	if err == nil {
-		data, err = io.ReadAll(io.LimitReader(r, int64(most)+1))
+		data, err = io.ReadAll(io.LimitReader(r, int64(maxSize)+1))
 	}
 	if err != nil {
 		return nil, status.Errorf(codes.Internal, "grpc: failed to decompress the received message: %v", err)
 	}
-	if len(data) > most {
-		return nil, status.Errorf(codes.ResourceExhausted, "grpc: received message after decompression larger than max %d", most)
+	if len(data) > maxSize {
+		return nil, status.Errorf(codes.ResourceExhausted, "grpc: received message after decompression larger than max %d", maxSize)
 	}
 	return data, nil
 }

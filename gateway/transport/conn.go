@@ -15,8 +15,8 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// lingerBytes and lingerTime limit how much input is read and discarded after GOAWAY, and for how long. The input is
-// read because closing a socket with unread input discards its output too, including the GOAWAY.
+// After GOAWAY, the server reads and discards input, up to lingerBytes and for at most lingerTime. Closing a socket
+// with unread input would discard the output too, including the GOAWAY.
 const (
 	lingerBytes = 1 << 20
 	lingerTime  = time.Second
@@ -28,32 +28,37 @@ type conn struct {
 	nc     net.Conn
 	// base is the parent context of all calls. It carries the peer.
 	base context.Context //nolint:containedctx // It is the parent of the calls' contexts.
-	// copies is set if all output is copied into one buffer before it is written. That is needed with a layer
-	// such as TLS, which would write each piece separately.
-	copies bool
-	// heard is the tick at which input last arrived.
-	heard atomic.Uint32
+	// copyOutput is set if all output is copied into one buffer before a write. Otherwise a layer such as TLS would
+	// write each piece separately.
+	copyOutput bool
+	// heardAt is the server tick at which input last arrived.
+	heardAt atomic.Uint32
 
 	// The reader goroutine (receive.go) owns the fields between here and mu.
 	in      input
 	decoder decoder
 	known   [knownRequests]*request
-	// settled is set once the client's first SETTINGS frame has arrived.
-	settled bool
-	block   headerBlock
-	// lastID is the ID of the last stream that the client opened. neverOpened is the highest ID that the client
-	// has reset without opening the stream.
-	lastID, neverOpened uint32
+	// gotSettings is set once the client's first SETTINGS frame has arrived.
+	gotSettings bool
+	block       headerBlock
+	// lastID is the ID of the last stream that the client opened.
+	lastID uint32
+	// neverOpened is the highest stream ID that the client has reset without opening the stream.
+	neverOpened uint32
 	// window is the connection's remaining receive window. received counts the bytes since the last
 	// WINDOW_UPDATE.
 	window, received int
-	// idle counts the consecutive frames that made no progress. idleSince is the tick at which that count began.
+	// idle counts the consecutive frames that made no progress.
+	idle int
 	// resettable is the number of calls that the client has opened and not reset.
-	idle, resettable int
-	idleSince        uint32
-	pings            pings
-	// opened holds the calls that were opened by the last socket read. ready holds the calls that can be started.
-	opened, ready []*Call
+	resettable int
+	// idleSince is the server tick at which the count of idle frames began.
+	idleSince uint32
+	pings     pings
+	// opened holds the calls that the last socket read opened.
+	opened []*Call
+	// ready holds the calls that can be started.
+	ready []*Call
 	// heardClosing is set when the client has acknowledged closingPing.
 	heardClosing bool
 
@@ -66,7 +71,7 @@ type conn struct {
 	room sync.Cond
 	// orphans counts the canceled calls that are still running.
 	orphans int
-	// pages counts the calls that Config.HTTP serves.
+	// pages counts the plain HTTP requests, which Config.HTTP serves.
 	pages int
 	// unfinished is the memory held by incomplete unary requests.
 	unfinished int
@@ -75,11 +80,10 @@ type conn struct {
 	forgotten  recentStreams
 	deadlines  deadlines
 	closing    closing
-	// pinged is the tick at which the unanswered keepalive ping was sent, or 0 if there is none.
-	pinged uint32
-	// gathered is the Answers value that most recently added an answer to this connection. Its Send method sets the
-	// field back to nil.
-	gathered *Answers
+	// pingedAt is the server tick of the unanswered keepalive ping, or 0 if there is none.
+	pingedAt uint32
+	// lastAnswers is the latest batch to add an answer to this connection. Answers.Send clears it.
+	lastAnswers *Answers
 
 	sender
 }
@@ -90,12 +94,12 @@ func (s *Server) newConn(nc net.Conn, info credentials.AuthInfo) *conn {
 		Addr: nc.RemoteAddr(), LocalAddr: nc.LocalAddr(), AuthInfo: info,
 	})
 	c.room.L = &c.mu
-	c.decoder.max = tableBytes
+	c.decoder.maxSize = tableBytes
 	c.in.init(nc, &s.inputs)
-	c.copies, c.backlog = c.in.socket == nil, newBacklog(nc)
+	c.copyOutput, c.backlog = c.in.socket == nil, newBacklog(nc)
 	c.sendWindow, c.initialWindow, c.maxFrame = defaultWindow, defaultWindow, minMaxFrame
 	c.headerList = math.MaxInt32
-	c.heard.Store(s.ticks.Load())
+	c.heardAt.Store(s.ticks.Load())
 	return c
 }
 
@@ -219,8 +223,8 @@ func (c *conn) removeLocked(s *Call) {
 
 // releaseLocked stops counting the call's request as an incomplete message, and ends its upload turn.
 func (c *conn) releaseLocked(s *Call) {
-	c.unfinished -= int(s.held)
-	s.held = 0
+	c.unfinished -= int(s.heldBytes)
+	s.heldBytes = 0
 	c.large.leaveLocked(s)
 	c.large.endTurnLocked(c, s)
 }

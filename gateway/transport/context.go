@@ -11,16 +11,16 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// callContext is a call's context. It is embedded in Call, and creates its channel lazily, because most calls
-// end before anything waits on Done. The connection cancels it and enforces its deadline (deadline.go).
+// callContext is a call's context, embedded in Call. The connection cancels it and enforces its deadline (deadline.go).
 type callContext struct {
 	// base carries the peer and the metadata.
 	base     context.Context //nolint:containedctx // callContext is itself a context.
 	deadline time.Time
 	call     *Call
 
-	// ended is the mutex that guards the fields below. No other lock is taken while it is held.
-	ended sync.Mutex
+	// ctxMu guards the fields below. No other lock is taken while it is held.
+	ctxMu sync.Mutex
+	// done is created lazily, because most calls end before anything waits on Done.
 	done  chan struct{}
 	err   error
 	after []*afterFunc
@@ -35,8 +35,8 @@ func (x *callContext) Deadline() (time.Time, bool) { return x.deadline, !x.deadl
 
 // Done implements context.Context.
 func (x *callContext) Done() <-chan struct{} {
-	x.ended.Lock()
-	defer x.ended.Unlock()
+	x.ctxMu.Lock()
+	defer x.ctxMu.Unlock()
 	if x.done == nil {
 		x.done = make(chan struct{})
 		if x.err != nil {
@@ -48,8 +48,8 @@ func (x *callContext) Done() <-chan struct{} {
 
 // Err implements context.Context.
 func (x *callContext) Err() error {
-	x.ended.Lock()
-	defer x.ended.Unlock()
+	x.ctxMu.Lock()
+	defer x.ctxMu.Unlock()
 	return x.err
 }
 
@@ -64,8 +64,8 @@ func (x *callContext) Value(key any) any {
 
 // AfterFunc lets package context derive contexts from this one without a goroutine.
 func (x *callContext) AfterFunc(f func()) (stop func() bool) {
-	x.ended.Lock()
-	defer x.ended.Unlock()
+	x.ctxMu.Lock()
+	defer x.ctxMu.Unlock()
 	if x.err != nil {
 		go f()
 		return func() bool { return false }
@@ -73,8 +73,8 @@ func (x *callContext) AfterFunc(f func()) (stop func() bool) {
 	a := &afterFunc{f}
 	x.after = append(x.after, a)
 	return func() bool {
-		x.ended.Lock()
-		defer x.ended.Unlock()
+		x.ctxMu.Lock()
+		defer x.ctxMu.Unlock()
 		for i, other := range x.after {
 			if other == a {
 				last := len(x.after) - 1
@@ -89,9 +89,9 @@ func (x *callContext) AfterFunc(f func()) (stop func() bool) {
 
 // end cancels the context. Only the first call has an effect.
 func (x *callContext) end(err error) {
-	x.ended.Lock()
+	x.ctxMu.Lock()
 	if x.err != nil {
-		x.ended.Unlock()
+		x.ctxMu.Unlock()
 		return
 	}
 	x.err = err
@@ -100,7 +100,7 @@ func (x *callContext) end(err error) {
 	}
 	after := x.after
 	x.after = nil
-	x.ended.Unlock()
+	x.ctxMu.Unlock()
 	for _, a := range after {
 		a.f()
 	}

@@ -61,7 +61,7 @@ func (c *conn) takeSettings(flags byte, p []byte) error {
 	if err := c.countIdle(); err != nil {
 		return err
 	}
-	c.settled = true
+	c.gotSettings = true
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	window := c.initialWindow

@@ -8,8 +8,10 @@ const corkPatience = 5 * time.Millisecond
 // Corker is implemented by a Server's streams. When one event causes messages on many streams of a
 // connection, corking combines them into one write.
 type Corker interface {
-	// UseCorks makes SendMsg hold back small messages while any stream of the connection is corked. When no
-	// stream is corked, SendMsg writes at once. REQUIRES: the stream has sent nothing yet.
+	// UseCorks makes SendMsg hold back small messages while any stream of the connection is corked. Otherwise SendMsg
+	// writes at once.
+	//
+	// REQUIRES: the stream has sent nothing yet.
 	UseCorks()
 	// Cork announces that the stream is about to send. Any goroutine may call it, even after the stream has
 	// ended.
@@ -25,10 +27,10 @@ var _ Corker = (*serverStream)(nil)
 type corks struct {
 	// count is the number of corked calls.
 	count int
-	// holding is set while messages are held back in the output. timer writes them after corkPatience at
-	// the latest.
+	// holding is set while messages are held back in the output.
 	holding bool
-	timer   *time.Timer
+	// timer flushes the output after corkPatience at the latest.
+	timer *time.Timer
 }
 
 // UseCorks implements Corker.

@@ -16,15 +16,16 @@ import (
 	"google.golang.org/grpc"
 )
 
-// peers makes TestCosts run against a grpc-go server, for comparison. The test then checks no limits.
+// The -peers flag runs TestCosts against a grpc-go server, for comparison. The test then checks no limits.
 var peers = flag.Bool("peers", false, "run TestCosts against a grpc-go server, without checking limits")
 
 // cost describes a kind of abusive client, and the most memory that it may cost the server.
 type cost struct {
 	name string
-	// conns is the number of concurrent connections. The field most is the memory limit per connection in KiB,
-	// including the client's memory.
-	conns, most int
+	// conns is the number of concurrent connections.
+	conns int
+	// maxKiB is the memory limit per connection, including the client's memory.
+	maxKiB int
 	// deaf is set if the client never reads.
 	deaf bool
 	next func(r *raw, i int) []byte
@@ -85,8 +86,8 @@ func costs() []cost {
 	}
 }
 
-// TestCosts checks that whatever a client sends or leaves unread, its connection stays within its limits, and other
-// clients are answered in time.
+// TestCosts checks that an abusive client's connections stay within their memory limits, and that other clients are
+// still answered in time.
 func TestCosts(t *testing.T) {
 	if testing.Short() {
 		t.Skip("not in -short")
@@ -134,7 +135,7 @@ func TestCosts(t *testing.T) {
 			p99 := times[len(times)*99/100]
 			t.Logf("%-32s %7d KiB a connection, others' p99 %v", c.name, each, p99.Round(10*time.Microsecond))
 			if !*peers {
-				require.LessOrEqual(t, each, c.most)
+				require.LessOrEqual(t, each, c.maxKiB)
 				require.Less(t, p99, 5*time.Second) // The bound is generous, because the machine may be busy.
 			}
 		})

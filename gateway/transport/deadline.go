@@ -7,8 +7,8 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// deadlines enforces the deadlines of a connection's calls with one timer, which is set to the earliest
-// deadline. Most calls end long before their deadline, so the timer is rarely reset.
+// deadlines enforces the deadlines of a connection's calls. A single timer is set to the earliest deadline. Most calls
+// end long before their deadline, so the timer is rarely reset.
 type deadlines struct {
 	next    time.Time // when the timer fires; zero if it is not set
 	rest    time.Time // the calls are not scanned again before this time
@@ -19,9 +19,8 @@ type deadlines struct {
 // now returns the system time. Contexts and sockets measure their deadlines by it.
 func now() time.Time { return time.Now() } //nolint:forbidigo // Deadlines need the real clock.
 
-// scanPause, multiplied by the number of calls, is the minimum pause between two scans for expired deadlines. The
-// constant is several times as long as the scan of one call takes, so scans hold the lock only a small part of the
-// time, even with many calls.
+// scanPause spaces out the scans for expired deadlines: after scanning n calls, the next scan waits at least
+// n*scanPause. Scanning one call takes a fraction of scanPause, so the lock stays free most of the time.
 const scanPause = 500 * time.Nanosecond
 
 func (d *deadlines) addLocked(c *conn, at time.Time) {
@@ -47,8 +46,8 @@ func (d *deadlines) stopLocked() {
 	}
 }
 
-// expire ends the calls whose deadline has passed. It also reports ErrLate to the calls that have outlasted the
-// time limit given to OnEnd.
+// expire ends the calls whose deadline has passed. If a call's time limit from OnEnd has passed instead, its callback
+// receives ErrLate.
 func (c *conn) expire() {
 	present := now()
 	var expired, late []*Call
@@ -71,12 +70,12 @@ func (c *conn) expire() {
 			s.expired = true
 			s.endLocked(status.FromContextError(context.DeadlineExceeded))
 		default:
-			if passed(s.late) {
-				s.late = time.Time{}
+			if passed(s.timeLimit) {
+				s.timeLimit = time.Time{}
 				late = append(late, s)
 			}
 			wait(s.deadline)
-			wait(s.late)
+			wait(s.timeLimit)
 		}
 	}
 	c.deadlines.rest = now().Add(time.Duration(len(c.calls)) * scanPause)

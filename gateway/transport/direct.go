@@ -5,12 +5,16 @@ import (
 	"time"
 )
 
-// Direct registers handle for the given methods. The calls of these methods that arrive in one socket read are passed
-// to handle as a batch, without a goroutine per call. The function handle usually runs on the connection's reader and
-// must not block. For each call it must either invoke Call.Serve, or arrange for the call to be answered exactly once
-// through Answers, possibly later and on another goroutine. REQUIRES: Server.Serve has not been called.
-func (s *Server) Direct(handle func(calls []*Call), methods ...string) {
-	s.direct = handle
+// Direct registers a batch handler for the given methods. Calls that arrive in one socket read form one batch, and get
+// no goroutines of their own. The handler usually runs on the connection's reader, and must not block.
+//
+// The handler must do one of two things with each call:
+//   - Pass the call on with Call.Serve.
+//   - Answer the call exactly once through Answers. This may happen later, on another goroutine.
+//
+// REQUIRES: Server.Serve has not been called.
+func (s *Server) Direct(handler func(calls []*Call), methods ...string) {
+	s.direct = handler
 	for _, name := range methods {
 		s.methods[name].direct = true
 	}
@@ -19,29 +23,31 @@ func (s *Server) Direct(handle func(calls []*Call), methods ...string) {
 // Message returns the encoded request. The bytes are never overwritten, so the caller may keep
 // them. REQUIRES: the Direct handler has not returned.
 func (s *Call) Message() []byte {
-	s.keep()
+	s.copyBody()
 	return s.body[messagePrefix:]
 }
 
 // Len returns the size of the encoded request.
 func (s *Call) Len() int { return len(s.body) - messagePrefix }
 
-// Serve passes a call from a Direct handler on to the registered service. REQUIRES: the call was not
-// answered, and the Direct handler has not returned.
+// Serve hands a call from a Direct handler over to the registered service.
+//
+// REQUIRES: the call is unanswered, and the Direct handler has not returned.
 func (s *Call) Serve() { s.conn.server.assign(s) }
 
 // ErrLate reports that a call has outlasted the time limit given to OnEnd.
 var ErrLate = errors.New("transport: the call exceeded its time limit")
 
-// OnEnd registers a callback, which is called at most once. If the call is canceled (even before OnEnd) or its
-// deadline passes, the callback receives the context's error. The argument late is an additional time limit. If that
-// limit is reached first, the callback receives ErrLate, and the context stays valid. The callback may run while the
-// call is being answered.
-func (s *Call) OnEnd(ended func(error), late time.Time) {
+// OnEnd registers a callback that runs at most once, on the first of these events:
+//   - The call is canceled or its deadline passes, even before OnEnd. The callback receives the context's error.
+//   - timeLimit passes. The callback receives ErrLate, and the context stays valid.
+//
+// The callback may run while the call is being answered.
+func (s *Call) OnEnd(onEnd func(error), timeLimit time.Time) {
 	c := s.conn
 	c.mu.Lock()
-	s.ended, s.late = ended, late
-	c.deadlines.addLocked(c, late)
+	s.onEnd, s.timeLimit = onEnd, timeLimit
+	c.deadlines.addLocked(c, timeLimit)
 	c.mu.Unlock()
 	if err := s.Err(); err != nil {
 		s.notifyEnded(err)
@@ -50,20 +56,19 @@ func (s *Call) OnEnd(ended func(error), late time.Time) {
 
 func (s *Call) notifyEnded(err error) {
 	s.conn.mu.Lock()
-	if err == ErrLate && !s.late.IsZero() { //nolint:errorlint // The sentinel is never wrapped.
+	if err == ErrLate && !s.timeLimit.IsZero() { //nolint:errorlint // The sentinel is never wrapped.
 		s.conn.mu.Unlock()
 		return // OnEnd was called again with a different time limit.
 	}
-	ended := s.ended
-	s.ended = nil
+	onEnd := s.onEnd
+	s.onEnd = nil
 	s.conn.mu.Unlock()
-	if ended != nil {
-		ended(err)
+	if onEnd != nil {
+		onEnd(err)
 	}
 }
 
-// Flush writes the answers that are pending on the call's connection, whichever Answers value they were added
-// to. It does not block.
+// Flush writes all pending answers on the call's connection, from any batch of Answers. It does not block.
 func (s *Call) Flush() { s.conn.flushAsync() }
 
 // Answers batches the answers to Direct calls, so that each connection needs one write. It is not
@@ -75,8 +80,8 @@ func (a *Answers) Add(s *Call, answer any, err error) {
 	c := s.conn
 	s.answer(answer, err)
 	c.mu.Lock()
-	first := c.gathered != a
-	c.gathered = a
+	first := c.lastAnswers != a
+	c.lastAnswers = a
 	c.mu.Unlock()
 	if first {
 		a.conns = append(a.conns, c)
@@ -87,8 +92,8 @@ func (a *Answers) Add(s *Call, answer any, err error) {
 func (a *Answers) Send() {
 	for i, c := range a.conns {
 		c.mu.Lock()
-		if c.gathered == a {
-			c.gathered = nil
+		if c.lastAnswers == a {
+			c.lastAnswers = nil
 		}
 		c.mu.Unlock()
 		c.flushAsync()

@@ -18,8 +18,8 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
-// TestDirect installs a Direct handler that answers calls asynchronously, in batches. Some calls are cancelled
-// meanwhile, and the handler passes some on to the registered gRPC service.
+// TestDirect checks a Direct handler that answers calls asynchronously, in batches. Some calls are canceled meanwhile.
+// Others are passed on to the registered gRPC service.
 func TestDirect(t *testing.T) {
 	type asked struct {
 		call  *Call

@@ -22,10 +22,8 @@ import (
 
 // echo is the test service. It echoes a request, or follows the instruction in it.
 type echo struct {
-	// The channel entered is signaled when a call starts to wait. The channel left receives the reason why the
-	// wait ended.
-	entered chan struct{}
-	left    chan error
+	entered chan struct{} // signaled when a call starts to wait
+	left    chan error    // receives the reason why the wait ended
 }
 
 type echoServer interface{ isEcho() }

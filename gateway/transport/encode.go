@@ -15,33 +15,34 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// encoder encodes the header blocks of answers. It inserts only two fields into the client's HPACK table: the content
-// type and the OK status, which occur in nearly every answer. All other fields are sent as literals. So the table
-// never changes after these two insertions, and the encoder needs no copy of it.
+// encoder encodes the header blocks of answers. Blocks must be sent in the order in which they were encoded.
 //
-// Blocks must be sent in the order in which they were encoded.
+// Only two fields are inserted into the client's HPACK table: the content type and the OK status. Nearly every answer
+// has both. All other fields are sent as literals, so the encoder needs no copy of the table.
 type encoder struct {
-	// inserted counts the entries in the client's table. typeAt and okAt are the positions of the entries for the
-	// content type and the OK status, counted from 1 in the order of insertion. Each is 0 until its entry is
-	// inserted.
-	inserted, typeAt, okAt int
-	// plain is set if the client's table is too small for those two entries. tell is set while the encoder
-	// still has to announce a table size of zero.
-	plain, tell bool
+	// inserted counts the entries in the client's table.
+	inserted int
+	// typeAt and okAt are the table positions of the content type and the OK status. The first entry inserted has
+	// position 1, and 0 means not inserted yet.
+	typeAt, okAt int
+	// literalsOnly is set if the client's table is smaller than the default. The encoder then uses no table.
+	literalsOnly bool
+	// announceSize is set if the next block must announce a table size of zero.
+	announceSize bool
 }
 
 // setTableSize applies the client's SETTINGS_HEADER_TABLE_SIZE.
 func (e *encoder) setTableSize(size uint32) {
-	if size < tableBytes && !e.plain {
-		e.plain, e.tell = true, true
+	if size < tableBytes && !e.literalsOnly {
+		e.literalsOnly, e.announceSize = true, true
 	}
 }
 
 // begin starts a HEADERS frame.
 func (e *encoder) begin(b []byte, flags byte, stream uint32) []byte {
 	b = appendFrame(b, 0, frameHeaders, flags|flagEndHeaders, stream)
-	if e.tell {
-		e.tell = false
+	if e.announceSize {
+		e.announceSize = false
 		b = append(b, 0x20)
 	}
 	return b
@@ -68,17 +69,17 @@ func endBlock(b []byte, at int) []byte {
 	return b
 }
 
-// common appends one of the two fields that are kept in the client's table, and inserts it there on first use. The
-// pointer argument refers to e.typeAt or e.okAt, whichever belongs to the field.
-func (e *encoder) common(b []byte, at *int, name, value string) []byte {
-	if e.plain {
+// common appends the content type or the OK status. On first use, it inserts the field into the client's table and sets
+// *position.
+func (e *encoder) common(b []byte, position *int, name, value string) []byte {
+	if e.literalsOnly {
 		return appendField(b, name, value)
 	}
-	if *at > 0 {
-		return append(b, 0x80|byte(staticEntries+1+e.inserted-*at))
+	if *position > 0 {
+		return append(b, 0x80|byte(staticEntries+1+e.inserted-*position))
 	}
 	e.inserted++
-	*at = e.inserted
+	*position = e.inserted
 	return appendString(appendString(append(b, 0x40), name), value)
 }
 
@@ -103,11 +104,11 @@ func (e *encoder) contentType(b []byte, value string) []byte {
 	return e.common(b, &e.typeAt, "content-type", baseContentType)
 }
 
-// trailer appends the HEADERS frame that ends an answer. The argument whole is true for a trailers-only answer.
-func (e *encoder) trailer(b []byte, s *Call, whole bool) []byte {
+// trailer appends the HEADERS frame that ends an answer. If trailersOnly is set, this frame is the whole answer.
+func (e *encoder) trailer(b []byte, s *Call, trailersOnly bool) []byte {
 	at := len(b)
 	b = e.begin(b, flagEndStream, s.id)
-	if whole {
+	if trailersOnly {
 		b = e.contentType(append(b, status200), s.request.contentType)
 	}
 	if s.status == nil {
@@ -134,8 +135,8 @@ func (e *encoder) page(b []byte, stream uint32, status int, fields metadata.MD) 
 // of content-type and grpc-message.
 const ownFields = len(":status200"+"content-type"+"grpc-status16"+"grpc-message") + 4*entryOverhead
 
-// headerRoomLocked returns how many more bytes fit into a header list that contains md, within the client's
-// limit. Some clients close the connection if the limit is exceeded (RFC 9113, section 6.5.2).
+// headerRoomLocked returns the bytes left under the client's header list limit, after counting md. Some clients close
+// the connection if a list exceeds their limit (RFC 9113, section 6.5.2).
 func (s *Call) headerRoomLocked(md metadata.MD) int {
 	room := s.conn.headerList - ownFields - len(s.request.contentType)
 	for name, values := range md {

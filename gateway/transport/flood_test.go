@@ -207,8 +207,8 @@ func TestUnfinishedMessages(t *testing.T) {
 	requireServed(t, srv)
 }
 
-// TestUntakenAnswers checks that a client whose flow control windows are closed is served only until its unread answers
-// fill their memory budget, and that it is served again once it reads its answers.
+// TestUntakenAnswers checks that the server stops serving a client once its unread answers fill their budget. Service
+// resumes when the client opens its flow control windows.
 func TestUntakenAnswers(t *testing.T) {
 	srv, _ := run(t, Config{})
 	r := dialRaw(t, srv, false)
@@ -245,8 +245,8 @@ func (c *conn) queuedNow() int {
 	return c.queued
 }
 
-// TestStalledAnswers checks that a stream is reset if its answer stays unread for a long time. That time counts from
-// when the answer was queued, not from the start of the server.
+// TestStalledAnswers checks that a stream is reset if its answer stays unread for too long. The timeout starts when the
+// answer is queued, not when the server starts.
 func TestStalledAnswers(t *testing.T) {
 	time := clock.NewManual(now())
 	srv, _ := run(t, Config{Clock: time})
@@ -327,8 +327,8 @@ func TestSlowReader(t *testing.T) {
 		pass(srv, clk, 1)
 	}
 	require.Len(t, connsOf(srv), 1)
-	// The client has stopped reading. The server's timeout starts only when its writer has filled the socket again, so
-	// keep advancing the clock until the connection is closed.
+	// The client has stopped reading, but the server's timeout starts only once the socket is full again. So keep
+	// advancing the clock until the connection closes.
 	require.Eventually(t, func() bool {
 		clk.Advance(srv.tickLength)
 		return len(connsOf(srv)) == 0

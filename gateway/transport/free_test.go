@@ -10,8 +10,7 @@ import (
 	"google.golang.org/grpc/mem"
 )
 
-// marked is a codec that appends an empty marker buffer to each answer, and calls freed when the marker is
-// released.
+// marked is a codec that appends an empty marker buffer to each answer. Releasing the marker runs a callback.
 type marked struct {
 	encoding.CodecV2
 	freed func()
@@ -27,8 +26,8 @@ func (marked) Get(n int) *[]byte { b := make([]byte, n); return &b }
 
 func (m marked) Put(*[]byte) { m.freed() }
 
-// TestAnswersAreFreedOutside checks that the callback that frees an answer may use the connection, as package
-// gateway does when it hands a seat to a waiting call. This holds whether or not the answer was sent.
+// TestAnswersAreFreedOutside checks that an answer's release callback may use the connection, even if the answer was
+// never sent. Package gateway relies on this to pass an admission seat to a waiting call.
 func TestAnswersAreFreedOutside(t *testing.T) {
 	for name, end := range map[string]func(t *testing.T, e *echo, c *conn, r *raw){
 		"given up before": func(t *testing.T, e *echo, _ *conn, r *raw) {

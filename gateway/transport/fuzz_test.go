@@ -64,7 +64,7 @@ func FuzzHeaderBlocks(f *testing.F) {
 	f.Add(b.Bytes(), uint16(4))
 	f.Add([]byte{0x20, 0x3f, 0xe1, 0x1f, 0x82, 0x40, 1, 'a', 1, 'b', 0xbe}, uint16(5))
 	f.Fuzz(func(t *testing.T, b []byte, cut uint16) {
-		ours := decoder{max: tableBytes}
+		ours := decoder{maxSize: tableBytes}
 		var got []hpack.HeaderField
 		theirs := hpack.NewDecoder(tableBytes, func(f hpack.HeaderField) { got = append(got, f) })
 		at := min(int(cut), len(b))
@@ -94,7 +94,7 @@ func FuzzHeaderBlocks(f *testing.F) {
 				size += ours.at(uint64(staticEntries + 1 + i)).size()
 			}
 			require.Equal(t, size, ours.size)
-			require.LessOrEqual(t, ours.size, ours.max)
+			require.LessOrEqual(t, ours.size, ours.maxSize)
 		}
 	})
 }

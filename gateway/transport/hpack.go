@@ -6,17 +6,18 @@ import (
 	"golang.org/x/net/http2/hpack"
 )
 
-// This file decodes header blocks (HPACK, RFC 7541). A client sends the same fields with nearly
-// every call, as indexes into a table. So a field is classified and validated once, when it enters
-// the table. A decoded block is a list of pointers to entries, which makes a repeated request cheap
-// to recognize (request.go).
+// This file decodes header blocks (HPACK, RFC 7541).
+//
+// A client sends the same fields with nearly every call, as indexes into a table. So each field is classified and
+// validated only once, when it enters the table. A decoded block is a list of pointers to table entries. Comparing
+// these pointers is a cheap way to recognize a repeated request (request.go).
 
 const (
 	// staticEntries is the length of the static table.
 	staticEntries = 61
-	// tableBytes is the maximum size of the dynamic table; it is the protocol's default. Each entry counts as
-	// at least 32 bytes, so the table never has more than tableSlots entries.
+	// tableBytes is the maximum size of the dynamic table. It is the protocol's default.
 	tableBytes = 4096
+	// tableSlots is the maximum number of entries in the dynamic table: each entry counts as at least 32 bytes.
 	tableSlots = 128
 	// entryOverhead is the size of an entry without its name and value.
 	entryOverhead = 32
@@ -51,17 +52,18 @@ var staticTable = func() (table [staticEntries + 1]*field) {
 
 // decoder decodes a client's header blocks. The connection's reader owns it.
 type decoder struct {
-	// table is the dynamic table, a ring whose latest entry is table[newest]. entries is the number of its
-	// entries. size is its size in bytes, which may not exceed max.
-	table           [tableSlots]*field
-	newest, entries int
-	size, max       int
+	// table is the dynamic table, stored as a ring.
+	table   [tableSlots]*field
+	newest  int // index of the latest entry
+	entries int // number of entries
+	size    int // size of the table in bytes
+	maxSize int // limit on size
 	// recent caches literal fields by a hash of their encoding.
 	recent [recentSlots]*field
 
-	// fields and timeout are the result of decode. grpc-timeout is kept apart because it differs
-	// from call to call.
-	fields  []*field
+	// fields holds the most recently decoded block, without grpc-timeout.
+	fields []*field
+	// timeout is that block's grpc-timeout. It is kept apart because it differs from call to call.
 	timeout *field
 }
 
@@ -88,11 +90,11 @@ func (d *decoder) shrink(size int) {
 }
 
 func (d *decoder) add(f *field) {
-	if f.size() > d.max {
+	if f.size() > d.maxSize {
 		d.shrink(0)
 		return
 	}
-	d.shrink(d.max - f.size())
+	d.shrink(d.maxSize - f.size())
 	d.newest = (d.newest + 1) & (tableSlots - 1)
 	d.table[d.newest] = f
 	d.entries++
@@ -122,8 +124,8 @@ func (d *decoder) decode(b []byte, maxList int) error {
 			if size, b, err = readNumber(b, 5); err != nil || size > tableBytes || begun {
 				return errMalformedBlock
 			}
-			d.max = int(size)
-			d.shrink(d.max)
+			d.maxSize = int(size)
+			d.shrink(d.maxSize)
 			continue
 		case c&0x40 != 0: // a literal field that is added to the table
 			if f, b, err = d.literal(b, 6); err != nil {

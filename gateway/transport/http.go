@@ -14,8 +14,8 @@ import (
 	"google.golang.org/grpc/peer"
 )
 
-// A proxy may send gRPC calls and plain HTTP requests over one connection. Config.HTTP serves the plain
-// requests ("pages"), as streams whose bytes are not divided into messages.
+// A proxy may send gRPC calls and plain HTTP requests over one connection. A plain request is called a page.
+// Config.HTTP serves each page as a stream of bytes, without gRPC's message framing.
 
 func (s *Call) isPage() bool { return s.request != nil && s.request.http }
 
@@ -81,8 +81,8 @@ type responseWriter struct {
 	// status and fields are set by WriteHeader, and sent with the first bytes of the body.
 	status int
 	fields metadata.MD
-	// head is set for a HEAD request, whose response has no body. sent is set once sendHeader has run.
-	head, sent bool
+	head   bool // the request is a HEAD, so the response has no body
+	sent   bool // sendHeader has run
 	// err is set if the header could not be sent.
 	err error
 }
@@ -107,8 +107,8 @@ func (w *responseWriter) WriteHeader(status int) {
 	}
 }
 
-// sendHeader sends the header, unless it was already sent. body is the start of the response body, from which
-// the content type may be detected.
+// sendHeader sends the header, unless it was already sent. A missing content type is detected from the first bytes of
+// the body.
 func (w *responseWriter) sendHeader(body []byte) {
 	if w.sent {
 		return

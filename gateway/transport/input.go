@@ -8,9 +8,9 @@ import (
 const (
 	// inputBytes is the size of the read buffer. It holds a few of the largest frames.
 	inputBytes = 64 << 10
-	// leastFirst and mostFirst are the minimum and maximum size of input.first. They are small, so that idle
-	// connections hold no large buffer.
-	leastFirst, mostFirst = 512, 8 << 10
+	// minIdleBuffer and maxIdleBuffer bound the size of input.idleBuffer. They are small, so that idle connections hold
+	// little memory.
+	minIdleBuffer, maxIdleBuffer = 512, 8 << 10
 )
 
 type inputBuffer = [inputBytes]byte
@@ -23,9 +23,8 @@ type input struct {
 	// buffer[from:to] is the unparsed input. buffer is nil while there is none.
 	buffer   *inputBuffer
 	from, to int
-	// first is a small buffer that is used to read from nc while there is no unparsed input. It grows when a read
-	// fills it.
-	first []byte
+	// idleBuffer is a small buffer for reading from nc while there is no unparsed input. It grows when a read fills it.
+	idleBuffer []byte
 }
 
 func (in *input) init(nc net.Conn, pool *sync.Pool) {
@@ -37,7 +36,7 @@ func (in *input) init(nc net.Conn, pool *sync.Pool) {
 		}
 		in.socket.back = in.release
 	} else {
-		in.first = make([]byte, leastFirst)
+		in.idleBuffer = make([]byte, minIdleBuffer)
 	}
 }
 
@@ -55,16 +54,16 @@ func (in *input) release() {
 	}
 }
 
-// rest returns the unparsed input.
-func (in *input) rest() []byte {
+// unparsed returns the buffered input. The slice is valid until more input is read.
+func (in *input) unparsed() []byte {
 	if in.buffer == nil {
 		return nil
 	}
 	return in.buffer[in.from:in.to]
 }
 
-// next blocks until more input arrives, so the caller must first start all complete calls. It invalidates the
-// slices that the method rest has returned.
+// next blocks until more input arrives. It invalidates all slices of earlier input. The caller must first start all
+// complete calls, or they would be blocked too.
 func (in *input) next() error {
 	in.release()
 	if in.from > 0 {
@@ -77,14 +76,14 @@ func (in *input) next() error {
 		return err
 	}
 	if in.buffer == nil {
-		n, err := in.nc.Read(in.first)
+		n, err := in.nc.Read(in.idleBuffer)
 		if n == 0 {
 			return err
 		}
 		in.take()
-		in.to = copy(in.buffer[:], in.first[:n])
-		if n == len(in.first) && n < mostFirst {
-			in.first = make([]byte, 2*n)
+		in.to = copy(in.buffer[:], in.idleBuffer[:n])
+		if n == len(in.idleBuffer) && n < maxIdleBuffer {
+			in.idleBuffer = make([]byte, 2*n)
 		}
 		return nil // Any error can wait, because the next read will return it again.
 	}

@@ -11,8 +11,8 @@ import (
 // maxStrikes is how many pings may arrive too early before the connection is closed.
 const maxStrikes = 2
 
-// ackPatience is how long a ping ack is held back to be sent with other output. Clients ping after nearly every
-// response to size their windows, and a separate write for each ack would cost as much as a call.
+// ackPatience is how long a ping ack waits to share a write with other output. Clients ping after nearly every
+// response, to size their windows. A separate write for each ack would cost as much as a call.
 const ackPatience = 2 * time.Millisecond
 
 // ackBytes is the size of the answer to a ping.
@@ -64,10 +64,11 @@ func (c *conn) takePing(flags byte, p []byte) error {
 	return nil
 }
 
-// windowProbe is the payload of the ping that grpc-go sends whenever it receives data and has no probe outstanding.
-// grpc-go widens its windows if 42 KiB arrive before the ack. If probes were acknowledged at once, every response to
-// a small call would trigger a new probe, and that would double the wake-ups on both sides. So the server delays the
-// ack until it has sent probeBytes, or until the next tick.
+// windowProbe is the payload of the ping with which grpc-go sizes its windows. grpc-go sends a probe whenever it
+// receives data and has no probe outstanding. It widens its windows if 42 KiB arrive before the ack.
+//
+// The server delays the ack until it has sent probeBytes, or until the next tick. With immediate acks, every small
+// response would trigger a new probe and double the wake-ups on both sides.
 const (
 	windowProbe = "\x02\x04\x10\x10\x09\x0e\x07\x07"
 	probeBytes  = 32 << 10
@@ -117,15 +118,15 @@ func (c *conn) tick(now uint32) {
 		c.answerProbeLocked()
 	}
 	c.closing.tickLocked(c, now)
-	quiet := now - c.heard.Load()
+	quiet := now - c.heardAt.Load()
 	switch {
 	case quiet < c.server.inTicks(cfg.KeepaliveInterval):
-		c.pinged = 0
-	case c.pinged == 0:
-		c.pinged = now
+		c.pingedAt = 0
+	case c.pingedAt == 0:
+		c.pingedAt = now
 		out := c.outLocked()
 		out.b = appendPing(out.b, 0, make([]byte, 8))
-	case now-c.pinged >= c.server.inTicks(cfg.KeepaliveTimeout):
+	case now-c.pingedAt >= c.server.inTicks(cfg.KeepaliveTimeout):
 		c.mu.Unlock()
 		go c.close(errSilent)
 		return
@@ -136,13 +137,13 @@ func (c *conn) tick(now uint32) {
 	c.flushAsync()
 }
 
-// reachedLocked returns the output offset up to which the client has received data, and records any progress in
-// c.wrote. It checks the socket's send queue, because a slow client may need minutes to drain it, and no write
-// completes during that time.
+// reachedLocked returns the output offset up to which the client has received data. It records any progress in c.wrote.
 func (c *conn) reachedLocked(now uint32) int64 {
 	if !c.writing && c.queued == 0 && c.closing.step != stepEmpty {
 		return c.flushed
 	}
+	// A slow client may need minutes to drain the socket's send queue, and no write completes meanwhile. So any change
+	// in the queue's size counts as progress.
 	if n := c.backlog.bytes(); n != c.unreached {
 		c.unreached, c.wrote = n, now
 	}

@@ -194,7 +194,7 @@ func TestPostponedBound(t *testing.T) {
 		held := 0
 		c.mu.Lock()
 		for _, s := range c.calls {
-			if s.postponed != nil {
+			if s.budgetElem != nil {
 				held += len(s.body)
 			}
 		}

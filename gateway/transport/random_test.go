@@ -99,20 +99,20 @@ func requireInvariants(t *testing.T, c *conn, waited map[string]bool) {
 	var queued, held, coming, lined int
 	charged, waiting := map[*budget]int{}, map[*budget]int{}
 	for id, s := range c.calls {
-		queued, held = queued+s.queued, held+int(s.held)
+		queued, held = queued+s.queued, held+int(s.heldBytes)
 		if s.queued > 0 || s.running {
 			charged[s.budget] += int(s.charge)
 		}
-		if s.large {
+		if s.hasUploadTurn {
 			coming++
 		}
 		switch {
-		case s.postponed != nil:
+		case s.budgetElem != nil:
 			waiting[s.budget]++
 			waited[map[bool]string{false: "to start", true: "to repeat"}[s.repeated]] = true
-		case s.place != nil:
+		case s.uploadElem != nil:
 			waited["to upload"] = true
-		case s.lined:
+		case s.inLine:
 			lined++
 			require.Same(t, s, c.line[s.lineAt])
 		case s.queued > 0 && s.sendWindow <= 0:

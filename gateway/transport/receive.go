@@ -29,7 +29,7 @@ func (c *conn) read(ready func()) error {
 		if err := c.in.next(); err != nil {
 			return err
 		}
-		c.heard.Store(c.server.ticks.Load())
+		c.heardAt.Store(c.server.ticks.Load())
 		err := c.takeFrames()
 		c.startOpened()
 		if err != nil {
@@ -41,7 +41,7 @@ func (c *conn) read(ready func()) error {
 			c.closing.refuseLocked(c)
 			c.mu.Unlock()
 		}
-		if c.settled && ready != nil {
+		if c.gotSettings && ready != nil {
 			ready()
 			ready = nil
 		}
@@ -83,7 +83,7 @@ func (c *conn) waitForRoom() error {
 // takeFrames processes all complete frames in the input.
 func (c *conn) takeFrames() error {
 	for {
-		b := c.in.rest()
+		b := c.in.unparsed()
 		if len(b) < frameHeader {
 			return nil
 		}
@@ -103,7 +103,7 @@ func (c *conn) takeFrames() error {
 }
 
 func (c *conn) takeFrame(kind, flags byte, stream uint32, p []byte) error {
-	if !c.settled && kind != frameSettings {
+	if !c.gotSettings && kind != frameSettings {
 		return errNoSettings
 	}
 	if c.block.stream != 0 && (kind != frameContinuation || stream != c.block.stream) {

@@ -79,7 +79,7 @@ func (c *conn) outputLen() int {
 
 // sendQueueLocked sends the first frames of a call's queue, and adds the call to c.line if data remains.
 func (c *conn) sendQueueLocked(s *Call) {
-	if s.lined {
+	if s.inLine {
 		return
 	}
 	for range firstFrames {
@@ -92,8 +92,8 @@ func (c *conn) sendQueueLocked(s *Call) {
 
 // lineUpLocked adds a call to c.line if it has queued data and its stream's window is open.
 func (c *conn) lineUpLocked(s *Call) {
-	if len(s.queue) > 0 && !s.lined && s.sendWindow > 0 {
-		s.lined, s.lineAt = true, int32(len(c.line))
+	if len(s.queue) > 0 && !s.inLine && s.sendWindow > 0 {
+		s.inLine, s.lineAt = true, int32(len(c.line))
 		c.line = append(c.line, s)
 	}
 }
@@ -119,12 +119,12 @@ func (c *conn) sendFrameLocked(s *Call) bool {
 			return true
 		}
 		if len(p.data) > n {
-			out.add(piece{data: p.data[:n]}, c.copies)
+			out.add(piece{data: p.data[:n]}, c.copyOutput)
 			p.data, p.divided = p.data[n:], true
 			return true
 		}
 		n -= len(p.data)
-		out.add(*p, c.copies)
+		out.add(*p, c.copyOutput)
 		*p = piece{}
 		s.queue = s.queue[1:]
 	}
@@ -151,7 +151,7 @@ func (c *conn) pumpLocked() {
 // leaveLineLocked removes the call at the given index from c.line.
 func (c *conn) leaveLineLocked(at int) {
 	last := len(c.line) - 1
-	c.line[at].lined, c.line[last].lineAt = false, int32(at)
+	c.line[at].inLine, c.line[last].lineAt = false, int32(at)
 	c.line[at], c.line[last] = c.line[last], nil
 	c.line = c.line[:last]
 }
@@ -170,7 +170,7 @@ func (c *conn) sentLocked(s *Call) {
 // dropQueueLocked discards a call's queue.
 func (c *conn) dropQueueLocked(s *Call) {
 	if len(s.queue) > 0 {
-		if p := &s.queue[0]; p.divided && !c.copies && (c.writing || c.out != nil) {
+		if p := &s.queue[0]; p.divided && !c.copyOutput && (c.writing || c.out != nil) {
 			// An earlier part of the buffer may still be in the output, so free the buffer after that
 			// output is written.
 			c.outLocked().add(piece{buffer: p.buffer}, false)
@@ -180,7 +180,7 @@ func (c *conn) dropQueueLocked(s *Call) {
 	}
 	c.queued -= s.queued
 	s.queue, s.queued = nil, 0
-	if s.lined {
+	if s.inLine {
 		c.leaveLineLocked(int(s.lineAt))
 	}
 }

@@ -332,7 +332,7 @@ func (c *conn) start(ready []*Call) {
 
 // assign runs a unary call on an idle worker or a new goroutine.
 func (s *Server) assign(call *Call) {
-	call.keep()
+	call.copyBody()
 	select {
 	case s.work <- call:
 	default:

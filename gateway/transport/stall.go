@@ -23,11 +23,11 @@ func (c *conn) resetStalledLocked(reached int64, now uint32) (stalled []*Call) {
 		code := codeInternal // etcd's clients resume their watches after this code.
 		switch {
 		case len(s.queue) > 0 && s.budget != nil:
-			idle, crowded = c.unreadForLocked(s, reached, now), !s.lined && s.budget.waiting.Len() > 0
+			idle, crowded = c.unreadForLocked(s, reached, now), !s.inLine && s.budget.waiting.Len() > 0
 		case len(s.queue) > 0:
 			idle, crowded = c.unreadForLocked(s, reached, now), streamed > maxUntaken
 			mayStay = s.incoming != nil && !s.ending // As in etcd, a client may pause a watch.
-		case s.incoming == nil && !s.complete && !s.ending && s.postponed == nil && s.place == nil:
+		case s.incoming == nil && !s.complete && !s.ending && s.budgetElem == nil && s.uploadElem == nil:
 			idle, crowded, code = now-s.moved, c.unfinished > maxUnfinished/2, codeRefused
 			if idle >= turnTicks {
 				c.large.endTurnLocked(c, s)
@@ -56,7 +56,7 @@ func (s *Call) streamedLocked() int {
 // data is in flight does not count, because the client cannot open its window before it has received that data.
 func (c *conn) unreadForLocked(s *Call, reached int64, now uint32) uint32 {
 	sent, moved := s.sent, s.moved
-	if s.lined { // The call waits only for the connection, so use the connection's progress.
+	if s.inLine { // The call waits only for the connection, so use the connection's progress.
 		sent, moved = c.sent, max(s.moved, c.moved)
 	}
 	if sent > reached {

@@ -58,7 +58,7 @@ func (c *conn) takeData(stream uint32, flags byte, p []byte) error {
 			c.grant(stream, length)
 		}
 	case end && len(s.body) == 0:
-		s.body, s.kept = p, false
+		s.body, s.ownsBody = p, false
 	default:
 		if s.window -= length; s.window < 0 {
 			c.reset(stream, codeFlowControl)
@@ -97,7 +97,7 @@ func (c *conn) collect(s *Call, p []byte) bool {
 		return false
 	}
 	progress := n/minMaxFrame > len(s.body)/minMaxFrame
-	s.body, s.kept = append(s.body, p...), true
+	s.body, s.ownsBody = append(s.body, p...), true
 	// Grant one byte more than the message needs. Otherwise an illegal second message would block on flow
 	// control forever, instead of being detected.
 	need := length + messagePrefix + 1 - n
@@ -113,12 +113,12 @@ func (c *conn) collect(s *Call, p []byte) bool {
 		s.moved = c.server.ticks.Load()
 	}
 	if need > s.window {
-		s.need += need - s.window
+		s.neededWindow += need - s.window
 		s.window = need
 	}
 	// A large request needs a turn before its window is widened (see the type uploads). If no turn is free, the call
 	// joins the queue only after it has used half of its window.
-	if s.need > 0 && (s.large || c.large.coming < maxUploads || s.window-s.need <= streamWindow/2) {
+	if s.neededWindow > 0 && (s.hasUploadTurn || c.large.coming < maxUploads || s.window-s.neededWindow <= streamWindow/2) {
 		c.large.askLocked(c, s)
 	}
 	return true
@@ -146,14 +146,14 @@ func (c *conn) makeRoom(s *Call, n, whole int) bool {
 		c.mu.Unlock()
 		return false // The call's deadline has passed.
 	}
-	if s.window < s.need { // The client has exceeded the granted window.
+	if s.window < s.neededWindow { // The client has exceeded the granted window.
 		c.resetLocked(s.id, codeFlowControl)
 		c.mu.Unlock()
 		return false
 	}
 	// Allocate nothing beyond the granted window.
-	room := max(n, min(whole, ahead*n, n+s.window-s.need))
-	grown := room - int(s.held)
+	room := max(n, min(whole, ahead*n, n+s.window-s.neededWindow))
+	grown := room - int(s.heldBytes)
 	most := maxUnfinished
 	if whole <= minMaxFrame {
 		most += shortReserve
@@ -164,7 +164,7 @@ func (c *conn) makeRoom(s *Call, n, whole int) bool {
 		return false
 	}
 	c.unfinished += grown
-	s.held, s.moved = int32(room), c.server.ticks.Load()
+	s.heldBytes, s.moved = int32(room), c.server.ticks.Load()
 	c.mu.Unlock()
 	s.body = append(make([]byte, 0, room), s.body...)
 	return true
@@ -181,35 +181,35 @@ type uploads struct {
 // askLocked grants a call the window for the rest of its request. If the call has no upload turn and none is
 // free, the call is queued instead.
 func (u *uploads) askLocked(c *conn, s *Call) {
-	if !s.large {
+	if !s.hasUploadTurn {
 		if u.coming >= maxUploads {
-			if s.place == nil {
-				s.place = u.waiting.PushBack(s)
+			if s.uploadElem == nil {
+				s.uploadElem = u.waiting.PushBack(s)
 			}
 			return
 		}
 		u.coming++
-		s.large, s.moved = true, c.server.ticks.Load()
+		s.hasUploadTurn, s.moved = true, c.server.ticks.Load()
 	}
-	c.grantLocked(s.id, s.need)
-	s.need = 0
+	c.grantLocked(s.id, s.neededWindow)
+	s.neededWindow = 0
 }
 
 // leaveLocked removes a call from the queue for upload turns.
 func (u *uploads) leaveLocked(s *Call) {
-	if s.place != nil {
-		u.waiting.Remove(s.place)
-		s.place = nil
+	if s.uploadElem != nil {
+		u.waiting.Remove(s.uploadElem)
+		s.uploadElem = nil
 	}
 }
 
 // endTurnLocked passes the upload turn of s, if it has one, to the next waiting call. s keeps the window that
 // it was granted.
 func (u *uploads) endTurnLocked(c *conn, s *Call) {
-	if !s.large {
+	if !s.hasUploadTurn {
 		return
 	}
-	s.large = false
+	s.hasUploadTurn = false
 	u.coming--
 	for u.coming < maxUploads && u.waiting.Len() > 0 {
 		s := u.waiting.Front().Value.(*Call)

@@ -23,7 +23,7 @@ func TestWholeCallsDoNotWait(t *testing.T) {
 			}
 		}
 	}
-	for n := leastFirst; n <= mostFirst; n *= 2 {
+	for n := minIdleBuffer; n <= maxIdleBuffer; n *= 2 {
 		b, first := r.call("hello")
 		next, second := r.call(strings.Repeat("x", n))
 		b = append(b, next...)
