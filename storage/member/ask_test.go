@@ -13,30 +13,30 @@ import (
 	"github.com/pebbledash/pebbledash/storage/peer"
 )
 
-// asked is a peer handler for join requests. It answers only after its channel named may is closed.
-type asked struct {
+// joinHandler answers join requests once gate is closed.
+type joinHandler struct {
 	peer.Handler // Only Call is used.
 	members      []Info
-	may          <-chan struct{}
+	gate         <-chan struct{}
 }
 
-func (a asked) Call(ctx context.Context, _ uint64, _ byte, _ []byte) ([]byte, error) {
+func (a joinHandler) Call(ctx context.Context, _ uint64, _ byte, _ []byte) ([]byte, error) {
 	select {
-	case <-a.may:
+	case <-a.gate:
 	case <-ctx.Done():
 		return nil, ctx.Err()
 	}
 	return json.Marshal(joinAnswer{Members: a.members})
 }
 
-// TestJoinPrefersInformedMember checks that askFirst skips the first answer if it comes from a member that has
-// just started and does not know the joining member yet.
+// TestJoinPrefersInformedMember checks that askFirst prefers an answer that lists the joining member. A member that has
+// just started may answer sooner, with an outdated list.
 func TestJoinPrefersInformedMember(t *testing.T) {
-	serve := func(id uint64, may <-chan struct{}, members ...Info) string {
+	serve := func(id uint64, gate <-chan struct{}, members ...Info) string {
 		l, err := ports.Listen()
 		require.NoError(t, err)
 		p := peer.New(peer.Config{
-			ClusterID: 1, MemberID: id, Handler: asked{members: members, may: may}, Listeners: []net.Listener{l},
+			ClusterID: 1, MemberID: id, Handler: joinHandler{members: members, gate: gate}, Listeners: []net.Listener{l},
 		})
 		served := make(chan error, 1)
 		go func() { served <- p.Serve() }()

@@ -49,8 +49,8 @@ func (m *Member) OpenAuditLog(metrics *auditlog.Metrics) (*auditlog.Log, error) 
 	return log, err
 }
 
-// RemoveAuditLog deletes an audit log that an earlier process has left. The events would otherwise stay forever,
-// because they expire only while the log is open.
+// RemoveAuditLog deletes the audit log of an earlier process. Events expire only while the log is open, so an unused
+// log would stay forever.
 // REQUIRES: OpenAuditLog has not been called.
 func (m *Member) RemoveAuditLog() error { return m.cfg.FS.RemoveAll(m.auditDir()) }
 

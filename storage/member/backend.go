@@ -30,12 +30,13 @@ type backend struct {
 	cache *engine.Cache
 	// flushed is signalled after each flush of the state database.
 	flushed chan struct{}
-	// replicas is sorted by group ID, so core comes first. groups is the set of their IDs.
+	// replicas is sorted by group ID, so core comes first.
 	replicas []*replica
 	core     *replica
-	groups   mvcc.GroupSet
-	space    *keyspace.Space
-	line     *revline.Line
+	// groups is the set of the replicas' group IDs.
+	groups mvcc.GroupSet
+	space  *keyspace.Space
+	line   *revline.Line
 }
 
 // replica is this member's replica of one group, with its log and its state.
@@ -45,7 +46,7 @@ type replica struct {
 	name  string
 	log   *group.Log
 	store *mvcc.Store
-	// laggards are the other replicas for which this replica, as the leader, retains log entries.
+	// laggards tracks the lagging followers for which this replica retains log entries while it leads.
 	laggards laggards
 	// receiving counts the snapshots being received.
 	receiving atomic.Int64
@@ -100,8 +101,8 @@ func (be *backend) founders() ([]uint64, map[uint64][]byte, error) {
 	return ids, rows, nil
 }
 
-// flushState makes the state durable, so that the next start has little to replay. If the member has
-// failed, or fails meanwhile, it returns that failure.
+// flushState makes the state durable, so that the next start has little to replay. It returns the member's failure if
+// one occurs before the flush completes.
 func (be *backend) flushState() error {
 	switch err := be.err(); {
 	case errors.Is(err, ErrRemoved):

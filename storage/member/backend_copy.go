@@ -13,13 +13,13 @@ const (
 	// copyCacheBytes is the size of the block cache for a copy of the state. A scan reads each block once, so a
 	// small cache is enough.
 	copyCacheBytes = 4 << 20
-	// A state that is smaller than the block cache divided by smallShare is scanned in place, because copying it
-	// would take longer than reading it.
+	// A state smaller than 1/smallShare of the block cache is scanned in place. Copying it would take longer than the
+	// scan.
 	smallShare = 16
 )
 
-// withCopy calls fn with a read-only copy of the state, which includes everything that was applied before the call.
-// A small state is not copied. Full scans use the copy, so that they do not evict hot blocks from the block cache.
+// withCopy calls fn with a read-only copy of the state, so that a full scan does not evict hot blocks from the block
+// cache. The copy has everything that was applied before the call. A small state is not copied.
 // REQUIRES: the caller has called env.hold.
 func (be *backend) withCopy(fn func(*engine.DB) error) (err error) {
 	if be.bytes() < be.cfg.CacheBytes/smallShare {

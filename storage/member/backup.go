@@ -53,24 +53,20 @@ type Checkpoint struct {
 
 	ClusterID, MemberID uint64
 	Name, Routes        string
-	// Revision is the backup's revision. The files contain every change up to it, and some later ones. Compacted is
-	// the compacted revision.
-	Revision, Compacted int64
-	// Mark identifies Revision in this cluster's history. Time is a moment at which Revision was the newest
-	// revision.
+	// Revision is the backup's revision. The files contain every change up to it, and some later ones.
+	Revision int64
+	// Compacted is the compacted revision.
+	Compacted int64
+	// Mark identifies Revision in this cluster's history.
 	Mark backup.Mark
+	// Time is a moment at which Revision was the newest revision.
 	Time time.Time
 	// Files are sorted by name.
 	Files []CheckpointFile
 }
 
-// Checkpoint flushes the state and creates a hard link to each of its tables, for a backup. The checkpoint
-// includes every write acknowledged before the call. Without a quorum, it includes every revision that is closed
-// on this member.
-//
-// The groups apply their logs independently, and stopping them at one revision would delay writes. So
-// Checkpoint chooses a revision that all have applied. The files may also have later changes, which a
-// restore drops (mvcc.Adopt).
+// Checkpoint flushes the state and hard-links its tables, for a backup. The checkpoint includes every write
+// acknowledged before the call. Without a quorum, it includes this member's closed revisions.
 func (m *Member) Checkpoint(ctx context.Context) (*Checkpoint, error) {
 	return m.backups.checkpoint(ctx)
 }
@@ -97,6 +93,8 @@ func (bk *backups) checkpoint(ctx context.Context) (_ *Checkpoint, err error) {
 	defer context.AfterFunc(bk.stopCtx, cancel)()
 	for tries := 1; ; tries++ {
 		leases := bk.leases.journal.cursor()
+		// Choose a revision that all groups have applied. The groups keep applying, because a pause would delay writes.
+		// So the files may also have later changes, which a restore drops (mvcc.Adopt).
 		if c.Revision, err = bk.revision(ctx); err != nil {
 			return nil, err
 		}
@@ -113,22 +111,22 @@ func (bk *backups) checkpoint(ctx context.Context) (_ *Checkpoint, err error) {
 		if c.dir, err = bk.backend.linkState(); err != nil {
 			return nil, err
 		}
-		// Read the compacted revision after linking the files, so that the files contain every version above it. If
-		// c.Compacted is greater than c.Revision, try again.
+		// Read the compacted revision after linking, so that the files are sure to have every version above it.
 		c.Compacted = bk.backend.compactedFor()
-		named := bk.backend.noBulkDeleteAfter(c.Revision) && mvcc.ReplacedIn(bk.backend.stores()) == replaced
-		if c.Compacted <= c.Revision && (named || tries >= maxBulkTries) {
+		noBulkDeletes := bk.backend.noBulkDeleteAfter(c.Revision) && mvcc.ReplacedIn(bk.backend.stores()) == replaced
+		if c.Compacted <= c.Revision && (noBulkDeletes || tries >= maxBulkTries) {
 			return c, c.list()
 		}
+		// A compaction has passed c.Revision, or the files may hold bulk deletes. Try again.
 		if err := c.remove(); err != nil {
 			return nil, err
 		}
 	}
 }
 
-// maxBulkTries bounds the attempts to get a checkpoint without bulk deletes. If an older release restores a
-// checkpoint, it leaves any bulk deletes in the state, where they would delete keys that are put later. This release
-// removes bulk deletes in mvcc.Adopt.
+// maxBulkTries bounds the attempts to get a checkpoint without bulk deletes. Only older releases need such a
+// checkpoint: their restore keeps the bulk deletes, which then delete keys that are put later. This release removes
+// bulk deletes in mvcc.Adopt.
 const maxBulkTries = 5
 
 // revision chooses the revision of a backup, and waits until this member has applied it.
@@ -188,8 +186,8 @@ func (c *Checkpoint) Open(f CheckpointFile) (io.ReadCloser, error) {
 	return c.backups.cfg.FS.Open(c.backups.cfg.FS.PathJoin(c.dir, f.Name))
 }
 
-// Sum returns the SHA-256 of a file, and the number of bytes read to compute it. The sums of tables are cached, so
-// a table of an earlier checkpoint is not read again.
+// Sum returns the SHA-256 of a file, and the number of bytes read to compute it. The sums of tables are cached across
+// checkpoints.
 func (c *Checkpoint) Sum(ctx context.Context, f CheckpointFile) (sum [sha256.Size]byte, read int64, err error) {
 	s := c.backups
 	s.mu.Lock()

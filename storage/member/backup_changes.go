@@ -19,27 +19,27 @@ import (
 // ErrDiverged means that a backup's mark is not part of this cluster's history, or too old to be confirmed.
 var ErrDiverged = errors.New("pebbledash: the cluster's history has diverged from the backup")
 
-// lineage is the content of backup.Mark.Lineage. The cluster ID and the origin do not distinguish two clusters that
-// were restored from one backup, or a cluster that was rolled back. Moment distinguishes them, even after a
-// compaction. The JSON is part of the file format.
+// lineage identifies a cluster's history. Its JSON is stored in backup.Mark.Lineage, and is part of the file format.
 type lineage struct {
 	Cluster uint64          `json:"cluster"`
 	Routes  string          `json:"routes"`
 	Origin  json.RawMessage `json:"origin"`
-	// Moment holds a revision and its time in Unix milliseconds. The revision is the newest one that has a recorded
-	// time and is not above the mark's revision.
+	// Moment is the last recorded pair of revision and time (Unix milliseconds) at or before the mark.
+	//
+	// Two clusters restored from one backup have the same Cluster and Origin, as does a cluster before and after a
+	// rollback. Moment tells them apart, even after a compaction.
 	Moment [2]int64 `json:"moment"`
-	// Leases is the position in the member's leaseJournal at which the next change set starts. The position does not
-	// identify the cluster's history, so checkMark ignores it.
+	// Leases is where the next change set starts in the member's leaseJournal. checkMark ignores it, because it does
+	// not identify the history.
 	Leases leaseCursor `json:"leases"`
 }
 
-// mark returns the mark of a closed revision. If the revision is compacted, it returns
-// mvcc.ErrCompacted and a mark without a sum.
+// mark returns the mark of a closed revision. If rev is compacted, it returns mvcc.ErrCompacted and a mark without a
+// sum.
 //
-// REQUIRES: the caller has called env.hold, and obtained the lease cursor before it chose rev. The order matters
-// because a restore skips any change set that ends before the full backup being restored. The cursor of a skipped set
-// must not be past a lease change that the full backup lacks.
+// REQUIRES: the caller has called env.hold.
+// REQUIRES: the caller took the lease cursor before it chose rev. A restore skips the change sets that end before its
+// full backup. With a later cursor, a skipped set could be the only copy of a lease change.
 func (bk *backups) mark(ctx context.Context, rev int64, leases leaseCursor) (backup.Mark, error) {
 	mark := backup.Mark{Revision: rev}
 	l := lineage{Cluster: bk.id.ClusterID, Routes: bk.id.Routes, Origin: bk.backend.origin.encode(), Leases: leases}
@@ -95,8 +95,8 @@ func (bk *backups) checkMark(ctx context.Context, theirs backup.Mark, head int64
 	return nil
 }
 
-// openDelta opens a view of the revisions [from, to]. The view may lack versions below the compacted revision, which
-// is returned with it.
+// openDelta opens a view of the revisions [from, to], and also returns the compacted revision. The view may lack
+// versions below that revision.
 func (bk *backups) openDelta(ctx context.Context, from, to int64) (d *mvcc.Delta, compacted int64, err error) {
 	for ok := false; !ok; {
 		if err := bk.backend.finishDeletes(ctx, to); err != nil {
@@ -119,9 +119,10 @@ func (m *Member) CheckMark(ctx context.Context, mark backup.Mark) error {
 }
 
 // WriteChanges writes a change set to out. The set starts at the given mark, and includes every write acknowledged
-// before the call. If a compaction has freed some of the changes, it writes a set with a gap if allowGap is true,
-// and otherwise returns mvcc.ErrCompacted. Nothing has been written if the error is mvcc.ErrCompacted or
-// ErrDiverged.
+// before the call.
+//
+// If some of the changes are compacted, WriteChanges returns mvcc.ErrCompacted, unless allowGap permits a set with a
+// gap. It writes nothing if it returns mvcc.ErrCompacted or ErrDiverged.
 func (m *Member) WriteChanges(ctx context.Context, after backup.Mark, allowGap bool, out io.Writer) error {
 	for {
 		leases := m.backups.leases.journal.cursor()

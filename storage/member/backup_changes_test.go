@@ -64,8 +64,7 @@ func addSegment(t *testing.T, m *member.Member, r *backup.Repository, mark *back
 	_, err = r.AddSegment(t.Context(), backup.LineName("test"), head, changes)
 	require.NoError(t, err)
 	*mark = head.To
-	// Segments with the same revision are ordered by their times, which have a resolution of one millisecond. So
-	// wait that long.
+	// Wait for the next millisecond, because segments with the same revision are ordered by their time in milliseconds.
 	<-clock.Real{}.NewTimer(time.Millisecond).C()
 	return nil
 }
@@ -90,8 +89,8 @@ func planAt(t *testing.T, r *backup.Repository, rev int64) (*backup.Plan, error)
 	return c.At(t.Context(), "", backup.Point{Revision: rev})
 }
 
-// TestRestoreMoments runs random requests while it writes two series of segments, and full and incremental
-// backups. Each restored revision must have the keys that the member had at that revision.
+// TestRestoreMoments checks that a restored revision has the keys that the member had at that revision. During random
+// requests, it takes full and incremental backups and writes two series of segments.
 func TestRestoreMoments(t *testing.T) {
 	routes, err := route.Parse(route.DefaultResourceGroups, "/registry")
 	require.NoError(t, err)
@@ -238,7 +237,7 @@ func (c changesClock) Now() time.Time {
 }
 
 // TestLeaseDuringChanges grants a lease while a change set is being made. Both that set and the next one must contain
-// the lease, because a restore skips the first set if it starts from a full backup that was taken at the same time.
+// the lease. A restore from a concurrent full backup would skip the first set.
 func TestLeaseDuringChanges(t *testing.T) {
 	var m *member.Member
 	grant := sync.OnceFunc(func() { do(t, m, &evaluate.LeaseGrant{ID: 1, TTL: 100}) })

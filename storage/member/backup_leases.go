@@ -12,9 +12,8 @@ import (
 // maxJournaledLeases bounds a leaseJournal. A full journal drops its older half.
 const maxJournaledLeases = 1 << 17
 
-// leaseJournal keeps the recent grants, checkpoints and revocations of leases in memory. Leases have no revisions,
-// so without the journal every change set would have to list them all. The journal starts with the first call of
-// cursor, and records nothing until then.
+// leaseJournal keeps recent lease grants, checkpoints and revocations in memory. Leases have no revisions, so without
+// the journal every change set would have to list all leases. Recording starts when the first cursor is taken.
 type leaseJournal struct {
 	mu sync.Mutex // guards the fields below; no lock is taken after it
 	// id is random, so a journal never accepts another journal's cursor. It is "" until cursor is called.
@@ -89,8 +88,8 @@ func (l *leases) grantedTTL(id int64) int64 {
 	return backup.RevokedTTL
 }
 
-// changedSince returns the changes of leases after a cursor. If the journal no longer holds them, it returns every
-// lease instead, and all is true.
+// changedSince returns the lease changes after c. If the journal has dropped some, it returns every lease instead, with
+// all=true.
 func (l *leases) changedSince(c leaseCursor) (changes []mvcc.Lease, all bool, err error) {
 	if changes, ok := l.journal.since(c); ok {
 		return changes, false, nil

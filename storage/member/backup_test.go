@@ -290,8 +290,8 @@ func TestBackupRefusesOtherRoutes(t *testing.T) {
 	require.ErrorIs(t, err, os.ErrNotExist)
 }
 
-// TestBackupOvertaken: a compaction during a checkpoint may free versions that are needed at the checkpoint's revision.
-// The member then makes another checkpoint.
+// TestBackupOvertaken checks that the member retries a checkpoint if a concurrent compaction passes the checkpoint's
+// revision.
 func TestBackupOvertaken(t *testing.T) {
 	var m *member.Member
 	links := 0

@@ -11,9 +11,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/group"
 )
 
-// bind opens the data directory and returns the member's identity. An existing directory stores the identity. For
-// a new directory it comes from the flags, or from the cluster that the member joins. As in etcd, later starts
-// ignore the bootstrap flags, except that the routes must be the same.
+// bind opens the data directory and returns the member's identity. A new member gets its identity from the flags, or
+// from the cluster that it joins. Later starts read the identity from the directory.
 func bind(ctx context.Context, cfg Config) (*DataDir, Identity, error) {
 	dir, err := OpenDataDir(DataDirConfig{Dir: cfg.Dir, FS: cfg.FS, Logger: cfg.Logger, Formats: cfg.Formats})
 	if err != nil {
@@ -31,6 +30,7 @@ func bindDir(ctx context.Context, dir *DataDir, cfg Config) (Identity, error) {
 				"data_dir", cfg.Dir, "cluster", FormatID(known.ClusterID),
 				"remedy", "if the first start had wrong flags and this member has never served clients, stop it and delete its data directory")
 		}
+		// As in etcd, later starts ignore the bootstrap flags. Only the routes must match.
 		_, _, err := dir.Bind(Identity{Routes: cfg.Routes.String()}, cfg.Version)
 		if err != nil {
 			return Identity{}, fmt.Errorf("member: %w", err)
@@ -77,18 +77,18 @@ func bindDir(ctx context.Context, dir *DataDir, cfg Config) (Identity, error) {
 	return id, nil
 }
 
-// newTimeout bounds the check for an existing cluster at a first start. It is short, as in etcd, because the check
-// often times out: members that are starting at the same time accept connections, but cannot answer yet.
-const newTimeout = time.Second
+// checkNewTimeout bounds the check for an existing cluster at a first start. As in etcd, it is short because it often
+// expires: other starting members accept connections, but cannot answer yet.
+const checkNewTimeout = time.Second
 
-// checkNew returns an error if the cluster already runs with different routes, or if this member has served in it
-// before. With an empty data directory, such a member has lost its votes and the writes that it acknowledged.
+// checkNew checks the first start of a founding member against any cluster that already runs. The routes must match,
+// and the member must not have served there before.
 func checkNew(ctx context.Context, cfg Config, initial InitialCluster, self InitialMember) error {
 	others := othersOf(initial, self)
 	if len(others) == 0 {
 		return nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, newTimeout)
+	ctx, cancel := context.WithTimeout(ctx, checkNewTimeout)
 	defer cancel()
 	answer, err := askFirst(ctx, cfg, others, knownMembers, nil)
 	if err != nil {
@@ -96,6 +96,7 @@ func checkNew(ctx context.Context, cfg Config, initial InitialCluster, self Init
 	}
 	for _, m := range answer.Members {
 		if m.ID == self.ID && hasServed(m) {
+			// The data directory is empty, so the member has lost its votes and the writes that it acknowledged.
 			return errBootstrapped(m)
 		}
 	}
@@ -107,9 +108,9 @@ func checkNew(ctx context.Context, cfg Config, initial InitialCluster, self Init
 	return sameRoutes(cfg, answer)
 }
 
-// checkNotMeantToJoin returns an error if the flags of a first start describe a new cluster, but the other members
-// belong to a running one. It returns the error only if the new cluster cannot form, because a single member with
-// wrong flags must not keep the others from starting.
+// checkNotMeantToJoin detects a member that should join the running cluster, although its flags describe a new one. It
+// returns an error only if the new cluster cannot form. Otherwise one member with wrong flags could keep the others
+// from starting.
 func checkNotMeantToJoin(running joinAnswer, self InitialMember, others []string) error {
 	if !slices.ContainsFunc(running.Members, hasServed) {
 		return nil

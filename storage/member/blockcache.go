@@ -19,9 +19,9 @@ const (
 	returnInterval = 5 * time.Second
 )
 
-// fitCache adapts the size of the state's block cache until ctx ends. stored returns the store's size.
-func fitCache(ctx context.Context, cache *engine.Cache, memTableBytes uint64, stored func() int64) {
-	least := func() int64 { return leastCacheBytes + 2*int64(memTableBytes) + stored()/cachedShare }
+// fitCache adapts the size of the state's block cache until ctx ends.
+func fitCache(ctx context.Context, cache *engine.Cache, memTableBytes uint64, storeSize func() int64) {
+	least := func() int64 { return leastCacheBytes + 2*int64(memTableBytes) + storeSize()/cachedShare }
 	cache.Fit(0, least())
 	// Use the real clock: cache misses cost real time, and tests count the timers on the member's clock.
 	c := clock.Real{}

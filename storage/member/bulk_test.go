@@ -12,9 +12,9 @@ import (
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
-// TestBulkDeletes deletes many keys of several groups with a range delete, a transaction and a lease revocation. It
-// sends these through every member, and immediately puts some of the keys again. All members end up with the same
-// keys, and the log stays small.
+// TestBulkDeletes checks that bulk deletes keep the log small and the members identical. Through each member, it
+// deletes keys of several groups with a range delete, a transaction and a lease revocation. It immediately puts some of
+// the keys again.
 func TestBulkDeletes(t *testing.T) {
 	const keys = 400
 	c := newCluster(t, 3, func(cfg *member.Config) {

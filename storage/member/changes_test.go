@@ -65,12 +65,11 @@ func (c *mortals) mortal(join bool) *node {
 	return n
 }
 
-// joined adds a new member to the cluster, starts it and returns it. The parameter by is the member that receives the
-// MemberAdd request.
-func (c *mortals) joined(by *node, learner bool) *node {
+// joined sends a MemberAdd request to the given node, and then starts and returns the new member.
+func (c *mortals) joined(via *node, learner bool) *node {
 	c.t.Helper()
 	n := c.mortal(true)
-	_, _, err := by.MemberAdd(c.t.Context(), []string{n.url}, learner)
+	_, _, err := via.MemberAdd(c.t.Context(), []string{n.url}, learner)
 	require.NoError(c.t, err)
 	c.open(n)
 	return n
@@ -143,8 +142,7 @@ var crashes = map[string]int{"killed": 0, "power lost": 100}
 func TestMajorityBehindAPromotion(t *testing.T) {
 	for name, lost := range crashes {
 		t.Run(name, func(t *testing.T) {
-			// Use a long election timeout. This test needs noteChange to finish, and noteChange gives up after that
-			// timeout.
+			// Use a long election timeout, so that reconfig.noteChange does not give up before it has finished.
 			c := newMortals(t, lost, 1, steady)
 			a := c.nodes[0]
 			b := c.joined(a, true)
@@ -186,9 +184,8 @@ func TestFounderDoesNotElectItself(t *testing.T) {
 	}
 }
 
-// TestTwoOfFive grows a cluster from three members to five, and then crashes two of the founders. After their restart
-// these two founders must not elect a leader: they are no longer a majority, and lack the writes that the others have
-// acknowledged since.
+// TestTwoOfFive grows a cluster from three members to five, and then crashes two founders. After restarting, the two
+// must not elect a leader. They are no longer a majority, and have missed acknowledged writes.
 func TestTwoOfFive(t *testing.T) {
 	for name, lost := range crashes {
 		t.Run(name, func(t *testing.T) {

@@ -10,9 +10,11 @@ import (
 	"github.com/pebbledash/pebbledash/storage/peer"
 )
 
-// clocks tracks the offsets of the other members' clocks. Wall clocks differ, and may be set at any time. So each
-// member reads its wall clock at startup, adds the monotonic time since then, and reports the result to the others
-// when they connect. A timestamp that a member has made is compared only with that member's clock.
+// clocks tracks the offsets of the other members' clocks, so that a timestamp can be compared with the clock that made
+// it. Members exchange their times when they connect.
+//
+// A member's time is its wall clock at startup plus the monotonic time since. So the offsets stay valid when a wall
+// clock is set.
 type clocks struct {
 	*env
 	network *network
@@ -22,8 +24,8 @@ type clocks struct {
 	ahead map[uint64]time.Duration
 }
 
-// TimeOf returns the current time on the member with the given ID, which may be this member. It returns false if
-// this member has not been connected to that member since it started.
+// TimeOf returns the current time on the given member, which may be m itself. It returns false if m has not been
+// connected to that member since m started.
 func (m *Member) TimeOf(id uint64) (time.Time, bool) { return m.clocks.timeOf(id) }
 
 func (ck *clocks) timeOf(id uint64) (time.Time, bool) {
@@ -51,8 +53,7 @@ func (ck *clocks) learn(ctx context.Context, id uint64) error {
 	return nil
 }
 
-// ask returns how far another member's time is ahead of this member's. Members of the first release do not implement
-// methodTime. They use their wall clocks, so their offset is taken to be 0.
+// ask returns how far another member's time is ahead of this member's.
 func (ck *clocks) ask(ctx context.Context, id uint64) (time.Duration, error) {
 	ctx, cancel := context.WithTimeout(ctx, ck.cfg.electionTimeout())
 	defer cancel()
@@ -60,6 +61,7 @@ func (ck *clocks) ask(ctx context.Context, id uint64) (time.Duration, error) {
 	reply, err := ck.network.peers.Call(ctx, id, methodTime, nil)
 	var unknown *peer.RemoteError
 	if errors.As(err, &unknown) {
+		// The first release does not implement methodTime, and uses the wall clock. Assume no offset.
 		return 0, nil
 	}
 	if err != nil {

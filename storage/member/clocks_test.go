@@ -11,19 +11,19 @@ import (
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
-// wrong is a clock that runs at the right speed, but is off by a fixed offset.
-type wrong struct {
+// skewedClock runs at the right speed, but is off by a fixed offset.
+type skewedClock struct {
 	clock.Real
 	by time.Duration
 }
 
-func (w wrong) Now() time.Time                  { return w.Real.Now().Add(w.by) }
-func (w wrong) Since(t time.Time) time.Duration { return w.Now().Sub(t) }
+func (w skewedClock) Now() time.Time                  { return w.Real.Now().Add(w.by) }
+func (w skewedClock) Since(t time.Time) time.Duration { return w.Now().Sub(t) }
 
 // TestTokensWhereClocksDiffer checks that members accept each other's tokens although their clocks differ by
 // hours.
 func TestTokensWhereClocksDiffer(t *testing.T) {
-	clocks := map[string]wrong{"a": {}, "b": {by: -time.Hour}, "c": {by: time.Hour}}
+	clocks := map[string]skewedClock{"a": {}, "b": {by: -time.Hour}, "c": {by: time.Hour}}
 	c := newCluster(t, 3, func(cfg *member.Config) { cfg.Clock = clocks[cfg.Name] })
 	c.eventually(func() bool {
 		for _, n := range c.nodes {

@@ -16,12 +16,12 @@ const (
 	failedLimit = 3 * time.Second
 )
 
-// giveUp releases the resources of a member that could not be opened, and returns why opening failed. If a disk
-// operation hangs, the resources are released when the operation returns. Until then the data directory stays
-// locked, because the operation may still write to it.
+// giveUp releases the resources of a member that could not be opened, and returns why opening failed.
 func (m *Member) giveUp(ctx context.Context, opened *task) error {
 	m.stop()
 	released := startTask(func() error {
+		// A hanging disk operation may still write to the data directory. Keep the directory locked until the operation
+		// returns.
 		<-opened.done
 		return m.close()
 	})
@@ -39,12 +39,11 @@ func (m *Member) giveUp(ctx context.Context, opened *task) error {
 	return opened.err
 }
 
-// Close stops the member. It first transfers the leadership of its groups, if another member can take over.
-// Requests in progress fail with group.ErrStopped. The state is flushed, so that the next start has little to
-// replay.
+// Close stops the member. It hands over the leadership of its groups if possible, and flushes the state. Requests in
+// progress fail with group.ErrStopped.
 //
-// Close returns in bounded time. After an error the databases may still be open, because the disk has
-// failed or hangs. The process should then exit, which loses no acknowledged write.
+// Close returns in bounded time. After an error the databases may still be open, because the disk has failed or hangs.
+// The process should then exit; no acknowledged write is lost.
 func (m *Member) Close() error {
 	var err error
 	m.closing.Do(func() {
@@ -89,8 +88,8 @@ func (m *Member) close() error {
 	if m.network.peers != nil {
 		m.network.peers.Close()
 	}
-	m.starting.Lock()
-	m.starting.Unlock() //nolint:staticcheck // The lock only waits for workers that are being started.
+	m.startMu.Lock()
+	m.startMu.Unlock() //nolint:staticcheck // The lock only waits for workers that are being started.
 	m.workers.Wait()
 	return m.closeFiles()
 }

@@ -102,16 +102,18 @@ func TestStartOnAFullDisk(t *testing.T) {
 // silence is a disk whose writes hang while silence.on is true.
 type silence struct {
 	on atomic.Bool
-	// met is closed when the first operation hangs. Closing silence.over releases all operations.
-	met, over chan struct{}
-	once      sync.Once
+	// hung is closed when the first operation hangs.
+	hung chan struct{}
+	// The test closes this channel to release all operations.
+	over chan struct{}
+	once sync.Once
 }
 
-func newSilence() *silence { return &silence{met: make(chan struct{}), over: make(chan struct{})} }
+func newSilence() *silence { return &silence{hung: make(chan struct{}), over: make(chan struct{})} }
 
 func (s *silence) inject(op errorfs.Op) error {
 	if s.on.Load() && isWrite(op) {
-		s.once.Do(func() { close(s.met) })
+		s.once.Do(func() { close(s.hung) })
 		<-s.over
 	}
 	return nil
@@ -128,7 +130,7 @@ func TestStartOnASilentDisk(t *testing.T) {
 	}))
 	ctx, cancel := context.WithCancel(t.Context())
 	go func() {
-		<-quiet.met
+		<-quiet.hung
 		cancel()
 	}()
 	_, err := openOn(ctx, t, fs, impatient{})
@@ -156,7 +158,7 @@ func TestStopOnASilentDisk(t *testing.T) {
 	quiet.on.Store(true)
 	defer close(quiet.over)
 	require.ErrorContains(t, m.Close(), "were not closed within")
-	<-quiet.met
+	<-quiet.hung
 }
 
 // A member stops if its state cannot be flushed, even while writers wait for a flush. The failed database
@@ -358,7 +360,7 @@ func TestHandOverWaits(t *testing.T) {
 		put <- err
 	}()
 	for _, n := range others {
-		<-disks[n.name].met
+		<-disks[n.name].hung
 	}
 	closed := make(chan error, 1)
 	go func() { closed <- leader.Close() }()

@@ -177,14 +177,14 @@ func (l *logged) count(message string) (n int) {
 	return n
 }
 
-// besideOthers records which tests have already called t.Parallel. Cluster tests run in parallel because they
+// parallelTests records which tests have already called t.Parallel. Cluster tests run in parallel because they
 // mostly wait for elections.
-var besideOthers sync.Map
+var parallelTests sync.Map
 
 // newCluster starts a cluster of the given size, and waits until all members are ready.
 func newCluster(t *testing.T, size int, configure func(*member.Config)) *cluster {
 	t.Helper()
-	if _, already := besideOthers.LoadOrStore(t, true); !already {
+	if _, already := parallelTests.LoadOrStore(t, true); !already {
 		t.Parallel()
 	}
 	routes, err := route.Parse(route.DefaultResourceGroups, "/registry")
@@ -571,8 +571,8 @@ func TestMoveLead(t *testing.T) {
 	c.same()
 }
 
-// TestMemberJoins adds a learner, waits until it has caught up, and promotes it. Then it removes another member
-// and the leader, each of which stops by itself.
+// TestMemberJoins adds a learner, waits until it has caught up, and promotes it. The test then removes two members, the
+// second of them the leader. Each removed member must stop by itself.
 func TestMemberJoins(t *testing.T) {
 	c := newCluster(t, 3, steady)
 	for i := range 20 {
@@ -641,8 +641,7 @@ func TestMemberJoins(t *testing.T) {
 	c.stopped(gone)
 }
 
-// TestMemberRemovesItself: a member that is asked to remove itself reports success, although the others
-// then refuse it and it stops.
+// TestMemberRemovesItself checks that a member reports success for its own removal, even though the removal stops it.
 func TestMemberRemovesItself(t *testing.T) {
 	c := newCluster(t, 3, steady)
 	for size := 2; size > 0; size-- {

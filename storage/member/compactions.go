@@ -18,9 +18,10 @@ type compactions struct {
 	*env
 	backend *backend
 
-	// The fields decided and next are copies of pending.Decided and pending.First(), so that they can be read without
-	// mu.
-	decided, next atomic.Int64
+	// decided is a copy of pending.Decided that can be read without mu.
+	decided atomic.Int64
+	// next is a copy of pending.First() that can be read without mu.
+	next atomic.Int64
 	// effective is notified when the compacted revision has grown.
 	effective notifier
 	// scrubDue wakes the scrubber.
@@ -39,21 +40,20 @@ func (c *compactions) decide(rev int64) {
 	c.next.Store(c.pending.First())
 }
 
-// advance makes a compaction effective once every revision up to it is published. It is not enough that the
-// revisions are applied, because the publisher reads the events of bulk deletes from the store.
+// advance makes a compaction effective once every revision up to it is published.
 func (c *compactions) advance() {
+	// The applied revision would be too early: the publisher reads the events of bulk deletes from the store.
 	published := c.backend.line.Published()
 	if next := c.next.Load(); next == 0 || next > published {
 		return
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	// NB: after a snapshot, backend.space may already refuse reads below rev. SetCompacted must still be called,
-	// because nothing else passes the compaction to the stores.
 	rev := c.pending.Take(published)
 	c.next.Store(c.pending.First())
 	if rev > 0 {
-		// The lock ensures that lastEffective sees the compaction in all stores or in none.
+		// Call SetCompacted even if a snapshot has already made backend.space refuse reads below rev. Nothing else
+		// passes the compaction to the stores. Holding mu makes lastEffective see it in all stores or in none.
 		c.backend.space.SetCompacted(rev)
 		c.wakeScrubber()
 		c.effective.notify()

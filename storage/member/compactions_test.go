@@ -9,9 +9,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// A lagging member learns from a single promise of the sequencer that the revisions of a bulk delete and of a later
-// compaction are both closed. The publisher must still find the events of the bulk delete, even if compactions.advance
-// is called during the publication.
+// A compaction must not free the events of a bulk delete while they are being published. Here a lagging member gets one
+// promise from the sequencer that closes both the bulk delete and a later compaction.
 func TestPublishedBeforeCompacted(t *testing.T) {
 	l := newLagging(t)
 	published := 0

@@ -29,14 +29,14 @@ type Comparison struct {
 	// Different lists the members whose keys differ from the majority's, sorted. Without a majority it
 	// lists all compared members.
 	Different []uint64
-	// Compared lists the members whose checksums were comparable, including this one. Missing lists all other
-	// members.
-	Compared, Missing []uint64
+	// Compared lists the members whose checksums were comparable, including this member.
+	Compared []uint64
+	// Missing lists the members that are not in Compared, such as those that did not answer in time.
+	Missing []uint64
 }
 
-// Compare compares checksums of the members' keys, at a revision that includes every write acknowledged before the
-// call. Every member reads all its keys. A member that does not answer in time is listed in Missing. An error
-// means that this member could not compute its own checksum.
+// Compare compares checksums of the members' keys, including every write acknowledged before the call. Every member
+// reads all its keys. An error means that this member could not compute its own checksum.
 func (m *Member) Compare(ctx context.Context) (Comparison, error) {
 	return m.comparer.compare(ctx)
 }
@@ -51,12 +51,11 @@ func (cp *comparer) compare(ctx context.Context) (Comparison, error) {
 	if err != nil {
 		return c, err
 	}
-	return cp.compareLive(ctx, c, slices.Concat(again.unlike, again.beyond), again.limit)
+	return cp.compareLive(ctx, c, slices.Concat(again.otherCompaction, again.compactedPast), again.limit)
 }
 
-// CompareSelf is like Compare, for a starting member that only needs to know whether its own keys are
-// right. It returns as soon as a majority has the same keys. A member that lags, or has no quorum, is
-// compared at the revision that it has reached.
+// CompareSelf is like Compare, but returns as soon as a majority agrees with this member. A starting member uses it to
+// check its own keys. If the member lags or has no quorum, the comparison uses the revision that it has reached.
 func (m *Member) CompareSelf(ctx context.Context) (Comparison, error) {
 	return m.comparer.compareSelf(ctx)
 }
@@ -78,17 +77,17 @@ func (cp *comparer) compareSelf(ctx context.Context) (Comparison, error) {
 	}
 }
 
-// compareSelfAt compares this member with the first majority that answers. If that comparison falls back to the
-// live keys and finds no agreeing majority, it is repeated with all members.
+// compareSelfAt compares this member with the first majority that answers.
 func (cp *comparer) compareSelfAt(ctx context.Context, rev int64) (Comparison, error) {
 	members := cp.membership.list()
-	for enough := len(members)/2 + 1; ; enough = len(members) {
-		c, again, err := cp.compareAt(ctx, rev, members, enough)
-		if err != nil || len(again.unlike) == 0 {
+	for quorum := len(members)/2 + 1; ; quorum = len(members) {
+		c, again, err := cp.compareAt(ctx, rev, members, quorum)
+		if err != nil || len(again.otherCompaction) == 0 {
 			return c, err
 		}
-		c, err = cp.compareLive(ctx, c, again.unlike, again.limit)
-		if err != nil || enough == len(members) || len(c.Compared) >= enough && len(c.Different) == 0 {
+		// Fall back to comparing the live keys. If no majority agrees on them, repeat with all members.
+		c, err = cp.compareLive(ctx, c, again.otherCompaction, again.limit)
+		if err != nil || quorum == len(members) || len(c.Compared) >= quorum && len(c.Different) == 0 {
 			return c, err
 		}
 	}
@@ -101,11 +100,8 @@ type hashAnswer struct {
 	err error
 }
 
-// compareAt asks all members concurrently to hash their keys up to rev. It returns when all have answered, or earlier
-// if sufficiently many have either this member's checksum or a different compacted revision. The parameter enough
-// gives that number, which includes this member. The other members may take twice as long as this member, plus the
-// request timeout.
-func (cp *comparer) compareAt(ctx context.Context, rev int64, members []Info, enough int) (Comparison, recheck, error) {
+// compareAt asks all members concurrently to hash their keys up to rev, and compares the checksums.
+func (cp *comparer) compareAt(ctx context.Context, rev int64, members []Info, quorum int) (Comparison, recheck, error) {
 	var calls sync.WaitGroup
 	defer calls.Wait()
 	asking, cancel := context.WithCancelCause(ctx)
@@ -132,12 +128,15 @@ func (cp *comparer) compareAt(ctx context.Context, rev int64, members []Info, en
 	if err != nil {
 		return Comparison{}, recheck{}, err
 	}
+	// The other members may take twice as long as this member, plus the request timeout.
 	took := cp.cfg.Clock.Since(began)
 	again := recheck{limit: 2*took + cp.requestTime()}
 	limit := cp.cfg.Clock.NewTimer(took + cp.requestTime())
 	defer limit.Stop()
 	hashes := map[uint64]uint32{cp.id.MemberID: own.Hash}
-	for left, equal := len(c.Missing), 1; left > 0 && equal+len(again.unlike) < enough; {
+	// Stop early once the count of members reaches quorum. Count this member, those with an equal checksum, and those
+	// with a different compacted revision.
+	for left, equal := len(c.Missing), 1; left > 0 && equal+len(again.otherCompaction) < quorum; {
 		select {
 		case <-limit.C():
 			cancel(group.ErrTimeout) // The remaining calls fail.

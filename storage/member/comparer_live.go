@@ -12,9 +12,9 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// Checksums cannot be compared between members with different compacted revisions. The difference usually lasts
-// only a moment, but it persists if the members began with different states. Such members are compared by the keys
-// that are live at a revision, because no compaction up to that revision changes those keys.
+// Checksums cannot be compared between members with different compacted revisions. Such a difference is usually brief,
+// but persists if the members began with different states. The fallback is to compare only the keys that are live at a
+// revision. No compaction up to that revision changes those keys.
 
 // liveQuestion is the payload of methodHash that asks for the checksum of the live keys. Members that run an older
 // release answer with an error. The JSON is part of the protocol between members.
@@ -24,9 +24,10 @@ type liveQuestion struct {
 
 // recheck lists the members that compareAt could not compare because of their compacted revision.
 type recheck struct {
-	// The field unlike lists the members that have a different compacted revision, but can still read the compared
-	// revision. The field beyond lists those that have compacted past the compared revision.
-	unlike, beyond []uint64
+	// otherCompaction lists the members that can read the compared revision, but have a different compacted revision.
+	otherCompaction []uint64
+	// compactedPast lists the members that have compacted past the compared revision.
+	compactedPast []uint64
 	// limit is how long these members may take to compute another checksum.
 	limit time.Duration
 }
@@ -35,9 +36,9 @@ type recheck struct {
 func (r *recheck) note(a hashAnswer) {
 	switch {
 	case a.err == nil:
-		r.unlike = append(r.unlike, a.id)
+		r.otherCompaction = append(r.otherCompaction, a.id)
 	case errors.Is(a.err, mvcc.ErrCompacted):
-		r.beyond = append(r.beyond, a.id)
+		r.compactedPast = append(r.compactedPast, a.id)
 	}
 }
 

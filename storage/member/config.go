@@ -42,19 +42,19 @@ type Config struct {
 	ForceNewCluster bool
 	// Routes assigns keys to groups, and must be the same on all members. If it is nil, core owns all keys.
 	Routes *route.Table
-	// PeerListeners accept the connections of other members. Without them the member runs alone. PeerTLS
-	// returns the configuration for a connection to another member.
+	// PeerListeners accept the connections of other members. Without them the member runs alone.
 	PeerListeners []net.Listener
-	PeerTLS       func() *tls.Config
+	// PeerTLS returns the configuration for a connection to another member.
+	PeerTLS func() *tls.Config
 	// PeerTLSOnly reports whether all PeerListeners use TLS.
 	PeerTLSOnly bool
 	// PeerLocalAddr is the source address of connections to other members. If it is zero, the system chooses one.
 	PeerLocalAddr netip.Addr
 	// SpreadLeaders distributes the leadership of the groups over the members.
 	SpreadLeaders bool
-	// LaxReconfig skips the checks that a membership change keeps the quorum. MaxLearners bounds the number of
-	// learners.
+	// LaxReconfig skips the checks that a membership change keeps the quorum.
 	LaxReconfig bool
+	// MaxLearners bounds the number of learners.
 	MaxLearners int
 	// SnapshotCount is etcd's --snapshot-count: a group's log is truncated after at most this many applied
 	// entries. It defaults to 10,000.
@@ -62,14 +62,14 @@ type Config struct {
 	// CatchUpEntries is etcd's --snapshot-catchup-entries: each log keeps this many entries, so that slow
 	// members need no snapshot. It defaults to 5,000.
 	CatchUpEntries uint64
-	// HeldLogBytes bounds the size of the log entries that a group retains for replicas that are receiving a
-	// snapshot, or catching up after one. It defaults to 1 GiB.
+	// HeldLogBytes bounds the log that a group retains for replicas during and after a snapshot transfer, so that they
+	// can catch up. It defaults to 1 GiB.
 	HeldLogBytes int64
 	// Version is the program's version. A new data directory records it.
 	Version string
-	// TickInterval is the duration of a raft tick, which etcd calls the heartbeat interval. ElectionTicks is the
-	// election timeout in ticks.
-	TickInterval  time.Duration
+	// TickInterval is the duration of a raft tick, which etcd calls the heartbeat interval.
+	TickInterval time.Duration
+	// ElectionTicks is the election timeout in ticks.
 	ElectionTicks int
 	Clock         clock.Clock
 	Logger        *slog.Logger
@@ -92,7 +92,7 @@ type Config struct {
 	Formats group.Formats
 	// Events receives all changes. May be nil.
 	Events revline.Sink
-	// Through wraps the reader that serves clients' reads. The wrapper must return the same results. May be nil.
+	// Through, if set, wraps the reader that serves clients' reads. The wrapper must not change the results.
 	Through func(evaluate.Reader) evaluate.Reader
 	// RecordsChanged is called after a change to a table of records is applied. It must not wait for the
 	// member. May be nil.
@@ -123,9 +123,8 @@ const (
 	defaultCatchUp       = 5000
 	// logCacheBytes is small, because a log is read only at startup and for lagging replicas.
 	logCacheBytes = 8 << 20
-	// logMemTables is the size of the log's memtable, as a multiple of the state's memtable. The state's memtable is
-	// the smaller one, so it is flushed first. That flush lets the log be truncated, so the log's own flush has little
-	// to write.
+	// logMemTables is how many times larger the log's memtable is than the state's. With a larger log memtable, the
+	// state is flushed first. The log can then be truncated before most of it is flushed.
 	logMemTables = 2
 )
 

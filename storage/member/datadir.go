@@ -61,9 +61,9 @@ const (
 	FixturesName = "fixtures"
 )
 
-// maxOthers bounds the number of foreign files in a new data directory. Operators keep a few there. A directory
-// with more, such as /etc or a home directory, was probably given by mistake.
-const maxOthers = 10
+// maxForeignFiles bounds the number of foreign files in a new data directory. RKE2, OpenShift and Bitnami's images keep
+// a few there. A directory with more, such as /etc, was probably given by mistake.
+const maxForeignFiles = 10
 
 // dirMode is the mode that etcd uses. It keeps other users from reading keys and values.
 const dirMode = 0o700
@@ -74,19 +74,19 @@ const diskWriteCategory = "pebbledash-datadir"
 // ErrLocked means that another process has the data directory open.
 var ErrLocked = errors.New("data directory is in use")
 
-// Identity names the member that owns a data directory, and holds the settings that were fixed when the directory
-// was created. The groups' logs are bootstrapped from it and not from flags, so a crash before the bootstrap
-// cannot change these settings.
+// Identity names the member that owns a data directory, and holds the settings that are fixed at its creation. The
+// groups' logs are bootstrapped from the Identity, so a restart with other flags cannot change these settings, even
+// after a crash before the bootstrap.
 type Identity struct {
 	Name                string
 	ClusterID, MemberID uint64
 	// Routes is the text of the cluster's route.Table.
 	Routes string
-	// Voters are the cluster's initial members, including this one, sorted by name. Joined is true if this member
-	// joined an existing cluster instead.
+	// Voters are the cluster's initial members, including this one, sorted by name.
 	//
 	// Invariant: Voters is empty if and only if Joined is set.
 	Voters []InitialMember
+	// Joined is true if this member joined an existing cluster.
 	Joined bool
 }
 
@@ -150,9 +150,8 @@ type DataDir struct {
 	others []string
 }
 
-// HoldsMember reports whether a directory contains VERSION, and thus a member's data. The directory need not
-// exist. If it holds no member and is unfit for a new one, HoldsMember returns the error that OpenDataDir would
-// return.
+// HoldsMember reports whether dir contains a member's data, as shown by a VERSION file. The directory need not exist.
+// If dir is unfit for a new member and has no VERSION, the error is the same as OpenDataDir's.
 func HoldsMember(dir string) (bool, error) {
 	if _, err := os.Stat(filepath.Join(dir, versionName)); !errors.Is(err, fs.ErrNotExist) {
 		return err == nil, err
@@ -162,8 +161,8 @@ func HoldsMember(dir string) (bool, error) {
 	return false, err
 }
 
-// OpenDataDir locks a data directory. It creates a missing directory, and cleans up after a crash during an
-// earlier creation. It refuses a directory with any other defect, and leaves it untouched.
+// OpenDataDir locks a data directory, creating it if necessary. It cleans up after an interrupted creation. A directory
+// with any other defect is refused and left untouched.
 func OpenDataDir(cfg DataDirConfig) (*DataDir, error) {
 	d := &DataDir{fs: cfg.FS, dir: cfg.Dir, newest: cmp.Or(cfg.Formats, group.NewestFormats)}
 	if d.fs == nil {
@@ -239,10 +238,10 @@ func (d *DataDir) CreatedBy() string {
 	return d.version.createdBy
 }
 
-// Bind ties the directory to the identity given in want. If the directory is new, that identity must be complete: Bind
-// stores it durably, and returns created = true. If the directory already has an identity, Bind only compares it with
-// the fields that are set in want. The comparison ignores Voters and Joined because, as in etcd, the initial members
-// matter only at the first start.
+// Bind stores an identity durably in a new directory. The identity must be complete.
+//
+// If the directory already has an identity, Bind only checks that the non-zero fields of the argument match. It ignores
+// Voters and Joined: as in etcd, the initial members matter only at the first start.
 func (d *DataDir) Bind(want Identity, createdBy string) (id Identity, created bool, err error) {
 	if d.version != nil {
 		if err := d.check(want); err != nil {
@@ -257,8 +256,8 @@ func (d *DataDir) Bind(want Identity, createdBy string) (id Identity, created bo
 		want.Voters = nil // An empty slice would be read back as nil.
 	}
 	v := &versionFile{format: group.FirstFormats, identity: want, createdBy: createdBy}
-	// Do not raise the format level of a joining member. It takes the cluster's level (see bindDir), so that it can be
-	// downgraded to the release that the other members run.
+	// A joining member takes the cluster's format level instead (see bindDir). It must remain possible to downgrade
+	// that member to the release that the others run.
 	if d.newest >= group.LogFileFormats && !want.Joined {
 		v.format = group.LogFileFormats
 	}
@@ -272,9 +271,7 @@ func (d *DataDir) Bind(want Identity, createdBy string) (id Identity, created bo
 // LogDir returns the directory of the database that stores the raft logs until they are moved to LogFiles.
 func (d *DataDir) LogDir() string { return d.path(logName) }
 
-// LogFiles returns the directory of the raft log files, and reports whether the logs are there. The directory's
-// existence does not prove that they are: it may be an empty mount point, while the logs are still in the database in
-// LogDir.
+// LogFiles returns the directory of the raft log files, and reports whether the logs are there.
 func (d *DataDir) LogFiles() (dir string, there bool, err error) {
 	dir = d.path(logFilesName)
 	if _, err := d.fs.Stat(dir); errors.Is(err, fs.ErrNotExist) || err == nil && d.Formats() < group.LogFileFormats {
@@ -284,6 +281,7 @@ func (d *DataDir) LogFiles() (dir string, there bool, err error) {
 	if err != nil || len(files) > 0 {
 		return dir, err == nil, err
 	}
+	// An empty directory may be just a mount point, while the logs are still in the database in LogDir.
 	rows, err := d.holds(logName)
 	return dir, err == nil && len(rows) == 0, err
 }
@@ -343,8 +341,8 @@ func (d *DataDir) inspect() (*versionFile, error) {
 		if err := errors.Join(err, serr); err != nil {
 			return nil, fmt.Errorf("cannot read data directory %s: %w", d.dir, err)
 		}
-		// An empty log/ counts as the place of the logs only while state/ is empty too, as it is before a joining
-		// member's first start. If state/ has data, an empty log/ is just a mount point.
+		// An empty log/ is a valid log database only if state/ is empty too, as it is before a joining member's first
+		// start. If state/ has data, an empty log/ is just a mount point.
 		hasRows := slices.Contains(names, logName) && (len(rows) > 0 || len(state) == 0)
 		lost := ""
 		switch {
@@ -362,9 +360,8 @@ func (d *DataDir) inspect() (*versionFile, error) {
 	return nil, d.inspectNew(names)
 }
 
-// inspectNew returns an error if a directory without VERSION holds etcd's data, data in one of Pebbledash's
-// subdirectories, or too many foreign files. A few foreign files are allowed, because RKE2, OpenShift and Bitnami's
-// images keep some there.
+// inspectNew checks that a directory without VERSION is fit for a new member. It refuses etcd's data, data in
+// Pebbledash's subdirectories, and too many foreign files.
 func (d *DataDir) inspectNew(names []string) error {
 	for _, sub := range []string{"snap", "wal"} {
 		data, err := d.list(d.fs.PathJoin("member", sub))
@@ -389,7 +386,7 @@ func (d *DataDir) inspectNew(names []string) error {
 			d.others = append(d.others, name)
 		}
 	}
-	if len(d.others) > maxOthers {
+	if len(d.others) > maxForeignFiles {
 		return fmt.Errorf("%s is full of other files (%s), so it was probably given by mistake: use a dedicated data directory, such as %s",
 			d.dir, enumerate(d.others), d.path("pebbledash"))
 	}
@@ -414,19 +411,18 @@ func (d *DataDir) list(sub string) ([]string, error) {
 	return names, err
 }
 
-// holds returns the names in a subdirectory, as list does, but omits lost+found. A mount point has that entry even if
-// it is otherwise empty.
+// holds is like list, but omits lost+found, which even an empty mount point has.
 func (d *DataDir) holds(sub string) ([]string, error) {
 	names, err := d.list(sub)
 	return slices.DeleteFunc(names, func(name string) bool { return name == lostAndFound }), err
 }
 
-// removed filters err, the result of removing a subdirectory. It returns nil if the subdirectory is gone or empty,
-// because a mount point cannot be removed and an empty directory does no harm.
+// removed takes the error from removing a subdirectory, and returns nil if the subdirectory is gone or empty.
 func (d *DataDir) removed(sub string, err error) error {
 	if err == nil || errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}
+	// A mount point cannot be removed, but does no harm if it is empty.
 	if left, lerr := d.holds(sub); lerr == nil && len(left) == 0 {
 		return nil
 	}
@@ -445,8 +441,7 @@ func (d *DataDir) warnOfMode(logger *slog.Logger) {
 	}
 }
 
-// makeDir durably creates the directory and its parents. It syncs existing parents too, because the process that
-// created them may have been killed before it synced them.
+// makeDir durably creates the directory and its parents.
 func (d *DataDir) makeDir() error {
 	var parents []string
 	missing := 0 // the number of parents that get a new entry
@@ -461,6 +456,7 @@ func (d *DataDir) makeDir() error {
 			return err
 		}
 	}
+	// Sync existing parents too. An earlier process may have created them and been killed before its sync.
 	for i, parent := range parents {
 		if err := engine.SyncDir(d.fs, parent); err != nil && (i < missing || !cantSync(err)) {
 			return err
@@ -571,8 +567,8 @@ func (d *DataDir) takeLock() error {
 		d.lock = lock
 		return nil
 	}
-	// If the lock is already held, the error is a bare errno, or Pebble's own error if this process is the holder.
-	// A *PathError means that LOCK cannot be created.
+	// A lock held by another process yields a bare errno. A lock held by this process yields Pebble's own error. A
+	// *PathError means that LOCK cannot be created.
 	var pathErr *fs.PathError
 	var errno syscall.Errno
 	held := !errors.As(err, &pathErr)

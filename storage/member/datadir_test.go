@@ -387,9 +387,8 @@ func TestDataDirLeftoverLogs(t *testing.T) {
 	require.NoError(t, d.Close())
 }
 
-// TestDataDirCrash cuts the power before each operation of a directory's creation, and keeps none, some or
-// all of the unsynced data. The next start finds either a new directory or a complete one, and always a
-// complete one once Bind has returned.
+// TestDataDirCrash cuts the power at each step of creating a directory, and keeps none, some or all of the unsynced
+// data. The next start must find the directory either new or complete. If Bind had returned, it must be complete.
 func TestDataDirCrash(t *testing.T) {
 	type crash struct {
 		at  string
@@ -438,8 +437,8 @@ func TestDataDirCrash(t *testing.T) {
 	require.Greater(t, seen[false], 10)
 }
 
-// TestDataDirKilled kills the first start at each of its operations. After a second start the directory must
-// survive a power loss, including the entries that the first start created but did not sync.
+// TestDataDirKilled kills the first start at each of its operations. The second start must sync whatever the first left
+// unsynced, so that the directory survives a power loss.
 func TestDataDirKilled(t *testing.T) {
 	for last := 0; ; last++ {
 		mem := engine.NewCrashableMem()

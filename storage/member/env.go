@@ -23,20 +23,20 @@ type env struct {
 	// stopCtx ends when the member stops or fails.
 	stopCtx context.Context
 	stop    context.CancelFunc
-	// workers counts the goroutines started by run, and the calls of hold that have not been released yet.
+	// workers counts the running goroutines of env.run, and the unreleased calls of env.hold.
 	workers sync.WaitGroup
-	// The mutex starting is read-locked while a worker is added. After stopCtx has ended, Member.close briefly takes
-	// the write lock, so that no worker starts afterwards.
-	starting sync.RWMutex
-	failure  atomic.Pointer[error]
+	// startMu is read-locked while a worker is added. Member.close briefly write-locks it after stopCtx has ended, so
+	// that no worker starts later.
+	startMu sync.RWMutex
+	failure atomic.Pointer[error]
 	// failed is closed when failure is set.
 	failed chan struct{}
 }
 
 // run starts a worker goroutine whose context is cancelled when the member stops.
 func (e *env) run(work func(context.Context)) {
-	e.starting.RLock()
-	defer e.starting.RUnlock()
+	e.startMu.RLock()
+	defer e.startMu.RUnlock()
 	if e.stopCtx.Err() != nil {
 		return
 	}
@@ -77,8 +77,8 @@ func (e *env) err() error {
 // hold keeps the databases open until release is called. It returns false if the member has stopped. Pebble panics
 // if a closed database is used, so every reader that is not a worker must call hold.
 func (e *env) hold() bool {
-	e.starting.RLock()
-	defer e.starting.RUnlock()
+	e.startMu.RLock()
+	defer e.startMu.RUnlock()
 	if e.stopCtx.Err() != nil {
 		return false
 	}
@@ -134,12 +134,12 @@ func (e *env) cause(ctx context.Context) error {
 	return context.Cause(ctx)
 }
 
-// await waits until news is closed, for at most limit. It returns an error if ctx ends first.
+// await waits until the channel is closed or limit has elapsed. It returns an error if ctx ends first.
 func (e *env) await(ctx context.Context, news <-chan struct{}, limit time.Duration) error {
 	return e.awaitEither(ctx, news, nil, limit)
 }
 
-// awaitEither waits until a or b is closed, for at most limit. It returns an error if ctx ends first.
+// awaitEither is like await, but returns when either channel is closed.
 func (e *env) awaitEither(ctx context.Context, a, b <-chan struct{}, limit time.Duration) error {
 	timer := e.cfg.Clock.NewTimer(limit)
 	defer timer.Stop()

@@ -12,7 +12,7 @@ import (
 // MaxCatchUpBytes exports maxCatchUpBytes.
 const MaxCatchUpBytes = maxCatchUpBytes
 
-// CatchUpBehind returns the index up to which log may be truncated, if its entries are applied up to the given index.
+// CatchUpBehind returns how far log may be truncated, given its applied index.
 func (c *Config) CatchUpBehind(log *group.Log, index uint64) uint64 {
 	return c.catchUpBehind(log, index)
 }

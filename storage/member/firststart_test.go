@@ -11,8 +11,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
-// A member is refused if its flags describe a new cluster although the cluster is already running. It has not
-// written its data directory by then, so the operator only has to correct the flags.
+// A member is refused if its flags describe a new cluster although the cluster is already running. The data directory
+// stays uninitialized, so the operator only has to correct the flags.
 func TestJoinWithoutStateExisting(t *testing.T) {
 	c := newCluster(t, 1, steady)
 	first, second := c.nodes[0], c.add(false)
@@ -35,8 +35,8 @@ func TestFirstStartBesideAStranger(t *testing.T) {
 	require.NotEqual(t, c.nodes[0].Status().ClusterID, second.Status().ClusterID)
 }
 
-// A member that was restored from a snapshot may start later than the other members. But once it has served clients, it
-// is refused if it is restored a second time.
+// A member restored from a snapshot may start later than the others. Once it has served clients, it cannot rejoin from
+// a second restore.
 func TestRestoredTwice(t *testing.T) {
 	source := newCluster(t, 1, nil)
 	file := save(t, source.nodes[0].Member)

@@ -7,10 +7,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/group"
 )
 
-// forceNewCluster implements --force-new-cluster. It removes the other members from every group. The removal follows
-// the last entry of the group's log, whether or not that entry is committed. The sequencer then starts as it does
-// after any failure, and completes unfinished multi-group changes. Core is changed last, so that this member cannot
-// become the sequencer alone before all groups are changed.
+// forceNewCluster implements --force-new-cluster. It appends the removal of the other members to every group's log,
+// keeping even uncommitted entries. The sequencer later completes unfinished multi-group changes, as after any failure.
 func (be *backend) forceNewCluster() error {
 	if !be.cfg.ForceNewCluster {
 		return nil
@@ -34,8 +32,8 @@ func (be *backend) forceNewCluster() error {
 		}
 		alone = alone && len(others[i]) == 0
 	}
-	// If a group has completed a decision that core's log does not contain yet, the group has received a snapshot that
-	// is newer than this member's replica of core.
+	// Refuse if a group has completed a decision beyond the end of core's log. Such a group has received a snapshot
+	// that is newer than this member's replica of core.
 	last, _ := be.core.log.LastIndex()
 	for _, r := range be.replicas {
 		if r.store.Applied().Completed > last {
@@ -46,6 +44,7 @@ func (be *backend) forceNewCluster() error {
 		be.cfg.Logger.Warn("--force-new-cluster has no effect, because the cluster has no other members; remove the flag")
 		return nil
 	}
+	// Change core last, so that this member cannot become the sequencer alone before all groups are changed.
 	for i, r := range slices.Backward(be.replicas) {
 		if len(others[i]) == 0 {
 			continue

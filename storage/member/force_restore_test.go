@@ -15,8 +15,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
-// A member cannot continue alone if some of its groups have applied a snapshot and core has not. If it did continue,
-// core's log would reuse the indexes of decisions that these groups have completed.
+// --force-new-cluster is refused if some groups have applied a snapshot and core has not. Otherwise core's log would
+// reuse the indexes of decisions that those groups have completed.
 func TestForceNewClusterAmidRestore(t *testing.T) {
 	routes, err := route.Parse(route.DefaultResourceGroups, "/registry")
 	require.NoError(t, err)

@@ -27,7 +27,7 @@ import (
 // its level first, and is refused if the level is too old (serveJoin). Backups do not contain the record, so a
 // restored cluster starts again at the first level.
 
-// formatsTable has one row, formatsLevel, with the level in decimal. If the row is missing, the level is
+// formatsTable has one row, with the key formatsLevel and the format level in decimal. A missing row means
 // group.FirstFormats. Both names are part of the file format, and should not be changed.
 const (
 	formatsTable = "formats"
@@ -47,8 +47,8 @@ type formats struct {
 
 	// applied is the format level recorded in this member's replica of core.
 	applied atomic.Int64
-	// binding is the lock that bind holds while the format level of the data directory is raised.
-	binding sync.Mutex
+	// bindMu is held while the data directory's format level is raised.
+	bindMu sync.Mutex
 }
 
 // Formats returns the format level that every member can read, according to this member's state. The cluster's
@@ -63,8 +63,8 @@ func (fm *formats) load() error {
 	if err != nil {
 		return err
 	}
-	// Usually the data directory already has this level, because it was raised before the record was written. But a
-	// member that joined through a lagging member may still have an older level.
+	// The data directory was usually raised to this level before the record was written. The exception is a member that
+	// joined through a lagging member, and so was told an older level.
 	if err := fm.bind(level); err != nil {
 		return err
 	}
@@ -90,16 +90,16 @@ func (fm *formats) stored() (group.Formats, error) {
 
 // bind records level in the data directory, so that binaries that cannot read this level refuse the directory.
 func (fm *formats) bind(level group.Formats) error {
-	fm.binding.Lock()
-	defer fm.binding.Unlock()
+	fm.bindMu.Lock()
+	defer fm.bindMu.Unlock()
 	if err := fm.backend.dir.Raise(level); err != nil {
 		return fmt.Errorf("member: %w", err)
 	}
 	return nil
 }
 
-// raise calls maybeRaise while this member is the sequencer, until the level is the newest that this member can
-// read.
+// raise keeps trying to raise the cluster's level to the newest that this member can read. It acts only while this
+// member is the sequencer.
 func (fm *formats) raise(ctx context.Context) {
 	for fm.level() < fm.cfg.Formats {
 		news, changed := fm.seq.changed.wait(), fm.membership.changed.wait()
@@ -148,10 +148,10 @@ func (fm *formats) maybeRaise(ctx context.Context) error {
 	return err
 }
 
-// ask returns the newest format level that a member can read. If the parameter bind is not 0, it is a level that the
-// member must also record in its data directory.
-func (fm *formats) ask(ctx context.Context, id uint64, bind group.Formats) (group.Formats, error) {
-	payload := binary.AppendUvarint(nil, uint64(bind))
+// ask returns the newest format level that a member can read. If newLevel is not 0, that member also records newLevel
+// in its data directory.
+func (fm *formats) ask(ctx context.Context, id uint64, newLevel group.Formats) (group.Formats, error) {
+	payload := binary.AppendUvarint(nil, uint64(newLevel))
 	if id == fm.id.MemberID {
 		_, err := fm.serve(payload)
 		return fm.cfg.Formats, err
@@ -174,11 +174,11 @@ func (fm *formats) ask(ctx context.Context, id uint64, bind group.Formats) (grou
 
 // serve handles the request that ask sends.
 func (fm *formats) serve(payload []byte) ([]byte, error) {
-	bind, n := binary.Uvarint(payload)
+	newLevel, n := binary.Uvarint(payload)
 	if n <= 0 {
 		return nil, errors.New("member: bad formats request")
 	}
-	if err := fm.bind(group.Formats(bind)); err != nil {
+	if err := fm.bind(group.Formats(newLevel)); err != nil {
 		return nil, err
 	}
 	return binary.AppendUvarint(nil, uint64(fm.cfg.Formats)), nil

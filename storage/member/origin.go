@@ -100,7 +100,7 @@ func (be *backend) checkRestored(core *replica) error {
 	if core.log.Bootstrapped() || be.id.Joined || be.origin == emptyOrigin() || len(others) == 0 {
 		return nil
 	}
-	ctx, cancel := context.WithTimeout(be.stopCtx, newTimeout)
+	ctx, cancel := context.WithTimeout(be.stopCtx, checkNewTimeout)
 	defer cancel()
 	answer, err := askFirst(ctx, be.cfg, others, knownMembers, nil)
 	self, _ := find(answer.Members, be.id.MemberID)
