@@ -19,24 +19,24 @@ import (
 type electorate struct {
 	// voters lists the current voters, oldest first.
 	voters []*member
-	// before lists the voters before the last membership change. A member that does not know that the change is
-	// committed may still use this list. Once all members know, before equals voters.
-	before []*member
+	// oldVoters lists the voters before the last membership change. A member uses this list until it learns of the
+	// change. Once all members have learned of it, oldVoters equals voters.
+	oldVoters []*member
 }
 
-func (e *electorate) agreed() { e.before = e.voters }
+func (e *electorate) agreed() { e.oldVoters = e.voters }
 
-func (e *electorate) change(voters []*member) { e.before, e.voters = e.voters, voters }
+func (e *electorate) change(voters []*member) { e.oldVoters, e.voters = e.voters, voters }
 
 // elects reports whether the given members can elect a leader, whether or not they know of the last membership change.
 func (e *electorate) elects(some []*member) bool {
-	return isMajority(some, e.voters) && isMajority(some, e.before)
+	return isMajority(some, e.voters) && isMajority(some, e.oldVoters)
 }
 
 // mayElect reports whether the given members are a majority of the voters, either before or after the last membership
 // change.
 func (e *electorate) mayElect(some []*member) bool {
-	return isMajority(some, e.voters) || isMajority(some, e.before)
+	return isMajority(some, e.voters) || isMajority(some, e.oldVoters)
 }
 
 func isMajority(some, voters []*member) bool {
@@ -49,9 +49,9 @@ func isMajority(some, voters []*member) bool {
 	return n > len(voters)/2
 }
 
-// without returns a copy of all that lacks m.
-func without(all []*member, m *member) []*member {
-	return slices.DeleteFunc(slices.Clone(all), func(o *member) bool { return o == m })
+// without returns a copy of members with m removed.
+func without(members []*member, m *member) []*member {
+	return slices.DeleteFunc(slices.Clone(members), func(o *member) bool { return o == m })
 }
 
 // The kinds of membership changes.
@@ -67,7 +67,7 @@ type act struct {
 	do     func(context.Context) error
 }
 
-// perform runs acts in order. Before each membership change it records the index of core's log.
+// perform runs acts in order. Before each membership change it records the applied index of the group core.
 func (s *session) perform(ctx context.Context, acts []act) error {
 	for _, a := range acts {
 		if a.change != "" && s.target == server.Pebbledash {
@@ -90,8 +90,8 @@ func (s *session) vacant() []*member {
 	return slices.DeleteFunc(slices.Clone(s.members), func(m *member) bool { return !m.leaving.Load() })
 }
 
-// admit returns the steps that add a new member at the vacant place m. If learner is set, the member joins as a learner
-// and is then promoted.
+// admit returns the steps that add a new member in the vacant place m. If learner is set, the steps add a learner and
+// then promote it.
 func (s *session) admit(m *member, learner bool) []act {
 	var id uint64
 	acts := []act{{memberAdded, func(ctx context.Context) error {
@@ -109,7 +109,7 @@ func (s *session) admit(m *member, learner bool) []act {
 	}}, {"", func(ctx context.Context) error {
 		var initial string
 		if err := s.reconfigure(ctx, "", func(ctx context.Context, c pb.ClusterClient) (err error) {
-			initial, id, err = s.joining(ctx, m, c)
+			initial, id, err = s.joinConfig(ctx, m, c)
 			return err
 		}); err != nil {
 			return err
@@ -137,7 +137,7 @@ func (s *session) dismiss(m *member) []act {
 	return []act{{memberRemoved, func(ctx context.Context) error {
 		m.leaving.Store(true)
 		err := s.reconfigure(ctx, "", func(ctx context.Context, c pb.ClusterClient) error {
-			_, id, err := s.joining(ctx, m, c)
+			_, id, err := s.joinConfig(ctx, m, c)
 			if err != nil || id == 0 {
 				return err // An earlier attempt has removed the member, but its response was lost.
 			}
@@ -157,10 +157,10 @@ func (s *session) destroy(m *member) error {
 	return errors.Join(s.kill(m), os.RemoveAll(m.srv.DataDir()))
 }
 
-// reconfigure calls ask with each running voter in turn until a call succeeds. If an error's text ends with the
-// parameter done, an earlier attempt has succeeded, and reconfigure returns nil.
-func (s *session) reconfigure(ctx context.Context, done string, ask func(context.Context, pb.ClusterClient) error) error {
-	ctx, cancel := context.WithTimeout(ctx, patience)
+// reconfigure tries call on each running voter in turn, until it succeeds. An error that ends with doneSuffix counts as
+// success: it shows that an earlier attempt took effect.
+func (s *session) reconfigure(ctx context.Context, doneSuffix string, call func(context.Context, pb.ClusterClient) error) error {
+	ctx, cancel := context.WithTimeout(ctx, waitTimeout)
 	defer cancel()
 	attempt := 0
 	return s.retry(ctx, func(ctx context.Context) error {
@@ -169,8 +169,8 @@ func (s *session) reconfigure(ctx context.Context, done string, ask func(context
 			return errors.New("no member is up")
 		}
 		attempt++
-		err := ask(ctx, pb.NewClusterClient(up[attempt%len(up)].lib.ActiveConnection()))
-		if err != nil && done != "" && strings.HasSuffix(err.Error(), done) {
+		err := call(ctx, pb.NewClusterClient(up[attempt%len(up)].lib.ActiveConnection()))
+		if err != nil && doneSuffix != "" && strings.HasSuffix(err.Error(), doneSuffix) {
 			return nil
 		}
 		return err

@@ -65,11 +65,11 @@ func (s *statefulSet) replaceLeader() {
 	p.release()
 	require.NoError(s.t, s.kill(p.member))
 	require.NoError(s.t, os.RemoveAll(p.srv.DataDir()))
-	// step retries the function do until it succeeds, or until its error matches the parameter done. That error means
-	// that an earlier attempt succeeded, although it timed out.
-	step := func(done error, do func(context.Context) (any, error)) {
+	// step retries call until it succeeds. errAlreadyDone counts as success: it shows that an earlier attempt took
+	// effect despite a timeout.
+	step := func(errAlreadyDone error, call func(context.Context) (any, error)) {
 		s.await(func(ctx context.Context) error {
-			if _, err := do(ctx); !errors.Is(err, done) {
+			if _, err := call(ctx); !errors.Is(err, errAlreadyDone) {
 				return err
 			}
 			return nil

@@ -72,8 +72,8 @@ func classify(q *request, err error) outcome {
 	case strings.Contains(text, compactedText):
 		return refused
 	case q.revoke == 0 && strings.Contains(text, leaseNotFound):
-		// client/v3 never retries a put, so a put with this error had no effect. Revocations are excluded because
-		// client/v3 does retry them, and the first attempt may have succeeded.
+		// The put had no effect, because client/v3 never retries a put. It does retry a revocation, whose first attempt
+		// may have succeeded.
 		return refused
 	default:
 		return unknown
@@ -215,9 +215,9 @@ func partOfPut(r *pb.PutResponse) part {
 	return part{items: []stored{storedOf(r.PrevKv)}}
 }
 
-// must repeats a request until it is answered. It gives up after the timeout patience.
+// must repeats a request until it is answered. It gives up after waitTimeout.
 func (c *client) must(ctx context.Context, q request) (*op, error) {
-	ctx, cancel := context.WithTimeout(ctx, patience)
+	ctx, cancel := context.WithTimeout(ctx, waitTimeout)
 	defer cancel()
 	for {
 		again := q
@@ -229,7 +229,7 @@ func (c *client) must(ctx context.Context, q request) (*op, error) {
 		select {
 		case <-c.recorder.clk.After(50 * time.Millisecond):
 		case <-ctx.Done():
-			return nil, fmt.Errorf("%s: no answer in %v: %s", c.name, patience, o.failure)
+			return nil, fmt.Errorf("%s: no answer in %v: %s", c.name, waitTimeout, o.failure)
 		}
 	}
 }

@@ -15,8 +15,10 @@ import (
 // clocks lists the offset and the speed of each member's clock.
 var clocks = []string{"0s 1", "1h 1.05", "-1h 0.95", "24h 1", "-24h 1"}
 
-// withClocks builds this checkout with a clock that can be skewed. The wall time of a process cannot be changed
-// from outside: Linux's time namespaces cover only the time since boot, and Go does not use the C library.
+// withClocks builds the server with a clock that can be skewed.
+//
+// A special build is the only way to skew the wall time of one process. Linux's time namespaces cover only the time
+// since boot, and Go does not read the time through the C library.
 func withClocks(t *testing.T) *server.Binary {
 	t.Helper()
 	root, err := filepath.Abs("../../..")

@@ -29,8 +29,8 @@ const (
 	// retryPause is the wait before a membership change is retried.
 	retryPause = 200 * time.Millisecond
 
-	// notLearner is the end of the error for promoting a voter. The error for promoting a learner too early contains
-	// the same words, but does not end with them.
+	// notLearner ends the error for promoting a member that is already a voter. Match it only as a suffix: the error
+	// for a premature promotion also contains these words.
 	notLearner = "can only promote a learner member"
 
 	// noClusters is the error text of a program that does not support more than one member.
@@ -55,9 +55,9 @@ type member struct {
 
 	srv *server.Server
 	// up is set if the member should be running.
-	// full is set if the member's disk was full at any time since the process started. The process may then have
-	// exited.
-	up, full atomic.Bool
+	up atomic.Bool
+	// full is set if the disk has been full since the process started. A full disk may make the process exit.
+	full atomic.Bool
 	// leaving is set while the member is being removed or its place is vacant. The member must not be started while
 	// leaving is set.
 	leaving atomic.Bool
@@ -81,8 +81,8 @@ type cluster struct {
 	disks    bool
 }
 
-// newCluster starts a cluster of size members, which stops with the test. spares is the number of additional,
-// vacant places.
+// newCluster starts a cluster, and stops it when the test ends. size is the number of members, and spares is the number
+// of vacant places for later members.
 func newCluster(ctx context.Context, t *testing.T, program *server.Binary, size, spares int, disks, shortLogs bool, args ...string) *cluster {
 	t.Helper()
 	c := &cluster{
@@ -118,10 +118,11 @@ func (c *cluster) wrapper(m *member) string {
 	return filepath.Join(c.folder, fmt.Sprintf("m%d.sh", m.node))
 }
 
-// prepare writes a member's files. It must run before any process starts: a new child briefly holds all
-// open files of its parent, and a script cannot be executed while it is open for writing.
+// prepare writes a member's files. It must run before any process starts.
 func (c *cluster) prepare(m *member) error {
 	script := fmt.Sprintf("#!/bin/sh\nexec nsenter --net=/run/netns/%s -- %s \"$@\"\n", c.namespace(m.node), c.program)
+	// A process forked during this write would briefly inherit the open file. A script cannot be executed while any
+	// process has it open for writing.
 	err := os.WriteFile(c.wrapper(m), []byte(script), 0o700)
 	if err != nil {
 		return err
@@ -238,15 +239,15 @@ func (c *cluster) restart(ctx context.Context, members ...*member) error {
 	})
 }
 
-// ensure starts a member unless it is running. It fails if the member has exited unexpectedly, unless its disk was
-// full.
+// ensure starts a member unless it is running. It fails if the member has exited unexpectedly. An exit after a full
+// disk is expected.
 func (c *cluster) ensure(ctx context.Context, m *member) error {
 	switch {
 	case m.leaving.Load():
 		return nil
-	case !m.up.Load(), m.ended() && m.full.Load():
+	case !m.up.Load(), m.hasExited() && m.full.Load():
 		return c.restart(ctx, m)
-	case m.ended():
+	case m.hasExited():
 		return fmt.Errorf("%s exited unexpectedly; end of its log:\n%s", m.name, m.srv.LogTail())
 	default:
 		return nil
@@ -257,8 +258,8 @@ func (c *cluster) ensure(ctx context.Context, m *member) error {
 func (c *cluster) pause(m *member) error  { return m.srv.Signal(syscall.SIGSTOP) }
 func (c *cluster) resume(m *member) error { return m.srv.Signal(syscall.SIGCONT) }
 
-// ended reports whether a member's process has exited.
-func (m *member) ended() bool {
+// hasExited reports whether a member's process has exited.
+func (m *member) hasExited() bool {
 	select {
 	case <-m.srv.Exited():
 		return true
@@ -290,7 +291,7 @@ func (c *cluster) status(ctx context.Context, m *member) (*pb.StatusResponse, er
 
 // leader waits until there is a leader, and returns it. It trusts the members that report the highest term.
 func (c *cluster) leader(ctx context.Context) (*member, error) {
-	ctx, cancel := context.WithTimeout(ctx, patience)
+	ctx, cancel := context.WithTimeout(ctx, waitTimeout)
 	defer cancel()
 	for {
 		var term, id uint64
@@ -329,9 +330,9 @@ func (c *cluster) others(some ...*member) []*member {
 	return rest
 }
 
-// replace removes old, adds a learner in its place, and promotes the learner. It calls removed after the removal.
-func (c *cluster) replace(ctx context.Context, old *member, removed func()) error {
-	ctx, cancel := context.WithTimeout(ctx, patience)
+// replace removes old, adds a learner in its place, and promotes the learner. It calls onRemoved after the removal.
+func (c *cluster) replace(ctx context.Context, old *member, onRemoved func()) error {
+	ctx, cancel := context.WithTimeout(ctx, waitTimeout)
 	defer cancel()
 	r, err := readMember(ctx, c, old, c.status)
 	if err != nil {
@@ -347,7 +348,7 @@ func (c *cluster) replace(ctx context.Context, old *member, removed func()) erro
 	}); err != nil {
 		return fmt.Errorf("remove %s: %w", old.name, err)
 	}
-	removed()
+	onRemoved()
 	if err := errors.Join(c.kill(old), os.RemoveAll(old.srv.DataDir())); err != nil {
 		return err
 	}
@@ -363,8 +364,8 @@ func (c *cluster) replace(ctx context.Context, old *member, removed func()) erro
 	return c.join(ctx, old, via)
 }
 
-// joining returns the --initial-cluster value and the ID of m, which has been added to the cluster.
-func (c *cluster) joining(ctx context.Context, m *member, via pb.ClusterClient) (initial string, id uint64, err error) {
+// joinConfig returns the --initial-cluster value and the ID of m, which has been added to the cluster.
+func (c *cluster) joinConfig(ctx context.Context, m *member, via pb.ClusterClient) (initial string, id uint64, err error) {
 	list, err := via.MemberList(ctx, &pb.MemberListRequest{Linearizable: true})
 	if err != nil {
 		return "", 0, err
@@ -380,20 +381,20 @@ func (c *cluster) joining(ctx context.Context, m *member, via pb.ClusterClient) 
 	return strings.Join(all, ","), id, nil
 }
 
-// awaitJoining is like joining, but retries, because the cluster may be electing a leader.
-func (c *cluster) awaitJoining(ctx context.Context, m *member, via pb.ClusterClient) (string, uint64, error) {
+// awaitJoinConfig is like joinConfig, but retries, because the cluster may be electing a leader.
+func (c *cluster) awaitJoinConfig(ctx context.Context, m *member, via pb.ClusterClient) (string, uint64, error) {
 	var id uint64
 	initial, err := readMember(ctx, c, m, func(ctx context.Context, m *member) (initial string, err error) {
-		initial, id, err = c.joining(ctx, m, via)
+		initial, id, err = c.joinConfig(ctx, m, via)
 		return initial, err
 	})
 	return initial, id, err
 }
 
-// readMember retries read until it succeeds or the timeout patience expires. On a busy machine even a running member
-// may not answer within requestTimeout.
+// readMember retries read until it succeeds or waitTimeout expires. On a busy machine even a running member may not
+// answer within requestTimeout.
 func readMember[R any](ctx context.Context, c *cluster, m *member, read func(context.Context, *member) (R, error)) (R, error) {
-	ctx, cancel := context.WithTimeout(ctx, patience)
+	ctx, cancel := context.WithTimeout(ctx, waitTimeout)
 	defer cancel()
 	var result R
 	err := c.retry(ctx, func(ctx context.Context) (err error) {
@@ -405,7 +406,7 @@ func readMember[R any](ctx context.Context, c *cluster, m *member, read func(con
 
 // join starts a member that has been added, and promotes it.
 func (c *cluster) join(ctx context.Context, m *member, via pb.ClusterClient) error {
-	initial, id, err := c.awaitJoining(ctx, m, via)
+	initial, id, err := c.awaitJoinConfig(ctx, m, via)
 	if err != nil {
 		return err
 	}
@@ -424,17 +425,17 @@ func (c *cluster) join(ctx context.Context, m *member, via pb.ClusterClient) err
 	return nil
 }
 
-// retry repeats do until it succeeds. Each attempt has a short timeout, because a membership change that
-// is lost with its leader is never answered.
-func (c *cluster) retry(ctx context.Context, do func(context.Context) error) error {
+// retry calls fn until it succeeds, with a timeout for each attempt.
+func (c *cluster) retry(ctx context.Context, fn func(context.Context) error) error {
 	return c.repeat(ctx, func(ctx context.Context) error {
+		// If the leader fails, a membership change may be lost and never answered.
 		ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 		defer cancel()
-		return do(ctx)
+		return fn(ctx)
 	})
 }
 
-// repeat is like retry, without a timeout for each attempt.
+// repeat is like retry, but does not limit the time of each attempt.
 func (c *cluster) repeat(ctx context.Context, do func(context.Context) error) error {
 	var last error
 	for {

@@ -15,71 +15,73 @@ import (
 // fault is something that goes wrong with a cluster.
 type fault struct {
 	name string
-	// least is the minimum number of members that the fault needs.
-	least int
-	// since names the event, such as "kill", from which the test measures the time until the next successful write. It
-	// is "" if that time is not measured.
-	since string
+	// minMembers is the smallest cluster size that the fault supports.
+	minMembers int
+	// measuredFrom names the event, such as "kill", that starts the timer for the next successful write. It is "" if
+	// the fault has no such timer.
+	measuredFrom string
 	// disks is set if each member needs its own disk.
 	disks bool
 	// calm is set if nothing fails: every request must be answered, and revisions have no gaps.
 	calm bool
-	// stages names the operations that the fault interrupts. It is empty if the fault strikes at any time. If it is not
-	// empty, the members are configured to keep short raft logs.
+	// stages names the operations that the fault interrupts, if any. A fault with stages runs with short raft logs.
 	stages []string
-	// spares is the number of extra places (see member) for members that the fault adds. These places are vacant at the
-	// start, and occupied at the end of each round of the fault.
+	// spares is the number of members that the fault adds. Their places (see member) are vacant at first, and occupied
+	// after each round.
 	spares int
 	// outages is set if the fault kills members whose state on disk lacks membership changes.
 	outages bool
 	// long is set if the fault runs only with -duration.
 	long bool
-	// once injects the fault, lets it last for a while, and repairs it. n increases with each call, and selects a
-	// variant of the fault.
-	once func(ctx context.Context, s *session, n int) error
+	// runOnce injects the fault, lets it last for a while, and repairs it. n selects a variant of the fault, and
+	// increases with each call.
+	runOnce func(ctx context.Context, s *session, n int) error
 }
 
 const (
-	// lasting is how long most faults last.
-	lasting = 1500 * time.Millisecond
-	// deposed is how long a leader must be unreachable to lose its leadership.
-	deposed = 2500 * time.Millisecond
+	// faultDuration is how long most faults last.
+	faultDuration = 1500 * time.Millisecond
+	// deposeDuration is how long a leader must be unreachable to lose its leadership.
+	deposeDuration = 2500 * time.Millisecond
 
-	// floods is the maximum number of values that one call of flood writes, and floodBytes is the size of each value.
-	// maxFloods limits the number of such values in a session, because the test keeps the history in memory.
-	floods, maxFloods, floodBytes = 150, 1000, 250 << 10
+	// valuesPerFlood is the maximum number of values that one call of flood writes.
+	valuesPerFlood = 150
+	// maxFloodValues limits the values of all floods in a session, because the test keeps the history in memory.
+	maxFloodValues = 1000
+	// floodBytes is the size of each value that flood writes.
+	floodBytes = 250 << 10
 )
 
 // suite lists all faults, in the order in which the report shows them.
 var suite = []fault{
-	{name: "none", least: 1, calm: true, once: none},
-	{name: "kill -9 leader", least: 1, since: "kill", once: killLeader},
-	{name: "kill -9 follower", long: true, least: 3, since: "kill", once: killFollower},
-	{name: "kill -9 majority", least: 3, since: "restart", once: killMajority},
-	{name: "restart of all", least: 1, since: "restart", once: restartAll},
-	{name: "partition leader", least: 3, since: "cut", once: partitionLeader},
-	{name: "partition minority", long: true, least: 3, since: "cut", once: partitionMinority},
-	{name: "asymmetric partition", least: 3, since: "cut", once: partitionOneWay},
-	{name: "flapping partition", least: 3, since: "first cut", once: flap},
-	{name: "SIGSTOP leader", least: 1, since: "SIGSTOP", once: stopLeader},
-	{name: "slow disk", long: true, least: 1, since: "slow", disks: true, once: slowDisk},
-	{name: "hanging disk", long: true, least: 1, since: "hang", disks: true, once: hangDisk},
-	{name: "full disk", least: 1, since: "full", disks: true, once: fullDisk},
-	{name: "leader moved", least: 3, since: "move", once: moveLeader},
-	{name: "member replaced", least: 3, since: "removal", once: replaceMember},
-	{name: "members added", long: true, least: 1, since: "majority", spares: 2, outages: true, once: addMembers},
-	{name: "members lost", long: true, least: 3, since: "majority", outages: true, once: loseMembers},
-	{name: "kill after a change of members", least: 3, since: "majority", spares: 2, outages: true, once: killAfterChange},
-	{name: "in a restore", least: 3, since: "end", disks: true, once: inRestore, stages: []string{"restore"}},
-	{name: "in a start or stop", least: 3, since: "end", disks: true, once: inStart, stages: []string{"start", "stop"}},
+	{name: "none", minMembers: 1, calm: true, runOnce: none},
+	{name: "kill -9 leader", minMembers: 1, measuredFrom: "kill", runOnce: killLeader},
+	{name: "kill -9 follower", long: true, minMembers: 3, measuredFrom: "kill", runOnce: killFollower},
+	{name: "kill -9 majority", minMembers: 3, measuredFrom: "restart", runOnce: killMajority},
+	{name: "restart of all", minMembers: 1, measuredFrom: "restart", runOnce: restartAll},
+	{name: "partition leader", minMembers: 3, measuredFrom: "cut", runOnce: partitionLeader},
+	{name: "partition minority", long: true, minMembers: 3, measuredFrom: "cut", runOnce: partitionMinority},
+	{name: "asymmetric partition", minMembers: 3, measuredFrom: "cut", runOnce: partitionOneWay},
+	{name: "flapping partition", minMembers: 3, measuredFrom: "first cut", runOnce: flap},
+	{name: "SIGSTOP leader", minMembers: 1, measuredFrom: "SIGSTOP", runOnce: stopLeader},
+	{name: "slow disk", long: true, minMembers: 1, measuredFrom: "slow", disks: true, runOnce: slowDisk},
+	{name: "hanging disk", long: true, minMembers: 1, measuredFrom: "hang", disks: true, runOnce: hangDisk},
+	{name: "full disk", minMembers: 1, measuredFrom: "full", disks: true, runOnce: fullDisk},
+	{name: "leader moved", minMembers: 3, measuredFrom: "move", runOnce: moveLeader},
+	{name: "member replaced", minMembers: 3, measuredFrom: "removal", runOnce: replaceMember},
+	{name: "members added", long: true, minMembers: 1, measuredFrom: "majority", spares: 2, outages: true, runOnce: addMembers},
+	{name: "members lost", long: true, minMembers: 3, measuredFrom: "majority", outages: true, runOnce: loseMembers},
+	{name: "kill after a change of members", minMembers: 3, measuredFrom: "majority", spares: 2, outages: true, runOnce: killAfterChange},
+	{name: "in a restore", minMembers: 3, measuredFrom: "end", disks: true, runOnce: inRestore, stages: []string{"restore"}},
+	{name: "in a start or stop", minMembers: 3, measuredFrom: "end", disks: true, runOnce: inStart, stages: []string{"start", "stop"}},
 	{
-		name: "in a change of members", least: 3, since: "end", disks: true, once: inChange,
+		name: "in a change of members", minMembers: 3, measuredFrom: "end", disks: true, runOnce: inChange,
 		stages: []string{"update", "removal", "addition", "first restore", "promotion"},
 	},
-	{name: "in a compaction or copy", least: 3, since: "end", disks: true, once: inCopy, stages: []string{"compaction", "snapshot", "backup"}},
+	{name: "in a compaction or copy", minMembers: 3, measuredFrom: "end", disks: true, runOnce: inCopy, stages: []string{"compaction", "snapshot", "backup"}},
 }
 
-func none(ctx context.Context, s *session, _ int) error { return s.wait(ctx, lasting) }
+func none(ctx context.Context, s *session, _ int) error { return s.wait(ctx, faultDuration) }
 
 // killLeader kills the leader, and starts it again.
 func killLeader(ctx context.Context, s *session, _ int) error {
@@ -112,16 +114,16 @@ func (s *session) follower(ctx context.Context, n int) (*member, error) {
 	return rest[n%len(rest)], nil
 }
 
-// crash kills a member and restarts it. In a cluster of one member it restarts the member at once, because no write can
-// succeed until then.
+// crash kills a member and restarts it.
 func (s *session) crash(ctx context.Context, m *member) error {
 	if len(s.members) == 1 {
+		// Restart the only member at once, because no write can succeed without it.
 		return s.strike(ctx, func() error { return errors.Join(s.kill(m), s.restart(ctx, m)) })
 	}
 	if err := s.strike(ctx, func() error { return s.kill(m) }); err != nil {
 		return err
 	}
-	if err := s.wait(ctx, lasting); err != nil {
+	if err := s.wait(ctx, faultDuration); err != nil {
 		return err
 	}
 	return s.restart(ctx, m)
@@ -141,15 +143,15 @@ func killMajority(ctx context.Context, s *session, n int) error {
 	if err := s.kill(victims...); err != nil {
 		return err
 	}
-	if err := s.noWrites(ctx, lasting, len(s.members)-len(victims), len(s.members)); err != nil {
+	if err := s.noWrites(ctx, faultDuration, len(s.members)-len(victims), len(s.members)); err != nil {
 		return err
 	}
 	return s.strike(ctx, func() error { return s.restart(ctx, victims...) })
 }
 
-// noWrites waits for d, and checks that no request except serializable reads is answered meanwhile. The parameters some
-// (the number of running members) and all (the size of the cluster) appear only in the failure message.
-func (s *session) noWrites(ctx context.Context, d time.Duration, some, all int) error {
+// noWrites checks that only serializable reads are answered for the duration d. running and total are member counts for
+// the failure message.
+func (s *session) noWrites(ctx context.Context, d time.Duration, running, total int) error {
 	since := s.recorder.now()
 	if err := s.wait(ctx, d); err != nil {
 		return err
@@ -158,7 +160,7 @@ func (s *session) noWrites(ctx context.Context, d time.Duration, some, all int) 
 	defer s.recorder.mu.Unlock()
 	for i := len(s.recorder.ops) - 1; i >= 0 && s.recorder.ops[i].call > since; i-- {
 		if o := s.recorder.ops[i]; o.ret != 0 && o.outcome == answered && !o.serializable {
-			s.Violation("%v, although only %d of %d members were running", o, some, all)
+			s.Violation("%v, although only %d of %d members were running", o, running, total)
 		}
 	}
 	return nil
@@ -184,7 +186,7 @@ func (s *session) partition(ctx context.Context, n int, members ...*member) erro
 	if err := s.strike(ctx, func() error { return cut(nodes...) }); err != nil {
 		return err
 	}
-	if err := s.wait(ctx, deposed); err != nil {
+	if err := s.wait(ctx, deposeDuration); err != nil {
 		return err
 	}
 	return s.heal()
@@ -211,8 +213,8 @@ func partitionMinority(ctx context.Context, s *session, n int) error {
 	return s.partition(ctx, n, minority...)
 }
 
-// partitionOneWay drops packets in one direction only: from the leader to the others, from the others to
-// the leader, or from the leader to one of them.
+// partitionOneWay drops packets in one direction only. Depending on n, it drops all that the leader sends to its
+// followers, all that they send to the leader, or all that the leader sends to one follower.
 func partitionOneWay(ctx context.Context, s *session, n int) error {
 	leader, err := s.leader(ctx)
 	if err != nil {
@@ -233,7 +235,7 @@ func partitionOneWay(ctx context.Context, s *session, n int) error {
 	}); err != nil {
 		return err
 	}
-	if err := s.wait(ctx, deposed); err != nil {
+	if err := s.wait(ctx, deposeDuration); err != nil {
 		return err
 	}
 	return s.heal()
@@ -260,15 +262,15 @@ func flap(ctx context.Context, s *session, _ int) error {
 	return s.heal()
 }
 
-// stopLeader pauses the leader with SIGSTOP. When the member resumes, it still believes that it leads, and has requests
-// waiting for it.
+// stopLeader pauses the leader with SIGSTOP. On resuming, the member finds waiting requests and still believes that it
+// leads.
 func stopLeader(ctx context.Context, s *session, _ int) error {
 	m, err := s.leader(ctx)
 	if err != nil {
 		return err
 	}
 	if len(s.members) == 1 {
-		if err := errors.Join(s.pause(m), s.wait(ctx, deposed)); err != nil {
+		if err := errors.Join(s.pause(m), s.wait(ctx, deposeDuration)); err != nil {
 			return err
 		}
 		return s.strike(ctx, func() error { return s.resume(m) })
@@ -276,7 +278,7 @@ func stopLeader(ctx context.Context, s *session, _ int) error {
 	if err := s.strike(ctx, func() error { return s.pause(m) }); err != nil {
 		return errors.Join(err, s.resume(m))
 	}
-	return errors.Join(s.wait(ctx, deposed), s.resume(m))
+	return errors.Join(s.wait(ctx, deposeDuration), s.resume(m))
 }
 
 // someone returns the leader if n is even, and a follower otherwise.
@@ -298,7 +300,7 @@ func slowDisk(ctx context.Context, s *session, n int) error {
 		if err := s.strike(ctx, func() error { return m.disk.throttle(slowWrites) }); err != nil {
 			return err
 		}
-		return errors.Join(s.wait(ctx, 2*lasting), m.disk.throttle(0))
+		return errors.Join(s.wait(ctx, 2*faultDuration), m.disk.throttle(0))
 	}
 	stopping, stop := context.WithCancel(ctx)
 	stopped := make(chan error)
@@ -310,7 +312,7 @@ func slowDisk(ctx context.Context, s *session, n int) error {
 		stopped <- err
 	}()
 	err = s.strike(ctx, func() error { return nil })
-	err = errors.Join(err, s.wait(ctx, 2*lasting))
+	err = errors.Join(err, s.wait(ctx, 2*faultDuration))
 	stop()
 	return errors.Join(err, <-stopped)
 }
@@ -322,7 +324,7 @@ func hangDisk(ctx context.Context, s *session, n int) error {
 		return err
 	}
 	if len(s.members) == 1 {
-		if err := errors.Join(m.disk.freeze(), s.wait(ctx, deposed)); err != nil {
+		if err := errors.Join(m.disk.freeze(), s.wait(ctx, deposeDuration)); err != nil {
 			return err
 		}
 		return s.strike(ctx, m.disk.thaw)
@@ -330,7 +332,7 @@ func hangDisk(ctx context.Context, s *session, n int) error {
 	if err := s.strike(ctx, m.disk.freeze); err != nil {
 		return errors.Join(err, m.disk.thaw())
 	}
-	return errors.Join(s.wait(ctx, deposed), m.disk.thaw())
+	return errors.Join(s.wait(ctx, deposeDuration), m.disk.thaw())
 }
 
 // fullDisk fills a member's disk. The member may exit or continue. If it has exited, it is restarted when
@@ -358,7 +360,7 @@ func fullDisk(ctx context.Context, s *session, n int) error {
 func (s *session) flood(ctx context.Context, m *member) {
 	c := &client{name: "flood", recorder: s.recorder, library: s.all}
 	stone := strings.Repeat("stone ", floodBytes/6)
-	for n := 0; n < floods && s.flooded < maxFloods && !m.ended(); n++ {
+	for n := 0; n < valuesPerFlood && s.flooded < maxFloodValues && !m.hasExited(); n++ {
 		s.flooded++
 		if o := c.do(ctx, request{then: []step{{verb: put, key: numbered(prefixes[n%len(prefixes)], 0), value: stone}}}); o.outcome != answered {
 			_ = s.wait(ctx, failurePause) // The next step notices if ctx is done.
@@ -400,7 +402,7 @@ func moveLeader(ctx context.Context, s *session, n int) error {
 		} else if err != nil {
 			return err
 		}
-		if err := s.wait(ctx, lasting/5); err != nil {
+		if err := s.wait(ctx, faultDuration/5); err != nil {
 			return err
 		}
 	}

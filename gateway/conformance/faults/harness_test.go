@@ -41,24 +41,24 @@ func TestNetwork(t *testing.T) {
 	})
 	there, err := l.Accept()
 	require.NoError(t, err)
-	// say sends words, and reports whether they arrive within timeout. Pass a short timeout only for data that must not
+	// say sends text, and reports whether it arrives within timeout. Pass a short timeout only for data that must not
 	// arrive.
-	say := func(from, to net.Conn, words string, timeout time.Duration) bool {
-		_, err := from.Write([]byte(words))
+	say := func(from, to net.Conn, text string, timeout time.Duration) bool {
+		_, err := from.Write([]byte(text))
 		require.NoError(t, err)
 		require.NoError(t, to.SetReadDeadline(clock.Real{}.Now().Add(timeout)))
-		heard := make([]byte, len(words))
+		heard := make([]byte, len(text))
 		_, err = io.ReadFull(to, heard)
-		return err == nil && string(heard) == words
+		return err == nil && string(heard) == text
 	}
-	require.True(t, say(here, there, "hello", patience))
-	require.True(t, say(there, here, "hello", patience))
+	require.True(t, say(here, there, "hello", waitTimeout))
+	require.True(t, say(there, here, "hello", waitTimeout))
 
 	require.NoError(t, n.cut(2, 1))
-	require.True(t, say(here, there, "still here", patience))
+	require.True(t, say(here, there, "still here", waitTimeout))
 	require.False(t, say(there, here, "nobody hears this", moment))
 	require.NoError(t, n.mend(2, 1))
-	require.NoError(t, here.SetReadDeadline(clock.Real{}.Now().Add(patience)))
+	require.NoError(t, here.SetReadDeadline(clock.Real{}.Now().Add(waitTimeout)))
 	heard := make([]byte, len("nobody hears this"))
 	_, err = io.ReadFull(here, heard)
 	require.NoError(t, err)
@@ -66,8 +66,8 @@ func TestNetwork(t *testing.T) {
 
 	require.NoError(t, n.split(2))
 	require.False(t, say(here, there, "lost", moment))
-	// split does not cut off the clients.
-	conn, err := net.DialTimeout("tcp", l.Addr().String(), patience)
+	// The clients can still connect after a split.
+	conn, err := net.DialTimeout("tcp", l.Addr().String(), waitTimeout)
 	require.NoError(t, err)
 	require.NoError(t, conn.Close())
 	require.NoError(t, n.isolate(2))
@@ -80,7 +80,7 @@ func TestNetwork(t *testing.T) {
 	require.Error(t, err, "the kernel does not break connections: it needs CONFIG_INET_DIAG_DESTROY")
 }
 
-// A disk can be frozen, filled and slowed down, and recovers each time.
+// TestDisk checks that a disk can be frozen, filled and slowed down, and that it recovers each time.
 func TestDisk(t *testing.T) {
 	needs(t)
 	n := newNetwork(t, 0)

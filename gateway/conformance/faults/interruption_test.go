@@ -12,7 +12,7 @@ type interruption struct {
 	name string
 	// leader is set if the interruption hits the leader instead of the member that runs the stage.
 	leader bool
-	// slow is set if begin takes a long time.
+	// slow is set if the interruption needs a long time to take effect.
 	slow       bool
 	lasts      time.Duration
 	begin, end func(context.Context, *session, *member) error
@@ -25,10 +25,10 @@ const moment = 300 * time.Millisecond
 var interruptions = []interruption{
 	{name: "kill -9", lasts: moment, begin: killed, end: alive},
 	{name: "kill -9 leader", leader: true, lasts: moment, begin: killed, end: alive},
-	{name: "SIGSTOP", lasts: lasting, begin: still, end: awake},
-	{name: "SIGSTOP leader", leader: true, lasts: deposed, begin: still, end: awake},
-	{name: "full disk", slow: true, lasts: lasting, begin: full, end: emptied},
-	{name: "slow disk", slow: true, lasts: lasting, begin: slow, end: quick},
+	{name: "SIGSTOP", lasts: faultDuration, begin: still, end: awake},
+	{name: "SIGSTOP leader", leader: true, lasts: deposeDuration, begin: still, end: awake},
+	{name: "full disk", slow: true, lasts: faultDuration, begin: full, end: emptied},
+	{name: "slow disk", slow: true, lasts: faultDuration, begin: slow, end: quick},
 }
 
 func killed(_ context.Context, s *session, m *member) error  { return s.kill(m) }

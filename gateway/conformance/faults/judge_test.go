@@ -71,8 +71,8 @@ type judge struct {
 	floors    []sighting // sorted by time; rev is the running maximum
 }
 
-// pass runs all checks on a history, and returns the judge, which holds the results.
-func pass(v *verdict, h *history) *judge {
+// checkHistory runs all checks on a history. The returned judge holds the results.
+func checkHistory(v *verdict, h *history) *judge {
 	j := &judge{
 		verdict: v, history: h, model: newModel(),
 		byID: map[int64]*op{}, changes: map[int64]*op{}, revokedAt: map[int64]int64{},
@@ -85,7 +85,7 @@ func pass(v *verdict, h *history) *judge {
 	return j
 }
 
-// sort fills j.byID, j.changes, j.removers and j.floors from the history.
+// sort builds the indexes of the history: byID, changes, removers and floors.
 func (j *judge) sort() {
 	var all []sighting
 	for _, o := range j.ops {
@@ -113,7 +113,7 @@ func (j *judge) sort() {
 	}
 }
 
-// floor returns the sighting of the greatest revision that any client had seen before the time at.
+// floor returns the sighting with the greatest revision among those before the given time.
 func (j *judge) floor(at time.Duration) sighting {
 	i := sort.Search(len(j.floors), func(i int) bool { return j.floors[i].at >= at })
 	if i == 0 {
@@ -180,9 +180,10 @@ func (j *judge) explain(rev int64, events []event) *op {
 	return j.explainRemoval(rev, events)
 }
 
-// explainRemoval finds the request that created a revision with only deletions. If several requests fit, it prefers the
-// most specific one, so that the others can still explain later revisions.
+// explainRemoval finds the request that created a revision that has only deletions.
 func (j *judge) explainRemoval(rev int64, events []event) *op {
+	// If several requests fit, prefer the most specific one (the lowest rank). The more general requests remain
+	// available to explain later revisions.
 	rank := func(o *op) int {
 		switch {
 		case o.revoke != 0 && o.outcome == answered:
@@ -265,8 +266,8 @@ func (j *judge) compare(o *op, x execution) {
 // attach checks that no key is attached to a revoked lease.
 func (j *judge) attach(rev int64, events []event) {
 	j.removers = slices.DeleteFunc(j.removers, func(o *op) bool {
-		// If an acknowledged revocation from before rev is still in j.removers, it created no revision, because its
-		// lease had no keys. Record that the lease is revoked.
+		// Revoking a lease without keys creates no revision, so the request is still unmatched. Record such a
+		// revocation if it was acknowledged at a revision before rev.
 		ended := o.revoke != 0 && o.outcome == answered && o.rev < rev
 		if ended {
 			j.revokedAt[o.revoke] = o.rev
@@ -318,8 +319,8 @@ func (j *judge) answers() {
 // leaseNotFound is part of the error for a put with a lease that does not exist.
 const leaseNotFound = "lease not found"
 
-// refusal checks a "lease not found" error: a revocation of the lease must have been sent before the error
-// returned.
+// refusal checks that a "lease not found" error is justified. Some client must have sent a revocation of the lease
+// before the error arrived.
 func (j *judge) refusal(o *op) {
 	for _, s := range o.then {
 		if s.lease == 0 {

@@ -10,8 +10,8 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
-// prefixes are the key prefixes of the load. Those under /registry/ belong to Kubernetes' resources, and the last
-// belongs to the default group. There are few keys, so that workers often collide.
+// prefixes are the key prefixes of the load: four Kubernetes resources, and one prefix in the default group. Each has
+// few keys, so that workers often collide.
 var prefixes = []string{"/registry/configmaps/", "/registry/events/", "/registry/leases/", "/registry/pods/", "plain/"}
 
 const (
@@ -146,8 +146,8 @@ func (w *worker) remove() request {
 	return request{then: []step{{verb: remove, key: w.key(), prev: true}}}
 }
 
-// update returns a transaction like those of kube-apiserver. It creates, changes or deletes a key if the key is
-// unchanged since the worker last saw it. Otherwise it reads the key.
+// update returns a compare-and-swap transaction like kube-apiserver's. The transaction puts or deletes a key, provided
+// that the key is unchanged since the worker last saw it. Otherwise the transaction reads the key.
 func (w *worker) update() request {
 	key := w.key()
 	q := request{txn: true, guards: []guard{{key, w.mods[key]}}, otherwise: []step{{verb: get, key: key}}}

@@ -97,8 +97,8 @@ func TestFaults(t *testing.T) {
 	for i := range suite {
 		f := &suite[i]
 		t.Run(strings.ReplaceAll(f.name, " ", "_"), func(t *testing.T) {
-			if *membersFlag < f.least {
-				t.Skipf("needs %d members", f.least)
+			if *membersFlag < f.minMembers {
+				t.Skipf("needs %d members", f.minMembers)
 			}
 			if f.long && *durationFlag == 0 {
 				t.Skip("only with a -duration")
@@ -114,7 +114,7 @@ func TestFaults(t *testing.T) {
 func trial(t *testing.T, p *server.Binary, f *fault, seed uint64) {
 	t.Helper()
 	s := newSession(t.Context(), t, p, f, *membersFlag, seed)
-	r := row{fault: f.name, program: string(p.Target), since: f.since, members: *membersFlag}
+	r := row{fault: f.name, program: string(p.Target), since: f.measuredFrom, members: *membersFlag}
 	defer func() {
 		r.failed = t.Failed() && r.violations == 0
 		rows = append(rows, r)
@@ -160,10 +160,10 @@ func (s *session) judge(t *testing.T, r *row) {
 		return
 	}
 	began := s.clk.Now()
-	j := pass(s.verdict, h)
+	j := checkHistory(s.verdict, h)
 	judged := s.clk.Since(began)
 	for _, l := range s.logs {
-		r.events += passWatch(s.verdict, l, h.truth, j.model, s.until)
+		r.events += checkWatch(s.verdict, l, h.truth, j.model, s.until)
 	}
 	began = s.clk.Now()
 	windows := linearize(s.verdict, h, j.model, windowOps)

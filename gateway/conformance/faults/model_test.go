@@ -117,7 +117,7 @@ func (o *overlay) scan(key, end string) []stored {
 	return items
 }
 
-// with applies e to the sorted list items, and returns the result. It does not modify items.
+// with applies an event to a sorted list, and returns the result. It does not modify the original list.
 func with(items []stored, e event) []stored {
 	i, known := slices.BinarySearchFunc(items, e.Key, func(s stored, key string) int {
 		return strings.Compare(s.Value().Key, key)

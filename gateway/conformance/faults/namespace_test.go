@@ -18,9 +18,9 @@ func needs(t *testing.T) {
 	}
 }
 
-// inNamespace calls do on a thread that is temporarily in the named network namespace. Sockets that do opens stay
-// in that namespace.
-func inNamespace(t *testing.T, name string, do func() error) {
+// inNamespace calls fn on a thread that is temporarily in the named network namespace. Sockets that fn opens stay in
+// that namespace.
+func inNamespace(t *testing.T, name string, fn func() error) {
 	t.Helper()
 	home, err := os.Open("/proc/self/ns/net")
 	if err != nil {
@@ -37,7 +37,7 @@ func inNamespace(t *testing.T, name string, do func() error) {
 		runtime.LockOSThread() // If the thread cannot return to its namespace, it stays locked and exits with the goroutine.
 		err := unix.Setns(int(there.Fd()), unix.CLONE_NEWNET)
 		if err == nil {
-			err = do()
+			err = fn()
 			if back := unix.Setns(int(home.Fd()), unix.CLONE_NEWNET); back == nil {
 				runtime.UnlockOSThread()
 			}

@@ -127,8 +127,8 @@ func (n *network) hardware(node int) string {
 	return fmt.Sprintf("02:00:0a:61:%02x:%02x", n.slot, node)
 }
 
-// scratch returns the folder for the members' disks. Its path is fixed, so that the next test run can clean it up if
-// this run is killed.
+// scratch returns the folder for the members' disks. The path is fixed, so that a later run can clean up after a killed
+// one.
 func (n *network) scratch() string {
 	return filepath.Join(os.TempDir(), fmt.Sprintf("pebbledash-faults-%d", n.slot))
 }
@@ -225,15 +225,15 @@ func (n *network) split(some ...int) error { return n.around(some, false, n.cut)
 // isolate is like split, and also cuts the members off from the clients.
 func (n *network) isolate(some ...int) error { return n.around(some, true, n.cut) }
 
-// around calls do for both directions of each link between a node in some and a node outside it.
-func (n *network) around(some []int, alsoClients bool, do func(from, to int) error) error {
+// around calls fn for each link between the given nodes and the other nodes, once in each direction.
+func (n *network) around(nodes []int, alsoClients bool, fn func(from, to int) error) error {
 	var errs []error
 	for _, a := range n.nodes() {
-		if slices.Contains(some, a) || a == clients && !alsoClients {
+		if slices.Contains(nodes, a) || a == clients && !alsoClients {
 			continue
 		}
-		for _, b := range some {
-			errs = append(errs, do(a, b), do(b, a))
+		for _, b := range nodes {
+			errs = append(errs, fn(a, b), fn(b, a))
 		}
 	}
 	return errors.Join(errs...)
@@ -286,7 +286,8 @@ func (n *network) clear() error {
 	}
 	// Killed processes that hang on a frozen disk exit when clearDisks thaws it.
 	errs = append(errs, clearDisks(n.scratch()))
-	// The kernel removes the links of a deleted namespace after a delay, which would race with unplugClients.
+	// Unplug the clients before deleting the namespaces. The kernel removes a deleted namespace's links after a delay,
+	// and that would race with unplugClients.
 	errs = append(errs, n.unplugClients())
 	for _, name := range mine {
 		errs = append(errs, run("ip", "netns", "del", name))

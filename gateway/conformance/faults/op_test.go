@@ -21,8 +21,8 @@ type (
 
 const everything = keystate.Everything
 
-// stored is an interned item. Interning saves memory, because a history holds each item many times. Two handles of this
-// type are equal if their items are equal.
+// stored is an interned item, which can be compared with ==. Interning saves memory, because a history holds each item
+// many times.
 type stored = unique.Handle[item]
 
 func storedOf(kv *mvccpb.KeyValue) stored { return unique.Make(keystate.ItemOf(kv)) }
@@ -187,9 +187,10 @@ type op struct {
 	outcome outcome
 	failure string // the error, if there was no answer
 
-	// call is the time when the request was sent. ret is the time when its outcome was known. Both are monotonic, and
-	// relative to the start of the session.
-	call, ret time.Duration
+	// call is when the request was sent, in monotonic time since the start of the session.
+	call time.Duration
+	// ret is when the outcome became known, on the same clock as call.
+	ret time.Duration
 
 	// place is the revision that the request created according to the history, or 0.
 	place int64
@@ -207,8 +208,8 @@ func (o *op) String() string {
 	}
 }
 
-// changes reports whether the response shows that the request created a revision. That revision is in the response's
-// header. changes returns false for a lease revocation, whose response does not show this.
+// changes reports whether the response shows that the request created the revision in its header. The response to a
+// lease revocation never shows this.
 func (o *op) changes() bool {
 	if o.outcome != answered || o.grant || o.revoke != 0 {
 		return false

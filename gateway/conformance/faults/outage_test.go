@@ -15,32 +15,33 @@ import (
 )
 
 const (
-	// alone is how long a minority of the members runs before the others start. It is long enough for an election.
-	alone = 4 * time.Second
+	// minorityDuration is how long a minority of the members runs before the others start. It is long enough for an
+	// election.
+	minorityDuration = 4 * time.Second
 
-	// electing is how long a restarted majority may take to answer writes. It is shorter than the timeout after which
-	// package server kills a member that is not ready.
-	electing = 40 * time.Second
+	// majorityTimeout is how long a restarted majority may take to answer writes. It must expire before package
+	// server kills a member for not being ready.
+	majorityTimeout = 40 * time.Second
 
-	// apart is the number of requests that the cluster must answer while some of its members are down.
-	apart = 100
+	// answersWhileDegraded is the number of requests that the cluster must answer while some of its members are down.
+	answersWhileDegraded = 100
 
-	// slowly is the number of writes that writeSlowly makes.
-	slowly = 3
+	// slowWriteCount is the number of writes that writeSlowly makes.
+	slowWriteCount = 3
 )
 
-// outageArgs returns flags that allow membership changes in quick succession. Unless shortLogs is set, the flags also
-// make members write their state to disk rarely, so that a killed member's state lacks entries that it had applied.
+// outageArgs returns the flags for a fault with outages. They allow membership changes in quick succession.
 func outageArgs(shortLogs bool) []string {
 	args := []string{"--strict-reconfig-check=false"}
 	if !shortLogs {
+		// Write the state to disk rarely, so that a killed member's state lacks some applied entries.
 		args = append(args, "--snapshot-count=100000")
 	}
 	return args
 }
 
-// addMembers adds members to all vacant places, and kills all members. If no place is vacant, it first removes the
-// oldest members. In that case, if n is odd, it kills all members after the removals instead of after the additions.
+// addMembers fills all vacant places with new members, and causes an outage. If no place is vacant, it first removes
+// the oldest members.
 func addMembers(ctx context.Context, s *session, n int) error {
 	s.beginChanges()
 	shrunk := len(s.vacant()) == 0
@@ -54,6 +55,7 @@ func addMembers(ctx context.Context, s *session, n int) error {
 				return err
 			}
 		}
+		// Every other time, cause the outage after the removals instead of after the additions.
 		if n%2 == 1 {
 			if err := s.agree(ctx); err != nil {
 				return err
@@ -78,9 +80,6 @@ func addMembers(ctx context.Context, s *session, n int) error {
 }
 
 // loseMembers destroys and replaces a majority of the members, one at a time, and then kills all members.
-//
-// The test needs some members whose state on disk stays old, but a leader writes its state to disk when it sends a
-// snapshot to a new member. So the leader stays the same until it is destroyed last, and a new member then takes over.
 func loseMembers(ctx context.Context, s *session, _ int) error {
 	s.beginChanges()
 	old := slices.Clone(s.voters)
@@ -89,6 +88,8 @@ func loseMembers(ctx context.Context, s *session, _ int) error {
 		if err != nil {
 			return err
 		}
+		// Destroy the leader last. The test needs surviving members with an old state on disk, and a leader updates its
+		// state on disk whenever it sends a snapshot to a new member.
 		if i := slices.IndexFunc(old, func(o *member) bool { return o != m }); left > 1 || !slices.Contains(old, m) {
 			m = old[i]
 		}
@@ -96,6 +97,7 @@ func loseMembers(ctx context.Context, s *session, _ int) error {
 		if err := errors.Join(s.destroy(m), s.writeSlowly(ctx)); err != nil {
 			return err
 		}
+		// Let a new member send the last snapshot, for the same reason.
 		if left == 1 {
 			if err := s.giveLead(ctx, s.voters[len(s.voters)-1]); err != nil {
 				return err
@@ -111,8 +113,8 @@ func loseMembers(ctx context.Context, s *session, _ int) error {
 	return s.outage(ctx, nil, s.rounds%2 == 1)
 }
 
-// killAfterChange makes several membership changes, and kills the members right after one change is answered. n selects
-// whether that change is a promotion, a removal or an addition.
+// killAfterChange makes several membership changes, and kills all members right after one of the changes. n selects the
+// kind of that change.
 func killAfterChange(ctx context.Context, s *session, n int) error {
 	s.beginChanges()
 	change := []string{memberPromoted, memberRemoved, memberAdded}[n%3]
@@ -149,16 +151,16 @@ func killAfterChange(ctx context.Context, s *session, n int) error {
 	if err := s.perform(ctx, acts[last:last+1]); err != nil {
 		return err
 	}
-	// After a removal, kill all members at the same time. A member that kept running would soon learn everything that
-	// the killed members have forgotten.
+	// After a removal, kill all members at once. Otherwise the members that keep running would soon learn what the
+	// killed members have forgotten.
 	if err := s.outage(ctx, leader, change == memberRemoved || s.rounds%2 == 0); err != nil {
 		return fmt.Errorf("after the %s: %w", change, err)
 	}
 	return s.perform(ctx, acts[last+1:])
 }
 
-// oldest returns the s.fault.spares oldest voters, for the caller to remove. If n is even, it leaves out the leader:
-// removing the leader causes an election, which makes the remaining members write their commit index to disk.
+// oldest returns the oldest voters, for the caller to remove. Their number is fault.spares. If n is even, the leader is
+// not among them.
 func (s *session) oldest(ctx context.Context, n int) ([]*member, error) {
 	leader, err := s.leader(ctx)
 	if err != nil {
@@ -166,6 +168,7 @@ func (s *session) oldest(ctx context.Context, n int) ([]*member, error) {
 	}
 	all := slices.Clone(s.voters)
 	if n%2 == 0 {
+		// Removing the leader would cause an election, which makes the other members write their commit index to disk.
 		all = without(all, leader)
 	}
 	return all[:s.fault.spares], nil
@@ -201,10 +204,10 @@ func (s *session) giveLead(ctx context.Context, to *member) error {
 	return ctx.Err()
 }
 
-// writeSlowly makes a few writes, with pauses in which all members learn that they are committed.
+// writeSlowly makes a few writes. It pauses after each write, so that all members learn of the commit.
 func (s *session) writeSlowly(ctx context.Context) error {
 	c := &client{name: "slow client", recorder: s.recorder, library: s.all}
-	for i := range slowly {
+	for i := range slowWriteCount {
 		if _, err := c.must(ctx, request{then: []step{{verb: put, key: numbered(prefixes[len(prefixes)-1], i)}}}); err != nil {
 			return err
 		}
@@ -215,19 +218,19 @@ func (s *session) writeSlowly(ctx context.Context) error {
 	return nil
 }
 
-// outage kills all members and restarts them in the order in which they were killed: first a minority, then enough for
-// a majority, then all others. No request may be answered while only a minority is up, and writes must succeed with a
-// majority. If leader is nil, outage looks it up. The parameter together is passed to goDown.
-func (s *session) outage(ctx context.Context, leader *member, together bool) (err error) {
+// outage kills all members and restarts them in the same order. It checks that the cluster answers no request with a
+// minority, and accepts writes with a majority. If leader is nil, outage looks it up.
+func (s *session) outage(ctx context.Context, leader *member, killAtOnce bool) (err error) {
 	if leader == nil {
 		if leader, err = s.leader(ctx); err != nil {
 			return err
 		}
 	}
-	order, err := s.goDown(ctx, leader, together)
+	order, err := s.killMembers(ctx, leader, killAtOnce)
 	if err != nil {
 		return err
 	}
+	// Restart in three steps: a minority (order[:few]), then enough for a majority (order[:enough]), then the rest.
 	few := 0
 	for !s.mayElect(order[:few+1]) {
 		few++
@@ -243,37 +246,37 @@ func (s *session) outage(ctx context.Context, leader *member, together bool) (er
 	}
 	var starts []<-chan error
 	if few > 0 {
-		starts = append(starts, s.starting(ctx, order[:few]...))
-		if err := s.noWrites(ctx, alone, few, len(s.voters)); err != nil {
+		starts = append(starts, s.restartAsync(ctx, order[:few]...))
+		if err := s.noWrites(ctx, minorityDuration, few, len(s.voters)); err != nil {
 			return err
 		}
 	}
 	for i, m := range order {
-		if m.up.Load() != (i < few) || m.ended() != (i >= few) {
+		if m.up.Load() != (i < few) || m.hasExited() != (i >= few) {
 			return fmt.Errorf("%s exited unexpectedly, or restarted too early; end of its log:\n%s", m.name, m.srv.LogTail())
 		}
 	}
-	limited, cancel := context.WithTimeout(ctx, electing)
+	limited, cancel := context.WithTimeout(ctx, majorityTimeout)
 	defer cancel()
 	if err := s.strike(limited, func() error {
-		starts = append(starts, s.starting(ctx, order[few:enough]...))
+		starts = append(starts, s.restartAsync(ctx, order[few:enough]...))
 		return nil
 	}); err != nil {
 		return fmt.Errorf("%d of %d members are up: %w", enough, len(s.voters), err)
 	}
-	if err := s.await(ctx, s.recorder.after(apart)); err != nil {
+	if err := s.await(ctx, s.recorder.after(answersWhileDegraded)); err != nil {
 		return err
 	}
-	starts = append(starts, s.starting(ctx, order[enough:]...))
+	starts = append(starts, s.restartAsync(ctx, order[enough:]...))
 	for _, started := range starts {
 		err = errors.Join(err, <-started)
 	}
 	return err
 }
 
-// goDown kills all members, and returns those to restart, in the order in which they were killed. Unless together is
-// set, it first kills as many of the oldest members as the cluster can spare, and lets the others continue for a while.
-func (s *session) goDown(ctx context.Context, leader *member, together bool) ([]*member, error) {
+// killMembers kills all members. It returns the members to restart, in the order in which they were killed. Unless
+// killAtOnce is set, the oldest members die first, and a majority continues for a while.
+func (s *session) killMembers(ctx context.Context, leader *member, killAtOnce bool) ([]*member, error) {
 	var first, rest []*member
 	for _, m := range s.members {
 		if m.up.Load() && !m.leaving.Load() {
@@ -284,7 +287,7 @@ func (s *session) goDown(ctx context.Context, leader *member, together bool) ([]
 		// Keep the leader running, because it knows the last membership change. Without that change the other members
 		// may be unable to elect a new leader.
 		left := without(rest, m)
-		if !together && m != leader && len(left) < len(rest) &&
+		if !killAtOnce && m != leader && len(left) < len(rest) &&
 			(s.elects(left) || slices.Contains(left, leader) && isMajority(left, s.voters)) {
 			first, rest = append(first, m), left
 		}
@@ -297,7 +300,7 @@ func (s *session) goDown(ctx context.Context, leader *member, together bool) ([]
 		if _, err := s.write(ctx); err != nil {
 			return nil, err
 		}
-		if err := s.await(ctx, s.recorder.after(apart)); err != nil {
+		if err := s.await(ctx, s.recorder.after(answersWhileDegraded)); err != nil {
 			return nil, err
 		}
 	}
@@ -316,23 +319,23 @@ func (s *session) goDown(ctx context.Context, leader *member, together bool) ([]
 	return append(first, rest...), err
 }
 
-// starting starts members without waiting, because a minority may not report that it is ready. The returned channel
-// receives nil when all of them serve, or an error.
-func (s *session) starting(ctx context.Context, members ...*member) <-chan error {
+// restartAsync restarts members in the background, because a minority may never report that it is ready. The returned
+// channel receives the result of the restart.
+func (s *session) restartAsync(ctx context.Context, members ...*member) <-chan error {
 	done := make(chan error, 1)
 	go func() { done <- s.restart(ctx, members...) }()
 	return done
 }
 
-// beginChanges pauses the load in two of three rounds, because every new entry also writes the commit index to disk.
-// The pause exposes a member that learns the commit index while idle, but fails to write it to disk.
+// beginChanges pauses the load in two of three rounds. The pause exposes an idle member that fails to write its commit
+// index to disk. Load would hide that bug, because every new entry also writes the commit index.
 func (s *session) beginChanges() {
 	if s.rounds%3 != 0 {
 		s.recorder.pauseWorkers()
 	}
 }
 
-// examine increments s.behind if a killed member's state on disk is older than the last membership change.
+// examine reads a killed member's state on disk, and counts it in s.behind if it lacks the last membership change.
 func (s *session) examine(ctx context.Context, m *member) error {
 	if s.target != server.Pebbledash {
 		return nil

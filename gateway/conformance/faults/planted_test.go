@@ -83,9 +83,9 @@ func (s *scene) reveal(rev int64, all []event, at time.Duration) {
 func (s *scene) verdicts() (string, string, string) {
 	var v [3]verdict
 	s.sightings = s.watch.sightings()
-	j := pass(&v[0], &s.history)
+	j := checkHistory(&v[0], &s.history)
 	linearize(&v[1], &s.history, j.model, windowOps)
-	passWatch(&v[2], s.watch, s.truth, j.model, s.truth.last())
+	checkWatch(&v[2], s.watch, s.truth, j.model, s.truth.last())
 	var said [3]string
 	for i := range v {
 		_, lines := v[i].Violations()
@@ -125,8 +125,8 @@ func late(o *op) *op {
 	return o
 }
 
-// The checkers find each planted fault, and report nothing for correct histories. Porcupine does not check
-// watches, and finds only faults that no order of requests explains.
+// TestPlanted checks that the checkers find each planted fault, and accept correct histories. Porcupine is expected to
+// miss faults in watches, and faults that some order of the requests can explain.
 func TestPlanted(t *testing.T) {
 	const found = "finds no order"
 	for name, c := range map[string]struct {
@@ -520,8 +520,8 @@ func crowd(random *rand.Rand, n int) *scene {
 	return s
 }
 
-// TestCrowd checks that all checkers accept a correct history of overlapping requests, whether porcupine searches it at
-// once or in parts.
+// TestCrowd checks that all checkers accept a correct history of overlapping requests. Porcupine must accept it both in
+// one search and in several smaller ones.
 func TestCrowd(t *testing.T) {
 	for seed := range uint64(200) {
 		random := rand.New(rand.NewPCG(seed, 0))
@@ -529,15 +529,15 @@ func TestCrowd(t *testing.T) {
 		judge, porcupine, watch := s.verdicts()
 		require.Empty(t, judge+porcupine+watch, "seed %d", seed)
 		var v verdict
-		j := pass(&v, &s.history)
+		j := checkHistory(&v, &s.history)
 		require.Greater(t, linearize(&v, &s.history, j.model, 10), 3)
 		_, lines := v.Violations()
 		require.Empty(t, lines, "seed %d", seed)
 	}
 }
 
-// TestPlantedInCrowd plants a fault among many overlapping requests. The judge must find it anywhere. Porcupine must
-// find it too if no order of the requests explains it.
+// TestPlantedInCrowd plants a fault among many overlapping requests. The linear checker (judge) must always find the
+// fault. Porcupine must find it unless some order of the requests explains it.
 func TestPlantedInCrowd(t *testing.T) {
 	faults := map[string]func(s *scene, random *rand.Rand) (judge, porcupine, watch bool){
 		"lost write": func(s *scene, random *rand.Rand) (bool, bool, bool) {
@@ -635,7 +635,7 @@ func (s *scene) someDelivery(random *rand.Rand) int {
 func TestWindow(t *testing.T) {
 	s := crowd(rand.New(rand.NewPCG(1, 2)), 2*windowOps)
 	var v verdict
-	j := pass(&v, &s.history)
+	j := checkHistory(&v, &s.history)
 	require.Greater(t, linearize(&v, &s.history, j.model, windowOps), 1)
 	n, lines := v.Violations()
 	require.Zero(t, n, fmt.Sprint(lines))

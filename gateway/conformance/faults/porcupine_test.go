@@ -52,8 +52,8 @@ func (l *line) attached(lease int64) []stored {
 	return slices.DeleteFunc(slices.Clone(l.items), func(s stored) bool { return s.Value().Lease != lease })
 }
 
-// order returns the requests sorted by the revisions at which they are placed (see placed). It leaves out serializable
-// reads, and requests of unknown outcome that are not in the history.
+// order returns the requests as placed values, sorted by revision. It omits serializable reads, and unanswered requests
+// that left no trace in the history.
 func order(h *history) []placed {
 	var all []placed
 	changes := []int64{firstRevision - 1}
@@ -90,14 +90,13 @@ func order(h *history) []placed {
 	return all
 }
 
-// linearize uses porcupine to search for an order of all requests that agrees with real time and with the
-// model. The whole store is one object. Revisions keep the search short: a change applies only to the
-// revision before its own, and a read only to the one in its header. The search runs in windows of
-// revisions. Each window starts with the state in which the previous one must end.
+// linearize uses porcupine to search for an order of all requests that agrees with real time and with the model. The
+// whole store is treated as one object.
 //
-// REQUIRES: the function pass has run on h, and has set op.place.
+// REQUIRES: checkHistory has run on h, and has set op.place.
 func linearize(v *verdict, h *history, m *model, window int) (windows int) {
 	begin := int64(firstRevision - 1)
+	// Search one window of revisions at a time. Each window starts from the final state of the previous window.
 	for all := order(h); ; {
 		n := min(window, len(all))
 		for n < len(all) && all[n].rev == all[n-1].rev {
@@ -145,10 +144,10 @@ func operations(all []placed, end int64, last past) []porcupine.Operation {
 	return append(ops, porcupine.Operation{Input: look, Call: math.MaxInt64 - 1, Return: math.MaxInt64})
 }
 
-// storeModel returns porcupine's model of the store, starting from the state begin.
+// storeModel returns porcupine's model of the store, with begin as its initial state.
 func storeModel(all []placed, begin past) porcupine.Model {
-	// Count the reads of each revision. The model accepts a change only after all reads of the previous revision,
-	// because those reads could not succeed after the change. This rule excludes no valid order, and prunes the search.
+	// Count the reads of each revision, to prune the search. A change is accepted only after all reads of the previous
+	// revision. No valid order is lost, because those reads would fail after the change.
 	reads := map[int64]int{}
 	for _, p := range all {
 		if !p.change {
@@ -159,6 +158,8 @@ func storeModel(all []placed, begin past) porcupine.Model {
 		Init: func() any {
 			return &line{rev: begin.rev, items: begin.scan(everything, everything)}
 		},
+		// Revisions keep the search short. A change applies only to the revision before its own, and a read only to the
+		// revision in its header.
 		Step: func(state, input, _ any) (bool, any) {
 			l, p := state.(*line), input.(*placed)
 			if p.change {
@@ -206,8 +207,8 @@ func (l *line) read(p *placed) (bool, any) {
 			at = at.parent
 		}
 	}
-	// If the read asks for a revision older than this search's first state, at == nil. Only the judge checks such
-	// reads.
+	// at is nil if the read asks for a revision before this search's initial state. Such reads are left to
+	// checkHistory.
 	if at != nil && !p.agrees(execute(at, &p.request, 0)) {
 		return false, nil
 	}

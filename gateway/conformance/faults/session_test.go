@@ -20,17 +20,17 @@ import (
 )
 
 const (
-	// patience is the timeout for everything that must happen eventually: a write after a fault, a restart, a watch
-	// that catches up. Exceeding it is a violation.
-	patience = 60 * time.Second
+	// waitTimeout limits the wait for anything that must happen eventually, such as a restart or a write after a fault.
+	// Exceeding it is a violation.
+	waitTimeout = 60 * time.Second
 
 	workersPerMember = 2 // workers that are connected to a single member
 	workersOfAll     = 3 // workers that use all members
 
 	probeInterval = 10 * time.Millisecond
 
-	// hashes is the number of revisions, besides the last, at which the members' hashes are compared.
-	hashes = 5
+	// extraHashChecks is the number of revisions, besides the last, at which the members' hashes are compared.
+	extraHashChecks = 5
 )
 
 // session is a cluster under load and under one kind of fault.
@@ -47,7 +47,7 @@ type session struct {
 	mu   sync.Mutex
 	logs []*watchLog // guarded by mu
 
-	spans   map[string]time.Duration // the longest delay before an interruption, by stage; see meet
+	spans   map[string]time.Duration // the longest delay before an interruption, by stage; see interruptRunning
 	reached map[spot]int
 	rounds  int
 	trims   trims
@@ -77,10 +77,10 @@ func newSession(ctx context.Context, t *testing.T, program *server.Binary, f *fa
 		random: rand.New(rand.NewPCG(seed, 0)), fault: f,
 		spans: map[string]time.Duration{}, reached: map[spot]int{},
 	}
-	s.electorate = electorate{voters: s.members[:size], before: s.members[:size]}
+	s.electorate = electorate{voters: s.members[:size], oldVoters: s.members[:size]}
 	s.recorder = newRecorder(s.clk)
 	if f.calm {
-		s.recorder.timeout = patience // Every request must be answered, even on a busy machine.
+		s.recorder.timeout = waitTimeout // Every request must be answered, even on a busy machine.
 	}
 	var err error
 	if s.all, err = dial(s.endpoints()...); err != nil {
@@ -109,10 +109,10 @@ func (s *session) play(ctx context.Context, duration time.Duration, seed uint64)
 	// Start with a random variant of the fault, because a short run injects the fault only once.
 	first := s.random.IntN(6)
 	// A stage may end before its interruption begins. In that case run more rounds, up to this limit.
-	const most = 12
-	for began, n := s.recorder.now(), 0; err == nil && (n == 0 || s.recorder.now()-began < duration || n < most && len(s.unreached()) > 0); n++ {
+	const maxRounds = 12
+	for began, n := s.recorder.now(), 0; err == nil && (n == 0 || s.recorder.now()-began < duration || n < maxRounds && len(s.unreached()) > 0); n++ {
 		s.rounds++
-		err = s.fault.once(ctx, s, first+n)
+		err = s.fault.runOnce(ctx, s, first+n)
 		s.recorder.resumeWorkers()
 		if err == nil {
 			err = s.whole(ctx)
@@ -129,13 +129,13 @@ func (s *session) play(ctx context.Context, duration time.Duration, seed uint64)
 	return s.finish(ctx, stopWatching)
 }
 
-// await waits until done is closed. It fails after the timeout patience.
+// await waits until done is closed. It fails after waitTimeout.
 func (s *session) await(ctx context.Context, done <-chan struct{}) error {
 	select {
 	case <-done:
 		return nil
-	case <-s.clk.After(patience):
-		return fmt.Errorf("too few requests were answered in %v", patience)
+	case <-s.clk.After(waitTimeout):
+		return fmt.Errorf("too few requests were answered in %v", waitTimeout)
 	case <-ctx.Done():
 		return ctx.Err()
 	}
@@ -189,26 +189,21 @@ func (s *session) log(name, key, end string) *watchLog {
 	return l
 }
 
-// startWatchers begins the watches:
-//
-//   - at each member, on a long-lived stream: all keys, with
-//     previous states, and progress;
-//   - at each member, on a stream that is reopened periodically: each prefix,
-//     with different options and with progress requests;
-//   - at each member, short watches from old revisions;
-//   - across all members, with client/v3.
+// startWatchers starts several kinds of watches at each member, and two client/v3 watches across all members.
 func (s *session) startWatchers(ctx context.Context, seed uint64) {
 	for _, m := range s.members {
 		who := fmt.Sprintf("member %d's", m.node)
 		conn := m.lib.ActiveConnection()
 
+		// Watch all keys on a long-lived stream, with previous states and progress notifications.
 		all := s.log(who+" watch of everything", everything, everything)
 		all.prev, all.progress = true, true
-		lasting := &stream{verdict: s.verdict, recorder: s.recorder, conn: conn, logs: []*watchLog{all}, leader: true}
+		lasting := &stream{verdict: s.verdict, recorder: s.recorder, conn: conn, logs: []*watchLog{all}, requireLeader: true}
 		s.running.Go(func() { lasting.run(ctx) })
 
+		// Watch each prefix with different options. This stream requests progress, and is reopened periodically.
 		broken := &stream{
-			verdict: s.verdict, recorder: s.recorder, conn: conn, ask: true,
+			verdict: s.verdict, recorder: s.recorder, conn: conn, requestsProgress: true,
 			life: 700*time.Millisecond + time.Duration(m.node)*130*time.Millisecond,
 		}
 		for i, prefix := range prefixes {
@@ -219,6 +214,7 @@ func (s *session) startWatchers(ctx context.Context, seed uint64) {
 		broken.logs = append(broken.logs, s.log(who+" watch of a key", numbered(prefixes[0], 0), ""))
 		s.running.Go(func() { broken.run(ctx) })
 
+		// Start short watches from old revisions.
 		r := &roamer{
 			verdict: s.verdict, name: who, recorder: s.recorder, conn: conn, newest: s.newest, add: s.add,
 			random: rand.New(rand.NewPCG(seed, uint64(1000+m.node))),
@@ -233,21 +229,21 @@ func (s *session) startWatchers(ctx context.Context, seed uint64) {
 	s.running.Go(func() { watchLibrary(ctx, s.verdict, s.recorder, s.all, lasting, false) })
 }
 
-// strike calls do to inject a fault, and measures the time until a later write is answered.
-func (s *session) strike(ctx context.Context, do func() error) error {
+// strike calls inject to cause a fault, and measures the time until a later write is answered.
+func (s *session) strike(ctx context.Context, inject func() error) error {
 	since := s.recorder.now()
-	if err := do(); err != nil {
+	if err := inject(); err != nil {
 		return err
 	}
 	s.struck++
 	return s.nextWrite(ctx, since)
 }
 
-// nextWrite waits until a write is answered. It records the delay of that answer, measured from the parameter since.
-func (s *session) nextWrite(ctx context.Context, since time.Duration) error {
+// nextWrite waits until a write is answered, and records the time from start to that answer.
+func (s *session) nextWrite(ctx context.Context, start time.Duration) error {
 	at, err := s.write(ctx)
 	if err == nil {
-		s.next = append(s.next, at-since)
+		s.next = append(s.next, at-start)
 	}
 	return err
 }
@@ -255,7 +251,7 @@ func (s *session) nextWrite(ctx context.Context, since time.Duration) error {
 // write sends a write every few milliseconds, to each member in turn, until one is answered. It returns
 // the time of that answer.
 func (s *session) write(ctx context.Context) (time.Duration, error) {
-	ctx, cancel := context.WithTimeout(ctx, patience)
+	ctx, cancel := context.WithTimeout(ctx, waitTimeout)
 	began := s.recorder.now()
 	var probes sync.WaitGroup
 	defer probes.Wait()
@@ -311,7 +307,7 @@ func (s *session) serves(ctx context.Context, m *member) (ended bool, err error)
 	defer cancel()
 	c := &client{name: fmt.Sprintf("member %d's", m.node), recorder: s.recorder, library: m.lib}
 	_, err = c.must(ctx, request{then: []step{{verb: get, key: numbered(prefixes[0], 0)}}})
-	return err != nil && m.ended(), err
+	return err != nil && m.hasExited(), err
 }
 
 // finish makes a last change, which all watchers must receive, and reads the whole store through every
@@ -326,7 +322,7 @@ func (s *session) finish(ctx context.Context, stopWatching func()) error {
 	if err != nil {
 		return err
 	}
-	patient, cancel := context.WithTimeout(ctx, patience)
+	patient, cancel := context.WithTimeout(ctx, waitTimeout)
 	defer cancel()
 	s.mu.Lock()
 	logs := slices.Clone(s.logs)
@@ -364,10 +360,9 @@ func (s *session) readAtAllMembers(ctx context.Context, c *client) error {
 	return err
 }
 
-// history collects the history that the judge will check. It starts over if a request of unknown outcome takes effect
-// meanwhile.
+// history collects the history for the checkers. It starts over if an unanswered request takes effect meanwhile.
 func (s *session) history(ctx context.Context) (*history, error) {
-	ctx, cancel := context.WithTimeout(ctx, patience)
+	ctx, cancel := context.WithTimeout(ctx, waitTimeout)
 	defer cancel()
 	for {
 		last, err := s.revision(ctx)
@@ -387,7 +382,7 @@ func (s *session) history(ctx context.Context) (*history, error) {
 				s.sameTruth(m, h.truth, t)
 			}
 		}
-		for range hashes {
+		for range extraHashChecks {
 			s.sameHash(ctx, compacted+1+s.random.Int64N(last-compacted))
 		}
 		s.sameHash(ctx, last)
@@ -443,8 +438,8 @@ func (s *session) sameHash(ctx context.Context, rev int64) {
 	}
 }
 
-// readTruth reads the history with a watch, and appends it to t. t already holds the compacted revisions, and the watch
-// starts after them.
+// readTruth reads the history with a watch, and appends it to t. The watch starts after the compacted revisions, which
+// t already holds.
 func readTruth(ctx context.Context, lib *clientv3.Client, t *truth, last int64) (*truth, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()

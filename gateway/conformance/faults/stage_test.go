@@ -24,62 +24,62 @@ import (
 // stage is a rare operation of a cluster, which the test interrupts.
 type stage struct {
 	name string
-	// who is the member that performs the operation, or that receives the request for it.
-	who *member
+	// member performs the operation, or receives the request for it.
+	member *member
 	// do performs the operation. It is called again if it fails, so it must be safe to repeat.
 	do func(context.Context) error
-	// under blocks until the stage has begun. If it is nil, the stage begins at once.
-	under func(context.Context) error
+	// awaitBegin blocks until the stage has begun. If awaitBegin is nil, the stage begins at once.
+	awaitBegin func(context.Context) error
 }
 
 // spot names a combination of a stage and an interruption.
 type spot struct{ stage, interruption string }
 
 const (
-	// The first interruption of a stage begins at once. Later ones begin after a random delay. The upper bound of that
-	// delay doubles from firstSpan up to longestSpan; see meet.
+	// An interruption begins after a random delay. The upper bound of the delay is zero at first, and then doubles from
+	// firstSpan up to longestSpan; see interruptRunning.
 	firstSpan   = time.Millisecond
 	longestSpan = time.Second
 )
 
 // disturb runs a stage, and injects the kind of interruption that has hit this stage least often so far.
 func (s *session) disturb(ctx context.Context, st *stage) error {
-	who, i := st.who, s.rarest(st.name)
+	who, i := st.member, s.rarest(st.name)
 	if i.leader {
 		var err error
 		if who, err = s.leader(ctx); err != nil {
 			return err
 		}
 	}
-	ctx, cancel := context.WithTimeout(ctx, patience)
+	ctx, cancel := context.WithTimeout(ctx, waitTimeout)
 	defer cancel()
 	over := make(chan error, 1)
 	begin := func() { go func() { over <- st.do(ctx) }() }
 	var err error
-	if i.slow && st.under == nil {
+	if i.slow && st.awaitBegin == nil {
 		// Begin the interruption before the stage. Otherwise the stage would end before the disk is full or slow.
 		err = i.begin(ctx, s, who)
 		begin()
 		s.reached[spot{st.name, i.name}]++
 	} else {
 		begin()
-		err = s.meet(ctx, st, i, who, over)
+		err = s.interruptRunning(ctx, st, i, who, over)
 	}
 	s.struck++
 	if err := errors.Join(err, s.wait(ctx, i.lasts), i.end(ctx, s, who)); err != nil {
-		return fmt.Errorf("%s of %s, with %s: %w", st.name, st.who.name, i.name, err)
+		return fmt.Errorf("%s of %s, with %s: %w", st.name, st.member.name, i.name, err)
 	}
 	since := s.recorder.now()
 	if err := <-over; err != nil {
 		// Retry the stage. Restart its member first if necessary, because a full disk may have made it exit.
 		again := func(ctx context.Context) error {
-			if err := s.ensure(ctx, st.who); err != nil {
+			if err := s.ensure(ctx, st.member); err != nil {
 				return err
 			}
 			return st.do(ctx)
 		}
 		if err := s.repeat(ctx, again); err != nil {
-			return fmt.Errorf("%s of %s, with %s: %w", st.name, st.who.name, i.name, err)
+			return fmt.Errorf("%s of %s, with %s: %w", st.name, st.member.name, i.name, err)
 		}
 	}
 	reviving, stop := context.WithCancel(ctx)
@@ -90,24 +90,23 @@ func (s *session) disturb(ctx context.Context, st *stage) error {
 	return s.nextWrite(ctx, since)
 }
 
-// revive restarts m whenever it exits because of a full disk, until ctx is done. The exit may come long after the
-// disk was full, and the quorum may depend on m.
+// revive restarts m whenever it exits because of a full disk, until ctx is done. The quorum may need m, and m may exit
+// long after its disk was full.
 func (s *session) revive(ctx context.Context, m *member) {
 	for ctx.Err() == nil {
-		if m.up.Load() && m.full.Load() && m.ended() {
+		if m.up.Load() && m.full.Load() && m.hasExited() {
 			_ = s.ensure(ctx, m) // s.whole reports a persistent error later.
 		}
 		_ = s.wait(ctx, retryPause) // The loop checks ctx.
 	}
 }
 
-// meet tries to start an interruption while a stage is running. It waits for a random delay first, and adjusts the
-// upper bound of that delay by trial and error. If the stage ended before the interruption began, meet lowers the bound
-// for the next call. Otherwise it raises the bound.
-func (s *session) meet(ctx context.Context, st *stage, i *interruption, who *member, over chan error) error {
+// interruptRunning tries to begin an interruption while the stage is still running. It first waits for a random delay,
+// whose upper bound it tunes from call to call.
+func (s *session) interruptRunning(ctx context.Context, st *stage, i *interruption, who *member, over chan error) error {
 	began := s.recorder.now()
-	if st.under != nil {
-		if err := st.under(ctx); err != nil {
+	if st.awaitBegin != nil {
+		if err := st.awaitBegin(ctx); err != nil {
 			return fmt.Errorf("the stage did not begin: %w", err)
 		}
 	}
@@ -126,11 +125,13 @@ func (s *session) meet(ctx context.Context, st *stage, i *interruption, who *mem
 	case err := <-over:
 		over <- err
 		if err == nil {
+			// The stage ended before the interruption began. Wait less next time.
 			s.spans[st.name] = min(span, s.recorder.now()-began) / 2
 			return nil
 		}
 	default:
 	}
+	// The interruption hit the stage. Allow a longer delay next time.
 	s.spans[st.name] = min(max(2*span, firstSpan), longestSpan)
 	s.reached[spot{st.name, i.name}]++
 	return nil
@@ -155,8 +156,7 @@ func (s *session) stages() []string {
 	})
 }
 
-// unreached describes the stages that no interruption has hit. After enough rounds, it also describes each combination
-// of stage and interruption that has not occurred.
+// unreached describes the cases that the session has not yet covered, such as a stage that was never interrupted.
 func (s *session) unreached() []string {
 	var all []string
 	if s.fault.outages && s.behind == 0 && s.target == server.Pebbledash && !*shortFlag {
@@ -174,17 +174,17 @@ func (s *session) unreached() []string {
 		case hits == 0:
 			all = append(all, "any interruption of a "+name)
 		case s.rounds > 2*len(interruptions):
+			// After this many rounds, every kind of interruption should have hit the stage.
 			all = append(all, none...)
 		}
 	}
 	return all
 }
 
-// forceSnapshot makes a member unreachable until the others have truncated the entries that it lacks in core's log (or
-// etcd's only log). n selects whether the member is cut off, paused or killed. forceSnapshot returns a function that
-// brings the member back.
+// forceSnapshot keeps m unreachable until it needs a snapshot to catch up. n selects whether m is cut off, paused or
+// killed. The returned function brings m back.
 func (s *session) forceSnapshot(ctx context.Context, m *member, n int) (back func(context.Context) error, err error) {
-	lacks, err := s.lacking(ctx, m)
+	lacks, err := s.truncationCheck(ctx, m)
 	if err != nil {
 		return nil, err
 	}
@@ -199,8 +199,8 @@ func (s *session) forceSnapshot(ctx context.Context, m *member, n int) (back fun
 	if err != nil {
 		return nil, err
 	}
-	waiting, cancel := context.WithTimeout(ctx, patience)
-	defer s.writeClosely(waiting, s.others(m)).Wait()
+	waiting, cancel := context.WithTimeout(ctx, waitTimeout)
+	defer s.startWriteBurst(waiting, s.others(m)).Wait()
 	defer cancel()
 	if err := s.repeat(waiting, lacks); err != nil {
 		return nil, errors.Join(err, back(ctx))
@@ -209,21 +209,22 @@ func (s *session) forceSnapshot(ctx context.Context, m *member, n int) (back fun
 	return back, s.sever(m.node)
 }
 
-// stall pauses a member and resets its connections to other members, so that it receives nothing more. Open connections
-// would buffer messages until the member resumes. New connections cannot be made while it is paused.
+// stall pauses a member, and makes sure that no message from another member reaches it.
 func (s *session) stall(m *member) error {
 	if err := s.pause(m); err != nil {
 		return err
 	}
+	// Open connections would buffer messages until m resumes. New connections cannot be made while m is paused.
 	return s.sever(m.node)
 }
 
-// soon is the number of log entries that a member may still receive before a cut, pause or kill takes effect.
-const soon = 30
+// inflightEntries is the number of log entries that a member may still receive while it is being cut off, paused or
+// killed.
+const inflightEntries = 30
 
-// lacking returns a check for the caller to poll. The check fails until all other members have truncated the entries
-// that m would need if it went down now. It covers all other members, because any of them may lead when m returns.
-func (s *session) lacking(ctx context.Context, m *member) (func(context.Context) error, error) {
+// truncationCheck must be called just before m goes down. The returned check succeeds once all other members have
+// truncated the log entries that m lacks. One member is not enough, because any of them may lead when m returns.
+func (s *session) truncationCheck(ctx context.Context, m *member) (func(context.Context) error, error) {
 	if s.target == server.Etcd {
 		// etcd reports each truncation in its output. Wait for two, because the first may remove only entries that m
 		// already has.
@@ -244,7 +245,8 @@ func (s *session) lacking(ctx context.Context, m *member) (func(context.Context)
 	if err != nil {
 		return nil, err
 	}
-	next := metrics[metricFirst][core] + metrics[metricEntries][core] + soon
+	// Only the log of the group core is checked.
+	next := metrics[metricFirst][core] + metrics[metricEntries][core] + inflightEntries
 	return func(ctx context.Context) error {
 		for _, o := range s.others(m) {
 			metrics, err := s.groupMetrics(ctx, o)
@@ -259,8 +261,8 @@ func (s *session) lacking(ctx context.Context, m *member) (func(context.Context)
 	}, nil
 }
 
-// calmRestores is the number of uninterrupted restores that precede each interrupted one. There are several, because
-// bugs in the restore itself show up only rarely.
+// calmRestores is the number of uninterrupted restores before each interrupted one. Bugs in a restore show up rarely,
+// so the test needs many restores.
 const calmRestores = 4
 
 // inRestore repeatedly makes a follower catch up from a snapshot.
@@ -274,7 +276,7 @@ func inRestore(ctx context.Context, s *session, n int) error {
 		if err != nil {
 			return err
 		}
-		doing, cancel := context.WithTimeout(ctx, patience)
+		doing, cancel := context.WithTimeout(ctx, waitTimeout)
 		err = s.restoring("restore", m, back).do(doing)
 		cancel()
 		if err != nil {
@@ -293,40 +295,38 @@ func (s *session) restoring(name string, m *member, back func(context.Context) e
 	w := m.witness
 	began, restored := w.count(func() int { return w.began }), w.count(func() int { return w.restored })
 	return &stage{
-		name: name, who: m,
+		name: name, member: m,
 		do: func(ctx context.Context) error {
 			if err := errors.Join(back(ctx), s.ensure(ctx, m)); err != nil {
 				return err
 			}
 			ctx, cancel := s.whileUp(ctx, m)
-			defer s.readClosely(ctx, m).Wait()
+			defer s.startReadBurst(ctx, m).Wait()
 			defer cancel()
 			if err := w.await(ctx, func() bool { return w.restored > restored }); err != nil {
 				return err
 			}
 			return s.repeat(ctx, func(ctx context.Context) error { return s.caughtUp(ctx, m) })
 		},
-		under: func(ctx context.Context) error {
+		awaitBegin: func(ctx context.Context) error {
 			return w.await(ctx, func() bool { return w.began > began })
 		},
 	}
 }
 
-// closeClients is the number of clients that session.closely starts. They send requests back to back. While a member
-// restores a snapshot, they read its local state, to catch the short moment in which rows are replaced. While a member
-// is unreachable, they write to the others, so that the logs are truncated soon.
-const closeClients = 8
+// burstClients is the number of clients that startBurst starts.
+const burstClients = 8
 
-// closely starts closeClients clients, which send requests to the given members until ctx is done.
-func (s *session) closely(ctx context.Context, members []*member, ask func(key string) request) *sync.WaitGroup {
+// startBurst starts clients that send requests back to back to the given members, until ctx is done.
+func (s *session) startBurst(ctx context.Context, members []*member, newRequest func(key string) request) *sync.WaitGroup {
 	clients := &sync.WaitGroup{}
-	for i := range closeClients {
+	for i := range burstClients {
 		m := members[i%len(members)]
 		c := &client{name: fmt.Sprintf("close client %d of %s", i+1, m.name), recorder: s.recorder, library: m.lib}
 		clients.Go(func() {
 			for n := i; ctx.Err() == nil; n++ {
 				key := numbered(prefixes[n%len(prefixes)], n/len(prefixes)%sharedKeys)
-				if o := c.do(ctx, ask(key)); o.outcome != answered {
+				if o := c.do(ctx, newRequest(key)); o.outcome != answered {
 					_ = s.wait(ctx, failurePause) // The loop checks ctx.
 				}
 			}
@@ -335,14 +335,16 @@ func (s *session) closely(ctx context.Context, members []*member, ask func(key s
 	return clients
 }
 
-func (s *session) readClosely(ctx context.Context, m *member) *sync.WaitGroup {
-	return s.closely(ctx, []*member{m}, func(key string) request {
+// startReadBurst reads m's local state continuously, to catch the short moment in which a restore replaces the rows.
+func (s *session) startReadBurst(ctx context.Context, m *member) *sync.WaitGroup {
+	return s.startBurst(ctx, []*member{m}, func(key string) request {
 		return request{then: []step{{verb: get, key: key}}, serializable: true}
 	})
 }
 
-func (s *session) writeClosely(ctx context.Context, members []*member) *sync.WaitGroup {
-	return s.closely(ctx, members, func(key string) request {
+// startWriteBurst writes to the given members continuously, so that they soon truncate their logs.
+func (s *session) startWriteBurst(ctx context.Context, members []*member) *sync.WaitGroup {
+	return s.startBurst(ctx, members, func(key string) request {
 		return request{then: []step{{verb: put, key: key}}}
 	})
 }
@@ -375,7 +377,7 @@ func inStart(ctx context.Context, s *session, n int) error {
 		return err
 	}
 	if err := s.disturb(ctx, &stage{
-		name: "start", who: m, do: func(ctx context.Context) error { return s.ensure(ctx, m) },
+		name: "start", member: m, do: func(ctx context.Context) error { return s.ensure(ctx, m) },
 	}); err != nil {
 		return err
 	}
@@ -386,7 +388,7 @@ func inStart(ctx context.Context, s *session, n int) error {
 		return err
 	}
 	if err := s.disturb(ctx, &stage{
-		name: "stop", who: m, do: func(context.Context) error { return s.stop(m) },
+		name: "stop", member: m, do: func(context.Context) error { return s.stop(m) },
 	}); err != nil {
 		return err
 	}
@@ -409,8 +411,8 @@ func (s *session) stop(m *member) error {
 	return nil
 }
 
-// inChange replaces a member, and interrupts each step. It updates the member's URL and removes the member. Then it
-// adds, starts and promotes a learner.
+// inChange replaces a member, and interrupts each step of the replacement. The steps are a URL update, the removal, and
+// the addition, start and promotion of a learner.
 func inChange(ctx context.Context, s *session, n int) error {
 	old, err := s.someone(ctx, n+1)
 	if err != nil {
@@ -423,13 +425,13 @@ func inChange(ctx context.Context, s *session, n int) error {
 	id, urls := r.Header.MemberId, []string{s.peerURL(old)}
 	// The interruption may hit the member that receives the request, so each attempt uses a different member.
 	others, attempt := s.others(old), 0
-	change := func(name, done string, do func(context.Context, pb.ClusterClient) error) error {
-		return s.disturb(ctx, &stage{name: name, who: others[n%len(others)], do: func(ctx context.Context) error {
+	change := func(name, doneSuffix string, do func(context.Context, pb.ClusterClient) error) error {
+		return s.disturb(ctx, &stage{name: name, member: others[n%len(others)], do: func(ctx context.Context) error {
 			ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 			defer cancel()
 			attempt++
 			err := do(ctx, pb.NewClusterClient(others[attempt%len(others)].lib.ActiveConnection()))
-			if err != nil && done != "" && strings.HasSuffix(err.Error(), done) {
+			if err != nil && doneSuffix != "" && strings.HasSuffix(err.Error(), doneSuffix) {
 				return nil // An earlier attempt succeeded, but its response was lost.
 			}
 			return err
@@ -457,7 +459,7 @@ func inChange(ctx context.Context, s *session, n int) error {
 	}); err != nil {
 		return err
 	}
-	initial, id, err := s.awaitJoining(ctx, old, pb.NewClusterClient(others[0].lib.ActiveConnection()))
+	initial, id, err := s.awaitJoinConfig(ctx, old, pb.NewClusterClient(others[0].lib.ActiveConnection()))
 	if err != nil {
 		return err
 	}
@@ -485,11 +487,11 @@ func inCopy(ctx context.Context, s *session, n int) error {
 	}
 	s.recorder.compacting.Store(at)
 	stages := []*stage{
-		{name: "compaction", who: m, do: func(ctx context.Context) error { return s.compact(ctx, m, at) }},
-		{name: "snapshot", who: m, do: func(ctx context.Context) error { return s.snapshot(ctx, m) }},
+		{name: "compaction", member: m, do: func(ctx context.Context) error { return s.compact(ctx, m, at) }},
+		{name: "snapshot", member: m, do: func(ctx context.Context) error { return s.snapshot(ctx, m) }},
 	}
 	if s.target == server.Pebbledash {
-		stages = append(stages, &stage{name: "backup", who: m, do: func(ctx context.Context) error { return s.backup(ctx, m) }})
+		stages = append(stages, &stage{name: "backup", member: m, do: func(ctx context.Context) error { return s.backup(ctx, m) }})
 	}
 	for _, st := range stages {
 		if err := errors.Join(s.disturb(ctx, st), s.whole(ctx)); err != nil {
@@ -560,15 +562,14 @@ func (s *session) verifyBackups(ctx context.Context) {
 	}
 }
 
-// margin is the number of recent revisions that are never compacted, so that reads of old revisions
-// succeed.
-const margin = 400
+// compactionMargin is the number of recent revisions that are never compacted, so that reads of old revisions succeed.
+const compactionMargin = 400
 
-// compactableRevision waits until there is something to compact. It returns a revision that is at least margin
-// revisions behind every session-long watch.
+// compactableRevision waits until there is something to compact. It returns a revision that is at least
+// compactionMargin revisions behind every session-long watch.
 func (s *session) compactableRevision(ctx context.Context) (int64, error) {
 	for {
-		at := s.told() - margin
+		at := s.watchedRevision() - compactionMargin
 		if at > s.recorder.compacting.Load() {
 			return at, nil
 		}
@@ -578,8 +579,8 @@ func (s *session) compactableRevision(ctx context.Context) (int64, error) {
 	}
 }
 
-// told returns the newest revision that all session-long watches have reached.
-func (s *session) told() int64 {
+// watchedRevision returns the newest revision that all session-long watches have reached.
+func (s *session) watchedRevision() int64 {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	at := int64(math.MaxInt64)

@@ -28,7 +28,7 @@ import (
 const manifestPath = "../../../manifests/statefulset/pebbledash.yaml"
 
 // statefulSet is a cluster that runs as the shipped manifest specifies. Each pod has its own network namespace and
-// disk, so only the paths and the number of members differ from the manifest's flags.
+// disk. The pods use the manifest's flags, except for the paths and the number of members.
 type statefulSet struct {
 	*cluster
 	t        *testing.T
@@ -125,7 +125,7 @@ func (s *statefulSet) issue() {
 // await repeats do until it succeeds.
 func (s *statefulSet) await(do func(context.Context) error) {
 	s.t.Helper()
-	ctx, cancel := context.WithTimeout(s.t.Context(), 5*patience)
+	ctx, cancel := context.WithTimeout(s.t.Context(), 5*waitTimeout)
 	defer cancel()
 	if err := s.retry(ctx, do); err != nil {
 		s.t.Fatalf("%v\n%s", err, s.tails())

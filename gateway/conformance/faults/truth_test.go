@@ -7,8 +7,8 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/conformance/keystate"
 )
 
-// truth is the final history: the events of every revision, as a watch of all keys delivered them at the
-// end.
+// truth is the final history: the events of every revision. They come from a watch of all keys at the end of the
+// session.
 type truth struct {
 	revs []int64 // increasing
 	at   map[int64][]told

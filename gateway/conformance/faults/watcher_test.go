@@ -26,10 +26,10 @@ type stream struct {
 	recorder *recorder
 	conn     *grpc.ClientConn
 	logs     []*watchLog
-	// ask is set if the stream sends progress requests.
-	ask bool
-	// leader is set if the member must end the stream when it has no leader, as kube-apiserver requests.
-	leader bool
+	// requestsProgress is set if the stream sends progress requests.
+	requestsProgress bool
+	// requireLeader is set if the member must end the stream when it has no leader, as kube-apiserver requests.
+	requireLeader bool
 	// life is the time after which the client breaks the stream; 0 means never.
 	life time.Duration
 }
@@ -53,7 +53,7 @@ func (s *stream) once(ctx context.Context) {
 		ctx, cancel = context.WithTimeout(ctx, s.life)
 		defer cancel()
 	}
-	if s.leader {
+	if s.requireLeader {
 		ctx = clientv3.WithRequireLeader(ctx)
 	}
 	w, err := pb.NewWatchClient(s.conn).Watch(ctx)
@@ -65,7 +65,7 @@ func (s *stream) once(ctx context.Context) {
 			return
 		}
 	}
-	if s.ask {
+	if s.requestsProgress {
 		go s.askForProgress(ctx, w)
 	}
 	created := make([]bool, len(s.logs))
@@ -77,9 +77,9 @@ func (s *stream) once(ctx context.Context) {
 	}
 }
 
-// tooLate checks that a watch was rightly cancelled as compacted: at least one of the watches in logs must have needed
-// a compacted revision.
-func tooLate(v *verdict, r *recorder, logs []*watchLog, compacted int64) {
+// checkCompacted checks that a cancellation for a compacted revision is justified. At least one watch in logs must have
+// needed such a revision.
+func checkCompacted(v *verdict, r *recorder, logs []*watchLog, compacted int64) {
 	asked := r.compacting.Load()
 	for _, l := range logs {
 		if !l.whole && l.at() <= asked {
@@ -109,7 +109,7 @@ func (s *stream) take(r *pb.WatchResponse, isCreated []bool) bool {
 	now := s.recorder.now()
 	if r.Canceled {
 		if r.CompactRevision != 0 {
-			tooLate(s.verdict, s.recorder, s.logs, r.CompactRevision)
+			checkCompacted(s.verdict, s.recorder, s.logs, r.CompactRevision)
 		}
 		return false
 	}
@@ -136,10 +136,11 @@ func (s *stream) take(r *pb.WatchResponse, isCreated []bool) bool {
 	return true
 }
 
-// watchLibrary watches with client/v3, which resumes a broken stream by itself. If a member without a leader ends the
-// watch, watchLibrary starts a new watch at the next revision, as kube-apiserver does.
+// watchLibrary watches with client/v3, which resumes a broken stream by itself.
 func watchLibrary(ctx context.Context, v *verdict, r *recorder, library *clientv3.Client, l *watchLog, leader bool) {
 	for ctx.Err() == nil {
+		// A member without a leader may end the watch. Then start a new watch at the next revision, as kube-apiserver
+		// does.
 		once, cancel := context.WithCancel(ctx)
 		if leader {
 			once = clientv3.WithRequireLeader(once)
@@ -154,7 +155,7 @@ func watchLibrary(ctx context.Context, v *verdict, r *recorder, library *clientv
 		for w := range library.Watch(once, l.key, opts...) {
 			switch {
 			case w.CompactRevision != 0:
-				tooLate(v, r, []*watchLog{l}, w.CompactRevision)
+				checkCompacted(v, r, []*watchLog{l}, w.CompactRevision)
 			case w.Err() != nil || w.Canceled:
 			case len(w.Events) == 0 && !w.IsProgressNotify():
 			default:
@@ -169,8 +170,8 @@ func watchLibrary(ctx context.Context, v *verdict, r *recorder, library *clientv
 	}
 }
 
-// roamer repeatedly starts short watches, at old revisions or at the current one. It ends each watch once it has
-// reached the revision that was newest when the watch began.
+// roamer repeatedly starts short watches, at old revisions or at the current one. Each watch runs until it has caught
+// up with the revision that was current at its start.
 type roamer struct {
 	*verdict
 	name     string
@@ -215,7 +216,7 @@ func (r *roamer) once(ctx context.Context, n int) {
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
-		s := &stream{verdict: r.verdict, recorder: r.recorder, conn: r.conn, logs: []*watchLog{l}, ask: true}
+		s := &stream{verdict: r.verdict, recorder: r.recorder, conn: r.conn, logs: []*watchLog{l}, requestsProgress: true}
 		s.once(watching)
 	}()
 	// Ignore the error: the member may be cut off or stopped.

@@ -32,16 +32,16 @@ type watchJudge struct {
 	begun  bool     // set once next is known
 }
 
-// passWatch checks the responses to a watch, and returns the number of correct events. The parameter until is the
-// revision that a session-long watch must have reached.
-func passWatch(v *verdict, w *watchLog, t *truth, m *model, until int64) int {
+// checkWatch checks the responses to a watch, and returns the number of correct events. A session-long watch must have
+// reached finalRev.
+func checkWatch(v *verdict, w *watchLog, t *truth, m *model, finalRev int64) int {
 	j := &watchJudge{verdict: v, watchLog: w, truth: t, model: m}
 	for _, d := range w.deliveries {
 		if !j.delivery(d) {
 			return j.right
 		}
 	}
-	if left := t.in(w.key, w.end, j.next, until); w.whole && len(left) > 0 {
+	if left := t.in(w.key, w.end, j.next, finalRev); w.whole && len(left) > 0 {
 		j.Violation("%s only reached revision %d, and missed %d events from %v on", w.name, j.next-1, len(left), left[0].Value())
 	}
 	return j.right

@@ -138,8 +138,8 @@ func (w *watchLog) sightings() []sighting {
 	return all
 }
 
-// truth returns the events that the watcher has received up to revision upTo. They serve as the reference for revisions
-// that the members have compacted. truth skips duplicates and events out of order; passWatch reports those.
+// truth returns the events that the watcher has received up to revision upTo. They are the reference for compacted
+// revisions.
 //
 // REQUIRES: w watches all keys, without fragments, and has received a revision after upTo.
 func (w *watchLog) truth(upTo int64) *truth {
@@ -151,6 +151,7 @@ func (w *watchLog) truth(upTo int64) *truth {
 			for n < len(all) && all[n].Value().Mod == rev {
 				n++
 			}
+			// Skip duplicates and events out of order. checkWatch reports them.
 			if rev > t.last() && rev <= upTo {
 				t.add(rev, all[:n:n])
 			}

@@ -86,7 +86,7 @@ func randomValue(size int) string {
 // fill writes values that cannot be compressed, and waits until every member has them.
 func (s *statefulSet) fill(megabytes int) {
 	leader, _ := s.roles()
-	ctx, cancel := context.WithTimeout(s.t.Context(), 10*patience)
+	ctx, cancel := context.WithTimeout(s.t.Context(), 10*waitTimeout)
 	defer cancel()
 	var puts errgroup.Group
 	puts.SetLimit(32)
@@ -149,10 +149,14 @@ type caller struct {
 	mu sync.Mutex // guards the fields below
 	// failures counts failed requests by their error.
 	failures map[string]int
-	// answered is the time of the last successful request. pause is the longest interval without a successful request.
-	// resumed is the time at which that interval ended.
-	answered, resumed time.Time
-	pause, slowest    time.Duration
+	// answered is the time of the last successful request.
+	answered time.Time
+	// pause is the longest interval without a successful request.
+	pause time.Duration
+	// resumed is the end of the longest pause.
+	resumed time.Time
+	// slowest is the duration of the slowest request.
+	slowest time.Duration
 }
 
 func (s *statefulSet) newCaller() *caller {
@@ -200,8 +204,9 @@ func (c *caller) note(began time.Time, err error) {
 	c.answered = now
 }
 
-// figures logs the longest pause and the errors. It returns three columns: the number of failed requests, the longest
-// pause, and the duration of the slowest request.
+// figures logs the longest pause and the errors. It returns three columns: failed requests, longest pause and slowest
+// request.
+//
 // REQUIRES: run has returned.
 func (c *caller) figures(kind string) string {
 	c.set.t.Logf("  %s paused for %d ms until %s", kind, c.pause.Milliseconds(), c.resumed.Format("15:04:05.000"))

@@ -18,8 +18,9 @@ import (
 	"time"
 )
 
-// The log messages of Pebbledash and etcd that mark the start and the end of a restore from another member's snapshot.
+// The log messages, of Pebbledash and of etcd, that a witness looks for.
 var (
+	// takingLines and tookLines mark the start and the end of a restore from another member's snapshot.
 	takingLines = [][]byte{[]byte(`"receiving a snapshot"`), []byte(`"taking a snapshot"`), []byte(`"receiving database snapshot"`)}
 	tookLines   = [][]byte{[]byte(`"applied a snapshot"`), []byte(`"took a snapshot"`), []byte(`"applied snapshot"`)}
 	// etcd truncates its raft log after saving a snapshot, unless it prints one of notTruncatedLines. Pebbledash's
@@ -123,8 +124,8 @@ func (w *witness) panicked() string {
 	return w.broken
 }
 
-// pending returns the snapshot index of each group whose restore has begun but is not logged as finished. This includes
-// groups whose snapshot was obsolete when it arrived.
+// pending returns the snapshot index of each unfinished restore, by group. A snapshot that was obsolete on arrival also
+// stays pending, because no end is logged for it.
 func (w *witness) pending() map[string]uint64 {
 	w.mu.Lock()
 	defer w.mu.Unlock()

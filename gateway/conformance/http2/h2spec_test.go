@@ -35,9 +35,8 @@ func serve(t *testing.T) *net.TCPAddr {
 	return l.Addr().(*net.TCPAddr)
 }
 
-// allowed lists the h2spec cases that may fail. They reset an idle stream, and expect the server to close the
-// connection. The server keeps it open, because gRPC's C core sends such a reset if a call is cancelled before it is
-// sent.
+// allowed lists the h2spec cases that may fail. These cases expect the server to close the connection when an idle
+// stream is reset. The server tolerates the reset on purpose: gRPC's C core sends one when it cancels an unsent call.
 var allowed = []string{"idle: Sends a RST_STREAM frame", "Sends a RST_STREAM frame on a idle stream"}
 
 // TestH2Spec runs all of h2spec in strict mode.

@@ -1,4 +1,6 @@
-// Package json runs the scripts in testdata, which have requests to the JSON API and their responses. They
-// run against the server that package server resolves. With PEBBLEDASH_CONFORMANCE_TARGET=etcd they check
-// etcd, and -rewrite records its responses.
+// Package json tests the JSON API with the scripts in testdata. Each script lists requests and their expected
+// responses.
+//
+// With PEBBLEDASH_CONFORMANCE_TARGET=etcd the scripts run against etcd (see package server), and -rewrite records
+// etcd's responses.
 package json

@@ -1,3 +1,3 @@
-// Package keystate contains code that the tests in the packages crash and faults share: comparable forms of keys and
-// events for their histories, and a [Verdict] that collects the violations that they find.
+// Package keystate is shared by the test packages crash and faults. It provides comparable forms of keys and events,
+// and a [Verdict] that collects violations.
 package keystate
