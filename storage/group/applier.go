@@ -12,8 +12,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// applier applies committed entries on its own goroutine, so that a store that waits for its disk
-// does not block raft. If there are no other voters, the loop may apply them itself (applyNow).
+// applier applies committed entries on a separate goroutine, so that a slow disk does not block raft. A sole voter may
+// apply entries on the loop instead (applyNow).
 type applier struct {
 	g      *Group
 	flight flight
@@ -21,8 +21,8 @@ type applier struct {
 	index atomic.Uint64
 	// applying is held while entries are applied. It guards the fields between here and mu. Acquire it before mu.
 	applying sync.Mutex
-	// conf is the configuration as of the last applied entry. Raft's own configuration may be newer, if it comes from a
-	// snapshot that is not restored yet.
+	// conf is the configuration as of the last applied entry. While a snapshot waits to be restored, raft may have a
+	// newer configuration.
 	conf *raftpb.ConfState
 	// entries is scratch space. It lists the entries of the current batch that take effect.
 	entries []appliedEntry
@@ -85,13 +85,12 @@ func (a *applier) run() {
 	}
 }
 
-// applyQueued runs the queued tasks. It returns the slice that held them, which the caller passes to the next call
-// for reuse.
-func (a *applier) applyQueued(free []task) (work []task, closed bool) {
+// applyQueued runs the queued tasks. It swaps the queue with spare, and returns the old queue for reuse.
+func (a *applier) applyQueued(spare []task) (work []task, closed bool) {
 	a.applying.Lock()
 	defer a.applying.Unlock()
 	a.mu.Lock()
-	work, a.queue = a.queue, free[:0]
+	work, a.queue = a.queue, spare[:0]
 	closed = a.closed
 	a.mu.Unlock()
 	for _, t := range work {
@@ -104,11 +103,12 @@ func (a *applier) applyQueued(free []task) (work []task, closed bool) {
 // maxInlineBytes is the size of the largest entry that the loop applies itself.
 const maxInlineBytes = 256 << 10
 
-// applyNow applies a raft message on the loop's goroutine. It does nothing and returns false if
-// earlier messages are not applied yet, or if an entry is long or changes the configuration.
-// Applying a configuration change waits for the loop, so it would deadlock here.
+// applyNow tries to apply a raft message on the loop's goroutine, and reports whether it did. It declines if earlier
+// messages are not applied yet.
 func (a *applier) applyNow(m *raftpb.Message) bool {
 	for _, e := range m.GetEntries() {
+		// Leave long entries and configuration changes to the applier. Applying a configuration change waits for the
+		// loop, so it would deadlock here.
 		if e.GetType() != raftpb.EntryNormal || isEnd(e.GetData()) || entryLength(e.GetData()) > maxInlineBytes {
 			return false
 		}
@@ -159,8 +159,8 @@ func (a *applier) do(t task) error {
 // the compressed size of entries.
 const maxBatchBytes = 16 << 20
 
-// applySome applies a prefix of entries in one batch, answers their callers, and returns the length of the prefix. If
-// it has applied all entries, it passes response to raft.
+// applySome applies the first n entries in one batch, and answers their callers. If no entries remain, it passes
+// response to raft.
 func (a *applier) applySome(entries []*raftpb.Entry, response *raftpb.Message) (n int, err error) {
 	if first, before := entries[0].GetIndex(), a.index.Load(); first != before+1 {
 		return 0, fmt.Errorf("cannot apply entry %d: the last applied entry is %d", first, before)
@@ -202,8 +202,8 @@ func (a *applier) applySome(entries []*raftpb.Entry, response *raftpb.Message) (
 	a.g.cfg.Line.Applied(a.g.cfg.ID, a.g.cfg.Store.Applied(), &out)
 	answered := 0
 	var later []*Proposal
-	// Remove the entries from a.flight only now that their effects are readable. A request that saw those effects
-	// during evaluation, and changed nothing, must wait for the entries, and it finds them in a.flight.
+	// Remove the entries from a.flight only after their effects are readable. A request that changes nothing may have
+	// seen these effects during evaluation. Such a request relies on a.flight to delay its answer.
 	for _, e := range a.entries {
 		f, own := a.flight.take(e.epoch, e.number, e.piece)
 		if !own {

@@ -22,8 +22,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/revline"
 )
 
-// cluster is a group of several replicas that run without goroutines. A seed determines which replica acts next, what
-// it does, and what happens to each message. So a seed replays exactly.
+// cluster is a group of replicas that run without goroutines. A seed determines every action and the fate of every
+// message, so a run replays exactly.
 //
 // The cluster records each replica's events by revision, and compares them with the answers that clients get.
 type cluster struct {
@@ -32,10 +32,11 @@ type cluster struct {
 	rng   *rand.Rand
 	nodes []*node
 	net   []packet
-	// roaming is set if the test chooses the sequencer, as happens in groups other than core. If it is not set, the
-	// raft leader is the sequencer. epoch is the greatest epoch so far in a roaming cluster.
+	// roaming is set if the test chooses the sequencer, as in groups other than core. Otherwise the raft leader is the
+	// sequencer.
 	roaming bool
-	epoch   uint64
+	// epoch is the greatest epoch so far in a roaming cluster.
+	epoch uint64
 	// asked holds the pending requests to confirm an epoch, in a roaming cluster.
 	asked []question
 	// cut holds the links that drop all messages. The key is from*10+to.
@@ -86,9 +87,10 @@ type node struct {
 type call struct {
 	n int
 	p *Proposal
-	// If the call is a read, the channel read receives its outcome, and the field at holds the revision that was read.
-	read chan error
-	at   int64
+	// readDone receives the outcome of a read. It is nil for other calls.
+	readDone chan error
+	// readRev is the revision that was read.
+	readRev int64
 	// shown is the greatest revision shown to any client when the call began.
 	shown int64
 	ended bool
@@ -395,8 +397,8 @@ func (c *cluster) fault() {
 		}
 	case 3:
 		c.tally.Crashes++
-		// A crash has its own source of randomness, because the number of values it draws depends
-		// on Pebble's background work.
+		// Use a separate random source for the crash. The number of values that a crash draws depends on Pebble's
+		// background work.
 		rng := rand.New(rand.NewPCG(c.seed, uint64(c.tally.Crashes)))
 		lost := n.fs.CrashClone(engine.CrashCloneCfg{UnsyncedDataPercent: 25 * c.rng.IntN(5), RNG: rng})
 		n.close()
@@ -422,9 +424,9 @@ func (c *cluster) fault() {
 	}
 }
 
-// succeed replaces the sequencer of a roaming cluster, or ends its epoch. The old sequencer may learn of this only from
-// the entries that it applies.
-func (c *cluster) succeed() {
+// changeSequencer replaces the sequencer of a roaming cluster, or ends its epoch. A replaced sequencer is not notified,
+// so it may find out only by applying entries.
+func (c *cluster) changeSequencer() {
 	n := c.nodes[c.rng.IntN(len(c.nodes))]
 	if c.rng.IntN(3) == 0 {
 		n.seq.setEpoch(0)
@@ -488,17 +490,17 @@ func (c *cluster) request() {
 		op = &evaluate.Put{Key: []byte(key), Value: fmt.Append(nil, k.n), Lease: 1 + c.rng.Int64N(3), PrevKV: true}
 	case 8, 9:
 		n := c.sequencer()
-		k.read, k.at = make(chan error, 1), n.line.Present()
+		k.readDone, k.readRev = make(chan error, 1), n.line.Present()
 		epoch := n.line.Epoch()
 		if !n.isSequencer() || n.group.seq.epoch != epoch {
-			k.read <- ErrNotSequencer
+			k.readDone <- ErrNotSequencer
 			return
 		}
 		n.Confirm(func(err error) {
 			if err == nil && n.line.Epoch() != epoch {
 				err = ErrNotSequencer
 			}
-			k.read <- err
+			k.readDone <- err
 		})
 		return
 	case 10:
@@ -514,13 +516,13 @@ func (c *cluster) answers() {
 		if k.ended {
 			continue
 		}
-		if k.read != nil {
+		if k.readDone != nil {
 			select {
-			case err := <-k.read:
+			case err := <-k.readDone:
 				k.ended = true
 				if err == nil {
 					c.tally.Reads++
-					require.GreaterOrEqual(c.t, k.at, k.shown, "read %d", k.n)
+					require.GreaterOrEqual(c.t, k.readRev, k.shown, "read %d", k.n)
 				}
 			default:
 			}
@@ -722,16 +724,16 @@ func (c *cluster) judgeAnswer(k *call, before, now state) {
 	switch op := k.p.Op.(type) {
 	case *evaluate.Put:
 		require.Equal(t, fmt.Sprintf("%s@%d", op.Value, res.Revision), now[string(op.Key)], "request %d", k.n)
-		require.Equal(t, fmt.Sprint(before.only(string(op.Key), string(op.Key)+"\x00")), show(res.PrevKVs), "request %d", k.n)
+		require.Equal(t, fmt.Sprint(before.subrange(string(op.Key), string(op.Key)+"\x00")), show(res.PrevKVs), "request %d", k.n)
 	case *evaluate.DeleteRange:
 		if res.Deleted == 0 {
 			before = now
 		}
-		require.Equal(t, fmt.Sprint(before.only(string(op.Key), string(op.End))), show(res.PrevKVs), "request %d", k.n)
+		require.Equal(t, fmt.Sprint(before.subrange(string(op.Key), string(op.End))), show(res.PrevKVs), "request %d", k.n)
 	case *evaluate.Txn:
 		if res.Succeeded {
 			p := op.Success[0].(*evaluate.Put)
-			require.Equal(t, fmt.Sprint(before.only(string(p.Key), string(p.Key)+"\x00")), show(res.Responses[0].PrevKVs), "request %d", k.n)
+			require.Equal(t, fmt.Sprint(before.subrange(string(p.Key), string(p.Key)+"\x00")), show(res.Responses[0].PrevKVs), "request %d", k.n)
 			require.NotContains(t, now, "k5")
 		} else {
 			require.Equal(t, fmt.Sprint(now), show(res.Responses[0].KVs), "request %d at %d", k.n, res.Revision)
@@ -739,8 +741,8 @@ func (c *cluster) judgeAnswer(k *call, before, now state) {
 	}
 }
 
-// only returns a copy of s that is restricted to the keys in [from, to).
-func (s state) only(from, to string) state {
+// subrange returns a copy of s with only the keys in [from, to).
+func (s state) subrange(from, to string) state {
 	out := s.clone()
 	maps.DeleteFunc(out, func(k, _ string) bool { return k < from || k >= to })
 	return out
@@ -775,7 +777,7 @@ func (c *cluster) run(faults bool) {
 			c.request()
 		}
 		if c.roaming && c.rng.IntN(600) == 0 {
-			c.succeed()
+			c.changeSequencer()
 		}
 		if faults && c.rng.IntN(300) == 0 {
 			c.fault()

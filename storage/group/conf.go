@@ -66,17 +66,18 @@ var confChangeTypes = map[ConfChange]raftpb.ConfChangeType{
 	RemoveReplica: raftpb.ConfChangeRemoveNode, UpdateMember: raftpb.ConfChangeUpdateNode,
 }
 
-// ProposeConfChange proposes one configuration change in this member's epoch. The parameter from is the configuration
-// that the change applies to. Raft may drop the proposal, and accepts only one at a time, so the caller must check
-// the result (Observer.Configured) and retry. The change has no effect if the epoch has ended or the configuration
-// has changed by the time it is applied. In the group core, the parameter row is stored as the row that describes the
-// member.
-func (g *Group) ProposeConfChange(from Replicas, change ConfChange, member uint64, row []byte) {
+// ProposeConfChange proposes one change to oldConf. In the core group, the change also stores row as the member's
+// description.
+//
+// The change takes effect only if oldConf and this member's epoch are still current when it is applied. Raft accepts
+// one change at a time, and may drop any proposal. The caller must therefore check the result (Observer.Configured) and
+// retry.
+func (g *Group) ProposeConfChange(oldConf Replicas, change ConfChange, member uint64, row []byte) {
 	g.post(func() {
 		if !g.seq.begun {
 			return
 		}
-		guard := confGuard{g.seq.epoch, from.digest()}
+		guard := confGuard{g.seq.epoch, oldConf.digest()}
 		cc := &raftpb.ConfChange{Type: confChangeTypes[change].Enum(), NodeId: &member, Context: guard.append(row)}
 		if err := g.rn.ProposeConfChange(cc); err != nil {
 			g.cfg.Logger.Debug("raft dropped a configuration change", "error", err)
@@ -84,21 +85,26 @@ func (g *Group) ProposeConfChange(from Replicas, change ConfChange, member uint6
 	})
 }
 
-// confGuard is the precondition of a configuration change: the epoch of the sequencer that proposed it, and the digest
-// of the configuration that it changes. It makes a late or repeated change harmless. The two fields are encoded at the
-// start of the change's context, 8 bytes each. The encoding is part of the log's format, and should not be changed.
-type confGuard struct{ epoch, from uint64 }
+// confGuard is the precondition of a configuration change. It makes a late or repeated change harmless.
+type confGuard struct {
+	// epoch is the epoch of the sequencer that proposed the change.
+	epoch uint64
+	// confDigest is the digest of the configuration before the change.
+	confDigest uint64
+}
 
+// append encodes the context of a configuration change: the guard's two fields, 8 bytes each, followed by row. The
+// encoding is part of the log's format, and should not be changed.
 func (c confGuard) append(row []byte) []byte {
 	b := binary.BigEndian.AppendUint64(make([]byte, 0, 16+len(row)), c.epoch)
-	return append(binary.BigEndian.AppendUint64(b, c.from), row...)
+	return append(binary.BigEndian.AppendUint64(b, c.confDigest), row...)
 }
 
 func splitGuard(context []byte) (c confGuard, row []byte, err error) {
 	if len(context) < 16 {
 		return c, nil, errShortEntry
 	}
-	c.epoch, c.from = binary.BigEndian.Uint64(context), binary.BigEndian.Uint64(context[8:])
+	c.epoch, c.confDigest = binary.BigEndian.Uint64(context), binary.BigEndian.Uint64(context[8:])
 	return c, context[16:], nil
 }
 
@@ -136,14 +142,14 @@ func (a *applier) configure(batch *mvcc.Batch, e *raftpb.Entry) error {
 		return err
 	}
 	forced := guard == forcedGuard
-	if epoch, _, _ := batch.Place(); !forced && (guard.epoch != epoch || guard.from != replicasOf(a.conf).digest()) {
+	if epoch, _, _ := batch.Place(); !forced && (guard.epoch != epoch || guard.confDigest != replicasOf(a.conf).digest()) {
 		cc.NodeId = nil // tells raft to ignore the change
-	} else if _, err := changed(a.conf, cc); err != nil {
+	} else if _, err := nextConf(a.conf, cc); err != nil {
 		// Raft would panic on this change, now and after every restart.
 		a.g.cfg.Logger.Error("ignored an invalid configuration change", "index", e.GetIndex(), "error", err)
 		cc.NodeId = nil
 	}
-	// A change that MakeSole has forced carries no row, so the remaining member keeps its existing row.
+	// A change forced by MakeSole carries no row, so the remaining member keeps its existing row.
 	keepRow := forced && cc.GetType() != raftpb.ConfChangeRemoveNode
 	if a.g.cfg.ID == mvcc.CoreGroup && cc.GetNodeId() != 0 && !keepRow {
 		// NB: the row of a removed member is emptied, not deleted.
@@ -154,7 +160,7 @@ func (a *applier) configure(batch *mvcc.Batch, e *raftpb.Entry) error {
 			return fmt.Errorf("entry %d: %w", e.GetIndex(), err)
 		}
 	}
-	if a.conf, err = changed(a.conf, cc); err != nil {
+	if a.conf, err = nextConf(a.conf, cc); err != nil {
 		return fmt.Errorf("entry %d: %w", e.GetIndex(), err)
 	}
 	conf, done := a.conf, make(chan struct{})
@@ -173,8 +179,8 @@ func (a *applier) configure(batch *mvcc.Batch, e *raftpb.Entry) error {
 	return batch.SetConfState(stored)
 }
 
-// changed returns the result of applying a change to conf, by raft's rules.
-func changed(conf *raftpb.ConfState, cc *raftpb.ConfChange) (*raftpb.ConfState, error) {
+// nextConf returns the result of applying a change to conf, by raft's rules.
+func nextConf(conf *raftpb.ConfState, cc *raftpb.ConfChange) (*raftpb.ConfState, error) {
 	c := confchange.Changer{Tracker: tracker.MakeProgressTracker(1, 0)}
 	var err error
 	if c.Tracker.Config, c.Tracker.Progress, err = confchange.Restore(c, conf); err != nil {
@@ -190,8 +196,7 @@ func changed(conf *raftpb.ConfState, cc *raftpb.ConfChange) (*raftpb.ConfState, 
 // runs on the loop.
 func (g *Group) applyConfChange(cc *raftpb.ConfChange, conf *raftpb.ConfState) {
 	if g.restoring > 0 {
-		// Raft already has the configuration of a snapshot that is newer than this change. Do not modify that
-		// configuration.
+		// Raft already uses the configuration of a newer snapshot, so skip this change.
 		return
 	}
 	if err := conf.Equivalent(g.rn.ApplyConfChange(cc)); err != nil {

@@ -38,8 +38,8 @@ func (r *replica) change(t *testing.T, from Replicas, change ConfChange, member 
 	r.waitRaftApplied(t, before+1)
 }
 
-// waitRaftApplied waits until raft's applied index, which lags AppliedIndex, has reached index. Raft
-// ignores a configuration change while it considers the previous one unapplied.
+// waitRaftApplied waits until raft's own applied index, which lags AppliedIndex, reaches index. Raft ignores a new
+// configuration change until it considers the previous change applied.
 func (r *replica) waitRaftApplied(t *testing.T, index uint64) {
 	t.Helper()
 	for applied := uint64(0); applied < index; {
@@ -222,8 +222,8 @@ func TestConfGuardIsAsWritten(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, guard, got)
 	require.Equal(t, "row", string(row))
-	require.NotEqual(t, guard.from, Replicas{[]uint64{1}, []uint64{2, 3}}.digest())
-	require.NotEqual(t, guard.from, Replicas{Voters: []uint64{1, 2, 3}}.digest())
+	require.NotEqual(t, guard.confDigest, Replicas{[]uint64{1}, []uint64{2, 3}}.digest())
+	require.NotEqual(t, guard.confDigest, Replicas{Voters: []uint64{1, 2, 3}}.digest())
 }
 
 func TestReplicasSet(t *testing.T) {

@@ -12,14 +12,14 @@ import (
 type Described struct {
 	Kind          Kind
 	Epoch, Number uint64
-	// Pieces is the number of pieces before this one, if this log entry is a piece of a long entry.
+	// Pieces is the number of earlier pieces, if this is a piece of a split entry.
 	Pieces uint64
 	// Text names the entry: 2.1 is the first entry of epoch 2.
 	Text string
 }
 
-// Describe describes an entry. The parameter keys lists the keys to look for, without their leading slash. The
-// description names those that the entry changes.
+// Describe describes an entry. The description names each of the given keys that the entry changes. Pass the keys
+// without their leading slash.
 func Describe(re *raftpb.Entry, keys []string) Described {
 	if re.GetType() != raftpb.EntryNormal {
 		cc, _, _, err := decodeConf(re)

@@ -96,8 +96,8 @@ func TestVoteIsStoredFirst(t *testing.T) {
 	require.False(t, refuses())
 }
 
-// auditor is a Transport that checks that each vote, and every tenth acknowledgement of entries, would survive a power
-// loss at the moment when it is sent.
+// auditor is a Transport that checks that raft's answers are durable before they are sent. It checks every vote, and
+// every tenth acknowledgement of entries.
 type auditor struct {
 	*node
 	votes, acks *int
@@ -235,8 +235,8 @@ func TestAppliedInOrder(t *testing.T) {
 	require.NoError(t, apply(at.Index+1))
 }
 
-// TestSnapshotIsReported: after sending a snapshot, the leader sends that replica nothing more until raft is told
-// whether the snapshot has arrived.
+// TestSnapshotIsReported checks that a leader sends a replica nothing after a snapshot, until raft learns the outcome
+// of the transfer.
 func TestSnapshotIsReported(t *testing.T) {
 	c, leader, lags := lagging(t)
 	defer c.end()
@@ -255,8 +255,8 @@ func TestSnapshotIsReported(t *testing.T) {
 	require.Equal(t, leader.store.Applied(), lags.store.Applied())
 }
 
-// TestSnapshotIsOfItsMessage: a snapshot's raft message and its rows must have the same index, term and configuration.
-// If they differ, the replica stops. After a restart, it continues from the rows.
+// TestSnapshotIsOfItsMessage checks that a replica stops if a snapshot's message and rows differ in index, term or
+// configuration. After a restart, the replica continues from the rows.
 func TestSnapshotIsOfItsMessage(t *testing.T) {
 	for name, change := range map[string]func(*raftpb.SnapshotMetadata){
 		"another entry":         func(m *raftpb.SnapshotMetadata) { *m.Index++ },
@@ -305,8 +305,8 @@ func TestLostMemberIsSentLittle(t *testing.T) {
 	c.judge()
 }
 
-// TestInFlightIsBounded checks that the unacknowledged entries that raft sends to a member stay near maxInflightBytes,
-// so that they fit in the send queue of storage/peer.
+// TestInFlightIsBounded checks that raft sends a member little more than maxInflightBytes of unacknowledged entries.
+// The entries must fit in the send queue of storage/peer.
 func TestInFlightIsBounded(t *testing.T) {
 	const entries = maxInflightBytes/maxMessageBytes + 8
 	c := newCluster(t, 1, 3, false)
@@ -328,8 +328,8 @@ func TestInFlightIsBounded(t *testing.T) {
 	require.Less(t, sent, maxInflightBytes+2*maxMessageBytes)
 }
 
-// TestConfChangeIsDecidedByTheState: the state alone decides whether a change of the configuration has an effect. So a
-// replica that applies it again after a crash reaches the same result as the other replicas.
+// TestConfChangeIsDecidedByTheState checks that the stored state alone decides whether a configuration change takes
+// effect. Replaying the change after a crash must give the same result as on the other replicas.
 func TestConfChangeIsDecidedByTheState(t *testing.T) {
 	c := newCluster(t, 1, 3, false)
 	defer c.end()
@@ -384,8 +384,8 @@ func TestRemovedLeaderStepsDown(t *testing.T) {
 	require.ErrorIs(t, <-answer, ErrNotSequencer)
 }
 
-// TestCutOff checks that a replica that was cut off from the majority does not disturb the others when it reconnects,
-// and that a leader that is cut off steps down.
+// TestCutOff cuts replicas off from the majority. An isolated leader must step down, and a reconnecting replica must
+// not disturb the others.
 func TestCutOff(t *testing.T) {
 	c := newCluster(t, 1, 3, false)
 	defer c.end()

@@ -62,8 +62,8 @@ func (c *compressor) free(b []byte) {
 	}
 }
 
-// pack returns data in the form in which it is logged, compressed if that is worthwhile. The returned buffer is never
-// reused and has little spare capacity. pack takes ownership of data.
+// pack returns data in its logged form, compressed if that is worthwhile. It takes ownership of data. The result has
+// little spare capacity, and the compressor never reuses it.
 func (c *compressor) pack(data []byte) []byte {
 	packed := c.compress(data)
 	if len(packed) == len(data) {
@@ -105,8 +105,8 @@ const (
 	worthSampling = 8 * sampled
 )
 
-// looksRandom reports whether all byte values are about equally frequent, as in encrypted or compressed data, which S2
-// would only copy. REQUIRES: len(data) >= worthSampling.
+// looksRandom reports whether all byte values are about equally frequent, as in encrypted or compressed data. S2 cannot
+// shrink such data. REQUIRES: len(data) >= worthSampling.
 func looksRandom(data []byte) bool {
 	var counts [256]uint16
 	step := len(data) / sampled
@@ -165,11 +165,9 @@ const (
 type entry struct {
 	kind          Kind
 	epoch, number uint64
-	// id holds the decision's ID if the entry is a completion. In a piece of a split entry, or in the end of one, it
-	// holds the number of earlier pieces.
+	// id is the decision's ID for KindCompletion. For KindPiece and KindEnd, it is the number of earlier pieces.
 	id uint64
-	// effects holds the encoded effects. In a piece of a split entry, or in the end of one, it holds an S2-compressed
-	// part of the whole entry instead.
+	// effects holds the encoded effects. For KindPiece and KindEnd, it holds an S2-compressed part of the split entry.
 	effects []byte
 	// others holds the effects on the other groups, if the entry is a decision.
 	others []byte

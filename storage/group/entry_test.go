@@ -106,8 +106,8 @@ func TestLooksRandom(t *testing.T) {
 	}
 }
 
-// TestEntriesKeepTheirMemory checks that a buffer is not reused while the log or an observer refers to it, and that
-// such buffers have little spare capacity.
+// TestEntriesKeepTheirMemory checks that an entry's buffer is not reused while the log or an observer refers to it. The
+// buffer must also have little spare capacity.
 func TestEntriesKeepTheirMemory(t *testing.T) {
 	r := startReplica(t, engine.NewMem())
 	defer r.stop(t)
@@ -164,8 +164,8 @@ func TestEntryOfAnyLength(t *testing.T) {
 	require.Greater(t, length, 1<<30)
 	header := appendHeader(nil, 300, 2)
 	data := binary.AppendUvarint([]byte{compressedFormat}, uint64(len(header)+length))
-	// Build the S2 data by hand: the header and an "e" as a literal, a copy of four bytes at offset one, and then many
-	// repeats of the maximum length.
+	// Build the S2 data by hand. It starts with a literal: the header and an "e". Next comes a four-byte copy at offset
+	// one, then many repeats of the maximum length.
 	data = append(append(data, byte(len(header))<<2), header...)
 	data = append(data, 'e', 1, 1)
 	data = append(data, bytes.Repeat([]byte{7<<2 | 1, 0, 0xff, 0xff, 0xff}, repeats)...)

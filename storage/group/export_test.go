@@ -54,17 +54,17 @@ type Hand struct {
 	ticks chan time.Time
 }
 
-// OpenByHand is like Open, but returns a Group that the test drives instead of calling Start. The given callback runs
-// in the middle of evaluations.
-func OpenByHand(cfg Config, between func()) (*Hand, error) {
+// OpenByHand is like Open, but the test drives the group step by step and does not call Start. The group calls
+// duringEval in the middle of evaluations.
+func OpenByHand(cfg Config, duringEval func()) (*Hand, error) {
 	g, err := Open(cfg)
 	if err != nil {
 		return nil, err
 	}
-	// Create the evaluator as Open does, but make it also run the given callback.
+	// Create the evaluator as Open does, but make it also call duringEval.
 	evaluation := cfg.Evaluation
 	evaluation.Next = func() int64 { return cfg.Line.Next(cfg.ID) }
-	evaluation.Meanwhile = func() { between(); g.meanwhile() }
+	evaluation.Meanwhile = func() { duringEval(); g.meanwhile() }
 	g.eval = evaluate.New(cfg.Store, cfg.ID, evaluation)
 	g.eval.SetPace(1)
 	g.lendFrom = 0

@@ -50,8 +50,8 @@ func TestFences(t *testing.T) {
 	a.propose(put("k", 3)).failed(t, ErrNotSequencer)
 }
 
-// TestBehindAFence: all replicas drop the entries after the fence of a later epoch, and their
-// callers get an unknown outcome. The entries before the fence take effect.
+// TestBehindAFence checks that all replicas drop an old epoch's entries that follow a newer fence. The callers of these
+// entries get an unknown outcome. Entries before the fence take effect.
 func TestBehindAFence(t *testing.T) {
 	c, a, b := remote(t)
 	defer c.end()
@@ -89,8 +89,8 @@ func TestBehindAFence(t *testing.T) {
 	c.judge()
 }
 
-// TestDeposedUnheard checks a sequencer that does not know that it has been replaced. All entries that it proposes
-// before it applies the new fence are dropped.
+// TestDeposedUnheard replaces a sequencer without telling it. The old sequencer keeps proposing entries until it
+// applies the new fence. All these entries must be dropped.
 func TestDeposedUnheard(t *testing.T) {
 	c, a, b := remote(t)
 	defer c.end()
@@ -112,8 +112,8 @@ func TestDeposedUnheard(t *testing.T) {
 	c.judge()
 }
 
-// TestFenceBeginsABatch: a deposed sequencer applies its successor's fence and entries. Those entries have the same
-// revisions as its own dropped entries. It must not mistake them for its own, and must not expose those revisions.
+// TestFenceBeginsABatch lets a deposed sequencer apply its successor's fence and entries. The new entries reuse the
+// revisions of the dropped ones. The old sequencer must neither confuse the two nor expose these revisions.
 func TestFenceBeginsABatch(t *testing.T) {
 	c, a, _ := remote(t)
 	defer c.end()
@@ -174,7 +174,7 @@ func TestBegin(t *testing.T) {
 	require.False(t, a.isSequencer())
 }
 
-// hold calls Hold on a replica, and returns a counter of the calls of the callback.
+// hold calls Hold on a replica. The result counts how often Hold's callback has run.
 func (n *node) hold(epoch uint64) *int {
 	held := new(int)
 	n.group.Hold(epoch, func() { *held++ })
@@ -182,8 +182,8 @@ func (n *node) hold(epoch uint64) *int {
 	return held
 }
 
-// TestHold: Hold takes effect once no entry is in flight. The group then evaluates no request until Release is called.
-// Requests that are evaluated afterwards see the entries that were submitted during the hold.
+// TestHold checks that Hold waits for the entries in flight, and then stops evaluation until Release. Later requests
+// must see the entries submitted during the hold.
 func TestHold(t *testing.T) {
 	c, a, _ := remote(t)
 	defer c.end()
@@ -302,8 +302,8 @@ func TestDecisionsAndCompletions(t *testing.T) {
 	require.EqualValues(t, 8, a.store.Applied().Completed)
 }
 
-// TestEvaluatedOnTheNextEpoch checks a loop that has not learned yet that its epoch is over. It may evaluate a request
-// against the next sequencer's changes. The resulting entry must be dropped.
+// TestEvaluatedOnTheNextEpoch lets a deposed sequencer evaluate a request against its successor's changes, before it
+// notices that its epoch is over. The resulting entry must be dropped.
 func TestEvaluatedOnTheNextEpoch(t *testing.T) {
 	c, a, b := remote(t)
 	defer c.end()

@@ -2,15 +2,16 @@ package group
 
 import "sync"
 
-// flight holds the entries of this epoch that are not applied locally yet, in order, with the
-// requests that wait for them.
+// flight holds, in order, this epoch's entries that are not yet applied locally. It also holds the requests that wait
+// for these entries.
 type flight struct {
 	mu      sync.Mutex // guards the fields below. No other lock is taken while it is held
 	entries []flying
 	bytes   int
-	// fed is the number of entries that were proposed to raft since the last rewind: they are entries[:fed]. fedBytes
-	// is their total size.
-	fed, fedBytes int
+	// fed counts the entries proposed to raft since the last rewind. They are entries[:fed].
+	fed int
+	// fedBytes is the total size of entries[:fed].
+	fedBytes int
 }
 
 type flying struct {
@@ -21,10 +22,10 @@ type flying struct {
 	data  []byte
 	// waiting holds the requests to answer once the entry is applied.
 	waiting []*Proposal
-	// evaluated is set if the evaluator produced the entry. applied, if set, is called on the loop
-	// with the entry's index once it is applied.
+	// evaluated is set if the evaluator produced the entry.
 	evaluated bool
-	applied   func(index uint64)
+	// applied is an optional callback. The loop calls it with the entry's index once the entry is applied.
+	applied func(index uint64)
 }
 
 func (f *flight) add(e flying) {
@@ -41,8 +42,7 @@ func (f *flight) size() (entries, bytes int) {
 	return len(f.entries), f.bytes
 }
 
-// next returns the data of the next entry to propose. It returns false if there is none, or if the
-// entry is a piece that would raise fedBytes above maxFedBytes. The oldest entry is exempt from that limit.
+// next returns the data of the next entry to propose, or false if no entry can be proposed now.
 func (f *flight) next() ([]byte, bool) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -50,6 +50,7 @@ func (f *flight) next() ([]byte, bool) {
 		return nil, false
 	}
 	e := &f.entries[f.fed]
+	// Hold back a piece that would raise fedBytes above maxFedBytes. The oldest entry is never held back.
 	if e.cut && f.fed > 0 && f.fedBytes+len(e.data) > maxFedBytes {
 		return nil, false
 	}
@@ -106,16 +107,15 @@ func (f *flight) takeLocked() flying {
 	return e
 }
 
-// takeUpTo removes the oldest entry if a snapshot covers it. The arguments describe the snapshot: it holds the epoch's
-// entries up to the one with the given number, and the first few pieces of the next entry. The parameter pieces is
-// the number of those pieces.
-func (f *flight) takeUpTo(epoch, number uint64, pieces int) (flying, bool) {
+// takeUpTo removes the oldest entry if a snapshot covers it. The snapshot ends with the entry at (epoch, number), plus
+// the first stagedPieces pieces of the next entry.
+func (f *flight) takeUpTo(epoch, number uint64, stagedPieces int) (flying, bool) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if len(f.entries) == 0 || f.entries[0].epoch != epoch {
 		return flying{}, false
 	}
-	if e := &f.entries[0]; e.number > number && (e.number != number+1 || !e.cut || e.piece >= uint64(pieces)) {
+	if e := &f.entries[0]; e.number > number && (e.number != number+1 || !e.cut || e.piece >= uint64(stagedPieces)) {
 		return flying{}, false
 	}
 	return f.takeLocked(), true

@@ -21,8 +21,8 @@ const (
 	// FirstFormats is the initial level. It includes the entry formats 1 and 2 (entry.go), and the kinds up to
 	// KindCompletion.
 	FirstFormats Formats = 1
-	// TokenKeyFormats gives each member a key of its own for signing tokens. Each member announces its key to the
-	// others, and no key is stored (storage/auth, token.go).
+	// TokenKeyFormats gives each member its own key for signing tokens. Members announce their keys to each other and
+	// do not store them (storage/auth, token.go).
 	TokenKeyFormats Formats = 2
 	// PieceFormats adds entries that are split into pieces: KindPiece, KindEnd, and the rows that stage the pieces
 	// (storage/mvcc, staged.go).

@@ -51,26 +51,26 @@ const (
 	maxMessageBytes = 1 << 20
 	// maxInflightMessages bounds raft's unacknowledged messages to a peer.
 	maxInflightMessages = 256
-	// maxInflightBytes limits the total size of the entries in unacknowledged messages. The limit is needed because all
-	// groups share one send queue to a member, and a full queue drops messages (storage/peer). Entries that were
-	// proposed as placeholders do not count (lent.go).
+	// maxInflightBytes limits the total size of the entries in unacknowledged messages. All groups share one send queue
+	// per member, and a full queue drops messages (storage/peer). Entries proposed as placeholders do not count
+	// (lent.go).
 	maxInflightBytes = 16 << 20
 )
 
 // Observer receives the events of a group. Its methods must not block.
 type Observer interface {
-	// Applied is called for each batch, in order, after the batch becomes readable and before its callers are answered.
-	// index is the index of its last entry.
+	// Applied is called for each batch, in order, with the index of the batch's last entry. The batch is readable by
+	// then, but its callers are not answered yet.
 	Applied(index uint64, out *mvcc.Outcome)
 	// Restoring is called before the rows of a snapshot become readable. The rows may lack versions below floor.
 	Restoring(floor int64)
 	// Restored is called instead of Applied after a snapshot.
 	Restored(applied mvcc.Applied)
-	// Leads is called on the loop with the raft term once this replica is the leader and has applied all entries of
-	// earlier terms. It is called with 0 when the replica stops leading.
+	// Leads is called on the loop when this replica starts or stops leading. A new leader first applies all entries of
+	// earlier terms, and then reports its term. A term of 0 means that it has stopped leading.
 	Leads(term uint64)
-	// Fenced is called on the loop when the group has applied the fence of epoch. completed is the ID of the last
-	// decision that the group has completed.
+	// Fenced is called on the loop after the group applies an epoch's fence. It also gets the ID of the group's last
+	// completed decision.
 	Fenced(epoch, completed uint64)
 	// Changed is called on the loop when the leader or the term in Status changes.
 	Changed()
@@ -81,15 +81,16 @@ type Observer interface {
 // Transport carries raft messages to other members. It must not block.
 type Transport interface {
 	Send(group mvcc.GroupID, messages []*raftpb.Message)
-	// SendSnapshot sends the MsgSnap m together with the group's rows. It sets m's index, term and configuration to
-	// match those rows. Every attempt must end with a call of Group.SnapshotSent, because until then raft sends nothing
-	// else to the receiving replica.
+	// SendSnapshot sends a MsgSnap together with the group's rows. It sets the message's index, term and configuration
+	// to match the rows.
+	//
+	// Every attempt must end with a call to Group.SnapshotSent. Until then, raft sends the receiver nothing else.
 	SendSnapshot(group mvcc.GroupID, m *raftpb.Message)
 }
 
 // Core confirms that this member is still the sequencer. *Group implements it.
 type Core interface {
-	// Confirm calls answer once a quorum has confirmed the epoch, in a round that began after the call.
+	// Confirm runs the callback once a quorum has confirmed the epoch. Only a round that began after the call counts.
 	Confirm(answer func(error))
 	// Sole reports whether this member is the only voter, in which case no other member can have ended the epoch.
 	Sole() bool
@@ -104,7 +105,7 @@ type Config struct {
 	Store   *mvcc.Store
 	// Line hands out revisions and tracks the closed revision.
 	Line *revline.Line
-	// Evaluation configures the evaluator. The group itself sets the fields Evaluation.Next and Evaluation.Meanwhile.
+	// Evaluation configures the evaluator. The group itself sets Evaluation.Next and Evaluation.Meanwhile.
 	Evaluation evaluate.Config
 	Observer   Observer
 	// PieceBytes is the size of the pieces of a long entry. The default is 1 MiB.
@@ -124,8 +125,8 @@ type Config struct {
 	Traced bool
 	// Formats returns the format level that may be written now. If it is nil, NewestFormats is used.
 	Formats func() Formats
-	// Behind, if set, reports whether this member lags in other groups and would be a poor leader. The replica then
-	// lets other replicas win elections if they can.
+	// Behind, if set, reports whether this member lags in other groups. A lagging member would be a poor leader, so it
+	// lets the others win elections if they can.
 	Behind func() bool
 	// Fatal is called on an unrecoverable error.
 	Fatal func(error)
@@ -144,28 +145,32 @@ type Group struct {
 	stopped chan struct{}
 	once    sync.Once
 
-	// The loop owns the fields from here to Group.unlogged. The field writing counts the appends that the log writer
-	// has not finished. The field appending counts only those of them that carry entries.
+	// The loop owns the fields from here to Group.unlogged.
+
+	// appending counts the unfinished log appends that carry entries.
 	appending int
-	writing   int
-	// unwritten is a hard state that differs from the written one only in its commit index. It is written with the next
-	// append.
+	// writing counts all unfinished log appends, with or without entries.
+	writing int
+	// unwritten is a hard state in which only the commit index is new. It is written with the next append.
 	unwritten *raftpb.HardState
 	// taken is the number of requests in the most recently evaluated batch.
 	taken      int
 	compressor compressor
-	// lent holds the entries for which raft has placeholders (lent.go). lentTerm is their term, and lentSize is their
-	// total size. lendFrom is the minimum size of a lent entry.
-	lent               [][]byte
-	lentTerm           uint64
-	lentSize, lendFrom int
-	role               raft.StateType
+	// lent holds the entries for which raft has placeholders (lent.go).
+	lent [][]byte
+	// lentTerm is the term of the entries in Group.lent.
+	lentTerm uint64
+	// lentSize is the total size of the entries in Group.lent.
+	lentSize int
+	// lendFrom is the minimum size of an entry that gets a placeholder.
+	lendFrom int
+	role     raft.StateType
 	// leaderless counts the ticks for which no leader has been known.
 	leaderless int
-	// ticks is the ticker's channel. It is nil until the loop runs. The field between is scratch space for
-	// Group.meanwhile.
-	ticks   <-chan time.Time
-	between inputs
+	// ticks is the ticker's channel. It is nil until the loop runs.
+	ticks <-chan time.Time
+	// meanwhileBox is scratch space for Group.meanwhile.
+	meanwhileBox inputs
 	// ledTerm is the term last passed to Observer.Leads.
 	ledTerm uint64
 	seq     seqState
@@ -178,10 +183,10 @@ type Group struct {
 	conf        *raftpb.ConfState
 	// incoming holds the received snapshots that raft has not accepted yet.
 	incoming []*Incoming
-	// restoring counts the snapshots that are being restored. appends queues the log writes that raft requests during a
-	// restore: entries, votes and later snapshots.
+	// restoring counts the snapshots that are being restored.
 	restoring int
-	appends   []*raftpb.Message
+	// appends queues the log writes that raft requests during a restore: entries, votes and later snapshots.
+	appends []*raftpb.Message
 	// unlogged holds the traces of requests whose entries are not synced yet.
 	unlogged []*tracing.Request
 
@@ -316,9 +321,9 @@ func (g *Group) run() {
 	if g.isAlone() {
 		g.campaignAlone()
 	} else {
-		// Advance the election timer to one tick before the timeout, so that a group without a leader elects one soon.
-		// If there is a leader, its heartbeat arrives before that tick, or the pre-vote is refused. etcd does the same
-		// (--initial-election-tick-advance).
+		// Advance the election timer to one tick before the timeout, so that a leaderless group elects a leader soon.
+		// An existing leader is not disturbed: either its heartbeat arrives first, or the pre-vote is refused. etcd
+		// does the same (--initial-election-tick-advance).
 		for range g.cfg.ElectionTicks - 1 {
 			g.rn.Tick()
 		}
@@ -334,8 +339,8 @@ func (g *Group) run() {
 			g.tick()
 		case <-g.inbox.wake:
 		}
-		// Process the inbox after a tick too. During a long append, new requests do not wake the loop, so only a tick
-		// can drop the cancelled ones.
+		// Process the inbox after a tick too, to drop cancelled requests. During a long append, new requests do not
+		// wake the loop, so ticks are the only chance.
 		g.inbox.take(&box)
 		g.handle(&box)
 		g.evaluate()
@@ -348,10 +353,10 @@ func (g *Group) isAlone() bool {
 	return len(v) == 1 && v[0] == g.cfg.Replica
 }
 
-// campaignAlone makes the only voter the leader without waiting for an election timeout. Raft refuses to campaign while
-// a committed configuration change is not applied yet, which is common after a restart. In that case noteApplied tries
-// again later.
+// campaignAlone makes the only voter the leader without waiting for an election timeout.
 func (g *Group) campaignAlone() {
+	// Raft refuses to campaign until all committed configuration changes are applied. After a restart they often are
+	// not, so noteApplied tries again later.
 	if s := g.rn.BasicStatus(); s.RaftState != raft.StateFollower || s.Applied < s.GetCommit() {
 		return
 	}
@@ -380,8 +385,8 @@ func (g *Group) tick() {
 // handle processes the inputs from the inbox.
 func (g *Group) handle(box *inputs) {
 	g.handleRaft(box)
-	// Handle the applied batches before box.calls, because the goroutine that posted a call may already know that those
-	// batches are applied.
+	// Handle applied batches before box.calls. The goroutine that posted a call may already have seen these batches
+	// applied.
 	for _, a := range box.applied {
 		g.noteApplied(a)
 	}
@@ -512,11 +517,10 @@ func (g *Group) apply(m *raftpb.Message) {
 
 // log passes an append to the log writer. A commit index alone is not worth a sync, so it is written with the next
 // entries.
-//
-// Deferring the commit index is safe for elections (docs/protocol.md, 8). A leader proposes a configuration change only
-// after the previous one is committed, so the append that carries a change also records that the previous change is
-// committed. A restarted member therefore knows every configuration that it has acted on, except perhaps the last.
 func (g *Group) log(m *raftpb.Message) {
+	// Deferring the commit index is safe for elections (docs/protocol.md, 8). A leader proposes a configuration change
+	// only after the previous change is committed. So the append of each change also records the commit of the previous
+	// change. After a restart, a member can have forgotten only its latest configuration.
 	if len(m.GetEntries()) == 0 && !g.cfg.Log.changesVote(m) {
 		if m.Term != nil {
 			g.unwritten = hardStateOf(m)
@@ -565,8 +569,7 @@ func (g *Group) write(m *raftpb.Message) {
 // fewRequests is the size of the largest batch that is faster to apply on the loop than to pass to the applier.
 const fewRequests = 2
 
-// mayApplyInline reports whether the loop may apply entries itself. It may if this replica is the only voter, the last
-// batch was small, and no request is queued.
+// mayApplyInline reports whether the loop may apply entries itself. Only a sole voter under light load may do so.
 func (g *Group) mayApplyInline() bool {
 	return g.isAlone() && g.taken <= fewRequests && g.inbox.queued.Load() == 0
 }
@@ -669,10 +672,11 @@ func (g *Group) failAll() {
 // post runs fn on the loop. It drops fn if the group has stopped.
 func (g *Group) post(fn func()) { _ = g.inbox.call(fn) }
 
-// Bootstrap writes the initial state and log of a group. All voters must pass the same arguments. The parameter members
-// holds the row to store for each member, if any. The function flush must make the state durable. Bootstrap may be
-// repeated until it succeeds.
-func Bootstrap(l *Log, store *mvcc.Store, voters []uint64, members map[uint64][]byte, flush func() error) error {
+// Bootstrap writes the initial state and log of a group. It may be repeated until it succeeds, and all voters must pass
+// the same arguments.
+//
+// memberRows holds the rows to store, if any, by member ID. flushState must make the state durable.
+func Bootstrap(l *Log, store *mvcc.Store, voters []uint64, memberRows map[uint64][]byte, flushState func() error) error {
 	const index, term = 1, 1
 	if l.Bootstrapped() {
 		return nil
@@ -684,7 +688,7 @@ func Bootstrap(l *Log, store *mvcc.Store, voters []uint64, members map[uint64][]
 	if store.Applied().Index == 0 {
 		b := store.NewBatch()
 		err := errors.Join(b.Add(index, term, nil), b.SetConfState(row))
-		for id, member := range members {
+		for id, member := range memberRows {
 			err = errors.Join(err, b.SetMember(id, member))
 		}
 		if err != nil {
@@ -696,14 +700,14 @@ func Bootstrap(l *Log, store *mvcc.Store, voters []uint64, members map[uint64][]
 		}
 	}
 	// The state must be durable before the log is created, because the log starts after the state's index.
-	if err := flush(); err != nil {
+	if err := flushState(); err != nil {
 		return fmt.Errorf("group: bootstrap: %w", err)
 	}
 	return l.Bootstrap(index, term)
 }
 
-// Confirm calls answer once a quorum has confirmed that this replica leads, in a round that began after the call. If
-// the replica does not lead, answer gets an error. answer may run on any goroutine.
+// Confirm starts a check that this replica still leads. The callback gets nil once a quorum has confirmed this in a
+// round that began after the call. It gets an error if the replica does not lead. It may run on any goroutine.
 func (g *Group) Confirm(answer func(error)) {
 	if g.sole.Load() {
 		answer(nil)

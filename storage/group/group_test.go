@@ -449,8 +449,8 @@ func waitForGoroutines(t *testing.T, n int) {
 	t.Fatalf("%d goroutines, %d before:\n%s", runtime.NumGoroutine(), n, stacks[:runtime.Stack(stacks, true)])
 }
 
-// TestFailedLog breaks the log's disk. Writes that were not durable are not acknowledged, pending
-// callers get an error when the replica stops, and acknowledged writes survive a restart.
+// TestFailedLog breaks the log's disk. Only durable writes may be acknowledged, and they must survive a restart.
+// Pending callers get an error when the replica stops.
 func TestFailedLog(t *testing.T) {
 	mem := engine.NewCrashableMem()
 	var broken atomic.Bool
@@ -486,8 +486,8 @@ func TestFailedLog(t *testing.T) {
 	require.Equal(t, "a=1@2 ", contents(t, r.store))
 }
 
-// TestCommitIsSeenBeforeApply: Status shows the commit index before the entries are applied, even if the loop applies
-// them itself. Otherwise a stalled write to the state would hide the commit.
+// TestCommitIsSeenBeforeApply checks that Status shows a new commit index before the loop applies the entries.
+// Otherwise a stalled write to the state would hide the commit.
 func TestCommitIsSeenBeforeApply(t *testing.T) {
 	mem := engine.NewMem()
 	r := makeReplica(t, mem, mem, 1, []uint64{1}, nil)

@@ -32,15 +32,18 @@ func (l *inputs) reset() {
 type appliedNote struct {
 	// response is the message that tells raft that the entries are applied, or nil.
 	response *raftpb.Message
-	// The field own counts the entries of the batch that this member had in flight, and epoch is the epoch of all of
-	// them. The field evaluated counts how many of them the evaluator produced. The field calls holds the callbacks of
-	// the entries that were in flight.
-	epoch          uint64
-	own, evaluated int
-	calls          []appliedCall
-	// fence is the epoch of the batch's last fence, or 0. completed is the ID of the last decision
-	// that the group had completed at that fence.
-	fence, completed uint64
+	// epoch is the epoch of the batch's local entries. An entry is local if this member had it in flight.
+	epoch uint64
+	// own counts the local entries.
+	own int
+	// evaluated counts the local entries that the evaluator produced.
+	evaluated int
+	// calls holds the callbacks of the local entries.
+	calls []appliedCall
+	// fence is the epoch of the batch's last fence, or 0.
+	fence uint64
+	// completed is the ID of the group's last completed decision, as of that fence.
+	completed uint64
 	// term is the term of the last entry.
 	term uint64
 }
@@ -53,9 +56,10 @@ type appliedCall struct {
 // inbox passes inputs from other goroutines to the loop.
 type inbox struct {
 	wake chan struct{}
-	// queued counts the requests that await evaluation. reading counts the reads that await confirmation. Both counts
-	// include items that the loop has already taken from the inbox.
-	queued, reading atomic.Int64
+	// queued counts the requests that await evaluation, whether in the inbox or already taken by the loop.
+	queued atomic.Int64
+	// reading counts the reads that await confirmation, whether in the inbox or already taken by the loop.
+	reading atomic.Int64
 
 	mu     sync.Mutex // guards the fields below. No other lock is taken while it is held
 	box    inputs
@@ -73,11 +77,10 @@ func (in *inbox) signal() {
 }
 
 // put adds inputs, and wakes the loop.
-func (in *inbox) put(add func(*inputs) error) error { return in.leave(true, add) }
+func (in *inbox) put(add func(*inputs) error) error { return in.enqueue(true, add) }
 
-// leave adds inputs to the inbox, as inbox.put does. But while the loop waits for a log append, it is woken only if
-// urgent is set.
-func (in *inbox) leave(urgent bool, add func(*inputs) error) error {
+// enqueue adds inputs and wakes the loop. While the loop waits for a log append, only urgent inputs wake it.
+func (in *inbox) enqueue(urgent bool, add func(*inputs) error) error {
 	in.mu.Lock()
 	if in.closed {
 		in.mu.Unlock()
@@ -116,10 +119,10 @@ func (in *inbox) step(m *raftpb.Message) {
 }
 
 func (in *inbox) apply(a appliedNote) error {
-	// Wake the loop at once if the applied batch has a fence, a callback or a piece of an entry. Other batches matter
-	// only to the next evaluation.
+	// A batch is urgent if it has a fence, a callback or a piece of an entry. The loop needs other batches only for its
+	// next evaluation.
 	urgent := a.fence != 0 || len(a.calls) > 0 || a.own > a.evaluated
-	return in.leave(urgent, func(l *inputs) error { l.applied = append(l.applied, a); return nil })
+	return in.enqueue(urgent, func(l *inputs) error { l.applied = append(l.applied, a); return nil })
 }
 
 func (in *inbox) call(f func()) error {

@@ -7,8 +7,8 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 )
 
-// TestInboxWakes checks which inputs wake the loop. While the loop waits for a write to the log, only the end of that
-// write and urgent inputs wake it.
+// TestInboxWakes checks which inputs wake the loop. During a log append, the loop wakes only for urgent inputs and for
+// the end of the append.
 func TestInboxWakes(t *testing.T) {
 	in := inbox{wake: make(chan struct{}, 1)}
 	var box inputs
@@ -23,7 +23,7 @@ func TestInboxWakes(t *testing.T) {
 		}
 	}
 	request := func() error {
-		return in.leave(false, func(l *inputs) error { l.proposals = append(l.proposals, &Proposal{}); return nil })
+		return in.enqueue(false, func(l *inputs) error { l.proposals = append(l.proposals, &Proposal{}); return nil })
 	}
 
 	in.rest(false)

@@ -204,8 +204,8 @@ func TestRefusedProposal(t *testing.T) {
 	require.Equal(t, "before=1@2 behind=1@4 refused=1@3 ", contents(t, a.store))
 }
 
-// TestLostEntry deposes a leader whose newest entry no other replica has. The caller is answered as soon as the old
-// leader notices, and the entry does not reappear when that replica is the leader again.
+// TestLostEntry deposes a leader before it has replicated its newest entry. The caller must be answered as soon as the
+// old leader notices. The entry must not reappear when that replica leads again.
 func TestLostEntry(t *testing.T) {
 	c := newCluster(t, 1, 3, false)
 	defer c.end()
@@ -292,9 +292,8 @@ func TestNewSequencerWaits(t *testing.T) {
 	c.judge()
 }
 
-// TestLostConfirmation drops the messages of a confirmation round. The round must be repeated, and reads that arrive
-// meanwhile share the next round. The test also checks that Confirm fails at a follower, and that a restarted replica
-// does not reuse round numbers, so that it ignores answers to earlier rounds.
+// TestLostConfirmation drops the messages of a confirmation round. The round must be repeated. Reads that arrive in the
+// meantime share the next round.
 func TestLostConfirmation(t *testing.T) {
 	c := newCluster(t, 1, 3, false)
 	defer c.end()
@@ -305,6 +304,7 @@ func TestLostConfirmation(t *testing.T) {
 		n.turn()
 		return answer
 	}
+	// Confirm fails at a follower.
 	require.ErrorIs(t, <-ask(c.nodes[1]), ErrNotSequencer)
 	first := ask(a)
 	require.NotEmpty(t, c.net)
@@ -324,7 +324,7 @@ func TestLostConfirmation(t *testing.T) {
 	}
 	require.Zero(t, a.group.inbox.reading.Load())
 
-	// After a restart, the ReadIndex rounds get numbers that are far from the earlier ones.
+	// A restarted replica must ignore answers to earlier rounds, so its new round numbers are far from the old ones.
 	number := a.group.reads.number
 	a.close()
 	a.open()
@@ -582,8 +582,8 @@ func TestCommitIndexIsStored(t *testing.T) {
 	}
 }
 
-// TestCommitIndexOfTheStart: a replica infers a commit index when it starts. It must store that index with the next
-// entries that it writes, because they may replace the entries from which the index was inferred.
+// TestCommitIndexOfTheStart checks that a replica stores the commit index that it infers at startup. The index must be
+// written with the next append, which may overwrite the entries that it was inferred from.
 func TestCommitIndexOfTheStart(t *testing.T) {
 	c := newCluster(t, 1, 3, false)
 	defer c.end()
@@ -606,9 +606,8 @@ func TestCommitIndexOfTheStart(t *testing.T) {
 	require.Equal(t, committed, log.hard.GetCommit())
 }
 
-// TestMarkAtANewLeader: the sequencer has applied an entry, but the group's new leader does not know yet that it is
-// committed. The sequencer then calls Mark. Once Mark's entry is applied, every majority must include a member that
-// knows, even after a crash, that the first entry is committed.
+// TestMarkAtANewLeader checks that Mark makes an earlier commit durable. The sequencer applies a put, and then calls
+// Mark while a new leader does not yet know that the put is committed.
 func TestMarkAtANewLeader(t *testing.T) {
 	c := newCluster(t, 1, 3, true)
 	defer c.end()
@@ -663,6 +662,7 @@ func TestMarkAtANewLeader(t *testing.T) {
 		}
 	}
 	require.True(t, marked)
+	// Every majority must now include a member whose stored commit index covers the put.
 	know := 0
 	for _, n := range c.nodes {
 		log, err := OpenLog(n.files.logs, mvcc.CoreGroup)

@@ -7,12 +7,8 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 )
 
-// Raft copies the data of a leader's proposal. To avoid that for long entries, offer proposes a
-// short placeholder, and redeem replaces it with the data when raft hands the entry out.
-//
-// Between offer and redeem, a newer leader's entries may replace the placeholders in the log. Raft
-// may still hold messages that contain them, and other replicas may accept those messages. So
-// redeem also replaces the placeholders in messages.
+// Raft copies the data of a leader's proposal. To avoid copying long entries, Group.offer proposes a short placeholder
+// instead. Group.redeem puts the real data back when raft returns the entry in a Ready.
 
 const (
 	// worthLending is the minimum size of an entry that is lent, that is, proposed as a placeholder.
@@ -25,9 +21,10 @@ const (
 
 // offer proposes an entry.
 func (g *Group) offer(data []byte) error {
-	// NB: only a leader may use placeholders, because a follower would forward them. The total size of the lent entries
-	// is limited too, because raft counts only the placeholders' size, and may put all entries since the last Ready
-	// into one message.
+	// NB: only a leader may use placeholders, because a follower would forward them.
+	//
+	// Also limit the total size of the lent entries. Raft sees only the short placeholders, so it may put all entries
+	// since the last Ready into one message.
 	if len(data) < g.lendFrom || len(g.lent) > 0 && g.lentSize+len(data) > maxMessageBytes ||
 		g.rn.BasicStatus().RaftState != raft.StateLeader {
 		return g.rn.Propose(data)
@@ -47,13 +44,15 @@ func isLent(e *raftpb.Entry) bool {
 	return len(d) == lentBytes && d[0] == lentFormat
 }
 
-// redeem replaces the placeholders in the entries and messages of a Ready. REQUIRES: it is called
-// for every Ready. Placeholders from other members never get here, because check rejects them.
+// redeem replaces the placeholders in a Ready with the real data. It must be called for every Ready. All placeholders
+// are this member's own, because incoming messages with placeholders are rejected (received.go).
 func (g *Group) redeem(rd *raft.Ready) {
 	if len(g.lent) == 0 {
 		return
 	}
 	g.redeemAll(rd.Entries)
+	// Replace the placeholders in messages too. A newer leader may have overwritten the entries in the log since they
+	// were proposed. Raft may still send messages with the old entries, and other replicas may accept them.
 	for _, m := range rd.Messages {
 		if m.GetType() == raftpb.MsgApp {
 			g.redeemAll(m.GetEntries()) // Usually the same entries as rd.Entries.

@@ -9,9 +9,9 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// TestLentEntriesOfADeposedLeader makes a leader learn of its successor after it has offered a long entry to raft, but
-// before raft has returned the entry in a Ready. The old leader's messages must still contain the whole entry, because
-// replicas that do not know the new leader yet will accept them.
+// TestLentEntriesOfADeposedLeader deposes a leader while raft still holds a placeholder for a long entry. The old
+// leader's messages must contain the real entry, because replicas that have not heard of the new leader will accept
+// them.
 func TestLentEntriesOfADeposedLeader(t *testing.T) {
 	c := newCluster(t, 1, 3, false)
 	defer c.end()

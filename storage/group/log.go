@@ -23,9 +23,9 @@ const sizeStep = 1 << 20
 // Logs stores the logs of a member's groups on disk. raftlog.Files and RowLogs implement it. Its
 // methods may be called concurrently.
 type Logs interface {
-	// Load calls the given function for each entry of a group's log, in order. The result begun is false if the log was
-	// never written.
-	Load(g mvcc.GroupID, entry func(p raftlog.Position, bytes int) error) (s raftlog.Stored, begun bool, err error)
+	// Load calls fn for each entry of a group's log, in order. It also reports whether the log exists, that is, was
+	// ever written.
+	Load(g mvcc.GroupID, fn func(p raftlog.Position, bytes int) error) (s raftlog.Stored, exists bool, err error)
 	// Read calls fn for the entries in [lo, hi) until fn returns false.
 	Read(g mvcc.GroupID, lo, hi uint64, fn func(*raftpb.Entry) bool) error
 	// Write writes the changes atomically. If sync is set, they are durable when Write returns. If the disk fails,
@@ -40,8 +40,8 @@ type Logs interface {
 type Log struct {
 	logs  Logs
 	group mvcc.GroupID
-	// written is the index of the last entry that was passed to Logs.Write, whether or not it is durable yet. Only the
-	// log writer uses it.
+	// written is the index of the last entry passed to Logs.Write. That entry may not be durable yet. Only the log
+	// writer uses this field.
 	written uint64
 	// appended counts the bytes of the entries passed to Logs.Write.
 	appended atomic.Int64
@@ -63,15 +63,15 @@ type Log struct {
 	tailSize int
 	// alone is set if there is no other replica, so applied entries need not be cached.
 	alone bool
-	// bytes is the running total of the sizes of the stored entries. sizes records that total at some indexes.
-	// Invariant: sizes[0].index <= truncated.
+	// bytes is the running total of the sizes of the stored entries.
 	bytes int64
+	// sizes records the running total at some indexes. Invariant: sizes[0].index <= truncated.
 	sizes []sizeMark
 	// applied is the index of the last applied entry. Entries up to it may be evicted from tail.
 	applied uint64
-	// known is the applied index as raft knows it, and is valid once isRead is set. Entries after this index are not
-	// truncated, because raft may request them.
-	known  uint64
+	// known is raft's own applied index. Raft may still request later entries, so they are not truncated.
+	known uint64
+	// isRead is set once raft's applied index has been recorded (setKnown).
 	isRead bool
 	// begun is set once the log has been bootstrapped.
 	begun bool
@@ -80,8 +80,8 @@ type Log struct {
 	// source, if set, describes the snapshot that could be sent now.
 	source func() (index, term uint64, conf *raftpb.ConfState)
 
-	// unreadable is called if the entries starting at index cannot be read, and returns the error to pass to raft. The
-	// field is set before raft reads the log, and may be nil.
+	// unreadable is an optional callback for a failed read of the entries from index on. It returns the error to pass
+	// to raft. It is set before raft reads the log.
 	unreadable func(index uint64, err error) error
 }
 
@@ -125,8 +125,8 @@ func OpenLog(logs Logs, group mvcc.GroupID) (*Log, error) {
 		l.note(e.Term, sizes[i])
 	}
 	l.written = l.last
-	// Raise the hard state's term to the term at which the log begins. Raft assumes that this term is already stored,
-	// and requests a write only for later terms.
+	// Raise the hard state to the log's initial term. Raft assumes that the initial term is already stored, and never
+	// asks to write it.
 	if term := stored.Begins.Term; l.hard.GetTerm() < term {
 		l.hard.Term, l.hard.Vote = &term, nil
 	}
@@ -167,11 +167,11 @@ func (l *Log) start(applied uint64, conf *raftpb.ConfState) error {
 	return nil
 }
 
-// knownCommitted returns the highest index that is provably committed, given that the entry at index is committed. A
-// leader proposes a configuration change only after applying the previous one, so every configuration change in the
-// log, except the last one, is committed. This matters for logs from older versions of this program, which did not
-// write the commit index with their entries.
+// knownCommitted returns the highest index that is provably committed, given that the entry at index is committed.
+// Older versions of this program did not write the commit index with the entries, so their logs need this inference.
 func (l *Log) knownCommitted(index uint64) (uint64, error) {
+	// Every configuration change in the log is committed, except perhaps the last: a leader proposes a change only
+	// after applying the previous change.
 	last := uint64(0)
 	_, err := l.readEntries(index+1, l.last+1, func(e *raftpb.Entry) (done bool) {
 		if e.GetType() != raftpb.EntryNormal {
@@ -318,8 +318,7 @@ func (l *Log) setKnown(index uint64) {
 }
 
 // Truncate drops the entries up to index, but not beyond raft's applied index. It does nothing if the log ends before
-// index, which happens when a snapshot has been ingested and the log is about to be restarted. REQUIRES: the entries
-// are applied to the durable state.
+// index. REQUIRES: the entries are applied to the durable state.
 func (l *Log) Truncate(index uint64) error {
 	l.truncating.Lock()
 	defer l.truncating.Unlock()
@@ -328,6 +327,7 @@ func (l *Log) Truncate(index uint64) error {
 	if l.isRead && index <= l.last {
 		index = min(index, l.known)
 	}
+	// The log can end before index if a snapshot has been ingested but the log is not restarted yet.
 	done := index <= from || index > l.last || l.restarting
 	term, err := l.termLocked(index)
 	l.mu.Unlock()
@@ -404,9 +404,9 @@ func (l *Log) Entries(lo, hi, maxSize uint64) ([]*raftpb.Entry, error) {
 	return out, nil
 }
 
-// tailEntries returns the first index in [lo, hi) that is in memory, or hi if there is none. If that index is lo,
-// tailEntries also passes each entry in the range to the callback, until the callback returns true.
-func (l *Log) tailEntries(lo, hi uint64, full func(*raftpb.Entry) bool) (from uint64, err error) {
+// tailEntries returns the first index in [lo, hi) that is in memory, or hi if there is none. If the whole range is in
+// memory, it also calls stop on each entry until stop returns true.
+func (l *Log) tailEntries(lo, hi uint64, stop func(*raftpb.Entry) bool) (from uint64, err error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if lo <= l.truncated {
@@ -422,18 +422,18 @@ func (l *Log) tailEntries(lo, hi uint64, full func(*raftpb.Entry) bool) (from ui
 	if from > lo {
 		return from, nil
 	}
-	for ; lo < hi && !full(l.tail[lo-l.tail[0].GetIndex()]); lo++ {
+	for ; lo < hi && !stop(l.tail[lo-l.tail[0].GetIndex()]); lo++ {
 	}
 	return from, nil
 }
 
-// readEntries reads the entries in [lo, hi) from disk and passes each to the callback, until the callback returns true.
-func (l *Log) readEntries(lo, hi uint64, full func(*raftpb.Entry) bool) (done bool, err error) {
+// readEntries reads the entries in [lo, hi) from disk. It calls stop on each entry until stop returns true.
+func (l *Log) readEntries(lo, hi uint64, stop func(*raftpb.Entry) bool) (done bool, err error) {
 	if lo >= hi {
 		return false, nil
 	}
 	err = l.logs.Read(l.group, lo, hi, func(e *raftpb.Entry) bool {
-		done = full(e)
+		done = stop(e)
 		return !done
 	})
 	if err != nil {

@@ -652,8 +652,8 @@ func TestLogIsFreeDuringRead(t *testing.T) {
 	require.Equal(t, 2, reads)
 }
 
-// TestCommittedChanges: a configuration change in the log implies that the earlier configuration changes are committed,
-// even if the stored commit index does not cover them.
+// TestCommittedChanges checks that all but the last configuration change in a log count as committed, even beyond the
+// stored commit index.
 func TestCommittedChanges(t *testing.T) {
 	change := func(index uint64) *raftpb.Entry {
 		e := logEntry(index, 1, 0)

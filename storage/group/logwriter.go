@@ -22,9 +22,9 @@ type LogWriter struct {
 	seconds prometheus.Observer
 	// began is the start time of the current write, or nil.
 	began atomic.Pointer[time.Time]
-	// writing is held during a write, and guards the fields between here and mu. Acquire it before mu. The flag failed
-	// is set once a write has failed; nothing may be written after that.
+	// writing is held during a write, and guards the fields between here and mu. Acquire it before mu.
 	writing sync.Mutex
+	// failed is set once a write has failed. Nothing may be written after that.
 	failed  bool
 	changes []raftlog.Change // scratch
 
@@ -82,8 +82,8 @@ func (w *LogWriter) submit(r appendRequest) {
 	w.signal()
 }
 
-// writeNow writes a message on the caller's goroutine, and returns after calling r.done. It does nothing and returns
-// false if another write is under way or queued. REQUIRES: no message of r.log is queued.
+// writeNow tries to write a message on the caller's goroutine, including the call to r.done. It does nothing and
+// returns false if another write is running or queued. REQUIRES: no message of r.log is queued.
 func (w *LogWriter) writeNow(r appendRequest) bool {
 	if !w.writing.TryLock() {
 		return false
@@ -113,13 +113,12 @@ func (w *LogWriter) run() {
 	}
 }
 
-// writeQueued writes the queued messages. The parameter free is a spare slice, which becomes the new queue. The result
-// work is the old queue's slice, which the caller can pass as the spare slice of the next call.
-func (w *LogWriter) writeQueued(free []appendRequest) (work []appendRequest, closed bool) {
+// writeQueued writes the queued messages. It swaps the queue with spare, and returns the old queue for reuse.
+func (w *LogWriter) writeQueued(spare []appendRequest) (work []appendRequest, closed bool) {
 	w.writing.Lock()
 	defer w.writing.Unlock()
 	w.mu.Lock()
-	work, w.queue = w.queue, free[:0]
+	work, w.queue = w.queue, spare[:0]
 	closed = w.closed
 	w.mu.Unlock()
 	if len(work) > 0 {

@@ -2,9 +2,10 @@ package group
 
 import "go.etcd.io/raft/v3/raftpb"
 
-// meanwhile keeps raft running during a long operation on the loop. It ticks and handles raft messages, so that a
-// leader keeps its leadership. It changes nothing that evaluation depends on. The evaluator and Group.cut call it. It
-// must not be called from within handleReady.
+// meanwhile handles ticks and raft messages during a long operation on the loop, so that a leader keeps its leadership.
+// It changes nothing that evaluation depends on.
+//
+// The evaluator and Group.cut call it. It must not be called from within handleReady.
 func (g *Group) meanwhile() {
 	g.counts.worked.Add(1)
 	select {
@@ -12,9 +13,9 @@ func (g *Group) meanwhile() {
 		g.tick()
 	default:
 	}
-	g.inbox.takeRaft(&g.between)
-	g.handleRaft(&g.between)
-	g.between.reset()
+	g.inbox.takeRaft(&g.meanwhileBox)
+	g.handleRaft(&g.meanwhileBox)
+	g.meanwhileBox.reset()
 	g.handleReady()
 }
 

@@ -9,12 +9,17 @@ import (
 // counts holds the values of the metrics. They are updated per batch where possible, and read at
 // scrape time.
 type counts struct {
-	// evaluated counts the requests evaluated here. committed counts the requests whose entries
-	// were applied. lost counts the requests whose outcome is unknown because the epoch ended.
-	// abandoned counts the requests whose callers stopped waiting. refused counts the entries that
-	// raft dropped.
-	evaluated, committed, lost, refused, abandoned atomic.Int64
-	leaderChanges, fences                          atomic.Int64
+	// evaluated counts the requests evaluated here.
+	evaluated atomic.Int64
+	// committed counts the requests whose entries were applied.
+	committed atomic.Int64
+	// lost counts the requests whose outcome is unknown because the epoch ended.
+	lost atomic.Int64
+	// refused counts the entries that raft dropped.
+	refused atomic.Int64
+	// abandoned counts the requests whose callers stopped waiting.
+	abandoned             atomic.Int64
+	leaderChanges, fences atomic.Int64
 	// worked keeps increasing during a long evaluation, which shows that the loop is not stuck.
 	worked                  atomic.Int64
 	snapshotsSent, restored atomic.Int64

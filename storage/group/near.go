@@ -5,15 +5,15 @@ import (
 	"go.etcd.io/raft/v3/tracker"
 )
 
-// MaxLeadLag is the maximum number of entries by which the target of a leadership transfer may lag. The lag is limited
-// because during a transfer raft drops proposals until the target has caught up, for up to an election timeout.
+// MaxLeadLag is the number of entries by which the target of a leadership transfer may lag. Raft drops all proposals
+// while the target catches up, for up to an election timeout.
 const MaxLeadLag = 1000
 
-// yieldTimeouts is the number of election timeouts for which a lagging member refrains from campaigning. The time is
-// limited, because that member may be the only one that can win.
+// yieldTimeouts is how many election timeouts a lagging member waits before it campaigns. It cannot wait forever,
+// because it may be the only member that can win.
 const yieldTimeouts = 5
 
-// isNear reports whether a replica's log is so close to this leader's log that the replica could take over soon.
+// isNear reports whether a replica has nearly caught up with this leader's log, and so could take over soon.
 func (g *Group) isNear(id uint64) bool {
 	pr, ok := g.rn.Status().Progress[id]
 	if !ok || pr.State == tracker.StateSnapshot {
@@ -33,10 +33,11 @@ func (g *Group) yieldsElection() bool {
 	return g.cfg.Behind != nil && g.leaderless < yieldTimeouts*g.cfg.ElectionTicks && g.cfg.Behind()
 }
 
-// maybeCampaignInstead starts an election if this replica has just rejected a candidate of the given term because the
-// candidate's log is behind. Such a candidate may be the sequencer, which campaigns without a pre-vote when a group's
-// leader is gone (TakeLead). If the sequencer cannot win and no other replica campaigns, the group waits for another
-// election timeout.
+// maybeCampaignInstead starts an election if this replica has just rejected a candidate for having an outdated log. The
+// argument is the candidate's term.
+//
+// The candidate may be the sequencer, which skips the pre-vote when a group's leader is gone (TakeLead). If the
+// sequencer loses and no other replica campaigns, the group stays leaderless for another election timeout.
 func (g *Group) maybeCampaignInstead(term uint64) {
 	s := g.rn.BasicStatus()
 	if s.RaftState != raft.StateFollower || s.GetTerm() != term || s.Lead != raft.None || s.GetVote() != raft.None {

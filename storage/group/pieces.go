@@ -10,23 +10,24 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// The changes of one request may be too large for a message between members, or may delay other groups for too long.
-// The request's entry is then cut into pieces. Each piece is a raft entry with the same epoch and number, and the
-// change is applied with the last one (docs/protocol.md, 2).
+// A very large entry may not fit in a message between members, or may delay other groups for too long. Such an entry is
+// cut into pieces. Each piece is a raft entry with the original epoch and number. The changes take effect with the last
+// piece (docs/protocol.md, 2).
 
 const (
 	// defaultPieceBytes is the uncompressed size of a piece.
 	defaultPieceBytes = 1 << 20
 	// An entry of at most wholePieces * Config.PieceBytes bytes is not cut. Few requests are larger than that.
 	wholePieces = 4
-	// maxFedBytes limits the size of the pieces that are proposed but not yet applied. The limit is needed because
-	// entries of other groups queue behind these pieces for the disk and the network.
+	// maxFedBytes limits the total size of the pieces that are proposed but not yet applied. Other groups' entries must
+	// queue behind these pieces for the disk and the network.
 	maxFedBytes = 4 << 20
-	// maxChangeBytes limits the size of one request's changes, because several copies of them are in memory while they
-	// are in flight. maxWholeBytes applies instead if the format level does not allow pieces. An entry of maxWholeBytes
-	// fits in one message between members.
+	// maxChangeBytes limits the size of one request's changes. Memory holds several copies of the changes until they
+	// are applied.
 	maxChangeBytes = 1 << 30
-	maxWholeBytes  = 48 << 20
+	// maxWholeBytes replaces maxChangeBytes if the format level does not allow pieces. An entry of this size fits in
+	// one message between members.
+	maxWholeBytes = 48 << 20
 )
 
 var (
@@ -82,8 +83,8 @@ func (c *compressor) encodePiece(kind Kind, epoch, number, before uint64, bytes 
 	return e.encode()
 }
 
-// joinPieces reassembles an entry from its pieces. It sets no limit on the entry's size, for the same reason as the
-// function decompress.
+// joinPieces reassembles an entry from its pieces. It has no size limit, because no replica could restart if a
+// committed entry were rejected.
 func joinPieces(pieces [][]byte) (entry, error) {
 	length := 0
 	for _, p := range pieces {

@@ -8,9 +8,10 @@ import (
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 )
 
-// Proposal is one request on its way through a group. Do creates one and waits for it. An
-// asynchronous caller calls Set and passes a batch of proposals to DoAsync. Its Listener then
-// receives the outcomes, batched by commit.
+// Proposal is one request on its way through a group.
+//
+// Group.Do creates a Proposal and waits for it. Asynchronous callers prepare proposals with Set and submit them with
+// Group.DoAsync. The Listener then receives the outcomes, batched by commit.
 type Proposal struct {
 	// Caller is arbitrary data for the caller's use.
 	Caller any
@@ -69,13 +70,13 @@ func (p *Proposal) Context() context.Context { return p.ctx }
 // Size returns the approximate size of the request.
 func (p *Proposal) Size() int { return p.size }
 
-// Outcome returns the result as Do would. Do returns when its context ends, but a proposal with a listener does not
-// finish at that point. A caller that stops waiting must call GiveUp, and the listener may still receive the proposal
-// afterwards. REQUIRES: the listener has received the proposal.
+// Outcome returns the result as Group.Do would. REQUIRES: the listener has received the proposal.
 func (p *Proposal) Outcome() (*evaluate.Result, error) { return &p.res, p.err }
 
-// GiveUp records that the caller has stopped waiting. A request has no effect if its context ends
-// before it is evaluated.
+// GiveUp records that the caller has stopped waiting. A caller with a listener must call GiveUp itself, because the end
+// of the context does not finish the proposal. The listener may still receive the proposal later.
+//
+// A request has no effect if its context ends before evaluation.
 func (p *Proposal) GiveUp() { p.Executor.Abandoned() }
 
 // Abandoned implements Executor.
@@ -89,9 +90,10 @@ func (p *Proposal) fail(err error) {
 	Finish(p)
 }
 
-// Do evaluates, logs and applies a request, and returns its answer. If evaluation fails, the request has no effect. If
-// ctx ends, the request may or may not take effect. The comment on each error of this package states if the request
-// may have taken effect.
+// Do evaluates, logs and applies a request, and returns its answer.
+//
+// If evaluation fails, the request has no effect. If ctx ends, the request may or may not take effect. For the errors
+// of this package, see the comment on each error.
 func (g *Group) Do(ctx context.Context, op evaluate.Op) (evaluate.Result, error) {
 	p := &Proposal{Executor: g}
 	p.Set(ctx, op, nil)
@@ -99,7 +101,7 @@ func (g *Group) Do(ctx context.Context, op evaluate.Op) (evaluate.Result, error)
 	return p.Wait()
 }
 
-// DoAsync submits a batch of requests. Those that the group refuses are answered before it returns.
+// DoAsync submits a batch of requests. Refused requests are answered before DoAsync returns.
 func (g *Group) DoAsync(ps []*Proposal) {
 	if g.cfg.Traced {
 		for _, p := range ps {
@@ -108,7 +110,7 @@ func (g *Group) DoAsync(ps []*Proposal) {
 		}
 	}
 	taken := 0
-	err := g.inbox.leave(false, func(box *inputs) error {
+	err := g.inbox.enqueue(false, func(box *inputs) error {
 		for _, p := range ps {
 			if g.inbox.queued.Load() >= maxQueued {
 				break
@@ -134,17 +136,17 @@ func (g *Group) DoAsync(ps []*Proposal) {
 // Finish delivers the outcomes of proposals: it wakes their waiting callers, or calls their listeners.
 func Finish(ps ...*Proposal) { notify(finishNow(nil, ps)) }
 
-// finishNow wakes the goroutines that wait for the proposals in ps. A proposal that has a listener is instead appended
-// to the first argument. The caller must pass the resulting slice to notify.
-func finishNow(later, ps []*Proposal) []*Proposal {
+// finishNow wakes the callers that wait for proposals in ps. It appends the proposals that have a listener to toNotify,
+// and returns that slice. The caller must pass the result to notify.
+func finishNow(toNotify, ps []*Proposal) []*Proposal {
 	for i, p := range ps {
 		if p.listener == nil {
 			close(p.done)
 		} else {
-			later = append(slices.Grow(later, len(ps)-i), p)
+			toNotify = append(slices.Grow(toNotify, len(ps)-i), p)
 		}
 	}
-	return later
+	return toNotify
 }
 
 // notify passes proposals to their listeners, with one call per listener.
