@@ -45,8 +45,7 @@ func (s *Server) waitForSeat(ctx context.Context, v *admission.Visit, req any) e
 	return err
 }
 
-// waitEnded records the end of a wait for a seat. An admission is marked in the call's trace, and a refusal is
-// logged.
+// waitEnded records the end of a wait for a seat. It traces an admission, and logs a refusal.
 func (s *Server) waitEnded(ctx context.Context, req any, err error) {
 	if err == nil {
 		s.trace(ctx).Mark(tracing.Admitted)
@@ -62,8 +61,7 @@ func (s *Server) logRefusal(reason string, what slog.Attr) {
 	}
 }
 
-// serveList answers a list, and takes ownership of v. It encodes a long list itself, so that the encoding
-// counts against the list's share of the processors.
+// serveList answers a list, and takes ownership of v.
 func (s *Server) serveList(ctx context.Context, v admission.Visit, req any, handler grpc.UnaryHandler) (any, error) {
 	held := false
 	defer func() {
@@ -74,11 +72,11 @@ func (s *Server) serveList(ctx context.Context, v admission.Visit, req any, hand
 	long := v.Long()
 	share := cpuShare{visit: &v, resting: true}
 	if long {
-		if err := s.compute(ctx, &v, req); err != nil {
+		if err := s.waitForProcessor(ctx, &v, req); err != nil {
 			return nil, err
 		}
 		share.resting = false
-		defer share.rest()
+		defer share.release()
 	}
 	list, ok := req.(*pb.RangeRequest)
 	mayBeLong := ok && mayBeLong(list) && transport.CanSendLong(ctx)
@@ -105,6 +103,7 @@ func (s *Server) serveList(ctx context.Context, v admission.Visit, req any, hand
 	if !long {
 		return resp, nil
 	}
+	// Encode a long list here, while it still holds its processor.
 	held = true
 	return holdUntilSent(r, &s.codec.buffers, v), nil
 }
@@ -136,16 +135,16 @@ type cpuShare struct {
 	resting bool
 }
 
-// rest releases the processor, so that another list can use it while this list is sent.
-func (s *cpuShare) rest() {
+// release frees the processor, so that another list can use it while this list is sent.
+func (s *cpuShare) release() {
 	if !s.resting {
 		s.resting = true
 		s.visit.Rest()
 	}
 }
 
-// compute waits until a long list that has released its processor gets one again.
-func (s *cpuShare) compute(ctx context.Context) error {
+// acquire waits for a processor. It does nothing if the list is short or already has a processor.
+func (s *cpuShare) acquire(ctx context.Context) error {
 	if !s.resting || !s.visit.Long() {
 		return nil
 	}
@@ -154,9 +153,10 @@ func (s *cpuShare) compute(ctx context.Context) error {
 	return err
 }
 
-// compute waits until a long list gets a processor. A linearizable list waits for the quorum first. Otherwise,
-// during a loss of quorum, it would hold a processor that serializable lists could use.
-func (s *Server) compute(ctx context.Context, v *admission.Visit, req any) error {
+// waitForProcessor blocks until a long list gets a processor.
+func (s *Server) waitForProcessor(ctx context.Context, v *admission.Visit, req any) error {
+	// A linearizable list waits for the quorum first. Otherwise a loss of quorum would tie up processors that
+	// serializable lists could use.
 	if r, ok := req.(*pb.RangeRequest); ok && !r.Serializable {
 		if _, err := s.store.ReadIndex(ctx); err != nil {
 			return toGRPC(err)
@@ -195,11 +195,11 @@ func (s admittedKV) RangeStream(r *pb.RangeRequest, stream grpc.ServerStreamingS
 	defer held.leave()
 	defer held.timer.Stop()
 	if v.Long() {
-		if err := s.compute(stream.Context(), &v, r); err != nil {
+		if err := s.waitForProcessor(stream.Context(), &v, r); err != nil {
 			return err
 		}
 		held.share.resting = false
-		defer held.share.rest()
+		defer held.share.release()
 	}
 	err := s.kvServer.RangeStream(r, held)
 	if err == nil {

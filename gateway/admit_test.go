@@ -188,8 +188,7 @@ func TestListsWithoutQuorum(t *testing.T) {
 	waiting.Wait()
 }
 
-// When a long list releases its seats, a waiting call gets them. That call may write to the same connection, and
-// thereby free the buffers of the list's answer while the list is still releasing its seats. This must not deadlock.
+// TestSeatsMeetTheAnswer checks that heldVisit.leave can be reentered without a deadlock.
 func TestSeatsMeetTheAnswer(t *testing.T) {
 	limits, err := admission.ParseResourceLimits("pods#1")
 	require.NoError(t, err)
@@ -204,6 +203,8 @@ func TestSeatsMeetTheAnswer(t *testing.T) {
 	require.False(t, next.Inside())
 	left := make(chan struct{})
 	next.Ticket(nil).Enqueue(t.Context(), put, func(tickets []*admission.Ticket) {
+		// The put now has the list's seats. Its write to the same connection could free the list's buffers,
+		// which reenters heldVisit.leave.
 		answer.buffers.Free()
 		next, _ := tickets[0].Outcome()
 		next.Leave()

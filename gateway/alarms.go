@@ -25,8 +25,9 @@ import (
 // alarmSet is an immutable set of raised alarms.
 type alarmSet struct {
 	list []alarm.Alarm
-	// noSpace is set if the whole store is out of quota. groups is the set of groups that are out of quota.
+	// noSpace is set if the whole store is out of quota.
 	noSpace bool
+	// groups holds the groups that are out of quota.
 	groups  mvcc.GroupSet
 	corrupt bool
 }
@@ -38,8 +39,8 @@ type alarms struct {
 	log    *slog.Logger
 	gauge  *prometheus.GaugeVec
 	now    atomic.Pointer[alarmSet]
-	// raising serializes the calls of raise, so that concurrent requests raise an alarm only once.
-	raising sync.Mutex
+	// raiseMu serializes calls to raise, so that concurrent requests raise an alarm only once.
+	raiseMu sync.Mutex
 }
 
 func newAlarms(store Store, routes *route.Table, log *slog.Logger, gauge *prometheus.GaugeVec) *alarms {
@@ -109,8 +110,8 @@ func (r *alarmSet) members() []*pb.AlarmMember {
 	return out
 }
 
-// change raises the alarm al if raise is true. Otherwise it disarms every alarm that has the same kind and member as
-// al, regardless of its group. It returns the alarms that it raised or disarmed.
+// change raises or disarms an alarm, and returns the affected alarms. Disarming ignores al.Group: it removes all
+// alarms of the same kind and member.
 func (a *alarms) change(ctx context.Context, raise bool, al alarm.Alarm) ([]alarm.Alarm, error) {
 	for {
 		version, rows, err := a.store.RecordsNow(ctx, alarm.Table)
@@ -144,8 +145,8 @@ func (a *alarms) change(ctx context.Context, raise bool, al alarm.Alarm) ([]alar
 
 // raise raises an alarm, unless it is raised already.
 func (a *alarms) raise(ctx context.Context, al alarm.Alarm) {
-	a.raising.Lock()
-	defer a.raising.Unlock()
+	a.raiseMu.Lock()
+	defer a.raiseMu.Unlock()
 	if slices.Contains(a.now.Load().list, al) {
 		return
 	}
@@ -160,9 +161,6 @@ var (
 )
 
 // Alarm lists, raises and disarms alarms.
-//
-// Alarm refuses an unknown action. In contrast, etcd appends such a request to its raft log, and then fails at every
-// restart.
 func (s *maintenanceServer) Alarm(ctx context.Context, r *pb.AlarmRequest) (*pb.AlarmResponse, error) {
 	may := users.Admin
 	if r.Action == pb.AlarmRequest_GET {
@@ -197,6 +195,7 @@ func (s *maintenanceServer) Alarm(ctx context.Context, r *pb.AlarmRequest) (*pb.
 		}
 		resp.Alarms = (&alarmSet{list: changed}).members()
 	default:
+		// This differs from etcd, which appends an unknown action to its raft log and then fails at every restart.
 		return nil, errNoSuchAlarmAction
 	}
 	resp.Header = s.header(0)

@@ -19,8 +19,8 @@ func requireRefusal(t *testing.T, want, err error) {
 	require.Equal(t, status.Convert(want).Message(), status.Convert(err).Message())
 }
 
-// A periodic comparison of the members raises the CORRUPT alarm for a member whose data differs. As in etcd,
-// keys can then be neither read nor written.
+// The periodic data check raises the CORRUPT alarm if a member's data differs. As in etcd, the alarm blocks reads
+// and writes.
 func TestCorrupt(t *testing.T) {
 	clk := clock.NewManual(time.Unix(0, 0))
 	store := newFakeStore()

@@ -54,8 +54,8 @@ type txnAnswer struct {
 	opPtrs [1]*pb.ResponseOp
 }
 
-// fill builds the response to txn, but leaves its top-level header empty. As in etcd, the header of each operation
-// holds only the revision that the operation read or wrote. The header of a nested transaction is empty.
+// fill builds the response to txn, and leaves the top-level header empty. As in etcd, an operation's header holds
+// only its revision, and a nested transaction's header is empty.
 func (a *txnAnswer) fill(txn *evaluate.Txn, res *evaluate.Result) *pb.TxnResponse {
 	a.resp.Header = &a.header
 	a.resp.Succeeded = res.Succeeded
@@ -120,7 +120,7 @@ func fillOp(to *pb.ResponseOp, op evaluate.Op, res *evaluate.Result) {
 	}
 }
 
-// reusedAnswers holds responses whose memory can be reused, because each is encoded before the next is built.
+// reusedAnswers holds responses for reuse. Each response must be encoded before the next one is built.
 type reusedAnswers struct {
 	put *putAnswer
 	txn *txnAnswer

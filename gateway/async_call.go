@@ -30,10 +30,11 @@ type asyncCall struct {
 	// proposal holds the operation of a write, and later its outcome. Its Op is nil for a read.
 	proposal group.Proposal
 	call     *transport.Call
-	// checked is the version of the auth table against which the write was authorized.
-	checked member.TableVersion
-	// visit holds the call's seat. While the call waits in a queue, visit is empty and ticket holds its place.
-	visit  admission.Visit
+	// authVersion is the version of the auth table that authorized the write.
+	authVersion member.TableVersion
+	// visit holds the call's seat. It is empty while the call is queued.
+	visit admission.Visit
+	// ticket holds the call's place in the queue.
 	ticket *admission.Ticket
 	// settled is set when a proposed write either finishes or is abandoned. The goroutine that sets it first
 	// answers the call.
@@ -62,7 +63,7 @@ func (c *asyncCall) prepare() (ok bool) {
 		if err != nil || s.users.CheckRequest(c.ctx, by, c.req) != nil {
 			return false
 		}
-		c.proposal.Caller, c.proposal.Op, c.checked = c, op, by.TableVersion()
+		c.proposal.Caller, c.proposal.Op, c.authVersion = c, op, by.TableVersion()
 	}
 	if s.cfg.Admission != nil {
 		c.visit = s.cfg.Admission.Arrive(c.call.Method(), c.req)
@@ -101,11 +102,11 @@ func (c *asyncCall) enqueue() {
 	c.ticket.Enqueue(c.ctx, c.req, s.startAdmitted)
 }
 
-// dequeue ends a queued call that its client has cancelled, or that has waited too long. If the call has just
-// been admitted, dequeue does nothing, so an admitted write still gets the whole RequestTimeout.
+// dequeue ends a queued call after a cancellation or a timeout.
 func (c *asyncCall) dequeue(err error) {
 	timedOut := errors.Is(err, transport.ErrLate)
 	if !c.ticket.Cancel(timedOut) {
+		// The wait has just ended. If the call was admitted, let it run: a write gets the whole RequestTimeout.
 		return
 	}
 	if timedOut {

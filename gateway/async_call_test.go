@@ -62,31 +62,32 @@ type asyncRig struct {
 	server *Server
 	addr   string
 	member *member.Member
-	// taken counts the asynchronous calls. If the field "instead" holds a function, that function is called in place of
-	// serveBatch.
-	taken   atomic.Int64
-	instead atomic.Pointer[func([]*transport.Call)]
-	// counting is read-locked while a batch is served and its calls are added to the counter "taken". The lock is
-	// needed because a client may get its answer before its call is counted.
-	counting sync.RWMutex
-	// While stuck is set, disk writes hang until the channel "over" is closed. The first such write sets the flag
-	// "blocked".
-	stuck, blocked atomic.Bool
-	over           chan struct{}
-	once           sync.Once
+	// asyncCalls counts the calls that were served asynchronously.
+	asyncCalls atomic.Int64
+	// serveHook, if set, is called in place of serveBatch.
+	serveHook atomic.Pointer[func([]*transport.Call)]
+	// countMu is read-locked while a batch is served and counted. Without it, a test could get an answer and read
+	// asyncCalls before the call is counted.
+	countMu sync.RWMutex
+	// stuck makes disk writes hang until release is called.
+	stuck atomic.Bool
+	// blocked is set once a disk write hangs.
+	blocked  atomic.Bool
+	released chan struct{}
+	once     sync.Once
 }
 
-func (r *asyncRig) release() { r.once.Do(func() { close(r.over) }) }
+func (r *asyncRig) release() { r.once.Do(func() { close(r.released) }) }
 
 // newAsyncRig starts a rig. The prepare functions may change the server before it serves.
 func newAsyncRig(t *testing.T, cfg Config, prepare ...func(*Server)) *asyncRig {
 	t.Helper()
-	r := &asyncRig{over: make(chan struct{})}
+	r := &asyncRig{released: make(chan struct{})}
 	var server atomic.Pointer[Server]
 	disk := engine.WrapFaulty(engine.NewMem(), errorfs.InjectorFunc(func(op errorfs.Op) error {
 		if r.stuck.Load() && op.Kind.ReadOrWrite() == errorfs.OpIsWrite {
 			r.blocked.Store(true)
-			<-r.over
+			<-r.released
 		}
 		return nil
 	}))
@@ -102,13 +103,13 @@ func newAsyncRig(t *testing.T, cfg Config, prepare ...func(*Server)) *asyncRig {
 		f(r.server)
 	}
 	r.server.grpc.(*transport.Server).Direct(func(calls []*transport.Call) {
-		if instead := r.instead.Load(); instead != nil {
+		if instead := r.serveHook.Load(); instead != nil {
 			(*instead)(calls)
 			return
 		}
-		r.counting.RLock()
-		defer r.counting.RUnlock()
-		r.taken.Add(int64(r.server.serveBatch(calls)))
+		r.countMu.RLock()
+		defer r.countMu.RUnlock()
+		r.asyncCalls.Add(int64(r.server.serveBatch(calls)))
 	})
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)
@@ -126,9 +127,9 @@ func newAsyncRig(t *testing.T, cfg Config, prepare ...func(*Server)) *asyncRig {
 
 // resetTaken resets the count of asynchronous calls, and returns its previous value.
 func (r *asyncRig) resetTaken() int64 {
-	r.counting.Lock()
-	defer r.counting.Unlock()
-	return r.taken.Swap(0)
+	r.countMu.Lock()
+	defer r.countMu.Unlock()
+	return r.asyncCalls.Swap(0)
 }
 
 // requireTaken requires n asynchronous calls since the last check.
@@ -272,8 +273,8 @@ func TestAsyncCallsAreChecked(t *testing.T) {
 		require.NoError(t, err)
 	}
 	r.requireTaken(t, 3)
-	// If alice puts a key with a lease, the server checks her permission for the lease's keys. That needs a
-	// linearizable read, so her put is not asynchronous.
+	// A put with a lease is not asynchronous for alice. Checking her permission for the lease's keys needs a
+	// linearizable read.
 	root := asRoot(ctx, t, pb.NewAuthClient(conn))
 	lease, err := pb.NewLeaseClient(conn).LeaseGrant(root, &pb.LeaseGrantRequest{TTL: 600})
 	require.NoError(t, err)
@@ -334,7 +335,7 @@ func TestAsyncCallsPanicLater(t *testing.T) {
 		_, err := r.Put(within(t), putOf("k"))
 		ended <- err
 	}()
-	require.Eventually(t, func() bool { return r.taken.Load() == 1 }, 20*time.Second, time.Millisecond)
+	require.Eventually(t, func() bool { return r.asyncCalls.Load() == 1 }, 20*time.Second, time.Millisecond)
 	r.server.quota = nil
 	v.Leave() // This starts the waiting call.
 	requireRPC(t, errInternal, <-ended)
@@ -343,7 +344,7 @@ func TestAsyncCallsPanicLater(t *testing.T) {
 	v.Leave()
 }
 
-// A write that gets its seat just as its wait times out still has the whole RequestTimeout.
+// A write may be admitted just as its wait times out. It must still get the whole RequestTimeout.
 func TestSeatInTheLastMoment(t *testing.T) {
 	limiter, err := admission.New(admission.Config{MaxMutatingInflight: 2})
 	require.NoError(t, err)
@@ -358,7 +359,7 @@ func TestSeatInTheLastMoment(t *testing.T) {
 		c.enqueue()
 		waits <- c
 	}
-	r.instead.Store(&take)
+	r.serveHook.Store(&take)
 	ended := make(chan error, 1)
 	go func() {
 		_, err := r.Put(within(t), putOf("k"))
@@ -382,8 +383,7 @@ func asRoot(ctx context.Context, t *testing.T, client pb.AuthClient) context.Con
 	return metadata.NewIncomingContext(metadata.NewOutgoingContext(ctx, md), md)
 }
 
-// While the disk hangs, calls end in time and free their seats, whether they wait for a seat or for a
-// commit.
+// Calls end in time and free their seats while the disk hangs. This covers both queued and proposed calls.
 func TestAsyncCallsEnd(t *testing.T) {
 	limiter, err := admission.New(admission.Config{MaxMutatingInflight: 4, MaxWait: 200 * time.Millisecond}) // Writes get three seats; the fourth is reserved for leases.
 	require.NoError(t, err)
@@ -414,19 +414,19 @@ func TestAsyncCallsEnd(t *testing.T) {
 
 	// Start three calls, which take all seats. The first blocks in the log write, and the other two wait behind it.
 	first := begin(t.Context(), "first")
-	require.Eventually(t, func() bool { return r.taken.Load() == 1 && r.blocked.Load() }, 20*time.Second, time.Millisecond)
+	require.Eventually(t, func() bool { return r.asyncCalls.Load() == 1 && r.blocked.Load() }, 20*time.Second, time.Millisecond)
 	ctx, cancel := context.WithCancel(t.Context())
 	second := begin(ctx, "second")
 	short, shortCancel := context.WithTimeout(t.Context(), 2*time.Second)
 	defer shortCancel()
 	third := begin(short, "third")
-	require.Eventually(t, func() bool { return r.taken.Load() == 3 }, 20*time.Second, time.Millisecond)
+	require.Eventually(t, func() bool { return r.asyncCalls.Load() == 3 }, 20*time.Second, time.Millisecond)
 	require.False(t, free())
 	// A further call waits for a seat until MaxWait.
 	requireRPC(t, rpctypes.ErrGRPCRequestTooManyRequests, <-begin(t.Context(), "fourth"))
 	leaves, leave := context.WithCancel(t.Context())
 	fifth := begin(leaves, "fifth")
-	require.Eventually(t, func() bool { return r.taken.Load() == 5 }, 20*time.Second, time.Millisecond)
+	require.Eventually(t, func() bool { return r.asyncCalls.Load() == 5 }, 20*time.Second, time.Millisecond)
 	leave()
 	// The fifth call may have timed out before it was cancelled.
 	require.Contains(t, []codes.Code{codes.Canceled, codes.ResourceExhausted}, status.Code(<-fifth))
@@ -443,7 +443,7 @@ func TestAsyncCallsEnd(t *testing.T) {
 		_, err := pb.NewKVClient(conn).Put(t.Context(), putOf("gone"))
 		gone <- err
 	}()
-	require.Eventually(t, func() bool { return !free() || r.taken.Load() == 6 }, 20*time.Second, time.Millisecond)
+	require.Eventually(t, func() bool { return !free() || r.asyncCalls.Load() == 6 }, 20*time.Second, time.Millisecond)
 	require.NoError(t, conn.Close())
 	require.Error(t, <-gone)
 	require.Eventually(t, free, 20*time.Second, time.Millisecond)

@@ -126,13 +126,13 @@ func TestUnreadableUsers(t *testing.T) {
 type passwordStore struct {
 	*fakeStore
 	goOn chan struct{}
-	// now counts the logins that are currently blocked.
-	now atomic.Int64
+	// blocked counts the logins that are waiting.
+	blocked atomic.Int64
 }
 
 func (s *passwordStore) RecordsNow(ctx context.Context, table string) (int64, map[string][]byte, error) {
-	s.now.Add(1)
-	defer s.now.Add(-1)
+	s.blocked.Add(1)
+	defer s.blocked.Add(-1)
 	<-s.goOn
 	return s.fakeStore.RecordsNow(ctx, table)
 }
@@ -161,8 +161,8 @@ func TestWrongPasswordsAreTakenInTurn(t *testing.T) {
 			assert.Equal(t, i == many/2, err == nil, "%v", err)
 		})
 	}
-	require.Eventually(t, func() bool { return waitingIn(t, reg, "passwords")+int(store.now.Load()) == many }, 20*time.Second, time.Millisecond)
-	require.LessOrEqual(t, store.now.Load(), max(1, int64(runtime.GOMAXPROCS(0)/2)))
+	require.Eventually(t, func() bool { return waitingIn(t, reg, "passwords")+int(store.blocked.Load()) == many }, 20*time.Second, time.Millisecond)
+	require.LessOrEqual(t, store.blocked.Load(), max(1, int64(runtime.GOMAXPROCS(0)/2)))
 	close(store.goOn)
 	all.Wait()
 }

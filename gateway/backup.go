@@ -18,9 +18,9 @@ import (
 const (
 	// backupChunk is the maximum number of file bytes in one message.
 	backupChunk = 128 << 10
-	// backupFiles is the maximum number of files that one message announces. backupAhead limits the bytes that
-	// are read to compute the checksums for that message.
+	// backupFiles is the maximum number of files that one message announces.
 	backupFiles = 1000
+	// backupAhead limits the bytes that are read to compute the checksums of one announcement.
 	backupAhead = 64 << 20
 )
 
@@ -32,7 +32,7 @@ type backupServer struct {
 
 type backupStream = grpc.BidiStreamingServer[backuppb.CreateRequest, backuppb.CreateResponse]
 
-// Create takes a checkpoint, and sends those of its files that the client does not have yet.
+// Create takes a checkpoint, and sends the files that the client does not have yet.
 func (s *backupServer) Create(stream backupStream) error {
 	if err := s.permitted(stream.Context(), users.Admin); err != nil {
 		return err
@@ -50,8 +50,7 @@ func (s *backupServer) Create(stream backupStream) error {
 }
 
 func (s *backupServer) backup(b *backupSender) (err error) {
-	// Read the alarms before the checkpoint is taken. If they were read afterwards, the Head message could miss an
-	// alarm that was active at the checkpoint but has been disarmed since.
+	// Read the alarms first. Otherwise the backup would miss an alarm that is disarmed right after the checkpoint.
 	alarms := s.activeAlarms()
 	if b.Checkpoint, err = s.store.Checkpoint(b.stream.Context()); err != nil {
 		return err
@@ -66,7 +65,7 @@ func (s *backupServer) backup(b *backupSender) (err error) {
 	if err != nil {
 		return err
 	}
-	b.inTime = s.copyLimit(backuppb.Backup_Create_FullMethodName, b.bytes())
+	b.checkDeadline = s.copyLimit(backuppb.Backup_Create_FullMethodName, b.bytes())
 	return b.sendAll()
 }
 
@@ -76,8 +75,8 @@ type backupSender struct {
 	stream backupStream
 	buf    []byte
 	sent   int64
-	// inTime returns an error once the copy has taken too long (see copyLimit).
-	inTime func() error
+	// checkDeadline returns an error once the copy has taken too long (see copyLimit).
+	checkDeadline func() error
 }
 
 func (b *backupSender) bytes() (n int64) {
@@ -138,7 +137,7 @@ func (b *backupSender) send(f member.CheckpointFile) (err error) {
 	}
 	defer func() { err = errors.Join(err, file.Close()) }()
 	for left := f.Size; left > 0; {
-		if err := b.inTime(); err != nil {
+		if err := b.checkDeadline(); err != nil {
 			return err
 		}
 		n, err := io.ReadFull(file, b.buf[:min(left, backupChunk)])

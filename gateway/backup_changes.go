@@ -50,13 +50,13 @@ func (s *backupServer) activeAlarms() (alarms []string) {
 
 // changesSender is an io.Writer that sends its input to the stream in chunks.
 type changesSender struct {
-	stream changesStream
-	inTime func() error
+	stream        changesStream
+	checkDeadline func() error
 }
 
 func (c changesSender) Write(p []byte) (int, error) {
 	for chunk := range slices.Chunk(p, backupChunk) {
-		if err := c.inTime(); err != nil {
+		if err := c.checkDeadline(); err != nil {
 			return 0, err
 		}
 		if err := c.stream.Send(&backuppb.ChangesResponse{Chunk: chunk}); err != nil {

@@ -25,8 +25,8 @@ func (c withoutTimers) NewTimer(time.Duration) clock.Timer {
 	return clock.NewManual(c.Now()).NewTimer(time.Hour)
 }
 
-// Clients read a backup and a snapshot slowly. Timers never fire, so stallGuard is disabled and only
-// copyLimit can end the calls. The member must then release the files.
+// TestSlowCopiesEnd checks that copyLimit ends a backup and a snapshot whose clients read too slowly. The member
+// must then release the files.
 func TestSlowCopiesEnd(t *testing.T) {
 	t.Parallel()
 	const pause = stallCredit * 9 / 10
@@ -39,6 +39,7 @@ func TestSlowCopiesEnd(t *testing.T) {
 		require.NoError(t, err)
 	}
 	manual := clock.NewManual(time.Unix(1, 0))
+	// Without timers, stallGuard cannot end the calls.
 	_, addr := serve(t, Config{Clock: withoutTimers{manual}}, m)
 	// With a fixed window the client does not read ahead.
 	conn := dial(t, addr, grpc.WithTransportCredentials(insecure.NewCredentials()), grpc.WithStaticStreamWindowSize(64<<10))

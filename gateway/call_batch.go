@@ -13,8 +13,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
-// maxAsyncBytes is the size limit for a response that a batch encodes, and for a request that a batch copies.
-// Larger messages would delay the other calls on the same connection or in the same commit.
+// maxAsyncBytes limits the size of a message that a batch encodes or copies. A larger message would delay the other
+// calls of its connection or commit.
 const maxAsyncBytes = 32 << 10
 
 // A callBatch starts several asyncCalls together. These calls arrived in one read from a connection, or were
@@ -98,7 +98,7 @@ func (b *callBatch) addWrite(c *asyncCall) (ok bool) {
 	p := &c.proposal
 	p.Set(c.ctx, p.Op, writeListener{b.server})
 	fits, _ := b.server.quota.fits(p.Op)
-	return fits && b.writes.Add(p, c.checked)
+	return fits && b.writes.Add(p, c.authVersion)
 }
 
 // start starts the calls of the batch.
@@ -112,8 +112,8 @@ func (b *callBatch) start() {
 // writeListener receives the outcomes of asynchronous writes from the store.
 type writeListener struct{ server *Server }
 
-// Finished implements group.Listener. It answers the writes of one commit, with one socket write per
-// connection, and hands their seats to waiting calls. It does not block.
+// Finished implements group.Listener. It answers the writes of one commit, and hands their seats to waiting calls.
+// It writes to each connection once, and does not block.
 func (l writeListener) Finished(proposals []*group.Proposal) {
 	var answers transport.Answers
 	var handoff admission.Handoff

@@ -19,7 +19,7 @@ import (
 
 // Config configures a Server. A zero field means the default, which is etcd's if etcd has the setting.
 type Config struct {
-	// MaxRequestBytes limits the size of a write. The size is that of the log entry that etcd would write for it.
+	// MaxRequestBytes limits the size of a write, measured as the size of etcd's log entry for the same request.
 	MaxRequestBytes int
 	// MaxTxnOps limits the number of operations in each branch of a transaction.
 	MaxTxnOps int
@@ -32,19 +32,22 @@ type Config struct {
 	// once. A single address may use three quarters of the limit.
 	MaxConnections int
 	// MaxPendingConnections limits the connections whose protocol is not known yet. At the limit, a new
-	// connection replaces the oldest silent connection (pkg/entrance). HandshakeTimeout limits how long a
-	// connection may stay pending.
+	// connection replaces the oldest silent connection (pkg/entrance).
 	MaxPendingConnections int
-	HandshakeTimeout      time.Duration
+	// HandshakeTimeout limits how long a connection may stay pending.
+	HandshakeTimeout time.Duration
 	// Transport selects the implementation of gRPC. The default is TransportPebbledash.
 	Transport Transport
 	// StreamWorkers is the number of long-lived goroutines that serve calls. If it is 0, each call starts a
 	// new goroutine.
 	StreamWorkers uint32
 
-	// KeepaliveMinTime is the shortest time that a client must leave between pings. The server pings a
-	// client that is silent for KeepaliveInterval, and waits KeepaliveTimeout for the answer.
-	KeepaliveMinTime, KeepaliveInterval, KeepaliveTimeout time.Duration
+	// KeepaliveMinTime is the minimum interval between a client's pings.
+	KeepaliveMinTime time.Duration
+	// KeepaliveInterval is how long a client may be silent before the server pings it.
+	KeepaliveInterval time.Duration
+	// KeepaliveTimeout is how long the server waits for the answer to a ping.
+	KeepaliveTimeout time.Duration
 
 	// Serving is closed once the client listeners are being served. The server is not ready until then. Nil
 	// is treated like a closed channel.
@@ -68,24 +71,25 @@ type Config struct {
 	ServerVersion, ClusterVersion, StorageVersion string
 	// ProductVersion is Pebbledash's own version. Backups record it.
 	ProductVersion string
-	// QuotaBytes limits the total size of all versions of all keys; a negative value means no limit.
-	// GroupQuotaBytes maps the name of a group to the same kind of limit for that group.
-	QuotaBytes      int64
+	// QuotaBytes limits the total size of all versions of all keys. A negative value means no limit.
+	QuotaBytes int64
+	// GroupQuotaBytes holds the quotas of individual groups, by group name.
 	GroupQuotaBytes map[string]int64
 
-	// CorruptCheckTime is the interval at which the leader compares the members' data. CompactHashCheckTime is
-	// the interval of a second such check, which runs only if there was a compaction. 0 disables a check.
-	CorruptCheckTime, CompactHashCheckTime time.Duration
+	// CorruptCheckTime is the interval at which the leader compares the members' data. 0 disables the check.
+	CorruptCheckTime time.Duration
+	// CompactHashCheckTime is like CorruptCheckTime, but its check runs only if there was a new compaction.
+	CompactHashCheckTime time.Duration
 
-	// Hub fans out the events of the store. The caller creates it, because the store needs it before the Server
+	// Hub fans out the store's events. The caller creates the hub, because the store needs it before the Server
 	// exists.
 	Hub *watchcache.Hub
-	// Prefix is kube-apiserver's --etcd-prefix. The server needs it to recognize a read of a resource's root key,
-	// which makes that resource's watches report their progress. An empty Prefix turns this off.
+	// Prefix is kube-apiserver's --etcd-prefix. If it is set, reading a resource's root key (such as /registry/pods)
+	// makes the watches of that resource report their progress.
 	Prefix route.Prefix
-	// Authors, if set, returns the users who may have written the version "after". The argument "before" is the
-	// preceding version in the same answer. That version may be nil, or belong to another key.
-	Authors func(before, after *historypb.Version) []*historypb.Author
+	// Authors, if set, returns the users who may have written v. prev is the previous version in the same answer; it
+	// may be nil, or belong to another key.
+	Authors func(prev, v *historypb.Version) []*historypb.Author
 
 	// Search implements the Search service. If it is nil, searches are refused.
 	Search SearchFunc
@@ -99,22 +103,23 @@ type Config struct {
 
 	// Tokens issues authentication tokens. Nil selects etcd's "simple" tokens.
 	Tokens auth.Mint
-	// BcryptCost is the cost of password hashes. A value out of range means bcrypt's default. If
-	// CommonNames is set, a client without a token is identified by the common name of its certificate.
-	BcryptCost  int
+	// BcryptCost is the cost of password hashes. A value out of range means bcrypt's default.
+	BcryptCost int
+	// CommonNames makes the server identify a client by its certificate's common name, if the client has no token.
 	CommonNames bool
 
 	// DisableJSON turns off the JSON API below /v3/.
 	DisableJSON bool
-	// CORSOrigins are the origins whose web pages may use the client ports. HostWhitelist lists the host names
-	// that HTTP requests without TLS may use. "*" or an empty list allows all.
-	CORSOrigins, HostWhitelist []string
+	// CORSOrigins lists the origins whose web pages may use the client ports. "*" or an empty list allows all.
+	CORSOrigins []string
+	// HostWhitelist lists the host names that HTTP requests without TLS may use. "*" or an empty list allows all.
+	HostWhitelist []string
 
 	// Profiling serves profiles of the process below /debug/pprof/.
 	Profiling bool
-	// TracerProvider receives the spans of calls. Nil turns tracing off. TracesPerMillion is the sampling rate
-	// for calls whose clients send no trace context.
-	TracerProvider   trace.TracerProvider
+	// TracerProvider receives the spans of calls. Nil turns tracing off.
+	TracerProvider trace.TracerProvider
+	// TracesPerMillion is the sampling rate for calls that arrive without a trace context.
 	TracesPerMillion int32
 	// Routes determines which resources have their own request counters.
 	Routes *route.Table
@@ -144,8 +149,7 @@ const DefaultQuotaBytes = 2 << 30
 
 const (
 	defaultMaxRequestBytes = 1536 << 10
-	// recvOverhead is the number of bytes by which a message may exceed MaxRequestBytes before gRPC refuses to
-	// read it.
+	// recvOverhead is added to MaxRequestBytes to get the size of the largest message that gRPC reads.
 	recvOverhead = 512 << 10
 )
 

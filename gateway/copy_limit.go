@@ -2,17 +2,17 @@ package gateway
 
 import "time"
 
-// A backup or a snapshot pins files that the store no longer needs. stallGuard ends the call if the client
-// stops reading, but a client that reads one message every few seconds could pin the files for weeks. So
-// the whole call is limited to copyGrace, plus one second per minCopyBytesPerSecond bytes of its size.
+// A backup or snapshot may take copyGrace, plus the time to send its data at minCopyBytesPerSecond. The limit exists
+// because a copy pins obsolete files. A very slow client could otherwise pin them for weeks: stallGuard ends a call
+// only if the client stops reading.
 const (
 	copyGrace             = time.Hour
 	minCopyBytesPerSecond = 256 << 10
 )
 
-// copyLimit starts the time limit for a copy of size bytes. inTime returns an error once the limit is
-// exceeded.
-func (s *Server) copyLimit(method string, size int64) (inTime func() error) {
+// copyLimit starts the time limit for a backup or snapshot of the given size. The returned function fails once the
+// limit is exceeded.
+func (s *Server) copyLimit(method string, size int64) (checkDeadline func() error) {
 	began, limit := s.clock.Now(), copyGrace+time.Duration(size/minCopyBytesPerSecond)*time.Second
 	return func() error {
 		if s.clock.Since(began) <= limit {

@@ -8,8 +8,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/alarm"
 )
 
-// watchMembers periodically compares the members' data while this member is the leader (see
-// Config.CorruptCheckTime). It raises the CORRUPT alarm for a member whose data differs.
+// watchMembers periodically compares the members' data, and raises the CORRUPT alarm for any member that differs.
+// Only the leader compares. See Config.CorruptCheckTime.
 func (s *Server) watchMembers() {
 	always, stopAlways := s.every(s.cfg.CorruptCheckTime)
 	defer stopAlways()

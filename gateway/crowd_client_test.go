@@ -39,8 +39,10 @@ func (s *socket) Read(b []byte) (int, error) {
 type line struct {
 	*grpc.ClientConn
 	socket atomic.Pointer[socket]
-	// Once leaving is set, no new calls begin. Once cut is set, running calls may fail.
-	leaving, cut atomic.Bool
+	// leaving is set when the client must start no more calls.
+	leaving atomic.Bool
+	// severed is set when the connection is broken on purpose. Running calls may then fail.
+	severed atomic.Bool
 }
 
 // hold stops the client from reading until release is called.
@@ -59,7 +61,7 @@ func (l *line) hold() (release func()) {
 
 // breakOff closes the connection with a TCP reset.
 func (l *line) breakOff() {
-	l.cut.Store(true)
+	l.severed.Store(true)
 	if s := l.socket.Load(); s != nil {
 		if tcp, ok := s.Conn.(*net.TCPConn); ok {
 			_ = tcp.SetLinger(0)
@@ -83,12 +85,12 @@ type worker struct {
 
 func (w *worker) kv() pb.KVClient { return pb.NewKVClient(w.line) }
 
-// lastsAtMost is the timeout of a call that the worker does not cancel on purpose.
-const lastsAtMost = time.Minute
+// crowdTimeout is the timeout of calls that are not cancelled on purpose.
+const crowdTimeout = time.Minute
 
 // call makes a call and reports whether it was answered. It cancels some calls on purpose, at random.
 func (w *worker) call(what string, do func(context.Context) error) bool {
-	ctx, cancel := context.WithTimeout(w.ctx, lastsAtMost)
+	ctx, cancel := context.WithTimeout(w.ctx, crowdTimeout)
 	defer cancel()
 	givesUp := true
 	switch w.dice.IntN(10) {
@@ -115,7 +117,7 @@ func (w *worker) excuse(what string, err error, givesUp bool) {
 	code := status.Code(err)
 	switch {
 	case (givesUp || w.ctx.Err() != nil) && (code == codes.Canceled || code == codes.DeadlineExceeded):
-	case (w.line.cut.Load() || w.stopped.Load()) && (code == codes.Unavailable || code == codes.Canceled):
+	case (w.line.severed.Load() || w.stopped.Load()) && (code == codes.Unavailable || code == codes.Canceled):
 	case status.Convert(err).Message() == status.Convert(rpctypes.ErrGRPCRequestTooManyRequests).Message():
 		w.refused.Add(1)
 	case errors.Is(err, errComplained):
@@ -155,7 +157,7 @@ func (w *worker) wrote(call string, at spot, rev, before int64, value []byte) er
 	if rev <= before {
 		return w.wrong("%s of %v has revision %d, after a client has seen %d", call, at, rev, before)
 	}
-	c := claim{call: call, at: at, rev: rev, want: standing{changed: rev}}
+	c := claim{call: call, at: at, rev: rev, want: spotState{changed: rev}}
 	if w.mods[at] = 0; value != nil {
 		c.want.count, c.want.sum, w.mods[at] = 1, sumOfPut(at.String(), value, rev), rev
 	}
@@ -164,9 +166,9 @@ func (w *worker) wrote(call string, at spot, rev, before int64, value []byte) er
 	return nil
 }
 
-// read records the answer to a single-key read, for the judge to check.
+// read records the answer to a single-key read, to be checked later against the history.
 func (w *worker) read(call string, at spot, rev int64, kvs []*mvccpb.KeyValue) error {
-	c := claim{call: call, at: at, rev: rev, want: standing{changed: unknown}}
+	c := claim{call: call, at: at, rev: rev, want: spotState{changed: unknown}}
 	w.mods[at] = 0
 	for _, kv := range kvs {
 		if string(kv.Key) != at.String() || len(kvs) > 1 {
@@ -274,8 +276,8 @@ func (w *worker) forbidden(ctx context.Context) error {
 	return err
 }
 
-// list lists the worker's keys of a resource, or else the large set of configmaps. It uses a single Range,
-// several pages, or a RangeStream.
+// list lists either the worker's keys of one resource, or all configmaps. It chooses at random between a single
+// Range, several pages, and a RangeStream.
 func (w *worker) list(ctx context.Context) error {
 	at := spot{w.key().resource, w.client, ""}
 	if w.dice.IntN(4) == 0 {
@@ -285,7 +287,7 @@ func (w *worker) list(ctx context.Context) error {
 	r := &pb.RangeRequest{}
 	r.Key, r.RangeEnd = at.keys()
 	var rev int64
-	is := standing{changed: unknown}
+	is := spotState{changed: unknown}
 	note := func(resp *pb.RangeResponse) error {
 		for _, kv := range resp.Kvs {
 			if !at.has(spotOf(kv.Key)) {
@@ -348,10 +350,10 @@ func (w *worker) list(ctx context.Context) error {
 	return nil
 }
 
-// pause sleeps for a random time that is shorter than the given duration, or until the worker's context ends.
-func (w *worker) pause(most time.Duration) {
+// pause sleeps for a random time below limit, or until the worker's context ends.
+func (w *worker) pause(limit time.Duration) {
 	select {
-	case <-clock.Real{}.After(time.Duration(w.dice.Int64N(int64(most)))):
+	case <-clock.Real{}.After(time.Duration(w.dice.Int64N(int64(limit)))):
 	case <-w.ctx.Done():
 	}
 }
@@ -371,7 +373,7 @@ func (w *worker) watch(ctx context.Context) error {
 	create := &pb.WatchCreateRequest{PrevKv: w.dice.IntN(2) == 0, ProgressNotify: w.dice.IntN(2) == 0}
 	create.Key, create.RangeEnd = at.keys()
 	if w.dice.IntN(2) == 0 {
-		create.StartRevision = max(w.since.Load(), w.latest.Load()-w.dice.Int64N(100))
+		create.StartRevision = max(w.roundStart.Load(), w.latest.Load()-w.dice.Int64N(100))
 	}
 	if err := stream.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: create}}); err != nil && !errors.Is(err, io.EOF) {
 		return err
@@ -430,11 +432,11 @@ func (w *worker) watch(ctx context.Context) error {
 // lease grants a lease, attaches a key, renews the lease and revokes it.
 func (w *worker) lease(ctx context.Context) error {
 	leases := pb.NewLeaseClient(w.line)
-	lease, err := leases.LeaseGrant(ctx, &pb.LeaseGrantRequest{TTL: int64(lastsAtMost / time.Second)})
+	lease, err := leases.LeaseGrant(ctx, &pb.LeaseGrantRequest{TTL: int64(crowdTimeout / time.Second)})
 	if err != nil {
 		return err
 	}
-	// Use a separate key, which no cancelled put can still overwrite.
+	// Use a separate key. A cancelled put might still overwrite one of the usual keys.
 	at, before := w.key(), w.latest.Load()
 	at.name = fmt.Sprintf("%s-lease-%d", w.name, w.puts)
 	value := w.value(at)
@@ -518,7 +520,7 @@ func (c *crowd) visit(client string, dice *rand.Rand, workers []*worker) {
 		cancel()
 	case 2: // The client closes the connection.
 		l.leaving.Store(true)
-		l.cut.Store(true)
+		l.severed.Store(true)
 		_ = l.Close()
 	case 3: // The client resets the connection.
 		l.leaving.Store(true)

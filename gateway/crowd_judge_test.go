@@ -12,8 +12,8 @@ import (
 	"go.etcd.io/etcd/api/v3/mvccpb"
 )
 
-// spot names a key below /registry by resource, client and name. If name is empty, it stands for all keys
-// of the client. If client is empty too, it stands for all keys of the resource.
+// A spot names a key or a key prefix below /registry. An empty name selects all keys of the client. If client is
+// empty too, the spot selects the whole resource.
 type spot struct{ resource, client, name string }
 
 func (s spot) String() string {
@@ -77,15 +77,14 @@ func factOf(e *mvccpb.Event) fact {
 	return f
 }
 
-// standing is the state of a spot at a revision: the number of its keys, the XOR of their hashes, and the
-// revision of its last change.
-type standing struct {
-	count   int64
-	sum     uint64
-	changed int64
+// spotState summarizes the keys of a spot at one revision.
+type spotState struct {
+	count   int64  // number of keys
+	sum     uint64 // XOR of their hashes
+	changed int64  // revision of the last change
 }
 
-func (s *standing) add(kv *mvccpb.KeyValue) {
+func (s *spotState) add(kv *mvccpb.KeyValue) {
 	s.count++
 	s.sum ^= sumOf(kv)
 }
@@ -95,9 +94,8 @@ type claim struct {
 	call string
 	at   spot
 	rev  int64
-	// want is the state that the answer showed. If the answer does not reveal the revision of the last change,
-	// want.changed == unknown.
-	want standing
+	// want is the state that the answer showed. If the answer does not reveal the last change, want.changed is -1.
+	want spotState
 }
 
 const unknown = -1
@@ -115,11 +113,11 @@ type judge struct {
 	history []fact
 	claims  []claim
 	watches []sighting
-	state   map[spot]*standing
+	state   map[spot]*spotState
 	sums    map[spot]uint64
 }
 
-func newJudge() *judge { return &judge{state: map[spot]*standing{}, sums: map[spot]uint64{}} }
+func newJudge() *judge { return &judge{state: map[spot]*spotState{}, sums: map[spot]uint64{}} }
 
 func (j *judge) tell(f ...fact) {
 	j.mu.Lock()
@@ -144,7 +142,7 @@ func (j *judge) apply(f fact) {
 	for _, at := range [...]spot{f.at, {resource: f.at.resource, client: f.at.client}, {resource: f.at.resource}} {
 		s := j.state[at]
 		if s == nil {
-			s = new(standing)
+			s = new(spotState)
 			j.state[at] = s
 		}
 		if before != 0 {
@@ -205,7 +203,7 @@ func (j *judge) settle() (verdicts []string) {
 	}
 	for _, c := range j.claims {
 		applyTo(c.rev)
-		var is standing
+		var is spotState
 		if s := j.state[c.at]; s != nil {
 			is = *s
 		}

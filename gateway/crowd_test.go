@@ -45,8 +45,8 @@ var (
 	crowdSeed = flag.Uint64("crowd-seed", 0, "seed of TestCrowd; 0 picks a new seed. An odd seed disables TLS and authentication")
 )
 
-// crowd is a test fixture with one server and many clients that act at random. There are far fewer seats than
-// calls. TLS and authentication are either both enabled or both disabled.
+// crowd is a test fixture with one server and many clients that act at random. The server has far fewer seats than
+// the clients have calls.
 type crowd struct {
 	t       *testing.T
 	server  *Server
@@ -61,9 +61,10 @@ type crowd struct {
 	// long is set if the test runs long enough to let clients stall for longer than maxHold.
 	long bool
 
-	// latest is the greatest revision that any client has seen. The field "since" is the revision at which the current
-	// round began.
-	latest, since          atomic.Int64
+	// latest is the greatest revision that any client has seen.
+	latest atomic.Int64
+	// roundStart is the revision at which the current round began.
+	roundStart             atomic.Int64
 	calls, failed, refused atomic.Int64
 	complaints             atomic.Int64
 	// stopped is set once the server begins to stop.
@@ -169,7 +170,7 @@ func (c *crowd) furnish() {
 	root := c.dial(auth.Root)
 	defer root.Close()
 	users, kv := pb.NewAuthClient(root), pb.NewKVClient(root)
-	ctx, cancel := context.WithTimeout(t.Context(), lastsAtMost)
+	ctx, cancel := context.WithTimeout(t.Context(), crowdTimeout)
 	defer cancel()
 	must := func(_ any, err error) {
 		t.Helper()
@@ -205,8 +206,8 @@ func (c *crowd) furnish() {
 	}
 }
 
-// follow watches all keys, starting at the given revision, and passes the events to the judge. The returned
-// function waits for the remaining events and stops the watch.
+// follow watches all keys from the given revision, and records the events in c.judge. The returned function waits
+// for the remaining events and stops the watch.
 func (c *crowd) follow(from int64) (finish func()) {
 	t := c.t
 	root := c.dial(auth.Root)
@@ -241,7 +242,7 @@ func (c *crowd) follow(from int64) (finish func()) {
 	return func() {
 		resp, err := pb.NewKVClient(root).Put(within(t), putOf(spot{"configmaps", "fill", "last"}.String()))
 		require.NoError(t, err)
-		require.Eventually(t, func() bool { return seen.Load() >= resp.Header.Revision }, lastsAtMost, time.Millisecond, "the watch of all keys did not receive the last put")
+		require.Eventually(t, func() bool { return seen.Load() >= resp.Header.Revision }, crowdTimeout, time.Millisecond, "the watch of all keys did not receive the last put")
 		c.told(resp.Header.Revision)
 		cancel()
 		<-ended
@@ -250,7 +251,7 @@ func (c *crowd) follow(from int64) (finish func()) {
 	}
 }
 
-// compact periodically compacts the revisions that the judge has already seen, until ctx ends.
+// compact periodically compacts old revisions until ctx ends. It never compacts beyond the revision in seen.
 func (c *crowd) compact(ctx context.Context, root *line, seen *atomic.Int64) <-chan struct{} {
 	ended := make(chan struct{})
 	go func() {
@@ -281,7 +282,7 @@ func (c *crowd) quiet(stopping *atomic.Bool) (worst time.Duration) {
 	for i := 0; !stopping.Load(); i++ {
 		at, before, began := spot{"pods", "quiet", "k"}, c.latest.Load(), now()
 		value := fmt.Append(nil, at, i)
-		ctx, cancel := context.WithTimeout(c.t.Context(), lastsAtMost)
+		ctx, cancel := context.WithTimeout(c.t.Context(), crowdTimeout)
 		resp, err := w.kv().Put(ctx, &pb.PutRequest{Key: []byte(at.String()), Value: value})
 		if err == nil {
 			err = w.wrote("put", at, resp.Header.Revision, before, value)
@@ -314,7 +315,7 @@ func (c *crowd) waited() (all, givenUp int) {
 	return all, givenUp
 }
 
-// busy describes the calls that are still running, and each metric named in atZero that is not 0.
+// busy describes the calls that are still running, and those of the given metrics that are not 0.
 func (c *crowd) busy(atZero ...string) (list []string) {
 	families, err := c.metrics.Gather()
 	require.NoError(c.t, err)
@@ -338,8 +339,8 @@ func (c *crowd) busy(atZero ...string) (list []string) {
 	return list
 }
 
-// storeAtZero are the metrics that are 0 when the store is idle. They may reach 0 later than those in
-// serverAtZero, because the store still finishes writes whose callers have cancelled.
+// storeAtZero lists the metrics that are 0 when the store is idle. The store may become idle later than the server,
+// because it still finishes cancelled writes.
 var storeAtZero = []string{
 	"etcd_server_proposals_pending",
 	"pebbledash_group_inflight_bytes",
@@ -381,7 +382,7 @@ func heap() int {
 func (c *crowd) round(seed uint64, clients map[string][]*worker, length time.Duration) {
 	t := c.t
 	finish := c.follow(c.latest.Load() + 1)
-	c.since.Store(c.latest.Load() + 1)
+	c.roundStart.Store(c.latest.Load() + 1)
 	var stopping atomic.Bool
 	var worst time.Duration
 	var all, quiet sync.WaitGroup
@@ -426,7 +427,7 @@ func (c *crowd) stop(clients map[string][]*worker) {
 	began := clock.Real{}.Now()
 	c.server.Stop(ctx)
 	took := clock.Real{}.Since(began)
-	if took > lastsAtMost/2 {
+	if took > crowdTimeout/2 {
 		c.complain("the server had %v to stop, and took %v", patience, took)
 	}
 	all.Wait()
@@ -447,7 +448,7 @@ func (c *crowd) rest() {
 }
 
 func assertEventually(done func() bool) bool {
-	for range int(lastsAtMost / (10 * time.Millisecond)) {
+	for range int(crowdTimeout / (10 * time.Millisecond)) {
 		if done() {
 			return true
 		}

@@ -8,46 +8,45 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// Most requests are a put, a read of one key, or a transaction of kube-apiserver with one comparison and
-// one operation in each branch. This file decodes them without copying: keys and values point into the
-// message. It leaves any other message to protobuf.
+// This file decodes the most common requests without copying: their keys and values point into the message. It
+// handles puts, single-key reads, and kube-apiserver's transactions (one comparison, one operation per branch).
+// All other messages are left to protobuf.
 
-// errLong means that a request needs the generic protobuf decoder, but is too large for the connection's reader
-// to copy.
+// errLong means that a request is too large to decode on the connection's reader. It applies only to requests that
+// need the protobuf decoder, which copies.
 var errLong = errors.New("gateway: the request is too large to decode on the connection's reader")
 
-// The decode functions return requests that point into b. They reject the same input as protobuf does. They
-// return errLong for a large request that they cannot decode themselves.
+// The decode functions below return requests that point into the input. They reject the same input as protobuf. If a
+// large request needs the protobuf decoder, they return errLong.
 
 func decodePut(b []byte, r *pb.PutRequest) error {
 	f := fields{b: b}
 	f.put(r)
-	return f.end(b, r)
+	return f.finish(b, r)
 }
 
 func decodeRange(b []byte, r *pb.RangeRequest) error {
 	f := fields{b: b}
 	f.get(r)
-	return f.end(b, r)
+	return f.finish(b, r)
 }
 
 func decodeDelete(b []byte, r *pb.DeleteRangeRequest) error {
 	f := fields{b: b}
 	f.delete(r)
-	return f.end(b, r)
+	return f.finish(b, r)
 }
 
 func decodeTxn(b []byte) (*pb.TxnRequest, error) {
 	t := new(shortTxn)
 	f := fields{b: b}
 	f.txn(t)
-	return &t.txn, f.end(b, &t.txn)
+	return &t.txn, f.finish(b, &t.txn)
 }
 
-// end finishes decoding the message b. If b has a field that this file cannot decode, the whole message is decoded
-// again with protobuf.
-func (f *fields) end(b []byte, into proto.Message) error {
-	if !f.other {
+// finish completes the decoding of b. If b has an unsupported field, finish decodes all of b again with protobuf.
+func (f *fields) finish(b []byte, into proto.Message) error {
+	if !f.unsupported {
 		return nil
 	}
 	if len(b) > maxAsyncBytes {
@@ -70,7 +69,7 @@ func (c *codec) unmarshalSharing(b []byte, v any) bool {
 	default: // Other requests carry no values, so copying them is cheap.
 		return false
 	}
-	if f.other {
+	if f.unsupported {
 		proto.Reset(v.(proto.Message))
 		return false
 	}
@@ -103,14 +102,14 @@ type shortOp struct {
 // should not be changed.
 type fields struct {
 	b []byte
-	// other is set if the message has a field that this file cannot decode.
-	other bool
+	// unsupported is set if the message has a field that this file cannot decode.
+	unsupported bool
 }
 
 // next returns the tag of the next field, and its value as a number or as bytes. The tag is 0 at the end.
 func (f *fields) next() (tag byte, n uint64, v []byte) {
 	const number, length, more = 0, 2, 0x80
-	if len(f.b) == 0 || f.other {
+	if len(f.b) == 0 || f.unsupported {
 		return 0, 0, nil
 	}
 	size := -1
@@ -123,7 +122,7 @@ func (f *fields) next() (tag byte, n uint64, v []byte) {
 		}
 	}
 	if size < 0 || tag>>3 == 0 {
-		f.other = true
+		f.unsupported = true
 		return 0, 0, nil
 	}
 	f.b = f.b[1+size:]
@@ -148,7 +147,7 @@ func (f *fields) put(r *pb.PutRequest) {
 		case 6 << 3:
 			r.IgnoreLease = n != 0
 		default:
-			f.other = true
+			f.unsupported = true
 		}
 	}
 }
@@ -173,7 +172,7 @@ func (f *fields) get(r *pb.RangeRequest) {
 		case 9 << 3:
 			r.CountOnly = n != 0
 		default:
-			f.other = true
+			f.unsupported = true
 		}
 	}
 }
@@ -190,7 +189,7 @@ func (f *fields) delete(r *pb.DeleteRangeRequest) {
 		case 3 << 3:
 			r.PrevKv = n != 0
 		default:
-			f.other = true
+			f.unsupported = true
 		}
 	}
 }
@@ -210,9 +209,9 @@ func (f *fields) txn(t *shortTxn) {
 		case tag == 3<<3|2 && t.txn.Failure == nil:
 			t.txn.Failure = in.op(&t.failure)
 		default:
-			in.other = true
+			in.unsupported = true
 		}
-		f.other = f.other || in.other
+		f.unsupported = f.unsupported || in.unsupported
 	}
 }
 
@@ -232,7 +231,7 @@ func (f *fields) compare(t *shortTxn) {
 			t.mod.ModRevision = int64(n)
 			c.TargetUnion = &t.mod
 		default:
-			f.other = true
+			f.unsupported = true
 		}
 	}
 }
@@ -253,8 +252,8 @@ func (f *fields) op(o *shortOp) []*pb.RequestOp {
 		o.ofDelete.RequestDeleteRange, o.op.Request = &o.delete, &o.ofDelete
 		in.delete(&o.delete)
 	default:
-		f.other = true
+		f.unsupported = true
 	}
-	f.other = f.other || in.other || len(f.b) > 0
+	f.unsupported = f.unsupported || in.unsupported || len(f.b) > 0
 	return o.ops[:]
 }

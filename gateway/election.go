@@ -19,8 +19,8 @@ type electionServer struct {
 
 var errNoLeaderKey = errors.New(`"leader" field must be provided`)
 
-// nobody is a placeholder lease ID for a session that only observes an election.
-const nobody = -1
+// observerLease is a placeholder lease ID for a session that only observes an election.
+const observerLease = -1
 
 // Campaign waits until the caller is the leader. A cancelled call withdraws the candidate.
 func (s *electionServer) Campaign(ctx context.Context, r *electionpb.CampaignRequest) (*electionpb.CampaignResponse, error) {
@@ -71,7 +71,7 @@ func (s *electionServer) Resign(ctx context.Context, r *electionpb.ResignRequest
 // Leader returns the current leader.
 func (s *electionServer) Leader(ctx context.Context, r *electionpb.LeaderRequest) (*electionpb.LeaderResponse, error) {
 	return asCaller(ctx, s.Server, func(ctx context.Context, client *clientv3.Client) (*electionpb.LeaderResponse, error) {
-		session, err := orphan(ctx, client, nobody)
+		session, err := orphan(ctx, client, observerLease)
 		if err != nil {
 			return nil, err
 		}
@@ -90,7 +90,7 @@ func (s *electionServer) Observe(r *electionpb.LeaderRequest, stream grpc.Server
 		return err
 	}
 	defer end()
-	session, err := orphan(ctx, client, nobody)
+	session, err := orphan(ctx, client, observerLease)
 	if err != nil {
 		return callError(ctx, err)
 	}

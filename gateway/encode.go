@@ -10,15 +10,15 @@ import (
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 )
 
-// Lists make up most of the bytes that a server sends, so this file encodes them without reflection. It encodes
-// into chunks: a large list needs no large buffer, and each chunk is freed as soon as it is sent.
+// This file encodes lists without reflection, because they make up most of the bytes that a server sends. A list is
+// encoded in chunks, so it needs no large buffer. Each chunk is freed as soon as it is sent.
 
 const (
 	// listChunk is the size of a chunk.
 	listChunk = 64 << 10
-	// aliasValue is the minimum size of a value that is passed to gRPC without a copy. So the answers to all clients
-	// that read a cached list share the memory of its large values.
-	aliasValue = 1 << 10
+	// minAliasBytes is the size from which a value is passed to gRPC without a copy. This lets all readers of a
+	// cached list share its large values.
+	minAliasBytes = 1 << 10
 )
 
 // These are the protobuf tags of the fields that this file writes. They are part of etcd's protocol, and should
@@ -50,8 +50,8 @@ func encodeRange(r *pb.RangeResponse, stream bool, pool *bufferpool.Pool) (mem.B
 	if stream {
 		total = pbencode.SizeField(size)
 	}
-	w := listWriter{pool: pool, left: total}
-	if len(r.Kvs) > 0 && len(r.Kvs[0].Value) >= aliasValue {
+	w := listWriter{pool: pool, bytesLeft: total}
+	if len(r.Kvs) > 0 && len(r.Kvs[0].Value) >= minAliasBytes {
 		w.out = make(mem.BufferSlice, 0, 2*len(r.Kvs)+2)
 	}
 	if stream {
@@ -78,7 +78,7 @@ func encodeRange(r *pb.RangeResponse, stream bool, pool *bufferpool.Pool) (mem.B
 		w.num(rangeMore, 1)
 	}
 	w.num(rangeCount, uint64(r.Count))
-	w.cut()
+	w.flush()
 	return w.out, total
 }
 
@@ -94,47 +94,45 @@ type listWriter struct {
 	b     []byte
 	// aliases are the uncopied values that must be inserted between the bytes of b.
 	aliases []alias
-	// left counts the bytes of the message that have not been appended to listWriter.out yet.
-	left int
+	// bytesLeft counts the bytes of the message that have not been flushed yet.
+	bytesLeft int
 }
 
-// An alias is a value that is sent without being copied. alias.at is the offset in the current chunk where the value
-// belongs.
+// An alias is a value that is sent without being copied.
 type alias struct {
-	at    int
-	value []byte
+	// offset is the position in the current chunk at which the value is inserted.
+	offset int
+	value  []byte
 }
 
-// room ensures that maxNumber bytes can be appended to b.
-func (w *listWriter) room() {
+// ensureRoom ensures that maxNumber bytes can be appended to w.b.
+func (w *listWriter) ensureRoom() {
 	if cap(w.b)-len(w.b) < maxNumber {
-		w.cut()
-		// Ask for maxNumber spare bytes. Without them, the check above would start another chunk just before the end
-		// of a message that fits into this one.
-		w.chunk = w.pool.Get(min(w.left+maxNumber, listChunk))
+		w.flush()
+		// Add maxNumber spare bytes. Otherwise the check above would start a needless chunk for the last few bytes.
+		w.chunk = w.pool.Get(min(w.bytesLeft+maxNumber, listChunk))
 		w.b = (*w.chunk)[:0]
 	}
 }
 
-// cut ends the current chunk and appends it to w.out. It splits the chunk wherever an uncopied value from w.aliases
-// belongs, and inserts that value.
-func (w *listWriter) cut() {
+// flush appends the current chunk to w.out, and inserts the aliased values at their offsets.
+func (w *listWriter) flush() {
 	if w.chunk == nil {
 		return
 	}
-	w.left -= len(w.b)
+	w.bytesLeft -= len(w.b)
 	*w.chunk = w.b
 	rest := mem.NewBuffer(w.chunk, w.pool)
 	at := 0
 	for _, a := range w.aliases {
-		if a.at > at {
+		if a.offset > at {
 			var before mem.Buffer
-			before, rest = mem.SplitUnsafe(rest, a.at-at)
+			before, rest = mem.SplitUnsafe(rest, a.offset-at)
 			w.out = append(w.out, before)
-			at = a.at
+			at = a.offset
 		}
 		w.out = append(w.out, mem.SliceBuffer(a.value))
-		w.left -= len(a.value)
+		w.bytesLeft -= len(a.value)
 	}
 	if at < len(w.b) || at == 0 {
 		w.out = append(w.out, rest)
@@ -145,13 +143,13 @@ func (w *listWriter) cut() {
 }
 
 func (w *listWriter) begin(tag byte, size int) {
-	w.room()
+	w.ensureRoom()
 	w.b = protowire.AppendVarint(append(w.b, tag), uint64(size))
 }
 
 func (w *listWriter) num(tag byte, v uint64) {
 	if v != 0 {
-		w.room()
+		w.ensureRoom()
 		w.b = protowire.AppendVarint(append(w.b, tag), v)
 	}
 }
@@ -161,7 +159,7 @@ func (w *listWriter) bytes(tag byte, v []byte) {
 		return
 	}
 	w.begin(tag, len(v))
-	if len(v) >= aliasValue && tag == pbencode.KVValue {
+	if len(v) >= minAliasBytes && tag == pbencode.KVValue {
 		w.aliases = append(w.aliases, alias{len(w.b), v})
 		return
 	}
@@ -171,6 +169,6 @@ func (w *listWriter) bytes(tag byte, v []byte) {
 		if v = v[n:]; len(v) == 0 {
 			return
 		}
-		w.room()
+		w.ensureRoom()
 	}
 }

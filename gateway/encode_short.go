@@ -122,8 +122,8 @@ func appendOp(b []byte, op *pb.ResponseOp) (to []byte, ok bool) {
 	return endField(to, at), ok
 }
 
-// endField writes the length of the field whose contents are b[at:]. The caller has reserved b[at-1] for the length.
-// If the length needs more than this one byte, endField moves the contents to make room.
+// endField writes the length of the field b[at:] into the reserved byte b[at-1]. If the length needs more than one
+// byte, endField shifts the field to make room.
 func endField(b []byte, at int) []byte {
 	n := len(b) - at
 	if more := protowire.SizeVarint(uint64(n)) - 1; more > 0 {

@@ -24,15 +24,15 @@ var errInternal = status.Error(codes.Internal, "pebbledash: internal error; see 
 var errAnswerTooLong = status.Error(codes.InvalidArgument, "pebbledash: the answer is too long for this member: its keys and values exceed the limit of 64 MiB; "+
 	"nothing was changed; send the request to the leader, or request fewer keys")
 
-// errMirroring is returned for a write during a migration. Use Server.errMigrating where possible, because its error
-// names the cluster that is being migrated.
+// errMirroring is returned for a write during a migration. Prefer Server.errMigrating, which also names the cluster
+// being migrated.
 var errMirroring = status.Error(codes.FailedPrecondition, "pebbledash: a migration is running; other writes are refused until it ends")
 
 // A translation maps a sentinel error of the storage packages to etcd's gRPC error.
 type translation struct{ storage, grpc error }
 
-// translations has a row for each exported sentinel error of the storage packages that a request can return
-// (TestEverySentinelHasARow). The most frequent errors come first.
+// translations has a row for each exported storage error that a request can return. TestEverySentinelHasARow checks
+// this. The most frequent errors come first.
 var translations = [...]translation{
 	{mvcc.ErrCompacted, rpctypes.ErrGRPCCompacted},
 	{mvcc.ErrFutureRevision, rpctypes.ErrGRPCFutureRev},

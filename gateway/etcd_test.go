@@ -22,8 +22,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// record is the address of an empty etcd 3.7.4 with default flags. If the flag is set, that etcd's answers are
-// written to testdata/etcd-3.7.txt:
+// The -record flag rewrites testdata/etcd-3.7.txt with the answers of a real etcd. Point it at an empty etcd 3.7.4
+// with default flags:
 //
 //	go test ./gateway -run TestAnswersLikeEtcd -args -record=127.0.0.1:2379
 var record = flag.String("record", "", "endpoint of a fresh etcd whose answers to record")

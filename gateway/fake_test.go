@@ -29,8 +29,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// fakeStore is a Store whose methods call the functions that a test sets. If such a function is nil, the
-// method's result is empty except for the revision, fakeRevision.
+// fakeStore is a Store whose methods call hooks that the test sets. Without a hook, a method returns an empty result
+// at fakeRevision.
 type fakeStore struct {
 	// dead is the error that Alive returns.
 	dead error
@@ -38,8 +38,9 @@ type fakeStore struct {
 	do     func(context.Context, evaluate.Op) (evaluate.Result, error)
 	read   func(context.Context, evaluate.Op, bool) (evaluate.Result, error)
 	stream func(context.Context, *evaluate.Range, func(...*mvccpb.KeyValue) error) (evaluate.Result, error)
-	// extent is the size that the store reports for a long list. streams counts the long lists that were read.
-	extent  evaluate.Extent
+	// extent is the size that the store reports for a long list.
+	extent evaluate.Extent
+	// streams counts the long lists that were read.
 	streams atomic.Int64
 	// confirm waits for a quorum. If it is nil, a quorum is always available.
 	confirm func(context.Context) error
@@ -352,7 +353,7 @@ func dial(tb testing.TB, addr string, opts ...grpc.DialOption) *grpc.ClientConn 
 	return cc
 }
 
-// within returns a context with a generous timeout, which only a hanging call reaches.
+// within returns a context with a generous timeout. Only a call that hangs will time out.
 func within(tb testing.TB) context.Context {
 	tb.Helper()
 	ctx, cancel := context.WithTimeout(tb.Context(), 20*time.Second)

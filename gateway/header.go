@@ -20,8 +20,8 @@ func newHeaders(store Store) headers {
 	}
 }
 
-// fill sets all fields of h, and returns h. revision must come from the store's answer to this request, or be 0
-// for the current revision. Any other revision may not be safe to show to the client.
+// fill sets all fields of h, and returns h. Pass the revision of the store's answer, or 0 for the current revision.
+// Other revisions may not be safe to show to the client.
 func (hs *headers) fill(h *pb.ResponseHeader, revision int64) *pb.ResponseHeader {
 	if revision == 0 {
 		revision = hs.revision()

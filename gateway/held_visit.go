@@ -12,19 +12,19 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/bufferpool"
 )
 
-// maxHold bounds how long a list keeps its seats while its answer is sent, so that a client that does not
-// read cannot block other clients.
+// maxHold limits how long a list keeps its seats while its answer is sent. Without the limit, a client that stops
+// reading would block other clients.
 const maxHold = 10 * time.Second
 
-// heldVisit is an admission.Visit that any of several goroutines may end. Its method leave takes no lock because it
-// can be reentered: freeing seats starts other calls, and these may free the answer that holds this visit, which
-// calls leave again.
+// heldVisit is an admission.Visit that any of several goroutines may end.
 type heldVisit struct {
 	visit admission.Visit
 	left  atomic.Bool
 	timer *time.Timer
 }
 
+// leave releases the seats once. It must not take a lock, because it can be reentered: releasing seats starts other
+// calls, which may free this visit's answer.
 func (h *heldVisit) leave() {
 	if !h.left.Swap(true) {
 		h.visit.Leave()
@@ -39,16 +39,15 @@ type heldAnswer struct {
 
 var _ wireMessage = (*heldAnswer)(nil)
 
-// holdUntilSent encodes r and appends an empty buffer as a marker. gRPC frees the marker when it has sent the
-// answer. Freeing the marker releases the seats of v.
+// holdUntilSent encodes r, and holds the seats of v until gRPC has sent the answer.
 func holdUntilSent(r *pb.RangeResponse, pool *bufferpool.Pool, v admission.Visit) *heldAnswer {
 	h := &heldAnswer{heldVisit: heldVisit{visit: v}}
 	h.buffers, _ = encodeRange(r, false, pool)
+	// Append an empty buffer as a marker. gRPC frees the marker after sending, and markPool then releases the seats.
 	mark := pool.Get(bufferpool.MinBytes) // gRPC does not return smaller buffers to the pool.
 	*mark = (*mark)[:0]
 	h.buffers = append(h.buffers, mem.NewBuffer(mark, &markPool{h, pool}))
-	// NB: when a connection breaks, gRPC does not free a message that it has begun to send. In that case
-	// the timer frees the seats.
+	// NB: if the connection breaks, gRPC never frees a partly sent message. The timer then releases the seats.
 	h.timer = time.AfterFunc(maxHold, h.leave)
 	return h
 }
@@ -86,10 +85,10 @@ func (s *heldStream) SendMsg(m any) error {
 		s.bytes += c.bytes
 		s.count = max(s.count, c.count) // Only the last chunk has the count.
 	}
-	s.share.rest()
+	s.share.release()
 	err := s.ServerStreamingServer.SendMsg(m)
 	if err == nil {
-		err = s.share.compute(s.Context())
+		err = s.share.acquire(s.Context())
 	}
 	return err
 }

@@ -20,7 +20,7 @@ import (
 )
 
 const (
-	// maxHistories bounds the concurrent reads of the history, and so their memory.
+	// maxHistories limits the concurrent reads of the history, to bound their memory use.
 	maxHistories = 4
 	// maxHistoryWait is how long a read may wait while maxHistories other reads are running.
 	maxHistoryWait = 15 * time.Second
@@ -81,8 +81,8 @@ func (s *historyServer) Versions(r *historypb.VersionsRequest, stream versionsSt
 	return err
 }
 
-// readVersions reads the versions of keys. It returns errors from the callbacks begin and emit unchanged, and
-// translates all other errors to gRPC errors.
+// readVersions reads the versions of keys. It translates errors to gRPC errors, but returns the callbacks' errors
+// unchanged.
 func (s *historyServer) readVersions(ctx context.Context, req *member.VersionsRequest, begin func(*historypb.Head) error, emit func(*historypb.Version) error) error {
 	if s.alarms.now.Load().corrupt {
 		return rpctypes.ErrGRPCCorrupt
@@ -137,8 +137,8 @@ func (s *Server) History(ctx context.Context, by Caller, r *member.VersionsReque
 	}, emit)
 }
 
-// HistoryTurn waits until fewer than maxHistories reads of the history are running, and takes a slot. The
-// caller must call done after its read.
+// HistoryTurn waits for one of the maxHistories slots for reading the history. The caller must call the returned
+// function after its read.
 func (s *Server) HistoryTurn(ctx context.Context) (done func(), err error) {
 	timer := s.clock.NewTimer(maxHistoryWait)
 	defer timer.Stop()

@@ -70,17 +70,16 @@ func TestHistoryPermission(t *testing.T) {
 	requireRPC(t, rpctypes.ErrGRPCPermissionDenied, err)
 }
 
-// patient is a manual clock that signals on its channel "waits" whenever a read of the history starts its timer in
-// HistoryTurn.
-type patient struct {
+// signalingClock is a manual clock that signals each time HistoryTurn starts its timer.
+type signalingClock struct {
 	*clock.Manual
-	waits chan struct{}
+	timerStarted chan struct{}
 }
 
-func (p patient) NewTimer(d time.Duration) clock.Timer {
+func (p signalingClock) NewTimer(d time.Duration) clock.Timer {
 	timer := p.Manual.NewTimer(d)
 	if d == maxHistoryWait {
-		p.waits <- struct{}{}
+		p.timerStarted <- struct{}{}
 	}
 	return timer
 }
@@ -88,7 +87,7 @@ func (p patient) NewTimer(d time.Duration) clock.Timer {
 // TestHistoryWaits starts more reads of the history than may run at once. An extra read waits for its turn, and is
 // refused after maxHistoryWait.
 func TestHistoryWaits(t *testing.T) {
-	store, manual := newFakeStore(), patient{clock.NewManual(time.Unix(1, 0)), make(chan struct{}, 1)}
+	store, manual := newFakeStore(), signalingClock{clock.NewManual(time.Unix(1, 0)), make(chan struct{}, 1)}
 	running, goOn := make(chan struct{}), make(chan struct{})
 	store.history = func(context.Context) error {
 		running <- struct{}{}
@@ -104,15 +103,15 @@ func TestHistoryWaits(t *testing.T) {
 	}
 	for range maxHistories {
 		go ask()
-		<-manual.waits
+		<-manual.timerStarted
 		<-running
 	}
 	go ask()
-	<-manual.waits
+	<-manual.timerStarted
 	manual.Advance(maxHistoryWait)
 	requireRPC(t, rpctypes.ErrGRPCRequestTooManyRequests, <-ended)
 	go ask()
-	<-manual.waits
+	<-manual.timerStarted
 	close(goOn)
 	<-running
 	for range maxHistories + 1 {

@@ -26,8 +26,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
-// initHTTP builds the two HTTP servers. The client ports serve the same pages as etcd's. The metrics listeners omit
-// the JSON API. They run more checks for /readyz, and also serve the standard pages of a Kubernetes component.
+// initHTTP builds two HTTP servers: one for the client ports, and one for the metrics listeners.
 func (s *Server) initHTTP() {
 	cfg := &s.cfg
 	s.access = httpaccess.New(httpaccess.Config{Origins: cfg.CORSOrigins, Hosts: cfg.HostWhitelist, Logger: s.log, Clock: s.clock})
@@ -39,6 +38,7 @@ func (s *Server) initHTTP() {
 		Profiling: cfg.Profiling,
 	}
 
+	// The client ports serve the same pages as etcd does.
 	s.clientPages = pages.NewMux(etcd)
 	checker.Install(s.clientPages)
 	if !cfg.DisableJSON {
@@ -50,6 +50,8 @@ func (s *Server) initHTTP() {
 	s.http.ConnState = s.mux.ConnState
 	s.http.HTTP2 = &http.HTTP2Config{MaxConcurrentStreams: int(min(cfg.MaxConcurrentStreams, math.MaxInt32))}
 
+	// The metrics listeners omit the JSON API. They add checks to /readyz, and the standard pages of a Kubernetes
+	// component.
 	s.opsPages = pages.NewMux(etcd)
 	checker.Install(s.opsPages, s.storeChecks()...)
 	checker.InstallHealthz(s.opsPages)
@@ -109,8 +111,8 @@ func (s *Server) serveGRPCOverHTTP(w http.ResponseWriter, r *http.Request) {
 	s.inner.ServeHTTP(w, r) // Use s.inner, because s.grpc.GracefulStop could not drain such a call.
 }
 
-// ignoresCommonName reports whether a JSON request has a certificate that would identify a user over
-// gRPC. The JSON API ignores certificates.
+// ignoresCommonName reports whether r is a JSON request with an ignored client certificate. Over gRPC the certificate
+// would identify a user, but the JSON API does not use certificates.
 func (s *Server) ignoresCommonName(r *http.Request) bool {
 	if r.TLS == nil || !s.cfg.CommonNames || s.cfg.DisableJSON || !strings.HasPrefix(r.URL.Path, jsonapi.Path) || !s.users.Current().Enabled() {
 		return false

@@ -48,8 +48,7 @@ func TestProbesOfStore(t *testing.T) {
 	require.Equal(t, http.StatusNotFound, code, "profiles must not be served by default")
 }
 
-// The table of probes in docs/http.md lists some states that are too brief to observe in a real process. This
-// test covers them.
+// This test covers the probe states in docs/http.md that are too brief to observe in a real process.
 func TestProbesFromStartToStop(t *testing.T) {
 	store, serving := newFakeStore(), make(chan struct{})
 	s := New(Config{Serving: serving}, store)
@@ -126,7 +125,7 @@ func TestMetrics(t *testing.T) {
 	}
 	require.NotContains(t, metrics, "etcd_network_client_grpc_received_bytes_total 0\n")
 	require.NotContains(t, metrics, "etcd_network_client_grpc_sent_bytes_total 0\n")
-	// etcd 3.7.4 has metrics for 45 methods, plus 7 for locks and elections once those are called. All other
+	// etcd 3.7.4 has metrics for 45 methods. It adds 7 lock and election methods on their first use. All other
 	// methods belong to Pebbledash's own services.
 	all := strings.Count(metrics, "\ngrpc_server_started_total{")
 	own := regexp.MustCompile(`\ngrpc_server_started_total\{.*grpc_service="pebbledash`).FindAllString(metrics, -1)

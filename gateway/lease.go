@@ -48,8 +48,8 @@ func (s *leaseServer) LeaseGrant(ctx context.Context, r *pb.LeaseGrantRequest) (
 		case r.ID != 0:
 			return nil, err
 		case err == rpctypes.ErrGRPCLeaseExist && lost: //nolint:errorlint // doAs returns the sentinel.
-			// The ID is random, so the lease must come from this call's earlier attempt. The answer to that
-			// attempt was lost in a leader change.
+			// An earlier attempt created this lease, but its answer was lost in a leader change. The ID is random,
+			// so the lease is not another client's.
 			info, err := s.store.LeaseTimeToLive(ctx, id, false)
 			if err != nil {
 				return nil, toGRPC(err)
@@ -158,8 +158,8 @@ func (s *leaseServer) keepAlive(stream grpc.BidiStreamingServer[pb.LeaseKeepAliv
 			s.streamFailed(stream.Context(), err, s.metrics.keepAliveReceive)
 			return err
 		}
-		// Build the header before renewing the lease. A client must not see a renewal at a revision at which
-		// the lease was already gone.
+		// Build the header before renewing. Otherwise the header could show a revision at which the lease is
+		// already gone.
 		resp := &pb.LeaseKeepAliveResponse{Header: s.header(0), ID: r.ID}
 		if err := s.permitted(stream.Context(), func(by Caller) error { return s.users.CheckRenewal(by, r.ID) }); err != nil {
 			return err

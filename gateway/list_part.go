@@ -13,11 +13,11 @@ import (
 const firstPart = 4 << 10
 
 // listPart holds a part of a list, encoded as the key-value fields of a RangeResponse. Each key and value is copied
-// once, from the store. To create a listPart, set only the fields "pool" and "most".
+// only once. A new listPart needs only pool and maxBytes.
 type listPart struct {
 	pool *bufferpool.Pool
-	// most is the maximum size of a part in bytes. A part with a single key may be larger.
-	most int
+	// maxBytes limits the size of a part. A part with a single key may be larger.
+	maxBytes int
 	// buffer comes from the pool. b holds the bytes that have been written to the buffer.
 	buffer *[]byte
 	b      []byte
@@ -29,7 +29,7 @@ type listPart struct {
 func (p *listPart) add(kv *mvccpb.KeyValue) bool {
 	size := pbencode.SizeKV(kv)
 	n := pbencode.SizeField(size)
-	if len(p.b)+n > p.most && len(p.b) > 0 {
+	if len(p.b)+n > p.maxBytes && len(p.b) > 0 {
 		return false
 	}
 	p.grow(n)
@@ -45,7 +45,7 @@ func (p *listPart) grow(n int) {
 		return
 	}
 	// A list that outgrows its first buffer is usually long, so grow by a large factor.
-	size := max(n, min(16*cap(p.b), p.most), firstPart)
+	size := max(n, min(16*cap(p.b), p.maxBytes), firstPart)
 	buffer := p.pool.Get(size)
 	b := append((*buffer)[:0], p.b...)
 	if p.buffer != nil {
@@ -79,10 +79,11 @@ type listEnd struct {
 	count  int64
 }
 
-// before appends the fields that precede the keys. The method behind appends the fields that follow the keys.
-func (e *listEnd) before(b []byte) []byte { return appendAnswerHeader(b, e.header) }
+// appendPrefix appends the fields that precede the keys.
+func (e *listEnd) appendPrefix(b []byte) []byte { return appendAnswerHeader(b, e.header) }
 
-func (e *listEnd) behind(b []byte) []byte {
+// appendSuffix appends the fields that follow the keys.
+func (e *listEnd) appendSuffix(b []byte) []byte {
 	if e.more {
 		b = pbencode.AppendNum(b, rangeMore, 1)
 	}
@@ -104,14 +105,14 @@ func (c *rangeChunk) WireBuffers() mem.BufferSlice { return c.buffers }
 // chunk turns the written bytes into a message, and empties the part.
 func (p *listPart) chunk(end listEnd) *rangeChunk {
 	c := &rangeChunk{keys: p.keys, bytes: p.bytes, count: end.count}
-	before, behind := end.before(nil), end.behind(nil)
-	head := pbencode.AppendHead(make([]byte, 0, 2*maxNumber+len(before)), streamRange, len(before)+len(p.b)+len(behind))
-	c.buffers = append(make(mem.BufferSlice, 0, 3), mem.SliceBuffer(append(head, before...)))
+	prefix, suffix := end.appendPrefix(nil), end.appendSuffix(nil)
+	head := pbencode.AppendHead(make([]byte, 0, 2*maxNumber+len(prefix)), streamRange, len(prefix)+len(p.b)+len(suffix))
+	c.buffers = append(make(mem.BufferSlice, 0, 3), mem.SliceBuffer(append(head, prefix...)))
 	if list := p.take(); list != nil {
 		c.buffers = append(c.buffers, list)
 	}
-	if len(behind) > 0 {
-		c.buffers = append(c.buffers, mem.SliceBuffer(behind))
+	if len(suffix) > 0 {
+		c.buffers = append(c.buffers, mem.SliceBuffer(suffix))
 	}
 	return c
 }

@@ -12,10 +12,9 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// callAs returns a client that calls this server with the identity of ctx's caller. The returned function end closes
-// the client. The client outlives ctx, so that it can clean up after a cancelled call. The returned context is
-// cancelled when ctx ends or the server stops.
-func (s *Server) callAs(ctx context.Context) (client *clientv3.Client, bound context.Context, end func(), err error) {
+// callAs returns a client that calls this server with the identity of ctx's caller. The client stays open until
+// cleanup is called. The returned context is cancelled when ctx ends or the server stops.
+func (s *Server) callAs(ctx context.Context) (client *clientv3.Client, bound context.Context, cleanup func(), err error) {
 	conn, err := s.loopback.Trusted()
 	if err != nil {
 		return nil, nil, nil, rpctypes.ErrGRPCStopped
@@ -23,42 +22,42 @@ func (s *Server) callAs(ctx context.Context) (client *clientv3.Client, bound con
 	ctx, release := s.loopback.ActFor(ctx)
 	bound, cancel := context.WithCancelCause(ctx)
 	stop := context.AfterFunc(s.lifetime, func() { cancel(rpctypes.ErrGRPCStopped) })
+	// The client outlives ctx, so that it can clean up after a cancelled call.
 	client = clientv3.NewCtxClient(context.WithoutCancel(ctx))
 	client.KV = detachedKV{clientv3.NewKVFromKVClient(pb.NewKVClient(conn), client)}
 	client.Lease = clientv3.NewLeaseFromLeaseClient(pb.NewLeaseClient(conn), client, time.Second)
 	client.Watcher = clientv3.NewWatchFromWatchClient(pb.NewWatchClient(conn), client)
-	end = func() {
+	cleanup = func() {
 		stop()
 		cancel(nil)
 		_ = client.Close() // The only error of Close is that the client's context has ended.
 		release()
 	}
-	return client, bound, end, nil
+	return client, bound, cleanup, nil
 }
 
-// detachedKV completes transactions even if the caller has cancelled. A caller joins the queue of a lock with a
-// transaction, and can be removed from the queue only once the outcome of that transaction is known. The server's own
-// timeout still limits how long the transaction takes.
+// detachedKV completes transactions even if the caller has cancelled. The server's own timeout still applies.
 type detachedKV struct{ clientv3.KV }
 
 // Txn implements clientv3.KV.
 func (kv detachedKV) Txn(ctx context.Context) clientv3.Txn {
+	// The transaction may add the caller to a lock's queue. Its outcome is needed to remove a cancelled caller again.
 	return &retryingTxn{Txn: kv.KV.Txn(context.WithoutCancel(ctx))}
 }
 
 // maxPlaceTries bounds the attempts to join the queue of a lock or an election.
 const maxPlaceTries = 3
 
-// retryingTxn retries after a leader change, if the transaction joins the queue of a lock or an election. The
-// retry is safe, because a caller that is already in the queue keeps its place.
+// retryingTxn retries after a leader change, but only if the transaction joins the queue of a lock or an election.
+// Joining twice is safe: the caller keeps its original place.
 type retryingTxn struct {
 	clientv3.Txn
 	takesPlace bool
 }
 
-// If implements clientv3.Txn. It also detects a transaction that joins the queue of a lock or an election: the only
-// condition of such a transaction is that a key does not exist.
+// If implements clientv3.Txn.
 func (t *retryingTxn) If(cs ...clientv3.Cmp) clientv3.Txn {
+	// A transaction that joins a queue has a single condition: that a key does not exist.
 	if len(cs) == 1 {
 		c := cs[0].GetCompare()
 		created, ok := c.TargetUnion.(*pb.Compare_CreateRevision)
@@ -103,12 +102,12 @@ func asCaller[R any](
 	return r, callError(ctx, err)
 }
 
-// callError translates an error from the client of callAs. etcd's client strips the gRPC status from errors, so
-// they would be sent as Unknown. callError restores the code of temporary errors, so that clients retry.
+// callError translates an error from a client made by callAs into the error for the caller.
 func callError(bound context.Context, err error) error {
 	if err != nil && context.Cause(bound) == rpctypes.ErrGRPCStopped { //nolint:errorlint // The cause is never wrapped.
 		return rpctypes.ErrGRPCStopped
 	}
+	// etcd's client strips the gRPC status from errors. Restore the code of temporary errors, so that callers retry.
 	if e, ok := errors.AsType[rpctypes.EtcdError](err); ok &&
 		(e.Code() == codes.Unavailable || e.Code() == codes.DeadlineExceeded || e.Code() == codes.ResourceExhausted) {
 		return status.Error(e.Code(), e.Error())

@@ -12,8 +12,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/group"
 )
 
-// Without a quorum, lock and election calls fail with etcd's timeout error, whose code is Unavailable. The code
-// matters, because clients retry after Unavailable but not after Unknown.
+// Without a quorum, lock and election calls fail with etcd's timeout error. Its code must be Unavailable, because
+// clients do not retry after Unknown.
 func TestLocksWithoutQuorum(t *testing.T) {
 	store := newFakeStore()
 	store.do = func(context.Context, evaluate.Op) (evaluate.Result, error) {

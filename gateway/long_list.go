@@ -17,13 +17,13 @@ import (
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
-// The answer to a Range is one message, and may be as large as the store. With gateway/transport, an answer
-// larger than maxAtOnce is sent while it is being read. It then needs only a few buffers, and the client
-// receives the first keys while the server still reads the last.
+// The answer to a Range is one message, and may be as large as the store. With gateway/transport, the server sends
+// an answer above maxAtOnce while still reading it from the store. Such an answer needs only a few buffers, and its
+// first keys reach the client early.
 //
-// A message begins with its length, so the store first walks over the keys without reading their values. The
-// resulting length is a few bytes too high for each key. The difference is filled with extra Count fields. They
-// are harmless, because protobuf keeps only the last value of a field.
+// A message begins with its length, so the store first measures the range without reading the values. The measured
+// length is a few bytes too high for each key. The server pads the message to that length with extra Count fields.
+// The padding is harmless, because protobuf keeps only the last value of a field.
 
 // maxAtOnce bounds the bytes of keys and values in an answer that is built in memory.
 const maxAtOnce = 256 << 10
@@ -31,12 +31,11 @@ const maxAtOnce = 256 << 10
 // usualLimit is the default message size limit of gRPC clients. etcd's clients accept 2 GiB.
 const usualLimit = 4 << 20
 
-// errPadded means that a list fits into usualLimit without its padding, but not with it. Such a list is
-// built in memory.
+// errPadded means that the padding alone would push a list over usualLimit. Such a list is built in memory.
 var errPadded = errors.New("gateway: the padded list exceeds the default message size limit of gRPC clients")
 
-// mayBeLong reports whether the answer to r may be sent while it is still being read. Sorted and filtered
-// ranges do not qualify, because they need all keys first. Ranges without values are never treated as long.
+// mayBeLong reports whether the answer to r can be sent as a longList. Sorted and filtered ranges cannot, because
+// they need all keys first. Ranges without values are never treated as long.
 func mayBeLong(r *pb.RangeRequest) bool {
 	return len(r.RangeEnd) > 0 && !r.CountOnly && !r.KeysOnly && checkRangeStream(r) == nil && r.SortTarget == pb.RangeRequest_KEY
 }
@@ -49,14 +48,16 @@ type longList struct {
 	guard  stallGuard
 	part   listPart
 	out    *transport.Long
-	// left is how many bytes of the announced length are still available for keys and padding. missing counts
-	// the keys that have not been read yet.
-	left, missing int64
-	end           listEnd
-	// waited is the time spent waiting for the client. keys and bytes count what was sent.
-	waited      time.Duration
+	// bytesLeft is how much of the announced length remains for keys and padding.
+	bytesLeft int64
+	// keysLeft counts the keys that have not been read yet.
+	keysLeft int64
+	end      listEnd
+	// waitTime is the time spent waiting for the client.
+	waitTime time.Duration
+	// keys and bytes count what was sent.
 	keys, bytes int64
-	// padded is set when begin returns errPadded.
+	// padded is set if longList.begin returned errPadded.
 	padded bool
 }
 
@@ -68,7 +69,7 @@ func (s *Server) sendLong(ctx context.Context, r *pb.RangeRequest, share *cpuSha
 	}
 	l := &longList{
 		server: s, ctx: ctx, share: share, guard: s.stallGuard(pb.KV_Range_FullMethodName),
-		part: listPart{pool: &s.codec.buffers, most: streamChunkBytes},
+		part: listPart{pool: &s.codec.buffers, maxBytes: streamChunkBytes},
 	}
 	defer l.part.drop()
 	op := toRange(r)
@@ -93,9 +94,9 @@ func (s *Server) sendLong(ctx context.Context, r *pb.RangeRequest, share *cpuSha
 func (l *longList) begin(e evaluate.Extent) (err error) {
 	l.end = listEnd{l.server.header(e.Revision), e.Count > e.Keys, e.Count}
 	l.part.grow(firstPart)
-	l.part.b = l.end.before(l.part.b)
-	l.left, l.missing = e.Bytes+minPadding, e.Keys
-	size := len(l.part.b) + int(l.left) + len(l.behind(nil))
+	l.part.b = l.end.appendPrefix(l.part.b)
+	l.bytesLeft, l.keysLeft = e.Bytes+minPadding, e.Keys
+	size := len(l.part.b) + int(l.bytesLeft) + len(l.appendSuffix(nil))
 	if l.padded = size > usualLimit && int64(size)-minPadding-e.Keys*evaluate.MaxExcess <= usualLimit; l.padded {
 		return errPadded
 	}
@@ -105,8 +106,8 @@ func (l *longList) begin(e evaluate.Extent) (err error) {
 }
 
 func (l *longList) take(kv *mvccpb.KeyValue) error {
-	l.left -= int64(pbencode.SizeField(pbencode.SizeKV(kv)))
-	l.missing--
+	l.bytesLeft -= int64(pbencode.SizeField(pbencode.SizeKV(kv)))
+	l.keysLeft--
 	if l.part.add(kv) {
 		return nil
 	}
@@ -125,12 +126,12 @@ func (l *longList) send() error {
 		return nil
 	}
 	if !l.out.Ready() {
-		l.share.rest()
+		l.share.release()
 		began := l.server.clock.Now()
 		err := l.guard.wait(l.out.Wait)
-		l.waited += l.server.clock.Since(began)
+		l.waitTime += l.server.clock.Since(began)
 		if err == nil {
-			err = l.share.compute(l.ctx)
+			err = l.share.acquire(l.ctx)
 		}
 		if err != nil {
 			b.Free()
@@ -140,41 +141,41 @@ func (l *longList) send() error {
 	return l.out.Send(b)
 }
 
-// errMeasured means that the keys read for a list do not match the size that the store measured beforehand.
+// errMeasured means that a list does not have the size that the store measured beforehand.
 var errMeasured = status.Error(codes.Internal, "pebbledash: the size of a list changed while it was being sent")
 
-// finish sends the padding and the final fields. It fails if keys are missing, so that no client mistakes a
-// part for the whole list.
+// finish sends the padding and the final fields. It fails if keys are missing, so that a truncated list never looks
+// complete.
 func (l *longList) finish() error {
-	if l.left < minPadding || l.missing != 0 {
+	if l.bytesLeft < minPadding || l.keysLeft != 0 {
 		return errMeasured
 	}
-	for l.left > 0 {
-		n := min(l.left, paddingPart)
-		if l.left-n == 1 {
+	for l.bytesLeft > 0 {
+		n := min(l.bytesLeft, paddingPart)
+		if l.bytesLeft-n == 1 {
 			n--
 		}
-		if len(l.part.b)+int(n) > l.part.most {
+		if len(l.part.b)+int(n) > l.part.maxBytes {
 			if err := l.send(); err != nil {
 				return err
 			}
 		}
 		l.part.grow(int(n))
 		l.part.b = appendPadding(l.part.b, int(n))
-		l.left -= n
+		l.bytesLeft -= n
 	}
 	l.part.grow(2 * maxNumber)
-	l.part.b = l.behind(l.part.b)
+	l.part.b = l.appendSuffix(l.part.b)
 	return l.send()
 }
 
-// behind appends the fields that follow the padding. It always appends Count, even if it is 0, because the padding
-// consists of Count fields and the client keeps only the last one.
-func (l *longList) behind(b []byte) []byte {
+// appendSuffix appends the fields that follow the padding.
+func (l *longList) appendSuffix(b []byte) []byte {
 	if l.end.count == 0 {
+		// Write Count even if it is 0. Otherwise the client would take the padding for the count.
 		return append(b, rangeCount, 0)
 	}
-	return l.end.behind(b)
+	return l.end.appendSuffix(b)
 }
 
 const (

@@ -213,7 +213,7 @@ func TestPadding(t *testing.T) {
 		b := appendPadding(nil, n)
 		require.Len(t, b, n)
 		got := new(pb.RangeResponse)
-		require.NoError(t, proto.Unmarshal((&listEnd{count: 7}).behind(b), got))
+		require.NoError(t, proto.Unmarshal((&listEnd{count: 7}).appendSuffix(b), got))
 		require.True(t, proto.Equal(&pb.RangeResponse{Count: 7}, got))
 	}
 }

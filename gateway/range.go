@@ -66,7 +66,7 @@ func (s *kvServer) RangeStream(r *pb.RangeRequest, stream grpc.ServerStreamingSe
 	}
 	op := toRange(r)
 
-	part := listPart{pool: &s.codec.buffers, most: s.cfg.StreamChunkBytes}
+	part := listPart{pool: &s.codec.buffers, maxBytes: s.cfg.StreamChunkBytes}
 	defer part.drop()
 	send := func(end listEnd) error {
 		if err := s.users.RecheckStream(stream.Context(), by, r); err != nil {

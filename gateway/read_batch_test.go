@@ -99,11 +99,11 @@ func TestSlowReadOnKeptGoroutine(t *testing.T) {
 		r.server.reader.work <- &readBatch{reads: []*asyncCall{c}} // Only the kept goroutine receives from this channel.
 		close(held)
 	}
-	r.instead.Store(&hold)
+	r.serveHook.Store(&hold)
 	ended := make(chan error, 1)
 	go func() { ended <- get("slow") }()
 	<-held
-	r.instead.Store(nil)
+	r.serveHook.Store(nil)
 	err := get("later")
 	close(slow.over)
 	require.NoError(t, err)

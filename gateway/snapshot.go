@@ -23,7 +23,7 @@ func (s *maintenanceServer) Snapshot(_ *pb.SnapshotRequest, stream grpc.ServerSt
 	out := &snapshotSender{stream: stream, version: s.cfg.StorageVersion, buf: make([]byte, 0, snapshotChunk)}
 	err := s.store.Snapshot(stream.Context(), s.cfg.StorageVersion, s.cfg.ClusterVersion, func(size int64) io.Writer {
 		s.log.Info("sending a snapshot to a client", "bytes", size)
-		out.left, out.inTime = size, s.copyLimit(pb.Maintenance_Snapshot_FullMethodName, size)
+		out.left, out.checkDeadline = size, s.copyLimit(pb.Maintenance_Snapshot_FullMethodName, size)
 		return out
 	})
 	if err == nil {
@@ -47,8 +47,8 @@ type snapshotSender struct {
 	buf     []byte
 	// left counts the bytes that are still to be sent.
 	left int64
-	// inTime returns an error once the copy has taken too long (see copyLimit).
-	inTime func() error
+	// checkDeadline returns an error once the copy has taken too long (see copyLimit).
+	checkDeadline func() error
 }
 
 // snapshotSum is the length of the checksum at the end of a snapshot.
@@ -92,7 +92,7 @@ func (s *snapshotSender) flush() error {
 
 // send sends blob as one message. The codec copies blob, so the caller may reuse it.
 func (s *snapshotSender) send(blob []byte) error {
-	if err := s.inTime(); err != nil {
+	if err := s.checkDeadline(); err != nil {
 		return err
 	}
 	s.left -= int64(len(blob))

@@ -27,7 +27,7 @@ func (s *Server) unary(ctx context.Context, req any, info *grpc.UnaryServerInfo,
 	defer func() {
 		took := s.clock.Since(c.began)
 		if l, ok := resp.(*longList); ok {
-			took -= l.waited
+			took -= l.waitTime
 		}
 		c.end(took, err)
 	}()
