@@ -88,7 +88,7 @@ func (r *batcher) refill() error {
 			r.ended = true
 			return r.w.err
 		}
-		row := batchRow{rev: r.w.rev, store: r.w.at.number, key: len(r.keys)}
+		row := batchRow{rev: r.w.rev, store: r.w.cur.number, key: len(r.keys)}
 		r.keys = append(r.keys, r.w.key...)
 		row.rec = len(r.keys)
 		r.ahead = append(r.ahead, row)

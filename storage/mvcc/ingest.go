@@ -355,7 +355,7 @@ func (s *Store) reload() error {
 		return err
 	}
 	s.scrubbed.Store(scrubbed)
-	s.cut.Store(false)
+	s.partlyScrubbed.Store(false)
 	s.resumed = false
 	s.Compact(scrubbed)
 	if !s.deferred {

@@ -20,4 +20,4 @@ func (s *Store) Scrubbing() bool {
 func (s *Store) WhenListed(fn func()) { s.listed = fn }
 
 // IsCut reports whether the last revision that Scrub has reached is only partly scrubbed.
-func (s *Store) IsCut() bool { return s.cut.Load() }
+func (s *Store) IsCut() bool { return s.partlyScrubbed.Load() }

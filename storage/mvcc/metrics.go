@@ -48,11 +48,12 @@ func versionBytes(key []byte, record int) int64 {
 // Replicas differ only by the versions that they have not scrubbed yet.
 func (s *Store) Bytes() int64 { return s.bytes.Load() }
 
-// loadBytes recomputes the result of Bytes from the stored counters. It publishes the value with a single atomic write,
-// because a mix of old and new counters could exceed any quota.
+// loadBytes recomputes the result of Bytes from the stored counters.
 func (s *Store) loadBytes() error {
 	freed, err := s.readMetaRevision(metaFreed)
 	s.freed = freed
+	// Publish the difference in one write. A reader that mixed an old and a new counter could see a size
+	// above any quota.
 	s.bytes.Store(s.applied.Written - freed)
 	return err
 }

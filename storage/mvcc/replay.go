@@ -9,8 +9,9 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// Replay applies later changes to a state that Adopt has prepared, before the raft logs are created. After
-// Finish the state must be adopted again, at its new revision. A Replay is not safe for concurrent use.
+// Replay applies later changes to a state that Adopt has prepared. It is not safe for concurrent use.
+//
+// Run a Replay before the raft logs are created. After Finish, call Adopt again with the new revision.
 type Replay struct {
 	// rows batches the writes. rows.written holds the bytes not yet added to each group's Applied.Written.
 	rows      *Restore
@@ -18,9 +19,9 @@ type Replay struct {
 	compacted int64
 }
 
-// NewReplay begins a replay on groups that are at the given revision. The "of" argument maps a key to its group.
-func NewReplay(db *engine.DB, groups []GroupID, of func(key []byte) GroupID, revision int64) *Replay {
-	r := &Replay{rows: NewRestore(db, groups, of), revision: revision}
+// NewReplay begins a replay on groups that are at the given revision.
+func NewReplay(db *engine.DB, groups []GroupID, groupOf func(key []byte) GroupID, revision int64) *Replay {
+	r := &Replay{rows: NewRestore(db, groups, groupOf), revision: revision}
 	r.rows.last = Revision{Main: revision, Sub: maxSub}
 	return r
 }
@@ -39,9 +40,9 @@ func (r *Replay) Moment(m Moment) error {
 	return r.rows.set(CoreGroup.timeKey(nil, m.Revision), binary.BigEndian.AppendUint64(nil, uint64(m.Time.UnixMilli())))
 }
 
-// Retain deletes all versions except those whose revisions are returned by the function next. That function must return
-// the revisions in ascending order, and false after the last one.
-func (r *Replay) Retain(ctx context.Context, next func() (Revision, bool, error)) error {
+// Retain deletes every version that nextKept does not list. nextKept must return revisions in ascending order,
+// and false at the end.
+func (r *Replay) Retain(ctx context.Context, nextKept func() (Revision, bool, error)) error {
 	stores, err := r.stores()
 	if err != nil {
 		return err
@@ -51,10 +52,10 @@ func (r *Replay) Retain(ctx context.Context, next func() (Revision, bool, error)
 		return err
 	}
 	defer w.close()
-	kept, more, err := next()
+	kept, more, err := nextKept()
 	for err == nil && w.next() {
 		for more && err == nil && kept.Compare(w.rev) < 0 {
-			kept, more, err = next()
+			kept, more, err = nextKept()
 		}
 		if err == nil && (!more || kept != w.rev) {
 			err = r.remove(w)
@@ -69,7 +70,7 @@ func (r *Replay) remove(w *walk) error {
 	if err != nil {
 		return err
 	}
-	g := w.at.store.group
+	g := w.cur.store.group
 	r.rows.written[g] -= versionBytes(w.key, len(rec))
 	return errors.Join(r.rows.delete(g.dataKey(nil, w.key, w.rev)), r.rows.delete(g.revsKey(nil, w.rev)))
 }
@@ -77,8 +78,8 @@ func (r *Replay) remove(w *walk) error {
 // replayScrubRows is how many rows Compact deletes in one batch.
 const replayScrubRows = 1000
 
-// Compact deletes the versions that a compaction at rev frees, so that a long replay needs no more space than
-// the original store did.
+// Compact deletes the versions that a compaction at rev frees. This keeps a long replay from using more space
+// than the original store.
 // REQUIRES: all changes up to rev have been added.
 func (r *Replay) Compact(ctx context.Context, rev int64) error {
 	if rev <= r.compacted {
@@ -156,15 +157,15 @@ func (r *Replay) Replace(leases []Lease, tables []Table) error {
 	return nil
 }
 
-// Finish deletes the stale 'a' rows of keys that were detached or deleted. If a key is attached to a lease
-// that is missing from the state, Finish adds that lease, provided that the "later" argument lists it.
-func (r *Replay) Finish(ctx context.Context, later []Lease) error {
+// Finish deletes stale lease attachments ('a' rows). If a key's lease is missing from the state, Finish adds
+// the lease from laterLeases, if it is listed there.
+func (r *Replay) Finish(ctx context.Context, laterLeases []Lease) error {
 	stores, err := r.stores()
 	if err != nil {
 		return err
 	}
 	candidates := map[int64]Lease{}
-	for _, l := range later {
+	for _, l := range laterLeases {
 		candidates[l.ID] = l
 	}
 	for _, s := range stores {

@@ -16,9 +16,9 @@ const restoreBatchBytes = 1 << 20
 //
 // Call Version for each version in revision order, Lease for each lease, and then Finish.
 type Restore struct {
-	db     *engine.DB
-	groups []GroupID
-	of     func(key []byte) GroupID
+	db      *engine.DB
+	groups  []GroupID
+	groupOf func(key []byte) GroupID
 
 	batch   *engine.Batch
 	last    Revision
@@ -28,10 +28,10 @@ type Restore struct {
 	keyBuf, valueBuf []byte
 }
 
-// NewRestore begins a restore into groups in db. The "of" argument maps a key to its group.
-func NewRestore(db *engine.DB, groups []GroupID, of func(key []byte) GroupID) *Restore {
+// NewRestore begins a restore into groups in db.
+func NewRestore(db *engine.DB, groups []GroupID, groupOf func(key []byte) GroupID) *Restore {
 	return &Restore{
-		db: db, groups: groups, of: of, batch: db.NewBatch(),
+		db: db, groups: groups, groupOf: groupOf, batch: db.NewBatch(),
 		written: map[GroupID]int64{}, leases: map[int64]bool{},
 	}
 }
@@ -51,7 +51,7 @@ func (r *Restore) Version(v *Version) error {
 			rev.Main, rev.Sub, v.Key, v.Head.Version, v.Head.Create, v.Head.Mod)
 	}
 	r.last = rev
-	g := r.of(v.Key)
+	g := r.groupOf(v.Key)
 	r.keyBuf = g.dataKey(r.keyBuf[:0], v.Key, rev)
 	r.valueBuf = r.valueBuf[:0]
 	if !v.Tombstone {
@@ -105,8 +105,8 @@ func (r *Restore) commit() error {
 	return err
 }
 
-// Finish adds the derived rows, sets the groups' revision, and makes everything durable. compacted is the
-// compacted revision. scrubbed is the revision of the last finished compaction. Either may be 0.
+// Finish adds the derived rows, sets the groups' revisions, and makes everything durable. The compacted and
+// scrubbed revisions may be 0.
 // REQUIRES: scrubbed <= compacted <= revision, and no version is above revision.
 func (r *Restore) Finish(revision, compacted, scrubbed int64) error {
 	if revision < r.last.Main || scrubbed > compacted || compacted > revision {
@@ -162,10 +162,10 @@ func (r *Restore) attach(g GroupID) error {
 	})
 }
 
-// settleAttachments deletes the 'a' rows of keys that a later version has detached or deleted. For each
-// remaining row it calls attached with the row's lease. It reads only the keys that had a lease.
+// settleAttachments deletes the lease attachments ('a' rows) of keys that were later detached or deleted. It
+// calls fn with the lease of each remaining attachment.
 // REQUIRES: the rows are committed.
-func (r *Restore) settleAttachments(ctx context.Context, s *Store, attached func(lease int64) error) error {
+func (r *Restore) settleAttachments(ctx context.Context, s *Store, fn func(lease int64) error) error {
 	lower, upper := s.group.bounds(tableAttach)
 	return s.each(lower, upper, func(row, _ []byte) error {
 		lease, key := splitAttachKey(row)
@@ -176,7 +176,7 @@ func (r *Restore) settleAttachments(ctx context.Context, s *Store, attached func
 		if !live || h.Lease != lease {
 			return r.delete(row)
 		}
-		return attached(lease)
+		return fn(lease)
 	})
 }
 

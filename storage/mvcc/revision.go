@@ -52,8 +52,8 @@ func (s Span) Single() bool {
 	return len(s.End) == n+1 && s.End[n] == 0 && string(s.End[:n]) == string(s.Key)
 }
 
-// and returns the intersection of two spans.
-func (s Span) and(other Span) Span {
+// intersect returns the intersection of two spans.
+func (s Span) intersect(other Span) Span {
 	if string(s.Key) < string(other.Key) {
 		s.Key = other.Key
 	}

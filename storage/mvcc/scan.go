@@ -187,10 +187,10 @@ func (sc *Scanner) nextSegment() {
 	sc.started = false
 }
 
-// settle moves from a key's newest version to its version at the scan's revision, or on to the next key if there is no
-// such version. The result live reports whether the key exists at that revision. The result moved is false at the end
-// of the segment and after an error.
-func (sc *Scanner) settle() (live, moved bool) {
+// settle moves the iterator to the version that is visible at the scan's revision, skipping keys that have only
+// newer versions. live is false if the key is deleted at that revision. ok is false at the end of the segment or
+// on an error.
+func (sc *Scanner) settle() (live, ok bool) {
 	for {
 		key, rev, err := splitDataKey(sc.it.Key())
 		if err != nil {
@@ -264,9 +264,10 @@ func (sc *Scanner) Look(kv *mvccpb.KeyValue, keysOnly bool) error {
 	return nil
 }
 
-// MaxSize implements Cursor. A 'k' row and a KeyValue both encode numbers as varints. So a KeyValue is larger
-// only by its tags, its lengths, the key and the mod revision.
+// MaxSize implements Cursor.
 func (sc *Scanner) MaxSize() int {
+	// A 'k' row and a KeyValue both encode numbers as varints. The KeyValue adds only tags, lengths, the key and
+	// the mod revision.
 	const tags = 6
 	value := sc.it.LazyValue()
 	n := value.Len()

@@ -221,12 +221,13 @@ func numbered(args []string, prefix string, otherwise int64) ([]string, int64, e
 	return slices.Delete(slices.Clone(args), i, i+1), n, err
 }
 
-// entry encodes the lines of one batch. The field heads holds the versions that earlier lines have written. The field
-// last is the greatest revision so far.
+// entry encodes the lines of one batch.
 type entry struct {
-	s     *script
+	s *script
+	// heads holds the versions that earlier lines have written.
 	heads map[string]mvcc.Head
-	last  int64
+	// last is the greatest revision so far.
+	last int64
 }
 
 func (s *script) apply(lines []string) string {

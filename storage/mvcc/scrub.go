@@ -12,12 +12,14 @@ import (
 )
 
 // ScrubPending reports whether Scrub has work left from a compaction.
-func (s *Store) ScrubPending() bool { return s.Scrubbed() < s.compacted.Load() || s.cut.Load() }
+func (s *Store) ScrubPending() bool {
+	return s.Scrubbed() < s.compacted.Load() || s.partlyScrubbed.Load()
+}
 
 // HasScrubbed reports whether Scrub has finished revision rev, or has no work left.
 func (s *Store) HasScrubbed(rev int64) bool {
 	done := s.Scrubbed()
-	if s.cut.Load() {
+	if s.partlyScrubbed.Load() {
 		done--
 	}
 	return done >= rev || !s.ScrubPending()
@@ -26,20 +28,20 @@ func (s *Store) HasScrubbed(rev int64) bool {
 // Scrubbed returns the revision up to which Scrub has run. Versions below it may be missing.
 func (s *Store) Scrubbed() int64 { return s.scrubbed.Load() }
 
-// Scrub deletes the versions that compactions have freed. It walks the changes between the last compaction and this
-// one, and deletes the version that each replaced. So its cost grows with the number of changes, not of keys.
+// Scrub deletes the versions that compactions have freed. Its cost grows with the number of changes since the
+// previous compaction, not with the number of keys. Only one goroutine may scrub.
 //
-// A round finds the replaced versions of many changes, and deletes them in steps of about stepRows rows.
-// Between steps Scrub calls pause, which may block. If pause returns false, Scrub returns, and the next call
-// resumes the work. Scrub also stops before a pending BulkDelete (see FinishDeletes). Only one goroutine may
-// scrub.
+// Scrub works in steps of about stepRows rows, and calls pause between steps. pause may block, or return false to
+// stop the scrub. The next call of Scrub resumes the work.
+//
+// Scrub also stops before a pending BulkDelete (see FinishDeletes).
 func (s *Store) Scrub(stepRows int, pause func() bool) error {
 	return s.ScrubTo(math.MaxInt64, stepRows, pause)
 }
 
 // ScrubTo is like Scrub, but stops at revision rev.
 func (s *Store) ScrubTo(rev int64, stepRows int, pause func() bool) error {
-	for limit := s.scrubLimit(rev); s.Scrubbed() < limit || s.Scrubbed() == limit && s.cut.Load(); limit = s.scrubLimit(rev) {
+	for limit := s.scrubLimit(rev); s.Scrubbed() < limit || s.Scrubbed() == limit && s.partlyScrubbed.Load(); limit = s.scrubLimit(rev) {
 		if goOn, err := s.scrubSome(rev, stepRows, pause); err != nil || !goOn {
 			return err
 		}
@@ -57,8 +59,8 @@ func (s *Store) scrubLimit(to int64) int64 {
 	return to
 }
 
-// roundSteps limits the number of steps in a round. Larger rounds find the replaced versions faster, because more of
-// these versions lie in the same blocks.
+// roundSteps limits the number of steps in a round of Scrub. Larger rounds are faster, because more of their
+// lookups share a block.
 const roundSteps = 32
 
 // scrubSome runs one round: it finds the replaced versions, passes them to the Keeper if there is one, and deletes
@@ -75,7 +77,7 @@ func (s *Store) scrubSome(to int64, stepRows int, pause func() bool) (goOn bool,
 	if from >= target {
 		return true, nil // An ingest has replaced the rows.
 	}
-	if s.cut.Load() {
+	if s.partlyScrubbed.Load() {
 		last = from
 	}
 	r := scrubRound{store: s, keeper: s.keeper, from: from, to: target, last: last}
@@ -103,19 +105,18 @@ func (s *Store) scrubSome(to int64, stepRows int, pause func() bool) (goOn bool,
 	return true, nil
 }
 
-// scrubRound scrubs a range of revisions in steps. After each step the state looks as if it had been
-// compacted at the step's last revision, so a reopened store can be read from that revision on (doc.go,
-// invariant 4).
+// scrubRound scrubs a range of revisions in steps. Each step leaves a state that is validly compacted at the
+// step's last revision (doc.go, invariant 4). After a restart, the store can be read from that revision on.
 type scrubRound struct {
 	store *Store
 	// keeper receives the versions before they are deleted. It may be nil.
 	keeper Keeper
 	// from is the revision at which the previous round or compaction ended. to is the last revision of this round.
 	from, to int64
-	// done is the argument for Keeper.Kept: after lookAll, the Keeper has received all versions up to this revision.
-	done int64
-	// changes holds the changes that remain to be scrubbed, in revision order. It includes the changes at
-	// r.from, because the previous round kept their tombstones.
+	// keptUpTo is the revision up to which findAllReplaced passes all freed versions to the Keeper.
+	keptUpTo int64
+	// changes holds the changes that remain to be scrubbed, in revision order. It starts with the last revision
+	// of the previous round, because that revision still has its tombstones.
 	changes []scrubChange
 	// long is set if a revision has too many changes for a round. scrubLong handles it.
 	long bool
@@ -123,29 +124,28 @@ type scrubRound struct {
 	last int64
 	// looked counts the examined changes.
 	looked int
-	// bytes counts the bytes passed to the Keeper. The field most is the limit for that count.
-	bytes, most int64
-	// kept holds the tombstones of the latest scrubbed revision. They are deleted once a step moves past that
-	// revision.
-	kept []*scrubChange
+	// bytes counts the bytes passed to the Keeper, and must not exceed maxBytes.
+	bytes, maxBytes int64
+	// tombstones holds the deletions of the latest scrubbed revision. Their rows stay until a step moves past
+	// that revision.
+	tombstones []*scrubChange
 }
 
 // scrubChange is a change and the version that it frees.
 type scrubChange struct {
 	key []byte
 	rev Revision
-	// older is the revision of the version that the change replaced, and size is the size of that version. The field
-	// older is zero if the change replaced nothing, or if it replaced a tombstone that this round deletes as a separate
-	// change.
+	// older is the revision of the version that the change replaced, or zero if there is none. It is also zero
+	// for a replaced tombstone that has its own scrubChange in this round.
 	older Revision
-	size  int
+	// size is the size of the replaced version.
+	size int
 	// tombstone is set if the change is a deletion, whose row is deleted too.
 	tombstone bool
 }
 
-// prepare lists the next changes, and finds the versions that they free. The parameter most is the approximate limit on
-// the number of changes.
-func (r *scrubRound) prepare(most int) (err error) {
+// prepare lists the next changes, up to about limit, and finds the versions that they free.
+func (r *scrubRound) prepare(limit int) (err error) {
 	s := r.store
 	it, err := s.db.NewIter(&engine.IterOptions{
 		LowerBound: s.group.revsKey(nil, Revision{Main: r.from}),
@@ -156,33 +156,33 @@ func (r *scrubRound) prepare(most int) (err error) {
 	}
 	defer func() { _ = it.Close() }()
 	to := r.to
-	return r.bounded(most, func(most int) error {
+	return r.withinKeeperLimit(limit, func(limit int) error {
 		r.to = to
-		if err := r.list(it, most); err != nil || r.long {
+		if err := r.list(it, limit); err != nil || r.long {
 			return err
 		}
-		return r.lookAll(it)
+		return r.findAllReplaced(it)
 	})
 }
 
 // errTooMuch means that the replaced versions exceed the Keeper's limit.
 var errTooMuch = errors.New("mvcc: the compacted versions of one scrub round exceed the history's size limit for a round")
 
-// bounded calls fn, which lists and examines about the given number of changes. If the replaced versions exceed
-// the Keeper's limit, bounded retries with a smaller number.
-func (r *scrubRound) bounded(most int, fn func(most int) error) error {
+// withinKeeperLimit calls fn with a limit on the number of changes to examine. If fn exceeds the Keeper's size
+// limit, it is called again for fewer changes.
+func (r *scrubRound) withinKeeperLimit(limit int, fn func(limit int) error) error {
 	if r.keeper == nil {
-		return fn(most)
+		return fn(limit)
 	}
 	s, bytes := r.store, r.keeper.Most()
-	for n := most; ; {
+	for n := limit; ; {
 		// Assume that the versions are as large as in the previous round.
 		if s.roundChanges > 0 {
-			n = min(most, s.roundChanges)
+			n = min(limit, s.roundChanges)
 		}
-		r.changes, r.looked, r.bytes, r.most = nil, 0, 0, bytes
+		r.changes, r.looked, r.bytes, r.maxBytes = nil, 0, 0, bytes
 		if n == 1 {
-			r.most = math.MaxInt64
+			r.maxBytes = math.MaxInt64
 		}
 		err := fn(n)
 		if errors.Is(err, errTooMuch) {
@@ -190,14 +190,14 @@ func (r *scrubRound) bounded(most int, fn func(most int) error) error {
 			continue
 		}
 		if err == nil && r.bytes < bytes/4 {
-			s.roundChanges = min(2*s.roundChanges, most)
+			s.roundChanges = min(2*s.roundChanges, limit)
 		}
 		return err
 	}
 }
 
-// lookAll finds the replaced versions in the given iterator's view, and passes them to the Keeper.
-func (r *scrubRound) lookAll(it *engine.Iterator) error {
+// findAllReplaced finds the replaced versions in the given iterator's view, and passes them to the Keeper.
+func (r *scrubRound) findAllReplaced(it *engine.Iterator) error {
 	s := r.store
 	data, err := s.cloneForData(it)
 	if err != nil {
@@ -205,7 +205,7 @@ func (r *scrubRound) lookAll(it *engine.Iterator) error {
 	}
 	defer func() { _ = data.Close() }()
 	if r.keeper == nil {
-		return r.look(data, r.changes)
+		return r.findReplaced(data, r.changes)
 	}
 	r.keeper.Begin(r.from, r.to)
 	for rest := r.changes; len(rest) > 0; {
@@ -214,26 +214,26 @@ func (r *scrubRound) lookAll(it *engine.Iterator) error {
 		for n < len(rest) && rest[n].rev.Main <= last {
 			n++
 		}
-		if err := r.look(data, rest[:n]); err != nil {
+		if err := r.findReplaced(data, rest[:n]); err != nil {
 			return err
 		}
 		rest = rest[n:]
 	}
-	r.keeper.Kept(r.done)
+	r.keeper.Kept(r.keptUpTo)
 	return nil
 }
 
 // list reads the round's changes. It never splits a revision, and includes at least one revision after r.last.
-func (r *scrubRound) list(it *engine.Iterator, most int) error {
+func (r *scrubRound) list(it *engine.Iterator, limit int) error {
 	for ok := it.First(); ok; ok = it.Next() {
 		rev, err := splitRevsKey(it.Key())
 		if err != nil {
 			return err
 		}
-		if n := len(r.changes); n >= most && rev.Main != r.changes[n-1].rev.Main && rev.Main-1 > r.last {
+		if n := len(r.changes); n >= limit && rev.Main != r.changes[n-1].rev.Main && rev.Main-1 > r.last {
 			r.to = rev.Main - 1
 			break
-		} else if n >= 2*most {
+		} else if n >= 2*limit {
 			r.cutLong(rev.Main)
 			break
 		}
@@ -246,21 +246,20 @@ func (r *scrubRound) list(it *engine.Iterator, most int) error {
 	if err := it.Error(); err != nil {
 		return fmt.Errorf("mvcc: scrub: %w", err)
 	}
-	r.done = r.to
+	r.keptUpTo = r.to
 	return nil
 }
 
 // looksPerYield is the number of lookups between two yields of the processor.
 const looksPerYield = 16
 
-// look finds the versions that the changes have replaced, and passes those that the Keeper wants to it. It
-// visits the changes in the order of the 'k' table, by key and newest first, so that the iterator only moves
-// forward.
-func (r *scrubRound) look(data *engine.Iterator, changes []scrubChange) error {
+// findReplaced finds the versions that the changes have replaced, and offers them to the Keeper.
+func (r *scrubRound) findReplaced(data *engine.Iterator, changes []scrubChange) error {
 	byKey := make([]*scrubChange, len(changes))
 	for i := range changes {
 		byKey[i] = &changes[i]
 	}
+	// Sort like the 'k' table, by key and then newest first, so that the iterator only moves forward.
 	slices.SortFunc(byKey, func(a, b *scrubChange) int {
 		if c := bytes.Compare(a.key, b.key); c != 0 {
 			return c
@@ -294,8 +293,8 @@ func (r *scrubRound) look(data *engine.Iterator, changes []scrubChange) error {
 				}
 			}
 		}
-		// The next row is the version that c replaced, if there is one. No older versions need a visit: earlier rounds
-		// left at most one version of the key from before this round's changes.
+		// The next row, if any, is the version that c replaced. There is no need to look further: earlier rounds
+		// left at most one old version of each key.
 		if ok = data.Next(); !ok {
 			if err := data.Error(); err != nil {
 				return fmt.Errorf("mvcc: scrub: %w", err)
@@ -318,17 +317,17 @@ func (r *scrubRound) look(data *engine.Iterator, changes []scrubChange) error {
 	return nil
 }
 
-// keep passes the iterator's current version to the Keeper. The argument "by" is the revision that frees the version.
-func (r *scrubRound) keep(data *engine.Iterator, key []byte, rev Revision, by int64) error {
+// keep offers the iterator's current version to the Keeper. freedAt is the revision that frees the version.
+func (r *scrubRound) keep(data *engine.Iterator, key []byte, rev Revision, freedAt int64) error {
 	k := r.keeper
-	if k == nil || !k.Wants(key, by) {
+	if k == nil || !k.Wants(key, freedAt) {
 		return nil
 	}
 	row, err := data.ValueAndErr()
 	if err != nil {
 		return fmt.Errorf("mvcc: scrub: %w", err)
 	}
-	if r.bytes += int64(len(key) + len(row)); r.bytes > r.most {
+	if r.bytes += int64(len(key) + len(row)); r.bytes > r.maxBytes {
 		return errTooMuch
 	}
 	k.Keep(key, rev, row)
@@ -357,12 +356,12 @@ func (r *scrubRound) step(stepRows int) error {
 			break
 		}
 		at = c.rev.Main
-		if err := r.drop(&step, c.rev.Main); err != nil {
+		if err := r.dropTombstones(&step, c.rev.Main); err != nil {
 			return err
 		}
 		step.rows++
 		if c.tombstone {
-			r.kept = append(r.kept, c)
+			r.tombstones = append(r.tombstones, c)
 		}
 		if c.older != (Revision{}) {
 			if err := r.delete(&step, c.key, c.older, c.size); err != nil {
@@ -371,24 +370,24 @@ func (r *scrubRound) step(stepRows int) error {
 		}
 		r.changes = r.changes[1:]
 	}
-	if err := r.drop(&step, to); err != nil {
+	if err := r.dropTombstones(&step, to); err != nil {
 		return err
 	}
 	if err := r.store.commitScrub(&step, to); err != nil {
 		return fmt.Errorf("mvcc: scrub: %w", err)
 	}
 	r.last, r.store.resumed = to, true
-	r.store.cut.Store(false)
+	r.store.partlyScrubbed.Store(false)
 	return nil
 }
 
-// drop deletes the tombstones in r.kept that are older than the given revision.
-func (r *scrubRound) drop(step *scrubStep, before int64) error {
-	for len(r.kept) > 0 && r.kept[0].rev.Main < before {
-		if err := r.delete(step, r.kept[0].key, r.kept[0].rev, 0); err != nil {
+// dropTombstones deletes the tombstones in r.tombstones that are older than rev.
+func (r *scrubRound) dropTombstones(step *scrubStep, rev int64) error {
+	for len(r.tombstones) > 0 && r.tombstones[0].rev.Main < rev {
+		if err := r.delete(step, r.tombstones[0].key, r.tombstones[0].rev, 0); err != nil {
 			return err
 		}
-		r.kept = r.kept[1:]
+		r.tombstones = r.tombstones[1:]
 	}
 	return nil
 }

@@ -13,8 +13,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// If a partly scrubbed store is reopened before the compaction takes effect, the store appears compacted at the
-// revision that Scrub has reached. Changes must still deliver a deletion at that revision.
+// TestPartScrubKeepsTombstone reopens a partly scrubbed store, which then appears compacted at the last scrubbed
+// revision. Changes must still deliver a deletion at that revision.
 func TestPartScrubKeepsTombstone(t *testing.T) {
 	for steps := 1; steps <= 6; steps++ {
 		t.Run(fmt.Sprint(steps), func(t *testing.T) {
@@ -29,8 +29,8 @@ func TestPartScrubKeepsTombstone(t *testing.T) {
 				revs = append(revs, e.Kv.ModRevision)
 				return nil
 			}))
-			// Changes must deliver every revision after the compacted one. It must also deliver the change at the
-			// compacted revision, if that change is a deletion or wrote the newest version of its key.
+			// Every revision from the compacted one on must be delivered. The exception is an overwritten or
+			// deleted put (2, 4 or 6) at exactly the compacted revision.
 			for rev := max(2, store.Compacted()); rev <= 7; rev++ {
 				if rev != 2 && rev != 4 && rev != 6 || rev > store.Compacted() {
 					require.Contains(t, revs, rev, "compacted at %d", store.Compacted())
@@ -60,8 +60,8 @@ func TestStepEndsWithRevision(t *testing.T) {
 	}
 }
 
-// TestScrubOfManyKeys: a revision that deleted very many keys is scrubbed in parts. However the
-// scrub is interrupted, all readable versions remain, and in the end no garbage is left.
+// TestScrubOfManyKeys interrupts the scrub of a revision that deleted very many keys. All readable versions must
+// survive, and no garbage may be left at the end.
 func TestScrubOfManyKeys(t *testing.T) {
 	const keys = 80
 	parts, seeds := 0, uint64(6)

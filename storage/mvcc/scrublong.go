@@ -7,23 +7,25 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// A revision may have deleted ten million keys, which is too many to scrub in one batch. Such a revision is
-// scrubbed in many steps. Each step leaves a state that is valid for a compaction at that revision, so the
-// first step already records the revision as scrubbed. To finish the work after a crash, the first scrub after
-// Open starts one revision early.
+// A revision may delete ten million keys, too many to scrub in one batch. Such a long revision is scrubbed in many
+// steps.
+//
+// Each step leaves a state that is validly compacted at the long revision, so even the first step records the
+// revision as scrubbed. A crash may therefore leave a recorded revision unfinished. To finish it, the first scrub
+// after Open starts one revision early.
 
 // scrubFrom returns the revision at which the next scrub starts. REQUIRES: scrubbing is held.
 func (s *Store) scrubFrom() int64 {
 	from := s.scrubbed.Load()
-	if !s.resumed || s.cut.Load() {
+	if !s.resumed || s.partlyScrubbed.Load() {
 		from = max(from-1, 0)
 	}
 	return from
 }
 
-// cutLong ends the round before the given revision, which has too many changes for one round. If that leaves the round
-// nothing to do, it sets r.long, so that scrubLong handles the revision.
+// cutLong ends the round just before revision main, which has too many changes for one round.
 func (r *scrubRound) cutLong(main int64) {
+	// If no earlier revision is left to scrub, let scrubLong handle this one.
 	if r.long = main-1 <= r.last; r.long {
 		r.changes = nil
 		return
@@ -34,10 +36,11 @@ func (r *scrubRound) cutLong(main int64) {
 	}
 }
 
-// scrubLong scrubs the single revision from+1. It passes all freed versions to the Keeper before it deletes any, so
-// that the history never has a gap. It returns early if an ingest has replaced the rows, that is, if s.replaced no
-// longer has the given value.
-func (s *Store) scrubLong(from, replaced int64, stepRows int, pause func() bool) (goOn bool, err error) {
+// scrubLong scrubs the single revision from+1. It returns early if an ingest replaces the rows, which it detects
+// by comparing s.replaced with ingests.
+func (s *Store) scrubLong(from, ingests int64, stepRows int, pause func() bool) (goOn bool, err error) {
+	// Make two passes: the first gives all freed versions to the Keeper, and the second deletes them. This way
+	// the history never has a gap.
 	keepers := []Keeper{s.keeper, nil}
 	if s.keeper == nil {
 		keepers = keepers[1:]
@@ -46,11 +49,11 @@ func (s *Store) scrubLong(from, replaced int64, stepRows int, pause func() bool)
 		next := s.group.revsKey(nil, Revision{Main: from})
 		for len(next) > 0 {
 			r := scrubRound{store: s, keeper: k, from: from, to: from + 1}
-			if next, err = r.part(next, roundSteps*stepRows); err != nil {
+			if next, err = r.preparePart(next, roundSteps*stepRows); err != nil {
 				return false, err
 			}
 			for isLast := len(next) == 0; ; {
-				goOn, err = r.stepOfLong(replaced, stepRows, isLast)
+				goOn, err = r.stepOfLong(ingests, stepRows, isLast)
 				if err != nil {
 					return false, fmt.Errorf("mvcc: scrub: %w", err)
 				}
@@ -69,31 +72,31 @@ func (s *Store) scrubLong(from, replaced int64, stepRows int, pause func() bool)
 	return true, nil
 }
 
-// part reads a limited number of changes, starting at the given key of the revision index, and finds the versions that
-// they replaced. It returns the index key at which to continue, or nil at the end.
-func (r *scrubRound) part(first []byte, most int) (next []byte, err error) {
+// preparePart lists up to limit changes, and finds the versions that they free. It starts at the given key of the
+// revision index, and returns the key at which to continue, or nil at the end.
+func (r *scrubRound) preparePart(first []byte, limit int) (next []byte, err error) {
 	s := r.store
 	it, err := s.db.NewIter(&engine.IterOptions{LowerBound: first, UpperBound: s.group.revsKey(nil, Revision{Main: r.to + 1})})
 	if err != nil {
 		return nil, fmt.Errorf("mvcc: scrub: %w", err)
 	}
 	defer func() { _ = it.Close() }()
-	err = r.bounded(most, func(most int) (err error) {
-		if next, err = r.listPart(it, most); err != nil {
+	err = r.withinKeeperLimit(limit, func(limit int) (err error) {
+		if next, err = r.listPart(it, limit); err != nil {
 			return err
 		}
-		if r.done = r.from; len(next) == 0 {
-			r.done = r.to
+		if r.keptUpTo = r.from; len(next) == 0 {
+			r.keptUpTo = r.to
 		}
-		return r.lookAll(it)
+		return r.findAllReplaced(it)
 	})
 	return next, err
 }
 
-// listPart reads at most the given number of changes. It returns the index key at which to continue, or nil at the end.
-func (r *scrubRound) listPart(it *engine.Iterator, most int) (next []byte, err error) {
+// listPart reads up to limit changes. It returns the index key at which to continue, or nil at the end.
+func (r *scrubRound) listPart(it *engine.Iterator, limit int) (next []byte, err error) {
 	for ok := it.First(); ok; ok = it.Next() {
-		if len(r.changes) == most {
+		if len(r.changes) == limit {
 			next = bytes.Clone(it.Key())
 			break
 		}
@@ -113,17 +116,17 @@ func (r *scrubRound) listPart(it *engine.Iterator, most int) (next []byte, err e
 	return next, nil
 }
 
-// stepOfLong takes the next few changes from r.changes, and deletes the versions that they free. If r.keeper is set, it
-// deletes nothing, because that pass of scrubLong only hands the versions to the Keeper. It returns false if an ingest
-// has replaced the rows.
-func (r *scrubRound) stepOfLong(replaced int64, stepRows int, isLast bool) (bool, error) {
+// stepOfLong takes the next few changes from r.changes, and deletes the versions that they free. It returns false
+// if an ingest has replaced the rows.
+func (r *scrubRound) stepOfLong(ingests int64, stepRows int, isLast bool) (bool, error) {
 	s := r.store
 	s.scrubbing.Lock()
 	defer s.scrubbing.Unlock()
-	if s.replaced.Load() != replaced {
+	if s.replaced.Load() != ingests {
 		return false, nil
 	}
 	if r.keeper != nil {
+		// The first pass of scrubLong only gives versions to the Keeper, and deletes nothing.
 		r.changes = nil
 		return true, nil
 	}
@@ -145,13 +148,13 @@ func (r *scrubRound) stepOfLong(replaced int64, stepRows int, isLast bool) (bool
 		r.changes = r.changes[1:]
 	}
 	if !isLast || len(r.changes) > 0 {
-		s.cut.Store(true) // The revision is recorded as scrubbed, but is not finished.
+		s.partlyScrubbed.Store(true) // The revision is recorded as scrubbed, but is not finished.
 		return true, s.commitScrub(&step, r.to)
 	}
 	if err := s.commitScrub(&step, r.to); err != nil {
 		return false, err
 	}
-	s.cut.Store(false)
+	s.partlyScrubbed.Store(false)
 	s.resumed = true
 	return true, nil
 }

@@ -27,10 +27,10 @@ type Selected struct {
 	First, Last []byte
 }
 
-// Change updates n after a change of key. The arguments "before" and "now" are the key's old and new versions. The flag
-// "was" is set if the key existed before the change, and "is" if it exists afterwards.
-func (n *Selected) Change(s Selection, key []byte, before Head, was bool, now Head, is bool) {
-	had, has := s.has(key, before, was), s.has(key, now, is)
+// Change updates n after key has changed from version prev to version cur. prevLive and curLive report whether the
+// key exists before and after the change.
+func (n *Selected) Change(s Selection, key []byte, prev Head, prevLive bool, cur Head, curLive bool) {
+	had, has := s.has(key, prev, prevLive), s.has(key, cur, curLive)
 	switch {
 	case has && !had:
 		n.Keys++
@@ -83,10 +83,11 @@ func (s *Store) Select(ctx context.Context, sel Selection) (Selected, error) {
 	return n, sc.Err()
 }
 
-// head returns a revision that is not compacted, and up to which the store has applied all its changes.
+// head returns the newest revision known to be fully applied in this store. It is never below the compacted
+// revision.
 func (s *Store) head() int64 {
-	// A compaction takes effect only when all changes up to its revision are applied. This group's own revision may
-	// still be lower, if the latest of those changes were in other groups.
+	// The compacted revision can be ahead of this group's revision, if the latest changes were in other groups.
+	// It is fully applied too, because a compaction takes effect only after all earlier changes.
 	return max(s.Revision(), s.Compacted())
 }
 
@@ -143,9 +144,9 @@ func (s *Store) selectAttached(ctx context.Context, sel Selection) (n Selected, 
 	return n, keys.err
 }
 
-// ChangedSince finds the keys in span that may have changed after revision rev, and adds them to keys. ok is false if
-// there are more changes than the given limit, or if the changes cannot be listed.
-func (s *Store) ChangedSince(ctx context.Context, span Span, rev int64, most int, keys map[string]struct{}) (ok bool, err error) {
+// ChangedSince collects the keys in span that may have changed after revision rev. ok is false if there are more
+// than limit changes, or if the changes cannot be listed.
+func (s *Store) ChangedSince(ctx context.Context, span Span, rev int64, limit int, keys map[string]struct{}) (ok bool, err error) {
 	_, upper := s.group.bounds(tableRevs)
 	it, pending, err := s.view(&engine.IterOptions{LowerBound: s.group.revsKey(nil, Revision{Main: rev + 1}), UpperBound: upper})
 	if err != nil {
@@ -162,7 +163,7 @@ func (s *Store) ChangedSince(ctx context.Context, span Span, rev int64, most int
 	}
 	n := 0
 	for more := it.First(); more; more = it.Next() {
-		if n++; n > most {
+		if n++; n > limit {
 			return false, nil
 		}
 		if n%stepsPerCheck == 0 && ctx.Err() != nil {

@@ -9,8 +9,8 @@ import (
 )
 
 // An entry that is too long for the log arrives in pieces (docs/protocol.md, 2). The pieces are stored in the
-// 's' table until the last one arrives. So between two pieces it is safe to truncate the log, apply a
-// configuration, or send a snapshot.
+// 's' table until the last one arrives. Because they are part of the state, it is safe to truncate the log, apply
+// a configuration, or send a snapshot between two pieces.
 
 // Stage stores the next piece of an incomplete entry. The caller must not modify piece afterwards.
 func (b *Batch) Stage(piece []byte) error {

@@ -22,22 +22,22 @@ type Store struct {
 	revision atomic.Int64
 	// compacted is the compacted revision, 0 if there never was a compaction.
 	compacted atomic.Int64
-	// scrubbed is the revision up to which Scrub has run. The flag cut is set while that revision is only partly
-	// scrubbed. The flag resumed is set once any work left by an earlier process is done (scrublong.go); the scrubbing
-	// mutex guards it.
+	// scrubbed is the revision up to which Scrub has run.
 	scrubbed atomic.Int64
-	cut      atomic.Bool
-	resumed  bool
+	// partlyScrubbed is set while the last scrubbed revision is unfinished (scrublong.go).
+	partlyScrubbed atomic.Bool
+	// resumed is set once Scrub has finished any work left by an earlier process. Guarded by scrubbing.
+	resumed bool
 	// roundChanges limits the number of changes in a round of Scrub, so that the round stays within the
 	// Keeper's size limit. It is 0 if there is no limit.
 	roundChanges int
 	// scrubbing is held by each step of Scrub, by WriteTombstones, and while an Ingest replaces the rows.
 	// Lock order: scrubbing, then committing.
 	scrubbing sync.Mutex
-	// replaced counts the Ingests that have replaced the rows, or are about to. It is incremented with the
-	// scrubbing mutex held, after the bulk field is updated.
+	// replaced counts the Ingests that have replaced the rows, or are about to. An Ingest increments it while
+	// holding scrubbing, after updating Store.bulk.
 	replaced atomic.Int64
-	// listed is a test hook. If set, view calls it after loading the pending BulkDeletes and before opening
+	// listed is an optional test hook. Store.view calls it between loading the pending BulkDeletes and opening
 	// the iterator.
 	listed func()
 	// keeper is set by SetKeeper.
@@ -46,9 +46,10 @@ type Store struct {
 	// committing is held while the applying goroutine or WriteTombstones writes rows. No other lock
 	// is taken while it is held.
 	committing sync.Mutex
-	// bulk holds the pending BulkDeletes, and missing counts their unwritten tombstones (bulk.go). Both are
-	// written only by Open, by a holder of committing, or by the applying goroutine while it holds scrubbing.
-	bulk    atomic.Pointer[bulkDeletes]
+	// bulk holds the pending BulkDeletes (bulk.go). It is written only by Open, by a holder of committing, or by
+	// the applying goroutine while it holds scrubbing.
+	bulk atomic.Pointer[bulkDeletes]
+	// missing counts the unwritten tombstones of the pending BulkDeletes. It is written under the same rule as bulk.
 	missing atomic.Int64
 	// lastBulk is the result of LastBulk.
 	lastBulk atomic.Int64
@@ -59,20 +60,21 @@ type Store struct {
 	// applying goroutine owns both.
 	applied Applied
 	decided int64
-	// staged holds the pieces of an incomplete entry, and unfinished mirrors metaUnfinished. The applying
-	// goroutine owns scratch, staged and unfinished.
-	scratch     scratch
+	// scratch is owned by the applying goroutine.
+	scratch scratch
+	// staged holds the pieces of an incomplete entry. The applying goroutine owns it.
 	staged      [][]byte
 	stagedBytes atomic.Int64
-	unfinished  int64
+	// unfinished mirrors the metaUnfinished row. The applying goroutine owns it.
+	unfinished int64
 	// longBytes is set by SetLongBytes.
 	longBytes int
 	// deferred is set by DeferCompactions.
 	deferred bool
 
-	// bytes is the result of Bytes, and equals Applied.Written - freed. The field freed is the total size of the
-	// versions that scrubs have deleted; the scrubbing mutex guards it.
+	// bytes is the result of Bytes: Applied.Written - freed.
 	bytes atomic.Int64
+	// freed is the total size of the versions that scrubs have deleted. Guarded by scrubbing.
 	freed int64
 
 	counts Counts
@@ -118,9 +120,10 @@ func (s *Store) load() (applied Applied, compacted, scrubbed int64, err error) {
 	return applied, compacted, scrubbed, err
 }
 
-// DeferCompactions makes compactions take effect when Compact is called, not when they are applied. This is
-// needed with several groups, because the other groups may not have reached the revision yet. It returns the
-// revision of the last compaction in the log, and must be called before the store is used.
+// DeferCompactions makes an applied compaction wait for a call of Compact. With several groups, this gives the
+// other groups time to reach the compaction's revision.
+//
+// DeferCompactions must be called before the store is used. It returns the revision of the last compaction in the log.
 func (s *Store) DeferCompactions() (decided int64) {
 	s.deferred = true
 	s.compacted.Store(s.scrubbed.Load())
@@ -258,9 +261,8 @@ func (s *Store) Latest(key []byte) (*mvccpb.KeyValue, error) { return s.Get(key,
 // maxRevision stands for the newest applied state. No change ever gets this revision.
 const maxRevision = 1<<63 - 1
 
-// point looks up the version of key at rev. If the key existed, point passes that version to the callback. The value is
-// valid only during the callback.
-func (s *Store) point(key []byte, rev int64, found func(Head, []byte)) error {
+// point calls fn with the version of key at rev, if the key existed then. The value is valid only during the call.
+func (s *Store) point(key []byte, rev int64, fn func(Head, []byte)) error {
 	if len(key) == 0 {
 		return nil
 	}
@@ -279,11 +281,11 @@ func (s *Store) point(key []byte, rev int64, found func(Head, []byte)) error {
 	}
 	if it.SeekPrefixGE(seek) {
 		if len(pending) == 0 {
-			err = s.pointRow(it, found)
+			err = s.pointRow(it, fn)
 		} else {
 			err = s.pointRow(it, func(h Head, value []byte) {
 				if !pending.deletesHead(key, h, rev) {
-					found(h, value)
+					fn(h, value)
 				}
 			})
 		}

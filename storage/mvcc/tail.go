@@ -2,9 +2,11 @@ package mvcc
 
 import "context"
 
-// HashTail preserves the hash at a compacted revision, as etcd does. It holds the checksum of the changes in the
-// revisions (From, To], computed before the compaction deletes them. The full hash also covers the versions at or below
-// From that are still live at To. HashTail omits those, because they survive the compaction and can be read later.
+// HashTail keeps the hash at a compacted revision available, as it is in etcd. It holds the checksum of the changes
+// in (From, To], taken before the compaction deletes them.
+//
+// The full hash also covers older versions that are still live at To. These survive the compaction, so HashKV reads
+// them from the stores.
 type HashTail struct {
 	// From is the revision of the previous compaction. To is the revision of the compaction whose hash is
 	// preserved.
@@ -12,14 +14,14 @@ type HashTail struct {
 	// sum is the checksum of the changes in (From, To]. size is the number of bytes that it covers.
 	sum  uint32
 	size int64
-	// whole is set if no key exists at revision To. In that case the hash also covers rows below From that the
-	// compaction frees, and sum is the entire hash.
+	// whole is set if sum is the entire hash. This is the case if no key exists at To: the hash then covers older
+	// versions that do not survive the compaction.
 	whole bool
 }
 
-// NewHashTail reads the changes that a compaction at the given revision is about to free. It returns nil if
-// some of them are already deleted, for example after a restart during a scrub.
-// REQUIRES: all changes up to that revision are applied, and no scrub is running.
+// NewHashTail hashes the changes that a compaction at the given revision is about to free. It returns nil if some
+// are already deleted, for example after a restart during a scrub.
+// REQUIRES: all changes up to the revision are applied, and no scrub is running.
 func NewHashTail(ctx context.Context, stores []*Store, to int64) (*HashTail, error) {
 	t := &HashTail{From: stores[0].Scrubbed(), To: to}
 	if t.From >= to || !areScrubbed(stores, t.From) {
@@ -61,9 +63,9 @@ func areScrubbed(stores []*Store, rev int64) bool {
 	return true
 }
 
-// HashKV returns the hash at t.To as it was before the compaction. The function compacted must return the
-// current compacted revision.
-func (t *HashTail) HashKV(ctx context.Context, stores []*Store, compacted func() int64) (uint32, error) {
+// HashKV returns the hash at t.To as it was before the compaction. compactedRev must return the current
+// compacted revision.
+func (t *HashTail) HashKV(ctx context.Context, stores []*Store, compactedRev func() int64) (uint32, error) {
 	if t.whole {
 		return t.sum, nil
 	}
@@ -73,7 +75,7 @@ func (t *HashTail) HashKV(ctx context.Context, stores []*Store, compacted func()
 	}
 	defer w.close()
 	// The views may lack versions that a later compaction has freed.
-	if compactedIn(stores, compacted()) > t.To {
+	if compactedIn(stores, compactedRev()) > t.To {
 		return 0, ErrCompacted
 	}
 	h := newHasher()

@@ -10,10 +10,11 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// About once a second in each group, the sequencer records the time of a revision (storage/evaluate). The
-// revisions between two recorded ones were created within a second of the first. The times are in the log, so
-// all members agree on them. An idle group records none. The times come from the sequencer's clock, so they may
-// go backwards when the sequencer changes.
+// The sequencer records the time of a revision about once a second in each group, unless the group is idle
+// (storage/evaluate). An unrecorded revision was created within a second after the preceding recorded one.
+//
+// The times are in the log, so all members agree on them. They come from the sequencer's clock, and may go
+// backwards when the sequencer changes.
 
 // Moment is a revision and the time of its creation.
 type Moment struct {
@@ -116,8 +117,8 @@ func (s *Store) MomentAfter(t time.Time) (m Moment, ok bool, err error) {
 // timesSlack delays the deletion of old times, so that many are deleted at once.
 const timesSlack = time.Hour
 
-// ForgetTimes deletes the recorded times before t, even if their revisions can still be read. It keeps the
-// last time before t, because that time also applies to the revisions that follow it.
+// ForgetTimes deletes the recorded times before t, even if their revisions can still be read. The newest of these
+// times is kept, because it also dates the revisions that follow it.
 func (s *Store) ForgetTimes(t time.Time) error {
 	// Keep an Ingest from replacing the rows meanwhile.
 	s.scrubbing.Lock()

@@ -10,13 +10,13 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// timed applies the revisions [from, to]. The map at gives the times of some of these revisions, in seconds.
-func timed(t *testing.T, s *mvcc.Store, index uint64, at map[int64]int64, from, to int64) {
+// timed applies the revisions [from, to]. It records a time for each revision that is in the seconds map.
+func timed(t *testing.T, s *mvcc.Store, index uint64, seconds map[int64]int64, from, to int64) {
 	t.Helper()
 	b := s.NewBatch()
 	e := mvcc.NewEffects(nil)
 	for rev := from; rev <= to; rev++ {
-		if sec, ok := at[rev]; ok {
+		if sec, ok := seconds[rev]; ok {
 			e.Time(sec * 1000)
 		}
 		e.Revision(rev)

@@ -11,31 +11,34 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// bulkKeys iterates, in key order, over the keys of a BulkDelete that lack tombstones in a view. It
+// bulkKeys iterates, in key order, over the keys that a BulkDelete has deleted but that have no tombstone yet. It
 // must be closed, and is not safe for concurrent use.
 type bulkKeys struct {
 	store *Store
 	d     *bulkDelete
-	// If d deletes a range, the field scan reads the keys as of the revision before d. If d deletes a lease's keys, the
-	// field attached iterates over the 'a' rows, which attach keys to the lease, and the field data iterates over the
-	// versions. The field before holds the BulkDeletes of earlier revisions.
-	scan           *Scanner
-	attached, data *engine.Iterator
-	before         bulkDeletes
-	begun          bool
-	// If the field all is set, the method next stops at every 'a' row of the lease, even if d does not delete the row's
-	// key. The field other is set while the iterator is at such a key.
-	all, other bool
+	// scan reads the keys at the revision before d. It is set only if d deletes a range.
+	scan *Scanner
+	// attached iterates over the lease's attachments ('a' rows). It is set only if d deletes a lease's keys.
+	attached *engine.Iterator
+	// data looks up the versions of the attached keys.
+	data *engine.Iterator
+	// earlier holds the pending BulkDeletes of revisions before d.
+	earlier bulkDeletes
+	begun   bool
+	// visitSpared makes the iterator also stop at attached keys that d does not delete.
+	visitSpared bool
+	// spared is set if d does not delete the current key.
+	spared bool
 
 	key  []byte
 	seek []byte
 	err  error
 }
 
-// bulkKeys returns an iterator over the keys of d. The new iterator shares the read view of the given iterator. The
-// parameter view lists the BulkDeletes that were pending when that read view was taken.
-func (s *Store) bulkKeys(ctx context.Context, it *engine.Iterator, d *bulkDelete, view bulkDeletes) (*bulkKeys, error) {
-	return s.bulkKeysIn(ctx, it, d, d.rest(), view)
+// bulkKeys returns an iterator over the keys of d, in the given iterator's read view. pending must include all
+// earlier BulkDeletes that are pending in that view.
+func (s *Store) bulkKeys(ctx context.Context, it *engine.Iterator, d *bulkDelete, pending bulkDeletes) (*bulkKeys, error) {
+	return s.bulkKeysIn(ctx, it, d, d.rest(), pending)
 }
 
 // rest returns the span of the keys that still lack tombstones.
@@ -48,15 +51,15 @@ func (d *bulkDelete) rest() Span {
 }
 
 // bulkKeysIn is like bulkKeys, but iterates only over the keys in span.
-func (s *Store) bulkKeysIn(ctx context.Context, it *engine.Iterator, d *bulkDelete, span Span, view bulkDeletes) (*bulkKeys, error) {
-	k := &bulkKeys{store: s, d: d, before: view.before(d.Rev.Main)}
+func (s *Store) bulkKeysIn(ctx context.Context, it *engine.Iterator, d *bulkDelete, span Span, pending bulkDeletes) (*bulkKeys, error) {
+	k := &bulkKeys{store: s, d: d, earlier: pending.before(d.Rev.Main)}
 	lower, upper := s.group.dataBounds(span)
 	data, err := it.Clone(engine.CloneOptions{IterOptions: &engine.IterOptions{LowerBound: lower, UpperBound: upper}})
 	if err != nil {
 		return nil, fmt.Errorf("mvcc: bulk delete: %w", err)
 	}
 	if d.Lease == 0 {
-		k.scan = &Scanner{openSegment: openSegment{store: s, it: data, deletes: k.before}, ctx: ctx, main: d.Rev.Main - 1}
+		k.scan = &Scanner{openSegment: openSegment{store: s, it: data, deletes: k.earlier}, ctx: ctx, main: d.Rev.Main - 1}
 		return k, nil
 	}
 	k.data = data
@@ -73,8 +76,8 @@ func (s *Store) bulkKeysIn(ctx context.Context, it *engine.Iterator, d *bulkDele
 	return k, nil
 }
 
-// next moves to the next key, and stores it in k.key until the following call. It returns false at the end,
-// or after setting k.err.
+// next moves to the next key and sets k.key, which is valid until the following call. It returns false at the end
+// or on an error (k.err).
 func (k *bulkKeys) next() bool {
 	if k.err != nil {
 		return false
@@ -90,8 +93,8 @@ func (k *bulkKeys) next() bool {
 			k.err = err
 			return false
 		}
-		k.other = !live || h.Lease != k.d.Lease || k.before.deletesHead(k.key, h, k.d.Rev.Main-1)
-		if !k.other || k.all {
+		k.spared = !live || h.Lease != k.d.Lease || k.earlier.deletesHead(k.key, h, k.d.Rev.Main-1)
+		if !k.spared || k.visitSpared {
 			return true
 		}
 	}
@@ -114,8 +117,7 @@ func (k *bulkKeys) nextAttached() (ok bool) {
 	return true
 }
 
-// newestVersion returns the head of the newest version of key at or below the given main revision. It reads from the
-// given iterator, and uses *seek as scratch space.
+// newestVersion returns the head of the newest version of key at or below revision main. *seek is scratch space.
 func newestVersion(s *Store, data *engine.Iterator, seek *[]byte, key []byte, main int64) (h Head, live bool, err error) {
 	*seek = s.group.dataSeek((*seek)[:0], key, main)
 	if !data.SeekPrefixGE(*seek) {
@@ -173,28 +175,28 @@ func (s *Store) WriteTombstones(ctx context.Context, n int) (more bool, err erro
 	}
 	d := s.pending()[0]
 	var keys []bulkKey
-	all := false
+	exhausted := false
 	if d.Lease == 0 {
 		// Scan before locking s.committing. The scan may be slow, because any number of deleted keys may lie
 		// between two live keys.
-		keys, all, err = s.nextBulkKeys(ctx, d, n)
+		keys, exhausted, err = s.nextBulkKeys(ctx, d, n)
 	}
 	s.committing.Lock()
 	defer s.committing.Unlock()
 	if d.Lease != 0 {
-		// NB: scan while holding s.committing, so that no batch commits between the scan and the update of d's
-		// position. A batch that detaches a key from the lease keeps the key's 'a' row only if d has not passed that
-		// key yet (bulkDeletes.needs).
-		keys, all, err = s.nextBulkKeys(ctx, d, n)
+		// NB: scan while holding s.committing, so that no batch commits before d's position is updated. A batch
+		// that detaches a key uses this position to decide whether d still needs the key's 'a' row
+		// (bulkDeletes.needs).
+		keys, exhausted, err = s.nextBulkKeys(ctx, d, n)
 	}
 	if err != nil {
 		return true, err
 	}
 	later := s.pending()[1:]
-	if err := s.writeTombstones(d, later, keys, all); err != nil {
+	if err := s.writeTombstones(d, later, keys, exhausted); err != nil {
 		return true, fmt.Errorf("mvcc: bulk delete: %w", err)
 	}
-	if !all {
+	if !exhausted {
 		s.setPending(s.pending())
 		return true, nil
 	}
@@ -206,18 +208,17 @@ func (s *Store) WriteTombstones(ctx context.Context, n int) (more bool, err erro
 	return len(later) > 0, err
 }
 
-// bulkKey is a key and the lease that it was attached to, if any. The field other is set if the key has an
-// 'a' row for the BulkDelete's lease, but the BulkDelete does not delete the key.
+// bulkKey is a key and the lease that it was attached to, if any.
 type bulkKey struct {
 	key   []byte
 	lease int64
-	other bool
+	// spared is set if the key has an 'a' row for the BulkDelete's lease, but is not deleted.
+	spared bool
 }
 
-// nextBulkKeys returns the next n keys of d, which must be the first pending BulkDelete. The second result is
-// true if d has no further keys.
-// REQUIRES: scrubbing is held.
-func (s *Store) nextBulkKeys(ctx context.Context, d *bulkDelete, n int) (found []bulkKey, all bool, err error) {
+// nextBulkKeys returns the next n keys of d, and reports whether it has reached the end.
+// REQUIRES: scrubbing is held, and d is the first pending BulkDelete.
+func (s *Store) nextBulkKeys(ctx context.Context, d *bulkDelete, n int) (found []bulkKey, exhausted bool, err error) {
 	lower, upper := s.group.span()
 	view, err := s.db.NewIter(&engine.IterOptions{LowerBound: lower, UpperBound: upper})
 	if err != nil {
@@ -229,27 +230,27 @@ func (s *Store) nextBulkKeys(ctx context.Context, d *bulkDelete, n int) (found [
 		return nil, false, err
 	}
 	defer func() { err = errors.Join(err, keys.close()) }()
-	keys.all = true // Also visit the 'a' rows that Batch.detach has kept for d.
+	keys.visitSpared = true // Also visit the 'a' rows that Batch.detach has kept for d.
 	for len(found) < n && keys.next() {
 		lease, err := keys.lease()
 		if err != nil {
 			return nil, false, err
 		}
-		found = append(found, bulkKey{bytes.Clone(keys.key), lease, keys.other})
+		found = append(found, bulkKey{bytes.Clone(keys.key), lease, keys.spared})
 	}
 	return found, len(found) < n, keys.err
 }
 
-// writeTombstones writes the tombstones for the next keys of d. The parameter done is true if d has no further keys.
-// The parameter later holds the pending BulkDeletes after d.
+// writeTombstones writes tombstones for the next keys of d. exhausted means that d has no further keys.
+// laterDeletes holds the pending BulkDeletes after d.
 // REQUIRES: scrubbing and committing are held.
-func (s *Store) writeTombstones(d *bulkDelete, later bulkDeletes, keys []bulkKey, done bool) (err error) {
+func (s *Store) writeTombstones(d *bulkDelete, laterDeletes bulkDeletes, keys []bulkKey, exhausted bool) (err error) {
 	b := s.db.NewBatch()
 	defer func() { err = errors.Join(err, b.Close()) }()
 	next := *d
 	for _, k := range keys {
 		next.at = k.key
-		if k.other {
+		if k.spared {
 			continue
 		}
 		rev := Revision{d.Rev.Main, d.Rev.Sub + next.written}
@@ -259,11 +260,11 @@ func (s *Store) writeTombstones(d *bulkDelete, later bulkDeletes, keys []bulkKey
 		next.written++
 		next.writtenBytes += int64(len(k.key))
 	}
-	if err := s.detachDeleted(b, d, later, keys); err != nil {
+	if err := s.detachDeleted(b, d, laterDeletes, keys); err != nil {
 		return err
 	}
 	row := s.group.bulkKey(nil, d.Rev)
-	if done {
+	if exhausted {
 		err = b.Delete(row, nil)
 	} else {
 		err = b.Set(row, next.encode(), nil)
@@ -275,8 +276,9 @@ func (s *Store) writeTombstones(d *bulkDelete, later bulkDeletes, keys []bulkKey
 	return nil
 }
 
-// detachDeleted deletes the 'a' rows of the given keys. It keeps a row if the key was put again with the same lease, or
-// if a later BulkDelete needs the row. REQUIRES: scrubbing and committing are held.
+// detachDeleted deletes the lease attachments ('a' rows) of keys. A row stays if a later BulkDelete needs it, or if
+// its key was put again with the same lease.
+// REQUIRES: scrubbing and committing are held.
 func (s *Store) detachDeleted(b *engine.Batch, d *bulkDelete, later bulkDeletes, keys []bulkKey) (err error) {
 	keys = slices.DeleteFunc(keys, func(k bulkKey) bool { return k.lease == 0 || later.mayUseRow(k.lease, k.key) })
 	if len(keys) == 0 {
@@ -315,14 +317,15 @@ func (s *Store) detachDeleted(b *engine.Batch, d *bulkDelete, later bulkDeletes,
 	return nil
 }
 
-// attachedAgain reports whether the key at seek was put with the given lease at or after revision "since",
-// and so may still need its 'a' row. It checks the newest applied version of the key, and also every newer version,
-// which a long log entry has written while it is still being applied. Such an entry may hold a BulkDelete that needs
-// the row but is not pending yet (TestTombstonesAmidLongEntry).
-func attachedAgain(data *engine.Iterator, seek []byte, lease, since, applied int64) (bool, error) {
+// attachedAgain reports whether the key at seek was put with the given lease at or after minRev. Such a key may
+// still need its 'a' row.
+func attachedAgain(data *engine.Iterator, seek []byte, lease, minRev, applied int64) (bool, error) {
+	// Check the newest applied version, and all newer ones. Newer versions come from a long entry that is still
+	// being applied. That entry may hold a BulkDelete that is not pending yet, but will need the 'a' row
+	// (TestTombstonesAmidLongEntry).
 	for ok := data.SeekPrefixGE(seek); ok; ok = data.Next() {
 		_, rev, err := splitDataKey(data.Key())
-		if err != nil || rev.Main < since {
+		if err != nil || rev.Main < minRev {
 			return false, err
 		}
 		rec, err := data.ValueAndErr()

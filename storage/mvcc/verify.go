@@ -23,24 +23,24 @@ type Rows struct {
 	Bytes int64
 }
 
-// verifier holds the state of one call of Verify. When it finds damage, it calls report and continues. Its
-// methods return an error only if something cannot be read.
+// verifier holds the state of one call of Verify. Its methods pass damage to onDamage and continue. They return an
+// error only if a read fails.
 type verifier struct {
 	*Store
-	ctx    context.Context
-	owns   func(key []byte) bool
-	report func(damage string)
-	rows   Rows
-	steps  int
+	ctx      context.Context
+	ownsKey  func(key []byte) bool
+	onDamage func(damage string)
+	rows     Rows
+	steps    int
 	// compacted is the revision of core's last compaction.
 	compacted int64
 	// paired counts the versions whose 'r' row was found. joined counts the keys whose 'a' row was found.
 	paired, joined int64
 	keyBuf         []byte
 
-	// key is the user key whose versions are being checked, from the newest to the oldest. The field newer holds the
-	// version that was checked just before the current one.
-	key   []byte
+	// key is the user key whose versions are being checked, newest first.
+	key []byte
+	// newer is the version that was checked just before the current one.
 	newer version
 }
 
@@ -54,26 +54,28 @@ type version struct {
 // its next start.
 var errUnfinished = errors.New("mvcc: the member stopped while applying a large change; start and stop the member, then try again")
 
-// Verify reads all rows of the store and checks them against the package's invariants. It calls the function report for
-// each violation, and returns an error only if something cannot be read. The function owns must report whether a key
-// belongs to the group. Verify uses little memory. The store must not change meanwhile.
-func (s *Store) Verify(ctx context.Context, owns func(key []byte) bool, report func(damage string)) (Rows, error) {
+// Verify checks all rows of the store against the package's invariants, and calls onDamage for each violation. It
+// returns an error only if something cannot be read.
+//
+// ownsKey must report whether a key belongs to the group. The store must not change during the call. Verify uses
+// little memory.
+func (s *Store) Verify(ctx context.Context, ownsKey func(key []byte) bool, onDamage func(damage string)) (Rows, error) {
 	if s.unfinished > s.applied.Revision || len(s.pending()) > 0 {
 		return Rows{}, errUnfinished
 	}
-	v := &verifier{Store: s, ctx: ctx, owns: owns, report: report}
+	v := &verifier{Store: s, ctx: ctx, ownsKey: ownsKey, onDamage: onDamage}
 	if core, err := Open(s.db, CoreGroup); err == nil { // If core is damaged, Verify on core's store reports it.
 		v.compacted = core.Decided()
 	}
 	revs, attached := int64(0), int64(0)
 	for _, step := range []func() error{
-		v.known,
+		v.checkTableIDs,
 		func() error { return v.table(tableData, v.dataRow) },
 		func() error { return v.table(tableRevs, func(_, _ []byte) error { revs++; return nil }) },
 		func() error { return v.table(tableAttach, func(_, _ []byte) error { attached++; return nil }) },
 		func() error {
-			// Each 'r' row matches at most one 'k' row. So if there are as many 'r' rows as 'k' rows that have found
-			// their 'r' row, no 'r' row is stray.
+			// v.paired counts the 'r' rows that belong to a version, each at most once. If that is all of them, there
+			// is no stray 'r' row to search for.
 			if revs == v.paired {
 				return nil
 			}
@@ -85,7 +87,7 @@ func (s *Store) Verify(ctx context.Context, owns func(key []byte) bool, report f
 			}
 			return v.table(tableAttach, v.attachRow)
 		},
-		v.small,
+		v.checkSmallTables,
 	} {
 		if err := step(); err != nil {
 			return v.rows, err
@@ -97,7 +99,7 @@ func (s *Store) Verify(ctx context.Context, owns func(key []byte) bool, report f
 	return v.rows, nil
 }
 
-func (v *verifier) damage(format string, args ...any) { v.report(fmt.Sprintf(format, args...)) }
+func (v *verifier) damage(format string, args ...any) { v.onDamage(fmt.Sprintf(format, args...)) }
 
 func (v *verifier) check() error {
 	if v.steps++; v.steps%stepsPerCheck == 0 {
@@ -121,8 +123,8 @@ func (v *verifier) table(table byte, fn func(key, row []byte) error) error {
 	})
 }
 
-// known checks that every row belongs to a known table.
-func (v *verifier) known() error {
+// checkTableIDs checks that every row belongs to a known table.
+func (v *verifier) checkTableIDs() error {
 	lower, upper := v.group.span()
 	it, err := v.db.NewIter(&engine.IterOptions{LowerBound: lower, UpperBound: upper})
 	if err != nil {
@@ -163,7 +165,7 @@ func (v *verifier) dataRow(key, row []byte) error {
 	v.rows.Bytes += versionBytes(user, len(row))
 	if first {
 		v.key = append(v.key[:0], user...)
-		if !v.owns(user) {
+		if !v.ownsKey(user) {
 			v.damage("key %q belongs to another group", user)
 		}
 	}
@@ -175,7 +177,7 @@ func (v *verifier) dataRow(key, row []byte) error {
 	} else if this.Head, _, err = splitRecord(row, rev.Main); err != nil {
 		v.damage("key %q at revision %d: %v", user, rev.Main, err)
 		this.Head = Head{}
-	} else if !this.possible() {
+	} else if !this.consistent() {
 		v.damage("key %q at revision %d cannot be version %d, created at %d", user, rev.Main, this.Version, this.Create)
 	}
 	switch {
@@ -191,8 +193,8 @@ func (v *verifier) dataRow(key, row []byte) error {
 	return v.pair(user, rev)
 }
 
-// possible reports whether the numbers in the version's head are consistent with each other.
-func (v *version) possible() bool {
+// consistent reports whether the numbers in the version's head agree with each other.
+func (v *version) consistent() bool {
 	return v.Create > 0 && v.Version > 0 && v.Create <= v.Mod &&
 		(v.Version == 1) == (v.Create == v.Mod) && v.Version-1 <= v.Mod-v.Create
 }
@@ -306,8 +308,8 @@ func (v *verifier) attachRow(key, _ []byte) error {
 	return nil
 }
 
-// small checks the remaining tables: members, joins, meta, staged pieces, times, leases and records.
-func (v *verifier) small() error {
+// checkSmallTables checks the remaining tables: members, joins, meta, staged pieces, times, leases and records.
+func (v *verifier) checkSmallTables() error {
 	nothing := func(_, _ []byte) error { return nil }
 	for _, table := range []byte{tableMember, tableJoin, tableMeta, tableStaged} {
 		if err := v.table(table, nothing); err != nil {
@@ -390,8 +392,8 @@ func (s *Store) History(ctx context.Context, key []byte, fn func(*Version) error
 		return fmt.Errorf("mvcc: history: %w", err)
 	}
 	defer func() { _ = it.Close() }()
-	// A pending BulkDelete may have deleted the version that was last passed to fn. That deletion has no tombstone yet,
-	// so its sub-revision is not known.
+	// A pending BulkDelete may have deleted the version last passed to fn. No tombstone is stored for such a
+	// deletion yet, so make one up, without a sub-revision.
 	var last *Head
 	deleted := func(upTo int64) error {
 		if last == nil {

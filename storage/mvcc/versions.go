@@ -8,19 +8,19 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// Versions calls fn for every stored version of the keys in span, including compacted ones that are not
-// scrubbed yet. The order is by key, newest first within a key. The Version is valid only during the call. If the
-// function wanted is not nil, it filters the versions before their values are read. An error from either function ends
-// the iteration.
+// Versions calls fn for every stored version of the keys in span, by key and then newest first. This includes
+// compacted versions that are not scrubbed yet. The Version is valid only during the call.
 //
-// Versions first writes any missing tombstones up to revision upTo. If that fails with ErrBulkDiffers,
-// neither function has been called, and the caller may retry.
+// An optional filter selects versions before their values are read. An error from filter or fn ends the iteration.
+//
+// Versions first writes any missing tombstones up to revision upTo. If that fails with ErrBulkDiffers, no callback
+// has run, and the caller may retry.
 func (s *Store) Versions(
-	ctx context.Context, span Span, upTo int64, wanted func(key []byte, rev Revision) (bool, error), fn func(*Version) error,
+	ctx context.Context, span Span, upTo int64, filter func(key []byte, rev Revision) (bool, error), fn func(*Version) error,
 ) error {
 	return s.versionsIn(ctx, func(opts *engine.IterOptions) (*engine.Iterator, error) {
 		return s.viewWithTombstones(ctx, opts, span, upTo)
-	}, span, wanted, fn)
+	}, span, filter, fn)
 }
 
 // ErrNoTombstones means that a BulkDelete still lacks tombstones.
@@ -49,15 +49,15 @@ func (s *Store) VersionsIn(ctx context.Context, db *engine.DB, span Span, upTo i
 type rowsOf func(*engine.IterOptions) (*engine.Iterator, error)
 
 func (s *Store) versionsIn(
-	ctx context.Context, rows rowsOf, span Span, wanted func(key []byte, rev Revision) (bool, error), fn func(*Version) error,
+	ctx context.Context, rows rowsOf, span Span, filter func(key []byte, rev Revision) (bool, error), fn func(*Version) error,
 ) error {
 	return s.eachRow(ctx, rows, span, func(it *engine.Iterator) (bool, error) {
 		user, rev, err := splitDataKey(it.Key())
 		if err != nil {
 			return false, err
 		}
-		if wanted != nil {
-			if ok, err := wanted(user, rev); err != nil || !ok {
+		if filter != nil {
+			if ok, err := filter(user, rev); err != nil || !ok {
 				return err == nil && it.Next(), err
 			}
 		}
@@ -76,15 +76,15 @@ func (s *Store) versionsIn(
 	})
 }
 
-// Skim calls the given function with the first key in span that has versions. It then seeks to the key that the
-// function returns, and repeats until no key is left. The key is valid only during the call.
-func (s *Store) Skim(ctx context.Context, span Span, next func(key []byte) (from []byte)) error {
+// Skim visits the keys in span that have versions, starting with the first. For each key, fn returns the key to seek
+// to next. The key passed to fn is valid only during the call.
+func (s *Store) Skim(ctx context.Context, span Span, fn func(key []byte) (from []byte)) error {
 	return s.eachRow(ctx, s.db.NewIter, span, func(it *engine.Iterator) (bool, error) {
 		user, _, err := splitDataKey(it.Key())
 		if err != nil {
 			return false, err
 		}
-		return it.SeekGE(s.group.dataPrefix(nil, next(user))), nil
+		return it.SeekGE(s.group.dataPrefix(nil, fn(user))), nil
 	})
 }
 

@@ -9,19 +9,20 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// View is a consistent view of several stores in one database at a revision, for a backup. It can
-// be read repeatedly. It pins files on disk until it is closed, but no memtables. It is not safe
-// for concurrent use.
+// View is a consistent view of several stores at one revision, for a backup. The stores share one database.
+//
+// A View can be read repeatedly, but not concurrently. Until it is closed, it pins files on disk but no memtables.
 type View struct {
 	walk walk
 	// core iterates over the rows of the core group, whose store is the first in walk.stores.
 	core *engine.Iterator
-	// Revision is the view's revision, and Compacted is its compacted revision. Scrubbed is the revision up to
-	// which freed rows are deleted. Compacted and Scrubbed may be 0.
-	//
-	// Invariant: Scrubbed <= Compacted <= Revision.
-	Revision, Compacted, Scrubbed int64
-	applied                       Applied
+	// Revision is the view's revision. Invariant: Scrubbed <= Compacted <= Revision.
+	Revision int64
+	// Compacted is the compacted revision, or 0.
+	Compacted int64
+	// Scrubbed is the revision up to which freed rows are deleted, or 0.
+	Scrubbed int64
+	applied  Applied
 }
 
 // Version is one stored version of a key. Key and Value are valid only until the next version is read.
@@ -33,11 +34,10 @@ type Version struct {
 	Tombstone bool
 }
 
-// NewView waits for a flush of the memtables, and then pins a view of the stores at rev. The first store must be
-// core's. The function compacted must return the revision below which reads are refused. NewView returns ErrCompacted
-// if rev has been compacted meanwhile.
-// REQUIRES: every change up to rev is applied.
-func NewView(ctx context.Context, stores []*Store, rev int64, compacted func() int64) (*View, error) {
+// NewView pins a view of the stores at rev, after waiting for a flush of the memtables. It returns ErrCompacted if
+// a compaction has passed rev. compactedRev must return the revision below which reads are refused.
+// REQUIRES: stores[0] is core's store, and every change up to rev is applied.
+func NewView(ctx context.Context, stores []*Store, rev int64, compactedRev func() int64) (*View, error) {
 	its, err := wholeIters(ctx, stores, rev)
 	if err != nil {
 		return nil, err
@@ -46,7 +46,7 @@ func NewView(ctx context.Context, stores []*Store, rev int64, compacted func() i
 	for _, it := range its[1:] {
 		defer func() { _ = it.Close() }()
 	}
-	if err := v.open(stores, its, compacted); err != nil {
+	if err := v.open(stores, its, compactedRev); err != nil {
 		v.Close()
 		return nil, err
 	}
@@ -82,7 +82,7 @@ func wholeIters(ctx context.Context, stores []*Store, rev int64) ([]*engine.Iter
 	}
 }
 
-func (v *View) open(stores []*Store, its []*engine.Iterator, compacted func() int64) error {
+func (v *View) open(stores []*Store, its []*engine.Iterator, compactedRev func() int64) error {
 	for i, s := range stores {
 		revs, err := its[i].Clone(engine.CloneOptions{IterOptions: &engine.IterOptions{
 			LowerBound: s.group.revsKey(nil, Revision{}),
@@ -99,11 +99,11 @@ func (v *View) open(stores []*Store, its []*engine.Iterator, compacted func() in
 		if i == 0 || scrubbed < v.Scrubbed {
 			v.Scrubbed = scrubbed
 		}
-		// The compacted and scrubbed revisions are read after the view was opened, so they cover every compaction that
-		// has removed rows from it. The view can therefore serve reads at or above the greatest of these revisions.
+		// The view is already open, so these revisions cover every compaction that has removed rows from it.
+		// Reads at or above their maximum are safe.
 		v.Compacted = max(v.Compacted, s.Compacted(), scrubbed)
 	}
-	if v.Compacted = max(v.Compacted, compacted()); v.Compacted > v.Revision {
+	if v.Compacted = max(v.Compacted, compactedRev()); v.Compacted > v.Revision {
 		return ErrCompacted
 	}
 	row, err := viewRow(v.core, stores[0].group.metaKey(metaApplied))
@@ -157,8 +157,8 @@ func (v *View) Versions(ctx context.Context, fn func(*Version) error) error {
 	return eachVersion(ctx, &v.walk, fn)
 }
 
-// VersionsByKey calls fn for every version, key by key, and from the newest to the oldest within a key. The argument
-// newest is true in the first call for each key. VersionsByKey is faster than Versions.
+// VersionsByKey calls fn for every version, key by key, newest first. The first call for each key has newest set
+// to true. VersionsByKey is faster than Versions.
 func (v *View) VersionsByKey(ctx context.Context, fn func(row *Version, newest bool) error) error {
 	w := &v.walk
 	var row Version

@@ -16,10 +16,10 @@ import (
 type walk struct {
 	ctx    context.Context
 	stores []storeWalk
-	// The field at points to the store that holds the current revision, rev. It is nil before the first move. The field
-	// key is the user key that rev changed, and is valid until the next move.
-	at  *storeWalk
+	// cur is the store that holds the current revision, or nil before the first move.
+	cur *storeWalk
 	rev Revision
+	// key is the user key that the current revision changed. It is valid until the next move.
 	key []byte
 	err error
 
@@ -38,16 +38,17 @@ type storeWalk struct {
 	place []byte
 	// number is the index of this storeWalk in walk.stores.
 	number int
-	// bulk holds the BulkDeletes that are pending in the view. If the field keys is not nil, this storeWalk yields the
-	// missing tombstones of one BulkDelete, and revs is unused.
+	// bulk holds the BulkDeletes that are pending in the view.
 	bulk bulkDeletes
+	// keys is set if this storeWalk yields the missing tombstones of one BulkDelete. revs is then unused.
 	keys *bulkKeys
 	sub  int64
 }
 
-// newWalk begins a walk over the main revisions [from, to]. To be sure that no change is missing, the caller
-// must check afterwards that no store is compacted beyond the start of that range. The walk may omit
-// bulk-deleted keys outside span.
+// newWalk begins a walk over the main revisions [from, to]. The walk may omit bulk-deleted keys outside span.
+//
+// A compaction can remove changes before the walk opens. To rule that out, the caller must check afterwards that
+// no store is compacted beyond the start of the range.
 func newWalk(ctx context.Context, stores []*Store, span Span, from, to int64) (*walk, error) {
 	w := &walk{ctx: ctx, stores: make([]storeWalk, 0, len(stores))}
 	for _, s := range stores {
@@ -82,7 +83,7 @@ func (w *walk) addBulk(i int, span Span, from, to int64) error {
 		if d.Rev.Main < from || d.Rev.Main > to {
 			continue
 		}
-		rest := d.rest().and(span)
+		rest := d.rest().intersect(span)
 		if rest.Empty() {
 			continue
 		}
@@ -90,8 +91,8 @@ func (w *walk) addBulk(i int, span Span, from, to int64) error {
 		if err != nil {
 			return err
 		}
-		// NB: the tombstones' sub-revisions are counted up from sub. If span excludes earlier keys of d, those keys are
-		// not counted and the sub-revisions are too low. They still sort correctly among other changes.
+		// NB: sub counts only the keys in span, so a tombstone's sub-revision is too low if span skips earlier keys
+		// of d. The tombstones still sort correctly among other changes.
 		w.stores = append(w.stores, storeWalk{store: s, number: len(w.stores), keys: keys, sub: d.Rev.Sub + d.written - 1})
 	}
 	return nil
@@ -105,31 +106,31 @@ func (w *walk) next() bool {
 			return false
 		}
 	}
-	if w.at != nil {
-		w.move(w.at, (*engine.Iterator).Next)
+	if w.cur != nil {
+		w.move(w.cur, (*engine.Iterator).Next)
 	} else {
 		for i := range w.stores {
 			w.move(&w.stores[i], (*engine.Iterator).First)
 		}
 	}
-	w.at = nil
+	w.cur = nil
 	for i := range w.stores {
 		s := &w.stores[i]
-		if s.place != nil && (w.at == nil || bytes.Compare(s.place, w.at.place) < 0) {
-			w.at = s
+		if s.place != nil && (w.cur == nil || bytes.Compare(s.place, w.cur.place) < 0) {
+			w.cur = s
 		}
 	}
-	if w.at == nil || w.err != nil {
+	if w.cur == nil || w.err != nil {
 		return false
 	}
-	if k := w.at.keys; k != nil {
-		w.rev, w.key = Revision{k.d.Rev.Main, w.at.sub}, k.key
+	if k := w.cur.keys; k != nil {
+		w.rev, w.key = Revision{k.d.Rev.Main, w.cur.sub}, k.key
 		return true
 	}
-	if w.rev, w.err = splitRevsKey(w.at.revs.Key()); w.err != nil {
+	if w.rev, w.err = splitRevsKey(w.cur.revs.Key()); w.err != nil {
 		return false
 	}
-	if w.key, w.err = w.at.revs.ValueAndErr(); w.err != nil {
+	if w.key, w.err = w.cur.revs.ValueAndErr(); w.err != nil {
 		w.err = fmt.Errorf("mvcc: changes: %w", w.err)
 	}
 	return w.err == nil
@@ -163,10 +164,10 @@ func (w *walk) moveBulk(s *storeWalk) {
 }
 
 // rewind restarts the walk.
-func (w *walk) rewind() { w.at, w.err = nil, nil }
+func (w *walk) rewind() { w.cur, w.err = nil, nil }
 
 // data returns the iterator over the versions of the current revision's store.
-func (w *walk) data() (*engine.Iterator, error) { return w.dataOf(w.at) }
+func (w *walk) data() (*engine.Iterator, error) { return w.dataOf(w.cur) }
 
 func (w *walk) dataOf(s *storeWalk) (*engine.Iterator, error) {
 	if s.data == nil {
@@ -191,27 +192,27 @@ func (w *walk) event() (*mvccpb.Event, error) {
 // record returns the 'k' row of the current revision, which is empty for a deletion. The row is valid until the next
 // call of any method of w.
 func (w *walk) record() ([]byte, error) {
-	if w.at.keys != nil {
+	if w.cur.keys != nil {
 		return nil, nil
 	}
 	data, err := w.data()
 	if err != nil {
 		return nil, err
 	}
-	w.seekBuf = w.at.store.group.dataKey(w.seekBuf[:0], w.key, w.rev)
+	w.seekBuf = w.cur.store.group.dataKey(w.seekBuf[:0], w.key, w.rev)
 	return recordAt(data, w.seekBuf, w.key, w.rev)
 }
 
 // live reports whether the current change is a put, and is still the newest version of its key at revision main.
 func (w *walk) live(main int64) (bool, error) {
-	if w.at.keys != nil {
+	if w.cur.keys != nil {
 		return false, nil
 	}
 	data, err := w.data()
 	if err != nil {
 		return false, err
 	}
-	w.seekBuf = w.at.store.group.dataSeek(w.seekBuf[:0], w.key, main)
+	w.seekBuf = w.cur.store.group.dataSeek(w.seekBuf[:0], w.key, main)
 	if !data.SeekPrefixGE(w.seekBuf) {
 		return false, data.Error()
 	}
@@ -223,7 +224,7 @@ func (w *walk) live(main int64) (bool, error) {
 	if at != w.rev || lv.Len() == 0 {
 		return false, nil
 	}
-	deleted, err := w.at.bulk.deletes(w.key, at.Main, main, func() (int64, error) {
+	deleted, err := w.cur.bulk.deletes(w.key, at.Main, main, func() (int64, error) {
 		rec, err := data.ValueAndErr()
 		if err != nil {
 			return 0, err
