@@ -2,8 +2,8 @@
 // either DNS SRV records or a discovery service: an etcd or Pebbledash cluster in which the members register
 // themselves.
 //
-// Every member must derive the same list of members, but DNS provides only their addresses. Members found in DNS are
-// therefore named after their addresses until they publish their own names.
+// Every member must derive the same list of members, but DNS provides no member names. So a member found in DNS is
+// named after its address until it publishes its real name.
 package discovery
 
 import (

@@ -13,8 +13,8 @@ import (
 // services are the SRV records to look up, with their schemes.
 var services = []struct{ name, scheme string }{{"etcd-server-ssl", "https"}, {"etcd-server", "http"}}
 
-// findInDomain reads the SRV records of a domain. The domain must have records for at least one of the SRV services
-// listed above.
+// findInDomain finds the members in the SRV records of a domain. The domain needs records for etcd-server-ssl,
+// etcd-server or both.
 func findInDomain(ctx context.Context, cfg Config) (Cluster, error) {
 	resolver := cfg.Resolver
 	if resolver == nil {

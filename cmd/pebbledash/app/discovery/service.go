@@ -17,12 +17,12 @@ import (
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
-// The keys of the discovery service are etcd's:
+// registry is the key prefix in the discovery service. The layout is the same as in etcd:
 //
 //	/_etcd/registry/TOKEN/_config/size      how many members the cluster begins with
 //	/_etcd/registry/TOKEN/members/ID        name=url,name=url
 //
-// The first members to register, up to that size, form the cluster.
+// If the size is n, the first n members to register form the cluster.
 const registry = "/_etcd/registry/"
 
 // maxBackoff is the longest wait between two failed requests.
@@ -70,7 +70,7 @@ func (s *service) join(ctx context.Context) (string, error) {
 		return "", err
 	}
 	if len(members) < size {
-		err = s.ask(ctx, func(ctx context.Context) error {
+		err = s.retry(ctx, func(ctx context.Context) error {
 			_, err := s.client.Put(ctx, s.prefix()+"members/"+s.id, s.self)
 			return err
 		})
@@ -95,7 +95,7 @@ func (s *service) prefix() string { return registry + s.cfg.Token + "/" }
 func (s *service) size(ctx context.Context) (int, error) {
 	var value string
 	key := s.prefix() + "_config/size"
-	err := s.ask(ctx, func(ctx context.Context) error {
+	err := s.retry(ctx, func(ctx context.Context) error {
 		answer, err := s.client.Get(ctx, key)
 		if err == nil && len(answer.Kvs) > 0 {
 			value = string(answer.Kvs[0].Value)
@@ -115,12 +115,10 @@ func (s *service) size(ctx context.Context) (int, error) {
 	return size, nil
 }
 
-// members returns the registered members in the order of their registration, but no more than the given cluster size.
-// It also returns the revision at which it read them. It fails if the cluster is full and this member is not part of
-// it.
+// members returns the earliest registered members, up to the cluster size, and the revision of the read.
 func (s *service) members(ctx context.Context, size int) ([]string, int64, error) {
 	var answer *clientv3.GetResponse
-	err := s.ask(ctx, func(ctx context.Context) (err error) {
+	err := s.retry(ctx, func(ctx context.Context) (err error) {
 		answer, err = s.client.Get(ctx, s.prefix()+"members/", clientv3.WithPrefix(),
 			clientv3.WithSort(clientv3.SortByCreateRevision, clientv3.SortAscend))
 		return err
@@ -136,6 +134,7 @@ func (s *service) members(ctx context.Context, size int) ([]string, int64, error
 			own = own || strings.HasSuffix(string(kv.Key), "/"+s.id)
 		}
 	}
+	// Fail if other members have taken all places in the cluster.
 	if len(members) == size && !own {
 		return nil, 0, fmt.Errorf("the cluster already has its %d members: use another --discovery-token, or join with --initial-cluster-state=existing", size)
 	}
@@ -154,11 +153,11 @@ func (s *service) wait(ctx context.Context, revision int64) error {
 	return ctx.Err()
 }
 
-// ask retries a request until it succeeds.
-func (s *service) ask(ctx context.Context, question func(context.Context) error) error {
+// retry repeats a request until it succeeds or ctx is done.
+func (s *service) retry(ctx context.Context, request func(context.Context) error) error {
 	for backoff := time.Second; ; backoff = min(2*backoff, maxBackoff) {
 		bounded, cancel := context.WithTimeout(ctx, s.cfg.RequestTimeout)
-		err := question(bounded)
+		err := request(bounded)
 		cancel()
 		if err == nil || ctx.Err() != nil {
 			return errors.Join(err, ctx.Err())

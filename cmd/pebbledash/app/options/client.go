@@ -82,14 +82,13 @@ func (o *ClientOptions) AddFlags(fs *pflag.FlagSet) {
 		"Interval of progress notifications on idle watches; at least 100ms.")
 }
 
-// Complete fills in the values that depend on other flags. As in etcd, the default of --advertise-client-urls applies
-// only with the default of --listen-client-urls. A configuration file may omit advertise-client-urls: the member then
-// advertises the URLs that it listens on. host is this machine's address.
+// Complete fills in the advertised URLs. host is this machine's address.
 func (o *ClientOptions) Complete(wasSet func(flag string) bool, fromFile bool, host string) {
 	switch {
 	case !wasSet("listen-client-urls") || wasSet("advertise-client-urls"):
-		o.AdvertiseURLs.reachBy(host, o.ListenURLs, defaultClientURL)
+		o.AdvertiseURLs.replaceLocalhost(host, o.ListenURLs, defaultClientURL)
 	case fromFile:
+		// A configuration file may omit advertise-client-urls. The member then advertises its listen URLs.
 		o.AdvertiseURLs = o.ListenURLs.list()
 		for i, u := range o.AdvertiseURLs {
 			if ip := net.ParseIP(u.Hostname()); ip.IsUnspecified() {
@@ -97,6 +96,7 @@ func (o *ClientOptions) Complete(wasSet func(flag string) bool, fromFile bool, h
 			}
 		}
 	default:
+		// As in etcd, --advertise-client-urls has no default once --listen-client-urls is set.
 		o.AdvertiseURLs = nil
 	}
 }
@@ -143,14 +143,15 @@ func defaultKeepAlive() KeepAliveConfig {
 	return KeepAliveConfig{MinTime: 5 * time.Second, Interval: 2 * time.Hour, Timeout: 20 * time.Second}
 }
 
-// withDefaults applies etcd's rule that pings cannot be disabled: if the interval or the timeout is 0, both get their
-// defaults. Unlike in etcd, a MinTime of 0 also gets the default instead of gRPC's five minutes, because kube-apiserver
-// pings twice a minute. Existing configurations rely on the server accepting these pings.
+// withDefaults returns k with zero values replaced by defaults.
 func (k KeepAliveConfig) withDefaults() KeepAliveConfig {
 	d := defaultKeepAlive()
+	// etcd would use gRPC's default of five minutes here. But kube-apiserver pings twice a minute, and existing
+	// configurations rely on the server accepting these pings.
 	if k.MinTime == 0 {
 		k.MinTime = d.MinTime
 	}
+	// As in etcd, pings cannot be disabled.
 	if k.Interval == 0 || k.Timeout == 0 {
 		k.Interval, k.Timeout = d.Interval, d.Timeout
 	}

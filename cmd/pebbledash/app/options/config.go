@@ -51,11 +51,12 @@ type CompletedConfig struct {
 	// MaxLearners is the maximum number of non-voting members.
 	MaxLearners int
 
-	// ResourceGroups and EtcdPrefix hold the values of their flags. Routes is parsed from them. They apply only to a
-	// new cluster, because an existing member reads its routes from its data directory.
+	// ResourceGroups and EtcdPrefix hold the values of their flags.
 	ResourceGroups string
 	EtcdPrefix     string
-	Routes         *route.Table
+	// Routes is parsed from ResourceGroups and EtcdPrefix. It applies only to a new cluster: an existing member reads
+	// the routes from its data directory.
+	Routes *route.Table
 	// GroupListenClientURLs is sorted. Every group that it names exists in Routes.
 	GroupListenClientURLs []GroupURL
 	// SpreadLeaders distributes the groups' leaders over the members. If it is false, the leader of the core group
@@ -91,25 +92,30 @@ type CompletedConfig struct {
 	// WatchProgressNotifyInterval is the interval of progress notifications on idle watches.
 	WatchProgressNotifyInterval time.Duration
 
-	// EnableGRPCGateway serves the API as JSON. CORS lists the origins that may use it from a browser. HostWhitelist
-	// lists the host names that are accepted in HTTP requests without TLS. An empty list allows all.
-	EnableGRPCGateway   bool
-	CORS, HostWhitelist []string
+	// EnableGRPCGateway serves the API as JSON.
+	EnableGRPCGateway bool
+	// CORS lists the origins that may use the API from a browser. An empty list allows all.
+	CORS []string
+	// HostWhitelist lists the host names that are accepted in HTTP requests without TLS. An empty list allows all.
+	HostWhitelist []string
 
 	// MaxRequestsInflight and MaxMutatingRequestsInflight limit the number of concurrent reads and writes. 0 means no
-	// limit. ResourceMaxInflight adds limits for single resources.
+	// limit.
 	MaxRequestsInflight         int
 	MaxMutatingRequestsInflight int
-	ResourceMaxInflight         route.Numbers
+	// ResourceMaxInflight adds limits for individual resources.
+	ResourceMaxInflight route.Numbers
 
-	// WatchCache enables the cache of resources. It keeps WatchCacheSize events per resource, unless
-	// WatchCacheSizes overrides that number, and uses at most WatchCacheBytes in total.
-	WatchCache      bool
-	WatchCacheSize  int
+	// WatchCache enables the cache of resources.
+	WatchCache bool
+	// WatchCacheSize is the number of events that the cache keeps per resource.
+	WatchCacheSize int
+	// WatchCacheSizes overrides WatchCacheSize for individual resources.
 	WatchCacheSizes route.Numbers
+	// WatchCacheBytes limits the total size of the cache.
 	WatchCacheBytes int64
-	// History configures which versions are kept after compactions. If it is nil, none are kept. This package leaves
-	// History.Prefix empty; it is set when the member is opened.
+	// History configures which versions are kept after compactions; nil keeps none. The caller must set History.Prefix
+	// before opening the member.
 	History *member.HistoryConfig
 
 	// CacheBytes limits the size of the store's block cache. MemTableBytes limits the size of its memtable.
@@ -117,8 +123,9 @@ type CompletedConfig struct {
 	MemTableBytes uint64
 
 	// QuotaBytes limits the total size of all versions of all keys. 0 selects the default, and a negative value
-	// disables the limit. GroupQuotaBytes limits individual groups.
-	QuotaBytes      int64
+	// disables the limit.
+	QuotaBytes int64
+	// GroupQuotaBytes holds the quotas of individual groups.
 	GroupQuotaBytes map[string]int64
 
 	// Automatic compaction retains either the revisions of the last CompactionPeriod, or the last CompactionRevisions
@@ -126,11 +133,13 @@ type CompletedConfig struct {
 	CompactionPeriod    time.Duration
 	CompactionRevisions int64
 
-	// InitialCorruptCheck compares the member's data with that of the other members before it serves. CorruptCheckTime
-	// is how often the leader compares all members. CompactHashCheckTime is how often the leader checks for a new
-	// compaction, which triggers a comparison. An interval of 0 disables its check.
-	InitialCorruptCheck                    bool
-	CorruptCheckTime, CompactHashCheckTime time.Duration
+	// InitialCorruptCheck makes the member compare its data with the other members before serving.
+	InitialCorruptCheck bool
+	// CorruptCheckTime is how often the leader compares the data of all members. 0 means never.
+	CorruptCheckTime time.Duration
+	// CompactHashCheckTime is how often the leader checks for a new compaction, which triggers a comparison of the
+	// members. 0 means never.
+	CompactHashCheckTime time.Duration
 
 	// SlowRequest is the duration at or above which a call is logged; 0 selects the default.
 	SlowRequest time.Duration
@@ -140,11 +149,12 @@ type CompletedConfig struct {
 	// CatchUpEntries is the number of entries that each log retains for lagging members.
 	CatchUpEntries uint64
 
-	// AuthToken selects the type of authentication token. AuthTokenTTL is how long an unused simple token stays
-	// valid. BcryptCost is the cost of hashing a password.
-	AuthToken    string
+	// AuthToken selects the type of authentication token.
+	AuthToken string
+	// AuthTokenTTL is how long an unused simple token stays valid.
 	AuthTokenTTL time.Duration
-	BcryptCost   int
+	// BcryptCost is the cost of hashing a password.
+	BcryptCost int
 	// ClientCertAuth makes the common name of a client's certificate its user name.
 	ClientCertAuth bool
 
@@ -185,8 +195,8 @@ type LogConfig struct {
 	Level slog.Level
 	// JSON selects JSON instead of human-readable lines.
 	JSON bool
-	// Outputs lists the log's destinations, and is never empty. Each is "stderr", "stdout" or a file path. The
-	// journal is also allowed, but only as the single output.
+	// Outputs lists the log's destinations, and is never empty. Each is "stderr", "stdout", a file path or
+	// LogOutputJournal. The journal cannot be combined with other outputs.
 	Outputs []string
 	// Rotation is nil if files are not rotated.
 	Rotation *LogRotation

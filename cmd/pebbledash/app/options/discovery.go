@@ -25,13 +25,14 @@ const whyNoV2Service = "the v2 discovery service no longer exists; use --initial
 
 // DiscoveryConfig configures the discovery of members. It is empty if --initial-cluster names the members.
 type DiscoveryConfig struct {
-	// V2 is the URL of a v2 discovery service, as used by etcd 3.6 and older. It is ignored if the member has
-	// data, and is an error otherwise.
+	// V2 is the URL of a v2 discovery service (etcd 3.6 and older), which is not supported. A new member refuses the
+	// setting, and a member with data ignores it.
 	V2 string
 
-	// SRV is the domain whose SRV records name the members. ServiceName is a suffix of the records'
-	// names.
-	SRV, ServiceName string
+	// SRV is the DNS domain whose SRV records list the members.
+	SRV string
+	// ServiceName is a suffix for the names of the SRV records.
+	ServiceName string
 
 	// Endpoints are the endpoints of the discovery service. Token identifies the cluster at that service.
 	Endpoints []string
@@ -84,15 +85,15 @@ func (o *DiscoveryOptions) AddFlags(fs *pflag.FlagSet) {
 		"Token for the discovery service, instead of a user. etcd accepts this only in its configuration file.")
 }
 
-// Validate returns all errors. The parameter "named" is true if --initial-cluster was given. The parameter "old" is
-// true if the member already has data.
-func (o *DiscoveryOptions) Validate(named, old bool) []error {
+// Validate returns all errors. hasInitialCluster is true if --initial-cluster was given, and hasData is true if the
+// member already has data.
+func (o *DiscoveryOptions) Validate(hasInitialCluster, hasData bool) []error {
 	var errs []error
-	if o.V2 != "" && !old {
+	if o.V2 != "" && !hasData {
 		errs = append(errs, errors.New("--discovery is not supported: "+whyNoV2Service))
 	}
 	given := 0
-	for _, way := range []bool{named, o.SRV != "", len(o.Endpoints) > 0} {
+	for _, way := range []bool{hasInitialCluster, o.SRV != "", len(o.Endpoints) > 0} {
 		if way {
 			given++
 		}

@@ -10,13 +10,12 @@ import (
 
 const envPrefix = "ETCD_"
 
-// ApplyEnv sets flags from their ETCD_ variables, such as --data-dir from ETCD_DATA_DIR. It skips the flags that were
-// given on the command line. An empty variable counts as unset. If a configuration file is named, all other variables
-// are ignored. environ has the form of os.Environ.
+// ApplyEnv sets flags from their ETCD_ variables, such as --data-dir from ETCD_DATA_DIR. Flags from the command line
+// take precedence. environ has the form of os.Environ.
 //
-// The warnings are about variables without effect or with stray characters, and contain no values. The returned error
-// combines all errors that were found.
+// The returned error joins all errors. The warnings never contain a variable's value.
 func ApplyEnv(fs *pflag.FlagSet, environ []string) (warnings []string, err error) {
+	// If a configuration file is named, all other variables are ignored.
 	if file := fs.Lookup(ConfigFileFlag); file != nil && !file.Changed {
 		for _, kv := range environ {
 			if path, ok := strings.CutPrefix(kv, envName(ConfigFileFlag)+"="); ok && path != "" {
@@ -39,7 +38,7 @@ func ApplyEnv(fs *pflag.FlagSet, environ []string) (warnings []string, err error
 		name := flagOfEnv(key)
 		flag := fs.Lookup(name)
 		switch {
-		case value == "":
+		case value == "": // An empty variable counts as unset.
 		case flag == nil || isCommandFlag(name) || key != envName(name):
 			warnings = append(warnings, "unrecognized environment variable "+key)
 		case flag.Changed:
@@ -80,8 +79,8 @@ func cleanKey(key string) string {
 	return strings.TrimSpace(strings.TrimPrefix(strings.TrimSpace(strings.TrimPrefix(key, "\ufeff")), "export "))
 }
 
-// cleanValue strips surrounding white space and quotation marks from a value. Docker, for example, passes them on
-// from an environment file.
+// cleanValue strips surrounding white space and quotation marks from a value. Docker, for example, keeps these
+// characters when it reads an environment file.
 func cleanValue(value string) string {
 	value = strings.TrimSpace(value)
 	for _, mark := range []string{`"`, `'`} {

@@ -19,10 +19,10 @@ var otherDefaults = map[string]string{
 	"initial-cluster": "it follows from --name and --initial-advertise-peer-urls",
 }
 
-// TestEveryNameOfEtcd checks that every flag and configuration key of etcd 3.4 and later exists here, accepts
-// etcd's default, and is listed in docs/flags.md. names.sh writes the list, etcdfiles/names.txt. Run with -rewrite
-// to regenerate docs/flags.md.
+// TestEveryNameOfEtcd checks every flag and configuration key of etcd 3.4 and later. Each must exist here, accept
+// etcd's default, and appear in docs/flags.md. Run with -rewrite to regenerate docs/flags.md.
 func TestEveryNameOfEtcd(t *testing.T) {
+	// etcdfiles/names.sh generates this list.
 	list, err := os.ReadFile("etcdfiles/names.txt")
 	require.NoError(t, err)
 	var flagRows, keyRows strings.Builder
@@ -84,9 +84,9 @@ URLs on which it listens.
 	require.Equal(t, page, string(have), "docs/flags.md is old: run go test ./cmd/pebbledash/app/options -args -rewrite")
 }
 
-// TestDefaultsOfEtcd checks that flags have the defaults of etcd 3.7. gateway/conformance/etcdctl verifies the
-// list, etcdfiles/flags.txt, against the real etcd.
+// TestDefaultsOfEtcd checks that flags have the defaults of etcd 3.7.
 func TestDefaultsOfEtcd(t *testing.T) {
+	// The tests in gateway/conformance/etcdctl verify this list against the real etcd.
 	list, err := os.ReadFile("etcdfiles/flags.txt")
 	require.NoError(t, err)
 	_, flags := allFlags()
@@ -94,7 +94,7 @@ func TestDefaultsOfEtcd(t *testing.T) {
 		name, standard, _ := strings.Cut(strings.TrimSuffix(line, "\n"), " ")
 		f := flags.Lookup(name)
 		if assertFound(t, f, name) && otherDefaults[name] == "" && standard != "" && !strings.HasPrefix(standard, "$") {
-			require.Equal(t, normal(standard), normal(f.DefValue), "--%s has another default", name)
+			require.Equal(t, normalize(standard), normalize(f.DefValue), "--%s has another default", name)
 		}
 	}
 }
@@ -122,7 +122,7 @@ func meaningOf(t *testing.T, flags *pflag.FlagSet, path string) string {
 		s = inner
 	}
 	key := parts[len(parts)-1]
-	if why := s.idle[key]; why != "" {
+	if why := s.ignoredKeys[key]; why != "" {
 		return "No effect: " + why + "."
 	}
 	f := (&fileReader{fs: flags}).lookup(key, s)
@@ -140,8 +140,8 @@ func assertFound(t *testing.T, f *pflag.Flag, name string) bool {
 	return f != nil
 }
 
-// normal normalizes a default value, so that 1m equals 1m0s.
-func normal(v string) string {
+// normalize returns a default value in canonical form, so that 1m equals 1m0s.
+func normalize(v string) string {
 	if v == "math.MaxUint32" { // as etcd prints it
 		v = strconv.Itoa(math.MaxUint32)
 	}

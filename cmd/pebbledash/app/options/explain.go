@@ -30,13 +30,13 @@ func Explain(fs *pflag.FlagSet, err error) error {
 			return fmt.Errorf("%w; did you mean --%s?", err, meant)
 		}
 	case errors.As(err, &invalid) && errors.As(err, &number):
-		return fmt.Errorf("--%s must be %s, not %q", invalid.GetFlag().Name, wanted(number), invalid.GetValue())
+		return fmt.Errorf("--%s must be %s, not %q", invalid.GetFlag().Name, expectedValue(number), invalid.GetValue())
 	}
 	return err
 }
 
-// wanted describes the kind of value that the failed strconv call expected.
-func wanted(err *strconv.NumError) string {
+// expectedValue describes the kind of value that the failed strconv call expected.
+func expectedValue(err *strconv.NumError) string {
 	switch {
 	case errors.Is(err, strconv.ErrRange):
 		return "a number closer to 0"

@@ -17,7 +17,7 @@ import (
 	"go.yaml.in/yaml/v3"
 )
 
-// ConfigFileFlag names the configuration file. As in etcd, it overrides all other flags and
+// ConfigFileFlag is the flag that names the configuration file. As in etcd, the file overrides all other flags and
 // variables.
 const ConfigFileFlag = "config-file"
 
@@ -28,8 +28,8 @@ type section struct {
 	prefix string
 	// flags maps a key to the name of its flag, for keys that are not named after their flags.
 	flags map[string]string
-	// idle holds etcd's keys that have no flag and no effect here. It maps each key to the reason.
-	idle map[string]string
+	// ignoredKeys holds etcd's keys that have no flag and no effect here. Each value is the reason.
+	ignoredKeys map[string]string
 	// sections are the nested sections, by key.
 	sections map[string]section
 }
@@ -44,8 +44,8 @@ var (
 	discoveryParts = map[string]section{"secure": discoverySecure, "auth": discoveryAuth}
 	// wholeFile is the layout of etcd's configuration file.
 	wholeFile = section{
-		flags: map[string]string{"experimental-snapshot-catch-up-entries": "experimental-snapshot-catchup-entries"},
-		idle:  map[string]string{"grpc-additional-server-options": "it is for programs that embed etcd"},
+		flags:       map[string]string{"experimental-snapshot-catch-up-entries": "experimental-snapshot-catchup-entries"},
+		ignoredKeys: map[string]string{"grpc-additional-server-options": "it is for programs that embed etcd"},
 		sections: map[string]section{
 			"client-transport-security": {
 				flags: map[string]string{
@@ -53,7 +53,7 @@ var (
 					"allowed-hostnames": "client-cert-allowed-hostname", "crl-file": "client-crl-file",
 					"client-cert": "client-cert-file", "client-key": "client-key-file",
 				},
-				idle: map[string]string{"skip-client-san-verification": "clients may connect from anywhere"},
+				ignoredKeys: map[string]string{"skip-client-san-verification": "clients may connect from anywhere"},
 			},
 			"peer-transport-security": {prefix: "peer-", flags: map[string]string{
 				"allowed-cn": "peer-cert-allowed-cn", "allowed-hostname": "peer-cert-allowed-hostname",
@@ -61,7 +61,7 @@ var (
 			}},
 			"socket-options": {prefix: "socket-"},
 			"discovery-config": {prefix: "discovery-", sections: map[string]section{
-				"client": {prefix: "discovery-", sections: discoveryParts, idle: map[string]string{
+				"client": {prefix: "discovery-", sections: discoveryParts, ignoredKeys: map[string]string{
 					"max-request-bytes": whySmall, "max-recv-bytes": whySmall,
 				}},
 				"secure": discoverySecure, "auth": discoveryAuth,
@@ -79,9 +79,10 @@ type fileReader struct {
 	errs     []error
 }
 
-// ApplyFile sets the flags of o, which are in fs, from etcd's YAML configuration file. Its keys are the names of flags,
-// some of them in sections. An empty value counts as unset. As in etcd, keys are case-insensitive and unknown keys are
-// ignored, but a key that looks misspelt is an error. The returned error combines all errors that were found.
+// ApplyFile sets flags from a YAML configuration file in etcd's format. fs must hold the flags of o. The returned
+// error joins all errors.
+//
+// Keys are named after flags and, as in etcd, are case-insensitive. An empty value counts as unset.
 func (o *Options) ApplyFile(fs *pflag.FlagSet, data []byte) (warnings []string, err error) {
 	o.fromFile = true
 	r := &fileReader{fs: fs, setBy: map[string]string{}}
@@ -163,13 +164,13 @@ func (r *fileReader) read(path string, n *yaml.Node, s section) {
 
 // set sets the flag that corresponds to a key.
 func (r *fileReader) set(path, key string, n *yaml.Node, s section) {
-	if why := s.idle[key]; why != "" {
+	if why := s.ignoredKeys[key]; why != "" {
 		r.warnings = append(r.warnings, path+" has no effect: "+why)
 		return
 	}
 	flag := r.lookup(key, s)
 	if flag == nil {
-		r.unknown(path, key, n, s)
+		r.reportUnknown(path, key, n, s)
 		return
 	}
 	if isEmpty(n) && (flag.Name != "resource-groups" || resolve(n).Tag != "!!str") { // an empty resource-groups string means no groups
@@ -210,8 +211,9 @@ func isCommandFlag(name string) bool {
 	return name == ConfigFileFlag || name == "version" || name == "help"
 }
 
-// unknown records a warning or an error for an unknown key.
-func (r *fileReader) unknown(path, key string, n *yaml.Node, s section) {
+// reportUnknown records an error if an unknown key looks misspelt. Any other unknown key is ignored, as in etcd, and
+// gets a warning.
+func (r *fileReader) reportUnknown(path, key string, n *yaml.Node, s section) {
 	known := slices.Collect(maps.Keys(s.sections))
 	known = slices.AppendSeq(known, maps.Keys(s.flags))
 	r.fs.VisitAll(func(f *pflag.Flag) {

@@ -201,8 +201,8 @@ func FuzzApplyFile(f *testing.F) {
 	})
 }
 
-// Quotes and blanks around the values of environment variables are ignored. A program that loads the variables from a
-// file may have left them there.
+// Quotes and blanks around the value of an environment variable are ignored. Some programs keep these characters when
+// they load an environment file.
 func TestVariablesAsPeopleSaveThem(t *testing.T) {
 	want, errs := parse(nil, []string{"ETCD_NAME=a", "ETCD_LISTEN_PEER_URLS=http://127.0.0.1:1", "ETCD_MAX_TXN_OPS=7"})
 	require.Empty(t, errs)

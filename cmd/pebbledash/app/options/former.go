@@ -9,23 +9,21 @@ import (
 	"github.com/spf13/pflag"
 )
 
-// former is a flag that etcd 3.4, 3.5 or 3.6 has but 3.7 lacks, or that every etcd ignores. It is accepted as a flag,
-// an environment variable and a configuration key. If a newer flag has replaced it, then setting it sets that newer
-// flag, which is called its successor.
+// former describes an obsolete flag of etcd: either etcd 3.7 has dropped it, or etcd ignores it. Pebbledash accepts the
+// obsolete flags of etcd 3.4 and later, also as environment variables and configuration keys.
 type former struct {
 	name string
-	// The field "now" holds the name of the successor, optionally followed by "=" and a fixed value for the successor.
-	now string
+	// successor names the flag that has replaced this one, and that receives its value. With the form "name=value", the
+	// successor receives that fixed value instead.
+	successor string
 	// gate is the feature gate that has replaced this boolean flag.
 	gate string
-	// The field "why" gives the reason that no flag or feature gate has replaced this flag. It is worded as the end of
-	// a sentence.
-	why string
-	// The field "text" applies to a flag without a successor. If it is set, the flag requires a value. Otherwise the
-	// value is optional.
-	text bool
-	// The field "only" holds the accepted values, starting with etcd's default. If it is empty, any value is accepted.
-	only []string
+	// reason explains why the flag has no replacement. It is worded as the end of a sentence.
+	reason string
+	// needsValue is set if the flag requires a value. It applies only to flags without a successor.
+	needsValue bool
+	// allowedValues lists the accepted values, starting with etcd's default. If it is nil, any value is accepted.
+	allowedValues []string
 }
 
 const (
@@ -37,58 +35,58 @@ const (
 
 // formerFlags is sorted by name.
 var formerFlags = []former{
-	{name: "cluster-active-size", why: whyIgnored},
-	{name: "cluster-remove-delay", why: whyIgnored},
-	{name: "cluster-sync-interval", why: whyIgnored},
-	{name: "config", why: whyIgnored + "; the configuration file is --config-file"},
-	{name: "debug", now: "log-level=debug"},
-	{name: "enable-v2", why: whyNoV2},
-	{name: "experimental-backend-bbolt-freelist-type", now: "backend-bbolt-freelist-type"},
-	{name: "experimental-bootstrap-defrag-threshold-megabytes", now: "bootstrap-defrag-threshold-megabytes"},
+	{name: "cluster-active-size", reason: whyIgnored},
+	{name: "cluster-remove-delay", reason: whyIgnored},
+	{name: "cluster-sync-interval", reason: whyIgnored},
+	{name: "config", reason: whyIgnored + "; the configuration file is --config-file"},
+	{name: "debug", successor: "log-level=debug"},
+	{name: "enable-v2", reason: whyNoV2},
+	{name: "experimental-backend-bbolt-freelist-type", successor: "backend-bbolt-freelist-type"},
+	{name: "experimental-bootstrap-defrag-threshold-megabytes", successor: "bootstrap-defrag-threshold-megabytes"},
 	{name: "experimental-compact-hash-check-enabled", gate: compactHashCheck},
-	{name: "experimental-compact-hash-check-time", now: "compact-hash-check-time"},
-	{name: "experimental-compaction-batch-limit", now: "compaction-batch-limit"},
-	{name: "experimental-compaction-sleep-interval", now: "compaction-sleep-interval"},
-	{name: "experimental-corrupt-check-time", now: "corrupt-check-time"},
-	{name: "experimental-distributed-tracing-address", now: "distributed-tracing-address"},
-	{name: "experimental-distributed-tracing-instance-id", now: "distributed-tracing-instance-id"},
-	{name: "experimental-distributed-tracing-sampling-rate", now: "distributed-tracing-sampling-rate"},
-	{name: "experimental-distributed-tracing-service-name", now: "distributed-tracing-service-name"},
-	{name: "experimental-downgrade-check-time", now: "downgrade-check-time"},
-	{name: "experimental-enable-distributed-tracing", now: "enable-distributed-tracing"},
+	{name: "experimental-compact-hash-check-time", successor: "compact-hash-check-time"},
+	{name: "experimental-compaction-batch-limit", successor: "compaction-batch-limit"},
+	{name: "experimental-compaction-sleep-interval", successor: "compaction-sleep-interval"},
+	{name: "experimental-corrupt-check-time", successor: "corrupt-check-time"},
+	{name: "experimental-distributed-tracing-address", successor: "distributed-tracing-address"},
+	{name: "experimental-distributed-tracing-instance-id", successor: "distributed-tracing-instance-id"},
+	{name: "experimental-distributed-tracing-sampling-rate", successor: "distributed-tracing-sampling-rate"},
+	{name: "experimental-distributed-tracing-service-name", successor: "distributed-tracing-service-name"},
+	{name: "experimental-downgrade-check-time", successor: "downgrade-check-time"},
+	{name: "experimental-enable-distributed-tracing", successor: "enable-distributed-tracing"},
 	{name: "experimental-enable-lease-checkpoint", gate: "LeaseCheckpoint"},
 	{name: "experimental-enable-lease-checkpoint-persist", gate: "LeaseCheckpointPersist"},
-	{name: "experimental-enable-v2v3", why: whyNoV2, text: true},
+	{name: "experimental-enable-v2v3", reason: whyNoV2, needsValue: true},
 	{name: "experimental-initial-corrupt-check", gate: initialCorruptCheck},
-	{name: "experimental-max-learners", now: "max-learners"},
-	{name: "experimental-memory-mlock", now: "memory-mlock"},
-	{name: "experimental-peer-skip-client-san-verification", now: "peer-skip-client-san-verification"},
-	{name: "experimental-snapshot-catchup-entries", now: "snapshot-catchup-entries"},
+	{name: "experimental-max-learners", successor: "max-learners"},
+	{name: "experimental-memory-mlock", successor: "memory-mlock"},
+	{name: "experimental-peer-skip-client-san-verification", successor: "peer-skip-client-san-verification"},
+	{name: "experimental-snapshot-catchup-entries", successor: "snapshot-catchup-entries"},
 	{name: "experimental-stop-grpc-service-on-defrag", gate: "StopGRPCServiceOnDefrag"},
 	{name: "experimental-txn-mode-write-with-shared-buffer", gate: "TxnModeWriteWithSharedBuffer"},
-	{name: "experimental-warning-apply-duration", now: "warning-apply-duration"},
-	{name: "experimental-warning-unary-request-duration", now: "warning-unary-request-duration"},
-	{name: "experimental-watch-progress-notify-interval", now: "watch-progress-notify-interval"},
-	{name: "force", why: whyIgnored},
-	{name: "log-output", now: "log-outputs"},
-	{name: "log-package-levels", why: "--log-level applies to all packages", text: true},
-	{name: "max-result-buffer", why: whyIgnored},
-	{name: "max-retry-attempts", why: whyIgnored},
-	{name: "next-cluster-version-compatible", why: "the store is not downgraded in place"},
-	{name: "peer-election-timeout", why: whyIgnored},
-	{name: "peer-heartbeat-interval", why: whyIgnored},
-	{name: "proxy", why: whyNoProxy, text: true, only: []string{"off", "false"}},
-	{name: "proxy-dial-timeout", why: whyNoTimes, text: true},
-	{name: "proxy-failure-wait", why: whyNoTimes, text: true},
-	{name: "proxy-read-timeout", why: whyNoTimes, text: true},
-	{name: "proxy-refresh-interval", why: whyNoTimes, text: true},
-	{name: "proxy-write-timeout", why: whyNoTimes, text: true},
-	{name: "retry-interval", why: whyIgnored},
-	{name: "snapshot", why: whyIgnored},
-	{name: "test.coverprofile", why: whyIgnored},
-	{name: "test.outputdir", why: whyIgnored},
-	{name: "v", why: whyIgnored},
-	{name: "vv", why: whyIgnored},
+	{name: "experimental-warning-apply-duration", successor: "warning-apply-duration"},
+	{name: "experimental-warning-unary-request-duration", successor: "warning-unary-request-duration"},
+	{name: "experimental-watch-progress-notify-interval", successor: "watch-progress-notify-interval"},
+	{name: "force", reason: whyIgnored},
+	{name: "log-output", successor: "log-outputs"},
+	{name: "log-package-levels", reason: "--log-level applies to all packages", needsValue: true},
+	{name: "max-result-buffer", reason: whyIgnored},
+	{name: "max-retry-attempts", reason: whyIgnored},
+	{name: "next-cluster-version-compatible", reason: "the store is not downgraded in place"},
+	{name: "peer-election-timeout", reason: whyIgnored},
+	{name: "peer-heartbeat-interval", reason: whyIgnored},
+	{name: "proxy", reason: whyNoProxy, needsValue: true, allowedValues: []string{"off", "false"}},
+	{name: "proxy-dial-timeout", reason: whyNoTimes, needsValue: true},
+	{name: "proxy-failure-wait", reason: whyNoTimes, needsValue: true},
+	{name: "proxy-read-timeout", reason: whyNoTimes, needsValue: true},
+	{name: "proxy-refresh-interval", reason: whyNoTimes, needsValue: true},
+	{name: "proxy-write-timeout", reason: whyNoTimes, needsValue: true},
+	{name: "retry-interval", reason: whyIgnored},
+	{name: "snapshot", reason: whyIgnored},
+	{name: "test.coverprofile", reason: whyIgnored},
+	{name: "test.outputdir", reason: whyIgnored},
+	{name: "v", reason: whyIgnored},
+	{name: "vv", reason: whyIgnored},
 }
 
 // FormerOptions are the values of formerFlags.
@@ -105,16 +103,16 @@ func (o *FormerOptions) AddFlags(fs *pflag.FlagSet) {
 	o.fs = fs
 	for _, f := range formerFlags {
 		value := &formerValue{kind: "string"}
-		name, _, fixed := strings.Cut(f.now, "=")
+		name, _, fixed := strings.Cut(f.successor, "=")
 		switch {
 		case f.gate != "" || fixed:
 			value.kind = "bool"
-		case f.now != "":
+		case f.successor != "":
 			value.kind = fs.Lookup(name).Value.Type()
 		}
 		flag := fs.VarPF(value, f.name, "", f.effect())
 		flag.Hidden = true
-		if value.kind == "bool" || f.now == "" && !f.text {
+		if value.kind == "bool" || f.successor == "" && !f.needsValue {
 			flag.NoOptDefVal = "true"
 		}
 	}
@@ -122,17 +120,17 @@ func (o *FormerOptions) AddFlags(fs *pflag.FlagSet) {
 
 // effect describes what the flag does in Pebbledash.
 func (f *former) effect() string {
-	switch name, _, fixed := strings.Cut(f.now, "="); {
+	switch name, _, fixed := strings.Cut(f.successor, "="); {
 	case fixed:
-		return "is now --" + f.now + " if it is true, and has no effect otherwise; see --" + name
-	case f.now != "":
-		return "is now called --" + f.now
+		return "is now --" + f.successor + " if it is true, and has no effect otherwise; see --" + name
+	case f.successor != "":
+		return "is now called --" + f.successor
 	case f.gate != "":
 		return "is now called --feature-gates=" + f.gate + "=true"
-	case f.only != nil:
-		return "has no effect if it is " + f.only[0] + ", and is refused otherwise: " + f.why
+	case f.allowedValues != nil:
+		return "has no effect if it is " + f.allowedValues[0] + ", and is refused otherwise: " + f.reason
 	}
-	return "has no effect: " + f.why
+	return "has no effect: " + f.reason
 }
 
 // Complete copies the value of each former flag to its successor. If both were given, the former flag wins, as in
@@ -152,14 +150,14 @@ func (o *FormerOptions) Complete() {
 }
 
 func (o *FormerOptions) setSuccessor(f former, value string) error {
-	switch name, fixed, isFixed := strings.Cut(f.now, "="); {
-	case f.only != nil && !slices.Contains(f.only, strings.ToLower(value)):
-		return fmt.Errorf("%s is not supported: %s", value, f.why)
+	switch name, fixed, isFixed := strings.Cut(f.successor, "="); {
+	case f.allowedValues != nil && !slices.Contains(f.allowedValues, strings.ToLower(value)):
+		return fmt.Errorf("%s is not supported: %s", value, f.reason)
 	case isFixed && value != "true":
 		return nil
 	case isFixed:
 		return o.fs.Set(name, fixed)
-	case f.now != "":
+	case f.successor != "":
 		return o.fs.Set(name, value)
 	case f.gate != "":
 		gates := o.fs.Lookup("feature-gates").Value
@@ -176,8 +174,8 @@ func (o *FormerOptions) applyTo(c *CompletedConfig) { c.Warnings = append(o.warn
 // formerValue implements pflag.Value for a former flag. It holds the flag's text and the name of its type.
 type formerValue struct{ text, kind string }
 
-// Set implements pflag.Value. It validates only boolean values. Other values are validated later, when they are copied
-// to the flag that has replaced this one.
+// Set implements pflag.Value. It validates only booleans. Other values are validated when FormerOptions.Complete copies
+// them to the successor flag.
 func (v *formerValue) Set(s string) error {
 	v.text = s
 	if v.kind != "bool" {

@@ -50,9 +50,9 @@ func (o *HistoryOptions) Validate() []error {
 	return errs
 }
 
-// perResource parses a comma-separated list whose elements have the form resource#value. One element may be a value
-// without a resource, which applies to all resources.
-func perResource(text string, each func(path, value string) error) error {
+// perResource parses a comma-separated list of resource#value elements, and calls fn for each. A bare value applies to
+// all resources, and is passed with an empty path.
+func perResource(text string, fn func(path, value string) error) error {
 	seen := map[string]string{}
 	for s := range strings.SplitSeq(text, ",") {
 		s = strings.TrimSpace(s)
@@ -70,7 +70,7 @@ func perResource(text string, each func(path, value string) error) error {
 			return fmt.Errorf("both %s and %s apply to the same resources; remove one of them", before, s)
 		}
 		seen[path] = s
-		if err := each(path, value); err != nil {
+		if err := fn(path, value); err != nil {
 			return fmt.Errorf("%q: %w", s, err)
 		}
 	}

@@ -13,10 +13,10 @@ import (
 // etcd work.
 type inherited struct {
 	name string
-	// standard is etcd's default value. Its Go type determines the type of the flag.
-	standard any
-	// The field "why" gives the reason that the flag has no effect. It is worded as the end of a sentence.
-	why string
+	// etcdDefault is etcd's default value. Its Go type determines the type of the flag.
+	etcdDefault any
+	// reason explains why the flag has no effect. It is worded as the end of a sentence.
+	reason string
 	// values lists the values that etcd 3.4 to 3.7 accept. If it is nil, any value is accepted.
 	values []string
 }
@@ -28,29 +28,29 @@ const (
 
 // inheritedFlags is sorted by name.
 var inheritedFlags = []inherited{
-	{name: "backend-batch-interval", standard: time.Duration(0), why: whyBolt},
-	{name: "backend-batch-limit", standard: 0, why: whyBolt},
-	{name: "backend-bbolt-freelist-type", standard: "map", why: whyBolt},
-	{name: "bootstrap-defrag-threshold-megabytes", standard: uint(0), why: "there is nothing to defragment"},
-	{name: "compaction-batch-limit", standard: 1000, why: "a compaction deletes in the background, and chooses its own batch size"},
-	{name: "compaction-sleep-interval", standard: 10 * time.Millisecond, why: "a compaction deletes in the background, and yields to requests"},
-	{name: "discovery-fallback", standard: "exit", why: "--discovery has no effect either", values: []string{"exit", "proxy"}},
-	{name: "discovery-proxy", standard: "", why: "--discovery has no effect either"},
-	{name: "downgrade-check-time", standard: 5 * time.Second, why: "the store is not downgraded in place"},
-	{name: "max-snapshots", standard: uint(5), why: "there are no snapshot files"},
-	{name: "max-wals", standard: uint(5), why: "--snapshot-count decides when a log is truncated"},
-	{name: "memory-mlock", standard: false, why: "no data file is mapped into memory"},
-	{name: "raft-read-timeout", standard: 5 * time.Second, why: whyPeers},
-	{name: "raft-write-timeout", standard: 5 * time.Second, why: whyPeers},
-	{name: "socket-reuse-address", standard: false, why: "Go sets this option on every listener"},
-	{name: "socket-reuse-port", standard: false, why: "a second process cannot open the data directory"},
-	{name: "unsafe-no-fsync", standard: false, why: "acknowledged writes are always durable"},
+	{name: "backend-batch-interval", etcdDefault: time.Duration(0), reason: whyBolt},
+	{name: "backend-batch-limit", etcdDefault: 0, reason: whyBolt},
+	{name: "backend-bbolt-freelist-type", etcdDefault: "map", reason: whyBolt},
+	{name: "bootstrap-defrag-threshold-megabytes", etcdDefault: uint(0), reason: "there is nothing to defragment"},
+	{name: "compaction-batch-limit", etcdDefault: 1000, reason: "a compaction deletes in the background, and chooses its own batch size"},
+	{name: "compaction-sleep-interval", etcdDefault: 10 * time.Millisecond, reason: "a compaction deletes in the background, and yields to requests"},
+	{name: "discovery-fallback", etcdDefault: "exit", reason: "--discovery has no effect either", values: []string{"exit", "proxy"}},
+	{name: "discovery-proxy", etcdDefault: "", reason: "--discovery has no effect either"},
+	{name: "downgrade-check-time", etcdDefault: 5 * time.Second, reason: "the store is not downgraded in place"},
+	{name: "max-snapshots", etcdDefault: uint(5), reason: "there are no snapshot files"},
+	{name: "max-wals", etcdDefault: uint(5), reason: "--snapshot-count decides when a log is truncated"},
+	{name: "memory-mlock", etcdDefault: false, reason: "no data file is mapped into memory"},
+	{name: "raft-read-timeout", etcdDefault: 5 * time.Second, reason: whyPeers},
+	{name: "raft-write-timeout", etcdDefault: 5 * time.Second, reason: whyPeers},
+	{name: "socket-reuse-address", etcdDefault: false, reason: "Go sets this option on every listener"},
+	{name: "socket-reuse-port", etcdDefault: false, reason: "a second process cannot open the data directory"},
+	{name: "unsafe-no-fsync", etcdDefault: false, reason: "acknowledged writes are always durable"},
 	{
-		name: "v2-deprecation", standard: "write-only", why: "there is no v2 store",
+		name: "v2-deprecation", etcdDefault: "write-only", reason: "there is no v2 store",
 		values: []string{"not-yet", "write-only", "write-only-skip-check", "write-only-drop-data", "gone"},
 	},
-	{name: "wal-dir", standard: "", why: "the log is in --data-dir; put that on the faster disk"},
-	{name: "warning-apply-duration", standard: 100 * time.Millisecond, why: "--warning-unary-request-duration logs slow requests"},
+	{name: "wal-dir", etcdDefault: "", reason: "the log is in --data-dir; put that on the faster disk"},
+	{name: "warning-apply-duration", etcdDefault: 100 * time.Millisecond, reason: "--warning-unary-request-duration logs slow requests"},
 }
 
 // InheritedOptions are the values of inheritedFlags.
@@ -63,8 +63,8 @@ type InheritedOptions struct {
 func (o *InheritedOptions) AddFlags(fs *pflag.FlagSet) {
 	o.fs = fs
 	for _, f := range inheritedFlags {
-		usage := "No effect: " + f.why + "."
-		switch standard := f.standard.(type) {
+		usage := "No effect: " + f.reason + "."
+		switch standard := f.etcdDefault.(type) {
 		case bool:
 			fs.Bool(f.name, standard, usage)
 		case int:
@@ -101,7 +101,7 @@ func (o *InheritedOptions) applyTo(c *CompletedConfig) {
 	}
 	for _, f := range inheritedFlags {
 		if flag := o.fs.Lookup(f.name); flag.Changed && flag.Value.String() != flag.DefValue {
-			c.Warnings = append(c.Warnings, fmt.Sprintf("--%s has no effect: %s", f.name, f.why))
+			c.Warnings = append(c.Warnings, fmt.Sprintf("--%s has no effect: %s", f.name, f.reason))
 		}
 	}
 }

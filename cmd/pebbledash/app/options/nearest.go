@@ -2,19 +2,19 @@ package options
 
 import "strings"
 
-// nearest returns the name that is most similar to given, or "" if none is similar.
-func nearest(given string, names []string) string {
+// nearest returns the name that is most similar to input, or "" if none is similar.
+func nearest(input string, names []string) string {
 	squeeze := func(s string) string {
 		return strings.ToLower(strings.NewReplacer("-", "", "_", "", ".", "", " ", "").Replace(s))
 	}
-	given = squeeze(given)
+	input = squeeze(input)
 	// Allow an edit distance of up to a quarter of the length, and always allow a distance of 1.
-	best, meant := max(1, len(given)/4)+1, ""
+	best, meant := max(1, len(input)/4)+1, ""
 	for _, name := range names {
-		if len(given)-len(name) > best {
+		if len(input)-len(name) > best {
 			continue // The lengths differ too much, so skip the costly comparison.
 		}
-		if d := distance(given, squeeze(name)); d < best || d == best && meant != "" && name < meant {
+		if d := distance(input, squeeze(name)); d < best || d == best && meant != "" && name < meant {
 			best, meant = d, name
 		}
 	}

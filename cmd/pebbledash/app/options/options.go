@@ -120,7 +120,7 @@ func (o *Options) Complete(wasSet func(flag string) bool) CompletedOptions {
 	o.Member.Complete()
 	host := o.host()
 	if o.Cluster.InitialCluster == "" {
-		o.Cluster.AdvertisePeerURLs.reachBy(host, o.Member.ListenPeerURLs, defaultPeerURL)
+		o.Cluster.AdvertisePeerURLs.replaceLocalhost(host, o.Member.ListenPeerURLs, defaultPeerURL)
 	}
 	if !o.Discovery.Used() {
 		o.Cluster.Complete(o.Member.Name)

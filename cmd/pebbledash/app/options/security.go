@@ -172,8 +172,8 @@ func (o *sideOptions) validate() []error {
 	return errs
 }
 
-// flag returns this side's name for a flag that restricts incoming certificates, such as crl-file. For clients it
-// prepends "client-". For peers it returns name unchanged, without prepending o.prefix.
+// flag returns the name of a flag that restricts incoming certificates, without o.prefix. For example, crl-file becomes
+// client-crl-file for clients, and stays unchanged for peers.
 func (o *sideOptions) flag(name string) string {
 	if o.prefix == "" {
 		return "client-" + name
@@ -193,8 +193,8 @@ func (o *SecurityOptions) applyTo(c *CompletedConfig) {
 	}
 	c.PeerTLS.CheckAddress = !o.Peer.SkipAddress
 	if o.Peer.TrustedCAFile == "" {
-		// As in etcd, with --discovery-srv and no CA file, a peer's certificate is verified with the system's
-		// authorities, and must name the SRV domain instead of the peer's host.
+		// Without a CA file, the system's authorities verify peers. With --discovery-srv, a peer's certificate must
+		// then name the SRV domain instead of the peer's host, as in etcd.
 		c.PeerTLS.DialHost = c.Discovery.SRV
 	}
 	c.ClientCertAuth = o.Client.ClientCertAuth

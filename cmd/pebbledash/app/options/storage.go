@@ -30,12 +30,13 @@ type StorageOptions struct {
 	MemTableMiB         int
 }
 
-// Bounds of the memory flags. A smaller memtable would be flushed every few requests. With a larger memtable,
-// replaying the log at a restart could outlast a supervisor's timeout.
+// Bounds of the memory flags.
 const (
 	maxBlockCacheMiB = 1 << 24
-	minMemTableMiB   = 4
-	maxMemTableMiB   = 1 << 10
+	// A smaller memtable would be flushed every few requests.
+	minMemTableMiB = 4
+	// With a larger memtable, replaying the log at a restart could outlast a supervisor's timeout.
+	maxMemTableMiB = 1 << 10
 )
 
 func newStorageOptions() *StorageOptions {

@@ -61,9 +61,9 @@ func (us *URLs) checkAdvertised(flag string) []error {
 	return errs
 }
 
-// reachBy replaces localhost with host in the default advertised URL. Like etcd, it does so only if the member
+// replaceLocalhost replaces localhost with host in the default advertised URL. Like etcd, it does so only if the member
 // listens on all addresses.
-func (us *URLs) reachBy(host string, listen URLs, standard string) {
+func (us *URLs) replaceLocalhost(host string, listen URLs, standard string) {
 	if us.String() == standard && len(listen) > 0 && listen[0].Hostname() == net.IPv4zero.String() {
 		(*us)[0].Host = net.JoinHostPort(host, listen[0].Port())
 	}

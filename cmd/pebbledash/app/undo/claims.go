@@ -15,31 +15,31 @@ import (
 	"k8s.io/apimachinery/pkg/util/validation"
 )
 
-// claimUsers maps each PersistentVolumeClaim to the steps that write an object which uses it.
+// claimUsers indexes the steps whose objects use or create PersistentVolumeClaims.
 type claimUsers struct {
-	// mounting maps each claim to the workloads that mount it.
-	mounting map[Ref][]*Step
-	// The field "sets" maps a claim's name, without the trailing pod ordinal, to the StatefulSet that creates the
-	// claim.
-	sets map[Ref][]*Step
-	// created maps the old UID of a deleted object to the step that recreates it.
-	created map[types.UID][]*Step
+	// workloads maps each claim to the workloads that mount it.
+	workloads map[Ref][]*Step
+	// statefulSets maps a claim to the StatefulSet that creates it. The key omits the pod ordinal at the end of the
+	// claim's name.
+	statefulSets map[Ref][]*Step
+	// byOldUID maps the old UID of a deleted object to the step that recreates it.
+	byOldUID map[types.UID][]*Step
 }
 
 func (p *Plan) claimUsers() claimUsers {
 	u := claimUsers{map[Ref][]*Step{}, map[Ref][]*Step{}, map[types.UID][]*Step{}}
-	for _, s := range p.writing() {
+	for _, s := range p.writeSteps() {
 		if s.Action == Create {
-			u.created[s.was.GetUID()] = []*Step{s}
+			u.byOldUID[s.old.GetUID()] = []*Step{s}
 		}
 		for _, path := range []string{"spec.volumes", "spec.template.spec.volumes", "spec.jobTemplate.spec.template.spec.volumes"} {
 			for _, volume := range itemsAt(s.After, strings.Split(path, ".")...) {
 				ref := Ref{claims, s.Namespace, text(volume, "persistentVolumeClaim", "claimName")}
-				u.mounting[ref] = append(u.mounting[ref], s)
+				u.workloads[ref] = append(u.workloads[ref], s)
 			}
 		}
 		for _, template := range itemsAt(s.After, "spec", "volumeClaimTemplates") {
-			u.sets[Ref{claims, s.Namespace, template.GetName() + "-" + s.Name + "-"}] = []*Step{s}
+			u.statefulSets[Ref{claims, s.Namespace, template.GetName() + "-" + s.Name + "-"}] = []*Step{s}
 			if s.grows() && (s.naming != ByScope || !p.Selector.Empty()) { // The selection may exclude the claims.
 				s.Risk = "it replaces any missing claims with new, empty ones"
 			}
@@ -50,13 +50,13 @@ func (p *Plan) claimUsers() claimUsers {
 
 func (s *Step) grows() bool { return s.Action == Create || replicasOf(s.After) > replicasOf(s.Before) }
 
-// makers returns the steps whose objects would replace a missing claim with an empty one: the claim's StatefulSet,
-// or the custom resource that controls the claim.
+// makers returns the step of the object that creates the claim: a StatefulSet or a controlling custom resource. If the
+// claim is missing, that object creates an empty one.
 func (u claimUsers) makers(claim *Step) []*Step {
-	makers := u.sets[Ref{claims, claim.Namespace, strings.TrimRight(claim.Name, "0123456789")}]
-	if claim.was != nil && len(makers) == 0 {
-		if owner := metav1.GetControllerOf(claim.was); owner != nil {
-			return u.created[owner.UID]
+	makers := u.statefulSets[Ref{claims, claim.Namespace, strings.TrimRight(claim.Name, "0123456789")}]
+	if claim.old != nil && len(makers) == 0 {
+		if owner := metav1.GetControllerOf(claim.old); owner != nil {
+			return u.byOldUID[owner.UID]
 		}
 	}
 	return makers
@@ -71,9 +71,9 @@ func (p *Plan) resolveClaims(ctx context.Context) {
 			continue
 		}
 		makers := users.makers(s)
-		all := slices.Concat(makers, users.mounting[s.Ref])
-		// A claim that is marked onDemand is restored only if the plan also restores its namespace or a workload
-		// that uses it.
+		all := slices.Concat(makers, users.workloads[s.Ref])
+		// Restore an on-demand claim only if the plan also restores the claim's namespace, or a workload that uses the
+		// claim.
 		if s.onDemand = s.onDemand && len(all)+len(s.needs) == 0; s.onDemand && s.Writes() {
 			continue
 		}
@@ -111,10 +111,9 @@ func (p *Plan) bindOrRefuse(ctx context.Context, s *Step, past func() (pastVolum
 	}
 }
 
-// protect handles a claim that is being deleted, and warns if the deletion will erase the claim's disk. The deletion
-// cannot finish while running pods use the claim, so protect also refuses the steps that would replace those pods.
+// protect warns if the ongoing deletion of a claim will erase the claim's disk.
 func (p *Plan) protect(ctx context.Context, claim *Step, users []*Step) {
-	name := text(claim.is, "spec", "volumeName")
+	name := text(claim.newest, "spec", "volumeName")
 	if len(validation.IsDNS1123Subdomain(name)) > 0 { // The claim has no volume, or the name is unsafe in the command below.
 		return
 	}
@@ -124,6 +123,7 @@ func (p *Plan) protect(ctx context.Context, claim *Step, users []*Step) {
 	claim.Urgent = true
 	claim.Reason = "it is being deleted, and its disk will be erased when its pods end; to save the data run now: " +
 		fmt.Sprintf(`kubectl patch pv %s -p '{"spec":{"persistentVolumeReclaimPolicy":"Retain"}}'`, name)
+	// The claim survives only while running pods use it. Refuse the updates that would replace those pods.
 	for _, s := range users {
 		if s.Action == Update {
 			s.skip(Refuse, fmt.Sprintf("its running pods keep the disk of claim %s from being erased", claim.Name))
@@ -131,18 +131,19 @@ func (p *Plan) protect(ctx context.Context, claim *Step, users []*Step) {
 	}
 }
 
-// keepBond keeps the current volume and size of an existing claim, because neither can be reverted.
+// keepBond makes the step keep the current volume and size of an existing claim. Kubernetes can neither rebind nor
+// shrink a claim.
 func (s *Step) keepBond() error {
-	was, is := text(s.was, "spec", "volumeName"), text(s.is, "spec", "volumeName")
+	was, is := text(s.old, "spec", "volumeName"), text(s.newest, "spec", "volumeName")
 	if s.bound = was == "" || was == is; !s.bound {
 		return fmt.Errorf("a new claim has its name, and is not bound to volume %s; stop its workload and delete the new claim first", was)
 	}
-	copyField(s.After, s.is, "spec", "volumeName")
+	copyField(s.After, s.newest, "spec", "volumeName")
 	size := []string{"spec", "resources", "requests", "storage"}
 	wanted, _ := resource.ParseQuantity(text(s.After, size...)) // A missing size counts as 0.
-	capacity, _ := resource.ParseQuantity(text(s.is, "status", "capacity", "storage"))
+	capacity, _ := resource.ParseQuantity(text(s.newest, "status", "capacity", "storage"))
 	if wanted.Cmp(capacity) < 0 {
-		copyField(s.After, s.is, size...)
+		copyField(s.After, s.newest, size...)
 	}
 	return nil
 }

@@ -50,7 +50,7 @@ func updateOptions(dryRun ...string) metav1.UpdateOptions {
 
 // clientFor returns the client for a step's object. It uses the API version in which the object was stored.
 func (p *Plan) clientFor(s *Step) dynamic.ResourceInterface {
-	version := s.was.GroupVersionKind().Version
+	version := s.old.GroupVersionKind().Version
 	if s.Resource == definitions {
 		version = "v1" // CustomResourceDefinitions are stored in a version that is not served.
 	}
@@ -88,15 +88,14 @@ func inParallel(ctx context.Context, steps []*Step, fn func(context.Context, *St
 	_ = g.Wait() // The errors were already passed to report.
 }
 
-// AwaitDeletions waits until the terminating namespaces and CustomResourceDefinitions that Resolve found are gone, or
-// until their deletion stops making progress. It passes each status update to the callback. It reports whether it
-// waited, in which case the plan is out of date.
-func (p *Plan) AwaitDeletions(ctx context.Context, waiting func(ref Ref, remaining string)) (bool, error) {
+// AwaitDeletions waits for the ongoing deletions of namespaces and CustomResourceDefinitions that Resolve found. It
+// gives up if the deletions stall. It reports whether it waited, in which case the plan is out of date.
+func (p *Plan) AwaitDeletions(ctx context.Context, onProgress func(ref Ref, remaining string)) (bool, error) {
 	left := map[Ref]string{}
 	for _, ref := range p.deleting {
 		if _, told := left[ref]; !told {
 			left[ref] = ""
-			waiting(ref, "")
+			onProgress(ref, "")
 		}
 	}
 	progressed := time.Now()
@@ -115,7 +114,7 @@ func (p *Plan) AwaitDeletions(ctx context.Context, waiting func(ref Ref, remaini
 				progressed = time.Now()
 			case remaining(obj) != before:
 				left[ref], progressed = remaining(obj), time.Now()
-				waiting(ref, left[ref])
+				onProgress(ref, left[ref])
 			}
 		}
 		return len(left) == 0 || time.Since(progressed) > limit, nil

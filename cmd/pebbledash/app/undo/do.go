@@ -17,10 +17,10 @@ import (
 
 var errChanged = errors.New("it has changed since the plan was made; try again")
 
-// Do executes the steps that write, one resource at a time, and calls report with the outcome of each. A failure
-// stops only the steps that depend on the failed step.
+// Do carries out the plan's writes, one resource at a time, and calls report with each outcome. If a step fails, only
+// the steps that depend on it are skipped.
 func (p *Plan) Do(ctx context.Context, report func(*Step, error)) error {
-	steps := p.writing()
+	steps := p.writeSteps()
 	slices.SortFunc(steps, func(a, b *Step) int { return objects.Compare(a.After, b.After) })
 	for len(steps) > 0 {
 		n := 1
@@ -28,8 +28,8 @@ func (p *Plan) Do(ctx context.Context, report func(*Step, error)) error {
 			n++
 		}
 		// The steps of one resource share a single deadline for the control plane to catch up.
-		patient, cancel := context.WithTimeout(ctx, patience)
-		inParallel(ctx, steps[:n], func(ctx context.Context, s *Step) error { return p.do(ctx, patient, s) }, func(s *Step, err error) {
+		retryCtx, cancel := context.WithTimeout(ctx, patience)
+		inParallel(ctx, steps[:n], func(ctx context.Context, s *Step) error { return p.do(ctx, retryCtx, s) }, func(s *Step, err error) {
 			s.failed = err != nil
 			report(s, err)
 		})
@@ -39,9 +39,8 @@ func (p *Plan) Do(ctx context.Context, report func(*Step, error)) error {
 	return ctx.Err()
 }
 
-// do executes a step. If the control plane is not ready for the write yet, it retries until the second context,
-// patient, is done.
-func (p *Plan) do(ctx, patient context.Context, s *Step) (err error) {
+// do executes a step. If the control plane is not ready for the write, do retries until retryCtx is done.
+func (p *Plan) do(ctx, retryCtx context.Context, s *Step) (err error) {
 	for _, need := range s.needs {
 		if need.failed {
 			return fmt.Errorf("it needs %s, which could not be put back", need)
@@ -51,7 +50,7 @@ func (p *Plan) do(ctx, patient context.Context, s *Step) (err error) {
 	if s.Action == Create {
 		write = p.create
 	}
-	_ = wait.PollUntilContextCancel(patient, pollInterval, true, func(context.Context) (bool, error) { // The outcome is stored in err.
+	_ = wait.PollUntilContextCancel(retryCtx, pollInterval, true, func(context.Context) (bool, error) { // The outcome is stored in err.
 		err = write(ctx, s)
 		return !s.isEarly(err), nil
 	})
@@ -64,9 +63,9 @@ func (p *Plan) do(ctx, patient context.Context, s *Step) (err error) {
 	return nil
 }
 
-// isEarly reports whether err may be temporary because earlier steps have not taken effect yet. kube-apiserver may
-// not serve a new CustomResourceDefinition yet, or controllers may not have added a new namespace's service account
-// and quota status.
+// isEarly reports whether err may mean that earlier steps have not taken effect yet. For example, a new
+// CustomResourceDefinition is not served at once, and a new namespace briefly lacks its service account and quota
+// status.
 func (s *Step) isEarly(err error) bool {
 	return s.awaitsDefinition() && (apierrors.IsNotFound(err) || apierrors.IsBadRequest(err) || apierrors.IsInvalid(err) || apierrors.IsMethodNotSupported(err)) ||
 		apierrors.IsForbidden(err) && matchesAny([]string{"*status unknown for quota*", "*looking up service account*", "*being terminated*"}, err.Error())
@@ -83,12 +82,12 @@ func (p *Plan) create(ctx context.Context, s *Step) error {
 	if err != nil {
 		return err
 	}
-	_, err = client.Update(ctx, changed(is, &unstructured.Unstructured{}, s.After), updateOptions())
+	_, err = client.Update(ctx, withChanges(is, &unstructured.Unstructured{}, s.After), updateOptions())
 	return err
 }
 
 func (p *Plan) update(ctx context.Context, s *Step) error {
-	client, is := p.clientFor(s), s.is
+	client, is := p.clientFor(s), s.newest
 	// Retry on conflicts, because controllers keep writing the status.
 	return retry.RetryOnConflict(conflicts, func() (err error) {
 		if is == nil {
@@ -99,13 +98,13 @@ func (p *Plan) update(ctx context.Context, s *Step) error {
 		if is.GetDeletionTimestamp() != nil {
 			return errLeaving
 		}
-		if is.GetUID() != s.is.GetUID() || !equal(s.view(is), s.Before) {
+		if is.GetUID() != s.newest.GetUID() || !equal(s.view(is), s.Before) {
 			return errChanged
 		}
-		obj := changed(is, s.Before, s.After)
+		obj := withChanges(is, s.Before, s.After)
 		if s.reserves {
-			// Remove this annotation so that the volume stays reserved. With the annotation, Kubernetes would make the
-			// volume available to any claim if the intended claim got bound to another volume.
+			// Remove this annotation to keep the volume reserved. Otherwise, if the intended claim binds elsewhere,
+			// Kubernetes offers the volume to any claim.
 			unstructured.RemoveNestedField(obj.Object, "metadata", "annotations", "pv.kubernetes.io/bound-by-controller")
 		}
 		_, err = client.Update(ctx, obj, updateOptions())
@@ -114,15 +113,14 @@ func (p *Plan) update(ctx context.Context, s *Step) error {
 	})
 }
 
-// returnFields gives the written fields back to their former managers. Otherwise the next server-side apply by
-// Helm, Flux or kubectl would conflict, and the next undo would mistake controller-owned fields for user-owned
-// ones.
+// returnFields gives the written fields back to their former managers. Otherwise the next server-side apply by Helm,
+// Flux or kubectl would conflict. A later undo would also mistake the controllers' fields for the user's.
 func (p *Plan) returnFields(ctx context.Context, s *Step) error {
-	former := s.was.GetManagedFields()
+	former := s.old.GetManagedFields()
 	var kept []metav1.ManagedFieldsEntry // entries of the controllers whose values the recreated object keeps
 	if s.Action == Create && s.Resource != volumes && s.Resource != claims {
-		by := p.owners(s.is)
-		for i, e := range s.is.GetManagedFields() {
+		by := p.owners(s.newest)
+		for i, e := range s.newest.GetManagedFields() {
 			if !by[i].person && e.Subresource != "status" {
 				kept = append(kept, e)
 			}

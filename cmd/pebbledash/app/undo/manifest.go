@@ -13,10 +13,10 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/objects"
 )
 
-// manifest returns the fields of an existing object that an undo may change. It excludes finalizers, which must not be
-// reverted: one that has since been removed has done its work, and one that has since been added still has work to do.
+// manifest returns the fields of an existing object that an undo may change.
 func manifest(obj *unstructured.Unstructured) *unstructured.Unstructured {
 	m := objects.Manifest(obj)
+	// Never revert finalizers. A removed finalizer has done its work, and an added finalizer still has work to do.
 	m.SetFinalizers(nil)
 	// Keep this annotation: "kubectl apply" uses it to decide which fields to remove.
 	copyField(m, obj, "metadata", "annotations", corev1.LastAppliedConfigAnnotation)
@@ -26,19 +26,19 @@ func manifest(obj *unstructured.Unstructured) *unstructured.Unstructured {
 	return m
 }
 
-// assigned lists, by kind, the spec fields that the control plane fills in unless the user sets them.
-var assigned = map[string][]string{kindService: {"clusterIP", "clusterIPs", "healthCheckNodePort"}, kindPod: {"nodeName"}}
+// assignedFields lists, by kind, the spec fields that the control plane fills in unless the user sets them.
+var assignedFields = map[string][]string{kindService: {"clusterIP", "clusterIPs", "healthCheckNodePort"}, kindPod: {"nodeName"}}
 
-// forCreation completes the manifest m of a deleted object. It copies two things from the old version, "was": the
-// finalizers that do not belong to controllers, and the fields that the control plane normally assigns, if a person had
-// set them.
-func forCreation(m, was *unstructured.Unstructured, by owners) {
-	for _, name := range assigned[kindOf(was)] {
+// forCreation completes m, the manifest that recreates a deleted object, with fields from the old version.
+func forCreation(m, old *unstructured.Unstructured, by owners) {
+	// The control plane normally assigns these fields. Restore them only if a person had set them.
+	for _, name := range assignedFields[kindOf(old)] {
 		if by.field("spec", name).hasPerson() {
-			copyField(m, was, "spec", name)
+			copyField(m, old, "spec", name)
 		}
 	}
-	finalizers := slices.DeleteFunc(objects.Manifest(was).GetFinalizers(), func(name string) bool {
+	// Restore the finalizers, except those that belong to controllers.
+	finalizers := slices.DeleteFunc(objects.Manifest(old).GetFinalizers(), func(name string) bool {
 		return by.field("metadata", "finalizers").at(fieldpath.ValueElement(value.NewValueInterface(name))).onlyControllers()
 	})
 	if len(finalizers) > 0 {
@@ -46,8 +46,8 @@ func forCreation(m, was *unstructured.Unstructured, by owners) {
 	}
 }
 
-// dropControllerAnnotations removes the controllers' annotations from m, the manifest of a deleted object. They
-// describe the deleted object, and not the one that will be created.
+// dropControllerAnnotations removes the controllers' annotations from the manifest m. These annotations
+// describe the deleted object, not its replacement.
 func dropControllerAnnotations(m *unstructured.Unstructured, by owners) {
 	annotations := m.GetAnnotations()
 	maps.DeleteFunc(annotations, func(name, _ string) bool { return by.field("metadata", "annotations", name).onlyControllers() })
@@ -57,16 +57,15 @@ func dropControllerAnnotations(m *unstructured.Unstructured, by owners) {
 	m.SetAnnotations(annotations)
 }
 
-// changed returns a copy of the live object, with the differences between the manifests "before" and "after" applied to
-// it.
-func changed(live, before, after *unstructured.Unstructured) *unstructured.Unstructured {
+// withChanges returns a copy of the live object with the changes from oldManifest to newManifest applied.
+func withChanges(live, oldManifest, newManifest *unstructured.Unstructured) *unstructured.Unstructured {
 	obj := live.DeepCopy()
-	overlay(obj.Object, before.Object, after.DeepCopy().Object)
+	overlay(obj.Object, oldManifest.Object, newManifest.DeepCopy().Object)
 	if kindOf(obj) != kindPod {
 		return obj
 	}
-	// Manifests omit the mount of the service account token, and a pod's mounts are immutable, so keep the live
-	// mounts.
+	// Keep the pod's live volume mounts. They are immutable, and the manifests lack the mount of the service account
+	// token.
 	for _, list := range []string{"containers", "initContainers"} {
 		old, now := itemsAt(live, "spec", list), itemsAt(obj, "spec", list)
 		for i := range min(len(old), len(now)) {

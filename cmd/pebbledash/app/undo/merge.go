@@ -27,9 +27,8 @@ func (f field) child(name string) field {
 // A merger combines two versions of an object. It takes user-owned fields from the old version and controller-owned
 // fields from the current version. The results share memory with the inputs.
 type merger struct {
-	// kept lists the fields that differ between the versions but keep their current value. Each entry also names the
-	// field's managers.
-	kept []string
+	// keptFields lists the changed fields that the merge did not revert. Each entry has the form "path (managers)".
+	keptFields []string
 }
 
 func (m *merger) merge(path string, was, is field) field {
@@ -37,7 +36,7 @@ func (m *merger) merge(path string, was, is field) field {
 	if !both.hasController() || was.exists == is.exists && reflect.DeepEqual(was.value, is.value) {
 		return was
 	}
-	// The managed fields show whether a value can be merged in parts: an atomic map or list has no owners below it.
+	// Merge a map or list in parts only if its elements have owners. The elements of an atomic value have none.
 	if element, divided := anyElement(both); divided && both.hasPerson() {
 		if element.FieldName != nil && isA[map[string]any](was) && isA[map[string]any](is) {
 			return m.mergeMaps(path, was, is)
@@ -58,17 +57,18 @@ func isA[T any](f field) bool {
 func anyElement(all owners) (element fieldpath.PathElement, ok bool) {
 	take := func(e fieldpath.PathElement) { element, ok = e, true }
 	for _, o := range all {
-		if o.below != nil {
-			o.below.Members.Iterate(take)
-			o.below.Children.Iterate(take)
+		if o.subfields != nil {
+			o.subfields.Members.Iterate(take)
+			o.subfields.Children.Iterate(take)
 		}
 	}
 	return element, ok
 }
 
-// choose picks either the old or the current version of a whole field. A field is owned by its last writer.
-// Kubernetes does not record which manager removed a field, so choose assumes that its previous owner did.
+// choose picks one version of a whole field: the current one if only controllers wrote it, and otherwise the old one.
 func (m *merger) choose(path string, was, is field) field {
+	// A field's owner is its last writer. Kubernetes does not record which manager removed a field, so assume that the
+	// previous owner did.
 	writers := is.owners
 	if !is.exists || len(writers) == 0 {
 		writers = was.owners
@@ -76,7 +76,7 @@ func (m *merger) choose(path string, was, is field) field {
 	if !writers.onlyControllers() {
 		return was
 	}
-	m.kept = append(m.kept, strings.TrimLeft(fmt.Sprintf("%s (%s)", path, writers.names(false)), ". "))
+	m.keptFields = append(m.keptFields, strings.TrimLeft(fmt.Sprintf("%s (%s)", path, writers.names(false)), ". "))
 	return is
 }
 
@@ -96,12 +96,11 @@ func (m *merger) mergeMaps(path string, was, is field) field {
 	return field{value: merged, exists: len(merged) > 0 || was.exists && (is.exists || len(before) == 0)}
 }
 
-// mergeLists merges lists item by item. The parameter sample is the path element of an arbitrary item, and shows which
-// fields identify an item. mergeLists returns false if either version is not a list, or if two items of one list have
-// the same identity.
-func (m *merger) mergeLists(path string, sample fieldpath.PathElement, was, is field) (field, bool) {
-	before, orderBefore, okBefore := itemsOf(was, sample)
-	after, orderAfter, okAfter := itemsOf(is, sample)
+// mergeLists merges two versions of a list item by item. It returns false if a version is not a list, or has duplicate
+// items. sampleItem shows which key fields identify an item.
+func (m *merger) mergeLists(path string, sampleItem fieldpath.PathElement, was, is field) (field, bool) {
+	before, orderBefore, okBefore := itemsOf(was, sampleItem)
+	after, orderAfter, okAfter := itemsOf(is, sampleItem)
 	if !okBefore || !okAfter {
 		return field{}, false
 	}
@@ -123,16 +122,16 @@ func (m *merger) mergeLists(path string, sample fieldpath.PathElement, was, is f
 	return field{value: merged, exists: len(merged) > 0 || was.exists && (is.exists || len(before) == 0)}, true
 }
 
-// itemsOf returns a map from each list item's identity to the item, and the identities in list order. An item's
-// identity consists of the key fields that sample names or, if sample has none, of the item's whole value.
-func itemsOf(list field, sample fieldpath.PathElement) (items map[string]field, order []string, ok bool) {
+// itemsOf returns the items of a list by ID, and the IDs in list order.
+func itemsOf(list field, sampleItem fieldpath.PathElement) (items map[string]field, order []string, ok bool) {
 	values, _ := list.value.([]any)
 	items = make(map[string]field, len(values))
 	for _, v := range values {
+		// An item's ID is its whole value, unless sampleItem names key fields.
 		element := fieldpath.ValueElement(value.NewValueInterface(v))
-		if sample.Key != nil {
+		if sampleItem.Key != nil {
 			fields, _ := v.(map[string]any)
-			key := slices.Clone(*sample.Key)
+			key := slices.Clone(*sampleItem.Key)
 			for i := range key {
 				key[i].Value = value.NewValueInterface(fields[key[i].Name])
 			}

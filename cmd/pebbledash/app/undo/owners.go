@@ -26,23 +26,23 @@ var tools = []string{
 // whatever its name.
 var toolAnnotations = []string{corev1.LastAppliedConfigAnnotation, "meta.helm.sh/release-name"}
 
-// An owner is a field manager that owns a field, or a field below it.
+// An owner is a field manager that owns a field or some of its subfields.
 type owner struct {
 	manager string
 	person  bool
-	// below is the set of owned subfields, or nil if the field is owned as a whole.
-	below *fieldpath.Set
+	// subfields is the set of owned subfields, or nil if the field is owned as a whole.
+	subfields *fieldpath.Set
 }
 
 // owners are the owners of one field, or of an object.
 type owners []owner
 
-// ownersOf returns the owners that are listed in an object's managedFields. The parameter "more" holds name patterns
-// that extend the list of tools.
-func ownersOf(obj *unstructured.Unstructured, more []string) (all owners) {
+// ownersOf returns the owners in an object's managedFields. extraTools holds name patterns for additional managers that
+// write on behalf of people.
+func ownersOf(obj *unstructured.Unstructured, extraTools []string) (all owners) {
 	for _, entry := range obj.GetManagedFields() {
-		o := owner{manager: entry.Manager, below: fieldsOf(entry)}
-		o.person = matchesAny(tools, o.manager) || matchesAny(more, o.manager) || o.hasToolAnnotation()
+		o := owner{manager: entry.Manager, subfields: fieldsOf(entry)}
+		o.person = matchesAny(tools, o.manager) || matchesAny(extraTools, o.manager) || o.hasToolAnnotation()
 		all = append(all, o)
 	}
 	return all
@@ -71,18 +71,18 @@ func matchesAny(patterns []string, name string) bool {
 // REQUIRES: o is an owner of a whole object, as returned by ownersOf.
 func (o owner) hasToolAnnotation() bool {
 	return slices.ContainsFunc(toolAnnotations, func(name string) bool {
-		return o.below.Has(fieldpath.MakePathOrDie("metadata", "annotations", name))
+		return o.subfields.Has(fieldpath.MakePathOrDie("metadata", "annotations", name))
 	})
 }
 
 // at returns the owners of a direct subfield or list item.
 func (all owners) at(element fieldpath.PathElement) (found owners) {
 	for _, o := range all {
-		if o.below == nil {
+		if o.subfields == nil {
 			continue
 		}
-		if below, ok := o.below.Children.Get(element); ok || o.below.Members.Has(element) {
-			o.below = below
+		if below, ok := o.subfields.Children.Get(element); ok || o.subfields.Members.Has(element) {
+			o.subfields = below
 			found = append(found, o)
 		}
 	}
@@ -107,22 +107,22 @@ func (all owners) hasController() bool {
 
 func (all owners) onlyControllers() bool { return len(all) > 0 && !all.hasPerson() }
 
-// names returns the managers' names, separated by commas. If the parameter people is true, it includes only the tools
-// that write on behalf of people. Otherwise it includes only the controllers.
-func (all owners) names(people bool) string {
+// names returns a comma-separated list of manager names: the tools (such as kubectl) if wantTools is set, and otherwise
+// the controllers.
+func (all owners) names(wantTools bool) string {
 	var names []string
 	for _, o := range all {
-		if o.person == people && !slices.Contains(names, o.manager) {
+		if o.person == wantTools && !slices.Contains(names, o.manager) {
 			names = append(names, o.manager)
 		}
 	}
 	return strings.Join(names, ", ")
 }
 
-// declare reports whether a person declared the object obj, judging by its owners. A controller's object does not count
-// as declared just because a person has added a label to it. An object with nothing but a name has no owners, and
-// counts as declared.
-func (all owners) declare(obj *unstructured.Unstructured) bool {
+// isDeclared reports whether a person, rather than a controller, declared obj. An object without owners, such as one
+// with only a name, counts as declared.
+func (all owners) isDeclared(obj *unstructured.Unstructured) bool {
+	// Ignore metadata here: a person who labels a controller's object has not declared that object.
 	var content owners
 	for name := range obj.Object {
 		if name != "metadata" && name != "status" {
@@ -132,19 +132,18 @@ func (all owners) declare(obj *unstructured.Unstructured) bool {
 	return slices.ContainsFunc(all, owner.hasToolAnnotation) || !all.onlyControllers() && !content.onlyControllers()
 }
 
-// transferFields takes the fields that the undo's own manager (fieldManager) owns in entries, and gives them to other
-// managers. Each field goes to the manager that owns it in the list "first" or, failing that, in the list "second". A
-// field that is in neither list, such as a defaulted field, is left without a manager.
-func transferFields(entries, first, second []metav1.ManagedFieldsEntry) ([]metav1.ManagedFieldsEntry, error) {
+// transferFields reassigns the fields that the undo owns in entries. Each field goes to its manager in preferred, or
+// else to its manager in fallback. Any other field, such as a defaulted one, is left without a manager.
+func transferFields(entries, preferred, fallback []metav1.ManagedFieldsEntry) ([]metav1.ManagedFieldsEntry, error) {
 	ours := slices.IndexFunc(entries, func(e metav1.ManagedFieldsEntry) bool { return e.Manager == fieldManager })
 	if ours < 0 {
 		return entries, nil
 	}
 	written := fieldsOf(entries[ours])
 	entries = slices.Delete(entries, ours, ours+1)
-	for n, f := range slices.Concat(first, second) {
+	for n, f := range slices.Concat(preferred, fallback) {
 		fields := fieldsOf(f).Intersection(written)
-		if n < len(first) {
+		if n < len(preferred) {
 			written = written.Difference(fields)
 		}
 		i := slices.IndexFunc(entries, func(e metav1.ManagedFieldsEntry) bool {

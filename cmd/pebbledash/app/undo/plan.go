@@ -19,15 +19,14 @@ import (
 type Change struct {
 	// Ref names the object. The API group may be missing.
 	Ref
-	// Existed is set if the object existed at the target moment. Was holds its stored value at that moment, or nil if
-	// the history lacks that value.
+	// Existed is set if the object existed at the target moment.
 	Existed bool
-	Was     []byte
+	// Was is the stored value at the target moment, or nil if the history lacks that value.
+	Was []byte
 	// Last is the newest stored value. Deleted is set if the object was deleted afterwards.
 	Last    []byte
 	Deleted bool
-	// Between holds the object's earlier values, oldest first, up to but not including Last. They are needed only for
-	// volumes.
+	// Between holds the stored values that precede Last, oldest first. It is needed only for volumes.
 	Between [][]byte
 }
 
@@ -42,8 +41,8 @@ type Config struct {
 	Managers []string
 }
 
-// A Plan has a step for each object that differs from its version at the target moment, which is the moment that the
-// undo returns to.
+// A Plan describes how to return objects to an earlier time, called the target moment. It has a step for each object
+// that has changed since then.
 type Plan struct {
 	Config
 	// Steps is complete and sorted only after Resolve has returned.
@@ -82,11 +81,11 @@ func (p *Plan) Add(c *Change, naming Naming) {
 	} else {
 		p.judgeNew(s, c)
 	}
-	if obj := cmp.Or(s.was, s.is); obj != nil {
+	if obj := cmp.Or(s.old, s.newest); obj != nil {
 		s.Resource.Group = obj.GroupVersionKind().Group
 	}
 	if !s.Writes() {
-		s.was, s.is = nil, nil // Free the memory: most objects of a large cluster are not written.
+		s.old, s.newest = nil, nil // Free the memory: most objects of a large cluster are not written.
 	}
 	if s.Action != same && p.byRef[s.Ref] == nil {
 		p.insert(s)
@@ -106,13 +105,13 @@ func (p *Plan) judgeNew(s *Step, c *Change) {
 	if c.Deleted || s.naming == ByName {
 		return
 	}
-	if s.is, _ = objects.Decode(c.Last); s.is == nil {
+	if s.newest, _ = objects.Decode(c.Last); s.newest == nil {
 		return
 	}
-	if release := helmRelease(s.is); release != "" {
+	if release := helmRelease(s.newest); release != "" {
 		p.releases[release] = true
 	}
-	if p.Selector.Matches(labels.Set(s.is.GetLabels())) && !objects.IsMade(s.is) && p.owners(s.is).declare(s.is) {
+	if p.Selector.Matches(labels.Set(s.newest.GetLabels())) && !objects.IsMade(s.newest) && p.owners(s.newest).isDeclared(s.newest) {
 		s.skip(Leave, "it is newer than that moment, and undo deletes nothing")
 	}
 }
@@ -124,30 +123,30 @@ func (p *Plan) judge(s *Step, c *Change) {
 		return
 	}
 	var unreadable error
-	s.was, unreadable = objects.Decode(c.Was)
+	s.old, unreadable = objects.Decode(c.Was)
 	switch {
 	case !c.Deleted && slices.Equal(c.Was, c.Last),
 		s.naming != ByName && errors.Is(unreadable, objects.ErrNoObject),
-		s.was != nil && (s.was.GetName() == "" || !p.Selector.Matches(labels.Set(s.was.GetLabels()))):
+		s.old != nil && (s.old.GetName() == "" || !p.Selector.Matches(labels.Set(s.old.GetLabels()))):
 		s.Action = same
 		return
-	case s.was == nil:
+	case s.old == nil:
 		s.skip(Refuse, unreadable.Error())
 		return
 	}
-	// Use the newest version in the history in place of the live object, provided that it can be compared with the old
-	// version: both must have the same API version, and lose the same parts when decoded.
+	// The newest stored version stands in for the live object, if it is comparable with the old version. Two versions
+	// are comparable if they have the same API version and lose the same parts in decoding.
 	is, err := objects.Decode(c.Last)
 	losses := objects.Losses(c.Was)
-	alike := err == nil && is.GetAPIVersion() == s.was.GetAPIVersion() && slices.Equal(losses, objects.Losses(c.Last))
-	if s.Action, s.is = Update, is; !alike {
-		s.is = s.was
+	alike := err == nil && is.GetAPIVersion() == s.old.GetAPIVersion() && slices.Equal(losses, objects.Losses(c.Last))
+	if s.Action, s.newest = Update, is; !alike {
+		s.newest = s.old
 	}
 	if c.Deleted {
 		s.Action, is = Create, nil
 	}
-	settled := alike && !c.Deleted && (is.GetDeletionTimestamp() == nil || s.was.GetDeletionTimestamp() != nil)
-	if settled && equal(manifest(s.was), manifest(is)) {
+	settled := alike && !c.Deleted && (is.GetDeletionTimestamp() == nil || s.old.GetDeletionTimestamp() != nil)
+	if settled && equal(manifest(s.old), manifest(is)) {
 		s.Action = same
 		return
 	}
@@ -163,33 +162,33 @@ func (p *Plan) judge(s *Step, c *Change) {
 	}
 }
 
-// applyRules skips an object if a rule in rules.go excludes it, or if no person declared it. The parameter "is" holds
-// the current version, or nil if the object was deleted.
-func (p *Plan) applyRules(s *Step, is *unstructured.Unstructured) {
-	r := ruleFor(s.was, is)
-	if r == nil && hasRun(s.is) {
+// applyRules skips an object if a rule excludes it, or if no person declared it. current is nil if the object was
+// deleted.
+func (p *Plan) applyRules(s *Step, current *unstructured.Unstructured) {
+	r := ruleFor(s.old, current)
+	if r == nil && hasRun(s.newest) {
 		r = &runsOnce
 	}
 	switch {
 	case r == nil:
-	case s.naming >= r.unless:
-		s.Risk = cmp.Or(hazardOf(s.was, is), r).risk
+	case s.naming >= r.override:
+		s.Risk = cmp.Or(hazardOf(s.old, current), r).risk
 	case s.naming == ByName:
 		s.skip(Refuse, r.reason)
 	case r != &made:
 		s.skip(Leave, r.advice())
 	default:
 		s.skip(Follow, r.reason)
-		if by := metav1.GetControllerOf(s.was); by != nil {
+		if by := metav1.GetControllerOf(s.old); by != nil {
 			s.Reason = fmt.Sprintf("%s %s controls it", by.Kind, by.Name)
 		}
 	}
 	if !s.Writes() || s.naming == ByName {
 		return
 	}
-	by, kind := p.owners(s.was), kindOf(s.was)
+	by, kind := p.owners(s.old), kindOf(s.old)
 	switch {
-	case by.declare(s.was), is != nil && p.owners(is).hasPerson(), is != nil && by.hasPerson():
+	case by.isDeclared(s.old), current != nil && p.owners(current).hasPerson(), current != nil && by.hasPerson():
 	case kind == kindClaim && strings.HasPrefix(by.field("spec", "accessModes").names(false), "kube-controller-manager"): // A StatefulSet created the claim.
 	case kind == kindNamespace, kind == kindDefinition, kind == kindClaim:
 		s.onDemand = true
@@ -207,23 +206,23 @@ func (p *Plan) owners(obj *unstructured.Unstructured) owners { return ownersOf(o
 // desire sets the manifest that a step will write, and the step's Reason. It returns the fields that keep their
 // current values.
 func (p *Plan) desire(s *Step) (kept []string) {
-	was, is, by := manifest(s.was), manifest(s.is), p.owners(s.was)
+	was, is, by := manifest(s.old), manifest(s.newest), p.owners(s.old)
 	s.After = was
 	// An object that the user named is restored as a whole. Nodes are the exception, because many controllers keep
 	// state in them.
 	if s.naming != ByName || kindOf(was) == "Node" {
 		var m merger
-		merged := m.mergeMaps("", field{was.Object, true, by}, field{is.Object, true, p.owners(s.is)})
+		merged := m.mergeMaps("", field{was.Object, true, by}, field{is.Object, true, p.owners(s.newest)})
 		fields, _ := merged.value.(map[string]any)
-		s.After, kept = &unstructured.Unstructured{Object: fields}, m.kept
+		s.After, kept = &unstructured.Unstructured{Object: fields}, m.keptFields
 	}
 	switch n := replicasOf(is); {
-	case n > 0 && n != replicasOf(s.After) && p.isAutoscaled(s.is):
+	case n > 0 && n != replicasOf(s.After) && p.isAutoscaled(s.newest):
 		copyField(s.After, is, "spec", "replicas")
 		kept = append(kept, "spec.replicas (an autoscaler)")
-	case n == 0 && len(p.owners(s.is).field("spec", "replicas")) == 0:
-		// The workload was scaled to 0, which leaves spec.replicas without a manager. Restore the old replica count
-		// even if there is an autoscaler, because scaling to 0 disables autoscalers.
+	case n == 0 && len(p.owners(s.newest).field("spec", "replicas")) == 0:
+		// Scaling to 0 leaves spec.replicas without a manager, and disables any autoscaler. So always restore the old
+		// replica count.
 		copyField(s.After, was, "spec", "replicas")
 		kept = slices.DeleteFunc(kept, func(field string) bool { return strings.HasPrefix(field, "spec.replicas ") })
 	}
@@ -236,8 +235,8 @@ func (p *Plan) desire(s *Step) (kept []string) {
 		s.Reason = "you named it"
 	case by.hasPerson():
 		s.Reason = "declared with " + by.names(true)
-	case s.Action == Update && p.owners(s.is).hasPerson():
-		s.Reason = "edited with " + p.owners(s.is).names(true)
+	case s.Action == Update && p.owners(s.newest).hasPerson():
+		s.Reason = "edited with " + p.owners(s.newest).names(true)
 	case len(by) == 0:
 		s.Reason = "no controller has written it"
 	default:
@@ -250,8 +249,8 @@ func (p *Plan) desire(s *Step) (kept []string) {
 // manifests.
 func (p *Plan) prepareUpdate(s *Step) {
 	kept := p.desire(s)
-	s.Before = manifest(s.is)
-	if kindOf(s.was) == kindClaim {
+	s.Before = manifest(s.newest)
+	if kindOf(s.old) == kindClaim {
 		if err := s.keepBond(); err != nil {
 			s.refuse(err)
 			return
@@ -259,10 +258,10 @@ func (p *Plan) prepareUpdate(s *Step) {
 	}
 	switch differs := !equal(s.Before, s.After); {
 	case differs && len(kept) > 0:
-		s.Reason += "; keeps " + some(kept)
+		s.Reason += "; keeps " + summarize(kept)
 	case differs:
 	case len(kept) > 0:
-		s.skip(Leave, "it differs only in fields that are not restored: "+some(kept))
+		s.skip(Leave, "it differs only in fields that are not restored: "+summarize(kept))
 	default:
 		s.Action = same
 	}
@@ -273,21 +272,21 @@ func (p *Plan) prepareUpdate(s *Step) {
 func (p *Plan) prepareCreation(s *Step) {
 	s.Action, s.Before = Create, nil
 	p.desire(s)
-	by := p.owners(s.was)
-	forCreation(s.After, s.was, by)
-	if s.naming != ByName && by.declare(s.was) {
-		dropControllerAnnotations(s.After, slices.Concat(by, p.owners(s.is)))
+	by := p.owners(s.old)
+	forCreation(s.After, s.old, by)
+	if s.naming != ByName && by.isDeclared(s.old) {
+		dropControllerAnnotations(s.After, slices.Concat(by, p.owners(s.newest)))
 	}
 	if s.Resource == volumes {
-		s.reserve(cmp.Or(claimOf(s.is), claimOf(s.was)))
+		s.reserve(cmp.Or(claimOf(s.newest), claimOf(s.old)))
 	}
-	if len(s.was.GetOwnerReferences()) > 0 {
+	if len(s.old.GetOwnerReferences()) > 0 {
 		s.Reason += "; it loses its owner references"
 	}
 }
 
-// some joins the first three strings, and appends the number of strings that it left out.
-func some(all []string) string {
+// summarize joins the first three strings, and appends the number of strings that it left out.
+func summarize(all []string) string {
 	const few = 3
 	if len(all) > few {
 		return fmt.Sprintf("%s, and %d more", strings.Join(all[:few], ", "), len(all)-few)

@@ -23,7 +23,7 @@ func (p *Plan) Resolve(ctx context.Context, progress func(done, total int)) erro
 		return err
 	}
 	parents, others := []*Step{}, []*Step{}
-	for _, s := range p.writing() {
+	for _, s := range p.writeSteps() {
 		if s.Resource == namespaces || s.Resource == definitions {
 			parents = append(parents, s)
 		} else {
@@ -51,23 +51,23 @@ func (p *Plan) Resolve(ctx context.Context, progress func(done, total int)) erro
 	return ctx.Err()
 }
 
-// writing returns the steps that create or update an object.
-func (p *Plan) writing() []*Step {
+// writeSteps returns the steps that create or update an object.
+func (p *Plan) writeSteps() []*Step {
 	return slices.DeleteFunc(slices.Clone(p.Steps), func(s *Step) bool { return !s.Writes() })
 }
 
 // finish marks risky steps and sorts the plan. It also leaves out the on-demand objects, such as namespaces, that no
 // step needs.
 func (p *Plan) finish() {
-	for _, s := range p.writing() {
+	for _, s := range p.writeSteps() {
 		s.Risk = cmp.Or(riskOf(s.Before, s.After), s.Risk)
 		for _, need := range s.needs {
 			need.onDemand = false
 		}
 	}
-	for _, s := range p.writing() {
+	for _, s := range p.writeSteps() {
 		if s.onDemand {
-			s.skip(Leave, undeclared(p.owners(s.was)))
+			s.skip(Leave, undeclared(p.owners(s.old)))
 		}
 	}
 	p.Steps = slices.DeleteFunc(p.Steps, func(s *Step) bool { return s.Action == same })
@@ -80,17 +80,17 @@ func (p *Plan) finish() {
 // leaveHelmRecords skips Helm's release records if restoring them would leave a release with two deployed
 // revisions, or with a pending revision that blocks Helm.
 func (p *Plan) leaveHelmRecords() {
-	for _, s := range p.writing() {
-		release := helmRelease(s.was)
-		if release != "" && s.naming != ByName && matchesAny([]string{"pending-*", "uninstalling"}, s.was.GetLabels()["status"]) {
+	for _, s := range p.writeSteps() {
+		release := helmRelease(s.old)
+		if release != "" && s.naming != ByName && matchesAny([]string{"pending-*", "uninstalling"}, s.old.GetLabels()["status"]) {
 			p.releases[release] = p.releases[release] || s.Action == Update
 			s.skip(Leave, "Helm was working on this revision at that moment")
 		}
 	}
-	for _, s := range p.writing() {
-		if release := helmRelease(s.was); p.releases[release] && s.naming != ByName {
+	for _, s := range p.writeSteps() {
+		if release := helmRelease(s.old); p.releases[release] && s.naming != ByName {
 			s.skip(Leave, "Helm has recorded a later revision")
-			if labels := s.was.GetLabels(); labels["status"] == "deployed" {
+			if labels := s.old.GetLabels(); labels["status"] == "deployed" {
 				s.Reason += fmt.Sprintf("; \"helm rollback %s %s\" brings its records up to date", release, labels["version"])
 			}
 		}
@@ -119,12 +119,12 @@ func (p *Plan) resolve(ctx context.Context, s *Step) error {
 		case is.GetDeletionTimestamp() != nil:
 			return errLeaving
 		}
-		s.is = is
+		s.newest = is
 		if p.prepareUpdate(s); !s.Writes() || s.awaitsDefinition() {
 			return nil
 		}
 		// The dry run applies kube-apiserver's defaults, and reveals changes that it would refuse.
-		result, err := client.Update(ctx, changed(is, s.Before, s.After), updateOptions(metav1.DryRunAll))
+		result, err := client.Update(ctx, withChanges(is, s.Before, s.After), updateOptions(metav1.DryRunAll))
 		if err != nil {
 			return err
 		}
@@ -140,8 +140,8 @@ func (s *Step) awaitsDefinition() bool {
 	return slices.ContainsFunc(s.needs, func(need *Step) bool { return need.Resource == definitions })
 }
 
-// findParents makes each step depend on the steps that write its object's namespace and CustomResourceDefinition. It
-// refuses to create an object whose namespace or definition would be missing.
+// findParents links each step to the steps that write its parents: the object's namespace and CustomResourceDefinition.
+// It refuses to create an object if a parent would be missing.
 func (p *Plan) findParents(ctx context.Context, steps []*Step) error {
 	live := map[Ref]*unstructured.Unstructured{}
 	for _, s := range steps {
@@ -180,34 +180,34 @@ func (s *Step) parents() (refs []Ref) {
 	return refs
 }
 
-// checkParent refuses to create the object of s if its parent, a namespace or CustomResourceDefinition, cannot accept
-// new objects. The argument live is the current version of the parent, or nil if the parent was deleted.
-func (p *Plan) checkParent(s *Step, ref Ref, live *unstructured.Unstructured) {
+// checkParent refuses a creation if the object's namespace or CustomResourceDefinition is gone or being deleted.
+// liveParent is nil if that parent is gone.
+func (p *Plan) checkParent(s *Step, ref Ref, liveParent *unstructured.Unstructured) {
 	switch {
-	case live == nil:
+	case liveParent == nil:
 		s.skip(Refuse, fmt.Sprintf("%s is gone; apply it first", ref))
-	case live.GetDeletionTimestamp() != nil:
+	case liveParent.GetDeletionTimestamp() != nil:
 		p.deleting = append(p.deleting, ref)
 		s.skip(Refuse, fmt.Sprintf("%s is being deleted", ref))
-	case ref.Resource == namespaces && live.GetCreationTimestamp().After(s.was.GetCreationTimestamp().Time) && p.owners(live).names(true) != fieldManager:
+	case ref.Resource == namespaces && liveParent.GetCreationTimestamp().After(s.old.GetCreationTimestamp().Time) && p.owners(liveParent).names(true) != fieldManager:
 		s.Risk = cmp.Or(s.Risk, "its namespace was recreated, and its current users can read it")
 	}
 }
 
 type scaleTarget struct{ namespace, kind, name string }
 
-// findAutoscalers records which workloads are scaled by an autoscaler that exists or that the plan creates.
+// findAutoscalers records which workloads have an autoscaler, either in the cluster or in the plan.
 func (p *Plan) findAutoscalers(ctx context.Context) error {
 	note := func(autoscaler *unstructured.Unstructured) {
 		target := func(field string) string { return text(autoscaler, "spec", "scaleTargetRef", field) }
 		p.autoscaled[scaleTarget{autoscaler.GetNamespace(), target("kind"), target("name")}] = true
 	}
 	listed := map[string]bool{}
-	for _, s := range p.writing() {
-		if kindOf(s.was) == kindAutoscaler {
-			note(s.was)
+	for _, s := range p.writeSteps() {
+		if kindOf(s.old) == kindAutoscaler {
+			note(s.old)
 		}
-		if listed[s.Namespace] || nested(s.was, "spec", "replicas") == nil {
+		if listed[s.Namespace] || nested(s.old, "spec", "replicas") == nil {
 			continue
 		}
 		listed[s.Namespace] = true

@@ -35,11 +35,11 @@ const (
 	kindVolume      = "PersistentVolume"
 )
 
-// A rule keeps certain objects out of a plan, regardless of their field managers. The user can override the rule by
-// selecting an object at least as precisely as rule.unless requires.
+// A rule keeps certain objects out of a plan, regardless of their field managers.
 type rule struct {
 	reason string
-	unless Naming
+	// override is how precisely the user must select an object to include it despite the rule.
+	override Naming
 	// risk describes the irreversible effect of restoring an object that falls under the rule.
 	risk string
 	// kinds are patterns for the kinds that always fall under the rule.
@@ -48,12 +48,12 @@ type rule struct {
 
 var (
 	signed = rule{
-		reason: "it would request a certificate again in your name", unless: never,
+		reason: "it would request a certificate again in your name", override: never,
 		kinds: []string{"*Request.certificates.k8s.io", "CertificateRequest.cert-manager.io"},
 	}
-	made  = rule{reason: "a controller maintains it", unless: ByName}
+	made  = rule{reason: "a controller maintains it", override: ByName}
 	notes = rule{
-		reason: "it records the state of a node or controller", unless: ByName, risk: "controllers may act on outdated state",
+		reason: "it records the state of a node or controller", override: ByName, risk: "controllers may act on outdated state",
 		kinds: []string{
 			"Node", "CSINode.storage.k8s.io", "CSIStorageCapacity.storage.k8s.io", "VolumeAttachment.storage.k8s.io",
 			"ControllerRevision.apps", "*.coordination.k8s.io", "*.internal.apiserver.k8s.io", "ResourceSlice.resource.k8s.io",
@@ -62,75 +62,73 @@ var (
 		},
 	}
 	rights = rule{
-		reason: "it grants rights", unless: ByResource, risk: "rights that were revoked on purpose can be used again",
+		reason: "it grants rights", override: ByResource, risk: "rights that were revoked on purpose can be used again",
 		kinds: []string{"*.rbac.authorization.k8s.io", "*RoleBinding.*", "ClusterTrustBundle.certificates.k8s.io"},
 	}
 	admission = rule{
-		reason: "it intercepts requests to kube-apiserver", unless: ByResource, risk: "it may read, change or refuse other people's requests",
+		reason: "it intercepts requests to kube-apiserver", override: ByResource, risk: "it may read, change or refuse other people's requests",
 		kinds: []string{"*.admissionregistration.k8s.io", "APIService.apiregistration.k8s.io"},
 	}
-	credential = rule{reason: "it is a credential for the cluster", unless: ByName, risk: "its readers can authenticate to the cluster"}
+	credential = rule{reason: "it is a credential for the cluster", override: ByName, risk: "its readers can authenticate to the cluster"}
 	runsOnce   = rule{
-		reason: "it runs once", unless: ByName, risk: "it may run again",
+		reason: "it runs once", override: ByName, risk: "it may run again",
 		kinds: []string{
 			"*Job.*", "JobSet.*", "*Run.*", "Workflow.*", "SparkApplication.*", "*Backup.*", "*Restore.*", "*Snapshot.*",
 			"*Migration.*", "Eviction*",
 		},
 	}
 	outside = rule{
-		reason: "it names something outside the cluster", unless: ByName, risk: "the disk, address or machine that it names may have another owner now",
+		reason: "it names something outside the cluster", override: ByName, risk: "the disk, address or machine that it names may have another owner now",
 		kinds: []string{
 			kindVolume, "*SnapshotContent.*", "Endpoints", "EndpointSlice.discovery.k8s.io", "*.cluster.x-k8s.io", "NodeClaim.karpenter.sh",
 			"*.services.k8s.aws", "*.cnrm.cloud.google.com", "*.upbound.io",
 		},
 	}
-	leaving = rule{reason: "it was being deleted at that moment", unless: ByName}
+	leaving = rule{reason: "it was being deleted at that moment", override: ByName}
 )
 
-// schedules lists kinds that match the patterns of runsOnce but are exempt from that rule, because they only schedule
-// runs.
+// schedules lists the kinds that only schedule runs, such as CronJob. They are exempt from the runsOnce rule.
 var schedules = []string{"*Cron*.*", "Scheduled*", "Recurring*", "ScaledJob.*"}
 
-// ruleFor returns the rule that an object falls under, or nil. "was" is the old version. "is" is the current version,
-// or nil if the object was deleted.
-func ruleFor(was, is *unstructured.Unstructured) *rule {
-	kind := kindOf(was)
-	controller := metav1.GetControllerOf(was)
+// ruleFor returns the rule that an object falls under, or nil. current is nil if the object was deleted.
+func ruleFor(old, current *unstructured.Unstructured) *rule {
+	kind := kindOf(old)
+	controller := metav1.GetControllerOf(old)
 	switch {
 	case matchesAny(signed.kinds, kind):
 		return &signed
 	case kind == "Secret" && slices.Contains([]corev1.SecretType{corev1.SecretTypeServiceAccountToken, corev1.SecretTypeBootstrapToken},
-		corev1.SecretType(text(was, "type"))):
+		corev1.SecretType(text(old, "type"))):
 		return &credential
-	case kind == kindClaim && controller != nil && controller.Kind != kindPod && was.GetDeletionTimestamp() == nil:
+	case kind == kindClaim && controller != nil && controller.Kind != kindPod && old.GetDeletionTimestamp() == nil:
 		return nil // Restore the claim, or its controller would create an empty one.
-	case isDefaultAccount(was) && (is != nil || !isBare(was)):
+	case isDefaultAccount(old) && (current != nil || !isBare(old)):
 		return nil
-	case objects.IsMade(was):
+	case objects.IsMade(old):
 		return &made
 	}
-	if r := hazardOf(was, is); r != nil {
+	if r := hazardOf(old, current); r != nil {
 		return r
 	}
-	if was.GetDeletionTimestamp() != nil {
+	if old.GetDeletionTimestamp() != nil {
 		return &leaving
 	}
 	return nil
 }
 
 // hazardOf returns the rule that describes the hazard of writing an object, or nil.
-func hazardOf(was, is *unstructured.Unstructured) *rule {
-	kind := kindOf(was)
+func hazardOf(old, current *unstructured.Unstructured) *rule {
+	kind := kindOf(old)
 	for _, r := range []*rule{&notes, &rights, &admission, &outside} {
 		if matchesAny(r.kinds, kind) {
 			return r
 		}
 	}
 	switch {
-	case matchesAny(runsOnce.kinds, kind) && !matchesAny(schedules, kind), hasRun(was),
-		objects.IsDone(was), kind == kindPod && slices.Contains([]string{"Never", "OnFailure"}, text(was, "spec", "restartPolicy")):
+	case matchesAny(runsOnce.kinds, kind) && !matchesAny(schedules, kind), hasRun(old),
+		objects.IsDone(old), kind == kindPod && slices.Contains([]string{"Never", "OnFailure"}, text(old, "spec", "restartPolicy")):
 		return &runsOnce
-	case kind == kindService && regainsAddress(was, is), was.GetAnnotations()["crossplane.io/external-name"] != "":
+	case kind == kindService && regainsAddress(old, current), old.GetAnnotations()["crossplane.io/external-name"] != "":
 		return &outside
 	}
 	return nil
@@ -144,26 +142,26 @@ func hasRun(obj *unstructured.Unstructured) bool {
 }
 
 // regainsAddress reports whether a Service had an address outside the cluster that it no longer has.
-func regainsAddress(was, is *unstructured.Unstructured) bool {
+func regainsAddress(old, current *unstructured.Unstructured) bool {
 	return slices.ContainsFunc([]string{"externalIPs", "loadBalancerIP", "externalName"}, func(name string) bool {
-		address := nested(was, "spec", name)
-		return address != nil && !reflect.DeepEqual(address, nested(is, "spec", name))
+		address := nested(old, "spec", name)
+		return address != nil && !reflect.DeepEqual(address, nested(current, "spec", name))
 	})
 }
 
 // advice returns the rule's reason, followed by a hint on how to override the rule.
 func (r *rule) advice() string {
 	switch {
-	case r == &made || r.unless == never:
+	case r == &made || r.override == never:
 		return r.reason
-	case r.unless == ByResource:
+	case r.override == ByResource:
 		return r.reason + "; name it or its resource to include it"
 	}
 	return r.reason + "; name it to include it"
 }
 
-// Caution returns the reason why applying an object's old manifest may do harm, or "". The result omit is true for
-// objects that users do not write manifests for: the state of controllers, and certificate requests.
+// Caution explains why applying an object's old manifest may do harm, or returns "". It sets omit for controller state
+// and certificate requests, because users write no manifests for such objects.
 func Caution(obj *unstructured.Unstructured) (reason string, omit bool) {
 	r := ruleFor(obj, nil)
 	if r == nil || r == &made {
@@ -172,8 +170,7 @@ func Caution(obj *unstructured.Unstructured) (reason string, omit bool) {
 	return r.reason, r == &signed || r == &notes
 }
 
-// riskOf returns the irreversible effect of a change, or "". The argument "before" is nil if the change creates the
-// object.
+// riskOf returns the irreversible effect of a change, or "". For a creation, the first argument is nil.
 func riskOf(before, after *unstructured.Unstructured) string {
 	switch kindOf(after) {
 	case kindService:

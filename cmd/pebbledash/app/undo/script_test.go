@@ -253,7 +253,7 @@ func (c *model) write(ref Ref, obj *unstructured.Unstructured, dryRun bool) (run
 	return obj, nil
 }
 
-// remaining returns the messages of the conditions that delay a namespace's deletion.
+// TestRemaining checks that only the conditions that delay a namespace's deletion are reported.
 func TestRemaining(t *testing.T) {
 	namespace := &unstructured.Unstructured{Object: map[string]any{"status": map[string]any{"conditions": []any{
 		map[string]any{"type": "NamespaceDeletionContentFailure", "status": "False", "message": "none"},

@@ -58,9 +58,10 @@ type Step struct {
 	Before, After *unstructured.Unstructured
 
 	naming Naming
-	// "was" is the object's version at the target moment. "is" is its newest known version, even if the object has
-	// since been deleted.
-	was, is *unstructured.Unstructured
+	// old is the object's version at the target moment.
+	old *unstructured.Unstructured
+	// newest is the object's last known version, even if the object has since been deleted.
+	newest *unstructured.Unstructured
 	// onDemand marks a namespace, CustomResourceDefinition or PersistentVolumeClaim that is created only if other
 	// steps need it.
 	onDemand bool

@@ -31,8 +31,8 @@ type pastVolume struct {
 // pastVolumes are the volumes that have changed since the target moment.
 type pastVolumes struct {
 	byName map[string]*pastVolume
-	// newer maps a disk to the name of a volume that started to use it after the target moment.
-	newer map[string]string
+	// newUserOfDisk maps a disk to the name of a volume that started to use it after the target moment.
+	newUserOfDisk map[string]string
 }
 
 func (p *Plan) readVolumes() (pastVolumes, error) {
@@ -47,7 +47,7 @@ func (p *Plan) readVolumes() (pastVolumes, error) {
 				v.err = errors.New(losses[0].Reason)
 			}
 			if v.versions = append(v.versions, obj); !c.Existed || diskOf(obj) != diskOf(v.versions[0]) {
-				all.newer[diskOf(obj)] = c.Name
+				all.newUserOfDisk[diskOf(obj)] = c.Name
 			}
 		}
 		if c.Existed && c.Was == nil {
@@ -60,7 +60,7 @@ func (p *Plan) readVolumes() (pastVolumes, error) {
 
 // bind adds a step that reserves the volume of a deleted claim for the recreated claim.
 func (p *Plan) bind(ctx context.Context, claim *Step, readPast func() (pastVolumes, error)) error {
-	name := cmp.Or(text(claim.was, "spec", "volumeName"), text(claim.is, "spec", "volumeName"))
+	name := cmp.Or(text(claim.old, "spec", "volumeName"), text(claim.newest, "spec", "volumeName"))
 	if name == "" {
 		claim.Reason += "; it had no volume yet"
 		return nil
@@ -84,7 +84,7 @@ func (p *Plan) bind(ctx context.Context, claim *Step, readPast func() (pastVolum
 	}
 	// Use the volume's newest version, not the one at the target moment, because restoring an older reclaim policy
 	// could erase the disk.
-	volume.was, volume.is, volume.reserves = last, last, true
+	volume.old, volume.newest, volume.reserves = last, last, true
 	volume.Action, volume.Before, volume.After = Create, nil, manifest(last)
 	volume.Reason, volume.Risk = "it is the volume of "+claim.String(), outside.risk
 	if live != nil {
@@ -97,14 +97,13 @@ func (p *Plan) bind(ctx context.Context, claim *Step, readPast func() (pastVolum
 	return unstructured.SetNestedField(claim.After.Object, name, "spec", "volumeName")
 }
 
-// check returns the newest version of a volume if the volume still holds the claim's data. The argument live is nil
-// if the volume was deleted. If the user selected the volume by name, its disk is assumed to exist. The caller puts
-// "its volume NAME" in front of the error's text.
-func (past pastVolumes) check(claim Ref, name string, live *unstructured.Unstructured, named bool) (*unstructured.Unstructured, error) {
+// check verifies that a volume still holds the claim's data, and returns the volume's newest version. liveVolume is nil
+// if the volume was deleted. Error messages continue the phrase "its volume NAME".
+func (past pastVolumes) check(claim Ref, name string, liveVolume *unstructured.Unstructured, named bool) (*unstructured.Unstructured, error) {
 	v := cmp.Or(past.byName[name], &pastVolume{})
 	versions := v.versions
-	if live != nil {
-		versions = append(slices.Clip(versions), live)
+	if liveVolume != nil {
+		versions = append(slices.Clip(versions), liveVolume)
 	}
 	switch {
 	case v.err != nil:
@@ -121,7 +120,7 @@ func (past pastVolumes) check(claim Ref, name string, live *unstructured.Unstruc
 			return nil, errors.New("now refers to another disk")
 		}
 	}
-	if other := past.newer[diskOf(last)]; other != "" && other != name {
+	if other := past.newUserOfDisk[diskOf(last)]; other != "" && other != name {
 		return nil, fmt.Errorf("has the same disk as the newer volume %s", other)
 	}
 	policy := text(last, "spec", "persistentVolumeReclaimPolicy")
@@ -129,11 +128,11 @@ func (past pastVolumes) check(claim Ref, name string, live *unstructured.Unstruc
 	switch {
 	case !slices.ContainsFunc(versions, func(v *unstructured.Unstructured) bool { return claimOf(v) == claim }):
 		return nil, errors.New("was never bound to it")
-	case live != nil && live.GetDeletionTimestamp() != nil:
+	case liveVolume != nil && liveVolume.GetDeletionTimestamp() != nil:
 		return nil, errors.New("is being deleted; try again when it is gone")
-	case live != nil && !isRetained(live) && !isReserved:
+	case liveVolume != nil && !isRetained(liveVolume) && !isReserved:
 		return nil, fmt.Errorf("is being reclaimed (%s); if its data still exists, set its reclaim policy to Retain", policy)
-	case live != nil || named:
+	case liveVolume != nil || named: // If the user named the volume, assume that its disk exists.
 	case !isRetained(last):
 		return nil, fmt.Errorf("was deleted with the reclaim policy %s, so %w", policy, errDiskErased)
 	case last.GetAnnotations()["pv.kubernetes.io/provisioned-by"] != "":
@@ -142,8 +141,8 @@ func (past pastVolumes) check(claim Ref, name string, live *unstructured.Unstruc
 	return last, nil
 }
 
-// reserve sets the claimRef of the volume that s writes, which reserves the volume for the claim. Kubernetes binds
-// the two once the claim exists.
+// reserve reserves the step's volume for a claim by setting claimRef. Kubernetes binds the volume once the claim
+// exists.
 func (s *Step) reserve(claim Ref) {
 	if claim != (Ref{}) {
 		ref := map[string]string{"apiVersion": "v1", "kind": kindClaim, "namespace": claim.Namespace, "name": claim.Name}
