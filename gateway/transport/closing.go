@@ -73,7 +73,7 @@ func (cl *closing) tickLocked(c *conn, now uint32) {
 	if cl.step != stepEmpty {
 		return
 	}
-	if c.writing || c.unreached > 0 {
+	if c.writing || c.backlogBytes > 0 {
 		cl.waitStart = now // The client is still reading, so restart the wait. conn.tick limits the reading time.
 	}
 	// Double the time, because the first tick may occur immediately.

@@ -21,7 +21,7 @@ func TestLastAnswerNotTaken(t *testing.T) { testLastAnswer(t, false) }
 func testLastAnswer(t *testing.T, read bool) {
 	t.Helper()
 	clk := clock.NewManual(now())
-	srv, _, address := serve(t, Config{Codec: usedAgain{defaultCodec()}, KeepaliveMinTime: 1, Clock: clk})
+	srv, _, address := serve(t, Config{Codec: poisonCodec{defaultCodec()}, KeepaliveMinTime: 1, Clock: clk})
 	clk.WaitForTimers(1)
 	nc, err := net.Dial("tcp", address)
 	require.NoError(t, err)

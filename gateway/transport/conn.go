@@ -154,8 +154,8 @@ func (c *conn) close(err error) {
 		c.err = err
 	}
 	c.deadlines.stopLocked()
-	if c.later != nil {
-		c.later.Stop()
+	if c.ackTimer != nil {
+		c.ackTimer.Stop()
 	}
 	c.room.Broadcast()
 	c.mu.Unlock()
@@ -188,7 +188,7 @@ func (c *conn) endSending() bool {
 	for c.writing && c.err == nil {
 		c.room.Wait() // Another goroutine is writing.
 	}
-	c.ended = true
+	c.writeClosed = true
 	c.mu.Unlock()
 	half, ok := c.nc.(interface{ CloseWrite() error })
 	return ok && half.CloseWrite() == nil

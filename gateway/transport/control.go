@@ -23,7 +23,7 @@ func (c *conn) takeWindowUpdate(stream uint32, p []byte) error {
 		if c.sendWindow += n; c.sendWindow > maxWindow {
 			return errWindow
 		}
-		c.wrote = c.server.ticks.Load() // This frame shows that the client is reading, even if the socket does not.
+		c.progressAt = c.server.ticks.Load() // This frame shows that the client is reading, even if the socket does not.
 		c.pumpLocked()
 		return nil
 	}

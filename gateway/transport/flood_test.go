@@ -100,7 +100,7 @@ func TestUnreadOutputStopsInput(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			r := dialRaw(t, srv, true)
-			taken, err := r.push(awhile, 64<<20, func(int) []byte { return next(r) })
+			taken, err := r.push(blockedTimeout, 64<<20, func(int) []byte { return next(r) })
 			require.True(t, isBlocked(err), "%v", err)
 			require.Less(t, taken, 8*maxUnsent) // The bound is loose, because a request and its answer differ in size.
 			requireServed(t, srv)
@@ -113,7 +113,7 @@ func TestRapidReset(t *testing.T) {
 	srv, e := run(t, Config{})
 	e.entered, e.left = make(chan struct{}, 1<<20), make(chan error) // Handlers block on e.left before they return.
 	r := dialRaw(t, srv, false)
-	_, err := r.push(awhile, 64<<20, func(i int) []byte {
+	_, err := r.push(blockedTimeout, 64<<20, func(i int) []byte {
 		if i%2 == 1 {
 			return appendReset(nil, r.stream-2, codeCancel)
 		}

@@ -46,7 +46,7 @@ func FuzzConnection(f *testing.F) {
 		require.Zero(t, c.budgets[keptAnswers].bytes)
 		require.Zero(t, c.unfinished)
 		require.Zero(t, c.orphans)
-		require.Zero(t, c.large.coming)
+		require.Zero(t, c.large.active)
 		require.Zero(t, c.large.waiting.Len())
 		require.Empty(t, c.line)
 		c.mu.Unlock()

@@ -30,11 +30,11 @@ type input struct {
 func (in *input) init(nc net.Conn, pool *sync.Pool) {
 	in.nc, in.pool = nc, pool
 	if in.socket = newSocket(nc); in.socket != nil {
-		in.socket.into = func() []byte {
+		in.socket.getBuffer = func() []byte {
 			in.take()
 			return in.buffer[in.to:]
 		}
-		in.socket.back = in.release
+		in.socket.putBuffer = in.release
 	} else {
 		in.idleBuffer = make([]byte, minIdleBuffer)
 	}

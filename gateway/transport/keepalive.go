@@ -75,14 +75,14 @@ const (
 )
 
 func (c *conn) isProbeDueLocked() bool {
-	return c.probed && c.given+int64(c.outputLen())-c.probedAt >= probeBytes
+	return c.probed && c.submitted+int64(c.outputLen())-c.probedAt >= probeBytes
 }
 
 func (c *conn) answerProbeLocked() {
 	out := c.outLocked()
 	out.b = appendPing(out.b, flagAck, []byte(windowProbe))
 	c.acks++
-	c.probed, c.probedAt = false, c.given+int64(out.len())
+	c.probed, c.probedAt = false, c.submitted+int64(out.len())
 }
 
 // flushBatch flushes the output that one read has caused. If the output holds only ping acks, the flush is
@@ -91,10 +91,10 @@ func (c *conn) flushBatch() {
 	c.mu.Lock()
 	wait := !c.writing && c.acks > 0 && c.outputLen() == c.acks*ackBytes
 	if wait {
-		if c.later == nil {
-			c.later = time.AfterFunc(ackPatience, c.flush)
+		if c.ackTimer == nil {
+			c.ackTimer = time.AfterFunc(ackPatience, c.flush)
 		} else {
-			c.later.Reset(ackPatience)
+			c.ackTimer.Reset(ackPatience)
 		}
 	}
 	c.mu.Unlock()
@@ -108,8 +108,8 @@ func (c *conn) tick(now uint32) {
 	cfg := &c.server.cfg
 	c.mu.Lock()
 	reached := c.reachedLocked(now)
-	last := c.closing.step == stepEmpty && c.unreached > 0
-	if (c.writing || last) && now-c.wrote >= c.server.inTicks(cfg.WriteTimeout) {
+	last := c.closing.step == stepEmpty && c.backlogBytes > 0
+	if (c.writing || last) && now-c.progressAt >= c.server.inTicks(cfg.WriteTimeout) {
 		c.mu.Unlock()
 		go c.close(errStalled) // Closing may block, and all connections share this goroutine.
 		return
@@ -137,17 +137,18 @@ func (c *conn) tick(now uint32) {
 	c.flushAsync()
 }
 
-// reachedLocked returns the output offset up to which the client has received data. It records any progress in c.wrote.
+// reachedLocked returns the output offset up to which the client has received data. It records any progress in
+// c.progressAt.
 func (c *conn) reachedLocked(now uint32) int64 {
 	if !c.writing && c.queued == 0 && c.closing.step != stepEmpty {
 		return c.flushed
 	}
 	// A slow client may need minutes to drain the socket's send queue, and no write completes meanwhile. So any change
 	// in the queue's size counts as progress.
-	if n := c.backlog.bytes(); n != c.unreached {
-		c.unreached, c.wrote = n, now
+	if n := c.backlog.bytes(); n != c.backlogBytes {
+		c.backlogBytes, c.progressAt = n, now
 	}
-	return c.flushed - c.unreached
+	return c.flushed - c.backlogBytes
 }
 
 var (

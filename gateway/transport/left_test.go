@@ -36,9 +36,8 @@ func TestReceiverEndsWithHandler(t *testing.T) {
 	}
 }
 
-// TestCallGivenUpBeforeItBegan imitates gRPC's C core, which assigns a stream ID before it sends a call,
-// and resets the stream even if it never sends the call. The client's other calls must continue, and calls
-// with lower IDs may still begin.
+// TestCallGivenUpBeforeItBegan checks that resetting a stream that was never opened harms no other call. gRPC's C core
+// sends such a reset when a call is canceled before it is sent.
 func TestCallGivenUpBeforeItBegan(t *testing.T) {
 	srv, e := run(t, Config{})
 	r := dialRaw(t, srv, true)
@@ -52,6 +51,7 @@ func TestCallGivenUpBeforeItBegan(t *testing.T) {
 	}
 	_, err = r.write(resets)
 	require.NoError(t, err)
+	// A new call may still use a lower stream ID than the resets did.
 	require.True(t, r.answered(t))
 	require.Empty(t, e.left, "the waiting call was ended")
 }

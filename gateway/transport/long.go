@@ -88,8 +88,7 @@ func (s *Call) sendPart(part mem.Buffer) error {
 	return nil
 }
 
-// Ready reports whether nearly all earlier parts have been sent to the client. Parts passed to Send while Ready
-// is false are buffered in memory.
+// Ready reports whether nearly all earlier parts have been sent. While Ready is false, Send buffers parts in memory.
 func (l *Long) Ready() bool {
 	c := l.call.conn
 	c.mu.Lock()
@@ -134,12 +133,13 @@ func (s *Call) endLongLocked(err error) {
 		// The message cannot be completed, so drop its queued parts.
 		s.conn.dropQueueLocked(s)
 		if s.expired {
-			// Send no reset. The client will notice the deadline itself and report the right error. If a reset
-			// arrived first, the client would report a broken message instead.
+			// Let the client notice the deadline itself. A reset could arrive first, and the client would then report
+			// a broken message instead of a timeout.
 			s.conn.forgotten.add(s.id)
 			s.conn.removeLocked(s)
 			return
 		}
+		// Reset the stream, because clients ignore a status in the middle of a message.
 		s.conn.sendResetLocked(s.id, resetCode(status.Code(err)))
 		s.conn.removeLocked(s)
 		return
@@ -147,9 +147,7 @@ func (s *Call) endLongLocked(err error) {
 	s.endLocked(nil)
 }
 
-// resetCode returns the HTTP/2 error code that clients translate to the given gRPC code, or to a similar code.
-// A call that fails in the middle of a message needs a reset, because clients would ignore a status and report
-// a broken message.
+// resetCode returns the HTTP/2 error code that best matches a gRPC code.
 func resetCode(code codes.Code) errorCode {
 	switch code {
 	case codes.Unavailable:

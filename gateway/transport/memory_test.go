@@ -48,8 +48,8 @@ func TestEmptyFrameBeforeMessage(t *testing.T) {
 	require.Equal(t, message("hello"), b)
 }
 
-// TestMessageIsKept checks that a message that a Direct handler has taken is never overwritten, however it arrived,
-// and holds no more memory than it needs.
+// TestMessageIsKept checks that the result of Call.Message is never overwritten and has little spare capacity. The
+// cases split the message into frames in different ways.
 func TestMessageIsKept(t *testing.T) {
 	srv := New(Config{})
 	srv.RegisterService(&echoDesc, &echo{})
@@ -89,32 +89,31 @@ func TestMessageIsKept(t *testing.T) {
 	}
 }
 
-// usedAgain is a codec that encodes an answer as a megabyte of the letter a. It overwrites freed buffers,
-// as reuse by the next answer would.
-type usedAgain struct{ encoding.CodecV2 }
+// poisonCodec encodes an answer as a megabyte of the letter a. It overwrites freed buffers, to expose a use after free.
+type poisonCodec struct{ encoding.CodecV2 }
 
 const usedBytes = 1 << 20
 
-func (usedAgain) Marshal(m any) (mem.BufferSlice, error) {
+func (poisonCodec) Marshal(m any) (mem.BufferSlice, error) {
 	if v := m.(*wrapperspb.BytesValue).Value; string(v) == "small" {
 		return mem.BufferSlice{mem.SliceBuffer("small")}, nil
 	}
 	b := bytes.Repeat([]byte{'a'}, usedBytes)
-	return mem.BufferSlice{mem.NewBuffer(&b, usedAgain{})}, nil
+	return mem.BufferSlice{mem.NewBuffer(&b, poisonCodec{})}, nil
 }
 
-func (usedAgain) Get(n int) *[]byte { b := make([]byte, n); return &b }
+func (poisonCodec) Get(n int) *[]byte { b := make([]byte, n); return &b }
 
-func (usedAgain) Put(b *[]byte) {
+func (poisonCodec) Put(b *[]byte) {
 	for i := range *b {
 		(*b)[i] = 'X'
 	}
 }
 
-// TestResetWhileWritten checks that if a call is cancelled while part of its answer is already in the output,
-// that part is sent intact.
+// TestResetWhileWritten checks that canceling a call does not corrupt the part of its answer that is already in the
+// output.
 func TestResetWhileWritten(t *testing.T) {
-	srv, _, address := serve(t, Config{Codec: usedAgain{defaultCodec()}})
+	srv, _, address := serve(t, Config{Codec: poisonCodec{defaultCodec()}})
 	nc, err := net.Dial("tcp", address)
 	require.NoError(t, err)
 	t.Cleanup(func() { _ = nc.Close() })
@@ -169,7 +168,7 @@ func TestResetWhileWritten(t *testing.T) {
 
 // TestPostponedBound checks that the memory of postponed calls is bounded while the client does not read.
 func TestPostponedBound(t *testing.T) {
-	srv, _, address := serve(t, Config{Clock: clock.NewManual(now()), Codec: usedAgain{defaultCodec()}})
+	srv, _, address := serve(t, Config{Clock: clock.NewManual(now()), Codec: poisonCodec{defaultCodec()}})
 	nc, err := net.Dial("tcp", address)
 	require.NoError(t, err)
 	t.Cleanup(func() { _ = nc.Close() })
@@ -207,13 +206,13 @@ func TestPostponedBound(t *testing.T) {
 	}
 }
 
-// remembered is a codec that tracks whether its encoded messages are still referenced.
-type remembered struct {
+// trackingCodec tracks whether its encoded messages are still referenced.
+type trackingCodec struct {
 	encoding.CodecV2
 	last *weak.Pointer[[1 << 20]byte]
 }
 
-func (r remembered) Marshal(any) (mem.BufferSlice, error) {
+func (r trackingCodec) Marshal(any) (mem.BufferSlice, error) {
 	b := new([1 << 20]byte)
 	*r.last = weak.Make(b)
 	return mem.BufferSlice{mem.SliceBuffer(b[:])}, nil
@@ -222,7 +221,7 @@ func (r remembered) Marshal(any) (mem.BufferSlice, error) {
 // TestIdleConnectionKeepsNothing checks that a connection keeps no reference to sent messages.
 func TestIdleConnectionKeepsNothing(t *testing.T) {
 	var last weak.Pointer[[1 << 20]byte]
-	_, _, address := serve(t, Config{Codec: remembered{defaultCodec(), &last}})
+	_, _, address := serve(t, Config{Codec: trackingCodec{defaultCodec(), &last}})
 	_, _ = call(t.Context(), dial(t, address), nil) // The call fails, because the answer is not valid protobuf.
 	require.Eventually(t, func() bool {
 		runtime.GC()

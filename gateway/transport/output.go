@@ -2,16 +2,14 @@ package transport
 
 import "google.golang.org/grpc/mem"
 
-// A connection buffers its output and sends it in one write: either the answers to a batch of calls, or
-// everything that accumulated during the previous write. Small pieces are copied into the buffer. Larger
-// pieces are referenced until they are written.
+// A connection collects its output, such as the answers to a batch of calls, and sends it in one write. Small pieces
+// are copied into a buffer. Large pieces are only referenced.
 
 const (
 	// copiedBytes is the size of the largest piece that is copied into the output buffer.
 	copiedBytes = 512
-	// keptOutput limits the capacity of the output buffers that are kept for reuse. It is enough for a write of
-	// maxOutput bytes, even if all pieces are copied.
-	keptOutput = 2 * maxOutput
+	// maxPooledOutput is the capacity of the largest output buffer that is reused. It leaves room for a full write.
+	maxPooledOutput = 2 * maxOutput
 )
 
 // piece is a part of a message that is to be sent.
@@ -53,10 +51,10 @@ type output struct {
 
 func (o *output) len() int { return len(o.b) + o.referenced }
 
-// add adds a piece and takes ownership of its buffer. If the argument copies is true, the piece is copied whatever
-// its size. An empty piece sends nothing; its buffer is freed once the preceding data is written.
-func (o *output) add(p piece, copies bool) {
-	if len(p.data) > 0 && (copies || len(p.data) <= copiedBytes && !p.divided) {
+// add appends p to the output and takes ownership of p.buffer. An empty piece sends nothing, but keeps its buffer
+// alive until the output is written.
+func (o *output) add(p piece, forceCopy bool) {
+	if len(p.data) > 0 && (forceCopy || len(p.data) <= copiedBytes && !p.divided) {
 		o.b = append(o.b, p.data...)
 		p.free()
 		return
@@ -65,23 +63,23 @@ func (o *output) add(p piece, copies bool) {
 	o.referenced += len(p.data)
 }
 
-// parts appends the slices that make up the output to its argument, in the order in which they must be written.
-func (o *output) parts(to [][]byte) [][]byte {
+// parts appends the slices that make up the output to dst, in write order.
+func (o *output) parts(dst [][]byte) [][]byte {
 	from := 0
 	for i := range o.references {
 		r := &o.references[i]
 		if r.at > from {
-			to = append(to, o.b[from:r.at])
+			dst = append(dst, o.b[from:r.at])
 			from = r.at
 		}
 		if len(r.data) > 0 {
-			to = append(to, r.data)
+			dst = append(dst, r.data)
 		}
 	}
 	if from < len(o.b) {
-		to = append(to, o.b[from:])
+		dst = append(dst, o.b[from:])
 	}
-	return to
+	return dst
 }
 
 // release frees the pieces and resets the output.
@@ -94,7 +92,7 @@ func (o *output) release() {
 	if cap(o.references) > 1024 {
 		o.references = nil
 	}
-	if cap(o.b) > keptOutput {
+	if cap(o.b) > maxPooledOutput {
 		o.b = nil
 	}
 	o.b = o.b[:0]

@@ -7,8 +7,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// TestPageComesOnce checks that a request that is not gRPC is answered once, even if the rest of it arrives while the
-// answer waits for the client's window.
+// TestPageComesOnce checks that a non-gRPC request is answered only once. The end of the request arrives while flow
+// control blocks the answer.
 func TestPageComesOnce(t *testing.T) {
 	srv, _ := run(t, Config{})
 	r := dialRaw(t, srv, true)

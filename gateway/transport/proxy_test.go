@@ -34,21 +34,21 @@ func (c blankCodec) Marshal(m any) (mem.BufferSlice, error) {
 	return mem.BufferSlice{mem.SliceBuffer(c.zeros[:m.(blank).size])}, nil
 }
 
-// A request to a server configured by blanks begins with one of these bytes. The size of the wanted answer follows.
+// The first byte of a test request selects the kind of answer. The next four bytes hold the size of the answer.
 const (
 	askRead  = 'r'
 	askWrite = 'w'
-	// askLong is answered by a Long with two parts of the requested size. askStream is answered by two messages
-	// of that size.
-	askLong   = 'l'
+	// askLong requests a Long with two parts of that size.
+	askLong = 'l'
+	// askStream requests two messages of that size.
 	askStream = 's'
 )
 
 const mib = 1 << 20
 
-// blanks returns the configuration of a server that has a stopped clock, and whose answers are of type blank. Each
-// unary handler first calls the function enter.
-func blanks(enter func()) Config {
+// blanks configures a server that answers with zero-filled messages and has a stopped clock. Each unary call first
+// runs onCall.
+func blanks(onCall func()) Config {
 	zeros := make([]byte, 8*mib)
 	parse := func(r any) (byte, int) {
 		v := r.(*wrapperspb.BytesValue).Value
@@ -58,7 +58,7 @@ func blanks(enter func()) Config {
 		Clock: clock.NewManual(now()), Codec: blankCodec{defaultCodec(), zeros},
 		Repeatable: func(answer any) bool { return answer.(blank).read },
 		Unary: func(ctx context.Context, r any, _ *grpc.UnaryServerInfo, _ grpc.UnaryHandler) (any, error) {
-			enter()
+			onCall()
 			kind, size := parse(r)
 			if kind != askLong {
 				return blank{size, kind == askRead}, ctx.Err()
@@ -82,10 +82,9 @@ func blanks(enter func()) Config {
 	}
 }
 
-// order returns a request for an answer of the given kind and size (see blanks). The parameter padding is the number of
-// zero bytes to append to the request.
-func order(kind byte, size, padding int) []byte {
-	return message(string(append(binary.BigEndian.AppendUint32([]byte{kind}, uint32(size)), make([]byte, padding)...)))
+// order returns a request for an answer of the given kind and size. The request is padded with padLen zero bytes.
+func order(kind byte, size, padLen int) []byte {
+	return message(string(append(binary.BigEndian.AppendUint32([]byte{kind}, uint32(size)), make([]byte, padLen)...)))
 }
 
 // proxy is a client that always reads its socket, but opens the windows of streams only on request.
@@ -99,7 +98,7 @@ type proxy struct {
 	streams map[uint32]seen
 }
 
-// seen holds the data that a proxy has received on a stream.
+// seen records what a proxy has received on one stream.
 type seen struct {
 	bytes, granted int
 	// end is the stream's gRPC status code, or the name of the HTTP/2 error code if it was reset.

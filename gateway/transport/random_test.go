@@ -12,8 +12,8 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/seeds"
 )
 
-// TestNoCallWaitsForNothing checks that, whatever a client does, no call waits without a cause (see requireInvariants).
-// All calls must end, whether or not the client eventually reads.
+// TestNoCallWaitsForNothing runs random clients, and checks that no call waits without a cause. All calls must end,
+// even if the client never reads.
 func TestNoCallWaitsForNothing(t *testing.T) {
 	waited := map[string]bool{}
 	first := seeds.First()
@@ -89,9 +89,9 @@ func actAtRandom(t *testing.T, seed uint64, waited map[string]bool) {
 	}
 }
 
-// requireInvariants recomputes the connection's counters, and checks that each wait has a cause. It adds the kinds of
-// waits that it finds to the map waited.
-func requireInvariants(t *testing.T, c *conn, waited map[string]bool) {
+// requireInvariants checks the connection's counters, and that each waiting call has a reason to wait. It records
+// these reasons in waitKinds.
+func requireInvariants(t *testing.T, c *conn, waitKinds map[string]bool) {
 	t.Helper()
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -109,19 +109,19 @@ func requireInvariants(t *testing.T, c *conn, waited map[string]bool) {
 		switch {
 		case s.budgetElem != nil:
 			waiting[s.budget]++
-			waited[map[bool]string{false: "to start", true: "to repeat"}[s.repeated]] = true
+			waitKinds[map[bool]string{false: "to start", true: "to repeat"}[s.repeated]] = true
 		case s.uploadElem != nil:
-			waited["to upload"] = true
+			waitKinds["to upload"] = true
 		case s.inLine:
 			lined++
 			require.Same(t, s, c.line[s.lineAt])
 		case s.queued > 0 && s.sendWindow <= 0:
-			waited["to send"] = true
+			waitKinds["to send"] = true
 		case s.queued > 0, s.complete && !s.running:
 			t.Fatalf("stream %d is waiting without a cause", id)
 		}
 	}
-	require.Equal(t, []int{queued, held, coming, lined}, []int{c.queued, c.unfinished, c.large.coming, len(c.line)})
+	require.Equal(t, []int{queued, held, coming, lined}, []int{c.queued, c.unfinished, c.large.active, len(c.line)})
 	require.True(t, c.large.waiting.Len() == 0 || coming == maxUploads, "an upload waits while a turn is free")
 	require.True(t, lined == 0 || c.sendWindow <= 0 || c.writing || c.out != nil, "calls are in line, but nothing is being sent")
 	for i := range c.budgets {

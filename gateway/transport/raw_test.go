@@ -25,14 +25,14 @@ type raw struct {
 	stream  uint32
 }
 
-// dialRaw connects a raw client to a running server. The server's output is discarded unless reads is set.
-func dialRaw(t *testing.T, srv *Server, reads bool) *raw {
+// dialRaw connects a raw client to a running server. The server's output is discarded unless keepOutput is set.
+func dialRaw(t *testing.T, srv *Server, keepOutput bool) *raw {
 	t.Helper()
 	client, server := net.Pipe()
 	t.Cleanup(func() { _ = client.Close() })
 	srv.accepting.Add(1)
 	go srv.serveConn(server)
-	return newRaw(t, client, reads)
+	return newRaw(t, client, keepOutput)
 }
 
 // newEncoder returns a raw client that is not connected and only encodes.
@@ -42,9 +42,8 @@ func newEncoder() *raw {
 	return r
 }
 
-// newRaw starts HTTP/2 on a connection. After the handshake, the server's output is discarded unless reads
-// is set.
-func newRaw(t *testing.T, client net.Conn, reads bool) *raw {
+// newRaw starts HTTP/2 on a connection. The server's output after the handshake is discarded unless keepOutput is set.
+func newRaw(t *testing.T, client net.Conn, keepOutput bool) *raw {
 	t.Helper()
 	r := newEncoder()
 	r.Conn = client
@@ -58,7 +57,7 @@ func newRaw(t *testing.T, client net.Conn, reads bool) *raw {
 				_, _ = io.CopyN(io.Discard, client, int64(h[2]))
 			}
 		}
-		if !reads {
+		if !keepOutput {
 			go func() { _, _ = io.Copy(io.Discard, client) }()
 		}
 	}()
@@ -102,16 +101,15 @@ func data(id uint32, flags byte, b []byte) []byte {
 	return append(appendFrame(nil, len(b), frameData, flags, id), b...)
 }
 
-// awhile is how long a write must block before a test concludes that the server has stopped reading. A busy
-// machine can cause the same delay, and tests must tolerate that.
-const awhile = 500 * time.Millisecond
+// blockedTimeout is how long a write must block before a test assumes that the server has stopped reading. On a busy
+// machine the assumption can be wrong, so tests must not rely on it.
+const blockedTimeout = 500 * time.Millisecond
 
-// push repeatedly calls the function next and writes its result. It stops when a write blocks for the given duration,
-// when the connection ends, or when the number of bytes written reaches the parameter most.
-func (r *raw) push(wait time.Duration, most int, next func(i int) []byte) (taken int, err error) {
-	for i := 0; taken < most; i++ {
-		_ = r.SetWriteDeadline(now().Add(wait))
-		n, err := r.Write(next(i))
+// push writes the results of generate until maxBytes are written. It stops early if a write times out or fails.
+func (r *raw) push(timeout time.Duration, maxBytes int, generate func(i int) []byte) (taken int, err error) {
+	for i := 0; taken < maxBytes; i++ {
+		_ = r.SetWriteDeadline(now().Add(timeout))
+		n, err := r.Write(generate(i))
 		taken += n
 		if err != nil {
 			return taken, err
@@ -120,8 +118,8 @@ func (r *raw) push(wait time.Duration, most int, next func(i int) []byte) (taken
 	return taken, nil
 }
 
-// awaitWritten waits until c has written all its output. If a test advanced the clock before then, the server
-// would take the pending write for a stalled one.
+// awaitWritten waits until c has written all its output. Call it before advancing the clock, or a pending write will
+// look stalled.
 func awaitWritten(t *testing.T, c *conn) {
 	t.Helper()
 	written := func() bool { return !c.writing && c.out == nil }

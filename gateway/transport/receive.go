@@ -52,11 +52,11 @@ func (c *conn) read(ready func()) error {
 	}
 }
 
-// readPreface reads the client's preface and nothing more. It reads through nc, which may have buffered the
-// preface. Later reads may bypass nc.
+// readPreface reads the client's preface and nothing more.
 func (c *conn) readPreface() error {
 	var b [len(preface)]byte
 	for n := 0; n < len(b); {
+		// Do not read the socket directly yet: c.nc may have buffered the preface.
 		m, err := c.nc.Read(b[n:])
 		n += m
 		if !bytes.HasPrefix([]byte(preface), b[:n]) {
@@ -168,8 +168,7 @@ func (c *conn) find(stream uint32) *Call {
 	return c.calls[stream]
 }
 
-// isNew reports whether the call was opened by the current socket read, and so is visible only to the
-// connection's reader.
+// isNew reports whether the current socket read opened s. Such a call is visible only to the connection's reader.
 func (c *conn) isNew(s *Call) bool { return len(c.opened) > 0 && s.id >= c.opened[0].id }
 
 func living(s *Call) *Call {
@@ -348,8 +347,8 @@ func (c *conn) completed(s *Call) {
 	c.ready = append(c.ready, s)
 }
 
-// startOpened registers the calls that the last socket read has opened. It then starts the streams, and the
-// unary calls whose request is complete.
+// startOpened registers the calls that the last socket read opened, and starts the calls that are ready. A stream is
+// ready at once, and a unary call when its request is complete.
 func (c *conn) startOpened() {
 	if len(c.opened) == 0 && len(c.ready) == 0 {
 		return

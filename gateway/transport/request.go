@@ -29,11 +29,12 @@ type request struct {
 	// length is the content-length, or -1 if there is none.
 	length int
 
-	// malformed is set if the fields are not a valid request. httpStatus and refusal are set if there is no
-	// method to call: httpStatus answers a non-gRPC request, and refusal answers a gRPC request.
-	malformed  bool
+	// malformed is set if the fields are not a valid request.
+	malformed bool
+	// httpStatus, if not zero, is the HTTP error for a request that is not proper gRPC.
 	httpStatus int
-	refusal    *status.Status
+	// refusal, if not nil, is the gRPC error that answers the request, for example for an unknown method.
+	refusal *status.Status
 	// http is set if Config.HTTP serves the request.
 	http bool
 }

@@ -8,55 +8,63 @@ import (
 const (
 	// maxOutput is the approximate size of one write.
 	maxOutput = 256 << 10
-	// firstFrames is how many frames a call may send before it takes turns with others.
+	// firstFrames is how many frames a call may send before it must take turns with other calls.
 	firstFrames = 4
-	// mostRounds limits the consecutive writes by a goroutine that has other work to do, such as the reader or a
-	// handler. If output is still pending after that many writes, a new goroutine takes over.
-	mostRounds = 4
+	// maxRounds is how many writes in a row the reader or a handler performs. A new goroutine then takes over.
+	maxRounds = 4
 )
 
 // sender is the sending half of a connection. conn.mu guards its fields, except for parts.
 type sender struct {
 	encoder encoder
-	// out is the pending output, or nil. writing is set while a goroutine writes; that goroutine also writes
-	// any output added meanwhile. promised is set while a goroutine is about to write.
-	out               *output
-	writing, promised bool
-	// ended is set once the sending side is shut down. A further write would fail, and close the connection before the
-	// client has read everything.
-	ended bool
-	// wrote is the last tick at which output made progress. backlog measures the socket's send queue. unreached is
-	// the size of that queue at the last measurement.
-	wrote     uint32
-	backlog   backlog
-	unreached int64
-	// given counts the bytes that were handed to a writing goroutine. flushed counts the bytes that have been
-	// written. sent is the output offset at which the last DATA frame ends. moved is the tick at which that
-	// frame was added.
-	given, flushed, sent int64
-	moved                uint32
-	// acks counts the ping acks in the pending output. later is the timer that flushes them if there is no other
-	// output. busy is set if a call has sent anything since the last ping.
-	acks  int
-	later *time.Timer
-	busy  bool
-	// probed is set while the ack of a windowProbe ping is delayed. probedAt is the output offset at which the last
-	// such ack ends.
-	probed   bool
+	// out is the pending output, or nil.
+	out *output
+	// writing is set while a goroutine writes. That goroutine also writes any output that is added meanwhile.
+	writing bool
+	// flushPending is set while flushSoon is about to write.
+	flushPending bool
+	// writeClosed is set once the sending side is shut down. Later output must be dropped: a failed write would close
+	// the connection before the client has read everything.
+	writeClosed bool
+	// progressAt is the last tick at which the output made progress.
+	progressAt uint32
+	// backlog measures the socket's send queue.
+	backlog backlog
+	// backlogBytes is the last measured size of the socket's send queue.
+	backlogBytes int64
+	// submitted counts the bytes that were handed to a writing goroutine.
+	submitted int64
+	// flushed counts the bytes that were written.
+	flushed int64
+	// sent is the output offset at which the last DATA frame ends.
+	sent int64
+	// moved is the tick at which the last DATA frame was added to the output.
+	moved uint32
+	// acks counts the ping acks in the pending output.
+	acks int
+	// ackTimer flushes the ping acks if no other output follows.
+	ackTimer *time.Timer
+	// busy is set if a call has sent anything since the client's last ping.
+	busy bool
+	// probed is set while the ack of a windowProbe ping is delayed.
+	probed bool
+	// probedAt is the output offset at which the last ack of a windowProbe ping ends.
 	probedAt int64
 	corks    corks
 
-	// sendWindow is the connection's send window. initialWindow is the send window of a new stream.
-	// maxFrame is the largest frame to send.
-	sendWindow, initialWindow int64
-	maxFrame                  int
+	// sendWindow is the connection's send window.
+	sendWindow int64
+	// initialWindow is the send window of a new stream.
+	initialWindow int64
+	// maxFrame is the size of the largest frame to send.
+	maxFrame int
 	// headerList is the size of the largest header list that the client accepts.
 	headerList int
-	// line holds the calls that have queued data and an open stream window, and so wait only for the
-	// connection. They send in round-robin order, and turn is the index of the next call. queued is the total
-	// size of all calls' queues.
-	line   []*Call
-	turn   int
+	// line holds the calls that take turns to send. Each has queued data and an open stream window.
+	line []*Call
+	// turn is the index in line of the call that sends next.
+	turn int
+	// queued is the total size of all calls' queues.
 	queued int
 
 	// parts is scratch space of the writing goroutine.
@@ -110,7 +118,7 @@ func (c *conn) sendFrameLocked(s *Call) bool {
 	c.sendWindow -= int64(n)
 	s.queued -= n
 	c.queued -= n
-	c.moved, c.sent = c.server.ticks.Load(), c.given+int64(out.len()+n)
+	c.moved, c.sent = c.server.ticks.Load(), c.submitted+int64(out.len()+n)
 	s.moved, s.sent = c.moved, c.sent
 	c.busy = true
 	for len(s.queue) > 0 {
@@ -156,8 +164,8 @@ func (c *conn) leaveLineLocked(at int) {
 	c.line = c.line[:last]
 }
 
-// sentLocked is called after a call has sent data. If the call's queue is now short, it wakes the goroutine that
-// waits to send more. If the queue is empty and s.ending is set, it finishes the call.
+// sentLocked must be called after s has sent data. It wakes blocked senders once the queue is short, and finishes an
+// ending call once the queue is empty.
 func (c *conn) sentLocked(s *Call) {
 	if s.drained != nil && s.queued < streamQueue {
 		s.drained.Broadcast()
@@ -185,25 +193,24 @@ func (c *conn) dropQueueLocked(s *Call) {
 	}
 }
 
-// flushSoon is like flush, for a handler's goroutine. The first caller yields before it writes, so that
-// other handlers can add their answers to the same write.
+// flushSoon is like flush, but first yields, so that other handlers can add their answers to the same write.
 func (c *conn) flushSoon() {
 	c.mu.Lock()
-	if c.promised || c.writing {
+	if c.flushPending || c.writing {
 		c.mu.Unlock()
 		return
 	}
-	c.promised = true
+	c.flushPending = true
 	c.mu.Unlock()
 	runtime.Gosched()
 	c.mu.Lock()
-	c.promised = false
+	c.flushPending = false
 	c.mu.Unlock()
 	c.flush()
 }
 
-// flush writes the pending output, or leaves it to the goroutine that is already writing. It may block only on
-// a small write to a connection whose socket is not directly accessible, as with TLS.
+// flush writes the pending output, unless another goroutine is already writing. It does not block if the socket is
+// directly accessible. Otherwise, as with TLS, it may block on a small write.
 func (c *conn) flush() { c.write(false) }
 
 // flushAll is like flush, but blocks if the client does not read.
@@ -225,23 +232,22 @@ func (c *conn) flushAsync() {
 
 func (c *conn) write(wait bool) {
 	c.mu.Lock()
-	if !c.writing && (c.ended || c.err != nil) {
+	if !c.writing && (c.writeClosed || c.err != nil) {
 		c.dropOutLocked()
 	}
 	if c.writing || c.out == nil {
 		c.mu.Unlock()
 		return
 	}
-	c.writing, c.wrote = true, c.server.ticks.Load()
+	c.writing, c.progressAt = true, c.server.ticks.Load()
 	c.writeLocked(wait)
 }
 
-// writeLocked writes until no output is left, and releases mu. Unless wait is set, it hands long writes to a
-// new goroutine, so that the output of other calls cannot hold up the reader or a handler. REQUIRES: the caller
-// has set c.writing.
+// writeLocked writes until no output is left, and releases c.mu. REQUIRES: the caller has set c.writing.
 func (c *conn) writeLocked(wait bool) {
 	for rounds := 0; c.out != nil && c.err == nil; rounds++ {
-		if !wait && (rounds == mostRounds || c.in.socket == nil && c.outputLen() > minMaxFrame) {
+		// Hand long writes to a new goroutine, so that they do not hold up the reader or a handler.
+		if !wait && (rounds == maxRounds || c.in.socket == nil && c.outputLen() > minMaxFrame) {
 			c.mu.Unlock()
 			go func() {
 				c.mu.Lock()
@@ -253,19 +259,19 @@ func (c *conn) writeLocked(wait bool) {
 			c.answerProbeLocked()
 		}
 		out := c.out
-		c.out, c.acks, c.wrote = nil, 0, c.server.ticks.Load()
-		c.given += int64(out.len())
+		c.out, c.acks, c.progressAt = nil, 0, c.server.ticks.Load()
+		c.submitted += int64(out.len())
 		c.mu.Unlock()
 		left, err := c.writeOut(out, wait)
 		if len(left) > 0 && err == nil {
 			go func() {
 				_, err := c.in.socket.send(left, true)
-				c.written(out, err)
+				c.finishWrite(out, err)
 				c.writeLocked(true)
 			}()
 			return
 		}
-		c.written(out, err)
+		c.finishWrite(out, err)
 	}
 	c.writing = false
 	if c.err != nil {
@@ -298,8 +304,8 @@ func (c *conn) writeOut(out *output, wait bool) (left [][]byte, err error) {
 	return left, err
 }
 
-// written cleans up after a write, successful or not. It returns with mu held.
-func (c *conn) written(out *output, err error) {
+// finishWrite cleans up after a write, successful or not. It returns with c.mu held.
+func (c *conn) finishWrite(out *output, err error) {
 	out.release()
 	clear(c.parts) // Stale entries would pin the sent buffers.
 	c.server.outputs.Put(out)
@@ -307,7 +313,7 @@ func (c *conn) written(out *output, err error) {
 		c.close(err)
 	}
 	c.mu.Lock()
-	c.flushed = c.given
+	c.flushed = c.submitted
 	c.pumpLocked()
 	c.room.Broadcast()
 }

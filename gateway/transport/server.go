@@ -22,28 +22,27 @@ import (
 
 // Config configures a Server. Zero values select the defaults.
 type Config struct {
-	// Credentials perform the handshake; nil means none. If the connection that they return
-	// implements syscall.Conn, the server uses its socket directly after the preface.
+	// Credentials perform the handshake; nil means none. If the resulting connection implements syscall.Conn, the
+	// server bypasses it and uses the socket once the HTTP/2 preface is read.
 	Credentials credentials.TransportCredentials
 	// HandshakeTimeout limits the time until the client's first SETTINGS. The default is two
 	// minutes.
 	HandshakeTimeout time.Duration
 	// Codec encodes and decodes messages. The default is protobuf.
 	Codec encoding.CodecV2
-	// Sharing, if set, decodes a request without copying. The request may alias the message, which is never
-	// overwritten. If Sharing returns false, it must leave the request empty, and Codec is used instead.
+	// Sharing, if set, decodes message into request without copying. This is safe because message is never overwritten.
+	// To fall back to Codec, Sharing leaves request empty and returns false.
 	Sharing func(message []byte, request any) bool
-	// Short, if set, appends an encoded answer of at most MaxShort bytes, or returns false to fall
-	// back to Codec. It runs with the connection locked.
+	// Short, if set, encodes an answer of at most MaxShort bytes and appends it to b. It returns false to fall back to
+	// Codec. It runs with the connection locked.
 	Short func(b []byte, answer any) ([]byte, bool)
-	// Tap is called with the header of each call. It runs on the connection's reader and must not block. Unary
-	// and Stream wrap the handlers.
-	Tap    tap.ServerInHandle
+	// Tap is called with the header of each call. It runs on the connection's reader and must not block.
+	Tap tap.ServerInHandle
+	// Unary and Stream are the interceptors that wrap the handlers.
 	Unary  grpc.UnaryServerInterceptor
 	Stream grpc.StreamServerInterceptor
-	// Repeatable reports whether the unary call that produced the given answer has changed nothing. If such an answer
-	// does not fit into the connection's budget for unread answers, it is dropped and the call runs again later. If
-	// Repeatable is nil, no call is repeated.
+	// Repeatable, if set, reports whether answer comes from a unary call that changed nothing. When too many answers
+	// are unread, the server may drop such an answer and run the call again later.
 	Repeatable func(answer any) bool
 	// Stalled, if set, is called for each call that is reset because its client has stopped reading or sending.
 	// It must not block.
@@ -54,10 +53,12 @@ type Config struct {
 	MaxMessageBytes int
 	// MaxStreams limits the concurrent calls of a connection. Zero means no limit.
 	MaxStreams uint32
-	// KeepaliveMinTime is the minimum time between a client's pings; the default is five minutes. A client that
-	// is silent for KeepaliveInterval (default two hours) is pinged, and must answer within KeepaliveTimeout
-	// (default 20 seconds).
-	KeepaliveMinTime, KeepaliveInterval, KeepaliveTimeout time.Duration
+	// KeepaliveMinTime is the minimum time between a client's pings. The default is five minutes.
+	KeepaliveMinTime time.Duration
+	// KeepaliveInterval is how long a client may be silent before it is pinged. The default is two hours.
+	KeepaliveInterval time.Duration
+	// KeepaliveTimeout is how long a client may take to answer a ping. The default is 20 seconds.
+	KeepaliveTimeout time.Duration
 	// WriteTimeout is how long a client may stop reading, or leave a request incomplete. The
 	// default is a minute.
 	WriteTimeout time.Duration
@@ -96,7 +97,7 @@ func or[T comparable](field *T, value T) {
 // Server is a gRPC server. It implements the subset of grpc.Server's methods that services and programs
 // need.
 type Server struct {
-	// corkPatience equals the constant corkPatience, unless a test overrides it.
+	// corkPatience is a copy of the constant of that name. Tests override it.
 	corkPatience time.Duration
 
 	cfg Config
@@ -127,9 +128,10 @@ type Server struct {
 	listeners map[net.Listener]struct{}
 	conns     map[*conn]struct{}
 	gone      sync.Cond // signaled when a connection ends
-	// cut is set by Stop, which does not wait for calls. ended is set once all connections are
-	// gone.
-	cut, ended bool
+	// forceStop is set by Stop, which does not wait for calls.
+	forceStop bool
+	// ended is set once the server is stopping and all connections are gone.
+	ended bool
 }
 
 type service struct {
@@ -205,8 +207,8 @@ func (s *Server) GetServiceInfo() map[string]grpc.ServiceInfo {
 	return all
 }
 
-// Serve serves the connections of l, and closes l before it returns. It returns nil once the server has
-// stopped, and grpc.ErrServerStopped if the server was already stopped.
+// Serve accepts connections until l fails or the server stops, and then closes l. A stop makes it return nil. On a
+// server that is already stopping or stopped, it returns grpc.ErrServerStopped.
 func (s *Server) Serve(l net.Listener) error {
 	s.mu.Lock()
 	if s.isStopping() {
@@ -272,8 +274,7 @@ func (s *Server) accept(l net.Listener) error {
 	}
 }
 
-// serveConn performs the handshake and serves the connection. REQUIRES: the caller has added it to
-// s.accepting.
+// serveConn performs the handshake and serves the connection. REQUIRES: the caller has called s.accepting.Add(1).
 func (s *Server) serveConn(raw net.Conn) {
 	accepted := sync.OnceFunc(s.accepting.Done)
 	defer accepted()
@@ -295,9 +296,9 @@ func (s *Server) serveConn(raw net.Conn) {
 	c := s.newConn(nc, info)
 	s.mu.Lock()
 	s.conns[c] = struct{}{}
-	cut := s.cut
+	forceStop := s.forceStop
 	s.mu.Unlock()
-	if cut {
+	if forceStop {
 		c.close(io.ErrClosedPipe)
 	}
 	c.serve(func() {
@@ -340,8 +341,7 @@ func (s *Server) assign(call *Call) {
 	}
 }
 
-// stackLife is the number of calls after which a worker is replaced, to free a stack that has
-// grown.
+// stackLife is the number of calls after which a worker goroutine is replaced. This frees the worker's grown stack.
 const stackLife = 1 << 16
 
 func (s *Server) serveWork() {
@@ -394,7 +394,7 @@ func (s *Server) stop(graceful bool) {
 	for l := range s.listeners {
 		_ = l.Close()
 	}
-	s.cut = s.cut || !graceful
+	s.forceStop = s.forceStop || !graceful
 	s.mu.Unlock()
 	if !graceful {
 		s.closeAll()

@@ -11,22 +11,26 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/nonblock"
 )
 
-// socket reads and writes a connection's file descriptor directly. This allows writes that do not block, and reads that
-// take a buffer only when data has arrived. One goroutine may read while another writes.
+// socket accesses a connection's file descriptor directly, so that writes need not block and a waiting read holds no
+// buffer. One goroutine may read while another writes.
 type socket struct {
 	raw syscall.RawConn
 
-	// These fields belong to the reading goroutine. Two of them are callbacks: into() returns the buffer for a read,
-	// and back() releases that buffer if there was no data.
-	into     func() []byte
-	back     func()
-	readFunc func(fd uintptr) bool
-	read     int
-	readErr  error
+	// The following fields belong to the reading goroutine.
 
-	// These fields belong to the writing goroutine. parts holds the data that remains to be written. wait is
-	// set if the write may block.
-	parts     [][]byte
+	// getBuffer returns the buffer for a read.
+	getBuffer func() []byte
+	// putBuffer releases the buffer if the read found no data.
+	putBuffer func()
+	readFunc  func(fd uintptr) bool
+	read      int
+	readErr   error
+
+	// The following fields belong to the writing goroutine.
+
+	// parts holds the data that remains to be written.
+	parts [][]byte
+	// wait is set if the write may block.
 	wait      bool
 	writeFunc func(fd uintptr) bool
 	writeErr  error
@@ -61,12 +65,12 @@ func (s *socket) receive() (int, error) {
 
 func (s *socket) tryRead(fd uintptr) bool {
 	for {
-		n, err := nonblock.Read(fd, s.into())
+		n, err := nonblock.Read(fd, s.getBuffer())
 		switch {
 		case errors.Is(err, unix.EINTR):
 			continue
 		case errors.Is(err, unix.EAGAIN):
-			s.back()
+			s.putBuffer()
 			return false
 		case err != nil:
 			s.readErr = err

@@ -6,8 +6,8 @@ import "net"
 
 // socket is implemented only on Linux. Elsewhere all I/O goes through net.Conn.
 type socket struct {
-	into func() []byte
-	back func()
+	getBuffer func() []byte
+	putBuffer func()
 }
 
 func newSocket(net.Conn) *socket { return nil }

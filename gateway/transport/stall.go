@@ -2,18 +2,18 @@ package transport
 
 import "context"
 
-// crowdedShare shortens the timeout of a stalled call that holds memory needed by other calls. Such a call is reset
-// after Config.WriteTimeout / crowdedShare.
+// crowdedShare shortens the timeout of a stalled call when memory is scarce. The timeout is then
+// Config.WriteTimeout / crowdedShare.
 const crowdedShare = 12
 
-// resetStalledLocked resets the calls whose client has stopped reading or sending, and returns them for
-// reportStalled. reached is the result of reachedLocked.
-func (c *conn) resetStalledLocked(reached int64, now uint32) (stalled []*Call) {
+// resetStalledLocked resets and returns the calls whose client has stopped reading or sending. The client has received
+// the output up to deliveredOffset.
+func (c *conn) resetStalledLocked(deliveredOffset int64, now uint32) (stalled []*Call) {
 	long := c.server.inTicks(c.server.cfg.WriteTimeout)
 	short := max(long/crowdedShare, turnTicks)
 	streamed := 0 // bytes queued on unread streams
 	for _, s := range c.calls {
-		if len(s.queue) > 0 && c.unreadForLocked(s, reached, now) >= short {
+		if len(s.queue) > 0 && c.unreadForLocked(s, deliveredOffset, now) >= short {
 			streamed += s.streamedLocked()
 		}
 	}
@@ -23,9 +23,9 @@ func (c *conn) resetStalledLocked(reached int64, now uint32) (stalled []*Call) {
 		code := codeInternal // etcd's clients resume their watches after this code.
 		switch {
 		case len(s.queue) > 0 && s.budget != nil:
-			idle, crowded = c.unreadForLocked(s, reached, now), !s.inLine && s.budget.waiting.Len() > 0
+			idle, crowded = c.unreadForLocked(s, deliveredOffset, now), !s.inLine && s.budget.waiting.Len() > 0
 		case len(s.queue) > 0:
-			idle, crowded = c.unreadForLocked(s, reached, now), streamed > maxUntaken
+			idle, crowded = c.unreadForLocked(s, deliveredOffset, now), streamed > maxUntaken
 			mayStay = s.incoming != nil && !s.ending // As in etcd, a client may pause a watch.
 		case s.incoming == nil && !s.complete && !s.ending && s.budgetElem == nil && s.uploadElem == nil:
 			idle, crowded, code = now-s.moved, c.unfinished > maxUnfinished/2, codeRefused
@@ -43,8 +43,7 @@ func (c *conn) resetStalledLocked(reached int64, now uint32) (stalled []*Call) {
 	return stalled
 }
 
-// streamedLocked returns how many of the call's queued bytes count against the limit that all streams and Longs
-// share.
+// streamedLocked returns how many queued bytes of s count against the shared memory limit for streams and Longs.
 func (s *Call) streamedLocked() int {
 	if s.budget != nil {
 		return 0
@@ -52,14 +51,14 @@ func (s *Call) streamedLocked() int {
 	return min(s.queued, maxCharge)
 }
 
-// unreadForLocked returns the number of ticks since the client last read any of the call's data. Time during which
-// data is in flight does not count, because the client cannot open its window before it has received that data.
-func (c *conn) unreadForLocked(s *Call, reached int64, now uint32) uint32 {
+// unreadForLocked returns the number of ticks since the client last read any of the call's data.
+func (c *conn) unreadForLocked(s *Call, deliveredOffset int64, now uint32) uint32 {
 	sent, moved := s.sent, s.moved
 	if s.inLine { // The call waits only for the connection, so use the connection's progress.
 		sent, moved = c.sent, max(s.moved, c.moved)
 	}
-	if sent > reached {
+	if sent > deliveredOffset {
+		// Data is still in flight. That is no stall: the client cannot open its window before the data arrives.
 		s.moved = now
 		return 0
 	}

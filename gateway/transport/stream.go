@@ -18,8 +18,8 @@ import (
 type incoming struct {
 	call *Call
 
-	// taken holds the data that the handler has moved out of arrived. taken[at:] is unread. The
-	// handler owns both fields.
+	// taken holds the data that the handler is consuming, and taken[at:] is still unread. Only the handler uses these
+	// two fields.
 	taken []byte
 	at    int
 
@@ -30,9 +30,10 @@ type incoming struct {
 	err     error
 	// onArrival is called when data arrives or the stream ends; see Arrivals.
 	onArrival func()
-	// window is the remaining receive window. owed counts the consumed bytes that no WINDOW_UPDATE has
-	// returned to the client yet.
-	window, owed int
+	// window is the remaining receive window.
+	window int
+	// owed counts the consumed bytes for which no WINDOW_UPDATE has been sent yet.
+	owed int
 }
 
 func (s *Call) openStream() {
@@ -42,12 +43,11 @@ func (s *Call) openStream() {
 	s.drained = sync.NewCond(&s.conn.mu)
 }
 
-// put buffers p, the payload of a DATA frame. length is the size of the frame including padding. put returns
-// false if the client has exceeded its window.
-func (in *incoming) put(p []byte, length int) bool {
+// put buffers the payload of a DATA frame. It returns false if the frame, with its padding, exceeds the window.
+func (in *incoming) put(p []byte, paddedLen int) bool {
 	in.mu.Lock()
-	in.window -= length
-	in.owed += length - len(p)
+	in.window -= paddedLen
+	in.owed += paddedLen - len(p)
 	if in.err == nil {
 		in.arrived = append(in.arrived, p...)
 	}
@@ -79,8 +79,8 @@ func (in *incoming) close(err error) {
 // errNoMessage reports that a non-blocking read found no complete message.
 var errNoMessage = errors.New("transport: no complete message is available")
 
-// next returns the next message and its compression flag. The message is valid until the following call of
-// next. Unless wait is set, next returns errNoMessage instead of blocking.
+// next returns the next message, which is valid until next is called again. If no message is complete and wait is
+// false, it returns errNoMessage.
 func (in *incoming) next(most int, wait bool) (compressed byte, message []byte, err error) {
 	for {
 		if rest := in.taken[in.at:]; len(rest) >= messagePrefix {
@@ -157,13 +157,13 @@ func (s *Call) serveStream() {
 	s.endStream(err, s.long != nil && s.long.left != 0)
 }
 
-// endStream ends a stream whose handler has returned. broken is set if the handler stopped in the middle of a
-// message. The stream is then reset, because clients would ignore a status at that point.
-func (s *Call) endStream(err error, broken bool) {
+// endStream ends a stream whose handler has returned. midMessage is set if the handler left a message unfinished.
+func (s *Call) endStream(err error, midMessage bool) {
 	c := s.conn
 	c.mu.Lock()
 	c.returnedLocked(s)
-	if broken && !s.over {
+	if midMessage && !s.over {
+		// Reset the stream, because clients ignore a status in the middle of a message.
 		c.sendResetLocked(s.id, codeInternal) // etcd's clients resume their watches after this code.
 		c.removeLocked(s)
 	}
@@ -180,8 +180,8 @@ type serverStream struct {
 	call *Call
 	// received is set once the request of a server-streaming call has been read.
 	received bool
-	// behind is set if the last message filled the send queue. Only the sending goroutine uses it.
-	behind    bool
+	// queueFull is set if the last message filled the send queue. Only the sending goroutine uses it.
+	queueFull bool
 	usesCorks bool
 }
 
@@ -208,7 +208,7 @@ func (ss *serverStream) SetTrailer(md metadata.MD) {
 // SendMsg implements grpc.ServerStream. It blocks while at least streamQueue bytes are queued.
 func (ss *serverStream) SendMsg(m any) error {
 	s := ss.call
-	if ss.behind {
+	if ss.queueFull {
 		s.waitReady() // Wait before encoding, so that no encoded message is held during the wait.
 	}
 	data, prefix, err := s.conn.server.encode(m, s.compressor)
@@ -226,8 +226,8 @@ func (ss *serverStream) SendMsg(m any) error {
 		return s.endedErr()
 	}
 	s.sendLocked(prefix[:], data)
-	ss.behind = s.queued >= streamQueue
-	large := ss.behind || c.outputLen() >= streamQueue
+	ss.queueFull = s.queued >= streamQueue
+	large := ss.queueFull || c.outputLen() >= streamQueue
 	held := ss.usesCorks && c.holdLocked(s)
 	c.mu.Unlock()
 	switch {
@@ -239,8 +239,8 @@ func (ss *serverStream) SendMsg(m any) error {
 	return nil
 }
 
-// Readier is implemented by a Server's streams. It lets a handler skip work, such as starting a timer, that is
-// needed only if the send blocks.
+// Readier is implemented by a Server's streams. A handler can use it to avoid starting a timer for a send that will not
+// block.
 type Readier interface {
 	// Ready reports whether SendMsg would return without blocking.
 	Ready() bool
@@ -291,8 +291,8 @@ func (ss *serverStream) receive(m any, wait bool) error {
 // Arrivals is implemented by a Server's streams. It lets a handler receive messages without a
 // goroutine that blocks in RecvMsg.
 type Arrivals interface {
-	// OnArrival registers onArrival, which runs whenever TryRecvMsg may have a new result. The
-	// callback must not block. It may run on any goroutine, even after the handler has returned.
+	// OnArrival registers a callback that runs whenever TryRecvMsg may have a new result. The callback must not block.
+	// It may run on any goroutine, even after the handler has returned.
 	OnArrival(onArrival func())
 	// TryRecvMsg is like RecvMsg, but returns false instead of blocking. REQUIRES: the method is
 	// client-streaming.

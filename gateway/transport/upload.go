@@ -13,8 +13,7 @@ func (c *conn) takeData(stream uint32, flags byte, p []byte) error {
 		return errIdleStream
 	}
 	length, end := len(p), flags&flagEndStream != 0
-	// The connection's window is reopened at once, so that an unread stream does not block other streams.
-	// Each stream is still limited by its own window.
+	// Reopen the connection's window without waiting for the handler, so that an unread stream blocks no other stream.
 	if c.window -= length; c.window < 0 {
 		return errOverrun
 	}
@@ -116,31 +115,30 @@ func (c *conn) collect(s *Call, p []byte) bool {
 		s.neededWindow += need - s.window
 		s.window = need
 	}
-	// A large request needs a turn before its window is widened (see the type uploads). If no turn is free, the call
-	// joins the queue only after it has used half of its window.
-	if s.neededWindow > 0 && (s.hasUploadTurn || c.large.coming < maxUploads || s.window-s.neededWindow <= streamWindow/2) {
+	// Ask for an upload turn, which widens the window. While no turn is free, only a call that has used half of its
+	// window may join the queue.
+	if s.neededWindow > 0 && (s.hasUploadTurn || c.large.active < maxUploads || s.window-s.neededWindow <= streamWindow/2) {
 		c.large.askLocked(c, s)
 	}
 	return true
 }
 
-// lengthOf returns the length that a message's gRPC prefix announces. The start of the message is the concatenation
-// of b and p. lengthOf returns 0 if the prefix is incomplete.
-func lengthOf(b, p []byte) int {
+// lengthOf returns the length in a message's gRPC prefix, or 0 if the prefix is incomplete. The prefix may be split
+// between the two slices.
+func lengthOf(buffered, payload []byte) int {
 	var prefix [messagePrefix]byte
-	if n := copy(prefix[:], b); n+copy(prefix[n:], p) < messagePrefix {
+	if n := copy(prefix[:], buffered); n+copy(prefix[n:], payload) < messagePrefix {
 		return 0
 	}
 	return int(binary.BigEndian.Uint32(prefix[1:]))
 }
 
-// ahead is the largest ratio of a message's buffer size to the bytes received so far. The limit is needed because a
-// client may announce a long message and never send it.
-const ahead = 8
+// maxAllocRatio limits a message's buffer to this multiple of the bytes received so far. A client may announce a long
+// message and never send it.
+const maxAllocRatio = 8
 
-// makeRoom grows the call's buffer to hold the first n bytes of a message. whole is the message's total size.
-// makeRoom returns false if the call has ended.
-func (c *conn) makeRoom(s *Call, n, whole int) bool {
+// makeRoom grows s.body to hold at least the first n bytes of a message. It returns false if the call has ended.
+func (c *conn) makeRoom(s *Call, n, totalSize int) bool {
 	c.mu.Lock()
 	if s.over {
 		c.mu.Unlock()
@@ -152,10 +150,10 @@ func (c *conn) makeRoom(s *Call, n, whole int) bool {
 		return false
 	}
 	// Allocate nothing beyond the granted window.
-	room := max(n, min(whole, ahead*n, n+s.window-s.neededWindow))
+	room := max(n, min(totalSize, maxAllocRatio*n, n+s.window-s.neededWindow))
 	grown := room - int(s.heldBytes)
 	most := maxUnfinished
-	if whole <= minMaxFrame {
+	if totalSize <= minMaxFrame {
 		most += shortReserve
 	}
 	if c.unfinished+grown > most {
@@ -170,25 +168,24 @@ func (c *conn) makeRoom(s *Call, n, whole int) bool {
 	return true
 }
 
-// uploads limits the concurrent requests that are larger than a stream's window, so that a connection does not
-// buffer a large request for every stream. Each such request needs a turn, and at most maxUploads
-// requests have a turn at the same time.
+// uploads limits the memory that a connection spends on large requests. A request that exceeds a stream's window must
+// wait for one of maxUploads turns.
 type uploads struct {
-	coming  int
+	// active counts the calls that have a turn.
+	active  int
 	waiting list.List // of *Call
 }
 
-// askLocked grants a call the window for the rest of its request. If the call has no upload turn and none is
-// free, the call is queued instead.
+// askLocked gives s an upload turn and the window for the rest of its request. If no turn is free, it queues s.
 func (u *uploads) askLocked(c *conn, s *Call) {
 	if !s.hasUploadTurn {
-		if u.coming >= maxUploads {
+		if u.active >= maxUploads {
 			if s.uploadElem == nil {
 				s.uploadElem = u.waiting.PushBack(s)
 			}
 			return
 		}
-		u.coming++
+		u.active++
 		s.hasUploadTurn, s.moved = true, c.server.ticks.Load()
 	}
 	c.grantLocked(s.id, s.neededWindow)
@@ -203,15 +200,14 @@ func (u *uploads) leaveLocked(s *Call) {
 	}
 }
 
-// endTurnLocked passes the upload turn of s, if it has one, to the next waiting call. s keeps the window that
-// it was granted.
+// endTurnLocked passes the upload turn of s, if any, to the next waiting call. The window of s does not shrink.
 func (u *uploads) endTurnLocked(c *conn, s *Call) {
 	if !s.hasUploadTurn {
 		return
 	}
 	s.hasUploadTurn = false
-	u.coming--
-	for u.coming < maxUploads && u.waiting.Len() > 0 {
+	u.active--
+	for u.active < maxUploads && u.waiting.Len() > 0 {
 		s := u.waiting.Front().Value.(*Call)
 		u.leaveLocked(s)
 		u.askLocked(c, s)

@@ -24,8 +24,8 @@ import (
 
 // This file tests the waits that doc.go lists.
 
-// TestUnreadStreams checks that unread streams delay no other call. If they exceed the memory limit, some of them are
-// reset. The remaining streams may stay unread forever.
+// TestUnreadStreams checks that unread streams delay no other call. The server resets only enough of these streams to
+// get back within the memory limit.
 func TestUnreadStreams(t *testing.T) {
 	cfg := blanks(func() {})
 	var stalled atomic.Int64
@@ -47,22 +47,21 @@ func TestUnreadStreams(t *testing.T) {
 	require.EqualValues(t, 36, stalled.Load())
 }
 
-// burst makes n calls, whose handlers all start before any of them answers. The result runs counts how often a
-// handler was called.
-func burst(t *testing.T, n int, kind byte) (p *proxy, ids []uint32, runs *atomic.Int64) {
+// burst makes n calls, and blocks their handlers until all calls are sent. runCount counts the handler invocations.
+func burst(t *testing.T, n int, kind byte) (p *proxy, ids []uint32, runCount *atomic.Int64) {
 	t.Helper()
 	var gate sync.WaitGroup
 	gate.Add(1)
-	runs = new(atomic.Int64)
-	p = newProxy(t, blanks(func() { runs.Add(1); gate.Wait() }))
+	runCount = new(atomic.Int64)
+	p = newProxy(t, blanks(func() { runCount.Add(1); gate.Wait() }))
 	ids = p.ask(n, kind, mib)
 	gate.Done()
 	p.settle()
-	return p, ids, runs
+	return p, ids, runCount
 }
 
-// TestBurstOfReads checks that unread answers stay within their memory budget even if all reads started before it was
-// full. Other calls overtake these reads, and every call is eventually answered.
+// TestBurstOfReads checks that the unread answers of many concurrent reads stay within their memory budget. Later calls
+// must not be delayed, and every read must eventually be answered.
 func TestBurstOfReads(t *testing.T) {
 	const n = 200
 	p, ids, runs := burst(t, n, askRead)
@@ -84,8 +83,8 @@ func TestBurstOfWrites(t *testing.T) {
 	require.EqualValues(t, 300, runs.Load())
 }
 
-// TestPostponedCallsResume checks that a call that waits for room in a memory budget resumes, whether the answers that
-// fill the budget are read, canceled, or reset as stalled.
+// TestPostponedCallsResume checks that a waiting call resumes when memory is freed. Each case frees the memory in a
+// different way.
 func TestPostponedCallsResume(t *testing.T) {
 	for name, end := range map[string]func(*proxy, ...uint32){
 		"read":     func(p *proxy, _ ...uint32) { p.setWindows(mib << 4) },
@@ -110,8 +109,8 @@ func TestPostponedCallsResume(t *testing.T) {
 	}
 }
 
-// TestSendersAreWoken checks that a handler that is blocked on its client returns when its call ends, and
-// that no other call is left waiting.
+// TestSendersAreWoken checks that ending a call wakes its handler from a blocked send. No other call may be left
+// waiting.
 func TestSendersAreWoken(t *testing.T) {
 	for name, end := range map[string]func(*proxy, ...uint32){
 		"expired": (*proxy).expire, "canceled": (*proxy).cancel,
@@ -132,11 +131,11 @@ func TestSendersAreWoken(t *testing.T) {
 	}
 }
 
-// TestStalledUploads checks that stalled uploads lose their turns to waiting uploads, and are eventually reset. A large
-// upload needs a turn to get a larger window, and a connection has only maxUploads turns.
+// TestStalledUploads checks that stalled uploads do not block other uploads, and are eventually reset.
 func TestStalledUploads(t *testing.T) {
 	p := newProxy(t, blanks(func() {}))
 	m := order(askWrite, 1, 2*streamWindow)
+	// A large upload needs one of maxUploads turns. Occupy all turns with uploads that stall.
 	var stalled []uint32
 	for range 10 * maxUploads {
 		stalled = append(stalled, p.upload(m[:100]))
@@ -203,8 +202,8 @@ func TestReaderWaitsForOrphans(t *testing.T) {
 	p.requireOK(p.ask(1, askWrite, 1)...)
 }
 
-// TestReaderWaitsForWriter checks that the server stops reading from a client that does not read. It resumes when the
-// client reads, and otherwise closes the connection.
+// TestReaderWaitsForWriter checks that the server stops reading while its output is unread. If the client starts to
+// read, the server resumes. Otherwise the server closes the connection.
 func TestReaderWaitsForWriter(t *testing.T) {
 	for _, reads := range []bool{true, false} {
 		srv, _ := run(t, Config{Clock: clock.NewManual(now())})
@@ -273,8 +272,8 @@ func TestCallWithoutMessage(t *testing.T) {
 	require.Equal(t, map[string]int{"REFUSED_STREAM": 1}, p.ends(id))
 }
 
-// TestWindowProbe checks that the server delays its acks of window probes, the pings with which a grpc-go client sizes
-// its windows. The client's windows must still grow.
+// TestWindowProbe checks that the server delays its acks of grpc-go's windowProbe pings, and that the client's windows
+// still grow.
 func TestWindowProbe(t *testing.T) {
 	srv, _ := run(t, blanks(func() {}))
 	client, err := grpc.NewClient("passthrough:///pipe", grpc.WithTransportCredentials(insecure.NewCredentials()),
@@ -307,8 +306,7 @@ type discardCodec struct{ encoding.CodecV2 }
 
 func (discardCodec) Unmarshal(mem.BufferSlice, any) error { return nil }
 
-// TestEndingIsLinear checks that ending the calls of a connection costs about as much CPU time as queueing
-// their answers. Searching conn.line for each call would cost over thirty times as much.
+// TestEndingIsLinear checks that ending all calls of a connection takes linear time.
 func TestEndingIsLinear(t *testing.T) {
 	c := New(Config{}).newConn(&script{}, nil)
 	c.sendWindow = 0
@@ -325,5 +323,6 @@ func TestEndingIsLinear(t *testing.T) {
 		c.abandon(s, io.EOF)
 	}
 	require.Empty(t, c.line)
+	// Ending should cost about as much as queueing. Searching c.line for each call would cost over 30 times as much.
 	require.Less(t, cpuTime()-queued, 20*(queued-began))
 }

@@ -8,10 +8,10 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// TestWholeCallsDoNotWait checks that a complete call is answered, however much of the next call has
-// arrived. This must hold even if the server cannot detect whether more data is waiting, as with TLS.
+// TestWholeCallsDoNotWait checks that a complete call is answered while the next call has only partly arrived.
 func TestWholeCallsDoNotWait(t *testing.T) {
 	srv, _ := run(t, Config{})
+	// Over a pipe, as over TLS, the server cannot detect whether more data is waiting.
 	r := dialRaw(t, srv, true)
 	_ = r.SetDeadline(now().Add(10 * time.Second))
 	answer := func(id uint32) {

@@ -120,8 +120,8 @@ func TestEndsBeforeItIsTaken(t *testing.T) {
 	}
 }
 
-// TestBeginsToWriteAfterLong checks that a long-idle connection is not mistaken for a stalled connection
-// when output is queued and the writer has not started yet.
+// TestBeginsToWriteAfterLong queues output on a long-idle connection. The connection must not look stalled before the
+// writer has started.
 func TestBeginsToWriteAfterLong(t *testing.T) {
 	clk := clock.NewManual(now())
 	srv, _ := run(t, Config{Clock: clk})
