@@ -19,9 +19,10 @@ import (
 )
 
 const (
-	// renewalRate is the number of lease renewals per second while reads are measured. apiRate is the number of calls
-	// of apiserver.Server.Mixed per second.
-	renewalRate, apiRate = 50, 200
+	// renewalRate is the number of lease renewals per second while reads are measured.
+	renewalRate = 50
+	// apiRate is the number of mixed calls per second (see apiserver.Server.Mixed).
+	apiRate = 200
 )
 
 var (
@@ -90,7 +91,7 @@ func measureCalls(ctx context.Context, t *turn, api *apiserver.Server, store pro
 	var g errgroup.Group
 	g.Go(func() error { return takeProfile(ctx, store[0].Address, t.profileName("apiserver"), t.measure) })
 	var calls int
-	usage, _, err := used(store, func() (err error) {
+	usage, _, err := measureUsage(store, func() (err error) {
 		calls, err = callAt(ctx, apiRate, t.measure, api.Mixed)
 		return err
 	})
@@ -107,8 +108,8 @@ func measureReads(ctx context.Context, t *turn, api *apiserver.Server, name stri
 	if err != nil {
 		return err
 	}
-	// Each read follows a renewal that ended after the previous read, as in a busy cluster. Otherwise
-	// kube-apiserver's cache would often be current already.
+	// Let a lease renewal finish between any two reads, as in a busy cluster. Without these writes, kube-apiserver's
+	// cache would often be up to date already.
 	renewed := make(chan struct{})
 	var g errgroup.Group
 	g.Go(func() error {

@@ -20,8 +20,8 @@ import (
 	"github.com/pebbledash/pebbledash/benchmarks/process"
 )
 
-// backupEvery selects the keys that are rewritten between two backups: one in every 101, or about 1%. It is coprime to
-// the number of resources (see families) and to the number of namespaces, so that keys change in each of them.
+// backupEvery makes the benchmark rewrite every 101st key (about 1%) between two backups. A prime spreads the rewritten
+// keys over all resources and namespaces.
 const backupEvery = 101
 
 // followEvery is like backupEvery for the measurement of "backup follow". It selects about 10% of the keys.
@@ -181,22 +181,22 @@ func (r backupRun) command(name string, cmd *exec.Cmd) error {
 	})
 }
 
-// addRow calls the function do, and adds the measurements to the table as a row. If cmd is not nil, the function must
-// run cmd to completion, and the row also includes the resource usage of cmd.
-func (r backupRun) addRow(name string, cmd *exec.Cmd, do func() error) error {
+// addRow measures fn and adds the result to the table. If cmd is not nil, fn must run cmd to completion.
+func (r backupRun) addRow(name string, cmd *exec.Cmd, fn func() error) error {
 	before, err := bytesIn(r.out)
 	if err != nil {
 		return err
 	}
-	c, err := atRest(r.server, do)
+	c, err := atRest(r.server, fn)
 	if err != nil {
 		return fmt.Errorf("%s: %w", name, err)
 	}
 	after, err := bytesIn(r.out)
 	row := sample{
-		tookSeconds: c.took.Seconds(), theirCPU: c.cpu.Seconds(), beforeMiB: mib(c.before), aboveMiB: mib(c.above),
+		tookSeconds: c.took.Seconds(), theirCPU: c.cpu.Seconds(), beforeMiB: mib(c.startRSS), aboveMiB: mib(c.extraRSS),
 		commandCPU: 0, commandMiB: 0, writtenMiB: mib(after - before),
 	}
+	// Include the command's own resource usage.
 	if cmd != nil {
 		row[commandCPU] = (cmd.ProcessState.UserTime() + cmd.ProcessState.SystemTime()).Seconds()
 		row[commandMiB] = mib(cmd.ProcessState.SysUsage().(*syscall.Rusage).Maxrss << 10)

@@ -65,17 +65,17 @@ type row struct {
 func newBook(p *plan) *book { return &book{peers: p.peers} }
 
 // add records a sample. Sheets and rows keep the order in which they are first added.
-func (b *book) add(s sheet, name string, who int, one sample) {
+func (b *book) add(s sheet, name string, peerIndex int, one sample) {
 	p := b.page(s)
 	j := slices.IndexFunc(p.rows, func(r *row) bool { return r.name == name })
 	if j < 0 {
 		j = len(p.rows)
 		p.rows = append(p.rows, &row{name: name, samples: make([][]sample, len(b.peers))})
 	}
-	p.rows[j].samples[who] = append(p.rows[j].samples[who], one)
+	p.rows[j].samples[peerIndex] = append(p.rows[j].samples[peerIndex], one)
 }
 
-// page returns the page that holds the rows of the sheet s. It adds that page to the book if there is none yet.
+// page returns the page for sheet s, and creates the page if necessary.
 func (b *book) page(s sheet) *page {
 	i := slices.IndexFunc(b.pages, func(p *page) bool { return p.name == s.name })
 	if i < 0 {

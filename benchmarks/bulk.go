@@ -22,19 +22,20 @@ import (
 )
 
 const (
-	// bulkRanges is the number of ranges that one transaction deletes. bulkLeases is the number of
-	// leases that expire together.
+	// bulkRanges is the number of ranges that one transaction deletes.
 	bulkRanges = 100
+	// bulkLeases is the number of leases that expire together.
 	bulkLeases = 1000
-	// bulkTTL is the leases' TTL in seconds. The leases are renewed every bulkKeepAlive until all keys are written.
-	bulkTTL       = 10
+	// bulkTTL is the leases' TTL in seconds.
+	bulkTTL = 10
+	// bulkKeepAlive is how often the leases are renewed while the keys are being written.
 	bulkKeepAlive = 2 * time.Second
 	// bulkPoll is how often the benchmark checks whether the keys are deleted.
 	bulkPoll = 20 * time.Millisecond
 	// besideInterval is how often the background client (see beside) puts the key that it watches.
 	besideInterval = 5 * time.Millisecond
-	// bulkBeside is how long the background client runs before the deletion. It runs as long again afterwards, to
-	// cover the server's deferred work.
+	// bulkBeside is how long the background client runs before the deletion, and again after it. The second period
+	// covers the server's deferred work.
 	bulkBeside  = 5 * time.Second
 	bulkTimeout = time.Hour
 )
@@ -96,11 +97,10 @@ func bulkKey(i int) []byte {
 // flag returns the command-line name of b.
 func (b bulk) flag() string { return strings.ReplaceAll(b.name, " ", "-") }
 
-// runBulk measures each way of deleting keys. It starts with t.least keys, and multiplies the number by ten up to
-// t.keys.
+// runBulk measures each way of deleting keys. The number of keys grows tenfold at each step, from t.minKeys to t.keys.
 func runBulk(ctx context.Context, t *turn) error {
-	for keys := min(t.least, t.keys); keys <= t.keys; keys *= 10 {
-		for _, b := range t.ways {
+	for keys := min(t.minKeys, t.keys); keys <= t.keys; keys *= 10 {
+		for _, b := range t.deleteMethods {
 			if err := t.runBulk(ctx, b, keys); err != nil {
 				return fmt.Errorf("%d keys, %s: %w", keys, b.name, err)
 			}
@@ -132,11 +132,11 @@ func (t *turn) runBulk(ctx context.Context, b bulk, keys int) (err error) {
 	if err != nil {
 		return err
 	}
-	letEnd, err := keepBulk(ctx, leases, ids)
+	stopRenewing, err := keepBulk(ctx, leases, ids)
 	if err != nil {
 		return err
 	}
-	defer func() { _ = letEnd() }()
+	defer func() { _ = stopRenewing() }()
 	load := fill.Config{Address: leader.Address, To: keys, Key: bulkKey, ValueBytes: 64, Progress: t.progress}
 	if len(ids) > 0 {
 		load.Lease = func(i int) int64 { return ids[i%len(ids)] }
@@ -180,7 +180,7 @@ func (t *turn) runBulk(ctx context.Context, b bulk, keys int) (err error) {
 			err = waitGone(ctx, kv) // The server continues to delete after the request has timed out.
 		}
 		err = errors.Join(err, told())
-	} else if err = letEnd(); err == nil {
+	} else if err = stopRenewing(); err == nil {
 		began, err = waitBulk(ctx, leases, len(ids), profile)
 	}
 	took := time.Since(began)
@@ -200,7 +200,7 @@ func (t *turn) runBulk(ctx context.Context, b bulk, keys int) (err error) {
 	}
 	t.add(bulkSheet, count(keys)+", "+b.name, sample{
 		bulkSeconds: took.Seconds(), quietPause: before.Seconds() * 1000, putPause: puts.Seconds() * 1000, watchPause: watches.Seconds() * 1000,
-		memory: mib(peak), termChanges: float64(after.RaftTerm - was.RaftTerm), timeouts: float64(late + beside.late),
+		memory: mib(peak), termChanges: float64(after.RaftTerm - was.RaftTerm), timeouts: float64(late + beside.timeouts),
 	})
 	return nil
 }
@@ -271,8 +271,8 @@ func grantBulk(ctx context.Context, client pb.LeaseClient, n int) ([]int64, erro
 	return ids, errors.Join(errs...)
 }
 
-// keepBulk keeps leases alive until letEnd is called, so that they then expire together.
-func keepBulk(ctx context.Context, client pb.LeaseClient, ids []int64) (letEnd func() error, err error) {
+// keepBulk renews the leases until stopRenewing is called. The leases then expire together.
+func keepBulk(ctx context.Context, client pb.LeaseClient, ids []int64) (stopRenewing func() error, err error) {
 	if len(ids) == 0 {
 		return func() error { return nil }, nil
 	}
@@ -315,10 +315,9 @@ func keepBulk(ctx context.Context, client pb.LeaseClient, ids []int64) (letEnd f
 	}), nil
 }
 
-// waitBulk waits until n leases have expired with their keys. When the first lease expires, it calls the function
-// begins. It returns the time of that first expiry.
-func waitBulk(ctx context.Context, client pb.LeaseClient, n int, begins func()) (first time.Time, err error) {
-	begins = sync.OnceFunc(begins)
+// waitBulk waits until all n leases have expired, and returns the approximate time of the first expiry.
+func waitBulk(ctx context.Context, client pb.LeaseClient, n int, onFirstExpiry func()) (first time.Time, err error) {
+	onFirstExpiry = sync.OnceFunc(onFirstExpiry)
 	for {
 		r, err := client.LeaseLeases(ctx, &pb.LeaseLeasesRequest{})
 		switch {
@@ -328,7 +327,7 @@ func waitBulk(ctx context.Context, client pb.LeaseClient, n int, begins func()) 
 		case len(r.Leases) == n:
 			first = time.Now()
 		default:
-			if begins(); len(r.Leases) == 0 {
+			if onFirstExpiry(); len(r.Leases) == 0 {
 				return first, nil
 			}
 		}
@@ -342,11 +341,12 @@ func waitBulk(ctx context.Context, client pb.LeaseClient, n int, begins func()) 
 type beside struct {
 	stop context.CancelFunc
 	all  sync.WaitGroup
-	// puts holds the duration of the longest put, and watches holds the longest gap between two events. The method
-	// reset clears both.
-	puts, watches atomic.Int64
-	// late counts the puts that were not answered in time.
-	late           int
+	// longestPut is the duration of the slowest put since the last reset.
+	longestPut atomic.Int64
+	// longestGap is the longest time between two watch events since the last reset.
+	longestGap atomic.Int64
+	// timeouts counts the puts that were not answered in time.
+	timeouts       int
 	putErr, gotErr error
 }
 
@@ -376,12 +376,12 @@ func beginBeside(ctx context.Context, address string) (*beside, error) {
 			began := time.Now()
 			value := binary.BigEndian.AppendUint64(nil, uint64(began.UnixNano()))
 			if _, err := kv.Put(ctx, &pb.PutRequest{Key: key, Value: value}); isLate(err) && ctx.Err() == nil {
-				b.late++
+				b.timeouts++
 			} else if err != nil && ctx.Err() == nil {
 				b.putErr = err
 				return
 			}
-			longest(&b.puts, time.Since(began))
+			storeMax(&b.longestPut, time.Since(began))
 			_ = openloop.Sleep(ctx, besideInterval) // The loop checks ctx.
 		}
 	})
@@ -393,7 +393,7 @@ func beginBeside(ctx context.Context, address string) (*beside, error) {
 				}
 				return
 			}
-			longest(&b.watches, time.Since(last))
+			storeMax(&b.longestGap, time.Since(last))
 		}
 	})
 	return b, nil
@@ -403,18 +403,17 @@ func beginBeside(ctx context.Context, address string) (*beside, error) {
 func (b *beside) end() (puts, watches time.Duration, err error) {
 	b.stop()
 	b.all.Wait()
-	return time.Duration(b.puts.Load()), time.Duration(b.watches.Load()), errors.Join(b.putErr, b.gotErr)
+	return time.Duration(b.longestPut.Load()), time.Duration(b.longestGap.Load()), errors.Join(b.putErr, b.gotErr)
 }
 
-// reset returns the duration of the longest put so far, and clears b.puts and b.watches.
+// reset clears both maxima, and returns the previous value of longestPut.
 func (b *beside) reset() time.Duration {
-	b.watches.Store(0)
-	return time.Duration(b.puts.Swap(0))
+	b.longestGap.Store(0)
+	return time.Duration(b.longestPut.Swap(0))
 }
 
-// longest raises v to d if d is greater. The comparison and the store are not one atomic step, so no other goroutine
-// may write v, except through beside.reset.
-func longest(v *atomic.Int64, d time.Duration) {
+// storeMax sets v to max(v, d). The update is not atomic, so only one goroutine may call storeMax on a given v.
+func storeMax(v *atomic.Int64, d time.Duration) {
 	if int64(d) > v.Load() {
 		v.Store(int64(d))
 	}

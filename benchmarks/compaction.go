@@ -24,10 +24,10 @@ const (
 	compactedValue = 1 << 10
 	// compactionWrites is the number of puts per second during a compaction.
 	compactionWrites = 500
-	// In runSteady, steadyClients clients write over steadyConns connections. steadyInterval is the number of
-	// compactions, which are evenly spaced among the puts.
+	// steadyClients and steadyConns are the numbers of clients and connections in runSteady.
 	steadyClients, steadyConns = 64, 8
-	steadyInterval             = 10
+	// steadyCompactions is the number of compactions in runSteady. They are evenly spaced among the puts.
+	steadyCompactions = 10
 )
 
 // The tables of the compaction benchmark.
@@ -40,7 +40,7 @@ var (
 		[]*metric{p50, p99, worst, compactSeconds, cores, memory},
 	}
 	steadySheet = sheet{
-		"steady", fmt.Sprintf("puts of 1 KiB of %d clients, all but the latest compacted %d times meanwhile", steadyClients, steadyInterval),
+		"steady", fmt.Sprintf("puts of 1 KiB of %d clients, all but the latest compacted %d times meanwhile", steadyClients, steadyCompactions),
 		"values",
 		[]*metric{perByte, serverCPU, rate, disk},
 	}
@@ -126,8 +126,8 @@ func compactAll(ctx context.Context, kv pb.KVClient) error {
 	return err
 }
 
-// besideWriter measures the latency of a writer while do runs.
-func besideWriter(ctx context.Context, t *turn, server process.Cluster, do func() error) (sample, error) {
+// besideWriter measures the latency of a writer while fn runs.
+func besideWriter(ctx context.Context, t *turn, server process.Cluster, fn func() error) (sample, error) {
 	conn, err := process.Dial(server[0].Address)
 	if err != nil {
 		return nil, err
@@ -146,7 +146,7 @@ func besideWriter(ctx context.Context, t *turn, server process.Cluster, do func(
 		}
 		wrote <- w.RunUntil(writing, time.Now(), recorder)
 	}()
-	usage, took, err := used(server, do)
+	usage, took, err := measureUsage(server, fn)
 	if err != nil {
 		return nil, err
 	}
@@ -205,7 +205,7 @@ func putAndCompact(ctx context.Context, puts int, kvs []pb.KVClient, value func(
 	var next atomic.Int64
 	errs := make([]error, steadyClients)
 	var all sync.WaitGroup
-	interval := max(1, puts/steadyInterval)
+	interval := max(1, puts/steadyCompactions)
 	for c := range steadyClients {
 		all.Go(func() {
 			kv := kvs[c%len(kvs)]

@@ -28,9 +28,8 @@ import (
 )
 
 const (
-	// podsPerNode is the number of pods per node. podNamespaces is the number of namespaces that the pods are spread
-	// over.
-	podsPerNode   = 20
+	podsPerNode = 20
+	// podNamespaces is the number of namespaces that the pods are spread over.
 	podNamespaces = 50
 	// pageRequests is the number of requests for each page.
 	pageRequests = 10
@@ -214,7 +213,7 @@ func askPage(ctx context.Context, server process.Cluster, at string) (sample, er
 		return nil
 	})
 	slices.Sort(took)
-	return sample{firstMs: milliseconds(took, 0.5), worst: milliseconds(took, 1), aboveMiB: mib(c.above)}, err
+	return sample{firstMs: milliseconds(took, 0.5), worst: milliseconds(took, 1), aboveMiB: mib(c.extraRSS)}, err
 }
 
 // firstContent fetches a page, and returns the time until its response headers arrived.
@@ -237,8 +236,8 @@ func firstContent(ctx context.Context, at string) (time.Duration, error) {
 	return first, err
 }
 
-// putBeside measures puts at a fixed rate while the function other runs.
-func (t *turn) putBeside(ctx context.Context, server process.Cluster, other func(context.Context) error) (sample, error) {
+// putBeside measures puts at a fixed rate while fn runs.
+func (t *turn) putBeside(ctx context.Context, server process.Cluster, fn func(context.Context) error) (sample, error) {
 	conn, err := process.Dial(server[0].Address)
 	if err != nil {
 		return nil, err
@@ -247,9 +246,9 @@ func (t *turn) putBeside(ctx context.Context, server process.Cluster, other func
 	ctx, cancel := context.WithTimeout(ctx, t.measure)
 	defer cancel()
 	puts := openloop.NewRecorder(time.Now(), time.Now().Add(t.measure))
-	usage, took, err := used(server, func() error {
+	usage, took, err := measureUsage(server, func() error {
 		failed := make(chan error, 1)
-		go func() { failed <- other(ctx) }()
+		go func() { failed <- fn(ctx) }()
 		w := openloop.Puts{
 			KV: pb.NewKVClient(conn), Rate: pagePuts, Keys: 1000, ValueBytes: 1 << 10,
 			Key: func(i int) []byte { return fmt.Appendf(nil, "/registry/configmaps/load/%d", i) },

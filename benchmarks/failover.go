@@ -76,8 +76,7 @@ func runFailover(ctx context.Context, t *turn) (err error) {
 	return nil
 }
 
-// killLeader kills the leader, and returns the time until a later put is acknowledged. Puts go to the other members
-// at a fixed rate, so that one put's timeout does not delay the next.
+// killLeader kills the leader, and returns the time until a surviving member acknowledges a put.
 func killLeader(ctx context.Context, cluster process.Cluster, leader *process.Server) (time.Duration, error) {
 	ctx, cancel := context.WithTimeout(ctx, failoverTimeout)
 	defer cancel()
@@ -102,6 +101,7 @@ func killLeader(ctx context.Context, cluster process.Cluster, leader *process.Se
 		return 0, err
 	}
 	killed := time.Now()
+	// Send puts at a fixed rate, so that one put's timeout does not delay the next put.
 	ticker := time.NewTicker(probeInterval)
 	defer ticker.Stop()
 	for {

@@ -96,10 +96,10 @@ func (t *turn) grownAfresh(ctx context.Context, s sheet, row string, p workload.
 	return t.grown(ctx, server, s, row, p)
 }
 
-// populate puts the keys of p, starting at the index given by the parameter from.
-func (t *turn) populate(ctx context.Context, server process.Cluster, p workload.Population, from int) error {
+// populate puts the keys of p, starting at firstIndex.
+func (t *turn) populate(ctx context.Context, server process.Cluster, p workload.Population, firstIndex int) error {
 	return fill.Run(ctx, fill.Config{
-		Address: server[0].Address, From: from, To: p.Keys, Key: p.Key, Stride: max(1, p.Resources),
+		Address: server[0].Address, From: firstIndex, To: p.Keys, Key: p.Key, Stride: max(1, p.Resources),
 		ValueBytes: p.ValueBytes, Progress: t.progress,
 	})
 }

@@ -22,8 +22,9 @@ const (
 	leaseTTL     = 60 // seconds
 	leaseClients = 64
 	leaseConns   = 8
-	// leasePeriod is the time between two keep-alives of a lease. The leases share leaseStreams streams.
-	leasePeriod  = 5 * time.Second
+	// leasePeriod is the time between two keep-alives of a lease.
+	leasePeriod = 5 * time.Second
+	// leaseStreams is the number of keep-alive streams that the leases share.
 	leaseStreams = 32
 )
 
@@ -66,15 +67,14 @@ func runLeases(ctx context.Context, t *turn) (err error) {
 	return keepAlive(ctx, t, server, clients[:], ids)
 }
 
-// grantAll grants all leases and returns their IDs. It measures the grants, and then the cost of the leases while they
-// are idle.
+// grantAll grants all leases and returns their IDs. It measures the cost of granting the leases and of holding them.
 func grantAll(ctx context.Context, t *turn, server process.Cluster, clients []pb.LeaseClient) ([]int64, error) {
 	if err := server.ResetPeak(); err != nil {
 		return nil, err
 	}
 	ids, latencies := make([]int64, t.leases), make([]time.Duration, t.leases)
 	var next atomic.Int64
-	usage, took, err := used(server, func() error {
+	usage, took, err := measureUsage(server, func() error {
 		errs := make([]error, leaseClients)
 		var all sync.WaitGroup
 		for c := range leaseClients {
@@ -103,7 +103,7 @@ func grantAll(ctx context.Context, t *turn, server process.Cluster, clients []pb
 	if _, err := settle(server, settleTimeout); err != nil {
 		return nil, err
 	}
-	idle, idleFor, err := used(server, func() error { return openloop.Sleep(ctx, t.warmup) })
+	idle, idleFor, err := measureUsage(server, func() error { return openloop.Sleep(ctx, t.warmup) })
 	if err != nil {
 		return nil, err
 	}
@@ -116,8 +116,7 @@ func grantAll(ctx context.Context, t *turn, server process.Cluster, clients []pb
 	return ids, nil
 }
 
-// aliveStream is a stream of keep-alives, whose answers come in the order of the
-// requests.
+// aliveStream is a keep-alive stream. Responses arrive in request order.
 type aliveStream struct {
 	stream pb.Lease_LeaseKeepAliveClient
 	mu     sync.Mutex // guards sends, so that the times in due are in the order of the requests
@@ -160,7 +159,7 @@ func keepAlive(ctx context.Context, t *turn, server process.Cluster, clients []p
 	if err := openloop.Until(ctx, from); err != nil {
 		return err
 	}
-	usage, _, err := used(server, func() error { return openloop.Until(ctx, end) })
+	usage, _, err := measureUsage(server, func() error { return openloop.Until(ctx, end) })
 	if err != nil {
 		return err
 	}

@@ -61,8 +61,7 @@ func listSets(most int) []listSet {
 	return slices.DeleteFunc(sets, func(s listSet) bool { return s.keys > most })
 }
 
-// runLists measures each listSet on a separate server. It restarts the server for each list method, so that one
-// list's memory does not count against the next.
+// runLists measures each listSet on a separate server.
 func runLists(ctx context.Context, t *turn) error {
 	for _, set := range listSets(t.keys) {
 		if err := runListSet(ctx, t, set); err != nil {
@@ -84,6 +83,7 @@ func runListSet(ctx context.Context, t *turn, set listSet) (err error) {
 		return err
 	}
 	for _, how := range listing.Methods {
+		// Restart the server, so that memory left over from the previous method is not counted.
 		if err := errors.Join(server.Stop(), server[0].Restart(ctx)); err != nil {
 			return err
 		}
@@ -117,7 +117,8 @@ func (l *lister) key(i int) []byte {
 	return fmt.Appendf(nil, "%snamespace-%02d/pod-%08d", listed, i%50, i)
 }
 
-// run repeatedly runs atOnce lists concurrently, while another client puts at a fixed rate.
+// run measures several rounds of lists, with atOnce concurrent lists in each round. Meanwhile another client puts at
+// the given rate.
 func (l *lister) run(ctx context.Context, how listing.Method, atOnce, rate int) (sample, error) {
 	conn, err := process.Dial(l.server[0].Address)
 	if err != nil {
@@ -137,7 +138,7 @@ func (l *lister) run(ctx context.Context, how listing.Method, atOnce, rate int) 
 	}()
 	var took, first []time.Duration
 	keys := 0
-	usage, _, err := used(l.server, func() error {
+	usage, _, err := measureUsage(l.server, func() error {
 		for began := time.Now(); len(took) == 0 || time.Since(began) < l.t.measure && len(took) < listRepeats*atOnce; {
 			results, errs := make([]listing.Result, atOnce), make(chan error, atOnce)
 			for i := range atOnce {

@@ -120,8 +120,7 @@ func prepare(ctx context.Context, leader *process.Server) error {
 	return errors.Join(workload.Prepare(ctx, conn), conn.Close())
 }
 
-// whole returns the server's total usage over all loads. This includes the flushes and LSM compactions that the server
-// defers until after a measurement.
+// whole returns the server's total usage over all loads, including deferred flushes and LSM compactions.
 func whole(server process.Cluster, before process.Usage, writes int) (sample, error) {
 	after, space, err := settledOnDisk(server)
 	if err != nil {
@@ -201,8 +200,7 @@ func (c *cell) read(usage, led *process.Usage, own *time.Duration) (err error) {
 	return err
 }
 
-// addresses returns the addresses to connect to: only the leader's, or those of all members. The
-// leader is last, so that a single connection goes to a follower.
+// addresses returns the addresses of all members, or only the leader's address if c.shape.Leader is set.
 func (c *cell) addresses() []string {
 	var all []string
 	for _, s := range c.server {
@@ -210,5 +208,6 @@ func (c *cell) addresses() []string {
 			all = append(all, s.Address)
 		}
 	}
+	// Put the leader last, so that a load with a single connection uses a follower.
 	return append(all, c.leader.Address)
 }

@@ -59,7 +59,7 @@ func run(ctx context.Context, args []string, out, progress io.Writer) error {
 	for number := range p.turns {
 		for who, peer := range p.peers {
 			fmt.Fprintf(progress, "turn %d of %d: %s\n", number+1, p.turns, peer.name)
-			t := &turn{plan: p, book: results, number: number, who: who, progress: progress}
+			t := &turn{plan: p, book: results, repetition: number, peerIndex: who, progress: progress}
 			t.dir = filepath.Join(dir, fmt.Sprintf("%d-%d", number, who))
 			if err := modes[mode].run(ctx, t); err != nil {
 				return fmt.Errorf("%s: %w", peer.name, err)

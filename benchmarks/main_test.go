@@ -50,7 +50,7 @@ func TestParse(t *testing.T) {
 	p, mode, err = parse([]string{"overload", "-server=a=/x/a", "-around=lists"})
 	require.NoError(t, err)
 	require.Equal(t, "overload", mode)
-	require.Equal(t, []string{overload.Lists}, p.around)
+	require.Equal(t, []string{overload.Lists}, p.overloadKinds)
 
 	for _, bad := range []string{
 		"overload -server=a=b -around=x", "quick -server=a=b -keys=5", "large -server=a=b -keys=0", "mix -server=a=b -nodes=1,x", "quick -server=a=b -fill=5", "backup -server=a=b -value=0", "snapshot -server=a=b -fill=5 -value=6", "large -server=a=b -scatter", "", "slow", "quick", "-server=a", "-server=a=", "-server=a=b x", "-server=a=b -turns=0", "-server=a=b -loads=x",

@@ -14,12 +14,12 @@ import (
 )
 
 const (
-	// mixLimit is the highest p99 latency at which a cluster size counts as served in time. The p99 of all requests
-	// except lists must meet it, and so must the p99 of node leases alone.
+	// mixLimit is the highest acceptable p99 latency. It applies to all non-list requests together, and separately to
+	// node lease renewals.
 	mixLimit = 100 * time.Millisecond
-	// findMost is the largest number of nodes that the search of -find tries. findSteps is the number of bisection
-	// steps.
-	findMost  = 200_000
+	// findMaxNodes is the largest cluster size that -find tries.
+	findMaxNodes = 200_000
+	// findSteps is the number of bisection steps that -find takes.
 	findSteps = 4
 )
 
@@ -45,7 +45,7 @@ var (
 // runMix measures the given cluster sizes, or searches for the largest size that is served in time.
 func runMix(ctx context.Context, t *turn) error {
 	if t.find {
-		most, err := largest(t.nodes[0], findMost, findSteps, func(n int) (bool, error) {
+		most, err := largest(t.nodes[0], findMaxNodes, findSteps, func(n int) (bool, error) {
 			report, err := mixOf(ctx, t, n)
 			if errors.Is(err, mix.ErrNotServed) {
 				fmt.Fprintf(t.progress, "%d nodes: %v\n", n, err)

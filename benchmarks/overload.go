@@ -66,11 +66,11 @@ func runOverload(ctx context.Context, t *turn) (err error) {
 		return err
 	}
 
-	// The overloading clients start before the clients that renew node leases, and continue until those are done.
+	// The overload starts before the lease renewals and ends after them.
 	const slack = 2 * time.Second
-	around := make([]overload.Report, len(p.around))
-	ended := make(chan error, len(p.around))
-	for i, kind := range p.around {
+	around := make([]overload.Report, len(p.overloadKinds))
+	ended := make(chan error, len(p.overloadKinds))
+	for i, kind := range p.overloadKinds {
 		go func() {
 			r, err := runClients(ctx, kind, address, 2*p.warmup, p.measure+slack)
 			if err == nil {
@@ -123,7 +123,7 @@ func runOverload(ctx context.Context, t *turn) (err error) {
 	}
 	for i, r := range around {
 		done, late := float64(r.Done)/seconds, float64(r.Refused)/seconds
-		if p.around[i] == overload.Storm {
+		if p.overloadKinds[i] == overload.Storm {
 			one[eventRate], one[eventsLate] = done, late
 		} else {
 			one[listRate], one[listsLate] = done, late

@@ -38,34 +38,39 @@ type plan struct {
 	turns           int
 	warmup, measure time.Duration
 
-	// around lists the kinds of clients that overload the server in the mode "overload".
-	around []string
-	// fill is the total size of the values for a snapshot or a backup. value is the size of each value. scatter is
-	// set if keys are put out of order.
-	fill, value int64
-	scatter     bool
+	// overloadKinds lists the kinds of clients that overload the server in the mode "overload".
+	overloadKinds []string
+	// fill is the total size of the values in a snapshot or a backup.
+	fill int64
+	// value is the size of each value.
+	value int64
+	// scatter is set if keys are put out of order.
+	scatter bool
 	// keys is the maximum number of keys in the modes "large", "lists", "growth", "bulk" and "console".
 	keys int
-	// least is the number of keys that the mode "bulk" starts with. ways lists the methods of deletion that it
-	// measures.
-	least int
-	ways  []bulk
+	// minKeys is the number of keys that the mode "bulk" starts with.
+	minKeys int
+	// deleteMethods lists the kinds of deletion that the mode "bulk" measures.
+	deleteMethods []bulk
 	// growing lists the dimensions that the mode "growth" measures, in order.
 	growing []growing
 	// leases is the number of leases to keep alive.
 	leases int
 	// watchers restricts the mode "fanout" to the loads with this many watchers. If it is 0, all loads run.
 	watchers int
-	// revisions is the number of versions to compact. puts is the number of puts in runSteady.
-	revisions, puts int
+	// revisions is the number of versions to compact.
+	revisions int
+	// puts is the number of puts in runSteady.
+	puts int
 	// kills is how often the leader is killed.
 	kills int
-	// nodes lists the cluster sizes for the mode "mix". If find is set, the mode searches for the largest size whose
-	// latency is within mixLimit, starting at nodes[0]. If overrides is set, each server is measured a second time,
-	// with a separate address for each resource in ownGroups.
-	nodes           []int
-	podsPerNode     int
-	find, overrides bool
+	// nodes lists the cluster sizes for the mode "mix".
+	nodes       []int
+	podsPerNode int
+	// find makes the mode "mix" search for the largest cluster that meets mixLimit. The search starts at nodes[0].
+	find bool
+	// overrides adds a second run of each server, with a separate address for each resource in ownGroups.
+	overrides bool
 
 	// kubeAPIServer is the path of the kube-apiserver binary.
 	kubeAPIServer string
@@ -99,7 +104,7 @@ var modes = map[string]mode{
 	}},
 	"overload": {runOverload, plan{
 		turns: 3, warmup: 3 * time.Second, measure: 20 * time.Second, members: 1,
-		around: []string{overload.Storm, overload.Lists},
+		overloadKinds: []string{overload.Storm, overload.Lists},
 	}},
 	"fanout":     {runFanouts, plan{turns: 3, warmup: time.Second, measure: 3 * time.Second, members: 1}},
 	"apiserver":  {runAPIServer, plan{turns: 3, warmup: 3 * time.Second, measure: 12 * time.Second, members: 1}},
@@ -110,7 +115,7 @@ var modes = map[string]mode{
 	"leases":     {runLeases, plan{turns: 3, warmup: time.Second, measure: 10 * time.Second, members: 1, leases: 10_000}},
 	"large":      {runLarge, plan{turns: 1, measure: 1, members: 1, keys: 1_000_000}},
 	"console":    {runConsole, plan{turns: 1, measure: 20 * time.Second, members: 1, keys: 100_000}},
-	"bulk":       {runBulk, plan{turns: 1, measure: 5 * time.Second, members: 1, keys: 1_000_000, least: 10_000, ways: bulks}},
+	"bulk":       {runBulk, plan{turns: 1, measure: 5 * time.Second, members: 1, keys: 1_000_000, minKeys: 10_000, deleteMethods: bulks}},
 	"compaction": {runCompaction, plan{turns: 1, measure: 10 * time.Second, members: 1, revisions: 1_000_000, puts: 200_000}},
 	"failover":   {runFailover, plan{turns: 1, measure: 1, members: 3, kills: 20}},
 	"mix": {runMix, plan{
@@ -161,7 +166,7 @@ func parse(args []string) (p *plan, name string, err error) {
 		return nil, "", errors.New("no -server to measure")
 	case p.members < 1 || p.turns < 1 || p.measure <= 0 || p.warmup < 0,
 		was.fill > 0 != (p.fill > 0), was.value > 0 != (p.value > 0), p.fill < p.value, p.scatter && was.fill == 0,
-		was.keys > 0 != (p.keys > 0), was.least > 0 != (p.least > 0), was.ways == nil != (p.ways == nil), was.growing == nil != (p.growing == nil), was.kills > 0 != (p.kills > 0), was.leases > 0 != (p.leases > 0),
+		was.keys > 0 != (p.keys > 0), was.minKeys > 0 != (p.minKeys > 0), was.deleteMethods == nil != (p.deleteMethods == nil), was.growing == nil != (p.growing == nil), was.kills > 0 != (p.kills > 0), was.leases > 0 != (p.leases > 0),
 		was.revisions > 0 != (p.revisions > 0), was.puts > 0 != (p.puts > 0):
 		return nil, "", errors.New("a flag is out of range, or does not apply to the mode " + name)
 	}
@@ -182,8 +187,8 @@ func (p *plan) addFlags(flags *flag.FlagSet) {
 		return err
 	})
 	flags.Func("around", "the clients that cause the load in overload: storm, lists, or storm,lists", func(s string) error {
-		p.around = strings.Split(s, ",")
-		for _, kind := range p.around {
+		p.overloadKinds = strings.Split(s, ",")
+		for _, kind := range p.overloadKinds {
 			if kind != overload.Storm && kind != overload.Lists {
 				return fmt.Errorf("unknown kind of client %q", kind)
 			}
@@ -210,13 +215,13 @@ func (p *plan) addFlags(flags *flag.FlagSet) {
 	flags.Int64Var(&p.value, "value", p.value, "the bytes of each value for snapshot and backup")
 	flags.BoolVar(&p.scatter, "scatter", p.scatter, "put the keys for snapshot and backup in random order")
 	flags.IntVar(&p.keys, "keys", p.keys, "the greatest number of keys in large, lists, growth and bulk, and of pods in console")
-	flags.IntVar(&p.least, "least-keys", p.least, "the number of keys in the first step of bulk; each further step has ten times as many")
+	flags.IntVar(&p.minKeys, "least-keys", p.minKeys, "the number of keys in the first step of bulk; each further step has ten times as many")
 	flags.Func("growing", "the dimensions of growth: keys, watchers, groups, values", func(s string) (err error) {
 		p.growing, err = workload.Pick("dimension", allGrowing(), func(g growing) string { return g.name }, s)
 		return err
 	})
 	flags.Func("ways", "`names` of ways in which bulk deletes keys, of "+workload.NamesOf(bulks, bulk.flag), func(s string) (err error) {
-		p.ways, err = workload.Pick("way", bulks, bulk.flag, s)
+		p.deleteMethods, err = workload.Pick("way", bulks, bulk.flag, s)
 		return err
 	})
 	flags.IntVar(&p.watchers, "watchers", 0, "run only the rows of fanout with this `number` of watchers")
@@ -244,14 +249,14 @@ func (p *plan) addPeer(text string) error {
 	return nil
 }
 
-// withOverrides returns peers with an additional copy of each peer, in which the field overrides is set. The last peer
-// stays last, because it is the baseline.
+// withOverrides returns each peer twice: with and without separate addresses (see peer.overrides).
 func withOverrides(peers []peer) []peer {
 	var all []peer
 	for i, p := range peers {
 		more := p
 		more.name, more.overrides = p.name+"-overrides", true
 		if i == len(peers)-1 {
+			// The last peer is the baseline, so it must stay last.
 			all = append(all, more, p)
 		} else {
 			all = append(all, p, more)

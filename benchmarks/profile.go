@@ -22,7 +22,7 @@ func (t *turn) profileName(of string) string {
 	if t.profiles == "" {
 		return ""
 	}
-	return filepath.Join(t.profiles, fmt.Sprintf("%s-%s-%d", t.peer().name, of, t.number+1))
+	return filepath.Join(t.profiles, fmt.Sprintf("%s-%s-%d", t.peer().name, of, t.repetition+1))
 }
 
 func cellName(load workload.Load, shape workload.Shape) string {

@@ -31,9 +31,9 @@ var (
 )
 
 const (
-	// unreadKey is the key that is requested by the calls whose responses are never read. It has unreadVersions
-	// versions of 1 MiB each, which is more than any proxy buffers.
-	unreadKey      = "/unread"
+	// unreadKey is the key that the unread calls request.
+	unreadKey = "/unread"
+	// unreadVersions is the number of 1 MiB versions of unreadKey. Their total size exceeds the buffers of every proxy.
 	unreadVersions = 12
 	// callsPerConn is below every proxy's limit of streams.
 	callsPerConn = 50
@@ -42,8 +42,12 @@ const (
 	proxyRate   = 200
 )
 
-// proxy is a program in front of the server. Its args and config may contain placeholders: FRONT for the proxy's
-// address, BACK for the server's address, DIR for the proxy's directory, and FILE for its configuration file.
+// proxy is a program in front of the server. Its args and config may contain these placeholders:
+//
+//	FRONT  the proxy's address
+//	BACK   the server's address
+//	DIR    the proxy's directory
+//	FILE   the proxy's configuration file
 type proxy struct{ name, args, config string }
 
 // noProxy names the case without a proxy, in which all clients share one connection to the server.

@@ -45,23 +45,25 @@ func storeKey(i int, scatter bool) []byte {
 // storeSettle bounds the wait until flushes and compactions of a filled store are done.
 const storeSettle = 2 * time.Minute
 
-// cost holds the duration of an operation and the server's CPU time for it. It also holds the server's resident memory
-// at the start (cost.before), and how far the peak exceeded that level (cost.above).
+// cost holds the resources that the server used for one operation.
 type cost struct {
-	took, cpu     time.Duration
-	before, above int64
+	took, cpu time.Duration
+	// startRSS is the resident memory at the start of the operation.
+	startRSS int64
+	// extraRSS is the peak resident memory minus startRSS.
+	extraRSS int64
 }
 
-// atRest waits until the server has finished its deferred work, calls do, and returns the cost.
-func atRest(server process.Cluster, do func() error) (cost, error) {
+// atRest waits until the server has finished its deferred work, and then measures the cost of fn.
+func atRest(server process.Cluster, fn func() error) (cost, error) {
 	before, err := settled(server, storeSettle)
 	if err != nil {
 		return cost{}, err
 	}
-	usage, took, err := used(server, do)
+	usage, took, err := measureUsage(server, fn)
 	if err != nil {
 		return cost{}, err
 	}
 	peak, err := server.PeakBytes()
-	return cost{took: took, cpu: usage.CPU, before: before, above: peak - before}, err
+	return cost{took: took, cpu: usage.CPU, startRSS: before, extraRSS: peak - before}, err
 }

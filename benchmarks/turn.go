@@ -18,12 +18,14 @@ import (
 	"github.com/pebbledash/pebbledash/benchmarks/stats"
 )
 
-// turn is one run of a benchmark against one server. The field number counts the repetitions. The field who is the
-// server's index in plan.peers.
+// turn is one run of a benchmark against one server.
 type turn struct {
 	*plan
-	book        *book
-	number, who int
+	book *book
+	// repetition numbers the runs against this server, starting at 0.
+	repetition int
+	// peerIndex is the server's index in plan.peers.
+	peerIndex int
 	// dir holds the servers' data. It does not exist until start creates it.
 	dir      string
 	progress io.Writer
@@ -31,12 +33,12 @@ type turn struct {
 	starts int // the number of calls of start
 }
 
-func (t *turn) peer() peer { return t.peers[t.who] }
+func (t *turn) peer() peer { return t.peers[t.peerIndex] }
 
-func (t *turn) add(s sheet, row string, one sample) { t.book.add(s, row, t.who, one) }
+func (t *turn) add(s sheet, row string, one sample) { t.book.add(s, row, t.peerIndex, one) }
 
-// start starts the server in an empty directory, with additional arguments. stop stops the server
-// and removes the directory.
+// start starts the server in an empty directory, with additional arguments. The returned function stops the server and
+// removes the directory.
 func (t *turn) start(ctx context.Context, more ...string) (server process.Cluster, stop func() error, err error) {
 	t.starts++
 	dir := filepath.Join(t.dir, fmt.Sprint(t.starts))
@@ -54,8 +56,7 @@ func (t *turn) start(ctx context.Context, more ...string) (server process.Cluste
 	return server, func() error { return errors.Join(server.Stop(), os.RemoveAll(dir)) }, nil
 }
 
-// roomy returns the flag for the largest quota: 8 GiB for etcd, which is the most that it advises, and unlimited for
-// other servers.
+// roomy returns the flag for the largest quota. etcd gets its recommended maximum of 8 GiB; other servers get no limit.
 func (t *turn) roomy() string {
 	if process.IsEtcd(t.peer().binary) {
 		return "--quota-backend-bytes=8589934592"
@@ -115,8 +116,7 @@ func peakAndIdle(server process.Cluster) (peak, idle int64, err error) {
 	return peak, idle, err
 }
 
-// restTime is how long a server rests before its memory counts as idle, because it may release memory
-// late.
+// restTime is how long to wait before reading the idle memory. A server may be slow to release memory.
 const restTime = 30 * time.Second
 
 // peakAndRest is like peakAndIdle, but waits for restTime before it reads the idle memory.
@@ -131,14 +131,14 @@ func peakAndRest(ctx context.Context, server process.Cluster) (peak, idle int64,
 	return peak, idle, err
 }
 
-// used calls the function do, and returns the server's resource usage during the call and the call's duration.
-func used(server process.Cluster, do func() error) (process.Usage, time.Duration, error) {
+// measureUsage calls fn, and returns the server's resource usage and the elapsed time.
+func measureUsage(server process.Cluster, fn func() error) (process.Usage, time.Duration, error) {
 	before, err := server.Usage()
 	if err != nil {
 		return process.Usage{}, 0, err
 	}
 	began := time.Now()
-	if err := do(); err != nil {
+	if err := fn(); err != nil {
 		return process.Usage{}, 0, err
 	}
 	took := time.Since(began)

@@ -83,13 +83,13 @@ func versions(text string) string {
 	return strings.Join(told, ", ")
 }
 
-// Command returns the command line that repeats a measurement. The script fills in some flags with local paths. The map
-// named "instead" holds a replacement for each such flag. An empty replacement drops the flag.
-func Command(script string, args []string, instead map[string]string) string {
+// Command returns the command line that repeats a measurement. To hide local paths, it replaces each flag that has an
+// entry in replacements. An empty entry drops the flag.
+func Command(script string, args []string, replacements map[string]string) string {
 	words := []string{script}
 	for i := 0; i < len(args); i++ {
 		name, _, whole := strings.Cut(strings.TrimLeft(args[i], "-"), "=")
-		word, ok := instead[name]
+		word, ok := replacements[name]
 		switch {
 		case !ok:
 			word = args[i]

@@ -12,8 +12,9 @@ import (
 )
 
 const (
-	// nodes is the number of leases, and also the number of pods. configMaps is the number of config maps.
-	nodes, configMaps = 100, 20
+	// nodes is the number of leases, and also the number of pods.
+	nodes      = 100
+	configMaps = 20
 
 	core   = "/api/v1/namespaces/bench"
 	leases = "/apis/coordination.k8s.io/v1/namespaces/bench/leases"

@@ -1,4 +1,5 @@
-// Package documents generates values that resemble Kubernetes objects. Field names, images and
-// managed fields repeat; names, UIDs and times do not. So the values compress as a real cluster's
-// do. The same arguments always give the same bytes.
+// Package documents generates values that resemble Kubernetes objects. The same arguments always give the same bytes.
+//
+// The values compress like real objects: field names, images and managed fields repeat, while names, UIDs and times
+// vary.
 package documents

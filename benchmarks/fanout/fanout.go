@@ -48,9 +48,12 @@ type Config struct {
 
 // Report holds the results between Begin and End.
 type Report struct {
-	// Puts counts the acknowledged puts. Delivered counts the received events. Responses counts the messages that
-	// carried those events.
-	Puts, Delivered, Responses int64
+	// Puts counts the acknowledged puts.
+	Puts int64
+	// Delivered counts the received events.
+	Delivered int64
+	// Responses counts the watch responses that carried the events.
+	Responses int64
 	// Latencies is a sorted sample of the times from sending a put to receiving one of its events.
 	Latencies []time.Duration
 }
@@ -61,7 +64,7 @@ type run struct {
 	puts      atomic.Int64
 	delivered atomic.Int64
 	responses atomic.Int64
-	// every is the sampling interval. For example, 10 means that samples keeps every tenth event.
+	// every is the sampling interval. A value of 10 records the latency of every tenth event.
 	every int64
 
 	mu      sync.Mutex // guards samples

@@ -30,9 +30,10 @@ type Config struct {
 	Address string
 	// From and To select the keys to put: all i with From <= i < To.
 	From, To int
-	// Key returns key i. The keys of a transaction are Stride apart, so that they belong to one
-	// resource if Key alternates between resources. A Stride of 0 means 1.
-	Key    func(i int) []byte
+	// Key returns key i.
+	Key func(i int) []byte
+	// Stride is the distance between the key indexes in a transaction; 0 means 1. If Key cycles through n resources, a
+	// Stride of n keeps each transaction within one resource.
 	Stride int
 	// Value returns the value of key i, of about ValueBytes bytes. If Value is nil, values are random.
 	Value      func(i int) []byte

@@ -41,8 +41,7 @@ func (c *child) start() error {
 	c.cmd = exec.Command(c.binary, c.args...)
 	c.cmd.Stdout, c.cmd.Stderr, c.cmd.Dir = log, log, c.dir
 	c.cmd.Env = append(process.Environ(), "HOME="+c.dir)
-	// Use a separate process group, so that Ctrl-C reaches only this process, which stops the children in
-	// order.
+	// Use a separate process group, so that Ctrl-C does not reach the child. The parent stops its children in order.
 	c.cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL, Setpgid: true}
 	if c.gone, err = process.Launch(c.cmd); err != nil {
 		return fmt.Errorf("start %s: %w", c.name, err)
@@ -95,12 +94,11 @@ func (c *child) kill() error {
 	return err
 }
 
-// wait polls until the function ready returns true. It fails if ctx is done, the given timeout expires, or the process
-// exits.
-func (c *child) wait(ctx context.Context, within time.Duration, ready func(context.Context) bool) error {
-	ctx, cancel := context.WithTimeout(ctx, within)
+// wait polls until isReady returns true. It fails if ctx is done, the timeout expires, or the process exits.
+func (c *child) wait(ctx context.Context, timeout time.Duration, isReady func(context.Context) bool) error {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	for !ready(ctx) {
+	for !isReady(ctx) {
 		if err := c.alive(); err != nil {
 			return err
 		}

@@ -87,8 +87,8 @@ func (c *client) open(ctx context.Context, method, path string, body any) (*http
 // patch is a JSON merge patch.
 type patch string
 
-// do sends one request and reads the whole response. If answer is not nil, the response is decoded into it. The
-// duration is recorded in the ledger under the given kind.
+// do sends one request, and records its duration in the ledger under kind. It decodes the response into answer, unless
+// answer is nil.
 func (c *client) do(ctx context.Context, kind, method, path string, body, answer any) error {
 	timed, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
@@ -150,13 +150,15 @@ func (c *client) readyNodes(ctx context.Context) (int, error) {
 	return ready, nil
 }
 
-// The histograms that are read from kube-apiserver. requestHistogram has the durations of requests. promiseHistogram
-// has the durations by the SLOs' definition, which excludes the time in webhooks and queues. The lowest of its buckets
-// is 50 ms. storeHistogram has the durations of requests to the store.
+// The histograms that are read from kube-apiserver.
 const (
+	// requestHistogram measures requests to kube-apiserver.
 	requestHistogram = "apiserver_request_duration_seconds"
+	// promiseHistogram measures requests as the SLOs do, without the time in webhooks and queues. Its lowest bucket is
+	// 50 ms.
 	promiseHistogram = "apiserver_request_sli_duration_seconds"
-	storeHistogram   = "etcd_request_duration_seconds"
+	// storeHistogram measures kube-apiserver's requests to the store.
+	storeHistogram = "etcd_request_duration_seconds"
 )
 
 // metrics scrapes the three histograms named above from kube-apiserver.

@@ -96,12 +96,11 @@ func startCluster(ctx context.Context, dir string, b binaries, storeName string,
 	return c, c.waitNodes(ctx, nodes, func(ready int) { say(fmt.Sprintf("%d of %d nodes are ready", ready, nodes)) })
 }
 
-// writeNodes creates a user and a kubeconfig for each node, and returns the file that lists them.
-// Nodes are named after IP addresses, because a kubelet without a default route takes its address
-// from its name.
+// writeNodes creates a user and a kubeconfig for each node. It returns the path of a file that lists the nodes.
 func (c *cluster) writeNodes(n int) (string, error) {
 	var list strings.Builder
 	for i := range n {
+		// Name the node after an IP address. A kubelet without a default route takes its address from the node name.
 		name := fmt.Sprintf("198.18.%d.%d", i/250, 1+i%250)
 		config, err := c.creds.Kubeconfig("node-"+name, apiURL, c.creds.AddUser("system:node:"+name, "system:nodes"))
 		if err != nil {

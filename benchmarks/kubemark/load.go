@@ -146,11 +146,11 @@ func (l *load) activities() []activity {
 	}
 }
 
-// run runs all activities until the context named due ends.
-func (l *load) run(ctx, due context.Context) {
+// run runs all activities until scheduleCtx is done, and then waits for the calls in flight.
+func (l *load) run(ctx, scheduleCtx context.Context) {
 	var all sync.WaitGroup
 	for _, a := range l.activities() {
-		all.Go(func() { every(ctx, due, a.interval, a.do) })
+		all.Go(func() { every(ctx, scheduleCtx, a.interval, a.do) })
 	}
 	all.Wait()
 }
@@ -162,9 +162,9 @@ func (l *load) scale(ctx context.Context, n int) {
 		patch(fmt.Sprintf(`{"spec":{"replicas":%d}}`, replicas)), nil)
 }
 
-// roll makes a deployment replace all its pods. It goes through the deployments from last to first, whereas load.scale
-// goes from first to last.
+// roll makes a deployment replace all its pods.
 func (l *load) roll(ctx context.Context, n int) {
+	// Visit the deployments from last to first, opposite to load.scale.
 	which := l.deployments() - 1 - n%l.deployments()
 	_ = l.client(n).do(ctx, "patch deployments", http.MethodPatch, deploymentPath(which),
 		patch(fmt.Sprintf(`{"spec":{"template":{"metadata":{"annotations":{"rolled":"%d"}}}}}`, n)), nil)

@@ -14,8 +14,8 @@ import (
 	"time"
 )
 
-// changePatience is how long a refused membership change is retried. Changes are refused while a
-// learner catches up, and while a newly connected member still counts as unhealthy.
+// changePatience is how long to retry a membership change. The store refuses changes while a learner is catching up,
+// and shortly after a member has connected.
 const changePatience = 2 * time.Minute
 
 // tool runs an external program, such as etcdctl, and returns its standard output.

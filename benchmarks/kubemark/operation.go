@@ -34,13 +34,13 @@ type step struct {
 	failed int // calls of the load that failed before the next step began or the load ended
 }
 
-// step runs and times one step. The step's failure count includes every call of the load that fails from now until the
-// next step begins.
+// step runs and times one step of an operation. Failed calls count against this step until the next step begins.
 func (t *turn) step(name string, do func() error) error {
 	t.settleFailures()
 	_, failed := t.ledger.counts()
 	began := time.Now()
 	err := do()
+	// Store the failure count negated. When settleFailures adds the later count, only this step's failures remain.
 	t.result.steps = append(t.result.steps, step{name, time.Since(began), -failed})
 	if err != nil {
 		return fmt.Errorf("%s: %w", name, err)
@@ -48,14 +48,14 @@ func (t *turn) step(name string, do func() error) error {
 	return nil
 }
 
-// named is a step of an operation that has not run yet: its name and its function.
-type named struct {
+// plannedStep is a step of an operation that has not run yet.
+type plannedStep struct {
 	name string
 	do   func() error
 }
 
 // inOrder runs steps in order, and stops at the first failure.
-func (t *turn) inOrder(all ...named) error {
+func (t *turn) inOrder(all ...plannedStep) error {
 	for _, one := range all {
 		if err := t.step(one.name, one.do); err != nil {
 			return err
@@ -64,8 +64,7 @@ func (t *turn) inOrder(all ...named) error {
 	return nil
 }
 
-// settleFailures computes the number of calls that have failed since the latest step began. turn.step has stored the
-// negative of the ledger's failure count at that time, so adding the current count gives the difference.
+// settleFailures records how many calls have failed since the latest step began. Call it only once per step.
 func (t *turn) settleFailures() {
 	if n := len(t.result.steps); n > 0 {
 		_, failed := t.ledger.counts()
@@ -91,8 +90,8 @@ func rollingRestart(ctx context.Context, t *turn) error {
 	s := t.cluster.store
 	for i, m := range s.members {
 		if err := t.inOrder(
-			named{m.name + " ends", func() error { return s.end(i) }},
-			named{m.name + " serves again", func() error { return s.begin(ctx, i) }},
+			plannedStep{m.name + " ends", func() error { return s.end(i) }},
+			plannedStep{m.name + " serves again", func() error { return s.begin(ctx, i) }},
 		); err != nil {
 			return err
 		}
@@ -139,13 +138,13 @@ func (t *turn) join(ctx context.Context, i int, others []string) error {
 	s := t.cluster.store
 	name := memberName(i)
 	return t.inOrder(
-		named{name + " is announced", func() error { return s.addLearner(ctx, others, i) }},
-		named{name + " starts", func() error {
+		plannedStep{name + " is announced", func() error { return s.addLearner(ctx, others, i) }},
+		plannedStep{name + " starts", func() error {
 			s.joins(i)
 			return s.launch(i)
 		}},
-		named{name + " has a vote", func() error { return s.promote(ctx, others, name) }},
-		named{name + " serves", func() error { return s.waitMember(ctx, i) }},
+		plannedStep{name + " has a vote", func() error { return s.promote(ctx, others, name) }},
+		plannedStep{name + " serves", func() error { return s.waitMember(ctx, i) }},
 	)
 }
 
@@ -160,7 +159,7 @@ func restoreSnapshot(ctx context.Context, t *turn) error {
 		return ctx.Err()
 	}
 	return t.inOrder(
-		named{"kube-apiserver and the members end", func() error {
+		plannedStep{"kube-apiserver and the members end", func() error {
 			// Kill kube-apiserver, because a graceful shutdown would wait for its watchers.
 			if err := api.kill(); err != nil {
 				return err
@@ -172,9 +171,9 @@ func restoreSnapshot(ctx context.Context, t *turn) error {
 			}
 			return nil
 		}},
-		named{"the snapshot is restored", func() error { return s.restoreSnapshot(ctx, file) }},
-		named{"the members serve", func() error { return s.start(ctx) }},
-		named{"kube-apiserver serves", func() error {
+		plannedStep{"the snapshot is restored", func() error { return s.restoreSnapshot(ctx, file) }},
+		plannedStep{"the members serve", func() error { return s.start(ctx) }},
+		plannedStep{"kube-apiserver serves", func() error {
 			if err := api.start(); err != nil {
 				return err
 			}
@@ -186,7 +185,7 @@ func restoreSnapshot(ctx context.Context, t *turn) error {
 			t.before, err = t.read(ctx)
 			return err
 		}},
-		named{"all nodes are ready", func() error { return t.cluster.waitNodes(ctx, t.plan.nodes, func(int) {}) }},
+		plannedStep{"all nodes are ready", func() error { return t.cluster.waitNodes(ctx, t.plan.nodes, func(int) {}) }},
 	)
 }
 

@@ -12,22 +12,22 @@ import (
 // not overwhelmed.
 const maxInflight = 64
 
-// every calls f in a new goroutine once per interval, until the context named due ends. It then waits for all calls, so
-// that slow calls at the end are measured too. The argument n numbers the calls, starting at 0.
-func every(ctx, due context.Context, interval time.Duration, f func(ctx context.Context, n int)) {
+// every calls f in a new goroutine once per interval, until scheduleCtx is done. The calls are numbered from 0.
+func every(ctx, scheduleCtx context.Context, interval time.Duration, f func(ctx context.Context, n int)) {
 	ticker := time.NewTicker(interval)
 	defer ticker.Stop()
 	seats := make(chan struct{}, maxInflight)
 	var all sync.WaitGroup
+	// Wait for the calls in flight, so that slow calls at the end are measured too.
 	defer all.Wait()
 	for n := 0; ; n++ {
 		select {
-		case <-due.Done():
+		case <-scheduleCtx.Done():
 			return
 		case <-ticker.C:
 		}
 		select {
-		case <-due.Done():
+		case <-scheduleCtx.Done():
 			return
 		case seats <- struct{}{}:
 		}

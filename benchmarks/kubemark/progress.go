@@ -21,8 +21,7 @@ func bar(done, all int) string {
 	return fmt.Sprintf("[%s%s] %3.0f %%", strings.Repeat("#", full), strings.Repeat(".", barWidth-full), share*100)
 }
 
-// progress prints a status line to stderr. On a terminal it updates the line in place; otherwise it
-// prints at most one line per quietFor.
+// progress prints a status line to stderr. On a terminal, it updates the line in place.
 type progress struct {
 	mu       sync.Mutex
 	terminal bool
@@ -35,8 +34,8 @@ func newProgress() *progress {
 	return &progress{terminal: err == nil, began: time.Now()}
 }
 
-// quietFor is the minimum time between two lines if stderr is not a terminal.
-const quietFor = 10 * time.Second
+// minLineInterval is the minimum time between two lines if stderr is not a terminal.
+const minLineInterval = 10 * time.Second
 
 func (p *progress) say(text string) {
 	p.mu.Lock()
@@ -45,7 +44,7 @@ func (p *progress) say(text string) {
 	switch {
 	case p.terminal:
 		fmt.Fprintf(os.Stderr, "\r\x1b[K%6v  %s", elapsed, text)
-	case time.Since(p.last) >= quietFor:
+	case time.Since(p.last) >= minLineInterval:
 		p.last = time.Now()
 		fmt.Fprintf(os.Stderr, "%6v  %s\n", elapsed, text)
 	}

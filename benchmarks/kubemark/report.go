@@ -51,10 +51,9 @@ func table(w io.Writer, title string, head []string, rows [][]string) error {
 	return t.Flush()
 }
 
-// perStore returns a header row. The row starts with the titles in the parameter first, and then repeats columns for
-// each store.
-func (r *report) perStore(first []string, columns ...string) []string {
-	head := first
+// perStore returns a header row: the leading titles, followed by a copy of columns for each store.
+func (r *report) perStore(leading []string, columns ...string) []string {
+	head := leading
 	for _, store := range r.plan.stores {
 		for _, column := range columns {
 			head = append(head, strings.TrimSpace(store+" "+column))
@@ -126,7 +125,7 @@ func (r *report) writePromises(w io.Writer) error {
 	for _, promise := range promises {
 		row := []string{promise.name, fmt.Sprintf("%g s", promise.bound)}
 		for _, store := range r.plan.stores {
-			p99, of := r.kept(store, promise.name)
+			p99, of := r.decidingP99(store, promise.name)
 			row = append(row, secondsText(p99), verdict(p99, promise.bound), of)
 		}
 		rows = append(rows, row)
@@ -134,9 +133,8 @@ func (r *report) writePromises(w io.Writer) error {
 	return table(w, "what Kubernetes promises, of the worst kind of request, by "+promiseHistogram, head, rows)
 }
 
-// kept returns the p99 latency that decides whether a store meets an SLO, and the kind of request that had this
-// latency.
-func (r *report) kept(store, promise string) (p99 float64, of string) {
+// decidingP99 returns the p99 latency to compare with an SLO's bound, and the kind of request that had this latency.
+func (r *report) decidingP99(store, promise string) (p99 float64, kind string) {
 	if promise == podStartup {
 		if all := r.durations(store, func(t *result) []time.Duration { return t.startup }); len(all) > 0 {
 			return seconds(all, 0.99), fmt.Sprintf("of %d pods", len(all))

@@ -19,7 +19,7 @@ type moment struct {
 	callsPerSecond       float64 // the load's calls to kube-apiserver
 }
 
-// sampleInterval is the time between two samples (see the type moment).
+// sampleInterval is the time between two samples of the time series.
 const sampleInterval = time.Second
 
 // sampleUntil takes samples until ctx ends. It skips values that cannot be read, such as during a member's

@@ -20,10 +20,10 @@ func (r request) String() string {
 	return r.verb + " " + r.resource
 }
 
-// requestOf returns the kind of request that a series of kube-apiserver's metrics describes. It returns "" for
-// watches and for requests without a resource, because no SLO covers them.
+// requestOf returns the kind of request that the metric labels describe, or "" if the series should be ignored.
 func requestOf(labels map[string]string) string {
 	verb, resource := labels["verb"], labels["resource"]
+	// No SLO covers long-running requests or requests without a resource.
 	if verb == "WATCH" || verb == "CONNECT" || resource == "" {
 		return ""
 	}
@@ -85,8 +85,8 @@ type latency struct {
 // minCount is the minimum number of requests for a meaningful 99th percentile.
 const minCount = 20
 
-// worst returns the kind of request with the highest p99 among those that an SLO covers. Each kind must meet the SLO
-// separately.
+// worst returns the kind of request that has the highest p99, considering only the kinds that the given SLO covers.
+// Each kind must meet the SLO separately.
 func worst(all []latency, promise string) (latency, bool) {
 	of := slices.DeleteFunc(slices.Clone(all), func(l latency) bool {
 		return l.Request.promise() != promise || l.Count < minCount

@@ -37,10 +37,10 @@ type store struct {
 
 	// mu is held while a member is replaced, and while its usage is read.
 	mu sync.Mutex
-	// ended is the total usage of the processes that store.end has stopped. endedPeak holds their peak memory, by
-	// member.
-	ended     process.Usage
-	endedPeak [maxMembers]int64
+	// stoppedUsage is the total usage of the processes that have been stopped.
+	stoppedUsage process.Usage
+	// stoppedPeak is the peak memory of each member's stopped processes.
+	stoppedPeak [maxMembers]int64
 }
 
 // maxMembers is the largest size that a store may grow to.
@@ -170,9 +170,9 @@ func (s *store) end(i int) error {
 	if err := m.stop(); err != nil {
 		return err
 	}
-	s.ended.CPU += used.CPU
-	s.ended.WrittenBytes += used.WrittenBytes
-	s.endedPeak[i] = max(s.endedPeak[i], peak)
+	s.stoppedUsage.CPU += used.CPU
+	s.stoppedUsage.WrittenBytes += used.WrittenBytes
+	s.stoppedPeak[i] = max(s.stoppedPeak[i], peak)
 	return nil
 }
 
@@ -180,7 +180,7 @@ func (s *store) end(i int) error {
 func (s *store) usage() (process.Usage, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	sum := s.ended
+	sum := s.stoppedUsage
 	for _, m := range s.members {
 		u, err := m.use.Usage()
 		if err != nil {
@@ -196,7 +196,7 @@ func (s *store) usage() (process.Usage, error) {
 func (s *store) peakBytes() (int64, error) {
 	return s.sum(func(i int) (int64, error) {
 		peak, err := s.members[i].use.PeakBytes()
-		return max(peak, s.endedPeak[i]), err
+		return max(peak, s.stoppedPeak[i]), err
 	})
 }
 

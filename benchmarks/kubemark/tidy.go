@@ -14,11 +14,11 @@ import (
 
 var nodeFolder = regexp.MustCompile(`Using (\S+) as root dir for hollow-kubelet`)
 
-// tidyNodes removes the folders of the hollow nodes, which it finds in their log. The nodes ignore TMPDIR, so they
-// leave these folders in /tmp. tidyNodes also removes the container runtime sockets on which nothing listens.
+// tidyNodes removes the folders and sockets that the hollow nodes leave in /tmp.
 //
 // REQUIRES: the nodes have ended.
 func (c *cluster) tidyNodes() error {
+	// The nodes ignore TMPDIR, so find their folders in the log.
 	log, err := os.ReadFile((&child{name: hollowNodes, dir: c.dir}).log())
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
@@ -27,6 +27,7 @@ func (c *cluster) tidyNodes() error {
 	for _, m := range nodeFolder.FindAllSubmatch(log, -1) {
 		errs = append(errs, os.RemoveAll(string(m[1])))
 	}
+	// Remove a container runtime socket only if nothing listens on it.
 	sockets, err := filepath.Glob("/tmp/kubelet_remote_*.sock")
 	errs = append(errs, err)
 	for _, path := range sockets {

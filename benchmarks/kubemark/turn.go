@@ -33,17 +33,20 @@ type result struct {
 	storeUsed, apiUsed   process.Usage // resources used in the measured period
 	peakBytes, diskBytes int64         // the store's peak memory and size on disk
 	answered, failed     int           // numbers of the load's calls
-	// requests holds kube-apiserver's request durations by kind. promised holds the durations of the same requests,
-	// measured in the way that the SLOs define. storage holds the store's durations by operation and resource.
-	requests, promised, storage map[string]exposition.Histogram
-	own                         map[string][]time.Duration // sorted latencies of the load's calls, by kind
-	startup, lag                []time.Duration            // pod startup times and watch lags, sorted
-	groups                      map[string]float64         // evaluated requests per second, by raft group
-	fillStartup                 []time.Duration            // the startup times of the pods created before the steady load, sorted
-	fillIdle, steadyIdle        float64                    // the average number of idle processors in these two phases
-	series                      []moment
-	failures                    map[string]int
-	steps                       []step // the steps of the maintenance operation, if any
+	// requests holds kube-apiserver's request durations, by kind.
+	requests map[string]exposition.Histogram
+	// promised is like requests, but measured as the SLOs define.
+	promised map[string]exposition.Histogram
+	// storage holds the durations of requests to the store, by operation and resource.
+	storage              map[string]exposition.Histogram
+	own                  map[string][]time.Duration // sorted latencies of the load's calls, by kind
+	startup, lag         []time.Duration            // pod startup times and watch lags, sorted
+	groups               map[string]float64         // evaluated requests per second, by raft group
+	fillStartup          []time.Duration            // the startup times of the pods created before the steady load, sorted
+	fillIdle, steadyIdle float64                    // the average number of idle processors in these two phases
+	series               []moment
+	failures             map[string]int
+	steps                []step // the steps of the maintenance operation, if any
 }
 
 // runTurn starts a cluster in dir, runs the load, and stops the cluster.

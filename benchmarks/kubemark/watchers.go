@@ -17,14 +17,15 @@ import (
 	"time"
 )
 
-// podWatcher measures the time from a pod's first watch event to the event in which it is Running.
-// Only the watcher's goroutine uses the maps "seen" and "counted".
+// podWatcher measures the time from a pod's first watch event until the pod is Running.
 type podWatcher struct {
-	mu      sync.Mutex           // guards startup
-	seen    map[string]time.Time // the time of the first event of each pod that is not running yet, by UID
+	mu      sync.Mutex // guards startup
 	startup []time.Duration
 	running atomic.Int64
-	counted map[string]bool // UIDs of the pods counted in running
+
+	// Only the watcher's goroutine uses the maps below.
+	seen    map[string]time.Time // the time of the first event of each pod that is not running yet, by UID
+	counted map[string]bool      // UIDs of the pods counted in running
 }
 
 func newPodWatcher() *podWatcher {
@@ -114,7 +115,7 @@ func (w *podWatcher) watch(ctx context.Context, c *client, revision string) (str
 	}
 }
 
-// replace sets the known pods to those of a list.
+// replace resets the watcher's view to the given list of pods.
 func (w *podWatcher) replace(pods []pod, now time.Time) {
 	there := map[string]bool{}
 	for _, p := range pods {

@@ -25,9 +25,10 @@ type Config struct {
 	Nodes, PodsPerNode int
 	// Address returns the address of a resource's server.
 	Address func(resource string) string
-	// Warmup is how long the load runs before the measurement, once the objects are stored. Measure is the length of
-	// the measurement.
-	Warmup, Measure time.Duration
+	// Warmup is how long the load runs before the measurement.
+	Warmup time.Duration
+	// Measure is the length of the measurement.
+	Measure time.Duration
 	// Begin and End are called around the measurement.
 	Begin, End func() error
 }
@@ -35,10 +36,13 @@ type Config struct {
 // Report holds the results of the requests that were due during the measurement.
 type Report struct {
 	Kinds []KindReport
-	// Refused counts "too many requests" errors and lists that must start over. Unanswered counts requests that timed
-	// out. Missing counts watch events that did not arrive.
-	Refused, Unanswered, Missing int
-	Conflicts                    int
+	// Refused counts "too many requests" errors and lists that must start over.
+	Refused int
+	// Unanswered counts the requests that timed out.
+	Unanswered int
+	// Missing counts the watch events that did not arrive.
+	Missing   int
+	Conflicts int
 }
 
 // KindReport holds the results of one kind of request.
@@ -325,8 +329,7 @@ func (r *run) update(ctx context.Context, i int, due time.Time) error {
 	return err
 }
 
-// write updates an object. If stale is set, the first try uses an old revision and conflicts. A
-// retry uses the revision from the conflict's response.
+// write updates an object, and retries after a conflict. If stale is set, the first attempt conflicts on purpose.
 func (r *run) write(ctx context.Context, one *resource, o *object, due time.Time, stale bool, value func(v int) []byte) (int64, error) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -432,8 +435,8 @@ func (r *run) compact(ctx context.Context) error {
 		if err != nil {
 			return fmt.Errorf("compaction: %w", err)
 		}
-		// Several addresses may lead to the same server. Then only the first transaction succeeds, and only that
-		// address compacts.
+		// Several addresses may lead to the same server. Only the first transaction on a server succeeds, so each
+		// server is compacted once.
 		if !t.Succeeded {
 			continue
 		}

@@ -28,7 +28,7 @@ func TestRates(t *testing.T) {
 			require.InDelta(t, 10*hundred[kind], thousand[kind], 1e-9, kind)
 		}
 	}
-	require.InDelta(t, leastASecond, of(1)[Bare], 0, "even an idle cluster reads revisions")
+	require.InDelta(t, minPerSecond, of(1)[Bare], 0, "even an idle cluster reads revisions")
 
 	// Every kind of request has a function that sends it.
 	r := &run{cfg: Config{Nodes: 100, Measure: time.Second}}

@@ -21,8 +21,8 @@ const (
 	Watched Kind = "event delivered"
 )
 
-// These constants count the requests that a real kube-apiserver sent in observedSeconds. Its cluster had 100 nodes
-// with three pods each, and most of the pods started in that time.
+// The request counts below were observed at a real kube-apiserver. The cluster had 100 nodes with three pods each. Most
+// pods started during the observation.
 const (
 	observedNodes   = 100
 	observedSeconds = 17 * 60
@@ -39,9 +39,8 @@ const (
 
 	// nodePeriod is how often a node renews its lease, in seconds.
 	nodePeriod = 10
-	// leastASecond is the minimum number of revision reads per second, and also of progress requests. Even an idle
-	// cluster sends that many.
-	leastASecond = 1
+	// minPerSecond is the rate at which even an idle cluster sends revision reads and progress requests.
+	minPerSecond = 1
 )
 
 // rate is the number of requests per second of one kind.
@@ -62,8 +61,8 @@ func rates(nodes int) []rate {
 		{Delete, each(observedCreates)},
 		{Event, each(observedEvents)},
 		{Get, each(observedGets)},
-		{Bare, max(leastASecond, each(observedBares))},
-		{Progress, max(leastASecond, each(observedProgress))},
+		{Bare, max(minPerSecond, each(observedBares))},
+		{Progress, max(minPerSecond, each(observedProgress))},
 		{List, each(observedLists)},
 		{Grant, each(observedGrants)},
 		{Count, 1.0 / 60},

@@ -17,14 +17,15 @@ import (
 // watcher is the watch that kube-apiserver's cache keeps on a resource.
 type watcher struct {
 	stream grpc.ClientStream
-	// The map "wrote" holds the time at which each write was due. The map "arrived" holds the time at which the
-	// write's event arrived. Both are keyed by revision. They are matched only at the end of the run, because an event
-	// may arrive before the write's response.
-	mu             sync.Mutex // guards the fields below, and sends on stream
-	wrote, arrived map[int64]time.Time
-	// asked holds the due times of the unanswered progress requests.
-	asked    []time.Time
-	progress *openloop.Recorder
+	mu     sync.Mutex // guards the fields below, and sends on stream
+	// writeDue maps a revision to the time at which its write was due.
+	writeDue map[int64]time.Time
+	// eventArrival maps a revision to the time at which its event arrived. An event may arrive before the write's
+	// response, so the two maps are matched only at the end of the run.
+	eventArrival map[int64]time.Time
+	// progressDue holds the due times of the unanswered progress requests.
+	progressDue []time.Time
+	progress    *openloop.Recorder
 }
 
 // watch begins to watch a resource from a revision on.
@@ -37,7 +38,7 @@ func watch(ctx context.Context, r *resource, revision int64, progress *openloop.
 	if err != nil {
 		return nil, err
 	}
-	return &watcher{stream: stream, wrote: map[int64]time.Time{}, arrived: map[int64]time.Time{}, progress: progress}, nil
+	return &watcher{stream: stream, writeDue: map[int64]time.Time{}, eventArrival: map[int64]time.Time{}, progress: progress}, nil
 }
 
 // The protobuf field numbers in a WatchResponse; see rpc.proto.
@@ -75,15 +76,15 @@ func (w *watcher) follow() error {
 		}
 		w.mu.Lock()
 		for _, mod := range mods {
-			w.arrived[mod] = now
+			w.eventArrival[mod] = now
 		}
 		if len(mods) == 0 {
-			// A response without events is a progress notification. It answers all pending progress requests, because
-			// kube-apiserver needs only to learn a revision, and not to get one response for each request.
-			for _, due := range w.asked {
+			// A response without events is a progress notification. One notification answers all pending progress
+			// requests, because kube-apiserver needs only the revision.
+			for _, due := range w.progressDue {
 				w.progress.Took(due, now.Sub(due))
 			}
-			w.asked = nil
+			w.progressDue = nil
 		}
 		w.mu.Unlock()
 	}
@@ -93,22 +94,22 @@ func (w *watcher) follow() error {
 func (w *watcher) askProgress(due time.Time) error {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.asked = append(w.asked, due)
+	w.progressDue = append(w.progressDue, due)
 	return w.stream.SendMsg(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_ProgressRequest{ProgressRequest: &pb.WatchProgressRequest{}}})
 }
 
 func (w *watcher) wroteAt(revision int64, due time.Time) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.wrote[revision] = due
+	w.writeDue[revision] = due
 }
 
 // match records the delivery latency of each write whose event has arrived.
 func (w *watcher) match(r *openloop.Recorder) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	for revision, due := range w.wrote {
-		if at, ok := w.arrived[revision]; ok {
+	for revision, due := range w.writeDue {
+		if at, ok := w.eventArrival[revision]; ok {
 			r.Took(due, at.Sub(due))
 		}
 	}
@@ -118,10 +119,10 @@ func (w *watcher) match(r *openloop.Recorder) {
 func (w *watcher) outstanding() (missing, open int) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	for revision := range w.wrote {
-		if _, ok := w.arrived[revision]; !ok {
+	for revision := range w.writeDue {
+		if _, ok := w.eventArrival[revision]; !ok {
 			missing++
 		}
 	}
-	return missing, len(w.asked)
+	return missing, len(w.progressDue)
 }

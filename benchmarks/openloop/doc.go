@@ -1,4 +1,5 @@
-// Package openloop sends requests when they are due, whether or not earlier ones have been
-// answered. It measures each latency from the time at which the request was due. So a server that
-// stalls for a second is charged for every request of that second (no coordinated omission).
+// Package openloop sends requests on a schedule, without waiting for earlier responses.
+//
+// Latency is measured from the time at which a request was due. This avoids coordinated omission: if the server stalls,
+// every request due during the stall shows the delay.
 package openloop

@@ -31,9 +31,9 @@ func (a *Arrivals) Next() time.Duration {
 // measured from when they were due.
 const maxOutstanding = 4096
 
-// Run calls the function do, in a new goroutine, for each request that is due between begin and end. It waits for all
-// these calls. The argument i numbers the requests from 0. Run stops early if ctx is done.
-func Run(ctx context.Context, rate float64, seed uint64, begin, end time.Time, do func(i int, due time.Time)) {
+// Run calls fn in a new goroutine for each request that is due between begin and end, and waits for the calls to
+// return. Requests are numbered from 0. Run stops early if ctx is done.
+func Run(ctx context.Context, rate float64, seed uint64, begin, end time.Time, fn func(i int, due time.Time)) {
 	if rate <= 0 {
 		return
 	}
@@ -63,7 +63,7 @@ func Run(ctx context.Context, rate float64, seed uint64, begin, end time.Time, d
 		}
 		all.Go(func() {
 			defer func() { <-room }()
-			do(i, due)
+			fn(i, due)
 		})
 	}
 }

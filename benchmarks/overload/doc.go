@@ -1,6 +1,7 @@
 //go:build linux
 
-// Package overload has the clients of the overload benchmark: nodes, which must renew their leases
-// in time, and the clients that overload the store. Each kind runs in a process of its own, so that
-// the load generator does not delay the nodes.
+// Package overload has the clients of the overload benchmark. Simulated nodes renew their leases while other clients
+// overload the store.
+//
+// Each kind of client runs in a separate process, so that generating the overload does not delay the nodes.
 package overload

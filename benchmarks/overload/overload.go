@@ -30,14 +30,12 @@ import (
 )
 
 const (
-	// Each of the nodes renews its lease once per period, which gives fifty renewals a second. Real
-	// nodes renew every ten seconds, but that would give too few samples for a percentile.
-	nodes      = 100
+	nodes = 100
+	// period is how often a node renews its lease. Real nodes renew every ten seconds, which would give too few samples
+	// for a percentile.
 	period     = 2 * time.Second
 	leaseBytes = 512
-	// nodesNice is the nice value of the process that simulates the nodes. The other clients run with SCHED_IDLE, so
-	// they get CPU time only while that process and the server are idle. This imitates a real cluster, in which they
-	// would run on separate machines.
+	// nodesNice is the nice value of the process that simulates the nodes.
 	nodesNice = -10
 
 	// writers is the number of clients that create events in a closed loop. It is ten times
@@ -58,8 +56,10 @@ const (
 type Report struct {
 	// Latencies are the sorted latencies of lease renewals. Other kinds of clients report none.
 	Latencies []time.Duration `json:",omitempty"`
-	// Done counts the answered requests. Refused counts the requests that were refused because of overload.
-	Done, Refused int64
+	// Done counts the answered requests.
+	Done int64
+	// Refused counts the requests that were refused because of overload.
+	Refused int64
 	// Bytes is the total size of the list responses.
 	Bytes int64 `json:",omitempty"`
 	// Priority is the process's scheduling priority.
@@ -90,6 +90,8 @@ func Main(ctx context.Context, args []string, out io.Writer) error {
 	}
 	c := &client{address: args[1]}
 	c.report.Priority = "normal"
+	// In a real cluster, the overloading clients would run on other machines. To imitate that, they get CPU time only
+	// while the server and the nodes are idle.
 	if args[0] == Nodes {
 		if err := syscall.Setpriority(syscall.PRIO_PGRP, 0, nodesNice); err == nil {
 			c.report.Priority = "nice " + strconv.Itoa(nodesNice)

@@ -7,8 +7,8 @@ import (
 	"os/exec"
 )
 
-// Attach returns a Server for a process that the caller starts and stops. The process must keep its data in dir/data.
-// The Server can only report the process's resource usage.
+// Attach returns a Server that only reports the resource usage of an existing process. The caller starts and stops the
+// process. Its data must be in dir/data.
 func Attach(pid int, dir string) (*Server, error) {
 	p, err := os.FindProcess(pid)
 	if err != nil {

@@ -20,8 +20,7 @@ import (
 // Cluster is one server, or several that are members of one cluster. Their usage is summed.
 type Cluster []*Server
 
-// Start runs a program as the n members of a new cluster, each in a directory of
-// its own below dir, and returns when all of them answer.
+// Start starts a new cluster of n members, and waits until all members answer. Each member gets a subdirectory of dir.
 func Start(ctx context.Context, binary, dir string, n int, args ...string) (Cluster, error) {
 	addrs, err := ports.Free(2 * n)
 	if err != nil {

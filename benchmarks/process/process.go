@@ -22,10 +22,10 @@ import (
 )
 
 const (
-	// startTimeout limits the wait for the first response, which can take almost a minute if etcd restarts with a
-	// large store. stopTimeout limits the wait for the exit after SIGTERM.
+	// startTimeout limits the wait for the first response. etcd can take almost a minute to restart with a large store.
 	startTimeout = 10 * time.Minute
-	stopTimeout  = 30 * time.Second
+	// stopTimeout limits the wait for the exit after SIGTERM.
+	stopTimeout = 30 * time.Second
 )
 
 // Server is a running server.
@@ -49,8 +49,8 @@ type Server struct {
 // place holds a member's name, its addresses, and its --initial-cluster.
 type place struct{ name, client, peer, initial string }
 
-// start runs a program with etcd's flags on a new data directory below dir, and
-// returns when it answers. The program's output goes to dir/log.
+// start starts a server with a new data directory below dir, and waits until the server answers. Output goes to
+// dir/log.
 func start(ctx context.Context, binary, dir string, at place, args []string) (*Server, error) {
 	s := &Server{Address: at.client, binary: binary, at: at, args: args, dir: dir}
 	if err := s.run(ctx); err != nil {
@@ -124,13 +124,13 @@ func Environ() []string {
 	return env
 }
 
-// Launch starts a process, and returns a channel that is closed when the process exits or fails to start. NB: with
-// Pdeathsig the kernel kills the process when the thread that started it ends. So Launch locks a goroutine to that
-// thread until the process has exited.
+// Launch starts a process. The returned channel is closed when the process exits or fails to start.
 func Launch(cmd *exec.Cmd) (exited chan struct{}, err error) {
 	exited = make(chan struct{})
 	started := make(chan error)
 	go func() {
+		// With Pdeathsig, the kernel kills the child when the thread that started it ends. Keep this thread alive until
+		// the child has exited.
 		runtime.LockOSThread()
 		defer runtime.UnlockOSThread()
 		err := cmd.Start()

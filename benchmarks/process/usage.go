@@ -20,8 +20,8 @@ import (
 type Usage struct {
 	// CPU is the user and system time of all threads, including exited ones.
 	CPU time.Duration
-	// WrittenBytes counts the bytes that the process caused to be written to disk. These are the pages that it
-	// dirtied, minus those that were discarded before they were written.
+	// WrittenBytes counts the bytes that the process wrote to disk. It includes all dirtied pages, except pages
+	// discarded before writeback.
 	WrittenBytes int64
 }
 

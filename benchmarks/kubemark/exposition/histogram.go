@@ -15,8 +15,7 @@ type Histogram struct {
 	Sum float64
 }
 
-// Histograms groups the series of the named histogram by key(labels), and returns the sum of each group. It skips a
-// series if key returns "".
+// Histograms sums the series of the named histogram, grouped by key(labels). A series with an empty key is skipped.
 func Histograms(samples []Sample, name string, key func(labels map[string]string) string) map[string]Histogram {
 	all := map[string]Histogram{}
 	for _, s := range samples {
