@@ -138,8 +138,8 @@ func TestForwardedOutOfOrder(t *testing.T) {
 	c.judge()
 }
 
-// TestLeaderOfTheGroupLost deposes the leader while no other replica has logged an entry that the sequencer forwarded
-// to it. The sequencer proposes the entry to the next leader at once.
+// TestLeaderOfTheGroupLost deposes a leader that has the only logged copy of a forwarded entry. The sequencer must
+// propose the entry to the next leader at once.
 func TestLeaderOfTheGroupLost(t *testing.T) {
 	c, a, b := remote(t)
 	defer c.end()
@@ -165,8 +165,8 @@ func TestLeaderOfTheGroupLost(t *testing.T) {
 	c.judge()
 }
 
-// TestSequencerUnderAnotherLeader: a sequencer loses the raft leadership while it has an entry that the other replicas
-// lack. It stays the sequencer, and proposes the lost entry to the new leader.
+// TestSequencerUnderAnotherLeader checks that a sequencer keeps its role when it loses the raft leadership. It must
+// propose its unreplicated entry to the new leader.
 func TestSequencerUnderAnotherLeader(t *testing.T) {
 	c := newCluster(t, 1, 3, true)
 	defer c.end()

@@ -13,23 +13,25 @@ import (
 type seqState struct {
 	// epoch is 0 while this member is not the sequencer.
 	epoch uint64
-	// fenced is set once the group has applied the epoch's fence. begun is set once the group may evaluate requests.
-	fenced, begun bool
+	// fenced is set once the group has applied the epoch's fence.
+	fenced bool
+	// begun is set once the group may evaluate requests.
+	begun bool
 	// number is the number of the last proposed entry.
 	number uint64
-	// hold is the callback that was passed to Hold. The loop calls it once nothing is in flight. The flag held is set
-	// from then until Release.
+	// hold is the callback that was passed to Hold. The loop calls it once nothing is in flight.
 	hold func()
+	// held is true from the call of that callback until Release.
 	held bool
-	// turn is set after a Release, and means that it is the turn of the queued requests: they are evaluated before the
-	// next Hold takes effect. Otherwise a series of holds could starve them.
-	turn bool
+	// queueFirst is set by Release. It lets queued requests run before the next Hold takes effect, so that a series of
+	// holds cannot starve them.
+	queueFirst bool
 	// drain pauses evaluation until nothing is in flight.
 	drain bool
-	// lead and term record raft's leader and term at the time when the entries in flight were last proposed. quiet
-	// counts the ticks since an entry in flight was last applied.
+	// lead and term are raft's leader and term when the entries in flight were last proposed.
 	lead, term uint64
-	quiet      int
+	// quiet counts the ticks since an entry in flight was last applied.
+	quiet int
 	// dropped is set if raft has dropped a proposal that must be repeated.
 	dropped bool
 }
@@ -101,46 +103,49 @@ func (g *Group) Release(epoch uint64) {
 		}
 		if g.seq.held {
 			g.eval.Reset()
-			g.seq.turn = true
+			g.seq.queueFirst = true
 		}
 		g.seq.hold, g.seq.held = nil, false
 	})
 }
 
-// Submit proposes an entry that was evaluated elsewhere. For a completion, id is the decision's ID. For a decision,
-// others holds the effects on the other groups. applied is called on the loop with the entry's index, unless the epoch
-// ends first. REQUIRES: the group is held, or is fenced and not begun.
-func (g *Group) Submit(epoch uint64, kind Kind, id uint64, effects, others []byte, applied func(index uint64)) {
+// Submit proposes an entry that was evaluated elsewhere. The loop calls onApplied with the entry's index, unless the
+// epoch ends first.
+//
+// A completion passes its decision's ID as id. A decision passes its effects on the other groups as otherEffects.
+//
+// REQUIRES: the group is held, or is fenced and not begun.
+func (g *Group) Submit(epoch uint64, kind Kind, id uint64, effects, otherEffects []byte, onApplied func(index uint64)) {
 	g.post(func() {
 		if g.seq.epoch != epoch {
 			return
 		}
 		g.seq.number++
-		e := entry{kind: kind, epoch: epoch, number: g.seq.number, id: id, effects: effects, others: others}
-		g.propose(flying{epoch: epoch, number: e.number, data: e.encode(), applied: applied})
+		e := entry{kind: kind, epoch: epoch, number: g.seq.number, id: id, effects: effects, others: otherEffects}
+		g.propose(flying{epoch: epoch, number: e.number, data: e.encode(), applied: onApplied})
 	})
 }
 
-// Mark proposes an empty entry, and runs the callback on the loop when that entry is applied. The callback does not run
-// if the epoch has not begun or ends first. The leader sends its commit index along with the entry. So a member that
-// has logged the entry knows, even after a crash, that all entries that were applied here before Mark was called are
-// committed.
-func (g *Group) Mark(applied func()) {
+// Mark spreads the commit index by proposing an empty entry. Once a member has logged this entry, it knows even after a
+// crash that everything applied here before the call is committed.
+//
+// The loop calls onApplied when the entry is applied, unless the epoch has not begun or ends first.
+func (g *Group) Mark(onApplied func()) {
 	g.post(func() {
 		if !g.seq.begun {
 			return
 		}
-		known, _ := g.cfg.Log.Term(g.applier.index.Load())
+		appliedTerm, _ := g.cfg.Log.Term(g.applier.index.Load())
 		g.seq.number++
 		e := entry{kind: KindEffects, epoch: g.seq.epoch, number: g.seq.number}
 		g.propose(flying{epoch: e.epoch, number: e.number, data: e.encode(), applied: func(index uint64) {
 			// The leader sends its commit index with the entry. But a new leader may not know the commit index until it
 			// has committed an entry of its own term. So try again if the term has changed.
-			if term, err := g.cfg.Log.Term(index); err != nil || term != known {
-				g.Mark(applied)
+			if term, err := g.cfg.Log.Term(index); err != nil || term != appliedTerm {
+				g.Mark(onApplied)
 				return
 			}
-			applied()
+			onApplied()
 		}})
 	})
 }
@@ -207,9 +212,10 @@ func (g *Group) proposeAgain() {
 // count as lost.
 const quietTicks = 3
 
-// Limits on the entries in flight per group. maxForwarded applies only if another member is the raft leader. If this
-// member is the leader, that limit is not needed, because the member appends one entry at a time.
+// Limits on the entries in flight per group.
 const (
+	// maxForwarded applies only while another member is the raft leader. A leader needs no such limit, because it
+	// appends one entry at a time.
 	maxForwarded   = 4
 	maxFlight      = 256
 	maxFlightBytes = 64 << 20
@@ -228,10 +234,11 @@ func (g *Group) canEvaluate() bool {
 }
 
 // dropAbandoned removes queued requests whose context has ended. Otherwise they would fill the queue while evaluation
-// is stalled. The queue is scanned only if its length has doubled since the last scan.
+// is stalled.
 func (g *Group) dropAbandoned() {
 	const few = 64
 	g.kept = min(g.kept, len(g.queue))
+	// Scan the queue only if its length has doubled since the last scan.
 	if len(g.queue) < max(few, 2*g.kept) {
 		return
 	}
@@ -254,21 +261,19 @@ func (g *Group) evaluate() {
 		g.failQueue(ErrNotSequencer)
 	}
 	// A batch that changes nothing needs no entry, so the next batch can follow at once.
-	for g.seq.begun && (g.seq.hold == nil || g.seq.turn) && !g.seq.drain && len(g.queue) > 0 && g.canEvaluate() {
+	for g.seq.begun && (g.seq.hold == nil || g.seq.queueFirst) && !g.seq.drain && len(g.queue) > 0 && g.canEvaluate() {
 		if g.seq.hold != nil {
-			g.seq.turn = false
+			g.seq.queueFirst = false
 		}
 		g.evaluateEntry()
 	}
-	if len(g.queue) == 0 && g.seq.turn {
-		g.seq.turn = false
+	if len(g.queue) == 0 && g.seq.queueFirst {
+		g.seq.queueFirst = false
 		g.drained()
 	}
 }
 
-// largeRequest is a size threshold. If an entry has only one request, of at least this size, only a small buffer is
-// preallocated. The built-in make would zero a large one needlessly, and the later append allocates enough for the
-// request's value.
+// largeRequest is a size threshold. An entry with a single request this large starts with a small buffer.
 const largeRequest = 32 << 10
 
 // evaluateEntry evaluates queued requests into one entry and proposes it.
@@ -281,6 +286,7 @@ func (g *Group) evaluateEntry() {
 	}
 	room := size + 64*n + 64
 	if n == 1 && size >= largeRequest {
+		// Preallocating a large buffer would zero it needlessly. Appending the request's value grows the buffer.
 		room = largeRequest / 64
 	}
 	data := appendHeader(g.compressor.room(room), g.seq.epoch, number)
@@ -344,9 +350,8 @@ func isRedirect(err error) bool {
 	return uncounted || errors.Is(err, evaluate.ErrMultiGroup)
 }
 
-// answerUnchanged answers requests that changed nothing, once the epoch is confirmed and all effects that they read are
-// applied. The commit of an entry in flight does not confirm the epoch: a newer sequencer may have begun its epoch
-// before that commit, and may have acknowledged writes that these requests have not seen.
+// answerUnchanged answers requests that changed nothing. It waits until the epoch is confirmed and the effects that the
+// requests have read are applied.
 func (g *Group) answerUnchanged(ps []*Proposal) {
 	if len(ps) == 0 {
 		return
@@ -358,6 +363,8 @@ func (g *Group) answerUnchanged(ps []*Proposal) {
 	epoch := g.seq.epoch
 	u := &unconfirmed{ps}
 	g.unconfirmed[u] = struct{}{}
+	// Waiting for an entry in flight to commit would not confirm the epoch. A newer sequencer may have begun before
+	// that commit, and acknowledged writes that these requests have not seen.
 	g.cfg.Core.Confirm(func(err error) {
 		g.post(func() {
 			delete(g.unconfirmed, u)
@@ -397,7 +404,7 @@ func (g *Group) drained() {
 		return
 	}
 	g.seq.drain = false
-	if g.seq.hold != nil && !g.seq.held && !g.seq.turn {
+	if g.seq.hold != nil && !g.seq.held && !g.seq.queueFirst {
 		g.seq.held = true
 		g.seq.hold()
 	}

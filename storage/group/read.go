@@ -18,11 +18,12 @@ func (r *read) finish(g *Group, err error) {
 // Bridging Theory and Practice", 6.4). The loop owns it.
 type readQueue struct {
 	waiting []*read
-	// asked holds the reads of the current round. number identifies the round, and ticks counts the ticks since it
-	// began.
-	asked  []*read
+	// asked holds the reads of the current round.
+	asked []*read
+	// number identifies the current round.
 	number uint64
-	ticks  int
+	// ticks counts the ticks since the current round began.
+	ticks int
 }
 
 // leaderChanged fails all reads if this replica is no longer the leader.
@@ -32,10 +33,10 @@ func (q *readQueue) leaderChanged(g *Group) {
 	}
 }
 
-// tick counts one tick. If the current round is still unanswered after more ticks than the limit, its reads are queued
-// for a new round, because its messages may have been lost.
+// tick advances the timeout of the current round, which lasts limit ticks.
 func (q *readQueue) tick(limit int) {
 	if q.ticks++; q.ticks > limit {
+		// The round's messages may have been lost. Queue its reads for a new round.
 		q.waiting = append(q.asked, q.waiting...)
 		q.asked = nil
 	}

@@ -69,8 +69,8 @@ func (f files) close(tb testing.TB) {
 	require.NoError(tb, f.state.Close())
 }
 
-// idleWriter is a LogWriter without a goroutine. The test must write the queued requests. The writer stays locked, so
-// that the loop cannot write any itself.
+// idleWriter returns a LogWriter without a goroutine, so the test itself must write the queued requests. The writer
+// stays locked to keep the group's loop from writing them.
 func idleWriter(logs Logs) *LogWriter {
 	w := &LogWriter{logs: logs, wake: make(chan struct{}, 1)}
 	w.writing.Lock()
@@ -154,7 +154,7 @@ type testSequencer struct {
 	*seen
 	group *Group
 	line  *revline.Line
-	// applied, if not nil, is called by Applied.
+	// applied is an optional hook that runs in Applied.
 	applied func(index uint64)
 
 	mu    sync.Mutex // guards epoch. The locks of the inbox and the line may be taken while it is held

@@ -33,8 +33,8 @@ func (l *Log) BeginEmpty() error {
 	return l.Bootstrap(0, 0)
 }
 
-// finishRestore restarts the log if the member crashed after it had ingested a snapshot and before it restarted the
-// log. It must be called before Log.start.
+// finishRestore completes a restore that crashed between ingesting the snapshot and restarting the log. It must be
+// called before Log.start.
 func (l *Log) finishRestore(store *mvcc.Store) error {
 	index, term, err := store.Restored()
 	if err != nil {
@@ -45,8 +45,8 @@ func (l *Log) finishRestore(store *mvcc.Store) error {
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	// A replica bootstraps its log before it receives snapshots (BeginEmpty). So if the log is not bootstrapped at this
-	// point, it has been lost, and the replica's vote with it.
+	// A replica bootstraps its log before it receives a snapshot (BeginEmpty). So a log that is not bootstrapped here
+	// has been lost, along with the replica's vote.
 	if !l.begun || index < l.truncated {
 		return nil // Log.start reports the damage.
 	}
@@ -98,9 +98,10 @@ func (l *Log) restartLocked(index, term uint64) {
 	l.restarting = false
 }
 
-// setSnapshotSource sets the function from which Snapshot gets the index, term and configuration of
-// a snapshot that could be sent now. source runs on the loop and must not block, and its results
-// must not be modified. It must be set before raft reads the log.
+// setSnapshotSource sets the callback that describes the current snapshot for Log.Snapshot. It must be called before
+// raft reads the log.
+//
+// The callback runs on the loop and must not block. Its results must not be modified.
 func (l *Log) setSnapshotSource(source func() (index, term uint64, conf *raftpb.ConfState)) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -95,8 +95,8 @@ func TestLogRestartsBehindASnapshot(t *testing.T) {
 	}
 }
 
-// TestTruncateBesideARestart: a truncation does not move the beginning of a log that is being restarted at a snapshot's
-// index. A truncation also tolerates a state that is ahead of the log.
+// TestTruncateBesideARestart checks that Truncate has no effect while a snapshot restarts the log, or if the state is
+// ahead of the log.
 func TestTruncateBesideARestart(t *testing.T) {
 	l := openLogs(t, engine.NewMem())
 	require.NoError(t, l.log.Bootstrap(1, 1))
@@ -220,8 +220,7 @@ func TestSnapshotSource(t *testing.T) {
 	l.close(t)
 }
 
-// restoredState returns a store that was restored from a snapshot at index, and has then applied the following entries
-// through index upTo.
+// restoredState returns a store that was restored from a snapshot at index. Its last applied entry is upTo.
 func restoredState(t *testing.T, index, term, upTo uint64) (*mvcc.Store, func()) {
 	t.Helper()
 	fs := engine.NewMem()
@@ -382,10 +381,12 @@ type raftReplica struct {
 	sent []*raftpb.Message
 	// source is the replica that supplies the rows of snapshots.
 	source *raftReplica
-	// If dieBeforeLog is set, the replica loses power as soon as a snapshot's rows are in the state. The field dead is
-	// then set, and the field left holds the file system as the power loss has left it.
-	dieBeforeLog, dead bool
-	left               *engine.MemFS
+	// dieBeforeLog makes the replica lose power as soon as a snapshot's rows are in the state.
+	dieBeforeLog bool
+	// dead is set once the replica has lost power.
+	dead bool
+	// crashedFS is the file system after the power loss.
+	crashedFS *engine.MemFS
 	// appends records the log writes that raft has requested.
 	appends []*raftpb.Message
 }
@@ -459,7 +460,7 @@ func (r *raftReplica) append(m *raftpb.Message) {
 		require.Equal(r.t, m.GetSnapshot().GetMetadata().GetIndex(), r.store.Applied().Index)
 		require.Equal(r.t, m.GetSnapshot().GetMetadata().GetTerm(), r.store.Applied().Term)
 		if r.dieBeforeLog {
-			r.dead, r.left = true, r.fs.CrashClone(engine.CrashCloneCfg{})
+			r.dead, r.crashedFS = true, r.fs.CrashClone(engine.CrashCloneCfg{})
 			return
 		}
 	}
@@ -606,7 +607,7 @@ func TestPowerLostWhileRaftRestores(t *testing.T) {
 	require.True(t, learner.dead)
 	learner.close()
 
-	learner = openReplica(t, 2, learner.left, nil)
+	learner = openReplica(t, 2, learner.crashedFS, nil)
 	require.Equal(t, "(10.2 10.2]", span(t, learner.log))
 	// The leader sends nothing more until it is told the snapshot's outcome.
 	leader.rn.ReportSnapshot(2, raft.SnapshotFinish)

@@ -24,8 +24,8 @@ const (
 	tableTruncated = 't'
 )
 
-// RowLogs stores raft logs as rows in Pebble, with its write-ahead log. A data directory that
-// predates LogFileFormats uses RowLogs until every member supports that level.
+// RowLogs stores raft logs as rows in Pebble, with Pebble's write-ahead log. Older data directories use RowLogs until
+// every member supports the format level LogFileFormats.
 type RowLogs struct{ db *engine.DB }
 
 // NewRowLogs returns the logs stored in db.

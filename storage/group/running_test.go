@@ -36,9 +36,10 @@ func (w *wires) SendSnapshot(mvcc.GroupID, *raftpb.Message) {
 	panic("unexpected snapshot: no replica should lag")
 }
 
-// TestRunningReplicas runs three replicas with all their goroutines, transfers the leadership, and compares the
-// replicas. The clock does not advance, so nothing is retried. The values vary in length. Events must not change after
-// they are published.
+// TestRunningReplicas runs three replicas with all their goroutines, and moves the leadership among them. In the end
+// their states must be equal, and their published events must be intact.
+//
+// The clock does not advance, so nothing is retried.
 func TestRunningReplicas(t *testing.T) {
 	random := make([]byte, 1<<20)
 	_, _ = rand.NewChaCha8([32]byte{4}).Read(random)

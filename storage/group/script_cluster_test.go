@@ -40,7 +40,7 @@ func (s *script) create(d *datadriven.TestData) {
 	}
 	c := &cluster{
 		seed: 1, rng: rand.New(rand.NewPCG(1, 0)), clock: clock.NewManual(time.Unix(0, 0)), model: sim.NewModel(),
-		sent: map[int]*call{}, owners: map[int64]*call{}, made: map[int]int64{}, leases: map[int64]*leaseTruth{},
+		sent: map[int]*call{}, owners: map[int64]*call{}, revisionOf: map[int]int64{}, leases: map[int64]*leaseTruth{},
 		answered: mvcc.FirstRevision, out: io.Discard, electionTicks: 10, pieceBytes: piece, longBytes: 1 << 20,
 	}
 	var routes []string
@@ -111,8 +111,8 @@ func (s *script) put(d *datadriven.TestData, m *member, keys []string) {
 	s.calls = append(s.calls, &scriptCall{k, "put " + strings.Join(keys, " ")})
 	if m := s.member(busy); m != nil {
 		k.task.run()
-		// Queue a second proposal, whose context is canceled. The loop calls that context's Err method right after it
-		// has evaluated the put, and Err delivers the messages in flight to the busy member.
+		// Queue a second proposal as a hook. The loop checks this proposal's context right after it has evaluated the
+		// put. That check delivers the messages in flight to the busy member.
 		g, _ := m.needs(op).Only()
 		m.groups[g-mvcc.CoreGroup].Propose(givenUp{context.Background(), func() {
 			s.receive(&datadriven.TestData{}, []*member{m})

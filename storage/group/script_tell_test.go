@@ -29,15 +29,16 @@ type known struct {
 	leader, term     uint64
 	voters, learners []uint64
 	flying           []string
-	// begins is the index after which the log starts. terms holds the term of each entry in the log.
-	begins          uint64
+	// truncated is the index after which the log starts.
+	truncated uint64
+	// terms holds the term of each entry in the log.
 	terms           []uint64
 	commit, applied uint64
 	// epoch, number and pieces identify the last entry that took effect (docs/protocol.md, section 2).
 	epoch, number, pieces uint64
 }
 
-func (k known) last() uint64 { return k.begins + uint64(len(k.terms)) }
+func (k known) last() uint64 { return k.truncated + uint64(len(k.terms)) }
 
 func (w *scriptTeller) printf(format string, args ...any) { fmt.Fprintf(&w.out, format+"\n", args...) }
 
@@ -116,7 +117,7 @@ func (s *script) look(m *member, g int) known {
 	must(err)
 	last, err := log.LastIndex()
 	must(err)
-	now.begins = first - 1
+	now.truncated = first - 1
 	for i := first; i <= last; i++ {
 		term, err := log.Term(i)
 		must(err)
@@ -172,14 +173,14 @@ func (s *script) changes(m *member, g int, before, now known) (all []string) {
 		add("proposes %s", strings.Join(slices.Compact(proposes), ", "))
 	}
 	switch {
-	case now.begins > before.last():
-		add("begins its log anew behind %d", now.begins)
-	case now.begins > before.begins:
-		add("truncates its log up to %d", now.begins)
+	case now.truncated > before.last():
+		add("begins its log anew behind %d", now.truncated)
+	case now.truncated > before.truncated:
+		add("truncates its log up to %d", now.truncated)
 	}
 	var logs runs
-	for i := now.begins + 1; i <= now.last(); i++ {
-		if i <= before.begins || i > before.last() || before.terms[i-before.begins-1] != now.terms[i-now.begins-1] {
+	for i := now.truncated + 1; i <= now.last(); i++ {
+		if i <= before.truncated || i > before.last() || before.terms[i-before.truncated-1] != now.terms[i-now.truncated-1] {
 			logs.add(i, " ("+s.entry(m, g, i).Text+")")
 		}
 	}
@@ -189,7 +190,7 @@ func (s *script) changes(m *member, g int, before, now known) (all []string) {
 	if now.commit > before.commit {
 		add("commits %d", now.commit)
 	}
-	if now.last() < now.applied || now.begins > before.applied && now.applied > before.applied {
+	if now.last() < now.applied || now.truncated > before.applied && now.applied > before.applied {
 		if now.applied > before.applied {
 			add("replaces its state by that of %d", now.applied)
 		}
@@ -208,8 +209,8 @@ func (s *script) entry(m *member, g int, index uint64) group.Described {
 	return group.Describe(entries[0], s.keys)
 }
 
-// applied describes which entries a replica has applied or dropped, by the rules in section 2 of docs/protocol.md. It
-// also checks that the replica's epoch and number follow those rules.
+// applied describes the entries that a replica has applied or dropped. It also checks the replica's epoch and number
+// against the rules in section 2 of docs/protocol.md.
 func (s *script) applied(m *member, g int, before, now known) (all []string) {
 	at := before
 	var done runs

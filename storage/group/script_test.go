@@ -107,28 +107,28 @@ func (s *script) run(t *testing.T, d *datadriven.TestData) {
 	case "run":
 		s.act(members, func(a action) bool { return !d.HasArg("but") || a.kind != applies && a.kind != appliesOn })
 
-	// The following commands are the single steps that the command "run" combines.
-	// receive [MEMBER...] [from=MEMBER] [n=N] delivers all pending messages to a member, or N from each sender.
-	// turn [MEMBER...] [GROUP...] lets the groups' loops process their inboxes.
-	// write [MEMBER...] lets the log writer write and sync its queue.
-	// apply [MEMBER...] [GROUP...] lets the appliers apply the committed entries.
+	// receive, turn, write and apply are the single steps of the command "run".
+	//
+	// receive [MEMBER...] [from=MEMBER] [n=N]: the members get all pending messages, or N from each sender.
 	case "receive":
 		s.receive(d, members)
+	// turn [MEMBER...] [GROUP...]: the groups' loops process their inboxes.
 	case "turn":
 		for _, m := range members {
 			for _, g := range s.places(args) {
 				m.groups[g].Turn()
 			}
 		}
+	// write [MEMBER...]: the log writer writes and syncs its queue.
 	case "write":
 		s.act(members, func(a action) bool { return a.kind == writesLog })
+	// apply [MEMBER...] [GROUP...]: the appliers apply the committed entries.
 	case "apply":
 		groups := s.places(args)
 		s.act(members, func(a action) bool { return a.kind == applies && slices.Contains(groups, a.i) })
 
-	// put MEMBER KEY... [bytes=N]: a client asks the member to put a key, with a value of N bytes, or
-	// several keys in one transaction. With busy=MEMBER, the messages in flight to that member arrive
-	// between the evaluation of the request and its proposal.
+	// put MEMBER KEY... [bytes=N] [busy=MEMBER]: a client puts the keys in one request, with values of N bytes. The
+	// busy member receives its pending messages after the request is evaluated and before it is proposed.
 	case "put":
 		s.put(d, members[0], args)
 
@@ -179,9 +179,9 @@ func (s *script) fault(d *datadriven.TestData, members []*member, args []string)
 			s.lose(m)
 
 		// flush MEMBER: the member's state is flushed, so that it survives a crash.
-		// truncate MEMBER: the logs drop the entries that the flushed state covers.
 		case "flush":
 			must(m.state.Flush())
+		// truncate MEMBER: the logs drop the entries that the flushed state covers.
 		case "truncate":
 			for g, store := range m.stores {
 				durable, err := store.DurableApplied()

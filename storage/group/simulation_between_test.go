@@ -6,10 +6,14 @@ import (
 	"github.com/pebbledash/pebbledash/storage/group"
 )
 
-// In production, loops, appliers and callers run concurrently, and messages arrive at any time. So the simulation also
-// runs other actions in the middle of a turn: when a loop sends messages, during an evaluation, and after an applier
-// has committed a batch but before it reports that. At these points the production code calls into the simulation, and
-// holds no lock that other actions need.
+// In production, loops, appliers and callers run concurrently, and messages arrive at any time. To imitate this, the
+// simulation runs other actions in the middle of a turn, at these points:
+//
+//   - when a loop sends messages;
+//   - during an evaluation;
+//   - after an applier has committed a batch, and before it reports the batch.
+//
+// At each point the production code calls into the simulation, and holds no lock that other actions need.
 
 // busy records whether a group's loop and its applier are in the middle of a turn.
 type busy struct{ loop, applier bool }
@@ -24,8 +28,8 @@ func within(busy *bool, turn func()) {
 // nobody is the group index for a turn that belongs to no group.
 const nobody = -1
 
-// between sometimes runs other actions in the middle of a turn. The turn belongs to the member's group g, or to a
-// multi-group request if g == nobody.
+// between sometimes runs other actions in the middle of a turn of m's group g. For the turn of a multi-group request, g
+// is the constant nobody.
 func (c *cluster) between(m *member, g int) {
 	// Do nothing while the group's applier runs on its own goroutine, because the simulation is waiting for that
 	// goroutine.
@@ -60,17 +64,16 @@ func (c *cluster) between(m *member, g int) {
 // handles messages between pieces, so another leader's entries may replace the pieces just
 // proposed.
 func (c *cluster) beforePieces(m *member, g int) group.Formats {
-	if m == c.deposed && c.newsWaits && slices.ContainsFunc(c.members, func(o *member) bool { return o.up && o.follows(m, g) }) {
+	if m == c.deposed && c.delayNews && slices.ContainsFunc(c.members, func(o *member) bool { return o.up && o.supersedes(m, g) }) {
 		c.hearNews()
 	}
 	return group.NewestFormats
 }
 
-// follows reports whether m has replaced the given member as the leader of group g, while the given member still
-// considers itself the leader.
-func (m *member) follows(before *member, g int) bool {
-	now, old := m.groups[g].Status(), before.groups[g].Status()
-	return now.Leader == m.id && old.Leader == before.id && now.Term > old.Term
+// supersedes reports whether m leads group g in a newer term, while oldLeader still considers itself the leader.
+func (m *member) supersedes(oldLeader *member, g int) bool {
+	now, old := m.groups[g].Status(), oldLeader.groups[g].Status()
+	return now.Leader == m.id && old.Leader == oldLeader.id && now.Term > old.Term
 }
 
 // mayBeWithin reports whether an action may run in the middle of the turns that are in progress.

@@ -19,17 +19,20 @@ type call struct {
 	task *task
 	// cancel makes the client give up.
 	cancel context.CancelFunc
-	// began is the step in which the call began. The next three fields record the cluster's state at that step. In
-	// order, they are the greatest revision in any answer, the greatest revision exposed in any way, and the revision
-	// of the greatest acknowledged compaction.
-	began                  int
-	shown, ever, compacted int64
-	// own is the greatest revision that the call's member had returned between the member's last start and the start of
-	// the call.
-	own int64
-	// leaseStood is set if, when the call began, its lease existed and no revocation had been sent. leaseGone is set if
-	// a revocation had been answered by then.
-	leaseStood, leaseGone bool
+	// began is the step in which the call began.
+	began int
+	// maxAnswered is the greatest revision in any answer before the call.
+	maxAnswered int64
+	// maxExposed is the greatest revision exposed in any way before the call.
+	maxExposed int64
+	// compacted is the revision of the highest compaction acknowledged before the call.
+	compacted int64
+	// memberAnswered is like maxAnswered, but covers only the answers of the call's member since its last start.
+	memberAnswered int64
+	// leaseStood is set if the call's lease was granted before the call, and no revocation had been sent.
+	leaseStood bool
+	// leaseGone is set if a revocation of the lease was answered before the call.
+	leaseGone bool
 
 	ended bool
 	res   evaluate.Result
@@ -53,7 +56,7 @@ func (c *cluster) send(m *member, op evaluate.Op, kind callKind) *call {
 	c.callCount++
 	k := &call{
 		n: c.callCount, op: op, kind: kind, task: m.newTask(), began: c.now,
-		shown: c.answered, ever: c.truth.shown, compacted: c.compacted, own: m.answered,
+		maxAnswered: c.answered, maxExposed: c.truth.shown, compacted: c.compacted, memberAnswered: m.answered,
 	}
 	if id := leaseOf(op); id != 0 {
 		l := c.lease(id)
@@ -125,7 +128,7 @@ func (c *cluster) end(k *call, res evaluate.Result, err error) {
 	default:
 		c.tally.Unknown++
 		if k.kind == probes {
-			c.again = append(c.again, k.task.at) // The sequencer has changed, so retry the probe.
+			c.failedProbes = append(c.failedProbes, k.task.at) // The sequencer has changed, so retry the probe.
 		}
 	}
 }
@@ -140,9 +143,9 @@ func (c *cluster) endWell(k *call) {
 	rev := k.res.Revision
 	c.truth.show(rev, fmt.Sprintf("the answer to call %d", k.n))
 	if k.kind != readsSerializable {
-		least := k.shown
+		least := k.maxAnswered
 		if changed(k.op, k.res) {
-			least = max(k.shown, k.ever) + 1
+			least = max(k.maxAnswered, k.maxExposed) + 1
 		}
 		if rev < least {
 			violated("call %d, %s, shows revision %d, but revision %d was visible before it began",
@@ -152,7 +155,7 @@ func (c *cluster) endWell(k *call) {
 	k.checkMember()
 	if changed(k.op, k.res) {
 		// A revision in an answer must have been applied by some member, so that it can no longer be lost.
-		if c.truth.at[rev] == nil {
+		if c.truth.byRevision[rev] == nil {
 			violated("call %d is answered with revision %d, which nobody has applied", k.n, rev)
 		}
 		if other := c.owners[rev]; other != nil {
@@ -186,14 +189,13 @@ func (c *cluster) endWell(k *call) {
 	}
 }
 
-// checkMember checks that the member that answered the call does not go back to a revision below that of its answer.
-// For a compaction, it checks that the compaction is in effect on that member. Serializable reads and new watches rely
-// on both.
+// checkMember checks the member that answered the call. Its revision must not go backwards, and a compaction that it
+// has acknowledged must be in effect. Serializable reads and new watches rely on both.
 func (k *call) checkMember() {
 	m, rev := k.task.at, k.res.Revision
-	if k.kind == readsSerializable && rev < k.own && !k.task.lapsed {
+	if k.kind == readsSerializable && rev < k.memberAnswered && !k.task.timedOut {
 		violated("call %d at member %d, %s, shows revision %d, and the member had answered with %d before",
-			k.n, m.id, sim.FormatOp(k.op), rev, k.own)
+			k.n, m.id, sim.FormatOp(k.op), rev, k.memberAnswered)
 	}
 	if present := m.line.Present(); present < rev {
 		violated("call %d at member %d, %s, is answered with revision %d, and the member shows %d",
@@ -216,13 +218,12 @@ func (c *cluster) endRefused(k *call) {
 			bad = bad || r.Revision <= 0 || r.Revision >= c.compacting
 		}
 	case errors.Is(err, mvcc.ErrFutureRevision):
-		// ErrFutureRevision is valid only if the requested revision is greater than that of every answer before the
-		// call began.
+		// The error is wrong if an answer before the call had already reached the requested revision.
 		if r, ok := k.op.(*evaluate.Range); ok && k.kind != readsSerializable {
-			bad = r.Revision <= k.shown
+			bad = r.Revision <= k.maxAnswered
 		}
 		if r, ok := k.op.(*evaluate.Compact); ok {
-			bad = r.Revision <= k.shown
+			bad = r.Revision <= k.maxAnswered
 		}
 	case errors.Is(err, lease.ErrNotFound):
 		if id := leaseOf(k.op); id != 0 {

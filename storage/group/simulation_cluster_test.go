@@ -21,8 +21,7 @@ import (
 // maxMembers limits the total number of members that a cluster ever has.
 const maxMembers = 14
 
-// cluster is a cluster of several members and groups in which one source of random numbers chooses each
-// action. So a seed replays exactly.
+// cluster simulates several members and groups. A single random source chooses every action, so a seed replays exactly.
 type cluster struct {
 	seed  uint64
 	rng   *rand.Rand
@@ -56,39 +55,45 @@ type cluster struct {
 	// open holds the unanswered calls. sent holds all calls of this schedule, by their number.
 	open []*call
 	sent map[int]*call
-	// deposing is the member that will be deposed when it has nothing in flight. deposed is the
-	// most recently deposed member, which may not have noticed.
-	deposing, deposed *member
-	// newsWaits is set if messages to the deposed member are delayed rather than lost. That member keeps acting as the
-	// sequencer, and may receive the messages in the middle of a turn.
-	newsWaits bool
-	// apart is set if a deposed member gets no multi-group requests. Such a request would hold the groups while it
-	// waits for a confirmation, so no other request would be evaluated.
-	apart bool
+	// deposing is the member that will be deposed once it has nothing in flight.
+	deposing *member
+	// deposed is the most recently deposed member. It may not have noticed yet.
+	deposed *member
+	// delayNews is set if messages to the deposed member are delayed rather than lost. They may then arrive in the
+	// middle of a turn, while the member still acts as the sequencer.
+	delayNews bool
+	// noMultiGroup is set if the deposed member gets no multi-group requests. Such a request would hold the groups
+	// while it awaits confirmation, and so block all other requests.
+	noMultiGroup bool
 	// overtaken is a sequencer whose core loop is paused while another member takes over (see cluster.overtake).
 	overtaken *member
 	// calmUntil is the step before which no further fault is injected.
 	calmUntil int
 	// inside is set while cluster.between runs an action in the middle of a turn of a loop, an applier or a request.
 	inside bool
-	// The field behind is a member that stays cut off until it needs a snapshot. The field back is a member that is
-	// restoring a snapshot.
-	behind, back *member
-	// again lists the members at which a probe has failed and must be retried.
-	again []*member
+	// laggard is a member that stays cut off until it needs a snapshot.
+	laggard *member
+	// restoring is a member that is restoring a snapshot.
+	restoring *member
+	// failedProbes lists the members at which a probe must be retried.
+	failedProbes []*member
 	// watched is the most recently proposed membership change.
 	watched watchedChange
-	// answers holds the successful calls of this schedule. owners maps a revision to the write that was answered with
-	// it. The map made holds the revision that each call has created, by the number of the call.
+	// answers holds the successful calls of this schedule.
 	answers []*call
-	owners  map[int64]*call
-	made    map[int]int64
-	// answered is the greatest revision in any answer. compacted is the greatest acknowledged compaction, and
-	// compacting is the greatest compaction that a client has requested.
-	answered, compacted, compacting int64
-	leases                          map[int64]*leaseTruth
-	newestLease                     int64
-	callCount, judgedRevisions      int
+	// owners maps a revision to the write that was answered with that revision.
+	owners map[int64]*call
+	// revisionOf maps a call's number to the revision that the call created.
+	revisionOf map[int]int64
+	// answered is the greatest revision in any answer.
+	answered int64
+	// compacted is the revision of the highest acknowledged compaction.
+	compacted int64
+	// compacting is the revision of the highest requested compaction.
+	compacting                 int64
+	leases                     map[int64]*leaseTruth
+	newestLease                int64
+	callCount, judgedRevisions int
 	// epochs counts the epochs that have begun.
 	epochs int
 
@@ -107,23 +112,30 @@ type tally struct {
 	Revisions, MultiGroup, Compactions, Revoked             int
 	Elections, Epochs, Starts, Crashes, Stops               int
 	Snapshots, Restored, ConfChanges, Dropped, Cuts, Pauses int
-	// Staged counts how often a replica restarted or restored a snapshot between two pieces of an entry.
-	// RestoresCrashed counts the crashes while a snapshot was being restored.
-	Staged, RestoresCrashed int
-	// Bulk counts the bulk deletes that members have applied. Recounted counts the retries of
-	// requests whose keys had to be counted first.
-	Bulk, Recounted int
-	// Outages counts the schedules with a power failure during membership changes. FirstBack counts the members that
-	// then restarted before the others. The Failed fields count the power failures right after each step of a change.
+	// Staged counts the restarts and snapshot restores between two pieces of an entry.
+	Staged int
+	// RestoresCrashed counts the crashes during a snapshot restore.
+	RestoresCrashed int
+	// Bulk counts the bulk deletes that members have applied.
+	Bulk int
+	// Recounted counts the retries of requests whose keys had to be counted first.
+	Recounted int
+	// Outages counts the schedules with a power failure during membership changes.
+	Outages int
+	// FirstBack counts the members that restarted ahead of the others after an outage.
+	FirstBack int
 	// LostForGood counts the members that never came back.
-	Outages, FirstBack, LostForGood                                              int
+	LostForGood int
+	// These count the power failures right after each step of a membership change.
 	FailedProposed, FailedLogged, FailedCommitted, FailedApplied, FailedAnswered int
 	// ReadsOfOwn counts the serializable reads that a former sequencer served at a revision from its own epoch.
-	// ConfNotes counts the membership changes after which all groups have committed another entry.
-	ReadsOfOwn, ConfNotes int
-	// Overthrown counts the sequencers that were replaced without noticing. Overtaken counts the sequencers that
-	// learned of their successor from a fence in a group other than core.
-	Overthrown, Overtaken int
+	ReadsOfOwn int
+	// ConfNotes counts the membership changes that were followed by a Group.Mark in every group.
+	ConfNotes int
+	// Overthrown counts the sequencers that were replaced without noticing.
+	Overthrown int
+	// Overtaken counts the sequencers that learned of their successor from a fence in a group other than core.
+	Overtaken int
 	// LateNews counts the leaders that learned of their successor in the middle of a turn.
 	LateNews int
 	// Between counts the actions that ran in the middle of a turn.
@@ -133,9 +145,10 @@ type tally struct {
 
 // faults sets the rates of faults in a schedule. A rate of n means a probability of 1/n. A rate of 0 means never.
 type faults struct {
-	// These are the rates per step of a tick, of a client's request, and of one of the faults in kinds. Those faults
-	// affect more than a single packet.
-	tick, request, some int
+	// tick and request are the rates per step of clock ticks and of client requests.
+	tick, request int
+	// fault is the rate per step of the faults in kinds, which affect more than a single packet.
+	fault int
 	// between is the rate at which other actions run in the middle of a turn.
 	between                  int
 	lose, duplicate, reorder int
@@ -170,7 +183,7 @@ const (
 func newCluster(seed uint64) *cluster {
 	c := &cluster{
 		seed: seed, rng: rand.New(rand.NewPCG(seed, 0)), clock: clock.NewManual(time.Unix(0, 0)), model: sim.NewModel(),
-		sent: map[int]*call{}, owners: map[int64]*call{}, made: map[int]int64{}, leases: map[int64]*leaseTruth{},
+		sent: map[int]*call{}, owners: map[int64]*call{}, revisionOf: map[int]int64{}, leases: map[int64]*leaseTruth{},
 		answered: mvcc.FirstRevision, out: io.Discard,
 	}
 	var err error
@@ -299,7 +312,7 @@ func (c *cluster) look() {
 		}
 		for from := range c.members {
 			l := &c.net.links[from+1][m.id]
-			if l.held > c.now {
+			if l.heldUntil > c.now {
 				continue
 			}
 			if len(l.queue) > 0 {
@@ -326,11 +339,11 @@ func (c *cluster) step() {
 	switch {
 	case f.tick > 0 && c.rng.IntN(f.tick) == 0:
 		c.tick()
-	case f.some > 0 && c.rng.IntN(8) == 0 && c.isRestored():
+	case f.fault > 0 && c.rng.IntN(8) == 0 && c.isRestored():
 		c.crashRestored()
 	case c.isIdle():
 		c.deposeNow(c.deposing)
-	case f.some > 0 && c.now >= c.calmUntil && len(f.kinds) > 0 && c.rng.IntN(f.some) == 0:
+	case f.fault > 0 && c.now >= c.calmUntil && len(f.kinds) > 0 && c.rng.IntN(f.fault) == 0:
 		f.kinds[c.rng.IntN(len(f.kinds))](c)
 	case f.request > 0 && c.rng.IntN(f.request) == 0:
 		c.request()
@@ -425,7 +438,7 @@ func (c *cluster) request() {
 		return
 	}
 	m := up[c.rng.IntN(len(up))]
-	if c.newsWaits && slices.Contains(up, c.deposed) && c.rng.IntN(2) == 0 {
+	if c.delayNews && slices.Contains(up, c.deposed) && c.rng.IntN(2) == 0 {
 		m = c.deposed
 	}
 	if slices.Contains(up, c.overtaken) && c.rng.IntN(2) == 0 {
@@ -437,7 +450,7 @@ func (c *cluster) request() {
 		// Send a plain put. A multi-group request would hold the other groups while it waits for core's paused loop.
 		c.requests.put = 0
 		op, kind = c.requests.putOf(c.requests.group()), writes
-	case c.deposing != nil, m == c.deposed && m.isSequencer && !c.newsWaits:
+	case c.deposing != nil, m == c.deposed && m.isSequencer && !c.delayNews:
 		// A deposed sequencer could never commit a write, and the write would block its other requests.
 		op, kind = c.requests.unchanging()
 	case m == c.deposed && m.isSequencer:

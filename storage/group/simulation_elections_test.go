@@ -14,9 +14,9 @@ type elections struct {
 	// leaders holds the leader of each term, and votes holds the votes cast in each term.
 	leaders map[uint64]uint64
 	votes   map[uint64]map[uint64]uint64
-	// confs holds the initial voters, and then the voters after each configuration change that some replica has
-	// applied. newest is the index of the last entry whose configuration is known.
-	confs  [][]uint64
+	// confs is the history of the set of voters. It starts with the founders, and grows as changes are applied.
+	confs [][]uint64
+	// newest is the index of the last entry whose configuration is known.
 	newest uint64
 }
 
@@ -69,10 +69,7 @@ func (c *cluster) votes(g int, term, voter, candidate uint64) {
 	e.votes[term][voter] = candidate
 }
 
-// leads checks that a leader is the only one of its term, and that a majority has elected it. The majority may be
-// counted in the newest configuration that any replica has applied, or in the one before it. The winner cannot have
-// used an older configuration: a leader proposes a change only after applying the previous one, so an up-to-date
-// candidate knows that all changes but the last are committed.
+// leads checks that a leader is the only one of its term, and that a majority has elected it.
 func (c *cluster) leads(g int, term, leader uint64) {
 	e := &c.truth.groups[g].elections
 	if before, ok := e.leaders[term]; ok {
@@ -83,6 +80,8 @@ func (c *cluster) leads(g int, term, leader uint64) {
 	}
 	e.leaders[term] = leader
 	c.votes(g, term, leader, leader)
+	// The winner must have used one of the last two configurations. A leader proposes a change only after applying the
+	// previous change. So an up-to-date candidate knows that all changes but the last are committed.
 	for _, voters := range e.confs[max(0, len(e.confs)-2):] {
 		n := 0
 		for _, v := range voters {

@@ -21,7 +21,7 @@ func (c *cluster) plan() {
 	if r.IntN(2) == 0 {
 		f.lose, f.duplicate, f.reorder = 10+r.IntN(60), 10+r.IntN(60), 5+r.IntN(30)
 	}
-	f.some = 15 + r.IntN(150)
+	f.fault = 15 + r.IntN(150)
 	// Pick a subset of the kinds, so that each schedule has a different mix.
 	all := []func(*cluster){
 		(*cluster).crash, (*cluster).crashAll, (*cluster).restart, (*cluster).restart, (*cluster).stopOne,
@@ -242,8 +242,8 @@ func (c *cluster) holdLink() {
 	if c.rng.IntN(2) == 0 {
 		a, b = b, a
 	}
-	c.net.links[a.id][b.id].held = c.aWhile()
-	c.trace("what goes from member %d to %d waits until %d", a.id, b.id, c.net.links[a.id][b.id].held)
+	c.net.links[a.id][b.id].heldUntil = c.aWhile()
+	c.trace("what goes from member %d to %d waits until %d", a.id, b.id, c.net.links[a.id][b.id].heldUntil)
 }
 
 // moveLead moves a group's leadership to another member.
@@ -279,15 +279,15 @@ func (c *cluster) standForCore() {
 	}
 }
 
-// depose makes another member the sequencer without telling the old sequencer, which keeps receiving requests. If the
-// old sequencer had entries in flight, they would never be committed, and would block all its answers. So depose
-// usually stops the clients' writes first, and waits until nothing is in flight.
+// depose makes another member the sequencer. The old sequencer is not told, and keeps receiving requests.
 func (c *cluster) depose() {
 	m := c.one(func(m *member) bool { return m.up && m.isSequencer })
 	if m == nil {
 		return
 	}
-	c.apart = c.rng.IntN(2) == 0
+	c.noMultiGroup = c.rng.IntN(2) == 0
+	// Usually stop the clients' writes first, and wait until nothing is in flight. An entry in flight would never
+	// commit, and would block all answers of the old sequencer.
 	if c.rng.IntN(4) > 0 {
 		c.trace("member %d is deposed when nothing is in flight", m.id)
 		c.deposing = m
@@ -303,7 +303,7 @@ func (c *cluster) isIdle() bool {
 		c.deposing = nil
 		return false
 	}
-	return m != nil && !slices.ContainsFunc(m.groups, func(h *group.Hand) bool { return h.InFlight() > 0 || c.apart && h.Held() })
+	return m != nil && !slices.ContainsFunc(m.groups, func(h *group.Hand) bool { return h.InFlight() > 0 || c.noMultiGroup && h.Held() })
 }
 
 func (c *cluster) deposeNow(m *member) {
@@ -314,8 +314,8 @@ func (c *cluster) deposeNow(m *member) {
 	}
 	c.tally.Cuts++
 	c.trace("member %d is deposed by %d, and not told", m.id, other.id)
-	c.deposed, c.newsWaits = m, c.pieceBytes > 0 && c.rng.IntN(2) == 0
-	if c.newsWaits {
+	c.deposed, c.delayNews = m, c.pieceBytes > 0 && c.rng.IntN(2) == 0
+	if c.delayNews {
 		c.calmUntil += 500 // Leave time to elect new leaders.
 	}
 	for _, o := range c.members {
@@ -323,8 +323,8 @@ func (c *cluster) deposeNow(m *member) {
 			continue
 		}
 		c.net.cutOff(m.id, o.id, true)
-		if c.newsWaits {
-			c.net.links[o.id][m.id].held = c.calmUntil
+		if c.delayNews {
+			c.net.links[o.id][m.id].heldUntil = c.calmUntil
 		} else {
 			c.net.cutOff(o.id, m.id, true)
 		}
@@ -342,7 +342,7 @@ func (c *cluster) deposeNow(m *member) {
 // and clients use both. Random faults rarely achieve this, because the old sequencer usually steps down first.
 func (c *cluster) overthrow() {
 	f := &c.faults
-	f.tick, f.request, f.some, f.lose, f.duplicate, f.reorder, f.guided = 60, 0, 0, 0, 0, 0, true
+	f.tick, f.request, f.fault, f.lose, f.duplicate, f.reorder, f.guided = 60, 0, 0, 0, 0, 0, true
 	m := c.sequencer()
 	for ; m == nil; m = c.sequencer() {
 		c.step() // The sequencer is down for good. Wait for a new one.
@@ -351,7 +351,7 @@ func (c *cluster) overthrow() {
 		c.overtake(m)
 		return
 	}
-	c.apart = c.rng.IntN(2) == 0
+	c.noMultiGroup = c.rng.IntN(2) == 0
 	c.deposeNow(m)
 	drift := m.drift
 	m.drift = 0
@@ -405,12 +405,12 @@ func (c *cluster) overtake(m *member) {
 
 // hearNews releases the delayed messages to the deposed member, so that it learns of its successor.
 func (c *cluster) hearNews() {
-	c.newsWaits = false
+	c.delayNews = false
 	c.tally.LateNews++
 	c.trace("member %d hears of the others again", c.deposed.id)
 	for _, o := range c.members {
 		l := &c.net.links[o.id][c.deposed.id]
-		l.held = 0
+		l.heldUntil = 0
 		for range min(len(l.queue), 20) {
 			c.net.deliver(o.id, c.deposed.id)
 		}
@@ -447,17 +447,17 @@ func (c *cluster) truncate() {
 	}
 }
 
-// lead is the number of entries by which a cut-off member must lag before leaveBehind reconnects it.
-const lead = 5
+// minLag is the number of entries by which a cut-off member must lag before leaveBehind reconnects it.
+const minLag = 5
 
-// leaveBehind cuts a member off, or reconnects it once the others have truncated entries that it lacks. The member then
-// needs a snapshot.
+// leaveBehind makes a member need a snapshot. The first call cuts the member off. Later calls truncate the other
+// members' logs, and reconnect the member once it lags far enough.
 func (c *cluster) leaveBehind() {
-	m := c.behind
+	m := c.laggard
 	if m == nil || !m.up {
 		if m = c.one(func(m *member) bool { return m.up && !m.isSequencer }); m != nil {
 			c.trace("member %d is left behind", m.id)
-			c.behind = m
+			c.laggard = m
 			c.reach(m, false)
 		}
 		return
@@ -471,7 +471,7 @@ func (c *cluster) leaveBehind() {
 		for g, s := range o.stores {
 			durable, err := s.DurableApplied()
 			must(err)
-			ahead = ahead || durable.Index > m.stores[g].Applied().Index+lead
+			ahead = ahead || durable.Index > m.stores[g].Applied().Index+minLag
 			if durable.Index > 0 {
 				must(o.logOf[g].Truncate(durable.Index))
 			}
@@ -479,34 +479,34 @@ func (c *cluster) leaveBehind() {
 	}
 	if ahead {
 		c.trace("member %d comes back", m.id)
-		c.behind = nil
+		c.laggard = nil
 		c.reach(m, true)
 	}
 }
 
-// reach connects m to all other members if the parameter reached is true, and cuts m off from them otherwise.
-func (c *cluster) reach(m *member, reached bool) {
+// reach restores or cuts the links between m and all other members.
+func (c *cluster) reach(m *member, connected bool) {
 	for _, o := range c.members {
 		if o != m {
-			c.net.cutOff(m.id, o.id, !reached)
-			c.net.cutOff(o.id, m.id, !reached)
+			c.net.cutOff(m.id, o.id, !connected)
+			c.net.cutOff(o.id, m.id, !connected)
 		}
 	}
 }
 
-// isRestored reports whether any member is restoring a snapshot, and stores that member in c.back.
+// isRestored reports whether any member is restoring a snapshot, and stores that member in c.restoring.
 func (c *cluster) isRestored() bool {
-	c.back = c.one(func(m *member) bool {
+	c.restoring = c.one(func(m *member) bool {
 		return m.up && slices.ContainsFunc(m.groups, func(h *group.Hand) bool { return h.Restoring() > 0 })
 	})
-	return c.back != nil
+	return c.restoring != nil
 }
 
 // crashRestored crashes the member that is restoring a snapshot.
 func (c *cluster) crashRestored() {
 	c.tally.RestoresCrashed++
-	m := c.back
-	c.back = nil
+	m := c.restoring
+	c.restoring = nil
 	c.crashMember(m)
 }
 
@@ -536,27 +536,27 @@ func (c *cluster) impatience() {
 // members must converge.
 func (c *cluster) heal() {
 	c.faults = faults{tick: 400, guided: true}
-	c.deposing, c.deposed, c.behind, c.back, c.calmUntil, c.newsWaits = nil, nil, nil, nil, 0, false
+	c.deposing, c.deposed, c.laggard, c.restoring, c.calmUntil, c.delayNews = nil, nil, nil, nil, 0, false
 	c.trace("everything works again")
 	c.mend()
 	for _, m := range c.members {
 		m.pause = pause{loops: make([]int, len(c.groups)), appliers: make([]int, len(c.groups))}
 		for from := range c.members {
-			c.net.links[from+1][m.id].held = 0
+			c.net.links[from+1][m.id].heldUntil = 0
 		}
 	}
 	before := c.tally.Ticks
 	c.until("what was asked is not answered", func() bool { return len(c.open) == 0 })
-	c.again = nil
+	c.failedProbes = nil
 	for _, m := range c.members {
 		if m.up {
 			c.send(m, &evaluate.Range{Key: []byte{0}, End: []byte{0}}, reads)
-			c.again = append(c.again, m)
+			c.failedProbes = append(c.failedProbes, m)
 		}
 	}
 	c.until("what is asked is not answered well", func() bool {
-		again := c.again
-		c.again = nil
+		again := c.failedProbes
+		c.failedProbes = nil
 		for _, m := range again {
 			if m.up {
 				c.requests.put = 0

@@ -19,13 +19,12 @@ import (
 type task struct {
 	at   *member
 	life int
-	// The function next is the task's continuation, and ready reports whether it may run. Both are nil once the task is
-	// finished.
+	// ready reports whether the task may continue. It is nil once the task is finished.
 	ready func() bool
-	next  func()
-	// lapsed is set if a read has timed out while it waited for the member's closed revision to reach a revision that
-	// the member had already exposed.
-	lapsed bool
+	// next is the task's continuation. It is nil once the task is finished.
+	next func()
+	// timedOut is set if a read gave up waiting for the member's closed revision to catch up with Line.Present.
+	timedOut bool
 }
 
 func (m *member) newTask() *task {
@@ -34,7 +33,7 @@ func (m *member) newTask() *task {
 	return t
 }
 
-// wait suspends the task. The task continues with the function next once the function ready returns true.
+// wait suspends the task until ready() returns true. The task then continues with next().
 func (t *task) wait(ready func() bool, next func()) { t.ready, t.next = ready, next }
 
 // over reports whether the task is finished or its member has stopped.
@@ -226,7 +225,7 @@ func (m *member) closedRevision(t *task, done func(int64, error)) {
 	t.wait(func() bool { return m.ready }, func() {
 		shown, until := m.line.Present(), m.ticks+m.c.electionTicks
 		t.wait(func() bool { return m.line.Closed() >= shown || m.ticks >= until }, func() {
-			t.lapsed = m.line.Closed() < shown
+			t.timedOut = m.line.Closed() < shown
 			compacted := m.space.Compacted()
 			t.wait(func() bool { return m.line.Closed() >= compacted }, func() { done(m.line.Closed(), nil) })
 		})
@@ -365,12 +364,12 @@ func (m *member) tick() {
 	m.promise()
 	m.checkSequencer()
 	m.followCore()
-	if m.standing > 0 {
-		m.standing--
-		if l := m.core().Status().Leader; l != 0 && l != m.standsFor {
-			m.standing = 0
-		} else if m.standing < m.c.electionTicks/2 {
-			m.core().Lost(m.standsFor, true)
+	if m.campaignTicks > 0 {
+		m.campaignTicks--
+		if l := m.core().Status().Leader; l != 0 && l != m.lostMember {
+			m.campaignTicks = 0
+		} else if m.campaignTicks < m.c.electionTicks/2 {
+			m.core().Lost(m.lostMember, true)
 		}
 	}
 }
@@ -440,5 +439,5 @@ func (m *member) lost(id uint64) {
 			rank++
 		}
 	}
-	m.standing, m.standsFor = m.c.electionTicks/2+rank, id
+	m.campaignTicks, m.lostMember = m.c.electionTicks/2+rank, id
 }

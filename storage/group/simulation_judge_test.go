@@ -34,7 +34,7 @@ func (c *cluster) judge() {
 	c.judgedRevisions = len(c.truth.revisions)
 	slices.Sort(revs)
 	for _, rev := range slices.Compact(revs) {
-		if r := c.truth.at[rev]; r != nil && rev > first {
+		if r := c.truth.byRevision[rev]; r != nil && rev > first {
 			c.model.Skip(rev - 1)
 			seen[rev] = c.judgeChange(r, seen[rev])
 			r.judged = true
@@ -64,12 +64,12 @@ func (c *cluster) judgeChange(r *revision, seen []*call) []*call {
 		if m.ended && m.err != nil && isRefusal(m.err) {
 			violated("call %d was refused (%v), but created revision %d", n, m.err, r.main)
 		}
-		if at := c.made[n]; at != 0 {
+		if at := c.revisionOf[n]; at != 0 {
 			violated("call %d has made revisions %d and %d", n, at, r.main)
 		}
-		c.made[n] = r.main
-		if r.main <= m.ever {
-			violated("call %d has made revision %d, and %d was shown before it began", n, r.main, m.ever)
+		c.revisionOf[n] = r.main
+		if r.main <= m.maxExposed {
+			violated("call %d has made revision %d, and %d was shown before it began", n, r.main, m.maxExposed)
 		}
 		owner = m
 	}
@@ -92,14 +92,14 @@ func (c *cluster) judgeChange(r *revision, seen []*call) []*call {
 	return slices.DeleteFunc(seen, func(k *call) bool { return k == owner })
 }
 
-// revoker returns a lease revocation among the given calls that may have created revision r, or nil. It compares the
-// lease's keys with r's events, because a revocation's response does not show whether it deleted keys.
+// revoker returns a call that may have created revision r by revoking a lease, or nil if there is none.
 func (c *cluster) revoker(r *revision, seen []*call) *call {
 	for _, k := range seen {
 		op, ok := k.op.(*evaluate.LeaseRevoke)
 		if !ok {
 			continue
 		}
+		// The response does not show whether keys were deleted, so compare the lease's keys with r's events.
 		_, keys, err := c.model.Lease(op.ID)
 		if err == nil && slices.EqualFunc(keys, r.events(), func(key []byte, e *mvccpb.Event) bool {
 			return e.Type == mvccpb.Event_DELETE && bytes.Equal(key, e.Kv.Key)
@@ -203,19 +203,20 @@ func (c *cluster) judgeOld(k *call, r *evaluate.Range) {
 }
 
 func (c *cluster) compare(k *call, want evaluate.Result) {
-	got, model := sim.FormatResult(k.op, inside(k.res), nil), sim.FormatResult(k.op, inside(want), nil)
+	got, model := sim.FormatResult(k.op, stripNestedRevisions(k.res), nil), sim.FormatResult(k.op, stripNestedRevisions(want), nil)
 	if got != model {
 		violated("call %d at member %d, %s, is answered\n%s\nwhich should be\n%s", k.n, k.task.at.id, sim.FormatOp(k.op), got, model)
 	}
 }
 
-// inside returns a copy of res without the revisions in a transaction's nested responses. The responses that precede
-// the transaction's first write carry the revision that was applied at the time of evaluation, which the model does not
-// know.
-func inside(res evaluate.Result) evaluate.Result {
+// stripNestedRevisions returns a copy of res with the revisions of its nested responses cleared.
+//
+// The model cannot predict these revisions. Before a transaction's first write, they depend on how much had been
+// applied at the time of evaluation.
+func stripNestedRevisions(res evaluate.Result) evaluate.Result {
 	res.Responses = slices.Clone(res.Responses)
 	for i := range res.Responses {
-		res.Responses[i] = inside(res.Responses[i])
+		res.Responses[i] = stripNestedRevisions(res.Responses[i])
 		res.Responses[i].Revision = 0
 	}
 	return res

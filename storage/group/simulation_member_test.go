@@ -35,11 +35,13 @@ type member struct {
 	logFS, stateFS *engine.MemFS
 	// joined is set if the member was added to an existing cluster.
 	joined bool
-	// The field up is set while the member runs. The field gone is set once the member has been removed and will not
-	// run again. The field life counts how often the member has been started.
-	up, gone bool
+	// up is true while the member runs.
+	up bool
+	// gone is set once the member has been removed and will not run again.
+	gone bool
 	// away is set if the member restarts later than the other members.
-	away  bool
+	away bool
+	// life counts the starts of the member.
 	life  int
 	drift int
 
@@ -59,19 +61,21 @@ type member struct {
 	// firstPromise is the closed revision of the first promise received.
 	firstPromise int64
 	ready        bool
-	// news and changed are counters that stand in for the channels on which member.Member wakes waiting goroutines. The
-	// first counts news about leaders, the sequencer and connections. The second counts steps of membership changes.
-	news, changed int
-	ticks         int
-	points        points
-	guide         guide
+	// news counts changes of the leaders, the sequencer and the connections. Tasks poll this counter where
+	// member.Member waits on a channel.
+	news int
+	// confSteps is a similar counter for the steps of membership changes.
+	confSteps int
+	ticks     int
+	points    points
+	guide     guide
 	// removed marks the members that core lists as removed. connected marks the members that have a connection to this
 	// one.
 	removed, connected [maxMembers + 1]bool
-	// standing is the number of ticks for which this member will keep campaigning for core. standsFor is the ID of the
-	// lost member that it tries to replace.
-	standing  int
-	standsFor uint64
+	// campaignTicks is the number of ticks for which this member will keep campaigning for core.
+	campaignTicks int
+	// lostMember is the ID of the member that the campaign tries to replace.
+	lostMember uint64
 	// changing is set during a membership change.
 	changing bool
 	exports  []export
@@ -83,13 +87,17 @@ type member struct {
 	// dead is closed when the member stops or crashes.
 	dead chan struct{}
 
-	// The checks use the following fields. pos counts the revisions that the member has applied, by group. published is
-	// the last revision passed to the sink.
-	pos       []int
+	// The checks use the following fields.
+
+	// pos counts the revisions that the member has applied, by group.
+	pos []int
+	// published is the last revision passed to the sink.
 	published int64
-	// answered is the highest revision in a response of this member. The field own is the revision up to which
-	// checkDense has checked. While the member is the sequencer, all greater revisions belong to its epoch.
-	answered, own int64
+	// answered is the highest revision in a response of this member.
+	answered int64
+	// denseUpTo is the revision up to which checkDense has checked. While the member is the sequencer, all greater
+	// revisions belong to its epoch.
+	denseUpTo int64
 	// told holds the calls to the sink that have not been checked yet.
 	told []told
 	// shown holds the revisions that the member has exposed and that have not been checked yet.
@@ -300,7 +308,7 @@ func (m *member) maybeReady() {
 }
 
 func (m *member) begun(epoch uint64) {
-	m.isSequencer, m.ready, m.own = true, true, m.line.Present()
+	m.isSequencer, m.ready, m.denseUpTo = true, true, m.line.Present()
 	m.news++
 	m.c.begun(m, epoch)
 }
@@ -447,8 +455,8 @@ func (m *member) check() {
 	m.checkOwn()
 }
 
-// checkOwn checks a member whose epoch has ended. If Line.HasOwn reports that the member has all of a group's changes
-// up to Line.Present, that must be true, because the member serves serializable reads at that revision.
+// checkOwn checks that Line.HasOwn is right on a member whose epoch has ended. The member relies on HasOwn to serve
+// serializable reads at Line.Present.
 func (m *member) checkOwn() {
 	rev := m.line.Present()
 	if rev <= m.line.Closed() {
@@ -468,11 +476,11 @@ func (m *member) checkDense() {
 		return
 	}
 	closed := m.line.Closed()
-	if got := int64(m.c.truth.count(m.own, closed)); got != closed-m.own {
+	if got := int64(m.c.truth.count(m.denseUpTo, closed)); got != closed-m.denseUpTo {
 		violated("member %d has closed the revisions from %d to %d of its epoch, and only %d of them were made",
-			m.id, m.own+1, closed, got)
+			m.id, m.denseUpTo+1, closed, got)
 	}
-	m.own = closed
+	m.denseUpTo = closed
 }
 
 func (m *member) checkTold(t told) {
@@ -501,8 +509,8 @@ func (m *member) checkTold(t told) {
 	m.published = t.revision
 }
 
-// checkChanges checks that the store returns the wanted events for the revisions in (after, upTo]. Watchers depend on
-// the store after a snapshot or a bulk delete, whose events the member does not publish.
+// checkChanges checks the store's events for the revisions in (after, upTo]. Watchers read the events of a snapshot or
+// a bulk delete from the store, because the member does not publish them.
 func (m *member) checkChanges(after, upTo int64, want []*mvccpb.Event) {
 	var got []*mvccpb.Event
 	from := after + 1
@@ -667,7 +675,7 @@ func (o observer) Configured() {
 	if o.place == 0 {
 		o.m.c.admit(o.m.core().Replicas())
 	}
-	o.m.changed++
+	o.m.confSteps++
 }
 
 var _ group.Observer = observer{}

@@ -167,7 +167,7 @@ func (m *member) noteChange(t *task, done func(error)) {
 		m.until(t, until, func() bool { return noted }, func() {
 			m.groups[i].Mark(func() {
 				noted = true
-				m.changed++
+				m.confSteps++
 			})
 		}, func(err error) {
 			switch {
@@ -220,8 +220,8 @@ func (m *member) until(t *task, tick int, is func() bool, propose func(), done f
 		return
 	}
 	propose()
-	changed, ticks := m.changed, m.ticks
-	t.wait(func() bool { return m.changed != changed || m.ticks != ticks }, func() { m.until(t, tick, is, propose, done) })
+	changed, ticks := m.confSteps, m.ticks
+	t.wait(func() bool { return m.confSteps != changed || m.ticks != ticks }, func() { m.until(t, tick, is, propose, done) })
 }
 
 // admit allows new members to start once they are in core's configuration r.

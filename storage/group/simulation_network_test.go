@@ -28,10 +28,10 @@ type link struct {
 	// promise is the newest undelivered revline.Promise, which announces a closed revision. A new promise replaces an
 	// undelivered one.
 	promise *packet
-	// If cut is set, the link drops all packets. The field held is a step number. The link delivers nothing before that
-	// step.
-	cut  bool
-	held int
+	// cut makes the link drop all packets.
+	cut bool
+	// heldUntil is the step before which the link delivers nothing.
+	heldUntil int
 }
 
 // packet is a message in flight.
@@ -203,14 +203,15 @@ type remoteCall struct {
 	life   int
 	server uint64
 	ctx    context.Context
-	// op is the request. If it is nil, the call asks for a read point (revline.Point) that covers the groups in the
-	// next field.
-	op     evaluate.Op
+	// op is the request. If it is nil, the call asks for a read point (revline.Point).
+	op evaluate.Op
+	// groups are the groups that the read point must cover.
 	groups mvcc.GroupSet
-	// reply is set once the server has sent its reply. The field over is set once the caller has the outcome.
+	// reply is set once the server has sent its reply.
 	reply *reply
-	over  bool
-	err   error
+	// over is set once the caller has the outcome.
+	over bool
+	err  error
 }
 
 type reply struct {

@@ -22,9 +22,10 @@ const (
 type watchedChange struct {
 	m *member
 	g int
-	// The field before is the log's last index when the change was proposed. The field index is the log index of the
-	// change's entry, or 0 until that entry is found.
-	before, index uint64
+	// prevIndex is the log's last index when the change was proposed.
+	prevIndex uint64
+	// index is the log index of the change's entry, or 0 until that entry is found.
+	index uint64
 }
 
 // proposes is called when a member proposes a change to a group. It is also called for repeated proposals.
@@ -34,7 +35,7 @@ func (c *cluster) proposes(m *member, g int) {
 	}
 	last, err := m.logOf[g].LastIndex()
 	must(err)
-	c.watched = watchedChange{m: m, g: g, before: last}
+	c.watched = watchedChange{m: m, g: g, prevIndex: last}
 }
 
 // has reports whether the membership change has reached the given step.
@@ -43,9 +44,9 @@ func (w *watchedChange) has(step changeStep) bool {
 	if step == changeProposed {
 		return !h.HasMail()
 	}
-	if last, err := log.LastIndex(); w.index == 0 && last > w.before {
+	if last, err := log.LastIndex(); w.index == 0 && last > w.prevIndex {
 		must(err)
-		entries, err := log.Entries(w.before+1, last+1, 1<<20)
+		entries, err := log.Entries(w.prevIndex+1, last+1, 1<<20)
 		must(err)
 		for _, e := range entries {
 			if e.GetType() != raftpb.EntryNormal {
@@ -66,13 +67,12 @@ func (w *watchedChange) has(step changeStep) bool {
 	return true
 }
 
-// outage changes the membership several times while no state is flushed and some members are down. Then all members
-// lose power right after some step of a change. The least up-to-date members restart first: those that were down, or
-// the voters from before the changes.
+// outage simulates a power failure during a series of membership changes. No state is flushed during the changes, and
+// some members are down.
 func (c *cluster) outage() {
 	c.tally.Outages++
 	f := &c.faults
-	f.tick, f.request, f.some, f.lose, f.duplicate, f.reorder, f.guided = 150, 10+c.rng.IntN(80), 0, 0, 0, 0, true
+	f.tick, f.request, f.fault, f.lose, f.duplicate, f.reorder, f.guided = 150, 10+c.rng.IntN(80), 0, 0, 0, 0, true
 	var before, away []*member
 	if m := c.sequencer(); m != nil {
 		for _, v := range m.core().Replicas().Voters {
@@ -92,6 +92,7 @@ func (c *cluster) outage() {
 	}
 	c.changeMembers(c.rng.IntN(3))
 	c.failInChange()
+	// The least up-to-date members restart first: either the members that were down, or the original voters.
 	first := away
 	if len(away) == 0 || c.rng.IntN(2) == 0 {
 		// The first members to restart are a majority of those that were voters before the membership changes.

@@ -154,8 +154,8 @@ func (r *requests) txn(g int) *evaluate.Txn {
 	return t
 }
 
-// never is a generator of transactions that change nothing.
-func (r *requests) never(g int) *evaluate.Txn {
+// noopTxn returns a transaction that changes nothing.
+func (r *requests) noopTxn(g int) *evaluate.Txn {
 	key, end := r.span(g)
 	at := g
 	if g < 0 {
@@ -206,13 +206,13 @@ func (r *requests) rang(g int) *evaluate.Range {
 func (r *requests) unchanging() (op evaluate.Op, kind callKind) {
 	r.put = 0
 	g := r.group()
-	if !r.c.apart && r.oneIn(2) {
+	if !r.c.noMultiGroup && r.oneIn(2) {
 		g = -1
 	}
 	if r.oneIn(3) {
 		return r.rang(g), reads
 	}
-	return r.never(g), writes
+	return r.noopTxn(g), writes
 }
 
 // next makes a request.
@@ -236,11 +236,11 @@ func (r *requests) next() (op evaluate.Op, kind callKind) {
 	case n < 47:
 		return r.txn(several), writes
 	case n < 50:
-		return r.never(r.group()), writes
+		return r.noopTxn(r.group()), writes
 	case n < 52:
 		return r.brief(), writesBriefly
 	case n < 55:
-		return r.never(several), writes
+		return r.noopTxn(several), writes
 	case n < 58:
 		r.c.newestLease++
 		return &evaluate.LeaseGrant{ID: r.c.newestLease, TTL: 60}, writes

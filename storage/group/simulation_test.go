@@ -24,14 +24,15 @@ var (
 
 var errGaveUp = errors.New("the client gave up")
 
-// TestSimulation runs simulated clusters through schedules of faults. The members share nothing but a source of random
-// numbers. The test compares everything that clients, watchers and other members receive with a model. A seed replays
-// exactly.
+// TestSimulation runs simulated clusters through schedules of faults. It uses a model to check everything that clients,
+// watchers and members receive.
+//
+// The members share only a random source, and a seed replays exactly.
 func TestSimulation(t *testing.T) {
 	clusters := *simClusters
 	first := *simFirst
 	if clusters == 0 {
-		clusters = enough
+		clusters = enoughClusters
 		if testing.Short() {
 			clusters = 3
 		}
@@ -52,7 +53,7 @@ func TestSimulation(t *testing.T) {
 		}
 	}
 	t.Log(total)
-	if clusters >= enough && !t.Failed() {
+	if clusters >= enoughClusters && !t.Failed() {
 		for counts, i := reflect.ValueOf(total), 0; i < counts.NumField(); i++ {
 			if counts.Field(i).Int() == 0 {
 				t.Errorf("these events never occurred in %d clusters: %s", clusters, counts.Type().Field(i).Name)
@@ -61,8 +62,8 @@ func TestSimulation(t *testing.T) {
 	}
 }
 
-// enough is a number of clusters. If a run simulates at least that many, every kind of event in the tally must occur.
-const enough = 25
+// enoughClusters is the size of a full run. A run this large must produce every kind of event in the tally.
+const enoughClusters = 25
 
 // simulate runs one cluster through its schedules.
 func simulate(t *testing.T, seed uint64) tally {

@@ -22,12 +22,14 @@ import (
 //   - no gap below a closed revision is filled later.
 type truth struct {
 	groups []groupTruth
-	// The map at holds the changes of each revision. revisions lists the keys of that map in order.
-	at        map[int64]*revision
+	// byRevision holds the changes of each revision.
+	byRevision map[int64]*revision
+	// revisions lists the keys of byRevision in order.
 	revisions []int64
-	// shown is the greatest revision that any client has seen, and closed is the greatest revision that was declared
-	// closed.
-	shown, closed int64
+	// shown is the greatest revision that any client has seen.
+	shown int64
+	// closed is the greatest revision that was declared closed.
+	closed int64
 }
 
 // groupTruth holds one group's committed changes.
@@ -58,7 +60,7 @@ type groupEvents struct {
 }
 
 func newTruth(groups int, founders []uint64) truth {
-	t := truth{at: map[int64]*revision{}, shown: mvcc.FirstRevision, closed: mvcc.FirstRevision}
+	t := truth{byRevision: map[int64]*revision{}, shown: mvcc.FirstRevision, closed: mvcc.FirstRevision}
 	for range groups {
 		t.groups = append(t.groups, groupTruth{places: map[uint64]mvcc.Applied{}, elections: newElections(founders)})
 	}
@@ -82,8 +84,8 @@ func (g *groupTruth) upTo(rev int64) int {
 	return n
 }
 
-// applied records the changes that a replica of group g has just applied. pos is the number of revisions that the
-// replica had applied before. The result is that number including the new changes.
+// applied records the changes that a replica of group g has just applied. It takes the replica's previous count of
+// applied revisions as pos, and returns the new count.
 func (t *truth) applied(g, pos int, place mvcc.Applied, out *mvcc.Outcome) int {
 	gt := &t.groups[g]
 	for i := 0; i < len(out.Events); pos++ {
@@ -98,7 +100,7 @@ func (t *truth) applied(g, pos int, place mvcc.Applied, out *mvcc.Outcome) int {
 			if gt.revisions[pos] != main {
 				violated("group %d: revision %d where another replica has %d", g, main, gt.revisions[pos])
 			}
-			t.at[main].same(p)
+			t.byRevision[main].same(p)
 			continue
 		}
 		t.add(g, main, p)
@@ -136,10 +138,10 @@ func (t *truth) add(g int, main int64, p groupEvents) {
 		violated("group %d: revision %d was applied after %d was declared closed", g, main, closed)
 	}
 	gt.revisions = append(gt.revisions, main)
-	r := t.at[main]
+	r := t.byRevision[main]
 	if r == nil {
 		r = &revision{main: main}
-		t.at[main] = r
+		t.byRevision[main] = r
 		i, _ := slices.BinarySearch(t.revisions, main)
 		t.revisions = slices.Insert(t.revisions, i, main)
 	}
@@ -183,8 +185,7 @@ func (r *revision) events() []*mvccpb.Event {
 	return events
 }
 
-// same checks that the changes in p, which another replica has applied, equal those recorded for this revision and
-// group.
+// same checks that another replica's changes p equal the recorded changes of this revision and group.
 func (r *revision) same(p groupEvents) {
 	for _, q := range r.groups {
 		if q.group == p.group {
@@ -212,7 +213,7 @@ func (t *truth) between(from, to int64) []*mvccpb.Event {
 	}
 	var events []*mvccpb.Event
 	for ; i < len(t.revisions) && t.revisions[i] <= to; i++ {
-		events = append(events, t.at[t.revisions[i]].events()...)
+		events = append(events, t.byRevision[t.revisions[i]].events()...)
 	}
 	return events
 }

@@ -36,14 +36,16 @@ func (g *Group) snapshotSource() (index, term uint64, conf *raftpb.ConfState) {
 	return index, term, g.conf
 }
 
-// unreadable is called on the loop when raft cannot read the log from index on. If this replica has not applied those
-// entries yet, the error is fatal. Otherwise raft needs them only for another member. In that case unreadable returns
-// raft.ErrCompacted, the only error that raft tolerates, and that member gets a snapshot.
+// unreadable handles an error that raft got when reading the log at index. It runs on the loop, and returns the error
+// to pass to raft.
 func (g *Group) unreadable(index uint64, err error) error {
 	if index > g.rn.BasicStatus().Applied {
+		// This replica has yet to apply the entries, so it cannot continue.
 		g.cfg.Fatal(err)
 		runtime.Goexit()
 	}
+	// Raft needs the entries only for another member. ErrCompacted, the only error that raft tolerates, makes raft send
+	// that member a snapshot.
 	g.cfg.Logger.Error("cannot read old entries of the log; a member that lacks them gets a snapshot", "index", index, "error", err)
 	return raft.ErrCompacted
 }
@@ -124,8 +126,8 @@ func (a *applier) restore(m *raftpb.Message, in *Incoming) error {
 	return nil
 }
 
-// checkRestored returns an error unless the state matches the index, term and configuration in the snapshot's message.
-// They must match because raft takes these values from the message now, but from the state after a restart.
+// checkRestored checks that the restored state has the index, term and configuration given in meta. Raft uses the
+// values in meta now, but will read them from the state after a restart.
 func (a *applier) checkRestored(meta *raftpb.SnapshotMetadata) error {
 	row, err := a.g.cfg.Store.ConfState()
 	if err != nil {
@@ -144,7 +146,7 @@ func (a *applier) checkRestored(meta *raftpb.SnapshotMetadata) error {
 }
 
 // restored restarts the log once a snapshot has been restored. It then starts the log writes that were queued during
-// the restore. It stops at the next queued snapshot, because raft requires the writes to be done in order.
+// the restore.
 func (g *Group) restored(m *raftpb.Message) {
 	if len(m.GetEntries()) > 0 {
 		g.appending++
@@ -156,8 +158,9 @@ func (g *Group) restored(m *raftpb.Message) {
 	for len(g.appends) > 0 {
 		next := g.appends[0]
 		g.appends = g.appends[1:]
+		// Stop at the next snapshot, because raft requires the writes to be done in order.
 		if next.Snapshot != nil {
-			return // The next snapshot's message is written after that snapshot is restored.
+			return // Its message is written once it is restored.
 		}
 		g.log(next)
 	}
@@ -178,14 +181,14 @@ func (g *Group) SnapshotSent(to uint64, ok bool) {
 	})
 }
 
-// TakeLead tries to make this replica the leader. It asks the current leader for a transfer. If the caller reports that
-// leader as gone, or no leader is known, it starts an election at once instead.
-func (g *Group) TakeLead(gone bool) {
+// TakeLead tries to make this replica the leader. Normally it asks the current leader for a transfer. If leaderGone is
+// set or no leader is known, it starts an election at once.
+func (g *Group) TakeLead(leaderGone bool) {
 	g.post(func() {
 		s := g.rn.BasicStatus()
 		switch {
 		case s.Lead == g.cfg.Replica:
-		case gone || s.Lead == raft.None:
+		case leaderGone || s.Lead == raft.None:
 			// Campaign as if leadership had been transferred. This skips the pre-vote, and voters do not wait for the
 			// leader lease to expire.
 			g.step(&raftpb.Message{
@@ -233,9 +236,10 @@ func (g *Group) Lost(member uint64, campaign bool) {
 type Progress struct {
 	// Leads is false if the local replica is not the leader. The other fields are then meaningless.
 	Leads bool
-	// Match is the index of the last entry that the other replica is known to have. Last is the index of the last entry
-	// in the local log.
-	Match, Last uint64
+	// Match is the index of the last entry that the other replica is known to have.
+	Match uint64
+	// Last is the index of the last entry in the local log.
+	Last uint64
 	// Active is set if the other replica has answered within an election timeout.
 	Active bool
 }

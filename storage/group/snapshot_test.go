@@ -67,8 +67,8 @@ func lagging(t *testing.T) (c *cluster, leader, lags *node) {
 	return c, leader, lags
 }
 
-// TestAppendsWaitForASnapshot: appends that arrive while a snapshot is being restored reach the log after the snapshot,
-// and only once the snapshot's rows are in the state.
+// TestAppendsWaitForASnapshot sends appends during a snapshot restore. They must not reach the log until the snapshot
+// is in both the state and the log.
 func TestAppendsWaitForASnapshot(t *testing.T) {
 	c, leader, lags := lagging(t)
 	defer c.end()
@@ -160,8 +160,8 @@ func TestUnwantedSnapshots(t *testing.T) {
 	require.Equal(t, counted{dropped: 2}, *rows)
 }
 
-// TestSnapshotAnswers: a sequencer that lags behind the group's log learns of its own entries from a snapshot. Their
-// callers get an answer, and the revisions are no longer outstanding.
+// TestSnapshotAnswers lets a lagging sequencer receive its own entries in a snapshot. The sequencer must answer the
+// waiting callers and close the entries' revisions.
 func TestSnapshotAnswers(t *testing.T) {
 	c, a, b := remote(t)
 	defer c.end()
@@ -189,8 +189,8 @@ func TestSnapshotAnswers(t *testing.T) {
 	c.judge()
 }
 
-// TestSnapshotEndsAnEpoch: a sequencer that learns from a snapshot that it is deposed does not treat any change in the
-// snapshot as its own.
+// TestSnapshotEndsAnEpoch lets a sequencer learn from a snapshot that it is deposed. It must not mistake the snapshot's
+// changes for its own.
 func TestSnapshotEndsAnEpoch(t *testing.T) {
 	c, a, b := remote(t)
 	defer c.end()
@@ -367,9 +367,10 @@ func (c *cluster) calmBut(but *node) {
 	}
 }
 
-// TestConfChangeBehindSnapshot: a learner is added and removed. A lagging replica has committed the addition but not
-// applied it, when it gets a snapshot that covers both changes. The learner must not survive in raft or in the state,
-// even if the replica crashes between applying the addition and restoring the snapshot.
+// TestConfChangeBehindSnapshot checks that a removed learner does not reappear in raft or in the state.
+//
+// A lagging replica has committed the learner's addition, but has not applied it. Then a snapshot arrives that also
+// covers the removal. The check includes a crash between applying the addition and restoring the snapshot.
 func TestConfChangeBehindSnapshot(t *testing.T) {
 	c := newCluster(t, 1, 3, false)
 	defer c.end()

@@ -20,9 +20,10 @@ var ErrNoReplica = errors.New("group: this member has no replica of the group")
 // always takes effect.
 var forcedGuard = confGuard{epoch: ^uint64(0)}
 
-// Others returns the other members that may have a replica, according to the state in store and the log entries that
-// are not applied yet. It returns ErrNoReplica if member itself has no replica. It must be called before the group is
-// opened.
+// Others returns the other members that may have a replica, according to the state and the unapplied log entries. It
+// returns ErrNoReplica if the given member has no replica.
+//
+// Others must be called before the group is opened.
 func (l *Log) Others(member uint64, store *mvcc.Store) ([]uint64, error) {
 	if err := l.finishRestore(store); err != nil {
 		return nil, err
@@ -39,8 +40,7 @@ func (l *Log) Others(member uint64, store *mvcc.Store) ([]uint64, error) {
 }
 
 // MakeSole durably makes the given member the only replica of the group. It appends configuration changes that remove
-// the other members, which the caller gets from Log.Others. It treats all entries in the log as committed, because only
-// the other members could tell which entries really were.
+// the other members, as listed by Log.Others. All entries in the log become committed.
 //
 // The removed members must never run again. MakeSole must be called before the group is opened.
 func (l *Log) MakeSole(member uint64, others []uint64) error {
@@ -63,6 +63,7 @@ func (l *Log) MakeSole(member uint64, others []uint64) error {
 			Index: proto.Uint64(last + uint64(i) + 1), Term: &term, Type: raftpb.EntryConfChange.Enum(), Data: data,
 		})
 	}
+	// Commit the whole log, because only the other members could tell which entries were really committed.
 	m.Commit = proto.Uint64(last + uint64(len(changes)))
 	change, _ := l.change(m)
 	if err := l.logs.Write([]raftlog.Change{change}, true); err != nil {
@@ -72,9 +73,8 @@ func (l *Log) MakeSole(member uint64, others []uint64) error {
 	return nil
 }
 
-// possibleReplicas returns the members in the state's configuration, and the members that later configuration changes
-// in the log add, whether or not those changes take effect. It returns ErrNoReplica if the log removes the given
-// member.
+// possibleReplicas returns the members in the state's configuration, plus the members that unapplied log entries add.
+// It returns ErrNoReplica if such an entry removes the given member.
 func (l *Log) possibleReplicas(store *mvcc.Store, member uint64) (map[uint64]bool, error) {
 	row, err := store.ConfState()
 	if err != nil {
@@ -107,6 +107,7 @@ func (l *Log) possibleReplicas(store *mvcc.Store, member uint64) (map[uint64]boo
 		case removes && guard == forcedGuard:
 			delete(all, cc.GetNodeId())
 		case !removes:
+			// The member counts whether or not the change takes effect.
 			all[cc.GetNodeId()] = true
 		}
 		return bad != nil

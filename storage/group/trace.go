@@ -19,13 +19,13 @@ func (g *Group) noteTraced(ps []*Proposal) {
 	}
 }
 
-// logged records the step tracing.Logged in the traces in g.unlogged. It is called when an append of entries is
-// durable. A leader appends its own entries one batch at a time, so the append contains all requests that were
-// proposed so far. Requests whose entries were forwarded to another leader are not marked.
+// logged marks the traces in g.unlogged with tracing.Logged. It is called when an append of entries is durable.
 func (g *Group) logged() {
 	if len(g.unlogged) == 0 || g.appending > 0 {
 		return
 	}
+	// A leader appends its entries one batch at a time, so this append contains all requests proposed so far. A
+	// follower has forwarded its entries, and does not mark them.
 	if g.ledTerm != 0 {
 		for _, r := range g.unlogged {
 			r.Mark(tracing.Logged)
