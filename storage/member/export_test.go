@@ -20,7 +20,7 @@ func (c *Config) CatchUpBehind(log *group.Log, index uint64) uint64 {
 // HeldBytes returns how many log bytes are kept for a replica that was sent a snapshot up to the given index.
 func HeldBytes(log *group.Log, behind uint64) int64 {
 	r := replica{log: log}
-	r.laggards.all = map[uint64]*laggard{1: {to: 1, behind: behind}}
+	r.laggards.all = map[uint64]*laggard{1: {to: 1, keepAfter: behind}}
 	return r.heldBytes()
 }
 

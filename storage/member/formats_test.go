@@ -84,8 +84,7 @@ func TestFormats(t *testing.T) {
 	e.refused("written by a newer Pebbledash")
 }
 
-// TestJoinerGoesBack checks that a member that joins during an upgrade can also be downgraded to the version of
-// the other members.
+// TestJoinerGoesBack adds a member during an upgrade. That member can still be downgraded to the others' version.
 func TestJoinerGoesBack(t *testing.T) {
 	const before = group.LogFileFormats - 1
 	reads := map[string]group.Formats{"a": before, "b": group.NewestFormats}

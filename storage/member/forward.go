@@ -15,11 +15,11 @@ import (
 	"github.com/pebbledash/pebbledash/storage/peer"
 )
 
-// A member that is not the sequencer forwards the writes of a batch in one message. The sequencer
-// puts them into a WriteBatch of its own, and sends the answers of one commit in one message.
+// Forwarding is batched in both directions. A member sends all writes of a batch to the sequencer in one message, and
+// the sequencer submits them as one WriteBatch. The answers of one commit come back in one message.
 
-// maxInlineBytes bounds the requests and answers that are decoded or encoded on a shared goroutine (the reader of
-// a connection, or a group's applier). Larger ones would delay other requests.
+// maxInlineBytes is the size limit for decoding or encoding on a shared goroutine, such as a connection's reader or a
+// group's applier. A larger request or answer would delay other requests.
 const maxInlineBytes = 64 << 10
 
 // forwarded is a write that this member sends to the sequencer.
@@ -59,7 +59,7 @@ func decodeWrite(method byte, payload []byte) (op evaluate.Op, checked TableVers
 	return op, checked, err
 }
 
-// forward sends writes to the sequencer. The transport delivers the answers to writePath.returned.
+// forward sends writes to the sequencer. The transport delivers the answers to writePath.onAnswers.
 func (wp *writePath) forward(fs []*forwarded) {
 	const overhead = 64 // approximate size of an encoded write without its keys and values
 	size := 0
@@ -78,8 +78,8 @@ func (wp *writePath) forward(fs []*forwarded) {
 	wp.network.peers.CallAsync(wp.seq.remote(), calls) // Without a known sequencer, the calls fail as not sent.
 }
 
-// returned receives the sequencer's answers. It must not block, so each long answer is decoded on its own goroutine.
-func (wp *writePath) returned(calls []*peer.AsyncCall) {
+// onAnswers receives the sequencer's answers. It must not block, so it decodes each long answer on a new goroutine.
+func (wp *writePath) onAnswers(calls []*peer.AsyncCall) {
 	wp.takeAnswers(slices.DeleteFunc(calls, func(c *peer.AsyncCall) bool {
 		reply, _ := c.Outcome()
 		if len(reply) > maxInlineBytes {
@@ -146,8 +146,7 @@ func (wp *writePath) failAnswers() {
 	group.Finish(rest...)
 }
 
-// pendingAnswers holds the writes that the sequencer has answered but this member has not applied yet. They
-// accumulate while this member's disk stalls, so writes whose callers have given up are dropped.
+// pendingAnswers holds the writes that the sequencer has answered but this member has not applied yet.
 type pendingAnswers struct {
 	mu   sync.Mutex   // guards the fields below; no lock is taken after it
 	list []*forwarded // sorted by revision
@@ -157,12 +156,13 @@ type pendingAnswers struct {
 
 func isAbandoned(f *forwarded) bool { return f.abandoned }
 
-// abandon marks a write as abandoned. It removes all abandoned writes from u.list once the counter u.abandoned exceeds
-// half of the list's length.
+// abandon records that the caller of f has stopped waiting. Abandoned writes must be dropped, or they would pile up
+// while this member's disk stalls.
 func (u *pendingAnswers) abandon(f *forwarded) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	f.abandoned = true
+	// Drop abandoned writes in bulk, once they may make up more than half of the list.
 	if u.abandoned++; u.abandoned > len(u.list)/2 {
 		u.list, u.abandoned = slices.DeleteFunc(u.list, isAbandoned), 0
 	}
@@ -232,8 +232,8 @@ func (b *WriteBatch) addIncoming(c *peer.Incoming) bool {
 	return b.addLocal(p)
 }
 
-// serveWrite runs a forwarded write, and blocks until it is done. It handles the writes that may have to wait for
-// something besides their own commit.
+// serveWrite runs a forwarded write, and blocks until it is done. It is the slow path, for writes that may have to wait
+// for more than their commit.
 func (wp *writePath) serveWrite(ctx context.Context, method byte, payload []byte) ([]byte, error) {
 	op, checked, err := decodeWrite(method, payload)
 	if err != nil {
@@ -276,8 +276,7 @@ func (peerReplier) Finished(ps []*group.Proposal) {
 	answers.Send()
 }
 
-// needsGoroutine reports whether err means that a group has refused a write, and that the write must be retried with
-// doLocal on a separate goroutine.
+// needsGoroutine reports whether a write that failed with err must be retried with doLocal, on a separate goroutine.
 func needsGoroutine(err error) bool {
 	_, uncounted := errors.AsType[*evaluate.Uncounted](err)
 	return uncounted || errors.Is(err, evaluate.ErrMultiGroup)

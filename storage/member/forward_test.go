@@ -23,14 +23,14 @@ import (
 // crowd is a group.Listener that waits for the requests of a batch.
 type crowd struct {
 	sync.WaitGroup
-	// The function each is called for every answered request. May be nil.
-	each func(*group.Proposal)
+	// onAnswer, if not nil, is called for every answered request.
+	onAnswer func(*group.Proposal)
 }
 
 func (c *crowd) Finished(ps []*group.Proposal) {
 	for _, p := range ps {
-		if c.each != nil {
-			c.each(p)
+		if c.onAnswer != nil {
+			c.onAnswer(p)
 		}
 		c.Done()
 	}
@@ -68,7 +68,7 @@ func TestWriteBatchAnywhere(t *testing.T) {
 			ops = append(ops, &evaluate.Put{Key: fmt.Append([]byte(groupKeys[i%4]), n.name, i), Value: fmt.Append(nil, i)})
 		}
 		var seen crowd
-		seen.each = func(p *group.Proposal) {
+		seen.onAnswer = func(p *group.Proposal) {
 			res, err := p.Outcome()
 			if err != nil || n != leader && n.Closed() < res.Revision {
 				t.Errorf("%s: revision %d, error %v, closed revision %d", n.name, res.Revision, err, n.Closed())
@@ -122,7 +122,7 @@ func TestWriteBatchWhileTheLeadMoves(t *testing.T) {
 	var writers sync.WaitGroup
 	over := make(chan struct{})
 	for _, n := range c.nodes {
-		answered := crowd{each: func(p *group.Proposal) {
+		answered := crowd{onAnswer: func(p *group.Proposal) {
 			_, err := p.Outcome()
 			mu.Lock()
 			defer mu.Unlock()
@@ -218,7 +218,7 @@ func TestAbandonedWritesAreDropped(t *testing.T) {
 
 	// Some writes fail if the other members elect a new leader meanwhile.
 	var told atomic.Int64
-	shown := crowd{each: func(p *group.Proposal) {
+	shown := crowd{onAnswer: func(p *group.Proposal) {
 		if _, err := p.Outcome(); err == nil {
 			told.Add(1)
 		}
@@ -249,8 +249,8 @@ func TestAbandonedWritesAreDropped(t *testing.T) {
 	c.same()
 }
 
-// TestDoForwards: at a member that is not the sequencer, Do returns a long answer once the change can be
-// read there, and does not send a request whose context has ended.
+// TestDoForwards calls Do on a member that is not the sequencer. When Do returns a long answer, the change must be
+// readable on that member. If the context has already ended, Do must not send the request.
 func TestDoForwards(t *testing.T) {
 	c := newCluster(t, 3, func(cfg *member.Config) {
 		steady(cfg)

@@ -12,21 +12,21 @@ import (
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
-// beside is a context that calls fn whenever its Value method is called. Evaluation calls Value after the last step of
-// a transaction, to look up the answer's size limit. So fn runs at that moment.
-type beside struct {
+// hookContext calls fn on every call of Value. This lets a test run code right after a transaction's last step, when
+// evaluation looks up the answer's size limit in the context.
+type hookContext struct {
 	context.Context
 	fn func()
 }
 
 // Value implements context.Context.
-func (b beside) Value(key any) any {
+func (b hookContext) Value(key any) any {
 	b.fn()
 	return b.Context.Value(key)
 }
 
-// TestNoRevisionIsMissing makes a transaction fail after its put, because its answer is too long. Meanwhile writes to
-// another group get revisions. The revisions must have no gap.
+// TestNoRevisionIsMissing checks that a failed transaction leaves no gap in the revisions. The transaction fails after
+// its put, with an answer that is too long. Meanwhile another group takes a write.
 func TestNoRevisionIsMissing(t *testing.T) {
 	leader := newCluster(t, 1, nil).leader()
 	first := leader.put("/registry/pods/p", strings.Repeat("v", 2000))
@@ -39,7 +39,7 @@ func TestNoRevisionIsMissing(t *testing.T) {
 			txn.Success = append(txn.Success, &evaluate.Put{Key: []byte(key)})
 		}
 		txn.Success = append(txn.Success, &evaluate.Range{Key: []byte("/registry/pods/"), End: []byte("/registry/pods0")})
-		ctx := beside{evaluate.WithMaxAnswer(t.Context(), 1000), func() {
+		ctx := hookContext{evaluate.WithMaxAnswer(t.Context(), 1000), func() {
 			res, err := leader.Do(t.Context(), other, member.TableVersion{})
 			others, errs = append(others, res.Revision), append(errs, err)
 		}}

@@ -135,7 +135,7 @@ func (h handler) Connected(id uint64) {
 // Lost implements peer.Handler.
 func (h handler) Lost(id uint64) {
 	h.m.network.noteLost(id)
-	h.m.leads.lost(id)
+	h.m.leads.onLost(id)
 }
 
 // Refused implements peer.Handler. The transport logs the reason.

@@ -11,8 +11,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/group"
 )
 
-// handOverLimit bounds the leadership transfer of a stopping member, during which requests wait. The transfer takes
-// this long only on a busy machine. An idle successor takes over at once.
+// handOverLimit is how long a stopping member may take to transfer its leadership. Requests wait during the transfer.
+// Only a busy machine needs this long: an idle successor takes over at once.
 const handOverLimit = 5 * time.Second
 
 // handover transfers the leadership of this member's groups to a successor.
@@ -23,8 +23,8 @@ type handover struct {
 	seq     *sequencerLink
 }
 
-// beforeStop transfers the leadership of all groups before this member stops, so that no group waits for an
-// election timeout and no request is left with an unknown outcome.
+// beforeStop transfers the leadership of all groups before this member stops. Otherwise the groups would wait for an
+// election timeout, and requests in flight would have an unknown outcome.
 func (ho *handover) beforeStop() {
 	if ho.err() != nil || ho.network.peers == nil || len(ho.backend.core.Replicas().Voters) <= 1 || !slices.ContainsFunc(ho.backend.replicas, ho.backend.leads) {
 		return
@@ -60,15 +60,15 @@ func (ho *handover) giveCoreForGood(ctx context.Context) {
 	}
 }
 
-// MoveLeader transfers core's leadership, and with it the sequencer role, to another voter. It returns
-// ErrUnhealthy if that member is disconnected, stopping or lagging, because all requests would wait for it. It
-// returns group.ErrTimeout if the member does not become the leader.
+// MoveLeader makes another voter the leader of core, and thus the sequencer. It returns ErrUnhealthy if the voter is
+// disconnected, stopping or lagging, and group.ErrTimeout if the voter does not become the leader.
 // REQUIRES: this member leads core.
 func (m *Member) MoveLeader(ctx context.Context, to uint64) error {
 	return m.handover.moveLeader(ctx, to)
 }
 
 func (ho *handover) moveLeader(ctx context.Context, to uint64) error {
+	// Refuse a voter that is not ready, because all requests would wait for it.
 	if to != ho.id.MemberID && (!ho.network.isConnected(to) || !ho.canBeSequencer(ctx, to)) {
 		if ctx.Err() != nil {
 			return ho.cause(ctx)
@@ -113,9 +113,8 @@ func (ho *handover) giveLead(ctx context.Context, to uint64) error {
 	}
 }
 
-// giveGroups transfers the leadership of this member's groups to the member that now leads core. It waits until other
-// members lead all groups, because the elections may need this member's vote. It returns early if core's leader cannot
-// take over.
+// giveGroups transfers the leadership of this member's groups to core's new leader. It returns early if that leader
+// cannot take over.
 func (ho *handover) giveGroups(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, ho.cfg.electionTimeout())
 	defer cancel()
@@ -125,6 +124,7 @@ func (ho *handover) giveGroups(ctx context.Context) {
 		if to == ho.id.MemberID || !ho.network.isConnected(to) || ho.network.isLeaving(to) || !ho.network.canElect() {
 			return
 		}
+		// Wait until another member leads every group, because the elections may need this member's vote.
 		moved := true
 		for _, r := range ho.backend.replicas[1:] {
 			if leader := r.Status().Leader; leader == 0 || leader == ho.id.MemberID {
@@ -138,20 +138,21 @@ func (ho *handover) giveGroups(ctx context.Context) {
 	}
 }
 
-// announceStop notifies the other members that this member is stopping, and waits until they have received the answers
-// to their forwarded requests. Members that run an older release reply at once, with an error.
+// announceStop tells the other members that this member is stopping. It waits until they have received the answers to
+// their forwarded requests.
 func (ho *handover) announceStop(ctx context.Context, ids []uint64) {
 	ctx, cancel := context.WithTimeout(ctx, ho.cfg.electionTimeout())
 	defer cancel()
 	var told sync.WaitGroup
 	for _, id := range ids {
+		// A member that runs an older release replies at once, with an error.
 		told.Go(func() { _, _ = ho.network.peers.Call(ctx, id, methodLeaving, nil) })
 	}
 	told.Wait()
 }
 
-// serveLeaving handles another member's announceStop. It returns once that member no longer leads core and has
-// answered all the calls that this member sent to it as the sequencer.
+// serveLeaving handles announceStop from the member with the given ID. It waits until that member has given up core's
+// leadership, and has answered all sequencer calls from this member.
 func (ho *handover) serveLeaving(ctx context.Context, id uint64) error {
 	ho.network.leaving.Store(id, true)
 	for {
@@ -165,8 +166,8 @@ func (ho *handover) serveLeaving(ctx context.Context, id uint64) error {
 	}
 }
 
-// successor returns the voter with the longest log in core, among the voters that can become the sequencer soon.
-// It returns 0 if there is no such voter, or no quorum to elect it.
+// successor picks the next sequencer: the voter with the longest log in core, among those ready to take over. It
+// returns 0 if no voter is ready, or if there is no quorum for an election.
 func (ho *handover) successor(ctx context.Context) uint64 {
 	if !ho.network.canElect() {
 		return 0

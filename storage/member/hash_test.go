@@ -14,8 +14,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
-// TestHashOfMuch checks that hashing a large state does not fill the block cache. A compaction must not change the hash
-// at the compacted revision. HashKV must also return the same hash if it cannot copy the state.
+// TestHashOfMuch checks that hashing a large state does not fill the block cache.
 func TestHashOfMuch(t *testing.T) {
 	c := newCluster(t, 1, func(cfg *member.Config) { cfg.CacheBytes = 8 << 20 })
 	n := c.nodes[0]
@@ -38,6 +37,7 @@ func TestHashOfMuch(t *testing.T) {
 	}
 	// EachVersion is called only to flush the memtables.
 	require.NoError(t, n.EachVersion(t.Context(), func(*mvcc.Version) error { return nil }))
+	// A compaction must not change the hash at the compacted revision.
 	head, before := hash(0), hash(rev)
 	n.do(&evaluate.Compact{Revision: rev})
 	require.NoError(t, n.CompactWait(t.Context(), rev))
@@ -47,6 +47,7 @@ func TestHashOfMuch(t *testing.T) {
 
 	compacted := hash(0)
 	require.NotEqual(t, head.Hash, compacted.Hash)
+	// HashKV must return the same hash if it cannot copy the state.
 	require.NoError(t, n.fs.RemoveAll("data/checkpoints"))
 	f, err := n.fs.Create("data/checkpoints", "")
 	require.NoError(t, err)
@@ -56,8 +57,7 @@ func TestHashOfMuch(t *testing.T) {
 	require.Equal(t, compacted, read)
 }
 
-// TestHashAtTheCompactedRevision: a compaction and its scrub do not change the hash at the compacted revision. This
-// holds even if no key remains, or if versions from before an earlier compaction remain.
+// TestHashAtTheCompactedRevision checks that compacting and scrubbing do not change the hash at the compacted revision.
 func TestHashAtTheCompactedRevision(t *testing.T) {
 	bothRoutes(t, func(t *testing.T, routes *route.Table) {
 		t.Helper()
@@ -81,6 +81,7 @@ func TestHashAtTheCompactedRevision(t *testing.T) {
 			_, err = m.HashKV(t.Context(), rev-1)
 			require.ErrorIs(t, err, mvcc.ErrCompacted)
 		}
+		// From the second round on, some versions are older than the previous compaction.
 		for round := range 3 {
 			for i := range 60 {
 				key := fmt.Appendf(nil, "%s%d", prefixes[i%4], i%7)
@@ -91,6 +92,7 @@ func TestHashAtTheCompactedRevision(t *testing.T) {
 			}
 			compact()
 		}
+		// The same must hold if no key remains.
 		do(t, m, &evaluate.DeleteRange{Key: []byte{0}, End: []byte{0xff}})
 		compact()
 		require.NoError(t, m.Close())

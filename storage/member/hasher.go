@@ -27,9 +27,10 @@ type HashResult struct {
 	Revision, HashRevision, CompactRevision int64
 }
 
-// HashKV returns a checksum of this member's history up to rev, or up to the newest revision if rev is 0. If rev is
-// the revision of the last compaction, HashKV returns the checksum and the compacted revision as they were before that
-// compaction, unless the member has restarted since the compaction.
+// HashKV returns a checksum of this member's history up to rev. A rev of 0 means the newest revision.
+//
+// If the last compaction was at rev, the result is the same as before that compaction, including CompactRevision. This
+// no longer holds after a restart.
 func (m *Member) HashKV(ctx context.Context, rev int64) (HashResult, error) {
 	began := m.cfg.Clock.Now()
 	res, err := m.hasher.hashAt(ctx, rev, m.hasher.rememberedHash)
@@ -37,8 +38,8 @@ func (m *Member) HashKV(ctx context.Context, rev int64) (HashResult, error) {
 	return res, err
 }
 
-// hashNow is like HashKV, but never uses the checksum from before a compaction. So its result is comparable
-// with that of a member that has just started.
+// hashNow is like HashKV, but never uses the checksum from before a compaction. So the result does not depend on
+// whether the member has restarted.
 func (hs *hasher) hashNow(ctx context.Context, rev int64) (HashResult, error) {
 	return hs.hashAt(ctx, rev, hs.hashCopy)
 }
@@ -59,8 +60,7 @@ func (hs *hasher) rememberedHash(ctx context.Context, rev int64) (hash uint32, c
 	for {
 		last := hs.compactions.lastEffective()
 		if rev == last {
-			// After this wait the scrubber has stored the compaction's checksum data in scrubber.tail, unless that
-			// failed.
+			// Wait for the scrubber. If it succeeds, it leaves the compaction's checksum data in scrubber.tail.
 			if err := hs.scrubber.wait(ctx, rev); err != nil {
 				return 0, 0, err
 			}
@@ -153,16 +153,16 @@ type sharedHash struct {
 	cancel  context.CancelFunc
 }
 
-// do calls the function hash and returns its result. If a call for the same span is already running, do waits for the
-// result of that call instead. The context passed to the function is cancelled once no caller is waiting.
-func (s *sharedHashes) do(ctx context.Context, span hashSpan, hash func(context.Context) (HashResult, error)) (HashResult, error) {
+// do runs compute and returns its result. Concurrent calls for the same span share one run, which is cancelled once no
+// caller is waiting.
+func (s *sharedHashes) do(ctx context.Context, span hashSpan, compute func(context.Context) (HashResult, error)) (HashResult, error) {
 	s.mu.Lock()
 	h := s.running[span]
 	if h == nil {
 		shared, cancel := context.WithCancel(context.WithoutCancel(ctx))
 		h = &sharedHash{cancel: cancel}
 		h.task = startTask(func() (err error) {
-			h.result, err = hash(shared)
+			h.result, err = compute(shared)
 			return err
 		})
 		if s.running == nil {

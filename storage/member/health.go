@@ -17,8 +17,7 @@ const (
 	maxLag = 5000
 	// minFreeBytes is the free disk space that the log and a flush of the state need.
 	minFreeBytes = 64 << 20
-	// stallTimeouts is the number of election timeouts for which pending work may make no progress before a health
-	// check fails.
+	// stallTimeouts is how long pending work may stall before a health check fails, in election timeouts.
 	stallTimeouts = 3
 )
 
@@ -27,10 +26,10 @@ type health struct {
 	*env
 	backend *backend
 
-	// The slices applying and committing hold one counter for each replica. The counter closing measures how long the
-	// closed revision has been stalled.
+	// applying and committing have one counter for each replica.
 	applying, committing []stallCounter
-	closing              stallCounter
+	// closing measures how long the closed revision has been stalled.
+	closing stallCounter
 }
 
 // Check is one health check of the member.
@@ -86,8 +85,8 @@ func (hl *health) groupProblem(leader, committed, applied uint64, stalled time.D
 	return nil
 }
 
-// proposalProblem returns an error if a group with a leader commits none of its proposals, which means that the
-// other members do not receive or accept them.
+// proposalProblem returns an error if a group has a leader but commits no proposals. In that case the other members are
+// not receiving the proposals, or are rejecting them.
 func (hl *health) proposalProblem(inFlight int64, stalled time.Duration) error {
 	if inFlight > 0 && stalled >= hl.stallTimeout() {
 		return fmt.Errorf("nothing was committed for %v, although %d proposals are pending", stalled, inFlight)
@@ -120,18 +119,18 @@ func (hl *health) stallTimeout() time.Duration { return stallTimeouts * hl.cfg.e
 
 // stallCounter counts the ticks for which a position has not advanced towards its goal.
 type stallCounter struct {
-	// at is the position at the last tick. Only the method look accesses it.
-	at    uint64
-	ticks atomic.Int64
+	// lastPos is the position at the last tick. Only observe accesses it.
+	lastPos uint64
+	ticks   atomic.Int64
 }
 
-func (s *stallCounter) look(at, goal uint64) {
-	if at != s.at || at >= goal {
+func (s *stallCounter) observe(at, goal uint64) {
+	if at != s.lastPos || at >= goal {
 		s.ticks.Store(0)
 	} else {
 		s.ticks.Add(1)
 	}
-	s.at = at
+	s.lastPos = at
 }
 
 func (hl *health) stalledFor(s *stallCounter) time.Duration {
@@ -142,8 +141,8 @@ func (hl *health) stalledFor(s *stallCounter) time.Duration {
 func (hl *health) tick() {
 	for i, r := range hl.backend.replicas {
 		applied := r.AppliedIndex()
-		hl.applying[i].look(applied, r.Status().Commit)
-		hl.committing[i].look(applied, applied+uint64(min(r.InFlight(), 1)))
+		hl.applying[i].observe(applied, r.Status().Commit)
+		hl.committing[i].observe(applied, applied+uint64(min(r.InFlight(), 1)))
 	}
-	hl.closing.look(uint64(hl.backend.line.Closed()), uint64(hl.backend.line.Present()))
+	hl.closing.observe(uint64(hl.backend.line.Closed()), uint64(hl.backend.line.Present()))
 }

@@ -10,8 +10,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// heldReader reads the state for clients, whose requests may arrive during shutdown. Each read keeps the databases
-// open, and is cancelled when the member stops.
+// heldReader is a Reader that is safe to use during shutdown, when client requests may still arrive. Each read holds
+// the databases open, and is cancelled when the member stops.
 type heldReader struct {
 	evaluate.Reader
 	env *env

@@ -15,9 +15,9 @@ import (
 
 // HistoryConfig specifies which versions are kept after a compaction frees them.
 type HistoryConfig struct {
-	// Limits apply to all resources except those in Resources, which is keyed by the path below Prefix
-	// (route.PathOf).
+	// Limits apply to every resource that is not in Resources.
 	history.Limits
+	// Resources has the limits of individual resources, keyed by their path below Prefix (route.PathOf).
 	Resources map[string]history.Limits
 	// Prefix is kube-apiserver's --etcd-prefix.
 	Prefix route.Prefix
@@ -88,20 +88,20 @@ func (kh *keyHistory) usable() *history.Store {
 	return kh.store
 }
 
-// revisionAt returns the revision at a Moment. If at is the zero Moment, it returns the value of unset.
-func (kh *keyHistory) revisionAt(at Moment, unset, head int64) (int64, error) {
+// revisionAt returns the revision at a Moment, or fallback for the zero Moment.
+func (kh *keyHistory) revisionAt(at Moment, fallback, head int64) (int64, error) {
 	switch {
 	case at.Revision > head:
 		return 0, mvcc.ErrFutureRevision
 	case at.Revision > 0:
 		return at.Revision, nil
 	case at.Time.IsZero():
-		return unset, nil
+		return fallback, nil
 	}
 	rev, known := head, head <= 1 // A new store has no revision that could have a timestamp.
 	for _, r := range kh.backend.replicas {
-		// All groups share one revision line, so the result must be below every revision that any group has recorded
-		// with a time after at.Time.
+		// Find the group's first revision with a later timestamp. All groups share one revision line, so the result
+		// must be below that revision.
 		after, later, err := r.store.MomentAfter(at.Time)
 		if err != nil {
 			return 0, err
@@ -149,18 +149,18 @@ func (kh *keyHistory) timeOf(rev int64) (t time.Time, err error) {
 
 // extent describes how far back the history reaches. If the extent has changed, versions may have been dropped.
 type extent struct {
-	// unbroken is the revision from which the member has seen all changes without a gap. The field since holds the
-	// approximate time of that revision, or zero if that is unknown.
-	unbroken int64
-	since    time.Time
-	// forgotten counts the time slots (ten minutes of versions each) that the history store has dropped.
-	forgotten int64
+	// sinceRev is the revision from which the member has seen all changes without a gap.
+	sinceRev int64
+	// sinceTime is the approximate time of sinceRev, or zero if unknown.
+	sinceTime time.Time
+	// droppedSlots counts the time slots (ten minutes of versions each) that the history store has dropped.
+	droppedSlots int64
 }
 
 func (kh *keyHistory) extent() (e extent) {
 	a := kh.usable()
 	if a != nil {
-		e.forgotten = a.Slots.Load()
+		e.droppedSlots = a.Slots.Load()
 	}
 	for _, r := range kh.backend.replicas {
 		from, at := r.store.Scrubbed(), time.Time{}
@@ -169,21 +169,21 @@ func (kh *keyHistory) extent() (e extent) {
 				from, at = all[len(all)-1].From, all[len(all)-1].Since
 			}
 		}
-		if from > e.unbroken {
-			e.unbroken, e.since = from, at
+		if from > e.sinceRev {
+			e.sinceRev, e.sinceTime = from, at
 		}
 	}
 	return e
 }
 
-// checkNotForgotten returns ErrForgotten if the history has dropped requested versions from the interval that h
-// describes as complete. The parameter have is the history's extent before the versions were read.
-func (kh *keyHistory) checkNotForgotten(have extent, span mvcc.Span, h *VersionsHead) error {
-	if h.From == 0 || kh.extent() == have {
+// checkNotForgotten returns ErrForgotten if versions that h promises were dropped from the history during a read.
+// oldExtent is the history's extent before that read.
+func (kh *keyHistory) checkNotForgotten(oldExtent extent, span mvcc.Span, h *VersionsHead) error {
+	if h.From == 0 || kh.extent() == oldExtent {
 		return nil
 	}
 	now := VersionsHead{Revision: h.Revision}
-	if err := kh.since(span, &now); err != nil {
+	if err := kh.setSince(span, &now); err != nil {
 		return err
 	}
 	if now.Since > max(h.Since, h.From) {
@@ -192,10 +192,10 @@ func (kh *keyHistory) checkNotForgotten(have extent, span mvcc.Span, h *Versions
 	return nil
 }
 
-// since sets h.Since and h.SinceTime to the revision and the time from which the history of span is complete.
-func (kh *keyHistory) since(span mvcc.Span, h *VersionsHead) (err error) {
+// setSince sets h.Since and h.SinceTime to the revision and the time from which the history of span is complete.
+func (kh *keyHistory) setSince(span mvcc.Span, h *VersionsHead) (err error) {
 	a, e := kh.usable(), kh.extent()
-	h.Since, h.SinceTime = e.unbroken, e.since
+	h.Since, h.SinceTime = e.sinceRev, e.sinceTime
 	if h.Since > 0 && h.SinceTime.IsZero() {
 		if h.SinceTime, err = kh.timeOf(h.Since); err != nil {
 			return err
@@ -214,17 +214,19 @@ func (kh *keyHistory) since(span mvcc.Span, h *VersionsHead) (err error) {
 	if errors.Is(err, ErrNoTimestamps) && !later {
 		return nil
 	}
-	// Move the start of the history forward if either the revision or the time is later. The times alone are not
-	// enough, because many revisions share a timestamp, and h.SinceTime may be later than the real time of h.Since.
+	// Compare the revisions as well as the times. Many revisions share a timestamp, and h.SinceTime may be later than
+	// the real time of h.Since.
 	if rev > h.Since || later {
 		h.Since, h.SinceTime = max(h.Since, rev), at
 	}
 	return err
 }
 
-// Replaced calls fn for each resource and each interval of length history.Step, with the total size of the keys and
-// values that were replaced or deleted in that interval. A resource is named by its path below --etcd-prefix. Replaced
-// covers only the versions in the history, and returns false if the member has no usable history.
+// Replaced reports how many bytes of keys and values were replaced or deleted over time, according to the history. It
+// returns false if the member has no usable history.
+//
+// fn is called for each resource and each interval of length history.Step. A resource is named by its path below
+// --etcd-prefix.
 func (m *Member) Replaced(ctx context.Context, fn func(begin time.Time, resource string, bytes int64)) (ok bool, err error) {
 	err = m.reading(ctx, func(ctx context.Context) error {
 		a := m.history.usable()

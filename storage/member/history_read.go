@@ -15,14 +15,14 @@ import (
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
-// Moment is a point in the history: a revision, or the newest revision at a time. The zero Moment means the
-// beginning of the history in a From field, and its end in a To field.
+// Moment is a point in the history, given as a revision or as a time. A time stands for the newest revision at that
+// time. As a bound of an interval, the zero Moment means no bound.
 type Moment struct {
 	Revision int64
 	Time     time.Time
 }
 
-// VersionsRequest asks, for each key, for the version that was current at From and all later versions up to To.
+// VersionsRequest selects versions of keys: the version that was current at From, and all later versions up to To.
 type VersionsRequest struct {
 	// Key and End select the keys, as in a Range request.
 	Key, End []byte
@@ -34,9 +34,9 @@ type VersionsRequest struct {
 	From, To Moment
 	// Serializable reads this member's state without consulting the sequencer.
 	Serializable bool
-	// Changed omits the keys that have no version after From. Their values are not read.
+	// If Changed is set, keys that have no version after From are omitted. Their values are not read.
 	Changed bool
-	// Few makes Versions read in small batches. It suits a caller that needs only the first few versions.
+	// If Few is set, Member.Versions reads in small batches. This suits a caller that needs only the first versions.
 	Few bool
 	// Visible reports whether the caller may see a key; nil allows all keys. Versions of hidden keys are neither
 	// buffered nor emitted. Visible may be called several times for a key, and must not retain the key.
@@ -47,12 +47,11 @@ type VersionsRequest struct {
 type VersionsHead struct {
 	// Revision is the newest revision. From and To are the revisions of the requested moments.
 	Revision, From, To int64
-	// Since is the revision since which this member's history is complete, or 0 for the beginning.
-	// SinceTime is its approximate time, or zero if that is unknown.
-	Since     int64
+	// Since is the revision from which this member's history is complete, or 0 if nothing is missing.
+	Since int64
+	// SinceTime is the approximate time of that revision, or zero if unknown.
 	SinceTime time.Time
-	// Partly is true if no history is kept for some of the keys, so that their versions reach back only to the last
-	// compaction.
+	// Partly is true if some of the keys have no history. Their versions reach back only to the last compaction.
 	Partly bool
 }
 
@@ -77,9 +76,10 @@ const (
 	fewBytes      = 64 << 10
 )
 
-// Versions calls begin once, and then calls emit for each version, ordered by key and then from oldest to newest. The
-// versions include deletions after r.From, and the compacted versions that the history still has. emit may retain its
-// argument.
+// Versions calls begin once, and then emit for each version, ordered by key and then from oldest to newest. emit may
+// retain its argument.
+//
+// Deletions after r.From are included. So are compacted versions, if the history still has them.
 func (m *Member) Versions(ctx context.Context, r *VersionsRequest, begin func(*VersionsHead) error, emit func(*PastVersion) error) error {
 	return m.history.versions(ctx, r, begin, emit)
 }
@@ -91,10 +91,10 @@ func (kh *keyHistory) versions(ctx context.Context, r *VersionsRequest, begin fu
 	}
 	h := VersionsHead{Revision: head, To: head}
 	spans := []mvcc.Span{mvcc.SpanOf(r.Key, r.End)}
-	// For a single key, delay computing h.Since and calling begin until the first versions have been read, so that
-	// h.Since is valid for those versions.
+	// For a single key, read the first versions before computing h.Since and calling begin. Then h.Since is valid for
+	// those versions.
 	begun := !spans[0].Single() || len(r.Start) > 0 || r.Namespace != ""
-	var have extent
+	var oldExtent extent
 	err = kh.reading(ctx, func(ctx context.Context) (err error) {
 		if h.From, err = kh.revisionAt(r.From, 0, head); err == nil {
 			h.To, err = kh.revisionAt(r.To, head, head)
@@ -105,11 +105,11 @@ func (kh *keyHistory) versions(ctx context.Context, r *VersionsRequest, begin fu
 		if err != nil {
 			return err
 		}
-		have = kh.extent()
+		oldExtent = kh.extent()
 		if !begun {
 			return nil
 		}
-		if err := kh.since(spans[0], &h); err != nil || r.Namespace == "" {
+		if err := kh.setSince(spans[0], &h); err != nil || r.Namespace == "" {
 			return err
 		}
 		spans, err = kh.namespace(ctx, spans[0], r.Namespace)
@@ -132,7 +132,7 @@ func (kh *keyHistory) versions(ctx context.Context, r *VersionsRequest, begin fu
 		if span.Empty() {
 			continue
 		}
-		w := window{wanted: h, changed: r.Changed, visible: r.Visible, limit: limit, lo: place{key: span.Key}}
+		w := window{head: h, changed: r.Changed, visible: r.Visible, limit: limit, lo: place{key: span.Key}}
 		for more := true; more; {
 			err := kh.reading(ctx, func(ctx context.Context) error {
 				if !r.Few && !span.Single() {
@@ -144,10 +144,10 @@ func (kh *keyHistory) versions(ctx context.Context, r *VersionsRequest, begin fu
 					return err
 				}
 				if !begun {
-					have = kh.extent()
-					return kh.since(span, &h)
+					oldExtent = kh.extent()
+					return kh.setSince(span, &h)
 				}
-				return kh.checkNotForgotten(have, mvcc.SpanOf(r.Key, r.End), &h)
+				return kh.checkNotForgotten(oldExtent, mvcc.SpanOf(r.Key, r.End), &h)
 			})
 			if err == nil && !begun {
 				begun, err = true, begin(&h)
@@ -186,8 +186,8 @@ func (m *Member) EachVersion(ctx context.Context, fn func(*mvcc.Version) error) 
 				}
 				return nil
 			})
-			// Retry if a group has meanwhile received a snapshot with a bulk delete whose tombstones are not written
-			// yet.
+			// ErrNoTombstones means that a snapshot has meanwhile brought in an unfinished bulk delete. Retry in that
+			// case.
 			if !errors.Is(err, mvcc.ErrNoTombstones) {
 				return err
 			}
@@ -195,16 +195,15 @@ func (m *Member) EachVersion(ctx context.Context, fn func(*mvcc.Version) error) 
 	})
 }
 
-// namespace returns the spans that hold a Kubernetes namespace and its objects. The parameter registry is the span of
-// all keys under --etcd-prefix.
-func (kh *keyHistory) namespace(ctx context.Context, registry mvcc.Span, name string) ([]mvcc.Span, error) {
-	prefix := route.Prefix(strings.TrimSuffix(string(registry.Key), "/"))
+// namespace returns the spans that hold a Kubernetes namespace and its objects. allKeys is the span of --etcd-prefix.
+func (kh *keyHistory) namespace(ctx context.Context, allKeys mvcc.Span, name string) ([]mvcc.Span, error) {
+	prefix := route.Prefix(strings.TrimSuffix(string(allKeys.Key), "/"))
 	if prefix == "" {
 		prefix = "/"
 	}
 	paths := map[string]bool{}
 	for _, r := range kh.backend.replicas {
-		err := r.store.Skim(ctx, registry, func(key []byte) []byte {
+		err := r.store.Skim(ctx, allKeys, func(key []byte) []byte {
 			path := prefix.ResourcePath(key)
 			if path == nil {
 				return append(bytes.Clone(key), 0)
@@ -232,10 +231,10 @@ func (kh *keyHistory) namespace(ctx context.Context, registry mvcc.Span, name st
 		of := []byte(path + name + "/")
 		spans = append(spans, mvcc.Span{Key: of, End: prefixEnd(of)})
 	}
-	spans = slices.DeleteFunc(spans, func(s mvcc.Span) bool { return !registry.Contains(s.Key) })
+	spans = slices.DeleteFunc(spans, func(s mvcc.Span) bool { return !allKeys.Contains(s.Key) })
 	for i := range spans {
-		if !registry.Contains(spans[i].End) {
-			spans[i].End = registry.End
+		if !allKeys.Contains(spans[i].End) {
+			spans[i].End = allKeys.End
 		}
 	}
 	slices.SortFunc(spans, func(a, b mvcc.Span) int { return bytes.Compare(a.Key, b.Key) })
@@ -263,7 +262,7 @@ func (kh *keyHistory) fill(ctx context.Context, w *window, span mvcc.Span) error
 		}
 	}
 	if a := kh.usable(); a != nil {
-		since, err := kh.timeOf(w.wanted.From)
+		since, err := kh.timeOf(w.head.From)
 		if err != nil {
 			return err
 		}
@@ -288,7 +287,7 @@ func (kh *keyHistory) fill(ctx context.Context, w *window, span mvcc.Span) error
 // versionsOf adds the versions in a group's state to a window.
 func (kh *keyHistory) versionsOf(ctx context.Context, r *replica, span mvcc.Span, w *window) error {
 	for {
-		err := r.store.Versions(ctx, span, w.wanted.To, w.wants, w.add)
+		err := r.store.Versions(ctx, span, w.head.To, w.wants, w.add)
 		if !errors.Is(err, mvcc.ErrBulkDiffers) {
 			return err
 		}

@@ -243,8 +243,8 @@ type frozen struct {
 
 func (c *frozen) Now() time.Time { return c.now }
 
-// TestSinceWithinASecond stops the clock, so that the history starts and drops its oldest part at the same time.
-// VersionsHead.Since must still exclude the dropped part.
+// TestSinceWithinASecond checks that VersionsHead.Since excludes dropped versions even if all timestamps are equal. The
+// test freezes the clock.
 func TestSinceWithinASecond(t *testing.T) {
 	now := &frozen{now: clock.Real{}.Now()}
 	c := newCluster(t, 1, func(cfg *member.Config) { cfg.Clock = now })

@@ -54,7 +54,7 @@ func TestWindow(t *testing.T) {
 				want = append(want, fmt.Sprint(string(v.Key), v.Rev))
 			}
 		}
-		w := window{wanted: wanted, limit: 200 + rng.IntN(5000), lo: place{key: []byte("k")}}
+		w := window{head: wanted, limit: 200 + rng.IntN(5000), lo: place{key: []byte("k")}}
 		for more := true; more; more = w.next() {
 			windows++
 			for _, r := range runs {
@@ -75,8 +75,8 @@ func TestWindow(t *testing.T) {
 	require.Greater(t, windows, 900, "too few cases needed several windows")
 }
 
-// TestWindowOfChanges spreads versions over the state and the history, with some in both. Keys that did not change in
-// the requested revisions must be omitted, no matter where a window ends.
+// TestWindowOfChanges checks that unchanged keys are omitted, no matter where a window ends. Each version is in the
+// state, in the history, or in both.
 func TestWindowOfChanges(t *testing.T) {
 	cut := 0
 	for seed := range uint64(500) {
@@ -115,7 +115,7 @@ func TestWindowOfChanges(t *testing.T) {
 		}
 		maps.DeleteFunc(want, func(_ string, shown bool) bool { return !shown })
 		got := map[string]bool{}
-		w := window{wanted: wanted, changed: true, limit: 200 + rng.IntN(3000), lo: place{key: []byte("k")}}
+		w := window{head: wanted, changed: true, limit: 200 + rng.IntN(3000), lo: place{key: []byte("k")}}
 		for more := true; more; more = w.next() {
 			for i := range state {
 				ok, err := w.wants(state[i].Key, state[i].Rev)
@@ -136,7 +136,7 @@ func TestWindowOfChanges(t *testing.T) {
 				if w.shows(i) {
 					got[fmt.Sprint(string(v.Key), v.Rev)] = true
 				}
-				if i == len(w.all)-1 && w.ended && v.Rev.Main <= wanted.From && w.shows(i) {
+				if i == len(w.all)-1 && w.hasHi && v.Rev.Main <= wanted.From && w.shows(i) {
 					cut++
 				}
 			}

@@ -76,8 +76,8 @@ func ParseInitialCluster(value, token string) (InitialCluster, error) {
 
 	ids := make([]uint64, len(c.Members))
 	for i, m := range c.Members {
-		// Two members can get the same ID, because it is a hash of the concatenated URLs, and different lists can have
-		// the same concatenation. The ID 0 is refused too, because raft reserves it to mean no member.
+		// Two members can get the same ID: it is a hash of the concatenated URLs, and different lists can concatenate
+		// to the same string. Also refuse the ID 0, which means "no member" in raft.
 		if j := slices.Index(ids[:i], m.ID); j >= 0 || m.ID == 0 {
 			return InitialCluster{}, fmt.Errorf("error setting up initial cluster: the id %s of member %q cannot be used; change its peer URLs", FormatID(m.ID), m.Name)
 		}
@@ -121,8 +121,8 @@ func ResolveTCP(ctx context.Context, hostPort string) (string, error) {
 	return net.JoinHostPort(best.Unmap().String(), port), nil
 }
 
-// CheckAdvertised checks that the cluster has a member with the given name, and that its peer URLs equal advertised
-// (--initial-advertise-peer-urls). It resolves host names only if the URLs differ as text.
+// CheckAdvertised checks that the named member is in the cluster, and that its peer URLs match
+// --initial-advertise-peer-urls. It resolves host names only if the URLs differ as text.
 func (c InitialCluster) CheckAdvertised(ctx context.Context, name string, advertised []string, resolve Resolver) error {
 	m, err := c.Member(name)
 	if err != nil {
@@ -180,9 +180,8 @@ func sameEndpoints(ctx context.Context, a, b []string, resolve Resolver) error {
 	})
 }
 
-// differ returns an error if two lists of URLs differ. Before comparing, it replaces each URL's host with the result
-// of the function host.
-func differ(a, b []string, host func(*url.URL) (string, error)) error {
+// differ returns an error if two lists of URLs differ after mapHost has replaced each URL's host.
+func differ(a, b []string, mapHost func(*url.URL) (string, error)) error {
 	var lists [2][]string
 	for i, urls := range [][]string{a, b} {
 		for _, s := range urls {
@@ -190,7 +189,7 @@ func differ(a, b []string, host func(*url.URL) (string, error)) error {
 			if err != nil {
 				return err
 			}
-			h, err := host(u)
+			h, err := mapHost(u)
 			if err != nil {
 				return err
 			}

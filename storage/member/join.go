@@ -24,8 +24,10 @@ type joinAnswer struct {
 	Origin  origin        `json:"origin,omitzero"`
 }
 
-// joinQuestion selects the members in a joinAnswer. On the wire it is followed by the caller's newest readable
-// format level, as a uvarint; a missing level means group.FirstFormats. It is part of the protocol between members.
+// joinQuestion selects which member list a joinAnswer contains. It is part of the protocol between members.
+//
+// On the wire it is followed by a uvarint: the newest format level that the caller can read. A missing level means
+// group.FirstFormats.
 type joinQuestion byte
 
 const (
@@ -44,8 +46,8 @@ func (m *Member) serveJoin(ctx context.Context, payload []byte) ([]byte, error) 
 		theirs = group.Formats(level)
 	}
 	if len(payload) > 0 && joinQuestion(payload[0]) == currentMembers {
-		// Limit the wait for the sequencer, because there may be none until the caller has joined. This is the case
-		// when the caller is the cluster's second member.
+		// Do not wait long for the sequencer. If the caller is the cluster's second member, there may be no sequencer
+		// until the caller has joined.
 		ctx, cancel := context.WithTimeout(ctx, m.cfg.electionTimeout())
 		defer cancel()
 		if members, err := m.MembersNow(ctx); err == nil {
@@ -134,8 +136,8 @@ func othersOf(initial InitialCluster, self InitialMember) (urls []string) {
 	return urls
 }
 
-// meet connects a member that has just joined to the other members. It returns once this member has received the
-// member list with core's state.
+// meet connects this member to the others after it has joined. It returns once core's state, which includes the member
+// list, has arrived.
 func (ms *membership) meet(ctx context.Context) {
 	if len(ms.list()) > 0 {
 		return
@@ -176,15 +178,15 @@ func countURLs(members []Info) int {
 	return n
 }
 
-// askFirst asks all URLs at once, so that a silent member delays nothing, and returns the first answer. It
-// prefers an answer that lists one of the wanted peer URLs, because a member that has just started may not
-// know the caller yet.
-func askFirst(ctx context.Context, cfg Config, urls []string, which joinQuestion, wanted []string) (joinAnswer, error) {
+// askFirst returns the first answer from any of urls. It prefers an answer that lists one of selfURLs, the caller's
+// peer URLs.
+func askFirst(ctx context.Context, cfg Config, urls []string, which joinQuestion, selfURLs []string) (joinAnswer, error) {
 	ctx, cancel := context.WithTimeout(ctx, joinTimeout)
 	defer cancel()
 	question := binary.AppendUvarint([]byte{byte(which)}, uint64(cfg.Formats))
 	answers := make(chan joinAnswer, len(urls))
 	failures := make(chan error, len(urls))
+	// Ask all members at once, so that a silent member causes no delay.
 	for _, url := range urls {
 		go func() {
 			reply, err := peer.Ask(ctx, []string{url}, cfg.origin(), methodJoin, question)
@@ -204,9 +206,10 @@ func askFirst(ctx context.Context, cfg Config, urls []string, which joinQuestion
 	for range urls {
 		select {
 		case answer := <-answers:
-			if len(wanted) == 0 || answer.has(wanted) {
+			if len(selfURLs) == 0 || answer.has(selfURLs) {
 				return answer, nil
 			}
+			// A member that has just started may not know the caller yet. Wait for a better answer.
 			other = &answer
 		case err := <-failures:
 			errs = append(errs, err)

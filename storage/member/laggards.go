@@ -11,20 +11,19 @@ import (
 	"github.com/pebbledash/pebbledash/storage/group"
 )
 
-// A replica that needs truncated log entries receives a snapshot, and then needs the entries after the snapshot. If
-// those were truncated during the transfer, it would need another snapshot, and never catch up. So the leader keeps
-// the log from the snapshot's index until the replica has fetched those entries.
+// A replica that lags behind the truncated log catches up in two steps: it receives a snapshot, and then the later log
+// entries. The leader keeps these entries until the replica has fetched them. Otherwise they could be truncated during
+// each transfer, and the replica would need one snapshot after another.
 
 const (
 	// defaultHeldLogBytes holds about ten minutes of a busy cluster's writes.
 	defaultHeldLogBytes = 1 << 30
-	// laggardPatience is the number of election timeouts for which a laggard may be silent before the leader stops
-	// keeping the log for it.
+	// laggardPatience is how long the leader keeps the log for a silent laggard, in election timeouts.
 	laggardPatience = 10
-	// minPause and maxPause bound the backoff after a failed snapshot. After a long attempt, the backoff is
-	// extended to the attempt's duration, up to maxCostlyPause.
-	minPause       = 500 * time.Millisecond
-	maxPause       = 5 * time.Second
+	// minPause and maxPause bound the exponential backoff after a failed snapshot.
+	minPause = 500 * time.Millisecond
+	maxPause = 5 * time.Second
+	// A slow attempt extends the backoff to the attempt's duration, up to maxCostlyPause.
 	maxCostlyPause = time.Minute
 )
 
@@ -45,8 +44,8 @@ type laggards struct {
 type laggard struct {
 	to, term uint64
 	state    laggardState
-	// behind is a log index: the entries after it are kept for this replica, unless state is laggardFailed.
-	behind uint64
+	// keepAfter is the index after which the log is kept for this replica. Nothing is kept in state laggardFailed.
+	keepAfter uint64
 	// failures counts consecutive failed snapshots. reason is the text of the last error.
 	failures int
 	reason   string
@@ -67,11 +66,11 @@ const (
 func (ls *laggards) begin(m *raftpb.Message) *laggard {
 	ls.mu.Lock()
 	defer ls.mu.Unlock()
-	l := &laggard{to: m.GetTo(), term: m.GetTerm(), behind: m.GetSnapshot().GetMetadata().GetIndex()}
+	l := &laggard{to: m.GetTo(), term: m.GetTerm(), keepAfter: m.GetSnapshot().GetMetadata().GetIndex()}
 	if before := ls.all[l.to]; before != nil {
 		l.failures, l.reason = before.failures, before.reason
 		if before.state == laggardRestored && before.term == l.term {
-			l.behind = min(l.behind, before.behind) // The previous snapshot may still be used.
+			l.keepAfter = min(l.keepAfter, before.keepAfter) // The previous snapshot may still be used.
 		}
 	}
 	if ls.all == nil {
@@ -126,14 +125,14 @@ func (ls *laggards) keptBehind() uint64 {
 	behind := uint64(math.MaxUint64)
 	for _, l := range ls.all {
 		if l.state != laggardFailed {
-			behind = min(behind, l.behind)
+			behind = min(behind, l.keepAfter)
 		}
 	}
 	return behind
 }
 
-// lacks reports whether a replica is waiting for another snapshot because the last one failed in the given term. It
-// returns false during a transfer, which the receiving member reports itself (serveReach).
+// lacks reports whether a replica's last snapshot failed in the given term, so that the replica needs another. It
+// returns false during a transfer. The receiving member reports that case itself, in serveReach.
 func (ls *laggards) lacks(id, term uint64) bool {
 	ls.mu.Lock()
 	defer ls.mu.Unlock()
@@ -141,23 +140,22 @@ func (ls *laggards) lacks(id, term uint64) bool {
 	return l != nil && l.term == term && l.state == laggardFailed
 }
 
-// follow drops the laggards that have caught up or are gone, according to the given replication progress. A replica
-// that is receiving a snapshot never counts as gone, because the transfer may delay all its other messages. The
-// parameter enough is the log index at which a replica counts as caught up, because the entries after that index are
-// kept anyway.
-func (ls *laggards) follow(all map[uint64]group.Progress, enough uint64, isGone func(uint64) bool) {
+// follow updates the laggards from raft's progress, and drops those that have caught up or are gone. The log after
+// caughtUpIndex is kept anyway, so a replica that reaches this index has caught up.
+func (ls *laggards) follow(progress map[uint64]group.Progress, caughtUpIndex uint64, isGone func(uint64) bool) {
 	ls.mu.Lock()
 	defer ls.mu.Unlock()
 	for id, l := range ls.all {
-		pr, ok := all[id]
+		pr, ok := progress[id]
 		switch {
 		case !ok:
 			delete(ls.all, id)
 		case l.state == laggardSent:
-		case pr.Match >= max(enough, l.behind) || isGone(id):
+			// The transfer may delay all other messages of the replica, so silence does not mean that it is gone.
+		case pr.Match >= max(caughtUpIndex, l.keepAfter) || isGone(id):
 			delete(ls.all, id)
 		default:
-			l.behind = max(l.behind, pr.Match)
+			l.keepAfter = max(l.keepAfter, pr.Match)
 		}
 	}
 }
@@ -168,7 +166,7 @@ func (ls *laggards) giveUp() (ids []uint64) {
 	ls.mu.Lock()
 	defer ls.mu.Unlock()
 	for id, l := range ls.all {
-		if l.state != laggardFailed && l.behind <= behind {
+		if l.state != laggardFailed && l.keepAfter <= behind {
 			l.state = laggardFailed
 			ids = append(ids, id)
 		}

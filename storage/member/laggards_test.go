@@ -9,8 +9,8 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// TestLastSnapshot checks that the outcome of a snapshot is no longer reported to raft once raft has requested a newer
-// snapshot for the same member.
+// TestLastSnapshot checks that a newer snapshot for a member supersedes the older one, whose outcome must not be
+// reported to raft.
 func TestLastSnapshot(t *testing.T) {
 	var ls laggards
 	ask := func(to uint64) *laggard {

@@ -20,26 +20,26 @@ type leadKeeper struct {
 	pauses   *pauses
 	handover *handover
 
-	// since counts, for each group, the ticks since the last attempt to move its leadership.
-	since []int
+	// ticksSinceMove counts, for each group, the ticks since the last attempt to move its leadership.
+	ticksSinceMove []int
 	// leader holds each group's last known leader, or 0 once that leader is lost.
 	leader []uint64
-	// elected is the tick at which core's leader last changed.
-	elected uint64
+	// electedAt is the tick at which core's leader last changed.
+	electedAt uint64
 	// ledCore reports whether this member led core at the last check.
 	ledCore bool
-	// waiting counts the ticks for which this member has led core without being the sequencer.
-	waiting int
-	// isSlow reports whether the log write in progress has already caused a warning that the disk is slow.
-	isSlow bool
+	// waitTicks counts the ticks for which this member has led core without being the sequencer.
+	waitTicks int
+	// warnedSlow is true once the log write in progress has been reported as slow.
+	warnedSlow bool
 }
 
-// loop makes core's leader lead all groups or, with SpreadLeaders, moves each group to its home member. At each
-// tick it also resends the sequencer's promise, which may have been lost, and checks for pauses and stalls.
+// loop makes core's leader lead all groups. With SpreadLeaders it moves each group to its home member instead. It also
+// runs the member's periodic checks.
 func (g *leadKeeper) loop(ctx context.Context) {
 	ticker := g.cfg.Clock.NewTicker(g.cfg.TickInterval)
 	defer ticker.Stop()
-	g.since, g.leader = make([]int, len(g.backend.replicas)), make([]uint64, len(g.backend.replicas))
+	g.ticksSinceMove, g.leader = make([]int, len(g.backend.replicas)), make([]uint64, len(g.backend.replicas))
 	for {
 		news := g.seq.changed.wait()
 		select {
@@ -49,10 +49,11 @@ func (g *leadKeeper) loop(ctx context.Context) {
 			g.look()
 		case <-ticker.C():
 			g.network.ticks.Add(1)
-			for i := range g.since {
-				g.since[i]++
+			for i := range g.ticksSinceMove {
+				g.ticksSinceMove[i]++
 			}
 			g.look()
+			// Resend the sequencer's promise, in case it was lost.
 			g.promises.send()
 			g.pauses.tick()
 			g.health.tick()
@@ -66,8 +67,8 @@ func (g *leadKeeper) look() {
 	leads := g.backend.core.Status().Leader == g.id.MemberID
 	if leads && !g.ledCore {
 		// This member has just become core's leader. Let it move the groups' leadership without the usual delay.
-		for i := range g.since {
-			g.since[i] = g.cfg.ElectionTicks
+		for i := range g.ticksSinceMove {
+			g.ticksSinceMove[i] = g.cfg.ElectionTicks
 		}
 	}
 	g.ledCore = leads
@@ -83,30 +84,30 @@ func (g *leadKeeper) lookAt(i int, r *replica, leadsCore bool) {
 	isLost := func(id uint64) bool { return g.network.isAway(id) || !r.Replicas().Has(id) }
 	leaderless := s.Leader == 0 || isLost(s.Leader)
 	if !leaderless {
-		g.leader[i], g.since[i] = s.Leader, max(g.since[i], 0) // An election is over.
+		g.leader[i], g.ticksSinceMove[i] = s.Leader, max(g.ticksSinceMove[i], 0) // An election is over.
 	} else if last := g.leader[i]; last != 0 && isLost(last) {
-		// This member may have asked the leader for a transfer. Stop waiting for that, because the leader is lost.
-		g.leader[i], g.since[i] = 0, g.cfg.ElectionTicks
+		// The leader is lost, so stop waiting for any transfer that this member has requested from it.
+		g.leader[i], g.ticksSinceMove[i] = 0, g.cfg.ElectionTicks
 	}
-	if g.since[i] < g.cfg.ElectionTicks/2 {
+	if g.ticksSinceMove[i] < g.cfg.ElectionTicks/2 {
 		return
 	}
 	switch {
 	case s.Leader == g.id.MemberID && g.cfg.SpreadLeaders:
 		if home := g.home(r); home != g.id.MemberID && !g.network.isAway(home) && !g.network.isLeaving(home) {
-			g.since[i] = 0
+			g.ticksSinceMove[i] = 0
 			r.GiveLead(home)
 		}
 	case !leadsCore || s.Leader == g.id.MemberID:
 	case leaderless:
-		// Delay the next attempt by two election timeouts. This member cannot win if its log is behind, and the other
-		// members then need up to that long to elect a leader.
-		g.since[i] = -2 * g.cfg.ElectionTicks
+		// If this member's log is behind, it will lose the election. Delay the next attempt by two election timeouts,
+		// so that the other members have time to elect a leader.
+		g.ticksSinceMove[i] = -2 * g.cfg.ElectionTicks
 		if !g.promises.lagsIn(i) {
 			r.TakeLead(true)
 		}
 	case !g.cfg.SpreadLeaders:
-		g.since[i] = 0
+		g.ticksSinceMove[i] = 0
 		r.TakeLead(false)
 	}
 }
@@ -124,12 +125,12 @@ func (g *leadKeeper) home(r *replica) uint64 {
 // slowWrite is the threshold at which a write to the raft log is reported as slow.
 const slowWrite = 5 * time.Second
 
-// reportSlow logs one warning for a slow write to the log files, while the write is in progress. Pebble reports
-// slow writes to its databases itself.
+// reportSlow warns once about a slow write to the log files, while the write is still in progress. Logs in a database
+// need no such warning, because Pebble reports slow writes itself.
 func (g *leadKeeper) reportSlow(took time.Duration) {
 	_, isFiles := g.backend.logs.(logFiles)
-	if slow := isFiles && took >= slowWrite; slow != g.isSlow {
-		g.isSlow = slow
+	if slow := isFiles && took >= slowWrite; slow != g.warnedSlow {
+		g.warnedSlow = slow
 		if slow {
 			g.metrics.logStalls.SlowDisk()
 			g.cfg.Logger.Warn("disk is slow", "path", g.backend.dir.path(logFilesName), "operation", "write", "took", took)
@@ -155,26 +156,26 @@ func (g *leadKeeper) checkDisk() {
 	}
 }
 
-// checkSequencer transfers core's leadership if this member leads core but cannot be the sequencer of all groups.
-// The member may lag far behind in a group, or lack a replica because it is being added or removed.
+// checkSequencer gives up core's leadership if this member cannot be the sequencer of all groups. This happens if the
+// member lags far behind in a group, or lacks a replica while joining or leaving the cluster.
 func (g *leadKeeper) checkSequencer() {
 	if g.backend.core.Status().Leader != g.id.MemberID || g.seq.isLocal.Load() && g.backend.hasAllReplicas() {
-		g.waiting = 0
+		g.waitTicks = 0
 		return
 	}
-	if g.waiting++; g.waiting < 3*g.cfg.ElectionTicks {
+	if g.waitTicks++; g.waitTicks < 3*g.cfg.ElectionTicks {
 		return
 	}
-	g.waiting = 0
+	g.waitTicks = 0
 	if to := g.handover.successorNow(); to != 0 {
 		g.cfg.Logger.Warn("this member leads the core group but cannot become the sequencer of all groups; transferring leadership", "to", FormatID(to))
 		g.backend.core.GiveLead(to)
 	}
 }
 
-// lost is called when another member's process has terminated. If that member led core, the remaining members
+// onLost is called when another member's process has terminated. If that member led core, the remaining members
 // campaign one after another, without waiting for the election timeout.
-func (g *leadKeeper) lost(id uint64) {
+func (g *leadKeeper) onLost(id uint64) {
 	led := g.backend.core.Status().Leader == id
 	for _, rep := range g.backend.replicas {
 		rep.Lost(id, false)
@@ -192,10 +193,10 @@ func (g *leadKeeper) lost(id uint64) {
 	g.run(func(ctx context.Context) { g.campaign(ctx, id, rank) })
 }
 
-// campaign starts elections in core until core has a new leader. gone is the ID of the lost leader.
-func (g *leadKeeper) campaign(ctx context.Context, gone uint64, rank int) {
-	// The other members need a moment to notice that the leader is lost. Each member also waits for those of lower
-	// rank, so that they can win first.
+// campaign starts elections in core until core has a leader other than lostLeader.
+func (g *leadKeeper) campaign(ctx context.Context, lostLeader uint64, rank int) {
+	// Give the other members a moment to notice that the leader is lost. Then wait one tick for each member of lower
+	// rank, to let that member win first.
 	wait := g.cfg.TickInterval / 10
 	wait += time.Duration(rank) * g.cfg.TickInterval
 	for range g.cfg.ElectionTicks / 2 {
@@ -206,25 +207,25 @@ func (g *leadKeeper) campaign(ctx context.Context, gone uint64, rank int) {
 			timer.Stop()
 			return
 		}
-		if l := g.backend.core.Status().Leader; l != 0 && l != gone {
+		if l := g.backend.core.Status().Leader; l != 0 && l != lostLeader {
 			return
 		}
-		g.backend.core.Lost(gone, true)
+		g.backend.core.Lost(lostLeader, true)
 		wait = g.cfg.TickInterval
 	}
 }
 
-// abandonDeposed fails the calls that wait for a silent former sequencer, once core has another leader. Idempotent
-// calls are then retried at the new sequencer, and writes that were already sent fail. If the former sequencer was
-// responsive until the election, the calls to it are left alone, because it will answer them and knows which writes
-// had no effect. Silence that begins after the election is normal, because followers send each other no raft messages.
+// abandonDeposed fails the calls to a silent former sequencer, once core has a new leader. Idempotent calls are then
+// retried at the new sequencer. Writes that were already sent fail.
 func (g *leadKeeper) abandonDeposed() {
 	leader, now := g.backend.core.Status().Leader, g.network.ticks.Load()
 	if leader != g.leader[0] {
-		g.leader[0], g.elected = leader, now
+		g.leader[0], g.electedAt = leader, now
 	}
 	for _, id := range g.backend.core.Replicas().Voters {
-		wasOverdue := g.network.silentTicks(id)-int(now-g.elected) > g.cfg.ElectionTicks/2
+		// Only silence before the election counts, because followers send each other no raft messages. A sequencer that
+		// was responsive until then will still answer, and it knows which writes had no effect.
+		wasOverdue := g.network.silentTicks(id)-int(now-g.electedAt) > g.cfg.ElectionTicks/2
 		if leader != 0 && leader != id && wasOverdue && g.network.isSilent(id) {
 			g.network.peers.Abandon(id, isForSequencer)
 		}

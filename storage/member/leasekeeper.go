@@ -13,11 +13,11 @@ import (
 )
 
 const (
-	// expiryBatch bounds the number of revocations that are proposed together. expiryKeys roughly bounds the number
-	// of keys that they delete; kube-apiserver attaches up to 1,000 events to one lease. Other requests run between
-	// two batches.
+	// expiryBatch bounds the number of lease revocations in one batch. Other requests run between two batches.
 	expiryBatch = 512
-	expiryKeys  = 1000
+	// expiryKeys roughly bounds the number of keys that one batch deletes. kube-apiserver attaches up to 1,000 events
+	// to one lease.
+	expiryKeys = 1000
 	// checkpointBatch bounds the number of leases in one checkpoint.
 	checkpointBatch = 1000
 )

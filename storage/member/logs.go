@@ -23,7 +23,7 @@ type logStore interface {
 // logFiles stores the logs in the files of package raftlog.
 type logFiles struct{ *raftlog.Files }
 
-// Metrics reports the size of the log files. It fills in the fields in which a database reports its write-ahead log.
+// Metrics reports the size of the log files as if they were a database's write-ahead log.
 func (f logFiles) Metrics() *engine.Metrics {
 	m := &engine.Metrics{}
 	m.WAL.PhysicalSize, m.WAL.BytesWritten = uint64(f.Size()), uint64(f.Written())
@@ -42,8 +42,8 @@ var (
 	errMountPoint     = errors.New("cannot replace the directory of the log files")
 )
 
-// openLogs opens the logs. Logs in a database stay there as long as an older binary may open the directory. Once
-// the format level excludes such binaries, the first start with enough disk space moves them to files.
+// openLogs opens the raft logs. If they are still in a database, it moves them to files when the format level and the
+// free disk space allow.
 func (be *backend) openLogs() (logStore, error) {
 	dir, there, err := be.dir.LogFiles()
 	if err != nil {
@@ -51,6 +51,7 @@ func (be *backend) openLogs() (logStore, error) {
 	}
 	if !there {
 		rows, err := be.openLogRows()
+		// Below LogFileFormats an older binary may still open the directory, so the logs stay in the database.
 		if err != nil || be.dir.Formats() < group.LogFileFormats {
 			return rows, err
 		}
@@ -93,8 +94,7 @@ func (be *backend) openLogRows() (logRows, error) {
 // movedBytes is roughly the size of one batch of entries that moveLogs copies.
 const movedBytes = 4 << 20
 
-// moveLogs copies the logs to files in a temporary directory, and renames it when the copy is complete. After a
-// failure it removes the copy, because the next start may need the disk space.
+// moveLogs copies the logs to files in a temporary directory, and then renames the directory.
 func (be *backend) moveLogs(from group.Logs) error {
 	began := be.cfg.Clock.Now()
 	temp := be.dir.path(tempLogFilesName)
@@ -104,6 +104,7 @@ func (be *backend) moveLogs(from group.Logs) error {
 	if err := be.cfg.FS.Remove(be.dir.path(logFilesName)); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return fmt.Errorf("%w: %w", errMountPoint, err)
 	}
+	// Remove the copy after a failure, because the next start may need the disk space.
 	moved := false
 	defer func() { // This also runs if a failed write terminates the goroutine.
 		if !moved {

@@ -19,8 +19,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
-// TestLogsMoveToFiles restarts a member on an older binary's directory until its raft logs have moved from the
-// database to files. It cuts the power at every step of the move.
+// TestLogsMoveToFiles checks that an upgraded member moves its raft logs from the database to files. The test cuts the
+// power at every step of the move.
 func TestLogsMoveToFiles(t *testing.T) {
 	older := func(cfg *member.Config) { cfg.Formats = group.LogFileFormats - 1 }
 	fs := engine.NewCrashableMem()

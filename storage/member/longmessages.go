@@ -15,9 +15,9 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// A raft message may exceed the transport's limit, because the first release logged entries of any length. Such a
-// message gets its own connection, like a snapshot, so that it does not delay other messages. Members that run the
-// first release do not accept such connections.
+// A long message is a raft message that exceeds the transport's size limit. Long messages exist because the first
+// release logged entries of any length. Like a snapshot, each gets a separate connection, so that it does not delay
+// other messages. Members that run the first release refuse such connections.
 
 // maxLongMessage is the maximum size of a protobuf message.
 const maxLongMessage = math.MaxInt32

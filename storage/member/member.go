@@ -53,9 +53,9 @@ type Member struct {
 
 	// mirroring reports whether this cluster mirrors another, according to this member's replica of core.
 	mirroring atomic.Bool
-	// forgotten throttles the warnings about events that the revision line has dropped.
-	forgotten throttle.Throttle
-	closing   sync.Once
+	// dropWarnings throttles the warnings about events that the revision line has dropped.
+	dropWarnings throttle.Throttle
+	closing      sync.Once
 }
 
 // newMember creates and connects the parts of a member, without any I/O. A part depends only on the parts created
@@ -66,7 +66,7 @@ func newMember(cfg Config) *Member {
 	e.stopCtx, e.stop = context.WithCancel(context.Background())
 	m := &Member{env: e}
 	m.backend = &backend{env: e, flushed: make(chan struct{}, 1)}
-	m.network = &network{env: e, backend: m.backend, since: map[uint64]time.Time{}}
+	m.network = &network{env: e, backend: m.backend, connectedAt: map[uint64]time.Time{}}
 	m.seq = &sequencerLink{env: e, backend: m.backend, network: m.network, serve: m.serveAsSequencer}
 	m.membership = &membership{env: e, backend: m.backend, network: m.network}
 	m.readiness = &readiness{env: e, backend: m.backend, ready: make(chan struct{})}

@@ -176,9 +176,8 @@ func TestPowerLostInTheFirstStart(t *testing.T) {
 	})
 }
 
-// onlyNewest returns the disk after a power loss in which name is the only unsynced directory entry that survives.
-// File systems need not persist entries in order. onlyNewest returns nil if name is already durable, or if its
-// directory is not.
+// onlyNewest simulates a power loss on a file system that persists directory entries out of order. Of all unsynced
+// entries, only name survives. It returns nil if name is already durable, or if its directory is not durable.
 func onlyNewest(mem *engine.MemFS, name string) *engine.MemFS {
 	left := mem.CrashClone(engine.CrashCloneCfg{})
 	if _, err := left.Stat(name); err == nil {

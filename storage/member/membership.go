@@ -41,9 +41,10 @@ type membership struct {
 	mu sync.Mutex // guards the fields below; no lock is taken after it
 	// members is sorted by ID.
 	members []Info
-	// The set removed holds the former members. The set refused holds the former members that may no longer connect,
-	// because no local group needs them any more.
-	removed, refused map[uint64]bool
+	// removed holds the IDs of all former members.
+	removed map[uint64]bool
+	// refused holds the former members that may no longer connect, because no local group needs them.
+	refused map[uint64]bool
 }
 
 // Members returns the cluster's members according to this member's state. Membership changes have no revision, so

@@ -16,8 +16,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// metrics are the member's metrics. They have etcd's names where etcd has them, so that its alert rules and
-// dashboards work. Metrics of the log are summed over all groups. Metrics of leadership describe core.
+// metrics holds the member's metrics. They use etcd's names where possible, so that etcd's alert rules and dashboards
+// work. Log metrics are summed over all groups. Leadership metrics describe core.
 type metrics struct {
 	fsync, commit         prometheus.Histogram
 	hash, hashRev         prometheus.Histogram
@@ -95,7 +95,7 @@ func (m *metrics) promotion(err error) {
 	m.notPromoted.WithLabelValues("other").Inc()
 }
 
-// confirmation takes the outcome of a linearizable read's confirmation, and counts it if it is a failure.
+// confirmation counts the linearizable reads that could not be confirmed.
 func (m *metrics) confirmation(err error) {
 	switch {
 	case err == nil, errors.Is(err, context.Canceled), errors.Is(err, context.DeadlineExceeded):

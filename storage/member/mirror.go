@@ -1,15 +1,16 @@
 package member
 
-// MirrorTable is the table of records that names the source cluster of a migration. While it has the row MirrorOn,
-// evaluation accepts only evaluate.Mirror, and no lease expires.
+// MirrorTable is the table of records that names the source cluster of a migration. While its row MirrorOn exists, only
+// evaluate.Mirror may change keys, and no lease expires.
 const (
 	MirrorTable = "mirror"
 	MirrorOn    = "on"
 )
 
-// loadMirroring loads MirrorTable from this member's replica of core. After a write to the table, it runs before that
-// write is acknowledged, so the sequencer evaluates every later request with the new value. A Mirror request waits for
-// the requests that were already in flight.
+// loadMirroring loads MirrorTable from this member's replica of core.
+//
+// It runs before a write to the table is acknowledged, so the sequencer evaluates all later requests with the new
+// value. Earlier requests may still be in flight, but a Mirror request waits for them.
 func (m *Member) loadMirroring() error {
 	_, rows, err := m.records.read(MirrorTable)
 	if err != nil {

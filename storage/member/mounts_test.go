@@ -105,8 +105,8 @@ func TestMountPoints(t *testing.T) {
 				}
 				names, err := disk.List("data/log")
 				names = slices.DeleteFunc(names, func(name string) bool { return name == "lost+found" })
-				// The directory of log files cannot replace a mount point. In that case the raft logs stay in the
-				// database in which the older binary kept them.
+				// Moving the logs to files would replace the directory "raft". That is impossible for a mount point, so
+				// the logs stay in the older binary's database.
 				stay := older && dir == "raft"
 				require.Equal(t, stay, err == nil && len(names) > 0, "%v", names)
 			})

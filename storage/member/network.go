@@ -17,16 +17,16 @@ type network struct {
 
 	// peers is nil if the member has no peer listeners.
 	peers *peer.Transport
-	// ticks counts the ticks of leadKeeper.loop. heard maps each other member to the tick at which its last raft
-	// message arrived.
+	// ticks counts the ticks of leadKeeper.loop.
 	ticks atomic.Uint64
-	heard sync.Map
+	// lastHeard maps each other member to the tick at which its last raft message arrived.
+	lastHeard sync.Map
 	// leaving holds the IDs of the members that have announced that they are stopping, until they reconnect.
 	leaving sync.Map
 
-	mu sync.Mutex // guards since; no lock is taken after it
-	// since maps each connected member to the time at which it connected.
-	since map[uint64]time.Time
+	mu sync.Mutex // guards connectedAt; no lock is taken after it
+	// connectedAt maps each connected member to the time at which it connected.
+	connectedAt map[uint64]time.Time
 }
 
 func (nw *network) serve(ctx context.Context) {
@@ -48,7 +48,7 @@ func (nw *network) callMember(ctx context.Context, id uint64, method byte, paylo
 	return reply, nil
 }
 
-// untilAnswered repeats ask until it succeeds or the member with the given ID disconnects.
+// untilAnswered retries a call until it succeeds or the member with the given ID disconnects.
 func (nw *network) untilAnswered(ctx context.Context, id uint64, ask func(ctx context.Context, id uint64) error) {
 	for nw.isConnected(id) && ask(ctx, id) != nil {
 		if nw.sleep(ctx, nw.cfg.electionTimeout()); ctx.Err() != nil {
@@ -61,7 +61,7 @@ func (nw *network) untilAnswered(ctx context.Context, id uint64, ask func(ctx co
 // unnoticed.
 func (nw *network) noteConnected(id uint64) {
 	nw.mu.Lock()
-	nw.since[id] = nw.cfg.Clock.Now()
+	nw.connectedAt[id] = nw.cfg.Clock.Now()
 	nw.mu.Unlock()
 	nw.leaving.Delete(id)
 }
@@ -70,7 +70,7 @@ func (nw *network) noteConnected(id uint64) {
 func (nw *network) noteLost(id uint64) {
 	nw.mu.Lock()
 	defer nw.mu.Unlock()
-	delete(nw.since, id)
+	delete(nw.connectedAt, id)
 }
 
 // IsConnected reports whether this member is connected to another.
@@ -79,7 +79,7 @@ func (m *Member) IsConnected(id uint64) bool { return m.network.isConnected(id) 
 func (nw *network) isConnected(id uint64) bool {
 	nw.mu.Lock()
 	defer nw.mu.Unlock()
-	_, ok := nw.since[id]
+	_, ok := nw.connectedAt[id]
 	return ok || id == nw.id.MemberID
 }
 
@@ -87,7 +87,7 @@ func (nw *network) isConnected(id uint64) bool {
 func (nw *network) isAway(id uint64) bool { return !nw.isConnected(id) || nw.isSilent(id) }
 
 // heardFrom records that a raft message has arrived from a member.
-func (nw *network) heardFrom(id uint64) { nw.heard.Store(id, nw.ticks.Load()) }
+func (nw *network) heardFrom(id uint64) { nw.lastHeard.Store(id, nw.ticks.Load()) }
 
 // isSilent reports whether a member has sent nothing for about an election timeout. Such a member is partitioned or
 // paused, though its connection may still be open.
@@ -97,7 +97,7 @@ func (nw *network) isSilent(id uint64) bool {
 
 // silentTicks returns the number of ticks since a member's last raft message, or 0 if it has never sent one.
 func (nw *network) silentTicks(id uint64) int {
-	at, ok := nw.heard.Load(id)
+	at, ok := nw.lastHeard.Load(id)
 	if !ok {
 		return 0
 	}
@@ -106,7 +106,7 @@ func (nw *network) silentTicks(id uint64) int {
 
 // isGone reports whether a member has been silent for so long that leaders no longer keep log entries for it.
 func (nw *network) isGone(id uint64) bool {
-	at, ok := nw.heard.Load(id)
+	at, ok := nw.lastHeard.Load(id)
 	return !ok || nw.ticks.Load()-at.(uint64) > uint64(laggardPatience*nw.cfg.ElectionTicks)
 }
 
@@ -120,27 +120,27 @@ func (nw *network) isLeaving(id uint64) bool {
 func (nw *network) connectedSince(id uint64) time.Time {
 	nw.mu.Lock()
 	defer nw.mu.Unlock()
-	return nw.since[id]
+	return nw.connectedAt[id]
 }
 
 func (nw *network) connectedMembers() (ids []uint64) {
 	nw.mu.Lock()
 	defer nw.mu.Unlock()
-	for id := range nw.since {
+	for id := range nw.connectedAt {
 		ids = append(ids, id)
 	}
 	return ids
 }
 
-// countHealthy counts this member, plus the other members that are not silent and have been connected for atLeast
-// or longer.
+// countHealthy counts the healthy members, including this one. Another member is healthy if it is not silent and has
+// been connected for the given duration.
 func (nw *network) countHealthy(members []Info, atLeast time.Duration) int {
 	now := nw.cfg.Clock.Now()
 	nw.mu.Lock()
 	defer nw.mu.Unlock()
 	n := 0
 	for _, i := range members {
-		since, ok := nw.since[i.ID]
+		since, ok := nw.connectedAt[i.ID]
 		if i.ID == nw.id.MemberID || ok && now.Sub(since) >= atLeast && !nw.isSilent(i.ID) {
 			n++
 		}

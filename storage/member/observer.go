@@ -77,8 +77,8 @@ func (o observer) Configured() {
 	o.m.membership.changed.notify()
 }
 
-// begun is called when this member has become the sequencer.
-func (m *Member) begun(uint64) {
+// onEpochBegin is called when this member has become the sequencer.
+func (m *Member) onEpochBegin(uint64) {
 	m.seq.isLocal.Store(true)
 	// Extend the leases, so that none expires because it could not be renewed during the election.
 	extend := m.cfg.electionTimeout()
@@ -91,8 +91,8 @@ func (m *Member) begun(uint64) {
 	m.seq.changed.notify()
 }
 
-// ended is called when this member is no longer the sequencer.
-func (m *Member) ended() {
+// onEpochEnd is called when this member is no longer the sequencer.
+func (m *Member) onEpochEnd() {
 	m.seq.isLocal.Store(false)
 	m.leases.Demote()
 	m.seq.changed.notify()

@@ -136,9 +136,9 @@ func (m *Member) openReplicas() error {
 func (m *Member) openLine() error {
 	line := revline.Config{
 		Sink:     m.cfg.Events,
-		Advanced: m.advanced,
+		Advanced: m.onAdvance,
 		Tell:     m.promises.send,
-		Forgot:   m.forgot,
+		Forgot:   m.onEventsDropped,
 	}
 	for _, r := range m.backend.replicas {
 		closed, err := r.store.Closed()
@@ -156,7 +156,7 @@ func (m *Member) openLine() error {
 	cfg.Next, cfg.NextAt = m.backend.line.NextMultiGroup, m.backend.line.TakeMultiGroup
 	m.seq.local = sequencer.New(sequencer.Config{
 		Line: m.backend.line, Core: m.backend.core.store, MultiGroup: evaluate.NewMultiGroup(m.backend.space, cfg), Logger: m.cfg.Logger,
-		Begun: m.begun, Ended: m.ended, Fatal: m.fail, Traced: m.cfg.Traced, Clock: m.cfg.Clock,
+		Begun: m.onEpochBegin, Ended: m.onEpochEnd, Fatal: m.fail, Traced: m.cfg.Traced, Clock: m.cfg.Clock,
 	})
 	return nil
 }
@@ -203,8 +203,8 @@ func (m *Member) startGroups() error {
 }
 
 func (m *Member) startWorkers() {
-	// The groups are running, and must be stopped even if the member has already failed. m.run is not used,
-	// because it starts nothing after a failure.
+	// Stop the groups when the member stops. m.run would not do: it starts nothing if the member has already failed,
+	// but the groups are running by now.
 	m.workers.Go(func() {
 		<-m.stopCtx.Done()
 		m.seq.local.End()
@@ -235,16 +235,16 @@ func (m *Member) startWorkers() {
 	m.run(m.tokenKeys.loop)
 }
 
-// advanced is called when the closed revision has grown.
-func (m *Member) advanced() {
+// onAdvance is called when the closed revision has grown.
+func (m *Member) onAdvance() {
 	m.compactions.advance()
 	m.readiness.update()
 	m.writes.releaseAnswers()
 }
 
-// forgot is called when the revision line has dropped events that it had buffered while a slow group caught up.
-func (m *Member) forgot() {
-	if skipped, ok := m.forgotten.Allow(m.cfg.Clock.Now()); ok {
+// onEventsDropped is called when the revision line has dropped buffered events because a group lags behind.
+func (m *Member) onEventsDropped() {
+	if skipped, ok := m.dropWarnings.Allow(m.cfg.Clock.Now()); ok {
 		m.cfg.Logger.Warn("dropped buffered events because a group lags behind; watches will read them from the store",
 			"suppressed", skipped)
 	}
@@ -263,7 +263,7 @@ func (m *Member) openPeers() error {
 		return nil
 	}
 	m.network.peers = peer.New(peer.Config{
-		ClusterID: m.id.ClusterID, MemberID: m.id.MemberID, Handler: handler{m}, HandleBatch: m.writes.serveBatch, Answered: m.writes.returned,
+		ClusterID: m.id.ClusterID, MemberID: m.id.MemberID, Handler: handler{m}, HandleBatch: m.writes.serveBatch, Answered: m.writes.onAnswers,
 		Listeners: m.cfg.PeerListeners, TLSOnly: m.cfg.PeerTLSOnly, Origin: m.cfg.origin(),
 		FirstState: string(m.backend.origin.encode()), AdmitFirstState: m.backend.origin.admit,
 		Logger: m.cfg.Logger, Clock: m.cfg.Clock, Registerer: m.cfg.Registerer,

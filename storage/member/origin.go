@@ -10,17 +10,18 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// Raft assumes that the initial members of a cluster begin with the same state, but never checks this. So each
-// member keeps a description of that state in ORIGIN, sends it when it connects, and refuses members with a
-// different origin. A joining member adopts the cluster's origin.
+// originName is the file that describes the cluster's initial state. Raft assumes that all initial members begin with
+// the same state, but never checks this. So members exchange their origins when they connect, and refuse a member whose
+// origin differs. A joining member adopts the cluster's origin.
 //
-// The origin cannot be stored in VERSION, because older versions refuse unknown fields there. Nor can it be part
-// of the cluster ID, which must match the ID that etcd and older versions compute. The file's name and JSON are
-// part of the file format and of the protocol between members, and should not be changed.
+// The origin needs a file of its own. Older versions refuse unknown fields in VERSION, and the cluster ID must match
+// the ID that etcd and older versions compute.
+//
+// The file's name and JSON are part of the file format and of the protocol between members, and should not be changed.
 const originName = "ORIGIN"
 
-// origin describes the state that a cluster began with. A member that first ran under an older release has the zero
-// value, which agrees with every origin.
+// origin describes the initial state of a cluster. The zero value matches every origin. It is used by members that
+// first ran under an older release.
 type origin struct {
 	Revision  int64 `json:"revision,omitempty"`
 	Compacted int64 `json:"compacted,omitempty"`
@@ -70,8 +71,7 @@ func (d *DataDir) writeOrigin(o origin) error {
 	return nil
 }
 
-// loadOrigin reads ORIGIN. If the member was restored by an older version and has never run, there is no such file,
-// and the origin is taken from core's state.
+// loadOrigin reads ORIGIN.
 // REQUIRES: this process has not bootstrapped core.
 func (be *backend) loadOrigin(core *replica) error {
 	content, err := be.dir.readFile(originName)
@@ -79,6 +79,7 @@ func (be *backend) loadOrigin(core *replica) error {
 		if core.log.Bootstrapped() || be.id.Joined {
 			return nil
 		}
+		// An older version restored this member, and the member has never run. So core's state is still the origin.
 		be.origin = origin{Revision: max(core.store.Applied().Revision, mvcc.FirstRevision), Compacted: core.store.Decided()}
 		return be.dir.writeOrigin(be.origin)
 	}
@@ -91,9 +92,9 @@ func (be *backend) loadOrigin(core *replica) error {
 	return nil
 }
 
-// checkRestored refuses the first start after a restore if this member has already served in the cluster that began
-// with the same restore. Such a member has forgotten its votes and the writes that it acknowledged. This happens if a
-// volume is lost and an init container runs the restore again.
+// checkRestored refuses to start a member that was restored a second time while its cluster kept running. Such a member
+// has forgotten its votes and the writes that it acknowledged. This happens if a volume is lost and an init container
+// repeats the restore.
 // REQUIRES: loadOrigin has been called.
 func (be *backend) checkRestored(core *replica) error {
 	others := othersOf(InitialCluster{Members: be.id.Voters}, InitialMember{ID: be.id.MemberID})

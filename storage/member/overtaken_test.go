@@ -27,9 +27,8 @@ func (r interrupted) Get(key []byte, rev int64) (*mvccpb.KeyValue, error) {
 	return kv, err
 }
 
-// TestCompactionOvertakesTransaction interrupts a transaction after its comparison, before its branch reads an old
-// revision. During the interruption a put makes the comparison false, and a compaction frees the old revision. The
-// comparison and the branch must still see the same state.
+// TestCompactionOvertakesTransaction checks that a transaction's comparison and branch see the same state, even if a
+// compaction runs between them.
 func TestCompactionOvertakesTransaction(t *testing.T) {
 	var then func()
 	m := start(t, engine.NewMem(), nil, func(cfg *member.Config) {
@@ -45,6 +44,7 @@ func TestCompactionOvertakesTransaction(t *testing.T) {
 		Success: []evaluate.Op{&evaluate.Range{Key: k, Revision: 2}},
 	}
 
+	// After the comparison has run, make it false, and compact the revision that the branch reads.
 	then = func() {
 		put()
 		do(t, m, &evaluate.Compact{Revision: 3})

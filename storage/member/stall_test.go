@@ -19,7 +19,7 @@ func TestStallCounter(t *testing.T) {
 	}{
 		{5, 5, 0}, {5, 6, 1}, {5, 6, 2}, {6, 9, 0}, {6, 9, 1}, {9, 9, 0}, {9, 9, 0}, {9, 10, 1},
 	} {
-		s.look(step.at, step.goal)
+		s.observe(step.at, step.goal)
 		require.Equal(t, step.ticks, s.ticks.Load(), "step %d", i)
 	}
 }
