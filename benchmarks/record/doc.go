@@ -1,3 +1,3 @@
-// Package record defines the machine-readable form of results: lines of JSON. The first line
-// describes the machine and the command. Each further line is one server's part of a table row.
+// Package record reads and writes benchmark results as lines of JSON. The first line describes the machine and the
+// command. Each further line holds one server's measurements for one table row.
 package record

@@ -32,10 +32,11 @@ type File struct {
 type Row struct {
 	Sheet string `json:"sheet"`
 	Title string `json:"title"`
-	// First is the title of the table's first column. Row is this row's value in that column.
+	// First is the title of the table's first column.
 	First string `json:"first"`
-	Row   string `json:"row"`
-	Peer  string `json:"peer"`
+	// Row is the label in the first column.
+	Row  string `json:"row"`
+	Peer string `json:"peer"`
 	// Values holds one value for each repetition, by column title.
 	Values Values `json:"values"`
 }

@@ -167,10 +167,10 @@ func (c *chart) sortNumeric() {
 }
 
 // nameNumbers appends a unit, such as "keys", to each row name that is a bare number.
-func (c *chart) nameNumbers(of string) {
+func (c *chart) nameNumbers(unit string) {
 	for i, l := range c.lines {
 		if _, err := strconv.ParseFloat(l.name, 64); err == nil {
-			c.lines[i].name += " " + of
+			c.lines[i].name += " " + unit
 		}
 	}
 }

@@ -7,8 +7,7 @@ import (
 	"github.com/pebbledash/pebbledash/benchmarks/svg"
 )
 
-// goalDots draws how far each result is from its goal's bound. A goal that is met lies left of the bound's line,
-// whether the bound is an upper or a lower one.
+// goalDots draws each result as a dot, relative to the goal's bound. Better results always lie further left.
 func goalDots(verdicts []Verdict) string {
 	var shares []float64
 	longest := 0

@@ -17,12 +17,13 @@ type Goal struct {
 	Modes []string
 	// Sheet, Row, Peer and Metric locate the measurement in a result.
 	Sheet, Row, Peer, Metric string
-	// Bound limits the ratio of the measurement to that of the baseline server. If Absolute is set, it limits the
-	// measurement itself. It is an upper bound unless AtLeast is set.
-	Bound             float64
-	AtLeast, Absolute bool
-	// Against, if set, names another row of the same server. The ratio is then relative to that row instead of the
-	// baseline server.
+	// Bound is the limit to meet. By default it is the maximum ratio of the measurement to the baseline server's.
+	Bound float64
+	// AtLeast makes Bound a minimum.
+	AtLeast bool
+	// Absolute applies Bound to the measurement itself instead of a ratio.
+	Absolute bool
+	// Against, if set, names another row of the same server to use as the baseline.
 	Against string
 }
 
@@ -154,7 +155,7 @@ func Judge(goals []Goal, files []*record.File) []Verdict {
 	return verdicts
 }
 
-// measure returns the goal's values in a result, one per repetition, or none if the result does not measure it.
+// measure returns the goal's values in f, one per repetition. It returns nil if f does not measure the goal.
 func (g Goal) measure(f *record.File) []float64 {
 	if !g.of(f.Mode) {
 		return nil

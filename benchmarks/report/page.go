@@ -133,9 +133,9 @@ func withRest(files []*record.File) []section {
 	return all
 }
 
-// rowsOf returns the rows of a table, and the names of the results that they come from. All servers' values for a row
-// come from the latest result with that row, because values from different runs are not comparable.
+// rowsOf returns the latest rows of a table, and the names of the files that they come from.
 func rowsOf(files []*record.File, sheet string) (rows []record.Row, from []string) {
+	// Values from different runs are not comparable, so take each row from a single file.
 	byRow := map[string]*record.File{}
 	for _, f := range files { // files is sorted oldest first, so the latest result wins.
 		for _, r := range f.Rows {

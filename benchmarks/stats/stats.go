@@ -52,8 +52,8 @@ func Format(x float64) string {
 	}
 }
 
-// Ratios divides measurements pair by pair. The two values of a pair were measured one after the other, so the
-// machine's noise affected both alike. Measurements without a partner are ignored.
+// Ratios returns xs[i]/ys[i] for each complete pair. The two values of a pair are measured back to back, so the
+// machine's noise affects both alike.
 func Ratios(xs, ys []float64) []float64 {
 	n := min(len(xs), len(ys))
 	ratios := make([]float64, 0, n)

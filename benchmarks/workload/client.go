@@ -17,11 +17,11 @@ import (
 // The keys resemble Kubernetes keys. Each load has its own folder, so that it does not change the
 // keys of another load.
 const (
-	// readKeys is the number of keys that Prepare puts. putKeys is the number of keys that the put loads write.
+	// readKeys is the number of keys that Prepare puts.
 	readKeys = 10_000
-	putKeys  = 10_000
-	// txnKeys is the number of keys per client in the txn loads. Clients do not share keys, because a client must
-	// know the current revision of each of its keys.
+	// putKeys is the number of keys that the put loads write.
+	putKeys = 10_000
+	// txnKeys is the number of keys per client in the txn loads.
 	txnKeys = 16
 
 	keyDigits = 8
@@ -35,10 +35,10 @@ type client struct {
 	kv     pb.KVClient
 	random *rand.Rand
 	values []byte // random bytes that client.value takes slices of
-	// keys holds one key buffer for each folder. Each request overwrites the last keyDigits bytes of a buffer. The
-	// field key is the buffer that setKey wrote last.
+	// keys holds one key buffer for each folder. setKey overwrites a buffer's last keyDigits bytes.
 	keys [][]byte
-	key  []byte
+	// key is the buffer that setKey wrote last.
+	key []byte
 
 	putRequest   pb.PutRequest
 	rangeRequest pb.RangeRequest
@@ -65,6 +65,7 @@ func newClient(ctx context.Context, l Load, conn *grpc.ClientConn, n int, values
 		n := cmp.Or(l.keys, putKeys)
 		return c, func(ctx context.Context) error { return c.put(ctx, l.valueBytes, c.random.IntN(n)) }, nil
 	case txn:
+		// A client must know the current revision of each key that it updates, so clients do not share keys.
 		c.setFolders(l, fmt.Sprintf("%s/%04d", l.Name, n))
 		return c, func(ctx context.Context) error { return c.txn(ctx, l.valueBytes) }, c.beginTxn(ctx)
 	case get, serializableGet:
@@ -160,7 +161,7 @@ func (c *client) beginTxn(ctx context.Context) error {
 	return nil
 }
 
-// errCompare fails the run if a compare fails, because the transaction would otherwise count as a cheap success.
+// errCompare aborts the run when a compare fails. Such a transaction writes nothing, and would flatter the result.
 var errCompare = errors.New("a transaction's compare failed, though nobody else writes its key")
 
 func (c *client) txn(ctx context.Context, size int) error {

@@ -17,8 +17,7 @@ type Load struct {
 	valueBytes int
 	// keys is the number of keys that puts and gets use; 0 means the default.
 	keys int
-	// folder is the folder of the keys. If it is "", gets read the keys that Prepare has put, and puts use Name as
-	// their folder.
+	// folder is the folder of the keys. The default is readFolder for a get load, and Name for a put load.
 	folder string
 	// resources are the resources that the keys alternate between. If it is empty, all keys share one resource.
 	resources []string
@@ -70,8 +69,7 @@ var Huge = []Load{
 // All returns Loads, Large, Huge and Grouped.
 func All() []Load { return slices.Concat(Loads, Large, Huge, Grouped) }
 
-// Population describes a set of keys that are spread over a number of resources. The caller must put the keys, with
-// fill.Run and Population.Key, before it runs the loads from Population.Loads.
+// Population describes a set of keys that are spread over a number of resources.
 type Population struct {
 	Keys, ValueBytes int
 	// Resources is the number of resources, which are named by Resource. If it is 0, all keys share
@@ -100,6 +98,7 @@ func (p Population) resources() []string {
 }
 
 // Loads returns a put load and a get load on random keys of the population.
+// Before running them, create the keys with fill.Run and p.Key.
 func (p Population) Loads() (putLoad, getLoad Load) {
 	l := Load{valueBytes: p.ValueBytes, keys: p.Keys, folder: populated, resources: p.resources()}
 	putLoad, getLoad = l, l
@@ -136,13 +135,12 @@ func ParseLoads(names string) ([]Load, error) {
 // Names returns the names of loads, separated by commas.
 func Names(loads []Load) string { return NamesOf(loads, func(l Load) string { return l.Name }) }
 
-// Pick returns the elements that a comma-separated list of names selects. The argument "what" describes the elements in
-// error messages.
-func Pick[T any](what string, all []T, nameOf func(T) string, names string) (picked []T, err error) {
+// Pick returns the elements that a comma-separated list of names selects. The noun, such as "load", appears in errors.
+func Pick[T any](noun string, all []T, nameOf func(T) string, names string) (picked []T, err error) {
 	for name := range strings.SplitSeq(names, ",") {
 		i := slices.IndexFunc(all, func(one T) bool { return nameOf(one) == name })
 		if i < 0 {
-			return nil, fmt.Errorf("unknown %s %q; choose from %s", what, name, NamesOf(all, nameOf))
+			return nil, fmt.Errorf("unknown %s %q; choose from %s", noun, name, NamesOf(all, nameOf))
 		}
 		picked = append(picked, all[i])
 	}
@@ -161,8 +159,7 @@ func NamesOf[T any](all []T, nameOf func(T) string) string {
 // Shape is a number of clients, and the number of connections that they share.
 type Shape struct {
 	Conns, Clients int
-	// Leader is set if all connections go to the leader. Otherwise they go to each member in turn, the
-	// leader last.
+	// Leader sends all connections to the leader. By default they are assigned round-robin, with the leader last.
 	Leader bool
 }
 

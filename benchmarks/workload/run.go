@@ -71,9 +71,10 @@ type Config struct {
 	Shape Shape
 	// Addresses are the members' addresses. Connections are assigned to them in turn.
 	Addresses []string
-	// Warmup is how long the load runs before the measurement, once every client has had its first response. Measure
-	// is the length of the measurement, which is extended until at least one operation has ended.
-	Warmup, Measure time.Duration
+	// Warmup is how long the load runs before the measurement. The warm-up starts once every client has a response.
+	Warmup time.Duration
+	// Measure is the length of the measurement. If no operation ends in that time, Run waits for one.
+	Measure time.Duration
 	// Begin and End are called around the measurement, while the load goes on.
 	Begin, End func() error
 }
@@ -88,9 +89,10 @@ const (
 // progress coordinates the clients of a run.
 type progress struct {
 	phase atomic.Int32
-	// Each client signals on "begun" after its first response, and on "measured" after its first response during the
-	// measurement.
-	begun, measured chan struct{}
+	// firstResponse receives a signal from each client when its first request succeeds.
+	firstResponse chan struct{}
+	// firstSample receives a signal from each client when it records its first latency.
+	firstSample chan struct{}
 }
 
 // answerTimeout is how long a run may take in addition to Warmup and Measure.
@@ -116,7 +118,7 @@ func Run(ctx context.Context, cfg Config) (Result, error) {
 		conns = append(conns, conn)
 	}
 
-	p := &progress{begun: make(chan struct{}, cfg.Shape.Clients), measured: make(chan struct{}, cfg.Shape.Clients)}
+	p := &progress{firstResponse: make(chan struct{}, cfg.Shape.Clients), firstSample: make(chan struct{}, cfg.Shape.Clients)}
 	var mu sync.Mutex // guards latencies
 	var latencies []time.Duration
 	values := randomBytes()
@@ -145,12 +147,11 @@ func Run(ctx context.Context, cfg Config) (Result, error) {
 	return Result{Ops: len(latencies), Elapsed: elapsed, Latencies: latencies}, err
 }
 
-// conduct waits until all clients have begun, and then advances p.phase when the warm-up and the measurement are
-// over. It returns the length of the measurement.
+// conduct takes a run through its phases, and returns the length of the measurement.
 func conduct(ctx context.Context, cfg Config, p *progress) (time.Duration, error) {
 	for range cfg.Shape.Clients {
 		select {
-		case <-p.begun:
+		case <-p.firstResponse:
 		case <-ctx.Done():
 			return 0, ctx.Err()
 		}
@@ -165,7 +166,7 @@ func conduct(ctx context.Context, cfg Config, p *progress) (time.Duration, error
 	p.phase.Store(measuring)
 	err := openloop.Sleep(ctx, cfg.Measure)
 	select {
-	case <-p.measured:
+	case <-p.firstSample:
 	case <-ctx.Done():
 		err = ctx.Err()
 	}
@@ -183,7 +184,7 @@ func runClient(ctx context.Context, l Load, conn *grpc.ClientConn, n int, values
 	if err := act(ctx); err != nil {
 		return nil, err
 	}
-	p.begun <- struct{}{}
+	p.firstResponse <- struct{}{}
 	var latencies []time.Duration
 	for {
 		begin := time.Now()
@@ -194,7 +195,7 @@ func runClient(ctx context.Context, l Load, conn *grpc.ClientConn, n int, values
 		case measuring:
 			latencies = append(latencies, time.Since(begin))
 			if len(latencies) == 1 {
-				p.measured <- struct{}{}
+				p.firstSample <- struct{}{}
 			}
 		case over:
 			return latencies, nil

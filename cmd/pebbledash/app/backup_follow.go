@@ -50,7 +50,7 @@ Name all members in --endpoints. With users enabled, only root may follow.`
 		if cfg.Repository, err = where.config(); err != nil {
 			return err
 		}
-		if cfg.Dial, err = client.reloading(cmd, environ); err != nil {
+		if cfg.Dial, err = client.configLoader(cmd, environ); err != nil {
 			return err
 		}
 		registry := newRegistry()
@@ -74,9 +74,9 @@ Name all members in --endpoints. With users enabled, only root may follow.`
 	return cmd
 }
 
-// reloading returns a function that builds the client configuration. Each call of that function reloads the
-// certificates, but the user is asked for a password only once.
-func (f *clientFlags) reloading(cmd *cobra.Command, environ []string) (func() (dial.Config, error), error) {
+// configLoader returns a function that builds the client configuration with freshly loaded certificates.
+// The user is asked for a password only once.
+func (f *clientFlags) configLoader(cmd *cobra.Command, environ []string) (func() (dial.Config, error), error) {
 	if err := f.fromEnv(cmd.Flags(), environ); err != nil {
 		return nil, err
 	}

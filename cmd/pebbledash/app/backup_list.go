@@ -47,11 +47,12 @@ func reportOf(m *backup.Manifest) backupReport {
 type spanReport struct {
 	Line      string `json:"line"`
 	ClusterID string `json:"cluster_id"`
-	// Covered is false for a gap. The moments From and To at the ends of a gap can still be restored, except that To
-	// cannot if the gap is at the end of a line of backups.
-	Covered bool         `json:"covered"`
-	From    backup.Point `json:"from"`
-	To      backup.Point `json:"to"`
+	// Covered is false for a gap.
+	Covered bool `json:"covered"`
+	// From is the first moment. It can be restored, even for a gap.
+	From backup.Point `json:"from"`
+	// To is the last moment. It can be restored, unless the span is a gap at the end of a line of backups.
+	To backup.Point `json:"to"`
 }
 
 func newBackupList(environ []string) *cobra.Command {

@@ -131,7 +131,7 @@ func (f *backupRestoreFlags) printNamespace(cmd *cobra.Command, environ []string
 					return fn(&historypb.Version{Key: bytes.Clone(v.Key), Value: bytes.Clone(v.Value), Revision: v.Rev.Main})
 				})
 			}
-			all, unreadable, err = a.then(targets, labels.Everything())
+			all, unreadable, err = a.objectsAtMoment(targets, labels.Everything())
 			return err
 		})
 	})

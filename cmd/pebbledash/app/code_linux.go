@@ -15,8 +15,8 @@ import (
 // program is the executable of this process.
 type program struct {
 	path string
-	// constant holds the file offsets of the executable's read-only segments, which contain its code and constants.
-	constant map[uint64]bool
+	// readOnlyOffsets holds the file offsets of the segments with code and constants.
+	readOnlyOffsets map[uint64]bool
 }
 
 func ownProgram() (p program, err error) {
@@ -28,10 +28,10 @@ func ownProgram() (p program, err error) {
 	if err != nil {
 		return p, err
 	}
-	p.constant = map[uint64]bool{}
+	p.readOnlyOffsets = map[uint64]bool{}
 	for _, part := range file.Progs {
 		if part.Type == elf.PT_LOAD && part.Flags&elf.PF_W == 0 {
-			p.constant[part.Off&^uint64(os.Getpagesize()-1)] = true
+			p.readOnlyOffsets[part.Off&^uint64(os.Getpagesize()-1)] = true
 		}
 	}
 	return p, file.Close()
@@ -58,8 +58,7 @@ func (p program) forget() error {
 // mapping is a range of addresses.
 type mapping struct{ start, end uintptr }
 
-// mappings returns the address ranges of code and constants whose pages still equal the executable file.
-// NB: debuggers and kernel probes modify code in memory, and dropping those pages would undo their changes.
+// mappings returns the address ranges of the program's unmodified code and constants.
 func (p program) mappings(smaps io.Reader) (found []mapping, err error) {
 	lines := bufio.NewScanner(smaps)
 	for constant := false; lines.Scan(); {
@@ -67,6 +66,7 @@ func (p program) mappings(smaps io.Reader) (found []mapping, err error) {
 		name, rest, _ := strings.Cut(line, " ")
 		switch name {
 		case "Anonymous:", "Swap:":
+			// Skip a mapping with modified pages. Dropping them would undo the changes of a debugger or kernel probe.
 			if constant && strings.TrimSpace(rest) != "0 kB" {
 				found, constant = found[:len(found)-1], false
 			}
@@ -81,7 +81,7 @@ func (p program) mappings(smaps io.Reader) (found []mapping, err error) {
 		if _, err := fmt.Sscanf(line, "%x-%x %s %x", &m.start, &m.end, &rights, &offset); err != nil {
 			return nil, fmt.Errorf("cannot parse the process's mappings: %w", err)
 		}
-		constant = strings.HasSuffix(line, " "+p.path) && !strings.Contains(rights, "w") && p.constant[offset]
+		constant = strings.HasSuffix(line, " "+p.path) && !strings.Contains(rights, "w") && p.readOnlyOffsets[offset]
 		if constant {
 			found = append(found, m)
 		}

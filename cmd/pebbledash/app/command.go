@@ -23,11 +23,12 @@ import (
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
-// Exit codes. exitUsage (EX_USAGE of sysexits.h) tells service managers that a restart with the
-// same arguments would fail too. It must not be 2, which is the exit code of a Go panic.
+// Exit codes.
 const (
 	exitFailed = 1
-	exitUsage  = 64
+	// exitUsage tells a service manager that a restart would fail too. It is EX_USAGE from sysexits.h.
+	// The usual code 2 would not work: a Go panic also exits with 2.
+	exitUsage = 64
 )
 
 // usageError is an error in the command line.
@@ -39,16 +40,15 @@ type configError struct{ error }
 // Unwrap returns the underlying error.
 func (e configError) Unwrap() error { return e.error }
 
-// stopLimit is how long the command may take to exit once ctx is done. It matters only for I/O on a stalled disk,
-// because everything else has a shorter timeout. Kubernetes kills a pod after 30 seconds.
+// stopLimit is how long the command may take to stop. It is below the 30 seconds after which Kubernetes kills a pod.
+// Only I/O on a stalled disk can take this long: everything else has a shorter timeout.
 const stopLimit = 25 * time.Second
 
-// Main runs the command and returns the process's exit code, at the latest stopLimit after
-// ctx is done.
+// Main runs the command and returns the process's exit code. Once ctx is done, Main returns within stopLimit.
 func Main(ctx context.Context, args, environ []string, stdout, stderr io.Writer) int {
 	// Escape all output for the terminal, because even an error message may quote stored text.
 	stdout, stderr = &terminal.Writer{To: stdout}, &terminal.Writer{To: stderr}
-	err := within(ctx, clock.Real{}, func() error { return execute(ctx, Run, args, environ, stdout, stderr) })
+	err := withStopLimit(ctx, clock.Real{}, func() error { return execute(ctx, Run, args, environ, stdout, stderr) })
 	if err == nil {
 		return 0
 	}
@@ -70,9 +70,8 @@ func Main(ctx context.Context, args, environ []string, stdout, stderr io.Writer)
 	return exitFailed
 }
 
-// within runs fn and returns its result. If fn is still running stopLimit after ctx is done, within returns an error
-// instead.
-func within(ctx context.Context, c clock.Clock, fn func() error) error {
+// withStopLimit runs fn and returns its result. Once ctx is done, it gives up on fn after stopLimit.
+func withStopLimit(ctx context.Context, c clock.Clock, fn func() error) error {
 	done := make(chan error, 1)
 	go func() { done <- fn() }()
 	select {
@@ -207,7 +206,8 @@ func addSections(flags *pflag.FlagSet, o *options.Options) cliflag.NamedFlagSets
 	return sections
 }
 
-// readConfig sets the flags of o from the configuration file at path. The given flag set must hold these flags.
+// readConfig sets the flags of o from the configuration file at path.
+// REQUIRES: o has added its flags to the flag set.
 func readConfig(o *options.Options, flags *pflag.FlagSet, path string) (warnings []string, err error) {
 	data, err := os.ReadFile(path)
 	if err != nil {

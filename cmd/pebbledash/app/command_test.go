@@ -179,8 +179,8 @@ func TestErrors(t *testing.T) {
 	}
 }
 
-// A service manager must not restart the process after invalid flags. It must restart it after a panic, which exits
-// with code 2.
+// A service manager should restart the process after a panic (exit code 2), but not after invalid flags.
+// So the exit codes must differ.
 func TestExitCodes(t *testing.T) {
 	require.NotContains(t, []int{0, exitFailed, 2}, exitUsage)
 	unit, err := os.ReadFile("../../../manifests/systemd/pebbledash@.service")
@@ -195,7 +195,7 @@ func TestCommandEnds(t *testing.T) {
 	stuck, ended := make(chan struct{}), make(chan error, 1)
 	defer close(stuck)
 	go func() {
-		ended <- within(ctx, c, func() error {
+		ended <- withStopLimit(ctx, c, func() error {
 			<-stuck
 			return nil
 		})
@@ -208,8 +208,8 @@ func TestCommandEnds(t *testing.T) {
 	require.ErrorContains(t, <-ended, "gave up after waiting 25s")
 
 	failure := errors.New("no luck")
-	require.ErrorIs(t, within(ctx, c, func() error { return failure }), failure)
-	require.ErrorIs(t, within(t.Context(), c, func() error { return failure }), failure)
+	require.ErrorIs(t, withStopLimit(ctx, c, func() error { return failure }), failure)
+	require.ErrorIs(t, withStopLimit(t.Context(), c, func() error { return failure }), failure)
 }
 
 // A configuration file overrides all flags and variables.
@@ -261,7 +261,7 @@ func TestOldMemberIgnoresDiscovery(t *testing.T) {
 	require.NoError(t, r.discover(t.Context(), cfg, slog.New(slog.DiscardHandler)))
 }
 
-// The command calls the function run with the parsed flags, and returns that function's error.
+// The command passes the parsed flags to its runFunc, and returns the runFunc's error.
 func TestCommandRuns(t *testing.T) {
 	var got *options.CompletedConfig
 	failure := errors.New("no luck")

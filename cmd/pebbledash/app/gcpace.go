@@ -10,57 +10,59 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
-// The heap's headroom is the memory that may be allocated between two collections. By default Go makes it as large as
-// the live heap, which suits neither small nor large heaps. A small heap is collected many times a second. These
-// collections shrink the goroutine stacks of waiting calls, and account for a third of the CPU time of a get request. A
-// large, stable heap takes twice the memory that it needs.
+// These constants control the heap's headroom: the memory that may be allocated between two garbage collections.
 const (
-	// The headroom is never less than minHeadroom, and never less than the live heap divided by minShare. In a small
-	// store, minHeadroom accounts for much of the memory in use.
+	// minHeadroom is the smallest headroom. It accounts for much of a small store's memory use.
 	minHeadroom = 24 << 20
-	minShare    = 8
+	// The headroom is at least 1/minShare of the live heap.
+	minShare = 8
 	// extraHeadroom is the maximum amount by which the headroom may exceed the live heap.
 	extraHeadroom = 128 << 20
-	// leastLive is a lower bound on the live heap size that is used to compute the GC percentage. Without it, a tiny
-	// heap would get a huge percentage, which would allow far too much headroom if the live heap grew before the next
-	// sample.
+	// leastLive is the smallest live heap size that the GC percentage is computed from.
 	leastLive = 8 << 20
 
 	paceInterval = 250 * time.Millisecond
 	// calmTime is how long the load must be low before the headroom shrinks.
 	calmTime = 5 * time.Second
-	// The headroom grows when the collector runs more than busyRate times per second, or marks more than busyMarking
-	// bytes per second. It may shrink when the collector stays below both calmRate and calmMarking.
-	busyRate, calmRate       = 4.0, 1.0
+	// The headroom grows if collections per second exceed busyRate. It may shrink if they stay below calmRate.
+	busyRate, calmRate = 4.0, 1.0
+	// busyMarking and calmMarking are the same thresholds for the bytes that the collector marks per second.
 	busyMarking, calmMarking = 64 << 20, 16 << 20
 )
 
-// pacer chooses the headroom. It is not safe for concurrent use.
+// pacer chooses the heap's headroom. It is not safe for concurrent use.
+//
+// Go's default headroom equals the live heap, which has two drawbacks:
+//   - A small heap is collected many times a second. The collections shrink the stacks of waiting calls, and take a
+//     third of a get request's CPU time.
+//   - A large, stable heap takes twice the memory that it needs.
 type pacer struct {
 	headroom, live uint64
-	// The field "since" holds the time that has passed since the headroom was last set. The field "collections" counts
-	// the collections in that time.
-	since       time.Duration
+	// elapsed is the time since the headroom was last set.
+	elapsed time.Duration
+	// collections counts the collections since the headroom was last set.
 	collections uint64
 }
 
 // look records a sample and returns the new GC percentage: how much the heap may grow before the next collection.
 func (p *pacer) look(elapsed time.Duration, collections, live uint64) int {
-	p.since += elapsed
+	p.elapsed += elapsed
 	p.collections += collections
 	p.live = live
 	// One collection can fall into any interval by chance, so a count of 0 or 1 does not measure the rate.
-	seconds := max(p.since, time.Second).Seconds()
+	seconds := max(p.elapsed, time.Second).Seconds()
 	rate := float64(p.collections) / seconds
 	most := float64(p.collections+1) / seconds
 	switch {
 	case p.collections > 1 && (rate > busyRate || rate*float64(live) > busyMarking):
 		p.set(p.headroom * 2)
-	case p.since >= calmTime && most < calmRate && most*float64(live) < calmMarking:
+	case p.elapsed >= calmTime && most < calmRate && most*float64(live) < calmMarking:
 		p.set(p.headroom / 2)
-	case p.collections > 1 && p.since >= calmTime:
+	case p.collections > 1 && p.elapsed >= calmTime:
 		p.set(p.headroom)
 	}
+	// Without leastLive, a tiny heap would get a huge percentage. If the heap then grew before the next sample, the
+	// headroom would be far too large.
 	return int(max(p.headroom, p.least()) * 100 / max(live, leastLive))
 }
 
@@ -68,7 +70,7 @@ func (p *pacer) least() uint64 { return max(minHeadroom, p.live/minShare) }
 
 func (p *pacer) set(headroom uint64) {
 	p.headroom = max(min(headroom, p.live+extraHeadroom), p.least())
-	p.since, p.collections = 0, 0
+	p.elapsed, p.collections = 0, 0
 }
 
 // paceHeap adjusts the GC percentage every paceInterval until ctx is done.

@@ -20,8 +20,7 @@ const (
 type heapUse struct {
 	// collections is how often the collector has run.
 	collections uint64
-	// returnable estimates how many bytes could be returned to the operating system. It is the sum of the free bytes
-	// that the runtime still holds and an upper bound on the size of the garbage.
+	// returnable estimates how many bytes could be returned to the operating system: free heap plus possible garbage.
 	returnable uint64
 }
 
@@ -37,8 +36,7 @@ func readHeap() heapUse {
 	return heapUse{cycles, objects + free - min(live, objects)}
 }
 
-// returnMemory returns unused heap to the operating system when the process is idle. The heap of an idle process does
-// not grow, so the runtime would not collect the garbage until its next periodic collection.
+// returnMemory returns unused heap to the operating system when the process is idle.
 func returnMemory(ctx context.Context, c clock.Clock, read func() heapUse, free func()) {
 	ticker := c.NewTicker(restInterval)
 	defer ticker.Stop()
@@ -50,6 +48,7 @@ func returnMemory(ctx context.Context, c clock.Clock, read func() heapUse, free 
 		case <-ticker.C():
 		}
 		now := read()
+		// Only allocations and a slow timer trigger collections, so an idle process would keep its garbage for minutes.
 		if now.collections == before.collections && now.returnable >= worthReturning {
 			free()
 			now = read()

@@ -11,8 +11,7 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
-// Unused memory is returned to the operating system after an interval without a garbage collection, if the amount is at
-// least worthReturning.
+// An idle process returns its unused memory to the operating system, unless the amount is small.
 func TestReturnMemory(t *testing.T) {
 	clk := clock.NewManual(time.Unix(0, 0))
 	ctx, cancel := context.WithCancel(t.Context())

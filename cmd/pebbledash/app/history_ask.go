@@ -63,22 +63,26 @@ type target struct {
 	key, end string
 	// namespace limits the range to one namespace and its objects.
 	namespace string
-	// The field "otherwise" holds a second target, which is read only if this target has no versions.
-	otherwise *target
-	// The field "custom" is set if the resource is not built in, so its name must be looked up. The field "defined" is
-	// set if the resource has a CustomResourceDefinition, or if the user is not allowed to check that.
-	custom, defined bool
-	// The field "named" is set if the user named the resource. The field "shallow" excludes the keys that have another
-	// slash after the prefix t.key.
-	named, shallow bool
+	// fallback is the target to read if this one has no versions.
+	fallback *target
+	// isCustom is set if the resource is not built in, so its name must be looked up.
+	isCustom bool
+	// hasCRD is set if the resource has a CustomResourceDefinition. It is also set if the user may not read CRDs.
+	hasCRD bool
+	// explicit is set if the user named a resource or a key, rather than whole namespaces.
+	explicit bool
+	// shallow limits the range to direct children: keys with no further slash after the prefix.
+	shallow bool
 
-	// These fields describe the target in requests to kube-apiserver: its resource, its object's name, and (in the
-	// field "in") its namespace. An empty field matches everything.
-	resource, object, in string
+	// These fields describe the target in requests to kube-apiserver. An empty field matches everything.
+	resource, object, kubeNamespace string
 }
 
-func exactly(key string) target { return target{key: key, named: true} }
-func below(path string) target  { return target{key: path, end: path[:len(path)-1] + "0", named: true} }
+func exactly(key string) target { return target{key: key, explicit: true} }
+
+func below(path string) target {
+	return target{key: path, end: path[:len(path)-1] + "0", explicit: true}
+}
 
 // targets parses a command's arguments: keys, or resources and objects as in kubectl. Without arguments the
 // target is a namespace, or all namespaces.
@@ -98,7 +102,7 @@ func (f *historyFlags) targets(args []string) (all []target, err error) {
 			return nil, usageError{errors.New("name a resource or an object, such as deployments/web, or set --namespace or --all-namespaces")}
 		}
 		t := below(strings.TrimSuffix(string(prefix), "/") + "/")
-		t.namespace, t.in, t.named = f.namespace, f.namespace, false
+		t.namespace, t.kubeNamespace, t.explicit = f.namespace, f.namespace, false
 		return []target{t}, nil
 	}
 	if f.namespace == "" && !f.allNamespaces && f.asksKube() {
@@ -167,20 +171,19 @@ func ofKey(prefix route.Prefix, key string) target {
 	}
 	t.object = key[len(path):]
 	if namespace, name, ok := strings.Cut(t.object, "/"); ok {
-		t.in, t.object = namespace, name
+		t.kubeNamespace, t.object = namespace, name
 	}
 	return t
 }
 
-// namesOf returns the object names that follow the resource in args, as in kubectl. It rejects a name that is also the
-// name of a resource, because the arguments are then ambiguous: "deployment ingress" may mean the deployment called
-// ingress, or all deployments and all ingresses.
+// namesOf returns the object names that follow the resource in args, as in kubectl. It rejects ambiguous names.
 func namesOf(args []string) ([]string, error) {
 	resource, names := args[0], args[1:]
 	if slices.ContainsFunc(names, func(name string) bool { return strings.ContainsAny(name, "/,") }) {
 		return nil, nil
 	}
 	for _, name := range names {
+		// "deployment ingress" may mean the deployment called ingress, or all deployments and all ingresses.
 		if path, err := route.PathOf(objects.Resource(name)); err == nil && objects.IsOwn(path) {
 			return nil, usageError{fmt.Errorf("%q may be a name or a resource: write %s/%s for the object, or %s,%s for both resources",
 				name, resource, name, resource, name)}
@@ -198,7 +201,7 @@ func (f *historyFlags) objects(prefix route.Prefix, resources string, names []st
 		}
 		for _, name := range names {
 			t := f.target(prefix.Join(path), objects.ScopeOf(path), name)
-			t.custom = !objects.IsOwn(path)
+			t.isCustom = !objects.IsOwn(path)
 			t.setResource(resource)
 			all = append(all, t)
 		}
@@ -207,8 +210,8 @@ func (f *historyFlags) objects(prefix route.Prefix, resources string, names []st
 }
 
 func (t *target) setResource(resource string) {
-	if t.resource = resource; t.otherwise != nil {
-		t.otherwise.resource = resource
+	if t.resource = resource; t.fallback != nil {
+		t.fallback.resource = resource
 	}
 }
 
@@ -218,11 +221,11 @@ func (t *target) String() string {
 	switch {
 	case t.resource != "":
 		text = strings.TrimSuffix(t.resource+"/"+t.object, "/")
-	case !t.named:
+	case !t.explicit:
 		text = "object"
 	}
-	if t.in != "" {
-		text += " in namespace " + t.in
+	if t.kubeNamespace != "" {
+		text += " in namespace " + t.kubeNamespace
 	}
 	return printable([]byte(text))
 }
@@ -248,7 +251,7 @@ func (f *historyFlags) target(path string, scope objects.Scope, name string) tar
 		if name != "" {
 			t = exactly(key + name)
 		}
-		t.in, t.object = namespace, name
+		t.kubeNamespace, t.object = namespace, name
 		return t
 	}
 	namespace := f.namespace
@@ -261,9 +264,9 @@ func (f *historyFlags) target(path string, scope objects.Scope, name string) tar
 	case scope == objects.Namespaced:
 		return in(namespace)
 	}
-	t, otherwise := in(namespace), in("")
-	otherwise.shallow = true
-	t.otherwise = &otherwise
+	t, fallback := in(namespace), in("")
+	fallback.shallow = true
+	t.fallback = &fallback
 	return t
 }
 
@@ -276,25 +279,24 @@ type askHistory struct {
 	// ctx is the context for all calls to the member.
 	ctx          context.Context //nolint:containedctx // It carries the credentials.
 	serializable bool
-	// If changed is set, the server may leave out the keys that have not changed since the start of the time range.
-	changed bool
-	// If authors is set, the server includes the users who wrote each version.
-	authors bool
-	// from and to bound the time range. After the first response they are replaced by the revisions that the server
-	// resolved them to.
+	// onlyChanged lets the server leave out keys that have not changed since the start of the time range.
+	onlyChanged bool
+	// withAuthors asks the server for the users who wrote each version.
+	withAuthors bool
+	// These fields bound the time range. After the first response, they hold the revisions that the server chose.
 	from, to *historypb.Moment
 	head     *historypb.Head
 }
 
-// open connects to a member, resolves the custom resources in the targets, and checks the names in the targets. The
-// parameters from and to are parsed by historyclient.ParseMoment.
+// open connects to a member, and then resolves and checks the names in the targets.
+// The bounds of the time range have the syntax of historyclient.ParseMoment.
 func (f *historyFlags) open(cmd *cobra.Command, from, to string, targets []target) (*askHistory, error) {
 	a, err := f.connect(cmd, from, to)
 	if err != nil {
 		return nil, err
 	}
 	for i := range targets {
-		if t := &targets[i]; t.custom {
+		if t := &targets[i]; t.isCustom {
 			if err := a.define(f, t); err != nil {
 				a.close()
 				return nil, err
@@ -357,7 +359,7 @@ func (a *askHistory) define(f *historyFlags, t *target) error {
 	isNamed := strings.Contains(t.resource, ".")
 	switch {
 	case isForbidden(err) && isNamed:
-		t.defined = true // Assume that the user gave the full name, plural.group.
+		t.hasCRD = true // Assume that the user gave the full name, plural.group.
 		return nil
 	case isForbidden(err):
 		return fmt.Errorf("%q is not a built-in resource, and you may not read custom resource definitions: use the plural and the group, as in widgets.example.com: %w", t.resource, err)
@@ -377,7 +379,7 @@ func (a *askHistory) define(f *historyFlags, t *target) error {
 	c := all[0]
 	*t = f.target(prefix.Join(c.Group+"/"+c.Plural), c.Scope, t.object)
 	t.setResource(c.String())
-	t.defined = true
+	t.hasCRD = true
 	return nil
 }
 
@@ -392,7 +394,7 @@ func (a *askHistory) definitions(f *historyFlags, name string) (found []objects.
 		return nil, usageError{err}
 	}
 	ask := *a // Copy a, so that its time range stays unchanged.
-	ask.to, ask.changed = nil, false
+	ask.to, ask.onlyChanged = nil, false
 	look := func(definition string) error {
 		of, err := f.objects(prefix, "customresourcedefinitions", []string{definition})
 		if err != nil {
@@ -426,8 +428,8 @@ func (a *askHistory) close() {
 // versions calls fn for each version of each key in a target, in key order.
 func (a *askHistory) versions(t target, fn func(*historypb.Version) error) error {
 	found, err := a.versionsOf(t, fn)
-	if err == nil && !found && t.otherwise != nil {
-		_, err = a.versionsOf(*t.otherwise, fn)
+	if err == nil && !found && t.fallback != nil {
+		_, err = a.versionsOf(*t.fallback, fn)
 	}
 	return err
 }
@@ -445,14 +447,14 @@ func (a *askHistory) versionsOf(t target, fn func(*historypb.Version) error) (fo
 		return found, err
 	}
 	if a.kube != nil {
-		err = a.kube.versions(a.ctx, &t, a.from, a.to, a.changed, a.settle, tell)
+		err = a.kube.versions(a.ctx, &t, a.from, a.to, a.onlyChanged, a.settle, tell)
 		return found, err
 	}
 	ctx, cancel := context.WithCancel(a.ctx)
 	defer cancel()
 	r := &historypb.VersionsRequest{
 		Key: []byte(t.key), RangeEnd: []byte(t.end), Namespace: t.namespace, From: a.from, To: a.to, Serializable: a.serializable,
-		Changed: a.changed, Authors: a.authors,
+		Changed: a.onlyChanged, Authors: a.withAuthors,
 	}
 	stream, err := historypb.NewHistoryClient(a.conn).Versions(ctx, r)
 	if err != nil {
@@ -491,9 +493,8 @@ func (a *askHistory) settle(h *historypb.Head) {
 	a.to = &historypb.Moment{At: &historypb.Moment_Revision{Revision: max(h.To, 1)}}
 }
 
-// lacks returns a note for the user if the history begins after the start of the requested range. Otherwise it
-// returns "".
-func (a *askHistory) lacks() string {
+// coverageNote returns a note for the user if the history begins too late for the requested range, or else "".
+func (a *askHistory) coverageNote() string {
 	h := a.head
 	if h == nil || h.From >= h.Since {
 		return ""

@@ -19,9 +19,9 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/terminal"
 )
 
-// shown returns the summary of r, escaped for a terminal. Use it only in the last column of a table, because colour
-// codes break the alignment.
-func shown(r *historyclient.Record, coloured bool) string {
+// formatSummary returns the summary of r, escaped for a terminal. Colour codes break a table's alignment, so put the
+// result in the last column.
+func formatSummary(r *historyclient.Record, coloured bool) string {
 	text := printable([]byte(r.Summary()))
 	if !coloured {
 		return text
@@ -48,7 +48,7 @@ func (wide wideTable) row(r *historyclient.Record, coloured bool, cells ...any) 
 	if cells = append(cells, cell(r.Byline())); wide {
 		cells = append(cells, cell(historyclient.UserAgents(r.Authors)), cell(historyclient.AuditIDs(r.Authors)))
 	}
-	return append(cells, shown(r, coloured))
+	return append(cells, formatSummary(r, coloured))
 }
 
 // newHistoryVersions returns the "history versions" command.
@@ -76,7 +76,7 @@ func newHistoryVersions(environ []string) *cobra.Command {
 			return err
 		}
 		defer a.close()
-		a.authors = true
+		a.withAuthors = true
 		return output(cmd, environ, func(out io.Writer) error {
 			found, coloured := false, isColoured(cmd.OutOrStdout(), environ)
 			var tabs *tabs
@@ -105,7 +105,7 @@ func newHistoryVersions(environ []string) *cobra.Command {
 			if err != nil {
 				return err
 			}
-			if note := a.lacks(); note != "" {
+			if note := a.coverageNote(); note != "" {
 				fmt.Fprintln(cmd.ErrOrStderr(), "note: "+note)
 			}
 			if !found {
@@ -153,17 +153,17 @@ them.`
 			return err
 		}
 		defer a.close()
-		a.authors = true
+		a.withAuthors = true
 		if err := a.checkObjects(cmd.ErrOrStderr(), targets); err != nil {
 			return err
 		}
-		a.changed = true
+		a.onlyChanged = true
 		var all []*historyclient.Record
 		left := 0
 		for _, t := range targets {
 			before := historyclient.Past{Plain: shortValue}
 			err := a.versions(t, func(v *historypb.Version) error {
-				if !t.named && historyclient.IsHeartbeat(t.key, string(v.Key)) {
+				if !t.explicit && historyclient.IsHeartbeat(t.key, string(v.Key)) {
 					return nil
 				}
 				r := before.Tell(v)
@@ -184,7 +184,7 @@ them.`
 		if left > 0 {
 			fmt.Fprintf(cmd.ErrOrStderr(), "note: %d status-only changes are not shown (--status)\n", left)
 		}
-		if note := a.lacks(); note != "" {
+		if note := a.coverageNote(); note != "" {
 			fmt.Fprintln(cmd.ErrOrStderr(), "note: "+note)
 		}
 		return output(cmd, environ, func(out io.Writer) error {

@@ -14,17 +14,17 @@ import (
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
-// mayExist reports whether the history has any version of a target. It also returns true if the user may not read the
-// target. If it returns false, hint may state where this member's history begins, because another member may have a
-// longer history.
+// mayExist reports whether the history has any version of t. If the user may not read t, the result is true.
+// A false result may come with a hint for the error message.
 func (a *askHistory) mayExist(t target) (ok bool, hint string, err error) {
 	ask, errFound := *a, errors.New("found")
-	ask.from, ask.to, ask.changed, ask.authors = nil, nil, false, false
+	ask.from, ask.to, ask.onlyChanged, ask.withAuthors = nil, nil, false, false
 	err = ask.versions(t, func(*historypb.Version) error { return errFound })
 	if errors.Is(err, errFound) || isForbidden(err) {
 		return true, "", nil
 	}
-	if note := ask.lacks(); note != "" {
+	// Another member may have a longer history, so tell the user where this member's history begins.
+	if note := ask.coverageNote(); note != "" {
 		hint = "\nnote: " + note
 	}
 	return false, hint, err
@@ -35,24 +35,23 @@ func (a *askHistory) mayExist(t target) (ok bool, hint string, err error) {
 func (a *askHistory) checkNames(prefix route.Prefix, targets []target) error {
 	checked := map[string]bool{"": true, "default": true}
 	for _, t := range targets {
-		// A resource that is not built in and has no CustomResourceDefinition may still belong to an aggregated API
-		// server, so look for its objects before rejecting it.
-		if path, err := route.PathOf(objects.Resource(t.resource)); err == nil && !t.defined && !objects.IsOwn(path) {
+		// An unknown resource may belong to an aggregated API server. Reject it only if it has no objects.
+		if path, err := route.PathOf(objects.Resource(t.resource)); err == nil && !t.hasCRD && !objects.IsOwn(path) {
 			all := below(prefix.Join(path) + "/")
 			all.resource = t.resource
 			if err := a.require(all, fmt.Errorf("no such resource: %q", t.resource)); err != nil {
 				return err
 			}
 		}
-		if checked[t.in] {
+		if checked[t.kubeNamespace] {
 			continue
 		}
-		checked[t.in] = true
+		checked[t.kubeNamespace] = true
 		// The objects of a namespace may be in the history for longer than the namespace itself.
-		namespace, contents := ofKey(prefix, prefix.Join("namespaces/"+t.in)), below(strings.TrimSuffix(string(prefix), "/")+"/")
-		contents.namespace, contents.in, contents.named = t.in, t.in, false
-		namespace.otherwise = &contents
-		if err := a.require(namespace, fmt.Errorf("no such namespace: %q", t.in)); err != nil {
+		namespace, contents := ofKey(prefix, prefix.Join("namespaces/"+t.kubeNamespace)), below(strings.TrimSuffix(string(prefix), "/")+"/")
+		contents.namespace, contents.kubeNamespace, contents.explicit = t.kubeNamespace, t.kubeNamespace, false
+		namespace.fallback = &contents
+		if err := a.require(namespace, fmt.Errorf("no such namespace: %q", t.kubeNamespace)); err != nil {
 			return err
 		}
 	}

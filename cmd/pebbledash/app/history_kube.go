@@ -68,8 +68,7 @@ type kubeHistory struct {
 	client rest.Interface
 	params runtime.ParameterCodec
 	prefix route.Prefix
-	// If exact is set, requests fail if the member runs an older version of Pebbledash. Such members silently drop
-	// unknown fields from objects.
+	// If exact is set, requests fail on older versions of Pebbledash, which silently drop unknown fields from objects.
 	exact bool
 }
 
@@ -85,9 +84,9 @@ func newKubeHistory(config *rest.Config, prefix route.Prefix) (*kubeHistory, err
 	return &kubeHistory{client: client, params: runtime.NewParameterCodec(scheme), prefix: prefix}, err
 }
 
-// versions calls head once, and then calls fn for each version in the target.
-func (k *kubeHistory) versions(ctx context.Context, t *target, from, to *historypb.Moment, changed bool, head func(*historypb.Head), fn func(*historypb.Version) error) error {
-	if t.resource == "" && t.named {
+// versions calls onHead once, and then calls fn for each version in the target.
+func (k *kubeHistory) versions(ctx context.Context, t *target, from, to *historypb.Moment, changed bool, onHead func(*historypb.Head), fn func(*historypb.Version) error) error {
+	if t.resource == "" && t.explicit {
 		return usageError{fmt.Errorf("%s is a key, which kube-apiserver cannot look up: name an object, such as deployments/web, or set --endpoints", t.key)}
 	}
 	chosen := fields.Set{}
@@ -105,7 +104,7 @@ func (k *kubeHistory) versions(ctx context.Context, t *target, from, to *history
 	options := metav1.ListOptions{FieldSelector: chosen.AsSelector().String()}
 	for first := true; first || options.Continue != ""; first = false {
 		var list v1alpha1.ObjectVersionList
-		err := k.client.Get().NamespaceIfScoped(t.in, t.in != "").Resource("objectversions").VersionedParams(&options, k.params).Do(ctx).Into(&list)
+		err := k.client.Get().NamespaceIfScoped(t.kubeNamespace, t.kubeNamespace != "").Resource("objectversions").VersionedParams(&options, k.params).Do(ctx).Into(&list)
 		if apierrors.IsNotFound(err) || apierrors.IsServiceUnavailable(err) {
 			return fmt.Errorf("kube-apiserver cannot reach the operators' API; install it from manifests/operators, or set --endpoints to ask members directly: %w", err)
 		}
@@ -116,7 +115,7 @@ func (k *kubeHistory) versions(ctx context.Context, t *target, from, to *history
 			return err
 		}
 		if h := list.History; first {
-			head(&historypb.Head{From: h.From, To: h.To, Since: h.Since, SinceTime: millisOf(h.SinceTime)})
+			onHead(&historypb.Head{From: h.From, To: h.To, Since: h.Since, SinceTime: millisOf(h.SinceTime)})
 		}
 		for i := range list.Items {
 			v, err := k.version(&list.Items[i])

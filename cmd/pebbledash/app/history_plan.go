@@ -19,8 +19,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
-// plan builds the plan of "history apply". If a namespace or CustomResourceDefinition is being deleted, it waits for
-// the deletion to finish and plans again.
+// plan builds the plan of "history apply". It may wait for pending deletions.
 func (u *undoing) plan() (*undo.Plan, error) {
 	prefix, err := route.ParsePrefix(u.flags.etcdPrefix)
 	if err != nil {
@@ -38,8 +37,7 @@ func (u *undoing) plan() (*undo.Plan, error) {
 		ask.to = nil
 		return ask.changes(prefix, t, fn)
 	}
-	// An object may be selected both by name and by its resource. The first selection wins, so sort the targets that
-	// name an object to the front.
+	// If several targets select the same object, the first target wins. Put the most specific targets first.
 	slices.SortStableFunc(u.targets, func(a, b target) int { return cmp.Compare(b.naming(), a.naming()) })
 
 	plan, err := u.planOnce(prefix)
@@ -51,6 +49,7 @@ func (u *undoing) plan() (*undo.Plan, error) {
 			fmt.Fprintf(u.cmd.ErrOrStderr(), "warning: %s: %s\n", nameOf(s.Ref), terminal.Line(s.Reason))
 		}
 	}
+	// If a namespace or CustomResourceDefinition is being deleted, wait until it is gone, and then plan again.
 	waited, err := plan.AwaitDeletions(u.cmd.Context(), func(ref undo.Ref, remaining string) {
 		fmt.Fprintln(u.cmd.ErrOrStderr(), strings.TrimSuffix("waiting until "+nameOf(ref)+" is deleted: "+terminal.Line(remaining), ": "))
 	})
@@ -93,7 +92,7 @@ func (u *undoing) planOnce(prefix route.Prefix) (*undo.Plan, error) {
 // typo from a selection without changes.
 func (u *undoing) checkSelection() error {
 	ask, found := *u.history, errors.New("found")
-	ask.to, ask.changed = ask.from, false
+	ask.to, ask.onlyChanged = ask.from, false
 	for _, t := range u.targets {
 		err := ask.versions(t, func(v *historypb.Version) error {
 			if obj, _ := readable(v); matches(u.config.Selector, obj) {
@@ -108,12 +107,12 @@ func (u *undoing) checkSelection() error {
 			return err
 		}
 	}
-	return ask.nothing(u.targets)
+	return ask.noMatchError(u.targets)
 }
 
-// checkCluster returns an error if the kubeconfig and the members belong to different clusters. It compares the
-// UIDs of the kube-system namespace, and skips the check if the user may not read that namespace.
+// checkCluster returns an error if the kubeconfig and the members belong to different clusters.
 func (u *undoing) checkCluster(prefix route.Prefix) error {
+	// The UID of the kube-system namespace identifies a cluster.
 	namespaces := corev1.SchemeGroupVersion.WithResource("namespaces")
 	live, err := u.config.Client.Resource(namespaces).Get(u.cmd.Context(), metav1.NamespaceSystem, metav1.GetOptions{})
 	if err == nil {
@@ -125,6 +124,7 @@ func (u *undoing) checkCluster(prefix route.Prefix) error {
 			return nil
 		})
 	}
+	// Skip the check if the user may not read the namespace.
 	if isForbidden(err) {
 		return nil
 	}
@@ -143,13 +143,13 @@ func (t *target) naming() undo.Naming {
 
 func refOf(prefix route.Prefix, key string) undo.Ref {
 	t := ofKey(prefix, key)
-	return undo.Ref{Resource: schema.ParseGroupResource(t.resource), Namespace: t.in, Name: cmp.Or(t.object, key)}
+	return undo.Ref{Resource: schema.ParseGroupResource(t.resource), Namespace: t.kubeNamespace, Name: cmp.Or(t.object, key)}
 }
 
-// changes calls fn for each object of a target that has changed since a.from. For a named object it calls fn even
-// if there was no change.
+// changes calls fn for each object in t that has changed since a.from. If t names a single object, that object is
+// reported even if unchanged.
 func (a *askHistory) changes(prefix route.Prefix, t target, fn func(*undo.Change)) error {
-	a.changed = t.naming() != undo.ByName
+	a.onlyChanged = t.naming() != undo.ByName
 	root := strings.TrimSuffix(string(prefix), "/") + "/"
 	var c *undo.Change
 	var key string
@@ -159,7 +159,7 @@ func (a *askHistory) changes(prefix route.Prefix, t target, fn func(*undo.Change
 		}
 	}
 	err := a.versions(t, func(v *historypb.Version) error {
-		if note := a.lacks(); note != "" {
+		if note := a.coverageNote(); note != "" {
 			return errors.New(note)
 		}
 		if t.naming() == undo.ByScope && historyclient.IsHeartbeat(root, string(v.Key)) {
@@ -182,7 +182,7 @@ func (a *askHistory) changes(prefix route.Prefix, t target, fn func(*undo.Change
 		c.Last = v.Value
 		return nil
 	})
-	if note := a.lacks(); err == nil && note != "" {
+	if note := a.coverageNote(); err == nil && note != "" {
 		err = errors.New(note)
 	}
 	if err == nil {

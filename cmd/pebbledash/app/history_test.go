@@ -15,13 +15,14 @@ import (
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
-// times matches timestamps. withoutTimes masks a timestamp in a table with a string of the same length. It masks a
-// timestamp in JSON with one character, because there the length varies.
-var times = regexp.MustCompile(`\d{4}-\d\d-\d\d \d\d:\d\d:\d\d|"time":"[^"]*"`)
+// timestampPattern matches a timestamp in a table or in JSON.
+var timestampPattern = regexp.MustCompile(`\d{4}-\d\d-\d\d \d\d:\d\d:\d\d|"time":"[^"]*"`)
 
+// withoutTimes masks the timestamps in text.
 func withoutTimes(text string) string {
-	return times.ReplaceAllStringFunc(text, func(s string) string {
+	return timestampPattern.ReplaceAllStringFunc(text, func(s string) string {
 		if strings.HasPrefix(s, `"`) {
+			// In JSON the length of a timestamp varies, so the mask must not depend on it.
 			return `"time":"T"`
 		}
 		return strings.Repeat("T", len(s))
@@ -83,8 +84,8 @@ func TestHistoryCommands(t *testing.T) {
 	})
 }
 
-// If a member's history no longer covers an object, the commands report where the history begins, and do not claim
-// that the object never existed.
+// If an object has aged out of the history, the commands report where the history begins.
+// They must not claim that the object never existed.
 func TestHistoryForgotten(t *testing.T) {
 	at := freeAddresses(t, 2)
 	start(t, nil, "--data-dir="+t.TempDir(), "--listen-client-urls=http://"+at[0], "--advertise-client-urls=http://"+at[0],

@@ -47,20 +47,20 @@ differs.
 		if err := a.checkObjects(cmd.ErrOrStderr(), targets); err != nil {
 			return err
 		}
-		a.changed = true
+		a.onlyChanged = true
 		return output(cmd, environ, func(out io.Writer) error {
 			d := differ{a: a, out: out, coloured: isColoured(cmd.OutOrStdout(), environ)}
 			for _, t := range targets {
 				// Only the first and the last version of each object are compared.
 				var first, last *historypb.Version
 				show := func() error {
-					if last == nil || last.Revision <= a.head.From || !t.named && historyclient.IsHeartbeat(t.key, string(last.Key)) {
+					if last == nil || last.Revision <= a.head.From || !t.explicit && historyclient.IsHeartbeat(t.key, string(last.Key)) {
 						return nil
 					}
 					return d.show(first, last, func(versions ...*unstructured.Unstructured) bool { return matches(selector, versions...) })
 				}
 				err := a.versions(t, func(v *historypb.Version) error {
-					if note := a.lacks(); note != "" {
+					if note := a.coverageNote(); note != "" {
 						return errors.New(note)
 					}
 					if last != nil && string(last.Key) == string(v.Key) {
@@ -81,7 +81,7 @@ differs.
 			if a.head != nil && a.head.To <= 1 {
 				fmt.Fprintln(cmd.ErrOrStderr(), "note: the store was still empty at the end of this period")
 			}
-			if note := a.lacks(); note != "" {
+			if note := a.coverageNote(); note != "" {
 				return errors.New(note) // An empty diff would wrongly suggest that nothing changed.
 			}
 			return nil
@@ -97,26 +97,26 @@ type differ struct {
 	coloured bool
 }
 
-// show writes the diff of one object. The parameter first is the object's version at the start of the time range or, if
-// the object did not exist then, its earliest version within that range.
-func (d *differ) show(first, last *historypb.Version, wanted func(...*unstructured.Unstructured) bool) error {
-	if first.Revision > d.a.head.From {
-		first = nil
+// show writes the diff of one object, given its oldest and newest versions in the time range.
+func (d *differ) show(oldest, newest *historypb.Version, filter func(...*unstructured.Unstructured) bool) error {
+	if oldest.Revision > d.a.head.From {
+		// The object did not exist at the start of the range.
+		oldest = nil
 	}
-	before, noteBefore := readable(first)
-	after, noteAfter := readable(last)
-	name := printable(last.Key)
+	before, noteBefore := readable(oldest)
+	after, noteAfter := readable(newest)
+	name := printable(newest.Key)
 	if noteBefore+noteAfter != "" {
-		if string(first.GetValue()) == string(last.GetValue()) {
+		if string(oldest.GetValue()) == string(newest.GetValue()) {
 			return nil
 		}
 		_, err := fmt.Fprintf(d.out, "%s differs: %s\n", name, strings.TrimPrefix(noteBefore+", "+noteAfter, ", "))
 		return err
 	}
-	if before == nil && after == nil || !wanted(before, after) {
+	if before == nil && after == nil || !filter(before, after) {
 		return nil
 	}
-	text, err := objects.Diff(before, after, d.title(name, first, d.a.head.From), d.title(name, last, d.a.head.To))
+	text, err := objects.Diff(before, after, d.title(name, oldest, d.a.head.From), d.title(name, newest, d.a.head.To))
 	if err != nil {
 		return err
 	}
@@ -187,7 +187,7 @@ To undo an accident use "history apply", which checks much more.
 			return err
 		}
 		defer a.close()
-		all, unreadable, err := a.then(targets, selector)
+		all, unreadable, err := a.objectsAtMoment(targets, selector)
 		if err != nil {
 			return err
 		}
@@ -196,8 +196,7 @@ To undo an accident use "history apply", which checks much more.
 	return cmd
 }
 
-// printManifests prints the objects, and a note for each one that the user should check before applying it. It
-// returns an error if any object was unreadable.
+// printManifests prints the objects, and warns about any that are risky to apply. It fails if an object was unreadable.
 func printManifests(cmd *cobra.Command, environ []string, all []*unstructured.Unstructured, unreadable []string) error {
 	err := output(cmd, environ, func(out io.Writer) error { return writeManifests(out, all) })
 	for _, obj := range all {
@@ -216,15 +215,15 @@ func leftOut(unreadable []string) error {
 	return fmt.Errorf("%d objects were left out of the output:\n%s", len(unreadable), strings.Join(unreadable, "\n"))
 }
 
-// then returns the objects as they were at the requested moment, in an order in which they can be applied. The result
-// unreadable holds a reason for each object that could not be read.
-func (a *askHistory) then(targets []target, selector labels.Selector) (all []*unstructured.Unstructured, unreadable []string, err error) {
+// objectsAtMoment returns the objects as they were at the requested moment, sorted for kubectl apply.
+// It also returns a message for each unreadable object.
+func (a *askHistory) objectsAtMoment(targets []target, selector labels.Selector) (all []*unstructured.Unstructured, unreadable []string, err error) {
 	seen := map[string]bool{}
 	var missing []string
 	for _, t := range targets {
 		found := false
 		err := a.versions(t, func(v *historypb.Version) error {
-			if note := a.lacks(); note != "" {
+			if note := a.coverageNote(); note != "" {
 				return errors.New(note)
 			}
 			found = true
@@ -234,7 +233,7 @@ func (a *askHistory) then(targets []target, selector labels.Selector) (all []*un
 			seen[string(v.Key)] = true
 			obj, err := objects.Decode(v.Value)
 			switch {
-			case err != nil && !t.named && errors.Is(err, objects.ErrNoObject):
+			case err != nil && !t.explicit && errors.Is(err, objects.ErrNoObject):
 				// Skip values that are not objects, such as those that kube-apiservers use to coordinate.
 			case err != nil:
 				unreadable = append(unreadable, fmt.Sprintf("%s: %v", printable(v.Key), err))
@@ -247,7 +246,7 @@ func (a *askHistory) then(targets []target, selector labels.Selector) (all []*un
 			}
 			return nil
 		})
-		if note := a.lacks(); err == nil && note != "" {
+		if note := a.coverageNote(); err == nil && note != "" {
 			err = errors.New(note) // The object may have existed before the history begins.
 		}
 		if err != nil {
@@ -258,7 +257,7 @@ func (a *askHistory) then(targets []target, selector labels.Selector) (all []*un
 		}
 	}
 	if len(all)+len(unreadable) == 0 {
-		return nil, nil, a.nothing(targets)
+		return nil, nil, a.noMatchError(targets)
 	}
 	unreadable = append(unreadable, missing...)
 	slices.SortStableFunc(all, objects.Compare)
@@ -271,8 +270,8 @@ func (t *target) prints(obj *unstructured.Unstructured) bool {
 	return t.naming() == undo.ByName || !objects.IsMade(obj) && !objects.IsDone(obj) && (!omit || t.naming() == undo.ByResource)
 }
 
-// nothing returns the error to show when the targets matched no objects.
-func (a *askHistory) nothing(targets []target) error {
+// noMatchError returns the error to show when the targets matched no objects.
+func (a *askHistory) noMatchError(targets []target) error {
 	var names []string
 	for i := range targets {
 		names = append(names, targets[i].String())

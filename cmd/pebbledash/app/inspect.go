@@ -31,12 +31,12 @@ const (
 	formatYAML   = "yaml"
 )
 
-// newDataDirCommand returns a command that opens a data directory and passes it to the callback look, together with a
-// buffered writer. args holds the names of the positional arguments. formats holds the values of --write-out, with the
-// default first.
+// newDataDirCommand returns a command that opens a data directory and calls fn with a buffered writer.
 func newDataDirCommand(
-	name, short string, args, formats []string,
-	look func(cmd *cobra.Command, dir *inspect.Dir, out io.Writer, format string, args []string) error,
+	name, short string,
+	args []string, // names of the positional arguments
+	formats []string, // values of --write-out, with the default first
+	fn func(cmd *cobra.Command, dir *inspect.Dir, out io.Writer, format string, args []string) error,
 ) *cobra.Command {
 	cmd := newOffline(name+" "+strings.Join(args, " "), short)
 	cmd.Args = func(_ *cobra.Command, given []string) error {
@@ -59,9 +59,9 @@ func newDataDirCommand(
 		}
 		err = buffered(cmd.OutOrStdout(), func(out *terminal.Writer) error {
 			if *format == formatSimple && !isTerminal(cmd.OutOrStdout()) {
-				return look(cmd, dir, out.To, *format, args) // A pipe or a file gets the exact bytes.
+				return fn(cmd, dir, out.To, *format, args) // A pipe or a file gets the exact bytes.
 			}
-			return look(cmd, dir, out, *format, args)
+			return fn(cmd, dir, out, *format, args)
 		})
 		return errors.Join(err, dir.Close())
 	}

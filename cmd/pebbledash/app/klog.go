@@ -18,19 +18,17 @@ func routeKlog(logger *slog.Logger) {
 	grpclog.SetLoggerV2(grpclog.NewLoggerV2(io.Discard, io.Discard, errs.Writer()))
 }
 
-// Quiet discards gRPC's log, which subcommands do not need because they report their own errors. If the process runs
-// the server, it later redirects gRPC's log to the member's log.
+// Quiet discards gRPC's log, because subcommands report their own errors. Run later redirects it to the member's log.
 func Quiet() {
 	grpclog.SetLoggerV2(grpclog.NewLoggerV2(io.Discard, io.Discard, io.Discard))
 }
 
-// libraryHandler lowers the level of a library's log lines. Errors become warnings, because they are not errors of
-// the member. All other lines become debug lines.
+// libraryHandler lowers the level of a library's log lines: errors to warnings, and everything else to debug.
+// A library's error is not an error of the member.
 type libraryHandler struct{ slog.Handler }
 
-// retried is the message that Kubernetes' libraries log on every failed retry. It is lowered to debug level: if retries
-// keep failing because a file cannot be loaded, gateway/serving already logs that.
-const retried = "Unhandled Error"
+// retryMessage is the message that Kubernetes' libraries log on every failed retry.
+const retryMessage = "Unhandled Error"
 
 func libraryLevel(l slog.Level) slog.Level {
 	if l >= slog.LevelError {
@@ -47,7 +45,8 @@ func (h libraryHandler) Enabled(ctx context.Context, level slog.Level) bool {
 // Handle implements slog.Handler.
 func (h libraryHandler) Handle(ctx context.Context, r slog.Record) error {
 	r.Level = libraryLevel(r.Level)
-	if r.Message == retried {
+	if r.Message == retryMessage {
+		// Debug level is enough: gateway/serving already logs files that cannot be loaded.
 		if r.Level = slog.LevelDebug; !h.Handler.Enabled(ctx, r.Level) {
 			return nil
 		}

@@ -31,8 +31,8 @@ func writeYAML(out io.Writer, kv *mvccpb.KeyValue, keysOnly bool) error {
 	return err
 }
 
-// valueYAML converts a value to YAML. If the value is not an object, it is shown in the field "value", or
-// base64-encoded in the field "binary".
+// valueYAML converts a stored value to YAML. Anything but a Kubernetes object becomes "value: TEXT" or
+// "binary: BASE64".
 func valueYAML(value []byte) []byte {
 	obj, err := objects.Decode(value)
 	note := ""

@@ -25,17 +25,17 @@ type Listener struct {
 	// Group is the raft group that --group-listen-client-urls names for this URL, or "". Even if Group is set, the
 	// listener serves the keys of all groups.
 	Group string
-	// The field Either holds the TLS configuration if the listener serves both TLS and plain text. It is nil for all
-	// other listeners.
+	// Either is the TLS configuration of a listener that serves both TLS and plain text. Other listeners leave it nil.
 	Either *tls.Config
 }
 
-// listen opens a socket for each URL. If any fails, it closes those already opened. A TLS URL and a plain URL with
-// the same address share a socket. tlsConfig may be nil if no URL asks for TLS.
+// listen opens a socket for each address in urls. On error it leaves no socket open.
+// tlsConfig may be nil if no URL asks for TLS.
 func listen(urls []url.URL, tlsConfig *tls.Config) ([]Listener, error) {
 	var opened []Listener
 	for i, u := range urls {
 		at := func(other url.URL) bool { return options.SameAddress(u, other) }
+		// A TLS URL and a plain URL with the same address share a socket.
 		if slices.ContainsFunc(urls[:i], at) {
 			continue
 		}

@@ -142,11 +142,11 @@ func newPersonHandler(w io.Writer, level slog.Level) *personHandler {
 		shared: shared,
 		attrs: slog.NewTextHandler(&shared.line, &slog.HandlerOptions{
 			Level: level,
-			// Drop the level and the message, which Handle prints at the start of the line. The record that Handle
-			// passes to this handler has an empty message and no time. So an attribute named "time", or a non-empty one
-			// named "msg", is an ordinary attribute and is kept.
+			// Drop the built-in level and message: personHandler.Handle prints them at the start of the line.
 			ReplaceAttr: func(groups []string, a slog.Attr) slog.Attr {
 				_, isLevel := a.Value.Any().(slog.Level)
+				// Handle clears the record's message and time. So keep a "time" or a non-empty "msg":
+				// both come from the caller.
 				isMessage := a.Key == slog.MessageKey && a.Value.Kind() == slog.KindString && a.Value.String() == ""
 				if len(groups) == 0 && (a.Key == slog.LevelKey && isLevel || isMessage) {
 					return slog.Attr{}

@@ -19,9 +19,7 @@ import (
 // manyProcessors is the processor count at and above which GOMAXPROCS keeps Go's default.
 const manyProcessors = 8
 
-// shareProcessors doubles GOMAXPROCS on a machine with few processors, unless the environment sets it. With only one
-// thread for each processor, long work such as a list, a flush or an LSM compaction keeps other goroutines waiting for
-// ten milliseconds, until Go preempts it. Extra threads help because the kernel switches between threads much sooner.
+// shareProcessors doubles GOMAXPROCS on a machine with few processors, unless the environment sets it.
 func shareProcessors(logger *slog.Logger) {
 	before := runtime.GOMAXPROCS(0)
 	n, why := threads(runtime.NumCPU(), before, os.Getenv("GOMAXPROCS") != "")
@@ -41,36 +39,37 @@ func (j *joined) calmMonitor() {
 	}
 }
 
-// threads chooses the value for GOMAXPROCS, and returns it with the reason. The parameter "now" holds Go's default: the
-// number of processors, or fewer if the container has a CPU quota.
-func threads(processors, now int, given bool) (n int, why string) {
+// threads chooses the value for GOMAXPROCS, and returns it with the reason.
+func threads(processors, goDefault int, given bool) (n int, why string) {
 	switch {
 	case given:
-		return now, "GOMAXPROCS is set"
-	case now < processors:
-		// More threads would use up the quota sooner. The kernel would then stop the whole process, including
-		// heartbeats, for the rest of the quota period.
-		return now, "the control group has a CPU quota"
-	case now < manyProcessors:
-		n = 2 * now
+		return goDefault, "GOMAXPROCS is set"
+	case goDefault < processors:
+		// Go has lowered its default to fit a CPU quota. More threads would exhaust the quota early, and the kernel
+		// would then pause the whole process, including heartbeats.
+		return goDefault, "the control group has a CPU quota"
+	case goDefault < manyProcessors:
+		// Go lets long work, such as a list or an LSM compaction, block other goroutines for ten milliseconds.
+		// The kernel switches threads much sooner, so extra threads shorten the wait.
+		n = 2 * goDefault
 		if n+1 >= minCalmThreads {
 			n++ // for calmMonitor
 		}
 		return n, "extra threads reduce latency on few processors"
 	}
-	return now, "one thread per processor"
+	return goDefault, "one thread per processor"
 }
 
-// The default of each memory flag is capped at a fraction of the memory limit: 1/cacheShare or 1/memTableShare. The
-// caps have no effect if the limit is 2 GiB or more.
+// These constants divide up the memory limit. With a limit of 2 GiB or more, the flags keep their defaults.
 const (
-	cacheShare    = 8
+	// By default, each cache gets at most 1/cacheShare of the memory limit.
+	cacheShare = 8
+	// By default, a memtable gets at most 1/memTableShare of the memory limit.
 	memTableShare = 64
 	minCacheMiB   = 8
 	minTableMiB   = 4
-	// memTables is the peak memory of all memtables, in units of --memtable-mib. The state has two memtables of one
-	// unit each. If the raft log is still in a Pebble database and has not been moved to files, that database adds two
-	// memtables of two units each.
+	// memTables is the peak memory of all memtables, in units of --memtable-mib. The state needs two units.
+	// A raft log that is still stored in Pebble needs four more.
 	memTables = 6
 	// 1/spareShare of the memory limit is reserved for stacks, code and kernel memory.
 	spareShare = 10
@@ -79,8 +78,8 @@ const (
 	minHeapShare = 4
 )
 
-// useMemory keeps the process within the memory limit of its control group, above which the kernel
-// kills it. It does not override flags or GOMEMLIMIT.
+// useMemory sizes the caches and the heap to fit the control group's memory limit, to avoid an OOM kill.
+// Explicit flags and GOMEMLIMIT take precedence.
 func useMemory(c *options.CompletedConfig, logger *slog.Logger) {
 	limit, err := memlimit.FromCgroup()
 	switch {
@@ -101,8 +100,7 @@ func useMemory(c *options.CompletedConfig, logger *slog.Logger) {
 		"block_cache_mib", c.CacheBytes>>20, "memtable_mib", c.MemTableBytes>>20, "watch_cache_mib", c.WatchCacheBytes>>20)
 }
 
-// fitMemory lowers the memory flags to fit into limit, which is in bytes. It leaves explicitly set flags unchanged.
-// It returns the bytes that remain for Go's heap.
+// fitMemory lowers the defaults of the memory flags to fit into limit bytes. It returns the bytes left for Go's heap.
 func fitMemory(c *options.CompletedConfig, limit uint64) (heap int64) {
 	limitMiB := int64(min(limit, math.MaxInt64) >> 20)
 	fit := func(flag string, bytes, share, least int64) int64 {

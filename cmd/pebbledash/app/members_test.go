@@ -112,8 +112,7 @@ func requireCluster(t *testing.T, names []string, endpoints ...string) {
 	}
 }
 
-// A member becomes ready only after its data has been compared with that of the other members, which is slow for a
-// large store. Stopping the member during the comparison is not a failure.
+// A member compares its data with the other members before it becomes ready.
 func TestInitialCorruptCheck(t *testing.T) {
 	at := freeAddresses(t, 2)
 	args := []string{
@@ -126,6 +125,7 @@ func TestInitialCorruptCheck(t *testing.T) {
 		before, _, _ := strings.Cut(p.log.String(), "ready to serve client requests")
 		require.Contains(t, before, "compared with the other members")
 	})
+	// The comparison is slow for a large store. Stopping the member in the meantime is not a failure.
 	t.Run("stopped", func(t *testing.T) {
 		stopped := errors.New("stopped")
 		run := func(ctx context.Context, cfg *options.CompletedConfig) error {
@@ -214,15 +214,14 @@ func TestDiscoveryInDNS(t *testing.T) {
 	}
 }
 
-// domain holds a certificate for example.test and its key. This process trusts it as a system root. It is shared
-// because x509.SetFallbackRoots may be called only once.
+// domain caches the certificate and key for systemCertificate, because x509.SetFallbackRoots may be called only once.
 var domain struct {
 	sync.Once
 	cert, key []byte
 }
 
-// systemCertificate writes the certificate for example.test, which this process trusts as a system root, to the files
-// domain.crt and domain.key in a new directory.
+// systemCertificate writes domain.crt and domain.key for example.test to a new directory.
+// This process trusts the certificate as a system root.
 func systemCertificate(t *testing.T) *pki {
 	t.Helper()
 	certs := &pki{dir: t.TempDir()}

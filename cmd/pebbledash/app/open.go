@@ -45,10 +45,9 @@ type joined struct {
 	operators *operators.Server
 	audit     audit
 	traces    *traces
-	// The field "serving" holds the same pointer as j.gateway. It is atomic for the sake of callbacks that may run
-	// before the gateway exists.
-	serving atomic.Pointer[gateway.Server]
-	search  *search.Searcher
+	// atomicGateway is a copy of the gateway pointer, for callbacks that may run before the gateway exists.
+	atomicGateway atomic.Pointer[gateway.Server]
+	search        *search.Searcher
 	// checkup is nil until the member is open.
 	checkup atomic.Pointer[checkup.Monitor]
 	// ready is closed once the member serves clients.
@@ -81,7 +80,7 @@ func open(ctx context.Context, env *Env) (server, error) {
 		Resources:           c.ResourceMaxInflight,
 		Prefix:              prefix,
 		QuotaReached: func() bool {
-			g := j.serving.Load()
+			g := j.atomicGateway.Load()
 			return g != nil && g.QuotaReached()
 		},
 		Registerer: env.Registry,
@@ -121,8 +120,8 @@ func open(ctx context.Context, env *Env) (server, error) {
 	j.search = search.New(j.member, prefix, env.Clock)
 	j.audit = openAudit(env, j.member, prefix)
 	j.gateway = gateway.New(j.gatewayConfig(ver, prefix, limits, tokens), j.member)
-	j.serving.Store(j.gateway)
-	// The gateway missed any record changes that happened before it was stored in j.serving, so read the records now.
+	j.atomicGateway.Store(j.gateway)
+	// Until j.atomicGateway was set, the gateway was not notified of changed records. Catch up now.
 	j.gateway.ReadRecords()
 	if c.CompactionPeriod > 0 || c.CompactionRevisions > 0 {
 		j.compact()
@@ -263,7 +262,7 @@ func (j *joined) gatewayConfig(ver string, prefix route.Prefix, limits *admissio
 
 // recordsChanged notifies the gateway that a table has changed. It does nothing if the gateway does not exist yet.
 func (j *joined) recordsChanged(table string) {
-	if g := j.serving.Load(); g != nil {
+	if g := j.atomicGateway.Load(); g != nil {
 		g.RecordsChanged(table)
 	}
 }
@@ -286,7 +285,7 @@ func (j *joined) compact() {
 }
 
 func (j *joined) progressWanted(key []byte, revision int64) {
-	if g := j.serving.Load(); g != nil {
+	if g := j.atomicGateway.Load(); g != nil {
 		g.ProgressWanted(key, revision)
 	}
 }

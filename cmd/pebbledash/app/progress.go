@@ -20,16 +20,17 @@ type liveLine struct {
 	terminal bool
 	shown    time.Time
 	drawn    bool
-	// wrapped is the number of rows that the drawn line takes beyond its first. columns is the terminal's width when
-	// the line was drawn.
-	wrapped, columns int
+	// extraRows is the number of additional rows that the line has wrapped onto.
+	extraRows int
+	// columns is the terminal's width when the line was drawn.
+	columns int
 }
 
 const (
-	// A progress bar is between minBarWidth and maxBarWidth columns wide. It leaves at least barTextWidth columns for
-	// the text, so that its width does not change with the numbers.
-	minBarWidth  = 10
-	maxBarWidth  = 30
+	// A progress bar is between minBarWidth and maxBarWidth columns wide.
+	minBarWidth = 10
+	maxBarWidth = 30
+	// barTextWidth columns are reserved for the text, so that the bar keeps its width when the numbers change.
 	barTextWidth = 52
 	// A terminal is redrawn every barInterval. Other outputs get a new line every lineInterval.
 	barInterval  = 100 * time.Millisecond
@@ -48,34 +49,33 @@ func (l *liveLine) due(now time.Time) bool {
 	return now.Sub(l.shown) >= lineInterval
 }
 
-// show prints text. On a terminal it also draws a bar. The parameter share is the fraction of the bar to fill; if it is
-// negative, no bar is drawn.
-func (l *liveLine) show(now time.Time, share float64, text string) {
+// show prints text. On a terminal it also draws a bar filled to the given fraction, unless the fraction is negative.
+func (l *liveLine) show(now time.Time, fraction float64, text string) {
 	l.shown = now
 	if !l.terminal {
 		_, _ = fmt.Fprintln(l.out, text)
 		return
 	}
 	columns := columnsOf(l.out)
-	if share >= 0 {
-		text = withBar(share, text, columns)
+	if fraction >= 0 {
+		text = withBar(fraction, text, columns)
 	}
 	text = terminal.Text(text)
-	// \x1b[K clears the rest of the row. If the row is full, it would clear the last character, so a space comes first.
+	// \x1b[K clears the rest of the row. On a full row it would clear the last character, so add a space.
 	if utf8.RuneCountInString(text)%columns == 0 {
 		text += " "
 	}
 	_, _ = fmt.Fprintf(terminal.Raw(l.out), "%s%s\x1b[K", l.rewind(), text)
-	l.drawn, l.wrapped, l.columns = true, (utf8.RuneCountInString(text)-1)/columns, columns
+	l.drawn, l.extraRows, l.columns = true, (utf8.RuneCountInString(text)-1)/columns, columns
 }
 
-// rewind returns the control sequence that moves the cursor to the start of the line. If the line has wrapped, the
-// sequence also clears all its rows. After the terminal was resized their number is unknown, so they stay.
+// rewind returns the control sequence that moves the cursor to the start of the line, and clears any wrapped rows.
 func (l *liveLine) rewind() string {
-	if !l.drawn || l.wrapped == 0 || l.columns != columnsOf(l.out) {
+	// If the terminal was resized, the number of wrapped rows is unknown, so leave them on the screen.
+	if !l.drawn || l.extraRows == 0 || l.columns != columnsOf(l.out) {
 		return "\r"
 	}
-	return fmt.Sprintf("\r\x1b[%dA\x1b[J", l.wrapped)
+	return fmt.Sprintf("\r\x1b[%dA\x1b[J", l.extraRows)
 }
 
 // columnsOf returns the width of a terminal, or 80 if it is unknown.
@@ -88,13 +88,13 @@ func columnsOf(out io.Writer) int {
 	return 80
 }
 
-// withBar returns a bar followed by text, which must be ASCII. The result is shorter than columns. If space is short,
-// withBar omits the bar. If the text alone is still too long, it is truncated.
-func withBar(share float64, text string, columns int) string {
+// withBar returns a bar followed by text, which must be ASCII. The result is narrower than the given number of columns.
+func withBar(fraction float64, text string, columns int) string {
 	if width := min(maxBarWidth, columns-1-len("[] ")-max(len(text), barTextWidth)); width >= minBarWidth {
-		full := int(min(1, share) * float64(width))
+		full := int(min(1, fraction) * float64(width))
 		return "[" + strings.Repeat("=", full) + strings.Repeat(" ", width-full) + "] " + text
 	}
+	// There is no room for a bar.
 	return text[:min(len(text), columns-1)]
 }
 

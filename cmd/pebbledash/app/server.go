@@ -31,22 +31,24 @@ const stopGrace = time.Second
 const resolveTimeout = 30 * time.Second
 
 // Env holds the configuration and the process resources that the server uses. Tests build their own Env.
+//
+// The server closes the listeners. Run closes any that are left open.
 type Env struct {
 	Config   *options.CompletedConfig
 	Logger   *slog.Logger
 	Clock    clock.Clock
 	Registry *prometheus.Registry
-	// ClientListeners and GroupListeners serve clients. MetricsListeners serve only metrics and health checks.
-	// PeerListeners serve other members. The server closes the listeners, and Run closes any that the server leaves
-	// open.
-	ClientListeners  []Listener
-	GroupListeners   []Listener
+	// ClientListeners and GroupListeners serve clients.
+	ClientListeners []Listener
+	GroupListeners  []Listener
+	// MetricsListeners serve only metrics and health checks.
 	MetricsListeners []Listener
-	PeerListeners    []Listener
-	// OperatorListeners serve the operators' API. VerifyClient verifies the certificates of its
-	// clients.
+	// PeerListeners serve other members.
+	PeerListeners []Listener
+	// OperatorListeners serve the operators' API.
 	OperatorListeners []Listener
-	VerifyClient      func(*http.Request) error
+	// VerifyClient verifies the client certificate of a request to the operators' API or the audit webhook.
+	VerifyClient func(*http.Request) error
 	// PeerDialTLS returns the configuration for one TLS connection to another member.
 	PeerDialTLS func() *tls.Config
 }
@@ -62,8 +64,8 @@ type server interface {
 	Serve() error
 	// Ready returns a channel that is closed once requests can be answered: the log is replayed, and there is a leader.
 	Ready() <-chan struct{}
-	// Stop ends requests and streams, waiting at most until ctx is done, and then closes the store. It makes Serve
-	// return. It is called once, even if Serve has failed.
+	// Stop drains requests and streams until ctx is done, closes the store, and makes Serve return.
+	// Run calls Stop once, even if Serve has failed.
 	Stop(ctx context.Context) error
 }
 
@@ -233,9 +235,9 @@ func (r *runner) serve(ctx context.Context, env *Env, srv server) error {
 	r.notify(env.Logger, "STOPPING=1")
 	stopCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), stopGrace)
 	defer cancel()
-	// Main enforces stopLimit only after a request to stop. Enforce it here too, because a server that stops after a
-	// failure could otherwise hang forever: no supervisor is waiting to kill it.
-	err := within(stopCtx, r.clock, func() error { return errors.Join(srv.Stop(stopCtx), <-served) })
+	// Main enforces stopLimit only after a signal. If the server stops because of a failure, nothing else would end a
+	// hung shutdown, so enforce the limit here too.
+	err := withStopLimit(stopCtx, r.clock, func() error { return errors.Join(srv.Stop(stopCtx), <-served) })
 	env.Logger.Info("stopped")
 	if errors.Is(err, failure) {
 		failure = nil // err already wraps failure.
@@ -249,8 +251,8 @@ func (r *runner) notify(logger *slog.Logger, state string) {
 	}
 }
 
-// prepareDataDir creates the data directory, accessible only to its owner. If the directory holds no member yet,
-// it first checks the flags that apply to a first start.
+// prepareDataDir creates the data directory, accessible only to its owner.
+// For a new member, it first checks the bootstrap flags.
 func prepareDataDir(ctx context.Context, cfg *options.CompletedConfig, logger *slog.Logger) error {
 	old, err := member.HoldsMember(cfg.DataDir)
 	if err != nil {

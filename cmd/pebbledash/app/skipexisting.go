@@ -16,8 +16,8 @@ import (
 // restoringSuffix is appended to --data-dir to name the staging directory that --skip-existing restores into.
 const restoringSuffix = ".restoring"
 
-// addSkipExisting adds --skip-existing to a restore command, so that it can run before every start of a member.
-// The restore writes to a staging directory and renames it, so an interrupted restore starts over.
+// addSkipExisting adds --skip-existing to a restore command. The flag makes the command safe to run before every
+// start of a member.
 func addSkipExisting(cmd *cobra.Command) {
 	flags, restore := cmd.Flags(), cmd.RunE
 	skip := flags.Bool("skip-existing", false,
@@ -47,6 +47,7 @@ func addSkipExisting(cmd *cobra.Command) {
 		if err := os.Remove(dir); err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return fmt.Errorf("--skip-existing needs a --data-dir that is missing or empty, and not a mount point: %w", err)
 		}
+		// Restore into a staging directory, so that an interrupted restore is not mistaken for an existing member.
 		staging := dir + restoringSuffix
 		if err := errors.Join(os.RemoveAll(staging), flags.Set("data-dir", staging)); err != nil {
 			return err

@@ -28,8 +28,7 @@ func newSnapshotCommand() *cobra.Command {
 	return cmd
 }
 
-// refuseOthers makes cmd fail if it is given an unknown subcommand. By default cobra would print the help and succeed,
-// so a script that runs "snapshot save" would wrongly assume that its snapshot was saved.
+// refuseOthers makes cmd fail if it is given an unknown subcommand.
 func refuseOthers(cmd *cobra.Command, hint string) {
 	cmd.DisableFlagsInUseLine = true
 	cmd.SetFlagErrorFunc(func(given *cobra.Command, err error) error {
@@ -43,6 +42,7 @@ func refuseOthers(cmd *cobra.Command, hint string) {
 		if len(args) == 0 || args[0] == "help" {
 			return cmd.Help()
 		}
+		// By default cobra prints the help and exits with 0. A script would then think "snapshot save" had worked.
 		return usageError{fmt.Errorf("%s has no command %q; %s", cmd.CommandPath(), args[0], hint)}
 	}
 }

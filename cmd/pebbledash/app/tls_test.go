@@ -117,8 +117,7 @@ func TestTLS(t *testing.T) {
 	_, err = greet(t, address, &tls.Config{RootCAs: trust(old)})
 	require.ErrorContains(t, err, "certificate required")
 
-	// Renew the certificate, and then the CA. After that, clients whose certificates only the old CA accepts are
-	// refused.
+	// Renew the server's certificate, and then replace the CA. The server must then refuse clients of the old CA.
 	renewed := p.issue(t, "server")
 	client.RootCAs = trust(old, renewed)
 	require.Eventually(t, func() bool {

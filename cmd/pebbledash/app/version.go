@@ -18,8 +18,7 @@ var (
 	gitSHA  = ""
 )
 
-// Version returns the version of Pebbledash and its commit. They come from the linker's flags or,
-// after "go install" and "go build", from the build information.
+// Version returns the version of Pebbledash and its commit. Without linker flags, it uses Go's build information.
 func Version() (ver, commit string) {
 	info, ok := debug.ReadBuildInfo()
 	if !ok {
@@ -55,10 +54,10 @@ func newVersionCommand() *cobra.Command {
 	return cmd
 }
 
-// printVersion prints the same lines as etcd, because programs parse them. It then prints Pebbledash's version. The
-// first line names the compatible version of etcd.
+// printVersion prints the compatible etcd version, details of the build, and Pebbledash's own version.
 func printVersion(w io.Writer) error {
 	ver, commit := Version()
+	// Programs parse the first four lines, so they must keep etcd's format.
 	_, err := fmt.Fprintf(w, `etcd Version: %s
 Git SHA: %s
 Go Version: %s
