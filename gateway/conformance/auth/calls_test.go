@@ -387,8 +387,7 @@ func keeping(lease int64) call {
 		&pb.LeaseKeepAliveRequest{ID: lease})
 }
 
-// forOthers wraps a call that cannot be undone. The wrapper skips the call if the caller is root, because root's call
-// would succeed.
+// forOthers skips c if the caller is root. Use it for calls that cannot be undone once they succeed.
 func forOthers(c call) call {
 	do := c.do
 	c.do = func(ctx context.Context, conn *grpc.ClientConn) string {

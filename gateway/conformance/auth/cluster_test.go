@@ -49,8 +49,8 @@ func write(t *testing.T, conn *grpc.ClientConn, token, key string) error {
 	return err
 }
 
-// TestCluster checks that each of three members accepts a token that one of them has issued, and that the revocation of
-// a permission takes effect on all of them immediately. This must also hold after one or all members were killed.
+// TestCluster checks that tokens and revoked permissions take effect on all three members immediately. It also kills
+// and restarts members.
 func TestCluster(t *testing.T) {
 	if testing.Short() {
 		t.Skip("starts three servers")

@@ -22,8 +22,7 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
-// TestJWT runs testdata/jwt.txt, with the commands of TestMatrix. The callers have valid and
-// invalid tokens that the test signs, and one token that the server issues.
+// TestJWT runs testdata/jwt.txt, with the commands of TestMatrix. Each caller has a different token, valid or invalid.
 func TestJWT(t *testing.T) {
 	if testing.Short() {
 		t.Skip("starts two servers")

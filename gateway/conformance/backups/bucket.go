@@ -28,8 +28,8 @@ const (
 	SecretKey  = "test-secret-key"
 )
 
-// patience is the time after which a test assumes a hang. A killed command may leave its repository lock behind, and
-// patience is long enough for that lock to expire.
+// patience is how long a test waits before it assumes a hang. It must outlast the repository lock that a killed command
+// may leave behind.
 const patience = 5 * time.Minute
 
 // Bucket is a running S3 server with an empty bucket.

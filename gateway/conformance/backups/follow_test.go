@@ -84,9 +84,8 @@ func load(ctx context.Context, c *clientv3.Client) {
 	}
 }
 
-// testFollow runs "backup follow" on three members under load, with faults. It restores random moments, and compares
-// them with the cluster's history. Then it simulates the loss of all members, and restores the cluster to the newest
-// moment.
+// testFollow runs "backup follow" on three members under load, with faults. It compares restores of random moments with
+// the cluster's history. Finally, it restores the cluster after the loss of all members.
 func testFollow(t *testing.T, b *Bucket) {
 	t.Helper()
 	members := server.RunCluster(t, server.Config{Binary: program(t), Args: []string{WholeHistory}}, 3)
@@ -98,8 +97,8 @@ func testFollow(t *testing.T, b *Bucket) {
 		return r.At(proxy.URL).Follow(t, append(more, "--interval=200ms", "--incremental-every=3s", "--full-every=9s",
 			"--endpoints="+members[0].Endpoint()+","+members[1].Endpoint()+","+members[2].Endpoint())...)
 	}
-	// goesOn makes a write, and waits until the repository contains it.
-	goesOn := func() []Span {
+	// awaitBackup makes a write, and waits until the repository contains it.
+	awaitBackup := func() []Span {
 		var revision int64
 		Eventually(t, "a write succeeds", func(ctx context.Context) error {
 			r, err := witness.Put(ctx, "now", "")
@@ -119,19 +118,19 @@ func testFollow(t *testing.T, b *Bucket) {
 	// Turn pruning off. A follower that is killed while it prunes leaves a lock that blocks backups for minutes.
 	noPrune := []string{"--keep-within=0", "--keep-hourly=0", "--keep-daily=0", "--keep-weekly=0"}
 	first, second := follow(noPrune...), follow(noPrune...)
-	goesOn()
+	awaitBackup()
 	first.End(t, os.Kill)
 	require.NoError(t, members[0].Kill())
-	goesOn()
+	awaitBackup()
 	require.NoError(t, members[0].Restart(t.Context()))
 	proxy.Fail(0.5)
 	for proxy.Failed() < 15 {
-		goesOn()
+		awaitBackup()
 	}
 	second.End(t, os.Kill)
 	proxy.Fail(0)
 	third := follow()
-	spans := goesOn()
+	spans := awaitBackup()
 	require.Equal(t, spans[0].Line, spans[len(spans)-1].Line, "a follower began a new line")
 	r.CompareMoments(t, witness, spans, 6)
 	stopLoad()
@@ -296,8 +295,8 @@ func TestFullDisk(t *testing.T) {
 		return nil
 	})
 	full.Store(false)
-	// The write that was made while the disk was full may reach the repository first in a full backup, and only later
-	// in a segment of changes. Until that segment is stored, "backup list --coverage" shows a gap.
+	// Changes from the time of the full disk may reach a full backup first. The coverage then shows a gap until their
+	// segment is stored.
 	Eventually(t, "the coverage has no gap", func(context.Context) error {
 		if spans := r.WaitFor(t, during); len(spans) != 1 {
 			return fmt.Errorf("the coverage is %v", spans)

@@ -27,8 +27,7 @@ type Proxy struct {
 	failed int
 }
 
-// These constants say what the proxy does with a request: it passes the request on, or makes it fail in one of four
-// ways.
+// The proxy either passes a request on, or makes it fail in one of four ways.
 const (
 	passes = iota
 	slowDown

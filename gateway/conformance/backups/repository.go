@@ -46,8 +46,7 @@ func (r Repository) At(endpoint string) Repository {
 	return Repository{r.Program, append(slices.Clone(r.Flags), "--s3-endpoint="+endpoint)}
 }
 
-// Command returns a command that runs "pebbledash backup" with args. Its environment contains only the variables of
-// Env.
+// Command returns a command that runs "pebbledash backup" with args. [Env] is its whole environment.
 func (r Repository) Command(ctx context.Context, args ...string) *exec.Cmd {
 	cmd := exec.CommandContext(ctx, r.Program, slices.Concat([]string{"backup"}, args, r.Flags)...)
 	cmd.Env = Env()
@@ -88,8 +87,8 @@ func (r Repository) Follow(tb testing.TB, args ...string) *Follower {
 	return f
 }
 
-// End sends a signal, and waits for the follower to exit. It checks that the follower was running, and that
-// its log contains no secret. It returns the log.
+// End signals the follower, waits for it to exit, and returns its log. The test fails if the follower had already
+// exited, or has logged a secret.
 func (f *Follower) End(tb testing.TB, signal os.Signal) string {
 	tb.Helper()
 	require.NoError(tb, f.cmd.Process.Signal(signal))
@@ -129,8 +128,8 @@ func (r Repository) WaitFor(tb testing.TB, revision int64) (spans []Span) {
 // WholeHistory is the flag that makes a member keep the history of all resources. CompareMoments needs it.
 const WholeHistory = "--history-retention=24h,events#24h,leases#24h,masterleases#24h,peerserverleases#24h"
 
-// CompareMoments restores n random moments within spans, alternately by revision and by time. Each restored store must
-// have the keys that existed at that moment, according to the history of the source cluster.
+// CompareMoments restores n random moments within spans, and compares the restored keys with the source's history. It
+// selects the moments alternately by revision and by time.
 func (r Repository) CompareMoments(tb testing.TB, source *clientv3.Client, spans []Span, n int) {
 	tb.Helper()
 	random := rand.New(rand.NewPCG(seeds.First(), 1))
@@ -168,8 +167,7 @@ func (r Repository) CompareMoments(tb testing.TB, source *clientv3.Client, spans
 	}
 }
 
-// lacksHistory reports whether a string that the function describe has returned refers to compact_rev_key, which the
-// history never keeps.
+// lacksHistory reports whether key is compact_rev_key, which the history never keeps. key is a result of describe.
 func lacksHistory(key string) bool { return strings.HasPrefix(key, `"compact_rev_key" `) }
 
 func describe(key []byte, create, mod, version, lease int64, value []byte) string {

@@ -62,8 +62,7 @@ func TestPut(t *testing.T) {
 	for length() == 0 {
 		put()
 	}
-	// Record the calls of an idle second. They are background work, and are later removed from the calls that are
-	// recorded during a put.
+	// Record an idle second first, so that background work can be filtered out of the puts below.
 	rest(100 * time.Millisecond)
 	marks := []int64{length()}
 	rest(time.Second)
@@ -101,10 +100,10 @@ func TestPut(t *testing.T) {
 // call records that a goroutine entered a function.
 type call struct {
 	goroutine, stack string
-	// function is a name such as storage/group.Group.run. depth is the number of this module's
-	// frames that enclose the call.
+	// function is a name such as storage/group.Group.run.
 	function string
-	depth    int
+	// depth is the number of this module's frames that enclose the call.
+	depth int
 }
 
 // nameless matches the parts of a function's name that denote closures, wrappers and pointer receivers.
@@ -165,7 +164,7 @@ func checkPage(t *testing.T, path string, calls []call) {
 	}
 }
 
-// build builds the program with a call of the recorder in each function, and returns its path.
+// build builds the program with every function instrumented to record its calls. It returns the path of the binary.
 func build(t *testing.T, root string) string {
 	t.Helper()
 	dir := t.TempDir()

@@ -28,8 +28,8 @@ func NewKubernetes(folder string, extraNames ...string) (*Kubernetes, error) {
 	return &Kubernetes{Authority: a}, errors.Join(a.Issue("server", "kube-apiserver", names...), a.Issue("service-account", "service-account"))
 }
 
-// AddUser adds a user and returns the user's token. The token is valid only for a kube-apiserver that starts after the
-// next call of WriteTokens.
+// AddUser adds a user and returns the user's token. For the token to work, call WriteTokens and then start
+// kube-apiserver.
 func (k *Kubernetes) AddUser(user string, groups ...string) (token string) {
 	token = strings.ToLower(rand.Text())
 	k.tokens = append(k.tokens, fmt.Sprintf("%s,%s,%s,%q", token, user, user, strings.Join(groups, ",")))

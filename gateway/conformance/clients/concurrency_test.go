@@ -13,7 +13,7 @@ import (
 
 func TestMutex(t *testing.T) {
 	t.Parallel()
-	c := one(t)
+	c := startMember(t)
 	first, second, third := session(t, c), session(t, c), session(t, c)
 	mine, yours, theirs := concurrency.NewMutex(first, "/door"), concurrency.NewMutex(second, "/door"), concurrency.NewMutex(third, "/door")
 	require.NoError(t, mine.Lock(within(t)))
@@ -50,7 +50,7 @@ func TestMutex(t *testing.T) {
 
 func TestElection(t *testing.T) {
 	t.Parallel()
-	c := one(t)
+	c := startMember(t)
 	one, two := session(t, c), session(t, c)
 	first, second := concurrency.NewElection(one, "/bread"), concurrency.NewElection(two, "/bread")
 	_, err := first.Leader(within(t))
@@ -83,8 +83,8 @@ func TestElection(t *testing.T) {
 	require.ErrorIs(t, err, concurrency.ErrElectionNoLeader)
 }
 
-// between runs an STM transaction. It calls meanwhile() only after the first read of the first attempt.
-func between(t *testing.T, c *clientv3.Client, level concurrency.Isolation, reads []string, meanwhile func(), writes func(stm concurrency.STM)) (attempts int, saw []string, err error) {
+// runSTM runs an STM transaction. It calls interfere once, after the first read of the first attempt.
+func runSTM(t *testing.T, c *clientv3.Client, level concurrency.Isolation, reads []string, interfere func(), writes func(stm concurrency.STM)) (attempts int, saw []string, err error) {
 	t.Helper()
 	_, err = concurrency.NewSTM(c, func(stm concurrency.STM) error {
 		attempts++
@@ -92,7 +92,7 @@ func between(t *testing.T, c *clientv3.Client, level concurrency.Isolation, read
 		for i, key := range reads {
 			saw = append(saw, stm.Get(key))
 			if i == 0 && attempts == 1 {
-				meanwhile()
+				interfere()
 			}
 		}
 		writes(stm)
@@ -104,14 +104,14 @@ func between(t *testing.T, c *clientv3.Client, level concurrency.Isolation, read
 // The isolation level decides which concurrent writes make a transaction retry.
 func TestIsolation(t *testing.T) {
 	t.Parallel()
-	c := one(t)
+	c := startMember(t)
 	for _, l := range []struct {
 		name  string
 		level concurrency.Isolation
-		// These are the expected numbers of attempts. The transaction reads the key "a" and then the key "b". Between
-		// these reads, another client changes "a" (changedRead), "b" (changedUnread), or the key that the transaction
-		// writes (changedWritten).
-		changedRead, changedUnread, changedWritten int
+		// The expected number of attempts, by the key that a concurrent write changes.
+		changedRead    int // a key that the transaction has already read
+		changedUnread  int // a key that the transaction reads next
+		changedWritten int // the key that the transaction writes
 	}{
 		{"serializable snapshot", concurrency.SerializableSnapshot, 2, 2, 2},
 		{"serializable", concurrency.Serializable, 2, 2, 1},
@@ -127,7 +127,7 @@ func TestIsolation(t *testing.T) {
 				put(t, c, "a", "1")
 				put(t, c, "b", "1")
 				put(t, c, "out", "1")
-				attempts, saw, err := between(t, c, l.level, []string{"a", "b"},
+				attempts, saw, err := runSTM(t, c, l.level, []string{"a", "b"},
 					func() { put(t, c, change.key, "2") }, write)
 				require.NoError(t, err)
 				require.Equal(t, change.attempts, attempts, "%s was changed", change.key)

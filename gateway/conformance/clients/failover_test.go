@@ -25,15 +25,15 @@ import (
 )
 
 const (
-	// enough is the number of rounds that each client must finish before the next kill or restart.
-	enough = 5
-	// attempt is the timeout of one try. The constant again is the pause before the next try.
-	attempt = 5 * time.Second
-	again   = 10 * time.Millisecond
+	// minRounds is the number of rounds that each client must finish before the next kill or restart.
+	minRounds = 5
+	// attemptTimeout bounds one attempt of a request.
+	attemptTimeout = 5 * time.Second
+	// retryPause is the pause between attempts.
+	retryPause = 10 * time.Millisecond
 )
 
-// play holds a cluster whose leader is killed and restarted twice, while clients work in rounds. Before each kill or
-// restart, every client must finish a minimum number of rounds (the constant enough).
+// play coordinates a failover test. Clients work in rounds, while the leader is killed and restarted twice.
 type play struct {
 	members   []*server.Server
 	endpoints []string
@@ -104,29 +104,29 @@ func (p *play) direct(ctx context.Context, c *clientv3.Client) error {
 	}
 	restart := func() error { return gone.Restart(ctx) }
 	for _, act := range []func() error{kill, restart, kill, restart} {
-		if err := p.until(ctx, nil); err != nil {
+		if err := p.runRounds(ctx, nil); err != nil {
 			return err
 		}
 		acted := make(chan error, 1)
 		go func() { acted <- act() }()
-		if err := p.until(ctx, acted); err != nil {
+		if err := p.runRounds(ctx, acted); err != nil {
 			return err
 		}
 	}
-	return p.until(ctx, nil)
+	return p.runRounds(ctx, nil)
 }
 
-// until lets the clients run rounds, and returns the first result that arrives on the channel acted. If that channel is
-// nil, it returns when every client has finished enough rounds.
-func (p *play) until(ctx context.Context, acted <-chan error) error {
+// runRounds lets the clients run until actionDone delivers a result, and returns that result. If actionDone is nil,
+// runRounds waits until every client has finished minRounds rounds.
+func (p *play) runRounds(ctx context.Context, actionDone <-chan error) error {
 	counts := map[string]int{}
-	for done := 0; acted != nil || done < len(parts); {
+	for done := 0; actionDone != nil || done < len(parts); {
 		select {
 		case name := <-p.rounds:
-			if counts[name]++; counts[name] == enough {
+			if counts[name]++; counts[name] == minRounds {
 				done++
 			}
-		case err := <-acted:
+		case err := <-actionDone:
 			return err
 		case <-ctx.Done():
 			return fmt.Errorf("rounds of %v: %w", counts, context.Cause(ctx))
@@ -151,10 +151,10 @@ func (p *play) leader(ctx context.Context, c *clientv3.Client) (*server.Server, 
 
 // persist retries do until it succeeds or ctx is done.
 func persist(ctx context.Context, do func(context.Context) error) error {
-	ticker := clock.Real{}.NewTicker(again)
+	ticker := clock.Real{}.NewTicker(retryPause)
 	defer ticker.Stop()
 	for {
-		bounded, cancel := context.WithTimeout(ctx, attempt)
+		bounded, cancel := context.WithTimeout(ctx, attemptTimeout)
 		err := do(bounded)
 		cancel()
 		if err == nil {
@@ -168,8 +168,8 @@ func persist(ctx context.Context, do func(context.Context) error) error {
 	}
 }
 
-// patient returns a session whose lease outlasts the test.
-func patient(ctx context.Context, c *clientv3.Client) (s *concurrency.Session, err error) {
+// longSession returns a session whose lease outlasts the test.
+func longSession(ctx context.Context, c *clientv3.Client) (s *concurrency.Session, err error) {
 	err = persist(ctx, func(context.Context) (err error) {
 		s, err = concurrency.NewSession(c, concurrency.WithTTL(300))
 		return err
@@ -182,7 +182,7 @@ func mutexPart(ctx context.Context, _ *play, c *clientv3.Client, round func() bo
 	var inside atomic.Int32
 	var owners errgroup.Group
 	for range 3 {
-		s, err := patient(ctx, c)
+		s, err := longSession(ctx, c)
 		if err != nil {
 			return err
 		}
@@ -211,14 +211,13 @@ func electionPart(ctx context.Context, _ *play, c *clientv3.Client, round func()
 	var leading atomic.Int32
 	var candidates errgroup.Group
 	for i := range 3 {
-		s, err := patient(ctx, c)
+		s, err := longSession(ctx, c)
 		if err != nil {
 			return err
 		}
 		candidates.Go(func() error {
 			for {
-				// Use a new Election for each campaign, because an Election that has resigned does not notice when it
-				// wins again.
+				// Use a new Election for each campaign. After resigning, an Election does not notice a later win.
 				e := concurrency.NewElection(s, "/election")
 				if err := persist(ctx, func(ctx context.Context) error { return e.Campaign(ctx, strconv.Itoa(i)) }); err != nil {
 					return err
@@ -504,7 +503,7 @@ func lockServicePart(ctx context.Context, _ *play, c *clientv3.Client, round fun
 	var inside atomic.Int32
 	var owners errgroup.Group
 	for range 3 {
-		s, err := patient(ctx, c)
+		s, err := longSession(ctx, c)
 		if err != nil {
 			return err
 		}
@@ -538,7 +537,7 @@ func lockServicePart(ctx context.Context, _ *play, c *clientv3.Client, round fun
 func electionServicePart(ctx context.Context, _ *play, c *clientv3.Client, round func() bool) error {
 	elections := electionpb.NewElectionClient(c.ActiveConnection())
 	name := []byte("/service")
-	s, err := patient(ctx, c)
+	s, err := longSession(ctx, c)
 	if err != nil {
 		return err
 	}

@@ -21,7 +21,7 @@ import (
 
 func TestNamespace(t *testing.T) {
 	t.Parallel()
-	c := one(t)
+	c := startMember(t)
 	kv, watcher, lease := namespace.NewKV(c, "mine/"), namespace.NewWatcher(c, "mine/"), namespace.NewLease(c, "mine/")
 	event := watch(t, watcher, "")
 	put(t, c, "a", "outside")
@@ -46,8 +46,8 @@ func TestNamespace(t *testing.T) {
 	require.Equal(t, [][]byte{[]byte("leased")}, ttl.Keys)
 }
 
-// Once a leasing client has read a key, it serves the key from memory. Another leasing client that writes the key
-// waits until the first client has released it.
+// TestLeasing checks that a leasing client caches the keys that it reads. A write by another leasing client waits until
+// the reader has released the key.
 func TestLeasing(t *testing.T) {
 	t.Parallel()
 	s := server.Run(t, server.Config{Binary: target.Path})
@@ -84,7 +84,7 @@ func TestLeasing(t *testing.T) {
 
 func TestOrdering(t *testing.T) {
 	t.Parallel()
-	c := one(t)
+	c := startMember(t)
 	kv := ordering.NewKV(c, func(clientv3.Op, clientv3.OpResponse, int64) error {
 		t.Error("the revision went back")
 		return nil
@@ -103,7 +103,7 @@ func TestOrdering(t *testing.T) {
 
 func TestMirror(t *testing.T) {
 	t.Parallel()
-	c := one(t)
+	c := startMember(t)
 	const n = 2500 // more keys than the syncer reads in one batch
 	for i := range n {
 		put(t, c, key(i), "old")

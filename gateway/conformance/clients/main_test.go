@@ -30,8 +30,8 @@ func TestMain(m *testing.M) {
 	os.Exit(server.RunTests(m, &target))
 }
 
-// one starts a single member, and returns a client for it.
-func one(t *testing.T) *clientv3.Client {
+// startMember starts a single member, and returns a client for it.
+func startMember(t *testing.T) *clientv3.Client {
 	t.Helper()
 	return dial(t, server.Run(t, server.Config{Binary: target.Path}).Endpoint())
 }

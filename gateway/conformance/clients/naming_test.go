@@ -42,7 +42,7 @@ func ask(ctx context.Context, cc *grpc.ClientConn) (string, error) {
 
 func TestNaming(t *testing.T) {
 	t.Parallel()
-	c := one(t)
+	c := startMember(t)
 	first, second := service(t), service(t)
 	manager, err := endpoints.NewManager(c, "service")
 	require.NoError(t, err)

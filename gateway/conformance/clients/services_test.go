@@ -30,7 +30,7 @@ func requireText(t *testing.T, want string, err error) {
 
 func TestLockService(t *testing.T) {
 	t.Parallel()
-	c := one(t)
+	c := startMember(t)
 	locks := lockpb.NewLockClient(c.ActiveConnection())
 	door := []byte("door")
 	mine, yours := lease(t, c), lease(t, c)
@@ -81,7 +81,7 @@ func TestLockService(t *testing.T) {
 
 func TestElectionService(t *testing.T) {
 	t.Parallel()
-	c := one(t)
+	c := startMember(t)
 	elections := electionpb.NewElectionClient(c.ActiveConnection())
 	bread := []byte("bread")
 	_, err := elections.Leader(within(t), &electionpb.LeaderRequest{Name: bread})
@@ -127,11 +127,11 @@ func TestElectionService(t *testing.T) {
 	require.Equal(t, codes.Canceled, status.Code(err))
 }
 
-// An authenticated waiter that gives up also leaves the queue. In etcd 3.7.4 the waiter's key stays until its lease
-// ends, because etcd tries to delete it without credentials.
+// TestUsersGiveUpTheirPlaces checks that an authenticated waiter leaves the queue when it gives up.
 func TestUsersGiveUpTheirPlaces(t *testing.T) {
 	t.Parallel()
 	if target.Target == server.Etcd {
+		// etcd tries to delete the key without credentials, so the key stays until its lease ends.
 		t.Skip("etcd 3.7.4 keeps the waiter's key")
 	}
 	s := server.Run(t, server.Config{Binary: target.Path})

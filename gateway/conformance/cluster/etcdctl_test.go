@@ -31,15 +31,14 @@ func (s *session) expand(line string) string {
 
 var variable = regexp.MustCompile(`\$(m\d|leader|follower)(\.peer|\.client)?\b`)
 
-// etcdctl runs one etcdctl command line. The parameter "at" lists the members to contact; if it is empty, all running
-// members are contacted. If it is "leader" or "follower", the output shows these roles instead of the names of the
-// leader and the follower.
-func (s *session) etcdctl(line, at, retry string) string {
+// etcdctl runs one etcdctl command line against targets, a comma-separated list of members. An empty list means all
+// running members.
+func (s *session) etcdctl(line, targets, retry string) string {
 	s.t.Helper()
 	members := s.running()
-	if at != "" {
+	if targets != "" {
 		members = nil
-		for _, name := range strings.Split(at, ",") {
+		for _, name := range strings.Split(targets, ",") {
 			members = append(members, s.named(name))
 		}
 	}
@@ -58,7 +57,8 @@ func (s *session) etcdctl(line, at, retry string) string {
 		}
 		if retry == "" || !strings.Contains(string(out), retry) {
 			masked := s.mask(string(out))
-			if at == "leader" || at == "follower" {
+			if targets == "leader" || targets == "follower" {
+				// Show roles instead of names, because the leader differs from run to run.
 				for role, m := range map[string]*member{"leader": s.leading, "follower": s.following} {
 					masked = strings.NewReplacer("<"+m.name+">", "<"+role+">", "<"+m.name+" ", "<"+role+" ").Replace(masked)
 				}

@@ -23,8 +23,8 @@ import (
 )
 
 const (
-	// most is the maximum number of members that a script may use, including removed ones.
-	most = 9
+	// maxMembers is the maximum number of members that a script may use, including removed ones.
+	maxMembers = 9
 	// patience is the timeout of every wait in a script.
 	patience = 30 * time.Second
 	// pause is the interval of polling.
@@ -41,13 +41,13 @@ type session struct {
 	flags   []string
 	members []*member // m1 first; includes members that are not running
 	certs   *authority
-	// known is the last member list, in the form of --initial-cluster.
-	known []string
+	// initialCluster is the latest member list, in the format of --initial-cluster.
+	initialCluster []string
 	// seen holds the IDs that learnIDs has assigned to members.
 	seen map[uint64]bool
 	// filled lists the keys that the last `fill` command wrote.
 	filled []string
-	// leading and following are the leader and the follower that the last `leader` command found.
+	// leading and following are the leader and the follower, as of the last `leader` command.
 	leading, following *member
 }
 
@@ -62,9 +62,9 @@ type member struct {
 func newSession(t *testing.T, binary *server.Binary, ctl string) *session {
 	t.Helper()
 	s := &session{t: t, clk: clock.Real{}, binary: binary, ctl: ctl, folder: t.TempDir(), seen: map[uint64]bool{}}
-	urls, err := server.FreeURLs(3 * most)
+	urls, err := server.FreeURLs(3 * maxMembers)
 	require.NoError(t, err)
-	for i := range most {
+	for i := range maxMembers {
 		s.members = append(s.members, &member{
 			name: server.MemberName(i), client: urls[3*i], peer: urls[3*i+1], spare: urls[3*i+2],
 		})
@@ -116,16 +116,16 @@ func list(members []*member) string {
 	return strings.Join(all, ", ")
 }
 
-// each calls the function do concurrently for the named members. It returns one line "<name> <done>" per member.
-func (s *session) each(names []string, done string, do func(*member) error) string {
+// each calls fn concurrently for the named members. It returns one line per member: the name, followed by result.
+func (s *session) each(names []string, result string, fn func(*member) error) string {
 	s.t.Helper()
 	var out strings.Builder
 	errs := make([]error, len(names))
 	var all sync.WaitGroup
 	for i, name := range names {
 		m := s.named(name)
-		fmt.Fprintf(&out, "%s %s\n", name, done)
-		all.Go(func() { errs[i] = do(m) })
+		fmt.Fprintf(&out, "%s %s\n", name, result)
+		all.Go(func() { errs[i] = fn(m) })
 	}
 	all.Wait()
 	require.NoError(s.t, errors.Join(errs...))
@@ -177,12 +177,12 @@ func (s *session) newCluster(n int, tls bool, without string) string {
 	return list(s.running()) + " serve\n"
 }
 
-// start starts the named members. If the parameter "says" is not empty, only the first of them is started. That member
-// must log the given text, and must not serve.
-func (s *session) start(names []string, state string, flags []string, says string) string {
+// start starts the named members. If wantLog is set, it starts only the first, which must log wantLog and refuse to
+// serve.
+func (s *session) start(names []string, state string, flags []string, wantLog string) string {
 	s.t.Helper()
 	if len(s.running()) > 0 {
-		s.known = nil
+		s.initialCluster = nil
 		for _, info := range s.memberLists()[0] {
 			name := info.Name
 			for _, m := range s.members {
@@ -191,18 +191,18 @@ func (s *session) start(names []string, state string, flags []string, says strin
 				}
 			}
 			for _, u := range info.PeerURLs {
-				s.known = append(s.known, name+"="+u)
+				s.initialCluster = append(s.initialCluster, name+"="+u)
 			}
 		}
 	}
-	initial := slices.Clone(s.known)
+	initial := slices.Clone(s.initialCluster)
 	for _, name := range names {
 		if m := s.named(name); !slices.Contains(initial, m.name+"="+m.peer) {
 			initial = append(initial, m.name+"="+m.peer)
 		}
 	}
-	if says != "" {
-		return s.startExpectingRefusal(s.named(names[0]), strings.Join(initial, ","), state, flags, says)
+	if wantLog != "" {
+		return s.startExpectingRefusal(s.named(names[0]), strings.Join(initial, ","), state, flags, wantLog)
 	}
 	return s.each(names, "serves", func(m *member) error {
 		return s.launch(s.t.Context(), m, strings.Join(initial, ","), state, flags...)
@@ -210,7 +210,7 @@ func (s *session) start(names []string, state string, flags []string, says strin
 }
 
 // startExpectingRefusal starts a member that must refuse to serve, and returns its reason.
-func (s *session) startExpectingRefusal(m *member, initial, state string, flags []string, says string) string {
+func (s *session) startExpectingRefusal(m *member, initial, state string, flags []string, wantLog string) string {
 	s.t.Helper()
 	ctx, cancel := context.WithTimeout(s.t.Context(), patience)
 	defer cancel()
@@ -222,14 +222,14 @@ func (s *session) startExpectingRefusal(m *member, initial, state string, flags 
 	go func() { began <- s.launch(ctx, m, initial, state, flags...) }()
 	said := func() bool {
 		log, err := os.ReadFile(s.logOf(m))
-		return err == nil && bytes.Contains(log[len(old):], []byte(says))
+		return err == nil && bytes.Contains(log[len(old):], []byte(wantLog))
 	}
 	for {
 		select {
 		case err := <-began:
 			require.Error(s.t, err, "%s serves clients, but must refuse to start", m.name)
-			require.True(s.t, said(), "%s did not log %q: %v", m.name, says, err)
-			return fmt.Sprintf("%s does not serve: %s\n", m.name, says)
+			require.True(s.t, said(), "%s did not log %q: %v", m.name, wantLog, err)
+			return fmt.Sprintf("%s does not serve: %s\n", m.name, wantLog)
 		case <-s.clk.After(pause):
 			if said() {
 				cancel()
@@ -290,8 +290,8 @@ func (s *session) status(m *member) (r *pb.StatusResponse, err error) {
 	return r, err
 }
 
-// memberLists asks every running member for its member list. The request to a member that is being removed may fail,
-// but at least one member must answer.
+// memberLists asks every running member for its member list. One answer is enough, because a member that is being
+// removed may fail to answer.
 func (s *session) memberLists() (lists [][]*pb.Member) {
 	s.t.Helper()
 	var errs error

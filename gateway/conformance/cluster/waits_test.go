@@ -55,8 +55,8 @@ func roles(t *testing.T, members []*server.Server) (leader *server.Server, id ui
 	return leader, id, others
 }
 
-// writesDuring writes to all groups through the members before, during and after the call of event, and returns the
-// errors of these writes. It checks that each acknowledged write was applied exactly once.
+// writesDuring calls event while clients keep writing to all groups, and returns the write errors. It checks that each
+// acknowledged write was applied exactly once.
 func writesDuring(t *testing.T, members []*server.Server, event func()) (failures []error) {
 	t.Helper()
 	var (

@@ -132,21 +132,20 @@ func quoted(text string) string {
 	return `concat("", "` + strings.ReplaceAll(text, `"`, `", '"', "`) + `")`
 }
 
-// click follows the link or presses the button that is labelled text. It then waits until the page shows the text in
-// the parameter seen.
-func (b *browser) click(text, seen string) {
+// click clicks the link or button with the given label, and waits until the page shows wantText.
+func (b *browser) click(label, wantText string) {
 	b.t.Helper()
-	b.do(chromedp.Click(`(//a[not(ancestor::details[not(@open)])]|//button|//summary)[normalize-space()=`+quoted(text)+`]`, chromedp.NodeVisible))
-	b.see(seen)
+	b.do(chromedp.Click(`(//a[not(ancestor::details[not(@open)])]|//button|//summary)[normalize-space()=`+quoted(label)+`]`, chromedp.NodeVisible))
+	b.see(wantText)
 }
 
-// back navigates back, and waits until the page shows the given text. It must be the last step of a test, because
-// chromedp cannot find the elements of the restored page.
-func (b *browser) back(seen string) {
+// back navigates back, and waits until the page shows wantText. It must be a test's last step: chromedp cannot find
+// elements on the restored page.
+func (b *browser) back(wantText string) {
 	b.t.Helper()
 	get(b, chromedp.Evaluate[bool](`(history.back(), true)`))
 	wait(b.t, "the page before is back", func() bool {
-		return strings.Contains(get(b, chromedp.Evaluate[string](`document.querySelector("main").innerText`)), seen)
+		return strings.Contains(get(b, chromedp.Evaluate[string](`document.querySelector("main").innerText`)), wantText)
 	})
 }
 
@@ -164,9 +163,8 @@ func (b *browser) hides(texts ...string) {
 	}
 }
 
-// fill fills in a form, submits it, and waits until the page shows the text in the parameter seen. The remaining
-// arguments are pairs of a field's name and its value.
-func (b *browser) fill(seen string, fields ...string) {
+// fill fills in a form from name-value pairs, submits it, and waits until the page shows wantText.
+func (b *browser) fill(wantText string, fields ...string) {
 	b.t.Helper()
 	for i := 0; i < len(fields); i += 2 {
 		field := `main form input[name="` + fields[i] + `"]:not([type=hidden])`
@@ -175,7 +173,7 @@ func (b *browser) fill(seen string, fields ...string) {
 			b.do(chromedp.Submit(chromedp.CSS(field)))
 		}
 	}
-	b.see(seen)
+	b.see(wantText)
 }
 
 // look runs the checks that apply to every page. With -pictures it also takes screenshots.
@@ -244,8 +242,8 @@ func (b *browser) judge(name string) {
 	}
 }
 
-// without runs fn with scripts disabled.
-func (b *browser) without(fn func()) {
+// withoutScripts runs fn with scripts disabled.
+func (b *browser) withoutScripts(fn func()) {
 	b.t.Helper()
 	call(b, emulation.SetScriptExecutionDisabled, emulation.SetScriptExecutionDisabledParams{Value: true})
 	fn()

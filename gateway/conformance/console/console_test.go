@@ -10,8 +10,8 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/conformance/server"
 )
 
-// planted and plantedName would change the page's title if the browser ran them. plantedName has no
-// slash, so it fits into one segment of a key.
+// These script injections change the page's title if the browser runs them. plantedName has no slash, so it fits into
+// one segment of a key.
 const (
 	planted     = `<script>document.title="broken"</script>`
 	plantedName = `<img src=x onerror=document.title="broken">`
@@ -154,15 +154,15 @@ func TestConsole(t *testing.T) {
 	b.click("Live", "/registry/secrets/shop/password")
 	b.see(plantedName)
 	k.change(t, in+"/configmaps/settings", `{"data":{"colour":"blue"}}`)
-	// Look for this change in the first three rows, because a lease renewal may push it down at once. The previous
-	// change of the ConfigMap "settings" is further down, so it cannot match.
+	// Search the first three rows, because lease renewals may push the new row down. The older row for "settings" is
+	// too far down to match.
 	b.do(chromedp.WaitVisible(chromedp.CSS(`#changes tbody tr:nth-child(-n+3) a[href*="settings"]`)))
 	b.look("live")
 	b.click("Pause", "/registry/secrets/shop/password")
 	b.do(chromedp.WaitVisible(chromedp.CSS(`#pause[aria-pressed=true]`)))
 
 	// Without scripts, everything works except live updates.
-	b.without(func() {
+	b.withoutScripts(func() {
 		b.click("Live", "/registry/secrets/shop/password")
 		b.click("Overview", "Last backup")
 		b.click("What fills it", "Counted at")

@@ -54,7 +54,7 @@ func TestSickCluster(t *testing.T) {
 
 	b := open(t, chromium, urls[3])
 	b.see("m1: The certificate for clients expires in 23 hours.")
-	// leave fills the small file system until only the given number of bytes is free. The page must show the new
+	// leave fills the small file system until the given number of bytes remain free. The page must show the new
 	// warnings without a reload.
 	leave := func(name string, bytes int64) {
 		var fs syscall.Statfs_t

@@ -101,15 +101,15 @@ func (c *checker) mayBeMissing(rev int64) bool {
 		}
 	}
 	for i := range len(c.lives) - 1 {
-		if c.lives[i].told < rev && rev < c.lives[i+1].mark {
+		if c.lives[i].maxSeen < rev && rev < c.lives[i+1].mark {
 			return true
 		}
 	}
 	return false
 }
 
-// explain returns the op that created revision rev. If there is no such op, it returns nil and reports a violation,
-// unless the revision is a lease expiry.
+// explain returns the op that created revision rev, or nil. A revision without an op is a violation, unless a lease
+// expiry created it.
 func (c *checker) explain(rev int64, seen account) *op {
 	if o := c.writes[rev]; o != nil {
 		delete(c.writes, rev)
@@ -196,7 +196,7 @@ func (c *checker) expiry(rev int64, seen account) bool {
 		if !l.short() || l.revoked || !slices.Equal(removals(c.model.attached(id, c.model.revision), rev), seen.events) {
 			continue
 		}
-		if after := seen.when.Sub(l.asked); after < time.Duration(l.ttl)*time.Second {
+		if after := seen.when.Sub(l.requestedAt); after < time.Duration(l.ttl)*time.Second {
 			c.Violation("revision %d is the expiry of lease %d with a TTL of %d s, only %v after the grant request", rev, id, l.ttl, after)
 		}
 		c.counts.expired++

@@ -43,9 +43,8 @@ func dial(endpoint string, more ...grpc.DialOption) (*grpc.ClientConn, error) {
 	return grpc.NewClient("passthrough:///"+u.Host, append(dialOptions(), more...)...)
 }
 
-// patient makes requests wait for a connection. A request that was sent still fails if the connection
-// breaks.
-func patient() grpc.DialOption { return grpc.WithDefaultCallOptions(grpc.WaitForReady(true)) }
+// waitForReady makes requests wait for a connection. Once sent, a request still fails if the connection breaks.
+func waitForReady() grpc.DialOption { return grpc.WithDefaultCallOptions(grpc.WaitForReady(true)) }
 
 // client talks to one run of the server, and records the responses.
 type client struct {
@@ -192,15 +191,15 @@ func (o *op) txnRequest() *pb.TxnRequest {
 func (c *client) read(ctx context.Context, what string, req *pb.RangeRequest) (*pb.RangeResponse, error) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
-	// The response's revision must be at least toldBefore. This also holds for a serializable read, because the same
-	// member has already reported that revision since its last start.
-	toldBefore, toldBy := c.ledger.highestBy()
+	// The response's revision must be at least maxSeen. Serializable reads are no exception, because this member has
+	// already reported maxSeen since its last start.
+	maxSeen, seenIn := c.ledger.highestBy()
 	r, err := c.kv.Range(ctx, req)
 	if err != nil {
 		return nil, err
 	}
 	c.ledger.heard(r.Header)
-	c.ledger.looked(what, req, r, toldBefore, toldBy)
+	c.ledger.looked(what, req, r, maxSeen, seenIn)
 	return r, nil
 }
 

@@ -19,16 +19,14 @@ import (
 )
 
 const (
-	// founders is the initial size of a cluster. The constant most is its maximum size.
-	founders, most = 3, 5
+	// A cluster grows and shrinks between these sizes.
+	initialMembers, maxMembers = 3, 5
 
-	// killsPerOutage converts the requested number of kills to a number of cluster outages: one outage counts as this
-	// many kills.
+	// killsPerOutage is how many of the requested kills one cluster outage counts for.
 	killsPerOutage = 3
 
-	// After an outage, a minority of the members restarts first, and runs alone for this long. The time is long enough
-	// for an election.
-	alone = 3 * time.Second
+	// minorityDuration is how long a minority runs alone after an outage. It is long enough for an election.
+	minorityDuration = 3 * time.Second
 
 	retryPause = 100 * time.Millisecond
 )
@@ -90,11 +88,11 @@ func newClusterSession(t *testing.T, seed uint64) *session {
 	s := newIdleSession(seed)
 	s.ledger.clustered = true
 	cfg := serverConfig(t)
-	// Allow membership changes in quick succession. The high snapshot count delays writing the state to disk, so that a
-	// killed member loses the effects of the entries that it has applied.
+	// Disable the strict check to allow membership changes in quick succession. The high snapshot count delays flushes,
+	// so a kill loses recently applied state.
 	cfg.Args = append(cfg.Args, "--strict-reconfig-check=false", "--snapshot-count=100000")
-	s.cluster = &cluster{clk: s.clk, cfg: cfg, joined: founders}
-	for i, m := range server.RunCluster(t, cfg, founders) {
+	s.cluster = &cluster{clk: s.clk, cfg: cfg, joined: initialMembers}
+	for i, m := range server.RunCluster(t, cfg, initialMembers) {
 		if i == 0 {
 			s.server = m
 		} else {
@@ -105,9 +103,7 @@ func newClusterSession(t *testing.T, seed uint64) *session {
 	return s
 }
 
-// clusterRound changes the membership and kills all members under load. A minority of the members is killed before the
-// load begins, and is the first to restart. Then just enough members restart to form a majority. The rest restart only
-// when the cluster works again.
+// clusterRound changes the membership, kills all members under load, and restarts them in stages.
 func (s *session) clusterRound(t *testing.T) {
 	t.Helper()
 	c := s.cluster
@@ -118,6 +114,7 @@ func (s *session) clusterRound(t *testing.T) {
 		return
 	}
 	size := len(c.others) + 1
+	// Kill a minority before the load begins, so that it falls behind.
 	first := slices.Clone(c.others[:(size-1)/2])
 	if err := c.kill(first...); err != nil {
 		t.Fatal(err)
@@ -137,9 +134,10 @@ func (s *session) clusterRound(t *testing.T) {
 	}
 	c.figures.outages++
 	c.figures.first += len(first)
+	// Restart that minority first, and then just enough members to form a majority.
 	starting := []<-chan error{c.start(ctx, first...)}
 	select {
-	case <-s.clk.After(alone):
+	case <-s.clk.After(minorityDuration):
 	case <-ctx.Done():
 	}
 	enough := size / 2 // This many other members form a majority with s.server.
@@ -152,6 +150,7 @@ func (s *session) clusterRound(t *testing.T) {
 	}
 	s.started()
 	s.mark(t)
+	// The cluster works again. Restart the remaining members.
 	c.figures.late += len(rest) - now
 	starting = append(starting, c.start(ctx, rest[now:]...))
 	for _, started := range starting {
@@ -162,14 +161,13 @@ func (s *session) clusterRound(t *testing.T) {
 	s.verify(t)
 }
 
-// changeMembers removes the oldest members until the cluster has its initial size, and then adds members up to the
-// maximum size. If the cluster had the maximum size before the call, changeMembers skips the additions with a
-// probability of 1/3.
+// changeMembers shrinks the cluster to initialMembers by removing the oldest members. It then usually grows the cluster
+// to maxMembers.
 func (s *session) changeMembers(ctx context.Context, t *testing.T) error {
 	t.Helper()
 	c := s.cluster
-	shrunk := len(c.others)+1 == most
-	for len(c.others)+1 > founders {
+	shrunk := len(c.others)+1 == maxMembers
+	for len(c.others)+1 > initialMembers {
 		if err := c.remove(ctx, c.others[0]); err != nil {
 			return err
 		}
@@ -177,7 +175,7 @@ func (s *session) changeMembers(ctx context.Context, t *testing.T) error {
 	if shrunk && s.random.IntN(3) == 0 {
 		return nil
 	}
-	for len(c.others)+1 < most {
+	for len(c.others)+1 < maxMembers {
 		if err := c.add(ctx, t, s.random.IntN(2) == 0); err != nil {
 			return err
 		}
@@ -185,14 +183,14 @@ func (s *session) changeMembers(ctx context.Context, t *testing.T) error {
 	return nil
 }
 
-// retry repeats a membership change until it succeeds. The parameter done, if not empty, is the end of the error text
-// that shows that an earlier attempt succeeded. Such an error counts as success.
-func (c *cluster) retry(ctx context.Context, done string, ask func(context.Context) error) error {
+// retry repeats a membership change until it succeeds. If doneSuffix is set, an error with that suffix means that an
+// earlier attempt succeeded.
+func (c *cluster) retry(ctx context.Context, doneSuffix string, change func(context.Context) error) error {
 	for {
 		once, cancel := context.WithTimeout(ctx, requestTimeout/5)
-		err := ask(once)
+		err := change(once)
 		cancel()
-		if err == nil || done != "" && strings.HasSuffix(err.Error(), done) {
+		if err == nil || doneSuffix != "" && strings.HasSuffix(err.Error(), doneSuffix) {
 			return nil
 		}
 		select {
@@ -287,8 +285,8 @@ func (c *cluster) kill(others ...*other) error {
 	return errors.Join(errs...)
 }
 
-// start starts members without waiting, because a minority cannot serve. The returned channel receives nil when all of
-// them serve, or an error.
+// start starts members in the background. A member is not ready until a majority runs, so waiting for each would block.
+// The returned channel receives nil once all of them serve, or else an error.
 func (c *cluster) start(ctx context.Context, others ...*other) <-chan error {
 	done := make(chan error, 1)
 	errs := make(chan error, len(others))
@@ -306,8 +304,7 @@ func (c *cluster) start(ctx context.Context, others ...*other) <-chan error {
 	return done
 }
 
-// moveLead transfers the leadership away from the member that the clients use. If that member is a follower, moveLead
-// makes it the leader instead. It ignores failures.
+// moveLead transfers the leadership to or from the member that the clients use. It ignores failures.
 func (s *session) moveLead(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout/5)
 	defer cancel()

@@ -9,8 +9,7 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
-// history holds the events of each revision, as watchers of all keys received them. It records the first report of each
-// revision. Later reports must equal the first.
+// history holds each revision's events, as reported by the watchers of all keys. All reports of a revision must agree.
 type history struct {
 	clk clock.Clock
 

@@ -33,18 +33,18 @@ func newScene() *scene {
 }
 
 // sent records that a client has sent an op.
-// answered records the op's response at rev, with the previous values.
-// shown delivers a revision's events to the watcher.
 func (s *scene) sent(o *op) *op {
 	s.begin(o)
 	return o
 }
 
+// answered records the op's response at rev, with the previous values.
 func (s *scene) answered(o *op, rev int64, was ...[]item) {
 	o.outcome, o.rev, o.was = applied, rev, was
 	s.done(o)
 }
 
+// shown delivers a revision's events to the watcher.
 func (s *scene) shown(rev int64, events ...*mvccpb.Event) { s.watcher.take(rev, events) }
 
 // written records a write with a correct response and event.
@@ -270,9 +270,9 @@ func TestJudge(t *testing.T) {
 	}
 }
 
-// expiring puts a key with a lease of two seconds. The method expire also lets that lease expire.
+// expiring puts a key with a lease of two seconds.
 func (s *scene) expiring() {
-	s.granting(&lease{id: 7, ttl: shortTTL, asked: s.clk.Now(), granted: true})
+	s.granting(&lease{id: 7, ttl: shortTTL, requestedAt: s.clk.Now(), granted: true})
 	o := s.sent(putting("a", "/k"))
 	o.steps[0].lease = 7
 	s.answered(o, 2, []item{})
@@ -281,6 +281,7 @@ func (s *scene) expiring() {
 	s.shown(2, e)
 }
 
+// expire puts a key with a lease of two seconds, and expires the lease after the given time.
 func (s *scene) expire(after time.Duration) {
 	s.expiring()
 	s.clk.Advance(after)

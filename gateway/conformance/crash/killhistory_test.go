@@ -25,30 +25,30 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/seeds"
 )
 
-// phase is an operation of a member that the test interrupts with a kill. The fields begin and end hold the texts that
-// the member logs when the operation starts and when it finishes.
+// phase is an operation of a member that the test interrupts with a kill.
 type phase struct {
-	name, begin, end string
+	name string
+	// beginLog and endLog are the messages that the member logs when the phase starts and finishes.
+	beginLog, endLog string
 	members          int
 	shortLogs        bool
-	// again holds the extra flags with which the member is restarted to trigger the phase. It is nil if the phase is
-	// triggered without a restart.
-	again []string
-	// whole is set if the history must still have every version after the kill.
-	whole bool
+	// restartFlags are extra flags for the restart that triggers the phase. If nil, the phase needs no restart.
+	restartFlags []string
+	// keepsAll is set if the history must still have every version after the kill.
+	keepsAll bool
 }
 
 var phases = []phase{
-	{name: "compaction", begin: "deleting compacted versions", end: "deleted compacted versions", members: 1, whole: true},
-	{name: "restore", begin: "receiving a snapshot", end: "applied a snapshot", members: 3, shortLogs: true, again: []string{}},
+	{name: "compaction", beginLog: "deleting compacted versions", endLog: "deleted compacted versions", members: 1, keepsAll: true},
+	{name: "restore", beginLog: "receiving a snapshot", endLog: "applied a snapshot", members: 3, shortLogs: true, restartFlags: []string{}},
 	{
-		name: "retention", begin: "deleting a part of the history", end: "deleted a part of the history", members: 1,
-		again: []string{"--history-max-bytes=1048576"},
+		name: "retention", beginLog: "deleting a part of the history", endLog: "deleted a part of the history", members: 1,
+		restartFlags: []string{"--history-max-bytes=1048576"},
 	},
 }
 
-// TestKillHistory repeatedly kills a member while it changes its history. Afterwards "pebbledash verify" must find no
-// damage. Each acknowledged version must exist, unless the member reports that its history begins later.
+// TestKillHistory repeatedly kills a member that is modifying its history. Afterwards "pebbledash verify" must find no
+// damage. No acknowledged version may be missing from the period that the history claims to cover.
 func TestKillHistory(t *testing.T) {
 	if target.Target != server.Pebbledash {
 		t.Skip("does not apply to etcd")
@@ -72,8 +72,7 @@ func TestKillHistory(t *testing.T) {
 	}
 }
 
-// past is a cluster whose first member the test kills repeatedly. It records the writes that the cluster has
-// acknowledged.
+// past holds a cluster and its acknowledged writes. The test kills the first member repeatedly.
 type past struct {
 	phase
 	t      *testing.T
@@ -88,8 +87,9 @@ type past struct {
 	written []change
 
 	mu sync.Mutex // guards the fields below
-	// begun counts the phases that have begun and not ended. signal receives a value when a phase begins.
-	begun  int
+	// active counts the phases in progress.
+	active int
+	// signal receives a value when a phase begins.
 	signal chan struct{}
 }
 
@@ -150,10 +150,10 @@ func (s *past) line(line []byte) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	switch {
-	case bytes.Contains(line, []byte(s.end)):
-		s.begun--
-	case bytes.Contains(line, []byte(s.begin)):
-		s.begun++
+	case bytes.Contains(line, []byte(s.endLog)):
+		s.active--
+	case bytes.Contains(line, []byte(s.beginLog)):
+		s.active++
 		select {
 		case s.signal <- struct{}{}:
 		default:
@@ -224,7 +224,7 @@ func (s *past) round() {
 	t.Helper()
 	s.write(400) // more changes than the history's retention or a short raft log keeps
 	started := make(chan error, 1)
-	if s.again == nil {
+	if s.restartFlags == nil {
 		s.arm()
 		newest := s.newest()
 		go func() { started <- compact(t.Context(), s.client, newest) }()
@@ -240,7 +240,7 @@ func (s *past) round() {
 			require.NoError(t, compact(t.Context(), s.client, s.newest()))
 		}
 		cfg := s.cfg
-		cfg.Args = append(cfg.Args[:len(cfg.Args):len(cfg.Args)], s.again...)
+		cfg.Args = append(cfg.Args[:len(cfg.Args):len(cfg.Args)], s.restartFlags...)
 		next, err := server.New(cfg)
 		require.NoError(t, err)
 		t.Cleanup(func() { require.NoError(t, next.Kill()) })
@@ -263,7 +263,7 @@ func (s *past) round() {
 	end()
 	s.kills++
 	s.mu.Lock()
-	if s.begun > 0 {
+	if s.active > 0 {
 		s.amid++
 	}
 	s.mu.Unlock()
@@ -286,7 +286,7 @@ func (s *past) round() {
 func (s *past) arm() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.begun = 0
+	s.active = 0
 	select {
 	case <-s.signal:
 	default:
@@ -327,7 +327,7 @@ func (s *past) check() {
 	t.Helper()
 	head, all := s.history()
 	require.GreaterOrEqual(t, head.Revision, s.newest())
-	if s.whole {
+	if s.keepsAll {
 		require.Zero(t, head.Since, "the history is incomplete")
 	}
 	type place struct {

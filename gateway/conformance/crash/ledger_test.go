@@ -13,8 +13,8 @@ type life struct {
 	// mark is the revision of the first write of this life. No request of an earlier life may take effect after that
 	// revision.
 	mark int64
-	// told is the highest revision that any client had seen when the server died.
-	told int64
+	// maxSeen is the highest revision that any client had seen when the server died.
+	maxSeen int64
 	// shaken is set if a request failed during this life. This is allowed only in a cluster, during a leader
 	// change.
 	shaken bool
@@ -23,9 +23,9 @@ type life struct {
 // lease is a lease that a client has requested.
 type lease struct {
 	id, ttl int64 // ttl in seconds
-	// asked is the time of the grant request. The lease must not expire before asked + ttl.
-	asked   time.Time
-	granted bool // the grant was acknowledged
+	// requestedAt is the time of the grant request. The lease must not expire before requestedAt + ttl.
+	requestedAt time.Time
+	granted     bool // the grant was acknowledged
 	// revoking is set before the revocation is sent. revoked is set when the revocation is acknowledged.
 	revoking, revoked bool
 }
@@ -49,14 +49,14 @@ type hash struct {
 type ledger struct {
 	*verdict
 
-	// compactionTurn is held during a compaction request. mu may be taken while it is held.
+	// compactionTurn is held during a compaction request. Lock order: compactionTurn, then mu.
 	compactionTurn sync.Mutex
 
 	mu sync.Mutex
 	// mu guards the fields below.
 
-	told    int64          // the highest revision in any answer
-	toldBy  string         // describes the response or the watcher that reported told
+	maxSeen int64          // the highest revision in any answer
+	seenIn  string         // describes the response or the watcher that reported maxSeen
 	down    bool           // the server is being killed, so errors are expected
 	open    map[string]*op // ops that the checker has yet to find, by ID
 	writes  map[int64]*op  // acknowledged ops that made a revision, by revision
@@ -73,9 +73,9 @@ type ledger struct {
 	clustered   bool // set before any request
 
 	acks int // number of answered ops
-	goal int // the channel reached is closed when acks equals goal
-	// The channel reached is the one that afterAcks has returned. It is nil if no caller is waiting.
-	reached chan struct{}
+	goal int // the value of acks at which goalReached is closed
+	// goalReached is the channel that afterAcks returned. It is nil if no caller is waiting.
+	goalReached chan struct{}
 }
 
 func newLedger(v *verdict) *ledger {
@@ -89,7 +89,7 @@ func newLedger(v *verdict) *ledger {
 func (l *ledger) begin(o *op) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	o.life, o.told, o.toldBy = len(l.lives)-1, l.told, l.toldBy
+	o.life, o.maxSeen, o.seenIn = len(l.lives)-1, l.maxSeen, l.seenIn
 	l.open[o.id] = o
 }
 
@@ -98,16 +98,16 @@ func (l *ledger) done(o *op) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.acks++
-	if l.reached != nil && l.acks >= l.goal {
-		close(l.reached)
-		l.reached = nil
+	if l.goalReached != nil && l.acks >= l.goal {
+		close(l.goalReached)
+		l.goalReached = nil
 	}
-	atLeast := o.told
+	atLeast := o.maxSeen
 	if o.changed() {
 		atLeast++
 	}
 	if o.rev < atLeast {
-		l.Violation("%v is too old: before it was sent, revision %d was reported by %s", o, o.told, o.toldBy)
+		l.Violation("%v is too old: before it was sent, revision %d was reported by %s", o, o.maxSeen, o.seenIn)
 	}
 	l.tellLocked(o.rev, o.String)
 	switch {
@@ -130,14 +130,14 @@ func (l *ledger) done(o *op) {
 	}
 }
 
-// looked records the result of a range request. toldBefore is the highest revision that any client had seen before
-// the request, and toldBy names its source.
-func (l *ledger) looked(what string, req *pb.RangeRequest, r *pb.RangeResponse, toldBefore int64, toldBy string) {
+// looked records the result of a range request. maxSeen is the highest revision that any client had seen before the
+// request. seenIn describes where maxSeen was reported.
+func (l *ledger) looked(what string, req *pb.RangeRequest, r *pb.RangeResponse, maxSeen int64, seenIn string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if r.Header.Revision < toldBefore {
+	if r.Header.Revision < maxSeen {
 		l.Violation("%s of %s returned revision %d, but before it was sent, revision %d was reported by %s",
-			what, req.Key, r.Header.Revision, toldBefore, toldBy)
+			what, req.Key, r.Header.Revision, maxSeen, seenIn)
 	}
 	l.tellLocked(r.Header.Revision, func() string { return fmt.Sprintf("%s of %s", what, req.Key) })
 	at := req.Revision
@@ -176,7 +176,7 @@ func (l *ledger) highest() int64 {
 func (l *ledger) highestBy() (int64, string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return l.told, l.toldBy
+	return l.maxSeen, l.seenIn
 }
 
 // tell records that a watcher has seen a revision.
@@ -187,8 +187,8 @@ func (l *ledger) tell(rev int64, by string) {
 }
 
 func (l *ledger) tellLocked(rev int64, by func() string) {
-	if rev > l.told {
-		l.told, l.toldBy = rev, by()
+	if rev > l.maxSeen {
+		l.maxSeen, l.seenIn = rev, by()
 	}
 }
 
@@ -201,7 +201,7 @@ func (l *ledger) afterAcks(n int) <-chan struct{} {
 		close(reached)
 		return reached
 	}
-	l.goal, l.reached = l.acks+n, reached
+	l.goal, l.goalReached = l.acks+n, reached
 	return reached
 }
 
@@ -209,7 +209,7 @@ func (l *ledger) afterAcks(n int) <-chan struct{} {
 func (l *ledger) goingDown() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.down, l.reached = true, nil
+	l.down, l.goalReached = true, nil
 }
 
 func (l *ledger) isDown() bool {
@@ -218,7 +218,7 @@ func (l *ledger) isDown() bool {
 	return l.down
 }
 
-// shake records that a request has failed. It reports whether failures are allowed, which they are only in a cluster.
+// shake records that a request has failed. It reports whether failures are allowed. Only a cluster allows them.
 func (l *ledger) shake() bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -232,7 +232,7 @@ func (l *ledger) shake() bool {
 func (l *ledger) endLife() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.lives[len(l.lives)-1].told = l.told
+	l.lives[len(l.lives)-1].maxSeen = l.maxSeen
 }
 
 func (l *ledger) startLife() {
@@ -272,13 +272,14 @@ func (l *ledger) compactedAtMost() int64 {
 	return rev
 }
 
-// compacting records a compaction request. compacted records its success.
+// compacting records a compaction request.
 func (l *ledger) compacting(rev int64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.compactions = append(l.compactions, compaction{rev: rev})
 }
 
+// compacted records that a compaction succeeded.
 func (l *ledger) compacted(rev int64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -309,8 +310,7 @@ func (l *ledger) settleCompactions(rev int64) error {
 	return nil
 }
 
-// granting records that a lease is about to be requested. The methods granted, revoking and revoked record its later
-// states.
+// granting records that a lease is about to be requested.
 func (l *ledger) granting(of *lease) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

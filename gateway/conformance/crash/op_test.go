@@ -49,10 +49,10 @@ type op struct {
 	// revoke is the ID of a lease to revoke. If it is set, guard and steps are empty.
 	revoke int64
 
-	// told is the highest revision that any client had seen before the op was sent. toldBy describes the response or
-	// watcher that reported this revision.
-	told   int64
-	toldBy string
+	// maxSeen is the highest revision that any client had seen before the op was sent.
+	maxSeen int64
+	// seenIn describes the response or watcher that reported maxSeen.
+	seenIn string
 
 	outcome outcome
 	rev     int64    // the revision in the response's header
@@ -68,8 +68,7 @@ const (
 	refused // the guard was not satisfied
 )
 
-// changed reports whether the response shows that the op created a revision. It returns false for a lease revocation,
-// whose response does not show this.
+// changed reports whether the response shows that the op created a revision. A lease revocation's response never does.
 func (o *op) changed() bool {
 	if o.outcome != applied {
 		return false
@@ -119,12 +118,12 @@ func (o *op) String() string {
 	return b.String()
 }
 
-// idEnds separates the two parts of a value: the ID of the op that wrote it, and the filler that follows.
-const idEnds = "|"
+// idSeparator separates the two parts of a value: the ID of the op that wrote it, and the filler that follows.
+const idSeparator = "|"
 
 // idIn is the id of the op that wrote a value.
 func idIn(value string) string {
-	id, _, _ := strings.Cut(value, idEnds)
+	id, _, _ := strings.Cut(value, idSeparator)
 	return id
 }
 

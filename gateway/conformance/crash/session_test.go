@@ -27,10 +27,10 @@ const (
 
 	maxMarks = 10 // how often the first write after a start is attempted
 
-	// Before it kills the server, a round waits for a random number of responses. That number is below maxAcks, and in
-	// some rounds below fewAcks. A random delay of up to maxDelay comes before the kill.
+	// A round waits for a random number of responses before the kill. The limit is usually maxAcks, sometimes fewAcks.
 	maxAcks, fewAcks = 1500, 20
-	maxDelay         = 20 * time.Millisecond
+	// maxDelay bounds the random delay between the last of these responses and the kill.
+	maxDelay = 20 * time.Millisecond
 )
 
 // progressArg shortens the interval of progress notifications, whose default is minutes.
@@ -97,7 +97,7 @@ func (s *session) over() bool {
 func (s *session) begin(t *testing.T) {
 	t.Helper()
 	var err error
-	if s.conn, err = dial(s.server.Endpoint(), patient()); err != nil {
+	if s.conn, err = dial(s.server.Endpoint(), waitForReady()); err != nil {
 		t.Fatal(err)
 	}
 	s.library, err = clientv3.New(clientv3.Config{
@@ -126,11 +126,11 @@ func (s *session) begin(t *testing.T) {
 	}
 	all := s.checker.history
 	s.watches = []*watcher{
-		{name: "watch of all keys", key: everything, end: everything, own: true, history: all},
+		{name: "watch of all keys", key: everything, end: everything, rawStream: true, history: all},
 		{name: "client/v3's watch of all keys", key: everything, end: everything, prev: true, history: all},
 		{name: "client/v3's watch of all keys in fragments", key: root, end: clientv3.GetPrefixRangeEnd(root), fragment: true, history: all},
-		{name: "watch of shared keys", key: sharedRoot, end: clientv3.GetPrefixRangeEnd(sharedRoot), own: true, prev: true},
-		{name: "watch of one shared key", key: numbered(sharedRoot, 0), own: true},
+		{name: "watch of shared keys", key: sharedRoot, end: clientv3.GetPrefixRangeEnd(sharedRoot), rawStream: true, prev: true},
+		{name: "watch of one shared key", key: numbered(sharedRoot, 0), rawStream: true},
 		{name: "client/v3's watch of one shared key", key: numbered(sharedRoot, 1), prev: true},
 		{name: "client/v3's watch of one writer's keys", key: ownRoot(0), end: clientv3.GetPrefixRangeEnd(ownRoot(0))},
 		{name: "client/v3's watch of leased keys", key: leaseRoot, end: clientv3.GetPrefixRangeEnd(leaseRoot), prev: true},
@@ -138,8 +138,8 @@ func (s *session) begin(t *testing.T) {
 	for _, w := range s.watches {
 		w.ledger, w.reached, w.advanced = s.ledger, firstRevision-1, make(chan bool, 1)
 		s.running.Go(func() {
-			if w.own {
-				w.watchOwn(ctx, s.conn)
+			if w.rawStream {
+				w.watchRawStream(ctx, s.conn)
 			} else {
 				w.watchLibrary(ctx, s.library)
 			}
@@ -183,7 +183,7 @@ func (s *session) tryMark(t *testing.T, id string) error {
 			key += mark
 		}
 		if !written[key] {
-			o.steps = append(o.steps, step{key: key, value: o.id + idEnds})
+			o.steps = append(o.steps, step{key: key, value: o.id + idSeparator})
 			written[key] = true
 		}
 	}
@@ -207,8 +207,8 @@ func (s *session) round(t *testing.T) {
 	}
 }
 
-// load starts all writers and calls end(). When that call returns, load stops the writers and waits for them.
-func (s *session) load(t *testing.T, end func(context.Context)) {
+// load runs all writers while fn runs. It returns when the writers have stopped.
+func (s *session) load(t *testing.T, fn func(context.Context)) {
 	t.Helper()
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
@@ -231,7 +231,7 @@ func (s *session) load(t *testing.T, end func(context.Context)) {
 		}
 		working.Go(func() { w.run(ctx, stop) })
 	}
-	end(ctx)
+	fn(ctx)
 	close(stop)
 	working.Wait()
 	for _, conn := range conns {

@@ -52,8 +52,8 @@ var tasks = []task{
 	}},
 }
 
-// killAmid starts the next task, and tries to kill the server while the task runs. It estimates the task's duration
-// from the task's previous run.
+// killAmid starts the next task, and tries to kill the server before the task ends. It assumes that the task takes as
+// long as last time.
 func (s *session) killAmid(ctx context.Context, t *testing.T) {
 	t.Helper()
 	task := tasks[s.figures.kills%len(tasks)]

@@ -19,8 +19,8 @@ const (
 	lastHashes      = 20
 	someLeases      = 20
 
-	// spreadSeconds is how much a lease's TTL may exceed the granted TTL after a restart. Like etcd, a restarted server
-	// renews all leases, and extends some so that not too many expire in the same second.
+	// spreadSeconds is how far a lease's TTL may exceed the granted TTL after a restart. Like etcd, a restarted server
+	// extends some leases to spread out their expiry.
 	spreadSeconds = 60
 )
 

@@ -23,9 +23,8 @@ type watcher struct {
 	key, end string
 	prev     bool // if set, the watch requests previous values
 	fragment bool
-	// own is set if the watcher uses a raw gRPC stream, and resumes the watch itself. Otherwise the watcher relies on
-	// client/v3 to resume the watch.
-	own bool
+	// rawStream is set if the watcher uses a raw gRPC stream instead of client/v3, and so must resume the watch itself.
+	rawStream bool
 
 	ledger  *ledger
 	history *history // nil unless the watcher watches all keys
@@ -116,11 +115,11 @@ func (w *watcher) wait(ctx context.Context, rev int64) error {
 	return nil
 }
 
-// check compares the events that the watcher received with the model, for the revisions from above+1 through upTo.
-func (w *watcher) check(c *checker, above, upTo int64) {
+// check compares the watcher's events with the model, for the revisions in (prevRev, upTo].
+func (w *watcher) check(c *checker, prevRev, upTo int64) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	for rev := above + 1; rev <= upTo; rev++ {
+	for rev := prevRev + 1; rev <= upTo; rev++ {
 		seen, _ := c.history.at(rev)
 		want := slices.DeleteFunc(slices.Clone(seen.events), func(e event) bool { return !keystate.Covers(w.key, w.end, e.Key) })
 		var got notice
@@ -170,8 +169,8 @@ func (w *watcher) watchLibrary(ctx context.Context, client *clientv3.Client) {
 	}
 }
 
-// watchOwn watches on a raw gRPC stream, and opens a new stream whenever it breaks.
-func (w *watcher) watchOwn(ctx context.Context, conn *grpc.ClientConn) {
+// watchRawStream watches on a raw gRPC stream, and opens a new stream whenever it breaks.
+func (w *watcher) watchRawStream(ctx context.Context, conn *grpc.ClientConn) {
 	for ctx.Err() == nil {
 		err := w.watchOnce(ctx, conn)
 		// gRPC reports Internal for a stream that was cut in the middle of a message.

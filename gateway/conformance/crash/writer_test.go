@@ -59,8 +59,8 @@ type writer struct {
 	shorts int
 }
 
-// run sends requests until the server goes down or stop is closed. An op that fails before the test kills the server is
-// a violation.
+// run sends requests until the server goes down or stop is closed. A failure before the kill is a violation, unless a
+// leader change explains it.
 func (w *writer) run(ctx context.Context, stop <-chan struct{}) {
 	for {
 		select {
@@ -138,7 +138,7 @@ func (w *writer) value(o *op) string {
 	if w.random.IntN(50) == 0 {
 		n = w.random.IntN(len(stone))
 	}
-	return o.id + idEnds + stone[:n]
+	return o.id + idSeparator + stone[:n]
 }
 
 func (w *writer) ownKey() string    { return numbered(ownRoot(w.number), w.random.IntN(ownKeys)) }
@@ -164,8 +164,8 @@ func (w *writer) remove(ctx context.Context) error {
 	return w.write(ctx, o)
 }
 
-// update creates, changes or deletes a key if it is unchanged since it was last seen, as kube-apiserver
-// does. Other writers use the same keys.
+// update creates, changes or deletes a shared key, as kube-apiserver does. The write succeeds only if the key is
+// unchanged since this writer last saw it.
 func (w *writer) update(ctx context.Context) error {
 	o := w.op()
 	key := w.sharedKey()
@@ -272,8 +272,8 @@ func (w *writer) isCompacted(err error, rev int64) bool {
 	return status.Code(err) == codes.OutOfRange && strings.Contains(err.Error(), "compacted") && rev < w.ledger.compactedAtMost()
 }
 
-// compact compacts at a revision that all watchers have reached, often the newest such revision. If physical is set, it
-// returns only after the old versions are deleted.
+// compact compacts at a random revision that all watchers have reached. If physical is set, it waits until the old
+// versions are deleted.
 func (w *writer) compact(ctx context.Context, physical bool) error {
 	// Serialize compactions: otherwise the second to arrive could have the lower revision, and be refused.
 	w.ledger.compactionTurn.Lock()
@@ -324,7 +324,7 @@ func (w *writer) askProgress(ctx context.Context) error {
 // test.
 func (w *writer) useLease(ctx context.Context) error {
 	if len(w.leases) == 0 || len(w.leases) < maxLongLeases && w.random.IntN(10) == 0 {
-		l := &lease{id: w.random.Int64N(1<<40) + 1, ttl: longTTL, asked: w.clk.Now()}
+		l := &lease{id: w.random.Int64N(1<<40) + 1, ttl: longTTL, requestedAt: w.clk.Now()}
 		if w.shorts < maxShortLeases && w.random.IntN(3) == 0 {
 			l.ttl = shortTTL
 		}
@@ -334,8 +334,8 @@ func (w *writer) useLease(ctx context.Context) error {
 		o := w.op()
 		o.steps = []step{w.leased(o, l)}
 		if l.short() {
-			// The lease may expire at any time, so no later request uses it. Attach a key to it now, so that the expiry
-			// appears in the history as the deletion of that key.
+			// A short lease may expire at any time, so use it only once. The attached key makes the expiry visible in
+			// the history, as a deletion.
 			w.shorts++
 			return w.writeShort(ctx, o)
 		}

@@ -1,4 +1,3 @@
-// Package etcdctl runs an operator's session with the real etcdctl. testdata/session.txt has the
-// commands and their output. The session runs against the server that package server resolves, so
-// PEBBLEDASH_CONFORMANCE_TARGET=etcd shows that etcd gives the same output.
+// Package etcdctl runs an operator's session with the real etcdctl. testdata/session.txt has the commands and their
+// output. With PEBBLEDASH_CONFORMANCE_TARGET=etcd the session runs against etcd, which must give the same output.
 package etcdctl
