@@ -132,20 +132,20 @@ func quoted(text string) string {
 	return `concat("", "` + strings.ReplaceAll(text, `"`, `", '"', "`) + `")`
 }
 
-// click clicks the link or button with the given label, and waits until the page shows wantText.
-func (b *browser) click(label, wantText string) {
+// click clicks the link or button labelled text, and waits for the expected text to appear on the page.
+func (b *browser) click(text, seen string) {
 	b.t.Helper()
-	b.do(chromedp.Click(`(//a[not(ancestor::details[not(@open)])]|//button|//summary)[normalize-space()=`+quoted(label)+`]`, chromedp.NodeVisible))
-	b.see(wantText)
+	b.do(chromedp.Click(`(//a[not(ancestor::details[not(@open)])]|//button|//summary)[normalize-space()=`+quoted(text)+`]`, chromedp.NodeVisible))
+	b.see(seen)
 }
 
-// back navigates back, and waits until the page shows wantText. It must be a test's last step: chromedp cannot find
-// elements on the restored page.
-func (b *browser) back(wantText string) {
+// back navigates back, and waits for the expected text. It must be a test's last step: chromedp cannot find elements on
+// the restored page.
+func (b *browser) back(seen string) {
 	b.t.Helper()
 	get(b, chromedp.Evaluate[bool](`(history.back(), true)`))
 	wait(b.t, "the page before is back", func() bool {
-		return strings.Contains(get(b, chromedp.Evaluate[string](`document.querySelector("main").innerText`)), wantText)
+		return strings.Contains(get(b, chromedp.Evaluate[string](`document.querySelector("main").innerText`)), seen)
 	})
 }
 
@@ -163,8 +163,8 @@ func (b *browser) hides(texts ...string) {
 	}
 }
 
-// fill fills in a form from name-value pairs, submits it, and waits until the page shows wantText.
-func (b *browser) fill(wantText string, fields ...string) {
+// fill fills in a form from name-value pairs, submits it, and waits for the expected text.
+func (b *browser) fill(seen string, fields ...string) {
 	b.t.Helper()
 	for i := 0; i < len(fields); i += 2 {
 		field := `main form input[name="` + fields[i] + `"]:not([type=hidden])`
@@ -173,7 +173,7 @@ func (b *browser) fill(wantText string, fields ...string) {
 			b.do(chromedp.Submit(chromedp.CSS(field)))
 		}
 	}
-	b.see(wantText)
+	b.see(seen)
 }
 
 // look runs the checks that apply to every page. With -pictures it also takes screenshots.
@@ -242,8 +242,8 @@ func (b *browser) judge(name string) {
 	}
 }
 
-// withoutScripts runs fn with scripts disabled.
-func (b *browser) withoutScripts(fn func()) {
+// without runs fn with scripts disabled.
+func (b *browser) without(fn func()) {
 	b.t.Helper()
 	call(b, emulation.SetScriptExecutionDisabled, emulation.SetScriptExecutionDisabledParams{Value: true})
 	fn()

@@ -162,7 +162,7 @@ func TestConsole(t *testing.T) {
 	b.do(chromedp.WaitVisible(chromedp.CSS(`#pause[aria-pressed=true]`)))
 
 	// Without scripts, everything works except live updates.
-	b.withoutScripts(func() {
+	b.without(func() {
 		b.click("Live", "/registry/secrets/shop/password")
 		b.click("Overview", "Last backup")
 		b.click("What fills it", "Counted at")
