@@ -49,9 +49,7 @@ func (s *maintenanceServer) Status(ctx context.Context, _ *pb.StatusRequest) (*p
 	return resp, nil
 }
 
-// Defragment does not rewrite anything, because the store reclaims space by itself. It only waits until the
-// last compaction has freed its space. So cron jobs written for etcd keep working, as does the usual sequence
-// of compact, defragment and alarm disarm.
+// Defragment only waits until the last compaction has freed its space. The store needs no defragmentation.
 func (s *maintenanceServer) Defragment(ctx context.Context, _ *pb.DefragmentRequest) (*pb.DefragmentResponse, error) {
 	if err := s.permitted(ctx, users.Admin); err != nil {
 		return nil, err
@@ -59,6 +57,7 @@ func (s *maintenanceServer) Defragment(ctx context.Context, _ *pb.DefragmentRequ
 	s.defragmented.Do(func() {
 		s.log.Info("defragmentation is not needed; the request only waits until the last compaction has freed its space")
 	})
+	// Recovery scripts run compact, defragment and alarm disarm. The space must be free before the last step.
 	if err := s.store.CompactWait(ctx, s.store.Compacted()); err != nil {
 		return nil, toGRPC(err)
 	}
@@ -116,8 +115,7 @@ func (s *maintenanceServer) MoveLeader(ctx context.Context, r *pb.MoveLeaderRequ
 	return &pb.MoveLeaderResponse{}, nil
 }
 
-// Downgrade refuses to downgrade, because another version cannot read this store in place. As in etcd,
-// cancelling a downgrade that has not begun is not an error.
+// Downgrade refuses to downgrade, because another version cannot read this store in place.
 func (s *maintenanceServer) Downgrade(ctx context.Context, r *pb.DowngradeRequest) (*pb.DowngradeResponse, error) {
 	if err := s.permitted(ctx, users.Admin); err != nil {
 		return nil, err
@@ -129,6 +127,7 @@ func (s *maintenanceServer) Downgrade(ctx context.Context, r *pb.DowngradeReques
 		}
 		return nil, unimplemented("the store cannot be downgraded in place")
 	case pb.DowngradeRequest_CANCEL:
+		// As in etcd, cancelling succeeds even though no downgrade has begun.
 		major, rest, _ := strings.Cut(s.cfg.ClusterVersion, ".")
 		minor, _, _ := strings.Cut(rest, ".")
 		return &pb.DowngradeResponse{Header: s.header(0), Version: major + "." + minor}, nil

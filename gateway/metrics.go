@@ -18,12 +18,12 @@ import (
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
-// maxClientVersions bounds the number of values of the label client_api_version, which clients choose. Further
-// values are counted as "other".
+// maxClientVersions limits the distinct values of the label client_api_version, because clients can send any value.
+// Further values are counted as "other".
 const maxClientVersions = 32
 
-// maxClientVersion bounds the length of a client_api_version value. A longer value is counted as "other".
-const maxClientVersion = 32
+// maxClientVersionLen bounds the length of a client_api_version value. A longer value is counted as "other".
+const maxClientVersionLen = 32
 
 // serverMetrics are the metrics of client traffic, with etcd's names where etcd has them. Counters are
 // looked up once, when the server starts.
@@ -54,7 +54,7 @@ type methodMetrics struct {
 	handling prometheus.Observer
 	// request measures the duration of requests. It is nil for methods that etcd does not measure.
 	request *requestSeconds
-	// readonly measures the duration of read-only transactions, which methodMetrics.request leaves out.
+	// readonly measures the duration of read-only transactions, which are recorded apart from other transactions.
 	readonly *requestSeconds
 	// resources holds a counter for each resource, indexed by the resource's number. It is nil for a method
 	// whose requests have no keys.
@@ -238,7 +238,7 @@ func callType(m grpc.MethodInfo) string {
 
 // countVersion counts a call by the version of its client.
 func (m *serverMetrics) countVersion(version string, stream bool) {
-	if len(version) > maxClientVersion {
+	if len(version) > maxClientVersionLen {
 		version = "other"
 	}
 	known, ok := m.versions.Load(version)

@@ -27,8 +27,8 @@ const (
 	// maxMirrorBytes limits the size of one batch of a Mirror stream, and therefore of one revision. It must be
 	// less than peer.MaxPayloadBytes, because a batch may be forwarded to the sequencer.
 	maxMirrorBytes = 32 << 20
-	// maxMirrors bounds the concurrent Mirror streams, and so the memory of their batches. A migration
-	// needs only one, but it may reconnect before the server notices that the previous stream is broken.
+	// maxMirrors limits the concurrent Mirror streams, to bound their memory. A migration uses one stream, but may
+	// reconnect before the server notices that the old stream is broken.
 	maxMirrors = 4
 	// maxSourceName limits the length of the name of a migration's source.
 	maxSourceName = 4 << 10
@@ -66,13 +66,15 @@ type migration struct {
 // migrations holds the rows of member.MirrorTable at one version of that table.
 type migrations struct {
 	version int64
-	// on points to the running migration, and finished points to the last finished one. Either may be nil.
-	on, finished *migration
+	// running is the migration in progress, or nil.
+	running *migration
+	// finished is the last migration that has finished, or nil.
+	finished *migration
 }
 
 func loadMigrations(version int64, rows map[string][]byte, err error) (migrations, error) {
 	m := migrations{version: version}
-	for name, to := range map[string]**migration{member.MirrorOn: &m.on, finishedRow: &m.finished} {
+	for name, to := range map[string]**migration{member.MirrorOn: &m.running, finishedRow: &m.finished} {
 		if row, ok := rows[name]; ok && err == nil {
 			*to = new(migration)
 			err = json.Unmarshal(row, *to)
@@ -93,18 +95,18 @@ func (s *migrationServer) migrationsNow(ctx context.Context) (migrations, error)
 // errMigrating returns the error for a write during a migration.
 func (s *Server) errMigrating() error {
 	m, err := s.migrations()
-	if err != nil || m.on == nil {
+	if err != nil || m.running == nil {
 		return toGRPC(evaluate.ErrMirroring)
 	}
 	return status.Errorf(codes.FailedPrecondition,
 		"pebbledash: a migration from %s (cluster %s) is running, and other writes are refused: end it with pebbledash migrate finish, or cancel it with pebbledash migrate abort",
-		m.on.Name, member.FormatID(m.on.ClusterID))
+		m.running.Name, member.FormatID(m.running.ClusterID))
 }
 
-// mayChange returns an error if users and roles may not be changed because a migration is running.
+// mayChange returns an error while a migration is running. Users and roles must not change during that time.
 func (s *Server) mayChange(ctx context.Context) error {
 	m, err := loadMigrations(s.store.RecordsNow(ctx, member.MirrorTable))
-	if err == nil && m.on != nil {
+	if err == nil && m.running != nil {
 		err = s.errMigrating()
 	}
 	return err
@@ -127,9 +129,9 @@ func (s *migrationServer) writeRow(ctx context.Context, m migrations, name strin
 	return err
 }
 
-// retry checks that the caller is an administrator, and calls do. It calls do again if the migrations were
-// changed concurrently.
-func (s *migrationServer) retry(ctx context.Context, do func(context.Context, migrations) error) error {
+// retry checks that the caller is an administrator, and calls fn. It calls fn again if the migrations were changed
+// concurrently.
+func (s *migrationServer) retry(ctx context.Context, fn func(context.Context, migrations) error) error {
 	if err := s.permitted(ctx, users.Admin); err != nil {
 		return err
 	}
@@ -138,7 +140,7 @@ func (s *migrationServer) retry(ctx context.Context, do func(context.Context, mi
 	for {
 		m, err := s.migrationsNow(ctx)
 		if err == nil {
-			err = do(ctx, m)
+			err = fn(ctx, m)
 		}
 		if !errors.Is(err, evaluate.ErrRecordsChanged) {
 			return toGRPC(err)
@@ -146,8 +148,7 @@ func (s *migrationServer) retry(ctx context.Context, do func(context.Context, mi
 	}
 }
 
-// Begin starts or resumes a migration. The order matters: the cluster first refuses other writes, then waits
-// for the writes in flight, and only then checks that it is empty.
+// Begin starts or resumes a migration. A migration can start only in an empty cluster.
 func (s *migrationServer) Begin(ctx context.Context, r *migrationpb.BeginRequest) (*migrationpb.StatusResponse, error) {
 	from := r.GetSource()
 	if from.GetClusterId() == 0 || len(from.GetName()) > maxSourceName || r.Base < 0 {
@@ -158,17 +159,18 @@ func (s *migrationServer) Begin(ctx context.Context, r *migrationpb.BeginRequest
 	}
 	err := s.retry(ctx, func(ctx context.Context, m migrations) error {
 		switch {
-		case m.on == nil:
-			m.on = &migration{ClusterID: from.ClusterId, Name: from.Name, Base: r.Base}
-			if err := s.writeRow(ctx, m, member.MirrorOn, m.on); err != nil {
+		case m.running == nil:
+			m.running = &migration{ClusterID: from.ClusterId, Name: from.Name, Base: r.Base}
+			if err := s.writeRow(ctx, m, member.MirrorOn, m.running); err != nil {
 				return err
 			}
 			m.version++
-		case m.on.ClusterID != from.ClusterId:
+		case m.running.ClusterID != from.ClusterId:
 			return s.errMigrating()
-		case m.on.Empty:
+		case m.running.Empty:
 			return nil
 		}
+		// The cluster now refuses other writes. Wait for the writes in flight before checking that it is empty.
 		if _, err := s.store.Do(ctx, &evaluate.Mirror{After: mvcc.FirstRevision}, member.TableVersion{}); err != nil {
 			return err
 		}
@@ -182,11 +184,11 @@ func (s *migrationServer) Begin(ctx context.Context, r *migrationpb.BeginRequest
 			}
 			return status.Errorf(codes.FailedPrecondition, "pebbledash: a migration needs a cluster that was never written to, and this one has %s", what)
 		}
-		m.on.Empty = true
-		if err := s.writeRow(ctx, m, member.MirrorOn, m.on); err != nil {
+		m.running.Empty = true
+		if err := s.writeRow(ctx, m, member.MirrorOn, m.running); err != nil {
 			return err
 		}
-		s.log.Info("started a migration", slog.String("source", m.on.Name), slog.String("cluster", member.FormatID(m.on.ClusterID)))
+		s.log.Info("started a migration", slog.String("source", m.running.Name), slog.String("cluster", member.FormatID(m.running.ClusterID)))
 		return nil
 	})
 	if err != nil {
@@ -234,8 +236,8 @@ func (s *migrationServer) Status(ctx context.Context, _ *migrationpb.StatusReque
 	}
 	resp := &migrationpb.StatusResponse{Header: s.header(revision), CompactRevision: s.store.Compacted()}
 	of := m.finished
-	if m.on != nil {
-		of, resp.On = m.on, true
+	if m.running != nil {
+		of, resp.On = m.running, true
 		resp.NoRoom = s.quota.shortage()
 	}
 	if of != nil {
@@ -248,11 +250,11 @@ func (s *migrationServer) Status(ctx context.Context, _ *migrationpb.StatusReque
 // mustBeFrom returns an error unless a migration from the cluster clusterID is running.
 func (m *migrations) mustBeFrom(clusterID uint64) error {
 	switch {
-	case m.on == nil || !m.on.Empty:
+	case m.running == nil || !m.running.Empty:
 		return evaluate.ErrNotMirroring
-	case m.on.ClusterID != clusterID:
+	case m.running.ClusterID != clusterID:
 		return status.Errorf(codes.FailedPrecondition, "pebbledash: the running migration is from cluster %s, not from %s",
-			member.FormatID(m.on.ClusterID), member.FormatID(clusterID))
+			member.FormatID(m.running.ClusterID), member.FormatID(clusterID))
 	}
 	return nil
 }
@@ -329,8 +331,7 @@ func receiveMirror(stream grpc.BidiStreamingServer[migrationpb.MirrorRequest, mi
 	}
 }
 
-// appendMirrored appends revisions to op. If the first of them has the same revision number as the last one in op,
-// their changes are merged.
+// appendMirrored appends revisions to op. It merges the parts of a revision that was split across messages.
 func appendMirrored(op *evaluate.Mirror, revisions []*migrationpb.Revision) {
 	for _, rev := range revisions {
 		n := len(op.Revisions)
@@ -347,12 +348,11 @@ func appendMirrored(op *evaluate.Mirror, revisions []*migrationpb.Revision) {
 	}
 }
 
-// Finish copies the source's users and ends the migration. If the call is interrupted between these steps, the copied
-// users are already in effect, so it must be repeated by an administrator of the source.
+// Finish copies the source's users and ends the migration.
 func (s *migrationServer) Finish(ctx context.Context, r *migrationpb.FinishRequest) (*migrationpb.FinishResponse, error) {
 	var revision int64
 	err := s.retry(ctx, func(ctx context.Context, m migrations) error {
-		if m.on == nil && m.finished != nil && m.finished.ClusterID == r.ClusterId && m.finished.Revision == r.Revision {
+		if m.running == nil && m.finished != nil && m.finished.ClusterID == r.ClusterId && m.finished.Revision == r.Revision {
 			return nil // An earlier call finished the migration, but its answer was lost.
 		}
 		err := m.mustBeFrom(r.ClusterId)
@@ -366,12 +366,14 @@ func (s *migrationServer) Finish(ctx context.Context, r *migrationpb.FinishReque
 			err = status.Error(codes.ResourceExhausted, "pebbledash: not enough free quota: "+why)
 		}
 		if err == nil {
+			// The copied users take effect at once. If Finish is interrupted after this step, the retry needs the
+			// credentials of the source's administrator.
 			err = s.takeUsers(ctx, r.Users)
 		}
 		if err != nil {
 			return err
 		}
-		end := *m.on
+		end := *m.running
 		end.Revision = revision
 		if err := s.writeRow(ctx, m, finishedRow, &end); err != nil {
 			return err
@@ -415,13 +417,13 @@ func (s *migrationServer) takeUsers(ctx context.Context, rows []*migrationpb.Row
 // Abort ends the migration, and keeps the data that was copied.
 func (s *migrationServer) Abort(ctx context.Context, _ *migrationpb.AbortRequest) (*migrationpb.AbortResponse, error) {
 	err := s.retry(ctx, func(ctx context.Context, m migrations) error {
-		if m.on == nil {
+		if m.running == nil {
 			return evaluate.ErrNotMirroring
 		}
 		if err := s.writeRow(ctx, m, member.MirrorOn, nil); err != nil {
 			return err
 		}
-		s.log.Warn("a migration was aborted", slog.String("source", m.on.Name), slog.Int64("revision", s.store.Revision()))
+		s.log.Warn("a migration was aborted", slog.String("source", m.running.Name), slog.Int64("revision", s.store.Revision()))
 		return nil
 	})
 	if err != nil {

@@ -8,20 +8,21 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 )
 
-// A transaction may not change a key twice. So it is refused if it could run a put together with another put of
-// the same key, or with a delete that covers that key. This applies at any depth of nesting. The two branches
-// of a nested transaction never run together. Deletes may overlap, because the second delete finds nothing.
+// A transaction may not change a key twice. It is refused if a put can run together with another put or a delete of the
+// same key, at any depth of nesting. The two branches of a nested transaction never run together. Deletes may overlap,
+// because the second delete finds nothing.
 //
-// Unlike etcd's check, this check does not depend on the order of the operations. etcd refuses a delete in one nested
-// transaction followed by a put in the next, but accepts the reverse order. It also mistakes the open range end
-// "\x00" for a key. In both cases etcd fails when it applies the transaction, and again at every restart.
+// etcd's check has two gaps that this check closes. First, etcd accepts a put in one nested transaction followed by a
+// delete in the next, although it refuses the reverse order. Second, etcd mistakes the open range end "\x00" for a key.
+// In both cases etcd fails when it applies the transaction, and again at every restart.
 
 // A span is the key range of a delete.
 type span struct {
 	start, end []byte
-	// point is set if the span covers only one key, span.start. open is set if the span has no upper bound. In both
-	// cases span.end is nil.
-	point, open bool
+	// point is set if the span is a single key. span.end is then nil.
+	point bool
+	// open is set if the span has no upper bound. span.end is then nil.
+	open bool
 	// owner has the same meaning as putKey.owner.
 	owner int32
 }
@@ -74,8 +75,7 @@ func (s *span) farther(t *span) bool {
 // A putKey is the key of a put.
 type putKey struct {
 	key []byte
-	// owner is the index of the top-level operation that contains the put. Two changes with the same owner need
-	// not be compared: either they were compared already, or they are in branches that exclude each other.
+	// owner is the index of the top-level operation that contains the put.
 	owner int32
 }
 
@@ -163,16 +163,17 @@ func changesOf(ops []*pb.RequestOp) (changes, error) {
 	return all, all.check()
 }
 
-// check sorts c, and drops duplicate puts that have the same owner (see putKey.owner). It returns an error if a put
-// overlaps a put or a delete with a different owner.
+// check returns an error if a put overlaps a put or a delete from another top-level operation. It also sorts c and
+// drops duplicate puts.
 func (c *changes) check() error {
+	// Changes with the same owner are not compared. Either they were compared already, or they are in branches that
+	// exclude each other.
 	slices.SortFunc(c.puts, func(a, b putKey) int { return bytes.Compare(a.key, b.key) })
 	slices.SortFunc(c.dels, func(a, b span) int { return bytes.Compare(a.start, b.start) })
 
-	// Of the deletes that start at or before the current put's key, "far" is the one that ends last. "next" is the
-	// one that ends last among those whose owner differs from far.owner. It is needed because a put is not compared
-	// with deletes of its own owner.
-	var far, next *span
+	// Sweep the keys in order, and track two of the deletes seen so far. farthest is the delete that ends last.
+	// runnerUp ends last among the deletes of other owners, and is used when a put shares its owner with farthest.
+	var farthest, runnerUp *span
 	dels, puts := c.dels, c.puts[:0]
 	for _, put := range c.puts {
 		if n := len(puts); n > 0 && bytes.Equal(puts[n-1].key, put.key) {
@@ -185,18 +186,18 @@ func (c *changes) check() error {
 		for ; len(dels) > 0 && bytes.Compare(dels[0].start, put.key) <= 0; dels = dels[1:] {
 			d := &dels[0]
 			switch {
-			case far == nil || d.farther(far):
-				if far != nil && far.owner != d.owner {
-					next = far
+			case farthest == nil || d.farther(farthest):
+				if farthest != nil && farthest.owner != d.owner {
+					runnerUp = farthest
 				}
-				far = d
-			case d.owner != far.owner && (next == nil || d.farther(next)):
-				next = d
+				farthest = d
+			case d.owner != farthest.owner && (runnerUp == nil || d.farther(runnerUp)):
+				runnerUp = d
 			}
 		}
-		other := far
-		if far != nil && far.owner == put.owner {
-			other = next
+		other := farthest
+		if farthest != nil && farthest.owner == put.owner {
+			other = runnerUp
 		}
 		if other != nil && other.reaches(put.key) {
 			return rpctypes.ErrGRPCDuplicateKey

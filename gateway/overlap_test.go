@@ -66,14 +66,14 @@ func TestCheckOverlaps(t *testing.T) {
 	}
 }
 
-// A change is one put or delete, with the path of branches that lead to it. In each step of the path, txn
-// is a nested transaction, and branch is one of its two branches.
+// A change is one put or delete, with the path of branches that leads to it.
 type change struct {
-	put, end []byte // put is the key of a put, or the start of a delete
+	key, end []byte // Only a delete has an end.
 	isPut    bool
 	path     []step
 }
 
+// A step is one branch of a nested transaction.
 type step struct {
 	txn    *pb.TxnRequest
 	branch int
@@ -83,9 +83,9 @@ func allChanges(list ops, path []step) (all []change) {
 	for _, op := range list {
 		switch u := op.Request.(type) {
 		case *pb.RequestOp_RequestPut:
-			all = append(all, change{put: u.RequestPut.Key, isPut: true, path: path})
+			all = append(all, change{key: u.RequestPut.Key, isPut: true, path: path})
 		case *pb.RequestOp_RequestDeleteRange:
-			all = append(all, change{put: u.RequestDeleteRange.Key, end: u.RequestDeleteRange.RangeEnd, path: path})
+			all = append(all, change{key: u.RequestDeleteRange.Key, end: u.RequestDeleteRange.RangeEnd, path: path})
 		case *pb.RequestOp_RequestTxn:
 			for i, branch := range []ops{u.RequestTxn.Success, u.RequestTxn.Failure} {
 				inner := append(path[:len(path):len(path)], step{u.RequestTxn, i})
@@ -108,11 +108,11 @@ func collide(a, b change) bool {
 	}
 	switch {
 	case a.isPut && b.isPut:
-		return bytes.Equal(a.put, b.put)
+		return bytes.Equal(a.key, b.key)
 	case a.isPut:
-		return covers(b, a.put)
+		return covers(b, a.key)
 	case b.isPut:
-		return covers(a, b.put)
+		return covers(a, b.key)
 	default:
 		return false
 	}
@@ -121,11 +121,11 @@ func collide(a, b change) bool {
 func covers(del change, key []byte) bool {
 	switch {
 	case len(del.end) == 0:
-		return bytes.Equal(del.put, key)
+		return bytes.Equal(del.key, key)
 	case string(del.end) == "\x00":
-		return bytes.Compare(del.put, key) <= 0
+		return bytes.Compare(del.key, key) <= 0
 	default:
-		return bytes.Compare(del.put, key) <= 0 && bytes.Compare(key, del.end) < 0
+		return bytes.Compare(del.key, key) <= 0 && bytes.Compare(key, del.end) < 0
 	}
 }
 

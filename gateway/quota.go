@@ -12,33 +12,34 @@ import (
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
-// These are the bytes that a new lease and a put are assumed to add to the store, as in etcd. The key and value of a
-// put count in addition.
+// As in etcd, each new lease and each put is charged a fixed overhead, in bytes. A put is also charged for its key and
+// value.
 const (
 	leaseOverhead = 64
 	keyOverhead   = 256
 )
 
-// quota bounds the size of all versions of keys, in the whole store and in individual groups. A request
-// that reaches a quota raises an alarm. The store or the group may not grow until the alarm is disarmed.
+// quota limits the size of the store and of individual groups, counting all versions of keys. Reaching a limit raises
+// an alarm, which blocks further growth until it is disarmed.
 type quota struct {
 	store  Store
 	alarms *alarms
 	routes *route.Table
 	member uint64
-	// bytes is the quota of the whole store, or 0 for no limit. The map "of" holds the quotas of individual groups.
+	// bytes is the quota of the whole store, or 0 for no limit.
 	bytes int64
-	of    map[mvcc.GroupID]int64
+	// groupBytes holds the quotas of individual groups.
+	groupBytes map[mvcc.GroupID]int64
 }
 
 func newQuota(cfg *Config, store Store, a *alarms) *quota {
 	q := &quota{
 		store: store, alarms: a, routes: cfg.Routes, member: store.Status().MemberID,
-		bytes: max(cfg.QuotaBytes, 0), of: map[mvcc.GroupID]int64{},
+		bytes: max(cfg.QuotaBytes, 0), groupBytes: map[mvcc.GroupID]int64{},
 	}
 	for name, n := range cfg.GroupQuotaBytes {
 		if g, ok := cfg.Routes.Lookup(name); ok && n > 0 {
-			q.of[g.ID] = n
+			q.groupBytes[g.ID] = n
 		}
 	}
 	return q
@@ -64,8 +65,8 @@ func cost(op evaluate.Op) int64 {
 	return 0
 }
 
-// fits reports whether a request stays within the quotas. It does not block. If the request exceeds a
-// quota for which no alarm is raised yet, fits also returns that alarm.
+// fits reports whether a request stays within the quotas, without blocking. It also returns an alarm if a new one must
+// be raised.
 func (q *quota) fits(op evaluate.Op) (ok bool, raise *alarm.Alarm) {
 	n := cost(op)
 	if n == 0 {
@@ -75,12 +76,12 @@ func (q *quota) fits(op evaluate.Op) (ok bool, raise *alarm.Alarm) {
 	if now.noSpace {
 		return false, nil
 	}
-	if now.groups != 0 || len(q.of) > 0 {
+	if now.groups != 0 || len(q.groupBytes) > 0 {
 		groups := grows(op, q.routes)
 		if groups&now.groups != 0 {
 			return false, nil
 		}
-		for id, most := range q.of {
+		for id, most := range q.groupBytes {
 			if groups.Has(id) && q.store.GroupBytes(id)+n >= most {
 				return false, &alarm.Alarm{Kind: alarm.NoSpace, Member: q.member, Group: q.name(id)}
 			}
@@ -104,15 +105,14 @@ func (q *quota) check(ctx context.Context, op evaluate.Op) error {
 	return rpctypes.ErrGRPCNoSpace
 }
 
-// shortage returns a warning that explains why writes are or will soon be refused, and how to fix that. It
-// returns "" if at least a tenth of every quota is free and no NOSPACE alarm is raised.
+// shortage returns a warning if a quota is over 90% full or a NOSPACE alarm is raised, and "" otherwise.
 func (q *quota) shortage() string {
 	const text = "%s uses %d bytes, over 90%% of its quota of %d: restart the members with a higher %s"
 	short := func(used, most int64) bool { return most > 0 && used > most-most/10 }
 	if used := q.store.Bytes(); short(used, q.bytes) {
 		return fmt.Sprintf(text, "the store", used, q.bytes, "--quota-backend-bytes")
 	}
-	for id, most := range q.of {
+	for id, most := range q.groupBytes {
 		if used := q.store.GroupBytes(id); short(used, most) {
 			return fmt.Sprintf(text, "group "+q.name(id), used, most, "--group-quota-backend-bytes")
 		}

@@ -14,8 +14,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
-// streamChunkBytes limits the size of one message of a RangeStream. A message with a single key may be larger.
-// A stream holds up to two such chunks.
+// streamChunkBytes limits the size of a RangeStream message, unless the message has only one key. A stream holds at
+// most two messages in memory.
 const streamChunkBytes = 256 << 10
 
 // kvServer serves etcd's KV service.

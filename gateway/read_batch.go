@@ -13,13 +13,14 @@ import (
 // microseconds, but it may need the disk.
 const readDelayLimit = time.Millisecond
 
-// A batchReader answers readBatches. It keeps one goroutine between batches, because a new goroutine has to grow
-// its stack, which costs as much as a read.
+// A batchReader answers readBatches. It keeps one worker goroutine alive between batches: growing the stack of a new
+// goroutine costs as much as a read.
 type batchReader struct {
-	// work passes a batch to the kept goroutine, if that is idle. kept is set once the goroutine exists.
-	work     chan *readBatch
-	kept     atomic.Bool
-	stopping <-chan struct{}
+	// work passes a batch to the worker goroutine while the worker is idle.
+	work chan *readBatch
+	// hasWorker is set once the worker goroutine exists.
+	hasWorker atomic.Bool
+	stopping  <-chan struct{}
 }
 
 // start answers b on another goroutine. It does not block.
@@ -33,7 +34,7 @@ func (r *batchReader) start(b *readBatch) {
 
 func (r *batchReader) run(b *readBatch) {
 	b.answer()
-	if r.kept.Swap(true) {
+	if r.hasWorker.Swap(true) {
 		return
 	}
 	for {
@@ -52,8 +53,9 @@ type readBatch struct {
 	reads []*asyncCall
 	next  atomic.Int64
 
-	// mu guards handoff, which collects the waiting calls that receive the seats of answered reads.
-	mu      sync.Mutex
+	// mu guards handoff.
+	mu sync.Mutex
+	// An answered read passes its seat to a waiting call. handoff collects these calls until they are notified.
 	handoff admission.Handoff
 }
 
@@ -91,8 +93,8 @@ func (b *readBatch) notify() {
 	handoff.Notify()
 }
 
-// relieve runs on a new goroutine when the batch has taken longer than readDelayLimit. It sends the finished answers,
-// and takes over the remaining reads.
+// relieve takes over a batch that has exceeded readDelayLimit. It sends the finished answers and runs the remaining
+// reads.
 func (b *readBatch) relieve() {
 	for _, c := range b.reads[:min(b.next.Load(), int64(len(b.reads)))] {
 		c.call.Flush()

@@ -17,25 +17,25 @@ import (
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
-// slowStore blocks reads of the key "slow" until the channel "over" is closed.
+// slowStore blocks reads of the key "slow" until its channel is closed.
 type slowStore struct {
 	Store
-	over chan struct{}
+	release chan struct{}
 }
 
 func (s slowStore) Read(ctx context.Context, op evaluate.Op, serializable bool, checked member.TableVersion) (evaluate.Result, error) {
 	if r, ok := op.(*evaluate.Range); ok && string(r.Key) == "slow" {
-		<-s.over
+		<-s.release
 	}
 	return s.Store.Read(ctx, op, serializable, checked)
 }
 
-// A batch has three reads, but there are only two seats. The last read gets the seat of the first as soon as the first
-// has finished, and does not wait for the slow read between them.
+// Three reads in a batch share two seats, and the second read is slow. The third read must get the seat of the first
+// without waiting for the second.
 func TestSeatOfReadBeforeSlowOne(t *testing.T) {
 	limiter, err := admission.New(admission.Config{MaxInflight: 4}) // Single-key reads get two seats, and lists get the other two.
 	require.NoError(t, err)
-	slow := slowStore{over: make(chan struct{})}
+	slow := slowStore{release: make(chan struct{})}
 	r := newAsyncRig(t, Config{Admission: limiter}, func(s *Server) {
 		slow.Store = s.store
 		s.store = slow
@@ -66,7 +66,7 @@ func TestSeatOfReadBeforeSlowOne(t *testing.T) {
 		<-came
 	}
 	defer func() {
-		close(slow.over)
+		close(slow.release)
 		require.NoError(t, <-answered["slow"])
 	}()
 	for _, key := range []string{"first", "last"} {
@@ -79,9 +79,10 @@ func TestSeatOfReadBeforeSlowOne(t *testing.T) {
 	}
 }
 
-// TestSlowReadOnKeptGoroutine checks that a read that blocks the batchReader's kept goroutine delays no later batch.
+// TestSlowReadOnKeptGoroutine blocks the batchReader's worker goroutine with a slow read. A later batch must still be
+// answered.
 func TestSlowReadOnKeptGoroutine(t *testing.T) {
-	slow := slowStore{over: make(chan struct{})}
+	slow := slowStore{release: make(chan struct{})}
 	r := newAsyncRig(t, Config{}, func(s *Server) {
 		slow.Store = s.store
 		s.store = slow
@@ -96,7 +97,7 @@ func TestSlowReadOnKeptGoroutine(t *testing.T) {
 		c := r.server.newAsyncCall(calls[0], r.server.clock.Now())
 		assert.True(t, c.prepare())
 		c.begin()
-		r.server.reader.work <- &readBatch{reads: []*asyncCall{c}} // Only the kept goroutine receives from this channel.
+		r.server.reader.work <- &readBatch{reads: []*asyncCall{c}} // Only the worker receives from this channel.
 		close(held)
 	}
 	r.serveHook.Store(&hold)
@@ -105,7 +106,7 @@ func TestSlowReadOnKeptGoroutine(t *testing.T) {
 	<-held
 	r.serveHook.Store(nil)
 	err := get("later")
-	close(slow.over)
+	close(slow.release)
 	require.NoError(t, err)
 	require.NoError(t, <-ended)
 }

@@ -16,8 +16,8 @@ func (s *Server) RecordsChanged(table string) {
 	}
 }
 
-// ReadRecords refreshes the cached copies of all tables. Call it once the store has begun to call
-// RecordsChanged, to catch up with earlier changes.
+// ReadRecords refreshes the cached copies of all tables. Call it after connecting RecordsChanged to the store, to catch
+// up with earlier changes.
 func (s *Server) ReadRecords() {
 	s.alarms.load()
 	s.users.Invalidate()

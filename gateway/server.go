@@ -36,8 +36,8 @@ import (
 )
 
 const (
-	// streamWindow and connWindow are the flow control windows, which bound the memory of a connection. They
-	// are fixed. By default gRPC would estimate them with pings, and grow them up to 16 MiB.
+	// streamWindow and connWindow are fixed flow control windows, which bound the memory of a connection. By default,
+	// gRPC would grow the windows up to 16 MiB, based on pings.
 	streamWindow = 1 << 20
 	connWindow   = 4 << 20
 )
@@ -58,17 +58,17 @@ type Server struct {
 	codec   *codec
 
 	mux *connmux.Mux
-	// grpc serves clients. inner serves the calls that this server makes to itself over loopback. The inner server
-	// does not limit the streams per connection, because all its calls share two connections, and waiting Lock calls
-	// could use up such a limit. Its load is still bounded, because each of its calls is made on behalf of a client's
-	// call.
-	grpc     grpcServer
+	// grpc serves clients.
+	grpc grpcServer
+	// inner serves the loopback calls, which this server makes on behalf of clients. The clients' limits bound its
+	// load. A stream limit would do harm here, because waiting Lock calls could fill both loopback connections.
 	inner    *grpc.Server
 	loopback *loopback.Loopback
 	health   *health.Server
-	// http serves clientPages on the client ports, for requests that Server.access allows. ops serves opsPages on the
-	// metrics listeners.
-	http, ops             *http.Server
+	// http serves clientPages on the client ports. Its requests must pass the access policy.
+	http *http.Server
+	// ops serves opsPages on the metrics listeners.
+	ops                   *http.Server
 	clientPages, opsPages *pages.Mux
 	access                *httpaccess.Policy
 
@@ -156,8 +156,8 @@ func New(cfg Config, store Store) *Server {
 	return s
 }
 
-// QuotaReached reports whether a NOSPACE alarm is raised. While it is, requests that free space should not
-// be delayed.
+// QuotaReached reports whether a NOSPACE alarm is raised. During such an alarm, requests that free space should not be
+// delayed.
 func (s *Server) QuotaReached() bool { return s.alarms.quotaReached() }
 
 // grpcServer is a *transport.Server or a *grpc.Server.
@@ -221,8 +221,8 @@ func (s *Server) options(creds credentials.TransportCredentials) []grpc.ServerOp
 	}
 }
 
-// Serve serves gRPC and HTTP on l, over TLS if Config.TLS is set, and returns nil when the server stops. It may
-// be called for several listeners.
+// Serve serves gRPC and HTTP on l, with TLS if Config.TLS is set. It returns nil when the server stops. It may be
+// called for several listeners.
 func (s *Server) Serve(l net.Listener) error {
 	return s.serveGRPC(s.mux.Listener(l))
 }

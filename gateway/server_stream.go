@@ -13,9 +13,8 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/backuppb"
 )
 
-// leaderlessTimeouts is the number of election timeouts without a leader after which the streams that require a
-// leader are ended. New calls are refused at once. Streams get this grace period because they are costlier to
-// restart.
+// leaderlessTimeouts is the grace period, in election timeouts, for streams that require a leader. New calls are
+// refused as soon as the leader is lost, but a running stream is costlier to restart.
 const leaderlessTimeouts = 3
 
 // stream is the interceptor of streaming calls. It keeps its state in the serverStream and not on the
@@ -132,8 +131,8 @@ func (l *leaderStreams) end() {
 	clear(l.streams)
 }
 
-// watchLeader ends the streams that require a leader when the cluster has had no leader for too long. It
-// returns when the server stops.
+// watchLeader runs until the server stops. If the cluster has no leader for too long, it ends the streams that require
+// a leader.
 func (s *Server) watchLeader() {
 	ticker := s.clock.NewTicker(s.cfg.ElectionTimeout)
 	defer ticker.Stop()

@@ -347,7 +347,7 @@ func TestBadClientVersion(t *testing.T) {
 			require.GreaterOrEqual(t, len(f.Metric), 2*maxClientVersions)
 			for _, m := range f.Metric {
 				for _, l := range m.Label {
-					require.LessOrEqual(t, len(l.GetValue()), maxClientVersion)
+					require.LessOrEqual(t, len(l.GetValue()), maxClientVersionLen)
 				}
 			}
 			return

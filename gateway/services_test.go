@@ -28,8 +28,8 @@ func (anyLease) LeaseTimeToLive(_ context.Context, id int64, _ bool) (member.Lea
 	return member.LeaseInfo{ID: id, GrantedTTL: 9, TTL: 9}, nil
 }
 
-// Two idempotent requests are retried after a leader change: the grant of a lease with a random ID, and the
-// transaction that joins a lock's queue.
+// Idempotent requests are retried after a leader change. The test covers a lease grant with a random ID, and the
+// transaction of a Lock call.
 func TestAskedAgainOfTheNextLeader(t *testing.T) {
 	for _, wasDone := range []bool{false, true} {
 		store := newFakeStore()

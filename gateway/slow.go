@@ -14,12 +14,12 @@ import (
 // loggedKeyBytes is the length to which a key is truncated in a log line.
 const loggedKeyBytes = 256
 
-// logSlow logs a slow call. The log is rate-limited, because logging every call would further slow an
-// overloaded server. Each line reports how many slow calls were not logged since the previous line.
+// logSlow logs a slow call, subject to a rate limit.
 func (s *Server) logSlow(method string, req any, took time.Duration, err error) {
 	if method == lockpb.Lock_Lock_FullMethodName || method == electionpb.Election_Campaign_FullMethodName {
 		return // These calls are slow by design: they wait for other clients.
 	}
+	// Logging every call would make an overloaded server even slower.
 	suppressed, ok := s.slowCalls.Allow(s.clock.Now())
 	if !ok {
 		return

@@ -40,8 +40,8 @@ func (s *snapshotSink) Send(r *pb.SnapshotResponse) error {
 	return nil
 }
 
-// TestSnapshotMessages writes files of various lengths, in pieces of various lengths. All data messages but
-// the last must be full, and the checksum must be a separate message.
+// TestSnapshotMessages checks how a snapshot is split into messages, for various file and write sizes. Only the last
+// data message may be short, and the checksum must come separately.
 func TestSnapshotMessages(t *testing.T) {
 	seed := seeds.First()
 	t.Logf("seed %d", seed)

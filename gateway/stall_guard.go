@@ -15,14 +15,14 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/transport"
 )
 
-// While a list or a backup is sent, the store keeps its old state, including data that is deleted
-// meanwhile. So the server waits only a limited time for a client that does not read.
+// Sending a list or a backup pins an old state of the store, so deleted data cannot be freed. The server therefore
+// waits only a limited time for a client that does not read.
 
 const (
-	// maxStall is the total time that a call with a stallGuard may wait for its client. Each message that the
-	// client reads adds stallCredit to the remaining time, up to maxStall. So a slow client can finish, but a
-	// stalled client is cut off.
-	maxStall    = time.Minute
+	// maxStall is a call's time budget for waiting on its client. The call is ended when the budget runs out.
+	maxStall = time.Minute
+	// stallCredit is added to the budget for each message that the client reads, so that a slow client can finish. The
+	// budget never exceeds maxStall.
 	stallCredit = 10 * time.Second
 )
 
@@ -43,8 +43,8 @@ type stallGuard struct {
 	method string
 	// left is how much longer the call may wait.
 	left time.Duration
-	// stopping is closed when the server stops, which aborts the wait. The channel is nil for a call that is allowed
-	// to finish during a graceful stop.
+	// stopping is closed when the server stops, which aborts the wait. It is nil if the call may finish during a
+	// graceful stop.
 	stopping <-chan struct{}
 }
 
@@ -79,14 +79,14 @@ func (s *guardedStream) RecvMsg(m any) error {
 	return s.wait(func() error { return s.ServerStream.RecvMsg(m) })
 }
 
-// wait runs do(), which blocks until the client reads or sends. If that takes too long, wait returns an error while
-// do() is still blocked. gRPC unblocks do() when the handler returns.
-func (p *stallGuard) wait(do func() error) error {
+// wait runs fn, which blocks until the client reads or sends. It returns an error if fn takes too long.
+func (p *stallGuard) wait(fn func() error) error {
 	done := make(chan error, 1)
 	start := p.server.clock.Now()
 	timer := p.server.clock.NewTimer(p.left)
 	defer timer.Stop()
-	go func() { done <- do() }()
+	// If wait gives up, this goroutine stays blocked. gRPC unblocks it when the handler returns.
+	go func() { done <- fn() }()
 	select {
 	case err := <-done:
 		p.left = afterMessage(p.left, p.server.clock.Since(start))
@@ -99,7 +99,7 @@ func (p *stallGuard) wait(do func() error) error {
 	}
 }
 
-// afterMessage returns the remaining stall allowance after the client has read a message.
+// afterMessage returns a call's new time budget after the client has read a message.
 func afterMessage(left, waited time.Duration) time.Duration {
 	return min(maxStall, left-waited+stallCredit)
 }

@@ -67,8 +67,8 @@ func TestStalledClientReleasesStore(t *testing.T) {
 			before := testutil.ToFloat64(s.metrics.stalledStreams)
 			recv := begin()
 			late := within(t).Done()
-			// Do not advance the clock before the call reaches the store. Otherwise the server may time out while it is
-			// still waiting for the call's request message.
+			// Advance the clock only after the call has reached the store. Otherwise the server could time out while
+			// waiting for the request.
 			select {
 			case <-sent:
 			case <-late:

@@ -15,9 +15,8 @@ import (
 
 // Store is the part of *member.Member that the gateway uses. All methods may be called concurrently.
 type Store interface {
-	// Do runs a write, and returns when its effects are committed and applied here. The argument checked is the table
-	// version against which the request was checked. If that table has changed since, the write has no effect and Do
-	// returns evaluate.ErrRecordsChanged.
+	// Do runs a write, and returns when its effects are committed and applied here. If the table version is out of
+	// date, Do changes nothing and returns evaluate.ErrRecordsChanged.
 	Do(ctx context.Context, op evaluate.Op, checked member.TableVersion) (evaluate.Result, error)
 	// Read answers a *evaluate.Range or a read-only *evaluate.Txn. It returns group.ErrTimeout if a linearizable read
 	// has to wait too long.
@@ -35,10 +34,11 @@ type Store interface {
 	// WantProgress passes its arguments to Server.ProgressWanted on the other members. It does not block.
 	WantProgress(key []byte, revision int64)
 
-	// Revision returns the highest revision that may be shown to clients. Closed returns the highest revision up to
-	// which every change can be read on this member. Compacted returns the revision of the last compaction, or 0.
+	// Revision returns the highest revision that may be shown to clients.
 	Revision() int64
+	// Closed returns the closed revision: this member can read every change up to it.
 	Closed() int64
+	// Compacted returns the revision of the last compaction, or 0.
 	Compacted() int64
 	// Changes calls fn, in order, for every change of a key in [key, end) at the revisions [from, to]. None of these
 	// revisions may be higher than Closed().
@@ -56,34 +56,33 @@ type Store interface {
 	auth.Members
 	HashKV(ctx context.Context, rev int64) (member.HashResult, error)
 	Hash(ctx context.Context) (hash uint32, revision int64, err error)
-	// Members returns this member's view of the membership. MembersNow returns the membership from a
-	// linearizable read.
+	// Members returns this member's view of the membership.
 	Members() []member.Info
+	// MembersNow is like Members, but linearizable.
 	MembersNow(ctx context.Context) ([]member.Info, error)
 	// These four methods change the membership, and return the resulting list of members.
 	MemberAdd(ctx context.Context, peerURLs []string, learner bool) (added member.Info, members []member.Info, err error)
 	MemberRemove(ctx context.Context, id uint64) ([]member.Info, error)
 	MemberUpdate(ctx context.Context, id uint64, peerURLs []string) ([]member.Info, error)
 	MemberPromote(ctx context.Context, id uint64) ([]member.Info, error)
-	// Records returns a table and its version, as this member has applied them. RecordsNow does the same with a
-	// linearizable read. WriteRecords changes a table if it still has the given version, and otherwise returns
-	// evaluate.ErrRecordsChanged.
+	// Records returns a table and its version, as this member has applied them.
 	Records(table string) (version int64, rows map[string][]byte, err error)
+	// RecordsNow is like Records, but linearizable.
 	RecordsNow(ctx context.Context, table string) (version int64, rows map[string][]byte, err error)
+	// WriteRecords changes a table if it still has the given version. Otherwise it returns evaluate.ErrRecordsChanged.
 	WriteRecords(ctx context.Context, table string, version int64, writes []mvcc.RecordWrite) (now int64, err error)
-	// Bytes returns the size of all versions of keys that no compaction has freed. GroupBytes returns that size
-	// for one group.
+	// Bytes returns the size of all key versions that compaction has not freed.
 	Bytes() int64
+	// GroupBytes is like Bytes, for one group.
 	GroupBytes(group mvcc.GroupID) int64
-	// Snapshot writes a backup in etcd's file format to the writer that begin returns. begin receives the
-	// size of the backup. If a quorum is reachable, the backup includes every write that was acknowledged
-	// before the call. The file records storageVersion and clusterVersion.
+	// Snapshot writes a backup in etcd's file format. It calls begin with the backup's size to obtain the writer. If a
+	// quorum is reachable, the backup includes every write acknowledged before the call.
 	Snapshot(ctx context.Context, storageVersion, clusterVersion string, begin func(size int64) io.Writer) error
 	// Checkpoint pins the files of the state for a backup. It includes the same writes as a Snapshot would.
 	Checkpoint(ctx context.Context) (*member.Checkpoint, error)
-	// WriteChanges writes the changes that were made after a mark to the writer "out". CheckMark only checks that a
-	// mark is a position in this cluster's history.
-	WriteChanges(ctx context.Context, after backup.Mark, allowGap bool, out io.Writer) error
+	// WriteChanges writes all changes since mark to w.
+	WriteChanges(ctx context.Context, mark backup.Mark, allowGap bool, w io.Writer) error
+	// CheckMark checks that mark is a position in this cluster's history.
 	CheckMark(ctx context.Context, mark backup.Mark) error
 	// Versions reads the versions of keys, including those that compactions have freed.
 	Versions(ctx context.Context, r *member.VersionsRequest, begin func(*member.VersionsHead) error, emit func(*member.PastVersion) error) error
@@ -91,12 +90,12 @@ type Store interface {
 	Compare(ctx context.Context) (member.Comparison, error)
 	// MoveLeader transfers this member's leadership to another voter.
 	MoveLeader(ctx context.Context, to uint64) error
-	// CompactWait returns when the versions that a compaction at rev has freed are deleted.
+	// CompactWait waits until the compaction at rev has deleted its superseded versions.
 	CompactWait(ctx context.Context, rev int64) error
 }
 
-// raftStatus provides the parts of raft's status that every call needs. A Store should implement it with atomic
-// loads. For a Store that does not implement it, each call fetches the whole Status.
+// raftStatus provides the parts of raft's status that every call needs. A Store should implement it with atomic loads.
+// If the Store lacks these methods, each call fetches the whole Status.
 type raftStatus interface {
 	Leader() uint64
 	Term() uint64

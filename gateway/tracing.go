@@ -18,9 +18,9 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/tracing"
 )
 
-// Unary calls and RangeStream may be traced. A traced call has a tracing.Request in its context, on which
-// each package marks its steps. When the call ends, the marks become a span with a child for each interval
-// between steps. Other streams live as long as their clients, and are not traced.
+// Only unary calls and RangeStream are traced, because other streams live as long as their clients. Each package marks
+// its steps on a tracing.Request in the call's context. When the call ends, the intervals between these steps become
+// child spans.
 
 // tracer creates the spans of calls. A nil tracer means that tracing is off.
 type tracer struct {
@@ -49,11 +49,11 @@ type tracedCall struct {
 	marks *tracing.Request
 }
 
-// begin starts the span of a call if the call is sampled. If the client sent a trace context, that context
-// decides. Otherwise calls are sampled at random.
+// begin starts the span of a call if the call is sampled. It follows the client's sampling decision if there is one,
+// and otherwise samples at random.
 func (t *tracer) begin(ctx context.Context, method string) (context.Context, *tracedCall) {
 	parents := metadata.ValueFromIncomingContext(ctx, "traceparent")
-	if len(parents) > 0 && isUnwanted(parents[0]) {
+	if len(parents) > 0 && isUnsampled(parents[0]) {
 		return ctx, nil
 	}
 	ctx, ok := t.withParent(ctx, parents)
@@ -79,9 +79,9 @@ func (t *tracer) begin(ctx context.Context, method string) (context.Context, *tr
 
 const million = 1_000_000
 
-// isUnwanted reports whether a traceparent header marks the call as not sampled. It checks only the version
-// and the flags, because tracing clients send the header with every call and most calls are not sampled.
-func isUnwanted(parent string) bool {
+// isUnsampled reports whether a traceparent header marks the call as not sampled. It avoids a full parse, because most
+// calls of a tracing client carry such a header.
+func isUnsampled(parent string) bool {
 	const version, length = "00-", 55
 	return len(parent) == length && strings.HasPrefix(parent, version) && strings.IndexByte("02468ace", parent[length-1]) >= 0
 }
@@ -100,11 +100,10 @@ func (t *tracer) withParent(ctx context.Context, parents []string) (context.Cont
 	return ctx, trace.SpanContextFromContext(ctx).IsValid()
 }
 
-// stretches defines the child spans of a call. A span starts at the first step in the list "from" that the call
-// passed, and ends at the first such step in the list "to". If the call failed before it passed any step in "to", the
-// span ends with the call.
-var stretches = []struct {
-	name     string
+// childSpans defines the child spans of a call. If the call fails during a child span, that span ends with the call.
+var childSpans = []struct {
+	name string
+	// These are the steps that can start and end the span. In each list, the first step that the call passed is used.
 	from, to []tracing.Step
 }{
 	{"queue", []tracing.Step{tracing.Queued}, []tracing.Step{tracing.Admitted}},
@@ -126,7 +125,7 @@ func (c *tracedCall) end(err error) {
 		return
 	}
 	now := c.clock.Now()
-	for _, s := range stretches {
+	for _, s := range childSpans {
 		from, ok := c.first(s.from)
 		if !ok {
 			continue

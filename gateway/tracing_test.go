@@ -274,7 +274,7 @@ func TestNotTracedIsFree(t *testing.T) {
 	require.LessOrEqual(t, testing.AllocsPerRun(100, func() { _, _ = tr.begin(ctx, "/p.S/M") }), 1.0)
 }
 
-// The table of spans in docs/monitoring.md lists exactly the entries of the variable stretches.
+// The table of spans in docs/monitoring.md matches childSpans exactly.
 func TestStretchesAreDocumented(t *testing.T) {
 	page, err := os.ReadFile("../docs/monitoring.md")
 	require.NoError(t, err)
@@ -289,7 +289,7 @@ func TestStretchesAreDocumented(t *testing.T) {
 		names = append(names, name)
 	}
 	var want []string
-	for _, s := range stretches {
+	for _, s := range childSpans {
 		want = append(want, s.name)
 	}
 	require.Equal(t, want, names)

@@ -9,9 +9,10 @@ import (
 // This file turns requests into the store's operations. Every request that has passed validate.go can be
 // translated. The operations share the request's bytes, which must not change afterwards.
 
-// toRange translates a range request. It preserves a negative revision. Such a revision normally means the
-// current revision, but inside a transaction it is refused as compacted once there has been a compaction.
+// toRange translates a range request.
 func toRange(r *pb.RangeRequest) evaluate.Range {
+	// A negative revision is preserved. It normally means the current revision, but after the first compaction a
+	// transaction refuses it as compacted.
 	return evaluate.Range{
 		Key:        r.Key,
 		End:        r.RangeEnd,
@@ -43,8 +44,8 @@ func toDelete(r *pb.DeleteRangeRequest) evaluate.DeleteRange {
 	return evaluate.DeleteRange{Key: r.Key, End: r.RangeEnd, PrevKV: r.PrevKv}
 }
 
-// A txnCall is a translated transaction. It needs only one allocation for kube-apiserver's transactions,
-// which have at most one comparison and one operation in each branch.
+// A txnCall is a translated transaction. Its inline arrays are large enough for kube-apiserver's transactions, so these
+// need only one allocation.
 type txnCall struct {
 	txn evaluate.Txn
 	// serializable is set if all ranges are serializable. Unlike in etcd, a transaction with only
@@ -141,14 +142,10 @@ func toCompares(from []*pb.Compare, to []evaluate.Compare) []evaluate.Compare {
 	return to
 }
 
-// toCompare translates a comparison. Its second result reports whether the comparison is always true, and so needs no
-// evaluation.
-//
-// Values outside the enums behave as in etcd. With an unknown Target, the two sides count as equal. With an
-// unknown Result, the comparison is true, unless it compares the value of a key that does not exist. An operand
-// that is missing or belongs to another target counts as 0 or as the empty value.
-func toCompare(c *pb.Compare) (cmp evaluate.Compare, holds bool) {
+// toCompare translates a comparison. If alwaysTrue is set, the comparison needs no evaluation.
+func toCompare(c *pb.Compare) (cmp evaluate.Compare, alwaysTrue bool) {
 	cmp = evaluate.Compare{Key: c.Key, End: c.RangeEnd}
+	// As in etcd, an operand counts as 0 or empty if it is missing or does not match the target.
 	switch c.Target {
 	case pb.Compare_VERSION:
 		u, _ := c.TargetUnion.(*pb.Compare_Version)
@@ -181,6 +178,7 @@ func toCompare(c *pb.Compare) (cmp evaluate.Compare, holds bool) {
 			cmp.Value = u.Value
 		}
 	default:
+		// As in etcd, an unknown Target makes the two sides equal.
 		if c.Result == pb.Compare_NOT_EQUAL || c.Result == pb.Compare_GREATER || c.Result == pb.Compare_LESS {
 			return never(c.Key), false
 		}
@@ -197,6 +195,7 @@ func toCompare(c *pb.Compare) (cmp evaluate.Compare, holds bool) {
 	case pb.Compare_NOT_EQUAL:
 		cmp.Result = evaluate.CompareNotEqual
 	default:
+		// As in etcd, an unknown Result makes the comparison true, unless it compares the value of a missing key.
 		if c.Target != pb.Compare_VALUE {
 			return cmp, true
 		}

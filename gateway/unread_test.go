@@ -18,8 +18,8 @@ func dialNarrow(t *testing.T, addr string) *grpc.ClientConn {
 	return dial(t, addr, grpc.WithTransportCredentials(insecure.NewCredentials()), grpc.WithStaticStreamWindowSize(1<<16))
 }
 
-// A put is answered while earlier reads wait for their client to read the answers. The server may discard such an
-// unread answer, and must then run the read again.
+// Unread answers to earlier reads do not block a put. The server may discard an unread answer, and must then run the
+// read again.
 func TestUnreadReads(t *testing.T) {
 	const calls, size = 100, 1 << 20
 	r := newAsyncRig(t, Config{})

@@ -12,9 +12,9 @@ const (
 	// maxTxnDepth bounds the nesting of transactions. With etcd's default of 128 operations, the limit on
 	// operations is reached first.
 	maxTxnDepth = 128
-	// maxTxnTotal multiplied by Config.MaxTxnOps is the limit on all operations of a transaction, including
-	// nested ones. etcd bounds their total only by the size of the request.
-	maxTxnTotal = 64
+	// A transaction may have totalOpsFactor * Config.MaxTxnOps operations in total, including nested ones. In etcd,
+	// only the request size limits this total.
+	totalOpsFactor = 64
 	// maxLeaseTTL is etcd's limit on the TTL of a lease, in seconds.
 	maxLeaseTTL = 9_000_000_000
 	// logOverhead is the number of bytes that etcd's log entry adds to a request. etcd's size limit applies to
@@ -74,10 +74,9 @@ func checkDelete(r *pb.DeleteRangeRequest) error {
 	return nil
 }
 
-// checkTxn checks a transaction, including nested transactions. A transaction that passes changes no key
-// twice, whichever branches run.
+// checkTxn checks a transaction, including nested transactions. It refuses a transaction that could change a key twice.
 func checkTxn(r *pb.TxnRequest, maxOps int) error {
-	total := maxTxnTotal * maxOps
+	total := totalOpsFactor * maxOps
 	if err := checkTxnOps(r, maxOps, maxTxnDepth, &total); err != nil {
 		return err
 	}
@@ -87,13 +86,12 @@ func checkTxn(r *pb.TxnRequest, maxOps int) error {
 	return checkOverlaps(r.GetFailure())
 }
 
-// checkTxnOps checks each operation of r in isolation. maxOps limits the length of each of the lists Compare, Success
-// and Failure. As in etcd, the limit for a nested transaction is maxOps minus the length of the longest of these
-// lists. *total is the number of operations that the outermost transaction may still contain.
-func checkTxnOps(r *pb.TxnRequest, maxOps, maxDepth int, total *int) error {
+// checkTxnOps checks each operation of r in isolation. maxOps limits each of r's three lists. opsLeft is a budget that
+// all levels of nesting share.
+func checkTxnOps(r *pb.TxnRequest, maxOps, maxDepth int, opsLeft *int) error {
 	longest := max(len(r.GetCompare()), len(r.GetSuccess()), len(r.GetFailure()))
-	*total -= len(r.GetCompare()) + len(r.GetSuccess()) + len(r.GetFailure())
-	if longest > maxOps || maxDepth == 0 || *total < 0 {
+	*opsLeft -= len(r.GetCompare()) + len(r.GetSuccess()) + len(r.GetFailure())
+	if longest > maxOps || maxDepth == 0 || *opsLeft < 0 {
 		return rpctypes.ErrGRPCTooManyOps
 	}
 	for _, c := range r.GetCompare() {
@@ -103,7 +101,8 @@ func checkTxnOps(r *pb.TxnRequest, maxOps, maxDepth int, total *int) error {
 	}
 	for _, branch := range [2][]*pb.RequestOp{r.GetSuccess(), r.GetFailure()} {
 		for _, op := range branch {
-			if err := checkOp(op, maxOps-longest, maxDepth-1, total); err != nil {
+			// As in etcd, the parent's longest list counts against the limit of a nested transaction.
+			if err := checkOp(op, maxOps-longest, maxDepth-1, opsLeft); err != nil {
 				return err
 			}
 		}
@@ -127,8 +126,8 @@ func checkOp(op *pb.RequestOp, maxOps, maxDepth int, total *int) error {
 	}
 }
 
-// checkLeaseGrant checks a LeaseGrant request. It accepts any ID. It also accepts a TTL below the minimum,
-// even a negative one, which is later raised to the minimum.
+// checkLeaseGrant refuses only a TTL that is too large. A TTL that is too small, or negative, is later raised to the
+// minimum.
 func checkLeaseGrant(r *pb.LeaseGrantRequest) error {
 	if r.GetTTL() > maxLeaseTTL {
 		return rpctypes.ErrGRPCLeaseTTLTooLarge
@@ -147,8 +146,7 @@ func checkPutSize(r *pb.PutRequest, limit int) error {
 
 // checkTxnSize refuses a transaction whose log entry would be larger than limit.
 func checkTxnSize(r *pb.TxnRequest, limit int) error {
-	// Compute a cheap upper bound first. An operation takes less than 128 bytes besides its keys and values. A
-	// request with nested transactions is measured exactly.
+	// Compute a cheap upper bound first. An operation takes less than 128 bytes besides its keys and values.
 	bound := 64
 	for _, c := range r.Compare {
 		v, _ := c.TargetUnion.(*pb.Compare_Value)
@@ -167,6 +165,7 @@ func checkTxnSize(r *pb.TxnRequest, limit int) error {
 			case *pb.RequestOp_RequestDeleteRange:
 				bound += 128 + len(u.RequestDeleteRange.Key) + len(u.RequestDeleteRange.RangeEnd)
 			default:
+				// The bound does not cover nested transactions, so measure exactly.
 				return checkSize(r, limit)
 			}
 		}

@@ -17,17 +17,16 @@ import (
 const (
 	// minProgressInterval is the lowest allowed value of Config.WatchProgressInterval.
 	minProgressInterval = 100 * time.Millisecond
-	// maxWatchRequests limits the requests of a stream that are received but not yet handled. If a client keeps
-	// sending requests and does not read the answers, the server stops receiving at this limit.
+	// maxWatchRequests limits a stream's backlog of unhandled requests. The server stops receiving while the backlog is
+	// full, for example if the client reads no answers.
 	maxWatchRequests = 16
-	// maxEndedIDs limits the size of watchStream.ended, the set of watches that the server has ended but the
-	// client has not cancelled.
+	// maxEndedIDs limits watchStream.endedIDs, which would grow forever if a client never cancelled its ended watches.
 	maxEndedIDs = 1 << 16
 
-	// autoWatchID in a request asks the server to choose an ID. noWatchID marks a response that concerns
-	// either no watch or all watches of the stream.
+	// autoWatchID in a request asks the server to choose an ID.
 	autoWatchID = 0
-	noWatchID   = -1
+	// noWatchID marks a response that is not for one particular watch.
+	noWatchID = -1
 )
 
 // These are etcd's reasons for refusing a watch. They have no error code.
@@ -36,16 +35,17 @@ const (
 	reasonDuplicateID = "mvcc: duplicate watch ID provided on the WatchStream"
 )
 
-// watchServer serves etcd's Watch service (see [9] in doc.go). It creates a watcher in gateway/watchcache for each
-// watch, and turns the watchers' deliveries into responses. The cache decides which events a watch gets, and when.
+// watchServer serves etcd's Watch service (see [9] in doc.go). gateway/watchcache decides which events a watch gets,
+// and when. watchServer turns these events into responses.
 type watchServer struct {
 	*Server
 	pb.UnsafeWatchServer
 	interval                  time.Duration
 	receiveFailed, sendFailed prometheus.Counter
-	// largeResponse is a semaphore of size one. Its holder may assemble a response in memory without measuring
-	// it first. measuredBytes limits the total size of all other assembled responses (watch_large.go).
+	// largeResponse is a semaphore of size one. Its holder may assemble a response in memory without measuring the
+	// response first (watch_large.go).
 	largeResponse chan struct{}
+	// measuredBytes limits the total size of the responses that are measured and then assembled in memory.
 	measuredBytes *semaphore.Weighted
 
 	// mu guards streams, which are woken when the server or the hub stops. No other lock is taken while it
@@ -116,15 +116,15 @@ func (s *watchServer) remove(ws *watchStream) {
 // watchRPC is the server's end of a Watch call.
 type watchRPC = grpc.BidiStreamingServer[pb.WatchRequest, pb.WatchResponse]
 
-// Watch serves one stream. It starts a second goroutine for receiving only if the transport cannot signal incoming
-// requests. If the client stops reading, Watch blocks without buffering events, and its watchers catch up later.
+// Watch serves one stream. If the client stops reading, Watch blocks and buffers no events. The watchers catch up
+// later.
 func (s *watchServer) Watch(rpc watchRPC) error {
 	ws := &watchStream{
 		server:   s,
 		rpc:      rpc,
 		events:   s.cfg.Hub.NewStream(),
 		watches:  map[int64]*watch{},
-		ended:    map[int64]struct{}{},
+		endedIDs: map[int64]struct{}{},
 		notified: map[*watch]struct{}{},
 	}
 	defer ws.events.Close()

@@ -10,8 +10,8 @@ import (
 // aliasBytes is the minimum size of an event that is passed to gRPC without a copy.
 const aliasBytes = 4 << 10
 
-// eventsMessage is a WatchResponse whose events are already encoded, once for all watchers. Sending it only
-// concatenates the events. The message may be reused after it is sent.
+// eventsMessage is a WatchResponse made of already encoded events, which all watchers share. The message may be reused
+// after it is sent.
 type eventsMessage struct {
 	header   pb.ResponseHeader
 	id       int64
@@ -107,8 +107,8 @@ func (m *eventsMessage) appendBare(b []byte) []byte {
 	return b
 }
 
-// sendFragments splits m as etcd does: each part is smaller than limit, but has at least one event. All
-// but the last are marked as fragments.
+// sendFragments sends m in fragments, split as in etcd. Each fragment is smaller than limit, unless it has only one
+// event.
 func (m *eventsMessage) sendFragments(limit int, send func(any) error) error {
 	m.fragment = false
 	total := m.sizeBare()

@@ -38,8 +38,8 @@ const (
 
 var (
 	errLargeResponse = errors.New("gateway: a watch response is too long")
-	// errResponseChanged means that a compaction has removed the PrevKv of some events since the response was
-	// measured. The code Unavailable makes the client resume its watches.
+	// errResponseChanged means that a response has shrunk since it was measured, because a compaction removed some
+	// PrevKvs. The code Unavailable makes the client resume its watches.
 	errResponseChanged = status.Error(codes.Unavailable, "pebbledash: the size of a watch response changed while it was being sent")
 )
 
@@ -101,9 +101,9 @@ func (ws *watchStream) stallGuard() stallGuard {
 	return p
 }
 
-// encoding returns a function that encodes events for w and calls take(ev) for each. The returned function fails once
-// the server is stopping.
-func (ws *watchStream) encoding(w *watch, take func(ev []byte) error) func([]*watchcache.Event) error {
+// encoding returns a function that encodes events for w and passes each to emit. The returned function fails once the
+// server is stopping.
+func (ws *watchStream) encoding(w *watch, emit func(ev []byte) error) func([]*watchcache.Event) error {
 	return func(events []*watchcache.Event) error {
 		if ws.server.lifetime.Err() != nil {
 			return rpctypes.ErrGRPCStopped
@@ -111,7 +111,7 @@ func (ws *watchStream) encoding(w *watch, take func(ev []byte) error) func([]*wa
 		for _, e := range events {
 			ev, err := ws.encoded(w, e)
 			if err == nil {
-				err = take(ev)
+				err = emit(ev)
 			}
 			if err != nil {
 				return err

@@ -93,8 +93,8 @@ func TestWatchLargeRevision(t *testing.T) {
 	require.Zero(t, testutil.ToFloat64(w.server.metrics.largeWatchBytes))
 }
 
-// If a revision's events do not fit into one response, the server cancels the watch with a reason, and the stream stays
-// usable. A watch that accepts fragments receives these events.
+// The server cancels a watch if a revision does not fit into one response. It gives a reason, and the stream stays
+// usable. A watch that accepts fragments is not cancelled.
 func TestWatchResponseIsBounded(t *testing.T) {
 	w := largeRevision(t, Config{MaxWatchResponseBytes: 1 << 20}, 100)
 	r := on("0", "1")
@@ -110,8 +110,8 @@ func TestWatchResponseIsBounded(t *testing.T) {
 	require.Len(t, events, 100)
 }
 
-// If a client does not read a large response, the server ends its call. Another client can then still receive the large
-// response.
+// The server ends the call of a client that does not read a large response. Afterwards, another client can still
+// receive that response.
 func TestLargeResponsesAreTaken(t *testing.T) {
 	manual := clock.NewManual(time.Unix(1, 0))
 	w := largeRevision(t, Config{Clock: manual}, 1000)

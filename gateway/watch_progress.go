@@ -32,9 +32,10 @@ type resourceWatches struct {
 type watchProgress struct {
 	// root is the root key of the watched resource. It is "" if the watch is not in resourceWatches.
 	root string
-	// wanted is the highest revision that a consistent read in kube-apiserver waits for. reported is the highest
-	// revision that has been reported to the client for this watch.
-	wanted, reported atomic.Int64
+	// wanted is the highest revision that kube-apiserver is waiting for.
+	wanted atomic.Int64
+	// reported is the highest revision that this watch has reported to the client.
+	reported atomic.Int64
 }
 
 // isRootKey reports whether key is the path of a resource without the trailing slash, such as /registry/pods.
@@ -46,8 +47,8 @@ func (s *Server) isRootKey(key []byte) bool {
 	return len(path) > 0 && !isObject && string(path) != "health" // kube-apiserver's probes read the key "health", which is not a resource.
 }
 
-// maybeWantProgress asks the watches of a resource to report progress, if r is a linearizable read of its root
-// key (step 1 above). revision is the revision at which r was answered.
+// maybeWantProgress is called after r was answered at the given revision. If r is a linearizable read of a resource's
+// root key, the resource's watches are asked to report progress.
 func (s *Server) maybeWantProgress(r *pb.RangeRequest, revision int64) {
 	if len(r.RangeEnd) == 0 && !r.Serializable && r.Revision <= 0 && s.isRootKey(r.Key) {
 		s.store.WantProgress(r.Key, revision)
@@ -55,8 +56,8 @@ func (s *Server) maybeWantProgress(r *pb.RangeRequest, revision int64) {
 	}
 }
 
-// ProgressWanted makes this member's watches of a resource report progress as soon as they reach revision. root
-// is the resource's root key. ProgressWanted does not block.
+// ProgressWanted asks this member's watches of a resource to report progress once they reach revision. The resource is
+// identified by its root key. ProgressWanted does not block.
 func (s *Server) ProgressWanted(root []byte, revision int64) {
 	all := &s.resourceWatches
 	all.mu.RLock()
@@ -113,10 +114,9 @@ func (all *resourceWatches) remove(w *watch) {
 	}
 }
 
-// pushProgress sends the progress notifications that consistent reads wait for (step 3 above). If a stream with n
-// watches is busy, only about every nth call of pushProgress checks the watches, so that it takes constant time on
-// average.
+// pushProgress sends the progress notifications that ProgressWanted has requested.
 func (ws *watchStream) pushProgress(idle bool) error {
+	// A busy stream scans its n watches only about every nth turn, which keeps the average cost constant.
 	if !ws.progressWanted.Load() || !idle && ws.turn%uint(len(ws.notified)+1) != 0 {
 		return nil
 	}

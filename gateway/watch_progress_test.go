@@ -45,8 +45,8 @@ func TestReadPushesProgress(t *testing.T) {
 	w.create(on("/r/pods/", "/r/pods0"))
 	w.expect("#0@1 created", "#1@1 created", "#2@1 created", "#3@1 created")
 
-	// A read of the resource's root key triggers a progress notification. Only the watch that covers the whole resource
-	// and has set ProgressNotify gets it. A second read at the same revision triggers none.
+	// Reading the root key notifies only the watch that covers the whole resource and has set ProgressNotify. A second
+	// read at the same revision sends no notification.
 	w.store.write("/r/leases/a=1")
 	readAt(2, root)
 	w.expect("#0@2")

@@ -35,36 +35,33 @@ type watch struct {
 type watchStream struct {
 	server *watchServer
 	rpc    watchRPC
-	// Requests arrive in one of two ways. If the transport can signal their arrival, they are read from the field
-	// "arrivals". The field "below" is then the underlying stream, and becomes nil when the client half-closes.
-	// Otherwise a goroutine (watchStream.receive) sends them to the channel "requests", and sends its final error to
-	// the channel "received".
-	below    *serverStream
-	arrivals transport.Arrivals
+	// underlying and arrivals are set if the transport can signal incoming requests. underlying becomes nil when the
+	// client half-closes.
+	underlying *serverStream
+	arrivals   transport.Arrivals
+	// If the transport cannot signal requests, a goroutine receives them and feeds these two channels.
 	requests chan *pb.WatchRequest
-	received chan error
-	// corker combines responses into one socket write if they result from the same Hub.Publish. It is nil with
-	// grpc-go.
+	recvErr  chan error
+	// corker combines the responses of one Hub.Publish into one socket write. It is nil with grpc-go.
 	corker transport.Corker
 
 	// woken is set if handlePending may have work; see wake.
 	woken atomic.Bool
-	// progressWanted is set while a consistent read in kube-apiserver may be waiting for a progress notification; see
-	// pushProgress.
+	// progressWanted is set while kube-apiserver may be waiting for a progress notification; see pushProgress.
 	progressWanted atomic.Bool
 	// turn counts the calls of handlePending.
 	turn    uint
 	events  *watchcache.Stream
 	watches map[int64]*watch
 	nextID  int64
-	// ended holds the IDs of the watches that the server has ended. As in etcd, such an ID stays in use until
-	// the client cancels it.
-	ended map[int64]struct{}
-	// notified holds the watches that want progress notifications. The ticker is started when the first of them is
-	// created. ticks is the ticker's channel.
+	// endedIDs holds the IDs of the watches that the server has ended. As in etcd, such an ID stays in use until the
+	// client cancels it.
+	endedIDs map[int64]struct{}
+	// notified holds the watches that want progress notifications.
 	notified map[*watch]struct{}
-	ticker   clock.Ticker
-	ticks    <-chan time.Time
+	// ticker drives the periodic notifications. It is nil until a watch asks for them.
+	ticker clock.Ticker
+	ticks  <-chan time.Time
 
 	// delivery and message are reused for every response with events.
 	delivery watchcache.Delivery
@@ -87,19 +84,19 @@ func (ws *watchStream) connect() {
 				ws.events.OnFanOut(ws.corker.Cork)
 			}
 			if arrivals, ok := below.ServerStream.(transport.Arrivals); ok {
-				ws.below, ws.arrivals = below, arrivals
+				ws.underlying, ws.arrivals = below, arrivals
 				arrivals.OnArrival(ws.wake)
 				return
 			}
 		}
 	}
-	ws.requests, ws.received = make(chan *pb.WatchRequest, maxWatchRequests), make(chan error, 1)
+	ws.requests, ws.recvErr = make(chan *pb.WatchRequest, maxWatchRequests), make(chan error, 1)
 	go ws.receive()
 }
 
 // next returns the next received request, or nil if there is none.
 func (ws *watchStream) next(ctx context.Context) (*pb.WatchRequest, error) {
-	if ws.below == nil {
+	if ws.underlying == nil {
 		select {
 		case r := <-ws.requests:
 			return r, nil
@@ -111,10 +108,10 @@ func (ws *watchStream) next(ctx context.Context) (*pb.WatchRequest, error) {
 	ok, err := ws.arrivals.TryRecvMsg(r)
 	switch {
 	case ok:
-		ws.below.received(r)
+		ws.underlying.received(r)
 		return r, nil
 	case errors.Is(err, io.EOF):
-		ws.below = nil // The client has no more requests, but still receives events.
+		ws.underlying = nil // The client has no more requests, but still receives events.
 		return nil, nil
 	case err != nil:
 		ws.server.streamFailed(ctx, err, ws.server.receiveFailed)
@@ -127,7 +124,7 @@ func (ws *watchStream) receive() {
 	defer ws.wake()
 	defer func() {
 		if p := recover(); p != nil {
-			ws.received <- ws.server.panicError(pb.Watch_Watch_FullMethodName, p)
+			ws.recvErr <- ws.server.panicError(pb.Watch_Watch_FullMethodName, p)
 		}
 	}()
 	ctx := ws.rpc.Context()
@@ -138,7 +135,7 @@ func (ws *watchStream) receive() {
 		}
 		if err != nil {
 			ws.server.streamFailed(ctx, err, ws.server.receiveFailed)
-			ws.received <- err
+			ws.recvErr <- err
 			return
 		}
 		select {
@@ -188,8 +185,8 @@ func (ws *watchStream) serve(ctx context.Context) error {
 	}
 }
 
-// wait blocks until handlePending or Stream.Next may have work. It selects on as few channels as possible,
-// because each one adds to the cost of every event.
+// wait blocks until the stream may have work. It selects on as few channels as possible, because each channel adds to
+// the cost of every event.
 func (ws *watchStream) wait() error {
 	if ws.ticks == nil {
 		<-ws.events.Wake()
@@ -239,7 +236,7 @@ func (ws *watchStream) handlePending(ctx context.Context) error {
 		}
 	}
 	select {
-	case err := <-ws.received:
+	case err := <-ws.recvErr:
 		return err
 	case <-ctx.Done():
 		return ctx.Err()
@@ -323,7 +320,7 @@ func (ws *watchStream) create(r *pb.WatchCreateRequest) error {
 }
 
 func (ws *watchStream) inUse(id int64) bool {
-	_, ended := ws.ended[id]
+	_, ended := ws.endedIDs[id]
 	return ended || ws.watches[id] != nil
 }
 
@@ -339,7 +336,7 @@ func (ws *watchStream) cancel(id int64) error {
 	if !ws.inUse(id) {
 		return nil
 	}
-	delete(ws.ended, id)
+	delete(ws.endedIDs, id)
 	if w := ws.watches[id]; w != nil {
 		ws.events.Remove(w.watcher)
 		ws.forget(w)
@@ -388,10 +385,10 @@ func (ws *watchStream) compacted(w *watch, revision int64) error {
 // end ends a watch, and reserves its ID until the client cancels it.
 func (ws *watchStream) end(w *watch) {
 	ws.forget(w)
-	if len(ws.ended) >= maxEndedIDs {
-		clear(ws.ended)
+	if len(ws.endedIDs) >= maxEndedIDs {
+		clear(ws.endedIDs)
 	}
-	ws.ended[w.id] = struct{}{}
+	ws.endedIDs[w.id] = struct{}{}
 }
 
 func (ws *watchStream) sendEvents(w *watch, d *watchcache.Delivery) error {

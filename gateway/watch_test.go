@@ -393,10 +393,10 @@ func TestWatchProgressNotify(t *testing.T) {
 	w.requestProgress() // The request is dropped, because one watch starts in the future.
 	w.cancel(2)
 	w.expect("#2@3 canceled")
-	// Before the next tick, the hub must have reached revision 3, and the stream must have taken the previous tick from
-	// the ticker's channel. A ticker drops a tick if its channel is still full.
+	// Before the next tick, wait until the hub has reached revision 3.
 	w.requestProgress()
 	w.expect("#-1@3")
+	// Also wait until the stream has taken the previous tick. A ticker drops a tick if its channel is full.
 	require.Eventually(t, func() bool { return len(ticker.C()) == 0 }, 20*time.Second, time.Millisecond)
 	c.Advance(jittered)
 	w.expect("#0@3")
@@ -407,8 +407,7 @@ func TestWatchProgressNotify(t *testing.T) {
 	w.expect("#1@3 canceled")
 }
 
-// A client that sends many requests and then half-closes the stream still gets events. The test also checks that the
-// server has a goroutine for receiving the requests only if the transport is grpc-go.
+// A client that sends many requests and then half-closes the stream still gets events.
 func TestWatchHalfClosed(t *testing.T) {
 	for _, by := range []Transport{TransportPebbledash, TransportGRPCGo} {
 		t.Run(string(by), func(t *testing.T) {
@@ -421,6 +420,7 @@ func TestWatchHalfClosed(t *testing.T) {
 			for i := range watches {
 				w.expect(fmt.Sprintf("#%d@1 created", i))
 			}
+			// Only grpc-go needs a goroutine for receiving the requests.
 			var goroutines strings.Builder
 			require.NoError(t, pprof.Lookup("goroutine").WriteTo(&goroutines, 1))
 			require.Equal(t, by == TransportGRPCGo, strings.Contains(goroutines.String(), "(*watchStream).receive"))

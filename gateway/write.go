@@ -51,11 +51,11 @@ func (s *Server) write(ctx context.Context, req any) (any, error) {
 	return s.writeResponse(op, &res, new(reusedAnswers)), nil
 }
 
-// prepareWrite checks and translates a write. It blocks only if identify does. As in etcd, it checks the form
-// of the request first, then the token, then the size.
+// prepareWrite checks and translates a write. It does not block, except inside the identify callback.
 func (s *Server) prepareWrite(
 	ctx context.Context, req any, identify func(context.Context) (Caller, error),
 ) (op evaluate.Op, by Caller, err error) {
+	// As in etcd, a malformed request is reported first, then a bad token, and an excessive size last.
 	var tooLarge error
 	switch r := req.(type) {
 	case *pb.PutRequest:
@@ -82,8 +82,8 @@ func (s *Server) prepareWrite(
 	return op, by, tooLarge
 }
 
-// writeResponse builds the response to a write. The response may point into *reuse, so it is valid only until the
-// next response is built with the same reusedAnswers.
+// writeResponse builds the response to a write. The response is valid only until the next call with the same
+// reusedAnswers.
 func (s *Server) writeResponse(op evaluate.Op, res *evaluate.Result, reuse *reusedAnswers) any {
 	switch op := op.(type) {
 	case *evaluate.Txn:
