@@ -1,7 +1,8 @@
-// Package pages routes the plain HTTP requests of a listener, and serves etcd's small pages: /version, /metrics,
-// /debug/vars and /debug/pprof. Package gateway creates one [Mux] for the client ports and one for the metrics
-// listeners. gateway/health, gateway/jsonapi and gateway/serving add their pages to them. docs/http.md lists all
-// pages.
+// Package pages routes the plain HTTP requests of a listener. It also serves etcd's small pages: /version, /metrics,
+// /debug/vars and /debug/pprof. docs/http.md lists all pages.
 //
-// A Mux may serve requests concurrently, once all pages are added.
+// Package gateway creates one [Mux] for the client ports and another for the metrics listeners. More pages come from
+// gateway/health, gateway/jsonapi and gateway/serving.
+//
+// Add all pages first. After that, a Mux may serve requests concurrently.
 package pages

@@ -62,11 +62,11 @@ func AppendHead(b []byte, tag byte, n int) []byte {
 	return protowire.AppendVarint(append(b, tag), uint64(n))
 }
 
-// largeValue is the value size at which Event starts to allocate with append instead of make. append is faster for
-// large values, because it does not zero the memory first.
+// largeValue is the size from which Event does not preallocate room for a value. Letting append grow the buffer is
+// then faster, because make would zero the memory first.
 const largeValue = 16 << 10
 
-// Event encodes ev without its PrevKv, and without tag and length. It also returns a copy of ev.Kv that shares no
+// Event encodes ev, omitting PrevKv and the outer tag and length. It also returns a copy of ev.Kv that shares no
 // memory with ev.
 func Event(ev *mvccpb.Event) ([]byte, *mvccpb.KeyValue) {
 	size := SizeKV(ev.Kv)
@@ -101,8 +101,8 @@ func AppendKV(b []byte, kv *mvccpb.KeyValue) []byte {
 	return b
 }
 
-// appendKV is like AppendKV, and also returns the key and value as slices of the encoding. If append reallocates b
-// after the key was written, the returned key still points into the old array.
+// appendKV is like AppendKV, and also returns the key and value as slices of the encoding. If b has to grow, they
+// may point into an earlier array.
 func appendKV(b []byte, kv *mvccpb.KeyValue) (to, key, value []byte) {
 	b, key = appendBytes(b, KVKey, kv.Key)
 	b = AppendNum(b, KVCreate, uint64(kv.CreateRevision))

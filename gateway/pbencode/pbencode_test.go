@@ -9,7 +9,7 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// Event encodes like proto.Marshal, into a buffer that shares no memory with the event and wastes little capacity.
+// TestEvent compares Event with proto.Marshal. The result must not alias the input or waste much capacity.
 func TestEvent(t *testing.T) {
 	for _, size := range []int{0, 1, largeValue - 1, largeValue, 100_000} {
 		for _, lease := range []int64{0, 1, -1} {

@@ -81,11 +81,11 @@ func generate(ctx context.Context) error {
 	return nil
 }
 
-// linkedIn finds a .proto file that is compiled into this program. etcd's files are registered under their base
-// names, but import each other by full path.
+// linkedIn finds a .proto file that is compiled into this program.
 func linkedIn(path string) (protocompile.SearchResult, error) {
 	name := path
 	if strings.HasPrefix(path, "etcd/") {
+		// etcd's files import each other by full path, but are registered under their base names.
 		name = filepath.Base(path)
 	}
 	d, err := protoregistry.GlobalFiles.FindFileByPath(name)

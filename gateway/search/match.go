@@ -33,9 +33,9 @@ type matcher struct {
 	required [][]byte
 	words    []word
 
-	// missing lists the search words that the current key does not contain.
-	missing []word
-	folded  []byte
+	// missingWords lists the search words that the current key does not contain.
+	missingWords []word
+	folded       []byte
 }
 
 func newMatcher(q Query, paths []string) (*matcher, error) {
@@ -43,7 +43,7 @@ func newMatcher(q Query, paths []string) (*matcher, error) {
 	if err != nil {
 		return nil, err
 	}
-	m := &matcher{paths: paths, namespace: q.Namespace, name: lower(nil, []byte(q.Name)), selector: selector}
+	m := &matcher{paths: paths, namespace: q.Namespace, name: lowerASCII(nil, []byte(q.Name)), selector: selector}
 	requirements, _ := selector.Requirements()
 	for _, r := range requirements {
 		if op := r.Operator(); op == selection.Equals || op == selection.DoubleEquals {
@@ -51,7 +51,7 @@ func newMatcher(q Query, paths []string) (*matcher, error) {
 		}
 	}
 	for _, text := range q.Words {
-		w := word{text: lower(nil, []byte(text))}
+		w := word{text: lowerASCII(nil, []byte(text))}
 		if quoted, err := json.Marshal(string(w.text)); err == nil && len(quoted) != len(text)+2 {
 			w.escaped = quoted[1 : len(quoted)-1]
 		}
@@ -71,23 +71,23 @@ func (m *matcher) wants(at Place) bool {
 	if len(m.name) == 0 {
 		return true
 	}
-	m.folded = lower(m.folded, at.Name)
+	m.folded = lowerASCII(m.folded, at.Name)
 	return bytes.Contains(m.folded, m.name)
 }
 
-// needsValue makes key the current key, and reports whether its value is needed to decide the match.
+// needsValue reports whether the match depends on the value of key. It also sets m.missingWords for this key.
 func (m *matcher) needsValue(key []byte) bool {
-	m.folded, m.missing = lower(m.folded, key), m.missing[:0]
+	m.folded, m.missingWords = lowerASCII(m.folded, key), m.missingWords[:0]
 	for _, w := range m.words {
 		if !bytes.Contains(m.folded, w.text) {
-			m.missing = append(m.missing, w)
+			m.missingWords = append(m.missingWords, w)
 		}
 	}
-	return len(m.missing) > 0 || !m.selector.Empty()
+	return len(m.missingWords) > 0 || !m.selector.Empty()
 }
 
-// matches reports whether the current key's value matches the label selector and contains the words in m.missing.
-// plain must be a result of objects.Plain.
+// matches reports whether a value satisfies the label selector and contains all of m.missingWords. The value must
+// come from objects.Plain.
 func (m *matcher) matches(plain []byte) bool {
 	if !m.selector.Empty() {
 		if slices.ContainsFunc(m.required, func(text []byte) bool { return !bytes.Contains(plain, text) }) {
@@ -97,11 +97,11 @@ func (m *matcher) matches(plain []byte) bool {
 			return false
 		}
 	}
-	if len(m.missing) == 0 {
+	if len(m.missingWords) == 0 {
 		return true
 	}
-	m.folded = lower(m.folded, plain)
-	for _, w := range m.missing {
+	m.folded = lowerASCII(m.folded, plain)
+	for _, w := range m.missingWords {
 		if !bytes.Contains(m.folded, w.text) && (w.escaped == nil || !bytes.Contains(m.folded, w.escaped)) {
 			return false
 		}
@@ -109,7 +109,7 @@ func (m *matcher) matches(plain []byte) bool {
 	return !isSecret(plain)
 }
 
-// isSecretKey reports whether key holds a Secret, including Secrets of a kube-apiserver with another prefix.
+// isSecretKey reports whether key is the key of a Secret, under any --etcd-prefix.
 func isSecretKey(key []byte, at Place) bool {
 	return string(at.Path) == "secrets" || at.Path == nil && bytes.Contains(key, []byte("/secrets/"))
 }
@@ -123,17 +123,16 @@ func isSecret(plain []byte) bool {
 	return metadata.Kind == "Secret"
 }
 
-// lower returns text with its ASCII letters in lower case, in the memory of buf. It converts eight bytes at
-// a time, because a search passes every value through it.
-func lower(buf, text []byte) []byte {
+// lowerASCII returns a copy of text with the ASCII letters in lower case. It reuses the memory of buf.
+func lowerASCII(buf, text []byte) []byte {
 	const ones, high = 0x0101010101010101, 0x8080808080808080
 	buf = slices.Grow(buf[:0], len(text))[:len(text)]
 	i := 0
+	// Convert eight bytes at a time. This is the hot loop of a text search.
 	for ; i+8 <= len(text); i += 8 {
 		x := binary.LittleEndian.Uint64(text[i:])
 		low := x &^ high
-		// For each byte, the first sum sets the high bit if the byte is >= 'A'. The second sum sets it if the byte is
-		// > 'Z'.
+		// Set the high bit of each byte in 'A'..'Z'. The first sum tests for >= 'A', and the second for > 'Z'.
 		upper := (low + (0x80-'A')*ones) &^ (low + (0x7f-'Z')*ones) &^ x & high
 		binary.LittleEndian.PutUint64(buf[i:], x|upper>>2)
 	}
@@ -145,8 +144,8 @@ func lower(buf, text []byte) []byte {
 	return buf
 }
 
-// explain returns the field of a value that contains word, with an excerpt. It returns "" if word occurs in the encoded
-// bytes, but in none of the decoded fields.
+// explain decodes a value and returns the path of a field that contains word, with an excerpt. It returns "" if
+// no field does.
 func explain(plain, word []byte) string {
 	obj, err := objects.Decode(plain)
 	if err != nil {
@@ -196,7 +195,7 @@ func explainField(path string, value any, word []byte) string {
 // excerpt returns the word and its surrounding text on one line. It returns "" if text does not contain the word.
 func excerpt(text string, word []byte) string {
 	const around = 30
-	i := bytes.Index(lower(nil, []byte(text)), word)
+	i := bytes.Index(lowerASCII(nil, []byte(text)), word)
 	if i < 0 {
 		return ""
 	}

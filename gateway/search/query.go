@@ -133,7 +133,7 @@ func isSelector(term string) bool {
 func isObject(term string) bool {
 	kind, _, ok := strings.Cut(term, "/")
 	if ok {
-		_, ok = ownPath(kind)
+		_, ok = builtinPath(kind)
 	}
 	return ok
 }

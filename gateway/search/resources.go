@@ -27,8 +27,8 @@ type Visible = func(key []byte) (bool, error)
 
 // Place is the identity of an object, as parsed from its key.
 type Place struct {
-	// Path is the resource's path below kube-apiserver's --etcd-prefix. If the key does not belong to an object,
-	// Path is empty and Name is the whole key.
+	// Path is the resource's path below kube-apiserver's --etcd-prefix. It is empty if the key is not an object's key.
+	// In that case Name is the whole key.
 	Path, Namespace, Name []byte
 }
 
@@ -45,9 +45,8 @@ func PlaceOf(prefix route.Prefix, key []byte) Place {
 	return p
 }
 
-// ownPath returns the storage path of the built-in resource with the given name, and reports whether such a resource
-// exists.
-func ownPath(name string) (string, bool) {
+// builtinPath looks up a built-in resource by name, and returns its storage path.
+func builtinPath(name string) (string, bool) {
 	path, err := route.PathOf(objects.Resource(name))
 	return path, err == nil && objects.IsOwn(path)
 }
@@ -71,28 +70,28 @@ func (s *Searcher) folder(path string) string {
 // endOf returns the first key after all keys in a folder. folder must end with a slash.
 func endOf(folder string) []byte { return append([]byte(folder[:len(folder)-1]), '/'+1) }
 
-// Resources returns the storage paths of the resources that kubectl knows by the given name. Several API groups may
-// have a resource of that name. The error has the code NotFound if no such resource is visible to the caller.
+// Resources resolves a kubectl resource name to storage paths, one for each API group with such a resource. It
+// fails with NotFound if the caller can see no such resource.
 func (s *Searcher) Resources(ctx context.Context, name string, visible Visible) ([]string, error) {
-	if path, ok := ownPath(name); ok {
+	if path, ok := builtinPath(name); ok {
 		return []string{path}, nil
 	}
 	var paths []string
-	err := s.inTurn(ctx, func(ctx context.Context) (err error) {
+	err := s.withSlot(ctx, func(ctx context.Context) (err error) {
 		paths, err = s.resources(ctx, name, visible)
 		return err
 	})
 	return paths, err
 }
 
-// resources implements Resources. The caller must be running within inTurn.
+// resources implements Resources. The caller must hold a search slot (see withSlot).
 func (s *Searcher) resources(ctx context.Context, name string, visible Visible) ([]string, error) {
-	if path, ok := ownPath(name); ok {
+	if path, ok := builtinPath(name); ok {
 		return []string{path}, nil
 	}
-	paths, err := s.storedAs(ctx, name, visible)
+	paths, err := s.storedPaths(ctx, name, visible)
 	if err == nil && len(paths) == 0 {
-		paths, err = s.definedAs(ctx, name, visible)
+		paths, err = s.customPaths(ctx, name, visible)
 	}
 	if err == nil && len(paths) == 0 {
 		err = status.Errorf(codes.NotFound, "no such resource: %q", name)
@@ -100,9 +99,9 @@ func (s *Searcher) resources(ctx context.Context, name string, visible Visible) 
 	return paths, err
 }
 
-// storedAs returns the paths of the stored resources that match name, which may include the API group. It reads one
-// key of each resource.
-func (s *Searcher) storedAs(ctx context.Context, name string, visible Visible) (paths []string, err error) {
+// storedPaths resolves a resource name to storage paths by reading one key of each stored resource. The name may
+// include the API group.
+func (s *Searcher) storedPaths(ctx context.Context, name string, visible Visible) (paths []string, err error) {
 	from, end := []byte(s.folder("")), endOf(s.folder(""))
 	for err = errStop; errors.Is(err, errStop); {
 		err = s.scan(ctx, from, end, visible, func(c mvcc.Cursor) error {
@@ -121,11 +120,10 @@ func (s *Searcher) storedAs(ctx context.Context, name string, visible Visible) (
 	return paths, err
 }
 
-// definedAs returns the paths of the custom resources that have the given name, according to their
-// CustomResourceDefinitions.
-func (s *Searcher) definedAs(ctx context.Context, name string, visible Visible) (paths []string, err error) {
+// customPaths resolves a resource name to storage paths by reading the CustomResourceDefinitions.
+func (s *Searcher) customPaths(ctx context.Context, name string, visible Visible) (paths []string, err error) {
 	short, _, _ := strings.Cut(name, ".")
-	needle := lower(nil, []byte(short))
+	needle := lowerASCII(nil, []byte(short))
 	var kv mvccpb.KeyValue
 	var folded []byte
 	folder := s.folder(definitionsPath)
@@ -135,7 +133,7 @@ func (s *Searcher) definedAs(ctx context.Context, name string, visible Visible) 
 		}
 		// Search the raw bytes first. Definitions are large, and this avoids decoding most of them.
 		plain, _ := objects.Plain(kv.Value)
-		if folded = lower(folded, plain); !bytes.Contains(folded, needle) {
+		if folded = lowerASCII(folded, plain); !bytes.Contains(folded, needle) {
 			return nil
 		}
 		if definition, err := objects.Decode(plain); err == nil {
@@ -169,12 +167,12 @@ func (s *Searcher) checkNamespace(ctx context.Context, name string, visible Visi
 
 // scan calls fn for each visible key of a range in this member's local state.
 func (s *Searcher) scan(ctx context.Context, key, end []byte, visible Visible, fn func(mvcc.Cursor) error) error {
-	_, err := s.source.Scan(ctx, key, end, true, only(ctx, visible, fn))
+	_, err := s.source.Scan(ctx, key, end, true, filterVisible(ctx, visible, fn))
 	return err
 }
 
-// only returns a callback for Source.Scan that calls fn for visible keys only. The callback fails once ctx ends.
-func only(ctx context.Context, visible Visible, fn func(mvcc.Cursor) error) func(mvcc.Cursor) error {
+// filterVisible wraps a Source.Scan callback so that it skips hidden keys. The wrapper fails once ctx ends.
+func filterVisible(ctx context.Context, visible Visible, fn func(mvcc.Cursor) error) func(mvcc.Cursor) error {
 	return func(c mvcc.Cursor) error {
 		if err := ctx.Err(); err != nil {
 			return err

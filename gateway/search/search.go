@@ -28,14 +28,14 @@ const (
 	MaxLimit = 10_000
 	// maxResponseBytes bounds the size of the objects in a response. gRPC clients accept 4 MiB by default.
 	maxResponseBytes = 2 << 20
-	// maxExplainedBytes limits how many bytes of values one search decodes in order to report which field matched.
+	// maxExplainedBytes limits the total size of the values that one search decodes to find the matching field.
 	maxExplainedBytes = 2 << 20
 	// maxDuration is how long a search may run. maxWait is how long it may wait for other searches to finish.
 	maxDuration = 10 * time.Second
 	maxWait     = 15 * time.Second
 	// maxSearches limits the number of concurrent searches, regardless of the number of processors.
 	maxSearches = 4
-	// maxShares limits the length of the two lists of match counts in a response: by resource, and by namespace.
+	// maxShares limits how many resources, and how many namespaces, get their own match count in a response.
 	maxShares = 10
 	// maxTallyBytes limits the memory of each tally, which counts matches by resource or by namespace.
 	maxTallyBytes = 4 << 20
@@ -63,8 +63,8 @@ func New(source Source, prefix route.Prefix, c clock.Clock) *Searcher {
 	return &Searcher{source: source, prefix: prefix, clock: c, running: make(chan struct{}, min(max(1, runtime.GOMAXPROCS(0)/2), maxSearches))}
 }
 
-// inTurn waits for a free search slot, and then calls fn with a context that ends after maxDuration.
-func (s *Searcher) inTurn(ctx context.Context, fn func(context.Context) error) error {
+// withSlot waits for a free search slot, and then calls fn with a context that ends after maxDuration.
+func (s *Searcher) withSlot(ctx context.Context, fn func(context.Context) error) error {
 	wait := s.clock.NewTimer(maxWait)
 	defer wait.Stop()
 	select {
@@ -94,8 +94,8 @@ func (s *Searcher) inTurn(ctx context.Context, fn func(context.Context) error) e
 	return err
 }
 
-// Find searches the keys that visible allows. For an invalid request it returns the gRPC code InvalidArgument or
-// NotFound.
+// Find runs a search over the keys that the caller may read. An invalid request fails with the gRPC code
+// InvalidArgument or NotFound.
 func (s *Searcher) Find(ctx context.Context, r *searchpb.FindRequest, visible Visible) (*searchpb.FindResponse, error) {
 	q, err := Parse(r.Query)
 	if err != nil {
@@ -105,7 +105,7 @@ func (s *Searcher) Find(ctx context.Context, r *searchpb.FindRequest, visible Vi
 		return nil, status.Errorf(codes.InvalidArgument, "the limit must be between 1 and %d", MaxLimit)
 	}
 	f := &finder{Searcher: s, request: r, found: &searchpb.FindResponse{}}
-	err = s.inTurn(ctx, func(ctx context.Context) error { return f.run(ctx, q, visible) })
+	err = s.withSlot(ctx, func(ctx context.Context) error { return f.run(ctx, q, visible) })
 	if f.found.Incomplete = errors.Is(err, errTooLong); err != nil && !f.found.Incomplete {
 		return nil, err
 	}
@@ -123,8 +123,9 @@ type finder struct {
 	resources, namespaces tally
 	// responseBytes and explainedBytes are limited by maxResponseBytes and maxExplainedBytes.
 	responseBytes, explainedBytes int
-	// f.at is the parsed form of the current key. f.kv holds the key's value, once that has been read.
-	at Place
+	// place is the parsed form of the current key.
+	place Place
+	// kv holds the current key's value, once that has been read.
 	kv mvccpb.KeyValue
 }
 
@@ -141,21 +142,21 @@ func (f *finder) run(ctx context.Context, q Query, visible Visible) (err error) 
 		return err
 	}
 	wanted := func(key []byte) (bool, error) {
-		if f.at = PlaceOf(f.prefix, key); !f.matcher.wants(f.at) {
+		if f.place = PlaceOf(f.prefix, key); !f.matcher.wants(f.place) {
 			return false, nil
 		}
 		return visible(key)
 	}
 	key, end := f.span(paths, q.Namespace)
-	f.found.Revision, err = f.source.Scan(ctx, key, end, f.request.Serializable, only(ctx, wanted, f.consider))
+	f.found.Revision, err = f.source.Scan(ctx, key, end, f.request.Serializable, filterVisible(ctx, wanted, f.consider))
 	if err == nil && f.found.Count == 0 && q.Namespace != "" {
 		return f.checkNamespace(ctx, q.Namespace, visible)
 	}
 	return err
 }
 
-// span returns a single key range that contains the objects of all the given resource paths, so that one scan reads
-// them all at the same revision.
+// span returns one key range that covers all the given resource paths. A single scan can then read all the
+// resources at the same revision.
 func (f *finder) span(paths []string, namespace string) (key, end []byte) {
 	if len(paths) == 0 {
 		return []byte{0}, []byte{0}
@@ -171,11 +172,11 @@ func (f *finder) span(paths []string, namespace string) (key, end []byte) {
 func (f *finder) consider(c mvcc.Cursor) error {
 	key := c.Key()
 	below := key
-	if f.at.Path != nil {
+	if f.place.Path != nil {
 		below = key[len(strings.TrimSuffix(string(f.prefix), "/"))+1:] // Strip the prefix, which would match in every key.
 	}
 	decides := f.matcher.needsValue(below)
-	if len(f.matcher.missing) > 0 && isSecretKey(key, f.at) {
+	if len(f.matcher.missingWords) > 0 && isSecretKey(key, f.place) {
 		return nil
 	}
 	isAfter := bytes.Compare(key, f.request.After) > 0
@@ -198,8 +199,8 @@ func (f *finder) consider(c mvcc.Cursor) error {
 	}
 	f.found.Count++
 	f.found.Bytes += size
-	f.resources.add(f.at.Path)
-	f.namespaces.add(f.at.Namespace)
+	f.resources.add(f.place.Path)
+	f.namespaces.add(f.place.Namespace)
 	if isListed {
 		f.list(plain)
 	} else if isAfter {
@@ -218,18 +219,18 @@ func Size(c mvcc.Cursor) int64 {
 func (f *finder) list(plain []byte) {
 	text := func(b []byte) string { return strings.ToValidUTF8(string(b), "\ufffd") } // protobuf strings must be valid UTF-8
 	o := &searchpb.Object{
-		Key: bytes.Clone(f.kv.Key), Resource: text([]byte(f.nameOf(string(f.at.Path)))), Namespace: text(f.at.Namespace),
+		Key: bytes.Clone(f.kv.Key), Resource: text([]byte(f.nameOf(string(f.place.Path)))), Namespace: text(f.place.Namespace),
 		Bytes: int64(len(f.kv.Value)), Revision: f.kv.ModRevision,
 	}
-	if f.at.Path != nil {
-		o.Name = text(f.at.Name)
+	if f.place.Path != nil {
+		o.Name = text(f.place.Name)
 	}
 	if metadata, _ := objects.MetadataOf(plain); !metadata.Created.IsZero() {
 		o.Created = metadata.Created.UnixMilli()
 	}
-	// The excerpt shows a search word that is in the value but not in the store key. A Secret matches search words only
-	// by its store key, so it never gets an excerpt.
-	if missing := f.matcher.missing; len(missing) > 0 && f.explainedBytes+len(plain) <= maxExplainedBytes {
+	// Add an excerpt if a search word matched in the value instead of the key. This cannot leak a Secret, because words
+	// never match in a Secret's value.
+	if missing := f.matcher.missingWords; len(missing) > 0 && f.explainedBytes+len(plain) <= maxExplainedBytes {
 		f.explainedBytes += len(plain)
 		o.Match = text([]byte(explain(plain, missing[0].text)))
 	}

@@ -32,8 +32,8 @@ type store struct {
 	values map[string]string
 	key    string
 	read   []string
-	// each is a hook that Scan calls before it visits a key.
-	each func(context.Context, string)
+	// onKey is a hook that Scan calls before it visits a key.
+	onKey func(context.Context, string)
 }
 
 func (s *store) Key() []byte  { return []byte(s.key) }
@@ -49,8 +49,8 @@ func (s *store) Scan(ctx context.Context, key, end []byte, _ bool, fn func(mvcc.
 		if !mvcc.SpanOf(key, end).Contains(s.Key()) {
 			continue
 		}
-		if s.each != nil {
-			s.each(ctx, s.key)
+		if s.onKey != nil {
+			s.onKey(ctx, s.key)
 		}
 		if err := fn(s); err != nil {
 			return 0, err
@@ -191,7 +191,7 @@ func TestSearchIsBounded(t *testing.T) {
 func TestSearchesTakeTurns(t *testing.T) {
 	s, now := newStore(t), clock.NewManual(time.Unix(1, 0))
 	searcher := New(s, "/registry", now)
-	s.each = func(ctx context.Context, key string) {
+	s.onKey = func(ctx context.Context, key string) {
 		if key == "/registry/pods/shop/db-1" {
 			now.Advance(maxDuration)
 			<-ctx.Done()
@@ -246,7 +246,7 @@ func FuzzValue(f *testing.F) {
 				want[i] += 'a' - 'A'
 			}
 		}
-		require.Equal(t, string(want), string(lower(nil, value)))
+		require.Equal(t, string(want), string(lowerASCII(nil, value)))
 		_, _ = objects.MetadataOf(value)
 		require.Less(t, len(explain(value, []byte("a"))), 3*maxPathBytes)
 	})

@@ -12,9 +12,11 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/pemfile"
 )
 
-// authorities holds the content of a CA file. It replaces dynamiccertificates.DynamicFileCAContent, which silently
-// skips the first certificate of a file with a byte order mark. All methods but load may be called concurrently.
-type authorities struct {
+// caFile holds the content of a CA file. All methods except load may be called concurrently.
+//
+// dynamiccertificates.DynamicFileCAContent is not used because it silently skips the first certificate after a byte
+// order mark.
+type caFile struct {
 	file string
 	// listeners are notified when the content changes.
 	listeners []dynamiccertificates.Listener
@@ -22,10 +24,10 @@ type authorities struct {
 	content atomic.Pointer[dynamiccertificates.CAContentProvider]
 }
 
-var _ dynamiccertificates.CAContentProvider = (*authorities)(nil)
+var _ dynamiccertificates.CAContentProvider = (*caFile)(nil)
 
-func loadAuthorities(file string) (*authorities, error) {
-	a := &authorities{file: file}
+func loadAuthorities(file string) (*caFile, error) {
+	a := &caFile{file: file}
 	if err := a.load(); err != nil {
 		return nil, fmt.Errorf("cannot load trusted CA: %w", err)
 	}
@@ -33,7 +35,7 @@ func loadAuthorities(file string) (*authorities, error) {
 }
 
 // load reads the file. On failure the previous content stays in use.
-func (a *authorities) load() error {
+func (a *caFile) load() error {
 	content, err := os.ReadFile(a.file)
 	if err != nil {
 		return err
@@ -56,19 +58,19 @@ func (a *authorities) load() error {
 }
 
 // AddListener implements dynamiccertificates.Notifier.
-func (a *authorities) AddListener(l dynamiccertificates.Listener) {
+func (a *caFile) AddListener(l dynamiccertificates.Listener) {
 	a.listeners = append(a.listeners, l)
 }
 
 // Name implements dynamiccertificates.CAContentProvider.
-func (a *authorities) Name() string { return a.file }
+func (a *caFile) Name() string { return a.file }
 
 // CurrentCABundleContent implements dynamiccertificates.CAContentProvider.
-func (a *authorities) CurrentCABundleContent() []byte {
+func (a *caFile) CurrentCABundleContent() []byte {
 	return (*a.content.Load()).CurrentCABundleContent()
 }
 
 // VerifyOptions implements dynamiccertificates.CAContentProvider.
-func (a *authorities) VerifyOptions() (x509.VerifyOptions, bool) {
+func (a *caFile) VerifyOptions() (x509.VerifyOptions, bool) {
 	return (*a.content.Load()).VerifyOptions()
 }

@@ -56,12 +56,12 @@ func validFrom(pair *dynamiccertificates.DynamicCertKeyPairContent) (last time.T
 func (t *TLS) logExpired() {
 	for i := range t.sources {
 		s := &t.sources[i]
-		if end := expirationOf(s.pair); !end.IsZero() && t.clock.Now().After(end) && !end.Equal(s.expired) {
-			s.expired = end
+		if end := expirationOf(s.pair); !end.IsZero() && t.clock.Now().After(end) && !end.Equal(s.loggedNotAfter) {
+			s.loggedNotAfter = end
 			t.logger.Error("a certificate has expired, so TLS connections will fail; renew it", "file", s.file, "expired", end)
 		}
-		if from := validFrom(s.pair); t.clock.Now().Before(from) && !from.Equal(s.premature) {
-			s.premature = from
+		if from := validFrom(s.pair); t.clock.Now().Before(from) && !from.Equal(s.loggedNotBefore) {
+			s.loggedNotBefore = from
 			t.logger.Error("a certificate is not valid yet, so TLS connections will fail; check the clocks of this machine and of the issuer",
 				"file", s.file, "valid_from", from)
 		}

@@ -21,17 +21,16 @@ type Mux interface {
 	Paths() []string
 }
 
-// InstallPages adds /flagz and /statusz to mux. /flagz omits the flags that are marked as classified. Call it last,
-// because /statusz lists the registered paths. binary is this program's version. emulated is the version of etcd that
-// it behaves like.
-func InstallPages(mux Mux, flags cliflag.NamedFlagSets, binary, emulated string) {
+// InstallPages adds /flagz and /statusz to mux. Call it after adding all other pages, because /statusz lists them.
+// /flagz hides the values of classified flags.
+func InstallPages(mux Mux, flags cliflag.NamedFlagSets, binaryVersion, etcdVersion string) {
 	flagz.Install(mux, component, flagz.NamedFlagSetsReader{FlagSets: flags})
-	v, err := version.ParseSemantic(binary)
+	v, err := version.ParseSemantic(binaryVersion)
 	if err != nil {
 		v = version.MajorMinor(0, 0) // The program was built without make, so it has no version.
 	}
 	effective := compatibility.NewEffectiveVersionFromString(v.String(), "", "")
-	if v, err := version.ParseSemantic(emulated); err == nil {
+	if v, err := version.ParseSemantic(etcdVersion); err == nil {
 		effective.SetEmulationVersion(v)
 	}
 	paths := append(mux.Paths(), statusz.DefaultStatuszPath)

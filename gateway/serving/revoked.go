@@ -12,11 +12,11 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/pemfile"
 )
 
-// revoked holds the content of a file of certificate revocation lists.
-type revoked struct {
+// crlFile holds the content of a file of certificate revocation lists.
+type crlFile struct {
 	file string
-	// news is called when the content changes.
-	news func()
+	// onChange is called when the content changes.
+	onChange func()
 
 	// mu guards the fields below. No other lock is taken while it is held.
 	mu sync.Mutex
@@ -25,13 +25,13 @@ type revoked struct {
 	serials map[string]struct{}
 }
 
-func loadRevoked(file string, news func()) (*revoked, error) {
-	r := &revoked{file: file, news: news}
+func loadRevoked(file string, onChange func()) (*crlFile, error) {
+	r := &crlFile{file: file, onChange: onChange}
 	return r, r.load()
 }
 
 // load reads the file. On failure the previous content stays in use.
-func (r *revoked) load() error {
+func (r *crlFile) load() error {
 	content, err := os.ReadFile(r.file)
 	if err != nil {
 		return fmt.Errorf("cannot load revoked certificates: %w", err)
@@ -46,7 +46,7 @@ func (r *revoked) load() error {
 		return fmt.Errorf("cannot load revoked certificates of %s: %w", r.file, err)
 	}
 	if r.serials != nil {
-		r.news()
+		r.onChange()
 	}
 	r.content, r.serials = content, serials
 	return nil
@@ -79,9 +79,9 @@ func parseRevoked(content []byte) (map[string]struct{}, error) {
 	return serials, nil
 }
 
-// check returns an error if one of the certificates is revoked. It rereads the file first, because revocation is
-// urgent. It ignores errors in the file, which TLS.Run logs.
-func (r *revoked) check(shown []*x509.Certificate) error {
+// check returns an error if one of the certificates is revoked.
+func (r *crlFile) check(shown []*x509.Certificate) error {
+	// Reread the file so that a revocation takes effect at once. TLS.Run logs any error.
 	_ = r.load()
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -16,8 +16,8 @@ import (
 	"time"
 )
 
-// SelfSigned returns the paths of a self-signed certificate and its key in folder. It reuses an existing certificate
-// unless that has expired. Otherwise it creates a certificate for the hosts, valid for the given number of years.
+// SelfSigned returns the paths of a self-signed certificate and its key in folder. If folder has no unexpired
+// certificate, SelfSigned creates one for the given hosts.
 func SelfSigned(folder string, hosts []string, years int, now time.Time) (certFile, keyFile string, made bool, err error) {
 	certFile, keyFile = filepath.Join(folder, "cert.pem"), filepath.Join(folder, "key.pem")
 	if pair, err := tls.LoadX509KeyPair(certFile, keyFile); err == nil && now.Before(pair.Leaf.NotAfter) {

@@ -20,8 +20,8 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/pemfile"
 )
 
-// checkInterval is the time between two polls of the files. File change notifications are not enough, because some file
-// systems send none. The polls also log any errors in the files.
+// checkInterval is how often Run polls the files and logs their errors. Polling is needed because some file systems
+// send no change notifications.
 const checkInterval = 2 * time.Second
 
 // TLSConfig configures TLS between a member and its clients or its peers.
@@ -34,19 +34,19 @@ type TLSConfig struct {
 	// default to CertFile and KeyFile.
 	DialCertFile string
 	DialKeyFile  string
-	// TrustedCAFile holds the CAs that verify the other side of a connection. If it is set, clients must present a
-	// certificate. If it is empty, outgoing connections verify the server with the system's CAs.
+	// TrustedCAFile holds the CAs that verify clients and servers. Setting it makes client certificates mandatory.
+	// Without it, servers are verified with the system's CAs.
 	TrustedCAFile string
 	// CRLFile lists revoked certificates, in PEM or DER. As in etcd, only their serial numbers are compared.
 	CRLFile string
-	// AllowedNames lists the common names that the other side may have. AllowedHosts lists host names, and the other
-	// side's certificate must cover at least one of them. At most one of the two fields is set. If neither is set,
-	// any valid certificate is accepted.
+	// AllowedNames, if set, lists the common names that are accepted in the other side's certificate.
 	AllowedNames []string
+	// AllowedHosts, if set, requires the other side's certificate to be valid for at least one of these hosts.
+	// Do not set it together with AllowedNames.
 	AllowedHosts []string
 	// DialHost is the name that a server's certificate must have. It defaults to the dialed host.
 	DialHost string
-	// CheckAddress rejects a client if its certificate names hosts and the client does not connect from any of them.
+	// CheckAddress requires a client to connect from a host named in its certificate. Certificates without hosts pass.
 	CheckAddress bool
 	// SelfSigned is set if both sides use self-signed certificates, which cannot be verified.
 	SelfSigned bool
@@ -65,8 +65,8 @@ type TLS struct {
 
 	// The fields below hold the last valid content of their files, or nil if no file is configured.
 	cert, dialCert *dynamiccertificates.DynamicCertKeyPairContent
-	ca             *authorities
-	revoked        *revoked
+	ca             *caFile
+	revoked        *crlFile
 	// controller builds the serving configuration from cert and ca.
 	controller *dynamiccertificates.DynamicServingCertificateController
 
@@ -82,14 +82,14 @@ type source struct {
 	load    func(context.Context) error
 	// run watches the files until the context ends. It may be nil.
 	run func(context.Context)
-	// pair holds the loaded certificate and key. It is nil for other kinds of files. expired is the expiry time that
-	// was last logged, so that it is not logged again.
-	pair    *dynamiccertificates.DynamicCertKeyPairContent
-	expired time.Time
-	// premature is the start time of the last certificate that was logged as not yet valid.
-	premature time.Time
-	// broken is the error message from the last check of the file. Only Run's goroutine accesses it.
-	broken string
+	// pair holds the loaded certificate and key. It is nil for other kinds of files.
+	pair *dynamiccertificates.DynamicCertKeyPairContent
+	// loggedNotAfter identifies the last certificate that was logged as expired, to avoid logging it again.
+	loggedNotAfter time.Time
+	// loggedNotBefore identifies the last certificate that was logged as not yet valid.
+	loggedNotBefore time.Time
+	// lastError is the error message from the last check of the file. Only Run's goroutine accesses it.
+	lastError string
 }
 
 // NewTLS loads the files. Run reloads them when they change.
@@ -114,11 +114,11 @@ func NewTLS(cfg TLSConfig, logger *slog.Logger, clk clock.Clock) (*TLS, error) {
 		if t.ca, err = loadAuthorities(cfg.TrustedCAFile); err != nil {
 			return nil, err
 		}
-		t.ca.AddListener(loaded{t, cfg.TrustedCAFile})
+		t.ca.AddListener(reloadLogger{t, cfg.TrustedCAFile})
 		t.sources = append(t.sources, source{file: cfg.TrustedCAFile, load: func(context.Context) error { return t.ca.load() }})
 	}
 	if cfg.CRLFile != "" {
-		if t.revoked, err = loadRevoked(cfg.CRLFile, loaded{t, cfg.CRLFile}.Enqueue); err != nil {
+		if t.revoked, err = loadRevoked(cfg.CRLFile, reloadLogger{t, cfg.CRLFile}.Enqueue); err != nil {
 			return nil, err
 		}
 		t.sources = append(t.sources, source{file: cfg.CRLFile, load: func(context.Context) error { return t.revoked.load() }})
@@ -127,16 +127,15 @@ func NewTLS(cfg TLSConfig, logger *slog.Logger, clk clock.Clock) (*TLS, error) {
 	if t.cert == nil {
 		return t, nil
 	}
-	return t, t.control()
+	return t, t.initController()
 }
 
-// checkFiles looks for problems in PEM files for which the loaders would return an unhelpful error. It ignores
-// unreadable files, because the loaders report those clearly.
+// checkFiles checks PEM files before they are loaded, to give clearer errors than the loaders do.
 func checkFiles(names ...string) error {
 	for _, name := range names {
 		content, err := os.ReadFile(name)
 		if err != nil {
-			continue
+			continue // The loaders report an unreadable file clearly.
 		}
 		if err := pemfile.Check(content); err != nil {
 			return fmt.Errorf("cannot load %s: %w", name, err)
@@ -150,13 +149,13 @@ func (t *TLS) pair(purpose, certFile, keyFile string) (*dynamiccertificates.Dyna
 	if err != nil {
 		return nil, fmt.Errorf("cannot load certificate %s with key %s: %w", certFile, keyFile, err)
 	}
-	p.AddListener(loaded{t, certFile})
+	p.AddListener(reloadLogger{t, certFile})
 	t.sources = append(t.sources, source{file: certFile, keyFile: keyFile, load: p.RunOnce, run: func(ctx context.Context) { p.Run(ctx, 1) }, pair: p})
 	return p, nil
 }
 
-// control creates the controller that rebuilds the serving configuration when the certificate or the CAs change.
-func (t *TLS) control() error {
+// initController creates t.controller, which rebuilds the serving configuration when the certificate or CAs change.
+func (t *TLS) initController() error {
 	base := t.base()
 	base.NextProtos = []string{"h2", "http/1.1"}
 	var authorities dynamiccertificates.CAContentProvider // Without a CA file this must be a nil interface, not a nil pointer.
@@ -184,14 +183,14 @@ func (t *TLS) base() *tls.Config {
 	}
 }
 
-// loaded is a listener that logs the reload of a changed file.
-type loaded struct {
+// reloadLogger is a listener that logs the reload of a changed file.
+type reloadLogger struct {
 	t    *TLS
 	file string
 }
 
 // Enqueue implements dynamiccertificates.Listener.
-func (l loaded) Enqueue() {
+func (l reloadLogger) Enqueue() {
 	l.t.logger.Info("loaded changed certificates", "file", l.file)
 }
 
@@ -234,10 +233,10 @@ func (t *TLS) check(ctx context.Context) {
 		if err != nil {
 			problem = err.Error()
 		}
-		if problem != "" && problem != s.broken {
+		if problem != "" && problem != s.lastError {
 			t.logger.Error("cannot load changed certificates, still using the old ones", "file", s.file, "error", problem)
 		}
-		s.broken = problem
+		s.lastError = problem
 	}
 	t.logExpired()
 }
@@ -280,8 +279,8 @@ func (t *TLS) Asking() *tls.Config {
 	return c
 }
 
-// Verify checks a request's client certificate in the same way as a handshake with t.Server() would. It adds the
-// verified chains to the request. If CAs are configured, a request without TLS fails.
+// Verify checks a request's client certificate as strictly as [TLS.Server] does in a handshake, and sets
+// r.TLS.VerifiedChains. If CAs are configured, a request without TLS fails.
 func (t *TLS) Verify(r *http.Request) error {
 	if t.ca == nil {
 		return nil

@@ -444,8 +444,7 @@ func TestFilesThatCannotBeLoaded(t *testing.T) {
 	}
 }
 
-// A member without a certificate serves plain text, and verifies servers with the system's CAs. A member with a
-// separate client certificate presents it when it connects.
+// TestDial checks the configuration for outgoing connections: with no files, and with a separate client certificate.
 func TestDial(t *testing.T) {
 	none, err := NewTLS(TLSConfig{}, slog.New(slog.DiscardHandler), clock.Real{})
 	require.NoError(t, err)

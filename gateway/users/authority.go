@@ -43,10 +43,10 @@ type Authority struct {
 	cfg    Config
 	logins logins
 
-	// state caches the users and roles. It is nil if the auth table has changed since it was last read. The field
-	// changes counts how often that table has changed.
-	state   atomic.Pointer[auth.State]
-	changes atomic.Uint64
+	// state caches the users and roles. It is nil if the auth table has changed since it was last read.
+	state atomic.Pointer[auth.State]
+	// invalidations counts the calls of Invalidate.
+	invalidations atomic.Uint64
 	// mu is held while the table is read. It is taken before the store's locks.
 	mu sync.Mutex
 }
@@ -59,7 +59,7 @@ func New(cfg Config) *Authority {
 
 // Invalidate drops the cached users and roles. It must be called after each change of auth.Table.
 func (a *Authority) Invalidate() {
-	a.changes.Add(1)
+	a.invalidations.Add(1)
 	a.state.Store(nil)
 }
 
@@ -71,13 +71,13 @@ func (a *Authority) Current() *auth.State {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	for {
-		before := a.changes.Load()
+		before := a.invalidations.Load()
 		version, rows, err := a.cfg.Store.Records(auth.Table)
 		st := a.load(version, rows, err)
 		if err == nil {
 			a.state.Store(st)
 		}
-		if a.changes.Load() == before {
+		if a.invalidations.Load() == before {
 			return st
 		}
 		a.state.Store(nil) // The read may have missed a concurrent change.
@@ -106,8 +106,9 @@ func (a *Authority) load(version int64, rows map[string][]byte, err error) *auth
 	return st
 }
 
-// Check applies a rule to the users as this member currently has them, which may be stale. That is enough for
-// requests that return only this member's data, and for requests that etcd also checks only once.
+// Check identifies the caller and applies a rule, using this member's possibly stale users and roles.
+//
+// Use it for requests that return only local data, and for requests that etcd also checks only once.
 func (a *Authority) Check(ctx context.Context, may Rule) error {
 	by, err := a.Identify(ctx)
 	if err != nil {
@@ -116,29 +117,30 @@ func (a *Authority) Check(ctx context.Context, may Rule) error {
 	return may(by)
 }
 
-// Write checks the rule and, if the rule permits the request, calls the callback. The callback receives the table
-// version that the check used, and must pass it to the store. If the callback returns evaluate.ErrRecordsChanged,
-// Write repeats both steps with the latest users.
-func (a *Authority) Write(ctx context.Context, by Caller, may Rule, write func(checked member.TableVersion) error) error {
-	return a.run(ctx, by, false, may, write)
+// Write calls fn if the rule permits the request.
+//
+// fn must pass the checked table version to the store. If fn returns evaluate.ErrRecordsChanged, Write starts over
+// with the latest users.
+func (a *Authority) Write(ctx context.Context, by Caller, may Rule, fn func(checked member.TableVersion) error) error {
+	return a.run(ctx, by, false, may, fn)
 }
 
-// Read is like Write, but runs a read. The callback may return evaluate.ErrRecordsChanged only if it has sent nothing
-// to the client.
-func (a *Authority) Read(ctx context.Context, by Caller, serializable bool, may Rule, read func(checked member.TableVersion) error) error {
+// Read is like Write, but for reads. Once fn has sent anything to the client, it must not return
+// evaluate.ErrRecordsChanged.
+func (a *Authority) Read(ctx context.Context, by Caller, serializable bool, may Rule, fn func(checked member.TableVersion) error) error {
 	return a.run(ctx, by, serializable, func(by Caller) error {
 		err := may(by)
 		if err == nil && by.Identity.Revision > by.State.Revision() {
 			err = auth.ErrAuthOldRevision // The token is from another cluster. As in etcd, only its reads are refused.
 		}
 		return err
-	}, read)
+	}, fn)
 }
 
-// run implements Write and Read. Unless final is set, a refusal is checked once more with the latest
-// users, because this member may not have applied the permission yet.
-func (a *Authority) run(ctx context.Context, by Caller, final bool, may Rule, do func(checked member.TableVersion) error) error {
-	for ; ; final = true {
+// run implements Write and Read. Unless trustRefusal is set, it rechecks a refused request with the latest users.
+// This member may be lagging behind a newly granted permission.
+func (a *Authority) run(ctx context.Context, by Caller, trustRefusal bool, may Rule, do func(checked member.TableVersion) error) error {
+	for ; ; trustRefusal = true {
 		var err error
 		if by.State.Enabled() {
 			err = may(by)
@@ -147,7 +149,7 @@ func (a *Authority) run(ctx context.Context, by Caller, final bool, may Rule, do
 			if err = do(by.TableVersion()); !errors.Is(err, evaluate.ErrRecordsChanged) {
 				return err
 			}
-		} else if final {
+		} else if trustRefusal {
 			return err
 		}
 		if by, err = a.IdentifyLatest(ctx); err != nil {
@@ -156,9 +158,9 @@ func (a *Authority) run(ctx context.Context, by Caller, final bool, may Rule, do
 	}
 }
 
-// Change modifies users or roles if the caller is an administrator. The callback returns the writes to make. It is
-// called again if another request modifies users or roles meanwhile.
-func (a *Authority) Change(ctx context.Context, change func(*auth.State) ([]auth.Write, error)) error {
+// Change modifies users or roles if the caller is an administrator. fn returns the writes to make, and is called
+// again after a conflict with another change.
+func (a *Authority) Change(ctx context.Context, fn func(*auth.State) ([]auth.Write, error)) error {
 	for {
 		by, err := a.IdentifyLatest(ctx)
 		if err == nil {
@@ -167,7 +169,7 @@ func (a *Authority) Change(ctx context.Context, change func(*auth.State) ([]auth
 		if err != nil {
 			return err
 		}
-		writes, err := change(by.State)
+		writes, err := fn(by.State)
 		if err != nil || len(writes) == 0 {
 			return err
 		}

@@ -22,8 +22,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// fakeStore has one table, and one lease with the key "b". It does not call Invalidate, so its Authority is stale
-// until the test calls Invalidate.
+// fakeStore is a Store with one table, and one lease that holds the key "b". Tests must call Authority.Invalidate
+// themselves after a change.
 type fakeStore struct {
 	version int64
 	rows    map[string][]byte
@@ -134,7 +134,7 @@ func TestAuthWhenOff(t *testing.T) {
 	}))
 }
 
-// A lagging member accepts a token even if it has not yet applied the password that the token was issued for.
+// A token from another member is accepted, even if this member has not applied the user's password yet.
 func TestTokenFromElsewhere(t *testing.T) {
 	a, _ := newAuthority(t)
 	enable(t, a)

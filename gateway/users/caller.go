@@ -14,8 +14,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
-// jsonHeader marks the metadata of a call that arrived as JSON. As in etcd, the certificate of such a
-// call identifies no user, because it may be a proxy's.
+// jsonHeader is the metadata key that marks a call that arrived as JSON.
 const jsonHeader = "grpcgateway-accept"
 
 // errWouldBlock is returned by TryIdentify if it would have to block. Checks on a Caller from TryIdentify return it
@@ -40,13 +39,13 @@ func (c Caller) TableVersion() member.TableVersion {
 	return member.TableVersion{Table: auth.Table, Version: c.State.Version()}
 }
 
-// Identify returns the caller of a gRPC call. If the token is invalid, Identify retries with the latest users,
-// because this member may not have applied the user or the password yet.
+// Identify returns the caller of a gRPC call. It may block before it rejects a token.
 func (a *Authority) Identify(ctx context.Context) (Caller, error) {
 	by, err := a.identify(ctx, a.Current())
 	if err == nil {
 		return by, nil
 	}
+	// The token may be valid: this member may not have applied its user or password yet.
 	st, failed := a.latest(ctx)
 	if failed != nil || st.Version() == by.State.Version() {
 		return by, err
@@ -54,8 +53,8 @@ func (a *Authority) Identify(ctx context.Context) (Caller, error) {
 	return a.identify(ctx, st)
 }
 
-// TryIdentify is like Identify, but fails instead of blocking. Checks on the returned Caller also fail instead of
-// blocking. An error is therefore not final: retry with Identify.
+// TryIdentify is like Identify, but fails instead of blocking. Checks on the returned Caller never block either.
+// After any error, retry with Identify.
 func (a *Authority) TryIdentify(ctx context.Context) (Caller, error) {
 	st := a.state.Load()
 	if st == nil {
@@ -75,8 +74,7 @@ func (a *Authority) IdentifyLatest(ctx context.Context) (Caller, error) {
 	return a.identify(ctx, st)
 }
 
-// PredatesUsers reports whether the caller was identified while this member had no users or roles, and the member has
-// applied some since.
+// PredatesUsers reports whether this member applied its first users or roles after it identified the caller.
 func (a *Authority) PredatesUsers(by Caller) bool {
 	return by.State.Version() == 0 && a.Current().Version() > 0
 }
@@ -110,6 +108,7 @@ func (a *Authority) commonName(ctx context.Context) (string, bool) {
 		return "", false
 	}
 	p, ok := peer.FromContext(ctx)
+	// As in etcd, ignore the certificate of a JSON call. It may belong to a proxy.
 	if !ok || len(metadata.ValueFromIncomingContext(ctx, jsonHeader)) > 0 {
 		return "", false
 	}

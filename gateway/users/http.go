@@ -20,8 +20,8 @@ import (
 // A LogIn exchanges a password for a token. It calls Authenticate within the limits of gateway/admission.
 type LogIn func(ctx context.Context, name, password string) (token string, err error)
 
-// IdentifyHTTP returns the caller of an HTTP request. It uses a token or a password in the Authorization
-// header, or else the common name of the certificate.
+// IdentifyHTTP returns the caller of an HTTP request. A token or password in the Authorization header takes
+// precedence over the client certificate's common name.
 func (a *Authority) IdentifyHTTP(r *http.Request, logIn LogIn) (Caller, error) {
 	ctx := r.Context()
 	md := metadata.MD{}
@@ -56,10 +56,10 @@ func (c Caller) IsKnown(r *http.Request) bool {
 	return c.User() != "" || r.TLS != nil && len(r.TLS.VerifiedChains) > 0
 }
 
-// MaySeeValues reports whether the response to a request may contain values of keys. The caller must either pass
-// IsKnown or connect from this machine. For an unknown local caller, the Host header must be an IP address or
-// localhost, because a foreign web page could point any other name at this machine.
+// MaySeeValues reports whether the response to r may contain stored values. The caller must pass IsKnown or connect
+// from this machine.
 func (c Caller) MaySeeValues(r *http.Request) bool {
+	// Checking the Host header prevents DNS rebinding, where a foreign web page points its own name at this machine.
 	return c.IsKnown(r) || isLocal(r) && isAddress(r.Host)
 }
 
@@ -78,8 +78,8 @@ func isAddress(host string) bool {
 	return err == nil || strings.EqualFold(host, "localhost")
 }
 
-// tokenFor returns a token for a password. Browsers and kubectl send the password with each request,
-// and comparing it is slow, so tokens are reused while they are valid.
+// tokenFor exchanges a password for a token. It caches tokens, because password checks are slow and browsers and
+// kubectl send the password with every request.
 func (a *Authority) tokenFor(ctx context.Context, name, password string, logIn LogIn) (string, error) {
 	key := sha256.Sum256([]byte(name + "\x00" + password))
 	if token, ok := a.logins.get(key); ok {

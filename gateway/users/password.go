@@ -28,8 +28,7 @@ func bcryptCost(cost int, log *slog.Logger) int {
 	return cost
 }
 
-// HashPassword hashes a new password. Hashing is slow on purpose, so it first checks that the caller
-// is an administrator.
+// HashPassword hashes a new password. Only administrators may call it, because hashing is expensive.
 func (a *Authority) HashPassword(ctx context.Context, password string) ([]byte, error) {
 	if len(password) > maxPassword {
 		return nil, bcrypt.ErrPasswordTooLong
@@ -80,15 +79,16 @@ func (a *Authority) Authenticate(ctx context.Context, name, password string) (to
 	}
 }
 
-// isPassword reports whether a password matches a hash. After a mismatch it waits for as long as the comparison took,
-// and keeps its seat in gateway/admission meanwhile. Wrong guesses therefore use at most half of the CPU that
-// password checks may use. Canceling the call does not end the wait, because an attacker could otherwise skip it.
+// isPassword reports whether a password matches a hash. After a mismatch it pauses, to slow down guessing.
 func (a *Authority) isPassword(password string, hash []byte) bool {
 	start := a.cfg.Clock.Now()
 	if bcrypt.CompareHashAndPassword(hash, []byte(password)) == nil {
 		return true
 	}
+	// Pause for as long as the comparison took, still holding the seat in gateway/admission. This limits wrong guesses
+	// to half of the CPU that password checks may use.
 	if took := a.cfg.Clock.Since(start); took > 0 {
+		// Ignore the call's context, or an attacker could skip the pause by canceling.
 		select {
 		case <-a.cfg.Clock.After(took):
 		case <-a.cfg.Stopping:

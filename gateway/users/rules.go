@@ -8,8 +8,10 @@ import (
 	"github.com/pebbledash/pebbledash/storage/auth"
 )
 
-// A request needs permission to read the keys that it returns or compares, and to write the keys that
-// it changes. To attach a key to a lease, it needs permission to write all keys of the lease.
+// A request needs:
+//   - read permission for the keys that it returns or compares;
+//   - write permission for the keys that it changes;
+//   - write permission for all keys of a lease, if it attaches a key to that lease.
 
 // A Rule returns an error unless it permits the caller's request.
 type Rule func(by Caller) error
@@ -105,8 +107,8 @@ func (a *Authority) checkOp(ctx context.Context, by Caller, op *pb.RequestOp) er
 	return nil
 }
 
-// CheckLease checks that the caller may write all keys of a lease, because revoking it deletes them. Keys that are
-// attached to the lease after the check are not covered.
+// CheckLease checks that the caller may write all keys of a lease, since revoking the lease deletes them. The check
+// does not cover keys that are attached later.
 func (a *Authority) CheckLease(ctx context.Context, by Caller, id int64) error {
 	if Admin(by) == nil {
 		return nil
@@ -167,10 +169,11 @@ func (c Caller) CheckLeaseKeys(keys [][]byte) error {
 	return nil
 }
 
-// CheckStream identifies and checks the caller of a streamed range. A stream cannot be retried if the table of
-// users and roles changes, so a linearizable stream is checked against the latest version of that table.
+// CheckStream identifies the caller of a streamed range, and checks that the caller may read the range.
 func (a *Authority) CheckStream(ctx context.Context, r *pb.RangeRequest) (Caller, error) {
 	by, err := a.Identify(ctx)
+	// A stream cannot be retried if the users change, so check a linearizable stream against the latest users.
+	// If this member has no users yet, RecheckStream covers their arrival.
 	if err == nil && by.State.Version() > 0 && !r.Serializable {
 		by, err = a.IdentifyLatest(ctx)
 	}
@@ -180,9 +183,8 @@ func (a *Authority) CheckStream(ctx context.Context, r *pb.RangeRequest) (Caller
 	return by, err
 }
 
-// RecheckStream must be called before each message of a streamed range. It covers one case that CheckStream misses:
-// CheckStream does not fetch the latest users if this member has no users yet, but the member may apply the first
-// users while the read waits.
+// RecheckStream repeats the permission check if this member has applied its first users since CheckStream. Call it
+// before each message of a streamed range.
 func (a *Authority) RecheckStream(ctx context.Context, by Caller, r *pb.RangeRequest) error {
 	if !a.PredatesUsers(by) {
 		return nil
