@@ -59,8 +59,8 @@ type Mux struct {
 	// its *conn.
 	mixed sync.Map
 
-	// entrance limits the number of connections. A connection counts as pending until gRPC has set it up or it has
-	// been handed to the HTTP server. gRPC waits for pending connections when it stops.
+	// entrance limits the number of connections. A connection is pending until gRPC or the HTTP server takes it over.
+	// Pending connections delay the shutdown of gRPC.
 	entrance *entrance.Entrance
 }
 
@@ -144,14 +144,13 @@ func (m *Mux) ServerHandshake(accepted net.Conn) (net.Conn, credentials.AuthInfo
 	return nil, nil, m.passToHTTP(c, hc)
 }
 
-// passToHTTP hands c to the HTTP server. The server receives the second argument, which is a wrapper of c. passToHTTP
-// returns the error that makes gRPC abandon its handshake.
-func (m *Mux) passToHTTP(c *conn, as net.Conn) error {
+// passToHTTP hands a wrapper of c to the HTTP server. The returned error makes gRPC abandon its handshake.
+func (m *Mux) passToHTTP(c *conn, wrapped net.Conn) error {
 	c.passedToHTTP = true
 	c.guest.Settle()
 	_ = c.Conn.SetDeadline(time.Time{}) // This fails only on a closed connection, which the HTTP server will notice.
 	select {
-	case m.http <- as:
+	case m.http <- wrapped:
 		return credentials.ErrConnDispatched
 	case <-m.stopping:
 		return io.EOF

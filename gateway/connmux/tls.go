@@ -8,9 +8,8 @@ import (
 // connKey is the context key under which a TLS handshake finds its *conn.
 type connKey struct{}
 
-// ServerTLS returns a copy of base that negotiates HTTP/2 or HTTP/1.1 (ALPN). A TLS listener that is passed to
-// Mux.Listener must use such a copy. A Mux calls ServerTLS itself for the configurations that it is given. On a
-// connection that no Mux handles, the copy prefers HTTP/1.1.
+// ServerTLS returns a copy of base that negotiates HTTP/2 or HTTP/1.1 (ALPN). Use it to configure a TLS listener for
+// Mux.Listener. Configurations that are passed directly to a Mux do not need it.
 func ServerTLS(base *tls.Config) *tls.Config {
 	with := func(c *tls.Config, proto string) *tls.Config {
 		c = c.Clone()
@@ -21,6 +20,7 @@ func ServerTLS(base *tls.Config) *tls.Config {
 	http1, http2 := with(base, "http/1.1"), with(base, "h2")
 	outer := base.Clone()
 	outer.GetConfigForClient = func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
+		// Prefer HTTP/1.1, unless a Mux handles the connection.
 		wantsHTTP1 := slices.Contains(hello.SupportedProtos, "http/1.1")
 		if c, ok := hello.Context().Value(connKey{}).(*conn); ok && slices.Contains(hello.SupportedProtos, "h2") {
 			c.offersBoth, wantsHTTP1 = wantsHTTP1, false

@@ -22,17 +22,17 @@ import (
 )
 
 const (
-	// maxRows limits the number of changes on a page. tellTime limits the time spent describing them.
-	maxRows  = 500
-	tellTime = 150 * time.Millisecond
+	// maxRows limits the number of changes on a page. maxDescribeTime limits the time spent describing them.
+	maxRows         = 500
+	maxDescribeTime = 150 * time.Millisecond
 	// maxPairs and maxPairBytes limit the number and the size of the version pairs that are held in memory.
 	maxPairs     = 2000
 	maxPairBytes = 4 << 20
-	// maxChangesRead and maxVersionsRead limit how much is read for one page. Changes are read in batches, newest
-	// first. The first batch covers firstRevisions revisions, and each further batch covers twice as many.
+	// maxChangesRead and maxVersionsRead limit how much is read for one page.
 	maxChangesRead  = 10_000
 	maxVersionsRead = 10_000
-	firstRevisions  = 64
+	// firstRevisions is the number of revisions in the first batch of readByRevision. Each further batch doubles.
+	firstRevisions = 64
 )
 
 type changesPage struct {
@@ -44,9 +44,9 @@ type changesPage struct {
 	Changes      []versionRow // the newest first
 	// Left is the number of status-only changes that are omitted.
 	Left int64
-	// Older is the newest revision of the next page, or 0 if there is no next page. Partly is set if changes may
-	// be missing.
-	Older     int64
+	// Older is the newest revision of the next page, or 0 if there is no next page.
+	Older int64
+	// Partly is set if changes may be missing.
 	Partly    bool
 	Head      *historypb.Head
 	Command   string
@@ -114,25 +114,25 @@ func (c *console) fillChanges(r *http.Request, p *changesPage) (err error) {
 	}
 	ask.From, ask.To = member.Moment{Revision: p.Head.From}, member.Moment{Revision: p.Head.To}
 	ask.Changed = true
-	// c.older takes time in proportion to the number of keys, and c.recent in proportion to the number of changes. A
-	// narrow scope has few keys, so use c.older for it.
+	// The cost of readByKey grows with the number of keys, and the cost of readByRevision with the number of changes. A
+	// narrow scope has few keys, so readByKey is cheaper.
 	isNarrow := p.scope.Namespace != "" || p.scope.Name != ""
 	var all pairs
 	if !isNarrow {
-		all, err = c.recent(r.Context(), ask, p)
+		all, err = c.readByRevision(r.Context(), ask, p)
 	}
 	if isNarrow || errors.Is(err, mvcc.ErrCompacted) {
-		all, err = c.older(r.Context(), by, ask, p)
+		all, err = c.readByKey(r.Context(), by, ask, p)
 	}
 	if isNarrow && err == nil && p.Partly {
-		if last, lerr := c.recent(r.Context(), ask, p); !errors.Is(lerr, mvcc.ErrCompacted) {
+		if last, lerr := c.readByRevision(r.Context(), ask, p); !errors.Is(lerr, mvcc.ErrCompacted) {
 			all, err, p.Partly = last, lerr, false
 		}
 	}
 	if err != nil {
 		return err
 	}
-	if err := c.tell(r.Context(), p, &all); err != nil {
+	if err := c.addRows(r.Context(), p, &all); err != nil {
 		return err
 	}
 	if p.Of != "" && p.scope.Namespace == "" && len(all.all) == 0 {
@@ -168,12 +168,12 @@ type pairs struct {
 func (p *pairs) add(one pair) {
 	p.all = append(p.all, one)
 	if p.bytes += one.size(); len(p.all) >= 2*maxPairs || p.bytes > 2*maxPairBytes {
-		p.newest()
+		p.sortAndTrim()
 	}
 }
 
-// newest sorts the pairs, newest first, and drops those that exceed the limits.
-func (p *pairs) newest() {
+// sortAndTrim sorts the pairs, newest first, and drops those that exceed the limits.
+func (p *pairs) sortAndTrim() {
 	slices.SortStableFunc(p.all, func(a, b pair) int { return cmp.Compare(b.after.Revision, a.after.Revision) })
 	p.bytes = 0
 	for i := range p.all {
@@ -193,8 +193,8 @@ func (c *console) isWanted(p *changesPage, key []byte) bool {
 	return p.scope.has(c.Prefix, key) && (!hidesHeartbeats || !historyclient.IsHeartbeat(c.root(), string(key)))
 }
 
-// recent reads the changes since the last compaction, newest first.
-func (c *console) recent(ctx context.Context, ask *member.VersionsRequest, p *changesPage) (all pairs, err error) {
+// readByRevision reads the changes since the last compaction, newest first.
+func (c *console) readByRevision(ctx context.Context, ask *member.VersionsRequest, p *changesPage) (all pairs, err error) {
 	if p.Head.From < c.Source.Compacted() {
 		return all, mvcc.ErrCompacted
 	}
@@ -221,8 +221,8 @@ func (c *console) recent(ctx context.Context, ask *member.VersionsRequest, p *ch
 	return all, nil
 }
 
-// before looks up the previous version for a change that c.recent has found.
-func (c *console) before(one *pair) error {
+// loadPrevious looks up the previous version of a pair, if it is missing. readByRevision does not provide it.
+func (c *console) loadPrevious(one *pair) error {
 	if one.before != nil || one.after.Version == 1 || one.after.Revision <= c.Source.Compacted() {
 		return nil
 	}
@@ -242,9 +242,8 @@ func versionOf(kv *mvccpb.KeyValue) *historypb.Version {
 	}
 }
 
-// older reads the changes in a key range from the history, key by key. Unlike c.recent, it also finds changes that have
-// been compacted.
-func (c *console) older(ctx context.Context, by gateway.Caller, ask *member.VersionsRequest, p *changesPage) (all pairs, err error) {
+// readByKey reads the changes in a key range from the history. Unlike readByRevision, it also finds compacted changes.
+func (c *console) readByKey(ctx context.Context, by gateway.Caller, ask *member.VersionsRequest, p *changesPage) (all pairs, err error) {
 	var before *historypb.Version
 	read := 0
 	err = c.History(ctx, by, ask, func(*historypb.Head) error { return nil }, func(v *historypb.Version) error {
@@ -268,16 +267,16 @@ func (c *console) older(ctx context.Context, by gateway.Caller, ask *member.Vers
 	return all, err
 }
 
-// tell adds the changes to the page as rows, newest first. It stops once tellTime has passed.
-func (c *console) tell(ctx context.Context, p *changesPage, all *pairs) error {
-	all.newest()
+// addRows adds the changes to the page, newest first. It stops after maxDescribeTime.
+func (c *console) addRows(ctx context.Context, p *changesPage, all *pairs) error {
+	all.sortAndTrim()
 	began := c.Clock.Now()
 	for i, one := range all.all {
-		if len(p.Changes) == maxRows || i%16 == 15 && c.Clock.Now().Sub(began) > tellTime {
+		if len(p.Changes) == maxRows || i%16 == 15 && c.Clock.Now().Sub(began) > maxDescribeTime {
 			p.continueAt(max(one.after.Revision, all.dropped), all.all[0].after.Revision)
 			return nil
 		}
-		if err := c.before(&one); err != nil {
+		if err := c.loadPrevious(&one); err != nil {
 			return err
 		}
 		past := historyclient.Past{Plain: c.note}
@@ -304,11 +303,10 @@ func (c *console) tell(ctx context.Context, p *changesPage, all *pairs) error {
 	return nil
 }
 
-// continueAt sets the revision at which the following page starts. The parameter next is the newest revision whose
-// changes did not all fit on this page. If it is also this page's newest revision, the following page would repeat this
-// one. In that case the rest of that revision is skipped, and the page shows a warning.
-func (p *changesPage) continueAt(next, newest int64) {
-	if p.Older = next; next == newest {
-		p.Older, p.Partly = next-1, true
+// continueAt makes the next page start at nextRev. newestRev is the revision at which this page starts.
+func (p *changesPage) continueAt(nextRev, newestRev int64) {
+	if p.Older = nextRev; nextRev == newestRev {
+		// The next page would repeat this page. Skip the rest of the revision, and show a warning.
+		p.Older, p.Partly = nextRev-1, true
 	}
 }

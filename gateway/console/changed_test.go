@@ -8,8 +8,8 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/historypb"
 )
 
-// TestNextPageOfChanges ends a page of changes in the middle of a revision. The next page must start with that revision
-// again, unless that would make it identical to the current page.
+// TestNextPageOfChanges ends a page in the middle of a revision. The next page must repeat that revision, unless the
+// two pages would then be identical.
 func TestNextPageOfChanges(t *testing.T) {
 	for _, tc := range []struct {
 		newest, older int64
@@ -20,7 +20,7 @@ func TestNextPageOfChanges(t *testing.T) {
 			all.add(pair{after: &historypb.Version{Revision: 8}})
 		}
 		all.add(pair{after: &historypb.Version{Revision: tc.newest}})
-		all.newest()
+		all.sortAndTrim()
 		var p changesPage
 		p.continueAt(all.dropped, all.all[0].after.Revision)
 		require.Equal(t, tc.older, p.Older)

@@ -199,13 +199,14 @@ func (c *console) guard(next http.Handler) http.Handler {
 	})
 }
 
-// isForeign reports whether a request comes from a page of another site. Old browsers may send neither Sec-Fetch-Site
-// nor Origin. Such a request is not detected, but the browser hides the response from the requesting page.
+// isForeign reports whether a request comes from a page of another site.
 func isForeign(r *http.Request) bool {
 	site := r.Header.Get("Sec-Fetch-Site")
 	if site != "" && site != "same-origin" && site != "none" && r.Header.Get("Sec-Fetch-Mode") != "navigate" {
 		return true
 	}
+	// An old browser may send neither Sec-Fetch-Site nor Origin. Its request passes, but the browser hides the response
+	// from the foreign page.
 	return httpaccess.HasForeignOrigin(r)
 }
 
@@ -283,8 +284,7 @@ type problem struct {
 	code    int
 }
 
-// take handles an error that the user can correct: it stores the error in p and returns nil. It returns any other error
-// unchanged.
+// take stores err in p and returns nil if the user can correct the error. Otherwise it returns err.
 func (p *problem) take(err error) error {
 	if code := codeOf(err); code == http.StatusBadRequest || code == http.StatusNotFound {
 		p.Problem, p.code = failureOf(err).Text, code
@@ -300,9 +300,10 @@ func (c *console) age(ms int64) string {
 	return duration.HumanDuration(max(0, c.Clock.Now().Sub(time.UnixMilli(ms))))
 }
 
-// iso formats a time, given in Unix milliseconds, for programs. utc formats it for people. The browser script
-// converts the displayed time to the local time zone.
+// iso formats Unix milliseconds for programs.
 func iso(ms int64) string { return time.UnixMilli(ms).UTC().Format(time.RFC3339) }
+
+// utc formats Unix milliseconds for people. The browser script converts the displayed time to the local time zone.
 func utc(ms int64) string { return time.UnixMilli(ms).UTC().Format("2006-01-02 15:04:05 MST") }
 
 // parts splits a key after each slash, so that the page can wrap it there.

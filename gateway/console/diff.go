@@ -16,8 +16,8 @@ import (
 const (
 	// diffContext is the number of lines shown around a difference.
 	diffContext = 3
-	// maxDiffLines bounds the lines that are compared after the common prefix and suffix are removed, because the
-	// comparison takes superlinear time. Above the limit, all of these lines are shown as changed.
+	// maxDiffLines limits the lines that are compared, not counting the common prefix and suffix. The comparison takes
+	// superlinear time.
 	maxDiffLines = 2000
 )
 
@@ -29,11 +29,10 @@ const (
 	gap     = "gap"
 )
 
-// line is one row of a diff. It shows a line of text from one version, or a line from each version side by side. A line
-// number is 0 if that version has no line in this row.
+// line is one row of a diff. It shows a line from one version, or from both versions side by side.
 type line struct {
 	Kind, Before, After     string
-	BeforeLine, AfterLine   int
+	BeforeLine, AfterLine   int // 0 if the version has no line in this row
 	BeforeClass, AfterClass string
 }
 
@@ -162,6 +161,7 @@ func (p *diffPage) compare(a, b []string) {
 	from, rest := max(0, first-diffContext), max(0, behind-diffContext)
 	a, b = a[:len(a)-rest], b[:len(b)-rest]
 	if len(a)+len(b)-2*from > maxDiffLines {
+		// There are too many lines to compare. Show everything between the common prefix and suffix as changed.
 		around := behind - rest
 		p.same(a, b, from, from, first-from)
 		p.differ(a[first:len(a)-around], b[first:len(b)-around], first, first)

@@ -13,9 +13,9 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
-// TestStrangers checks that, if the store has no users, every route of the console refuses requests from strangers. The
-// test configures no Source, so the console must refuse them before it reads anything.
+// TestStrangers checks that every route refuses other machines and other sites if the store has no users.
 func TestStrangers(t *testing.T) {
+	// Source is nil: the console must refuse a request before it reads anything.
 	pages, err := New(Config{
 		API:    http.NotFoundHandler(),
 		Caller: func(*http.Request) (gateway.Caller, error) { return gateway.Caller{}, nil },

@@ -141,9 +141,7 @@ var plainWord = regexp.MustCompile(`^[A-Za-z0-9/._:=-]+$`)
 // command returns a "pebbledash history" command line, quoted for a shell.
 func command(name string, args ...string) string { return shell("pebbledash history "+name, args...) }
 
-// shell appends quoted arguments to a command. The result has only printable characters, because a
-// terminal obeys pasted control characters even between quotes. It is empty if an argument cannot be
-// written that way.
+// shell appends shell-quoted arguments to a command. It returns "" if an argument cannot be quoted.
 func shell(text string, args ...string) string {
 	for _, arg := range args {
 		switch {
@@ -153,6 +151,7 @@ func shell(text string, args ...string) string {
 		case strings.Contains(arg, "\x00") || strings.HasSuffix(arg, "\n"):
 			return ""
 		default:
+			// Use only printable characters: a terminal obeys pasted control characters even inside quotes.
 			arg = `"$(printf '` + octal(arg) + `')"`
 		}
 		text += " " + arg

@@ -24,10 +24,10 @@ const pageLength = 200
 type entry struct {
 	Name, Key string
 	IsFolder  bool
-	// Count is the number of keys in a folder, or 0 if they were not counted. If IsPartly is set, Count and Bytes
-	// are lower bounds.
+	// Count is the number of keys in a folder, or 0 if they were not counted.
 	Count, Bytes int64
-	IsPartly     bool
+	// IsPartly is set if Count and Bytes are only lower bounds.
+	IsPartly bool
 	// Created and Changed are in milliseconds since 1970, or 0 if they are not known.
 	Created, Changed int64
 	// create and mod are the revisions at which the key was created and last modified.
@@ -86,7 +86,7 @@ func (c *console) keys(r *http.Request) (string, any, error) {
 	if p.After != "" {
 		at = behind(p.Prefix, p.After)
 	}
-	l := lister{prefix: p.Prefix, at: at, end: end}
+	l := lister{prefix: p.Prefix, nextKey: at, end: end}
 	if p.Then.isNow() {
 		err = c.listNow(r.Context(), &l)
 	} else {
@@ -143,10 +143,11 @@ func behind(prefix, name string) []byte {
 // lister lists the keys and folders right below a prefix.
 type lister struct {
 	prefix string
-	// at is the smallest key that the next entry can have, or nil after the last entry. end is the range end, as
-	// in a Range request.
-	at, end []byte
-	all     []entry
+	// nextKey is the smallest key that the next entry can have, or nil after the last entry.
+	nextKey []byte
+	// end is the range end, as in a Range request.
+	end []byte
+	all []entry
 	// more is the name of the page's last entry if another page follows. Otherwise it is empty.
 	more string
 }
@@ -154,7 +155,7 @@ type lister struct {
 // add adds the entry for the next key. It returns false if the page is full.
 func (l *lister) add(key []byte) bool {
 	if len(l.all) == pageLength {
-		l.more, l.at = l.all[pageLength-1].Name, nil
+		l.more, l.nextKey = l.all[pageLength-1].Name, nil
 		return false
 	}
 	name := string(key[len(l.prefix):])
@@ -166,18 +167,18 @@ func (l *lister) add(key []byte) bool {
 		e.Key, e.IsFolder = l.prefix+e.Name, true
 	}
 	l.all = append(l.all, e)
-	l.at = behind(l.prefix, e.Name)
-	if len(l.at) == 1 && l.at[0] == 0 || len(l.end) != 1 && bytes.Compare(l.at, l.end) >= 0 {
-		l.at = nil
+	l.nextKey = behind(l.prefix, e.Name)
+	if len(l.nextKey) == 1 && l.nextKey[0] == 0 || len(l.end) != 1 && bytes.Compare(l.nextKey, l.end) >= 0 {
+		l.nextKey = nil
 	}
 	return true
 }
 
 const (
-	// countTime limits the time that a page spends counting the keys in its folders. After that, it counts at most
-	// fewKeys more keys in each folder.
+	// countTime limits the time that a page spends counting the keys in its folders.
 	countTime = 500 * time.Millisecond
-	fewKeys   = 250
+	// fewKeys limits how many more keys are counted per folder once countTime has passed.
+	fewKeys = 250
 )
 
 // listNow lists the current keys. It does not read the values of keys inside folders.
@@ -185,7 +186,7 @@ func (c *console) listNow(ctx context.Context, l *lister) error {
 	began := c.Clock.Now()
 	var kv mvccpb.KeyValue
 	next := func(cursor mvcc.Cursor) error {
-		if key := cursor.Key(); !l.isInLast(key) && (l.at == nil || !l.add(key)) {
+		if key := cursor.Key(); !l.isInLast(key) && (l.nextKey == nil || !l.add(key)) {
 			return errEnough
 		}
 		e := &l.all[len(l.all)-1]
@@ -201,8 +202,8 @@ func (c *console) listNow(ctx context.Context, l *lister) error {
 		e.Bytes += search.Size(cursor)
 		return nil
 	}
-	for l.at != nil {
-		if err := c.scan(ctx, l.at, l.end, next); !errors.Is(err, errEnough) {
+	for l.nextKey != nil {
+		if err := c.scan(ctx, l.nextKey, l.end, next); !errors.Is(err, errEnough) {
 			return err
 		}
 	}
@@ -218,21 +219,21 @@ func (l *lister) isInLast(key []byte) bool {
 	return last.IsFolder && len(key) >= len(last.Key) && string(key[:len(last.Key)]) == last.Key
 }
 
-// maxSkipped is how many keys inside a folder listThen reads before it seeks past the folder with a new read.
+// maxSkipped limits how many keys listThen reads inside one folder. It then seeks past the folder with a new read.
 const maxSkipped = 20
 
 // listThen lists the keys at an earlier moment.
 func (c *console) listThen(r *http.Request, t *then, l *lister) error {
-	for l.at != nil {
-		ask, skipped := &member.VersionsRequest{Key: l.at, End: l.end, From: t.moment, To: t.moment, Few: true}, 0
+	for l.nextKey != nil {
+		ask, skipped := &member.VersionsRequest{Key: l.nextKey, End: l.end, From: t.moment, To: t.moment, Few: true}, 0
 		err := c.History(r.Context(), callerOf(r), ask, t.begin, func(v *historypb.Version) error {
-			if l.at != nil && bytes.Compare(v.Key, l.at) < 0 {
+			if l.nextKey != nil && bytes.Compare(v.Key, l.nextKey) < 0 {
 				if skipped++; skipped > maxSkipped {
 					return errEnough
 				}
 				return nil
 			}
-			if l.at == nil || !l.add(v.Key) {
+			if l.nextKey == nil || !l.add(v.Key) {
 				return errEnough
 			}
 			if e := &l.all[len(l.all)-1]; !e.IsFolder {

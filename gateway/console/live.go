@@ -19,12 +19,12 @@ const (
 	// maxChanges limits the number of changes in one response. The browser script fetches the remaining changes with
 	// another request.
 	maxChanges = 200
-	// To fill a new page, changes are read in batches, newest first, until at least fewChanges are found or the last
-	// maxRecent revisions have been read. The constant recent is the number of revisions in the first batch, and each
-	// further batch is twice as large as the one before.
+	// fewChanges is the number of changes that is enough to fill a new page.
 	fewChanges = 50
-	recent     = 100
-	maxRecent  = 1500
+	// firstLiveBatch is the number of revisions in the first batch that is read for a new page.
+	firstLiveBatch = 100
+	// maxRecent limits how many revisions a new page looks back.
+	maxRecent = 1500
 )
 
 type livePage struct {
@@ -81,8 +81,8 @@ type changes struct {
 
 var errEnough = errors.New("there are more")
 
-// changes returns the changes in a scope, starting at the revision in the parameter "from". If that is 0, it
-// returns the latest changes.
+// changes returns the changes in a scope, starting at the revision in the URL's "from" parameter. For from=0 it returns
+// the latest changes.
 func (c *console) changes(r *http.Request) (any, error) {
 	q := r.URL.Query()
 	from, _ := strconv.ParseInt(q.Get("from"), 10, 64)
@@ -106,8 +106,9 @@ func (c *console) since(r *http.Request, of scope, from int64) (answer changes, 
 	case from > 0:
 		err = c.changesIn(r.Context(), &s, &answer)
 	default:
+		// Fill a new page. Read backwards from the newest revision, in batches that double in size.
 		first := max(1, closed-maxRecent, c.Source.Compacted()+1)
-		for revisions := int64(recent); s.to >= first && len(answer.Changes) < fewChanges && err == nil; revisions *= 2 {
+		for revisions := int64(firstLiveBatch); s.to >= first && len(answer.Changes) < fewChanges && err == nil; revisions *= 2 {
 			older := changes{Next: closed + 1}
 			s.from = max(first, s.to-revisions+1)
 			err = c.changesIn(r.Context(), &s, &older)
@@ -148,16 +149,16 @@ type stretch struct {
 	hidesHeartbeats bool
 }
 
-// changesIn finds the changes that s selects, and appends them to the slice to.Changes. If they do not all fit, it sets
-// to.Next to the revision at which to continue.
-func (c *console) changesIn(ctx context.Context, s *stretch, to *changes) error {
+// changesIn appends the changes selected by s to out.Changes. If some do not fit, it sets out.Next to the revision at
+// which to continue.
+func (c *console) changesIn(ctx context.Context, s *stretch, out *changes) error {
 	err := c.eachChange(ctx, s.start, s.end, s.from, s.to, func(e *mvccpb.Event) error {
 		if !s.scope.has(c.Prefix, e.Kv.Key) || s.hidesHeartbeats && historyclient.IsHeartbeat(c.root(), string(e.Kv.Key)) {
 			return nil
 		}
-		if n := len(to.Changes); n == maxChanges {
-			last := to.Changes[n-1].Revision
-			to.Cut, to.Next = last == e.Kv.ModRevision, last+1
+		if n := len(out.Changes); n == maxChanges {
+			last := out.Changes[n-1].Revision
+			out.Cut, out.Next = last == e.Kv.ModRevision, last+1
 			return errEnough
 		}
 		kind := "changed"
@@ -167,7 +168,7 @@ func (c *console) changesIn(ctx context.Context, s *stretch, to *changes) error 
 		case e.Kv.CreateRevision == e.Kv.ModRevision:
 			kind = "created"
 		}
-		to.Changes = append(to.Changes, change{Revision: e.Kv.ModRevision, Kind: kind, Key: string(e.Kv.Key), Bytes: int64(len(e.Kv.Value))})
+		out.Changes = append(out.Changes, change{Revision: e.Kv.ModRevision, Kind: kind, Key: string(e.Kv.Key), Bytes: int64(len(e.Kv.Value))})
 		return nil
 	})
 	if errors.Is(err, errEnough) {

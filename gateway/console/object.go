@@ -31,11 +31,11 @@ type objectPage struct {
 	// Covered is set if the value is a secret and the page hides it.
 	Covered, IsSecret bool
 	Cut               bool
-	// Millis is the time of the last write. Born is the time of creation. Each is 0 if unknown. BringBack is the
-	// command that restores this version.
+	// Millis is the time of the last write, and Born is the time of creation. Each is 0 if unknown.
 	Millis, Born int64
-	BringBack    string
-	Then         then
+	// BringBack is the command that restores this version.
+	BringBack string
+	Then      then
 }
 
 func (c *console) object(r *http.Request) (string, any, error) {

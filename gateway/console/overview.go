@@ -80,10 +80,10 @@ type overview struct {
 // Percent returns the used share of the quota.
 func (o overview) Percent() share { return percent(o.Now.Bytes, o.Quota) }
 
-// placedCell is a table cell together with the path of its value in the JSON that the overview polls (the type state).
-// The browser script uses the path to update the cell.
+// placedCell is a table cell that the browser script keeps up to date.
 type placedCell struct {
 	cell
+	// Path locates the cell's value in the JSON that the script polls.
 	Path string
 }
 

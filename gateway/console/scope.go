@@ -31,13 +31,13 @@ func (s scope) keys() (key, end []byte) {
 	return []byte(s.Prefix), endOf(s.Prefix)
 }
 
-// has reports whether the scope includes a key, which must lie in the range from s.keys. The scope of a namespace
-// includes the Namespace object itself.
+// has reports whether the scope includes key. The key must lie in the range that s.keys returns.
 func (s scope) has(prefix route.Prefix, key []byte) bool {
 	at := search.PlaceOf(prefix, key)
 	if s.Name != "" && string(at.Name) != s.Name {
 		return false
 	}
+	// The scope of a namespace includes the Namespace object itself.
 	return s.Namespace == "" || string(at.Namespace) == s.Namespace || string(at.Path) == "namespaces" && string(at.Name) == s.Namespace
 }
 
@@ -77,8 +77,8 @@ func (c *console) scopeOf(r *http.Request, of string) (scope, error) {
 		return scope{Prefix: of}, nil
 	}
 	resource, rest, hasSlash := strings.Cut(of, "/")
-	// First try the text as a namespace or, if it has a slash, as a key without kube-apiserver's prefix. The History
-	// page shows keys in that form, such as services/specs/shop/web.
+	// First try the input as a namespace. Input with a slash is tried as a key without kube-apiserver's prefix, such as
+	// services/specs/shop/web. The History page shows keys in that form.
 	guess, at := scope{Prefix: c.root(), Namespace: of}, search.PlaceOf(c.Prefix, []byte(c.root()+of))
 	if hasSlash {
 		guess = scope{Prefix: c.root() + of, Name: string(at.Name)}
@@ -141,8 +141,7 @@ func (c *console) scopeIn(r *http.Request, path, rest string) (scope, error) {
 		return s, nil
 	}
 	s.Prefix, s.Name = s.Prefix+rest, name
-	// Report a namespace that does not exist. Ignore an error from this check, because it fails for a user who may read
-	// only this resource.
+	// Check that the namespace exists. Ignore errors: a user who may read only this resource is denied the check.
 	if ok, err := c.existed(r, scope{Prefix: c.root(), Namespace: namespace}, member.Moment{}); !ok && err == nil {
 		return s, status.Errorf(codes.NotFound, "no such namespace: %q", namespace)
 	}

@@ -24,9 +24,9 @@ type filler struct {
 	// Percent is the resource's share of the total in the column by which the rows are sorted.
 	Percent share
 	Prefix  string // common prefix of the resource's keys
-	// Plot is an SVG path that shows, over time, how many of the resource's bytes were replaced or deleted. It is empty
-	// if that is unknown. Most is the largest value in the plot.
+	// Plot is an SVG path of the replaced or deleted bytes over time. It is empty if there is no data.
 	Plot string
+	// Most is the largest value in the plot.
 	Most int64
 }
 
@@ -69,9 +69,8 @@ func (c column) Show(s v1alpha1.StoredResourceStatus) string {
 	return count(c.number(&s))
 }
 
-// columns returns all sortable columns, and the one to sort by. That is the column whose field By equals the argument,
-// or the first column if none matches.
-func columns(by string) (all []column, sorted *column) {
+// columns returns all sortable columns, and the column that sortBy selects. The default is the first column.
+func columns(sortBy string) (all []column, sorted *column) {
 	type status = v1alpha1.StoredResourceStatus
 	all = []column{
 		{By: "size", Name: "Size", isBytes: true, number: func(s *status) int64 { return s.Bytes }},
@@ -82,7 +81,7 @@ func columns(by string) (all []column, sorted *column) {
 	}
 	sorted = &all[0]
 	for i := range all {
-		if all[i].By == by {
+		if all[i].By == sortBy {
 			sorted = &all[i]
 		}
 	}
@@ -103,9 +102,8 @@ func (p *storePage) add(s *v1alpha1.StoredResourceStatus) {
 // countPatience is how long a page waits for the store to be counted.
 const countPatience = 150 * time.Millisecond
 
-// counted returns the stored resources that the caller may read, or nil while they are being counted. One
-// count runs at a time, and it continues after its request has ended.
-func (c *console) counted(r *http.Request) (*v1alpha1.StoredResourceList, error) {
+// storedResources returns the stored resources that the caller may read, or nil while they are still being counted.
+func (c *console) storedResources(r *http.Request) (*v1alpha1.StoredResourceList, error) {
 	type result struct {
 		list v1alpha1.StoredResourceList
 		err  error
@@ -118,6 +116,7 @@ func (c *console) counted(r *http.Request) (*v1alpha1.StoredResourceList, error)
 		return nil, nil
 	}
 	done := make(chan *result, 1)
+	// Only one count runs at a time. It continues after the request has ended.
 	go func() {
 		defer func() { <-c.counting }()
 		var of result
@@ -139,7 +138,7 @@ func (c *console) fillers(r *http.Request) (title string, data any, err error) {
 	if title = "What fills the store"; p.Of != "" {
 		title = "Who writes " + p.Of
 	}
-	list, err := c.counted(r)
+	list, err := c.storedResources(r)
 	if err != nil || list == nil {
 		p.Counting = true
 		return title, p, err
@@ -182,8 +181,8 @@ func (c *console) fillers(r *http.Request) (title string, data any, err error) {
 	if p.Of != "" && len(p.Rows) == 0 {
 		return "", nil, errNoResource
 	}
-	// c.Shares does not check permissions. That is safe, because the rows come from the operators' API, which has
-	// listed only the resources that the caller may read.
+	// c.Shares does not check permissions. That is safe: the operators' API has already limited the rows to resources
+	// that the caller may read.
 	var names []string
 	for i := range p.Rows {
 		names = append(names, p.Rows[i].Name)

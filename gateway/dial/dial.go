@@ -22,8 +22,8 @@ import (
 type Config struct {
 	// Endpoints are URLs or addresses of members. The first endpoint that answers is used.
 	Endpoints []string
-	// TLS is used for https endpoints. If it is set, it is also used for addresses without a scheme. If it is nil,
-	// https endpoints are verified with the system's CAs.
+	// TLS secures https endpoints and addresses without a scheme. If TLS is nil, https uses the system's CAs, and
+	// addresses without a scheme use plain text.
 	TLS *tls.Config
 	// User is empty for anonymous access.
 	User, Password string
@@ -37,10 +37,10 @@ const keepaliveTime, keepaliveTimeout = 30 * time.Second, 20 * time.Second
 // maxMessage limits the size of a received message.
 const maxMessage = 16 << 20
 
-// First tries the endpoints in order, and returns the connection to the first member that answers and for which the
-// callback open succeeds. RPCs on the connection must use the context that the callback receives, because it carries
-// the user's token.
-func First(ctx context.Context, cfg Config, open func(ctx context.Context, conn *grpc.ClientConn) error) (*grpc.ClientConn, error) {
+// First tries the endpoints in order, and returns the first connection for which onConnect succeeds.
+//
+// The context passed to onConnect carries the user's token. Use that context for all RPCs on the connection.
+func First(ctx context.Context, cfg Config, onConnect func(ctx context.Context, conn *grpc.ClientConn) error) (*grpc.ClientConn, error) {
 	var errs []error
 	for _, endpoint := range cfg.Endpoints {
 		conn, err := connect(cfg, endpoint)
@@ -49,7 +49,7 @@ func First(ctx context.Context, cfg Config, open func(ctx context.Context, conn 
 		}
 		as, err := identify(ctx, cfg, conn)
 		if err == nil {
-			err = open(as, conn)
+			err = onConnect(as, conn)
 		}
 		if err == nil {
 			return conn, nil

@@ -101,8 +101,8 @@ func TestContinueTokenNamesNothingHidden(t *testing.T) {
 	require.Equal(t, "/registry/secrets/shop/a", string(token.Key))
 }
 
-// The member caches the token that it gets for a caller's password. A JSON Web Token becomes invalid when a role
-// changes, but logins with that password must keep working.
+// The member caches a JSON Web Token for each password. A role change invalidates the token, but the password must keep
+// working.
 func TestPasswordOutlivesItsToken(t *testing.T) {
 	t.Parallel()
 	key := filepath.Join(t.TempDir(), "key")

@@ -10,7 +10,7 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/conformance/server"
 )
 
-// auditFlag accepts audit events only from a common name that no caller in testdata/table.txt has.
+// auditFlag lets only kube-apiserver send audit events. No caller in testdata/table.txt has that common name.
 const auditFlag = "--audit-webhook-allowed-cn=kube-apiserver"
 
 func TestOnlyKubeAPIServerSendsAuditEvents(t *testing.T) {

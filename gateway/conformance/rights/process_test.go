@@ -22,9 +22,10 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
-// after returns the path of a script that runs a shell command, and then the server binary. Call this function before
-// t.Parallel: if another test forks while the script is open for writing, running the script fails with ETXTBSY.
-func after(t *testing.T, command string) string {
+// wrapperScript writes a script that runs command and then the server, and returns the script's path.
+//
+// Call it before t.Parallel. If another test forks during the write, the script fails with ETXTBSY.
+func wrapperScript(t *testing.T, command string) string {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "pebbledash")
 	require.NoError(t, os.WriteFile(path, []byte("#!/bin/sh\n"+command+"\nexec '"+target.Path+"' \"$@\"\n"), 0o700))
@@ -50,7 +51,7 @@ func eachFile(t *testing.T, dir string, fn func(path string, mode fs.FileMode)) 
 }
 
 func TestFilesArePrivate(t *testing.T) {
-	program := after(t, "umask 0")
+	program := wrapperScript(t, "umask 0")
 	t.Parallel()
 	shared := func(dir string) (all []string) {
 		eachFile(t, dir, func(path string, mode fs.FileMode) {
@@ -122,7 +123,7 @@ func TestSecureURLWithoutCertificate(t *testing.T) {
 // and an existing watch must keep working.
 func TestIdleStrangers(t *testing.T) {
 	const files = 256
-	program := after(t, "ulimit -n "+strconv.Itoa(files))
+	program := wrapperScript(t, "ulimit -n "+strconv.Itoa(files))
 	t.Parallel()
 	m := start(t, newAuthority(t), server.Config{Binary: program})
 	watch, err := send(t.Context(), m.as(t, "root"), http.MethodGet, m.secure+group+"clustermembers?watch=true&allowWatchBookmarks=true")

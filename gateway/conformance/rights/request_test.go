@@ -51,13 +51,14 @@ func fetch(t *testing.T, as *tls.Config, url string) (result, body string) {
 // counting is the text that a console page shows while it is not ready. Such a page must be reloaded.
 const counting = "is being counted"
 
-// denial matches the texts of etcd's permission errors. Codes are not enough: some of these errors have no specific
-// code, and a watch reports them inside a response.
+// denial matches etcd's permission errors by their text. Some of them have no specific gRPC code, and a watch reports
+// them inside a response.
 var denial = regexp.MustCompile(`permission denied|user name not found|user name is empty`)
 
-// call makes a gRPC call. request is the method, a blank, and the message in protobuf's text format.
-// The result is "denied", "-" if the connection is refused, or else "passes", even if the call fails
-// for another reason.
+// call makes a gRPC call. request has the form "<method> <message in protobuf text format>". The result is one of:
+//   - "denied" for a permission error
+//   - "-" if the connection is refused
+//   - "passes" for success or any other error
 func (m *member) call(t *testing.T, as *tls.Config, request string) (result, body string) {
 	t.Helper()
 	name, text, _ := strings.Cut(request, " ")

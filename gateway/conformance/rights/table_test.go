@@ -63,9 +63,9 @@ func TestTable(t *testing.T) {
 			routes[d.Cmd] = slices.DeleteFunc(routes[d.Cmd], func(route *regexp.Regexp) bool { return route.MatchString(request) })
 			for _, c := range callers {
 				result, body := m.ask(t, d.Cmd, c, request)
-				fmt.Fprint(table, result, shown(request, body), "\t")
+				fmt.Fprint(table, result, revealedObjects(request, body), "\t")
 				if c.name != "root" {
-					require.NotRegexp(t, "foreign|namespace", shown(request, body), "%s asks for %s", c.name, row)
+					require.NotRegexp(t, "foreign|namespace", revealedObjects(request, body), "%s asks for %s", c.name, row)
 				}
 			}
 			fmt.Fprintln(table, row)
@@ -96,14 +96,14 @@ func (m *member) ask(t *testing.T, listener string, c caller, request string) (r
 	return fetch(t, c.tls, m.secure+request)
 }
 
-// shown lists the objects that a response reveals. An object is in parentheses if only its name appears, without its
-// value. A name that was in the request does not count.
-func shown(request, body string) string {
+// revealedObjects lists the objects that a response body reveals: "+name" for a value, "+(name)" for only a key.
+func revealedObjects(request, body string) string {
 	var all strings.Builder
 	for _, o := range objects {
 		if strings.Contains(body, "value-of-"+o.name) {
 			all.WriteString("+" + o.name)
 		} else if strings.Contains(body, o.telltale) && !strings.Contains(request, o.telltale) {
+			// A key counts as revealed only if the request did not contain it.
 			all.WriteString("+(" + o.name + ")")
 		}
 	}

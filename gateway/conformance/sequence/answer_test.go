@@ -99,9 +99,6 @@ func normalRange(req *pb.RangeRequest, r *pb.RangeResponse) {
 }
 
 // targetOf returns the comparison function for a sort target, or nil if the target is the key.
-//
-// NB: a keys-only response that is sorted by value has no values, because etcd removes them after
-// sorting. So all its elements compare equal here.
 func targetOf(t pb.RangeRequest_SortTarget) func(a, b *mvccpb.KeyValue) int {
 	switch t {
 	case pb.RangeRequest_VERSION:
@@ -111,6 +108,7 @@ func targetOf(t pb.RangeRequest_SortTarget) func(a, b *mvccpb.KeyValue) int {
 	case pb.RangeRequest_MOD:
 		return func(a, b *mvccpb.KeyValue) int { return cmp.Compare(a.ModRevision, b.ModRevision) }
 	case pb.RangeRequest_VALUE:
+		// In a keys-only response all elements compare equal, because etcd removes the values after sorting.
 		return func(a, b *mvccpb.KeyValue) int { return bytes.Compare(a.Value, b.Value) }
 	default:
 		return nil

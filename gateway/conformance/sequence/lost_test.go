@@ -10,8 +10,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 )
 
-// TestLostWatches compacts right after it has opened watches that start in the past. etcd reads past events only ten
-// times a second, and cancels a watch if the compaction comes first.
+// TestLostWatches provokes etcd into cancelling a watch that starts in the past. etcd reads past events only ten
+// times a second, so an immediate compaction can remove them first.
 func TestLostWatches(t *testing.T) {
 	reference, under := programs(t)
 	r := newRunner(t, []kind{reference, {name: "one member", members: 1, lax: under.Target == server.Etcd, binary: under.Path}})

@@ -11,8 +11,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/sim"
 )
 
-// families holds sets of related keys. There is one set for the raft group of each resource, and it includes keys at
-// the borders of that group's range. The last set belongs to the group core.
+// families holds one set of keys per raft group, including keys at the borders of the group's range. The last set
+// belongs to core.
 var families = [][]string{
 	{
 		"/registry/event", "/registry/events", "/registry/events/", "/registry/events/default/a",
@@ -36,10 +36,10 @@ const (
 	// bigValue is the maximum length of the occasional large value.
 	bigValue = 48 << 10
 
-	// A burst is burstPuts puts of burstValue bytes each. Together they exceed the size of one watch
-	// response, which is limited to requestBytes plus 512 KiB.
+	// A burst is burstPuts puts of burstValue bytes each. It is too large for one watch response.
 	burstPuts, burstValue = 16, 64 << 10
-	requestBytes          = 256 << 10
+	// A watch response is limited to requestBytes plus 512 KiB.
+	requestBytes = 256 << 10
 )
 
 // planner generates a sequence of requests. Its model lets it aim at existing keys and revisions.
@@ -141,26 +141,26 @@ func rewrites(ops []evaluate.Op) bool {
 		if rewrites(t.Success) || rewrites(t.Failure) {
 			return true
 		}
-		for _, d := range of[*evaluate.DeleteRange](t) {
+		for _, d := range opsOfType[*evaluate.DeleteRange](t) {
 			for _, p := range puts {
 				if covers(d, p.Key) {
 					return true
 				}
 			}
 		}
-		puts = append(puts, of[*evaluate.Put](t)...)
+		puts = append(puts, opsOfType[*evaluate.Put](t)...)
 	}
 	return false
 }
 
-// of returns all ops of type Op in a transaction, at any depth and in both branches.
-func of[Op evaluate.Op](t *evaluate.Txn) []Op {
+// opsOfType returns all ops of type Op in a transaction, at any depth and in both branches.
+func opsOfType[Op evaluate.Op](t *evaluate.Txn) []Op {
 	var all []Op
 	for _, op := range append(append([]evaluate.Op(nil), t.Success...), t.Failure...) {
 		if o, ok := op.(Op); ok {
 			all = append(all, o)
 		} else if nested, ok := op.(*evaluate.Txn); ok {
-			all = append(all, of[Op](nested)...)
+			all = append(all, opsOfType[Op](nested)...)
 		}
 	}
 	return all

@@ -45,10 +45,9 @@ type watched struct {
 	req          *pb.WatchCreateRequest
 	// next is the lowest revision whose events have not been compared yet.
 	next int64
-	// over is set if the watch began below the compacted revision.
-	over bool
-	// lost is set if etcd cancelled the watch because a compaction came before it had read the events.
-	// The systems are then not compared for this watch.
+	// startCompacted is set if the watch began below the compacted revision.
+	startCompacted bool
+	// lost is set if a compaction made etcd cancel the watch before sending its events. Lost watches are not compared.
 	lost bool
 }
 
@@ -163,7 +162,9 @@ func (r *runner) step(ctx context.Context, st step) (*difference, error) {
 	answers := make([]answer, len(r.systems))
 	if err := r.each(func(i int, s *system) error {
 		if st.local() {
-			if err := s.settle(ctx, s.asked(st), r.model.Revision(), s.lax && leases(st)); err != nil {
+			// Lease changes do not advance the revision, so an etcd member can be at the current revision and still
+			// have stale leases. Force a linearizable read before a lease request.
+			if err := s.settle(ctx, s.memberFor(st), r.model.Revision(), s.lax && usesLeases(st)); err != nil {
 				return err
 			}
 		}
@@ -184,9 +185,8 @@ func (r *runner) step(ctx context.Context, st step) (*difference, error) {
 	return nil, r.follow(st, answers[0])
 }
 
-// leases reports whether a step reads or renews leases. Changes of leases do not advance the revision, so a member that
-// has reached the current revision may still lag for such a step.
-func leases(st step) bool {
+// usesLeases reports whether a step reads or renews leases.
+func usesLeases(st step) bool {
 	switch st.req.(type) {
 	case *pb.LeaseTimeToLiveRequest, *pb.LeaseLeasesRequest, *pb.LeaseKeepAliveRequest:
 		return true
@@ -195,13 +195,14 @@ func leases(st step) bool {
 	}
 }
 
-// leaveOut reports whether a step must be skipped, because it is one of the exceptions listed in doc.go, or because it
-// cancels a watch that was refused.
+// leaveOut reports whether a step must be skipped.
 func (r *runner) leaveOut(st step) bool {
 	switch req := st.req.(type) {
 	case *pb.HashKVRequest:
+		// At a compaction's own revision, etcd returns an earlier hash; see doc.go.
 		return r.compactions[req.Revision] || req.Revision == 0 && r.compactions[r.model.Revision()]
 	case *pb.WatchCancelRequest:
+		// A watch that was refused cannot be cancelled.
 		return r.watches[st.watch] == nil
 	default:
 		return false
@@ -218,7 +219,7 @@ func (r *runner) follow(st step, a answer) error {
 			r.tally.watches++
 			r.watches[st.watch] = &watched{
 				number: st.watch, lane: st.lane, req: req,
-				next: startOf(req, r.model.Revision()), over: req.StartRevision != 0 && req.StartRevision < r.model.Compacted(),
+				next: startOf(req, r.model.Revision()), startCompacted: req.StartRevision != 0 && req.StartRevision < r.model.Compacted(),
 			}
 		}
 	case *pb.WatchCancelRequest:
@@ -263,7 +264,7 @@ func (r *runner) checkpoint(ctx context.Context) (*difference, error) {
 	head := r.model.Revision()
 	want := map[int][]*mvccpb.Event{}
 	for _, w := range r.watches {
-		if !w.over && !w.lost {
+		if !w.startCompacted && !w.lost {
 			events, err := r.model.Changes(w.req.Key, w.req.RangeEnd, min(w.next, head+1), head)
 			if err != nil {
 				return nil, fmt.Errorf("watch number %d from %d: %w", w.number, w.next, err)
@@ -284,7 +285,7 @@ func (r *runner) checkpoint(ctx context.Context) (*difference, error) {
 	}
 	for _, number := range sortedNumbers(r.watches) {
 		w := r.watches[number]
-		if !w.lost && r.loses(w) {
+		if !w.lost && r.isLost(w) {
 			w.lost = true
 			r.tally.lost++
 		}
@@ -301,12 +302,12 @@ func (r *runner) checkpoint(ctx context.Context) (*difference, error) {
 				}, nil
 			}
 		}
-		if !w.over && len(got[0][number]) != len(want[number]) {
+		if !w.startCompacted && len(got[0][number]) != len(want[number]) {
 			return nil, fmt.Errorf("watch number %d: the model says\n%s\netcd says\n%s", number,
 				sim.FormatEvents(want[number], true), sim.FormatEvents(got[0][number], true))
 		}
 		r.tally.events += len(got[0][number])
-		if w.over && ends[0][number] != "" {
+		if w.startCompacted && ends[0][number] != "" {
 			r.tally.canceled++
 		}
 		w.next = max(w.next, head+1)
@@ -314,10 +315,10 @@ func (r *runner) checkpoint(ctx context.Context) (*difference, error) {
 	return nil, nil
 }
 
-// loses reports whether any etcd system has cancelled w before it sent w an event or a progress notification.
-func (r *runner) loses(w *watched) bool {
+// isLost reports whether an etcd system has cancelled w without sending any event or progress notification.
+func (r *runner) isLost(w *watched) bool {
 	for i, s := range r.systems {
-		if in := s.lanes[w.lane].inbox(w.number); !w.over && in.ended != nil && !in.synced && (i == 0 || s.lax) {
+		if in := s.lanes[w.lane].inbox(w.number); !w.startCompacted && in.cancelResp != nil && !in.synced && (i == 0 || s.lax) {
 			return true
 		}
 	}
@@ -356,7 +357,7 @@ func (s *system) collect(
 		for number, w := range r.watches {
 			if w.lane == n {
 				mine[number] = w
-				quiet = quiet && !w.over && !w.lost && w.req.StartRevision <= head
+				quiet = quiet && !w.startCompacted && !w.lost && w.req.StartRevision <= head
 			}
 		}
 		// Request progress before the events have arrived, to check that the notification does not overtake them.
@@ -369,15 +370,15 @@ func (s *system) collect(
 			}
 		}
 		var missing string
-		if err := l.until(ctx, func() bool {
+		if err := l.waitUntil(ctx, func() bool {
 			missing = ""
 			for number, w := range mine {
 				in := l.byNumber[number]
-				if w.lost || !w.over && in.ended != nil {
+				if w.lost || !w.startCompacted && in.cancelResp != nil {
 					continue
 				}
-				if w.over && in.ended == nil || !w.over && (in.partial || len(in.events) < len(want[number])) {
-					missing = fmt.Sprintf("watch number %d has %d events of %d, ended %t", number, len(in.events), len(want[number]), in.ended != nil)
+				if w.startCompacted && in.cancelResp == nil || !w.startCompacted && (in.partial || len(in.events) < len(want[number])) {
+					missing = fmt.Sprintf("watch number %d has %d events of %d, ended %t", number, len(in.events), len(want[number]), in.cancelResp != nil)
 					return false
 				}
 			}
@@ -400,12 +401,12 @@ func (s *system) collect(
 			in.synced = in.synced || ask || len(in.events) > 0
 			in.dropped += len(in.events)
 			in.events = nil
-			if in.ended != nil {
-				ends[number] = normal(nil, answer{resp: proto.Clone(in.ended)}).String()
+			if in.cancelResp != nil {
+				ends[number] = normal(nil, answer{resp: proto.Clone(in.cancelResp)}).String()
 			}
 		}
-		r.count(len(l.told), l.fragments)
-		l.told, l.fragments = nil, 0
+		r.count(len(l.notes), l.fragments)
+		l.notes, l.fragments = nil, 0
 		l.mu.Unlock()
 	}
 	return nil
@@ -448,13 +449,13 @@ func (s *system) awaitProgress(ctx context.Context, l *lane, head int64) error {
 func (l *lane) checkNotes(mine map[int]*watched, head int64, want map[int][]*mvccpb.Event) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	for _, n := range l.told {
+	for _, n := range l.notes {
 		if n.revision > head {
 			return fmt.Errorf("progress reports revision %d, but the last revision is %d", n.revision, head)
 		}
-		for number, had := range n.had {
+		for number, had := range n.eventCounts {
 			w := mine[number]
-			if w == nil || w.over || w.lost {
+			if w == nil || w.startCompacted || w.lost {
 				continue // The watch was cancelled, or is about to be.
 			}
 			in := l.byNumber[number]

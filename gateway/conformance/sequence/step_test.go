@@ -21,8 +21,7 @@ import (
 type step struct {
 	// member is the index of the member that receives the request.
 	member int
-	// req is a request of one of the types that the function send handles, or a WatchCreateRequest or
-	// WatchCancelRequest.
+	// req is a WatchCreateRequest, a WatchCancelRequest, or any request type that send() supports.
 	req proto.Message
 	// op is the same request in the model's form, or nil if the model does not need it.
 	op evaluate.Op
@@ -104,8 +103,8 @@ func (a answer) equal(b answer) bool {
 	return proto.Equal(a.resp, b.resp)
 }
 
-// give converts a call's results to an answer.
-func give[R proto.Message](r R, err error) answer {
+// toAnswer converts a call's results to an answer.
+func toAnswer[R proto.Message](r R, err error) answer {
 	if err != nil {
 		return answer{err: err}
 	}
@@ -120,27 +119,27 @@ func send(ctx context.Context, conn *grpc.ClientConn, s step) answer {
 		if s.stream {
 			return rangeStream(ctx, kv, r)
 		}
-		return give(kv.Range(ctx, r))
+		return toAnswer(kv.Range(ctx, r))
 	case *pb.PutRequest:
-		return give(kv.Put(ctx, r))
+		return toAnswer(kv.Put(ctx, r))
 	case *pb.DeleteRangeRequest:
-		return give(kv.DeleteRange(ctx, r))
+		return toAnswer(kv.DeleteRange(ctx, r))
 	case *pb.TxnRequest:
-		return give(kv.Txn(ctx, r))
+		return toAnswer(kv.Txn(ctx, r))
 	case *pb.CompactionRequest:
-		return give(kv.Compact(ctx, r))
+		return toAnswer(kv.Compact(ctx, r))
 	case *pb.LeaseGrantRequest:
-		return give(lease.LeaseGrant(ctx, r))
+		return toAnswer(lease.LeaseGrant(ctx, r))
 	case *pb.LeaseRevokeRequest:
-		return give(lease.LeaseRevoke(ctx, r))
+		return toAnswer(lease.LeaseRevoke(ctx, r))
 	case *pb.LeaseTimeToLiveRequest:
-		return give(lease.LeaseTimeToLive(ctx, r))
+		return toAnswer(lease.LeaseTimeToLive(ctx, r))
 	case *pb.LeaseLeasesRequest:
-		return give(lease.LeaseLeases(ctx, r))
+		return toAnswer(lease.LeaseLeases(ctx, r))
 	case *pb.LeaseKeepAliveRequest:
 		return keepAlive(ctx, lease, r)
 	case *pb.HashKVRequest:
-		return give(pb.NewMaintenanceClient(conn).HashKV(ctx, r))
+		return toAnswer(pb.NewMaintenanceClient(conn).HashKV(ctx, r))
 	default:
 		return answer{err: fmt.Errorf("%T can not be sent", r)}
 	}
@@ -175,7 +174,7 @@ func keepAlive(ctx context.Context, lease pb.LeaseClient, r *pb.LeaseKeepAliveRe
 	if err := stream.Send(r); err != nil {
 		return answer{err: err}
 	}
-	a := give(stream.Recv())
+	a := toAnswer(stream.Recv())
 	if err := stream.CloseSend(); err != nil && a.err == nil {
 		a.err = err
 	}

@@ -42,7 +42,7 @@ type system struct {
 	servers []*server.Server
 	conns   []*grpc.ClientConn
 	lanes   []*lane
-	// settled holds, for each member, the revision that it is known to have reached.
+	// settled holds the latest revision that each member is known to have reached.
 	settled []int64
 	// settles counts how often settle had to wait for a lagging member.
 	settles int
@@ -102,8 +102,8 @@ func (s *system) logs() string {
 	return b.String()
 }
 
-// asked returns the index of the member that receives a step. Each watch stream is tied to one member.
-func (s *system) asked(st step) int {
+// memberFor returns the index of the member that receives a step. Each watch stream is tied to one member.
+func (s *system) memberFor(st step) int {
 	switch st.req.(type) {
 	case *pb.WatchCreateRequest, *pb.WatchCancelRequest:
 		return st.lane % s.members
@@ -149,7 +149,7 @@ func (s *system) settle(ctx context.Context, member int, revision int64, force b
 
 // do sends a step.
 func (s *system) do(ctx context.Context, st step) answer {
-	member := s.asked(st)
+	member := s.memberFor(st)
 	switch r := st.req.(type) {
 	case *pb.WatchCreateRequest:
 		return s.lanes[st.lane].create(ctx, st.watch, r)

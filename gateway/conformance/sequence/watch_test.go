@@ -29,16 +29,16 @@ type lane struct {
 	nextID int64
 	// progress is the last revision that was reported for the whole stream.
 	progress int64
-	// told holds the progress notifications since the last checkpoint.
-	told      []note
+	// notes holds the progress notifications since the last checkpoint.
+	notes     []note
 	fragments int
 }
 
-// note records a progress notification: its revision, and how many events each watch had received by then. If the
-// notification was sent to a single watch, only that watch is recorded.
+// note records a progress notification.
 type note struct {
 	revision int64
-	had      map[int]int
+	// eventCounts holds how many events each notified watch had received by then, indexed by watch number.
+	eventCounts map[int]int
 }
 
 // inbox holds the responses of one watch.
@@ -52,8 +52,8 @@ type inbox struct {
 	last    int64
 	// synced is set once the server has sent the watch an event or progress.
 	synced bool
-	// ended is the response that cancelled the watch because of a compaction.
-	ended *pb.WatchResponse
+	// cancelResp is the response that cancelled the watch because of a compaction.
+	cancelResp *pb.WatchResponse
 	// partial is set while further fragments of a response are expected.
 	partial bool
 }
@@ -117,22 +117,22 @@ func (l *lane) take(r *pb.WatchResponse) error {
 		l.progress = max(l.progress, r.Header.Revision)
 		n := note{r.Header.Revision, map[int]int{}}
 		for number, w := range l.byNumber {
-			n.had[number] = w.dropped + len(w.events)
+			n.eventCounts[number] = w.dropped + len(w.events)
 		}
-		l.told = append(l.told, n)
+		l.notes = append(l.notes, n)
 		return nil
 	}
 	w := l.byID[r.WatchId]
 	switch {
 	case w == nil:
 		return fmt.Errorf("a response for watch id %d, which does not exist: %v", r.WatchId, r)
-	case w.ended != nil:
+	case w.cancelResp != nil:
 		return fmt.Errorf("a response for watch id %d after its end: %v", r.WatchId, r)
 	case r.Canceled:
-		w.ended = r
+		w.cancelResp = r
 		return nil
 	case len(r.Events) == 0:
-		l.told = append(l.told, note{r.Header.Revision, map[int]int{w.number: w.dropped + len(w.events)}})
+		l.notes = append(l.notes, note{r.Header.Revision, map[int]int{w.number: w.dropped + len(w.events)}})
 		return nil
 	}
 	if r.Fragment {
@@ -226,11 +226,11 @@ func (l *lane) inbox(number int) inbox {
 	return *l.byNumber[number]
 }
 
-// until waits for the given function to return true. It calls that function with l.mu held.
-func (l *lane) until(ctx context.Context, holds func() bool) error {
+// waitUntil blocks until cond returns true. It calls cond with l.mu held.
+func (l *lane) waitUntil(ctx context.Context, cond func() bool) error {
 	for {
 		l.mu.Lock()
-		ok, err := holds(), l.err
+		ok, err := cond(), l.err
 		l.mu.Unlock()
 		switch {
 		case ok:

@@ -48,9 +48,11 @@ func (b *Binary) Close() error {
 	return os.RemoveAll(b.built)
 }
 
-// Resolve finds the program that the environment selects. With PEBBLEDASH_CONFORMANCE_TARGET=etcd it returns the etcd
-// that benchmarks/peers/build.sh builds and caches. Otherwise it tries, in order: PEBBLEDASH_BINARY, an existing
-// bin/pebbledash of this module, and a fresh build of cmd/pebbledash. The caller must close the Binary.
+// Resolve finds the program under test. The caller must close the Binary. The first match wins:
+//  1. etcd from benchmarks/peers/build.sh, if PEBBLEDASH_CONFORMANCE_TARGET=etcd
+//  2. the path in PEBBLEDASH_BINARY
+//  3. this module's bin/pebbledash
+//  4. a fresh build of cmd/pebbledash
 func Resolve(ctx context.Context) (*Binary, error) {
 	switch target := Target(os.Getenv(TargetVariable)); target {
 	case Etcd:

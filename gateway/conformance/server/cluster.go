@@ -32,9 +32,11 @@ func InitialCluster(peerURLs []string) string {
 // MemberName returns the name of the member with index i: m1 for 0, m2 for 1, and so on.
 func MemberName(i int) string { return fmt.Sprintf("m%d", i+1) }
 
-// StartCluster starts a new cluster of n members, m1 to mn, and returns when all serve clients. Each member's data
-// directory and log are in cfg.DataDir, and are named after the member. If cfg.LogPath is set, the log is that
-// path with the name appended. If one member fails to start, all are killed.
+// StartCluster starts a new cluster of n members, m1 to mn, and waits until all serve clients. If one member fails to
+// start, all are killed.
+//
+// Member m1 uses the data directory <cfg.DataDir>/m1. It logs to <cfg.LogPath>-m1, or by default to
+// <cfg.DataDir>/m1.log.
 func StartCluster(ctx context.Context, cfg Config, n int) ([]*Server, error) {
 	urls, err := FreeURLs(2 * n)
 	if err != nil {

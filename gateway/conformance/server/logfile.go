@@ -11,9 +11,9 @@ const readyLine = "ready to serve client requests"
 
 // logFile writes a process's stdout and stderr to a file, and watches for readyLine.
 type logFile struct {
-	file  *os.File
-	ready chan struct{} // closed when readyLine has been seen
-	line  func([]byte)  // called with every line; may be nil
+	file   *os.File
+	ready  chan struct{} // closed when readyLine has been seen
+	onLine func([]byte)  // called with every line; may be nil
 
 	// Only Write uses the fields below.
 	seen bool
@@ -26,13 +26,13 @@ func openLog(path string, line func([]byte)) (*logFile, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &logFile{file: f, ready: make(chan struct{}), line: line}, nil
+	return &logFile{file: f, ready: make(chan struct{}), onLine: line}, nil
 }
 
 // Write implements io.Writer. It is called by the one goroutine that copies
 // the process's output.
 func (l *logFile) Write(p []byte) (int, error) {
-	// Write to the file first, so that the line is already there when l.line is called.
+	// Write to the file first, so that the line is already there when l.onLine is called.
 	n, err := l.file.Write(p)
 	l.rest = append(l.rest, p...)
 	for {
@@ -50,8 +50,8 @@ func (l *logFile) take(line []byte) {
 		l.seen = true
 		close(l.ready)
 	}
-	if l.line != nil {
-		l.line(line)
+	if l.onLine != nil {
+		l.onLine(line)
 	}
 }
 

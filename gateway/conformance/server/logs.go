@@ -1,8 +1,7 @@
 package server
 
-// LogArgs returns the flags that set the length of a member's raft logs. With short logs, a member needs a
-// snapshot after a brief downtime, and members flush their state often. These events otherwise take minutes or
-// hours to occur.
+// LogArgs returns the flags that set the length of a member's raft logs. Short logs make snapshots and state flushes
+// frequent. A test would otherwise wait minutes or hours for them.
 func LogArgs(target Target, short bool) []string {
 	if !short {
 		return []string{"--snapshot-count=1000"}

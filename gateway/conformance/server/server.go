@@ -108,8 +108,8 @@ type Server struct {
 	startup time.Duration
 }
 
-// New returns a member without starting it. There is no process until Restart or Begin is called. Before that, Kill
-// does nothing, and the other methods that use the process must not be called.
+// New returns a member that is not started yet. Call Restart or Begin before any other method that needs the process.
+// Only Kill is safe to call earlier.
 func New(cfg Config) (*Server, error) {
 	if err := cfg.complete(); err != nil {
 		return nil, err
@@ -117,8 +117,8 @@ func New(cfg Config) (*Server, error) {
 	return &Server{cfg: cfg, clk: clock.Real{}}, nil
 }
 
-// Start starts a member and returns when it serves clients. It fails if the process exits, ctx is done, or a
-// minute passes first. The error then quotes the end of the log.
+// Start starts a member and waits up to a minute until it serves clients. It gives up if the process exits or ctx is
+// done. The error quotes the end of the log.
 func Start(ctx context.Context, cfg Config) (*Server, error) {
 	s, err := New(cfg)
 	if err != nil {
@@ -234,8 +234,9 @@ func (s *Server) Kill() error {
 	return nil
 }
 
-// Stop sends SIGTERM, waits until the process has exited, and returns its state. For etcd, the state reports the
-// signal and no exit code. After stopTimeout, Stop kills the process and returns an error.
+// Stop sends SIGTERM and waits for the process to exit. After stopTimeout, it kills the process and returns an error.
+//
+// etcd dies from the signal, so its ProcessState has no exit code.
 func (s *Server) Stop() (*os.ProcessState, error) {
 	p := s.current()
 	if err := p.signal(syscall.SIGTERM); err != nil {

@@ -29,8 +29,9 @@ func RunTests(m *testing.M, target **Binary) int {
 	return code
 }
 
-// Run starts a member for a test, on a fresh data directory unless cfg names one, and kills it when the test ends.
-// A failed test shows the end of the member's log; `go test -artifacts` keeps the whole log.
+// Run starts a member and kills it when the test ends. cfg.DataDir defaults to a fresh directory.
+//
+// A failed test prints the end of the member's log. `go test -artifacts` keeps the whole log.
 func Run(tb testing.TB, cfg Config) *Server {
 	tb.Helper()
 	place(tb, &cfg)

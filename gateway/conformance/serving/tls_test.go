@@ -29,8 +29,8 @@ const (
 	loaders  = 4
 )
 
-// secure returns the configuration of a member that requires client certificates on all its URLs. The member reads
-// its own certificates from f. ops is its metrics URL.
+// secure returns the configuration and the metrics URL of a member that requires client certificates on all its
+// listeners. The certificate files are in f.
 func secure(t *testing.T, f folder) (cfg server.Config, ops string) {
 	t.Helper()
 	urls, err := server.FreeURLs(3)
@@ -83,14 +83,14 @@ func shown(t *testing.T, endpoint string, config *tls.Config) (string, error) {
 	return conn.(*tls.Conn).ConnectionState().PeerCertificates[0].Subject.CommonName, nil
 }
 
-// refused waits until a server rejects the client with an error that contains the text in the parameter "why".
-func refused(t *testing.T, endpoint string, config *tls.Config, why string) {
+// waitRefused waits until a server rejects the client with an error that contains wantText.
+func waitRefused(t *testing.T, endpoint string, config *tls.Config, wantText string) {
 	t.Helper()
 	var err error
 	require.Eventually(t, func() bool {
 		err = refusal(t, endpoint, config)
-		return err != nil && strings.Contains(err.Error(), why)
-	}, patience, pause, "%s does not say %q", endpoint, why)
+		return err != nil && strings.Contains(err.Error(), wantText)
+	}, patience, pause, "%s does not say %q", endpoint, wantText)
 }
 
 // refusal returns the error with which a server rejects a client. If the server accepts the client, refusal returns a
@@ -171,16 +171,15 @@ func (l *load) put(key string) {
 	}
 }
 
-// during calls the given function while the load runs. It waits for some requests to complete before the call, and
-// again after it.
-func (l *load) during(change func()) {
+// during calls fn while the load runs. It lets several requests complete before and after the call.
+func (l *load) during(fn func()) {
 	l.t.Helper()
 	for range 2 {
 		before := l.puts.Load()
 		require.Eventually(l.t, func() bool { return l.stopping.Load() || l.puts.Load() >= before+4*loaders }, patience, pause)
-		if change != nil {
-			change()
-			change = nil
+		if fn != nil {
+			fn()
+			fn = nil
 		}
 	}
 }
@@ -241,8 +240,8 @@ func TestRotationUnderLoad(t *testing.T) {
 	f.trust(t, "ca.crt", second)
 	// Every listener refuses a certificate that the first CA has signed, and sends the reason.
 	for _, e := range endpoints {
-		refused(t, e, as(&old), "tls: unknown certificate authority")
-		refused(t, e, &tls.Config{RootCAs: pool(second)}, "tls: certificate required")
+		waitRefused(t, e, as(&old), "tls: unknown certificate authority")
+		waitRefused(t, e, &tls.Config{RootCAs: pool(second)}, "tls: certificate required")
 	}
 	l.during(nil)
 	l.stop()
@@ -333,8 +332,8 @@ func startSecureCluster(t *testing.T, f folder) []*server.Server {
 	return members
 }
 
-// With --auto-tls a member generates its own certificates, and keeps them across a restart. A client can connect if
-// it trusts them or skips verification.
+// With --auto-tls a member generates its own certificates and reuses them after a restart. A client must trust these
+// certificates or skip verification.
 func TestAutoTLS(t *testing.T) {
 	cfg, ops := secure(t, folder(t.TempDir()))
 	cfg.Args = []string{"--auto-tls", "--peer-auto-tls", "--listen-metrics-urls=" + ops}

@@ -271,8 +271,8 @@ func TestBackupBesideWrites(t *testing.T) {
 	run(t, binary, "backup", "verify", "--repository="+repository)
 }
 
-// enough is the number of MiB that a test writes to make LSM compactions rewrite tables.
-const enough = 48
+// compactionMiB is the number of MiB that a test writes to make LSM compactions rewrite tables.
+const compactionMiB = 48
 
 // fillLarge writes mib MiB of incompressible values.
 func fillLarge(t *testing.T, c *clientv3.Client, mib int) {
@@ -303,7 +303,7 @@ func TestBackupIsIncremental(t *testing.T) {
 	ps := places(t, 1)
 	source := start(t, binary, filepath.Join(folder, "source"), ps, 0)
 	c := client(t, ps[0].client, "")
-	fillLarge(t, c, enough)
+	fillLarge(t, c, compactionMiB)
 	first := backup(t, binary, ps[0].client, repository)
 	before := stored(t, repository)
 	_, err := c.Put(t.Context(), "one", "more")
@@ -331,7 +331,7 @@ func TestBackupIsIncremental(t *testing.T) {
 	restored := start(t, binary, filepath.Join(folder, "restored"), ps, 0)
 	r, err := client(t, ps[0].client, "").Get(t.Context(), "\x00", clientv3.WithFromKey(), clientv3.WithCountOnly())
 	require.NoError(t, err)
-	require.EqualValues(t, enough*4+1, r.Count)
+	require.EqualValues(t, compactionMiB*4+1, r.Count)
 	stop(t, restored)
 }
 

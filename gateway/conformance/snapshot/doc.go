@@ -1,4 +1,6 @@
-// Package snapshot moves data between etcd and Pebbledash, by snapshots in etcd's file format and by live
-// migration, and compares everything that a client can see. It does the same with the released versions, and runs
-// clusters of mixed versions (released_test.go). It has only tests.
+// Package snapshot tests moving data between etcd and Pebbledash, by snapshot files and by live migration. After a
+// move, it compares everything that a client can see.
+//
+// It also tests moves to and from released versions, and clusters of mixed versions (released_test.go). The package has
+// only tests.
 package snapshot

@@ -13,8 +13,8 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/conformance/server"
 )
 
-// TestFinishWhileLeasesEnd revokes a lease in the source at each step of "migrate finish", as a leader does when a
-// lease expires. The command must not count this as a write, but must count a client's deletion of a leased key.
+// TestFinishWhileLeasesEnd checks that "migrate finish" does not mistake an expiring lease for a write to the source. A
+// client's deletion of a leased key must still count as a write.
 func TestFinishWhileLeasesEnd(t *testing.T) {
 	t.Parallel()
 	eachSource(t, testLeasesEnd)
@@ -34,21 +34,21 @@ func testLeasesEnd(t *testing.T, b binaries, from, to string) {
 	_, done := mirror.start()
 	waitForText(t, mirror.output, "in step")
 
-	// finish runs "migrate finish". It calls before[method] just before the destination first receives that
-	// method.
-	finish := func(before map[string]func() error) (string, error) {
+	// finish runs "migrate finish". hooks maps gRPC method names to functions. Each function runs just before the first
+	// call of its method reaches the destination.
+	finish := func(hooks map[string]func() error) (string, error) {
 		var mu sync.Mutex
 		out, err := newMigration(t, b, from, relay(t, to, func(method string, _ int) bool {
 			mu.Lock()
 			defer mu.Unlock()
-			if change, ok := before[method]; ok && change() == nil {
-				delete(before, method)
+			if change, ok := hooks[method]; ok && change() == nil {
+				delete(hooks, method)
 			}
 			return true
 		})).finish()
 		mu.Lock()
 		defer mu.Unlock()
-		require.Empty(t, before, out)
+		require.Empty(t, hooks, out)
 		return out, err
 	}
 	out, err := finish(map[string]func() error{
@@ -57,8 +57,7 @@ func testLeasesEnd(t *testing.T, b binaries, from, to string) {
 	require.Error(t, err, out)
 	require.Contains(t, out, "still receiving writes")
 
-	// Write to the source after the last check of "migrate finish", and let the running migration copy the write before
-	// the migration ends.
+	// Write to the source after the command's last check. Delay the Finish call until the write has been copied.
 	dst := client(t, to, "")
 	out, err = finish(map[string]func() error{"Finish": func() error {
 		put, err := source.Put(t.Context(), "copied", "1")
@@ -85,6 +84,7 @@ func testLeasesEnd(t *testing.T, b binaries, from, to string) {
 	end := func(i int) func() error {
 		return func() error { _, err := source.Revoke(t.Context(), leases[i]); return err }
 	}
+	// Revoke a lease at each step of the command, as a leader does when a lease expires.
 	out, err = finish(map[string]func() error{"LeaseTimeToLive": end(0), "HashKV": end(1), "Finish": end(2)})
 	require.NoError(t, err, out)
 	left, err := client(t, to, "").Get(t.Context(), "/registry/events/0", clientv3.WithRange("/registry/events/2"))
@@ -94,8 +94,8 @@ func testLeasesEnd(t *testing.T, b binaries, from, to string) {
 	require.NoError(t, <-done, "a write after finish must not make the mirror fail")
 }
 
-// TestFinishNeedsRoom migrates to a member whose quotas are too small. migrate must warn while clients still use the
-// source, and "migrate finish" must fail. The migration must continue after a restart with larger quotas.
+// TestFinishNeedsRoom migrates to a member whose quotas are too small. The running migration must warn, and "migrate
+// finish" must fail. After a restart with larger quotas, "migrate finish" must succeed.
 func TestFinishNeedsRoom(t *testing.T) {
 	t.Parallel()
 	b := resolve(t)

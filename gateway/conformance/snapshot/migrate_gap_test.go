@@ -23,8 +23,7 @@ func mirrorOnce(t *testing.T, b binaries, from, to string) {
 	kill()
 }
 
-// TestMigrationRefusesRestoredSource restores the source from an old snapshot, with a bumped revision. This rolls a key
-// back, but to a client it looks like a compaction. The migrate command must refuse to continue.
+// TestMigrationRefusesRestoredSource checks that a migration stops if the source is restored from an old snapshot.
 func TestMigrationRefusesRestoredSource(t *testing.T) {
 	t.Parallel()
 	b := resolve(t)
@@ -39,6 +38,7 @@ func TestMigrationRefusesRestoredSource(t *testing.T) {
 	mirrorOnce(t, b, from[0].client, to[0].client)
 	require.NoError(t, old.Kill())
 
+	// The restore rolls key "a" back. With a bumped revision, clients see only what looks like a compaction.
 	dir := restoreEach(t, from, bumped([]string{b.etcdutl, "snapshot", "restore", file}, 1000))
 	defer server.End(t, startAll(t, b.etcd, dir, from)[0])
 	m := newMigration(t, b, from[0].client, to[0].client)
@@ -47,10 +47,8 @@ func TestMigrationRefusesRestoredSource(t *testing.T) {
 	require.Error(t, <-done)
 }
 
-// TestMigrationGapSurvivesLateBatch simulates a batch that a killed migrate process has sent, and that arrives late. By
-// then the next process is filling a gap, which is a range of revisions that the source has compacted. The late batch
-// takes the revision at which that process had planned to write the gap's deletions. The test also verifies a backup
-// taken while the gap is being filled.
+// TestMigrationGapSurvivesLateBatch checks that a late batch from a killed migrate process does not disturb the next
+// process while it fills a gap. A gap is a range of revisions that the source has compacted.
 func TestMigrationGapSurvivesLateBatch(t *testing.T) {
 	t.Parallel()
 	b := resolve(t)
@@ -78,6 +76,7 @@ func TestMigrationGapSurvivesLateBatch(t *testing.T) {
 	}))
 	m.start()
 	require.Eventually(t, func() bool { return batches.Load() > 0 }, patience, 20*time.Millisecond)
+	// Send the late batch. It takes the revision that the running process has planned for the gap's deletions.
 	late, err := migrationpb.NewMigrationClient(dst.ActiveConnection()).Mirror(t.Context())
 	require.NoError(t, err)
 	require.NoError(t, late.Send(&migrationpb.MirrorRequest{
@@ -89,6 +88,7 @@ func TestMigrationGapSurvivesLateBatch(t *testing.T) {
 	_, err = late.Recv()
 	require.NoError(t, err)
 
+	// A backup must be valid even if the gap is only partly filled.
 	gate <- struct{}{}
 	require.Eventually(t, func() bool { return revisionOf(t, dst) > 4 }, patience, 20*time.Millisecond)
 	middle, repository := revisionOf(t, dst), filepath.Join(t.TempDir(), "repository")

@@ -54,8 +54,8 @@ func eachSource(t *testing.T, test func(t *testing.T, b binaries, from, to strin
 	}
 }
 
-// TestMigrationResumesAfterCompactions kills migrate twice during its initial copy, and once after it has caught up.
-// Each time the source changes keys that were copied, and compacts these changes away. Nothing may be copied twice.
+// TestMigrationResumesAfterCompactions checks that a killed migration resumes without copying anything twice. After
+// each kill, the source changes keys that were already copied, and then compacts.
 func TestMigrationResumesAfterCompactions(t *testing.T) {
 	t.Parallel()
 	eachSource(t, testResumes)
@@ -96,6 +96,7 @@ func testResumes(t *testing.T, b binaries, from, to string) {
 		budget.Store(large * values / 2)
 		before := revisionOf(t, dst)
 		kill, _ := m.start()
+		// Kill migrate during its initial copy. Only in the last round, let it catch up first.
 		if round < rounds-1 {
 			require.Eventually(t, func() bool { return revisionOf(t, dst) > before }, patience, 20*time.Millisecond)
 			require.Less(t, revisionOf(t, dst), filled)
@@ -134,9 +135,8 @@ func testResumes(t *testing.T, b binaries, from, to string) {
 	run(t, b.pebbledash, "backup", "verify", "--repository="+repository)
 }
 
-// TestSecondMigrationWaitsForTheCopy blocks the initial copy while the source takes a write. A second migrate process
-// with the same work directory must wait. Neither process may report "in step" at the revision of the copied snapshot,
-// because the source is already past it.
+// TestSecondMigrationWaitsForTheCopy starts a second migrate process in the same work directory during the initial
+// copy. The second process must wait.
 func TestSecondMigrationWaitsForTheCopy(t *testing.T) {
 	t.Parallel()
 	b := resolve(t)
@@ -160,5 +160,6 @@ func TestSecondMigrationWaitsForTheCopy(t *testing.T) {
 	m.start()
 	waitForText(t, m.output, "is still copying")
 	release()
+	// The copy ends at revision 2, but the source has moved on. Neither process may report "in step" there.
 	require.NotContains(t, waitForText(t, m.output, "in step"), "in step at revision 2")
 }

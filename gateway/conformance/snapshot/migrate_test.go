@@ -227,8 +227,8 @@ func compact(t *testing.T, c *clientv3.Client, back int64) {
 	require.NoError(t, err)
 }
 
-// TestMigration migrates from an etcd that takes writes to three Pebbledash members. Meanwhile it kills the migrate
-// command and one member.
+// TestMigration migrates from etcd to three Pebbledash members while clients write to etcd. Meanwhile it kills the
+// migrate command and one member.
 func TestMigration(t *testing.T) {
 	if testing.Short() {
 		t.Skip("starts four members")
@@ -396,8 +396,8 @@ func TestMigrationKeepsLeases(t *testing.T) {
 	}
 }
 
-// TestMigrationOfLargeRevisions migrates a deletion so large that it arrives in several messages. No other change
-// follows the deletion. The test runs with etcd and with Pebbledash as the source.
+// TestMigrationOfLargeRevisions migrates a deletion so large that it arrives in several messages. The deletion is the
+// source's last change.
 func TestMigrationOfLargeRevisions(t *testing.T) {
 	if testing.Short() {
 		t.Skip("starts four members")
@@ -409,8 +409,7 @@ func TestMigrationOfLargeRevisions(t *testing.T) {
 			startNew(t, binary, from)
 			startNew(t, b.pebbledash, to)
 			source, dst := client(t, from[0].client, ""), client(t, to[0].client, "")
-			// Use few but long keys, because the time that etcd needs to fragment a message grows with the square of
-			// the number of events.
+			// Use few but long keys: etcd's time to fragment a message is quadratic in the number of events.
 			const keys, atOnce = 3000, 100
 			for i := 0; i < keys; i += atOnce {
 				var puts []clientv3.Op

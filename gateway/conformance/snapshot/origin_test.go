@@ -54,8 +54,8 @@ func byRelease(t *testing.T, command []string) []string {
 	return append([]string{old.Path}, command[1:]...)
 }
 
-// restoreEach runs commands[i] to restore the data directory of member i, and returns the directories' common
-// prefix, for startAll. A nil command leaves the member without data.
+// restoreEach restores the data directory of member i with commands[i], skipping nil commands. It returns the directory
+// prefix to pass to startAll.
 func restoreEach(t *testing.T, ps []place, commands ...[]string) (dir string) {
 	t.Helper()
 	dir = filepath.Join(t.TempDir(), "m")
@@ -88,8 +88,7 @@ const (
 	refusalText = "restore all members from the same backup"
 )
 
-// requireRefusal waits until s has logged a refusal because the members were restored from different data. s must not
-// serve.
+// requireRefusal waits until s logs that the members were restored from different data. It fails if s serves clients.
 func requireRefusal(t *testing.T, s *server.Server) {
 	t.Helper()
 	log := waitForText(t, s.LogPath(), refusalText, readyText)
@@ -119,9 +118,8 @@ func TestDifferentRestoresMakeNoCluster(t *testing.T) {
 	}
 }
 
-// TestEqualRestoresMakeACluster restores two members from one backup, with different versions of the program, and
-// a third from another backup. The first two serve, and accept a new member. All of them refuse the third until it
-// is restored from the right backup.
+// TestEqualRestoresMakeACluster checks that two members restored from the same backup form a cluster, even if different
+// versions restored them. A member restored from another backup is refused.
 func TestEqualRestoresMakeACluster(t *testing.T) {
 	t.Parallel()
 	b := resolve(t)
@@ -137,6 +135,7 @@ func TestEqualRestoresMakeACluster(t *testing.T) {
 	for _, s := range first {
 		waitForText(t, s.LogPath(), readyText)
 	}
+	// A new member can join, and it also refuses the odd member.
 	_, err := client(t, ps[0].client, "").MemberAddAsLearner(t.Context(), []string{ps[3].peer})
 	require.NoError(t, err)
 	joined := begin(t, b.pebbledash, dir, ps, 3, "--initial-cluster-state=existing")
@@ -145,15 +144,14 @@ func TestEqualRestoresMakeACluster(t *testing.T) {
 
 	requireRefusal(t, odd)
 	require.NoError(t, odd.Kill())
-	// The released version can run on data that the current version has restored. A member of the released version does
-	// not tell the other members where its data came from.
+	// Restore the odd member from the right backup, and run it with the released version. The others must accept it,
+	// although that version does not report where its data came from.
 	mended := begin(t, byRelease(t, right)[0], restoreEach(t, ps[:3], nil, nil, right), ps[:3], 2)
 	waitForText(t, mended.LogPath(), readyText)
 }
 
-// TestCorruptCheckSeesDifferentRestores upgrades a cluster that the release at commit c6eac26 has formed from different
-// backups. The members are compacted at different revisions. After the upgrade, the corruption check must raise an
-// alarm for the member whose backup differs from that of the other two.
+// TestCorruptCheckSeesDifferentRestores checks that the corruption check raises an alarm for a member that was restored
+// from a different backup than the other two. The members are compacted at different revisions.
 func TestCorruptCheckSeesDifferentRestores(t *testing.T) {
 	t.Parallel()
 	b := resolve(t)
@@ -174,6 +172,7 @@ func TestCorruptCheckSeesDifferentRestores(t *testing.T) {
 				waitForText(t, members[1].LogPath(), readyText)
 				return append(members, begin(t, binary, dir, ps, 2, args...))
 			}
+			// Form the cluster with the release at commit c6eac26, which accepts the odd member. Then upgrade it.
 			members := startInOrder(older[0])
 			waitForText(t, members[2].LogPath(), readyText)
 			odd, err := client(t, ps[2].client, "").Status(t.Context(), ps[2].client)

@@ -16,10 +16,11 @@ import (
 	"google.golang.org/protobuf/types/known/emptypb"
 )
 
-// relay starts a proxy that forwards gRPC calls to a member, and returns the proxy's URL. Before the proxy forwards a
-// client's message, it calls the function pass with the method's short name and the message's size. If that returns
-// false, the proxy drops this message and the client's later messages in the same gRPC call.
-func relay(t *testing.T, url string, pass func(method string, size int) bool) string {
+// relay starts a gRPC proxy for the member at url, and returns the proxy's URL.
+//
+// The proxy calls allowFn before it forwards each client message. If allowFn returns false, the proxy drops that
+// message and the rest of the client's stream.
+func relay(t *testing.T, url string, allowFn func(method string, size int) bool) string {
 	t.Helper()
 	conn, err := grpc.NewClient(strings.TrimPrefix(url, "http://"), grpc.WithTransportCredentials(insecure.NewCredentials()),
 		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(math.MaxInt32)))
@@ -33,7 +34,7 @@ func relay(t *testing.T, url string, pass func(method string, size int) bool) st
 		go func() {
 			var m emptypb.Empty // an Empty keeps any message's fields as unknown fields, and so forwards them
 			for in.RecvMsg(&m) == nil {
-				if !pass(path.Base(method), proto.Size(&m)) || out.SendMsg(&m) != nil {
+				if !allowFn(path.Base(method), proto.Size(&m)) || out.SendMsg(&m) != nil {
 					return
 				}
 			}

@@ -46,13 +46,12 @@ func testReleasedData(t *testing.T, b binaries, old string) {
 		backup(t, binary, one[0].client, dir("repository"), "--user=root:"+password)
 	}
 	var want seen
-	// shows starts a member on the named data directory, and checks that its contents equal want. It runs the callback
-	// before it stops the member.
-	shows := func(binary, data string, then func()) {
+	// checkData starts a member on the named data directory, compares its contents with want, and stops it.
+	checkData := func(binary, data string, beforeStop func()) {
 		t.Helper()
 		s := start(t, binary, dir(data), one, 0)
 		same(t, want, look(t, one[0].client), data)
-		then()
+		beforeStop()
 		stop(t, s)
 	}
 
@@ -67,17 +66,17 @@ func testReleasedData(t *testing.T, b binaries, old string) {
 	for _, step := range []struct{ by, of, made string }{{b.pebbledash, "old", "new"}, {old, "new", ""}} {
 		run(t, step.by, "backup", "verify", "--repository="+dir("repository"))
 		restore(t, step.by, dir(step.of+".db"), dir("snapshot-of-"+step.of), one, 0)
-		shows(step.by, "snapshot-of-"+step.of, func() {})
+		checkData(step.by, "snapshot-of-"+step.of, func() {})
 		fromRepository(t, step.by, dir("repository"), "latest", dir("backup-of-"+step.of), one, 0)
-		shows(step.by, "backup-of-"+step.of, func() {})
+		checkData(step.by, "backup-of-"+step.of, func() {})
 		if step.made != "" {
-			shows(step.by, "data", func() { save(step.by, step.made) })
+			checkData(step.by, "data", func() { save(step.by, step.made) })
 		}
 	}
 }
 
-// TestReleasedDataAfterKill kills a member of each released version three times, and checks its data after each
-// restart. The first restart runs the released version, and the other two run the current version.
+// TestReleasedDataAfterKill checks that data written by a released version survives kills and an upgrade to the current
+// version.
 func TestReleasedDataAfterKill(t *testing.T) {
 	if testing.Short() {
 		t.Skip("may have to build the released versions")

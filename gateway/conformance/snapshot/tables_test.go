@@ -39,9 +39,8 @@ func compactedBytes(t *testing.T, url string) float64 {
 	return n
 }
 
-// count returns the number of files in dir that match pattern and satisfy the given predicate. The predicate must close
-// the file.
-func count(t *testing.T, dir, pattern string, is func(*testing.T, vfs.File, objstorage.Readable) bool) (n int) {
+// count counts the files in dir that match pattern and satisfy matchFn. matchFn must close the file.
+func count(t *testing.T, dir, pattern string, matchFn func(*testing.T, vfs.File, objstorage.Readable) bool) (n int) {
 	t.Helper()
 	paths, err := filepath.Glob(filepath.Join(dir, pattern))
 	require.NoError(t, err)
@@ -50,15 +49,14 @@ func count(t *testing.T, dir, pattern string, is func(*testing.T, vfs.File, objs
 		require.NoError(t, err)
 		source, err := sstable.NewSimpleReadable(f)
 		require.NoError(t, err)
-		if is(t, f, source) {
+		if matchFn(t, f, source) {
 			n++
 		}
 	}
 	return n
 }
 
-// isPackedTable reports whether an sstable has blocks that are compressed in the way that the current version of
-// Pebbledash compresses them.
+// isPackedTable reports whether an sstable has blocks with the current version's compression.
 func isPackedTable(t *testing.T, _ vfs.File, source objstorage.Readable) bool {
 	t.Helper()
 	r, err := sstable.NewReader(t.Context(), source, sstable.ReaderOptions{
@@ -71,8 +69,7 @@ func isPackedTable(t *testing.T, _ vfs.File, source objstorage.Readable) bool {
 	return strings.Contains(p.CompressionStats, sstable.FastestCompression.DataBlocks.String())
 }
 
-// arePackedValues reports whether a blob file has blocks that are compressed in the way that the current version of
-// Pebbledash compresses them.
+// arePackedValues reports whether a blob file has blocks with the current version's compression.
 func arePackedValues(t *testing.T, f vfs.File, source objstorage.Readable) bool {
 	t.Helper()
 	r, err := blob.NewFileReader(t.Context(), source, blob.FileReaderOptions{})
@@ -84,8 +81,8 @@ func arePackedValues(t *testing.T, f vfs.File, source objstorage.Readable) bool 
 	return block.CompressionIndicator(kind[0]).Algorithm() == sstable.FastestCompression.ValueBlocks.Algorithm
 }
 
-// TestReleasedReadsTables checks that an upgraded member can be downgraded while any member still runs the released
-// version. This must work even after the current version has written and merged sstables.
+// TestReleasedReadsTables checks that the released version can read sstables that the current version has written and
+// merged. A downgrade must be possible until all members are upgraded.
 func TestReleasedReadsTables(t *testing.T) {
 	if testing.Short() {
 		t.Skip("may have to build the released version")
