@@ -7,9 +7,9 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/historypb"
 )
 
-// AuthorsFunc returns the users who may have written the version "after". "before" is the previous version of the
-// same key. If the previous version is unknown, "before" is nil or belongs to another key.
-type AuthorsFunc func(before, after *historypb.Version) []*historypb.Author
+// AuthorsFunc returns the users who may have written v. prev is the key's previous version. If that version is unknown,
+// prev is nil or belongs to another key.
+type AuthorsFunc func(prev, v *historypb.Version) []*historypb.Author
 
 // Managers returns the names of the field managers that made the change.
 func (r *Record) Managers() (names []string) {

@@ -41,23 +41,23 @@ type Record struct {
 	Millis int64 `json:"-"`
 }
 
-// Past describes a sequence of versions. It remembers the previous version of the key, to compare the next version
-// with it.
+// Past describes a sequence of versions, by comparing each with the previous version of the same key.
 type Past struct {
 	// Plain returns the note for a value that is not an object.
 	Plain func(key, value []byte) string
-	// Authors looks up the authors of a change, and is set only inside a member. If it is nil, the authors are taken
-	// from the versions themselves.
+	// Authors looks up the authors of a change, and is set only inside a member. If it is nil, Tell uses
+	// Version.Authors.
 	Authors AuthorsFunc
-	// Object is the object in the version that was last passed to Tell. Before is the object in the preceding version.
-	// Each is nil if it is absent or unreadable.
-	Object, Before *unstructured.Unstructured
+	// Object is decoded from the version last passed to Tell. It is nil if that version is a deletion or unreadable.
+	Object *unstructured.Unstructured
+	// Before is like Object, but for the key's previous version.
+	Before *unstructured.Unstructured
 
 	key string
-	// last is the version that was most recently passed to Tell. The flag known is set if that version is a deletion,
-	// or if its value was decoded completely.
-	last  *historypb.Version
-	known bool
+	// last is the version last passed to Tell.
+	last *historypb.Version
+	// lastKnown is set if that version is a deletion or was decoded completely.
+	lastKnown bool
 }
 
 // Tell describes a version, and remembers it for the next call.
@@ -77,12 +77,12 @@ func (p *Past) Tell(v *historypb.Version) *Record {
 	}
 	if v.Deleted {
 		r.What = Deleted
-		p.Object, p.known = nil, true
+		p.Object, p.lastKnown = nil, true
 		return r
 	}
-	before, known := p.Object, p.known
+	before, known := p.Object, p.lastKnown
 	obj, err := objects.Decode(v.Value)
-	p.Object, p.known = obj, err == nil
+	p.Object, p.lastKnown = obj, err == nil
 	if v.Version == 1 {
 		r.What = Created
 	}
@@ -152,8 +152,8 @@ func weight(c objects.Change) int {
 	}
 }
 
-// IsHeartbeat reports whether a key belongs to one of route.Heartbeats: leases and events. "history changes" omits
-// these keys unless the user names their resource. root is --etcd-prefix with a trailing slash.
+// IsHeartbeat reports whether key belongs to a lease or an event (route.Heartbeats). By default, "history changes"
+// omits such keys. root is --etcd-prefix with a trailing slash.
 func IsHeartbeat(root, key string) bool {
 	resource, _, _ := strings.Cut(strings.TrimPrefix(key, root), "/")
 	return slices.Contains(route.Heartbeats(), resource)

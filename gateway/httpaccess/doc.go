@@ -1,6 +1,7 @@
-// Package httpaccess protects the HTTP pages of a member from foreign web pages in a user's browser, as
-// etcd does. It checks the origin of a request (--cors). Without TLS it also checks the host name
-// (--host-whitelist), because a web page can point its own name at the member (DNS rebinding).
+// Package httpaccess keeps foreign websites from reaching a member through a user's browser, as etcd does.
+//
+// It checks the origin of each request (--cors). Without TLS it also checks the host name (--host-whitelist), to
+// prevent DNS rebinding.
 //
 // Package gateway applies a [Policy] to the client ports. Authentication is in gateway/users.
 //

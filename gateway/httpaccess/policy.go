@@ -26,8 +26,7 @@ type Config struct {
 // A Policy decides whether to allow a request, based on its origin and host.
 type Policy struct {
 	origins, hosts []string
-	// protection refuses state-changing requests from pages of other origins; it is nil if all origins are
-	// allowed. CORS is not enough: a browser submits a form without a preflight, and only hides the response.
+	// protection refuses state-changing requests from foreign origins. It is nil if all origins are allowed.
 	protection *http.CrossOriginProtection
 
 	log                          *slog.Logger
@@ -44,6 +43,7 @@ func New(cfg Config) *Policy {
 	if p.AllowsOrigin(wildcard) {
 		return p
 	}
+	// CORS headers are not enough, because browsers submit forms without a preflight. CORS only hides the response.
 	p.protection = http.NewCrossOriginProtection()
 	for _, o := range p.origins {
 		if err := p.protection.AddTrustedOrigin(o); err != nil {

@@ -25,8 +25,8 @@ const (
 	alias = "/v3beta/"
 )
 
-// jsonGrowth bounds the size of a message in JSON, as a multiple of its size in protobuf. This leaves a margin, because
-// base64 grows keys and values only by a factor of 4/3.
+// jsonGrowth is how many times larger a message may be in JSON than in protobuf. Base64 needs only 4/3, and the rest is
+// a margin.
 const jsonGrowth = 2
 
 // errTooLargeJSON stops the reading of a message that exceeds the server's size limit.
@@ -108,7 +108,7 @@ func (h *Handler) init() {
 	}
 	limit := jsonGrowth * int64(h.cfg.MaxMessageBytes)
 	h.handler = h.webSockets(limit, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		r.Body = &boundedBody{ReadCloser: r.Body, max: limit, left: limit}
+		r.Body = &boundedBody{ReadCloser: r.Body, max: limit, remaining: limit}
 		mux.ServeHTTP(w, r)
 	}))
 }
@@ -125,23 +125,22 @@ func (m boundedMarshaler) NewDecoder(r io.Reader) runtime.Decoder {
 		return d
 	}
 	return runtime.DecoderFunc(func(v any) error {
-		body.left = body.max
+		body.remaining = body.max
 		return d.Decode(v)
 	})
 }
 
-// boundedBody is a request body that returns an error once its byte budget, left, is used up. It is not safe for
-// concurrent use.
+// boundedBody is a request body that fails once no bytes remain in its budget. It is not safe for concurrent use.
 type boundedBody struct {
 	io.ReadCloser
-	max, left int64
+	max, remaining int64
 }
 
 func (b *boundedBody) Read(p []byte) (int, error) {
-	if b.left <= 0 {
+	if b.remaining <= 0 {
 		return 0, errTooLargeJSON
 	}
-	n, err := b.ReadCloser.Read(p[:min(int64(len(p)), b.left)])
-	b.left -= int64(n)
+	n, err := b.ReadCloser.Read(p[:min(int64(len(p)), b.remaining)])
+	b.remaining -= int64(n)
 	return n, err
 }

@@ -14,8 +14,8 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
-// Without a WebSocket, a browser cannot keep sending a request while it reads the response. As in etcd, the client's
-// messages form the body of one POST request, and each line of the response becomes a message.
+// WebSockets let a browser stream requests and responses at the same time. As in etcd, the client's messages are joined
+// into the body of one POST request. Each line of the response is sent back as a message.
 
 const (
 	// A browser cannot set headers on a WebSocket. It sends its token in this cookie, or as the protocol

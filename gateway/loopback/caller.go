@@ -23,8 +23,8 @@ var forwarded = []string{
 	rpctypes.TokenFieldNameGRPC, rpctypes.TokenFieldNameSwagger, rpctypes.MetadataClientAPIVersionKey,
 }
 
-// ActFor returns a context for calls on the trusted connection. Until release is called, those calls carry the
-// token, certificate and address of the caller in ctx.
+// ActFor returns a context for calls on the trusted connection, made on behalf of the client in ctx. The calls carry
+// that client's token, certificate and address until release is called.
 func (l *Loopback) ActFor(ctx context.Context) (outgoing context.Context, release func()) {
 	md := metadata.MD{}
 	for _, key := range forwarded {
@@ -40,9 +40,8 @@ func (l *Loopback) ActFor(ctx context.Context) (outgoing context.Context, releas
 	return metadata.NewOutgoingContext(ctx, md), release
 }
 
-// RestorePeer replaces the peer of an incoming loopback call with that of its original caller. On the untrusted
-// connection, it restores only the caller's address, which admission uses to distinguish clients. For a call that did
-// not arrive over the loopback, it returns ctx unchanged.
+// RestorePeer returns a context whose peer is the original caller of a loopback call. For any other call it returns ctx
+// unchanged.
 func (l *Loopback) RestorePeer(ctx context.Context, header metadata.MD) context.Context {
 	ids, addresses := header[callerKey], header[forwardedFor]
 	if len(ids) == 0 && len(addresses) == 0 {
@@ -56,7 +55,8 @@ func (l *Loopback) RestorePeer(ctx context.Context, header metadata.MD) context.
 	switch {
 	case !ok:
 	case !info.trusted && len(addresses) > 0:
-		// Trust only the last address in the header, because the client controls the earlier ones.
+		// Restore only the caller's address, which admission needs to tell clients apart. Use the last address in the
+		// header, because the client can forge the earlier ones.
 		list := addresses[len(addresses)-1]
 		address := strings.TrimSpace(list[strings.LastIndexByte(list, ',')+1:])
 		return peer.NewContext(ctx, &peer.Peer{Addr: &net.IPAddr{IP: net.ParseIP(address)}, LocalAddr: p.LocalAddr, AuthInfo: info})

@@ -12,16 +12,17 @@ import (
 )
 
 const (
-	// batchBytes is the target size of a batch. A batch is sent in messages of about messageBytes, which is below a
-	// server's default limit. A single revision may exceed both sizes.
-	batchBytes   = 4 << 20
+	// batchBytes is the target size of a batch. A single large revision may exceed it.
+	batchBytes = 4 << 20
+	// messageBytes is the target size of each message of a batch. It is below a server's default limit, but a single
+	// large change may exceed it.
 	messageBytes = 1 << 20
 	// changeBytes is the approximate size of a change without its key and value.
 	changeBytes = 64
-	// maxUnanswered limits the number of batches that were sent but not yet acknowledged.
-	maxUnanswered = 2
-	// lostTTL is a substitute TTL, in seconds. It is used when an old version of a key refers to a lease that no
-	// longer exists at the source.
+	// maxUnacked limits the number of batches that were sent but not yet acknowledged.
+	maxUnacked = 2
+	// lostTTL is the TTL, in seconds, for a lease that is gone at the source but still named by an old version of a
+	// key.
 	lostTTL = 3600
 )
 
@@ -32,20 +33,21 @@ type batch struct {
 	// next is the request being built. size is its approximate size in bytes.
 	next *migrationpb.MirrorRequest
 	size int
-	// b.after is the last revision that was added to the batch. b.answered is the last revision that the destination
-	// has acknowledged.
-	after, answered int64
-	unanswered      int
+	// lastAdded is the last revision added to the batch.
+	lastAdded int64
+	// lastAcked is the last revision that the destination has acknowledged.
+	lastAcked int64
+	unacked   int
 	// subs is the next free sub-revision of the last revision added.
 	subs int64
 	// gapEnd is the last revision of the gap that is being filled, if there is one. See type gap.
 	gapEnd int64
-	// oldest is the arrival time of the first change in b.next. underway holds that arrival time for each batch in
-	// flight.
-	oldest   time.Time
-	underway []time.Time
-	// known holds the leases that were sent to the destination.
-	known map[int64]bool
+	// firstArrival is when the batch's first change arrived from the source.
+	firstArrival time.Time
+	// sentArrivals holds the firstArrival of each batch in flight.
+	sentArrivals []time.Time
+	// sentLeases holds the leases that were sent to the destination.
+	sentLeases map[int64]bool
 	// ttls holds the TTLs that are known without asking the source.
 	ttls map[int64]int64
 }
@@ -55,24 +57,24 @@ func (m *mirror) newBatch(ctx context.Context, head int64) (*batch, error) {
 	if err != nil {
 		return nil, err
 	}
-	b := &batch{m: m, stream: stream, after: head, answered: head, known: map[int64]bool{}, ttls: map[int64]int64{}}
+	b := &batch{m: m, stream: stream, lastAdded: head, lastAcked: head, sentLeases: map[int64]bool{}, ttls: map[int64]int64{}}
 	b.begin()
 	return b, nil
 }
 
 func (b *batch) begin() {
-	b.next, b.size, b.oldest = &migrationpb.MirrorRequest{ClusterId: b.m.source.ClusterId, After: b.after}, 0, time.Time{}
+	b.next, b.size, b.firstArrival = &migrationpb.MirrorRequest{ClusterId: b.m.source.ClusterId, After: b.lastAdded}, 0, time.Time{}
 }
 
 // add adds a change at a revision and sub-revision. It may flush earlier revisions.
 func (b *batch) add(ctx context.Context, revision, sub int64, kv *mvccpb.KeyValue, deleted bool, came time.Time) error {
-	if revision <= b.answered {
+	if revision <= b.lastAcked {
 		return nil // The destination already has this revision.
 	}
-	if revision < b.after {
-		return fmt.Errorf("the source has sent revision %d after %d", revision, b.after)
+	if revision < b.lastAdded {
+		return fmt.Errorf("the source has sent revision %d after %d", revision, b.lastAdded)
 	}
-	if revision > b.after {
+	if revision > b.lastAdded {
 		if err := b.jump(ctx, revision); err != nil {
 			return err
 		}
@@ -84,8 +86,8 @@ func (b *batch) add(ctx context.Context, revision, sub int64, kv *mvccpb.KeyValu
 			return err
 		}
 	}
-	if b.oldest.IsZero() {
-		b.oldest = came
+	if b.firstArrival.IsZero() {
+		b.firstArrival = came
 	}
 	last := b.next.Revisions[len(b.next.Revisions)-1]
 	last.Changes = append(last.Changes, c)
@@ -96,7 +98,7 @@ func (b *batch) add(ctx context.Context, revision, sub int64, kv *mvccpb.KeyValu
 
 // nextSub returns the next free sub-revision of a revision.
 func (b *batch) nextSub(revision int64) int64 {
-	if revision != b.after {
+	if revision != b.lastAdded {
 		return 0
 	}
 	return b.subs
@@ -109,7 +111,7 @@ func (b *batch) jump(ctx context.Context, revision int64) error {
 			return err
 		}
 	}
-	b.after, b.subs = revision, 0
+	b.lastAdded, b.subs = revision, 0
 	b.next.Revisions = append(b.next.Revisions, &migrationpb.Revision{Revision: revision})
 	b.size += changeBytes
 	return nil
@@ -117,7 +119,7 @@ func (b *batch) jump(ctx context.Context, revision int64) error {
 
 // needLease queues a grant for the lease, unless the lease was already sent to the destination.
 func (b *batch) needLease(ctx context.Context, id int64) error {
-	if id == 0 || b.known[id] {
+	if id == 0 || b.sentLeases[id] {
 		return nil
 	}
 	ttl, ok := b.ttls[id]
@@ -135,14 +137,14 @@ func (b *batch) needLease(ctx context.Context, id int64) error {
 }
 
 func (b *batch) grant(id, ttl int64) {
-	b.known[id] = true
+	b.sentLeases[id] = true
 	b.next.Grants = append(b.next.Grants, &migrationpb.Lease{Id: id, Ttl: ttl})
 }
 
-// revoke queues the revocation of a lease that no longer exists at the source. It also forgets the lease, so that
-// needLease grants it again if a key with that lease arrives later.
+// revoke queues the revocation of a lease that no longer exists at the source.
 func (b *batch) revoke(id int64) {
-	delete(b.known, id)
+	// Forget the lease, so that needLease grants it again if a later key uses it.
+	delete(b.sentLeases, id)
 	delete(b.ttls, id)
 	b.next.Revokes = append(b.next.Revokes, id)
 }
@@ -166,20 +168,20 @@ func (b *batch) flush(context.Context) error {
 	if b.isEmpty() {
 		return nil
 	}
-	// A filled gap lacks some versions, which is valid only if those revisions are compacted. So compact the part of
-	// the gap that has been filled.
-	if upTo := min(b.after, b.gapEnd); upTo > b.m.told {
-		b.next.CompactRevision, b.m.told = upTo, upTo
+	// Compact the part of the gap that is filled so far. That part lacks some versions, and only compacted revisions
+	// may be incomplete.
+	if upTo := min(b.lastAdded, b.gapEnd); upTo > b.m.sentCompacted {
+		b.next.CompactRevision, b.m.sentCompacted = upTo, upTo
 	}
 	for _, r := range split(b.next) {
 		if err := b.stream.Send(r); err != nil {
 			return b.receive(err)
 		}
 	}
-	b.unanswered++
-	b.underway = append(b.underway, b.oldest)
+	b.unacked++
+	b.sentArrivals = append(b.sentArrivals, b.firstArrival)
 	b.begin()
-	if b.unanswered < maxUnanswered {
+	if b.unacked < maxUnacked {
 		return nil
 	}
 	return b.receive(nil)
@@ -190,7 +192,7 @@ func (b *batch) drain(ctx context.Context) error {
 	if err := b.flush(ctx); err != nil {
 		return err
 	}
-	for b.unanswered > 0 {
+	for b.unacked > 0 {
 		if err := b.receive(nil); err != nil {
 			return err
 		}
@@ -198,21 +200,20 @@ func (b *batch) drain(ctx context.Context) error {
 	return nil
 }
 
-// receive reads one response. If a Send has failed, the caller passes that error as the argument. receive then keeps
-// reading until the stream returns the real cause.
-func (b *batch) receive(failed error) error {
+// receive reads one response. If sendErr is not nil, it instead reads until the stream fails, to learn why Send failed.
+func (b *batch) receive(sendErr error) error {
 	for {
 		r, err := b.stream.Recv()
 		if err != nil {
 			return err
 		}
-		b.unanswered--
-		b.answered = max(b.answered, r.Revision)
-		if came := b.underway[0]; !came.IsZero() {
+		b.unacked--
+		b.lastAcked = max(b.lastAcked, r.Revision)
+		if came := b.sentArrivals[0]; !came.IsZero() {
 			b.m.lag = b.m.cfg.Clock.Since(came)
 		}
-		b.underway = b.underway[1:]
-		if failed == nil {
+		b.sentArrivals = b.sentArrivals[1:]
+		if sendErr == nil {
 			return nil
 		}
 	}

@@ -56,7 +56,7 @@ func TestManyLeasesFitIntoMessages(t *testing.T) {
 		dst:    &cluster{lease: leaseRange{first: 1 << 62, count: count}},
 	}
 	stream := &countingStream{}
-	m.batch = &batch{m: m, stream: stream, known: map[int64]bool{}}
+	m.batch = &batch{m: m, stream: stream, sentLeases: map[int64]bool{}}
 	m.batch.begin()
 	require.NoError(t, m.followLeases(t.Context(), true))
 	require.NoError(t, m.batch.drain(t.Context()))

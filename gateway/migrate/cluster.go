@@ -97,9 +97,10 @@ func connect(ctx context.Context, e Endpoint, attempt int) (*cluster, error) {
 // maxTimeouts is how many times a call may time out before the attempt fails.
 const maxTimeouts = 6
 
-// repeatTimeouts is an interceptor that retries a call which has timed out at a busy member. Failing the whole
-// attempt would discard the spool, and might require a new snapshot. All calls of a migration are safe to repeat.
+// repeatTimeouts is an interceptor that retries calls that time out at a busy member. All calls of a migration are safe
+// to repeat.
 func repeatTimeouts(ctx context.Context, method string, req, reply any, conn *grpc.ClientConn, call grpc.UnaryInvoker, opts ...grpc.CallOption) error {
+	// A retry is cheaper than failing the attempt, which discards the spool and may require a new snapshot.
 	for n := 1; ; n++ {
 		err := call(ctx, method, req, reply, conn, opts...)
 		if n == maxTimeouts || !strings.HasPrefix(status.Convert(err).Message(), rpctypes.ErrorDesc(rpctypes.ErrGRPCTimeout)) {
@@ -178,13 +179,11 @@ func (c *cluster) watchAll(ctx context.Context, r *pb.WatchCreateRequest) (pb.Wa
 	return w, watchEnded(created)
 }
 
-// compacted returns the cluster's compacted revision if it is greater than the argument known. Otherwise it returns
-// 0.
-func (c *cluster) compacted(ctx context.Context, known int64) (int64, error) {
-	// First check cheaply, with a read, whether the given revision has been compacted. If so, a watch is needed,
-	// because only a watch reports the compacted revision.
-	known = max(known, 1)
-	_, err := c.kv.Range(ctx, &pb.RangeRequest{Key: []byte{0}, Revision: known, CountOnly: true})
+// compacted returns the cluster's compacted revision if it is greater than revision, and 0 otherwise.
+func (c *cluster) compacted(ctx context.Context, revision int64) (int64, error) {
+	// Only a watch reports the compacted revision. First check with a cheaper read whether there is a newer compaction.
+	revision = max(revision, 1)
+	_, err := c.kv.Range(ctx, &pb.RangeRequest{Key: []byte{0}, Revision: revision, CountOnly: true})
 	if !isCompacted(err) {
 		return 0, err
 	}
@@ -195,7 +194,7 @@ func (c *cluster) compacted(ctx context.Context, known int64) (int64, error) {
 		return 0, err
 	}
 	err = w.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{
-		CreateRequest: &pb.WatchCreateRequest{Key: []byte{0}, StartRevision: known},
+		CreateRequest: &pb.WatchCreateRequest{Key: []byte{0}, StartRevision: revision},
 	}})
 	for err == nil {
 		var r *pb.WatchResponse

@@ -11,8 +11,8 @@ import (
 // errCompactedMeanwhile means that the two hashes cover different revisions and cannot be compared.
 const errCompactedMeanwhile = transientError("the source was compacted during the comparison")
 
-// compareKeys compares the hashes of all versions up to a revision. Both clusters hash all their data,
-// concurrently. The hashes match only if both are compacted at the same revision.
+// compareKeys checks that both clusters have the same hash of all versions up to revision. They must be compacted at
+// the same revision.
 func (m *mirror) compareKeys(ctx context.Context, revision int64) (hash uint32, compacted int64, err error) {
 	if err := m.followOthers(ctx); err != nil {
 		return 0, 0, err
@@ -44,11 +44,10 @@ func (m *mirror) compareKeys(ctx context.Context, revision int64) (hash uint32, 
 	return got.Hash, max(got.CompactRevision, 0), nil
 }
 
-// hash returns the hash of the versions that a cluster keeps, up to a revision.
-//
-// NB: if HashKV is asked for the compacted revision, it returns the hash of the state before that compaction. The
-// destination may never have had that state. So in that case this method hashes the current state instead.
+// hash returns the hash of the versions that the cluster keeps, up to revision.
 func (c *cluster) hash(ctx context.Context, revision, compacted int64) (r *pb.HashKVResponse, err error) {
+	// NB: at the compacted revision, HashKV returns the hash from before the compaction. The destination may never have
+	// had that state, so hash the current state in that case.
 	switch {
 	case revision > compacted:
 		r, err = c.maintenance.HashKV(ctx, &pb.HashKVRequest{Revision: revision})
@@ -65,10 +64,9 @@ func (c *cluster) hash(ctx context.Context, revision, compacted int64) (r *pb.Ha
 	return r, err
 }
 
-// compareLeases checks that the destination has every lease of the source, and returns the number of the source's
-// leases. The destination may have extra leases, which have just expired or been revoked at the source, and will end
-// at the destination too.
+// compareLeases checks that the destination has every lease of the source, and returns the source's lease count.
 func (m *mirror) compareLeases(ctx context.Context) (int, error) {
+	// The destination may have extra leases. These have just ended at the source, and will end at the destination too.
 	ids, err := m.src.leases(ctx)
 	if err != nil {
 		return 0, fmt.Errorf("source: %w", err)

@@ -29,16 +29,16 @@ type Finished struct {
 	// Lost counts the revisions that clients have written to the source after Revision. The
 	// destination lacks them.
 	Lost int64
-	// Users is set if users and roles were copied. In that case, authentication is enabled at the destination if it
-	// was enabled at the source.
+	// Users is set if users and roles were copied, along with the setting that enables authentication.
 	Users bool
-	// asked is set once the destination has been asked to finish.
-	asked bool
+	// finishRequested is set once the destination has been asked to finish.
+	finishRequested bool
 }
 
-// Finish waits until the destination has caught up with the source, compares the two, and ends the
-// migration. It fails if they differ or the destination has no room. Unless force is set, it also
-// fails if a client has written to the source meanwhile; expiring leases do not count.
+// Finish waits for the destination to catch up, compares it with the source, and ends the migration.
+//
+// It fails if the clusters differ or the destination has no room. Unless force is set, it also fails if a client writes
+// to the source meanwhile. A lease expiry does not count as a write.
 func Finish(ctx context.Context, cfg Config, force bool) (done Finished, err error) {
 	st, err := Status(ctx, cfg.To)
 	if err != nil {
@@ -52,28 +52,28 @@ func Finish(ctx context.Context, cfg Config, force bool) (done Finished, err err
 		done, err = m.finish(ctx, guard)
 		return err
 	})
-	if errors.Is(err, ErrFinished) && done.asked {
-		done.Lost, err = askLost(ctx, cfg, done.Revision) // The migration was finished, but the response did not arrive.
+	if errors.Is(err, ErrFinished) && done.finishRequested {
+		done.Lost, err = reconnectAndCountLost(ctx, cfg, done.Revision) // The migration was finished, but the response did not arrive.
 	}
 	return done, err
 }
 
-// askLost connects to the clusters again, and counts the revisions that clients have written to the source after the
-// given revision. See mirror.lost.
-func askLost(ctx context.Context, cfg Config, revision int64) (int64, error) {
+// reconnectAndCountLost calls mirror.countLost on new connections to the clusters.
+func reconnectAndCountLost(ctx context.Context, cfg Config, revision int64) (int64, error) {
 	m, ctx, err := open(ctx, cfg, 0)
 	if err != nil {
 		return 0, fmt.Errorf("the migration was finished, at revision %d, but the source cannot be checked for later writes: %w", revision, err)
 	}
 	defer m.close()
-	return m.lost(ctx, revision), nil
+	return m.countLost(ctx, revision), nil
 }
 
-// lost counts the revisions that clients have written to the source after the final revision. If the revisions
-// cannot be examined, it counts all of them. If the source is unreachable, it returns 0.
-func (m *mirror) lost(ctx context.Context, revision int64) int64 {
+// countLost counts the revisions that clients have written to the source after the given one. It returns 0 if the
+// source is unreachable.
+func (m *mirror) countLost(ctx context.Context, revision int64) int64 {
 	w, err := m.writesAfter(ctx, revision)
 	if err != nil {
+		// The revisions could not be examined, so count them all as client writes.
 		return max(w.head-revision, 0)
 	}
 	return w.count
@@ -95,7 +95,7 @@ func (m *mirror) finish(ctx context.Context, guard *writeGuard) (done Finished, 
 	if err := m.catchUp(ctx, guard.head, true); err != nil {
 		return done, err
 	}
-	done.Compared = m.batch.answered
+	done.Compared = m.batch.lastAcked
 	if done.Leases, err = m.compareLeases(ctx); err != nil && (!guard.force || !errors.Is(err, ErrStillWritten)) {
 		return done, err
 	}
@@ -117,30 +117,31 @@ func (m *mirror) finish(ctx context.Context, guard *writeGuard) (done Finished, 
 	case revision != users.revision:
 		return done, ErrStillWritten
 	}
-	done.asked = true
+	done.finishRequested = true
 	if done.Revision, err = m.end(ctx, guard, users.rows); err != nil {
 		return done, err
 	}
-	done.Lost = m.lost(ctx, done.Revision)
+	done.Lost = m.countLost(ctx, done.Revision)
 	return done, nil
 }
 
-// catchUp mirrors the changes up to a revision, and then mirrors the leases. allLeases is passed to followLeases.
-func (m *mirror) catchUp(ctx context.Context, revision int64, allLeases bool) error {
+// catchUp mirrors the changes up to a revision, and then mirrors the leases. refreshTTLs is passed to followLeases.
+func (m *mirror) catchUp(ctx context.Context, revision int64, refreshTTLs bool) error {
 	m.head = revision
 	if err := m.follow(ctx, revision); err != nil {
 		return err
 	}
-	if err := m.followLeases(ctx, allLeases); err != nil {
+	if err := m.followLeases(ctx, refreshTTLs); err != nil {
 		return err
 	}
 	return m.batch.drain(ctx)
 }
 
-// end finishes the migration at the destination's revision, and returns that revision. A concurrent migration may
-// still advance the destination, so end checks the source again before each try.
+// end finishes the migration at the destination's current revision, and returns that revision.
 func (m *mirror) end(ctx context.Context, guard *writeGuard, users []*migrationpb.Row) (int64, error) {
-	for revision := m.batch.answered; ; {
+	// A concurrent migration may still advance the destination. If so, check the source again and retry at the new
+	// revision.
+	for revision := m.batch.lastAcked; ; {
 		if err := guard.check(ctx, m); err != nil {
 			return revision, err
 		}
@@ -211,8 +212,8 @@ func (m *mirror) users(ctx context.Context) (u users, err error) {
 	return u, err
 }
 
-// Status returns the destination's progress. It asks only the first URL, once. Errors from the
-// server are gRPC statuses; Unimplemented means that it is not a Pebbledash.
+// Status returns the destination's progress. It asks only the first URL, once. Server errors are gRPC statuses. The
+// code Unimplemented means that the server is not Pebbledash.
 func Status(ctx context.Context, to Endpoint) (*migrationpb.StatusResponse, error) {
 	c, err := connect(ctx, to, 0)
 	if err != nil {

@@ -35,11 +35,10 @@ const (
 // added them all still has a gap when it resumes, and finds the remaining keys again.
 type gap struct {
 	batch *batch
-	// kept maps each key in the snapshot to the revision of its newest version at or before g.end. It is set to nil
-	// once the destination's keys have been listed a second time.
-	kept map[string]int64
-	// keys lists the keys that still have to be deleted. Each revision deletes perRevision of them.
-	keys        []string
+	// snapshotKeys maps each key in the snapshot to its mod revision at the end of the gap. planAgain sets it to nil.
+	snapshotKeys map[string]int64
+	// toDelete lists the keys that still have to be deleted. Each revision deletes perRevision of them.
+	toDelete    []string
 	perRevision int
 	// next is the revision that gets the next deletions. end is the source's compacted revision.
 	next, end int64
@@ -48,7 +47,7 @@ type gap struct {
 // findGap compares the destination with a snapshot, and returns the gap between them. compacted is the snapshot's
 // compacted revision.
 func (m *mirror) findGap(ctx context.Context, file *snapshot.File, compacted int64) (*gap, error) {
-	at := m.batch.answered
+	at := m.batch.lastAcked
 	g := &gap{batch: m.batch, next: at + 1, end: compacted}
 	if at == mvcc.FirstRevision || at >= compacted {
 		return g, nil
@@ -57,12 +56,12 @@ func (m *mirror) findGap(ctx context.Context, file *snapshot.File, compacted int
 	if err != nil {
 		return nil, fmt.Errorf("destination: %w", err)
 	}
-	g.kept = map[string]int64{}
+	g.snapshotKeys = map[string]int64{}
 	_, err = file.Versions(ctx, func(v *mvcc.Version) error {
 		if v.Tombstone && v.Rev.Main <= at {
-			delete(g.kept, string(v.Key))
+			delete(g.snapshotKeys, string(v.Key))
 		} else if v.Rev.Main <= compacted {
-			g.kept[string(v.Key)] = v.Rev.Main
+			g.snapshotKeys[string(v.Key)] = v.Rev.Main
 		}
 		return nil
 	})
@@ -76,7 +75,7 @@ func (m *mirror) findGap(ctx context.Context, file *snapshot.File, compacted int
 	if now.Revision != at {
 		return nil, transientError("another migration is writing to the destination")
 	}
-	for key, revision := range g.kept {
+	for key, revision := range g.snapshotKeys {
 		if revision <= at && revision != have[key] {
 			return nil, fmt.Errorf("key %q has reverted to revision %d at the source: %w", key, revision, errRestored)
 		}
@@ -89,22 +88,22 @@ func (m *mirror) findGap(ctx context.Context, file *snapshot.File, compacted int
 // plan finds the keys that the destination has but the snapshot lacks, and spreads their deletions over the remaining
 // revisions of the gap.
 func (g *gap) plan(have map[string]int64) {
-	g.keys = nil
+	g.toDelete = nil
 	for key := range have {
-		if _, ok := g.kept[key]; !ok {
-			g.keys = append(g.keys, key)
+		if _, ok := g.snapshotKeys[key]; !ok {
+			g.toDelete = append(g.toDelete, key)
 		}
 	}
-	slices.Sort(g.keys)
-	// Delete enough keys per revision to finish before g.end, if possible. The destination will be compacted at g.end,
-	// and a compaction does not drop the deletions at exactly that revision.
-	g.perRevision = max(minDeletions, int(int64(len(g.keys))/max(g.end-g.next, 1))+1)
+	slices.Sort(g.toDelete)
+	// Try to finish the deletions before g.end. The compaction at g.end would keep any tombstones at exactly that
+	// revision.
+	g.perRevision = max(minDeletions, int(int64(len(g.toDelete))/max(g.end-g.next, 1))+1)
 }
 
 // advance adds the deletions that are due before a revision. It must be called before that revision's changes are
 // added.
 func (g *gap) advance(ctx context.Context, revision int64) error {
-	if last := g.end - 1; g.kept != nil && revision >= last && g.batch.after < last {
+	if last := g.end - 1; g.snapshotKeys != nil && revision >= last && g.batch.lastAdded < last {
 		if err := g.planAgain(ctx, last); err != nil {
 			return err
 		}
@@ -112,11 +111,11 @@ func (g *gap) advance(ctx context.Context, revision int64) error {
 	return g.deleteBefore(ctx, revision)
 }
 
-// planAgain sends the part of the gap that precedes the given revision. It then lists the destination's keys again, and
-// plans the deletions that are still needed, starting at that revision.
+// planAgain fills the gap up to revision-1. It then lists the destination's keys again, and plans the remaining
+// deletions from revision on.
 func (g *gap) planAgain(ctx context.Context, revision int64) error {
 	err := g.deleteBefore(ctx, revision)
-	if err == nil && g.batch.after < revision-1 {
+	if err == nil && g.batch.lastAdded < revision-1 {
 		err = g.batch.jump(ctx, revision-1)
 	}
 	if err == nil {
@@ -131,21 +130,21 @@ func (g *gap) planAgain(ctx context.Context, revision int64) error {
 	}
 	g.next = revision
 	g.plan(have)
-	g.kept = nil
+	g.snapshotKeys = nil
 	return nil
 }
 
 // deleteBefore adds the deletions that are due before a revision.
 func (g *gap) deleteBefore(ctx context.Context, revision int64) error {
-	for ; len(g.keys) > 0 && g.next < revision; g.next++ {
-		n := min(g.perRevision, len(g.keys))
-		for _, key := range g.keys[:n] {
+	for ; len(g.toDelete) > 0 && g.next < revision; g.next++ {
+		n := min(g.perRevision, len(g.toDelete))
+		for _, key := range g.toDelete[:n] {
 			kv := &mvccpb.KeyValue{Key: []byte(key)}
 			if err := g.batch.add(ctx, g.next, g.batch.nextSub(g.next), kv, true, time.Time{}); err != nil {
 				return err
 			}
 		}
-		g.keys = g.keys[n:]
+		g.toDelete = g.toDelete[n:]
 	}
 	return nil
 }

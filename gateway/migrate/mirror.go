@@ -26,8 +26,8 @@ import (
 const (
 	// pollInterval is the time between two polls of the source's revision.
 	pollInterval = time.Second
-	// followLooks is how many polls pass between two checks of the source's leases and compactions.
-	followLooks = 5
+	// pollsPerCheck is how many polls pass between two checks of the source's leases and compactions.
+	pollsPerCheck = 5
 	// retryInterval is the pause after a failed attempt.
 	retryInterval = time.Second
 )
@@ -60,10 +60,12 @@ type Progress struct {
 	Phase Phase
 	// Revision is the destination's revision. Source is the source's revision. Each is 0 if unknown.
 	Revision, Source int64
-	// Bytes is how much of the snapshot has been downloaded. The field Of is the snapshot's total size.
-	Bytes, Of int64
-	// Lag is measured on the latest batch. It is the time from receiving a change from the source until the
-	// destination acknowledged it.
+	// Bytes is how much of the snapshot has been downloaded.
+	Bytes int64
+	// Of is the snapshot's total size.
+	Of int64
+	// Lag is how long the latest batch took, from the arrival of its first change until the destination acknowledged
+	// it.
 	Lag time.Duration
 	// NoRoom explains why the destination would soon refuse writes. Finish fails unless it is
 	// empty.
@@ -83,10 +85,11 @@ type mirror struct {
 
 	// noRoom is the current value for Progress.NoRoom.
 	noRoom string
-	// head and compacted are the source's last known revision and compacted revision. told is the
-	// last compacted revision sent to the destination.
-	head, compacted, told int64
-	lag                   time.Duration
+	// head and compacted are the source's last known revision and compacted revision.
+	head, compacted int64
+	// sentCompacted is the last compacted revision sent to the destination.
+	sentCompacted int64
+	lag           time.Duration
 	// revision and sub are the revision and sub-revision of the last change received from the watch.
 	revision, sub int64
 }
@@ -96,11 +99,11 @@ func Run(ctx context.Context, cfg Config) error {
 	return attempts(ctx, cfg, func(ctx context.Context, m *mirror) error { return m.follow(ctx, 0) })
 }
 
-// attempts creates a mirror, lets it catch up with the source, and passes it to the callback do. It retries after
-// transient failures of the network or a member.
-func attempts(ctx context.Context, cfg Config, do func(context.Context, *mirror) error) error {
+// attempts calls fn with a mirror that has caught up with the source. After a transient error it retries with a new
+// mirror.
+func attempts(ctx context.Context, cfg Config, fn func(context.Context, *mirror) error) error {
 	for n := 0; ; n++ {
-		err := attempt(ctx, cfg, n, do)
+		err := attempt(ctx, cfg, n, fn)
 		// Finishing a migration may enable authentication at the destination. Retry in that case, because the next
 		// attempt logs in.
 		unknown := cfg.To.User != "" && err != nil && strings.HasSuffix(err.Error(), rpctypes.ErrorDesc(rpctypes.ErrGRPCUserEmpty))
@@ -143,14 +146,14 @@ func isTransient(err error) bool {
 	}
 }
 
-func attempt(ctx context.Context, cfg Config, n int, do func(context.Context, *mirror) error) (err error) {
+func attempt(ctx context.Context, cfg Config, n int, fn func(context.Context, *mirror) error) (err error) {
 	m, ctx, err := open(ctx, cfg, n)
 	if err != nil {
 		return err
 	}
 	defer m.close()
 	if err = m.prepare(ctx); err == nil {
-		err = do(ctx, m)
+		err = fn(ctx, m)
 	}
 	if status.Code(err) == codes.FailedPrecondition {
 		// The destination refuses changes once the migration is finished. Check whether that is the cause.
@@ -163,16 +166,17 @@ func attempt(ctx context.Context, cfg Config, n int, do func(context.Context, *m
 	return err
 }
 
-// prepare brings the destination to the source's current revision. It holds a lock on the work directory, so that
-// a second command neither writes to the same snapshot file nor fetches a snapshot needlessly.
+// prepare brings the destination to the source's current revision.
 func (m *mirror) prepare(ctx context.Context) error {
+	// Lock the work directory. Otherwise a second migration could overwrite the snapshot file, or fetch a snapshot
+	// needlessly.
 	dir, err := os.Open(m.cfg.WorkDir)
 	if err != nil {
 		return err
 	}
 	defer func() { _ = dir.Close() }()
-	// Ignore all errors but EWOULDBLOCK, because some network file systems cannot lock a directory. If two migrations
-	// then write the same snapshot file, the snapshot fails its hash check.
+	// Some network file systems cannot lock a directory, so ignore all errors but EWOULDBLOCK. Without the lock, the
+	// snapshot's hash check still detects concurrent writers.
 	if err := syscall.Flock(int(dir.Fd()), syscall.LOCK_EX|syscall.LOCK_NB); errors.Is(err, syscall.EWOULDBLOCK) {
 		return transientError("another migration in the work directory is still copying")
 	}
@@ -251,7 +255,7 @@ func (m *mirror) begin(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	// The snapshot file is no longer needed. Even if this attempt has used none, a killed migration may have left one
+	// The snapshot file is no longer needed. Remove it in every case, because a killed migration may have left it
 	// behind.
 	return removeSnapshot(m.snapshotPath())
 }
@@ -259,10 +263,8 @@ func (m *mirror) begin(ctx context.Context) error {
 // errRestored means that the source has lost changes which the destination has.
 var errRestored = errors.New("it was restored or replaced; empty the destination and start over")
 
-// resume continues an earlier migration. The argument at is the destination's revision. resume takes the missing
-// changes from the first of these that has them: a snapshot from an earlier attempt, the source's history, or a new
-// snapshot.
-func (m *mirror) resume(ctx context.Context, at, base int64) error {
+// resume continues an earlier migration from dstRevision, the destination's revision.
+func (m *mirror) resume(ctx context.Context, dstRevision, base int64) error {
 	head, err := m.src.head(ctx)
 	if err == nil {
 		m.compacted, err = m.src.compacted(ctx, 0)
@@ -270,16 +272,17 @@ func (m *mirror) resume(ctx context.Context, at, base int64) error {
 	if err != nil {
 		return fmt.Errorf("source: %w", err)
 	}
-	if m.head = head.Revision; m.head < at {
-		return fmt.Errorf("the source is at revision %d, behind the destination at %d: %w", m.head, at, errRestored)
+	if m.head = head.Revision; m.head < dstRevision {
+		return fmt.Errorf("the source is at revision %d, behind the destination at %d: %w", m.head, dstRevision, errRestored)
 	}
-	if file := m.keptSnapshot(ctx, at); file != nil {
+	// Prefer the snapshot of an earlier attempt, then the source's history. A new snapshot is the last resort.
+	if file := m.keptSnapshot(ctx, dstRevision); file != nil {
 		return m.copySnapshot(ctx, file)
 	}
-	if at == mvcc.FirstRevision || at < m.compacted {
+	if dstRevision == mvcc.FirstRevision || dstRevision < m.compacted {
 		return m.copyNewSnapshot(ctx)
 	}
-	if err := m.watchFrom(ctx, at+1); err != nil {
+	if err := m.watchFrom(ctx, dstRevision+1); err != nil {
 		return fmt.Errorf("source: %w", err)
 	}
 	return m.beginBatches(ctx, base)
@@ -291,7 +294,7 @@ func (m *mirror) beginBatches(ctx context.Context, base int64) error {
 	if err != nil {
 		return fmt.Errorf("destination: %w", err)
 	}
-	m.told = st.CompactRevision
+	m.sentCompacted = st.CompactRevision
 	m.batch, err = m.newBatch(ctx, st.GetHeader().GetRevision())
 	return err
 }
@@ -309,8 +312,8 @@ func (m *mirror) isFinished(st *migrationpb.StatusResponse) error {
 
 // forwardCompaction adds the source's compaction to the batch, once the batch has reached the compacted revision.
 func (m *mirror) forwardCompaction() {
-	if m.compacted > m.told && m.compacted <= m.batch.after {
-		m.batch.next.CompactRevision, m.told = m.compacted, m.compacted
+	if m.compacted > m.sentCompacted && m.compacted <= m.batch.lastAdded {
+		m.batch.next.CompactRevision, m.sentCompacted = m.compacted, m.compacted
 	}
 }
 
@@ -323,7 +326,7 @@ func (m *mirror) follow(ctx context.Context, until int64) error {
 		if err := m.mirrorWatched(ctx); err != nil {
 			return err
 		}
-		if until > 0 && m.batch.answered >= until {
+		if until > 0 && m.batch.lastAcked >= until {
 			return nil
 		}
 		m.report(m.phase())
@@ -339,14 +342,14 @@ func (m *mirror) follow(ctx context.Context, until int64) error {
 			return fmt.Errorf("source: %w", err)
 		}
 		m.head = head.Revision
-		if m.src.ours && m.head > m.batch.answered {
+		if m.src.ours && m.head > m.batch.lastAcked {
 			// Request a progress notification, because nothing else reveals revisions that have no changes.
 			err := m.watch.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_ProgressRequest{}})
 			if err != nil {
 				return err
 			}
 		}
-		if looks++; looks%followLooks == 0 {
+		if looks++; looks%pollsPerCheck == 0 {
 			if err := m.followOthers(ctx); err != nil {
 				return err
 			}
@@ -355,7 +358,7 @@ func (m *mirror) follow(ctx context.Context, until int64) error {
 }
 
 func (m *mirror) phase() Phase {
-	if m.batch.answered >= m.head {
+	if m.batch.lastAcked >= m.head {
 		return InStep
 	}
 	return CatchUp
@@ -381,9 +384,9 @@ func (m *mirror) mirrorWatched(ctx context.Context) error {
 				return err
 			}
 		}
-		// NB: etcd may send a progress notification before the last events (etcd issue 15220). So use the notifications
-		// only if the source is a Pebbledash. They are not needed from etcd, which never skips a revision.
-		if at := r.Header.GetRevision(); m.src.ours && len(r.Events) == 0 && at > max(m.batch.after, m.batch.answered) {
+		// NB: trust progress notifications only from Pebbledash. etcd may send one before the events that it covers
+		// (etcd issue 15220). etcd never skips a revision, so its events are enough.
+		if at := r.Header.GetRevision(); m.src.ours && len(r.Events) == 0 && at > max(m.batch.lastAdded, m.batch.lastAcked) {
 			if err := m.batch.jump(ctx, at); err != nil {
 				return err
 			}
@@ -416,9 +419,9 @@ func (m *mirror) followOthers(ctx context.Context) error {
 	return m.batch.drain(ctx)
 }
 
-// followLeases grants and revokes leases to match the source. If the argument all is true, it also refreshes the TTLs
-// of leases that the destination already has, because the source may have reused an ID for a new lease.
-func (m *mirror) followLeases(ctx context.Context, all bool) error {
+// followLeases grants and revokes leases at the destination to match the source. If refreshTTLs is set, it also copies
+// the TTLs of leases that both clusters have.
+func (m *mirror) followLeases(ctx context.Context, refreshTTLs bool) error {
 	there, err := m.dst.leases(ctx)
 	if err != nil {
 		return fmt.Errorf("destination: %w", err)
@@ -428,7 +431,8 @@ func (m *mirror) followLeases(ctx context.Context, all bool) error {
 		return fmt.Errorf("source: %w", err)
 	}
 	for id := range want {
-		if there[id] && !all {
+		// A lease with the same ID can have another TTL, because the source may have reused the ID.
+		if there[id] && !refreshTTLs {
 			continue
 		}
 		ttl, err := m.src.ttl(ctx, id)
@@ -454,5 +458,5 @@ func (m *mirror) followLeases(ctx context.Context, all bool) error {
 }
 
 func (m *mirror) report(phase Phase) {
-	m.cfg.Report(Progress{Phase: phase, Revision: m.batch.answered, Source: m.head, Lag: m.lag, NoRoom: m.noRoom})
+	m.cfg.Report(Progress{Phase: phase, Revision: m.batch.lastAcked, Source: m.head, Lag: m.lag, NoRoom: m.noRoom})
 }

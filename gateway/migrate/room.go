@@ -9,9 +9,9 @@ import (
 // memberTimeout limits a request to one member of the destination.
 const memberTimeout = 5 * time.Second
 
-// noRoom returns why a member of the destination would soon refuse writes, or "" if all have room. Each member has
-// its own quota, and an alarm on one member stops writes on all. Unreachable members are skipped.
+// noRoom returns why the destination would soon refuse writes, or "" if it has room. It skips unreachable members.
 func noRoom(ctx context.Context, to Endpoint) string {
+	// Ask every member: each has its own quota, and an alarm on one stops all writes.
 	for _, url := range to.URLs {
 		one := to
 		one.URLs = []string{url}

@@ -45,9 +45,9 @@ func (m *mirror) newSnapshot(ctx context.Context) (*snapshot.File, error) {
 	return snapshot.Open(ctx, m.snapshotPath(), false)
 }
 
-// keptSnapshot opens the snapshot of an earlier attempt, and watches the changes after it. It returns nil unless the
-// snapshot is intact, is newer than the given revision, and ends at a revision that the source has not compacted.
-func (m *mirror) keptSnapshot(ctx context.Context, at int64) *snapshot.File {
+// keptSnapshot opens the snapshot of an earlier attempt, and watches the changes after it. It returns nil if there is
+// no usable snapshot.
+func (m *mirror) keptSnapshot(ctx context.Context, dstRevision int64) *snapshot.File {
 	file, err := snapshot.Open(ctx, m.snapshotPath(), false)
 	if err != nil {
 		return nil
@@ -58,7 +58,8 @@ func (m *mirror) keptSnapshot(ctx context.Context, at int64) *snapshot.File {
 		last, err = file.Versions(ctx, func(*mvcc.Version) error { return nil })
 	}
 	last = max(last, compacted)
-	if err != nil || last <= at || last < m.compacted || last > m.head || m.watchFrom(ctx, last+1) != nil {
+	// The snapshot must be intact and ahead of the destination. The source must still have all changes that follow it.
+	if err != nil || last <= dstRevision || last < m.compacted || last > m.head || m.watchFrom(ctx, last+1) != nil {
 		_ = file.Close()
 		return nil
 	}
@@ -147,7 +148,7 @@ func (m *mirror) replay(ctx context.Context, file *snapshot.File, compacted int6
 	}
 	var failed error
 	last, err := file.Versions(ctx, func(v *mvcc.Version) error {
-		if v.Rev.Main <= m.batch.answered {
+		if v.Rev.Main <= m.batch.lastAcked {
 			return nil
 		}
 		if failed = gap.advance(ctx, v.Rev.Main); failed != nil {
@@ -172,7 +173,7 @@ func (m *mirror) replay(ctx context.Context, file *snapshot.File, compacted int6
 	if err := gap.advance(ctx, last+1); err != nil {
 		return err
 	}
-	if last > m.batch.after {
+	if last > m.batch.lastAdded {
 		if err := m.batch.jump(ctx, last); err != nil {
 			return err
 		}

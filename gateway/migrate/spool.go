@@ -12,9 +12,9 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// spool queues the watched changes that are not mirrored yet. It uses an unlinked file, because the
-// changes that arrive during the replay of a snapshot may not fit in memory. It has one writer and
-// one reader.
+// spool queues the watched changes until they are mirrored. It has one writer and one reader.
+//
+// The queue is an unlinked file, because the backlog may outgrow memory while a snapshot is replayed.
 //
 // A record is a length (4 bytes), an arrival time (8 bytes of Unix nanoseconds), and a
 // WatchResponse.
@@ -26,9 +26,9 @@ type spool struct {
 	// mu guards the fields below, and the file.
 	mu            sync.Mutex
 	read, written int64
-	// whole is the file offset at which the last complete response ends. Any records after that offset are fragments of
-	// an incomplete response, and may end in the middle of a revision.
-	whole int64
+	// completeEnd is the file offset just past the last complete response. Later records are fragments, which may end
+	// in the middle of a revision.
+	completeEnd int64
 	// err is the error that ended the watch.
 	err error
 }
@@ -73,7 +73,7 @@ func (s *spool) put(r *pb.WatchResponse, at time.Time) error {
 		return err
 	}
 	if s.written += int64(len(record)); !r.Fragment {
-		s.whole = s.written
+		s.completeEnd = s.written
 	}
 	return nil
 }
@@ -91,7 +91,7 @@ func (s *spool) end(err error) {
 func (s *spool) take() (*pb.WatchResponse, time.Time, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.read == s.whole {
+	if s.read == s.completeEnd {
 		return nil, time.Time{}, s.err
 	}
 	head := make([]byte, spoolHead)
@@ -106,7 +106,7 @@ func (s *spool) take() (*pb.WatchResponse, time.Time, error) {
 		if s.written > spoolShrink {
 			_ = s.file.Truncate(0)
 		}
-		s.read, s.written, s.whole = 0, 0, 0
+		s.read, s.written, s.completeEnd = 0, 0, 0
 	}
 	r := new(pb.WatchResponse)
 	return r, time.Unix(0, int64(binary.BigEndian.Uint64(head[4:]))), proto.Unmarshal(data, r)

@@ -9,9 +9,8 @@ import (
 	"go.etcd.io/etcd/api/v3/mvccpb"
 )
 
-// Leases keep expiring at the source for an hour after the last kube-apiserver has stopped. The revisions that these
-// expiries create do not count as client writes. The destination has the same leases, so it expires them itself if it
-// does not receive those revisions.
+// Lease expiries at the source do not count as client writes, because they continue for an hour after the last
+// kube-apiserver has stopped. It is safe to miss them: the destination has the same leases, and expires them itself.
 
 // A writeGuard detects clients' writes to the source, across all attempts of one Finish.
 type writeGuard struct {
@@ -48,10 +47,10 @@ func (g *writeGuard) check(ctx context.Context, m *mirror) error {
 type writes struct {
 	// head is the last revision that was examined.
 	head int64
-	// count is the number of revisions that clients have written, which excludes lease expiries. key is one of the keys
-	// that changed in the last of these revisions.
+	// count is the number of revisions that clients have written. Lease expiries do not count.
 	count int64
-	key   []byte
+	// key is a key from the last counted revision.
+	key []byte
 }
 
 // writesAfter examines the source's changes after a revision, up to the source's current revision.
@@ -70,7 +69,7 @@ func (m *mirror) writesAfter(ctx context.Context, revision int64) (writes, error
 	if m.src.ours {
 		m.workers.Go(func() { m.askProgress(ctx, w) })
 	}
-	ended := map[int64]bool{0: false}
+	leaseEnded := map[int64]bool{0: false}
 	for counted := revision; revision < found.head; {
 		r, err := w.Recv()
 		if err = errors.Join(err, watchEnded(r)); err != nil {
@@ -81,7 +80,7 @@ func (m *mirror) writesAfter(ctx context.Context, revision int64) (writes, error
 		}
 		for _, e := range r.Events {
 			revision = e.Kv.ModRevision
-			expiry, err := m.src.isExpiry(ctx, e, ended)
+			expiry, err := m.src.isExpiry(ctx, e, leaseEnded)
 			if err != nil {
 				return found, err
 			}
@@ -107,19 +106,18 @@ func (m *mirror) askProgress(ctx context.Context, w pb.Watch_WatchClient) {
 	}
 }
 
-// isExpiry reports whether an event deletes a key whose lease has ended. The map ended caches the result for each
-// lease ID.
-func (c *cluster) isExpiry(ctx context.Context, e *mvccpb.Event, ended map[int64]bool) (bool, error) {
+// isExpiry reports whether e deletes a key whose lease has ended. It caches its lease lookups in leaseEnded.
+func (c *cluster) isExpiry(ctx context.Context, e *mvccpb.Event, leaseEnded map[int64]bool) (bool, error) {
 	if e.Type != mvccpb.Event_DELETE {
 		return false, nil
 	}
 	id := e.PrevKv.GetLease()
-	if _, ok := ended[id]; !ok {
+	if _, ok := leaseEnded[id]; !ok {
 		r, err := c.timeToLive(ctx, id)
 		if err != nil {
 			return false, err
 		}
-		ended[id] = r.GetTTL() <= 0
+		leaseEnded[id] = r.GetTTL() <= 0
 	}
-	return ended[id], nil
+	return leaseEnded[id], nil
 }

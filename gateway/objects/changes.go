@@ -113,8 +113,8 @@ func (c *comparison) lists(path string, before, after []any) bool {
 	return false
 }
 
-// byField indexes the items of a list by their value of the given field. It also appends each new value to the given
-// slice. It returns false if an item lacks the field, or if two items have the same value.
+// byField indexes the items of list by the value of field, and appends unseen values to order. It returns false unless
+// every item has a unique value.
 func byField(list []any, field string, order []string) (map[string]any, []string, bool) {
 	items := map[string]any{}
 	for _, item := range list {

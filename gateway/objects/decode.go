@@ -71,10 +71,10 @@ func Decode(value []byte) (*unstructured.Unstructured, error) {
 	return obj, err
 }
 
-// providerOf returns the provider, version and key name of an encrypted value. The argument rest is the value without
-// the prefix that marks it as encrypted.
-func providerOf(rest []byte) string {
-	fields := bytes.SplitN(rest[:min(len(rest), 512)], []byte(":"), 4)
+// providerOf returns the provider, version and key name of an encrypted value. payload is the part after the encryption
+// prefix.
+func providerOf(payload []byte) string {
+	fields := bytes.SplitN(payload[:min(len(payload), 512)], []byte(":"), 4)
 	if len(fields) < 4 {
 		return "unknown provider"
 	}

@@ -16,8 +16,8 @@ type Custom struct {
 // String returns the name that kubectl accepts, which is also the definition's name.
 func (c Custom) String() string { return c.Plural + "." + c.Group }
 
-// CustomOf returns the resource that a CustomResourceDefinition defines, if name is its plural, singular,
-// short name or kind. name may end with a dot and the API group.
+// CustomOf returns the resource that a CustomResourceDefinition defines, and reports whether name refers to it. name
+// may be the plural, singular, short name or kind, optionally followed by ".group".
 func CustomOf(definition *unstructured.Unstructured, name string) (c Custom, ok bool) {
 	text := func(fields ...string) string {
 		s, _, _ := unstructured.NestedString(definition.Object, append([]string{"spec"}, fields...)...)
@@ -34,8 +34,8 @@ func CustomOf(definition *unstructured.Unstructured, name string) (c Custom, ok 
 	return c, ok && c.Plural != "" && c.Group != ""
 }
 
-// renewDefinition converts a CustomResourceDefinition to v1. kube-apiserver stores definitions as v1beta1, which
-// it no longer serves. v1beta1 stores shared fields once, whereas v1 repeats them in each version.
+// renewDefinition converts a CustomResourceDefinition from v1beta1 to v1. kube-apiserver stores v1beta1, but no longer
+// serves it.
 func renewDefinition(obj *unstructured.Unstructured) {
 	spec, ok := obj.Object["spec"].(map[string]any)
 	if !ok || obj.GetAPIVersion() != "apiextensions.k8s.io/v1beta1" {
@@ -48,6 +48,7 @@ func renewDefinition(obj *unstructured.Unstructured) {
 		spec["versions"] = versions
 	}
 	delete(spec, "version")
+	// v1beta1 stores these fields once for all versions, whereas v1 repeats them in each version.
 	for field, in := range map[string]string{
 		"validation": "schema", "subresources": "subresources", "additionalPrinterColumns": "additionalPrinterColumns",
 		"selectableFields": "selectableFields",

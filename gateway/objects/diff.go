@@ -10,8 +10,8 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/terminal"
 )
 
-// Diff returns a unified diff of two versions of an object as YAML. Pass nil for a version that does not exist. The
-// diff is empty if only the managed fields differ. It hides the data of Secrets.
+// Diff returns a unified diff of two versions of an object, as YAML. It omits managed fields and hides the data of
+// Secrets. Pass nil for a version that does not exist.
 func Diff(before, after *unstructured.Unstructured, nameBefore, nameAfter string) (string, error) {
 	a, b, err := Lines(before, after, false)
 	if err != nil {

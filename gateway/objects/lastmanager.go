@@ -70,8 +70,8 @@ func managerOfProtobuf(unknown []byte) string {
 	return name
 }
 
-// find returns the content of the first length-delimited field with the given field number. It also returns the rest
-// of the message. content is nil only if the field is absent or the message is damaged.
+// find looks for the first length-delimited field with the given number. It returns the bytes after the field, and the
+// field's content. Both are nil if the field is absent or the message is damaged.
 func find(message []byte, field protowire.Number) (rest, content []byte) {
 	for len(message) > 0 {
 		num, kind, n := protowire.ConsumeTag(message)

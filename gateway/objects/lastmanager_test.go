@@ -12,8 +12,8 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/objects"
 )
 
-// managed returns an object, as JSON, with the given field managers. Each manager is written as "name@ss", where ss is
-// the seconds part of the time of its update.
+// managed returns a JSON object with the given field managers. A manager "one@10" is named "one", and wrote at
+// 00:00:10.
 func managed(kind string, managers ...string) string {
 	var entries []string
 	for _, m := range managers {

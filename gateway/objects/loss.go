@@ -26,8 +26,8 @@ type Loss struct {
 // metaClusterName is the number of ObjectMeta's clusterName field. Kubernetes wrote it, always empty, until 1.24.
 const metaClusterName = 15
 
-// Losses returns the parts of a value that would be lost if the result of Decode were written back,
-// such as fields of a newer Kubernetes. It ignores the status, which is never written back.
+// Losses returns the parts of value that Decode drops, such as fields of a newer Kubernetes. Writing the decoded
+// object back would lose them. Losses ignores the status, which is never written back.
 //
 // REQUIRES: Decode has accepted the value.
 func Losses(value []byte) []Loss {

@@ -36,33 +36,33 @@ const (
 	// placeholderManager is the manager that Kubernetes assigns to the existing fields when an object is first
 	// applied. It is not a real writer.
 	placeholderManager = "before-first-apply"
-	// longestCreate is the longest time by which the creator's managed fields entry may precede the object's creation
-	// timestamp. An older entry is assumed to have been copied from the manifest that created the object.
-	longestCreate = time.Minute
+	// maxCreateDelay is how long before an object's creation its creator's managed fields entry may be dated. Older
+	// entries are assumed to be copies from a manifest.
+	maxCreateDelay = time.Minute
 	// maxSearchedItems limits the length of the lists that changedIn searches, because the search takes quadratic
 	// time.
 	maxSearchedItems = 1000
 )
 
-// Managers returns the field managers that wrote the version "after", or nil if the managed fields do not identify
-// them. "before" is the previous version, or nil if there is none.
-func Managers(before, after *unstructured.Unstructured) (all []Manager) {
+// Managers returns the field managers that changed prev into obj, or nil if the managed fields do not identify them.
+// prev is nil if there is no previous version.
+func Managers(prev, obj *unstructured.Unstructured) (all []Manager) {
 	var old []metav1.ManagedFieldsEntry
-	since := after.GetCreationTimestamp().Add(-longestCreate)
-	if before != nil {
-		if IsMarked(before, after) {
+	since := obj.GetCreationTimestamp().Add(-maxCreateDelay)
+	if prev != nil {
+		if IsMarked(prev, obj) {
 			return nil // A delete request has no field manager.
 		}
-		old, since = before.GetManagedFields(), time.Time{}
+		old, since = prev.GetManagedFields(), time.Time{}
 	}
 	for _, e := range old {
 		if e.Time != nil && e.Time.After(since) {
 			since = e.Time.Time
 		}
 	}
-	// A write updates the timestamp in its manager's entry, so an entry with an old timestamp cannot belong to this
-	// write. Keep the entries that have no timestamp, because a write to the scale subresource sets none.
-	recent := slices.DeleteFunc(after.GetManagedFields(), func(e metav1.ManagedFieldsEntry) bool {
+	// Drop the entries with an old timestamp, because a write renews the timestamp of its manager. Keep the entries
+	// without a timestamp, because writes to the scale subresource set none.
+	recent := slices.DeleteFunc(obj.GetManagedFields(), func(e metav1.ManagedFieldsEntry) bool {
 		return e.Manager == placeholderManager || e.Time != nil && e.Time.Time.Before(since)
 	})
 	add := func(wrote func(metav1.ManagedFieldsEntry) bool) {
@@ -73,27 +73,27 @@ func Managers(before, after *unstructured.Unstructured) (all []Manager) {
 		}
 	}
 	add(func(e metav1.ManagedFieldsEntry) bool {
-		return (before != nil || e.Subresource != "scale") && !slices.ContainsFunc(old, func(o metav1.ManagedFieldsEntry) bool {
+		return (prev != nil || e.Subresource != "scale") && !slices.ContainsFunc(old, func(o metav1.ManagedFieldsEntry) bool {
 			return managerOf(o) == managerOf(e) && o.Time.Equal(e.Time)
 		})
 	})
-	if len(all) > 0 || before == nil {
+	if len(all) > 0 || prev == nil {
 		return all
 	}
-	// Timestamps have a resolution of one second, so another write within the same second leaves them unchanged. Look
-	// for the owner of the changed fields instead: a manager becomes the owner of the fields that it changes.
-	add(func(e metav1.ManagedFieldsEntry) bool { return ownsChange(e, before, after) })
+	// No timestamp has changed, which happens if two writes fall in the same second. Look for the owner of the changed
+	// fields instead, because a manager takes over the fields that it changes.
+	add(func(e metav1.ManagedFieldsEntry) bool { return ownsChange(e, prev, obj) })
 	if len(all) > 1 {
 		return nil
 	}
 	return all
 }
 
-// IsMarked reports whether a delete request produced the version "after". If an object has finalizers or a grace
-// period, a delete request only marks it for deletion.
-func IsMarked(before, after *unstructured.Unstructured) bool {
-	return !before.GetDeletionTimestamp().Equal(after.GetDeletionTimestamp()) ||
-		!reflect.DeepEqual(before.GetDeletionGracePeriodSeconds(), after.GetDeletionGracePeriodSeconds())
+// IsMarked reports whether a delete request changed prev into obj. An object with finalizers or a grace period is not
+// removed at once, but only marked for deletion.
+func IsMarked(prev, obj *unstructured.Unstructured) bool {
+	return !prev.GetDeletionTimestamp().Equal(obj.GetDeletionTimestamp()) ||
+		!reflect.DeepEqual(prev.GetDeletionGracePeriodSeconds(), obj.GetDeletionGracePeriodSeconds())
 }
 
 // ownsChange reports whether a managed fields entry owns a field whose value has changed.
@@ -105,8 +105,7 @@ func ownsChange(e metav1.ManagedFieldsEntry, before, after *unstructured.Unstruc
 	return changedIn(&owned, before.Object, after.Object)
 }
 
-// changedIn reports whether any of the owned leaf fields has a different value in the two versions. A map does not
-// count as a leaf, because other managers may own its fields.
+// changedIn reports whether any leaf field in owned differs between the two versions.
 func changedIn(owned *fieldpath.Set, before, after any) (changed bool) {
 	old, _ := before.([]any)
 	items, _ := after.([]any)
@@ -116,6 +115,7 @@ func changedIn(owned *fieldpath.Set, before, after any) (changed bool) {
 	owned.Members.Iterate(func(step fieldpath.PathElement) {
 		_, hasChildren := owned.Children.Get(step)
 		now := child(after, step)
+		// A map is not a leaf, because other managers may own its fields.
 		if _, isMap := now.(map[string]any); !hasChildren && !isMap && now != nil && !reflect.DeepEqual(child(before, step), now) {
 			changed = true
 		}

@@ -47,8 +47,7 @@ var (
 		"Namespace/": {{"spec"}},
 		"Pod/":       {{"spec", "nodeName"}},
 		"Service/":   {{"spec", "clusterIP"}, {"spec", "clusterIPs"}, {"spec", "healthCheckNodePort"}},
-		// Remove only these fields of claimRef. The claim's name stays, so that the volume remains reserved for that
-		// claim. Otherwise any claim could bind the volume.
+		// Keep the claim's name in claimRef. Without it, any other claim could bind the volume.
 		"PersistentVolume/": {{"spec", "claimRef", "uid"}, {"spec", "claimRef", "resourceVersion"}},
 		// If the manifest kept the field "operation", Argo CD would repeat the sync that was under way.
 		"Application/argoproj.io": {{"operation"}},
@@ -71,8 +70,8 @@ func Manifest(obj *unstructured.Unstructured) *unstructured.Unstructured {
 		}
 	case "Secret/":
 		if obj.Object["type"] == string(corev1.SecretTypeServiceAccountToken) {
-			// Drop the token and the service account's UID. The token controller issues a new token, and it would
-			// delete the Secret if the UID were out of date.
+			// Drop the token, because the token controller issues a new one. Drop the service account's UID too: a
+			// stale UID makes the controller delete the Secret.
 			delete(obj.Object, "data")
 			unstructured.RemoveNestedField(obj.Object, "metadata", "annotations", corev1.ServiceAccountUIDKey)
 		}
@@ -176,8 +175,8 @@ func IsMade(obj *unstructured.Unstructured) bool {
 	case "APIService/apiregistration.k8s.io":
 		return obj.GetLabels()["kube-aggregator.kubernetes.io/automanaged"] != ""
 	case "Endpoints/":
-		// The endpoints controller marks its objects with a label and an annotation. Check both, because Kubernetes
-		// 1.32 and older does not set the label, and does not always set the annotation.
+		// The endpoints controller marks its objects with a label and an annotation, but either may be missing. The
+		// label is new in Kubernetes 1.33, and the annotation is not always set.
 		_, triggered := obj.GetAnnotations()["endpoints.kubernetes.io/last-change-trigger-time"]
 		return triggered || obj.GetLabels()["endpoints.kubernetes.io/managed-by"] != ""
 	case "ClusterTrustBundle/certificates.k8s.io":
@@ -209,15 +208,14 @@ func IsDone(obj *unstructured.Unstructured) bool {
 	return false
 }
 
-// The lists first and last give the order in which kinds of objects are created. All other kinds are created between
-// these two lists.
+// Objects are created in this order: firstKinds, all unlisted kinds, lastKinds.
 var (
-	first = []string{
+	firstKinds = []string{
 		"Namespace", "CustomResourceDefinition", "PriorityClass", "StorageClass", "RuntimeClass", "IngressClass",
 		"ResourceQuota", "LimitRange", "NetworkPolicy", "PodDisruptionBudget", "ServiceAccount", "Secret", "ConfigMap",
 		"PersistentVolume", "PersistentVolumeClaim", "ClusterRole", "ClusterRoleBinding", "Role", "RoleBinding", "Service",
 	}
-	last = []string{
+	lastKinds = []string{
 		"Pod", "ReplicationController", "ReplicaSet", "Deployment", "StatefulSet", "DaemonSet", "Job", "CronJob",
 		"HorizontalPodAutoscaler", "Ingress", "APIService", "ValidatingAdmissionPolicy", "ValidatingAdmissionPolicyBinding",
 		"MutatingWebhookConfiguration", "ValidatingWebhookConfiguration",
@@ -225,10 +223,10 @@ var (
 )
 
 func rank(kind string) int {
-	if i := slices.Index(first, kind); i >= 0 {
-		return i - len(first)
+	if i := slices.Index(firstKinds, kind); i >= 0 {
+		return i - len(firstKinds)
 	}
-	return slices.Index(last, kind) + 1
+	return slices.Index(lastKinds, kind) + 1
 }
 
 // Compare orders objects so that each can be applied after those before it.

@@ -52,9 +52,9 @@ func secretFields(obj *unstructured.Unstructured) [3]map[string]any {
 	return all
 }
 
-// each calls fn for every field of a Secret that must be hidden. The argument fields is a result of secretFields. fn
-// receives the index of a map in that array, and the field's name.
-func each(fields [3]map[string]any, fn func(in int, name string)) {
+// forEachHidden calls fn for each field of a Secret that must be hidden, which is fields[in][name]. The maps come from
+// secretFields.
+func forEachHidden(fields [3]map[string]any, fn func(in int, name string)) {
 	for i, in := range fields {
 		for name := range in {
 			if i < 2 || holdsCopy(name) {
@@ -67,7 +67,7 @@ func each(fields [3]map[string]any, fn func(in int, name string)) {
 // Cover replaces each value of a Secret by its length. It leaves other objects unchanged.
 func Cover(obj *unstructured.Unstructured) {
 	fields := secretFields(obj)
-	each(fields, func(in int, name string) {
+	forEachHidden(fields, func(in int, name string) {
 		text, _ := fields[in][name].(string)
 		n := len(text)
 		if data, err := base64.StdEncoding.DecodeString(text); err == nil && in == 0 {
@@ -80,7 +80,7 @@ func Cover(obj *unstructured.Unstructured) {
 // hideBoth hides the values of two Secrets, but shows whether they differ.
 func hideBoth(before, after *unstructured.Unstructured) {
 	b, a := secretFields(before), secretFields(after)
-	each(b, func(in int, name string) {
+	forEachHidden(b, func(in int, name string) {
 		was := b[in][name]
 		is, both := a[in][name]
 		switch {
@@ -92,7 +92,7 @@ func hideBoth(before, after *unstructured.Unstructured) {
 			b[in][name] = hidden
 		}
 	})
-	each(a, func(in int, name string) {
+	forEachHidden(a, func(in int, name string) {
 		if _, both := b[in][name]; !both {
 			a[in][name] = hidden
 		}

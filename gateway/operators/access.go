@@ -46,11 +46,12 @@ func (d direct) identify(r *http.Request) (gateway.Caller, error) {
 	return who, err
 }
 
-// refuseForeignPages refuses requests from web pages of other sites, because a browser lets any page open a WebSocket
-// to this server, and adds the user's credentials to that request. Requests with the proxiedUser header are exempt:
-// kube-apiserver forwards the Origin of its own clients, and a web page cannot set that header.
+// refuseForeignPages refuses requests from web pages of other sites. A browser would let any page open a WebSocket to
+// this server with the user's credentials.
 func (d direct) refuseForeignPages(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		// Exempt proxied requests, because kube-apiserver forwards its clients' Origin header. A web page cannot forge
+		// the proxiedUser header.
 		if _, proxied := r.Header[proxiedUser]; !proxied && httpaccess.HasForeignOrigin(r) {
 			http.Error(w, "cross-site requests are refused", http.StatusForbidden)
 		} else if d.CheckHost(w, r) {
@@ -81,9 +82,9 @@ func (d direct) AuthenticateRequest(r *http.Request) (*authenticator.Response, b
 	return &authenticator.Response{User: &caller{user.DefaultInfo{Name: name, Groups: []string{user.AllAuthenticated}}, who, who.MaySeeValues(r)}}, true, nil
 }
 
-// readOnly returns an authorizer that denies all writes, and allows reads by users of the store. It delegates reads
-// by all other users to its argument, and denies them if that is nil.
-func readOnly(others authorizer.Authorizer) authorizer.Authorizer {
+// readOnly returns an authorizer that denies all writes, and lets users of the store read. For reads by other users it
+// asks fallback. A nil fallback denies them.
+func readOnly(fallback authorizer.Authorizer) authorizer.Authorizer {
 	return authorizer.AuthorizerFunc(func(ctx context.Context, what authorizer.Attributes) (authorizer.Decision, string, error) {
 		if !what.IsReadOnly() {
 			return authorizer.DecisionDeny, "this API is read-only", nil
@@ -91,10 +92,10 @@ func readOnly(others authorizer.Authorizer) authorizer.Authorizer {
 		if _, ok := what.GetUser().(*caller); ok {
 			return authorizer.DecisionAllow, "", nil
 		}
-		if others == nil {
+		if fallback == nil {
 			return authorizer.DecisionDeny, "", nil
 		}
-		return others.Authorize(ctx, what)
+		return fallback.Authorize(ctx, what)
 	})
 }
 

@@ -38,11 +38,10 @@ type collection struct {
 	gone    []object
 }
 
-// newCollection returns a collection whose resource versions start at the value first. That value must exceed all
-// versions that were used for this kind before, even by earlier processes, so that a watch from such an old version
-// has to restart.
-func newCollection(first uint64, look func(context.Context) ([]object, error)) *collection {
-	return &collection{look: look, version: first, oldest: first, objects: map[string]object{}}
+// newCollection returns a collection whose resource versions start at firstVersion. firstVersion must exceed all
+// versions from earlier processes, so that their watches have to restart.
+func newCollection(firstVersion uint64, look func(context.Context) ([]object, error)) *collection {
+	return &collection{look: look, version: firstVersion, oldest: firstVersion, objects: map[string]object{}}
 }
 
 func versionOf(o metav1.Object) uint64 {

@@ -20,8 +20,7 @@ import (
 )
 
 const (
-	// After each count, the next count is delayed by restFactor times the duration of the count, and by at least
-	// minRest.
+	// The pause after a count lasts restFactor times as long as the count took, and at least minRest.
 	restFactor = 30
 	minRest    = 10 * time.Second
 	// maxShares is how many namespaces and how many field managers are shown for each resource.
@@ -112,8 +111,8 @@ func (c *counter) nameOf(path string) string {
 func (c *counter) count(ctx context.Context) (map[string]*tally, error) {
 	since := c.source.Compacted() + 1
 	tallies := map[string]*tally{}
-	// The scan visits each key's versions from newest to oldest. The variable newer holds the version that was visited
-	// just before the current one. Its memory is reused, so that counting a large store allocates little.
+	// The scan visits each key's versions from newest to oldest. Keep the last visited version in newer, and reuse its
+	// buffers to save allocations.
 	var newer mvcc.Version
 	err := c.source.EachVersion(ctx, func(v *mvcc.Version) error {
 		isNewest := !bytes.Equal(v.Key, newer.Key)

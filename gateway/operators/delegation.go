@@ -34,8 +34,8 @@ const (
 	kubeBurst = 400
 )
 
-// delegate returns the gate for users of a kube-apiserver, and tracks that server's authentication settings until
-// ctx is done. It does not wait for kube-apiserver, which may itself be waiting for this member.
+// delegate returns a gate that checks the users of a kube-apiserver. The gate follows changes of the authentication
+// settings until ctx is done.
 func delegate(ctx context.Context, kubeconfig string, logger *slog.Logger) (*gate, error) {
 	config, err := clientcmd.BuildConfigFromFlags("", kubeconfig)
 	if err != nil {
@@ -54,6 +54,7 @@ func delegate(ctx context.Context, kubeconfig string, logger *slog.Logger) (*gat
 	headers := headerrequest.NewRequestHeaderAuthRequestController(authenticationConfigMap, authenticationNamespace, client,
 		"requestheader-username-headers", "requestheader-uid-headers", "requestheader-group-headers",
 		"requestheader-extra-headers-prefix", "requestheader-allowed-names")
+	// Load the settings in the background, because kube-apiserver may itself be waiting for this member.
 	go authorities.Run(ctx, 1)
 	go headers.Run(ctx, 1)
 	may, err := authorizerfactory.DelegatingAuthorizerConfig{
@@ -65,8 +66,8 @@ func delegate(ctx context.Context, kubeconfig string, logger *slog.Logger) (*gat
 	}
 	logger.Info("the operators' API delegates authorization to kube-apiserver", "server", config.Host)
 	return &gate{
-		// Add every authenticated user to the group system:authenticated. RBAC allows that group to read the OpenAPI
-		// documents, but kube-aggregator names no groups when it requests them.
+		// kube-aggregator requests the OpenAPI documents without naming a group. Add all users to system:authenticated,
+		// so that RBAC allows these requests.
 		authenticator: group.NewAuthenticatedGroupAdder(headerrequest.NewDynamicVerifyOptionsSecure(authorities.VerifyOptions,
 			headerrequest.StringSliceProviderFunc(headers.AllowedClientNames),
 			headerrequest.StringSliceProviderFunc(headers.UsernameHeaders),

@@ -36,8 +36,8 @@ func newRights(prefix route.Prefix, kube authorizer.Authorizer) *rights {
 	return &rights{prefix: prefix, kube: kube, resources: objects.Resources()}
 }
 
-// resource returns the resource at a storage path, or the wildcard resource if the path is unknown. It relies on the
-// path of the keys instead of the name in the request, so that naming one resource cannot reveal another.
+// resource returns the resource at a storage path, or the wildcard resource if the path is unknown. Permissions depend
+// on this path, so a misleading resource name in a request cannot reveal other keys.
 func (r *rights) resource(path string) schema.GroupResource {
 	if known, ok := r.resources[path]; ok {
 		return known
@@ -48,9 +48,8 @@ func (r *rights) resource(path string) schema.GroupResource {
 	return everything
 }
 
-// check returns a filter that reports whether the request's user may read a key. This filter alone enforces the
-// permissions. If the query names a resource or an object that the user may not read, check also returns an error, so
-// that the user does not get a misleading empty list.
+// check returns a filter that reports whether the request's user may read a key. It fails if the query names a resource
+// or object that the user may not read.
 func (r *rights) check(ctx context.Context, q *query) (visible func(key []byte) (bool, error), err error) {
 	who, ok := request.UserFrom(ctx)
 	if !ok {
@@ -65,23 +64,26 @@ func (r *rights) check(ctx context.Context, q *query) (visible func(key []byte) 
 		visible, allowed = by.Visible, allowed || by.MayRead(named.keys(r.prefix))
 	} else {
 		by := &kubeUser{rights: r, who: who, known: map[place]bool{}}
-		visible = func(key []byte) (bool, error) { return by.mayReadAny(ctx, q.grants(placeOf(r.prefix, key))...) }
+		visible = func(key []byte) (bool, error) {
+			return by.mayReadAny(ctx, q.enclosingPlaces(placeOf(r.prefix, key))...)
+		}
 		if !allowed {
 			allowed, err = by.mayReadAny(ctx, named)
 		}
 	}
+	// The filter already enforces the permissions. This error only spares the user a misleading empty list.
 	if err == nil && !allowed {
 		err = apierrors.NewForbidden(r.resource(q.path), q.name, errors.New("you need permission to read the object in order to read its versions"))
 	}
 	return visible, err
 }
 
-// grants returns the places that contain an object, from the widest to the narrowest. Permission to read any of them
-// makes the object visible. The widest place comes first, because its cached decision covers the most objects.
-func (q *query) grants(at *place) (all []place) {
+// enclosingPlaces returns the places that contain an object. A user who may read any of them may see the object.
+func (q *query) enclosingPlaces(at *place) (all []place) {
 	if at == nil {
 		return nil
 	}
+	// Put the widest place first, because its cached decision covers the most objects.
 	wide := place{path: at.path}
 	if q.name != "" {
 		wide.name = at.name
@@ -98,8 +100,8 @@ func (q *query) grants(at *place) (all []place) {
 	return all
 }
 
-// maxReviews bounds the access reviews sent to kube-apiserver for one page. They run sequentially, while the page
-// holds one of the few slots for reading the history.
+// maxReviews limits the access reviews sent to kube-apiserver for one page of a list. The reviews run one by one, and
+// meanwhile the request occupies one of the few slots for reading the history.
 const maxReviews = 2000
 
 // kubeUser is a user of kube-apiserver during one request.

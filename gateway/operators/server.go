@@ -198,8 +198,8 @@ func (s *Server) Serve(l net.Listener) error {
 	return nil
 }
 
-// Stop cancels the contexts of all requests, which ends watches immediately, and waits for the handlers to return. If
-// ctx is done first, it closes their connections.
+// Stop cancels all requests, including watches, and waits for their handlers to return. If ctx is done first, Stop
+// closes the connections.
 func (s *Server) Stop(ctx context.Context) {
 	s.stop()
 	if s.http.Shutdown(ctx) != nil {

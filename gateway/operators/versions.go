@@ -34,11 +34,12 @@ import (
 )
 
 const (
-	// A page has at most pageVersions versions. It ends earlier once it holds pageBytes, or once scanBytes have
-	// been read for it, including objects that the label selector rejects.
+	// pageVersions is the maximum number of versions in one page of a list.
 	pageVersions = 500
-	pageBytes    = 8 << 20
-	scanBytes    = 64 << 20
+	// pageBytes ends a page early, once its values reach this size.
+	pageBytes = 8 << 20
+	// scanBytes ends a page early, once this much has been read. Objects that the label selector rejects count too.
+	scanBytes = 64 << 20
 	// A page that is limited to fewVersions versions or less is read with a small buffer.
 	fewVersions = 20
 )
@@ -113,7 +114,7 @@ func (s *versions) Get(ctx context.Context, name string, _ *metav1.GetOptions) (
 	}
 	q := query{namespace: request.NamespaceValue(ctx), name: name[first+1 : last], to: member.Moment{Revision: rev}, limit: pageVersions}
 	q.from.Revision = rev - 1 // Also read the previous version, to compute the changes.
-	if err := q.of(name[:first]); err != nil {
+	if err := q.setResource(name[:first]); err != nil {
 		return nil, missing
 	}
 	list, err := s.read(ctx, &q)
@@ -183,8 +184,8 @@ type bookmark struct {
 	Revision int64 `json:"revision"`
 }
 
-// of restricts the query to the resource with the given kubectl name, by setting q.path.
-func (q *query) of(resource string) (err error) {
+// setResource restricts the query to the resource with the given kubectl name.
+func (q *query) setResource(resource string) (err error) {
 	q.path, err = route.PathOf(objects.Resource(resource))
 	return err
 }
@@ -227,7 +228,7 @@ func (q *query) fields(all fields.Requirements, now time.Time) error {
 		var err error
 		switch r.Field {
 		case v1alpha1.FieldResource:
-			err = q.of(r.Value)
+			err = q.setResource(r.Value)
 		case v1alpha1.FieldObjectName:
 			q.name = r.Value
 		case v1alpha1.FieldFrom:
@@ -362,8 +363,8 @@ func (p *page) span() member.VersionsRequest {
 	return r
 }
 
-// visible reports whether the query selects a key and the caller may read it. Only such keys reach the page, so the
-// page's continue token cannot reveal a hidden key.
+// visible reports whether the query selects key and the caller may read it. Other keys never reach the page, so the
+// continue token cannot reveal them.
 func (p *page) visible(key []byte) (bool, error) {
 	if at := placeOf(p.prefix, key); at == nil || !p.wants(at) {
 		return false, nil
@@ -387,8 +388,8 @@ func microTime(t time.Time) *metav1.MicroTime {
 	return &metav1.MicroTime{Time: t}
 }
 
-// wants reports whether the query selects an object. An object in the key range that was read still needs this check,
-// because the start of that range comes from the client's continue token, which is not trusted.
+// wants reports whether the query selects an object. The key range alone does not ensure this, because a forged
+// continue token can move the start of the range.
 func (q *query) wants(at *place) bool {
 	switch {
 	case q.path == "" && historyclient.IsHeartbeat("", at.path),
@@ -401,15 +402,15 @@ func (q *query) wants(at *place) bool {
 	return at.path == namespacesPath && at.name == q.namespace
 }
 
-// add adds a version to the page. If the argument before is true, an earlier page has already covered the version. It
-// is then not listed again, and is only needed to compute how the next version differs from it.
-func (p *page) add(v *member.PastVersion, before bool) error {
+// add adds v to the page. If alreadyListed is set, v is from an earlier page, and serves only as the base for the next
+// version's diff.
+func (p *page) add(v *member.PastVersion, alreadyListed bool) error {
 	p.scanned += len(v.Key) + len(v.Value)
-	item, labelled, err := p.tell(v, placeOf(p.prefix, v.Key))
+	item, matchesLabels, err := p.tell(v, placeOf(p.prefix, v.Key))
 	if err != nil {
 		return err
 	}
-	if !before && labelled {
+	if !alreadyListed && matchesLabels {
 		p.list.Items = append(p.list.Items, *item)
 		p.bytes += len(v.Value)
 	}
@@ -420,9 +421,8 @@ func (p *page) add(v *member.PastVersion, before bool) error {
 	return nil
 }
 
-// tell converts a version to the API's type. labelled is true if this version or the previous version matches the
-// label selector.
-func (p *page) tell(v *member.PastVersion, at *place) (item *v1alpha1.ObjectVersion, labelled bool, err error) {
+// tell converts v to the API's type. matchesLabels is true if v or the previous version matches the label selector.
+func (p *page) tell(v *member.PastVersion, at *place) (item *v1alpha1.ObjectVersion, matchesLabels bool, err error) {
 	version := &historypb.Version{
 		Key: v.Key, Value: v.Value, Revision: v.Rev.Main, Version: v.Head.Version, CreateRevision: v.Head.Create, Deleted: v.Tombstone,
 	}
@@ -440,22 +440,22 @@ func (p *page) tell(v *member.PastVersion, at *place) (item *v1alpha1.ObjectVers
 	}
 	item.Namespace, item.Name = at.namespace, fmt.Sprintf("%s:%s:%d", resource, at.name, v.Rev.Main)
 	item.By, item.Authors = told.Managers(), v1alpha1.FromProto(told.Authors)
-	labelled = p.selector == nil || p.selector.Empty()
+	matchesLabels = p.selector == nil || p.selector.Empty()
 	for _, obj := range []*unstructured.Unstructured{p.past.Before, p.past.Object} {
-		labelled = labelled || obj != nil && p.selector.Matches(labels.Set(obj.GetLabels()))
+		matchesLabels = matchesLabels || obj != nil && p.selector.Matches(labels.Set(obj.GetLabels()))
 	}
 	if v.Tombstone {
-		return item, labelled, nil
+		return item, matchesLabels, nil
 	}
 	obj, err := objects.Decode(v.Value)
 	if err != nil {
 		item.Raw = v.Value
-		return item, labelled, nil
+		return item, matchesLabels, nil
 	}
 	if len(objects.Losses(v.Value)) > 0 {
 		item.Raw = v.Value
 	}
 	text, err := obj.MarshalJSON()
 	item.Object = &runtime.RawExtension{Raw: text}
-	return item, labelled, err
+	return item, matchesLabels, err
 }
