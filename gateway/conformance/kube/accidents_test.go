@@ -32,19 +32,19 @@ const (
 // An accident is a mistake that "history apply -A" must undo.
 type accident struct {
 	name string
-	// commands make the mistake. Each is a list of kubectl arguments, or a command line that begins with "helm".
-	// $CLAIMED stands for the volume that is bound to the claim in the namespace billing.
+	// commands make the mistake. Each holds the arguments of kubectl, unless it begins with "helm".
+	// $CLAIMED is replaced by the name of the volume claimed in the namespace "billing".
 	commands []string
-	// byName holds the arguments of a second undo, which runs after "apply -A". The arguments list the objects that
-	// "apply -A" must skip, because such objects are restored only when they are named explicitly.
+	// byName lists objects that "apply -A" must skip. A second undo takes this string as its arguments, and restores
+	// them by name.
 	byName string
-	// stays is a regular expression for the keys of objects that the undo must not change.
-	stays string
+	// untouchedKeys is a regular expression for the keys of objects that the undo must not change.
+	untouchedKeys string
 }
 
 var accidents = []accident{
 	{name: "a namespace deleted", commands: []string{"delete namespace store"}, byName: "rolebinding/web secret/web-token -n store"},
-	{name: "a chart rolled back wrongly", commands: []string{"helm rollback blog 1 -n blog"}, stays: `sh\.helm\.release\.v1\.blog`},
+	{name: "a chart rolled back wrongly", commands: []string{"helm rollback blog 1 -n blog"}, untouchedKeys: `sh\.helm\.release\.v1\.blog`},
 	{name: "a release uninstalled", commands: []string{"helm uninstall wiki -n blog", "wait --for=delete pvc/wiki -n blog --timeout=90s"}},
 	{name: "a definition deleted with its objects", commands: []string{"delete crd certificates.cert-manager.io"}},
 	{name: "all config maps edited", commands: []string{
@@ -78,8 +78,7 @@ func startUndoCluster(t *testing.T) *cluster {
 	return startCluster(t, layout{members: 1}, workFolder(t), b, &report{})
 }
 
-// TestAccidents records a moment, makes changes that an undo must keep, makes a mistake, and then undoes to that
-// moment. Afterwards every object in the store must be as it was just before the mistake.
+// TestAccidents makes each mistake and undoes it. Every object must then be as it was just before the mistake.
 func TestAccidents(t *testing.T) {
 	c := startUndoCluster(t)
 	c.populate(t)
@@ -88,7 +87,8 @@ func TestAccidents(t *testing.T) {
 	fmt.Fprintln(table, "accident\tharmed\tcreated\tchanged\tby name\tleft alone\tcompared\twrong\ttime")
 	for i, a := range accidents {
 		ok := t.Run(a.name, func(t *testing.T) {
-			good := c.liveOn(t, i)
+			// The undo goes back to this moment, but must keep the legitimate changes that precede the mistake.
+			good := c.markAndChange(t, i)
 			want := c.contents(t)
 			for _, command := range a.commands {
 				c.run(t, command)
@@ -97,7 +97,7 @@ func TestAccidents(t *testing.T) {
 			harmed := differing(want, broken)
 			require.NotEmpty(t, harmed)
 			for _, key := range harmed {
-				if a.stays != "" && regexp.MustCompile(a.stays).MatchString(key) {
+				if a.untouchedKeys != "" && regexp.MustCompile(a.untouchedKeys).MatchString(key) {
 					want[key] = broken[key]
 				}
 			}
@@ -152,8 +152,8 @@ func (c *cluster) populate(t *testing.T) {
 	c.run(t, `patch serviceaccount default -n store -p {"automountServiceAccountToken":false}`)
 }
 
-// liveOn returns the --at flag for the current revision, and then makes changes that an undo must keep.
-func (c *cluster) liveOn(t *testing.T, round int) (moment string) {
+// markAndChange returns the --at flag for the current revision, and then makes changes that an undo must keep.
+func (c *cluster) markAndChange(t *testing.T, round int) (moment string) {
 	t.Helper()
 	finish := c.startJob(t, fmt.Sprint("pay-", round))
 	c.run(t, "uncordon "+nodeNames[1])
@@ -267,7 +267,7 @@ func TestUndoAmongMany(t *testing.T) {
 		})
 	}
 	require.NoError(t, g.Wait())
-	poll(t, 5*slow, "kube-apiserver's cache to have all objects", func(ctx context.Context) bool {
+	poll(t, 5*stepTimeout, "kube-apiserver's cache to have all objects", func(ctx context.Context) bool {
 		_, err := c.api.get(ctx, "/api/v1/namespaces/default/configmaps/"+name(n-1), "resourceVersion", "0")
 		return err == nil
 	})

@@ -92,15 +92,15 @@ func startAudited(t *testing.T, b binaries) *audited {
 		flags = append(flags, "--audit-webhook-initial-backoff=5s")
 	}
 	c.apiserver = startProcess(t, dir, "kube-apiserver", b.apiserver, append(c.apiserverArgs(), flags...)...)
-	c.waitReady(t, 2*slow)
+	c.waitReady(t, 2*stepTimeout)
 	c.kubectl(t, "create", "clusterrolebinding", "dev", "--clusterrole=cluster-admin", "--group=dev")
-	poll(t, slow, "the users' rights", func(ctx context.Context) bool { return c.client("alice").status(ctx, "/api/v1/pods") == http.StatusOK })
+	poll(t, stepTimeout, "the users' rights", func(ctx context.Context) bool { return c.client("alice").status(ctx, "/api/v1/pods") == http.StatusOK })
 	return c
 }
 
 func (c *audited) client(user string) *api { return newAPI(apiURL, c.tokens[user], c.creds.ca) }
 
-// as runs kubectl as a user, in the namespace nsShop.
+// as runs kubectl in the namespace nsShop, with the identity of the given user.
 func (c *audited) as(t *testing.T, user string, args ...string) string {
 	t.Helper()
 	return c.kubectl(t, append([]string{"--token=" + c.tokens[user], "-n", nsShop}, args...)...)
@@ -118,8 +118,7 @@ func (c *audited) versionsAt(t *testing.T, member int, args ...string) string {
 	return out
 }
 
-// wantAuthors waits until a member reports the given authors for the versions of an object, and returns the versions.
-// Each entry of want describes an author, without groups and addresses.
+// wantAuthors waits until a member reports the given authors for an object's versions. It returns the versions.
 func (c *audited) wantAuthors(t *testing.T, member int, object string, want ...string) (records []*historyclient.Record) {
 	t.Helper()
 	for began := now(); ; pauseFor(t.Context(), time.Second) {
@@ -129,9 +128,10 @@ func (c *audited) wantAuthors(t *testing.T, member int, object string, want ...s
 			r := new(historyclient.Record)
 			require.NoError(t, json.Unmarshal([]byte(line), r))
 			records = append(records, r)
+			// The entries of want omit the user's groups and address.
 			got = append(got, strings.ReplaceAll(r.Byline(), " [dev] from 127.0.0.1", ""))
 		}
-		if slices.Equal(got, want) || now().Sub(began) > 2*slow {
+		if slices.Equal(got, want) || now().Sub(began) > 2*stepTimeout {
 			assert.Equal(t, want, got, c.versionsAt(t, member, object))
 			return records
 		}
@@ -208,8 +208,8 @@ func (c *audited) testTwoWriters(t *testing.T) {
 		_, err := client.patch(t.Context(), "/api/v1/namespaces/shop/secrets/turns", fmt.Sprintf(`{"stringData":{"turn":"%s-%d"}}`, confidential, i))
 		require.NoError(t, err)
 	}
-	// If both requests fit the last version, its author is printed as "alice or bob". On a slow machine the writes may
-	// be far enough apart to identify the author, so accept "probably bob" too.
+	// If the last version matches both requests, its author is "alice or bob". A slow machine may separate the
+	// requests in time, which gives "probably bob".
 	secret := regexp.MustCompile(`(?s)probably carol .*\n.*probably alice [^\n]*\n[^\n]*(probably|or) bob `)
 	waitFor(t, "the authors of the Secret", func() bool { return secret.MatchString(c.versionsAt(t, 2, "secrets/turns")) })
 	t.Log("\n" + c.versionsAt(t, 2, "secrets/turns"))
@@ -240,8 +240,8 @@ func (c *audited) testDeletionAuthors(t *testing.T) {
 	c.wantAuthors(t, 1, "pods/evicted", creator, "probably bob", "probably bob", "bob")
 }
 
-// testWebhookOutage kills the member that receives the audit events, and keeps it down for a minute. With -short the
-// member is restarted as soon as the users' requests are done.
+// testWebhookOutage changes objects while the member that receives the audit events is down. The outage lasts a minute,
+// except with -short.
 func (c *audited) testWebhookOutage(t *testing.T) {
 	c.store[0].process.kill(t)
 	killed, receiver := now(), c.store[0]

@@ -32,8 +32,7 @@ type backedUp struct {
 	follower   *backups.Follower
 }
 
-// TestBackups continuously backs up a cluster under load into a bucket, while it injects faults. It restores 20
-// revisions and compares them with a member's history. It then destroys all members and their disks, and restores them.
+// TestBackups checks that continuous backups of a busy cluster survive faults, and can be restored.
 func TestBackups(t *testing.T) {
 	if os.Getenv(envRun) != "1" || os.Getenv(envFollow) == "" || targetIsEtcd() {
 		t.Skip("follows a cluster for ten minutes: use `make kube-backup`")
@@ -63,6 +62,7 @@ func TestBackups(t *testing.T) {
 	c.withFaults(t, length)
 	spans := c.repository.WaitFor(t, c.revisionNow(t))
 	t.Logf("%d requests to the bucket have failed\n%s", c.proxy.Failed(), c.repository.Run(t, "list"))
+	// Restore 20 revisions, and compare each with the witness's history.
 	c.repository.CompareMoments(t, witness, spans, 20)
 	c.disaster(t)
 	stopLoad()
@@ -115,7 +115,7 @@ func (c *backedUp) withFaults(t *testing.T, length time.Duration) {
 			func() { failing(1, 2*compactionInterval+5*time.Second) },
 		} {
 			fault()
-			c.waitReady(t, slow)
+			c.waitReady(t, stepTimeout)
 			c.repository.WaitFor(t, c.revisionNow(t))
 			pauseFor(t.Context(), length/40)
 		}
@@ -150,7 +150,7 @@ func (c *backedUp) disaster(t *testing.T) {
 	c.startStore(t, c.store...)
 	c.follow(t)
 	c.apiserver = startProcess(t, c.dir, "kube-apiserver", c.bin.apiserver, c.apiserverArgs()...)
-	c.waitReady(t, slow)
+	c.waitReady(t, stepTimeout)
 	t.Logf("kube-apiserver is ready %v after the disaster", now().Sub(lost))
 
 	// The controllers, the scheduler and the nodes were not restarted, and must still work.

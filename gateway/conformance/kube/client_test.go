@@ -90,8 +90,8 @@ func (e *apiError) Error() string {
 	return fmt.Sprintf("%d %s: %s", e.code, e.reason, e.message)
 }
 
-// refused reports whether err is an apiError with the given HTTP status code.
-func refused(err error, code int) bool {
+// hasStatusCode reports whether err is an apiError with the given HTTP status code.
+func hasStatusCode(err error, code int) bool {
 	refusal := (*apiError)(nil)
 	return errors.As(err, &refusal) && refusal.code == code
 }

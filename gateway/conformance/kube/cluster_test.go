@@ -31,8 +31,8 @@ const (
 	// compactionInterval is kube-apiserver's --etcd-compaction-interval. kube-apiserver compacts revisions that are one
 	// to two intervals old, so a paged list must finish within one interval.
 	compactionInterval = 20 * time.Second
-	// slow is the timeout for steps that take a second on an idle machine.
-	slow = 90 * time.Second
+	// stepTimeout is the timeout for steps that take a second on an idle machine.
+	stepTimeout = 90 * time.Second
 )
 
 // nodeNames are IP addresses, because a kubelet without a default route takes its address from its name.
@@ -59,9 +59,9 @@ type cluster struct {
 	// firstPage is the metadata of testPaging's first page.
 	firstPage metadata
 	// outages lists the parts of kube-apiserver's log that were written during an outage of the store.
-	// logged is the size of that log just before kube-apiserver is stopped.
 	outages []span
-	logged  int64
+	// finalLogSize is the size of kube-apiserver's log just before the shutdown.
+	finalLogSize int64
 }
 
 // startCluster starts everything and waits until the nodes are ready.
@@ -90,7 +90,7 @@ func startCluster(t *testing.T, l layout, dir string, b binaries, r *report) *cl
 
 	began := now()
 	c.apiserver = startProcess(t, dir, "kube-apiserver", b.apiserver, c.apiserverArgs()...)
-	c.waitReady(t, slow)
+	c.waitReady(t, stepTimeout)
 	r.measure("kube-apiserver: start to ready", now().Sub(began))
 
 	c.others = append(c.others, startProcess(t, dir, "kube-controller-manager", b.controllers,
@@ -222,8 +222,7 @@ func (c *cluster) refuseKubectl(t *testing.T, text, stdin string, args ...string
 
 var hollowNodeFolder = regexp.MustCompile(`Using (\S+) as root dir for hollow-kubelet`)
 
-// tidyNodes removes the files that hollow nodes leave in /tmp, which they use regardless of TMPDIR. It finds each
-// node's folder in the node's log. Of the container runtimes' sockets, it removes those on which nothing listens.
+// tidyNodes removes the files that hollow nodes leave in /tmp. The nodes ignore TMPDIR.
 func (c *cluster) tidyNodes(t *testing.T) {
 	t.Helper()
 	for _, p := range c.others {
@@ -238,6 +237,7 @@ func (c *cluster) tidyNodes(t *testing.T) {
 			}
 		}
 	}
+	// Remove the container runtimes' sockets, except those that are still in use.
 	sockets, err := filepath.Glob("/tmp/kubelet_remote_*.sock")
 	if err != nil {
 		t.Error(err)

@@ -58,8 +58,8 @@ func (c *cluster) testCustomResources(t *testing.T) {
 	waitFor(t, "the custom resource to be served", func() bool {
 		var err error
 		empty, err = c.api.get(ctx, stonesPath)
-		if err != nil && !refused(err, http.StatusNotFound) && !refused(err, http.StatusServiceUnavailable) &&
-			!refused(err, http.StatusTooManyRequests) {
+		if err != nil && !hasStatusCode(err, http.StatusNotFound) && !hasStatusCode(err, http.StatusServiceUnavailable) &&
+			!hasStatusCode(err, http.StatusTooManyRequests) {
 			t.Fatal(err)
 		}
 		return err == nil
@@ -116,7 +116,7 @@ func (c *cluster) testDefinitionDeletion(t *testing.T) {
 	c.kubectl(t, "delete", "crd", "stones.example.invalid", "--timeout=90s")
 	waitFor(t, "the custom resource not to be served", func() bool {
 		_, err := c.api.get(t.Context(), stonesPath)
-		return refused(err, http.StatusNotFound)
+		return hasStatusCode(err, http.StatusNotFound)
 	})
 	c.report.verified.Add(stonesCount)
 }

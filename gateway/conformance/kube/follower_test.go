@@ -14,8 +14,8 @@ import (
 // errStop is returned by a follower's callback to stop the follower.
 var errStop = errors.New("seen enough")
 
-// follower watches like a client library: when kube-apiserver ends a watch, it resumes from the last revision that
-// it has seen. A refusal to resume is an error, because events could be lost.
+// follower is a watch that resumes from its last revision, as in a client library. If kube-apiserver refuses to resume,
+// the follower fails, because events could be lost.
 type follower struct {
 	api   *api
 	path  string
@@ -25,9 +25,9 @@ type follower struct {
 	reopened int
 }
 
-// run calls see for every event except bookmarks, in order, until ctx ends or see returns an error. If that error is
-// errStop, run returns nil.
-func (f *follower) run(ctx context.Context, revision string, see func(event) error) error {
+// run passes each event except bookmarks to onEvent, in order. It stops when ctx ends or onEvent returns an error.
+// errStop is not reported as an error.
+func (f *follower) run(ctx context.Context, revision string, onEvent func(event) error) error {
 	for first := true; ; first = false {
 		if !first {
 			f.reopened++
@@ -37,18 +37,18 @@ func (f *follower) run(ctx context.Context, revision string, see func(event) err
 		switch {
 		case ctx.Err() != nil:
 			return nil
-		case away(err):
+		case isStoreDown(err):
 			pause(ctx)
 			continue
 		case err != nil:
 			return fmt.Errorf("watch of %s from %s: %w", f.path, revision, err)
 		}
-		revision, err = f.read(w, revision, see)
+		revision, err = f.read(w, revision, onEvent)
 		w.close()
 		switch {
 		case errors.Is(err, errStop), ctx.Err() != nil:
 			return nil
-		case away(err):
+		case isStoreDown(err):
 			pause(ctx) // As in etcd, a watch ends while the store has no leader.
 		case err != nil:
 			return fmt.Errorf("watch of %s, at %s: %w", f.path, revision, err)
@@ -56,14 +56,14 @@ func (f *follower) run(ctx context.Context, revision string, see func(event) err
 	}
 }
 
-// away reports whether kube-apiserver refused a request because its store is unavailable.
-func away(err error) bool {
-	return refused(err, http.StatusInternalServerError) || refused(err, http.StatusServiceUnavailable) ||
-		refused(err, http.StatusGatewayTimeout) || refused(err, http.StatusTooManyRequests)
+// isStoreDown reports whether kube-apiserver refused a request because its store is unavailable.
+func isStoreDown(err error) bool {
+	return hasStatusCode(err, http.StatusInternalServerError) || hasStatusCode(err, http.StatusServiceUnavailable) ||
+		hasStatusCode(err, http.StatusGatewayTimeout) || hasStatusCode(err, http.StatusTooManyRequests)
 }
 
 // read reads a watch to its end, and returns the revision from which to resume.
-func (f *follower) read(w *watch, revision string, see func(event) error) (string, error) {
+func (f *follower) read(w *watch, revision string, onEvent func(event) error) (string, error) {
 	for {
 		e, err := w.next()
 		if err != nil {
@@ -79,7 +79,7 @@ func (f *follower) read(w *watch, revision string, see func(event) error) (strin
 		if e.Type == "BOOKMARK" {
 			continue
 		}
-		if err := see(e); err != nil {
+		if err := onEvent(e); err != nil {
 			return revision, err
 		}
 	}
@@ -87,9 +87,9 @@ func (f *follower) read(w *watch, revision string, see func(event) error) (strin
 
 var errOrder = errors.New("the resourceVersions of a watch must not decrease")
 
-// goesBack reports whether revision next is before last.
-func goesBack(last, next string) (bool, error) {
-	l, err := strconv.ParseInt(last, 10, 64)
+// goesBack reports whether revision next is before prev.
+func goesBack(prev, next string) (bool, error) {
+	l, err := strconv.ParseInt(prev, 10, 64)
 	if err != nil {
 		return false, err
 	}
@@ -139,8 +139,8 @@ func (l *ledger) snapshot() map[string]string {
 	return copied
 }
 
-// wait blocks until the function enough returns true, or ctx ends.
-func (l *ledger) wait(ctx context.Context, enough func(noted map[string]string) bool) error {
+// wait blocks until cond returns true, or ctx ends.
+func (l *ledger) wait(ctx context.Context, cond func(noted map[string]string) bool) error {
 	stop := context.AfterFunc(ctx, func() {
 		l.mu.Lock()
 		defer l.mu.Unlock()
@@ -149,7 +149,7 @@ func (l *ledger) wait(ctx context.Context, enough func(noted map[string]string) 
 	defer stop()
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	for !enough(l.noted) {
+	for !cond(l.noted) {
 		if err := context.Cause(ctx); err != nil {
 			return fmt.Errorf("with %d objects recorded: %w", len(l.noted), err)
 		}

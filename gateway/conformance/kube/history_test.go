@@ -23,8 +23,8 @@ const (
 	viewer = "viewer"
 )
 
-// testHistory simulates an incident: objects are changed and then deleted with their namespace, and kube-apiserver
-// compacts. The README's commands must then show and restore the objects.
+// testHistory checks that the README's commands can show and restore changed and deleted objects, even after a
+// compaction.
 func testHistory(t *testing.T, dir string, b binaries) {
 	t.Helper()
 	c := startCluster(t, layout{members: 1}, dir, b, &report{})
@@ -69,7 +69,7 @@ func testHistory(t *testing.T, dir string, b binaries) {
 	gone := c.revisionNow(t)
 	t.Run("no harm", c.testUndoDoesNoHarm) // runs here to use the wait for the compactions below
 	store := c.storeClient(t)
-	poll(t, 2*slow, "two compactions", func(ctx context.Context) bool {
+	poll(t, 2*stepTimeout, "two compactions", func(ctx context.Context) bool {
 		_, err := store.Get(ctx, "k", clientv3.WithRev(gone))
 		return errors.Is(err, rpctypes.ErrCompacted)
 	})
@@ -116,7 +116,7 @@ func (c *cluster) testHistoryByKubeconfig(t *testing.T, changed, good string) {
 	as := "--kubeconfig=" + c.creds.kubeconfig(t, viewer, apiURL, c.viewer)
 	var out string
 	var err error
-	poll(t, slow, "the viewer's permissions to take effect", func(context.Context) bool {
+	poll(t, stepTimeout, "the viewer's permissions to take effect", func(context.Context) bool {
 		out, err = c.runHistory(t, "", "changes", "-n", nsShop, "--from="+changed, as)
 		return err == nil
 	})

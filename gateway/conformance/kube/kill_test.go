@@ -29,9 +29,7 @@ const (
 // span is a range of byte offsets in kube-apiserver's log.
 type span struct{ from, to int64 }
 
-// testKill kills the store's leader twice while config maps are created. After the first kill it restarts the member at
-// once. After the second kill the member stays down until the other members have served writes for a while. If there
-// are no other members, it stays down until kube-apiserver's /readyz fails.
+// testKill kills the store's leader twice while config maps are being created. No acknowledged write may be lost.
 func (c *cluster) testKill(t *testing.T) {
 	c.begin(t)
 	before := c.takeCensus(t)
@@ -101,11 +99,11 @@ func (c *cluster) testKill(t *testing.T) {
 	c.report.measure("kill -9, twice: comparing it all", now().Sub(began))
 }
 
-// killOnce kills the store's leader after killAfter more creations, calls away, and restarts the member. It
-// returns when every writer has succeeded again, and the watch has caught up.
-func (c *cluster) killOnce(t *testing.T, what string, acked, seen *ledger, away func()) {
+// killOnce kills the store's leader, calls whileDown, and restarts the member. It returns when every writer has
+// succeeded again and the watch has caught up.
+func (c *cluster) killOnce(t *testing.T, what string, acked, seen *ledger, whileDown func()) {
 	t.Helper()
-	ctx, cancel := context.WithTimeoutCause(t.Context(), slow, errors.New(what+": not recovered in "+slow.String()))
+	ctx, cancel := context.WithTimeoutCause(t.Context(), stepTimeout, errors.New(what+": not recovered in "+stepTimeout.String()))
 	defer cancel()
 	more := func(l *ledger) {
 		t.Helper()
@@ -120,7 +118,7 @@ func (c *cluster) killOnce(t *testing.T, what string, acked, seen *ledger, away 
 	began := now()
 	victim.process.kill(t)
 	known := acked.snapshot()
-	away()
+	whileDown()
 	restarted := now()
 	took := c.startStore(t, victim)
 	up := now()
@@ -132,7 +130,7 @@ func (c *cluster) killOnce(t *testing.T, what string, acked, seen *ledger, away 
 	c.report.measure(what+": writes again, from kill", now().Sub(began))
 	c.report.measure(what+": writes again, from restart", now().Sub(restarted))
 	c.report.measure(what+": writes again, from store ready", now().Sub(up))
-	c.waitReady(t, slow)
+	c.waitReady(t, stepTimeout)
 	c.report.measure(what+": readyz again, from store ready", now().Sub(up))
 	more(acked)
 	// Wait until every writer has succeeded again. A writer may still be blocked in a request from before the kill.
@@ -152,8 +150,8 @@ func (c *cluster) killOnce(t *testing.T, what string, acked, seen *ledger, away 
 	c.touchEverything(t)
 	c.report.measure(what+": every resource again, from store ready", now().Sub(up))
 	if len(c.store) > 1 {
-		// Wait until the requests that were forwarded to the killed leader have failed, so that their log lines fall
-		// within the range recorded in c.outages.
+		// Requests that were forwarded to the killed leader time out late. Wait for them, so that their log lines count
+		// as part of the outage.
 		waitFor(t, "requests to time out", func() bool { return now().Sub(began) > storeTimeout })
 	}
 	c.outages = append(c.outages, span{from, c.apiserver.logSize(t)})
@@ -166,7 +164,7 @@ func (c *cluster) touchEverything(t *testing.T) {
 	for _, path := range c.resources(t) {
 		waitFor(t, path, func() bool {
 			_, err := c.api.get(t.Context(), path, "limit", "1")
-			if err != nil && !away(err) {
+			if err != nil && !isStoreDown(err) {
 				t.Fatalf("%s: %v", path, err)
 			}
 			return err == nil
@@ -202,7 +200,7 @@ func (c *cluster) resources(t *testing.T) []string {
 // waitSeen waits until the watch has delivered all creations that are acknowledged at the time of the call.
 func (c *cluster) waitSeen(t *testing.T, acked, seen *ledger) {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), slow)
+	ctx, cancel := context.WithTimeout(t.Context(), stepTimeout)
 	defer cancel()
 	told := acked.snapshot()
 	err := seen.wait(ctx, func(noted map[string]string) bool {
@@ -218,8 +216,7 @@ func (c *cluster) waitSeen(t *testing.T, acked, seen *ledger) {
 	}
 }
 
-// writeUntil creates config maps one after another. A creation that was not
-// acknowledged may or may not have happened; its name is not used again.
+// writeUntil creates config maps one after another, and records the acknowledged ones in acked.
 func (c *cluster) writeUntil(ctx context.Context, enough <-chan struct{}, writer int, acked *ledger, refusals *atomic.Int64) error {
 	last := "0"
 	for i := 0; ctx.Err() == nil; i++ {
@@ -228,6 +225,7 @@ func (c *cluster) writeUntil(ctx context.Context, enough <-chan struct{}, writer
 			return nil
 		default:
 		}
+		// Never reuse a name: a creation that was not acknowledged may still have happened.
 		name := fmt.Sprintf("writer-%d-%05d", writer, i)
 		o, err := c.createWithin(ctx, 5*time.Second, newConfigMap(name, dict{"name": name, "text": strings.Repeat("stone ", 50)}))
 		if err != nil {
@@ -253,8 +251,7 @@ func (c *cluster) createWithin(ctx context.Context, limit time.Duration, o objec
 	return c.api.create(ctx, configMaps(nsCrash), o)
 }
 
-// verifyWritten checks that kube-apiserver returns all acknowledged objects. It lists them from the cache, whole and in
-// pages, and then reads them one by one from the store.
+// verifyWritten checks that the watch, lists and single reads all return every acknowledged object.
 func (c *cluster) verifyWritten(t *testing.T, acked, seen *ledger) {
 	t.Helper()
 	ctx, path := t.Context(), configMaps(nsCrash)
@@ -301,6 +298,7 @@ func (c *cluster) verifyWritten(t *testing.T, acked, seen *ledger) {
 		}
 		c.compareRevisions(t, fmt.Sprintf("the list with %q", query), told, listed)
 	}
+	// The lists came from kube-apiserver's cache. Single reads go to the store.
 	c.compareRevisions(t, "one get each", told, c.getEach(t, path, told))
 }
 
@@ -355,11 +353,11 @@ func (c *cluster) compareRevisions(t *testing.T, what string, want, got map[stri
 	}
 }
 
-// censusPaths lists the collections that takeCensus reads. The field "still" is true if nothing writes to the
-// collection between two calls of takeCensus.
+// censusPaths lists the collections that takeCensus reads.
 var censusPaths = []struct {
-	path  string
-	still bool
+	path string
+	// static is set if nothing writes to the collection between two calls of takeCensus.
+	static bool
 }{
 	{configMaps(nsPages), true},
 	{configMaps(nsSession), true},
@@ -396,8 +394,8 @@ func (c *cluster) takeCensus(t *testing.T) []map[string]object {
 	return census
 }
 
-// verifyCensus checks that all objects in an earlier result of takeCensus still exist, except terminating ones, and
-// that none has gone back to an older version.
+// verifyCensus compares the current objects with an earlier census. No object may be lost, or be back at an older
+// version.
 func (c *cluster) verifyCensus(t *testing.T, before []map[string]object) {
 	t.Helper()
 	after := c.takeCensus(t)
@@ -415,7 +413,7 @@ func (c *cluster) verifyCensus(t *testing.T, before []map[string]object) {
 			switch from, to := was.revision(t), is.revision(t); {
 			case to < from:
 				t.Errorf("%s: %s went back from %d to %d", collection.path, was.Metadata.Name, from, to)
-			case to != from && collection.still:
+			case to != from && collection.static:
 				t.Errorf("%s: %s changed from revision %d to %d without a write", collection.path, was.Metadata.Name, from, to)
 			}
 		}

@@ -81,7 +81,7 @@ func session(t *testing.T, l layout, dir string, b binaries, brief bool) {
 	expiry = c.createExpiringEvent(t, "before-the-crash")
 	c.wantNoFailures(t, "before kill -9", storeRequests{}, c.countStoreRequests(t))
 	t.Run("kill -9", c.testKill)
-	c.waitReady(t, slow)
+	c.waitReady(t, stepTimeout)
 	recovered := c.countStoreRequests(t)
 	t.Run("deployments after kill -9", c.testDeploymentsAfterKill)
 	t.Run("event ttl after kill -9", expiry.test)
@@ -97,7 +97,7 @@ func session(t *testing.T, l layout, dir string, b binaries, brief bool) {
 
 	c.wantNoFailures(t, "after compaction", compacted, c.countStoreRequests(t))
 	c.check(t)
-	c.logged = c.apiserver.logSize(t)
+	c.finalLogSize = c.apiserver.logSize(t)
 	c.stop(t)
 	t.Run("storage log", c.testStorageLog)
 	r.measure("whole session", now().Sub(began))

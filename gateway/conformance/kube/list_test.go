@@ -18,8 +18,8 @@ const (
 	pageSize   = 70 // does not divide pagesCount, so the last page is not full
 )
 
-// testPaging reads several hundred config maps in pages, with a creation and a deletion in between. All pages must
-// show the revision of the first page, and report the number of remaining items.
+// testPaging lists several hundred config maps in pages, and changes some between two pages. Every page must have the
+// first page's revision and count the remaining items.
 func (c *cluster) testPaging(t *testing.T) {
 	c.begin(t)
 	ctx, path := t.Context(), configMaps(nsPages)
@@ -177,7 +177,7 @@ func (c *cluster) testCompaction(t *testing.T) {
 	old := []string{"resourceVersion", c.firstPage.ResourceVersion, "resourceVersionMatch", "Exact"}
 	waitFor(t, "the first page's revision to be compacted", func() bool {
 		_, err := c.api.get(ctx, path, old...)
-		if err != nil && !refused(err, http.StatusGone) {
+		if err != nil && !hasStatusCode(err, http.StatusGone) {
 			t.Fatal(err)
 		}
 		return err != nil

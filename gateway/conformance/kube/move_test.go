@@ -50,9 +50,8 @@ type movedStore struct {
 	url, data string
 }
 
-// TestMove moves kube-apiserver's data from etcd to Pebbledash with migrate, and back with a snapshot. migrate is
-// killed twice during its initial copy, and each time kube-apiserver compacts etcd before migrate restarts. Leases
-// expire throughout the test.
+// TestMove moves kube-apiserver's data from etcd to Pebbledash with the migrate command, and back with a snapshot.
+// Leases expire throughout the test.
 func TestMove(t *testing.T) {
 	if os.Getenv(envRun) != "1" || os.Getenv(envMove) == "" {
 		t.Skipf("copies gigabytes: use `make kube-move`, or set %s=1 and %s", envRun, envMove)
@@ -63,7 +62,7 @@ func TestMove(t *testing.T) {
 	m.useStore(t, old)
 	waitFor(t, "the namespace", func() bool {
 		_, err := m.api.create(t.Context(), "/api/v1/namespaces", object{APIVersion: "v1", Kind: "Namespace", Metadata: metadata{Name: nsStorm}})
-		return err == nil || refused(err, http.StatusConflict)
+		return err == nil || hasStatusCode(err, http.StatusConflict)
 	})
 	stopWrites := m.write(t)
 	ours := m.serve(t, m.bin.store, 1)
@@ -78,12 +77,12 @@ func TestMove(t *testing.T) {
 		stopped := old.revision(t)
 		waitFor(t, "a lease to expire", func() bool { return old.revision(t) > stopped })
 		before := old.revision(t)
-		mirror.expected.Store(true)
+		mirror.exitExpected.Store(true)
 		m.timed("over: finish", func() { runProgram(t, m.bin.store, append([]string{"migrate", "finish"}, flags...)...) })
 		m.report.add("over: leases that expired during finish", fmt.Sprint(old.revision(t)-before))
 		m.useStore(t, ours)
 	})
-	<-mirror.gone
+	<-mirror.exited
 	require.NoError(t, mirror.err, mirror.tail(5))
 	old.kill(t)
 	require.NoError(t, os.RemoveAll(old.data))
@@ -143,8 +142,8 @@ func (m *move) serve(t *testing.T, program string, i int, more ...string) *moved
 	return &movedStore{p, m.storeClient(t, url), url, data}
 }
 
-// patiently retries a request while it times out, which happens with a large etcd on a busy machine.
-func patiently[R any](request func() (R, error)) (R, error) {
+// retryTimeouts retries a request while it times out, which happens with a large etcd on a busy machine.
+func retryTimeouts[R any](request func() (R, error)) (R, error) {
 	for {
 		if r, err := request(); !errors.Is(err, rpctypes.ErrTimeout) {
 			return r, err
@@ -165,7 +164,7 @@ func (s *movedStore) addExpiringKeys(t *testing.T) {
 	var all errgroup.Group
 	for ttl := range int64(600) {
 		all.Go(func() error {
-			lease, err := patiently(func() (*clientv3.LeaseGrantResponse, error) { return s.client.Grant(t.Context(), ttl+1) })
+			lease, err := retryTimeouts(func() (*clientv3.LeaseGrantResponse, error) { return s.client.Grant(t.Context(), ttl+1) })
 			if err == nil {
 				_, _ = s.client.Put(t.Context(), fmt.Sprint("/expiring/", ttl), "", clientv3.WithLease(lease.ID)) // The lease may have expired.
 			}
@@ -187,7 +186,7 @@ func (m *move) fill(t *testing.T, s *movedStore) {
 		puts.Go(func() error {
 			value := make([]byte, ballastBytes)
 			_, _ = rand.Read(value)
-			_, err := patiently(func() (*clientv3.PutResponse, error) { return s.client.Put(t.Context(), ballastKey(i), string(value)) })
+			_, err := retryTimeouts(func() (*clientv3.PutResponse, error) { return s.client.Put(t.Context(), ballastKey(i), string(value)) })
 			return err
 		})
 	}
@@ -218,7 +217,7 @@ func (m *move) change(ctx context.Context) error {
 	if err == nil && m.changes%2 == 0 {
 		_, err = m.api.delete(ctx, stormPath(fmt.Sprint("configmaps/", m.changes/2)), nil)
 	}
-	if refused(err, http.StatusNotFound) {
+	if hasStatusCode(err, http.StatusNotFound) {
 		return nil // The config map to delete was never created.
 	}
 	return err
@@ -248,8 +247,8 @@ func (m *move) write(t *testing.T) (stop func()) {
 // ballastPrefix.
 const movePauses = 2
 
-// copyWithPauses runs migrate, and kills and restarts it movePauses times. It returns the running process once the
-// destination has caught up.
+// copyWithPauses runs the migrate command, and interrupts its initial copy movePauses times. It returns the running
+// process once the destination has caught up.
 func (m *move) copyWithPauses(t *testing.T, from, to *movedStore, flags []string) (mirror *process) {
 	t.Helper()
 	start := func() {
@@ -265,7 +264,8 @@ func (m *move) copyWithPauses(t *testing.T, from, to *movedStore, flags []string
 			mirror.kill(t)
 		})
 		require.Less(t, to.revision(t), int64(m.ballast()), "the copy was not interrupted: choose a greater size")
-		deleted, err := patiently(func() (*clientv3.DeleteResponse, error) { return from.client.Delete(t.Context(), ballastKey(i)) })
+		// While migrate is down, delete a key in etcd, and wait until kube-apiserver has compacted the deletion.
+		deleted, err := retryTimeouts(func() (*clientv3.DeleteResponse, error) { return from.client.Delete(t.Context(), ballastKey(i)) })
 		require.NoError(t, err)
 		poll(t, moveLimit, "kube-apiserver's compaction", func(ctx context.Context) bool {
 			_, err := from.client.Get(ctx, "x", clientv3.WithRev(deleted.Header.Revision))

@@ -55,9 +55,9 @@ func TestMain(m *testing.M) {
 	os.Exit(code)
 }
 
-// runInside runs this test binary with the same arguments in a new network namespace, and returns its exit
-// code. It first finds or builds the binaries, because there is no network inside.
+// runInside reruns this test binary in a new network namespace, and returns its exit code.
 func runInside() (int, error) {
+	// Find or build the programs now, because the namespace has no network.
 	b, err := findBinaries()
 	if err != nil {
 		return 0, err

@@ -56,7 +56,7 @@ func (c *cluster) wantData(t *testing.T, o *object, want dict) {
 func (c *cluster) wantRefused(t *testing.T, err error, code int) {
 	t.Helper()
 	c.report.verified.Add(1)
-	if !refused(err, code) {
+	if !hasStatusCode(err, code) {
 		t.Fatalf("got %v, want a refusal with code %d", err, code)
 	}
 }
@@ -166,7 +166,7 @@ func (c *cluster) testOptimisticUpdates(t *testing.T) {
 				switch _, err := c.api.update(ctx, path, o); {
 				case err == nil:
 					done++
-				case refused(err, http.StatusConflict):
+				case hasStatusCode(err, http.StatusConflict):
 					conflicts[i]++
 				default:
 					t.Error(err)
@@ -206,7 +206,7 @@ func (c *cluster) testServiceAccounts(t *testing.T) {
 	c.kubectl(t, "create", "rolebinding", "mason", "-n", nsSession, "--clusterrole=view", "--serviceaccount="+nsSession+":mason")
 	waitFor(t, "the role binding to take effect", func() bool {
 		_, err := mason.get(t.Context(), configMaps(nsSession)+"/counter")
-		if err != nil && !refused(err, http.StatusForbidden) {
+		if err != nil && !hasStatusCode(err, http.StatusForbidden) {
 			t.Fatal(err)
 		}
 		return err == nil
@@ -250,7 +250,7 @@ func (c *cluster) testLeases(t *testing.T) {
 func (c *cluster) nodeRenewal(t *testing.T, node string) string {
 	t.Helper()
 	o, err := c.api.get(t.Context(), leasesPath+"kube-node-lease/leases/"+node)
-	if refused(err, http.StatusNotFound) {
+	if hasStatusCode(err, http.StatusNotFound) {
 		return ""
 	}
 	if err != nil {

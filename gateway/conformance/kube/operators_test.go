@@ -17,9 +17,10 @@ import (
 )
 
 const (
-	// storeUser is the user name with which the store calls kube-apiserver. frontProxy is the common name of the
-	// certificate with which kube-apiserver forwards its users' requests.
-	storeUser, frontProxy = "pebbledash", "front-proxy"
+	// storeUser is the user name with which the store calls kube-apiserver.
+	storeUser = "pebbledash"
+	// frontProxy is the common name in the certificate that kube-apiserver uses for forwarded requests.
+	frontProxy = "front-proxy"
 
 	operatorsPort = "2383"
 	operatorsPath = "/apis/pebbledash.github.io/v1alpha1/"
@@ -65,7 +66,7 @@ func (c *cluster) testOperators(t *testing.T) {
 
 	var out string
 	var err error
-	poll(t, slow, "the viewer's permissions to take effect", func(context.Context) bool {
+	poll(t, stepTimeout, "the viewer's permissions to take effect", func(context.Context) bool {
 		out, err = c.tryKubectl(t, "", "get", "clustermembers,raftgroups,storedresources", "--as=viewer")
 		return err == nil
 	})
@@ -83,7 +84,7 @@ func (c *cluster) testOperators(t *testing.T) {
 	// retries after minutes.
 	if !testing.Short() && c.layout.name == layouts[0].name {
 		t.Run("revocation", c.testOperatorsRevocation)
-		poll(t, 3*slow, "kubectl explain to work", func(context.Context) bool {
+		poll(t, 3*stepTimeout, "kubectl explain to work", func(context.Context) bool {
 			out, err := c.tryKubectl(t, "", "explain", "storedresources.status", "--as=stranger")
 			return err == nil && strings.Contains(out, "noOpWrites")
 		})
@@ -114,8 +115,8 @@ func (c *cluster) testOperatorsDirectly(t *testing.T) {
 	}
 }
 
-// testOperatorsRights checks the permissions of kube-apiserver's users, as the package gateway/conformance/rights does
-// for other callers. In one namespace, the user "reader" has the role view, and the user "owner" has the role admin.
+// testOperatorsRights checks what each user of kube-apiserver may read through the operators' API. The package
+// gateway/conformance/rights covers other callers.
 func (c *cluster) testOperatorsRights(t *testing.T) {
 	const ns = "tenant"
 	c.kubectl(t, "create", "namespace", ns)
@@ -125,7 +126,7 @@ func (c *cluster) testOperatorsRights(t *testing.T) {
 	clients := []*api{c.apiAs("stranger"), c.apiAs(viewer), c.apiAs("reader"), c.apiAs("owner"), c.api}
 	for user, role := range map[string]string{"reader": "view", "owner": "admin"} {
 		c.kubectl(t, "create", "rolebinding", user, "-n", ns, "--clusterrole="+role, "--user="+user)
-		poll(t, slow, "the rights of "+user, func(ctx context.Context) bool {
+		poll(t, stepTimeout, "the rights of "+user, func(ctx context.Context) bool {
 			return c.apiAs(user).status(ctx, operatorsPath+"namespaces/"+ns+"/objectversions") == http.StatusOK
 		})
 	}
@@ -175,7 +176,7 @@ func plantedIn(t *testing.T, client *api, path, fields string) string {
 	t.Helper()
 	list, err := client.get(t.Context(), path, "fieldSelector", fields)
 	for _, code := range []int{http.StatusForbidden, http.StatusNotFound} {
-		if refused(err, code) {
+		if hasStatusCode(err, code) {
 			return strconv.Itoa(code)
 		}
 	}
@@ -193,7 +194,7 @@ func plantedIn(t *testing.T, client *api, path, fields string) string {
 
 // testOperatorsRevocation removes the viewer's binding during a watch.
 func (c *cluster) testOperatorsRevocation(t *testing.T) {
-	ctx, cancel := context.WithTimeout(t.Context(), slow)
+	ctx, cancel := context.WithTimeout(t.Context(), stepTimeout)
 	defer cancel()
 	w, err := c.apiAs(viewer).watch(ctx, operatorsPath+"clustermembers", "allowWatchBookmarks", "true")
 	if err != nil {

@@ -16,24 +16,24 @@ import (
 	"time"
 )
 
-// process is one running program of the cluster. Its output goes straight to a file, so that nothing is lost in a
-// buffer, even if this test dies.
+// process is one running program of the cluster. It writes directly to a log file, so no output is lost if the test
+// dies.
 type process struct {
 	name string
 	log  string // path of the file with its stdout and stderr; a restart appends
 	cmd  *exec.Cmd
 
-	// gone is closed when the process has exited, after err is set.
-	gone chan struct{}
-	err  error
-	// expected is set before the test stops or kills the process, so that its exit is not reported as a failure.
-	expected atomic.Bool
+	// exited is closed when the process has exited, after err is set.
+	exited chan struct{}
+	err    error
+	// exitExpected is set before the test stops or kills the process. The exit is then not a failure.
+	exitExpected atomic.Bool
 }
 
 // startProcess starts bin, which is killed at the latest when t ends.
 func startProcess(t *testing.T, dir, name, bin string, args ...string) *process {
 	t.Helper()
-	p := &process{name: name, log: filepath.Join(dir, name+".log"), gone: make(chan struct{})}
+	p := &process{name: name, log: filepath.Join(dir, name+".log"), exited: make(chan struct{})}
 	out, err := os.OpenFile(p.log, os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
 	if err != nil {
 		t.Fatal(err)
@@ -49,7 +49,7 @@ func startProcess(t *testing.T, dir, name, bin string, args ...string) *process 
 	_ = out.Close()
 	go func() {
 		p.err = p.cmd.Wait()
-		close(p.gone)
+		close(p.exited)
 	}()
 	t.Cleanup(func() { p.kill(t) })
 	return p
@@ -59,8 +59,8 @@ func startProcess(t *testing.T, dir, name, bin string, args ...string) *process 
 func (p *process) check(t *testing.T) {
 	t.Helper()
 	select {
-	case <-p.gone:
-		if !p.expected.Load() {
+	case <-p.exited:
+		if !p.exitExpected.Load() {
 			t.Fatalf("%s exited unexpectedly (%v); end of its log:\n%s", p.name, p.err, p.tail(20))
 		}
 	default:
@@ -70,25 +70,25 @@ func (p *process) check(t *testing.T) {
 // kill sends SIGKILL, and waits until the process has exited.
 func (p *process) kill(t *testing.T) {
 	t.Helper()
-	p.expected.Store(true)
+	p.exitExpected.Store(true)
 	if err := p.cmd.Process.Kill(); err != nil && !errors.Is(err, os.ErrProcessDone) {
 		t.Errorf("kill %s: %v", p.name, err)
 	}
-	<-p.gone
+	<-p.exited
 }
 
 // stop sends SIGTERM, and then SIGKILL if the process does not exit within grace.
 func (p *process) stop(t *testing.T, grace time.Duration) {
 	t.Helper()
 	p.check(t)
-	p.expected.Store(true)
+	p.exitExpected.Store(true)
 	if err := p.cmd.Process.Signal(syscall.SIGTERM); err != nil && !errors.Is(err, os.ErrProcessDone) {
 		t.Errorf("stop %s: %v", p.name, err)
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), grace)
 	defer cancel()
 	select {
-	case <-p.gone:
+	case <-p.exited:
 	case <-ctx.Done():
 		t.Logf("%s did not exit within %s of SIGTERM", p.name, grace)
 		p.kill(t)
@@ -128,27 +128,27 @@ func (p *process) tail(n int) string {
 	return strings.Join(lines[max(0, len(lines)-n):], "\n")
 }
 
-// poll calls ready every 50 ms until it returns true. If the timeout expires first, it fails the test. The argument
-// "what" describes the condition in the failure message. Use poll for states that no event announces.
-func poll(t *testing.T, within time.Duration, what string, ready func(context.Context) bool) {
+// poll calls ready every 50 ms until it returns true, and fails the test after the timeout. Use it for states that no
+// event announces.
+func poll(t *testing.T, timeout time.Duration, what string, ready func(context.Context) bool) {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), within)
+	ctx, cancel := context.WithTimeout(t.Context(), timeout)
 	defer cancel()
 	tick := time.NewTicker(50 * time.Millisecond) //nolint:forbidigo // Other processes live in real time.
 	defer tick.Stop()
 	for !ready(ctx) {
 		select {
 		case <-ctx.Done():
-			t.Fatalf("timed out after %s waiting for %s", within, what)
+			t.Fatalf("timed out after %s waiting for %s", timeout, what)
 		case <-tick.C:
 		}
 	}
 }
 
-// waitFor is like poll, with the constant slow as its timeout.
+// waitFor is like poll, with stepTimeout as the timeout.
 func waitFor(t *testing.T, what string, ready func() bool) {
 	t.Helper()
-	poll(t, slow, what, func(context.Context) bool { return ready() })
+	poll(t, stepTimeout, what, func(context.Context) bool { return ready() })
 }
 
 // pause waits before a client retries a refused request.

@@ -41,8 +41,8 @@ func (r *report) add(what, figure string) {
 	r.rows = append(r.rows, row{what, figure})
 }
 
-// begin must be the first call in each subtest of a session. It checks that all processes are running. When the subtest
-// ends, its duration and outcome are added to the report.
+// begin checks that all processes are running, and arranges for the subtest to appear in the report. Each subtest of a
+// session must call it first.
 func (c *cluster) begin(t *testing.T) {
 	t.Helper()
 	began := now()
@@ -57,12 +57,11 @@ func (c *cluster) begin(t *testing.T) {
 	c.check(t)
 }
 
-// storeRequests holds kube-apiserver's counts of all requests and of failed requests to the store, by operation. The
-// counts reveal failures that kube-apiserver works around without logging them.
+// storeRequests counts kube-apiserver's requests to the store, by operation. The counts reveal failures that
+// kube-apiserver does not log.
 type storeRequests struct{ all, failed map[string]float64 }
 
-// countStoreRequests reads the counts from kube-apiserver's metrics. If kube-apiserver cancels one of its own watches,
-// the metrics count a failure. Each such cancellation is also logged, and is subtracted here.
+// countStoreRequests reads the request counts from kube-apiserver's metrics.
 func (c *cluster) countStoreRequests(t *testing.T) storeRequests {
 	t.Helper()
 	resp, err := c.api.open(t.Context(), http.MethodGet, "/metrics", nil, "", nil)
@@ -95,6 +94,8 @@ func (c *cluster) countStoreRequests(t *testing.T) storeRequests {
 	if err := lines.Err(); err != nil {
 		t.Fatal(err)
 	}
+	// The metrics also count a failure when kube-apiserver cancels its own watch. Find these cancellations in the log,
+	// and subtract them.
 	said, err := os.ReadFile(c.apiserver.log)
 	if err != nil {
 		t.Fatal(err)

@@ -22,9 +22,8 @@ import (
 // restoreRounds is the minimum number of times that a member is restored.
 const restoreRounds = 20
 
-// testRestores repeatedly makes a follower catch up by snapshots while config maps are created. The follower is
-// paused until the other members have truncated the entries that it lacks. kube-apiserver keeps watching and
-// reading through the follower, and must notice nothing but delays.
+// testRestores repeatedly makes one member catch up by snapshots, under load. kube-apiserver keeps reading and watching
+// through that member, and must notice only delays.
 func (c *cluster) testRestores(t *testing.T) {
 	c.begin(t)
 	victim := (c.place(c.leader(t)) + 1) % len(c.store)
@@ -55,7 +54,7 @@ func (c *cluster) testRestores(t *testing.T) {
 	resumed := now()
 	close(enough)
 	wg.Wait()
-	c.waitReady(t, slow)
+	c.waitReady(t, stepTimeout)
 	c.touchEverything(t)
 	// Wait until the requests that the member had forwarded before its pause have been answered or have timed out.
 	waitFor(t, "requests to time out", func() bool { return now().Sub(resumed) > storeTimeout })
@@ -73,11 +72,11 @@ func (c *cluster) place(m *storeMember) int {
 	return -1
 }
 
-// soon is the number of log entries per group that a member may still receive before SIGSTOP takes effect.
-const soon = 30
+// maxLateEntries is how many log entries per group a member may still receive before SIGSTOP takes effect.
+const maxLateEntries = 30
 
-// restoreOnce pauses a member, writes through the given client until the member needs a snapshot, and resumes the
-// member.
+// restoreOnce makes a member catch up by snapshot. The member is paused while filler writes, until the other members
+// have truncated their logs.
 func (c *cluster) restoreOnce(t *testing.T, victim int, filler *clientv3.Client) {
 	t.Helper()
 	p := c.store[victim].process
@@ -95,7 +94,7 @@ func (c *cluster) restoreOnce(t *testing.T, victim int, filler *clientv3.Client)
 	}
 	waitFor(t, "logs to be truncated", func() bool {
 		// Write quickly, so that kube-apiserver's own leases of 15 seconds do not expire during the pause.
-		for range soon {
+		for range maxLateEntries {
 			if _, err := filler.Put(t.Context(), "/pebbledash/restores", ""); err != nil {
 				t.Fatal(err)
 			}
@@ -107,7 +106,7 @@ func (c *cluster) restoreOnce(t *testing.T, victim int, filler *clientv3.Client)
 				continue
 			}
 			for group, first := range c.groupMetric(t, i, "pebbledash_group_log_first_index") {
-				if first > applied[group]+soon {
+				if first > applied[group]+maxLateEntries {
 					lacks[group]++
 				}
 			}
@@ -162,12 +161,12 @@ func (c *cluster) groupMetric(t *testing.T, i int, name string) map[string]float
 	return all
 }
 
-// testCaches compares kube-apiserver's caches with the store. For each resource it takes a cached list and
-// a consistent list, and compares each with the keys at the list's revision.
+// testCaches checks that kube-apiserver's lists of every resource match the keys in the store.
 func (c *cluster) testCaches(t *testing.T) {
 	c.begin(t)
 	client := c.storeClient(t)
 	for _, path := range c.resources(t) {
+		// Take a cached list, and then a consistent list.
 		for _, query := range [][]string{{"resourceVersion", "0"}, nil} {
 			list, err := c.api.get(t.Context(), path, query...)
 			if err != nil {

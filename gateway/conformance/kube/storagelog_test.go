@@ -16,8 +16,8 @@ import (
 	"testing"
 )
 
-// baselinePath is the file of the warnings and errors about storage that kube-apiserver logs when these tests run on
-// etcd. PEBBLEDASH_KUBE_REWRITE=1 adds the current run's lines to the file. Delete the file first to start over.
+// baselinePath holds the baseline: kube-apiserver's warnings and errors about storage in runs against etcd.
+// PEBBLEDASH_KUBE_REWRITE=1 adds the current run's lines. To start over, delete the file first.
 const baselinePath = "testdata/etcd-log-baseline.txt"
 
 const baselineHead = `# What kube-apiserver says about its storage, at levels W and E, when the session
@@ -36,23 +36,21 @@ var (
 	// klogLine matches kube-apiserver's own log lines. Its etcd client logs JSON instead.
 	klogLine = regexp.MustCompile(`^([IWEF])\d{4} \d\d:\d\d:\d\d\.\d+ +\d+ ([^ ]+\.go):\d+\] (.*)$`)
 
-	// aboutStorage selects the log lines about storage, by their source file or text. False matches are excluded by the
-	// next regular expression, "beside".
+	// aboutStorage matches the log lines about storage, by their source file or text.
 	aboutStorage = regexp.MustCompile(`(?i)etcd|storage|cacher|watch ?cache|compact|grpc|lease|rpc error|revision|` +
 		`resource ?version|healthz|readyz|reflector|transport|status\.go|timeout|timed out|deadline`)
-	// beside matches lines that are not the store's fault. "Use of closed" and "canceled" mean that kube-apiserver
-	// abandoned a connection attempt: gRPC tries the store's next address after 250 ms, and closes the other
-	// attempts when one succeeds. The last pattern is a conflict between two of kube-apiserver's controllers over
-	// the status of the store's APIService, which does not exist with etcd.
-	beside = regexp.MustCompile(`^Skipping API .* because it has no resources|stream closed|client disconnected|` +
+	// harmless matches lines that are not the store's fault.
+	harmless = regexp.MustCompile(`^Skipping API .* because it has no resources|stream closed|client disconnected|` +
+		// gRPC also dials the store's next address after 250 ms. When one attempt succeeds, it aborts the others.
 		`createTransport failed to connect .*(use of closed network connection|operation was canceled|context canceled)|` +
+		// Two of kube-apiserver's controllers race to update the store's APIService. Runs on etcd do not install it.
 		`apiservices\.apiregistration\.k8s\.io \\"v1alpha1\.pebbledash\.github\.io\\": the object has been modified`)
 
-	// connectionLost matches messages that are allowed while the store or its leader is down. The last pattern occurs
-	// when a client misses the response to a lease renewal: it retries, and finds the lease modified.
+	// connectionLost matches messages that are allowed while the store or its leader is down.
 	connectionLost = regexp.MustCompile(`(?i)connection refused|connection reset|connection error|error reading from server|` +
 		`transport is closing|\bEOF\b|code = Unavailable|context deadline exceeded|context canceled|DeadlineExceeded|timed out|` +
 		`broken pipe|use of closed network connection|no leader|leader changed|timeout|` +
+		// A client has missed the response to its lease renewal, so its retry finds the lease modified.
 		`Failed to update lease.*the object has been modified`)
 )
 
@@ -76,7 +74,7 @@ func complaint(line string) string {
 	level, source, text := "W", "etcd-client", ""
 	if m := klogLine.FindStringSubmatch(line); m != nil {
 		level, source, text = m[1], m[2], m[3]
-		if level == "I" || beside.MatchString(text) || !aboutStorage.MatchString(source+" "+text) {
+		if level == "I" || harmless.MatchString(text) || !aboutStorage.MatchString(source+" "+text) {
 			return ""
 		}
 	} else {
@@ -148,17 +146,17 @@ func (b baseline) write(path string) error {
 
 // unknown returns the raw lines that are not in the baseline. Lines about lost connections are allowed during an
 // outage of the store.
-func (b baseline) unknown(always, away complaints) (raw []string) {
-	for _, line := range slices.Sorted(maps.Keys(always)) {
+func (b baseline) unknown(normal, inOutage complaints) (raw []string) {
+	for _, line := range slices.Sorted(maps.Keys(normal)) {
 		if _, known := b[sectionAlways][line]; !known {
-			raw = append(raw, always[line])
+			raw = append(raw, normal[line])
 		}
 	}
-	for _, line := range slices.Sorted(maps.Keys(away)) {
+	for _, line := range slices.Sorted(maps.Keys(inOutage)) {
 		_, known := b[sectionAlways][line]
 		_, knownAway := b[sectionAway][line]
 		if !known && !knownAway && !connectionLost.MatchString(line) {
-			raw = append(raw, away[line]+"   (while the store was killed)")
+			raw = append(raw, inOutage[line]+"   (while the store was killed)")
 		}
 	}
 	return raw
@@ -223,30 +221,29 @@ func TestUnknown(t *testing.T) {
 	}
 }
 
-// readStorageLog returns the warnings and errors about storage in kube-apiserver's log, up to the given offset. The
-// second result holds those logged during an outage of the store, and the first result holds all others.
-func (c *cluster) readStorageLog(t *testing.T, to int64) (always, away complaints) {
+// readStorageLog reads kube-apiserver's log up to the given offset. It returns the complaints about storage, split by
+// whether the store was up or down.
+func (c *cluster) readStorageLog(t *testing.T, to int64) (normal, inOutage complaints) {
 	t.Helper()
 	log, err := os.ReadFile(c.apiserver.log)
 	if err != nil {
 		t.Fatal(err)
 	}
-	always, away = complaints{}, complaints{}
+	normal, inOutage = complaints{}, complaints{}
 	var at int64
 	for _, s := range c.outages {
-		always.addFrom(log[at:s.from])
-		away.addFrom(log[s.from:s.to])
+		normal.addFrom(log[at:s.from])
+		inOutage.addFrom(log[s.from:s.to])
 		at = s.to
 	}
-	always.addFrom(log[at:to])
-	return always, away
+	normal.addFrom(log[at:to])
+	return normal, inOutage
 }
 
-// explain does nothing unless the test has failed. It then logs the messages of kube-apiserver that do not occur with
-// etcd. They often show the cause of the failure.
+// explain helps to diagnose a failed test. It logs the messages of kube-apiserver that do not occur with etcd.
 func (c *cluster) explain(t *testing.T) {
 	t.Helper()
-	if !t.Failed() || c.apiserver == nil || c.logged != 0 {
+	if !t.Failed() || c.apiserver == nil || c.finalLogSize != 0 {
 		return
 	}
 	b, err := readBaseline(baselinePath)
@@ -267,7 +264,7 @@ func (c *cluster) explain(t *testing.T) {
 // testStorageLog compares kube-apiserver's log, up to its shutdown, with the baseline.
 func (c *cluster) testStorageLog(t *testing.T) {
 	c.begin(t)
-	always, away := c.readStorageLog(t, c.logged)
+	always, away := c.readStorageLog(t, c.finalLogSize)
 	c.report.add("kube-apiserver's complaints about storage", fmt.Sprintf("%d kinds, %d more while the store was down",
 		len(always), len(away)))
 

@@ -25,7 +25,7 @@ import (
 type layout struct {
 	name    string
 	members int
-	// overrides is set if the store has a separate client port for each resource in the variable "overridden".
+	// overrides is set if each resource in serverOverrides has its own client port.
 	overrides bool
 	// flags are additional flags for Pebbledash members. etcd does not get them.
 	flags []string
@@ -44,8 +44,8 @@ var layouts = []layout{
 	{name: "few seats", members: 1, flags: []string{"--max-requests-inflight=20", "--max-mutating-requests-inflight=10"}},
 }
 
-// overridden lists the resources in kube-apiserver's --etcd-servers-overrides, each with the raft group that stores it.
-var overridden = []struct{ resource, group string }{
+// serverOverrides lists the resources in kube-apiserver's --etcd-servers-overrides, with their raft groups.
+var serverOverrides = []struct{ resource, group string }{
 	{"/events", "events"},
 	{"coordination.k8s.io/leases", "leases"},
 	{"/pods", "pods"},
@@ -55,7 +55,7 @@ var overridden = []struct{ resource, group string }{
 const (
 	clientPort = 2379
 	peerPort   = 2380
-	groupPort  = 2479 // the first of consecutive ports, one for each entry of overridden
+	groupPort  = 2479 // the first of consecutive ports, one for each entry of serverOverrides
 	portStep   = 10000
 )
 
@@ -92,7 +92,7 @@ func (c *cluster) storeFlags() []string {
 	flags := []string{"--etcd-servers=" + strings.Join(c.endpoints(clientPort), ",")}
 	if c.layout.overrides {
 		var all []string
-		for i, o := range overridden {
+		for i, o := range serverOverrides {
 			all = append(all, o.resource+"#"+strings.Join(c.endpoints(groupPort+i), ";"))
 		}
 		flags = append(flags, "--etcd-servers-overrides="+strings.Join(all, ","))
@@ -119,7 +119,7 @@ func (c *cluster) makeStore() {
 		if c.layout.overrides {
 			// Pebbledash ties each additional URL to a group. etcd has no groups, so it gets them as ordinary client
 			// URLs.
-			for j, o := range overridden {
+			for j, o := range serverOverrides {
 				url := scheme() + address(groupPort+j, i)
 				if targetIsEtcd() {
 					listen += "," + url
@@ -170,7 +170,7 @@ func (c *cluster) startStore(t *testing.T, members ...*storeMember) time.Duratio
 		m.process = startProcess(c.t, c.dir, "store-"+m.name, c.bin.store, m.args...)
 	}
 	for i, m := range members {
-		m.process.waitLog(t, from[i], "ready to serve client requests", slow)
+		m.process.waitLog(t, from[i], "ready to serve client requests", stepTimeout)
 	}
 	return now().Sub(began)
 }
@@ -212,7 +212,7 @@ func (c *cluster) leader(t *testing.T) *storeMember {
 	}
 	client := c.storeClient(t)
 	var led *storeMember
-	poll(t, slow, "the store's leader", func(ctx context.Context) bool {
+	poll(t, stepTimeout, "the store's leader", func(ctx context.Context) bool {
 		ctx, cancel := context.WithTimeout(ctx, time.Second)
 		defer cancel()
 		for i, url := range c.endpoints(clientPort) {

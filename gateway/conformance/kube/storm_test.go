@@ -20,16 +20,15 @@ const (
 	nsStorm = "storm"
 	// stormClients is the number of concurrent creations.
 	stormClients = 48
-	// The events' TTL is one minute, plus stormTTL for each event that the test creates. This ensures that even a slow
-	// machine creates the last event before the first expires.
-	stormTTL = 4 * time.Millisecond
-	// besidePause is the interval at which the client besideStorm changes its object.
-	besidePause = 50 * time.Millisecond
+	// ttlPerEvent scales the events' TTL with their number. Even a slow machine must create the last event before the
+	// first one expires.
+	ttlPerEvent = 4 * time.Millisecond
+	// bystanderPause is the time between two writes of the bystander.
+	bystanderPause = 50 * time.Millisecond
 )
 
-// TestStorm creates and deletes many pods and events at once. The events expire together, because a restart of the
-// store renews all leases. No call to kube-apiserver may fail while the store is up, and a separate client must be able
-// to keep changing its own object.
+// TestStorm creates and deletes many pods and events at once. No call to kube-apiserver may fail while the store is up.
+// A separate client must be able to write throughout.
 func TestStorm(t *testing.T) {
 	if os.Getenv(envRun) != "1" || os.Getenv(envStorm) != "1" {
 		t.Skipf("takes a quarter of an hour: use `make kube-storm`, or set %s=1 and %s=1", envRun, envStorm)
@@ -42,25 +41,26 @@ func TestStorm(t *testing.T) {
 	r := &report{}
 	t.Cleanup(func() { t.Logf("on %s, %d pods and %d events:\n%s", filepath.Base(b.store), pods, events, r) })
 	l := layouts[0]
-	l.eventTTL = time.Minute + time.Duration(events)*stormTTL
+	l.eventTTL = time.Minute + time.Duration(events)*ttlPerEvent
 	c := startCluster(t, l, workFolder(t), b, r)
 	c.kubectl(t, "create", "namespace", nsStorm)
 	c.kubectl(t, "wait", "-n", nsStorm, "--for=create", "serviceaccount/default", "--timeout=90s")
 
 	before := c.countStoreRequests(t)
-	beside := c.beginBeside(t)
+	beside := c.startBystander(t)
 	began := now()
 	c.createAll(t, "events", events, stormEvent)
 	r.measure("events: creation", now().Sub(began))
 	beside.end(t, r, "while events are created")
 	c.wantNoFailures(t, "while events are created", before, c.countStoreRequests(t))
 
-	c.store[0].process.stop(t, slow)
+	// A restart of the store renews all leases, so the events will expire together.
+	c.store[0].process.stop(t, stepTimeout)
 	r.measure("store: restart to ready", c.startStore(t, c.store[0]))
 	restarted := now()
-	c.waitReady(t, slow)
+	c.waitReady(t, stepTimeout)
 
-	before, beside = c.countStoreRequests(t), c.beginBeside(t)
+	before, beside = c.countStoreRequests(t), c.startBystander(t)
 	began = now()
 	c.createAll(t, "pods", pods, stormPod)
 	r.measure("pods: creation", now().Sub(began))
@@ -76,7 +76,7 @@ func TestStorm(t *testing.T) {
 		t.Errorf("%d of %d events expired before the pods were deleted", int64(events)-left, events)
 	}
 
-	before, beside = c.countStoreRequests(t), c.beginBeside(t)
+	before, beside = c.countStoreRequests(t), c.startBystander(t)
 	var first time.Time
 	poll(t, l.eventTTL+10*time.Minute, "all events to expire", func(context.Context) bool {
 		left := c.countOf(t, "events")
@@ -90,7 +90,7 @@ func TestStorm(t *testing.T) {
 	beside.end(t, r, "while events expire")
 	c.wantNoFailures(t, "while events expire", before, c.countStoreRequests(t))
 	c.check(t)
-	c.logged = c.apiserver.logSize(t)
+	c.finalLogSize = c.apiserver.logSize(t)
 	c.stop(t)
 }
 
@@ -157,15 +157,15 @@ func (c *cluster) countOf(t *testing.T, resource string) int64 {
 	return n
 }
 
-// besideStorm is a client that keeps changing and watching one object while TestStorm creates and deletes many others.
-type besideStorm struct {
+// bystander is a client that keeps changing and watching one object during TestStorm.
+type bystander struct {
 	stop            context.CancelFunc
 	all             sync.WaitGroup
 	calls, events   atomic.Int64
 	longest, silent time.Duration
 }
 
-func (c *cluster) beginBeside(t *testing.T) *besideStorm {
+func (c *cluster) startBystander(t *testing.T) *bystander {
 	t.Helper()
 	name := fmt.Sprintf("beside-%d", now().UnixNano())
 	o, err := c.api.create(t.Context(), stormPath("configmaps"), newConfigMap(name, nil))
@@ -173,7 +173,7 @@ func (c *cluster) beginBeside(t *testing.T) *besideStorm {
 		t.Fatal(err)
 	}
 	ctx, cancel := context.WithCancel(t.Context())
-	b := &besideStorm{stop: cancel}
+	b := &bystander{stop: cancel}
 	b.all.Go(func() {
 		for i := 0; ctx.Err() == nil; i++ {
 			began := now()
@@ -187,7 +187,7 @@ func (c *cluster) beginBeside(t *testing.T) *besideStorm {
 			}
 			b.calls.Add(1)
 			b.longest = max(b.longest, now().Sub(began))
-			pauseFor(ctx, besidePause)
+			pauseFor(ctx, bystanderPause)
 		}
 	})
 	b.all.Go(func() {
@@ -207,7 +207,7 @@ func (c *cluster) beginBeside(t *testing.T) *besideStorm {
 }
 
 // end stops the client, and reports its longest wait.
-func (b *besideStorm) end(t *testing.T, r *report, when string) {
+func (b *bystander) end(t *testing.T, r *report, when string) {
 	t.Helper()
 	b.stop()
 	b.all.Wait()

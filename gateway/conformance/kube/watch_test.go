@@ -125,9 +125,9 @@ func (c *cluster) wantChanges(t *testing.T, what string, w *watch, want []change
 	c.report.verified.Add(int64(len(want)))
 }
 
-// wantBookmark requires that the watch delivers at least one bookmark, and nothing else, before it ends. No bookmark
-// may be older than the given revision.
-func (c *cluster) wantBookmark(t *testing.T, w *watch, behind int64) {
+// wantBookmark reads the watch to its end. It requires one or more bookmarks at minRevision or later, and no other
+// events.
+func (c *cluster) wantBookmark(t *testing.T, w *watch, minRevision int64) {
 	t.Helper()
 	seen := 0
 	for {
@@ -138,10 +138,10 @@ func (c *cluster) wantBookmark(t *testing.T, w *watch, behind int64) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if e.Type != "BOOKMARK" || e.Object.revision(t) < behind {
-			t.Fatalf("got %s, want a bookmark at revision %d or later", e, behind)
+		if e.Type != "BOOKMARK" || e.Object.revision(t) < minRevision {
+			t.Fatalf("got %s, want a bookmark at revision %d or later", e, minRevision)
 		}
-		behind = e.Object.revision(t)
+		minRevision = e.Object.revision(t)
 		seen++
 	}
 	if seen == 0 {
@@ -184,13 +184,12 @@ func (c *cluster) wantInitialEvents(t *testing.T, w *watch) {
 // testKubectlWatch follows one object with `kubectl get --watch`.
 func (c *cluster) testKubectlWatch(t *testing.T) {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), slow)
+	ctx, cancel := context.WithTimeout(t.Context(), stepTimeout)
 	defer cancel()
 	if _, err := c.api.create(ctx, configMaps(nsSession), newConfigMap("followed", dict{"step": "0"})); err != nil {
 		t.Fatal(err)
 	}
-	// Select the object with a field selector. If the name is an argument instead, kubectl omits the first event, which
-	// may carry the first change.
+	// Use a field selector. With the name as an argument, kubectl would omit the first event, and could miss a change.
 	cmd := c.kubectlCommand(ctx, "get", "configmaps", "--field-selector", "metadata.name=followed", "-n", nsSession, "--watch",
 		"-o", `jsonpath={.data.step}{"\n"}`)
 	out, err := cmd.StdoutPipe()
@@ -261,7 +260,7 @@ func (x *expiry) follow(ctx context.Context, path, revision string) {
 // test waits until the event is deleted, which must not happen before its TTL has passed.
 func (x *expiry) test(t *testing.T) {
 	x.cluster.begin(t)
-	ctx, cancel := context.WithTimeout(t.Context(), slow)
+	ctx, cancel := context.WithTimeout(t.Context(), stepTimeout)
 	defer cancel()
 	select {
 	case err := <-x.failed:

@@ -43,13 +43,13 @@ func (c *cluster) scale(t *testing.T, replicas string) {
 	c.kubectl(t, "scale", "deployment/web", "-n", nsSession, "--replicas="+replicas)
 }
 
-// wantRollout waits for the deployment and then for its pods, because a hollow node reports pods as ready before
-// they run. It ignores terminating pods.
+// wantRollout waits until the deployment has the given number of running pods with the given image.
 func (c *cluster) wantRollout(t *testing.T, replicas int, image string) {
 	t.Helper()
 	c.kubectl(t, "rollout", "status", "deployment/web", "-n", nsSession, "--timeout=90s")
 	c.kubectl(t, "wait", "-n", nsSession, "deployment/web", "--timeout=90s",
 		"--for=jsonpath={.status.availableReplicas}="+strconv.Itoa(replicas))
+	// A hollow node reports pods as ready before they run, so check the pods too.
 	want := make([]string, replicas)
 	for i := range want {
 		want[i] = image + " Running"
@@ -91,8 +91,8 @@ func (c *cluster) podsIn(t *testing.T, namespace, selector string) []string {
 	return pods
 }
 
-// quarryJob is a Job that completes on hollow nodes. A hollow node's containers run until the node stops them, so the
-// Job has a postStart hook that fails. The node then stops the container, and the fake runtime reports exit code 0.
+// quarryJob is a Job that completes on hollow nodes, where containers never exit by themselves. Its postStart hook
+// fails on purpose. The node then stops the container, and the fake runtime reports exit code 0.
 const quarryJob = `
 apiVersion: batch/v1
 kind: Job

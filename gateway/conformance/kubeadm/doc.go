@@ -1,4 +1,3 @@
-// Package kubeadm starts a member with the arguments that kubeadm writes into etcd's static pod,
-// and runs the pod's probes against it. It reads the arguments from kubeadm's source. It has only
-// tests.
+// Package kubeadm tests that a member can replace etcd in kubeadm's static pod. The tests read the pod's arguments and
+// probes from kubeadm's source. The package has only tests.
 package kubeadm

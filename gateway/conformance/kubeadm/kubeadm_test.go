@@ -45,12 +45,12 @@ type manifest struct {
 
 type argument struct{ name, value string }
 
-// readManifest finds the arguments and the probes in kubeadm's source. It uses the newest Kubernetes version that
-// this Go toolchain can download. Kubernetes 1.38 has the same manifest.
+// readManifest finds the arguments and the probes of etcd's pod in kubeadm's source.
 func readManifest(t *testing.T) manifest {
 	t.Helper()
 	script, err := os.ReadFile("../../../benchmarks/peers/build.sh")
 	require.NoError(t, err)
+	// This is the newest Kubernetes version that our Go toolchain can download. Version 1.38 has the same manifest.
 	version := regexp.MustCompile(`(?m)^readonly hollow_version=(\S+)$`).FindSubmatch(script)
 	require.NotNil(t, version)
 	out, err := exec.CommandContext(t.Context(), "go", "mod", "download", "-json", "k8s.io/kubernetes@"+string(version[1])).Output()

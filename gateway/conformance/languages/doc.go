@@ -1,4 +1,3 @@
-// Package languages runs JavaScript and Python clients against a member. Each uses a common library, and
-// an HTTP/2 implementation other than Go's. The package has only tests. They skip clients that install.sh
-// has not installed.
+// Package languages tests a member with common JavaScript and Python client libraries, which do not use Go's HTTP/2. A
+// client is skipped unless install.sh has installed it. The package has only tests.
 package languages

@@ -15,14 +15,14 @@ func TestClients(t *testing.T) {
 	require.NoError(t, err)
 	defer func() { require.NoError(t, binary.Close()) }()
 	for name, c := range map[string]struct {
-		// The field "there" is a command that succeeds if the client library is installed.
-		there, run []string
+		// checkInstalled is a command that succeeds if the client library is installed.
+		checkInstalled, run []string
 	}{
 		"javascript": {[]string{"node", "--input-type=module", "-e", "import 'etcd3'"}, []string{"node", "client.js"}},
 		"python":     {[]string{"/usr/bin/python3", "-c", "import etcd3"}, []string{"/usr/bin/python3", "client.py"}},
 	} {
 		t.Run(name, func(t *testing.T) {
-			if out, err := exec.CommandContext(t.Context(), c.there[0], c.there[1:]...).CombinedOutput(); err != nil {
+			if out, err := exec.CommandContext(t.Context(), c.checkInstalled[0], c.checkInstalled[1:]...).CombinedOutput(); err != nil {
 				t.Skipf("%v: %s", err, out)
 			}
 			for _, transport := range []string{"pebbledash", "grpc-go"} {

@@ -85,8 +85,7 @@ var ill = map[string]string{
 	"PebbledashBackupPruneFails": `pebbledash_backup_failures_total{job="pebbledash-backup",instance="f1",task="prune"} 0+1x60`,
 }
 
-// TestAlerts checks that each alert fires on its series in the map "ill", and that no unrelated alert fires with it. No
-// alert may fire on the series in the constant "healthy".
+// TestAlerts checks that no alert fires on a healthy cluster, and that each fault fires only its own alerts.
 func TestAlerts(t *testing.T) {
 	groups, errs := rulefmt.Parse([]byte(read(t, root+"/monitoring/rules.yaml")), false, model.LegacyValidation, language, slog.New(slog.DiscardHandler))
 	require.Empty(t, errs)

@@ -27,8 +27,8 @@ func checkContainerfile(t *testing.T, content string) error {
 	}
 	build, last := stages[0], stages[1]
 
-	// The build stage must use the Go version of go.mod, and the same Debian release as the final
-	// image, whose C library the program links to.
+	// The build stage must use the Go version of go.mod. Both stages must use the same Debian release, because the
+	// program links to the C library.
 	toolchain := regexp.MustCompile(`/golang:(\d+\.\d+)\.\d+-bookworm$`).FindStringSubmatch(build.BaseName)
 	wanted := regexp.MustCompile(`(?m)^go (\d+\.\d+)`).FindStringSubmatch(read(t, "../../../go.mod"))
 	if toolchain == nil || toolchain[1] != wanted[1] {

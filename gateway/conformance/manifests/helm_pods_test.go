@@ -131,8 +131,8 @@ func (n *node) start(all *objects) (stop func()) {
 	return stop
 }
 
-// TestChartRuns runs the pods that the chart renders: three members and a backup follower. The
-// members lose their volumes, are restored, and then restart with restore.at still set.
+// TestChartRuns runs the chart's pods: three members and a backup follower. It restores the members after a loss of
+// their volumes, and then restarts them with restore.at still set.
 func TestChartRuns(t *testing.T) {
 	const values = "backup: {repository: 's3://bucket', follow: {enabled: true, extraArgs: [--interval=100ms]}}\n"
 	first := render(t, "pebbledash", values)

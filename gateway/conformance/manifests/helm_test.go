@@ -170,13 +170,13 @@ func TestChartWithoutRestore(t *testing.T) {
 	require.Empty(t, all.pods[0].spec.InitContainers)
 }
 
-// TestChartScales checks which changes of the number of members the chart accepts. It renders a copy of the chart in
-// which the call of Helm's lookup function is replaced by a StatefulSet of three members.
+// TestChartScales checks which changes to the number of members the chart accepts.
 func TestChartScales(t *testing.T) {
 	dir := t.TempDir()
 	require.NoError(t, os.CopyFS(dir, os.DirFS(chart)))
 	require.NoError(t, os.RemoveAll(dir+"/files")) // The symbolic links in files are relative, so they break in the copy.
 	file := dir + "/templates/statefulset.yaml"
+	// Helm has no cluster to query here, so replace its lookup with a fake StatefulSet of three members.
 	text := strings.Replace(read(t, file), `lookup "apps/v1" "StatefulSet" .Release.Namespace $name`,
 		`dict "metadata" (dict "annotations" (dict "pebbledash.github.io/members" "3"))`, 1)
 	require.NoError(t, os.WriteFile(file, []byte(text), 0o600))

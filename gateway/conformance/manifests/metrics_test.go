@@ -23,8 +23,7 @@ func newLabels(names ...string) labels {
 	return set
 }
 
-// foreign holds the metrics of other programs. The variable seldom, below, holds our own metrics that appear only
-// after some event. gateway/conformance/metrics does not list those, so TestSeldomMetrics triggers them.
+// foreign holds the metrics of other programs.
 var foreign = map[string]labels{
 	"up":                                   {},
 	"node_filesystem_avail_bytes":          newLabels("device", "fstype", "mountpoint"), // from node_exporter
@@ -33,6 +32,8 @@ var foreign = map[string]labels{
 	"kubelet_volume_stats_capacity_bytes":  newLabels("namespace", "persistentvolumeclaim"),
 }
 
+// seldom holds our metrics that appear only after some event. The list in gateway/conformance/metrics lacks them, so
+// TestSeldomMetrics checks them.
 var seldom = map[string]labels{
 	"etcd_debugging_server_alarms":                   newLabels("server_id", "alarm_type"),
 	"pebbledash_flowcontrol_rejected_requests_total": newLabels("priority_level", "resource", "reason"),

@@ -13,8 +13,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
-// TestSeldomMetrics raises an alarm in a cluster of two, and checks the metrics that appear only then. It skips the
-// metric of refused requests, which gateway/admission tests.
+// TestSeldomMetrics checks the metrics that appear only with a peer or after an alarm.
 func TestSeldomMetrics(t *testing.T) {
 	binary, err := server.Resolve(t.Context())
 	require.NoError(t, err)
@@ -35,7 +34,7 @@ func TestSeldomMetrics(t *testing.T) {
 	require.NoError(t, answer.Body.Close())
 	for name, want := range seldom {
 		if name == "pebbledash_flowcontrol_rejected_requests_total" {
-			continue
+			continue // gateway/admission tests this metric.
 		}
 		line := regexp.MustCompile(`(?m)^` + name + `(?:_bucket)?\{(.*)\}`).FindSubmatch(text)
 		require.NotNil(t, line, name)

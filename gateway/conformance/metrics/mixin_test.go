@@ -37,7 +37,7 @@ func testMixin(t *testing.T, one scrape, three []scrape) {
 	require.Greater(t, names, 25)
 }
 
-// mixinLine is one alert or panel of etcd-mixin. The field metrics lists the metrics that the alert or panel reads.
+// mixinLine is one alert or panel of etcd-mixin, with the metrics that it reads.
 type mixinLine struct {
 	kind, of string
 	metrics  []mixinMetric

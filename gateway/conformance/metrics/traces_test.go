@@ -29,15 +29,15 @@ type collector struct {
 
 	mu    sync.Mutex // guards the fields below; no other lock is taken while it is held
 	spans []*tracepb.Span
-	// The field "of" holds the sender's resource attributes.
-	of map[string]string
+	// resourceAttrs holds the sender's resource attributes.
+	resourceAttrs map[string]string
 }
 
 func newCollector(t *testing.T) *collector {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)
-	c := &collector{addr: l.Addr().String(), of: map[string]string{}}
+	c := &collector{addr: l.Addr().String(), resourceAttrs: map[string]string{}}
 	s := grpc.NewServer()
 	collectorpb.RegisterTraceServiceServer(s, c)
 	go func() { _ = s.Serve(l) }()
@@ -50,7 +50,7 @@ func (c *collector) Export(_ context.Context, r *collectorpb.ExportTraceServiceR
 	defer c.mu.Unlock()
 	for _, resource := range r.ResourceSpans {
 		for _, a := range resource.GetResource().GetAttributes() {
-			c.of[a.Key] = a.Value.GetStringValue()
+			c.resourceAttrs[a.Key] = a.Value.GetStringValue()
 		}
 		for _, scope := range resource.ScopeSpans {
 			c.spans = append(c.spans, scope.Spans...)
@@ -83,9 +83,9 @@ func (c *collector) call(t *testing.T, method string) (span *tracepb.Span, child
 	return span, children
 }
 
-// requireStretches checks that the child spans have the given space-separated names, in order, and that they lie within
-// span. Each child is one step of the call.
-func requireStretches(t *testing.T, span *tracepb.Span, children []*tracepb.Span, names string) {
+// requireChildSpans checks that the children lie within span, and are in the expected order. names lists their names,
+// separated by spaces.
+func requireChildSpans(t *testing.T, span *tracepb.Span, children []*tracepb.Span, names string) {
 	t.Helper()
 	var got []string
 	at := span.StartTimeUnixNano
@@ -115,8 +115,8 @@ func within(ctx context.Context, parent string) context.Context {
 	return metadata.AppendToOutgoingContext(ctx, "traceparent", parent)
 }
 
-// TestTracingConfigFile starts a member with a tracing configuration file in kube-apiserver's format. The member must
-// trace a request if and only if the client has marked it as sampled.
+// TestTracingConfigFile configures tracing with a file in kube-apiserver's format. The member must trace exactly the
+// requests that the client marks as sampled.
 func TestTracingConfigFile(t *testing.T) {
 	binary, to := resolve(t), newCollector(t)
 	file := filepath.Join(t.TempDir(), "tracing.yaml")
@@ -137,14 +137,14 @@ func TestTracingConfigFile(t *testing.T) {
 	require.Equal(t, "\x01\x23\x45\x67\x89\xab\xcd\xef\x01\x23\x45\x67\x89\xab\xcd\xef", string(put.TraceId))
 	require.Equal(t, "\x00\xf0\x67\xaa\x0b\xa9\x02\xb7", string(put.ParentSpanId))
 	require.Equal(t, tracepb.Span_SPAN_KIND_SERVER, put.Kind)
-	requireStretches(t, put, children, "pending evaluate log commit apply")
+	requireChildSpans(t, put, children, "pending evaluate log commit apply")
 	get, children := to.call(t, getMethod)
-	requireStretches(t, get, children, "point read")
+	requireChildSpans(t, get, children, "point read")
 
 	to.mu.Lock()
 	defer to.mu.Unlock()
-	require.Equal(t, "pebbledash", to.of["service.name"])
-	require.Equal(t, "a", to.of["service.instance.id"])
+	require.Equal(t, "pebbledash", to.resourceAttrs["service.name"])
+	require.Equal(t, "a", to.resourceAttrs["service.instance.id"])
 	require.False(t, slices.ContainsFunc(to.spans, func(s *tracepb.Span) bool { return s.Name == deleteCall }),
 		"requests that were not sampled must not be traced")
 }
@@ -171,8 +171,8 @@ func TestDistributedTracing(t *testing.T) {
 		"rpc.system.name=grpc", "rpc.method=etcdserverpb.KV/Put", "rpc.response.status_code=OK",
 	})
 	to.mu.Lock()
-	require.Equal(t, "store", to.of["service.name"])
-	require.Equal(t, "one", to.of["service.instance.id"])
+	require.Equal(t, "store", to.resourceAttrs["service.name"])
+	require.Equal(t, "one", to.resourceAttrs["service.instance.id"])
 	to.mu.Unlock()
 }
 
@@ -203,11 +203,11 @@ func TestTracesOfCluster(t *testing.T) {
 	_, err := follower.Put(within(t.Context(), wanted), "/registry/pods/a", "v")
 	require.NoError(t, err)
 	put, children := to.call(t, putMethod)
-	requireStretches(t, put, children, "forward wait")
+	requireChildSpans(t, put, children, "forward wait")
 	_, err = follower.Get(within(t.Context(), wanted), "/registry/pods/a")
 	require.NoError(t, err)
 	get, children := to.call(t, getMethod)
-	requireStretches(t, get, children, "point wait read")
+	requireChildSpans(t, get, children, "point wait read")
 }
 
 // TestNoCollector checks that a tracing member serves, and stops in time, while its collector is down.

@@ -14,9 +14,10 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Rerun runs this program with the same arguments in a new network namespace, and returns its exit code.
-// marker is a NAME=value pair that is added to the environment, so that the child can detect the rerun.
-// The child must call RaiseLoopback. SIGINT and SIGTERM are passed on to it.
+// Rerun runs this program again in a new network namespace, and returns the child's exit code. The child gets the same
+// arguments, and must call RaiseLoopback. Rerun forwards SIGINT and SIGTERM.
+//
+// marker is a NAME=value pair for the child's environment. It lets the program detect that it is the child.
 func Rerun(marker string) (int, error) {
 	self, err := os.Executable()
 	if err != nil {

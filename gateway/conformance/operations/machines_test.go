@@ -38,8 +38,8 @@ type machines struct {
 	root    string
 	program string // the program that the units start
 
-	// network replaces the prefix 10.0.0. in the documentation pages. It is a part of the loopback network that no
-	// other test uses, so the ports need not change.
+	// network replaces the address prefix "10.0.0." in the pages. No other test uses this loopback subnet, so the pages
+	// can keep their ports.
 	network string
 	// bucket is the local replacement for exampleBucket. It is nil unless the page under test needs it.
 	bucket *backups.Bucket
@@ -47,8 +47,8 @@ type machines struct {
 	mu      sync.Mutex
 	units   map[string]*unit
 	writers []*writer
-	// allKnown is set if no write may have an unknown outcome.
-	allKnown bool
+	// requireOutcome is set if no write may have an unknown outcome.
+	requireOutcome bool
 }
 
 // unit is the process of a started systemd unit.
@@ -58,8 +58,8 @@ type unit struct {
 	ready, exited chan struct{}
 }
 
-// here replaces the addresses and folders in a page's text with local ones.
-func (m *machines) here(text string) string {
+// localize replaces the addresses and folders in a page's text with local ones.
+func (m *machines) localize(text string) string {
 	for _, folder := range []string{"/etc/", "/var/", "/usr/local/"} {
 		text = strings.ReplaceAll(text, folder, m.root+folder)
 	}
@@ -69,8 +69,8 @@ func (m *machines) here(text string) string {
 	return strings.ReplaceAll(text, "10.0.0.", m.network)
 }
 
-// newMachines installs the files as the README in manifests/systemd describes. If certificates is set, it also
-// creates certificates. The units run program in place of pebbledash.
+// newMachines sets up the machines as manifests/systemd/README.md describes, optionally with certificates. Their units
+// run the given program in place of pebbledash.
 func newMachines(t *testing.T, program string, certificates bool) *machines {
 	t.Helper()
 	m := &machines{root: t.TempDir(), program: program, network: fmt.Sprintf("127.%d.%d.", 1+rand.IntN(254), rand.IntN(256)), units: map[string]*unit{}}
@@ -110,7 +110,7 @@ func (m *machines) install(t *testing.T, from, to string) {
 	t.Helper()
 	content, err := os.ReadFile(from)
 	require.NoError(t, err)
-	require.NoError(t, os.WriteFile(filepath.Join(m.root, to), []byte(m.here(string(content))), 0o600))
+	require.NoError(t, os.WriteFile(filepath.Join(m.root, to), []byte(m.localize(string(content))), 0o600))
 }
 
 func (m *machines) command(t *testing.T, name, text string) {

@@ -60,13 +60,12 @@ func TestRollingRestartOfEtcd(t *testing.T) {
 	runPage(t, etcd.Path, filepath.Join(pages, "rolling-restart.md"), false)
 }
 
-// runPage runs a page on new simulated machines, whose systemd units start the given program. If the parameter "known"
-// is set, no write may have an unknown outcome.
-func runPage(t *testing.T, program, file string, known bool) {
+// runPage runs a page on new simulated machines. If requireOutcome is set, no write may have an unknown outcome.
+func runPage(t *testing.T, program, file string, requireOutcome bool) {
 	t.Helper()
 	// The systemd page creates its own certificates.
 	m := newMachines(t, program, filepath.Dir(file) != systemd)
-	m.allKnown = known
+	m.requireOutcome = requireOutcome
 	if filepath.Base(file) == "backup.md" {
 		m.addBucket(t)
 	}
@@ -81,7 +80,7 @@ func runPage(t *testing.T, program, file string, known bool) {
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), pagePatience)
 	defer cancel()
-	out, err := m.run(ctx, m.here(script(blocks)), filepath.Join(m.root, "usr/local/bin"))
+	out, err := m.run(ctx, m.localize(script(blocks)), filepath.Join(m.root, "usr/local/bin"))
 	t.Logf("%s", out)
 	require.NoError(t, err, "%s does not work", file)
 }

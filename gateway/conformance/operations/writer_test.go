@@ -29,13 +29,8 @@ const (
 // restarts is the maximum number of times that a page stops the leader.
 const restarts = 3
 
-// writer puts keys one at a time, and reads each key back. It uses client/v3 with all endpoints. It never retries a
+// writer puts keys one at a time, and reads each key back. It uses client/v3 with all endpoints, and never retries a
 // failed call.
-//
-// A read must not fail. A write may fail with an unknown outcome if the leader is killed while it
-// is in flight, because the client library must not retry it. etcd 3.7.4 returns "request timed
-// out, possibly due to previous leader failure" after seven seconds, sometimes even after a
-// graceful stop. Pebbledash returns "leader changed" at once.
 type writer struct {
 	client *clientv3.Client
 	cancel context.CancelFunc
@@ -49,8 +44,8 @@ type writer struct {
 	slow    time.Duration
 }
 
-// writer implements the shell commands "writer start ENDPOINTS" and "writer stop". The latter fails if a call has
-// returned an error that is not allowed.
+// writer implements the shell commands "writer start ENDPOINTS" and "writer stop". "writer stop" fails if a writer has
+// seen an unexpected error.
 func (m *machines) writer(words []string) (string, error) {
 	if len(words) == 0 {
 		return "", errors.New("want start or stop")
@@ -72,7 +67,7 @@ func (m *machines) writer(words []string) (string, error) {
 		var errs []error
 		for _, w := range m.writers {
 			allowed := writers * restarts
-			if m.allKnown {
+			if m.requireOutcome {
 				allowed = 0
 			}
 			one, err := w.stop(allowed)
@@ -144,6 +139,9 @@ func (w *writer) call(ctx context.Context, write bool, f func(context.Context) e
 	switch {
 	case err == nil:
 	case write && code(err) == codes.Unavailable:
+		// The leader may have died with this write in flight. The client library retries only reads.
+		// Pebbledash returns "leader changed" at once. etcd 3.7.4 returns "request timed out, possibly due to previous
+		// leader failure" after seven seconds, sometimes even after a graceful stop.
 		w.unknown = append(w.unknown, err.Error())
 	default:
 		w.failed = append(w.failed, err.Error())
@@ -159,9 +157,9 @@ func code(err error) codes.Code {
 	return status.Code(err)
 }
 
-// stop stops the writer and returns a summary of its calls. It fails if any call has failed, or if the number of writes
-// with an unknown outcome exceeds the given limit.
-func (w *writer) stop(unknown int) (string, error) {
+// stop stops the writer and returns a summary of its calls. It tolerates up to maxUnknown writes with an unknown
+// outcome, and no other errors.
+func (w *writer) stop(maxUnknown int) (string, error) {
 	w.cancel()
 	w.all.Wait()
 	if err := w.client.Close(); err != nil && !errors.Is(err, context.Canceled) {
@@ -172,7 +170,7 @@ func (w *writer) stop(unknown int) (string, error) {
 	said := fmt.Sprintf("%d calls, the slowest took %v; the outcome of %d writes is not known; %d calls failed\n%s\n",
 		w.calls, w.slow, len(w.unknown), len(w.failed), strings.Join(append(w.unknown, w.failed...), "\n"))
 	switch {
-	case len(w.failed) > 0 || len(w.unknown) > unknown:
+	case len(w.failed) > 0 || len(w.unknown) > maxUnknown:
 		return said, errors.New(said)
 	case w.calls == 0:
 		return said, errors.New("nothing was written")

@@ -88,8 +88,8 @@ func linked(t *testing.T, page, to string) (keys []string) {
 	return slices.Compact(keys)
 }
 
-// The console's History and Live pages can be limited to an object, a resource, a namespace or a prefix. If that does
-// not exist, they show an error.
+// The console's History and Live pages can be limited to a scope: an object, a resource, a namespace or a prefix. A
+// scope that does not exist gives an error.
 func TestConsoleScopes(t *testing.T) {
 	c, port := startConsole(t)
 	base := "http://127.0.0.1:" + port + "/console/"

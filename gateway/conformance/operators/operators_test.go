@@ -163,15 +163,15 @@ func TestWatch(t *testing.T) {
 	require.Equal(t, "DELETED", kind)
 }
 
-// ask sends a GET request, and returns the status and the body. The function change may modify the request first.
-func ask(t *testing.T, client *http.Client, url string, change func(*http.Request)) (code int, body string) {
+// ask sends a GET request, and returns the status and the body. editRequest may be nil.
+func ask(t *testing.T, client *http.Client, url string, editRequest func(*http.Request)) (code int, body string) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), patience)
 	defer cancel()
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, url, http.NoBody)
 	require.NoError(t, err)
-	if change != nil {
-		change(req)
+	if editRequest != nil {
+		editRequest(req)
 	}
 	resp, err := client.Do(req)
 	require.NoError(t, err)

@@ -19,9 +19,9 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/conformance/server"
 )
 
-// startThree starts a cluster whose first member serves the console. The function change may alter the last member's
-// configuration. awaitOverview waits until the overview page contains a text, and returns the page.
-func startThree(t *testing.T, change func(*server.Config)) (last *server.Server, awaitOverview func(text string) string) {
+// startThree starts three members, of which the first serves the console. awaitOverview waits until the overview page
+// contains the text, and returns the page.
+func startThree(t *testing.T, configureLast func(*server.Config)) (last *server.Server, awaitOverview func(text string) string) {
 	t.Helper()
 	urls, err := server.FreeURLs(4)
 	require.NoError(t, err)
@@ -36,7 +36,7 @@ func startThree(t *testing.T, change func(*server.Config)) (last *server.Server,
 		case 0:
 			cfg.Args = []string{"--console", "--listen-operators-urls=" + urls[3]}
 		case 2:
-			change(&cfg)
+			configureLast(&cfg)
 		}
 		starting.Go(func() { members[i], errs[i] = server.Start(t.Context(), cfg) })
 	}

@@ -24,8 +24,10 @@ import (
 )
 
 const (
-	// founders is the initial number of members. The constant "most" is their final number.
-	founders, most = 3, 5
+	// founders is the initial number of members.
+	founders = 3
+	// finalSize is the number of members after the cluster has grown.
+	finalSize = 5
 	// patience is the timeout of every wait.
 	patience = time.Minute
 	// poll is the interval of polling.
@@ -68,9 +70,9 @@ type cluster struct {
 func newCluster(t *testing.T, program string) *cluster {
 	t.Helper()
 	c := &cluster{t: t, clk: clock.Real{}, folder: t.TempDir(), logs: t.ArtifactDir(), program: program}
-	urls, err := server.FreeURLs(3 * most)
+	urls, err := server.FreeURLs(3 * finalSize)
 	require.NoError(t, err)
-	for i := range most {
+	for i := range finalSize {
 		m := &member{name: server.MemberName(i), client: urls[3*i], peer: urls[3*i+1], metrics: urls[3*i+2]}
 		m.conn, err = grpc.NewClient("passthrough:///"+strings.TrimPrefix(m.client, "http://"),
 			grpc.WithTransportCredentials(insecure.NewCredentials()),
@@ -113,8 +115,8 @@ func (c *cluster) begin(m *member, initial []*member, state string) {
 	m.srv, m.isDead = srv, false
 }
 
-// serves waits until the members serve clients.
-func (c *cluster) serves(members ...*member) {
+// awaitServing waits until the members serve clients.
+func (c *cluster) awaitServing(members ...*member) {
 	c.t.Helper()
 	late := c.clk.After(patience)
 	for _, m := range members {
@@ -128,14 +130,14 @@ func (c *cluster) serves(members ...*member) {
 	}
 }
 
-// found starts the founding members.
-func (c *cluster) found() {
+// startFounders starts the founding members.
+func (c *cluster) startFounders() {
 	c.t.Helper()
 	first := c.members[:founders]
 	for _, m := range first {
 		c.begin(m, first, "new")
 	}
-	c.serves(first...)
+	c.awaitServing(first...)
 	c.voters = [][]*member{first}
 }
 
@@ -156,9 +158,9 @@ func (c *cluster) running() []*member {
 	return slices.DeleteFunc(slices.Clone(c.members), func(m *member) bool { return !m.runs() })
 }
 
-// votes returns how many of the members in the second list are also in the first.
-func votes(voters, some []*member) (n int) {
-	for _, m := range some {
+// votes counts the members that are in voters.
+func votes(voters, members []*member) (n int) {
+	for _, m := range members {
 		if slices.Contains(voters, m) {
 			n++
 		}
@@ -167,23 +169,23 @@ func votes(voters, some []*member) (n int) {
 }
 
 // isMajority reports whether the given members can certainly elect a leader.
-// isMinority reports whether they certainly cannot.
 func (c *cluster) isMajority(some []*member) bool {
 	return !slices.ContainsFunc(c.voters, func(v []*member) bool { return votes(v, some) <= len(v)/2 })
 }
 
+// isMinority reports whether the given members certainly cannot elect a leader.
 func (c *cluster) isMinority(some []*member) bool {
 	return !slices.ContainsFunc(c.voters, func(v []*member) bool { return votes(v, some) > len(v)/2 })
 }
 
-// change sends a membership change to the given members, one after another, until it succeeds or ctx is cancelled. If
-// an error contains the text in the parameter "done", an earlier attempt has succeeded.
-func (c *cluster) change(ctx context.Context, by []*member, done string, do func(context.Context, pb.ClusterClient) error) error {
+// change sends a membership change to each of the given members in turn, until it succeeds or ctx ends.
+func (c *cluster) change(ctx context.Context, by []*member, alreadyDoneText string, do func(context.Context, pb.ClusterClient) error) error {
 	for i := 0; ; i++ {
 		bounded, cancel := context.WithTimeout(ctx, patience/4)
 		err := do(bounded, pb.NewClusterClient(by[i%len(by)].conn))
 		cancel()
-		if err == nil || strings.Contains(err.Error(), done) {
+		// An error with alreadyDoneText means that an earlier attempt has succeeded.
+		if err == nil || strings.Contains(err.Error(), alreadyDoneText) {
 			return nil
 		}
 		select {

@@ -21,8 +21,8 @@ type round struct {
 	figures
 	rng    *rand.Rand
 	ledger *ledger
-	// early are the members that were killed while the others kept running.
-	early []*member
+	// killedEarly lists the members that were killed while the others kept running.
+	killedEarly []*member
 	// isUpgrade is set if an older version has written the data directories.
 	isUpgrade bool
 	// lostKeys are the keys of acknowledged writes that are missing on at least one member.
@@ -33,15 +33,14 @@ type round struct {
 // first rounds.
 const stream = 265
 
-// play runs a round. The parameters "before" and "after" are the programs that the members run before and after they
-// are killed.
-func play(t *testing.T, before, after string, seed uint64) *figures {
+// play runs a round. The members start with oldProgram, and restart with newProgram after they are killed.
+func play(t *testing.T, oldProgram, newProgram string, seed uint64) *figures {
 	t.Helper()
 	r := &round{
-		cluster: newCluster(t, before), rng: rand.New(rand.NewPCG(seed, stream)),
+		cluster: newCluster(t, oldProgram), rng: rand.New(rand.NewPCG(seed, stream)),
 		ledger: &ledger{written: map[string]int64{}}, lostKeys: map[string]bool{},
 	}
-	r.found()
+	r.startFounders()
 	// Vary the load: a busy member often stores the commit index with its log entries, but an idle member seldom does.
 	loads := []load{{1, 300 * time.Millisecond}, {1, 150 * time.Millisecond}, {4, 150 * time.Millisecond}, {4, 0}}
 	load := loads[r.rng.IntN(len(loads))]
@@ -53,7 +52,7 @@ func play(t *testing.T, before, after string, seed uint64) *figures {
 	r.end()
 	stop()
 	r.acknowledged = len(r.ledger.written)
-	r.program, r.isUpgrade = after, before != after
+	r.program, r.isUpgrade = newProgram, oldProgram != newProgram
 	r.restartAndVerify()
 	r.lost = len(r.lostKeys)
 	return &r.figures
@@ -101,12 +100,12 @@ func (r *round) grow() {
 		defer cancel()
 		learner, now := r.rng.IntN(2) == 0, r.voters[0]
 		with := append(slices.Clone(now), m)
-		isLast := founders+i+1 == most
+		isLast := founders+i+1 == finalSize
 		amid := isLast && r.rng.IntN(4) == 0
 		if learner {
 			require.NoError(r.t, r.add(ctx, now, m, true))
 			r.begin(m, with, "existing")
-			r.serves(m)
+			r.awaitServing(m)
 			r.awaitWrites(20)
 		}
 		change := func(ctx context.Context) error {
@@ -116,7 +115,7 @@ func (r *round) grow() {
 			return r.add(ctx, now, m, false)
 		}
 		if amid {
-			r.amid(ctx, change, now, with)
+			r.killDuringChange(ctx, change, now, with)
 			return
 		}
 		require.NoError(r.t, change(ctx))
@@ -128,7 +127,7 @@ func (r *round) grow() {
 		r.say("%s %s, after %d writes", m.name, how, r.count())
 		if !learner {
 			r.begin(m, with, "existing")
-			r.serves(m)
+			r.awaitServing(m)
 		}
 		if !isLast || r.rng.IntN(2) == 0 {
 			r.awaitWrites(50)
@@ -136,9 +135,8 @@ func (r *round) grow() {
 	}
 }
 
-// amid kills all members during a membership change. The parameters "now" and "with" list the voters before and after
-// the change.
-func (r *round) amid(ctx context.Context, change func(context.Context) error, now, with []*member) {
+// killDuringChange starts a membership change, and kills all members while it is in progress.
+func (r *round) killDuringChange(ctx context.Context, change func(context.Context) error, oldVoters, newVoters []*member) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	changed := make(chan error, 1)
@@ -146,11 +144,11 @@ func (r *round) amid(ctx context.Context, change func(context.Context) error, no
 	r.awaitWrites(5)
 	r.killNow(r.running())
 	cancel()
-	r.voters = [][]*member{now, with}
+	r.voters = [][]*member{oldVoters, newVoters}
 	if <-changed == nil {
 		r.voters = r.voters[1:]
 	}
-	r.say("%s was becoming a voter; change acknowledged: %t", with[len(with)-1].name, len(r.voters) == 1)
+	r.say("%s was becoming a voter; change acknowledged: %t", newVoters[len(newVoters)-1].name, len(r.voters) == 1)
 }
 
 func (r *round) count() int {
@@ -173,21 +171,21 @@ func (r *round) end() {
 	}
 	switch r.rng.IntN(4) {
 	case 1:
-		r.early = []*member{running[r.rng.IntN(len(running))]}
+		r.killedEarly = []*member{running[r.rng.IntN(len(running))]}
 	case 2, 3:
 		// Kill founding members early, because their state on disk may still date from the cluster's creation. Leave
 		// out the leader.
 		for _, m := range running[:founders] {
-			if leads, _ := r.isSet(r.t.Context(), m, "etcd_server_is_leader"); !leads && len(r.early) < founders-1 {
-				r.early = append(r.early, m)
+			if leads, _ := r.isSet(r.t.Context(), m, "etcd_server_is_leader"); !leads && len(r.killedEarly) < founders-1 {
+				r.killedEarly = append(r.killedEarly, m)
 			}
 		}
 	}
-	if !r.isMajority(slices.DeleteFunc(slices.Clone(running), func(m *member) bool { return slices.Contains(r.early, m) })) {
-		r.early = nil
+	if !r.isMajority(slices.DeleteFunc(slices.Clone(running), func(m *member) bool { return slices.Contains(r.killedEarly, m) })) {
+		r.killedEarly = nil
 	}
-	if len(r.early) > 0 {
-		r.killNow(r.early)
+	if len(r.killedEarly) > 0 {
+		r.killNow(r.killedEarly)
 		r.awaitWrites(100)
 	}
 	r.killNow(r.running())
@@ -200,7 +198,7 @@ func (r *round) restartAndVerify() {
 	r.rng.Shuffle(len(order), func(i, j int) { order[i], order[j] = order[j], order[i] })
 	if r.rng.IntN(4) > 0 {
 		slices.SortStableFunc(order, func(a, b *member) int {
-			return votes(r.early, []*member{b}) - votes(r.early, []*member{a})
+			return votes(r.killedEarly, []*member{b}) - votes(r.killedEarly, []*member{a})
 		})
 	}
 	few, enough := 0, 1
@@ -210,7 +208,7 @@ func (r *round) restartAndVerify() {
 	for enough < len(order) && !r.isMajority(order[:enough]) {
 		enough++
 	}
-	if len(r.early) > 1 || r.rng.IntN(3) > 0 {
+	if len(r.killedEarly) > 1 || r.rng.IntN(3) > 0 {
 		r.start(order[:few], "a minority")
 		r.requireNoLeader(order[:few])
 	} else {
@@ -223,7 +221,7 @@ func (r *round) restartAndVerify() {
 		enough = len(order)
 	}
 	r.start(order[few:enough], "now a majority")
-	if !r.look(order[:enough]) {
+	if !r.verifyMajority(order[:enough]) {
 		return
 	}
 	rest := order[enough:]
@@ -234,7 +232,7 @@ func (r *round) restartAndVerify() {
 		return
 	}
 	r.start(rest, "further members")
-	r.look(r.running())
+	r.verifyMajority(r.running())
 }
 
 // start starts members that were killed.
@@ -261,8 +259,8 @@ func (r *round) requireNoLeader(some []*member) {
 			}
 		}
 	}
-	// All the given members are running now. Each one campaigns within two election timeouts, and campaigns again if no
-	// member has won. So five timeouts would be enough to elect a leader.
+	// The members are running now. Each campaigns at least once in two election timeouts. So if they could elect a
+	// leader, five timeouts would be enough.
 	ctx, cancel = context.WithTimeout(r.t.Context(), 5*electionTimeout)
 	defer cancel()
 	var answered sync.Map
@@ -293,12 +291,12 @@ func (r *round) requireNoLeader(some []*member) {
 	}
 }
 
-// look requires that each of the given members, which form a majority, answers a read and has all acknowledged writes.
-// It returns false if the round should stop.
-func (r *round) look(some []*member) bool {
+// verifyMajority requires that each member of a running majority answers a read, and has all acknowledged writes. It
+// returns false if the round should stop.
+func (r *round) verifyMajority(majority []*member) bool {
 	ctx, cancel := context.WithTimeout(r.t.Context(), patience)
 	defer cancel()
-	for _, m := range some {
+	for _, m := range majority {
 		there, err := r.readSoon(ctx, m)
 		if isLearner(err) && slices.ContainsFunc(r.voters, func(v []*member) bool { return !slices.Contains(v, m) }) {
 			continue // The member was not promoted.
@@ -308,7 +306,7 @@ func (r *round) look(some []*member) bool {
 			case <-m.srv.Exited():
 				r.wrong(&r.ended, "%s exited unexpectedly", m.name)
 			default:
-				r.wrong(&r.withoutLeader, "%s did not answer within %v, although a majority (%s) is running: %v", m.name, patience, names(some), err)
+				r.wrong(&r.withoutLeader, "%s did not answer within %v, although a majority (%s) is running: %v", m.name, patience, names(majority), err)
 			}
 			return false
 		}

@@ -29,19 +29,19 @@ var families = []string{"/registry/configmaps/", "/registry/events/", "/registry
 type ledger struct {
 	mu      sync.Mutex // guards the fields below; no other lock is taken while it is held
 	written map[string]int64
-	// The channel reached is closed when the number of acknowledged writes is at least goal. It is nil if no caller is
-	// waiting.
-	goal    int
-	reached chan struct{}
+	// goal is the number of acknowledged writes that a caller is waiting for.
+	goal int
+	// goalReached is closed when the ledger has that many writes. It is nil if no caller is waiting.
+	goalReached chan struct{}
 }
 
 func (l *ledger) add(key string, revision int64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.written[key] = revision
-	if l.reached != nil && len(l.written) >= l.goal {
-		close(l.reached)
-		l.reached = nil
+	if l.goalReached != nil && len(l.written) >= l.goal {
+		close(l.goalReached)
+		l.goalReached = nil
 	}
 }
 
@@ -50,20 +50,20 @@ func (l *ledger) more(n int) <-chan struct{} {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	reached := make(chan struct{})
-	l.goal, l.reached = len(l.written)+n, reached
+	l.goal, l.goalReached = len(l.written)+n, reached
 	if n == 0 {
 		close(reached)
-		l.reached = nil
+		l.goalReached = nil
 	}
 	return reached
 }
 
 // missing returns the acknowledged keys that the given map lacks, or has at a different revision.
-func (l *ledger) missing(there map[string]int64) (keys []string) {
+func (l *ledger) missing(stored map[string]int64) (keys []string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for key, revision := range l.written {
-		if there[key] != revision {
+		if stored[key] != revision {
 			keys = append(keys, key)
 		}
 	}

@@ -188,8 +188,8 @@ func (c *cluster) expect(m *member, livez, readyz, health int) {
 	all.Wait()
 }
 
-// shown sends a serializable read to m, and returns the revision in the response.
-func (c *cluster) shown(m *member) int64 {
+// localRevision sends a serializable read to m, and returns the revision in the response.
+func (c *cluster) localRevision(m *member) int64 {
 	res, err := m.client.Get(c.ctx, "key", clientv3.WithSerializable())
 	require.NoError(c.t, err)
 	return res.Header.Revision

@@ -10,14 +10,14 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// chunkBytes is how many bytes a throttled link forwards for each call of link.turn.
+// chunkBytes is how many bytes a throttled link forwards for each call of link.passChunk.
 const chunkBytes = 32 << 10
 
-// link forwards connections to a member. While narrow is set, each connection forwards one chunk and then waits for a
-// call of turn. So the test decides how far the member lags, whatever the machine's speed.
+// link is a proxy in front of a member. It lets a test control how far the member lags, on a machine of any speed.
 type link struct {
-	narrow atomic.Bool
-	turns  chan struct{}
+	// throttled makes each connection wait for a call of passChunk after every chunk.
+	throttled atomic.Bool
+	turns     chan struct{}
 	// maxBack is how many bytes the member may send back on a connection before the link cuts it.
 	maxBack int64
 }
@@ -55,7 +55,7 @@ func (l *link) forward(from net.Conn, address string, done <-chan struct{}) {
 		if _, err := io.CopyN(to, from, chunkBytes); err != nil {
 			return
 		}
-		if l.narrow.Load() {
+		if l.throttled.Load() {
 			select {
 			case <-l.turns:
 			case <-done:
@@ -65,8 +65,8 @@ func (l *link) forward(from net.Conn, address string, done <-chan struct{}) {
 	}
 }
 
-// turn lets one chunk pass, and reports whether a connection was waiting to send it.
-func (l *link) turn() bool {
+// passChunk lets one chunk pass, and reports whether a connection was waiting to send it.
+func (l *link) passChunk() bool {
 	select {
 	case l.turns <- struct{}{}:
 		return true

@@ -29,24 +29,24 @@ func TestStartWhileLagging(t *testing.T) {
 	for range 32 {
 		c.put(leader, 1)
 	}
-	m.link.narrow.Store(true)
+	m.link.throttled.Store(true)
 	require.NoError(t, m.Begin())
 	for range 8 {
-		c.until(m, m.link.turn)
+		c.until(m, m.link.passChunk)
 	}
 	// The link passes only one chunk each time the test polls, so replicating these writes to m takes longer than the
 	// request timeout.
 	for range 24 {
 		c.put(leader, 20)
-		m.link.turn()
+		m.link.passChunk()
 	}
 	c.until(m, func() bool {
-		if m.link.turn() {
+		if m.link.passChunk() {
 			c.put(leader, 1)
 		}
 		return m.serves()
 	})
-	require.Less(t, c.shown(m), c.shown(leader))
+	require.Less(t, c.localRevision(m), c.localRevision(leader))
 	c.expect(m, ok, fails, fails)
 }
 
@@ -55,10 +55,10 @@ func TestQuorumLost(t *testing.T) {
 	c := newCluster(t, 3)
 	leader, m := c.roles()
 	ours := c.program.Target == server.Pebbledash
-	m.link.narrow.Store(ours)
+	m.link.throttled.Store(ours)
 	written := c.put(leader, 4)
 	c.until(m, func() bool {
-		if m.link.turn() {
+		if m.link.passChunk() {
 			c.put(leader, 4)
 		}
 		// A linearizable read makes m learn the leader's revision. The read then waits until m has reached it.
@@ -66,7 +66,7 @@ func TestQuorumLost(t *testing.T) {
 		defer cancel()
 		_, _ = m.client.Get(ctx, "key")
 		heard := c.status(m).Header.Revision
-		return heard >= written && heard == c.shown(leader)
+		return heard >= written && heard == c.localRevision(leader)
 	})
 	for _, other := range c.members {
 		if other != m {
@@ -74,11 +74,11 @@ func TestQuorumLost(t *testing.T) {
 		}
 	}
 	if ours {
-		require.Less(t, c.shown(m), c.status(m).Header.Revision)
+		require.Less(t, c.localRevision(m), c.status(m).Header.Revision)
 	}
 	// If each request waited for an election timeout, this loop would take longer than the timeout of the whole test.
 	for range int(patience.Seconds()) {
-		c.shown(m)
+		c.localRevision(m)
 		require.Equal(t, ok, m.probe(c.ctx, "/health?serializable=true"))
 	}
 	c.expect(m, ok, fails, fails)
@@ -97,7 +97,7 @@ func TestReadyMeansServed(t *testing.T) {
 	log, err := os.ReadFile(m.ownLog)
 	require.NoError(t, err)
 	require.Regexp(t, "compared with the other members|initial corruption checking passed", string(log))
-	c.shown(m)
+	c.localRevision(m)
 	require.Equal(t, ok, m.probe(c.ctx, "/livez"))
 	require.Equal(t, ok, m.probe(c.ctx, "/health"))
 }
@@ -122,12 +122,12 @@ func TestStartWhileCatchingUp(t *testing.T) {
 	for range 100 {
 		c.put(leader, 2)
 	}
-	m.link.narrow.Store(true)
+	m.link.throttled.Store(true)
 	require.NoError(t, m.Begin())
-	c.until(m, m.link.turn)
+	c.until(m, m.link.passChunk)
 	c.expect(m, ok, fails, fails)
-	m.link.narrow.Store(false)
-	c.until(m, func() bool { return !m.link.turn() && m.serves() && m.probe(c.ctx, "/readyz") == ok })
+	m.link.throttled.Store(false)
+	c.until(m, func() bool { return !m.link.passChunk() && m.serves() && m.probe(c.ctx, "/readyz") == ok })
 }
 
 func TestLearnerIsNotReady(t *testing.T) {
@@ -140,7 +140,7 @@ func TestLearnerIsNotReady(t *testing.T) {
 	m := c.begin("--initial-cluster-state=existing")
 	c.until(m, m.serves)
 	c.expect(m, ok, fails, ok)
-	c.shown(m)
+	c.localRevision(m)
 }
 
 func TestProbesWithAlarms(t *testing.T) {
@@ -151,7 +151,7 @@ func TestProbesWithAlarms(t *testing.T) {
 			&pb.AlarmRequest{Action: pb.AlarmRequest_ACTIVATE, MemberID: c.status(m).Header.MemberId, Alarm: alarm})
 		require.NoError(t, err)
 	}
-	c.shown(m) // Make sure that the client is connected.
+	c.localRevision(m) // Make sure that the client is connected.
 	raise(pb.AlarmType_NOSPACE)
 	c.expect(m, ok, ok, fails)
 	raise(pb.AlarmType_CORRUPT)
@@ -166,7 +166,7 @@ func TestWritesAtPausedLeader(t *testing.T) {
 		t.Skip("etcd loses the writes that it accepts before it learns of the new leader")
 	}
 	leader, other := c.roles()
-	c.shown(leader) // Make sure that the client is connected.
+	c.localRevision(leader) // Make sure that the client is connected.
 	require.NoError(t, leader.Signal(syscall.SIGSTOP))
 	c.put(other, 0)
 	term := c.status(other).RaftTerm

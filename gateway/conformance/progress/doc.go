@@ -1,3 +1,3 @@
-// Package progress tests from outside that a read of a resource's root key makes the resource's watches
-// report their progress, on every member and never ahead of events. etcd does not do this.
+// Package progress tests a feature that etcd lacks: reading a resource's root key makes the resource's watches report
+// their progress. This must work on every member, and progress must never overtake events.
 package progress

@@ -26,10 +26,11 @@ const (
 // cache follows a watch of pods as kube-apiserver does, but never asks for progress.
 type cache struct {
 	watch clientv3.WatchChan
-	// revision is the revision that the cache has reached. version is the last version that it has received of the
-	// watched pod's key.
-	revision, version int64
-	notifications     int
+	// revision is the revision that the cache has reached.
+	revision int64
+	// version is the last received version of the watched pod's key.
+	version       int64
+	notifications int
 }
 
 func (c *cache) await(t *testing.T, revision int64) {

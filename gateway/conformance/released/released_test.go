@@ -95,8 +95,8 @@ type release struct {
 	methods []map[string]string
 }
 
-// args returns the flags that enable all of a member's pages, and the base URLs for metrics and for operators.
-// operators is empty if the release has no such port.
+// args returns the flags that enable all of a member's pages. It also returns the base URLs of the metrics port and the
+// operators' port. The second URL is empty if the release has no operators' port.
 func (r release) args(t *testing.T) (args []string, metrics, operators string) {
 	t.Helper()
 	urls, err := server.FreeURLs(2)
@@ -274,8 +274,8 @@ func settings(t *testing.T, url string) map[string]string {
 	return found
 }
 
-// TestSettings passes every flag of a release to both programs, once in environment variables and once in a
-// configuration file, and compares the resulting settings.
+// TestSettings checks that a release and the current version derive the same settings from environment variables, and
+// from a configuration file. It covers every flag of the release.
 func TestSettings(t *testing.T) { eachRelease(t, testSettings) }
 
 func testSettings(t *testing.T, old release, today string) {
