@@ -93,7 +93,7 @@ func (m *Member) serveAsSequencer(ctx context.Context, method byte, payload []by
 	case methodDo, methodDoChecked:
 		return m.writes.serveWrite(ctx, method, payload)
 	case methodWorked:
-		return m.backend.serveWorked(), nil
+		return m.backend.serveWorkCounter(), nil
 	case methodPoint:
 		return m.seq.servePoint(ctx, payload)
 	case methodRenew:

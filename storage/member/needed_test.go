@@ -26,12 +26,12 @@ func TestNeededMember(t *testing.T) {
 	}
 	removed := map[uint64]bool{2: true, 4: true}
 	l.id.MemberID = 3
-	needed, err := l.membership.needed(removed)
+	needed, err := l.membership.stillNeeded(removed)
 	require.NoError(t, err)
 	require.Equal(t, map[uint64]bool{2: true}, needed)
 
 	l.id.MemberID = 5 // This member is not a voter.
-	needed, err = l.membership.needed(removed)
+	needed, err = l.membership.stillNeeded(removed)
 	require.NoError(t, err)
 	require.Equal(t, removed, needed)
 }

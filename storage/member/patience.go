@@ -26,7 +26,7 @@ func (wp *writePath) patiently(ctx context.Context, fn func(context.Context) err
 	wp.run(func(stop context.Context) {
 		defer context.AfterFunc(stop, func() { cancel(group.ErrStopped) })()
 		step := wp.cfg.electionTimeout()
-		waitForIdle(patient, wp.cfg.Clock, wp.requestTime()-step, step, wp.askWorked)
+		waitForIdle(patient, wp.cfg.Clock, wp.requestTime()-step, step, wp.askWorkCounter)
 		cancel(group.ErrTimeout)
 	})
 	err := fn(patient)
@@ -36,10 +36,9 @@ func (wp *writePath) patiently(ctx context.Context, fn func(context.Context) err
 	return err
 }
 
-// waitForIdle calls the function worked repeatedly, until two calls in a row return the same value, a call fails, or
-// ctx ends. The parameter first is the delay before the first call, and step is the interval between later calls.
-func waitForIdle(ctx context.Context, clk clock.Clock, first, step time.Duration, worked func(context.Context) (int64, error)) {
-	timer := clk.NewTimer(first)
+// waitForIdle polls progress until its value stops changing. It also returns if progress fails or ctx ends.
+func waitForIdle(ctx context.Context, clk clock.Clock, initialDelay, interval time.Duration, progress func(context.Context) (int64, error)) {
+	timer := clk.NewTimer(initialDelay)
 	defer timer.Stop()
 	for last := int64(-1); ; {
 		select {
@@ -47,27 +46,27 @@ func waitForIdle(ctx context.Context, clk clock.Clock, first, step time.Duration
 		case <-ctx.Done():
 			return
 		}
-		n, err := worked(ctx)
+		n, err := progress(ctx)
 		if err != nil || n == last {
 			return
 		}
 		last = n
-		timer.Reset(step)
+		timer.Reset(interval)
 	}
 }
 
-// worked returns a counter that grows while this member works on large requests.
-func (be *backend) worked() (n int64) {
+// workCounter returns a counter that grows while this member works on large requests.
+func (be *backend) workCounter() (n int64) {
 	for _, r := range be.replicas {
 		n += r.store.Worked() + r.Worked()
 	}
 	return n
 }
 
-// askWorked returns the result of backend.worked on the sequencer.
-func (wp *writePath) askWorked(ctx context.Context) (int64, error) {
+// askWorkCounter returns the sequencer's workCounter.
+func (wp *writePath) askWorkCounter(ctx context.Context) (int64, error) {
 	if wp.seq.isLocal.Load() {
-		return wp.backend.worked(), nil
+		return wp.backend.workCounter(), nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, wp.cfg.electionTimeout())
 	defer cancel()
@@ -81,7 +80,7 @@ func (wp *writePath) askWorked(ctx context.Context) (int64, error) {
 	return int64(binary.BigEndian.Uint64(reply)), nil
 }
 
-// serveWorked handles the request that askWorked sends.
-func (be *backend) serveWorked() []byte {
-	return binary.BigEndian.AppendUint64(nil, uint64(be.worked()))
+// serveWorkCounter handles the request that askWorkCounter sends.
+func (be *backend) serveWorkCounter() []byte {
+	return binary.BigEndian.AppendUint64(nil, uint64(be.workCounter()))
 }

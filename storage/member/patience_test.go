@@ -12,8 +12,8 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
-// TestLargeDeletesWaitForProgress checks that a request without a time limit, such as a large delete, keeps waiting
-// until the sequencer stops making progress, or becomes unreachable.
+// TestLargeDeletesWaitForProgress checks that a large delete waits as long as the sequencer is reachable and makes
+// progress.
 func TestLargeDeletesWaitForProgress(t *testing.T) {
 	const first, step = 6 * time.Second, time.Second
 	for _, c := range []struct {

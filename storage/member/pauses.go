@@ -11,9 +11,10 @@ type pauses struct {
 	backend *backend
 	seq     *sequencerLink
 
-	// ticked is the time of the last tick. doubtUntil is one election timeout after the process was last paused.
-	// Both are durations since env.began.
-	ticked, doubtUntil atomic.Int64
+	// lastTick is the time of the last tick, as a duration since env.began.
+	lastTick atomic.Int64
+	// doubtUntil is one election timeout after the last pause, also as a duration since env.began.
+	doubtUntil atomic.Int64
 }
 
 // tick records a tick. A late tick counts as a pause.
@@ -22,17 +23,16 @@ func (p *pauses) tick() {
 	if p.isTickOverdue(now) {
 		p.doubtUntil.Store(int64(now + p.cfg.electionTimeout()))
 	}
-	p.ticked.Store(int64(now))
+	p.lastTick.Store(int64(now))
 }
 
 func (p *pauses) isTickOverdue(now time.Duration) bool {
-	last := time.Duration(p.ticked.Load())
+	last := time.Duration(p.lastTick.Load())
 	return last > 0 && now-last > p.cfg.electionTimeout()/2
 }
 
-// mayBeDeposed reports whether this member is the sequencer, but was just paused for so long that another member may
-// have replaced it. If so, the member confirms its epoch before it evaluates writes, because a deposed sequencer would
-// fail all writes that arrived during the pause. Safety does not depend on this check.
+// mayBeDeposed reports whether this member is the sequencer, but may have been replaced during a recent pause. Safety
+// does not depend on this check.
 func (p *pauses) mayBeDeposed() bool {
 	if !p.seq.isLocal.Load() || p.backend.core.Sole() {
 		return false

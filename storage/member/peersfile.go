@@ -6,9 +6,11 @@ import (
 	"strings"
 )
 
-// A joining member learns the other members from core's state. Until that state arrives, it uses the flags and
-// PEERS. The file is needed because the flags may be missing after a restart. It lists the other members' peer URLs
-// at the time of joining, one per line. It is part of the file format, and should not be changed.
+// The file PEERS lists the other members' peer URLs at the time of joining, one per line. It is part of the file
+// format, and should not be changed.
+//
+// A joining member needs these URLs until it has received core's state. The flags have them too, but may be missing
+// after a restart.
 const peersName = "PEERS"
 
 // rememberPeers writes PEERS. The file is durable once Bind has returned.

@@ -128,8 +128,7 @@ func (sl *sequencerLink) servePoint(ctx context.Context, payload []byte) ([]byte
 // localPoint confirms this member's epoch, and returns a read point.
 func (sl *sequencerLink) localPoint(ctx context.Context, groups mvcc.GroupSet) (revline.Point, error) {
 	done := make(chan pointAnswer, 1)
-	// The point's revision covers every write that was acknowledged before the call. In the same way, its compacted
-	// revision covers every compaction that was acknowledged before the call.
+	// The point's compacted revision must cover every compaction that was acknowledged before the call.
 	compacted := sl.backend.space.Compacted()
 	sl.local.ReadPoint(groups, func(p revline.Point, err error) {
 		p.Compacted = compacted

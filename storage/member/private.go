@@ -8,9 +8,11 @@ import (
 	"path/filepath"
 )
 
-// MakePrivate removes the group and other permissions from the member's files in a data directory. Earlier releases
-// created these files with whatever permissions the umask allowed. It does not change the directory itself or the
-// operator's files in it. It continues after errors, and returns the first.
+// MakePrivate makes the member's files in dir accessible only to their owner. Earlier releases left the permissions to
+// the umask.
+//
+// MakePrivate does not change dir itself or the operator's files. It continues after an error, and returns the first
+// error.
 func MakePrivate(dir string) error {
 	var first error
 	note := func(err error) {

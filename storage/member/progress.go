@@ -3,12 +3,11 @@ package member
 import "encoding/binary"
 
 const (
-	// progressGroup is the raft group number in the messages of WantProgress. No group has this number, so older
-	// members ignore the messages. The payload is the revision as a uvarint, followed by the key. The number and
-	// the payload are part of the protocol between members.
+	// progressGroup takes the place of the raft group number in the messages of WantProgress. No real group has this
+	// number, so older members ignore the messages. The number is part of the protocol between members.
 	progressGroup = 0
-	// maxProgressKey bounds the length of the key in such a message. The key of a Kubernetes resource has at most
-	// about 320 bytes.
+	// maxProgressKey bounds the length of WantProgress's key. The key of a Kubernetes resource has at most about 320
+	// bytes.
 	maxProgressKey = 1024
 )
 
@@ -19,6 +18,7 @@ func (m *Member) WantProgress(key []byte, revision int64) {
 	if m.network.peers == nil || r.Alone() || len(key) > maxProgressKey {
 		return
 	}
+	// This encoding is part of the protocol between members.
 	payload := append(binary.AppendUvarint(nil, uint64(revision)), key...)
 	for _, id := range r.Voters { // Learners serve no watches.
 		if id != m.id.MemberID {

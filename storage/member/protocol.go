@@ -54,8 +54,8 @@ func isForSequencer(method byte) bool {
 	return false
 }
 
-// remoteErrors maps codes to the errors that members send each other. The codes are part of the protocol between
-// members. Code 0 stands for any other error, of which only the message is sent.
+// remoteErrors maps codes to the errors that members send each other. Any other error is sent as code 0 with its
+// message. The codes are part of the protocol between members.
 var remoteErrors = map[byte]error{
 	1: group.ErrNotSequencer, 2: group.ErrLeaderChanged, 3: group.ErrNoLeader, 4: group.ErrTimeout,
 	5: group.ErrTooManyRequests, 6: group.ErrStopped, 7: group.ErrTooLarge, 8: group.ErrTooLargeYet,

@@ -71,8 +71,8 @@ func calls(t *testing.T, reg *prometheus.Registry) (n int) {
 	return n
 }
 
-// TestQuestionsOutliveTheLeader stops the leader between an idempotent request and its answer. The request must be
-// retried at the next leader. Otherwise a client would mistake a failed lease renewal for the loss of its lock.
+// TestQuestionsOutliveTheLeader checks that an idempotent request is retried if the leader stops before it answers.
+// Without the retry, a lease renewal would fail, and the client would think that it had lost its lock.
 func TestQuestionsOutliveTheLeader(t *testing.T) {
 	listeners, registries := map[string]*deafListener{}, map[string]*prometheus.Registry{}
 	var mu sync.Mutex // guards the maps

@@ -185,8 +185,8 @@ func (rt *raftTransport) receiveSnapshot(ctx context.Context, from uint64, heade
 		return errors.New("member: the rows of a snapshot do not match its index and term")
 	}
 	r.StepSnapshot(&group.Incoming{Message: msg, Rows: in})
-	// Once this call returns, the leader sends the entries that follow the snapshot. Wait until the local raft
-	// node has processed the snapshot, or it would reject these entries and be sent another snapshot.
+	// Wait until the local raft node has processed the snapshot. When this call returns, the leader sends the next
+	// entries. If they arrived too early, the node would reject them and be sent another snapshot.
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer context.AfterFunc(rt.stopCtx, cancel)()

@@ -31,9 +31,9 @@ type readPath struct {
 // Read answers an *evaluate.Range, or a read-only *evaluate.Txn, at one revision. Unless serializable is
 // set, that revision includes every write acknowledged before the call.
 //
-// If the request was checked against a table of records, checked gives the version of that table. Read fails with
-// evaluate.ErrRecordsChanged if this member applies a newer version of the table before the read ends. A linearizable
-// read also fails if any member acknowledged a newer version before the call, unless checked.Version is 0.
+// Read fails with evaluate.ErrRecordsChanged if this member applies a newer table version than the given one before the
+// read ends. A linearizable read also detects any newer version that was acknowledged before the call, unless the given
+// version is 0.
 func (m *Member) Read(ctx context.Context, op evaluate.Op, serializable bool, checked TableVersion) (evaluate.Result, error) {
 	groups := m.leases.groupsOf(op)
 	if checked.Version > 0 && !serializable {
@@ -51,11 +51,10 @@ func (m *Member) Read(ctx context.Context, op evaluate.Op, serializable bool, ch
 	return res, err
 }
 
-// atHead chooses a revision and passes it to the function read. If the read fails with mvcc.ErrCompacted because of a
-// concurrent compaction, atHead retries at a newer revision. The compaction may have deleted versions that the read
-// needs. Or a transaction may have chosen its branch before the compaction, and run that branch after it.
+// atHead chooses the revision for a read, and calls fn with it. If a concurrent compaction makes fn fail with
+// mvcc.ErrCompacted, atHead retries at a newer revision.
 func (rp *readPath) atHead(
-	ctx context.Context, groups mvcc.GroupSet, serializable bool, read func(head int64) (evaluate.Result, error),
+	ctx context.Context, groups mvcc.GroupSet, serializable bool, fn func(head int64) (evaluate.Result, error),
 ) (evaluate.Result, error) {
 	rp.metrics.reading.Add(1)
 	defer rp.metrics.reading.Add(-1)
@@ -69,8 +68,10 @@ func (rp *readPath) atHead(
 		}
 		trace.Mark(tracing.Ready)
 		trace.Mark(tracing.Reading)
-		res, err := read(head)
+		res, err := fn(head)
 		trace.Mark(tracing.Read)
+		// A concurrent compaction can fail a read in two ways. It may delete versions that the read needs, or it may
+		// take effect between a transaction's comparisons and its branch.
 		if !errors.Is(err, mvcc.ErrCompacted) || compacted <= head && rp.backend.space.Compacted() == compacted {
 			return res, err
 		}
@@ -87,9 +88,8 @@ func (rp *readPath) readAt(ctx context.Context, op evaluate.Op, head int64) (eva
 	panic("member: Read called with a request that is not a read")
 }
 
-// RangeStream is like Read for a range, but passes the keys to w one by one, in ascending order. It stops at the
-// first error from w. In the Result, Revision, More and Count are set, and KVs is empty. The table version is
-// checked just before w.Begin is called, or at the end if w.Begin is nil.
+// RangeStream is like Read for a range, but passes the keys to w one by one, in ascending order. It stops at the first
+// error from w. The Result has Revision, More and Count, but no KVs.
 func (m *Member) RangeStream(
 	ctx context.Context, r *evaluate.Range, serializable bool, checked TableVersion, w *evaluate.Walk,
 ) (evaluate.Result, error) {
@@ -98,6 +98,7 @@ func (m *Member) RangeStream(
 	if checked.Version > 0 && !serializable {
 		groups = groups.With(mvcc.CoreGroup) // The records are stored in core.
 	}
+	// Check the table version just before w.Begin, or at the end if there is no w.Begin.
 	walk, begun := *w, false
 	if w.Begin != nil {
 		walk.Begin = func(e evaluate.Extent) error {
@@ -109,8 +110,7 @@ func (m *Member) RangeStream(
 		}
 	}
 	res, err := m.reads.atHead(ctx, groups, serializable, func(head int64) (evaluate.Result, error) {
-		// atHead may safely retry this function, because ErrCompacted can only occur before the first key is passed to
-		// w.
+		// A retry by atHead is safe: ErrCompacted can only occur before w gets the first key.
 		return evaluate.Stream(ctx, m.reads.reader, head, r, &walk)
 	})
 	if err == nil && !begun {
@@ -180,10 +180,10 @@ func (m *Member) Closed() int64 { return m.backend.line.Closed() }
 // Compacted returns the compacted revision, or 0 if there never was a compaction.
 func (m *Member) Compacted() int64 { return m.backend.space.Compacted() }
 
-// Changes calls fn for every change in the span (key, end) with a main revision in [from, to], in revision
-// order and without PrevKv. It stops at the first error of fn. If from is below the compacted revision, it
-// returns mvcc.ErrCompacted before any call.
-// REQUIRES: to is closed.
+// Changes calls fn for every change to the span (key, end) in the main revisions [from, to], in revision order. The
+// events have no PrevKv. Changes stops at the first error of fn. If the range starts below the compacted revision,
+// Changes returns mvcc.ErrCompacted without calling fn.
+// REQUIRES: all revisions in [from, to] are closed.
 func (m *Member) Changes(
 	ctx context.Context, key, end []byte, from, to int64, fn func(*mvccpb.Event) error,
 ) error {
@@ -194,9 +194,9 @@ func (m *Member) Changes(
 	return m.backend.space.Changes(m.untilStop(ctx), mvcc.SpanOf(key, end), from, to, fn)
 }
 
-// ChangesAt opens a view of the changes in a closed main revision, or returns mvcc.ErrCompacted. It returns two
-// functions. The first walks the changes as Changes does, and may be called once. The second releases the view.
-func (m *Member) ChangesAt(rev int64) (each func(context.Context, func(*mvccpb.Event) error) error, done func(), err error) {
+// ChangesAt opens a view of the changes in one closed main revision, or returns mvcc.ErrCompacted. forEach walks the
+// changes as Member.Changes does, and may be called once. The caller must call release to close the view.
+func (m *Member) ChangesAt(rev int64) (forEach func(context.Context, func(*mvccpb.Event) error) error, release func(), err error) {
 	if !m.hold() {
 		return nil, nil, group.ErrStopped
 	}
@@ -205,10 +205,10 @@ func (m *Member) ChangesAt(rev int64) (each func(context.Context, func(*mvccpb.E
 		m.release()
 		return nil, nil, err
 	}
-	each = func(ctx context.Context, fn func(*mvccpb.Event) error) error {
+	forEach = func(ctx context.Context, fn func(*mvccpb.Event) error) error {
 		return view.Each(m.untilStop(ctx), mvcc.Span{}, fn)
 	}
-	return each, func() {
+	return forEach, func() {
 		view.Close()
 		m.release()
 	}, nil

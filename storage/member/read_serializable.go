@@ -33,17 +33,16 @@ func (rp *readPath) serializableRevision(ctx context.Context, groups mvcc.GroupS
 	}
 	rev, err := rp.closedRevision(ctx)
 	if err == nil && rev < shown {
-		// The member has not caught up with the revision that it has reported, so read at an older one. Clients may
-		// see the revision in the response header decrease. But a read within one group never returns an older version
-		// of a key than before.
+		// The member has not caught up with the revision that it has reported, so read at an older revision. The
+		// revision in response headers may then go backwards. The versions of keys do not, if the read stays within one
+		// group.
 		rev = rp.backend.line.Complete(groups)
 	}
 	return rev, err
 }
 
-// closedRevision returns the closed revision once it has reached every revision that the member has reported to
-// clients. It waits at most an election timeout for that, and not at all while the member is stuck, so the result may
-// be lower.
+// closedRevision returns the closed revision. It first waits a limited time for the closed revision to reach the
+// highest revision reported to clients. If the wait times out or the member is stuck, the result is lower.
 func (rp *readPath) closedRevision(ctx context.Context) (int64, error) {
 	if err := rp.readiness.wait(ctx); err != nil {
 		return 0, err
@@ -63,8 +62,8 @@ func (rp *readPath) closedRevision(ctx context.Context) (int64, error) {
 	return rp.backend.line.Closed(), nil
 }
 
-// unlessStuck calls wait and returns its result. At every tick it interrupts wait, and returns errStuck if isStuck
-// reports true.
+// unlessStuck runs the given wait function, but gives up with errStuck if the member is stuck. It interrupts the wait
+// at every tick to check.
 func (rp *readPath) unlessStuck(ctx context.Context, wait func(context.Context) error) error {
 	for !rp.isStuck() {
 		tick, cancel := context.WithTimeout(ctx, rp.cfg.TickInterval)
@@ -77,13 +76,14 @@ func (rp *readPath) unlessStuck(ctx context.Context, wait func(context.Context) 
 	return errStuck
 }
 
-// isStuck reports whether the closed revision is stalled below Line.Present, and waiting will not help: the member
-// cannot reach a quorum, or no sequencer has advanced the revision for an election timeout.
+// isStuck reports whether the closed revision has stalled below Line.Present, and waiting will not help.
 func (rp *readPath) isStuck() bool {
 	still := rp.health.stalledFor(&rp.health.closing)
 	if still == 0 {
 		return false
 	}
+	// Waiting is useless if the sequencer has not advanced the revision for an election timeout, or if no quorum is
+	// reachable.
 	if still >= rp.cfg.electionTimeout() && !rp.seq.isLocal.Load() {
 		return true
 	}

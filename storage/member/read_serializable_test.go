@@ -15,8 +15,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
-// lagging is a member with only a revision line, compactions, core and one more group. The test decides
-// what the groups apply, and what the sequencer promises.
+// lagging is a partial member with a revision line, compactions and two groups. The test controls the entries that the
+// groups apply, and the promises of the sequencer.
 type lagging struct {
 	*Member
 	core    *mvcc.Store
@@ -65,14 +65,13 @@ func (l *lagging) PublishBulk(events []*mvccpb.Event, _ []mvcc.Span, revision in
 // Restored implements revline.Sink.
 func (l *lagging) Restored(int64) {}
 
-// apply makes one group apply an entry with the given revision. The parameter place is 0 for core, and 1 for the other
-// group.
-func (l *lagging) apply(place int, revision int64, out *mvcc.Outcome) {
-	a := &l.applied[place]
+// apply makes one group apply an entry with the given revision. Core has groupIndex 0.
+func (l *lagging) apply(groupIndex int, revision int64, out *mvcc.Outcome) {
+	a := &l.applied[groupIndex]
 	a.Index++
 	a.Revision = max(a.Revision, revision)
-	observer{l.Member, place}.Applied(a.Index, out)
-	l.backend.line.Applied(mvcc.CoreGroup+mvcc.GroupID(place), *a, out)
+	observer{l.Member, groupIndex}.Applied(a.Index, out)
+	l.backend.line.Applied(mvcc.CoreGroup+mvcc.GroupID(groupIndex), *a, out)
 }
 
 // decide makes core apply compactions.
@@ -87,8 +86,8 @@ func (l *lagging) promise(closed int64) {
 	l.backend.line.Promised(revline.Promise{Closed: closed, Indexes: []uint64{l.applied[0].Index, l.applied[1].Index}})
 }
 
-// A former sequencer that knows no successor still serves every write that it has acknowledged, both to
-// serializable reads and to new watches, which begin after Revision.
+// A former sequencer still serves every write that it has acknowledged, even while it knows no successor. This holds
+// for serializable reads, and for new watches, which start after Member.Revision.
 func TestShownAfterTheEpoch(t *testing.T) {
 	l := newLagging(t)
 	close(l.readiness.ready)

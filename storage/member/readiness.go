@@ -16,19 +16,19 @@ type readiness struct {
 
 	// firstPromise is the closed revision of the first promise received.
 	firstPromise atomic.Int64
-	// wasSequencer is set once this member has been the sequencer. published is set once the cluster has recorded
-	// this member's name and client URLs.
-	wasSequencer, published atomic.Bool
-	ready                   chan struct{}
-	closeReady              sync.Once
+	// wasSequencer is set once this member has been the sequencer.
+	wasSequencer atomic.Bool
+	// published is set once the cluster has recorded this member's name and client URLs.
+	published  atomic.Bool
+	ready      chan struct{}
+	closeReady sync.Once
 }
 
-// Ready returns a channel that is closed when the member has first caught up with a sequencer, and the
-// cluster knows its name and client URLs.
+// Ready returns a channel that is closed once the member is ready. A ready member has caught up with a sequencer, and
+// has published its name and client URLs.
 func (m *Member) Ready() <-chan struct{} { return m.readiness.ready }
 
-// update closes the ready channel once rd.published is set and the member has caught up. The member has caught up if
-// it has been the sequencer, or if its closed revision has reached firstPromise.
+// update marks the member as ready if it has caught up, and has published its name and client URLs.
 func (rd *readiness) update() {
 	first := rd.firstPromise.Load()
 	current := rd.wasSequencer.Load() || first > 0 && rd.backend.line.Closed() >= first
@@ -54,8 +54,8 @@ func (rd *readiness) wait(ctx context.Context) error {
 	}
 }
 
-// publish records this member's name and client URLs in the cluster, as soon as there is a sequencer. The
-// member is not ready before that, so the member list of a started cluster has all URLs.
+// publish records this member's name and client URLs in the cluster, as soon as there is a sequencer. Readiness waits
+// for this step, so that the member list of a started cluster has all URLs.
 func (m *Member) publish(ctx context.Context) {
 	defer func() {
 		m.reconfig.waitInSync(ctx)

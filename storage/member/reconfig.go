@@ -72,9 +72,8 @@ func (m *Member) MemberAdd(ctx context.Context, peerURLs []string, learner bool)
 	for now := m.cfg.Clock.Now(); ; now = now.Add(time.Second) {
 		info := Info{ID: addedMemberID(peerURLs, now), PeerURLs: peerURLs}
 		members, err := m.reconfig.request(ctx, memberChange{Kind: kind, Info: info})
-		// The ID is a hash of the URLs and the time in seconds. That ID already exists if a member with these URLs was
-		// added in the same second, by some member's clock, and then removed. IDs are never reused, so try the next
-		// second.
+		// The ID is a hash of the URLs and the time in seconds, and IDs are never reused. So the ID may belong to a
+		// removed member that was added with the same URLs and timestamp. Try the next second.
 		if errors.Is(err, ErrMemberExists) && ctx.Err() == nil {
 			continue
 		}
@@ -98,8 +97,7 @@ func (m *Member) MemberPromote(ctx context.Context, id uint64) ([]Info, error) {
 	return m.reconfig.request(ctx, memberChange{Kind: group.AddVoter, Info: Info{ID: id}, Promote: true})
 }
 
-// request asks the sequencer for a change, and returns the resulting members. A change often makes the sequencer
-// lose its leadership or its connection. The request is then repeated at the next sequencer.
+// request asks the sequencer for a membership change, and returns the resulting members.
 func (rc *reconfig) request(ctx context.Context, change memberChange) ([]Info, error) {
 	ctx, cancel := rc.bounded(ctx)
 	defer cancel()
@@ -123,6 +121,7 @@ func (rc *reconfig) request(ctx context.Context, change memberChange) ([]Info, e
 		if !errors.Is(err, group.ErrLeaderChanged) || ctx.Err() != nil {
 			return nil, err
 		}
+		// A change often costs the sequencer its leadership or its connection. Retry at the next sequencer.
 		change.Again = true
 	}
 	return decodeMembers(reply)
@@ -180,15 +179,16 @@ func (rc *reconfig) serveChange(ctx context.Context, payload []byte) ([]byte, er
 	return rc.membership.encode()
 }
 
-// noteChange waits until each group has committed an entry that follows the membership change in its log. A member that
-// has such an entry knows after a crash that the change is committed. So any majority of the new members can elect a
-// leader, even if all members are killed right after the change is acknowledged. A cluster of two needs no such entry,
-// because its majority consists of both members.
+// noteChange waits until each group has committed one more entry after the membership change. After a crash, that entry
+// tells a member that the change is committed. So any majority of the new membership can elect a leader, even if all
+// members are killed right after the change is acknowledged.
 //
-// As in etcd, a change is acknowledged even if it loses the quorum because the new member has not started. In that
-// case noteChange returns at once, because without a quorum this member soon stops leading. If the quorum is lost
-// during the wait, noteChange gives up after an election timeout.
+// If the quorum is lost during the wait, noteChange gives up after an election timeout.
 func (rc *reconfig) noteChange(ctx context.Context) error {
+	// A cluster of two needs no extra entry, because its only majority is both members.
+	//
+	// Do not wait without a quorum either, because this member will soon stop leading. Adding a member that has not
+	// started can cost the quorum. As in etcd, such a change is still acknowledged.
 	if len(rc.backend.core.Replicas().Voters) <= 2 || !rc.network.canElect() {
 		return nil
 	}
@@ -236,9 +236,9 @@ func (rc *reconfig) makeChange(ctx context.Context, change memberChange) error {
 		return err
 	}
 	if change.Kind == group.RemoveReplica && change.Info.ID == rc.id.MemberID {
-		// The sequencer must not remove itself. A removed member may be needed to commit its own removal, so the
-		// sequencer has to apply the removal in every group before that member stops. Otherwise, in a cluster of two,
-		// the remaining member might never learn that the removal is committed.
+		// The sequencer must not remove itself. A removal may need the removed member's vote, so that member must run
+		// until the sequencer has applied the removal in every group. If the sequencer of a cluster of two removed
+		// itself, the other member might never learn that the removal is committed.
 		if to := rc.handover.successor(ctx); to != 0 {
 			if rc.handover.moveLead(ctx, to) == nil && !rc.cfg.SpreadLeaders {
 				rc.handover.giveGroups(ctx)
@@ -249,16 +249,17 @@ func (rc *reconfig) makeChange(ctx context.Context, change memberChange) error {
 			return ErrUnhealthy // The remaining members lag, and could not continue alone.
 		}
 	}
-	// Confirm that there is a quorum. Without one, the change would stay in the log, and take effect when the quorum is
-	// back, long after its caller got a timeout.
+	// Confirm that there is a quorum. Otherwise the change could stay in the log, and take effect long after the caller
+	// has timed out.
 	if _, err := rc.seq.localPoint(ctx, 0); err != nil {
 		return cmp.Or(rc.cause(ctx), err)
 	}
-	// Finish an interrupted change first. A new member enters core first, and a removed one leaves core
-	// last. So core always knows the members that the other groups need for a quorum (docs/protocol.md, 8).
+	// Finish any interrupted change first.
 	if err := rc.followInAll(ctx, rc.backend.core.Replicas()); err != nil {
 		return err
 	}
+	// A member joins core first and leaves core last. This way core always knows the members that the other groups need
+	// for a quorum (docs/protocol.md, 8).
 	if change.Kind == group.RemoveReplica {
 		if err := rc.followInAll(ctx, rc.backend.core.Replicas().Without(change.Info.ID)); err != nil {
 			return err
@@ -297,7 +298,7 @@ func (rc *reconfig) followInAll(ctx context.Context, to group.Replicas) error {
 			func() bool { return r.Replicas().Equal(to) },
 			func() {
 				from := r.Replicas()
-				if change, id, ok := step(from, to); ok {
+				if change, id, ok := nextConfChange(from, to); ok {
 					r.ProposeConfChange(from, change, id, nil)
 				}
 			})
@@ -308,9 +309,9 @@ func (rc *reconfig) followInAll(ctx context.Context, to group.Replicas) error {
 	return nil
 }
 
-// step returns the next change that is needed to turn one set of replicas into another. Additions come before
-// removals, so that the group does not shrink temporarily.
-func step(from, to group.Replicas) (change group.ConfChange, id uint64, ok bool) {
+// nextConfChange returns the next step in turning one set of replicas into another. Additions come before removals, so
+// that the group does not shrink temporarily.
+func nextConfChange(from, to group.Replicas) (change group.ConfChange, id uint64, ok bool) {
 	for _, id := range to.Voters {
 		if !slices.Contains(from.Voters, id) {
 			return group.AddVoter, id, true
@@ -329,14 +330,14 @@ func step(from, to group.Replicas) (change group.ConfChange, id uint64, ok bool)
 	return 0, 0, false
 }
 
-// proposeUntil repeats propose until done returns true. Raft drops a configuration change if the previous
-// one is not applied yet.
-func (rc *reconfig) proposeUntil(ctx context.Context, done func() bool, propose func()) error {
+// proposeUntil calls propose repeatedly until isDone returns true. One proposal may not be enough: raft drops a
+// configuration change while the previous change is not yet applied.
+func (rc *reconfig) proposeUntil(ctx context.Context, isDone func() bool, propose func()) error {
 	ctx, cancel := rc.bounded(ctx)
 	defer cancel()
 	for {
 		changed := rc.membership.changed.wait()
-		if done() {
+		if isDone() {
 			return nil
 		}
 		if !rc.seq.isLocal.Load() {

@@ -8,11 +8,12 @@ import (
 	"github.com/pebbledash/pebbledash/storage/group"
 )
 
-// A learner can be promoted once it has received caughtUp percent of the log, as in etcd. It also qualifies if the
-// number of entries that it lacks is at most underWay, because those entries may still be in flight.
+// A learner can be promoted if it meets either of these limits.
 const (
-	caughtUp = 90
-	underWay = 16
+	// minCaughtUpPercent is the share of the log that the learner must have received, as in etcd.
+	minCaughtUpPercent = 90
+	// maxInflightEntries is how many entries the learner may lack, because they may still be in flight.
+	maxInflightEntries = 16
 )
 
 func (rc *reconfig) checkPromote(ctx context.Context, learner Info) error {
@@ -46,8 +47,8 @@ func (rc *reconfig) inSync(ctx context.Context, learner uint64) error {
 	return nil
 }
 
-// waitInSync waits until this member is a voter, or a learner that could be promoted. The member is not ready before
-// that, because tools promote a learner as soon as it reports that it is ready.
+// waitInSync waits until this member is a voter, or a learner that could be promoted. Readiness waits for this step,
+// because tools promote a learner as soon as it is ready.
 func (rc *reconfig) waitInSync(ctx context.Context) {
 	for {
 		self, found := find(rc.membership.list(), rc.id.MemberID)
@@ -105,7 +106,7 @@ func (rc *reconfig) isCaughtUp(ctx context.Context, q caughtUpQuestion) error {
 	pr, ok := all[q.Learner]
 	// NB: check the connection and not raft's Active flag, which is false for a moment after every election timeout.
 	if !ok || pr.Match == 0 || !rc.network.isConnected(q.Learner) ||
-		pr.Match*100 < pr.Last*caughtUp && pr.Last-pr.Match > underWay {
+		pr.Match*100 < pr.Last*minCaughtUpPercent && pr.Last-pr.Match > maxInflightEntries {
 		return ErrLearnerNotReady
 	}
 	return nil

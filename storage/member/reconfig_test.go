@@ -22,8 +22,8 @@ type steppedClock struct {
 func (h steppedClock) Now() time.Time                  { return time.Unix(1e9, h.by.Load()) }
 func (h steppedClock) Since(t time.Time) time.Duration { return h.Now().Sub(t) }
 
-// TestAddWhileOneIsDown checks etcd 3.7's rule for additions: the voters that have been connected for five seconds
-// must be a quorum of the enlarged cluster. A single member may always add a second.
+// TestAddWhileOneIsDown checks etcd 3.7's rule for adding a member: the healthy voters must form a quorum of the
+// enlarged cluster. A voter is healthy once it has been connected for five seconds. A cluster of one is exempt.
 func TestAddWhileOneIsDown(t *testing.T) {
 	for _, size := range []int{1, 3, 4} {
 		clk := steppedClock{by: new(atomic.Int64)}
@@ -60,9 +60,9 @@ func TestAddWhileOneIsDown(t *testing.T) {
 	}
 }
 
-// TestAddThatLosesTheQuorum checks that, without the strict checks, an addition that costs the quorum is
-// acknowledged at once, as in etcd, so that the operator can start the new member. If the leader waited for a
-// quorum, it would step down and never answer.
+// TestAddThatLosesTheQuorum adds a member without the strict checks, and so loses the quorum. As in etcd, the leader
+// must answer at once, so that the operator can start the new member. A leader that waited for a quorum would step down
+// and never answer.
 func TestAddThatLosesTheQuorum(t *testing.T) {
 	// The election timeout is 12 s. That is short enough for the first election to finish before the test gives up, and
 	// long enough for a leader without a quorum to answer before it steps down.

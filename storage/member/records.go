@@ -40,7 +40,7 @@ func (rs *records) all() map[string]*table {
 	return nil
 }
 
-// applied invalidates the given tables, or all tables if the argument is nil, and returns their names.
+// applied drops the given tables from the cache, and returns their names. A nil argument means all tables.
 func (rs *records) applied(tables []string) []string {
 	rs.mu.Lock()
 	defer rs.mu.Unlock()
@@ -82,9 +82,8 @@ func (m *Member) recordsChanged(tables []string) {
 	m.records.changed.notify()
 }
 
-// Records returns a table of the cluster's records from this member's state, and the table's version, which counts
-// its changes. The caller must not modify the rows. Records fails only if the disk has failed or the member has
-// stopped.
+// Records returns this member's copy of a table of cluster records. The version counts the table's changes. The caller
+// must not modify the rows. Records fails only if the disk has failed or the member has stopped.
 func (m *Member) Records(name string) (version int64, rows map[string][]byte, err error) {
 	return m.records.get(name)
 }
@@ -105,8 +104,8 @@ func (rs *records) get(name string) (version int64, rows map[string][]byte, err 
 func (rs *records) read(name string) (version int64, rows map[string][]byte, err error) {
 	rs.mu.Lock()
 	defer rs.mu.Unlock()
-	// This read may miss a concurrent change. But after core has applied that change, it invalidates the table under
-	// rs.mu. So the stale rows do not stay in the cache.
+	// This read may miss a concurrent change. The stale rows do not stay in the cache, because core invalidates the
+	// table under rs.mu after applying the change.
 	t := new(table)
 	if t.version, t.rows, err = rs.backend.core.store.Records(name); err != nil {
 		return 0, nil, err
@@ -150,9 +149,11 @@ func (rs *records) serveVersion(ctx context.Context, payload []byte) ([]byte, er
 	return binary.AppendUvarint(nil, uint64(version)), err
 }
 
-// WriteRecords changes a table if it still has the given version, and returns the new version once the change is
-// applied here. If the table has another version, WriteRecords changes nothing, and returns evaluate.ErrRecordsChanged.
-// After any error that does not come from package evaluate, the outcome is unknown.
+// WriteRecords changes a table with a compare-and-set on its version. It returns the new version once this member has
+// applied the change.
+//
+// If the version does not match, WriteRecords changes nothing and returns evaluate.ErrRecordsChanged. After an error
+// from outside package evaluate, the outcome is unknown.
 func (m *Member) WriteRecords(
 	ctx context.Context, name string, version int64, writes []mvcc.RecordWrite,
 ) (now int64, err error) {

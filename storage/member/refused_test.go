@@ -27,8 +27,8 @@ type removal struct {
 	indexes [2]uint64
 }
 
-// newRemoval creates a removal with empty states. It calls flushing before each flush.
-func newRemoval(t *testing.T, flushing func()) *removal {
+// newRemoval creates a removal with empty states.
+func newRemoval(t *testing.T, beforeFlush func()) *removal {
 	t.Helper()
 	r := &removal{Member: newMember(Config{}), t: t}
 	r.id.MemberID = stays
@@ -37,7 +37,7 @@ func newRemoval(t *testing.T, flushing func()) *removal {
 		Dir: "state", CacheBytes: 1 << 20, MemTableBytes: 1 << 20,
 		FS: engine.WrapFaulty(engine.NewMem(), errorfs.InjectorFunc(func(op errorfs.Op) error {
 			if op.Kind == errorfs.OpCreate && strings.HasSuffix(op.Path, ".sst") {
-				flushing()
+				beforeFlush()
 			}
 			return nil
 		})),
@@ -55,15 +55,14 @@ func newRemoval(t *testing.T, flushing func()) *removal {
 	return r
 }
 
-// apply sets the voters of one group, and marks the given members as removed. The parameter place is the group's
-// position among the replicas; core is 0.
-func (r *removal) apply(place int, voters []uint64, removed ...uint64) {
+// apply sets the voters of one group, and marks the given members as removed. Core has groupIndex 0.
+func (r *removal) apply(groupIndex int, voters []uint64, removed ...uint64) {
 	r.t.Helper()
 	row, err := proto.Marshal(&raftpb.ConfState{Voters: voters})
 	require.NoError(r.t, err)
-	b := r.backend.replicas[place].store.NewBatch()
-	r.indexes[place]++
-	require.NoError(r.t, b.Add(r.indexes[place], 1, nil))
+	b := r.backend.replicas[groupIndex].store.NewBatch()
+	r.indexes[groupIndex]++
+	require.NoError(r.t, b.Add(r.indexes[groupIndex], 1, nil))
 	require.NoError(r.t, b.SetConfState(row))
 	for _, id := range removed {
 		require.NoError(r.t, b.SetMember(id, nil))
@@ -72,8 +71,8 @@ func (r *removal) apply(place int, voters []uint64, removed ...uint64) {
 	require.NoError(r.t, err)
 }
 
-// TestRemovalsAtOnce makes core remove two members, one of which a second group still needs. During the resulting
-// flush, the second group removes that member too. Both members must be refused.
+// TestRemovalsAtOnce checks that a removal is not missed if it happens during a flush. Core removes two members and
+// flushes. Meanwhile a second group drops one of the two. Both members must end up refused.
 func TestRemovalsAtOnce(t *testing.T) {
 	var r *removal
 	var others sync.WaitGroup
@@ -97,8 +96,8 @@ func TestRemovalsAtOnce(t *testing.T) {
 	require.Error(t, handler{r.Member}.Admit(leaves))
 }
 
-// TestNeededMemberIsNotForgotten: no flush makes core's removal of a member durable while another group needs the
-// member's vote. Otherwise the member's address would be lost after a restart, because only core stores it.
+// TestNeededMemberIsNotForgotten checks that core's removal of a member is not flushed while another group needs the
+// member's vote. Only core stores the member's address, so a restart after the flush would lose the address.
 func TestNeededMemberIsNotForgotten(t *testing.T) {
 	var flushes atomic.Int64
 	r := newRemoval(t, func() { flushes.Add(1) })
@@ -113,9 +112,8 @@ func TestNeededMemberIsNotForgotten(t *testing.T) {
 	require.Positive(t, flushes.Load())
 }
 
-// TestRefusalReplacesAnother starts with two members that core has removed. In a single batch, a lagging group adds one
-// of them and removes the other. The number of refused members stays the same. Even so, the second member must be
-// refused only after its removal from that group is durable.
+// TestRefusalReplacesAnother checks that a new refusal causes a flush, even if the number of refused members stays the
+// same. Core has removed two members. A lagging group then adds one of them and removes the other, in a single batch.
 func TestRefusalReplacesAnother(t *testing.T) {
 	r := newRemoval(t, func() {})
 	r.apply(1, []uint64{stays, leaves})

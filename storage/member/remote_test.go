@@ -10,16 +10,16 @@ import (
 	"github.com/pebbledash/pebbledash/storage/lease"
 )
 
-// TestRemoteErrors checks that errors pass between members unchanged, with two exceptions. An older member's
-// lease.ErrNotPrimary becomes group.ErrNotSequencer, so that the call is retried. group.ErrStopped becomes
-// group.ErrLeaderChanged, because it is the other member that has stopped.
+// TestRemoteErrors checks that errors pass between members unchanged, with two exceptions.
 func TestRemoteErrors(t *testing.T) {
 	for code, err := range remoteErrors {
 		want := err
 		switch {
 		case errors.Is(err, lease.ErrNotPrimary):
+			// Older members send this error. The call must be retried.
 			want = group.ErrNotSequencer
 		case errors.Is(err, group.ErrStopped):
+			// The other member has stopped, not the caller.
 			want = group.ErrLeaderChanged
 		}
 		require.Equal(t, want, fromRemote(toRemote(err)), code)

@@ -7,9 +7,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/group"
 )
 
-// load reads the members from core's state, and connects to them. Once no local group lists a removed member as a
-// replica, load refuses that member's connections. The refusal makes the removed member stop, after which no group can
-// get its vote or its commit index. So before the refusal, the removal must be durable here in every group.
+// load reads the members from core's state, and connects to them. It refuses connections from a removed member once no
+// local group lists that member as a replica.
 func (ms *membership) load() error {
 	ms.loading.Lock()
 	defer ms.loading.Unlock()
@@ -21,7 +20,7 @@ func (ms *membership) load() error {
 	for _, id := range ids {
 		removed[id] = true
 	}
-	needed, err := ms.needed(removed)
+	needed, err := ms.stillNeeded(removed)
 	if err != nil {
 		return err
 	}
@@ -31,9 +30,11 @@ func (ms *membership) load() error {
 	news := len(removed) > len(ms.removed)
 	refuses := slices.ContainsFunc(ids, func(id uint64) bool { return refused[id] && !ms.refused[id] })
 	ms.mu.Unlock()
-	// Flush only when a removed member is about to be refused for the first time. An earlier flush would drop the
-	// member's row from core's state on disk while a group may still need the member. After a restart, that group could
-	// not reach the member without the row.
+	// Make a removal durable in every group before refusing the member. A refused member stops, and then no group can
+	// get its vote or its commit index.
+	//
+	// Do not flush earlier: a flush drops the member's row from core's state on disk. A group that still needed the
+	// member could then not reach it after a restart.
 	if refuses {
 		if err := ms.backend.flushState(); err != nil {
 			return err
@@ -62,10 +63,9 @@ func (ms *membership) load() error {
 	return nil
 }
 
-// needed returns the removed members that are still replicas of a group, according to the local state. If this
-// member is not a voter, it returns all removed members, because a voter that has lost power may need them to
-// learn of the removal.
-func (ms *membership) needed(removed map[uint64]bool) (map[uint64]bool, error) {
+// stillNeeded returns the removed members that a local group still lists as replicas. If this member is not a voter,
+// stillNeeded returns all removed members.
+func (ms *membership) stillNeeded(removed map[uint64]bool) (map[uint64]bool, error) {
 	all := map[uint64]bool{}
 	for _, r := range ms.backend.replicas {
 		row, err := r.store.ConfState()
@@ -77,6 +77,7 @@ func (ms *membership) needed(removed map[uint64]bool) (map[uint64]bool, error) {
 			return nil, err
 		}
 		for id := range removed {
+			// A voter that has lost power may need the removed members in order to learn of the removal.
 			if replicas.Has(id) || !slices.Contains(replicas.Voters, ms.id.MemberID) {
 				all[id] = true
 			}
@@ -85,9 +86,9 @@ func (ms *membership) needed(removed map[uint64]bool) (map[uint64]bool, error) {
 	return all, nil
 }
 
-// refusesAll reports whether all removed members are refused. It waits for a running call of load, because that call
-// may have read a group's replicas before they changed.
+// refusesAll reports whether all removed members are refused.
 func (ms *membership) refusesAll() bool {
+	// Wait for a running call of load, which may have read a group's replicas before they changed.
 	ms.loading.Lock()
 	defer ms.loading.Unlock()
 	ms.mu.Lock()

@@ -32,8 +32,8 @@ type RestoreConfig struct {
 	ClusterToken   string
 	// If Files is set, Routes must equal the routes of that backup.
 	Routes *route.Table
-	// BumpRevision is added to the backup's revision, and the store is compacted at the sum. So clients that have
-	// seen later revisions than the backup's notice that their data is stale.
+	// BumpRevision is added to the backup's revision, and the store is compacted at the sum. The compaction tells
+	// clients that their cached data is stale, even if they have seen revisions after the backup.
 	BumpRevision int64
 	// Version is as in Config.
 	Version string
@@ -60,12 +60,11 @@ type BackupFiles struct {
 	Progress func(n int64)
 }
 
-// Restore creates the data directory of a new cluster's member from a backup. All members must be restored from the
-// same backup (see origin.go). Keys and their revisions are restored, but the old membership is not. If Restore fails,
-// it leaves nothing behind.
+// Restore creates a data directory from a backup, for one member of a new cluster. It restores keys and their
+// revisions, but not the old membership. All members must be restored from the same backup (see origin.go).
 //
-// VERSION is created last, as for a new member. The first start then bootstraps the logs over the restored state.
-// After a disk failure a goroutine may still be reading cfg.File, so the caller must not close it.
+// A failed Restore leaves nothing behind. After a disk failure the caller must not close cfg.File, because a goroutine
+// may still be reading the file.
 func Restore(ctx context.Context, cfg RestoreConfig) (_ Restored, err error) {
 	if cfg.FS == nil {
 		cfg.FS = engine.OSFS()
@@ -119,6 +118,7 @@ func Restore(ctx context.Context, cfg RestoreConfig) (_ Restored, err error) {
 	if err := dir.writeOrigin(origin{Revision: res.Revision, Compacted: res.Compacted, Source: res.source}); err != nil {
 		return Restored{}, err
 	}
+	// Create VERSION last, as for a new member. The first start then bootstraps the logs over the restored state.
 	if _, _, err := dir.Bind(id, cfg.Version); err != nil {
 		return Restored{}, fmt.Errorf("member: %w", err)
 	}
@@ -148,8 +148,8 @@ func prepareCleanup(fsys engine.FS, dir string) (remove func() error, err error)
 			return errors.Join(errs...)
 		}, nil
 	}
-	// The parent directories may be missing, too. The cleanup removes those that the restore has created, but only if
-	// they are empty, because other processes may have put files there in the meantime.
+	// The restore may create parent directories, too. The cleanup removes these only if they are empty, because another
+	// process may have put files there.
 	var made []string
 	for parent := fsys.PathDir(dir); parent != fsys.PathDir(parent); parent = fsys.PathDir(parent) {
 		if _, err := fsys.Stat(parent); err == nil {
@@ -273,8 +273,8 @@ func restoreRows(ctx context.Context, cfg RestoreConfig, db *engine.DB, res *Res
 	return to.Finish(revision, compacted, scrubbed)
 }
 
-// isRestored reports whether a record of the backup is restored. Token keys are left out, because anyone with the
-// backup could use them to forge tokens.
+// isRestored reports whether a restore keeps the given record. Token keys are left out, because anyone with the backup
+// could use them to forge tokens.
 func isRestored(table, row string) bool {
 	return table == auth.Table && !auth.IsSecret(row) || table == alarm.Table
 }

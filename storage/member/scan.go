@@ -10,9 +10,9 @@ import (
 // cachedScanKeys is how many keys a Scan reads before it stops filling the block cache.
 const cachedScanKeys = 1000
 
-// Scan calls fn for each key of a range, in order, and returns the revision at which it has read. fn may read the
-// value from the cursor, but must not move the cursor. Scan bypasses the watch cache, and even a long scan evicts
-// little from the block cache.
+// Scan calls fn for each key of a range, in order, and returns the revision of the read. fn must not move the cursor.
+//
+// Scan bypasses the watch cache. Even a long scan evicts little from the block cache.
 func (m *Member) Scan(ctx context.Context, key, end []byte, serializable bool, fn func(mvcc.Cursor) error) (int64, error) {
 	res, err := m.reads.atHead(ctx, m.backend.groups, serializable, func(head int64) (evaluate.Result, error) {
 		res := evaluate.Result{Revision: head}

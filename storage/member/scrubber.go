@@ -26,7 +26,7 @@ type scrubber struct {
 	// tail holds the data needed to compute the hash at the last compaction. It is nil if there has been no
 	// compaction since the member started.
 	tail atomic.Pointer[mvcc.HashTail]
-	// waiters receives channels, each of which is closed after the next scrub.
+	// waiters receives a channel from each waiting caller. The loop closes that channel after the next scrub.
 	waiters chan chan struct{}
 }
 
@@ -57,8 +57,8 @@ func (s *scrubber) scrub(ctx context.Context) error {
 	if !s.pending() {
 		return nil
 	}
-	// The scrub reads the freed versions to hash them and to copy them to the history. Their blocks are not needed
-	// afterwards, so keep them from filling the cache.
+	// Keep the scrub from filling the block cache. It reads the freed versions only to hash them and to copy them to
+	// the history.
 	defer s.backend.cache.Hold()()
 	for s.pending() && ctx.Err() == nil {
 		to := s.compactions.lastEffective()
@@ -69,7 +69,7 @@ func (s *scrubber) scrub(ctx context.Context) error {
 			}
 			return err
 		}
-		switch err := s.remember(ctx, to); {
+		switch err := s.saveHashTail(ctx, to); {
 		case errors.Is(err, mvcc.ErrCompacted):
 			continue // A newer compaction is effective, so remember its hash instead.
 		case err != nil:
@@ -86,9 +86,9 @@ func (s *scrubber) pending() bool {
 	return slices.ContainsFunc(s.backend.replicas, func(r *replica) bool { return r.store.ScrubPending() })
 }
 
-// remember saves checksum data from the versions that are about to be deleted, so that HashKV at the compacted
-// revision rev returns the same checksum as before the compaction. Nothing else uses this data.
-func (s *scrubber) remember(ctx context.Context, rev int64) error {
+// saveHashTail saves checksum data for the versions that are about to be deleted. HashKV needs this data to return the
+// same checksum at rev as before the compaction.
+func (s *scrubber) saveHashTail(ctx context.Context, rev int64) error {
 	if t := s.tail.Load(); t != nil && t.To >= rev {
 		return nil
 	}

@@ -11,8 +11,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 )
 
-// TestScrubAfterRestore covers a received snapshot that brings back compacted versions. They must be deleted again,
-// both in the background and when a caller waits for the scrub.
+// TestScrubAfterRestore checks that compacted versions are deleted again if a received snapshot brings them back. It
+// covers the background scrub, and a scrub that a caller waits for.
 func TestScrubAfterRestore(t *testing.T) {
 	m := start(t, engine.NewMem(), nil)
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)

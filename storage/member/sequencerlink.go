@@ -17,8 +17,9 @@ type sequencerLink struct {
 	backend *backend
 	network *network
 
-	// local is this member's sequencer. isLocal reports whether it has begun its epoch.
-	local   *sequencer.Sequencer
+	// local is this member's sequencer.
+	local *sequencer.Sequencer
+	// isLocal is set while this member is the sequencer, from the beginning of its epoch.
 	isLocal atomic.Bool
 	// changed is notified when the sequencer, or a group's leader, may have changed.
 	changed notifier
@@ -61,8 +62,8 @@ func (sl *sequencerLink) retry(ctx context.Context, fn func(context.Context) err
 	}
 }
 
-// call runs a method at the sequencer. If the sequencer is lost during the call, the outcome is unknown, and the error
-// is group.ErrLeaderChanged. For an idempotent method, use sequencerLink.ask, which retries in that case.
+// call runs a method at the sequencer. If the sequencer is lost meanwhile, call returns group.ErrLeaderChanged, and the
+// outcome is unknown. Idempotent methods should use sequencerLink.ask instead.
 func (sl *sequencerLink) call(ctx context.Context, method byte, payload []byte) (reply []byte, err error) {
 	err = sl.retry(ctx, func(ctx context.Context) error {
 		reply, err = sl.callOnce(ctx, method, payload)
@@ -79,7 +80,8 @@ func (sl *sequencerLink) callOnce(ctx context.Context, method byte, payload []by
 	return sl.callRemote(ctx, method, payload)
 }
 
-// ask is like call, for an idempotent method. If the sequencer is lost, ask retries at the next sequencer.
+// ask is like sequencerLink.call, but retries at the next sequencer if the current one is lost. The method must be
+// idempotent.
 func (sl *sequencerLink) ask(ctx context.Context, method byte, payload []byte) (reply []byte, err error) {
 	ctx, cancel := sl.bounded(ctx)
 	defer cancel()
@@ -93,8 +95,8 @@ func (sl *sequencerLink) ask(ctx context.Context, method byte, payload []byte) (
 	return reply, err
 }
 
-// asRetryable turns group.ErrLeaderChanged, which means an unknown outcome, into group.ErrNotSequencer, so that
-// sequencerLink.retry repeats the call. Use it only for idempotent calls.
+// asRetryable turns group.ErrLeaderChanged into group.ErrNotSequencer, so that sequencerLink.retry repeats the call.
+// The first attempt may have succeeded, so the call must be idempotent.
 func asRetryable(err error) error {
 	if errors.Is(err, group.ErrLeaderChanged) {
 		return group.ErrNotSequencer
@@ -102,11 +104,11 @@ func asRetryable(err error) error {
 	return err
 }
 
-// remote returns the member to send requests to, or 0 if requests should wait here. They wait even if a leader is
-// known but its heartbeats are overdue: a write sent to a dead leader fails, whereas a write that waits goes to
-// the next leader.
+// remote returns the member to send requests to, or 0 if requests should wait here.
 func (sl *sequencerLink) remote() uint64 {
 	leader := sl.backend.core.Status().Leader
+	// Also wait if the leader's heartbeats are overdue. A write sent to a dead leader fails, but a waiting write goes
+	// to the next leader.
 	if leader == sl.id.MemberID || sl.network.silentTicks(leader) > sl.cfg.ElectionTicks/2 {
 		return 0
 	}

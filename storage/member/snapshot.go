@@ -20,10 +20,11 @@ import (
 	"github.com/pebbledash/pebbledash/storage/snapshot"
 )
 
-// Snapshot writes the store in etcd's snapshot format. It calls begin with the snapshot's size, and writes to the
-// writer that begin returns. The snapshot holds all groups at one revision, which includes every write acknowledged
-// before the call. Without a quorum, the snapshot is taken at this member's closed revision instead. The file also
-// records storageVersion and clusterVersion.
+// Snapshot writes the store in etcd's snapshot format. It passes the snapshot's size to begin, which returns the
+// destination.
+//
+// The snapshot holds all groups at one revision, and includes every write acknowledged before the call. Without a
+// quorum, Snapshot uses this member's closed revision instead.
 func (m *Member) Snapshot(
 	ctx context.Context, storageVersion, clusterVersion string, begin func(size int64) io.Writer,
 ) error {

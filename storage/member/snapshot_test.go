@@ -276,7 +276,7 @@ func besideWrites(t *testing.T, copied func(*member.Member) *member.Member) {
 	go func() { done <- churn(ctx, m) }()
 	copies := histories(20)
 	compared := 0
-	// A slow copy is overtaken by a compaction and cannot be compared, so more copies may be needed.
+	// A copy cannot be compared if its revision is compacted meanwhile, so extra copies may be needed.
 	for n := 0; n < copies || m.Compacted() == 0 || (compared <= copies/2 && n < 10*copies); n++ {
 		again := copied(m)
 		got, err := again.Read(t.Context(), &evaluate.Range{Key: []byte{0}, End: []byte{0}}, false, member.TableVersion{})

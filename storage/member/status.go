@@ -15,9 +15,8 @@ type Status struct {
 	Term   uint64
 	// Index is core's last committed raft index. AppliedIndex is its last applied index.
 	Index, AppliedIndex uint64
-	// DBSize is the size that the quota counts: Member.Bytes, plus the size of an empty store. All of it counts as
-	// in use. The size on disk can be smaller because of compression, or larger until Pebble has compacted its
-	// tables.
+	// DBSize is the size that the quota counts: Member.Bytes plus the size of an empty store. It is also the size in
+	// use. The files on disk can be smaller through compression, or larger until the next LSM compaction.
 	DBSize    int64
 	IsLearner bool
 }

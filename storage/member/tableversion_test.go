@@ -11,8 +11,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// TestTableVersion sends writes and reads that were checked against an outdated version of a table. Every member must
-// refuse them, although it may not know the newer version yet.
+// TestTableVersion sends writes and reads with an outdated table version. Every member must refuse them, even a member
+// that has not applied the newer version yet.
 func TestTableVersion(t *testing.T) {
 	c := newCluster(t, 3, steady)
 	b := member.TableVersion{Table: "of-test"}

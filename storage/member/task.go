@@ -8,8 +8,8 @@ import (
 // errDatabaseFailed means that a database failure has terminated the task's goroutine.
 var errDatabaseFailed = errors.New("member: the database has failed")
 
-// task runs a function on its own goroutine. This protects the caller, because a failed database or a hanging disk may
-// terminate the goroutine that uses it, or block that goroutine forever.
+// task runs a function on its own goroutine, to protect the caller. A failed database or a hanging disk may terminate
+// that goroutine, or block it forever.
 type task struct {
 	// done is closed when the call has ended. err is then its result.
 	done chan struct{}

@@ -13,10 +13,11 @@ import (
 	"github.com/pebbledash/pebbledash/storage/peer"
 )
 
-// tokenKeys holds the keys with which the members sign users' tokens (storage/auth). Each member generates its own
-// keys, and sends them to the others when they connect. The keys are never written to disk, so no backup contains
-// them. A leaked key stays valid for at most two days: a member switches to a new key every day, and drops the
-// previous key a day later.
+// tokenKeys holds the keys that sign users' tokens (storage/auth). Each member generates its own keys, and shares them
+// with the other members when they connect.
+//
+// The keys are never written to disk, so no backup contains them. They rotate daily, so a leaked key stays valid for at
+// most two days.
 type tokenKeys struct {
 	*env
 	network    *network
@@ -29,10 +30,11 @@ type tokenKeys struct {
 	others map[uint64][][]byte
 }
 
-// tokenKey is one of this member's keys. The field from is the time at which it becomes the signing key.
+// tokenKey is one of this member's keys.
 type tokenKey struct {
-	key  []byte
-	from time.Time
+	key []byte
+	// activeFrom is the time at which the key becomes the signing key.
+	activeFrom time.Time
 }
 
 const (
@@ -40,9 +42,9 @@ const (
 	// tokenKeyLife is how long a member signs with a key. After that, the key is still accepted for another
 	// tokenKeyLife.
 	tokenKeyLife = 24 * time.Hour
-	// tokenKeyAhead is the time between offering a new key to the other members and first signing with it. The other
-	// members fetch the keys every tokenKeyInterval.
-	tokenKeyAhead    = time.Hour
+	// tokenKeyAhead is how long a new key is offered to the other members before it signs tokens.
+	tokenKeyAhead = time.Hour
+	// tokenKeyInterval is how often a member fetches the other members' keys.
 	tokenKeyInterval = 10 * time.Minute
 	// maxTokenKeys bounds the number of a member's keys. It allows for the previous, the current and the next key.
 	maxTokenKeys = 3
@@ -52,16 +54,16 @@ const (
 func (k *tokenKeys) renew(now time.Time) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	if len(k.own) == 0 || !now.Before(k.own[0].from.Add(tokenKeyLife-tokenKeyAhead)) {
+	if len(k.own) == 0 || !now.Before(k.own[0].activeFrom.Add(tokenKeyLife-tokenKeyAhead)) {
 		key := tokenKey{make([]byte, tokenKeyBytes), now}
 		if len(k.own) > 0 {
-			key.from = now.Add(tokenKeyAhead)
+			key.activeFrom = now.Add(tokenKeyAhead)
 		}
 		_, _ = rand.Read(key.key) // never fails
 		k.own = slices.Insert(k.own, 0, key)
 	}
 	for i := 1; i < len(k.own); i++ {
-		if !now.Before(k.own[i-1].from.Add(tokenKeyLife)) {
+		if !now.Before(k.own[i-1].activeFrom.Add(tokenKeyLife)) {
 			k.own = slices.Clip(k.own[:i])
 		}
 	}
@@ -75,14 +77,14 @@ func (k *tokenKeys) ownKeys(now time.Time) [][]byte {
 	for _, key := range k.own {
 		keys = append(keys, key.key)
 	}
-	if len(keys) > 1 && now.Before(k.own[0].from) {
+	if len(keys) > 1 && now.Before(k.own[0].activeFrom) {
 		keys[0], keys[1] = keys[1], keys[0]
 	}
 	return keys
 }
 
-// TokenKeys returns the keys that a member's tokens may be signed with, starting with the current key. It returns
-// nil if they are unknown, or the member was removed.
+// TokenKeys returns a member's signing keys, the current key first. It returns nil if the keys are unknown, or the
+// member was removed.
 func (m *Member) TokenKeys(id uint64) [][]byte { return m.tokenKeys.of(id) }
 
 func (k *tokenKeys) of(id uint64) [][]byte {

@@ -8,8 +8,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// tombstonesRest is the pause after a batch of tombstones, as a multiple of the batch's duration. The pause leaves
-// time for requests: all members write tombstones at the same time, and tombstones are not urgent.
+// tombstonesRest is the pause after a batch of tombstones, as a multiple of the batch's duration. Without the pause,
+// all members would be busy with tombstones at the same time, and requests would wait.
 const tombstonesRest = 2
 
 // tombstoneWriter writes the tombstones of bulk deletes in the background (storage/mvcc/bulk.go).
@@ -49,8 +49,8 @@ func (tw *tombstoneWriter) loop(ctx context.Context) {
 	}
 }
 
-// logMismatch logs mvcc.ErrBulkDiffers, which means that this member's keys differ from the sequencer's, and
-// returns nil for it. It returns any other error unchanged.
+// logMismatch logs err and returns nil if err is mvcc.ErrBulkDiffers: this member's keys differ from the sequencer's.
+// Any other error is returned unchanged.
 func (be *backend) logMismatch(r *replica, err error) error {
 	if !errors.Is(err, mvcc.ErrBulkDiffers) {
 		return err

@@ -16,25 +16,26 @@ type truncator struct {
 	network *network
 }
 
-// The logs are truncated after each flush of the state, which happens when the memtable is full. If a log grows by
-// Config.SnapshotCount entries before that, the state is flushed early. The larger SnapshotCount is, the less often the
-// logs' lengths are checked. There is no hurry to flush early: each flush costs several syncs and adds a table for LSM
-// compaction, and a busy cluster soon fills the memtable anyway.
+// These constants set how often the logs' lengths are checked. The interval grows with Config.SnapshotCount.
+//
+// A log that is too long forces an early flush of the state, but there is no hurry. Each flush costs several syncs and
+// adds a table for LSM compaction, and a busy cluster soon fills the memtable anyway.
 const (
-	lookPerEntry    = time.Millisecond
-	minLookInterval = 100 * time.Millisecond
-	maxLookInterval = 10 * time.Second
+	checkIntervalPerEntry = time.Millisecond
+	minLogCheckInterval   = 100 * time.Millisecond
+	maxLogCheckInterval   = 10 * time.Second
 )
 
-// lookInterval returns the interval at which the logs' lengths are checked.
-func (c *Config) lookInterval() time.Duration {
-	entries := min(c.SnapshotCount, uint64(maxLookInterval/lookPerEntry))
-	return max(time.Duration(entries)*lookPerEntry, minLookInterval)
+// logCheckInterval returns the interval at which the logs' lengths are checked.
+func (c *Config) logCheckInterval() time.Duration {
+	entries := min(c.SnapshotCount, uint64(maxLogCheckInterval/checkIntervalPerEntry))
+	return max(time.Duration(entries)*checkIntervalPerEntry, minLogCheckInterval)
 }
 
-// loop drops log entries that the state no longer needs.
+// loop truncates the logs after each flush of the state. The state is normally flushed when the memtable is full. If a
+// log grows by Config.SnapshotCount entries before that, loop flushes the state early.
 func (tr *truncator) loop(ctx context.Context) {
-	ticker := tr.cfg.Clock.NewTicker(tr.cfg.lookInterval())
+	ticker := tr.cfg.Clock.NewTicker(tr.cfg.logCheckInterval())
 	defer ticker.Stop()
 	for {
 		var err error
@@ -87,38 +88,38 @@ func (tr *truncator) truncate() error {
 	return nil
 }
 
-// maxCatchUpBytes bounds the size of the entries and log files that are kept for slightly lagging replicas. The
-// groups share the files, so without this bound an old entry of a quiet group could pin everything that the other
-// groups have written since.
+// maxCatchUpBytes bounds the disk space of the entries that are kept for slightly lagging replicas. Whole log files
+// count, because the groups share them: one old entry of a quiet group could otherwise pin all later writes of the
+// other groups.
 const maxCatchUpBytes = 256 << 20
 
-// truncatableUpTo returns the index up to which a log may be truncated, given that the state no longer needs the
-// entries up to index.
-func (tr *truncator) truncatableUpTo(rep *replica, index uint64) uint64 {
+// truncatableUpTo returns the index up to which a log may be truncated. maxIndex is the last entry that the state no
+// longer needs.
+func (tr *truncator) truncatableUpTo(rep *replica, maxIndex uint64) uint64 {
 	if rep.Replicas().Alone() {
-		return index
+		return maxIndex
 	}
-	return min(tr.cfg.catchUpBehind(rep.log, index), rep.laggards.keptBehind())
+	return min(tr.cfg.catchUpBehind(rep.log, maxIndex), rep.laggards.keptBehind())
 }
 
-// catchUpBehind returns the index up to which the log may be truncated, so that slightly lagging replicas can still
-// catch up from it. The parameter index identifies the last entry that the state no longer needs.
-func (c *Config) catchUpBehind(log *group.Log, index uint64) uint64 {
+// catchUpBehind returns the index up to which the log may be truncated, at most maxIndex. It leaves enough entries for
+// slightly lagging replicas to catch up.
+func (c *Config) catchUpBehind(log *group.Log, maxIndex uint64) uint64 {
 	first, _ := log.FirstIndex()
-	from := min(max(index-min(index, c.CatchUpEntries), first-1), index)
-	return from + uint64(sort.Search(int(index-from), func(i int) bool {
+	from := min(max(maxIndex-min(maxIndex, c.CatchUpEntries), first-1), maxIndex)
+	return from + uint64(sort.Search(int(maxIndex-from), func(i int) bool {
 		return bytesFor(log, from+uint64(i)) <= maxCatchUpBytes
 	}))
 }
 
-// bytesFor returns the disk space needed to keep the log's entries after the given index. That is the size of the
-// entries, or the size of their files if it is larger.
-func bytesFor(log *group.Log, behind uint64) int64 {
-	return max(log.BytesBehind(behind), log.BytesKept(behind+1))
+// bytesFor returns the disk space needed to keep the entries after index: the larger of the entries' size and their
+// files' size.
+func bytesFor(log *group.Log, index uint64) int64 {
+	return max(log.BytesBehind(index), log.BytesKept(index+1))
 }
 
-// followLaggards releases the log entries that are kept for lagging replicas, once those replicas no longer need them.
-// It also gives up on lagging replicas if the kept entries exceed HeldLogBytes.
+// followLaggards releases the log entries that lagging replicas no longer need. If the remaining entries exceed
+// Config.HeldLogBytes, it gives up on lagging replicas.
 func (tr *truncator) followLaggards(ctx context.Context) {
 	for _, r := range tr.backend.replicas {
 		if r.laggards.isEmpty() {

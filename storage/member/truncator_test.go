@@ -82,9 +82,9 @@ type lagging struct {
 	lags       *node
 }
 
-// newLagging creates a cluster whose third member lags. The function fs wraps that member's file system when the member
+// newLagging creates a cluster whose third member lags. wrapFS wraps that member's file system when the member
 // restarts.
-func newLagging(t *testing.T, fs func(engine.FS) engine.FS, configure func(*member.Config)) *lagging {
+func newLagging(t *testing.T, wrapFS func(engine.FS) engine.FS, configure func(*member.Config)) *lagging {
 	t.Helper()
 	l := &lagging{registries: map[string]*prometheus.Registry{}}
 	back := false
@@ -95,7 +95,7 @@ func newLagging(t *testing.T, fs func(engine.FS) engine.FS, configure func(*memb
 			configure(cfg)
 		}
 		if back && cfg.Name == "c" {
-			cfg.FS = fs(cfg.FS)
+			cfg.FS = wrapFS(cfg.FS)
 		}
 		l.registries[cfg.Name] = prometheus.NewRegistry()
 		cfg.Registerer = l.registries[cfg.Name]
@@ -196,8 +196,7 @@ func TestHeldLogIsBounded(t *testing.T) {
 	l.same()
 }
 
-// farLogs wraps log files. Its method Behind reports more than MaxCatchUpBytes for the indexes in [first, upTo], so
-// these entries cost too much to keep.
+// farLogs makes the entries in [first, upTo] too costly to keep, by reporting more than MaxCatchUpBytes for them.
 type farLogs struct {
 	*raftlog.Files
 	first, upTo uint64
@@ -266,8 +265,8 @@ func TestNoRoom(t *testing.T) {
 	failures := func() float64 {
 		return metricOf(t, l.registries[leader.name], "etcd_network_snapshot_send_failures", "")
 	}
-	// The count of failures may already be above 0, because the leader may have offered a snapshot before it noticed
-	// that the member had stopped.
+	// There may be failures already: the leader may have offered a snapshot before it noticed that the member had
+	// stopped.
 	failed := failures()
 	began := clock.Real{}.Now()
 	require.NoError(t, l.lags.open())
@@ -278,8 +277,7 @@ func TestNoRoom(t *testing.T) {
 	l.same()
 	// The leader may learn that the snapshot has succeeded only after the member has begun to serve.
 	l.eventually(func() bool { return leader.log.count("sent a snapshot after earlier failures") > 0 }, "the leader did not log the recovery")
-	// Other failures, such as those of other groups or of the stopped member, may log the same messages. So do not
-	// require exactly one line.
+	// Allow more than one line, because failures in other groups or at the stopped member may log the same messages.
 	for _, lines := range []int{leader.log.count("could not send a snapshot; retrying with backoff"), l.lags.log.count("cannot accept a snapshot")} {
 		require.Positive(t, lines)
 		require.Less(t, lines, int(failures()), "each attempt was logged")

@@ -11,9 +11,9 @@ import (
 	"github.com/pebbledash/pebbledash/storage/group"
 )
 
-// A data directory's format is the newest format level (group.Formats) that it may contain. It starts at the
-// cluster's level, and is raised before any member writes a newer format. From then on binaries that cannot read
-// that level refuse the directory.
+// A data directory's format is the newest format level (group.Formats) that the directory may contain. The format
+// starts at the cluster's level, and is raised before any member writes a newer format. A binary refuses a directory
+// whose format it cannot read.
 
 // maxVersionBytes bounds the size of VERSION. The file is about 1,000 bytes long, or longer with many routes.
 const maxVersionBytes = 1 << 16
@@ -25,11 +25,11 @@ type versionFile struct {
 	createdBy string
 }
 
-// versionJSON is the encoding of VERSION: an indented JSON object, with IDs in hexadecimal as etcd shows
-// them.
+// versionJSON is the encoding of VERSION: an indented JSON object. IDs are hexadecimal, as etcd shows them. The
+// encoding is part of the file format, and should not be changed.
 //
-// Every format must keep "format" and "created_by", which older binaries read before they refuse the
-// directory. The encoding is part of the file format, and should not be changed.
+// Every future format must keep "format" and "created_by". Older binaries read these fields before they refuse the
+// directory.
 type versionJSON struct {
 	Format    group.Formats `json:"format"`
 	ClusterID string        `json:"cluster_id"`
@@ -84,8 +84,8 @@ func (v *versionFile) encode() []byte {
 
 var errNewerFormat = errors.New("written by a newer Pebbledash")
 
-// decodeVersion parses the VERSION file. The parameter newest is the highest format that the binary can read.
-func decodeVersion(content []byte, newest group.Formats) (*versionFile, error) {
+// decodeVersion parses the VERSION file. It refuses formats above maxFormat.
+func decodeVersion(content []byte, maxFormat group.Formats) (*versionFile, error) {
 	if len(content) > maxVersionBytes {
 		return nil, fmt.Errorf("it has more than %d bytes", maxVersionBytes)
 	}
@@ -96,9 +96,9 @@ func decodeVersion(content []byte, newest group.Formats) (*versionFile, error) {
 	if err := json.Unmarshal(content, &head); err != nil {
 		return nil, err
 	}
-	if head.Format > newest {
+	if head.Format > maxFormat {
 		return nil, fmt.Errorf("%w (format %d, this binary knows %d; the directory was made by version %q)",
-			errNewerFormat, head.Format, newest, head.CreatedBy)
+			errNewerFormat, head.Format, maxFormat, head.CreatedBy)
 	}
 	if head.Format < 1 {
 		return nil, fmt.Errorf("invalid format %d", head.Format)

@@ -230,8 +230,8 @@ func TestStrangerIsLoggedOnce(t *testing.T) {
 	c, hosts := onHosts(t)
 	leader := c.leader()
 	stranger := c.except(leader)[0]
-	// The stranger starts only if the member that it replaces is known to have served clients (checkNotMeantToJoin). So
-	// wait until all members know each other's client URLs.
+	// Wait until all members know each other's client URLs. Otherwise the replaced member would seem never to have
+	// served clients, and checkNotMeantToJoin would keep the stranger from starting.
 	for _, n := range c.nodes {
 		c.eventually(func() bool {
 			return !slices.ContainsFunc(n.Members(), func(i member.Info) bool { return len(i.ClientURLs) == 0 })

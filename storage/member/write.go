@@ -11,9 +11,9 @@ import (
 
 // writePath submits writes to their groups, or forwards them to the sequencer.
 //
-// Every write goes through a WriteBatch. The method do submits a batch of one write and waits for it. It also
-// performs the steps that may block: waiting for a sequencer, reading a table of records, counting the keys of a
-// range, running a multi-group request, and waiting for a compaction.
+// Every write goes through a WriteBatch, which never blocks. The steps that may block are in writePath.do: waiting for
+// a sequencer, reading a table of records, counting the keys of a range, running a multi-group request, and waiting for
+// a compaction.
 type writePath struct {
 	*env
 	backend     *backend
@@ -28,18 +28,18 @@ type writePath struct {
 	pending pendingAnswers
 }
 
-// Do runs one request that may change something, and returns when its effects are committed and applied here. After
-// an error from package mvcc, evaluate or lease the request had no effect. After any other error its outcome is
-// unknown.
+// Do runs a write request, and returns once its effects are committed and applied on this member. After an error from
+// package mvcc, evaluate or lease, the request had no effect. After any other error, the outcome is unknown.
 //
-// If the request was checked against a table of records, and a change of that table was acknowledged before the
-// call, the error is evaluate.ErrRecordsChanged. A change between the sequencer's check and the evaluation is not
-// detected; to other clients the request appears to precede that change.
+// Do fails with evaluate.ErrRecordsChanged if a newer table version than the given one was acknowledged before the
+// call. The sequencer checks the version just before it evaluates the request. If the table changes in between, the
+// request appears to precede that change.
 func (m *Member) Do(ctx context.Context, op evaluate.Op, checked TableVersion) (evaluate.Result, error) {
 	return m.writes.do(ctx, op, checked)
 }
 
 func (wp *writePath) do(ctx context.Context, op evaluate.Op, checked TableVersion) (evaluate.Result, error) {
+	// After a pause, confirm the epoch first. A deposed sequencer would fail all writes that arrived during the pause.
 	if wp.pauses.mayBeDeposed() {
 		if _, err := wp.reads.confirmed(ctx, 0); err != nil {
 			return evaluate.Result{}, err

@@ -6,9 +6,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// A WriteBatch collects writes that arrive together. Submit hands them to their groups, or forwards
-// them to the sequencer, and each group.Proposal delivers its own outcome. No method blocks. A
-// WriteBatch is not safe for concurrent use.
+// A WriteBatch collects writes that arrive together, to submit them in one step. Each write's outcome is delivered
+// through its group.Proposal. No method blocks. A WriteBatch is not safe for concurrent use.
 type WriteBatch struct {
 	writes *writePath
 	// local holds the proposals for each group, in the order of backend.replicas.
@@ -21,9 +20,11 @@ func (m *Member) NewWriteBatch() WriteBatch { return m.writes.newBatch() }
 
 func (wp *writePath) newBatch() WriteBatch { return WriteBatch{writes: wp} }
 
-// Add adds a request to the batch; checked is the table version that it was checked against. Add returns false if the
-// caller must use Member.Do instead: the request touches several groups or may delete many keys, this member is the
-// sequencer and may have been replaced while its process was paused, or the table may have changed.
+// Add adds a request to the batch, with the table version that the request was checked against. Add returns false, and
+// the caller must use Member.Do instead, if:
+//   - the request touches several groups, or may delete many keys;
+//   - this member may have been replaced as the sequencer while its process was paused;
+//   - the table may have changed.
 //
 // The caller must also retry with Member.Do if the outcome is group.ErrNotSequencer, evaluate.ErrMultiGroup or
 // evaluate.ErrRecordsChanged. In these cases the request had no effect.
@@ -75,7 +76,7 @@ func (b *WriteBatch) addRemote(p *group.Proposal, checked TableVersion) bool {
 	return true
 }
 
-// Submit starts the writes that were added, and empties the batch.
+// Submit hands the writes to their groups, or forwards them to the sequencer. It empties the batch.
 func (b *WriteBatch) Submit() {
 	wp := b.writes
 	for i, ps := range b.local {
