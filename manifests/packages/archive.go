@@ -41,8 +41,8 @@ func (r *release) archive(p *program) error {
 	})
 }
 
-// tarWriter writes a tar archive. Its files are owned by root, and their modification time is the time of the
-// release. After an error it does nothing.
+// tarWriter writes a tar archive. All files are owned by root and carry the release's timestamp. After the first error,
+// further writes do nothing.
 type tarWriter struct {
 	*tar.Writer
 	r   *release

@@ -79,14 +79,13 @@ func (r *release) image(p *program) error {
 		return err
 	}
 
-	// The two annotations in the call of AppendImage below name the image when it is loaded. podman and docker read
-	// the first one, which holds this name.
 	name := "localhost/pebbledash:" + r.version
 	folder := filepath.Join(r.work, "image-"+p.arch)
 	files, err := layout.Write(folder, empty.Index)
 	if err != nil {
 		return err
 	}
+	// The annotations name the image when it is loaded. podman and docker read the first annotation.
 	if err := files.AppendImage(img, layout.WithPlatform(v1.Platform{OS: "linux", Architecture: p.arch}), layout.WithAnnotations(map[string]string{
 		"io.containerd.image.name": name, "org.opencontainers.image.ref.name": r.version,
 	})); err != nil {
@@ -99,7 +98,7 @@ func (r *release) image(p *program) error {
 	})
 }
 
-// layer returns an image layer with the files that the callback fill writes.
+// layer builds an image layer. The callback writes the layer's files.
 func (r *release) layer(fill func(*tarWriter)) (v1.Layer, error) {
 	var content bytes.Buffer
 	t := &tarWriter{Writer: tar.NewWriter(&content), r: r}

@@ -18,8 +18,9 @@ import (
 
 // release describes the inputs and outputs of a build.
 type release struct {
-	// root is the directory of the checkout. out is the output directory. work is a temporary directory.
-	root, out, work string
+	root string // the checkout
+	out  string // the output directory
+	work string // a temporary directory
 	// version is the output of "git describe".
 	version string
 	// ldflags are the linker flags that set the program's version.
@@ -69,7 +70,7 @@ func (r *release) make() error {
 	if err := os.Mkdir(r.out, 0o755); err != nil {
 		return err
 	}
-	// Build for this machine's architecture first, because that binary is run to generate the manual for all
+	// Build for this machine's architecture first. That binary can run here, so it generates the manual for all
 	// architectures.
 	others := slices.DeleteFunc(slices.Clone(r.archs), func(arch string) bool { return arch == runtime.GOARCH })
 	p := &program{}
@@ -131,14 +132,14 @@ var compilers = map[string]compiler{
 	"arm64": {"aarch64-linux-gnu-gcc", "gcc-aarch64-linux-gnu libc6-dev-arm64-cross"},
 }
 
-// build compiles the program as "make build" does, with cgo, so that Pebble keeps memtables and blocks outside Go's
-// heap. Unlike "make build", it links statically and without symbols. Nothing else differs, so the build cache of
-// "make build" is reused.
+// build compiles the program, statically linked and without symbols. All other settings match "make build", so the two
+// share a build cache.
 func (r *release) build(p *program) error {
 	p.binary = filepath.Join(r.work, "pebbledash-"+p.arch)
 	cmd := exec.Command("go", "build", "-trimpath", "-buildvcs=false", "-pgo=cmd/pebbledash/cpu.pgo", "-tags=static",
 		"-ldflags="+r.ldflags+" -s -w -linkmode=external -extldflags=-static", "-o", p.binary, "./cmd/pebbledash")
 	cmd.Dir = r.root
+	// With cgo, Pebble keeps memtables and blocks outside Go's heap.
 	cmd.Env = append(os.Environ(), "CGO_ENABLED=1", "GOOS=linux", "GOARCH="+p.arch)
 	cc := cmp.Or(os.Getenv("CC"), "gcc")
 	if p.arch != runtime.GOARCH {
@@ -150,8 +151,8 @@ func (r *release) build(p *program) error {
 		return err
 	}
 	log.Printf("%s: compiling", p.arch)
-	// Ignore the output on success. The linker warns that the C library needs dynamic modules to look up hosts and
-	// users, but the program uses Go's resolver for hosts (see cmd/pebbledash/static.go) and never looks up users.
+	// On success, ignore the linker's warnings about host and user lookups in a static C library. The program resolves
+	// hosts in Go (see cmd/pebbledash/static.go) and never looks up users.
 	if out, err := cmd.CombinedOutput(); err != nil {
 		return fmt.Errorf("go build: %w\n%s", err, out)
 	}

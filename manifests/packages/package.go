@@ -151,16 +151,14 @@ func compressed(content []byte) ([]byte, error) {
 	return b.Bytes(), nil
 }
 
-// followerUnit returns manifests/backup/pebbledash-backup.service with the program's path changed to where the
-// package installs it.
+// followerUnit returns the systemd unit of the backup follower, adjusted to the package's install path.
 func (r *release) followerUnit() ([]byte, error) {
 	unit, err := os.ReadFile(filepath.Join(r.root, "manifests/backup/pebbledash-backup.service"))
 	return bytes.Replace(unit, []byte("ExecStart=pebbledash "), []byte("ExecStart=/usr/bin/pebbledash "), 1), err
 }
 
-// units returns two systemd units. template is manifests/systemd/pebbledash@.service, with the program's path changed
-// to where the package installs it. unit is derived from template, and runs the member that pebbledash.env
-// configures.
+// units returns the package's two systemd units for members: the template pebbledash@.service, and a plain unit for the
+// member that pebbledash.env configures.
 func (r *release) units() (template, unit []byte, err error) {
 	template, err = os.ReadFile(filepath.Join(r.root, "manifests/systemd/pebbledash@.service"))
 	if err != nil {
@@ -173,6 +171,7 @@ func (r *release) units() (template, unit []byte, err error) {
 		}
 		return bytes.Replace(in, []byte(old), []byte(by), 1)
 	}
+	// The package installs the program in /usr/bin.
 	template = replace(template, "ExecStart=/usr/local/bin/", "ExecStart=/usr/bin/")
 	template = replace(template, "Documentation=", "Documentation=man:pebbledash(1) ")
 	unit = replace(template, "pebbledash@m1 is member m1, as /etc/pebbledash/m1.env describes it.", "The member that /etc/pebbledash/pebbledash.env describes.")

@@ -13,16 +13,15 @@ import (
 //	c.WaitForTimers(1)
 //	c.Advance(5 * time.Second)
 type Manual struct {
-	// mu guards the fields below and those of every alarm. No other lock is taken while it is held,
-	// and sends under it never block.
+	// mu guards the fields below and the fields of every alarm. While it is held, no other lock is taken and no channel
+	// send blocks.
 	mu  sync.Mutex
 	now time.Time
-	// waiting holds the running alarms. It is unordered, because tests have only a few.
-	waiting map[*alarm]struct{}
-	// seq numbers the alarms as they are started, so that those due at the same
-	// moment fire in the order in which they were started.
+	// alarms holds the running timers and tickers. It is unordered, because tests have only a few.
+	alarms map[*alarm]struct{}
+	// seq counts the alarms that were started. Alarms with the same due time fire in the order of this count.
 	seq uint64
-	// changed is closed and replaced whenever an alarm is added to the map waiting.
+	// changed is closed and replaced whenever an alarm is started.
 	changed chan struct{}
 }
 
@@ -32,7 +31,7 @@ var _ Clock = (*Manual)(nil)
 func NewManual(start time.Time) *Manual {
 	return &Manual{
 		now:     start,
-		waiting: map[*alarm]struct{}{},
+		alarms:  map[*alarm]struct{}{},
 		changed: make(chan struct{}),
 	}
 }
@@ -64,8 +63,8 @@ func (m *Manual) NewTicker(d time.Duration) Ticker {
 	return t
 }
 
-// Advance moves the clock by d and fires, in order, every timer that falls due. Each receives its
-// due time, which is also the value of Now while it fires. Advance does not wait for receivers.
+// Advance moves the clock forward by d, and fires the timers that fall due, in order. Each timer delivers its own due
+// time. Advance does not wait for receivers.
 func (m *Manual) Advance(d time.Duration) {
 	if d < 0 {
 		panic("clock: cannot advance by a negative duration")
@@ -84,14 +83,14 @@ func (m *Manual) Advance(d time.Duration) {
 func (m *Manual) Timers() int {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	return len(m.waiting)
+	return len(m.alarms)
 }
 
 // WaitForTimers blocks until at least n timers and tickers are running. A pending call of After counts as a timer.
 func (m *Manual) WaitForTimers(n int) {
 	for {
 		m.mu.Lock()
-		enough, changed := len(m.waiting) >= n, m.changed
+		enough, changed := len(m.alarms) >= n, m.changed
 		m.mu.Unlock()
 		if enough {
 			return
@@ -103,7 +102,7 @@ func (m *Manual) WaitForTimers(n int) {
 // nextLocked returns the earliest alarm that is due at or before end, or nil.
 func (m *Manual) nextLocked(end time.Time) *alarm {
 	var first *alarm
-	for a := range m.waiting {
+	for a := range m.alarms {
 		if a.due.After(end) {
 			continue
 		}
@@ -122,14 +121,14 @@ func (m *Manual) fireLocked(a *alarm) {
 	if a.period > 0 {
 		m.startLocked(a, a.period)
 	} else {
-		delete(m.waiting, a)
+		delete(m.alarms, a)
 	}
 }
 
 func (m *Manual) startLocked(a *alarm, d time.Duration) {
 	m.seq++
 	a.seq, a.due = m.seq, m.now.Add(d)
-	m.waiting[a] = struct{}{}
+	m.alarms[a] = struct{}{}
 	close(m.changed)
 	m.changed = make(chan struct{})
 }
@@ -149,8 +148,8 @@ func (a *alarm) C() <-chan time.Time { return a.c }
 
 // stopLocked stops the alarm and discards an unreceived value, as package time does since Go 1.23.
 func (a *alarm) stopLocked() bool {
-	_, running := a.m.waiting[a]
-	delete(a.m.waiting, a)
+	_, running := a.m.alarms[a]
+	delete(a.m.alarms, a)
 	select {
 	case <-a.c:
 		return true

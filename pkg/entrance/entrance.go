@@ -13,8 +13,8 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/throttle"
 )
 
-// patience is how long a pending connection that has sent data is safe from eviction.
-const patience = 10 * time.Second
+// gracePeriod is how long a pending connection that has sent data is safe from eviction.
+const gracePeriod = 10 * time.Second
 
 // Config configures an Entrance.
 type Config struct {
@@ -31,7 +31,7 @@ type Entrance struct {
 	refused, dropped atomic.Int64
 	log              throttle.Throttle
 
-	// mu guards the fields below, and also Guest.place and Guest.left. No other lock is taken while it is held.
+	// mu guards the fields below, and also Guest.place and Guest.released. No other lock is taken while it is held.
 	mu   sync.Mutex
 	open int
 	// pending holds the pending *Guests, oldest first.
@@ -49,10 +49,11 @@ type Guest struct {
 	conn     net.Conn
 	since    time.Time
 	from     netip.Addr
-	// place is the guest's element in Entrance.pending, or nil once the guest is no longer pending. The field left is
-	// set once the guest no longer counts against the limits. Entrance.mu guards both fields.
+	// place is the guest's element in Entrance.pending, or nil once the guest is no longer pending. Entrance.mu guards
+	// it.
 	place *list.Element
-	left  bool
+	// released is set once the guest no longer counts against the limits. Entrance.mu guards it.
+	released bool
 }
 
 // New returns an Entrance without connections.
@@ -121,24 +122,25 @@ func (e *Entrance) enterLocked(g *Guest) (victim *Guest, ok bool) {
 // share returns the part of n that one address may use.
 func share(n int) int { return n - n/4 }
 
-// victimLocked picks the pending connection to evict. It prefers the oldest one that has sent no data. Otherwise it
-// picks the oldest one, if that has been pending for longer than the constant patience. If a host is given, only its
-// connections are candidates.
-func (e *Entrance) victimLocked(now time.Time, of *host) *Guest {
+// victimLocked returns the pending connection to evict, or nil. A non-nil host restricts the choice to that host's
+// connections.
+func (e *Entrance) victimLocked(now time.Time, from *host) *Guest {
 	var oldest *Guest
 	for p := e.pending.Front(); p != nil; p = p.Next() {
 		g := p.Value.(*Guest)
-		if of != nil && e.hosts[g.from] != of {
+		if from != nil && e.hosts[g.from] != from {
 			continue
 		}
-		if !heard(g.conn) {
+		// Prefer the oldest silent connection.
+		if !hasSentData(g.conn) {
 			return g
 		}
 		if oldest == nil {
 			oldest = g
 		}
 	}
-	if oldest != nil && now.Sub(oldest.since) < patience {
+	// All candidates have sent data. Evict the oldest, but only after its grace period.
+	if oldest != nil && now.Sub(oldest.since) < gracePeriod {
 		return nil
 	}
 	return oldest
@@ -167,11 +169,11 @@ func (g *Guest) Leave() {
 }
 
 func (g *Guest) leaveLocked() {
-	if g.left {
+	if g.released {
 		return
 	}
 	g.settleLocked()
-	g.left = true
+	g.released = true
 	g.entrance.open--
 	h := g.entrance.hosts[g.from]
 	if h.open--; h.open == 0 {
@@ -209,8 +211,8 @@ func (e *Entrance) Refused() int64 { return e.refused.Load() }
 // Dropped returns the number of pending connections that were evicted.
 func (e *Entrance) Dropped() int64 { return e.dropped.Load() }
 
-// networkBits is the length of an IPv6 network prefix. All addresses with the same prefix count as one address,
-// because one client may own a whole network.
+// networkBits is the length of an IPv6 network prefix. One client may own a whole network, so all addresses in a
+// network count as one address.
 const networkBits = 64
 
 // hostOf returns the address that a connection counts against, or the zero Addr if it is not TCP.

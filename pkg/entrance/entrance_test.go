@@ -60,8 +60,8 @@ func (h *house) enter(from string, speaks bool) (c *caller, g *Guest, ok bool) {
 	return c, g, ok
 }
 
-// TestTheOldestSilentOneGoes checks that the oldest silent connection is evicted first, and that a connection that has
-// sent data is not evicted until it has been pending for the time given by the constant patience.
+// TestTheOldestSilentOneGoes checks that the oldest silent connection is evicted first. A connection that has sent data
+// is evicted only after gracePeriod.
 func TestTheOldestSilentOneGoes(t *testing.T) {
 	h := newHouse(t, 100, 4)
 	speaking, _, ok := h.enter("10.0.0.1", true)
@@ -88,7 +88,7 @@ func TestTheOldestSilentOneGoes(t *testing.T) {
 	_, _, ok = h.enter("10.0.0.6", true)
 	require.False(t, ok, "no pending connection is silent")
 	require.EqualValues(t, 1, h.Refused())
-	h.clock.Advance(patience)
+	h.clock.Advance(gracePeriod)
 	known.Settle()
 	_, _, ok = h.enter("10.0.0.6", true)
 	require.True(t, ok)
@@ -112,7 +112,7 @@ func TestNoAddressTakesAll(t *testing.T) {
 	require.False(t, first.closed)
 	require.Equal(t, 4, h.Pending())
 
-	// A connection is never evicted after Settle. So an address that has reached its limit with such connections is
+	// Settled connections are never evicted. Once they fill an address's limit, new connections from that address are
 	// refused.
 	h = newHouse(t, 8, 4)
 	var guests []*Guest

@@ -15,10 +15,8 @@ const (
 	filesPerHTTP = 8
 )
 
-// HTTP bounds the connections of an HTTP server. It never refuses a new connection, because a health probe may come
-// from the same address as a flood of connections. At the limit it closes the connection that has been idle longest.
-// But if over three quarters of the connections are busy in a handler, it closes the one that has been busy longest
-// instead.
+// HTTP bounds the connections of an HTTP server. At the limit it closes an old connection and never refuses the new
+// one. The new one may be a health probe, even if its address is flooding the server.
 type HTTP struct {
 	limit int
 
@@ -33,8 +31,8 @@ type HTTP struct {
 type visitor struct {
 	place    *list.Element
 	handlers int
-	// hijacked is set if a handler has taken over the connection, so the server will not report when it is closed.
-	// The visitor is then removed when its handler returns.
+	// hijacked is set if a handler has taken over the connection. The server does not report the closing of such a
+	// connection, so the visitor is removed when the handler returns.
 	hijacked bool
 }
 
@@ -76,6 +74,8 @@ func (h *HTTP) enter(c net.Conn) (victim net.Conn) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if len(h.visitors) >= h.limit {
+		// Evict the longest-idle connection. If busy connections take up over three quarters of the limit, evict the
+		// longest-busy one instead.
 		oldest := h.idle.Front()
 		if oldest == nil || h.busy.Len() > share(h.limit) {
 			oldest = h.busy.Front()

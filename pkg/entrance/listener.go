@@ -28,20 +28,20 @@ func (l listener) Accept() (net.Conn, error) {
 // conn records whether data has arrived.
 type conn struct {
 	net.Conn
-	heard atomic.Bool
+	gotData atomic.Bool
 }
 
 // Read implements net.Conn.
 func (c *conn) Read(b []byte) (int, error) {
 	n, err := c.Conn.Read(b)
-	if n > 0 && !c.heard.Load() {
-		c.heard.Store(true)
+	if n > 0 && !c.gotData.Load() {
+		c.gotData.Store(true)
 	}
 	return n, err
 }
 
-// SyscallConn implements syscall.Conn. Reads through the raw connection do not set c.heard. That is harmless: the
-// flag matters only while the connection is pending, and such reads happen only after the protocol is known.
+// SyscallConn implements syscall.Conn. Raw reads do not set c.gotData. That is harmless: the flag matters only for
+// pending connections, and those are never read raw.
 func (c *conn) SyscallConn() (syscall.RawConn, error) {
 	sc, ok := c.Conn.(syscall.Conn)
 	if !ok {
@@ -67,9 +67,8 @@ func underlying(c net.Conn) net.Conn {
 	return c
 }
 
-// heard reports whether data has arrived on c. A connection that does not come from Listen counts
-// as silent.
-func heard(c net.Conn) bool {
+// hasSentData reports whether data has arrived on c. A connection that does not come from Listen counts as silent.
+func hasSentData(c net.Conn) bool {
 	known, ok := underlying(c).(*conn)
-	return ok && known.heard.Load()
+	return ok && known.gotData.Load()
 }

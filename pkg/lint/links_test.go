@@ -63,7 +63,7 @@ func TestLinks(t *testing.T) {
 		}
 		for _, link := range linkInPage.FindAllSubmatch(codeBlock.ReplaceAll(content, nil), -1) {
 			links++
-			if broken := follow(path, string(link[1])); broken != "" {
+			if broken := linkProblem(path, string(link[1])); broken != "" {
 				t.Errorf("%s: the link to %s is broken: %s", path, link[1], broken)
 			}
 		}
@@ -74,8 +74,8 @@ func TestLinks(t *testing.T) {
 	require.Greater(t, names, 10)
 }
 
-// follow returns the reason why a link in a page is broken, or "".
-func follow(page, link string) string {
+// linkProblem returns the reason why a link in a page is broken, or "".
+func linkProblem(page, link string) string {
 	file, anchor, _ := strings.Cut(link, "#")
 	target := page
 	if file != "" {

@@ -14,9 +14,9 @@ import (
 
 const module = "github.com/pebbledash/pebbledash"
 
-// onlyIn lists the folders that may import a package from outside this module. Each key is an import path prefix, and
-// the longest matching key applies. The values are folders of this module. Test files are exempt.
-var onlyIn = map[string][]string{
+// allowedImporters maps an external import path prefix to the folders of this module that may import it. The longest
+// matching prefix applies. Test files are exempt.
+var allowedImporters = map[string][]string{
 	"go.etcd.io/raft/v3":                  {"storage/group"},
 	"go.etcd.io/raft/v3/raftpb":           {"storage/group", "storage/member", "storage/raftlog"},
 	"github.com/cockroachdb/pebble":       {"storage/engine"},
@@ -35,17 +35,17 @@ var onlyIn = map[string][]string{
 // lower one, never a higher one.
 var layer = map[string]int{"pkg": 0, "storage": 1, "gateway": 2, "cmd": 3, "benchmarks": 4}
 
-// before lists the packages below the gateway in the order of a request's path. Each may import only those that come
-// later in the list.
-var before = []string{
+// importOrder lists the storage packages in the order in which a request passes them. A package may not import an
+// earlier one.
+var importOrder = []string{
 	"storage/inspect", "storage/member", "storage/peer", "storage/evaluate/codec", "storage/sequencer", "storage/group",
 	"storage/evaluate", "storage/keyspace", "storage/revline", "storage/lease", "storage/history", "storage/auditlog", "storage/backup", "storage/route",
 	"storage/snapshot", "storage/bolt", "storage/raftlog", "storage/mvcc", "storage/engine", "storage/auth",
 	"storage/alarm",
 }
 
-// vague lists package names that say nothing about the package's contents.
-var vague = []string{"util", "utils", "common", "helper", "helpers", "misc", "shared"}
+// vagueNames lists package names that say nothing about the package's contents.
+var vagueNames = []string{"util", "utils", "common", "helper", "helpers", "misc", "shared"}
 
 type listed struct {
 	ImportPath string
@@ -86,7 +86,7 @@ func TestImportDirection(t *testing.T) {
 
 func TestNames(t *testing.T) {
 	for _, p := range list(t) {
-		if slices.Contains(vague, p.Name) {
+		if slices.Contains(vagueNames, p.Name) {
 			t.Errorf("%s: the package name %q does not describe its contents", p.ImportPath, p.Name)
 		}
 	}
@@ -94,12 +94,12 @@ func TestNames(t *testing.T) {
 
 func check(from, imp string) string {
 	var longest string
-	for prefix := range onlyIn {
+	for prefix := range allowedImporters {
 		if strings.HasPrefix(imp, prefix) && len(prefix) > len(longest) {
 			longest = prefix
 		}
 	}
-	if folders := onlyIn[longest]; longest != "" && !within(from, folders) {
+	if folders := allowedImporters[longest]; longest != "" && !within(from, folders) {
 		return "only " + strings.Join(folders, ", ") + " may"
 	}
 	to, ours := strings.CutPrefix(imp, module+"/")
@@ -121,7 +121,7 @@ func check(from, imp string) string {
 func top(p string) string { s, _, _ := strings.Cut(p, "/"); return s }
 
 func stage(p string) int {
-	return slices.IndexFunc(before, func(r string) bool { return within(p, []string{r}) })
+	return slices.IndexFunc(importOrder, func(r string) bool { return within(p, []string{r}) })
 }
 
 func within(p string, folders []string) bool {

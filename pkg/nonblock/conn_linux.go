@@ -9,8 +9,8 @@ import (
 	"syscall"
 )
 
-// Wrap returns a connection that uses this package's Read and Write and has all methods of a
-// [net.TCPConn]. If c is not a TCP connection, Wrap returns c.
+// Wrap makes a TCP connection use this package's Read and Write. The result keeps all methods of [net.TCPConn]. Any
+// other kind of connection is returned unchanged.
 func Wrap(c net.Conn) net.Conn {
 	tcp, ok := c.(*net.TCPConn)
 	if !ok {

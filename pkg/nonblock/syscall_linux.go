@@ -9,8 +9,8 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/invariants"
 )
 
-// shortBytes and shortParts limit the size of a raw system call, because such a call blocks its
-// processor and delays the garbage collector.
+// shortBytes and shortParts limit the size of a raw system call. A raw call blocks its processor and delays the garbage
+// collector.
 const (
 	shortBytes = 64 << 10
 	shortParts = 16
@@ -57,8 +57,8 @@ func Writev(fd uintptr, parts [][]byte) (int, error) {
 		return result(syscall.RawSyscall(unix.SYS_WRITEV, fd, uintptr(unsafe.Pointer(&vector[0])), uintptr(len(parts))))
 	}
 	if invariants.Enabled {
-		// The race detector knows that a write happens before a read only if package syscall made the write.
-		// unix.Writev does not go through syscall.Write, so this empty write provides that ordering.
+		// The race detector sees that a write precedes a read only if the write goes through syscall.Write. unix.Writev
+		// does not, so make an empty write to record the ordering.
 		_, _ = syscall.Write(-1, nil)
 	}
 	return unix.Writev(int(fd), parts)

@@ -10,38 +10,40 @@ import (
 
 const (
 	first, end = 15000, 32000
-	// block is the number of ports in a block.
-	block = 100
+	// blockSize is the number of ports in a block.
+	blockSize = 100
 
 	maxTries = 200
 )
 
-// ours holds this process's blocks.
-var ours allocator
+// defaultAllocator holds this process's blocks.
+var defaultAllocator allocator
 
 // allocator reserves blocks and hands out their ports.
 type allocator struct {
 	mu sync.Mutex // guards the fields below
 	// blocks holds the listeners that reserve the blocks. They stay open.
 	blocks []net.Listener
-	// next is the next port to hand out. left is the number of ports that remain in its block.
-	next, left int
+	// next is the next port to hand out.
+	next int
+	// remaining is the number of ports left in the current block.
+	remaining int
 }
 
 // Listen listens on a loopback port that was free.
-func Listen() (net.Listener, error) { return ours.listen() }
+func Listen() (net.Listener, error) { return defaultAllocator.listen() }
 
 func (a *allocator) listen() (net.Listener, error) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	var err error
 	for range maxTries {
-		if a.left == 0 {
-			a.take()
+		if a.remaining == 0 {
+			a.reserveBlock()
 		}
 		port := a.next
 		a.next++
-		a.left--
+		a.remaining--
 		var l net.Listener
 		if l, err = listen(port); err == nil {
 			return l, nil
@@ -50,17 +52,17 @@ func (a *allocator) listen() (net.Listener, error) {
 	return nil, fmt.Errorf("ports: no free port after %d tries: %w", maxTries, err)
 }
 
-// take reserves another block of ports. If it finds no free block, it uses a random one without reserving it.
-func (a *allocator) take() {
+// reserveBlock reserves another block of ports. If no block is free, it uses a random block without reserving it.
+func (a *allocator) reserveBlock() {
 	var start int
 	for range maxTries {
-		start = first + block*rand.IntN((end-first)/block)
+		start = first + blockSize*rand.IntN((end-first)/blockSize)
 		if l, err := listen(start); err == nil {
 			a.blocks = append(a.blocks, l)
 			break
 		}
 	}
-	a.next, a.left = start+1, block-1
+	a.next, a.remaining = start+1, blockSize-1
 }
 
 func listen(port int) (net.Listener, error) {

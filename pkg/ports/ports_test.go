@@ -26,7 +26,7 @@ func TestPortsAreOfOneProcess(t *testing.T) {
 		}
 	})
 	seen := map[string]*allocator{}
-	for range 5 * block {
+	for range 5 * blockSize {
 		for _, who := range []*allocator{&one, &other} {
 			l, err := who.listen()
 			require.NoError(t, err)

@@ -14,20 +14,20 @@ const (
 	// A P is held only while the number of writes per second is between minRate and maxRate. Below minRate, holding
 	// it costs more than it saves. Above maxRate, the process is rarely idle anyway.
 	minRate, maxRate = 50, 5000
-	// maxProcessors is the average CPU use above which no P is held, because the process may need them all.
+	// maxProcessors is the highest average CPU use at which a P is held. A busier process may need all its Ps.
 	maxProcessors = 1
 	// sampleInterval is how often the load is measured.
 	sampleInterval = 250 * time.Millisecond
 
-	// holdMillis is the length of one system call. It must be below 10 ms, after which the monitor takes the P back
-	// and resumes its fast polling.
+	// holdMillis is the duration of the system call that holds a P. It must be below 10 ms. After 10 ms the monitor
+	// takes the P back and resumes its fast polling.
 	holdMillis = 8
 )
 
-// Calm holds a P whenever the server's load is moderate, until ctx ends. The function writes returns a running count
-// of the server's writes.
-func Calm(ctx context.Context, c clock.Clock, writes func() int64) {
-	calm(ctx, c, writes, cpuTime, hold)
+// Calm holds a P whenever the server's load is moderate, until ctx ends. writeCount returns the number of writes that
+// the server has made so far.
+func Calm(ctx context.Context, c clock.Clock, writeCount func() int64) {
+	calm(ctx, c, writeCount, cpuTime, hold)
 }
 
 func calm(ctx context.Context, c clock.Clock, writes func() int64, cpuTime func() time.Duration, hold func()) {
@@ -61,6 +61,6 @@ func cpuTime() time.Duration {
 // hold keeps the caller's P in a system call for holdMillis.
 func hold() {
 	_, _ = unix.Poll(nil, holdMillis) // An interrupted call is merely shorter.
-	// The monitor also takes a P back if one goroutine has had it for 10 ms, over any number of system calls.
+	// Yield, because the monitor also takes a P back from a goroutine that keeps it for 10 ms across several calls.
 	runtime.Gosched()
 }

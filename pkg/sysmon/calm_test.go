@@ -42,8 +42,8 @@ func TestCalm(t *testing.T) {
 	}
 }
 
-// BenchmarkSyscall reports the context switches of a process that blocks in a system call of 1 ms, and is then idle
-// for 1 ms. With a held P there should be far fewer.
+// BenchmarkSyscall counts context switches while the process alternates between 1 ms in a system call and 1 ms idle.
+// Holding a P should reduce the count sharply.
 func BenchmarkSyscall(b *testing.B) {
 	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(4))
 	switches := func() int64 {

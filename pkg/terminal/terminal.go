@@ -45,8 +45,8 @@ func escape(s string, allowed []string) string {
 	return string(out) + s[copied:]
 }
 
-// Writer applies [Text] to each write. A character or an allowed sequence that is split between two writes gets
-// escaped. So put any buffering after the Writer, not before it.
+// Writer applies [Text] to each write. Do not wrap it in a buffer: if a character or an allowed sequence is split
+// across two writes, Writer escapes it. The destination may be buffered.
 type Writer struct {
 	To io.Writer
 	// Allowed lists escape sequences that pass unchanged, such as the program's own colours.

@@ -1,3 +1,3 @@
-// Package throttle limits a log message that any client can trigger to one line a second. Each line
-// reports how many were suppressed.
+// Package throttle limits a log message to one line a second. It is for messages that any client can trigger. Each line
+// reports how many lines were suppressed.
 package throttle

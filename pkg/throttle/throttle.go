@@ -5,8 +5,8 @@ import (
 	"time"
 )
 
-// every is the minimum time between two lines.
-const every = time.Second
+// minInterval is the minimum time between two lines.
+const minInterval = time.Second
 
 // Throttle limits the rate of a log message. Its zero value is ready to use, and its methods may be
 // called concurrently.
@@ -22,7 +22,7 @@ type Throttle struct {
 func (t *Throttle) Allow(now time.Time) (skipped int, ok bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if !t.last.IsZero() && now.Sub(t.last) < every {
+	if !t.last.IsZero() && now.Sub(t.last) < minInterval {
 		t.skipped++
 		return 0, false
 	}

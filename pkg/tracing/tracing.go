@@ -24,22 +24,25 @@ const (
 	Submitted
 	Evaluating
 	Evaluated
-	// Proposed is when raft receives the entry. Logged is when the entry is synced locally. Committed is when it is
-	// about to be applied. Applied is when its effects can be read.
+	// Proposed is when raft receives the entry.
 	Proposed
+	// Logged is when the entry is synced locally.
 	Logged
+	// Committed is when the entry is about to be applied.
 	Committed
+	// Applied is when the entry's effects can be read.
 	Applied
-	// Confirming is when a write that changed nothing begins to wait. It waits until the epoch is confirmed and the
-	// effects that it read are applied.
+	// Confirming and Confirmed enclose the wait of a write that changed nothing. The wait ends when the epoch is
+	// confirmed and all effects that the write saw are applied.
 	Confirming
 	Confirmed
 
-	// Asked is when a read asks the sequencer for its revision. Pointed is when the answer arrives. Ready is when the
-	// local state has reached that revision. For a forwarded request, Ready is when the local state has reached the
-	// revision of its answer.
+	// Asked is when a read asks the sequencer which revision to read at.
 	Asked
+	// Pointed is when the sequencer's answer arrives.
 	Pointed
+	// Ready is when the local state has reached the revision in the sequencer's answer. Forwarded requests pass this
+	// step too.
 	Ready
 	Reading
 	Read

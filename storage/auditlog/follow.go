@@ -16,15 +16,15 @@ const (
 	// followInterval is how often a member asks the others for new requests.
 	followInterval = time.Second
 	fetchTimeout   = 5 * time.Second
-	// maxFetches is the maximum number of calls of Fetch in one call of Log.follow.
+	// maxFetches limits the fetches from one member in one round.
 	maxFetches = 32
 	cursorLen  = 8
 )
 
 var errBadCursor = errors.New("auditlog: another member sent a message without a valid cursor")
 
-// Outbox serves another member's Fetch. It returns a new cursor, followed by the requests between the given cursor
-// and the new one. Only requests that this member received from kube-apiserver are included.
+// Outbox serves another member's Fetch. The response is a new cursor, followed by the requests since the given cursor.
+// It holds only requests that this member received directly from kube-apiserver.
 func (l *Log) Outbox(cursor []byte) ([]byte, error) {
 	if len(cursor) != cursorLen {
 		return nil, errBadCursor
@@ -115,7 +115,7 @@ func (l *Log) readCursor(key []byte) ([]byte, error) {
 	return cursor, err
 }
 
-// decodeAnswer decodes the result of Outbox. It skips requests for keys whose history this member does not keep.
+// decodeAnswer decodes the result of Outbox. It skips a request if this member keeps no history for its key.
 func (l *Log) decodeAnswer(answer []byte) (rows []row, err error) {
 	if len(answer) < cursorLen {
 		return nil, errBadCursor

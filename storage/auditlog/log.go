@@ -24,8 +24,8 @@ type Config struct {
 	FS  engine.FS
 	// Prefix is kube-apiserver's --etcd-prefix.
 	Prefix route.Prefix
-	// Horizon returns the time at which the history of a key begins. For a key without a history, that time is in the
-	// future.
+	// Horizon returns the time at which a key's history begins. If the key has no history, Horizon returns a time in
+	// the future.
 	Horizon func(key []byte) time.Time
 	// CatchUp is how long requests stay in the outbox.
 	CatchUp time.Duration
@@ -71,8 +71,8 @@ type Log struct {
 	stop    context.CancelFunc
 	workers sync.WaitGroup
 	warned  throttle.Throttle
-	// untrimmed counts the bytes written since the last trim.
-	untrimmed atomic.Int64
+	// bytesSinceTrim counts the bytes written since the last trim.
+	bytesSinceTrim atomic.Int64
 	// sequence is the sequence number of the last outbox entry. Only the writer uses it.
 	sequence uint64
 
@@ -250,7 +250,7 @@ func (l *Log) commit(rows []row, key, value []byte) error {
 				return err
 			}
 		}
-		l.untrimmed.Add(int64(batch.Len()))
+		l.bytesSinceTrim.Add(int64(batch.Len()))
 		return batch.Commit(engine.Sync)
 	})
 	if err == nil {
@@ -259,8 +259,8 @@ func (l *Log) commit(rows []row, key, value []byte) error {
 	return err
 }
 
-// Find returns the requests for a key that were in progress at any time between from and to. If the key's history
-// begins after from, it returns nothing, because the result could be incomplete.
+// Find returns the requests for a key that were in progress during the interval [from, to]. It returns nothing if the
+// interval starts before the key's history does, because the result could be incomplete.
 func (l *Log) Find(key string, from, to time.Time) ([]*Request, error) {
 	resource := l.cfg.Prefix.ResourcePath([]byte(key))
 	if resource == nil || from.Before(l.cfg.Horizon([]byte(key))) {

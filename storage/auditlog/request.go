@@ -26,8 +26,8 @@ const (
 	Finalize Verb = "finalize"
 )
 
-// Request is a successful write request to kube-apiserver. It has no field for a body, which may be
-// a Secret. Its JSON is part of the file format.
+// Request is a successful write request to kube-apiserver. The body is not stored, because it may be a Secret. The JSON
+// encoding of Request is part of the file format.
 type Request struct {
 	// Key is the object's key. If the request names no object, Key is the key prefix of the
 	// collection, and ends with a slash.
@@ -43,8 +43,8 @@ type Request struct {
 	// Revision and UID identify the object in the response. They are zero if unknown.
 	Revision int64  `json:"rev,omitempty"`
 	UID      string `json:"uid,omitempty"`
-	// Wrote is set if the request is known to have created Revision. That is known if the request was conditional on
-	// one revision and its response has another.
+	// Wrote is set if the request certainly created Revision: the request was conditional on one revision, and the
+	// response has a different one.
 	Wrote bool `json:"wrote,omitempty"`
 	// HadBodies is set if the audit event included the request and response bodies.
 	HadBodies bool `json:"bodies,omitempty"`
@@ -64,9 +64,10 @@ const (
 	tableRequests = 'r'
 )
 
-// durationClasses are upper bounds on the duration of a request. Rows are sorted by end time, so a search must read
-// beyond the end of its interval, as far as the longest request can last. Grouping the rows by duration keeps that
-// extra range short for most requests.
+// durationClasses groups requests by duration. Each value is the longest duration in its class.
+//
+// Rows are sorted by end time, so Find must read past the end of its interval by the longest possible duration.
+// Separate classes keep this extra range small for short requests, which are the majority.
 var durationClasses = [...]time.Duration{2 * time.Second, 2 * time.Minute}
 
 // row is an encoded request.

@@ -17,7 +17,7 @@ const trimInterval = 5 * time.Minute
 
 // maybeTrim trims the log if it may have outgrown its limit.
 func (l *Log) maybeTrim(ctx context.Context) {
-	if l.untrimmed.Load() > l.cfg.MaxBytes/8 {
+	if l.bytesSinceTrim.Load() > l.cfg.MaxBytes/8 {
 		l.tryTrim(ctx)
 	}
 }
@@ -28,12 +28,12 @@ func (l *Log) tryTrim(ctx context.Context) {
 	}
 }
 
-// trim deletes the requests that ended before the history of their key begins. Then, while the log is too large, it
-// deletes the oldest quarter of the remaining time range.
+// trim deletes the requests that are older than their key's history. If the log is still too large, trim also deletes
+// the oldest requests until the log fits.
 func (l *Log) trim(ctx context.Context) error {
 	l.trimming.Lock()
 	defer l.trimming.Unlock()
-	l.untrimmed.Store(0)
+	l.bytesSinceTrim.Store(0)
 	if err := l.db.Flush(); err != nil { // EstimateDiskUsage ignores memtables.
 		return err
 	}
@@ -51,16 +51,17 @@ func (l *Log) trim(ctx context.Context) error {
 		if int64(used) <= l.cfg.MaxBytes || floor > now {
 			return nil
 		}
+		// The next pass deletes the oldest quarter of the remaining time range.
 		floor = max(floor, min(oldest, now))
 		floor += (now-floor)/4 + 1
 		l.cfg.Logger.Info("the audit log is full; deleting the oldest events", "before", time.Unix(floor*60, 0), "max_bytes", l.cfg.MaxBytes)
 	}
 }
 
-// deleteBefore deletes the requests that ended before the given minute, or before the history of their key begins. It
-// returns a lower bound on the minutes in which the remaining requests ended.
+// deleteBefore deletes the requests that ended before the given minute. It also deletes requests that are older than
+// their key's history. No remaining request ended before the returned minute.
 func (l *Log) deleteBefore(ctx context.Context, floor int64) (oldest int64, err error) {
-	resources, err := l.resources()
+	resources, err := l.oldestMinutes()
 	if err != nil {
 		return 0, err
 	}
@@ -77,8 +78,8 @@ func (l *Log) deleteBefore(ctx context.Context, floor int64) (oldest int64, err 
 	return oldest, l.deleteRange(ctx, numberKey(tableOutbox, 0), numberKey(tableOutbox, uint64(keep)))
 }
 
-// resources returns the minute of each resource's oldest request.
-func (l *Log) resources() (first map[string]int64, err error) {
+// oldestMinutes returns the minute of each resource's oldest request.
+func (l *Log) oldestMinutes() (first map[string]int64, err error) {
 	it, err := l.db.NewIter(tableBounds(tableRequests))
 	if err != nil {
 		return nil, err

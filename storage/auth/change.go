@@ -63,8 +63,8 @@ func (st *State) DeleteUser(name string) ([]Write, error) {
 	return st.withNextRevision(Write{Key: userPrefix + name}), nil
 }
 
-// ChangePassword sets a user's password. If the user was created with NoPassword, it only
-// invalidates the user's tokens.
+// ChangePassword sets a user's password. For a user that was created with NoPassword, ChangePassword only invalidates
+// the tokens.
 func (st *State) ChangePassword(name string, hash []byte) ([]Write, error) {
 	old, err := st.User(name)
 	if err != nil {
@@ -107,7 +107,7 @@ func (st *State) RevokeRole(name, role string) ([]Write, error) {
 	if !u.HasRole(role) {
 		return nil, ErrRoleNotGranted
 	}
-	return st.withNextRevision(userRow(u.without(role))), nil
+	return st.withNextRevision(userRow(u.withoutRole(role))), nil
 }
 
 // AddRole adds a role.
@@ -132,7 +132,7 @@ func (st *State) DeleteRole(name string) ([]Write, error) {
 	writes := []Write{{Key: rolePrefix + name}}
 	for _, user := range st.Users() {
 		if u := &st.users[user].User; u.HasRole(name) {
-			writes = append(writes, userRow(u.without(name)))
+			writes = append(writes, userRow(u.withoutRole(name)))
 		}
 	}
 	return st.withNextRevision(writes...), nil
@@ -173,8 +173,8 @@ func (st *State) withNextRevision(writes ...Write) []Write {
 	return append(writes, row(metaKey, metaRow{Enabled: st.enabled, Revision: st.revision + 1}))
 }
 
-// without returns a copy of u without a role.
-func (u *User) without(role string) *User {
+// withoutRole returns a copy of u that lacks the given role.
+func (u *User) withoutRole(role string) *User {
 	v := *u
 	v.Roles = slices.DeleteFunc(slices.Clone(u.Roles), func(r string) bool { return r == role })
 	return &v

@@ -37,7 +37,7 @@ func (st *State) check(who Identity, key, end []byte, write bool) error {
 	case a.IsRoot():
 		return nil
 	}
-	read, written := st.permitted(a)
+	read, written := st.permittedKeys(a)
 	if write {
 		read = written
 	}
@@ -84,8 +84,9 @@ func (st *State) CheckRole(who Identity, role string) error {
 	return err
 }
 
-// Credentials returns a user's password hash. Comparing the hash with a password is slow, so that is left to the
-// caller. The error is ErrAuthNotEnabled, ErrAuthFailed if there is no such user, or ErrNoPasswordUser.
+// Credentials returns a user's password hash. The slow comparison with a password is left to the caller.
+//
+// The possible errors are ErrAuthNotEnabled, ErrNoPasswordUser and ErrAuthFailed (no such user).
 func (st *State) Credentials(name string) ([]byte, error) {
 	if !st.enabled {
 		return nil, ErrAuthNotEnabled

@@ -9,8 +9,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// identified returns a user's Identity at the revision of st.
-func identified(st *State, user string) Identity {
+// identityOf returns a user's Identity at the revision of st.
+func identityOf(st *State, user string) Identity {
 	return Identity{User: user, Revision: st.Revision()}
 }
 
@@ -46,14 +46,14 @@ func TestCheckRange(t *testing.T) {
 		{"i", "c", false, false},
 	} {
 		t.Run(fmt.Sprintf("%q to %q", c.key, c.end), func(t *testing.T) {
-			alice := identified(st, "alice")
+			alice := identityOf(st, "alice")
 			require.Equal(t, c.read, st.CheckRange(alice, []byte(c.key), []byte(c.end)) == nil)
 			require.Equal(t, c.write, st.CheckDelete(alice, []byte(c.key), []byte(c.end)) == nil)
 			if c.end == "" {
 				require.Equal(t, c.write, st.CheckPut(alice, []byte(c.key)) == nil)
 			}
-			require.NoError(t, st.CheckDelete(identified(st, Root), []byte(c.key), []byte(c.end)))
-			require.ErrorIs(t, st.CheckRange(identified(st, "bob"), []byte(c.key), []byte(c.end)), ErrPermissionDenied)
+			require.NoError(t, st.CheckDelete(identityOf(st, Root), []byte(c.key), []byte(c.end)))
+			require.ErrorIs(t, st.CheckRange(identityOf(st, "bob"), []byte(c.key), []byte(c.end)), ErrPermissionDenied)
 		})
 	}
 }
@@ -71,7 +71,7 @@ func TestSpans(t *testing.T) {
 			to := from + 1 + r.IntN(keys-from)
 			p := Permission{Key: key(from), End: key(to)}
 			if r.IntN(5) == 0 {
-				p.End, to = fromKeyOn, keys+1
+				p.End, to = unboundedEnd, keys+1
 			}
 			s = append(s, spanOf(p))
 			for i := from; i < to; i++ {
@@ -86,7 +86,7 @@ func TestSpans(t *testing.T) {
 			all := true
 			for to := from + 1; to <= keys+1; to++ {
 				all = all && in[to-1]
-				end := fromKeyOn
+				end := unboundedEnd
 				if to <= keys {
 					end = key(to)
 				}
@@ -101,21 +101,21 @@ func TestCheckIdentity(t *testing.T) {
 	st := tb.do(t, enable)
 	key := []byte("a")
 	require.ErrorIs(t, st.CheckRange(Identity{}, key, nil), ErrUserEmpty)
-	require.ErrorIs(t, st.CheckRange(identified(st, "mallory"), key, nil), ErrPermissionDenied)
-	require.ErrorIs(t, st.CheckRange(identified(st, ""), key, nil), ErrPermissionDenied)
-	before := identified(st, Root)
+	require.ErrorIs(t, st.CheckRange(identityOf(st, "mallory"), key, nil), ErrPermissionDenied)
+	require.ErrorIs(t, st.CheckRange(identityOf(st, ""), key, nil), ErrPermissionDenied)
+	before := identityOf(st, Root)
 	st = tb.do(t, addRole("more"))
 	require.ErrorIs(t, st.CheckPut(before, key), ErrAuthOldRevision)
 	require.NoError(t, st.CheckAdmin(before), "administrators may be of any revision")
 
 	require.ErrorIs(t, st.CheckAdmin(Identity{}), ErrUserEmpty)
-	require.ErrorIs(t, st.CheckAdmin(identified(st, "mallory")), ErrUserNotFound)
-	require.ErrorIs(t, st.CheckAdmin(identified(st, "alice")), ErrPermissionDenied)
-	require.NoError(t, st.CheckUser(identified(st, "alice"), "alice"))
-	require.ErrorIs(t, st.CheckUser(identified(st, "alice"), "bob"), ErrPermissionDenied)
-	require.NoError(t, st.CheckRole(identified(st, "alice"), "reader"))
-	require.ErrorIs(t, st.CheckRole(identified(st, "alice"), "more"), ErrPermissionDenied)
-	require.ErrorIs(t, st.CheckRole(identified(st, "bob"), "reader"), ErrPermissionDenied)
+	require.ErrorIs(t, st.CheckAdmin(identityOf(st, "mallory")), ErrUserNotFound)
+	require.ErrorIs(t, st.CheckAdmin(identityOf(st, "alice")), ErrPermissionDenied)
+	require.NoError(t, st.CheckUser(identityOf(st, "alice"), "alice"))
+	require.ErrorIs(t, st.CheckUser(identityOf(st, "alice"), "bob"), ErrPermissionDenied)
+	require.NoError(t, st.CheckRole(identityOf(st, "alice"), "reader"))
+	require.ErrorIs(t, st.CheckRole(identityOf(st, "alice"), "more"), ErrPermissionDenied)
+	require.ErrorIs(t, st.CheckRole(identityOf(st, "bob"), "reader"), ErrPermissionDenied)
 
 	hash, err := st.Credentials("alice")
 	require.NoError(t, err)

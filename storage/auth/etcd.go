@@ -60,8 +60,9 @@ func (st *State) Buckets() (map[string]map[string][]byte, error) {
 	}, nil
 }
 
-// FromBuckets converts etcd's buckets to rows, in order. It returns none if auth was never configured. The rows
-// include no signing secret, so no token is valid until the first login creates a secret.
+// FromBuckets converts etcd's buckets to rows, in order. It returns no rows if auth was never configured.
+//
+// The rows include no signing secret. No token is valid until the first login creates a secret.
 func FromBuckets(buckets map[string]map[string][]byte) ([]Write, error) {
 	users, roles := buckets[bucketUsers], buckets[bucketRoles]
 	m := metaRow{Revision: firstRevision}

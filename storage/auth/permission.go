@@ -21,24 +21,23 @@ const (
 type Permission struct {
 	Type PermissionType `json:"type"`
 	Key  []byte         `json:"key"`
-	// End is the exclusive end of the range. It is empty for a single key, and equals fromKeyOn for a range without
-	// an end.
+	// End is the exclusive end of the range, or unboundedEnd. It is empty for a single key.
 	End []byte `json:"end,omitempty"`
 }
 
-// fromKeyOn is the end of an unbounded range.
-var fromKeyOn = []byte{0}
+// unboundedEnd is the End of a range that covers all keys from its Key on.
+var unboundedEnd = []byte{0}
 
 // isValid reports whether p covers at least one key.
 func (p *Permission) isValid() bool {
-	return len(p.Key) > 0 && (len(p.End) == 0 || bytes.Equal(p.End, fromKeyOn) || bytes.Compare(p.Key, p.End) < 0)
+	return len(p.Key) > 0 && (len(p.End) == 0 || bytes.Equal(p.End, unboundedEnd) || bytes.Compare(p.Key, p.End) < 0)
 }
 
-// grant returns a copy of permissions with p added. As in etcd, p is compared only with the first permission that has
-// the same Key, and replaces that permission if End is equal too.
+// grant returns a copy of permissions with p added.
 func grant(permissions []Permission, p Permission) []Permission {
 	i := sort.Search(len(permissions), func(i int) bool { return bytes.Compare(permissions[i].Key, p.Key) >= 0 })
 	with := slices.Clone(permissions)
+	// Update an existing permission for the same range. As in etcd, only the first one with this Key is checked.
 	if i < len(with) && bytes.Equal(with[i].Key, p.Key) && bytes.Equal(with[i].End, p.End) {
 		with[i].Type = p.Type
 		return with
@@ -55,7 +54,7 @@ func spanOf(p Permission) span {
 	switch {
 	case len(p.End) == 0:
 		return span{p.Key, append(bytes.Clone(p.Key), 0)}
-	case bytes.Equal(p.End, fromKeyOn):
+	case bytes.Equal(p.End, unboundedEnd):
 		return span{p.Key, nil}
 	}
 	return span{p.Key, p.End}
@@ -83,8 +82,7 @@ func (s spans) merge() spans {
 // endsBefore reports whether s ends before begin, with a gap between them.
 func (s span) endsBefore(begin []byte) bool { return s.end != nil && bytes.Compare(s.end, begin) < 0 }
 
-// contain reports whether s covers [key, end), or just key if end is empty. Likewise, if the range contains no keys
-// because end <= key, only key is checked.
+// contain reports whether s covers [key, end). If end is empty or the range holds no keys, only key is checked.
 func (s spans) contain(key, end []byte) bool {
 	i := sort.Search(len(s), func(i int) bool { return bytes.Compare(s[i].begin, key) > 0 }) - 1
 	if i < 0 || s[i].end != nil && bytes.Compare(s[i].end, key) <= 0 {
@@ -93,7 +91,7 @@ func (s spans) contain(key, end []byte) bool {
 	switch {
 	case len(end) == 0 || s[i].end == nil:
 		return true
-	case bytes.Equal(end, fromKeyOn):
+	case bytes.Equal(end, unboundedEnd):
 		return false
 	}
 	return bytes.Compare(end, s[i].end) <= 0

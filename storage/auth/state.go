@@ -20,8 +20,8 @@ const Root = "root"
 // The keys of the table's rows. They are part of the file format, and should not be changed:
 //
 //	meta          metaRow; the first change creates it
-//	secret        the secret for simple tokens, used with the members' keys, while
-//	              authentication is on
+//	secret        the secret that signs simple tokens together with a member's key;
+//	              it exists while authentication is on
 //	user/<name>   User
 //	role/<name>   Role
 const (
@@ -146,7 +146,7 @@ func (st *State) Role(name string) (*Role, error) {
 	case r == nil:
 		return nil, ErrRoleNotFound
 	case name == Root:
-		return &Role{Name: Root, Permissions: []Permission{{Type: ReadWrite, Key: []byte{}, End: fromKeyOn}}}, nil
+		return &Role{Name: Root, Permissions: []Permission{{Type: ReadWrite, Key: []byte{}, End: unboundedEnd}}}, nil
 	}
 	return r, nil
 }
@@ -154,8 +154,8 @@ func (st *State) Role(name string) (*Role, error) {
 // Roles returns the roles' names, sorted.
 func (st *State) Roles() []string { return slices.Sorted(maps.Keys(st.roles)) }
 
-// permitted returns the keys that a user may read and write. It computes them on first use.
-func (st *State) permitted(a *account) (read, write spans) {
+// permittedKeys returns the keys that a user may read and write. It computes them on first use.
+func (st *State) permittedKeys(a *account) (read, write spans) {
 	a.once.Do(func() {
 		for _, name := range a.Roles {
 			role := st.roles[name]

@@ -25,12 +25,11 @@ type Members interface {
 	// TimeOf returns a member's current time, or false if that is unknown. The local member's time
 	// is always known. These clocks never jump.
 	TimeOf(member uint64) (time.Time, bool)
-	// TokenKeys returns the keys that may have signed a member's tokens, the current one first, or
-	// nil if they are unknown. The local member's keys are always known. Keys exist only in memory,
-	// and are rotated.
+	// TokenKeys returns a member's recent signing keys, the current one first. It returns nil if they are unknown,
+	// which never happens for the local member. Keys exist only in memory, and are rotated.
 	TokenKeys(member uint64) [][]byte
-	// HaveTokenKeys reports whether all members have signing keys. Once that is true, a member that supports only the
-	// token format versionShared cannot rejoin the cluster.
+	// HaveTokenKeys reports whether all members have signing keys. Once they do, an older member without support for
+	// keys cannot rejoin the cluster.
 	HaveTokenKeys() bool
 }
 
@@ -67,30 +66,32 @@ func (noTokens) Verify(*State, string) (Identity, bool) { return Identity{}, fal
 type simpleTokens struct {
 	ttl     time.Duration
 	cluster Members
-	// shared is the last time at which this member found that the cluster still uses the format versionShared, in
-	// Unix nanoseconds on this member's clock. It is 0 if that has not happened since this process started.
-	shared atomic.Int64
-	// member is this member's ID. life is a random ID of this process. Every issued token contains both.
-	member, life uint64
-	serial       atomic.Uint64
-	seen         tokenCache[*seenToken]
+	// lastSharedAt is when this process last saw the cluster use versionShared, or 0 if it never did. It is in Unix
+	// nanoseconds on this member's clock.
+	lastSharedAt atomic.Int64
+	// member is this member's ID. processID is chosen at random on each start. Every issued token contains both.
+	member, processID uint64
+	serial            atomic.Uint64
+	seen              tokenCache[*seenToken]
 }
 
 // seenToken is a cached token whose signature has been verified.
 type seenToken struct {
-	// secret is the auth table's secret at the time when the token was signed. version is the token's format.
-	secret, user string
-	version      byte
-	since        uint64
-	// used is the time of the last use, in Unix nanoseconds on this member's clock.
-	used atomic.Int64
+	// secret is the auth table's secret that the token was signed with.
+	secret string
+	user   string
+	// version is the token's format.
+	version byte
+	since   uint64
+	// lastUsed is the time of the last use, in Unix nanoseconds on this member's clock.
+	lastUsed atomic.Int64
 }
 
 // The format of a token, before base64. It is part of the protocol between members:
 //
 //	version    uint8    see below
 //	member     uint64   the issuer
-//	life       uint64   the ID of the issuer's process
+//	processID  uint64   the ID of the issuer's process
 //	serial     uint64   a counter in that process
 //	issued     int64    Unix seconds on the issuer's clock
 //	since      uint64   User.Since
@@ -111,7 +112,7 @@ func newSimpleTokens(member uint64, ttl time.Duration, cluster Members) *simpleT
 	}
 	var life [8]byte
 	_, _ = rand.Read(life[:]) // never fails
-	return &simpleTokens{ttl: ttl, cluster: cluster, member: member, life: binary.BigEndian.Uint64(life[:])}
+	return &simpleTokens{ttl: ttl, cluster: cluster, member: member, processID: binary.BigEndian.Uint64(life[:])}
 }
 
 // Issue implements Tokens.
@@ -122,7 +123,7 @@ func (t *simpleTokens) Issue(st *State, user string) (string, error) {
 	}
 	b := make([]byte, 0, tokenUser+len(user)+tokenSignature)
 	b = append(b, t.version())
-	for _, n := range [...]uint64{t.member, t.life, t.serial.Add(1), uint64(t.now().Unix()), a.Since} {
+	for _, n := range [...]uint64{t.member, t.processID, t.serial.Add(1), uint64(t.now().Unix()), a.Since} {
 		b = binary.BigEndian.AppendUint64(b, n)
 	}
 	b = append(b, user...)
@@ -138,7 +139,7 @@ func (t *simpleTokens) version() byte {
 	if t.cluster.HaveTokenKeys() {
 		return versionOwn
 	}
-	t.shared.Store(t.now().UnixNano())
+	t.lastSharedAt.Store(t.now().UnixNano())
 	return versionShared
 }
 
@@ -172,7 +173,7 @@ func (t *simpleTokens) accepts(version byte, now time.Time) bool {
 	case versionOwn:
 		return true // even if this member still issues versionShared
 	case versionShared:
-		return t.version() == versionShared || now.UnixNano()-t.shared.Load() <= int64(t.ttl)
+		return t.version() == versionShared || now.UnixNano()-t.lastSharedAt.Load() <= int64(t.ttl)
 	}
 	return false
 }
@@ -188,19 +189,18 @@ func (t *simpleTokens) Verify(st *State, token string) (Identity, bool) {
 	}
 	a := st.users[s.user]
 	if !t.accepts(s.version, now) || s.secret != st.secret || a == nil || a.Since != s.since ||
-		now.UnixNano()-s.used.Load() > int64(t.ttl) {
+		now.UnixNano()-s.lastUsed.Load() > int64(t.ttl) {
 		t.seen.forget(token)
 		return Identity{}, false
 	}
-	s.used.Store(now.UnixNano())
+	s.lastUsed.Store(now.UnixNano())
 	if !known {
-		t.seen.put(token, s, now, func(s *seenToken) bool { return now.UnixNano()-s.used.Load() <= int64(t.ttl) })
+		t.seen.put(token, s, now, func(s *seenToken) bool { return now.UnixNano()-s.lastUsed.Load() <= int64(t.ttl) })
 	}
 	return Identity{User: s.user, Revision: st.revision}, true
 }
 
-// parse verifies a token that is not cached. It returns nil if the signature is wrong, or if the
-// token's age is unknown because this process has had no contact with the issuer yet.
+// parse verifies a token that is not cached. It returns nil if the token cannot be verified.
 func (t *simpleTokens) parse(secret, token string) *seenToken {
 	b, err := base64.RawURLEncoding.DecodeString(token)
 	if err != nil || len(b) < tokenUser+tokenSignature || !t.accepts(b[0], t.now()) || secret == "" {
@@ -213,16 +213,18 @@ func (t *simpleTokens) parse(secret, token string) *seenToken {
 		return nil
 	}
 	field := func(i int) uint64 { return binary.BigEndian.Uint64(b[1+8*i:]) }
-	if field(0) == t.member && field(1) != t.life {
+	if field(0) == t.member && field(1) != t.processID {
 		return nil
 	}
+	// The token's age is measured on the issuer's clock. That clock is unknown until this process has had contact with
+	// the issuer.
 	theirs, met := t.cluster.TimeOf(field(0))
 	if !met {
 		return nil
 	}
 	age := theirs.Sub(time.Unix(int64(field(3)), 0))
 	s := &seenToken{secret: secret, version: b[0], user: string(signed[tokenUser:]), since: field(4)}
-	s.used.Store(t.now().Add(-age).UnixNano())
+	s.lastUsed.Store(t.now().Add(-age).UnixNano())
 	return s
 }
 

@@ -28,37 +28,37 @@ func mint(t *testing.T, spec string, c clock.Clock, files map[string][]byte) fun
 	t.Helper()
 	m, err := NewMint(TokenConfig{Spec: spec, SimpleTTL: time.Minute, Clock: c, ReadFile: reads(files)})
 	require.NoError(t, err)
-	return func(member uint64) Tokens { return m(member, ahead{clock: c}) }
+	return func(member uint64) Tokens { return m(member, fakeMembers{clock: c}) }
 }
 
-// ahead is a fake Members whose clocks are offset from one shared clock.
-type ahead struct {
+// fakeMembers implements Members. Its clocks are offset from one shared clock.
+type fakeMembers struct {
 	clock clock.Clock
 	by    map[uint64]time.Duration
-	// The field never is the ID of a member whose clock and keys are unknown.
-	never uint64
-	// The field first points to true if the cluster may contain members that support only versionShared.
-	first *bool
-	// renewed counts the key rotations. Members know the current and the previous key.
-	renewed int
+	// unknownID is the ID of a member whose clock and keys are unknown.
+	unknownID uint64
+	// upgrading points to true while the cluster may contain members that support only versionShared.
+	upgrading *bool
+	// rotations counts the key rotations. Members know the current and the previous key.
+	rotations int
 }
 
-func (a ahead) TimeOf(member uint64) (time.Time, bool) {
-	return a.clock.Now().Add(a.by[member]), member != a.never
+func (a fakeMembers) TimeOf(member uint64) (time.Time, bool) {
+	return a.clock.Now().Add(a.by[member]), member != a.unknownID
 }
 
-func (a ahead) TokenKeys(member uint64) [][]byte {
-	if member == a.never {
+func (a fakeMembers) TokenKeys(member uint64) [][]byte {
+	if member == a.unknownID {
 		return nil
 	}
 	var keys [][]byte
 	for i := range 2 {
-		keys = append(keys, fmt.Append(nil, "key ", a.renewed-i, " of ", member))
+		keys = append(keys, fmt.Append(nil, "key ", a.rotations-i, " of ", member))
 	}
 	return keys
 }
 
-func (a ahead) HaveTokenKeys() bool { return a.first == nil || !*a.first }
+func (a fakeMembers) HaveTokenKeys() bool { return a.upgrading == nil || !*a.upgrading }
 
 func reads(files map[string][]byte) func(string) ([]byte, error) {
 	return func(name string) ([]byte, error) {
@@ -174,7 +174,7 @@ func TestSimpleTokensAge(t *testing.T) {
 // their clocks differ.
 func TestSimpleTokensOfOtherTimes(t *testing.T) {
 	clk := clock.NewManual(begin)
-	times := ahead{clock: clk, by: map[uint64]time.Duration{1: -time.Hour, 2: time.Hour}, never: 9}
+	times := fakeMembers{clock: clk, by: map[uint64]time.Duration{1: -time.Hour, 2: time.Hour}, unknownID: 9}
 	m, err := NewMint(TokenConfig{Spec: "simple", SimpleTTL: time.Minute, Clock: clk})
 	require.NoError(t, err)
 	st := population(t).do(t, enable)
@@ -193,22 +193,22 @@ func TestSimpleTokensOfOtherTimes(t *testing.T) {
 			}
 		}
 	}
-	refuses(t, m(1, times), st, issued(t, m(9, ahead{clock: clk}), st, "alice"))
+	refuses(t, m(1, times), st, issued(t, m(9, fakeMembers{clock: clk}), st, "alice"))
 }
 
-// TestSimpleTokensOfBackups: a backup contains the secret of the auth table. Once all members have their own keys, that
-// secret cannot be used to forge tokens. Clients do not notice the switch to the members' keys.
+// TestSimpleTokensOfBackups checks that the secret in a backup cannot forge tokens once all members have their own
+// keys. Clients must not notice the switch to those keys.
 func TestSimpleTokensOfBackups(t *testing.T) {
 	clk, upgrading := clock.NewManual(begin), true
 	m, err := NewMint(TokenConfig{Spec: "simple", SimpleTTL: time.Minute, Clock: clk})
 	require.NoError(t, err)
 	st := population(t).do(t, enable)
-	members := ahead{clock: clk, first: &upgrading}
+	members := fakeMembers{clock: clk, upgrading: &upgrading}
 	first, second := m(1, members), m(2, members)
-	// stolen returns a token that is signed only with the secret, which any backup contains.
-	stolen := func() string { return issued(t, m(3, ahead{clock: clk, first: &upgrading}), st, "alice") }
+	// forge returns a token that is signed only with the secret, which any backup contains.
+	forge := func() string { return issued(t, m(3, fakeMembers{clock: clk, upgrading: &upgrading}), st, "alice") }
 
-	old, forged := issued(t, first, st, "alice"), stolen()
+	old, forged := issued(t, first, st, "alice"), forge()
 	knows(t, second, st, old, "alice")
 	knows(t, first, st, forged, "alice")
 
@@ -229,7 +229,7 @@ func TestSimpleTokensOfBackups(t *testing.T) {
 	own = issued(t, first, st, "alice")
 	upgrading = true // simulate a member that has not yet seen the upgrade finish
 	knows(t, m(5, members), st, own, "alice")
-	forged = stolen()
+	forged = forge()
 	upgrading = false
 	refuses(t, m(6, members), st, forged)
 
@@ -242,17 +242,17 @@ func TestSimpleTokensOfBackups(t *testing.T) {
 	refuses(t, first, st, base64.RawURLEncoding.EncodeToString(b))
 }
 
-// TestSimpleTokensOfOldKeys: after two key rotations, members refuse new tokens that are signed with the old key, so a
-// leaked key is soon useless. A token that is already in use at a member stays valid there.
+// TestSimpleTokensOfOldKeys checks that a leaked key is useless after two rotations: members refuse new tokens signed
+// with it. A token that is already in use at a member stays valid there.
 func TestSimpleTokensOfOldKeys(t *testing.T) {
 	clk := clock.NewManual(begin)
 	m, err := NewMint(TokenConfig{Spec: "simple", SimpleTTL: time.Minute, Clock: clk})
 	require.NoError(t, err)
 	st := population(t).do(t, enable)
-	maker := m(1, ahead{clock: clk})
+	maker := m(1, fakeMembers{clock: clk})
 	old := issued(t, maker, st, "alice")
-	knows(t, m(2, ahead{clock: clk, renewed: 1}), st, old, "alice")
-	refuses(t, m(2, ahead{clock: clk, renewed: 2}), st, old)
+	knows(t, m(2, fakeMembers{clock: clk, rotations: 1}), st, old, "alice")
+	refuses(t, m(2, fakeMembers{clock: clk, rotations: 2}), st, old)
 	knows(t, maker, st, old, "alice")
 }
 
@@ -347,7 +347,7 @@ func TestJWTs(t *testing.T) {
 				for range 2 { // the second call hits the cache
 					who, ok := v.Verify(after, alice)
 					require.True(t, ok)
-					require.Equal(t, identified(st, "alice"), who, "the identity keeps the token's revision")
+					require.Equal(t, identityOf(st, "alice"), who, "the identity keeps the token's revision")
 				}
 				refuses(t, v, st, alice[:len(alice)-4]+"AAAA")
 			}
