@@ -38,8 +38,8 @@ func (r *rig) drainCount(b *testing.B, s *Stream) (events int) {
 	}
 }
 
-// BenchmarkFanOut measures the CPU time to deliver one event to all watchers of a prefix. It covers the work
-// from Publish to the return of Next, without goroutine switches.
+// BenchmarkFanOut measures the CPU time to deliver one event to all watchers of a prefix. Publish and Next run on the
+// same goroutine.
 func BenchmarkFanOut(b *testing.B) {
 	for _, watchers := range []int{1, 100, 1000, 10_000} {
 		for _, perStream := range slices.Compact([]int{1, watchers}) {

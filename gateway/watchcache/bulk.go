@@ -45,13 +45,13 @@ func (h *Hub) viewOf(revision int64) (*view, error) {
 type bulk struct {
 	spans    []mvcc.Span
 	revision int64
-	// ready is set once the fields events and err are final.
+	// ready is set when loading has finished. The next three fields do not change afterwards.
 	ready  atomic.Bool
 	events keyedEvents
 	err    error
 	// large is set if the events are too large to keep in memory.
 	large bool
-	// touched is set if the hub has ended spans because of this revision. Hub.mu guards it.
+	// touched is set if the delete overlapped a watched span, so that the hub ended that span. Hub.mu guards it.
 	touched bool
 
 	// mu guards the fields below. No other lock is taken while it is held.
@@ -77,8 +77,8 @@ func (b *bulk) touches(key, end []byte) bool {
 	return false
 }
 
-// PublishBulk is like Publish, for a revision that contains a bulk delete. The given spans cover the deleted keys.
-// The given events do not include those deletions; the hub reads them from the Source.
+// PublishBulk is like Publish, for a revision that contains a bulk delete. The deleted keys are passed as spans instead
+// of events. The hub reads their events from the Source.
 func (h *Hub) PublishBulk(events []*mvccpb.Event, spans []mvcc.Span, revision int64) {
 	b := &bulk{spans: spans, revision: revision}
 	if h.watchers.Load() > 0 {
@@ -113,7 +113,7 @@ func (h *Hub) endBulkLocked(b *bulk) {
 		b.touched = true
 		h.index.remove(sp)
 		if idle := sp.finish(h.appended); len(idle) > 0 {
-			h.calls = append(h.calls, call{sp, idle, b.revision})
+			h.wakeUps = append(h.wakeUps, wakeUp{sp, idle, b.revision})
 		}
 	}
 	for _, sp := range h.index.exact {
@@ -124,8 +124,8 @@ func (h *Hub) endBulkLocked(b *bulk) {
 	}
 }
 
-// decide handles the bulk deletes at or below h.appended. It loads the events of those that affected a watcher,
-// and releases the views of the others.
+// decide settles each bulk delete that the hub has reached. If the delete affected a watcher, decide loads its events.
+// Otherwise it releases the delete's read view.
 func (h *Hub) decide() {
 	if !h.mustDecide.Load() {
 		return
@@ -170,8 +170,7 @@ func (b *bulk) releaseViewLocked() {
 	}
 }
 
-// load starts loading the events of b, unless loading has already begun. If s is not nil, it is woken when
-// the events are loaded.
+// load starts to load the events of b, at most once. A non-nil s is woken when loading finishes.
 func (h *Hub) load(b *bulk, s *Stream) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -185,7 +184,7 @@ func (h *Hub) load(b *bulk, s *Stream) {
 		return
 	}
 	b.loading = true
-	if !h.resources.begin(func(ctx context.Context) { h.loadNow(ctx, b) }) {
+	if !h.resources.startLoad(func(ctx context.Context) { h.loadNow(ctx, b) }) {
 		b.loading = false // the hub is being closed
 		b.releaseViewLocked()
 	}
@@ -249,15 +248,15 @@ func bulkOf(seg *segment, batches []batch) *bulk {
 	return seg.bulk
 }
 
-// readBulk adds the events of b that w wants to the stream's next delivery (the chunk). ok is false if w must
-// wait for the next chunk, or for the events to be loaded.
+// readBulk adds b's events for w to the next delivery. ok is false if w must wait, either for a later delivery or for
+// the events to be loaded.
 func (s *Stream) readBulk(w *Watcher, b *bulk) (ok bool, err error) {
 	switch {
 	case s.fullAt(b.revision, 0):
 		return false, nil
 	case !b.ready.Load():
 		if len(s.events) == 0 {
-			w.waits, s.waits = b, true
+			w.awaitedBulk, s.hasWaiters = b, true
 			s.hub.load(b, s)
 		}
 		return false, nil
@@ -280,8 +279,8 @@ func (s *Stream) readBulk(w *Watcher, b *bulk) (ok bool, err error) {
 
 // isWaiting reports whether w is waiting for events to be loaded.
 func (w *Watcher) isWaiting() bool {
-	if w.waits != nil && w.waits.ready.Load() {
-		w.waits = nil
+	if w.awaitedBulk != nil && w.awaitedBulk.ready.Load() {
+		w.awaitedBulk = nil
 	}
-	return w.waits != nil
+	return w.awaitedBulk != nil
 }

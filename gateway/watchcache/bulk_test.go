@@ -9,15 +9,14 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// deleteAll deletes the given keys and puts one other key (the parameter rest), all at one revision. It publishes that
-// revision as a bulk delete, so only the put is passed as an event.
-func (r *rig) deleteAll(rest string, keys ...string) {
+// deleteAll deletes keys and puts putKey, all at one revision. It publishes that revision as a bulk delete.
+func (r *rig) deleteAll(putKey string, keys ...string) {
 	r.t.Helper()
 	var changes []change
 	for _, k := range keys {
 		changes = append(changes, change{key: k})
 	}
-	events := r.store.apply(append(changes, change{rest, "put"})...)
+	events := r.store.apply(append(changes, change{putKey, "put"})...)
 	spans := []mvcc.Span{{Key: []byte(keys[0]), End: []byte(keys[len(keys)-1] + "\x00")}}
 	r.hub.PublishBulk([]*mvccpb.Event{events[len(events)-1]}, spans, r.store.Revision())
 }
@@ -33,8 +32,8 @@ func (r *rig) await(s *Stream, n int) []string {
 	return got
 }
 
-// TestBulk checks that watchers of bulk-deleted keys receive the events in order, even if the revision is
-// compacted at once. Other watchers on the same stream do not wait for these events to be loaded.
+// TestBulk checks that the events of a bulk delete arrive in order, even if their revision is compacted at once.
+// Loading the events must not delay the stream's other watchers.
 func TestBulk(t *testing.T) {
 	r := newRig(t, Config{MaxStoreReads: 1})
 	r.put("a=1 b=1 c=1 d=1")
@@ -66,7 +65,7 @@ func TestBulk(t *testing.T) {
 	require.Zero(t, r.store.views.Load())
 }
 
-// TestBulkOfNobody checks that if no watcher wants the events of a bulk delete, they are not read, and the hub releases
+// TestBulkOfNobody checks that the hub does not load the events of an unwatched bulk delete. The hub must also release
 // its read view of the store.
 func TestBulkOfNobody(t *testing.T) {
 	r := newRig(t, Config{})
@@ -107,8 +106,8 @@ func TestBulkBesideClose(t *testing.T) {
 	require.Zero(t, r.store.views.Load())
 }
 
-// TestLargeRevisions checks that each watcher reads a revision that is too large for memory from the store,
-// in chunks. This applies both to bulk deletes and to past revisions.
+// TestLargeRevisions checks revisions that are too large for memory: watchers read them from the store in chunks. It
+// covers a bulk delete and a past revision.
 func TestLargeRevisions(t *testing.T) {
 	r := newRig(t, Config{ChunkEvents: 2, MaxRevisionBytes: 3 * eventOverhead, MaxStoreReads: 1})
 	r.put("a=1 b=1 c=1 d=1 e=1")

@@ -8,19 +8,18 @@ import (
 	"go.etcd.io/etcd/api/v3/mvccpb"
 )
 
-// catchUp reads the next chunk of events for a watcher that is behind. If the watcher has then caught up, it joins
-// its span. catchUp returns the revision up to which the watcher has received everything. If a compaction has ended
-// the watch, it returns the compacted revision instead.
+// catchUp reads the next chunk of events for a watcher that is behind. It returns the revision that the watcher has
+// reached, or the compacted revision if a compaction has ended the watch.
 func (s *Stream) catchUp(ctx context.Context, w *Watcher) (revision, compacted int64, err error) {
 	h := s.hub
 	// As in etcd, a watch that begins below the compacted revision is refused, even if the window could
 	// still serve it. A watch that is already running is not affected.
-	if !w.begun {
+	if !w.started {
 		if compacted = h.source.Compacted(); w.next < compacted {
 			s.Remove(w)
 			return 0, compacted, nil
 		}
-		w.begun = true
+		w.started = true
 	}
 	if s.maybeJoin(w) {
 		return 0, 0, nil
@@ -30,28 +29,28 @@ func (s *Stream) catchUp(ctx context.Context, w *Watcher) (revision, compacted i
 		h.caughtUpHistory.Add(1)
 		p, inWindow = h.window.find(w.next)
 		if !inWindow || len(s.events) > 0 {
-			return s.caughtUp(w), 0, nil
+			return s.finishStep(w), 0, nil
 		}
 	}
 	if !inWindow {
 		h.caughtUpStore.Add(1)
 		if err := s.readStore(ctx, w); err != nil {
-			return s.failed(ctx, w, err)
+			return s.handleReadError(ctx, w, err)
 		}
 		p, inWindow = h.window.find(w.next)
 	}
 	if inWindow {
 		h.caughtUpWindow.Add(1)
 		if err := s.readWindow(w, p); err != nil {
-			return s.failed(ctx, w, err)
+			return s.handleReadError(ctx, w, err)
 		}
 	}
-	return s.caughtUp(w), 0, nil
+	return s.finishStep(w), 0, nil
 }
 
-// failed handles an error from reading events for w. If w's next revision is compacted, only w is ended. Otherwise
-// the method returns err, which ends the stream.
-func (s *Stream) failed(ctx context.Context, w *Watcher, err error) (revision, compacted int64, _ error) {
+// handleReadError handles a failed read for w. If w's next revision is compacted, it removes w and the stream
+// continues. Otherwise it returns err, which ends the stream.
+func (s *Stream) handleReadError(ctx context.Context, w *Watcher, err error) (revision, compacted int64, _ error) {
 	if compacted = s.hub.source.Compacted(); ctx.Err() == nil && w.next < compacted {
 		s.dropEvents()
 		s.Remove(w)
@@ -60,12 +59,12 @@ func (s *Stream) failed(ctx context.Context, w *Watcher, err error) (revision, c
 	return 0, 0, err
 }
 
-// caughtUp finishes a catch-up step: w joins its span, or is queued for another step. It returns
-// the revision up to which w has received everything.
-func (s *Stream) caughtUp(w *Watcher) (revision int64) {
+// finishStep ends a catch-up step: w joins its span, or is queued for another step. It returns the revision up to which
+// w has received everything.
+func (s *Stream) finishStep(w *Watcher) (revision int64) {
 	revision = w.next - 1
 	if !s.maybeJoin(w) {
-		s.again = append(s.again, w)
+		s.nextWork = append(s.nextWork, w)
 	}
 	return revision
 }
@@ -79,11 +78,10 @@ func (s *Stream) maybeJoin(w *Watcher) bool {
 	return true
 }
 
-// fullAt reports whether an event at revision must wait for the next chunk, because the current chunk is full. The
-// argument last is the revision of the preceding event. An event of that same revision never waits, because a
-// revision is never split.
-func (s *Stream) fullAt(revision, last int64) bool {
-	return revision != last && (len(s.events) >= s.hub.cfg.ChunkEvents || s.bytes >= s.hub.cfg.ChunkBytes)
+// fullAt reports whether the current chunk is too full for an event at revision.
+func (s *Stream) fullAt(revision, prevRevision int64) bool {
+	// A revision is never split, so an event always fits if the preceding event has the same revision.
+	return revision != prevRevision && (len(s.events) >= s.hub.cfg.ChunkEvents || s.bytes >= s.hub.cfg.ChunkBytes)
 }
 
 // give adds e to the chunk if w wants it, and reports whether it did.
@@ -99,8 +97,8 @@ func (s *Stream) give(w *Watcher, e *Event) bool {
 	return true
 }
 
-// herd is the number of lagging watchers at which it pays to sort a segment's events by key, so
-// that each watcher need not scan them all.
+// herd is the number of lagging watchers at which it pays to sort a segment's events by key. Sorting saves each watcher
+// a scan of the whole segment.
 const herd = 16
 
 // readWindow fills the rest of the chunk from the window.
@@ -162,8 +160,8 @@ func (s *Stream) readWindow(w *Watcher, p position) error {
 	}
 }
 
-// readHistory fills the chunk from the history of the resource that contains all of w's keys. If no
-// such history reaches back far enough, it does nothing and returns false.
+// readHistory fills the chunk from the history of w's resource. It returns false if w's keys are not all in one
+// resource, or if the history cannot supply w's next revision.
 func (s *Stream) readHistory(w *Watcher) bool {
 	h := s.hub
 	r := h.resources.ofWatch(w)

@@ -34,45 +34,45 @@ var (
 	equalityOps  = flag.Int("equality.ops", 1000, "how many writes TestEquality makes")
 )
 
-// both is a member that publishes to two hubs. One hub (cached) keeps as much in memory as fits. The other
-// (plain) keeps almost nothing.
-type both struct {
-	t             *testing.T
-	rng           *rand.Rand
-	m             *member.Member
-	cached, plain *watchcache.Hub
-	reg           *prometheus.Registry
-	// The reader named through uses the cache. The reader named store bypasses it.
-	through, store evaluate.Reader
-	paths          []string
-	revision       int64
-	reads, watches atomic.Int64
-	events         int64
+// hubPair is a member that publishes to two hubs, for comparing their answers.
+type hubPair struct {
+	t      *testing.T
+	rng    *rand.Rand
+	m      *member.Member
+	cached *watchcache.Hub // keeps as much in memory as fits
+	plain  *watchcache.Hub // keeps almost nothing in memory
+	reg    *prometheus.Registry
+	// cachedReader uses the cache, and storeReader bypasses it.
+	cachedReader, storeReader evaluate.Reader
+	paths                     []string
+	revision                  int64
+	reads, watches            atomic.Int64
+	events                    int64
 }
 
 // Publish implements revline.Sink.
-func (b *both) Publish(events []*mvccpb.Event, revision int64) {
+func (b *hubPair) Publish(events []*mvccpb.Event, revision int64) {
 	b.plain.Publish(slices.Clone(events), revision)
 	b.cached.Publish(events, revision)
 }
 
 // PublishBulk implements revline.Sink.
-func (b *both) PublishBulk(events []*mvccpb.Event, spans []mvcc.Span, revision int64) {
+func (b *hubPair) PublishBulk(events []*mvccpb.Event, spans []mvcc.Span, revision int64) {
 	b.plain.PublishBulk(slices.Clone(events), spans, revision)
 	b.cached.PublishBulk(events, spans, revision)
 }
 
 // Restored implements revline.Sink.
-func (b *both) Restored(revision int64) {
+func (b *hubPair) Restored(revision int64) {
 	b.plain.Restored(revision)
 	b.cached.Restored(revision)
 }
 
-func newBoth(t *testing.T, rng *rand.Rand, limits watchcache.Config) *both {
+func newHubPair(t *testing.T, rng *rand.Rand, limits watchcache.Config) *hubPair {
 	t.Helper()
 	routes, err := route.Parse(route.DefaultResourceGroups, route.DefaultEtcdPrefix)
 	require.NoError(t, err)
-	b := &both{t: t, rng: rng, reg: prometheus.NewRegistry(), revision: 1}
+	b := &hubPair{t: t, rng: rng, reg: prometheus.NewRegistry(), revision: 1}
 	limits.Resources, limits.Registerer = route.Prefix(route.DefaultEtcdPrefix), b.reg
 	b.cached = watchcache.NewHub(limits)
 	b.plain = watchcache.NewHub(watchcache.Config{WindowBytes: 1, WindowEvents: 1, PreloadRevisions: -1})
@@ -81,8 +81,8 @@ func newBoth(t *testing.T, rng *rand.Rand, limits watchcache.Config) *both {
 		Routes: routes, CacheBytes: 1 << 20, Logger: slog.New(slog.DiscardHandler), Events: b,
 		Formats: group.NewestFormats, MaxListed: 3,
 		Through: func(r evaluate.Reader) evaluate.Reader {
-			b.store, b.through = r, b.cached.Through(r)
-			return b.through
+			b.storeReader, b.cachedReader = r, b.cached.Through(r)
+			return b.cachedReader
 		},
 	})
 	require.NoError(t, err)
@@ -97,7 +97,7 @@ func newBoth(t *testing.T, rng *rand.Rand, limits watchcache.Config) *both {
 	return b
 }
 
-func (b *both) close() {
+func (b *hubPair) close() {
 	b.cached.Close()
 	b.plain.Close()
 	require.NoError(b.t, b.m.Close())
@@ -110,10 +110,10 @@ func key(rng *rand.Rand, path string) []byte {
 	return fmt.Appendf(nil, "%sns%d/%c", path, rng.IntN(3), 'a'+rng.IntN(20))
 }
 
-func (b *both) path(rng *rand.Rand) string { return b.paths[rng.IntN(len(b.paths))] }
+func (b *hubPair) path(rng *rand.Rand) string { return b.paths[rng.IntN(len(b.paths))] }
 
 // write makes a random change to one key or to several keys.
-func (b *both) write() {
+func (b *hubPair) write() {
 	put := func() evaluate.Op {
 		return &evaluate.Put{Key: key(b.rng, b.path(b.rng)), Value: fmt.Append(nil, b.rng.Int32())}
 	}
@@ -148,7 +148,7 @@ func (b *both) write() {
 }
 
 // span returns a random range: one key, a resource, a part of a resource, or several resources.
-func (b *both) span(rng *rand.Rand) (start, end []byte) {
+func (b *hubPair) span(rng *rand.Rand) (start, end []byte) {
 	path := b.path(rng)
 	switch n := rng.IntN(13); {
 	case n < 3:
@@ -176,7 +176,7 @@ func (b *both) span(rng *rand.Rand) (start, end []byte) {
 	}
 }
 
-func (b *both) request(rng *rand.Rand, head int64) *evaluate.Range {
+func (b *hubPair) request(rng *rand.Rand, head int64) *evaluate.Range {
 	r := &evaluate.Range{}
 	r.Key, r.End = b.span(rng)
 	if rng.IntN(3) == 0 {
@@ -196,7 +196,7 @@ func (b *both) request(rng *rand.Rand, head int64) *evaluate.Range {
 }
 
 // compareRead runs a random read at revision head with and without the cache, and compares the results.
-func (b *both) compareRead(rng *rand.Rand, head int64) error {
+func (b *hubPair) compareRead(rng *rand.Rand, head int64) error {
 	r := b.request(rng, head)
 	answer := func(reader evaluate.Reader) (evaluate.Result, error) {
 		if r.SortTarget == evaluate.SortByKey && r.SortOrder != evaluate.SortDescend && r.MinMod+r.MaxCreate == 0 && rng.IntN(2) == 0 {
@@ -206,11 +206,11 @@ func (b *both) compareRead(rng *rand.Rand, head int64) error {
 		}
 		return evaluate.Read(context.Background(), reader, head, r)
 	}
-	compacted := b.store.Compacted()
-	got, err := answer(b.through)
-	want, wantErr := answer(b.store)
+	compacted := b.storeReader.Compacted()
+	got, err := answer(b.cachedReader)
+	want, wantErr := answer(b.storeReader)
 	b.reads.Add(1)
-	if errors.Is(err, mvcc.ErrCompacted) != errors.Is(wantErr, mvcc.ErrCompacted) && b.store.Compacted() != compacted {
+	if errors.Is(err, mvcc.ErrCompacted) != errors.Is(wantErr, mvcc.ErrCompacted) && b.storeReader.Compacted() != compacted {
 		return nil // The revision was compacted between the two reads.
 	}
 	if fmt.Sprint(err) != fmt.Sprint(wantErr) {
@@ -229,7 +229,7 @@ func (b *both) compareRead(rng *rand.Rand, head int64) error {
 }
 
 // compareWatch runs the same random watch at both hubs, and compares the events.
-func (b *both) compareWatch() {
+func (b *hubPair) compareWatch() {
 	watch := watchcache.Watch{Start: max(1, b.revision-b.rng.Int64N(min(b.revision, []int64{20, 300, 3000}[b.rng.IntN(3)])))}
 	watch.Key, watch.End = b.span(b.rng)
 	if len(watch.End) > 1 && string(watch.Key) >= string(watch.End) {
@@ -244,7 +244,7 @@ func (b *both) compareWatch() {
 }
 
 // follow returns everything that a watch receives up to the current revision.
-func (b *both) follow(hub *watchcache.Hub, watch watchcache.Watch) (out []string) {
+func (b *hubPair) follow(hub *watchcache.Hub, watch watchcache.Watch) (out []string) {
 	s := hub.NewStream()
 	defer s.Close()
 	_, _, err := s.Add(watch)
@@ -276,7 +276,7 @@ func (b *both) follow(hub *watchcache.Hub, watch watchcache.Watch) (out []string
 }
 
 // counted returns the sum of a metric.
-func (b *both) counted(name string) (n float64) {
+func (b *hubPair) counted(name string) (n float64) {
 	families, err := b.reg.Gather()
 	require.NoError(b.t, err)
 	for _, f := range families {
@@ -302,7 +302,7 @@ func TestEquality(t *testing.T) {
 		"some":  {HistorySizes: map[string]int{"/registry/pods/": 0, "/registry/events/": 5, "/registry/leases/": 2000}},
 	} {
 		t.Run(name, func(t *testing.T) {
-			b := newBoth(t, rand.New(rand.NewPCG(seed, 1)), limits)
+			b := newHubPair(t, rand.New(rand.NewPCG(seed, 1)), limits)
 			defer b.close()
 			var stop atomic.Bool
 			var readers sync.WaitGroup
@@ -346,10 +346,9 @@ func TestEquality(t *testing.T) {
 	}
 }
 
-// TestLargeResource checks that a resource that is listed repeatedly is kept in memory, unless it is or becomes
-// large.
+// TestLargeResource checks that repeated lists bring a resource into memory, but only while the resource is small.
 func TestLargeResource(t *testing.T) {
-	b := newBoth(t, rand.New(rand.NewPCG(1, 1)), watchcache.Config{MaxBytes: 800_000})
+	b := newHubPair(t, rand.New(rand.NewPCG(1, 1)), watchcache.Config{MaxBytes: 800_000})
 	defer b.close()
 	fill := func(path string, n int) {
 		for i := range n {
@@ -363,7 +362,7 @@ func TestLargeResource(t *testing.T) {
 		for _, path := range []string{large, small} {
 			end := []byte(path)
 			end[len(end)-1]++
-			_, err := evaluate.Read(t.Context(), b.through, b.m.Closed(), &evaluate.Range{Key: []byte(path), End: end})
+			_, err := evaluate.Read(t.Context(), b.cachedReader, b.m.Closed(), &evaluate.Range{Key: []byte(path), End: end})
 			require.NoError(t, err)
 		}
 		return b.counted("pebbledash_watchcache_resource_objects") == n
@@ -380,7 +379,7 @@ func TestLargeResource(t *testing.T) {
 
 // TestListedOnce checks that one list of a resource does not bring its objects into memory, however it is read.
 func TestListedOnce(t *testing.T) {
-	b := newBoth(t, rand.New(rand.NewPCG(1, 1)), watchcache.Config{})
+	b := newHubPair(t, rand.New(rand.NewPCG(1, 1)), watchcache.Config{})
 	defer b.close()
 	const path = "/registry/pods/"
 	_, err := b.m.Do(t.Context(), &evaluate.Put{Key: []byte(path + "default/a"), Value: make([]byte, 1000)}, member.TableVersion{})

@@ -17,17 +17,17 @@ const eventOverhead = 200
 type Event struct {
 	plain    plainEvent
 	revision int64
-	// wire is the encoded event without PrevKv. The field plain shares its memory.
+	// wire is the encoded event without PrevKv. The key and value in plain.Kv point into it.
 	wire []byte
 	// bytes is the approximate memory of the event.
 	bytes int
 	// single is set if the event is not shared, because it was read for a single watcher.
 	single bool
 
-	// prev is the key's previous version, if it is known. It is cleared when the field full is set.
+	// prev is the key's previous version, if known. It is cleared when wireWithPrev is set.
 	prev atomic.Pointer[mvccpb.KeyValue]
-	// full caches the encoded event with PrevKv. It points to the field wire if the key did not exist before.
-	full atomic.Pointer[[]byte]
+	// wireWithPrev caches the encoded event with PrevKv. If the key did not exist before, it points to Event.wire.
+	wireWithPrev atomic.Pointer[[]byte]
 	// attached is the number of bytes that Hub.attachments has counted for this event. attachments.mu guards it.
 	attached int64
 }
@@ -66,28 +66,27 @@ func (e *Event) creates() bool {
 	return e.plain.Type == mvccpb.Event_PUT && e.plain.Kv.CreateRevision == e.plain.Kv.ModRevision
 }
 
-// previousLocks is the number of locks for reading previous values, and so limits the concurrent reads.
-// Watchers that want the same value share one read.
+// previousLocks is the number of locks in Hub.previousMu. It limits the concurrent reads of previous values.
 const previousLocks = 64
 
-// WithPrevious is like Event.Wire, but includes PrevKv if the key existed before and its previous value has
-// not been compacted. If the hub has not cached the previous value, it is read from the store, once for all
-// watchers.
+// WithPrevious is like Event.Wire, but includes PrevKv. PrevKv is omitted if the key is new or its previous value is
+// compacted. WithPrevious may read from the store.
 func (h *Hub) WithPrevious(e *Event) ([]byte, error) {
 	// NB: check for compaction even if the value is cached. The answer must not depend on the state
 	// of the cache.
 	if e.creates() || e.revision-1 < h.source.Compacted() {
 		return e.wire, nil
 	}
-	if full := e.full.Load(); full != nil {
+	if full := e.wireWithPrev.Load(); full != nil {
 		return *full, nil
 	}
 	prev := e.prev.Load()
 	if prev == nil {
+		// The lock lets all watchers of e share one read from the store.
 		mu := &h.previousMu[e.revision%previousLocks]
 		mu.Lock()
 		defer mu.Unlock()
-		if full := e.full.Load(); full != nil {
+		if full := e.wireWithPrev.Load(); full != nil {
 			return *full, nil
 		}
 		var err error
@@ -96,7 +95,7 @@ func (h *Hub) WithPrevious(e *Event) ([]byte, error) {
 		}
 	}
 	if prev == noPrevious {
-		e.full.Store(&e.wire)
+		e.wireWithPrev.Store(&e.wire)
 		return e.wire, nil
 	}
 	full := pbencode.WithPrevious(e.wire, prev)

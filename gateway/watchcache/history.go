@@ -10,12 +10,13 @@ import (
 // flood the window with events.
 type history struct {
 	maxEvents int
-	// total and allEvents point to counters that all resources share. total counts the bytes of all histories,
-	// objects and attached previous values. allEvents counts only those of the histories.
-	total, allEvents *atomic.Int64
+	// total points to the bytes of all histories, objects and attached previous values.
+	total *atomic.Int64
+	// historyTotal points to the bytes of all histories.
+	historyTotal *atomic.Int64
 
-	// mu guards the fields below; end and bytes may also be loaded without it. It is held only
-	// briefly, and no other lock is taken meanwhile.
+	// mu guards the fields below, but the atomic ones may be read without it. It is held only briefly, and no other
+	// lock is taken meanwhile.
 	mu sync.Mutex
 	// events[head:] are the retained events. Each has a sequence number: first, first+1 and so on.
 	events []*Event
@@ -23,8 +24,10 @@ type history struct {
 	first  int64
 	// Invariant: the history has every event with a revision above start.
 	start int64
-	// end is the sequence number of the next event. bytes is the memory that the retained events use.
-	end, bytes atomic.Int64
+	// end is the sequence number of the next event.
+	end atomic.Int64
+	// bytes is the memory that the retained events use.
+	bytes atomic.Int64
 }
 
 // add appends events, and drops old ones if there are too many. Only the publisher calls it.
@@ -49,7 +52,7 @@ func (h *history) shrink() bool {
 func (h *history) growLocked(delta int64) {
 	h.bytes.Add(delta)
 	h.total.Add(delta)
-	h.allEvents.Add(delta)
+	h.historyTotal.Add(delta)
 }
 
 func bytesOf(events []*Event) (n int64) {
@@ -85,8 +88,7 @@ func (h *history) reset(revision int64) {
 	h.start = revision
 }
 
-// prepend adds older events, whose revisions are in (base, to], to the front. If the history has already dropped later
-// events, prepend does nothing, because it would leave a gap.
+// prepend adds the events of the revisions (base, to] to the front of the history, unless that would leave a gap.
 func (h *history) prepend(base, to int64, events []*Event) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -112,27 +114,25 @@ func (h *history) fromLocked(revision int64) (at int, ok bool) {
 	return h.head + sort.Search(len(rest), func(i int) bool { return rest[i].revision >= revision }), true
 }
 
-// read appends to the given slice the first n events at or above revision, or all of them if there are fewer. ok is
-// false if some of them have been dropped.
-func (h *history) read(revision int64, n int, to []*Event) (events []*Event, ok bool) {
+// read appends up to n events to dst, starting at revision. ok is false if the history no longer reaches back that far.
+func (h *history) read(revision int64, n int, dst []*Event) (events []*Event, ok bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	at, ok := h.fromLocked(revision)
 	if !ok {
-		return to, false
+		return dst, false
 	}
-	return append(to, h.events[at:min(at+n, len(h.events))]...), true
+	return append(dst, h.events[at:min(at+n, len(h.events))]...), true
 }
 
-// since appends events to the given slice, starting with the event that has the given sequence number. ok is false if
-// some of them have been dropped.
-func (h *history) since(number int64, to []*Event) (events []*Event, ok bool) {
+// readFromSeq appends events to dst, starting at sequence number seq. ok is false if that event has been dropped.
+func (h *history) readFromSeq(seq int64, dst []*Event) (events []*Event, ok bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if number < h.first {
-		return to, false
+	if seq < h.first {
+		return dst, false
 	}
-	return append(to, h.events[h.head+int(number-h.first):]...), true
+	return append(dst, h.events[h.head+int(seq-h.first):]...), true
 }
 
 // numberAfter returns the sequence number of the first event above revision. ok is false if it may have been dropped.

@@ -26,7 +26,7 @@ func revisionsOf(events []*Event) (revisions []int64) {
 
 func TestHistory(t *testing.T) {
 	var total atomic.Int64
-	h := &history{maxEvents: 5, start: 10, total: &total, allEvents: new(atomic.Int64)}
+	h := &history{maxEvents: 5, start: 10, total: &total, historyTotal: new(atomic.Int64)}
 	read := func(from int64) []int64 {
 		events, ok := h.read(from, 100, nil)
 		if !ok {
@@ -50,17 +50,17 @@ func TestHistory(t *testing.T) {
 	require.Equal(t, []int64{14, 15, 16, 17}, read(14))
 	number, ok := h.numberAfter(14)
 	require.True(t, ok)
-	events, ok := h.since(number, nil)
+	events, ok := h.readFromSeq(number, nil)
 	require.True(t, ok)
 	require.Equal(t, []int64{15, 16, 17}, revisionsOf(events))
 	_, ok = h.numberAfter(12)
 	require.False(t, ok)
-	_, ok = h.since(h.oldest()-1, nil)
+	_, ok = h.readFromSeq(h.oldest()-1, nil)
 	require.False(t, ok)
 	require.Equal(t, h.end.Load(), h.oldest()+5)
 
 	// Older events from the store are prepended, as many as fit.
-	full := &history{maxEvents: 4, start: 10, total: new(atomic.Int64), allEvents: new(atomic.Int64)}
+	full := &history{maxEvents: 4, start: 10, total: new(atomic.Int64), historyTotal: new(atomic.Int64)}
 	full.add(changesAt(11, 12))
 	full.prepend(5, 9, changesAt(6, 8, 9))
 	require.EqualValues(t, 10, full.start, "prepend must not leave a gap at revision 10")

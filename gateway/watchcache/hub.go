@@ -12,22 +12,24 @@ import (
 
 // Source is the store as the hub sees it. All methods may be called concurrently.
 type Source interface {
-	// Revision returns the highest revision that may be shown to clients. Closed returns the highest
-	// revision up to which every change can be read. Compacted returns the compacted revision, or 0.
+	// Revision returns the highest revision that may be shown to clients.
 	Revision() int64
+	// Closed returns the highest revision up to which every change can be read.
 	Closed() int64
+	// Compacted returns the compacted revision, or 0.
 	Compacted() int64
 	// Bytes returns the total size of all versions of all keys.
 	Bytes() int64
-	// Changes calls fn for every change of [key, end) in the revisions [from, to], in order and
-	// without PrevKv. It stops at fn's first error and returns it. It reads one consistent view,
-	// and fails if from is below the compacted revision. fn may keep the events.
+	// Changes calls fn for every change of [key, end) in the revisions [from, to], in order. The events come from one
+	// consistent view and have no PrevKv. fn may keep them.
+	//
+	// Changes returns fn's first error. It also fails if the first revision is below the compacted revision.
 	Changes(ctx context.Context, key, end []byte, from, to int64, fn func(*mvccpb.Event) error) error
 	// Previous returns a key as it was just before revision rev, or nil if it did not exist. It may
 	// fail if rev-1 is compacted.
 	Previous(key []byte, rev int64) (*mvccpb.KeyValue, error)
-	// ChangesAt pins a view of one revision's changes, or fails if the revision is compacted. Calling each() iterates
-	// over the changes, as Changes does. Calling done() releases the view.
+	// ChangesAt pins a view of one revision's changes, or fails if the revision is compacted. It returns two functions:
+	// the first iterates like Changes, and the second releases the view.
 	ChangesAt(revision int64) (each func(ctx context.Context, fn func(*mvccpb.Event) error) error, done func(), err error)
 }
 
@@ -35,29 +37,28 @@ type Source interface {
 type Config struct {
 	// Registerer, if set, registers the metrics.
 	Registerer prometheus.Registerer
-	// WindowBytes and WindowEvents limit the window. The defaults are 64 MiB and 100,000. For a small store the
-	// window is smaller; see the type recent.
+	// WindowBytes and WindowEvents limit the window of recent events. The defaults are 64 MiB and 100,000. A small
+	// store gets a smaller window; see recentLimit.
 	WindowBytes, WindowEvents int64
-	// PreloadRevisions is the number of past revisions that Start reads into the window, up to an eighth of
-	// WindowBytes. This keeps the watchers that reconnect after a restart from all reading the store. The default is
-	// 10,000; a negative value disables preloading.
+	// PreloadRevisions is the number of past revisions that Start reads into the window. They fill at most an eighth of
+	// WindowBytes. The default is 10,000; a negative value disables preloading.
 	PreloadRevisions int64
-	// PreviousBytes limits the memory of the recent versions that are kept to serve as PrevKv for the next change of
-	// their key. Most of them are in the window anyway. The default is 16 MiB. For a small store the limit is lower.
+	// PreviousBytes limits the cache of recently written versions, which supplies PrevKv. Most of these versions share
+	// their memory with the window. The default is 16 MiB. A small store gets a lower limit.
 	PreviousBytes int
 	// Resources, if set, groups keys into resources. Each resource has its own history, and its
 	// objects are cached if it is listed repeatedly.
 	Resources Resources
-	// HistoryEvents limits the number of events in each resource's history. The default is 10,000; a negative
-	// value disables the cache of resources. HistorySizes overrides the limit for individual resource paths. A
-	// size of 0 there disables the cache for that resource.
+	// HistoryEvents limits the number of events in each resource's history. The default is 10,000; a negative value
+	// disables the cache of resources.
 	HistoryEvents int
-	HistorySizes  map[string]int
+	// HistorySizes overrides HistoryEvents by resource path. A size of 0 disables the cache for that resource.
+	HistorySizes map[string]int
 	// MaxBytes limits all histories, objects and attached previous values together. Previous values take at
 	// most a quarter. The default is 256 MiB. For a small store, fewer events and previous values are kept.
 	MaxBytes int64
-	// MaxPendingEvents limits the number of events in the log of a span. A revision with more events is read
-	// from the window. The default is 1024.
+	// MaxPendingEvents limits the number of events in a span's log. If one revision exceeds the limit, watchers read it
+	// from the window instead. The default is 1024.
 	MaxPendingEvents int
 	// MaxWatchers limits the watchers of all streams. The default is 1,000,000.
 	MaxWatchers int64
@@ -67,11 +68,11 @@ type Config struct {
 	// ChunkEvents and ChunkBytes limit a chunk: the events that one call of Stream.Next returns. A revision
 	// is never split, even if it exceeds these limits. The defaults are 1000 and 1 MiB.
 	ChunkEvents, ChunkBytes int
-	// ChunkRevisions limits one catch-up step of a watcher that is behind. A step reads at most this many revisions
-	// from the store, or scans roughly this many events in the window. The default is 10,000.
+	// ChunkRevisions limits the work of one catch-up step: the revisions read from the store, or roughly the events
+	// scanned in the window. The default is 10,000.
 	ChunkRevisions int64
-	// MaxRevisionBytes limits the events of one revision that are loaded from the store at once.
-	// Stream.Each delivers a larger revision in parts. The default is 16 MiB.
+	// MaxRevisionBytes is the size of the largest revision that is loaded from the store in one piece. Stream.Each
+	// delivers larger revisions in parts. The default is 16 MiB.
 	MaxRevisionBytes int
 }
 
@@ -119,16 +120,16 @@ type Hub struct {
 	cfg    Config
 	source Source // set by Start
 	window window
-	recent recent
+	recent recentLimit
 	// resources holds the histories and objects, which outlast the window.
 	resources resources
 
-	// fanned is the revision up to which all watchers with new events have been queued on their streams
-	// (invariant 4 in doc.go). It is written only while mu is held.
+	// fanned is the last revision that has been fanned out: each watcher with new events up to it has been queued on
+	// its stream. See invariant 4 in doc.go. Writers must hold mu.
 	fanned atomic.Int64
-	// asleep is set while the hub's goroutine waits on the channel wake, which has a buffer of one.
+	// asleep is set while the hub's goroutine waits for a wake-up.
 	asleep atomic.Bool
-	wake   chan struct{}
+	wake   chan struct{} // has a buffer of one
 	stop   chan struct{}
 	done   chan struct{} // closed when the goroutine has ended
 	close  sync.Once
@@ -142,51 +143,52 @@ type Hub struct {
 
 	counts
 
-	// undecided holds the bulk deletes that Hub.decide has not handled yet. undecidedMu guards it, and no other lock
-	// is taken while it is held. mustDecide is set after each addition.
+	// undecidedMu guards undecided. No other lock is taken while it is held.
 	undecidedMu sync.Mutex
-	undecided   []*bulk
-	mustDecide  atomic.Bool
+	// undecided holds the bulk deletes that Hub.decide has not handled yet.
+	undecided []*bulk
+	// mustDecide is set after each addition to that list.
+	mustDecide atomic.Bool
 
 	// publishMu serializes publishers. The locks of the window and of the resources may be taken
 	// while it is held.
 	publishMu sync.Mutex
 
-	// mu guards the fields below. The hub's goroutine holds it while it appends to the logs, not
-	// while it wakes streams. Locks of spans and of the window may be taken while it is held.
+	// mu guards the fields below. The locks of spans and of the window may be taken while it is held. The hub does not
+	// hold it while waking streams.
 	mu sync.Mutex
-	// at is the hub's position in the window. All events before it have been appended to the spans. appended is
-	// the last revision of those events.
-	at       position
+	// pos is the hub's position in the window. All earlier events have been appended to the spans.
+	pos position
+	// appended is the last revision before pos.
 	appended int64
 	index    index
 	// passing is set from the time a pass changes the spans until it has woken all streams.
 	passing bool
-	// previousWanted counts the watchers that want PrevKv. The field previous is updated only while that count is
-	// positive.
+	// previousWanted counts the watchers that want PrevKv.
 	previousWanted int
-	previous       previousValues
+	// previous is updated only while previousWanted is positive.
+	previous previousValues
 	// logs[logsAt:] lists the spans whose logs may hold events. No span is listed twice. dropOldLocked visits them.
 	logs   []*span
 	logsAt int
 
-	// touched, found and calls are scratch space of the hub's goroutine.
+	// These slices are scratch space of the hub's goroutine.
 	touched, found []*span
-	calls          []call
+	wakeUps        []wakeUp
 
-	// waitMu guards waiting, which maps a stream to the value of fanned at which it must be woken. No other
-	// lock is taken while waitMu is held.
-	waitMu  sync.Mutex
+	// waitMu guards the map below. No other lock is taken while it is held.
+	waitMu sync.Mutex
+	// waiting maps a stream to a revision. The stream is woken when Hub.fanned reaches that revision.
 	waiting map[*Stream]int64
 	// waitingCount is len(waiting), readable without the lock.
 	waitingCount atomic.Int32
 }
 
-// call is a pending wake-up for the idle watchers of a span. The field from is the revision of their first new event.
-type call struct {
-	sp   *span
-	idle []*Watcher
-	from int64
+// wakeUp is a pending wake-up for the idle watchers of a span.
+type wakeUp struct {
+	sp          *span
+	idle        []*Watcher
+	minRevision int64 // a lower bound on the revisions of the new events
 }
 
 // NewHub returns a hub that accepts events. It panics if its metrics are already registered.
@@ -205,7 +207,7 @@ func NewHub(cfg Config) *Hub {
 	h.window.maxBytes, h.window.maxEvents = cfg.WindowBytes, cfg.WindowEvents
 	h.window.recent, h.window.fanned = &h.recent, &h.fanned
 	h.resources.init(&cfg, &h.window.published)
-	h.window.keep, h.window.forget = h.resources.keep, h.resources.forget
+	h.window.onEvents, h.window.onBulk = h.resources.keep, h.resources.forget
 	h.attachments.maxBytes, h.attachments.total, h.attachments.recent = cfg.MaxBytes/4, &h.resources.bytes, &h.recent
 	h.resources.recent = &h.recent
 	if cfg.Registerer != nil {
@@ -214,9 +216,8 @@ func NewHub(cfg Config) *Hub {
 	return h
 }
 
-// Publish passes events to the hub, in whole revisions and in revision order. revision is the store's revision
-// after them; events may be empty. Publish never waits for watchers. The hub takes ownership of the events, so
-// the caller must not modify them.
+// Publish passes events to the hub, in whole revisions and in revision order. It never waits for watchers. revision is
+// the store's new revision. The events may be empty, and the caller must not modify them afterwards.
 //
 // REQUIRES: the changes can be read from the Source, and Publish is called after every increase of Source.Closed.
 func (h *Hub) Publish(events []*mvccpb.Event, revision int64) {
@@ -230,16 +231,18 @@ func (h *Hub) Publish(events []*mvccpb.Event, revision int64) {
 	}
 	extended := h.window.publish(events, revision, nil)
 	h.publishMu.Unlock()
-	// NB: Publish stores the batch and then loads h.watchers, while Stream.Add increments h.watchers and then loads
-	// the published revision. So at least one of them observes the other's write. Even without watchers the hub must
-	// advance whenever the window gets a new segment, because the hub's position keeps all later segments in memory.
+	// A new segment must wake the hub even without watchers. Otherwise the hub's old position would keep all later
+	// segments in memory.
+	//
+	// NB: a concurrent Stream.Add cannot miss this batch. Add increments h.watchers before it loads the published
+	// revision. So either Add sees the batch, or this load sees the watcher.
 	if extended || h.watchers.Load() > 0 {
 		h.rouse()
 	}
 }
 
-// Restored notifies the hub that the store has jumped to revision without publishing the events in between,
-// for example after a snapshot. Watchers read those events from the store.
+// Restored notifies the hub that the store has jumped to revision, for example after a snapshot. The skipped events are
+// never published, so watchers read them from the store.
 func (h *Hub) Restored(revision int64) {
 	h.publishMu.Lock()
 	h.resetLocked(max(revision, h.window.published.Load()))
@@ -261,8 +264,8 @@ func (h *Hub) Start(source Source, revision int64) {
 	go h.run()
 }
 
-// preload prepends the store's latest events to the window, up to an eighth of the window's size limit. On
-// failure it leaves the window unchanged.
+// preload fills up to an eighth of the window with the store's latest events. Without it, all watchers that reconnect
+// after a restart would read from the store. A failure leaves the window unchanged.
 func (h *Hub) preload() {
 	to := h.window.start.Load()
 	from := max(to-h.cfg.PreloadRevisions+1, h.source.Compacted(), 1)
@@ -272,12 +275,11 @@ func (h *Hub) preload() {
 	const few = 16
 	budget := int(h.window.maxBytes / 8)
 	var revisions []batch
-	// Read backwards in small steps. The sizes of the events are not known in advance, and reading events that
-	// do not fit would be wasted work.
+	// Read backwards in small steps, to avoid reading much more than fits. The events' sizes are not known in advance.
 	last, size := to, 0
 	for step := int64(few); last >= from && size < budget; {
 		first := max(last-step+1, from)
-		part, partSize, err := h.changes(first, last, 2*budget)
+		part, partSize, err := h.readChanges(first, last, 2*budget)
 		if errors.Is(err, errEventsTooLarge) {
 			if step == 1 {
 				break // Even a single revision does not fit.
@@ -310,9 +312,9 @@ func (h *Hub) preload() {
 // errEventsTooLarge reports that events exceed their memory limit.
 var errEventsTooLarge = errors.New("watchcache: the events are too large")
 
-// changes reads the events of the revisions [from, to] from the store, and returns them with their total size. It
-// returns errEventsTooLarge if that size would exceed the given limit.
-func (h *Hub) changes(from, to int64, most int) (revisions []batch, size int, err error) {
+// readChanges returns the events of the revisions [from, to] from the store, and their total size. It fails with
+// errEventsTooLarge if the size exceeds maxBytes.
+func (h *Hub) readChanges(from, to int64, maxBytes int) (revisions []batch, size int, err error) {
 	err = h.source.Changes(context.Background(), []byte{0}, []byte{0}, from, to, func(ev *mvccpb.Event) error {
 		rev := ev.Kv.ModRevision
 		if n := len(revisions); n == 0 || revisions[n-1].revision != rev {
@@ -321,7 +323,7 @@ func (h *Hub) changes(from, to int64, most int) (revisions []batch, size int, er
 		b := &revisions[len(revisions)-1]
 		e := newEvent(ev)
 		b.events = append(b.events, e)
-		if size += e.bytes; size > most {
+		if size += e.bytes; size > maxBytes {
 			return errEventsTooLarge
 		}
 		return nil
@@ -402,7 +404,7 @@ func (h *Hub) run() {
 func (h *Hub) behindWindow() bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	return h.at.more() || h.at.seg.evicted.Load()
+	return h.pos.more() || h.pos.seg.evicted.Load()
 }
 
 // skipToTailLocked moves the hub's position to the end of the window without reading the events in between. REQUIRES:
@@ -412,7 +414,7 @@ func (h *Hub) skipToTailLocked() {
 	if appended != h.appended {
 		h.previous.clear()
 	}
-	h.at, h.appended = at, appended
+	h.pos, h.appended = at, appended
 	if !h.passing {
 		h.fanned.Store(h.appended)
 	}
@@ -428,7 +430,7 @@ func (h *Hub) pass() (more bool) {
 	return more
 }
 
-// advance is the first half of a pass. It appends events to the spans, and collects the pending wake-ups in h.calls.
+// advance is the first half of a pass. It appends events to the spans, and fills h.wakeUps.
 func (h *Hub) advance() (more bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -436,30 +438,30 @@ func (h *Hub) advance() (more bool) {
 	case h.index.empty():
 		h.dropOldLocked(len(h.logs) - h.logsAt)
 		h.skipToTailLocked()
-	case h.at.seg.evicted.Load():
+	case h.pos.seg.evicted.Load():
 		h.overrunLocked()
 	default:
 		h.appendLocked()
 	}
 	h.passing = true
-	return h.at.more()
+	return h.pos.more()
 }
 
 // wakeStreams is the second half of a pass. It wakes the streams, and then raises h.fanned.
 func (h *Hub) wakeStreams() {
 	h.announce()
-	for i, c := range h.calls {
-		notify(c.idle, c.from)
+	for i, c := range h.wakeUps {
+		notify(c.idle, c.minRevision)
 		clear(c.idle)
 		c.sp.spare = c.idle[:0]
-		h.calls[i] = call{}
+		h.wakeUps[i] = wakeUp{}
 	}
-	h.calls = h.calls[:0]
+	h.wakeUps = h.wakeUps[:0]
 
 	h.mu.Lock()
 	h.passing = false
-	// Another goroutine may have advanced h.appended meanwhile, but only while h.index held no spans. No watcher was
-	// waiting for the skipped events, so h.fanned may pass them too.
+	// Stream.Add or a catch-up step may have raised h.appended during the wake-ups. That happens only while no span is
+	// watched. So no watcher needs the skipped events, and h.fanned may skip them too.
 	fanned := h.appended
 	h.fanned.Store(fanned)
 	h.mu.Unlock()
@@ -475,13 +477,13 @@ const minFanOut = 8
 // least minFanOut watchers.
 func (h *Hub) announce() {
 	n := 0
-	for _, c := range h.calls {
+	for _, c := range h.wakeUps {
 		n += len(c.idle)
 	}
 	if n < minFanOut {
 		return
 	}
-	for _, c := range h.calls {
+	for _, c := range h.wakeUps {
 		for _, w := range c.idle {
 			if w.stream.announce != nil {
 				w.stream.announce()
@@ -494,7 +496,7 @@ func (h *Hub) announce() {
 func (h *Hub) appendLocked() {
 	remember := h.previousWanted > 0
 	for n := 0; n < passEvents; {
-		at := h.at
+		at := h.pos
 		b := at.next()
 		if b != nil && at.seg.bulk != nil {
 			if len(h.touched) > 0 {
@@ -502,7 +504,7 @@ func (h *Hub) appendLocked() {
 			}
 			h.endBulkLocked(at.seg.bulk)
 		}
-		h.at = at
+		h.pos = at
 		if b == nil {
 			break
 		}
@@ -526,7 +528,7 @@ func (h *Hub) appendLocked() {
 	for i, sp := range h.touched {
 		from := sp.fresh[0].revision
 		if idle := sp.flush(); len(idle) > 0 {
-			h.calls = append(h.calls, call{sp, idle, from})
+			h.wakeUps = append(h.wakeUps, wakeUp{sp, idle, from})
 		} else {
 			sp.spare = idle
 		}
@@ -536,13 +538,14 @@ func (h *Hub) appendLocked() {
 		}
 		h.touched[i] = nil
 	}
+	// Trim more logs than this pass has added to. That way each log gets its turn soon, and cannot pin old events for
+	// long.
 	h.dropOldLocked(len(h.touched) + 2)
 	h.touched = h.touched[:0]
 }
 
-// dropOldLocked visits up to n logs, and removes the events that the window has already dropped. In each pass of the
-// hub, n is greater than the number of logs that received new events. So every log is visited soon, and no log keeps
-// dropped events in memory for long.
+// dropOldLocked trims the logs of up to n spans, taking the spans in turn. It removes the events that have left the
+// window.
 func (h *Hub) dropOldLocked(n int) {
 	start := h.window.start.Load()
 	for ; n > 0 && h.logsAt < len(h.logs); n-- {
@@ -566,7 +569,7 @@ func (h *Hub) overrunLocked() {
 	h.overruns.Add(1)
 	end := func(sp *span) {
 		if idle := sp.finish(h.appended); len(idle) > 0 {
-			h.calls = append(h.calls, call{sp, idle, h.appended + 1})
+			h.wakeUps = append(h.wakeUps, wakeUp{sp, idle, h.appended + 1})
 		}
 	}
 	for _, sp := range h.index.exact {
@@ -582,9 +585,9 @@ func (h *Hub) overrunLocked() {
 	h.skipToTailLocked()
 }
 
-// notify queues idle watchers on their streams, and wakes the streams. The argument from is a lower bound on the
-// revisions of the watchers' new events.
-func notify(idle []*Watcher, from int64) {
+// notify queues idle watchers on their streams, and wakes the streams. The watchers' new events are at or above
+// minRevision.
+func notify(idle []*Watcher, minRevision int64) {
 	var s *Stream
 	for _, w := range idle {
 		if w.stream != s {
@@ -594,7 +597,7 @@ func notify(idle []*Watcher, from int64) {
 			s = w.stream
 			s.mu.Lock()
 		}
-		w.queued, w.queuedFrom = true, from
+		w.queued, w.queuedFrom = true, minRevision
 		if !s.closed {
 			s.inbox = append(s.inbox, w)
 		}

@@ -165,8 +165,8 @@ func TestOpenRevisionsAfterRestore(t *testing.T) {
 	require.Equal(t, []string{"a@6: 6:a=6"}, r.drain(s))
 }
 
-// Start may be called when the store is ahead of the published revision, or when some revisions were already
-// published while the log was replayed.
+// Start works if the store is ahead of the published revision. It also works if the replay of the log has already
+// published revisions.
 func TestPublishBeforeStart(t *testing.T) {
 	store := newFakeStore()
 	var published []*mvccpb.Event
@@ -251,7 +251,7 @@ func TestPreload(t *testing.T) {
 	require.EqualValues(t, 499, hub.window.start.Load())
 }
 
-// Preloading does not go back past a revision with very many events, so the window holds only the revisions after it.
+// Preloading stops at a very large revision. The window then holds only the later revisions.
 func TestPreloadBehindALargeRevision(t *testing.T) {
 	store := newFakeStore()
 	store.apply(change{"a", "1"})
@@ -353,8 +353,8 @@ func TestChunkRevisions(t *testing.T) {
 	require.EqualValues(t, 31, r.store.changes.Load())
 }
 
-// A watcher that does not read loses its place in its span's log. It catches up from the window, or from the
-// store if the window has dropped its events.
+// A slow watcher loses its place in its span's log. It then catches up from the window or, for older events, from the
+// store.
 func TestSlow(t *testing.T) {
 	for _, c := range []struct {
 		name      string
@@ -567,7 +567,7 @@ func TestPrevious(t *testing.T) {
 }
 
 func TestPreviousValues(t *testing.T) {
-	p := previousValues{maxBytes: 10 * (eventOverhead + 2), recent: &recent{}}
+	p := previousValues{maxBytes: 10 * (eventOverhead + 2), recent: &recentLimit{}}
 	p.recent.follow(0)
 	rev := int64(1)
 	note := func(key string) *mvccpb.KeyValue {
@@ -674,8 +674,8 @@ func TestProgressBarrier(t *testing.T) {
 	require.Greater(t, events, 100)
 }
 
-// Halfway through Hub.pass the events are in the spans' logs, but the streams have not been woken. No watcher may count
-// as up to date then.
+// Progress must not advance in the middle of Hub.pass. At that point the new events are in the spans' logs, but the
+// streams have not been woken.
 func TestProgressInsidePass(t *testing.T) {
 	r := newRig(t, Config{WindowBytes: 8 * eventOverhead})
 	s, other := r.hub.NewStream(), r.hub.NewStream()
@@ -694,8 +694,7 @@ func TestProgressInsidePass(t *testing.T) {
 	r.hub.wakeStreams()
 	require.Equal(t, []string{"a@2: 2:a=2", "progress 2"}, r.drain(s))
 
-	// Overrun the hub, and stop halfway through the next Hub.pass. Again no watcher may count as up to date, even if a
-	// new watcher joins meanwhile.
+	// Progress must not advance in the middle of a pass that handles an overrun either, even if a new watcher joins.
 	for i := range 40 {
 		r.put(fmt.Sprintf("a=%d", i+3))
 	}

@@ -5,8 +5,8 @@ import (
 	"math/rand/v2"
 )
 
-// index finds the spans that contain an event's key. It uses a map for single keys and a tree for ranges. Watchers of
-// the same keys share a span, so that ten thousand watchers of one prefix are one entry. Hub.mu guards it.
+// index finds the spans that contain a key. It uses a map for single keys and a tree for ranges. Watchers of the same
+// keys share one span. Hub.mu guards the index.
 type index struct {
 	exact  map[string]*span
 	ranges map[rangeKey]*span

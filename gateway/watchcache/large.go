@@ -13,14 +13,15 @@ import (
 // giveLarge fills d with a Large delivery of w's next revision.
 func (s *Stream) giveLarge(w *Watcher, d *Delivery) {
 	d.Watcher, d.Revision, d.Large = w, w.large, true
-	s.shown = max(s.shown, w.large)
+	s.maxShown = max(s.maxShown, w.large)
 	w.next, w.large = w.large+1, 0
-	s.again = append(s.again, w)
+	s.nextWork = append(s.nextWork, w)
 }
 
-// Each calls fn with the events of a Large delivery, in order and in chunks. It stops at fn's first error and
-// returns it. fn may keep the events but not the slice. If the revision is compacted before fn is first called,
-// Each removes the watcher and returns the compacted revision.
+// Each calls fn with the events of a Large delivery, in order and in chunks. fn may keep the events but not the slice.
+// An error from fn stops Each, and is returned.
+//
+// If the revision is already compacted, Each removes the watcher and returns the compacted revision.
 func (s *Stream) Each(ctx context.Context, d *Delivery, fn func([]*Event) error) (compacted int64, err error) {
 	return s.Preview(ctx, d, func(events []*Event) error {
 		s.hub.sent.Add(int64(len(events)))

@@ -31,8 +31,7 @@ func heapBytes() int64 {
 }
 
 // TestMemoryWithPrevious checks that memory stays within the limits when watchers want previous values, as
-// kube-apiserver does. This must hold whether the values are cached or read from the store, and also for
-// deletions, which have only a previous value.
+// kube-apiserver does. It covers cached values, values from the store, and deletions.
 func TestMemoryWithPrevious(t *testing.T) {
 	const window, limit = 8 << 20, 32 << 20
 	store := largeStore{newFakeStore(), make([]byte, 16<<10)}

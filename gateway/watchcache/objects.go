@@ -24,8 +24,8 @@ const (
 	stepsPerCheck = 1024
 )
 
-// objects caches the keys of one resource as of the last applied event. It also keeps the versions
-// that recent events replaced, so it can serve recent revisions too.
+// objects caches the current keys and values of one resource. It also keeps recently replaced versions, to serve reads
+// at recent revisions.
 type objects struct {
 	history *history
 	// total points to the byte count that all resources share.
@@ -37,13 +37,16 @@ type objects struct {
 	mu sync.Mutex
 	// tree holds the keys in a copy-on-write B-tree, or is nil if they are not cached.
 	tree *btree.BTreeG[*mvccpb.KeyValue]
-	// full is true while tree is not nil. It is written under mu, and read without it.
+	// full mirrors tree != nil. It is written under mu, and read without it.
 	full atomic.Bool
-	// next is the sequence number of the next event to apply. old[i] is the version that was replaced by the
-	// event with the number oldest+i, or nil if the key did not exist.
-	next, oldest int64
-	old          []*mvccpb.KeyValue
-	// bytes is the memory used by the fields tree and old.
+	// next is the sequence number of the next event to apply.
+	next int64
+	// oldest is the sequence number of the event that belongs to replaced[0].
+	oldest int64
+	// replaced holds, for each recent event, the version of the key before that event. An entry is nil if the key did
+	// not exist.
+	replaced []*mvccpb.KeyValue
+	// bytes is the memory of the tree and of the replaced versions.
 	bytes int64
 	// fresh is scratch space.
 	fresh []*Event
@@ -97,7 +100,7 @@ func (o *objects) empty() {
 
 func (o *objects) emptyLocked() {
 	o.growLocked(-o.bytes)
-	o.tree, o.old = nil, nil
+	o.tree, o.replaced = nil, nil
 	o.full.Store(false)
 }
 
@@ -128,7 +131,7 @@ func (o *objects) applyEventsLocked() (ok bool) {
 	if o.history.end.Load() == o.next {
 		return true
 	}
-	fresh, ok := o.history.since(o.next, o.fresh[:0])
+	fresh, ok := o.history.readFromSeq(o.next, o.fresh[:0])
 	if !ok {
 		o.emptyLocked()
 		return false
@@ -142,18 +145,18 @@ func (o *objects) applyEventsLocked() (ok bool) {
 			was, _ = o.tree.Set(kv)
 			delta += objectBytes(kv)
 		}
-		o.old = append(o.old, was)
+		o.replaced = append(o.replaced, was)
 	}
 	o.next += int64(len(fresh))
 	clear(fresh)
 	o.fresh = fresh[:0]
 	o.growLocked(delta)
 	// Only the newest maxUndo replaced versions are needed. Let the older ones accumulate, and drop them in bulk.
-	if n := len(o.old) - maxUndo; n > maxUndo {
+	if n := len(o.replaced) - maxUndo; n > maxUndo {
 		o.forgetLocked(n)
 	}
-	for o.bytes > o.maxBytes && len(o.old) > 0 {
-		o.forgetLocked((len(o.old) + 1) / 2)
+	for o.bytes > o.maxBytes && len(o.replaced) > 0 {
+		o.forgetLocked((len(o.replaced) + 1) / 2)
 	}
 	if o.bytes > o.maxBytes {
 		o.emptyLocked()
@@ -164,10 +167,10 @@ func (o *objects) applyEventsLocked() (ok bool) {
 
 // forgetLocked drops the versions that the n oldest events replaced.
 func (o *objects) forgetLocked(n int) {
-	for _, was := range o.old[:n] {
+	for _, was := range o.replaced[:n] {
 		o.growLocked(-objectBytes(was))
 	}
-	o.old = slices.Clone(o.old[n:])
+	o.replaced = slices.Clone(o.replaced[n:])
 	o.oldest += int64(n)
 }
 
@@ -181,12 +184,12 @@ func (o *objects) undoLocked(revision int64) (changed []*Event, old []*mvccpb.Ke
 	if number >= o.next {
 		return nil, nil, true
 	}
-	changed, ok = o.history.since(number, nil)
+	changed, ok = o.history.readFromSeq(number, nil)
 	if !ok {
 		return nil, nil, false
 	}
 	changed = changed[:o.next-number] // Omit the events that have not been applied yet.
-	return changed, o.old[number-o.oldest:], true
+	return changed, o.replaced[number-o.oldest:], true
 }
 
 // get returns a key as of revision, or nil if it did not exist. ok is false if the cache cannot answer.
@@ -234,7 +237,7 @@ func (o *objects) scan(ctx context.Context, span mvcc.Span, revision int64) (cur
 	cur = &cursor{ctx: ctx, span: span}
 	seen := map[string]bool{}
 	for i, e := range changed {
-		// A key's first change after the requested revision replaced the version that the view must show.
+		// The view must show each key as it was before its first later change.
 		if key := e.plain.Kv.Key; span.Contains(key) && !seen[string(key)] {
 			seen[string(key)] = true
 			cur.undo = append(cur.undo, undone{key, old[i]})
@@ -261,9 +264,9 @@ type cursor struct {
 	steps int
 	tree  btree.IterG[*mvccpb.KeyValue]
 	undo  []undone
-	// begun is set once the tree's iterator is positioned. head is its current item, or nil at the
-	// end.
-	begun   bool
+	// begun is set once the tree's iterator is positioned.
+	begun bool
+	// head is the iterator's current item, or nil at the end.
 	head    *mvccpb.KeyValue
 	current *mvccpb.KeyValue
 }

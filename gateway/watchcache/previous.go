@@ -7,20 +7,18 @@ import (
 	"go.etcd.io/etcd/api/v3/mvccpb"
 )
 
-// previousValues remembers the newest version of recently changed keys, so that the PrevKv of the next change
-// need not be read from the store. The hub's goroutine owns it and passes it every event. It must be cleared
-// whenever the hub skips events.
+// previousValues remembers the newest version of recently changed keys. That version is the PrevKv of the key's next
+// change, which saves a read from the store.
 //
-// It keeps two generations of keys, young and old. A key is forgotten if it does not change during a whole
-// generation.
+// The hub's goroutine owns the cache, and must clear it after skipping any event.
 type previousValues struct {
-	// maxBytes bounds the total size of the events in the two generations. Replaced versions count too, because
-	// a value may pin the whole log entry that contained it.
+	// maxBytes bounds the total size of the events in both generations, including versions that were replaced since.
 	maxBytes int64
-	recent   *recent
+	recent   *recentLimit
 	bytes    int64
-	young    map[string]*lastVersion
-	old      map[string]*lastVersion
+	// The keys are kept in two generations. A key is forgotten if it does not change for a whole generation.
+	young map[string]*lastVersion
+	old   map[string]*lastVersion
 }
 
 // lastVersion is a key's newest version; kv is nil after a deletion.
@@ -52,22 +50,22 @@ func (p *previousValues) note(e *Event) (previous *mvccpb.KeyValue) {
 	if e.plain.Type == mvccpb.Event_DELETE {
 		last.kv = nil
 	}
-	// PrevKv is the key's version from before the transaction, so a version written at the same revision does not
-	// count. If no version is remembered, only the store can tell whether one existed.
+	// PrevKv is the version from before the transaction, so a version from the same revision is of no use. A nil result
+	// leaves the lookup to the store.
 	if e.creates() || previous == nil || previous.ModRevision >= e.revision {
 		return nil
 	}
 	return previous
 }
 
-// attachments limits the memory of the previous values that are attached to events for all watchers to share.
-// The oldest values are dropped first, and are read from the store again if needed.
+// attachments limits the memory of the previous values that are attached to events. It drops the oldest values first. A
+// dropped value is read from the store again if needed.
 type attachments struct {
 	maxBytes int64
-	recent   *recent
-	// bytes is the memory of the attachments, including the events that they pin. total points to the shared
-	// count of all cached memory outside the window.
+	recent   *recentLimit
+	// bytes is the memory of the attachments, including the events that they pin.
 	bytes atomic.Int64
+	// total points to the count of all cached memory outside the window.
 	total *atomic.Int64
 	// dropped counts the evicted attachments.
 	dropped atomic.Int64
@@ -86,7 +84,7 @@ func (a *attachments) limit() int64 { return a.recent.limit(a.maxBytes) }
 func (a *attachments) setPrevious(e *Event, prev *mvccpb.KeyValue) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if e.prev.Load() != nil || e.full.Load() != nil {
+	if e.prev.Load() != nil || e.wireWithPrev.Load() != nil {
 		return
 	}
 	e.prev.Store(prev)
@@ -97,7 +95,7 @@ func (a *attachments) setPrevious(e *Event, prev *mvccpb.KeyValue) {
 func (a *attachments) setFull(e *Event, full []byte) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	e.full.Store(&full)
+	e.wireWithPrev.Store(&full)
 	e.prev.Store(nil)
 	a.countLocked(e, int64(len(full)))
 }
@@ -117,7 +115,7 @@ func (a *attachments) countLocked(e *Event, n int64) {
 		a.events[a.head] = nil
 		a.head++
 		old.prev.Store(nil)
-		old.full.Store(nil)
+		old.wireWithPrev.Store(nil)
 		a.growLocked(-old.attached)
 		old.attached = 0
 		a.dropped.Add(1)

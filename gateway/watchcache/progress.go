@@ -2,7 +2,7 @@ package watchcache
 
 // Progress at revision R tells a client that all watchers of the stream have received everything up to R. The
 // client may resume from R. So R must be below every event that a watcher still lacks. It must also be at least
-// the highest revision that the client has seen (Stream.shown).
+// the highest revision that the client has seen (Stream.maxShown).
 //
 // Usually all watchers are idle between two events, and R is Hub.fanned. Under constant load, however, there
 // may never be an R within both bounds. For example, watcher A has received revision 15 while 11 is pending for
@@ -17,8 +17,8 @@ func (s *Stream) RequestProgress() {
 	h := s.hub
 	need := max(h.window.published.Load(), h.source.Revision())
 	if s.allBegun(need) {
-		s.need = max(s.need, need)
-		s.asked = true
+		s.minProgress = max(s.minProgress, need)
+		s.newRequest = true
 	}
 }
 
@@ -44,15 +44,17 @@ func (s *Stream) Synced(w *Watcher) (revision int64, ok bool) {
 		return 0, false
 	}
 	revision = max(fanned, w.next-1)
-	s.shown = max(s.shown, revision)
+	s.maxShown = max(s.maxShown, revision)
 	return revision, true
 }
 
-// Reached is like Synced, but succeeds only once w has reached the given revision. If it returns false, either Next
-// has more events for w, or Wake will fire once the hub reaches that revision. REQUIRES: need >= w.start.
-func (s *Stream) Reached(w *Watcher, need int64) (revision int64, ok bool) {
-	if s.hub.fanned.Load() < need {
-		if s.hub.await(s, need); s.hub.fanned.Load() < need {
+// Reached is like Synced, but succeeds only once w has reached minRevision. After a failure, either Next has more
+// events for w, or Wake fires when the hub reaches minRevision.
+//
+// REQUIRES: minRevision >= w.start.
+func (s *Stream) Reached(w *Watcher, minRevision int64) (revision int64, ok bool) {
+	if s.hub.fanned.Load() < minRevision {
+		if s.hub.await(s, minRevision); s.hub.fanned.Load() < minRevision {
 			return 0, false
 		}
 	}
@@ -61,10 +63,10 @@ func (s *Stream) Reached(w *Watcher, need int64) (revision int64, ok bool) {
 
 // maybeProgress answers a request for progress if that is possible now.
 func (s *Stream) maybeProgress(d *Delivery) bool {
-	if s.need == 0 {
+	if s.minProgress == 0 {
 		return false
 	}
-	need := max(s.need, s.shown)
+	need := max(s.minProgress, s.maxShown)
 	fanned := s.hub.fanned.Load() // Load fanned first; see invariant 4 in doc.go.
 	if fanned < need {
 		s.hub.await(s, need)
@@ -75,7 +77,7 @@ func (s *Stream) maybeProgress(d *Delivery) bool {
 	s.mu.Unlock()
 
 	reached := fanned
-	for _, busy := range [...][]*Watcher{s.work[s.workAt:], s.again} {
+	for _, busy := range [...][]*Watcher{s.work[s.workAt:], s.nextWork} {
 		for _, w := range busy {
 			if !w.removed {
 				reached = min(reached, w.next-1)
@@ -88,11 +90,11 @@ func (s *Stream) maybeProgress(d *Delivery) bool {
 		}
 		return false
 	}
-	s.need, s.barrier = 0, 0
+	s.minProgress, s.barrier = 0, 0
 	if !s.allBegun(reached) {
 		return false // A watcher that was added after the request starts at a later revision.
 	}
-	s.shown = reached
+	s.maxShown = reached
 	*d = Delivery{Revision: reached}
 	return true
 }

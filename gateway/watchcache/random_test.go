@@ -23,9 +23,11 @@ var (
 	roundFlag = flag.Int("watchcache.rounds", 6, "how many seeds TestRandom runs")
 )
 
-// TestRandom runs streams whose watchers are added, removed and paused at random, and a writer that bursts,
-// compacts and jumps ahead. Each watcher must receive all its events once, in order, in whole revisions,
-// with the right previous values. Progress must never overtake events or decrease.
+// TestRandom adds, removes and pauses watchers at random. Meanwhile a writer writes in bursts, compacts and jumps
+// ahead.
+//
+// Each watcher must receive all its events once, in order, in whole revisions, and with the right previous values.
+// Progress must never overtake events or decrease.
 func TestRandom(t *testing.T) {
 	first := *seedFlag
 	if first == 0 {
@@ -188,10 +190,9 @@ func (m *model) write(hub *Hub, rnd *rand.Rand, revisions int64) {
 // watched is the test client's state for one watcher.
 type watched struct {
 	watch Watch
-	// at is the index in the history of the first event that the watcher may still receive. from is the
-	// watcher's first revision.
-	at   int
-	from int64
+	// pos is the index in the store's history of the first event that the watcher may still receive.
+	pos           int
+	firstRevision int64
 	// progress is the last revision that was reported for the watcher.
 	progress int64
 }
@@ -200,7 +201,7 @@ func (w *watched) wants(ev *mvccpb.Event) bool {
 	if ev.Type == mvccpb.Event_DELETE && w.watch.NoDelete || ev.Type == mvccpb.Event_PUT && w.watch.NoPut {
 		return false
 	}
-	return ev.Kv.ModRevision >= w.from && contains(w.watch.Key, w.watch.End, ev.Kv.Key)
+	return ev.Kv.ModRevision >= w.firstRevision && contains(w.watch.Key, w.watch.End, ev.Kv.Key)
 }
 
 // client is a reader in the test. It owns one stream.
@@ -258,7 +259,7 @@ func (c *client) run(ctx context.Context) error {
 			}
 			continue
 		}
-		if final && asked && c.nobody() {
+		if final && asked && c.dropsProgress() {
 			return nil
 		}
 		if status == Idle && (final || c.rnd.IntN(2) == 0) {
@@ -273,9 +274,9 @@ func (c *client) run(ctx context.Context) error {
 	}
 }
 
-// nobody reports whether a progress request will stay unanswered, because the stream has no watcher or has
-// a watcher that starts in the future.
-func (c *client) nobody() bool {
+// dropsProgress reports whether the stream would drop a progress request. It does so if it has no watcher, or if a
+// watcher starts in the future.
+func (c *client) dropsProgress() bool {
 	for w := range c.watches {
 		if w.start > c.m.store.Revision() {
 			return true
@@ -320,8 +321,8 @@ func (c *client) add() error {
 	if present < rev {
 		return fmt.Errorf("created at %d, the store was at %d", present, rev)
 	}
-	if known.from = w.Start; known.from == 0 {
-		known.from = present + 1
+	if known.firstRevision = w.Start; known.firstRevision == 0 {
+		known.firstRevision = present + 1
 	}
 	c.watches[watcher] = known
 	return nil
@@ -330,9 +331,9 @@ func (c *client) add() error {
 // pending returns the next event that w should receive.
 func (c *client) pending(w *watched) *mvccpb.Event {
 	history := c.m.store.view()
-	for ; w.at < len(history); w.at++ {
-		if w.wants(history[w.at]) {
-			return history[w.at]
+	for ; w.pos < len(history); w.pos++ {
+		if w.wants(history[w.pos]) {
+			return history[w.pos]
 		}
 	}
 	return nil
@@ -360,8 +361,8 @@ func (c *client) check(d *Delivery) error {
 	}
 	if d.Compacted != 0 {
 		delete(c.watches, d.Watcher)
-		if d.Compacted > c.m.store.Compacted() || max(w.from, w.progress+1) >= d.Compacted {
-			return fmt.Errorf("watch from %d with progress %d was ended by compaction %d", w.from, w.progress, d.Compacted)
+		if d.Compacted > c.m.store.Compacted() || max(w.firstRevision, w.progress+1) >= d.Compacted {
+			return fmt.Errorf("watch from %d with progress %d was ended by compaction %d", w.firstRevision, w.progress, d.Compacted)
 		}
 		return nil
 	}
@@ -370,7 +371,7 @@ func (c *client) check(d *Delivery) error {
 		if want == nil {
 			return fmt.Errorf("unexpected event %v", e.Plain())
 		}
-		w.at++
+		w.pos++
 		if err := c.checkEvent(w, e, want); err != nil {
 			return err
 		}
@@ -406,7 +407,7 @@ func (c *client) checkEvent(w *watched, e *Event, want *mvccpb.Event) error {
 	if err := proto.Unmarshal(encoded, full); err != nil {
 		return err
 	}
-	before := c.m.store.before(ev.Kv.Key, rev)
+	before := c.m.store.versionBefore(ev.Kv.Key, rev)
 	switch {
 	case full.PrevKv == nil && before != nil && rev-1 >= c.m.store.Compacted():
 		return fmt.Errorf("%v has no previous value", full)

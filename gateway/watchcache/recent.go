@@ -9,12 +9,14 @@ const (
 	minRecentBytes = 4 << 20
 )
 
-// recent is a memory limit that scales with the store's size. It applies separately to the window, to all
-// histories together, and to the previous values.
-type recent struct{ bytes atomic.Int64 }
+// recentLimit is a memory limit that scales with the store's size. It applies separately to the window, to the sum of
+// all histories, and to the previous values.
+type recentLimit struct{ bytes atomic.Int64 }
 
 // follow recomputes the limit from the store's current size.
-func (r *recent) follow(storeBytes int64) { r.bytes.Store(max(storeBytes/recentShare, minRecentBytes)) }
+func (r *recentLimit) follow(storeBytes int64) {
+	r.bytes.Store(max(storeBytes/recentShare, minRecentBytes))
+}
 
-// limit returns the smaller of the current limit and its argument.
-func (r *recent) limit(most int64) int64 { return min(r.bytes.Load(), most) }
+// limit returns the current limit, capped at maxBytes.
+func (r *recentLimit) limit(maxBytes int64) int64 { return min(r.bytes.Load(), maxBytes) }

@@ -21,8 +21,8 @@ func (threeResources) ResourcePath(key []byte) []byte {
 
 func (threeResources) ResourceName(path string) string { return path }
 
-// TestRecentEventsFollowTheStore checks that fewer recent events are kept for a smaller store, and that lowering the
-// limit drops no events that the hub has not read yet.
+// TestRecentEventsFollowTheStore checks that a smaller store keeps fewer recent events in memory. When the limit falls,
+// events must stay until the hub has read them.
 func TestRecentEventsFollowTheStore(t *testing.T) {
 	const mib = 1 << 20
 	store := newFakeStore()
@@ -75,12 +75,11 @@ func TestRecentEventsFollowTheStore(t *testing.T) {
 	require.InDelta(t, minRecentBytes, hub.window.bytes.Load(), slack*mib*2)
 }
 
-// TestObjectsOutliveEvents checks that a resource's cached objects are updated with each event before its history drops
-// that event.
+// TestObjectsOutliveEvents checks that each event is applied to the cached objects before the history drops it.
 func TestObjectsOutliveEvents(t *testing.T) {
 	hub := NewHub(Config{Resources: threeResources{}, HistoryEvents: 1 << 20})
 	hub.Publish(nil, 1)
-	r := hub.resources.at([]byte("p/"))
+	r := hub.resources.getOrCreate([]byte("p/"))
 	require.True(t, r.objects.fill(newTree(), 0, 1))
 	value := make([]byte, 64<<10)
 	for rev := int64(2); rev <= 1000; rev++ {
@@ -99,7 +98,7 @@ func TestObjectsOutliveEvents(t *testing.T) {
 func TestObjectsOutliveTheirPast(t *testing.T) {
 	hub := NewHub(Config{Resources: threeResources{}, HistoryEvents: 1 << 20, MaxBytes: 8 << 20})
 	hub.Publish(nil, 1)
-	r := hub.resources.at([]byte("p/"))
+	r := hub.resources.getOrCreate([]byte("p/"))
 	require.True(t, r.objects.fill(newTree(), 0, 1))
 	value := make([]byte, 10<<10)
 	for rev := int64(2); rev <= 1000; rev++ {

@@ -25,18 +25,19 @@ const (
 	// maxResources limits the cached resources. Further resources, and keys outside any, are read
 	// from the store.
 	maxResources = 4096
-	// loadAfter is the number of lists from the store after which a resource's objects are cached. It is more
-	// than one, because a resource that is listed only once is not worth caching.
+	// loadAfter is how often a resource must be listed from the store before its objects are cached. A resource that is
+	// listed only once is not worth caching.
 	loadAfter = 2
 	// retryAfter is the number of lists to wait before loading a resource's objects again, after they did not fit.
 	retryAfter = 100
-	// The objects of one resource are loaded only if they fit in 1/objectsShare of Config.MaxBytes, but may
-	// then grow to twice that size. Larger lists are read from the store, whose block cache holds the same data
-	// more compactly. Caching them here would save a third of a list's CPU time, but would more than double the
-	// memory of a small store.
+	// objectsShare limits one resource's objects to 1/objectsShare of Config.MaxBytes when they are loaded. They may
+	// then grow to twice that size.
+	//
+	// Larger resources are left to the store's block cache, which is more compact. Caching them here would save a third
+	// of a list's CPU time, but more than double a small store's memory.
 	objectsShare = 8
-	// unusedAfter is how many reads of other resources must occur before a resource counts as unused. Only then
-	// may its objects be evicted to load another resource.
+	// unusedAfter protects recently read objects. A load may evict a resource's objects only after this many cache hits
+	// on other resources.
 	unusedAfter = 100
 )
 
@@ -47,24 +48,26 @@ type resource struct {
 	history    history
 	objects    objects
 
-	// hits and misses count reads. The field lists counts the list requests that missed the cache since the objects
-	// were last loaded. A failed load makes that count negative, which delays the next attempt.
-	hits, misses, lists atomic.Int64
-	// used is the value of resources.clock at the last read.
-	used    atomic.Int64
-	loading atomic.Bool
+	// hits and misses count reads.
+	hits, misses atomic.Int64
+	// missedLists counts the lists that missed the cache since the objects were last loaded. A failed load sets it to a
+	// negative value, to delay the next attempt.
+	missedLists atomic.Int64
+	// lastRead is the value of resources.clock at the last cache hit.
+	lastRead atomic.Int64
+	loading  atomic.Bool
 
 	// serial is the resource's position in the order of creation.
 	serial int64
-	// swept is the value that the method activity returned at the last Sweep. resources.mu guards it.
-	swept int64
+	// sweptActivity is the result of resource.activity at the last Sweep. resources.mu guards it.
+	sweptActivity int64
 }
 
 // resources holds the caches of all resources, and limits their total memory.
 type resources struct {
 	of       Resources // nil if keys are not grouped into resources
 	maxBytes int64
-	recent   *recent
+	recent   *recentLimit
 	// events is the default size of a history. sizes overrides it for individual paths. A size of zero
 	// disables the cache.
 	events int
@@ -75,7 +78,7 @@ type resources struct {
 	// published points to window.published.
 	published *atomic.Int64
 	bytes     atomic.Int64
-	// eventBytes is the memory that the histories use. It is included in the field bytes.
+	// eventBytes is the part of resources.bytes that the histories use.
 	eventBytes atomic.Int64
 	clock      atomic.Int64
 	evicted    atomic.Int64 // counts evictions of a resource's objects
@@ -89,12 +92,15 @@ type resources struct {
 	// created counts the resources that were created.
 	created int64
 
-	// ctx is canceled when the hub closes. loads tracks the goroutines that load objects, and loadsMu is held while
-	// one is started. loadMu serializes the loads, because the memory of a load is counted only when it finishes.
-	ctx             context.Context //nolint:containedctx // It is the hub's lifetime.
-	cancel          context.CancelFunc
-	loads           sync.WaitGroup
-	loadsMu, loadMu sync.Mutex
+	// ctx is canceled when the hub closes.
+	ctx    context.Context //nolint:containedctx // It is the hub's lifetime.
+	cancel context.CancelFunc
+	// loads tracks the goroutines of startLoad.
+	loads sync.WaitGroup
+	// startMu keeps a load from starting while the hub closes.
+	startMu sync.Mutex
+	// loadMu serializes the loads of objects, because a load's memory is counted only when it finishes.
+	loadMu sync.Mutex
 }
 
 func (rs *resources) init(cfg *Config, published *atomic.Int64) {
@@ -105,18 +111,18 @@ func (rs *resources) init(cfg *Config, published *atomic.Int64) {
 }
 
 func (rs *resources) close() {
-	rs.loadsMu.Lock()
+	rs.startMu.Lock()
 	rs.cancel()
-	rs.loadsMu.Unlock()
+	rs.startMu.Unlock()
 	rs.loads.Wait()
 }
 
 // get returns the resource of a path, or nil if it has not been created yet.
 func (rs *resources) get(path []byte) *resource { return (*rs.byPath.Load())[string(path)] }
 
-// at returns the resource of a path, creating it if needed. It returns nil if the path is nil, if caching is disabled
-// for it, or if there are already maxResources resources.
-func (rs *resources) at(path []byte) *resource {
+// getOrCreate returns the resource of a path, creating it if needed. It returns nil for a nil path, for a path whose
+// cache is disabled, and when maxResources is reached.
+func (rs *resources) getOrCreate(path []byte) *resource {
 	if path == nil {
 		return nil
 	}
@@ -137,9 +143,9 @@ func (rs *resources) at(path []byte) *resource {
 		return r
 	}
 	rs.created++
-	r := &resource{path: string(path), name: rs.of.ResourceName(string(path)), serial: rs.created, swept: -1}
+	r := &resource{path: string(path), name: rs.of.ResourceName(string(path)), serial: rs.created, sweptActivity: -1}
 	r.history.maxEvents, r.history.start = size, rs.origin
-	r.history.total, r.history.allEvents, r.objects.total = &rs.bytes, &rs.eventBytes, &rs.bytes
+	r.history.total, r.history.historyTotal, r.objects.total = &rs.bytes, &rs.eventBytes, &rs.bytes
 	r.objects.history = &r.history
 	r.objects.maxBytes = 2 * rs.maxBytes / objectsShare
 	more := maps.Clone(all)
@@ -157,7 +163,7 @@ func (rs *resources) ofSpan(span mvcc.Span) *resource {
 	if path == nil || !bytes.HasPrefix(span.End, path) && !isEndOf(span.End, path) {
 		return nil
 	}
-	return rs.at(path)
+	return rs.getOrCreate(path)
 }
 
 // ofWatch returns the resource that contains all keys of a watch, or nil.
@@ -168,7 +174,7 @@ func (rs *resources) ofWatch(w *Watcher) *resource {
 	if len(w.end) > 0 {
 		return rs.ofSpan(mvcc.SpanOf(w.key, w.end))
 	}
-	return rs.at(rs.of.ResourcePath(w.key))
+	return rs.getOrCreate(rs.of.ResourcePath(w.key))
 }
 
 // isEndOf reports whether end is the range end for all keys with the prefix path. REQUIRES: path ends with a slash.
@@ -188,7 +194,7 @@ func (rs *resources) keep(events []*Event) {
 		for n < len(events) && path != nil && bytes.HasPrefix(events[n].plain.Kv.Key, path) {
 			n++
 		}
-		if r := rs.at(path); r != nil {
+		if r := rs.getOrCreate(path); r != nil {
 			r.history.add(events[:n])
 			rs.shrinkHistories()
 			rs.makeRoom(r)
@@ -197,8 +203,8 @@ func (rs *resources) keep(events []*Event) {
 	}
 }
 
-// forget drops the events and objects of the resources that a bulk delete touches, because the deletions are
-// not added to the histories. Only the publisher calls it.
+// forget empties the cache of each resource that b touches. Those caches would be stale, because a bulk delete adds no
+// events to the histories. Only the publisher calls it.
 func (rs *resources) forget(b *bulk) {
 	rs.mu.Lock()
 	defer rs.mu.Unlock()
@@ -221,9 +227,8 @@ func (rs *resources) shrinkHistories() {
 		if size <= limit {
 			return
 		}
-		// Halve each history that is larger than half of its fair share, which is limit/len(all). The other histories
-		// hold at most limit/2 bytes together, so the large ones hold at least limit/2. One round therefore frees
-		// about a quarter of the limit, and rounds are rare.
+		// Halve each history above half of its fair share of the limit. The smaller histories add up to at most
+		// limit/2, so the halved ones hold at least limit/2. A round thus frees about limit/4, which keeps rounds rare.
 		all := *rs.byPath.Load()
 		for _, r := range all {
 			if r.history.bytes.Load() > limit/2/int64(len(all)) {
@@ -249,14 +254,14 @@ func (rs *resources) makeRoom(r *resource) {
 
 func (rs *resources) evict(r *resource) {
 	rs.evicted.Add(1)
-	r.lists.Store(0)
+	r.missedLists.Store(0)
 	r.objects.empty()
 }
 
-// oldest returns the least recently read resource whose objects are cached. It ignores the resource passed as except.
-func (rs *resources) oldest(except *resource) (oldest *resource) {
+// oldest returns the least recently read resource with cached objects. It never returns skip.
+func (rs *resources) oldest(skip *resource) (oldest *resource) {
 	for _, r := range *rs.byPath.Load() {
-		if r != except && r.objects.isFull() && (oldest == nil || r.used.Load() < oldest.used.Load()) {
+		if r != skip && r.objects.isFull() && (oldest == nil || r.lastRead.Load() < oldest.lastRead.Load()) {
 			oldest = r
 		}
 	}
@@ -283,7 +288,7 @@ func (rs *resources) prepend(base, to int64, revisions []batch) {
 	before := map[*resource][]*Event{}
 	for _, b := range revisions {
 		for _, e := range b.events {
-			if r := rs.at(rs.of.ResourcePath(e.plain.Kv.Key)); r != nil {
+			if r := rs.getOrCreate(rs.of.ResourcePath(e.plain.Kv.Key)); r != nil {
 				before[r] = append(before[r], e)
 			}
 		}
@@ -301,7 +306,7 @@ func (rs *resources) prepend(base, to int64, revisions []batch) {
 
 // hit records a read from memory.
 func (rs *resources) hit(r *resource) {
-	r.used.Store(rs.clock.Add(1))
+	r.lastRead.Store(rs.clock.Add(1))
 	r.hits.Add(1)
 }
 
@@ -309,24 +314,24 @@ func (rs *resources) hit(r *resource) {
 // resource's objects.
 func (rs *resources) missed(r *resource) {
 	r.misses.Add(1)
-	if r.lists.Add(1) < loadAfter || !r.loading.CompareAndSwap(false, true) {
+	if r.missedLists.Add(1) < loadAfter || !r.loading.CompareAndSwap(false, true) {
 		return
 	}
-	rs.begin(func(context.Context) {
+	rs.startLoad(func(context.Context) {
 		defer r.loading.Store(false)
 		if rs.load(r) {
-			r.lists.Store(0)
+			r.missedLists.Store(0)
 		} else {
-			r.lists.Store(loadAfter - retryAfter)
+			r.missedLists.Store(loadAfter - retryAfter)
 		}
 	})
 }
 
-// begin runs the given function on a new goroutine, with a context that is canceled when the hub closes. It returns
-// false if the hub is already closed.
-func (rs *resources) begin(load func(context.Context)) bool {
-	rs.loadsMu.Lock()
-	defer rs.loadsMu.Unlock()
+// startLoad runs load on a new goroutine, and returns false if the hub is already closed. Closing the hub cancels
+// load's context.
+func (rs *resources) startLoad(load func(context.Context)) bool {
+	rs.startMu.Lock()
+	defer rs.startMu.Unlock()
 	if rs.ctx.Err() != nil {
 		return false
 	}
@@ -378,7 +383,7 @@ func (rs *resources) load(r *resource) bool {
 		for rs.bytes.Load()+size > rs.maxBytes {
 			// Evict objects that have not been read recently.
 			oldest := rs.oldest(r)
-			if oldest == nil || rs.clock.Load()-oldest.used.Load() < unusedAfter {
+			if oldest == nil || rs.clock.Load()-oldest.lastRead.Load() < unusedAfter {
 				return false
 			}
 			rs.evict(oldest)

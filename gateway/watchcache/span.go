@@ -5,35 +5,36 @@ import (
 	"sync"
 )
 
-// span is the set of keys that one or more live watchers watch, with the log of its recent events. An event
-// leaves the log when all watchers have read it, when the log grows too long, or when the window drops it.
+// span is a watched key or range, with a log of its recent events. All live watchers of these keys share it.
 type span struct {
 	key, end  []byte // as in Watch.Key and Watch.End
 	maxEvents int
 
-	// fresh holds the events of the hub's current pass. listed is set while the span is in
-	// Hub.logs. Hub.mu guards both.
-	fresh  []*Event
+	// fresh holds the events of the hub's current pass. Hub.mu guards it.
+	fresh []*Event
+	// listed is set while the span is in Hub.logs. Hub.mu guards it.
 	listed bool
-	// spare is an empty slice that will replace the field idle, to save an allocation. The hub's goroutine owns it.
+	// spare is an empty slice that takeIdleLocked reuses, to save an allocation. The hub's goroutine owns it.
 	spare []*Watcher
 
-	// mu guards the fields below, and each watcher's place in idle. It may be taken while Hub.mu is
-	// held. No other lock is taken while it is held.
+	// mu guards the fields below, and Watcher.place. It may be taken while Hub.mu is held. No other lock is taken while
+	// mu is held.
 	mu sync.Mutex
 	// log[head:] are the retained events. Each has a sequence number: base, base+1 and so on.
+	//
+	// An event is dropped when all watchers have read it, when the log is too long, or when it leaves the window.
 	log  []*Event
 	head int
 	base int64
-	// idle holds the watchers that have read the whole log. round counts the calls of takeIdleLocked, each
-	// of which empties idle.
-	idle  []*Watcher
+	// idle holds the watchers that have read the whole log.
+	idle []*Watcher
+	// round counts how often takeIdleLocked has emptied that list.
 	round uint64
 	// watchers counts the span's watchers.
 	watchers int
-	// ended is set if the span was removed from the index while it still had watchers. Its log was complete up
-	// to endedAt, and the watchers must catch up by themselves.
-	ended   bool
+	// ended is set if the hub removed the span while it still had watchers. They must catch up by themselves.
+	ended bool
+	// endedAt is the revision up to which the log was complete when the span ended.
 	endedAt int64
 }
 
@@ -84,12 +85,12 @@ func (sp *span) takeIdleLocked() []*Watcher {
 	return idle
 }
 
-// finish ends the span and returns its idle watchers. at is the revision up to which the span's log was
-// complete. The hub's goroutine calls finish with Hub.mu held.
-func (sp *span) finish(at int64) (idle []*Watcher) {
+// finish ends the span, whose log is complete up to revision. It returns the idle watchers. The hub's goroutine calls
+// it with Hub.mu held.
+func (sp *span) finish(revision int64) (idle []*Watcher) {
 	sp.mu.Lock()
 	defer sp.mu.Unlock()
-	sp.ended, sp.endedAt = true, at
+	sp.ended, sp.endedAt = true, revision
 	sp.dropLocked(len(sp.log) - sp.head)
 	return sp.takeIdleLocked()
 }

@@ -128,11 +128,11 @@ func (s *fakeStore) Previous(key []byte, rev int64) (*mvccpb.KeyValue, error) {
 	if rev-1 < s.compacted.Load() {
 		return nil, errFakeCompacted
 	}
-	return s.before(key, rev), nil
+	return s.versionBefore(key, rev), nil
 }
 
-// before is like Previous, but ignores compaction.
-func (s *fakeStore) before(key []byte, rev int64) *mvccpb.KeyValue {
+// versionBefore is like Previous, but ignores compaction.
+func (s *fakeStore) versionBefore(key []byte, rev int64) *mvccpb.KeyValue {
 	history := s.view()
 	for i := len(history) - 1; i >= 0; i-- {
 		if ev := history[i]; ev.Kv.ModRevision < rev && bytes.Equal(ev.Kv.Key, key) {

@@ -13,8 +13,8 @@ import (
 
 // Watch describes the events that a watcher wants.
 type Watch struct {
-	// Key and End have etcd's forms: End is empty for a single key, "\x00" for all keys from Key on, and otherwise the
-	// exclusive end of the range. The caller must not modify them afterwards.
+	// Key and End select the keys, as in etcd. End is exclusive. An empty End means only Key, and "\x00" means all keys
+	// from Key on. The caller must not modify the slices afterwards.
 	Key, End []byte
 	// Start is the first revision. Zero means the revision after the current one.
 	Start int64
@@ -38,30 +38,30 @@ type Watcher struct {
 
 	// next is the first revision that the watcher has not received.
 	next int64
-	// given is the revision of the last delivery. Only the method check uses it.
-	given int64
-	// span is nil while the watcher is behind and has to catch up. The field begun is set once the watcher has been
-	// in a span or has started to catch up.
-	span  *span
-	begun bool
-	// idle is set if the watcher has read all of its span's log. Its value is out of date while the field queued is
-	// set.
+	// lastDelivered is the revision of the last delivery. Only Watcher.check uses it.
+	lastDelivered int64
+	// span is nil while the watcher is behind and has to catch up.
+	span *span
+	// started is set once the start revision has been accepted as not compacted.
+	started bool
+	// idle is set if the watcher has read all of its span's log. It is stale while the watcher is in the stream's
+	// inbox.
 	idle bool
-	// waits is the bulk delete whose events must be loaded before the watcher can continue, or nil.
-	waits *bulk
+	// awaitedBulk is the bulk delete that the watcher waits for, or nil. The wait ends when its events are loaded.
+	awaitedBulk *bulk
 	// large is the watcher's next revision if that revision is too large for memory, and otherwise 0.
 	large int64
 
-	// cursor is the sequence number of the next event to read from the span's log. While the watcher is idle,
-	// the span's lock guards cursor, round and place.
+	// cursor is the sequence number of the next event to read from the span's log. While the watcher is idle, span.mu
+	// guards this field and the next two.
 	cursor int64
 	// place is the watcher's index in span.idle. It is valid only while round equals span.round.
 	round uint64
 	place int
 
-	// queued is set while the watcher is in the stream's inbox. The watcher's new events then have revisions at or
-	// above queuedFrom. The stream's lock guards both fields.
-	queued     bool
+	// queued is set while the watcher is in the stream's inbox. Stream.mu guards it.
+	queued bool
+	// queuedFrom is a lower bound on the revisions of a queued watcher's new events. Stream.mu guards it.
 	queuedFrom int64
 }
 
@@ -87,8 +87,8 @@ type Delivery struct {
 	Large bool
 	// Revision is the revision up to which the watcher has received everything.
 	Revision int64
-	// Compacted is not 0 if the watcher's next revision was compacted; it is then the revision of that
-	// compaction. In that case Events is empty, and the watcher has been removed.
+	// Compacted, if not 0, is the revision of a compaction that has ended the watch. Events is then empty, and the
+	// watcher has been removed.
 	Compacted int64
 }
 
@@ -104,15 +104,14 @@ const (
 	More
 )
 
-// maxSteps is the number of live watchers that Next visits before it returns More. A visit to a watcher that is
-// behind counts as several steps.
+// maxSteps limits the work of one call of Next, which then returns More. Visiting a live watcher is one step. Visiting
+// a watcher that is behind counts as several.
 const maxSteps = 64
 
 // Stream is a set of watchers that one goroutine serves. The goroutine calls Next, and waits for Wake when Next returns
 // Idle. Other goroutines may call only Poke.
 //
-// Next serves the watchers with events in cycles, each watcher once per cycle, so that a busy watcher cannot
-// starve the others.
+// Next works in cycles. A cycle serves each watcher at most once, so a busy watcher cannot starve the others.
 type Stream struct {
 	hub  *Hub
 	wake chan struct{}
@@ -122,36 +121,38 @@ type Stream struct {
 	watchers []*Watcher
 	// behind counts the watchers that are in no span.
 	behind int
-	// work[workAt:] holds the watchers left in this cycle, and the field again holds those of the next cycle. Every
-	// watcher that is not idle appears exactly once in s.work, s.again or s.inbox.
+	// work[workAt:] holds the watchers left in this cycle.
 	work   []*Watcher
 	workAt int
-	again  []*Watcher
+	// nextWork holds the watchers of the next cycle. A watcher that is not idle appears exactly once in work, nextWork
+	// or inbox.
+	nextWork []*Watcher
 
-	// shown is the highest revision that the stream has shown to its client. latestStart is an upper bound
-	// on the start revisions of all watchers.
-	shown, latestStart int64
-	// need is the revision of a pending progress request, or 0. The field asked is set until Next has made its first
-	// attempt to answer the request.
-	need  int64
-	asked bool
-	// barrier, if not 0, is a revision that no watcher may pass until all have reached it, so that progress can
-	// be reported. See progress.go.
+	// maxShown is the highest revision that the stream has shown to its client.
+	maxShown int64
+	// latestStart is an upper bound on the start revisions of all watchers.
+	latestStart int64
+	// minProgress is the lowest revision that can answer the pending progress request, or 0 if there is none.
+	minProgress int64
+	// newRequest is set from a progress request until Next first tries to answer it.
+	newRequest bool
+	// barrier, if not 0, is a revision at which each watcher waits for the others. When all have reached it, progress
+	// can be reported. See progress.go.
 	barrier int64
-	// waits is set if a watcher may be waiting for events to be loaded (bulk.go).
-	waits bool
+	// hasWaiters is set if a watcher may be waiting for the events of a bulk delete.
+	hasWaiters bool
 
-	// events is the slice behind the last Delivery, and bytes is its approximate size. The field given is the number
-	// of these events that are still counted in the hub's metric of pending events.
+	// events is the slice behind the last Delivery.
 	events []*Event
-	bytes  int
-	given  int64
+	// bytes is the approximate size of those events.
+	bytes int
+	// pendingEvents is this stream's share of the hub's metric of pending events.
+	pendingEvents int64
 	// hits and recent are scratch space.
 	hits   []keyed
 	recent []*Event
 
-	// mu guards the fields below, and each watcher's fields queued and queuedFrom. No other lock is taken while
-	// it is held.
+	// mu guards the fields below, Watcher.queued and Watcher.queuedFrom. No other lock is taken while it is held.
 	mu sync.Mutex
 	// inbox holds the idle watchers for which the hub has reported new events.
 	inbox []*Watcher
@@ -166,8 +167,9 @@ func (h *Hub) NewStream() *Stream {
 	return &Stream{hub: h, wake: make(chan struct{}, 1)}
 }
 
-// OnFanOut registers the callback announce. When events are about to wake this stream and many others, the
-// hub calls announce before it wakes any of them. announce must not block, and may be called after Close.
+// OnFanOut registers a callback for events that wake many watchers at once. The hub calls it before waking any stream.
+// The callback must not block, and may run after Close.
+//
 // REQUIRES: the stream has had no watcher yet.
 func (s *Stream) OnFanOut(announce func()) { s.announce = announce }
 
@@ -217,10 +219,10 @@ func (s *Stream) Add(watch Watch) (w *Watcher, revision int64, err error) {
 		h.countPrevious(1)
 	}
 	s.watchers = append(s.watchers, w)
-	s.shown = max(s.shown, revision)
+	s.maxShown = max(s.maxShown, revision)
 	s.latestStart = max(s.latestStart, w.start)
 	if w.next > revision {
-		w.begun = true
+		w.started = true
 		if h.join(w) {
 			return w, revision, nil
 		}
@@ -277,7 +279,7 @@ func (s *Stream) Close() {
 	h.leave(s.watchers...)
 	s.settle()
 	h.streams.Add(-1)
-	s.watchers, s.work, s.again, s.events = nil, nil, nil, nil
+	s.watchers, s.work, s.nextWork, s.events = nil, nil, nil, nil
 }
 
 // Next fills d with the next delivery: events, the end of a watch, or progress. It may block to read from the
@@ -290,8 +292,8 @@ func (s *Stream) Next(ctx context.Context, d *Delivery) (Status, error) {
 	default:
 	}
 	*d = Delivery{}
-	if s.asked {
-		s.asked = false
+	if s.newRequest {
+		s.newRequest = false
 		if s.maybeProgress(d) {
 			return Ready, nil
 		}
@@ -325,10 +327,10 @@ func (s *Stream) Next(ctx context.Context, d *Delivery) (Status, error) {
 		}
 		if len(s.events) > 0 || d.Compacted != 0 {
 			d.Watcher, d.Events = w, s.events
-			s.given = int64(len(s.events))
-			s.hub.pending.Add(s.given)
+			s.pendingEvents = int64(len(s.events))
+			s.hub.pending.Add(s.pendingEvents)
 			if len(s.events) > 0 {
-				s.shown = max(s.shown, d.Revision)
+				s.maxShown = max(s.maxShown, d.Revision)
 			}
 			if invariants.Enabled {
 				w.check(d)
@@ -341,25 +343,25 @@ func (s *Stream) Next(ctx context.Context, d *Delivery) (Status, error) {
 
 // check panics unless d continues w's earlier deliveries, in whole revisions.
 func (w *Watcher) check(d *Delivery) {
-	last := w.given
+	last := w.lastDelivered
 	for _, e := range d.Events {
-		if e.revision <= w.given || e.revision < last || e.revision < w.start {
-			panic(fmt.Sprintf("watchcache: revision %d after %d, and %d before; start %d", e.revision, last, w.given, w.start))
+		if e.revision <= w.lastDelivered || e.revision < last || e.revision < w.start {
+			panic(fmt.Sprintf("watchcache: revision %d after %d, and %d before; start %d", e.revision, last, w.lastDelivered, w.start))
 		}
 		last = e.revision
 	}
 	if d.Compacted == 0 && d.Revision < last {
 		panic(fmt.Sprintf("watchcache: revision %d delivered as up to %d", last, d.Revision))
 	}
-	w.given = max(last, d.Revision)
+	w.lastDelivered = max(last, d.Revision)
 }
 
 // settle counts the events of the last Delivery as sent, and drops the stream's references to them.
 func (s *Stream) settle() {
-	if s.given > 0 {
-		s.hub.pending.Add(-s.given)
-		s.hub.sent.Add(s.given)
-		s.given = 0
+	if s.pendingEvents > 0 {
+		s.hub.pending.Add(-s.pendingEvents)
+		s.hub.sent.Add(s.pendingEvents)
+		s.pendingEvents = 0
 	}
 	s.dropEvents()
 	if cap(s.events) > 2*s.hub.cfg.ChunkEvents {
@@ -372,12 +374,12 @@ func (s *Stream) dropEvents() {
 	s.events, s.bytes = s.events[:0], 0
 }
 
-// collectLocked moves the watchers in s.inbox to s.again, so that the next cycle serves them.
+// collectLocked moves the watchers in s.inbox to s.nextWork, so that the next cycle serves them.
 func (s *Stream) collectLocked() {
 	for i, w := range s.inbox {
 		w.queued, w.idle = false, false
 		w.next = max(w.next, w.queuedFrom)
-		s.again = append(s.again, w)
+		s.nextWork = append(s.nextWork, w)
 		s.inbox[i] = nil
 	}
 	s.inbox = s.inbox[:0]
@@ -389,16 +391,16 @@ func (s *Stream) beginCycle() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.collectLocked()
-	s.work, s.again, s.workAt = s.again, s.work[:0], 0
-	if s.barrier != 0 || s.waits {
-		s.waits = false
+	s.work, s.nextWork, s.workAt = s.nextWork, s.work[:0], 0
+	if s.barrier != 0 || s.hasWaiters {
+		s.hasWaiters = false
 		// Hold back the watchers that have reached the barrier, or whose events are being loaded.
 		s.work = slices.DeleteFunc(s.work, func(w *Watcher) bool {
 			waits := w.isWaiting()
-			s.waits = s.waits || waits
+			s.hasWaiters = s.hasWaiters || waits
 			held := (s.barrier != 0 && w.next > s.barrier || waits) && !w.removed
 			if held {
-				s.again = append(s.again, w)
+				s.nextWork = append(s.nextWork, w)
 			}
 			return held
 		})
@@ -439,7 +441,7 @@ func (s *Stream) read(w *Watcher) (revision int64) {
 	switch {
 	case more:
 		w.next = sp.log[at].revision
-		s.again = append(s.again, w)
+		s.nextWork = append(s.nextWork, w)
 		sp.mu.Unlock()
 	case sp.ended:
 		w.next = max(w.next, last+1, sp.endedAt+1)
@@ -460,5 +462,5 @@ func (s *Stream) fallBehind(w *Watcher) {
 	s.behind++
 	s.hub.behind.Add(1)
 	s.barrier = 0
-	s.again = append(s.again, w)
+	s.nextWork = append(s.nextWork, w)
 }

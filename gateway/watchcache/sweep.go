@@ -2,8 +2,8 @@ package watchcache
 
 import "math"
 
-// Sweep forgets the resources that had no event and no read since the previous call, such as those of deleted
-// CRDs. Their memory is freed, their metrics disappear, and they no longer count towards maxResources.
+// Sweep forgets each resource without events or reads since the previous call, such as a deleted CRD. This frees the
+// resource's memory, its metrics, and its place under maxResources.
 func (h *Hub) Sweep() {
 	h.publishMu.Lock()
 	defer h.publishMu.Unlock()
@@ -12,17 +12,16 @@ func (h *Hub) Sweep() {
 	defer rs.mu.Unlock()
 	all, kept := *rs.byPath.Load(), map[string]*resource{}
 	if len(all) >= maxResources {
-		// While maxResources was reached, the events of further resources were not kept. Such resources may be
-		// cached from now on, so their histories must start at the current revision.
+		// The cache was full, so it may have ignored the events of some resources. If such a resource is cached later,
+		// its history must not start before the current revision.
 		rs.origin = max(rs.origin, rs.published.Load())
 	}
 	for path, r := range all {
-		if now := r.activity(); now != r.swept {
-			r.swept, kept[path] = now, r
+		if now := r.activity(); now != r.sweptActivity {
+			r.sweptActivity, kept[path] = now, r
 			continue
 		}
-		// Raise rs.origin, the revision after which new histories start, so that a history that is later created for
-		// this path does not claim to have the events that are dropped here.
+		// Make any new history for this path start after the events that are dropped here, since it would lack them.
 		rs.origin = max(rs.origin, r.history.retire())
 		r.objects.empty()
 	}
@@ -32,12 +31,12 @@ func (h *Hub) Sweep() {
 // activity counts the events and reads of r.
 func (r *resource) activity() int64 { return r.hits.Load() + r.misses.Load() + r.history.end.Load() }
 
-// retire drops all events, and returns a revision at or above that of the last dropped event. The history receives no
-// further events, so it also stops answering readers that still have a pointer to it.
+// retire drops all events for good. It returns an upper bound on their revisions.
 func (h *history) retire() (last int64) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.dropLocked(len(h.events) - h.head)
+	// A reader may still have a pointer to h, which gets no further events. Make its reads fail.
 	last, h.start = h.start, math.MaxInt64
 	return last
 }

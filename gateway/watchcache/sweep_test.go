@@ -67,14 +67,14 @@ func TestSweepLosesNoEvent(t *testing.T) {
 	require.Positive(t, r.hub.caughtUpStore.Load())
 }
 
-// A sweep makes room for a resource that the cache had no room for. The resource's history lacks the events from before
-// the sweep, so a watcher reads them from the store.
+// A sweep makes room in a full cache for another resource. That resource's earlier events were not cached, so a watcher
+// reads them from the store.
 func TestSweepFreesAPlace(t *testing.T) {
 	r := newRig(t, Config{WindowEvents: 1, WindowBytes: 1, Resources: route.Prefix("/registry")})
 	full := map[string]*resource{}
 	for i := range maxResources {
 		path := fmt.Sprintf("/registry/r%d/", i)
-		full[path] = r.hub.resources.at([]byte(path))
+		full[path] = r.hub.resources.getOrCreate([]byte(path))
 		r.hub.resources.byPath.Store(&map[string]*resource{}) // Otherwise each addition would copy the whole map.
 	}
 	r.hub.resources.byPath.Store(&full)

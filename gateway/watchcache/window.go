@@ -20,22 +20,22 @@ type batch struct {
 	revision int64
 }
 
-// segment is a piece of the window. The publisher appends to it. Once a reader has found a segment, it reads
-// that segment and the following ones without a lock.
+// segment is a piece of the window, to which the publisher appends. Readers need a lock only to find their first
+// segment.
 type segment struct {
-	// base is the revision that separates the segment from its predecessors. The segment's events have revisions
-	// above base, and all earlier events have revisions at or below base.
+	// base is the revision just before the segment. The segment's events are above base, and all earlier events are at
+	// or below it.
 	base    int64
 	batches [segmentBatches]batch
-	// n is the number of batches that may be read. It does not change once the field next is set.
+	// n is the number of batches that may be read. It is final once segment.next is set.
 	n    atomic.Int32
 	next atomic.Pointer[segment]
 	// evicted is set when the segment leaves the window.
 	evicted atomic.Bool
 	// sorted caches the result of byKey.
 	sorted atomic.Pointer[keyedEvents]
-	// bulk is set if the segment's only batch is a bulk delete. The batch then holds only those events of its
-	// revision that are not part of the bulk delete. The field bulk may be read once n is positive.
+	// bulk is set if the segment holds a bulk delete. The segment then has one batch, with the revision's other events.
+	// Read bulk only after n has become positive.
 	bulk *bulk
 	// bytes and events count the segment's contents. The publisher updates them. For a bulk delete, window.grow
 	// also updates them.
@@ -86,9 +86,8 @@ func sortEvents(events []*Event) keyedEvents {
 	return sorted
 }
 
-// find selects the events whose keys are in the range given by start and end. It appends them to the given slice, in
-// their original order.
-func (k keyedEvents) find(start, end []byte, to []keyed) []keyed {
+// find appends the events in the key range [start, end) to dst, in their original order.
+func (k keyedEvents) find(start, end []byte, dst []keyed) []keyed {
 	from := sort.Search(len(k), func(i int) bool { return bytes.Compare(k[i].event.plain.Kv.Key, start) >= 0 })
 	keys := 0
 	for i := from; i < len(k); i++ {
@@ -99,22 +98,22 @@ func (k keyedEvents) find(start, end []byte, to []keyed) []keyed {
 		if i == from || !bytes.Equal(key, k[i-1].event.plain.Kv.Key) {
 			keys++
 		}
-		to = append(to, k[i])
+		dst = append(dst, k[i])
 	}
 	if keys > 1 {
-		slices.SortFunc(to, func(a, b keyed) int { return a.place - b.place })
+		slices.SortFunc(dst, func(a, b keyed) int { return a.place - b.place })
 	}
-	return to
+	return dst
 }
 
 // window holds the recent batches in order.
 type window struct {
-	// maxBytes and maxEvents limit the window, but its last two segments are always kept. The field recent provides a
-	// smaller size limit, which applies only to the events that the hub has already read. The hub has read the events
-	// up to the revision in the field fanned.
+	// maxBytes and maxEvents limit the window, but its last two segments are always kept.
 	maxBytes, maxEvents int64
-	recent              *recent
-	fanned              *atomic.Int64
+	// recent may lower the size limit, but only for events that the hub has already read.
+	recent *recentLimit
+	// fanned points to Hub.fanned. The hub has read all events up to that revision.
+	fanned *atomic.Int64
 	// bytes and events count the window's contents. The publisher writes them.
 	bytes, events atomic.Int64
 	// published is the revision of the last batch. It is stored before the batch
@@ -124,19 +123,20 @@ type window struct {
 	start atomic.Int64
 	// last is the segment to which the publisher appends.
 	last *segment
-	// keep, if set, is called with events before they are published.
-	keep func(events []*Event)
-	// forget, if set, is called after keep and before a bulk delete is published.
-	forget func(b *bulk)
+	// onEvents, if set, is called with events before they are published.
+	onEvents func(events []*Event)
+	// onBulk, if set, is called before a bulk delete is published, and after onEvents.
+	onBulk func(b *bulk)
 
 	// mu guards segments. It is held only briefly, and no other lock is taken meanwhile.
 	mu       sync.Mutex
 	segments []*segment
 }
 
-// publish appends a batch and reports whether the batch began a new segment. The argument deleted is nil unless the
-// batch is a bulk delete. Only the publisher calls this method. REQUIRES: reset was called.
-func (w *window) publish(events []*mvccpb.Event, revision int64, deleted *bulk) (extended bool) {
+// publish appends a batch and reports whether it began a new segment. bulkDelete is nil for an ordinary batch.
+//
+// REQUIRES: the caller is the publisher, and reset has been called.
+func (w *window) publish(events []*mvccpb.Event, revision int64, bulkDelete *bulk) (extended bool) {
 	before := w.published.Load()
 	// Skip the events of revisions that are already published.
 	for len(events) > 0 && events[0].Kv.ModRevision <= before {
@@ -153,23 +153,23 @@ func (w *window) publish(events []*mvccpb.Event, revision int64, deleted *bulk) 
 			b.events[i] = newEvent(ev)
 			size += b.events[i].bytes
 		}
-		if w.keep != nil {
-			w.keep(b.events)
+		if w.onEvents != nil {
+			w.onEvents(b.events)
 		}
 	}
-	if deleted != nil && w.forget != nil {
-		w.forget(deleted)
+	if bulkDelete != nil && w.onBulk != nil {
+		w.onBulk(bulkDelete)
 	}
 
 	seg := w.last
 	n := seg.n.Load()
-	if n == segmentBatches || n > 0 && (deleted != nil || seg.bulk != nil || seg.bytes >= w.limit()/8) {
+	if n == segmentBatches || n > 0 && (bulkDelete != nil || seg.bulk != nil || seg.bytes >= w.limit()/8) {
 		seg = w.extend(seg, before)
 		n, extended = 0, true
 	}
-	if deleted != nil {
+	if bulkDelete != nil {
 		w.mu.Lock()
-		seg.bulk = deleted
+		seg.bulk = bulkDelete
 		w.mu.Unlock()
 	}
 	seg.batches[n] = b
@@ -185,13 +185,12 @@ func (w *window) publish(events []*mvccpb.Event, revision int64, deleted *bulk) 
 // limit returns the window's size limit for the events that the hub has already read.
 func (w *window) limit() int64 { return w.recent.limit(w.maxBytes) }
 
-// isFullLocked reports whether the window is so full that its oldest segment should be dropped. The argument end is
-// the last revision of that segment.
-func (w *window) isFullLocked(end int64) bool {
+// isFullLocked reports whether the window should drop its oldest segment, which ends at revision oldestEnd.
+func (w *window) isFullLocked(oldestEnd int64) bool {
 	size := w.bytes.Load()
-	// NB: the comparison with w.fanned is strict. If the hub has read exactly up to the segment's last revision, its
-	// position may still be in the segment.
-	return size > w.maxBytes || w.events.Load() > w.maxEvents || size > w.limit() && end < w.fanned.Load()
+	// NB: the comparison with w.fanned must be strict. If w.fanned equals oldestEnd, the hub's position may still be in
+	// the oldest segment.
+	return size > w.maxBytes || w.events.Load() > w.maxEvents || size > w.limit() && oldestEnd < w.fanned.Load()
 }
 
 // extend adds a segment after seg, and drops old segments while the window exceeds its limit.
@@ -246,12 +245,12 @@ func (w *window) reset(base int64) {
 	w.last = seg
 }
 
-// prepend inserts the revisions (base, to] at the front of the window, and reports whether it did. It does nothing if
-// w.start no longer equals the argument to. Only the publisher calls it.
-func (w *window) prepend(base, to int64, revisions []batch) (done bool) {
+// prepend inserts the revisions (base, last] at the front of the window, and reports whether it did. It does nothing if
+// w.start != last. Only the publisher calls it.
+func (w *window) prepend(base, last int64, revisions []batch) (done bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if w.start.Load() != to {
+	if w.start.Load() != last {
 		return false
 	}
 	var segments []*segment
