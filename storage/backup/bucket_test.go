@@ -18,9 +18,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
-// memBucket is an in-memory Store that is not safe for concurrent use. Like a real bucket, it lets several processes
-// create backups at once. It treats the lock of a Prune as expired, but never tells the Prune that it has lost the
-// lock.
+// memBucket is an in-memory Store that behaves like a bucket: several backups may be created at once. The lock of a
+// Prune excludes nobody, as if it had expired unnoticed. memBucket is not safe for concurrent use.
 type memBucket struct {
 	objects  map[string][]byte
 	creators int
@@ -135,14 +134,15 @@ func begin(t *testing.T, cfg backup.Config, c content) *backup.Creation {
 	return to
 }
 
-// TestFrozenPrune freezes a Prune before each of its requests to the store in turn. While the Prune is frozen, a new
-// backup starts. It contains the files that the Prune is about to remove. The backup finishes either before or after
-// the Prune continues.
+// TestFrozenPrune checks that a frozen Prune does not damage a backup that starts during the freeze. The backup
+// contains the files that the Prune is about to remove.
 func TestFrozenPrune(t *testing.T) {
 	all := content{"pruned": "1", "kept": "2", "of an old failure": "3", "of a recent failure": "4", "new": "5"}
 	only := func(name string) content { return content{name: all[name]} }
+	// With overlap, the new backup finishes only after the Prune has continued.
 	for _, overlap := range []bool{false, true} {
 		completed := 0
+		// Each round freezes the Prune one store request later.
 		for at, frozen := 0, true; frozen; at++ {
 			bucket := &memBucket{objects: map[string][]byte{}}
 			cfg := backup.Config{Store: bucket}
@@ -162,9 +162,8 @@ func TestFrozenPrune(t *testing.T) {
 				if left--; left != -1 {
 					return
 				}
-				// Begin one backup, and complete another meanwhile. The completed backup starts a new generation of
-				// files (see File.Generation), so the files of the unfinished one are no longer in the current
-				// generation.
+				// Begin one backup, and complete a second meanwhile. The second starts a new File.Generation, so the
+				// files of the first belong to an old generation.
 				to = begin(t, cfg, all)
 				_, err := create(t.Context(), cfg, only("kept"), 6, epoch)
 				require.NoError(t, err)
@@ -194,8 +193,8 @@ func TestFrozenPrune(t *testing.T) {
 	}
 }
 
-// TestFrozenBackup lets the lock of a backup expire just before its manifest is stored. The backup must fail,
-// and leave no manifest, if its files were removed in the meantime.
+// TestFrozenBackup lets a backup's lock expire just before the manifest is stored. If the backup's files were removed
+// meanwhile, the backup must fail and leave no manifest.
 func TestFrozenBackup(t *testing.T) {
 	for _, pruned := range []bool{false, true} {
 		bucket := &memBucket{objects: map[string][]byte{}}
@@ -236,8 +235,8 @@ func onLine(revision int64) *backup.Manifest {
 	return &backup.Manifest{Revision: revision, Routes: route.CoreOnly().String(), Line: backup.LineName("x"), Mark: backup.Mark{Revision: revision}}
 }
 
-// TestLateManifest lets a manifest arrive after its backup's lock has expired, and after a Prune has decided which
-// files to remove. If the backup succeeds, the Prune must spare its increment.
+// TestLateManifest finishes an incremental backup with an expired lock, just as a Prune starts to remove files. Either
+// the backup fails, or its increment must survive.
 func TestLateManifest(t *testing.T) {
 	for _, overtaken := range []bool{false, true} {
 		bucket := &memBucket{objects: map[string][]byte{}}
@@ -271,8 +270,8 @@ func TestLateManifest(t *testing.T) {
 	}
 }
 
-// TestIDsOfTwoWriters checks that writers that finish at the same time, with a clock that is behind the newest
-// backup, do not all choose the same ID.
+// TestIDsOfTwoWriters checks that concurrent writers do not all choose the same ID when their clocks are behind the
+// newest backup.
 func TestIDsOfTwoWriters(t *testing.T) {
 	bucket := &memBucket{objects: map[string][]byte{}}
 	first, err := create(t.Context(), backup.Config{Store: bucket}, content{"x": "1"}, 5, epoch.Add(time.Hour))
@@ -287,8 +286,8 @@ func TestIDsOfTwoWriters(t *testing.T) {
 	require.Greater(t, len(ids), 1)
 }
 
-// TestFormatOfFullBackups checks that only a backup without generations has format 1. The prune of the released
-// version would remove the files of a backup with generations, if a bucket were copied to a directory.
+// TestFormatOfFullBackups checks that a full backup has format 1 in a directory, and format 2 in a bucket. Older
+// releases must refuse a bucket that was copied to a directory, or they would prune its files.
 func TestFormatOfFullBackups(t *testing.T) {
 	for format, cfg := range map[int]backup.Config{
 		1: {Dir: "r", FS: engine.NewMem()},

@@ -20,10 +20,11 @@ type Point struct {
 
 // Catalog lists the content of a repository.
 type Catalog struct {
-	// IDs lists all backups, oldest first. Backups holds the intact manifests. Damaged maps the ID of each
-	// damaged manifest to its error.
-	IDs     []string
+	// IDs lists all backups, oldest first.
+	IDs []string
+	// Backups holds the intact manifests.
 	Backups []*Manifest
+	// Damaged maps the ID of each damaged manifest to its error.
 	Damaged map[string]error
 	// Lines is sorted by each line's newest backup, in ascending order.
 	Lines []*Line
@@ -39,8 +40,9 @@ type Catalog struct {
 // backup written by an older release forms a line by itself, named after the backup's ID.
 type Line struct {
 	Name string
-	// Backups is sorted by revision, and is not empty. Segments is sorted by To and then by Time.
-	Backups  []*Manifest
+	// Backups is sorted by revision, and is not empty.
+	Backups []*Manifest
+	// Segments is sorted by To and then by Time.
 	Segments []Segment
 }
 
@@ -125,8 +127,8 @@ func (l *Line) Spans() (spans []Span) {
 		if s.segment != nil {
 			begins = s.segment.After
 		}
-		// Merge all spans that s overlaps. There may be several, because a backup whose revision lies within the
-		// segment s may have begun a span of its own.
+		// Merge all spans that step s overlaps. A segment can overlap several spans, because a backup in the middle of
+		// the segment may have started a new span.
 		first := len(spans)
 		for first > 0 && spans[first-1].To.Revision >= begins {
 			first--
@@ -147,13 +149,17 @@ func (l *Line) Spans() (spans []Span) {
 	return spans
 }
 
-// Hole is a gap between a span and later segments, which therefore cannot be restored. Either a segment was
-// lost, or the follower has fallen behind a compaction and its next backup has not finished.
+// Hole is a range of missing revisions after a Span. The segments beyond the hole cannot be restored.
+//
+// A hole appears if a segment is lost. It also appears if the follower falls behind a compaction, until the next backup
+// finishes.
 type Hole struct {
-	// From is the end of the span before the gap. Next is the first segment after the gap. To is the end of
-	// the last segment that cannot be restored.
-	From, To Point
-	Next     Segment
+	// From is the end of the span before the hole.
+	From Point
+	// To is the end of the last segment that cannot be restored.
+	To Point
+	// Next is the first segment after the hole.
+	Next Segment
 	// Bridged is true if the line has a later backup.
 	Bridged bool
 }
@@ -165,8 +171,8 @@ func (l *Line) HoleAfter(span Span) *Hole {
 		return sort.Search(len(segments), func(i int) bool { return segments[i].To > rev })
 	}
 	if i := slices.IndexFunc(l.Backups, func(m *Manifest) bool { return m.Revision > span.To.Revision }); i >= 0 {
-		// Ignore the segments that end at or after the next backup. Prune keeps these segments when it removes
-		// earlier segments, so a gap before them does not indicate a loss.
+		// Ignore the segments that end at or after the next backup. A gap before them is no sign of a loss: Prune may
+		// have removed the earlier segments.
 		h.Bridged, segments = true, segments[:upTo(l.Backups[i].Revision-1)]
 	}
 	if segments = segments[upTo(span.To.Revision):]; len(segments) == 0 {

@@ -51,12 +51,11 @@ type ChangesHead struct {
 	Time time.Time `json:"time"`
 	// Compacted is the member's compacted revision at Time.
 	Compacted int64 `json:"compacted"`
-	// Gap is true if a compaction has freed some of the changes, which may include deletions. The set then
-	// also lists the older versions that still exist. Such a set can restore revision To, but no earlier
-	// revision.
+	// Gap is true if a compaction has freed some of the changes, so deletions may be missing. To make up for that, the
+	// set lists the older versions that still exist. Such a set can restore only revision To.
 	Gap bool `json:"gap,omitempty"`
-	// AllLeases is true if State.Leases lists all leases, rather than only the changes to leases since
-	// the mark After.
+	// AllLeases is true if State.Leases lists all leases, not only their changes. A member lists all leases if it does
+	// not know the changes.
 	AllLeases bool `json:"all_leases,omitempty"`
 	// TablesSum is the checksum of State.Tables.
 	TablesSum uint32 `json:"tables_sum"`
@@ -67,8 +66,8 @@ const RevokedTTL = -1
 
 // State holds the data of a store that is not versioned by revision: leases, users, roles and alarms.
 type State struct {
-	// Leases has one element for each grant, checkpoint and revocation, in order. The element is the lease's new
-	// state. A member that does not know these changes lists all leases instead: see ChangesHead.AllLeases.
+	// Leases holds a lease's new state for each grant, checkpoint and revocation, in order. If ChangesHead.AllLeases is
+	// set, it lists all leases instead.
 	Leases []mvcc.Lease
 	// Tables holds all users, roles and alarms.
 	Tables []mvcc.Table

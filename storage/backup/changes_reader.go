@@ -15,8 +15,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// ChangesReader reads a change set (changes.go). It holds the state, the moments and one record in
-// memory. The checksum comes last, so the content is unverified until Versions has returned nil.
+// ChangesReader reads a change set (see changes.go), and streams its versions one at a time. The checksum comes last,
+// so the content is unverified until Versions has returned nil.
 type ChangesReader struct {
 	Head    ChangesHead
 	State   State
@@ -27,11 +27,12 @@ type ChangesReader struct {
 	kind    byte
 	rest    []byte
 	payload bytes.Buffer
-	// sum is the checksum of the records before the current one. The field next is the checksum that also includes
-	// the current record.
-	sum, next uint32
-	main      int64
-	err       error
+	// sum is the checksum of the records before the current one.
+	sum uint32
+	// nextSum is the checksum up to and including the current record.
+	nextSum uint32
+	main    int64
+	err     error
 }
 
 var errMalformed = errors.New("the changes are malformed")
@@ -73,8 +74,8 @@ func NewChangesReader(in io.Reader) (*ChangesReader, error) {
 	return nil, r.err
 }
 
-// Kept iterates over the versions that still exist and have a revision at or before Head.After. Each call returns the
-// revision of the next such version. ok is false after the last one.
+// Kept returns the next revision that ChangesWriter.Kept recorded. These revisions identify the older versions that
+// still exist. ok is false after the last one.
 func (r *ChangesReader) Kept() (rev mvcc.Revision, ok bool, err error) {
 	if r.kind != kindKept || r.err != nil {
 		return rev, false, r.err
@@ -149,8 +150,8 @@ func (r *ChangesReader) advance() {
 		r.err = fmt.Errorf("read changes: %w", err)
 		return
 	}
-	r.kind, r.rest, r.sum = kind, r.payload.Bytes(), r.next
-	r.next = crc32.Update(crc32.Update(r.sum, castagnoli, binary.AppendUvarint([]byte{kind}, length)), castagnoli, r.rest)
+	r.kind, r.rest, r.sum = kind, r.payload.Bytes(), r.nextSum
+	r.nextSum = crc32.Update(crc32.Update(r.sum, castagnoli, binary.AppendUvarint([]byte{kind}, length)), castagnoli, r.rest)
 }
 
 func (r *ChangesReader) revision() mvcc.Revision {

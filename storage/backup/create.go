@@ -22,7 +22,7 @@ type Creation struct {
 	*Repository
 	// Previous is the newest backup whose manifest is intact, or nil.
 	Previous *Manifest
-	// Interval is the time between backups, if they follow a schedule. See the function steady in retention.go.
+	// Interval is the time between backups, if they follow a schedule. See nextSteadyTime.
 	Interval time.Duration
 
 	lock Lock
@@ -59,9 +59,7 @@ func (r *Repository) Create(ctx context.Context) (*Creation, error) {
 	return c, nil
 }
 
-// generationOf returns the generation under which the backup looks up or stores a file. In a bucket, a file of the
-// previous backup keeps its generation. Any other file gets the current generation, whose files Prune does not
-// remove.
+// generationOf returns the File.Generation under which the backup looks up or stores f.
 func (c *Creation) generationOf(f File) string {
 	switch generation, ok := c.generations[f.SHA]; {
 	case !c.store.LocksExpire():
@@ -71,6 +69,7 @@ func (c *Creation) generationOf(f File) string {
 	case c.Previous == nil:
 		return firstGeneration
 	}
+	// This is the current generation. Prune does not remove its files.
 	return c.Previous.ID
 }
 
@@ -100,12 +99,12 @@ func (r *Repository) storedFiles(ctx context.Context) (map[string]int64, error) 
 	return sizes, nil
 }
 
-// has reports whether a file is stored and has the expected size. A file with a wrong size is written again, which
-// also repairs the older backups that use it. An encrypted object is larger than its file, so for such an object the
-// method checks only that it is larger.
+// has reports whether f is stored with the expected size. A file of the wrong size counts as missing, so it is written
+// again. That also repairs the older backups that use it.
 func (c *Creation) has(f File) bool {
 	size, ok := c.stored[f.object()]
 	if c.key != nil {
+		// Encryption adds bytes, so check only a lower bound.
 		return size > f.Size
 	}
 	return ok && size == f.Size
@@ -171,8 +170,8 @@ func (w *summedWriter) sum() Sum { return Sum(w.hash.Sum(nil)) }
 // maxIncrements is the maximum number of increments in one backup.
 const maxIncrements = 500
 
-// CanExtend reports whether the new backup may be an increment on top of c.Previous. That requires that all
-// files of c.Previous exist, and that a restore would not take much longer than from a full backup.
+// CanExtend reports whether the new backup may be an increment on top of c.Previous. It returns false if c.Previous
+// lacks a file, or if a restore would take much longer than from a full backup.
 func (c *Creation) CanExtend() bool {
 	p := c.Previous
 	return p != nil && p.Line != "" && len(p.Increments) < maxIncrements && sizeOf(p.Increments) < sizeOf(p.Files) &&
@@ -200,14 +199,14 @@ func (c *Creation) WriteIncrement(ctx context.Context, changes io.Reader) error 
 func (c *Creation) Finish(ctx context.Context, m *Manifest) error {
 	now := c.clock.Now().UTC()
 	m.Time = now
-	m.SteadyTime, m.Interval = steady(c.Previous, now, c.Interval)
+	m.SteadyTime, m.Interval = nextSteadyTime(c.Previous, now, c.Interval)
 	m.NewBytes, m.Files, m.Full, m.Increments = c.next.NewBytes, slices.Clone(c.next.Files), c.next.Full, c.next.Increments
 	m.Format = m.leastFormat()
 	slices.SortFunc(m.Files, func(a, b File) int { return strings.Compare(a.Name, b.Name) })
 	if err := m.check(); err != nil {
 		return fmt.Errorf("the backup is invalid: %w", err)
 	}
-	err := c.name(ctx, m)
+	err := c.assignID(ctx, m)
 	if err == nil {
 		err = c.checkStored(ctx, m)
 	}
@@ -224,8 +223,8 @@ func (c *Creation) Finish(ctx context.Context, m *Manifest) error {
 	return c.checkUnlocked(ctx, m)
 }
 
-// checkUnlocked reports an error unless m is safe from a Prune that began without seeing it. It is called if the lock
-// expired while the manifest was written.
+// checkUnlocked handles a lock that expired while manifest m was being written. A Prune may have started without seeing
+// m. checkUnlocked returns an error unless m's files are safe from that Prune.
 func (c *Creation) checkUnlocked(ctx context.Context, m *Manifest) error {
 	switch err := c.checkStored(ctx, m); {
 	case errors.Is(err, errRemoved):
@@ -233,7 +232,8 @@ func (c *Creation) checkUnlocked(ctx context.Context, m *Manifest) error {
 	case err != nil:
 		return err
 	}
-	// A Prune that is still running spares m's files only if c.Previous is the newest backup that it knows.
+	// A Prune may still be running. It keeps m's files only if its newest backup is c.Previous, so fail if another
+	// backup was added since.
 	ids, err := c.IDs(ctx)
 	if slices.ContainsFunc(ids, func(id string) bool { return id != m.ID && (c.Previous == nil || id > c.Previous.ID) }) {
 		return c.lock.Err()
@@ -243,8 +243,8 @@ func (c *Creation) checkUnlocked(ctx context.Context, m *Manifest) error {
 
 var errRemoved = errors.New("a file was removed during the backup")
 
-// checkStored returns errRemoved if the repository lacks a file of m. That can happen in a bucket: if this process
-// was frozen until its lock expired, a Prune may have run in the meantime.
+// checkStored returns errRemoved if the repository lacks a file of m. In a bucket, a Prune may remove the file while
+// this process is frozen and its lock has expired.
 func (c *Creation) checkStored(ctx context.Context, m *Manifest) (err error) {
 	if c.stored, err = c.storedFiles(ctx); err != nil {
 		return err
@@ -260,8 +260,8 @@ func (c *Creation) checkStored(ctx context.Context, m *Manifest) (err error) {
 // idLayout is the time layout of a backup's ID. IDs in this layout sort by time.
 const idLayout = "20060102T150405.000Z"
 
-// name gives m an ID that sorts after all others, even if the clock was set back.
-func (c *Creation) name(ctx context.Context, m *Manifest) error {
+// assignID gives m an ID that sorts after all others, even if the clock was set back.
+func (c *Creation) assignID(ctx context.Context, m *Manifest) error {
 	ids, err := c.IDs(ctx)
 	m.ID = m.Time.Format(idLayout)
 	if len(ids) == 0 {

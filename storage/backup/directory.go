@@ -215,8 +215,7 @@ func (*directory) LocksExpire() bool { return false }
 // flocks holds the open files that are locked with flock.
 type flocks []*os.File
 
-// take locks a file. If the lock is shared and the repository is read-only, take succeeds without a lock when it
-// cannot open the file.
+// take locks the file at path, and adds it to l.
 func (l *flocks) take(path string, exclusive bool) error {
 	how, flags := syscall.LOCK_SH, os.O_RDONLY|os.O_CREATE
 	if exclusive {
@@ -224,6 +223,7 @@ func (l *flocks) take(path string, exclusive bool) error {
 	}
 	f, err := os.OpenFile(path, flags, 0o600)
 	if !exclusive && (errors.Is(err, syscall.EROFS) || errors.Is(err, fs.ErrPermission)) {
+		// The repository is read-only. If the lock file cannot be opened at all, continue without a lock.
 		if f, err = os.Open(path); err != nil {
 			return nil
 		}

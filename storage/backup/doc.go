@@ -36,7 +36,7 @@
 //  3. Prune does not start while a Creation holds a lock, because no manifest names that backup's files yet.
 //     If Prune loses its lock later, it still removes nothing that a new backup uses: see [Repository.Prune].
 //  4. Segments need no lock. The segments of two writers overlap, and a restore skips duplicate changes.
-//  5. Retention does not read the clock: see steady in retention.go.
+//  5. Retention does not read the clock: see nextSteadyTime in retention.go.
 //
 // A Repository may be used concurrently. A Creation and a Restore may not.
 package backup

@@ -20,13 +20,13 @@ import (
 const (
 	// basicFormat is the only format that older releases accept.
 	basicFormat = 1
-	// extendedFormat adds increments and generations. An older release that accepted such a manifest would
-	// not find its files, and would prune them.
+	// extendedFormat adds increments and generations. Older releases must refuse it: they would not recognize its file
+	// names, and would prune the files.
 	extendedFormat = 2
 )
 
-// Manifest describes a backup, and names every file that it needs. So a backup does not depend on other
-// manifests. Its JSON is part of the file format: fields are only added.
+// Manifest describes a backup. It lists every file that the backup needs, so it does not depend on other manifests. Its
+// JSON is part of the file format: fields may only be added.
 type Manifest struct {
 	Format int `json:"format"`
 	// ID names the backup. IDs sort in the order in which the backups were added.
@@ -45,32 +45,33 @@ type Manifest struct {
 	Routes string `json:"routes"`
 	// Alarms lists the active alarms, for information only. A restore reads the alarms from the backup's files.
 	Alarms []string `json:"alarms,omitempty"`
-	// BasedOn is the ID of the previous backup in the repository, or "". NewBytes counts the bytes that this
-	// backup has added.
-	BasedOn  string `json:"based_on,omitempty"`
-	NewBytes int64  `json:"new_bytes"`
+	// BasedOn is the ID of the previous backup in the repository, or "".
+	BasedOn string `json:"based_on,omitempty"`
+	// NewBytes counts the bytes that this backup has added.
+	NewBytes int64 `json:"new_bytes"`
 	// Files are the files of a Pebble checkpoint, sorted by name.
 	Files []File `json:"files"`
 
-	// Line names the history that the backup belongs to. Mark identifies the backup's revision in that
-	// history. MemberTime is the member's time at that revision. Older releases omit all three fields.
-	Line       string    `json:"line,omitempty"`
-	Mark       Mark      `json:"mark,omitzero"`
+	// Line names the history that the backup belongs to. Older releases omit Line, Mark and MemberTime.
+	Line string `json:"line,omitempty"`
+	// Mark identifies the backup's revision in that history.
+	Mark Mark `json:"mark,omitzero"`
+	// MemberTime is the member's time at the backup's revision.
 	MemberTime time.Time `json:"member_time,omitzero"`
-	// Unconfirmed is true if the backup begins a new line only because the member could not check the
-	// previous line, for example because it had no quorum. The member's data may be stale.
+	// Unconfirmed is true if the member could not check the previous Line, for example for lack of a quorum. Such a
+	// backup begins a new Line, and its data may be stale.
 	Unconfirmed bool `json:"unconfirmed,omitempty"`
 	// Hash is the member's HashKV at Revision, or nil.
 	Hash *Hash `json:"hash,omitempty"`
-	// SteadyTime is like Time, but with jumps of the clock removed. Interval is the time since the previous
-	// backup. See the function steady in retention.go.
-	SteadyTime time.Time     `json:"steady_time,omitzero"`
-	Interval   time.Duration `json:"interval,omitempty"`
+	// SteadyTime is like Time, but with jumps of the clock removed. See nextSteadyTime.
+	SteadyTime time.Time `json:"steady_time,omitzero"`
+	// Interval is the time since the previous backup.
+	Interval time.Duration `json:"interval,omitempty"`
 
-	// Full describes the checkpoint on which an incremental backup is based. Increments lists the change sets
-	// that lead from that checkpoint to Revision, in order.
-	Full       *Checkpoint `json:"full,omitempty"`
-	Increments []File      `json:"increments,omitempty"`
+	// Full describes the checkpoint on which an incremental backup is based.
+	Full *Checkpoint `json:"full,omitempty"`
+	// Increments lists the change sets that lead from the checkpoint to Revision, in order.
+	Increments []File `json:"increments,omitempty"`
 }
 
 // Checkpoint describes the state in a backup's Files. A restore drops versions that are newer than Mark.
@@ -125,9 +126,8 @@ type File struct {
 	Name string `json:"name"`
 	Size int64  `json:"size"`
 	SHA  Sum    `json:"sha256"`
-	// Generation is part of the file's name in a bucket, and is "" in a directory. It is the ID of the backup that
-	// was newest when the file was written, or firstGeneration. The comment on Repository.Prune explains why
-	// generations are needed.
+	// Generation is the ID of the backup that was newest when the file was written, or firstGeneration. It is part of
+	// the file's name in a bucket: see Repository.Prune for the reason. In a directory it is "".
 	Generation string `json:"generation,omitempty"`
 }
 

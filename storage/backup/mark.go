@@ -7,9 +7,10 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// Mark identifies a revision of one history. A cluster that was restored, rolled back or replaced
-// uses the same revision numbers for other changes, so a revision number is not enough. Its JSON is part of
-// the file format.
+// Mark identifies a revision within one history of a cluster. The number alone is ambiguous: a cluster reuses revision
+// numbers after it is restored, rolled back or replaced.
+//
+// The JSON of a Mark is part of the file format.
 type Mark struct {
 	Revision int64 `json:"revision"`
 	// Sum is the ChangeSum of the revision's first change, or 0 if the revision has no changes.

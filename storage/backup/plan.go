@@ -20,10 +20,10 @@ type Plan struct {
 	Point
 	Line   string
 	Backup *Manifest
-	// Segments are applied after the backup, and may overlap. If Partial is true, the last segment ends after
-	// the moment to restore, and only its changes up to Revision are applied.
+	// Segments are applied after the backup, and may overlap.
 	Segments []Segment
-	Partial  bool
+	// Partial is true if the last segment is applied only in part, up to Revision.
+	Partial bool
 }
 
 // Plan returns the plan that restores exactly this backup.
@@ -76,9 +76,8 @@ func (c *Catalog) lines(name string) ([]*Line, error) {
 	return nil, fmt.Errorf("repository %s has no line %q; see \"pebbledash backup list\"", c.repository, name)
 }
 
-// Now returns the plan for the newest moment of a line. If line is empty, Now uses the line with the newest
-// backup, unless another line has a later state of the same cluster. Now fails if that moment cannot be
-// restored because of a Hole.
+// Now returns the plan for the newest moment of the named line. If line is empty, it considers all lines. Now fails if
+// the newest moment lies beyond a Hole.
 func (c *Catalog) Now(line string) (*Plan, error) {
 	if n := len(c.IDs); line == "" && n > 0 && c.Damaged[c.IDs[n-1]] != nil {
 		return nil, fmt.Errorf("%w; this backup may have begun a new line of backups, so set --line, or give --at a time or a revision", c.Damaged[c.IDs[n-1]])
@@ -87,6 +86,7 @@ func (c *Catalog) Now(line string) (*Plan, error) {
 	if err != nil {
 		return nil, err
 	}
+	// Choose the line with the newest backup, unless another line has a later state of the same cluster.
 	var newest lineEnd
 	for i, l := range lines {
 		if e := l.end(); i == 0 || !e.isBehind(newest) {
@@ -100,11 +100,12 @@ func (c *Catalog) Now(line string) (*Plan, error) {
 	return newest.plan, nil
 }
 
-// lineEnd is the newest point of a line. The field plan restores that point or, if the field hole is not nil, the
-// last point before the hole.
+// lineEnd is the newest point of a line.
 type lineEnd struct {
 	Point
+	// plan restores the newest point that can be restored.
 	plan *Plan
+	// hole, if not nil, is the gap that keeps the plan from reaching Point.
 	hole *Hole
 }
 
@@ -118,19 +119,19 @@ func (l *Line) end() lineEnd {
 	return e
 }
 
-// isBehind reports whether e is an older state of the same cluster than the argument, which is the end of a line that
-// sorts before e's line. A lower revision alone does not prove that, because a restore of the cluster also lowers the
-// revision.
-func (e lineEnd) isBehind(earlier lineEnd) bool {
+// isBehind reports whether e and other belong to the same cluster, and e is the older state.
+// REQUIRES: other's line precedes e's line in Catalog.Lines.
+func (e lineEnd) isBehind(other lineEnd) bool {
+	// A lower revision alone is no proof, because restoring a cluster also lowers its revision.
 	mayLag := e.plan.Backup.Unconfirmed && len(e.plan.Segments) == 0
-	return e.plan.Backup.ClusterID == earlier.plan.Backup.ClusterID && e.Revision < earlier.Revision &&
-		(mayLag || e.Time.Before(earlier.Time))
+	return e.plan.Backup.ClusterID == other.plan.Backup.ClusterID && e.Revision < other.Revision &&
+		(mayLag || e.Time.Before(other.Time))
 }
 
-// At returns the plan for at.Revision or, if that is 0, for at.Time. A time selects the revision that was current at
-// that time, accurate to about a second. The argument line may be empty if only one line covers the moment.
-func (c *Catalog) At(ctx context.Context, line string, at Point) (*Plan, error) {
-	lines, err := c.lines(line)
+// At returns the plan for at.Revision. If that is 0, it selects the revision by at.Time, accurate to about a second.
+// lineName may be empty if only one line covers the moment.
+func (c *Catalog) At(ctx context.Context, lineName string, at Point) (*Plan, error) {
+	lines, err := c.lines(lineName)
 	if err != nil {
 		return nil, err
 	}
@@ -189,29 +190,28 @@ func (c *Catalog) lineAt(ctx context.Context, l *Line, at Point) (*Plan, error) 
 	return found.plan(l, before, rev), nil
 }
 
-// minJump is the time between two steps above which jumpsOver suspects a jump of the clock.
+// minJump is the longest time between two steps that never counts as a jump of the clock.
 const minJump = time.Minute
 
-// jumpsOver reports whether t lies between step i and the next step only because a clock has jumped. It
-// assumes a jump if an earlier step has a time after t, or a later step has a time before t.
+// jumpsOver reports whether the clock jumped over time t between step i and the next step.
 func (span *Span) jumpsOver(i int, t time.Time) bool {
 	from, to := span.steps[i].Time, span.steps[min(i+1, len(span.steps)-1)].Time
 	if from.Equal(t) || to.Sub(from) <= minJump {
 		return false
 	}
+	// Assume a jump if another step's time is out of order: an earlier step is after t, or a later step is before t.
 	return slices.ContainsFunc(span.steps[:i], func(s step) bool { return s.Time.After(t) && s.Time.Before(to) }) ||
 		slices.ContainsFunc(span.steps[i+2:], func(s step) bool { return s.Time.After(from) && s.Time.Before(t) })
 }
 
-// revisionAt returns the revision that was current at time t. t must lie between the times of span.steps[before] and
-// the next step.
-func (c *Catalog) revisionAt(ctx context.Context, span *Span, before int, t time.Time) (int64, error) {
-	from := span.steps[before]
-	s := span.covering(before)
+// revisionAt returns the revision that was current at time t, which must lie between step i and the next step.
+func (c *Catalog) revisionAt(ctx context.Context, span *Span, i int, t time.Time) (int64, error) {
+	from := span.steps[i]
+	s := span.covering(i)
 	if from.Time.Equal(t) || s == nil {
 		return from.Revision, nil
 	}
-	rev := span.steps[before+1].Revision
+	rev := span.steps[i+1].Revision
 	err := c.repository.readSegment(ctx, *s, func(changes *ChangesReader) error {
 		for _, m := range changes.Moments {
 			if m.Revision > from.Revision && m.Time.After(t) {

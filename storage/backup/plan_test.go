@@ -109,7 +109,7 @@ func TestRetention(t *testing.T) {
 	cfg := backup.Config{Dir: "r", FS: engine.NewMem()}
 	rule := backup.Retention{Within: 3 * time.Hour, Hourly: 5, Daily: 2, Weekly: 2}
 	line, revision := "a", int64(0)
-	// hour adds the next backup, whose revision is ten times its number, at the given time.
+	// hour adds the next hourly backup at the given time. The nth backup has revision 10*n.
 	hour := func(now time.Time) {
 		revision += 10
 		addToLine(t, cfg, line, revision, now)
@@ -139,8 +139,8 @@ func TestRetention(t *testing.T) {
 	require.Equal(t, "a:1680-1680 a:2160-2160 a:2300-2310 b:2360-2360 b:2370-2410 ", coverage(t, cfg), "the end of the old line must be kept")
 }
 
-// TestRetentionWithoutSchedule checks that a "backup create" whose clock is far ahead does not make all older backups
-// expire. Retention treats the jump as only one usual interval between backups.
+// TestRetentionWithoutSchedule checks that older backups do not all expire when "backup create" runs with a clock that
+// is far ahead. The jump must count as just one usual interval between backups.
 func TestRetentionWithoutSchedule(t *testing.T) {
 	cfg := backup.Config{Dir: "r", FS: engine.NewMem()}
 	for i, days := range []int{0, 1, 2, 3, 4, 5000} {
@@ -152,8 +152,8 @@ func TestRetentionWithoutSchedule(t *testing.T) {
 	require.Equal(t, "c:3-3 c:4-4 c:5-5 c:6-6 ", coverage(t, cfg))
 }
 
-// TestRetentionKeepsTheFollowedLine checks that the backup.Line that a follower is extending stays restorable when a
-// backup is added to another Line. A backup goes to another Line if the member has no quorum, or runs an older release.
+// TestRetentionKeepsTheFollowedLine checks that a follower's Line stays restorable when the newest backup is in another
+// Line. A member causes this case if it has no quorum, or runs an older release.
 func TestRetentionKeepsTheFollowedLine(t *testing.T) {
 	cfg := backup.Config{Dir: "r", FS: engine.NewMem()}
 	addToLine(t, cfg, "a", 10, second(0))
@@ -224,8 +224,8 @@ func TestHoles(t *testing.T) {
 	}
 }
 
-// TestLatestOfTwoLines checks which revision Find(Latest) selects if a follower has extended one Line up to revision
-// 30, and a later backup begins another Line.
+// TestLatestOfTwoLines checks which of two Lines Find(Latest) selects. A follower has extended the first Line to
+// revision 30, and a later backup begins the second.
 func TestLatestOfTwoLines(t *testing.T) {
 	for name, c := range map[string]struct {
 		revision, want int64

@@ -114,9 +114,8 @@ func (c *Catalog) checkPrunable(rule Retention, stored map[string]int64) error {
 		return c.vanished
 	}
 	for _, id := range c.IDs {
-		// A manifest that looks damaged may be intact, and merely need another key or a newer release. Its time and
-		// files are unknown. So Prune removes it only if Last is the only field set in the rule, and at least
-		// rule.Last newer backups are intact.
+		// A manifest that looks damaged may only need another key or a newer release. Its time is unknown, so only a
+		// rule that sets nothing but Last can drop it. Even then, rule.Last newer backups must be intact.
 		err, n := c.Damaged[id], len(c.Backups)
 		if err != nil && (rule != Retention{Last: rule.Last} || n < rule.Last || id > c.Backups[n-rule.Last].ID) {
 			return fmt.Errorf("%w; to discard this backup, remove its manifest and prune again", err)
@@ -135,13 +134,13 @@ func (c *Catalog) checkPrunable(rule Retention, stored map[string]int64) error {
 	return nil
 }
 
-// unneededSegments returns the segments that no kept backup needs. In each line these are the segments that
-// precede the first backup for which kept[ID] is true.
+// unneededSegments returns the segments that Prune may remove. kept is the result of Retention.keeps.
 func (c *Catalog) unneededSegments(kept map[string]bool) []Segment {
 	// Segments of a line without a backup are useless, because any future backup of that line will be newer
 	// than they are.
 	unneeded := slices.Clone(c.orphans)
 	for _, l := range c.Lines {
+		// Find the first backup that is kept with its segments. All segments before that backup are unneeded.
 		first := slices.IndexFunc(l.Backups, func(m *Manifest) bool { return kept[m.ID] })
 		for _, s := range l.Segments {
 			if first < 0 || s.To < l.Backups[first].Revision || s.To == l.Backups[first].Revision && s.Time.Before(l.Backups[first].Point().Time) {

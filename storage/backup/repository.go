@@ -34,11 +34,11 @@ const maxManifestBytes = 256 << 20
 
 // Config describes the location and the key of a repository.
 type Config struct {
-	// Store holds the repository. If Store is nil, the repository is the directory Dir on FS. FS defaults to
-	// the operating system's file system; with any other FS the directory is not locked.
+	// Store holds the repository. If Store is nil, the repository is the directory Dir on FS.
 	Store Store
 	Dir   string
-	FS    engine.FS
+	// FS defaults to the operating system's file system. On any other FS the directory is not locked.
+	FS engine.FS
 	// Key is nil for a repository that is not encrypted.
 	Key *Key
 	// Clock defaults to the system clock.

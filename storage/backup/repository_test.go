@@ -291,27 +291,27 @@ func TestPruneKeepsWhatItCantRead(t *testing.T) {
 	check(t, cfg, first.ID, one)
 }
 
-// history adds the given number of backups, and prunes the repository after every third. It stops at the first error.
-// It returns the backups that must exist at that point. A backup whose creation has failed may exist too.
-func history(ctx context.Context, cfg backup.Config, steps int) (kept []string, of map[string]content, err error) {
-	of = map[string]content{}
+// history adds the given number of backups, and prunes after every third. It stops at the first error. It returns the
+// IDs of the backups that must still exist, and their contents. A failed backup may exist too.
+func history(ctx context.Context, cfg backup.Config, steps int) (kept []string, contents map[string]content, err error) {
+	contents = map[string]content{}
 	for i := range steps {
 		c := content{"shared": "always", fmt.Sprintf("of-%d", i/2): fmt.Sprintf("two have %d", i/2), "MANIFEST": fmt.Sprint(i)}
 		m, err := create(ctx, cfg, c, int64(i+1), epoch.Add(time.Duration(i)*time.Second))
 		if err != nil {
-			return kept, of, err
+			return kept, contents, err
 		}
 		kept = append(kept, m.ID)
-		of[m.ID] = c
+		contents[m.ID] = c
 		if i%3 == 2 {
 			// The two newest backups must survive, even if the prune fails.
 			kept = kept[len(kept)-2:]
 			if _, err := prune(ctx, cfg, 2); err != nil {
-				return kept, of, err
+				return kept, contents, err
 			}
 		}
 	}
-	return kept, of, nil
+	return kept, contents, nil
 }
 
 // TestCrashes simulates a power failure, and a full disk, at each write to the file system. Every acknowledged

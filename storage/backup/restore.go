@@ -16,13 +16,13 @@ import (
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
-// Copy durably writes the checkpoint of a backup into an existing directory, and verifies the checksums. It
-// calls progress with the size of each read. It never uses hard links, through which a member could damage
-// the backup.
+// Copy durably writes the checkpoint of a backup into an existing directory, and verifies the checksums. It calls
+// progress with the size of each read.
 func (r *Repository) Copy(ctx context.Context, m *Manifest, to engine.FS, dir string, progress func(n int64)) error {
 	buf := make([]byte, 256<<10)
 	for _, f := range m.Files {
 		err := r.readFile(ctx, f, progress, func(in io.Reader) error {
+			// Never use a hard link: a member could damage the backup through it.
 			out, err := to.Create(to.PathJoin(dir, f.Name), writeCategory)
 			if err != nil {
 				return err
@@ -93,9 +93,9 @@ type Restore struct {
 
 	groups []mvcc.GroupID
 	replay *mvcc.Replay
-	// at marks the revision that the restored state has reached. at.Lineage is not used.
-	at     Mark
-	leases *leaseSet
+	// reached marks the current revision of the restored state. Its Lineage is not used.
+	reached Mark
+	leases  *leaseSet
 	// state is the State of the last complete change set, or nil.
 	state *State
 	// leasesSum is the checksum of the restored leases. Run sets it only if the plan has segments.
@@ -112,7 +112,7 @@ func (rs *Restore) Run(ctx context.Context, p *Plan) error {
 		rs.groups = append(rs.groups, g.ID)
 	}
 	checkpoint := p.Backup.Checkpoint()
-	rs.at, rs.Compacted = checkpoint.Mark, checkpoint.Compacted
+	rs.reached, rs.Compacted = checkpoint.Mark, checkpoint.Compacted
 	if len(p.Backup.Increments)+len(p.Segments) > 0 {
 		if err := rs.adopt(ctx, 0); err != nil {
 			return err
@@ -129,13 +129,15 @@ func (rs *Restore) Run(ctx context.Context, p *Plan) error {
 	return err
 }
 
-// Source returns a text that identifies the restored state. Call it after Run. Members whose texts differ refuse each
-// other, so equal states must have equal texts. Therefore the text identifies leases and records by their content,
-// not by the segment that supplied them. The text is part of the protocol between members.
+// Source returns a string that identifies the restored state. Call it after Run.
+//
+// The string is part of the protocol between members: they refuse each other if their strings differ.
 func (rs *Restore) Source(p *Plan) string {
 	if len(p.Segments) == 0 {
 		return fmt.Sprintf("backup %s of member %s", p.Backup.ID, p.Backup.MemberID)
 	}
+	// Equal states must give equal strings. So identify leases and users by their content, not by the segment that
+	// supplied them.
 	users := "of backup " + p.Backup.ID
 	if rs.state != nil {
 		users = fmt.Sprintf("%08x", sumOfTables(rs.state.Tables))
@@ -144,10 +146,10 @@ func (rs *Restore) Source(p *Plan) string {
 }
 
 func (rs *Restore) adopt(ctx context.Context, bump int64) error {
-	if rs.Revision = rs.at.Revision + bump; bump > 0 {
+	if rs.Revision = rs.reached.Revision + bump; bump > 0 {
 		rs.Compacted = rs.Revision
 	}
-	_, err := mvcc.Adopt(ctx, rs.DB, rs.groups, mvcc.Adoption{At: rs.at.Revision, Revision: rs.Revision, Compacted: rs.Compacted, Keep: rs.Keep})
+	_, err := mvcc.Adopt(ctx, rs.DB, rs.groups, mvcc.Adoption{At: rs.reached.Revision, Revision: rs.Revision, Compacted: rs.Compacted, Keep: rs.Keep})
 	return err
 }
 
@@ -159,10 +161,10 @@ func (rs *Restore) advance(ctx context.Context, routes *route.Table, increments 
 		return err
 	}
 	rs.leases, rs.state = newLeaseSet(leases), nil
-	rs.replay = mvcc.NewReplay(rs.DB, rs.groups, routes.Of, rs.at.Revision)
+	rs.replay = mvcc.NewReplay(rs.DB, rs.groups, routes.Of, rs.reached.Revision)
 	defer rs.replay.Drop()
 	for _, f := range increments {
-		clear(rs.leases.spare) // Only the last increment matters, because increments are complete and in order.
+		clear(rs.leases.fallback) // Only the last increment matters, because increments are complete and in order.
 		err := r.readFile(ctx, f, rs.Progress, func(in io.Reader) error {
 			return r.decodeChanges(f.object(), in, func(changes *ChangesReader) error {
 				return rs.apply(ctx, changes, changes.Head.To.Revision, false)
@@ -179,21 +181,20 @@ func (rs *Restore) advance(ctx context.Context, routes *route.Table, increments 
 	if err != nil {
 		return err
 	}
-	if rs.at.Revision != p.Revision {
-		return fmt.Errorf("the changes end at revision %d, expected %d", rs.at.Revision, p.Revision)
+	if rs.reached.Revision != p.Revision {
+		return fmt.Errorf("the changes end at revision %d, expected %d", rs.reached.Revision, p.Revision)
 	}
 	if rs.state != nil {
 		if err := rs.replay.Replace(leasesOf(rs.leases.live), rs.state.Tables); err != nil {
 			return err
 		}
 	}
-	return rs.replay.Finish(ctx, leasesOf(rs.leases.spare))
+	return rs.replay.Finish(ctx, leasesOf(rs.leases.fallback))
 }
 
-// apply applies those changes of the set that are newer than rs.at.Revision. If partial is true, it stops at revision
-// upTo.
+// apply applies the changes that are newer than rs.reached. If partial is true, it stops at revision upTo.
 func (rs *Restore) apply(ctx context.Context, changes *ChangesReader, upTo int64, partial bool) error {
-	head, from := changes.Head, rs.at
+	head, from := changes.Head, rs.reached
 	if head.After.Revision > from.Revision || head.To.Revision < from.Revision || head.Gap && head.After.Revision != from.Revision {
 		return fmt.Errorf("cannot apply the changes from revision %d to %d: the restored data is at revision %d", head.After.Revision, head.To.Revision, from.Revision)
 	}
@@ -215,8 +216,7 @@ func (rs *Restore) apply(ctx context.Context, changes *ChangesReader, upTo int64
 	for _, l := range changes.State.Leases {
 		rs.leases.mention(l)
 	}
-	// sum is this change set's checksum (ChangeSum) for the revision that the restore has already reached. It must
-	// equal the restored data's checksum for that revision, from.Sum.
+	// Find the set's ChangeSum for from.Revision. A sum other than from.Sum means that the set is from another history.
 	sum, seen := uint32(0), head.After.Revision == from.Revision
 	if seen {
 		sum = head.After.Sum
@@ -238,18 +238,18 @@ func (rs *Restore) apply(ctx context.Context, changes *ChangesReader, upTo int64
 		return fmt.Errorf("cannot apply the changes: their checksum for revision %d does not match the restored data; the cluster was replaced or restored before they were recorded", from.Revision)
 	}
 	if partial {
-		rs.at = Mark{Revision: upTo}
+		rs.reached = Mark{Revision: upTo}
 		return nil
 	}
 	rs.leases.apply(changes.State.Leases, head.AllLeases)
-	rs.at, rs.state, rs.Compacted = head.To, &changes.State, max(rs.Compacted, head.Compacted)
+	rs.reached, rs.state, rs.Compacted = head.To, &changes.State, max(rs.Compacted, head.Compacted)
 	return rs.replay.Compact(ctx, rs.Compacted)
 }
 
-// A restore reads up to readAhead segments concurrently, because a bucket takes tens of milliseconds for
-// each. Only segments of at most readAheadBytes are read ahead.
 const (
-	readAhead      = 16
+	// readAhead is how many segments a restore reads concurrently. Each read from a bucket takes tens of milliseconds.
+	readAhead = 16
+	// readAheadBytes is the size of the largest segment that is read ahead.
 	readAheadBytes = 2 << 20
 )
 

@@ -12,12 +12,13 @@ import (
 type leaseSet struct {
 	// live holds the leases that exist at the end of the last complete change set.
 	live map[int64]mvcc.Lease
-	// spare holds the leases that change sets have mentioned or dropped since the backup. If a key's lease is not in
-	// the map live, the restore takes it from the map spare. That happens if the moment to restore is inside a
-	// segment, or if the lease was revoked while the last change set was read. It also happens if the restore has
-	// missed a grant. A grant can be missed because segments that end at the same revision are ordered by the
-	// members' clocks, which may differ.
-	spare map[int64]mvcc.Lease
+	// fallback holds the leases that change sets have mentioned or dropped since the backup. It supplies a restored
+	// key's lease if leaseSet.live lacks it. That happens in three cases:
+	//   - The moment to restore is inside a segment.
+	//   - The lease was revoked while the last change set was read.
+	//   - The restore missed the grant. Segments that end at the same revision are ordered by time, and the members'
+	//     clocks may differ.
+	fallback map[int64]mvcc.Lease
 }
 
 // storedLeases returns the leases in a database, sorted by ID.
@@ -30,15 +31,15 @@ func storedLeases(db *engine.DB) ([]mvcc.Lease, error) {
 }
 
 func newLeaseSet(initial []mvcc.Lease) *leaseSet {
-	s := &leaseSet{live: map[int64]mvcc.Lease{}, spare: map[int64]mvcc.Lease{}}
+	s := &leaseSet{live: map[int64]mvcc.Lease{}, fallback: map[int64]mvcc.Lease{}}
 	s.apply(initial, true)
 	return s
 }
 
-// apply applies the lease changes of a complete change set. The last argument is the set's ChangesHead.AllLeases.
-func (s *leaseSet) apply(changes []mvcc.Lease, all bool) {
-	if all {
-		maps.Copy(s.spare, s.live)
+// apply applies the lease changes of a complete change set. If allLeases is true, they replace all live leases.
+func (s *leaseSet) apply(changes []mvcc.Lease, allLeases bool) {
+	if allLeases {
+		maps.Copy(s.fallback, s.live)
 		clear(s.live)
 	}
 	for _, l := range changes {
@@ -51,10 +52,10 @@ func (s *leaseSet) apply(changes []mvcc.Lease, all bool) {
 	}
 }
 
-// mention adds a lease to s.spare, unless the lease is revoked.
+// mention adds a lease to s.fallback, unless the lease is revoked.
 func (s *leaseSet) mention(l mvcc.Lease) {
 	if l.ID != 0 && l.TTL != RevokedTTL {
-		s.spare[l.ID] = l
+		s.fallback[l.ID] = l
 	}
 }
 

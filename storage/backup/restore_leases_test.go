@@ -16,6 +16,6 @@ func TestDroppedLeaseKeepsItsTTL(t *testing.T) {
 		s := newLeaseSet([]mvcc.Lease{lease})
 		s.apply(changes, all)
 		require.Empty(t, s.live)
-		require.Equal(t, []mvcc.Lease{lease}, leasesOf(s.spare))
+		require.Equal(t, []mvcc.Lease{lease}, leasesOf(s.fallback))
 	}
 }

@@ -96,15 +96,15 @@ func (r *Restored) Hash(ctx context.Context, compacted int64) (uint32, error) {
 	return sum, err
 }
 
-// Keys calls fn for each existing key in span for which wanted returns true, one group after another. The
-// Version is valid only during the call.
-func (r *Restored) Keys(ctx context.Context, span mvcc.Span, wanted func(key []byte) bool, fn func(*mvcc.Version) error) error {
+// Keys calls fn for each existing key in span that filter accepts, group by group. The Version is valid only during the
+// call.
+func (r *Restored) Keys(ctx context.Context, span mvcc.Span, filter func(key []byte) bool, fn func(*mvcc.Version) error) error {
 	stores, err := r.stores()
 	var last []byte
 	newest := func(key []byte, _ mvcc.Revision) (bool, error) {
 		first := !bytes.Equal(key, last)
 		last = append(last[:0], key...)
-		return first && wanted(key), nil
+		return first && filter(key), nil
 	}
 	for i := 0; i < len(stores) && err == nil; i++ {
 		err = stores[i].Versions(ctx, span, r.restore.Revision, newest, func(v *mvcc.Version) error {

@@ -71,8 +71,8 @@ func (r *Repository) Segments(ctx context.Context, line string) (all []Segment, 
 	return all, nil
 }
 
-// Tip returns the newest mark among a line's intact segments and the backup m, which may be nil. It returns
-// the zero Mark if there is neither a segment nor a backup.
+// Tip returns the Mark of the line's last intact segment, or the Mark of backup m if that is at least as new. m may be
+// nil. Without a segment or a backup, Tip returns the zero Mark.
 func (r *Repository) Tip(ctx context.Context, line string, m *Manifest) (tip Mark, err error) {
 	if m != nil {
 		tip = m.Mark
@@ -103,10 +103,10 @@ func (r *Repository) AddSegment(ctx context.Context, line string, head ChangesHe
 	return w.size, nil
 }
 
-// Following returns h with a time that sorts its segment after the previous segment or backup. Those that end at
-// the same revision are ordered only by time. If a member's clock is behind, a restore would otherwise skip the later
-// segment and miss its lease changes.
+// Following returns h with its Time raised, if necessary, so that its segment sorts after the given point.
 func (h ChangesHead) Following(previous Point) ChangesHead {
+	// Points with equal revisions are ordered by time, and a member's clock may be behind. If the segment sorted too
+	// early, a restore would skip it and miss its lease changes.
 	if earliest := previous.Time.Add(time.Millisecond); h.To.Revision == previous.Revision && h.Time.Before(earliest) {
 		h.Time = earliest
 	}

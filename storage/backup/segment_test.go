@@ -11,8 +11,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// TestSegmentsAfterClockWentBack stores segments that end at one revision, as changes of leases do, while the clock
-// goes back. A restore must apply all of them, in order.
+// TestSegmentsAfterClockWentBack checks that a restore applies all segments in order although the clock went back. The
+// segments all end at the same revision, as they do if only leases change.
 func TestSegmentsAfterClockWentBack(t *testing.T) {
 	cfg := backup.Config{Dir: "r", FS: engine.NewMem()}
 	m, err := add(t.Context(), cfg, content{"x": "1"}, onLine(5), epoch, 0)

@@ -16,9 +16,10 @@ type Verified struct {
 	Rows mvcc.Rows
 	// Hash is etcd's HashKV of the keys at Revision, without their history.
 	Hash uint32
-	// EqualsMember is true if the restored backup has the hash that the member reported. EqualsChanges is
-	// true if the previous backup and the segments lead to the same hash.
-	EqualsMember, EqualsChanges bool
+	// EqualsMember is true if the restored backup has the hash that the member reported.
+	EqualsMember bool
+	// EqualsChanges is true if replaying the segments on the previous backup gives the same Hash.
+	EqualsChanges bool
 	// Segments is the number of segments that were applied, and Reached is the revision after them.
 	Segments int
 	Reached  int64
@@ -59,10 +60,9 @@ func (c *Catalog) Checks(ids []string) (checks []Check) {
 	return checks
 }
 
-// Verify restores each backup into the scratch directory, checks the consistency of its rows as
-// "pebbledash verify" does, and compares hashes. It calls done with each result, and returns an error
-// only if ctx ends.
-func (r *Repository) Verify(ctx context.Context, checks []Check, s Scratch, done func(Verified)) error {
+// Verify restores each backup into the scratch directory, checks its rows as "pebbledash verify" does, and compares
+// hashes. It passes each result to report. Verify returns an error only if ctx ends.
+func (r *Repository) Verify(ctx context.Context, checks []Check, s Scratch, report func(Verified)) error {
 	// replayed maps the ID of a backup to the hash that the previous backup and its segments produced.
 	replayed := map[string]uint32{}
 	for _, c := range checks {
@@ -92,7 +92,7 @@ func (r *Repository) Verify(ctx context.Context, checks []Check, s Scratch, done
 		if err != nil {
 			v.Damage = append(v.Damage, err.Error())
 		}
-		done(v)
+		report(v)
 	}
 	return nil
 }

@@ -12,12 +12,16 @@ import (
 // maxDepth limits the depth of a tree. No valid file that fits on a disk reaches it.
 const maxDepth = 40
 
-// Check validates the structure of a file of size bytes, so that bbolt can read it safely. It detects pages that are
-// missing, of the wrong kind or referenced twice, elements that exceed their page, and unsorted keys. bbolt's own
-// check is not enough, because it trusts the lengths in the file. Check uses one bit of memory per page.
+// Check validates the structure of a file of the given size, so that bbolt can read it safely. bbolt's own check is not
+// enough, because it trusts the lengths in the file. Check uses one bit of memory per page.
+//
+// It detects:
+//   - pages that are missing, of the wrong kind, or referenced twice
+//   - elements that exceed their page
+//   - unsorted keys.
 func Check(r io.ReaderAt, size int64) error {
 	c := checker{r: r}
-	root, err := c.meta(size)
+	root, err := c.readMeta(size)
 	if err != nil {
 		return fmt.Errorf("bolt: %w", err)
 	}
@@ -35,11 +39,11 @@ type checker struct {
 	seen     []uint64
 }
 
-// meta reads the root and the page count from the meta pages. If page 0 is damaged, the page size is unknown, and so
-// is the offset of page 1. So meta looks for page 1 at each usual page size.
-func (c *checker) meta(size int64) (root uint64, err error) {
+// readMeta reads the newest valid meta page. It sets c.pages and c.pageSize, and returns the root page.
+func (c *checker) readMeta(size int64) (root uint64, err error) {
 	var txid uint64
 	found := false
+	// If page 0 is damaged, the page size is unknown. So look for page 1 at the offset of each usual page size.
 	for _, at := range []int64{0, 1 << 10, 2 << 10, PageSize, 8 << 10, 16 << 10, 32 << 10, 64 << 10} {
 		b := make([]byte, headerLen+metaLen)
 		if _, err := c.r.ReadAt(b, at); err != nil {
@@ -123,9 +127,9 @@ func element(kind uint16, e []byte) (at, keyLen, valueLen uint32) {
 	return binary.LittleEndian.Uint32(e), binary.LittleEndian.Uint32(e[4:]), 0
 }
 
-// page checks the tree below a page. The parameter buckets is true in the tree of bucket names. The parameter first
-// is the key under which the parent refers to the page.
-func (c *checker) page(id uint64, depth int, buckets bool, first []byte) error {
+// page checks the subtree at page id. parentKey is the key under which the parent refers to the page. inNameTree is
+// true if the page belongs to the tree of bucket names.
+func (c *checker) page(id uint64, depth int, inNameTree bool, parentKey []byte) error {
 	b, err := c.take(id)
 	if err == nil && depth > maxDepth {
 		err = errors.New("the tree is too deep")
@@ -133,11 +137,11 @@ func (c *checker) page(id uint64, depth int, buckets bool, first []byte) error {
 	if err != nil {
 		return err
 	}
-	return c.elements(fmt.Sprintf("page %d", id), b, depth, buckets, first)
+	return c.elements(fmt.Sprintf("page %d", id), b, depth, inNameTree, parentKey)
 }
 
 // elements checks the elements of a page. The page may be stored inline in a bucket's value.
-func (c *checker) elements(name string, b []byte, depth int, buckets bool, first []byte) error {
+func (c *checker) elements(name string, b []byte, depth int, inNameTree bool, parentKey []byte) error {
 	if len(b) < headerLen {
 		return fmt.Errorf("%s is too short: %d bytes", name, len(b))
 	}
@@ -146,7 +150,7 @@ func (c *checker) elements(name string, b []byte, depth int, buckets bool, first
 	if headerLen+count*elementLen > len(b) || kind != kindLeaf && kind != kindBranch || kind == kindBranch && count == 0 {
 		return fmt.Errorf("%s has an invalid header: kind %d, %d elements", name, kind, count)
 	}
-	last := first
+	last := parentKey
 	for i := range count {
 		e := b[headerLen+i*elementLen:]
 		at, keyLen, valueLen := element(kind, e)
@@ -161,10 +165,10 @@ func (c *checker) elements(name string, b []byte, depth int, buckets bool, first
 		var err error
 		switch {
 		case kind == kindBranch:
-			err = c.page(binary.LittleEndian.Uint64(e[8:]), depth+1, buckets, key)
+			err = c.page(binary.LittleEndian.Uint64(e[8:]), depth+1, inNameTree, key)
 		case binary.LittleEndian.Uint32(e)&flagBucket != 0:
-			err = c.bucket(e[at+keyLen:at+keyLen+valueLen], depth+1, buckets)
-		case buckets:
+			err = c.bucket(e[at+keyLen:at+keyLen+valueLen], depth+1, inNameTree)
+		case inNameTree:
 			err = fmt.Errorf("%s: element %d is not a bucket", name, i)
 		}
 		if err != nil {

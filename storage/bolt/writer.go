@@ -34,17 +34,20 @@ const (
 	// maxKey and maxValue are bbolt's limits.
 	maxKey   = 32768
 	maxValue = math.MaxInt32 - 2
-	// minBranch is the minimum number of elements of a branch. A full branch passes its last element to the next
-	// page, so it is written only once it has more than minBranch elements.
+	// minBranch is the minimum number of elements in a branch page.
 	minBranch = 2
 
-	// At most 1/maxWaste of a leaf's pages is empty, except in the last leaf of a tree.
+	// maxWaste bounds the unused space in a leaf to 1/maxWaste of its size. The last leaf of a tree is exempt.
 	maxWaste = 16
 )
 
-// Layout is the result of Plan. Layout.names is the number of the first page of the tree of bucket names. Any unused
-// pages lie before that page.
-type Layout struct{ root, names, pages uint64 }
+// Layout is the result of Plan.
+type Layout struct {
+	root uint64
+	// namesPage is the first page of the tree of bucket names. Any unused pages lie before it.
+	namesPage uint64
+	pages     uint64
+}
 
 // Size returns the length of the file.
 func (l Layout) Size() int64 { return int64(l.pages) * PageSize }
@@ -57,7 +60,7 @@ func Plan(fill func(*Writer) error) (Layout, error) {
 
 // Write writes the file to out. fill must produce the same rows as for Plan.
 func Write(out io.Writer, l Layout, fill func(*Writer) error) error {
-	w := &Writer{out: out, next: firstPage, planned: l.names}
+	w := &Writer{out: out, next: firstPage, planned: l.namesPage}
 	for i := range uint64(2) {
 		w.writeMeta(l, i)
 	}
@@ -79,7 +82,7 @@ type Writer struct {
 	next uint64
 	err  error
 
-	// planned is Layout.names, or 0 during Plan.
+	// planned is Layout.namesPage, or 0 during Plan.
 	planned uint64
 	// names is the tree of bucket names. rows is the tree of the current bucket, and name is that bucket's name.
 	names, rows tree
@@ -96,7 +99,7 @@ func (w *Writer) run(fill func(*Writer) error) (Layout, error) {
 	w.closeBucket(w.planned)
 	names := w.next
 	root := w.finish(&w.names, 0)
-	return Layout{root: root, names: names, pages: w.next}, w.err
+	return Layout{root: root, namesPage: names, pages: w.next}, w.err
 }
 
 // Bucket begins a bucket; the rows that follow are in it.
@@ -106,14 +109,13 @@ func (w *Writer) Bucket(name string) error {
 	return w.err
 }
 
-// closeBucket finishes the current bucket. Any unused pages before page number end become overflow pages of the
-// bucket's root.
-func (w *Writer) closeBucket(end uint64) {
+// closeBucket finishes the current bucket. Any unused pages before endPage become overflow pages of the bucket's root.
+func (w *Writer) closeBucket(endPage uint64) {
 	if !w.inBucket {
 		return
 	}
 	w.inBucket = false
-	root := w.finish(&w.rows, end)
+	root := w.finish(&w.rows, endPage)
 	row := binary.LittleEndian.AppendUint64(make([]byte, 0, 16), root)
 	row = binary.LittleEndian.AppendUint64(row, 0) // the bucket's sequence number
 	w.put(&w.names, flagBucket, w.name, len(row), func(dst []byte) []byte { return append(dst, row...) })
@@ -127,8 +129,8 @@ func (w *Writer) Set(key, value []byte) error {
 // maxBulkKey is the longest key that Bulk allows, so that several keys fit into a branch page.
 const maxBulkKey = 512
 
-// Bulk stands in for the rows of a bucket during Plan. It reserves enough pages for the given
-// number of rows, total size of keys and values, and maximum key length.
+// Bulk reserves pages for a bucket's rows during Plan, so that the caller need not add each row. It takes the number of
+// rows, the total size of their keys and values, and the maximum key length.
 func (w *Writer) Bulk(rows, bytes int64, maxKey int) error {
 	switch {
 	case !w.inBucket || w.out != nil:
@@ -150,13 +152,13 @@ func (w *Writer) Bulk(rows, bytes int64, maxKey int) error {
 	return w.err
 }
 
-// Put adds a row whose value has size bytes. The callback must append those bytes to dst. Put calls it before
-// returning, except during Plan.
-func (w *Writer) Put(key []byte, size int, value func(dst []byte) []byte) error {
+// Put adds a row with a value of the given size. It calls appendValue to append the value to dst, except during Plan.
+// It does not retain appendValue.
+func (w *Writer) Put(key []byte, size int, appendValue func(dst []byte) []byte) error {
 	if !w.inBucket {
 		return errors.New("bolt: cannot add a row before the first bucket")
 	}
-	w.put(&w.rows, 0, key, size, value)
+	w.put(&w.rows, 0, key, size, appendValue)
 	return w.err
 }
 
@@ -176,9 +178,8 @@ func (w *Writer) put(t *tree, flags uint32, key []byte, size int, value func([]b
 	if w.err != nil {
 		return
 	}
-	// If the row does not fit, close the leaf only if it is nearly full, and otherwise extend it with overflow pages.
-	// If the leaf were always closed, each value that takes three quarters of a page would waste the remaining
-	// quarter.
+	// If the row does not fit, close the leaf only if it is nearly full. Otherwise let the leaf grow into overflow
+	// pages. Always closing it would waste space: a value of 3/4 of a page would leave the other 1/4 empty.
 	pages, grown := roundUp(l.size()), l.size()+elementLen+len(key)+size
 	if l.count > 0 && grown > pages && (pages-l.size())*maxWaste <= pages {
 		w.push(t, 0, l.first, w.writeLeaf(l, 0))
@@ -244,7 +245,8 @@ func (w *Writer) push(t *tree, level int, key []byte, page uint64) {
 	e := branchElement{bytes.Clone(key), page}
 	b := &t.branches[level]
 	if n := len(b.elements); b.size+e.size() > PageSize && n > minBranch {
-		// Move the last element to the next page, so that the next page has at least two.
+		// Move the last element to the next page, so that the next page has at least two. This page keeps at least
+		// minBranch.
 		last := b.elements[n-1]
 		b.elements = b.elements[:n-1]
 		first := b.elements[0].key
@@ -258,12 +260,12 @@ func (w *Writer) push(t *tree, level int, key []byte, page uint64) {
 	b.size += e.size()
 }
 
-// finish writes the rest of a tree, resets it, and returns its root. Any unused pages before page number end become
+// finish writes the rest of a tree, resets the tree, and returns its root. Any unused pages before endPage become
 // overflow pages of the root.
-func (w *Writer) finish(t *tree, end uint64) uint64 {
+func (w *Writer) finish(t *tree, endPage uint64) uint64 {
 	upTo := func(level int) uint64 {
 		if level == len(t.branches) {
-			return end
+			return endPage
 		}
 		return 0
 	}
@@ -279,9 +281,9 @@ func (w *Writer) finish(t *tree, end uint64) uint64 {
 	return page
 }
 
-func (w *Writer) writeLeaf(l *leaf, end uint64) (page uint64) {
+func (w *Writer) writeLeaf(l *leaf, endPage uint64) (page uint64) {
 	size := l.size()
-	page = w.begin(kindLeaf, l.count, size, end)
+	page = w.begin(kindLeaf, l.count, size, endPage)
 	if w.out != nil {
 		at := l.count * elementLen // relative to the current element
 		for _, e := range l.elements {
@@ -305,12 +307,12 @@ func (w *Writer) writeLeaf(l *leaf, end uint64) (page uint64) {
 // maxKeptBytes bounds the buffer that is kept for the next leaf.
 const maxKeptBytes = 1 << 20
 
-func (w *Writer) writeBranch(b *branch, end uint64) (page uint64) {
+func (w *Writer) writeBranch(b *branch, endPage uint64) (page uint64) {
 	size := headerLen
 	for _, e := range b.elements {
 		size += e.size()
 	}
-	page = w.begin(kindBranch, len(b.elements), size, end)
+	page = w.begin(kindBranch, len(b.elements), size, endPage)
 	if w.out != nil {
 		at := len(b.elements) * elementLen
 		for _, e := range b.elements {
@@ -329,15 +331,15 @@ func (w *Writer) writeBranch(b *branch, end uint64) (page uint64) {
 	return page
 }
 
-// begin allocates enough pages for size bytes, and any further pages before page number end. It puts the first page's
-// header into w.buf.
-func (w *Writer) begin(kind uint16, count, size int, end uint64) (page uint64) {
+// begin allocates enough pages for size bytes, plus any remaining pages before endPage. It puts the first page's header
+// into w.buf.
+func (w *Writer) begin(kind uint16, count, size int, endPage uint64) (page uint64) {
 	page = w.next
 	w.next += uint64(roundUp(size) / PageSize)
-	if end > 0 && w.next > end && w.err == nil {
-		w.err = fmt.Errorf("bolt: %d pages were planned for the buckets, but they need %d", end, w.next)
+	if endPage > 0 && w.next > endPage && w.err == nil {
+		w.err = fmt.Errorf("bolt: %d pages were planned for the buckets, but they need %d", endPage, w.next)
 	}
-	w.next = max(w.next, end)
+	w.next = max(w.next, endPage)
 	w.header(page, kind, count, w.next-page)
 	return page
 }
@@ -356,8 +358,8 @@ func (w *Writer) writeMeta(l Layout, page uint64) {
 	for _, v := range [...]uint32{magic, version, PageSize, 0} {
 		w.buf = binary.LittleEndian.AppendUint32(w.buf, v)
 	}
-	// The last field is the transaction ID, for which the page number is used. bbolt reads the meta page with the
-	// greater ID.
+	// Use the page number as the transaction ID, which is the last field. bbolt reads the meta page with the greater
+	// ID.
 	for _, v := range [...]uint64{l.root, 0, freelistPage, l.pages, page} {
 		w.buf = binary.LittleEndian.AppendUint64(w.buf, v)
 	}

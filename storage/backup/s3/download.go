@@ -19,9 +19,9 @@ type download struct {
 	key          string
 	offset, size int64
 
-	// body is the body of the current response, or nil. silence is a timer that cancels the request if the
-	// bucket stops sending.
-	body    io.ReadCloser
+	// body is the body of the current response, or nil.
+	body io.ReadCloser
+	// silence is a timer that cancels the request if the bucket stops sending.
 	silence clock.Timer
 	cancel  context.CancelCauseFunc
 }

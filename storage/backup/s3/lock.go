@@ -114,9 +114,9 @@ func (b *Bucket) listLocks(ctx context.Context) (map[string]time.Time, error) {
 	})
 }
 
-// checkOthers returns backup.ErrInUse if another valid lock conflicts with l. It removes expired locks. The last
-// parameter is the result of a call of listLocks that was made before l was written.
-func (l *lock) checkOthers(ctx context.Context, use backup.Use, before map[string]time.Time) error {
+// checkOthers returns backup.ErrInUse if another valid lock conflicts with l. It also removes expired locks.
+// firstListing is the result of listLocks from before l was written.
+func (l *lock) checkOthers(ctx context.Context, use backup.Use, firstListing map[string]time.Time) error {
 	written, err := l.b.listLocks(ctx)
 	if err != nil {
 		return err
@@ -128,10 +128,9 @@ func (l *lock) checkOthers(ctx context.Context, use backup.Use, before map[strin
 	delete(written, l.name)
 	var expired []string
 	for name, at := range written {
-		// Another lock can have a much later time than l for two reasons. Either the bucket's clock was set back, and
-		// that lock has expired. Or that lock was written while this process was frozen. Then it is valid, and its
-		// time differs from before[name].
-		if at.Equal(before[name]) && now.Sub(at).Abs() > lockLife {
+		// A lock dated far in the future has expired too: the bucket's clock was set back. The exception is a lock
+		// written since firstListing. It is valid, and is so far ahead only because this process was frozen.
+		if at.Equal(firstListing[name]) && now.Sub(at).Abs() > lockLife {
 			expired = append(expired, name)
 		} else if use == backup.ToPrune || strings.HasPrefix(path.Base(name), string(backup.ToPrune)) {
 			return fmt.Errorf("%w: another process holds %s; the lock of a killed process expires after %v", backup.ErrInUse, name, lockLife)

@@ -16,24 +16,24 @@ import (
 	"github.com/pebbledash/pebbledash/storage/backup/s3"
 )
 
-// TestLockAges locks a mock bucket for a prune while the bucket contains the lock of a creator, a process that is
-// creating a backup. The cases vary the age of the creator's lock.
+// TestLockAges checks whether the lock of a creator (a process that creates a backup) blocks a prune. The cases vary
+// the age of that lock.
 func TestLockAges(t *testing.T) {
 	now := time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC)
 	for name, c := range map[string]struct {
 		age time.Duration
-		// late is true if the creator writes its lock after the prune has written its own.
-		late bool
-		want error
+		// writesLast is true if the creator writes its lock after the prune has written its own.
+		writesLast bool
+		want       error
 	}{
 		"the creator is running":             {age: time.Minute, want: backup.ErrInUse},
 		"the creator was killed":             {age: time.Hour},
 		"the bucket's clock was set back":    {age: -time.Hour},
-		"the prune was frozen while locking": {age: -time.Hour, late: true, want: backup.ErrInUse},
+		"the prune was frozen while locking": {age: -time.Hour, writesLast: true, want: backup.ErrInUse},
 	} {
 		var mu sync.Mutex // guards written
 		written := map[string]time.Time{}
-		if !c.late {
+		if !c.writesLast {
 			written["locks/create-x"] = now.Add(-c.age)
 		}
 		server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
