@@ -21,23 +21,23 @@ const blobSuffix = ".blob"
 //   - any failed write during Open, after which Pebble tears down state that its flushes and compactions still
 //     use.
 //
-// Once the database has failed, for any reason, Create blocks too. Otherwise Pebble would retry a failing flush in a
-// tight loop. failStop is used as a pointer, because Pebble compares FS values with ==.
+// failStop is used as a pointer, because Pebble compares FS values with ==.
 type failStop struct {
 	vfs.FS
+	// fatal receives the failures that occur after Open has returned.
 	fatal func(error)
-	// fs.opening is set while Open runs. During that time, the first failure is sent on fs.refused. Failures after
-	// Open has returned are passed to fs.fatal.
-	refused chan error
+	// openErr receives the first failure that occurs during Open.
+	openErr chan error
+	// opening is set while Open runs.
 	opening atomic.Bool
-	// mu keeps fs.opening from changing while a failure is reported. No other lock is taken while it is held.
+	// mu keeps the opening flag from changing while a failure is reported. No other lock is taken under mu.
 	mu sync.Mutex
 	// failed is set once a failure has been reported.
 	failed atomic.Bool
 }
 
 func newFailStop(fatal func(error)) *failStop {
-	fs := &failStop{fatal: fatal, refused: make(chan error, 1)}
+	fs := &failStop{fatal: fatal, openErr: make(chan error, 1)}
 	fs.opening.Store(true)
 	return fs
 }
@@ -45,42 +45,42 @@ func newFailStop(fatal func(error)) *failStop {
 // fail passes err to the running call of Open or, if the database is already open, to Config.Fatal.
 func (fs *failStop) fail(err error) {
 	fs.failed.Store(true)
-	if !fs.refuse(err) {
+	if !fs.failOpen(err) {
 		fs.fatal(err)
 	}
 }
 
-// refuse makes the running call of Open fail with err. It returns false if the database is already open.
-func (fs *failStop) refuse(err error) bool {
+// failOpen makes the running call of Open fail with err. It returns false if the database is already open.
+func (fs *failStop) failOpen(err error) bool {
 	fs.mu.Lock()
 	defer fs.mu.Unlock()
 	if !fs.opening.Load() {
 		return false
 	}
 	select {
-	case fs.refused <- err:
+	case fs.openErr <- err:
 	default: // Only the first failure is kept.
 	}
 	return true
 }
 
-// opened marks the database as open. It returns the first failure during Open, if there was one.
-func (fs *failStop) opened() error {
+// finishOpen marks the database as open. It returns the first failure during Open, if there was one.
+func (fs *failStop) finishOpen() error {
 	fs.mu.Lock()
 	defer fs.mu.Unlock()
 	fs.opening.Store(false)
 	select {
-	case err := <-fs.refused:
+	case err := <-fs.openErr:
 		return err
 	default:
 		return nil
 	}
 }
 
-// check returns err, or blocks forever if err is fatal. An error is fatal during Open, or if the second
-// argument is true.
-func (fs *failStop) check(err error, always bool) error {
-	if err != nil && (always || fs.opening.Load()) {
+// check returns err unless err is fatal. For a fatal error, check reports the failure and blocks forever. During Open,
+// every error is fatal.
+func (fs *failStop) check(err error, alwaysFatal bool) error {
+	if err != nil && (alwaysFatal || fs.opening.Load()) {
 		fs.fail(fmt.Errorf("engine: the disk has failed: %w", err))
 		select {}
 	}
@@ -90,6 +90,7 @@ func (fs *failStop) check(err error, always bool) error {
 // Create implements FS.
 func (fs *failStop) Create(name string, category vfs.DiskWriteCategory) (vfs.File, error) {
 	if fs.failed.Load() {
+		// Block after any failure of the database, or Pebble would retry a failing flush in a tight loop.
 		select {}
 	}
 	f, err := fs.FS.Create(name, category)
@@ -119,27 +120,27 @@ func (fs *failStop) OpenDir(name string) (vfs.File, error) {
 type failStopFile struct {
 	vfs.File
 	fs *failStop
-	// always is set if a failure of this file is fatal even after Open has returned.
-	always bool
+	// alwaysFatal is set if a failure of this file is fatal even after Open has returned.
+	alwaysFatal bool
 }
 
 // Write implements File.
 func (f *failStopFile) Write(p []byte) (int, error) {
 	n, err := f.File.Write(p)
-	return n, f.fs.check(err, f.always)
+	return n, f.fs.check(err, f.alwaysFatal)
 }
 
 // Sync implements File.
-func (f *failStopFile) Sync() error { return f.fs.check(f.File.Sync(), f.always) }
+func (f *failStopFile) Sync() error { return f.fs.check(f.File.Sync(), f.alwaysFatal) }
 
 // SyncData implements File.
-func (f *failStopFile) SyncData() error { return f.fs.check(f.File.SyncData(), f.always) }
+func (f *failStopFile) SyncData() error { return f.fs.check(f.File.SyncData(), f.alwaysFatal) }
 
 // SyncTo implements File.
 func (f *failStopFile) SyncTo(length int64) (bool, error) {
 	full, err := f.File.SyncTo(length)
-	return full, f.fs.check(err, f.always)
+	return full, f.fs.check(err, f.alwaysFatal)
 }
 
 // Close implements File.
-func (f *failStopFile) Close() error { return f.fs.check(f.File.Close(), f.always) }
+func (f *failStopFile) Close() error { return f.fs.check(f.File.Close(), f.alwaysFatal) }

@@ -37,12 +37,11 @@ func TestCacheFollowsMisses(t *testing.T) {
 		require.NoError(t, it.Close())
 		return db.Metrics().BlockCache.Size
 	}
-	// walks scans the database several times, tells Fit that each scan took the given time, and returns the
-	// cache's size.
-	walks := func(each time.Duration) int64 {
+	// walks scans the database several times, and returns the cache's size. It calls Fit between the scans.
+	walks := func(elapsed time.Duration) int64 {
 		for range 5 {
 			walk()
-			cache.Fit(each, least)
+			cache.Fit(elapsed, least)
 		}
 		return walk()
 	}
@@ -59,8 +58,8 @@ func TestCacheFollowsMisses(t *testing.T) {
 	require.LessOrEqual(t, db.Metrics().BlockCache.Size, int64(least), "no more misses")
 }
 
-// TestHoldAllowsForMemTables uses memtables that are larger than the growth that Hold allows. Pebble counts memtables
-// against the cache's size, so Hold must leave room for blocks in addition to them.
+// TestHoldAllowsForMemTables checks that large memtables leave room for blocks during a Hold. Pebble counts memtables
+// against the cache's size.
 func TestHoldAllowsForMemTables(t *testing.T) {
 	const memTableBytes, rows, rowBytes = 16 << 20, 4500, 8 << 10
 	cache := engine.NewCache(128 << 20)

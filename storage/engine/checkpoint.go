@@ -2,13 +2,15 @@ package engine
 
 import "fmt"
 
-// Checkpoint creates a copy of db in dir, on db's file system. The copy has the flushed data: everything
-// committed before the last flush began, and a prefix of the later batches. The tables are hard links, so the
-// copy is fast and takes no space until db replaces them. Checkpoint does not block writers. REQUIRES: dir does
-// not exist, and db has no write-ahead log, which would be copied.
+// Checkpoint copies db's flushed data to dir, on the same file system, without blocking writers. The copy has every
+// batch committed before the last flush began, and a prefix of the later batches.
+//
+// Tables are hard-linked, so they take no extra space until db deletes the originals.
+//
+// REQUIRES: dir does not exist. db has no write-ahead log (the log would be copied too).
 func Checkpoint(db *DB, dir string) error {
-	db.replacing.RLock()
-	defer db.replacing.RUnlock()
+	db.replaceMu.RLock()
+	defer db.replaceMu.RUnlock()
 	if err := db.pebble.Checkpoint(dir); err != nil {
 		return fmt.Errorf("engine: checkpoint: %w", err)
 	}

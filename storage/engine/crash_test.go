@@ -70,8 +70,8 @@ func batches(t *testing.T, db *engine.DB) int {
 	return counts[0]
 }
 
-// TestLosingPower commits batches, syncs some of them, and loses power. A prefix of whole batches must remain,
-// including all batches that were acknowledged as durable.
+// TestLosingPower checks that a prefix of the batches survives a power loss. The prefix must include every batch that
+// was acknowledged as durable, and no partial batch.
 func TestLosingPower(t *testing.T) {
 	for _, log := range []bool{true, false} {
 		t.Run(fmt.Sprintf("log=%t", log), func(t *testing.T) {
@@ -189,12 +189,12 @@ func TestFailedLog(t *testing.T) {
 // finish.
 func TestFailedValues(t *testing.T) {
 	broken := errors.New("the disk is gone")
-	// flush flushes a large value. The argument is the number of the file operation that fails, or 0 for none.
-	flush := func(at int64) (ops int64, flushed <-chan struct{}, fatal chan error) {
+	// flush flushes a large value, and fails the failAt-th operation on a blob file. If failAt is 0, nothing fails.
+	flush := func(failAt int64) (ops int64, flushed <-chan struct{}, fatal chan error) {
 		var count atomic.Int64
 		fs := engine.WrapFaulty(engine.NewMem(), errorfs.InjectorFunc(func(op errorfs.Op) error {
 			written := op.Kind.ReadOrWrite() == errorfs.OpIsWrite || op.Kind == errorfs.OpFileClose
-			if written && op.Kind != errorfs.OpCreate && strings.HasSuffix(op.Path, ".blob") && count.Add(1) == at {
+			if written && op.Kind != errorfs.OpCreate && strings.HasSuffix(op.Path, ".blob") && count.Add(1) == failAt {
 				return broken
 			}
 			return nil
@@ -209,7 +209,7 @@ func TestFailedValues(t *testing.T) {
 		require.NoError(t, b.Commit(engine.NoSync))
 		flushed, err = db.AsyncFlush()
 		require.NoError(t, err)
-		if at == 0 {
+		if failAt == 0 {
 			<-flushed
 			require.NoError(t, db.Close())
 		} // A failed database stays open, because Close may never return.

@@ -12,51 +12,47 @@ import (
 
 // DB is an open Pebble database.
 //
-// During a Replace, Pebble drops the old rows of a span shortly before the new rows become visible. A view
-// opened in between sees neither, and a view whose opening overlaps the Replace may mix old rows with later
-// writes. All views are therefore opened through the methods of DB, which prevent both cases. Views that are
-// already open are not affected.
+// Every read view must be opened through DB, which hides a half-finished Replace. A view opened directly in Pebble may
+// see no rows in the span, or mix old rows with later writes. A Replace does not affect views that are already open.
 type DB struct {
 	pebble *pebble.DB
 	// packed is Config.Packed.
 	packed bool
 
-	// replacing is locked exclusively by Replace. NewFileIters and Checkpoint take a read lock, because
-	// Pebble must not replace rows while they run. No other lock is taken while it is held.
-	replacing sync.RWMutex
-	// replaced changes whenever a Replace begins or ends, and is never nil. Readers check it before
-	// and after they open a view, which is cheaper than a lock.
-	replaced atomic.Pointer[replacement]
+	// replaceMu keeps Replace from running during NewFileIters or Checkpoint, which both take the read lock. No other
+	// lock is taken under replaceMu.
+	replaceMu sync.RWMutex
+	// replaceState gets a new pointer whenever a Replace begins or ends, and is never nil. Readers compare the pointer
+	// before and after they open a view, which is cheaper than a lock.
+	replaceState atomic.Pointer[replacement]
 }
 
-// replacement describes a running Replace of [lower, upper). Its channel is closed when the Replace ends, and
-// is nil if no Replace is running.
+// replacement describes a running Replace of [lower, upper). The zero value means that no Replace is running.
 type replacement struct {
 	lower, upper []byte
-	over         chan struct{}
+	done         chan struct{} // closed when the Replace ends
 }
 
 func newDB(db *pebble.DB) *DB {
 	d := &DB{pebble: db}
-	d.replaced.Store(&replacement{})
+	d.replaceState.Store(&replacement{})
 	return d
 }
 
 // touches reports whether rows in [lower, upper) are being replaced. A nil bound is unbounded.
 func (r *replacement) touches(lower, upper []byte) bool {
-	return r.over != nil && (upper == nil || Compare(r.lower, upper) < 0) && (lower == nil || Compare(lower, r.upper) < 0)
+	return r.done != nil && (upper == nil || Compare(r.lower, upper) < 0) && (lower == nil || Compare(lower, r.upper) < 0)
 }
 
-// replace calls fn, which replaces the rows in [lower, upper), and blocks new views of them
-// meanwhile.
+// replace calls fn, which replaces the rows in [lower, upper). New views of that range wait until fn returns.
 func (d *DB) replace(lower, upper []byte, fn func() error) error {
-	d.replacing.Lock()
-	defer d.replacing.Unlock()
+	d.replaceMu.Lock()
+	defer d.replaceMu.Unlock()
 	r := &replacement{bytes.Clone(lower), bytes.Clone(upper), make(chan struct{})}
-	d.replaced.Store(r)
+	d.replaceState.Store(r)
 	defer func() {
-		d.replaced.Store(&replacement{})
-		close(r.over)
+		d.replaceState.Store(&replacement{})
+		close(r.done)
 	}()
 	return fn()
 }
@@ -64,13 +60,13 @@ func (d *DB) replace(lower, upper []byte, fn func() error) error {
 // NewIter opens an iterator. It waits while rows within its bounds are being replaced.
 func (d *DB) NewIter(o *IterOptions) (*Iterator, error) {
 	for {
-		before := d.replaced.Load()
+		before := d.replaceState.Load()
 		if before.touches(o.GetLowerBound(), o.GetUpperBound()) {
-			<-before.over
+			<-before.done
 			continue
 		}
 		it, err := d.pebble.NewIter(o)
-		if err != nil || d.replaced.Load() == before {
+		if err != nil || d.replaceState.Load() == before {
 			return it, err
 		}
 		if err := it.Close(); err != nil {
@@ -79,17 +75,17 @@ func (d *DB) NewIter(o *IterOptions) (*Iterator, error) {
 	}
 }
 
-// Get returns the value of a key, which is valid until closer is closed, or ErrNotFound.
-// It waits while the key's row is being replaced.
+// Get returns the value of a key, or ErrNotFound. The value is valid until closer is closed. Get waits while the key's
+// row is being replaced.
 func (d *DB) Get(key []byte) (value []byte, closer io.Closer, err error) {
 	for {
-		before := d.replaced.Load()
-		if before.over != nil && Compare(before.lower, key) <= 0 && Compare(key, before.upper) < 0 {
-			<-before.over
+		before := d.replaceState.Load()
+		if before.done != nil && Compare(before.lower, key) <= 0 && Compare(key, before.upper) < 0 {
+			<-before.done
 			continue
 		}
 		value, closer, err = d.pebble.Get(key)
-		if d.replaced.Load() == before {
+		if d.replaceState.Load() == before {
 			return value, closer, err
 		}
 		if err == nil {

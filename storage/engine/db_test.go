@@ -19,15 +19,15 @@ import (
 // replaceRows is the number of rows that each Replace writes.
 const replaceRows = 50
 
-// replaced repeatedly replaces span b with rows of a new value, and then writes one more row with that value. It stops
-// when the function enough returns true. Meanwhile each function in the parameter beside is called in a loop, on a
-// goroutine of its own.
-func replaced(t *testing.T, enough func() bool, beside ...func(db *engine.DB) error) {
+// replaceUntil replaces the rows of span b repeatedly, until isDone returns true. Meanwhile it calls each reader in a
+// loop, on a separate goroutine.
+func replaceUntil(t *testing.T, isDone func() bool, readers ...func(db *engine.DB) error) {
 	t.Helper()
 	fs := engine.NewMem()
 	db := open(t, fs, false)
 	require.NoError(t, fs.MkdirAll("in", 0o700))
 	lower, upper := spanBounds('b')
+	// Each round replaces the span with rows of a new value, and then writes one more row with that value.
 	next := func(i int) {
 		value := fmt.Sprint(i)
 		require.NoError(t, engine.Replace(context.Background(), db, lower, upper, []string{table(t, db, fs, "in/"+value, 'b', 0, replaceRows, value)}))
@@ -36,25 +36,25 @@ func replaced(t *testing.T, enough func() bool, beside ...func(db *engine.DB) er
 	next(0)
 	var stop atomic.Bool
 	var wg sync.WaitGroup
-	for _, beside := range beside {
+	for _, read := range readers {
 		wg.Go(func() {
 			for !stop.Load() {
-				if err := beside(db); err != nil {
+				if err := read(db); err != nil {
 					t.Error(err)
 					return
 				}
 			}
 		})
 	}
-	for i := 1; !enough() && !t.Failed(); i++ {
+	for i := 1; !isDone() && !t.Failed(); i++ {
 		next(i)
 	}
 	stop.Store(true)
 	wg.Wait()
 }
 
-// whole returns an error unless all rows of span b come from a single Replace, possibly followed by later writes.
-func whole(it *pebble.Iterator) error {
+// checkWhole returns an error unless all rows of span b come from a single Replace, possibly followed by later writes.
+func checkWhole(it *pebble.Iterator) error {
 	rows, value := 0, ""
 	for ok := it.First(); ok; ok = it.Next() {
 		if rows++; rows > 1 && value != string(it.Value()) {
@@ -71,16 +71,16 @@ func whole(it *pebble.Iterator) error {
 	return nil
 }
 
-// TestReplaceIsSeenWhole: readers that go through DB never see the intermediate state that Pebble exposes
-// during a Replace. The test runs until a reader that bypasses DB has seen that state 20 times.
+// TestReplaceIsSeenWhole checks that readers of a DB never see a half-finished Replace.
 func TestReplaceIsSeenWhole(t *testing.T) {
 	lower, upper := spanBounds('b')
 	opts := &engine.IterOptions{LowerBound: lower, UpperBound: upper}
+	// The first reader bypasses DB and uses Pebble directly. Run until it has seen 20 half-finished states.
 	var torn atomic.Int64
 	enough := func() bool { return torn.Load() >= 20 }
-	replaced(t, enough, func(db *engine.DB) error {
+	replaceUntil(t, enough, func(db *engine.DB) error {
 		it, err := engine.PebbleOf(db).NewIter(opts)
-		if err == nil && whole(it) != nil {
+		if err == nil && checkWhole(it) != nil {
 			torn.Add(1)
 		}
 		return err
@@ -89,7 +89,7 @@ func TestReplaceIsSeenWhole(t *testing.T) {
 		if err != nil {
 			return err
 		}
-		return whole(it)
+		return checkWhole(it)
 	}, func(db *engine.DB) error {
 		_, closer, err := db.Get(spanKey('b', 7))
 		if err != nil {
@@ -108,7 +108,7 @@ func TestReplaceBesideFileIters(t *testing.T) {
 		ranges = append(ranges, engine.Range{Lower: lower, Upper: upper})
 	}
 	var fixed atomic.Int64
-	replaced(t, func() bool { return fixed.Load() >= 200 }, func(db *engine.DB) error {
+	replaceUntil(t, func() bool { return fixed.Load() >= 200 }, func(db *engine.DB) error {
 		if err := db.Set(spanKey('a', int(fixed.Add(1))), make([]byte, 300), engine.NoSync); err != nil {
 			return err
 		}
@@ -116,7 +116,7 @@ func TestReplaceBesideFileIters(t *testing.T) {
 		if err != nil {
 			return err
 		}
-		return errors.Join(its[0].Close(), whole(its[1]))
+		return errors.Join(its[0].Close(), checkWhole(its[1]))
 	})
 }
 

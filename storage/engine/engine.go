@@ -46,37 +46,40 @@ var (
 // older binary will refuse the files.
 const formatVersion = pebble.FormatValueSeparation
 
-// separation stores values apart from their keys, so that LSM compactions do not rewrite them (L.
-// Lu et al.: WiscKey, FAST 2016, section 3). Without it, puts of 1 KiB to random keys write 1.7
-// times as much. Small values are cheaper to read next to their keys.
-var separation = pebble.ValueSeparationPolicy{
-	Enabled:     true,
+// valueSeparation stores values in blob files, apart from their keys, so that LSM compactions do not rewrite the
+// values. Without it, puts of 1 KiB to random keys write 1.7 times as much.
+//
+// See L. Lu et al.: WiscKey, FAST 2016, section 3.
+var valueSeparation = pebble.ValueSeparationPolicy{
+	Enabled: true,
+	// Small values are cheaper to read next to their keys.
 	MinimumSize: 256,
-	// MaxBlobReferenceDepth is the number of blob files that a key range may reference before its values are
-	// rewritten. Open raises it for small memtables. A depth of 20 would double the database's CPU time for sustained
-	// puts of 1 KiB. That lower depth would not speed up lists, because each file is in key order.
+	// Rewrite the values of a key range once they are spread over too many blob files. Open raises this limit for small
+	// memtables.
+	//
+	// A limit of 20 would double the database's CPU time for sustained puts of 1 KiB. Lists would be no faster, because
+	// each blob file is in key order.
 	MaxBlobReferenceDepth: 80,
-	// Rewrite a blob file once 30% of it is garbage, but not in its first minutes. MVCC compactions are
-	// minutes apart, and the next one may free most of the remaining values.
+	// Rewrite a blob file once 30% of it is garbage.
 	TargetGarbageRatio: 0.3,
-	RewriteMinimumAge:  5 * time.Minute,
+	// Leave young blob files alone. The next MVCC compaction is only minutes away, and may free most of their values.
+	RewriteMinimumAge: 5 * time.Minute,
 }
 
-// Pebble starts an LSM compaction after a number of flushes. Config.runs chooses that number so that the
-// flushed data adds up to unsortedBytes. With a fixed number, small memtables would increase write
-// amplification: puts of 1 KiB would write 1.3 times as much with memtables of 8 MiB as with 32 MiB.
 const (
 	// unsortedBytes is the amount of flushed data that triggers an LSM compaction. Writers also stall when
 	// the memtables reach this total size.
 	unsortedBytes = 128 << 20
-	// leastRuns and mostRuns bound the number of flushes that trigger an LSM compaction. Each flush adds a
-	// sorted run that reads must visit.
-	leastRuns, mostRuns = 4, 16
+	// minRuns and maxRuns bound the number of flushes that trigger an LSM compaction. Each flush adds a sorted run that
+	// reads must visit.
+	minRuns, maxRuns = 4, 16
 )
 
 // runs returns the number of flushes that trigger an LSM compaction.
 func (c *Config) runs() int {
-	return int(min(max(unsortedBytes/max(c.MemTableBytes, 1), leastRuns), mostRuns))
+	// A fixed number would make small memtables costly: with memtables of 8 MiB instead of 32 MiB, puts of 1 KiB would
+	// write 1.3 times as much.
+	return int(min(max(unsortedBytes/max(c.MemTableBytes, 1), minRuns), maxRuns))
 }
 
 // Config configures one database.
@@ -104,9 +107,10 @@ type Config struct {
 	// Stalls, if not nil, records write stalls. Clock measures their duration.
 	Stalls *Stalls
 	Clock  clock.Clock
-	// Fatal is called when writes to the disk have failed and the database cannot continue. The commit in progress is
-	// not durable, and must not be acknowledged. The committing goroutine exits after Fatal returns. Fatal must not
-	// block, and is required.
+	// Fatal is called when the disk has failed and the database cannot continue. It is required, and must not block.
+	//
+	// A commit in progress is not durable, and must not be acknowledged. The committing goroutine exits after Fatal
+	// returns.
 	Fatal func(err error)
 
 	// manifestBytes and longManifest, if not 0, override the constants of the same names. Only tests set them.
@@ -137,11 +141,10 @@ func Open(cfg Config) (*DB, error) {
 		Logger:                      logger{cfg.Logger, cfg.Fatal},
 		EventListener:               listener(cfg),
 	}
-	// WithFSDefaults enables the detection of slow disk operations, which runs until the database is closed.
-	// Pebble itself calls WithFSDefaults only for the default file system.
+	// Detect slow disk operations until the database is closed. By default Pebble does so only if opts.FS is nil.
 	opts.WithFSDefaults()
 	stop.FS = &longLogs{opts.FS}
-	manifests := &shortManifests{FS: &markers{&pieces{stop}}, from: cmp.Or(cfg.longManifest, longManifest)}
+	manifests := &shortManifests{FS: &markerFS{&bufferedFS{stop}}, minBytes: cmp.Or(cfg.longManifest, longManifest)}
 	opts.FS = manifests
 	if cfg.Cache != nil {
 		opts.Cache = cfg.Cache.blocks
@@ -151,12 +154,12 @@ func Open(cfg Config) (*DB, error) {
 	if cfg.Packed {
 		pack(opts)
 	} else {
-		separation := separation
-		separation.MaxBlobReferenceDepth *= cfg.runs() / leastRuns
+		separation := valueSeparation
+		separation.MaxBlobReferenceDepth *= cfg.runs() / minRuns
 		opts.Experimental.ValueSeparationPolicy = func() pebble.ValueSeparationPolicy { return separation }
 	}
-	// By default Pebble may queue ingested tables like memtables, and report success at once. Without a
-	// write-ahead log, those tables would not be durable yet.
+	// Pebble may queue ingested tables for a later flush, and report success at once. Forbid that if there is no
+	// write-ahead log, because the queued tables would not be durable.
 	opts.Experimental.DisableIngestAsFlushable = func() bool { return !cfg.Log }
 	db, err := stop.open(cfg.Dir, opts)
 	if err != nil {
@@ -182,18 +185,17 @@ func (fs *failStop) open(dir string, opts *pebble.Options) (*pebble.DB, error) {
 	}()
 	select {
 	case r := <-done:
-		if err := fs.opened(); err != nil {
+		if err := fs.finishOpen(); err != nil {
 			return nil, err
 		}
 		return r.db, r.err
-	case err := <-fs.refused:
+	case err := <-fs.openErr:
 		return nil, err
 	}
 }
 
-// maxBackgroundErrors is the number of consecutive failed flushes and LSM compactions after which
-// the database fails. Pebble retries at once and forever, but a full or missing disk does not
-// recover that fast.
+// maxBackgroundErrors limits consecutive errors of flushes and LSM compactions. At the limit, the database fails.
+// Pebble itself would retry forever without a pause, even on a full or missing disk.
 const maxBackgroundErrors = 10
 
 func listener(cfg Config) *pebble.EventListener {

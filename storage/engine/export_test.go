@@ -11,10 +11,9 @@ type (
 // ListenerOf returns the listener for a database's events.
 func ListenerOf(cfg Config) *pebble.EventListener { return listener(cfg) }
 
-// WithManifests returns cfg with different manifest sizes. The parameter next is the size at which Pebble starts a new
-// manifest. The parameter long is the size from which a manifest is shortened.
-func WithManifests(cfg Config, next, long int64) Config {
-	cfg.manifestBytes, cfg.longManifest = next, long
+// WithManifests returns cfg with overrides for the constants manifestBytes and longManifest.
+func WithManifests(cfg Config, manifestBytes, longManifest int64) Config {
+	cfg.manifestBytes, cfg.longManifest = manifestBytes, longManifest
 	return cfg
 }
 

@@ -32,9 +32,9 @@ func NewMem() *MemFS { return vfs.NewMem() }
 // power.
 func NewCrashableMem() *MemFS { return vfs.NewCrashableMem() }
 
-// SpaceLeft returns the free and the total bytes of dir's file system. known is false if the file
-// system does not report them.
-func SpaceLeft(fs FS, dir string) (left, total uint64, known bool, err error) {
+// SpaceLeft returns the free and the total bytes of dir's file system. ok is false if the file system does not report
+// them.
+func SpaceLeft(fs FS, dir string) (left, total uint64, ok bool, err error) {
 	usage, err := fs.GetDiskUsage(dir)
 	if errors.Is(err, vfs.ErrUnsupported) {
 		return 0, 0, false, nil

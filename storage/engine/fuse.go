@@ -6,8 +6,8 @@ import (
 	"sync/atomic"
 )
 
-// Fuse isolates the failure of an optional database. After the database has failed, every call of Do fails,
-// but the process continues. Unlike a Guard, a Fuse may be used concurrently.
+// Fuse lets the process outlive the failure of an optional database. After the failure, every call of Do returns an
+// error. Unlike a Guard, a Fuse is safe for concurrent use.
 type Fuse struct {
 	// onFailure maps the first failure to the error that Do and Err return afterwards.
 	onFailure func(error) error
@@ -39,13 +39,14 @@ func (f *Fuse) Err() error {
 	return f.err
 }
 
-// Do calls fn on a new goroutine, because a failed database may terminate or block the calling goroutine. NB:
-// fn may still be running after Do has returned an error.
+// Do calls fn, and returns fn's error or the database's failure. NB: fn may still be running after Do has returned an
+// error.
 func (f *Fuse) Do(fn func() error) error {
 	if err := f.Err(); err != nil {
 		return err
 	}
 	done := make(chan error, 1)
+	// Use a new goroutine, because a failed database may end or block the goroutine that calls it.
 	go func() {
 		err := errors.New("engine: the database has failed")
 		defer func() {

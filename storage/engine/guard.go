@@ -20,8 +20,8 @@ func (g *Guard) Fatal(err error) {
 	}
 }
 
-// Do calls fn on a new goroutine, and returns fn's error. If fn panics or exits the goroutine, Do returns an error
-// too. Do is not safe for concurrent use.
+// Do calls fn on a new goroutine, and returns fn's error. A panic or runtime.Goexit in fn becomes an error too. Do is
+// not safe for concurrent use.
 func (g *Guard) Do(fn func() error) error {
 	done := make(chan error, 1)
 	go func() {

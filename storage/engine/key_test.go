@@ -40,8 +40,8 @@ func compare(a, b version) int {
 	return cmp.Or(cmp.Compare(b.main, a.main), cmp.Compare(b.sub, a.sub))
 }
 
-// odd lists prefixes that look like parts of other keys.
-var odd = []string{
+// oddPrefixes lists prefixes that look like parts of other keys.
+var oddPrefixes = []string{
 	"", "\x00", "\x00\x00", "a", "a\x00", "a\x00\x00", "a\x00\x00\x00\x00\x00\x00\x00\x00\x01\x09",
 	"a\x00\x00\x00\x00\x00\x00\x00\x00\x01\x00\x00\x00\x01\x0d", "a\x01", "a\t", "a\r", "aa", "b", "\x09", "\x0d", "\xff", "\xff\xff",
 }
@@ -53,7 +53,7 @@ var (
 
 func oddVersions() []version {
 	var all []version
-	for _, p := range odd {
+	for _, p := range oddPrefixes {
 		all = append(all, version{p, 0, 0})
 		for _, m := range mains {
 			for _, s := range subs {
@@ -166,7 +166,7 @@ func TestWalk(t *testing.T) {
 	}
 
 	// NextPrefix skips the versions of a prefix.
-	prefixes := slices.Sorted(slices.Values(odd))[1:]
+	prefixes := slices.Sorted(slices.Values(oddPrefixes))[1:]
 	i := 0
 	for ok := it.First(); ok; ok = it.NextPrefix() {
 		require.Equal(t, version{prefixes[i], 0, 0}.key(), it.Key())

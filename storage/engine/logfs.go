@@ -9,9 +9,9 @@ import (
 // logSuffix is the extension of write-ahead logs.
 const logSuffix = ".log"
 
-// longLogs is a file system that extends a write-ahead log to its preallocated size at once. Otherwise each sync
-// would also journal the file's new length, which takes a third of the sync's time. Pebble reads zeros as the end of
-// a log. longLogs is used as a pointer, because Pebble compares FS values with ==.
+// longLogs is a file system that makes syncs of a write-ahead log faster, by extending the file in advance.
+//
+// longLogs is used as a pointer, because Pebble compares FS values with ==.
 type longLogs struct{ vfs.FS }
 
 // Create implements FS.
@@ -37,6 +37,8 @@ type longLogFile struct{ vfs.File }
 
 // Preallocate implements File.
 func (f *longLogFile) Preallocate(offset, length int64) error {
+	// Extend the file now. Otherwise each sync would spend a third of its time on journaling the file's new length. The
+	// unused tail is harmless: Pebble reads zeros as the end of a log.
 	if err := lengthen(f.Fd(), offset, length); err != nil {
 		return f.File.Preallocate(offset, length)
 	}

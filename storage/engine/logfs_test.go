@@ -12,8 +12,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// A write-ahead log file is longer than its contents. The unused tail must never be replayed, whether the log
-// is new or recycled, and whether the database was closed or crashed.
+// TestLogsAreLong checks that a write-ahead log has an unused tail, and that the tail is never replayed. It covers new
+// and recycled logs, after a close and after a crash.
 func TestLogsAreLong(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "db")
 	const memtable = 1 << 20

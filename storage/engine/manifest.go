@@ -13,11 +13,11 @@ import (
 	"github.com/cockroachdb/pebble/v2/record"
 )
 
-// A manifest lists the files of a database. Its first record lists all of them. Each flush and LSM compaction
-// then appends a record with its changes, which is called an edit.
+// A manifest is the log of a database's files. Its first record lists all files. Each flush and LSM compaction appends
+// an edit: a record of the files that were added and deleted.
 //
-// These are the tags of an edit's fields, as Pebble 2.1.7 writes them (internal/manifest/version_edit.go).
-// Numbers are varints. A string is preceded by its length.
+// These are the tags of an edit's fields, as Pebble 2.1.7 writes them (internal/manifest/version_edit.go). Numbers are
+// varints. A string is preceded by its length.
 const (
 	tagComparer       = 1   // string
 	tagLog            = 2   // number of the oldest write-ahead log that is needed
@@ -53,8 +53,8 @@ type listing struct {
 	blobs    map[uint64]blobField  // by id
 }
 
-// edit holds the fields of a manifest record that change the list of files. Their byte slices are valid until
-// the next record is read.
+// edit holds the files that one manifest record adds and deletes. Its byte slices are valid only until the next record
+// is read.
 type edit struct {
 	newTables, deletedTables     []tableField
 	newBackings, deletedBackings []backingField
@@ -77,9 +77,9 @@ type (
 	}
 )
 
-// shortManifest reads a manifest, and returns an equivalent one without the deleted files. This saves memory:
-// while Pebble opens a database, it holds the metadata of every file that the manifest ever listed, which
-// takes ten times the manifest's size.
+// shortManifest reads a manifest, and returns an equivalent one without the deleted files.
+//
+// This saves memory in Open. Pebble loads the metadata of deleted files too, and needs ten times the manifest's size.
 func shortManifest(in io.Reader) ([]byte, error) {
 	l := listing{tables: map[uint64]tableField{}, backings: map[uint64]uint64{}, blobs: map[uint64]blobField{}}
 	records := record.NewReader(in, 0)
@@ -129,7 +129,7 @@ func (l *listing) take(row []byte) error {
 			return err
 		}
 	}
-	if r.short {
+	if r.truncated {
 		return fmt.Errorf("%w: the edit is truncated", errUnknownManifest)
 	}
 	return l.apply(&e)
@@ -184,12 +184,12 @@ func (l *listing) field(r *fieldReader, e *edit) error {
 	return nil
 }
 
-// apply applies an edit to the listing. Like Pebble, it processes the fields by kind, not in their encoded
-// order. It returns an error for an edit that Pebble would refuse, or would not write.
+// apply applies an edit to the listing. It returns an error for an edit that Pebble would refuse, or would not write.
 func (l *listing) apply(e *edit) error {
 	wrong := func(what string, number uint64) error {
 		return fmt.Errorf("%w: %s %d", errUnknownManifest, what, number)
 	}
+	// Like Pebble, process the fields by kind, not in their encoded order.
 	for _, b := range e.newBlobs {
 		b.field = bytes.Clone(b.field)
 		l.blobs[b.id] = b
@@ -262,17 +262,17 @@ func (l *listing) encode() []byte {
 	return out
 }
 
-// fieldReader decodes the numbers and strings of an edit. If the edit is truncated, it sets r.short and empties
-// r.rest.
+// fieldReader decodes the numbers and strings of an edit.
 type fieldReader struct {
-	rest  []byte
-	short bool
+	rest []byte
+	// truncated is set once a read has run past the end of the edit. The remaining input is then dropped.
+	truncated bool
 }
 
 func (r *fieldReader) number() uint64 {
 	n, size := binary.Uvarint(r.rest)
 	if size <= 0 {
-		r.rest, r.short = nil, true
+		r.rest, r.truncated = nil, true
 		return 0
 	}
 	r.rest = r.rest[size:]
@@ -282,7 +282,7 @@ func (r *fieldReader) number() uint64 {
 func (r *fieldReader) string() []byte {
 	n := r.number()
 	if n > uint64(len(r.rest)) {
-		r.rest, r.short = nil, true
+		r.rest, r.truncated = nil, true
 		return nil
 	}
 	s := r.rest[:n]
@@ -292,7 +292,7 @@ func (r *fieldReader) string() []byte {
 
 // tableFields reads the tagged fields of a table, up to tableEnd.
 func (r *fieldReader) tableFields(t *tableField) error {
-	for !r.short {
+	for !r.truncated {
 		switch tag := r.number(); tag {
 		case tableEnd:
 			return nil
@@ -302,7 +302,7 @@ func (r *fieldReader) tableFields(t *tableField) error {
 			t.backing, t.isPart = r.number(), true
 		case tableBlobs:
 			r.number()
-			for n := r.number(); n > 0 && !r.short; n-- {
+			for n := r.number(); n > 0 && !r.truncated; n-- {
 				r.number()
 				r.number()
 			}

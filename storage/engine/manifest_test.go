@@ -25,9 +25,9 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// restless opens a Pebble database with the default manifest size. It creates many small tables and rewrites
-// blob files early, so that its manifest gets many edits.
-func restless(t *testing.T, fs engine.FS) *pebble.DB {
+// openBusyDB opens a Pebble database whose manifest gets many edits. The database creates many small tables, rewrites
+// blob files early, and keeps Pebble's default manifest size.
+func openBusyDB(t *testing.T, fs engine.FS) *pebble.DB {
 	t.Helper()
 	opts := &pebble.Options{
 		FS: fs, FormatMajorVersion: pebble.FormatValueSeparation, DisableWAL: true, MemTableSize: 64 << 10,
@@ -92,10 +92,9 @@ func writeEdit(t *testing.T, w *record.Writer, edit []byte) {
 	require.NoError(t, err)
 }
 
-// opening reads the first two records of a manifest, which hold the files at the time of Open, the next file number and
-// the last sequence number. The first result is a shortened manifest of these records. The second is their raw bytes in
-// sorted order, because Pebble lists the files in random order.
-func opening(t *testing.T, manifest []byte) (short, sorted []byte) {
+// initialRecords returns the first two records of a manifest, both as a shortened manifest and as sorted bytes. These
+// records hold the files at the time of Open, the next file number and the last sequence number.
+func initialRecords(t *testing.T, manifest []byte) (short, sorted []byte) {
 	t.Helper()
 	r := record.NewReader(bytes.NewReader(manifest), 0)
 	var out, both bytes.Buffer
@@ -111,12 +110,13 @@ func opening(t *testing.T, manifest []byte) (short, sorted []byte) {
 	require.NoError(t, w.Close())
 	short, err := engine.ShortManifest(&out)
 	require.NoError(t, err)
+	// Sorting makes the bytes comparable, although Pebble lists the files in random order.
 	return short, slices.Sorted(slices.Values(both.Bytes()))
 }
 
-// sameFromShort opens two copies of a database, one with the original manifest and one with the shortened
-// manifest. Their tables, rows and metrics must be equal, and so must the manifests that Pebble writes next.
-func sameFromShort(t *testing.T, fs *engine.MemFS, dir string) {
+// checkShortManifest checks that a database opens to the same state with its original manifest and a shortened one. It
+// compares the tables, rows and metrics, and the next manifest that Pebble writes.
+func checkShortManifest(t *testing.T, fs *engine.MemFS, dir string) {
 	t.Helper()
 	type seen struct {
 		tables, metrics, rows string
@@ -155,7 +155,7 @@ func sameFromShort(t *testing.T, fs *engine.MemFS, dir string) {
 		require.NoError(t, err)
 		require.NoError(t, db.Close())
 		_, content := manifest(t, fs, dir)
-		s.files, s.sorted = opening(t, content)
+		s.files, s.sorted = initialRecords(t, content)
 	}
 	require.Equal(t, all[0].tables, all[1].tables)
 	require.Equal(t, all[0].metrics, all[1].metrics)
@@ -176,7 +176,7 @@ func TestShortManifestSaysTheSame(t *testing.T) {
 		rng := rand.New(rand.NewPCG(seed, 0))
 		fs := engine.NewCrashableMem()
 		require.NoError(t, fs.MkdirAll("in", 0o700))
-		p := restless(t, fs)
+		p := openBusyDB(t, fs)
 		db := engine.NewDB(p)
 		for step := range 300 {
 			span := byte('a' + rng.IntN(5))
@@ -200,10 +200,10 @@ func TestShortManifestSaysTheSame(t *testing.T) {
 				if rng.IntN(2) == 0 {
 					dir := fmt.Sprint("copy", step)
 					require.NoError(t, engine.Checkpoint(db, dir))
-					sameFromShort(t, fs, dir)
+					checkShortManifest(t, fs, dir)
 					require.NoError(t, fs.RemoveAll(dir))
 				} else {
-					sameFromShort(t, fs.CrashClone(engine.CrashCloneCfg{}), "db")
+					checkShortManifest(t, fs.CrashClone(engine.CrashCloneCfg{}), "db")
 				}
 			}
 		}
@@ -215,7 +215,7 @@ func TestShortManifestSaysTheSame(t *testing.T) {
 			ingested += int64(l.TablesIngested)
 		}
 		require.NoError(t, db.Close())
-		sameFromShort(t, fs, "db")
+		checkShortManifest(t, fs, "db")
 		_, content := manifest(t, fs, "db")
 		short, err := engine.ShortManifest(bytes.NewReader(content))
 		require.NoError(t, err)
@@ -394,8 +394,8 @@ func FuzzShortManifest(f *testing.F) {
 	})
 }
 
-// TestTornManifest: the process died while Pebble wrote an edit that crosses the end of a block. Pebble ignores the edit, and
-// so does the short manifest.
+// TestTornManifest checks that shortManifest ignores a half-written edit, as Pebble does. The edit spans several blocks
+// of the manifest.
 func TestTornManifest(t *testing.T) {
 	fs, path, content := withOneTable(t)
 	whole, err := engine.ShortManifest(bytes.NewReader(content))

@@ -10,24 +10,25 @@ import (
 const (
 	// manifestPrefix is the prefix of manifests' names.
 	manifestPrefix = "MANIFEST-"
-	// manifestBytes is the size at which Pebble starts a new manifest. Pebble postpones this while the database has
-	// more files than the manifest has changes. The size matters because Open reads the whole manifest, and each
-	// checkpoint copies it. With Pebble's default of 128 MiB, Open can take 1.2 GB of memory and 20 s.
+	// manifestBytes is the size at which Pebble starts a new manifest. Pebble also waits until the manifest has as many
+	// changes as the database has files.
+	//
+	// The size is small because Open reads the whole manifest, and each checkpoint copies it. With Pebble's default of
+	// 128 MiB, Open can take 1.2 GB of memory and 20 s.
 	manifestBytes = 1 << 20
-	// longManifest is the size from which Open shortens a manifest, by omitting the files that have been deleted.
-	// Earlier releases used Pebble's default size, and may have left such a manifest.
+	// longManifest is the minimum size of a manifest that Open shortens (see shortManifest). Manifests that long may
+	// come from earlier releases, which used Pebble's default size.
 	longManifest = 4 * manifestBytes
 )
 
-// shortManifests is a file system that gives Pebble a shortened version of a long manifest while Pebble opens a
-// database. The file on disk does not change; Pebble starts a new manifest as soon as the database is open. If the
-// manifest cannot be parsed, Pebble reads the original.
+// shortManifests is a file system that shortens a long manifest in memory while Pebble opens a database. The file on
+// disk does not change. Pebble starts a new manifest as soon as the database is open.
 //
 // shortManifests is used as a pointer, because Pebble compares FS values with ==.
 type shortManifests struct {
 	vfs.FS
-	// from is the minimum size of a manifest that is shortened.
-	from int64
+	// minBytes is the minimum size of a manifest that is shortened.
+	minBytes int64
 	// opened is set once the database is open. After that only checkpoints read the manifest, and they need its real
 	// length.
 	opened atomic.Bool
@@ -40,7 +41,7 @@ func (fs *shortManifests) Open(name string, opts ...vfs.OpenOption) (vfs.File, e
 		return f, err
 	}
 	info, err := f.Stat()
-	if err != nil || info.Size() < fs.from {
+	if err != nil || info.Size() < fs.minBytes {
 		return f, nil
 	}
 	short, err := shortManifest(f)

@@ -10,15 +10,19 @@ import (
 // manifest and format version.
 const markerPrefix = "marker."
 
-// markers is a file system that syncs the directory before a marker is created, and before one is removed. Pebble
-// 2.1.7 creates the new marker, removes the old one, and syncs the directory only then (its issue 5825). A file
-// system may reorder those operations. After a loss of power a marker could then name a missing manifest, so that the
-// database does not open. With no marker at all, Pebble would create an empty database. markers is used as a pointer,
-// because Pebble compares FS values with ==.
-type markers struct{ vfs.FS }
+// markerFS is a file system that syncs the directory before it creates or removes a marker.
+//
+// This works around Pebble's issue 5825. Pebble 2.1.7 syncs only after it has created the new marker and removed the
+// old one, so the disk may reorder these steps. A power loss could then leave:
+//
+//   - a marker that names a missing manifest, so that the database does not open;
+//   - no marker at all, so that Pebble creates an empty database.
+//
+// markerFS is used as a pointer, because Pebble compares FS values with ==.
+type markerFS struct{ vfs.FS }
 
 // settle syncs the parent directory if name is a marker.
-func (fs *markers) settle(name string) error {
+func (fs *markerFS) settle(name string) error {
 	if !strings.HasPrefix(fs.PathBase(name), markerPrefix) {
 		return nil
 	}
@@ -26,7 +30,7 @@ func (fs *markers) settle(name string) error {
 }
 
 // Create implements FS.
-func (fs *markers) Create(name string, category vfs.DiskWriteCategory) (vfs.File, error) {
+func (fs *markerFS) Create(name string, category vfs.DiskWriteCategory) (vfs.File, error) {
 	if err := fs.settle(name); err != nil {
 		return nil, err
 	}
@@ -34,7 +38,7 @@ func (fs *markers) Create(name string, category vfs.DiskWriteCategory) (vfs.File
 }
 
 // Remove implements FS.
-func (fs *markers) Remove(name string) error {
+func (fs *markerFS) Remove(name string) error {
 	if err := fs.settle(name); err != nil {
 		return err
 	}

@@ -13,9 +13,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// TestMarkersComeLast: a marker is created only after its manifest's name is durable, and the old marker is
-// removed only after the new marker is durable. This holds for a new database, a reopened database, and a
-// checkpoint.
+// TestMarkersComeLast checks the order of syncs in a new database, a reopened database and a checkpoint. A manifest's
+// name must be durable before its marker is created. The new marker must be durable before the old one is removed.
 func TestMarkersComeLast(t *testing.T) {
 	var mu sync.Mutex // guards the variables below
 	unsynced := map[string]bool{}

@@ -38,8 +38,8 @@ func (s *Stalls) SlowDisk() {
 	}
 }
 
-// Collector converts Pebble's Metrics of several databases to Prometheus metrics. The caller
-// fetches the Metrics, so that it can use them for other purposes too.
+// Collector converts Pebble's Metrics to Prometheus metrics, for any number of databases. The caller fetches the
+// Metrics and passes them in, so one fetch can serve other purposes too.
 type Collector struct {
 	all []collected
 	// levels holds the metrics that exist per LSM level.

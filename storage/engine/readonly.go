@@ -38,7 +38,7 @@ func OpenReadOnly(cfg ReadConfig) (*DB, error) {
 		cfg.FS = vfs.Default
 	}
 	opts := &pebble.Options{
-		FS:                 &shortManifests{FS: ReadOnlyFS(cfg.FS), from: cmp.Or(cfg.longManifest, longManifest)},
+		FS:                 &shortManifests{FS: ReadOnlyFS(cfg.FS), minBytes: cmp.Or(cfg.longManifest, longManifest)},
 		ReadOnly:           true,
 		FormatMajorVersion: formatVersion,
 		CacheSize:          cfg.CacheBytes,
@@ -62,8 +62,7 @@ func CheckLevels(db *DB) error {
 	return nil
 }
 
-// ReadOnlyFS wraps fs so that modifications fail with [io/fs.ErrPermission]. The wrapper's Lock method does nothing
-// if the lock file is missing or on a read-only mount, because no process can hold the lock then.
+// ReadOnlyFS wraps fs so that modifications fail with [io/fs.ErrPermission].
 func ReadOnlyFS(fs FS) FS { return readOnlyFS{fs} }
 
 type readOnlyFS struct{ vfs.FS }
@@ -98,6 +97,8 @@ func (r readOnlyFS) MkdirAll(dir string, perm fs.FileMode) error {
 	return readOnlyError("mkdir", dir)
 }
 
+// Lock implements FS. It does nothing if the lock file is missing or on a read-only mount, because no process can hold
+// the lock then.
 func (r readOnlyFS) Lock(name string) (io.Closer, error) {
 	if _, err := r.Stat(name); errors.Is(err, fs.ErrNotExist) {
 		return noLock{}, nil

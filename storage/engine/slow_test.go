@@ -16,17 +16,17 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// warned is a slog.Handler that closes its channel when the expected message is first logged.
-type warned struct {
+// messageWaiter is a slog.Handler that closes its channel when the expected message is first logged.
+type messageWaiter struct {
 	slog.Handler
 	message string
 	seen    chan struct{}
 	once    *atomic.Bool
 }
 
-func (w warned) Enabled(context.Context, slog.Level) bool { return true }
+func (w messageWaiter) Enabled(context.Context, slog.Level) bool { return true }
 
-func (w warned) Handle(_ context.Context, r slog.Record) error {
+func (w messageWaiter) Handle(_ context.Context, r slog.Record) error {
 	if r.Message == w.message && w.once.CompareAndSwap(false, true) {
 		close(w.seen)
 	}
@@ -50,7 +50,7 @@ func TestSlowDisk(t *testing.T) {
 			stalls := &engine.Stalls{}
 			db, err := engine.Open(engine.Config{
 				Dir: "db", FS: fs, Log: name == "log", CacheBytes: 1 << 20, MemTableBytes: 1 << 20, Stalls: stalls,
-				Logger: slog.New(warned{slog.DiscardHandler, "disk is slow", seen, new(atomic.Bool)}),
+				Logger: slog.New(messageWaiter{slog.DiscardHandler, "disk is slow", seen, new(atomic.Bool)}),
 				Fatal:  func(err error) { t.Error(err) },
 			})
 			require.NoError(t, err)

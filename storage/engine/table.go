@@ -17,8 +17,8 @@ func setTableOptions(opts *pebble.Options) {
 	opts.Comparer = &cockroachkvs.Comparer
 	opts.KeySchema = cockroachkvs.KeySchema.Name
 	opts.KeySchemas = sstable.MakeKeySchemas(&cockroachkvs.KeySchema)
-	// With the default file size of 2 MiB, the values of one memtable are scattered over many files and
-	// rewritten sooner. Pebble then writes 1.2 times as much.
+	// Use large files. The default of 2 MiB scatters a memtable's values over many files, so the values are rewritten
+	// sooner. Pebble then writes 1.2 times as much.
 	for i := range opts.TargetFileSizes {
 		opts.TargetFileSizes[i] = 32 << 20
 	}
@@ -33,9 +33,8 @@ func setTableOptions(opts *pebble.Options) {
 	}
 }
 
-// packedBlockBytes is the block size of a packed database. It is large enough to hold the versions of an
-// object, and of similar objects, so that a day's versions compress 20-fold. The cost is that reading one row
-// decompresses a whole block.
+// packedBlockBytes is the block size for Config.Packed. A large block holds many versions of similar objects, so a
+// day's versions compress 20-fold. The cost is that reading one row decompresses a whole block.
 const packedBlockBytes = 128 << 10
 
 // pack adjusts opts for a database with Config.Packed set.
@@ -72,14 +71,13 @@ func NewTableWriter(db *DB, fs FS, path string) (*TableWriter, error) {
 		return nil, fmt.Errorf("engine: create table: %w", err)
 	}
 	options := opts.MakeWriterOptions(bottomLevel, db.pebble.TableFormat())
-	// Value blocks would store older versions apart from the newest one, and the versions of a key compress better
-	// together.
+	// The versions of a key compress better together. Value blocks would separate older versions from the newest.
 	options.DisableValueBlocks = db.packed
 	if db.packed {
 		// Sync in steps, so that other syncs do not wait for the whole table.
 		f = vfs.NewSyncingFile(f, vfs.SyncingFileOptions{BytesPerSync: 1 << 20})
 	}
-	w := sstable.NewWriter(objstorageprovider.NewFileWritable(inPieces(f)), options)
+	w := sstable.NewWriter(objstorageprovider.NewFileWritable(newBufferedFile(f)), options)
 	return &TableWriter{w}, nil
 }
 
@@ -103,13 +101,15 @@ func (t *TableWriter) Close() error {
 	return nil
 }
 
-// Replace replaces all rows in [lower, upper) with tables that lie within those bounds, and takes
-// ownership of their files. A reader sees the old rows or the new ones, never a mix, and open
-// iterators stay valid. When Replace returns, the new rows are durable, and so are all earlier
-// commits in any span. REQUIRES: lower and upper have no version, and nothing writes to the span.
+// Replace replaces all rows in [lower, upper) with the tables at paths, and takes ownership of those files. A reader
+// sees the old rows or the new ones, never a mix. Open iterators stay valid.
+//
+// When Replace returns, the new rows and all earlier commits to db are durable.
+//
+// REQUIRES: the tables lie within the bounds, the bounds have no version, and nothing writes to the span.
 func Replace(ctx context.Context, db *DB, lower, upper []byte, paths []string) error {
-	// Flush first. This makes earlier commits durable, and also avoids a stall: before the ingest, Pebble
-	// must flush any memtable with rows of the span, and it blocks all commits until that flush is done.
+	// Flush to make earlier commits durable. This also avoids a stall: if a memtable still had rows of the span, the
+	// ingest would block all commits while flushing that memtable.
 	if err := db.Flush(); err != nil {
 		return fmt.Errorf("engine: replace: %w", err)
 	}

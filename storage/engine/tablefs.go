@@ -11,49 +11,50 @@ import (
 // tableSuffix is the extension of tables.
 const tableSuffix = ".sst"
 
-// pieceBytes is the size of the write buffer for tables and blob files. Unbuffered, Pebble writes each 8 KiB
-// block in two calls, which takes four times as much kernel CPU. A larger buffer gains nothing.
-const pieceBytes = 64 << 10
+// writeBufferBytes is the size of the write buffer for tables and blob files. A larger buffer gains nothing.
+const writeBufferBytes = 64 << 10
 
-// pieces is a file system that buffers writes to tables and blob files. It is used as a pointer, because Pebble
-// compares FS values with ==.
-type pieces struct{ vfs.FS }
+// bufferedFS is a file system that buffers writes to tables and blob files. Unbuffered, Pebble writes each 8 KiB block
+// in two calls, and uses four times as much kernel CPU.
+//
+// bufferedFS is used as a pointer, because Pebble compares FS values with ==.
+type bufferedFS struct{ vfs.FS }
 
 // Create implements FS.
-func (fs *pieces) Create(name string, category vfs.DiskWriteCategory) (vfs.File, error) {
+func (fs *bufferedFS) Create(name string, category vfs.DiskWriteCategory) (vfs.File, error) {
 	f, err := fs.FS.Create(name, category)
 	if err != nil || !strings.HasSuffix(name, tableSuffix) && !strings.HasSuffix(name, blobSuffix) {
 		return f, err
 	}
-	return inPieces(f), nil
+	return newBufferedFile(f), nil
 }
 
-// inPieces buffers the writes to f, which must be write-only and sequential.
-func inPieces(f vfs.File) vfs.File {
-	return &piecesFile{File: f, w: bufio.NewWriterSize(f, pieceBytes)}
+// newBufferedFile buffers the writes to f, which must be write-only and sequential.
+func newBufferedFile(f vfs.File) vfs.File {
+	return &bufferedFile{File: f, w: bufio.NewWriterSize(f, writeBufferBytes)}
 }
 
-type piecesFile struct {
+type bufferedFile struct {
 	vfs.File
 	w      *bufio.Writer
 	closed bool
 }
 
 // Write implements File. Writes are buffered, so an error may stem from an earlier Write.
-func (f *piecesFile) Write(p []byte) (int, error) { return f.w.Write(p) }
+func (f *bufferedFile) Write(p []byte) (int, error) { return f.w.Write(p) }
 
-// flush writes the buffer, and closes the file if that fails. Pebble does not close an abandoned file that it
-// cannot sync, so the file's disk space would otherwise leak.
-func (f *piecesFile) flush() error {
+// flush writes the buffer. On an error it closes the file.
+func (f *bufferedFile) flush() error {
 	err := f.w.Flush()
 	if err != nil {
+		// Pebble abandons a file without closing it if the sync fails. The open file would leak its disk space.
 		err = errors.Join(err, f.close())
 	}
 	return err
 }
 
 // close closes the file at most once, because Pebble panics on a second close.
-func (f *piecesFile) close() error {
+func (f *bufferedFile) close() error {
 	if f.closed {
 		return nil
 	}
@@ -62,7 +63,7 @@ func (f *piecesFile) close() error {
 }
 
 // Sync implements File.
-func (f *piecesFile) Sync() error {
+func (f *bufferedFile) Sync() error {
 	if err := f.flush(); err != nil {
 		return err
 	}
@@ -70,7 +71,7 @@ func (f *piecesFile) Sync() error {
 }
 
 // SyncData implements File.
-func (f *piecesFile) SyncData() error {
+func (f *bufferedFile) SyncData() error {
 	if err := f.flush(); err != nil {
 		return err
 	}
@@ -78,7 +79,7 @@ func (f *piecesFile) SyncData() error {
 }
 
 // SyncTo implements File.
-func (f *piecesFile) SyncTo(length int64) (bool, error) {
+func (f *bufferedFile) SyncTo(length int64) (bool, error) {
 	if err := f.flush(); err != nil {
 		return false, err
 	}
@@ -86,4 +87,4 @@ func (f *piecesFile) SyncTo(length int64) (bool, error) {
 }
 
 // Close implements File.
-func (f *piecesFile) Close() error { return errors.Join(f.flush(), f.close()) }
+func (f *bufferedFile) Close() error { return errors.Join(f.flush(), f.close()) }

@@ -106,8 +106,8 @@ func (f *openFile) Close() error {
 	return f.File.Close()
 }
 
-// A table that did not fit on the disk is closed exactly once. If the file stayed open, its disk space would
-// not be freed.
+// TestTablesThatFailAreClosed checks that a table is closed exactly once if the disk is full. An open file would leak
+// its disk space.
 func TestTablesThatFailAreClosed(t *testing.T) {
 	random := make([]byte, 2000*200)
 	_, err := rand.NewChaCha8([32]byte{}).Read(random)

@@ -15,9 +15,10 @@ type Range struct{ Lower, Upper []byte }
 // never force the flush.
 const flushWithin = time.Millisecond
 
-// NewFileIter returns an iterator over [lower, upper) that may be kept for hours. An ordinary iterator pins
-// memtables, whose total size may be several times Config.MemTableBytes. NewFileIter waits until the
-// iterator's view is flushed, so that the iterator pins only files.
+// NewFileIter returns an iterator over [lower, upper) that pins only files, and so may be kept for hours. It waits
+// until the iterator's view is flushed.
+//
+// An ordinary iterator also pins memtables, which can add up to several times Config.MemTableBytes.
 func NewFileIter(ctx context.Context, db *DB, lower, upper []byte) (*Iterator, error) {
 	its, err := NewFileIters(ctx, db, []Range{{lower, upper}})
 	if err != nil {
@@ -33,8 +34,8 @@ func NewFileIters(ctx context.Context, db *DB, ranges []Range) (its []*Iterator,
 		keys[i] = pebble.KeyRange{Start: r.Lower, End: r.Upper}
 	}
 	// Pebble panics if rows are replaced under a view that is not flushed yet.
-	db.replacing.RLock()
-	defer db.replacing.RUnlock()
+	db.replaceMu.RLock()
+	defer db.replaceMu.RUnlock()
 	view := db.pebble.NewEventuallyFileOnlySnapshot(keys)
 	defer func() {
 		// The iterators pin their files, so the snapshot is no longer needed.
