@@ -11,35 +11,35 @@ var ErrAnswerTooLong = errors.New("evaluate: the response exceeds the size limit
 
 type maxAnswerKey struct{}
 
-// WithMaxAnswer makes a request fail if the keys and values in its answer exceed the given size. Callers use it
-// for reads that they can stream instead, and for writes whose answer would be too large to deliver. Sorted and
-// filtered ranges are exempt, unless they are part of a write.
+// WithMaxAnswer limits the size of the keys and values in an answer. A request that exceeds the limit fails with
+// ErrAnswerTooLong. Sorted or filtered ranges are exempt, unless they are part of a write.
+//
+// A caller can then stream a long read, or refuse a write whose answer is too large to deliver.
 func WithMaxAnswer(ctx context.Context, bytes int) context.Context {
 	return context.WithValue(ctx, maxAnswerKey{}, bytes)
 }
 
 // MaxAnswer returns the limit set by WithMaxAnswer, or 0.
 func MaxAnswer(ctx context.Context) int {
-	most, _ := ctx.Value(maxAnswerKey{}).(int)
-	return most
+	limit, _ := ctx.Value(maxAnswerKey{}).(int)
+	return limit
 }
 
 type againKey struct{}
 
-// Again marks ctx as belonging to a read that repeats an earlier read of the same request, so that caches do
-// not count the request twice.
+// Again marks a read as a repeat, so that caches do not count the same request twice.
 func Again(ctx context.Context) context.Context { return context.WithValue(ctx, againKey{}, true) }
 
 // IsAgain reports whether Again has marked ctx.
 func IsAgain(ctx context.Context) bool { return ctx.Value(againKey{}) != nil }
 
-// answers reports whether the size of res is within the limit set by WithMaxAnswer.
-func (r *request) answers(res *Result) bool {
-	if !r.steps && len(res.PrevKVs) < 2 {
+// answerFits reports whether res is within the size limit set by WithMaxAnswer.
+func (r *request) answerFits(res *Result) bool {
+	if !r.multiOp && len(res.PrevKVs) < 2 {
 		return true // A single key and value always fit.
 	}
-	most := MaxAnswer(r.ctx)
-	return most == 0 || res.Bytes() <= most
+	limit := MaxAnswer(r.ctx)
+	return limit == 0 || res.Bytes() <= limit
 }
 
 // Bytes returns the approximate encoded size of the result.

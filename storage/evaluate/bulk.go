@@ -19,31 +19,32 @@ import (
 //     list its keys (mvcc.BulkDelete). If too much has changed, the caller counts again, which is
 //     faster each time.
 
-// Uncounted is the error of a request that deletes many keys. The caller must count the keys with Count, and
-// then retry the request. The request had no effect.
-type Uncounted struct{ need []*counted }
+// Uncounted is the error for a request that deletes many keys. The request had no effect. The caller must call Count,
+// and retry with the resulting counts.
+type Uncounted struct{ need []*keyCount }
 
 // Error implements error.
 func (*Uncounted) Error() string { return "evaluate: the keys to delete must be counted first" }
 
-// counted is the number of keys that an mvcc.Selection matches in one store. The field At, the revision of the count,
-// is 0 until the keys have been counted.
-type counted struct {
+// keyCount is the number of keys that a selection matches in one store.
+type keyCount struct {
 	store *mvcc.Store
 	mvcc.Selection
+	// Selected holds the count. Selected.At is 0 until the keys have been counted.
 	mvcc.Selected
 }
 
-// countedKey identifies a selection. If its span has no upper bound, the field end is "\x00", which is never the end
-// of a bounded span.
-type countedKey struct {
-	group      mvcc.GroupID
-	lease      int64
-	start, end string
+// selectionID identifies a selection in one group.
+type selectionID struct {
+	group mvcc.GroupID
+	lease int64
+	start string
+	// end is "\x00" for a span without an upper bound. No bounded span has this end.
+	end string
 }
 
-func (c *counted) name() countedKey {
-	k := countedKey{c.store.Group(), c.Lease, string(c.Span.Key), string(c.Span.End)}
+func (c *keyCount) name() selectionID {
+	k := selectionID{c.store.Group(), c.Lease, string(c.Span.Key), string(c.Span.End)}
 	if c.Span.End == nil {
 		k.end = "\x00"
 	}
@@ -51,7 +52,7 @@ func (c *counted) name() countedKey {
 }
 
 // Counts holds the key counts for the bulk deletes of one request.
-type Counts map[countedKey]*counted
+type Counts map[selectionID]*keyCount
 
 type countsKey struct{}
 
@@ -78,19 +79,19 @@ func (u *Uncounted) Count(ctx context.Context) (Counts, error) {
 		if err != nil {
 			return nil, err
 		}
-		counts[c.name()] = &counted{c.store, c.Selection, n}
+		counts[c.name()] = &keyCount{c.store, c.Selection, n}
 	}
 	return counts, nil
 }
 
-// Unsettled reports whether Count skipped some of the keys to delete because they cannot be counted yet
-// (mvcc.ErrUnsettled). The parameter counts is the result of Count.
+// Unsettled takes the result of Count, and reports whether it is incomplete. Count skips keys that cannot be counted
+// yet (mvcc.ErrUnsettled).
 func (u *Uncounted) Unsettled(ctx context.Context, counts Counts) bool {
 	before := countsOf(ctx)
-	return slices.ContainsFunc(u.need, func(c *counted) bool { return counts[c.name()] == before[c.name()] })
+	return slices.ContainsFunc(u.need, func(c *keyCount) bool { return counts[c.name()] == before[c.name()] })
 }
 
-func (c *counted) count(ctx context.Context) (mvcc.Selected, error) {
+func (c *keyCount) count(ctx context.Context) (mvcc.Selected, error) {
 	if c.At != 0 {
 		if n, ok, err := c.store.Reselect(ctx, c.Selection, c.Selected); ok || err != nil {
 			return n, err
@@ -100,14 +101,14 @@ func (c *counted) count(ctx context.Context) (mvcc.Selected, error) {
 }
 
 const (
-	// maxRecounted limits the work of correcting a count. If more changes than this were made since the keys were
-	// counted, the caller must count them again.
+	// maxRecounted is the maximum number of changes for which a count is corrected. After more changes, the caller must
+	// count the keys again.
 	maxRecounted = 4096
 	// maxBulk is the maximum number of BulkDeletes in one request.
 	maxBulk = 256
-	// maxDeadSteps is how many times a scan for keys to delete may check its context before it is aborted. This
-	// bounds the scan's duration, which can be long if it has to skip deleted keys that are still on disk.
-	maxDeadSteps = 16
+	// maxScanChecks bounds the duration of a scan for keys to delete, measured in calls of ctx.Err. A limit on keys is
+	// not enough: the scan may have to skip many deleted keys that are still on disk.
+	maxScanChecks = 16
 )
 
 // errMany means that there are too many keys to list.
@@ -136,8 +137,8 @@ func (h *boundedContext) Err() error {
 	return h.Context.Err()
 }
 
-// mustList reports whether the keys of a span must be deleted one by one, however many there are. This is the
-// case if the request also changes some of these keys, or already has maxBulk BulkDeletes.
+// mustList reports whether the keys in span must be deleted one by one. A bulk delete is ruled out if the request also
+// changes a key in span, or has reached maxBulk.
 func (r *request) mustList(span mvcc.Span) bool {
 	if r.bulk >= maxBulk || len(r.s.w.changed.appendIn(nil, span)) > 0 {
 		return true
@@ -155,8 +156,8 @@ func (r *request) mustList(span mvcc.Span) bool {
 	return false
 }
 
-// countFirst returns a single *Uncounted for all range deletes of a transaction that still need counting, or
-// nil if there are none.
+// countFirst checks whether any range deletes of a transaction still need counting. If so, it returns one *Uncounted
+// that covers them all.
 func (r *request) countFirst() error {
 	var spans []mvcc.Span
 	for _, op := range r.ops {
@@ -169,7 +170,7 @@ func (r *request) countFirst() error {
 			return err
 		}
 	}
-	var need []*counted
+	var need []*keyCount
 	for _, span := range spans {
 		more, _, err := r.countAll(mvcc.Selection{Span: span})
 		if err != nil {
@@ -188,7 +189,7 @@ func (r *request) countFirst() error {
 func (r *request) areFew(spans []mvcc.Span) (bool, error) {
 	left := r.s.limits.Listed - (len(r.ops) - len(spans))
 	for _, span := range spans {
-		kvs, err := r.listSome(&boundedContext{r.scanContext(), maxDeadSteps}, &DeleteRange{}, span, max(left, r.s.limits.Listed/64))
+		kvs, err := r.listSome(&boundedContext{r.scanContext(), maxScanChecks}, &DeleteRange{}, span, max(left, r.s.limits.Listed/64))
 		if errors.Is(err, errMany) {
 			return false, nil
 		}
@@ -219,12 +220,12 @@ func (r *request) deleteMany(sel mvcc.Selection) (keys int64, err error) {
 
 // countAll splits a selection by store. It returns the parts that still need counting, and a BulkDelete for
 // each counted part, in key order.
-func (r *request) countAll(sel mvcc.Selection) (need []*counted, found []*mvcc.BulkDelete, err error) {
+func (r *request) countAll(sel mvcc.Selection) (need []*keyCount, found []*mvcc.BulkDelete, err error) {
 	for _, seg := range r.s.state.StoresOf(sel.Span) {
 		if sel.Lease != 0 && !r.s.scope.takesPart(sel.Lease, seg.Store.Group()) {
 			continue
 		}
-		c := &counted{store: seg.Store, Selection: mvcc.Selection{Span: seg.Span, Lease: sel.Lease}}
+		c := &keyCount{store: seg.Store, Selection: mvcc.Selection{Span: seg.Span, Lease: sel.Lease}}
 		ok, err := r.recount(c)
 		switch {
 		case err != nil:
@@ -242,7 +243,7 @@ func (r *request) countAll(sel mvcc.Selection) (need []*counted, found []*mvcc.B
 
 // recount updates c from its earlier count and the changes made since then. ok is false if the keys must be
 // counted again.
-func (r *request) recount(c *counted) (ok bool, err error) {
+func (r *request) recount(c *keyCount) (ok bool, err error) {
 	if known := r.counts[c.name()]; known != nil {
 		c.Selected = known.Selected
 		return true, nil
@@ -253,7 +254,7 @@ func (r *request) recount(c *counted) (ok bool, err error) {
 	}
 	c.Selected = before.Selected
 	w := &r.s.w
-	for _, d := range w.over.bulk {
+	for _, d := range w.overlay.bulk {
 		if d.Touches(c.Span) {
 			return false, ErrDrain
 		}
@@ -282,8 +283,7 @@ func (r *request) recount(c *counted) (ok bool, err error) {
 		}
 		c.Change(c.Selection, key, was, there, now, is)
 	}
-	// Cache the count for the rest of the request. It stays valid, because mustList rules out a bulk delete
-	// of keys that the request changes.
+	// Cache the count for the rest of the request. The request's other changes cannot affect these keys (see mustList).
 	if r.counts == nil {
 		r.counts = Counts{}
 	}
@@ -297,7 +297,7 @@ func (r *request) changeMany(d *mvcc.BulkDelete) {
 	d.Rev = mvcc.Revision{Main: r.main, Sub: r.sub}
 	r.sub += d.Keys
 	r.bulk++
-	r.changes = append(r.changes, change{main: r.main, key: d.First, v: r.gone(), bulk: d})
+	r.changes = append(r.changes, change{main: r.main, key: d.First, v: r.tombstone(), bulk: d})
 	r.size += changeBytes(d.First, d.Last)
 	r.s.w.bulk = append(r.s.w.bulk, d)
 }
@@ -309,11 +309,11 @@ type bulkInFlight struct {
 }
 
 // hasBulk reports whether there is a BulkDelete that is not applied yet.
-func (w *working) hasBulk() bool { return len(w.bulk)+len(w.over.bulk) > 0 }
+func (w *working) hasBulk() bool { return len(w.bulk)+len(w.overlay.bulk) > 0 }
 
-// deletedInBulk reports whether an unapplied BulkDelete deletes the version of key that was written at revision
-// mod. It calls head only if it needs the lease of that version.
-func (w *working) deletedInBulk(key []byte, mod int64, head func() (mvcc.Head, error)) (bool, error) {
+// deletedInBulk reports whether an unapplied BulkDelete covers key at mod revision mod. It calls readHead only if it
+// needs the key's lease.
+func (w *working) deletedInBulk(key []byte, mod int64, readHead func() (mvcc.Head, error)) (bool, error) {
 	by := func(d *mvcc.BulkDelete) (bool, error) {
 		if !d.Deletes(key, mvcc.Head{Mod: mod, Lease: d.Lease}) {
 			return false, nil
@@ -321,10 +321,10 @@ func (w *working) deletedInBulk(key []byte, mod int64, head func() (mvcc.Head, e
 		if d.Lease == 0 {
 			return true, nil
 		}
-		h, err := head()
+		h, err := readHead()
 		return err == nil && h.Lease == d.Lease, err
 	}
-	for _, d := range w.over.bulk {
+	for _, d := range w.overlay.bulk {
 		if deleted, err := by(d.BulkDelete); deleted || err != nil {
 			return deleted, err
 		}
@@ -337,7 +337,7 @@ func (w *working) deletedInBulk(key []byte, mod int64, head func() (mvcc.Head, e
 	return false, nil
 }
 
-// hides reports whether an unapplied BulkDelete deletes the version h of key.
+// hides reports whether an unapplied BulkDelete covers the given version of key.
 func (w *working) hides(key []byte, h mvcc.Head) bool {
 	if !w.hasBulk() {
 		return false

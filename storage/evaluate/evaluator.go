@@ -27,22 +27,23 @@ type Leases interface {
 	Groups(id int64) []mvcc.GroupID
 }
 
-// Config connects evaluation to its member. The Evaluators and the MultiGroup of a member use the same values,
-// except for Next, NextAt and Meanwhile. Optional functions may be nil.
+// Config connects evaluation to its member. Optional functions may be nil.
+//
+// Only Next, NextAt and Meanwhile differ among a member's Evaluators and its MultiGroup.
 type Config struct {
 	Leases Leases
 	// MinTTL is the minimum TTL of a lease, in seconds.
 	MinTTL int64
 	// Present returns the greatest revision that clients may see. It may be nil if there is only one group.
 	Present func() int64
-	// Compacted returns the revision of the last compaction that core has applied on this member, even if it
-	// is not in effect yet. If Compacted is nil, the state's compacted revision is used.
+	// Compacted returns the revision of the last compaction that core has applied on this member. If Compacted is nil,
+	// the state's compacted revision is used.
 	//
-	// NB: if evaluation checked only the compaction in effect, it could log a compaction below a pending one.
-	// No replica could apply that entry.
+	// NB: the result must include a compaction that is not in effect yet. Otherwise evaluation could log a second
+	// compaction at a lower revision, which no replica could apply.
 	Compacted func() int64
-	// Mirroring reports whether the cluster is mirroring another cluster, according to the applied state.
-	// Ordinary writes are refused while it is.
+	// Mirroring reports whether the cluster is mirroring another cluster, according to the applied state. Ordinary
+	// writes are refused during mirroring.
 	Mirroring func() bool
 	// Limits returns the limits for the requests of the next entry.
 	Limits func() Limits
@@ -54,8 +55,8 @@ type Config struct {
 	// Next hands out the next revision. It is called once for each request that changes a key, when
 	// the request can no longer fail.
 	Next func() int64
-	// NextAt reserves the given revision for a Mirror. The revision is above all earlier ones. NextAt is nil
-	// for an Evaluator, because a Mirror involves all groups.
+	// NextAt reserves a specific revision for a Mirror. The revision must exceed all earlier revisions. Only a
+	// MultiGroup has NextAt, because a Mirror involves all groups.
 	NextAt func(revision int64)
 	// Meanwhile is called periodically during a long evaluation, so that the caller can attend to urgent
 	// tasks. It must not call the evaluator.
@@ -67,8 +68,8 @@ type Limits struct {
 	// Bytes limits the size of the changes. A request that exceeds it fails with TooLarge.
 	Bytes    int
 	TooLarge error
-	// Listed limits the number of keys that a request deletes one by one. If there are more, Do returns an
-	// *Uncounted. Zero means no limit.
+	// Listed is the maximum number of keys that a request deletes one by one, or 0 for no limit. For more keys, Do
+	// returns an *Uncounted.
 	Listed int
 }
 
@@ -77,11 +78,12 @@ type Limits struct {
 type Evaluator struct {
 	stage
 	group mvcc.GroupID
-	// effects holds the effects of the entry being built. main is the revision of the entry's last change.
+	// effects holds the effects of the entry being built.
 	effects *mvcc.Effects
-	main    int64
-	// told is the last time that was recorded in an entry, in Unix milliseconds.
-	told int64
+	// main is the revision of that entry's last change.
+	main int64
+	// lastTime is the last time that was recorded in an entry, in Unix milliseconds.
+	lastTime int64
 }
 
 // New returns the Evaluator of a group, based on its applied state.
@@ -95,7 +97,7 @@ func New(store *mvcc.Store, group mvcc.GroupID, cfg Config) *Evaluator {
 // flight has been applied or never will be.
 func (e *Evaluator) Reset() {
 	e.reset()
-	e.effects, e.told = nil, 0
+	e.effects, e.lastTime = nil, 0
 }
 
 // InFlight returns the number of sealed entries that are not applied yet.
@@ -110,8 +112,8 @@ func (e *Evaluator) Begin(dst []byte) {
 // Len returns the current size of the entry, including the bytes passed to Begin.
 func (e *Evaluator) Len() int { return len(e.effects.Bytes()) }
 
-// Seal ends the entry and returns its encoding. prefix is the length of the slice that was passed to Begin. If
-// the entry has no effects, Seal discards it and returns false.
+// Seal ends the entry and returns its encoding, or false if the entry has no effects. An empty entry is discarded.
+// prefix must be the length of the slice passed to Begin.
 func (e *Evaluator) Seal(prefix int) (encoded []byte, ok bool) {
 	encoded = e.effects.Bytes()
 	e.effects = nil
@@ -126,7 +128,7 @@ func (e *Evaluator) Seal(prefix int) (encoded []byte, ok bool) {
 func (e *Evaluator) Applied() {
 	done := e.entries[0]
 	e.entries = slices.Delete(e.entries, 0, 1)
-	many := len(done.keys.keys) > keptKeys || done.bulk
+	many := len(done.keys.keys) > maxReusedKeys || done.bulk
 	if many {
 		// Reset the cache instead of updating it. Adding this many keys would evict everything else, and a bulk
 		// delete makes the cached versions stale.
@@ -159,11 +161,11 @@ func (e *Evaluator) Applied() {
 	}
 }
 
-// mayAttach implements scope. A group other than core may attach keys only to leases that it has joined, and a
-// joined lease always exists. Joining needs a MultiGroup.
+// mayAttach implements scope.
 func (e *Evaluator) mayAttach(id int64, _ []byte) error {
 	switch {
 	case e.group != mvcc.CoreGroup:
+		// The group must first join the lease, which needs a MultiGroup. A joined lease always exists.
 		if !e.cfg.Leases.Joined(id, e.group) {
 			return ErrMultiGroup
 		}
@@ -196,12 +198,12 @@ func (e *Evaluator) change(c *change) {
 // timeStep is the minimum interval between two recorded times, in milliseconds.
 const timeStep = 1000
 
-// recordTime records the current time in the entry, unless a time was recorded less than timeStep ago. If the
-// clock has gone backwards, it always records the time.
+// recordTime records the current time in the entry, normally at most once per timeStep.
 func (e *Evaluator) recordTime() {
 	now := e.cfg.Time()
-	if now != 0 && (now >= e.told+timeStep || now < e.told) {
-		e.told = now
+	// If the clock has gone backwards, record the time at once.
+	if now != 0 && (now >= e.lastTime+timeStep || now < e.lastTime) {
+		e.lastTime = now
 		e.effects.Time(now)
 	}
 }

@@ -26,12 +26,14 @@ type bench struct {
 	panicked int
 	// taken counts the revisions that were assigned to requests.
 	taken int
-	// The field meanwhile counts the calls of Config.Meanwhile. The field limit, if not 0, is the value of
-	// Limits.Bytes.
-	meanwhile, limit int
-	// maxListed is Limits.Listed, and lease is the ID of the only lease that exists.
+	// meanwhileCalls counts the calls of Config.Meanwhile.
+	meanwhileCalls int
+	// maxBytes, if not 0, is Limits.Bytes.
+	maxBytes int
+	// maxListed is Limits.Listed.
 	maxListed int
-	lease     int64
+	// lease is the ID of the only lease that exists.
+	lease int64
 }
 
 var errLimit = errors.New("too large")
@@ -65,9 +67,9 @@ func newBench(t *testing.T) *bench {
 		Leases: someLeases{b: b}, MinTTL: 2,
 		Next:      func() int64 { revision++; b.taken++; return revision },
 		Panicked:  func(evaluate.Op, any, []byte) { b.panicked++ },
-		Meanwhile: func() { b.meanwhile++ },
+		Meanwhile: func() { b.meanwhileCalls++ },
 		Limits: func() evaluate.Limits {
-			return evaluate.Limits{Bytes: cmp.Or(b.limit, 1<<30), TooLarge: errLimit, Listed: b.maxListed}
+			return evaluate.Limits{Bytes: cmp.Or(b.maxBytes, 1<<30), TooLarge: errLimit, Listed: b.maxListed}
 		},
 	})
 	return b

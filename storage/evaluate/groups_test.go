@@ -20,8 +20,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/sim"
 )
 
-// TestGroupsDataDriven runs the scripts in testdata/groups. Each begins with three empty groups: events (2) has the
-// keys below /r/events/, pods (3) those below /r/pods/, and core (1) all others.
+// TestGroupsDataDriven runs the scripts in testdata/groups. Each script starts with three empty groups. Group 2 owns
+// /r/events/, group 3 owns /r/pods/, and core (group 1) owns all other keys.
 func TestGroupsDataDriven(t *testing.T) {
 	datadriven.Walk(t, "testdata/groups", func(t *testing.T, path string) {
 		s := newGroupScript(t)
@@ -36,15 +36,19 @@ type groupScript struct {
 	space  *keyspace.Space
 	groups map[mvcc.GroupID]*scriptGroup
 	multi  *evaluate.MultiGroup
-	// revision is the last assigned revision. The field shown is the lowest revision that Config.Present may return.
-	// The field compacted is the revision of the last applied compaction.
-	revision, shown, compacted int64
+	// revision is the last assigned revision.
+	revision int64
+	// minPresent is the lowest revision that Config.Present returns.
+	minPresent int64
+	// compacted is the revision of the last applied compaction.
+	compacted int64
 	// leases maps each applied lease to the groups that have joined it.
 	leases   map[int64][]mvcc.GroupID
 	panicked int
-	// mirroring is set while another cluster is mirrored. taken lists the revisions passed to Config.NextAt.
+	// mirroring is set while another cluster is mirrored.
 	mirroring bool
-	taken     []int64
+	// taken lists the revisions passed to Config.NextAt.
+	taken []int64
 }
 
 type scriptGroup struct {
@@ -86,8 +90,8 @@ func newGroupScript(tb testing.TB) *groupScript {
 	return s
 }
 
-// TestMultiGroupShowsNoMore: a transaction that changes nothing must not report a revision that another group
-// has applied but that clients cannot see yet. A later write must not reuse that revision.
+// TestMultiGroupShowsNoMore sets up a revision that is applied, but not yet visible to clients. A no-op transaction
+// must not report that revision, and a later write must not reuse it.
 func TestMultiGroupShowsNoMore(t *testing.T) {
 	s := newGroupScript(t)
 	batch := s.space.Store(s.table.Of([]byte("/r/pods/a"))).NewBatch()
@@ -126,7 +130,7 @@ func (s *groupScript) take(rev int64) {
 	s.taken = append(s.taken, rev)
 }
 
-func (s *groupScript) present() int64 { return max(s.shown, s.space.Revision()) }
+func (s *groupScript) present() int64 { return max(s.minPresent, s.space.Revision()) }
 func (s *groupScript) decided() int64 { return s.compacted }
 
 // Exists implements evaluate.Leases.
@@ -144,8 +148,8 @@ func (s *groupScript) Groups(id int64) []mvcc.GroupID { return s.leases[id] }
 func (s *groupScript) run(t *testing.T, d *datadriven.TestData) string {
 	t.Helper()
 	switch d.Cmd {
-	// entry group=ID evaluates the lines below into one entry of the group, and puts it in flight unless it is
-	// empty. The lines have the syntax that script_test.go describes.
+	// "entry group=ID" evaluates the input lines into one entry of the group. A non-empty entry stays in flight. See
+	// script_test.go for the syntax.
 	case "entry":
 		g := s.group(t, d)
 		g.eval.Begin(nil)
@@ -155,7 +159,7 @@ func (s *groupScript) run(t *testing.T, d *datadriven.TestData) string {
 		}
 		return out
 
-	// apply group=ID applies everything in flight in the group, and shows the changes: events with their
+	// "apply group=ID" applies everything in flight in the group, and shows the changes: events with their
 	// revisions, and leases.
 	case "apply":
 		g := s.group(t, d)
@@ -168,7 +172,7 @@ func (s *groupScript) run(t *testing.T, d *datadriven.TestData) string {
 		}
 		return strings.Join(out, "\n")
 
-	// cross evaluates the lines as one multi-group batch, prints its effects, and applies them. No group may
+	// "cross" evaluates the lines as one multi-group batch, prints its effects, and applies them. No group may
 	// have entries in flight.
 	case "cross":
 		s.multi.Begin()
@@ -183,7 +187,7 @@ func (s *groupScript) run(t *testing.T, d *datadriven.TestData) string {
 		}
 		return strings.Join(out, "\n")
 
-	// needs shows which groups each line touches.
+	// "needs" shows which groups each line touches.
 	case "needs":
 		var out []string
 		for line := range strings.Lines(d.Input) {
@@ -195,19 +199,19 @@ func (s *groupScript) run(t *testing.T, d *datadriven.TestData) string {
 		}
 		return strings.Join(out, "\n")
 
-	// present REVISION marks a revision as assigned and visible, although no group here has applied it.
+	// "present REVISION" marks a revision as assigned and visible, although no group here has applied it.
 	case "present":
-		_, err := fmt.Sscan(d.CmdArgs[0].Key, &s.shown)
+		_, err := fmt.Sscan(d.CmdArgs[0].Key, &s.minPresent)
 		require.NoError(t, err)
-		s.revision = max(s.revision, s.shown)
+		s.revision = max(s.revision, s.minPresent)
 		return ""
 
-	// effective makes the last compaction take effect.
+	// "effective" makes the last compaction take effect.
 	case "effective":
 		s.space.SetCompacted(s.compacted)
 		return ""
 
-	// read answers ranges, and txns of ranges, from the applied state of all groups.
+	// "read" answers ranges, and txns of ranges, from the applied state of all groups.
 	case "read":
 		return s.do(t, d.Input, func(ctx context.Context, op evaluate.Op) (evaluate.Result, error) {
 			if r, ok := op.(*evaluate.Range); ok {
@@ -229,15 +233,15 @@ func (s *groupScript) group(t *testing.T, d *datadriven.TestData) *scriptGroup {
 	return s.groups[mvcc.GroupID(id)]
 }
 
-// do runs each line of input through the given function, and returns the answers.
+// do calls fn for the request on each line of input, and returns the answers.
 func (s *groupScript) do(
-	t *testing.T, input string, one func(context.Context, evaluate.Op) (evaluate.Result, error),
+	t *testing.T, input string, fn func(context.Context, evaluate.Op) (evaluate.Result, error),
 ) string {
 	t.Helper()
 	var out []string
 	for line := range strings.Lines(input) {
 		op := parseLine(t, line)
-		res, err := one(t.Context(), op)
+		res, err := fn(t.Context(), op)
 		out = append(out, sim.FormatResult(op, res, err))
 	}
 	return strings.Join(out, "\n")
@@ -358,20 +362,20 @@ func TestCanceledTakesNoRevision(t *testing.T) {
 	require.EqualValues(t, 3002, res.Revision)
 }
 
-// beside is a context whose Err calls fn. A scan of many keys calls Err now and then.
-type beside struct {
+// hookContext is a context whose Err calls fn. A scan of many keys calls Err now and then.
+type hookContext struct {
 	context.Context
 	fn func()
 }
 
 // Err implements context.Context.
-func (b beside) Err() error {
+func (b hookContext) Err() error {
 	b.fn()
 	return b.Context.Err()
 }
 
-// Another group takes revisions while a transaction reads its own changes. If the transaction fails, it must
-// leave no gap. If it succeeds, it takes the next free revision, and its results report that revision.
+// TestRevisionIsTakenLast lets another group take revisions in the middle of a transaction. A failed transaction must
+// leave no gap. A successful transaction must take and report the next free revision.
 func TestRevisionIsTakenLast(t *testing.T) {
 	s := newGroupScript(t)
 	events, pods := s.groups[2], s.groups[3]
@@ -389,7 +393,7 @@ func TestRevisionIsTakenLast(t *testing.T) {
 	events.eval.Begin(nil)
 	pods.eval.Begin(nil)
 	var others []int64
-	ctx := beside{t.Context(), func() {
+	ctx := hookContext{t.Context(), func() {
 		res, err := pods.eval.Do(t.Context(), put("/r/pods/a", "1"))
 		require.NoError(t, err)
 		others = append(others, res.Revision)
@@ -430,8 +434,8 @@ func TestRevisionIsTakenLast(t *testing.T) {
 	require.Equal(t, []int64{2, main, 2}, of(kv))
 }
 
-// A range in a transaction may filter by a future revision. The transaction's own versions are compared using
-// its final revision, not the provisional one.
+// TestRangeUpToARevisionToCome checks revision filters on keys that the same transaction has written. The filters must
+// see the transaction's final revision, not the provisional one.
 func TestRangeUpToARevisionToCome(t *testing.T) {
 	s := newGroupScript(t)
 	events, pods := s.groups[2], s.groups[3]
@@ -462,8 +466,8 @@ func TestRangeUpToARevisionToCome(t *testing.T) {
 	require.EqualValues(t, 2, res.Responses[3].Count, "the count must ignore the filter")
 }
 
-// A request's revision exceeds all revisions that it has seen, even if Config.Next returns a lower one. Next
-// can do so when the epoch has ended and the group has not noticed yet.
+// TestRevisionsGrow checks that revisions increase even if Config.Next goes backwards. Next can lag behind the state
+// when the epoch has ended unnoticed.
 func TestRevisionsGrow(t *testing.T) {
 	s := newScript(t)
 	s.eval.Begin(nil)

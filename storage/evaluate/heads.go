@@ -9,12 +9,12 @@ const headsBytes = 16 << 20
 // headOverhead is the approximate memory of a cache entry without its key.
 const headOverhead = 96
 
-// heads caches the newest applied versions of recently used keys, without their values. Most writes need only this
-// metadata, and looking it up in the store costs more than the rest of their evaluation.
+// heads caches the applied metadata of recently used keys. Most writes need only the metadata, and a lookup in the
+// store would dominate their cost.
 //
-// Every write to a group passes through its evaluator or is followed by Reset, so the cache stays
-// valid. It has two generations: when the young one is full, it replaces the old one.
+// The cache cannot go stale: every write to the group either passes through the Evaluator or is followed by Reset.
 type heads struct {
+	// The cache has two generations. When the young generation is full, it replaces the old one.
 	young, old map[string]headOrNone
 	bytes      int
 }

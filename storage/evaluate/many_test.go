@@ -23,12 +23,12 @@ func (b *bench) putMany() {
 	require.NoError(b.t, errs[0])
 }
 
-// takes runs fn, and checks that it calls Config.Meanwhile repeatedly.
-func (b *bench) takes(what string, fn func()) {
+// requireMeanwhile checks that fn causes repeated calls of Config.Meanwhile.
+func (b *bench) requireMeanwhile(what string, fn func()) {
 	b.t.Helper()
-	before := b.meanwhile
+	before := b.meanwhileCalls
 	fn()
-	require.Greater(b.t, b.meanwhile-before, manyKeys/1100, what)
+	require.Greater(b.t, b.meanwhileCalls-before, manyKeys/1100, what)
 }
 
 // TestOthersHaveTheirTurn: every loop over many keys calls Config.Meanwhile, including a scan over deleted keys
@@ -36,19 +36,19 @@ func (b *bench) takes(what string, fn func()) {
 func TestOthersHaveTheirTurn(t *testing.T) {
 	b := newBench(t)
 	all := &evaluate.DeleteRange{Key: []byte("k"), End: []byte("l")}
-	b.takes("puts", b.putMany)
-	b.takes("the end of an entry", b.apply)
-	b.takes("a count", func() {
+	b.requireMeanwhile("puts", b.putMany)
+	b.requireMeanwhile("the end of an entry", b.apply)
+	b.requireMeanwhile("a count", func() {
 		b.entry(&evaluate.Txn{Success: []evaluate.Op{
 			&evaluate.Range{Key: []byte("k"), End: []byte("l"), CountOnly: true}, put("x", "1"),
 		}})
 	})
-	b.takes("a deletion", func() {
+	b.requireMeanwhile("a deletion", func() {
 		results, _ := b.entry(all)
 		require.EqualValues(t, manyKeys, results[0].Deleted)
 	})
 	b.apply()
-	b.takes("a deletion of deleted keys", func() {
+	b.requireMeanwhile("a deletion of deleted keys", func() {
 		results, _ := b.entry(all)
 		require.Zero(t, results[0].Deleted)
 	})
@@ -85,7 +85,7 @@ func TestLimit(t *testing.T) {
 	b := newBench(t)
 	b.putMany()
 	b.apply()
-	b.limit = 1000
+	b.maxBytes = 1000
 	for _, op := range []evaluate.Op{
 		&evaluate.DeleteRange{Key: []byte("k"), End: []byte("l")},
 		&evaluate.Txn{Success: []evaluate.Op{
@@ -102,8 +102,7 @@ func TestLimit(t *testing.T) {
 	require.EqualValues(t, 20, results[0].Deleted)
 }
 
-// TestUnsettled: the keys of a lease cannot be counted while a long entry that attaches keys to it is only partly
-// written to the store.
+// TestUnsettled checks that a lease's keys cannot be counted while the store is partway through applying a long entry.
 func TestUnsettled(t *testing.T) {
 	const keys = 50
 	b := newBench(t)
@@ -144,8 +143,8 @@ func TestUnsettled(t *testing.T) {
 	require.Nil(t, revoke(counts.With(ctx)))
 }
 
-// TestCountsTakeNoRevision: a transaction that deletes many keys fails with Uncounted, and is retried after these keys
-// have been counted. Only the attempt that succeeds takes a revision. An unused revision would leave a gap.
+// TestCountsTakeNoRevision checks that an attempt that fails with Uncounted takes no revision. An unused revision would
+// leave a gap.
 func TestCountsTakeNoRevision(t *testing.T) {
 	b := newBench(t)
 	b.maxListed = 3

@@ -19,11 +19,11 @@ var (
 	ErrMirrorGap = errors.New("evaluate: earlier changes of the source cluster have not been mirrored")
 )
 
-// Mirror replays the changes of another cluster, the source, at their original revisions. Evaluation only
-// assigns each change to its group. A Mirror is atomic, and its fields take effect in the order of their
-// declaration.
+// Mirror replays the changes of a source cluster at their original revisions. Evaluation only assigns each change to
+// its group.
 //
-// Mirroring is idempotent, however the changes are batched: existing revisions are skipped.
+// A Mirror is atomic. Its fields take effect in the order in which they are declared. Revisions that already exist are
+// skipped, so it is safe to resend changes, even in different batches.
 type Mirror struct {
 	// After is the revision that precedes Revisions. The source has no changes between After and Revisions[0].
 	After int64
@@ -31,8 +31,8 @@ type Mirror struct {
 	Grants []LeaseGrant
 	// Revisions lists the source's revisions, in increasing order.
 	Revisions []MirrorRevision
-	// Revokes lists the leases that were revoked or have expired at the source. A lease that still has keys
-	// in this cluster is kept, because a later revision will delete those keys.
+	// Revokes lists the leases that were revoked or have expired at the source. A lease is skipped if it still has keys
+	// in this cluster. A later revision will delete those keys.
 	Revokes []int64
 	// Compact is the source's compacted revision; 0 for none.
 	Compact int64
@@ -144,11 +144,11 @@ func (r *request) mirror(ctx context.Context, m *Mirror, res *Result) error {
 		}
 	}
 	if m.Compact > r.compacted {
-		r.after = append(r.after, func(e *mvcc.Effects) { e.Compact(m.Compact) })
+		r.afterChanges = append(r.afterChanges, func(e *mvcc.Effects) { e.Compact(m.Compact) })
 		r.compact = m.Compact
 	}
 	if last > r.head {
-		r.last = last
+		r.jumpTo = last
 	}
 	res.Revision = last
 	return nil
@@ -156,7 +156,7 @@ func (r *request) mirror(ctx context.Context, m *Mirror, res *Result) error {
 
 // mirrorGrant grants a lease, or updates its TTL.
 func (r *request) mirrorGrant(g LeaseGrant) {
-	r.before = append(r.before, func(e *mvcc.Effects) { e.LeaseGrant(g.ID, g.TTL) })
+	r.beforeChanges = append(r.beforeChanges, func(e *mvcc.Effects) { e.LeaseGrant(g.ID, g.TTL) })
 	r.lease(g.ID, true)
 }
 
@@ -169,7 +169,7 @@ func (r *request) mirrorRevoke(id int64) error {
 	if err != nil || len(keys) > 0 {
 		return err
 	}
-	r.after = append(r.after, func(e *mvcc.Effects) { e.LeaseRevoke(id) })
+	r.afterChanges = append(r.afterChanges, func(e *mvcc.Effects) { e.LeaseRevoke(id) })
 	r.lease(id, false)
 	return nil
 }
@@ -196,5 +196,5 @@ func (r *request) takeMirrored() {
 	if len(r.changes) > 0 {
 		r.s.cfg.NextAt(r.changes[0].main)
 	}
-	r.s.cfg.NextAt(r.last)
+	r.s.cfg.NextAt(r.jumpTo)
 }

@@ -14,20 +14,20 @@ type Space interface {
 	Router
 }
 
-// MultiGroup evaluates batches of requests that span several groups, always including core. The groups that a
-// batch touches are held until all its effects are applied: they have nothing in flight, and evaluate no
-// other requests. A MultiGroup is not safe for concurrent use.
+// MultiGroup evaluates batches of requests that span several groups. It is not safe for concurrent use.
+//
+// The caller must hold core, and every other group that a batch touches, until the batch is applied. A held group has
+// nothing in flight and evaluates no other requests.
 type MultiGroup struct {
 	stage
 	router  Router
-	effects []*building
-	// joined maps a lease to the groups other than core that have joined it. It has an entry only if the
-	// batch has changed that list.
+	effects []*groupBuilder
+	// joined overrides Leases.Groups for each lease whose groups this batch has changed.
 	joined map[int64][]mvcc.GroupID
 }
 
-// building collects the effects of a batch on one group.
-type building struct {
+// groupBuilder collects the effects of a batch on one group.
+type groupBuilder struct {
 	group     mvcc.GroupID
 	effects   *mvcc.Effects
 	revisions []int64
@@ -57,8 +57,8 @@ func (c *MultiGroup) Begin() {
 	c.reset()
 	c.base = c.newest
 	if c.cfg.Present != nil {
-		// NB: a group that is not held may have applied revisions that clients cannot see yet. All revisions of
-		// the held groups are visible.
+		// NB: use the visible revision. Groups outside this batch may have applied revisions that clients cannot see
+		// yet. The groups in this batch have only visible revisions.
 		c.newest = c.cfg.Present()
 	}
 	c.begin()
@@ -75,8 +75,7 @@ func (c *MultiGroup) Len() int {
 	return n
 }
 
-// Groups returns the groups other than core that have joined a lease. It takes the requests evaluated so far into
-// account. The caller must not modify the result.
+// Groups is like Leases.Groups, but also reflects the requests evaluated so far. The caller must not modify the result.
 func (c *MultiGroup) Groups(id int64) []mvcc.GroupID {
 	if groups, ok := c.joined[id]; ok {
 		return groups
@@ -86,7 +85,7 @@ func (c *MultiGroup) Groups(id int64) []mvcc.GroupID {
 
 // Seal ends the batch and returns its effects, sorted by group. Unchanged groups are omitted.
 func (c *MultiGroup) Seal() []GroupEffects {
-	slices.SortFunc(c.effects, func(a, b *building) int { return cmp.Compare(a.group, b.group) })
+	slices.SortFunc(c.effects, func(a, b *groupBuilder) int { return cmp.Compare(a.group, b.group) })
 	out := make([]GroupEffects, 0, len(c.effects))
 	for _, p := range c.effects {
 		if effects := p.effects.Bytes(); len(effects) > 0 {
@@ -108,13 +107,13 @@ func (c *MultiGroup) mayAttach(id int64, _ []byte) error {
 // mayRevoke implements scope.
 func (c *MultiGroup) mayRevoke(int64) error { return nil }
 
-func (c *MultiGroup) of(g mvcc.GroupID) *building {
+func (c *MultiGroup) of(g mvcc.GroupID) *groupBuilder {
 	for _, p := range c.effects {
 		if p.group == g {
 			return p
 		}
 	}
-	p := &building{group: g, effects: mvcc.NewEffects(nil)}
+	p := &groupBuilder{group: g, effects: mvcc.NewEffects(nil)}
 	c.effects = append(c.effects, p)
 	return p
 }
@@ -125,7 +124,7 @@ func (c *MultiGroup) core() *mvcc.Effects { return c.of(mvcc.CoreGroup).effects 
 // change implements scope.
 func (c *MultiGroup) change(ch *change) {
 	p := c.of(c.router.Of(ch.key))
-	c.at(p, ch.main)
+	c.setRevision(p, ch.main)
 	ch.encode(p.effects)
 	if id := ch.v.head.Lease; id != 0 && p.group != mvcc.CoreGroup {
 		c.join(id, p.group)
@@ -135,9 +134,9 @@ func (c *MultiGroup) change(ch *change) {
 // grow implements scope. It does nothing, because the groups of the changes are not known yet.
 func (c *MultiGroup) grow(int) {}
 
-// at sets the revision of the effects that are added to p next. If this is p's first revision, it records the current
-// time first.
-func (c *MultiGroup) at(p *building, main int64) {
+// setRevision sets the revision for the next effects that are added to p.
+func (c *MultiGroup) setRevision(p *groupBuilder, main int64) {
+	// Record the time before the group's first revision.
 	if len(p.revisions) == 0 && c.cfg.Time != nil {
 		if now := c.cfg.Time(); now != 0 {
 			p.effects.Time(now)
@@ -150,7 +149,7 @@ func (c *MultiGroup) at(p *building, main int64) {
 }
 
 // jump implements scope. A revision without changes is recorded in the core group.
-func (c *MultiGroup) jump(main int64) { c.at(c.of(mvcc.CoreGroup), main) }
+func (c *MultiGroup) jump(main int64) { c.setRevision(c.of(mvcc.CoreGroup), main) }
 
 // join records in core that group g has joined a lease, unless g has joined it before.
 func (c *MultiGroup) join(id int64, g mvcc.GroupID) {

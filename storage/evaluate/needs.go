@@ -10,12 +10,15 @@ type Router interface {
 	Touches(span mvcc.Span) mvcc.GroupSet
 }
 
-// Needs returns the groups that a request touches: the owners of all keys that it names. A transaction names the keys
-// of all its compares and of both branches. A revocation touches core and the groups that have joined the lease.
-// Leases, compactions and requests without keys belong to core.
+// Needs returns the groups that a request touches:
 //
-// A put also needs core if it attaches a group's first key to a lease. Evaluation reports that with
-// ErrMultiGroup.
+//   - for a request with keys, their owners. A transaction includes all compares and both branches.
+//   - for a revocation, core and the groups that have joined the lease.
+//   - for a Mirror, all groups.
+//   - for any other request, core.
+//
+// A put also needs core if its group has not joined the put's lease yet. Needs does not detect this case; evaluation
+// returns ErrMultiGroup.
 func Needs(op Op, r Router, l Leases) mvcc.GroupSet {
 	groups := needs(op, r)
 	if revoke, ok := op.(*LeaseRevoke); ok {

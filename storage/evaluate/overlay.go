@@ -21,18 +21,18 @@ type version struct {
 	entry uint64
 }
 
-// overlay holds the newest version of each key that an entry in flight changes. It takes precedence over the
-// applied state, and covers all unapplied changes. It may also hold a version that was just applied, and so
-// is also in the store.
+// overlay holds all changes in flight. It takes precedence over the applied state.
 type overlay struct {
+	// keys holds the newest version of each changed key. A version that was just applied may be both here and in the
+	// store.
 	keys map[string]*version
-	// attached maps each lease to the keys whose version in the overlay is attached to it.
+	// attached indexes the overlay's keys by their lease.
 	attached map[int64]map[string]struct{}
 	// leases holds the grants and revocations in flight.
 	leases map[int64]leaseInFlight
 	// records holds the new version of each table of records that an entry in flight changes.
 	records map[string]recordsInFlight
-	// bulk holds the BulkDeletes in flight. A version in o.keys counts as deleted if a later BulkDelete covers it.
+	// bulk holds the BulkDeletes in flight. A BulkDelete also hides the older versions in overlay.keys that it covers.
 	bulk []bulkInFlight
 }
 
@@ -86,9 +86,9 @@ func (o *overlay) detach(key string) {
 	}
 }
 
-// keptKeys is the maximum number of keys for which a map or slice is reused. Larger ones are discarded,
-// because clearing a map takes time proportional to its peak size.
-const keptKeys = 16 << 10
+// maxReusedKeys is the maximum size of a map or slice of keys that is reused. Clearing a map takes time proportional to
+// its peak size, so larger maps are discarded.
+const maxReusedKeys = 16 << 10
 
 func (o *overlay) reset() {
 	o.keys = map[string]*version{}
@@ -103,17 +103,17 @@ func (o *overlay) reset() {
 type working struct {
 	state State
 	heads heads
-	// over holds the changes in flight. entries lists the log entries that contain them; the last one is
-	// still being built.
-	over    *overlay
+	// overlay holds the changes in flight.
+	overlay *overlay
+	// entries points to the entries in flight, followed by the entry being built.
 	entries *[]entry
 	own     map[string]*version
 	// changed lists the keys that the request itself has changed.
 	changed keyRuns
 	// bulk are the request's own BulkDeletes.
 	bulk []*mvcc.BulkDelete
-	// gone is the tombstone that working.unapplied returns in place of a version that a BulkDelete has deleted.
-	gone *version
+	// tombstone stands in for any unapplied version that a BulkDelete has deleted.
+	tombstone *version
 }
 
 // note makes a change visible to the request's later ops.
@@ -128,7 +128,7 @@ func (w *working) forget() {
 	if len(w.own) == 0 {
 		return
 	}
-	if len(w.own) > keptKeys {
+	if len(w.own) > maxReusedKeys {
 		w.own = map[string]*version{}
 	} else {
 		clear(w.own)
@@ -140,10 +140,10 @@ func (w *working) forget() {
 func (w *working) unapplied(key []byte) *version {
 	v, ok := w.own[string(key)]
 	if !ok {
-		v = w.over.keys[string(key)]
+		v = w.overlay.keys[string(key)]
 	}
 	if v != nil && !v.deleted && w.hides(key, v.head) {
-		return w.gone
+		return w.tombstone
 	}
 	return v
 }
@@ -169,7 +169,7 @@ func (w *working) head(key []byte) (mvcc.Head, bool, error) {
 
 func (w *working) get(key []byte) (*mvccpb.KeyValue, error) {
 	if v := w.unapplied(key); v != nil {
-		return v.show(bytes.Clone(key)), nil
+		return v.keyValue(bytes.Clone(key)), nil
 	}
 	kv, err := w.state.Latest(key)
 	if kv != nil && w.hides(key, mvcc.Head{Mod: kv.ModRevision, Lease: kv.Lease}) {
@@ -178,8 +178,8 @@ func (w *working) get(key []byte) (*mvccpb.KeyValue, error) {
 	return kv, err
 }
 
-// show returns the version as a KeyValue that aliases key, or nil if it is a deletion.
-func (v *version) show(key []byte) *mvccpb.KeyValue {
+// keyValue returns v as a KeyValue that aliases key, or nil if v is a deletion.
+func (v *version) keyValue(key []byte) *mvccpb.KeyValue {
 	if v.deleted {
 		return nil
 	}
@@ -190,8 +190,8 @@ func (v *version) show(key []byte) *mvccpb.KeyValue {
 }
 
 func (w *working) scan(ctx context.Context, span mvcc.Span) (mvcc.Cursor, error) {
-	// Collect the unapplied keys before opening the store. No key is missed, because only this goroutine removes keys
-	// from the overlay, and only after their changes are in the store.
+	// Collect the unapplied keys before reading the store. The scan cannot miss a key: only this goroutine removes keys
+	// from the overlay, and only once the store has them.
 	over := w.keysIn(span)
 	base, err := w.state.ScanLatest(ctx, span)
 	if err != nil {
@@ -269,7 +269,7 @@ func (m *merged) Next() bool {
 	}
 }
 
-// nextBase moves to the store's next key that no unapplied BulkDelete deletes.
+// nextBase moves to the store's next key. It skips the keys that an unapplied BulkDelete covers.
 func (m *merged) nextBase() bool {
 	for m.base.Next() {
 		if !m.w.hasBulk() {
@@ -294,7 +294,7 @@ func (m *merged) KV(keysOnly bool) (*mvccpb.KeyValue, error) {
 	if m.current == nil {
 		return m.base.KV(keysOnly)
 	}
-	kv := m.current.show(m.currentKey)
+	kv := m.current.keyValue(m.currentKey)
 	if keysOnly {
 		kv.Value = nil
 	}
@@ -320,7 +320,7 @@ func (m *merged) MaxSize() int {
 	if m.current == nil {
 		return m.base.MaxSize()
 	}
-	return proto.Size(m.current.show(m.currentKey))
+	return proto.Size(m.current.keyValue(m.currentKey))
 }
 
 // CountRest counts the remaining keys and ends the scan.

@@ -37,9 +37,9 @@ func (s snapshot) scan(ctx context.Context, span mvcc.Span) (mvcc.Cursor, error)
 func (s snapshot) knownCount(span mvcc.Span) (int64, bool) { return s.state.KnownCount(span, s.rev) }
 func (s snapshot) noteCount(span mvcc.Span, n int64)       { s.state.NoteCount(span, s.rev, n) }
 
-// at returns the snapshot for a Range at revision rev, where head is the current revision. It checks rev in
-// the same order as etcd.
-func at(state Reader, rev, head int64) (snapshot, error) {
+// snapshotAt returns a snapshot at rev, or at the current revision head if rev is not positive. Its checks are in the
+// same order as etcd's.
+func snapshotAt(state Reader, rev, head int64) (snapshot, error) {
 	switch {
 	case rev > head:
 		return snapshot{}, mvcc.ErrFutureRevision
@@ -49,10 +49,11 @@ func at(state Reader, rev, head int64) (snapshot, error) {
 	return snapshot{state, rev}, nil
 }
 
-// Read answers a Range at r.Revision, or at head if that is not set. The result's revision is head. REQUIRES:
-// revision head is visible to clients, and the groups that r touches have applied everything up to that revision.
+// Read answers a Range at r.Revision, which defaults to head. The Result always reports head as its revision.
+//
+// REQUIRES: head is visible to clients, and every group that r touches has applied all changes up to head.
 func Read(ctx context.Context, state Reader, head int64, r *Range) (Result, error) {
-	src, err := at(state, r.Revision, head)
+	src, err := snapshotAt(state, r.Revision, head)
 	if err != nil {
 		return Result{Revision: head}, err
 	}
@@ -68,9 +69,12 @@ const MaxExcess = 5
 type Extent struct {
 	// Revision is the revision of the result.
 	Revision int64
-	// Keys is the number of keys that will be passed to Walk.Take. Bytes is an upper bound on their size as
-	// protobuf fields with one-byte tags. Count is the value of Result.Count.
-	Keys, Bytes, Count int64
+	// Keys is the number of keys that Walk.Take will receive.
+	Keys int64
+	// Bytes is an upper bound on the size of the KeyValues, encoded as protobuf fields with one-byte tags.
+	Bytes int64
+	// Count is the same as Result.Count.
+	Count int64
 }
 
 // Walk holds the callbacks that receive the keys of a range.
@@ -82,12 +86,13 @@ type Walk struct {
 	Take func(kv *mvccpb.KeyValue) error
 }
 
-// Stream is like Read, but passes the keys to w one by one, in ascending order. It stops if w returns an
-// error. The Result contains the count but no keys.
+// Stream is like Read, but passes the keys to w in ascending order instead of returning them. An error from w stops the
+// stream.
+//
 // REQUIRES: r has no sort and no revision filters.
 func Stream(ctx context.Context, state Reader, head int64, r *Range, w *Walk) (Result, error) {
 	res := Result{Revision: head}
-	src, err := at(state, r.Revision, head)
+	src, err := snapshotAt(state, r.Revision, head)
 	if err != nil {
 		return res, err
 	}
@@ -160,9 +165,8 @@ func measure(ctx context.Context, src source, span mvcc.Span, r *Range) (Extent,
 	return e, err
 }
 
-// yieldEvery is the number of keys after which a list yields the processor. The Go scheduler preempts a goroutine
-// only after several milliseconds, so a write that takes 10 µs could otherwise wait that long each time it passes
-// from one goroutine to another.
+// yieldEvery is the number of keys after which a list yields the processor. Go preempts a goroutine only after several
+// milliseconds. Without yielding, a list could delay a 10 µs write by that long at every goroutine switch.
 const yieldEvery = 64
 
 // Yield yields the processor periodically. n is the number of keys listed so far.
@@ -209,15 +213,15 @@ func runGet(src source, r *Range) (Result, error) {
 	return res, nil
 }
 
-// collect reads the keys of a range. It returns ErrAnswerTooLong if their size in bytes exceeds the given maximum.
-// That check is skipped if the maximum is 0, or if the range is sorted or filtered. As in etcd, a sorted or filtered
-// range reads all keys before r.Limit applies.
-func collect(src source, cur mvcc.Cursor, span mvcc.Span, r *Range, most int) (Result, error) {
+// collect reads the keys of a range. It returns ErrAnswerTooLong if the keys and values exceed maxBytes (0 means no
+// limit). Sorted or filtered ranges are exempt from maxBytes.
+func collect(src source, cur mvcc.Cursor, span mvcc.Span, r *Range, maxBytes int) (Result, error) {
 	// If the sort target is not the key, etcd sorts even if no order is given.
 	sorted := r.SortTarget != SortByKey || r.SortOrder == SortDescend
 	filtered := r.MinMod != 0 || r.MaxMod != 0 || r.MinCreate != 0 || r.MaxCreate != 0
 	limit := r.Limit
 	if sorted || filtered {
+		// As in etcd, read all keys, and apply r.Limit afterwards.
 		limit = 0
 	}
 	keysOnly := r.KeysOnly && r.SortTarget != SortByValue
@@ -231,7 +235,7 @@ func collect(src source, cur mvcc.Cursor, span mvcc.Span, r *Range, most int) (R
 			return Result{}, err
 		}
 		res.KVs = append(res.KVs, kv)
-		if size += len(kv.Key) + len(kv.Value); most > 0 && size > most && !sorted && !filtered {
+		if size += len(kv.Key) + len(kv.Value); maxBytes > 0 && size > maxBytes && !sorted && !filtered {
 			return Result{}, ErrAnswerTooLong
 		}
 	}
@@ -265,9 +269,9 @@ func collect(src source, cur mvcc.Cursor, span mvcc.Span, r *Range, most int) (R
 	return res, nil
 }
 
-// countFrom returns the number of keys in span, and caches the count for the next page. The cursor cur must have
-// returned n keys already, and the parameter last is the last of those keys. countFrom may exhaust cur.
-func countFrom(src source, cur mvcc.Cursor, span mvcc.Span, n int64, last []byte) (int64, error) {
+// countFrom returns the number of keys in span, given that cur has already returned n keys, ending with lastKey. It may
+// exhaust cur.
+func countFrom(src source, cur mvcc.Cursor, span mvcc.Span, n int64, lastKey []byte) (int64, error) {
 	total, known := src.knownCount(span)
 	if !known {
 		rest, err := cur.CountRest()
@@ -277,7 +281,8 @@ func countFrom(src source, cur mvcc.Cursor, span mvcc.Span, n int64, last []byte
 		total = n + rest
 	}
 	if n > 0 && total > n {
-		src.noteCount(mvcc.Span{Key: append(bytes.Clone(last), 0), End: span.End}, total-n)
+		// Cache the number of remaining keys for the next page.
+		src.noteCount(mvcc.Span{Key: append(bytes.Clone(lastKey), 0), End: span.End}, total-n)
 	}
 	return total, nil
 }

@@ -6,8 +6,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// An Op is one request for a group, or one op of a Txn. It is immutable once it has been submitted,
-// because the byte slices in it may be shared with the log.
+// An Op is a request, or one operation of a Txn. It must not be modified after submission: the log may share its byte
+// slices.
 type Op interface{ isOp() }
 
 // SortTarget names the field by which a Range sorts.
@@ -32,8 +32,8 @@ const (
 	SortDescend
 )
 
-// Range reads keys. End has etcd's three forms: empty for the one key Key,
-// "\x00" for every key from Key on, anything else for [Key, End).
+// Range reads the keys in [Key, End). As in etcd, an empty End selects only Key, and an End of "\x00" means no upper
+// bound.
 type Range struct {
 	Key, End []byte
 	// Limit limits the number of keys in the answer. Zero means no limit.
@@ -87,8 +87,9 @@ const (
 	CompareNotEqual
 )
 
-// Compare is one condition of a Txn. With End set it must hold for every key of the range. An empty
-// range counts as one missing key: its numbers are 0, and a comparison of its value never holds.
+// Compare is one condition of a Txn. If End is set, the condition must hold for every key in the range.
+//
+// An empty range is treated like a missing key. Its version, revisions and lease are 0, and any CompareValue is false.
 type Compare struct {
 	Target   CompareTarget
 	Result   CompareResult
@@ -122,8 +123,8 @@ type LeaseCheckpoint struct{ Remaining []LeaseRemaining }
 // must not contain 0x00.
 type Records struct {
 	Table string
-	// Version is the table version that the writer has read. If the table still has this version, the request
-	// increments it. Otherwise the request fails with ErrRecordsChanged.
+	// Version is the table version that the writer has read. The request fails with ErrRecordsChanged if the table has
+	// changed since. On success, the table's version is incremented.
 	Version int64
 	Writes  []mvcc.RecordWrite
 }
@@ -144,8 +145,8 @@ func (*Mirror) isOp()          {}
 
 // Result is the answer to an Op. Besides Revision, only the fields for the op's kind are set.
 type Result struct {
-	// Revision is the revision for the response header: the op's own revision if it changed a key, and
-	// otherwise the store's revision when the op was evaluated.
+	// Revision is the revision for the response header. It is the op's own revision if the op changed a key, and the
+	// store's current revision otherwise.
 	Revision int64
 
 	// KVs, More and Count are set for a Range. The KeyValues belong to the caller, but their bytes may be

@@ -136,7 +136,7 @@ func (r *request) list(d *DeleteRange) ([]*mvccpb.KeyValue, error) {
 	if most := r.mayList(); most >= 0 && !d.PrevKV {
 		kvs, err := []*mvccpb.KeyValue(nil), errMany // A retry already knows that there are too many keys.
 		if countsOf(r.ctx) == nil {
-			kvs, err = r.listSome(&boundedContext{r.scanContext(), maxDeadSteps}, d, span, most)
+			kvs, err = r.listSome(&boundedContext{r.scanContext(), maxScanChecks}, d, span, most)
 		}
 		if !errors.Is(err, errMany) || !r.mustList(span) {
 			return kvs, err
@@ -193,7 +193,7 @@ func (r *request) deleteKey(d *DeleteRange, res *Result) error {
 }
 
 func (r *request) delete(kv *mvccpb.KeyValue, prev bool, res *Result) {
-	r.change(kv.Key, r.gone(), kv.Lease)
+	r.change(kv.Key, r.tombstone(), kv.Lease)
 	res.Deleted++
 	if prev {
 		res.PrevKVs = append(res.PrevKVs, kv)
@@ -205,8 +205,8 @@ func (r *request) checkRange(g *Range) error {
 	if err := checkRange(g, r.head, r.compacted); err != nil {
 		return err
 	}
-	// A read at a given revision uses the applied state, so all changes up to that revision must be applied. Only
-	// this stage's entries in flight can hold unapplied changes at or below r.head.
+	// A read at a given revision uses the applied state, so all changes up to that revision must be applied. It is
+	// enough to check this stage's entries: no other change up to r.head can be in flight.
 	if g.Revision > 0 && r.s.unsettled(g.Revision) {
 		return ErrDrain
 	}
@@ -234,7 +234,7 @@ func (r *request) readRange(g *Range, res *Result) error {
 		src = snapshot{r.s.state, g.Revision}
 	}
 	if r.main != 0 && max(g.MinMod, g.MaxMod, g.MinCreate, g.MaxCreate) >= r.main {
-		r.limited = append(r.limited, limited{g, res})
+		r.deferredFilters = append(r.deferredFilters, deferredFilter{g, res})
 		g = r.loosen(g)
 	}
 	out, err := runRange(r.scanContext(), src, g)
@@ -246,26 +246,27 @@ func (r *request) readRange(g *Range, res *Result) error {
 	return nil
 }
 
-// limited is a range whose revision filters must be applied later, because the versions that the request
-// writes have only a provisional revision so far.
-type limited struct {
+// deferredFilter holds a Range whose revision filters cannot be applied yet. The filters need the request's final
+// revision.
+type deferredFilter struct {
 	op  *Range
 	res *Result
 }
 
-// loosen returns a copy of g whose filters accept the request's own versions. It raises the limit to make up
-// for the keys that limited.finish may remove.
+// loosen returns a copy of g with MinMod and MinCreate capped at the provisional revision. The copy therefore does not
+// drop the request's own writes too early.
 func (r *request) loosen(g *Range) *Range {
 	loose := *g
 	loose.MinMod, loose.MinCreate = min(g.MinMod, r.main), min(g.MinCreate, r.main)
 	if g.Limit > 0 {
+		// Read extra keys, because deferredFilter.finish may remove some.
 		loose.Limit += int64(len(r.changes))
 	}
 	return &loose
 }
 
 // finish applies the range's filters and limit once the revision is known.
-func (l *limited) finish() {
+func (l *deferredFilter) finish() {
 	res := l.res
 	res.KVs = slices.DeleteFunc(res.KVs, func(kv *mvccpb.KeyValue) bool { return !passes(l.op, kv) })
 	if most := l.op.Limit; most > 0 && int64(len(res.KVs)) > most {
@@ -280,7 +281,7 @@ func (r *request) runCompact(c *Compact, res *Result) error {
 	case c.Revision > r.head:
 		return mvcc.ErrFutureRevision
 	}
-	r.after = append(r.after, func(e *mvcc.Effects) { e.Compact(c.Revision) })
+	r.afterChanges = append(r.afterChanges, func(e *mvcc.Effects) { e.Compact(c.Revision) })
 	r.compact = c.Revision
 	res.Revision = r.now()
 	return nil
@@ -298,7 +299,7 @@ func (r *request) grant(g *LeaseGrant, res *Result) error {
 		return lease.ErrExists
 	}
 	ttl := res.TTL
-	r.after = append(r.after, func(e *mvcc.Effects) { e.LeaseGrant(g.ID, ttl) })
+	r.afterChanges = append(r.afterChanges, func(e *mvcc.Effects) { e.LeaseGrant(g.ID, ttl) })
 	r.lease(g.ID, true)
 	res.Revision = r.now()
 	return nil
@@ -321,9 +322,9 @@ func (r *request) revoke(g *LeaseRevoke, res *Result) error {
 	}
 	r.changes = slices.Grow(r.changes, len(keys))
 	for _, key := range keys {
-		r.change(key, r.gone(), g.ID)
+		r.change(key, r.tombstone(), g.ID)
 	}
-	r.after = append(r.after, func(e *mvcc.Effects) { e.LeaseRevoke(g.ID) })
+	r.afterChanges = append(r.afterChanges, func(e *mvcc.Effects) { e.LeaseRevoke(g.ID) })
 	r.lease(g.ID, false)
 	res.Revision = r.now()
 	return nil
@@ -338,26 +339,25 @@ func (r *request) someLeaseKeys(id int64) ([][]byte, error) {
 	case countsOf(r.ctx) != nil:
 		return nil, errMany // A retry already knows that there are too many keys.
 	default:
-		return r.leaseKeys(&boundedContext{r.scanContext(), maxDeadSteps}, id, most)
+		return r.leaseKeys(&boundedContext{r.scanContext(), maxScanChecks}, id, most)
 	}
 }
 
-// leaseKeys returns the keys of a lease, or errMany if there are more than the given maximum. A maximum of -1 means
-// no limit.
-func (r *request) leaseKeys(ctx context.Context, id int64, most int) ([][]byte, error) {
+// leaseKeys returns the keys of a lease, or errMany if their number exceeds limit. A limit of -1 means no limit.
+func (r *request) leaseKeys(ctx context.Context, id int64, limit int) ([][]byte, error) {
 	w := &r.s.w
-	keys, err := r.s.state.AttachedKeys(ctx, id, most+1)
+	keys, err := r.s.state.AttachedKeys(ctx, id, limit+1)
 	if err != nil {
 		return nil, err
 	}
-	if most >= 0 && len(keys) > most {
+	if limit >= 0 && len(keys) > limit {
 		return nil, errMany
 	}
 	keys = slices.DeleteFunc(keys, func(k []byte) bool {
 		if w.unapplied(k) != nil {
 			return true
 		}
-		if len(w.over.bulk) == 0 || err != nil {
+		if len(w.overlay.bulk) == 0 || err != nil {
 			return false
 		}
 		var there bool
@@ -382,7 +382,7 @@ func (r *request) leaseKeys(ctx context.Context, id int64, most int) ([][]byte, 
 }
 
 func (r *request) checkpoint(g *LeaseCheckpoint, res *Result) error {
-	r.after = append(r.after, func(e *mvcc.Effects) {
+	r.afterChanges = append(r.afterChanges, func(e *mvcc.Effects) {
 		for _, l := range g.Remaining {
 			e.LeaseCheckpoint(l.ID, l.Seconds)
 		}
@@ -408,7 +408,7 @@ func (r *request) records(c *Records, res *Result) error {
 	if version.version != c.Version {
 		return ErrRecordsChanged
 	}
-	r.after = append(r.after, func(e *mvcc.Effects) { e.Records(c.Table, c.Version+1, c.Writes) })
+	r.afterChanges = append(r.afterChanges, func(e *mvcc.Effects) { e.Records(c.Table, c.Version+1, c.Writes) })
 	r.table, r.version = c.Table, c.Version+1
 	res.Revision = r.now()
 	return nil

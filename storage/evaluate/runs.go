@@ -6,8 +6,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// keyRuns holds keys in the order in which they were changed, as a sequence of sorted runs. A range delete or
-// a revocation adds one long run, which allows a binary search.
+// keyRuns is a list of changed keys, divided into sorted runs for binary search. A range delete or a lease revocation
+// adds one long run.
 type keyRuns struct {
 	keys []string
 	// starts holds the index at which each sorted run begins.
@@ -23,7 +23,7 @@ func (k *keyRuns) add(key string) {
 
 // reset empties k. It reuses the slices unless they are large.
 func (k *keyRuns) reset() {
-	if len(k.keys) > keptKeys {
+	if len(k.keys) > maxReusedKeys {
 		*k = keyRuns{}
 		return
 	}

@@ -94,27 +94,29 @@ func (s *script) run(t *testing.T, d *datadriven.TestData) string {
 	case "entry":
 		return s.entry(t, d.Input)
 
-	// apply [entries=N] applies the oldest entries in flight, by default all.
+	// "apply [entries=N]" applies the oldest entries in flight, by default all.
 	case "apply":
 		n := len(s.flight)
 		d.MaybeScanArgs(t, "entries", &n)
 		s.apply(n)
 		return s.state()
 
-	// lose drops the newest entry in flight, as the end of an epoch may. reset restarts the evaluator from the
-	// applied state.
+	// "lose" drops the newest entry in flight, as can happen when an epoch ends.
 	case "lose":
 		s.flight = s.flight[:len(s.flight)-1]
 		return s.state()
+
+	// "reset" restarts the evaluator from the applied state.
 	case "reset":
 		s.eval.Reset()
 		s.revision = s.store.Revision()
 		return s.state()
 
-	// The command "read" answers ranges, and txns of ranges, from the applied state. The command "stream" answers a
-	// range key by key.
+	// "read" answers ranges and read-only txns from the applied state.
 	case "read":
 		return s.read(t, d.Input)
+
+	// "stream" answers a range key by key.
 	case "stream":
 		return s.stream(t, d.Input)
 
@@ -251,11 +253,11 @@ func (p *parser) number(s string) int64 {
 	return n
 }
 
-// options calls take for each remaining word of the request, split at "=".
-func (p *parser) options(take func(name, value string)) {
+// options calls fn for each remaining word of the request, split at "=".
+func (p *parser) options(fn func(name, value string)) {
 	for p.peek() != "" && p.peek() != ";" && p.peek() != "}" {
 		name, value, _ := strings.Cut(p.next(), "=")
-		take(name, value)
+		fn(name, value)
 	}
 }
 
@@ -302,12 +304,12 @@ func (p *parser) op() evaluate.Op {
 	}
 }
 
-// list parses a list such as { a; b }, and calls the given function for each element.
-func (p *parser) list(one func()) {
+// list parses a list such as { a; b }, and calls parseElem for each element.
+func (p *parser) list(parseElem func()) {
 	p.t.Helper()
 	require.Equal(p.t, "{", p.next())
 	for p.peek() != "}" {
-		one()
+		parseElem()
 		if p.peek() == ";" {
 			p.next()
 		}

@@ -19,9 +19,10 @@ type Reader interface {
 	// Get returns the key at revision rev, or nil if it does not exist.
 	Get(key []byte, rev int64) (*mvccpb.KeyValue, error)
 	Scan(ctx context.Context, span mvcc.Span, rev int64) (mvcc.Cursor, error)
-	// KnownCount and NoteCount read and write a cache of key counts, so that the next page of a list need not
-	// count the keys again.
+	// KnownCount looks up the number of keys in span in a cache. The cache saves a list from counting again for each
+	// page.
 	KnownCount(span mvcc.Span, rev int64) (int64, bool)
+	// NoteCount adds a count to that cache.
 	NoteCount(span mvcc.Span, rev, n int64)
 	Compacted() int64
 }
@@ -35,9 +36,8 @@ type State interface {
 	Head(key []byte) (mvcc.Head, bool, error)
 	Latest(key []byte) (*mvccpb.KeyValue, error)
 	ScanLatest(ctx context.Context, span mvcc.Span) (*mvcc.Scanner, error)
-	// AttachedKeys returns the keys that are attached to a lease, in order. The parameter most limits their number; 0
-	// means no limit.
-	AttachedKeys(ctx context.Context, id int64, most int) ([][]byte, error)
+	// AttachedKeys returns up to limit keys of a lease, in order. A limit of 0 means no limit.
+	AttachedKeys(ctx context.Context, id int64, limit int) ([][]byte, error)
 	// StoresOf returns the stores that hold the keys of a span, in key order.
 	StoresOf(span mvcc.Span) []mvcc.Segment
 }
@@ -70,25 +70,26 @@ type stage struct {
 	state State
 	// records returns the version of a table. It is nil for a MultiGroup.
 	records func(table string) (int64, error)
-	// steps counts the keys processed since the last call of Config.Meanwhile. The next call is due when the count
-	// reaches s.pace.
-	steps, pace int
-	scope       scope
+	// steps counts the keys processed since the last call of Config.Meanwhile.
+	steps int
+	// pace is the number of keys between two calls of Config.Meanwhile.
+	pace  int
+	scope scope
 	// limits applies to the requests of the entry being built.
 	limits Limits
 
 	overlay overlay
 	w       working
-	// newest is the greatest revision that was applied, or assigned by this stage. For a MultiGroup it covers
-	// only revisions that clients may see.
-	//
-	// base is set only for a MultiGroup. It is the greatest revision that any group had applied at Begin.
-	//
+	// newest is the greatest revision that the state has applied or this stage has assigned. A MultiGroup ignores
+	// applied revisions that clients cannot see yet.
+	newest int64
+	// base is the greatest revision that any group had applied at MultiGroup.Begin. It is 0 for an Evaluator.
+	base int64
 	// compact is the revision of the last compaction that this stage evaluated, or 0.
-	newest, base, compact int64
-	// number identifies the newest entry. The slice entries holds the entries in flight, followed by the entry being
-	// built.
-	number  uint64
+	compact int64
+	// number identifies the newest entry.
+	number uint64
+	// entries holds the entries in flight, followed by the entry being built.
 	entries []entry
 	// changes is a buffer that requests reuse.
 	changes []change
@@ -109,7 +110,7 @@ type entry struct {
 func (s *stage) init(sc scope) {
 	s.scope, s.pace = sc, defaultPace
 	s.overlay = newOverlay()
-	s.w = working{state: s.state, over: &s.overlay, entries: &s.entries, own: map[string]*version{}, gone: &version{deleted: true}}
+	s.w = working{state: s.state, overlay: &s.overlay, entries: &s.entries, own: map[string]*version{}, tombstone: &version{deleted: true}}
 	if s.cfg.Compacted == nil {
 		s.cfg.Compacted = s.state.Compacted
 	}
@@ -133,8 +134,8 @@ func (s *stage) begin() {
 	}
 }
 
-// keptChanges is the maximum capacity of a stage.changes buffer that is reused.
-const keptChanges = 128
+// maxReusedChanges is the greatest capacity at which the buffer stage.changes is reused.
+const maxReusedChanges = 128
 
 // defaultPace is the number of keys processed between two calls of Config.Meanwhile. Processing them takes a
 // fraction of a millisecond.
@@ -170,12 +171,13 @@ func (s *stage) leaseExists(id int64) bool {
 	return s.cfg.Leases.Exists(id)
 }
 
-// Do evaluates a request and adds its changes to the entry being built, where later requests see
-// them. After an error nothing has changed. The caller may send the answer only when everything now
-// in flight is committed.
+// Do evaluates a request and adds its changes to the entry being built. Later requests see these changes. A failed
+// request changes nothing.
 //
-// REQUIRES: for an Evaluator, op touches only the Evaluator's group (see Needs). For a MultiGroup, every group that
-// op touches is held.
+// The caller must not send the answer until everything now in flight is committed.
+//
+// REQUIRES: op touches only the Evaluator's group (see Needs). For a MultiGroup, the caller holds every group that op
+// touches.
 func (s *stage) Do(ctx context.Context, op Op) (Result, error) {
 	r := request{s: s, ctx: ctx, head: s.newest, compacted: max(s.compact, s.cfg.Compacted()), changes: s.changes}
 	if s.cfg.Present != nil {
@@ -186,7 +188,7 @@ func (s *stage) Do(ctx context.Context, op Op) (Result, error) {
 	}
 	switch op.(type) {
 	case *Txn, *Mirror:
-		r.steps = true
+		r.multiOp = true
 	}
 	defer r.forget()
 	res, err := r.evaluate(op)
@@ -197,7 +199,7 @@ func (s *stage) Do(ctx context.Context, op Op) (Result, error) {
 	if r.main != 0 {
 		r.takeRevision(&res)
 	}
-	if r.last != 0 {
+	if r.jumpTo != 0 {
 		r.takeMirrored()
 	}
 	r.commit()
@@ -206,20 +208,21 @@ func (s *stage) Do(ctx context.Context, op Op) (Result, error) {
 
 // forget clears the request's changes, and hands their buffer back to the stage for reuse.
 func (r *request) forget() {
-	if cap(r.changes) > keptChanges {
+	if cap(r.changes) > maxReusedChanges {
 		r.changes = r.s.changes[:cap(r.s.changes)] // Drop the grown buffer, and reuse the original one.
 	}
 	clear(r.changes)
 	r.s.changes = r.changes[:0]
 }
 
-// takeRevision assigns the request's revision, and replaces the provisional revision in the changes and the answer.
-// It runs only when the request can no longer fail, because an unused revision would leave a gap. A revision cannot
-// be given back, since another group may already have taken the next revision.
+// takeRevision replaces the request's provisional revision with the final one, in the changes and in res.
+//
+// REQUIRES: the request can no longer fail. A failure would leave a gap in the revisions, because another group may
+// already have taken the next revision.
 func (r *request) takeRevision(res *Result) {
 	assumed := r.main
-	// NB: Next may return less than the provisional revision if the epoch has ended without this member noticing,
-	// because the state may then contain the next sequencer's changes. In that case this entry will be dropped.
+	// NB: if the epoch has ended unnoticed, the state may already contain the next sequencer's changes. Next can then
+	// return less than the provisional revision. That is harmless, because this entry will be dropped.
 	r.main = max(r.s.cfg.Next(), assumed)
 	if r.main != assumed {
 		for i := range r.changes {
@@ -227,7 +230,7 @@ func (r *request) takeRevision(res *Result) {
 		}
 	}
 	r.settle(res, assumed)
-	for _, l := range r.limited {
+	for _, l := range r.deferredFilters {
 		l.finish()
 	}
 }
@@ -245,17 +248,17 @@ func (c *change) renumber(from, to int64) {
 	}
 }
 
-// settle sets the final revisions in an answer. If an op of a transaction runs before the transaction's first change,
-// the op's result has revision r.main-1, as it would with a single group. That is safe: the revisions between r.head
-// and r.main belong to other groups, and a caller that sees r.main may see them too.
+// settle sets the final revisions in res and its nested results.
 func (r *request) settle(res *Result, assumed int64) {
 	switch {
 	case res.Revision == assumed:
 		res.Revision = r.main
-	case r.steps && res.Revision == r.head:
+	case r.multiOp && res.Revision == r.head:
+		// This op ran before the transaction's first change. Report the preceding revision, as a single group would.
+		// Any revisions between r.head and r.main belong to other groups. A caller that sees r.main may see them too.
 		res.Revision = r.main - 1
 	}
-	if r.steps && r.main != assumed {
+	if r.multiOp && r.main != assumed {
 		renumber(res.KVs, assumed, r.main)
 		renumber(res.PrevKVs, assumed, r.main)
 	}
@@ -276,26 +279,29 @@ func renumber(kvs []*mvccpb.KeyValue, from, to int64) {
 	}
 }
 
-// request is a request under evaluation. It collects its changes, and commit then adds all of them to the
-// entry and to the overlay.
+// request is a request under evaluation. It collects its changes until request.commit adds them to the entry and the
+// overlay.
 type request struct {
 	s   *stage
 	ctx context.Context
-	// head is the current revision as the request sees it. compacted is the compacted revision that it sees.
-	head, compacted int64
-	// main is the request's own revision, or 0 before its first change. Until takeRevision it is provisional,
-	// and greater than every revision that the request can see. A Mirror leaves it at 0, because each
-	// mirrored change already has a revision.
+	// head is the current revision, as the request sees it.
+	head int64
+	// compacted is the compacted revision, as the request sees it.
+	compacted int64
+	// main is the request's revision, or 0 before its first change. Until takeRevision runs, main is a provisional
+	// value above every revision that the request can see.
+	//
+	// For a Mirror, main stays 0: each mirrored change has its own revision.
 	main int64
-	// last is the revision that a Mirror jumps to, 0 for none.
-	last    int64
+	// jumpTo is the revision that a Mirror advances to, or 0.
+	jumpTo  int64
 	changes []change
 	// size is the approximate encoded size of the changes.
 	size int
-	// steps is set if the request has several ops, which see each other's changes.
-	steps bool
-	// limited holds the Range ops whose revision filters can be applied only when the request's revision is known.
-	limited []limited
+	// multiOp is set if the request has several ops, which see each other's changes.
+	multiOp bool
+	// deferredFilters holds the Ranges that must be filtered once the request's final revision is known.
+	deferredFilters []deferredFilter
 	// sub is the sub-revision of the next change.
 	sub int64
 	// bulk is the number of the request's BulkDeletes.
@@ -307,9 +313,10 @@ type request struct {
 	counts Counts
 	// deleted is the tombstone that all the request's deletions share.
 	deleted *version
-	// These functions write the effects on leases, compaction and records. Those in r.before run before the changes
-	// of keys are written, and those in r.after run afterwards.
-	before, after []func(*mvcc.Effects)
+	// beforeChanges writes the effects that precede the key changes: a Mirror's lease grants.
+	beforeChanges []func(*mvcc.Effects)
+	// afterChanges writes the effects that follow the key changes. They concern leases, compaction and records.
+	afterChanges []func(*mvcc.Effects)
 	// leases maps the granted leases to true, and the revoked ones to false.
 	leases  map[int64]bool
 	compact int64
@@ -354,14 +361,14 @@ func (r *request) evaluate(op Op) (res Result, err error) {
 	if limits := &r.s.limits; err == nil && r.size > limits.Bytes {
 		err = limits.TooLarge
 	}
-	if err == nil && !r.answers(&res) {
+	if err == nil && !r.answerFits(&res) {
 		err = ErrAnswerTooLong
 	}
 	return res, err
 }
 
-// gone returns the tombstone that all deletions of the request share.
-func (r *request) gone() *version {
+// tombstone returns the version that all deletions of the request share.
+func (r *request) tombstone() *version {
 	if r.deleted == nil {
 		r.deleted = &version{deleted: true}
 	}
@@ -392,11 +399,11 @@ func (p yieldingContext) Err() error {
 func (r *request) commit() {
 	s := r.s
 	in := &s.entries[len(s.entries)-1]
-	for _, effect := range r.before {
+	for _, effect := range r.beforeChanges {
 		effect(s.scope.core())
 	}
 	if n := len(r.changes); n > 0 {
-		s.take(in, r.changes[0].main, r.changes[n-1].main)
+		s.noteRevisions(in, r.changes[0].main, r.changes[n-1].main)
 		if n > 1 {
 			s.scope.grow(r.size) // Skip this for a single change, where append is cheaper: it does not zero memory.
 		}
@@ -414,11 +421,11 @@ func (r *request) commit() {
 		in.keys.add(c.name)
 		s.overlay.put(c.name, c.v)
 	}
-	if r.last > s.newest {
-		s.take(in, r.last, r.last)
-		s.scope.jump(r.last)
+	if r.jumpTo > s.newest {
+		s.noteRevisions(in, r.jumpTo, r.jumpTo)
+		s.scope.jump(r.jumpTo)
 	}
-	for _, effect := range r.after {
+	for _, effect := range r.afterChanges {
 		effect(s.scope.core())
 	}
 	if len(r.leases) > 0 {
@@ -443,8 +450,8 @@ func (r *request) commitLeases(in *entry) {
 	}
 }
 
-// take records that the entry has changes in the revisions [first, last].
-func (s *stage) take(in *entry, first, last int64) {
+// noteRevisions records that the entry has changes in the revisions [first, last].
+func (s *stage) noteRevisions(in *entry, first, last int64) {
 	if first <= s.newest {
 		panic(fmt.Sprintf("evaluate: revision %d is out of order: the previous revision is %d", first, s.newest))
 	}
@@ -487,7 +494,7 @@ func (r *request) add(c change) {
 	r.s.step()
 	r.changes = append(r.changes, c)
 	r.size += changeBytes(c.key, c.v.value)
-	if r.steps {
+	if r.multiOp {
 		r.s.w.note(c.name, c.v)
 	}
 }
@@ -495,12 +502,12 @@ func (r *request) add(c change) {
 // changeBytes returns the approximate encoded size of a change.
 func changeBytes(key, value []byte) int { return 24 + len(key) + len(value) }
 
-// lease records that the request grants or revokes a lease. The last argument is true for a grant.
-func (r *request) lease(id int64, there bool) {
+// lease records that the request grants or revokes a lease.
+func (r *request) lease(id int64, granted bool) {
 	if r.leases == nil {
 		r.leases = map[int64]bool{}
 	}
-	r.leases[id] = there
+	r.leases[id] = granted
 }
 
 func (r *request) leaseExists(id int64) bool {

@@ -15,11 +15,11 @@ import (
 // run on the state before the transaction. Then every op of the chosen branches is checked, so that
 // nothing can fail halfway. Finally the ops run in order, each seeing the earlier ones.
 
-// branches records which branch a transaction takes. Its nested field has one element for each transaction
-// nested in that branch, in order.
+// branches records which branch a transaction takes.
 type branches struct {
 	succeeded bool
-	nested    []branches
+	// nested has one element for each transaction in the chosen branch, in order.
+	nested []branches
 }
 
 func (b *branches) ops(t *Txn) []Op {
@@ -53,12 +53,12 @@ func decide(t *Txn, holds func(*Compare) (bool, error)) (branches, error) {
 	return b, nil
 }
 
-// all appends the ops that will run to dst, with nested transactions flattened.
-func (b *branches) all(t *Txn, dst []Op) []Op {
+// appendOps appends the ops of the chosen branch to dst. It flattens nested transactions.
+func (b *branches) appendOps(t *Txn, dst []Op) []Op {
 	nested := b.nested
 	for _, op := range b.ops(t) {
 		if t, ok := op.(*Txn); ok {
-			dst = nested[0].all(t, dst)
+			dst = nested[0].appendOps(t, dst)
 			nested = nested[1:]
 			continue
 		}
@@ -76,7 +76,7 @@ func (r *request) txn(t *Txn, res *Result) error {
 		return err
 	}
 	if r.s.limits.Listed > 0 && DeletesRanges(t) {
-		r.ops = b.all(t, nil)
+		r.ops = b.appendOps(t, nil)
 		if err := r.countFirst(); err != nil {
 			return err
 		}
@@ -144,11 +144,11 @@ func (r *request) runTxn(t *Txn, b *branches, res *Result) error {
 	return nil
 }
 
-// holds reports whether the comparison c is true in src. The parameter head is a function that reads only a key's
-// metadata, which is cheaper than src.get.
-func holds(ctx context.Context, src source, head func([]byte) (mvcc.Head, bool, error), c *Compare) (bool, error) {
+// holds reports whether the comparison c is true in src. If a key's metadata is enough, it calls readHead, which is
+// cheaper than src.get.
+func holds(ctx context.Context, src source, readHead func([]byte) (mvcc.Head, bool, error), c *Compare) (bool, error) {
 	if len(c.End) == 0 && c.Target != CompareValue {
-		h, ok, err := head(c.Key)
+		h, ok, err := readHead(c.Key)
 		if err != nil {
 			return false, err
 		}
@@ -225,8 +225,7 @@ func relation(order int, want CompareResult) bool {
 	return true
 }
 
-// ReadTxn answers a transaction that contains only Ranges, at any depth, from the state at revision head.
-// head must meet the same requirements as for Read.
+// ReadTxn answers a read-only transaction at revision head. It has the same requirements as Read.
 func ReadTxn(ctx context.Context, state Reader, head int64, t *Txn) (Result, error) {
 	src := snapshot{state, head}
 	b, err := decide(t, func(c *Compare) (bool, error) {

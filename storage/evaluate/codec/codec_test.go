@@ -42,8 +42,8 @@ func TestResultsRoundTrip(t *testing.T) {
 	}
 }
 
-// kinds returns the zero value of each kind of op.
-func kinds() []evaluate.Op {
+// zeroOps returns the zero value of each kind of op.
+func zeroOps() []evaluate.Op {
 	return []evaluate.Op{
 		&evaluate.Range{}, &evaluate.Put{}, &evaluate.DeleteRange{}, &evaluate.Txn{}, &evaluate.Compact{},
 		&evaluate.LeaseGrant{}, &evaluate.LeaseRevoke{}, &evaluate.LeaseCheckpoint{}, &evaluate.Records{},
@@ -51,9 +51,9 @@ func kinds() []evaluate.Op {
 	}
 }
 
-// TestEveryKindIsEncoded checks that the function kinds lists every type of op. It parses the source of
-// package evaluate, because reflection cannot list the types that implement an interface.
+// TestEveryKindIsEncoded checks that zeroOps lists every type of op.
 func TestEveryKindIsEncoded(t *testing.T) {
+	// Parse the source of package evaluate: reflection cannot list the types that implement an interface.
 	pkgs, err := parser.ParseDir(token.NewFileSet(), "..", nil, 0) //nolint:staticcheck // Build tags do not matter here.
 	require.NoError(t, err)
 	var declared []string
@@ -69,7 +69,7 @@ func TestEveryKindIsEncoded(t *testing.T) {
 		}
 	}
 	var known []string
-	for _, op := range kinds() {
+	for _, op := range zeroOps() {
 		known = append(known, reflect.TypeOf(op).Elem().Name())
 		got, err := codec.DecodeOp(codec.AppendOp(nil, op))
 		require.NoError(t, err)
@@ -83,7 +83,7 @@ func TestEveryKindIsEncoded(t *testing.T) {
 // TestEveryFieldIsEncoded sets one field of an op at a time, including nested fields, and checks that the
 // field survives encoding and decoding.
 func TestEveryFieldIsEncoded(t *testing.T) {
-	for _, op := range kinds() {
+	for _, op := range zeroOps() {
 		eachField(t, reflect.TypeOf(op).Elem(), func(path string, v reflect.Value) {
 			op := v.Addr().Interface().(evaluate.Op)
 			got, err := codec.DecodeOp(codec.AppendOp(nil, op))
@@ -102,8 +102,8 @@ func TestEveryFieldOfAResultIsEncoded(t *testing.T) {
 	})
 }
 
-// eachField calls f once for each field of the struct type typ, with a new value in which only that field is
-// set. It recurses into fields that hold structs.
+// eachField calls f for each field of the struct type typ, including nested fields. Each call gets a new struct with
+// only that field set.
 func eachField(t *testing.T, typ reflect.Type, f func(path string, v reflect.Value)) {
 	t.Helper()
 	for i := range typ.NumField() {
@@ -112,7 +112,7 @@ func eachField(t *testing.T, typ reflect.Type, f func(path string, v reflect.Val
 			require.Equal(t, reflect.TypeFor[mvccpb.KeyValue](), typ, "%s.%s cannot be set", typ, field.Name)
 			continue
 		}
-		for path, value := range values(t, field.Type, typ) {
+		for path, value := range sampleValues(t, field.Type, typ) {
 			v := reflect.New(typ).Elem()
 			v.Field(i).Set(value)
 			f(typ.Name()+"."+field.Name+path, v)
@@ -120,9 +120,8 @@ func eachField(t *testing.T, typ reflect.Type, f func(path string, v reflect.Val
 	}
 }
 
-// values returns non-zero values of typ. The parameter owner is the struct type that has a field of type typ. It ends
-// the recursion if a struct contains its own type.
-func values(t *testing.T, typ, owner reflect.Type) map[string]reflect.Value {
+// sampleValues returns non-zero values for a field of type typ in the struct type parent.
+func sampleValues(t *testing.T, typ, parent reflect.Type) map[string]reflect.Value {
 	t.Helper()
 	v := reflect.New(typ).Elem()
 	out := map[string]reflect.Value{}
@@ -141,19 +140,19 @@ func values(t *testing.T, typ, owner reflect.Type) map[string]reflect.Value {
 			v.SetBytes([]byte("x"))
 			break
 		}
-		for path, elem := range values(t, typ.Elem(), owner) {
+		for path, elem := range sampleValues(t, typ.Elem(), parent) {
 			out["[]"+path] = reflect.Append(v, elem)
 		}
 		return out
 	case reflect.Pointer:
-		for path, elem := range values(t, typ.Elem(), owner) {
+		for path, elem := range sampleValues(t, typ.Elem(), parent) {
 			p := reflect.New(typ.Elem())
 			p.Elem().Set(elem)
 			out[path] = p
 		}
 		return out
 	case reflect.Struct:
-		if typ == owner { // A Result in a Result.
+		if typ == parent { // Stop the recursion at a Result within a Result.
 			v.FieldByName("Revision").SetInt(1)
 			break
 		}

@@ -100,10 +100,10 @@ func (d *decoder) byte() byte {
 	return v
 }
 
-// flags reads a byte of flags, and fails if it has a bit that is not in the given mask.
-func (d *decoder) flags(known byte) byte {
+// flags reads a byte of flags. It fails if a bit outside mask is set.
+func (d *decoder) flags(mask byte) byte {
 	v := d.byte()
-	if v&^known != 0 {
+	if v&^mask != 0 {
 		d.fail("unknown flags")
 		return 0
 	}
@@ -142,10 +142,10 @@ func (d *decoder) bytes() []byte {
 	return s
 }
 
-// count reads the length of a list. The parameter least is the minimum encoded size of an element.
-func (d *decoder) count(least int) int {
+// count reads the length of a list. It fails if the remaining input is too short for that many elements.
+func (d *decoder) count(minElemSize int) int {
 	n := d.uint()
-	if n > uint64(len(d.b)/least) {
+	if n > uint64(len(d.b)/minElemSize) {
 		d.fail("a list length exceeds the input")
 		return 0
 	}
