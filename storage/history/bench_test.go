@@ -26,9 +26,8 @@ func cpu(tb testing.TB) time.Duration {
 	return time.Duration(r.Utime.Nano() + r.Stime.Nano())
 }
 
-// BenchmarkVersions changes many keys and scrubs the replaced versions, with and without a history. The
-// difference is the history's cost per version. In the case "full" the history is at its size limit, and has to
-// cut its only slot.
+// BenchmarkVersions measures the history's cost per version. It overwrites and scrubs many keys, with and without a
+// history.
 func BenchmarkVersions(b *testing.B) {
 	const keys = 20_000
 	for _, size := range []int{256, 1 << 10, 4 << 10} {
@@ -47,6 +46,7 @@ func BenchmarkVersions(b *testing.B) {
 					if with != "none" {
 						limits := history.Limits{Retention: day, MaxBytes: 1 << 40}
 						if with == "full" {
+							// The history reaches this limit, and must then delete parts of its only slot.
 							limits.MaxBytes = 64 << 20
 						}
 						a, err = history.Open(history.Config{Dir: dir + "/history", Prefix: "/registry", Limits: limits})
@@ -147,8 +147,8 @@ func openLarge(b *testing.B, now clock.Clock) (*engine.DB, *mvcc.Store, history.
 	}
 }
 
-// BenchmarkObject reads one key's versions from a day's history with many tables in each slot. One key changes all
-// the time, and another once an hour. The first read of a process is reported separately.
+// BenchmarkObject reads one key's versions from a day of history, both for a busy key and for a key that changes
+// hourly. It reports the first read separately.
 func BenchmarkObject(b *testing.B) {
 	const slots, tables, perTable = 150, 2, 1200
 	now := clock.NewManual(time.Unix(1_800_000_000, 0))

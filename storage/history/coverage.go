@@ -26,9 +26,10 @@ func contains(all []Interval, rev int64) bool {
 	return false
 }
 
-// A 'c' row records an interval of revisions whose replaced versions are all kept, in the history or in the state. The
-// row's key holds Interval.From, and its value holds Interval.To and Interval.Since. The intervals of a group are never
-// adjacent. The versions in a gap between intervals were deleted while the history was off or had failed, or before
+// A 'c' row records a covered interval of revisions. Every version that those revisions replaced is still in the
+// history or in the state. The row's key holds Interval.From, and its value holds Interval.To and Interval.Since.
+//
+// A group's intervals are never adjacent. A gap means that versions were lost: the history was off or had failed, or
 // this member received a snapshot.
 
 func intervalKey(g mvcc.GroupID, from int64) []byte {
@@ -72,8 +73,7 @@ func readIntervals(db *engine.DB) (intervals, error) {
 	return all, err
 }
 
-// cover adds an interval to a group's intervals, and merges adjacent ones. It returns the new list, and
-// writes the changed rows to the batch.
+// cover adds an interval to a group's list and returns the merged list. It writes the changed rows to batch.
 func cover(batch *engine.Batch, g mvcc.GroupID, have []Interval, more Interval) ([]Interval, error) {
 	var out []Interval
 	add := true

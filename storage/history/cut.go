@@ -13,17 +13,15 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// Deleting a whole slot is cheap, but would lose too much history if the slot is large, as after a burst of
-// writes. Such a slot is cut instead: the versions that were replaced up to some revision are deleted, and the
-// newer ones stay.
+// Deleting a whole slot is cheap. But after a burst of writes, one slot can hold much of the history. Such a slot is
+// cut instead: only the versions that were replaced up to some revision are deleted.
 
-// isLarge reports whether a slot of n bytes is too large to delete whole. The parameter most is the size limit that
-// applies to the slot.
-func isLarge(n, most int64) bool { return n > most/4 }
+// isLarge reports whether a slot of n bytes takes too much of the size limit to be deleted whole.
+func isLarge(n, limit int64) bool { return n > limit/4 }
 
-// afterCut returns the target size after a cut. It is well below the limit so that cuts are rare, because a cut
-// rewrites all remaining versions of the slot.
-func afterCut(most int64) int64 { return most - most/4 }
+// cutTarget returns the size that a cut aims for. A cut rewrites the rest of the slot, so the target is well below the
+// limit to keep cuts rare.
+func cutTarget(limit int64) int64 { return limit - limit/4 }
 
 // cut describes the partial deletion of a slot.
 type cut struct {
@@ -66,8 +64,8 @@ func (a *Store) cut(ctx context.Context, c *cut) (ok bool, err error) {
 	})
 	for _, r := range all {
 		if err == nil {
-			err = a.replaced(ctx, r, func(row *replacedRow) error {
-				sizes.add(row.by, row.size)
+			err = a.forEachRow(ctx, r, func(row *replacedRow) error {
+				sizes.add(row.replacedBy, row.size)
 				return nil
 			})
 		}
@@ -80,7 +78,7 @@ func (a *Store) cut(ctx context.Context, c *cut) (ok bool, err error) {
 	if err != nil || known && int64(left) < leastSpace+disk {
 		return false, err
 	}
-	rev := sizes.upTo(1 - float64(c.keep)/float64(max(disk, 1)))
+	rev := sizes.cutRevision(1 - float64(c.keep)/float64(max(disk, 1)))
 	if rev > a.cfg.Closed() {
 		return false, errBehind
 	}
@@ -107,19 +105,16 @@ func (a *Store) cut(ctx context.Context, c *cut) (ok bool, err error) {
 	return true, nil
 }
 
-// noteCut records that versions replaced up to rev may be missing. The parameter until is an upper bound on the time at
-// which rev was written.
-func (a *Store) noteCut(c *cut, rev int64, until time.Time) error {
+// noteCut records that versions replaced up to rev may be missing. revTime must not be earlier than the time of rev.
+func (a *Store) noteCut(c *cut, rev int64, revTime time.Time) error {
 	return a.do(func() error {
 		a.writing.Lock()
 		defer a.writing.Unlock()
-		return a.note(c.slot, until, func(class int) bool { return c.class < 0 || class == c.class }, rev)
+		return a.noteMissing(c.slot, revTime, func(class int) bool { return c.class < 0 || class == c.class }, rev)
 	})
 }
 
-// deleteReplaced deletes the versions that were replaced at or before rev. It deletes the newest such version of each
-// key last, because that version may be a tombstone. If the tombstone were deleted first and the member then crashed,
-// the older versions would make the key seem to exist.
+// deleteReplaced deletes the versions that were replaced at or before rev.
 func (a *Store) deleteReplaced(ctx context.Context, in engine.Range, rev int64) error {
 	var keys [][]byte
 	var newest replacedRow
@@ -135,12 +130,14 @@ func (a *Store) deleteReplaced(ctx context.Context, in engine.Range, rev int64) 
 			return batch.Commit(engine.NoSync)
 		})
 	}
-	err := a.replaced(ctx, in, func(row *replacedRow) error {
-		if row.by > rev {
+	err := a.forEachRow(ctx, in, func(row *replacedRow) error {
+		if row.replacedBy > rev {
 			return nil
 		}
+		// Of a key's versions to delete, delete the newest last, because it may be a tombstone. Otherwise a crash could
+		// leave older versions without their tombstone, and the key would seem to exist.
 		goes := row.key
-		if !row.sameUser(&newest) {
+		if !row.sameUserKey(&newest) {
 			goes, newest = newest.key, *row
 		}
 		if goes == nil {
@@ -164,13 +161,13 @@ type replacedRow struct {
 	key  []byte // the engine key
 	size int64
 	rev  mvcc.Revision
-	// by is the revision that replaced the version, or an upper bound on that revision. For a tombstone it is
-	// the tombstone's own revision.
-	by int64
+	// replacedBy is the revision that replaced the version, or an upper bound on that revision. A tombstone uses its
+	// own revision.
+	replacedBy int64
 }
 
-// user returns the user key.
-func (r *replacedRow) user() ([]byte, error) {
+// userKey returns the user key.
+func (r *replacedRow) userKey() ([]byte, error) {
 	prefix, _, _, err := engine.SplitVersion(r.key)
 	if err != nil || len(prefix) < slotPrefixLen {
 		return nil, errors.Join(errBadRow, err)
@@ -178,18 +175,18 @@ func (r *replacedRow) user() ([]byte, error) {
 	return prefix[slotPrefixLen:], nil
 }
 
-// sameUser reports whether r and other are versions of the same user key.
-func (r *replacedRow) sameUser(other *replacedRow) bool {
-	key, err := r.user()
-	before, otherErr := other.user()
+// sameUserKey reports whether r and other are versions of the same user key.
+func (r *replacedRow) sameUserKey(other *replacedRow) bool {
+	key, err := r.userKey()
+	before, otherErr := other.userKey()
 	return err == nil && otherErr == nil && bytes.Equal(key, before)
 }
 
 // rowsPerRead is how many rows are read at once.
 const rowsPerRead = 1 << 12
 
-// replaced calls fn for each version in a key range, which must lie within one slot.
-func (a *Store) replaced(ctx context.Context, in engine.Range, fn func(*replacedRow) error) error {
+// forEachRow calls fn for each version in a key range, which must lie within one slot.
+func (a *Store) forEachRow(ctx context.Context, in engine.Range, fn func(*replacedRow) error) error {
 	var last replacedRow // the last row of the previous batch
 	for next := in.Lower; len(next) > 0; {
 		var rows []replacedRow
@@ -219,8 +216,8 @@ func (a *Store) replaced(ctx context.Context, in engine.Range, fn func(*replaced
 	return nil
 }
 
-// rows reads a batch of rows. It sets replacedRow.by only for tombstones. The result next is the first key of the next
-// batch, or nil at the end.
+// rows reads a batch of rows. It also returns the key at which to continue, or nil at the end. It sets replacedBy only
+// for tombstones.
 func (a *Store) rows(lower, upper []byte) (rows []replacedRow, next []byte, err error) {
 	it, err := a.db.NewIter(&engine.IterOptions{LowerBound: lower, UpperBound: upper})
 	if err != nil {
@@ -239,37 +236,37 @@ func (a *Store) rows(lower, upper []byte) (rows []replacedRow, next []byte, err 
 		value := it.LazyValue()
 		row := replacedRow{key: key, size: int64(len(key) + value.Len()), rev: mvcc.Revision{Main: main, Sub: sub}}
 		if value.Len() == 0 {
-			row.by = main
+			row.replacedBy = main
 		}
 		rows = append(rows, row)
 	}
 	return rows, nil, it.Error()
 }
 
-// findReplacing sets replacedRow.by in each row. The parameter last is the row that precedes rows[0].
-func (a *Store) findReplacing(last *replacedRow, rows []replacedRow) error {
+// findReplacing sets replacedBy in each row. prev is the row that precedes rows[0].
+func (a *Store) findReplacing(prev *replacedRow, rows []replacedRow) error {
 	var newest []mvcc.KeyRevision
 	var of []*replacedRow
 	var before []byte
-	if last.key != nil {
-		before, _ = last.user()
+	if prev.key != nil {
+		before, _ = prev.userKey()
 	}
 	for i := range rows {
 		row := &rows[i]
-		key, err := row.user()
+		key, err := row.userKey()
 		if err != nil {
 			return err
 		}
 		switch {
-		case row.by > 0:
+		case row.replacedBy > 0:
 		case bytes.Equal(key, before):
-			row.by = last.rev.Main
+			row.replacedBy = prev.rev.Main
 		default:
-			// The replacing version is in the state or in a later slot. If it is in a later slot, the state has an even
-			// newer version, whose revision serves as an upper bound on the replacing revision.
+			// Look up the key's next version in the state. If the replacing version has moved to a later slot, the
+			// lookup finds a newer one. That still gives an upper bound.
 			newest, of = append(newest, mvcc.KeyRevision{Key: key, Rev: row.rev}), append(of, row)
 		}
-		last, before = row, key
+		prev, before = row, key
 	}
 	for _, s := range a.stores {
 		if err := s.Newer(newest); err != nil {
@@ -277,8 +274,8 @@ func (a *Store) findReplacing(last *replacedRow, rows []replacedRow) error {
 		}
 	}
 	for i, row := range of {
-		if row.by = newest[i].Newer; row.by == 0 {
-			row.by = math.MaxInt64
+		if row.replacedBy = newest[i].Newer; row.replacedBy == 0 {
+			row.replacedBy = math.MaxInt64
 		}
 	}
 	return nil
@@ -318,28 +315,28 @@ func (a *Store) latestTimeUpTo(rev int64) (t time.Time, err error) {
 	return t, nil
 }
 
-// sizes is a histogram of the bytes of versions, bucketed by the revision that replaced them. It widens its
-// buckets when their number exceeds mostSizes.
+// sizes is a histogram of version bytes by replacing revision. Its buckets widen when there are more than maxBuckets.
 type sizes struct {
 	of map[int64]int64 // bytes per bucket, keyed by revision >> shift
-	// The field later counts the bytes of the versions whose replacing revision is unknown. The field all counts the
-	// bytes of all versions.
-	later, all int64
-	// last is the greatest known replacing revision.
-	last  int64
-	shift int
+	// unknown counts the bytes of the versions whose replacing revision is not known.
+	unknown int64
+	// total counts the bytes of all versions.
+	total int64
+	// maxRev is the greatest known replacing revision.
+	maxRev int64
+	shift  int
 }
 
-const mostSizes = 1 << 14
+const maxBuckets = 1 << 14
 
 func (s *sizes) add(rev, size int64) {
-	s.all += size
+	s.total += size
 	if rev == math.MaxInt64 {
-		s.later += size
+		s.unknown += size
 		return
 	}
-	s.last = max(s.last, rev)
-	if s.of[rev>>s.shift] += size; len(s.of) <= mostSizes {
+	s.maxRev = max(s.maxRev, rev)
+	if s.of[rev>>s.shift] += size; len(s.of) <= maxBuckets {
 		return
 	}
 	s.shift++
@@ -350,17 +347,16 @@ func (s *sizes) add(rev, size int64) {
 	s.of = coarse
 }
 
-// upTo returns the revision at which to cut: the versions that were replaced up to it make up the given fraction of all
-// bytes. It returns 0 if the versions with a known replacing revision make up less than that fraction, or if the cut
-// would leave no bytes.
-func (s *sizes) upTo(part float64) int64 {
-	sum, needed := int64(0), int64(part*float64(s.all))
+// cutRevision returns the revision up to which a cut must delete to free the given fraction of the bytes. It returns 0
+// if no known revision frees enough, or if the cut would delete everything.
+func (s *sizes) cutRevision(fraction float64) int64 {
+	sum, needed := int64(0), int64(fraction*float64(s.total))
 	for _, at := range slices.Sorted(maps.Keys(s.of)) {
-		if sum += s.of[at]; sum == s.all {
+		if sum += s.of[at]; sum == s.total {
 			break
 		}
 		if sum >= needed {
-			return min((at+1)<<s.shift-1, s.last)
+			return min((at+1)<<s.shift-1, s.maxRev)
 		}
 	}
 	return 0

@@ -94,7 +94,7 @@ func TestCutEndsEarly(t *testing.T) {
 		require.False(t, since.IsZero())
 		want := map[string]string{}
 		for _, v := range h.all {
-			if !v.at.After(since) && (v.gone.IsZero() || v.gone.After(since)) && v.value != deleted {
+			if !v.at.After(since) && (v.replacedAt.IsZero() || v.replacedAt.After(since)) && v.value != deleted {
 				want[v.key] = v.value
 			}
 		}
@@ -117,8 +117,8 @@ func TestCutEndsEarly(t *testing.T) {
 	right()
 }
 
-// storm overwrites a few keys n times with random digits, and scrubs the old versions into the history. The
-// time jumps back every 40 writes.
+// storm writes n random values to a few keys, and scrubs the old versions into the history. The clock jumps back every
+// 40 writes.
 func (m *member) storm(n int) {
 	m.t.Helper()
 	for i := range n {
@@ -141,7 +141,7 @@ func TestCutWhereClocksDiffer(t *testing.T) {
 		m.storm(100)
 		require.NoError(t, m.history.Trim(t.Context()))
 		for i := range 7 {
-			m.whole(fmt.Sprintf("/registry/pods/%d", i))
+			m.checkComplete(fmt.Sprintf("/registry/pods/%d", i))
 		}
 	}
 	require.Greater(t, len(m.read(all, time.Time{}, always, false)), 50)
@@ -182,7 +182,7 @@ func TestNoCut(t *testing.T) {
 			used, err := m.history.DiskUsage()
 			require.NoError(t, err)
 			require.Equal(t, name != "nothing", used == 0, "%d bytes", used)
-			m.whole("/registry/pods/1")
+			m.checkComplete("/registry/pods/1")
 		})
 	}
 }
@@ -206,7 +206,7 @@ func TestOnlyOne(t *testing.T) {
 	m.storm(500)
 	m.history.MakeRoom(t.Context())
 	require.NoError(t, m.history.Trim(t.Context()))
-	since, _ := m.whole("/registry/pods/1")
+	since, _ := m.checkComplete("/registry/pods/1")
 	require.True(t, since.IsZero())
 	require.Greater(t, len(m.read(all, time.Time{}, always, false)), 400)
 	require.Equal(t, 1, tables)

@@ -18,8 +18,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// today simulates the writes of a control plane.
-type today struct {
+// workload simulates the writes of a control plane.
+type workload struct {
 	b     *testing.B
 	rng   *rand.Rand
 	clock *clock.Manual
@@ -32,7 +32,7 @@ type today struct {
 	plain    int64
 }
 
-func (d *today) write(key string, change func(*mvcc.Effects)) {
+func (d *workload) write(key string, change func(*mvcc.Effects)) {
 	d.rev++
 	e := mvcc.NewEffects(nil)
 	e.Time(d.clock.Now().UnixMilli())
@@ -49,7 +49,7 @@ func (d *today) write(key string, change func(*mvcc.Effects)) {
 	}
 }
 
-func (d *today) flush() {
+func (d *workload) flush() {
 	if d.batch == nil {
 		return
 	}
@@ -59,7 +59,7 @@ func (d *today) flush() {
 }
 
 // compact frees the replaced versions.
-func (d *today) compact() {
+func (d *workload) compact() {
 	d.write("/registry/configmaps/compacted", func(e *mvcc.Effects) {
 		e.Put(0, []byte("/registry/configmaps/compacted"), mvcc.Head{Create: d.rev, Version: 1}, 0, nil)
 		e.Compact(d.rev)
@@ -69,7 +69,7 @@ func (d *today) compact() {
 }
 
 // put writes an object as kube-apiserver does.
-func (d *today) put(key, kind string, obj interface{ Marshal() ([]byte, error) }) {
+func (d *workload) put(key, kind string, obj interface{ Marshal() ([]byte, error) }) {
 	raw, err := obj.Marshal()
 	require.NoError(d.b, err)
 	u := runtime.Unknown{TypeMeta: runtime.TypeMeta{APIVersion: "v1", Kind: kind}, Raw: raw}
@@ -80,15 +80,15 @@ func (d *today) put(key, kind string, obj interface{ Marshal() ([]byte, error) }
 	d.write(key, func(e *mvcc.Effects) { e.Put(0, []byte(key), mvcc.Head{Create: d.rev, Version: 1}, 0, value) })
 }
 
-func (d *today) delete(key string) {
+func (d *workload) delete(key string) {
 	d.write(key, func(e *mvcc.Effects) { e.Delete(0, []byte(key), 0) })
 }
 
-func (d *today) now() metav1.Time { return metav1.NewTime(d.clock.Now()) }
+func (d *workload) now() metav1.Time { return metav1.NewTime(d.clock.Now()) }
 
-func (d *today) id() string { return fmt.Sprintf("%08x-%016x", d.rng.Uint32(), d.rng.Uint64()) }
+func (d *workload) id() string { return fmt.Sprintf("%08x-%016x", d.rng.Uint32(), d.rng.Uint64()) }
 
-func (d *today) manager(name, sub, fields string) metav1.ManagedFieldsEntry {
+func (d *workload) manager(name, sub, fields string) metav1.ManagedFieldsEntry {
 	now := d.now()
 	return metav1.ManagedFieldsEntry{
 		Manager: name, Operation: metav1.ManagedFieldsOperationUpdate, APIVersion: "v1", Time: &now, FieldsType: "FieldsV1",
@@ -104,7 +104,7 @@ const (
 )
 
 // pod returns a new pod of a deployment.
-func (d *today) pod(namespace, app, hash string) *corev1.Pod {
+func (d *workload) pod(namespace, app, hash string) *corev1.Pod {
 	p := &corev1.Pod{}
 	p.Name, p.Namespace, p.GenerateName = fmt.Sprintf("%s-%s-%05x", app, hash, d.rng.IntN(1<<20)), namespace, app+"-"+hash+"-"
 	p.UID, p.CreationTimestamp, p.Labels = types.UID(d.id()), d.now(), map[string]string{"app": app, "pod-template-hash": hash}
@@ -127,7 +127,7 @@ func (d *today) pod(namespace, app, hash string) *corev1.Pod {
 }
 
 // replace replaces a pod with a new one, and writes each state that the two pods go through.
-func (d *today) replace(old, p *corev1.Pod) {
+func (d *workload) replace(old, p *corev1.Pod) {
 	key := func(p *corev1.Pod) string { return "/registry/pods/" + p.Namespace + "/" + p.Name }
 	d.put(key(p), "Pod", p)
 	p.Spec.NodeName = fmt.Sprintf("node-%d", d.rng.IntN(100))
@@ -172,7 +172,7 @@ func BenchmarkDay(b *testing.B) {
 		a, err := history.Open(cfg)
 		require.NoError(b, err)
 		a.Keep(mvcc.CoreGroup, store)
-		d := &today{b: b, rng: rand.New(rand.NewPCG(1, 2)), clock: now, store: store, rev: 1}
+		d := &workload{b: b, rng: rand.New(rand.NewPCG(1, 2)), clock: now, store: store, rev: 1}
 		pods := make([][]*corev1.Pod, deployments)
 		images := make([]corev1.ContainerImage, 50)
 		for i := range images {

@@ -15,8 +15,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// checkCovered checks that the history has every version that was replaced by a revision in one of the intervals that
-// Store.Covered returns. It returns the number of other replaced versions that are missing.
+// checkCovered checks that no version is missing in the intervals that Store.Covered reports. It returns the number of
+// versions that are missing outside those intervals.
 func (m *member) checkCovered() (missing int) {
 	m.t.Helper()
 	there := m.read(all, time.Time{}, always, true)
@@ -57,8 +57,8 @@ func TestBegunLater(t *testing.T) {
 	require.Len(t, m.history.Covered(mvcc.CoreGroup), 1)
 }
 
-// TestPartFails makes the history lose one part of a revision that is scrubbed in several parts. The later
-// parts must not mark the revision as covered.
+// TestPartFails scrubs one revision in several parts, and the history fails to keep one part. The later parts must not
+// mark the revision as covered.
 func TestPartFails(t *testing.T) {
 	h := newTimeline(1)
 	m := newMember(t, h, nil)
@@ -126,11 +126,11 @@ func TestClocksDiffer(t *testing.T) {
 		// Each version is found by a read that starts just before it was replaced.
 		for _, v := range h.all[:len(h.all)-1] {
 			found := false
-			require.NoError(t, m.history.ReadSince(t.Context(), all, v.gone.Add(-time.Second), func(r *mvcc.Version) error {
+			require.NoError(t, m.history.ReadSince(t.Context(), all, v.replacedAt.Add(-time.Second), func(r *mvcc.Version) error {
 				found = found || r.Rev == v.rev
 				return nil
 			}))
-			require.True(t, found, "%s, replaced at %s", v, v.gone)
+			require.True(t, found, "%s, replaced at %s", v, v.replacedAt)
 		}
 	})
 }
@@ -150,16 +150,16 @@ func TestLimitsChange(t *testing.T) {
 		m.open()
 		m.apply()
 		for range 2 {
-			for key := range kept {
+			for key := range retentions {
 				if l, own := limits[strings.Split(key, "/")[2]]; !own || l != (history.Limits{}) {
-					m.whole(key)
+					m.checkComplete(key)
 				}
 			}
-			m.live(30)
+			m.simulate(30)
 			require.NoError(t, m.history.Trim(t.Context()))
 		}
 		if i == 2 {
-			m.have("/registry/pods/a", 3*day)
+			m.checkAge("/registry/pods/a", 3*day)
 		}
 	}
 }

@@ -22,19 +22,22 @@ type keeper struct {
 	group mvcc.GroupID
 	store *mvcc.Store
 
-	// The scrub deletes the versions that were replaced at the revisions in (from, to]. The field covered lists the
-	// revisions for which earlier scrubs have already copied the replaced versions to the history.
+	// The scrub deletes the versions that were replaced at the revisions in (from, to].
 	from, to int64
-	covered  []Interval
+	// covered lists the revisions that earlier scrubs have already copied to the history.
+	covered []Interval
 	// err is the first error of this scrub. Once it is set, no more versions are kept.
 	err error
-	// missing is the last revision whose replaced versions may have been deleted without a copy in the history.
-	missing int64
-	// slot is the slot of the current batch. The field next is the lowest slot that a later batch may use. The field
-	// now is the slot in which the scrub began.
-	slot, next, now slot
-	run             runWriter
-	piece           int
+	// lastMissing is the last revision whose replaced versions may have been deleted without a copy in the history.
+	lastMissing int64
+	// slot is the slot of the current batch.
+	slot slot
+	// minNextSlot is the lowest slot that a later batch may use.
+	minNextSlot slot
+	// nowSlot is the slot of the clock's time when the scrub began.
+	nowSlot slot
+	run     runWriter
+	piece   int
 }
 
 // Begin implements mvcc.Keeper.
@@ -46,9 +49,8 @@ func (k *keeper) Begin(from, to int64) {
 	}
 	*k = keeper{
 		a: a, group: k.group, store: k.store, from: from, to: to, covered: a.Covered(k.group), err: a.checkSpace(),
-		// An earlier scrub may already have deleted versions that were replaced after this round's first revision,
-		// possibly while the history was off.
-		missing: max(k.missing, k.store.Scrubbed()), now: slotOf(a.cfg.Clock.Now()),
+		// An earlier scrub may already have deleted some versions of this round, possibly while the history was off.
+		lastMissing: max(k.lastMissing, k.store.Scrubbed()), nowSlot: slotOf(a.cfg.Clock.Now()),
 	}
 	k.run = newRunWriter(a)
 }
@@ -63,8 +65,8 @@ func (k *keeper) Most() int64 { return min(k.a.MaxBytes()/4, maxScrubBytes) }
 // momentsPerRead is the number of recorded times to read at once.
 const momentsPerRead = 1 << 10
 
-// BatchEnd implements mvcc.Keeper. A batch never spans two slots, because a scrub passes a batch in key order, and the
-// history sorts by slot first.
+// BatchEnd implements mvcc.Keeper. It ends a batch at the end of a slot. The history sorts by slot and then by key, so
+// a batch in key order must stay within one slot.
 func (k *keeper) BatchEnd(rev int64) (last int64) {
 	last = math.MaxInt64
 	for from := rev; k.err == nil; {
@@ -77,11 +79,11 @@ func (k *keeper) BatchEnd(rev int64) (last int64) {
 			break
 		}
 		if from == rev {
-			k.slot = max(k.next, k.slotOf(all[0]))
+			k.slot = max(k.minNextSlot, k.slotOf(all[0]))
 		}
 		for _, m := range all {
 			if s := k.slotOf(m); m.Revision > rev && s > k.slot {
-				k.next = s
+				k.minNextSlot = s
 				return m.Revision - 1
 			}
 		}
@@ -93,12 +95,12 @@ func (k *keeper) BatchEnd(rev int64) (last int64) {
 }
 
 // slotOf returns the slot of a moment, or the current slot if the moment is in the future.
-func (k *keeper) slotOf(m mvcc.Moment) slot { return min(slotOf(m.Time), k.now) }
+func (k *keeper) slotOf(m mvcc.Moment) slot { return min(slotOf(m.Time), k.nowSlot) }
 
 // Wants implements mvcc.Keeper.
 func (k *keeper) Wants(key []byte, by int64) bool {
 	// Skip revisions that the history already covers. A scrub passes them again after a crash.
-	return k.err == nil && k.a.classes.keeps(k.a.classes.near(key, &k.piece), key) && !contains(k.covered, by)
+	return k.err == nil && k.a.classes.keeps(k.a.classes.classOf(key, &k.piece), key) && !contains(k.covered, by)
 }
 
 // Keep implements mvcc.Keeper.
@@ -113,7 +115,7 @@ func (k *keeper) Kept(to int64) {
 	a := k.a
 	defer func() { k.run = runWriter{} }()
 	k.err = errors.Join(k.err, k.run.close())
-	i := Interval{From: max(k.from, k.missing), Since: a.cfg.Clock.Now()}
+	i := Interval{From: max(k.from, k.lastMissing), Since: a.cfg.Clock.Now()}
 	i.To = max(i.From, to)
 	if k.err == nil {
 		var m mvcc.Moment
@@ -128,7 +130,7 @@ func (k *keeper) Kept(to int64) {
 	if k.err == nil {
 		return
 	}
-	k.missing = max(k.missing, k.to)
+	k.lastMissing = max(k.lastMissing, k.to)
 	if errors.Is(k.err, errNoTimes) {
 		// The cluster has, or recently had, a member that runs an older release, so no times were recorded.
 		a.cfg.Logger.Info("the history skips this compaction, because the cluster does not record revision times yet",

@@ -45,9 +45,9 @@ type classes struct {
 	pieces []piece
 }
 
-// most returns the limit on the total size on disk. That is the common limit or, if the common limit is 0,
-// the sum of the per-resource limits.
-func (c *classes) most() (n int64) {
+// maxBytes returns the limit on the total size on disk. If the common limit is 0, it returns the sum of the
+// per-resource limits.
+func (c *classes) maxBytes() (n int64) {
 	if n = c.all[0].MaxBytes; n > 0 {
 		return n
 	}
@@ -70,11 +70,11 @@ func newClasses(prefix route.Prefix, common Limits, own map[string]Limits) *clas
 	}
 	root := strings.TrimSuffix(string(prefix), "/") + "/"
 	other := c.byName[Other] // class 0, unless Other has its own limits
-	c.pieces = []piece{{"", other}, {root, 0}, {upTo(root), other}}
+	c.pieces = []piece{{"", other}, {root, 0}, {prefixEnd(root), other}}
 	for name, i := range c.byName {
 		if name != Other {
 			start := root + name + "/"
-			c.pieces = append(c.pieces, piece{start, i}, piece{upTo(start), 0})
+			c.pieces = append(c.pieces, piece{start, i}, piece{prefixEnd(start), 0})
 		}
 	}
 	slices.SortStableFunc(c.pieces, func(a, b piece) int { return cmp.Compare(a.start, b.start) })
@@ -92,8 +92,8 @@ func newClasses(prefix route.Prefix, common Limits, own map[string]Limits) *clas
 	return c
 }
 
-// upTo returns the end of the range of keys that begin with path. path ends with a slash.
-func upTo(path string) string { return path[:len(path)-1] + string(rune('/'+1)) }
+// prefixEnd returns the end of the range of keys that begin with path, which must end with a slash.
+func prefixEnd(path string) string { return path[:len(path)-1] + string(rune('/'+1)) }
 
 // resource returns the name of the resource that a key belongs to.
 func (c *classes) resource(key []byte) []byte {
@@ -104,13 +104,13 @@ func (c *classes) resource(key []byte) []byte {
 	return name
 }
 
-// near returns the class of a key. It is fast for consecutive keys, because *last caches the index of the
-// previous key's piece.
-func (c *classes) near(key []byte, last *int) int {
-	if string(key) < c.pieces[*last].start || *last+1 < len(c.pieces) && string(key) >= c.pieces[*last+1].start {
-		*last = c.pieceOf(key)
+// classOf returns the class of a key. *hint caches the index of the previous key's piece, which makes consecutive keys
+// fast.
+func (c *classes) classOf(key []byte, hint *int) int {
+	if string(key) < c.pieces[*hint].start || *hint+1 < len(c.pieces) && string(key) >= c.pieces[*hint+1].start {
+		*hint = c.pieceOf(key)
 	}
-	return c.pieces[*last].class
+	return c.pieces[*hint].class
 }
 
 // keeps reports whether the history keeps the versions of key, which belongs to the given class.
@@ -135,11 +135,11 @@ func (c *classes) touches(resource string, span mvcc.Span) bool {
 		return true
 	}
 	start := strings.TrimSuffix(string(c.prefix), "/") + "/" + resource + "/"
-	return string(span.Key) < upTo(start) && (span.End == nil || string(span.End) > start)
+	return string(span.Key) < prefixEnd(start) && (span.End == nil || string(span.End) > start)
 }
 
-// in returns the classes of the keys in a span.
-func (c *classes) in(span mvcc.Span) []int {
+// inSpan returns the classes of the keys in a span.
+func (c *classes) inSpan(span mvcc.Span) []int {
 	var in []int
 	for i := c.pieceOf(span.Key); i < len(c.pieces); i++ {
 		p := c.pieces[i]

@@ -14,9 +14,8 @@ import (
 // Latest is a time after all real times.
 var Latest = time.UnixMilli(int64(1<<32-2) * slotSpan.Milliseconds())
 
-// Since returns the time from which the history of span is complete: no later version of a key in span was deleted
-// because of the age and size limits. It returns the zero time if no version was ever deleted because of those limits.
-// ok is false if some keys in span have no history.
+// Since returns the time from which the age and size limits have deleted no version in span. The time is zero if they
+// have never deleted one. ok is false if some keys in span have no history.
 func (a *Store) Since(span mvcc.Span) (since time.Time, ok bool) {
 	now := a.cfg.Clock.Now()
 	later := func(forgotten time.Time, l Limits) {
@@ -33,7 +32,7 @@ func (a *Store) Since(span mvcc.Span) (since time.Time, ok bool) {
 	ok = true
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	for _, i := range a.classes.in(span) {
+	for _, i := range a.classes.inSpan(span) {
 		c := a.classes.all[i]
 		if !c.keeps() {
 			ok = false
@@ -79,19 +78,20 @@ func (a *Store) ShortestRetention() time.Duration {
 // ErrNextSlot can be returned by Read's callback to skip the rest of a slot.
 var ErrNextSlot = errors.New("history: skip to the next slot")
 
-// Read calls fn for the versions of the keys in span that were replaced in the period [from, to]. It reads
-// whole slots, so it may also pass versions just outside that period. The order is by slot, then by key, then
-// newest first. A version may be passed twice. fn must not retain its argument.
+// Read calls fn for each version in span that was replaced in the period [from, to]. fn must not retain its argument.
+//
+// Versions arrive by slot, then by key, then newest first. A version may arrive twice. Read covers whole slots, so it
+// may also pass versions just outside the period.
 func (a *Store) Read(ctx context.Context, span mvcc.Span, from, to time.Time, fn func(*mvcc.Version) error) error {
 	return a.do(func() error { return a.read(ctx, span, slotOf(from), slotOf(to), fn) })
 }
 
-// slack is how much earlier than requested ReadSince starts reading. It is needed because a sequencer with a
-// slow clock puts versions into earlier slots.
+// slack is the extra time that ReadSince looks back. A sequencer with a slow clock puts versions into slots that are
+// too early.
 const slack = time.Hour + slotSpan
 
-// ReadSince is like Read for all replaced versions that were current at or after the given time. It may also pass some
-// older versions. If the time is zero, it reads the whole history.
+// ReadSince is like Read, but passes every replaced version that was current at or after the given time. It may also
+// pass older versions. The zero time selects the whole history.
 func (a *Store) ReadSince(ctx context.Context, span mvcc.Span, since time.Time, fn func(*mvcc.Version) error) error {
 	if !since.IsZero() {
 		since = since.Add(-slack)

@@ -18,16 +18,17 @@ type run struct {
 	usage map[usageKey]*Usage
 }
 
-// runWriter writes a run to tables that do not overlap. Each table holds versions of only one slot and one
-// class, so its whole file can be deleted when they expire.
+// runWriter writes a run as non-overlapping tables. Each table holds only one slot and one class, so expiry can delete
+// whole files.
 type runWriter struct {
 	a *Store
 	run
 	table *engine.TableWriter // nil if none is open
-	// class, piece and resource describe the last version added. used points to the usage of that resource.
+	// class, piece and resource describe the last version added.
 	class, piece int
 	resource     []byte
-	used         *Usage
+	// resourceUsage points to the usage counters of that version's resource.
+	resourceUsage *Usage
 	// unchecked counts the bytes written since the last check of the disk space.
 	unchecked int
 	key       []byte // scratch
@@ -70,7 +71,7 @@ func (w *runWriter) add(s slot, key []byte, rev mvcc.Revision, record []byte) er
 		}
 	}
 	isNew := len(w.slots) == 0 || w.slots[len(w.slots)-1] != s
-	if class := w.a.classes.near(key, &w.piece); w.table == nil || class != w.class || isNew {
+	if class := w.a.classes.classOf(key, &w.piece); w.table == nil || class != w.class || isNew {
 		w.class = class
 		if err := w.next(); err != nil {
 			return err
@@ -82,13 +83,13 @@ func (w *runWriter) add(s slot, key []byte, rev mvcc.Revision, record []byte) er
 	if of := w.a.classes.resource(key); isNew || !bytes.Equal(of, w.resource) {
 		w.resource = append(w.resource[:0], of...)
 		at := usageKey{s, string(of)}
-		if w.used = w.usage[at]; w.used == nil {
-			w.used = new(Usage)
-			w.usage[at] = w.used
+		if w.resourceUsage = w.usage[at]; w.resourceUsage == nil {
+			w.resourceUsage = new(Usage)
+			w.usage[at] = w.resourceUsage
 		}
 	}
-	w.used.Versions++
-	w.used.Bytes += int64(len(key) + len(record))
+	w.resourceUsage.Versions++
+	w.resourceUsage.Bytes += int64(len(key) + len(record))
 	w.key = engine.AppendVersion(append(s.table(w.key[:0], tableVersions), key...), rev.Main, rev.Sub)
 	return w.table.Set(w.key, record)
 }

@@ -24,14 +24,15 @@ type Config struct {
 	FS engine.FS
 	// Prefix is kube-apiserver's --etcd-prefix.
 	Prefix route.Prefix
-	// Limits holds the common limits. The map Resources overrides them for individual resources. Its key is the
-	// resource's path below Prefix (route.PathOf).
-	Limits    Limits
+	// Limits holds the common limits.
+	Limits Limits
+	// Resources overrides Limits for individual resources. It is keyed by the resource's path below Prefix
+	// (route.PathOf).
 	Resources map[string]Limits
 	Clock     clock.Clock
 	Logger    *slog.Logger
-	// Closed returns the revision up to which the state is complete. After a crash the state is behind the history
-	// until the member has replayed its log. Closed may be nil if the state can never be behind the history.
+	// Closed returns the revision up to which the member's state is complete. After a crash, the state lags behind the
+	// history until the log is replayed. Closed may be nil if the state never lags.
 	Closed func() int64
 }
 
@@ -82,9 +83,12 @@ type Store struct {
 	// present lists the slots that may have versions, in order. It is copied on write.
 	present []slot
 
-	// Versions and Bytes count the versions and bytes added since Open. Lost counts the scrubs whose versions
-	// could not be kept. Slots counts the deletions of a slot or of a part of one.
-	Versions, Bytes, Lost, Slots atomic.Int64
+	// Versions and Bytes count the versions and bytes added since Open.
+	Versions, Bytes atomic.Int64
+	// Lost counts the scrubs whose versions could not be kept.
+	Lost atomic.Int64
+	// Slots counts the whole and partial deletions of slots.
+	Slots atomic.Int64
 	// tables is the number of the last table file written.
 	tables atomic.Int64
 }
@@ -211,8 +215,8 @@ func (a *Store) tryTrim(ctx context.Context) bool {
 	return true
 }
 
-// MakeRoom deletes the oldest versions if the history exceeds its size limit. Scrubs call it between their
-// steps, so that even fast scrubs cannot take the history far beyond the limit.
+// MakeRoom deletes the oldest versions if the history exceeds its size limit. Scrubs call it between steps, so that the
+// history never grows far beyond the limit.
 func (a *Store) MakeRoom(ctx context.Context) {
 	if !a.grown.Swap(false) {
 		return
@@ -267,7 +271,7 @@ func (a *Store) DiskUsage() (n uint64, err error) {
 }
 
 // MaxBytes returns the limit on the history's size on disk.
-func (a *Store) MaxBytes() int64 { return a.classes.most() }
+func (a *Store) MaxBytes() int64 { return a.classes.maxBytes() }
 
 func (a *Store) diskUsage() (uint64, error) {
 	return a.db.EstimateDiskUsage(engine.AppendPrefix([]byte{tableVersions}), engine.AppendPrefix([]byte{tableVersions + 1}))

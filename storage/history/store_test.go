@@ -30,8 +30,8 @@ type version struct {
 	at    time.Time
 	key   string
 	value string
-	// gone is the time at which the version was replaced.
-	gone time.Time
+	// replacedAt is the time at which the version was replaced.
+	replacedAt time.Time
 }
 
 const deleted = "deleted"
@@ -75,7 +75,7 @@ func (h *timeline) writeValue(after time.Duration, value func() string, keys ...
 		before := h.now[key]
 		v := &version{rev: mvcc.Revision{Main: h.rev, Sub: int64(sub)}, at: h.time, key: key}
 		if before != nil {
-			before.gone = h.time
+			before.replacedAt = h.time
 		}
 		if before != nil && before.value != deleted && h.rng.IntN(4) == 0 {
 			v.value = deleted
@@ -190,8 +190,8 @@ func (m *member) crashed() *engine.MemFS {
 	return m.fs.CrashClone(engine.CrashCloneCfg{UnsyncedDataPercent: m.h.rng.IntN(101), RNG: m.h.rng})
 }
 
-// read returns the history's versions in revision order. If state is true, it includes the versions in the state.
-func (m *member) read(span mvcc.Span, from, to time.Time, state bool) (all []string) {
+// read returns the history's versions in revision order. If withState is set, it adds the state's versions.
+func (m *member) read(span mvcc.Span, from, to time.Time, withState bool) (all []string) {
 	m.t.Helper()
 	found := map[mvcc.Revision]string{}
 	add := func(v *mvcc.Version) error {
@@ -206,7 +206,7 @@ func (m *member) read(span mvcc.Span, from, to time.Time, state bool) (all []str
 		return nil
 	}
 	require.NoError(m.t, m.history.Read(m.t.Context(), span, from, to, add))
-	if state {
+	if withState {
 		for key := range m.h.now {
 			if span.Contains([]byte(key)) && !strings.Contains(key, "/events/") {
 				require.NoError(m.t, m.store.History(m.t.Context(), []byte(key), add))
@@ -221,10 +221,10 @@ func (m *member) read(span mvcc.Span, from, to time.Time, state bool) (all []str
 	return all
 }
 
-// want returns the versions for which fits returns true.
-func (h *timeline) want(fits func(*version) bool) (all []string) {
+// want returns the versions that match filter.
+func (h *timeline) want(filter func(*version) bool) (all []string) {
 	for _, v := range h.all {
-		if fits(v) {
+		if filter(v) {
 			all = append(all, v.String())
 		}
 	}
@@ -346,8 +346,8 @@ func newRetaining(t *testing.T) *retaining {
 	})}
 }
 
-// live simulates the given number of hours of writes and compactions.
-func (m *retaining) live(hours int) {
+// simulate runs the given number of hours of writes and compactions.
+func (m *retaining) simulate(hours int) {
 	m.t.Helper()
 	h := m.h
 	for i := range hours * 4 {
@@ -364,25 +364,25 @@ func (m *retaining) live(hours int) {
 	m.scrub(1000, nil)
 }
 
-// whole checks that the history of a key is complete from the time that Since returns.
-func (m *member) whole(key string) (since time.Time, got []string) {
+// checkComplete checks that the history of a key is complete from the time that Since returns.
+func (m *member) checkComplete(key string) (since time.Time, got []string) {
 	m.t.Helper()
 	since, ok := m.history.Since(mvcc.SpanOf([]byte(key), nil))
 	require.True(m.t, ok)
 	got = m.read(mvcc.SpanOf([]byte(key), nil), time.Time{}, always, true)
 	for _, v := range m.h.want(func(v *version) bool {
 		// An old tombstone may be missing, because the next version implies the deletion.
-		return v.key == key && (v.gone.IsZero() || v.gone.After(since)) && (v.value != deleted || v.at.After(since))
+		return v.key == key && (v.replacedAt.IsZero() || v.replacedAt.After(since)) && (v.value != deleted || v.at.After(since))
 	}) {
 		require.Contains(m.t, got, v)
 	}
 	return since, got
 }
 
-// have checks that a key's history begins the given duration ago, and is complete since then.
-func (m *retaining) have(key string, ago time.Duration) {
+// checkAge checks that a key's history begins the given duration ago, and is complete since then.
+func (m *retaining) checkAge(key string, ago time.Duration) {
 	m.t.Helper()
-	since, got := m.whole(key)
+	since, got := m.checkComplete(key)
 	if first := m.h.time.Add(-ago); first.After(m.start) {
 		require.False(m.t, since.After(first), "%v %v", since, first)
 		require.Less(m.t, first.Sub(since), 30*time.Minute)
@@ -390,30 +390,30 @@ func (m *retaining) have(key string, ago time.Duration) {
 		require.True(m.t, since.IsZero())
 	}
 	for _, v := range m.h.want(func(v *version) bool {
-		return v.key == key && !v.gone.IsZero() && v.gone.Before(m.h.time.Add(-ago-11*time.Minute))
+		return v.key == key && !v.replacedAt.IsZero() && v.replacedAt.Before(m.h.time.Add(-ago-11*time.Minute))
 	}) {
 		require.NotContains(m.t, got, v)
 	}
 }
 
-// kept maps each key that retaining.live writes to the key's retention.
-var kept = map[string]time.Duration{
+// retentions maps each key that retaining.simulate writes to the key's retention.
+var retentions = map[string]time.Duration{
 	"/registry/pods/a": 2 * time.Hour, "/registry/secrets/a": 3 * day, "/registry/nodes/a": day,
 	"/registry/nodes/slow": day, "/registry/pods/slow": 2 * time.Hour, "/registry/secretsx/a": day,
 }
 
 func (m *retaining) check() {
 	m.t.Helper()
-	for key, ago := range kept {
-		m.have(key, ago)
+	for key, ago := range retentions {
+		m.checkAge(key, ago)
 	}
 }
 
-// TestRetentionKilled kills a member before each file operation of a trim. The history must be complete from
-// the time that Since returns, and the next trim must finish the deletion.
+// TestRetentionKilled kills a member before each file operation of a trim. After each crash, Store.Since must still be
+// correct, and the next trim must finish the deletion.
 func TestRetentionKilled(t *testing.T) {
 	m := newRetaining(t)
-	m.live(8)
+	m.simulate(8)
 	require.NoError(t, m.state.Flush()) // Flush, or the restart would replay the whole log.
 	before := m.fs.CrashClone(engine.CrashCloneCfg{UnsyncedDataPercent: 100, RNG: m.h.rng})
 	kills := 0
@@ -441,8 +441,8 @@ func TestRetentionKilled(t *testing.T) {
 		}
 		kills++
 		m.crash(left.Load())
-		for key := range kept {
-			m.whole(key)
+		for key := range retentions {
+			m.checkComplete(key)
 		}
 		m.scrub(1000, nil)
 		require.NoError(t, m.history.Trim(t.Context()))
@@ -455,9 +455,9 @@ func TestRetentionKilled(t *testing.T) {
 // keys.
 func TestRetention(t *testing.T) {
 	m := newRetaining(t)
-	check, have := m.check, m.have
+	check, have := m.check, m.checkAge
 	round := func(hours int) {
-		m.live(hours)
+		m.simulate(hours)
 		require.NoError(t, m.history.Trim(t.Context()))
 	}
 	round(1)
@@ -545,12 +545,12 @@ func (h *timeline) randomDigits(n int) string {
 	return b.String()
 }
 
-// TestStorm writes more data within one slot (ten minutes of history) than the size limit allows. It tests both the
-// common limit and a resource's own limit. The newest versions that fit must stay, and Since must return the time from
-// which the history is complete.
+// TestStorm exceeds the size limit within a single ten-minute slot. The newest versions must stay, and Store.Since must
+// be correct.
 func TestStorm(t *testing.T) {
 	const most = 400 << 10
 	for name, keys := range map[string]int{"few objects": 3, "many objects": 1000} {
+		// Test both the common limit and a resource's own limit.
 		for _, own := range []bool{false, true} {
 			t.Run(fmt.Sprintf("%s/own=%t", name, own), func(t *testing.T) {
 				h := newTimeline(4)
@@ -585,7 +585,7 @@ func TestStorm(t *testing.T) {
 						got[v] = true
 					}
 					for _, v := range h.want(func(v *version) bool {
-						return strings.HasPrefix(v.key, "/registry/pods/") && (v.gone.IsZero() || v.gone.After(since)) && (v.value != deleted || v.at.After(since))
+						return strings.HasPrefix(v.key, "/registry/pods/") && (v.replacedAt.IsZero() || v.replacedAt.After(since)) && (v.value != deleted || v.at.After(since))
 					}) {
 						require.True(t, got[v], v)
 					}
@@ -606,14 +606,14 @@ func TestStorm(t *testing.T) {
 				require.LessOrEqual(t, disk, uint64(most)+4<<10)
 				require.Less(t, usage["pods"].Bytes, int64(3*most))
 				m.crash(m.crashed())
-				m.whole("/registry/pods/1")
+				m.checkComplete("/registry/pods/1")
 			})
 		}
 	}
 }
 
-// TestMakeRoom runs one scrub that passes far more data to the history than the history's size limit allows. The disk
-// usage must stay near the limit.
+// TestMakeRoom checks that disk usage stays near the size limit, even during one scrub that is far larger than the
+// limit.
 func TestMakeRoom(t *testing.T) {
 	const most = 400 << 10
 	h := newTimeline(5)
@@ -634,7 +634,7 @@ func TestMakeRoom(t *testing.T) {
 	require.Greater(t, largest, uint64(most))
 	require.Less(t, largest, uint64(most+most/2))
 	require.Greater(t, len(m.read(all, time.Time{}, always, false)), 100)
-	m.whole("/registry/pods/1")
+	m.checkComplete("/registry/pods/1")
 }
 
 // TestFailure makes all writes fail from some point on. Scrubs must continue, and the history must report its
@@ -684,8 +684,8 @@ func TestFailure(t *testing.T) {
 	}
 }
 
-// TestTimeless checks that the history keeps nothing, and counts no loss, while revisions have no times. It
-// must start to keep versions once times are recorded.
+// TestTimeless checks that the history skips revisions that have no recorded time, and does not count them as lost.
+// Later revisions with times must be kept.
 func TestTimeless(t *testing.T) {
 	h := newTimeline(1)
 	m := newMember(t, h, nil)

@@ -11,12 +11,13 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// A 'd' row holds the time up to which versions of a class may be missing. The time is 0 if no version is
-// missing, and Latest while the class has no history. A resource keeps its row when its own limits are removed,
-// in case they are set again.
+// A 'd' row holds the time up to which versions of a class may be missing. The time is 0 if no version is missing, and
+// Latest while the class has no history.
+//
+// The row stays when a resource's own limits are removed, because the operator may set them again.
 
-// retentionMargin is how long a slot is kept past its retention. It is needed because the times of revisions
-// are exact only to a second, and the clocks of sequencers differ.
+// retentionMargin is how long a slot is kept past its retention. It allows for clock skew between sequencers, and for
+// the one-second precision of revision times.
 const retentionMargin = time.Minute
 
 // readForgotten reads the 'd' rows.
@@ -81,12 +82,12 @@ func (a *Store) changeLimits() error {
 func (a *Store) Trim(ctx context.Context) error {
 	a.trimming.Lock()
 	defer a.trimming.Unlock()
-	for wholly := false; ; {
+	for skipCut := false; ; {
 		var c *cut
 		err := a.do(func() (err error) {
 			a.writing.Lock()
 			defer a.writing.Unlock()
-			if c, err = a.trim(ctx, wholly); err == nil {
+			if c, err = a.trim(ctx, skipCut); err == nil {
 				err = a.refreshSlots()
 			}
 			return err
@@ -97,7 +98,7 @@ func (a *Store) Trim(ctx context.Context) error {
 				a.cfg.Logger.Warn("cannot read a part of the history; deleting the whole time slot that contains it", "from", c.slot.begin(), "error", err)
 				err = nil
 			}
-			wholly = !ok
+			skipCut = !ok
 		}
 		if err != nil {
 			return fmt.Errorf("history: cannot delete the oldest versions: %w", err)
@@ -108,37 +109,37 @@ func (a *Store) Trim(ctx context.Context) error {
 	}
 }
 
-// trim deletes whole slots. When it reaches a slot that should be deleted only in part, it stops and returns
-// a cut for that slot. If wholly is set, it deletes the whole slot instead.
-func (a *Store) trim(ctx context.Context, wholly bool) (*cut, error) {
+// trim deletes whole slots. It stops at a slot that needs only a partial deletion, and returns that cut. If skipCut is
+// set, the first such slot is deleted whole.
+func (a *Store) trim(ctx context.Context, skipCut bool) (*cut, error) {
 	slots, err := a.slots()
 	if err != nil || len(slots) == 0 {
 		return nil, err
 	}
 	now := a.cfg.Clock.Now()
-	// until[i] is the first slot to keep for class i.
-	until := make([]slot, len(a.classes.all))
+	// firstKept[i] is the first slot to keep for class i.
+	firstKept := make([]slot, len(a.classes.all))
 	for i, c := range a.classes.all {
-		until[i] = slots[len(slots)-1] + 1 // By default, keep no slot.
+		firstKept[i] = slots[len(slots)-1] + 1 // By default, keep no slot.
 		if c.keeps() {
-			until[i] = min(until[i], slotOf(now.Add(-c.Retention-retentionMargin)))
+			firstKept[i] = min(firstKept[i], slotOf(now.Add(-c.Retention-retentionMargin)))
 		}
 	}
 	var next *cut
 	for i, c := range a.classes.all {
 		if i > 0 && c.keeps() && next == nil {
-			if next, err = a.shorten(slots, until, i, c.MaxBytes); err != nil {
+			if next, err = a.shorten(slots, firstKept, i, c.MaxBytes); err != nil {
 				return nil, err
 			}
-			if next != nil && wholly {
-				until[i], next, wholly = next.slot+1, nil, false
+			if next != nil && skipCut {
+				firstKept[i], next, skipCut = next.slot+1, nil, false
 			}
 		}
 	}
-	if err := a.forget(ctx, slots, until); err != nil || next != nil {
+	if err := a.forget(ctx, slots, firstKept); err != nil || next != nil {
 		return next, err
 	}
-	return a.trimAll(ctx, slots, until, wholly)
+	return a.trimAll(ctx, slots, firstKept, skipCut)
 }
 
 // refreshSlots refreshes a.present from the database.
@@ -169,11 +170,11 @@ func (a *Store) slots() (all []slot, err error) {
 	return all, errors.Join(it.Error(), it.Close())
 }
 
-// shorten advances until[class], the first slot to keep, so that the class fits its size limit. The parameter most is
-// that limit, in bytes. If a slot must be deleted in part, shorten returns a cut for that slot.
-func (a *Store) shorten(slots []slot, until []slot, class int, most int64) (*cut, error) {
-	left := most
-	for i := len(slots) - 1; i >= 0 && slots[i] >= until[class]; i-- {
+// shorten advances firstKept[class] until the class fits in maxBytes. It returns a cut if a slot must be deleted in
+// part.
+func (a *Store) shorten(slots []slot, firstKept []slot, class int, maxBytes int64) (*cut, error) {
+	left := maxBytes
+	for i := len(slots) - 1; i >= 0 && slots[i] >= firstKept[class]; i-- {
 		n := int64(0)
 		for at, p := range a.classes.pieces {
 			if p.class != class {
@@ -186,11 +187,11 @@ func (a *Store) shorten(slots []slot, until []slot, class int, most int64) (*cut
 			n += int64(piece)
 		}
 		if n > left {
-			if keep := left - (most - afterCut(most)); isLarge(n, most) && keep > 0 {
-				until[class] = slots[i]
+			if keep := left - (maxBytes - cutTarget(maxBytes)); isLarge(n, maxBytes) && keep > 0 {
+				firstKept[class] = slots[i]
 				return &cut{slots[i], class, keep}, nil
 			}
-			until[class] = slots[i] + 1
+			firstKept[class] = slots[i] + 1
 			return nil, nil
 		}
 		left -= n
@@ -208,8 +209,8 @@ func (a *Store) pieceBounds(s slot, piece int) (lower, upper []byte) {
 	return lower, upper
 }
 
-// forget deletes each class's versions in the slots before until[class].
-func (a *Store) forget(ctx context.Context, slots, until []slot) error {
+// forget deletes each class's versions in the slots before firstKept[class].
+func (a *Store) forget(ctx context.Context, slots, firstKept []slot) error {
 	for _, s := range slots {
 		if err := ctx.Err(); err != nil {
 			return err
@@ -217,7 +218,7 @@ func (a *Store) forget(ctx context.Context, slots, until []slot) error {
 		// Adjacent expired pieces are deleted as one span.
 		for from := 0; from < len(a.classes.pieces); from++ {
 			to := from
-			for to < len(a.classes.pieces) && s < until[a.classes.pieces[to].class] {
+			for to < len(a.classes.pieces) && s < firstKept[a.classes.pieces[to].class] {
 				to++
 			}
 			if to == from {
@@ -225,7 +226,7 @@ func (a *Store) forget(ctx context.Context, slots, until []slot) error {
 			}
 			lower, _ := a.pieceBounds(s, from)
 			_, upper := a.pieceBounds(s, to-1)
-			if err := a.excise(ctx, s, until, lower, upper); err != nil {
+			if err := a.excise(ctx, s, firstKept, lower, upper); err != nil {
 				return err
 			}
 			from = to
@@ -236,7 +237,7 @@ func (a *Store) forget(ctx context.Context, slots, until []slot) error {
 
 // excise deletes a slot's versions in [lower, upper), if there are any. It first records that they may be
 // missing.
-func (a *Store) excise(ctx context.Context, s slot, until []slot, lower, upper []byte) error {
+func (a *Store) excise(ctx context.Context, s slot, firstKept []slot, lower, upper []byte) error {
 	it, err := a.db.NewIter(&engine.IterOptions{LowerBound: lower, UpperBound: upper})
 	if err != nil {
 		return err
@@ -245,7 +246,7 @@ func (a *Store) excise(ctx context.Context, s slot, until []slot, lower, upper [
 	if err := errors.Join(it.Error(), it.Close()); err != nil || !there {
 		return err
 	}
-	if err := a.note(s, (s + 1).begin(), func(class int) bool { return s < until[class] }, math.MaxInt64); err != nil {
+	if err := a.noteMissing(s, (s + 1).begin(), func(class int) bool { return s < firstKept[class] }, math.MaxInt64); err != nil {
 		return err
 	}
 	a.cfg.Logger.Debug("deleting a part of the history", "from", s.begin())
@@ -254,17 +255,17 @@ func (a *Store) excise(ctx context.Context, s slot, until []slot, lower, upper [
 	return err
 }
 
-// note records that versions before the given time may be missing from each class for which goes(class) is
-// true. It also deletes the usage rows of those classes in slot s, up to revision rev.
+// noteMissing records that the matching classes may lack versions before the given time. It also deletes their usage
+// rows in slot s, up to rev.
 // REQUIRES: a.writing is held.
-func (a *Store) note(s slot, until time.Time, goes func(class int) bool, rev int64) error {
+func (a *Store) noteMissing(s slot, until time.Time, match func(class int) bool, rev int64) error {
 	batch := a.db.NewBatch()
 	defer func() { _ = batch.Close() }()
 	noted := map[string]time.Time{}
 	a.mu.Lock()
 	for name, t := range a.forgotten {
-		// Resources that no longer have limits of their own are in class 0.
-		if goes(a.classes.byName[name]) && t.Before(until) {
+		// A resource that no longer has its own limits maps to index 0, the class with the common limits.
+		if match(a.classes.byName[name]) && t.Before(until) {
 			noted[name] = until
 		}
 	}
@@ -274,7 +275,7 @@ func (a *Store) note(s slot, until time.Time, goes func(class int) bool, rev int
 			return err
 		}
 	}
-	if err := a.forgetUsage(batch, s, goes, rev); err != nil {
+	if err := a.forgetUsage(batch, s, match, rev); err != nil {
 		return err
 	}
 	if err := batch.Commit(engine.Sync); err != nil {
@@ -289,8 +290,8 @@ func (a *Store) note(s slot, until time.Time, goes func(class int) bool, rev int
 	return nil
 }
 
-// forgetUsage deletes the usage rows in slot s, up to revision rev, of each class for which goes(class) is true.
-func (a *Store) forgetUsage(batch *engine.Batch, s slot, goes func(class int) bool, rev int64) error {
+// forgetUsage deletes the usage rows of the matching classes in slot s, up to rev.
+func (a *Store) forgetUsage(batch *engine.Batch, s slot, match func(class int) bool, rev int64) error {
 	lower, upper := engine.AppendPrefix(s.table(nil, tableUsage)), engine.AppendPrefix((s+1).table(nil, tableUsage))
 	it, err := a.db.NewIter(&engine.IterOptions{LowerBound: lower, UpperBound: upper})
 	if err != nil {
@@ -310,17 +311,16 @@ func (a *Store) forgetUsage(batch *engine.Batch, s slot, goes func(class int) bo
 		if !own {
 			class = 0
 		}
-		if goes(class) && to <= rev {
+		if match(class) && to <= rev {
 			err = batch.Delete(it.Key(), nil)
 		}
 	}
 	return errors.Join(err, it.Error(), it.Close())
 }
 
-// trimAll deletes the oldest slots of all classes until the history fits its limit. When it reaches a slot
-// that should be deleted only in part, it stops and returns a cut for that slot. If wholly is set, it deletes
-// the whole slot instead.
-func (a *Store) trimAll(ctx context.Context, slots, until []slot, wholly bool) (*cut, error) {
+// trimAll deletes the oldest slots of all classes until the history fits its total size limit. See trim for skipCut and
+// the returned cut.
+func (a *Store) trimAll(ctx context.Context, slots, firstKept []slot, skipCut bool) (*cut, error) {
 	most := a.MaxBytes()
 	for _, s := range slots {
 		used, err := a.diskUsage()
@@ -335,20 +335,20 @@ func (a *Store) trimAll(ctx context.Context, slots, until []slot, wholly bool) (
 		if int64(used) <= most && hasSpace || used == 0 {
 			return nil, nil
 		}
-		if hasSpace && !wholly {
+		if hasSpace && !skipCut {
 			n, err := a.db.EstimateDiskUsage(s.bounds())
 			if err != nil {
 				return nil, err
 			}
-			if keep := int64(n) - (int64(used) - afterCut(most)); isLarge(int64(n), most) && keep > 0 {
+			if keep := int64(n) - (int64(used) - cutTarget(most)); isLarge(int64(n), most) && keep > 0 {
 				return &cut{s, -1, keep}, nil
 			}
 		}
-		wholly = false
-		for i := range until {
-			until[i] = max(until[i], s+1)
+		skipCut = false
+		for i := range firstKept {
+			firstKept[i] = max(firstKept[i], s+1)
 		}
-		if err := a.forget(ctx, []slot{s}, until); err != nil {
+		if err := a.forget(ctx, []slot{s}, firstKept); err != nil {
 			return nil, err
 		}
 	}

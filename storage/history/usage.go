@@ -13,9 +13,10 @@ import (
 
 // Usage is the size of one resource's history.
 type Usage struct {
-	// Versions counts the versions, including tombstones. Bytes is the size of their keys and values before
-	// compression.
-	Versions, Bytes int64
+	// Versions counts the versions, including tombstones.
+	Versions int64
+	// Bytes is the size of their keys and values before compression.
+	Bytes int64
 }
 
 func (u *Usage) add(more Usage) {
@@ -23,8 +24,7 @@ func (u *Usage) add(more Usage) {
 	u.Bytes += more.Bytes
 }
 
-// usageKey identifies a usage row. When a group's run of tables is ingested, one such row is written per slot and
-// resource.
+// usageKey identifies a usage row. Each ingest writes one row per slot and resource.
 type usageKey struct {
 	slot     slot
 	resource string
@@ -60,8 +60,8 @@ func splitUsage(key, row []byte) (at usageKey, u Usage, err error) {
 	return usageKey{slot(binary.BigEndian.Uint32(prefix[1:])), string(prefix[slotPrefixLen:])}, u, nil
 }
 
-// addWritten reads the usage row at key, if there is one, and adds its counts to u. The row may exist because a scrub
-// can reach the same revision again after a snapshot.
+// addWritten adds the counts of the stored usage row at key, if any, to u. Such a row can exist after a snapshot, when
+// a scrub reaches the same revision again.
 func (a *Store) addWritten(key []byte, u *Usage) error {
 	row, closer, err := a.db.Get(key)
 	if errors.Is(err, engine.ErrNotFound) {
@@ -75,8 +75,8 @@ func (a *Store) addWritten(key []byte, u *Usage) error {
 	return errors.Join(err, closer.Close())
 }
 
-// Usage returns the usage of each resource, keyed by its path below the prefix, and the total size on disk. The
-// entry "" covers the keys that belong to no Kubernetes resource.
+// Usage returns the usage of each resource, and the total size on disk. The map is keyed by the resource's path below
+// the prefix. Keys outside any Kubernetes resource count under "".
 func (a *Store) Usage(ctx context.Context) (all map[string]Usage, disk uint64, err error) {
 	all = map[string]Usage{}
 	err = a.UsageOverTime(ctx, func(_ time.Time, resource string, more Usage) {
@@ -93,8 +93,8 @@ func (a *Store) Usage(ctx context.Context) (all map[string]Usage, disk uint64, e
 	return all, disk, nil
 }
 
-// UsageOverTime calls fn for each resource and period, with the usage of the versions that were replaced in
-// [begin, begin+Step). It may call fn several times for the same resource and period.
+// UsageOverTime calls fn with the usage of each resource in each period [begin, begin+Step). A version counts in the
+// period in which it was replaced. fn may get several calls for the same resource and period.
 func (a *Store) UsageOverTime(ctx context.Context, fn func(begin time.Time, resource string, u Usage)) error {
 	return a.do(func() error {
 		return each(a.db, tableUsage, func(key, row []byte) error {

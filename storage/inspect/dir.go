@@ -118,14 +118,16 @@ func (d *Dir) CreatedBy() string { return d.dir.CreatedBy() }
 type Group struct {
 	ID   mvcc.GroupID
 	Name string
-	// Applied is the last log entry that was applied to the state. The revisions from Compacted to Revision can be
-	// read.
-	Applied             mvcc.Applied
+	// Applied is the last log entry that was applied to the state.
+	Applied mvcc.Applied
+	// The revisions in [Compacted, Revision] can be read.
 	Revision, Compacted int64
-	// Begun is set if the log was ever written. The log holds the entries [First, Last], and may be
-	// empty. Term, Vote and Commit are raft's hard state.
-	Begun                           bool
-	First, Last, Term, Vote, Commit uint64
+	// Begun is set if the log was ever written.
+	Begun bool
+	// The log holds the entries [First, Last], and may be empty.
+	First, Last uint64
+	// Term, Vote and Commit are raft's hard state.
+	Term, Vote, Commit uint64
 	// Bytes is the size of the stored versions. Disk is the size of all rows on disk.
 	Bytes int64
 	Disk  uint64
@@ -134,8 +136,8 @@ type Group struct {
 	Records  []mvcc.RecordTable
 }
 
-// Unapplied returns the number of log entries that are not applied to the state. Whether they are
-// committed is known only once the member starts.
+// Unapplied returns the number of log entries that are not applied to the state. Some of them may be uncommitted; only
+// a running member can tell.
 func (g *Group) Unapplied() uint64 {
 	if !g.Begun || g.Last < g.Applied.Index {
 		return 0

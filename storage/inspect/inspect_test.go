@@ -66,8 +66,8 @@ func fill(t *testing.T, m *member.Member) {
 	}
 }
 
-// made returns a file system with the filled data directory of a stopped member.
-func made(t *testing.T, formats group.Formats) *engine.MemFS {
+// filledFS returns a file system with the filled data directory of a stopped member.
+func filledFS(t *testing.T, formats group.Formats) *engine.MemFS {
 	t.Helper()
 	fs := engine.NewCrashableMem()
 	m := openOlder(t, fs, "data", formats)
@@ -105,7 +105,7 @@ func keys(t *testing.T, d *inspect.Dir, prefix string, rev int64) (out []string)
 }
 
 func TestSound(t *testing.T) {
-	d := look(t, made(t, 0), "data")
+	d := look(t, filledFS(t, 0), "data")
 	require.Equal(t, "a", d.Identity().Name)
 	damage, verified := verify(t, d)
 	require.Empty(t, damage)
@@ -132,7 +132,7 @@ func TestSound(t *testing.T) {
 }
 
 func TestKeys(t *testing.T) {
-	d := look(t, made(t, 0), "data")
+	d := look(t, filledFS(t, 0), "data")
 	require.Equal(t, []string{"/registry/leases/l=l@4", "/registry/pods/p=p3@9", "core=c3@8"}, keys(t, d, "", 0))
 	require.Equal(t, []string{"/registry/leases/l=l@4", "/registry/pods/p=p2@3"}, keys(t, d, "", 7))
 	require.Equal(t, []string{"/registry/pods/p=p2@3"}, keys(t, d, "/registry/p", 8))
@@ -146,7 +146,7 @@ func TestKeys(t *testing.T) {
 }
 
 func TestHistory(t *testing.T) {
-	d := look(t, made(t, 0), "data")
+	d := look(t, filledFS(t, 0), "data")
 	var out []string
 	require.NoError(t, d.History(t.Context(), []byte("core"), func(v *mvcc.Version) error {
 		out = append(out, fmt.Sprintf("%d %d %d %q %t", v.Rev.Main, v.Head.Create, v.Head.Version, v.Value, v.Tombstone))
@@ -206,13 +206,13 @@ func get(t *testing.T, db *engine.DB, key []byte) []byte {
 // Every kind of damage is found, with no false reports.
 func TestDamage(t *testing.T) {
 	// With BulkFormats the raft logs are rows in a database, so the test can damage them just like the state.
-	sound := made(t, group.BulkFormats)
+	sound := filledFS(t, group.BulkFormats)
 	for _, c := range []struct {
 		name string
-		// The field log is set if the function plant damages the raft logs instead of the state.
-		log   bool
-		plant func(t *testing.T, db *engine.DB)
-		want  []string
+		// inLogs is set if the damage is planted in the raft logs instead of the state.
+		inLogs bool
+		plant  func(t *testing.T, db *engine.DB)
+		want   []string
 	}{
 		{
 			name: "head of a version", want: []string{`pods: key "/registry/pods/p" at revision 9 is version 3, created at 3, but must be version 3, created at 2 (the previous version is at revision 3)`},
@@ -383,14 +383,14 @@ func TestDamage(t *testing.T) {
 			},
 		},
 		{
-			name: "entry lost", log: true, want: []string{"core: group: the log is damaged: entry 5 follows 3"},
+			name: "entry lost", inLogs: true, want: []string{"core: group: the log is damaged: entry 5 follows 3"},
 			plant: func(t *testing.T, db *engine.DB) {
 				t.Helper()
 				require.NoError(t, db.Delete(entryKey(core, 4), engine.NoSync))
 			},
 		},
 		{
-			name: "log begins behind the state", log: true, want: []string{"events: the state is applied up to entry"},
+			name: "log begins behind the state", inLogs: true, want: []string{"events: the state is applied up to entry"},
 			plant: func(t *testing.T, db *engine.DB) {
 				t.Helper()
 				row := binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(nil, 50), 2)
@@ -399,7 +399,7 @@ func TestDamage(t *testing.T) {
 			},
 		},
 		{
-			name: "log lost", log: true, want: []string{"events: the state is applied up to entry"},
+			name: "log lost", inLogs: true, want: []string{"events: the state is applied up to entry"},
 			plant: func(t *testing.T, db *engine.DB) {
 				t.Helper()
 				require.NoError(t, db.Delete(engine.AppendPrefix([]byte{0, events, 't'}), engine.NoSync))
@@ -409,11 +409,11 @@ func TestDamage(t *testing.T) {
 		t.Run(c.name, func(t *testing.T) {
 			fs := sound.CrashClone(engine.CrashCloneCfg{})
 			dir := "data/state"
-			if c.log {
+			if c.inLogs {
 				dir = "data/log"
 			}
 			db, err := engine.Open(engine.Config{
-				Dir: dir, FS: fs, Log: c.log, CacheBytes: 1 << 20, MemTableBytes: 1 << 20,
+				Dir: dir, FS: fs, Log: c.inLogs, CacheBytes: 1 << 20, MemTableBytes: 1 << 20,
 				Logger: slog.New(slog.DiscardHandler), Fatal: func(err error) { panic(err) },
 			})
 			require.NoError(t, err)
@@ -432,7 +432,7 @@ func TestDamage(t *testing.T) {
 
 // TestDamagedLogFile checks that Verify finds a changed byte in a log entry.
 func TestDamagedLogFile(t *testing.T) {
-	fs := made(t, 0)
+	fs := filledFS(t, 0)
 	names, err := fs.List("data/raft")
 	require.NoError(t, err)
 	require.Len(t, names, 1)

@@ -31,9 +31,9 @@ type Verified struct {
 	Damaged int
 }
 
-// Verify reads all logs and the state. It calls the first callback for each problem, and the second one once for each
-// group that it has checked. It returns an error only if ctx is done.
-func (d *Dir) Verify(ctx context.Context, report func(Damage), group func(Verified)) error {
+// Verify checks all logs and the state. It passes each problem to report, and each group's result to onGroup. It
+// returns an error only if ctx is done.
+func (d *Dir) Verify(ctx context.Context, report func(Damage), onGroup func(Verified)) error {
 	for _, part := range []struct {
 		name  string
 		check func() error
@@ -58,7 +58,7 @@ func (d *Dir) Verify(ctx context.Context, report func(Damage), group func(Verifi
 		if err != nil {
 			reportf("%v", err)
 		}
-		group(v)
+		onGroup(v)
 	}
 	if err := d.guard(func() error { return d.reportUnknownGroups(report) }); err != nil {
 		report(Damage{"", err.Error()})
@@ -73,9 +73,9 @@ func (d *Dir) checkLogs() error {
 	return d.logs.check()
 }
 
-// VerifyHistory is like Verify for the history of compacted versions. The second result reports
-// whether the directory has a history.
-func (d *Dir) VerifyHistory(ctx context.Context, report func(damage string)) (v history.Verified, there bool, err error) {
+// VerifyHistory is like Verify for the history of compacted versions. It returns found=false if the directory has no
+// history.
+func (d *Dir) VerifyHistory(ctx context.Context, report func(damage string)) (v history.Verified, found bool, err error) {
 	switch {
 	case d.historyErr != nil:
 		report(d.historyErr.Error())

@@ -2,24 +2,24 @@ package keyspace
 
 import "slices"
 
-// Pending is a queue of compactions that are decided but not yet in effect. Each waits until this member has applied
-// everything up to its revision. Keeping only the newest compaction is not enough: if compactions are frequent, a
-// lagging member would never reach the newest one's revision. A Pending must not be used concurrently.
+// Pending is a queue of compactions that are decided but not yet in effect. A compaction waits until this member has
+// applied everything up to its revision. Pending is not safe for concurrent use.
 type Pending struct {
 	// Decided is the greatest revision that was added.
 	Decided int64
-	// revisions is sorted in ascending order.
+	// revisions is sorted in ascending order. Keeping only the newest is not enough: with frequent compactions, a
+	// lagging member would never reach it.
 	revisions []int64
 }
 
-// Add adds a compaction, unless a compaction at the same or a later revision was added before. The parameter most
-// bounds the length of the queue. If the queue is full, rev replaces the newest entry.
-func (p *Pending) Add(rev int64, most int) {
+// Add queues a compaction at rev, unless rev <= p.Decided. If the queue already has maxLen entries, rev replaces the
+// newest one.
+func (p *Pending) Add(rev int64, maxLen int) {
 	if rev <= p.Decided {
 		return
 	}
 	p.Decided = rev
-	if n := len(p.revisions); n == most {
+	if n := len(p.revisions); n == maxLen {
 		p.revisions = p.revisions[:n-1]
 	}
 	p.revisions = append(p.revisions, rev)

@@ -28,17 +28,17 @@ const maxGroups = 64
 // Space is the key space of all groups.
 type Space struct {
 	Router
-	// stores is indexed by group ID. The slice all lists the same stores in the order of their IDs.
+	// stores is indexed by group ID.
 	stores [maxGroups]*mvcc.Store
-	all    []*mvcc.Store
+	all    []*mvcc.Store // the same stores without gaps, in ID order
 
 	// compacted is the compacted revision of all groups (invariant 2 in doc.go).
 	compacted atomic.Int64
 	counts    mvcc.Counts
 }
 
-// New returns the Space of the groups' stores. Every group of the router must have a store. The initial compacted
-// revision is the greatest among the stores.
+// New returns a Space over the given stores. Every group of the router must have a store. The Space starts at the
+// highest compacted revision of any store.
 func New(router Router, stores map[mvcc.GroupID]*mvcc.Store) *Space {
 	s := &Space{Router: router}
 	for _, g := range slices.Sorted(maps.Keys(stores)) {
@@ -62,8 +62,8 @@ func (s *Space) Store(g mvcc.GroupID) *mvcc.Store {
 
 func (s *Space) of(key []byte) *mvcc.Store { return s.stores[s.Of(key)] }
 
-// only returns the store that holds all keys of the span, or nil if the span covers several stores.
-func (s *Space) only(span mvcc.Span) *mvcc.Store {
+// singleStore returns the store that holds all keys of the span, or nil if the span covers several stores.
+func (s *Space) singleStore(span mvcc.Span) *mvcc.Store {
 	if g, ok := s.Touches(span).Only(); ok {
 		return s.stores[g]
 	}
@@ -79,8 +79,8 @@ func (s *Space) Revision() int64 {
 	return rev
 }
 
-// Compacted returns the revision below which reads are refused. That is the revision of the last effective
-// compaction, or the one passed to RaiseFloor if it is higher. It is 0 if there is neither.
+// Compacted returns the revision below which reads are refused, or 0 if there is none. Both SetCompacted and RaiseFloor
+// raise it.
 func (s *Space) Compacted() int64 { return s.compacted.Load() }
 
 // SetCompacted makes a compaction at rev effective in all groups, unless a later compaction is already effective.
@@ -92,9 +92,8 @@ func (s *Space) SetCompacted(rev int64) {
 	}
 }
 
-// RaiseFloor raises Compacted to rev, so that reads below rev are refused. Unlike SetCompacted, it does not require
-// that every group has applied its changes up to rev. It is called before a snapshot that may lack older versions
-// is applied.
+// RaiseFloor makes the Space refuse reads below rev. Call it before applying a snapshot that may lack older versions.
+// Unlike SetCompacted, it may be called before all groups have reached rev.
 func (s *Space) RaiseFloor(rev int64) {
 	for {
 		before := s.compacted.Load()
@@ -140,7 +139,7 @@ func (s *Space) scan(ctx context.Context, span mvcc.Span, rev int64) (*mvcc.Scan
 	if err := s.checkCompacted(rev); err != nil {
 		return nil, err
 	}
-	if st := s.only(span); st != nil {
+	if st := s.singleStore(span); st != nil {
 		return mvcc.ScanSegments(ctx, []mvcc.Segment{{Store: st, Span: span}}, rev)
 	}
 	return mvcc.ScanSegments(ctx, s.StoresOf(span), rev)
@@ -161,10 +160,10 @@ func (s *Space) ScanLatest(ctx context.Context, span mvcc.Span) (*mvcc.Scanner, 
 	return s.scan(ctx, span, mvcc.Latest)
 }
 
-// KnownCount returns the number of keys in span at rev, if they were counted for an earlier page of a list. It
-// returns false for a compacted revision, so that the caller counts again and gets mvcc.ErrCompacted.
+// KnownCount returns the number of keys in span at rev, if an earlier page of a list has counted them.
 func (s *Space) KnownCount(span mvcc.Span, rev int64) (int64, bool) {
 	if s.checkCompacted(rev) != nil {
+		// Report a miss, so that the caller counts again and gets mvcc.ErrCompacted.
 		return 0, false
 	}
 	return s.counts.Known(span, rev)
@@ -178,34 +177,35 @@ func (s *Space) LeaseKeys(id int64) ([][]byte, error) {
 	return s.AttachedKeys(context.Background(), id, 0)
 }
 
-// AttachedKeys returns the keys that are attached to a lease, in order. The parameter most limits the number of keys; 0
-// means no limit.
-func (s *Space) AttachedKeys(ctx context.Context, id int64, most int) ([][]byte, error) {
+// AttachedKeys returns up to limit keys that are attached to a lease, in order. A limit of 0 means no limit.
+func (s *Space) AttachedKeys(ctx context.Context, id int64, limit int) ([][]byte, error) {
 	var keys [][]byte
 	for _, st := range s.all {
-		own, err := st.AttachedKeys(ctx, id, most)
+		own, err := st.AttachedKeys(ctx, id, limit)
 		if err != nil {
 			return nil, err
 		}
 		keys = append(keys, own...)
 	}
 	slices.SortFunc(keys, bytes.Compare)
-	if most > 0 && len(keys) > most {
-		keys = keys[:most]
+	if limit > 0 && len(keys) > limit {
+		keys = keys[:limit]
 	}
 	return keys, nil
 }
 
-// Changes calls fn for every change of a key in span in the main revisions [from, to], in revision
-// order and without PrevKv. It stops at fn's first error and returns it. It returns
-// mvcc.ErrCompacted, before the first call, if from is below the compacted revision.
+// Changes calls fn for every change in span in the main revisions [from, to], in revision order. The events have no
+// PrevKv.
+//
+// Changes stops at fn's first error and returns it. If the first revision is below Compacted, Changes returns
+// mvcc.ErrCompacted without calling fn.
 func (s *Space) Changes(
 	ctx context.Context, span mvcc.Span, from, to int64, fn func(*mvccpb.Event) error,
 ) error {
 	if err := s.checkCompacted(from); err != nil {
 		return err
 	}
-	if st := s.only(span); st != nil {
+	if st := s.singleStore(span); st != nil {
 		return st.Changes(ctx, span, from, to, fn)
 	}
 	var stores []*mvcc.Store

@@ -449,8 +449,7 @@ func TestChangesKeepTheirView(t *testing.T) {
 	require.EqualValues(t, 42, next)
 }
 
-// Once a compaction has taken effect in one group, the Space refuses older revisions in all groups, even in those that
-// have not applied the compaction yet.
+// If one group's store is compacted, the Space refuses older revisions in all groups.
 func TestCompactionOfOneIsOfAll(t *testing.T) {
 	_, stores := filled(t, 10)
 	table, err := route.Parse(route.DefaultResourceGroups, route.DefaultEtcdPrefix)

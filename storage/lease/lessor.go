@@ -31,8 +31,8 @@ var (
 const (
 	defaultCheckpointInterval = 5 * time.Minute
 	defaultRetryInterval      = 500 * time.Millisecond
-	// Promote schedules at most 750 leases to expire per second, as etcd does. etcd can revoke 1000 leases per second,
-	// and leaves the rest of that capacity for ordinary expiries.
+	// defaultMaxExpiriesPerSecond is etcd's value. etcd can revoke 1000 leases per second, and reserves a quarter of
+	// that for ordinary expiries.
 	defaultMaxExpiriesPerSecond = 750
 	// maxCheckpointsPerSecond bounds the rate of the checkpoints that Promote schedules.
 	maxCheckpointsPerSecond = 1000
@@ -59,20 +59,18 @@ type Config struct {
 	Registerer prometheus.Registerer
 }
 
-// MinTTL returns the minimum TTL, in seconds, that etcd would grant. tick is the heartbeat interval, and electionTicks
-// is the election timeout in ticks. A shorter lease could expire during an election, before its client can renew it at
-// the new leader.
+// MinTTL returns etcd's minimum TTL, in seconds, for an election timeout of electionTicks heartbeat ticks. A shorter
+// lease could expire during an election, before its client can renew it.
 func MinTTL(tick time.Duration, electionTicks int) int64 {
 	return int64(math.Ceil((time.Duration(3*electionTicks/2) * tick).Seconds()))
 }
 
-// GrantTTL returns the TTL to grant for a request: the requested ttl, or the given minimum if that is greater. It
-// returns ErrTTLTooLarge if ttl exceeds MaxTTL.
-func GrantTTL(ttl, least int64) (int64, error) {
+// GrantTTL returns the requested ttl, raised to at least minTTL. It returns ErrTTLTooLarge if ttl exceeds MaxTTL.
+func GrantTTL(ttl, minTTL int64) (int64, error) {
 	if ttl > MaxTTL {
 		return 0, ErrTTLTooLarge
 	}
-	return max(ttl, least), nil
+	return max(ttl, minTTL), nil
 }
 
 // Lessor is one member's view of all leases.
@@ -108,11 +106,10 @@ type lease struct {
 	ttl int64 // seconds
 	// remaining is the time left at the last checkpoint, in seconds, or 0 if there is no checkpoint.
 	remaining int64
-	// due is the lease's due time in each queue. pos is its index in each queue. due[byExpiry] is valid even while
-	// the lease is in no queue.
-	//
-	// Invariant: pos[q] < 0, or queues[q].items[pos[q]] is the lease.
+	// due is the lease's due time in each queue. due[byExpiry] is valid even while the lease is in no queue.
 	due [numQueues]time.Duration
+	// pos is the lease's index in each queue.
+	// Invariant: pos[q] < 0, or queues[q].items[pos[q]] is the lease.
 	pos [numQueues]int32
 	// Invariant: if revoking is set, this member is the primary and the lease is not in the byCheckpoint queue.
 	revoking bool
@@ -122,8 +119,8 @@ type lease struct {
 	unsettled bool
 }
 
-// left returns the time to live, in seconds, that a new primary must give the lease.
-func (l *lease) left() int64 {
+// effectiveTTL returns the time to live, in seconds, that a new primary must give the lease.
+func (l *lease) effectiveTTL() int64 {
 	if l.remaining > 0 {
 		return l.remaining
 	}
@@ -175,7 +172,7 @@ func (le *Lessor) Load(id, ttl, remaining int64) {
 	le.leases[id] = l
 	if le.primary {
 		now := le.now()
-		le.expireAtLocked(l, after(now, seconds(l.left())))
+		le.expireAtLocked(l, after(now, seconds(l.effectiveTTL())))
 		le.planCheckpointLocked(l, now)
 	}
 }
@@ -196,8 +193,8 @@ func (le *Lessor) Revoked(id int64) {
 	delete(le.leases, id)
 }
 
-// Checkpointed applies a checkpoint from the log. If remaining is 0, it clears the earlier checkpoint. A checkpoint
-// affects the lease's expiry only on the next primary.
+// Checkpointed applies a checkpoint from the log. A remaining time of 0 clears the lease's checkpoint. The current
+// expiry does not change; only the next primary uses the checkpoint.
 func (le *Lessor) Checkpointed(id, remaining int64) {
 	le.mu.Lock()
 	defer le.mu.Unlock()
@@ -207,20 +204,19 @@ func (le *Lessor) Checkpointed(id, remaining int64) {
 	}
 }
 
-// Promote makes this member the primary. Every lease gets its full TTL, or the time left at its last checkpoint. The
-// duration extend is added in both cases. If more than MaxExpiriesPerSecond leases would expire within a second, as
-// after an outage, the later ones are extended further.
+// Promote makes this member the primary. Each lease gets the time left at its last checkpoint, or else its full TTL,
+// plus the extension. Expiries are then delayed as needed to stay within MaxExpiriesPerSecond.
 //
 // REQUIRES: all entries of earlier leaders are applied, so that none of their revocations can be applied later.
-func (le *Lessor) Promote(extend time.Duration) {
+func (le *Lessor) Promote(extension time.Duration) {
 	le.mu.Lock()
 	defer le.mu.Unlock()
-	le.promoteLocked(extend)
+	le.promoteLocked(extension)
 }
 
 // Pause stops or resumes the expiry of all leases. Any member may call it. On resuming, the primary extends the
 // leases as Promote does.
-func (le *Lessor) Pause(on bool, extend time.Duration) {
+func (le *Lessor) Pause(on bool, extension time.Duration) {
 	le.mu.Lock()
 	defer le.mu.Unlock()
 	if le.paused == on {
@@ -228,24 +224,24 @@ func (le *Lessor) Pause(on bool, extend time.Duration) {
 	}
 	le.paused = on
 	if le.primary {
-		le.promoteLocked(extend)
+		le.promoteLocked(extension)
 	}
 }
 
-func (le *Lessor) promoteLocked(extend time.Duration) {
+func (le *Lessor) promoteLocked(extension time.Duration) {
 	if le.primary {
 		le.stopLocked()
 	}
 	le.primary = true
 	now := le.now()
 
-	all := le.entriesLocked(func(l *lease) time.Duration { return after(now, seconds(l.left()), extend) })
+	all := le.entriesLocked(func(l *lease) time.Duration { return after(now, seconds(l.effectiveTTL()), extension) })
 	sortEntries(all)
-	// A sorted slice is a valid heap. The loop below delays some expiries but keeps the slice sorted, because both
-	// arguments of max grow with i.
+	// A sorted slice is a valid heap.
 	items := make([]*lease, len(all))
 	for i, rate := 0, le.cfg.MaxExpiriesPerSecond; i < len(all); i++ {
 		if i >= rate {
+			// Limit the rate of expiries. The slice stays sorted, because both arguments of max grow with i.
 			all[i].due = max(all[i].due, after(all[i-rate].due, time.Second))
 		}
 		items[i] = all[i].lease
@@ -299,7 +295,7 @@ func (le *Lessor) TimeToLive(id int64) (granted, remaining int64, err error) {
 	case l == nil:
 		return 0, 0, ErrNotFound
 	case le.paused:
-		remaining = l.left()
+		remaining = l.effectiveTTL()
 	case !l.revoking:
 		remaining = max(0, int64((l.due[byExpiry]-le.now())/time.Second))
 	}

@@ -92,8 +92,8 @@ func TestRenewWaits(t *testing.T) {
 	}
 }
 
-// A renewal that waits for a checkpoint extends the lease at once. Renew must then return reset=true, because the
-// checkpoint has recorded the remaining time from before the renewal.
+// A renewal extends the lease at once, even while Renew waits for a checkpoint. That checkpoint is then out of date, so
+// Renew must return reset=true.
 func TestRenewWaitsForCheckpoint(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		clk := clock.NewManual(time.Unix(0, 0))

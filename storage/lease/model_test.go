@@ -17,8 +17,8 @@ import (
 
 var seed = flag.Uint64("seed", 0, "seed of TestModel; 0 is a new one each time")
 
-// model is a Lessor without queues, which scans all leases for each operation. It also tracks the durable state of
-// the log, from which a new primary starts.
+// model is a simple Lessor that scans all leases instead of using queues. It also tracks the durable state that a new
+// primary starts from.
 type model struct {
 	cfg     Config
 	now     time.Duration
@@ -134,8 +134,8 @@ func (m *model) demote() {
 	}
 }
 
-// TestModel applies the same random operations to a Lessor and to the model. Whenever a lease expires, it also checks
-// that the TTL of the grant and of every acknowledged renewal was honored, however often the primary has changed.
+// TestModel applies the same random operations to a Lessor and to the model. It also checks that no lease expires
+// early, even across changes of the primary.
 func TestModel(t *testing.T) {
 	runs := 50
 	if testing.Short() {
@@ -224,9 +224,8 @@ func runModel(t *testing.T, seed uint64) bool {
 			m.now += d
 
 		case op < 30:
-			// NB: If an ID is granted again while a checkpoint of its former lease is still to be
-			// proposed, the new lease gets that checkpoint. Only the caller can prevent this, by
-			// proposing at once.
+			// NB: Do not reuse an ID that still has a checkpoint to be proposed: the new lease would get that
+			// checkpoint. The Lessor cannot prevent this, so real callers must propose checkpoints at once.
 			if l == nil && !slices.ContainsFunc(batch, func(r Remaining) bool { return r.ID == id }) {
 				ttl := 1 + rng.Int64N(60)
 				le.Granted(id, ttl)

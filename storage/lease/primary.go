@@ -50,8 +50,8 @@ func (le *Lessor) renew(id int64) (ttl int64, reset bool, wait <-chan struct{}, 
 	now := le.now()
 	le.expireAtLocked(l, after(now, seconds(l.ttl)))
 	if l.checkpointing {
-		// The lease is renewed in memory, but its stored checkpoint cannot be reset yet. Another checkpoint is in
-		// flight, and would undo the reset if it were applied after the reset.
+		// The lease is renewed in memory, but a checkpoint is in flight. Wait for it: otherwise it could be applied
+		// after the caller's reset, and undo the reset.
 		return 0, false, le.waitingLocked(id), nil
 	}
 	if l.pos[byCheckpoint] < 0 {
@@ -136,9 +136,10 @@ func (le *Lessor) RevokeFailed(id int64) {
 	}
 }
 
-// DueCheckpoints returns the remaining time of the leases whose checkpoint is due. It examines at most limit
-// leases, so it may return none although more are due. The caller proposes the returned checkpoints in one entry
-// and calls CheckpointDone.
+// DueCheckpoints returns the checkpoints that are due. The caller must propose them in one entry, and then call
+// CheckpointDone.
+//
+// At most limit leases are examined, so an empty result does not mean that nothing is due.
 func (le *Lessor) DueCheckpoints(limit int) []Remaining {
 	le.mu.Lock()
 	defer le.mu.Unlock()
@@ -156,9 +157,8 @@ func (le *Lessor) DueCheckpoints(limit int) []Remaining {
 		left := ceilSeconds(l.due[byExpiry] - now)
 		switch {
 		case left <= 0:
-			// The lease's time is up, so Lessor.Expired is about to return it. If it is renewed first, the renewal
-			// schedules the next checkpoint.
-		case left >= l.left():
+			// The lease's time is up, so it needs no checkpoint. A late renewal would schedule the next one.
+		case left >= l.effectiveTTL():
 			// The lease has been renewed, so a checkpoint would not shorten the time that a new primary gives it.
 			le.planCheckpointLocked(l, now)
 		default:
@@ -169,9 +169,8 @@ func (le *Lessor) DueCheckpoints(limit int) []Remaining {
 	return due
 }
 
-// CheckpointDone reports the outcome for a batch from DueCheckpoints. err is nil if the checkpoint
-// has been applied here. After an error the leases are due again after RetryInterval, with new
-// values.
+// CheckpointDone records the outcome of a batch from DueCheckpoints. Pass a nil err if this member has applied the
+// batch. After an error, new checkpoints for these leases are due in RetryInterval.
 func (le *Lessor) CheckpointDone(batch []Remaining, err error) {
 	le.mu.Lock()
 	defer le.mu.Unlock()
@@ -196,8 +195,8 @@ func (le *Lessor) CheckpointDone(batch []Remaining, err error) {
 	}
 }
 
-// planCheckpointLocked schedules a lease's next checkpoint, counted from now, if the lease lives long enough to
-// need one. It reports whether a checkpoint was scheduled.
+// planCheckpointLocked schedules a lease's next checkpoint, and reports whether it did. A lease that expires within
+// CheckpointInterval needs none.
 func (le *Lessor) planCheckpointLocked(l *lease, now time.Duration) bool {
 	if l.due[byExpiry] == forever || l.due[byExpiry]-now <= le.cfg.CheckpointInterval {
 		return false

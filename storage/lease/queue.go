@@ -9,8 +9,8 @@ const (
 	numQueues
 )
 
-// queue is a min-heap of leases, ordered by due time. Ties are broken by ID, so that the order is deterministic.
-// Renewals are frequent, so it avoids container/heap, which costs an interface call for each comparison.
+// queue is a min-heap of leases, ordered by due time and then by ID. It avoids container/heap, whose interface calls
+// would slow down every renewal.
 type queue struct {
 	by    int
 	items []*lease

@@ -13,8 +13,11 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
-// TestScripts runs the scripts in testdata. The clock is manual and starts at 0. The minimum TTL is 2 s. Promote
-// spreads the expiries so that 3 leases expire per second. A retry is due after 500 ms.
+// TestScripts runs the scripts in testdata, with these settings:
+//   - The clock is manual and starts at 0.
+//   - The minimum TTL is 2 s.
+//   - MaxExpiriesPerSecond is 3.
+//   - RetryInterval is 500 ms.
 func TestScripts(t *testing.T) {
 	datadriven.Walk(t, "testdata", func(t *testing.T, path string) {
 		s := &script{clock: clock.NewManual(time.Unix(0, 0)), waits: map[int64]<-chan struct{}{}}
