@@ -41,8 +41,8 @@ func (t *Transport) newServer() *grpc.Server {
 		grpc.ReadBufferSize(ioBuffer),
 		grpc.WriteBufferSize(ioBuffer),
 		grpc.WaitForHandlers(true),
-		// The accepting side tolerates silence for twice as long as the dialing side. A new connection replaces a dead
-		// one anyway, and the longer timeout lets a member that was paused receive the answers to its calls.
+		// Tolerate silence twice as long as the dialing side does, so that a paused member can still receive the
+		// answers to its calls. The long timeout is harmless: a new connection replaces a dead one anyway.
 		grpc.KeepaliveParams(keepalive.ServerParameters{
 			Time:    t.cfg.PingInterval,
 			Timeout: 2 * time.Duration(t.cfg.silentPings()) * t.cfg.PingInterval,
@@ -147,8 +147,8 @@ func rawConn(ctx context.Context) net.Conn {
 	return p.AuthInfo.(acceptedConn).raw
 }
 
-// admit reads and checks the greeting of a stream. If it refuses the member, it sends the refusal
-// and returns false. It returns an error if the stream breaks.
+// admit reads the greeting of a stream, and reports whether the member may connect. If not, admit sends the refusal. It
+// returns an error if the stream breaks or the greeting is malformed.
 func (t *Transport) admit(s stream, raw net.Conn) (h hello, ok bool, err error) {
 	greeted := make(chan struct{})
 	timer := t.clock.NewTimer(t.cfg.DialTimeout)
@@ -203,14 +203,14 @@ type inbound struct {
 	callsBack bool
 	// finished is closed when the connection delivers no more input.
 	finished chan struct{}
-	// came collects the calls in the frame that is being read. Only the reader goroutine uses it.
-	came []*Incoming
+	// batch collects the calls in the frame that is being read. Only the reader goroutine uses it.
+	batch []*Incoming
 
 	// mu guards the fields below. No other lock is taken while it is held.
 	mu sync.Mutex
-	// open holds the calls being handled, and bytes is the size of their payloads.
-	open  map[uint64]*Incoming
-	bytes int
+	// active holds the calls being handled, and bytes is the size of their payloads.
+	active map[uint64]*Incoming
+	bytes  int
 	// count is the number of calls that are being handled, or whose answers are still queued for the writer.
 	count int
 }
@@ -235,8 +235,8 @@ func (t *Transport) talk(st stream, raw net.Conn) error {
 				_ = raw.Close()
 				cancel()
 			},
-			// A member has at most 1<<slotBits outstanding calls, including those that we refuse. The outbox has room
-			// for twice as many answers.
+			// A member has at most 1<<slotBits outstanding calls, including the calls that we refuse. Give the outbox
+			// room for twice that many answers.
 			out:      newOutbox(2<<slotBits, t.cfg.MaxCallBytes, t.cfg.LazyDelay, t.clock),
 			sent:     t.metrics.sentBytes.WithLabelValues(id),
 			received: t.metrics.receivedBytes.WithLabelValues(id),
@@ -244,7 +244,7 @@ func (t *Transport) talk(st stream, raw net.Conn) error {
 		ctx:       ctx,
 		callsBack: h.newest >= callbackVersion,
 		finished:  make(chan struct{}),
-		open:      map[uint64]*Incoming{},
+		active:    map[uint64]*Incoming{},
 	}
 	defer in.cut()
 	defer t.leave(in)
@@ -266,12 +266,12 @@ func (t *Transport) talk(st stream, raw net.Conn) error {
 	return err
 }
 
-// enter registers its argument as the current connection from its member, and waits for the previous connection to end.
-// It returns false if the Transport is closed.
-func (t *Transport) enter(in *inbound) bool {
+// enter makes conn the current connection from its member. It cuts the previous connection and waits for it to end. It
+// returns false if the Transport is closed.
+func (t *Transport) enter(conn *inbound) bool {
 	t.mu.Lock()
-	old := t.accepted[in.member]
-	t.accepted[in.member] = in
+	old := t.accepted[conn.member]
+	t.accepted[conn.member] = conn
 	t.mu.Unlock()
 	if old != nil {
 		old.cut()
@@ -315,11 +315,11 @@ func (s *inbound) begin(r *record) error {
 	s.count++
 	busy := s.count > s.t.cfg.MaxCalls || s.bytes > 0 && s.bytes+c.size > s.t.cfg.MaxCallBytes
 	if !busy {
-		if s.open[c.id] != nil {
+		if s.active[c.id] != nil {
 			s.mu.Unlock()
 			return fmt.Errorf("%w: duplicate call ID", ErrProtocol)
 		}
-		s.open[c.id] = c
+		s.active[c.id] = c
 		s.bytes += c.size
 	}
 	s.mu.Unlock()
@@ -330,23 +330,23 @@ func (s *inbound) begin(r *record) error {
 	if s.t.cfg.HandleBatch == nil {
 		c.Serve()
 	} else {
-		s.came = append(s.came, c)
+		s.batch = append(s.batch, c)
 	}
 	return nil
 }
 
 // handOver passes the calls of a frame to Config.HandleBatch.
 func (s *inbound) handOver() {
-	if len(s.came) > 0 {
-		s.t.cfg.HandleBatch(s.member, s.came)
-		clear(s.came)
-		s.came = s.came[:0]
+	if len(s.batch) > 0 {
+		s.t.cfg.HandleBatch(s.member, s.batch)
+		clear(s.batch)
+		s.batch = s.batch[:0]
 	}
 }
 
 func (s *inbound) cancelCall(id uint64) {
 	s.mu.Lock()
-	c := s.open[id]
+	c := s.active[id]
 	s.mu.Unlock()
 	if c != nil {
 		c.end()
@@ -355,7 +355,7 @@ func (s *inbound) cancelCall(id uint64) {
 
 // handle runs the call's handler, on a worker.
 func (c *Incoming) handle() {
-	reply, err := c.in.t.cfg.Handler.Call(c.make(), c.in.member, c.method, c.payload)
+	reply, err := c.in.t.cfg.Handler.Call(c.stdContext(), c.in.member, c.method, c.payload)
 	c.in.answer([]record{c.answer(reply, err)})
 }
 
@@ -372,12 +372,12 @@ func (c *Incoming) answer(reply []byte, err error) record {
 	return f.record(c.id)
 }
 
-// answer sends the answers to open calls.
+// answer sends the answers to active calls.
 func (s *inbound) answer(answers []record) {
 	s.mu.Lock()
 	for i := range answers {
-		s.bytes -= s.open[answers[i].id].size
-		delete(s.open, answers[i].id)
+		s.bytes -= s.active[answers[i].id].size
+		delete(s.active, answers[i].id)
 	}
 	s.mu.Unlock()
 	queued, _ := s.out.pushAll(answers)
@@ -403,8 +403,7 @@ func (s *inbound) fail(id uint64, f failure) error {
 	return err
 }
 
-// repliesTaken is called with the records that the writer has taken from the outbox. It subtracts the calls that they
-// answer from s.count.
+// repliesTaken decrements s.count for each answer in batch. The writer calls it after taking batch from the outbox.
 func (s *inbound) repliesTaken(batch []record) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -12,8 +12,8 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
-// Ask makes an anonymous call to the member at one of the URLs. The member's Handler sees 0 as the sender. Ask tries
-// the URLs in order until one accepts the call. It returns the same errors as Transport.Call.
+// Ask makes an anonymous call: the receiving Handler sees 0 as the sender. Ask tries the URLs in order until a member
+// accepts the call. It returns the same errors as Transport.Call.
 func Ask(ctx context.Context, urls []string, origin Origin, method byte, payload []byte) ([]byte, error) {
 	d := dialer{origin: origin, timeout: defaultDialTimeout, clock: clock.Real{}, buffers: new(bufferpool.Pool)}
 	if len(payload) > MaxPayloadBytes {
@@ -48,7 +48,7 @@ func (d *dialer) ask(ctx context.Context, url string, method byte, payload []byt
 	if err := l.cc.Invoke(ctx, askMethod, outgoing(request), &m); err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrUnknown, orContext(ctx, err))
 	}
-	return answer(m.take())
+	return decodeAnswer(m.take())
 }
 
 // reach waits until the link is connected, for at most the dial timeout.
@@ -71,7 +71,7 @@ func (d *dialer) reach(ctx context.Context, l *link) error {
 	return orContext(ctx, err)
 }
 
-// orContext returns ctx's error if that caused err, and err otherwise.
+// orContext returns ctx.Err() if the end of ctx caused err. Otherwise it returns err.
 func orContext(ctx context.Context, err error) error {
 	if c := status.Code(err); err != nil && ctx.Err() != nil && (c == codes.Canceled || c == codes.DeadlineExceeded) {
 		return ctx.Err()

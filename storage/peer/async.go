@@ -7,9 +7,11 @@ import (
 	"sync/atomic"
 )
 
-// Members make many concurrent calls, and a goroutine for each would double their cost. So a caller
-// can receive the answers of one frame as a batch (CallAsync), and the other side can handle and
-// answer calls in batches (Config.HandleBatch, Answers). On the wire they are ordinary calls.
+// This file lets members make and handle calls in batches. Members make many concurrent calls, and a goroutine per call
+// would double the cost.
+//
+// The calling side uses CallAsync. The receiving side uses Config.HandleBatch and Answers. On the wire, batched calls
+// are ordinary calls.
 
 // AsyncCall is a call whose caller does not block until the answer arrives.
 type AsyncCall struct {
@@ -48,7 +50,7 @@ func (t *Transport) CallAsync(to uint64, calls []*AsyncCall) {
 			fail(c, fmt.Errorf("%w: the payload of %d bytes is too large", ErrNotSent, len(c.Payload)))
 			continue
 		}
-		c.pending.later, c.pending.method = c, c.Method
+		c.pending.async, c.pending.method = c, c.Method
 		id, err := s.calls.add(&c.pending)
 		if err != nil {
 			fail(c, notSent(err))
@@ -63,7 +65,7 @@ func (t *Transport) CallAsync(to uint64, calls []*AsyncCall) {
 		for _, r := range records[queued:] {
 			// If the call is no longer in the table, it was already failed when the connection broke.
 			if c := s.calls.remove(r.id); c != nil {
-				fail(c.later, notSent(err))
+				fail(c.async, notSent(err))
 			}
 		}
 	}
@@ -159,11 +161,11 @@ func (x *callContext) Err() error {
 }
 
 // Done implements context.Context.
-func (x *callContext) Done() <-chan struct{} { return x.make().Done() }
+func (x *callContext) Done() <-chan struct{} { return x.stdContext().Done() }
 
-// make returns a standard library context that is canceled together with x. Deriving a context from the result starts
-// no goroutine, whereas deriving one from x would.
-func (x *callContext) make() context.Context {
+// stdContext returns a standard library context that is canceled together with x. Use it as the parent of other
+// contexts: each child of x itself would need a goroutine.
+func (x *callContext) stdContext() context.Context {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	if x.whole == nil {

@@ -124,12 +124,12 @@ func TestCallsThatAreNotSent(t *testing.T) {
 	}
 }
 
-// passOn returns an option that makes a member send its incoming calls to the channel came instead of answering them.
-func passOn(came chan<- *peer.Incoming) func(*peer.Config) {
+// passOn returns an option that forwards incoming calls to the channel, unanswered.
+func passOn(incoming chan<- *peer.Incoming) func(*peer.Config) {
 	return func(c *peer.Config) {
 		c.HandleBatch = func(_ uint64, calls []*peer.Incoming) {
 			for _, call := range calls {
-				came <- call
+				incoming <- call
 			}
 		}
 	}

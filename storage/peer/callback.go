@@ -11,10 +11,11 @@ import (
 	"time"
 )
 
-// Sometimes connections between two members work in only one direction: a firewall or NAT is in between, a name does
-// not resolve yet, or a certificate lacks the address that its member connects from. The member that cannot dial then
-// asks the other member to call back. On that connection the two swap roles, and continue as if the asking member had
-// dialed.
+// Sometimes member A cannot dial member B, although B can dial A. A then asks B to call back. The two swap roles on the
+// new connection, and continue as if A had dialed.
+//
+// Possible causes are a firewall, NAT, a name that does not resolve yet, or a certificate that lacks the source address
+// of its member.
 
 // callbackURL stands in for the URL of a callback connection, for example in log messages.
 const callbackURL = "(callback)"
@@ -39,8 +40,8 @@ func (c *callback) close() {
 // watch does nothing, because gRPC's keepalive watches accepted connections.
 func (*callback) watch(context.Context, *Config, func(time.Duration)) {}
 
-// askForCallback asks the member to call back, and returns a stream for the given method. Greetings have already been
-// exchanged on the stream. askForCallback waits at most DialTimeout. The stream ends when ctx ends.
+// askForCallback asks the member to call back, and waits at most DialTimeout. It returns a stream for the given gRPC
+// method, with the greetings already exchanged. The stream ends when ctx ends.
 func (p *peer) askForCallback(ctx context.Context, method string) (*callback, error) {
 	in := p.t.inbound(p.id)
 	if in == nil || !in.callsBack || in.out.push(record{kind: recordCallBack}, false) != nil {
@@ -70,8 +71,8 @@ func (p *peer) askForCallback(ctx context.Context, method string) (*callback, er
 	return c, nil
 }
 
-// takeCallback serves a CallBack stream. It passes the stream to askForCallback, and keeps the stream open until its
-// user releases it.
+// takeCallback serves a CallBack stream. It hands the stream to askForCallback, and blocks until the stream is
+// released.
 func (t *Transport) takeCallback(st stream, raw net.Conn) error {
 	h, ok, err := t.admit(st, raw)
 	if !ok {
@@ -145,8 +146,8 @@ func (p *peer) serveCallback() error {
 	default:
 		err = ErrProtocol
 	}
-	// Our last answer may still be in flight, so do not close the connection yet. Wait for the other side to end the
-	// stream, which it does after it has received that answer.
+	// Closing the connection now could lose our last answer, which may still be in flight. Wait for the other side to
+	// receive the answer and end the stream.
 	for err == nil && st.RecvMsg(&m) == nil {
 		m.free()
 	}

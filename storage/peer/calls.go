@@ -8,32 +8,33 @@ import (
 
 // pendingCall is the caller's side of a call.
 type pendingCall struct {
-	// done is signaled when reply and err are set. It has a buffer of one. An asynchronous call does not use this
-	// channel, and sets the field later instead.
-	done  chan struct{}
-	later *AsyncCall
+	// done is signaled when reply and err of a synchronous call are set. It has a buffer of one.
+	done chan struct{}
+	// async is the enclosing AsyncCall, or nil if the call is synchronous.
+	async *AsyncCall
 	reply []byte
 	err   error
 	// method is set before the call is added to the callTable.
 	method byte
 
-	// sent is set once the writer has taken the call from the queue. withdrawn is set if the writer must skip the call.
-	// The outbox's lock guards both.
-	sent, withdrawn bool
+	// sent is set once the writer has taken the call from the queue. outbox.mu guards it.
+	sent bool
+	// withdrawn tells the writer to skip the call. outbox.mu guards it.
+	withdrawn bool
 }
 
-// finish wakes the caller if the call is synchronous. If the call is asynchronous, finish appends it to the given
-// slice. It returns the slice in both cases.
-func (c *pendingCall) finish(later []*AsyncCall) []*AsyncCall {
-	if c.later != nil {
-		return append(later, c.later)
+// finish wakes the caller of a synchronous call, or appends an asynchronous call to the slice. It returns the resulting
+// slice.
+func (c *pendingCall) finish(finished []*AsyncCall) []*AsyncCall {
+	if c.async != nil {
+		return append(finished, c.async)
 	}
 	c.done <- struct{}{}
-	return later
+	return finished
 }
 
-// callTable assigns IDs to the calls of a connection. An ID combines a slot number with the number of times that the
-// slot was used, so that a late reply matches no newer call.
+// callTable assigns IDs to the calls of a connection. An ID consists of a slot number and the slot's use count. The
+// count keeps a late reply from matching a newer call in the same slot.
 type callTable struct {
 	// max limits the concurrent calls. It is at most 1 << slotBits.
 	max int
@@ -109,7 +110,7 @@ func (t *callTable) find(matches func(method byte) bool) (ids []uint64) {
 
 // close fails all calls, and returns the asynchronous ones. REQUIRES: the outbox is closed, so that
 // no call's sent flag changes.
-func (t *callTable) close(cause error) (later []*AsyncCall) {
+func (t *callTable) close(cause error) (finished []*AsyncCall) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.closed = true
@@ -127,9 +128,9 @@ func (t *callTable) close(cause error) (later []*AsyncCall) {
 		if cause != nil {
 			c.err = fmt.Errorf("%w: %w", c.err, cause)
 		}
-		later = c.finish(later)
+		finished = c.finish(finished)
 	}
-	return later
+	return finished
 }
 
 func (t *callTable) len() int {
@@ -187,9 +188,8 @@ func (s *outbound) call(ctx context.Context, method byte, payload []byte) ([]byt
 	return reply, err
 }
 
-// retract cancels a call. If the call is still queued, retract withdraws it and returns ErrNotSent.
-// Otherwise it notifies the other member and returns ErrUnknown. REQUIRES: the call has been removed from the
-// callTable.
+// retract cancels a call. It returns ErrNotSent if the call was still queued, and ErrUnknown otherwise. REQUIRES: the
+// call has been removed from the callTable.
 func (s *outbound) retract(id uint64, c *pendingCall) error {
 	if s.out.withdraw(c) {
 		return ErrNotSent
@@ -200,14 +200,14 @@ func (s *outbound) retract(id uint64, c *pendingCall) error {
 
 // abandon fails the calls with a matching method.
 func (s *outbound) abandon(matches func(method byte) bool) {
-	var later []*AsyncCall
+	var finished []*AsyncCall
 	for _, id := range s.calls.find(matches) {
 		if c := s.calls.remove(id); c != nil {
 			c.err = s.retract(id, c)
-			later = c.finish(later)
+			finished = c.finish(finished)
 		}
 	}
-	s.t.answered(later)
+	s.t.answered(finished)
 }
 
 // notSent converts an error of the outbox or the call table to ErrBusy or ErrNotSent.

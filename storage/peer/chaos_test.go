@@ -17,9 +17,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/peer"
 )
 
-// TestCutAnywhere sends messages and calls, and keeps breaking the connection after random numbers of bytes. Messages
-// may be lost but not duplicated or reordered. A call is handled at most once: exactly once if it was answered, and
-// never if it was reported as not sent.
+// TestCutAnywhere breaks the connection at random bytes while it carries messages and calls. Messages may be lost, but
+// not duplicated or reordered. No call may be handled twice.
 func TestCutAnywhere(t *testing.T) {
 	for seed := range uint64(4) {
 		t.Run(fmt.Sprintf("seed=%d", seed), func(t *testing.T) { cutAnywhere(t, rand.New(rand.NewPCG(seed, 0))) })

@@ -9,8 +9,8 @@ import (
 
 // message is an opaque gRPC message.
 type message struct {
-	// The message holds one reference to each buffer. Sending consumes the references; a receiver
-	// must free them.
+	// The message holds one reference to each buffer. Sending the message releases these references. A received message
+	// must be freed explicitly.
 	buffers mem.BufferSlice
 }
 
@@ -49,7 +49,8 @@ func (codec) Marshal(v any) (mem.BufferSlice, error) {
 	return m.buffers, nil
 }
 
-// Unmarshal adds a reference to each buffer and copies the slice, because gRPC still owns data.
+// Unmarshal stores the buffers in the message v. gRPC still owns the data slice, so Unmarshal copies the slice and adds
+// a reference to each buffer.
 func (codec) Unmarshal(data mem.BufferSlice, v any) error {
 	m, ok := v.(*message)
 	if !ok {

@@ -24,8 +24,8 @@ import (
 )
 
 const (
-	// streamWindow and connWindow are the flow control windows, which limit how much data the other side can make us
-	// buffer. They are static, so gRPC sends no pings to size them.
+	// streamWindow and connWindow are the flow control windows. They limit how much received data we buffer. With fixed
+	// windows, gRPC sends no pings to estimate the bandwidth.
 	streamWindow = 2 << 20
 	connWindow   = 4 << 20
 	// ioBuffer is the size of gRPC's read and write buffers.
@@ -58,12 +58,13 @@ type dialer struct {
 	buffers *bufferpool.Pool
 }
 
-// line is the underlying connection of an outbound stream. *link and *callback implement it.
-type line interface {
-	// cut ends the stream at once. close also releases the line.
+// carrier is the underlying connection of an outbound stream. *link and *callback implement it.
+type carrier interface {
+	// cut ends the stream at once.
 	cut()
+	// close ends the stream and releases the carrier's resources.
 	close()
-	// watch cuts the line if the other side stops responding. It returns when ctx ends, at the latest.
+	// watch cuts the stream if the other side stops responding. It returns when ctx ends, at the latest.
 	watch(ctx context.Context, cfg *Config, answered func(roundTrip time.Duration))
 }
 
@@ -240,8 +241,7 @@ type unreachableError struct{ error }
 
 func (e *unreachableError) Unwrap() error { return e.error }
 
-// watch pings the other side, and cuts the connection if nothing is received for several ping intervals. Any input
-// counts as a sign of life, because a long message may delay the answer to a ping.
+// watch pings the other side, and cuts the connection after several ping intervals of silence.
 func (l *link) watch(ctx context.Context, cfg *Config, answered func(time.Duration)) {
 	c := cfg.Clock
 	ticker := c.NewTicker(cfg.PingInterval)
@@ -274,6 +274,7 @@ func (l *link) watch(ctx context.Context, cfg *Config, answered func(time.Durati
 			return
 		case <-ticker.C():
 		}
+		// Any input counts as a sign of life, because a long message may delay the answer to a ping.
 		switch now := conn.read.Load(); {
 		case now != last:
 			last, silent = now, 0

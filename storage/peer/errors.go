@@ -8,8 +8,8 @@ import (
 var (
 	// ErrNotSent means that a call or a snapshot has not reached the other member and will not.
 	ErrNotSent = errors.New("peer: not sent")
-	// ErrUnknown means that the connection was lost, or the caller gave up, after the call may have
-	// been sent. It may or may not take effect.
+	// ErrUnknown means that a call may or may not take effect. The call may have been sent before the connection broke
+	// or the caller gave up.
 	ErrUnknown = errors.New("peer: sent, but the outcome is not known")
 	// ErrBusy means that too many calls or bytes are in flight. The call was not handled.
 	ErrBusy = errors.New("peer: too many calls")
@@ -91,7 +91,7 @@ func (f failure) err() error {
 	}
 }
 
-// record returns the record that answers the call id with the failure f.
+// record returns f as the answer to the call with the given ID.
 func (f failure) record(id uint64) record {
 	return record{kind: recordFailure, id: id, method: f.class, code: f.code, payload: []byte(f.message)}
 }
@@ -101,8 +101,8 @@ func (f failure) append(b []byte) []byte {
 	return append(append(b, f.class, f.code), f.message...)
 }
 
-// answer decodes b, which is in the format "answer" of doc.go. It returns the payload or the error that b contains.
-func answer(b []byte) ([]byte, error) {
+// decodeAnswer returns the payload or the error that b encodes. See doc.go for the format of an answer.
+func decodeAnswer(b []byte) ([]byte, error) {
 	if len(b) > 0 && b[0] == classNone {
 		return b[1:], nil
 	}

@@ -125,18 +125,19 @@ func encode(records []record, pool *bufferpool.Pool) mem.BufferSlice {
 
 // decoder reads the records of a received frame. It stops at the first error.
 type decoder struct {
+	// rest holds the buffers after the current one.
 	rest mem.BufferSlice
-	// cur is the unread part of the current buffer, and rest holds the following buffers. left counts the unread bytes
-	// of the frame.
-	cur  []byte
-	left int
+	// cur is the unread part of the current buffer.
+	cur []byte
+	// remaining is the number of unread bytes in the frame.
+	remaining int
 	// block is the unused part of the allocation that small payloads share.
 	block []byte
 	err   error
 }
 
-// Payloads up to smallBytes are allocated from blocks of blockBytes. A payload that is still referenced keeps its whole
-// block in memory.
+// Small payloads, up to smallBytes, share memory blocks of blockBytes. One live payload keeps its whole block in
+// memory.
 const (
 	blockBytes = 8 << 10
 	smallBytes = 1 << 10
@@ -144,12 +145,12 @@ const (
 
 // begin starts decoding the frame m. m must not be freed before the last call of next.
 func (d *decoder) begin(m *message) {
-	d.rest, d.cur, d.left, d.err = m.buffers, nil, m.buffers.Len(), nil
+	d.rest, d.cur, d.remaining, d.err = m.buffers, nil, m.buffers.Len(), nil
 }
 
 // next reads a record into r and reports whether there was one. The caller owns the payload.
 func (d *decoder) next(r *record) bool {
-	if d.left == 0 || d.err != nil {
+	if d.remaining == 0 || d.err != nil {
 		return false
 	}
 	*r = record{kind: d.byte()}
@@ -181,10 +182,10 @@ func (d *decoder) fail(what string) {
 	if d.err == nil {
 		d.err = fmt.Errorf("%w: %s", ErrProtocol, what)
 	}
-	d.rest, d.cur, d.left = nil, nil, 0
+	d.rest, d.cur, d.remaining = nil, nil, 0
 }
 
-// fill advances to the next buffer if the current one is exhausted. REQUIRES: left > 0.
+// fill advances to the next buffer if the current one is exhausted. REQUIRES: d.remaining > 0.
 func (d *decoder) fill() {
 	for len(d.cur) == 0 {
 		d.cur, d.rest = d.rest[0].ReadOnlyData(), d.rest[1:]
@@ -192,14 +193,14 @@ func (d *decoder) fill() {
 }
 
 func (d *decoder) byte() byte {
-	if d.left == 0 {
+	if d.remaining == 0 {
 		d.fail("the record is truncated")
 		return 0
 	}
 	d.fill()
 	v := d.cur[0]
 	d.cur = d.cur[1:]
-	d.left--
+	d.remaining--
 	return v
 }
 
@@ -211,7 +212,7 @@ func (d *decoder) uint() uint64 {
 			return 0
 		}
 		d.cur = d.cur[n:]
-		d.left -= n
+		d.remaining -= n
 		return v
 	}
 	var v uint64
@@ -231,14 +232,14 @@ func (d *decoder) uint() uint64 {
 // bytes reads a payload. It returns nil for an empty one.
 func (d *decoder) bytes() []byte {
 	n := d.uint()
-	if n > uint64(d.left) {
+	if n > uint64(d.remaining) {
 		d.fail("the payload extends past the end of the frame")
 	}
 	if d.err != nil || n == 0 {
 		return nil
 	}
 	p := d.alloc(int(n))
-	d.left -= len(p)
+	d.remaining -= len(p)
 	for to := p; len(to) > 0; {
 		d.fill()
 		n := copy(to, d.cur)
@@ -253,7 +254,7 @@ func (d *decoder) alloc(n int) []byte {
 		return make([]byte, n)
 	}
 	if n > len(d.block) {
-		d.block = make([]byte, max(n, min(d.left, blockBytes)))
+		d.block = make([]byte, max(n, min(d.remaining, blockBytes)))
 	}
 	p := d.block[:n:n]
 	d.block = d.block[n:]

@@ -105,7 +105,7 @@ func (h hello) say(s stream) error {
 
 // checkAnswer returns an error if the other side refused the greeting, or is not the expected member.
 func (h hello) checkAnswer(b []byte) error {
-	b, err := answer(b)
+	b, err := decodeAnswer(b)
 	if err != nil {
 		return &refusedError{err}
 	}

@@ -102,12 +102,12 @@ type node struct {
 
 const cluster = 0xc1
 
-// start starts a member. The functions in change modify its configuration.
-func start(tb testing.TB, id uint64, h *handler, change ...func(*peer.Config)) *node {
+// start starts a member, with opts applied to its configuration.
+func start(tb testing.TB, id uint64, h *handler, opts ...func(*peer.Config)) *node {
 	tb.Helper()
 	l, err := ports.Listen()
 	require.NoError(tb, err)
-	return startAt(tb, l, id, h, change...)
+	return startAt(tb, l, id, h, opts...)
 }
 
 func startAt(tb testing.TB, l net.Listener, id uint64, h *handler, change ...func(*peer.Config)) *node {
@@ -171,8 +171,8 @@ func eventually(tb testing.TB, ok func() bool) {
 	}
 }
 
-// yield lets other goroutines run between two polls. It sleeps, because with only Gosched a scheduler with one
-// processor would never poll the network.
+// yield lets other goroutines run between two checks of a condition. runtime.Gosched is not enough: with one processor,
+// the scheduler would never poll the network.
 func yield() { <-clock.Real{}.After(200 * time.Microsecond) }
 
 // gathered returns the sum of a metric's values.
@@ -199,9 +199,9 @@ type proxy struct {
 
 	mu    sync.Mutex
 	conns map[net.Conn]struct{}
-	// heldThere is closed while data may flow from the dialing side. heldBack is closed while data may flow to the
-	// dialing side.
-	heldThere, heldBack chan struct{}
+	// Each gate is a closed channel while data may pass. forwardGate controls the data from the dialing side, and
+	// backwardGate the data to that side.
+	forwardGate, backwardGate chan struct{}
 	// cutAfter cuts all connections after this many bytes from the dialing side; 0 disables it.
 	cutAfter int64
 	refusing bool
@@ -214,10 +214,10 @@ func newProxy(tb testing.TB, to *node) *proxy {
 	require.NoError(tb, err)
 	p := &proxy{
 		l: l, to: strings.TrimPrefix(to.url, "http://"), url: "http://" + l.Addr().String(),
-		conns: map[net.Conn]struct{}{}, refused: make(chan struct{}, 1), heldThere: make(chan struct{}), heldBack: make(chan struct{}),
+		conns: map[net.Conn]struct{}{}, refused: make(chan struct{}, 1), forwardGate: make(chan struct{}), backwardGate: make(chan struct{}),
 	}
-	close(p.heldThere)
-	close(p.heldBack)
+	close(p.forwardGate)
+	close(p.backwardGate)
 	var running sync.WaitGroup
 	running.Go(func() {
 		for {
@@ -272,9 +272,9 @@ func (p *proxy) copy(to, from net.Conn, there bool) {
 	for {
 		n, err := from.Read(buf)
 		p.mu.Lock()
-		held, cut := p.heldBack, false
+		held, cut := p.backwardGate, false
 		if there {
-			held = p.heldThere
+			held = p.forwardGate
 			if p.cutAfter > 0 {
 				p.cutAfter -= int64(n)
 				cut = p.cutAfter <= 0
@@ -323,15 +323,15 @@ func (p *proxy) cutLater(bytes int64) {
 func (p *proxy) hold(on bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	setHeld(&p.heldThere, on)
-	setHeld(&p.heldBack, on)
+	setHeld(&p.forwardGate, on)
+	setHeld(&p.backwardGate, on)
 }
 
 // holdBack is like hold, but affects only the data that flows to the dialing side.
 func (p *proxy) holdBack(on bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	setHeld(&p.heldBack, on)
+	setHeld(&p.backwardGate, on)
 }
 
 func setHeld(held *chan struct{}, on bool) {

@@ -8,11 +8,9 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
-// outbox queues the records that one stream's writer will send, in order. It also holds the newest notice, and
-// remembers its position among the records.
+// outbox is the send queue of one stream. It holds records in order, and stores unsent notices separately.
 type outbox struct {
-	// maxMessages and maxBytes limit the queue. An empty queue accepts any record. A recordCancel is exempt from both
-	// limits, and a recordFailure is exempt from maxBytes, because these records are few and small.
+	// maxMessages and maxBytes limit the queue. See hasRoomLocked for the exceptions.
 	maxMessages, maxBytes int
 	lazyDelay             time.Duration
 	// timer fires when lazy records have waited for lazyDelay. Only the writer receives from it.
@@ -23,32 +21,33 @@ type outbox struct {
 	// bytes and messages are the size and the number of the queued records. They are written under mu.
 	bytes, messages atomic.Int64
 
-	// mu guards the fields below, and the sent and withdrawn flags of the queued calls. While mu is held, the only
-	// other lock that may be taken is that of the manual clock in tests.
+	// mu guards the fields below, and pendingCall.sent and pendingCall.withdrawn of the queued calls. No other lock is
+	// taken while mu is held, except the lock of the manual clock in tests.
 	mu sync.Mutex
 	// queue[head:] holds the queued records.
 	queue []record
 	head  int
 	// pushed counts all records that were ever added to the queue, and taken counts all that were removed.
 	pushed, taken uint64
-	// first holds the next notice to send, which is due once all records queued before it are taken. A newer notice
-	// normally replaces it, and moves to the end of the queue. Under a steady stream of notices, none might ever become
-	// due. So if a frame is sent while the notice is not yet due, passedOver is set. From then on that notice keeps its
-	// position, and newer notices are stored in the field second.
-	first, second notice
-	passedOver    bool
+	// nextNotice is the next notice to send. A new notice replaces it, unless noticePinned is set.
+	nextNotice notice
+	// newerNotice is the newest notice that arrived while nextNotice was pinned.
+	newerNotice notice
+	// noticePinned is set if a frame was sent before nextNotice was due. Each replacement moves the notice to the end
+	// of the queue, so a steady stream of notices could postpone an unpinned notice forever.
+	noticePinned bool
 	// urgent is set if something must be sent without delay. armed is set while timer runs for lazy
 	// records.
 	urgent, armed bool
 	idle, closed  bool
 }
 
-// notice is an unsent notice. It may be sent once the records queued before it have left the queue, that is, once
-// outbox.taken >= notice.after.
+// notice is an unsent notice. It is due once all earlier records have left the queue.
 type notice struct {
 	payload []byte
-	after   uint64
-	there   bool
+	// after is the value of outbox.taken at which the notice becomes due.
+	after uint64
+	there bool
 }
 
 func newOutbox(maxMessages, maxBytes int, lazyDelay time.Duration, c clock.Clock) *outbox {
@@ -115,16 +114,17 @@ func (o *outbox) pushAll(rs []record) (queued int, err error) {
 
 func (o *outbox) hasRoomLocked(r *record, size int64) bool {
 	n := o.messages.Load()
+	// An empty queue accepts any record. Cancellations and failures are few and small, so cancellations bypass both
+	// limits, and failures bypass maxBytes.
 	if n == 0 || r.kind == recordCancel {
 		return true
 	}
 	return n < int64(o.maxMessages) && (r.kind == recordFailure || o.bytes.Load()+size <= int64(o.maxBytes))
 }
 
-// pushLocked queues r. If the queue's array is full but more than half of its records have been taken, pushLocked moves
-// the remaining records to the front instead of growing the array.
 func (o *outbox) pushLocked(r record, size int64) {
 	if len(o.queue) == cap(o.queue) && o.head > len(o.queue)/2 {
+		// Most of the array holds records that are already taken. Reuse that space instead of growing the array.
 		n := copy(o.queue, o.queue[o.head:])
 		clear(o.queue[n:])
 		o.queue, o.head = o.queue[:n], 0
@@ -148,8 +148,8 @@ func (o *outbox) unlockAndWake() {
 	}
 }
 
-// notify queues a notice after all queued records. It replaces an earlier notice that is still unsent, unless that
-// notice was passed over (see outbox.first).
+// notify queues a notice after all queued records. The notice replaces an earlier unsent one, unless the earlier one is
+// pinned (see outbox.noticePinned).
 func (o *outbox) notify(payload []byte) error {
 	o.mu.Lock()
 	if o.closed {
@@ -157,16 +157,16 @@ func (o *outbox) notify(payload []byte) error {
 		return errClosed
 	}
 	n := notice{payload, o.pushed, true}
-	if o.first.there && o.passedOver {
-		o.second = n
+	if o.nextNotice.there && o.noticePinned {
+		o.newerNotice = n
 	} else {
-		o.first = n
+		o.nextNotice = n
 	}
 	o.unlockAndWake()
 	return nil
 }
 
-// withdraw makes the writer skip a call, unless the writer has already taken it. It reports whether it succeeded.
+// withdraw makes the writer skip a call. It returns false if the writer has already taken the call.
 func (o *outbox) withdraw(c *pendingCall) bool {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -246,16 +246,16 @@ func (o *outbox) take(batch []record) []record {
 // takeNoticeLocked returns the notice that is due, if any.
 func (o *outbox) takeNoticeLocked() ([]byte, bool) {
 	switch {
-	case o.second.there && o.second.after <= o.taken:
-		n := o.second.payload
-		o.first, o.second, o.passedOver = notice{}, notice{}, false
+	case o.newerNotice.there && o.newerNotice.after <= o.taken:
+		n := o.newerNotice.payload
+		o.nextNotice, o.newerNotice, o.noticePinned = notice{}, notice{}, false
 		return n, true
-	case o.first.there && o.first.after <= o.taken:
-		n := o.first.payload
-		o.first, o.second, o.passedOver = o.second, notice{}, false
+	case o.nextNotice.there && o.nextNotice.after <= o.taken:
+		n := o.nextNotice.payload
+		o.nextNotice, o.newerNotice, o.noticePinned = o.newerNotice, notice{}, false
 		return n, true
 	default:
-		o.passedOver = o.first.there
+		o.noticePinned = o.nextNotice.there
 		return nil, false
 	}
 }
@@ -274,11 +274,11 @@ func (o *outbox) close() (lost int, unsent notice) {
 			lost++
 		}
 	}
-	unsent = o.first
-	if o.second.there {
-		unsent = o.second
+	unsent = o.nextNotice
+	if o.newerNotice.there {
+		unsent = o.newerNotice
 	}
-	o.queue, o.head, o.first, o.second = nil, 0, notice{}, notice{}
+	o.queue, o.head, o.nextNotice, o.newerNotice = nil, 0, notice{}, notice{}
 	o.messages.Store(0)
 	o.bytes.Store(0)
 	o.timer.Stop()

@@ -71,8 +71,8 @@ func TestNoticesReplaceOlderOnes(t *testing.T) {
 	require.Empty(t, o.frames())
 }
 
-// TestNoticeIsNotPutOffForEver sends a newer notice after every frame, and always queues more than fits in one frame.
-// Notices must still be sent.
+// TestNoticeIsNotPutOffForEver checks that notices are sent even if the queue never empties and a newer notice arrives
+// after every frame.
 func TestNoticeIsNotPutOffForEver(t *testing.T) {
 	o, _ := testOutbox()
 	half := strings.Repeat("x", maxFrameBytes/2-maxRecordHead)
@@ -131,7 +131,7 @@ func TestNoticesBehindWhatWasSentBefore(t *testing.T) {
 				}
 			}
 		}
-		for o.messages.Load() > 0 || o.first.there {
+		for o.messages.Load() > 0 || o.nextNotice.there {
 			take()
 		}
 		require.Equal(t, pushed, got, "seed %d", seed)
@@ -255,11 +255,11 @@ func TestCallTable(t *testing.T) {
 	require.ErrorIs(t, err, errClosed)
 }
 
-// TestAnswersThatFindNoRoom checks that each answer that fits in the queue is sent. Callers whose answers do not fit
-// get ErrUnknown, and the connection stays open.
+// TestAnswersThatFindNoRoom overfills the queue with answers. The answers that fit are sent, and the other calls fail
+// with ErrUnknown. The connection stays open.
 func TestAnswersThatFindNoRoom(t *testing.T) {
 	o := newOutbox(100, 1000, time.Millisecond, clock.NewManual(time.Unix(0, 0)))
-	s := &inbound{session: session{out: o, cut: func() { t.Error("the connection was cut") }}, open: map[uint64]*Incoming{}}
+	s := &inbound{session: session{out: o, cut: func() { t.Error("the connection was cut") }}, active: map[uint64]*Incoming{}}
 	answers := []record{
 		{kind: recordReply, payload: []byte("done")},
 		{kind: recordReply, payload: make([]byte, 2000)},
@@ -268,10 +268,10 @@ func TestAnswersThatFindNoRoom(t *testing.T) {
 	}
 	for i := range answers {
 		answers[i].id = uint64(i)
-		s.open[uint64(i)] = &Incoming{}
+		s.active[uint64(i)] = &Incoming{}
 	}
 	s.answer(answers)
-	require.Empty(t, s.open)
+	require.Empty(t, s.active)
 	classes := map[uint64]byte{}
 	for _, r := range o.take(nil) {
 		classes[r.id] = r.method // In a failure, method holds the class.
@@ -279,8 +279,8 @@ func TestAnswersThatFindNoRoom(t *testing.T) {
 	require.Equal(t, map[uint64]byte{0: 0, 1: classUnknown, 2: classRemote, 3: 0}, classes)
 }
 
-// TestAbandonedCalls checks that a call that failed with ErrNotSent is never sent, because its caller may retry it
-// elsewhere.
+// TestAbandonedCalls checks that a call is never sent after it has failed with ErrNotSent. The caller may already be
+// retrying it elsewhere.
 func TestAbandonedCalls(t *testing.T) {
 	s := &outbound{
 		session: session{t: &Transport{}, out: newOutbox(10, 1<<10, time.Hour, clock.Real{})},

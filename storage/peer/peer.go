@@ -48,7 +48,7 @@ type peer struct {
 // outbound is a connection that we have dialed, or have asked the member to dial.
 type outbound struct {
 	session
-	link  line
+	link  carrier
 	url   string
 	since time.Time
 	calls callTable
@@ -82,20 +82,19 @@ const (
 	dropLong        = "too long"
 )
 
-// drop counts and logs dropped raft messages. It does not log drops that are due to a missing connection, because that
-// is logged elsewhere.
+// drop counts and logs dropped raft messages.
 func (p *peer) drop(why string, n int) {
 	p.dropped.Add(float64(n))
 	p.t.metrics.dropped.WithLabelValues(formatID(p.id), why).Add(float64(n))
 	if why == dropUnconnected {
-		return
+		return // The missing connection is logged elsewhere.
 	}
 	if skipped, ok := p.complaints.Allow(p.t.clock.Now()); ok {
 		p.log.Warn("dropped messages to a member; raft will resend them", slog.String("why", why), slog.Int("suppressed", skipped))
 	}
 }
 
-// setURLs changes the member's URLs. It keeps an open connection, which is known to reach the member and may be
+// setURLs changes the member's URLs. An existing connection stays open: it is known to reach the member, and it may be
 // carrying the call that changed the URLs.
 func (p *peer) setURLs(urls []string) {
 	p.mu.Lock()
@@ -129,12 +128,11 @@ func (p *peer) run() {
 	defer p.cancel()
 	var (
 		pause time.Duration
-		// gone is set from the time that a connection breaks until Handler.Lost is called.
-		gone bool
-		// grace is set when a callback connection breaks: it is the deadline for the other member to dial us again.
-		// Until then that member is not reported as lost, because its URLs may refuse connections although it is
-		// running.
-		grace time.Time
+		// broken is set when a connection breaks, and cleared when Handler.Lost is called.
+		broken bool
+		// graceDeadline delays Handler.Lost after a callback connection breaks, so that the member has time to dial us
+		// again. The URLs of such a member may refuse connections even while it is running.
+		graceDeadline time.Time
 	)
 	for {
 		s, refused := p.connect()
@@ -149,17 +147,17 @@ func (p *peer) run() {
 			if p.ctx.Err() != nil {
 				return
 			}
-			gone = true
+			broken = true
 			if s.url == callbackURL {
-				grace = p.t.clock.Now().Add(p.t.cfg.RedialMax)
+				graceDeadline = p.t.clock.Now().Add(p.t.cfg.RedialMax)
 			}
 			if p.t.clock.Since(s.since) >= p.t.cfg.RedialMax {
 				// The connection had been working, so check at once whether the member is still up.
 				pause = 0
 				continue
 			}
-		case refused && gone && !p.t.clock.Now().Before(grace):
-			gone = false
+		case refused && broken && !p.t.clock.Now().Before(graceDeadline):
+			broken = false
 			p.log.Warn("a member is down: its address refuses connections")
 			p.t.cfg.Handler.Lost(p.id)
 		}
@@ -170,14 +168,14 @@ func (p *peer) run() {
 	}
 }
 
-// sleep pauses for d, and returns false if the peer is removed meanwhile. A call of kick shortens the pause to
-// RedialMin. It does not end the pause at once, because kick may be called as fast as connections fail, and the peer
-// would then redial in a tight loop.
+// sleep pauses for d, and returns false if the peer is removed meanwhile. peer.kick shortens the pause to RedialMin.
 func (p *peer) sleep(d time.Duration) bool {
 	select {
 	case <-p.kicked:
 	default:
 	}
+	// Always wait for the minimum pause. Kicks may arrive as fast as connections fail, and would otherwise cause a
+	// tight redial loop.
 	least := min(d, p.t.cfg.RedialMin)
 	timer := p.t.clock.NewTimer(least)
 	defer timer.Stop()
@@ -200,11 +198,11 @@ func (p *peer) hello() hello {
 	return hello{version, oldestVersion, p.t.cfg.ClusterID, p.t.cfg.MemberID, p.id, p.t.cfg.FirstState}
 }
 
-// connect tries each URL, and then asks for a callback. If all attempts fail, the second result reports whether every
-// URL refused the connection.
-func (p *peer) connect() (s *outbound, nobody bool) {
+// connect tries each URL, and then asks for a callback. It returns nil if all attempts fail. In that case allRefused
+// reports whether every URL refused the connection.
+func (p *peer) connect() (s *outbound, allRefused bool) {
 	urls := p.routes()
-	nobody = len(urls) > 0
+	allRefused = len(urls) > 0
 	for _, url := range urls {
 		l, stream, err := p.t.dialer.greet(p.ctx, url, talkMethod, p.hello())
 		if err == nil {
@@ -215,7 +213,7 @@ func (p *peer) connect() (s *outbound, nobody bool) {
 			return nil, false
 		}
 		unreachable := errors.As(err, new(*unreachableError))
-		nobody = nobody && unreachable
+		allRefused = allRefused && unreachable
 		p.failed(url, err, unreachable)
 	}
 	c, err := p.askForCallback(p.ctx, talkMethod)
@@ -225,7 +223,7 @@ func (p *peer) connect() (s *outbound, nobody bool) {
 	if errors.As(err, new(*refusedError)) {
 		p.failed(callbackURL, err, false)
 	}
-	return nil, nobody
+	return nil, allRefused
 }
 
 // routes returns the member's URLs, beginning with the one in use.
@@ -268,7 +266,7 @@ func (p *peer) failed(url string, err error, unreachable bool) {
 	}
 }
 
-func (p *peer) newSession(url string, l line, st stream) *outbound {
+func (p *peer) newSession(url string, l carrier, st stream) *outbound {
 	id, m := formatID(p.id), p.t.metrics
 	return &outbound{
 		session: session{

@@ -16,8 +16,8 @@ const (
 
 var errHandshake = errors.New("peer: the TLS handshake failed")
 
-// refusals decides which refused connections are logged: one per host and reason in each period.
-// Without a limit the log would flood, because a refused member retries twice a second.
+// refusals throttles the log lines about refused connections. It allows one line per host and reason in each period. A
+// refused member retries twice a second, and would otherwise flood the log.
 type refusals struct {
 	mu      sync.Mutex // guards the fields below. No other lock is taken while it is held
 	began   time.Time

@@ -212,14 +212,14 @@ func TestSnapshotWithoutItsEnd(t *testing.T) {
 		require.NotErrorIs(t, err, io.EOF, name)
 		var m message
 		require.NoError(t, st.RecvMsg(&m))
-		_, err = answer(m.take())
+		_, err = decodeAnswer(m.take())
 		require.ErrorAs(t, err, new(*RemoteError), name)
 	}
 	st := r.stream(t, snapshotMethod)
 	require.NoError(t, st.SendMsg(outgoing([]byte{snapshotChunk})))
 	var m message
 	require.NoError(t, st.RecvMsg(&m))
-	_, err := answer(m.take())
+	_, err := decodeAnswer(m.take())
 	require.ErrorAs(t, err, new(*RemoteError))
 }
 

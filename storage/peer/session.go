@@ -22,8 +22,8 @@ type session struct {
 	// member is the ID of the member at the other end.
 	member uint64
 	stream stream
-	// cut closes the raw connection, so that no goroutine stays blocked on the other member, and cancels the stream's
-	// context. It may be called more than once.
+	// cut closes the raw connection and cancels the stream's context. This unblocks all goroutines that are waiting for
+	// the other member. cut may be called more than once.
 	cut func()
 	out *outbox
 
@@ -57,9 +57,9 @@ func (s *session) write(taken func(batch []record)) {
 	}
 }
 
-// read is the reader's loop. Until the connection is lost, it calls the function handle for each record, and the
-// function end after each frame.
-func (s *session) read(handle func(r *record) error, end func()) error {
+// read is the reader's loop, which runs until the connection is lost. It calls onRecord for each record, and onFrameEnd
+// after each frame.
+func (s *session) read(onRecord func(r *record) error, onFrameEnd func()) error {
 	var (
 		m message
 		d decoder
@@ -72,10 +72,10 @@ func (s *session) read(handle func(r *record) error, end func()) error {
 		s.received.Add(float64(m.buffers.Len()))
 		err := error(nil)
 		for d.begin(&m); err == nil && d.next(&r); {
-			err = handle(&r)
+			err = onRecord(&r)
 		}
 		m.free()
-		end()
+		onFrameEnd()
 		if err = errors.Join(err, d.err); err != nil {
 			return err
 		}

@@ -15,22 +15,23 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/bufferpool"
 )
 
-// The kinds of message in a snapshot stream. The kind is the first byte of each message. The values are part of the
-// protocol, and should not be changed.
+// The first byte of each message in a snapshot stream is one of these kinds. The values are part of the protocol, and
+// should not be changed.
 const (
 	snapshotHeader = 1
 	snapshotChunk  = 2
 	snapshotEnd    = 3
-	// A chunk that is too long for one message is split. Its last piece is sent as a snapshotChunk, and each earlier
-	// piece as a snapshotPart. Older members do not support snapshotPart, but could not receive such a chunk anyway.
+	// snapshotPart carries a piece of a chunk that is too long for one message. The last piece is a snapshotChunk.
+	// Older members lack snapshotPart, but they cannot receive chunks of that size anyway.
 	snapshotPart = 4
 )
 
-// SendSnapshot sends a snapshot over a separate connection. It calls the function next for each chunk, until that
-// returns io.EOF. SendSnapshot returns the result of the other side's Handler.Snapshot, or one of the errors of Call.
-// It reads at most a few MiB ahead of the receiver. The function next may reuse a chunk's memory for the following
-// chunk.
-func (t *Transport) SendSnapshot(ctx context.Context, to uint64, header []byte, next func() ([]byte, error)) error {
+// SendSnapshot sends a snapshot over a separate connection. It returns the result of the receiver's Handler.Snapshot,
+// or an error as described for Transport.Call.
+//
+// nextChunk supplies the data, and returns io.EOF at the end. It may reuse its buffer between calls. SendSnapshot reads
+// at most a few MiB ahead of the receiver.
+func (t *Transport) SendSnapshot(ctx context.Context, to uint64, header []byte, nextChunk func() ([]byte, error)) error {
 	p := t.peer(to)
 	if p == nil {
 		return fmt.Errorf("%w: no member %s", ErrNotSent, formatID(to))
@@ -39,7 +40,7 @@ func (t *Transport) SendSnapshot(ctx context.Context, to uint64, header []byte, 
 	start := t.clock.Now()
 	m.inflight.WithLabelValues(id).Inc()
 	defer m.inflight.WithLabelValues(id).Dec()
-	err := p.sendSnapshot(ctx, header, next)
+	err := p.sendSnapshot(ctx, header, nextChunk)
 	m.seconds.WithLabelValues(id).Observe(t.clock.Since(start).Seconds())
 	if err != nil {
 		m.failures.WithLabelValues(id).Inc()
@@ -72,7 +73,7 @@ func (p *peer) sendSnapshot(ctx context.Context, header []byte, next func() ([]b
 			answered <- sendingFailed(parent, err)
 			return
 		}
-		_, err := answer(reply.take())
+		_, err := decodeAnswer(reply.take())
 		answered <- err
 	})
 
@@ -104,10 +105,10 @@ func sendingFailed(ctx context.Context, err error) error {
 	return fmt.Errorf("%w: %w", ErrUnknown, orContext(ctx, err))
 }
 
-// dialForSnapshot opens a connection for a snapshot, either by dialing or by asking for a callback. It starts with
-// whichever of the two opened the current connection for raft messages.
-func (p *peer) dialForSnapshot(ctx context.Context) (line, stream, error) {
+// dialForSnapshot opens a connection for a snapshot, by dialing or by asking for a callback.
+func (p *peer) dialForSnapshot(ctx context.Context) (carrier, stream, error) {
 	s := p.session.Load()
+	// If raft messages already use a callback connection, try a callback first.
 	viaCallback := s != nil && s.url == callbackURL
 	if viaCallback {
 		if c, err := p.askForCallback(ctx, snapshotMethod); err == nil {
@@ -175,12 +176,12 @@ func (t *Transport) snapshot(st stream, raw net.Conn) error {
 	return st.SendMsg(outgoing([]byte{classNone}))
 }
 
-// snapshotErrorInterval is the minimum time between two log lines about a snapshot error that keeps repeating for one
-// member. An error that differs from the last logged one is logged at once.
+// snapshotErrorInterval is the minimum time before a repeated snapshot error from one member is logged again. A
+// different error is logged at once.
 const snapshotErrorInterval = 10 * time.Minute
 
-// snapshotErrors limits the log lines about failed snapshots. A snapshot is retried, and may fail for the same reason
-// for hours. A success does not reset the limit, because the successful snapshot may belong to another group.
+// snapshotErrors throttles the log lines about failed snapshots, because retries may fail the same way for hours. A
+// successful snapshot does not reset the throttle, since it may belong to another group.
 type snapshotErrors struct {
 	mu   sync.Mutex
 	last map[uint64]loggedError // by sender

@@ -29,26 +29,29 @@ type Handler interface {
 	// Notice receives the newest notice of a member, in order with its raft messages, and takes ownership of the
 	// payload. It must not block.
 	Notice(from uint64, payload []byte)
-	// Call answers a call. from is 0 if the call was made with Ask. ctx ends when the caller gives up or becomes
-	// unreachable. A *RemoteError or ErrBusy reaches the caller unchanged. Any other error arrives as a *RemoteError
-	// with code 0. The handler owns the payload, and must not modify the reply afterwards.
+	// Call answers a call. The sender ID is 0 for a call made with Ask. ctx ends when the caller gives up or becomes
+	// unreachable. The handler owns the payload, and must not modify the reply after returning it.
+	//
+	// A *RemoteError or ErrBusy reaches the caller unchanged. Any other error arrives as a *RemoteError with code 0.
 	Call(ctx context.Context, from uint64, method byte, payload []byte) ([]byte, error)
-	// Snapshot receives a snapshot. Each call of next returns one chunk, which the handler owns. After the last chunk,
-	// next returns io.EOF if the snapshot is complete, and another error otherwise. The sender's SendSnapshot returns
-	// the result of Snapshot.
-	Snapshot(ctx context.Context, from uint64, header []byte, next func() ([]byte, error)) error
-	// Admit decides whether a member may connect. If it returns an error, the member is refused and
-	// receives the error, encoded like an error of Call. Admit must not block.
+	// Snapshot receives a snapshot. Its result is returned to the sender.
+	//
+	// nextChunk returns one chunk at a time, and the handler owns each chunk. At the end, nextChunk returns io.EOF if
+	// the snapshot is complete, or another error if not.
+	Snapshot(ctx context.Context, from uint64, header []byte, nextChunk func() ([]byte, error)) error
+	// Admit returns an error if a member may not connect. The member receives that error in the same form as an error
+	// of Handler.Call. Admit must not block.
 	Admit(from uint64) error
 
+	// The three methods below must not block. For each member, a single goroutine calls them.
+
 	// Connected is called when a connection to a member is established.
-	// Lost is called once when a connection has broken and nothing listens at the member's URLs, which means that its
-	// process is gone.
-	// Refused is called each time a member refuses a connection. err is ErrClusterMismatch, or the error of that
-	// member's Admit as a *RemoteError or ErrBusy.
-	// For each member, one goroutine calls all three methods. They must not block.
 	Connected(member uint64)
+	// Lost is called once when a member's process is gone: the connection has broken, and nothing listens at the
+	// member's URLs.
 	Lost(member uint64)
+	// Refused is called each time a member refuses a connection. err is either ErrClusterMismatch or the error from
+	// that member's Admit, which arrives as a *RemoteError or ErrBusy.
 	Refused(by uint64, err error)
 }
 
@@ -57,16 +60,16 @@ type Handler interface {
 type Config struct {
 	ClusterID, MemberID uint64
 	Handler             Handler
-	// FirstState is a short text that each greeting carries. AdmitFirstState, if set, checks a connecting member's
-	// non-empty FirstState. If it returns an error, the member is refused with ErrClusterMismatch.
-	FirstState      string
+	// FirstState is a short text that each greeting carries.
+	FirstState string
+	// AdmitFirstState, if set, checks the FirstState of a connecting member, unless that text is empty. An error
+	// refuses the member with ErrClusterMismatch.
 	AdmitFirstState func(theirs string) error
-	// HandleBatch, if set, receives all calls of a frame together. Each call must be either answered once through
-	// Answers, or passed to Incoming.Serve, which hands it to Handler.Call. HandleBatch is not called concurrently for
-	// one member.
-	// Answered receives the outcomes of CallAsync. Neither function may block.
+	// HandleBatch, if set, receives all calls of a frame together. It must not block, and is not called concurrently
+	// for one member. Each call must be completed exactly once, with Answers.Add or Incoming.Serve.
 	HandleBatch func(from uint64, calls []*Incoming)
-	Answered    func(calls []*AsyncCall)
+	// Answered receives the outcomes of CallAsync. It must not block.
+	Answered func(calls []*AsyncCall)
 	// TLSOnly is set if all Listeners use TLS. Callbacks are then served only over TLS.
 	TLSOnly bool
 	// Listeners are plain or TLS listeners; the Transport closes them.
@@ -83,26 +86,29 @@ type Config struct {
 	RedialMin, RedialMax time.Duration
 	// PingInterval is the time between two pings.
 	PingInterval time.Duration
-	// MaxSilence is how long a member may be silent without losing its connections. The minimum is
-	// two ping intervals. The dialing side cuts a silent connection one to two ping intervals after MaxSilence has
-	// passed.
+	// MaxSilence is how long a member may be silent without losing its connections. It is at least two ping intervals.
+	// The dialing side waits one or two more intervals before it cuts the connection.
 	MaxSilence time.Duration
 	// LazyDelay is how long a lazy message waits for others to share its frame.
 	LazyDelay time.Duration
 
 	// MaxQueuedMessages and MaxQueuedBytes limit the send queue to one member.
 	MaxQueuedMessages, MaxQueuedBytes int
-	// MaxCalls limits the concurrent calls to each member, and separately the calls from each member. It must not
-	// exceed 65536. An incoming call counts until its reply is sent.
-	// MaxCallBytes limits the total payload of a member's incoming calls, and separately the total payload of the
-	// queued replies.
-	MaxCalls, MaxCallBytes int
+	// MaxCalls limits the concurrent calls per member and direction. An incoming call counts until its reply is sent.
+	// MaxCalls must not exceed 65536.
+	MaxCalls int
+	// MaxCallBytes limits the total payload of one member's incoming calls. The replies queued for that member have a
+	// separate limit of the same size.
+	MaxCallBytes int
 	// MaxIdleWorkers limits the number of idle goroutines that are kept for handling calls.
 	MaxIdleWorkers int
-	// MaxAsks limits the concurrent incoming Asks, and MaxSnapshots limits the concurrent incoming snapshots.
-	// MaxConnections limits the accepted connections. At that limit, a new connection evicts the oldest silent one
-	// (pkg/entrance).
-	MaxAsks, MaxSnapshots, MaxConnections int
+	// MaxAsks limits the concurrent incoming calls made with Ask.
+	MaxAsks int
+	// MaxSnapshots limits the concurrent incoming snapshots.
+	MaxSnapshots int
+	// MaxConnections limits the accepted connections. At the limit, a new connection evicts the oldest silent one (see
+	// pkg/entrance).
+	MaxConnections int
 	// MaxChunkBytes limits the snapshot data in one message.
 	MaxChunkBytes int
 }
@@ -184,8 +190,8 @@ type Transport struct {
 
 	// peers holds the members to dial. The map is copy-on-write, under mu.
 	peers atomic.Pointer[map[uint64]*peer]
-	// mu guards changes to the fields peers and accepted. It also ensures that no goroutine is added to the WaitGroup
-	// background after Close. No other lock is taken while it is held.
+	// mu guards Transport.accepted and changes to Transport.peers. It also keeps background goroutines from starting
+	// after Close. No other lock is taken while mu is held.
 	mu sync.Mutex
 	// accepted holds the newest connection from each member.
 	accepted map[uint64]*inbound
@@ -303,8 +309,8 @@ func (t *Transport) inbound(id uint64) *inbound {
 	return t.accepted[id]
 }
 
-// Send queues a raft message, or drops it if it cannot be queued. It does not block. The payload must not be modified
-// afterwards. If lazy is set, the message may wait briefly, so that it can share a frame with other messages.
+// Send queues a raft message without blocking, or drops the message if it cannot be queued. A lazy message may wait
+// briefly to share a frame with others. The payload must not be modified afterwards.
 func (t *Transport) Send(to uint64, group uint16, payload []byte, lazy bool) {
 	p := t.peer(to)
 	if p == nil {
@@ -325,9 +331,10 @@ func (t *Transport) Send(to uint64, group uint16, payload []byte, lazy bool) {
 	}
 }
 
-// Notify queues a notice after all earlier messages. A newer notice replaces one that is still unsent. If there is no
-// connection, the notice is kept until there is one. The payload must not be modified afterwards. REQUIRES:
-// len(payload) <= MaxNoticeBytes.
+// Notify queues a notice after all earlier messages. An unsent notice is kept until there is a connection, or until a
+// newer notice replaces it.
+//
+// The payload must not be modified afterwards. REQUIRES: len(payload) <= MaxNoticeBytes.
 func (t *Transport) Notify(to uint64, payload []byte) {
 	if len(payload) > MaxNoticeBytes {
 		panic(fmt.Sprintf("peer: a notice of %d bytes exceeds MaxNoticeBytes", len(payload)))
@@ -337,10 +344,11 @@ func (t *Transport) Notify(to uint64, payload []byte) {
 	}
 }
 
-// Call calls a member and returns its reply, which the caller owns. It does not wait for a
-// connection. The payload must not be modified, even after Call returns. The error matches
-// ErrNotSent, ErrUnknown or ErrBusy, or is a *RemoteError. If ctx ended, it also matches ctx's
-// error.
+// Call calls a member and returns the reply, which the caller owns. Call fails at once if there is no connection. The
+// payload must not be modified, even after Call returns.
+//
+// An error is a *RemoteError, or matches ErrNotSent, ErrUnknown or ErrBusy. If ctx has ended the call, the error also
+// matches ctx.Err().
 func (t *Transport) Call(ctx context.Context, to uint64, method byte, payload []byte) ([]byte, error) {
 	if len(payload) > MaxPayloadBytes {
 		return nil, fmt.Errorf("%w: the payload of %d bytes is too large", ErrNotSent, len(payload))
@@ -358,8 +366,8 @@ func (t *Transport) Calling(to uint64, matches func(method byte) bool) bool {
 	return s != nil && len(s.calls.find(matches)) > 0
 }
 
-// Abandon fails each pending call to the given member for which matches(method) is true. The calls fail with ErrNotSent
-// or ErrUnknown. The connection stays open.
+// Abandon fails each pending call to the member if its method matches. The error is ErrNotSent or ErrUnknown. The
+// connection stays open.
 func (t *Transport) Abandon(to uint64, matches func(method byte) bool) {
 	if s := t.session(to); s != nil {
 		s.abandon(matches)

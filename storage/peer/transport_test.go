@@ -237,8 +237,7 @@ func TestStalledMemberHoldsUpNothing(t *testing.T) {
 	require.Equal(t, uint16(5), receive(t, got))
 	_, err := a.Call(t.Context(), 3, 1, nil)
 	require.NoError(t, err)
-	// The writer may still take a few messages from the queue, so use a call that is so large that it fits only in an
-	// empty queue.
+	// The writer may still free a little room in the queue. Use a huge call, which fits only in an empty queue.
 	_, err = a.Call(t.Context(), 2, 1, make([]byte, peer.MaxPayloadBytes))
 	require.ErrorIs(t, err, peer.ErrBusy, "there is no room for the call")
 
@@ -410,8 +409,8 @@ func TestOtherURLs(t *testing.T) {
 	_, err := a.Call(t.Context(), 2, 1, nil)
 	require.NoError(t, err)
 	require.Empty(t, a.h.events)
-	// Make node b close the connection. Node a must reconnect through the proxy, and must reconnect again after the
-	// proxy cuts the new connection.
+	// Close the connection from the accepting side. The dialing side must reconnect through the proxy, and reconnect
+	// again when the proxy cuts the new connection.
 	b.RemovePeer(1)
 	a.expect(t, "connected 2")
 	p.cut()

@@ -53,8 +53,8 @@ type Config struct {
 	SegmentBytes int64
 	// ReadOnly opens the files only for reading.
 	ReadOnly bool
-	// Fatal is called when a write or sync fails. The writing goroutine exits after Fatal returns. Fatal must not
-	// block. It is required unless ReadOnly is set.
+	// Fatal is called when a write or sync fails, and must not block. Afterwards the goroutine that called Write exits.
+	// Fatal is required unless ReadOnly is set.
 	Fatal func(error)
 }
 
@@ -64,8 +64,8 @@ type Files struct {
 	// written counts the bytes written, and size is the total size of the segments.
 	written, size atomic.Int64
 
-	// writing serializes writers. It guards the fields between here and mu. Acquire it before mu.
-	writing sync.Mutex
+	// writeMu serializes writers, and guards the fields between here and mu. Acquire writeMu before mu.
+	writeMu sync.Mutex
 	// w writes to the newest segment. Its file is nil if there is no segment.
 	w recordWriter
 	// unsynced is set if the last record was not synced.
@@ -74,9 +74,10 @@ type Files struct {
 	// places holds the locations of the entries in the current record.
 	places []place
 
-	// mu guards the fields below. No other lock is taken while it is held. No file operation may run while it is held:
-	// the goroutine that sends raft's heartbeats takes it, and must keep running while the disk hangs. Changing the
-	// fields requires both locks, Files.writing and mu, so either lock suffices for reading them.
+	// mu guards the fields below. Changing them requires both writeMu and mu, so either lock suffices for reading.
+	//
+	// Do not take another lock or access a file while holding mu. Raft's heartbeat goroutine needs mu, and must keep
+	// running even if the disk hangs.
 	mu sync.Mutex
 	// segments is sorted by number, the newest last.
 	segments []*segment
@@ -88,10 +89,10 @@ type Files struct {
 type groupLog struct {
 	Stored
 	id mvcc.GroupID
-	// dropped is the index up to which the log is truncated on disk.
-	dropped uint64
-	// needs is the number of the oldest segment that is needed to load this log from disk.
-	needs uint64
+	// truncatedOnDisk is the index of the last truncation that has reached the disk.
+	truncatedOnDisk uint64
+	// oldestNeeded is the number of the oldest segment that is needed to load this log from disk.
+	oldestNeeded uint64
 	// entries holds the locations of the entries after Begins. Their segment numbers never decrease. A missing entry
 	// has segment 0.
 	entries []place
@@ -131,13 +132,14 @@ func (l *groupLog) truncate(p Position) {
 
 // settle records that the log on disk matches the log in memory.
 func (l *groupLog) settle() {
-	l.dropped, l.needs = l.Begins.Index, math.MaxUint64
+	l.truncatedOnDisk, l.oldestNeeded = l.Begins.Index, math.MaxUint64
 	if len(l.entries) > 0 {
-		l.needs = l.entries[0].segment
+		l.oldestNeeded = l.entries[0].segment
 	}
 }
 
-// put adds an entry, replacing those from its index on. It returns an error if that would leave a gap.
+// put adds an entry, and drops any old entries at or after its index. It returns an error if the entry would leave a
+// gap.
 func (l *groupLog) put(index uint64, p place) error {
 	if index <= l.Begins.Index || index > l.last()+1 {
 		return fmt.Errorf("cannot append entry %d of group %d: the log has entries %d to %d", index, l.id, l.Begins.Index+1, l.last())
@@ -209,9 +211,9 @@ func (f *Files) Groups() []mvcc.GroupID {
 	return all
 }
 
-// Load calls the given function for each entry of a group's log, in order. The result begun is false if the log was
+// Load calls fn for each entry of a group's log, in order, and returns the log's state. It returns false if the log was
 // never written.
-func (f *Files) Load(g mvcc.GroupID, entry func(p Position, bytes int) error) (s Stored, begun bool, err error) {
+func (f *Files) Load(g mvcc.GroupID, fn func(p Position, bytes int) error) (s Stored, found bool, err error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	l := f.find(g)
@@ -219,15 +221,15 @@ func (f *Files) Load(g mvcc.GroupID, entry func(p Position, bytes int) error) (s
 		return Stored{}, false, nil
 	}
 	for i, p := range l.entries {
-		if err := entry(Position{l.Begins.Index + 1 + uint64(i), p.term}, int(p.length)); err != nil {
+		if err := fn(Position{l.Begins.Index + 1 + uint64(i), p.term}, int(p.length)); err != nil {
 			return Stored{}, false, err
 		}
 	}
 	return l.Stored, true, nil
 }
 
-// Behind returns the size of the segments that cannot be freed as long as group g keeps the entry at index. The newest
-// segment does not count, because it is never freed.
+// Behind returns how many bytes of segments the given entry keeps from being freed. The newest segment does not count,
+// because it is never freed.
 func (f *Files) Behind(g mvcc.GroupID, index uint64) int64 {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -259,11 +261,11 @@ func (f *Files) Read(g mvcc.GroupID, lo, hi uint64, fn func(*raftpb.Entry) bool)
 }
 
 func (f *Files) readEntry(g mvcc.GroupID, index uint64) (*raftpb.Entry, error) {
-	s, p, err := f.hold(g, index)
+	s, p, err := f.pin(g, index)
 	if err != nil {
 		return nil, err
 	}
-	defer f.release(s)
+	defer f.unpin(s)
 	file, err := f.reader(s)
 	if err != nil {
 		return nil, err
@@ -279,9 +281,9 @@ func (f *Files) readEntry(g mvcc.GroupID, index uint64) (*raftpb.Entry, error) {
 	return e, nil
 }
 
-// hold locates an entry and pins its segment until release is called. No lock is held during the read, so writers never
-// wait for readers.
-func (f *Files) hold(g mvcc.GroupID, index uint64) (*segment, place, error) {
+// pin locates an entry, and protects its segment from reuse and removal until unpin is called. The caller can then read
+// without a lock, so writers never wait for readers.
+func (f *Files) pin(g mvcc.GroupID, index uint64) (*segment, place, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	l := f.find(g)
@@ -297,7 +299,7 @@ func (f *Files) hold(g mvcc.GroupID, index uint64) (*segment, place, error) {
 	return f.segments[i], p, nil
 }
 
-// reader returns the open file of a segment, valid until release. REQUIRES: the segment is held.
+// reader returns the open file of a segment. The file is valid until unpin is called. REQUIRES: the segment is pinned.
 func (f *Files) reader(s *segment) (engine.File, error) {
 	f.mu.Lock()
 	file := s.reader
@@ -321,23 +323,25 @@ func (f *Files) reader(s *segment) (engine.File, error) {
 	return file, nil
 }
 
-func (f *Files) release(s *segment) {
+func (f *Files) unpin(s *segment) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	s.readers--
 }
 
-// Write writes changes. If sync is set, they are durable when it returns. Otherwise the write may be deferred. It
-// returns an error, and writes nothing, if an entry is too long. If the disk fails, it calls Config.Fatal and exits the
-// goroutine.
+// Write appends changes to the logs. If sync is set, the changes are durable on return. Otherwise the write may be
+// deferred.
+//
+// If an entry is too long, Write returns an error and writes nothing. If the disk fails, Write calls Config.Fatal and
+// exits the goroutine.
 func (f *Files) Write(changes []Change, sync bool) error {
 	for i := range changes {
 		if err := changes[i].check(); err != nil {
 			return err
 		}
 	}
-	f.writing.Lock()
-	defer f.writing.Unlock()
+	f.writeMu.Lock()
+	defer f.writeMu.Unlock()
 	if f.failed {
 		runtime.Goexit() // Fatal was called.
 	}
@@ -388,7 +392,7 @@ func (f *Files) write(changes []Change, sync bool) error {
 	}
 	began := f.w.offset
 	if began == 0 {
-		changes = append(f.carried(at), changes...)
+		changes = append(f.entriesToCopy(at), changes...)
 	}
 	f.places = f.places[:0]
 	for i := range changes {
@@ -404,10 +408,10 @@ func (f *Files) write(changes []Change, sync bool) error {
 		}
 	}
 	f.unsynced = !sync
-	if err := f.note(at, changes); err != nil || f.unsynced {
+	if err := f.applyRecord(at, changes); err != nil || f.unsynced {
 		return err
 	}
-	return f.removeNeedless()
+	return f.removeObsolete()
 }
 
 // needsRecord reports whether a change does more than truncate a log.
@@ -441,8 +445,8 @@ func (f *Files) writeChange(at *segment, c *Change) {
 	}
 }
 
-// note applies a written record to the state in memory.
-func (f *Files) note(at *segment, changes []Change) error {
+// applyRecord applies a written record to the state in memory.
+func (f *Files) applyRecord(at *segment, changes []Change) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if f.w.offset > at.size {
@@ -463,7 +467,7 @@ func (f *Files) note(at *segment, changes []Change) error {
 			if err := l.put(e.GetIndex(), places[0]); err != nil {
 				return err
 			}
-			l.needs = min(l.needs, at.number)
+			l.oldestNeeded = min(l.oldestNeeded, at.number)
 			places = places[1:]
 		}
 		if c.HardState != nil {

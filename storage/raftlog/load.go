@@ -68,17 +68,17 @@ func (f *Files) load() error {
 	return f.openForAppend(last, end)
 }
 
-// openForAppend opens the newest segment for appending. The segment's last record occupies the offsets [last, end).
-func (f *Files) openForAppend(last, end int64) error {
+// openForAppend opens the newest segment for appending. The segment's last record occupies the offsets [start, end).
+func (f *Files) openForAppend(start, end int64) error {
 	s := f.segments[len(f.segments)-1]
 	var err error
 	if f.w.file, err = f.cfg.FS.OpenReadWrite(f.path(s), diskWriteCategory); err != nil {
 		return err
 	}
-	// The last record and the file's name may not be durable yet. Write the record again before syncing it: if an
-	// earlier sync failed, the kernel does not retry those dirty pages.
+	// The last record and the file's name may not be durable yet. A sync alone is not enough, because the kernel does
+	// not retry the pages of an earlier failed sync. So write the record again first.
 	buf := make([]byte, readBytes)
-	for f.w.offset = last; f.w.offset < end; {
+	for f.w.offset = start; f.w.offset < end; {
 		part := buf[:min(end-f.w.offset, readBytes)]
 		if _, err := f.w.file.ReadAt(part, f.w.offset); err != nil && !errors.Is(err, io.EOF) {
 			return err
@@ -90,11 +90,10 @@ func (f *Files) openForAppend(last, end int64) error {
 	return errors.Join(f.w.file.Sync(), engine.SyncDir(f.cfg.FS, f.cfg.Dir))
 }
 
-// firstNeeded returns the index in f.segments of the oldest segment that is needed. It reads that segment's number from
-// the newest segment that has a complete record. Segments may have been removed since that record was written, and a
-// crash may undo one removal but not the next. So firstNeeded walks back toward that number, and stops early at a gap
-// in the segment numbers.
+// firstNeeded returns the index in f.segments of the oldest segment that is needed.
 func (f *Files) firstNeeded() (int, error) {
+	// Each segment starts with the number of the oldest needed segment. Use the newest segment that has a complete
+	// record.
 	for i, s := range slices.Backward(f.segments) {
 		from := uint64(0)
 		_, _, err := f.eachRecord(s, func(items []item) error {
@@ -107,6 +106,8 @@ func (f *Files) firstNeeded() (int, error) {
 			return 0, err
 		}
 		if from > 0 {
+			// Walk back to that number, but stop at a gap. Segments may have been removed since the record was written,
+			// and a crash may have undone only some of the removals.
 			first := i
 			for first > 0 && f.segments[first-1].number == f.segments[first].number-1 && f.segments[first-1].number >= from {
 				first--
@@ -120,9 +121,7 @@ func (f *Files) firstNeeded() (int, error) {
 // errEnough stops eachRecord early.
 var errEnough = errors.New("enough")
 
-// replay applies the records of a segment, and returns the start and end offsets of the last record. Each segment
-// begins with the state of every log. If s is the first segment to be replayed, replay adopts these states. Otherwise
-// it checks them against the earlier segments.
+// replay applies the records of a segment, and returns the start and end offsets of the last record.
 func (f *Files) replay(s *segment, first bool) (last, end int64, err error) {
 	return f.eachRecord(s, func(items []item) error {
 		for i := range items {
@@ -144,6 +143,8 @@ func (f *Files) replayItem(s *segment, it *item, first bool) error {
 		if it.last.Index < it.position.Index || it.last.Index-it.position.Index > maxEntries {
 			return fmt.Errorf("the log of group %d has an invalid range of entries, %d to %d", l.id, it.position.Index+1, it.last.Index)
 		}
+		// Each segment begins with the state of every log. Adopt the state from the first replayed segment. In later
+		// segments, check it against the log replayed so far.
 		if first {
 			l.Begins, l.entries = it.position, make([]place, it.last.Index-it.position.Index)
 			if n := len(l.entries); n > 0 {

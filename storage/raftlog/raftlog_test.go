@@ -288,7 +288,7 @@ func TestCrashAnywhere(t *testing.T) {
 	require.Positive(t, written[1])
 }
 
-// TestKilledThenPowerLost checks that an unsynced entry survives a power failure once the next Open has loaded it.
+// TestKilledThenPowerLost reopens a log with an unsynced entry, and then loses power. The entry must survive.
 func TestKilledThenPowerLost(t *testing.T) {
 	fs := engine.NewCrashableMem()
 	f := openFiles(t, fs, 1<<20)
@@ -344,8 +344,8 @@ func (f *cachedFile) Sync() error {
 	return nil
 }
 
-// TestSyncFailedThenPowerLost checks that an entry whose sync failed survives a power failure once the next Open has
-// loaded it. Raft treats loaded entries as durable.
+// TestSyncFailedThenPowerLost fails the sync of an entry, reopens the log, and then loses power. The entry must
+// survive, because raft treats loaded entries as durable.
 func TestSyncFailedThenPowerLost(t *testing.T) {
 	fs := &cachedFS{MemFS: engine.NewMem()}
 	require.NoError(t, fs.MkdirAll(testDir, 0o700))
@@ -456,7 +456,7 @@ func TestFilesMissing(t *testing.T) {
 	write(t, f, Change{Group: 1, Truncate: &Position{39, 1}})
 	want := render(t, f)
 	require.Equal(t, "1(39.1 ) 40.1 xxxxxxxxxx\n", want)
-	require.Equal(t, spareSegments, f.needless())
+	require.Equal(t, spareSegments, f.countObsolete())
 	paths = nil
 	for _, s := range f.segments[:spareSegments] {
 		paths = append(paths, f.path(s))
@@ -470,8 +470,8 @@ func TestFilesMissing(t *testing.T) {
 	}
 }
 
-// TestLastReplacementLost damages the last record of a segment. That record had replaced an entry. Only the next
-// segment reveals that the damage is not a torn write.
+// TestLastReplacementLost damages a segment's last record, which replaced an entry. The damage looks like a torn write,
+// so Open must detect it from the log state in the next segment.
 func TestLastReplacementLost(t *testing.T) {
 	fs := engine.NewMem()
 	f := openFiles(t, fs, 1<<20)
@@ -512,8 +512,8 @@ func TestShortLogIsCarriedAlong(t *testing.T) {
 	for i := range uint64(100) {
 		write(t, f, Change{Group: 2, Entries: []*raftpb.Entry{entry(i+1, 1, strings.Repeat("x", 1000))}})
 		require.NoError(t, f.Write([]Change{{Group: 2, Truncate: &Position{i + 1, 1}}}, false))
-		require.LessOrEqual(t, len(f.segments), spareSegments+carriedAge+1)
-		require.LessOrEqual(t, f.Behind(1, 1), int64(carriedAge*(5<<10)))
+		require.LessOrEqual(t, len(f.segments), spareSegments+minCopyAge+1)
+		require.LessOrEqual(t, f.Behind(1, 1), int64(minCopyAge*(5<<10)))
 		if i == 50 {
 			require.NoError(t, f.Write([]Change{{Group: 1, Truncate: &Position{1, 1}}}, false))
 		}
@@ -527,8 +527,8 @@ func TestShortLogIsCarriedAlong(t *testing.T) {
 	require.NoError(t, f.Close())
 }
 
-// TestReadWhileOthersWrite reads an old entry from a slow disk. Writers must not wait for the reader, and must not
-// overwrite the segment that it reads, even if that segment becomes obsolete.
+// TestReadWhileOthersWrite checks that a slow read does not block writers. The segment being read must not be
+// overwritten, even if it becomes obsolete.
 func TestReadWhileOthersWrite(t *testing.T) {
 	reading, goOn := make(chan struct{}), make(chan struct{})
 	f := openFiles(t, engine.WrapFaulty(engine.NewMem(), errorfs.InjectorFunc(func(op errorfs.Op) error {
@@ -563,21 +563,21 @@ func TestReadWhileOthersWrite(t *testing.T) {
 	require.NoError(t, f.Close())
 }
 
-// TestDiskHangs checks that Behind, Load and Read return while any file operation of another writer or reader hangs.
-// Raft calls them on the goroutine that sends heartbeats.
+// TestDiskHangs checks that Behind, Load and Read return while another goroutine hangs in a file operation. Raft's
+// heartbeat goroutine calls these methods.
 func TestDiskHangs(t *testing.T) {
-	var asking atomic.Bool // While asking is set, file operations do not hang.
-	asking.Store(true)
+	var diskWorks atomic.Bool // File operations hang unless this is set.
+	diskWorks.Store(true)
 	hangs, goOn := make(chan errorfs.Op), make(chan struct{})
 	f := openFiles(t, engine.WrapFaulty(engine.NewMem(), errorfs.InjectorFunc(func(op errorfs.Op) error {
-		if !asking.Load() {
+		if !diskWorks.Load() {
 			hangs <- op
 			<-goOn
 		}
 		return nil
 	})), 4<<10)
 	write(t, f, Change{Group: 1, Restart: &Position{}, Entries: []*raftpb.Entry{entry(1, 1, "")}})
-	asking.Store(false)
+	diskWorks.Store(false)
 	const kept = 40
 	done := make(chan struct{})
 	go func() {
@@ -613,12 +613,12 @@ func TestDiskHangs(t *testing.T) {
 			for _, kind := range []errorfs.OpKind{errorfs.OpOpen, errorfs.OpOpenDir, errorfs.OpRename, errorfs.OpRemove, errorfs.OpFileWriteAt, errorfs.OpFileSync, errorfs.OpFileSyncData, errorfs.OpFileReadAt} {
 				require.Positive(t, seen[kind], "operation %d", kind)
 			}
-			asking.Store(true)
+			diskWorks.Store(true)
 			require.NoError(t, f.Close())
 			return
 		case op := <-hangs:
 			seen[op.Kind]++
-			asking.Store(true)
+			diskWorks.Store(true)
 			answered := make(chan error, 1)
 			go func() { answered <- ask() }()
 			select {
@@ -627,7 +627,7 @@ func TestDiskHangs(t *testing.T) {
 			case <-time.After(time.Minute): //nolint:forbidigo // A timeout for a hung test.
 				t.Fatalf("no answer while operation %d on %s hangs", op.Kind, op.Path)
 			}
-			asking.Store(false)
+			diskWorks.Store(false)
 			goOn <- struct{}{}
 		}
 	}

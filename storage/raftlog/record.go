@@ -43,14 +43,14 @@ type recordWriter struct {
 	// offset is the file offset of the next write.
 	offset int64
 	buf    []byte
-	// summed is the length of the part of buf that sum covers.
-	summed int
-	sum    uint32
-	err    error
+	// checksummed is the offset in buf at which addSum continues the checksum.
+	checksummed int
+	sum         uint32
+	err         error
 }
 
 func (w *recordWriter) begin(id uint64) {
-	w.buf, w.summed, w.sum = w.buf[:0], 0, 0
+	w.buf, w.checksummed, w.sum = w.buf[:0], 0, 0
 	w.uint64(id)
 }
 
@@ -84,7 +84,7 @@ func (w *recordWriter) entry(g mvcc.GroupID, e *raftpb.Entry) (offset int64) {
 	if len(data) < bufferBytes {
 		w.buf = append(w.buf, data...)
 	}
-	if w.summed = len(w.buf); w.summed >= bufferBytes || len(data) >= bufferBytes {
+	if w.checksummed = len(w.buf); w.checksummed >= bufferBytes || len(data) >= bufferBytes {
 		w.flush()
 	}
 	if len(data) >= bufferBytes {
@@ -95,13 +95,13 @@ func (w *recordWriter) entry(g mvcc.GroupID, e *raftpb.Entry) (offset int64) {
 
 // addSum extends the checksum to the end of buf.
 func (w *recordWriter) addSum() {
-	w.sum = crc32.Update(w.sum, castagnoli, w.buf[w.summed:])
-	w.summed = len(w.buf)
+	w.sum = crc32.Update(w.sum, castagnoli, w.buf[w.checksummed:])
+	w.checksummed = len(w.buf)
 }
 
 func (w *recordWriter) flush() {
 	w.write(w.buf)
-	w.buf, w.summed = w.buf[:0], 0
+	w.buf, w.checksummed = w.buf[:0], 0
 }
 
 func (w *recordWriter) write(p []byte) {
@@ -122,11 +122,12 @@ func (w *recordWriter) end() error {
 
 // item is a decoded item of a record.
 type item struct {
-	kind  byte
-	group mvcc.GroupID
-	// The field last is set only for an itemState, and the field from is set only for an itemFrom.
-	position  Position
-	last      Position
+	kind     byte
+	group    mvcc.GroupID
+	position Position
+	// last is the position of the log's last entry. Only an itemState has it.
+	last Position
+	// from is the number of the oldest needed segment. Only an itemFrom has it.
 	from      uint64
 	hardState []byte
 	// entry is the location of an itemEntry.

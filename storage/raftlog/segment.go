@@ -13,14 +13,15 @@ import (
 )
 
 const (
-	// A log whose first entry is at least carriedAge segments old is copied to the new segment. The copies may fill at
-	// most the fraction carriedShare of that segment.
-	carriedAge   = 4
-	carriedShare = 1. / 16
+	// minCopyAge is the age, in segments, at which a short log is copied to the new segment. The age of a log is that
+	// of its first entry.
+	minCopyAge = 4
+	// maxCopyFraction is the fraction of a new segment that copied logs may fill.
+	maxCopyFraction = 1. / 16
 	// spareSegments limits the obsolete segments that are kept for reuse.
 	spareSegments = 4
-	// fillBytes is the number of zero bytes by which a new segment is extended at a time. Overwriting the zeros later
-	// takes half as long as appending.
+	// fillBytes is the step by which a new segment is extended with zeros. Overwriting the zeros later takes half as
+	// long as appending.
 	fillBytes = 1 << 20
 	// diskWriteCategory labels these writes in the file system's statistics.
 	diskWriteCategory = "pebbledash-raftlog"
@@ -29,11 +30,11 @@ const (
 // segment is one log file.
 type segment struct {
 	number, id uint64
-	// size is the file's size. It changes only while the segment is the newest, under Files.writing.
+	// size is the file's size. It changes only while the segment is the newest, under Files.writeMu.
 	size int64
-	// reader is the file opened for reading, or nil before the first read. readers counts the reads in progress. While
-	// there are any, the segment is neither overwritten nor removed. Files.mu guards both.
-	reader  engine.File
+	// reader is the file opened for reading, or nil before the first read. Files.mu guards it.
+	reader engine.File
+	// readers counts the reads in progress, which keep the segment from being reused or removed. Files.mu guards it.
 	readers int
 }
 
@@ -75,7 +76,7 @@ func (f *Files) beginRecord(bytes int64) (*segment, error) {
 		return s, nil
 	}
 	for _, l := range f.groups {
-		if l.dropped != l.Begins.Index {
+		if l.truncatedOnDisk != l.Begins.Index {
 			f.w.item(itemTruncate, l.id)
 			f.w.position(l.Begins)
 		}
@@ -86,7 +87,7 @@ func (f *Files) beginRecord(bytes int64) (*segment, error) {
 // writeStates writes the state of every log.
 func (f *Files) writeStates() {
 	f.mu.Lock()
-	from := f.segments[f.needless()].number
+	from := f.segments[f.countObsolete()].number
 	f.mu.Unlock()
 	f.w.item(itemFrom, 0)
 	f.w.uint64(from)
@@ -98,15 +99,15 @@ func (f *Files) writeStates() {
 	}
 }
 
-// fill extends the segment with zeros before a short record is written. It does nothing for a long record, because
-// writing that much space twice, first with zeros, costs more than overwriting saves over appending.
+// fill extends the segment with zeros before a short record is written. Long records are simply appended: for them,
+// writing the zeros would cost more time than it saves.
 func (f *Files) fill(s *segment, bytes int64) error {
 	zeros := min(fillBytes, f.cfg.SegmentBytes/4)
 	if f.w.offset+bytes < s.size || bytes > zeros/4 || s.size >= f.cfg.SegmentBytes {
 		return nil
 	}
-	// Write the zeros page by page. The kernel would cache one large write as a unit, and count the whole unit as
-	// written again whenever a record overwrites a part of it.
+	// Write the zeros page by page. The kernel would cache one large write as a single unit. Every small record would
+	// then count as a write of the whole unit.
 	page := make([]byte, 4<<10)
 	for end := s.size + zeros; s.size < end; s.size += int64(len(page)) {
 		if _, err := f.w.file.WriteAt(page, s.size); err != nil {
@@ -132,7 +133,7 @@ func (f *Files) beginSegment() error {
 	var id [idBytes]byte
 	_, _ = rand.Read(id[:]) // It never fails.
 	s.id = binary.BigEndian.Uint64(id[:])
-	if old := f.takeNeedless(0); old != nil {
+	if old := f.takeObsolete(0); old != nil {
 		s.size = old.size
 		if err := errors.Join(old.close(), f.cfg.FS.Rename(f.path(old), f.path(s))); err != nil {
 			return err
@@ -152,12 +153,12 @@ func (f *Files) beginSegment() error {
 	return nil
 }
 
-// carried returns the entries to copy to a new segment: all entries of each short log that begins in an old segment.
-// Without the copy, a few entries of an idle group would pin all later segments.
-func (f *Files) carried(to *segment) (changes []Change) {
-	left := int64(float64(f.cfg.SegmentBytes) * carriedShare)
+// entriesToCopy returns the entries of all short logs that begin in an old segment. Copying them to the new segment
+// keeps an idle group from pinning old segments.
+func (f *Files) entriesToCopy(to *segment) (changes []Change) {
+	left := int64(float64(f.cfg.SegmentBytes) * maxCopyFraction)
 	for _, l := range f.groups {
-		if len(l.entries) == 0 || l.entries[0].segment+carriedAge > to.number {
+		if len(l.entries) == 0 || l.entries[0].segment+minCopyAge > to.number {
 			continue
 		}
 		bytes := int64(0)
@@ -183,12 +184,12 @@ func (f *Files) carried(to *segment) (changes []Change) {
 	return changes
 }
 
-// needless returns how many segments, starting with the oldest, are obsolete and not being read. The newest segment
-// never counts. REQUIRES: mu is held.
-func (f *Files) needless() int {
+// countObsolete returns how many of the oldest segments are obsolete and have no readers. The newest segment never
+// counts. REQUIRES: f.mu is held.
+func (f *Files) countObsolete() int {
 	needed := uint64(math.MaxUint64)
 	for _, l := range f.groups {
-		needed = min(needed, l.needs)
+		needed = min(needed, l.oldestNeeded)
 	}
 	for i, s := range f.segments {
 		if i == len(f.segments)-1 || s.number >= needed || s.readers > 0 {
@@ -198,12 +199,12 @@ func (f *Files) needless() int {
 	return 0
 }
 
-// takeNeedless removes the oldest segment from f.segments and returns it, if the number of obsolete segments exceeds
-// spare. Otherwise it returns nil. The caller owns the file of the returned segment.
-func (f *Files) takeNeedless(spare int) *segment {
+// takeObsolete pops the oldest segment from f.segments if more than maxSpares segments are obsolete. Otherwise it
+// returns nil. The caller must reuse or remove the file.
+func (f *Files) takeObsolete(maxSpares int) *segment {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if f.needless() <= spare {
+	if f.countObsolete() <= maxSpares {
 		return nil
 	}
 	s := f.segments[0]
@@ -211,14 +212,14 @@ func (f *Files) takeNeedless(spare int) *segment {
 	return s
 }
 
-// removeNeedless removes obsolete segments, except for a few spares.
-func (f *Files) removeNeedless() error {
+// removeObsolete removes obsolete segments, except for a few spares.
+func (f *Files) removeObsolete() error {
 	for {
 		spare := spareSegments
 		if f.segments[0].size > 2*f.cfg.SegmentBytes {
 			spare = 0
 		}
-		s := f.takeNeedless(spare)
+		s := f.takeObsolete(spare)
 		if s == nil {
 			return nil
 		}
