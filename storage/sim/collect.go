@@ -10,8 +10,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 )
 
-// Collect passes a Walk to the function stream, and assembles the keys that the Walk receives into one result for r. It
-// returns an error if the result does not match the Extent that was passed to Walk.Begin.
+// Collect runs a streamed read of r, and assembles the streamed keys into one result. It returns an error if the result
+// does not match the Extent that the stream announced.
 func Collect(r *evaluate.Range, stream func(*evaluate.Walk) (evaluate.Result, error)) (evaluate.Result, error) {
 	var said *evaluate.Extent
 	var kvs []*mvccpb.KeyValue

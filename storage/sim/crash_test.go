@@ -20,10 +20,12 @@ import (
 // generations is the number of crashes that one data directory goes through in a test.
 const generations = 6
 
-// TestCrashes runs several callers against a member until the power fails at some write to the file system, possibly
-// during startup. After the restart, the member must have all acknowledged changes at the same revisions.
-// Unacknowledged changes must be complete and in order, or absent. With several groups, an unacknowledged change may be
-// missing although later changes are present. The restarted member then crashes too.
+// TestCrashes cuts the power of a member at a random disk write, possibly during startup. It does so repeatedly on one
+// data directory, under concurrent calls. After each restart:
+//
+//   - Every acknowledged change is present, at its original revision.
+//   - Unacknowledged changes are complete and in order, or absent.
+//   - With several groups, a missing unacknowledged change may leave a gap in the revisions.
 func TestCrashes(t *testing.T) {
 	var total sim.Tally
 	for i := range histories(40) {
@@ -40,9 +42,8 @@ func TestCrashes(t *testing.T) {
 	t.Logf("%+v", total)
 }
 
-// TestFaults runs several callers against a member until one write to the file system fails, or until all writes start
-// to fail. The member may continue only if it keeps its guarantees. If it cannot write, it must not acknowledge
-// anything.
+// TestFaults makes disk writes fail, once or permanently, under concurrent calls. The member must either keep its
+// guarantees or stop. It must not acknowledge a change that it could not write.
 func TestFaults(t *testing.T) {
 	var total sim.Tally
 	for i := range histories(40) {
@@ -133,33 +134,34 @@ func (l *lineage) crash() {
 	l.recover(calls, from, to)
 }
 
-// recover opens a member on the crashed disk and checks it against calls. The power failed between the logical times
-// from and to. Calls that ended before that interval must have taken effect, and calls that began after it must not.
-func (l *lineage) recover(calls []*sim.Call, from, to int64) {
+// recover opens a member on the crashed disk, and checks its state against the recorded calls. The power failed between
+// the logical times crashBegin and crashEnd.
+func (l *lineage) recover(calls []*sim.Call, crashBegin, crashEnd int64) {
 	l.tb.Helper()
 	l.tally.Add(tally(calls))
 	target, err := newMember(l.disk, nil, l.routes)
 	require.NoError(l.tb, err, "a start after a crash")
 	defer func() { require.NoError(l.tb, target.Close()) }()
+	// A call that ended before the crash must have taken effect. A call that began after the crash must have no effect.
 	head := target.Revision()
 	for _, c := range calls {
 		if c.Unknown || c.Err != nil {
 			continue
 		}
-		if c.End < from && c.Result.Revision > head {
+		if c.End < crashBegin && c.Result.Revision > head {
 			l.tb.Fatalf("this was answered before the crash, but the revision is %d after it:\n%s", head, c)
 		}
 	}
-	l.checkCompaction(target, calls, from, to)
+	l.checkCompaction(target, calls, crashBegin, crashEnd)
 
 	unsure := func(lease int64) bool {
 		return slices.ContainsFunc(calls, func(c *sim.Call) bool {
-			return (c.End > from || c.Unknown) && leaseOf(c.Op) == lease
+			return (c.End > crashBegin || c.Unknown) && leaseOf(c.Op) == lease
 		})
 	}
 	again := &sim.Replay{Model: l.model, Calls: calls, UpTo: head, Witness: witness(target)}
 	if l.routes != nil {
-		again.Crash = from
+		again.Crash = crashBegin
 	}
 	err = again.Run()
 	if errors.Is(err, mvcc.ErrCompacted) {
@@ -219,8 +221,8 @@ func (l *lineage) checkHash(target *memberTarget) {
 	l.tally.Hashes++
 }
 
-// exhaust writes to a member on a permanently broken disk until the member fails. The member must fail at once if it
-// cannot write its log. If it cannot write its state, it must fail instead of blocking for ever.
+// exhaust writes to a member on a permanently broken disk, and checks that the member fails instead of blocking. A
+// broken log must cause the failure at once. A broken state may cause it later.
 func (l *lineage) exhaust(target *memberTarget, crew *crew) {
 	l.tb.Helper()
 	big := bytes.Repeat([]byte("x"), 32<<10)
@@ -240,7 +242,7 @@ func (l *lineage) exhaust(target *memberTarget, crew *crew) {
 func (l *lineage) fault() {
 	l.tb.Helper()
 	broken := &fault{
-		at: l.moment(), lasting: l.rng.IntN(2) == 0,
+		at: l.moment(), permanent: l.rng.IntN(2) == 0,
 		path: []string{"", "data/raft", "data/state"}[l.rng.IntN(3)],
 	}
 	recorder := sim.NewRecorder(crewSize)
@@ -254,7 +256,7 @@ func (l *lineage) fault() {
 	if broken.hit.Load() {
 		l.tally.Faults++
 	}
-	if broken.hit.Load() && broken.lasting {
+	if broken.hit.Load() && broken.permanent {
 		l.exhaust(target, crew)
 	}
 	if err := target.Close(); err != nil {

@@ -15,8 +15,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/sim"
 )
 
-// crew is a set of concurrent workers on one store. Each uses both shared and private keys, and only
-// its own leases. Only worker 0 compacts. sim.Replay requires these rules.
+// crew is a set of concurrent workers on one store. Each worker uses both shared and private keys. As sim.Replay
+// requires, workers share no leases, and only worker 0 compacts.
 type crew struct {
 	target   *memberTarget
 	recorder *sim.Recorder
@@ -233,8 +233,8 @@ func (f *follower) check(history []*mvccpb.Event) error {
 		want := slices.DeleteFunc(slices.Clone(history), func(e *mvccpb.Event) bool {
 			return e.Kv.ModRevision < r.from || e.Kv.ModRevision > r.to
 		})
-		// If revision r.from changed a key several times, a compaction at r.from may have removed all but the last of
-		// these versions. So compare only the last event of each key in each revision.
+		// Compare only the last event of each key in each revision. A compaction at r.from may have removed a key's
+		// earlier events in that revision.
 		got, want := lastOfEach(r.events), lastOfEach(want)
 		if got, want := sim.FormatEvents(got, false), sim.FormatEvents(want, false); got != want {
 			return fmt.Errorf("the changes from %d to %d were read as\n%s\nnot\n%s", r.from, r.to, got, want)

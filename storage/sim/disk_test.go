@@ -16,12 +16,11 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// disk is an in-memory file system that outlives a member. After a power loss it has exactly the synced
-// data. With journal set it also keeps all directory entries, and a random part of the unsynced blocks.
-// Directory entries are never lost at random, because Pebble requires that a directory does not keep a
-// later change and lose an earlier one.
+// disk is an in-memory file system that outlives a member. By default, only synced data survives a power loss.
 type disk struct {
-	mem     guarded
+	mem guarded
+	// journal makes all directory entries, and a random part of the unsynced blocks, survive a power loss too.
+	// Directory entries are never lost at random: Pebble requires that changes to a directory survive in order.
 	journal bool
 }
 
@@ -37,8 +36,8 @@ func (d disk) fs() engine.FS {
 	return d.mem
 }
 
-// guarded wraps a MemFS to prevent a deadlock. MemFS.Lock and MemFS.ReuseForWrite acquire a lock twice, and block
-// forever if CrashClone starts to wait for that lock in between.
+// guarded wraps a MemFS to prevent a deadlock. MemFS.Lock and MemFS.ReuseForWrite each acquire an internal lock twice.
+// They would block forever if CrashClone asked for that lock between the two acquisitions.
 type guarded struct {
 	*engine.MemFS
 	mu *sync.Mutex
@@ -100,11 +99,12 @@ func (fs journaled) Rename(from, to string) error { return fs.sync(to, fs.FS.Ren
 func (fs journaled) Remove(name string) error     { return fs.sync(name, fs.FS.Remove(name)) }
 func (fs journaled) RemoveAll(name string) error  { return fs.sync(name, fs.FS.RemoveAll(name)) }
 
-// outage simulates a power loss at the write with a given number.
+// outage simulates a power loss at a chosen write.
 type outage struct {
+	// at is the number of the write at which the power fails.
 	at    int64
 	count atomic.Int64
-	// strike is called at the write whose number is outage.at, on the goroutine that performs that write.
+	// strike is called when the power fails, on the goroutine that triggers the failure.
 	strike func()
 	struck chan struct{}
 }
@@ -151,11 +151,13 @@ func (yielding) String() string { return "syncs take time" }
 // errFault is the error of a faulty disk.
 var errFault = errors.New("the disk is broken")
 
-// fault is an injector that fails the write whose number is f.at. If lasting is set, it also fails all later writes.
+// fault is an injector that fails a chosen write.
 type fault struct {
-	at      int64
-	lasting bool
-	// path restricts the fault to files whose names begin with it.
+	// at is the number of the write that fails.
+	at int64
+	// permanent makes all later writes fail too.
+	permanent bool
+	// path is a prefix. Only writes to files with this prefix can fail.
 	path string
 	// armed enables the counting of writes.
 	armed atomic.Bool
@@ -172,7 +174,7 @@ func (f *fault) MaybeError(op errorfs.Op) error {
 		// Pebble panics if it cannot sync a directory, which would abort the test.
 		return nil
 	}
-	if n := f.count.Add(1); n == f.at || f.lasting && n > f.at {
+	if n := f.count.Add(1); n == f.at || f.permanent && n > f.at {
 		f.hit.Store(true)
 		return errFault
 	}
@@ -181,5 +183,5 @@ func (f *fault) MaybeError(op errorfs.Op) error {
 
 // String implements errorfs.Injector.
 func (f *fault) String() string {
-	return fmt.Sprintf("write %d to %s fails, lasting: %t", f.at, f.path, f.lasting)
+	return fmt.Sprintf("write %d to %s fails, lasting: %t", f.at, f.path, f.permanent)
 }

@@ -144,10 +144,10 @@ func (h *etcdHistory) do(op evaluate.Op) (evaluate.Result, error) {
 	}
 }
 
-// hash compares etcd's HashKV with the model's. It skips revisions at which the store was compacted, because etcd may
-// answer those with a hash from before the compaction.
+// hash compares etcd's HashKV with the model's, at a random revision.
 func (h *etcdHistory) hash() {
 	rev := max(0, h.gen.Revision(h.model))
+	// Skip the revision of a compaction: etcd may return a hash that it computed before that compaction.
 	if h.compactions[rev] || rev == 0 && h.compactions[h.model.Revision()] {
 		return
 	}

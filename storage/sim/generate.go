@@ -23,17 +23,16 @@ func DefaultWeights() Weights {
 	return Weights{Put: 30, Delete: 10, Txn: 30, Range: 20, Compact: 2, Grant: 3, Revoke: 2}
 }
 
-// Keys returns the default keys. Some are prefixes of others, and some contain the boundary bytes
-// 0x00 and 0xff. There are only twelve, because etcd's sort is stable only up to that length.
+// Keys returns the default keys. Some are prefixes of others, and some contain the boundary bytes 0x00 and 0xff.
 func Keys() [][]byte {
+	// Do not add keys: etcd's sort is stable only for up to twelve elements.
 	return [][]byte{
 		[]byte("\x00"), []byte("a"), []byte("a\x00"), []byte("a\x00\x00b"), []byte("aa"), []byte("b\xff"),
 		[]byte("b\xff\xff"), []byte("c/"), []byte("c/1"), []byte("c/10"), []byte("c/2"), []byte("\xff"),
 	}
 }
 
-// State is a Generator's view of the store, which the Generator uses to pick existing keys and revisions. The view may
-// be out of date.
+// State is a possibly outdated view of the store. A Generator uses it to pick existing keys and revisions.
 type State interface {
 	Revision() int64
 	Compacted() int64
@@ -135,8 +134,8 @@ func (g *Generator) Span() (key, end []byte) {
 	}
 }
 
-// Revision picks a revision for a read. Half of the time it is 0, which means the latest. Otherwise
-// it is near the current or the compacted revision, between the two, or negative.
+// Revision picks a possibly invalid revision for a read. About half of the time it returns 0, which means the
+// latest revision.
 func (g *Generator) Revision(s State) int64 {
 	switch g.rng.IntN(12) {
 	case 0:
@@ -293,10 +292,12 @@ func (g *Generator) branch(s State, depth int) []evaluate.Op {
 	return ops
 }
 
-// writes returns the keys that ops may put, the spans that they may delete, and whether etcd's API
-// accepts ops. etcd refuses to put a key twice. It also refuses to put a key that is deleted at the
-// same level, at an outer level, or by an earlier nested txn. A nested txn may delete a key that an
-// earlier one puts.
+// writes returns the keys that ops may put and the spans that ops may delete. ok is false if etcd's API refuses ops.
+//
+// etcd refuses a txn that puts a key twice. It also refuses a put of a key that is deleted:
+//   - at the same level of nesting,
+//   - at an outer level, or
+//   - by an earlier nested txn. A delete by a later nested txn is allowed.
 func writes(ops []evaluate.Op) (puts []string, dels []*evaluate.DeleteRange, ok bool) {
 	hit := func(k string) bool {
 		return slices.ContainsFunc(dels, func(d *evaluate.DeleteRange) bool { return within(k, d.Key, d.End) })
@@ -311,7 +312,7 @@ func writes(ops []evaluate.Op) (puts []string, dels []*evaluate.DeleteRange, ok 
 		if !is {
 			continue
 		}
-		// Ignore the result ok, because the branches were validated when they were generated.
+		// The branches are known to be valid: they were checked when they were generated.
 		then, thenDels, _ := writes(t.Success)
 		other, otherDels, _ := writes(t.Failure)
 		nested := append(then, other...)

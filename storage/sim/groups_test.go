@@ -52,7 +52,7 @@ func TestGroups(t *testing.T) {
 		require.NotZero(t, counts.drains)
 		require.NotZero(t, counts.joins)
 		require.NotZero(t, counts.leaves)
-		require.NotZero(t, counts.counted)
+		require.NotZero(t, counts.countRetries)
 	}
 }
 
@@ -73,11 +73,16 @@ func groupsTable(tb testing.TB) *route.Table {
 
 // groupsTally counts the situations that arise only in a store with several groups.
 type groupsTally struct {
-	// multiGroup counts the requests that span several groups. batched counts the multi-group requests that were not
-	// the first in their batch. drains counts the requests that had to wait for entries in flight.
-	multiGroup, batched, drains, joins, leaves int
-	// counted is the number of evaluations that were retried after an evaluate.Uncounted error.
-	counted int
+	// multiGroup counts the requests that span several groups.
+	multiGroup int
+	// batched counts the multi-group requests that were not the first in their batch.
+	batched int
+	// drains counts the requests that had to wait for entries in flight.
+	drains int
+	// joins and leaves count how often a group joined or left a lease.
+	joins, leaves int
+	// countRetries is the number of evaluations that were retried after an evaluate.Uncounted error.
+	countRetries int
 }
 
 func (t *groupsTally) add(o groupsTally) {
@@ -86,7 +91,7 @@ func (t *groupsTally) add(o groupsTally) {
 	t.drains += o.drains
 	t.joins += o.joins
 	t.leaves += o.leaves
-	t.counted += o.counted
+	t.countRetries += o.countRetries
 }
 
 // groupsTarget is a store of several groups with in-memory logs that never lose anything. A request
@@ -98,16 +103,18 @@ type groupsTarget struct {
 	db    *engine.DB
 	table *route.Table
 	space *keyspace.Space
-	// prompt is set if each request is applied before it is answered.
-	prompt bool
+	// applyAtOnce is set if each request is applied before it is answered.
+	applyAtOnce bool
 	// maxListed is the evaluators' Limits.Listed.
 	maxListed int
 	groups    map[mvcc.GroupID]*groupTarget
 	multi     *evaluate.MultiGroup
-	// batch is the set of groups that the open multi-group batch holds, or 0 if none is open.
+	// batch is the set of groups that take part in the open multi-group batch. It is 0 if no batch is open.
 	batch mvcc.GroupSet
-	// last is the last revision handed out. compacted is the revision of the last compaction that core has applied.
-	last, compacted int64
+	// lastRevision is the last revision handed out.
+	lastRevision int64
+	// compacted is the revision of the last compaction that core has applied.
+	compacted int64
 	// leases holds the leases that core has applied.
 	leases map[int64]*leaseTarget
 	counts groupsTally
@@ -123,9 +130,9 @@ type groupTarget struct {
 
 type groupEntry struct {
 	effects []byte
-	// first is the entry's lowest revision, or 0 if it has none. multiGroup is set if the entry
-	// belongs to a multi-group batch.
-	first      int64
+	// firstRevision is the entry's lowest revision, or 0 if the entry has no revision.
+	firstRevision int64
+	// multiGroup is set if the entry belongs to a multi-group batch.
 	multiGroup bool
 }
 
@@ -137,7 +144,7 @@ type leaseTarget struct {
 func newGroupsTarget(tb testing.TB, seed uint64) *groupsTarget {
 	tb.Helper()
 	s := &groupsTarget{tb: tb, rng: rand.New(rand.NewPCG(seed, 2)), groups: map[mvcc.GroupID]*groupTarget{}}
-	s.disk, s.prompt, s.maxListed = newDisk(s.rng), s.rng.IntN(3) == 0, s.rng.IntN(4)
+	s.disk, s.applyAtOnce, s.maxListed = newDisk(s.rng), s.rng.IntN(3) == 0, s.rng.IntN(4)
 	s.table = groupsTable(tb)
 	for _, g := range s.table.Groups() {
 		s.groups[g.ID] = &groupTarget{id: g.ID}
@@ -173,7 +180,7 @@ func (s *groupsTarget) open() error {
 	if err := s.settle(); err != nil {
 		return err
 	}
-	s.last = s.space.Revision()
+	s.lastRevision = s.space.Revision()
 	cfg := evaluate.Config{
 		Leases: s, MinTTL: 2,
 		Next: s.next, Present: s.Present, Compacted: s.decided, Panicked: s.panicked,
@@ -205,18 +212,18 @@ func (s *groupsTarget) loadLeases() error {
 }
 
 func (s *groupsTarget) next() int64 {
-	s.last++
-	return s.last
+	s.lastRevision++
+	return s.lastRevision
 }
 
 func (s *groupsTarget) decided() int64 { return s.compacted }
 
 // Present returns the newest revision that was applied or answered.
 func (s *groupsTarget) Present() int64 {
-	if s.prompt {
+	if s.applyAtOnce {
 		return s.space.Revision()
 	}
-	return s.last
+	return s.lastRevision
 }
 
 func (s *groupsTarget) panicked(op evaluate.Op, cause any, stack []byte) {
@@ -309,11 +316,11 @@ func (s *groupsTarget) applyLeases(changes []mvcc.LeaseChange) {
 
 // closed returns the greatest revision up to which all groups have applied all changes.
 func (s *groupsTarget) closed() int64 {
-	closed := s.last
+	closed := s.lastRevision
 	for _, g := range s.groups {
 		for _, e := range g.log[g.applied():] {
-			if e.first != 0 {
-				closed = min(closed, e.first-1)
+			if e.firstRevision != 0 {
+				closed = min(closed, e.firstRevision-1)
 			}
 		}
 	}
@@ -336,8 +343,8 @@ func (s *groupsTarget) settle() error {
 	return err
 }
 
-// hold adds the given groups to the multi-group batch, after applying the entries that they have in flight. It starts a
-// batch if none is open.
+// hold adds groups to the multi-group batch, and starts a batch if none is open. Each added group first applies its
+// entries in flight.
 func (s *groupsTarget) hold(groups mvcc.GroupSet) error {
 	if s.batch == 0 {
 		s.multi.Begin()
@@ -375,7 +382,7 @@ func (s *groupsTarget) seal() ([]evaluate.GroupEffects, error) {
 		require.True(s.tb, slices.IsSorted(p.Revisions))
 		e := groupEntry{effects: p.Effects, multiGroup: true}
 		if len(p.Revisions) > 0 {
-			e.first = p.Revisions[0]
+			e.firstRevision = p.Revisions[0]
 		}
 		s.groups[p.Group].log = append(s.groups[p.Group].log, e)
 	}
@@ -391,20 +398,20 @@ func (s *groupsTarget) Do(op evaluate.Op) (evaluate.Result, error) {
 			return evaluate.Result{}, err
 		}
 		if t, ok := op.(*evaluate.Txn); ok {
-			return evaluate.ReadTxn(ctx, s.space, s.last, t)
+			return evaluate.ReadTxn(ctx, s.space, s.lastRevision, t)
 		}
-		return evaluate.Read(ctx, s.space, s.last, op.(*evaluate.Range))
+		return evaluate.Read(ctx, s.space, s.lastRevision, op.(*evaluate.Range))
 	}
 	res, err := s.evaluate(ctx, op)
 	for uncounted := (*evaluate.Uncounted)(nil); errors.As(err, &uncounted); res, err = s.evaluate(ctx, op) {
-		s.counts.counted++
+		s.counts.countRetries++
 		counts, err := uncounted.Count(ctx)
 		if err != nil {
 			return evaluate.Result{}, err
 		}
 		ctx = counts.With(ctx)
 	}
-	if _, ok := op.(*evaluate.Compact); ok && err == nil || s.prompt || s.rng.IntN(10) == 0 {
+	if _, ok := op.(*evaluate.Compact); ok && err == nil || s.applyAtOnce || s.rng.IntN(10) == 0 {
 		if serr := s.settle(); serr != nil {
 			return evaluate.Result{}, serr
 		}
@@ -442,12 +449,12 @@ func (s *groupsTarget) evaluate(ctx context.Context, op evaluate.Op) (evaluate.R
 			continue
 		}
 		g.eval.Begin(nil)
-		before := s.last
+		before := s.lastRevision
 		res, err := g.eval.Do(ctx, op)
 		if effects, ok := g.eval.Seal(0); ok {
 			e := groupEntry{effects: effects}
-			if s.last > before {
-				e.first = s.last
+			if s.lastRevision > before {
+				e.firstRevision = s.lastRevision
 			}
 			g.log = append(g.log, e)
 		}
@@ -500,7 +507,7 @@ func (s *groupsTarget) RangeStream(r *evaluate.Range) (evaluate.Result, error) {
 		return evaluate.Result{}, err
 	}
 	return sim.Collect(r, func(w *evaluate.Walk) (evaluate.Result, error) {
-		return evaluate.Stream(context.Background(), s.space, s.last, r, w)
+		return evaluate.Stream(context.Background(), s.space, s.lastRevision, r, w)
 	})
 }
 
@@ -529,16 +536,16 @@ func (s *groupsTarget) HashKV(revision int64) (uint32, error) {
 		return 0, err
 	}
 	if revision <= 0 {
-		revision = s.last
+		revision = s.lastRevision
 	}
-	if revision > s.last {
+	if revision > s.lastRevision {
 		return 0, mvcc.ErrFutureRevision // in a real store the member checks this
 	}
 	hash, _, err := s.space.HashKV(context.Background(), revision)
 	return hash, err
 }
 
-func (s *groupsTarget) Revision() int64 { return s.last }
+func (s *groupsTarget) Revision() int64 { return s.lastRevision }
 
 func (s *groupsTarget) Compacted() int64 { return s.compacted }
 
@@ -586,9 +593,7 @@ func (s *groupsTarget) Crash(rng *rand.Rand) error {
 	return s.open()
 }
 
-// checkRows checks that compactions have left no row behind. It expects two rows per version, one
-// per lease, one per group that has joined a lease, one per leased key, and up to four metadata
-// rows per group.
+// checkRows checks that compactions have left no row behind.
 func (s *groupsTarget) checkRows(m *sim.Model) {
 	s.tb.Helper()
 	require.NoError(s.tb, s.settle())
@@ -603,6 +608,7 @@ func (s *groupsTarget) checkRows(m *sim.Model) {
 		rows++
 	}
 	require.NoError(s.tb, it.Close())
+	// Each version has two rows. A lease has one row, plus one for each attached key and each joined group.
 	want := 2*m.Kept() + len(m.Leases())
 	for _, id := range m.Leases() {
 		_, keys, err := m.Lease(id)
@@ -610,5 +616,6 @@ func (s *groupsTarget) checkRows(m *sim.Model) {
 		want += len(keys) + len(s.Groups(id))
 	}
 	require.GreaterOrEqual(s.tb, rows, want)
+	// Each group has up to four metadata rows.
 	require.LessOrEqual(s.tb, rows, want+4*len(s.groups))
 }

@@ -11,18 +11,17 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// HashKV returns etcd's checksum of the history up to a revision; 0 means the latest. etcd returns the
-// same value, unless it has stored a hash during a compaction.
+// HashKV returns etcd's checksum of the history up to a revision; 0 means the latest. A real etcd may instead return a
+// hash that it stored during a compaction; see IsHashKV.
 func (m *Model) HashKV(revision int64) (uint32, error) { return m.hashKV(revision, m.compacted) }
 
-// IsHashKV reports whether hash is a valid result of HashKV at a revision. If that revision is the compacted revision,
-// the hash may have been computed before the last compaction. So IsHashKV also accepts the results that HashKV would
-// have given then.
+// IsHashKV reports whether hash is a valid result of HashKV at a revision.
 func (m *Model) IsHashKV(revision int64, hash uint32) bool {
 	if revision <= 0 {
 		revision = m.revision
 	}
 	before := []int64{m.compacted}
+	// The store may have computed this hash before the last compaction. So try each earlier compacted revision too.
 	if revision == m.compacted {
 		before = m.compactions
 	}
@@ -41,9 +40,8 @@ func (m *Model) hashKV(revision, compacted int64) (uint32, error) {
 	case revision <= 0:
 		revision = m.revision
 	}
-	// A change at or before the compacted revision is hashed only if it is still its key's current version at a certain
-	// revision, the anchor. The anchor is the requested revision, or the compacted revision if no key exists at the
-	// requested one.
+	// The anchor is the revision that selects which compacted changes are hashed. As in etcd, it depends on whether any
+	// key exists at the requested revision.
 	anchor := revision
 	if len(m.live([]byte{0}, []byte{0}, revision)) == 0 {
 		anchor = compacted
@@ -52,6 +50,7 @@ func (m *Model) hashKV(revision, compacted int64) (uint32, error) {
 	sum := crc32.Checksum(row, crc32.MakeTable(crc32.Castagnoli))
 	for _, c := range m.history {
 		at := c.kv.ModRevision
+		// A change at or before the compacted revision is hashed only if it is its key's current version at the anchor.
 		if at > revision || at <= compacted && m.at(string(c.kv.Key), anchor) != c.kv {
 			continue
 		}

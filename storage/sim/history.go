@@ -19,9 +19,8 @@ type Target interface {
 	Do(op evaluate.Op) (evaluate.Result, error)
 	// RangeStream streams the keys of r and assembles them into one result; see Collect.
 	RangeStream(r *evaluate.Range) (evaluate.Result, error)
-	// Changes, Previous, HashKV, Revision, Compacted, Leases and Lease are like the Model's
-	// methods, except that Changes omits PrevKv, and Compacted returns 0 if there was no
-	// compaction.
+	// Changes and the methods below, up to Lease, behave like those of Model. There are two differences: Changes omits
+	// PrevKv, and Compacted returns 0 if there was no compaction.
 	Changes(key, end []byte, from, to int64) ([]*mvccpb.Event, error)
 	Previous(key []byte, revision int64) (*mvccpb.KeyValue, error)
 	HashKV(revision int64) (uint32, error)
@@ -35,8 +34,8 @@ type Target interface {
 	Crash(rng *rand.Rand) error
 }
 
-// Chances control the additional actions of a History. With a value of n, the action runs before a request with
-// probability 1/n. 0 disables the action.
+// Chances set how often a History runs each extra action between requests. A value of n means once in n requests, on
+// average. 0 disables the action.
 type Chances struct {
 	Stream, Pages, Changes, Hash, Leases, Restart, Crash int
 }

@@ -15,8 +15,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// Semantic returns the sentinel error that err wraps, if it is one of the errors that etcd's API defines. For any other
-// error, such as a disk failure, it returns nil.
+// Semantic returns the sentinel of etcd's API that err wraps. It returns nil for any other error, such as a disk
+// failure.
 func Semantic(err error) error {
 	for _, e := range []error{
 		mvcc.ErrCompacted, mvcc.ErrFutureRevision, evaluate.ErrKeyNotFound,
@@ -43,8 +43,9 @@ type change struct {
 type Model struct {
 	// MinTTL is the minimum TTL of a lease, in seconds.
 	MinTTL int64
-	// Quirks reproduces two deviations of etcd 3.7 from its API documentation: keys-only responses
-	// omit leases, and a limit without a sort order is applied in key order, before sorting.
+	// Quirks reproduces two deviations of etcd 3.7 from its API documentation:
+	//   - Keys-only responses omit leases.
+	//   - If a range has no sort order, its limit is applied in key order, before sorting.
 	Quirks bool
 
 	// revision is the revision of the last change, or 1 in a new store.
@@ -53,10 +54,10 @@ type Model struct {
 	compacted int64
 	// compactions holds the revisions of all compactions, after an initial -1.
 	compactions []int64
-	// history holds every change in order. The map keys holds the same changes, by key. The changes of the running txn
-	// have the mod revision revision+1.
+	// history holds every change in order. This includes the changes of the running txn, at revision+1.
 	history []change
-	keys    map[string][]change
+	// keys holds the same changes as history, grouped by key.
+	keys map[string][]change
 	// leases maps a lease to its time to live in seconds.
 	leases map[int64]int64
 }
@@ -177,9 +178,9 @@ type step struct {
 	steps     []step
 }
 
-// run runs a txn in three phases. It evaluates all compares, including nested ones, and then
-// validates all steps, both against the state before the txn. Then it executes the steps.
 func (m *Model) run(t *evaluate.Txn) (evaluate.Result, error) {
+	// Evaluate all compares, including nested ones, and validate all steps first. Both must see the state before the
+	// txn.
 	s := m.decide(t)
 	if err := m.check(s); err != nil {
 		return evaluate.Result{}, err
@@ -222,11 +223,11 @@ func (m *Model) decide(op evaluate.Op) step {
 	return s
 }
 
-// holds reports whether a compare holds for every key in its span. If the span has no keys, a compare of
-// the value fails, and any other compare sees 0.
+// holds reports whether a compare is true for every key in its span.
 func (m *Model) holds(c evaluate.Compare) bool {
 	kvs := m.live(c.Key, c.End, m.revision)
 	if len(kvs) == 0 {
+		// In an empty span, a compare of the value fails, and any other compare sees 0.
 		if c.Target == evaluate.CompareValue {
 			return false
 		}
@@ -495,10 +496,11 @@ func (m *Model) Lease(id int64) (ttl int64, keys [][]byte, err error) {
 	return ttl, m.attached(id), nil
 }
 
-// Changes returns the events of a span in the revisions [from, to], in order. The range may start at the compacted
-// revision, because a key's change at that revision is kept, even if it is a deletion. PrevKv is the key's state before
-// the event's revision, unless that state is compacted.
+// Changes returns the events of a span in the revisions [from, to], in order. Each event's PrevKv is the result of
+// Previous for the event's key and revision.
 func (m *Model) Changes(key, end []byte, from, to int64) ([]*mvccpb.Event, error) {
+	// The compacted revision itself can be read: a compaction keeps each key's last change at that revision, even a
+	// deletion.
 	if from < m.compacted {
 		return nil, mvcc.ErrCompacted
 	}

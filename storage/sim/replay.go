@@ -21,8 +21,8 @@ type Call struct {
 	Result evaluate.Result
 	// Err is an error that etcd's API defines (see Semantic), or nil.
 	Err error
-	// Unknown is set if the call failed with a non-semantic error, so it may or may not have taken
-	// effect. The worker makes no further calls.
+	// Unknown is set if the call failed with an error that etcd's API does not define. The call may or may not have
+	// taken effect. Its worker makes no further calls.
 	Unknown bool
 	// Begin and End are the Recorder's logical times before and after the call.
 	Begin, End int64
@@ -48,10 +48,10 @@ func NewRecorder(n int) *Recorder { return &Recorder{calls: make([][]*Call, n)} 
 // Now advances the logical clock and returns its time.
 func (r *Recorder) Now() int64 { return r.clock.Add(1) }
 
-// Do passes op to the function do, and records the call.
-func (r *Recorder) Do(worker int, op evaluate.Op, do func(evaluate.Op) (evaluate.Result, error)) *Call {
+// Do calls fn(op) and records the call.
+func (r *Recorder) Do(worker int, op evaluate.Op, fn func(evaluate.Op) (evaluate.Result, error)) *Call {
 	c := &Call{Worker: worker, Op: op, Begin: r.Now()}
-	c.Result, c.Err = do(op)
+	c.Result, c.Err = fn(op)
 	if c.Err != nil {
 		if e := Semantic(c.Err); e != nil {
 			c.Err = e
@@ -67,25 +67,26 @@ func (r *Recorder) Do(worker int, op evaluate.Op, do func(evaluate.Op) (evaluate
 // Calls returns all calls, in order for each worker. REQUIRES: recording has ended.
 func (r *Recorder) Calls() []*Call { return slices.Concat(r.calls...) }
 
-// A Replay orders concurrent calls by their revisions, runs them through the model in that order,
-// and compares every response.
+// A Replay puts concurrent calls in order, runs them through the model, and compares every response.
 //
-// A call that changed a key is ordered by its revision. A successful call that changed nothing
-// follows the change whose revision it returned. A failed call returns no revision. It may be
-// placed anywhere after the changes that were acknowledged before it began, and before those that
-// began after it ended. This order suffices under two rules: each lease is granted, revoked and
-// used by only one worker, and only worker 0 compacts.
+// Calls are ordered as follows:
+//   - A call that changed a key is placed at its revision.
+//   - A successful call that changed nothing follows the change whose revision it returned.
+//   - A failed call has no revision. It may be placed anywhere in the range of revisions that its start and end times
+//     allow.
+//
+// This order suffices only if workers share no leases, and only worker 0 compacts.
 type Replay struct {
 	Model *Model
 	Calls []*Call
 	// UpTo is the store's last revision; later calls are ignored. 0 means no limit.
 	UpTo int64
-	// Witness returns the store's events at a revision. It is called for revisions that no acknowledged call created.
-	// If Witness is nil, there must be no such revision.
+	// Witness returns the store's events at a revision. Replay uses it to explain revisions that no acknowledged call
+	// created. It may be nil if there are no such revisions.
 	Witness func(revision int64) ([]*mvccpb.Event, error)
-	// Crash, if not 0, is the logical time of a crash. An unacknowledged change may be lost in the crash while a later
-	// change in another group survives. Calls whose answers arrived after the crash may still have seen the lost
-	// change.
+	// Crash is the logical time of a crash, or 0. A crash may leave a gap in the revisions: one group loses an
+	// unacknowledged change, while another group keeps a later change. Calls that were answered after the crash may
+	// have seen the lost change.
 	Crash int64
 
 	// queues holds, for each worker, the calls that have not been run through the model yet.
@@ -95,14 +96,16 @@ type Replay struct {
 	bounds  bounds
 	// gap is set if a revision was lost in the crash.
 	gap bool
-	// compacted lists the compactions so far, oldest first. Replay.try uses it to find those that may have been in
-	// force while a call ran.
+	// compacted lists the compactions so far, oldest first.
 	compacted []compaction
 }
 
-// compaction records the revision of a compaction. The field until is the logical time at which the next compaction was
-// acknowledged.
-type compaction struct{ revision, until int64 }
+// compaction records a compacted revision and how long it was in force.
+type compaction struct {
+	revision int64
+	// supersededAt is the logical time at which the next compaction was acknowledged.
+	supersededAt int64
+}
 
 // Run runs the calls. Afterwards the model has the store's expected state.
 func (r *Replay) Run() error {
@@ -144,10 +147,10 @@ func (r *Replay) sort() error {
 		if c.Unknown || c.Err != nil {
 			continue
 		}
-		low, high := r.bounds.of(c)
+		low, high := r.bounds.revisionRange(c)
 		if c.Result.Revision < low {
 			return fmt.Errorf("sim: this call has a lower revision than one that was answered before it began:\n%s\n%s",
-				c, r.bounds.last(c))
+				c, r.bounds.newestBefore(c))
 		}
 		if c.Result.Revision > high {
 			return fmt.Errorf("sim: this call ended before any call that could have made its revision began:\n%s", c)
@@ -156,7 +159,7 @@ func (r *Replay) sort() error {
 			continue
 		}
 		if c.Result.Revision == low {
-			return fmt.Errorf("sim: this change has a revision that was answered before it began:\n%s\n%s", c, r.bounds.last(c))
+			return fmt.Errorf("sim: this change has a revision that was answered before it began:\n%s\n%s", c, r.bounds.newestBefore(c))
 		}
 		if other := r.changed[c.Result.Revision]; other != nil {
 			return fmt.Errorf("sim: two changes have the same revision:\n%s\n%s", other, c)
@@ -166,8 +169,8 @@ func (r *Replay) sort() error {
 	return nil
 }
 
-// changes reports whether the answer shows that the call changed a key. It returns false for a LeaseRevoke, whose
-// answer does not show whether keys were deleted.
+// changes reports whether res shows that op changed a key. It is always false for a LeaseRevoke, because that answer
+// does not mention deleted keys.
 func changes(op evaluate.Op, res evaluate.Result) bool {
 	switch op := op.(type) {
 	case *evaluate.Put:
@@ -202,7 +205,7 @@ func (r *Replay) advance() (done bool, err error) {
 		if diff := r.try(c); diff != nil {
 			return false, diff
 		}
-		return false, r.made(c, revision)
+		return false, r.confirmRevision(c, revision)
 	}
 	for _, q := range r.queues {
 		if len(q) == 0 || q[0].Unknown || q[0].Err != nil || q[0].Result.Revision != revision {
@@ -212,7 +215,7 @@ func (r *Replay) advance() (done bool, err error) {
 			if diff := r.try(q[0]); diff != nil {
 				return false, diff
 			}
-			return false, r.made(q[0], revision)
+			return false, r.confirmRevision(q[0], revision)
 		}
 	}
 	if r.Witness == nil {
@@ -226,20 +229,20 @@ func (r *Replay) lost(revision int64) (bool, error) {
 	if r.Crash == 0 || revision >= r.UpTo {
 		return false, nil
 	}
-	// shown[w] is set if the next call of worker w returned this revision. If that answer came after the crash and the
-	// revision is lost, the call and all later calls of the worker are discarded.
-	shown := make([]bool, len(r.queues))
+	// sawRevision[w] is set if the next call of worker w returned this revision.
+	sawRevision := make([]bool, len(r.queues))
 	for w, q := range r.queues {
-		shown[w] = len(q) > 0 && !q[0].Unknown && q[0].Err == nil && q[0].Result.Revision == revision
-		if shown[w] && q[0].End <= r.Crash {
+		sawRevision[w] = len(q) > 0 && !q[0].Unknown && q[0].Err == nil && q[0].Result.Revision == revision
+		if sawRevision[w] && q[0].End <= r.Crash {
 			return false, nil // an acknowledged revision must not be lost
 		}
 	}
 	if events, err := r.Witness(revision); err != nil || len(events) > 0 {
 		return false, err
 	}
-	for w := range shown {
-		if shown[w] {
+	// The revision is lost. If a worker saw it after the crash, discard that worker's remaining calls.
+	for w := range sawRevision {
+		if sawRevision[w] {
 			r.queues[w] = nil
 			maps.DeleteFunc(r.changed, func(_ int64, c *Call) bool { return c.Worker == w })
 		}
@@ -248,8 +251,8 @@ func (r *Replay) lost(revision int64) (bool, error) {
 	return true, nil
 }
 
-// made checks that running c has brought the model to the given revision, and removes c from its worker's queue.
-func (r *Replay) made(c *Call, revision int64) error {
+// confirmRevision checks that c has brought the model to the given revision, and removes c from its worker's queue.
+func (r *Replay) confirmRevision(c *Call, revision int64) error {
 	if r.Model.revision != revision {
 		return fmt.Errorf("sim: the call should have made revision %d, the model is at %d:\n%s", revision, r.Model.revision, c)
 	}
@@ -257,13 +260,13 @@ func (r *Replay) made(c *Call, revision int64) error {
 	return nil
 }
 
-// witnessed finds the unanswered call that created a revision, and runs it in the model. The right call is the one that
-// produces the events that Witness returns.
+// witnessed finds the unanswered call that created a revision, and runs that call in the model.
 func (r *Replay) witnessed(revision int64) (done bool, err error) {
 	events, err := r.Witness(revision)
 	if err != nil || len(events) == 0 {
 		return true, err
 	}
+	// Try each unanswered call until one produces the same events as the store.
 	want := FormatEvents(events, false)
 	for _, q := range r.queues {
 		if len(q) == 0 || !q[0].Unknown {
@@ -273,7 +276,7 @@ func (r *Replay) witnessed(revision int64) (done bool, err error) {
 		if _, err := r.Model.Do(q[0].Op); err == nil && r.Model.revision == revision {
 			got, err := r.Model.Changes([]byte{0}, []byte{0}, revision, revision)
 			if err == nil && FormatEvents(got, false) == want {
-				return false, r.made(q[0], revision)
+				return false, r.confirmRevision(q[0], revision)
 			}
 		}
 		back()
@@ -281,8 +284,8 @@ func (r *Replay) witnessed(revision int64) (done bool, err error) {
 	return false, fmt.Errorf("sim: no call wrote revision %d:\n%s", revision, want)
 }
 
-// place checks the calls that created no revision and may have run at the model's current revision. It removes them
-// from the workers' queues.
+// place checks and dequeues the calls that fit at the model's current revision. It handles only calls that created no
+// revision.
 func (r *Replay) place() error {
 	for w := range r.queues {
 		for len(r.queues[w]) > 0 {
@@ -301,7 +304,7 @@ func (r *Replay) place() error {
 
 func (r *Replay) placeOne(c *Call) (bool, error) {
 	now := r.Model.revision
-	switch low, high := r.bounds.of(c); {
+	switch low, high := r.bounds.revisionRange(c); {
 	case c.Unknown:
 		return !Writes(c.Op), nil
 	case r.gap && c.End > r.Crash && r.changed[c.Result.Revision] != c && (c.Err != nil || c.Result.Revision <= now):
@@ -325,17 +328,17 @@ func (r *Replay) placeOne(c *Call) (bool, error) {
 	}
 }
 
-// try runs a call in the model. If the model's answer differs from the recorded one, try returns an error and leaves
+// try runs a call in the model. If the model's answer differs from the recorded answer, try returns an error and leaves
 // the model unchanged.
-//
-// A compaction is complete only when it is answered. So a concurrent read of an old revision may or may not see the
-// compaction, even if the read's answer has a later revision than the compaction's answer. Both outcomes are accepted.
 func (r *Replay) try(c *Call) error {
 	var diff error
 	latest := r.Model.compacted
 	compact, compacts := c.Op.(*evaluate.Compact)
+	// Try each compacted revision that may have been in force during the call. A compaction is complete only when it is
+	// answered, so a concurrent read may miss it. That is allowed even if the read returns a later revision than the
+	// compaction does.
 	for _, last := range slices.Backward(r.compacted) {
-		if last.until < c.Begin || compacts && last.revision != latest {
+		if last.supersededAt < c.Begin || compacts && last.revision != latest {
 			break
 		}
 		back := r.Model.mark()
@@ -348,7 +351,7 @@ func (r *Replay) try(c *Call) error {
 		}
 		if r.Model.compacted = latest; compacts && err == nil {
 			r.Model.compacted = compact.Revision
-			r.compacted[len(r.compacted)-1].until = c.End
+			r.compacted[len(r.compacted)-1].supersededAt = c.End
 			r.compacted = append(r.compacted, compaction{compact.Revision, math.MaxInt64})
 		}
 		return nil
@@ -356,15 +359,14 @@ func (r *Replay) try(c *Call) error {
 	return diff
 }
 
-// rest returns an error if a call with a known outcome is still queued, which means that it fits nowhere in the
-// history.
+// rest returns an error if a call with a known outcome is still queued. Such a call fits nowhere in the history.
 func (r *Replay) rest() error {
 	for _, q := range r.queues {
 		if len(q) == 0 || q[0].Unknown {
 			continue
 		}
 		c := q[0]
-		low, high := r.bounds.of(c)
+		low, high := r.bounds.revisionRange(c)
 		if c.Err == nil {
 			low, high = c.Result.Revision, c.Result.Revision
 		}
@@ -384,9 +386,9 @@ func (m *Model) mark() (back func()) {
 	}
 }
 
-// Adopt copies from t the state that cannot be derived from the revisions: the compacted revision, and the leases for
-// which unsure returns true.
-func (m *Model) Adopt(t Target, unsure func(lease int64) bool) error {
+// Adopt copies from t the compacted revision, and each lease for which isUncertain returns true. The replayed revisions
+// do not determine this state.
+func (m *Model) Adopt(t Target, isUncertain func(lease int64) bool) error {
 	if m.compacted = t.Compacted(); m.compacted == 0 {
 		m.compacted = -1
 	}
@@ -395,12 +397,12 @@ func (m *Model) Adopt(t Target, unsure func(lease int64) bool) error {
 		return err
 	}
 	for id := range m.leases {
-		if unsure(id) && !slices.Contains(ids, id) {
+		if isUncertain(id) && !slices.Contains(ids, id) {
 			delete(m.leases, id)
 		}
 	}
 	for _, id := range ids {
-		if _, ok := m.leases[id]; !ok && unsure(id) {
+		if _, ok := m.leases[id]; !ok && isUncertain(id) {
 			if m.leases[id], _, err = t.Lease(id); err != nil {
 				return err
 			}
@@ -411,10 +413,9 @@ func (m *Model) Adopt(t Target, unsure func(lease int64) bool) error {
 
 // bounds computes the range of revisions at which a call can have taken effect.
 type bounds struct {
-	// Both slices have one element for each call. The slice ended is sorted by Call.End, and the slice begun by
-	// Call.Begin. An element's revision is a running maximum: the greatest revision of the calls up to and including
-	// its own.
-	ended, begun []bound
+	// byEnd and byBegin hold one bound for each call, sorted by Call.End and Call.Begin respectively. In each slice,
+	// bound.revision is the running maximum of the calls' revisions.
+	byEnd, byBegin []bound
 }
 
 type bound struct {
@@ -429,13 +430,13 @@ func newBounds(calls []*Call) bounds {
 		if c.Unknown {
 			revision = 0
 		}
-		b.ended = append(b.ended, bound{c.End, revision, c})
+		b.byEnd = append(b.byEnd, bound{c.End, revision, c})
 		if c.Unknown {
 			revision = math.MaxInt64
 		}
-		b.begun = append(b.begun, bound{c.Begin, revision, c})
+		b.byBegin = append(b.byBegin, bound{c.Begin, revision, c})
 	}
-	for _, bs := range [][]bound{b.ended, b.begun} {
+	for _, bs := range [][]bound{b.byEnd, b.byBegin} {
 		slices.SortFunc(bs, func(x, y bound) int { return cmp.Compare(x.moment, y.moment) })
 		for i := 1; i < len(bs); i++ {
 			if last := bs[i-1]; last.revision > bs[i].revision {
@@ -446,14 +447,14 @@ func newBounds(calls []*Call) bounds {
 	return b
 }
 
-// of returns the greatest revision that was acknowledged before c began, and the greatest revision
-// of the calls that began before c ended.
-func (b bounds) of(c *Call) (low, high int64) {
-	return before(b.ended, c.Begin).revision, before(b.begun, c.End).revision
+// revisionRange returns the revisions between which c can have taken effect. low is the greatest revision acknowledged
+// before c began. high is the greatest revision of any call that began before c ended.
+func (b bounds) revisionRange(c *Call) (low, high int64) {
+	return before(b.byEnd, c.Begin).revision, before(b.byBegin, c.End).revision
 }
 
-// last returns, among the calls that were answered before c began, the one with the greatest revision.
-func (b bounds) last(c *Call) *Call { return before(b.ended, c.Begin).call }
+// newestBefore returns the call with the greatest revision among those answered before c began.
+func (b bounds) newestBefore(c *Call) *Call { return before(b.byEnd, c.Begin).call }
 
 func before(bs []bound, moment int64) bound {
 	i, _ := slices.BinarySearchFunc(bs, moment, func(b bound, m int64) int { return cmp.Compare(b.moment, m) })

@@ -70,9 +70,8 @@ func sameChanges(t Target, m *Model, key, end []byte, from, to int64) (int, erro
 	return len(want), nil
 }
 
-// dropSuperseded removes each event at the compacted revision whose key changes again in that
-// revision. As in etcd, such an event may or may not exist, depending on the progress of the
-// background deletion.
+// dropSuperseded keeps only each key's last event at the compacted revision. Events at other revisions are untouched.
+// As in etcd, background deletion may or may not have removed the dropped events from the store.
 func dropSuperseded(events []*mvccpb.Event, compacted int64) []*mvccpb.Event {
 	var kept []*mvccpb.Event
 	for i, e := range events {

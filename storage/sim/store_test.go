@@ -149,8 +149,7 @@ func (s *storeTarget) apply(n int) error {
 	return nil
 }
 
-// checkRows checks that compactions have left no row behind. It expects two rows per version, one
-// per lease, one per leased key, and up to four metadata rows.
+// checkRows checks that compactions have left no row behind.
 func (s *storeTarget) checkRows(m *sim.Model) {
 	s.tb.Helper()
 	require.NoError(s.tb, s.settle())
@@ -163,6 +162,7 @@ func (s *storeTarget) checkRows(m *sim.Model) {
 		rows++
 	}
 	require.NoError(s.tb, it.Close())
+	// Each version has two rows. A lease has one row, plus one for each attached key.
 	want := 2*m.Kept() + len(m.Leases())
 	for _, id := range m.Leases() {
 		_, keys, err := m.Lease(id)
@@ -170,6 +170,7 @@ func (s *storeTarget) checkRows(m *sim.Model) {
 		want += len(keys)
 	}
 	require.GreaterOrEqual(s.tb, rows, want)
+	// There are up to four metadata rows.
 	require.LessOrEqual(s.tb, rows, want+4)
 }
 

@@ -16,13 +16,13 @@ import (
 // recommends.
 const maxUnpackedBytes = 64 << 30
 
-// Unpack returns the path of an uncompressed snapshot. If the file at path is in zip or gzip format, Unpack extracts
-// the snapshot to a temporary file. Otherwise it returns path itself. The caller must call done afterwards.
-func Unpack(ctx context.Context, path string) (plain string, done func(), err error) {
+// Unpack extracts a zip or gzip snapshot to a temporary file, and returns that file's path. For an uncompressed
+// snapshot it returns path itself. The caller must call cleanup afterwards.
+func Unpack(ctx context.Context, path string) (plain string, cleanup func(), err error) {
 	return unpack(ctx, path, maxUnpackedBytes)
 }
 
-func unpack(ctx context.Context, path string, limit int64) (plain string, done func(), err error) {
+func unpack(ctx context.Context, path string, limit int64) (plain string, cleanup func(), err error) {
 	none := func() {}
 	in, err := os.Open(path)
 	if err != nil {
@@ -37,16 +37,16 @@ func unpack(ctx context.Context, path string, limit int64) (plain string, done f
 	if err != nil {
 		return "", none, fmt.Errorf("cannot unpack the snapshot: %w", err)
 	}
-	done = func() { _ = os.Remove(out.Name()) }
+	cleanup = func() { _ = os.Remove(out.Name()) }
 	n, err := io.Copy(out, &untilDone{ctx, io.LimitReader(content, limit+1)})
 	if n > limit {
 		err = fmt.Errorf("the content exceeds the limit of %d bytes; if that is expected, unpack it yourself", limit)
 	}
 	if err = errors.Join(err, out.Close()); err != nil {
-		done()
+		cleanup()
 		return "", none, fmt.Errorf("cannot unpack %s to %s (set TMPDIR for another place): %w", path, out.Name(), err)
 	}
-	return out.Name(), done, nil
+	return out.Name(), cleanup, nil
 }
 
 func wrap(path string, err error) error {

@@ -27,8 +27,8 @@ type File struct {
 	db   *bbolt.DB
 }
 
-// hasHash reports whether a file of n bytes ends with a checksum. The size of the pages is a multiple of 512 bytes, so
-// a checksum shows as a remainder of 32 bytes.
+// hasHash reports whether a file of n bytes ends with a checksum. Pages are multiples of 512 bytes, so only a checksum
+// leaves a remainder.
 func hasHash(n int64) bool { return n%512 == sha256.Size }
 
 // Open opens a snapshot and verifies the checksum at its end. If skipHash is set, the file needs no checksum, and
@@ -139,8 +139,7 @@ func guard(path string, fn func() error) (err error) {
 
 func (f *File) view(fn func(*bbolt.Tx) error) error { return f.db.View(fn) }
 
-// Compacted returns the revision of the last scheduled compaction (compacted) and that of the last finished one
-// (scrubbed). Either may be 0.
+// Compacted returns the revisions of the last scheduled compaction and the last finished compaction. Either may be 0.
 func (f *File) Compacted() (compacted, scrubbed int64, err error) {
 	err = guard(f.path, func() error {
 		return f.view(func(tx *bbolt.Tx) error {
@@ -193,10 +192,10 @@ func (f *File) Tables() (Tables, error) {
 	return tables, nil
 }
 
-// Fingerprint returns a checksum of the keys, leases, users and alarms. Unlike the hash of the file, it does not depend
-// on the layout of the pages, or on the member that wrote them. Members that run different releases compare their
-// fingerprints, so the algorithm should not be changed.
+// Fingerprint returns a checksum of the keys, leases, users and alarms. The checksum does not depend on the page
+// layout, or on which member wrote the file.
 func (f *File) Fingerprint(ctx context.Context) (sum uint32, err error) {
+	// Do not change the algorithm: members that run different releases compare their fingerprints.
 	table := crc32.MakeTable(crc32.Castagnoli)
 	for _, bucket := range []string{bucketKey, bucketLease, bucketAlarm, bucketAuth, bucketAuthRoles, bucketAuthUsers} {
 		err := f.each(ctx, bucket, func(key, value []byte) error {
@@ -218,21 +217,21 @@ func rowOf(tx *bbolt.Tx, bucket, row string) []byte {
 	return b.Get([]byte(row))
 }
 
-// Versions calls fn for every version, in revision order. The Version is valid only during the call. The result last is
+// Versions calls fn for every version, in revision order. The Version is valid only during the call. Versions returns
 // the greatest revision in the file, even if that revision changed no key.
-func (f *File) Versions(ctx context.Context, fn func(*mvcc.Version) error) (last int64, err error) {
+func (f *File) Versions(ctx context.Context, fn func(*mvcc.Version) error) (maxRevision int64, err error) {
 	var v mvcc.Version
 	err = f.each(ctx, bucketKey, func(key, value []byte) error {
 		if err := decodeVersion(key, value, &v); err != nil {
 			return err
 		}
-		last = max(last, v.Rev.Main)
+		maxRevision = max(maxRevision, v.Rev.Main)
 		if len(v.Key) == 0 {
 			return nil // a revision without changes
 		}
 		return fn(&v)
 	})
-	return last, err
+	return maxRevision, err
 }
 
 // Leases calls fn for every lease, in the order of their ids.

@@ -5,8 +5,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// enableReadahead undoes bbolt's advice that its mapping is read at random. A File is read whole, and without
-// readahead each page that is not cached costs a request to the disk.
+// enableReadahead turns readahead back on for bbolt's memory mapping; bbolt turns it off. A File is read in full, so
+// without readahead each uncached page would cost a disk request.
 func enableReadahead(db *bbolt.DB, size int64) {
 	_, _, _ = unix.Syscall(unix.SYS_MADVISE, db.Info().Data, uintptr(size), unix.MADV_NORMAL) // It is only advice.
 }

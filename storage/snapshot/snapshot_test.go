@@ -198,8 +198,8 @@ func TestCompacted(t *testing.T) {
 	require.Len(t, all, 3)
 }
 
-// TestBatches puts rows of all sizes in random order. View.Versions reads ahead in batches, and only a few of the large
-// rows fit into one batch. A snapshot at any revision must contain exactly the written versions, in order.
+// TestBatches checks that a snapshot at any revision contains exactly the written versions, in order. The rows vary in
+// size, so that View.Versions reads ahead in batches of both many and few rows.
 func TestBatches(t *testing.T) {
 	s := newStores(t)
 	seed := seeds.First()

@@ -62,8 +62,8 @@ type Writer struct {
 	src    Source
 	layout bolt.Layout
 	leases []Lease
-	// known is the set of the IDs of the leases above.
-	known map[int64]bool
+	// leaseIDs is the set of the IDs in Writer.leases.
+	leaseIDs map[int64]bool
 	// rows and bytes are the row count and the size of the key bucket.
 	rows, bytes int64
 	key         []byte
@@ -72,10 +72,10 @@ type Writer struct {
 // New plans the layout of a snapshot of src. The caller keeps ownership of the View, which must
 // stay open until the snapshot is written.
 func New(ctx context.Context, src Source) (*Writer, error) {
-	wr := &Writer{src: src, known: map[int64]bool{}}
+	wr := &Writer{src: src, leaseIDs: map[int64]bool{}}
 	err := src.View.Leases(func(id, ttl, remaining int64) {
 		wr.leases = append(wr.leases, Lease{id, ttl, remaining})
-		wr.known[id] = true
+		wr.leaseIDs[id] = true
 	})
 	if err != nil {
 		return nil, err
@@ -130,21 +130,22 @@ func (wr *Writer) count(v *mvcc.Version, newest bool) error {
 	return nil
 }
 
-// noteLease adds the lease of a live key to the snapshot if the view lacks it. This happens if the lease was revoked
-// after the view's revision. Without the lease the key would never expire.
+// noteLease adds a live key's lease to the snapshot, unless the lease is already there.
 func (wr *Writer) noteLease(id int64) {
-	if wr.known[id] {
+	if wr.leaseIDs[id] {
 		return
 	}
-	wr.known[id] = true
+	wr.leaseIDs[id] = true
+	// The lease was revoked after the view's revision, so the view lacks it. Without a lease, the key would never
+	// expire.
 	at, _ := slices.BinarySearchFunc(wr.leases, id, func(l Lease, id int64) int {
 		return cmp.Compare(uint64(l.ID), uint64(id))
 	})
 	wr.leases = slices.Insert(wr.leases, at, Lease{ID: id, TTL: revokedTTL})
 }
 
-// fill writes all buckets. It calls the function keys to write the rows of the key bucket.
-func (wr *Writer) fill(w *bolt.Writer, keys func() error) error {
+// fill writes all buckets. It calls writeKeys for the rows of the key bucket.
+func (wr *Writer) fill(w *bolt.Writer, writeKeys func() error) error {
 	for _, bucket := range []string{bucketAlarm, bucketAuth, bucketAuthRoles, bucketAuthUsers} {
 		if err := fillRows(w, bucket, wr.src.Tables[bucket]); err != nil {
 			return err
@@ -156,7 +157,7 @@ func (wr *Writer) fill(w *bolt.Writer, keys func() error) error {
 	if err := w.Bucket(bucketKey); err != nil {
 		return err
 	}
-	if err := keys(); err != nil {
+	if err := writeKeys(); err != nil {
 		return err
 	}
 	if err := w.Bucket(bucketLease); err != nil {
