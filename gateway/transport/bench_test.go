@@ -4,9 +4,9 @@ import (
 	"bytes"
 	"fmt"
 	"strings"
-	"syscall"
 	"testing"
-	"time"
+
+	"github.com/pebbledash/pebbledash/pkg/sysmon"
 )
 
 // BenchmarkRequests measures receiving and answering requests of various sizes, several per connection.
@@ -38,22 +38,15 @@ func BenchmarkRequests(b *testing.B) {
 			}
 			b.ReportAllocs()
 			b.ResetTimer()
-			began := cpuTime()
+			began := sysmon.CPUTime()
 			conns := (b.N + calls - 1) / calls
 			for range conns {
 				srv.newConn(&script{in: bytes.NewReader(said)}, nil).serve(func() {})
 			}
-			b.ReportMetric(float64(cpuTime()-began)/float64(conns*calls), "cpu-ns/op")
+			b.ReportMetric(float64(sysmon.CPUTime()-began)/float64(conns*calls), "cpu-ns/op")
 			if taken < b.N*size {
 				b.Fatalf("received only %d bytes in %d requests", taken, b.N)
 			}
 		})
 	}
-}
-
-// cpuTime returns this process's CPU time, which other processes do not affect.
-func cpuTime() time.Duration {
-	var u syscall.Rusage
-	_ = syscall.Getrusage(syscall.RUSAGE_SELF, &u)
-	return time.Duration(u.Utime.Nano() + u.Stime.Nano())
 }

@@ -20,6 +20,7 @@ import (
 	"google.golang.org/protobuf/types/known/wrapperspb"
 
 	"github.com/pebbledash/pebbledash/pkg/clock"
+	"github.com/pebbledash/pebbledash/pkg/sysmon"
 )
 
 // This file tests the waits that doc.go lists.
@@ -312,7 +313,7 @@ func (discardCodec) Unmarshal(mem.BufferSlice, any) error { return nil }
 func TestEndingIsLinear(t *testing.T) {
 	c := New(Config{}).newConn(&script{}, nil)
 	c.sendWindow = 0
-	began := cpuTime()
+	began := sysmon.CPUTime()
 	for id := range uint32(200_000) {
 		s := &Call{conn: c, id: id, sendWindow: 1, headerSent: true}
 		c.calls[id] = s
@@ -320,10 +321,10 @@ func TestEndingIsLinear(t *testing.T) {
 		s.queue = nil // Otherwise a goroutine would free the queue, at a cost that depends on the machine's load.
 	}
 	require.Len(t, c.line, len(c.calls))
-	queued := cpuTime()
+	queued := sysmon.CPUTime()
 	for _, s := range c.calls {
 		c.abandon(s, io.EOF)
 	}
 	require.Empty(t, c.line)
-	require.Less(t, cpuTime()-queued, 20*(queued-began))
+	require.Less(t, sysmon.CPUTime()-queued, 20*(queued-began))
 }

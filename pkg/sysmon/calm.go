@@ -27,7 +27,7 @@ const (
 // Calm holds a P whenever the server's load is moderate, until ctx ends. The function writes returns a running count
 // of the server's writes.
 func Calm(ctx context.Context, c clock.Clock, writes func() int64) {
-	calm(ctx, c, writes, cpuTime, hold)
+	calm(ctx, c, writes, CPUTime, hold)
 }
 
 func calm(ctx context.Context, c clock.Clock, writes func() int64, cpuTime func() time.Duration, hold func()) {
@@ -51,8 +51,8 @@ func calm(ctx context.Context, c clock.Clock, writes func() int64, cpuTime func(
 	}
 }
 
-// cpuTime returns the CPU time that the process has used.
-func cpuTime() time.Duration {
+// CPUTime returns the CPU time that the process has used.
+func CPUTime() time.Duration {
 	var usage unix.Rusage
 	_ = unix.Getrusage(unix.RUSAGE_SELF, &usage) // It fails only for invalid arguments.
 	return time.Duration(usage.Utime.Nano() + usage.Stime.Nano())

@@ -6,25 +6,17 @@ import (
 	"fmt"
 	"log/slog"
 	"math/rand/v2"
-	"syscall"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/pebbledash/pebbledash/pkg/clock"
+	"github.com/pebbledash/pebbledash/pkg/sysmon"
 	"github.com/pebbledash/pebbledash/storage/engine"
 	"github.com/pebbledash/pebbledash/storage/history"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
-
-// cpu returns the CPU time that the process has used.
-func cpu(tb testing.TB) time.Duration {
-	tb.Helper()
-	var r syscall.Rusage
-	require.NoError(tb, syscall.Getrusage(syscall.RUSAGE_SELF, &r))
-	return time.Duration(r.Utime.Nano() + r.Stime.Nano())
-}
 
 // BenchmarkVersions changes many keys and scrubs the replaced versions, with and without a history. The
 // difference is the history's cost per version. In the case "full" the history is at its size limit, and has to
@@ -94,7 +86,7 @@ func BenchmarkVersions(b *testing.B) {
 						write(100)
 					}
 					freed := 0
-					began := cpu(b)
+					began := sysmon.CPUTime()
 					for b.Loop() {
 						for range keys / 100 {
 							write(100)
@@ -114,7 +106,7 @@ func BenchmarkVersions(b *testing.B) {
 							return true
 						}))
 					}
-					used := cpu(b) - began
+					used := sysmon.CPUTime() - began
 					b.ReportMetric(float64(used.Nanoseconds())/1000/float64(freed), "cpu-µs/version")
 					b.ReportMetric(0, "ns/op")
 					if a != nil {
@@ -203,14 +195,14 @@ func BenchmarkObject(b *testing.B) {
 				require.NoError(b, a.Read(b.Context(), span, time.Time{}, history.Latest, func(*mvcc.Version) error { n++; return nil }))
 				return n
 			}
-			began := cpu(b)
+			began := sysmon.CPUTime()
 			n := read()
-			first := cpu(b) - began
-			began = cpu(b)
+			first := sysmon.CPUTime() - began
+			began = sysmon.CPUTime()
 			for b.Loop() {
 				read()
 			}
-			b.ReportMetric(float64((cpu(b)-began).Microseconds())/1000/float64(b.N), "cpu-ms/read")
+			b.ReportMetric(float64((sysmon.CPUTime()-began).Microseconds())/1000/float64(b.N), "cpu-ms/read")
 			b.ReportMetric(float64(first.Microseconds())/1000, "cpu-ms/first")
 			b.ReportMetric(float64(n), "versions")
 		})

@@ -8,13 +8,13 @@ import (
 	"strings"
 	"sync"
 	"sync/atomic"
-	"syscall"
 	"testing"
 
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/stretchr/testify/require"
 
 	"github.com/pebbledash/pebbledash/pkg/ports"
+	"github.com/pebbledash/pebbledash/pkg/sysmon"
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 	"github.com/pebbledash/pebbledash/storage/group"
 	"github.com/pebbledash/pebbledash/storage/member"
@@ -110,7 +110,7 @@ func benchmarkCluster(b *testing.B, groups string, clients int) {
 	left.Store(int64(b.N))
 	var running sync.WaitGroup
 	b.ReportAllocs()
-	before, synced := cpu(b), syncsOf(b, registry)
+	before, synced := sysmon.CPUTime(), syncsOf(b, registry)
 	b.ResetTimer()
 	for _, m := range members {
 		w := &benchWriter{m: m, left: &left, value: value, running: &running, failed: b.Error}
@@ -123,7 +123,7 @@ func benchmarkCluster(b *testing.B, groups string, clients int) {
 	}
 	running.Wait()
 	b.StopTimer()
-	b.ReportMetric((cpu(b)-before)/float64(b.N), "cpu-ns/op")
+	b.ReportMetric(float64(sysmon.CPUTime()-before)/float64(b.N), "cpu-ns/op")
 	b.ReportMetric(float64(syncsOf(b, registry)-synced)/float64(b.N), "syncs/op")
 }
 
@@ -213,12 +213,4 @@ func openCluster(b *testing.B, groups string, registry *prometheus.Registry) []*
 		b.Cleanup(func() { require.NoError(b, m.Close()) })
 	}
 	return members
-}
-
-// cpu returns the process's CPU time in nanoseconds.
-func cpu(b *testing.B) float64 {
-	b.Helper()
-	var u syscall.Rusage
-	require.NoError(b, syscall.Getrusage(syscall.RUSAGE_SELF, &u))
-	return float64(u.Utime.Nano() + u.Stime.Nano())
 }

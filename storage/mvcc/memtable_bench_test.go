@@ -5,12 +5,11 @@ import (
 	"fmt"
 	"log/slog"
 	"math/rand/v2"
-	"syscall"
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/pebbledash/pebbledash/pkg/sysmon"
 	"github.com/pebbledash/pebbledash/storage/engine"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
@@ -31,7 +30,7 @@ func BenchmarkMemTables(b *testing.B) {
 				require.NoError(b, err)
 				rng := rand.New(rand.NewPCG(1, 2))
 				value := make([]byte, size)
-				rev, puts, began := int64(1), 0, processCPU(b)
+				rev, puts, began := int64(1), 0, sysmon.CPUTime()
 				for b.Loop() {
 					batch := store.NewBatch()
 					for range batchPuts {
@@ -52,7 +51,7 @@ func BenchmarkMemTables(b *testing.B) {
 					puts += batchPuts
 				}
 				require.NoError(b, db.Flush())
-				used := processCPU(b) - began
+				used := sysmon.CPUTime() - began
 				m := db.Metrics()
 				t := m.Total()
 				b.ReportMetric(float64(used.Nanoseconds())/1000/float64(puts), "cpu-µs/put")
@@ -63,11 +62,4 @@ func BenchmarkMemTables(b *testing.B) {
 			})
 		}
 	}
-}
-
-func processCPU(tb testing.TB) time.Duration {
-	tb.Helper()
-	var r syscall.Rusage
-	require.NoError(tb, syscall.Getrusage(syscall.RUSAGE_SELF, &r))
-	return time.Duration(r.Utime.Nano() + r.Stime.Nano())
 }

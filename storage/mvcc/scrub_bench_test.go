@@ -5,23 +5,15 @@ import (
 	"fmt"
 	"log/slog"
 	"math/rand/v2"
-	"syscall"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/pebbledash/pebbledash/pkg/sysmon"
 	"github.com/pebbledash/pebbledash/storage/engine"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
-
-// cpu returns the CPU time that the process has used.
-func cpu(tb testing.TB) time.Duration {
-	tb.Helper()
-	var r syscall.Rusage
-	require.NoError(tb, syscall.Getrusage(syscall.RUSAGE_SELF, &r))
-	return time.Duration(r.Utime.Nano() + r.Stime.Nano())
-}
 
 // BenchmarkScrub measures a scrub after 10,000 keys have changed four times each, on average.
 func BenchmarkScrub(b *testing.B) {
@@ -66,9 +58,9 @@ func BenchmarkScrub(b *testing.B) {
 				apply(e, batch)
 				_, err := batch.Commit()
 				require.NoError(b, err)
-				began := cpu(b)
+				began := sysmon.CPUTime()
 				require.NoError(b, store.Scrub(1000, func() bool { return true }))
-				used += cpu(b) - began
+				used += sysmon.CPUTime() - began
 			}
 			b.ReportMetric(float64(used.Nanoseconds())/1000/float64(b.N)/changes, "cpu-µs/version")
 			b.ReportMetric(0, "ns/op")

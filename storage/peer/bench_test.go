@@ -4,19 +4,12 @@ import (
 	"context"
 	"sync"
 	"sync/atomic"
-	"syscall"
 	"testing"
 
 	"github.com/stretchr/testify/require"
-)
 
-// cpu returns the CPU time of the process, in nanoseconds.
-func cpu(b *testing.B) float64 {
-	b.Helper()
-	var u syscall.Rusage
-	require.NoError(b, syscall.Getrusage(syscall.RUSAGE_SELF, &u))
-	return float64(u.Utime.Nano() + u.Stime.Nano())
-}
+	"github.com/pebbledash/pebbledash/pkg/sysmon"
+)
 
 // BenchmarkCall runs 8 or 64 callers. Both members run in this process, so the CPU time covers
 // both.
@@ -41,7 +34,7 @@ func benchmarkCall(b *testing.B, callers int, tls bool) {
 	}
 	payload := make([]byte, 1200)
 	b.ReportAllocs()
-	before := cpu(b)
+	before := sysmon.CPUTime()
 	b.ResetTimer()
 	var left atomic.Int64
 	left.Store(int64(b.N))
@@ -58,7 +51,7 @@ func benchmarkCall(b *testing.B, callers int, tls bool) {
 	}
 	running.Wait()
 	b.StopTimer()
-	b.ReportMetric((cpu(b)-before)/float64(b.N), "cpu-ns/op")
+	b.ReportMetric(float64(sysmon.CPUTime()-before)/float64(b.N), "cpu-ns/op")
 }
 
 // BenchmarkCallAlone has one caller, so it measures latency.
@@ -66,13 +59,13 @@ func BenchmarkCallAlone(b *testing.B) {
 	from, to := pair(b, &handler{}, &handler{})
 	payload := make([]byte, 1200)
 	b.ReportAllocs()
-	before := cpu(b)
+	before := sysmon.CPUTime()
 	for b.Loop() {
 		if _, err := from.Call(b.Context(), to.id, 1, payload); err != nil {
 			b.Fatal(err)
 		}
 	}
-	b.ReportMetric((cpu(b)-before)/float64(b.N), "cpu-ns/op")
+	b.ReportMetric(float64(sysmon.CPUTime()-before)/float64(b.N), "cpu-ns/op")
 }
 
 // BenchmarkSend measures one goroutine that sends small raft messages. The goroutine waits when the queue is half full.
@@ -90,7 +83,7 @@ func BenchmarkSend(b *testing.B) {
 	payload := make([]byte, 300)
 	b.SetBytes(int64(len(payload)))
 	b.ReportAllocs()
-	before := cpu(b)
+	before := sysmon.CPUTime()
 	b.ResetTimer()
 	for i := range b.N {
 		for int64(i)-got.Load() > 8192 {
@@ -101,5 +94,5 @@ func BenchmarkSend(b *testing.B) {
 	eventually(b, func() bool { return got.Load() >= int64(b.N) })
 	b.StopTimer()
 	require.Zero(b, from.gathered(b, "etcd_network_peer_sent_failures_total"))
-	b.ReportMetric((cpu(b)-before)/float64(b.N), "cpu-ns/op")
+	b.ReportMetric(float64(sysmon.CPUTime()-before)/float64(b.N), "cpu-ns/op")
 }
