@@ -41,7 +41,7 @@ func (t *Transport) newServer() *grpc.Server {
 		grpc.ReadBufferSize(ioBuffer),
 		grpc.WriteBufferSize(ioBuffer),
 		grpc.WaitForHandlers(true),
-		// Tolerate silence twice as long as the dialing side does, so that a paused member can still receive the
+		// Tolerate silence twice as long as the dialing side does. A member that was paused can then still receive the
 		// answers to its calls. The long timeout is harmless: a new connection replaces a dead one anyway.
 		grpc.KeepaliveParams(keepalive.ServerParameters{
 			Time:    t.cfg.PingInterval,
@@ -194,7 +194,8 @@ func (t *Transport) admit(s stream, raw net.Conn) (h hello, ok bool, err error) 
 	return h, false, s.SendMsg(outgoing(refused.append(nil)))
 }
 
-// inbound is a connection that another member has dialed, or has asked this one to dial.
+// inbound is a connection on which this member serves another member. The other member has dialed it, unless it is a
+// callback.
 type inbound struct {
 	session
 	// ctx is canceled when the connection closes.
@@ -211,7 +212,7 @@ type inbound struct {
 	// active holds the calls being handled, and bytes is the size of their payloads.
 	active map[uint64]*Incoming
 	bytes  int
-	// count is the number of calls that are being handled, or whose answers are still queued for the writer.
+	// count is the number of active calls, plus the number of answers in the outbox.
 	count int
 }
 
@@ -266,8 +267,8 @@ func (t *Transport) talk(st stream, raw net.Conn) error {
 	return err
 }
 
-// enter makes conn the current connection from its member. It cuts the previous connection and waits for it to end. It
-// returns false if the Transport is closed.
+// enter makes conn the current connection from its member. It cuts the previous connection, and waits until that
+// connection has ended. The result is false if the Transport is closed.
 func (t *Transport) enter(conn *inbound) bool {
 	t.mu.Lock()
 	old := t.accepted[conn.member]

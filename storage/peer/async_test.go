@@ -95,7 +95,7 @@ func TestBatchedCalls(t *testing.T) {
 // TestCallsThatAreNotSent checks that unsent calls fail with ErrNotSent or ErrBusy.
 func TestCallsThatAreNotSent(t *testing.T) {
 	var answers chan *peer.AsyncCall
-	w := newWaiting()
+	w := newBlockingCall()
 	to := start(t, 2, &handler{call: w.call})
 	from := start(t, 1, &handler{}, func(c *peer.Config) {
 		answers = collectAnswers(c)

@@ -111,8 +111,8 @@ func (p *peer) callBack() {
 	})
 }
 
-// calledBack is a stream that this member has dialed at another member's request. Greetings from any other member are
-// refused on it.
+// calledBack is a stream that this member has dialed at another member's request. Only that member may send its
+// greeting on the stream.
 type calledBack struct {
 	stream
 	member uint64

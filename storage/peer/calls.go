@@ -8,7 +8,7 @@ import (
 
 // pendingCall is the caller's side of a call.
 type pendingCall struct {
-	// done is signaled when reply and err of a synchronous call are set. It has a buffer of one.
+	// done wakes the caller of a synchronous call once the outcome is set. It has a buffer of one.
 	done chan struct{}
 	// async is the enclosing AsyncCall, or nil if the call is synchronous.
 	async *AsyncCall
@@ -23,8 +23,8 @@ type pendingCall struct {
 	withdrawn bool
 }
 
-// finish wakes the caller of a synchronous call, or appends an asynchronous call to the slice. It returns the resulting
-// slice.
+// finish completes the call. If the call is synchronous, finish wakes the caller. Otherwise it appends the call to the
+// given slice. It returns the slice in both cases.
 func (c *pendingCall) finish(finished []*AsyncCall) []*AsyncCall {
 	if c.async != nil {
 		return append(finished, c.async)

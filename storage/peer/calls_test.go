@@ -14,18 +14,19 @@ import (
 	"github.com/pebbledash/pebbledash/storage/peer"
 )
 
-// waiting provides a Handler.Call that signals its start, and blocks until ctx ends or release is closed.
-type waiting struct {
+// blockingCall implements Handler.Call. Each call signals its start, and then blocks until its context ends or the
+// release channel is closed.
+type blockingCall struct {
 	begun   chan string
 	ended   chan error
 	release chan struct{}
 }
 
-func newWaiting() *waiting {
-	return &waiting{make(chan string, 100), make(chan error, 100), make(chan struct{})}
+func newBlockingCall() *blockingCall {
+	return &blockingCall{make(chan string, 100), make(chan error, 100), make(chan struct{})}
 }
 
-func (w *waiting) call(ctx context.Context, _ uint64, _ byte, p []byte) ([]byte, error) {
+func (w *blockingCall) call(ctx context.Context, _ uint64, _ byte, p []byte) ([]byte, error) {
 	w.begun <- string(p)
 	select {
 	case <-ctx.Done():
@@ -133,7 +134,7 @@ func TestTooManyCalls(t *testing.T) {
 		"bytes":  func(c *peer.Config) { c.MaxCallBytes = 350 },
 	} {
 		t.Run(name, func(t *testing.T) {
-			w := newWaiting()
+			w := newBlockingCall()
 			from, to := pair(t, &handler{}, &handler{call: w.call}, bound)
 			results := make(chan error, 3)
 			for range 3 {
@@ -165,7 +166,7 @@ func TestTooManyCalls(t *testing.T) {
 
 // TestManyBusyAnswersAtOnce makes more calls at once than the other side accepts.
 func TestManyBusyAnswersAtOnce(t *testing.T) {
-	w := newWaiting()
+	w := newBlockingCall()
 	from, to := pair(t, &handler{}, &handler{call: w.call}, func(c *peer.Config) { c.MaxCalls = 3 + 1000*int(c.MemberID&1) })
 	results := make(chan error, 1000)
 	for range cap(results) {
@@ -220,7 +221,7 @@ func TestTooManyBytesOfReplies(t *testing.T) {
 }
 
 func TestCallerGivesUp(t *testing.T) {
-	w := newWaiting()
+	w := newBlockingCall()
 	from, to := pair(t, &handler{}, &handler{call: w.call})
 	ctx, cancel := context.WithCancel(t.Context())
 	go func() {
@@ -240,7 +241,7 @@ func TestCallerGivesUp(t *testing.T) {
 }
 
 func TestConnectionBreaksUnderCalls(t *testing.T) {
-	w := newWaiting()
+	w := newBlockingCall()
 	a, b := start(t, 1, &handler{}), start(t, 2, &handler{call: w.call})
 	p := newProxy(t, b)
 	a.SetPeer(2, []string{p.url})
@@ -302,7 +303,7 @@ func TestAsk(t *testing.T) {
 
 // TestAskOfABusyMember checks that Ask tries the next URL if a member is busy.
 func TestAskOfABusyMember(t *testing.T) {
-	w := newWaiting()
+	w := newBlockingCall()
 	b := start(t, 2, &handler{call: w.call}, func(c *peer.Config) { c.MaxAsks = 1 })
 	c := start(t, 3, &handler{})
 	ctx, cancel := context.WithCancel(t.Context())

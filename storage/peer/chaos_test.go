@@ -126,7 +126,7 @@ func goroutines() []string {
 // TestCloseLeavesNothing closes members during calls and snapshots, and checks that no goroutine leaks.
 func TestCloseLeavesNothing(t *testing.T) {
 	eventually(t, func() bool { return len(goroutines()) == 0 })
-	w := newWaiting()
+	w := newBlockingCall()
 	snapshots := make(chan struct{}, 10)
 	h := func() *handler {
 		return &handler{call: w.call, snapshot: func(ctx context.Context, _ uint64, _ []byte, _ func() ([]byte, error)) error {

@@ -154,8 +154,7 @@ func (d *dialer) open(rawURL string) (*link, error) {
 		return t, nil
 	}
 	l.cc, err = grpc.NewClient("passthrough:///"+cmp.Or(u.Host, "localhost"),
-		// The connect function performs the TLS handshake, because gRPC's TLS credentials would require ALPN from the
-		// server.
+		// TLS is set up in the dialer above, because gRPC's TLS credentials would require the server to support ALPN.
 		grpc.WithTransportCredentials(insecure.NewCredentials()),
 		grpc.WithContextDialer(connect),
 		grpc.WithNoProxy(),

@@ -13,8 +13,8 @@ const (
 	callbackVersion = 2
 )
 
-// wrongClusterRemedy is the advice that is logged when cluster IDs differ. Both sides log it, because neither knows
-// which of them has the wrong flags.
+// wrongClusterRemedy is the advice that is logged when cluster IDs differ. Both sides log it, because either side may
+// have the wrong flags.
 const wrongClusterRemedy = "if either member is new and has never served clients, stop it, correct its --initial-cluster, " +
 	"--initial-cluster-token and --initial-cluster-state, and delete its data directory, which keeps the flags of the first start"
 

@@ -18,23 +18,24 @@ type outbox struct {
 	// wake wakes the idle writer. It has a buffer of one.
 	wake chan struct{}
 
-	// bytes and messages are the size and the number of the queued records. They are written under mu.
+	// The total size and the number of the queued records. Both are written under mu.
 	bytes, messages atomic.Int64
 
-	// mu guards the fields below, and pendingCall.sent and pendingCall.withdrawn of the queued calls. No other lock is
-	// taken while mu is held, except the lock of the manual clock in tests.
+	// mu guards the fields below. It also guards pendingCall.sent and pendingCall.withdrawn. No other lock is taken
+	// while mu is held, except the lock of the manual clock in tests.
 	mu sync.Mutex
 	// queue[head:] holds the queued records.
 	queue []record
 	head  int
-	// pushed counts all records that were ever added to the queue, and taken counts all that were removed.
-	pushed, taken uint64
+	// numPushed and numTaken count the records that have ever entered and left the queue.
+	numPushed, numTaken uint64
 	// nextNotice is the next notice to send. A new notice replaces it, unless noticePinned is set.
 	nextNotice notice
 	// newerNotice is the newest notice that arrived while nextNotice was pinned.
 	newerNotice notice
-	// noticePinned is set if a frame was sent before nextNotice was due. Each replacement moves the notice to the end
-	// of the queue, so a steady stream of notices could postpone an unpinned notice forever.
+	// noticePinned keeps nextNotice from being replaced. It is set once a frame has left without nextNotice. A
+	// replacement goes to the end of the queue, so without pinning, a stream of new notices could delay delivery
+	// forever.
 	noticePinned bool
 	// urgent is set if something must be sent without delay. armed is set while timer runs for lazy
 	// records.
@@ -45,7 +46,7 @@ type outbox struct {
 // notice is an unsent notice. It is due once all earlier records have left the queue.
 type notice struct {
 	payload []byte
-	// after is the value of outbox.taken at which the notice becomes due.
+	// after is the value of outbox.numTaken at which the notice becomes due.
 	after uint64
 	there bool
 }
@@ -114,8 +115,8 @@ func (o *outbox) pushAll(rs []record) (queued int, err error) {
 
 func (o *outbox) hasRoomLocked(r *record, size int64) bool {
 	n := o.messages.Load()
-	// An empty queue accepts any record. Cancellations and failures are few and small, so cancellations bypass both
-	// limits, and failures bypass maxBytes.
+	// An empty queue accepts any record. Cancellations bypass both limits, and failures bypass maxBytes. Both kinds
+	// are few and small.
 	if n == 0 || r.kind == recordCancel {
 		return true
 	}
@@ -130,7 +131,7 @@ func (o *outbox) pushLocked(r record, size int64) {
 		o.queue, o.head = o.queue[:n], 0
 	}
 	o.queue = append(o.queue, r)
-	o.pushed++
+	o.numPushed++
 	o.messages.Add(1)
 	o.bytes.Add(size)
 }
@@ -148,15 +149,15 @@ func (o *outbox) unlockAndWake() {
 	}
 }
 
-// notify queues a notice after all queued records. The notice replaces an earlier unsent one, unless the earlier one is
-// pinned (see outbox.noticePinned).
+// notify queues a notice after all queued records. It replaces an earlier unsent notice, unless that notice is pinned
+// (see outbox.noticePinned).
 func (o *outbox) notify(payload []byte) error {
 	o.mu.Lock()
 	if o.closed {
 		o.mu.Unlock()
 		return errClosed
 	}
-	n := notice{payload, o.pushed, true}
+	n := notice{payload, o.numPushed, true}
 	if o.nextNotice.there && o.noticePinned {
 		o.newerNotice = n
 	} else {
@@ -229,7 +230,7 @@ func (o *outbox) take(batch []record) []record {
 		batch = append(batch, *r)
 		*r = record{}
 	}
-	o.taken += uint64(count)
+	o.numTaken += uint64(count)
 	o.messages.Add(-count)
 	o.bytes.Add(-bytes)
 	if n, ok := o.takeNoticeLocked(); ok {
@@ -246,11 +247,11 @@ func (o *outbox) take(batch []record) []record {
 // takeNoticeLocked returns the notice that is due, if any.
 func (o *outbox) takeNoticeLocked() ([]byte, bool) {
 	switch {
-	case o.newerNotice.there && o.newerNotice.after <= o.taken:
+	case o.newerNotice.there && o.newerNotice.after <= o.numTaken:
 		n := o.newerNotice.payload
 		o.nextNotice, o.newerNotice, o.noticePinned = notice{}, notice{}, false
 		return n, true
-	case o.nextNotice.there && o.nextNotice.after <= o.taken:
+	case o.nextNotice.there && o.nextNotice.after <= o.numTaken:
 		n := o.nextNotice.payload
 		o.nextNotice, o.newerNotice, o.noticePinned = o.newerNotice, notice{}, false
 		return n, true

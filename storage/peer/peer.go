@@ -24,8 +24,8 @@ type peer struct {
 	complaints throttle.Throttle
 	ctx        context.Context
 	cancel     context.CancelFunc
-	// kicked is signaled to shorten the pause between two attempts to connect. It has a buffer of one.
-	kicked chan struct{}
+	// A signal on kicks shortens the pause between two attempts to connect. The channel has a buffer of one.
+	kicks chan struct{}
 	// callbacks passes the member's callback streams to askForCallback.
 	callbacks chan *callback
 	// callingBack is a semaphore that limits the concurrent callbacks to the member.
@@ -52,7 +52,8 @@ type outbound struct {
 	url   string
 	since time.Time
 	calls callTable
-	// answers collects the asynchronous calls that the current frame answers. Only the reader goroutine uses it.
+	// answers collects the asynchronous calls that are answered in the current frame. Only the reader goroutine uses
+	// it.
 	answers []*AsyncCall
 }
 
@@ -62,7 +63,7 @@ func newPeer(t *Transport, id uint64, urls []string) *peer {
 		id:          id,
 		log:         t.log.With(slog.String("peer", formatID(id))),
 		dropped:     t.metrics.sentFailures.WithLabelValues(formatID(id)),
-		kicked:      make(chan struct{}, 1),
+		kicks:       make(chan struct{}, 1),
 		callbacks:   make(chan *callback),
 		callingBack: make(chan struct{}, t.cfg.MaxSnapshots+1),
 		urls:        urls,
@@ -109,7 +110,7 @@ func (p *peer) setURLs(urls []string) {
 // kick shortens the current pause between attempts to connect.
 func (p *peer) kick() {
 	select {
-	case p.kicked <- struct{}{}:
+	case p.kicks <- struct{}{}:
 	default:
 	}
 }
@@ -130,8 +131,8 @@ func (p *peer) run() {
 		pause time.Duration
 		// broken is set when a connection breaks, and cleared when Handler.Lost is called.
 		broken bool
-		// graceDeadline delays Handler.Lost after a callback connection breaks, so that the member has time to dial us
-		// again. The URLs of such a member may refuse connections even while it is running.
+		// graceDeadline is the earliest time to call Handler.Lost after a callback connection breaks. The member's URLs
+		// may refuse connections even while the member is running, so give it time to dial us again.
 		graceDeadline time.Time
 	)
 	for {
@@ -171,7 +172,7 @@ func (p *peer) run() {
 // sleep pauses for d, and returns false if the peer is removed meanwhile. peer.kick shortens the pause to RedialMin.
 func (p *peer) sleep(d time.Duration) bool {
 	select {
-	case <-p.kicked:
+	case <-p.kicks:
 	default:
 	}
 	// Always wait for the minimum pause. Kicks may arrive as fast as connections fail, and would otherwise cause a
@@ -187,7 +188,7 @@ func (p *peer) sleep(d time.Duration) bool {
 	timer.Reset(d - least)
 	select {
 	case <-timer.C():
-	case <-p.kicked:
+	case <-p.kicks:
 	case <-p.ctx.Done():
 		return false
 	}

@@ -234,7 +234,7 @@ func TestOlderMemberIsNotAskedToCallBack(t *testing.T) {
 		end()
 		_, err := newPeer(r.other, r.hello.from, nil).askForCallback(ended, talkMethod)
 		require.ErrorIs(t, err, errNoCallback)
-		require.EqualValues(t, want, r.other.inbound(r.hello.from).out.pushed)
+		require.EqualValues(t, want, r.other.inbound(r.hello.from).out.numPushed)
 	}
 }
 

@@ -21,8 +21,8 @@ const (
 	snapshotHeader = 1
 	snapshotChunk  = 2
 	snapshotEnd    = 3
-	// snapshotPart carries a piece of a chunk that is too long for one message. The last piece is a snapshotChunk.
-	// Older members lack snapshotPart, but they cannot receive chunks of that size anyway.
+	// snapshotPart carries a piece of an oversized chunk. The chunk's last piece is sent as a snapshotChunk. Older
+	// members do not know snapshotPart, but they cannot receive oversized chunks anyway.
 	snapshotPart = 4
 )
 
@@ -176,8 +176,8 @@ func (t *Transport) snapshot(st stream, raw net.Conn) error {
 	return st.SendMsg(outgoing([]byte{classNone}))
 }
 
-// snapshotErrorInterval is the minimum time before a repeated snapshot error from one member is logged again. A
-// different error is logged at once.
+// snapshotErrorInterval is the minimum time between two log lines for the same member and snapshot error. A different
+// error is logged at once.
 const snapshotErrorInterval = 10 * time.Minute
 
 // snapshotErrors throttles the log lines about failed snapshots, because retries may fail the same way for hours. A

@@ -39,8 +39,8 @@ type Handler interface {
 	// nextChunk returns one chunk at a time, and the handler owns each chunk. At the end, nextChunk returns io.EOF if
 	// the snapshot is complete, or another error if not.
 	Snapshot(ctx context.Context, from uint64, header []byte, nextChunk func() ([]byte, error)) error
-	// Admit returns an error if a member may not connect. The member receives that error in the same form as an error
-	// of Handler.Call. Admit must not block.
+	// Admit returns an error if a member may not connect. The error is sent to that member like an error of
+	// Handler.Call. Admit must not block.
 	Admit(from uint64) error
 
 	// The three methods below must not block. For each member, a single goroutine calls them.
@@ -50,8 +50,8 @@ type Handler interface {
 	// Lost is called once when a member's process is gone: the connection has broken, and nothing listens at the
 	// member's URLs.
 	Lost(member uint64)
-	// Refused is called each time a member refuses a connection. err is either ErrClusterMismatch or the error from
-	// that member's Admit, which arrives as a *RemoteError or ErrBusy.
+	// Refused is called each time a member refuses a connection. The error is ErrClusterMismatch, or comes from that
+	// member's Admit. Errors from Admit arrive as a *RemoteError or ErrBusy.
 	Refused(by uint64, err error)
 }
 
@@ -62,8 +62,8 @@ type Config struct {
 	Handler             Handler
 	// FirstState is a short text that each greeting carries.
 	FirstState string
-	// AdmitFirstState, if set, checks the FirstState of a connecting member, unless that text is empty. An error
-	// refuses the member with ErrClusterMismatch.
+	// AdmitFirstState, if set, checks the FirstState of a connecting member. It is not called for an empty FirstState.
+	// If it returns an error, the member is refused with ErrClusterMismatch.
 	AdmitFirstState func(theirs string) error
 	// HandleBatch, if set, receives all calls of a frame together. It must not block, and is not called concurrently
 	// for one member. Each call must be completed exactly once, with Answers.Add or Incoming.Serve.
@@ -151,7 +151,7 @@ func (c Config) withDefaults() Config {
 	return c
 }
 
-// silentPings returns the number of consecutive ping intervals without input after which a connection is cut.
+// silentPings returns how many ping intervals in a row may pass without input before a connection is cut.
 func (c Config) silentPings() int { return int((c.MaxSilence-1)/c.PingInterval) + 2 }
 
 func setDefault[T comparable](field *T, value T) {
@@ -366,8 +366,8 @@ func (t *Transport) Calling(to uint64, matches func(method byte) bool) bool {
 	return s != nil && len(s.calls.find(matches)) > 0
 }
 
-// Abandon fails each pending call to the member if its method matches. The error is ErrNotSent or ErrUnknown. The
-// connection stays open.
+// Abandon fails the pending calls to a member, but only those with a matching method. They fail with ErrNotSent or
+// ErrUnknown. The connection stays open.
 func (t *Transport) Abandon(to uint64, matches func(method byte) bool) {
 	if s := t.session(to); s != nil {
 		s.abandon(matches)

@@ -119,7 +119,7 @@ func numbered(n uint64, size int) []byte {
 	return append(binary.BigEndian.AppendUint64(nil, n), bytes.Repeat([]byte{byte(n)}, size)...)
 }
 
-// TestOrder checks the order of messages while each group sends as fast as it can without causing drops.
+// TestOrder checks that messages arrive in order under load. Each group sends at the highest rate that causes no drops.
 func TestOrder(t *testing.T) {
 	s := newSequence()
 	from, to := pair(t, &handler{}, &handler{raft: s.raft})
@@ -174,7 +174,7 @@ func TestNoticesWhileNothingGoesThrough(t *testing.T) {
 		got = next
 	}
 
-	// A notice that was not sent before the connection broke is sent on the next one.
+	// If the connection breaks before a notice is sent, the next connection carries the notice.
 	p.hold(true)
 	for full := a.dropped(); a.dropped() == full; {
 		a.Send(2, 0, make([]byte, 1<<20), false)
@@ -184,7 +184,7 @@ func TestNoticesWhileNothingGoesThrough(t *testing.T) {
 	p.hold(false)
 	require.Equal(t, "left", receive(t, notices))
 
-	// A notice that is queued while there is no connection is sent on the next connection.
+	// If a notice is queued while there is no connection, the next connection carries it.
 	a.await(t, "connected 2")
 	p.refuse(true)
 	p.cut()
@@ -241,7 +241,7 @@ func TestStalledMemberHoldsUpNothing(t *testing.T) {
 	_, err = a.Call(t.Context(), 2, 1, make([]byte, peer.MaxPayloadBytes))
 	require.ErrorIs(t, err, peer.ErrBusy, "there is no room for the call")
 
-	// A call that is still in the queue when its caller gives up fails with ErrNotSent.
+	// If the caller gives up while its call is still queued, the call fails with ErrNotSent.
 	eventually(t, func() bool { return a.gathered(t, "pebbledash_peer_queued_bytes") < 64<<20 })
 	ctx, cancel := context.WithCancel(t.Context())
 	result := make(chan error, 1)
@@ -267,7 +267,7 @@ func patient(c *peer.Config) { c.PingInterval = time.Hour }
 func TestSilentConnectionIsGivenUp(t *testing.T) {
 	t.Parallel()
 	c := clock.NewManual(time.Unix(1, 0))
-	w := newWaiting()
+	w := newBlockingCall()
 	a := start(t, 1, &handler{}, func(cfg *peer.Config) { cfg.Clock = c })
 	b := start(t, 2, &handler{call: w.call}, func(cfg *peer.Config) { cfg.PingInterval = 50 * time.Millisecond })
 	p := newProxy(t, b)
@@ -564,7 +564,7 @@ func TestStrangersAreLeftOut(t *testing.T) {
 	connect(t, a, b)
 }
 
-// TestSilentStrangersKeepNobodyOut checks that a member can connect while silent clients hold all connections.
+// TestSilentStrangersKeepNobodyOut checks that a member can connect even if silent clients have used up MaxConnections.
 func TestSilentStrangersKeepNobodyOut(t *testing.T) {
 	const most = 4
 	b := start(t, 2, &handler{}, func(c *peer.Config) { c.DialTimeout, c.MaxConnections = time.Hour, most })

@@ -61,8 +61,8 @@ type Config struct {
 // Files stores the logs of all groups of a member.
 type Files struct {
 	cfg Config
-	// written counts the bytes written, and size is the total size of the segments.
-	written, size atomic.Int64
+	// bytesWritten counts all bytes written. size is the current total size of the segments.
+	bytesWritten, size atomic.Int64
 
 	// writeMu serializes writers, and guards the fields between here and mu. Acquire writeMu before mu.
 	writeMu sync.Mutex
@@ -93,7 +93,7 @@ type groupLog struct {
 	truncatedOnDisk uint64
 	// oldestNeeded is the number of the oldest segment that is needed to load this log from disk.
 	oldestNeeded uint64
-	// entries holds the locations of the entries after Begins. Their segment numbers never decrease. A missing entry
+	// entries holds the location of each entry after Stored.Begins. The segment numbers never decrease. A missing entry
 	// has segment 0.
 	entries []place
 }
@@ -173,7 +173,7 @@ func (f *Files) Close() error {
 }
 
 // Written returns how many bytes were written.
-func (f *Files) Written() int64 { return f.written.Load() }
+func (f *Files) Written() int64 { return f.bytesWritten.Load() }
 
 // Size returns the total size of the segments.
 func (f *Files) Size() int64 { return f.size.Load() }
@@ -228,8 +228,8 @@ func (f *Files) Load(g mvcc.GroupID, fn func(p Position, bytes int) error) (s St
 	return l.Stored, true, nil
 }
 
-// Behind returns how many bytes of segments the given entry keeps from being freed. The newest segment does not count,
-// because it is never freed.
+// Behind returns the total size of the segments that the given entry pins: the entry's segment and all later ones. The
+// newest segment does not count, because it is never freed.
 func (f *Files) Behind(g mvcc.GroupID, index uint64) int64 {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -401,7 +401,7 @@ func (f *Files) write(changes []Change, sync bool) error {
 	if err := f.w.end(); err != nil {
 		return err
 	}
-	f.written.Add(f.w.offset - began)
+	f.bytesWritten.Add(f.w.offset - began)
 	if sync {
 		if err := f.w.file.SyncData(); err != nil {
 			return err

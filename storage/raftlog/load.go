@@ -75,8 +75,8 @@ func (f *Files) openForAppend(start, end int64) error {
 	if f.w.file, err = f.cfg.FS.OpenReadWrite(f.path(s), diskWriteCategory); err != nil {
 		return err
 	}
-	// The last record and the file's name may not be durable yet. A sync alone is not enough, because the kernel does
-	// not retry the pages of an earlier failed sync. So write the record again first.
+	// The last record and the file's name may not be durable yet. Write the record again, and then sync. A sync alone
+	// is not enough: if an earlier sync failed, the kernel does not retry its pages.
 	buf := make([]byte, readBytes)
 	for f.w.offset = start; f.w.offset < end; {
 		part := buf[:min(end-f.w.offset, readBytes)]
@@ -106,8 +106,8 @@ func (f *Files) firstNeeded() (int, error) {
 			return 0, err
 		}
 		if from > 0 {
-			// Walk back to that number, but stop at a gap. Segments may have been removed since the record was written,
-			// and a crash may have undone only some of the removals.
+			// Walk back to the oldest needed segment, but stop at a gap in the numbers. Segments may have been removed
+			// since the record was written, and a crash may have undone only some of the removals.
 			first := i
 			for first > 0 && f.segments[first-1].number == f.segments[first].number-1 && f.segments[first-1].number >= from {
 				first--

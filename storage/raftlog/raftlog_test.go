@@ -204,8 +204,8 @@ func TestAtRandom(t *testing.T) {
 	require.Greater(t, lost, 10)
 }
 
-// TestCrashAnywhere simulates a power failure before every disk operation, including those that follow an unsynced
-// write. The recovered logs must match the state either before or after a write.
+// TestCrashAnywhere simulates a power failure before every disk operation, even if an earlier write is not synced yet.
+// The recovered logs must match the state either before or after a write.
 func TestCrashAnywhere(t *testing.T) {
 	const segmentBytes = 16 << 10
 	rng := rand.New(rand.NewPCG(1, 0))
@@ -430,7 +430,7 @@ func TestFlippedBytes(t *testing.T) {
 	}
 }
 
-// TestFilesMissing checks that Open fails if a needed segment is missing, and succeeds if an obsolete one is.
+// TestFilesMissing checks that Open fails if a needed segment is missing. An obsolete segment may be missing.
 func TestFilesMissing(t *testing.T) {
 	fs := engine.NewMem()
 	f := openFiles(t, fs, 4<<10)
@@ -493,7 +493,7 @@ func TestLastReplacementLost(t *testing.T) {
 	require.ErrorContains(t, err, "the previous file ends at entry 2 of term 1, expected entry 2 of term 2")
 }
 
-// TestTooLong checks that a change that does not fit the format is refused, and nothing is written.
+// TestTooLong writes a change that does not fit the format. Write must refuse the change and write nothing.
 func TestTooLong(t *testing.T) {
 	f := openFiles(t, engine.NewMem(), 1<<20)
 	err := f.Write([]Change{{Group: 1, Restart: &Position{}, HardState: make([]byte, 1<<16)}}, true)

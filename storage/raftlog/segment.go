@@ -13,15 +13,15 @@ import (
 )
 
 const (
-	// minCopyAge is the age, in segments, at which a short log is copied to the new segment. The age of a log is that
-	// of its first entry.
+	// minCopyAge determines when a short log is copied to the new segment. The log's first entry must be at least this
+	// many segments old.
 	minCopyAge = 4
 	// maxCopyFraction is the fraction of a new segment that copied logs may fill.
 	maxCopyFraction = 1. / 16
 	// spareSegments limits the obsolete segments that are kept for reuse.
 	spareSegments = 4
-	// fillBytes is the step by which a new segment is extended with zeros. Overwriting the zeros later takes half as
-	// long as appending.
+	// fillBytes is how many zeros are added to a new segment at a time. Overwriting the zeros later takes half as long
+	// as appending.
 	fillBytes = 1 << 20
 	// diskWriteCategory labels these writes in the file system's statistics.
 	diskWriteCategory = "pebbledash-raftlog"
@@ -58,8 +58,8 @@ func parseName(name string) (*segment, bool) {
 	return s, n == 2 && err == nil && len(name) == len("0123456789abcdef-0123456789abcdef.log")
 }
 
-// beginRecord begins a record of about the given size, in a new segment if needed. The record starts with the deferred
-// truncations.
+// beginRecord begins a record of about the given size, in a new segment if needed. It first writes the truncations that
+// are not on disk yet.
 func (f *Files) beginRecord(bytes int64) (*segment, error) {
 	if f.w.file == nil || f.w.offset >= f.cfg.SegmentBytes {
 		if err := f.beginSegment(); err != nil {
@@ -106,8 +106,8 @@ func (f *Files) fill(s *segment, bytes int64) error {
 	if f.w.offset+bytes < s.size || bytes > zeros/4 || s.size >= f.cfg.SegmentBytes {
 		return nil
 	}
-	// Write the zeros page by page. The kernel would cache one large write as a single unit. Every small record would
-	// then count as a write of the whole unit.
+	// Write the zeros page by page. The kernel would cache one large write as a single unit, and count each later small
+	// record as a write of that whole unit.
 	page := make([]byte, 4<<10)
 	for end := s.size + zeros; s.size < end; s.size += int64(len(page)) {
 		if _, err := f.w.file.WriteAt(page, s.size); err != nil {

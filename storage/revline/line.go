@@ -37,8 +37,9 @@ type Config struct {
 	Advanced func()
 	// Tell, if set, is called when there is a new promise for the other members.
 	Tell func()
-	// MaxHeldBytes limits the size of the events that wait for their revision to close. The largest revision is not
-	// counted. Above the limit, the line drops the events and calls Sink.Restored instead. The default is 64 MiB.
+	// MaxHeldBytes limits the size of the events that wait for their revision to close. The revision with the most
+	// bytes is not counted. Above the limit, the Line drops the events and calls Sink.Restored instead. The default is
+	// 64 MiB.
 	MaxHeldBytes int
 	// Forgot, if set, is called when events are dropped.
 	Forgot func()
@@ -49,7 +50,8 @@ const defaultMaxHeldBytes = 64 << 20
 // Line is one member's view of the revision line.
 type Line struct {
 	cfg Config
-	// present and closed are written under mu. published is written under publishMu, or under mu if there is no sink.
+	// These are the results of Present, Closed and Published. The first two are written under mu. The third is written
+	// under publishMu, or under mu if there is no sink.
 	present, closed, published atomic.Int64
 	// forgotten counts how often buffered events were dropped.
 	forgotten atomic.Int64
@@ -63,8 +65,8 @@ type Line struct {
 	lastRevision int64
 	// lastEpoch is the last epoch that this member has begun.
 	lastEpoch uint64
-	// ownRevision is the greatest revision applied here from this member's ended epoch, or 0 while the epoch lasts. A
-	// later sequencer hands out only greater revisions.
+	// ownRevision is 0 during this member's epoch. Afterwards it is the greatest revision of that epoch that is applied
+	// here. A later sequencer hands out only greater revisions.
 	ownRevision int64
 	// seenRevision is the greatest revision that a later sequencer has reported during this member's epoch.
 	seenRevision int64
@@ -76,7 +78,7 @@ type Line struct {
 	merge            merge
 	waiters          waiters
 
-	// publishMu serializes the calls of the sink. It is taken before mu is released, which keeps the calls in order. No
+	// publishMu serializes the calls of the sink. To keep the calls in order, lock publishMu before unlocking mu. No
 	// other lock is taken while publishMu is held.
 	publishMu sync.Mutex
 }
@@ -194,8 +196,8 @@ func (l *Line) Next(g mvcc.GroupID) int64 {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.lastRevision++
-	// A group may still ask for revisions just after the next sequencer's fence. Such a revision is not outstanding: it
-	// is never applied, and the next sequencer may reuse it.
+	// A group may still ask for a revision just after the next sequencer's fence. Do not track that revision: the
+	// change is never applied, and the next sequencer may reuse the number.
 	if s := &l.groups[l.place(g)]; s.epoch == l.lastEpoch {
 		s.outstanding = append(s.outstanding, l.lastRevision)
 	}
@@ -209,8 +211,8 @@ func (l *Line) BeginMultiGroup(groups mvcc.GroupSet) {
 	l.multiGroups = groups
 }
 
-// NextMultiGroup hands out the next revision to a multi-group request. The revision is outstanding in the groups passed
-// to BeginMultiGroup until SettleMultiGroup is called.
+// NextMultiGroup hands out the next revision to a multi-group request. Until SettleMultiGroup is called, the revision
+// is outstanding in each group that was passed to BeginMultiGroup.
 func (l *Line) NextMultiGroup() int64 {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -268,8 +270,8 @@ func (l *Line) appliedLocked(s *groupLine, applied mvcc.Applied) {
 		l.endLocked()
 	}
 	if fenced {
-		// The batch begins with a fence, so the group's outstanding revisions will never be applied. The next sequencer
-		// may reuse them.
+		// The batch begins with a fence, which voids the group's unapplied revisions. The next sequencer may reuse
+		// them.
 		s.outstanding = s.outstanding[:0]
 		return
 	}
@@ -300,8 +302,8 @@ func (l *Line) update(change func()) {
 	l.settleAndUnlock(0, &mvcc.Outcome{})
 }
 
-// settleAndUnlock recomputes the closed revision, releases mu, publishes events and wakes waiters. Any new changes in
-// out belong to l.groups[group].
+// settleAndUnlock recomputes the closed revision, releases mu, publishes events and wakes waiters. Its arguments are
+// the index of a group and that group's new changes, if any.
 func (l *Line) settleAndUnlock(group int, out *mvcc.Outcome) {
 	before := l.closed.Load()
 	if l.epoch != 0 {
@@ -372,8 +374,9 @@ func (l *Line) Saw(revision int64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.epoch != 0 {
-		// The revision comes from a later sequencer whose fences have not arrived yet. Do not raise l.present now:
-		// during the epoch, that could close revisions that are not applied here.
+		// The revision comes from a later sequencer, but this member's epoch has not ended yet. Defer raising l.present
+		// until the epoch ends. Before that, the closed revision follows l.present, and could pass changes that are not
+		// applied here.
 		l.seenRevision = max(l.seenRevision, revision)
 		return
 	}
@@ -390,7 +393,7 @@ func (l *Line) raisePresent(rev int64) {
 // members derive it from the sequencer's promises.
 func (l *Line) findClosedLocked() int64 {
 	if l.epoch == 0 {
-		return l.reachedLocked()
+		return l.closedByPromisesLocked()
 	}
 	closed := l.present.Load()
 	bound := func(outstanding []int64) {

@@ -120,8 +120,8 @@ func TestNew(t *testing.T) {
 	require.Panics(t, func() { l.Next(3) }, "there is no group 3")
 }
 
-// TestNext: revisions are handed out across the groups in one order, and closed in that order, regardless of the
-// order in which they are applied.
+// TestNext checks that all groups share one sequence of revisions. Revisions close in that sequence, even if they are
+// applied out of order.
 func TestNext(t *testing.T) {
 	r := newRig(3, nil)
 	r.apply(0, 4)
@@ -155,8 +155,8 @@ func TestNext(t *testing.T) {
 	require.EqualValues(t, 13, r.next(2))
 }
 
-// TestMultiGroup: the revisions of transactions over several groups are outstanding until all these groups have
-// applied their parts.
+// TestMultiGroup checks that the revision of a multi-group transaction stays outstanding until every group has applied
+// its part.
 func TestMultiGroup(t *testing.T) {
 	r := newRig(3, nil)
 	r.begin(t, 1)
@@ -227,7 +227,7 @@ func TestBegin(t *testing.T) {
 	r.fence(5, 0, 1)
 	r.fence(6, 2)
 	require.False(t, r.Begin(5))
-	// A revision that was handed out to a group in one epoch is no longer outstanding in the next epoch.
+	// A new epoch does not inherit the outstanding revisions of the previous epoch.
 	r.next(0)
 	r.fence(6, 0, 1)
 	require.True(t, r.Begin(6))
@@ -237,8 +237,8 @@ func TestBegin(t *testing.T) {
 	require.PanicsWithValue(t, "revline: epoch 6 is not greater than the current epoch 6", func() { r.Begin(6) })
 }
 
-// TestNewerEpochEndsTheOlder checks that applying an entry of the next sequencer ends this member's epoch, and that the
-// entry's revisions raise neither Present nor Closed.
+// TestNewerEpochEndsTheOlder applies an entry of the next sequencer. This member's epoch must end, and the entry's
+// revisions must raise neither Present nor Closed.
 func TestNewerEpochEndsTheOlder(t *testing.T) {
 	for name, apply := range map[string]func(*rig){
 		"applied": func(r *rig) {
@@ -273,8 +273,8 @@ func TestNewerEpochEndsTheOlder(t *testing.T) {
 	}
 }
 
-// TestAppliedBehindTheEpoch applies changes between the end of their epoch and the next fence. Such a change is still
-// answered, so it must raise Present. It is readable if no earlier change is missing.
+// TestAppliedBehindTheEpoch applies changes after their epoch has ended, but before the next fence. Clients still get
+// answers for these changes, so Present must rise. A change is readable if no earlier change is missing.
 func TestAppliedBehindTheEpoch(t *testing.T) {
 	r := newRig(3, nil)
 	r.begin(t, 1)
@@ -357,7 +357,7 @@ func TestSawDuringTheEpoch(t *testing.T) {
 	require.False(t, r.HasOwn(0b110, 9))
 }
 
-// TestPublished: the published revision never exceeds the one that the sink has received.
+// TestPublished checks that Published reaches a revision only after the sink has received that revision.
 func TestPublished(t *testing.T) {
 	var r *rig
 	var during []int64
@@ -445,8 +445,8 @@ func TestOpenedAgain(t *testing.T) {
 	require.Equal(t, []string{"restored 8", "publish 9: b@9"}, r.hear())
 }
 
-// TestWhoIsTold checks the order of notifications: the sink, the callbacks, the waiters, and then the
-// other members. None is made under a lock.
+// TestWhoIsTold checks the order of notifications: the sink, Config.Advanced, the waiters, and then Config.Tell. The
+// two callbacks must be able to call the Line without a deadlock.
 func TestWhoIsTold(t *testing.T) {
 	var r *rig
 	r = newRig(1, func(c *Config) {
@@ -475,8 +475,8 @@ func TestWhoIsTold(t *testing.T) {
 	require.Equal(t, []string{"publish 3: a@3", "advanced 3, present 3"}, r.hear())
 }
 
-// TestSettled: a read waits for the outstanding changes up to its revision in its groups, and for nothing
-// else.
+// TestSettled checks that a read waits only for outstanding changes in the groups that it reads, and only up to the
+// read's revision.
 func TestSettled(t *testing.T) {
 	r := newRig(3, nil)
 	r.begin(t, 1)

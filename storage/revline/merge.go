@@ -15,7 +15,8 @@ type merge struct {
 	queues []eventQueue
 	// queuedBytes is the size of all events in the queues.
 	queuedBytes int
-	// maxBytes limits queuedBytes. The largest revision is not counted, so a revision of any size can be published.
+	// maxBytes limits queuedBytes. The revision with the most bytes is not counted, so a revision of any size can be
+	// published.
 	maxBytes int
 	// last is the revision of the most recently added event.
 	last heldRevision
@@ -122,8 +123,8 @@ func (m *merge) gone(revision int64) {
 	}
 }
 
-// enforceLimit drops all events if they exceed maxBytes, and reports whether it did. Take the events of closed
-// revisions first, or they may be dropped although they are ready to be published.
+// enforceLimit drops all events if they exceed maxBytes, and reports whether it did. The caller should first take the
+// events that are ready to be published, or they are dropped too.
 func (m *merge) enforceLimit() (dropped bool) {
 	if m.queuedBytes-m.largest.bytes <= m.maxBytes {
 		return false
@@ -152,8 +153,8 @@ type publication struct {
 	missingRev int64
 }
 
-// takeBulk removes and returns the events up to the last closed revision that contains a bulk delete. Each such
-// revision gets its own publication.
+// takeBulk removes and returns the events up to the last bulk delete whose revision is closed. Each revision with a
+// bulk delete gets its own publication.
 func (m *merge) takeBulk(closed int64) (all []publication) {
 	for len(m.bulk) > 0 && m.bulk[0].Rev.Main <= closed {
 		main := m.bulk[0].Rev.Main

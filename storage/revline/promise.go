@@ -6,8 +6,8 @@ import (
 	"slices"
 )
 
-// Promise is the sequencer's guarantee that the entries up to Indexes contain every change up to
-// revision Closed (docs/protocol.md, 4).
+// Promise is a guarantee by the sequencer: once each group has applied its log up to Promise.Indexes, no change up to
+// revision Promise.Closed is missing (docs/protocol.md, 4).
 type Promise struct {
 	// Epoch is the epoch of the sequencer that made the promise.
 	Epoch  uint64
@@ -43,17 +43,17 @@ func (l *Line) Promised(p Promise) {
 			return
 		}
 		if n := len(l.promises); n == maxPromises {
-			// Replace the newest promise. A member that always lags needs the older promises to advance its closed
-			// revision.
+			// Replace the newest promise, not the oldest. If this member always lags, only old promises can advance its
+			// closed revision.
 			l.promises = l.promises[:n-1]
 		}
 		l.promises = append(l.promises, p)
 	})
 }
 
-// reachedLocked returns the greatest closed revision of any reached promise. A promise is reached once this member has
-// applied its indexes. Promises up to the returned revision are dropped.
-func (l *Line) reachedLocked() int64 {
+// closedByPromisesLocked returns the greatest revision that a promise closes, or 0. A promise counts only once this
+// member has applied the promise's indexes. Promises up to the returned revision are dropped.
+func (l *Line) closedByPromisesLocked() int64 {
 	var closed int64
 	for _, p := range l.promises {
 		if p.Closed > closed && l.hasLocked(p.Indexes) {

@@ -36,8 +36,8 @@ func TestPromise(t *testing.T) {
 	require.False(t, ok)
 }
 
-// TestPromised checks that the closed revision follows the greatest promise whose indexes are applied, in whatever
-// order promises arrive.
+// TestPromised checks that a promise raises the closed revision only once the promise's indexes are applied. The order
+// in which promises arrive must not matter.
 func TestPromised(t *testing.T) {
 	r := newRig(2, nil)
 	r.Promised(promise(9, 5, 5))

@@ -356,8 +356,8 @@ func (m *scriptMember) next(keys []string) {
 	m.s.printf("%s takes revision %d for %s", m.name, rev, strings.Join(keys, " "))
 }
 
-// pass advances past the next entry of a group, and reports whether the entry takes effect. Only changes from the last
-// fence's epoch take effect.
+// pass consumes the next entry of a group, and reports whether the entry takes effect. A change takes effect only if it
+// has the same epoch as the last fence.
 func (m *scriptMember) pass(g int) (e scriptEntry, counts bool) {
 	a := &m.applied[g]
 	e = m.s.logs[g][a.Index]

@@ -15,8 +15,8 @@ var ErrEnded = errors.New("revline: the epoch has ended")
 type Point struct {
 	// Revision is the revision to read at.
 	Revision int64
-	// Indexes holds a log index for each group, in the order of Config.Groups. A read must wait until the groups that
-	// it touches have applied their indexes.
+	// Indexes holds a log index for each group, in the order of Config.Groups. Before reading a group, wait until the
+	// group has applied its index.
 	Indexes []uint64
 	// Compacted is the compacted revision at the sequencer.
 	Compacted int64
@@ -128,13 +128,13 @@ func (l *Line) WaitSettled(ctx context.Context, groups mvcc.GroupSet, revision i
 	})
 }
 
-// HasOwn reports whether this member's ended epoch gave it every change of the groups up to revision. It returns false
-// while the member is the sequencer.
+// HasOwn is for a former sequencer. It reports whether revision is within this member's last epoch, and the groups have
+// applied every change up to it. HasOwn returns false while the member is the sequencer.
 func (l *Line) HasOwn(groups mvcc.GroupSet, revision int64) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	// A later sequencer hands out only revisions above l.ownRevision. So up to there, only outstanding revisions can be
-	// missing.
+	// Revisions up to l.ownRevision cannot come from a later sequencer. So this member knows which of them are missing:
+	// the outstanding ones.
 	return l.epoch == 0 && revision <= l.ownRevision && !l.outstandingLocked(groups, revision)
 }
 

@@ -104,7 +104,7 @@ func (t *Table) extend(border string, owner mvcc.GroupID) {
 	if n > 0 && t.owners[n-1] == owner {
 		return
 	}
-	// Clip the border, because the results of Segments alias it, and callers may append to their keys.
+	// Clip the border. Segments returns keys that alias it, and callers may append to those keys.
 	t.borders = append(t.borders, slices.Clip([]byte(border)))
 	t.owners = append(t.owners, owner)
 }

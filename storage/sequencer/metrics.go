@@ -17,8 +17,8 @@ type counts struct {
 	heldMicros    atomic.Int64
 }
 
-// subsystem is the prefix of the metrics' names. Dashboards and alerts depend on these names, so keep both "reign" and
-// "crossing" (for multi-group requests).
+// subsystem is the prefix of the metrics' names. In these names, "reign" means the sequencer and "crossing" means
+// multi-group. Keep both words, because dashboards and alerts depend on them.
 const subsystem = "reign"
 
 // Register registers the sequencer's metrics.
@@ -68,14 +68,14 @@ func (s *Sequencer) noteRoundLocked(rd *round) {
 	s.counts.rounds.Add(1)
 	s.counts.calls.Add(int64(len(rd.calls)))
 	if s.cfg.Clock != nil {
-		rd.began = s.cfg.Clock.Now()
+		rd.startTime = s.cfg.Clock.Now()
 	}
 }
 
 // noteReleaseLocked records how long a round held its groups.
 func (s *Sequencer) noteReleaseLocked(rd *round) {
 	if s.cfg.Clock != nil {
-		s.counts.heldMicros.Add(int64(s.cfg.Clock.Since(rd.began) / time.Microsecond))
+		s.counts.heldMicros.Add(int64(s.cfg.Clock.Since(rd.startTime) / time.Microsecond))
 	}
 }
 

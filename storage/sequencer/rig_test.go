@@ -144,11 +144,11 @@ type rig struct {
 	begins   atomic.Int64
 	ends     atomic.Int64
 	deferred atomic.Pointer[[]func()]
-	// applying, if not nil, is called with the index of a group that has applied entries, before the revision line
-	// is notified.
-	applying atomic.Pointer[func(place int)]
-	clock    *clock.Manual
-	progress [4]atomic.Pointer[mvcc.Applied] // copies of each store's progress, safe for any goroutine to read
+	// onApplied, if not nil, is called when a group has applied entries, before the revision line is notified. Its
+	// argument is the group's index.
+	onApplied atomic.Pointer[func(place int)]
+	clock     *clock.Manual
+	progress  [4]atomic.Pointer[mvcc.Applied] // copies of each store's progress, safe for any goroutine to read
 }
 
 // applied returns the progress of the group at index place.
@@ -160,7 +160,7 @@ func (r *rig) saw(place int) {
 	r.progress[place].Store(&applied)
 }
 
-// observer passes the events of the group at index place to the rig.
+// observer passes the events of one group to the rig.
 type observer struct {
 	r     *rig
 	place int
@@ -168,7 +168,7 @@ type observer struct {
 
 // Applied implements group.Observer.
 func (o observer) Applied(_ uint64, out *mvcc.Outcome) {
-	if fn := o.r.applying.Load(); fn != nil {
+	if fn := o.r.onApplied.Load(); fn != nil {
 		(*fn)(o.place)
 	}
 	o.r.saw(o.place)

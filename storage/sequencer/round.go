@@ -44,17 +44,17 @@ func (c *call) fail(err error) {
 	close(c.done)
 }
 
-// round is a batch of multi-group requests that run together. It holds every group that the requests touch. A held
-// group evaluates no other requests.
+// round is a batch of multi-group requests that run together. A round holds every group that its requests touch, which
+// means that those groups evaluate no other requests.
 type round struct {
 	epoch uint64
 	// groups is the set of groups that are still held for the round.
 	groups mvcc.GroupSet
 	// calls holds the unanswered calls.
 	calls []*call
-	// waiting counts the callbacks that must still arrive before the round can take its next step.
-	waiting int
-	effects []evaluate.GroupEffects
+	// pendingCallbacks counts the callbacks that must still arrive before the round can take its next step.
+	pendingCallbacks int
+	effects          []evaluate.GroupEffects
 	// coreEffects holds a decision's effects on core.
 	coreEffects []byte
 	// encodedEffects is otherEffects, encoded for core's log.
@@ -64,8 +64,8 @@ type round struct {
 	// evalCtx is the context for the round's evaluation. It is cancelled when the round ends.
 	evalCtx context.Context
 	stop    context.CancelFunc
-	// began is the time at which the round began to hold groups. It is set only if Config.Clock is set.
-	began time.Time
+	// startTime is when the round began to hold groups. It is zero if Config.Clock is nil.
+	startTime time.Time
 	// rest is set if the round serves a call of Sequencer.Rest. Such a round holds all groups until it is resumed or
 	// the epoch ends.
 	rest *call
@@ -140,8 +140,8 @@ func (s *Sequencer) stepLocked() {
 		if c.isRest {
 			break
 		}
-		// NB: call Needs here, not at enqueue time. Its result depends on which groups have joined a lease. Only a
-		// round can change that, and no round is running now.
+		// NB: call MultiGroup.Needs here, not at enqueue time. Its result depends on which groups have keys attached to
+		// a lease. Only a round can add such a group, and no round is running now.
 		rd.groups |= s.cfg.MultiGroup.Needs(c.op)
 		size += c.size
 	}
@@ -151,18 +151,18 @@ func (s *Sequencer) stepLocked() {
 	rd.groups = rd.groups.Without(mvcc.CoreGroup)
 	for _, g := range s.groups {
 		if rd.groups.Has(g.ID()) {
-			rd.waiting++
+			rd.pendingCallbacks++
 			g.Hold(rd.epoch, func() { s.next(rd, s.holdCoreLocked) })
 		}
 	}
-	if rd.waiting == 0 {
+	if rd.pendingCallbacks == 0 {
 		s.holdCoreLocked(rd)
 	}
 }
 
 func (s *Sequencer) holdCoreLocked(rd *round) {
 	rd.groups = rd.groups.With(mvcc.CoreGroup)
-	rd.waiting = 1
+	rd.pendingCallbacks = 1
 	s.groups[0].Hold(rd.epoch, func() { s.next(rd, s.evaluateLocked) })
 }
 
@@ -173,7 +173,7 @@ func (s *Sequencer) next(rd *round, nextStep func(*round)) {
 	if s.round != rd {
 		return
 	}
-	if rd.waiting--; rd.waiting == 0 {
+	if rd.pendingCallbacks--; rd.pendingCallbacks == 0 {
 		nextStep(rd)
 	}
 }
@@ -272,7 +272,7 @@ func (s *Sequencer) proposeLocked(rd *round) {
 		s.answerUnchangedLocked(rd)
 	case len(rd.effects) == 1:
 		p := rd.effects[0]
-		rd.waiting = 1
+		rd.pendingCallbacks = 1
 		s.groups[s.placeOf(p.Group)].Submit(rd.epoch, group.KindEffects, 0, p.Effects, nil, func(uint64) {
 			s.next(rd, s.finishLocked)
 		})
@@ -305,7 +305,8 @@ func (s *Sequencer) confirmed(rd *round, err error) {
 	s.releaseLocked(rd)
 }
 
-// decideLocked logs the decision in core, and then logs a completion in each other group that it changes.
+// decideLocked logs the round's decision in core. It then logs a completion in every other group that the round
+// changes.
 func (s *Sequencer) decideLocked(rd *round) {
 	s.groups[0].Submit(rd.epoch, group.KindDecision, 0, rd.coreEffects, rd.encodedEffects, func(id uint64) {
 		s.mu.Lock()
@@ -313,7 +314,7 @@ func (s *Sequencer) decideLocked(rd *round) {
 		if s.round != rd {
 			return
 		}
-		rd.waiting = len(rd.otherEffects)
+		rd.pendingCallbacks = len(rd.otherEffects)
 		s.releaseCoreLocked(rd)
 		for _, p := range rd.otherEffects {
 			s.groups[s.placeOf(p.Group)].Submit(rd.epoch, group.KindCompletion, id, p.Effects, nil, func(uint64) {
@@ -323,8 +324,8 @@ func (s *Sequencer) decideLocked(rd *round) {
 	})
 }
 
-// releaseCoreLocked releases core once core has applied its part of the decision. The next round still waits for the
-// other groups to apply their parts.
+// releaseCoreLocked lets core evaluate other requests again. Call it once core has applied its part of the round. The
+// next round still waits for the other groups to apply their parts.
 func (s *Sequencer) releaseCoreLocked(rd *round) {
 	rd.groups = rd.groups.Without(mvcc.CoreGroup)
 	// The round's revisions stay outstanding only in the other groups.

@@ -138,8 +138,8 @@ func (s *Sequencer) Fenced(i int, epoch, lastCompleted uint64) {
 	}
 }
 
-// completeLocked proposes the missing completions of the last decision, and begins the epoch once
-// they are applied.
+// completeLocked finishes the last multi-group change that core has decided. It proposes a completion in each group
+// that has not applied its part. The epoch begins once these entries are applied.
 func (s *Sequencer) completeLocked() {
 	id, blob, err := s.cfg.Core.Decision()
 	if err == nil {

@@ -157,8 +157,8 @@ func sumAt(t *testing.T, r *rig, account func(int) string, n int, rev int64) (to
 	return total
 }
 
-// TestRounds checks that waiting requests share a round, in which each request sees the earlier ones. A read at one of
-// the round's own revisions must wait for the next round.
+// TestRounds checks that waiting requests share a round, in which each request sees the earlier ones. If a request
+// reads at a revision that the round has written, it must wait for the next round.
 func TestRounds(t *testing.T) {
 	r := newRig(t, engine.NewMem())
 	defer r.stop()
@@ -249,8 +249,8 @@ func TestCoreGoesOn(t *testing.T) {
 	require.Equal(t, []string{"y@3", "x@2", "x@2", "x@2"}, r.all())
 }
 
-// TestOneGroupAfterAll checks that a transaction that reads one group and changes only one other group needs no
-// decision.
+// TestOneGroupAfterAll runs a transaction that reads one group and changes another. Only one group changes, so core
+// must log no decision.
 func TestOneGroupAfterAll(t *testing.T) {
 	r := newRig(t, engine.NewMem())
 	defer r.stop()
@@ -457,7 +457,7 @@ func TestEndInEachState(t *testing.T) {
 			t.Helper()
 			r.mu.Lock()
 			defer r.mu.Unlock()
-			require.NotZero(t, r.round.waiting)
+			require.NotZero(t, r.round.pendingCallbacks)
 			require.False(t, r.round.groups.Has(mvcc.CoreGroup), "core comes last")
 		}},
 		{name: "the decision is not applied", decided: true, reach: func(t *testing.T, r *rig) {
@@ -598,8 +598,7 @@ func TestPowerLostBetweenDecisionAndCompletion(t *testing.T) {
 			require.NoError(t, r.state.Flush())
 		}
 		if i > 8 {
-			// Attach the keys to a lease, so that the decision changes not only keys in core, but also the lease's
-			// data.
+			// Attach the keys to a lease, so that the transaction also changes the lease's data in core.
 			for _, op := range txn.Success {
 				op.(*evaluate.Put).Lease = 7
 			}
@@ -689,8 +688,9 @@ func FuzzDecodeEffects(f *testing.F) {
 	})
 }
 
-// TestAnsweredBehindTheEpoch ends the epoch while a change is being applied, as another member's fence in a different
-// group would. The change must still be acknowledged, and the member must not report a lower revision afterwards.
+// TestAnsweredBehindTheEpoch ends the epoch while a change is being applied. This can happen when the next sequencer
+// fences another group. The change must still be acknowledged, and the member must not report a lower revision
+// afterwards.
 func TestAnsweredBehindTheEpoch(t *testing.T) {
 	r := newRig(t, engine.NewMem())
 	defer r.stop()
@@ -706,9 +706,9 @@ func TestAnsweredBehindTheEpoch(t *testing.T) {
 				ended.Store(true)
 			}
 		}
-		r.applying.Store(&end)
+		r.onApplied.Store(&end)
 		res := r.must(op)
-		r.applying.Store(nil)
+		r.onApplied.Store(nil)
 		require.True(t, ended.Load())
 		require.Zero(t, r.line.Epoch())
 		require.Equal(t, res.Revision, r.line.Present())
