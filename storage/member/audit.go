@@ -20,8 +20,8 @@ const (
 
 var errNoAuditLog = errors.New("member: this member keeps no audit log")
 
-// OpenAuditLog opens the audit log, and shares it with the other members. It may be called once. The
-// caller closes the log before the member.
+// OpenAuditLog opens the audit log, and shares it with the other members. It must be called at most once. The caller
+// must close the log before closing the member.
 func (m *Member) OpenAuditLog(metrics *auditlog.Metrics) (*auditlog.Log, error) {
 	h := m.history.usable()
 	if h == nil {

@@ -46,7 +46,7 @@ type replica struct {
 	name  string
 	log   *group.Log
 	store *mvcc.Store
-	// laggards tracks the lagging followers for which this replica retains log entries while it leads.
+	// laggards tracks the followers that catch up from a snapshot. The leader retains log entries for them.
 	laggards laggards
 	// receiving counts the snapshots being received.
 	receiving atomic.Int64
@@ -101,8 +101,8 @@ func (be *backend) founders() ([]uint64, map[uint64][]byte, error) {
 	return ids, rows, nil
 }
 
-// flushState makes the state durable, so that the next start has little to replay. It returns the member's failure if
-// one occurs before the flush completes.
+// flushState makes the state durable, so that the next start has little to replay. If the member fails meanwhile,
+// flushState stops waiting and returns that error.
 func (be *backend) flushState() error {
 	switch err := be.err(); {
 	case errors.Is(err, ErrRemoved):
@@ -131,9 +131,9 @@ func (be *backend) stores() []*mvcc.Store {
 	return stores
 }
 
-// compactedFor returns the greatest compacted revision of the key space and of the groups' stores. Below that
-// revision, some group may lack versions.
-func (be *backend) compactedFor() int64 {
+// maxCompacted returns the highest compacted revision among the key space and the groups' stores. Versions below that
+// revision may be missing.
+func (be *backend) maxCompacted() int64 {
 	compacted := be.space.Compacted()
 	for _, s := range be.stores() {
 		compacted = max(compacted, s.Compacted())

@@ -87,7 +87,7 @@ func (be *backend) linkState() (dir string, err error) {
 
 // removeCheckpoints removes the checkpoints that an earlier process has left.
 func (be *backend) removeCheckpoints() error {
-	if err := be.dir.removed(checkpointsName, be.cfg.FS.RemoveAll(be.dir.checkpointsDir())); err != nil {
+	if err := be.dir.checkRemoved(checkpointsName, be.cfg.FS.RemoveAll(be.dir.checkpointsDir())); err != nil {
 		return fmt.Errorf("member: remove old checkpoints: %w", err)
 	}
 	return nil

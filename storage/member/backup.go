@@ -66,7 +66,7 @@ type Checkpoint struct {
 }
 
 // Checkpoint flushes the state and hard-links its tables, for a backup. The checkpoint includes every write
-// acknowledged before the call. Without a quorum, it includes this member's closed revisions.
+// acknowledged before the call. Without a quorum, the latest writes may be missing.
 func (m *Member) Checkpoint(ctx context.Context) (*Checkpoint, error) {
 	return m.backups.checkpoint(ctx)
 }
@@ -93,8 +93,8 @@ func (bk *backups) checkpoint(ctx context.Context) (_ *Checkpoint, err error) {
 	defer context.AfterFunc(bk.stopCtx, cancel)()
 	for tries := 1; ; tries++ {
 		leases := bk.leases.journal.cursor()
-		// Choose a revision that all groups have applied. The groups keep applying, because a pause would delay writes.
-		// So the files may also have later changes, which a restore drops (mvcc.Adopt).
+		// Choose a revision that all groups have applied. The files may also get later changes, because pausing the
+		// groups would delay writes. A restore drops those changes (mvcc.Adopt).
 		if c.Revision, err = bk.revision(ctx); err != nil {
 			return nil, err
 		}
@@ -112,7 +112,7 @@ func (bk *backups) checkpoint(ctx context.Context) (_ *Checkpoint, err error) {
 			return nil, err
 		}
 		// Read the compacted revision after linking, so that the files are sure to have every version above it.
-		c.Compacted = bk.backend.compactedFor()
+		c.Compacted = bk.backend.maxCompacted()
 		noBulkDeletes := bk.backend.noBulkDeleteAfter(c.Revision) && mvcc.ReplacedIn(bk.backend.stores()) == replaced
 		if c.Compacted <= c.Revision && (noBulkDeletes || tries >= maxBulkTries) {
 			return c, c.list()
@@ -124,9 +124,10 @@ func (bk *backups) checkpoint(ctx context.Context) (_ *Checkpoint, err error) {
 	}
 }
 
-// maxBulkTries bounds the attempts to get a checkpoint without bulk deletes. Only older releases need such a
-// checkpoint: their restore keeps the bulk deletes, which then delete keys that are put later. This release removes
-// bulk deletes in mvcc.Adopt.
+// maxBulkTries bounds the attempts to get a checkpoint without bulk deletes.
+//
+// Bulk deletes are a problem only if an older release restores the backup: they stay in force, and delete keys that are
+// put later. This release removes them in mvcc.Adopt.
 const maxBulkTries = 5
 
 // revision chooses the revision of a backup, and waits until this member has applied it.

@@ -24,13 +24,13 @@ type lineage struct {
 	Cluster uint64          `json:"cluster"`
 	Routes  string          `json:"routes"`
 	Origin  json.RawMessage `json:"origin"`
-	// Moment is the last recorded pair of revision and time (Unix milliseconds) at or before the mark.
+	// Moment holds the last timestamped revision at or before the mark, and its time in Unix milliseconds.
 	//
-	// Two clusters restored from one backup have the same Cluster and Origin, as does a cluster before and after a
-	// rollback. Moment tells them apart, even after a compaction.
+	// Cluster and Origin cannot tell apart two clusters restored from one backup, or a cluster before and after a
+	// rollback. Moment can, even after a compaction.
 	Moment [2]int64 `json:"moment"`
-	// Leases is where the next change set starts in the member's leaseJournal. checkMark ignores it, because it does
-	// not identify the history.
+	// Leases is the position in the member's leaseJournal at which the next change set starts. It does not identify the
+	// history, so checkMark ignores it.
 	Leases leaseCursor `json:"leases"`
 }
 
@@ -38,8 +38,8 @@ type lineage struct {
 // sum.
 //
 // REQUIRES: the caller has called env.hold.
-// REQUIRES: the caller took the lease cursor before it chose rev. A restore skips the change sets that end before its
-// full backup. With a later cursor, a skipped set could be the only copy of a lease change.
+// REQUIRES: the caller took the lease cursor before it chose rev. Otherwise a lease change could be recorded only in a
+// change set that ends before the full backup, and a restore skips such sets.
 func (bk *backups) mark(ctx context.Context, rev int64, leases leaseCursor) (backup.Mark, error) {
 	mark := backup.Mark{Revision: rev}
 	l := lineage{Cluster: bk.id.ClusterID, Routes: bk.id.Routes, Origin: bk.backend.origin.encode(), Leases: leases}
@@ -95,8 +95,8 @@ func (bk *backups) checkMark(ctx context.Context, theirs backup.Mark, head int64
 	return nil
 }
 
-// openDelta opens a view of the revisions [from, to], and also returns the compacted revision. The view may lack
-// versions below that revision.
+// openDelta opens a view of the revisions [from, to]. It also returns the compacted revision, below which the view may
+// lack versions.
 func (bk *backups) openDelta(ctx context.Context, from, to int64) (d *mvcc.Delta, compacted int64, err error) {
 	for ok := false; !ok; {
 		if err := bk.backend.finishDeletes(ctx, to); err != nil {
@@ -106,7 +106,7 @@ func (bk *backups) openDelta(ctx context.Context, from, to int64) (d *mvcc.Delta
 			return nil, 0, err
 		}
 	}
-	return d, bk.backend.compactedFor(), nil
+	return d, bk.backend.maxCompacted(), nil
 }
 
 // CheckMark returns ErrDiverged unless the cluster's history contains the mark.
@@ -148,7 +148,7 @@ func (bk *backups) writeChanges(ctx context.Context, head backup.ChangesHead, le
 		return err
 	}
 	from := after + 1
-	if head.Gap = from < bk.backend.compactedFor(); head.Gap {
+	if head.Gap = from < bk.backend.maxCompacted(); head.Gap {
 		if !allowGap {
 			return mvcc.ErrCompacted
 		}

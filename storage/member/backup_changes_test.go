@@ -236,8 +236,8 @@ func (c changesClock) Now() time.Time {
 	return c.Real.Now()
 }
 
-// TestLeaseDuringChanges grants a lease while a change set is being made. Both that set and the next one must contain
-// the lease. A restore from a concurrent full backup would skip the first set.
+// TestLeaseDuringChanges grants a lease while a change set is being written. The next set must repeat the lease,
+// because a restore from a concurrent full backup would skip the first set.
 func TestLeaseDuringChanges(t *testing.T) {
 	var m *member.Member
 	grant := sync.OnceFunc(func() { do(t, m, &evaluate.LeaseGrant{ID: 1, TTL: 100}) })

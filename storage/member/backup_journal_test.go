@@ -8,7 +8,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// TestLeaseJournal checks that a journal refuses a cursor if later changes have been dropped.
+// TestLeaseJournal checks that a journal refuses a cursor once it has dropped changes after that cursor.
 func TestLeaseJournal(t *testing.T) {
 	var j leaseJournal
 	j.add(mvcc.Lease{ID: 1})

@@ -77,12 +77,12 @@ func bindDir(ctx context.Context, dir *DataDir, cfg Config) (Identity, error) {
 	return id, nil
 }
 
-// checkNewTimeout bounds the check for an existing cluster at a first start. As in etcd, it is short because it often
-// expires: other starting members accept connections, but cannot answer yet.
+// checkNewTimeout is how long a first start looks for an existing cluster. It is short, as in etcd, because the wait
+// often times out: other starting members accept connections but cannot answer yet.
 const checkNewTimeout = time.Second
 
-// checkNew checks the first start of a founding member against any cluster that already runs. The routes must match,
-// and the member must not have served there before.
+// checkNew looks for a running cluster when a founding member first starts. It fails if that cluster has different
+// routes, or if this member has already served in it.
 func checkNew(ctx context.Context, cfg Config, initial InitialCluster, self InitialMember) error {
 	others := othersOf(initial, self)
 	if len(others) == 0 {
@@ -108,9 +108,10 @@ func checkNew(ctx context.Context, cfg Config, initial InitialCluster, self Init
 	return sameRoutes(cfg, answer)
 }
 
-// checkNotMeantToJoin detects a member that should join the running cluster, although its flags describe a new one. It
-// returns an error only if the new cluster cannot form. Otherwise one member with wrong flags could keep the others
-// from starting.
+// checkNotMeantToJoin returns an error if the flags describe a new cluster, but this member should join a running one.
+//
+// The check passes if the new cluster can still form. One member with wrong flags must not keep the others from
+// starting.
 func checkNotMeantToJoin(running joinAnswer, self InitialMember, others []string) error {
 	if !slices.ContainsFunc(running.Members, hasServed) {
 		return nil
@@ -136,7 +137,7 @@ func checkNotMeantToJoin(running joinAnswer, self InitialMember, others []string
 		cluster, self.Name, strings.Join(self.PeerURLs, ","))
 }
 
-// sameRoutes returns an error if the routes of the flags differ from the cluster's.
+// sameRoutes returns an error if the configured routes differ from the cluster's.
 func sameRoutes(cfg Config, answer joinAnswer) error {
 	if flags := cfg.Routes.String(); answer.Routes != flags {
 		return fmt.Errorf("--resource-groups or --etcd-prefix differs from the cluster's; all members must use the same values: the cluster has the routes %q, but the flags specify %q",

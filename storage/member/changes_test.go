@@ -101,9 +101,8 @@ func (c *mortals) kill(nodes ...*node) {
 	ended.Wait()
 }
 
-// has requires that a linearizable read on the member returns exactly the given keys. Each letter in keys is one
-// key.
-func (n *node) has(keys string) {
+// requireKeys checks that a linearizable read on the member returns exactly the given keys, one per letter.
+func (n *node) requireKeys(keys string) {
 	n.c.t.Helper()
 	n.c.eventually(func() bool {
 		ctx, cancel := context.WithTimeout(n.c.t.Context(), time.Second)
@@ -121,8 +120,8 @@ func (n *node) has(keys string) {
 	}, "no linearizable read")
 }
 
-// findNoLeader requires that the given members elect no leader for many election timeouts.
-func (c *mortals) findNoLeader(nodes ...*node) {
+// requireNoLeader checks that the given members elect no leader for many election timeouts.
+func (c *mortals) requireNoLeader(nodes ...*node) {
 	c.t.Helper()
 	require.Never(c.t, func() bool {
 		for _, n := range nodes {
@@ -152,16 +151,16 @@ func TestMajorityBehindAPromotion(t *testing.T) {
 			c.promote(a, d)
 			c.kill(a, b, d)
 			c.open(b, d)
-			b.has("k")
+			b.requireKeys("k")
 			b.put("l", "")
 			require.NoError(t, a.open())
-			a.has("kl")
+			a.requireKeys("kl")
 		})
 	}
 }
 
-// TestFounderDoesNotElectItself checks that a member that founded the cluster alone remembers, after a crash, that
-// other voters have joined.
+// TestFounderDoesNotElectItself crashes the sole founder of a cluster after other voters have joined. The founder must
+// remember those voters.
 func TestFounderDoesNotElectItself(t *testing.T) {
 	for name, lost := range crashes {
 		t.Run(name, func(t *testing.T) {
@@ -176,10 +175,10 @@ func TestFounderDoesNotElectItself(t *testing.T) {
 			b.put("l", "")
 			c.kill(b, d)
 			require.NoError(t, a.open())
-			c.findNoLeader(a)
+			c.requireNoLeader(a)
 			require.NoError(t, b.open())
-			a.has("kl")
-			b.has("kl")
+			a.requireKeys("kl")
+			b.requireKeys("kl")
 		})
 	}
 }
@@ -208,12 +207,12 @@ func TestTwoOfFive(t *testing.T) {
 			for _, n := range two {
 				require.NoError(t, n.open())
 			}
-			c.findNoLeader(two...)
+			c.requireNoLeader(two...)
 			for _, n := range three {
 				require.NoError(t, n.open())
 			}
 			for _, n := range c.nodes {
-				n.has("kl")
+				n.requireKeys("kl")
 			}
 		})
 	}

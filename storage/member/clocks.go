@@ -10,8 +10,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/peer"
 )
 
-// clocks tracks the offsets of the other members' clocks, so that a timestamp can be compared with the clock that made
-// it. Members exchange their times when they connect.
+// clocks tracks the offsets of the other members' clocks. With them, a timestamp from another member can be compared
+// with that member's current time. Members exchange their times when they connect.
 //
 // A member's time is its wall clock at startup plus the monotonic time since. So the offsets stay valid when a wall
 // clock is set.
@@ -75,7 +75,7 @@ func (ck *clocks) ask(ctx context.Context, id uint64) (time.Duration, error) {
 	return time.Unix(0, int64(binary.BigEndian.Uint64(reply))).Sub(between), nil
 }
 
-// serve returns this member's encoded time. It handles the request that ask sends.
+// serve handles methodTime. It returns this member's encoded time.
 func (ck *clocks) serve() []byte {
 	return binary.BigEndian.AppendUint64(nil, uint64(ck.now().UnixNano()))
 }

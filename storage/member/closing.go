@@ -11,8 +11,7 @@ const (
 	// closeLimit bounds the duration of Close, which mostly flushes the state. If the flush does not finish, the
 	// next start replays the missing entries from the log.
 	closeLimit = 20 * time.Second
-	// failedLimit bounds the wait for a member's goroutines after it has failed, or after Open was
-	// cancelled.
+	// failedLimit bounds the wait for goroutines to exit after the member has failed or Open was cancelled.
 	failedLimit = 3 * time.Second
 )
 

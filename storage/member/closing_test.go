@@ -161,8 +161,8 @@ func TestStopOnASilentDisk(t *testing.T) {
 	<-quiet.hung
 }
 
-// A member stops if its state cannot be flushed, even while writers wait for a flush. The failed database
-// does not keep retrying.
+// A member stops if its state cannot be flushed, even while writers wait for a flush. The database must not keep
+// retrying the flush.
 func TestStopWhileFlushesFail(t *testing.T) {
 	var full atomic.Bool
 	var tries atomic.Int64
@@ -345,8 +345,8 @@ func onSilentLogs(t *testing.T, configure func(*member.Config)) (*cluster, map[s
 	return c, disks
 }
 
-// TestHandOverWaits checks that a stopping leader whose followers have slow disks first answers the pending
-// writes, and then transfers leadership.
+// TestHandOverWaits checks that a stopping leader answers the pending writes before it transfers leadership, even if
+// the followers have slow disks.
 func TestHandOverWaits(t *testing.T) {
 	c, disks := onSilentLogs(t, steady)
 	leader := c.leader()

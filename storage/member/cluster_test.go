@@ -37,7 +37,7 @@ type cluster struct {
 	nodes  []*node
 	// configure changes a member's Config. It may be nil, and is never called concurrently.
 	configure   func(*member.Config)
-	configuring sync.Mutex
+	configureMu sync.Mutex
 }
 
 // node is one member, running or stopped, with the resources that survive its restarts.
@@ -202,8 +202,8 @@ func newCluster(t *testing.T, size int, configure func(*member.Config)) *cluster
 	return c
 }
 
-// steady raises the election timeout to 3 s, so that the leader stays in place on a busy machine. It does not slow
-// a leadership transfer, or the replacement of a member whose process has terminated.
+// steady raises the election timeout to 3 s, so that the leader stays in place on a busy machine. Leadership transfers
+// stay fast, and so do elections after the leader's process has exited.
 func steady(cfg *member.Config) { cfg.ElectionTicks = 100 }
 
 // add prepares another member without starting it.
@@ -249,8 +249,8 @@ func (n *node) config() member.Config {
 		Fatal: func(err error) { n.failed <- err },
 	}
 	if n.c.configure != nil {
-		n.c.configuring.Lock()
-		defer n.c.configuring.Unlock()
+		n.c.configureMu.Lock()
+		defer n.c.configureMu.Unlock()
 		n.c.configure(&cfg)
 	}
 	return cfg
@@ -571,8 +571,8 @@ func TestMoveLead(t *testing.T) {
 	c.same()
 }
 
-// TestMemberJoins adds a learner, waits until it has caught up, and promotes it. The test then removes two members, the
-// second of them the leader. Each removed member must stop by itself.
+// TestMemberJoins adds a learner, and promotes it once it has caught up. The test then removes one founder, and
+// after that the leader. Each removed member must stop by itself.
 func TestMemberJoins(t *testing.T) {
 	c := newCluster(t, 3, steady)
 	for i := range 20 {

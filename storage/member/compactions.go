@@ -10,7 +10,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/keyspace"
 )
 
-// maxPending bounds the number of compactions that are decided but not yet effective.
+// maxPending bounds the number of compactions that wait to take effect.
 const maxPending = 64
 
 // compactions tracks the compactions that core has decided, and makes them effective (docs/protocol.md, 5).
@@ -42,7 +42,7 @@ func (c *compactions) decide(rev int64) {
 
 // advance makes a compaction effective once every revision up to it is published.
 func (c *compactions) advance() {
-	// The applied revision would be too early: the publisher reads the events of bulk deletes from the store.
+	// Being applied is not enough: publishing a bulk delete reads its events from the store.
 	published := c.backend.line.Published()
 	if next := c.next.Load(); next == 0 || next > published {
 		return
@@ -52,8 +52,10 @@ func (c *compactions) advance() {
 	rev := c.pending.Take(published)
 	c.next.Store(c.pending.First())
 	if rev > 0 {
-		// Call SetCompacted even if a snapshot has already made backend.space refuse reads below rev. Nothing else
-		// passes the compaction to the stores. Holding mu makes lastEffective see it in all stores or in none.
+		// Only SetCompacted passes the compaction to the stores. So call it even if backend.space already refuses reads
+		// below rev, as it may after a snapshot.
+		//
+		// mu is held, so lastEffective sees the compaction in all stores or in none.
 		c.backend.space.SetCompacted(rev)
 		c.wakeScrubber()
 		c.effective.notify()

@@ -9,8 +9,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// A compaction must not free the events of a bulk delete while they are being published. Here a lagging member gets one
-// promise from the sequencer that closes both the bulk delete and a later compaction.
+// A compaction must not free the events of a bulk delete while they are being published. Here the closed revision of a
+// lagging member jumps past both the bulk delete and a later compaction.
 func TestPublishedBeforeCompacted(t *testing.T) {
 	l := newLagging(t)
 	published := 0
@@ -33,8 +33,8 @@ func TestPublishedBeforeCompacted(t *testing.T) {
 	require.EqualValues(t, 11, l.Compacted())
 }
 
-// A compaction takes effect, and is acknowledged, once everything up to it is applied, even if a later compaction
-// is already decided.
+// A compaction takes effect and is acknowledged once all revisions up to it are applied. It does not wait for a
+// later compaction that is already decided.
 func TestCompactionsOneAfterAnother(t *testing.T) {
 	l := newLagging(t)
 	l.apply(0, 20, &mvcc.Outcome{})

@@ -35,8 +35,8 @@ type Comparison struct {
 	Missing []uint64
 }
 
-// Compare compares checksums of the members' keys, including every write acknowledged before the call. Every member
-// reads all its keys. An error means that this member could not compute its own checksum.
+// Compare compares checksums of the members' keys. The checksums cover every write acknowledged before the call, and
+// each member reads all its keys. An error means that this member could not compute its own checksum.
 func (m *Member) Compare(ctx context.Context) (Comparison, error) {
 	return m.comparer.compare(ctx)
 }
@@ -62,7 +62,7 @@ func (m *Member) CompareSelf(ctx context.Context) (Comparison, error) {
 
 func (cp *comparer) compareSelf(ctx context.Context) (Comparison, error) {
 	for {
-		// Checksums are comparable only after the same compaction, so try to catch up first.
+		// Checksums are comparable only if the members have the same compacted revision, so try to catch up first.
 		if _, err := cp.reads.readIndex(ctx); err != nil && ctx.Err() == nil {
 			cp.cfg.Logger.Warn("this member has not caught up; comparing checksums at an older revision", "error", err)
 		}
@@ -134,8 +134,8 @@ func (cp *comparer) compareAt(ctx context.Context, rev int64, members []Info, qu
 	limit := cp.cfg.Clock.NewTimer(took + cp.requestTime())
 	defer limit.Stop()
 	hashes := map[uint64]uint32{cp.id.MemberID: own.Hash}
-	// Stop early once the count of members reaches quorum. Count this member, those with an equal checksum, and those
-	// with a different compacted revision.
+	// Stop early once a quorum may agree with this member. A member with a different compacted revision counts too,
+	// because its live keys are compared later.
 	for left, equal := len(c.Missing), 1; left > 0 && equal+len(again.otherCompaction) < quorum; {
 		select {
 		case <-limit.C():

@@ -62,8 +62,8 @@ type Config struct {
 	// CatchUpEntries is etcd's --snapshot-catchup-entries: each log keeps this many entries, so that slow
 	// members need no snapshot. It defaults to 5,000.
 	CatchUpEntries uint64
-	// HeldLogBytes bounds the log that a group retains for replicas during and after a snapshot transfer, so that they
-	// can catch up. It defaults to 1 GiB.
+	// HeldLogBytes bounds the log that a group retains so that replicas can catch up after a snapshot. It defaults to
+	// 1 GiB.
 	HeldLogBytes int64
 	// Version is the program's version. A new data directory records it.
 	Version string
@@ -123,8 +123,8 @@ const (
 	defaultCatchUp       = 5000
 	// logCacheBytes is small, because a log is read only at startup and for lagging replicas.
 	logCacheBytes = 8 << 20
-	// logMemTables is how many times larger the log's memtable is than the state's. With a larger log memtable, the
-	// state is flushed first. The log can then be truncated before most of it is flushed.
+	// logMemTables is the size of the log's memtable, as a multiple of the state's. The smaller memtable fills first,
+	// so the state is flushed first. Most log entries can then be truncated before they are flushed.
 	logMemTables = 2
 )
 

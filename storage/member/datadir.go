@@ -74,9 +74,10 @@ const diskWriteCategory = "pebbledash-datadir"
 // ErrLocked means that another process has the data directory open.
 var ErrLocked = errors.New("data directory is in use")
 
-// Identity names the member that owns a data directory, and holds the settings that are fixed at its creation. The
-// groups' logs are bootstrapped from the Identity, so a restart with other flags cannot change these settings, even
-// after a crash before the bootstrap.
+// Identity names the member that owns a data directory, and holds the settings that are fixed at its creation.
+//
+// The groups' logs are bootstrapped from the Identity and not from the flags. So new flags cannot change these
+// settings, even if the first start crashed before the bootstrap.
 type Identity struct {
 	Name                string
 	ClusterID, MemberID uint64
@@ -150,8 +151,8 @@ type DataDir struct {
 	others []string
 }
 
-// HoldsMember reports whether dir contains a member's data, as shown by a VERSION file. The directory need not exist.
-// If dir is unfit for a new member and has no VERSION, the error is the same as OpenDataDir's.
+// HoldsMember reports whether dir contains a member's VERSION file. The directory need not exist. Without that file,
+// HoldsMember fails like OpenDataDir if dir is unfit for a new member.
 func HoldsMember(dir string) (bool, error) {
 	if _, err := os.Stat(filepath.Join(dir, versionName)); !errors.Is(err, fs.ErrNotExist) {
 		return err == nil, err
@@ -256,8 +257,8 @@ func (d *DataDir) Bind(want Identity, createdBy string) (id Identity, created bo
 		want.Voters = nil // An empty slice would be read back as nil.
 	}
 	v := &versionFile{format: group.FirstFormats, identity: want, createdBy: createdBy}
-	// A joining member takes the cluster's format level instead (see bindDir). It must remain possible to downgrade
-	// that member to the release that the others run.
+	// A joining member uses the cluster's format level instead (see bindDir), so that it can still be downgraded to the
+	// release of the other members.
 	if d.newest >= group.LogFileFormats && !want.Joined {
 		v.format = group.LogFileFormats
 	}
@@ -417,8 +418,8 @@ func (d *DataDir) holds(sub string) ([]string, error) {
 	return slices.DeleteFunc(names, func(name string) bool { return name == lostAndFound }), err
 }
 
-// removed takes the error from removing a subdirectory, and returns nil if the subdirectory is gone or empty.
-func (d *DataDir) removed(sub string, err error) error {
+// checkRemoved filters the error from removing a subdirectory. It returns nil if the subdirectory is gone or empty.
+func (d *DataDir) checkRemoved(sub string, err error) error {
 	if err == nil || errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}
@@ -484,7 +485,7 @@ func (d *DataDir) create(v *versionFile) error {
 		logs, others = others, logs
 	}
 	// An earlier start may have left an empty log directory of the other format.
-	if err := d.removed(others, d.fs.Remove(d.path(others))); err != nil {
+	if err := d.checkRemoved(others, d.fs.Remove(d.path(others))); err != nil {
 		return err
 	}
 	for _, name := range []string{logs, stateName} {
@@ -518,8 +519,8 @@ func (d *DataDir) Formats() group.Formats {
 	return d.version.format
 }
 
-// Raise allows formats up to level in the directory. After it has succeeded, binaries that cannot read them
-// refuse the directory, even after a crash.
+// Raise durably raises the directory's format level. From then on, binaries that cannot read that level refuse the
+// directory.
 // REQUIRES: the directory is not new.
 func (d *DataDir) Raise(level group.Formats) error {
 	if level > d.newest {

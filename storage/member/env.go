@@ -23,7 +23,7 @@ type env struct {
 	// stopCtx ends when the member stops or fails.
 	stopCtx context.Context
 	stop    context.CancelFunc
-	// workers counts the running goroutines of env.run, and the unreleased calls of env.hold.
+	// workers counts the goroutines started by env.run, and the callers of env.hold that have not yet released.
 	workers sync.WaitGroup
 	// startMu is read-locked while a worker is added. Member.close briefly write-locks it after stopCtx has ended, so
 	// that no worker starts later.

@@ -7,8 +7,9 @@ import (
 	"github.com/pebbledash/pebbledash/storage/group"
 )
 
-// forceNewCluster implements --force-new-cluster. It appends the removal of the other members to every group's log,
-// keeping even uncommitted entries. The sequencer later completes unfinished multi-group changes, as after any failure.
+// forceNewCluster implements --force-new-cluster. It appends entries that remove the other members to every group's
+// log. Uncommitted entries are kept. The sequencer later completes unfinished multi-group changes, as after any
+// failure.
 func (be *backend) forceNewCluster() error {
 	if !be.cfg.ForceNewCluster {
 		return nil
@@ -32,8 +33,8 @@ func (be *backend) forceNewCluster() error {
 		}
 		alone = alone && len(others[i]) == 0
 	}
-	// Refuse if a group has completed a decision beyond the end of core's log. Such a group has received a snapshot
-	// that is newer than this member's replica of core.
+	// Refuse if a group has applied a multi-group change that is not yet in core's log. Such a group has received a
+	// snapshot that is newer than this member's replica of core.
 	last, _ := be.core.log.LastIndex()
 	for _, r := range be.replicas {
 		if r.store.Applied().Completed > last {

@@ -15,8 +15,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
-// --force-new-cluster is refused if some groups have applied a snapshot and core has not. Otherwise core's log would
-// reuse the indexes of decisions that those groups have completed.
+// --force-new-cluster is refused if some groups have applied a snapshot and core has not. Otherwise core would reuse
+// log indexes, which those groups already know as the IDs of multi-group changes.
 func TestForceNewClusterAmidRestore(t *testing.T) {
 	routes, err := route.Parse(route.DefaultResourceGroups, "/registry")
 	require.NoError(t, err)

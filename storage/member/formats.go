@@ -27,8 +27,8 @@ import (
 // its level first, and is refused if the level is too old (serveJoin). Backups do not contain the record, so a
 // restored cluster starts again at the first level.
 
-// formatsTable has one row, with the key formatsLevel and the format level in decimal. A missing row means
-// group.FirstFormats. Both names are part of the file format, and should not be changed.
+// formatsTable has one row, which maps the key formatsLevel to the format level in decimal. A missing row means
+// group.FirstFormats. Both strings are part of the file format, and should not be changed.
 const (
 	formatsTable = "formats"
 	formatsLevel = "level"
@@ -63,8 +63,8 @@ func (fm *formats) load() error {
 	if err != nil {
 		return err
 	}
-	// The data directory was usually raised to this level before the record was written. The exception is a member that
-	// joined through a lagging member, and so was told an older level.
+	// Usually the data directory already has this level. But a member that joined through a lagging member was told an
+	// older level.
 	if err := fm.bind(level); err != nil {
 		return err
 	}
@@ -98,8 +98,8 @@ func (fm *formats) bind(level group.Formats) error {
 	return nil
 }
 
-// raise keeps trying to raise the cluster's level to the newest that this member can read. It acts only while this
-// member is the sequencer.
+// raise keeps trying to raise the cluster's format level to Config.Formats. It acts only while this member is the
+// sequencer.
 func (fm *formats) raise(ctx context.Context) {
 	for fm.level() < fm.cfg.Formats {
 		news, changed := fm.seq.changed.wait(), fm.membership.changed.wait()

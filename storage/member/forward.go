@@ -28,7 +28,7 @@ type forwarded struct {
 	pending  *pendingAnswers
 	proposal *group.Proposal
 	checked  TableVersion
-	// revision is the revision of the answer. The caller receives the answer once this revision is closed here.
+	// revision is the answer's revision. The answer is held back until this member has applied that revision.
 	revision int64
 	// abandoned is set when the caller stops waiting. pending.mu guards it.
 	abandoned bool
@@ -130,7 +130,7 @@ func (wp *writePath) takeAnswers(calls []*peer.AsyncCall) {
 
 // releaseAnswers delivers the answers whose revisions are closed here.
 func (wp *writePath) releaseAnswers() {
-	shown := wp.pending.upTo(wp.backend.line.Closed())
+	shown := wp.pending.takeUpTo(wp.backend.line.Closed())
 	for _, p := range shown {
 		wp.trace(p.Context()).Mark(tracing.Ready)
 	}
@@ -139,7 +139,7 @@ func (wp *writePath) releaseAnswers() {
 
 // failAnswers fails all pending answers. It is called when the member stops.
 func (wp *writePath) failAnswers() {
-	rest := wp.pending.upTo(math.MaxInt64)
+	rest := wp.pending.takeUpTo(math.MaxInt64)
 	for _, p := range rest {
 		p.Answer(evaluate.Result{}, group.ErrStopped)
 	}
@@ -183,8 +183,8 @@ func (u *pendingAnswers) add(fs []*forwarded) {
 	}
 }
 
-// upTo removes and returns the writes whose answer has a revision <= revision.
-func (u *pendingAnswers) upTo(revision int64) []*group.Proposal {
+// takeUpTo removes and returns the writes that were answered at or before the given revision.
+func (u *pendingAnswers) takeUpTo(revision int64) []*group.Proposal {
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	var shown []*group.Proposal

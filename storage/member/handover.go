@@ -151,8 +151,8 @@ func (ho *handover) announceStop(ctx context.Context, ids []uint64) {
 	told.Wait()
 }
 
-// serveLeaving handles announceStop from the member with the given ID. It waits until that member has given up core's
-// leadership, and has answered all sequencer calls from this member.
+// serveLeaving handles the announcement that another member is stopping. It waits until that member no longer leads
+// core, and has answered every call that was sent to it as the sequencer.
 func (ho *handover) serveLeaving(ctx context.Context, id uint64) error {
 	ho.network.leaving.Store(id, true)
 	for {

@@ -38,8 +38,8 @@ func (m *Member) HashKV(ctx context.Context, rev int64) (HashResult, error) {
 	return res, err
 }
 
-// hashNow is like HashKV, but never uses the checksum from before a compaction. So the result does not depend on
-// whether the member has restarted.
+// hashNow is like HashKV, but always hashes the versions that exist now, even if the last compaction was at rev. So a
+// restart does not change the result.
 func (hs *hasher) hashNow(ctx context.Context, rev int64) (HashResult, error) {
 	return hs.hashAt(ctx, rev, hs.hashCopy)
 }
@@ -48,7 +48,7 @@ func (hs *hasher) hashNow(ctx context.Context, rev int64) (HashResult, error) {
 func (hs *hasher) hashCopy(ctx context.Context, rev int64) (hash uint32, compacted int64, err error) {
 	err = hs.backend.withCopiedStores(func(stores []*mvcc.Store) (err error) {
 		// Read the compacted revision after making the copy. Then the copy has every version above that revision.
-		hash, compacted, err = mvcc.HashKV(ctx, stores, rev, hs.backend.compactedFor())
+		hash, compacted, err = mvcc.HashKV(ctx, stores, rev, hs.backend.maxCompacted())
 		return err
 	})
 	return hash, compacted, err
@@ -66,7 +66,7 @@ func (hs *hasher) rememberedHash(ctx context.Context, rev int64) (hash uint32, c
 			}
 			if t := hs.scrubber.tail.Load(); t != nil && t.To == rev {
 				err = hs.backend.withCopiedStores(func(stores []*mvcc.Store) (err error) {
-					hash, err = t.HashKV(ctx, stores, hs.backend.compactedFor)
+					hash, err = t.HashKV(ctx, stores, hs.backend.maxCompacted)
 					return err
 				})
 				return hash, t.From, err
@@ -126,10 +126,10 @@ func (m *Member) Hash(ctx context.Context) (uint32, int64, error) {
 func (hs *hasher) hashLive(ctx context.Context, rev int64) (HashResult, error) {
 	return hs.hashAt(ctx, rev, func(ctx context.Context, rev int64) (hash uint32, compacted int64, err error) {
 		err = hs.backend.withCopiedStores(func(stores []*mvcc.Store) (err error) {
-			hash, compacted, err = mvcc.HashKV(ctx, stores, rev, max(rev, hs.backend.compactedFor()))
+			hash, compacted, err = mvcc.HashKV(ctx, stores, rev, max(rev, hs.backend.maxCompacted()))
 			return err
 		})
-		if compacted := hs.backend.compactedFor(); errors.Is(err, mvcc.ErrCompacted) && compacted > rev {
+		if compacted := hs.backend.maxCompacted(); errors.Is(err, mvcc.ErrCompacted) && compacted > rev {
 			return 0, compacted, nil
 		}
 		return hash, compacted, err

@@ -15,7 +15,7 @@ const (
 	// maxLag is how many committed entries may be unapplied in a healthy group. etcd refuses requests beyond the
 	// same limit.
 	maxLag = 5000
-	// minFreeBytes is the free disk space that the log and a flush of the state need.
+	// minFreeBytes is the free disk space needed to write the log and flush the state.
 	minFreeBytes = 64 << 20
 	// stallTimeouts is how long pending work may stall before a health check fails, in election timeouts.
 	stallTimeouts = 3
@@ -49,8 +49,7 @@ func (m *Member) Alive(key []byte) error {
 	return err
 }
 
-// Checks returns a check for each group, for the closed revision, and for the disk. The list of checks never
-// changes.
+// Checks returns the health checks of the groups, the closed revision and the disk. The list never changes.
 func (m *Member) Checks() []Check { return m.health.checks() }
 
 func (hl *health) checks() []Check {

@@ -40,7 +40,7 @@ type keyHistory struct {
 func (kh *keyHistory) open() error {
 	dir := kh.backend.dir.HistoryDir()
 	if kh.cfg.History == nil {
-		if err := kh.backend.dir.removed(historyName, kh.cfg.FS.RemoveAll(dir)); err != nil {
+		if err := kh.backend.dir.checkRemoved(historyName, kh.cfg.FS.RemoveAll(dir)); err != nil {
 			return fmt.Errorf("member: remove the history: %w", err)
 		}
 		return nil
@@ -176,8 +176,8 @@ func (kh *keyHistory) extent() (e extent) {
 	return e
 }
 
-// checkNotForgotten returns ErrForgotten if versions that h promises were dropped from the history during a read.
-// oldExtent is the history's extent before that read.
+// checkNotForgotten returns ErrForgotten if, during a read, the history dropped versions that h reports as available.
+// oldExtent is the history's extent before the read.
 func (kh *keyHistory) checkNotForgotten(oldExtent extent, span mvcc.Span, h *VersionsHead) error {
 	if h.From == 0 || kh.extent() == oldExtent {
 		return nil
@@ -192,7 +192,7 @@ func (kh *keyHistory) checkNotForgotten(oldExtent extent, span mvcc.Span, h *Ver
 	return nil
 }
 
-// setSince sets h.Since and h.SinceTime to the revision and the time from which the history of span is complete.
+// setSince finds the point from which the history of span is complete, and stores it in h.Since and h.SinceTime.
 func (kh *keyHistory) setSince(span mvcc.Span, h *VersionsHead) (err error) {
 	a, e := kh.usable(), kh.extent()
 	h.Since, h.SinceTime = e.sinceRev, e.sinceTime

@@ -91,8 +91,8 @@ func (kh *keyHistory) versions(ctx context.Context, r *VersionsRequest, begin fu
 	}
 	h := VersionsHead{Revision: head, To: head}
 	spans := []mvcc.Span{mvcc.SpanOf(r.Key, r.End)}
-	// For a single key, read the first versions before computing h.Since and calling begin. Then h.Since is valid for
-	// those versions.
+	// For a single key, delay computing h.Since and calling begin until the first window is read. This makes h.Since
+	// valid for the versions in that window.
 	begun := !spans[0].Single() || len(r.Start) > 0 || r.Namespace != ""
 	var oldExtent extent
 	err = kh.reading(ctx, func(ctx context.Context) (err error) {
@@ -186,8 +186,7 @@ func (m *Member) EachVersion(ctx context.Context, fn func(*mvcc.Version) error) 
 				}
 				return nil
 			})
-			// ErrNoTombstones means that a snapshot has meanwhile brought in an unfinished bulk delete. Retry in that
-			// case.
+			// Retry on ErrNoTombstones: a snapshot with an unfinished bulk delete has arrived meanwhile.
 			if !errors.Is(err, mvcc.ErrNoTombstones) {
 				return err
 			}

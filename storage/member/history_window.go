@@ -122,8 +122,8 @@ func (w *window) shrink() {
 		if len(kept) > 0 && w.bytes+v.size() > w.limit {
 			w.hi, w.hasHi = place{v.Key, v.Rev}, true
 			if v.Rev.Main <= w.head.From {
-				// v may not be the version that was current at From: a newer one may still be added. So leave the whole
-				// key to the next window.
+				// v might not be the version that was current at From, because a newer one may still be added. So leave
+				// the whole key to the next window.
 				w.hi.rev = mvcc.Revision{}
 			}
 			break

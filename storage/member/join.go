@@ -33,8 +33,7 @@ type joinQuestion byte
 const (
 	// knownMembers asks for the members that the callee knows.
 	knownMembers joinQuestion = iota
-	// currentMembers asks for the members that the sequencer knows. A lagging callee may not know the
-	// caller yet.
+	// currentMembers asks for the sequencer's member list. The callee's own list may be stale, and lack the caller.
 	currentMembers
 )
 

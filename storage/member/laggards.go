@@ -23,7 +23,7 @@ const (
 	// minPause and maxPause bound the exponential backoff after a failed snapshot.
 	minPause = 500 * time.Millisecond
 	maxPause = 5 * time.Second
-	// A slow attempt extends the backoff to the attempt's duration, up to maxCostlyPause.
+	// After a slow attempt, the backoff is as long as the attempt took, up to maxCostlyPause.
 	maxCostlyPause = time.Minute
 )
 
@@ -131,17 +131,17 @@ func (ls *laggards) keptBehind() uint64 {
 	return behind
 }
 
-// lacks reports whether a replica's last snapshot failed in the given term, so that the replica needs another. It
-// returns false during a transfer. The receiving member reports that case itself, in serveReach.
-func (ls *laggards) lacks(id, term uint64) bool {
+// needsSnapshot reports whether a replica's last snapshot failed in the given term. It returns false while a snapshot
+// is being sent; the receiver reports that state itself, in serveReach.
+func (ls *laggards) needsSnapshot(id, term uint64) bool {
 	ls.mu.Lock()
 	defer ls.mu.Unlock()
 	l := ls.all[id]
 	return l != nil && l.term == term && l.state == laggardFailed
 }
 
-// follow updates the laggards from raft's progress, and drops those that have caught up or are gone. The log after
-// caughtUpIndex is kept anyway, so a replica that reaches this index has caught up.
+// follow updates the laggards from raft's progress, and drops those that have caught up or are gone. caughtUpIndex is
+// the index after which the log is kept even without laggards.
 func (ls *laggards) follow(progress map[uint64]group.Progress, caughtUpIndex uint64, isGone func(uint64) bool) {
 	ls.mu.Lock()
 	defer ls.mu.Unlock()

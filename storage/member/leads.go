@@ -34,7 +34,7 @@ type leadKeeper struct {
 	warnedSlow bool
 }
 
-// loop makes core's leader lead all groups. With SpreadLeaders it moves each group to its home member instead. It also
+// loop moves the leadership of every group to core's leader, or with SpreadLeaders to the group's home member. It also
 // runs the member's periodic checks.
 func (g *leadKeeper) loop(ctx context.Context) {
 	ticker := g.cfg.Clock.NewTicker(g.cfg.TickInterval)
@@ -215,16 +215,17 @@ func (g *leadKeeper) campaign(ctx context.Context, lostLeader uint64, rank int) 
 	}
 }
 
-// abandonDeposed fails the calls to a silent former sequencer, once core has a new leader. Idempotent calls are then
-// retried at the new sequencer. Writes that were already sent fail.
+// abandonDeposed aborts the calls to a former sequencer that is silent, once core has a new leader. Idempotent calls
+// are retried at the new sequencer. A write that was already sent returns an error.
 func (g *leadKeeper) abandonDeposed() {
 	leader, now := g.backend.core.Status().Leader, g.network.ticks.Load()
 	if leader != g.leader[0] {
 		g.leader[0], g.electedAt = leader, now
 	}
 	for _, id := range g.backend.core.Replicas().Voters {
-		// Only silence before the election counts, because followers send each other no raft messages. A sequencer that
-		// was responsive until then will still answer, and it knows which writes had no effect.
+		// Count only the silence before the election. After it, the former sequencer is a follower, and followers send
+		// each other no raft messages. If it was responsive until then, wait for its answers: it knows which writes had
+		// no effect.
 		wasOverdue := g.network.silentTicks(id)-int(now-g.electedAt) > g.cfg.ElectionTicks/2
 		if leader != 0 && leader != id && wasOverdue && g.network.isSilent(id) {
 			g.network.peers.Abandon(id, isForSequencer)

@@ -65,7 +65,7 @@ func (be *backend) openLogs() (logStore, error) {
 		}
 	}
 	// Remove the old log database, if a move has left it behind.
-	if err := be.dir.removed(logName, be.cfg.FS.RemoveAll(be.dir.LogDir())); err != nil {
+	if err := be.dir.checkRemoved(logName, be.cfg.FS.RemoveAll(be.dir.LogDir())); err != nil {
 		return nil, err
 	}
 	files, err := raftlog.Open(be.logConfig(dir))

@@ -35,8 +35,8 @@ type membership struct {
 
 	// changed is notified when the members, or a group's replicas, have changed.
 	changed notifier
-	// loading is held while the members are read from core's state. mu may be taken after it.
-	loading sync.Mutex
+	// loadMu is held while the members are read from core's state. mu may be taken after it.
+	loadMu sync.Mutex
 
 	mu sync.Mutex // guards the fields below; no lock is taken after it
 	// members is sorted by ID.

@@ -1,6 +1,6 @@
 package member
 
-// MirrorTable is the table of records that names the source cluster of a migration. While its row MirrorOn exists, only
+// MirrorTable is the record table that names the source cluster of a migration. While the row MirrorOn exists, only
 // evaluate.Mirror may change keys, and no lease expires.
 const (
 	MirrorTable = "mirror"

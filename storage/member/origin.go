@@ -10,22 +10,23 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// originName is the file that describes the cluster's initial state. Raft assumes that all initial members begin with
-// the same state, but never checks this. So members exchange their origins when they connect, and refuse a member whose
-// origin differs. A joining member adopts the cluster's origin.
+// originName is the file that holds the origin, which describes the cluster's initial state.
 //
-// The origin needs a file of its own. Older versions refuse unknown fields in VERSION, and the cluster ID must match
-// the ID that etcd and older versions compute.
+// Raft assumes that all initial members begin with the same state, but never checks this. So members exchange their
+// origins when they connect, and refuse a member whose origin differs. A joining member adopts the cluster's origin.
+//
+// The origin cannot be stored in VERSION, because older releases refuse unknown fields there. Nor can it be part of the
+// cluster ID, which must match the ID that etcd and older releases compute.
 //
 // The file's name and JSON are part of the file format and of the protocol between members, and should not be changed.
 const originName = "ORIGIN"
 
-// origin describes the initial state of a cluster. The zero value matches every origin. It is used by members that
-// first ran under an older release.
+// origin describes the initial state of a cluster. A member that first ran under an older release has the zero origin,
+// which matches every other.
 type origin struct {
 	Revision  int64 `json:"revision,omitempty"`
 	Compacted int64 `json:"compacted,omitempty"`
-	// Source names the backup or snapshot. It is empty if the member was restored by an older version.
+	// Source names the backup or snapshot. It is empty if an older release restored the member.
 	Source string `json:"source,omitempty"`
 }
 
@@ -79,7 +80,7 @@ func (be *backend) loadOrigin(core *replica) error {
 		if core.log.Bootstrapped() || be.id.Joined {
 			return nil
 		}
-		// An older version restored this member, and the member has never run. So core's state is still the origin.
+		// An older release restored this member, and the member has never run. So core still has its initial state.
 		be.origin = origin{Revision: max(core.store.Applied().Revision, mvcc.FirstRevision), Compacted: core.store.Decided()}
 		return be.dir.writeOrigin(be.origin)
 	}

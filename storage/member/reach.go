@@ -33,7 +33,7 @@ func (ho *handover) canBeSequencer(ctx context.Context, id uint64) bool {
 		return false
 	}
 	for _, r := range ho.backend.replicas {
-		if r.laggards.lacks(id, r.Status().Term) {
+		if r.laggards.needsSnapshot(id, r.Status().Term) {
 			return false
 		}
 	}

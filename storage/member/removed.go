@@ -10,8 +10,8 @@ import (
 // load reads the members from core's state, and connects to them. It refuses connections from a removed member once no
 // local group lists that member as a replica.
 func (ms *membership) load() error {
-	ms.loading.Lock()
-	defer ms.loading.Unlock()
+	ms.loadMu.Lock()
+	defer ms.loadMu.Unlock()
 	members, ids, err := StoredMembers(ms.backend.core.store)
 	if err != nil {
 		return err
@@ -89,8 +89,8 @@ func (ms *membership) stillNeeded(removed map[uint64]bool) (map[uint64]bool, err
 // refusesAll reports whether all removed members are refused.
 func (ms *membership) refusesAll() bool {
 	// Wait for a running call of load, which may have read a group's replicas before they changed.
-	ms.loading.Lock()
-	defer ms.loading.Unlock()
+	ms.loadMu.Lock()
+	defer ms.loadMu.Unlock()
 	ms.mu.Lock()
 	defer ms.mu.Unlock()
 	return len(ms.refused) == len(ms.removed)
