@@ -19,8 +19,8 @@ type applier struct {
 	flight flight
 	// index is the index of the last applied entry.
 	index atomic.Uint64
-	// applying is held while entries are applied. It guards the fields between here and mu. Acquire it before mu.
-	applying sync.Mutex
+	// applyMu is held while entries are applied. It guards conf, entries and failed. Acquire it before mu.
+	applyMu sync.Mutex
 	// conf is the configuration as of the last applied entry. While a snapshot waits to be restored, raft may have a
 	// newer configuration.
 	conf *raftpb.ConfState
@@ -87,8 +87,8 @@ func (a *applier) run() {
 
 // applyQueued runs the queued tasks. It swaps the queue with spare, and returns the old queue for reuse.
 func (a *applier) applyQueued(spare []task) (work []task, closed bool) {
-	a.applying.Lock()
-	defer a.applying.Unlock()
+	a.applyMu.Lock()
+	defer a.applyMu.Unlock()
 	a.mu.Lock()
 	work, a.queue = a.queue, spare[:0]
 	closed = a.closed
@@ -107,16 +107,16 @@ const maxInlineBytes = 256 << 10
 // messages are not applied yet.
 func (a *applier) applyNow(m *raftpb.Message) bool {
 	for _, e := range m.GetEntries() {
-		// Leave long entries and configuration changes to the applier. Applying a configuration change waits for the
-		// loop, so it would deadlock here.
+		// Leave long entries and configuration changes to the applier. A configuration change waits for the loop, so
+		// applying one on the loop would deadlock.
 		if e.GetType() != raftpb.EntryNormal || isEnd(e.GetData()) || entryLength(e.GetData()) > maxInlineBytes {
 			return false
 		}
 	}
-	if !a.applying.TryLock() {
+	if !a.applyMu.TryLock() {
 		return false
 	}
-	defer a.applying.Unlock()
+	defer a.applyMu.Unlock()
 	a.mu.Lock()
 	waiting := len(a.queue) > 0
 	a.mu.Unlock()
@@ -139,8 +139,7 @@ func (a *applier) doLocked(t task) {
 	}
 }
 
-// do restores a snapshot, or applies the entries of a message. It uses one batch unless the entries
-// are too large.
+// do restores a snapshot, or applies the entries of a message. The entries may take several batches.
 func (a *applier) do(t task) error {
 	if t.snapshot != nil {
 		return a.restore(t.m, t.snapshot)
@@ -159,8 +158,8 @@ func (a *applier) do(t task) error {
 // the compressed size of entries.
 const maxBatchBytes = 16 << 20
 
-// applySome applies the first n entries in one batch, and answers their callers. If no entries remain, it passes
-// response to raft.
+// applySome applies as many entries as fit in one batch, answers their callers, and returns the number of entries. If
+// that was all of them, it also passes the response to raft.
 func (a *applier) applySome(entries []*raftpb.Entry, response *raftpb.Message) (n int, err error) {
 	if first, before := entries[0].GetIndex(), a.index.Load(); first != before+1 {
 		return 0, fmt.Errorf("cannot apply entry %d: the last applied entry is %d", first, before)
@@ -197,13 +196,13 @@ func (a *applier) applySome(entries []*raftpb.Entry, response *raftpb.Message) (
 	}
 	a.index.Store(last.GetIndex())
 	a.g.cfg.Log.setApplied(last.GetIndex())
-	// Update the revision line last, because that wakes the goroutines that wait for this index.
+	// Notify the observer first, because Line.Applied wakes the goroutines that wait for this index.
 	a.g.cfg.Observer.Applied(last.GetIndex(), &out)
 	a.g.cfg.Line.Applied(a.g.cfg.ID, a.g.cfg.Store.Applied(), &out)
 	answered := 0
 	var later []*Proposal
-	// Remove the entries from a.flight only after their effects are readable. A request that changes nothing may have
-	// seen these effects during evaluation. Such a request relies on a.flight to delay its answer.
+	// Remove the entries from a.flight only now that their effects are readable. A request may have read these effects
+	// and changed nothing. Once a.flight is empty, nothing delays that request's answer.
 	for _, e := range a.entries {
 		f, own := a.flight.take(e.epoch, e.number, e.piece)
 		if !own {
@@ -240,7 +239,7 @@ func (a *applier) isLong(data []byte) bool {
 	return isEnd(data) || a.g.cfg.Store.IsLong(entryLength(data))
 }
 
-// add adds an entry's effects to the batch, if it is the next entry of the current epoch
+// add adds an entry to the batch. The entry takes effect only if it is the next one of the current epoch
 // (docs/protocol.md, 2).
 func (a *applier) add(batch *mvcc.Batch, re *raftpb.Entry, note *appliedNote, configured *bool) error {
 	index, term := re.GetIndex(), re.GetTerm()

@@ -397,8 +397,8 @@ func (c *cluster) fault() {
 		}
 	case 3:
 		c.tally.Crashes++
-		// Use a separate random source for the crash. The number of values that a crash draws depends on Pebble's
-		// background work.
+		// Use a separate random source for the crash. CrashClone draws a varying number of values, depending on
+		// Pebble's background work.
 		rng := rand.New(rand.NewPCG(c.seed, uint64(c.tally.Crashes)))
 		lost := n.fs.CrashClone(engine.CrashCloneCfg{UnsyncedDataPercent: 25 * c.rng.IntN(5), RNG: rng})
 		n.close()
@@ -506,7 +506,7 @@ func (c *cluster) request() {
 	case 10:
 		op = &evaluate.Compact{Revision: c.shown - c.rng.Int64N(20)}
 	}
-	k.p = later(op)
+	k.p = polledProposal(op)
 	c.sequencer().group.DoAsync([]*Proposal{k.p})
 }
 
@@ -543,17 +543,19 @@ func (c *cluster) answered(k *call) {
 		c.tally.Answered++
 		require.GreaterOrEqual(c.t, k.p.res.Revision, k.shown, "request %d: %+v", k.n, k.p.Op)
 		c.shown = max(c.shown, k.p.res.Revision)
-	case unknown(err):
+	case isOutcomeUnknown(err):
 		c.tally.Unknown++
 	default:
 		c.tally.Failed++
 	}
 }
 
-// unknown reports whether a request that failed with err may still have taken effect.
-func unknown(err error) bool { return errors.Is(err, ErrStopped) || errors.Is(err, ErrLeaderChanged) }
+// isOutcomeUnknown reports whether a request that failed with err may still have taken effect.
+func isOutcomeUnknown(err error) bool {
+	return errors.Is(err, ErrStopped) || errors.Is(err, ErrLeaderChanged)
+}
 
-// settle ends all faults and runs until all replicas have applied the same entries. It fails the test if they never do.
+// settle ends all faults and runs until all replicas have applied the same entries. Failing that, it stops the test.
 func (c *cluster) settle() {
 	clear(c.cut)
 	stands := func(n *node) bool { return n.seq.epoch == c.epoch }
@@ -662,7 +664,7 @@ func (c *cluster) judge() {
 			continue
 		}
 		if k.p.err != nil {
-			if !unknown(k.p.err) {
+			if !isOutcomeUnknown(k.p.err) {
 				require.NotContains(t, took, k.n, "request %d was answered with %v", k.n, k.p.err)
 			}
 			continue
@@ -785,7 +787,7 @@ func (c *cluster) run(faults bool) {
 		}
 	}
 	c.settle()
-	last := later(put("last", "x"))
+	last := polledProposal(put("last", "x"))
 	c.sequencer().group.DoAsync([]*Proposal{last})
 	c.settle()
 	require.True(c.t, last.Answered())

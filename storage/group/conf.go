@@ -66,8 +66,8 @@ var confChangeTypes = map[ConfChange]raftpb.ConfChangeType{
 	RemoveReplica: raftpb.ConfChangeRemoveNode, UpdateMember: raftpb.ConfChangeUpdateNode,
 }
 
-// ProposeConfChange proposes one change to oldConf. In the core group, the change also stores row as the member's
-// description.
+// ProposeConfChange proposes one change to the configuration oldConf. In the core group, the change also stores the
+// given row, which describes the member.
 //
 // The change takes effect only if oldConf and this member's epoch are still current when it is applied. Raft accepts
 // one change at a time, and may drop any proposal. The caller must therefore check the result (Observer.Configured) and
@@ -192,8 +192,8 @@ func nextConf(conf *raftpb.ConfState, cc *raftpb.ConfChange) (*raftpb.ConfState,
 	return c.Tracker.ConfState(), nil
 }
 
-// applyConfChange applies a committed configuration change to raft. conf is the expected result. It
-// runs on the loop.
+// applyConfChange runs on the loop, and applies a committed configuration change to raft. The change must result in
+// conf.
 func (g *Group) applyConfChange(cc *raftpb.ConfChange, conf *raftpb.ConfState) {
 	if g.restoring > 0 {
 		// Raft already uses the configuration of a newer snapshot, so skip this change.

@@ -38,8 +38,8 @@ func (r *replica) change(t *testing.T, from Replicas, change ConfChange, member 
 	r.waitRaftApplied(t, before+1)
 }
 
-// waitRaftApplied waits until raft's own applied index, which lags AppliedIndex, reaches index. Raft ignores a new
-// configuration change until it considers the previous change applied.
+// waitRaftApplied waits until raft knows that the given index is applied. Raft learns this after AppliedIndex has
+// advanced. Raft ignores a new configuration change while it considers the previous change unapplied.
 func (r *replica) waitRaftApplied(t *testing.T, index uint64) {
 	t.Helper()
 	for applied := uint64(0); applied < index; {
@@ -47,8 +47,7 @@ func (r *replica) waitRaftApplied(t *testing.T, index uint64) {
 	}
 }
 
-// TestConfChangesFollow: a change that is proposed after the previous one is applied is not
-// refused.
+// TestConfChangesFollow: once a configuration change is applied, raft accepts the next one.
 func TestConfChangesFollow(t *testing.T) {
 	r := startReplica(t, engine.NewMem())
 	defer r.stop(t)
@@ -235,8 +234,8 @@ func TestReplicasSet(t *testing.T) {
 	require.False(t, r.Equal(r.Without(3)))
 }
 
-// TestStopDuringConfChange stops a replica whose applier waits for its loop. This must not be
-// reported as a fatal error.
+// TestStopDuringConfChange stops a replica while the applier is waiting for the loop. The stop must not be reported as
+// a fatal error.
 func TestStopDuringConfChange(t *testing.T) {
 	r := startReplica(t, engine.NewMem())
 	before := r.store.Applied()

@@ -82,7 +82,8 @@ func TestVoteIsStoredFirst(t *testing.T) {
 	}
 	ask(1, 0)
 	require.True(t, refuses(), "the candidate lacks entries")
-	// The refused request has stored the term. The answer to this one must still wait until the vote is stored.
+	// The term is already stored, because of the refused request. The next answer must still wait until the vote is
+	// stored.
 	ask(1, 4)
 	require.Empty(t, c.net)
 	n.crash()
@@ -96,8 +97,8 @@ func TestVoteIsStoredFirst(t *testing.T) {
 	require.False(t, refuses())
 }
 
-// auditor is a Transport that checks that raft's answers are durable before they are sent. It checks every vote, and
-// every tenth acknowledgement of entries.
+// auditor is a Transport that inspects the sender's disk. A vote must be durable before it is sent, and so must
+// acknowledged entries. Only every tenth acknowledgement is checked.
 type auditor struct {
 	*node
 	votes, acks *int
@@ -176,7 +177,7 @@ func TestReturnedEntriesStay(t *testing.T) {
 	}
 }
 
-// recorder is a Transport that keeps each message that it sends, together with a copy made at that time.
+// recorder is a Transport that keeps each message, together with a copy made when the message was sent.
 type recorder struct {
 	Transport
 	sent, copies []*raftpb.Message
@@ -190,8 +191,8 @@ func (r *recorder) Send(id mvcc.GroupID, ms []*raftpb.Message) {
 	r.Transport.Send(id, ms)
 }
 
-// TestMessagesStay: a message does not change once raft has handed it out. So it can be encoded while the log
-// is written.
+// TestMessagesStay: a message does not change once raft has handed it out. So a message can be encoded while the log is
+// written.
 func TestMessagesStay(t *testing.T) {
 	c := newCluster(t, 1, 3, false)
 	defer c.end()
@@ -235,8 +236,8 @@ func TestAppliedInOrder(t *testing.T) {
 	require.NoError(t, apply(at.Index+1))
 }
 
-// TestSnapshotIsReported checks that a leader sends a replica nothing after a snapshot, until raft learns the outcome
-// of the transfer.
+// TestSnapshotIsReported has a leader send a snapshot. The leader must send that replica nothing more until raft learns
+// the outcome of the transfer.
 func TestSnapshotIsReported(t *testing.T) {
 	c, leader, lags := lagging(t)
 	defer c.end()
@@ -255,8 +256,8 @@ func TestSnapshotIsReported(t *testing.T) {
 	require.Equal(t, leader.store.Applied(), lags.store.Applied())
 }
 
-// TestSnapshotIsOfItsMessage checks that a replica stops if a snapshot's message and rows differ in index, term or
-// configuration. After a restart, the replica continues from the rows.
+// TestSnapshotIsOfItsMessage sends a snapshot whose message has the wrong index, term or configuration. The receiver
+// must stop. After a restart, it continues from the snapshot's rows.
 func TestSnapshotIsOfItsMessage(t *testing.T) {
 	for name, change := range map[string]func(*raftpb.SnapshotMetadata){
 		"another entry":         func(m *raftpb.SnapshotMetadata) { *m.Index++ },
@@ -305,14 +306,14 @@ func TestLostMemberIsSentLittle(t *testing.T) {
 	c.judge()
 }
 
-// TestInFlightIsBounded checks that raft sends a member little more than maxInflightBytes of unacknowledged entries.
-// The entries must fit in the send queue of storage/peer.
+// TestInFlightIsBounded checks that the unacknowledged entries sent to a member stay near maxInflightBytes. The entries
+// must fit in the send queue of storage/peer.
 func TestInFlightIsBounded(t *testing.T) {
 	const entries = maxInflightBytes/maxMessageBytes + 8
 	c := newCluster(t, 1, 3, false)
 	defer c.end()
 	a := c.elect(1)
-	a.in(func(g *Group) {
+	a.onLoop(func(g *Group) {
 		g.lendFrom = 2 * maxMessageBytes
 		for range entries {
 			require.NoError(t, g.offer(make([]byte, maxMessageBytes)))

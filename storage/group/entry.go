@@ -43,7 +43,7 @@ const (
 // compressor holds the buffers in which entries are built and compressed. It is not safe for concurrent use.
 type compressor struct{ spare, scratch []byte }
 
-// maxScratch is the size of the largest buffer that is kept: enough for an entry of maxEntryBytes.
+// maxScratch limits the size of the buffers that a compressor keeps. It is enough for an entry of maxEntryBytes.
 const maxScratch = 2 * maxEntryBytes
 
 // room returns a buffer for an entry of the given size. The caller owns the buffer until it calls pack or free.
@@ -122,8 +122,7 @@ func looksRandom(data []byte) bool {
 	return sum < expected+expected/4
 }
 
-// decompress decodes S2 data. It has no size limit, because no replica could restart if a committed entry were
-// rejected.
+// decompress decodes S2 data. It has no size limit, because rejecting a committed entry would make every restart fail.
 func decompress(data []byte) ([]byte, error) {
 	n, err := s2.DecodedLen(data)
 	if err == nil && n/maxExpansion > len(data) {

@@ -47,7 +47,7 @@ func (w *LogWriter) first(n int) []appendRequest {
 	return work
 }
 
-// Hand runs a Group without goroutines. The test calls a method for each iteration of the loop or the applier.
+// Hand runs a Group without goroutines. The test runs each iteration of the loop or the applier by calling a method.
 type Hand struct {
 	*Group
 	box   inputs
@@ -140,8 +140,8 @@ func (h *Hand) Apply() error {
 	t := h.applier.queue[0]
 	h.applier.queue = slices.Delete(h.applier.queue, 0, 1)
 	h.applier.mu.Unlock()
-	h.applier.applying.Lock() // Keeps the loop from applying concurrently.
-	defer h.applier.applying.Unlock()
+	h.applier.applyMu.Lock() // Keeps the loop from applying concurrently.
+	defer h.applier.applyMu.Unlock()
 	return h.applier.do(t)
 }
 
@@ -151,7 +151,7 @@ func (h *Hand) InFlight() int {
 	return n
 }
 
-// Held reports whether a multi-group request keeps the group from evaluating other requests.
+// Held reports whether a multi-group request has called Hold and has not called Release yet.
 func (h *Hand) Held() bool { return h.seq.hold != nil }
 
 // Quiet reports whether the group has no pending requests and has applied all entries that it knows to be committed.

@@ -27,7 +27,7 @@ func TestFences(t *testing.T) {
 	p.succeeded(t)
 	told := len(a.seq.fences)
 	for _, old := range []uint64{0, epoch - 1, epoch} {
-		b.in(func(g *Group) { require.NoError(t, g.rn.Propose(fence(old))) })
+		b.onLoop(func(g *Group) { require.NoError(t, g.rn.Propose(fence(old))) })
 	}
 	c.settle()
 	for _, n := range c.nodes {
@@ -39,7 +39,7 @@ func TestFences(t *testing.T) {
 	require.EqualValues(t, 3, p.succeeded(t).Revision)
 
 	c.epoch += 10
-	b.in(func(g *Group) { require.NoError(t, g.rn.Propose(fence(c.epoch))) })
+	b.onLoop(func(g *Group) { require.NoError(t, g.rn.Propose(fence(c.epoch))) })
 	c.calm(c.nodes...)
 	for _, n := range c.nodes {
 		require.Equal(t, [2]uint64{c.epoch, 0}, n.place())
@@ -50,8 +50,8 @@ func TestFences(t *testing.T) {
 	a.propose(put("k", 3)).failed(t, ErrNotSequencer)
 }
 
-// TestBehindAFence checks that all replicas drop an old epoch's entries that follow a newer fence. The callers of these
-// entries get an unknown outcome. Entries before the fence take effect.
+// TestBehindAFence logs a new epoch's fence between two entries of the old epoch. The first entry takes effect. All
+// replicas drop the second, and its caller gets ErrLeaderChanged.
 func TestBehindAFence(t *testing.T) {
 	c, a, b := remote(t)
 	defer c.end()
@@ -112,8 +112,9 @@ func TestDeposedUnheard(t *testing.T) {
 	c.judge()
 }
 
-// TestFenceBeginsABatch lets a deposed sequencer apply its successor's fence and entries. The new entries reuse the
-// revisions of the dropped ones. The old sequencer must neither confuse the two nor expose these revisions.
+// TestFenceBeginsABatch lets a deposed sequencer apply its successor's fence and entries. These entries reuse revisions
+// that the old sequencer had assigned. The old sequencer must not mistake the entries for its own, or expose their
+// revisions.
 func TestFenceBeginsABatch(t *testing.T) {
 	c, a, _ := remote(t)
 	defer c.end()
@@ -234,8 +235,8 @@ func TestHold(t *testing.T) {
 	c.judge()
 }
 
-// TestHoldOfAnIdleGroup: a group with nothing in flight is held at once. When the epoch ends, the hold ends too, and
-// pending callbacks are not called.
+// TestHoldOfAnIdleGroup: Hold takes effect at once if nothing is in flight. The end of the epoch cancels the hold, and
+// drops pending callbacks.
 func TestHoldOfAnIdleGroup(t *testing.T) {
 	c, a, _ := remote(t)
 	defer c.end()
@@ -296,14 +297,14 @@ func TestDecisionsAndCompletions(t *testing.T) {
 		require.EqualValues(t, 8, n.store.Applied().Completed)
 		require.Equal(t, [2]uint64{epoch, 5}, n.place())
 	}
-	// A fence preserves the ID of the last completed decision, which is passed to Observer.Fenced.
+	// The ID of the last completed decision survives a fence, and Observer.Fenced receives that ID.
 	c.enthrone(a)
 	c.settle()
 	require.EqualValues(t, 8, a.store.Applied().Completed)
 }
 
-// TestEvaluatedOnTheNextEpoch lets a deposed sequencer evaluate a request against its successor's changes, before it
-// notices that its epoch is over. The resulting entry must be dropped.
+// TestEvaluatedOnTheNextEpoch deposes a sequencer. Before the sequencer notices, it evaluates a request against its
+// successor's changes. The resulting entry must be dropped.
 func TestEvaluatedOnTheNextEpoch(t *testing.T) {
 	c, a, b := remote(t)
 	defer c.end()

@@ -2,8 +2,8 @@ package group
 
 import "sync"
 
-// flight holds, in order, this epoch's entries that are not yet applied locally. It also holds the requests that wait
-// for these entries.
+// flight is the queue of entries that this member has created in the current epoch and has not applied yet. It also
+// holds the requests that wait for these entries.
 type flight struct {
 	mu      sync.Mutex // guards the fields below. No other lock is taken while it is held
 	entries []flying

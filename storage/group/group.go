@@ -26,8 +26,8 @@ import (
 var (
 	// ErrStopped means that the member is stopping or has failed. The request may or may not take effect.
 	ErrStopped = errors.New("group: stopped")
-	// ErrLeaderChanged means that this member's epoch ended while the request was in flight. It may or may not take
-	// effect.
+	// ErrLeaderChanged means that this member's epoch ended while the request was in flight. The request may or may not
+	// take effect.
 	ErrLeaderChanged = errors.New("group: leader changed")
 	// ErrNotSequencer means that this member is not the sequencer. The request had no effect.
 	ErrNotSequencer = errors.New("group: this member is not the sequencer")
@@ -52,22 +52,22 @@ const (
 	// maxInflightMessages bounds raft's unacknowledged messages to a peer.
 	maxInflightMessages = 256
 	// maxInflightBytes limits the total size of the entries in unacknowledged messages. All groups share one send queue
-	// per member, and a full queue drops messages (storage/peer). Entries proposed as placeholders do not count
-	// (lent.go).
+	// per member, and a full queue drops messages (storage/peer). The limit misses entries for which raft has only a
+	// short placeholder (lent.go).
 	maxInflightBytes = 16 << 20
 )
 
 // Observer receives the events of a group. Its methods must not block.
 type Observer interface {
 	// Applied is called for each batch, in order, with the index of the batch's last entry. The batch is readable by
-	// then, but its callers are not answered yet.
+	// then, but its requests are not answered yet.
 	Applied(index uint64, out *mvcc.Outcome)
 	// Restoring is called before the rows of a snapshot become readable. The rows may lack versions below floor.
 	Restoring(floor int64)
 	// Restored is called instead of Applied after a snapshot.
 	Restored(applied mvcc.Applied)
 	// Leads is called on the loop when this replica starts or stops leading. A new leader first applies all entries of
-	// earlier terms, and then reports its term. A term of 0 means that it has stopped leading.
+	// earlier terms, and then reports its term. A term of 0 means that the replica has stopped leading.
 	Leads(term uint64)
 	// Fenced is called on the loop after the group applies an epoch's fence. It also gets the ID of the group's last
 	// completed decision.
@@ -90,7 +90,8 @@ type Transport interface {
 
 // Core confirms that this member is still the sequencer. *Group implements it.
 type Core interface {
-	// Confirm runs the callback once a quorum has confirmed the epoch. Only a round that began after the call counts.
+	// Confirm runs the callback once a quorum has confirmed the epoch. The quorum must answer messages sent after the
+	// call.
 	Confirm(answer func(error))
 	// Sole reports whether this member is the only voter, in which case no other member can have ended the epoch.
 	Sole() bool
@@ -151,7 +152,7 @@ type Group struct {
 	appending int
 	// writing counts all unfinished log appends, with or without entries.
 	writing int
-	// unwritten is a hard state in which only the commit index is new. It is written with the next append.
+	// unwritten is a hard state in which only the commit index is new. It is written with the next entries.
 	unwritten *raftpb.HardState
 	// taken is the number of requests in the most recently evaluated batch.
 	taken      int
@@ -185,8 +186,8 @@ type Group struct {
 	incoming []*Incoming
 	// restoring counts the snapshots that are being restored.
 	restoring int
-	// appends queues the log writes that raft requests during a restore: entries, votes and later snapshots.
-	appends []*raftpb.Message
+	// deferredAppends queues the log writes that raft requests during a restore: entries, votes and later snapshots.
+	deferredAppends []*raftpb.Message
 	// unlogged holds the traces of requests whose entries are not synced yet.
 	unlogged []*tracing.Request
 
@@ -246,7 +247,7 @@ func Open(cfg Config) (*Group, error) {
 	g.unwritten = cfg.Log.hard // Raft does not request a write of its initial state.
 	cfg.Log.setSnapshotSource(g.snapshotSource)
 	cfg.Log.unreadable = g.unreadable
-	cfg.Log.setKnown(applied.Index)
+	cfg.Log.setRaftApplied(applied.Index)
 	g.rn, err = raft.NewRawNode(&raft.Config{
 		ID:                       cfg.Replica,
 		ElectionTick:             cfg.ElectionTicks,
@@ -339,8 +340,8 @@ func (g *Group) run() {
 			g.tick()
 		case <-g.inbox.wake:
 		}
-		// Process the inbox after a tick too, to drop cancelled requests. During a long append, new requests do not
-		// wake the loop, so ticks are the only chance.
+		// Process the inbox after a tick too. New requests do not wake the loop during a long append, so cancelled
+		// requests would otherwise pile up.
 		g.inbox.take(&box)
 		g.handle(&box)
 		g.evaluate()
@@ -355,8 +356,8 @@ func (g *Group) isAlone() bool {
 
 // campaignAlone makes the only voter the leader without waiting for an election timeout.
 func (g *Group) campaignAlone() {
-	// Raft refuses to campaign until all committed configuration changes are applied. After a restart they often are
-	// not, so noteApplied tries again later.
+	// Raft refuses to campaign until all committed configuration changes are applied. After a restart some are often
+	// still unapplied, so noteApplied tries again later.
 	if s := g.rn.BasicStatus(); s.RaftState != raft.StateFollower || s.Applied < s.GetCommit() {
 		return
 	}
@@ -478,7 +479,8 @@ func (g *Group) handleOne(rd raft.Ready) {
 			case m.Snapshot != nil:
 				g.restore(m)
 			case g.restoring > 0:
-				g.appends = append(g.appends, m) // The write must wait for the snapshots that are being restored.
+				// The write must wait for the snapshots that are being restored.
+				g.deferredAppends = append(g.deferredAppends, m)
 			default:
 				g.log(m)
 			}
@@ -515,8 +517,8 @@ func (g *Group) apply(m *raftpb.Message) {
 	g.applier.submit(task{m: m})
 }
 
-// log passes an append to the log writer. A commit index alone is not worth a sync, so it is written with the next
-// entries.
+// log passes an append to the log writer. A new commit index alone is not worth a sync, so the index is written with
+// the next entries.
 func (g *Group) log(m *raftpb.Message) {
 	// Deferring the commit index is safe for elections (docs/protocol.md, 8). A leader proposes a configuration change
 	// only after the previous change is committed. So the append of each change also records the commit of the previous
@@ -536,7 +538,7 @@ func (g *Group) log(m *raftpb.Message) {
 	if len(m.GetEntries()) > 0 {
 		g.appending++
 	}
-	// A sole voter's loop can write the log itself, because it evaluates nothing until the append is durable.
+	// A sole voter writes the log on the loop. The loop would be idle anyway until the append is durable.
 	if g.writing == 0 && g.isAlone() {
 		g.addCommit(m)
 		g.writing++ // The count is not decremented if the write fails.
@@ -566,7 +568,8 @@ func (g *Group) write(m *raftpb.Message) {
 	g.cfg.Writer.submit(appendRequest{log: g.cfg.Log, msg: m, done: g.inbox.step})
 }
 
-// fewRequests is the size of the largest batch that is faster to apply on the loop than to pass to the applier.
+// fewRequests limits the batches that the loop applies itself. For so few requests, a handover to the applier would
+// take longer.
 const fewRequests = 2
 
 // mayApplyInline reports whether the loop may apply entries itself. Only a sole voter under light load may do so.
@@ -600,7 +603,7 @@ func (g *Group) noteApplied(a appliedNote) {
 	}
 	if a.response != nil {
 		g.step(a.response)
-		g.cfg.Log.setKnown(g.rn.BasicStatus().Applied)
+		g.cfg.Log.setRaftApplied(g.rn.BasicStatus().Applied)
 		if g.ledTerm == 0 && g.isAlone() {
 			g.campaignAlone()
 		}
@@ -706,8 +709,8 @@ func Bootstrap(l *Log, store *mvcc.Store, voters []uint64, memberRows map[uint64
 	return l.Bootstrap(index, term)
 }
 
-// Confirm starts a check that this replica still leads. The callback gets nil once a quorum has confirmed this in a
-// round that began after the call. It gets an error if the replica does not lead. It may run on any goroutine.
+// Confirm asks a quorum whether this replica still leads. The callback gets nil once the quorum has answered messages
+// sent after the call, or an error if the replica does not lead. The callback may run on any goroutine.
 func (g *Group) Confirm(answer func(error)) {
 	if g.sole.Load() {
 		answer(nil)

@@ -153,7 +153,7 @@ func TestLargeMessage(t *testing.T) {
 	again.files.close(t)
 }
 
-// TestCanceled checks that a request that is canceled before its evaluation has no effect.
+// TestCanceled cancels a request before its evaluation. The request must have no effect.
 func TestCanceled(t *testing.T) {
 	r := startReplica(t, engine.NewMem())
 	defer r.stop(t)
@@ -200,7 +200,7 @@ func (r *replica) waitQueued(n int) {
 	}
 }
 
-// TestBatching checks that requests that arrive while the loop is busy share one entry.
+// TestBatching sends requests while the loop is busy. They must share one entry.
 func TestBatching(t *testing.T) {
 	r := startReplica(t, engine.NewMem())
 	defer r.stop(t)
@@ -241,8 +241,8 @@ func TestEntriesAreBounded(t *testing.T) {
 	require.Equal(t, before+2, r.AppliedIndex(), "eight requests, of which four fill an entry")
 }
 
-// TestUnchangedBacklog queues more requests than fit in one entry, none of which changes anything.
-// All must be answered without waiting for a tick.
+// TestUnchangedBacklog queues more read-only requests than fit in one entry. All must be answered without waiting for a
+// tick.
 func TestUnchangedBacklog(t *testing.T) {
 	r := startReplica(t, engine.NewMem())
 	defer r.stop(t)
@@ -362,8 +362,8 @@ func (r *replica) inLoop(tb testing.TB, f func()) {
 	<-done
 }
 
-// TestAnswersAreVisible checks that the store has reached a revision by the time a caller receives it, whether or not
-// the request changed anything.
+// TestAnswersAreVisible checks that the revision in an answer is already readable in the store, even if the request
+// changed nothing.
 func TestAnswersAreVisible(t *testing.T) {
 	r := startReplica(t, engine.NewMem())
 	defer r.stop(t)
@@ -533,8 +533,8 @@ func TestUnreadableEntry(t *testing.T) {
 	}
 }
 
-// TestDrain runs a transaction that reads a revision in flight. The transaction and all later requests wait until that
-// revision is applied.
+// TestDrain runs a transaction that reads at a revision that is not applied yet. The transaction and all later requests
+// wait until that revision is applied.
 func TestDrain(t *testing.T) {
 	r := startReplica(t, engine.NewMem())
 	defer r.stop(t)

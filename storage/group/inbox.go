@@ -64,9 +64,9 @@ type inbox struct {
 	mu     sync.Mutex // guards the fields below. No other lock is taken while it is held
 	box    inputs
 	closed bool
-	// appends is set while the loop waits for a log append. The loop evaluates nothing during that wait, so new
+	// awaitsAppend is set while the loop waits for a log append. The loop evaluates nothing during that wait, so new
 	// requests need not wake it.
-	appends bool
+	awaitsAppend bool
 }
 
 func (in *inbox) signal() {
@@ -87,7 +87,7 @@ func (in *inbox) enqueue(urgent bool, add func(*inputs) error) error {
 		return ErrStopped
 	}
 	err := add(&in.box)
-	wakes := urgent || !in.appends
+	wakes := urgent || !in.awaitsAppend
 	in.mu.Unlock()
 	if err == nil && wakes {
 		in.signal()
@@ -95,11 +95,11 @@ func (in *inbox) enqueue(urgent bool, add func(*inputs) error) error {
 	return err
 }
 
-// rest records whether the loop is about to wait for a log append. The loop calls it before it blocks.
-func (in *inbox) rest(appends bool) {
+// rest records whether the loop is about to wait for a log append. The loop calls rest before blocking.
+func (in *inbox) rest(awaitsAppend bool) {
 	in.mu.Lock()
 	defer in.mu.Unlock()
-	in.appends = appends
+	in.awaitsAppend = awaitsAppend
 }
 
 func (in *inbox) read(r *read) error {
@@ -133,7 +133,7 @@ func (in *inbox) call(f func()) error {
 func (in *inbox) take(box *inputs) {
 	in.mu.Lock()
 	in.box, *box = *box, in.box
-	in.appends = false
+	in.awaitsAppend = false
 	in.mu.Unlock()
 }
 

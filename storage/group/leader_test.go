@@ -118,8 +118,8 @@ func (c *cluster) until(done func() bool) {
 	c.t.Fatal("the condition was not reached")
 }
 
-// later returns a proposal without a listener. The test polls it for the outcome.
-func later(op evaluate.Op) *Proposal {
+// polledProposal returns a proposal without a listener. The test polls it for the outcome.
+func polledProposal(op evaluate.Op) *Proposal {
 	p := new(Proposal)
 	p.Set(context.Background(), op, nil)
 	p.done = make(chan struct{})
@@ -128,14 +128,14 @@ func later(op evaluate.Op) *Proposal {
 
 // propose sends a request to a replica and lets it be evaluated.
 func (n *node) propose(op evaluate.Op) *Proposal {
-	p := later(op)
+	p := polledProposal(op)
 	n.group.DoAsync([]*Proposal{p})
 	n.turn()
 	return p
 }
 
-// in runs fn as if on the replica's loop, and then processes raft's output.
-func (n *node) in(fn func(*Group)) {
+// onLoop runs fn as if on the replica's loop, and then processes raft's output.
+func (n *node) onLoop(fn func(*Group)) {
 	fn(n.group)
 	n.group.handleReady()
 }
@@ -168,7 +168,7 @@ func (c *cluster) end() {
 }
 
 // TestRefusedProposal makes raft drop an entry during a leadership transfer. The entry is proposed again afterwards,
-// ahead of those that were evaluated later.
+// ahead of newer entries.
 func TestRefusedProposal(t *testing.T) {
 	c := newCluster(t, 1, 3, false)
 	defer c.end()
@@ -238,8 +238,8 @@ func TestLostEntry(t *testing.T) {
 	c.judge()
 }
 
-// TestNewSequencerWaits: a new leader evaluates only after it has applied its own fence, and therefore all entries of
-// earlier sequencers.
+// TestNewSequencerWaits: a new leader evaluates nothing until it has applied its own fence. By then it has applied all
+// entries of earlier sequencers.
 func TestNewSequencerWaits(t *testing.T) {
 	c := newCluster(t, 1, 3, false)
 	defer c.end()
@@ -354,7 +354,8 @@ func TestForgottenConfirmation(t *testing.T) {
 	require.NoError(t, <-answer)
 }
 
-// TestAnswersOfADeposedLeader: a sequencer that was replaced without noticing it never answers a request successfully.
+// TestAnswersOfADeposedLeader: a replaced sequencer answers no request successfully, even before it learns of its
+// successor.
 func TestAnswersOfADeposedLeader(t *testing.T) {
 	for _, roaming := range []bool{false, true} {
 		c := newCluster(t, 1, 3, roaming)
@@ -476,7 +477,7 @@ func TestFailedApplyInLoop(t *testing.T) {
 	r.do(t, put("before", 1))
 	r.post(func() { require.NoError(t, r.rn.Propose([]byte{99, 1})) })
 	require.ErrorContains(t, <-r.fatal, "unknown entry format 99 or kind 1")
-	p := later(put("after", 1))
+	p := polledProposal(put("after", 1))
 	r.DoAsync([]*Proposal{p})
 	for range 2 { // The second posted call runs after all inputs that arrived with the first.
 		turned := make(chan struct{})
@@ -498,7 +499,7 @@ func TestFailedApply(t *testing.T) {
 	n.group.handleReady()
 	c.calm(n)
 	require.True(t, n.isSequencer())
-	n.group.applier.applying.Lock() // Keep the loop from applying the entries itself.
+	n.group.applier.applyMu.Lock() // Keep the loop from applying the entries itself.
 	p := n.propose(put("k", 1))
 	require.NoError(t, n.group.rn.Propose([]byte{99, 1}))
 	n.group.handleReady()
@@ -524,7 +525,7 @@ func TestManyLentEntries(t *testing.T) {
 	c := newCluster(t, 1, 3, false)
 	defer c.end()
 	a := c.elect(1)
-	a.in(func(g *Group) {
+	a.onLoop(func(g *Group) {
 		g.rn.ReportUnreachable(2) // Raft now sends replica 2 one message and waits for the answer.
 		for range entries {
 			require.NoError(t, g.offer(make([]byte, size)))
@@ -556,7 +557,7 @@ func TestNothingIsSaidBehindAFailedWrite(t *testing.T) {
 	require.Len(t, c.net, 1, "nothing has failed yet")
 
 	n.writer.failed = true
-	n.writer.writing.Unlock() // Let the loop write the log itself.
+	n.writer.writeMu.Unlock() // Let the loop write the log itself.
 	n.group.log(&raftpb.Message{Term: proto.Uint64(99), Vote: proto.Uint64(2), Commit: proto.Uint64(1)})
 	ask()
 	require.Len(t, c.net, 1, "the vote is not on the disk")
@@ -582,8 +583,8 @@ func TestCommitIndexIsStored(t *testing.T) {
 	}
 }
 
-// TestCommitIndexOfTheStart checks that a replica stores the commit index that it infers at startup. The index must be
-// written with the next append, which may overwrite the entries that it was inferred from.
+// TestCommitIndexOfTheStart checks that a replica stores the commit index that it infers at startup. The next append
+// must write that index, because the append may overwrite the entries on which the inference rests.
 func TestCommitIndexOfTheStart(t *testing.T) {
 	c := newCluster(t, 1, 3, false)
 	defer c.end()
@@ -606,8 +607,8 @@ func TestCommitIndexOfTheStart(t *testing.T) {
 	require.Equal(t, committed, log.hard.GetCommit())
 }
 
-// TestMarkAtANewLeader checks that Mark makes an earlier commit durable. The sequencer applies a put, and then calls
-// Mark while a new leader does not yet know that the put is committed.
+// TestMarkAtANewLeader checks that Mark makes a majority store the commit index. The sequencer applies a put and calls
+// Mark. At that point, the new leader does not know yet that the put is committed.
 func TestMarkAtANewLeader(t *testing.T) {
 	c := newCluster(t, 1, 3, true)
 	defer c.end()

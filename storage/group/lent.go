@@ -51,8 +51,8 @@ func (g *Group) redeem(rd *raft.Ready) {
 		return
 	}
 	g.redeemAll(rd.Entries)
-	// Replace the placeholders in messages too. A newer leader may have overwritten the entries in the log since they
-	// were proposed. Raft may still send messages with the old entries, and other replicas may accept them.
+	// Replace the placeholders in messages too. A message can carry entries that are missing from rd.Entries, because a
+	// newer leader has overwritten them. Other replicas may still accept these entries.
 	for _, m := range rd.Messages {
 		if m.GetType() == raftpb.MsgApp {
 			g.redeemAll(m.GetEntries()) // Usually the same entries as rd.Entries.
@@ -62,8 +62,8 @@ func (g *Group) redeem(rd *raft.Ready) {
 	g.lent, g.lentSize = g.lent[:0], 0
 }
 
-// redeemAll replaces the placeholders in entries. It skips placeholders from other terms, which an older version of
-// this program may have logged.
+// redeemAll replaces the placeholders in entries. It skips placeholders from other terms: an older version of this
+// program may have left them in the log.
 func (g *Group) redeemAll(entries []*raftpb.Entry) {
 	for _, e := range entries {
 		if isLent(e) && e.GetTerm() == g.lentTerm {

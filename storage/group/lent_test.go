@@ -17,7 +17,7 @@ func TestLentEntriesOfADeposedLeader(t *testing.T) {
 	defer c.end()
 	a := c.elect(1)
 	require.Empty(t, c.net)
-	a.in(func(g *Group) {
+	a.onLoop(func(g *Group) {
 		last, err := g.cfg.Log.LastIndex()
 		require.NoError(t, err)
 		term, err := g.cfg.Log.Term(last)

@@ -13,8 +13,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/raftlog"
 )
 
-// tailBytes limits the size of the entries that a log keeps in memory for followers that lag slightly. Unapplied
-// entries are kept regardless.
+// tailBytes limits the size of a log's cache of recent entries, which serves followers that lag slightly. Unapplied
+// entries stay cached even beyond the limit.
 const tailBytes = 4 << 20
 
 // sizeStep is the approximate number of bytes between two sizeMarks.
@@ -23,8 +23,7 @@ const sizeStep = 1 << 20
 // Logs stores the logs of a member's groups on disk. raftlog.Files and RowLogs implement it. Its
 // methods may be called concurrently.
 type Logs interface {
-	// Load calls fn for each entry of a group's log, in order. It also reports whether the log exists, that is, was
-	// ever written.
+	// Load calls fn for each entry of a group's log, in order. It also reports whether the log was ever written.
 	Load(g mvcc.GroupID, fn func(p raftlog.Position, bytes int) error) (s raftlog.Stored, exists bool, err error)
 	// Read calls fn for the entries in [lo, hi) until fn returns false.
 	Read(g mvcc.GroupID, lo, hi uint64, fn func(*raftpb.Entry) bool) error
@@ -47,8 +46,8 @@ type Log struct {
 	appended atomic.Int64
 	// truncations counts the truncations of the log.
 	truncations atomic.Int64
-	// truncating is held by Truncate and beginRestart. Acquire it before mu.
-	truncating sync.Mutex
+	// truncateMu is held by Truncate and beginRestart. Acquire it before mu.
+	truncateMu sync.Mutex
 
 	mu sync.Mutex // guards the fields below. No other lock is taken while it is held
 	// hard is the last written hard state.
@@ -69,10 +68,11 @@ type Log struct {
 	sizes []sizeMark
 	// applied is the index of the last applied entry. Entries up to it may be evicted from tail.
 	applied uint64
-	// known is raft's own applied index. Raft may still request later entries, so they are not truncated.
-	known uint64
-	// isRead is set once raft's applied index has been recorded (setKnown).
-	isRead bool
+	// raftApplied is the applied index as raft knows it. Raft may still request later entries, so they are not
+	// truncated.
+	raftApplied uint64
+	// hasRaftApplied is set once setRaftApplied has been called.
+	hasRaftApplied bool
 	// begun is set once the log has been bootstrapped.
 	begun bool
 	// restarting is set while the log is being restarted after a snapshot.
@@ -80,8 +80,8 @@ type Log struct {
 	// source, if set, describes the snapshot that could be sent now.
 	source func() (index, term uint64, conf *raftpb.ConfState)
 
-	// unreadable is an optional callback for a failed read of the entries from index on. It returns the error to pass
-	// to raft. It is set before raft reads the log.
+	// unreadable, if set, is called when reading the log at index fails. It returns the error to pass to raft. Set it
+	// before raft reads the log.
 	unreadable func(index uint64, err error) error
 }
 
@@ -150,7 +150,7 @@ func (l *Log) Bootstrap(index, term uint64) error {
 	return nil
 }
 
-// start passes the state's applied index and configuration to the log, before raft reads it.
+// start gives the log the state's applied index and configuration. It must be called before raft reads the log.
 func (l *Log) start(applied uint64, conf *raftpb.ConfState) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -167,8 +167,8 @@ func (l *Log) start(applied uint64, conf *raftpb.ConfState) error {
 	return nil
 }
 
-// knownCommitted returns the highest index that is provably committed, given that the entry at index is committed.
-// Older versions of this program did not write the commit index with the entries, so their logs need this inference.
+// knownCommitted takes a committed index, and returns the highest index that the log then proves to be committed. Older
+// versions of this program did not write the commit index with the entries, so their logs need this inference.
 func (l *Log) knownCommitted(index uint64) (uint64, error) {
 	// Every configuration change in the log is committed, except perhaps the last: a leader proposes a change only
 	// after applying the previous change.
@@ -310,22 +310,22 @@ func (l *Log) setAlone(alone bool) {
 	l.alone = alone
 }
 
-// setKnown records raft's applied index.
-func (l *Log) setKnown(index uint64) {
+// setRaftApplied records raft's applied index.
+func (l *Log) setRaftApplied(index uint64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.isRead, l.known = true, max(l.known, index)
+	l.hasRaftApplied, l.raftApplied = true, max(l.raftApplied, index)
 }
 
 // Truncate drops the entries up to index, but not beyond raft's applied index. It does nothing if the log ends before
 // index. REQUIRES: the entries are applied to the durable state.
 func (l *Log) Truncate(index uint64) error {
-	l.truncating.Lock()
-	defer l.truncating.Unlock()
+	l.truncateMu.Lock()
+	defer l.truncateMu.Unlock()
 	l.mu.Lock()
 	from := l.truncated
-	if l.isRead && index <= l.last {
-		index = min(index, l.known)
+	if l.hasRaftApplied && index <= l.last {
+		index = min(index, l.raftApplied)
 	}
 	// The log can end before index if a snapshot has been ingested but the log is not restarted yet.
 	done := index <= from || index > l.last || l.restarting

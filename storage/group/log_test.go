@@ -87,11 +87,11 @@ func (l *logs) write(ms ...*raftpb.Message) {
 func (l *logs) reopen(t *testing.T) *logs {
 	t.Helper()
 	l.close(t)
-	return l.on(t, l.fs)
+	return l.openOn(t, l.fs)
 }
 
-// on opens logs of the same kind as l on another file system.
-func (l *logs) on(t *testing.T, fs *engine.MemFS) *logs {
+// openOn opens logs of the same kind as l on another file system.
+func (l *logs) openOn(t *testing.T, fs *engine.MemFS) *logs {
 	t.Helper()
 	if l.db != nil {
 		return openRows(t, fs)
@@ -181,7 +181,7 @@ func TestLogTruncated(t *testing.T) {
 func TestRowsTruncated(t *testing.T) {
 	l := openRows(t, engine.NewMem())
 	testLogTruncated(t, l)
-	l = l.on(t, l.fs)
+	l = l.openOn(t, l.fs)
 	// No rows of truncated entries remain.
 	it, err := l.db.NewIter(&engine.IterOptions{LowerBound: entryKey(nil, mvcc.CoreGroup, 0), UpperBound: entryKey(nil, mvcc.CoreGroup, 6)})
 	require.NoError(t, err)
@@ -443,7 +443,7 @@ func (h *logHistory) step() {
 		// A truncation is not synced, and may be lost.
 		h.fs = h.fs.CrashClone(engine.CrashCloneCfg{UnsyncedDataPercent: 25 * h.rng.IntN(5), RNG: h.rng})
 		h.close(h.t)
-		h.logs = h.on(h.t, h.fs)
+		h.logs = h.openOn(h.t, h.fs)
 		h.restarted()
 	case n < 18:
 		h.logs = h.reopen(h.t)
@@ -487,8 +487,8 @@ func (h *logHistory) forget(index uint64) {
 	}
 }
 
-// restarted starts the reopened log and checks its initial state. It first repeats the last truncation, if a crash has
-// lost it.
+// restarted starts the reopened log and checks its initial state. If a crash has undone the last truncation, that
+// truncation is repeated first.
 func (h *logHistory) restarted() {
 	first, err := h.log.FirstIndex()
 	require.NoError(h.t, err)

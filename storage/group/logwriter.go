@@ -22,8 +22,8 @@ type LogWriter struct {
 	seconds prometheus.Observer
 	// began is the start time of the current write, or nil.
 	began atomic.Pointer[time.Time]
-	// writing is held during a write, and guards the fields between here and mu. Acquire it before mu.
-	writing sync.Mutex
+	// writeMu is held during a write. It guards failed and changes. Acquire it before mu.
+	writeMu sync.Mutex
 	// failed is set once a write has failed. Nothing may be written after that.
 	failed  bool
 	changes []raftlog.Change // scratch
@@ -82,13 +82,13 @@ func (w *LogWriter) submit(r appendRequest) {
 	w.signal()
 }
 
-// writeNow tries to write a message on the caller's goroutine, including the call to r.done. It does nothing and
-// returns false if another write is running or queued. REQUIRES: no message of r.log is queued.
+// writeNow writes a message and calls r.done, both on the caller's goroutine. It does nothing and returns false if
+// another write is running or queued. REQUIRES: no message of r.log is queued.
 func (w *LogWriter) writeNow(r appendRequest) bool {
-	if !w.writing.TryLock() {
+	if !w.writeMu.TryLock() {
 		return false
 	}
-	defer w.writing.Unlock() // Use defer, because a failed write terminates this goroutine.
+	defer w.writeMu.Unlock() // Use defer, because a failed write terminates this goroutine.
 	w.mu.Lock()
 	waiting := len(w.queue) > 0
 	w.mu.Unlock()
@@ -115,8 +115,8 @@ func (w *LogWriter) run() {
 
 // writeQueued writes the queued messages. It swaps the queue with spare, and returns the old queue for reuse.
 func (w *LogWriter) writeQueued(spare []appendRequest) (work []appendRequest, closed bool) {
-	w.writing.Lock()
-	defer w.writing.Unlock()
+	w.writeMu.Lock()
+	defer w.writeMu.Unlock()
 	w.mu.Lock()
 	work, w.queue = w.queue, spare[:0]
 	closed = w.closed

@@ -19,8 +19,8 @@ const (
 	defaultPieceBytes = 1 << 20
 	// An entry of at most wholePieces * Config.PieceBytes bytes is not cut. Few requests are larger than that.
 	wholePieces = 4
-	// maxFedBytes limits the total size of the pieces that are proposed but not yet applied. Other groups' entries must
-	// queue behind these pieces for the disk and the network.
+	// maxFedBytes limits the total size of the pieces that are proposed but not yet applied. These pieces occupy the
+	// disk and the network, and so delay other groups.
 	maxFedBytes = 4 << 20
 	// maxChangeBytes limits the size of one request's changes. Memory holds several copies of the changes until they
 	// are applied.
@@ -51,8 +51,8 @@ func Limits(formats Formats) evaluate.Limits {
 	}
 }
 
-// maxListed is the maximum number of deleted keys that an entry lists individually. Evaluating and applying that many
-// takes some tens of milliseconds.
+// maxListed is the maximum number of deleted keys that an entry lists individually. Deleting that many keys takes some
+// tens of milliseconds.
 const maxListed = 2048
 
 // isLong reports whether an entry of the given size is cut into pieces.
@@ -60,7 +60,7 @@ func (g *Group) isLong(bytes int) bool {
 	return bytes > wholePieces*g.cfg.PieceBytes && g.cfg.Formats() >= PieceFormats
 }
 
-// cut splits an entry into pieces. It proposes all but the last, which it returns.
+// cut splits an entry into pieces. It returns the last piece, and proposes the others.
 func (g *Group) cut(e flying) flying {
 	g.cfg.Logger.Info("logging a large request in pieces", "bytes", len(e.data), "pieces", 1+(len(e.data)-1)/g.cfg.PieceBytes)
 	rest := e.data
@@ -83,8 +83,8 @@ func (c *compressor) encodePiece(kind Kind, epoch, number, before uint64, bytes 
 	return e.encode()
 }
 
-// joinPieces reassembles an entry from its pieces. It has no size limit, because no replica could restart if a
-// committed entry were rejected.
+// joinPieces reassembles an entry from its pieces. It has no size limit, because rejecting a committed entry would make
+// every restart fail.
 func joinPieces(pieces [][]byte) (entry, error) {
 	length := 0
 	for _, p := range pieces {

@@ -37,7 +37,7 @@ func (c *cluster) forwarded(to uint64) (ps []packet) {
 	return ps
 }
 
-// TestForwarded makes a sequencer that is a raft follower forward its proposals to the leader. The sequencer keeps
+// TestForwarded runs the sequencer on a raft follower, which forwards its proposals to the leader. The sequencer keeps
 // evaluating while entries are in flight, up to a limit.
 func TestForwarded(t *testing.T) {
 	c, a, b := remote(t)
@@ -98,8 +98,8 @@ func TestForwardedTwice(t *testing.T) {
 	c.judge()
 }
 
-// TestForwardedOutOfOrder: entries that the network has reordered take effect in their order. Entries that arrive too
-// early are dropped and proposed again.
+// TestForwardedOutOfOrder: entries take effect in their original order, even if the network reorders them. Entries that
+// arrive too early are dropped and proposed again.
 func TestForwardedOutOfOrder(t *testing.T) {
 	c, a, b := remote(t)
 	defer c.end()
@@ -194,7 +194,7 @@ func TestSequencerUnderAnotherLeader(t *testing.T) {
 func TestNoLeaderToProposeTo(t *testing.T) {
 	c, a, _ := remote(t)
 	defer c.end()
-	a.in(func(g *Group) { require.NoError(t, g.rn.ForgetLeader()) })
+	a.onLoop(func(g *Group) { require.NoError(t, g.rn.ForgetLeader()) })
 	p := a.propose(put("k", 1))
 	require.EqualValues(t, 1, a.group.Refused())
 	q := a.propose(put("k", 2))

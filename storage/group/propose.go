@@ -21,14 +21,14 @@ type seqState struct {
 	number uint64
 	// hold is the callback that was passed to Hold. The loop calls it once nothing is in flight.
 	hold func()
-	// held is true from the call of that callback until Release.
+	// held is set when the loop calls the hold callback, and cleared by Release.
 	held bool
 	// queueFirst is set by Release. It lets queued requests run before the next Hold takes effect, so that a series of
 	// holds cannot starve them.
 	queueFirst bool
 	// drain pauses evaluation until nothing is in flight.
 	drain bool
-	// lead and term are raft's leader and term when the entries in flight were last proposed.
+	// lead and term record raft's leader and term as of the last time that the entries in flight were proposed.
 	lead, term uint64
 	// quiet counts the ticks since an entry in flight was last applied.
 	quiet int
@@ -36,8 +36,8 @@ type seqState struct {
 	dropped bool
 }
 
-// Fence proposes the fence that begins an epoch in which this member is the sequencer. Observer.Fenced is called when
-// the fence is applied.
+// Fence proposes the first entry of a new epoch, with this member as the sequencer. Observer.Fenced is called when this
+// entry, the fence, is applied.
 func (g *Group) Fence(epoch uint64) {
 	g.post(func() {
 		if epoch <= g.seq.epoch {
@@ -49,8 +49,8 @@ func (g *Group) Fence(epoch uint64) {
 	})
 }
 
-// Begin lets the group evaluate requests. REQUIRES: the group is fenced with this epoch, and has completed all
-// decisions.
+// Begin lets the group evaluate requests. REQUIRES: the group has applied this epoch's fence, and its part of every
+// multi-group change that core has decided.
 func (g *Group) Begin(epoch uint64) {
 	g.post(func() {
 		if g.seq.epoch == epoch && g.seq.fenced && !g.seq.begun {
@@ -112,9 +112,10 @@ func (g *Group) Release(epoch uint64) {
 // Submit proposes an entry that was evaluated elsewhere. The loop calls onApplied with the entry's index, unless the
 // epoch ends first.
 //
-// A completion passes its decision's ID as id. A decision passes its effects on the other groups as otherEffects.
+// For KindCompletion, id is the ID of the decision. For KindDecision, otherEffects holds the effects on the other
+// groups.
 //
-// REQUIRES: the group is held, or is fenced and not begun.
+// REQUIRES: Hold has taken effect, or the epoch's fence is applied and Begin has not been called yet.
 func (g *Group) Submit(epoch uint64, kind Kind, id uint64, effects, otherEffects []byte, onApplied func(index uint64)) {
 	g.post(func() {
 		if g.seq.epoch != epoch {
@@ -126,10 +127,10 @@ func (g *Group) Submit(epoch uint64, kind Kind, id uint64, effects, otherEffects
 	})
 }
 
-// Mark spreads the commit index by proposing an empty entry. Once a member has logged this entry, it knows even after a
-// crash that everything applied here before the call is committed.
+// Mark spreads the commit index by proposing an empty entry. A member that logs this entry also stores a commit index.
+// That index covers everything that was applied here before the call.
 //
-// The loop calls onApplied when the entry is applied, unless the epoch has not begun or ends first.
+// The loop calls onApplied when the entry is applied, unless the epoch ends first. Mark does nothing before Begin.
 func (g *Group) Mark(onApplied func()) {
 	g.post(func() {
 		if !g.seq.begun {
@@ -156,7 +157,7 @@ func (g *Group) proposeFence() {
 	_ = g.rn.Propose(e.encode())
 }
 
-// propose hands an entry to raft. It stays in flight until it is applied here.
+// propose hands an entry to raft. The entry stays in flight until it is applied here.
 func (g *Group) propose(e flying) {
 	if n, _ := g.applier.flight.size(); n == 0 {
 		s := g.rn.BasicStatus()
@@ -171,8 +172,8 @@ func (g *Group) propose(e flying) {
 	g.feed()
 }
 
-// feed proposes, in order, the entries in flight that raft does not have yet. It stops at a piece that would exceed
-// maxFedBytes.
+// feed proposes, in order, the entries in flight that raft does not have yet. It pauses if the next piece of a split
+// entry would exceed maxFedBytes.
 func (g *Group) feed() {
 	for !g.seq.dropped {
 		data, ok := g.applier.flight.next()
@@ -208,8 +209,7 @@ func (g *Group) proposeAgain() {
 	g.feed()
 }
 
-// quietTicks is the number of ticks without an applied entry after which forwarded entries
-// count as lost.
+// quietTicks is how long to wait for forwarded entries. If none is applied in that many ticks, they count as lost.
 const quietTicks = 3
 
 // Limits on the entries in flight per group.
@@ -273,7 +273,7 @@ func (g *Group) evaluate() {
 	}
 }
 
-// largeRequest is a size threshold. An entry with a single request this large starts with a small buffer.
+// largeRequest is the size from which evaluateEntry does not preallocate room for a lone request.
 const largeRequest = 32 << 10
 
 // evaluateEntry evaluates queued requests into one entry and proposes it.
@@ -286,7 +286,7 @@ func (g *Group) evaluateEntry() {
 	}
 	room := size + 64*n + 64
 	if n == 1 && size >= largeRequest {
-		// Preallocating a large buffer would zero it needlessly. Appending the request's value grows the buffer.
+		// Start small, and let append grow the buffer. A large preallocated buffer would be zeroed needlessly.
 		room = largeRequest / 64
 	}
 	data := appendHeader(g.compressor.room(room), g.seq.epoch, number)
@@ -350,8 +350,8 @@ func isRedirect(err error) bool {
 	return uncounted || errors.Is(err, evaluate.ErrMultiGroup)
 }
 
-// answerUnchanged answers requests that changed nothing. It waits until the epoch is confirmed and the effects that the
-// requests have read are applied.
+// answerUnchanged answers requests that changed nothing. The answers are delayed until the epoch is confirmed and the
+// entries in flight are applied.
 func (g *Group) answerUnchanged(ps []*Proposal) {
 	if len(ps) == 0 {
 		return
@@ -363,8 +363,8 @@ func (g *Group) answerUnchanged(ps []*Proposal) {
 	epoch := g.seq.epoch
 	u := &unconfirmed{ps}
 	g.unconfirmed[u] = struct{}{}
-	// Waiting for an entry in flight to commit would not confirm the epoch. A newer sequencer may have begun before
-	// that commit, and acknowledged writes that these requests have not seen.
+	// Ask core even if an entry is in flight. That entry can still commit after a newer sequencer has acknowledged
+	// writes, and these requests would have missed those writes.
 	g.cfg.Core.Confirm(func(err error) {
 		g.post(func() {
 			delete(g.unconfirmed, u)

@@ -69,11 +69,11 @@ func (f files) close(tb testing.TB) {
 	require.NoError(tb, f.state.Close())
 }
 
-// idleWriter returns a LogWriter without a goroutine, so the test itself must write the queued requests. The writer
-// stays locked to keep the group's loop from writing them.
+// idleWriter returns a LogWriter without a goroutine, so the test itself must write the queued requests. writeMu stays
+// locked, so that the group's loop cannot write them either.
 func idleWriter(logs Logs) *LogWriter {
 	w := &LogWriter{logs: logs, wake: make(chan struct{}, 1)}
-	w.writing.Lock()
+	w.writeMu.Lock()
 	return w
 }
 

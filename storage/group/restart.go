@@ -45,8 +45,8 @@ func (l *Log) finishRestore(store *mvcc.Store) error {
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	// A replica bootstraps its log before it receives a snapshot (BeginEmpty). So a log that is not bootstrapped here
-	// has been lost, along with the replica's vote.
+	// A replica bootstraps its log before it receives a snapshot (BeginEmpty). So if the log is not bootstrapped here,
+	// it has been lost, along with the replica's vote.
 	if !l.begun || index < l.truncated {
 		return nil // Log.start reports the damage.
 	}
@@ -77,11 +77,11 @@ func (l *Log) finishRestore(store *mvcc.Store) error {
 	return nil
 }
 
-// beginRestart blocks truncation until the log is restarted. A truncation written after the restart
-// would move the log's beginning back.
+// beginRestart blocks truncation until the log is restarted. Otherwise a late truncation could move the start of the
+// restarted log backwards.
 func (l *Log) beginRestart() {
-	l.truncating.Lock()
-	defer l.truncating.Unlock()
+	l.truncateMu.Lock()
+	defer l.truncateMu.Unlock()
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.restarting = true
@@ -94,7 +94,7 @@ func (l *Log) restartLocked(index, term uint64) {
 	l.tail, l.tailSize = nil, 0
 	l.sizes = []sizeMark{{index, l.bytes}}
 	// Raft requests no entries from before the snapshot.
-	l.applied, l.known = max(l.applied, index), max(l.known, index)
+	l.applied, l.raftApplied = max(l.applied, index), max(l.raftApplied, index)
 	l.restarting = false
 }
 

@@ -220,7 +220,8 @@ func TestSnapshotSource(t *testing.T) {
 	l.close(t)
 }
 
-// restoredState returns a store that was restored from a snapshot at index. Its last applied entry is upTo.
+// restoredState returns a store that was restored from a snapshot at index. The store has applied the entries through
+// upTo.
 func restoredState(t *testing.T, index, term, upTo uint64) (*mvcc.Store, func()) {
 	t.Helper()
 	fs := engine.NewMem()

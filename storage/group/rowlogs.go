@@ -172,7 +172,7 @@ func encodeRows(batch *engine.Batch, c *raftlog.Change) error {
 	if len(c.Entries) == 0 {
 		return nil
 	}
-	// A new leader's entries replace the old leader's, some of which may be in this batch.
+	// A new leader's entries replace the old leader's. Some of the old entries may be in this same batch.
 	if last := c.Entries[len(c.Entries)-1].GetIndex(); last < before {
 		if err := batch.DeleteRange(entryKey(nil, c.Group, last+1), entryKey(nil, c.Group, before+1), nil); err != nil {
 			return err

@@ -26,9 +26,8 @@ func (m *member) name() string { return fmt.Sprintf("m%d", m.id) }
 //
 //	cluster members=N groups=(core,GROUP,...) [piece=BYTES]
 //
-// Its members are m1, m2 and so on. m1 leads all groups, and is the sequencer. A key pods/a belongs
-// to the group pods, if there is one, and otherwise to core. An entry that is longer than four
-// times BYTES goes into the log in pieces of BYTES bytes.
+// Its members are m1, m2 and so on. m1 leads all groups, and is the sequencer. A key pods/a belongs to the group pods,
+// if there is one, and otherwise to core. If an entry is longer than 4*BYTES, it is cut into pieces of size BYTES.
 func (s *script) create(d *datadriven.TestData) {
 	size, piece := 0, 0
 	d.ScanArgs(s.t, "members", &size)
@@ -111,8 +110,8 @@ func (s *script) put(d *datadriven.TestData, m *member, keys []string) {
 	s.calls = append(s.calls, &scriptCall{k, "put " + strings.Join(keys, " ")})
 	if m := s.member(busy); m != nil {
 		k.task.run()
-		// Queue a second proposal as a hook. The loop checks this proposal's context right after it has evaluated the
-		// put. That check delivers the messages in flight to the busy member.
+		// Queue a second proposal as a hook. The loop checks this proposal's context right after evaluating the put.
+		// The context's Err method then gives the busy member its pending messages.
 		g, _ := m.needs(op).Only()
 		m.groups[g-mvcc.CoreGroup].Propose(givenUp{context.Background(), func() {
 			s.receive(&datadriven.TestData{}, []*member{m})

@@ -13,7 +13,7 @@ import (
 type scriptTeller struct {
 	out strings.Builder
 	// known holds the last printed state of each running replica.
-	known map[replica]known
+	known map[replica]replicaState
 	// sequencers are the members that consider themselves the sequencer.
 	sequencers map[uint64]bool
 }
@@ -24,8 +24,8 @@ type replica struct {
 	group  int
 }
 
-// known is a copy of a replica's state at one moment, for printing.
-type known struct {
+// replicaState is a copy of a replica's state at one moment, for printing.
+type replicaState struct {
 	leader, term     uint64
 	voters, learners []uint64
 	flying           []string
@@ -38,7 +38,7 @@ type known struct {
 	epoch, number, pieces uint64
 }
 
-func (k known) last() uint64 { return k.truncated + uint64(len(k.terms)) }
+func (k replicaState) last() uint64 { return k.truncated + uint64(len(k.terms)) }
 
 func (w *scriptTeller) printf(format string, args ...any) { fmt.Fprintf(&w.out, format+"\n", args...) }
 
@@ -61,7 +61,7 @@ func (w *scriptTeller) forget(member uint64) {
 func (s *script) tell() {
 	w := &s.tells
 	if w.known == nil {
-		w.known, w.sequencers = map[replica]known{}, map[uint64]bool{}
+		w.known, w.sequencers = map[replica]replicaState{}, map[uint64]bool{}
 	}
 	for _, m := range s.c.members {
 		if !m.up {
@@ -105,10 +105,10 @@ func (s *script) tell() {
 }
 
 // look returns the state of a replica.
-func (s *script) look(m *member, g int) known {
+func (s *script) look(m *member, g int) replicaState {
 	h, log := m.groups[g], m.logOf[g]
 	status, applied, replicas := h.Status(), m.stores[g].Applied(), h.Replicas()
-	now := known{
+	now := replicaState{
 		leader: status.Leader, term: status.Term, commit: status.Commit,
 		voters: replicas.Voters, learners: replicas.Learners, flying: h.Flying(s.keys),
 		applied: applied.Index, epoch: applied.Epoch, number: applied.Number, pieces: uint64(m.stores[g].Staged()),
@@ -127,7 +127,7 @@ func (s *script) look(m *member, g int) known {
 }
 
 // beginning describes a replica's state at its start.
-func beginning(now known) []string {
+func beginning(now replicaState) []string {
 	if now.last() == 0 {
 		return []string{"knows nothing"}
 	}
@@ -137,7 +137,7 @@ func beginning(now known) []string {
 	}
 }
 
-func members(k known) string {
+func members(k replicaState) string {
 	name := func(ids []uint64) (s string) {
 		for _, id := range ids {
 			s += fmt.Sprintf(" m%d", id)
@@ -151,7 +151,7 @@ func members(k known) string {
 }
 
 // changes describes the changes of a replica's state.
-func (s *script) changes(m *member, g int, before, now known) (all []string) {
+func (s *script) changes(m *member, g int, before, now replicaState) (all []string) {
 	add := func(format string, args ...any) { all = append(all, fmt.Sprintf(format, args...)) }
 	if now.leader != before.leader || now.term != before.term {
 		switch now.leader {
@@ -211,7 +211,7 @@ func (s *script) entry(m *member, g int, index uint64) group.Described {
 
 // applied describes the entries that a replica has applied or dropped. It also checks the replica's epoch and number
 // against the rules in section 2 of docs/protocol.md.
-func (s *script) applied(m *member, g int, before, now known) (all []string) {
+func (s *script) applied(m *member, g int, before, now replicaState) (all []string) {
 	at := before
 	var done runs
 	for i := before.applied + 1; i <= now.applied; i++ {

@@ -25,27 +25,27 @@ func within(busy *bool, turn func()) {
 	*busy = false
 }
 
-// nobody is the group index for a turn that belongs to no group.
-const nobody = -1
+// noGroup is the group index for a turn that belongs to no group.
+const noGroup = -1
 
-// between sometimes runs other actions in the middle of a turn of m's group g. For the turn of a multi-group request, g
-// is the constant nobody.
+// between is called in the middle of a turn of group g on member m, and sometimes runs other actions. A multi-group
+// request passes noGroup.
 func (c *cluster) between(m *member, g int) {
 	// Do nothing while the group's applier runs on its own goroutine, because the simulation is waiting for that
 	// goroutine.
-	if c.inside || !m.up || g != nobody && m.waits[g] != nil {
+	if c.inside || !m.up || g != noGroup && m.waits[g] != nil {
 		return
 	}
 	if c.faults.between == 0 || c.rng.IntN(c.faults.between) != 0 {
 		return
 	}
-	c.synced() // The loop may just have unblocked an applier.
+	c.waitIdle() // The loop may just have unblocked an applier.
 	c.inside = true
 	defer func() { c.inside = false }()
 	can := c.can
 	defer func() { c.can = can }()
 	for range 1 + c.rng.IntN(4) {
-		if g != nobody && c.rng.IntN(8) == 0 {
+		if g != noGroup && c.rng.IntN(8) == 0 {
 			m.groups[g].TickBetween()
 		}
 		c.can = nil
@@ -56,7 +56,7 @@ func (c *cluster) between(m *member, g int) {
 		}
 		c.tally.Between++
 		c.act(c.can[c.rng.IntN(len(c.can))])
-		c.synced()
+		c.waitIdle()
 	}
 }
 

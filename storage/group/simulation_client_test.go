@@ -27,7 +27,8 @@ type call struct {
 	maxExposed int64
 	// compacted is the revision of the highest compaction acknowledged before the call.
 	compacted int64
-	// memberAnswered is like maxAnswered, but covers only the answers of the call's member since its last start.
+	// memberAnswered is like maxAnswered, but only for the member that gets the call, and only since that member last
+	// started.
 	memberAnswered int64
 	// leaseStood is set if the call's lease was granted before the call, and no revocation had been sent.
 	leaseStood bool
@@ -47,7 +48,7 @@ const (
 	readsSerializable
 	// probes are writes that are retried until they succeed.
 	probes
-	// writesBriefly are writes with a limit on the answer's size, which some of them exceed.
+	// writesBriefly are writes that limit the size of the answer. Some answers exceed the limit.
 	writesBriefly
 )
 
@@ -141,7 +142,7 @@ func isRefusal(err error) bool {
 // endWell checks that a successful answer is consistent with the answers that were given before the call began.
 func (c *cluster) endWell(k *call) {
 	rev := k.res.Revision
-	c.truth.show(rev, fmt.Sprintf("the answer to call %d", k.n))
+	c.truth.expose(rev, fmt.Sprintf("the answer to call %d", k.n))
 	if k.kind != readsSerializable {
 		least := k.maxAnswered
 		if changed(k.op, k.res) {
@@ -189,8 +190,8 @@ func (c *cluster) endWell(k *call) {
 	}
 }
 
-// checkMember checks the member that answered the call. Its revision must not go backwards, and a compaction that it
-// has acknowledged must be in effect. Serializable reads and new watches rely on both.
+// checkMember checks the member that answered the call. The member's revision must not go backwards, and every
+// compaction that the member has acknowledged must be in effect. Serializable reads and new watches rely on both.
 func (k *call) checkMember() {
 	m, rev := k.task.at, k.res.Revision
 	if k.kind == readsSerializable && rev < k.memberAnswered && !k.task.timedOut {

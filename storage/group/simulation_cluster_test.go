@@ -62,14 +62,14 @@ type cluster struct {
 	// delayNews is set if messages to the deposed member are delayed rather than lost. They may then arrive in the
 	// middle of a turn, while the member still acts as the sequencer.
 	delayNews bool
-	// noMultiGroup is set if the deposed member gets no multi-group requests. Such a request would hold the groups
-	// while it awaits confirmation, and so block all other requests.
+	// noMultiGroup is set if the deposed member gets no multi-group requests. Such a request would pause the member's
+	// groups until the epoch is confirmed, and so block all other requests.
 	noMultiGroup bool
 	// overtaken is a sequencer whose core loop is paused while another member takes over (see cluster.overtake).
 	overtaken *member
 	// calmUntil is the step before which no further fault is injected.
 	calmUntil int
-	// inside is set while cluster.between runs an action in the middle of a turn of a loop, an applier or a request.
+	// inside is set while cluster.between is running actions.
 	inside bool
 	// laggard is a member that stays cut off until it needs a snapshot.
 	laggard *member
@@ -112,13 +112,13 @@ type tally struct {
 	Revisions, MultiGroup, Compactions, Revoked             int
 	Elections, Epochs, Starts, Crashes, Stops               int
 	Snapshots, Restored, ConfChanges, Dropped, Cuts, Pauses int
-	// Staged counts the restarts and snapshot restores between two pieces of an entry.
+	// Staged counts the restarts and snapshot restores that happened while an entry's pieces were only partly applied.
 	Staged int
 	// RestoresCrashed counts the crashes during a snapshot restore.
 	RestoresCrashed int
 	// Bulk counts the bulk deletes that members have applied.
 	Bulk int
-	// Recounted counts the retries of requests whose keys had to be counted first.
+	// Recounted counts the retries after an evaluate.Uncounted error.
 	Recounted int
 	// Outages counts the schedules with a power failure during membership changes.
 	Outages int
@@ -147,7 +147,7 @@ type tally struct {
 type faults struct {
 	// tick and request are the rates per step of clock ticks and of client requests.
 	tick, request int
-	// fault is the rate per step of the faults in kinds, which affect more than a single packet.
+	// fault is the rate per step of the larger faults, which faults.kinds lists.
 	fault int
 	// between is the rate at which other actions run in the middle of a turn.
 	between                  int
@@ -220,9 +220,9 @@ func (c *cluster) newMember(joined bool) *member {
 	return m
 }
 
-// synced waits until all other goroutines are idle. These are the short-lived goroutines of the code under test, and
-// the goroutines of the databases.
-func (c *cluster) synced() {
+// waitIdle waits until all other goroutines are idle: those of the databases, and the short-lived ones of the code
+// under test.
+func (c *cluster) waitIdle() {
 	synctest.Wait()
 	if c.failure != nil {
 		panic(c.failure)
@@ -256,10 +256,11 @@ func (c *cluster) begun(m *member, epoch uint64) {
 	c.trace("member %d is the sequencer of epoch %d from revision %d on", m.id, epoch, m.line.Present())
 }
 
-// closes checks that a member that declares rev closed has applied all changes up to rev, in every group.
-func (c *cluster) closes(m *member, rev int64, what string) {
+// checkClosed is called when a member declares rev closed. The member must have applied all changes up to rev, in every
+// group.
+func (c *cluster) checkClosed(m *member, rev int64, what string) {
 	t := &c.truth
-	t.show(rev, fmt.Sprintf("member %d, %s,", m.id, what))
+	t.expose(rev, fmt.Sprintf("member %d, %s,", m.id, what))
 	for g := range t.groups {
 		c.hasAll(m, g, rev, what)
 	}
@@ -339,7 +340,7 @@ func (c *cluster) step() {
 	switch {
 	case f.tick > 0 && c.rng.IntN(f.tick) == 0:
 		c.tick()
-	case f.fault > 0 && c.rng.IntN(8) == 0 && c.isRestored():
+	case f.fault > 0 && c.rng.IntN(8) == 0 && c.findRestoring():
 		c.crashRestored()
 	case c.isIdle():
 		c.deposeNow(c.deposing)
@@ -447,7 +448,7 @@ func (c *cluster) request() {
 	op, kind := c.requests.next()
 	switch {
 	case c.overtaken != nil:
-		// Send a plain put. A multi-group request would hold the other groups while it waits for core's paused loop.
+		// Send a plain put. A multi-group request would block the other groups while it waits for core's paused loop.
 		c.requests.put = 0
 		op, kind = c.requests.putOf(c.requests.group()), writes
 	case c.deposing != nil, m == c.deposed && m.isSequencer && !c.delayNews:
@@ -461,7 +462,7 @@ func (c *cluster) request() {
 
 // after does the checks and the bookkeeping that follow each step.
 func (c *cluster) after() {
-	c.synced()
+	c.waitIdle()
 	for _, m := range c.members {
 		if m.up {
 			m.check()
@@ -480,7 +481,7 @@ func (c *cluster) after() {
 		return k.ended
 	})
 	if canceled {
-		c.synced() // Another member may still be serving a canceled call on a goroutine.
+		c.waitIdle() // Another member may still be serving a canceled call on a goroutine.
 	}
 }
 

@@ -16,7 +16,7 @@ type elections struct {
 	votes   map[uint64]map[uint64]uint64
 	// confs is the history of the set of voters. It starts with the founders, and grows as changes are applied.
 	confs [][]uint64
-	// newest is the index of the last entry whose configuration is known.
+	// newest is the highest log index at which a configuration has been recorded.
 	newest uint64
 }
 

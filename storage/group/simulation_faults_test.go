@@ -49,8 +49,8 @@ func (c *cluster) plan() {
 	}
 }
 
-// one returns a random member that satisfies the predicate, or nil if there is none.
-func (c *cluster) one(is func(*member) bool) *member {
+// randomMember returns a random member that satisfies the predicate, or nil if there is none.
+func (c *cluster) randomMember(is func(*member) bool) *member {
 	var some []*member
 	for _, m := range c.members {
 		if is(m) {
@@ -68,11 +68,11 @@ func isUp(m *member) bool { return m.up }
 // likely returns a random running member. It prefers members that consider themselves the sequencer.
 func (c *cluster) likely() *member {
 	if c.rng.IntN(2) == 0 {
-		if m := c.one(func(m *member) bool { return m.up && m.isSequencer }); m != nil {
+		if m := c.randomMember(func(m *member) bool { return m.up && m.isSequencer }); m != nil {
 			return m
 		}
 	}
-	return c.one(isUp)
+	return c.randomMember(isUp)
 }
 
 // crash cuts a random member's power, maybe in the middle of a write.
@@ -122,7 +122,7 @@ func (c *cluster) crashAll() {
 }
 
 func (c *cluster) restart() {
-	if m := c.one(func(m *member) bool { return !m.up && !m.gone }); m != nil {
+	if m := c.randomMember(func(m *member) bool { return !m.up && !m.gone }); m != nil {
 		m.open()
 	}
 }
@@ -142,7 +142,7 @@ func (c *cluster) stopOne() {
 }
 
 func (c *cluster) cutOne() {
-	a, b := c.likely(), c.one(isUp)
+	a, b := c.likely(), c.randomMember(isUp)
 	if a == nil || a == b {
 		return
 	}
@@ -189,7 +189,7 @@ func (c *cluster) mend() {
 
 // breakConnection drops all packets in flight between two members.
 func (c *cluster) breakConnection() {
-	a, b := c.likely(), c.one(isUp)
+	a, b := c.likely(), c.randomMember(isUp)
 	if a == nil || a == b {
 		return
 	}
@@ -235,7 +235,7 @@ func (c *cluster) pauseSome() {
 }
 
 func (c *cluster) holdLink() {
-	a, b := c.likely(), c.one(isUp)
+	a, b := c.likely(), c.randomMember(isUp)
 	if a == nil || a == b {
 		return
 	}
@@ -259,7 +259,7 @@ func (c *cluster) moveLead() {
 		c.trace("member %d takes the lead of group %d, gone %t", m.id, g, gone)
 		m.groups[g].TakeLead(gone)
 	case 1:
-		if to := m.another(); to != 0 {
+		if to := m.otherVoter(); to != 0 {
 			c.trace("member %d gives the lead of group %d to %d", m.id, g, to)
 			m.groups[g].GiveLead(to)
 		}
@@ -273,7 +273,7 @@ func (c *cluster) moveLead() {
 
 // standForCore makes a member take over the leadership of core, usually from the sequencer.
 func (c *cluster) standForCore() {
-	if m := c.one(func(m *member) bool { return m.up && !m.isSequencer }); m != nil {
+	if m := c.randomMember(func(m *member) bool { return m.up && !m.isSequencer }); m != nil {
 		c.trace("member %d stands for core", m.id)
 		m.core().TakeLead(c.rng.IntN(2) == 0)
 	}
@@ -281,7 +281,7 @@ func (c *cluster) standForCore() {
 
 // depose makes another member the sequencer. The old sequencer is not told, and keeps receiving requests.
 func (c *cluster) depose() {
-	m := c.one(func(m *member) bool { return m.up && m.isSequencer })
+	m := c.randomMember(func(m *member) bool { return m.up && m.isSequencer })
 	if m == nil {
 		return
 	}
@@ -308,7 +308,9 @@ func (c *cluster) isIdle() bool {
 
 func (c *cluster) deposeNow(m *member) {
 	c.deposing, c.calmUntil = nil, c.now+c.rng.IntN(1000)
-	other := c.one(func(o *member) bool { return o.up && o != m && slices.Contains(m.core().Replicas().Voters, o.id) })
+	other := c.randomMember(func(o *member) bool {
+		return o.up && o != m && slices.Contains(m.core().Replicas().Voters, o.id)
+	})
 	if other == nil {
 		return
 	}
@@ -339,7 +341,8 @@ func (c *cluster) deposeNow(m *member) {
 }
 
 // overthrow stops the sequencer's clock and deposes it, with no other faults. Soon two members act as the sequencer,
-// and clients use both. Random faults rarely achieve this, because the old sequencer usually steps down first.
+// and clients use both. Random faults rarely produce two sequencers, because the old sequencer usually steps down
+// first.
 func (c *cluster) overthrow() {
 	f := &c.faults
 	f.tick, f.request, f.fault, f.lose, f.duplicate, f.reorder, f.guided = 60, 0, 0, 0, 0, 0, true
@@ -372,10 +375,12 @@ func (c *cluster) overthrow() {
 	}
 }
 
-// overtake makes another member the leader of all groups while the sequencer's core loop is paused. The sequencer then
-// learns of its successor from the fences of other groups, in the middle of its work.
+// overtake makes another member the leader of all groups while the sequencer's core loop is paused. The sequencer keeps
+// working in the other groups, and learns of its successor from their fences.
 func (c *cluster) overtake(m *member) {
-	other := c.one(func(o *member) bool { return o.up && o != m && slices.Contains(m.core().Replicas().Voters, o.id) })
+	other := c.randomMember(func(o *member) bool {
+		return o.up && o != m && slices.Contains(m.core().Replicas().Voters, o.id)
+	})
 	if other == nil {
 		return
 	}
@@ -447,7 +452,7 @@ func (c *cluster) truncate() {
 	}
 }
 
-// minLag is the number of entries by which a cut-off member must lag before leaveBehind reconnects it.
+// minLag is how many entries a cut-off member must miss before leaveBehind reconnects it.
 const minLag = 5
 
 // leaveBehind makes a member need a snapshot. The first call cuts the member off. Later calls truncate the other
@@ -455,7 +460,7 @@ const minLag = 5
 func (c *cluster) leaveBehind() {
 	m := c.laggard
 	if m == nil || !m.up {
-		if m = c.one(func(m *member) bool { return m.up && !m.isSequencer }); m != nil {
+		if m = c.randomMember(func(m *member) bool { return m.up && !m.isSequencer }); m != nil {
 			c.trace("member %d is left behind", m.id)
 			c.laggard = m
 			c.reach(m, false)
@@ -494,9 +499,9 @@ func (c *cluster) reach(m *member, connected bool) {
 	}
 }
 
-// isRestored reports whether any member is restoring a snapshot, and stores that member in c.restoring.
-func (c *cluster) isRestored() bool {
-	c.restoring = c.one(func(m *member) bool {
+// findRestoring sets c.restoring to a member that is restoring a snapshot, and reports whether there is one.
+func (c *cluster) findRestoring() bool {
+	c.restoring = c.randomMember(func(m *member) bool {
 		return m.up && slices.ContainsFunc(m.groups, func(h *group.Hand) bool { return h.Restoring() > 0 })
 	})
 	return c.restoring != nil
@@ -511,7 +516,7 @@ func (c *cluster) crashRestored() {
 }
 
 func (c *cluster) scrub() {
-	if m := c.one(isUp); m != nil {
+	if m := c.randomMember(isUp); m != nil {
 		for _, s := range m.stores {
 			must(s.Scrub(1+c.rng.IntN(8), func() bool { return c.rng.IntN(3) > 0 }))
 		}

@@ -13,7 +13,7 @@ import (
 )
 
 // This file mirrors the path of a request through storage/member. Wherever the real code blocks, this code suspends a
-// task instead. So the simulation decides when a caller resumes after its wait is over.
+// task instead. So the simulation decides how soon a task resumes once its condition holds.
 
 // task stands in for a goroutine of a member. It continues when its condition holds.
 type task struct {
@@ -121,7 +121,7 @@ func (m *member) cross(ctx context.Context, t *task, op evaluate.Op, done func(e
 		res, err = m.sequencer.Do(ctx, op)
 		over.Store(true)
 	}()
-	m.c.synced()
+	m.c.waitIdle()
 	t.wait(over.Load, func() { done(res, err) })
 }
 
@@ -153,7 +153,7 @@ func (m *member) read(t *task, op evaluate.Op, serializable bool, done func(eval
 			return
 		}
 		look := func() {
-			m.c.truth.show(head, "a read")
+			m.c.truth.expose(head, "a read")
 			res, err := m.readAt(op, head)
 			if !errors.Is(err, mvcc.ErrCompacted) || compacted <= head && m.space.Compacted() == compacted {
 				done(res, err)
@@ -259,7 +259,7 @@ func (m *member) confirmed(t *task, groups mvcc.GroupSet, done func(int64, error
 	})
 }
 
-// gaveUp is a canceled context. A blocking call that is given this context returns at once.
+// gaveUp is a canceled context. It makes a blocking call return at once.
 var gaveUp = func() context.Context {
 	ctx, cancel := context.WithCancel(context.Background())
 	cancel()
@@ -408,13 +408,13 @@ func (m *member) checkSequencer() {
 		return
 	}
 	m.guide.waiting = 0
-	if to := m.another(); to != 0 {
+	if to := m.otherVoter(); to != 0 {
 		m.core().GiveLead(to)
 	}
 }
 
-// another returns the ID of a voter other than m, or 0 if there is none.
-func (m *member) another() uint64 {
+// otherVoter returns the ID of a voter other than m, or 0 if there is none.
+func (m *member) otherVoter() uint64 {
 	others := m.core().Replicas().Without(m.id).Voters
 	if len(others) == 0 {
 		return 0

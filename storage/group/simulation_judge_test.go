@@ -48,8 +48,8 @@ func (c *cluster) judge() {
 	clear(c.sent)
 }
 
-// judgeChange applies a revision to the model, and returns the calls that were answered with that revision but did not
-// create it.
+// judgeChange applies a revision to the model. It takes the calls that were answered with this revision, and returns
+// all but the call that created it.
 func (c *cluster) judgeChange(r *revision, seen []*call) []*call {
 	events := r.events()
 	if len(r.groups) > 1 {
@@ -139,8 +139,7 @@ func (c *cluster) compareChanges(main int64, events []*mvccpb.Event, owner *call
 	}
 }
 
-// ensureLeases adds the leases that a request names to the model, which does not check their
-// lifetimes.
+// ensureLeases grants a request's leases in the model. The model does not check the lifetimes of leases.
 func (c *cluster) ensureLeases(op evaluate.Op) {
 	if t, ok := op.(*evaluate.Txn); ok {
 		for _, o := range append(slices.Clone(t.Success), t.Failure...) {
@@ -155,8 +154,7 @@ func (c *cluster) ensureLeases(op evaluate.Op) {
 	}
 }
 
-// judgeAnswer compares the answer to a call that has changed nothing with the
-// state at its revision.
+// judgeAnswer checks a call that changed nothing. The answer must match the state at the answer's revision.
 func (c *cluster) judgeAnswer(k *call) {
 	rev := k.res.Revision
 	c.model.Skip(rev)
@@ -188,8 +186,8 @@ func (c *cluster) judgeAnswer(k *call) {
 	}
 }
 
-// judgeOld checks the answer to a serializable read at a lagging member against the model's state at that older
-// revision.
+// judgeOld checks a serializable read that a lagging member has answered. The answer must match the model's state at
+// the answer's older revision.
 func (c *cluster) judgeOld(k *call, r *evaluate.Range) {
 	if k.kind != readsSerializable {
 		violated("call %d, %s, shows revision %d, behind %d", k.n, sim.FormatOp(r), k.res.Revision, c.model.Revision())
@@ -250,7 +248,7 @@ func (c *cluster) judgeMembers(thoroughly bool) {
 	}
 }
 
-// checkLeases checks that each key's lease exists, and that the key's group has joined that lease.
+// checkLeases checks that each key's lease exists, and that core lists the key's group for that lease.
 func (m *member) checkLeases() {
 	for g, s := range m.stores {
 		for id := range m.c.newestLease + 1 {

@@ -61,7 +61,7 @@ type member struct {
 	// firstPromise is the closed revision of the first promise received.
 	firstPromise int64
 	ready        bool
-	// news counts changes of the leaders, the sequencer and the connections. Tasks poll this counter where
+	// news counts changes of the leaders, the sequencer and the connections. Tasks poll this counter, whereas the real
 	// member.Member waits on a channel.
 	news int
 	// confSteps is a similar counter for the steps of membership changes.
@@ -95,12 +95,12 @@ type member struct {
 	published int64
 	// answered is the highest revision in a response of this member.
 	answered int64
-	// denseUpTo is the revision up to which checkDense has checked. While the member is the sequencer, all greater
+	// denseUpTo is the last revision that checkDense has covered. While the member is the sequencer, all greater
 	// revisions belong to its epoch.
 	denseUpTo int64
 	// told holds the calls to the sink that have not been checked yet.
 	told []told
-	// shown holds the revisions that the member has exposed and that have not been checked yet.
+	// shown holds the revisions that the member has exposed, until they are checked.
 	shown []int64
 }
 
@@ -138,7 +138,7 @@ func (m *member) open() {
 	m.leases.load(m.stores[0])
 	m.openLine()
 	m.openGroups()
-	c.synced()
+	c.waitIdle()
 	c.trace("member %d runs: closed %d, revisions %v", m.id, m.line.Closed(), m.revisions())
 }
 
@@ -219,14 +219,14 @@ func (m *member) openLine() {
 		must(err)
 		cfg.Applied = append(cfg.Applied, s.Applied())
 		cfg.Closed = max(cfg.Closed, closed)
-		m.found(g)
+		m.loadPos(g)
 	}
 	m.line = revline.New(cfg)
 	multiGroup := m.evaluation()
 	multiGroup.Next = m.line.NextMultiGroup
-	multiGroup.Meanwhile = func() { m.c.between(m, nobody) }
+	multiGroup.Meanwhile = func() { m.c.between(m, noGroup) }
 	m.published = m.line.Closed()
-	m.c.closes(m, m.published, "the rows of a restart")
+	m.c.checkClosed(m, m.published, "the rows of a restart")
 	m.compact()
 	evaluation := evaluate.NewMultiGroup(m.space, multiGroup)
 	evaluation.SetPace(1)
@@ -250,8 +250,8 @@ func (m *member) evaluation() evaluate.Config {
 	}
 }
 
-// found sets m.pos[g] from the state of group g, after the member has started or has restored a snapshot.
-func (m *member) found(g int) {
+// loadPos sets m.pos[g] from the state of group g, after the member has started or has restored a snapshot.
+func (m *member) loadPos(g int) {
 	a := m.stores[g].Applied()
 	t := &m.c.truth
 	if a.Index == 0 {
@@ -264,8 +264,8 @@ func (m *member) found(g int) {
 	}
 }
 
-// foundConf reads the configuration from the state of group g, and records it for the checks of elections.
-func (m *member) foundConf(g int) {
+// loadConf records the stored configuration of group g, so that elections can be checked against it.
+func (m *member) loadConf(g int) {
 	row, err := m.stores[g].ConfState()
 	must(err)
 	replicas, err := group.DecodeReplicas(row)
@@ -370,7 +370,7 @@ func (m *member) close(keptLog, keptState bool) {
 		}
 		return fs.CrashClone(cfg)
 	}
-	m.c.synced()
+	m.c.waitIdle()
 	logFS, stateFS := crash(m.logFS, keptLog), crash(m.stateFS, keptState)
 	m.end()
 	m.logFS, m.stateFS = logFS, stateFS
@@ -385,7 +385,7 @@ func (m *member) end() {
 	}
 	m.sequencer.End()
 	m.c.hangUp(m)
-	m.c.synced()
+	m.c.waitIdle()
 	must(m.logs.Close())
 	must(m.state.Close())
 	m.logs, m.state, m.exports = nil, nil, nil
@@ -444,12 +444,12 @@ func (m *member) check() {
 	}
 	if len(m.shown) > 0 {
 		for _, rev := range m.shown {
-			m.c.truth.show(rev, fmt.Sprintf("member %d", m.id))
+			m.c.truth.expose(rev, fmt.Sprintf("member %d", m.id))
 		}
 		m.shown = m.shown[:0]
 	}
 	if present := m.line.Present(); present > m.c.truth.shown {
-		m.c.truth.show(present, fmt.Sprintf("the line of member %d", m.id))
+		m.c.truth.expose(present, fmt.Sprintf("the line of member %d", m.id))
 	}
 	m.checkDense()
 	m.checkOwn()
@@ -469,8 +469,8 @@ func (m *member) checkOwn() {
 	}
 }
 
-// checkDense checks that there are no gaps among the revisions that an epoch has closed. Only revisions that are still
-// outstanding when the epoch ends may be lost.
+// checkDense checks that the sequencer's revisions have no gaps up to the closed revision. Only later revisions may be
+// lost when the epoch ends.
 func (m *member) checkDense() {
 	if m.line.Epoch() == 0 || !m.isSequencer {
 		return
@@ -487,7 +487,7 @@ func (m *member) checkTold(t told) {
 	if t.revision < m.published || t.restored && t.revision == m.published {
 		violated("member %d publishes %d after %d", m.id, t.revision, m.published)
 	}
-	m.c.closes(m, t.revision, "what is published")
+	m.c.checkClosed(m, t.revision, "what is published")
 	want := m.c.truth.between(m.published, t.revision)
 	if t.restored || len(t.bulk) > 0 {
 		m.checkChanges(m.published, t.revision, want)
@@ -586,8 +586,8 @@ type observer struct {
 // Applied implements group.Observer.
 func (o observer) Applied(_ uint64, out *mvcc.Outcome) {
 	m := o.m
-	m.foundConf(o.place)
-	m.pos[o.place] = m.c.truth.applied(o.place, m.pos[o.place], m.stores[o.place].Applied(), m.named(o.place, out))
+	m.loadConf(o.place)
+	m.pos[o.place] = m.c.truth.applied(o.place, m.pos[o.place], m.stores[o.place].Applied(), m.expandBulk(o.place, out))
 	if o.place == 0 {
 		m.leases.applied(out.Leases)
 	}
@@ -598,8 +598,8 @@ func (o observer) Applied(_ uint64, out *mvcc.Outcome) {
 	m.c.between(m, o.place)
 }
 
-// named returns the given outcome, extended by a delete event for each key that its bulk deletes remove.
-func (m *member) named(g int, out *mvcc.Outcome) *mvcc.Outcome {
+// expandBulk returns the outcome with one more delete event for each key that a bulk delete removes.
+func (m *member) expandBulk(g int, out *mvcc.Outcome) *mvcc.Outcome {
 	if len(out.Bulk) == 0 {
 		return out
 	}
@@ -640,7 +640,7 @@ func (o observer) Restoring(floor int64) { o.m.space.RaiseFloor(floor) }
 func (o observer) Restored(mvcc.Applied) {
 	o.m.c.tally.Snapshots++
 	o.m.c.tally.Staged += min(o.m.stores[o.place].Staged(), 1)
-	o.m.found(o.place)
+	o.m.loadPos(o.place)
 	if o.place != 0 {
 		return
 	}
@@ -680,14 +680,15 @@ func (o observer) Configured() {
 
 var _ group.Observer = observer{}
 
-// waitingApplier is an applier that runs on a goroutine, because it waits for its loop. Handling
-// the loop's reply is a separate step.
+// waitingApplier is an applier that must wait for the group's loop, and so runs on a goroutine. After the loop replies,
+// the applier continues in a separate simulation step.
 type waitingApplier struct {
 	atGate atomic.Bool
 	open   chan struct{}
 }
 
-// gate is a group's clock. The applier reads the clock just before it commits, so the simulation can pause it there.
+// gate is a group's clock. The applier calls Now just before each commit, which lets the simulation pause the applier
+// there.
 type gate struct {
 	clock.Clock
 	m     *member
@@ -708,7 +709,7 @@ func (g gate) Now() time.Time {
 	return g.Clock.Now()
 }
 
-// apply runs the next task of a group's applier, on its own goroutine if it will wait for the loop.
+// apply runs the next task of a group's applier. If the task will wait for the loop, it gets a goroutine.
 func (m *member) apply(g int) {
 	h := m.groups[g]
 	if !h.ApplyWaits() {

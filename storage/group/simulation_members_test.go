@@ -17,13 +17,13 @@ type memberChange struct {
 
 // reconfigure makes the sequencer change the membership in a way that cannot cause a loss of quorum.
 func (c *cluster) reconfigure() {
-	m := c.one(func(m *member) bool { return m.up && m.isSequencer })
+	m := c.randomMember(func(m *member) bool { return m.up && m.isSequencer })
 	if m == nil || m.changing {
 		return
 	}
 	r := m.core().Replicas()
-	learner := c.one(func(o *member) bool { return o.up && slices.Contains(r.Learners, o.id) })
-	lost := c.one(func(o *member) bool { return !o.up && o.gone && o.life > 0 && r.Has(o.id) })
+	learner := c.randomMember(func(o *member) bool { return o.up && slices.Contains(r.Learners, o.id) })
+	lost := c.randomMember(func(o *member) bool { return !o.up && o.gone && o.life > 0 && r.Has(o.id) })
 	switch n := c.rng.IntN(4); {
 	case n < 2 && lost != nil:
 		c.change(m, memberChange{group.RemoveReplica, lost.id})
@@ -45,7 +45,7 @@ func (c *cluster) reconfigure() {
 		if id == m.id {
 			// A member does not remove itself. It hands over the leadership, and the operator
 			// retries.
-			m.core().GiveLead(m.another())
+			m.core().GiveLead(m.otherVoter())
 			return
 		}
 		c.change(m, memberChange{group.RemoveReplica, id})

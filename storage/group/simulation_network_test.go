@@ -14,7 +14,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/revline"
 )
 
-// network has a link from each member to each other. A link's packets arrive in order unless a fault
+// network has one link in each direction between any two members. A link's packets arrive in order unless a fault
 // interferes. Links are independent of each other.
 type network struct {
 	c     *cluster

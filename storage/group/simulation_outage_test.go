@@ -83,7 +83,8 @@ func (c *cluster) outage() {
 	if m := c.sequencer(); m != nil {
 		voters := m.core().Replicas().Voters
 		for range c.rng.IntN(1 + (len(voters)-1)/2) {
-			if o := c.one(func(o *member) bool { return o.up && o != m && slices.Contains(voters, o.id) }); o != nil {
+			o := c.randomMember(func(o *member) bool { return o.up && o != m && slices.Contains(voters, o.id) })
+			if o != nil {
 				c.powerOff(o)
 				o.away = true
 				away = append(away, o)
@@ -95,7 +96,7 @@ func (c *cluster) outage() {
 	// The least up-to-date members restart first: either the members that were down, or the original voters.
 	first := away
 	if len(away) == 0 || c.rng.IntN(2) == 0 {
-		// The first members to restart are a majority of those that were voters before the membership changes.
+		// Pick a majority of the original voters.
 		c.rng.Shuffle(len(before), func(i, j int) { before[i], before[j] = before[j], before[i] })
 		first = before[:min(len(before), len(before)/2+1)]
 	}
@@ -112,7 +113,7 @@ func (c *cluster) outage() {
 }
 
 func (c *cluster) sequencer() *member {
-	return c.one(func(m *member) bool { return m.up && m.isSequencer })
+	return c.randomMember(func(m *member) bool { return m.up && m.isSequencer })
 }
 
 // changeMembers changes the membership the given number of times, or fewer if that takes too long.
@@ -125,7 +126,7 @@ func (c *cluster) changeMembers(times int) {
 
 // changeOn runs one step of the simulation while the membership is being changed.
 func (c *cluster) changeOn() {
-	if m := c.one(func(m *member) bool { return !m.up && !m.gone && !m.away }); m != nil {
+	if m := c.randomMember(func(m *member) bool { return !m.up && !m.gone && !m.away }); m != nil {
 		m.open() // Start a newly added member.
 	}
 	c.reconfigure()
@@ -157,7 +158,7 @@ func (c *cluster) failInChange() {
 
 // loseOne takes a member down permanently, if the remaining voters still form a quorum. REQUIRES: c.quiet returns true.
 func (c *cluster) loseOne() {
-	m := c.one(isUp)
+	m := c.randomMember(isUp)
 	voters := m.core().Replicas().Voters
 	there := 0
 	for _, v := range voters {

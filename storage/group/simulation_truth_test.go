@@ -38,7 +38,7 @@ type groupTruth struct {
 	revisions []int64
 	// places holds the applied state at some indexes of the log.
 	places map[uint64]mvcc.Applied
-	// closed is the highest revision up to which a member has claimed to have all of the group's changes.
+	// closed is the highest revision that any member has declared closed in this group.
 	closed    int64
 	elections elections
 }
@@ -100,7 +100,7 @@ func (t *truth) applied(g, pos int, place mvcc.Applied, out *mvcc.Outcome) int {
 			if gt.revisions[pos] != main {
 				violated("group %d: revision %d where another replica has %d", g, main, gt.revisions[pos])
 			}
-			t.byRevision[main].same(p)
+			t.byRevision[main].checkSame(p)
 			continue
 		}
 		t.add(g, main, p)
@@ -151,8 +151,8 @@ func (t *truth) add(g int, main int64, p groupEvents) {
 	r.groups = append(r.groups, p)
 }
 
-// show checks that a revision that is being exposed has been applied by some replica, and records it.
-func (t *truth) show(rev int64, what string) {
+// expose records that a revision has become visible. Some replica must have applied the revision already.
+func (t *truth) expose(rev int64, what string) {
 	if rev > t.last() {
 		violated("%s shows revision %d, but the greatest applied revision is %d", what, rev, t.last())
 	}
@@ -185,8 +185,8 @@ func (r *revision) events() []*mvccpb.Event {
 	return events
 }
 
-// same checks that another replica's changes p equal the recorded changes of this revision and group.
-func (r *revision) same(p groupEvents) {
+// checkSame checks that another replica's events equal the events recorded for this revision and group.
+func (r *revision) checkSame(p groupEvents) {
 	for _, q := range r.groups {
 		if q.group == p.group {
 			if !slices.Equal(p.subs, q.subs) || !slices.EqualFunc(p.events, q.events, sameEvent) {

@@ -44,14 +44,13 @@ func (g *Group) unreadable(index uint64, err error) error {
 		g.cfg.Fatal(err)
 		runtime.Goexit()
 	}
-	// Raft needs the entries only for another member. ErrCompacted, the only error that raft tolerates, makes raft send
-	// that member a snapshot.
+	// Raft needs the entries only for another member. Return ErrCompacted, the only error that raft tolerates. Raft
+	// then sends that member a snapshot.
 	g.cfg.Logger.Error("cannot read old entries of the log; a member that lacks them gets a snapshot", "index", index, "error", err)
 	return raft.ErrCompacted
 }
 
-// StepSnapshot passes a snapshot from another member to the group, which takes ownership of its
-// Rows.
+// StepSnapshot passes a snapshot from another member to the group. The group takes ownership of in.Rows.
 func (g *Group) StepSnapshot(in *Incoming) {
 	err := g.inbox.call(func() {
 		g.incoming = append(g.incoming, in)
@@ -76,7 +75,8 @@ func (g *Group) restore(m *raftpb.Message) {
 			g.incoming = append(g.incoming[:i], g.incoming[i+1:]...)
 			g.setConf(m.GetSnapshot().GetMetadata().GetConfState())
 			if g.restoring++; g.restoring > 1 {
-				g.appends = append(g.appends, m) // Queue it, so that it stays in order with the other log writes.
+				// Queue the message, so that it stays in order with the other log writes.
+				g.deferredAppends = append(g.deferredAppends, m)
 			}
 			g.counts.restoring.Add(1)
 			g.applier.submit(task{m, in})
@@ -155,16 +155,16 @@ func (g *Group) restored(m *raftpb.Message) {
 	g.counts.restoring.Add(-1)
 	g.counts.restored.Add(1)
 	g.restoring--
-	for len(g.appends) > 0 {
-		next := g.appends[0]
-		g.appends = g.appends[1:]
+	for len(g.deferredAppends) > 0 {
+		next := g.deferredAppends[0]
+		g.deferredAppends = g.deferredAppends[1:]
 		// Stop at the next snapshot, because raft requires the writes to be done in order.
 		if next.Snapshot != nil {
 			return // Its message is written once it is restored.
 		}
 		g.log(next)
 	}
-	g.appends = nil
+	g.deferredAppends = nil
 }
 
 // SnapshotSent tells raft whether a snapshot reached a member.
@@ -210,8 +210,8 @@ func (g *Group) GiveLead(to uint64) {
 	})
 }
 
-// Lost notifies the group that a member is known to be down. If that member was the leader, the group need not wait for
-// an election timeout. If campaign is set, this replica starts an election at once.
+// Lost notifies the group that a member is known to be down. If that leaves the group without a known leader, an
+// election need not wait for the timeout. If campaign is also set, this replica starts the election.
 func (g *Group) Lost(member uint64, campaign bool) {
 	g.post(func() {
 		g.rn.ReportUnreachable(member) // A leader then sends the member only one message at a time.

@@ -25,7 +25,7 @@ func (n *node) truncate() {
 	require.NoError(n.c.t, n.log.Truncate(durable.Index))
 }
 
-// snapshot ticks the leader until it notices that the lagging replica needs a snapshot, and returns that snapshot.
+// snapshot ticks the leader until it sends the lagging replica a snapshot, and returns that packet.
 func (c *cluster) snapshot(leader, lags *node) packet {
 	for range 100 {
 		leader.tick()
@@ -89,7 +89,7 @@ func TestAppendsWaitForASnapshot(t *testing.T) {
 	})
 	c.net = nil
 	lags.turn()
-	require.Len(t, lags.group.appends, 1)
+	require.Len(t, lags.group.deferredAppends, 1)
 	require.Empty(t, lags.writer.queue)
 	require.Empty(t, c.net)
 	require.Less(t, lags.group.AppliedIndex(), index)
@@ -101,7 +101,7 @@ func TestAppendsWaitForASnapshot(t *testing.T) {
 	require.Empty(t, lags.writer.queue)
 	lags.turn()
 	require.Zero(t, lags.group.restoring)
-	require.Empty(t, lags.group.appends)
+	require.Empty(t, lags.group.deferredAppends)
 	require.Len(t, lags.writer.queue, 2)
 	require.NotNil(t, lags.writer.queue[0].msg.Snapshot)
 	require.Nil(t, lags.writer.queue[1].msg.Snapshot)
@@ -128,7 +128,7 @@ func (r *counted) Floor() int64  { return 0 }
 func (r *counted) Commit() error { r.committed++; return nil }
 func (r *counted) Drop()         { r.dropped++ }
 
-// TestUnwantedSnapshots: a snapshot that is older than the state, or arrives after the replica has stopped, is dropped.
+// TestUnwantedSnapshots: a snapshot is dropped if it is older than the state, or if the replica has stopped.
 func TestUnwantedSnapshots(t *testing.T) {
 	c := newCluster(t, 1, 3, false)
 	a := c.elect(1)
@@ -263,7 +263,7 @@ func TestAppendsAmongSnapshots(t *testing.T) {
 		c.calm(c.nodes[0], c.nodes[1])
 		p.succeeded(t)
 	}
-	// step delivers the append that the leader would send after it learns that the snapshot at index has arrived.
+	// step delivers the entry that follows a snapshot at index, as the leader would.
 	step := func(index uint64) {
 		before, err := leader.log.Term(index)
 		require.NoError(t, err)
@@ -298,7 +298,7 @@ func TestAppendsAmongSnapshots(t *testing.T) {
 	propose()
 	step(second)
 	require.Equal(t, 2, lags.group.restoring)
-	require.Len(t, lags.group.appends, 3)
+	require.Len(t, lags.group.deferredAppends, 3)
 
 	var order []uint64
 	for lags.group.restoring > 0 {

@@ -73,8 +73,8 @@ func (l *Log) MakeSole(member uint64, others []uint64) error {
 	return nil
 }
 
-// possibleReplicas returns the members in the state's configuration, plus the members that unapplied log entries add.
-// It returns ErrNoReplica if such an entry removes the given member.
+// possibleReplicas returns the members in the state's configuration, plus any that are added by unapplied entries. It
+// returns ErrNoReplica if an unapplied entry removes the given member.
 func (l *Log) possibleReplicas(store *mvcc.Store, member uint64) (map[uint64]bool, error) {
 	row, err := store.ConfState()
 	if err != nil {

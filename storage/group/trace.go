@@ -25,7 +25,7 @@ func (g *Group) logged() {
 		return
 	}
 	// A leader appends its entries one batch at a time, so this append contains all requests proposed so far. A
-	// follower has forwarded its entries, and does not mark them.
+	// follower has only forwarded its entries, so it drops the traces unmarked.
 	if g.ledTerm != 0 {
 		for _, r := range g.unlogged {
 			r.Mark(tracing.Logged)
