@@ -17,8 +17,8 @@ type Adoption struct {
 	// Revision is the initial revision of the new state, and Compacted is its compacted revision. Invariant:
 	// At <= Revision, Compacted <= Revision.
 	Revision, Compacted int64
-	// Keep reports whether to keep a row of a table of records. An empty row name stands for the table's
-	// version. If Keep is nil, all records are dropped.
+	// Keep reports whether to keep a record (records.go). A table's version is passed with an empty row name.
+	// If Keep is nil, all records are dropped.
 	Keep func(table, row string) bool
 }
 
@@ -167,8 +167,8 @@ func (ad *adopter) group(s *Store) error {
 	return ad.batch.Set(s.group.metaKey(metaApplied), applied.encode(), nil)
 }
 
-// detach deletes the 'a' rows of d's lease whose keys are not attached to that lease at the backup's revision.
-// Only the bulk delete d needed these rows.
+// detach deletes the lease attachments ('a' rows) that only d still needed. A row stays if its key has d's lease at
+// the backup's revision.
 func (ad *adopter) detach(s *Store, d *bulkDelete) error {
 	lower, upper := s.group.attachBounds(d.Lease)
 	return s.each(lower, upper, func(row, _ []byte) error {
@@ -181,7 +181,7 @@ func (ad *adopter) detach(s *Store, d *bulkDelete) error {
 	})
 }
 
-// drop deletes the version whose index row is revs, and returns its size.
+// drop deletes a version, and returns its size. revs is the key of the version's row in the revision index.
 func (ad *adopter) drop(s *Store, revs, key []byte) (freed int64, err error) {
 	g := s.group
 	rev, err := splitRevsKey(revs)

@@ -11,12 +11,12 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// Batch collects the effects of committed entries, which Commit applies at once. Only the applying
-// goroutine may use it.
+// Batch collects the effects of committed entries, and Commit applies them together. Only the applying goroutine
+// may use a Batch.
 type Batch struct {
 	store *Store
 	pb    *engine.Batch
-	// rows receives the rows of keys. It is the same batch as pb, except during a long entry (long.go).
+	// rows receives the versions and their index rows. It is the same batch as pb, except in a long entry (long.go).
 	rows *engine.Batch
 	long bool
 	// written counts the bytes of the long entry that are already committed.
@@ -39,8 +39,10 @@ type Batch struct {
 	// staged holds the pieces of an incomplete entry (staged.go).
 	staged [][]byte
 
-	// puts and deletes count the batch's changes. putBytes is the size of the puts' keys and values.
-	puts, deletes, putBytes int64
+	// puts and deletes are the numbers of changes in the batch.
+	puts, deletes int64
+	// putBytes is the total size of the keys and values that were put.
+	putBytes int64
 
 	// freeEvents holds preallocated events.
 	freeEvents []eventWithKV
@@ -51,12 +53,11 @@ type Batch struct {
 // scratch holds memory that the batches of a store reuse.
 type scratch struct {
 	keyBuf, valueBuf []byte
-	// expected is the number of events in the last batch, up to maxExpected. It sizes the next
-	// batch's slices.
-	expected int
+	// eventsHint sizes a new batch's slices. It is the previous batch's event count, at most maxEventsHint.
+	eventsHint int
 }
 
-const maxExpected = 512
+const maxEventsHint = 512
 
 // eventWithKV is an event with its KeyValue, in one allocation.
 type eventWithKV struct {
@@ -71,10 +72,10 @@ const maxEventsPerAlloc = 16
 func (b *Batch) event(kind mvccpb.Event_EventType, sub int64) *mvccpb.KeyValue {
 	n := len(b.out.Events)
 	if n == 0 {
-		b.out.Events, b.out.Subs = make([]*mvccpb.Event, 0, b.expected), make([]uint32, 0, b.expected)
+		b.out.Events, b.out.Subs = make([]*mvccpb.Event, 0, b.eventsHint), make([]uint32, 0, b.eventsHint)
 	}
 	if len(b.freeEvents) == 0 {
-		b.freeEvents = make([]eventWithKV, min(max(b.expected-n, n+1), maxEventsPerAlloc))
+		b.freeEvents = make([]eventWithKV, min(max(b.eventsHint-n, n+1), maxEventsPerAlloc))
 	}
 	e := &b.freeEvents[0]
 	b.freeEvents = b.freeEvents[1:]
@@ -86,10 +87,10 @@ func (b *Batch) event(kind mvccpb.Event_EventType, sub int64) *mvccpb.KeyValue {
 
 // Outcome holds the decoded effects of an applied batch.
 type Outcome struct {
-	// Events are the changes of keys in revision order, without PrevKv. Their bytes alias the
-	// entries that they came from. Subs are their sub-revisions.
+	// Events holds the changes in revision order, without PrevKv. The keys and values alias the log entries.
 	Events []*mvccpb.Event
-	Subs   []uint32
+	// Subs holds the sub-revision of each event.
+	Subs []uint32
 	// Bulk holds the bulk deletes, in revision order. Events omits them.
 	Bulk []BulkDelete
 	// Leases are the changes of leases, in order.
@@ -336,8 +337,7 @@ func (b *Batch) detach(lease int64, key []byte) error {
 	return b.rows.Delete(b.keyBuf, nil)
 }
 
-// Place returns the group's position as of this batch: the epoch, the number of the last entry, and the ID of the
-// last completed multi-group decision.
+// Place returns Applied.Epoch, Applied.Number and Applied.Completed as of this batch.
 func (b *Batch) Place() (epoch, number, completed uint64) {
 	return b.next.Epoch, b.next.Number, b.next.Completed
 }
@@ -427,15 +427,15 @@ func (b *Batch) Commit() (Outcome, error) {
 	// Store the revision last, so that a reader that sees it also sees all its effects.
 	s.revision.Store(b.next.Revision)
 	b.out.Revision = b.next.Revision
-	b.expected = min(len(b.out.Events), maxExpected)
+	b.eventsHint = min(len(b.out.Events), maxEventsHint)
 	return b.out, nil
 }
 
 // commitBulk commits a batch that has BulkDeletes, or 'a' rows that a BulkDelete may still need.
 func (b *Batch) commitBulk() error {
 	s := b.store
-	s.committing.Lock()
-	defer s.committing.Unlock()
+	s.commitMu.Lock()
+	defer s.commitMu.Unlock()
 	for row := range b.detached {
 		lease, key := splitAttachKey([]byte(row))
 		if b.bulk.needs(lease, key) || s.pending().needs(lease, key) {
@@ -456,11 +456,11 @@ func (b *Batch) commitBulk() error {
 
 // commitRows commits and closes a Pebble batch. Only the applying goroutine may call it.
 func (s *Store) commitRows(rows *engine.Batch) error {
-	// The lock excludes WriteTombstones, which writes only while a BulkDelete is pending. The check cannot race,
-	// because only this goroutine adds BulkDeletes.
+	// Lock out WriteTombstones, which writes only while a BulkDelete is pending. None can become pending after this
+	// check, because only this goroutine adds BulkDeletes.
 	if len(s.pending()) > 0 {
-		s.committing.Lock()
-		defer s.committing.Unlock()
+		s.commitMu.Lock()
+		defer s.commitMu.Unlock()
 	}
 	return commitAndClose(rows)
 }

@@ -10,9 +10,9 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// A View returns the 'k' rows in revision order, but they are stored in key order. Reading them one by one would
-// decompress a block for nearly every row. So the batcher takes many revisions from the index at once, and reads their
-// rows in key order.
+// A View returns versions in revision order, but their 'k' rows are stored in key order. Reading the rows one by one
+// would decompress a block for nearly every row. So the batcher takes many revisions from the index at once, and reads
+// their rows in key order.
 
 const (
 	// maxBatchBytes limits the total size of the keys and rows in a batch; a single row may exceed it. Two
@@ -42,10 +42,10 @@ type batchRow struct {
 // batcher reads the revisions of a walk in batches. It is not safe for concurrent use.
 type batcher struct {
 	w *walk
-	// ahead[next:] holds the revisions that were read from the index but are not in a batch yet.
-	ahead []batchRow
-	next  int
-	// keys holds the keys of the revisions in ahead. The key of a row is keys[row.key:row.rec].
+	// backlog[next:] holds the revisions that were read from the index but are not in a batch yet.
+	backlog []batchRow
+	next    int
+	// keys holds the keys of the revisions in backlog. The key of a row is keys[row.key:row.rec].
 	keys  []byte
 	ended bool
 	// rows is the target number of rows for the next batch. It adapts to the size of the rows.
@@ -58,13 +58,13 @@ func newBatcher(w *walk) *batcher { return &batcher{w: w, rows: firstBatchRows} 
 
 // read fills b with the next revisions. It leaves b empty when none remain.
 func (r *batcher) read(b *batch) error {
-	if r.next == len(r.ahead) && !r.ended {
+	if r.next == len(r.backlog) && !r.ended {
 		if err := r.refill(); err != nil {
 			return err
 		}
 	}
-	for n := min(r.rows, len(r.ahead)-r.next); ; n = r.rows {
-		fits, err := r.fetch(b, r.ahead[r.next:r.next+n])
+	for n := min(r.rows, len(r.backlog)-r.next); ; n = r.rows {
+		fits, err := r.fetch(b, r.backlog[r.next:r.next+n])
 		if err != nil {
 			return err
 		}
@@ -80,10 +80,10 @@ func (r *batcher) read(b *batch) error {
 	return nil
 }
 
-// refill replaces r.ahead with the next revisions from the revision index.
+// refill replaces r.backlog with the next revisions from the revision index.
 func (r *batcher) refill() error {
-	r.ahead, r.next, r.keys = r.ahead[:0], 0, r.keys[:0]
-	for len(r.ahead) < r.rows {
+	r.backlog, r.next, r.keys = r.backlog[:0], 0, r.keys[:0]
+	for len(r.backlog) < r.rows {
 		if !r.w.next() {
 			r.ended = true
 			return r.w.err
@@ -91,7 +91,7 @@ func (r *batcher) refill() error {
 		row := batchRow{rev: r.w.rev, store: r.w.cur.number, key: len(r.keys)}
 		r.keys = append(r.keys, r.w.key...)
 		row.rec = len(r.keys)
-		r.ahead = append(r.ahead, row)
+		r.backlog = append(r.backlog, row)
 	}
 	return nil
 }

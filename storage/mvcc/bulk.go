@@ -67,8 +67,8 @@ func (d *BulkDelete) check() error {
 // bulkDelete is a pending BulkDelete: some of its tombstones are not written yet.
 type bulkDelete struct {
 	BulkDelete
-	// The fields below record the progress. Writing them requires both Store.scrubbing and Store.committing.
-	// Reading them requires either lock.
+	// The fields below record the progress. To write them, hold both Store.scrubMu and Store.commitMu. To read
+	// them, hold either lock.
 	written      int64  // number of tombstones written so far
 	writtenBytes int64  // total length of their keys
 	at           []byte // last key processed
@@ -77,8 +77,8 @@ type bulkDelete struct {
 // bulkDeletes holds the pending BulkDeletes of a store, in revision order.
 type bulkDeletes []*bulkDelete
 
-// deletes reports whether the version of key at revision mod is deleted by a BulkDelete up to revision upTo.
-// getLease returns the version's lease, and is called only if needed.
+// deletes reports whether a BulkDelete at or before revision upTo deletes the version (key, mod). getLease returns
+// the version's lease, and is called only if needed.
 func (l bulkDeletes) deletes(key []byte, mod, upTo int64, getLease func() (int64, error)) (bool, error) {
 	h := Head{Mod: mod}
 	known := false
@@ -105,8 +105,8 @@ func (l bulkDeletes) deletesHead(key []byte, h Head, upTo int64) bool {
 	return l.next(key, h, upTo) != 0
 }
 
-// next returns the revision of the first BulkDelete that deletes the given version, or 0 if there is none up to
-// revision upTo.
+// next returns the revision of the first BulkDelete that deletes the given version. It ignores BulkDeletes after
+// revision upTo, and returns 0 if it finds none.
 func (l bulkDeletes) next(key []byte, h Head, upTo int64) int64 {
 	for _, d := range l {
 		if d.Rev.Main > upTo {
@@ -119,13 +119,13 @@ func (l bulkDeletes) next(key []byte, h Head, upTo int64) int64 {
 	return 0
 }
 
-// mayUseRow reports whether a BulkDelete in l may need the 'a' row of (lease, key) in order to find the key.
+// mayUseRow reports whether a BulkDelete in l may rely on the lease attachment ('a' row) to find key.
 func (l bulkDeletes) mayUseRow(lease int64, key []byte) bool {
 	return slices.ContainsFunc(l, func(d *bulkDelete) bool { return d.Lease == lease && d.spans(key) })
 }
 
 // needs is like mayUseRow, but ignores BulkDeletes that have already processed key.
-// REQUIRES: Store.committing is held.
+// REQUIRES: Store.commitMu is held.
 func (l bulkDeletes) needs(lease int64, key []byte) bool {
 	return slices.ContainsFunc(l, func(d *bulkDelete) bool {
 		return d.Lease == lease && d.spans(key) && bytes.Compare(key, d.at) > 0
@@ -164,16 +164,16 @@ func (s *Store) pending() bulkDeletes {
 	return nil
 }
 
-// view opens an iterator, and returns it with the pending BulkDeletes. The iterator may not see all their tombstones.
+// view opens an iterator. It also returns the pending BulkDeletes, whose tombstones may be missing from the iterator.
 func (s *Store) view(opts *engine.IterOptions) (*engine.Iterator, bulkDeletes, error) {
 	for {
-		replaced := s.replaced.Load()
+		ingestsAtStart := s.ingestCount.Load()
 		pending := s.pending()
-		if s.listed != nil {
-			s.listed()
+		if s.beforeViewHook != nil {
+			s.beforeViewHook()
 		}
 		it, err := s.db.NewIter(opts)
-		if err != nil || s.replaced.Load() == replaced {
+		if err != nil || s.ingestCount.Load() == ingestsAtStart {
 			return it, pending, err
 		}
 		// An ingest has replaced the rows, and the new rows may have fewer tombstones. Try again.
@@ -199,7 +199,7 @@ func (s *Store) setPending(l bulkDeletes) {
 	for _, d := range l {
 		n += d.Keys - d.written
 	}
-	s.missing.Store(n)
+	s.missingTombstones.Store(n)
 }
 
 // LastBulk returns an upper bound on the revisions of the store's BulkDeletes, pending or finished.
@@ -213,7 +213,7 @@ func (s *Store) noteBulk(l ...*bulkDelete) {
 }
 
 // MissingTombstones returns the number of deleted keys whose tombstones are not written yet.
-func (s *Store) MissingTombstones() int64 { return s.missing.Load() }
+func (s *Store) MissingTombstones() int64 { return s.missingTombstones.Load() }
 
 // addBulk adds a BulkDelete to a batch.
 func (b *Batch) addBulk(r *effectReader) error {
@@ -236,8 +236,9 @@ func (b *Batch) addBulk(r *effectReader) error {
 	return b.pb.Set(b.store.group.bulkKey(nil, d.Rev), d.encode(), nil)
 }
 
-// encode returns the value of a 'b' row: the fields of a bulkDelete in order, without the revision. Numbers are
-// varints, and byte strings are preceded by their length. Part of the file format, and should not be changed.
+// encode returns the value of a 'b' row. The encoding is part of the file format, and should not be changed.
+//
+// The row holds d's fields in order, except the revision. Numbers are varints, and byte strings have a length prefix.
 func (d *bulkDelete) encode() []byte {
 	e := Effects{}
 	for _, v := range []int64{d.Keys, d.KeyBytes, d.Lease} {

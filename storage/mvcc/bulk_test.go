@@ -17,8 +17,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/sim"
 )
 
-// twins holds two stores with the same keys. perKey receives one delete effect per key. The other store receives bulk
-// deletes, and writes their tombstones only on request.
+// twins holds two stores with the same keys. The perKey store deletes keys one by one. The bulk store uses
+// BulkDeletes, and writes their tombstones only on request.
 type twins struct {
 	t            *testing.T
 	rng          *rand.Rand
@@ -153,8 +153,8 @@ func (tw *twins) compact() {
 	tw.apply(tw.bulk, uint64(len(tw.log)), e.Bytes())
 }
 
-// readAll runs every kind of read, and returns the results as text. It reads the changes in [from, to], and the state
-// at the end of that range.
+// readAll runs every kind of read, and returns the results as text. It reads the changes in the revisions [from, to],
+// and the keys at the last of these revisions.
 func (tw *twins) readAll(s *mvcc.Store, from, to int64, one string) (out []string) {
 	ctx := context.Background()
 	sc, err := s.Scan(ctx, mvcc.Span{}, to)
@@ -188,8 +188,8 @@ func (tw *twins) readAll(s *mvcc.Store, from, to int64, one string) (out []strin
 	return append(out, fmt.Sprintf("%x %d %+v %+v", hash, compacted, n, m))
 }
 
-// TestBulkDeletes checks that a store that deletes in bulk returns the same results as a store that deletes
-// key by key. This must hold at every revision, with any number of tombstones written, and after crashes.
+// TestBulkDeletes checks that reads cannot tell a bulk delete from deletes of single keys. This must hold at every
+// revision, with any number of tombstones written, and after crashes.
 func TestBulkDeletes(t *testing.T) {
 	missing, seeds := 0, 30
 	if testing.Short() {
@@ -241,8 +241,8 @@ func TestBulkDeletes(t *testing.T) {
 	require.Greater(t, missing, 16*seeds)
 }
 
-// TestTombstonesAreWrittenInSteps checks that a step visits no more rows than its limit. The limit also covers the
-// stale 'a' rows (lease attachments) that an earlier delete has left.
+// TestTombstonesAreWrittenInSteps checks that WriteTombstones visits a limited number of rows per call. Stale lease
+// attachments ('a' rows) from an earlier delete count towards the limit.
 func TestTombstonesAreWrittenInSteps(t *testing.T) {
 	const keys, step = 100, 10
 	tw := newTwins(t, 1)
@@ -358,8 +358,8 @@ func TestBackupAmidTombstones(t *testing.T) {
 	require.Greater(t, before, 5)
 }
 
-// TestReadsAmidAnIngest ingests rows that lack some tombstones of the old rows. A read that began before the ingest
-// must not find the deleted keys.
+// TestReadsAmidAnIngest checks that a read in progress does not see deleted keys after an ingest. The ingested rows
+// lack some tombstones that the store had already written.
 func TestReadsAmidAnIngest(t *testing.T) {
 	tw := newTwins(t, 1)
 	e := mvcc.NewEffects(nil)
@@ -461,8 +461,8 @@ func (c hookContext) Err() error {
 	return c.Context.Err()
 }
 
-// TestViewAmidAnIngest checks that a view of two stores has all tombstones despite an ingest. The first store ingests
-// rows that lack tombstones while NewView works on the second store.
+// TestViewAmidAnIngest checks that a View has all tombstones despite an ingest. While NewView works on the second of
+// two stores, the first store ingests rows that lack tombstones.
 func TestViewAmidAnIngest(t *testing.T) {
 	const keys = 1100 // enough for the walk to check the context
 	tw := newTwins(t, 1)

@@ -142,8 +142,8 @@ func (r *readers) at(rev int64) (map[string]string, error) {
 	return kvs, errors.Join(sc.Err(), sc.Close())
 }
 
-// refused reports whether err is ErrCompacted and rev is indeed below the compacted revision.
-func (r *readers) refused(err error, rev int64) bool {
+// isRightlyRefused reports whether err is ErrCompacted and rev is indeed below the compacted revision.
+func (r *readers) isRightlyRefused(err error, rev int64) bool {
 	return errors.Is(err, mvcc.ErrCompacted) && rev < r.store.Compacted()
 }
 
@@ -152,7 +152,7 @@ func (r *readers) readTwice(rng *rand.Rand) error {
 	want, _ := r.states.Load(rev)
 	kvs, err := r.at(rev)
 	if err != nil {
-		if r.refused(err, rev) {
+		if r.isRightlyRefused(err, rev) {
 			return nil
 		}
 		return err
@@ -163,7 +163,7 @@ func (r *readers) readTwice(rng *rand.Rand) error {
 	}
 	for _, key := range []string{"a", "a\x00", "\xff"} {
 		kv, err := r.store.Get([]byte(key), rev)
-		if r.refused(err, rev) {
+		if r.isRightlyRefused(err, rev) {
 			return nil
 		}
 		value, ok := kvs[key]
@@ -179,7 +179,7 @@ func (r *readers) walkChanges(rng *rand.Rand) error {
 	from := max(1, to-rng.Int64N(20))
 	kvs, err := r.at(from)
 	if err != nil {
-		if r.refused(err, from) {
+		if r.isRightlyRefused(err, from) {
 			return nil
 		}
 		return err
@@ -193,7 +193,7 @@ func (r *readers) walkChanges(rng *rand.Rand) error {
 		return nil
 	})
 	if err != nil {
-		if r.refused(err, from+1) {
+		if r.isRightlyRefused(err, from+1) {
 			return nil
 		}
 		return err
@@ -206,8 +206,8 @@ func (r *readers) walkChanges(rng *rand.Rand) error {
 	return nil
 }
 
-// hashTwice checks that two hashes at the same revision and compacted revision are equal, even if a scrub ran
-// between them.
+// hashTwice checks that a scrub does not change the hash. It hashes a revision twice, and compares the results if
+// the compacted revision has not changed.
 func (r *readers) hashTwice(rng *rand.Rand) error {
 	rev := r.revision(rng)
 	var hashes [2]uint32
@@ -216,7 +216,7 @@ func (r *readers) hashTwice(rng *rand.Rand) error {
 		var err error
 		hashes[i], _, compacted[i], err = r.store.HashKV(context.Background(), rev)
 		if err != nil {
-			if r.refused(err, rev) {
+			if r.isRightlyRefused(err, rev) {
 				return nil
 			}
 			return err

@@ -2,14 +2,13 @@ package mvcc
 
 import "sync"
 
-// Every page of a list reports how many keys remain. Counting them anew for each page would take n²/(page size) steps
-// for n keys. But all pages are read at the same revision, so each page can cache the count for the next page.
+// Each page of a paged list reports how many keys remain. Counting them anew for each page would take n²/(page size)
+// steps for n keys. But all pages are read at the same revision, so each page can cache the count for the next page.
 //
 // After a page that ends with key k, the next page covers [k+"\x00", end). Its count is the previous count minus the
 // number of keys returned.
 
-// countsSize is the maximum number of cached counts. If the count for a paged list is evicted, the keys are
-// counted again for its next page.
+// countsSize is the maximum number of cached counts. An evicted count only costs another scan of the keys.
 const countsSize = 1024
 
 type countKey struct {

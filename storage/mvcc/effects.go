@@ -65,8 +65,7 @@ func (e *Effects) Revision(main int64) {
 	e.num(main)
 }
 
-// Put writes key. leaseBefore is the lease of the version that it replaces, 0
-// for none.
+// Put writes key. leaseBefore is the lease of the key's previous version, or 0 if there is none.
 func (e *Effects) Put(sub int64, key []byte, h Head, leaseBefore int64, value []byte) {
 	e.kind(effectPut)
 	e.num(sub)

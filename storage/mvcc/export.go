@@ -59,13 +59,13 @@ type Export struct {
 	maxBytes int
 	applied  Applied
 	conf     []byte
-	// closed and restored are the keys of the two meta rows that are not exported.
-	closed, restored []byte
-	sums             chunkSums
-	rows             uint64
-	buf              []byte
-	started          bool // the iterator is positioned
-	ended            bool // the last chunk has been returned
+	// closedKey and restoredKey identify the two meta rows that are not exported.
+	closedKey, restoredKey []byte
+	sums                   chunkSums
+	rows                   uint64
+	buf                    []byte
+	started                bool // the iterator is positioned
+	ended                  bool // the last chunk has been returned
 }
 
 // Export waits for a flush, and pins a view of the applied state. It may be called concurrently with any method.
@@ -79,7 +79,7 @@ func (s *Store) Export(maxBytes int) (*Export, error) {
 	}
 	e := &Export{
 		it: it, maxBytes: maxBytes, sums: newChunkSums(),
-		closed: s.group.metaKey(metaClosed), restored: s.group.metaKey(metaRestored),
+		closedKey: s.group.metaKey(metaClosed), restoredKey: s.group.metaKey(metaRestored),
 	}
 	if err := e.readMeta(s.group); err != nil {
 		return nil, errors.Join(fmt.Errorf("mvcc: export: %w", err), it.Close())
@@ -126,7 +126,7 @@ func (e *Export) Next() ([]byte, error) {
 	e.buf = append(e.buf[:0], chunkRows)
 	for ; e.it.Valid(); e.it.Next() {
 		key := e.it.Key()
-		if bytes.Equal(key, e.closed) || bytes.Equal(key, e.restored) {
+		if bytes.Equal(key, e.closedKey) || bytes.Equal(key, e.restoredKey) {
 			continue
 		}
 		value, err := e.it.ValueAndErr()

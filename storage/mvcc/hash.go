@@ -25,8 +25,8 @@ func (s *Store) HashKV(ctx context.Context, rev int64) (hash uint32, hashRev, co
 	return hash, rev, compacted, err
 }
 
-// HashKV is like Store.HashKV for several stores. It hashes as of maxCompacted, which is the greatest compacted
-// revision among the argument and the stores.
+// HashKV is like Store.HashKV for several stores. It hashes all stores as if they were compacted at maxCompacted,
+// which is the maximum of the compacted argument and each store's compacted revision.
 // REQUIRES: all changes up to rev are applied.
 func HashKV(
 	ctx context.Context, stores []*Store, rev, compacted int64,
@@ -91,7 +91,8 @@ type hasher struct {
 // newHasher returns a hasher that begins with the name of etcd's bucket, as etcd's hash does.
 func newHasher() hasher { return hasher{sum: crc32.Checksum([]byte("key"), castagnoli)} }
 
-// addAll hashes the changes of a walk. Up to the compacted revision, it skips versions that are not live at anchor.
+// addAll hashes the changes of a walk. A version at or below the compacted revision is included only if it is live
+// at revision anchor.
 func (h *hasher) addAll(w *walk, compacted, anchor int64) error {
 	for w.next() {
 		if w.rev.Main <= compacted {

@@ -68,8 +68,8 @@ type Ingest struct {
 
 	// err is the error that ended the ingest.
 	err error
-	// replaced is an optional test hook. It runs when the new rows are readable but the store has not reloaded yet.
-	replaced func()
+	// afterReplaceHook is for tests, and may be nil. It runs when the new rows are readable, before the store reloads.
+	afterReplaceHook func()
 }
 
 // NewIngest begins an ingest of a group's rows into db. It writes the tables to a new directory under dir.
@@ -183,7 +183,7 @@ func (in *Ingest) addRow(key, value []byte) error {
 	return in.write(key, value)
 }
 
-// note decodes and remembers the rows that describe the state: the meta rows that the ingest needs, and 'b' rows.
+// note saves the content of a row if the ingest needs it later. This applies to BulkDeletes and some meta rows.
 func (in *Ingest) note(key, value []byte) (err error) {
 	switch {
 	case key[2] == tableBulk:
@@ -253,8 +253,8 @@ func (in *Ingest) Applied() Applied { return in.applied }
 // ConfState returns the raft configuration that the received rows record, or nil. It is valid after the last chunk.
 func (in *Ingest) ConfState() []byte { return in.conf }
 
-// Scrubbed returns the revision below which the rows may lack versions. It is valid after the last
-// chunk.
+// Scrubbed returns the scrubbed revision of the received rows. Older versions may be missing. The result is valid
+// after the last chunk.
 func (in *Ingest) Scrubbed() int64 { return in.scrubbed }
 
 // Finish makes the tables durable. It fails if the last chunk has not arrived. It may be called more than once.
@@ -301,17 +301,17 @@ func (in *Ingest) Commit(ctx context.Context, s *Store) error {
 	if err != nil {
 		return err
 	}
-	s.scrubbing.Lock()
-	defer s.scrubbing.Unlock()
+	s.scrubMu.Lock()
+	defer s.scrubMu.Unlock()
 	s.Compact(in.scrubbed)
 	s.addIngestedBulk(in.bulk)
-	s.replaced.Add(1)
+	s.ingestCount.Add(1)
 	lower, upper := in.group.span()
 	if err := engine.Replace(ctx, in.db, lower, upper, in.paths); err != nil {
 		return fmt.Errorf("mvcc: ingest: %w", err)
 	}
-	if in.replaced != nil {
-		in.replaced()
+	if in.afterReplaceHook != nil {
+		in.afterReplaceHook()
 	}
 	if closed != nil {
 		if err := s.db.Set(in.keys.closed, closed, engine.NoSync); err != nil {
@@ -338,14 +338,14 @@ func (in *Ingest) Drop() {
 // unchanged, the stores still have the tombstones that FinishDeletes wrote.
 func ReplacedIn(stores []*Store) (n int64) {
 	for _, s := range stores {
-		n += s.replaced.Load()
+		n += s.ingestCount.Load()
 	}
 	return n
 }
 
 // reload reloads the store after an ingest. Only the applying goroutine may call it.
 func (s *Store) reload() error {
-	// Cached counts stay valid: an ingest does not change the revisions that they describe.
+	// Cached key counts stay valid: each is for a fixed revision, and an ingest does not change past revisions.
 	applied, compacted, scrubbed, err := s.load()
 	if err != nil {
 		return err

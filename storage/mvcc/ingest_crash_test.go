@@ -61,9 +61,9 @@ type ingestCrash struct {
 	// applied holds each group's applied index. durable holds the index of each group's last ingest.
 	applied, durable [crashGroups]atomic.Uint64
 	committing       atomic.Int32
-	linking          sync.RWMutex // see linkFS; a leaf lock
+	linkMu           sync.RWMutex // see linkFS; a leaf lock
 
-	mu      sync.Mutex // guards the fields below; linking may be taken after it
+	mu      sync.Mutex // guards the fields below; linkMu may be taken after it
 	rng     *rand.Rand
 	crashes []crash
 }
@@ -72,19 +72,19 @@ type ingestCrash struct {
 // read lock twice while CrashClone waits for the write lock.
 type linkFS struct {
 	engine.FS
-	linking *sync.RWMutex
+	linkMu *sync.RWMutex
 }
 
 func (fs linkFS) Link(from, to string) error {
-	fs.linking.RLock()
-	defer fs.linking.RUnlock()
+	fs.linkMu.RLock()
+	defer fs.linkMu.RUnlock()
 	return fs.FS.Link(from, to)
 }
 
 // crash is the state after a power loss.
 type crash struct {
 	fs *engine.MemFS
-	// durable and applied are copies of ingestCrash's fields of the same names, taken before the crash.
+	// durable and applied are the values of ingestCrash.durable and ingestCrash.applied just before the crash.
 	durable, applied [crashGroups]uint64
 	between          bool
 }
@@ -101,7 +101,7 @@ func newIngestCrash(t *testing.T, seed uint64) *ingestCrash {
 		c.logs[g] = append(c.logs[g], crashEntry{rev, e.Bytes(), value})
 	}
 	// Simulate crashes before random write operations.
-	c.fs = engine.WrapFaulty(linkFS{c.mem, &c.linking}, errorfs.InjectorFunc(func(op errorfs.Op) error {
+	c.fs = engine.WrapFaulty(linkFS{c.mem, &c.linkMu}, errorfs.InjectorFunc(func(op errorfs.Op) error {
 		if op.Kind.ReadOrWrite() == errorfs.OpIsWrite {
 			c.maybeCrash()
 		}
@@ -126,13 +126,13 @@ func (c *ingestCrash) maybeCrash() {
 	for g := range crashGroups {
 		now.durable[g], now.applied[g] = c.durable[g].Load(), c.applied[g].Load()
 	}
-	c.linking.Lock()
-	defer c.linking.Unlock()
+	c.linkMu.Lock()
+	defer c.linkMu.Unlock()
 	now.fs = c.mem.CrashClone(engine.CrashCloneCfg{UnsyncedDataPercent: 25 * c.rng.IntN(5), RNG: c.rng})
 	c.crashes = append(c.crashes, now)
 }
 
-// closedAt returns the highest revision up to which all groups are complete, given their applied indexes.
+// closedAt returns the highest revision that all groups have fully applied. applied(g) is group g's applied index.
 func (c *ingestCrash) closedAt(applied func(g int) uint64) int64 {
 	closed := int64(crashEntries)
 	for g := range crashGroups {

@@ -86,8 +86,7 @@ func ingest(t *testing.T, db *engine.DB, fs engine.FS, s *mvcc.Store, g mvcc.Gro
 	ingestAnd(t, db, fs, s, g, tableBytes, chunks, nil)
 }
 
-// ingestAnd is ingest with a callback that runs when the new rows are readable but the store has
-// not loaded them.
+// ingestAnd is like ingest, but also runs a callback when the new rows are readable, before the store reloads.
 func ingestAnd(
 	t *testing.T, db *engine.DB, fs engine.FS, s *mvcc.Store, g mvcc.GroupID, tableBytes uint64, chunks [][]byte, replaced func(),
 ) {

@@ -5,19 +5,19 @@ func (in *Ingest) SetTableBytes(n uint64) { in.tableBytes = n }
 
 // WhenReplaced makes Commit call fn when the new rows are readable but the store has not loaded
 // them.
-func (in *Ingest) WhenReplaced(fn func()) { in.replaced = fn }
+func (in *Ingest) WhenReplaced(fn func()) { in.afterReplaceHook = fn }
 
 // Scrubbing reports whether a step of Scrub is running or blocked.
 func (s *Store) Scrubbing() bool {
-	if s.scrubbing.TryLock() {
-		s.scrubbing.Unlock()
+	if s.scrubMu.TryLock() {
+		s.scrubMu.Unlock()
 		return false
 	}
 	return true
 }
 
 // WhenListed makes each later read call fn between loading the pending BulkDeletes and opening its view.
-func (s *Store) WhenListed(fn func()) { s.listed = fn }
+func (s *Store) WhenListed(fn func()) { s.beforeViewHook = fn }
 
 // IsCut reports whether the last revision that Scrub has reached is only partly scrubbed.
 func (s *Store) IsCut() bool { return s.partlyScrubbed.Load() }

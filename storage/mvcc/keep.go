@@ -12,10 +12,10 @@ import (
 //
 // The Keeper may receive a version twice, if the member crashes or ingests a snapshot before that version is deleted.
 type Keeper interface {
-	// Begin starts a round, which covers the versions that were replaced in the revisions (from, to].
-	// A round ends with Kept. If a round is abandoned, later rounds pass its versions again.
+	// Begin starts a round, and Kept ends it. The round covers the versions that were replaced in the revisions
+	// (from, to]. If the scrub abandons a round, later rounds deliver the same versions again.
 	Begin(from, to int64)
-	// Most returns the approximate maximum number of bytes to pass between Begin and Kept.
+	// Most returns the approximate size limit of a round, in bytes.
 	Most() int64
 	// BatchEnd divides a round into batches: it returns the last revision of the batch that starts at rev.
 	// Within a batch, Keep receives the versions in key order, and each key's versions newest first.
@@ -27,8 +27,8 @@ type Keeper interface {
 	// Keep receives the key, the revision and the 'k' row of a version. key and record are valid only during
 	// the call.
 	Keep(key []byte, rev Revision, record []byte)
-	// Kept ends a round: Keep has received all versions up to the given revision. The scrub may delete them as soon
-	// as Kept returns, so make them durable first or accept their loss.
+	// Kept ends a round: Keep has received all versions that were freed up to the given revision. The scrub may
+	// delete these versions as soon as Kept returns, so the Keeper must make them durable first or accept their loss.
 	Kept(to int64)
 }
 

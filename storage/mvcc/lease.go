@@ -23,9 +23,9 @@ func appendLease(dst []byte, ttl, remaining int64) []byte {
 	return binary.AppendUvarint(binary.AppendUvarint(dst, uint64(ttl)), uint64(remaining))
 }
 
-// lostTTL is the minimum TTL, in seconds, to assume for a lease whose stored TTL is 0. The release at commit c6eac26
-// could store such a TTL in a lease checkpoint. By default only leases above 300 seconds get checkpoints, so the real
-// TTL was at least that long.
+// lostTTL is the minimum TTL, in seconds, to assume if a lease's stored TTL is 0. A lease checkpoint written by
+// release c6eac26 could zero the TTL. By default only leases above 300 seconds get checkpoints, so the real TTL was
+// at least that long.
 const lostTTL = 300
 
 func splitLease(row []byte) (ttl, remaining int64, err error) {
@@ -81,7 +81,7 @@ func (s *Store) AllLeases() (all []Lease, err error) {
 	return all, err
 }
 
-// Joins calls fn once for each lease and each group that has joined that lease.
+// Joins calls fn for each pair of a lease and a group that may attach keys to it (Effects.LeaseJoin).
 func (s *Store) Joins(fn func(id int64, g GroupID)) error {
 	lower, upper := s.group.bounds(tableJoin)
 	return s.each(lower, upper, func(key, _ []byte) error {

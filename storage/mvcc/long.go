@@ -16,8 +16,8 @@ import "errors"
 //  4. WriteTombstones may run in between. It keeps the 'a' rows that the entry may need
 //     (attachedAgain).
 
-// defaultLongBytes is the size of effects above which an entry is written in several batches. It is also the
-// approximate size of each of those batches.
+// defaultLongBytes is the default for SetLongBytes. If an entry's effects are larger, they are written in batches
+// of about this size.
 const defaultLongBytes = 16 << 20
 
 // SetLongBytes sets the size of effects above which an entry is long. It must be called before the
@@ -64,7 +64,8 @@ func (b *Batch) endLong() error {
 			return err
 		}
 	}
-	// After a restart, this batch may end before the partly written entry. Keep metaUnfinished in that case.
+	// After a restart, the log is replayed, and this batch may not reach the partly written entry yet. Keep
+	// metaUnfinished in that case.
 	if b.store.unfinished == 0 || b.store.unfinished > b.next.Revision {
 		return nil
 	}

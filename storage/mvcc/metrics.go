@@ -7,9 +7,10 @@ import (
 
 // Tally counts a store's activity since it was opened.
 type Tally struct {
-	// Puts and Deletes count the applied changes. PutBytes is the size of the puts' keys and
-	// values.
-	Puts, Deletes, PutBytes int64
+	// Puts and Deletes count the applied changes.
+	Puts, Deletes int64
+	// PutBytes is the total size of the keys and values that were put.
+	PutBytes int64
 	// Scrubbed counts the versions that Scrub has deleted.
 	Scrubbed int64
 }
@@ -52,8 +53,8 @@ func (s *Store) Bytes() int64 { return s.bytes.Load() }
 func (s *Store) loadBytes() error {
 	freed, err := s.readMetaRevision(metaFreed)
 	s.freed = freed
-	// Publish the difference in one write. A reader that mixed an old and a new counter could see a size
-	// above any quota.
+	// Publish the size as a single value. If readers subtracted the two counters themselves, they could mix an old
+	// and a new counter, and see a size above any quota.
 	s.bytes.Store(s.applied.Written - freed)
 	return err
 }

@@ -9,9 +9,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// Records hold small amounts of cluster data other than clients' keys, such as users and alarms.
-// They have no revision. Each table has a version, which counts its changes and is stored in the
-// row with the empty key.
+// Records hold small amounts of cluster data, such as users and alarms. Unlike clients' keys, they have no revision.
+// Instead, each table of records has a version that counts its changes. The version is stored under the empty key.
 
 // RecordWrite sets or deletes one row of a table of records.
 type RecordWrite struct {

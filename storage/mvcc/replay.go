@@ -157,8 +157,8 @@ func (r *Replay) Replace(leases []Lease, tables []Table) error {
 	return nil
 }
 
-// Finish deletes stale lease attachments ('a' rows). If a key's lease is missing from the state, Finish adds
-// the lease from laterLeases, if it is listed there.
+// Finish deletes stale lease attachments ('a' rows). If a key refers to a missing lease, Finish adds that lease
+// from laterLeases if possible.
 func (r *Replay) Finish(ctx context.Context, laterLeases []Lease) error {
 	stores, err := r.stores()
 	if err != nil {

@@ -146,7 +146,7 @@ func (r *Restore) Finish(revision, compacted, scrubbed int64) error {
 	return nil
 }
 
-// attach deletes a group's stale 'a' rows, and records that the group has joined the leases of its keys.
+// attach deletes a group's stale lease attachments ('a' rows). It also records in core which leases the group uses.
 func (r *Restore) attach(g GroupID) error {
 	s, err := Open(r.db, g)
 	if err != nil {

@@ -47,8 +47,8 @@ func WithoutValue(kv *mvccpb.KeyValue) *mvccpb.KeyValue {
 	}
 }
 
-// Scanner is a Cursor over stored rows. It holds a consistent view of each of its stores, which
-// later batches and scrubs do not affect. It must be closed, and is not safe for concurrent use.
+// Scanner is a Cursor over stored rows. Batches and scrubs do not affect an open Scanner. It must be closed, and is
+// not safe for concurrent use.
 type Scanner struct {
 	openSegment
 	// rest holds the segments after the current one.

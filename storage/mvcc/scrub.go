@@ -66,11 +66,11 @@ const roundSteps = 32
 // scrubSome runs one round: it finds the replaced versions, passes them to the Keeper if there is one, and deletes
 // them.
 func (s *Store) scrubSome(to int64, stepRows int, pause func() bool) (goOn bool, err error) {
-	s.scrubbing.Lock()
+	s.scrubMu.Lock()
 	locked := true
 	defer func() {
 		if locked {
-			s.scrubbing.Unlock()
+			s.scrubMu.Unlock()
 		}
 	}()
 	from, last, target := s.scrubFrom(), s.Scrubbed(), s.scrubLimit(to)
@@ -84,48 +84,48 @@ func (s *Store) scrubSome(to int64, stepRows int, pause func() bool) (goOn bool,
 	if err := r.prepare(roundSteps * stepRows); err != nil {
 		return false, err
 	}
-	if r.long {
-		replaced := s.replaced.Load()
-		s.scrubbing.Unlock()
+	if r.tooLong {
+		ingestsAtStart := s.ingestCount.Load()
+		s.scrubMu.Unlock()
 		locked = false
-		return s.scrubLong(from, replaced, stepRows, pause)
+		return s.scrubLong(from, ingestsAtStart, stepRows, pause)
 	}
-	for replaced := s.replaced.Load(); r.last < r.to && s.replaced.Load() == replaced; {
+	for ingestsAtStart := s.ingestCount.Load(); r.last < r.to && s.ingestCount.Load() == ingestsAtStart; {
 		if err := r.step(stepRows); err != nil {
 			return false, err
 		}
-		s.scrubbing.Unlock()
+		s.scrubMu.Unlock()
 		locked = false
 		if !pause() {
 			return false, nil
 		}
-		s.scrubbing.Lock()
+		s.scrubMu.Lock()
 		locked = true
 	}
 	return true, nil
 }
 
-// scrubRound scrubs a range of revisions in steps. Each step leaves a state that is validly compacted at the
-// step's last revision (doc.go, invariant 4). After a restart, the store can be read from that revision on.
+// scrubRound scrubs a range of revisions in steps. After each step, the store looks as if it were compacted at the
+// step's last revision (doc.go, invariant 4). So after a restart, the store can be read from that revision on.
 type scrubRound struct {
 	store *Store
 	// keeper receives the versions before they are deleted. It may be nil.
 	keeper Keeper
 	// from is the revision at which the previous round or compaction ended. to is the last revision of this round.
 	from, to int64
-	// keptUpTo is the revision up to which findAllReplaced passes all freed versions to the Keeper.
+	// keptUpTo is the revision that findAllReplaced reports to Keeper.Kept.
 	keptUpTo int64
 	// changes holds the changes that remain to be scrubbed, in revision order. It starts with the last revision
 	// of the previous round, because that revision still has its tombstones.
 	changes []scrubChange
-	// long is set if a revision has too many changes for a round. scrubLong handles it.
-	long bool
+	// tooLong is set if a revision has too many changes for a round. scrubLong handles that revision.
+	tooLong bool
 	// last is the last revision that is completely scrubbed.
 	last int64
 	// looked counts the examined changes.
 	looked int
-	// bytes counts the bytes passed to the Keeper, and must not exceed maxBytes.
-	bytes, maxBytes int64
+	// keptBytes counts the bytes passed to the Keeper, and must not exceed maxBytes.
+	keptBytes, maxBytes int64
 	// tombstones holds the deletions of the latest scrubbed revision. Their rows stay until a step moves past
 	// that revision.
 	tombstones []*scrubChange
@@ -135,9 +135,9 @@ type scrubRound struct {
 type scrubChange struct {
 	key []byte
 	rev Revision
-	// older is the revision of the version that the change replaced, or zero if there is none. It is also zero
-	// for a replaced tombstone that has its own scrubChange in this round.
-	older Revision
+	// replacedRev is the revision of the version that the change replaced, or zero if there is none. It is also zero
+	// if that version is a tombstone from this round: the tombstone's own scrubChange deletes it.
+	replacedRev Revision
 	// size is the size of the replaced version.
 	size int
 	// tombstone is set if the change is a deletion, whose row is deleted too.
@@ -158,7 +158,7 @@ func (r *scrubRound) prepare(limit int) (err error) {
 	to := r.to
 	return r.withinKeeperLimit(limit, func(limit int) error {
 		r.to = to
-		if err := r.list(it, limit); err != nil || r.long {
+		if err := r.list(it, limit); err != nil || r.tooLong {
 			return err
 		}
 		return r.findAllReplaced(it)
@@ -168,8 +168,8 @@ func (r *scrubRound) prepare(limit int) (err error) {
 // errTooMuch means that the replaced versions exceed the Keeper's limit.
 var errTooMuch = errors.New("mvcc: the compacted versions of one scrub round exceed the history's size limit for a round")
 
-// withinKeeperLimit calls fn with a limit on the number of changes to examine. If fn exceeds the Keeper's size
-// limit, it is called again for fewer changes.
+// withinKeeperLimit calls fn with the maximum number of changes to examine. If fn passes too many bytes to the
+// Keeper, withinKeeperLimit retries with fewer changes.
 func (r *scrubRound) withinKeeperLimit(limit int, fn func(limit int) error) error {
 	if r.keeper == nil {
 		return fn(limit)
@@ -180,7 +180,7 @@ func (r *scrubRound) withinKeeperLimit(limit int, fn func(limit int) error) erro
 		if s.roundChanges > 0 {
 			n = min(limit, s.roundChanges)
 		}
-		r.changes, r.looked, r.bytes, r.maxBytes = nil, 0, 0, bytes
+		r.changes, r.looked, r.keptBytes, r.maxBytes = nil, 0, 0, bytes
 		if n == 1 {
 			r.maxBytes = math.MaxInt64
 		}
@@ -189,7 +189,7 @@ func (r *scrubRound) withinKeeperLimit(limit int, fn func(limit int) error) erro
 			s.roundChanges = max(min(r.looked, n)/2, 1)
 			continue
 		}
-		if err == nil && r.bytes < bytes/4 {
+		if err == nil && r.keptBytes < bytes/4 {
 			s.roundChanges = min(2*s.roundChanges, limit)
 		}
 		return err
@@ -309,7 +309,7 @@ func (r *scrubRound) findReplaced(data *engine.Iterator, changes []scrubChange) 
 		if v.Len() == 0 && older.Main >= r.from && older.Main < c.rev.Main {
 			continue
 		}
-		c.older, c.size = older, v.Len()
+		c.replacedRev, c.size = older, v.Len()
 		if err := r.keep(data, c.key, older, c.rev.Main); err != nil {
 			return err
 		}
@@ -327,7 +327,7 @@ func (r *scrubRound) keep(data *engine.Iterator, key []byte, rev Revision, freed
 	if err != nil {
 		return fmt.Errorf("mvcc: scrub: %w", err)
 	}
-	if r.bytes += int64(len(key) + len(row)); r.bytes > r.maxBytes {
+	if r.keptBytes += int64(len(key) + len(row)); r.keptBytes > r.maxBytes {
 		return errTooMuch
 	}
 	k.Keep(key, rev, row)
@@ -337,10 +337,12 @@ func (r *scrubRound) keep(data *engine.Iterator, key []byte, rev Revision, freed
 // scrubStep is one batch of deletions.
 type scrubStep struct {
 	batch *engine.Batch
-	// rows counts the examined and deleted rows. versions counts the deleted versions, which have two rows
-	// each. freed is their total size in bytes.
-	rows, versions int
-	freed          int64
+	// rows counts the rows that were examined or deleted.
+	rows int
+	// versions counts the deleted versions, which have two rows each.
+	versions int
+	// freed is the total size of the deleted versions, in bytes.
+	freed int64
 }
 
 // step takes the next few changes from r.changes, and deletes the versions that they free.
@@ -363,8 +365,8 @@ func (r *scrubRound) step(stepRows int) error {
 		if c.tombstone {
 			r.tombstones = append(r.tombstones, c)
 		}
-		if c.older != (Revision{}) {
-			if err := r.delete(&step, c.key, c.older, c.size); err != nil {
+		if c.replacedRev != (Revision{}) {
+			if err := r.delete(&step, c.key, c.replacedRev, c.size); err != nil {
 				return err
 			}
 		}
@@ -409,7 +411,7 @@ func (r *scrubRound) delete(step *scrubStep, key []byte, rev Revision, size int)
 }
 
 // commitScrub commits a step, and records the given revision as scrubbed.
-// REQUIRES: scrubbing is held.
+// REQUIRES: s.scrubMu is held.
 func (s *Store) commitScrub(step *scrubStep, to int64) error {
 	freed := s.freed + step.freed
 	err := step.batch.Set(s.group.metaKey(metaScrubbed), encodeRevision(to), nil)

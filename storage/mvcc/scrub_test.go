@@ -29,8 +29,8 @@ func TestPartScrubKeepsTombstone(t *testing.T) {
 				revs = append(revs, e.Kv.ModRevision)
 				return nil
 			}))
-			// Every revision from the compacted one on must be delivered. The exception is an overwritten or
-			// deleted put (2, 4 or 6) at exactly the compacted revision.
+			// Changes must deliver every revision from the compacted one on. The puts at 2, 4 and 6 are replaced
+			// later, so they may be missing if they are exactly at the compacted revision.
 			for rev := max(2, store.Compacted()); rev <= 7; rev++ {
 				if rev != 2 && rev != 4 && rev != 6 || rev > store.Compacted() {
 					require.Contains(t, revs, rev, "compacted at %d", store.Compacted())

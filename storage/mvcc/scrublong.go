@@ -10,11 +10,11 @@ import (
 // A revision may delete ten million keys, too many to scrub in one batch. Such a long revision is scrubbed in many
 // steps.
 //
-// Each step leaves a state that is validly compacted at the long revision, so even the first step records the
-// revision as scrubbed. A crash may therefore leave a recorded revision unfinished. To finish it, the first scrub
+// After the first step, older revisions can no longer be read, so that step already records the long revision as
+// scrubbed. After a crash, the last recorded revision may therefore be unfinished. To finish it, the first scrub
 // after Open starts one revision early.
 
-// scrubFrom returns the revision at which the next scrub starts. REQUIRES: scrubbing is held.
+// scrubFrom returns the revision at which the next scrub starts. REQUIRES: s.scrubMu is held.
 func (s *Store) scrubFrom() int64 {
 	from := s.scrubbed.Load()
 	if !s.resumed || s.partlyScrubbed.Load() {
@@ -26,7 +26,7 @@ func (s *Store) scrubFrom() int64 {
 // cutLong ends the round just before revision main, which has too many changes for one round.
 func (r *scrubRound) cutLong(main int64) {
 	// If no earlier revision is left to scrub, let scrubLong handle this one.
-	if r.long = main-1 <= r.last; r.long {
+	if r.tooLong = main-1 <= r.last; r.tooLong {
 		r.changes = nil
 		return
 	}
@@ -36,11 +36,10 @@ func (r *scrubRound) cutLong(main int64) {
 	}
 }
 
-// scrubLong scrubs the single revision from+1. It returns early if an ingest replaces the rows, which it detects
-// by comparing s.replaced with ingests.
-func (s *Store) scrubLong(from, ingests int64, stepRows int, pause func() bool) (goOn bool, err error) {
-	// Make two passes: the first gives all freed versions to the Keeper, and the second deletes them. This way
-	// the history never has a gap.
+// scrubLong scrubs the single revision from+1. It returns early if an ingest replaces the rows.
+func (s *Store) scrubLong(from, ingestsAtStart int64, stepRows int, pause func() bool) (goOn bool, err error) {
+	// The first pass gives all freed versions to the Keeper, and the second pass deletes them. This way, the Keeper
+	// has the whole revision before anything is deleted.
 	keepers := []Keeper{s.keeper, nil}
 	if s.keeper == nil {
 		keepers = keepers[1:]
@@ -53,7 +52,7 @@ func (s *Store) scrubLong(from, ingests int64, stepRows int, pause func() bool) 
 				return false, err
 			}
 			for isLast := len(next) == 0; ; {
-				goOn, err = r.stepOfLong(ingests, stepRows, isLast)
+				goOn, err = r.stepOfLong(ingestsAtStart, stepRows, isLast)
 				if err != nil {
 					return false, fmt.Errorf("mvcc: scrub: %w", err)
 				}
@@ -118,11 +117,11 @@ func (r *scrubRound) listPart(it *engine.Iterator, limit int) (next []byte, err 
 
 // stepOfLong takes the next few changes from r.changes, and deletes the versions that they free. It returns false
 // if an ingest has replaced the rows.
-func (r *scrubRound) stepOfLong(ingests int64, stepRows int, isLast bool) (bool, error) {
+func (r *scrubRound) stepOfLong(ingestsAtStart int64, stepRows int, isLast bool) (bool, error) {
 	s := r.store
-	s.scrubbing.Lock()
-	defer s.scrubbing.Unlock()
-	if s.replaced.Load() != ingests {
+	s.scrubMu.Lock()
+	defer s.scrubMu.Unlock()
+	if s.ingestCount.Load() != ingestsAtStart {
 		return false, nil
 	}
 	if r.keeper != nil {
@@ -139,8 +138,8 @@ func (r *scrubRound) stepOfLong(ingests int64, stepRows int, isLast bool) (bool,
 		if c.tombstone && c.rev.Main < r.to {
 			err = r.delete(&step, c.key, c.rev, 0)
 		}
-		if err == nil && c.older != (Revision{}) {
-			err = r.delete(&step, c.key, c.older, c.size)
+		if err == nil && c.replacedRev != (Revision{}) {
+			err = r.delete(&step, c.key, c.replacedRev, c.size)
 		}
 		if err != nil {
 			return false, err

@@ -86,8 +86,8 @@ func (s *Store) Select(ctx context.Context, sel Selection) (Selected, error) {
 // head returns the newest revision known to be fully applied in this store. It is never below the compacted
 // revision.
 func (s *Store) head() int64 {
-	// The compacted revision can be ahead of this group's revision, if the latest changes were in other groups.
-	// It is fully applied too, because a compaction takes effect only after all earlier changes.
+	// The compacted revision is higher if the latest changes were in other groups. It also counts as applied,
+	// because a compaction takes effect only after all earlier changes are applied.
 	return max(s.Revision(), s.Compacted())
 }
 
@@ -120,8 +120,7 @@ func (s *Store) selectAttached(ctx context.Context, sel Selection) (n Selected, 
 	if err != nil {
 		return n, err
 	}
-	// List the lease's current keys with the help of an imaginary BulkDelete at the next revision, which would delete
-	// exactly those keys.
+	// To list the lease's current keys, ask which keys a BulkDelete of the lease would delete at the next revision.
 	all := &bulkDelete{BulkDelete: BulkDelete{Rev: Revision{Main: n.At + 1}, Lease: sel.Lease, First: sel.Span.Key}}
 	keys, err := s.bulkKeysIn(ctx, view, all, sel.Span, pending)
 	if err != nil {

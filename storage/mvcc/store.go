@@ -26,39 +26,39 @@ type Store struct {
 	scrubbed atomic.Int64
 	// partlyScrubbed is set while the last scrubbed revision is unfinished (scrublong.go).
 	partlyScrubbed atomic.Bool
-	// resumed is set once Scrub has finished any work left by an earlier process. Guarded by scrubbing.
+	// resumed is set once Scrub has finished any work left by an earlier process. Guarded by scrubMu.
 	resumed bool
 	// roundChanges limits the number of changes in a round of Scrub, so that the round stays within the
 	// Keeper's size limit. It is 0 if there is no limit.
 	roundChanges int
-	// scrubbing is held by each step of Scrub, by WriteTombstones, and while an Ingest replaces the rows.
-	// Lock order: scrubbing, then committing.
-	scrubbing sync.Mutex
-	// replaced counts the Ingests that have replaced the rows, or are about to. An Ingest increments it while
-	// holding scrubbing, after updating Store.bulk.
-	replaced atomic.Int64
-	// listed is an optional test hook. Store.view calls it between loading the pending BulkDeletes and opening
-	// the iterator.
-	listed func()
+	// scrubMu is held by WriteTombstones, ForgetTimes, Ingest.Commit, and each step of Scrub.
+	// Lock order: scrubMu, then commitMu.
+	scrubMu sync.Mutex
+	// ingestCount counts the Ingests that have replaced the rows, or are about to. An Ingest increments it while
+	// holding scrubMu, after updating Store.bulk.
+	ingestCount atomic.Int64
+	// beforeViewHook is for tests, and may be nil. Store.view calls it between loading the pending BulkDeletes and
+	// opening the iterator.
+	beforeViewHook func()
 	// keeper is set by SetKeeper.
 	keeper Keeper
 
-	// committing is held while the applying goroutine or WriteTombstones writes rows. No other lock
-	// is taken while it is held.
-	committing sync.Mutex
-	// bulk holds the pending BulkDeletes (bulk.go). It is written only by Open, by a holder of committing, or by
-	// the applying goroutine while it holds scrubbing.
+	// commitMu serializes the writes of the applying goroutine with those of WriteTombstones. No other lock is taken
+	// while it is held.
+	commitMu sync.Mutex
+	// bulk holds the pending BulkDeletes (bulk.go). After Open, a writer must hold commitMu. The applying goroutine
+	// may hold scrubMu instead.
 	bulk atomic.Pointer[bulkDeletes]
-	// missing counts the unwritten tombstones of the pending BulkDeletes. It is written under the same rule as bulk.
-	missing atomic.Int64
+	// missingTombstones is the result of MissingTombstones. Writers follow the same lock rule as for Store.bulk.
+	missingTombstones atomic.Int64
 	// lastBulk is the result of LastBulk.
 	lastBulk atomic.Int64
 	// worked is the progress counter that Worked returns.
 	worked atomic.Int64
 
-	// applied is the applied position, and decided is the revision of the last compaction in the log. The
-	// applying goroutine owns both.
+	// applied records how far the log has been applied. The applying goroutine owns it.
 	applied Applied
+	// decided is the revision of the last compaction in the log. The applying goroutine owns it.
 	decided int64
 	// scratch is owned by the applying goroutine.
 	scratch scratch
@@ -74,7 +74,7 @@ type Store struct {
 
 	// bytes is the result of Bytes: Applied.Written - freed.
 	bytes atomic.Int64
-	// freed is the total size of the versions that scrubs have deleted. Guarded by scrubbing.
+	// freed is the total size of the versions that scrubs have deleted. Guarded by scrubMu.
 	freed int64
 
 	counts Counts
@@ -120,8 +120,8 @@ func (s *Store) load() (applied Applied, compacted, scrubbed int64, err error) {
 	return applied, compacted, scrubbed, err
 }
 
-// DeferCompactions makes an applied compaction wait for a call of Compact. With several groups, this gives the
-// other groups time to reach the compaction's revision.
+// DeferCompactions makes compactions take effect only when Compact is called, not when their entry is applied. This
+// gives the other groups time to reach the compaction's revision.
 //
 // DeferCompactions must be called before the store is used. It returns the revision of the last compaction in the log.
 func (s *Store) DeferCompactions() (decided int64) {
@@ -164,8 +164,7 @@ func (s *Store) Compacted() int64 { return s.compacted.Load() }
 // Applied returns how far the log has been applied. Only the applying goroutine may call it.
 func (s *Store) Applied() Applied { return s.applied }
 
-// ConfState returns raft's configuration as it was stored by
-// Batch.SetConfState, nil if it never was.
+// ConfState returns the raft configuration that Batch.SetConfState last stored, or nil if there is none.
 func (s *Store) ConfState() ([]byte, error) { return s.readMeta(metaConfState) }
 
 // Decision returns the ID of the last multi-group decision, and its effects on the other groups

@@ -2,25 +2,26 @@ package mvcc
 
 import "context"
 
-// HashTail keeps the hash at a compacted revision available, as it is in etcd. It holds the checksum of the changes
-// in (From, To], taken before the compaction deletes them.
+// HashTail lets a client ask for the hash at a revision even after a compaction at that revision, as etcd does. It
+// holds the checksum of the changes in (From, To], computed before any of them are scrubbed.
 //
 // The full hash also covers older versions that are still live at To. These survive the compaction, so HashKV reads
 // them from the stores.
 type HashTail struct {
-	// From is the revision of the previous compaction. To is the revision of the compaction whose hash is
-	// preserved.
-	From, To int64
+	// From is the revision of the previous compaction.
+	From int64
+	// To is the revision of the new compaction, and of the hash.
+	To int64
 	// sum is the checksum of the changes in (From, To]. size is the number of bytes that it covers.
 	sum  uint32
 	size int64
-	// whole is set if sum is the entire hash. This is the case if no key exists at To: the hash then covers older
-	// versions that do not survive the compaction.
-	whole bool
+	// isFullHash is set if sum also covers the versions up to From. This is needed if no key exists at To, because
+	// the hash then includes old versions that the compaction deletes.
+	isFullHash bool
 }
 
-// NewHashTail hashes the changes that a compaction at the given revision is about to free. It returns nil if some
-// are already deleted, for example after a restart during a scrub.
+// NewHashTail returns the HashTail for a compaction at the given revision. It returns nil if some of the changes to
+// hash are already scrubbed, for example after a restart during a scrub.
 // REQUIRES: all changes up to the revision are applied, and no scrub is running.
 func NewHashTail(ctx context.Context, stores []*Store, to int64) (*HashTail, error) {
 	t := &HashTail{From: stores[0].Scrubbed(), To: to}
@@ -33,7 +34,7 @@ func NewHashTail(ctx context.Context, stores []*Store, to int64) (*HashTail, err
 	}
 	var h hasher
 	first := t.From + 1
-	if t.whole = !live; t.whole {
+	if t.isFullHash = !live; t.isFullHash {
 		h, first = newHasher(), 0
 	}
 	w, err := newWalk(ctx, stores, Span{}, first, to)
@@ -53,9 +54,9 @@ func NewHashTail(ctx context.Context, stores []*Store, to int64) (*HashTail, err
 // areScrubbed reports whether every store is scrubbed exactly up to rev.
 func areScrubbed(stores []*Store, rev int64) bool {
 	for _, s := range stores {
-		s.scrubbing.Lock()
+		s.scrubMu.Lock()
 		scrubbed := s.Scrubbed()
-		s.scrubbing.Unlock()
+		s.scrubMu.Unlock()
 		if scrubbed != rev {
 			return false
 		}
@@ -66,7 +67,7 @@ func areScrubbed(stores []*Store, rev int64) bool {
 // HashKV returns the hash at t.To as it was before the compaction. compactedRev must return the current
 // compacted revision.
 func (t *HashTail) HashKV(ctx context.Context, stores []*Store, compactedRev func() int64) (uint32, error) {
-	if t.whole {
+	if t.isFullHash {
 		return t.sum, nil
 	}
 	w, err := newWalk(ctx, stores, Span{}, 0, t.From)

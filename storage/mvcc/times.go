@@ -10,8 +10,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// The sequencer records the time of a revision about once a second in each group, unless the group is idle
-// (storage/evaluate). An unrecorded revision was created within a second after the preceding recorded one.
+// About once a second, the sequencer records the time of a revision in each busy group (storage/evaluate). A revision
+// without a time is at most a second younger than the last revision that has one.
 //
 // The times are in the log, so all members agree on them. They come from the sequencer's clock, and may go
 // backwards when the sequencer changes.
@@ -117,12 +117,12 @@ func (s *Store) MomentAfter(t time.Time) (m Moment, ok bool, err error) {
 // timesSlack delays the deletion of old times, so that many are deleted at once.
 const timesSlack = time.Hour
 
-// ForgetTimes deletes the recorded times before t, even if their revisions can still be read. The newest of these
-// times is kept, because it also dates the revisions that follow it.
+// ForgetTimes deletes the recorded times before t, even if their revisions can still be read. It keeps the last time
+// before t, because later revisions may have no time of their own.
 func (s *Store) ForgetTimes(t time.Time) error {
 	// Keep an Ingest from replacing the rows meanwhile.
-	s.scrubbing.Lock()
-	defer s.scrubbing.Unlock()
+	s.scrubMu.Lock()
+	defer s.scrubMu.Unlock()
 	after, ok, err := s.MomentAfter(t)
 	if err != nil {
 		return err

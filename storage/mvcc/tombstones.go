@@ -11,8 +11,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// bulkKeys iterates, in key order, over the keys that a BulkDelete has deleted but that have no tombstone yet. It
-// must be closed, and is not safe for concurrent use.
+// bulkKeys iterates over the keys of a BulkDelete that have no tombstone yet, in key order. It must be closed, and
+// is not safe for concurrent use.
 type bulkKeys struct {
 	store *Store
 	d     *bulkDelete
@@ -156,8 +156,8 @@ func (k *bulkKeys) close() error {
 	return err
 }
 
-// ErrBulkDiffers means that a BulkDelete found different keys than the sequencer counted, so this
-// replica differs from the sequencer's. The deletion is completed anyway.
+// ErrBulkDiffers means that a BulkDelete found other keys than the sequencer counted: this replica has diverged. The
+// deletion is completed anyway.
 var ErrBulkDiffers = errors.New("mvcc: a bulk delete found different keys than the sequencer counted")
 
 // WriteTombstones writes up to n missing tombstones of BulkDeletes, and reports whether more
@@ -168,8 +168,8 @@ func (s *Store) WriteTombstones(ctx context.Context, n int) (more bool, err erro
 	}
 	// NB: the lock excludes ingests, Scrub and other calls of WriteTombstones, so nothing else can remove a pending
 	// BulkDelete.
-	s.scrubbing.Lock()
-	defer s.scrubbing.Unlock()
+	s.scrubMu.Lock()
+	defer s.scrubMu.Unlock()
 	if len(s.pending()) == 0 {
 		return false, nil
 	}
@@ -177,16 +177,15 @@ func (s *Store) WriteTombstones(ctx context.Context, n int) (more bool, err erro
 	var keys []bulkKey
 	exhausted := false
 	if d.Lease == 0 {
-		// Scan before locking s.committing. The scan may be slow, because any number of deleted keys may lie
+		// Scan before locking s.commitMu. The scan may be slow, because any number of deleted keys may lie
 		// between two live keys.
 		keys, exhausted, err = s.nextBulkKeys(ctx, d, n)
 	}
-	s.committing.Lock()
-	defer s.committing.Unlock()
+	s.commitMu.Lock()
+	defer s.commitMu.Unlock()
 	if d.Lease != 0 {
-		// NB: scan while holding s.committing, so that no batch commits before d's position is updated. A batch
-		// that detaches a key uses this position to decide whether d still needs the key's 'a' row
-		// (bulkDeletes.needs).
+		// NB: hold s.commitMu from the scan until d.at is updated. When a batch detaches a key from the lease, it
+		// reads d.at to decide whether d still needs the key's 'a' row (bulkDeletes.needs).
 		keys, exhausted, err = s.nextBulkKeys(ctx, d, n)
 	}
 	if err != nil {
@@ -217,7 +216,7 @@ type bulkKey struct {
 }
 
 // nextBulkKeys returns the next n keys of d, and reports whether it has reached the end.
-// REQUIRES: scrubbing is held, and d is the first pending BulkDelete.
+// REQUIRES: s.scrubMu is held, and d is the first pending BulkDelete.
 func (s *Store) nextBulkKeys(ctx context.Context, d *bulkDelete, n int) (found []bulkKey, exhausted bool, err error) {
 	lower, upper := s.group.span()
 	view, err := s.db.NewIter(&engine.IterOptions{LowerBound: lower, UpperBound: upper})
@@ -243,7 +242,7 @@ func (s *Store) nextBulkKeys(ctx context.Context, d *bulkDelete, n int) (found [
 
 // writeTombstones writes tombstones for the next keys of d. exhausted means that d has no further keys.
 // laterDeletes holds the pending BulkDeletes after d.
-// REQUIRES: scrubbing and committing are held.
+// REQUIRES: s.scrubMu and s.commitMu are held.
 func (s *Store) writeTombstones(d *bulkDelete, laterDeletes bulkDeletes, keys []bulkKey, exhausted bool) (err error) {
 	b := s.db.NewBatch()
 	defer func() { err = errors.Join(err, b.Close()) }()
@@ -278,14 +277,14 @@ func (s *Store) writeTombstones(d *bulkDelete, laterDeletes bulkDeletes, keys []
 
 // detachDeleted deletes the lease attachments ('a' rows) of keys. A row stays if a later BulkDelete needs it, or if
 // its key was put again with the same lease.
-// REQUIRES: scrubbing and committing are held.
+// REQUIRES: s.scrubMu and s.commitMu are held.
 func (s *Store) detachDeleted(b *engine.Batch, d *bulkDelete, later bulkDeletes, keys []bulkKey) (err error) {
 	keys = slices.DeleteFunc(keys, func(k bulkKey) bool { return k.lease == 0 || later.mayUseRow(k.lease, k.key) })
 	if len(keys) == 0 {
 		return nil
 	}
 	// NB: read the applied revision from its row. Store.Revision may lag, because Batch.Commit raises it
-	// after unlocking s.committing.
+	// after unlocking s.commitMu.
 	row, err := s.readMeta(metaApplied)
 	if err != nil {
 		return err

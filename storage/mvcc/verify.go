@@ -13,12 +13,18 @@ import (
 
 // Rows holds the row counts that Verify returns.
 type Rows struct {
-	// Keys counts the live keys. Versions counts all stored versions, and Tombstones counts the deletions
-	// among them.
-	Keys, Versions, Tombstones int64
-	// Attached counts the keys with a lease. Leases counts the leases. Records counts the rows of all tables
-	// of records.
-	Attached, Leases, Records int64
+	// Keys counts the live keys.
+	Keys int64
+	// Versions counts all stored versions, including tombstones.
+	Versions int64
+	// Tombstones counts the stored deletions.
+	Tombstones int64
+	// Attached counts the keys with a lease.
+	Attached int64
+	// Leases counts the leases.
+	Leases int64
+	// Records counts the rows in all tables of records.
+	Records int64
 	// Bytes is the expected value of Store.Bytes.
 	Bytes int64
 }
@@ -34,9 +40,11 @@ type verifier struct {
 	steps    int
 	// compacted is the revision of core's last compaction.
 	compacted int64
-	// paired counts the versions whose 'r' row was found. joined counts the keys whose 'a' row was found.
-	paired, joined int64
-	keyBuf         []byte
+	// revsFound counts the versions whose 'r' row was found.
+	revsFound int64
+	// attachFound counts the keys whose 'a' row was found.
+	attachFound int64
+	keyBuf      []byte
 
 	// key is the user key whose versions are being checked, newest first.
 	key []byte
@@ -74,15 +82,14 @@ func (s *Store) Verify(ctx context.Context, ownsKey func(key []byte) bool, onDam
 		func() error { return v.table(tableRevs, func(_, _ []byte) error { revs++; return nil }) },
 		func() error { return v.table(tableAttach, func(_, _ []byte) error { attached++; return nil }) },
 		func() error {
-			// v.paired counts the 'r' rows that belong to a version, each at most once. If that is all of them, there
-			// is no stray 'r' row to search for.
-			if revs == v.paired {
+			// Search for stray 'r' rows only if the table has more rows than were matched with versions.
+			if revs == v.revsFound {
 				return nil
 			}
 			return v.table(tableRevs, v.revsRow)
 		},
 		func() error {
-			if attached == v.joined {
+			if attached == v.attachFound {
 				return nil
 			}
 			return v.table(tableAttach, v.attachRow)
@@ -245,7 +252,7 @@ func (v *verifier) pair(user []byte, rev Revision) error {
 	v.keyBuf = v.group.revsKey(v.keyBuf[:0], rev)
 	found, err := v.has(v.keyBuf, func(row []byte) {
 		if string(row) == string(user) {
-			v.paired++
+			v.revsFound++
 		} else {
 			v.damage("the index maps revision %d.%d to key %q, but the revision belongs to key %q", rev.Main, rev.Sub, row, user)
 		}
@@ -265,7 +272,7 @@ func (v *verifier) attachment(user []byte, lease int64) error {
 	v.keyBuf = v.group.attachKey(v.keyBuf[:0], lease, user)
 	found, err := v.has(v.keyBuf, nil)
 	if found {
-		v.joined++
+		v.attachFound++
 	} else if err == nil {
 		v.damage("key %q has lease %016x, but is missing from the lease index", user, uint64(lease))
 	}
@@ -392,8 +399,8 @@ func (s *Store) History(ctx context.Context, key []byte, fn func(*Version) error
 		return fmt.Errorf("mvcc: history: %w", err)
 	}
 	defer func() { _ = it.Close() }()
-	// A pending BulkDelete may have deleted the version last passed to fn. No tombstone is stored for such a
-	// deletion yet, so make one up, without a sub-revision.
+	// A pending BulkDelete may have deleted the last version that fn received. Its tombstone is not stored yet, so
+	// synthesize one, without a sub-revision.
 	var last *Head
 	deleted := func(upTo int64) error {
 		if last == nil {

@@ -76,8 +76,8 @@ func (s *Store) versionsIn(
 	})
 }
 
-// Skim visits the keys in span that have versions, starting with the first. For each key, fn returns the key to seek
-// to next. The key passed to fn is valid only during the call.
+// Skim calls fn with the first key in span that has a stored version. fn returns the key to seek to, and Skim repeats
+// from there. The key passed to fn is valid only during the call.
 func (s *Store) Skim(ctx context.Context, span Span, fn func(key []byte) (from []byte)) error {
 	return s.eachRow(ctx, s.db.NewIter, span, func(it *engine.Iterator) (bool, error) {
 		user, _, err := splitDataKey(it.Key())

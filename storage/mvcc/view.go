@@ -99,8 +99,8 @@ func (v *View) open(stores []*Store, its []*engine.Iterator, compactedRev func()
 		if i == 0 || scrubbed < v.Scrubbed {
 			v.Scrubbed = scrubbed
 		}
-		// The view is already open, so these revisions cover every compaction that has removed rows from it.
-		// Reads at or above their maximum are safe.
+		// The view was opened first, so any compaction that removed rows from it is already reflected in these
+		// revisions. Reads at or above their maximum are safe.
 		v.Compacted = max(v.Compacted, s.Compacted(), scrubbed)
 	}
 	if v.Compacted = max(v.Compacted, compactedRev()); v.Compacted > v.Revision {
@@ -157,8 +157,8 @@ func (v *View) Versions(ctx context.Context, fn func(*Version) error) error {
 	return eachVersion(ctx, &v.walk, fn)
 }
 
-// VersionsByKey calls fn for every version, key by key, newest first. The first call for each key has newest set
-// to true. VersionsByKey is faster than Versions.
+// VersionsByKey calls fn for every version, key by key, newest first. It is faster than Versions. The newest flag
+// marks the first version of each key.
 func (v *View) VersionsByKey(ctx context.Context, fn func(row *Version, newest bool) error) error {
 	w := &v.walk
 	var row Version

@@ -34,8 +34,8 @@ type storeWalk struct {
 	revs  *engine.Iterator
 	// data iterates over the 'k' table of the same view. It is opened on first use.
 	data *engine.Iterator
-	// place is the sort key of the current revision, or nil at the end.
-	place []byte
+	// sortKey is the encoding of the current revision, or nil at the end.
+	sortKey []byte
 	// number is the index of this storeWalk in walk.stores.
 	number int
 	// bulk holds the BulkDeletes that are pending in the view.
@@ -91,8 +91,8 @@ func (w *walk) addBulk(i int, span Span, from, to int64) error {
 		if err != nil {
 			return err
 		}
-		// NB: sub counts only the keys in span, so a tombstone's sub-revision is too low if span skips earlier keys
-		// of d. The tombstones still sort correctly among other changes.
+		// NB: if span excludes earlier keys of d, the tombstones get sub-revisions that are too low. They still sort
+		// correctly among other changes.
 		w.stores = append(w.stores, storeWalk{store: s, number: len(w.stores), keys: keys, sub: d.Rev.Sub + d.written - 1})
 	}
 	return nil
@@ -116,7 +116,7 @@ func (w *walk) next() bool {
 	w.cur = nil
 	for i := range w.stores {
 		s := &w.stores[i]
-		if s.place != nil && (w.cur == nil || bytes.Compare(s.place, w.cur.place) < 0) {
+		if s.sortKey != nil && (w.cur == nil || bytes.Compare(s.sortKey, w.cur.sortKey) < 0) {
 			w.cur = s
 		}
 	}
@@ -136,16 +136,16 @@ func (w *walk) next() bool {
 	return w.err == nil
 }
 
-// move advances the iterator of s by calling the given function, and updates s.place.
-func (w *walk) move(s *storeWalk, to func(*engine.Iterator) bool) {
+// move repositions the iterator of s by calling seek, and updates s.sortKey.
+func (w *walk) move(s *storeWalk, seek func(*engine.Iterator) bool) {
 	if s.keys != nil {
 		w.moveBulk(s)
 		return
 	}
-	ok := to(s.revs)
-	switch s.place = nil; {
+	ok := seek(s.revs)
+	switch s.sortKey = nil; {
 	case ok:
-		s.place = s.revs.Key()[tablePrefixLen:]
+		s.sortKey = s.revs.Key()[tablePrefixLen:]
 	case s.revs.Error() != nil:
 		w.err = fmt.Errorf("mvcc: changes: %w", s.revs.Error())
 	}
@@ -154,10 +154,10 @@ func (w *walk) move(s *storeWalk, to func(*engine.Iterator) bool) {
 func (w *walk) moveBulk(s *storeWalk) {
 	s.sub++
 	if s.keys.next() {
-		s.place = s.store.group.revsKey(nil, Revision{s.keys.d.Rev.Main, s.sub})[tablePrefixLen:]
+		s.sortKey = s.store.group.revsKey(nil, Revision{s.keys.d.Rev.Main, s.sub})[tablePrefixLen:]
 		return
 	}
-	s.place = nil
+	s.sortKey = nil
 	if s.keys.err != nil {
 		w.err = s.keys.err
 	}
