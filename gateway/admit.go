@@ -18,7 +18,7 @@ import (
 // This file applies admission control (see [2] in doc.go) to calls that have their own goroutine. Unary calls
 // go through admit. RangeStream goes through admittedKV, because only its handler sees the request.
 
-// admit runs a call once it is admitted. A list holds its seats until its answer is sent. Any other call holds its
+// admit runs a call once it is admitted. A long list holds its seats until its answer is sent. Any other call holds its
 // seats until its handler returns.
 func (s *Server) admit(ctx context.Context, method string, req any, handler grpc.UnaryHandler) (any, error) {
 	if s.cfg.Admission == nil {
@@ -45,7 +45,8 @@ func (s *Server) waitForSeat(ctx context.Context, v *admission.Visit, req any) e
 	return err
 }
 
-// waitEnded records the end of a wait for a seat. It traces an admission, and logs a refusal.
+// waitEnded records the end of a wait for a seat: in the trace if the call was admitted, and in the log if it was
+// refused.
 func (s *Server) waitEnded(ctx context.Context, req any, err error) {
 	if err == nil {
 		s.trace(ctx).Mark(tracing.Admitted)
@@ -70,23 +71,23 @@ func (s *Server) serveList(ctx context.Context, v admission.Visit, req any, hand
 		}
 	}()
 	long := v.Long()
-	share := cpuShare{visit: &v, resting: true}
+	share := cpuShare{visit: &v, noProcessor: true}
 	if long {
 		if err := s.waitForProcessor(ctx, &v, req); err != nil {
 			return nil, err
 		}
-		share.resting = false
+		share.noProcessor = false
 		defer share.release()
 	}
 	list, ok := req.(*pb.RangeRequest)
 	mayBeLong := ok && mayBeLong(list) && transport.CanSendLong(ctx)
 	if mayBeLong {
-		ctx = evaluate.WithMaxAnswer(ctx, maxAtOnce)
+		ctx = evaluate.WithMaxAnswer(ctx, maxInMemoryBytes)
 	}
-	// Try to build the answer in memory first, unless earlier lists suggest that it is too long.
+	// First try to build the answer in memory. Skip the attempt if earlier lists suggest that it will not fit.
 	var resp any
 	err := errAnswerTooLong
-	if !mayBeLong || v.Expected(list) <= maxAtOnce {
+	if !mayBeLong || v.Expected(list) <= maxInMemoryBytes {
 		if resp, err = handler(ctx, req); err != nil {
 			ctx = evaluate.Again(ctx)
 		}
@@ -128,28 +129,28 @@ func (s *Server) serveLongList(
 	return l, nil
 }
 
-// cpuShare tracks whether a long list holds one of the processors that lists may use.
+// cpuShare tracks whether a long list holds a processor. Lists may use only some of the processors.
 type cpuShare struct {
 	visit *admission.Visit
-	// resting is set while the list holds no processor. It is always set for a short list.
-	resting bool
+	// noProcessor is set while the list holds no processor. It is always set for a short list.
+	noProcessor bool
 }
 
 // release frees the processor, so that another list can use it while this list is sent.
 func (s *cpuShare) release() {
-	if !s.resting {
-		s.resting = true
+	if !s.noProcessor {
+		s.noProcessor = true
 		s.visit.Rest()
 	}
 }
 
 // acquire waits for a processor. It does nothing if the list is short or already has a processor.
 func (s *cpuShare) acquire(ctx context.Context) error {
-	if !s.resting || !s.visit.Long() {
+	if !s.noProcessor || !s.visit.Long() {
 		return nil
 	}
 	err := s.visit.Compute(ctx)
-	s.resting = err != nil
+	s.noProcessor = err != nil
 	return err
 }
 
@@ -190,7 +191,7 @@ func (s admittedKV) RangeStream(r *pb.RangeRequest, stream grpc.ServerStreamingS
 		}
 	}
 	held := &heldStream{ServerStreamingServer: stream, heldVisit: heldVisit{visit: v}}
-	held.share = cpuShare{visit: &v, resting: true}
+	held.share = cpuShare{visit: &v, noProcessor: true}
 	held.timer = time.AfterFunc(maxHold, held.leave)
 	defer held.leave()
 	defer held.timer.Stop()
@@ -198,7 +199,7 @@ func (s admittedKV) RangeStream(r *pb.RangeRequest, stream grpc.ServerStreamingS
 		if err := s.waitForProcessor(stream.Context(), &v, r); err != nil {
 			return err
 		}
-		held.share.resting = false
+		held.share.noProcessor = false
 		defer held.share.release()
 	}
 	err := s.kvServer.RangeStream(r, held)

@@ -203,8 +203,8 @@ func TestSeatsMeetTheAnswer(t *testing.T) {
 	require.False(t, next.Inside())
 	left := make(chan struct{})
 	next.Ticket(nil).Enqueue(t.Context(), put, func(tickets []*admission.Ticket) {
-		// The put now has the list's seats. Its write to the same connection could free the list's buffers,
-		// which reenters heldVisit.leave.
+		// The put now has the list's seats. Sending its answer on the same connection could free the list's buffers,
+		// and so reenter heldVisit.leave. Simulate that.
 		answer.buffers.Free()
 		next, _ := tickets[0].Outcome()
 		next.Leave()

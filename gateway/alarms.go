@@ -110,8 +110,8 @@ func (r *alarmSet) members() []*pb.AlarmMember {
 	return out
 }
 
-// change raises or disarms an alarm, and returns the affected alarms. Disarming ignores al.Group: it removes all
-// alarms of the same kind and member.
+// change raises or disarms an alarm, and returns the affected alarms. Disarming ignores al.Group, and removes every
+// alarm that matches al.Kind and al.Member.
 func (a *alarms) change(ctx context.Context, raise bool, al alarm.Alarm) ([]alarm.Alarm, error) {
 	for {
 		version, rows, err := a.store.RecordsNow(ctx, alarm.Table)

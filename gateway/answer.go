@@ -126,8 +126,8 @@ type reusedAnswers struct {
 	txn *txnAnswer
 }
 
-// cleared returns *p reset to its zero value. It allocates *p at the first use.
-func cleared[A any](p **A) *A {
+// resetOrNew zeroes the value that *p points to, and returns *p. If *p is nil, it allocates a new value.
+func resetOrNew[A any](p **A) *A {
 	if *p == nil {
 		*p = new(A)
 	} else {

@@ -50,8 +50,8 @@ func (s *Server) newAsyncCall(call *transport.Call, now time.Time) *asyncCall {
 	}
 }
 
-// prepare decodes and checks the request, and tries to take a seat. It does not block. If it returns false,
-// it has had no effect.
+// prepare decodes and checks the request, and tries to take a seat, without blocking. If prepare returns false, it has
+// had no effect.
 func (c *asyncCall) prepare() (ok bool) {
 	defer func() { _ = recover() }() // The handler will hit the same panic, and Server.unary logs it.
 	s := c.server
@@ -71,8 +71,8 @@ func (c *asyncCall) prepare() (ok bool) {
 	return true
 }
 
-// decode sets c.req. It reports whether the request is a write, or a single-key read that this member can
-// answer alone.
+// decode sets c.req, and reports whether the call can be asynchronous. Writes can, and so can single-key reads that
+// need no other member.
 func (c *asyncCall) decode() bool {
 	switch c.call.Method() {
 	case pb.KV_Put_FullMethodName:
@@ -89,7 +89,7 @@ func (c *asyncCall) decode() bool {
 	default:
 		r := new(pb.RangeRequest)
 		c.req = r
-		return c.server.member.ReadsAlone() && decodeRange(c.call.Message(), r) == nil && len(r.RangeEnd) == 0
+		return c.server.asyncStore.ReadsAlone() && decodeRange(c.call.Message(), r) == nil && len(r.RangeEnd) == 0
 	}
 }
 
@@ -106,7 +106,8 @@ func (c *asyncCall) enqueue() {
 func (c *asyncCall) dequeue(err error) {
 	timedOut := errors.Is(err, transport.ErrLate)
 	if !c.ticket.Cancel(timedOut) {
-		// The wait has just ended. If the call was admitted, let it run: a write gets the whole RequestTimeout.
+		// It is too late to cancel: the call was just admitted or refused. An admitted write runs normally, with the
+		// whole RequestTimeout.
 		return
 	}
 	if timedOut {
@@ -121,7 +122,7 @@ func (c *asyncCall) refuse(err error) {
 	c.answerNow(nil, err)
 }
 
-// abandon ends a proposed write that its client has cancelled, or that has timed out.
+// abandon ends a proposed write after a cancellation or a timeout.
 func (c *asyncCall) abandon(err error) {
 	if c.settled.Swap(true) {
 		return
@@ -140,7 +141,7 @@ func (c *asyncCall) response(reuse *reusedAnswers) (resp any, err error) {
 	if err != nil {
 		return nil, toGRPC(err)
 	}
-	c.server.member.Answered(&c.proposal)
+	c.server.asyncStore.Answered(&c.proposal)
 	return c.server.writeResponse(c.proposal.Op, res, reuse), nil
 }
 

@@ -273,8 +273,8 @@ func TestAsyncCallsAreChecked(t *testing.T) {
 		require.NoError(t, err)
 	}
 	r.requireTaken(t, 3)
-	// A put with a lease is not asynchronous for alice. Checking her permission for the lease's keys needs a
-	// linearizable read.
+	// If alice puts a key with a lease, the call is not asynchronous. The server needs a linearizable read to check her
+	// permission for the lease's keys.
 	root := asRoot(ctx, t, pb.NewAuthClient(conn))
 	lease, err := pb.NewLeaseClient(conn).LeaseGrant(root, &pb.LeaseGrantRequest{TTL: 600})
 	require.NoError(t, err)
@@ -520,9 +520,9 @@ func TestAsyncCallsTakeTurns(t *testing.T) {
 // A reused answer retains nothing from its previous use.
 func TestReusedAnswers(t *testing.T) {
 	var reuse reusedAnswers
-	first := cleared(&reuse.put).fill(&evaluate.Result{PrevKVs: []*mvccpb.KeyValue{{Key: []byte("a")}}})
+	first := resetOrNew(&reuse.put).fill(&evaluate.Result{PrevKVs: []*mvccpb.KeyValue{{Key: []byte("a")}}})
 	require.NotNil(t, first.PrevKv)
-	second := cleared(&reuse.put).fill(&evaluate.Result{})
+	second := resetOrNew(&reuse.put).fill(&evaluate.Result{})
 	require.Same(t, first, second)
 	require.Nil(t, second.PrevKv)
 }

@@ -233,7 +233,8 @@ func (s *Server) changeAuth(ctx context.Context, change func(st *auth.State) ([]
 	ctx, cancel := context.WithTimeout(ctx, s.cfg.RequestTimeout)
 	defer cancel()
 	return toGRPC(s.users.Change(ctx, func(st *auth.State) ([]auth.Write, error) {
-		if err := s.mayChange(ctx); err != nil { // Refuse during a migration, which copies the users of its source.
+		// Refuse during a migration, which copies the users of its source.
+		if err := s.checkNotMigrating(ctx); err != nil {
 			return nil, err
 		}
 		return change(st)

@@ -20,7 +20,7 @@ const (
 	backupChunk = 128 << 10
 	// backupFiles is the maximum number of files that one message announces.
 	backupFiles = 1000
-	// backupAhead limits the bytes that are read to compute the checksums of one announcement.
+	// backupAhead limits how many bytes are checksummed before the files are announced to the client.
 	backupAhead = 64 << 20
 )
 

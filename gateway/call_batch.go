@@ -13,8 +13,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
-// maxAsyncBytes limits the size of a message that a batch encodes or copies. A larger message would delay the other
-// calls of its connection or commit.
+// maxAsyncBytes is the size limit for encoding or copying a message inside a batch. A larger message would delay the
+// other calls in the batch.
 const maxAsyncBytes = 32 << 10
 
 // A callBatch starts several asyncCalls together. These calls arrived in one read from a connection, or were
@@ -30,7 +30,7 @@ type callBatch struct {
 // enableAsync makes t pass calls of the KV service to serveBatch, if the store supports batches.
 func (s *Server) enableAsync(t *transport.Server) {
 	if m, ok := s.store.(*member.Member); ok {
-		s.member = m
+		s.asyncStore = m
 		s.reader = &batchReader{work: make(chan *readBatch), stopping: s.stopping}
 		t.Direct(func(calls []*transport.Call) { s.serveBatch(calls) },
 			pb.KV_Range_FullMethodName, pb.KV_Put_FullMethodName, pb.KV_DeleteRange_FullMethodName, pb.KV_Txn_FullMethodName)
@@ -38,7 +38,7 @@ func (s *Server) enableAsync(t *transport.Server) {
 }
 
 func (s *Server) newBatch() callBatch {
-	return callBatch{server: s, writes: s.member.NewWriteBatch(), deadline: deadlineIn(s.cfg.RequestTimeout)}
+	return callBatch{server: s, writes: s.asyncStore.NewWriteBatch(), deadline: deadlineIn(s.cfg.RequestTimeout)}
 }
 
 // serveBatch starts the calls that arrived in one read from a connection. It does not block. It returns how
@@ -64,7 +64,8 @@ func (s *Server) serveBatch(calls []*transport.Call) (async int) {
 	return async
 }
 
-// startAdmitted starts the calls that have waited for a seat, and answers those that are refused.
+// startAdmitted is called when queued calls finish waiting for a seat. It starts the admitted calls, and answers the
+// refused calls.
 func (s *Server) startAdmitted(tickets []*admission.Ticket) {
 	b := s.newBatch()
 	for _, t := range tickets {

@@ -19,7 +19,7 @@ import (
 
 // Config configures a Server. A zero field means the default, which is etcd's if etcd has the setting.
 type Config struct {
-	// MaxRequestBytes limits the size of a write, measured as the size of etcd's log entry for the same request.
+	// MaxRequestBytes limits the size of a write. The size is that of the log entry that etcd would write for it.
 	MaxRequestBytes int
 	// MaxTxnOps limits the number of operations in each branch of a transaction.
 	MaxTxnOps int
@@ -49,11 +49,12 @@ type Config struct {
 	// KeepaliveTimeout is how long the server waits for the answer to a ping.
 	KeepaliveTimeout time.Duration
 
-	// Serving is closed once the client listeners are being served. The server is not ready until then. Nil
-	// is treated like a closed channel.
+	// Serving is closed once the server accepts clients. Until then, the server reports that it is not ready. A nil
+	// channel counts as closed.
 	Serving <-chan struct{}
 
-	// RequestTimeout limits the duration of a write. An earlier deadline of the client takes precedence.
+	// RequestTimeout limits the duration of a write, except for a range delete. If the client's deadline is earlier,
+	// that deadline applies.
 	RequestTimeout time.Duration
 	// ElectionTimeout is the store's election timeout. A stream that requires a leader is ended after three
 	// election timeouts without a leader.
@@ -62,8 +63,8 @@ type Config struct {
 	SlowRequest time.Duration
 	// WatchProgressInterval is the interval between progress notifications on an idle watch that asks for them.
 	WatchProgressInterval time.Duration
-	// MaxWatchResponseBytes limits the size of a watch response that holds all events of one revision. The
-	// default is 2 GiB, the limit of etcd's clients.
+	// MaxWatchResponseBytes limits the size of the watch response for a single large revision. The default is 2 GiB,
+	// the most that etcd's clients accept.
 	MaxWatchResponseBytes int
 
 	// ServerVersion, ClusterVersion and StorageVersion are reported to clients. kube-apiserver enables some
@@ -78,7 +79,7 @@ type Config struct {
 
 	// CorruptCheckTime is the interval at which the leader compares the members' data. 0 disables the check.
 	CorruptCheckTime time.Duration
-	// CompactHashCheckTime is like CorruptCheckTime, but its check runs only if there was a new compaction.
+	// CompactHashCheckTime is the interval of another data comparison, which runs only after a new compaction.
 	CompactHashCheckTime time.Duration
 
 	// Hub fans out the store's events. The caller creates the hub, because the store needs it before the Server
@@ -112,7 +113,7 @@ type Config struct {
 	DisableJSON bool
 	// CORSOrigins lists the origins whose web pages may use the client ports. "*" or an empty list allows all.
 	CORSOrigins []string
-	// HostWhitelist lists the host names that HTTP requests without TLS may use. "*" or an empty list allows all.
+	// HostWhitelist lists the host names that are accepted in plaintext HTTP requests. "*" or an empty list allows all.
 	HostWhitelist []string
 
 	// Profiling serves profiles of the process below /debug/pprof/.
@@ -149,7 +150,7 @@ const DefaultQuotaBytes = 2 << 30
 
 const (
 	defaultMaxRequestBytes = 1536 << 10
-	// recvOverhead is added to MaxRequestBytes to get the size of the largest message that gRPC reads.
+	// gRPC accepts messages of up to MaxRequestBytes + recvOverhead bytes.
 	recvOverhead = 512 << 10
 )
 

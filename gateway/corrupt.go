@@ -11,9 +11,9 @@ import (
 // watchMembers periodically compares the members' data, and raises the CORRUPT alarm for any member that differs.
 // Only the leader compares. See Config.CorruptCheckTime.
 func (s *Server) watchMembers() {
-	always, stopAlways := s.every(s.cfg.CorruptCheckTime)
+	always, stopAlways := s.tickEvery(s.cfg.CorruptCheckTime)
 	defer stopAlways()
-	compactions, stopCompactions := s.every(s.cfg.CompactHashCheckTime)
+	compactions, stopCompactions := s.tickEvery(s.cfg.CompactHashCheckTime)
 	defer stopCompactions()
 	compacted := s.store.Compacted()
 	for {
@@ -34,8 +34,8 @@ func (s *Server) watchMembers() {
 	}
 }
 
-// every returns a channel that ticks at the interval d. If d is 0, the channel never ticks.
-func (s *Server) every(d time.Duration) (when <-chan time.Time, stop func()) {
+// tickEvery returns a channel that ticks at the interval d. If d is 0, the channel never ticks.
+func (s *Server) tickEvery(d time.Duration) (when <-chan time.Time, stop func()) {
 	if d == 0 {
 		return nil, func() {}
 	}

@@ -70,7 +70,7 @@ func (l *line) breakOff() {
 	}
 }
 
-// worker sends requests for a client, on keys that no other worker changes.
+// A worker sends requests for a client. Each worker writes its own keys, which no other worker changes.
 type worker struct {
 	*crowd
 	client string
@@ -436,7 +436,7 @@ func (w *worker) lease(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	// Use a separate key. A cancelled put might still overwrite one of the usual keys.
+	// Use a separate key, because an earlier cancelled put might still overwrite one of the worker's usual keys.
 	at, before := w.key(), w.latest.Load()
 	at.name = fmt.Sprintf("%s-lease-%d", w.name, w.puts)
 	value := w.value(at)
@@ -509,7 +509,7 @@ func (c *crowd) visit(client string, dice *rand.Rand, workers []*worker) {
 	}
 	pause := func(most time.Duration) { <-clock.Real{}.After(time.Duration(dice.Int64N(int64(most)))) }
 	silent := time.Second
-	if c.long && dice.IntN(4) == 0 {
+	if c.allowStalls && dice.IntN(4) == 0 {
 		silent = 3 * maxHold / 2 // This is long enough for lists to lose their seats.
 	}
 	pause(1500 * time.Millisecond)

@@ -12,8 +12,8 @@ import (
 	"go.etcd.io/etcd/api/v3/mvccpb"
 )
 
-// A spot names a key or a key prefix below /registry. An empty name selects all keys of the client. If client is
-// empty too, the spot selects the whole resource.
+// A spot names a key or a key prefix below /registry. A spot without a name covers all keys of one client. A spot
+// without a client covers the whole resource.
 type spot struct{ resource, client, name string }
 
 func (s spot) String() string {
@@ -94,7 +94,8 @@ type claim struct {
 	call string
 	at   spot
 	rev  int64
-	// want is the state that the answer showed. If the answer does not reveal the last change, want.changed is -1.
+	// want is the state that the answer showed. want.changed is -1 if the answer does not show when the spot last
+	// changed.
 	want spotState
 }
 

@@ -45,8 +45,8 @@ var (
 	crowdSeed = flag.Uint64("crowd-seed", 0, "seed of TestCrowd; 0 picks a new seed. An odd seed disables TLS and authentication")
 )
 
-// crowd is a test fixture with one server and many clients that act at random. The server has far fewer seats than
-// the clients have calls.
+// crowd is a test fixture with one server and many clients that act at random. The server has few seats, so many calls
+// must wait.
 type crowd struct {
 	t       *testing.T
 	server  *Server
@@ -58,8 +58,8 @@ type crowd struct {
 	// plain is set if TLS and authentication are disabled. The server then sends values from memory without
 	// copying them.
 	plain bool
-	// long is set if the test runs long enough to let clients stall for longer than maxHold.
-	long bool
+	// allowStalls is set in long test runs. Clients may then stop reading for longer than maxHold.
+	allowStalls bool
 
 	// latest is the greatest revision that any client has seen.
 	latest atomic.Int64
@@ -251,8 +251,8 @@ func (c *crowd) follow(from int64) (finish func()) {
 	}
 }
 
-// compact periodically compacts old revisions until ctx ends. It never compacts beyond the revision in seen.
-func (c *crowd) compact(ctx context.Context, root *line, seen *atomic.Int64) <-chan struct{} {
+// compact periodically compacts old revisions until ctx ends. It never compacts beyond watchedRev.
+func (c *crowd) compact(ctx context.Context, root *line, watchedRev *atomic.Int64) <-chan struct{} {
 	ended := make(chan struct{})
 	go func() {
 		defer close(ended)
@@ -262,7 +262,7 @@ func (c *crowd) compact(ctx context.Context, root *line, seen *atomic.Int64) <-c
 				return
 			case <-clock.Real{}.After(2 * time.Second):
 			}
-			if rev := seen.Load() - 1000; rev > last {
+			if rev := watchedRev.Load() - 1000; rev > last {
 				if _, err := pb.NewKVClient(root).Compact(ctx, &pb.CompactionRequest{Revision: rev}); err != nil && ctx.Err() == nil {
 					c.complain("a compaction failed: %v", err)
 				}
@@ -273,8 +273,8 @@ func (c *crowd) compact(ctx context.Context, root *line, seen *atomic.Int64) <-c
 	return ended
 }
 
-// quiet runs a low-rate client until stopping is set. All its requests must succeed.
-func (c *crowd) quiet(stopping *atomic.Bool) (worst time.Duration) {
+// runQuietClient sends puts at a low rate until stopping is set. Every put must succeed.
+func (c *crowd) runQuietClient(stopping *atomic.Bool) (worst time.Duration) {
 	l := c.dial("quiet")
 	defer l.Close()
 	now := clock.Real{}.Now
@@ -298,8 +298,8 @@ func (c *crowd) quiet(stopping *atomic.Bool) (worst time.Duration) {
 	return worst
 }
 
-// waited returns how many calls have waited for a seat, and how many of those were cancelled.
-func (c *crowd) waited() (all, givenUp int) {
+// waitCounts returns how many calls have waited for a seat, and how many calls gave up or were refused.
+func (c *crowd) waitCounts() (all, givenUp int) {
 	families, err := c.metrics.Gather()
 	require.NoError(c.t, err)
 	for _, f := range families {
@@ -315,8 +315,8 @@ func (c *crowd) waited() (all, givenUp int) {
 	return all, givenUp
 }
 
-// busy describes the calls that are still running, and those of the given metrics that are not 0.
-func (c *crowd) busy(atZero ...string) (list []string) {
+// leftovers describes why the server is not idle. It lists unfinished calls, and each metric in atZero that is not 0.
+func (c *crowd) leftovers(atZero ...string) (list []string) {
 	families, err := c.metrics.Gather()
 	require.NoError(c.t, err)
 	calls := 0.0
@@ -386,7 +386,7 @@ func (c *crowd) round(seed uint64, clients map[string][]*worker, length time.Dur
 	var stopping atomic.Bool
 	var worst time.Duration
 	var all, quiet sync.WaitGroup
-	quiet.Go(func() { worst = c.quiet(&stopping) })
+	quiet.Go(func() { worst = c.runQuietClient(&stopping) })
 	end := clock.Real{}.Now().Add(length)
 	for name, workers := range clients {
 		dice := rand.New(rand.NewPCG(seed, workers[0].dice.Uint64()))
@@ -431,7 +431,7 @@ func (c *crowd) stop(clients map[string][]*worker) {
 		c.complain("the server had %v to stop, and took %v", patience, took)
 	}
 	all.Wait()
-	if left := c.busy(serverAtZero...); len(left) > 0 {
+	if left := c.leftovers(serverAtZero...); len(left) > 0 {
 		c.complain("the server has stopped, but:\n%s", strings.Join(left, "\n"))
 	}
 	c.rest()
@@ -442,7 +442,7 @@ func (c *crowd) stop(clients map[string][]*worker) {
 func (c *crowd) rest() {
 	all := slices.Concat(serverAtZero, storeAtZero)
 	var left []string
-	if !assertEventually(func() bool { left = c.busy(all...); return len(left) == 0 }) {
+	if !assertEventually(func() bool { left = c.leftovers(all...); return len(left) == 0 }) {
 		c.complain("the server has no clients, but is busy with:\n%s", strings.Join(left, "\n"))
 	}
 }
@@ -476,7 +476,7 @@ func TestCrowd(t *testing.T) {
 		names = append(names, fmt.Sprintf("client%d", i))
 	}
 	c := newCrowd(t, names, seed%2 == 1)
-	c.long = length >= time.Minute
+	c.allowStalls = length >= time.Minute
 	c.furnish()
 	all := map[string][]*worker{}
 	for i, name := range names[2:] {
@@ -506,7 +506,7 @@ func TestCrowd(t *testing.T) {
 		}
 	}
 	c.stop(all)
-	waited, givenUp := c.waited()
+	waited, givenUp := c.waitCounts()
 	t.Logf("%d calls have waited for a seat, %d of them were cancelled", waited, givenUp)
 	require.Positive(t, givenUp)
 }

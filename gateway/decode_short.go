@@ -12,12 +12,12 @@ import (
 // handles puts, single-key reads, and kube-apiserver's transactions (one comparison, one operation per branch).
 // All other messages are left to protobuf.
 
-// errLong means that a request is too large to decode on the connection's reader. It applies only to requests that
-// need the protobuf decoder, which copies.
+// errLong means that a request needs the protobuf decoder, and is too large for it here. That decoder copies the data,
+// which would delay the connection's reader.
 var errLong = errors.New("gateway: the request is too large to decode on the connection's reader")
 
-// The decode functions below return requests that point into the input. They reject the same input as protobuf. If a
-// large request needs the protobuf decoder, they return errLong.
+// The decode functions below return requests that point into the input. They reject any input that protobuf rejects.
+// They may also return errLong.
 
 func decodePut(b []byte, r *pb.PutRequest) error {
 	f := fields{b: b}

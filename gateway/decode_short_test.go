@@ -8,8 +8,8 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// decoded decodes b as each of four kinds of request, once with our decoders and once with protobuf.
-func decoded(b []byte) (ours, theirs [4]proto.Message, errs [4][2]error) {
+// decodeBothWays decodes b as each of four kinds of request, once with our decoders and once with protobuf.
+func decodeBothWays(b []byte) (ours, theirs [4]proto.Message, errs [4][2]error) {
 	put, get, del := new(pb.PutRequest), new(pb.RangeRequest), new(pb.DeleteRangeRequest)
 	errs[0][0] = decodePut(b, put)
 	errs[1][0] = decodeRange(b, get)
@@ -42,7 +42,7 @@ func FuzzDecodeShort(f *testing.F) {
 	}
 	f.Fuzz(func(t *testing.T, b []byte) {
 		before := string(b)
-		ours, theirs, errs := decoded(b)
+		ours, theirs, errs := decodeBothWays(b)
 		for i := range ours {
 			require.Equal(t, errs[i][1] == nil, errs[i][0] == nil, "%T", ours[i])
 			if errs[i][0] == nil {

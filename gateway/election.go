@@ -25,7 +25,7 @@ const observerLease = -1
 // Campaign waits until the caller is the leader. A cancelled call withdraws the candidate.
 func (s *electionServer) Campaign(ctx context.Context, r *electionpb.CampaignRequest) (*electionpb.CampaignResponse, error) {
 	return asCaller(ctx, s.Server, func(ctx context.Context, client *clientv3.Client) (*electionpb.CampaignResponse, error) {
-		session, err := orphan(ctx, client, r.Lease)
+		session, err := orphanSession(ctx, client, r.Lease)
 		if err != nil {
 			return nil, err
 		}
@@ -71,7 +71,7 @@ func (s *electionServer) Resign(ctx context.Context, r *electionpb.ResignRequest
 // Leader returns the current leader.
 func (s *electionServer) Leader(ctx context.Context, r *electionpb.LeaderRequest) (*electionpb.LeaderResponse, error) {
 	return asCaller(ctx, s.Server, func(ctx context.Context, client *clientv3.Client) (*electionpb.LeaderResponse, error) {
-		session, err := orphan(ctx, client, observerLease)
+		session, err := orphanSession(ctx, client, observerLease)
 		if err != nil {
 			return nil, err
 		}
@@ -90,7 +90,7 @@ func (s *electionServer) Observe(r *electionpb.LeaderRequest, stream grpc.Server
 		return err
 	}
 	defer end()
-	session, err := orphan(ctx, client, observerLease)
+	session, err := orphanSession(ctx, client, observerLease)
 	if err != nil {
 		return callError(ctx, err)
 	}
@@ -108,7 +108,7 @@ func resume(ctx context.Context, client *clientv3.Client, key *electionpb.Leader
 	if key == nil {
 		return nil, errNoLeaderKey
 	}
-	session, err := orphan(ctx, client, key.Lease)
+	session, err := orphanSession(ctx, client, key.Lease)
 	if err != nil {
 		return nil, err
 	}

@@ -16,8 +16,8 @@ import (
 const (
 	// listChunk is the size of a chunk.
 	listChunk = 64 << 10
-	// minAliasBytes is the size from which a value is passed to gRPC without a copy. This lets all readers of a
-	// cached list share its large values.
+	// Values of at least minAliasBytes are passed to gRPC without a copy. This lets all readers of a cached list share
+	// its large values.
 	minAliasBytes = 1 << 10
 )
 
@@ -92,7 +92,7 @@ type listWriter struct {
 	// chunk is the current buffer from the pool. b is the part of it that has been written.
 	chunk *[]byte
 	b     []byte
-	// aliases are the uncopied values that must be inserted between the bytes of b.
+	// aliases holds the values that were not copied into b. flush inserts them into the output.
 	aliases []alias
 	// bytesLeft counts the bytes of the message that have not been flushed yet.
 	bytesLeft int

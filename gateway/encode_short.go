@@ -21,8 +21,8 @@ const (
 	opRangeAnswer, opPutAnswer, opDeleteAnswer = 1<<3 | 2, 2<<3 | 2, 3<<3 | 2
 )
 
-// appendShort appends the protobuf encoding of the response m to b. If m is too long or of another type, it
-// returns b unchanged and false.
+// appendShort appends the protobuf encoding of the response m to b. If m is too long or has an unsupported type,
+// appendShort returns (b, false).
 func (c *codec) appendShort(b []byte, m any) ([]byte, bool) {
 	to, ok := b, false
 	switch m := m.(type) {

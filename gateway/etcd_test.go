@@ -46,8 +46,8 @@ func TestAnswersLikeEtcd(t *testing.T) {
 	}
 }
 
-// variable matches the parts of the answers that differ from run to run.
-var variable = []struct {
+// volatileParts matches the parts of the answers that differ from run to run.
+var volatileParts = []struct {
 	pattern *regexp.Regexp
 	name    string
 }{
@@ -65,7 +65,7 @@ func render(m proto.Message, err error) string {
 	}
 	text := strings.Join(strings.Fields(prototext.MarshalOptions{}.Format(m)), " ")
 	text = strings.ReplaceAll(strings.ReplaceAll(text, " }", "}"), "{ ", "{")
-	for _, v := range variable {
+	for _, v := range volatileParts {
 		text = v.pattern.ReplaceAllString(text, v.name)
 	}
 	return text

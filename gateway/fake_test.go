@@ -32,8 +32,8 @@ import (
 // fakeStore is a Store whose methods call hooks that the test sets. Without a hook, a method returns an empty result
 // at fakeRevision.
 type fakeStore struct {
-	// dead is the error that Alive returns.
-	dead error
+	// aliveErr is the error that Alive returns.
+	aliveErr error
 
 	do     func(context.Context, evaluate.Op) (evaluate.Result, error)
 	read   func(context.Context, evaluate.Op, bool) (evaluate.Result, error)
@@ -98,7 +98,7 @@ func (f *fakeStore) Do(ctx context.Context, op evaluate.Op, checked member.Table
 	return f.do(ctx, op)
 }
 
-func (f *fakeStore) Alive([]byte) error { return f.dead }
+func (f *fakeStore) Alive([]byte) error { return f.aliveErr }
 
 func (f *fakeStore) Read(ctx context.Context, op evaluate.Op, serializable bool, checked member.TableVersion) (evaluate.Result, error) {
 	res, err := evaluate.Result{Revision: fakeRevision}, error(nil)

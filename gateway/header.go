@@ -6,7 +6,7 @@ import pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 type headers struct {
 	clusterID, memberID uint64
 	raft                raftStatus
-	// revision returns the current revision. It is used for answers that are not tied to a revision.
+	// revision returns the store's current revision, for answers that have no revision of their own.
 	revision func() int64
 }
 

@@ -23,9 +23,10 @@ type heldVisit struct {
 	timer *time.Timer
 }
 
-// leave releases the seats once. It must not take a lock, because it can be reentered: releasing seats starts other
-// calls, which may free this visit's answer.
+// leave releases the seats, unless they are already released.
 func (h *heldVisit) leave() {
+	// NB: a lock would deadlock here. Releasing seats starts other requests, which may free this list's answer.
+	// Freeing the answer calls leave again.
 	if !h.left.Swap(true) {
 		h.visit.Leave()
 	}
@@ -69,8 +70,8 @@ func (p *markPool) Put(b *[]byte) {
 	p.answer.leave()
 }
 
-// heldStream wraps the stream of a RangeStream call. It counts the keys and bytes that are sent, and releases
-// the list's processor during each send.
+// heldStream wraps the stream of a RangeStream call. It counts the keys and bytes that are sent. During each send, it
+// lets another list use the processor.
 type heldStream struct {
 	grpc.ServerStreamingServer[pb.RangeStreamResponse]
 	heldVisit

@@ -111,8 +111,8 @@ func (s *Server) serveGRPCOverHTTP(w http.ResponseWriter, r *http.Request) {
 	s.inner.ServeHTTP(w, r) // Use s.inner, because s.grpc.GracefulStop could not drain such a call.
 }
 
-// ignoresCommonName reports whether r is a JSON request with an ignored client certificate. Over gRPC the certificate
-// would identify a user, but the JSON API does not use certificates.
+// ignoresCommonName reports whether r is a JSON request whose client certificate has a common name. Over gRPC that name
+// would identify the user, but the JSON API ignores it.
 func (s *Server) ignoresCommonName(r *http.Request) bool {
 	if r.TLS == nil || !s.cfg.CommonNames || s.cfg.DisableJSON || !strings.HasPrefix(r.URL.Path, jsonapi.Path) || !s.users.Current().Enabled() {
 		return false

@@ -67,12 +67,12 @@ func TestProbesFromStartToStop(t *testing.T) {
 	close(serving)
 	expect(true, true)
 
-	store.dead = io.ErrUnexpectedEOF
+	store.aliveErr = io.ErrUnexpectedEOF
 	store.read = func(context.Context, evaluate.Op, bool) (evaluate.Result, error) {
-		return evaluate.Result{}, store.dead
+		return evaluate.Result{}, store.aliveErr
 	}
 	expect(false, false)
-	store.dead = nil
+	store.aliveErr = nil
 
 	s.beginStop()
 	expect(true, false)

@@ -48,8 +48,8 @@ func (s *leaseServer) LeaseGrant(ctx context.Context, r *pb.LeaseGrantRequest) (
 		case r.ID != 0:
 			return nil, err
 		case err == rpctypes.ErrGRPCLeaseExist && lost: //nolint:errorlint // doAs returns the sentinel.
-			// An earlier attempt created this lease, but its answer was lost in a leader change. The ID is random,
-			// so the lease is not another client's.
+			// An earlier attempt created this lease, and then failed because the leader changed. The ID is random, so
+			// the lease does not belong to another client.
 			info, err := s.store.LeaseTimeToLive(ctx, id, false)
 			if err != nil {
 				return nil, toGRPC(err)

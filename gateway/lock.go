@@ -19,7 +19,7 @@ type lockServer struct {
 // Lock waits for a lock. A cancelled call gives up its place in the queue.
 func (s *lockServer) Lock(ctx context.Context, r *lockpb.LockRequest) (*lockpb.LockResponse, error) {
 	return asCaller(ctx, s.Server, func(ctx context.Context, client *clientv3.Client) (*lockpb.LockResponse, error) {
-		session, err := orphan(ctx, client, r.Lease)
+		session, err := orphanSession(ctx, client, r.Lease)
 		if err != nil {
 			return nil, err
 		}
@@ -42,9 +42,9 @@ func (s *lockServer) Unlock(ctx context.Context, r *lockpb.UnlockRequest) (*lock
 	})
 }
 
-// orphan returns a session that uses the client's lease without keeping it alive. If lease is 0, it grants
-// a new lease.
-func orphan(ctx context.Context, client *clientv3.Client, lease int64) (*concurrency.Session, error) {
+// orphanSession returns a session for the given lease, and does not keep the lease alive. If lease is 0, a new lease is
+// granted.
+func orphanSession(ctx context.Context, client *clientv3.Client, lease int64) (*concurrency.Session, error) {
 	session, err := concurrency.NewSession(client,
 		concurrency.WithLease(clientv3.LeaseID(lease)), concurrency.WithContext(ctx))
 	if err != nil {

@@ -12,8 +12,8 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// callAs returns a client that calls this server with the identity of ctx's caller. The client stays open until
-// cleanup is called. The returned context is cancelled when ctx ends or the server stops.
+// callAs returns a client that calls this server on behalf of the user in ctx. The client stays open until cleanup is
+// called. The returned context is cancelled when ctx ends or the server stops.
 func (s *Server) callAs(ctx context.Context) (client *clientv3.Client, bound context.Context, cleanup func(), err error) {
 	conn, err := s.loopback.Trusted()
 	if err != nil {
@@ -41,18 +41,19 @@ type detachedKV struct{ clientv3.KV }
 
 // Txn implements clientv3.KV.
 func (kv detachedKV) Txn(ctx context.Context) clientv3.Txn {
-	// The transaction may add the caller to a lock's queue. Its outcome is needed to remove a cancelled caller again.
+	// The transaction may add the caller to a lock's queue. If the caller cancels, it must be removed from the queue,
+	// and that requires the transaction's result.
 	return &retryingTxn{Txn: kv.KV.Txn(context.WithoutCancel(ctx))}
 }
 
-// maxPlaceTries bounds the attempts to join the queue of a lock or an election.
-const maxPlaceTries = 3
+// maxJoinTries bounds the attempts to join the queue of a lock or an election.
+const maxJoinTries = 3
 
 // retryingTxn retries after a leader change, but only if the transaction joins the queue of a lock or an election.
 // Joining twice is safe: the caller keeps its original place.
 type retryingTxn struct {
 	clientv3.Txn
-	takesPlace bool
+	joinsQueue bool
 }
 
 // If implements clientv3.Txn.
@@ -61,7 +62,7 @@ func (t *retryingTxn) If(cs ...clientv3.Cmp) clientv3.Txn {
 	if len(cs) == 1 {
 		c := cs[0].GetCompare()
 		created, ok := c.TargetUnion.(*pb.Compare_CreateRevision)
-		t.takesPlace = ok && created.CreateRevision == 0 && c.Result == pb.Compare_EQUAL
+		t.joinsQueue = ok && created.CreateRevision == 0 && c.Result == pb.Compare_EQUAL
 	}
 	t.Txn = t.Txn.If(cs...)
 	return t
@@ -83,13 +84,13 @@ func (t *retryingTxn) Else(ops ...clientv3.Op) clientv3.Txn {
 func (t *retryingTxn) Commit() (*clientv3.TxnResponse, error) {
 	for try := 1; ; try++ {
 		r, err := t.Txn.Commit()
-		if !t.takesPlace || try == maxPlaceTries || !errors.Is(err, rpctypes.ErrLeaderChanged) {
+		if !t.joinsQueue || try == maxJoinTries || !errors.Is(err, rpctypes.ErrLeaderChanged) {
 			return r, err
 		}
 	}
 }
 
-// asCaller runs do with a client that acts for the caller of ctx (callAs).
+// asCaller passes a client from callAs to the callback, and closes the client afterwards.
 func asCaller[R any](
 	ctx context.Context, s *Server, do func(context.Context, *clientv3.Client) (*R, error),
 ) (*R, error) {
@@ -102,7 +103,7 @@ func asCaller[R any](
 	return r, callError(ctx, err)
 }
 
-// callError translates an error from a client made by callAs into the error for the caller.
+// callError translates an error of the callAs client into the error that the gRPC caller receives.
 func callError(bound context.Context, err error) error {
 	if err != nil && context.Cause(bound) == rpctypes.ErrGRPCStopped { //nolint:errorlint // The cause is never wrapped.
 		return rpctypes.ErrGRPCStopped

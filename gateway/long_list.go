@@ -17,21 +17,21 @@ import (
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
-// The answer to a Range is one message, and may be as large as the store. With gateway/transport, the server sends
-// an answer above maxAtOnce while still reading it from the store. Such an answer needs only a few buffers, and its
-// first keys reach the client early.
+// The answer to a Range is one message, and may be as large as the store. With gateway/transport, an answer larger than
+// maxInMemoryBytes is sent while it is still being read from the store. Such an answer needs only a few buffers, and
+// its first keys reach the client early.
 //
 // A message begins with its length, so the store first measures the range without reading the values. The measured
 // length is a few bytes too high for each key. The server pads the message to that length with extra Count fields.
 // The padding is harmless, because protobuf keeps only the last value of a field.
 
-// maxAtOnce bounds the bytes of keys and values in an answer that is built in memory.
-const maxAtOnce = 256 << 10
+// maxInMemoryBytes bounds the bytes of keys and values in an answer that is built in memory.
+const maxInMemoryBytes = 256 << 10
 
-// usualLimit is the default message size limit of gRPC clients. etcd's clients accept 2 GiB.
-const usualLimit = 4 << 20
+// grpcDefaultLimit is the default message size limit of gRPC clients. etcd's clients accept 2 GiB.
+const grpcDefaultLimit = 4 << 20
 
-// errPadded means that the padding alone would push a list over usualLimit. Such a list is built in memory.
+// errPadded means that the padding alone would push a list over grpcDefaultLimit. Such a list is built in memory.
 var errPadded = errors.New("gateway: the padded list exceeds the default message size limit of gRPC clients")
 
 // mayBeLong reports whether the answer to r can be sent as a longList. Sorted and filtered ranges cannot, because
@@ -97,7 +97,8 @@ func (l *longList) begin(e evaluate.Extent) (err error) {
 	l.part.b = l.end.appendPrefix(l.part.b)
 	l.bytesLeft, l.keysLeft = e.Bytes+minPadding, e.Keys
 	size := len(l.part.b) + int(l.bytesLeft) + len(l.appendSuffix(nil))
-	if l.padded = size > usualLimit && int64(size)-minPadding-e.Keys*evaluate.MaxExcess <= usualLimit; l.padded {
+	l.padded = size > grpcDefaultLimit && int64(size)-minPadding-e.Keys*evaluate.MaxExcess <= grpcDefaultLimit
+	if l.padded {
 		return errPadded
 	}
 	l.server.codec.sent.Add(int64(size))
@@ -141,14 +142,14 @@ func (l *longList) send() error {
 	return l.out.Send(b)
 }
 
-// errMeasured means that a list does not have the size that the store measured beforehand.
-var errMeasured = status.Error(codes.Internal, "pebbledash: the size of a list changed while it was being sent")
+// errListChanged means that a list does not have the size that the store measured beforehand.
+var errListChanged = status.Error(codes.Internal, "pebbledash: the size of a list changed while it was being sent")
 
 // finish sends the padding and the final fields. It fails if keys are missing, so that a truncated list never looks
 // complete.
 func (l *longList) finish() error {
 	if l.bytesLeft < minPadding || l.keysLeft != 0 {
-		return errMeasured
+		return errListChanged
 	}
 	for l.bytesLeft > 0 {
 		n := min(l.bytesLeft, paddingPart)

@@ -26,7 +26,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 )
 
-// longStore returns a store in which kvs form a list that is too long to be built in memory.
+// longStore returns a store that answers a range with kvs, and claims that the answer is too long to build in memory.
 func longStore(kvs []*mvccpb.KeyValue) *fakeStore {
 	store := newFakeStore()
 	res := evaluate.Result{Revision: fakeRevision, Count: int64(len(kvs)) + 5, More: true}
@@ -57,7 +57,7 @@ func manyKVs(n, bytes int) (kvs []*mvccpb.KeyValue) {
 	return kvs
 }
 
-// A list that is sent while it is being read looks the same to the client as a list that is built in memory.
+// The client gets the same answer, whether a list is sent in parts or built in memory.
 func TestLongLists(t *testing.T) {
 	kvs := manyKVs(3000, 1000)
 	kvs[7].Value, kvs[8].Value = nil, make([]byte, 3*streamChunkBytes)
@@ -95,7 +95,7 @@ func TestLongLists(t *testing.T) {
 			require.Equal(t, code, status.Code(err), err)
 		}
 	}
-	// A failure in the middle of a list has a code that makes clients retry.
+	// If the store fails in the middle of a list, the error has a code that makes clients retry.
 	var failed atomic.Bool
 	store.stream = func(ctx context.Context, r *evaluate.Range, emit func(...*mvccpb.KeyValue) error) (evaluate.Result, error) {
 		if !failed.Swap(true) {
@@ -133,8 +133,8 @@ func TestPaddingFits(t *testing.T) {
 	require.NoError(t, err)
 	s, addr := serve(t, Config{Admission: l, Transport: TransportPebbledash}, store)
 	want := &pb.RangeResponse{Header: s.header(fakeRevision), Kvs: kvs, More: true, Count: int64(len(kvs)) + 5}
-	kvs[0].Value = kvs[0].Value[proto.Size(want)-usualLimit:]
-	require.Equal(t, usualLimit, proto.Size(want))
+	kvs[0].Value = kvs[0].Value[proto.Size(want)-grpcDefaultLimit:]
+	require.Equal(t, grpcDefaultLimit, proto.Size(want))
 	kv := pb.NewKVClient(dial(t, addr))
 	for excess := range int64(evaluate.MaxExcess + 1) {
 		store.extent.Bytes = excess * int64(len(kvs))

@@ -91,8 +91,7 @@ func TestCallsInTheNameOfTheCaller(t *testing.T) {
 	require.Equal(t, "nobody", (<-calls).name)
 }
 
-// The limit on a connection's streams does not apply to the loopback, so blocked lock and JSON calls do not
-// hold up other calls.
+// Loopback connections have no stream limit. Lock and JSON calls can therefore block without holding up other calls.
 func TestCallsThatWaitKeepNobodyOut(t *testing.T) {
 	const calls = 5
 	store := newFakeStore()

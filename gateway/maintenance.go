@@ -57,7 +57,7 @@ func (s *maintenanceServer) Defragment(ctx context.Context, _ *pb.DefragmentRequ
 	s.defragmented.Do(func() {
 		s.log.Info("defragmentation is not needed; the request only waits until the last compaction has freed its space")
 	})
-	// Recovery scripts run compact, defragment and alarm disarm. The space must be free before the last step.
+	// Recovery scripts run three steps: compact, defragment, disarm. The space must be free before they disarm.
 	if err := s.store.CompactWait(ctx, s.store.Compacted()); err != nil {
 		return nil, toGRPC(err)
 	}

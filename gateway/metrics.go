@@ -37,8 +37,8 @@ type serverMetrics struct {
 	largeWatchBytes                 prometheus.Gauge
 
 	clientRequests *prometheus.CounterVec
-	// versions maps a client version to a *[2]prometheus.Counter, which counts unary calls first and streams
-	// second. Entries are never removed.
+	// versions maps a client version to a *[2]prometheus.Counter: one counter for unary calls, then one for streams.
+	// Entries are never removed.
 	versions     sync.Map
 	versionCount atomic.Int32
 }
@@ -50,12 +50,12 @@ type methodMetrics struct {
 	stream                  bool
 	started, received, sent prometheus.Counter
 	handled                 [codes.Unauthenticated + 1]prometheus.Counter
-	// handling observes the duration of calls. It is nil unless Config.ExtensiveMetrics is set.
-	handling prometheus.Observer
+	// handlingSeconds observes the duration of calls. It is nil unless Config.ExtensiveMetrics is set.
+	handlingSeconds prometheus.Observer
 	// request measures the duration of requests. It is nil for methods that etcd does not measure.
 	request *requestSeconds
-	// readonly measures the duration of read-only transactions, which are recorded apart from other transactions.
-	readonly *requestSeconds
+	// readOnlyTxn measures the duration of read-only transactions, separately from other transactions.
+	readOnlyTxn *requestSeconds
 	// resources holds a counter for each resource, indexed by the resource's number. It is nil for a method
 	// whose requests have no keys.
 	resources []prometheus.Counter
@@ -197,12 +197,12 @@ func (m *serverMetrics) addMethods(cfg *Config, g grpcServer) {
 				mm.handled[code] = handled.WithLabelValues(append(id, codes.Code(code).String())...)
 			}
 			if handling != nil {
-				mm.handling = handling.WithLabelValues(id...)
+				mm.handlingSeconds = handling.WithLabelValues(id...)
 			}
 			if kind, ok := requestTypes[method.Name]; ok && strings.HasPrefix(service, "etcdserverpb.") {
 				mm.request = m.secondsOf(kind)
 				if kind == "Txn" {
-					mm.readonly = m.secondsOf("ReadonlyTxn")
+					mm.readOnlyTxn = m.secondsOf("ReadonlyTxn")
 				}
 			}
 			if service == "etcdserverpb.KV" && slices.Contains(keyedMethods, method.Name) {
@@ -309,15 +309,15 @@ func (m *methodMetrics) finish(code codes.Code) {
 }
 
 func (m *methodMetrics) observe(req any, took time.Duration, err error) {
-	if m.handling != nil {
-		m.handling.Observe(took.Seconds())
+	if m.handlingSeconds != nil {
+		m.handlingSeconds.Observe(took.Seconds())
 	}
 	h := m.request
 	if h == nil {
 		return
 	}
-	if m.readonly != nil && onlyRanges(req) {
-		h = m.readonly
+	if m.readOnlyTxn != nil && onlyRanges(req) {
+		h = m.readOnlyTxn
 	}
 	if err != nil {
 		h.failed.Observe(took.Seconds())

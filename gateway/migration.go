@@ -103,8 +103,8 @@ func (s *Server) errMigrating() error {
 		m.running.Name, member.FormatID(m.running.ClusterID))
 }
 
-// mayChange returns an error while a migration is running. Users and roles must not change during that time.
-func (s *Server) mayChange(ctx context.Context) error {
+// checkNotMigrating returns an error while a migration is running. Users and roles must not change during that time.
+func (s *Server) checkNotMigrating(ctx context.Context) error {
 	m, err := loadMigrations(s.store.RecordsNow(ctx, member.MirrorTable))
 	if err == nil && m.running != nil {
 		err = s.errMigrating()

@@ -8,9 +8,9 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 )
 
-// A transaction may not change a key twice. It is refused if a put can run together with another put or a delete of the
-// same key, at any depth of nesting. The two branches of a nested transaction never run together. Deletes may overlap,
-// because the second delete finds nothing.
+// A transaction may not change a key twice. If a put can run together with another put or a delete of the same key, the
+// transaction is refused. This applies at any depth of nesting. The two branches of a nested transaction never run
+// together. Deletes may overlap, because the second delete finds nothing.
 //
 // etcd's check has two gaps that this check closes. First, etcd accepts a put in one nested transaction followed by a
 // delete in the next, although it refuses the reverse order. Second, etcd mistakes the open range end "\x00" for a key.
@@ -163,16 +163,18 @@ func changesOf(ops []*pb.RequestOp) (changes, error) {
 	return all, all.check()
 }
 
-// check returns an error if a put overlaps a put or a delete from another top-level operation. It also sorts c and
-// drops duplicate puts.
+// check returns an error if a put conflicts with a change from another top-level operation. It also sorts c and drops
+// duplicate puts.
 func (c *changes) check() error {
 	// Changes with the same owner are not compared. Either they were compared already, or they are in branches that
 	// exclude each other.
 	slices.SortFunc(c.puts, func(a, b putKey) int { return bytes.Compare(a.key, b.key) })
 	slices.SortFunc(c.dels, func(a, b span) int { return bytes.Compare(a.start, b.start) })
 
-	// Sweep the keys in order, and track two of the deletes seen so far. farthest is the delete that ends last.
-	// runnerUp ends last among the deletes of other owners, and is used when a put shares its owner with farthest.
+	// Sweep the keys in order, and track two of the deletes seen so far. A put is checked against the first of them
+	// whose owner differs from the put's owner:
+	//  1. farthest, the delete that ends last.
+	//  2. runnerUp, the delete that ends last if the owner of farthest is left out.
 	var farthest, runnerUp *span
 	dels, puts := c.dels, c.puts[:0]
 	for _, put := range c.puts {

@@ -65,8 +65,8 @@ func cost(op evaluate.Op) int64 {
 	return 0
 }
 
-// fits reports whether a request stays within the quotas, without blocking. It also returns an alarm if a new one must
-// be raised.
+// fits reports whether a request stays within the quotas. If a new alarm must be raised, fits returns that alarm too.
+// It does not block.
 func (q *quota) fits(op evaluate.Op) (ok bool, raise *alarm.Alarm) {
 	n := cost(op)
 	if n == 0 {

@@ -16,7 +16,7 @@ const readDelayLimit = time.Millisecond
 // A batchReader answers readBatches. It keeps one worker goroutine alive between batches: growing the stack of a new
 // goroutine costs as much as a read.
 type batchReader struct {
-	// work passes a batch to the worker goroutine while the worker is idle.
+	// work passes a batch to the worker goroutine. A send succeeds only if the worker is idle.
 	work chan *readBatch
 	// hasWorker is set once the worker goroutine exists.
 	hasWorker atomic.Bool
@@ -61,14 +61,14 @@ type readBatch struct {
 
 func (b *readBatch) answer() {
 	var answers transport.Answers
-	var relieved atomic.Bool // relieved is set once another goroutine has taken over.
+	var takenOver atomic.Bool // takenOver is set once another goroutine has taken over.
 	if b.next.Load() < int64(len(b.reads))-1 {
 		defer time.AfterFunc(readDelayLimit, func() {
-			relieved.Store(true)
-			b.relieve()
+			takenOver.Store(true)
+			b.takeOver()
 		}).Stop()
 	}
-	for !relieved.Load() {
+	for !takenOver.Load() {
 		i := b.next.Add(1) - 1
 		if i >= int64(len(b.reads)) {
 			break
@@ -93,9 +93,9 @@ func (b *readBatch) notify() {
 	handoff.Notify()
 }
 
-// relieve takes over a batch that has exceeded readDelayLimit. It sends the finished answers and runs the remaining
+// takeOver continues a batch that has exceeded readDelayLimit. It sends the finished answers and runs the remaining
 // reads.
-func (b *readBatch) relieve() {
+func (b *readBatch) takeOver() {
 	for _, c := range b.reads[:min(b.next.Load(), int64(len(b.reads)))] {
 		c.call.Flush()
 	}

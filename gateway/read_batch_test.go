@@ -30,8 +30,8 @@ func (s slowStore) Read(ctx context.Context, op evaluate.Op, serializable bool, 
 	return s.Store.Read(ctx, op, serializable, checked)
 }
 
-// Three reads in a batch share two seats, and the second read is slow. The third read must get the seat of the first
-// without waiting for the second.
+// Three reads in a batch share two seats, and the second read is slow. The third read must get the first read's seat
+// while the second read is still running.
 func TestSeatOfReadBeforeSlowOne(t *testing.T) {
 	limiter, err := admission.New(admission.Config{MaxInflight: 4}) // Single-key reads get two seats, and lists get the other two.
 	require.NoError(t, err)

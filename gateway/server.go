@@ -46,8 +46,8 @@ const (
 type Server struct {
 	cfg   Config
 	store Store
-	// member is the store as a *member.Member, or nil if the store has another type. Only asyncCalls need it.
-	member *member.Member
+	// asyncStore is the store as a *member.Member, or nil if the store has another type. Only asyncCalls need it.
+	asyncStore *member.Member
 	// reader answers the asyncCalls that are reads.
 	reader  *batchReader
 	log     *slog.Logger
@@ -60,8 +60,8 @@ type Server struct {
 	mux *connmux.Mux
 	// grpc serves clients.
 	grpc grpcServer
-	// inner serves the loopback calls, which this server makes on behalf of clients. The clients' limits bound its
-	// load. A stream limit would do harm here, because waiting Lock calls could fill both loopback connections.
+	// inner serves the loopback calls, which this server makes on behalf of clients. It has no stream limit, because
+	// waiting Lock calls could use up all streams. The limits on the clients' own calls bound its load.
 	inner    *grpc.Server
 	loopback *loopback.Loopback
 	health   *health.Server

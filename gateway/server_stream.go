@@ -17,8 +17,8 @@ import (
 // refused as soon as the leader is lost, but a running stream is costlier to restart.
 const leaderlessTimeouts = 3
 
-// stream is the interceptor of streaming calls. It keeps its state in the serverStream and not on the
-// stack, so that the stack of an idle watch can shrink.
+// stream is the interceptor of streaming calls. It keeps the call's state on the heap, so that the goroutine stack of
+// an idle watch can shrink.
 func (s *Server) stream(srv any, ss grpc.ServerStream, info *grpc.StreamServerInfo, handler grpc.StreamHandler) (err error) {
 	wrapped := s.beginStream(ss, info.FullMethod)
 	defer wrapped.end(&err)
@@ -28,7 +28,8 @@ func (s *Server) stream(srv any, ss grpc.ServerStream, info *grpc.StreamServerIn
 	return handler(srv, wrapped)
 }
 
-// serverStream counts the messages of a stream. Its context may end before that of the underlying stream.
+// serverStream wraps a stream and counts its messages. It has its own context, which may end before the wrapped stream
+// ends.
 type serverStream struct {
 	grpc.ServerStream
 	server  *Server
@@ -67,8 +68,8 @@ func (ss *serverStream) end(err *error) {
 		*err = rpctypes.ErrGRPCNoLeader
 	}
 	ss.metrics.finish(codeOf(*err))
-	if ss.metrics.handling != nil {
-		ss.metrics.handling.Observe(s.clock.Since(ss.began).Seconds())
+	if ss.metrics.handlingSeconds != nil {
+		ss.metrics.handlingSeconds.Observe(s.clock.Since(ss.began).Seconds())
 	}
 	if ss.cancel != nil {
 		s.leaderStreams.remove(ss)

@@ -84,8 +84,8 @@ func TestSnapshotMessages(t *testing.T) {
 	}
 }
 
-// The stream ends with an error if the store fails in the middle, the store writes less than it announced,
-// or the client disconnects.
+// The stream ends with an error in three cases: the store fails midway, the store writes less than it announced, or the
+// client disconnects.
 func TestSnapshotFails(t *testing.T) {
 	broken := errors.New("the disk is gone")
 	page := make([]byte, snapshotChunk)

@@ -37,7 +37,7 @@ var holdsStore = map[string]bool{
 
 var errStalled = status.Error(codes.DeadlineExceeded, "pebbledash: the client has stopped reading or sending")
 
-// stallGuard ends a call whose client keeps it waiting too long. Only the handler's goroutine may use it.
+// stallGuard ends a call that has waited too long for its client. Only the handler's goroutine may use the guard.
 type stallGuard struct {
 	server *Server
 	method string
@@ -85,7 +85,7 @@ func (p *stallGuard) wait(fn func() error) error {
 	start := p.server.clock.Now()
 	timer := p.server.clock.NewTimer(p.left)
 	defer timer.Stop()
-	// If wait gives up, this goroutine stays blocked. gRPC unblocks it when the handler returns.
+	// After a timeout, this goroutine stays blocked in fn. gRPC unblocks it when the handler returns.
 	go func() { done <- fn() }()
 	select {
 	case err := <-done:

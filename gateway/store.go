@@ -15,7 +15,7 @@ import (
 
 // Store is the part of *member.Member that the gateway uses. All methods may be called concurrently.
 type Store interface {
-	// Do runs a write, and returns when its effects are committed and applied here. If the table version is out of
+	// Do runs a write, and returns when its effects are committed and applied here. If the given TableVersion is out of
 	// date, Do changes nothing and returns evaluate.ErrRecordsChanged.
 	Do(ctx context.Context, op evaluate.Op, checked member.TableVersion) (evaluate.Result, error)
 	// Read answers a *evaluate.Range or a read-only *evaluate.Txn. It returns group.ErrTimeout if a linearizable read
@@ -78,7 +78,8 @@ type Store interface {
 	// Snapshot writes a backup in etcd's file format. It calls begin with the backup's size to obtain the writer. If a
 	// quorum is reachable, the backup includes every write acknowledged before the call.
 	Snapshot(ctx context.Context, storageVersion, clusterVersion string, begin func(size int64) io.Writer) error
-	// Checkpoint pins the files of the state for a backup. It includes the same writes as a Snapshot would.
+	// Checkpoint pins the state's files so that a backup can copy them. It includes the same writes as a Snapshot
+	// would.
 	Checkpoint(ctx context.Context) (*member.Checkpoint, error)
 	// WriteChanges writes all changes since mark to w.
 	WriteChanges(ctx context.Context, mark backup.Mark, allowGap bool, w io.Writer) error

@@ -103,7 +103,8 @@ func (t *tracer) withParent(ctx context.Context, parents []string) (context.Cont
 // childSpans defines the child spans of a call. If the call fails during a child span, that span ends with the call.
 var childSpans = []struct {
 	name string
-	// These are the steps that can start and end the span. In each list, the first step that the call passed is used.
+	// from and to list the steps that can start and end the span. Steps that the call never reached are skipped, and
+	// the first remaining step of each list is used.
 	from, to []tracing.Step
 }{
 	{"queue", []tracing.Step{tracing.Queued}, []tracing.Step{tracing.Admitted}},

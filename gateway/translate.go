@@ -44,8 +44,8 @@ func toDelete(r *pb.DeleteRangeRequest) evaluate.DeleteRange {
 	return evaluate.DeleteRange{Key: r.Key, End: r.RangeEnd, PrevKV: r.PrevKv}
 }
 
-// A txnCall is a translated transaction. Its inline arrays are large enough for kube-apiserver's transactions, so these
-// need only one allocation.
+// A txnCall is a translated transaction. Its inline arrays let a transaction of kube-apiserver be translated with one
+// allocation.
 type txnCall struct {
 	txn evaluate.Txn
 	// serializable is set if all ranges are serializable. Unlike in etcd, a transaction with only
@@ -180,7 +180,7 @@ func toCompare(c *pb.Compare) (cmp evaluate.Compare, alwaysTrue bool) {
 	default:
 		// As in etcd, an unknown Target makes the two sides equal.
 		if c.Result == pb.Compare_NOT_EQUAL || c.Result == pb.Compare_GREATER || c.Result == pb.Compare_LESS {
-			return never(c.Key), false
+			return alwaysFalse(c.Key), false
 		}
 		return cmp, true
 	}
@@ -195,7 +195,8 @@ func toCompare(c *pb.Compare) (cmp evaluate.Compare, alwaysTrue bool) {
 	case pb.Compare_NOT_EQUAL:
 		cmp.Result = evaluate.CompareNotEqual
 	default:
-		// As in etcd, an unknown Result makes the comparison true, unless it compares the value of a missing key.
+		// As in etcd, a comparison with an unknown Result is true. The exception is a value comparison on a missing
+		// key.
 		if c.Target != pb.Compare_VALUE {
 			return cmp, true
 		}
@@ -206,7 +207,7 @@ func toCompare(c *pb.Compare) (cmp evaluate.Compare, alwaysTrue bool) {
 	return cmp, false
 }
 
-// never returns a comparison that is always false: no key has a version below 0.
-func never(key []byte) evaluate.Compare {
+// alwaysFalse returns a comparison that cannot succeed: no key has a version below 0.
+func alwaysFalse(key []byte) evaluate.Compare {
 	return evaluate.Compare{Target: evaluate.CompareVersion, Result: evaluate.CompareLess, Key: key}
 }

@@ -73,7 +73,7 @@ func TestToCompare(t *testing.T) {
 		},
 		{"no value", &pb.Compare{Target: pb.Compare_VALUE}, evaluate.Compare{Target: evaluate.CompareValue, Key: key, End: end}, false},
 		{"unknown target, equal", &pb.Compare{Target: 9}, evaluate.Compare{}, true},
-		{"unknown target, less", &pb.Compare{Target: 9, Result: pb.Compare_LESS}, never(key), false},
+		{"unknown target, less", &pb.Compare{Target: 9, Result: pb.Compare_LESS}, alwaysFalse(key), false},
 		{"unknown target and result", &pb.Compare{Target: -1, Result: 9}, evaluate.Compare{}, true},
 		{"unknown result", &pb.Compare{Target: pb.Compare_MOD, Result: 9}, evaluate.Compare{}, true},
 		{

@@ -9,8 +9,8 @@ import (
 )
 
 const (
-	// maxTxnDepth bounds the nesting of transactions. With etcd's default of 128 operations, the limit on
-	// operations is reached first.
+	// maxTxnDepth bounds the nesting of transactions. With the default MaxTxnOps of 128, a deep transaction exceeds
+	// MaxTxnOps first.
 	maxTxnDepth = 128
 	// A transaction may have totalOpsFactor * Config.MaxTxnOps operations in total, including nested ones. In etcd,
 	// only the request size limits this total.
@@ -86,8 +86,8 @@ func checkTxn(r *pb.TxnRequest, maxOps int) error {
 	return checkOverlaps(r.GetFailure())
 }
 
-// checkTxnOps checks each operation of r in isolation. maxOps limits each of r's three lists. opsLeft is a budget that
-// all levels of nesting share.
+// checkTxnOps checks each operation of r in isolation. maxOps limits the comparisons and each branch separately.
+// opsLeft is a budget that all levels of nesting share.
 func checkTxnOps(r *pb.TxnRequest, maxOps, maxDepth int, opsLeft *int) error {
 	longest := max(len(r.GetCompare()), len(r.GetSuccess()), len(r.GetFailure()))
 	*opsLeft -= len(r.GetCompare()) + len(r.GetSuccess()) + len(r.GetFailure())
@@ -101,7 +101,7 @@ func checkTxnOps(r *pb.TxnRequest, maxOps, maxDepth int, opsLeft *int) error {
 	}
 	for _, branch := range [2][]*pb.RequestOp{r.GetSuccess(), r.GetFailure()} {
 		for _, op := range branch {
-			// As in etcd, the parent's longest list counts against the limit of a nested transaction.
+			// As in etcd, a nested transaction gets a smaller limit: the parent's longest list is subtracted.
 			if err := checkOp(op, maxOps-longest, maxDepth-1, opsLeft); err != nil {
 				return err
 			}

@@ -149,8 +149,8 @@ func TestCheckTxnOperations(t *testing.T) {
 	require.Equal(t, rpctypes.ErrGRPCTooManyOps, checkTxn(&pb.TxnRequest{Success: ops{nested(200)}}, 1000))
 }
 
-// The size limit matches that of etcd 3.7.3 to the byte. With a one-byte key, a value of 1,572,838 bytes
-// passes, and a value of 1,572,840 bytes does not.
+// The size limit matches etcd 3.7.3. With a one-byte key, a value of 1,572,838 bytes passes, and a value of 1,572,840
+// bytes does not.
 func TestRequestSize(t *testing.T) {
 	const limit = defaultMaxRequestBytes
 	put := func(n int) *pb.PutRequest { return &pb.PutRequest{Key: []byte("x"), Value: make([]byte, n)} }

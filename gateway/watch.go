@@ -45,11 +45,10 @@ type watchServer struct {
 	// largeResponse is a semaphore of size one. Its holder may assemble a response in memory without measuring the
 	// response first (watch_large.go).
 	largeResponse chan struct{}
-	// measuredBytes limits the total size of the responses that are measured and then assembled in memory.
+	// measuredBytes is a byte budget for assembling large responses in memory after they have been measured.
 	measuredBytes *semaphore.Weighted
 
-	// mu guards streams, which are woken when the server or the hub stops. No other lock is taken while it
-	// is held.
+	// mu guards streams. No other lock is taken while mu is held.
 	mu      sync.Mutex
 	streams map[*watchStream]struct{}
 }
@@ -105,7 +104,7 @@ func (s *watchServer) add(ws *watchStream) {
 }
 
 func (s *watchServer) remove(ws *watchStream) {
-	for w := range ws.notified {
+	for w := range ws.progressWatches {
 		s.resourceWatches.remove(w)
 	}
 	s.mu.Lock()
@@ -120,12 +119,12 @@ type watchRPC = grpc.BidiStreamingServer[pb.WatchRequest, pb.WatchResponse]
 // later.
 func (s *watchServer) Watch(rpc watchRPC) error {
 	ws := &watchStream{
-		server:   s,
-		rpc:      rpc,
-		events:   s.cfg.Hub.NewStream(),
-		watches:  map[int64]*watch{},
-		endedIDs: map[int64]struct{}{},
-		notified: map[*watch]struct{}{},
+		server:          s,
+		rpc:             rpc,
+		events:          s.cfg.Hub.NewStream(),
+		watches:         map[int64]*watch{},
+		endedIDs:        map[int64]struct{}{},
+		progressWatches: map[*watch]struct{}{},
 	}
 	defer ws.events.Close()
 	ws.woken.Store(true) // Make the first turn check whether the server has already stopped.

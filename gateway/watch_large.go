@@ -76,7 +76,7 @@ func (ws *watchStream) sendInFragments(ctx context.Context, w *watch, d *watchca
 	limit, bare := ws.server.cfg.MaxRequestBytes+recvOverhead, m.sizeBare()
 	size := bare
 	client := guardedStream{ws.rpc, ws.stallGuard()}
-	compacted, err = ws.events.Each(ctx, d, ws.encoding(w, func(ev []byte) error {
+	compacted, err = ws.events.Each(ctx, d, ws.eventEncoder(w, func(ev []byte) error {
 		n := pbencode.SizeField(len(ev))
 		if len(m.events) > 0 && size+n >= limit {
 			if err := client.SendMsg(&m); err != nil {
@@ -101,15 +101,15 @@ func (ws *watchStream) stallGuard() stallGuard {
 	return p
 }
 
-// encoding returns a function that encodes events for w and passes each to emit. The returned function fails once the
-// server is stopping.
-func (ws *watchStream) encoding(w *watch, emit func(ev []byte) error) func([]*watchcache.Event) error {
+// eventEncoder returns a function that encodes events for w and passes each to emit. The returned function fails once
+// the server is stopping.
+func (ws *watchStream) eventEncoder(w *watch, emit func(ev []byte) error) func([]*watchcache.Event) error {
 	return func(events []*watchcache.Event) error {
 		if ws.server.lifetime.Err() != nil {
 			return rpctypes.ErrGRPCStopped
 		}
 		for _, e := range events {
-			ev, err := ws.encoded(w, e)
+			ev, err := ws.encodeEvent(w, e)
 			if err == nil {
 				err = emit(ev)
 			}
@@ -132,7 +132,7 @@ func (ws *watchStream) sendWhole(ctx context.Context, w *watch, d *watchcache.De
 	default:
 	}
 	size := head.sizeBare()
-	compacted, err = ws.events.Preview(ctx, d, ws.encoding(w, func(ev []byte) error {
+	compacted, err = ws.events.Preview(ctx, d, ws.eventEncoder(w, func(ev []byte) error {
 		if size += pbencode.SizeField(len(ev)); size > s.cfg.MaxWatchResponseBytes {
 			return errLargeResponse
 		}
@@ -170,7 +170,7 @@ func (ws *watchStream) sendInParts(
 		ws.server.codec.sent.Add(int64(len(part)))
 		return out.Send(mem.SliceBuffer(part))
 	}
-	compacted, err = ws.events.Each(ctx, d, ws.encoding(w, func(ev []byte) error {
+	compacted, err = ws.events.Each(ctx, d, ws.eventEncoder(w, func(ev []byte) error {
 		n := pbencode.SizeField(len(ev))
 		if len(part)+n > left {
 			return errResponseChanged
@@ -206,7 +206,7 @@ func (ws *watchStream) sendAssembled(
 	m.add(head.sizeBare(), head.appendBare)
 	bare, held := m.size, ws.server.metrics.largeWatchBytes
 	defer func() { held.Sub(float64(m.size - bare)) }()
-	compacted, err = ws.events.Each(ctx, d, ws.encoding(w, func(ev []byte) error {
+	compacted, err = ws.events.Each(ctx, d, ws.eventEncoder(w, func(ev []byte) error {
 		n := pbencode.SizeField(len(ev))
 		if m.size+n > ws.server.cfg.MaxWatchResponseBytes {
 			return errLargeResponse

@@ -21,7 +21,7 @@ import (
 
 // largeRevision puts keys at revision 2 and deletes them at revision 3. Both revisions are too large for
 // the cache, so their events are read from the store.
-func largeRevision(t *testing.T, cfg Config, keys int) *watched {
+func largeRevision(t *testing.T, cfg Config, keys int) *watchRig {
 	t.Helper()
 	w := serveWatch(t, cfg, watchcache.Config{MaxRevisionBytes: 1, ChunkEvents: 7})
 	var puts, deletes []string
@@ -37,7 +37,7 @@ func largeRevision(t *testing.T, cfg Config, keys int) *watched {
 }
 
 // next receives the events of one revision, which may arrive in fragments.
-func (w *watched) next(stream pb.Watch_WatchClient) (events []*mvccpb.Event, responses int) {
+func (w *watchRig) next(stream pb.Watch_WatchClient) (events []*mvccpb.Event, responses int) {
 	w.Helper()
 	for {
 		r, err := stream.Recv()
@@ -149,7 +149,7 @@ func TestLargeResponsesAreTaken(t *testing.T) {
 }
 
 // watchLarge watches the keys of largeRevision on a new connection with a small window.
-func (w *watched) watchLarge() pb.Watch_WatchClient {
+func (w *watchRig) watchLarge() pb.Watch_WatchClient {
 	w.Helper()
 	stream, err := pb.NewWatchClient(dialNarrow(w.T, w.addr)).Watch(within(w.T))
 	require.NoError(w, err)

@@ -32,10 +32,10 @@ type resourceWatches struct {
 type watchProgress struct {
 	// root is the root key of the watched resource. It is "" if the watch is not in resourceWatches.
 	root string
-	// wanted is the highest revision that kube-apiserver is waiting for.
-	wanted atomic.Int64
-	// reported is the highest revision that this watch has reported to the client.
-	reported atomic.Int64
+	// wantedRev is the highest revision that kube-apiserver is waiting for.
+	wantedRev atomic.Int64
+	// reportedRev is the highest revision that this watch has reported to the client.
+	reportedRev atomic.Int64
 }
 
 // isRootKey reports whether key is the path of a resource without the trailing slash, such as /registry/pods.
@@ -63,21 +63,21 @@ func (s *Server) ProgressWanted(root []byte, revision int64) {
 	all.mu.RLock()
 	defer all.mu.RUnlock()
 	for w, ws := range all.byRoot[string(root)] {
-		if w.progress.want(revision) {
+		if w.progress.raiseWantedRev(revision) {
 			ws.progressWanted.Store(true)
 			ws.events.Poke()
 		}
 	}
 }
 
-// want raises p.wanted to revision. It reports whether a new notification is now due.
-func (p *watchProgress) want(revision int64) bool {
+// raiseWantedRev raises p.wantedRev to revision. It reports whether a new notification is now due.
+func (p *watchProgress) raiseWantedRev(revision int64) bool {
 	for {
-		before := p.wanted.Load()
-		if revision <= max(before, p.reported.Load()) {
+		before := p.wantedRev.Load()
+		if revision <= max(before, p.reportedRev.Load()) {
 			return false
 		}
-		if p.wanted.CompareAndSwap(before, revision) {
+		if p.wantedRev.CompareAndSwap(before, revision) {
 			return true
 		}
 	}
@@ -90,7 +90,7 @@ func (ws *watchStream) maybeEnlist(w *watch, r *pb.WatchCreateRequest) {
 		return
 	}
 	w.progress.root = string(root)
-	w.progress.reported.Store(max(r.StartRevision-1, 0))
+	w.progress.reportedRev.Store(max(r.StartRevision-1, 0))
 	all := &ws.server.resourceWatches
 	all.mu.Lock()
 	defer all.mu.Unlock()
@@ -116,14 +116,15 @@ func (all *resourceWatches) remove(w *watch) {
 
 // pushProgress sends the progress notifications that ProgressWanted has requested.
 func (ws *watchStream) pushProgress(idle bool) error {
-	// A busy stream scans its n watches only about every nth turn, which keeps the average cost constant.
-	if !ws.progressWanted.Load() || !idle && ws.turn%uint(len(ws.notified)+1) != 0 {
+	// The scan below visits all n watches. A busy stream runs it only about every nth turn, so that the average cost of
+	// a turn stays constant.
+	if !ws.progressWanted.Load() || !idle && ws.turn%uint(len(ws.progressWatches)+1) != 0 {
 		return nil
 	}
 	ws.progressWanted.Store(false) // NB: reset the flag before the loop, so that a concurrent reader can set it again.
-	for w := range ws.notified {
-		wanted := w.progress.wanted.Load()
-		if wanted <= w.progress.reported.Load() {
+	for w := range ws.progressWatches {
+		wanted := w.progress.wantedRev.Load()
+		if wanted <= w.progress.reportedRev.Load() {
 			continue
 		}
 		revision, ok := ws.events.Reached(w.watcher, wanted)
@@ -140,6 +141,6 @@ func (ws *watchStream) pushProgress(idle bool) error {
 
 // notify sends a progress notification to one watch.
 func (ws *watchStream) notify(w *watch, revision int64) error {
-	w.progress.reported.Store(revision)
+	w.progress.reportedRev.Store(revision)
 	return ws.send(&pb.WatchResponse{Header: ws.server.header(revision), WatchId: w.id})
 }

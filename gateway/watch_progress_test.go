@@ -45,7 +45,7 @@ func TestReadPushesProgress(t *testing.T) {
 	w.create(on("/r/pods/", "/r/pods0"))
 	w.expect("#0@1 created", "#1@1 created", "#2@1 created", "#3@1 created")
 
-	// Reading the root key notifies only the watch that covers the whole resource and has set ProgressNotify. A second
+	// Reading the root key notifies a watch only if it covers the whole resource and has set ProgressNotify. A second
 	// read at the same revision sends no notification.
 	w.store.write("/r/leases/a=1")
 	readAt(2, root)

@@ -30,13 +30,13 @@ type watch struct {
 	progress watchProgress
 }
 
-// watchStream is the state of one Watch call. Except for channels and atomics, only the goroutine that runs
-// serve may use its fields.
+// watchStream is the state of one Watch call. Its fields belong to the goroutine that runs watchStream.serve. Other
+// goroutines may use only the channels and atomics.
 type watchStream struct {
 	server *watchServer
 	rpc    watchRPC
-	// underlying and arrivals are set if the transport can signal incoming requests. underlying becomes nil when the
-	// client half-closes.
+	// These two fields are set if the transport can signal incoming requests. watchStream.underlying becomes nil when
+	// the client half-closes.
 	underlying *serverStream
 	arrivals   transport.Arrivals
 	// If the transport cannot signal requests, a goroutine receives them and feeds these two channels.
@@ -57,8 +57,8 @@ type watchStream struct {
 	// endedIDs holds the IDs of the watches that the server has ended. As in etcd, such an ID stays in use until the
 	// client cancels it.
 	endedIDs map[int64]struct{}
-	// notified holds the watches that want progress notifications.
-	notified map[*watch]struct{}
+	// progressWatches holds the watches that want progress notifications.
+	progressWatches map[*watch]struct{}
 	// ticker drives the periodic notifications. It is nil until a watch asks for them.
 	ticker clock.Ticker
 	ticks  <-chan time.Time
@@ -266,8 +266,8 @@ func (ws *watchStream) handle(r *pb.WatchRequest) error {
 	return nil
 }
 
-// create starts a watch. A watch without a start revision receives every event in its range after the
-// revision in the response's header.
+// create starts a watch. If r has no start revision, the watch begins right after the revision in the response's
+// header.
 func (ws *watchStream) create(r *pb.WatchCreateRequest) error {
 	key, end := r.Key, r.RangeEnd
 	if len(key) == 0 {
@@ -312,7 +312,7 @@ func (ws *watchStream) create(r *pb.WatchCreateRequest) error {
 	}
 	ws.watches[w.id] = w
 	if w.notify {
-		ws.notified[w] = struct{}{}
+		ws.progressWatches[w] = struct{}{}
 		ws.startTicker()
 		ws.maybeEnlist(w, r)
 	}
@@ -346,15 +346,15 @@ func (ws *watchStream) cancel(id int64) error {
 
 func (ws *watchStream) forget(w *watch) {
 	delete(ws.watches, w.id)
-	delete(ws.notified, w)
+	delete(ws.progressWatches, w)
 	ws.server.resourceWatches.remove(w)
 }
 
 // deliver sends a delivery from the hub to the client.
 func (ws *watchStream) deliver(ctx context.Context, d *watchcache.Delivery) error {
 	if d.Watcher == nil {
-		for w := range ws.notified {
-			w.progress.reported.Store(d.Revision)
+		for w := range ws.progressWatches {
+			w.progress.reportedRev.Store(d.Revision)
 		}
 		return ws.send(&pb.WatchResponse{Header: ws.server.header(d.Revision), WatchId: noWatchID})
 	}
@@ -369,7 +369,7 @@ func (ws *watchStream) deliver(ctx context.Context, d *watchcache.Delivery) erro
 		return ws.deliverLarge(ctx, w, d)
 	}
 	w.quiet = false
-	w.progress.reported.Store(d.Events[len(d.Events)-1].Revision())
+	w.progress.reportedRev.Store(d.Events[len(d.Events)-1].Revision())
 	return ws.sendEvents(w, d)
 }
 
@@ -396,7 +396,7 @@ func (ws *watchStream) sendEvents(w *watch, d *watchcache.Delivery) error {
 	m.id, m.fragment = w.id, false
 	ws.server.headers.fill(&m.header, d.Revision)
 	for _, e := range d.Events {
-		ev, err := ws.encoded(w, e)
+		ev, err := ws.encodeEvent(w, e)
 		if err != nil {
 			return err
 		}
@@ -412,8 +412,8 @@ func (ws *watchStream) sendEvents(w *watch, d *watchcache.Delivery) error {
 	return err
 }
 
-// encoded returns the encoding of an event, with the previous value if w asks for it.
-func (ws *watchStream) encoded(w *watch, e *watchcache.Event) ([]byte, error) {
+// encodeEvent returns the encoding of an event, with the previous value if w asks for it.
+func (ws *watchStream) encodeEvent(w *watch, e *watchcache.Event) ([]byte, error) {
 	if !w.prevKV {
 		return e.Wire(), nil
 	}
@@ -457,9 +457,10 @@ func (ws *watchStream) startTicker() {
 	ws.ticks = ws.ticker.C()
 }
 
-// tick notifies the watches that have been quiet for an interval and have received all their events.
+// tick sends the periodic progress notifications. A watch gets a notification if it had no events during the last
+// interval and has caught up.
 func (ws *watchStream) tick() error {
-	for w := range ws.notified {
+	for w := range ws.progressWatches {
 		if w.quiet {
 			if revision, ok := ws.events.Synced(w.watcher); ok {
 				if err := ws.notify(w, revision); err != nil {

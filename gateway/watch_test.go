@@ -126,8 +126,8 @@ func (s *watchStore) Previous(key []byte, rev int64) (prev *mvccpb.KeyValue, err
 	return prev, nil
 }
 
-// watched is a server backed by a watchStore, together with one Watch stream to that server.
-type watched struct {
+// watchRig is a server backed by a watchStore, together with one Watch stream to that server.
+type watchRig struct {
 	*testing.T
 	store  *watchStore
 	server *Server
@@ -135,7 +135,7 @@ type watched struct {
 	stream pb.Watch_WatchClient
 }
 
-func serveWatch(t *testing.T, cfg Config, hub watchcache.Config) *watched {
+func serveWatch(t *testing.T, cfg Config, hub watchcache.Config) *watchRig {
 	t.Helper()
 	h := watchcache.NewHub(hub)
 	store := &watchStore{fakeStore: newFakeStore(), hub: h, latest: map[string]*mvccpb.KeyValue{}, revision: 1}
@@ -145,30 +145,30 @@ func serveWatch(t *testing.T, cfg Config, hub watchcache.Config) *watched {
 	s, addr := serve(t, cfg, store)
 	stream, err := pb.NewWatchClient(dial(t, addr)).Watch(within(t))
 	require.NoError(t, err)
-	return &watched{t, store, s, addr, stream}
+	return &watchRig{t, store, s, addr, stream}
 }
 
-func (w *watched) create(r *pb.WatchCreateRequest) {
+func (w *watchRig) create(r *pb.WatchCreateRequest) {
 	w.Helper()
 	require.NoError(w, w.stream.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: r}}))
 }
 
-func (w *watched) cancel(id int64) {
+func (w *watchRig) cancel(id int64) {
 	w.Helper()
 	require.NoError(w, w.stream.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_CancelRequest{
 		CancelRequest: &pb.WatchCancelRequest{WatchId: id},
 	}}))
 }
 
-func (w *watched) requestProgress() {
+func (w *watchRig) requestProgress() {
 	w.Helper()
 	require.NoError(w, w.stream.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_ProgressRequest{
 		ProgressRequest: &pb.WatchProgressRequest{},
 	}}))
 }
 
-// expect receives one response for each string in want, and requires that renderWatch formats it as that string.
-func (w *watched) expect(want ...string) {
+// expect receives len(want) responses. It formats them with renderWatch, and compares them with want.
+func (w *watchRig) expect(want ...string) {
 	w.Helper()
 	for _, s := range want {
 		r, err := w.stream.Recv()
@@ -180,7 +180,7 @@ func (w *watched) expect(want ...string) {
 	}
 }
 
-func (w *watched) expectError(want error) {
+func (w *watchRig) expectError(want error) {
 	w.Helper()
 	_, err := w.stream.Recv()
 	require.Equal(w, status.Convert(want).String(), status.Convert(err).String())

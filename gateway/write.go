@@ -55,7 +55,7 @@ func (s *Server) write(ctx context.Context, req any) (any, error) {
 func (s *Server) prepareWrite(
 	ctx context.Context, req any, identify func(context.Context) (Caller, error),
 ) (op evaluate.Op, by Caller, err error) {
-	// As in etcd, a malformed request is reported first, then a bad token, and an excessive size last.
+	// Errors take precedence in etcd's order: a malformed request, then a bad token, then an excessive size.
 	var tooLarge error
 	switch r := req.(type) {
 	case *pb.PutRequest:
@@ -87,7 +87,7 @@ func (s *Server) prepareWrite(
 func (s *Server) writeResponse(op evaluate.Op, res *evaluate.Result, reuse *reusedAnswers) any {
 	switch op := op.(type) {
 	case *evaluate.Txn:
-		a := cleared(&reuse.txn)
+		a := resetOrNew(&reuse.txn)
 		s.headers.fill(&a.header, res.Revision)
 		return a.fill(op, res)
 	case *evaluate.DeleteRange:
@@ -95,14 +95,14 @@ func (s *Server) writeResponse(op evaluate.Op, res *evaluate.Result, reuse *reus
 		s.headers.fill(&a.header, res.Revision)
 		return a.fill(res)
 	default:
-		a := cleared(&reuse.put)
+		a := resetOrNew(&reuse.put)
 		s.headers.fill(&a.header, res.Revision)
 		return a.fill(res)
 	}
 }
 
-// do checks the quotas, and passes a write to the store. It waits at most RequestTimeout, even if the client's
-// deadline is later. It does not translate the store's errors.
+// do checks the quotas, and passes a write to the store. It applies RequestTimeout, except to range deletes. It does
+// not translate the store's errors.
 func (s *Server) do(ctx context.Context, op evaluate.Op, checked member.TableVersion) (res evaluate.Result, err error) {
 	if err := s.quota.check(ctx, op); err != nil {
 		return evaluate.Result{}, err
