@@ -77,8 +77,8 @@ func (fs *failStop) finishOpen() error {
 	}
 }
 
-// check returns err unless err is fatal. For a fatal error, check reports the failure and blocks forever. During Open,
-// every error is fatal.
+// check passes a fatal error to fail, and then blocks forever. It returns any other error unchanged. During Open, every
+// error is fatal.
 func (fs *failStop) check(err error, alwaysFatal bool) error {
 	if err != nil && (alwaysFatal || fs.opening.Load()) {
 		fs.fail(fmt.Errorf("engine: the disk has failed: %w", err))

@@ -15,10 +15,12 @@ const (
 	maxHoldGrowth = 16 << 20
 	// evictionStep is the minimum step by which shrinkLocked lowers the limit.
 	evictionStep = 1 << 20
-	// busyMisses and calmMisses are rates, in misses per second. Above busyMisses (about 1% of a CPU), a full cache
-	// doubles. If the rate stays below calmMisses for calmTime, the cache shrinks by a quarter.
-	busyMisses, calmMisses = 2000, 200
-	calmTime               = 30 * time.Second
+	// busyMisses is the number of misses per second above which a full cache doubles. That rate costs about 1% of a
+	// CPU.
+	busyMisses = 2000
+	// The cache shrinks by a quarter after calmTime with fewer than calmMisses misses per second.
+	calmMisses = 200
+	calmTime   = 30 * time.Second
 )
 
 // Cache is a block cache whose size adapts to demand. It is safe for concurrent use. It stays valid as long as its
@@ -36,7 +38,7 @@ type Cache struct {
 	holders int
 	// sizeBeforeHold is the cache's size when holders last rose from 0 to 1.
 	sizeBeforeHold int64
-	// unreserve releases the space that limitLocked has reserved to keep the cache below its limit.
+	// unreserve undoes the last reservation. limitLocked shrinks the cache by reserving part of its space.
 	unreserve func()
 	// misses is Pebble's miss count at the last Fit.
 	misses int64
@@ -113,8 +115,8 @@ func (c *Cache) Fit(elapsed time.Duration, minBytes int64) (freed bool) {
 		c.budget = minBytes
 	case c.holders > 0: // Ignore the misses of a full scan.
 	case float64(misses) > busyMisses*elapsed.Seconds():
-		// LSM compactions miss too, but add no blocks, so a larger cache would not help them. Grow only if blocks fill
-		// at least half of the budget above minBytes.
+		// Grow only if the cache is filling up. LSM compactions cause misses too, but they add no blocks, so a larger
+		// cache would not help.
 		if m.Size >= (c.budget-minBytes)/2 {
 			c.budget *= 2
 		}

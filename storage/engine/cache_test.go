@@ -37,8 +37,8 @@ func TestCacheFollowsMisses(t *testing.T) {
 		require.NoError(t, it.Close())
 		return db.Metrics().BlockCache.Size
 	}
-	// walks scans the database several times, and returns the cache's size. It calls Fit between the scans.
-	walks := func(elapsed time.Duration) int64 {
+	// scanAndFit scans the database several times, with calls of Fit in between. It returns the cache's size.
+	scanAndFit := func(elapsed time.Duration) int64 {
 		for range 5 {
 			walk()
 			cache.Fit(elapsed, least)
@@ -46,11 +46,11 @@ func TestCacheFollowsMisses(t *testing.T) {
 		return walk()
 	}
 
-	require.LessOrEqual(t, walks(time.Minute), int64(least), "rare misses")
+	require.LessOrEqual(t, scanAndFit(time.Minute), int64(least), "rare misses")
 	release := cache.Hold()
-	require.LessOrEqual(t, walks(time.Millisecond), int64(least), "frequent misses of a walk that holds the cache")
+	require.LessOrEqual(t, scanAndFit(time.Millisecond), int64(least), "frequent misses of a walk that holds the cache")
 	release()
-	require.GreaterOrEqual(t, walks(time.Millisecond), int64(rows*rowBytes), "frequent misses")
+	require.GreaterOrEqual(t, scanAndFit(time.Millisecond), int64(rows*rowBytes), "frequent misses")
 
 	for range 20 {
 		cache.Fit(time.Minute, least)

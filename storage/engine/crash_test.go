@@ -39,8 +39,8 @@ func commitBatch(t *testing.T, db *engine.DB, i int, rng *rand.Rand, sync bool) 
 	require.NoError(t, b.Close())
 }
 
-// batches returns the number of batches in db. It checks that each is complete, and that none is missing.
-func batches(t *testing.T, db *engine.DB) int {
+// countBatches returns the number of batches in db. It checks that each is complete, and that none is missing.
+func countBatches(t *testing.T, db *engine.DB) int {
 	t.Helper()
 	var counts [3]int
 	for row := range counts {
@@ -112,7 +112,7 @@ func losePower(t *testing.T, log bool, rng *rand.Rand) (lost int) {
 
 		db, err = engine.Open(config(fs, log))
 		require.NoError(t, err)
-		n := batches(t, db)
+		n := countBatches(t, db)
 		require.GreaterOrEqual(t, n, durable, "of %d batches", committed)
 		require.LessOrEqual(t, n, committed)
 		require.NoError(t, db.Close())

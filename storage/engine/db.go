@@ -12,8 +12,9 @@ import (
 
 // DB is an open Pebble database.
 //
-// Every read view must be opened through DB, which hides a half-finished Replace. A view opened directly in Pebble may
-// see no rows in the span, or mix old rows with later writes. A Replace does not affect views that are already open.
+// Open every read view through DB, so that the view never sees a half-finished Replace. A view opened directly in
+// Pebble could miss the replaced rows, or mix old rows with later writes. A Replace does not affect views that are
+// already open.
 type DB struct {
 	pebble *pebble.DB
 	// packed is Config.Packed.

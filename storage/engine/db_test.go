@@ -27,10 +27,12 @@ func replaceUntil(t *testing.T, isDone func() bool, readers ...func(db *engine.D
 	db := open(t, fs, false)
 	require.NoError(t, fs.MkdirAll("in", 0o700))
 	lower, upper := spanBounds('b')
-	// Each round replaces the span with rows of a new value, and then writes one more row with that value.
+	// Each round replaces the span, and then writes one more row. All rows of a round have the round's number as their
+	// value.
 	next := func(i int) {
 		value := fmt.Sprint(i)
-		require.NoError(t, engine.Replace(context.Background(), db, lower, upper, []string{table(t, db, fs, "in/"+value, 'b', 0, replaceRows, value)}))
+		require.NoError(t, engine.Replace(context.Background(), db, lower, upper,
+			[]string{writeTable(t, db, fs, "in/"+value, 'b', 0, replaceRows, value)}))
 		set(t, db, 'b', replaceRows, 1, value)
 	}
 	next(0)
@@ -173,7 +175,8 @@ func TestReplaceHoldsUpItsSpan(t *testing.T) {
 			for _, span := range []byte("abc") {
 				set(t, db, span, 0, 10, "old")
 			}
-			require.NoError(t, engine.Replace(context.Background(), db, lower, upper, []string{table(t, db, cfg.FS, "t", 'b', 0, 5, "new")}))
+			require.NoError(t, engine.Replace(context.Background(), db, lower, upper,
+				[]string{writeTable(t, db, cfg.FS, "t", 'b', 0, 5, "new")}))
 			require.True(t, began)
 			require.Equal(t, seen{value: "new"}, <-done)
 			require.NoError(t, db.Close())

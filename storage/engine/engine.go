@@ -46,8 +46,8 @@ var (
 // older binary will refuse the files.
 const formatVersion = pebble.FormatValueSeparation
 
-// valueSeparation stores values in blob files, apart from their keys, so that LSM compactions do not rewrite the
-// values. Without it, puts of 1 KiB to random keys write 1.7 times as much.
+// valueSeparation keeps values in blob files, apart from their keys, so that LSM compactions do not rewrite the values.
+// Without this policy, 1 KiB puts to random keys write 1.7 times as many bytes to disk.
 //
 // See L. Lu et al.: WiscKey, FAST 2016, section 3.
 var valueSeparation = pebble.ValueSeparationPolicy{
@@ -77,8 +77,8 @@ const (
 
 // runs returns the number of flushes that trigger an LSM compaction.
 func (c *Config) runs() int {
-	// A fixed number would make small memtables costly: with memtables of 8 MiB instead of 32 MiB, puts of 1 KiB would
-	// write 1.3 times as much.
+	// Allow more flushes for small memtables. With a fixed number, 8 MiB memtables would write 1.3 times as much to
+	// disk as 32 MiB ones (measured with 1 KiB puts).
 	return int(min(max(unsortedBytes/max(c.MemTableBytes, 1), minRuns), maxRuns))
 }
 

@@ -16,8 +16,8 @@ type Fuse struct {
 	err       error // set before blown is closed
 }
 
-// NewFuse returns a Fuse that calls onFailure for the first failure. Later calls of Do and Err return the
-// result of onFailure.
+// NewFuse returns a Fuse that passes the database's first failure to onFailure. From then on, Do and Err return the
+// error that onFailure returned.
 func NewFuse(onFailure func(error) error) *Fuse {
 	return &Fuse{onFailure: onFailure, blown: make(chan struct{})}
 }

@@ -37,8 +37,8 @@ type longLogFile struct{ vfs.File }
 
 // Preallocate implements File.
 func (f *longLogFile) Preallocate(offset, length int64) error {
-	// Extend the file now. Otherwise each sync would spend a third of its time on journaling the file's new length. The
-	// unused tail is harmless: Pebble reads zeros as the end of a log.
+	// Extend the file now. Otherwise each sync would also have to journal a new file length, which takes a third of the
+	// sync's time. The unused tail is harmless: Pebble reads zeros as the end of a log.
 	if err := lengthen(f.Fd(), offset, length); err != nil {
 		return f.File.Preallocate(offset, length)
 	}

@@ -79,7 +79,8 @@ type (
 
 // shortManifest reads a manifest, and returns an equivalent one without the deleted files.
 //
-// This saves memory in Open. Pebble loads the metadata of deleted files too, and needs ten times the manifest's size.
+// This saves memory in Open, where Pebble loads even the metadata of deleted files. Loading takes ten times the
+// manifest's size in memory.
 func shortManifest(in io.Reader) ([]byte, error) {
 	l := listing{tables: map[uint64]tableField{}, backings: map[uint64]uint64{}, blobs: map[uint64]blobField{}}
 	records := record.NewReader(in, 0)

@@ -92,8 +92,9 @@ func writeEdit(t *testing.T, w *record.Writer, edit []byte) {
 	require.NoError(t, err)
 }
 
-// initialRecords returns the first two records of a manifest, both as a shortened manifest and as sorted bytes. These
-// records hold the files at the time of Open, the next file number and the last sequence number.
+// initialRecords returns the first two records of a manifest in two forms: shortened, and with their bytes sorted.
+//
+// The two records describe the database at Open: its files, next file number and last sequence number.
 func initialRecords(t *testing.T, manifest []byte) (short, sorted []byte) {
 	t.Helper()
 	r := record.NewReader(bytes.NewReader(manifest), 0)
@@ -186,10 +187,11 @@ func TestShortManifestSaysTheSame(t *testing.T) {
 				set(t, db, span, rng.IntN(5000), rng.IntN(200), strings.Repeat("v", 1+rng.IntN(300)))
 				require.NoError(t, db.Flush())
 			case n < 80:
-				path := table(t, db, fs, fmt.Sprintf("in/%d", step), span, rng.IntN(5000), 1+rng.IntN(500), strings.Repeat("i", 1+rng.IntN(300)))
+				path := writeTable(t, db, fs, fmt.Sprintf("in/%d", step), span, rng.IntN(5000), 1+rng.IntN(500),
+					strings.Repeat("i", 1+rng.IntN(300)))
 				require.NoError(t, db.Ingest(t.Context(), []string{path}))
 			case n < 85:
-				path := table(t, db, fs, fmt.Sprintf("in/%d", step), span, 0, 1+rng.IntN(500), "r")
+				path := writeTable(t, db, fs, fmt.Sprintf("in/%d", step), span, 0, 1+rng.IntN(500), "r")
 				require.NoError(t, engine.Replace(t.Context(), db, lower, upper, []string{path}))
 			case n < 93: // Excise leaves virtual tables.
 				from := rng.IntN(5000)
@@ -251,9 +253,9 @@ func appendEdits(t *testing.T, fs engine.FS, path string, content []byte, edits 
 	return int(w.Size())
 }
 
-// successors returns edits that each replace a table with a new one, as months of flushes would. The last
-// edit only deletes a table.
-func successors(tables int) iter.Seq[[]byte] {
+// churnEdits simulates months of flushes. Each edit replaces the previous table with a new one, and the last edit
+// deletes the remaining table.
+func churnEdits(tables int) iter.Seq[[]byte] {
 	const first = 1 << 20
 	number := binary.AppendUvarint
 	key := append(engine.AppendVersion([]byte("/registry/leases/kube-system/x"), 1, 0), 1, 1, 0, 0, 0, 0, 0, 0)
@@ -293,7 +295,7 @@ func TestUnknownManifest(t *testing.T) {
 // TestOldManifest opens a database whose manifest has grown for months.
 func TestOldManifest(t *testing.T) {
 	fs, path, content := withOneTable(t)
-	size := appendEdits(t, fs, path, content, successors(50_000))
+	size := appendEdits(t, fs, path, content, churnEdits(50_000))
 	require.Greater(t, size, 5<<20)
 
 	allocated := func(open func() (*engine.DB, error)) {

@@ -10,8 +10,8 @@ import (
 const (
 	// manifestPrefix is the prefix of manifests' names.
 	manifestPrefix = "MANIFEST-"
-	// manifestBytes is the size at which Pebble starts a new manifest. Pebble also waits until the manifest has as many
-	// changes as the database has files.
+	// manifestBytes is the minimum size at which Pebble starts a new manifest. Pebble waits longer if the manifest has
+	// fewer changes than the database has files.
 	//
 	// The size is small because Open reads the whole manifest, and each checkpoint copies it. With Pebble's default of
 	// 128 MiB, Open can take 1.2 GB of memory and 20 s.

@@ -17,8 +17,8 @@ func setTableOptions(opts *pebble.Options) {
 	opts.Comparer = &cockroachkvs.Comparer
 	opts.KeySchema = cockroachkvs.KeySchema.Name
 	opts.KeySchemas = sstable.MakeKeySchemas(&cockroachkvs.KeySchema)
-	// Use large files. The default of 2 MiB scatters a memtable's values over many files, so the values are rewritten
-	// sooner. Pebble then writes 1.2 times as much.
+	// Use large files. With the default of 2 MiB, a memtable's values are scattered over many files. Pebble then
+	// rewrites the values sooner, and writes 1.2 times as much to disk.
 	for i := range opts.TargetFileSizes {
 		opts.TargetFileSizes[i] = 32 << 20
 	}
@@ -33,8 +33,8 @@ func setTableOptions(opts *pebble.Options) {
 	}
 }
 
-// packedBlockBytes is the block size for Config.Packed. A large block holds many versions of similar objects, so a
-// day's versions compress 20-fold. The cost is that reading one row decompresses a whole block.
+// packedBlockBytes is the block size for Config.Packed. Large blocks compress well, because they hold many similar
+// objects: a day of history shrinks 20-fold. In exchange, reading one row decompresses a whole block.
 const packedBlockBytes = 128 << 10
 
 // pack adjusts opts for a database with Config.Packed set.

@@ -24,8 +24,8 @@ func spanBounds(span byte) (lower, upper []byte) {
 	return engine.AppendPrefix([]byte{span}), engine.AppendPrefix([]byte{span + 1})
 }
 
-// table writes a table with n rows of a span, starting at the i-th key. All rows have the given value.
-func table(t *testing.T, db *engine.DB, fs engine.FS, path string, span byte, i, n int, value string) string {
+// writeTable writes a table with n rows of a span, starting at the i-th key. All rows have the given value.
+func writeTable(t *testing.T, db *engine.DB, fs engine.FS, path string, span byte, i, n int, value string) string {
 	t.Helper()
 	w, err := engine.NewTableWriter(db, fs, path)
 	require.NoError(t, err)
@@ -63,7 +63,7 @@ func set(t *testing.T, db *engine.DB, span byte, i, n int, value string) {
 	}
 }
 
-// TestReplace replaces a span that has rows in files and in memtables, has deleted rows, and shares its files
+// TestReplace replaces one span. Beforehand, the span has flushed, unflushed and deleted rows, and shares its files
 // with other spans.
 func TestReplace(t *testing.T) {
 	for _, log := range []bool{true, false} {
@@ -86,8 +86,8 @@ func TestReplace(t *testing.T) {
 			require.NoError(t, fs.MkdirAll("in", 0o700))
 			lower, upper := spanBounds('b')
 			require.NoError(t, engine.Replace(context.Background(), db, lower, upper, []string{
-				table(t, db, fs, "in/2", 'b', 401, 99, "new"), // This table begins between two versions of a key.
-				table(t, db, fs, "in/1", 'b', 1, 400, "new"),
+				writeTable(t, db, fs, "in/2", 'b', 401, 99, "new"), // This table begins between two versions of a key.
+				writeTable(t, db, fs, "in/1", 'b', 1, 400, "new"),
 			}))
 
 			check := func(db *engine.DB) {
@@ -133,7 +133,8 @@ func TestReplaceKeepsWhatCameBefore(t *testing.T) {
 	require.NoError(t, err)
 	set(t, db, 'a', 0, 10, "before")
 	lower, upper := spanBounds('b')
-	require.NoError(t, engine.Replace(context.Background(), db, lower, upper, []string{table(t, db, fs, "t", 'b', 0, 10, "new")}))
+	require.NoError(t, engine.Replace(context.Background(), db, lower, upper,
+		[]string{writeTable(t, db, fs, "t", 'b', 0, 10, "new")}))
 	crashed := fs.CrashClone(engine.CrashCloneCfg{})
 	require.NoError(t, db.Close())
 	db, err = engine.Open(config(crashed, false))
@@ -161,7 +162,8 @@ func TestReplaceOverMemtable(t *testing.T) {
 	db, err := engine.Open(cfg)
 	require.NoError(t, err)
 	lower, upper := spanBounds('b')
-	require.NoError(t, engine.Replace(context.Background(), db, lower, upper, []string{table(t, db, fs, "t", 'b', 0, 10, "new")}))
+	require.NoError(t, engine.Replace(context.Background(), db, lower, upper,
+		[]string{writeTable(t, db, fs, "t", 'b', 0, 10, "new")}))
 	require.True(t, written)
 	crashed := mem.CrashClone(engine.CrashCloneCfg{})
 	require.NoError(t, db.Close())
@@ -197,7 +199,8 @@ func TestReplaceBesideCommits(t *testing.T) {
 	for i := range 20 {
 		set(t, db, 'b', 0, 10, "between")
 		value := fmt.Sprint(i)
-		require.NoError(t, engine.Replace(context.Background(), db, lower, upper, []string{table(t, db, fs, "in/"+value, 'b', 2, 50, value)}))
+		require.NoError(t, engine.Replace(context.Background(), db, lower, upper,
+			[]string{writeTable(t, db, fs, "in/"+value, 'b', 2, 50, value)}))
 		require.Equal(t, map[string]int{value: 50}, spanValues(t, db, 'b'))
 	}
 	close(stop)
@@ -216,7 +219,8 @@ func TestTablesAreAsPebbles(t *testing.T) {
 	set(t, db, 'a', 0, 500, "value")
 	require.NoError(t, db.Compact(context.Background(), []byte{0, 0}, []byte{'z', 0}, false))
 	lower, upper := spanBounds('b')
-	require.NoError(t, engine.Replace(context.Background(), db, lower, upper, []string{table(t, db, fs, "t", 'b', 0, 500, "value")}))
+	require.NoError(t, engine.Replace(context.Background(), db, lower, upper,
+		[]string{writeTable(t, db, fs, "t", 'b', 0, 500, "value")}))
 	levels, err := engine.PebbleOf(db).SSTables(pebble.WithProperties())
 	require.NoError(t, err)
 	var seen []string

@@ -47,7 +47,7 @@ func (f *bufferedFile) Write(p []byte) (int, error) { return f.w.Write(p) }
 func (f *bufferedFile) flush() error {
 	err := f.w.Flush()
 	if err != nil {
-		// Pebble abandons a file without closing it if the sync fails. The open file would leak its disk space.
+		// Close the file here, or its disk space would leak: Pebble does not close a file after a failed sync.
 		err = errors.Join(err, f.close())
 	}
 	return err

@@ -14,7 +14,7 @@ type maxAnswerKey struct{}
 // WithMaxAnswer limits the size of the keys and values in an answer. A request that exceeds the limit fails with
 // ErrAnswerTooLong. Sorted or filtered ranges are exempt, unless they are part of a write.
 //
-// A caller can then stream a long read, or refuse a write whose answer is too large to deliver.
+// The limit lets a caller switch to streaming for a long read, or refuse a write whose answer cannot be delivered.
 func WithMaxAnswer(ctx context.Context, bytes int) context.Context {
 	return context.WithValue(ctx, maxAnswerKey{}, bytes)
 }

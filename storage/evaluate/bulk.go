@@ -84,8 +84,8 @@ func (u *Uncounted) Count(ctx context.Context) (Counts, error) {
 	return counts, nil
 }
 
-// Unsettled takes the result of Count, and reports whether it is incomplete. Count skips keys that cannot be counted
-// yet (mvcc.ErrUnsettled).
+// Unsettled reports whether Count had to skip a selection because of mvcc.ErrUnsettled. Pass the context that Count was
+// given, and the counts that it returned.
 func (u *Uncounted) Unsettled(ctx context.Context, counts Counts) bool {
 	before := countsOf(ctx)
 	return slices.ContainsFunc(u.need, func(c *keyCount) bool { return counts[c.name()] == before[c.name()] })
@@ -101,21 +101,21 @@ func (c *keyCount) count(ctx context.Context) (mvcc.Selected, error) {
 }
 
 const (
-	// maxRecounted is the maximum number of changes for which a count is corrected. After more changes, the caller must
-	// count the keys again.
+	// maxRecounted limits how many changes evaluation examines to bring a key count up to date. If there are more, the
+	// caller must count the keys again.
 	maxRecounted = 4096
 	// maxBulk is the maximum number of BulkDeletes in one request.
 	maxBulk = 256
-	// maxScanChecks bounds the duration of a scan for keys to delete, measured in calls of ctx.Err. A limit on keys is
-	// not enough: the scan may have to skip many deleted keys that are still on disk.
+	// maxScanChecks limits how long a request scans for keys to delete. The unit is one call of ctx.Err. Limiting the
+	// number of keys is not enough: the scan may have to skip many deleted keys that are still on disk.
 	maxScanChecks = 16
 )
 
 // errMany means that there are too many keys to list.
 var errMany = errors.New("evaluate: too many keys to delete one by one")
 
-// mayList returns how many keys the request may still delete one by one, or -1 for any number.
-func (r *request) mayList() int {
+// listAllowance returns how many keys the request may still delete one by one, or -1 for any number.
+func (r *request) listAllowance() int {
 	if r.s.limits.Listed == 0 {
 		return -1
 	}
@@ -140,7 +140,7 @@ func (h *boundedContext) Err() error {
 // mustList reports whether the keys in span must be deleted one by one. A bulk delete is ruled out if the request also
 // changes a key in span, or has reached maxBulk.
 func (r *request) mustList(span mvcc.Span) bool {
-	if r.bulk >= maxBulk || len(r.s.w.changed.appendIn(nil, span)) > 0 {
+	if r.numBulk >= maxBulk || len(r.s.w.changed.appendIn(nil, span)) > 0 {
 		return true
 	}
 	for _, d := range r.s.w.bulk {
@@ -184,8 +184,8 @@ func (r *request) countFirst() error {
 	return nil
 }
 
-// areFew reports whether the spans contain few enough keys to delete them one by one, given the request's
-// other ops.
+// areFew reports whether the keys in spans are few enough to delete one by one. The request's other ops count toward
+// the limit too.
 func (r *request) areFew(spans []mvcc.Span) (bool, error) {
 	left := r.s.limits.Listed - (len(r.ops) - len(spans))
 	for _, span := range spans {
@@ -241,8 +241,8 @@ func (r *request) countAll(sel mvcc.Selection) (need []*keyCount, found []*mvcc.
 	return need, found, nil
 }
 
-// recount updates c from its earlier count and the changes made since then. ok is false if the keys must be
-// counted again.
+// recount fills in c's key count. It starts from the count of an earlier attempt, and corrects it for later changes. ok
+// is false if the caller must count the keys first.
 func (r *request) recount(c *keyCount) (ok bool, err error) {
 	if known := r.counts[c.name()]; known != nil {
 		c.Selected = known.Selected
@@ -296,7 +296,7 @@ func (r *request) changeMany(d *mvcc.BulkDelete) {
 	r.assumeRevision()
 	d.Rev = mvcc.Revision{Main: r.main, Sub: r.sub}
 	r.sub += d.Keys
-	r.bulk++
+	r.numBulk++
 	r.changes = append(r.changes, change{main: r.main, key: d.First, v: r.tombstone(), bulk: d})
 	r.size += changeBytes(d.First, d.Last)
 	r.s.w.bulk = append(r.s.w.bulk, d)

@@ -10,8 +10,10 @@ import (
 )
 
 var (
-	// ErrDrain means that a request reads at a revision that is not applied yet. The caller must
-	// retry when nothing is in flight.
+	// ErrDrain means that a request depends on changes that are not applied yet. The caller must retry when nothing is
+	// in flight.
+	//
+	// It is returned for a read at an unapplied revision, and for a bulk delete that overlaps another one in flight.
 	ErrDrain = errors.New("evaluate: the request must wait until all entries in flight are applied")
 	// ErrMultiGroup means that a request needs a MultiGroup, for example because its lease has keys in other
 	// groups.
@@ -39,8 +41,8 @@ type Config struct {
 	// Compacted returns the revision of the last compaction that core has applied on this member. If Compacted is nil,
 	// the state's compacted revision is used.
 	//
-	// NB: the result must include a compaction that is not in effect yet. Otherwise evaluation could log a second
-	// compaction at a lower revision, which no replica could apply.
+	// NB: a compaction counts even before it takes effect. Otherwise evaluation could log a second compaction at a
+	// lower revision, and no replica could apply that entry.
 	Compacted func() int64
 	// Mirroring reports whether the cluster is mirroring another cluster, according to the applied state. Ordinary
 	// writes are refused during mirroring.
@@ -88,7 +90,7 @@ type Evaluator struct {
 
 // New returns the Evaluator of a group, based on its applied state.
 func New(store *mvcc.Store, group mvcc.GroupID, cfg Config) *Evaluator {
-	e := &Evaluator{group: group, stage: stage{cfg: cfg, state: store, records: store.RecordsVersion}}
+	e := &Evaluator{group: group, stage: stage{cfg: cfg, state: store, recordsVersion: store.RecordsVersion}}
 	e.init(e)
 	return e
 }
@@ -219,7 +221,7 @@ func (e *Evaluator) jump(main int64) {
 // core implements scope.
 func (e *Evaluator) core() *mvcc.Effects { return e.effects }
 
-// revoked implements scope. It does nothing, because mayRevoke allows only leases that no other group has joined.
+// revoked implements scope. It has nothing to do: mayRevoke refuses a lease that other groups have joined.
 func (e *Evaluator) revoked(int64) {}
 
 // takesPart implements scope.

@@ -192,8 +192,8 @@ func TestInFlightIsSeen(t *testing.T) {
 	require.Equal(t, []string{"b=2@5", "d=1@4", "e=3@7"}, b.keys())
 }
 
-// TestValuesAreForgotten: reused memory does not retain the values of an applied request, however many values the
-// request had.
+// TestValuesAreForgotten checks that the values of an applied request can be garbage-collected. Reused buffers must not
+// keep them alive, whatever the size of the request.
 func TestValuesAreForgotten(t *testing.T) {
 	b := newBench(t)
 	for n := 1; n <= 1024; n *= 2 {

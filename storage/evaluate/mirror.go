@@ -22,8 +22,9 @@ var (
 // Mirror replays the changes of a source cluster at their original revisions. Evaluation only assigns each change to
 // its group.
 //
-// A Mirror is atomic. Its fields take effect in the order in which they are declared. Revisions that already exist are
-// skipped, so it is safe to resend changes, even in different batches.
+// A Mirror is atomic. Its fields take effect in the order in which they are declared.
+//
+// Revisions that already exist are skipped. So it is safe to resend them, even if they are batched differently.
 type Mirror struct {
 	// After is the revision that precedes Revisions. The source has no changes between After and Revisions[0].
 	After int64
@@ -191,7 +192,8 @@ func (r *request) mirrorChange(main int64, c *MirrorChange) error {
 	return nil
 }
 
-// takeMirrored reserves the mirrored revisions, so that none of them is closed before it is applied.
+// takeMirrored reserves the mirrored revisions with Config.NextAt. This keeps them from being published before they are
+// applied.
 func (r *request) takeMirrored() {
 	if len(r.changes) > 0 {
 		r.s.cfg.NextAt(r.changes[0].main)

@@ -57,8 +57,8 @@ func (c *MultiGroup) Begin() {
 	c.reset()
 	c.base = c.newest
 	if c.cfg.Present != nil {
-		// NB: use the visible revision. Groups outside this batch may have applied revisions that clients cannot see
-		// yet. The groups in this batch have only visible revisions.
+		// NB: start from the revision that clients can see. Groups outside this batch may already have applied later
+		// revisions, but the groups in this batch have not.
 		c.newest = c.cfg.Present()
 	}
 	c.begin()
@@ -166,7 +166,7 @@ func (c *MultiGroup) takesPart(id int64, g mvcc.GroupID) bool {
 	return g == mvcc.CoreGroup || slices.Contains(c.Groups(id), g)
 }
 
-// revoked implements scope. It records in core that every group that had joined the lease has left it.
+// revoked implements scope. It removes all groups from the lease, and records that in core.
 func (c *MultiGroup) revoked(id int64) {
 	for _, g := range slices.Sorted(slices.Values(c.Groups(id))) {
 		c.core().LeaseLeave(id, g)

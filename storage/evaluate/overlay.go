@@ -26,13 +26,13 @@ type overlay struct {
 	// keys holds the newest version of each changed key. A version that was just applied may be both here and in the
 	// store.
 	keys map[string]*version
-	// attached indexes the overlay's keys by their lease.
-	attached map[int64]map[string]struct{}
+	// keysByLease maps each lease to its keys in the overlay.
+	keysByLease map[int64]map[string]struct{}
 	// leases holds the grants and revocations in flight.
 	leases map[int64]leaseInFlight
 	// records holds the new version of each table of records that an entry in flight changes.
 	records map[string]recordsInFlight
-	// bulk holds the BulkDeletes in flight. A BulkDelete also hides the older versions in overlay.keys that it covers.
+	// bulk holds the BulkDeletes in flight. They hide matching older versions, both in the store and in overlay.keys.
 	bulk []bulkInFlight
 }
 
@@ -48,7 +48,8 @@ type recordsInFlight struct {
 
 func newOverlay() overlay {
 	return overlay{
-		keys: map[string]*version{}, attached: map[int64]map[string]struct{}{}, leases: map[int64]leaseInFlight{}, records: map[string]recordsInFlight{},
+		keys: map[string]*version{}, keysByLease: map[int64]map[string]struct{}{},
+		leases: map[int64]leaseInFlight{}, records: map[string]recordsInFlight{},
 	}
 }
 
@@ -57,10 +58,10 @@ func (o *overlay) put(key string, v *version) {
 	o.detach(key)
 	o.keys[key] = v
 	if id := v.head.Lease; id != 0 {
-		keys := o.attached[id]
+		keys := o.keysByLease[id]
 		if keys == nil {
 			keys = map[string]struct{}{}
-			o.attached[id] = keys
+			o.keysByLease[id] = keys
 		}
 		keys[key] = struct{}{}
 	}
@@ -71,28 +72,28 @@ func (o *overlay) remove(key string) {
 	delete(o.keys, key)
 }
 
-// detach removes key from the index o.attached.
+// detach removes key from the index o.keysByLease.
 func (o *overlay) detach(key string) {
-	if len(o.attached) == 0 {
+	if len(o.keysByLease) == 0 {
 		return
 	}
 	v := o.keys[key]
 	if v == nil || v.head.Lease == 0 {
 		return
 	}
-	keys := o.attached[v.head.Lease]
+	keys := o.keysByLease[v.head.Lease]
 	if delete(keys, key); len(keys) == 0 {
-		delete(o.attached, v.head.Lease)
+		delete(o.keysByLease, v.head.Lease)
 	}
 }
 
-// maxReusedKeys is the maximum size of a map or slice of keys that is reused. Clearing a map takes time proportional to
-// its peak size, so larger maps are discarded.
+// maxReusedKeys is the number of keys above which a map or slice is discarded instead of reused. Clearing a map takes
+// time proportional to its peak size.
 const maxReusedKeys = 16 << 10
 
 func (o *overlay) reset() {
 	o.keys = map[string]*version{}
-	clear(o.attached)
+	clear(o.keysByLease)
 	clear(o.leases)
 	clear(o.records)
 	o.bulk = nil

@@ -37,8 +37,7 @@ func (s snapshot) scan(ctx context.Context, span mvcc.Span) (mvcc.Cursor, error)
 func (s snapshot) knownCount(span mvcc.Span) (int64, bool) { return s.state.KnownCount(span, s.rev) }
 func (s snapshot) noteCount(span mvcc.Span, n int64)       { s.state.NoteCount(span, s.rev, n) }
 
-// snapshotAt returns a snapshot at rev, or at the current revision head if rev is not positive. Its checks are in the
-// same order as etcd's.
+// snapshotAt returns a snapshot at rev, or at head if rev is not positive. Its checks are in the same order as etcd's.
 func snapshotAt(state Reader, rev, head int64) (snapshot, error) {
 	switch {
 	case rev > head:
@@ -165,8 +164,8 @@ func measure(ctx context.Context, src source, span mvcc.Span, r *Range) (Extent,
 	return e, err
 }
 
-// yieldEvery is the number of keys after which a list yields the processor. Go preempts a goroutine only after several
-// milliseconds. Without yielding, a list could delay a 10 µs write by that long at every goroutine switch.
+// yieldEvery is the number of keys after which a list yields the processor. Otherwise a list would run for several
+// milliseconds until Go preempts it. A 10 µs write could wait that long at each of its goroutine switches.
 const yieldEvery = 64
 
 // Yield yields the processor periodically. n is the number of keys listed so far.
@@ -269,8 +268,8 @@ func collect(src source, cur mvcc.Cursor, span mvcc.Span, r *Range, maxBytes int
 	return res, nil
 }
 
-// countFrom returns the number of keys in span, given that cur has already returned n keys, ending with lastKey. It may
-// exhaust cur.
+// countFrom returns the total number of keys in span. The caller has already read n keys from cur, up to lastKey.
+// countFrom may consume the rest of cur.
 func countFrom(src source, cur mvcc.Cursor, span mvcc.Span, n int64, lastKey []byte) (int64, error) {
 	total, known := src.knownCount(span)
 	if !known {

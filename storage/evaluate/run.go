@@ -133,7 +133,7 @@ func (r *request) deleteRange(d *DeleteRange, res *Result) error {
 // list returns the keys of a range, or errMany if there are too many to delete one by one.
 func (r *request) list(d *DeleteRange) ([]*mvccpb.KeyValue, error) {
 	span := mvcc.SpanOf(d.Key, d.End)
-	if most := r.mayList(); most >= 0 && !d.PrevKV {
+	if most := r.listAllowance(); most >= 0 && !d.PrevKV {
 		kvs, err := []*mvccpb.KeyValue(nil), errMany // A retry already knows that there are too many keys.
 		if countsOf(r.ctx) == nil {
 			kvs, err = r.listSome(&boundedContext{r.scanContext(), maxScanChecks}, d, span, most)
@@ -205,8 +205,8 @@ func (r *request) checkRange(g *Range) error {
 	if err := checkRange(g, r.head, r.compacted); err != nil {
 		return err
 	}
-	// A read at a given revision uses the applied state, so all changes up to that revision must be applied. It is
-	// enough to check this stage's entries: no other change up to r.head can be in flight.
+	// A read at an explicit revision sees only the applied state, so it must wait for changes in flight. Checking this
+	// stage is enough: elsewhere, no change up to r.head can be in flight.
 	if g.Revision > 0 && r.s.unsettled(g.Revision) {
 		return ErrDrain
 	}
@@ -253,8 +253,8 @@ type deferredFilter struct {
 	res *Result
 }
 
-// loosen returns a copy of g with MinMod and MinCreate capped at the provisional revision. The copy therefore does not
-// drop the request's own writes too early.
+// loosen returns a copy of g with MinMod and MinCreate capped at the provisional revision. Without the cap, these
+// filters could drop the request's own writes before their final revision is known.
 func (r *request) loosen(g *Range) *Range {
 	loose := *g
 	loose.MinMod, loose.MinCreate = min(g.MinMod, r.main), min(g.MinCreate, r.main)
@@ -332,7 +332,7 @@ func (r *request) revoke(g *LeaseRevoke, res *Result) error {
 
 // someLeaseKeys is like leaseKeys, but returns errMany if there are too many keys to delete one by one.
 func (r *request) someLeaseKeys(id int64) ([][]byte, error) {
-	most := r.mayList()
+	most := r.listAllowance()
 	switch {
 	case most < 0:
 		return r.leaseKeys(r.scanContext(), id, most)
@@ -367,7 +367,7 @@ func (r *request) leaseKeys(ctx context.Context, id int64, limit int) ([][]byte,
 	if err != nil {
 		return nil, err
 	}
-	for k := range r.s.overlay.attached[id] {
+	for k := range r.s.overlay.keysByLease[id] {
 		if _, own := w.own[k]; !own && (!w.hasBulk() || !w.unapplied([]byte(k)).deleted) {
 			keys = append(keys, []byte(k))
 		}
@@ -397,11 +397,11 @@ var ErrRecordsChanged = errors.New("evaluate: the records were changed concurren
 func (r *request) records(c *Records, res *Result) error {
 	version, ok := r.s.overlay.records[c.Table]
 	if !ok {
-		if r.s.records == nil {
+		if r.s.recordsVersion == nil {
 			return errors.New("evaluate: a multi-group request cannot change records")
 		}
 		var err error
-		if version.version, err = r.s.records(c.Table); err != nil {
+		if version.version, err = r.s.recordsVersion(c.Table); err != nil {
 			return err
 		}
 	}

@@ -19,8 +19,7 @@ type Reader interface {
 	// Get returns the key at revision rev, or nil if it does not exist.
 	Get(key []byte, rev int64) (*mvccpb.KeyValue, error)
 	Scan(ctx context.Context, span mvcc.Span, rev int64) (mvcc.Cursor, error)
-	// KnownCount looks up the number of keys in span in a cache. The cache saves a list from counting again for each
-	// page.
+	// KnownCount returns the cached number of keys in span. With the cache, a paginated list counts its keys only once.
 	KnownCount(span mvcc.Span, rev int64) (int64, bool)
 	// NoteCount adds a count to that cache.
 	NoteCount(span mvcc.Span, rev, n int64)
@@ -68,8 +67,8 @@ type scope interface {
 type stage struct {
 	cfg   Config
 	state State
-	// records returns the version of a table. It is nil for a MultiGroup.
-	records func(table string) (int64, error)
+	// recordsVersion returns the version of a table of records. It is nil for a MultiGroup.
+	recordsVersion func(table string) (int64, error)
 	// steps counts the keys processed since the last call of Config.Meanwhile.
 	steps int
 	// pace is the number of keys between two calls of Config.Meanwhile.
@@ -85,10 +84,10 @@ type stage struct {
 	newest int64
 	// base is the greatest revision that any group had applied at MultiGroup.Begin. It is 0 for an Evaluator.
 	base int64
-	// compact is the revision of the last compaction that this stage evaluated, or 0.
-	compact int64
-	// number identifies the newest entry.
-	number uint64
+	// lastCompaction is the revision of the last compaction that this stage evaluated, or 0.
+	lastCompaction int64
+	// lastEntry is the number of the newest entry.
+	lastEntry uint64
 	// entries holds the entries in flight, followed by the entry being built.
 	entries []entry
 	// changes is a buffer that requests reuse.
@@ -122,12 +121,12 @@ func (s *stage) reset() {
 	s.w.heads.reset()
 	s.entries = s.entries[:0]
 	s.newest = s.state.Revision()
-	s.compact = 0
+	s.lastCompaction = 0
 }
 
 func (s *stage) begin() {
-	s.number++
-	s.entries = append(s.entries, entry{number: s.number})
+	s.lastEntry++
+	s.entries = append(s.entries, entry{number: s.lastEntry})
 	s.limits = Limits{Bytes: math.MaxInt}
 	if s.cfg.Limits != nil {
 		s.limits = s.cfg.Limits()
@@ -179,7 +178,9 @@ func (s *stage) leaseExists(id int64) bool {
 // REQUIRES: op touches only the Evaluator's group (see Needs). For a MultiGroup, the caller holds every group that op
 // touches.
 func (s *stage) Do(ctx context.Context, op Op) (Result, error) {
-	r := request{s: s, ctx: ctx, head: s.newest, compacted: max(s.compact, s.cfg.Compacted()), changes: s.changes}
+	r := request{
+		s: s, ctx: ctx, head: s.newest, compacted: max(s.lastCompaction, s.cfg.Compacted()), changes: s.changes,
+	}
 	if s.cfg.Present != nil {
 		r.head = max(r.head, s.cfg.Present())
 	}
@@ -254,8 +255,8 @@ func (r *request) settle(res *Result, assumed int64) {
 	case res.Revision == assumed:
 		res.Revision = r.main
 	case r.multiOp && res.Revision == r.head:
-		// This op ran before the transaction's first change. Report the preceding revision, as a single group would.
-		// Any revisions between r.head and r.main belong to other groups. A caller that sees r.main may see them too.
+		// This op ran before the transaction's first change, so report the revision just before the transaction's. That
+		// revision may belong to another group, but it is visible whenever r.main is.
 		res.Revision = r.main - 1
 	}
 	if r.multiOp && r.main != assumed {
@@ -304,8 +305,8 @@ type request struct {
 	deferredFilters []deferredFilter
 	// sub is the sub-revision of the next change.
 	sub int64
-	// bulk is the number of the request's BulkDeletes.
-	bulk int
+	// numBulk is the number of the request's BulkDeletes.
+	numBulk int
 	// ops lists the ops that a transaction runs, including nested ones. It is set only if the
 	// transaction may need bulk deletes.
 	ops []Op
@@ -320,8 +321,9 @@ type request struct {
 	// leases maps the granted leases to true, and the revoked ones to false.
 	leases  map[int64]bool
 	compact int64
-	// table is the table of records that the request changes, if any. version is the table's new version.
-	table   string
+	// table names the table of records that the request changes, if any.
+	table string
+	// version is that table's new version.
 	version int64
 }
 
@@ -436,7 +438,7 @@ func (r *request) commit() {
 		in.tables = append(in.tables, r.table)
 	}
 	if r.compact != 0 {
-		s.compact = r.compact
+		s.lastCompaction = r.compact
 	}
 }
 

@@ -144,8 +144,8 @@ func (r *request) runTxn(t *Txn, b *branches, res *Result) error {
 	return nil
 }
 
-// holds reports whether the comparison c is true in src. If a key's metadata is enough, it calls readHead, which is
-// cheaper than src.get.
+// holds reports whether the comparison c is true in src. When c needs only one key's metadata, holds uses readHead,
+// which is cheaper than src.get.
 func holds(ctx context.Context, src source, readHead func([]byte) (mvcc.Head, bool, error), c *Compare) (bool, error) {
 	if len(c.End) == 0 && c.Target != CompareValue {
 		h, ok, err := readHead(c.Key)
