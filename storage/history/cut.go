@@ -108,8 +108,8 @@ func (a *Store) cut(ctx context.Context, c *cut) (ok bool, err error) {
 // noteCut records that versions replaced up to rev may be missing. revTime must not be earlier than the time of rev.
 func (a *Store) noteCut(c *cut, rev int64, revTime time.Time) error {
 	return a.do(func() error {
-		a.writing.Lock()
-		defer a.writing.Unlock()
+		a.writeMu.Lock()
+		defer a.writeMu.Unlock()
 		return a.noteMissing(c.slot, revTime, func(class int) bool { return c.class < 0 || class == c.class }, rev)
 	})
 }
@@ -134,8 +134,8 @@ func (a *Store) deleteReplaced(ctx context.Context, in engine.Range, rev int64) 
 		if row.replacedBy > rev {
 			return nil
 		}
-		// Of a key's versions to delete, delete the newest last, because it may be a tombstone. Otherwise a crash could
-		// leave older versions without their tombstone, and the key would seem to exist.
+		// Delete each key's newest selected row last, because it may be a tombstone. If the tombstone went first, a
+		// crash could leave the older versions behind, and the key would seem to exist.
 		goes := row.key
 		if !row.sameUserKey(&newest) {
 			goes, newest = newest.key, *row
@@ -262,8 +262,8 @@ func (a *Store) findReplacing(prev *replacedRow, rows []replacedRow) error {
 		case bytes.Equal(key, before):
 			row.replacedBy = prev.rev.Main
 		default:
-			// Look up the key's next version in the state. If the replacing version has moved to a later slot, the
-			// lookup finds a newer one. That still gives an upper bound.
+			// Look in the state for the version that replaced this row. That version may have moved to the history too.
+			// The lookup then finds a later version, whose revision is still an upper bound.
 			newest, of = append(newest, mvcc.KeyRevision{Key: key, Rev: row.rev}), append(of, row)
 		}
 		prev, before = row, key
@@ -315,12 +315,10 @@ func (a *Store) latestTimeUpTo(rev int64) (t time.Time, err error) {
 	return t, nil
 }
 
-// sizes is a histogram of version bytes by replacing revision. Its buckets widen when there are more than maxBuckets.
+// sizes is a histogram of the bytes that each revision replaced. Its buckets widen when there are more than maxBuckets.
 type sizes struct {
 	of map[int64]int64 // bytes per bucket, keyed by revision >> shift
-	// unknown counts the bytes of the versions whose replacing revision is not known.
-	unknown int64
-	// total counts the bytes of all versions.
+	// total counts the bytes of all versions, including those that are in no bucket.
 	total int64
 	// maxRev is the greatest known replacing revision.
 	maxRev int64
@@ -332,8 +330,7 @@ const maxBuckets = 1 << 14
 func (s *sizes) add(rev, size int64) {
 	s.total += size
 	if rev == math.MaxInt64 {
-		s.unknown += size
-		return
+		return // The replacing revision is not known.
 	}
 	s.maxRev = max(s.maxRev, rev)
 	if s.of[rev>>s.shift] += size; len(s.of) <= maxBuckets {

@@ -53,8 +53,8 @@ func (m *member) current(at time.Time) map[string]string {
 	return now
 }
 
-// TestCutEndsEarly interrupts a cut between a tombstone and the version that it deleted. The deleted version
-// must not reappear.
+// TestCutEndsEarly interrupts a cut between two rows: a tombstone, and the key's previous version. The deleted key must
+// not reappear.
 func TestCutEndsEarly(t *testing.T) {
 	const rowsPerRead = 1 << 12
 	h := newTimeline(6)

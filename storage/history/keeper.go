@@ -9,7 +9,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// Keep makes the scrubs of a group's store pass each version to the history before deleting it.
+// Keep attaches the history to a group's store. Scrubs then copy each version to the history before they delete it.
 // REQUIRES: no scrub has run yet.
 func (a *Store) Keep(g mvcc.GroupID, store *mvcc.Store) {
 	a.stores = append(a.stores, store)
@@ -28,13 +28,13 @@ type keeper struct {
 	covered []Interval
 	// err is the first error of this scrub. Once it is set, no more versions are kept.
 	err error
-	// lastMissing is the last revision whose replaced versions may have been deleted without a copy in the history.
+	// Versions that were replaced at or before lastMissing may have been deleted without a copy in the history.
 	lastMissing int64
 	// slot is the slot of the current batch.
 	slot slot
 	// minNextSlot is the lowest slot that a later batch may use.
 	minNextSlot slot
-	// nowSlot is the slot of the clock's time when the scrub began.
+	// nowSlot is the slot that was current when Begin was called.
 	nowSlot slot
 	run     runWriter
 	piece   int

@@ -104,8 +104,8 @@ func (c *classes) resource(key []byte) []byte {
 	return name
 }
 
-// classOf returns the class of a key. *hint caches the index of the previous key's piece, which makes consecutive keys
-// fast.
+// classOf returns the class of a key. *hint caches an index in c.pieces between calls, which saves a search for
+// neighbouring keys.
 func (c *classes) classOf(key []byte, hint *int) int {
 	if string(key) < c.pieces[*hint].start || *hint+1 < len(c.pieces) && string(key) >= c.pieces[*hint+1].start {
 		*hint = c.pieceOf(key)

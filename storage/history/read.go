@@ -14,8 +14,8 @@ import (
 // Latest is a time after all real times.
 var Latest = time.UnixMilli(int64(1<<32-2) * slotSpan.Milliseconds())
 
-// Since returns the time from which the age and size limits have deleted no version in span. The time is zero if they
-// have never deleted one. ok is false if some keys in span have no history.
+// Since returns how far back the history of span reaches, given the age and size limits. It returns the zero time if
+// the limits have deleted nothing. ok is false if some keys in span have no history.
 func (a *Store) Since(span mvcc.Span) (since time.Time, ok bool) {
 	now := a.cfg.Clock.Now()
 	later := func(forgotten time.Time, l Limits) {

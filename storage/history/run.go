@@ -103,8 +103,8 @@ func (a *Store) drop(r *run) {
 
 // add ingests a run, and then records that the history covers the given interval of group g.
 func (a *Store) add(g mvcc.GroupID, done Interval, r *run) error {
-	a.writing.Lock()
-	defer a.writing.Unlock()
+	a.writeMu.Lock()
+	defer a.writeMu.Unlock()
 	if len(r.paths) > 0 {
 		a.addSlots(r.slots)
 		if err := a.db.Ingest(context.Background(), r.paths); err != nil {

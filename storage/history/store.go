@@ -72,13 +72,13 @@ type Store struct {
 	// grown is set if versions were added since the size was last checked.
 	grown atomic.Bool
 
-	trimming sync.Mutex // held by Trim; writing and mu may be taken while it is held
-	// writing serialises writes. Only mu may be locked while it is held.
-	writing sync.Mutex
+	trimMu sync.Mutex // held by Trim; writeMu and mu may be taken while it is held
+	// writeMu serialises writes. Only mu may be locked while it is held.
+	writeMu sync.Mutex
 	mu      sync.Mutex // guards the fields below; no other lock is taken while it is held
 	// covered holds the revisions whose replaced versions are all kept.
 	covered intervals
-	// forgotten maps each current or former class to the time up to which its versions may be missing (trim.go).
+	// forgotten holds a time for each current or former class. Versions before that time may be missing (trim.go).
 	forgotten map[string]time.Time
 	// present lists the slots that may have versions, in order. It is copied on write.
 	present []slot
@@ -196,8 +196,8 @@ func (a *Store) Run(ctx context.Context) {
 	}
 }
 
-// errBehind means that the state has not yet replayed its log up to the history's revisions, so the times of
-// those revisions are unknown.
+// errBehind means that the history is ahead of the state. The times of the newest revisions are unknown until the log
+// is replayed.
 var errBehind = errors.New("history: the member has not yet applied all revisions that the history contains")
 
 // behindRetryDelay is the delay before the next attempt after errBehind.
@@ -254,7 +254,7 @@ func each(db *engine.DB, table byte, fn func(key, row []byte) error) (err error)
 	return it.Error()
 }
 
-// Covered returns the intervals of a group's revisions whose replaced versions are all kept, in order.
+// Covered returns sorted intervals of a group's revisions. Every version that was replaced in these intervals is kept.
 func (a *Store) Covered(g mvcc.GroupID) []Interval {
 	a.mu.Lock()
 	defer a.mu.Unlock()

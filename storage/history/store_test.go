@@ -364,7 +364,7 @@ func (m *retaining) simulate(hours int) {
 	m.scrub(1000, nil)
 }
 
-// checkComplete checks that the history of a key is complete from the time that Since returns.
+// checkComplete checks that a key's history has no gaps, as far back as Store.Since claims.
 func (m *member) checkComplete(key string) (since time.Time, got []string) {
 	m.t.Helper()
 	since, ok := m.history.Since(mvcc.SpanOf([]byte(key), nil))

@@ -80,13 +80,13 @@ func (a *Store) changeLimits() error {
 // Trim deletes expired versions. It also deletes the oldest ones if a size limit is exceeded, or the disk is
 // nearly full.
 func (a *Store) Trim(ctx context.Context) error {
-	a.trimming.Lock()
-	defer a.trimming.Unlock()
+	a.trimMu.Lock()
+	defer a.trimMu.Unlock()
 	for skipCut := false; ; {
 		var c *cut
 		err := a.do(func() (err error) {
-			a.writing.Lock()
-			defer a.writing.Unlock()
+			a.writeMu.Lock()
+			defer a.writeMu.Unlock()
 			if c, err = a.trim(ctx, skipCut); err == nil {
 				err = a.refreshSlots()
 			}
@@ -109,8 +109,8 @@ func (a *Store) Trim(ctx context.Context) error {
 	}
 }
 
-// trim deletes whole slots. It stops at a slot that needs only a partial deletion, and returns that cut. If skipCut is
-// set, the first such slot is deleted whole.
+// trim deletes whole slots. If a slot should be deleted only in part, trim stops and returns a cut for the caller to
+// carry out. With skipCut, trim deletes that slot whole and continues.
 func (a *Store) trim(ctx context.Context, skipCut bool) (*cut, error) {
 	slots, err := a.slots()
 	if err != nil || len(slots) == 0 {
@@ -257,7 +257,7 @@ func (a *Store) excise(ctx context.Context, s slot, firstKept []slot, lower, upp
 
 // noteMissing records that the matching classes may lack versions before the given time. It also deletes their usage
 // rows in slot s, up to rev.
-// REQUIRES: a.writing is held.
+// REQUIRES: a.writeMu is held.
 func (a *Store) noteMissing(s slot, until time.Time, match func(class int) bool, rev int64) error {
 	batch := a.db.NewBatch()
 	defer func() { _ = batch.Close() }()

@@ -236,8 +236,8 @@ func (d *Dir) space() (*keyspace.Space, error) {
 	return keyspace.New(d.routes, stores), nil
 }
 
-// Keys calls fn, in key order, for every key with the prefix at a revision. Revision 0 means the
-// latest applied state. If keysOnly is set, the values are omitted.
+// Keys calls fn for every key with the prefix, in order. It reads at the given revision, or at the latest applied one
+// if revision is 0. If keysOnly is set, the values are omitted.
 func (d *Dir) Keys(ctx context.Context, prefix []byte, revision int64, keysOnly bool, fn func(*mvccpb.KeyValue) error) error {
 	return d.guard(func() error {
 		space, err := d.space()

@@ -197,8 +197,8 @@ func (s *Space) AttachedKeys(ctx context.Context, id int64, limit int) ([][]byte
 // Changes calls fn for every change in span in the main revisions [from, to], in revision order. The events have no
 // PrevKv.
 //
-// Changes stops at fn's first error and returns it. If the first revision is below Compacted, Changes returns
-// mvcc.ErrCompacted without calling fn.
+// Changes stops at fn's first error and returns it. If from < s.Compacted(), Changes returns mvcc.ErrCompacted without
+// calling fn.
 func (s *Space) Changes(
 	ctx context.Context, span mvcc.Span, from, to int64, fn func(*mvccpb.Event) error,
 ) error {
@@ -229,8 +229,8 @@ func (s *Space) OpenChanges(rev int64) (*mvcc.ChangesView, error) {
 	return v, nil
 }
 
-// HashKV returns a checksum of the versions at or below rev, like mvcc.Store.HashKV, and the compacted revision
-// that was used to compute it.
+// HashKV returns a checksum of the versions at or below rev, like mvcc.Store.HashKV. It also returns the compacted
+// revision on which the checksum is based.
 func (s *Space) HashKV(ctx context.Context, rev int64) (hash uint32, compacted int64, err error) {
 	return mvcc.HashKV(ctx, s.all, rev, s.Compacted())
 }

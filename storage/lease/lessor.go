@@ -93,7 +93,7 @@ type Lessor struct {
 	queues [numQueues]queue
 	// revoking counts the leases that Expired has returned and that are not revoked yet.
 	revoking int
-	// waiting holds a channel for each lease that has waiting renewals. The channel is closed when the lease's
+	// waiting holds, by lease ID, the channels on which Renew calls block. A channel is closed when the lease's
 	// revocation or checkpoint completes.
 	waiting map[int64]chan struct{}
 	// armed is the deadline until which Wait sleeps.
@@ -204,8 +204,8 @@ func (le *Lessor) Checkpointed(id, remaining int64) {
 	}
 }
 
-// Promote makes this member the primary. Each lease gets the time left at its last checkpoint, or else its full TTL,
-// plus the extension. Expiries are then delayed as needed to stay within MaxExpiriesPerSecond.
+// Promote makes this member the primary. Each lease restarts from its last checkpoint, or from its full TTL if it has
+// none. Promote adds extension to every lease, and delays expiries as needed to stay within MaxExpiriesPerSecond.
 //
 // REQUIRES: all entries of earlier leaders are applied, so that none of their revocations can be applied later.
 func (le *Lessor) Promote(extension time.Duration) {

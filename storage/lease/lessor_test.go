@@ -148,7 +148,7 @@ func TestWait(t *testing.T) {
 		clk.Advance(1)
 		require.NoError(t, <-woken)
 
-		// As long as Expired has not returned the expired lease, Wait does not sleep.
+		// Wait does not sleep again until Expired has returned the lease.
 		wait()
 		require.NoError(t, <-woken)
 		require.Equal(t, []int64{1}, le.Expired(1))

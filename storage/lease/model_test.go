@@ -224,8 +224,8 @@ func runModel(t *testing.T, seed uint64) bool {
 			m.now += d
 
 		case op < 30:
-			// NB: Do not reuse an ID that still has a checkpoint to be proposed: the new lease would get that
-			// checkpoint. The Lessor cannot prevent this, so real callers must propose checkpoints at once.
+			// NB: Do not reuse an ID while its checkpoint is pending, or the new lease would inherit the checkpoint.
+			// The Lessor cannot prevent this, so real callers must propose checkpoints at once.
 			if l == nil && !slices.ContainsFunc(batch, func(r Remaining) bool { return r.ID == id }) {
 				ttl := 1 + rng.Int64N(60)
 				le.Granted(id, ttl)

@@ -50,8 +50,8 @@ func (le *Lessor) renew(id int64) (ttl int64, reset bool, wait <-chan struct{}, 
 	now := le.now()
 	le.expireAtLocked(l, after(now, seconds(l.ttl)))
 	if l.checkpointing {
-		// The lease is renewed in memory, but a checkpoint is in flight. Wait for it: otherwise it could be applied
-		// after the caller's reset, and undo the reset.
+		// The lease is renewed in memory, but an older checkpoint is still in flight. Wait for that checkpoint, so that
+		// it cannot overwrite the caller's checkpoint of 0.
 		return 0, false, le.waitingLocked(id), nil
 	}
 	if l.pos[byCheckpoint] < 0 {
@@ -159,7 +159,8 @@ func (le *Lessor) DueCheckpoints(limit int) []Remaining {
 		case left <= 0:
 			// The lease's time is up, so it needs no checkpoint. A late renewal would schedule the next one.
 		case left >= l.effectiveTTL():
-			// The lease has been renewed, so a checkpoint would not shorten the time that a new primary gives it.
+			// The lease has been renewed. A new primary would give it no more time than it has now, so skip this
+			// checkpoint.
 			le.planCheckpointLocked(l, now)
 		default:
 			l.checkpointing = true

@@ -97,7 +97,8 @@ func (s *script) run(t *testing.T, d *datadriven.TestData) string {
 		s.lessor.Demote()
 		return ""
 
-	// renew id=N makes one attempt to renew. If it prints "waits", use settled to check on it.
+	// renew id=N makes one attempt to renew. If it prints "waits", the command "settled" shows whether the wait is
+	// over.
 	case "renew":
 		ttl, reset, wait, err := s.lessor.renew(id)
 		switch {

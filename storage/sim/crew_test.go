@@ -23,7 +23,7 @@ type crew struct {
 	workers  sync.WaitGroup
 	members  []*worker
 	quit     atomic.Bool
-	// revision and compacted are the greatest current and compacted revisions that any worker has seen.
+	// These are the store's revision and its compacted revision: the greatest values that any worker has seen.
 	revision, compacted atomic.Int64
 }
 

@@ -40,8 +40,8 @@ func (m *Model) hashKV(revision, compacted int64) (uint32, error) {
 	case revision <= 0:
 		revision = m.revision
 	}
-	// The anchor is the revision that selects which compacted changes are hashed. As in etcd, it depends on whether any
-	// key exists at the requested revision.
+	// As in etcd, the hash includes a compacted change only if it is still current at one revision, the anchor. The
+	// anchor is the requested revision, unless no key exists there.
 	anchor := revision
 	if len(m.live([]byte{0}, []byte{0}, revision)) == 0 {
 		anchor = compacted
@@ -50,7 +50,7 @@ func (m *Model) hashKV(revision, compacted int64) (uint32, error) {
 	sum := crc32.Checksum(row, crc32.MakeTable(crc32.Castagnoli))
 	for _, c := range m.history {
 		at := c.kv.ModRevision
-		// A change at or before the compacted revision is hashed only if it is its key's current version at the anchor.
+		// Skip later changes, and compacted changes that are not current at the anchor.
 		if at > revision || at <= compacted && m.at(string(c.kv.Key), anchor) != c.kv {
 			continue
 		}

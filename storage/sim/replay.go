@@ -284,8 +284,8 @@ func (r *Replay) witnessed(revision int64) (done bool, err error) {
 	return false, fmt.Errorf("sim: no call wrote revision %d:\n%s", revision, want)
 }
 
-// place checks and dequeues the calls that fit at the model's current revision. It handles only calls that created no
-// revision.
+// place checks and dequeues the calls that can have run at the model's current revision. It stops at calls that created
+// a revision.
 func (r *Replay) place() error {
 	for w := range r.queues {
 		for len(r.queues[w]) > 0 {
@@ -334,9 +334,8 @@ func (r *Replay) try(c *Call) error {
 	var diff error
 	latest := r.Model.compacted
 	compact, compacts := c.Op.(*evaluate.Compact)
-	// Try each compacted revision that may have been in force during the call. A compaction is complete only when it is
-	// answered, so a concurrent read may miss it. That is allowed even if the read returns a later revision than the
-	// compaction does.
+	// Try each compacted revision that may have been in force during the call. A read that overlaps a Compact call need
+	// not see the compaction, even if the read's answer has the later revision.
 	for _, last := range slices.Backward(r.compacted) {
 		if last.supersededAt < c.Begin || compacts && last.revision != latest {
 			break
@@ -386,8 +385,8 @@ func (m *Model) mark() (back func()) {
 	}
 }
 
-// Adopt copies from t the compacted revision, and each lease for which isUncertain returns true. The replayed revisions
-// do not determine this state.
+// Adopt copies from t the state that a replay cannot determine: the compacted revision, and each lease for which
+// isUncertain returns true.
 func (m *Model) Adopt(t Target, isUncertain func(lease int64) bool) error {
 	if m.compacted = t.Compacted(); m.compacted == 0 {
 		m.compacted = -1

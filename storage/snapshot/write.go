@@ -136,7 +136,7 @@ func (wr *Writer) noteLease(id int64) {
 		return
 	}
 	wr.leaseIDs[id] = true
-	// The lease was revoked after the view's revision, so the view lacks it. Without a lease, the key would never
+	// The lease is missing because it was revoked after the view's revision. Add a stand-in, or the key would never
 	// expire.
 	at, _ := slices.BinarySearchFunc(wr.leases, id, func(l Lease, id int64) int {
 		return cmp.Compare(uint64(l.ID), uint64(id))
