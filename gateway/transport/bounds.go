@@ -19,8 +19,8 @@ const (
 	maxUnfinished = 128 << 20
 	// shortReserve is extra memory, beyond maxUnfinished, for messages that fit into one frame.
 	shortReserve = 8 << 20
-	// turnTicks is how many server ticks an upload may stall before it loses its turn. An upload stalls while it sends
-	// less than a full frame. One tick would be too few, because the first may come immediately.
+	// turnTicks is how many server ticks an upload may take to send a frame's worth of data. A slower upload loses its
+	// turn (see uploads). One tick would be too few, because the first tick may come immediately.
 	turnTicks = 2
 	// callBytes is the approximate memory of a call without its message.
 	callBytes = 1 << 10
@@ -34,12 +34,12 @@ const (
 	maxUntaken = 64 << 20
 	// maxCharge caps what one answer counts against a budget, so that a single large list delays no other call.
 	maxCharge = maxUntaken / 8
-	// maxOverdrawn is the budget usage at which long answers are replaced by errUnread. Usage can exceed maxUntaken
-	// because calls that cannot be repeated queue their answers even if the budget is full.
+	// maxOverdrawn is a budget's hard limit: from there on, errUnread replaces long answers. A budget can grow past
+	// maxUntaken because keptAnswers are queued even if it is full.
 	maxOverdrawn = 4 * maxUntaken
 	// streamQueue is the number of queued bytes at which a stream's handler blocks.
 	streamQueue = 16 << 10
-	// maxIdleFrames limits the frames that make no progress. A client may send this many in a row within idleTime.
+	// maxIdleFrames is how many frames in a row may make no progress within idleTime.
 	maxIdleFrames = 1000
 	idleTime      = time.Minute
 	// largestFrame limits the size of outgoing frames, even if the client accepts larger ones.

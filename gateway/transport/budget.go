@@ -16,15 +16,15 @@ import (
 //
 // Invariant: on an open connection, calls wait only if the budget is full.
 type budget struct {
-	// bytes is the memory charged for queued answers, plus the memory reserved for calls that are running again.
+	// bytes is the memory charged for queued answers, plus the memory reserved for reads that are being repeated.
 	bytes   int
 	waiting list.List // of *Call
 }
 
 func (b *budget) full() bool { return b.bytes >= maxUntaken }
 
-// These are the kinds of answers. Each kind has its own budget. A proxy's clients share a connection, and separate
-// budgets let one slow client delay fewer calls of the others.
+// These are the kinds of answers, each with its own budget. Clients behind a proxy share one connection. With separate
+// budgets, a slow client delays fewer of the other clients' calls.
 const (
 	// keptAnswers are short answers, and the answers of calls that cannot be repeated. They are queued even if their
 	// budget is full. New calls wait instead.
@@ -37,8 +37,8 @@ const (
 	answerKinds
 )
 
-// errUnread replaces a dropped answer. Its code must not look like a refusal: clients would retry a write that has
-// already taken effect.
+// errUnread replaces a dropped answer. Its code must not suggest that the call was refused, or clients would retry a
+// write that has already taken effect.
 var errUnread = status.Error(codes.Unknown,
 	"transport: the call was carried out, but its answer was dropped: the connection has too many unread answers")
 
@@ -102,7 +102,7 @@ func (c *conn) resumeLocked(b *budget) {
 	for b.waiting.Len() > 0 && !b.full() && c.err == nil {
 		s := b.waiting.Remove(b.waiting.Front()).(*Call)
 		s.budgetElem = nil
-		if s.repeated {
+		if s.answerDropped {
 			b.bytes += int(s.charge)
 		} else {
 			s.budget = nil

@@ -36,8 +36,10 @@ type Call struct {
 	ownsBody bool
 	// body is the part of a unary request received so far.
 	body []byte
-	// received counts the payload bytes of DATA frames, without padding. window is the remaining receive window.
-	received, window int
+	// receivedBytes counts the payload of DATA frames, without padding.
+	receivedBytes int
+	// recvWindow is the stream's remaining receive window.
+	recvWindow int
 	// refusal, if set, is sent as the answer instead of calling the method.
 	refusal *status.Status
 	// incoming buffers the messages of a stream. It is nil for a unary call.
@@ -69,8 +71,8 @@ type Call struct {
 	queueArray [2]piece
 	// prefix holds the gRPC prefix of a unary answer. It saves an allocation.
 	prefix [messagePrefix]byte
-	// repeated is set if the call's first answer exceeded its budget and was dropped.
-	repeated bool
+	// answerDropped is set if the call's first answer was dropped because its budget was full.
+	answerDropped bool
 	// budget is the budget that the call is charged to or waits for, if any.
 	budget *budget
 	// budgetElem is the call's element in budget.waiting, or nil if the call is not waiting.
@@ -81,13 +83,13 @@ type Call struct {
 	lineAt int32
 	// sendWindow is the stream's send window.
 	sendWindow int64
-	// sent is the offset in the connection's output at which the call's last frame ends.
-	sent int64
-	// moved is the server tick of the call's latest progress in receiving or sending.
-	moved uint32
+	// lastDataEnd is the offset in the connection's output at which the call's last DATA frame ends.
+	lastDataEnd int64
+	// movedAt is the server tick at which the call last made progress in receiving or sending.
+	movedAt uint32
 	// heldBytes is the memory reserved for an incomplete request.
 	heldBytes int32
-	// neededWindow is the receive window that the request needs and has not been granted yet.
+	// neededWindow is how much more receive window the request needs than has been granted.
 	neededWindow int
 	// uploadElem is the call's element in the queue for upload turns, or nil.
 	uploadElem *list.Element
@@ -96,8 +98,8 @@ type Call struct {
 	drained *sync.Cond
 	// corked is set between Cork and Uncork. It may be read without the lock.
 	corked atomic.Bool
-	// long is the latest message begun with SendLong.
-	long *Long
+	// longMessage is the message that SendLong began most recently.
+	longMessage *Long
 	// onEnd is the callback passed to OnEnd. It is called at most once.
 	onEnd func(error)
 	// timeLimit is the time at which onEnd receives ErrLate.
@@ -177,7 +179,7 @@ func (s *Call) sendAnswer(answer any, err error) (again bool) {
 	var data mem.BufferSlice
 	var prefix [messagePrefix]byte
 	c := s.conn
-	if s.long != nil { // No lock is needed, because only the handler sets s.long.
+	if s.longMessage != nil { // No lock is needed, because only the handler sets the field.
 		c.mu.Lock()
 		defer c.mu.Unlock()
 		c.returnedLocked(s)
@@ -203,7 +205,7 @@ func (s *Call) sendAnswer(answer any, err error) (again bool) {
 	case wait && s.expired:
 		s.endLocked(statusOf(context.DeadlineExceeded))
 	case wait:
-		s.repeated, s.charge = true, chargeOf(size)
+		s.answerDropped, s.charge = true, chargeOf(size)
 		s.header, s.trailer, s.onEnd, s.timeLimit = nil, nil, nil, time.Time{}
 		again = c.postponeLocked(s, b)
 	case large && b.bytes >= maxOverdrawn:
@@ -246,7 +248,7 @@ func (s *Call) answerShort(answer any) bool {
 	out.b = b
 	s.sendWindow -= int64(n)
 	c.sendWindow -= int64(n)
-	c.busy = true
+	c.sentSincePing = true
 	c.returnedLocked(s)
 	s.endLocked(nil)
 	return true
@@ -275,7 +277,7 @@ func (s *Call) sendPartLocked(part mem.Buffer) {
 
 func (s *Call) beginQueueLocked() {
 	if s.queue == nil {
-		s.queue, s.moved = s.queueArray[:0], s.conn.server.ticks.Load()
+		s.queue, s.movedAt = s.queueArray[:0], s.conn.server.ticks.Load()
 	}
 }
 
@@ -318,7 +320,7 @@ func (s *Call) finishLocked() {
 		s.sendHeaderLocked()
 	}
 	out := c.outLocked()
-	c.busy = true
+	c.sentSincePing = true
 	switch {
 	case s.request.httpStatus != 0 || s.request.http:
 		out.b = appendFrame(out.b, 0, frameData, flagEndStream, s.id)

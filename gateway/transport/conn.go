@@ -15,8 +15,8 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// After GOAWAY, the server reads and discards input, up to lingerBytes and for at most lingerTime. Closing a socket
-// with unread input would discard the output too, including the GOAWAY.
+// lingerBytes and lingerTime limit how much input the server discards after GOAWAY, and for how long. The input must be
+// read: closing a socket with unread input could lose the GOAWAY.
 const (
 	lingerBytes = 1 << 20
 	lingerTime  = time.Second
@@ -28,8 +28,8 @@ type conn struct {
 	nc     net.Conn
 	// base is the parent context of all calls. It carries the peer.
 	base context.Context //nolint:containedctx // It is the parent of the calls' contexts.
-	// copyOutput is set if all output is copied into one buffer before a write. Otherwise a layer such as TLS would
-	// write each piece separately.
+	// copyOutput is set if all output must be copied into one buffer. This keeps a layer such as TLS from writing each
+	// piece separately.
 	copyOutput bool
 	// heardAt is the server tick at which input last arrived.
 	heardAt atomic.Uint32
@@ -37,7 +37,7 @@ type conn struct {
 	// The reader goroutine (receive.go) owns the fields between here and mu.
 	in      input
 	decoder decoder
-	known   [knownRequests]*request
+	known   [maxCachedRequests]*request
 	// gotSettings is set once the client's first SETTINGS frame has arrived.
 	gotSettings bool
 	block       headerBlock
@@ -45,18 +45,19 @@ type conn struct {
 	lastID uint32
 	// neverOpened is the highest stream ID that the client has reset without opening the stream.
 	neverOpened uint32
-	// window is the connection's remaining receive window. received counts the bytes since the last
-	// WINDOW_UPDATE.
-	window, received int
-	// idle counts the consecutive frames that made no progress.
-	idle int
-	// resettable is the number of calls that the client has opened and not reset.
-	resettable int
-	// idleSince is the server tick at which the count of idle frames began.
+	// recvWindow is the connection's remaining receive window.
+	recvWindow int
+	// owedWindow counts the bytes received since the last WINDOW_UPDATE.
+	owedWindow int
+	// idleFrames counts the consecutive frames that made no progress.
+	idleFrames int
+	// freeResets is the client's allowance of resets that do not count as idle frames. Each opened stream adds one.
+	freeResets int
+	// idleSince is the server tick at which idleFrames was last zero.
 	idleSince uint32
 	pings     pings
-	// opened holds the calls that the last socket read opened.
-	opened []*Call
+	// newCalls holds the calls that the last socket read opened.
+	newCalls []*Call
 	// ready holds the calls that can be started.
 	ready []*Call
 	// heardClosing is set when the client has acknowledged closingPing.
@@ -82,14 +83,14 @@ type conn struct {
 	closing    closing
 	// pingedAt is the server tick of the unanswered keepalive ping, or 0 if there is none.
 	pingedAt uint32
-	// lastAnswers is the latest batch to add an answer to this connection. Answers.Send clears it.
+	// lastAnswers is the batch that most recently added an answer to this connection. Answers.Send clears the field.
 	lastAnswers *Answers
 
 	sender
 }
 
 func (s *Server) newConn(nc net.Conn, info credentials.AuthInfo) *conn {
-	c := &conn{server: s, nc: nc, calls: map[uint32]*Call{}, window: connWindow}
+	c := &conn{server: s, nc: nc, calls: map[uint32]*Call{}, recvWindow: connWindow}
 	c.base = peer.NewContext(context.Background(), &peer.Peer{
 		Addr: nc.RemoteAddr(), LocalAddr: nc.LocalAddr(), AuthInfo: info,
 	})
@@ -120,11 +121,10 @@ func (c *conn) greet() {
 	c.flush()
 }
 
-// serve reads the connection until it ends. It calls ready after the client's preface and first
-// SETTINGS.
-func (c *conn) serve(ready func()) {
+// serve reads the connection until it ends. It calls onReady after the client's preface and first SETTINGS.
+func (c *conn) serve(onReady func()) {
 	c.greet()
-	err := c.read(ready)
+	err := c.read(onReady)
 	var broken *connError
 	if errors.As(err, &broken) {
 		c.sendGoAway(broken)
@@ -264,7 +264,7 @@ func (s *Call) giveUp(err error) {
 	s.notifyEnded(err)
 }
 
-// recentStreams holds the IDs of the streams that the server ended most recently. Late frames for these
+// recentStreams holds the IDs of the latest streams that the server has ended early. Frames that still arrive for these
 // streams are not a protocol error.
 type recentStreams struct {
 	ids  [64]uint32

@@ -132,8 +132,8 @@ func (c *conn) takeReset(stream uint32, p []byte) error {
 	if s := c.find(stream); s != nil {
 		c.drop(s)
 	}
-	if c.resettable > 0 { // One reset for each opened call does not count as an idle frame.
-		c.resettable--
+	if c.freeResets > 0 { // One reset for each opened call does not count as an idle frame.
+		c.freeResets--
 		return nil
 	}
 	return c.countIdle()

@@ -2,14 +2,14 @@ package transport
 
 import "time"
 
-// corkPatience limits how long a message is held back while it waits for the messages of other streams.
+// corkPatience limits how long a message may wait to share a write with the messages of other streams.
 const corkPatience = 5 * time.Millisecond
 
 // Corker is implemented by a Server's streams. When one event causes messages on many streams of a
 // connection, corking combines them into one write.
 type Corker interface {
-	// UseCorks makes SendMsg hold back small messages while any stream of the connection is corked. Otherwise SendMsg
-	// writes at once.
+	// UseCorks makes SendMsg hold back small messages while any stream of the connection is corked. While no stream is
+	// corked, SendMsg writes at once.
 	//
 	// REQUIRES: the stream has sent nothing yet.
 	UseCorks()
@@ -72,7 +72,7 @@ func (c *conn) uncorkLocked(s *Call) {
 	}
 }
 
-// holdLocked reports whether the message that s has just sent should be held back in the output.
+// holdLocked reports whether the latest message of s should stay in the output buffer instead of being flushed.
 func (c *conn) holdLocked(s *Call) bool {
 	if s.queued > 0 {
 		c.uncorkLocked(s)

@@ -19,8 +19,8 @@ type deadlines struct {
 // now returns the system time. Contexts and sockets measure their deadlines by it.
 func now() time.Time { return time.Now() } //nolint:forbidigo // Deadlines need the real clock.
 
-// scanPause spaces out the scans for expired deadlines: after scanning n calls, the next scan waits at least
-// n*scanPause. Scanning one call takes a fraction of scanPause, so the lock stays free most of the time.
+// scanPause is the minimum pause between two scans for expired deadlines, per call scanned. It is much longer than the
+// scan of one call, so conn.mu stays free most of the time.
 const scanPause = 500 * time.Nanosecond
 
 func (d *deadlines) addLocked(c *conn, at time.Time) {
@@ -46,8 +46,8 @@ func (d *deadlines) stopLocked() {
 	}
 }
 
-// expire ends the calls whose deadline has passed. If a call's time limit from OnEnd has passed instead, its callback
-// receives ErrLate.
+// expire ends the calls whose deadline has passed. If only the time limit given to OnEnd has passed, the call continues
+// and the OnEnd callback receives ErrLate.
 func (c *conn) expire() {
 	present := now()
 	var expired, late []*Call

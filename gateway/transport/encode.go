@@ -20,8 +20,8 @@ import (
 // Only two fields are inserted into the client's HPACK table: the content type and the OK status. Nearly every answer
 // has both. All other fields are sent as literals, so the encoder needs no copy of the table.
 type encoder struct {
-	// inserted counts the entries in the client's table.
-	inserted int
+	// tableLen counts the entries in the client's table.
+	tableLen int
 	// typeAt and okAt are the table positions of the content type and the OK status. The first entry inserted has
 	// position 1, and 0 means not inserted yet.
 	typeAt, okAt int
@@ -69,17 +69,17 @@ func endBlock(b []byte, at int) []byte {
 	return b
 }
 
-// common appends the content type or the OK status. On first use, it inserts the field into the client's table and sets
-// *position.
-func (e *encoder) common(b []byte, position *int, name, value string) []byte {
+// appendCommon appends the content type or the OK status. On first use, it inserts the field into the client's table
+// and sets *position.
+func (e *encoder) appendCommon(b []byte, position *int, name, value string) []byte {
 	if e.literalsOnly {
 		return appendField(b, name, value)
 	}
 	if *position > 0 {
-		return append(b, 0x80|byte(staticEntries+1+e.inserted-*position))
+		return append(b, 0x80|byte(staticEntries+1+e.tableLen-*position))
 	}
-	e.inserted++
-	*position = e.inserted
+	e.tableLen++
+	*position = e.tableLen
 	return appendString(appendString(append(b, 0x40), name), value)
 }
 
@@ -101,7 +101,7 @@ func (e *encoder) contentType(b []byte, value string) []byte {
 	if value != baseContentType {
 		return appendField(b, "content-type", value)
 	}
-	return e.common(b, &e.typeAt, "content-type", baseContentType)
+	return e.appendCommon(b, &e.typeAt, "content-type", baseContentType)
 }
 
 // trailer appends the HEADERS frame that ends an answer. If trailersOnly is set, this frame is the whole answer.
@@ -112,7 +112,7 @@ func (e *encoder) trailer(b []byte, s *Call, trailersOnly bool) []byte {
 		b = e.contentType(append(b, status200), s.request.contentType)
 	}
 	if s.status == nil {
-		b = e.common(b, &e.okAt, "grpc-status", "0")
+		b = e.appendCommon(b, &e.okAt, "grpc-status", "0")
 	} else {
 		b = appendStatus(b, s.status, s.headerRoomLocked(s.trailer))
 	}
@@ -131,8 +131,8 @@ func (e *encoder) page(b []byte, stream uint32, status int, fields metadata.MD) 
 	return endBlock(b, at)
 }
 
-// ownFields is the maximum size that the transport's own fields add to a header list, excluding the values
-// of content-type and grpc-message.
+// ownFields is the most that the transport's own fields add to the size of a header list. The values of content-type
+// and grpc-message are not included.
 const ownFields = len(":status200"+"content-type"+"grpc-status16"+"grpc-message") + 4*entryOverhead
 
 // headerRoomLocked returns the bytes left under the client's header list limit, after counting md. Some clients close

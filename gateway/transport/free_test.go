@@ -10,21 +10,21 @@ import (
 	"google.golang.org/grpc/mem"
 )
 
-// marked is a codec that appends an empty marker buffer to each answer. Releasing the marker runs a callback.
-type marked struct {
+// markerCodec appends an empty marker buffer to each answer. Releasing the marker runs a callback.
+type markerCodec struct {
 	encoding.CodecV2
 	freed func()
 }
 
-func (m marked) Marshal(v any) (mem.BufferSlice, error) {
+func (m markerCodec) Marshal(v any) (mem.BufferSlice, error) {
 	b, err := m.CodecV2.Marshal(v)
 	mark := make([]byte, 0, 4<<10)
 	return append(b, mem.NewBuffer(&mark, m)), err
 }
 
-func (marked) Get(n int) *[]byte { b := make([]byte, n); return &b }
+func (markerCodec) Get(n int) *[]byte { b := make([]byte, n); return &b }
 
-func (m marked) Put(*[]byte) { m.freed() }
+func (m markerCodec) Put(*[]byte) { m.freed() }
 
 // TestAnswersAreFreedOutside checks that an answer's release callback may use the connection, even if the answer was
 // never sent. Package gateway relies on this to pass an admission seat to a waiting call.
@@ -71,7 +71,7 @@ func TestAnswersAreFreedOutside(t *testing.T) {
 			var srv *Server
 			freed := make(chan struct{}, 10)
 			srv, e := run(t, Config{
-				Codec: marked{defaultCodec(), func() {
+				Codec: markerCodec{defaultCodec(), func() {
 					for _, c := range connsOf(srv) {
 						c.callsNow()
 					}

@@ -63,7 +63,7 @@ type decoder struct {
 
 	// fields holds the most recently decoded block, without grpc-timeout.
 	fields []*field
-	// timeout is that block's grpc-timeout. It is kept apart because it differs from call to call.
+	// timeout is the last block's grpc-timeout. It is stored separately because it differs from call to call.
 	timeout *field
 }
 

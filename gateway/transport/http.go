@@ -64,12 +64,12 @@ func (s *Call) httpRequest() (*http.Request, error) {
 
 // Read implements io.Reader. It reads the body of a plain HTTP request.
 func (in *incoming) Read(b []byte) (int, error) {
-	if in.at == len(in.taken) {
+	if in.at == len(in.current) {
 		if err := in.take(true); err != nil {
 			return 0, err
 		}
 	}
-	n := copy(b, in.taken[in.at:])
+	n := copy(b, in.current[in.at:])
 	in.at += n
 	return n, nil
 }

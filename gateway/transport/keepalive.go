@@ -24,12 +24,13 @@ type pings struct {
 	strikes int
 }
 
-// take records a ping and reports whether it is allowed. busy is set if the server has sent data since the last ping.
-func (p *pings) take(now time.Time, busy bool, least time.Duration) bool {
-	early := now.Sub(p.last) < least
+// take records a ping and reports whether it is allowed. An early ping is no strike if the server has sent something
+// for a call since the previous ping.
+func (p *pings) take(now time.Time, sentSincePing bool, minInterval time.Duration) bool {
+	early := now.Sub(p.last) < minInterval
 	p.last = now
 	switch {
-	case busy:
+	case sentSincePing:
 		p.strikes = 0
 	case early:
 		p.strikes++
@@ -49,15 +50,15 @@ func (c *conn) takePing(flags byte, p []byte) error {
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if string(p) != windowProbe || c.probed {
+	if string(p) != windowProbe || c.probePending {
 		out := c.outLocked()
 		out.b = appendPing(out.b, flagAck, p)
 		c.acks++
-	} else if c.probed = true; c.isProbeDueLocked() {
+	} else if c.probePending = true; c.isProbeDueLocked() {
 		c.answerProbeLocked()
 	}
-	busy := c.busy
-	c.busy = false
+	busy := c.sentSincePing
+	c.sentSincePing = false
 	if !c.pings.take(c.server.cfg.Clock.Now(), busy, c.server.cfg.KeepaliveMinTime) {
 		return errPings
 	}
@@ -75,17 +76,17 @@ const (
 )
 
 func (c *conn) isProbeDueLocked() bool {
-	return c.probed && c.submitted+int64(c.outputLen())-c.probedAt >= probeBytes
+	return c.probePending && c.submitted+int64(c.outputLen())-c.probeAckEnd >= probeBytes
 }
 
 func (c *conn) answerProbeLocked() {
 	out := c.outLocked()
 	out.b = appendPing(out.b, flagAck, []byte(windowProbe))
 	c.acks++
-	c.probed, c.probedAt = false, c.submitted+int64(out.len())
+	c.probePending, c.probeAckEnd = false, c.submitted+int64(out.len())
 }
 
-// flushBatch flushes the output that one read has caused. If the output holds only ping acks, the flush is
+// flushBatch flushes the output that one socket read has caused. If the output holds only ping acks, the flush is
 // delayed.
 func (c *conn) flushBatch() {
 	c.mu.Lock()
@@ -114,7 +115,7 @@ func (c *conn) tick(now uint32) {
 		go c.close(errStalled) // Closing may block, and all connections share this goroutine.
 		return
 	}
-	if c.probed {
+	if c.probePending {
 		c.answerProbeLocked()
 	}
 	c.closing.tickLocked(c, now)

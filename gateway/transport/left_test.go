@@ -51,7 +51,7 @@ func TestCallGivenUpBeforeItBegan(t *testing.T) {
 	}
 	_, err = r.write(resets)
 	require.NoError(t, err)
-	// A new call may still use a lower stream ID than the resets did.
+	// A new call may still use a stream ID below the IDs that were reset.
 	require.True(t, r.answered(t))
 	require.Empty(t, e.left, "the waiting call was ended")
 }

@@ -30,7 +30,8 @@ type Long struct {
 // CanSendLong reports whether the handler of ctx may call SendLong.
 func CanSendLong(ctx context.Context) bool { return longCall(ctx) != nil }
 
-// longCall returns the call of ctx, or nil if the call uses compression or is not served by this package.
+// longCall returns the call that ctx belongs to. It returns nil if the call uses compression or is not served by this
+// package.
 func longCall(ctx context.Context) *Call {
 	t, ok := grpc.ServerTransportStreamFromContext(ctx).(transportStream)
 	if !ok || t.call.compressor != nil {
@@ -51,12 +52,12 @@ func SendLong(ctx context.Context, size int) (*Long, error) {
 	if s.over || s.expired {
 		return nil, s.endedErr()
 	}
-	s.long = &Long{call: s, left: size}
+	s.longMessage = &Long{call: s, left: size}
 	if s.drained == nil {
 		s.drained = sync.NewCond(&c.mu)
 	}
 	s.sendLocked(binary.BigEndian.AppendUint32([]byte{0}, uint32(size)), nil)
-	return s.long, nil
+	return s.longMessage, nil
 }
 
 // Send sends the next part, and takes ownership of it. It does not wait for the client.
@@ -126,7 +127,7 @@ func (s *Call) endedErr() error {
 
 // endLongLocked ends a unary call that has used SendLong.
 func (s *Call) endLongLocked(err error) {
-	if err == nil && s.long.left > 0 {
+	if err == nil && s.longMessage.left > 0 {
 		err = status.Error(codes.Internal, "transport: the message is shorter than announced")
 	}
 	if err != nil {

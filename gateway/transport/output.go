@@ -8,7 +8,8 @@ import "google.golang.org/grpc/mem"
 const (
 	// copiedBytes is the size of the largest piece that is copied into the output buffer.
 	copiedBytes = 512
-	// maxPooledOutput is the capacity of the largest output buffer that is reused. It leaves room for a full write.
+	// maxPooledOutput is the largest capacity at which an output buffer is still reused. A write of maxOutput bytes
+	// must fit.
 	maxPooledOutput = 2 * maxOutput
 )
 
@@ -17,8 +18,8 @@ type piece struct {
 	data []byte
 	// buffer, if not nil, is freed when the piece has been written or dropped.
 	buffer mem.Buffer
-	// divided is set if an earlier part of the same buffer may still be unwritten.
-	divided bool
+	// isRemainder is set if the start of data was split off into an earlier piece, which may still be unwritten.
+	isRemainder bool
 }
 
 func (p *piece) free() {
@@ -34,7 +35,7 @@ func freeAll(ps []piece) {
 	}
 }
 
-// reference is a piece that is part of an output without being copied.
+// reference is a piece that an output points to instead of copying it.
 type reference struct {
 	piece
 	// at is the piece's position in output.b.
@@ -54,7 +55,7 @@ func (o *output) len() int { return len(o.b) + o.referenced }
 // add appends p to the output and takes ownership of p.buffer. An empty piece sends nothing, but keeps its buffer
 // alive until the output is written.
 func (o *output) add(p piece, forceCopy bool) {
-	if len(p.data) > 0 && (forceCopy || len(p.data) <= copiedBytes && !p.divided) {
+	if len(p.data) > 0 && (forceCopy || len(p.data) <= copiedBytes && !p.isRemainder) {
 		o.b = append(o.b, p.data...)
 		p.free()
 		return

@@ -19,7 +19,7 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
-// blank is a test answer that consists of zero bytes. All blanks share the same memory.
+// blank is a test answer that is filled with zeros. All blanks share the same memory.
 type blank struct {
 	size int
 	read bool
@@ -82,8 +82,8 @@ func blanks(onCall func()) Config {
 	}
 }
 
-// order returns a request for an answer of the given kind and size. The request is padded with padLen zero bytes.
-func order(kind byte, size, padLen int) []byte {
+// blankRequest returns a request for an answer of the given kind and size. The request is padded with padLen zeros.
+func blankRequest(kind byte, size, padLen int) []byte {
 	return message(string(append(binary.BigEndian.AppendUint32([]byte{kind}, uint32(size)), make([]byte, padLen)...)))
 }
 
@@ -164,7 +164,7 @@ func (p *proxy) ask(n int, kind byte, size int) (ids []uint32) {
 	var frames [][]byte
 	for range n {
 		h, id := p.request(path, 0)
-		frames, ids = append(frames, h, data(id, flagEndStream, order(kind, size, 0))), append(ids, id)
+		frames, ids = append(frames, h, data(id, flagEndStream, blankRequest(kind, size, 0))), append(ids, id)
 	}
 	p.send(frames...)
 	return ids

@@ -31,7 +31,7 @@ func actAtRandom(t *testing.T, seed uint64, waited map[string]bool) {
 	t.Helper()
 	rng := rand.New(rand.NewPCG(seed, 0))
 	p := newProxy(t, blanks(runtime.Gosched))
-	upload := order(askWrite, 1, streamWindow)
+	upload := blankRequest(askWrite, 1, streamWindow)
 	ids, want := p.ask(1, askRead, 0), map[uint32]int{1: messagePrefix}
 	some := func() []uint32 {
 		from := rng.IntN(len(ids))
@@ -109,7 +109,7 @@ func requireInvariants(t *testing.T, c *conn, waitKinds map[string]bool) {
 		switch {
 		case s.budgetElem != nil:
 			waiting[s.budget]++
-			waitKinds[map[bool]string{false: "to start", true: "to repeat"}[s.repeated]] = true
+			waitKinds[map[bool]string{false: "to start", true: "to repeat"}[s.answerDropped]] = true
 		case s.uploadElem != nil:
 			waitKinds["to upload"] = true
 		case s.inLine:

@@ -101,8 +101,8 @@ func data(id uint32, flags byte, b []byte) []byte {
 	return append(appendFrame(nil, len(b), frameData, flags, id), b...)
 }
 
-// blockedTimeout is how long a write must block before a test assumes that the server has stopped reading. On a busy
-// machine the assumption can be wrong, so tests must not rely on it.
+// blockedTimeout is how long a write must block before a test assumes that the server has stopped reading. A busy
+// machine can also block a write this long, and tests must tolerate that.
 const blockedTimeout = 500 * time.Millisecond
 
 // push writes the results of generate until maxBytes are written. It stops early if a write times out or fails.

@@ -19,9 +19,9 @@ type headerBlock struct {
 	b      []byte
 }
 
-// read processes the client's input until the connection ends. The calls from one read are started
-// together, and their immediate answers are written together.
-func (c *conn) read(ready func()) error {
+// read processes the client's input until the connection ends. The calls from one socket read are started together, and
+// their immediate answers are written together.
+func (c *conn) read(onReady func()) error {
 	if err := c.readPreface(); err != nil {
 		return err
 	}
@@ -41,9 +41,9 @@ func (c *conn) read(ready func()) error {
 			c.closing.refuseLocked(c)
 			c.mu.Unlock()
 		}
-		if c.gotSettings && ready != nil {
-			ready()
-			ready = nil
+		if c.gotSettings && onReady != nil {
+			onReady()
+			onReady = nil
 		}
 		c.flushBatch()
 		if err := c.waitForRoom(); err != nil {
@@ -142,10 +142,10 @@ func (c *conn) takeFrame(kind, flags byte, stream uint32, p []byte) error {
 // countIdle counts a frame that makes no progress. Too many in a row end the connection.
 func (c *conn) countIdle() error {
 	now := c.server.ticks.Load()
-	if c.idle == 0 || now-c.idleSince > c.server.inTicks(idleTime) {
-		c.idle, c.idleSince = 0, now
+	if c.idleFrames == 0 || now-c.idleSince > c.server.inTicks(idleTime) {
+		c.idleFrames, c.idleSince = 0, now
 	}
-	if c.idle++; c.idle > maxIdleFrames {
+	if c.idleFrames++; c.idleFrames > maxIdleFrames {
 		return errIdleFrames
 	}
 	return nil
@@ -153,23 +153,25 @@ func (c *conn) countIdle() error {
 
 // find returns the call of a stream, or nil if the stream is closed.
 func (c *conn) find(stream uint32) *Call {
-	if n := len(c.opened); n > 0 && stream >= c.opened[0].id {
-		if last := c.opened[n-1]; last.id == stream {
+	if n := len(c.newCalls); n > 0 && stream >= c.newCalls[0].id {
+		if last := c.newCalls[n-1]; last.id == stream {
 			return living(last)
 		}
-		i, ok := slices.BinarySearchFunc(c.opened, stream, func(s *Call, id uint32) int { return int(s.id) - int(id) })
+		i, ok := slices.BinarySearchFunc(c.newCalls, stream, func(s *Call, id uint32) int {
+			return int(s.id) - int(id)
+		})
 		if !ok {
 			return nil
 		}
-		return living(c.opened[i])
+		return living(c.newCalls[i])
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.calls[stream]
 }
 
-// isNew reports whether the current socket read opened s. Such a call is visible only to the connection's reader.
-func (c *conn) isNew(s *Call) bool { return len(c.opened) > 0 && s.id >= c.opened[0].id }
+// isNew reports whether s was opened during the current socket read. Only the connection's reader can see a new call.
+func (c *conn) isNew(s *Call) bool { return len(c.newCalls) > 0 && s.id >= c.newCalls[0].id }
 
 func living(s *Call) *Call {
 	if s.over {
@@ -236,8 +238,8 @@ func (c *conn) takeBlock(stream uint32, flags byte, b []byte) error {
 			return errEvenStream
 		}
 		c.lastID = stream
-		c.idle = 0
-		c.resettable++
+		c.idleFrames = 0
+		c.freeResets++
 		if err != nil {
 			c.reset(stream, codeCalm)
 			return nil
@@ -275,9 +277,9 @@ func (c *conn) open(stream uint32, complete bool) {
 		c.reset(stream, codeProtocol)
 		return
 	}
-	s := &Call{conn: c, id: stream, request: r, window: streamWindow, refusal: r.refusal}
+	s := &Call{conn: c, id: stream, request: r, recvWindow: streamWindow, refusal: r.refusal}
 	s.call, s.base = s, r.base
-	c.opened = append(c.opened, s)
+	c.newCalls = append(c.newCalls, s)
 	if r.httpStatus == 0 && s.refusal == nil && !r.http {
 		s.refusal = c.admit(s)
 	}
@@ -326,7 +328,7 @@ const maxTimeout = 100 * 365 * 24 * time.Hour
 
 // completed records that the client has sent the whole request.
 func (c *conn) completed(s *Call) {
-	if s.request.length >= 0 && s.received != s.request.length {
+	if s.request.length >= 0 && s.receivedBytes != s.request.length {
 		c.reset(s.id, codeProtocol)
 		return
 	}
@@ -347,14 +349,14 @@ func (c *conn) completed(s *Call) {
 	c.ready = append(c.ready, s)
 }
 
-// startOpened registers the calls that the last socket read opened, and starts the calls that are ready. A stream is
-// ready at once, and a unary call when its request is complete.
+// startOpened registers the new calls of the last socket read, and starts the calls that are ready. A streaming call is
+// ready at once. A unary call is ready when its request is complete.
 func (c *conn) startOpened() {
-	if len(c.opened) == 0 && len(c.ready) == 0 {
+	if len(c.newCalls) == 0 && len(c.ready) == 0 {
 		return
 	}
 	c.mu.Lock()
-	for _, s := range c.opened {
+	for _, s := range c.newCalls {
 		c.registerLocked(s)
 	}
 	ready := c.ready[:0]
@@ -365,9 +367,9 @@ func (c *conn) startOpened() {
 	}
 	c.mu.Unlock()
 	c.start(ready)
-	clear(c.opened)
+	clear(c.newCalls)
 	clear(c.ready)
-	c.opened, c.ready = c.opened[:0], c.ready[:0]
+	c.newCalls, c.ready = c.newCalls[:0], c.ready[:0]
 }
 
 // registerLocked adds a new call to the connection, or refuses it if there are too many.
@@ -388,7 +390,7 @@ func (c *conn) registerLocked(s *Call) {
 		code = codeFlowControl
 	default:
 		c.calls[s.id] = s
-		if s.moved = c.server.ticks.Load(); s.isPage() {
+		if s.movedAt = c.server.ticks.Load(); s.isPage() {
 			c.pages++
 		}
 		c.closing.last = s.id

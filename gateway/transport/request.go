@@ -39,10 +39,10 @@ type request struct {
 	http bool
 }
 
-// A connection caches up to knownRequests requests, each with a header list of at most knownBytes.
+// A connection caches up to maxCachedRequests requests. A header list larger than maxCachedBytes is not cached.
 const (
-	knownRequests = 8
-	knownBytes    = 4 << 10
+	maxCachedRequests = 8
+	maxCachedBytes    = 4 << 10
 )
 
 // requestOf returns the request for the most recently decoded header fields, from the cache if possible.
@@ -61,7 +61,7 @@ func (c *conn) requestOf() *request {
 	for _, f := range fields {
 		size += f.size()
 	}
-	if size <= knownBytes {
+	if size <= maxCachedBytes {
 		c.known[len(c.known)-1] = r
 	}
 	return r

@@ -10,7 +10,7 @@ const (
 	maxOutput = 256 << 10
 	// firstFrames is how many frames a call may send before it must take turns with other calls.
 	firstFrames = 4
-	// maxRounds is how many writes in a row the reader or a handler performs. A new goroutine then takes over.
+	// maxRounds limits the consecutive writes by the connection's reader or a handler. A new goroutine then takes over.
 	maxRounds = 4
 )
 
@@ -23,8 +23,8 @@ type sender struct {
 	writing bool
 	// flushPending is set while flushSoon is about to write.
 	flushPending bool
-	// writeClosed is set once the sending side is shut down. Later output must be dropped: a failed write would close
-	// the connection before the client has read everything.
+	// writeClosed is set once the sending side is shut down. Later output must be dropped. Writing it would fail, which
+	// would close the connection before the client has read everything.
 	writeClosed bool
 	// progressAt is the last tick at which the output made progress.
 	progressAt uint32
@@ -36,21 +36,21 @@ type sender struct {
 	submitted int64
 	// flushed counts the bytes that were written.
 	flushed int64
-	// sent is the output offset at which the last DATA frame ends.
-	sent int64
-	// moved is the tick at which the last DATA frame was added to the output.
-	moved uint32
+	// lastDataEnd is the output offset at which the last DATA frame ends.
+	lastDataEnd int64
+	// lastDataAt is the tick at which the last DATA frame was added to the output.
+	lastDataAt uint32
 	// acks counts the ping acks in the pending output.
 	acks int
 	// ackTimer flushes the ping acks if no other output follows.
 	ackTimer *time.Timer
-	// busy is set if a call has sent anything since the client's last ping.
-	busy bool
-	// probed is set while the ack of a windowProbe ping is delayed.
-	probed bool
-	// probedAt is the output offset at which the last ack of a windowProbe ping ends.
-	probedAt int64
-	corks    corks
+	// sentSincePing is set if a call has sent anything since the client's last ping.
+	sentSincePing bool
+	// probePending is set while the ack of a windowProbe ping is delayed.
+	probePending bool
+	// probeAckEnd is the output offset just past the latest windowProbe ack.
+	probeAckEnd int64
+	corks       corks
 
 	// sendWindow is the connection's send window.
 	sendWindow int64
@@ -118,9 +118,9 @@ func (c *conn) sendFrameLocked(s *Call) bool {
 	c.sendWindow -= int64(n)
 	s.queued -= n
 	c.queued -= n
-	c.moved, c.sent = c.server.ticks.Load(), c.submitted+int64(out.len()+n)
-	s.moved, s.sent = c.moved, c.sent
-	c.busy = true
+	c.lastDataAt, c.lastDataEnd = c.server.ticks.Load(), c.submitted+int64(out.len()+n)
+	s.movedAt, s.lastDataEnd = c.lastDataAt, c.lastDataEnd
+	c.sentSincePing = true
 	for len(s.queue) > 0 {
 		p := &s.queue[0]
 		if n == 0 && len(p.data) > 0 {
@@ -128,7 +128,7 @@ func (c *conn) sendFrameLocked(s *Call) bool {
 		}
 		if len(p.data) > n {
 			out.add(piece{data: p.data[:n]}, c.copyOutput)
-			p.data, p.divided = p.data[n:], true
+			p.data, p.isRemainder = p.data[n:], true
 			return true
 		}
 		n -= len(p.data)
@@ -164,8 +164,8 @@ func (c *conn) leaveLineLocked(at int) {
 	c.line = c.line[:last]
 }
 
-// sentLocked must be called after s has sent data. It wakes blocked senders once the queue is short, and finishes an
-// ending call once the queue is empty.
+// sentLocked must be called after s has sent data. If the queue is short, it wakes blocked senders. If the queue is
+// empty and the call has its status, it finishes the call.
 func (c *conn) sentLocked(s *Call) {
 	if s.drained != nil && s.queued < streamQueue {
 		s.drained.Broadcast()
@@ -178,7 +178,7 @@ func (c *conn) sentLocked(s *Call) {
 // dropQueueLocked discards a call's queue.
 func (c *conn) dropQueueLocked(s *Call) {
 	if len(s.queue) > 0 {
-		if p := &s.queue[0]; p.divided && !c.copyOutput && (c.writing || c.out != nil) {
+		if p := &s.queue[0]; p.isRemainder && !c.copyOutput && (c.writing || c.out != nil) {
 			// An earlier part of the buffer may still be in the output, so free the buffer after that
 			// output is written.
 			c.outLocked().add(piece{buffer: p.buffer}, false)

@@ -30,8 +30,8 @@ type Config struct {
 	HandshakeTimeout time.Duration
 	// Codec encodes and decodes messages. The default is protobuf.
 	Codec encoding.CodecV2
-	// Sharing, if set, decodes message into request without copying. This is safe because message is never overwritten.
-	// To fall back to Codec, Sharing leaves request empty and returns false.
+	// Sharing, if set, decodes a request without copying. The request may alias the message bytes, which are never
+	// overwritten. To fall back to Codec, Sharing leaves the request empty and returns false.
 	Sharing func(message []byte, request any) bool
 	// Short, if set, encodes an answer of at most MaxShort bytes and appends it to b. It returns false to fall back to
 	// Codec. It runs with the connection locked.
@@ -41,8 +41,8 @@ type Config struct {
 	// Unary and Stream are the interceptors that wrap the handlers.
 	Unary  grpc.UnaryServerInterceptor
 	Stream grpc.StreamServerInterceptor
-	// Repeatable, if set, reports whether answer comes from a unary call that changed nothing. When too many answers
-	// are unread, the server may drop such an answer and run the call again later.
+	// Repeatable, if set, reports whether an answer comes from a unary call that changed nothing. When too many answers
+	// are unread, the server may drop a repeatable answer and run its call again later.
 	Repeatable func(answer any) bool
 	// Stalled, if set, is called for each call that is reset because its client has stopped reading or sending.
 	// It must not block.
@@ -207,8 +207,8 @@ func (s *Server) GetServiceInfo() map[string]grpc.ServiceInfo {
 	return all
 }
 
-// Serve accepts connections until l fails or the server stops, and then closes l. A stop makes it return nil. On a
-// server that is already stopping or stopped, it returns grpc.ErrServerStopped.
+// Serve accepts connections until l fails or the server stops, and then closes l. It returns nil after Stop or
+// GracefulStop, or grpc.ErrServerStopped if the stop began before Serve was called.
 func (s *Server) Serve(l net.Listener) error {
 	s.mu.Lock()
 	if s.isStopping() {
@@ -320,7 +320,7 @@ func (c *conn) start(ready []*Call) {
 			go s.serveHTTP()
 		case s.incoming != nil:
 			go s.serveStream()
-		case s.request.method.direct && s.body[0] == 0 && s.compressor == nil && !s.repeated:
+		case s.request.method.direct && s.body[0] == 0 && s.compressor == nil && !s.answerDropped:
 			direct = append(direct, s)
 		default:
 			c.server.assign(s)

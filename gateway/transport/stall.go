@@ -2,15 +2,15 @@ package transport
 
 import "context"
 
-// crowdedShare shortens the timeout of a stalled call when memory is scarce. The timeout is then
-// Config.WriteTimeout / crowdedShare.
-const crowdedShare = 12
+// crowdedDivisor shortens the timeout of a stalled call when memory is scarce. The timeout is then
+// Config.WriteTimeout / crowdedDivisor.
+const crowdedDivisor = 12
 
 // resetStalledLocked resets and returns the calls whose client has stopped reading or sending. The client has received
 // the output up to deliveredOffset.
 func (c *conn) resetStalledLocked(deliveredOffset int64, now uint32) (stalled []*Call) {
 	long := c.server.inTicks(c.server.cfg.WriteTimeout)
-	short := max(long/crowdedShare, turnTicks)
+	short := max(long/crowdedDivisor, turnTicks)
 	streamed := 0 // bytes queued on unread streams
 	for _, s := range c.calls {
 		if len(s.queue) > 0 && c.unreadForLocked(s, deliveredOffset, now) >= short {
@@ -28,7 +28,7 @@ func (c *conn) resetStalledLocked(deliveredOffset int64, now uint32) (stalled []
 			idle, crowded = c.unreadForLocked(s, deliveredOffset, now), streamed > maxUntaken
 			mayStay = s.incoming != nil && !s.ending // As in etcd, a client may pause a watch.
 		case s.incoming == nil && !s.complete && !s.ending && s.budgetElem == nil && s.uploadElem == nil:
-			idle, crowded, code = now-s.moved, c.unfinished > maxUnfinished/2, codeRefused
+			idle, crowded, code = now-s.movedAt, c.unfinished > maxUnfinished/2, codeRefused
 			if idle >= turnTicks {
 				c.large.endTurnLocked(c, s)
 			}
@@ -43,7 +43,8 @@ func (c *conn) resetStalledLocked(deliveredOffset int64, now uint32) (stalled []
 	return stalled
 }
 
-// streamedLocked returns how many queued bytes of s count against the shared memory limit for streams and Longs.
+// streamedLocked returns how many queued bytes of s count against the memory limit that all streams and Long messages
+// share.
 func (s *Call) streamedLocked() int {
 	if s.budget != nil {
 		return 0
@@ -53,13 +54,13 @@ func (s *Call) streamedLocked() int {
 
 // unreadForLocked returns the number of ticks since the client last read any of the call's data.
 func (c *conn) unreadForLocked(s *Call, deliveredOffset int64, now uint32) uint32 {
-	sent, moved := s.sent, s.moved
+	sent, moved := s.lastDataEnd, s.movedAt
 	if s.inLine { // The call waits only for the connection, so use the connection's progress.
-		sent, moved = c.sent, max(s.moved, c.moved)
+		sent, moved = c.lastDataEnd, max(s.movedAt, c.lastDataAt)
 	}
 	if sent > deliveredOffset {
 		// Data is still in flight. That is no stall: the client cannot open its window before the data arrives.
-		s.moved = now
+		s.movedAt = now
 		return 0
 	}
 	return now - moved

@@ -18,10 +18,10 @@ import (
 type incoming struct {
 	call *Call
 
-	// taken holds the data that the handler is consuming, and taken[at:] is still unread. Only the handler uses these
-	// two fields.
-	taken []byte
-	at    int
+	// current holds the data that the handler is consuming, and current[at:] is still unread. Only the handler uses
+	// these two fields.
+	current []byte
+	at      int
 
 	// mu guards the fields below; conn.mu may be taken while it is held.
 	mu      sync.Mutex
@@ -32,8 +32,8 @@ type incoming struct {
 	onArrival func()
 	// window is the remaining receive window.
 	window int
-	// owed counts the consumed bytes for which no WINDOW_UPDATE has been sent yet.
-	owed int
+	// owedWindow counts the consumed bytes for which no WINDOW_UPDATE has been sent yet.
+	owedWindow int
 }
 
 func (s *Call) openStream() {
@@ -47,7 +47,7 @@ func (s *Call) openStream() {
 func (in *incoming) put(p []byte, paddedLen int) bool {
 	in.mu.Lock()
 	in.window -= paddedLen
-	in.owed += paddedLen - len(p)
+	in.owedWindow += paddedLen - len(p)
 	if in.err == nil {
 		in.arrived = append(in.arrived, p...)
 	}
@@ -79,14 +79,14 @@ func (in *incoming) close(err error) {
 // errNoMessage reports that a non-blocking read found no complete message.
 var errNoMessage = errors.New("transport: no complete message is available")
 
-// next returns the next message, which is valid until next is called again. If no message is complete and wait is
-// false, it returns errNoMessage.
-func (in *incoming) next(most int, wait bool) (compressed byte, message []byte, err error) {
+// next returns a message, which is valid until the following call. If no message is complete and wait is false, it
+// returns errNoMessage.
+func (in *incoming) next(maxSize int, wait bool) (compressed byte, message []byte, err error) {
 	for {
-		if rest := in.taken[in.at:]; len(rest) >= messagePrefix {
+		if rest := in.current[in.at:]; len(rest) >= messagePrefix {
 			n := binary.BigEndian.Uint32(rest[1:])
-			if uint64(n) > uint64(most) {
-				return 0, nil, tooLarge(uint64(n), most).Err()
+			if uint64(n) > uint64(maxSize) {
+				return 0, nil, tooLarge(uint64(n), maxSize).Err()
 			}
 			if whole := messagePrefix + int(n); len(rest) >= whole {
 				in.at += whole
@@ -99,11 +99,11 @@ func (in *incoming) next(most int, wait bool) (compressed byte, message []byte, 
 	}
 }
 
-// take moves the data from in.arrived to in.taken. If wait is set, it blocks until there is data to move.
+// take moves the data from in.arrived to in.current. If wait is set, it blocks until there is data to move.
 func (in *incoming) take(wait bool) error {
 	in.mu.Lock()
 	defer in.mu.Unlock()
-	rest := len(in.taken) - in.at
+	rest := len(in.current) - in.at
 	for len(in.arrived) == 0 {
 		switch {
 		case in.err == nil && !wait:
@@ -120,23 +120,23 @@ func (in *incoming) take(wait bool) error {
 		return in.err
 	}
 	if rest == 0 {
-		in.taken, in.arrived = in.arrived, in.taken[:0]
+		in.current, in.arrived = in.arrived, in.current[:0]
 	} else {
 		if in.at > 0 {
-			in.taken = append(in.taken[:0], in.taken[in.at:]...)
+			in.current = append(in.current[:0], in.current[in.at:]...)
 		}
-		in.taken = append(in.taken, in.arrived...)
+		in.current = append(in.current, in.arrived...)
 		in.arrived = in.arrived[:0]
 	}
 	in.at = 0
 	if cap(in.arrived) > 2*streamWindow {
 		in.arrived = nil
 	}
-	in.owed += len(in.taken) - rest
-	if in.owed >= streamWindow/4 && in.err == nil {
-		in.window += in.owed
-		in.call.conn.grant(in.call.id, in.owed)
-		in.owed = 0
+	in.owedWindow += len(in.current) - rest
+	if in.owedWindow >= streamWindow/4 && in.err == nil {
+		in.window += in.owedWindow
+		in.call.conn.grant(in.call.id, in.owedWindow)
+		in.owedWindow = 0
 		go in.call.conn.flush() // Writing here would hold in.mu, which the connection's reader needs.
 	}
 	return nil
@@ -154,7 +154,7 @@ func (s *Call) serveStream() {
 	} else {
 		err = m.stream.Handler(m.service, ss)
 	}
-	s.endStream(err, s.long != nil && s.long.left != 0)
+	s.endStream(err, s.longMessage != nil && s.longMessage.left != 0)
 }
 
 // endStream ends a stream whose handler has returned. midMessage is set if the handler left a message unfinished.
@@ -178,8 +178,8 @@ func (s *Call) endStream(err error, midMessage bool) {
 // serverStream is a handler's view of a stream.
 type serverStream struct {
 	call *Call
-	// received is set once the request of a server-streaming call has been read.
-	received bool
+	// requestRead is set once the request of a server-streaming call has been read.
+	requestRead bool
 	// queueFull is set if the last message filled the send queue. Only the sending goroutine uses it.
 	queueFull bool
 	usesCorks bool
@@ -239,8 +239,7 @@ func (ss *serverStream) SendMsg(m any) error {
 	return nil
 }
 
-// Readier is implemented by a Server's streams. A handler can use it to avoid starting a timer for a send that will not
-// block.
+// Readier is implemented by a Server's streams. If a send will not block, the handler need not start a timer for it.
 type Readier interface {
 	// Ready reports whether SendMsg would return without blocking.
 	Ready() bool
@@ -262,7 +261,7 @@ func (ss *serverStream) RecvMsg(m any) error { return ss.receive(m, true) }
 func (ss *serverStream) receive(m any, wait bool) error {
 	s := ss.call
 	srv := s.conn.server
-	if ss.received {
+	if ss.requestRead {
 		return io.EOF
 	}
 	compressed, message, err := s.incoming.next(srv.cfg.MaxMessageBytes, wait)
@@ -277,7 +276,7 @@ func (ss *serverStream) receive(m any, wait bool) error {
 		return err
 	}
 	if one {
-		ss.received = true
+		ss.requestRead = true
 		switch _, _, err := s.incoming.next(srv.cfg.MaxMessageBytes, true); {
 		case err == nil:
 			return status.Error(codes.Internal, "cardinality violation: received multiple request messages for non-client-streaming RPC")

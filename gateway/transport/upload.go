@@ -14,20 +14,20 @@ func (c *conn) takeData(stream uint32, flags byte, p []byte) error {
 	}
 	length, end := len(p), flags&flagEndStream != 0
 	// Reopen the connection's window without waiting for the handler, so that an unread stream blocks no other stream.
-	if c.window -= length; c.window < 0 {
+	if c.recvWindow -= length; c.recvWindow < 0 {
 		return errOverrun
 	}
-	if c.received += length; c.received >= connWindow/4 {
-		c.grant(0, c.received)
-		c.window += c.received
-		c.received = 0
+	if c.owedWindow += length; c.owedWindow >= connWindow/4 {
+		c.grant(0, c.owedWindow)
+		c.recvWindow += c.owedWindow
+		c.owedWindow = 0
 	}
 	p, err := unpad(flags, p)
 	if err != nil {
 		return err
 	}
 	if len(p) > 0 {
-		c.idle = 0
+		c.idleFrames = 0
 	} else if !end {
 		if err := c.countIdle(); err != nil {
 			return err
@@ -40,8 +40,8 @@ func (c *conn) takeData(stream uint32, flags byte, p []byte) error {
 		}
 		return nil
 	}
-	s.received += len(p)
-	if n := s.request.length; n >= 0 && s.received > n {
+	s.receivedBytes += len(p)
+	if n := s.request.length; n >= 0 && s.receivedBytes > n {
 		c.reset(stream, codeProtocol)
 		return nil
 	}
@@ -59,7 +59,7 @@ func (c *conn) takeData(stream uint32, flags byte, p []byte) error {
 	case end && len(s.body) == 0:
 		s.body, s.ownsBody = p, false
 	default:
-		if s.window -= length; s.window < 0 {
+		if s.recvWindow -= length; s.recvWindow < 0 {
 			c.reset(stream, codeFlowControl)
 			return nil
 		}
@@ -100,7 +100,7 @@ func (c *conn) collect(s *Call, p []byte) bool {
 	// Grant one byte more than the message needs. Otherwise an illegal second message would block on flow
 	// control forever, instead of being detected.
 	need := length + messagePrefix + 1 - n
-	if !progress && need <= s.window {
+	if !progress && need <= s.recvWindow {
 		return true
 	}
 	c.mu.Lock()
@@ -109,15 +109,16 @@ func (c *conn) collect(s *Call, p []byte) bool {
 		return false // The call's deadline has passed.
 	}
 	if progress {
-		s.moved = c.server.ticks.Load()
+		s.movedAt = c.server.ticks.Load()
 	}
-	if need > s.window {
-		s.neededWindow += need - s.window
-		s.window = need
+	if need > s.recvWindow {
+		s.neededWindow += need - s.recvWindow
+		s.recvWindow = need
 	}
-	// Ask for an upload turn, which widens the window. While no turn is free, only a call that has used half of its
-	// window may join the queue.
-	if s.neededWindow > 0 && (s.hasUploadTurn || c.large.active < maxUploads || s.window-s.neededWindow <= streamWindow/2) {
+	// Ask for an upload turn, which widens the window. If no turn is free, the call joins the queue only after it has
+	// used half of its window.
+	if s.neededWindow > 0 &&
+		(s.hasUploadTurn || c.large.active < maxUploads || s.recvWindow-s.neededWindow <= streamWindow/2) {
 		c.large.askLocked(c, s)
 	}
 	return true
@@ -133,8 +134,8 @@ func lengthOf(buffered, payload []byte) int {
 	return int(binary.BigEndian.Uint32(prefix[1:]))
 }
 
-// maxAllocRatio limits a message's buffer to this multiple of the bytes received so far. A client may announce a long
-// message and never send it.
+// maxAllocRatio limits the ratio of a message's buffer size to the bytes received so far. Without it, a client could
+// take up memory by announcing a long message and never sending it.
 const maxAllocRatio = 8
 
 // makeRoom grows s.body to hold at least the first n bytes of a message. It returns false if the call has ended.
@@ -144,13 +145,13 @@ func (c *conn) makeRoom(s *Call, n, totalSize int) bool {
 		c.mu.Unlock()
 		return false // The call's deadline has passed.
 	}
-	if s.window < s.neededWindow { // The client has exceeded the granted window.
+	if s.recvWindow < s.neededWindow { // The client has exceeded the granted window.
 		c.resetLocked(s.id, codeFlowControl)
 		c.mu.Unlock()
 		return false
 	}
 	// Allocate nothing beyond the granted window.
-	room := max(n, min(totalSize, maxAllocRatio*n, n+s.window-s.neededWindow))
+	room := max(n, min(totalSize, maxAllocRatio*n, n+s.recvWindow-s.neededWindow))
 	grown := room - int(s.heldBytes)
 	most := maxUnfinished
 	if totalSize <= minMaxFrame {
@@ -162,7 +163,7 @@ func (c *conn) makeRoom(s *Call, n, totalSize int) bool {
 		return false
 	}
 	c.unfinished += grown
-	s.heldBytes, s.moved = int32(room), c.server.ticks.Load()
+	s.heldBytes, s.movedAt = int32(room), c.server.ticks.Load()
 	c.mu.Unlock()
 	s.body = append(make([]byte, 0, room), s.body...)
 	return true
@@ -186,7 +187,7 @@ func (u *uploads) askLocked(c *conn, s *Call) {
 			return
 		}
 		u.active++
-		s.hasUploadTurn, s.moved = true, c.server.ticks.Load()
+		s.hasUploadTurn, s.movedAt = true, c.server.ticks.Load()
 	}
 	c.grantLocked(s.id, s.neededWindow)
 	s.neededWindow = 0

@@ -116,6 +116,6 @@ func TestLongStreamMessage(t *testing.T) {
 		in.arrived = append(in.arrived, part...)
 		require.NoError(t, in.take(true))
 	}
-	require.Len(t, in.taken, 64<<20)
+	require.Len(t, in.current, 64<<20)
 	require.Less(t, now().Sub(began), 10*time.Second)
 }

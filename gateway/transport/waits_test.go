@@ -135,7 +135,7 @@ func TestSendersAreWoken(t *testing.T) {
 // TestStalledUploads checks that stalled uploads do not block other uploads, and are eventually reset.
 func TestStalledUploads(t *testing.T) {
 	p := newProxy(t, blanks(func() {}))
-	m := order(askWrite, 1, 2*streamWindow)
+	m := blankRequest(askWrite, 1, 2*streamWindow)
 	// A large upload needs one of maxUploads turns. Occupy all turns with uploads that stall.
 	var stalled []uint32
 	for range 10 * maxUploads {
@@ -161,12 +161,12 @@ func TestStalledUploads(t *testing.T) {
 // memory, and that long requests pass soon afterwards.
 func TestStalledUploadsGiveMemoryBack(t *testing.T) {
 	p := newProxy(t, blanks(func() {}))
-	m := order(askWrite, 1, 2*mib-14)
+	m := blankRequest(askWrite, 1, 2*mib-14)
 	for range maxUploads {
 		p.upload(m[:len(m)-1])
 	}
 	p.until("the uploads did not use up the memory", func() bool { return p.conn.unfinished == maxUnfinished })
-	for _, m := range [][]byte{order(askWrite, 1, 0), m} {
+	for _, m := range [][]byte{blankRequest(askWrite, 1, 0), m} {
 		id := p.upload(m)
 		p.send(data(id, flagEndStream, nil))
 		p.requireOK(id)
@@ -294,9 +294,11 @@ func TestWindowProbe(t *testing.T) {
 		call(100)
 	}
 	p := &proxy{t: t, conn: connsOf(srv)[0]}
-	p.until("the ack of the first probe was not delayed", func() bool { return p.conn.probed && p.conn.probedAt == 0 })
+	p.until("the ack of the first probe was not delayed", func() bool {
+		return p.conn.probePending && p.conn.probeAckEnd == 0
+	})
 	p.conn.tick(srv.ticks.Load())
-	p.until("the tick did not ack the probe", func() bool { return !p.conn.probed })
+	p.until("the tick did not ack the probe", func() bool { return !p.conn.probePending })
 	for range 10 {
 		call(mib)
 	}
