@@ -92,7 +92,7 @@ func newMember(cfg Config) *Member {
 	}
 	m.reconfig = &reconfig{
 		env: e, backend: m.backend, network: m.network, seq: m.seq, membership: m.membership, handover: m.handover,
-		changing: make(chan struct{}, 1),
+		changeSem: make(chan struct{}, 1),
 	}
 	m.formats = &formats{
 		env: e, backend: m.backend, network: m.network, seq: m.seq, membership: m.membership, records: m.records,

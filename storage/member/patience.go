@@ -36,7 +36,8 @@ func (wp *writePath) patiently(ctx context.Context, fn func(context.Context) err
 	return err
 }
 
-// waitForIdle polls progress until its value stops changing. It also returns if progress fails or ctx ends.
+// waitForIdle polls the progress function until two consecutive results are equal. It also returns if a poll fails or
+// ctx ends.
 func waitForIdle(ctx context.Context, clk clock.Clock, initialDelay, interval time.Duration, progress func(context.Context) (int64, error)) {
 	timer := clk.NewTimer(initialDelay)
 	defer timer.Stop()

@@ -3,8 +3,8 @@ package member
 import "encoding/binary"
 
 const (
-	// progressGroup takes the place of the raft group number in the messages of WantProgress. No real group has this
-	// number, so older members ignore the messages. The number is part of the protocol between members.
+	// progressGroup is the raft group number that marks a WantProgress message. No real group has this number, so older
+	// members ignore the message. The number is part of the protocol between members.
 	progressGroup = 0
 	// maxProgressKey bounds the length of WantProgress's key. The key of a Kubernetes resource has at most about 320
 	// bytes.

@@ -48,7 +48,7 @@ func (ps *promises) isBehind() bool {
 	return ps.backend.isRestoring()
 }
 
-// lagsIn reports whether replica i is far behind the index in the newest promise.
+// lagsIn reports whether replica i lags far behind the log index that the sequencer last announced for its group.
 func (ps *promises) lagsIn(i int) bool {
 	p := ps.newest.Load()
 	return p != nil && ps.backend.replicas[i].AppliedIndex()+group.MaxLeadLag < p.Indexes[i]

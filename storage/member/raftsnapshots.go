@@ -185,8 +185,8 @@ func (rt *raftTransport) receiveSnapshot(ctx context.Context, from uint64, heade
 		return errors.New("member: the rows of a snapshot do not match its index and term")
 	}
 	r.StepSnapshot(&group.Incoming{Message: msg, Rows: in})
-	// Wait until the local raft node has processed the snapshot. When this call returns, the leader sends the next
-	// entries. If they arrived too early, the node would reject them and be sent another snapshot.
+	// Do not return before the local raft node has processed the snapshot. Returning lets the leader send the next
+	// entries. If the node rejected them as too early, the leader would send another snapshot.
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer context.AfterFunc(rt.stopCtx, cancel)()

@@ -41,9 +41,9 @@ func (rt *raftTransport) canWait(r *replica, msg *raftpb.Message) bool {
 	case raftpb.MsgHeartbeat, raftpb.MsgHeartbeatResp:
 		return len(msg.GetContext()) == 0 // A heartbeat with a context confirms an epoch, and reads wait for it.
 	case raftpb.MsgApp:
-		// An empty append only carries the commit index. The sequencer may delay it, because the receiver cannot
-		// advance before the next entry or promise, which follows soon. Any other leader must send it at once: the
-		// sequencer needs the commit index to answer requests.
+		// An empty append only carries the commit index. The sequencer may delay it, because the receiver must wait for
+		// the sequencer's next entry or promise anyway. Any other leader sends it at once, because the sequencer needs
+		// the commit index to answer requests.
 		return len(msg.GetEntries()) == 0 && rt.seq.isLocal.Load()
 	case raftpb.MsgAppResp:
 		// A response that repeats the previous index answers an empty append, and can wait.

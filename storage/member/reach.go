@@ -9,9 +9,9 @@ import (
 	"github.com/pebbledash/pebbledash/storage/peer"
 )
 
-// A member that lags in a group, or is receiving a snapshot, should not lead core. It could become the sequencer only
-// after applying its fence in every group (docs/protocol.md, 3), and all requests would wait for that. So leadership is
-// not transferred to such a member, and the member delays its own campaigns.
+// A member should not lead core while it lags in a group or is receiving a snapshot. It would have to catch up in every
+// group before becoming the sequencer, and all requests would wait (docs/protocol.md, 3). So leadership is not
+// transferred to such a member, and the member delays its own campaigns.
 
 // serveReach returns the applied index of each group, in the order of their IDs, or nil if this member cannot be
 // the sequencer. The encoding is part of the protocol between members.

@@ -31,9 +31,8 @@ type readPath struct {
 // Read answers an *evaluate.Range, or a read-only *evaluate.Txn, at one revision. Unless serializable is
 // set, that revision includes every write acknowledged before the call.
 //
-// Read fails with evaluate.ErrRecordsChanged if this member applies a newer table version than the given one before the
-// read ends. A linearizable read also detects any newer version that was acknowledged before the call, unless the given
-// version is 0.
+// Read fails with evaluate.ErrRecordsChanged if the table version is outdated on this member when the read ends. If the
+// given version is not 0, a linearizable read also detects every table change acknowledged before the call.
 func (m *Member) Read(ctx context.Context, op evaluate.Op, serializable bool, checked TableVersion) (evaluate.Result, error) {
 	groups := m.leases.groupsOf(op)
 	if checked.Version > 0 && !serializable {
@@ -43,7 +42,7 @@ func (m *Member) Read(ctx context.Context, op evaluate.Op, serializable bool, ch
 		return m.reads.readAt(ctx, op, head)
 	})
 	if err == nil {
-		err = m.records.isNewest(checked)
+		err = m.records.checkVersion(checked)
 	}
 	if err == nil {
 		m.metrics.answered(op, &res)
@@ -102,7 +101,7 @@ func (m *Member) RangeStream(
 	walk, begun := *w, false
 	if w.Begin != nil {
 		walk.Begin = func(e evaluate.Extent) error {
-			if err := m.records.isNewest(checked); err != nil {
+			if err := m.records.checkVersion(checked); err != nil {
 				return err
 			}
 			begun = true
@@ -114,13 +113,12 @@ func (m *Member) RangeStream(
 		return evaluate.Stream(ctx, m.reads.reader, head, r, &walk)
 	})
 	if err == nil && !begun {
-		err = m.records.isNewest(checked)
+		err = m.records.checkVersion(checked)
 	}
 	return res, err
 }
 
-// revision chooses the revision for a read of the given groups, and waits until they have applied everything up to
-// it.
+// revision chooses the revision for a read, and waits until the given groups have applied that revision.
 func (rp *readPath) revision(ctx context.Context, groups mvcc.GroupSet, serializable bool) (int64, error) {
 	// The sequencer needs no confirmation for a serializable read, or if it is the only voter.
 	if rp.seq.isLocal.Load() && (serializable || rp.backend.core.Sole()) {
@@ -131,12 +129,12 @@ func (rp *readPath) revision(ctx context.Context, groups mvcc.GroupSet, serializ
 	if serializable {
 		return rp.serializableRevision(ctx, groups)
 	}
-	return rp.confirmed(ctx, groups)
+	return rp.linearizableRevision(ctx, groups)
 }
 
-// confirmed returns a revision that includes every write acknowledged before the call. It waits until the given
-// groups have applied that revision on this member.
-func (rp *readPath) confirmed(ctx context.Context, groups mvcc.GroupSet) (int64, error) {
+// linearizableRevision returns a revision that includes every write acknowledged before the call. It waits until the
+// given groups have applied that revision on this member.
+func (rp *readPath) linearizableRevision(ctx context.Context, groups mvcc.GroupSet) (int64, error) {
 	ctx, cancel := rp.bounded(ctx)
 	defer cancel()
 	var p revline.Point

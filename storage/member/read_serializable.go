@@ -25,24 +25,24 @@ func (rp *readPath) serializableRevision(ctx context.Context, groups mvcc.GroupS
 			return 0, rp.cause(wait)
 		}
 	}
-	// A former sequencer may be able to read above its closed revision, because it has applied every write that it has
-	// answered.
+	// A former sequencer has applied every write that it acknowledged, so it may be able to read above its closed
+	// revision.
 	shown := rp.backend.line.Present()
 	if shown > rp.backend.line.Closed() && shown >= rp.backend.space.Compacted() && rp.backend.line.HasOwn(groups, shown) {
 		return shown, nil
 	}
 	rev, err := rp.closedRevision(ctx)
 	if err == nil && rev < shown {
-		// The member has not caught up with the revision that it has reported, so read at an older revision. The
-		// revision in response headers may then go backwards. The versions of keys do not, if the read stays within one
-		// group.
+		// This member is behind a revision that it has reported to clients, so read at an older revision. The revision
+		// in the response header may then go backwards. But a key's version cannot go backwards if the read stays
+		// within one group.
 		rev = rp.backend.line.Complete(groups)
 	}
 	return rev, err
 }
 
-// closedRevision returns the closed revision. It first waits a limited time for the closed revision to reach the
-// highest revision reported to clients. If the wait times out or the member is stuck, the result is lower.
+// closedRevision returns the closed revision, after a limited wait for it to catch up. The result may still be below a
+// revision that this member has reported to clients.
 func (rp *readPath) closedRevision(ctx context.Context) (int64, error) {
 	if err := rp.readiness.wait(ctx); err != nil {
 		return 0, err
@@ -76,13 +76,13 @@ func (rp *readPath) unlessStuck(ctx context.Context, wait func(context.Context) 
 	return errStuck
 }
 
-// isStuck reports whether the closed revision has stalled below Line.Present, and waiting will not help.
+// isStuck reports whether waiting for the closed revision to catch up is useless.
 func (rp *readPath) isStuck() bool {
 	still := rp.health.stalledFor(&rp.health.closing)
 	if still == 0 {
 		return false
 	}
-	// Waiting is useless if the sequencer has not advanced the revision for an election timeout, or if no quorum is
+	// Give up if a remote sequencer has not advanced the revision for an election timeout, or if no quorum is
 	// reachable.
 	if still >= rp.cfg.electionTimeout() && !rp.seq.isLocal.Load() {
 		return true

@@ -45,8 +45,8 @@ type reconfig struct {
 	membership *membership
 	handover   *handover
 
-	// changing is a semaphore that is held during a change, because raft accepts one change at a time.
-	changing chan struct{}
+	// changeSem serializes membership changes, because raft accepts only one at a time.
+	changeSem chan struct{}
 }
 
 // memberChange is one membership change. Its JSON is part of the protocol between members.
@@ -72,8 +72,8 @@ func (m *Member) MemberAdd(ctx context.Context, peerURLs []string, learner bool)
 	for now := m.cfg.Clock.Now(); ; now = now.Add(time.Second) {
 		info := Info{ID: addedMemberID(peerURLs, now), PeerURLs: peerURLs}
 		members, err := m.reconfig.request(ctx, memberChange{Kind: kind, Info: info})
-		// The ID is a hash of the URLs and the time in seconds, and IDs are never reused. So the ID may belong to a
-		// removed member that was added with the same URLs and timestamp. Try the next second.
+		// The new ID may belong to a removed member, and IDs are never reused. An ID is a hash of the URLs and the time
+		// in seconds, so retry with the next second.
 		if errors.Is(err, ErrMemberExists) && ctx.Err() == nil {
 			continue
 		}
@@ -113,15 +113,16 @@ func (rc *reconfig) request(ctx context.Context, change memberChange) ([]Info, e
 		}
 		if change.Kind == group.RemoveReplica && change.Info.ID == rc.id.MemberID &&
 			(rc.isMade(change) || errors.Is(rc.err(), ErrRemoved)) {
-			// This member may never apply its own removal, because the others no longer talk to it. So omit it from
-			// the list here.
+			// This member may never apply its own removal, because the others no longer talk to it. So the local list
+			// may still contain this member.
 			isThis := func(i Info) bool { return i.ID == rc.id.MemberID }
 			return slices.DeleteFunc(rc.membership.list(), isThis), nil
 		}
 		if !errors.Is(err, group.ErrLeaderChanged) || ctx.Err() != nil {
 			return nil, err
 		}
-		// A change often costs the sequencer its leadership or its connection. Retry at the next sequencer.
+		// During a membership change the sequencer often loses its leadership or its connection. Retry at the next
+		// sequencer.
 		change.Again = true
 	}
 	return decodeMembers(reply)
@@ -139,14 +140,14 @@ func (rc *reconfig) serveMembersNow(ctx context.Context) ([]byte, error) {
 // begin waits until no other membership change is in progress, or ctx ends.
 func (rc *reconfig) begin(ctx context.Context) error {
 	select {
-	case rc.changing <- struct{}{}:
+	case rc.changeSem <- struct{}{}:
 		return nil
 	case <-ctx.Done():
 		return rc.cause(ctx)
 	}
 }
 
-func (rc *reconfig) end() { <-rc.changing }
+func (rc *reconfig) end() { <-rc.changeSem }
 
 // serveChange runs at the sequencer, and makes the change that reconfig.request has sent.
 func (rc *reconfig) serveChange(ctx context.Context, payload []byte) ([]byte, error) {
@@ -187,8 +188,8 @@ func (rc *reconfig) serveChange(ctx context.Context, payload []byte) ([]byte, er
 func (rc *reconfig) noteChange(ctx context.Context) error {
 	// A cluster of two needs no extra entry, because its only majority is both members.
 	//
-	// Do not wait without a quorum either, because this member will soon stop leading. Adding a member that has not
-	// started can cost the quorum. As in etcd, such a change is still acknowledged.
+	// Also skip the wait if the quorum is lost, for example by adding a member that has not started. This member will
+	// soon stop leading, and must first acknowledge the change, as etcd does.
 	if len(rc.backend.core.Replicas().Voters) <= 2 || !rc.network.canElect() {
 		return nil
 	}
@@ -229,16 +230,15 @@ func (rc *reconfig) isMade(change memberChange) bool {
 	}
 }
 
-// makeChange checks a membership change and makes it in core. Before that, it makes any changes in the other groups
-// that must come first.
+// makeChange checks a membership change, prepares the other groups for it, and makes it in core.
 func (rc *reconfig) makeChange(ctx context.Context, change memberChange) error {
 	if err := rc.checkChange(ctx, &change); err != nil {
 		return err
 	}
 	if change.Kind == group.RemoveReplica && change.Info.ID == rc.id.MemberID {
-		// The sequencer must not remove itself. A removal may need the removed member's vote, so that member must run
-		// until the sequencer has applied the removal in every group. If the sequencer of a cluster of two removed
-		// itself, the other member might never learn that the removal is committed.
+		// The sequencer must not remove itself, so hand over first. A removed member must keep running until the
+		// sequencer has applied the removal in every group, because its vote may be needed. In a cluster of two, the
+		// remaining member might otherwise never learn that the removal is committed.
 		if to := rc.handover.successor(ctx); to != 0 {
 			if rc.handover.moveLead(ctx, to) == nil && !rc.cfg.SpreadLeaders {
 				rc.handover.giveGroups(ctx)

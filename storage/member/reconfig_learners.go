@@ -12,7 +12,7 @@ import (
 const (
 	// minCaughtUpPercent is the share of the log that the learner must have received, as in etcd.
 	minCaughtUpPercent = 90
-	// maxInflightEntries is how many entries the learner may lack, because they may still be in flight.
+	// maxInflightEntries is how many entries the learner may lack. That many may simply be in flight.
 	maxInflightEntries = 16
 )
 

@@ -40,8 +40,8 @@ func (rs *records) all() map[string]*table {
 	return nil
 }
 
-// applied drops the given tables from the cache, and returns their names. A nil argument means all tables.
-func (rs *records) applied(tables []string) []string {
+// invalidate drops the given tables from the cache, and returns their names. A nil argument means all tables.
+func (rs *records) invalidate(tables []string) []string {
 	rs.mu.Lock()
 	defer rs.mu.Unlock()
 	now := map[string]*table{}
@@ -60,7 +60,7 @@ func (rs *records) applied(tables []string) []string {
 
 // recordsChanged is called with the tables that core has changed, or with nil if any table may have changed.
 func (m *Member) recordsChanged(tables []string) {
-	tables = m.records.applied(tables)
+	tables = m.records.invalidate(tables)
 	if slices.Contains(tables, MirrorTable) {
 		if err := m.loadMirroring(); err != nil {
 			m.fail(err)

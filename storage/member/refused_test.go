@@ -20,7 +20,7 @@ import (
 // Member IDs for the tests below.
 const stays, leaves, another = 1, 2, 3
 
-// removal is a member that consists only of the states of two groups.
+// removal is a fixture for testing member removals. Its Member has only the states of two groups.
 type removal struct {
 	*Member
 	t       *testing.T

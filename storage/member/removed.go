@@ -30,11 +30,11 @@ func (ms *membership) load() error {
 	news := len(removed) > len(ms.removed)
 	refuses := slices.ContainsFunc(ids, func(id uint64) bool { return refused[id] && !ms.refused[id] })
 	ms.mu.Unlock()
-	// Make a removal durable in every group before refusing the member. A refused member stops, and then no group can
-	// get its vote or its commit index.
+	// Make a removal durable in every group before refusing the removed member. Once refused, that member stops, and no
+	// group can get its vote or its commit index.
 	//
-	// Do not flush earlier: a flush drops the member's row from core's state on disk. A group that still needed the
-	// member could then not reach it after a restart.
+	// Do not flush while a group still needs the removed member. The flush erases the member's address from disk, so
+	// the group could not reach the member after a restart.
 	if refuses {
 		if err := ms.backend.flushState(); err != nil {
 			return err
@@ -77,7 +77,8 @@ func (ms *membership) stillNeeded(removed map[uint64]bool) (map[uint64]bool, err
 			return nil, err
 		}
 		for id := range removed {
-			// A voter that has lost power may need the removed members in order to learn of the removal.
+			// A non-voter refuses nobody. A voter may forget the removal in a power loss, and then need the removed
+			// member's vote.
 			if replicas.Has(id) || !slices.Contains(replicas.Voters, ms.id.MemberID) {
 				all[id] = true
 			}

@@ -32,8 +32,8 @@ type RestoreConfig struct {
 	ClusterToken   string
 	// If Files is set, Routes must equal the routes of that backup.
 	Routes *route.Table
-	// BumpRevision is added to the backup's revision, and the store is compacted at the sum. The compaction tells
-	// clients that their cached data is stale, even if they have seen revisions after the backup.
+	// BumpRevision is added to the backup's revision, and the store is compacted at the resulting revision. The
+	// compaction makes clients discard their caches, which may be newer than the backup.
 	BumpRevision int64
 	// Version is as in Config.
 	Version string

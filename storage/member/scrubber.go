@@ -57,8 +57,7 @@ func (s *scrubber) scrub(ctx context.Context) error {
 	if !s.pending() {
 		return nil
 	}
-	// Keep the scrub from filling the block cache. It reads the freed versions only to hash them and to copy them to
-	// the history.
+	// Keep the scrub from filling the block cache with versions that are about to be deleted.
 	defer s.backend.cache.Hold()()
 	for s.pending() && ctx.Err() == nil {
 		to := s.compactions.lastEffective()
@@ -159,7 +158,7 @@ func (s *scrubber) wait(ctx context.Context, rev int64) error {
 	return nil
 }
 
-// forgetTimes deletes the timestamps of revisions that are older than the longest retention.
+// forgetTimes deletes revision timestamps once they are older than the history's longest retention period.
 func (s *scrubber) forgetTimes() error {
 	for _, r := range s.backend.replicas {
 		if err := r.store.ForgetTimes(s.cfg.Clock.Now().Add(-s.history.longestRetention() - 2*time.Hour)); err != nil {

@@ -103,7 +103,7 @@ func TestJoinsWithoutItsFlags(t *testing.T) {
 	c.open(added)
 }
 
-// With --discovery-srv the initial cluster names a member by its host, and not by its name.
+// With --discovery-srv, the initial cluster lists a member under its host name, which may differ from its --name.
 func TestJoinsByAnotherName(t *testing.T) {
 	joins := false
 	c := newCluster(t, 1, func(cfg *member.Config) {

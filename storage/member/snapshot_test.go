@@ -146,30 +146,30 @@ func fillMember(t *testing.T, m *member.Member, seed uint64, steps int) {
 	}
 }
 
-// requireUsable checks that a member that was restored from m accepts further requests.
-func requireUsable(t *testing.T, m, again *member.Member) {
+// requireUsable checks that a restored clone of the original member accepts further requests.
+func requireUsable(t *testing.T, original, clone *member.Member) {
 	t.Helper()
 	for _, id := range []int64{1 << 40, 1 << 41} {
-		do(t, again, &evaluate.LeaseGrant{ID: id, TTL: 60})
+		do(t, clone, &evaluate.LeaseGrant{ID: id, TTL: 60})
 	}
 	for j, key := range groupKeys {
-		rev := do(t, again, &evaluate.Put{Key: []byte(key), Lease: 1 << (40 + j%2)}).Revision
-		require.Equal(t, m.Revision()+int64(j)+1, rev)
+		rev := do(t, clone, &evaluate.Put{Key: []byte(key), Lease: 1 << (40 + j%2)}).Revision
+		require.Equal(t, original.Revision()+int64(j)+1, rev)
 	}
-	ids, err := m.Leases(t.Context())
+	ids, err := original.Leases(t.Context())
 	require.NoError(t, err)
 	for _, id := range ids {
-		info, err := again.LeaseTimeToLive(t.Context(), id, true)
+		info, err := clone.LeaseTimeToLive(t.Context(), id, true)
 		require.NoError(t, err)
-		do(t, again, &evaluate.LeaseRevoke{ID: id})
+		do(t, clone, &evaluate.LeaseRevoke{ID: id})
 		for _, key := range info.Keys {
-			got, err := again.Read(t.Context(), &evaluate.Range{Key: key}, false, member.TableVersion{})
+			got, err := clone.Read(t.Context(), &evaluate.Range{Key: key}, false, member.TableVersion{})
 			require.NoError(t, err)
 			require.Empty(t, got.KVs, "%s was not deleted with its lease", key)
 		}
 	}
-	do(t, again, &evaluate.Compact{Revision: again.Revision()})
-	require.NoError(t, again.CompactWait(t.Context(), again.Revision()))
+	do(t, clone, &evaluate.Compact{Revision: clone.Revision()})
+	require.NoError(t, clone.CompactWait(t.Context(), clone.Revision()))
 }
 
 // TestSnapshot saves and restores the state, with the same routes and with different ones.
@@ -264,8 +264,8 @@ func histories(n int) int {
 	return n
 }
 
-// besideWrites copies a member while other goroutines write keys, compact and revoke leases. Each copy must equal
-// the state at its revision.
+// besideWrites copies a member repeatedly, during concurrent writes, compactions and lease revocations. Each copy must
+// match the original at the copy's revision.
 func besideWrites(t *testing.T, copied func(*member.Member) *member.Member) {
 	t.Helper()
 	routes, err := route.Parse(route.DefaultResourceGroups, "/registry")
@@ -290,7 +290,7 @@ func besideWrites(t *testing.T, copied func(*member.Member) *member.Member) {
 			}
 			compared++
 		}
-		// Every lease that a key of the copy refers to exists in the copy.
+		// The copy must contain the lease of each of its keys.
 		for _, kv := range got.KVs {
 			info, err := again.LeaseTimeToLive(t.Context(), kv.Lease, true)
 			require.NoError(t, err, "key %s", kv.Key)

@@ -15,8 +15,9 @@ type Status struct {
 	Term   uint64
 	// Index is core's last committed raft index. AppliedIndex is its last applied index.
 	Index, AppliedIndex uint64
-	// DBSize is the size that the quota counts: Member.Bytes plus the size of an empty store. It is also the size in
-	// use. The files on disk can be smaller through compression, or larger until the next LSM compaction.
+	// DBSize is Member.Bytes plus the size of an empty store. It is reported as both the total size and the size in
+	// use, and counts against the quota. The files on disk can be smaller through compression, or larger until the next
+	// LSM compaction.
 	DBSize    int64
 	IsLearner bool
 }
@@ -57,7 +58,7 @@ type GroupStatus struct {
 	group.Replicas
 	Applied    uint64
 	LogEntries uint64
-	// Bytes is the uncompressed size of the group's versions that no compaction has freed.
+	// Bytes is the uncompressed size of the group's key versions, excluding those freed by compactions.
 	Bytes int64
 }
 

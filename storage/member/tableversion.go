@@ -7,15 +7,15 @@ import (
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 )
 
-// A TableVersion is the version of a table of records against which a request was checked. The zero value
-// means that there was no check.
+// A TableVersion identifies one version of a table of records. A request carries the version that it was checked
+// against. The zero value means that there was no check.
 type TableVersion struct {
 	Table   string
 	Version int64
 }
 
-// isNewest returns evaluate.ErrRecordsChanged if this member has applied a newer version of the table than v.
-func (rs *records) isNewest(v TableVersion) error {
+// checkVersion returns evaluate.ErrRecordsChanged if this member has applied a newer version of the table than v.
+func (rs *records) checkVersion(v TableVersion) error {
 	if v.Table == "" {
 		return nil
 	}
@@ -26,7 +26,7 @@ func (rs *records) isNewest(v TableVersion) error {
 	return err
 }
 
-// knowsNewest reports whether isNewest would return nil. It never blocks, so it returns false if the table is not
+// knowsNewest reports whether checkVersion would return nil. It never blocks, so it returns false if the table is not
 // cached.
 func (rs *records) knowsNewest(v TableVersion) bool {
 	t := rs.all()[v.Table]

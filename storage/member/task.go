@@ -8,10 +8,10 @@ import (
 // errDatabaseFailed means that a database failure has terminated the task's goroutine.
 var errDatabaseFailed = errors.New("member: the database has failed")
 
-// task runs a function on its own goroutine, to protect the caller. A failed database or a hanging disk may terminate
-// that goroutine, or block it forever.
+// task runs a function on a separate goroutine. This protects the caller, because a failed database or a hanging disk
+// may terminate a goroutine or block it forever.
 type task struct {
-	// done is closed when the call has ended. err is then its result.
+	// done is closed when the function has ended. Read err only after that.
 	done chan struct{}
 	err  error
 }

@@ -8,9 +8,9 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// tombstonesRest is the pause after a batch of tombstones, as a multiple of the batch's duration. Without the pause,
-// all members would be busy with tombstones at the same time, and requests would wait.
-const tombstonesRest = 2
+// tombstonePauseFactor is the pause after a batch of tombstones, as a multiple of the batch's duration. The pause
+// leaves time for requests, since all members write their tombstones at the same time.
+const tombstonePauseFactor = 2
 
 // tombstoneWriter writes the tombstones of bulk deletes in the background (storage/mvcc/bulk.go).
 type tombstoneWriter struct {
@@ -37,7 +37,7 @@ func (tw *tombstoneWriter) loop(ctx context.Context) {
 				}
 				if some {
 					more = true
-					tw.sleep(ctx, tombstonesRest*tw.cfg.Clock.Since(began))
+					tw.sleep(ctx, tombstonePauseFactor*tw.cfg.Clock.Since(began))
 				}
 			}
 		}
@@ -49,8 +49,8 @@ func (tw *tombstoneWriter) loop(ctx context.Context) {
 	}
 }
 
-// logMismatch logs err and returns nil if err is mvcc.ErrBulkDiffers: this member's keys differ from the sequencer's.
-// Any other error is returned unchanged.
+// logMismatch logs and swallows mvcc.ErrBulkDiffers, which means that this member's keys differ from the sequencer's.
+// It returns any other error unchanged.
 func (be *backend) logMismatch(r *replica, err error) error {
 	if !errors.Is(err, mvcc.ErrBulkDiffers) {
 		return err

@@ -18,8 +18,8 @@ type truncator struct {
 
 // These constants set how often the logs' lengths are checked. The interval grows with Config.SnapshotCount.
 //
-// A log that is too long forces an early flush of the state, but there is no hurry. Each flush costs several syncs and
-// adds a table for LSM compaction, and a busy cluster soon fills the memtable anyway.
+// The checks are infrequent, because finding a long log triggers an early flush of the state. Each flush costs several
+// syncs and adds a table for LSM compaction. A busy cluster soon fills the memtable and flushes anyway.
 const (
 	checkIntervalPerEntry = time.Millisecond
 	minLogCheckInterval   = 100 * time.Millisecond
@@ -88,9 +88,9 @@ func (tr *truncator) truncate() error {
 	return nil
 }
 
-// maxCatchUpBytes bounds the disk space of the entries that are kept for slightly lagging replicas. Whole log files
-// count, because the groups share them: one old entry of a quiet group could otherwise pin all later writes of the
-// other groups.
+// maxCatchUpBytes bounds the disk space of the entries that are kept for slightly lagging replicas. The limit applies
+// to whole log files, which the groups share. Otherwise one old entry of a quiet group could pin all later writes of
+// the other groups.
 const maxCatchUpBytes = 256 << 20
 
 // truncatableUpTo returns the index up to which a log may be truncated. maxIndex is the last entry that the state no

@@ -74,8 +74,8 @@ func TestSnapshotCount(t *testing.T) {
 	c.same()
 }
 
-// lagging is a cluster whose third member is stopped. Meanwhile the log of the group pods was truncated, so that
-// member needs a snapshot.
+// lagging is a cluster whose third member is stopped. That member needs a snapshot, because the log of the group "pods"
+// was truncated in its absence.
 type lagging struct {
 	*cluster
 	registries map[string]*prometheus.Registry
@@ -131,7 +131,7 @@ func (l *lagging) write(times, size int) {
 	}
 }
 
-// truncated waits until a member's log of pods has no entry up to index.
+// truncated waits until n has truncated the log of the group "pods" up to index.
 func (l *lagging) truncated(n *node, index float64) {
 	l.t.Helper()
 	l.eventually(func() bool { return l.metric(n, "pebbledash_group_log_first_index") > index+1 }, "a log is not truncated")

@@ -24,8 +24,8 @@ type host struct {
 	net.Listener
 	tick     time.Duration
 	accepted atomic.Int64
-	// paused is locked during a pause.
-	paused  sync.RWMutex
+	// pauseMu is locked during a pause.
+	pauseMu sync.RWMutex
 	tickers sync.Map
 }
 
@@ -52,11 +52,11 @@ func (h *host) pause(t *testing.T) (resume func()) {
 			ticker.(clock.Ticker).Reset(d)
 		}
 	}
-	h.paused.Lock()
+	h.pauseMu.Lock()
 	tickEvery(time.Hour)
 	resume = sync.OnceFunc(func() {
 		tickEvery(h.tick)
-		h.paused.Unlock()
+		h.pauseMu.Unlock()
 	})
 	t.Cleanup(resume)
 	return resume
@@ -69,20 +69,20 @@ type hostConn struct {
 
 func (c hostConn) Read(p []byte) (int, error) {
 	n, err := c.Conn.Read(p)
-	c.host.paused.RLock()
-	defer c.host.paused.RUnlock()
+	c.host.pauseMu.RLock()
+	defer c.host.pauseMu.RUnlock()
 	return n, err
 }
 
 // Close waits for the end of a pause. Otherwise gRPC's keepalive, which runs on real time, could close the connection
 // of a paused member.
 func (c hostConn) Close() error {
-	c.host.paused.RLock()
-	defer c.host.paused.RUnlock()
+	c.host.pauseMu.RLock()
+	defer c.host.pauseMu.RUnlock()
 	return c.Conn.Close()
 }
 
-// onHosts starts a cluster of three members that can be paused, with the long election timeout of steady.
+// onHosts starts a cluster of three members that can be paused. The cluster has a long election timeout.
 func onHosts(t *testing.T) (*cluster, map[string]*host) {
 	t.Helper()
 	hosts := map[string]*host{}
@@ -203,8 +203,8 @@ func TestChangeInTheLogTimesOut(t *testing.T) {
 	require.ErrorIs(t, err, group.ErrTimeout)
 }
 
-// TestSilentSuccessor checks that a leadership transfer to a silent member is refused, and that this member does
-// not keep the leader from stopping.
+// TestSilentSuccessor checks that a leadership transfer to a silent member is refused. The silent member must not keep
+// the leader from stopping.
 func TestSilentSuccessor(t *testing.T) {
 	c, hosts := onHosts(t)
 	leader := c.leader()

@@ -31,17 +31,18 @@ type writePath struct {
 // Do runs a write request, and returns once its effects are committed and applied on this member. After an error from
 // package mvcc, evaluate or lease, the request had no effect. After any other error, the outcome is unknown.
 //
-// Do fails with evaluate.ErrRecordsChanged if a newer table version than the given one was acknowledged before the
-// call. The sequencer checks the version just before it evaluates the request. If the table changes in between, the
-// request appears to precede that change.
+// Do fails with evaluate.ErrRecordsChanged if the table version was already outdated before the call. The sequencer
+// checks the version just before it evaluates the request. If the table changes between these two steps, the request
+// appears to precede the change.
 func (m *Member) Do(ctx context.Context, op evaluate.Op, checked TableVersion) (evaluate.Result, error) {
 	return m.writes.do(ctx, op, checked)
 }
 
 func (wp *writePath) do(ctx context.Context, op evaluate.Op, checked TableVersion) (evaluate.Result, error) {
-	// After a pause, confirm the epoch first. A deposed sequencer would fail all writes that arrived during the pause.
+	// If the process was suspended, confirm that this member is still the sequencer. A deposed sequencer would fail all
+	// writes that arrived in the meantime.
 	if wp.pauses.mayBeDeposed() {
-		if _, err := wp.reads.confirmed(ctx, 0); err != nil {
+		if _, err := wp.reads.linearizableRevision(ctx, 0); err != nil {
 			return evaluate.Result{}, err
 		}
 	}
@@ -84,7 +85,7 @@ func (wp *writePath) doRemote(ctx context.Context, op evaluate.Op, checked Table
 	case err != nil && ctx.Err() != nil:
 		err = wp.cause(ctx)
 	case err == nil && compacts(op) > 0:
-		_, err = wp.reads.confirmed(ctx, 0) // This waits until the compaction is effective here.
+		_, err = wp.reads.linearizableRevision(ctx, 0) // This waits until the compaction is effective here.
 	}
 	return res, err
 }
@@ -93,7 +94,7 @@ func (wp *writePath) doRemote(ctx context.Context, op evaluate.Op, checked Table
 func (wp *writePath) doLocal(ctx context.Context, op evaluate.Op, checked TableVersion) (evaluate.Result, error) {
 	for {
 		// Check the table version on every attempt, because counting the keys to delete may take a long time.
-		if err := wp.records.isNewest(checked); err != nil {
+		if err := wp.records.checkVersion(checked); err != nil {
 			return evaluate.Result{}, err
 		}
 		res, err := wp.tryLocal(ctx, op)
@@ -128,8 +129,8 @@ func (wp *writePath) tryLocal(ctx context.Context, op evaluate.Op) (res evaluate
 	return res, err
 }
 
-// unsettledPause is how long a request waits before it counts the keys to delete again, if a long log entry is still
-// being applied.
+// unsettledPause is the delay before a delete request recounts its keys. The delay is needed only if a long log entry
+// is still being applied.
 const unsettledPause = 10 * time.Millisecond
 
 // count counts the keys that a request deletes, for the next attempt.
