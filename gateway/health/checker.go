@@ -118,8 +118,8 @@ func (c *Checker) serveHealth(w http.ResponseWriter, r *http.Request) {
 	_, _ = w.Write(body)
 }
 
-// whyUnhealthy returns the reason why the member is unhealthy, or "" if it is healthy. With ?serializable=true it
-// checks only this process. ?exclude= names an alarm to ignore.
+// whyUnhealthy returns the reason why the member is unhealthy, or "" if it is healthy. The query ?serializable=true
+// restricts the check to this process, and ?exclude= names an alarm to ignore.
 func (c *Checker) whyUnhealthy(r *http.Request) string {
 	query := r.URL.Query()
 	for _, alarm := range c.member.Alarms() {

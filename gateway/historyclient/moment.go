@@ -21,8 +21,8 @@ var momentUnits = map[string]time.Duration{
 	"h": time.Hour, "hour": time.Hour, "d": 24 * time.Hour, "day": 24 * time.Hour, "week": 7 * 24 * time.Hour,
 }
 
-// ParseMoment parses a duration before now, a time of day in the last 24 hours, a date and time, or a
-// revision. It returns nil for "".
+// ParseMoment parses a moment in one of four forms: a duration before now, a time of day in the last 24 hours, a date
+// and time, or a revision. It returns nil for "".
 func ParseMoment(text string, now time.Time) (*historypb.Moment, error) {
 	text = strings.TrimSpace(text)
 	switch text {

@@ -31,7 +31,7 @@ type Record struct {
 	Key      string            `json:"key"`
 	What     string            `json:"what"`
 	By       []objects.Manager `json:"by,omitempty"`
-	// Authors are the users who may have made the change. If there are several, one of them did.
+	// Authors lists the users who may have made the change. Only one of them actually made it.
 	Authors []*historypb.Author `json:"authors,omitempty"`
 	Changes []objects.Change    `json:"changes,omitempty"`
 	// Note explains why Changes is empty, for example because the value is not an object.
@@ -56,7 +56,7 @@ type Past struct {
 	key string
 	// last is the version last passed to Tell.
 	last *historypb.Version
-	// lastKnown is set if that version is a deletion or was decoded completely.
+	// lastKnown is set if the last version was a deletion or was decoded completely.
 	lastKnown bool
 }
 

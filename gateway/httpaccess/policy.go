@@ -43,7 +43,7 @@ func New(cfg Config) *Policy {
 	if p.AllowsOrigin(wildcard) {
 		return p
 	}
-	// CORS headers are not enough, because browsers submit forms without a preflight. CORS only hides the response.
+	// CORS headers only hide the response. They do not stop a form, which a browser submits without a preflight.
 	p.protection = http.NewCrossOriginProtection()
 	for _, o := range p.origins {
 		if err := p.protection.AddTrustedOrigin(o); err != nil {

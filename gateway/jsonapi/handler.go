@@ -25,8 +25,7 @@ const (
 	alias = "/v3beta/"
 )
 
-// jsonGrowth is how many times larger a message may be in JSON than in protobuf. Base64 needs only 4/3, and the rest is
-// a margin.
+// jsonGrowth is the assumed maximum ratio of JSON size to protobuf size. Base64 needs 4/3, and the rest is a margin.
 const jsonGrowth = 2
 
 // errTooLargeJSON stops the reading of a message that exceeds the server's size limit.
@@ -130,7 +129,7 @@ func (m boundedMarshaler) NewDecoder(r io.Reader) runtime.Decoder {
 	})
 }
 
-// boundedBody is a request body that fails once no bytes remain in its budget. It is not safe for concurrent use.
+// boundedBody is a request body that fails when its byte budget is used up. It is not safe for concurrent use.
 type boundedBody struct {
 	io.ReadCloser
 	max, remaining int64

@@ -18,8 +18,8 @@ import (
 // into the body of one POST request. Each line of the response is sent back as a message.
 
 const (
-	// A browser cannot set headers on a WebSocket. It sends its token in this cookie, or as the protocol
-	// "Bearer, token".
+	// A browser cannot set headers on a WebSocket. It sends its token in a cookie instead, or by requesting the
+	// subprotocol "Bearer, <token>".
 	webSocketCookie   = "token"
 	webSocketProtocol = "Sec-WebSocket-Protocol"
 	webSocketBearer   = "Bearer"
@@ -33,8 +33,7 @@ func (h *Handler) webSockets(limit int64, next http.Handler) http.Handler {
 	upgrader := websocket.Upgrader{
 		ReadBufferSize:  webSocketBuffer,
 		WriteBufferSize: webSocketBuffer,
-		// A browser sends no preflight for a WebSocket, so --cors is checked here. etcd allows all
-		// origins.
+		// Check --cors here, because a browser sends no preflight for a WebSocket. (etcd allows all origins.)
 		CheckOrigin: func(r *http.Request) bool {
 			origin := r.Header.Get("Origin")
 			return origin == "" || h.cfg.AllowsOrigin(origin)

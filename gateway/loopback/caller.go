@@ -18,8 +18,8 @@ const (
 	forwardedFor = "x-forwarded-for"
 )
 
-// forwarded lists the metadata keys that ActFor passes on: the token and the client's API version.
-var forwarded = []string{
+// forwardedKeys lists the metadata keys that ActFor passes on: the token and the client's API version.
+var forwardedKeys = []string{
 	rpctypes.TokenFieldNameGRPC, rpctypes.TokenFieldNameSwagger, rpctypes.MetadataClientAPIVersionKey,
 }
 
@@ -27,7 +27,7 @@ var forwarded = []string{
 // that client's token, certificate and address until release is called.
 func (l *Loopback) ActFor(ctx context.Context) (outgoing context.Context, release func()) {
 	md := metadata.MD{}
-	for _, key := range forwarded {
+	for _, key := range forwardedKeys {
 		md.Set(key, metadata.ValueFromIncomingContext(ctx, key)...)
 	}
 	release = func() {}

@@ -14,15 +14,15 @@ import (
 const (
 	// batchBytes is the target size of a batch. A single large revision may exceed it.
 	batchBytes = 4 << 20
-	// messageBytes is the target size of each message of a batch. It is below a server's default limit, but a single
-	// large change may exceed it.
+	// messageBytes is the target size of each message of a batch, chosen to fit a server's default limit. A single
+	// large change may exceed the target.
 	messageBytes = 1 << 20
 	// changeBytes is the approximate size of a change without its key and value.
 	changeBytes = 64
 	// maxUnacked limits the number of batches that were sent but not yet acknowledged.
 	maxUnacked = 2
-	// lostTTL is the TTL, in seconds, for a lease that is gone at the source but still named by an old version of a
-	// key.
+	// lostTTL is the fallback TTL, in seconds. It is used if an old version of a key names a lease that the source no
+	// longer has.
 	lostTTL = 3600
 )
 
@@ -75,7 +75,7 @@ func (b *batch) add(ctx context.Context, revision, sub int64, kv *mvccpb.KeyValu
 		return fmt.Errorf("the source has sent revision %d after %d", revision, b.lastAdded)
 	}
 	if revision > b.lastAdded {
-		if err := b.jump(ctx, revision); err != nil {
+		if err := b.startRevision(ctx, revision); err != nil {
 			return err
 		}
 	}
@@ -104,8 +104,8 @@ func (b *batch) nextSub(revision int64) int64 {
 	return b.subs
 }
 
-// jump starts a new revision in the batch. It first flushes the batch if that is full.
-func (b *batch) jump(ctx context.Context, revision int64) error {
+// startRevision starts a new revision in the batch. If the batch is full, it is flushed first.
+func (b *batch) startRevision(ctx context.Context, revision int64) error {
 	if b.size >= batchBytes {
 		if err := b.flush(ctx); err != nil {
 			return err
@@ -149,8 +149,7 @@ func (b *batch) revoke(id int64) {
 	b.next.Revokes = append(b.next.Revokes, id)
 }
 
-// flushLeases sends the batch once its leases fill a message, because only the first message of a batch can carry
-// leases.
+// flushLeases sends the batch if its leases fill a message. Only the first message of a batch can carry leases.
 func (b *batch) flushLeases(ctx context.Context) error {
 	if changeBytes*(len(b.next.Grants)+len(b.next.Revokes)) < messageBytes {
 		return nil
@@ -168,8 +167,8 @@ func (b *batch) flush(context.Context) error {
 	if b.isEmpty() {
 		return nil
 	}
-	// Compact the part of the gap that is filled so far. That part lacks some versions, and only compacted revisions
-	// may be incomplete.
+	// A gap's revisions lack some versions, which is allowed only for compacted revisions. So compact as far as the gap
+	// has been filled.
 	if upTo := min(b.lastAdded, b.gapEnd); upTo > b.m.sentCompacted {
 		b.next.CompactRevision, b.m.sentCompacted = upTo, upTo
 	}

@@ -41,8 +41,8 @@ type cluster struct {
 	maintenance pb.MaintenanceClient
 	auth        pb.AuthClient
 	migration   migrationpb.MigrationClient
-	// ours is set if the cluster runs Pebbledash. Unlike etcd, Pebbledash may skip revisions.
-	ours bool
+	// runsPebbledash is false for etcd. Unlike etcd, Pebbledash may skip revisions.
+	runsPebbledash bool
 }
 
 // token is an authentication token that is sent with each call.
@@ -100,7 +100,7 @@ const maxTimeouts = 6
 // repeatTimeouts is an interceptor that retries calls that time out at a busy member. All calls of a migration are safe
 // to repeat.
 func repeatTimeouts(ctx context.Context, method string, req, reply any, conn *grpc.ClientConn, call grpc.UnaryInvoker, opts ...grpc.CallOption) error {
-	// A retry is cheaper than failing the attempt, which discards the spool and may require a new snapshot.
+	// Retrying the call is cheap. A failed migration attempt discards the spool, and may require a new snapshot.
 	for n := 1; ; n++ {
 		err := call(ctx, method, req, reply, conn, opts...)
 		if n == maxTimeouts || !strings.HasPrefix(status.Convert(err).Message(), rpctypes.ErrorDesc(rpctypes.ErrGRPCTimeout)) {
@@ -124,7 +124,7 @@ func (c *cluster) head(ctx context.Context) (*pb.ResponseHeader, error) {
 	return r.GetHeader(), err
 }
 
-// isPebbledash reports whether the cluster has the Migration service, even if it denies access.
+// isPebbledash reports whether the cluster has the Migration service. A permission error counts as yes.
 func (c *cluster) isPebbledash(ctx context.Context) (bool, error) {
 	_, err := c.migration.Status(ctx, &migrationpb.StatusRequest{})
 	switch status.Code(err) {
@@ -181,7 +181,7 @@ func (c *cluster) watchAll(ctx context.Context, r *pb.WatchCreateRequest) (pb.Wa
 
 // compacted returns the cluster's compacted revision if it is greater than revision, and 0 otherwise.
 func (c *cluster) compacted(ctx context.Context, revision int64) (int64, error) {
-	// Only a watch reports the compacted revision. First check with a cheaper read whether there is a newer compaction.
+	// Only a watch reports the compacted revision. A read is cheaper, so first use one to detect a newer compaction.
 	revision = max(revision, 1)
 	_, err := c.kv.Range(ctx, &pb.RangeRequest{Key: []byte{0}, Revision: revision, CountOnly: true})
 	if !isCompacted(err) {

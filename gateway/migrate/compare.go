@@ -11,8 +11,8 @@ import (
 // errCompactedMeanwhile means that the two hashes cover different revisions and cannot be compared.
 const errCompactedMeanwhile = transientError("the source was compacted during the comparison")
 
-// compareKeys checks that both clusters have the same hash of all versions up to revision. They must be compacted at
-// the same revision.
+// compareKeys checks that both clusters have the same hash of all versions up to revision. The clusters must have the
+// same compacted revision.
 func (m *mirror) compareKeys(ctx context.Context, revision int64) (hash uint32, compacted int64, err error) {
 	if err := m.followOthers(ctx); err != nil {
 		return 0, 0, err
@@ -46,12 +46,12 @@ func (m *mirror) compareKeys(ctx context.Context, revision int64) (hash uint32, 
 
 // hash returns the hash of the versions that the cluster keeps, up to revision.
 func (c *cluster) hash(ctx context.Context, revision, compacted int64) (r *pb.HashKVResponse, err error) {
-	// NB: at the compacted revision, HashKV returns the hash from before the compaction. The destination may never have
-	// had that state, so hash the current state in that case.
+	// NB: avoid asking HashKV for the compacted revision. It would hash the state before the compaction, which the
+	// destination may never have had. Hash the current state instead.
 	switch {
 	case revision > compacted:
 		r, err = c.maintenance.HashKV(ctx, &pb.HashKVRequest{Revision: revision})
-	case c.ours:
+	case c.runsPebbledash:
 		var all *pb.HashResponse
 		all, err = c.maintenance.Hash(ctx, &pb.HashRequest{})
 		r = &pb.HashKVResponse{Header: all.GetHeader(), Hash: all.GetHash(), CompactRevision: compacted}

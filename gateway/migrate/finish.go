@@ -19,7 +19,7 @@ var ErrStillWritten = errors.New("the source is still receiving writes: stop its
 
 // Finished is the result of Finish.
 type Finished struct {
-	// Revision and Compacted are the revision and the compacted revision of both clusters.
+	// Revision is the final revision of both clusters. Compacted is their compacted revision.
 	Revision, Compacted int64
 	// Hash is the hash that both clusters have at revision Compared. Compared may be less than Revision, because leases
 	// may expire after the comparison.
@@ -48,7 +48,7 @@ func Finish(ctx context.Context, cfg Config, force bool) (done Finished, err err
 		return done, errors.New("no migration is running at the destination")
 	}
 	guard := &writeGuard{force: force}
-	err = attempts(ctx, cfg, func(ctx context.Context, m *mirror) error {
+	err = withRetries(ctx, cfg, func(ctx context.Context, m *mirror) error {
 		done, err = m.finish(ctx, guard)
 		return err
 	})
@@ -83,7 +83,7 @@ func (m *mirror) finish(ctx context.Context, guard *writeGuard) (done Finished, 
 	if err := refuseNoRoom(m.noRoom); err != nil {
 		return done, err
 	}
-	// The clients are waiting for the switch, so do the slow step first: reading the users may download a snapshot.
+	// Reading the users may download a snapshot. Do this slow step first, because clients are waiting for the switch.
 	users, err := m.users(ctx)
 	if err != nil {
 		return done, err
@@ -191,7 +191,7 @@ func (m *mirror) users(ctx context.Context) (u users, err error) {
 	if len(have.Users)+len(roles.Roles) == 0 {
 		return u, nil
 	}
-	// Use a fixed name, so that the next run removes a file that a killed run left behind.
+	// Use a fixed name. If this process is killed, the next run then removes the leftover file.
 	path := m.snapshotPath() + ".users"
 	defer func() { err = errors.Join(err, removeSnapshot(path)) }()
 	if err := m.fetch(ctx, path); err != nil {

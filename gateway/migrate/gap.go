@@ -40,15 +40,17 @@ type gap struct {
 	// toDelete lists the keys that still have to be deleted. Each revision deletes perRevision of them.
 	toDelete    []string
 	perRevision int
-	// next is the revision that gets the next deletions. end is the source's compacted revision.
-	next, end int64
+	// nextRev is the revision that receives the next deletions.
+	nextRev int64
+	// end is the source's compacted revision.
+	end int64
 }
 
 // findGap compares the destination with a snapshot, and returns the gap between them. compacted is the snapshot's
 // compacted revision.
 func (m *mirror) findGap(ctx context.Context, file *snapshot.File, compacted int64) (*gap, error) {
 	at := m.batch.lastAcked
-	g := &gap{batch: m.batch, next: at + 1, end: compacted}
+	g := &gap{batch: m.batch, nextRev: at + 1, end: compacted}
 	if at == mvcc.FirstRevision || at >= compacted {
 		return g, nil
 	}
@@ -85,8 +87,8 @@ func (m *mirror) findGap(ctx context.Context, file *snapshot.File, compacted int
 	return g, nil
 }
 
-// plan finds the keys that the destination has but the snapshot lacks, and spreads their deletions over the remaining
-// revisions of the gap.
+// plan schedules the deletion of the destination's keys that are not in the snapshot. It spreads the deletions over the
+// remaining revisions of the gap.
 func (g *gap) plan(have map[string]int64) {
 	g.toDelete = nil
 	for key := range have {
@@ -97,11 +99,10 @@ func (g *gap) plan(have map[string]int64) {
 	slices.Sort(g.toDelete)
 	// Try to finish the deletions before g.end. The compaction at g.end would keep any tombstones at exactly that
 	// revision.
-	g.perRevision = max(minDeletions, int(int64(len(g.toDelete))/max(g.end-g.next, 1))+1)
+	g.perRevision = max(minDeletions, int(int64(len(g.toDelete))/max(g.end-g.nextRev, 1))+1)
 }
 
-// advance adds the deletions that are due before a revision. It must be called before that revision's changes are
-// added.
+// advance adds the deletions that are due before a revision. Call it before adding that revision's changes.
 func (g *gap) advance(ctx context.Context, revision int64) error {
 	if last := g.end - 1; g.snapshotKeys != nil && revision >= last && g.batch.lastAdded < last {
 		if err := g.planAgain(ctx, last); err != nil {
@@ -116,7 +117,7 @@ func (g *gap) advance(ctx context.Context, revision int64) error {
 func (g *gap) planAgain(ctx context.Context, revision int64) error {
 	err := g.deleteBefore(ctx, revision)
 	if err == nil && g.batch.lastAdded < revision-1 {
-		err = g.batch.jump(ctx, revision-1)
+		err = g.batch.startRevision(ctx, revision-1)
 	}
 	if err == nil {
 		err = g.batch.drain(ctx)
@@ -128,7 +129,7 @@ func (g *gap) planAgain(ctx context.Context, revision int64) error {
 	if err != nil {
 		return fmt.Errorf("destination: %w", err)
 	}
-	g.next = revision
+	g.nextRev = revision
 	g.plan(have)
 	g.snapshotKeys = nil
 	return nil
@@ -136,11 +137,11 @@ func (g *gap) planAgain(ctx context.Context, revision int64) error {
 
 // deleteBefore adds the deletions that are due before a revision.
 func (g *gap) deleteBefore(ctx context.Context, revision int64) error {
-	for ; len(g.toDelete) > 0 && g.next < revision; g.next++ {
+	for ; len(g.toDelete) > 0 && g.nextRev < revision; g.nextRev++ {
 		n := min(g.perRevision, len(g.toDelete))
 		for _, key := range g.toDelete[:n] {
 			kv := &mvccpb.KeyValue{Key: []byte(key)}
-			if err := g.batch.add(ctx, g.next, g.batch.nextSub(g.next), kv, true, time.Time{}); err != nil {
+			if err := g.batch.add(ctx, g.nextRev, g.batch.nextSub(g.nextRev), kv, true, time.Time{}); err != nil {
 				return err
 			}
 		}

@@ -64,11 +64,9 @@ type Progress struct {
 	Bytes int64
 	// Of is the snapshot's total size.
 	Of int64
-	// Lag is how long the latest batch took, from the arrival of its first change until the destination acknowledged
-	// it.
+	// Lag is the time from the arrival of the latest batch's first change until the batch was acknowledged.
 	Lag time.Duration
-	// NoRoom explains why the destination would soon refuse writes. Finish fails unless it is
-	// empty.
+	// NoRoom explains why the destination would soon refuse writes. If NoRoom is not empty, Finish fails.
 	NoRoom string
 }
 
@@ -90,24 +88,25 @@ type mirror struct {
 	// sentCompacted is the last compacted revision sent to the destination.
 	sentCompacted int64
 	lag           time.Duration
-	// revision and sub are the revision and sub-revision of the last change received from the watch.
+	// The revision and sub-revision of the last change received from the watch.
 	revision, sub int64
 }
 
 // Run mirrors the source until ctx ends or a permanent error occurs.
 func Run(ctx context.Context, cfg Config) error {
-	return attempts(ctx, cfg, func(ctx context.Context, m *mirror) error { return m.follow(ctx, 0) })
+	return withRetries(ctx, cfg, func(ctx context.Context, m *mirror) error { return m.follow(ctx, 0) })
 }
 
-// attempts calls fn with a mirror that has caught up with the source. After a transient error it retries with a new
+// withRetries calls fn with a mirror that has caught up with the source. After a transient error it retries with a new
 // mirror.
-func attempts(ctx context.Context, cfg Config, fn func(context.Context, *mirror) error) error {
+func withRetries(ctx context.Context, cfg Config, fn func(context.Context, *mirror) error) error {
 	for n := 0; ; n++ {
 		err := attempt(ctx, cfg, n, fn)
 		// Finishing a migration may enable authentication at the destination. Retry in that case, because the next
 		// attempt logs in.
-		unknown := cfg.To.User != "" && err != nil && strings.HasSuffix(err.Error(), rpctypes.ErrorDesc(rpctypes.ErrGRPCUserEmpty))
-		if err == nil || ctx.Err() != nil || !isTransient(err) && !unknown {
+		needsLogin := cfg.To.User != "" && err != nil &&
+			strings.HasSuffix(err.Error(), rpctypes.ErrorDesc(rpctypes.ErrGRPCUserEmpty))
+		if err == nil || ctx.Err() != nil || !isTransient(err) && !needsLogin {
 			return err
 		}
 		cfg.Retrying(err)
@@ -204,14 +203,14 @@ func open(ctx context.Context, cfg Config, n int) (*mirror, context.Context, err
 		if m.dst, err = connect(ctx, cfg.To, n); err != nil {
 			return fmt.Errorf("destination: %w", err)
 		}
-		m.dst.ours = true
+		m.dst.runsPebbledash = true
 		head, err := m.src.head(ctx)
 		if err != nil {
 			return fmt.Errorf("source: %w", err)
 		}
 		m.head = head.Revision
 		m.source = &migrationpb.Source{ClusterId: head.ClusterId, Name: cfg.From.URLs[0]}
-		if m.src.ours, err = m.src.isPebbledash(ctx); err != nil {
+		if m.src.runsPebbledash, err = m.src.isPebbledash(ctx); err != nil {
 			return fmt.Errorf("source: %w", err)
 		}
 		m.spool, err = newSpool(cfg.WorkDir)
@@ -342,7 +341,7 @@ func (m *mirror) follow(ctx context.Context, until int64) error {
 			return fmt.Errorf("source: %w", err)
 		}
 		m.head = head.Revision
-		if m.src.ours && m.head > m.batch.lastAcked {
+		if m.src.runsPebbledash && m.head > m.batch.lastAcked {
 			// Request a progress notification, because nothing else reveals revisions that have no changes.
 			err := m.watch.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_ProgressRequest{}})
 			if err != nil {
@@ -386,8 +385,9 @@ func (m *mirror) mirrorWatched(ctx context.Context) error {
 		}
 		// NB: trust progress notifications only from Pebbledash. etcd may send one before the events that it covers
 		// (etcd issue 15220). etcd never skips a revision, so its events are enough.
-		if at := r.Header.GetRevision(); m.src.ours && len(r.Events) == 0 && at > max(m.batch.lastAdded, m.batch.lastAcked) {
-			if err := m.batch.jump(ctx, at); err != nil {
+		if at := r.Header.GetRevision(); m.src.runsPebbledash && len(r.Events) == 0 &&
+			at > max(m.batch.lastAdded, m.batch.lastAcked) {
+			if err := m.batch.startRevision(ctx, at); err != nil {
 				return err
 			}
 		}
@@ -431,7 +431,7 @@ func (m *mirror) followLeases(ctx context.Context, refreshTTLs bool) error {
 		return fmt.Errorf("source: %w", err)
 	}
 	for id := range want {
-		// A lease with the same ID can have another TTL, because the source may have reused the ID.
+		// Even a lease that both clusters have can differ in its TTL, because the source may have reused the ID.
 		if there[id] && !refreshTTLs {
 			continue
 		}

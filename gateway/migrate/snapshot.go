@@ -174,7 +174,7 @@ func (m *mirror) replay(ctx context.Context, file *snapshot.File, compacted int6
 		return err
 	}
 	if last > m.batch.lastAdded {
-		if err := m.batch.jump(ctx, last); err != nil {
+		if err := m.batch.startRevision(ctx, last); err != nil {
 			return err
 		}
 	}

@@ -35,7 +35,7 @@ type spool struct {
 
 const spoolHead = 4 + 8
 
-// spoolShrink is the file size above which the spool is truncated, once all of it has been read.
+// spoolShrink is a file size. A larger spool is truncated once it has been read completely.
 const spoolShrink = 16 << 20
 
 func newSpool(dir string) (*spool, error) {
@@ -86,7 +86,7 @@ func (s *spool) end(err error) {
 	s.tell()
 }
 
-// take removes and returns the oldest response, or nil if no complete response is queued. Once the spool is empty, it
+// take removes and returns the oldest response, or nil if no complete response is queued. In the latter case it also
 // returns the error that ended the watch, if any.
 func (s *spool) take() (*pb.WatchResponse, time.Time, error) {
 	s.mu.Lock()

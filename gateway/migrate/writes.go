@@ -9,8 +9,8 @@ import (
 	"go.etcd.io/etcd/api/v3/mvccpb"
 )
 
-// Lease expiries at the source do not count as client writes, because they continue for an hour after the last
-// kube-apiserver has stopped. It is safe to miss them: the destination has the same leases, and expires them itself.
+// Lease expiries at the source do not count as client writes: leases keep expiring for an hour after the last
+// kube-apiserver has stopped. Missing an expiry is safe, because the destination expires the same lease by itself.
 
 // A writeGuard detects clients' writes to the source, across all attempts of one Finish.
 type writeGuard struct {
@@ -66,7 +66,7 @@ func (m *mirror) writesAfter(ctx context.Context, revision int64) (writes, error
 	if err != nil {
 		return found, err
 	}
-	if m.src.ours {
+	if m.src.runsPebbledash {
 		m.workers.Go(func() { m.askProgress(ctx, w) })
 	}
 	leaseEnded := map[int64]bool{0: false}
@@ -75,7 +75,7 @@ func (m *mirror) writesAfter(ctx context.Context, revision int64) (writes, error
 		if err = errors.Join(err, watchEnded(r)); err != nil {
 			return found, err
 		}
-		if m.src.ours && len(r.Events) == 0 {
+		if m.src.runsPebbledash && len(r.Events) == 0 {
 			revision = r.Header.GetRevision()
 		}
 		for _, e := range r.Events {
@@ -92,8 +92,8 @@ func (m *mirror) writesAfter(ctx context.Context, revision int64) (writes, error
 	return found, nil
 }
 
-// askProgress periodically requests progress notifications on w until ctx ends, so that the watch also reports the
-// revisions in which no key has changed.
+// askProgress periodically requests progress notifications on w until ctx ends. The notifications reveal revisions in
+// which no key has changed.
 func (m *mirror) askProgress(ctx context.Context, w pb.Watch_WatchClient) {
 	ticker := m.cfg.Clock.NewTicker(pollInterval)
 	defer ticker.Stop()

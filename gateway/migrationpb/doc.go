@@ -1,5 +1,5 @@
-// Package migrationpb is the Go code of Pebbledash's Migration service, with which a running cluster takes over
-// from another. gateway/protogen generates all other files from migration.proto.
+// Package migrationpb is the Go code of Pebbledash's Migration service, which moves data into a running cluster.
+// gateway/protogen generates all other files from migration.proto.
 package migrationpb
 
 //go:generate go run -C ../protogen .

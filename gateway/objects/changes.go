@@ -90,13 +90,13 @@ func (c *comparison) values(path string, before, after any) {
 	c.all = append(c.all, Change{Path: path, Before: before, After: after})
 }
 
-// identities are the fields that can identify the items of a list. The comparison uses the first field that all items
-// have.
-var identities = []string{"name", "type", "key", "containerPort", "port", "uid", "ip"}
+// idFields lists the fields that can identify a list item. The comparison uses the first field that is present and
+// unique in all items.
+var idFields = []string{"name", "type", "key", "containerPort", "port", "uid", "ip"}
 
 // lists compares two lists item by item. It returns false if no field identifies the items.
 func (c *comparison) lists(path string, before, after []any) bool {
-	for _, field := range identities {
+	for _, field := range idFields {
 		b, order, ok := byField(before, field, nil)
 		if !ok {
 			continue

@@ -148,8 +148,8 @@ func fromProtobuf(value []byte) (*unstructured.Unstructured, error) {
 	return &unstructured.Unstructured{Object: content}, ErrPartly
 }
 
-// dropNulls removes null values that merely stand for absent fields. It keeps them in the content of a custom
-// resource, where null may be meaningful.
+// dropNulls removes null values that merely stand for absent fields. In a custom resource it cleans only the metadata,
+// because null may be meaningful elsewhere.
 func dropNulls(obj *unstructured.Unstructured) {
 	fields := obj.Object
 	if !scheme.Scheme.Recognizes(obj.GroupVersionKind()) {

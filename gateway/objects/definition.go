@@ -13,11 +13,11 @@ type Custom struct {
 	Scope         Scope
 }
 
-// String returns the name that kubectl accepts, which is also the definition's name.
+// String returns the resource's name for kubectl. Its CustomResourceDefinition has the same name.
 func (c Custom) String() string { return c.Plural + "." + c.Group }
 
-// CustomOf returns the resource that a CustomResourceDefinition defines, and reports whether name refers to it. name
-// may be the plural, singular, short name or kind, optionally followed by ".group".
+// CustomOf returns the resource that a CustomResourceDefinition defines, and reports whether the given name refers to
+// that resource. It accepts the plural, singular, short name or kind, optionally followed by ".group".
 func CustomOf(definition *unstructured.Unstructured, name string) (c Custom, ok bool) {
 	text := func(fields ...string) string {
 		s, _, _ := unstructured.NestedString(definition.Object, append([]string{"spec"}, fields...)...)

@@ -12,7 +12,7 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/objects"
 )
 
-// managed returns a JSON object with the given field managers. A manager "one@10" is named "one", and wrote at
+// managed returns a JSON object with the given field managers. "one@10" stands for a manager named "one" that wrote at
 // 00:00:10.
 func managed(kind string, managers ...string) string {
 	var entries []string

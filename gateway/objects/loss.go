@@ -46,7 +46,7 @@ func Losses(value []byte) []Loss {
 
 type losses []Loss
 
-// message compares an encoded message with the struct that it is decoded into.
+// message records a Loss for each encoded field that has no counterpart in the Go struct.
 func (l *losses) message(path string, typ reflect.Type, message []byte) {
 	fields := protobufFields(typ)
 	if len(fields) == 0 {

@@ -36,8 +36,8 @@ const (
 	// placeholderManager is the manager that Kubernetes assigns to the existing fields when an object is first
 	// applied. It is not a real writer.
 	placeholderManager = "before-first-apply"
-	// maxCreateDelay is how long before an object's creation its creator's managed fields entry may be dated. Older
-	// entries are assumed to be copies from a manifest.
+	// maxCreateDelay is how long a managed fields entry may predate the creation of its object. An older entry is
+	// assumed to be copied from a manifest.
 	maxCreateDelay = time.Minute
 	// maxSearchedItems limits the length of the lists that changedIn searches, because the search takes quadratic
 	// time.

@@ -34,8 +34,7 @@ var (
 		"volume.kubernetes.io/storage-provisioner",
 		"volume.kubernetes.io/selected-node",
 	}
-	// jobLabels are the labels that Kubernetes generates for a Job. They identify the original Job, and not one that is
-	// created from the manifest.
+	// jobLabels are the labels that Kubernetes generates for a Job. They would be wrong for a recreated Job.
 	jobLabels = []string{"controller-uid", "job-name", "batch.kubernetes.io/controller-uid", "batch.kubernetes.io/job-name"}
 	// serverFinalizers lists the finalizers that the control plane adds by itself, so a manifest does not need them.
 	serverFinalizers = []string{
@@ -128,8 +127,7 @@ func cleanJob(obj *unstructured.Unstructured) {
 	}
 }
 
-// tokenVolume is the name prefix of the volume with a service account's token. Each new Pod gets such a volume
-// automatically.
+// tokenVolume is the name prefix of a service account's token volume. Kubernetes adds this volume to each new Pod.
 const tokenVolume = "kube-api-access-"
 
 func cleanPod(obj *unstructured.Unstructured) {

@@ -35,7 +35,7 @@ func hide(value any) any {
 	return hidden
 }
 
-// secretFields returns the maps of a Secret that may have confidential fields: its data and its annotations.
+// secretFields returns the maps in a Secret that may hold confidential values: data, stringData and the annotations.
 func secretFields(obj *unstructured.Unstructured) [3]map[string]any {
 	var all [3]map[string]any
 	if !IsSecret(obj) {
@@ -52,9 +52,8 @@ func secretFields(obj *unstructured.Unstructured) [3]map[string]any {
 	return all
 }
 
-// forEachHidden calls fn for each field of a Secret that must be hidden, which is fields[in][name]. The maps come from
-// secretFields.
-func forEachHidden(fields [3]map[string]any, fn func(in int, name string)) {
+// forEachHidden calls fn for each value fields[i][name] that must be hidden. The maps come from secretFields.
+func forEachHidden(fields [3]map[string]any, fn func(i int, name string)) {
 	for i, in := range fields {
 		for name := range in {
 			if i < 2 || holdsCopy(name) {

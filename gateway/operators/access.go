@@ -30,7 +30,7 @@ type direct struct{ *Config }
 // proxiedUser is the header in which kube-apiserver names its user.
 const proxiedUser = "X-Remote-User"
 
-// errAnonymous is returned to anonymous direct callers if Config.Kubeconfig is set, so that they cannot bypass
+// errAnonymous refuses a direct request without credentials if Config.Kubeconfig is set. Such a request would bypass
 // kube-apiserver's RBAC.
 var errAnonymous = errors.New("a direct request needs a client certificate or a store user's credentials, because --operators-kubeconfig is set")
 
@@ -82,8 +82,8 @@ func (d direct) AuthenticateRequest(r *http.Request) (*authenticator.Response, b
 	return &authenticator.Response{User: &caller{user.DefaultInfo{Name: name, Groups: []string{user.AllAuthenticated}}, who, who.MaySeeValues(r)}}, true, nil
 }
 
-// readOnly returns an authorizer that denies all writes, and lets users of the store read. For reads by other users it
-// asks fallback. A nil fallback denies them.
+// readOnly returns an authorizer that denies all writes and allows reads by the store's users. Other users' reads are
+// passed to fallback, or denied if fallback is nil.
 func readOnly(fallback authorizer.Authorizer) authorizer.Authorizer {
 	return authorizer.AuthorizerFunc(func(ctx context.Context, what authorizer.Attributes) (authorizer.Decision, string, error) {
 		if !what.IsReadOnly() {
@@ -99,8 +99,8 @@ func readOnly(fallback authorizer.Authorizer) authorizer.Authorizer {
 	})
 }
 
-// mayRead reports whether the caller may see a stored resource. A user of the store needs the right to read its
-// keys. kube-apiserver has already authorized all other users.
+// mayRead reports whether the caller may see a stored resource. A user of the store needs read permission for the
+// resource's keys. All other users were already authorized by kube-apiserver.
 func (c *counter) mayRead(ctx context.Context, o object) bool {
 	who, _ := request.UserFrom(ctx)
 	by, ok := who.(*caller)

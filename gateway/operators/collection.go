@@ -26,10 +26,10 @@ const maxGone = 64
 // collection holds the objects of one kind. It rereads them on each request, and gives a new resource version to
 // each object that has changed since the previous request.
 type collection struct {
-	// look returns the current objects, without resource versions.
-	look func(context.Context) ([]object, error)
+	// load returns the current objects, without resource versions.
+	load func(context.Context) ([]object, error)
 
-	// mu guards the fields below, and is held while look runs.
+	// mu guards the fields below, and is held while load runs.
 	mu      sync.Mutex
 	version uint64
 	// oldest is the earliest resource version from which a watch can start. All later deletions are still remembered.
@@ -38,10 +38,10 @@ type collection struct {
 	gone    []object
 }
 
-// newCollection returns a collection whose resource versions start at firstVersion. firstVersion must exceed all
-// versions from earlier processes, so that their watches have to restart.
-func newCollection(firstVersion uint64, look func(context.Context) ([]object, error)) *collection {
-	return &collection{look: look, version: firstVersion, oldest: firstVersion, objects: map[string]object{}}
+// newCollection returns a collection whose resource versions start at firstVersion. This must exceed every version that
+// an earlier process issued, to force old watches to restart.
+func newCollection(firstVersion uint64, load func(context.Context) ([]object, error)) *collection {
+	return &collection{load: load, version: firstVersion, oldest: firstVersion, objects: map[string]object{}}
 }
 
 func versionOf(o metav1.Object) uint64 {
@@ -49,7 +49,7 @@ func versionOf(o metav1.Object) uint64 {
 	return v
 }
 
-// list returns the objects sorted by name, and the version of the list. The caller must not change them.
+// list returns the objects sorted by name, and the version of the list. The caller must not change the objects.
 func (c *collection) list(ctx context.Context) ([]object, uint64, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -69,7 +69,7 @@ func (c *collection) sortedLocked() []object {
 }
 
 func (c *collection) refreshLocked(ctx context.Context) error {
-	now, err := c.look(ctx)
+	now, err := c.load(ctx)
 	if err != nil {
 		return err
 	}

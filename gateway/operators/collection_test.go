@@ -12,10 +12,10 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/operators/v1alpha1"
 )
 
-// looked is a fake source of raft groups. It maps each group's name to its term.
-type looked map[string]int64
+// fakeGroups is a fake source of raft groups. It maps each group's name to its term.
+type fakeGroups map[string]int64
 
-func (l looked) look(context.Context) ([]object, error) {
+func (l fakeGroups) load(context.Context) ([]object, error) {
 	var all []object
 	for name, term := range l {
 		g := &v1alpha1.RaftGroup{}
@@ -36,8 +36,8 @@ func names(events []watch.Event) (all []string) {
 // A watcher receives each change since its last poll exactly once, and in order.
 func TestCollection(t *testing.T) {
 	ctx := t.Context()
-	there := looked{"a": 1, "b": 1}
-	c := newCollection(100, there.look)
+	there := fakeGroups{"a": 1, "b": 1}
+	c := newCollection(100, there.load)
 	all, first, err := c.list(ctx)
 	require.NoError(t, err)
 	require.Len(t, all, 2)
@@ -65,8 +65,8 @@ func TestCollection(t *testing.T) {
 // A watcher must list again if it has missed too many changes, or if its resource version comes from another member.
 func TestExpired(t *testing.T) {
 	ctx := t.Context()
-	there := looked{"a": 1}
-	c := newCollection(100, there.look)
+	there := fakeGroups{"a": 1}
+	c := newCollection(100, there.load)
 	_, first, err := c.list(ctx)
 	require.NoError(t, err)
 	for i := range maxGone + 1 {

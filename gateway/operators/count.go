@@ -25,7 +25,7 @@ const (
 	minRest    = 10 * time.Second
 	// maxShares is how many namespaces and how many field managers are shown for each resource.
 	maxShares = 10
-	// otherKeys is the name under which keys that belong to no resource are counted.
+	// otherKeys is the resource name shown for keys that belong to no resource.
 	otherKeys = "other"
 )
 
@@ -53,9 +53,9 @@ type tally struct {
 	managers   map[string]*v1alpha1.Share
 }
 
-// look returns a StoredResource for each resource. If it is too early to count the store again, look returns the
+// load returns a StoredResource for each resource. If it is too early to count the store again, load returns the
 // results of the last count.
-func (c *counter) look(ctx context.Context) ([]object, error) {
+func (c *counter) load(ctx context.Context) ([]object, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	began := c.clock.Now()
@@ -111,8 +111,8 @@ func (c *counter) nameOf(path string) string {
 func (c *counter) count(ctx context.Context) (map[string]*tally, error) {
 	since := c.source.Compacted() + 1
 	tallies := map[string]*tally{}
-	// The scan visits each key's versions from newest to oldest. Keep the last visited version in newer, and reuse its
-	// buffers to save allocations.
+	// The scan visits each key's versions from newest to oldest. Remember the last visited version, reusing its buffers
+	// to save allocations.
 	var newer mvcc.Version
 	err := c.source.EachVersion(ctx, func(v *mvcc.Version) error {
 		isNewest := !bytes.Equal(v.Key, newer.Key)
@@ -198,11 +198,11 @@ func share(shares map[string]*v1alpha1.Share, name string) *v1alpha1.Share {
 	return s
 }
 
-// largest sorts the shares by the value that number returns, and returns the maxShares largest in descending order.
-func largest(shares map[string]*v1alpha1.Share, number func(*v1alpha1.Share) int64) []v1alpha1.Share {
+// largest sorts the shares by descending metric, and returns at most maxShares of them.
+func largest(shares map[string]*v1alpha1.Share, metric func(*v1alpha1.Share) int64) []v1alpha1.Share {
 	all := flatten(shares)
 	slices.SortFunc(all, func(a, b v1alpha1.Share) int {
-		return cmp.Or(cmp.Compare(number(&b), number(&a)), strings.Compare(a.Name, b.Name))
+		return cmp.Or(cmp.Compare(metric(&b), metric(&a)), strings.Compare(a.Name, b.Name))
 	})
 	return all[:min(len(all), maxShares)]
 }

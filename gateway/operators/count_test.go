@@ -51,7 +51,7 @@ func TestCount(t *testing.T) {
 	routes, err := route.Parse("", "/registry")
 	require.NoError(t, err)
 	c := &counter{source: source, routes: routes, prefix: "/registry", clock: clock.NewManual(time.Unix(1, 0))}
-	all, err := c.look(t.Context())
+	all, err := c.load(t.Context())
 	require.NoError(t, err)
 	require.Len(t, all, 1, "all versions of secrets are compacted")
 	got, ok := all[0].(*v1alpha1.StoredResource)

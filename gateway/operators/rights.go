@@ -19,8 +19,8 @@ import (
 // namespacesPath is the storage path of Namespace objects, below --etcd-prefix.
 const namespacesPath = "namespaces"
 
-// everything is the wildcard resource "*". Only a user who may read all resources is allowed to read it.
-var everything = schema.GroupResource{Group: "*", Resource: "*"}
+// allResources is the wildcard resource "*". Reading it requires permission to read every resource.
+var allResources = schema.GroupResource{Group: "*", Resource: "*"}
 
 // rights decides which versions a user may read. A user may read the versions of an object only if they may read the
 // object itself.
@@ -36,8 +36,8 @@ func newRights(prefix route.Prefix, kube authorizer.Authorizer) *rights {
 	return &rights{prefix: prefix, kube: kube, resources: objects.Resources()}
 }
 
-// resource returns the resource at a storage path, or the wildcard resource if the path is unknown. Permissions depend
-// on this path, so a misleading resource name in a request cannot reveal other keys.
+// resource returns the resource at a storage path, or allResources if the path is unknown. Permissions are checked by
+// path, so a misleading resource name in a request cannot reveal other keys.
 func (r *rights) resource(path string) schema.GroupResource {
 	if known, ok := r.resources[path]; ok {
 		return known
@@ -45,11 +45,11 @@ func (r *rights) resource(path string) schema.GroupResource {
 	if group, name, ok := strings.Cut(path, "/"); ok && strings.Contains(group, ".") && name != "" && !strings.Contains(name, "/") {
 		return schema.GroupResource{Group: group, Resource: name}
 	}
-	return everything
+	return allResources
 }
 
-// check returns a filter that reports whether the request's user may read a key. It fails if the query names a resource
-// or object that the user may not read.
+// check returns a filter that reports whether the request's user may read a key. check fails if the query names a
+// resource or object that the user may not read.
 func (r *rights) check(ctx context.Context, q *query) (visible func(key []byte) (bool, error), err error) {
 	who, ok := request.UserFrom(ctx)
 	if !ok {
@@ -83,7 +83,7 @@ func (q *query) enclosingPlaces(at *place) (all []place) {
 	if at == nil {
 		return nil
 	}
-	// Put the widest place first, because its cached decision covers the most objects.
+	// Put the widest place first: once its authorization is cached, most objects need no further check.
 	wide := place{path: at.path}
 	if q.name != "" {
 		wide.name = at.name
@@ -134,7 +134,7 @@ func (u *kubeUser) mayReadAny(ctx context.Context, places ...place) (bool, error
 	return false, nil
 }
 
-// attributes returns the authorization attributes of a request to kube-apiserver that reads the given place.
+// attributes describes a read of the given place, for authorization by kube-apiserver.
 func (u *kubeUser) attributes(at place) authorizer.AttributesRecord {
 	resource := u.resource(at.path)
 	a := authorizer.AttributesRecord{

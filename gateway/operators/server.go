@@ -59,8 +59,8 @@ type Config struct {
 	CheckHost func(http.ResponseWriter, *http.Request) bool
 	Routes    *route.Table
 	Prefix    route.Prefix
-	// Kubeconfig names the kubeconfig file for a kube-apiserver that may proxy requests for its users. It may be
-	// empty.
+	// Kubeconfig is the path of a kubeconfig file, or empty. The kube-apiserver in that file may proxy requests for its
+	// users.
 	Kubeconfig string
 	Logger     *slog.Logger
 	Clock      clock.Clock
@@ -167,7 +167,7 @@ func storages(cfg *Config, g *gate, mayRead *rights, count *counter) map[string]
 	for _, s := range []*storage{
 		{kind: clusterMembers(), collection: newCollection(first, lookAtMembers(cfg.Source))},
 		{kind: raftGroups(), collection: newCollection(first, lookAtGroups(cfg.Source))},
-		{kind: storedResources(), collection: newCollection(first, count.look), visible: count.mayRead},
+		{kind: storedResources(), collection: newCollection(first, count.load), visible: count.mayRead},
 	} {
 		s.clock, s.gate = cfg.Clock, g
 		all[s.plural] = s

@@ -2,8 +2,8 @@ package operators
 
 import "github.com/pebbledash/pebbledash/gateway/operators/v1alpha1"
 
-// shares holds the counts for all namespaces and field managers of a resource. The API shows only the maxShares
-// largest of each.
+// shares holds a resource's totals for every namespace and field manager. The API shows only the maxShares largest of
+// each list.
 type shares struct{ namespaces, managers []v1alpha1.Share }
 
 func flatten(byName map[string]*v1alpha1.Share) []v1alpha1.Share {

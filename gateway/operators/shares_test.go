@@ -12,8 +12,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
-// The namespace that is largest overall is found even if it is not among the largest namespaces of any single
-// resource.
+// A namespace may be the largest overall without being among the largest for any single resource. It is still found.
 func TestSharesOfAllResources(t *testing.T) {
 	source := &storedVersions{}
 	add := func(key string, bytes int) {
@@ -28,7 +27,7 @@ func TestSharesOfAllResources(t *testing.T) {
 	routes, err := route.Parse("", "/registry")
 	require.NoError(t, err)
 	c := &counter{source: source, routes: routes, prefix: "/registry", clock: clock.NewManual(time.Unix(1, 0))}
-	_, err = c.look(t.Context())
+	_, err = c.load(t.Context())
 	require.NoError(t, err)
 	namespaces, _ := c.sum([]string{"pods", "jobs"})
 	require.Len(t, namespaces, maxShares)

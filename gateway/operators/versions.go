@@ -40,7 +40,7 @@ const (
 	pageBytes = 8 << 20
 	// scanBytes ends a page early, once this much has been read. Objects that the label selector rejects count too.
 	scanBytes = 64 << 20
-	// A page that is limited to fewVersions versions or less is read with a small buffer.
+	// fewVersions is the highest page limit for which the history is read in small batches.
 	fewVersions = 20
 )
 
@@ -324,8 +324,7 @@ func (s *versions) read(ctx context.Context, q *query) (*v1alpha1.ObjectVersionL
 	p.list.Items = []v1alpha1.ObjectVersion{}
 	r := p.span()
 	if q.after != nil {
-		// First read the remaining versions of the previous page's last object, because an object's versions may span
-		// pages.
+		// The previous page may have ended in the middle of an object's versions. Read the rest of them first.
 		rest := member.VersionsRequest{Key: q.after.Key, From: member.Moment{Revision: q.after.Revision}, To: q.to, Visible: p.visible}
 		err = s.source.Versions(ctx, &rest, p.begin, func(v *member.PastVersion) error {
 			return p.add(v, v.Rev.Main <= q.after.Revision)
@@ -431,7 +430,7 @@ func (p *page) tell(v *member.PastVersion, at *place) (item *v1alpha1.ObjectVers
 	}
 	told := p.past.Tell(version)
 	resource := p.rights.resource(at.path).String()
-	if resource == everything.String() {
+	if resource == allResources.String() {
 		resource = strings.ReplaceAll(at.path, "/", ".")
 	}
 	item = &v1alpha1.ObjectVersion{

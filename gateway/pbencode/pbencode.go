@@ -62,8 +62,8 @@ func AppendHead(b []byte, tag byte, n int) []byte {
 	return protowire.AppendVarint(append(b, tag), uint64(n))
 }
 
-// largeValue is the size from which Event does not preallocate room for a value. Letting append grow the buffer is
-// then faster, because make would zero the memory first.
+// largeValue is the value size from which Event leaves the allocation to append. That is faster than make, which zeroes
+// the memory first.
 const largeValue = 16 << 10
 
 // Event encodes ev, omitting PrevKv and the outer tag and length. It also returns a copy of ev.Kv that shares no
@@ -101,8 +101,8 @@ func AppendKV(b []byte, kv *mvccpb.KeyValue) []byte {
 	return b
 }
 
-// appendKV is like AppendKV, and also returns the key and value as slices of the encoding. If b has to grow, they
-// may point into an earlier array.
+// appendKV is like AppendKV, and also returns the key and value as slices of the encoding. If b has to grow, these
+// slices may point into its old array.
 func appendKV(b []byte, kv *mvccpb.KeyValue) (to, key, value []byte) {
 	b, key = appendBytes(b, KVKey, kv.Key)
 	b = AppendNum(b, KVCreate, uint64(kv.CreateRevision))

@@ -18,7 +18,7 @@ import (
 // word is a search term, in lower case.
 type word struct {
 	text []byte
-	// escaped is the term as it appears inside a JSON string, or nil if that equals text.
+	// escaped is the term as it appears inside a JSON string, or nil if the term needs no escaping.
 	escaped []byte
 }
 
@@ -29,7 +29,7 @@ type matcher struct {
 	namespace string
 	name      []byte
 	selector  labels.Selector
-	// required lists byte strings that must occur in any object that matches the label selector.
+	// required holds label keys and values from the selector. Every matching object contains these bytes.
 	required [][]byte
 	words    []word
 

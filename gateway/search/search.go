@@ -28,7 +28,7 @@ const (
 	MaxLimit = 10_000
 	// maxResponseBytes bounds the size of the objects in a response. gRPC clients accept 4 MiB by default.
 	maxResponseBytes = 2 << 20
-	// maxExplainedBytes limits the total size of the values that one search decodes to find the matching field.
+	// maxExplainedBytes limits how many bytes one search decodes to show which fields matched.
 	maxExplainedBytes = 2 << 20
 	// maxDuration is how long a search may run. maxWait is how long it may wait for other searches to finish.
 	maxDuration = 10 * time.Second
@@ -41,7 +41,7 @@ const (
 	maxTallyBytes = 4 << 20
 )
 
-// errTooLong is the cause with which a search's context is canceled after maxDuration.
+// errTooLong is the cancellation cause of a search that exceeds maxDuration.
 var errTooLong = status.Errorf(codes.DeadlineExceeded, "the search was stopped after %v", maxDuration)
 
 // Source is the part of *member.Member that a search uses.

@@ -14,8 +14,8 @@ import (
 
 // caFile holds the content of a CA file. All methods except load may be called concurrently.
 //
-// dynamiccertificates.DynamicFileCAContent is not used because it silently skips the first certificate after a byte
-// order mark.
+// It replaces dynamiccertificates.DynamicFileCAContent, which silently skips the first certificate if the file starts
+// with a byte order mark.
 type caFile struct {
 	file string
 	// listeners are notified when the content changes.

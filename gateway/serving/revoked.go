@@ -20,7 +20,7 @@ type crlFile struct {
 
 	// mu guards the fields below. No other lock is taken while it is held.
 	mu sync.Mutex
-	// content holds the raw bytes of the file from which serials was parsed.
+	// content holds the raw bytes of the file, as last parsed.
 	content []byte
 	serials map[string]struct{}
 }

@@ -141,7 +141,7 @@ func (l *lines) count(part string) int {
 	return strings.Count(l.b.String(), part)
 }
 
-// side holds a TLS listener that greets each client, and the listener's certificates and log.
+// side is a test server that greets each TLS client. It also holds the server's certificates and log.
 type side struct {
 	*TLS
 	folder folder

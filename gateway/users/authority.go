@@ -27,7 +27,7 @@ type Store interface {
 type Config struct {
 	Store  Store
 	Tokens auth.Tokens
-	// CommonNames, if set, lets the common name in a client's certificate identify the client when it sends no token.
+	// CommonNames, if set, uses the certificate's common name as the user name if a client sends no token.
 	CommonNames bool
 	// BcryptCost is the cost of new password hashes. 0 or a cost out of range means bcrypt's default.
 	BcryptCost int
@@ -125,8 +125,8 @@ func (a *Authority) Write(ctx context.Context, by Caller, may Rule, fn func(chec
 	return a.run(ctx, by, false, may, fn)
 }
 
-// Read is like Write, but for reads. Once fn has sent anything to the client, it must not return
-// evaluate.ErrRecordsChanged.
+// Read is like Write, but for reads. fn must not return evaluate.ErrRecordsChanged after it has sent anything to the
+// client.
 func (a *Authority) Read(ctx context.Context, by Caller, serializable bool, may Rule, fn func(checked member.TableVersion) error) error {
 	return a.run(ctx, by, serializable, func(by Caller) error {
 		err := may(by)
@@ -137,8 +137,8 @@ func (a *Authority) Read(ctx context.Context, by Caller, serializable bool, may 
 	}, fn)
 }
 
-// run implements Write and Read. Unless trustRefusal is set, it rechecks a refused request with the latest users.
-// This member may be lagging behind a newly granted permission.
+// run implements Write and Read. Unless trustRefusal is set, it rechecks a refused request with the latest users, in
+// case this member has not applied a new permission yet.
 func (a *Authority) run(ctx context.Context, by Caller, trustRefusal bool, may Rule, do func(checked member.TableVersion) error) error {
 	for ; ; trustRefusal = true {
 		var err error

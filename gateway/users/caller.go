@@ -45,7 +45,7 @@ func (a *Authority) Identify(ctx context.Context) (Caller, error) {
 	if err == nil {
 		return by, nil
 	}
-	// The token may be valid: this member may not have applied its user or password yet.
+	// This member may not have applied the user or the password yet, so try again with the latest users.
 	st, failed := a.latest(ctx)
 	if failed != nil || st.Version() == by.State.Version() {
 		return by, err
@@ -74,7 +74,8 @@ func (a *Authority) IdentifyLatest(ctx context.Context) (Caller, error) {
 	return a.identify(ctx, st)
 }
 
-// PredatesUsers reports whether this member applied its first users or roles after it identified the caller.
+// PredatesUsers reports whether the caller was identified before this member applied its first users or roles. It
+// returns false while there are still none.
 func (a *Authority) PredatesUsers(by Caller) bool {
 	return by.State.Version() == 0 && a.Current().Version() > 0
 }

@@ -56,8 +56,8 @@ func (c Caller) IsKnown(r *http.Request) bool {
 	return c.User() != "" || r.TLS != nil && len(r.TLS.VerifiedChains) > 0
 }
 
-// MaySeeValues reports whether the response to r may contain stored values. The caller must pass IsKnown or connect
-// from this machine.
+// MaySeeValues reports whether the response to r may contain stored values. This requires a known caller (see IsKnown)
+// or a connection from this machine.
 func (c Caller) MaySeeValues(r *http.Request) bool {
 	// Checking the Host header prevents DNS rebinding, where a foreign web page points its own name at this machine.
 	return c.IsKnown(r) || isLocal(r) && isAddress(r.Host)

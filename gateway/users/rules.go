@@ -172,8 +172,8 @@ func (c Caller) CheckLeaseKeys(keys [][]byte) error {
 // CheckStream identifies the caller of a streamed range, and checks that the caller may read the range.
 func (a *Authority) CheckStream(ctx context.Context, r *pb.RangeRequest) (Caller, error) {
 	by, err := a.Identify(ctx)
-	// A stream cannot be retried if the users change, so check a linearizable stream against the latest users.
-	// If this member has no users yet, RecheckStream covers their arrival.
+	// A stream cannot be retried if the users change, so check a linearizable stream against the latest users. Skip
+	// this if the member has no users yet: RecheckStream checks again when the first users appear.
 	if err == nil && by.State.Version() > 0 && !r.Serializable {
 		by, err = a.IdentifyLatest(ctx)
 	}
