@@ -122,7 +122,8 @@ func (c *chart) numeric() bool {
 	return len(c.lines) > 1
 }
 
-// curves draws a curve for each server, with the rows' numeric names on the x axis. Both axes are logarithmic.
+// curves draws a curve for each server. The row names must be numbers, and give the x values. Both axes are
+// logarithmic.
 func (c *chart) curves(below string) string {
 	s := &svg.Canvas{Width: 376, Height: lineHeight}
 	bottom := s.Height - belowHeight

@@ -17,13 +17,14 @@ type Goal struct {
 	Modes []string
 	// Sheet, Row, Peer and Metric locate the measurement in a result.
 	Sheet, Row, Peer, Metric string
-	// Bound is the limit to meet. By default it is the maximum ratio of the measurement to the baseline server's.
+	// Bound is the limit to meet. By default it is an upper limit on a ratio: the measurement divided by the baseline.
 	Bound float64
 	// AtLeast makes Bound a minimum.
 	AtLeast bool
 	// Absolute applies Bound to the measurement itself instead of a ratio.
 	Absolute bool
-	// Against, if set, names another row of the same server to use as the baseline.
+	// Against, if set, names a row of the same server that is the baseline. By default, the baseline is the server
+	// that record.File.Last names.
 	Against string
 }
 
@@ -157,7 +158,7 @@ func Judge(goals []Goal, files []*record.File) []Verdict {
 
 // measure returns the goal's values in f, one per repetition. It returns nil if f does not measure the goal.
 func (g Goal) measure(f *record.File) []float64 {
-	if !g.of(f.Mode) {
+	if !g.hasMode(f.Mode) {
 		return nil
 	}
 	var mine, theirs []float64
@@ -176,7 +177,7 @@ func (g Goal) measure(f *record.File) []float64 {
 	return finite(stats.Ratios(mine, theirs))
 }
 
-func (g Goal) of(mode string) bool {
+func (g Goal) hasMode(mode string) bool {
 	for _, m := range g.Modes {
 		if m == mode {
 			return true

@@ -15,7 +15,7 @@ import (
 	"github.com/pebbledash/pebbledash/benchmarks/svg"
 )
 
-// section is a part of the page. The rows of its sheets share charts, one chart per metric.
+// section is a part of the page. It has one chart per metric, and each chart shows the rows of all its sheets.
 type section struct {
 	title, text string
 	sheets      []string
@@ -79,7 +79,7 @@ var sections = []section{
 	{"Growth: bytes of a value", "", []string{"growth-bytes"}, growthMetrics},
 }
 
-// Metrics returns the columns of a table that the page draws as charts.
+// Metrics returns the names of a table's charted columns. The page draws one chart for each of them.
 func Metrics(sheet string) []string {
 	var metrics []string
 	for _, s := range sections {
@@ -158,7 +158,7 @@ func rowsOf(files []*record.File, sheet string) (rows []record.Row, from []strin
 	return rows, from
 }
 
-// charts returns a section's charts, the label of their rows, and the names of the results that they use.
+// charts returns a section's charts, the axis label that describes the rows, and the names of the source files.
 func (s section) charts(files []*record.File) (charts []*chart, below string, from []string) {
 	for _, metric := range s.metrics {
 		c := &chart{title: metric}

@@ -16,7 +16,7 @@ import (
 	"github.com/pebbledash/pebbledash/benchmarks/record"
 )
 
-// file returns a result with one row for two servers. Each value belongs to one repetition.
+// file returns a result in which two servers have measured one row. Each server has one value per repetition.
 func file(name, mode, sheet, row, metric string, mine, theirs []float64) *record.File {
 	one := func(peer string, xs []float64) record.Row {
 		return record.Row{Sheet: sheet, Title: "a title", First: "clients", Row: row, Peer: peer, Values: record.Values{metric: xs}}
@@ -113,12 +113,12 @@ func TestCharts(t *testing.T) {
 	require.Equal(t, 2, strings.Count(drawing, "<polyline"))
 	require.Contains(t, drawing, "100000, etcd: 8.00")
 	require.Equal(t, 4, strings.Count(c.dots(), "<circle"))
-	inside(t, drawing)
-	inside(t, c.dots())
+	checkDrawing(t, drawing)
+	checkDrawing(t, c.dots())
 }
 
-// inside checks that a drawing is well formed and that nothing lies outside it.
-func inside(t *testing.T, drawing string) {
+// checkDrawing checks that a drawing is well formed and that nothing lies outside it.
+func checkDrawing(t *testing.T, drawing string) {
 	t.Helper()
 	d := xml.NewDecoder(strings.NewReader(drawing))
 	for {
@@ -149,6 +149,6 @@ func TestPage(t *testing.T) {
 	require.NotContains(t, text, "http://")
 	require.NotContains(t, text, "https://")
 	for _, drawing := range regexp.MustCompile(`(?s)<svg.*?</svg>`).FindAllString(text, -1) {
-		inside(t, drawing)
+		checkDrawing(t, drawing)
 	}
 }

@@ -89,8 +89,8 @@ type Scale struct {
 	log       bool
 }
 
-// farApart is the ratio of maximum to minimum above which an Auto scale is logarithmic.
-const farApart = 12
+// An Auto scale is logarithmic if its maximum is more than autoLogRatio times its minimum.
+const autoLogRatio = 12
 
 // NewScale makes a scale for values. A logarithmic scale shows only positive ones.
 func NewScale(values []float64, from, to float64, kind Kind) Scale {
@@ -104,7 +104,7 @@ func NewScale(values []float64, from, to float64, kind Kind) Scale {
 	switch {
 	case math.IsInf(low, 1): // Nothing is positive.
 		s.high = 1
-	case kind == Log || kind == Auto && high/low > farApart:
+	case kind == Log || kind == Auto && high/low > autoLogRatio:
 		s.log = true
 		s.low, s.high = low/1.15, high*1.15
 		if s.high/s.low < 4 { // Widen a narrow range, so that small differences do not look large.

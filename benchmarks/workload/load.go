@@ -19,7 +19,8 @@ type Load struct {
 	keys int
 	// folder is the folder of the keys. The default is readFolder for a get load, and Name for a put load.
 	folder string
-	// resources are the resources that the keys alternate between. If it is empty, all keys share one resource.
+	// resources lists the Kubernetes resources that the keys are spread over. If it is empty, all keys share one
+	// resource.
 	resources []string
 }
 
@@ -47,13 +48,22 @@ var Loads = []Load{
 
 // Grouped are write loads that spread evenly over four raft groups: config maps, events, leases and pods.
 var Grouped = []Load{
-	{Name: "put256-groups", Title: "put, 256 B, keys of four groups", Writes: true, kind: put, valueBytes: 256, resources: grouped},
-	{Name: "put1k-groups", Title: "put, 1 KiB, keys of four groups", Writes: true, kind: put, valueBytes: 1 << 10, resources: grouped},
-	{Name: "txn1k-groups", Title: "Kubernetes txn, 1 KiB, keys of four groups", Writes: true, kind: txn, valueBytes: 1 << 10, resources: grouped},
+	{
+		Name: "put256-groups", Title: "put, 256 B, keys of four groups",
+		Writes: true, kind: put, valueBytes: 256, resources: groupedResources,
+	},
+	{
+		Name: "put1k-groups", Title: "put, 1 KiB, keys of four groups",
+		Writes: true, kind: put, valueBytes: 1 << 10, resources: groupedResources,
+	},
+	{
+		Name: "txn1k-groups", Title: "Kubernetes txn, 1 KiB, keys of four groups",
+		Writes: true, kind: txn, valueBytes: 1 << 10, resources: groupedResources,
+	},
 }
 
-// grouped lists one resource of the default group, and the three that have their own raft groups.
-var grouped = []string{"configmaps", "events", "leases", "pods"}
+// groupedResources has one resource for each raft group. Config maps stand for the default group.
+var groupedResources = []string{"configmaps", "events", "leases", "pods"}
 
 // Large are loads with unusually large values, like a large config map or custom resource.
 var Large = []Load{
@@ -107,7 +117,7 @@ func (p Population) Loads() (putLoad, getLoad Load) {
 	return putLoad, getLoad
 }
 
-// Reads reports whether any of the loads reads the keys that Prepare puts.
+// Reads reports whether any of the loads is a read load. If so, the caller must first create the keys with Prepare.
 func Reads(loads []Load) bool {
 	return slices.ContainsFunc(loads, func(l Load) bool { return !l.Writes })
 }

@@ -26,8 +26,8 @@ type fake struct {
 	mu  sync.Mutex
 	rev int64
 	kvs map[string]*mvccpb.KeyValue
-	// foreign makes every transaction's compare fail, as if another client had written its key.
-	foreign bool
+	// failCompares makes every transaction's compare fail, as if another client had written the key.
+	failCompares bool
 }
 
 func (f *fake) header() *pb.ResponseHeader { return &pb.ResponseHeader{Revision: f.rev} }
@@ -64,7 +64,7 @@ func (f *fake) Txn(_ context.Context, r *pb.TxnRequest) (*pb.TxnResponse, error)
 	if len(r.Compare) != 1 || r.Compare[0].GetModRevision() != 0 && r.Failure[0].GetRequestRange() == nil || !bytes.Equal(r.Compare[0].Key, put.Key) {
 		return nil, context.Canceled
 	}
-	ok := f.kvs[string(put.Key)].GetModRevision() == r.Compare[0].GetModRevision() && !f.foreign
+	ok := f.kvs[string(put.Key)].GetModRevision() == r.Compare[0].GetModRevision() && !f.failCompares
 	if ok {
 		f.put(put)
 	}
@@ -108,7 +108,7 @@ func TestRun(t *testing.T) {
 		require.Equal(t, 1, ended)
 		require.Equal(t, l.Writes, f.rev > before, l.Name)
 	}
-	f.foreign = true
+	f.failCompares = true
 	_, err = Run(t.Context(), Config{
 		Load: Loads[2], Shape: Shape{Conns: 1, Clients: 1}, Addresses: []string{address}, Measure: time.Millisecond,
 		Begin: func() error { return nil }, End: func() error { return nil },

@@ -51,7 +51,7 @@ type spanReport struct {
 	Covered bool `json:"covered"`
 	// From is the first moment. It can be restored, even for a gap.
 	From backup.Point `json:"from"`
-	// To is the last moment. It can be restored, unless the span is a gap at the end of a line of backups.
+	// To is the last moment. It can be restored, except in a gap that ends a line of backups.
 	To backup.Point `json:"to"`
 }
 

@@ -45,7 +45,7 @@ func TestVersion(t *testing.T) {
 	require.Equal(t, stdout, byCommand)
 }
 
-// Version falls back on the build information if "go install" or "go build" set no linker flags.
+// A plain "go install" or "go build" sets no linker flags. The version then comes from Go's build information.
 func TestRecordedVersion(t *testing.T) {
 	const sha = "3d5ef93abcde0123456789abcdef0123456789ab"
 	for _, c := range []struct {

@@ -18,15 +18,16 @@ const (
 	minShare = 8
 	// extraHeadroom is the maximum amount by which the headroom may exceed the live heap.
 	extraHeadroom = 128 << 20
-	// leastLive is the smallest live heap size that the GC percentage is computed from.
-	leastLive = 8 << 20
+	// minLiveBytes is a lower bound for the live heap size when the GC percentage is computed.
+	minLiveBytes = 8 << 20
 
 	paceInterval = 250 * time.Millisecond
 	// calmTime is how long the load must be low before the headroom shrinks.
 	calmTime = 5 * time.Second
-	// The headroom grows if collections per second exceed busyRate. It may shrink if they stay below calmRate.
+	// These rates are in collections per second. The headroom grows above busyRate, and may shrink below calmRate.
 	busyRate, calmRate = 4.0, 1.0
-	// busyMarking and calmMarking are the same thresholds for the bytes that the collector marks per second.
+	// These rates are in bytes marked per second. The headroom grows above busyMarking, and may shrink below
+	// calmMarking.
 	busyMarking, calmMarking = 64 << 20, 16 << 20
 )
 
@@ -61,9 +62,9 @@ func (p *pacer) look(elapsed time.Duration, collections, live uint64) int {
 	case p.collections > 1 && p.elapsed >= calmTime:
 		p.set(p.headroom)
 	}
-	// Without leastLive, a tiny heap would get a huge percentage. If the heap then grew before the next sample, the
+	// Without minLiveBytes, a tiny heap would get a huge percentage. If the heap then grew before the next sample, the
 	// headroom would be far too large.
-	return int(max(p.headroom, p.least()) * 100 / max(live, leastLive))
+	return int(max(p.headroom, p.least()) * 100 / max(live, minLiveBytes))
 }
 
 func (p *pacer) least() uint64 { return max(minHeadroom, p.live/minShare) }

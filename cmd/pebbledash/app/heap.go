@@ -10,10 +10,10 @@ import (
 )
 
 const (
-	// restInterval is the time without a collection after which the process counts as idle.
+	// The process counts as idle if no garbage collection has run for restInterval.
 	restInterval = 10 * time.Second
-	// worthReturning is the minimum number of returnable bytes that justifies a forced collection.
-	worthReturning = 64 << 20
+	// A collection is forced only if it could return at least minReturnBytes to the operating system.
+	minReturnBytes = 64 << 20
 )
 
 // heapUse is a sample of the heap's statistics.
@@ -49,7 +49,7 @@ func returnMemory(ctx context.Context, c clock.Clock, read func() heapUse, free 
 		}
 		now := read()
 		// Only allocations and a slow timer trigger collections, so an idle process would keep its garbage for minutes.
-		if now.collections == before.collections && now.returnable >= worthReturning {
+		if now.collections == before.collections && now.returnable >= minReturnBytes {
 			free()
 			now = read()
 		}

@@ -21,18 +21,18 @@ func TestReturnMemory(t *testing.T) {
 	worker.Go(func() {
 		returnMemory(ctx, clk, func() heapUse { return <-uses }, func() { freed <- struct{}{} })
 	})
-	uses <- heapUse{collections: 1, returnable: worthReturning}
+	uses <- heapUse{collections: 1, returnable: minReturnBytes}
 	clk.WaitForTimers(1)
 	for _, c := range []struct {
 		use  heapUse
 		want bool
 	}{
-		{heapUse{2, worthReturning}, false}, // A collection ran, so the process is not idle.
-		{heapUse{2, worthReturning - 1}, false},
-		{heapUse{2, worthReturning}, true},
+		{heapUse{2, minReturnBytes}, false}, // A collection ran, so the process is not idle.
+		{heapUse{2, minReturnBytes - 1}, false},
+		{heapUse{2, minReturnBytes}, true},
 		{heapUse{3, 0}, false},
-		{heapUse{4, worthReturning}, false},
-		{heapUse{4, worthReturning}, true},
+		{heapUse{4, minReturnBytes}, false},
+		{heapUse{4, minReturnBytes}, true},
 	} {
 		clk.Advance(restInterval)
 		uses <- c.use

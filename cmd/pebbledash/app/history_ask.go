@@ -145,7 +145,7 @@ func (f *historyFlags) targets(args []string) (all []target, err error) {
 	return all, nil
 }
 
-// keyOf returns the key of an object whose name includes its namespace, such as deployments/shop/web or
+// keyOf returns the key of an object. The object is written as resource/namespace/name, such as deployments/shop/web or
 // deploy/shop/web.
 func keyOf(prefix route.Prefix, object string) string {
 	key := prefix.Join(object)
@@ -283,7 +283,8 @@ type askHistory struct {
 	onlyChanged bool
 	// withAuthors asks the server for the users who wrote each version.
 	withAuthors bool
-	// These fields bound the time range. After the first response, they hold the revisions that the server chose.
+	// These fields are the start and end of the time range. After the first response, they hold the revisions that the
+	// server chose.
 	from, to *historypb.Moment
 	head     *historypb.Head
 }

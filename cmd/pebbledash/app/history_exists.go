@@ -39,7 +39,7 @@ func (a *askHistory) checkNames(prefix route.Prefix, targets []target) error {
 		if path, err := route.PathOf(objects.Resource(t.resource)); err == nil && !t.hasCRD && !objects.IsOwn(path) {
 			all := below(prefix.Join(path) + "/")
 			all.resource = t.resource
-			if err := a.require(all, fmt.Errorf("no such resource: %q", t.resource)); err != nil {
+			if err := a.checkExists(all, fmt.Errorf("no such resource: %q", t.resource)); err != nil {
 				return err
 			}
 		}
@@ -51,7 +51,7 @@ func (a *askHistory) checkNames(prefix route.Prefix, targets []target) error {
 		namespace, contents := ofKey(prefix, prefix.Join("namespaces/"+t.kubeNamespace)), below(strings.TrimSuffix(string(prefix), "/")+"/")
 		contents.namespace, contents.kubeNamespace, contents.explicit = t.kubeNamespace, t.kubeNamespace, false
 		namespace.fallback = &contents
-		if err := a.require(namespace, fmt.Errorf("no such namespace: %q", t.kubeNamespace)); err != nil {
+		if err := a.checkExists(namespace, fmt.Errorf("no such namespace: %q", t.kubeNamespace)); err != nil {
 			return err
 		}
 	}
@@ -82,8 +82,8 @@ func (a *askHistory) checkObjects(notes io.Writer, targets []target) error {
 	return nil
 }
 
-// require checks that the target exists. If it does not, require returns the given error with a hint appended.
-func (a *askHistory) require(t target, missing error) error {
+// checkExists returns the given error, with a hint appended, if the target does not exist.
+func (a *askHistory) checkExists(t target, missing error) error {
 	ok, hint, err := a.mayExist(t)
 	if ok || err != nil {
 		return err

@@ -68,8 +68,9 @@ type kubeHistory struct {
 	client rest.Interface
 	params runtime.ParameterCodec
 	prefix route.Prefix
-	// If exact is set, requests fail on older versions of Pebbledash, which silently drop unknown fields from objects.
-	exact bool
+	// rejectOldMembers makes requests to older versions of Pebbledash fail. Those versions silently drop unknown fields
+	// from objects.
+	rejectOldMembers bool
 }
 
 func newKubeHistory(config *rest.Config, prefix route.Prefix) (*kubeHistory, error) {
@@ -98,7 +99,7 @@ func (k *kubeHistory) versions(ctx context.Context, t *target, from, to *history
 			chosen[name] = value
 		}
 	}
-	if k.exact { // Older members reject this field.
+	if k.rejectOldMembers { // Older members fail on this field.
 		chosen[v1alpha1.FieldChanged] = strconv.FormatBool(changed)
 	}
 	options := metav1.ListOptions{FieldSelector: chosen.AsSelector().String()}

@@ -26,7 +26,7 @@ func (u *undoing) plan() (*undo.Plan, error) {
 		return nil, usageError{err}
 	}
 	if u.history.kube != nil {
-		u.history.kube.exact = true
+		u.history.kube.rejectOldMembers = true
 	} else if err := u.checkCluster(prefix); err != nil {
 		return nil, err
 	}
@@ -95,7 +95,7 @@ func (u *undoing) checkSelection() error {
 	ask.to, ask.onlyChanged = ask.from, false
 	for _, t := range u.targets {
 		err := ask.versions(t, func(v *historypb.Version) error {
-			if obj, _ := readable(v); matches(u.config.Selector, obj) {
+			if obj, _ := decodeVersion(v); matches(u.config.Selector, obj) {
 				return found
 			}
 			return nil

@@ -22,7 +22,7 @@ var timestampPattern = regexp.MustCompile(`\d{4}-\d\d-\d\d \d\d:\d\d:\d\d|"time"
 func withoutTimes(text string) string {
 	return timestampPattern.ReplaceAllStringFunc(text, func(s string) string {
 		if strings.HasPrefix(s, `"`) {
-			// In JSON the length of a timestamp varies, so the mask must not depend on it.
+			// In JSON the length of a timestamp varies, so use a mask of fixed length.
 			return `"time":"T"`
 		}
 		return strings.Repeat("T", len(s))

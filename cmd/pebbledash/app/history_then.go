@@ -103,8 +103,8 @@ func (d *differ) show(oldest, newest *historypb.Version, filter func(...*unstruc
 		// The object did not exist at the start of the range.
 		oldest = nil
 	}
-	before, noteBefore := readable(oldest)
-	after, noteAfter := readable(newest)
+	before, noteBefore := decodeVersion(oldest)
+	after, noteAfter := decodeVersion(newest)
 	name := printable(newest.Key)
 	if noteBefore+noteAfter != "" {
 		if string(oldest.GetValue()) == string(newest.GetValue()) {
@@ -139,8 +139,8 @@ func (d *differ) title(name string, v *historypb.Version, at int64) string {
 	return fmt.Sprintf("%s\trevision %d, %s", name, v.Revision, formatTime(v.Time))
 }
 
-// readable decodes the object in a version. If it cannot, note gives the reason.
-func readable(v *historypb.Version) (obj *unstructured.Unstructured, note string) {
+// decodeVersion decodes the object in v. If decoding fails, it returns the reason as a note.
+func decodeVersion(v *historypb.Version) (obj *unstructured.Unstructured, note string) {
 	if v == nil || v.Deleted {
 		return nil, ""
 	}
@@ -237,7 +237,7 @@ func (a *askHistory) objectsAtMoment(targets []target, selector labels.Selector)
 				// Skip values that are not objects, such as those that kube-apiservers use to coordinate.
 			case err != nil:
 				unreadable = append(unreadable, fmt.Sprintf("%s: %v", printable(v.Key), err))
-			case matches(selector, obj) && t.prints(obj):
+			case matches(selector, obj) && t.shouldPrint(obj):
 				if losses := objects.Losses(v.Value); len(losses) > 0 {
 					unreadable = append(unreadable, fmt.Sprintf("%s: a part of it would be lost: %s", printable(v.Key), losses[0].Reason))
 				} else {
@@ -264,8 +264,8 @@ func (a *askHistory) objectsAtMoment(targets []target, selector labels.Selector)
 	return all, unreadable, nil
 }
 
-// prints reports whether "history manifests" should print obj, which is one of the target's objects.
-func (t *target) prints(obj *unstructured.Unstructured) bool {
+// shouldPrint reports whether "history manifests" should print obj, which is one of the target's objects.
+func (t *target) shouldPrint(obj *unstructured.Unstructured) bool {
 	_, omit := undo.Caution(obj)
 	return t.naming() == undo.ByName || !objects.IsMade(obj) && !objects.IsDone(obj) && (!omit || t.naming() == undo.ByResource)
 }

@@ -19,9 +19,9 @@ import (
 // journalHandler sends log lines to systemd's journal, with the same fields as etcd: PRIORITY, PACKAGE and
 // SYSLOG_IDENTIFIER.
 type journalHandler struct {
-	// lines is the handler that formats each record. It writes to the buffer shared.line.
-	lines  slog.Handler
-	shared *journalWriter
+	// formatter formats each record into the buffer shared.line.
+	formatter slog.Handler
+	shared    *journalWriter
 }
 
 type journalWriter struct {
@@ -48,12 +48,12 @@ func journalTo(
 	cfg options.LogConfig, send func(string, journal.Priority, map[string]string) error, fallback io.Writer,
 ) *journalHandler {
 	shared := &journalWriter{send: send, fallback: fallback, name: filepath.Base(os.Args[0])}
-	return &journalHandler{lines: newHandler(cfg, &shared.line), shared: shared}
+	return &journalHandler{formatter: newHandler(cfg, &shared.line), shared: shared}
 }
 
 // Enabled implements slog.Handler.
 func (h *journalHandler) Enabled(ctx context.Context, level slog.Level) bool {
-	return h.lines.Enabled(ctx, level)
+	return h.formatter.Enabled(ctx, level)
 }
 
 // Handle implements slog.Handler.
@@ -62,7 +62,7 @@ func (h *journalHandler) Handle(ctx context.Context, r slog.Record) error {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.line.Reset()
-	if err := h.lines.Handle(ctx, r); err != nil {
+	if err := h.formatter.Handle(ctx, r); err != nil {
 		return err
 	}
 	vars := map[string]string{"SYSLOG_IDENTIFIER": w.name}
@@ -91,10 +91,10 @@ func priority(level slog.Level) journal.Priority {
 
 // WithAttrs implements slog.Handler.
 func (h *journalHandler) WithAttrs(attrs []slog.Attr) slog.Handler {
-	return &journalHandler{lines: h.lines.WithAttrs(attrs), shared: h.shared}
+	return &journalHandler{formatter: h.formatter.WithAttrs(attrs), shared: h.shared}
 }
 
 // WithGroup implements slog.Handler.
 func (h *journalHandler) WithGroup(name string) slog.Handler {
-	return &journalHandler{lines: h.lines.WithGroup(name), shared: h.shared}
+	return &journalHandler{formatter: h.formatter.WithGroup(name), shared: h.shared}
 }

@@ -18,7 +18,8 @@ func routeKlog(logger *slog.Logger) {
 	grpclog.SetLoggerV2(grpclog.NewLoggerV2(io.Discard, io.Discard, errs.Writer()))
 }
 
-// Quiet discards gRPC's log, because subcommands report their own errors. Run later redirects it to the member's log.
+// Quiet discards gRPC's log, because subcommands report their own errors. If the server starts, Run sends gRPC's log to
+// the member's logger instead.
 func Quiet() {
 	grpclog.SetLoggerV2(grpclog.NewLoggerV2(io.Discard, io.Discard, io.Discard))
 }

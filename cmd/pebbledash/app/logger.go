@@ -40,8 +40,8 @@ func newLogger(cfg options.LogConfig, stdout, stderr io.Writer) (*slog.Logger, i
 				return nil, nil, errors.Join(fmt.Errorf("cannot open log: %w", err), files.Close())
 			}
 			if cfg.Rotation != nil {
-				// lumberjack does not open the file until the first line is written. Opening f above reveals an
-				// unusable path at startup.
+				// lumberjack opens the file only when the first line is written. The file is also opened above, so that
+				// a bad path fails at startup.
 				r := rotated(output, cfg.Rotation)
 				files, writers = append(files, f, r), append(writers, r)
 				break
@@ -145,8 +145,8 @@ func newPersonHandler(w io.Writer, level slog.Level) *personHandler {
 			// Drop the built-in level and message: personHandler.Handle prints them at the start of the line.
 			ReplaceAttr: func(groups []string, a slog.Attr) slog.Attr {
 				_, isLevel := a.Value.Any().(slog.Level)
-				// Handle clears the record's message and time. So keep a "time" or a non-empty "msg":
-				// both come from the caller.
+				// Handle clears the built-in message and time. A "time" or a non-empty "msg" is therefore the caller's
+				// own attribute, and must be kept.
 				isMessage := a.Key == slog.MessageKey && a.Value.Kind() == slog.KindString && a.Value.String() == ""
 				if len(groups) == 0 && (a.Key == slog.LevelKey && isLevel || isMessage) {
 					return slog.Attr{}

@@ -16,10 +16,11 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// manyProcessors is the processor count at and above which GOMAXPROCS keeps Go's default.
+// With manyProcessors or more processors, GOMAXPROCS keeps Go's default.
 const manyProcessors = 8
 
-// shareProcessors doubles GOMAXPROCS on a machine with few processors, unless the environment sets it.
+// shareProcessors doubles GOMAXPROCS on a machine with few processors. An explicit GOMAXPROCS variable takes
+// precedence.
 func shareProcessors(logger *slog.Logger) {
 	before := runtime.GOMAXPROCS(0)
 	n, why := threads(runtime.NumCPU(), before, os.Getenv("GOMAXPROCS") != "")
@@ -29,7 +30,7 @@ func shareProcessors(logger *slog.Logger) {
 	logger.Info("using GOMAXPROCS", "threads", n, "processors", runtime.NumCPU(), "reason", why)
 }
 
-// minCalmThreads is the least GOMAXPROCS at which one thread can be spared for calmMonitor.
+// calmMonitor needs a spare thread, so it runs only if GOMAXPROCS is at least minCalmThreads.
 const minCalmThreads = 5
 
 // calmMonitor keeps the runtime's monitor thread from polling during each sync of the log. See package sysmon.
@@ -68,8 +69,8 @@ const (
 	memTableShare = 64
 	minCacheMiB   = 8
 	minTableMiB   = 4
-	// memTables is the peak memory of all memtables, in units of --memtable-mib. The state needs two units.
-	// A raft log that is still stored in Pebble needs four more.
+	// memTables is the peak number of memtables, each of size --memtable-mib. The state has up to two. A raft log that
+	// is still stored in Pebble adds four.
 	memTables = 6
 	// 1/spareShare of the memory limit is reserved for stacks, code and kernel memory.
 	spareShare = 10

@@ -214,8 +214,9 @@ func TestDiscoveryInDNS(t *testing.T) {
 	}
 }
 
-// domain caches the certificate and key for systemCertificate, because x509.SetFallbackRoots may be called only once.
-var domain struct {
+// domainCert caches the certificate and key for systemCertificate, because x509.SetFallbackRoots may be called only
+// once.
+var domainCert struct {
 	sync.Once
 	cert, key []byte
 }
@@ -225,16 +226,16 @@ var domain struct {
 func systemCertificate(t *testing.T) *pki {
 	t.Helper()
 	certs := &pki{dir: t.TempDir()}
-	domain.Do(func() {
+	domainCert.Do(func() {
 		t.Setenv("GODEBUG", "x509usefallbackroots=1")
 		x509.SetFallbackRoots(trust(certs.issue(t, "domain", "example.test")))
 		var err, other error
-		domain.cert, err = os.ReadFile(certs.path("domain.crt"))
-		domain.key, other = os.ReadFile(certs.path("domain.key"))
+		domainCert.cert, err = os.ReadFile(certs.path("domain.crt"))
+		domainCert.key, other = os.ReadFile(certs.path("domain.key"))
 		require.NoError(t, errors.Join(err, other))
 	})
-	require.NoError(t, os.WriteFile(certs.path("domain.crt"), domain.cert, 0o600))
-	require.NoError(t, os.WriteFile(certs.path("domain.key"), domain.key, 0o600))
+	require.NoError(t, os.WriteFile(certs.path("domain.crt"), domainCert.cert, 0o600))
+	require.NoError(t, os.WriteFile(certs.path("domain.key"), domainCert.key, 0o600))
 	return certs
 }
 

@@ -162,8 +162,8 @@ over 90% of a quota of the new one. Expiring leases do not count as writes.`
 // askTimeout is the timeout of "migrate status" and "migrate abort".
 const askTimeout = 10 * time.Second
 
-// newMigrateAsk returns a command that calls the given function with the new cluster's endpoint and prints the result.
-func newMigrateAsk(use, short string, answer func(context.Context, migrate.Endpoint) (string, error)) *cobra.Command {
+// newMigrateAsk returns a command that makes one request to the new cluster and prints the answer.
+func newMigrateAsk(use, short string, request func(context.Context, migrate.Endpoint) (string, error)) *cobra.Command {
 	cmd := newOffline(use, short)
 	cmd.Args = noArguments
 	var to sideFlags
@@ -175,7 +175,7 @@ func newMigrateAsk(use, short string, answer func(context.Context, migrate.Endpo
 		}
 		ctx, cancel := context.WithTimeout(cmd.Context(), askTimeout)
 		defer cancel()
-		text, err := answer(ctx, e)
+		text, err := request(ctx, e)
 		if err != nil {
 			return err
 		}

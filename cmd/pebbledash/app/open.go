@@ -121,7 +121,7 @@ func open(ctx context.Context, env *Env) (server, error) {
 	j.audit = openAudit(env, j.member, prefix)
 	j.gateway = gateway.New(j.gatewayConfig(ver, prefix, limits, tokens), j.member)
 	j.atomicGateway.Store(j.gateway)
-	// Until j.atomicGateway was set, the gateway was not notified of changed records. Catch up now.
+	// Records may have changed before the gateway could be notified, so read them now.
 	j.gateway.ReadRecords()
 	if c.CompactionPeriod > 0 || c.CompactionRevisions > 0 {
 		j.compact()
@@ -331,7 +331,7 @@ func (j *joined) Serve() error {
 		go func() { served <- j.operators.Serve(l) }()
 	}
 	ready := j.member.Ready()
-	late := env.Clock.NewTimer(soonReady)
+	late := env.Clock.NewTimer(missingMembersDelay)
 	defer late.Stop()
 	for left := cap(served); left > 0; {
 		select {
@@ -372,8 +372,8 @@ func (j *joined) Serve() error {
 	return nil
 }
 
-// soonReady is how long a starting member waits before it logs which members are missing.
-const soonReady = 10 * time.Second
+// missingMembersDelay is how long a starting member waits before it logs which members are missing.
+const missingMembersDelay = 10 * time.Second
 
 func (j *joined) logMissingMembers() {
 	var missing []string

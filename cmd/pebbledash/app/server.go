@@ -23,8 +23,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
-// stopGrace is how long requests may take to finish once the server stops. Like etcd, the process exits within a
-// second and a half of SIGTERM.
+// stopGrace is how long requests may take to finish once the server stops. It is short so that, like etcd, the process
+// normally exits within 1.5 seconds of SIGTERM.
 const stopGrace = time.Second
 
 // resolveTimeout bounds the DNS lookups of a new cluster's members, as in etcd.

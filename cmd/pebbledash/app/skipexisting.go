@@ -13,7 +13,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
-// restoringSuffix is appended to --data-dir to name the staging directory that --skip-existing restores into.
+// --skip-existing restores into a staging directory, whose name is --data-dir plus restoringSuffix.
 const restoringSuffix = ".restoring"
 
 // addSkipExisting adds --skip-existing to a restore command. The flag makes the command safe to run before every

@@ -7,8 +7,8 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
-// sweepInterval is how long the member keeps the in-memory state of an unused resource.
-// kube-apiserver keeps its resources in use by counting their objects about once a minute.
+// sweepInterval is how often the member frees the in-memory state of idle resources. A resource that kube-apiserver
+// serves is never idle, because kube-apiserver counts its objects about once a minute.
 const sweepInterval = 30 * time.Minute
 
 // sweep calls the sweepers every sweepInterval until ctx is done.

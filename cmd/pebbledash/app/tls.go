@@ -79,7 +79,7 @@ func (cs *certificates) run(ctx context.Context) {
 	both.Wait()
 }
 
-// listen opens every socket. If it fails, the caller must close the sockets that it has already opened.
+// listen opens every socket. On error some sockets may remain open, and the caller must close them.
 func (e *Env) listen(cs *certificates) error {
 	clientTLS, peerTLS := cs.clients.Server(), cs.members.Server()
 	e.PeerDialTLS = cs.members.Dial

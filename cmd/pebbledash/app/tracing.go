@@ -68,8 +68,8 @@ func newTraces(c *options.CompletedConfig, logger *slog.Logger) (*traces, error)
 		perMillion = *config.SamplingRatePerMillion
 	}
 	logTracing(logger)
-	// The gateway does the sampling, so that untraced requests cost nothing. The provider therefore exports every
-	// span.
+	// Make the provider export every span. The gateway does the sampling itself, so that untraced requests cost
+	// nothing.
 	all := int32(1_000_000)
 	config.SamplingRatePerMillion = &all
 	of := []attribute.KeyValue{attribute.String("service.name", t.ServiceName)}

@@ -137,11 +137,11 @@ type CompletedConfig struct {
 	InitialCorruptCheck bool
 	// CorruptCheckTime is how often the leader compares the data of all members. 0 means never.
 	CorruptCheckTime time.Duration
-	// CompactHashCheckTime is how often the leader checks for a new compaction, which triggers a comparison of the
-	// members. 0 means never.
+	// CompactHashCheckTime is how often the leader checks for a new compaction. If there was one, the leader compares
+	// the data of all members. 0 means never.
 	CompactHashCheckTime time.Duration
 
-	// SlowRequest is the duration at or above which a call is logged; 0 selects the default.
+	// SlowRequest is the threshold for logging a call as slow. 0 selects the default.
 	SlowRequest time.Duration
 
 	// SnapshotCount is how many entries of a group are applied before its log is truncated.

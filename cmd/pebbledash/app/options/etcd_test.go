@@ -150,7 +150,9 @@ func normalize(v string) string {
 }
 
 func TestInheritedFlagsAreSorted(t *testing.T) {
-	require.True(t, slices.IsSortedFunc(inheritedFlags, func(a, b inherited) int { return strings.Compare(a.name, b.name) }))
+	require.True(t, slices.IsSortedFunc(inheritedFlags, func(a, b inheritedFlag) int {
+		return strings.Compare(a.name, b.name)
+	}))
 }
 
 // TestConfigFile reads etcd's sample configuration file, and checks that invalid files are refused.

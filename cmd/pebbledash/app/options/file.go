@@ -24,9 +24,9 @@ const ConfigFileFlag = "config-file"
 // section is a part of the configuration file: the file itself, or a key that holds
 // further keys.
 type section struct {
-	// prefix is prepended to a key of this section to form the name of its flag.
+	// prefix turns a key into a flag name: the flag is named prefix+key.
 	prefix string
-	// flags maps a key to the name of its flag, for keys that are not named after their flags.
+	// flags maps keys to flag names. It lists only the keys whose flag has a different name.
 	flags map[string]string
 	// ignoredKeys holds etcd's keys that have no flag and no effect here. Each value is the reason.
 	ignoredKeys map[string]string

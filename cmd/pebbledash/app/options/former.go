@@ -9,12 +9,12 @@ import (
 	"github.com/spf13/pflag"
 )
 
-// former describes an obsolete flag of etcd: either etcd 3.7 has dropped it, or etcd ignores it. Pebbledash accepts the
-// obsolete flags of etcd 3.4 and later, also as environment variables and configuration keys.
-type former struct {
+// formerFlag describes an obsolete flag of etcd: either etcd 3.7 has dropped it, or etcd ignores it. Pebbledash accepts
+// the obsolete flags of etcd 3.4 and later, also as environment variables and configuration keys.
+type formerFlag struct {
 	name string
-	// successor names the flag that has replaced this one, and that receives its value. With the form "name=value", the
-	// successor receives that fixed value instead.
+	// successor names the flag that has replaced this one. The obsolete flag's value is copied to it. If successor has
+	// the form "name=value", the obsolete flag is a boolean that sets this fixed value.
 	successor string
 	// gate is the feature gate that has replaced this boolean flag.
 	gate string
@@ -34,7 +34,7 @@ const (
 )
 
 // formerFlags is sorted by name.
-var formerFlags = []former{
+var formerFlags = []formerFlag{
 	{name: "cluster-active-size", reason: whyIgnored},
 	{name: "cluster-remove-delay", reason: whyIgnored},
 	{name: "cluster-sync-interval", reason: whyIgnored},
@@ -91,7 +91,7 @@ var formerFlags = []former{
 
 // FormerOptions are the values of formerFlags.
 type FormerOptions struct {
-	// fs contains all flags, not only the former ones. It is nil until AddFlags is called.
+	// fs contains all flags, including the current ones. It is nil until AddFlags is called.
 	fs       *pflag.FlagSet
 	warnings []string
 	errs     []error
@@ -119,7 +119,7 @@ func (o *FormerOptions) AddFlags(fs *pflag.FlagSet) {
 }
 
 // effect describes what the flag does in Pebbledash.
-func (f *former) effect() string {
+func (f *formerFlag) effect() string {
 	switch name, _, fixed := strings.Cut(f.successor, "="); {
 	case fixed:
 		return "is now --" + f.successor + " if it is true, and has no effect otherwise; see --" + name
@@ -133,7 +133,7 @@ func (f *former) effect() string {
 	return "has no effect: " + f.reason
 }
 
-// Complete copies the value of each former flag to its successor. If both were given, the former flag wins, as in
+// Complete copies the value of each obsolete flag to its successor. If both were given, the obsolete flag wins, as in
 // etcd 3.6.
 func (o *FormerOptions) Complete() {
 	if o.fs == nil {
@@ -149,7 +149,7 @@ func (o *FormerOptions) Complete() {
 	}
 }
 
-func (o *FormerOptions) setSuccessor(f former, value string) error {
+func (o *FormerOptions) setSuccessor(f formerFlag, value string) error {
 	switch name, fixed, isFixed := strings.Cut(f.successor, "="); {
 	case f.allowedValues != nil && !slices.Contains(f.allowedValues, strings.ToLower(value)):
 		return fmt.Errorf("%s is not supported: %s", value, f.reason)

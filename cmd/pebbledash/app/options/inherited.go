@@ -9,9 +9,9 @@ import (
 	"github.com/spf13/pflag"
 )
 
-// inherited is a flag of etcd that has no effect here. It is accepted so that configurations for
-// etcd work.
-type inherited struct {
+// inheritedFlag is a flag of etcd that has no effect here. It is accepted so that existing etcd configurations still
+// work.
+type inheritedFlag struct {
 	name string
 	// etcdDefault is etcd's default value. Its Go type determines the type of the flag.
 	etcdDefault any
@@ -27,7 +27,7 @@ const (
 )
 
 // inheritedFlags is sorted by name.
-var inheritedFlags = []inherited{
+var inheritedFlags = []inheritedFlag{
 	{name: "backend-batch-interval", etcdDefault: time.Duration(0), reason: whyBolt},
 	{name: "backend-batch-limit", etcdDefault: 0, reason: whyBolt},
 	{name: "backend-bbolt-freelist-type", etcdDefault: "map", reason: whyBolt},

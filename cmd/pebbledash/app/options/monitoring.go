@@ -60,8 +60,7 @@ func (o *MonitoringOptions) Validate() []error {
 	return errs
 }
 
-// validateAuditWebhook checks that the flags which the audit webhook depends on are set, including those of other
-// sections.
+// validateAuditWebhook checks the flags that the audit webhook needs. Some of them belong to other sections.
 func (c CompletedOptions) validateAuditWebhook() (errs []error) {
 	if len(c.o.Monitoring.AuditWebhookAllowedCN) == 0 {
 		return nil

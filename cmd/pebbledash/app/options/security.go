@@ -39,8 +39,8 @@ type sideOptions struct {
 	AllowedNames   []string
 	AllowedHosts   []string
 	AutoTLS        bool
-	// SkipAddress accepts a member that connects from an address which its certificate does not name. It applies only
-	// to peers.
+	// SkipAddress accepts a peer even if its certificate does not name the address that it connects from. It does not
+	// apply to clients.
 	SkipAddress bool
 }
 
@@ -172,8 +172,8 @@ func (o *sideOptions) validate() []error {
 	return errs
 }
 
-// flag returns the name of a flag that restricts incoming certificates, without o.prefix. For example, crl-file becomes
-// client-crl-file for clients, and stays unchanged for peers.
+// flag prepends "client-" to name on the client side, as in client-crl-file, and returns name unchanged on the peer
+// side. It is meant for the flags that restrict incoming certificates. The result does not include o.prefix.
 func (o *sideOptions) flag(name string) string {
 	if o.prefix == "" {
 		return "client-" + name

@@ -50,8 +50,8 @@ func (p *Plan) claimUsers() claimUsers {
 
 func (s *Step) grows() bool { return s.Action == Create || replicasOf(s.After) > replicasOf(s.Before) }
 
-// makers returns the step of the object that creates the claim: a StatefulSet or a controlling custom resource. If the
-// claim is missing, that object creates an empty one.
+// makers returns the step for the claim's creator, which is a StatefulSet or a controlling custom resource. A creator
+// replaces a missing claim with an empty one.
 func (u claimUsers) makers(claim *Step) []*Step {
 	makers := u.statefulSets[Ref{claims, claim.Namespace, strings.TrimRight(claim.Name, "0123456789")}]
 	if claim.old != nil && len(makers) == 0 {
@@ -62,8 +62,8 @@ func (u claimUsers) makers(claim *Step) []*Step {
 	return makers
 }
 
-// resolveClaims pairs each claim that the plan creates with its volume, or refuses the claim. An unpaired claim
-// could bind to any free volume, including one that holds another claim's data.
+// resolveClaims pairs each recreated claim with its volume, or refuses the claim. An unpaired claim could bind to any
+// free volume, even one that holds another claim's data.
 func (p *Plan) resolveClaims(ctx context.Context) {
 	past, users := sync.OnceValues(p.readVolumes), p.claimUsers()
 	for _, s := range slices.Clone(p.Steps) {
@@ -88,7 +88,7 @@ func (p *Plan) resolveClaims(ctx context.Context) {
 			case !maker.Writes() || !maker.grows():
 			case s.Action == Create:
 				maker.needs = append(maker.needs, s)
-			case s.Action != Refuse || s.bound:
+			case s.Action != Refuse || s.isBound:
 			case errors.Is(s.refusal, errDiskErased) || maker.naming == ByName:
 				maker.Risk = "it makes new claims, without the old data"
 			default:
@@ -135,7 +135,7 @@ func (p *Plan) protect(ctx context.Context, claim *Step, users []*Step) {
 // shrink a claim.
 func (s *Step) keepBond() error {
 	was, is := text(s.old, "spec", "volumeName"), text(s.newest, "spec", "volumeName")
-	if s.bound = was == "" || was == is; !s.bound {
+	if s.isBound = was == "" || was == is; !s.isBound {
 		return fmt.Errorf("a new claim has its name, and is not bound to volume %s; stop its workload and delete the new claim first", was)
 	}
 	copyField(s.After, s.newest, "spec", "volumeName")

@@ -23,13 +23,13 @@ const (
 	maxRequests = 8
 	// pollInterval is the time between two polls of kube-apiserver.
 	pollInterval = 500 * time.Millisecond
-	// patience is how long to wait for the control plane to notice a new object.
-	patience = 30 * time.Second
-	// deletionPatience is how long to wait for a namespace whose deletion makes no progress. By default, pods have
-	// 30 seconds to terminate.
-	deletionPatience = 90 * time.Second
-	// failurePatience replaces deletionPatience if a namespace's conditions report that its deletion is failing.
-	failurePatience = 10 * time.Second
+	// catchUpTimeout is how long to wait for the control plane to notice a new object.
+	catchUpTimeout = 30 * time.Second
+	// stalledDeletionTimeout is how long to wait for a namespace whose deletion makes no progress. It leaves time for
+	// pods to terminate, which may take 30 seconds by default.
+	stalledDeletionTimeout = 90 * time.Second
+	// failingDeletionTimeout applies instead if the namespace's conditions report that the deletion is failing.
+	failingDeletionTimeout = 10 * time.Second
 )
 
 var (
@@ -39,8 +39,8 @@ var (
 	namespaces  = schema.GroupResource{Resource: "namespaces"}
 	volumes     = schema.GroupResource{Resource: "persistentvolumes"}
 
-	// conflicts is the backoff for retrying a write that conflicts with a controller. It lasts about ten seconds.
-	conflicts = wait.Backoff{Steps: 11, Duration: 10 * time.Millisecond, Factor: 2, Jitter: 0.1}
+	// conflictBackoff retries a write for about ten seconds if the write conflicts with a controller.
+	conflictBackoff = wait.Backoff{Steps: 11, Duration: 10 * time.Millisecond, Factor: 2, Jitter: 0.1}
 )
 
 // updateOptions returns options that make kube-apiserver reject unknown fields instead of dropping them.
@@ -88,8 +88,10 @@ func inParallel(ctx context.Context, steps []*Step, fn func(context.Context, *St
 	_ = g.Wait() // The errors were already passed to report.
 }
 
-// AwaitDeletions waits for the ongoing deletions of namespaces and CustomResourceDefinitions that Resolve found. It
-// gives up if the deletions stall. It reports whether it waited, in which case the plan is out of date.
+// AwaitDeletions waits until the terminating namespaces and CustomResourceDefinitions are gone, or their deletion
+// stalls. Resolve must have found them first.
+//
+// It reports whether it had to wait. If so, the plan is out of date.
 func (p *Plan) AwaitDeletions(ctx context.Context, onProgress func(ref Ref, remaining string)) (bool, error) {
 	left := map[Ref]string{}
 	for _, ref := range p.deleting {
@@ -100,11 +102,11 @@ func (p *Plan) AwaitDeletions(ctx context.Context, onProgress func(ref Ref, rema
 	}
 	progressed := time.Now()
 	err := wait.PollUntilContextCancel(ctx, pollInterval, true, func(ctx context.Context) (bool, error) {
-		limit := failurePatience
+		limit := failingDeletionTimeout
 		for ref, before := range left {
 			obj, err := p.get(ctx, ref)
 			if obj != nil && !isStuck(obj) {
-				limit = deletionPatience
+				limit = stalledDeletionTimeout
 			}
 			switch {
 			case err != nil:

@@ -14,7 +14,7 @@ import (
 // AwaitDeletions gives up early on a namespace whose deletion is stuck.
 func TestAwaitDeletions(t *testing.T) {
 	for condition, want := range map[string]time.Duration{
-		"NamespaceContentRemaining": deletionPatience, "NamespaceDeletionDiscoveryFailure": failurePatience,
+		"NamespaceContentRemaining": stalledDeletionTimeout, "NamespaceDeletionDiscoveryFailure": failingDeletionTimeout,
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			namespace := &unstructured.Unstructured{Object: map[string]any{

@@ -28,7 +28,7 @@ func (p *Plan) Do(ctx context.Context, report func(*Step, error)) error {
 			n++
 		}
 		// The steps of one resource share a single deadline for the control plane to catch up.
-		retryCtx, cancel := context.WithTimeout(ctx, patience)
+		retryCtx, cancel := context.WithTimeout(ctx, catchUpTimeout)
 		inParallel(ctx, steps[:n], func(ctx context.Context, s *Step) error { return p.do(ctx, retryCtx, s) }, func(s *Step, err error) {
 			s.failed = err != nil
 			report(s, err)
@@ -89,7 +89,7 @@ func (p *Plan) create(ctx context.Context, s *Step) error {
 func (p *Plan) update(ctx context.Context, s *Step) error {
 	client, is := p.clientFor(s), s.newest
 	// Retry on conflicts, because controllers keep writing the status.
-	return retry.RetryOnConflict(conflicts, func() (err error) {
+	return retry.RetryOnConflict(conflictBackoff, func() (err error) {
 		if is == nil {
 			if is, err = client.Get(ctx, s.Name, metav1.GetOptions{}); err != nil {
 				return err
@@ -131,7 +131,7 @@ func (p *Plan) returnFields(ctx context.Context, s *Step) error {
 		return nil
 	}
 	client := p.clientFor(s)
-	return retry.RetryOnConflict(conflicts, func() error {
+	return retry.RetryOnConflict(conflictBackoff, func() error {
 		is, err := client.Get(ctx, s.Name, metav1.GetOptions{})
 		if err != nil {
 			return err

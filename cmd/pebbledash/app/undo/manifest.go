@@ -29,7 +29,7 @@ func manifest(obj *unstructured.Unstructured) *unstructured.Unstructured {
 // assignedFields lists, by kind, the spec fields that the control plane fills in unless the user sets them.
 var assignedFields = map[string][]string{kindService: {"clusterIP", "clusterIPs", "healthCheckNodePort"}, kindPod: {"nodeName"}}
 
-// forCreation completes m, the manifest that recreates a deleted object, with fields from the old version.
+// forCreation prepares the manifest m for recreating a deleted object. It adds fields from the old version.
 func forCreation(m, old *unstructured.Unstructured, by owners) {
 	// The control plane normally assigns these fields. Restore them only if a person had set them.
 	for _, name := range assignedFields[kindOf(old)] {

@@ -15,7 +15,7 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/objects"
 )
 
-// A Change is the history of one object since the moment that the undo returns to.
+// A Change is the history of one object since the target moment, which is the time that the undo returns to.
 type Change struct {
 	// Ref names the object. The API group may be missing.
 	Ref
@@ -35,7 +35,8 @@ type Config struct {
 	Client dynamic.Interface
 	// Volumes calls its argument for each PersistentVolume that has changed since the target moment.
 	Volumes func(func(*Change)) error
-	// Selector limits the plan to the objects whose labels matched it.
+	// Selector limits the plan to the objects whose labels matched at the target moment. For an object that was
+	// created later, the newest labels count.
 	Selector labels.Selector
 	// Managers are patterns for further field managers that write on behalf of people.
 	Managers []string
@@ -134,8 +135,8 @@ func (p *Plan) judge(s *Step, c *Change) {
 		s.skip(Refuse, unreadable.Error())
 		return
 	}
-	// The newest stored version stands in for the live object, if it is comparable with the old version. Two versions
-	// are comparable if they have the same API version and lose the same parts in decoding.
+	// Use the newest stored version in place of the live object, if it can be compared with the old version. For that,
+	// both must have the same API version, and decoding must drop the same parts of both.
 	is, err := objects.Decode(c.Last)
 	losses := objects.Losses(c.Was)
 	alike := err == nil && is.GetAPIVersion() == s.old.GetAPIVersion() && slices.Equal(losses, objects.Losses(c.Last))

@@ -56,8 +56,8 @@ func (p *Plan) writeSteps() []*Step {
 	return slices.DeleteFunc(slices.Clone(p.Steps), func(s *Step) bool { return !s.Writes() })
 }
 
-// finish marks risky steps and sorts the plan. It also leaves out the on-demand objects, such as namespaces, that no
-// step needs.
+// finish marks risky steps and sorts the plan. It also skips each on-demand object, such as a namespace, unless another
+// step needs it.
 func (p *Plan) finish() {
 	for _, s := range p.writeSteps() {
 		s.Risk = cmp.Or(riskOf(s.Before, s.After), s.Risk)
@@ -77,8 +77,8 @@ func (p *Plan) finish() {
 	})
 }
 
-// leaveHelmRecords skips Helm's release records if restoring them would leave a release with two deployed
-// revisions, or with a pending revision that blocks Helm.
+// leaveHelmRecords skips the Helm release records that are unsafe to restore. A release must not end up with two
+// deployed revisions, or with a pending revision that blocks Helm.
 func (p *Plan) leaveHelmRecords() {
 	for _, s := range p.writeSteps() {
 		release := helmRelease(s.old)
@@ -107,7 +107,7 @@ func (p *Plan) resolve(ctx context.Context, s *Step) error {
 	}
 	client := p.clientFor(s)
 	// Retry on conflicts, because controllers keep writing the object.
-	return retry.RetryOnConflict(conflicts, func() error {
+	return retry.RetryOnConflict(conflictBackoff, func() error {
 		is, err := client.Get(ctx, s.Name, metav1.GetOptions{})
 		switch {
 		case apierrors.IsNotFound(err):
@@ -169,7 +169,7 @@ func (p *Plan) findParents(ctx context.Context, steps []*Step) error {
 	return nil
 }
 
-// parents returns the namespace and the CustomResourceDefinition of a step's object, where they apply.
+// parents returns the namespace and the CustomResourceDefinition of a step's object. An object may lack either.
 func (s *Step) parents() (refs []Ref) {
 	if s.Namespace != "" {
 		refs = append(refs, Ref{Resource: namespaces, Name: s.Namespace})

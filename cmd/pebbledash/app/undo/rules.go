@@ -87,8 +87,9 @@ var (
 	leaving = rule{reason: "it was being deleted at that moment", override: ByName}
 )
 
-// schedules lists the kinds that only schedule runs, such as CronJob. They are exempt from the runsOnce rule.
-var schedules = []string{"*Cron*.*", "Scheduled*", "Recurring*", "ScaledJob.*"}
+// schedulerKinds matches kinds such as CronJob, which schedule jobs but do not run themselves. They are exempt from the
+// runsOnce rule.
+var schedulerKinds = []string{"*Cron*.*", "Scheduled*", "Recurring*", "ScaledJob.*"}
 
 // ruleFor returns the rule that an object falls under, or nil. current is nil if the object was deleted.
 func ruleFor(old, current *unstructured.Unstructured) *rule {
@@ -125,7 +126,7 @@ func hazardOf(old, current *unstructured.Unstructured) *rule {
 		}
 	}
 	switch {
-	case matchesAny(runsOnce.kinds, kind) && !matchesAny(schedules, kind), hasRun(old),
+	case matchesAny(runsOnce.kinds, kind) && !matchesAny(schedulerKinds, kind), hasRun(old),
 		objects.IsDone(old), kind == kindPod && slices.Contains([]string{"Never", "OnFailure"}, text(old, "spec", "restartPolicy")):
 		return &runsOnce
 	case kind == kindService && regainsAddress(old, current), old.GetAnnotations()["crossplane.io/external-name"] != "":
@@ -141,7 +142,7 @@ func hasRun(obj *unstructured.Unstructured) bool {
 	})
 }
 
-// regainsAddress reports whether a Service had an address outside the cluster that it no longer has.
+// regainsAddress reports whether restoring a Service would bring back an external address that it has lost.
 func regainsAddress(old, current *unstructured.Unstructured) bool {
 	return slices.ContainsFunc([]string{"externalIPs", "loadBalancerIP", "externalName"}, func(name string) bool {
 		address := nested(old, "spec", name)

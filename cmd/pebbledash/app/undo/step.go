@@ -69,8 +69,8 @@ type Step struct {
 	needs []*Step
 	// reserves is set if the step reserves a volume for a claim.
 	reserves bool
-	// bound is set for an existing claim that is still bound to its old volume.
-	bound bool
+	// isBound is set for an existing claim that is still bound to its old volume.
+	isBound bool
 	// refusal is the error that was passed to Step.refuse, if any.
 	refusal error
 	failed  bool
