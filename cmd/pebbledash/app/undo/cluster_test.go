@@ -14,7 +14,8 @@ import (
 // AwaitDeletions gives up early on a namespace whose deletion is stuck.
 func TestAwaitDeletions(t *testing.T) {
 	for condition, want := range map[string]time.Duration{
-		"NamespaceContentRemaining": stalledDeletionTimeout, "NamespaceDeletionDiscoveryFailure": failingDeletionTimeout,
+		"NamespaceContentRemaining":         stalledDeletionTimeout,
+		"NamespaceDeletionDiscoveryFailure": failingDeletionTimeout,
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			namespace := &unstructured.Unstructured{Object: map[string]any{
