@@ -106,7 +106,7 @@ func TestCluster(t *testing.T) {
 		}
 	}
 
-	// A member that was down during a password change enforces it after its restart.
+	// Change a password while one member is down. After its restart, that member too must reject the old token.
 	root := token(t, conns[0], "root")
 	require.NoError(t, members[2].Kill())
 	err := rpctypes.ErrLeaderChanged

@@ -38,8 +38,8 @@ type Bucket struct {
 	URL string
 }
 
-// Env returns the environment variables that give a command the bucket's credentials, and keep it from looking for
-// other credentials.
+// Env returns environment variables with the bucket's credentials. They also keep a command from looking for other
+// credentials.
 func Env() []string {
 	return []string{"AWS_ACCESS_KEY_ID=" + AccessKey, "AWS_SECRET_ACCESS_KEY=" + SecretKey, "AWS_EC2_METADATA_DISABLED=true"}
 }

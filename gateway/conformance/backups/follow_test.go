@@ -295,8 +295,8 @@ func TestFullDisk(t *testing.T) {
 		return nil
 	})
 	full.Store(false)
-	// Changes from the time of the full disk may reach a full backup first. The coverage then shows a gap until their
-	// segment is stored.
+	// The follower may store a full backup before it stores the changes that it missed. Until then the coverage shows a
+	// gap.
 	Eventually(t, "the coverage has no gap", func(context.Context) error {
 		if spans := r.WaitFor(t, during); len(spans) != 1 {
 			return fmt.Errorf("the coverage is %v", spans)

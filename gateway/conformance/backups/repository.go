@@ -167,7 +167,7 @@ func (r Repository) CompareMoments(tb testing.TB, source *clientv3.Client, spans
 	}
 }
 
-// lacksHistory reports whether key is compact_rev_key, which the history never keeps. key is a result of describe.
+// lacksHistory reports whether key, as formatted by [describe], is compact_rev_key. The history never keeps that key.
 func lacksHistory(key string) bool { return strings.HasPrefix(key, `"compact_rev_key" `) }
 
 func describe(key []byte, create, mod, version, lease int64, value []byte) string {

@@ -121,7 +121,7 @@ func parse(lines []byte) (calls []call) {
 	return calls
 }
 
-// describe formats the calls by goroutine, with the numbers of functions, packages and types.
+// describe lists the calls of each goroutine. Its last line counts the functions, packages and types.
 func describe(calls []call) string {
 	var out strings.Builder
 	functions, packages, types := map[string]bool{}, map[string]bool{}, map[string]bool{}

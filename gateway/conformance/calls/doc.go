@@ -1,3 +1,3 @@
-// Package calls lists the functions of this module that one put enters in a running member, and
-// checks the tables of docs/architecture.md against them. It has only tests.
+// Package calls records which functions of this module a member calls for one put. It checks the tables of
+// docs/architecture.md against those calls. It has only tests.
 package calls

@@ -46,8 +46,8 @@ func New(folder, name string) (*Authority, error) {
 	return a, a.write("ca.crt", "CERTIFICATE", der)
 }
 
-// Issue writes file.crt and file.key. The certificate is valid for a server on addresses, and for a
-// client named commonName.
+// Issue writes file.crt and file.key. The certificate can be used by a server at the given addresses, and by a client
+// named commonName.
 func (a *Authority) Issue(file, commonName string, addresses ...string) error {
 	der, key, err := a.sign(commonName, addresses...)
 	if err != nil {

@@ -108,7 +108,7 @@ func TestIsolation(t *testing.T) {
 	for _, l := range []struct {
 		name  string
 		level concurrency.Isolation
-		// The expected number of attempts, by the key that a concurrent write changes.
+		// Each field is the expected number of attempts when a concurrent write changes the described key.
 		changedRead    int // a key that the transaction has already read
 		changedUnread  int // a key that the transaction reads next
 		changedWritten int // the key that the transaction writes

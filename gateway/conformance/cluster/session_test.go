@@ -47,7 +47,7 @@ type session struct {
 	seen map[uint64]bool
 	// filled lists the keys that the last `fill` command wrote.
 	filled []string
-	// leading and following are the leader and the follower, as of the last `leader` command.
+	// The last `leader` command found these members to be the leader and a follower.
 	leading, following *member
 }
 
@@ -290,8 +290,8 @@ func (s *session) status(m *member) (r *pb.StatusResponse, err error) {
 	return r, err
 }
 
-// memberLists asks every running member for its member list. One answer is enough, because a member that is being
-// removed may fail to answer.
+// memberLists asks every running member for its member list. It fails only if none answers: a member may be silent
+// while it is being removed.
 func (s *session) memberLists() (lists [][]*pb.Member) {
 	s.t.Helper()
 	var errs error

@@ -96,7 +96,7 @@ func (c *checker) revision(rev int64) {
 // mayBeMissing reports whether a kill or a leader change may have caused revision rev to be skipped.
 func (c *checker) mayBeMissing(rev int64) bool {
 	for i, l := range c.lives {
-		if l.shaken && l.mark < rev && (i+1 == len(c.lives) || rev < c.lives[i+1].mark) {
+		if l.hadFailure && l.mark < rev && (i+1 == len(c.lives) || rev < c.lives[i+1].mark) {
 			return true
 		}
 	}
@@ -163,8 +163,8 @@ func (c *checker) explainPut(rev int64, e event) *op {
 	return o
 }
 
-// inTime reports whether the unanswered op o may have created revision rev. An op cannot take effect after the first
-// write that follows a restart.
+// inTime reports whether the unanswered op o may have created revision rev. Once the server has restarted and made a
+// new write, o can no longer take effect.
 func (c *checker) inTime(o *op, rev int64) bool {
 	return o.life+1 >= len(c.lives) || rev < c.lives[o.life+1].mark
 }

@@ -199,7 +199,7 @@ func (c *client) read(ctx context.Context, what string, req *pb.RangeRequest) (*
 		return nil, err
 	}
 	c.ledger.heard(r.Header)
-	c.ledger.looked(what, req, r, maxSeen, seenIn)
+	c.ledger.recordRead(what, req, r, maxSeen, seenIn)
 	return r, nil
 }
 

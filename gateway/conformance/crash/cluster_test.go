@@ -22,7 +22,7 @@ const (
 	// A cluster grows and shrinks between these sizes.
 	initialMembers, maxMembers = 3, 5
 
-	// killsPerOutage is how many of the requested kills one cluster outage counts for.
+	// killsPerOutage converts the requested number of kills into a number of cluster outages.
 	killsPerOutage = 3
 
 	// minorityDuration is how long a minority runs alone after an outage. It is long enough for an election.
@@ -134,7 +134,7 @@ func (s *session) clusterRound(t *testing.T) {
 	}
 	c.figures.outages++
 	c.figures.first += len(first)
-	// Restart that minority first, and then just enough members to form a majority.
+	// First restart the minority that fell behind. Then restart just enough members to form a majority.
 	starting := []<-chan error{c.start(ctx, first...)}
 	select {
 	case <-s.clk.After(minorityDuration):

@@ -48,7 +48,7 @@ var phases = []phase{
 }
 
 // TestKillHistory repeatedly kills a member that is modifying its history. Afterwards "pebbledash verify" must find no
-// damage. No acknowledged version may be missing from the period that the history claims to cover.
+// damage. The history must have every acknowledged version in the period that it claims to cover.
 func TestKillHistory(t *testing.T) {
 	if target.Target != server.Pebbledash {
 		t.Skip("does not apply to etcd")

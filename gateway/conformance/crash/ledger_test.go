@@ -15,9 +15,9 @@ type life struct {
 	mark int64
 	// maxSeen is the highest revision that any client had seen when the server died.
 	maxSeen int64
-	// shaken is set if a request failed during this life. This is allowed only in a cluster, during a leader
+	// hadFailure is set if a request failed during this life. A failure is allowed only in a cluster, during a leader
 	// change.
-	shaken bool
+	hadFailure bool
 }
 
 // lease is a lease that a client has requested.
@@ -49,8 +49,8 @@ type hash struct {
 type ledger struct {
 	*verdict
 
-	// compactionTurn is held during a compaction request. Lock order: compactionTurn, then mu.
-	compactionTurn sync.Mutex
+	// compactionMu is held during a compaction request. Lock order: compactionMu, then mu.
+	compactionMu sync.Mutex
 
 	mu sync.Mutex
 	// mu guards the fields below.
@@ -130,9 +130,9 @@ func (l *ledger) done(o *op) {
 	}
 }
 
-// looked records the result of a range request. maxSeen is the highest revision that any client had seen before the
+// recordRead records the result of a range request. maxSeen is the highest revision that any client had seen before the
 // request. seenIn describes where maxSeen was reported.
-func (l *ledger) looked(what string, req *pb.RangeRequest, r *pb.RangeResponse, maxSeen int64, seenIn string) {
+func (l *ledger) recordRead(what string, req *pb.RangeRequest, r *pb.RangeResponse, maxSeen int64, seenIn string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if r.Header.Revision < maxSeen {
@@ -218,11 +218,12 @@ func (l *ledger) isDown() bool {
 	return l.down
 }
 
-// shake records that a request has failed. It reports whether failures are allowed. Only a cluster allows them.
-func (l *ledger) shake() bool {
+// recordFailure records that a request has failed. It reports whether failures are allowed, which is true only in a
+// cluster.
+func (l *ledger) recordFailure() bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.lives[len(l.lives)-1].shaken = true
+	l.lives[len(l.lives)-1].hadFailure = true
 	return l.clustered
 }
 

@@ -68,7 +68,7 @@ const (
 	refused // the guard was not satisfied
 )
 
-// changed reports whether the response shows that the op created a revision. A lease revocation's response never does.
+// changed reports whether the response shows that the op created a revision. It is always false for a lease revocation.
 func (o *op) changed() bool {
 	if o.outcome != applied {
 		return false

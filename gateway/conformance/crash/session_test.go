@@ -154,8 +154,8 @@ func (s *session) started() {
 	s.figures.starts = append(s.figures.starts, s.server.StartDuration())
 }
 
-// mark makes the first write after a start of the server. Its revision separates this run of the server from the
-// previous run. Every watch receives the write.
+// mark makes the first write after a start of the server. Every watch receives this write, and its revision separates
+// the new run from the previous run.
 func (s *session) mark(t *testing.T) {
 	t.Helper()
 	life := len(s.ledger.lives) - 1

@@ -72,7 +72,7 @@ func (w *writer) run(ctx context.Context, stop <-chan struct{}) {
 		switch {
 		case err == nil:
 			continue
-		case !errors.Is(err, errAnswer) && !w.ledger.isDown() && isElection(err) && w.ledger.shake():
+		case !errors.Is(err, errAnswer) && !w.ledger.isDown() && isElection(err) && w.ledger.recordFailure():
 			select {
 			case <-w.clk.After(electionPause):
 				continue
@@ -276,8 +276,8 @@ func (w *writer) isCompacted(err error, rev int64) bool {
 // versions are deleted.
 func (w *writer) compact(ctx context.Context, physical bool) error {
 	// Serialize compactions: otherwise the second to arrive could have the lower revision, and be refused.
-	w.ledger.compactionTurn.Lock()
-	defer w.ledger.compactionTurn.Unlock()
+	w.ledger.compactionMu.Lock()
+	defer w.ledger.compactionMu.Unlock()
 	low, high := w.ledger.compactedAtMost()+1, w.ledger.highest()
 	for _, watch := range w.watches {
 		high = min(high, watch.at())
@@ -369,7 +369,7 @@ func (w *writer) useLease(ctx context.Context) error {
 	}
 }
 
-// leased returns a put that attaches a key to l, and so detaches it from its previous lease.
+// leased returns a put that attaches a key to l. The put detaches the key from any previous lease.
 func (w *writer) leased(o *op, l *lease) step {
 	key := numbered(leaseRoot, w.random.IntN(leaseKeys))
 	if l.short() {

@@ -85,7 +85,7 @@ func (s *session) perform(ctx context.Context, acts []act) error {
 	return nil
 }
 
-// vacant returns the places in the cluster (see member) whose member has been removed or not yet added.
+// vacant returns the places in the cluster that have no member at present; see [member].
 func (s *session) vacant() []*member {
 	return slices.DeleteFunc(slices.Clone(s.members), func(m *member) bool { return !m.leaving.Load() })
 }
@@ -181,7 +181,7 @@ func (s *session) reconfigure(ctx context.Context, doneSuffix string, call func(
 // voters.
 func (s *session) agree(ctx context.Context) error {
 	for range 2 { // After the second round the logs also record that the change is committed.
-		if err := s.whole(ctx); err != nil {
+		if err := s.ensureAll(ctx); err != nil {
 			return err
 		}
 		if err := s.writeSlowly(ctx); err != nil {

@@ -72,8 +72,8 @@ func classify(q *request, err error) outcome {
 	case strings.Contains(text, compactedText):
 		return refused
 	case q.revoke == 0 && strings.Contains(text, leaseNotFound):
-		// The put had no effect, because client/v3 never retries a put. It does retry a revocation, whose first attempt
-		// may have succeeded.
+		// client/v3 never retries a put, so this error proves that the put had no effect. Revocations are excluded:
+		// they are retried, and an earlier attempt may have succeeded.
 		return refused
 	default:
 		return unknown
@@ -215,8 +215,8 @@ func partOfPut(r *pb.PutResponse) part {
 	return part{items: []stored{storedOf(r.PrevKv)}}
 }
 
-// must repeats a request until it is answered. It gives up after waitTimeout.
-func (c *client) must(ctx context.Context, q request) (*op, error) {
+// doUntilAnswered repeats a request until it is answered. It gives up after waitTimeout.
+func (c *client) doUntilAnswered(ctx context.Context, q request) (*op, error) {
 	ctx, cancel := context.WithTimeout(ctx, waitTimeout)
 	defer cancel()
 	for {

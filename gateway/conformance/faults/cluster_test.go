@@ -29,8 +29,8 @@ const (
 	// retryPause is the wait before a membership change is retried.
 	retryPause = 200 * time.Millisecond
 
-	// notLearner ends the error for promoting a member that is already a voter. Match it only as a suffix: the error
-	// for a premature promotion also contains these words.
+	// notLearner is the end of the error text for promoting a member that is already a voter. Match it only as a
+	// suffix: the error for a premature promotion also contains these words.
 	notLearner = "can only promote a learner member"
 
 	// noClusters is the error text of a program that does not support more than one member.
@@ -121,8 +121,8 @@ func (c *cluster) wrapper(m *member) string {
 // prepare writes a member's files. It must run before any process starts.
 func (c *cluster) prepare(m *member) error {
 	script := fmt.Sprintf("#!/bin/sh\nexec nsenter --net=/run/netns/%s -- %s \"$@\"\n", c.namespace(m.node), c.program)
-	// A process forked during this write would briefly inherit the open file. A script cannot be executed while any
-	// process has it open for writing.
+	// No process may be forked during this write. The child would briefly hold the script open for writing, and
+	// executing the script would then fail.
 	err := os.WriteFile(c.wrapper(m), []byte(script), 0o700)
 	if err != nil {
 		return err

@@ -17,8 +17,8 @@ type fault struct {
 	name string
 	// minMembers is the smallest cluster size that the fault supports.
 	minMembers int
-	// measuredFrom names the event, such as "kill", that starts the timer for the next successful write. It is "" if
-	// the fault has no such timer.
+	// measuredFrom names an event, such as "kill". The test measures the time from that event to the next successful
+	// write. If measuredFrom is "", the fault has no such measurement.
 	measuredFrom string
 	// disks is set if each member needs its own disk.
 	disks bool
@@ -26,10 +26,11 @@ type fault struct {
 	calm bool
 	// stages names the operations that the fault interrupts, if any. A fault with stages runs with short raft logs.
 	stages []string
-	// spares is the number of members that the fault adds. Their places (see member) are vacant at first, and occupied
-	// after each round.
+	// spares is the number of members that the fault adds. Their places in the cluster are vacant at first, and
+	// occupied after each round; see [member].
 	spares int
-	// outages is set if the fault kills members whose state on disk lacks membership changes.
+	// outages is set if the fault kills members before they have written recent membership changes to their state on
+	// disk.
 	outages bool
 	// long is set if the fault runs only with -duration.
 	long bool
@@ -149,8 +150,8 @@ func killMajority(ctx context.Context, s *session, n int) error {
 	return s.strike(ctx, func() error { return s.restart(ctx, victims...) })
 }
 
-// noWrites checks that only serializable reads are answered for the duration d. running and total are member counts for
-// the failure message.
+// noWrites waits for d, and checks that only serializable reads were answered meanwhile. The two member counts are used
+// only in the failure message.
 func (s *session) noWrites(ctx context.Context, d time.Duration, running, total int) error {
 	since := s.recorder.now()
 	if err := s.wait(ctx, d); err != nil {
@@ -158,8 +159,8 @@ func (s *session) noWrites(ctx context.Context, d time.Duration, running, total 
 	}
 	s.recorder.mu.Lock()
 	defer s.recorder.mu.Unlock()
-	for i := len(s.recorder.ops) - 1; i >= 0 && s.recorder.ops[i].call > since; i-- {
-		if o := s.recorder.ops[i]; o.ret != 0 && o.outcome == answered && !o.serializable {
+	for i := len(s.recorder.ops) - 1; i >= 0 && s.recorder.ops[i].sentAt > since; i-- {
+		if o := s.recorder.ops[i]; o.returnedAt != 0 && o.outcome == answered && !o.serializable {
 			s.Violation("%v, although only %d of %d members were running", o, running, total)
 		}
 	}
@@ -213,8 +214,8 @@ func partitionMinority(ctx context.Context, s *session, n int) error {
 	return s.partition(ctx, n, minority...)
 }
 
-// partitionOneWay drops packets in one direction only. Depending on n, it drops all that the leader sends to its
-// followers, all that they send to the leader, or all that the leader sends to one follower.
+// partitionOneWay drops packets in one direction only. n selects the direction: from the leader to all followers, from
+// all followers to the leader, or from the leader to one follower.
 func partitionOneWay(ctx context.Context, s *session, n int) error {
 	leader, err := s.leader(ctx)
 	if err != nil {
@@ -347,13 +348,13 @@ func fullDisk(ctx context.Context, s *session, n int) error {
 			return err
 		}
 		s.flood(ctx, m)
-		return s.strike(ctx, func() error { return s.room(ctx, m) })
+		return s.strike(ctx, func() error { return s.freeDisk(ctx, m) })
 	}
 	if err := s.strike(ctx, func() error { return s.fill(m) }); err != nil {
 		return err
 	}
 	s.flood(ctx, m)
-	return s.room(ctx, m)
+	return s.freeDisk(ctx, m)
 }
 
 // flood writes enough to exhaust any space that a member has preallocated.
@@ -374,8 +375,8 @@ func (s *session) fill(m *member) error {
 	return m.disk.fill()
 }
 
-// room frees the space on a member's disk, and restarts the member if it has exited.
-func (s *session) room(ctx context.Context, m *member) error {
+// freeDisk frees the space on a member's disk, and restarts the member if it has exited.
+func (s *session) freeDisk(ctx context.Context, m *member) error {
 	if err := m.disk.empty(); err != nil {
 		return err
 	}

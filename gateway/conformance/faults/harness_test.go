@@ -56,7 +56,7 @@ func TestNetwork(t *testing.T) {
 
 	require.NoError(t, n.cut(2, 1))
 	require.True(t, say(here, there, "still here", waitTimeout))
-	require.False(t, say(there, here, "nobody hears this", moment))
+	require.False(t, say(there, here, "nobody hears this", briefDuration))
 	require.NoError(t, n.mend(2, 1))
 	require.NoError(t, here.SetReadDeadline(clock.Real{}.Now().Add(waitTimeout)))
 	heard := make([]byte, len("nobody hears this"))
@@ -65,7 +65,7 @@ func TestNetwork(t *testing.T) {
 	require.Equal(t, "nobody hears this", string(heard))
 
 	require.NoError(t, n.split(2))
-	require.False(t, say(here, there, "lost", moment))
+	require.False(t, say(here, there, "lost", briefDuration))
 	// The clients can still connect after a split.
 	conn, err := net.DialTimeout("tcp", l.Addr().String(), waitTimeout)
 	require.NoError(t, err)
@@ -103,7 +103,7 @@ func TestDisk(t *testing.T) {
 	require.NoError(t, d.freeze())
 	done := make(chan time.Duration, 1)
 	go func() { done <- sync() }()
-	<-clk.After(moment)
+	<-clk.After(briefDuration)
 	blocked := len(done) == 0
 	require.NoError(t, d.thaw())
 	<-done

@@ -18,17 +18,17 @@ type interruption struct {
 	begin, end func(context.Context, *session, *member) error
 }
 
-// moment is the duration of an interruption so short that the other members may not notice it.
-const moment = 300 * time.Millisecond
+// briefDuration is the length of a brief interruption, which the other members may not notice.
+const briefDuration = 300 * time.Millisecond
 
 // interruptions lists the failures that can hit a stage.
 var interruptions = []interruption{
-	{name: "kill -9", lasts: moment, begin: killed, end: alive},
-	{name: "kill -9 leader", leader: true, lasts: moment, begin: killed, end: alive},
+	{name: "kill -9", lasts: briefDuration, begin: killed, end: alive},
+	{name: "kill -9 leader", leader: true, lasts: briefDuration, begin: killed, end: alive},
 	{name: "SIGSTOP", lasts: faultDuration, begin: still, end: awake},
 	{name: "SIGSTOP leader", leader: true, lasts: deposeDuration, begin: still, end: awake},
 	{name: "full disk", slow: true, lasts: faultDuration, begin: full, end: emptied},
-	{name: "slow disk", slow: true, lasts: faultDuration, begin: slow, end: quick},
+	{name: "slow disk", slow: true, lasts: faultDuration, begin: slowDown, end: quick},
 }
 
 func killed(_ context.Context, s *session, m *member) error  { return s.kill(m) }
@@ -38,10 +38,10 @@ func still(_ context.Context, s *session, m *member) error { return s.pause(m) }
 func awake(_ context.Context, s *session, m *member) error { return s.resume(m) }
 
 func full(_ context.Context, s *session, m *member) error      { return s.fill(m) }
-func emptied(ctx context.Context, s *session, m *member) error { return s.room(ctx, m) }
+func emptied(ctx context.Context, s *session, m *member) error { return s.freeDisk(ctx, m) }
 
-// slow limits a disk to a few writes a second, or freezes it if devices cannot be throttled.
-func slow(_ context.Context, _ *session, m *member) error {
+// slowDown limits a disk to a few writes a second, or freezes it if devices cannot be throttled.
+func slowDown(_ context.Context, _ *session, m *member) error {
 	if canThrottle() {
 		return m.disk.throttle(slowWrites)
 	}

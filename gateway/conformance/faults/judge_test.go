@@ -92,7 +92,7 @@ func (j *judge) sort() {
 		o.place = 0
 		j.byID[o.id] = o
 		if o.outcome == answered {
-			all = append(all, sighting{at: o.ret, rev: o.rev, op: o})
+			all = append(all, sighting{at: o.returnedAt, rev: o.rev, op: o})
 		}
 		switch {
 		case o.changes():
@@ -113,7 +113,7 @@ func (j *judge) sort() {
 	}
 }
 
-// floor returns the sighting with the greatest revision among those before the given time.
+// floor returns the sighting of the greatest revision that any client knew of before the given time.
 func (j *judge) floor(at time.Duration) sighting {
 	i := sort.Search(len(j.floors), func(i int) bool { return j.floors[i].at >= at })
 	if i == 0 {
@@ -204,7 +204,7 @@ func (j *judge) explainRemoval(rev int64, events []event) *op {
 		if !slices.Equal(execute(past{j.model, j.model.revision}, &o.request, rev).events, events) {
 			continue
 		}
-		if j.floor(o.call).rev >= rev {
+		if j.floor(o.sentAt).rev >= rev {
 			tooLate = i
 			continue
 		}
@@ -215,7 +215,8 @@ func (j *judge) explainRemoval(rev int64, events []event) *op {
 	switch {
 	case best < 0 && tooLate >= 0:
 		o := j.removers[tooLate]
-		j.Violation("revision %d has the events %v, which only %v explains; but revision %d was seen before that request was sent", rev, events, o, j.floor(o.call).rev)
+		j.Violation("revision %d has the events %v, which only %v explains; but revision %d was seen before that request was sent",
+			rev, events, o, j.floor(o.sentAt).rev)
 		return nil
 	case best < 0:
 		j.Violation("revision %d has the events %v, which no request caused", rev, events)
@@ -266,8 +267,8 @@ func (j *judge) compare(o *op, x execution) {
 // attach checks that no key is attached to a revoked lease.
 func (j *judge) attach(rev int64, events []event) {
 	j.removers = slices.DeleteFunc(j.removers, func(o *op) bool {
-		// Revoking a lease without keys creates no revision, so the request is still unmatched. Record such a
-		// revocation if it was acknowledged at a revision before rev.
+		// Revoking a lease without keys creates no revision, so such a request is still in j.removers. Record the lease
+		// as revoked if the request was acknowledged before revision rev.
 		ended := o.revoke != 0 && o.outcome == answered && o.rev < rev
 		if ended {
 			j.revokedAt[o.revoke] = o.rev
@@ -295,7 +296,7 @@ func (j *judge) answers() {
 	for _, o := range j.ops {
 		switch {
 		case o.outcome == refused && strings.Contains(o.failure, leaseNotFound):
-			j.refusal(o)
+			j.checkRefusal(o)
 		case o.outcome != answered || o.grant || o.changes():
 		case o.revoke != 0:
 			if left := (past{j.model, o.rev}).attached(o.revoke); len(left) > 0 {
@@ -319,15 +320,15 @@ func (j *judge) answers() {
 // leaseNotFound is part of the error for a put with a lease that does not exist.
 const leaseNotFound = "lease not found"
 
-// refusal checks that a "lease not found" error is justified. Some client must have sent a revocation of the lease
+// checkRefusal checks that a "lease not found" error is justified. Some client must have sent a revocation of the lease
 // before the error arrived.
-func (j *judge) refusal(o *op) {
+func (j *judge) checkRefusal(o *op) {
 	for _, s := range o.then {
 		if s.lease == 0 {
 			continue
 		}
 		for _, r := range j.ops {
-			if r.revoke == s.lease && r.call < o.ret {
+			if r.revoke == s.lease && r.sentAt < o.returnedAt {
 				return
 			}
 		}
@@ -345,7 +346,7 @@ func (j *judge) realTime() {
 		if o.serializable || at == 0 {
 			continue
 		}
-		floor := j.floor(o.call)
+		floor := j.floor(o.sentAt)
 		switch isChange := o.place != 0; {
 		case isChange && o.place <= floor.rev:
 			j.Violation("%v made revision %d, but before it was sent, revision %d was seen by %s", o, o.place, floor.rev, floor.who())
@@ -353,15 +354,15 @@ func (j *judge) realTime() {
 			j.Violation("%v: before it was sent, revision %d was seen by %s", o, floor.rev, floor.who())
 		}
 	}
-	j.future()
+	j.checkCausality()
 }
 
-// future checks that no client saw a revision before the request that created it was sent.
-func (j *judge) future() {
+// checkCausality checks that no client saw a revision before the request for that revision was sent.
+func (j *judge) checkCausality() {
 	sent := make(map[int64]time.Duration, len(j.truth.revs))
 	for _, o := range j.ops {
 		if o.place != 0 {
-			sent[o.place] = o.call
+			sent[o.place] = o.sentAt
 		}
 	}
 	latest := make([]time.Duration, 0, len(j.truth.revs)) // latest[i] is the latest send time of revs[:i+1]
@@ -383,7 +384,7 @@ func (j *judge) future() {
 	}
 	for _, o := range j.ops {
 		if o.outcome == answered {
-			check(sighting{at: o.ret, rev: o.rev, op: o})
+			check(sighting{at: o.returnedAt, rev: o.rev, op: o})
 		}
 	}
 }

@@ -94,12 +94,12 @@ func (o *overlay) step(s step, rev int64) part {
 		}
 		return p
 	default:
-		return found(o.scan(s.key, s.end), s.limit)
+		return getResponse(o.scan(s.key, s.end), s.limit)
 	}
 }
 
-// found builds the response of a get that matches items, cut off at limit.
-func found(items []stored, limit int64) part {
+// getResponse builds the response to a get from the matching items. It cuts off the list at limit.
+func getResponse(items []stored, limit int64) part {
 	p := part{items: items, count: int64(len(items))}
 	if limit > 0 && p.count > limit {
 		p.items, p.more = items[:limit], true
@@ -111,14 +111,14 @@ func (o *overlay) scan(key, end string) []stored {
 	items := o.snapshot.scan(key, end)
 	for _, e := range o.events {
 		if keystate.Covers(key, end, e.Key) {
-			items = with(items, e)
+			items = withEvent(items, e)
 		}
 	}
 	return items
 }
 
-// with applies an event to a sorted list, and returns the result. It does not modify the original list.
-func with(items []stored, e event) []stored {
+// withEvent applies an event to a sorted list, and returns the result. It does not modify the original list.
+func withEvent(items []stored, e event) []stored {
 	i, known := slices.BinarySearchFunc(items, e.Key, func(s stored, key string) int {
 		return strings.Compare(s.Value().Key, key)
 	})

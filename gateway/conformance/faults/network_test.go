@@ -286,8 +286,8 @@ func (n *network) clear() error {
 	}
 	// Killed processes that hang on a frozen disk exit when clearDisks thaws it.
 	errs = append(errs, clearDisks(n.scratch()))
-	// Unplug the clients before deleting the namespaces. The kernel removes a deleted namespace's links after a delay,
-	// and that would race with unplugClients.
+	// Unplug the clients before deleting the namespaces. Otherwise unplugClients would race with the kernel, which
+	// removes a deleted namespace's links in the background.
 	errs = append(errs, n.unplugClients())
 	for _, name := range mine {
 		errs = append(errs, run("ip", "netns", "del", name))

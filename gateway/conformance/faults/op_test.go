@@ -187,17 +187,17 @@ type op struct {
 	outcome outcome
 	failure string // the error, if there was no answer
 
-	// call is when the request was sent, in monotonic time since the start of the session.
-	call time.Duration
-	// ret is when the outcome became known, on the same clock as call.
-	ret time.Duration
+	// sentAt is when the request was sent, in monotonic time since the start of the session.
+	sentAt time.Duration
+	// returnedAt is when the outcome became known, on the same clock as sentAt.
+	returnedAt time.Duration
 
 	// place is the revision that the request created according to the history, or 0.
 	place int64
 }
 
 func (o *op) String() string {
-	s := fmt.Sprintf("#%d of %s {%v} at %v..%v", o.id, o.client, &o.request, o.call, o.ret)
+	s := fmt.Sprintf("#%d of %s {%v} at %v..%v", o.id, o.client, &o.request, o.sentAt, o.returnedAt)
 	switch o.outcome {
 	case answered:
 		return fmt.Sprintf("%s, answered at revision %d", s, o.rev)
@@ -208,8 +208,8 @@ func (o *op) String() string {
 	}
 }
 
-// changes reports whether the response shows that the request created the revision in its header. The response to a
-// lease revocation never shows this.
+// changes reports whether the response shows that the request created a revision. It is always false for a lease
+// revocation.
 func (o *op) changes() bool {
 	if o.outcome != answered || o.grant || o.revoke != 0 {
 		return false

@@ -19,8 +19,8 @@ const (
 	// election.
 	minorityDuration = 4 * time.Second
 
-	// majorityTimeout is how long a restarted majority may take to answer writes. It must expire before package
-	// server kills a member for not being ready.
+	// majorityTimeout is how long a restarted majority may take to answer writes. It must be shorter than the time
+	// after which package server kills a member that is not ready.
 	majorityTimeout = 40 * time.Second
 
 	// answersWhileDegraded is the number of requests that the cluster must answer while some of its members are down.
@@ -88,8 +88,8 @@ func loseMembers(ctx context.Context, s *session, _ int) error {
 		if err != nil {
 			return err
 		}
-		// Destroy the leader last. The test needs surviving members with an old state on disk, and a leader updates its
-		// state on disk whenever it sends a snapshot to a new member.
+		// Destroy the leader last, so that no survivor has to lead. A leader updates its state on disk when it sends a
+		// snapshot, and the survivors must keep an old state.
 		if i := slices.IndexFunc(old, func(o *member) bool { return o != m }); left > 1 || !slices.Contains(old, m) {
 			m = old[i]
 		}
@@ -159,8 +159,8 @@ func killAfterChange(ctx context.Context, s *session, n int) error {
 	return s.perform(ctx, acts[last+1:])
 }
 
-// oldest returns the oldest voters, for the caller to remove. Their number is fault.spares. If n is even, the leader is
-// not among them.
+// oldest returns as many of the oldest voters as the fault has spares. The caller removes them. If n is even, oldest
+// skips the leader.
 func (s *session) oldest(ctx context.Context, n int) ([]*member, error) {
 	leader, err := s.leader(ctx)
 	if err != nil {
@@ -208,18 +208,19 @@ func (s *session) giveLead(ctx context.Context, to *member) error {
 func (s *session) writeSlowly(ctx context.Context) error {
 	c := &client{name: "slow client", recorder: s.recorder, library: s.all}
 	for i := range slowWriteCount {
-		if _, err := c.must(ctx, request{then: []step{{verb: put, key: numbered(prefixes[len(prefixes)-1], i)}}}); err != nil {
+		q := request{then: []step{{verb: put, key: numbered(prefixes[len(prefixes)-1], i)}}}
+		if _, err := c.doUntilAnswered(ctx, q); err != nil {
 			return err
 		}
-		if err := s.wait(ctx, moment/2); err != nil {
+		if err := s.wait(ctx, briefDuration/2); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// outage kills all members and restarts them in the same order. It checks that the cluster answers no request with a
-// minority, and accepts writes with a majority. If leader is nil, outage looks it up.
+// outage kills all members and restarts them in the same order. It checks that a minority answers only serializable
+// reads, and that a majority accepts writes. If leader is nil, outage looks it up.
 func (s *session) outage(ctx context.Context, leader *member, killAtOnce bool) (err error) {
 	if leader == nil {
 		if leader, err = s.leader(ctx); err != nil {
@@ -307,7 +308,8 @@ func (s *session) killMembers(ctx context.Context, leader *member, killAtOnce bo
 	s.random.Shuffle(len(rest), func(i, j int) { rest[i], rest[j] = rest[j], rest[i] })
 	if len(first) > 0 && s.random.IntN(2) == 0 {
 		for _, m := range rest {
-			if err := errors.Join(s.kill(m), s.wait(ctx, time.Duration(s.random.Int64N(int64(moment))))); err != nil {
+			if err := errors.Join(s.kill(m),
+				s.wait(ctx, time.Duration(s.random.Int64N(int64(briefDuration))))); err != nil {
 				return nil, err
 			}
 		}
@@ -335,7 +337,8 @@ func (s *session) beginChanges() {
 	}
 }
 
-// examine reads a killed member's state on disk, and counts it in s.behind if it lacks the last membership change.
+// examine reads a killed member's files. It increments s.behind if the last membership change is in the log, but not
+// yet in the state.
 func (s *session) examine(ctx context.Context, m *member) error {
 	if s.target != server.Pebbledash {
 		return nil

@@ -23,7 +23,7 @@ type scene struct {
 
 func newScene() *scene {
 	s := &scene{history: history{truth: newTruth()}, model: newModel(), watch: newWatchLog("a watch", everything, everything, firstRevision)}
-	s.watch.prev, s.watch.whole = true, true
+	s.watch.prev, s.watch.sessionLong = true, true
 	s.watch.open(0)
 	s.watch.take(delivery{kind: created, rev: firstRevision - 1})
 	return s
@@ -34,7 +34,10 @@ const tick = 2 * time.Millisecond
 
 // do sends, executes and answers a request.
 func (s *scene) do(q request) *op {
-	o := &op{request: q, id: int64(len(s.ops) + 1), client: "a client", call: s.now, ret: s.now + tick, outcome: answered}
+	o := &op{
+		request: q, id: int64(len(s.ops) + 1), client: "a client",
+		sentAt: s.now, returnedAt: s.now + tick, outcome: answered,
+	}
 	s.now += 2 * tick
 	for _, steps := range [][]step{o.then, o.otherwise} {
 		for i := range steps {
@@ -62,7 +65,7 @@ func (s *scene) execute(o *op) {
 	}
 	x := execute(at, &o.request, rev)
 	if len(x.events) > 0 {
-		s.reveal(rev, x.events, o.ret)
+		s.reveal(rev, x.events, o.returnedAt)
 	}
 	o.answer = answer{rev: s.model.revision, held: x.held, parts: x.parts}
 }
@@ -119,8 +122,8 @@ func (s *scene) of(rev int64) int {
 	return slices.IndexFunc(s.watch.deliveries, func(d delivery) bool { return d.kind == events && d.rev == rev })
 }
 
-// late changes o into a request that timed out, so that its outcome is unknown.
-func late(o *op) *op {
+// timeOut changes o into a request that timed out, so that its outcome is unknown.
+func timeOut(o *op) *op {
 	o.outcome, o.failure, o.answer = unknown, "deadline exceeded", answer{}
 	return o
 }
@@ -151,34 +154,34 @@ func TestPlanted(t *testing.T) {
 		}},
 		"of unknown outcome, there": {play: func(s *scene) {
 			s.do(putting("/a"))
-			late(s.do(putting("/a")))
-			late(s.do(removing("/a", "")))
+			timeOut(s.do(putting("/a")))
+			timeOut(s.do(removing("/a", "")))
 			s.do(getting("/a"))
 		}},
 		"of unknown outcome, not there": {play: func(s *scene) {
 			s.do(putting("/a"))
-			late(s.do(putting("/a")))
+			timeOut(s.do(putting("/a")))
 			s.lose(3)
 		}},
 		"of unknown outcome, there later": {play: func(s *scene) {
 			s.do(putting("/a"))
-			o := late(s.do(putting("/a")))
+			o := timeOut(s.do(putting("/a")))
 			s.ops[1] = s.do(getting("/a"))
 			s.ops[2] = o
-			o.call, o.ret = 2*tick, 2*tick+1
+			o.sentAt, o.returnedAt = 2*tick, 2*tick+1
 		}},
 		"of unknown outcome, twice": {play: func(s *scene) {
-			late(s.do(putting("/a")))
+			timeOut(s.do(putting("/a")))
 			s.reveal(3, []event{{Item: item{Key: "/a", Value: valueOf(1, ""), Create: 2, Mod: 3, Version: 2}}}, s.now)
 		}, judge: "and so has revision 2", porcupine: found},
 		"of unknown outcome, before it was sent": {play: func(s *scene) {
 			s.do(putting("/a"))
-			o := late(s.do(removing("/a", "")))
+			o := timeOut(s.do(removing("/a", "")))
 			s.do(putting("/b"))
-			o.call = s.now
+			o.sentAt = s.now
 		}, judge: "before that request was sent", porcupine: found},
 		"of unknown outcome, half": {play: func(s *scene) {
-			late(s.do(request{txn: true, then: []step{{verb: put, key: "/a"}, {verb: put, key: "/b"}}}))
+			timeOut(s.do(request{txn: true, then: []step{{verb: put, key: "/a"}, {verb: put, key: "/b"}}}))
 			s.truth.at[2] = s.truth.at[2][:1]
 		}, judge: "is 1, want 2", porcupine: found, watch: ": 2, want 1"},
 		"a lost write": {play: func(s *scene) {
@@ -195,7 +198,7 @@ func TestPlanted(t *testing.T) {
 		}, judge: "lost: #2", porcupine: found},
 		"a lost write, its revision given to another": {play: func(s *scene) {
 			s.do(putting("/a"))
-			late(s.do(putting("/b")))
+			timeOut(s.do(putting("/b")))
 			o := *s.ops[1]
 			o.id, o.outcome, o.answer = 3, answered, answer{rev: 3, held: true, parts: []part{{}}}
 			o.then = []step{{verb: put, key: "/b", value: valueOf(3, ""), prev: true}}
@@ -225,7 +228,7 @@ func TestPlanted(t *testing.T) {
 		"a stale read behind a watch": {play: func(s *scene) {
 			s.do(putting("/a"))
 			old := s.do(getting("/a"))
-			late(s.do(putting("/a")))
+			timeOut(s.do(putting("/a")))
 			s.do(getting("/a")).answer = old.answer
 		}, judge: "before it was sent, revision 3 was seen by a watch"},
 		"a read of the future": {play: func(s *scene) {
@@ -281,13 +284,17 @@ func TestPlanted(t *testing.T) {
 		"a gap without a fault": {play: func(s *scene) {
 			s.do(putting("/a"))
 			s.reveal(4, []event{{Item: item{Key: "/b", Value: valueOf(2, ""), Create: 4, Mod: 4, Version: 1}}}, s.now+tick)
-			s.ops = append(s.ops, late(&op{request: request{then: []step{{verb: put, key: "/b", value: valueOf(2, "")}}}, id: 2, call: s.now}))
+			s.ops = append(s.ops, timeOut(&op{
+				request: request{then: []step{{verb: put, key: "/b", value: valueOf(2, "")}}}, id: 2, sentAt: s.now,
+			}))
 		}, judge: "no revision between 2 and 4"},
 		"a gap with a fault": {play: func(s *scene) {
 			s.mayLeaveGaps = true
 			s.do(putting("/a"))
 			s.reveal(4, []event{{Item: item{Key: "/b", Value: valueOf(2, ""), Create: 4, Mod: 4, Version: 1}}}, s.now+tick)
-			s.ops = append(s.ops, late(&op{request: request{then: []step{{verb: put, key: "/b", value: valueOf(2, "")}}}, id: 2, call: s.now}))
+			s.ops = append(s.ops, timeOut(&op{
+				request: request{then: []step{{verb: put, key: "/b", value: valueOf(2, "")}}}, id: 2, sentAt: s.now,
+			}))
 		}},
 		"a write that nobody asked for": {play: func(s *scene) {
 			s.do(putting("/a"))
@@ -330,7 +337,7 @@ func TestPlanted(t *testing.T) {
 		}, judge: "revision 4, of #3", porcupine: found},
 		"an order against real time": {play: func(s *scene) {
 			a, b := s.do(putting("/a")), s.do(putting("/b"))
-			a.call, a.ret, b.call, b.ret = b.call, b.ret, a.call, a.ret
+			a.sentAt, a.returnedAt, b.sentAt, b.returnedAt = b.sentAt, b.returnedAt, a.sentAt, a.returnedAt
 		}, judge: "before it was sent, revision 3 was seen by", porcupine: found},
 		"a lease that outlives its end": {play: func(s *scene) {
 			l := s.do(request{grant: true}).lease
@@ -387,12 +394,12 @@ func TestPlanted(t *testing.T) {
 		}, watch: "missed 1 events"},
 		"an event of a revision that was lost": {play: func(s *scene) {
 			s.do(putting("/a"))
-			o := late(s.do(putting("/b")))
+			o := timeOut(s.do(putting("/b")))
 			d := s.watch.deliveries[s.of(3)]
 			s.lose(3)
 			s.model = newModel()
 			s.watch.deliveries = append(s.watch.deliveries, d)
-			s.now = o.ret
+			s.now = o.returnedAt
 		}, watch: "the history ends at 2"},
 		"events out of order": {play: func(s *scene) {
 			s.do(putting("/a"))
@@ -511,17 +518,17 @@ func crowd(random *rand.Rand, n int) *scene {
 			mods[o.then[0].key] = o.rev
 		}
 		// Widen the request's interval, so that it overlaps with others.
-		o.call -= time.Duration(random.Int64N(int64(12 * tick)))
-		o.ret += time.Duration(random.Int64N(int64(12 * tick)))
+		o.sentAt -= time.Duration(random.Int64N(int64(12 * tick)))
+		o.returnedAt += time.Duration(random.Int64N(int64(12 * tick)))
 		if random.IntN(8) == 0 {
-			late(o)
+			timeOut(o)
 		}
 	}
 	return s
 }
 
-// TestCrowd checks that all checkers accept a correct history of overlapping requests. Porcupine must accept it both in
-// one search and in several smaller ones.
+// TestCrowd checks that all checkers accept a correct history of overlapping requests. Porcupine must also accept the
+// history when the search is split into small windows.
 func TestCrowd(t *testing.T) {
 	for seed := range uint64(200) {
 		random := rand.New(rand.NewPCG(seed, 0))
@@ -553,7 +560,7 @@ func TestPlantedInCrowd(t *testing.T) {
 			// from just before that change.
 			var known int64
 			for _, other := range s.ops {
-				if other.changes() && other.ret < o.call {
+				if other.changes() && other.returnedAt < o.sentAt {
 					known = max(known, other.rev)
 				}
 			}

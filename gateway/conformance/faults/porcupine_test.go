@@ -26,9 +26,9 @@ const (
 // placed after the change that created the revision in its header.
 type placed struct {
 	*op
-	rev    int64
-	change bool
-	before int64 // for a change, the previous revision
+	rev     int64
+	change  bool
+	prevRev int64 // for a change, the previous revision
 }
 
 // line is porcupine's state: the whole store at a revision. It is immutable, so that the search can backtrack.
@@ -81,7 +81,7 @@ func order(h *history) []placed {
 	}
 	for i := range all {
 		if p := &all[i]; p.change {
-			p.before = upTo(p.rev - 1)
+			p.prevRev = upTo(p.rev - 1)
 		} else {
 			p.rev = upTo(p.rev)
 		}
@@ -130,22 +130,22 @@ func operations(all []placed, end int64, last past) []porcupine.Operation {
 	ops := make([]porcupine.Operation, 0, len(all)+1)
 	for i := range all {
 		p := &all[i]
-		ret := int64(p.ret)
+		ret := int64(p.returnedAt)
 		if p.outcome == unknown {
 			ret = math.MaxInt64
 		}
-		ops = append(ops, porcupine.Operation{Input: p, Call: int64(p.call), Return: ret})
+		ops = append(ops, porcupine.Operation{Input: p, Call: int64(p.sentAt), Return: ret})
 	}
 	look := &placed{rev: end, op: &op{
 		request: request{then: []step{{verb: get, key: everything, end: everything}}},
-		answer:  answer{held: true, parts: []part{found(last.scan(everything, everything), 0)}},
+		answer:  answer{held: true, parts: []part{getResponse(last.scan(everything, everything), 0)}},
 		outcome: answered,
 	}}
 	return append(ops, porcupine.Operation{Input: look, Call: math.MaxInt64 - 1, Return: math.MaxInt64})
 }
 
-// storeModel returns porcupine's model of the store, with begin as its initial state.
-func storeModel(all []placed, begin past) porcupine.Model {
+// storeModel returns porcupine's model of the store, starting from the given state.
+func storeModel(all []placed, initial past) porcupine.Model {
 	// Count the reads of each revision, to prune the search. A change is accepted only after all reads of the previous
 	// revision. No valid order is lost, because those reads would fail after the change.
 	reads := map[int64]int{}
@@ -156,14 +156,14 @@ func storeModel(all []placed, begin past) porcupine.Model {
 	}
 	return porcupine.Model{
 		Init: func() any {
-			return &line{rev: begin.rev, items: begin.scan(everything, everything)}
+			return &line{rev: initial.rev, items: initial.scan(everything, everything)}
 		},
-		// Revisions keep the search short. A change applies only to the revision before its own, and a read only to the
-		// revision in its header.
+		// Use the revisions to prune the search. A change must directly follow the previous revision. A read must be at
+		// the revision in its header.
 		Step: func(state, input, _ any) (bool, any) {
 			l, p := state.(*line), input.(*placed)
 			if p.change {
-				if p.before != l.rev || l.reads != reads[l.rev] {
+				if p.prevRev != l.rev || l.reads != reads[l.rev] {
 					return false, nil
 				}
 				return l.change(p)
@@ -191,7 +191,7 @@ func (l *line) change(p *placed) (bool, any) {
 	}
 	next := &line{rev: p.rev, items: l.items, parent: l}
 	for _, e := range x.events {
-		next.items = with(next.items, e)
+		next.items = withEvent(next.items, e)
 	}
 	return true, next
 }
@@ -207,8 +207,8 @@ func (l *line) read(p *placed) (bool, any) {
 			at = at.parent
 		}
 	}
-	// at is nil if the read asks for a revision before this search's initial state. Such reads are left to
-	// checkHistory.
+	// Skip the comparison if the requested revision is older than this search's initial state. checkHistory checks such
+	// reads.
 	if at != nil && !p.agrees(execute(at, &p.request, 0)) {
 		return false, nil
 	}

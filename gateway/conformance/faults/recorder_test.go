@@ -24,8 +24,8 @@ type recorder struct {
 	answers  int            // guarded by mu
 	reached  chan struct{}  // closed when answers reaches atLeast; guarded by mu
 	atLeast  int            // guarded by mu
-	// quiet is closed when paused workers may resume. It is nil while they are not paused. Guarded by mu.
-	quiet chan struct{}
+	// resumed is closed when paused workers may continue. It is nil while they are not paused. Guarded by mu.
+	resumed chan struct{}
 }
 
 func newRecorder(clk clock.Clock) *recorder {
@@ -39,8 +39,8 @@ func (r *recorder) now() time.Duration { return r.clk.Since(r.start) }
 func (r *recorder) pauseWorkers() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if r.quiet == nil {
-		r.quiet = make(chan struct{})
+	if r.resumed == nil {
+		r.resumed = make(chan struct{})
 	}
 }
 
@@ -48,16 +48,16 @@ func (r *recorder) pauseWorkers() {
 func (r *recorder) resumeWorkers() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if r.quiet != nil {
-		close(r.quiet)
-		r.quiet = nil
+	if r.resumed != nil {
+		close(r.resumed)
+		r.resumed = nil
 	}
 }
 
 // await blocks while the workers are paused. It returns false if stop is closed first.
 func (r *recorder) await(stop <-chan struct{}) bool {
 	r.mu.Lock()
-	quiet := r.quiet
+	quiet := r.resumed
 	r.mu.Unlock()
 	if quiet == nil {
 		return true
@@ -81,7 +81,7 @@ func (r *recorder) begin(client string, q request) *op {
 		}
 	}
 	r.ops = append(r.ops, o)
-	o.call = r.now()
+	o.sentAt = r.now()
 	return o
 }
 
@@ -90,7 +90,7 @@ func (r *recorder) end(o *op) {
 	ret := r.now()
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	o.ret = ret
+	o.returnedAt = ret
 	if o.outcome != answered {
 		r.failures[o.failure]++
 		return

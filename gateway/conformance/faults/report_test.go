@@ -118,7 +118,7 @@ func longestPause(ops []*op) time.Duration {
 	var rets []time.Duration
 	for _, o := range ops {
 		if o.changes() {
-			rets = append(rets, o.ret)
+			rets = append(rets, o.returnedAt)
 		}
 	}
 	slices.Sort(rets)

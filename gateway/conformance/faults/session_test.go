@@ -115,7 +115,7 @@ func (s *session) play(ctx context.Context, duration time.Duration, seed uint64)
 		err = s.fault.runOnce(ctx, s, first+n)
 		s.recorder.resumeWorkers()
 		if err == nil {
-			err = s.whole(ctx)
+			err = s.ensureAll(ctx)
 		}
 		if err == nil {
 			err = s.await(ctx, s.recorder.after(100))
@@ -184,7 +184,7 @@ func (s *session) newest() int64 {
 // log creates and registers the record of a watch that lasts for the whole session.
 func (s *session) log(name, key, end string) *watchLog {
 	l := newWatchLog(name, key, end, firstRevision)
-	l.whole = true
+	l.sessionLong = true
 	s.add(l)
 	return l
 }
@@ -264,7 +264,7 @@ func (s *session) write(ctx context.Context) (time.Duration, error) {
 		probes.Go(func() {
 			o := c.do(ctx, request{then: []step{{verb: put, key: numbered(prefixes[n%len(prefixes)], n%sharedKeys)}}})
 			if o.outcome == answered {
-				once.Do(func() { done <- o.ret })
+				once.Do(func() { done <- o.returnedAt })
 			}
 		})
 		select {
@@ -277,8 +277,8 @@ func (s *session) write(ctx context.Context) (time.Duration, error) {
 	}
 }
 
-// whole restarts the members that are down, and waits until each member serves.
-func (s *session) whole(ctx context.Context) error {
+// ensureAll restarts the members that are down, and waits until each member serves.
+func (s *session) ensureAll(ctx context.Context) error {
 	for _, m := range s.members {
 		if m.leaving.Load() {
 			continue
@@ -306,7 +306,7 @@ func (s *session) serves(ctx context.Context, m *member) (ended bool, err error)
 	ctx, cancel := s.whileUp(ctx, m)
 	defer cancel()
 	c := &client{name: fmt.Sprintf("member %d's", m.node), recorder: s.recorder, library: m.lib}
-	_, err = c.must(ctx, request{then: []step{{verb: get, key: numbered(prefixes[0], 0)}}})
+	_, err = c.doUntilAnswered(ctx, request{then: []step{{verb: get, key: numbered(prefixes[0], 0)}}})
 	return err != nil && m.hasExited(), err
 }
 
@@ -318,7 +318,7 @@ func (s *session) finish(ctx context.Context, stopWatching func()) error {
 	for _, prefix := range prefixes[1:] {
 		last.then = append(last.then, step{verb: put, key: prefix + "last"})
 	}
-	o, err := c.must(ctx, last)
+	o, err := c.doUntilAnswered(ctx, last)
 	if err != nil {
 		return err
 	}
@@ -328,7 +328,7 @@ func (s *session) finish(ctx context.Context, stopWatching func()) error {
 	logs := slices.Clone(s.logs)
 	s.mu.Unlock()
 	for _, l := range logs {
-		if l.whole {
+		if l.sessionLong {
 			if err := l.wait(patient, o.rev); err != nil {
 				return err
 			}
@@ -346,17 +346,17 @@ func (s *session) readAtAllMembers(ctx context.Context, c *client) error {
 	look := request{then: []step{{verb: get, key: everything, end: everything}}}
 	for _, m := range s.members {
 		own := &client{name: fmt.Sprintf("member %d's", m.node), recorder: s.recorder, library: m.lib}
-		if _, err := own.must(ctx, look); err != nil {
+		if _, err := own.doUntilAnswered(ctx, look); err != nil {
 			return err
 		}
 		// Read the member's own state, without asking the others.
 		local := look
 		local.serializable = true
-		if _, err := own.must(ctx, local); err != nil {
+		if _, err := own.doUntilAnswered(ctx, local); err != nil {
 			return err
 		}
 	}
-	_, err := c.must(ctx, look)
+	_, err := c.doUntilAnswered(ctx, look)
 	return err
 }
 
@@ -438,8 +438,7 @@ func (s *session) sameHash(ctx context.Context, rev int64) {
 	}
 }
 
-// readTruth reads the history with a watch, and appends it to t. The watch starts after the compacted revisions, which
-// t already holds.
+// readTruth reads the history with a watch, and appends it to t. The compacted revisions must already be in t.
 func readTruth(ctx context.Context, lib *clientv3.Client, t *truth, last int64) (*truth, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()

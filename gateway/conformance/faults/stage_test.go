@@ -95,14 +95,14 @@ func (s *session) disturb(ctx context.Context, st *stage) error {
 func (s *session) revive(ctx context.Context, m *member) {
 	for ctx.Err() == nil {
 		if m.up.Load() && m.full.Load() && m.hasExited() {
-			_ = s.ensure(ctx, m) // s.whole reports a persistent error later.
+			_ = s.ensure(ctx, m) // s.ensureAll reports a persistent error later.
 		}
 		_ = s.wait(ctx, retryPause) // The loop checks ctx.
 	}
 }
 
-// interruptRunning tries to begin an interruption while the stage is still running. It first waits for a random delay,
-// whose upper bound it tunes from call to call.
+// interruptRunning tries to begin an interruption while the stage is still running. It first waits for a random delay.
+// Each call adjusts the limit of the next delay.
 func (s *session) interruptRunning(ctx context.Context, st *stage, i *interruption, who *member, over chan error) error {
 	began := s.recorder.now()
 	if st.awaitBegin != nil {
@@ -222,8 +222,8 @@ func (s *session) stall(m *member) error {
 // killed.
 const inflightEntries = 30
 
-// truncationCheck must be called just before m goes down. The returned check succeeds once all other members have
-// truncated the log entries that m lacks. One member is not enough, because any of them may lead when m returns.
+// truncationCheck returns a check that succeeds once all other members have truncated the log entries that m lacks. All
+// must have done so, because any of them may lead when m returns. Call truncationCheck just before m goes down.
 func (s *session) truncationCheck(ctx context.Context, m *member) (func(context.Context) error, error) {
 	if s.target == server.Etcd {
 		// etcd reports each truncation in its output. Wait for two, because the first may remove only entries that m
@@ -381,7 +381,7 @@ func inStart(ctx context.Context, s *session, n int) error {
 	}); err != nil {
 		return err
 	}
-	if err := s.whole(ctx); err != nil {
+	if err := s.ensureAll(ctx); err != nil {
 		return err
 	}
 	if m, err = s.someone(ctx, n+1); err != nil {
@@ -411,8 +411,8 @@ func (s *session) stop(m *member) error {
 	return nil
 }
 
-// inChange replaces a member, and interrupts each step of the replacement. The steps are a URL update, the removal, and
-// the addition, start and promotion of a learner.
+// inChange replaces a member, and interrupts each step of the replacement. It updates a member's URL and removes the
+// old member. Then it adds, starts and promotes a learner.
 func inChange(ctx context.Context, s *session, n int) error {
 	old, err := s.someone(ctx, n+1)
 	if err != nil {
@@ -494,7 +494,7 @@ func inCopy(ctx context.Context, s *session, n int) error {
 		stages = append(stages, &stage{name: "backup", member: m, do: func(ctx context.Context) error { return s.backup(ctx, m) }})
 	}
 	for _, st := range stages {
-		if err := errors.Join(s.disturb(ctx, st), s.whole(ctx)); err != nil {
+		if err := errors.Join(s.disturb(ctx, st), s.ensureAll(ctx)); err != nil {
 			return err
 		}
 	}
@@ -585,7 +585,7 @@ func (s *session) watchedRevision() int64 {
 	defer s.mu.Unlock()
 	at := int64(math.MaxInt64)
 	for _, l := range s.logs {
-		if l.whole {
+		if l.sessionLong {
 			at = min(at, l.at()-1)
 		}
 	}

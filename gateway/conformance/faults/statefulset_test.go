@@ -84,7 +84,8 @@ func (s *statefulSet) container() *corev1.Container {
 	return &s.manifest.Spec.Template.Spec.Containers[0]
 }
 
-// writeWrappers writes the scripts that run the program in a pod's network, where the pods' names resolve.
+// writeWrappers writes a script for each pod. The script runs the program in the pod's network namespace, with a hosts
+// file that lists all pods.
 func (s *statefulSet) writeWrappers() {
 	path, hosts := filepath.Join(s.folder, "hosts"), "127.0.0.1 localhost\n"
 	for _, p := range s.pods {

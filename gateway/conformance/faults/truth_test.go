@@ -31,8 +31,8 @@ func (t *truth) last() int64 {
 	return t.revs[len(t.revs)-1]
 }
 
-// in returns the events that a watch of a range must receive between two revisions.
-func (t *truth) in(key, end string, from, to int64) []told {
+// eventsIn returns the events that a watch of a key range must receive for the revisions [from, to].
+func (t *truth) eventsIn(key, end string, from, to int64) []told {
 	var events []told
 	i, _ := slices.BinarySearch(t.revs, from)
 	for ; i < len(t.revs) && t.revs[i] <= to; i++ {

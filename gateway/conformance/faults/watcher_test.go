@@ -28,7 +28,7 @@ type stream struct {
 	logs     []*watchLog
 	// requestsProgress is set if the stream sends progress requests.
 	requestsProgress bool
-	// requireLeader is set if the member must end the stream when it has no leader, as kube-apiserver requests.
+	// requireLeader asks the member to end the stream if there is no leader. kube-apiserver asks for the same.
 	requireLeader bool
 	// life is the time after which the client breaks the stream; 0 means never.
 	life time.Duration
@@ -77,12 +77,12 @@ func (s *stream) once(ctx context.Context) {
 	}
 }
 
-// checkCompacted checks that a cancellation for a compacted revision is justified. At least one watch in logs must have
-// needed such a revision.
+// checkCompacted checks that the server was right to cancel a watch as compacted. At least one watch in logs must have
+// needed a compacted revision.
 func checkCompacted(v *verdict, r *recorder, logs []*watchLog, compacted int64) {
 	asked := r.compacting.Load()
 	for _, l := range logs {
-		if !l.whole && l.at() <= asked {
+		if !l.sessionLong && l.at() <= asked {
 			return
 		}
 	}

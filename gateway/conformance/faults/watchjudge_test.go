@@ -41,7 +41,7 @@ func checkWatch(v *verdict, w *watchLog, t *truth, m *model, finalRev int64) int
 			return j.right
 		}
 	}
-	if left := t.in(w.key, w.end, j.next, finalRev); w.whole && len(left) > 0 {
+	if left := t.eventsIn(w.key, w.end, j.next, finalRev); w.sessionLong && len(left) > 0 {
 		j.Violation("%s only reached revision %d, and missed %d events from %v on", w.name, j.next-1, len(left), left[0].Value())
 	}
 	return j.right
@@ -81,7 +81,7 @@ func (j *watchJudge) progressed(d delivery) bool {
 		j.Violation("%s received progress to %d at %v amid the fragments of %v", j.name, d.rev, d.at, j.parts[0].Value())
 		return false
 	}
-	if left := j.truth.in(j.key, j.end, j.next, d.rev); len(left) > 0 {
+	if left := j.truth.eventsIn(j.key, j.end, j.next, d.rev); len(left) > 0 {
 		j.Violation("%s received progress to %d at %v, ahead of %d events from %v on", j.name, d.rev, d.at, len(left), left[0].Value())
 		return false
 	}
@@ -118,12 +118,12 @@ func (j *watchJudge) happened(d delivery) bool {
 		j.Violation("%s received revision %d at %v in a response of revision %d", j.name, to, d.at, d.rev)
 		return false
 	}
-	if want := j.truth.in(j.key, j.end, j.next, to); !slices.Equal(want, got) {
+	if want := j.truth.eventsIn(j.key, j.end, j.next, to); !slices.Equal(want, got) {
 		j.Violation("%s received revisions %d to %d at %v: %s", j.name, j.next, to, d.at, keystate.Difference(want, got, showTold))
 		return false
 	}
 	for i, e := range got {
-		if !j.before(e.Value(), prevs[i]) {
+		if !j.checkPrevKV(e.Value(), prevs[i]) {
 			return false
 		}
 	}
@@ -132,8 +132,8 @@ func (j *watchJudge) happened(d delivery) bool {
 	return true
 }
 
-// before reports whether got is the correct previous state (PrevKv) for the event e.
-func (j *watchJudge) before(e event, got stored) bool {
+// checkPrevKV reports whether got is the correct previous state (PrevKv) for the event e.
+func (j *watchJudge) checkPrevKV(e event, got stored) bool {
 	var want stored
 	if j.prev {
 		want, _ = j.model.at(e.Key, e.Mod-1)

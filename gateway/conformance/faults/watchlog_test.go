@@ -40,8 +40,8 @@ type watchLog struct {
 	progress bool
 	// library is set if the watch uses client/v3, which resumes a broken stream itself.
 	library bool
-	// whole is set if the watch lasts for the whole session, and must receive the last write.
-	whole bool
+	// sessionLong is set if the watch lasts for the whole session, and must receive the last write.
+	sessionLong bool
 
 	mu         sync.Mutex
 	deliveries []delivery    // guarded by mu

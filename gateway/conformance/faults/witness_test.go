@@ -202,7 +202,7 @@ func (c *cluster) positions(ctx context.Context) string {
 	return b.String()
 }
 
-// keepLogs copies the members' whole logs to where go test -artifacts keeps them.
+// keepLogs copies the members' whole logs to the test's artifact directory; see go test -artifacts.
 func (c *cluster) keepLogs(t *testing.T) {
 	t.Helper()
 	for _, m := range c.members {
