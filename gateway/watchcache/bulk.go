@@ -51,19 +51,19 @@ type bulk struct {
 	err    error
 	// large is set if the events are too large to keep in memory.
 	large bool
-	// touched is set if the delete overlapped a watched span, so that the hub ended that span. Hub.mu guards it.
+	// touched is set if the deleted keys overlapped a watched span. Hub.mu guards it.
 	touched bool
 
 	// mu guards the fields below. No other lock is taken while it is held.
 	mu sync.Mutex
-	// view is held until the events are loaded or known to be unwanted.
+	// view pins the changes of the revision. It is released once the events are loaded or turn out to be unwanted.
 	view    *view
 	loading bool
 	// waiting holds the streams to wake when ready is set.
 	waiting []*Stream
 }
 
-// touches reports whether the deleted spans overlap the range of a watch with the given key and range end.
+// touches reports whether the deleted keys overlap a watched range. key and end are as in Watch.
 func (b *bulk) touches(key, end []byte) bool {
 	for _, s := range b.spans {
 		if len(end) == 0 {
@@ -85,13 +85,13 @@ func (h *Hub) PublishBulk(events []*mvccpb.Event, spans []mvcc.Span, revision in
 		// An error is harmless: the events are then read from the store later, like those of any other revision.
 		b.view, _ = h.viewOf(revision)
 	}
-	h.undecidedMu.Lock()
-	h.undecided = append(h.undecided, b)
-	h.undecidedMu.Unlock()
-	h.mustDecide.Store(true)
+	h.bulksMu.Lock()
+	h.pendingBulks = append(h.pendingBulks, b)
+	h.bulksMu.Unlock()
+	h.hasPendingBulks.Store(true)
 	select {
 	case <-h.stop:
-		b.releaseView() // Close may already have emptied h.undecided, and would then miss b.
+		b.releaseView() // Close may already have emptied h.pendingBulks, and would then miss b.
 	default:
 	}
 	h.publishMu.Lock()
@@ -124,17 +124,17 @@ func (h *Hub) endBulkLocked(b *bulk) {
 	}
 }
 
-// decide settles each bulk delete that the hub has reached. If the delete affected a watcher, decide loads its events.
-// Otherwise it releases the delete's read view.
-func (h *Hub) decide() {
-	if !h.mustDecide.Load() {
+// resolveBulks handles the pending bulk deletes that the hub has reached. If a delete affected a watcher, its events
+// are loaded. Otherwise its read view is released.
+func (h *Hub) resolveBulks() {
+	if !h.hasPendingBulks.Load() {
 		return
 	}
-	h.mustDecide.Store(false) // Reset the flag before reading the list, so that no addition is missed.
-	h.undecidedMu.Lock()
-	all := h.undecided
-	h.undecided = nil
-	h.undecidedMu.Unlock()
+	h.hasPendingBulks.Store(false) // Reset the flag before reading the list, so that no addition is missed.
+	h.bulksMu.Lock()
+	all := h.pendingBulks
+	h.pendingBulks = nil
+	h.bulksMu.Unlock()
 	h.mu.Lock()
 	appended := h.appended
 	h.mu.Unlock()
@@ -150,10 +150,10 @@ func (h *Hub) decide() {
 		}
 	}
 	if len(later) > 0 {
-		h.undecidedMu.Lock()
-		h.undecided = append(later, h.undecided...)
-		h.undecidedMu.Unlock()
-		h.mustDecide.Store(true)
+		h.bulksMu.Lock()
+		h.pendingBulks = append(later, h.pendingBulks...)
+		h.bulksMu.Unlock()
+		h.hasPendingBulks.Store(true)
 	}
 }
 
@@ -170,7 +170,7 @@ func (b *bulk) releaseViewLocked() {
 	}
 }
 
-// load starts to load the events of b, at most once. A non-nil s is woken when loading finishes.
+// load starts to load the events of b, at most once. If s is not nil, s is woken when loading finishes.
 func (h *Hub) load(b *bulk, s *Stream) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -268,7 +268,7 @@ func (s *Stream) readBulk(w *Watcher, b *bulk) (ok bool, err error) {
 	}
 	s.hits = b.events.find(w.key, w.end, s.hits[:0])
 	for _, hit := range s.hits {
-		s.give(w, hit.event)
+		s.addToChunk(w, hit.event)
 	}
 	clear(s.hits)
 	if s.hits = s.hits[:0]; cap(s.hits) > 2*s.hub.cfg.ChunkEvents {

@@ -88,8 +88,8 @@ func TestBulkOfNobody(t *testing.T) {
 	r.hub.resources.close()
 }
 
-// TestBulkBesideClose checks that a publication during or after Close leaks no read view of the store. A leaked view
-// would keep the store from closing.
+// TestBulkBesideClose checks that PublishBulk leaks no read view if it runs during or after Close. A leaked view would
+// keep the store from closing.
 func TestBulkBesideClose(t *testing.T) {
 	r := newRig(t, Config{})
 	r.put("a=1 b=1")

@@ -48,8 +48,8 @@ func (s *Stream) catchUp(ctx context.Context, w *Watcher) (revision, compacted i
 	return s.finishStep(w), 0, nil
 }
 
-// handleReadError handles a failed read for w. If w's next revision is compacted, it removes w and the stream
-// continues. Otherwise it returns err, which ends the stream.
+// handleReadError handles a failed read for w. If w's next revision is compacted, only w's watch ends. Otherwise err is
+// returned, and ends the whole stream.
 func (s *Stream) handleReadError(ctx context.Context, w *Watcher, err error) (revision, compacted int64, _ error) {
 	if compacted = s.hub.source.Compacted(); ctx.Err() == nil && w.next < compacted {
 		s.dropEvents()
@@ -84,8 +84,8 @@ func (s *Stream) fullAt(revision, prevRevision int64) bool {
 	return revision != prevRevision && (len(s.events) >= s.hub.cfg.ChunkEvents || s.bytes >= s.hub.cfg.ChunkBytes)
 }
 
-// give adds e to the chunk if w wants it, and reports whether it did.
-func (s *Stream) give(w *Watcher, e *Event) bool {
+// addToChunk adds e to the chunk if w wants the event. It reports whether e was added.
+func (s *Stream) addToChunk(w *Watcher, e *Event) bool {
 	if !w.wants(e) {
 		return false
 	}
@@ -97,13 +97,13 @@ func (s *Stream) give(w *Watcher, e *Event) bool {
 	return true
 }
 
-// herd is the number of lagging watchers at which it pays to sort a segment's events by key. Sorting saves each watcher
-// a scan of the whole segment.
-const herd = 16
+// herdSize is the number of lagging watchers at which it pays to sort a segment's events by key. Sorting saves each
+// watcher a scan of the whole segment.
+const herdSize = 16
 
 // readWindow fills the rest of the chunk from the window.
 func (s *Stream) readWindow(w *Watcher, p position) error {
-	sorted := s.hub.behind.Load() >= herd
+	sorted := s.hub.behind.Load() >= herdSize
 	next := w.next
 	var last, visited int64
 	for {
@@ -128,7 +128,7 @@ func (s *Stream) readWindow(w *Watcher, p position) error {
 					return nil
 				}
 				last = e.revision
-				s.give(w, e)
+				s.addToChunk(w, e)
 			}
 			visited += int64(len(s.hits)) + 1
 		} else {
@@ -144,7 +144,7 @@ func (s *Stream) readWindow(w *Watcher, p position) error {
 					last = e.revision
 					visited++
 					if contains(w.key, w.end, e.plain.Kv.Key) {
-						s.give(w, e)
+						s.addToChunk(w, e)
 					}
 				}
 			}
@@ -187,7 +187,7 @@ func (s *Stream) readHistory(w *Watcher) bool {
 		}
 		last = e.revision
 		if contains(w.key, w.end, e.plain.Kv.Key) {
-			s.give(w, e)
+			s.addToChunk(w, e)
 		}
 	}
 	clear(events)
@@ -229,7 +229,7 @@ func (s *Stream) readStore(ctx context.Context, w *Watcher) error {
 		if rev != last {
 			last, events, bytes = rev, len(s.events), s.bytes
 		}
-		if s.give(w, newEvent(ev)); s.bytes-bytes > h.cfg.MaxRevisionBytes {
+		if s.addToChunk(w, newEvent(ev)); s.bytes-bytes > h.cfg.MaxRevisionBytes {
 			clear(s.events[events:])
 			s.events, s.bytes = s.events[:events], bytes
 			next, w.large = rev, rev

@@ -377,7 +377,7 @@ func TestLargeResource(t *testing.T) {
 	}
 }
 
-// TestListedOnce checks that one list of a resource does not bring its objects into memory, however it is read.
+// TestListedOnce checks that a single list, however it is read, does not bring a resource's objects into memory.
 func TestListedOnce(t *testing.T) {
 	b := newHubPair(t, rand.New(rand.NewPCG(1, 1)), watchcache.Config{})
 	defer b.close()

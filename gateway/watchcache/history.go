@@ -6,17 +6,17 @@ import (
 	"sync/atomic"
 )
 
-// history holds the recent events of one resource, in order. It retains them even when other resources
-// flood the window with events.
+// history holds the recent events of one resource, in order. These events stay available even when busier resources
+// push them out of the window.
 type history struct {
 	maxEvents int
-	// total points to the bytes of all histories, objects and attached previous values.
+	// total points to a shared counter: the size of all histories, objects and attached previous values.
 	total *atomic.Int64
-	// historyTotal points to the bytes of all histories.
+	// historyTotal points to a shared counter: the size of all histories.
 	historyTotal *atomic.Int64
 
-	// mu guards the fields below, but the atomic ones may be read without it. It is held only briefly, and no other
-	// lock is taken meanwhile.
+	// mu guards the fields below. The atomic fields may be read without it. No other lock is taken while mu is held,
+	// and it is held only briefly.
 	mu sync.Mutex
 	// events[head:] are the retained events. Each has a sequence number: first, first+1 and so on.
 	events []*Event
@@ -40,7 +40,7 @@ func (h *history) add(events []*Event) {
 	h.dropLocked(len(h.events) - h.head - h.maxEvents)
 }
 
-// shrink drops the older half of the events, and reports whether there were any.
+// shrink drops the older half of the events. It returns false if the history was already empty.
 func (h *history) shrink() bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -104,8 +104,8 @@ func (h *history) prepend(base, to int64, events []*Event) {
 	h.growLocked(bytesOf(events))
 }
 
-// fromLocked returns the index in h.events of the first event at or above revision. ok is false if such events have
-// been dropped.
+// fromLocked returns the index in h.events of the first event at or above revision. ok is false if the history no
+// longer reaches back that far.
 func (h *history) fromLocked(revision int64) (at int, ok bool) {
 	if revision <= h.start {
 		return 0, false
@@ -135,7 +135,8 @@ func (h *history) readFromSeq(seq int64, dst []*Event) (events []*Event, ok bool
 	return append(dst, h.events[h.head+int(seq-h.first):]...), true
 }
 
-// numberAfter returns the sequence number of the first event above revision. ok is false if it may have been dropped.
+// numberAfter returns the sequence number of the first event above revision. ok is false if that event may have been
+// dropped.
 func (h *history) numberAfter(revision int64) (number int64, ok bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()

@@ -23,7 +23,7 @@ type Source interface {
 	// Changes calls fn for every change of [key, end) in the revisions [from, to], in order. The events come from one
 	// consistent view and have no PrevKv. fn may keep them.
 	//
-	// Changes returns fn's first error. It also fails if the first revision is below the compacted revision.
+	// Changes returns fn's first error. It also fails if the first requested revision is below the compacted revision.
 	Changes(ctx context.Context, key, end []byte, from, to int64, fn func(*mvccpb.Event) error) error
 	// Previous returns a key as it was just before revision rev, or nil if it did not exist. It may
 	// fail if rev-1 is compacted.
@@ -40,8 +40,8 @@ type Config struct {
 	// WindowBytes and WindowEvents limit the window of recent events. The defaults are 64 MiB and 100,000. A small
 	// store gets a smaller window; see recentLimit.
 	WindowBytes, WindowEvents int64
-	// PreloadRevisions is the number of past revisions that Start reads into the window. They fill at most an eighth of
-	// WindowBytes. The default is 10,000; a negative value disables preloading.
+	// PreloadRevisions limits how many past revisions Start reads into the window. Preloading fills at most an eighth
+	// of WindowBytes. The default is 10,000; a negative value disables preloading.
 	PreloadRevisions int64
 	// PreviousBytes limits the cache of recently written versions, which supplies PrevKv. Most of these versions share
 	// their memory with the window. The default is 16 MiB. A small store gets a lower limit.
@@ -54,22 +54,21 @@ type Config struct {
 	HistoryEvents int
 	// HistorySizes overrides HistoryEvents by resource path. A size of 0 disables the cache for that resource.
 	HistorySizes map[string]int
-	// MaxBytes limits all histories, objects and attached previous values together. Previous values take at
-	// most a quarter. The default is 256 MiB. For a small store, fewer events and previous values are kept.
+	// MaxBytes limits the total size of all histories, cached objects, and previous values attached to events. Previous
+	// values take at most a quarter. The default is 256 MiB. A small store keeps fewer events and previous values.
 	MaxBytes int64
 	// MaxPendingEvents limits the number of events in a span's log. If one revision exceeds the limit, watchers read it
 	// from the window instead. The default is 1024.
 	MaxPendingEvents int
 	// MaxWatchers limits the watchers of all streams. The default is 1,000,000.
 	MaxWatchers int64
-	// MaxStoreReads limits the streams that read events from the store concurrently. The default is
-	// 4.
+	// MaxStoreReads limits how many streams may read events from the store at once. The default is 4.
 	MaxStoreReads int
 	// ChunkEvents and ChunkBytes limit a chunk: the events that one call of Stream.Next returns. A revision
 	// is never split, even if it exceeds these limits. The defaults are 1000 and 1 MiB.
 	ChunkEvents, ChunkBytes int
-	// ChunkRevisions limits the work of one catch-up step: the revisions read from the store, or roughly the events
-	// scanned in the window. The default is 10,000.
+	// ChunkRevisions limits the work of one catch-up step. A step reads at most this many revisions from the store, or
+	// scans roughly this many events in the window. The default is 10,000.
 	ChunkRevisions int64
 	// MaxRevisionBytes is the size of the largest revision that is loaded from the store in one piece. Stream.Each
 	// delivers larger revisions in parts. The default is 16 MiB.
@@ -124,8 +123,8 @@ type Hub struct {
 	// resources holds the histories and objects, which outlast the window.
 	resources resources
 
-	// fanned is the last revision that has been fanned out: each watcher with new events up to it has been queued on
-	// its stream. See invariant 4 in doc.go. Writers must hold mu.
+	// fanned is the last revision that has been fanned out. If a watcher has new events up to this revision, it has
+	// been queued on its stream. See invariant 4 in doc.go. Writers must hold mu.
 	fanned atomic.Int64
 	// asleep is set while the hub's goroutine waits for a wake-up.
 	asleep atomic.Bool
@@ -143,26 +142,26 @@ type Hub struct {
 
 	counts
 
-	// undecidedMu guards undecided. No other lock is taken while it is held.
-	undecidedMu sync.Mutex
-	// undecided holds the bulk deletes that Hub.decide has not handled yet.
-	undecided []*bulk
-	// mustDecide is set after each addition to that list.
-	mustDecide atomic.Bool
+	// bulksMu guards pendingBulks. No other lock is taken while it is held.
+	bulksMu sync.Mutex
+	// pendingBulks holds the bulk deletes that resolveBulks has not handled yet.
+	pendingBulks []*bulk
+	// hasPendingBulks is set after each addition to pendingBulks.
+	hasPendingBulks atomic.Bool
 
 	// publishMu serializes publishers. The locks of the window and of the resources may be taken
 	// while it is held.
 	publishMu sync.Mutex
 
-	// mu guards the fields below. The locks of spans and of the window may be taken while it is held. The hub does not
-	// hold it while waking streams.
+	// mu guards the fields below. The locks of the spans, the window and the attachments may be taken while mu is held.
+	// The hub releases mu before it wakes streams.
 	mu sync.Mutex
 	// pos is the hub's position in the window. All earlier events have been appended to the spans.
 	pos position
 	// appended is the last revision before pos.
 	appended int64
 	index    index
-	// passing is set from the time a pass changes the spans until it has woken all streams.
+	// passing is set while a pass has changed the spans but has not yet woken all streams.
 	passing bool
 	// previousWanted counts the watchers that want PrevKv.
 	previousWanted int
@@ -207,7 +206,7 @@ func NewHub(cfg Config) *Hub {
 	h.window.maxBytes, h.window.maxEvents = cfg.WindowBytes, cfg.WindowEvents
 	h.window.recent, h.window.fanned = &h.recent, &h.fanned
 	h.resources.init(&cfg, &h.window.published)
-	h.window.onEvents, h.window.onBulk = h.resources.keep, h.resources.forget
+	h.window.onEvents, h.window.onBulk = h.resources.addEvents, h.resources.forget
 	h.attachments.maxBytes, h.attachments.total, h.attachments.recent = cfg.MaxBytes/4, &h.resources.bytes, &h.recent
 	h.resources.recent = &h.recent
 	if cfg.Registerer != nil {
@@ -367,12 +366,12 @@ func (h *Hub) Close() {
 	if h.source != nil {
 		<-h.done
 	}
-	h.undecidedMu.Lock()
-	defer h.undecidedMu.Unlock()
-	for _, b := range h.undecided {
+	h.bulksMu.Lock()
+	defer h.bulksMu.Unlock()
+	for _, b := range h.pendingBulks {
 		b.releaseView()
 	}
-	h.undecided = nil
+	h.pendingBulks = nil
 }
 
 // Done returns a channel that is closed when Close is called.
@@ -426,7 +425,7 @@ func (h *Hub) pass() (more bool) {
 	h.recent.follow(h.source.Bytes())
 	more = h.advance()
 	h.wakeStreams()
-	h.decide()
+	h.resolveBulks()
 	return more
 }
 
@@ -460,8 +459,8 @@ func (h *Hub) wakeStreams() {
 
 	h.mu.Lock()
 	h.passing = false
-	// Stream.Add or a catch-up step may have raised h.appended during the wake-ups. That happens only while no span is
-	// watched. So no watcher needs the skipped events, and h.fanned may skip them too.
+	// Stream.Add or a catch-up step may have raised h.appended during the wake-ups, skipping events. They do so only
+	// while no span is watched. No live watcher needs the skipped events, so h.fanned may skip them too.
 	fanned := h.appended
 	h.fanned.Store(fanned)
 	h.mu.Unlock()
@@ -470,11 +469,11 @@ func (h *Hub) wakeStreams() {
 	}
 }
 
-// minFanOut is the number of woken watchers at which it pays to batch their responses.
+// minFanOut is how many watchers a pass must wake before it pays to batch their responses.
 const minFanOut = 8
 
-// announce calls the Stream.OnFanOut callbacks of the streams that are about to be woken, if the pass wakes at
-// least minFanOut watchers.
+// announce calls the OnFanOut callback of each stream that is about to be woken. It does nothing if the pass wakes
+// fewer than minFanOut watchers.
 func (h *Hub) announce() {
 	n := 0
 	for _, c := range h.wakeUps {
@@ -511,7 +510,7 @@ func (h *Hub) appendLocked() {
 		n += len(b.events)
 		for _, e := range b.events {
 			if remember {
-				if previous := h.previous.note(e); previous != nil {
+				if previous := h.previous.record(e); previous != nil {
 					h.attachments.setPrevious(e, previous)
 				}
 			}
@@ -538,13 +537,13 @@ func (h *Hub) appendLocked() {
 		}
 		h.touched[i] = nil
 	}
-	// Trim more logs than this pass has added to. That way each log gets its turn soon, and cannot pin old events for
+	// Trim more logs than this pass has written to. That way every log is trimmed soon, and cannot pin old events for
 	// long.
 	h.dropOldLocked(len(h.touched) + 2)
 	h.touched = h.touched[:0]
 }
 
-// dropOldLocked trims the logs of up to n spans, taking the spans in turn. It removes the events that have left the
+// dropOldLocked visits the logs of up to n spans, round-robin. From each log it drops the events that have left the
 // window.
 func (h *Hub) dropOldLocked(n int) {
 	start := h.window.start.Load()
@@ -638,8 +637,8 @@ func (h *Hub) wakeWaiting(fanned int64) {
 	h.waitingCount.Store(int32(len(h.waiting)))
 }
 
-// join adds w to its span as an idle watcher. It returns false if the hub has already appended
-// revisions that w needs.
+// join adds w to its span as an idle watcher. It returns false if w is still behind, that is, if the hub has already
+// processed revisions that w needs.
 func (h *Hub) join(w *Watcher) bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()

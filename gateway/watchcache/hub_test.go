@@ -99,8 +99,8 @@ func TestStart(t *testing.T) {
 	require.Len(t, r.drain(s), 5)
 }
 
-// A watch from the current revision does not receive changes that the store has already acknowledged, even
-// if they are published later.
+// If the store acknowledged a change before a watch from the current revision began, the watch does not receive that
+// change. This holds even if the change is published later.
 func TestStartBeforePublish(t *testing.T) {
 	r := newRig(t, Config{})
 	events := r.store.apply(change{"a", "1"})
@@ -118,8 +118,8 @@ func TestStartBeforePublish(t *testing.T) {
 	require.Equal(t, []string{"a@3: 3:a=2"}, r.drain(s))
 }
 
-// Revisions that are not closed are not read from the store, because a change may still appear below a
-// revision that is already visible.
+// A watcher reads from the store only up to the closed revision. Above that revision there may be gaps that a change
+// will still fill.
 func TestOpenRevisions(t *testing.T) {
 	r := &rig{t, newFakeStore(), NewHub(Config{})}
 	for i := range 4 {
@@ -285,7 +285,7 @@ func TestHerd(t *testing.T) {
 		alone, many := r.hub.NewStream(), r.hub.NewStream()
 		r.add(alone, span[0], span[1], start+5)
 		want := r.drain(alone)
-		for range herd {
+		for range herdSize {
 			r.add(many, span[0], span[1], start+5)
 		}
 		got := map[string]int{}
@@ -300,7 +300,7 @@ func TestHerd(t *testing.T) {
 			got[line]++
 		}
 		for _, line := range want {
-			require.Equal(t, herd+1, got[line], line)
+			require.Equal(t, herdSize+1, got[line], line)
 		}
 		require.Len(t, got, len(want))
 		alone.Close()
@@ -573,7 +573,7 @@ func TestPreviousValues(t *testing.T) {
 	note := func(key string) *mvccpb.KeyValue {
 		rev++
 		e := newEvent(&mvccpb.Event{Kv: &mvccpb.KeyValue{Key: []byte(key), Value: []byte("v"), ModRevision: rev, CreateRevision: 1}})
-		return p.note(e)
+		return p.record(e)
 	}
 	require.Nil(t, note("a"))
 	require.EqualValues(t, 2, note("a").ModRevision)
@@ -641,8 +641,7 @@ func TestProgress(t *testing.T) {
 	require.Equal(t, []string{"progress 6"}, r.drain(s))
 }
 
-// Progress is reported, and never decreases, even under a load in which some watcher always has pending
-// events.
+// Progress is reported even if some watcher always has pending events. The reported revision never decreases.
 func TestProgressBarrier(t *testing.T) {
 	r := newRig(t, Config{})
 	s := r.hub.NewStream()
@@ -694,7 +693,7 @@ func TestProgressInsidePass(t *testing.T) {
 	r.hub.wakeStreams()
 	require.Equal(t, []string{"a@2: 2:a=2", "progress 2"}, r.drain(s))
 
-	// Progress must not advance in the middle of a pass that handles an overrun either, even if a new watcher joins.
+	// The same holds for a pass that handles an overrun, even if a new watcher joins meanwhile.
 	for i := range 40 {
 		r.put(fmt.Sprintf("a=%d", i+3))
 	}

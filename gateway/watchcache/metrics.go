@@ -12,7 +12,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus/promauto"
 )
 
-// counts holds the values of the metrics. They are read at scrape time, so updating one costs only an atomic
+// counts holds the values of the metrics. Prometheus reads them at scrape time, so an update costs only an atomic
 // addition.
 type counts struct {
 	watchers, streams, behind                      atomic.Int64
@@ -101,7 +101,7 @@ func (m *resourceMetrics) Describe(descs chan<- *prometheus.Desc) {
 
 // Collect implements prometheus.Collector.
 func (m *resourceMetrics) Collect(metrics chan<- prometheus.Metric) {
-	for _, r := range m.reported() {
+	for _, r := range m.resourcesToReport() {
 		hits, misses := r.hits.Load(), r.misses.Load()
 		tell := func(d *prometheus.Desc, kind prometheus.ValueType, v int64) {
 			metrics <- prometheus.MustNewConstMetric(d, kind, float64(v), r.name) //nolint:promlinter // The linter cannot follow a parameter.
@@ -116,14 +116,15 @@ func (m *resourceMetrics) Collect(metrics chan<- prometheus.Metric) {
 	}
 }
 
-// reported returns the resources that have metrics, in a stable order: built-in resources first, then custom
-// resources. Within each kind they are ordered by first use.
-func (m *resourceMetrics) reported() []*resource {
+// resourcesToReport returns the resources that get metrics. Built-in resources come before custom resources, and each
+// kind is ordered by first use.
+func (m *resourceMetrics) resourcesToReport() []*resource {
 	custom := func(r *resource) int { return min(1, strings.Count(r.name, ".")) }
 	all := slices.SortedFunc(maps.Values(*m.of.byPath.Load()), func(a, b *resource) int {
 		return cmp.Or(cmp.Compare(custom(a), custom(b)), cmp.Compare(a.serial, b.serial))
 	})
-	// Resource names come from arbitrary keys. Skip those that would be invalid or duplicate labels.
+	// Resource names come from arbitrary keys. Skip a resource if it is unused, or if its name would be an invalid or
+	// duplicate label.
 	named := map[string]bool{}
 	all = slices.DeleteFunc(all, func(r *resource) bool {
 		if r.activity() == 0 || named[r.name] || !utf8.ValidString(r.name) {

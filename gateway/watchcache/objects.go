@@ -17,10 +17,10 @@ import (
 const (
 	// objectOverhead is the memory of a cached object without its key and value.
 	objectOverhead = 150
-	// maxUndo limits the number of changes that are undone to serve a past revision. Older revisions are
-	// read from the store.
+	// maxUndo limits how many changes a read may undo to reach a past revision. Older revisions are read from the
+	// store.
 	maxUndo = 1024
-	// stepsPerCheck is the number of keys between two checks of a scan's context.
+	// stepsPerCheck is how many keys a scan visits before it checks its context again.
 	stepsPerCheck = 1024
 )
 
@@ -30,15 +30,15 @@ type objects struct {
 	history *history
 	// total points to the byte count that all resources share.
 	total *atomic.Int64
-	// maxBytes limits the memory of this resource's objects, which is counted in objects.bytes.
+	// maxBytes limits the memory of this resource's objects.
 	maxBytes int64
 
 	// mu guards the fields below. The history's lock may be taken while it is held.
 	mu sync.Mutex
 	// tree holds the keys in a copy-on-write B-tree, or is nil if they are not cached.
 	tree *btree.BTreeG[*mvccpb.KeyValue]
-	// full mirrors tree != nil. It is written under mu, and read without it.
-	full atomic.Bool
+	// hasTree is set while tree is not nil. It is written under mu, but may be read without the lock.
+	hasTree atomic.Bool
 	// next is the sequence number of the next event to apply.
 	next int64
 	// oldest is the sequence number of the event that belongs to replaced[0].
@@ -77,12 +77,12 @@ func (o *objects) fill(tree *btree.BTreeG[*mvccpb.KeyValue], size, revision int6
 	o.emptyLocked()
 	o.tree, o.next, o.oldest = tree, next, next
 	o.growLocked(size)
-	o.full.Store(true)
+	o.hasTree.Store(true)
 	return true
 }
 
-// follow applies all new events to the tree, so that the history may drop them.
-func (o *objects) follow() {
+// applyEvents applies all new events to the tree, so that the history may drop them.
+func (o *objects) applyEvents() {
 	if !o.isFull() {
 		return
 	}
@@ -101,7 +101,7 @@ func (o *objects) empty() {
 func (o *objects) emptyLocked() {
 	o.growLocked(-o.bytes)
 	o.tree, o.replaced = nil, nil
-	o.full.Store(false)
+	o.hasTree.Store(false)
 }
 
 func (o *objects) growLocked(delta int64) {
@@ -110,7 +110,7 @@ func (o *objects) growLocked(delta int64) {
 }
 
 // isFull reports whether the keys are cached.
-func (o *objects) isFull() bool { return o.full.Load() }
+func (o *objects) isFull() bool { return o.hasTree.Load() }
 
 // count returns the number of cached keys, their size, and the number of events not applied yet.
 func (o *objects) count() (keys, size, lag int64) {
@@ -122,8 +122,8 @@ func (o *objects) count() (keys, size, lag int64) {
 	return int64(o.tree.Len()), o.bytes, o.history.end.Load() - o.next
 }
 
-// applyEventsLocked applies the history's new events to the tree. ok is false if there is no tree, or if
-// it had to be dropped.
+// applyEventsLocked applies the history's new events to the tree. ok is false if there is no tree, or if the tree had
+// to be dropped.
 func (o *objects) applyEventsLocked() (ok bool) {
 	if o.tree == nil {
 		return false
@@ -237,20 +237,20 @@ func (o *objects) scan(ctx context.Context, span mvcc.Span, revision int64) (cur
 	cur = &cursor{ctx: ctx, span: span}
 	seen := map[string]bool{}
 	for i, e := range changed {
-		// The view must show each key as it was before its first later change.
+		// If a key changed several times after revision, the view needs the version that the first change replaced.
 		if key := e.plain.Kv.Key; span.Contains(key) && !seen[string(key)] {
 			seen[string(key)] = true
-			cur.undo = append(cur.undo, undone{key, old[i]})
+			cur.undo = append(cur.undo, undoEntry{key, old[i]})
 		}
 	}
-	slices.SortFunc(cur.undo, func(a, b undone) int { return bytes.Compare(a.key, b.key) })
+	slices.SortFunc(cur.undo, func(a, b undoEntry) int { return bytes.Compare(a.key, b.key) })
 	cur.tree = o.tree.Copy().Iter()
 	return cur, true
 }
 
-// undone is a key whose version in a view differs from the tree's. kv is nil if the view lacks the
-// key.
-type undone struct {
+// undoEntry overrides the tree's version of a key in a view of a past revision. kv is nil if the key did not exist
+// then.
+type undoEntry struct {
 	key []byte
 	kv  *mvccpb.KeyValue
 }
@@ -263,7 +263,7 @@ type cursor struct {
 	// steps counts the calls of Next, so that ctx is checked only every stepsPerCheck keys.
 	steps int
 	tree  btree.IterG[*mvccpb.KeyValue]
-	undo  []undone
+	undo  []undoEntry
 	// begun is set once the tree's iterator is positioned.
 	begun bool
 	// head is the iterator's current item, or nil at the end.

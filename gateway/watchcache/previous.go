@@ -7,12 +7,12 @@ import (
 	"go.etcd.io/etcd/api/v3/mvccpb"
 )
 
-// previousValues remembers the newest version of recently changed keys. That version is the PrevKv of the key's next
-// change, which saves a read from the store.
+// previousValues remembers the newest version of recently changed keys. When such a key changes again, the remembered
+// version supplies PrevKv without a read from the store.
 //
-// The hub's goroutine owns the cache, and must clear it after skipping any event.
+// Hub.mu guards the cache. The hub must clear the cache whenever it skips an event.
 type previousValues struct {
-	// maxBytes bounds the total size of the events in both generations, including versions that were replaced since.
+	// maxBytes bounds the total size of the events recorded in young and old. Overwritten versions still count.
 	maxBytes int64
 	recent   *recentLimit
 	bytes    int64
@@ -28,9 +28,8 @@ func (p *previousValues) clear() {
 	p.young, p.old, p.bytes = nil, nil, 0
 }
 
-// note records e as the newest version of its key. It returns the previous version, or nil if that
-// is unknown.
-func (p *previousValues) note(e *Event) (previous *mvccpb.KeyValue) {
+// record makes e the newest version of its key. It returns the previous version, or nil if that is unknown.
+func (p *previousValues) record(e *Event) (previous *mvccpb.KeyValue) {
 	if p.bytes += int64(e.bytes); p.bytes > p.recent.limit(p.maxBytes)/2 {
 		p.old, p.young, p.bytes = p.young, nil, int64(e.bytes)
 	}
@@ -65,7 +64,7 @@ type attachments struct {
 	recent   *recentLimit
 	// bytes is the memory of the attachments, including the events that they pin.
 	bytes atomic.Int64
-	// total points to the count of all cached memory outside the window.
+	// total points to a shared counter: the size of all histories, objects and attached previous values.
 	total *atomic.Int64
 	// dropped counts the evicted attachments.
 	dropped atomic.Int64
@@ -91,7 +90,7 @@ func (a *attachments) setPrevious(e *Event, prev *mvccpb.KeyValue) {
 	a.countLocked(e, int64(len(prev.Key)+len(prev.Value)+eventOverhead))
 }
 
-// setFull attaches the encoding with PrevKv to e. The encoding makes e.prev unnecessary, so e.prev is cleared.
+// setFull stores full, the encoding of e with PrevKv, in e. It clears e.prev, which is no longer needed.
 func (a *attachments) setFull(e *Event, full []byte) {
 	a.mu.Lock()
 	defer a.mu.Unlock()

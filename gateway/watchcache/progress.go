@@ -48,8 +48,8 @@ func (s *Stream) Synced(w *Watcher) (revision int64, ok bool) {
 	return revision, true
 }
 
-// Reached is like Synced, but succeeds only once w has reached minRevision. After a failure, either Next has more
-// events for w, or Wake fires when the hub reaches minRevision.
+// Reached is like Synced, but also requires w to have reached minRevision. If ok is false, then either Next has more
+// events for w, or Wake will fire when the hub reaches minRevision.
 //
 // REQUIRES: minRevision >= w.start.
 func (s *Stream) Reached(w *Watcher, minRevision int64) (revision int64, ok bool) {

@@ -87,7 +87,7 @@ func randomRound(t *testing.T, seed uint64) {
 		hub.sent.Load(), hub.overruns.Load(), hub.caughtUpWindow.Load(), hub.caughtUpStore.Load(), hub.previousRead.Load())
 }
 
-// model is the state of the test's writer, which the clients check their events against.
+// model is the state of the test's writer. The clients check their events against it.
 type model struct {
 	store *fakeStore
 	mu    sync.Mutex
@@ -95,8 +95,8 @@ type model struct {
 	done  bool
 }
 
-// reached waits until the store has reached revision, or the writer has finished.
-func (m *model) reached(revision int64) {
+// awaitRevision waits until the store has reached revision, or the writer has finished.
+func (m *model) awaitRevision(revision int64) {
 	for {
 		m.mu.Lock()
 		moved, done := m.moved, m.done
@@ -114,8 +114,8 @@ func (m *model) finished() bool {
 	return m.done
 }
 
-// move wakes the callers of model.reached. It is called when the revision has grown or the writer has finished.
-func (m *model) move(done bool) {
+// broadcast wakes the callers of awaitRevision. It is called when the revision has grown or the writer has finished.
+func (m *model) broadcast(done bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	close(m.moved)
@@ -179,12 +179,12 @@ func (m *model) write(hub *Hub, rnd *rand.Rand, revisions int64) {
 		if rnd.IntN(50) == 0 {
 			m.store.compacted.Store(max(m.store.Compacted(), rev-int64(rnd.IntN(100))))
 		}
-		m.move(false)
+		m.broadcast(false)
 		if rnd.IntN(3) == 0 { // Otherwise the writes come in a burst.
 			runtime.Gosched()
 		}
 	}
-	m.move(true)
+	m.broadcast(true)
 }
 
 // watched is the test client's state for one watcher.
@@ -236,7 +236,7 @@ func (c *client) run(ctx context.Context) error {
 		case n < 8:
 			c.stream.RequestProgress()
 		case n == 8: // Act as a slow reader.
-			c.m.reached(c.m.store.Revision() + int64(c.rnd.IntN(300)))
+			c.m.awaitRevision(c.m.store.Revision() + int64(c.rnd.IntN(300)))
 		case n == 9:
 			if err := c.synced(); err != nil {
 				return err
@@ -263,12 +263,12 @@ func (c *client) run(ctx context.Context) error {
 			return nil
 		}
 		if status == Idle && (final || c.rnd.IntN(2) == 0) {
-			// Wait for Wake only after the writer has finished. Before that, Wake may never fire, so wait for the
-			// writer's progress instead.
+			// While the writer runs, the stream's Wake channel may never fire, so wait for the writer's progress
+			// instead.
 			if final {
 				<-c.stream.Wake()
 			} else {
-				c.m.reached(c.m.store.Revision() + 1 - int64(c.rnd.IntN(2)))
+				c.m.awaitRevision(c.m.store.Revision() + 1 - int64(c.rnd.IntN(2)))
 			}
 		}
 	}

@@ -17,18 +17,18 @@ import (
 type Resources interface {
 	// ResourcePath returns the prefix that identifies the resource of key, or nil if it has none.
 	ResourcePath(key []byte) []byte
-	// ResourceName returns the name by which operators know the resource of a path.
+	// ResourceName returns the operator-facing name of the resource at path.
 	ResourceName(path string) string
 }
 
 const (
-	// maxResources limits the cached resources. Further resources, and keys outside any, are read
-	// from the store.
+	// maxResources limits the number of cached resources. Further resources are read from the store, as are keys that
+	// belong to no resource.
 	maxResources = 4096
 	// loadAfter is how often a resource must be listed from the store before its objects are cached. A resource that is
 	// listed only once is not worth caching.
 	loadAfter = 2
-	// retryAfter is the number of lists to wait before loading a resource's objects again, after they did not fit.
+	// retryAfter delays the next load if a resource's objects did not fit. It is the number of lists to wait.
 	retryAfter = 100
 	// objectsShare limits one resource's objects to 1/objectsShare of Config.MaxBytes when they are loaded. They may
 	// then grow to twice that size.
@@ -36,13 +36,13 @@ const (
 	// Larger resources are left to the store's block cache, which is more compact. Caching them here would save a third
 	// of a list's CPU time, but more than double a small store's memory.
 	objectsShare = 8
-	// unusedAfter protects recently read objects. A load may evict a resource's objects only after this many cache hits
-	// on other resources.
+	// unusedAfter protects recently read objects from eviction by a load. The protection ends after this many cache
+	// hits on other resources.
 	unusedAfter = 100
 )
 
-// resource is the cache of one resource: its recent events, and its objects if it is listed
-// repeatedly and they fit.
+// resource is the cache of one resource. It holds the recent events. If the resource is listed repeatedly and is small
+// enough, the cache also holds its objects.
 type resource struct {
 	path, name string
 	history    history
@@ -50,8 +50,8 @@ type resource struct {
 
 	// hits and misses count reads.
 	hits, misses atomic.Int64
-	// missedLists counts the lists that missed the cache since the objects were last loaded. A failed load sets it to a
-	// negative value, to delay the next attempt.
+	// missedLists counts the lists that missed the cache since the objects were last loaded. A failed load makes the
+	// count negative, to delay the next attempt.
 	missedLists atomic.Int64
 	// lastRead is the value of resources.clock at the last cache hit.
 	lastRead atomic.Int64
@@ -177,14 +177,15 @@ func (rs *resources) ofWatch(w *Watcher) *resource {
 	return rs.getOrCreate(rs.of.ResourcePath(w.key))
 }
 
-// isEndOf reports whether end is the range end for all keys with the prefix path. REQUIRES: path ends with a slash.
+// isEndOf reports whether [path, end) covers exactly the keys that start with path. REQUIRES: path ends with a slash.
 func isEndOf(end, path []byte) bool {
 	n := len(path) - 1
 	return len(end) == len(path) && end[n] == path[n]+1 && bytes.Equal(end[:n], path[:n])
 }
 
-// keep adds events to their histories before they are published. Only the publisher calls it.
-func (rs *resources) keep(events []*Event) {
+// addEvents adds events to the histories of their resources. Only the publisher calls it, before it publishes the
+// events.
+func (rs *resources) addEvents(events []*Event) {
 	if rs.of == nil {
 		return
 	}
@@ -208,7 +209,8 @@ func (rs *resources) keep(events []*Event) {
 func (rs *resources) forget(b *bulk) {
 	rs.mu.Lock()
 	defer rs.mu.Unlock()
-	// The delete may also have touched resources that have no cache yet, so their histories must start after it.
+	// The delete may also have touched resources that have no cache yet. Their future histories must start after
+	// b.revision.
 	rs.origin = b.revision
 	for _, r := range *rs.byPath.Load() {
 		end := []byte(r.path)
@@ -220,19 +222,19 @@ func (rs *resources) forget(b *bulk) {
 	}
 }
 
-// shrinkHistories halves the largest histories until all fit the limit for recent events.
+// shrinkHistories halves the largest histories until the total size is within the limit for recent events.
 func (rs *resources) shrinkHistories() {
 	for {
 		size, limit := rs.eventBytes.Load(), rs.recent.limit(rs.maxBytes)
 		if size <= limit {
 			return
 		}
-		// Halve each history above half of its fair share of the limit. The smaller histories add up to at most
-		// limit/2, so the halved ones hold at least limit/2. A round thus frees about limit/4, which keeps rounds rare.
+		// Halve every history that is larger than limit/2/len(all). The smaller histories add up to at most limit/2, so
+		// the larger ones hold at least limit/2. Each round thus frees about limit/4, which keeps rounds rare.
 		all := *rs.byPath.Load()
 		for _, r := range all {
 			if r.history.bytes.Load() > limit/2/int64(len(all)) {
-				r.objects.follow()
+				r.objects.applyEvents()
 				r.history.shrink()
 			}
 		}
@@ -242,7 +244,7 @@ func (rs *resources) shrinkHistories() {
 // makeRoom enforces maxBytes. It evicts the least recently read objects first, and then the oldest events of r.
 func (rs *resources) makeRoom(r *resource) {
 	for rs.bytes.Load() > rs.maxBytes {
-		if oldest := rs.oldest(nil); oldest != nil {
+		if oldest := rs.leastRecentlyRead(nil); oldest != nil {
 			rs.evict(oldest)
 			continue
 		}
@@ -258,8 +260,8 @@ func (rs *resources) evict(r *resource) {
 	r.objects.empty()
 }
 
-// oldest returns the least recently read resource with cached objects. It never returns skip.
-func (rs *resources) oldest(skip *resource) (oldest *resource) {
+// leastRecentlyRead returns the resource whose cached objects have gone unread the longest. It never returns skip.
+func (rs *resources) leastRecentlyRead(skip *resource) (oldest *resource) {
 	for _, r := range *rs.byPath.Load() {
 		if r != skip && r.objects.isFull() && (oldest == nil || r.lastRead.Load() < oldest.lastRead.Load()) {
 			oldest = r
@@ -310,9 +312,9 @@ func (rs *resources) hit(r *resource) {
 	r.hits.Add(1)
 }
 
-// missed records a list that had to be read from the store. After repeated misses, it starts to load the
+// recordListMiss counts a list that had to be read from the store. After repeated misses, it starts to load the
 // resource's objects.
-func (rs *resources) missed(r *resource) {
+func (rs *resources) recordListMiss(r *resource) {
 	r.misses.Add(1)
 	if r.missedLists.Add(1) < loadAfter || !r.loading.CompareAndSwap(false, true) {
 		return
@@ -327,8 +329,8 @@ func (rs *resources) missed(r *resource) {
 	})
 }
 
-// startLoad runs load on a new goroutine, and returns false if the hub is already closed. Closing the hub cancels
-// load's context.
+// startLoad runs load on a new goroutine. It returns false instead if the hub is already closed. Closing the hub
+// cancels load's context.
 func (rs *resources) startLoad(load func(context.Context)) bool {
 	rs.startMu.Lock()
 	defer rs.startMu.Unlock()
@@ -382,7 +384,7 @@ func (rs *resources) load(r *resource) bool {
 		}
 		for rs.bytes.Load()+size > rs.maxBytes {
 			// Evict objects that have not been read recently.
-			oldest := rs.oldest(r)
+			oldest := rs.leastRecentlyRead(r)
 			if oldest == nil || rs.clock.Load()-oldest.lastRead.Load() < unusedAfter {
 				return false
 			}
@@ -437,7 +439,7 @@ func (t through) Scan(ctx context.Context, span mvcc.Span, revision int64) (mvcc
 			}
 		}
 		if !evaluate.IsAgain(ctx) {
-			t.rs.missed(r)
+			t.rs.recordListMiss(r)
 		}
 	}
 	return t.Reader.Scan(ctx, span, revision)

@@ -22,7 +22,7 @@ type span struct {
 	mu sync.Mutex
 	// log[head:] are the retained events. Each has a sequence number: base, base+1 and so on.
 	//
-	// An event is dropped when all watchers have read it, when the log is too long, or when it leaves the window.
+	// An event is dropped when all watchers have read it, when it leaves the window, or when the log is too long.
 	log  []*Event
 	head int
 	base int64
@@ -32,7 +32,8 @@ type span struct {
 	round uint64
 	// watchers counts the span's watchers.
 	watchers int
-	// ended is set if the hub removed the span while it still had watchers. They must catch up by themselves.
+	// ended is set if the hub removed the span while the span still had watchers. These watchers must catch up by
+	// themselves.
 	ended bool
 	// endedAt is the revision up to which the log was complete when the span ended.
 	endedAt int64
@@ -95,7 +96,7 @@ func (sp *span) finish(revision int64) (idle []*Watcher) {
 	return sp.takeIdleLocked()
 }
 
-// dropUpTo drops the events with revisions up to rev and reports whether any are left.
+// dropUpTo drops the events with revisions up to rev. It reports whether the log still has events.
 func (sp *span) dropUpTo(rev int64) bool {
 	sp.mu.Lock()
 	defer sp.mu.Unlock()

@@ -42,12 +42,13 @@ type Watcher struct {
 	lastDelivered int64
 	// span is nil while the watcher is behind and has to catch up.
 	span *span
-	// started is set once the start revision has been accepted as not compacted.
+	// started is set once the start revision has passed the check for compaction.
 	started bool
-	// idle is set if the watcher has read all of its span's log. It is stale while the watcher is in the stream's
-	// inbox.
+	// idle is set if the watcher has read all of its span's log. The flag is out of date while the watcher is in the
+	// stream's inbox.
 	idle bool
-	// awaitedBulk is the bulk delete that the watcher waits for, or nil. The wait ends when its events are loaded.
+	// awaitedBulk is the bulk delete that the watcher waits for, or nil. The wait ends when the delete's events are
+	// loaded.
 	awaitedBulk *bulk
 	// large is the watcher's next revision if that revision is too large for memory, and otherwise 0.
 	large int64
@@ -55,8 +56,9 @@ type Watcher struct {
 	// cursor is the sequence number of the next event to read from the span's log. While the watcher is idle, span.mu
 	// guards this field and the next two.
 	cursor int64
-	// place is the watcher's index in span.idle. It is valid only while round equals span.round.
+	// round is the value of span.round when the watcher last became idle.
 	round uint64
+	// place is the watcher's index in span.idle. It is valid only while round equals span.round.
 	place int
 
 	// queued is set while the watcher is in the stream's inbox. Stream.mu guards it.
@@ -77,8 +79,7 @@ func (w *Watcher) wants(e *Event) bool {
 
 // Delivery is a result of Next: events for a watcher, the end of a watcher, or progress of the stream.
 type Delivery struct {
-	// Watcher is nil in a progress delivery, which means that all watchers of the stream have received
-	// everything up to Revision.
+	// Watcher is nil in a progress delivery. All watchers of the stream have then received everything up to Revision.
 	Watcher *Watcher
 	// Events holds the events of whole revisions, in order. The slice is valid until the next call of Next.
 	Events []*Event
@@ -104,8 +105,8 @@ const (
 	More
 )
 
-// maxSteps limits the work of one call of Next, which then returns More. Visiting a live watcher is one step. Visiting
-// a watcher that is behind counts as several.
+// maxSteps limits the work of one call of Next. At the limit, Next returns More. Visiting a live watcher is one step.
+// Visiting a watcher that is behind counts as several.
 const maxSteps = 64
 
 // Stream is a set of watchers that one goroutine serves. The goroutine calls Next, and waits for Wake when Next returns
@@ -132,9 +133,10 @@ type Stream struct {
 	maxShown int64
 	// latestStart is an upper bound on the start revisions of all watchers.
 	latestStart int64
-	// minProgress is the lowest revision that can answer the pending progress request, or 0 if there is none.
+	// minProgress is the lowest revision that can answer the pending progress request. It is 0 if no request is
+	// pending.
 	minProgress int64
-	// newRequest is set from a progress request until Next first tries to answer it.
+	// newRequest is set if there is a progress request that Next has not yet tried to answer.
 	newRequest bool
 	// barrier, if not 0, is a revision at which each watcher waits for the others. When all have reached it, progress
 	// can be reported. See progress.go.
@@ -156,7 +158,7 @@ type Stream struct {
 	mu sync.Mutex
 	// inbox holds the idle watchers for which the hub has reported new events.
 	inbox []*Watcher
-	// sleeping is set from the time Next returns Idle until wake is signaled.
+	// sleeping is set when Next returns Idle, and cleared when the hub wakes the stream.
 	sleeping bool
 	closed   bool
 }
@@ -167,13 +169,13 @@ func (h *Hub) NewStream() *Stream {
 	return &Stream{hub: h, wake: make(chan struct{}, 1)}
 }
 
-// OnFanOut registers a callback for events that wake many watchers at once. The hub calls it before waking any stream.
-// The callback must not block, and may run after Close.
+// OnFanOut registers a callback that runs just before the hub wakes many watchers at once. The callback must not block,
+// and may run after Close.
 //
 // REQUIRES: the stream has had no watcher yet.
 func (s *Stream) OnFanOut(announce func()) { s.announce = announce }
 
-// InCycle reports whether the current cycle has another live watcher for Next to serve.
+// InCycle reports whether the current cycle has a next watcher, and that watcher is not behind.
 func (s *Stream) InCycle() bool { return s.workAt < len(s.work) && s.work[s.workAt].span != nil }
 
 // Wake returns a channel that fires when Next may have work, and after Poke.
@@ -250,8 +252,7 @@ func (s *Stream) Remove(w *Watcher) {
 	s.watchers = s.watchers[:last]
 }
 
-// forget marks w as removed, and updates the hub's counts. Remove and Close call it. If w is queued, Next skips
-// it later.
+// forget marks w as removed, and updates the hub's counts. If w is still queued, Next will skip it.
 func (s *Stream) forget(w *Watcher) {
 	w.removed = true
 	s.hub.watchers.Add(-1)
@@ -385,8 +386,8 @@ func (s *Stream) collectLocked() {
 	s.inbox = s.inbox[:0]
 }
 
-// beginCycle starts the next cycle and reports whether it has work. If it has none, the stream sleeps until
-// the hub wakes it.
+// beginCycle starts the next cycle and reports whether the cycle has work. Without work, the stream sleeps until the
+// hub wakes it.
 func (s *Stream) beginCycle() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -433,7 +434,7 @@ func (s *Stream) read(w *Watcher) (revision int64) {
 			break
 		}
 		last = e.revision
-		if s.give(w, e) {
+		if s.addToChunk(w, e) {
 			revision = e.revision
 		}
 	}

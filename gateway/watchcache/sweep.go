@@ -2,8 +2,8 @@ package watchcache
 
 import "math"
 
-// Sweep forgets each resource without events or reads since the previous call, such as a deleted CRD. This frees the
-// resource's memory, its metrics, and its place under maxResources.
+// Sweep forgets the resources that have had no events or reads since the previous call, such as a deleted CRD. This
+// frees their memory and metrics, and makes room for other resources.
 func (h *Hub) Sweep() {
 	h.publishMu.Lock()
 	defer h.publishMu.Unlock()
@@ -21,7 +21,7 @@ func (h *Hub) Sweep() {
 			r.sweptActivity, kept[path] = now, r
 			continue
 		}
-		// Make any new history for this path start after the events that are dropped here, since it would lack them.
+		// A future history for this path would lack the events that are dropped here, so it must start after them.
 		rs.origin = max(rs.origin, r.history.retire())
 		r.objects.empty()
 	}

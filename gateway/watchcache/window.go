@@ -20,8 +20,8 @@ type batch struct {
 	revision int64
 }
 
-// segment is a piece of the window, to which the publisher appends. Readers need a lock only to find their first
-// segment.
+// segment is a piece of the window. The publisher appends to the last segment. Readers need a lock only to find their
+// first segment.
 type segment struct {
 	// base is the revision just before the segment. The segment's events are above base, and all earlier events are at
 	// or below it.
@@ -34,8 +34,8 @@ type segment struct {
 	evicted atomic.Bool
 	// sorted caches the result of byKey.
 	sorted atomic.Pointer[keyedEvents]
-	// bulk is set if the segment holds a bulk delete. The segment then has one batch, with the revision's other events.
-	// Read bulk only after n has become positive.
+	// bulk is set if the segment holds a bulk delete. The segment then has a single batch, which holds any other events
+	// of that revision. Do not read this field until n is positive.
 	bulk *bulk
 	// bytes and events count the segment's contents. The publisher updates them. For a bulk delete, window.grow
 	// also updates them.
@@ -215,7 +215,7 @@ func (w *window) extend(seg *segment, base int64) *segment {
 	return next
 }
 
-// grow accounts for the loaded events of a bulk delete, if it is still in the window.
+// grow adds the loaded events of b to the window's counts. It does nothing if b has left the window.
 func (w *window) grow(b *bulk, size, events int64) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -245,8 +245,8 @@ func (w *window) reset(base int64) {
 	w.last = seg
 }
 
-// prepend inserts the revisions (base, last] at the front of the window, and reports whether it did. It does nothing if
-// w.start != last. Only the publisher calls it.
+// prepend inserts the revisions (base, last] at the front of the window, provided that w.start == last. It reports
+// whether it inserted anything. Only the publisher calls it.
 func (w *window) prepend(base, last int64, revisions []batch) (done bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
