@@ -176,8 +176,8 @@ func (b *browser) fill(seen string, fields ...string) {
 	b.see(seen)
 }
 
-// checkPage runs the checks that apply to every page. With -pictures it also takes screenshots.
-func (b *browser) checkPage(name string) {
+// look runs the checks that apply to every page. With -pictures it also takes screenshots.
+func (b *browser) look(name string) {
 	b.t.Helper()
 	require.Contains(b.t, get(b, chromedp.Title()), " · Pebbledash", name)
 	nodes := call(b, accessibility.GetFullAXTree, accessibility.GetFullAXTreeParams{}).Nodes

@@ -47,7 +47,7 @@ func TestConsole(t *testing.T) {
 	b.see("Last backup")
 	b.see("events")                                                           // the name of a raft group
 	b.do(chromedp.WaitReady(chromedp.CSS(`[data-plot=revision] path[d*=L]`))) // the plot has two points
-	b.checkPage("overview")
+	b.look("overview")
 	// The page's numbers change all the time, but the text for screen readers must change only with the cluster's
 	// health.
 	get(b, chromedp.Evaluate[bool](`(window.news = 0, new MutationObserver(() => news++).observe(document.getElementById("health"), {childList: true, subtree: true}), true)`))
@@ -62,41 +62,41 @@ func TestConsole(t *testing.T) {
 
 	b.click("What fills it", "Counted at")
 	b.see(plantedName + ".example.com")
-	b.checkPage("store")
+	b.look("store")
 	b.click(plantedName+".example.com", "All resources")
 	b.see(plantedName)
-	b.checkPage("planted-resource")
+	b.look("planted-resource")
 	b.click("All resources", "Counted at")
 	b.do(chromedp.Click(chromedp.CSS(`th a[href*=writes]`)))
 	b.do(chromedp.WaitReady(chromedp.CSS(`th[aria-sort] a[href*=writes]`)))
 	b.click("configmaps", "All resources")
-	b.checkPage("resource")
+	b.look("resource")
 	b.click("shop", "settings")
-	b.checkPage("keys")
+	b.look("keys")
 	b.click("registry/", "example.com/")
 	b.click("example.com/", "widgets/")
 	b.click("widgets/", "shop/")
 	b.click("shop/", "<script>")
 	b.click(strings.TrimSuffix(planted, "script>"), "script>") // The slash in the name splits it into two folders.
 	b.click("script>", planted)
-	b.checkPage("planted")
+	b.look("planted")
 
 	// Browse to an object, its earlier versions, and their differences.
 	b.click("Keys", "configmaps/")
-	b.checkPage("folders")
+	b.look("folders")
 	b.click("configmaps/", "shop/")
 	b.click("shop/", "settings")
 	b.click("settings", "colour: green")
 	b.see(planted)
 	b.click("Managed fields", "manager: bob")
-	b.checkPage("object")
+	b.look("object")
 	b.click("Its history", "data.colour: red → green")
-	b.checkPage("versions")
+	b.look("versions")
 	b.do(chromedp.Click(chromedp.CSS(`.versions a`)))
 	b.see("pebbledash history apply /registry/configmaps/shop/settings --at=")
-	b.checkPage("diff")
+	b.look("diff")
 	b.click("In one column", "colour: red")
-	b.checkPage("diff-lines")
+	b.look("diff-lines")
 
 	// A Secret stays hidden until the user asks to see it. This applies to its earlier versions too.
 	b.click("Keys", "secrets/")
@@ -119,31 +119,31 @@ func TestConsole(t *testing.T) {
 	b.do(chromedp.WaitReady(chromedp.CSS(`[name=of][value=shop]`)))
 	b.see("spec.replicas: 2 → 5")
 	b.hides("hunter", "endpointslices/default/kubernetes")
-	b.checkPage("changed")
+	b.look("changed")
 
 	b.fill(`no such resource: "deploymnets"`, "of", "deploymnets/web")
 	b.forgive("404")
-	b.checkPage("no-such-resource")
+	b.look("no-such-resource")
 	b.fill("spec.replicas: 2 → 5", "of", "deployments/web")
 	b.hides("configmaps/shop/settings")
 	b.do(chromedp.Click(chromedp.CSS(`.changes a`)))
 	b.see("replicas: 5")
-	b.checkPage("diff-deployment")
+	b.look("diff-deployment")
 	b.click("Its history", "spec.replicas: 2 → 5")
-	b.checkPage("versions-deployment")
+	b.look("versions-deployment")
 
 	// The search field is on every page.
 	b.do(chromedp.SendKeys(chromedp.CSS(`header input`), "WEB:1\r"))
 	b.see("spec.template.spec.containers[0].image: web:1")
 	b.fill("Kinds", "q", "admin")
-	b.checkPage("find")
+	b.look("find")
 	b.fill("Nothing matches.", "q", "hunter3")
 	b.fill("password", "q", "", "kind", "secret", "namespace", "shop")
 
 	// Browse the cluster at an earlier revision.
 	b.click("Keys", "configmaps/")
 	b.fill("This is the state at", "at", first)
-	b.checkPage("then")
+	b.look("then")
 	b.click("configmaps/", "This is the state at")
 	b.click("shop/", "settings")
 	b.click("settings", "colour: red")
@@ -157,7 +157,7 @@ func TestConsole(t *testing.T) {
 	// Search the first three rows, because lease renewals may push the new row down. The older row for "settings" is
 	// too far down to match.
 	b.do(chromedp.WaitVisible(chromedp.CSS(`#changes tbody tr:nth-child(-n+3) a[href*="settings"]`)))
-	b.checkPage("live")
+	b.look("live")
 	b.click("Pause", "/registry/secrets/shop/password")
 	b.do(chromedp.WaitVisible(chromedp.CSS(`#pause[aria-pressed=true]`)))
 

@@ -35,9 +35,9 @@ type kube struct {
 	client *http.Client
 }
 
-// findCached returns the path of a cached file that matches pattern. If there is none, it skips the test and prints
-// hint.
-func findCached(t *testing.T, pattern, hint string) string {
+// findCached returns the path of a cached file that matches pattern. If there is none, it skips the test and prints the
+// given hint.
+func findCached(t *testing.T, pattern, what string) string {
 	t.Helper()
 	cache := os.Getenv("PEBBLEDASH_CACHE")
 	if cache == "" {
@@ -48,7 +48,7 @@ func findCached(t *testing.T, pattern, hint string) string {
 	all, err := filepath.Glob(filepath.Join(cache, pattern))
 	require.NoError(t, err)
 	if len(all) == 0 {
-		t.Skipf("there is no %s: %s", pattern, hint)
+		t.Skipf("there is no %s: %s", pattern, what)
 	}
 	return slices.Max(all)
 }

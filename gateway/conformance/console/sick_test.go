@@ -54,9 +54,9 @@ func TestSickCluster(t *testing.T) {
 
 	b := open(t, chromium, urls[3])
 	b.see("m1: The certificate for clients expires in 23 hours.")
-	// fillDisk fills the small file system until the given number of bytes remain free. The page must show the new
+	// leave fills the small file system until the given number of bytes remain free. The page must show the new
 	// warnings without a reload.
-	fillDisk := func(name string, bytes int64) {
+	leave := func(name string, bytes int64) {
 		var fs syscall.Statfs_t
 		require.NoError(t, syscall.Statfs(small, &fs))
 		f, err := os.Create(filepath.Join(small, name))
@@ -64,20 +64,20 @@ func TestSickCluster(t *testing.T) {
 		defer f.Close()
 		require.NoError(t, syscall.Fallocate(int(f.Fd()), 0, 0, int64(fs.Bavail)*fs.Bsize-bytes))
 	}
-	fillDisk("first", 200<<20)
+	leave("first", 200<<20)
 	b.see("m2: The disk is filling up")
 	wait(t, "the log warns", func() bool { return strings.Contains(members[1].LogTail(), "is filling up") })
-	fillDisk("second", 20<<20)
+	leave("second", 20<<20)
 	b.see("m2: The disk is nearly full")
 	require.NoError(t, members[2].Kill())
 	b.see("m3: The member is down")
 	b.see("not connected")
 	b.do(chromedp.WaitVisible(chromedp.CSS(`[data-cell$=".disk"].bad`)))
 	b.hides("All is well")
-	b.checkPage("sick")
+	b.look("sick")
 
 	require.NoError(t, members[1].Kill())
 	b.see("m1: No leader is known")
 	b.do(chromedp.WaitReady(chromedp.CSS(`[data-cell="groups.core.leader"].bad`)))
-	b.checkPage("no-quorum")
+	b.look("no-quorum")
 }
