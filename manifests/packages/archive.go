@@ -10,7 +10,7 @@ import (
 	"slices"
 )
 
-// archive writes the .tar.gz, with the program and the files to install by hand.
+// archive writes the .tar.gz for manual installation. It contains the program and its accompanying files.
 func (r *release) archive(p *program) error {
 	folder := "pebbledash-" + r.version + "-linux-" + p.arch
 	return r.write(folder+".tar.gz", func(f *os.File) error {
@@ -57,7 +57,7 @@ func (t *tarWriter) header(h *tar.Header) bool {
 	return t.err == nil
 }
 
-// folder writes a directory entry. owner is used as both its user ID and its group ID.
+// folder writes a directory entry, with owner as both the user ID and the group ID.
 func (t *tarWriter) folder(name string, mode int64, owner int) {
 	t.header(&tar.Header{Typeflag: tar.TypeDir, Name: name + "/", Mode: mode, Uid: owner, Gid: owner})
 }

@@ -33,7 +33,7 @@ type release struct {
 // program describes the binary for one architecture, together with its documentation.
 type program struct {
 	arch string
-	// binary is the path of the executable. libc is the version of the C library that is linked into it.
+	// binary is the path of the executable, and libc is the version of its C library.
 	binary, libc string
 	// manual and completions are the same for all architectures. completions is indexed by shell.
 	manual      []byte

@@ -6,7 +6,7 @@ import (
 )
 
 var (
-	// described matches the output of "git describe" for a commit after a tag.
+	// These patterns match the output of "git describe": first for a commit after a tag, then for a tagged commit.
 	described = regexp.MustCompile(`^v?(\d+\.\d+\.\d+)(?:-(.+))?-(\d+)-(g[0-9a-f]+)$`)
 	tagged    = regexp.MustCompile(`^v?(\d+\.\d+\.\d+)(?:-(.+))?$`)
 )

@@ -9,8 +9,7 @@ import (
 
 var start = time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC)
 
-// received returns how long after start the value on c was sent, or -1 if
-// there is none.
+// received reads a time from c, and returns its offset from start. It returns -1 if c is empty.
 func received(c <-chan time.Time) time.Duration {
 	select {
 	case at := <-c:

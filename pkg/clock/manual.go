@@ -19,7 +19,7 @@ type Manual struct {
 	now time.Time
 	// alarms holds the running timers and tickers. It is unordered, because tests have only a few.
 	alarms map[*alarm]struct{}
-	// seq counts the alarms that were started. Alarms with the same due time fire in the order of this count.
+	// seq numbers the alarms as they are started. It breaks ties between equal due times.
 	seq uint64
 	// changed is closed and replaced whenever an alarm is started.
 	changed chan struct{}

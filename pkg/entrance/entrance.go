@@ -13,7 +13,7 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/throttle"
 )
 
-// gracePeriod is how long a pending connection that has sent data is safe from eviction.
+// gracePeriod is how long a pending connection is safe from eviction, provided that it has sent data.
 const gracePeriod = 10 * time.Second
 
 // Config configures an Entrance.
@@ -122,8 +122,8 @@ func (e *Entrance) enterLocked(g *Guest) (victim *Guest, ok bool) {
 // share returns the part of n that one address may use.
 func share(n int) int { return n - n/4 }
 
-// victimLocked returns the pending connection to evict, or nil. A non-nil host restricts the choice to that host's
-// connections.
+// victimLocked returns the pending connection to evict, or nil. If a host is given, only its connections are
+// considered.
 func (e *Entrance) victimLocked(now time.Time, from *host) *Guest {
 	var oldest *Guest
 	for p := e.pending.Front(); p != nil; p = p.Next() {

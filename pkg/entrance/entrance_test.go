@@ -47,12 +47,12 @@ func newHouse(t *testing.T, open, pending int) *house {
 	return h
 }
 
-// enter offers a connection from an address. If speaks is set, the connection has already sent data.
-func (h *house) enter(from string, speaks bool) (c *caller, g *Guest, ok bool) {
+// enter offers a connection from an address. If sentData is set, the connection is not silent.
+func (h *house) enter(from string, sentData bool) (c *caller, g *Guest, ok bool) {
 	h.t.Helper()
 	c = &caller{from: from}
 	watched := &conn{Conn: c}
-	if speaks {
+	if sentData {
 		_, err := watched.Read(make([]byte, 1))
 		require.NoError(h.t, err)
 	}

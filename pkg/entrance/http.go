@@ -15,8 +15,8 @@ const (
 	filesPerHTTP = 8
 )
 
-// HTTP bounds the connections of an HTTP server. At the limit it closes an old connection and never refuses the new
-// one. The new one may be a health probe, even if its address is flooding the server.
+// HTTP bounds the connections of an HTTP server. At the limit it closes an old connection to make room. It never
+// refuses a new connection, because that might be a health probe.
 type HTTP struct {
 	limit int
 

@@ -11,7 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// sources returns the concatenated source of all test files, and of all other Go files.
+// sources returns the text of all Go files as two strings: the tests, and the remaining code.
 func sources(t *testing.T) (string, string) {
 	t.Helper()
 	var tests, program strings.Builder
@@ -65,7 +65,7 @@ func TestLimitsPage(t *testing.T) {
 	require.Greater(t, rows, 30)
 }
 
-// TestWaitsPage checks that each row of the page on waits names tests that exist.
+// TestWaitsPage checks that the tests named in each row of docs/operations/waits.md exist.
 func TestWaitsPage(t *testing.T) {
 	page, err := os.ReadFile("../../docs/operations/waits.md")
 	require.NoError(t, err)

@@ -31,12 +31,11 @@ var allowedImporters = map[string][]string{
 	"k8s.io/component-base":               {"cmd", "gateway/serving", "gateway/conformance"},
 }
 
-// layer orders our top-level folders. A package may import its own layer or a
-// lower one, never a higher one.
+// layer maps each top-level folder to its level. A package may not import from a higher level.
 var layer = map[string]int{"pkg": 0, "storage": 1, "gateway": 2, "cmd": 3, "benchmarks": 4}
 
-// importOrder lists the storage packages in the order in which a request passes them. A package may not import an
-// earlier one.
+// importOrder lists the storage packages in the order in which a request passes them. A package may not import one that
+// is listed before it.
 var importOrder = []string{
 	"storage/inspect", "storage/member", "storage/peer", "storage/evaluate/codec", "storage/sequencer", "storage/group",
 	"storage/evaluate", "storage/keyspace", "storage/revline", "storage/lease", "storage/history", "storage/auditlog", "storage/backup", "storage/route",

@@ -14,9 +14,9 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// phrases are the patterns that STYLE.md rules out of comments and texts. Each is matched against
-// one sentence at a time. Questions are exempt.
-var phrases = []struct {
+// forbiddenPhrases lists the wording that STYLE.md bans from comments and texts. Each pattern is matched against one
+// sentence at a time. Questions are exempt.
+var forbiddenPhrases = []struct {
 	pattern *regexp.Regexp
 	advice  string
 }{
@@ -25,15 +25,15 @@ var phrases = []struct {
 	{regexp.MustCompile(`\bsays whether\b`), `write "reports whether"`},
 }
 
-// idioms matches ordinary English that phrases would wrongly reject: "which is what etcd does", "waits for what".
-var idioms = regexp.MustCompile(`(?i)\b((that|this|which) is|(wait|look|ask)(s|ed|ing)? for) what\b`)
+// allowedIdioms matches the exceptions to forbiddenPhrases, such as "which is what etcd does" and "waits for what".
+var allowedIdioms = regexp.MustCompile(`(?i)\b((that|this|which) is|(wait|look|ask)(s|ed|ing)? for) what\b`)
 
 // shortTitle matches a string such as "What changed": up to four words, without punctuation.
 var shortTitle = regexp.MustCompile(`^(Who|What)( [a-z-]+){1,3} ?$`)
 
-// sentence matches one sentence. A sentence ends at a full stop or question mark before white space, or at the end of
-// a paragraph.
-var sentence = regexp.MustCompile(`(?s)\S.*?(?:[.?](?:\s|$)|\n\s*\n|$)`)
+// sentencePattern matches one sentence. A sentence ends with its paragraph, or with a full stop or question mark
+// followed by white space.
+var sentencePattern = regexp.MustCompile(`(?s)\S.*?(?:[.?](?:\s|$)|\n\s*\n|$)`)
 
 // TestWords checks the comments and string literals of all Go files.
 func TestWords(t *testing.T) {
@@ -97,10 +97,10 @@ func checkWords(t *testing.T, path string, src any) (problems []string) {
 		problems = append(problems, files.Position(at.Pos()).String()+": "+problem)
 	}
 	check := func(at ast.Node, text string) {
-		for _, s := range sentence.FindAllString(text, -1) {
+		for _, s := range sentencePattern.FindAllString(text, -1) {
 			s = strings.Join(strings.Fields(s), " ")
-			for _, p := range phrases {
-				if !strings.HasSuffix(s, "?") && p.pattern.MatchString(idioms.ReplaceAllString(s, "")) {
+			for _, p := range forbiddenPhrases {
+				if !strings.HasSuffix(s, "?") && p.pattern.MatchString(allowedIdioms.ReplaceAllString(s, "")) {
 					report(at, p.advice+": "+s)
 				}
 			}

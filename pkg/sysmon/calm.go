@@ -14,7 +14,7 @@ const (
 	// A P is held only while the number of writes per second is between minRate and maxRate. Below minRate, holding
 	// it costs more than it saves. Above maxRate, the process is rarely idle anyway.
 	minRate, maxRate = 50, 5000
-	// maxProcessors is the highest average CPU use at which a P is held. A busier process may need all its Ps.
+	// maxProcessors is a limit on CPU use, in cores. A busier process may need all its Ps, so Calm holds none.
 	maxProcessors = 1
 	// sampleInterval is how often the load is measured.
 	sampleInterval = 250 * time.Millisecond
@@ -61,6 +61,6 @@ func CPUTime() time.Duration {
 // hold keeps the caller's P in a system call for holdMillis.
 func hold() {
 	_, _ = unix.Poll(nil, holdMillis) // An interrupted call is merely shorter.
-	// Yield, because the monitor also takes a P back from a goroutine that keeps it for 10 ms across several calls.
+	// Yield between calls. Otherwise the monitor would see one goroutine running for 10 ms, and take the P back.
 	runtime.Gosched()
 }

@@ -20,7 +20,8 @@ func TestCalm(t *testing.T) {
 	c := clock.NewManual(time.Unix(0, 0))
 	var writes, cpu atomic.Int64
 	holds := 0
-	// Each hold lasts a whole interval. The rate is moderate during the first two, and zero during the third.
+	// Each call advances the clock by a whole interval. Every third interval has no writes; the others have a moderate
+	// load.
 	hold := func() {
 		if holds++; holds%3 != 0 {
 			writes.Add(100)

@@ -11,7 +11,7 @@ import (
 // Step is a point on a request's path.
 type Step int
 
-// The steps, in the order in which a request passes them. It may skip some.
+// The steps are listed in the order in which a request passes them. A request may skip some steps.
 const (
 	// Queued and Admitted enclose the wait for admission.
 	Queued Step = iota
@@ -32,8 +32,8 @@ const (
 	Committed
 	// Applied is when the entry's effects can be read.
 	Applied
-	// Confirming and Confirmed enclose the wait of a write that changed nothing. The wait ends when the epoch is
-	// confirmed and all effects that the write saw are applied.
+	// Confirming and Confirmed apply to a write that changed nothing. They enclose its wait until the epoch is
+	// confirmed and the changes that it saw are applied.
 	Confirming
 	Confirmed
 

@@ -49,7 +49,7 @@ func (a Alarm) Row() string {
 	return row
 }
 
-// Parse parses a row's name. ok is false if it does not name an alarm.
+// Parse returns the alarm that a row's name encodes, or false if the name is invalid.
 func Parse(row string) (a Alarm, ok bool) {
 	kind, rest, _ := strings.Cut(row, "/")
 	id, group, _ := strings.Cut(rest, "/")
@@ -65,8 +65,8 @@ const (
 	fieldKind   = 2
 )
 
-// Buckets converts rows to etcd's alarm bucket. It omits the alarms of group quotas, which etcd
-// does not know. A restored cluster raises them again if they still apply.
+// Buckets converts rows to etcd's alarm bucket. It omits the alarms of group quotas, because etcd has no such quotas. A
+// restored cluster raises these alarms again if necessary.
 func Buckets(rows map[string][]byte) map[string]map[string][]byte {
 	out := map[string][]byte{}
 	for row := range rows {

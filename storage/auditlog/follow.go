@@ -23,8 +23,8 @@ const (
 
 var errBadCursor = errors.New("auditlog: another member sent a message without a valid cursor")
 
-// Outbox serves another member's Fetch. The response is a new cursor, followed by the requests since the given cursor.
-// It holds only requests that this member received directly from kube-apiserver.
+// Outbox answers another member's Fetch with a new cursor, followed by the requests since the given cursor. Requests
+// that were copied from other members are not included.
 func (l *Log) Outbox(cursor []byte) ([]byte, error) {
 	if len(cursor) != cursorLen {
 		return nil, errBadCursor

@@ -76,10 +76,10 @@ type Log struct {
 	// sequence is the sequence number of the last outbox entry. Only the writer uses it.
 	sequence uint64
 
-	open   sync.RWMutex // read-locked while db is in use; guards closed
-	closed bool
+	closeMu sync.RWMutex // read-locked while db is in use; guards closed
+	closed  bool
 
-	trimming sync.Mutex // held during trim; may be taken while open is held
+	trimMu sync.Mutex // held during trim; may be taken while closeMu is held
 
 	mu          sync.Mutex // guards the fields below; no other lock is taken while it is held
 	queue       []row
@@ -142,8 +142,8 @@ func open(cfg Config) (*Log, error) {
 func (l *Log) Close() error {
 	l.stop()
 	l.workers.Wait()
-	l.open.Lock()
-	defer l.open.Unlock()
+	l.closeMu.Lock()
+	defer l.closeMu.Unlock()
 	l.closed = true
 	if l.fuse.Err() != nil {
 		return nil // A failed database may never return from Close.
@@ -153,8 +153,8 @@ func (l *Log) Close() error {
 
 // do calls fn, which may use the database. It returns an error if the log is closed or has failed.
 func (l *Log) do(fn func() error) error {
-	l.open.RLock()
-	defer l.open.RUnlock()
+	l.closeMu.RLock()
+	defer l.closeMu.RUnlock()
 	if l.closed {
 		return errClosed
 	}
@@ -237,7 +237,7 @@ func (l *Log) writeQueue() {
 	}
 }
 
-// commit writes rows, and one more row with the given key and value, in one synced batch.
+// commit writes the rows and an extra key-value pair in one synced batch.
 func (l *Log) commit(rows []row, key, value []byte) error {
 	err := l.do(func() error {
 		if left, _, known, err := engine.SpaceLeft(l.cfg.FS, l.cfg.Dir); err == nil && known && left < minFreeBytes {
@@ -259,8 +259,8 @@ func (l *Log) commit(rows []row, key, value []byte) error {
 	return err
 }
 
-// Find returns the requests for a key that were in progress during the interval [from, to]. It returns nothing if the
-// interval starts before the key's history does, because the result could be incomplete.
+// Find returns a key's requests that overlap the interval [from, to]. If the key's history begins after the interval's
+// start, the result could be incomplete, so Find returns nothing.
 func (l *Log) Find(key string, from, to time.Time) ([]*Request, error) {
 	resource := l.cfg.Prefix.ResourcePath([]byte(key))
 	if resource == nil || from.Before(l.cfg.Horizon([]byte(key))) {

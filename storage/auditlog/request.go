@@ -43,8 +43,8 @@ type Request struct {
 	// Revision and UID identify the object in the response. They are zero if unknown.
 	Revision int64  `json:"rev,omitempty"`
 	UID      string `json:"uid,omitempty"`
-	// Wrote is set if the request certainly created Revision: the request was conditional on one revision, and the
-	// response has a different one.
+	// Wrote is set if this request is known to have created Revision. That is known if the request required a specific
+	// revision, and the response has a different one.
 	Wrote bool `json:"wrote,omitempty"`
 	// HadBodies is set if the audit event included the request and response bodies.
 	HadBodies bool `json:"bodies,omitempty"`
@@ -66,8 +66,8 @@ const (
 
 // durationClasses groups requests by duration. Each value is the longest duration in its class.
 //
-// Rows are sorted by end time, so Find must read past the end of its interval by the longest possible duration.
-// Separate classes keep this extra range small for short requests, which are the majority.
+// Rows are sorted by end time. A request can overlap an interval and end after it, so Find must scan further, by the
+// longest possible duration. Classes keep this extra scan small for short requests, which are the majority.
 var durationClasses = [...]time.Duration{2 * time.Second, 2 * time.Minute}
 
 // row is an encoded request.
@@ -97,7 +97,8 @@ func newRow(prefix route.Prefix, r *Request) (row, error) {
 
 func minuteOf(millis int64) int64 { return max(millis, 0) / time.Minute.Milliseconds() }
 
-// minuteKey returns a key that sorts before all requests for resource that ended in the given minute or later.
+// minuteKey returns the key at which a resource's rows for the given minute begin. Rows are filed under the minute in
+// which the request ended.
 func minuteKey(resource []byte, minute int64) []byte {
 	return binary.BigEndian.AppendUint64(append(append([]byte{tableRequests}, resource...), 0), uint64(minute))
 }

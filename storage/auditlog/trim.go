@@ -31,8 +31,8 @@ func (l *Log) tryTrim(ctx context.Context) {
 // trim deletes the requests that are older than their key's history. If the log is still too large, trim also deletes
 // the oldest requests until the log fits.
 func (l *Log) trim(ctx context.Context) error {
-	l.trimming.Lock()
-	defer l.trimming.Unlock()
+	l.trimMu.Lock()
+	defer l.trimMu.Unlock()
 	l.bytesSinceTrim.Store(0)
 	if err := l.db.Flush(); err != nil { // EstimateDiskUsage ignores memtables.
 		return err
@@ -58,8 +58,8 @@ func (l *Log) trim(ctx context.Context) error {
 	}
 }
 
-// deleteBefore deletes the requests that ended before the given minute. It also deletes requests that are older than
-// their key's history. No remaining request ended before the returned minute.
+// deleteBefore deletes the requests that ended before the given minute, or before their key's history begins. It
+// returns a lower bound on the end minute of the remaining requests.
 func (l *Log) deleteBefore(ctx context.Context, floor int64) (oldest int64, err error) {
 	resources, err := l.oldestMinutes()
 	if err != nil {

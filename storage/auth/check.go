@@ -1,7 +1,7 @@
 package auth
 
-// Identity identifies a caller by a user name and the auth revision at which the user was authenticated. The zero
-// Identity is anonymous.
+// Identity holds a caller's user name, and the auth revision at which the caller was authenticated. The zero Identity
+// is anonymous.
 type Identity struct {
 	User     string
 	Revision uint64

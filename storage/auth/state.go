@@ -34,8 +34,8 @@ const (
 // firstRevision is the revision of a state that was never changed.
 const firstRevision = 1
 
-// metaRow is the row that holds the table's global settings. The JSON of metaRow, User and Role is part of the file
-// format, and should not be changed.
+// metaRow holds the table's global settings. Its JSON is part of the file format and should not be changed. The same
+// applies to User and Role.
 type metaRow struct {
 	Enabled  bool   `json:"enabled"`
 	Revision uint64 `json:"revision"`

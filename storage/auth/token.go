@@ -25,11 +25,11 @@ type Members interface {
 	// TimeOf returns a member's current time, or false if that is unknown. The local member's time
 	// is always known. These clocks never jump.
 	TimeOf(member uint64) (time.Time, bool)
-	// TokenKeys returns a member's recent signing keys, the current one first. It returns nil if they are unknown,
-	// which never happens for the local member. Keys exist only in memory, and are rotated.
+	// TokenKeys returns a member's recent signing keys, newest first, or nil if they are unknown. The local member's
+	// keys are always known. Keys exist only in memory, and are rotated.
 	TokenKeys(member uint64) [][]byte
-	// HaveTokenKeys reports whether all members have signing keys. Once they do, an older member without support for
-	// keys cannot rejoin the cluster.
+	// HaveTokenKeys reports whether all members have signing keys. Once it returns true, a member cannot rejoin with a
+	// release that lacks these keys.
 	HaveTokenKeys() bool
 }
 
@@ -69,7 +69,7 @@ type simpleTokens struct {
 	// lastSharedAt is when this process last saw the cluster use versionShared, or 0 if it never did. It is in Unix
 	// nanoseconds on this member's clock.
 	lastSharedAt atomic.Int64
-	// member is this member's ID. processID is chosen at random on each start. Every issued token contains both.
+	// Every issued token contains this member's ID and a processID, which is chosen at random on each start.
 	member, processID uint64
 	serial            atomic.Uint64
 	seen              tokenCache[*seenToken]

@@ -196,8 +196,8 @@ func TestSimpleTokensOfOtherTimes(t *testing.T) {
 	refuses(t, m(1, times), st, issued(t, m(9, fakeMembers{clock: clk}), st, "alice"))
 }
 
-// TestSimpleTokensOfBackups checks that the secret in a backup cannot forge tokens once all members have their own
-// keys. Clients must not notice the switch to those keys.
+// TestSimpleTokensOfBackups checks that tokens cannot be forged from a backup once members sign with their own keys.
+// Clients must not notice the switch to these keys.
 func TestSimpleTokensOfBackups(t *testing.T) {
 	clk, upgrading := clock.NewManual(begin), true
 	m, err := NewMint(TokenConfig{Spec: "simple", SimpleTTL: time.Minute, Clock: clk})

@@ -162,8 +162,8 @@ func TestFrozenPrune(t *testing.T) {
 				if left--; left != -1 {
 					return
 				}
-				// Begin one backup, and complete a second meanwhile. The second starts a new File.Generation, so the
-				// files of the first belong to an old generation.
+				// Leave one backup unfinished, and complete another. This starts a new File.Generation, so the
+				// unfinished backup's files now belong to an old generation.
 				to = begin(t, cfg, all)
 				_, err := create(t.Context(), cfg, only("kept"), 6, epoch)
 				require.NoError(t, err)
@@ -270,8 +270,8 @@ func TestLateManifest(t *testing.T) {
 	}
 }
 
-// TestIDsOfTwoWriters checks that concurrent writers do not all choose the same ID when their clocks are behind the
-// newest backup.
+// TestIDsOfTwoWriters checks that concurrent writers do not all choose the same ID. Their clocks are set to a time
+// before the newest backup.
 func TestIDsOfTwoWriters(t *testing.T) {
 	bucket := &memBucket{objects: map[string][]byte{}}
 	first, err := create(t.Context(), backup.Config{Store: bucket}, content{"x": "1"}, 5, epoch.Add(time.Hour))
@@ -286,8 +286,8 @@ func TestIDsOfTwoWriters(t *testing.T) {
 	require.Greater(t, len(ids), 1)
 }
 
-// TestFormatOfFullBackups checks that a full backup has format 1 in a directory, and format 2 in a bucket. Older
-// releases must refuse a bucket that was copied to a directory, or they would prune its files.
+// TestFormatOfFullBackups checks that a full backup has format 1 in a directory, and format 2 in a bucket. If a bucket
+// is copied to a directory, format 2 keeps older releases from pruning its files.
 func TestFormatOfFullBackups(t *testing.T) {
 	for format, cfg := range map[int]backup.Config{
 		1: {Dir: "r", FS: engine.NewMem()},
@@ -299,8 +299,8 @@ func TestFormatOfFullBackups(t *testing.T) {
 	}
 }
 
-// TestPruneBeforeFirstBackup checks that a Prune keeps the files of a failed first backup, which the next attempt
-// reuses under the same names.
+// TestPruneBeforeFirstBackup checks that a Prune keeps the files of a failed first backup. The next attempt reuses
+// those files.
 func TestPruneBeforeFirstBackup(t *testing.T) {
 	cfg := backup.Config{Store: &memBucket{objects: map[string][]byte{}}}
 	_, err := backup.OpenOrMake(t.Context(), cfg)

@@ -32,8 +32,8 @@ type Catalog struct {
 	repository *Repository
 	// orphans holds the segments whose line has no backup.
 	orphans []Segment
-	// vanished is the error from reading a manifest that was listed but then not found, or nil.
-	vanished error
+	// vanishedErr is set if a manifest was listed, but was missing when it was read.
+	vanishedErr error
 }
 
 // Line is one unbroken history of a cluster. A cluster that was restored or replaced begins a new line. A
@@ -57,7 +57,7 @@ func (r *Repository) Catalog(ctx context.Context) (*Catalog, error) {
 	for _, id := range ids {
 		switch m, err := r.Manifest(ctx, id); {
 		case errors.Is(err, fs.ErrNotExist): // It was pruned meanwhile.
-			c.vanished = err
+			c.vanishedErr = err
 			continue
 		case isDamage(err):
 			c.Damaged[id] = err
@@ -103,7 +103,7 @@ type Span struct {
 	steps []step
 }
 
-// step is the point at which a backup or a segment ends, together with that backup or segment.
+// step is a backup or a segment, together with the Point at which it ends.
 type step struct {
 	Point
 	backup  *Manifest
@@ -127,8 +127,8 @@ func (l *Line) Spans() (spans []Span) {
 		if s.segment != nil {
 			begins = s.segment.After
 		}
-		// Merge all spans that step s overlaps. A segment can overlap several spans, because a backup in the middle of
-		// the segment may have started a new span.
+		// Merge all spans that s overlaps. There can be several if s is a segment: a backup taken in the middle of s
+		// may have started a new span.
 		first := len(spans)
 		for first > 0 && spans[first-1].To.Revision >= begins {
 			first--
@@ -151,8 +151,7 @@ func (l *Line) Spans() (spans []Span) {
 
 // Hole is a range of missing revisions after a Span. The segments beyond the hole cannot be restored.
 //
-// A hole appears if a segment is lost. It also appears if the follower falls behind a compaction, until the next backup
-// finishes.
+// A hole appears if a segment is lost, or if changes are compacted before the follower has stored them.
 type Hole struct {
 	// From is the end of the span before the hole.
 	From Point

@@ -44,7 +44,7 @@ const (
 
 // ChangesHead describes a change set.
 type ChangesHead struct {
-	// After and To bound the set, which holds the changes of the revisions (After, To].
+	// After and To delimit the set's revisions. After is excluded, and To is included.
 	After Mark `json:"after"`
 	To    Mark `json:"to"`
 	// Time is the member's time when To was the newest revision.
@@ -54,8 +54,8 @@ type ChangesHead struct {
 	// Gap is true if a compaction has freed some of the changes, so deletions may be missing. To make up for that, the
 	// set lists the older versions that still exist. Such a set can restore only revision To.
 	Gap bool `json:"gap,omitempty"`
-	// AllLeases is true if State.Leases lists all leases, not only their changes. A member lists all leases if it does
-	// not know the changes.
+	// AllLeases is true if State.Leases is a full list instead of a list of changes. A member sends the full list if it
+	// does not know which leases changed.
 	AllLeases bool `json:"all_leases,omitempty"`
 	// TablesSum is the checksum of State.Tables.
 	TablesSum uint32 `json:"tables_sum"`

@@ -12,7 +12,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// sampleChanges returns a change set with every kind of record, and its description.
+// sampleChanges returns a change set with every kind of record, and a description of the set.
 func sampleChanges(tb testing.TB) ([]byte, string) {
 	tb.Helper()
 	head := backup.ChangesHead{After: backup.Mark{Revision: 5}, To: backup.Mark{Revision: 7}, Compacted: 7, Gap: true}

@@ -28,7 +28,7 @@ type Creation struct {
 	lock Lock
 	// stored maps the name of each object in files/ to its size.
 	stored map[string]int64
-	// generations maps the checksum of each file of the previous backup to the file's generation.
+	// generations holds the File.Generation of the previous backup's files, by checksum.
 	generations map[Sum]string
 	// next collects the files, the increments and the count of new bytes for the new manifest.
 	next Manifest
@@ -223,7 +223,7 @@ func (c *Creation) Finish(ctx context.Context, m *Manifest) error {
 	return c.checkUnlocked(ctx, m)
 }
 
-// checkUnlocked handles a lock that expired while manifest m was being written. A Prune may have started without seeing
+// checkUnlocked is called if the lock expired while m was being written. A Prune may then have started without seeing
 // m. checkUnlocked returns an error unless m's files are safe from that Prune.
 func (c *Creation) checkUnlocked(ctx context.Context, m *Manifest) error {
 	switch err := c.checkStored(ctx, m); {
@@ -232,8 +232,8 @@ func (c *Creation) checkUnlocked(ctx context.Context, m *Manifest) error {
 	case err != nil:
 		return err
 	}
-	// A Prune may still be running. It keeps m's files only if its newest backup is c.Previous, so fail if another
-	// backup was added since.
+	// A Prune may still be running. m's files are safe only if that Prune saw c.Previous as the newest backup. So fail
+	// if another backup was added after c.Previous.
 	ids, err := c.IDs(ctx)
 	if slices.ContainsFunc(ids, func(id string) bool { return id != m.ID && (c.Previous == nil || id > c.Previous.ID) }) {
 		return c.lock.Err()

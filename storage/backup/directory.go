@@ -17,7 +17,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// These names exist only in a repository in a directory, not in a bucket. They are part of the file format.
+// These names are part of the file format. A repository in a bucket does not use them.
 const (
 	lockName       = "lock"
 	createLockName = "create.lock"

@@ -20,8 +20,8 @@ import (
 const (
 	// basicFormat is the only format that older releases accept.
 	basicFormat = 1
-	// extendedFormat adds increments and generations. Older releases must refuse it: they would not recognize its file
-	// names, and would prune the files.
+	// extendedFormat adds increments and generations. Older releases must refuse this format, or they would prune the
+	// files whose names they do not recognize.
 	extendedFormat = 2
 )
 
@@ -58,8 +58,8 @@ type Manifest struct {
 	Mark Mark `json:"mark,omitzero"`
 	// MemberTime is the member's time at the backup's revision.
 	MemberTime time.Time `json:"member_time,omitzero"`
-	// Unconfirmed is true if the member could not check the previous Line, for example for lack of a quorum. Such a
-	// backup begins a new Line, and its data may be stale.
+	// Unconfirmed is true if the member could not confirm that it continues the previous Line, for example without a
+	// quorum. The backup then begins a new Line, and its data may be stale.
 	Unconfirmed bool `json:"unconfirmed,omitempty"`
 	// Hash is the member's HashKV at Revision, or nil.
 	Hash *Hash `json:"hash,omitempty"`

@@ -9,8 +9,8 @@ import (
 	"time"
 )
 
-// Latest can be used in place of a backup ID. It selects the newest moment of a repository that holds only
-// one cluster.
+// Latest can be used in place of a backup ID to select the newest moment. It works only if all backups are from the
+// same cluster.
 const Latest = "latest"
 
 // Plan describes how to restore a moment.
@@ -105,7 +105,7 @@ type lineEnd struct {
 	Point
 	// plan restores the newest point that can be restored.
 	plan *Plan
-	// hole, if not nil, is the gap that keeps the plan from reaching Point.
+	// hole is the gap between the end of the plan and Point, or nil.
 	hole *Hole
 }
 
@@ -128,7 +128,7 @@ func (e lineEnd) isBehind(other lineEnd) bool {
 		(mayLag || e.Time.Before(other.Time))
 }
 
-// At returns the plan for at.Revision. If that is 0, it selects the revision by at.Time, accurate to about a second.
+// At returns the plan for at.Revision. If the revision is 0, it uses at.Time instead, accurate to about a second.
 // lineName may be empty if only one line covers the moment.
 func (c *Catalog) At(ctx context.Context, lineName string, at Point) (*Plan, error) {
 	lines, err := c.lines(lineName)
@@ -190,7 +190,7 @@ func (c *Catalog) lineAt(ctx context.Context, l *Line, at Point) (*Plan, error) 
 	return found.plan(l, before, rev), nil
 }
 
-// minJump is the longest time between two steps that never counts as a jump of the clock.
+// minJump is the threshold for a jump of the clock. Only a longer time between two steps can count as a jump.
 const minJump = time.Minute
 
 // jumpsOver reports whether the clock jumped over time t between step i and the next step.
@@ -207,7 +207,7 @@ func (span *Span) jumpsOver(i int, t time.Time) bool {
 // revisionAt returns the revision that was current at time t, which must lie between step i and the next step.
 func (c *Catalog) revisionAt(ctx context.Context, span *Span, i int, t time.Time) (int64, error) {
 	from := span.steps[i]
-	s := span.covering(i)
+	s := span.segmentAfter(i)
 	if from.Time.Equal(t) || s == nil {
 		return from.Revision, nil
 	}
@@ -223,8 +223,8 @@ func (c *Catalog) revisionAt(ctx context.Context, span *Span, i int, t time.Time
 	return rev, err
 }
 
-// covering returns the first segment that contains the changes directly after step i, or nil.
-func (span *Span) covering(i int) *Segment {
+// segmentAfter returns the first segment that contains the revision after step i, or nil.
+func (span *Span) segmentAfter(i int) *Segment {
 	rev := span.steps[i].Revision
 	for _, s := range span.steps[i+1:] {
 		if s.segment != nil && s.segment.After <= rev && rev < s.Revision {
@@ -250,7 +250,7 @@ func (span *Span) plan(l *Line, last int, rev int64) *Plan {
 		}
 	}
 	if p.Revision < rev {
-		p.Revision, p.Segments, p.Partial = rev, append(p.Segments, *span.covering(reached)), true
+		p.Revision, p.Segments, p.Partial = rev, append(p.Segments, *span.segmentAfter(reached)), true
 	}
 	return p
 }

@@ -40,7 +40,7 @@ func addToLine(t *testing.T, cfg backup.Config, line string, revision int64, now
 	require.NoError(t, err)
 }
 
-// coverage lists the restorable ranges of revisions of each backup.Line, in the form "cluster:from-to".
+// coverage describes which revisions each backup.Line can restore, in the form "cluster:from-to".
 func coverage(t *testing.T, cfg backup.Config) (text string) {
 	t.Helper()
 	for _, l := range catalog(t, cfg).Lines {
@@ -109,8 +109,8 @@ func TestRetention(t *testing.T) {
 	cfg := backup.Config{Dir: "r", FS: engine.NewMem()}
 	rule := backup.Retention{Within: 3 * time.Hour, Hourly: 5, Daily: 2, Weekly: 2}
 	line, revision := "a", int64(0)
-	// hour adds the next hourly backup at the given time. The nth backup has revision 10*n.
-	hour := func(now time.Time) {
+	// addHourly adds the next backup at the given time. The nth backup has revision 10*n.
+	addHourly := func(now time.Time) {
 		revision += 10
 		addToLine(t, cfg, line, revision, now)
 		addSegment(t, cfg, line, revision, revision+10, now.Add(time.Minute))
@@ -120,27 +120,27 @@ func TestRetention(t *testing.T) {
 	monday := time.Date(2026, 1, 5, 0, 30, 0, 0, time.UTC)
 	now := monday
 	for range 9*24 + 12 {
-		hour(now)
+		addHourly(now)
 		now = now.Add(time.Hour)
 	}
 	// The rule keeps the last backups of the previous week and the previous day, five hourly backups, and
 	// every moment of the last three hours.
 	require.Equal(t, "a:1680-1680 a:2160-2160 a:2240-2240 a:2250-2290 ", coverage(t, cfg))
 
-	hour(now.AddDate(10, 0, 0))
+	addHourly(now.AddDate(10, 0, 0))
 	require.Equal(t, "a:1680-1680 a:2160-2160 a:2250-2250 a:2260-2300 ", coverage(t, cfg), "a jump of ten years must count as one hour")
-	hour(now.AddDate(-10, 0, 0))
+	addHourly(now.AddDate(-10, 0, 0))
 	require.Equal(t, "a:1680-1680 a:2160-2160 a:2250-2250 a:2260-2310 ", coverage(t, cfg), "a jump backwards must not count")
 
 	line = "b"
 	for i := range 10 {
-		hour(now.Add(time.Duration(i) * time.Hour))
+		addHourly(now.Add(time.Duration(i) * time.Hour))
 	}
 	require.Equal(t, "a:1680-1680 a:2160-2160 a:2300-2310 b:2360-2360 b:2370-2410 ", coverage(t, cfg), "the end of the old line must be kept")
 }
 
-// TestRetentionWithoutSchedule checks that older backups do not all expire when "backup create" runs with a clock that
-// is far ahead. The jump must count as just one usual interval between backups.
+// TestRetentionWithoutSchedule runs "backup create" with a clock that is far ahead. The jump must count as one usual
+// interval between backups, so that the older backups do not all expire.
 func TestRetentionWithoutSchedule(t *testing.T) {
 	cfg := backup.Config{Dir: "r", FS: engine.NewMem()}
 	for i, days := range []int{0, 1, 2, 3, 4, 5000} {
@@ -153,7 +153,7 @@ func TestRetentionWithoutSchedule(t *testing.T) {
 }
 
 // TestRetentionKeepsTheFollowedLine checks that a follower's Line stays restorable when the newest backup is in another
-// Line. A member causes this case if it has no quorum, or runs an older release.
+// Line. This happens if the backup came from a member without a quorum, or from an older release.
 func TestRetentionKeepsTheFollowedLine(t *testing.T) {
 	cfg := backup.Config{Dir: "r", FS: engine.NewMem()}
 	addToLine(t, cfg, "a", 10, second(0))

@@ -13,8 +13,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// TestPruneWithoutOneKey checks that Prune keeps intact backups that look damaged because the key file lacks the
-// identity that decrypts them.
+// TestPruneWithoutOneKey checks that Prune keeps the backups that it cannot decrypt. They look damaged, but the key
+// file only lacks their identity.
 func TestPruneWithoutOneKey(t *testing.T) {
 	first, err := backup.NewKeyFile()
 	require.NoError(t, err)

@@ -291,9 +291,11 @@ func TestPruneKeepsWhatItCantRead(t *testing.T) {
 	check(t, cfg, first.ID, one)
 }
 
-// history adds the given number of backups, and prunes after every third. It stops at the first error. It returns the
-// IDs of the backups that must still exist, and their contents. A failed backup may exist too.
-func history(ctx context.Context, cfg backup.Config, steps int) (kept []string, contents map[string]content, err error) {
+// addAndPrune adds the given number of backups, and prunes after every third. It stops at the first error. It returns
+// the IDs of the backups that must still exist, and their contents. A failed backup may exist too.
+func addAndPrune(
+	ctx context.Context, cfg backup.Config, steps int,
+) (kept []string, contents map[string]content, err error) {
 	contents = map[string]content{}
 	for i := range steps {
 		c := content{"shared": "always", fmt.Sprintf("of-%d", i/2): fmt.Sprintf("two have %d", i/2), "MANIFEST": fmt.Sprint(i)}
@@ -336,7 +338,7 @@ func TestCrashes(t *testing.T) {
 				}
 				return nil
 			}))
-			kept, of, err := history(t.Context(), backup.Config{Dir: "r", FS: fs}, steps)
+			kept, of, err := addAndPrune(t.Context(), backup.Config{Dir: "r", FS: fs}, steps)
 			if done = err == nil; done {
 				require.Len(t, kept, 3)
 				require.Greater(t, at, 100, "too few faults were injected")

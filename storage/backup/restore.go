@@ -77,7 +77,7 @@ type readerFunc func([]byte) (int, error)
 
 func (f readerFunc) Read(p []byte) (int, error) { return f(p) }
 
-// Restore turns a checkpoint, which Copy has written, into the state of a new member.
+// Restore turns a checkpoint into the state of a new member. Repository.Copy must write the checkpoint first.
 type Restore struct {
 	Repository *Repository
 	DB         *engine.DB
@@ -88,14 +88,14 @@ type Restore struct {
 	// Progress is called with the number of bytes of each read.
 	Progress func(n int64)
 
-	// Run sets Revision and Compacted to the revision and the compacted revision of the new state.
+	// Revision and Compacted describe the restored state. Run sets them.
 	Revision, Compacted int64
 
 	groups []mvcc.GroupID
 	replay *mvcc.Replay
-	// reached marks the current revision of the restored state. Its Lineage is not used.
-	reached Mark
-	leases  *leaseSet
+	// position identifies the revision that the restore has reached. Its Lineage is not used.
+	position Mark
+	leases   *leaseSet
 	// state is the State of the last complete change set, or nil.
 	state *State
 	// leasesSum is the checksum of the restored leases. Run sets it only if the plan has segments.
@@ -112,7 +112,7 @@ func (rs *Restore) Run(ctx context.Context, p *Plan) error {
 		rs.groups = append(rs.groups, g.ID)
 	}
 	checkpoint := p.Backup.Checkpoint()
-	rs.reached, rs.Compacted = checkpoint.Mark, checkpoint.Compacted
+	rs.position, rs.Compacted = checkpoint.Mark, checkpoint.Compacted
 	if len(p.Backup.Increments)+len(p.Segments) > 0 {
 		if err := rs.adopt(ctx, 0); err != nil {
 			return err
@@ -146,10 +146,12 @@ func (rs *Restore) Source(p *Plan) string {
 }
 
 func (rs *Restore) adopt(ctx context.Context, bump int64) error {
-	if rs.Revision = rs.reached.Revision + bump; bump > 0 {
+	if rs.Revision = rs.position.Revision + bump; bump > 0 {
 		rs.Compacted = rs.Revision
 	}
-	_, err := mvcc.Adopt(ctx, rs.DB, rs.groups, mvcc.Adoption{At: rs.reached.Revision, Revision: rs.Revision, Compacted: rs.Compacted, Keep: rs.Keep})
+	_, err := mvcc.Adopt(ctx, rs.DB, rs.groups, mvcc.Adoption{
+		At: rs.position.Revision, Revision: rs.Revision, Compacted: rs.Compacted, Keep: rs.Keep,
+	})
 	return err
 }
 
@@ -161,7 +163,7 @@ func (rs *Restore) advance(ctx context.Context, routes *route.Table, increments 
 		return err
 	}
 	rs.leases, rs.state = newLeaseSet(leases), nil
-	rs.replay = mvcc.NewReplay(rs.DB, rs.groups, routes.Of, rs.reached.Revision)
+	rs.replay = mvcc.NewReplay(rs.DB, rs.groups, routes.Of, rs.position.Revision)
 	defer rs.replay.Drop()
 	for _, f := range increments {
 		clear(rs.leases.fallback) // Only the last increment matters, because increments are complete and in order.
@@ -181,8 +183,8 @@ func (rs *Restore) advance(ctx context.Context, routes *route.Table, increments 
 	if err != nil {
 		return err
 	}
-	if rs.reached.Revision != p.Revision {
-		return fmt.Errorf("the changes end at revision %d, expected %d", rs.reached.Revision, p.Revision)
+	if rs.position.Revision != p.Revision {
+		return fmt.Errorf("the changes end at revision %d, expected %d", rs.position.Revision, p.Revision)
 	}
 	if rs.state != nil {
 		if err := rs.replay.Replace(leasesOf(rs.leases.live), rs.state.Tables); err != nil {
@@ -192,9 +194,9 @@ func (rs *Restore) advance(ctx context.Context, routes *route.Table, increments 
 	return rs.replay.Finish(ctx, leasesOf(rs.leases.fallback))
 }
 
-// apply applies the changes that are newer than rs.reached. If partial is true, it stops at revision upTo.
+// apply applies the changes that are newer than rs.position. If partial is true, it stops at revision upTo.
 func (rs *Restore) apply(ctx context.Context, changes *ChangesReader, upTo int64, partial bool) error {
-	head, from := changes.Head, rs.reached
+	head, from := changes.Head, rs.position
 	if head.After.Revision > from.Revision || head.To.Revision < from.Revision || head.Gap && head.After.Revision != from.Revision {
 		return fmt.Errorf("cannot apply the changes from revision %d to %d: the restored data is at revision %d", head.After.Revision, head.To.Revision, from.Revision)
 	}
@@ -216,7 +218,8 @@ func (rs *Restore) apply(ctx context.Context, changes *ChangesReader, upTo int64
 	for _, l := range changes.State.Leases {
 		rs.leases.mention(l)
 	}
-	// Find the set's ChangeSum for from.Revision. A sum other than from.Sum means that the set is from another history.
+	// Find the checksum that the set has for from.Revision. If it differs from from.Sum, the set belongs to another
+	// history.
 	sum, seen := uint32(0), head.After.Revision == from.Revision
 	if seen {
 		sum = head.After.Sum
@@ -238,11 +241,11 @@ func (rs *Restore) apply(ctx context.Context, changes *ChangesReader, upTo int64
 		return fmt.Errorf("cannot apply the changes: their checksum for revision %d does not match the restored data; the cluster was replaced or restored before they were recorded", from.Revision)
 	}
 	if partial {
-		rs.reached = Mark{Revision: upTo}
+		rs.position = Mark{Revision: upTo}
 		return nil
 	}
 	rs.leases.apply(changes.State.Leases, head.AllLeases)
-	rs.reached, rs.state, rs.Compacted = head.To, &changes.State, max(rs.Compacted, head.Compacted)
+	rs.position, rs.state, rs.Compacted = head.To, &changes.State, max(rs.Compacted, head.Compacted)
 	return rs.replay.Compact(ctx, rs.Compacted)
 }
 

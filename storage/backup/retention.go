@@ -12,8 +12,8 @@ type Retention struct {
 	Last int
 	// Within keeps every moment since the newest backup's time minus Within.
 	Within time.Duration
-	// Hourly, Daily and Weekly keep the last backup in each of this many recent hours, days and weeks. Periods without
-	// a backup do not count.
+	// Hourly keeps the last backup of each hour, for this many recent hours. Hours without a backup do not count. Daily
+	// and Weekly do the same for days and weeks.
 	Hourly, Daily, Weekly int
 }
 
@@ -37,8 +37,8 @@ func nextSteadyTime(previous *Manifest, now time.Time, scheduled time.Duration) 
 	return previous.steadyTime().Add(min(interval, scheduled)), interval
 }
 
-// keeps returns a map with an entry for the ID of each backup to keep. The entry is true if the segments after that
-// backup must be kept too.
+// keeps returns the IDs of the backups to keep, as the keys of a map. A value is true if the segments after that backup
+// must be kept too.
 func (rule Retention) keeps(c *Catalog) map[string]bool {
 	kept := map[string]bool{}
 	if len(c.Backups) == 0 {
@@ -59,8 +59,8 @@ func (rule Retention) keeps(c *Catalog) map[string]bool {
 	// windowStart is the oldest backup that rule.Last or rule.Within keeps.
 	var windowStart *Manifest
 	for i, m := range slices.Backward(c.Backups) {
-		// Also keep the last backup before the period of rule.Within, because the period's first moments are
-		// restored from it.
+		// rule.Within also keeps the last backup before its period. That backup is needed to restore the start of the
+		// period.
 		if len(c.Backups)-i > max(rule.Last, 1) && newest.Sub(c.Backups[i+1].steadyTime()) >= rule.Within {
 			break
 		}
@@ -73,8 +73,8 @@ func (rule Retention) keeps(c *Catalog) map[string]bool {
 		if last := l.Backups[len(l.Backups)-1]; last.Line != "" && last.ID >= oldest {
 			kept[last.ID] = true
 		}
-		// Another writer may have added windowStart to a different line while a follower continued line l. Then keep
-		// the backup that the follower's segments are based on.
+		// A follower may have kept extending l after windowStart, although windowStart is in another line. Keep the
+		// backup that the follower's segments build on.
 		if n := len(l.Segments); l.Name != windowStart.Line && n > 0 && l.Segments[n-1].Time.After(windowStart.Point().Time) {
 			for _, m := range slices.Backward(l.Backups) {
 				if m.ID < windowStart.ID {

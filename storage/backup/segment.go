@@ -25,8 +25,7 @@ type Segment struct {
 	Size int64
 }
 
-// segmentLayout is the format of a segment's name in its line's directory. The fields are To, Time in
-// milliseconds, and After. It is part of the file format.
+// segmentLayout formats a segment's file name from To, Time in milliseconds, and After. It is part of the file format.
 const segmentLayout = "%019d-%d-%d"
 
 func (s Segment) object() string {
@@ -71,8 +70,8 @@ func (r *Repository) Segments(ctx context.Context, line string) (all []Segment, 
 	return all, nil
 }
 
-// Tip returns the Mark of the line's last intact segment, or the Mark of backup m if that is at least as new. m may be
-// nil. Without a segment or a backup, Tip returns the zero Mark.
+// Tip returns the Mark of the line's last intact segment or of backup m, whichever is newer. The backup wins a
+// tie. m may be nil. Without a segment or a backup, Tip returns the zero Mark.
 func (r *Repository) Tip(ctx context.Context, line string, m *Manifest) (tip Mark, err error) {
 	if m != nil {
 		tip = m.Mark
@@ -103,7 +102,7 @@ func (r *Repository) AddSegment(ctx context.Context, line string, head ChangesHe
 	return w.size, nil
 }
 
-// Following returns h with its Time raised, if necessary, so that its segment sorts after the given point.
+// Following returns a copy of h whose segment sorts after the given point. It raises Time if necessary.
 func (h ChangesHead) Following(previous Point) ChangesHead {
 	// Points with equal revisions are ordered by time, and a member's clock may be behind. If the segment sorted too
 	// early, a restore would skip it and miss its lease changes.

@@ -27,7 +27,7 @@ type Verified struct {
 	Damage []string
 }
 
-// Check is a backup to verify, together with the segments that follow it up to the next backup or hole.
+// Check describes a backup to verify, and the segments that follow it. The segments end at the next backup or hole.
 type Check struct {
 	Plan *Plan
 	// next is the backup at which the plan ends, or nil.
@@ -61,15 +61,16 @@ func (c *Catalog) Checks(ids []string) (checks []Check) {
 }
 
 // Verify restores each backup into the scratch directory, checks its rows as "pebbledash verify" does, and compares
-// hashes. It passes each result to report. Verify returns an error only if ctx ends.
-func (r *Repository) Verify(ctx context.Context, checks []Check, s Scratch, report func(Verified)) error {
-	// replayed maps the ID of a backup to the hash that the previous backup and its segments produced.
-	replayed := map[string]uint32{}
+// hashes. It calls onResult for each backup. Verify returns an error only if ctx ends.
+func (r *Repository) Verify(ctx context.Context, checks []Check, s Scratch, onResult func(Verified)) error {
+	// replayedHashes holds each backup's expected hash, by ID. The hash comes from replaying the segments on the
+	// previous backup.
+	replayedHashes := map[string]uint32{}
 	for _, c := range checks {
 		m := c.Plan.Backup
 		v := Verified{ID: m.ID, Revision: m.Revision}
 		err := r.Visit(ctx, m.Plan(), s, func(restored *Restored) (err error) {
-			if err := v.backup(ctx, restored, m, replayed); err != nil || len(c.Plan.Segments) == 0 {
+			if err := v.backup(ctx, restored, m, replayedHashes); err != nil || len(c.Plan.Segments) == 0 {
 				return err
 			}
 			if err := restored.advance(ctx, c.Plan); err != nil {
@@ -78,8 +79,8 @@ func (r *Repository) Verify(ctx context.Context, checks []Check, s Scratch, repo
 			v.Segments, v.Reached = len(c.Plan.Segments), c.Plan.Revision
 			if c.next == nil {
 				_, err = v.rows(ctx, restored)
-			} else if replayed[c.next.ID], err = restored.Hash(ctx, c.next.Revision); err != nil {
-				delete(replayed, c.next.ID)
+			} else if replayedHashes[c.next.ID], err = restored.Hash(ctx, c.next.Revision); err != nil {
+				delete(replayedHashes, c.next.ID)
 			}
 			return err
 		})
@@ -92,7 +93,7 @@ func (r *Repository) Verify(ctx context.Context, checks []Check, s Scratch, repo
 		if err != nil {
 			v.Damage = append(v.Damage, err.Error())
 		}
-		report(v)
+		onResult(v)
 	}
 	return nil
 }

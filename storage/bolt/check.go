@@ -9,7 +9,7 @@ import (
 	"io"
 )
 
-// maxDepth limits the depth of a tree. No valid file that fits on a disk reaches it.
+// maxDepth limits the depth of a tree. A valid tree of this depth would not fit on any disk.
 const maxDepth = 40
 
 // Check validates the structure of a file of the given size, so that bbolt can read it safely. bbolt's own check is not
@@ -92,7 +92,7 @@ func (c *checker) take(id uint64) ([]byte, error) {
 		c.seen[p/64] |= 1 << (p % 64)
 	}
 	for more > 0 {
-		// Read only the bytes that the elements refer to, because there may be a huge number of overflow pages.
+		// A page may have a huge number of overflow pages, so read only the bytes that its elements refer to.
 		reach := min(reachOf(b), (1+more)*c.pageSize)
 		if reach <= uint64(len(b)) {
 			break

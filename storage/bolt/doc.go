@@ -41,6 +41,5 @@
 //  2. A branch has at least two elements, because bbolt panics when it deletes from a page without siblings.
 //  3. At most a sixteenth of a leaf's pages is empty, except in the last leaf of a tree.
 //
-// Plan, Write and Check may be called concurrently. The Writer passed to fill is not safe for
-// concurrent use.
+// Plan, Write and Check may be called concurrently. A Writer is not safe for concurrent use.
 package bolt

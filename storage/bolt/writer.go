@@ -44,7 +44,7 @@ const (
 // Layout is the result of Plan.
 type Layout struct {
 	root uint64
-	// namesPage is the first page of the tree of bucket names. Any unused pages lie before it.
+	// namesPage is the page at which the tree of bucket names begins. Any unused pages come before this page.
 	namesPage uint64
 	pages     uint64
 }
@@ -52,14 +52,14 @@ type Layout struct {
 // Size returns the length of the file.
 func (l Layout) Size() int64 { return int64(l.pages) * PageSize }
 
-// Plan computes the layout of a file. It calls fill to produce the rows.
-func Plan(fill func(*Writer) error) (Layout, error) {
+// Plan computes the layout of a file with the rows that addRows produces.
+func Plan(addRows func(*Writer) error) (Layout, error) {
 	w := &Writer{next: firstPage}
-	return w.run(fill)
+	return w.run(addRows)
 }
 
-// Write writes the file to out. fill must produce the same rows as for Plan.
-func Write(out io.Writer, l Layout, fill func(*Writer) error) error {
+// Write writes the file to out. addRows must produce the same rows as for Plan.
+func Write(out io.Writer, l Layout, addRows func(*Writer) error) error {
 	w := &Writer{out: out, next: firstPage, planned: l.namesPage}
 	for i := range uint64(2) {
 		w.writeMeta(l, i)
@@ -67,7 +67,7 @@ func Write(out io.Writer, l Layout, fill func(*Writer) error) error {
 	w.header(freelistPage, kindFreelist, 0, 1)
 	w.flush(w.buf)
 	w.flush(zeros[len(w.buf):])
-	got, err := w.run(fill)
+	got, err := w.run(addRows)
 	if err == nil && got != l {
 		err = fmt.Errorf("bolt: the written layout %+v differs from the planned layout %+v", got, l)
 	}
@@ -245,8 +245,8 @@ func (w *Writer) push(t *tree, level int, key []byte, page uint64) {
 	e := branchElement{bytes.Clone(key), page}
 	b := &t.branches[level]
 	if n := len(b.elements); b.size+e.size() > PageSize && n > minBranch {
-		// Move the last element to the next page, so that the next page has at least two. This page keeps at least
-		// minBranch.
+		// Move the last element to the next page, so that the new element is not alone there. This page keeps at least
+		// minBranch elements.
 		last := b.elements[n-1]
 		b.elements = b.elements[:n-1]
 		first := b.elements[0].key

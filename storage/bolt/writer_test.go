@@ -112,8 +112,8 @@ func same(t *testing.T, db *bbolt.DB, buckets []bucket) {
 	}))
 }
 
-// random returns buckets with random rows. Some keys are so long that at most one fits into a branch page.
-func random(rng *rand.Rand) []bucket {
+// randomBuckets returns buckets with random rows. Some keys are so long that at most one fits into a branch page.
+func randomBuckets(rng *rand.Rand) []bucket {
 	var buckets []bucket
 	for i := range rng.IntN(6) {
 		b := bucket{name: fmt.Sprintf("b%d", i)}
@@ -147,7 +147,7 @@ func TestRandom(t *testing.T) {
 		seed := first + uint64(i)
 		t.Run("", func(t *testing.T) {
 			t.Logf("go test ./storage/bolt -run TestRandom -seed=%d", seed)
-			buckets := random(rand.New(rand.NewPCG(seed, 1)))
+			buckets := randomBuckets(rand.New(rand.NewPCG(seed, 1)))
 			path := write(t, fillWith(buckets))
 			db := open(t, path, true)
 			checkFile(t, db)
@@ -156,7 +156,7 @@ func TestRandom(t *testing.T) {
 	}
 }
 
-// TestGoOn modifies a written file with bbolt, as an etcd that was restored from it would.
+// TestGoOn checks that bbolt can modify a written file, as etcd does after a restore.
 func TestGoOn(t *testing.T) {
 	// A leaf holds 30 rows, and a branch holds 123 leaves. So with 3691 to 3720 rows the last leaf would be alone in a
 	// second branch, which the writer must avoid.
@@ -220,7 +220,7 @@ func TestBulk(t *testing.T) {
 			}
 			buckets := []bucket{{name: "a"}, big}
 			if rng.IntN(2) == 0 {
-				buckets = append(buckets, random(rng)...)
+				buckets = append(buckets, randomBuckets(rng)...)
 				for i := range buckets[2:] {
 					buckets[2+i].name = fmt.Sprint("c", i)
 				}

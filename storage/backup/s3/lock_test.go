@@ -16,13 +16,12 @@ import (
 	"github.com/pebbledash/pebbledash/storage/backup/s3"
 )
 
-// TestLockAges checks whether the lock of a creator (a process that creates a backup) blocks a prune. The cases vary
-// the age of that lock.
+// TestLockAges checks whether a ToCreate lock blocks a prune, depending on the lock's age.
 func TestLockAges(t *testing.T) {
 	now := time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC)
 	for name, c := range map[string]struct {
 		age time.Duration
-		// writesLast is true if the creator writes its lock after the prune has written its own.
+		// writesLast is true if the ToCreate lock is written after the prune's lock.
 		writesLast bool
 		want       error
 	}{
