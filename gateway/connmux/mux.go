@@ -55,12 +55,12 @@ type Mux struct {
 	failed throttle.Throttle
 
 	onlyGRPC bool
-	// mixed holds the HTTP/2 connections that net/http serves because onlyGRPC is set. It maps each *tls.Conn to
+	// http2Conns holds the HTTP/2 connections that net/http serves because onlyGRPC is set. It maps each *tls.Conn to
 	// its *conn.
-	mixed sync.Map
+	http2Conns sync.Map
 
-	// entrance limits the number of connections. A connection is pending until gRPC or the HTTP server takes it over.
-	// Pending connections delay the shutdown of gRPC.
+	// entrance limits the number of connections. It also tracks the pending ones, which neither server has taken over
+	// yet. Pending connections would delay gRPC's shutdown, so Close closes them.
 	entrance *entrance.Entrance
 }
 
@@ -126,7 +126,7 @@ func (m *Mux) ServerHandshake(accepted net.Conn) (net.Conn, credentials.AuthInfo
 		}
 	}
 	if c.offersBoth && m.onlyGRPC {
-		m.mixed.Store(t, c)
+		m.http2Conns.Store(t, c)
 		return nil, nil, m.passToHTTP(c, t) // net/http speaks HTTP/2 only on a bare tls.Conn.
 	}
 
@@ -157,13 +157,13 @@ func (m *Mux) passToHTTP(c *conn, wrapped net.Conn) error {
 	}
 }
 
-// ConnState must be installed as the HTTP server's ConnState hook. It releases the connections in m.mixed when
-// they close.
+// ConnState must be installed as the HTTP server's ConnState hook. When an HTTP/2 connection closes, ConnState stops
+// counting it against the connection limit.
 func (m *Mux) ConnState(c net.Conn, state http.ConnState) {
 	if state != http.StateClosed {
 		return
 	}
-	if mixed, ok := m.mixed.LoadAndDelete(c); ok {
+	if mixed, ok := m.http2Conns.LoadAndDelete(c); ok {
 		mixed.(*conn).guest.Leave()
 	}
 }

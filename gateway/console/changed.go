@@ -53,7 +53,7 @@ type changesPage struct {
 	BringBack string
 }
 
-// maxNamed is the maximum number of objects that a command shown on the page may name.
+// maxNamed limits how many objects are named in the page's suggested command.
 const maxNamed = 5
 
 // arguments returns the arguments of "pebbledash history" that select the page's scope, or nil if the scope cannot be
@@ -114,8 +114,8 @@ func (c *console) fillChanges(r *http.Request, p *changesPage) (err error) {
 	}
 	ask.From, ask.To = member.Moment{Revision: p.Head.From}, member.Moment{Revision: p.Head.To}
 	ask.Changed = true
-	// The cost of readByKey grows with the number of keys, and the cost of readByRevision with the number of changes. A
-	// narrow scope has few keys, so readByKey is cheaper.
+	// readByKey takes time per key, and readByRevision per change. A narrow scope has few keys, so prefer readByKey
+	// there.
 	isNarrow := p.scope.Namespace != "" || p.scope.Name != ""
 	var all pairs
 	if !isNarrow {
@@ -156,8 +156,7 @@ type pair struct{ before, after *historypb.Version }
 
 func (p *pair) size() int { return len(p.before.GetValue()) + len(p.after.Value) }
 
-// pairs collects the newest version pairs. It is trimmed to maxPairs and maxPairBytes whenever it reaches twice either
-// limit.
+// pairs collects the newest version pairs. It may grow to twice maxPairs or maxPairBytes before it is trimmed.
 type pairs struct {
 	all   []pair
 	bytes int
@@ -221,7 +220,7 @@ func (c *console) readByRevision(ctx context.Context, ask *member.VersionsReques
 	return all, nil
 }
 
-// loadPrevious looks up the previous version of a pair, if it is missing. readByRevision does not provide it.
+// loadPrevious fills in the older version of a pair, which readByRevision leaves out.
 func (c *console) loadPrevious(one *pair) error {
 	if one.before != nil || one.after.Version == 1 || one.after.Revision <= c.Source.Compacted() {
 		return nil

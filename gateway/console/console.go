@@ -70,9 +70,9 @@ type Config struct {
 		begin func(*historypb.Head) error, emit func(*historypb.Version) error) error
 	// Authors finds the authors of a change. It may be nil.
 	Authors historyclient.AuthorsFunc
-	// Find searches for objects; see gateway.Server.Find. Resources resolves a resource name; see
-	// search.Searcher.Resources.
-	Find      func(context.Context, gateway.Caller, *searchpb.FindRequest) (*searchpb.FindResponse, error)
+	// Find searches for objects; see gateway.Server.Find.
+	Find func(context.Context, gateway.Caller, *searchpb.FindRequest) (*searchpb.FindResponse, error)
+	// Resources resolves a resource name; see search.Searcher.Resources.
 	Resources func(ctx context.Context, name string, visible search.Visible) (paths []string, err error)
 	// Shares returns the largest namespaces and the busiest field managers; see operators.Server.Shares.
 	Shares func(resources []string) (namespaces, managers []v1alpha1.Share)
@@ -84,7 +84,7 @@ type Config struct {
 
 // New returns the handler for all paths below Path.
 func New(cfg Config) (http.Handler, error) {
-	c := &console{Config: cfg, pages: map[string]*template.Template{}, counting: make(chan struct{}, 1)}
+	c := &console{Config: cfg, pages: map[string]*template.Template{}, countSem: make(chan struct{}, 1)}
 	mux := http.NewServeMux()
 	for _, r := range routes {
 		var handler http.Handler
@@ -109,7 +109,7 @@ func New(cfg Config) (http.Handler, error) {
 	}
 	var err error
 	c.pages["error"], err = c.parse("error")
-	return c.guard(c.zoned(mux)), err
+	return c.guard(c.redirectToUTC(mux)), err
 }
 
 func (c *console) parse(page string) (*template.Template, error) {
@@ -118,14 +118,14 @@ func (c *console) parse(page string) (*template.Template, error) {
 		ParseFS(files, "pages/layout.html", "pages/"+page+".html")
 }
 
-// served describes one route below Path. A route serves an HTML page, data for the browser script, or a static file.
-type served struct {
+// routeSpec describes one route below Path. A route serves an HTML page, data for the browser script, or a static file.
+type routeSpec struct {
 	path, page string
 	fill       func(*console, *http.Request) (title string, data any, err error)
 	data       func(*console, *http.Request) (any, error)
 }
 
-var routes = []served{
+var routes = []routeSpec{
 	{path: "", page: "overview", fill: (*console).overview},
 	{path: "store", page: "store", fill: (*console).fillers},
 	{path: "find", page: "find", fill: (*console).find},
@@ -153,8 +153,8 @@ func Routes() (all []string) {
 type console struct {
 	Config
 	pages map[string]*template.Template
-	// counting is a semaphore that is held while the stored resources are listed.
-	counting chan struct{}
+	// countSem allows only one count of the stored resources at a time.
+	countSem chan struct{}
 }
 
 // callerKey is the key of the Caller in a request's context.
@@ -213,10 +213,11 @@ func isForeign(r *http.Request) bool {
 // errForbidden means that the caller may not read the keys.
 var errForbidden = errors.New("you may not read these keys")
 
-// errNotFound means that a key does not exist. errNotThen means that it did not exist at the chosen moment.
 var (
+	// errNotFound means that a key does not exist.
 	errNotFound = errors.New("there is no such key")
-	errNotThen  = errors.New("there was no such key")
+	// errNotThen means that a key did not exist at the chosen moment.
+	errNotThen = errors.New("there was no such key")
 	// errNoResource means that a resource has no objects, or that the caller may not read them.
 	errNoResource = errors.New("no such resource is stored, or you may not read it")
 )
@@ -284,7 +285,8 @@ type problem struct {
 	code    int
 }
 
-// take stores err in p and returns nil if the user can correct the error. Otherwise it returns err.
+// take shows err below the form if the user can correct the error, and then returns nil. Other errors are returned
+// unchanged.
 func (p *problem) take(err error) error {
 	if code := codeOf(err); code == http.StatusBadRequest || code == http.StatusNotFound {
 		p.Problem, p.code = failureOf(err).Text, code

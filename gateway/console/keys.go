@@ -84,7 +84,7 @@ func (c *console) keys(r *http.Request) (string, any, error) {
 	}
 	at := start
 	if p.After != "" {
-		at = behind(p.Prefix, p.After)
+		at = keyAfter(p.Prefix, p.After)
 	}
 	l := lister{prefix: p.Prefix, nextKey: at, end: end}
 	if p.Then.isNow() {
@@ -132,8 +132,8 @@ func (c *console) date(ctx context.Context, e *entry) (err error) {
 	return err
 }
 
-// behind returns the first key that sorts after the entry prefix+name. For a folder, it skips all keys inside.
-func behind(prefix, name string) []byte {
+// keyAfter returns the first key that sorts after the entry prefix+name. For a folder, it skips all keys inside.
+func keyAfter(prefix, name string) []byte {
 	if strings.HasSuffix(name, "/") {
 		return endOf(prefix + name)
 	}
@@ -167,7 +167,7 @@ func (l *lister) add(key []byte) bool {
 		e.Key, e.IsFolder = l.prefix+e.Name, true
 	}
 	l.all = append(l.all, e)
-	l.nextKey = behind(l.prefix, e.Name)
+	l.nextKey = keyAfter(l.prefix, e.Name)
 	if len(l.nextKey) == 1 && l.nextKey[0] == 0 || len(l.end) != 1 && bytes.Compare(l.nextKey, l.end) >= 0 {
 		l.nextKey = nil
 	}

@@ -19,9 +19,9 @@ const (
 	// maxChanges limits the number of changes in one response. The browser script fetches the remaining changes with
 	// another request.
 	maxChanges = 200
-	// fewChanges is the number of changes that is enough to fill a new page.
+	// fewChanges is how many recent changes are enough for a newly opened page.
 	fewChanges = 50
-	// firstLiveBatch is the number of revisions in the first batch that is read for a new page.
+	// firstLiveBatch is how many revisions a newly opened page reads first. Each further batch doubles.
 	firstLiveBatch = 100
 	// maxRecent limits how many revisions a new page looks back.
 	maxRecent = 1500

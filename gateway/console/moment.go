@@ -15,9 +15,9 @@ import (
 // moments are the query parameters that hold a moment.
 var moments = []string{"at", "from", "to"}
 
-// zoned redirects a request that has a "zone" parameter, the browser's time zone. The new URL has its times in UTC, so
-// that the link means the same to everybody.
-func (c *console) zoned(next http.Handler) http.Handler {
+// redirectToUTC redirects a request that carries the browser's time zone in a "zone" parameter. The new URL has its
+// times in UTC, so that the link means the same to everybody.
+func (c *console) redirectToUTC(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		q := r.URL.Query()
 		if !q.Has("zone") {
@@ -95,8 +95,7 @@ func (c *console) then(r *http.Request, action string, fields ...field) (then, e
 // isNow reports whether the page shows the present.
 func (t *then) isNow() bool { return t.At == "" }
 
-// begin takes the revision from the head of a history response, and pins t to it. Later reads then see the same
-// revision.
+// begin pins t to the revision in the head of a history response, so that later reads see the same revision.
 func (t *then) begin(h *historypb.Head) error {
 	t.Revision, t.Lacks, t.Since = h.From, h.From < h.Since, h
 	t.moment = member.Moment{Revision: h.From}

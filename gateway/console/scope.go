@@ -77,8 +77,8 @@ func (c *console) scopeOf(r *http.Request, of string) (scope, error) {
 		return scope{Prefix: of}, nil
 	}
 	resource, rest, hasSlash := strings.Cut(of, "/")
-	// First try the input as a namespace. Input with a slash is tried as a key without kube-apiserver's prefix, such as
-	// services/specs/shop/web. The History page shows keys in that form.
+	// Try the input as a namespace first or, if it has a slash, as a key without kube-apiserver's prefix. The History
+	// page shows keys in that form, such as services/specs/shop/web.
 	guess, at := scope{Prefix: c.root(), Namespace: of}, search.PlaceOf(c.Prefix, []byte(c.root()+of))
 	if hasSlash {
 		guess = scope{Prefix: c.root() + of, Name: string(at.Name)}
@@ -141,7 +141,7 @@ func (c *console) scopeIn(r *http.Request, path, rest string) (scope, error) {
 		return s, nil
 	}
 	s.Prefix, s.Name = s.Prefix+rest, name
-	// Check that the namespace exists. Ignore errors: a user who may read only this resource is denied the check.
+	// Check that the namespace exists. Ignore errors, because the user may have permission for this resource only.
 	if ok, err := c.existed(r, scope{Prefix: c.root(), Namespace: namespace}, member.Moment{}); !ok && err == nil {
 		return s, status.Errorf(codes.NotFound, "no such namespace: %q", namespace)
 	}

@@ -15,13 +15,13 @@ import (
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
-// replacedSpan is the time span of each resource's plot, which shows how many bytes were replaced or deleted.
+// replacedSpan is the period covered by the plots of replaced or deleted bytes.
 const replacedSpan = 24 * time.Hour
 
 // filler is the table row for one stored resource.
 type filler struct {
 	v1alpha1.StoredResource
-	// Percent is the resource's share of the total in the column by which the rows are sorted.
+	// Percent is the resource's share of the sort column's total.
 	Percent share
 	Prefix  string // common prefix of the resource's keys
 	// Plot is an SVG path of the replaced or deleted bytes over time. It is empty if there is no data.
@@ -45,7 +45,7 @@ type storePage struct {
 	Namespaces, Managers []v1alpha1.Share
 }
 
-// Under returns a link to the objects in a namespace. If the page shows one resource, the link is limited to it.
+// Under returns a link to the objects in a namespace. On a single resource's page, the link covers only that resource.
 func (p storePage) Under(namespace string) string {
 	if p.Of == "" {
 		return Path + "find?" + url.Values{"namespace": {namespace}}.Encode()
@@ -111,14 +111,14 @@ func (c *console) storedResources(r *http.Request) (*v1alpha1.StoredResourceList
 	patience := c.Clock.NewTimer(countPatience)
 	defer patience.Stop()
 	select {
-	case c.counting <- struct{}{}:
+	case c.countSem <- struct{}{}:
 	case <-patience.C():
 		return nil, nil
 	}
 	done := make(chan *result, 1)
 	// Only one count runs at a time. It continues after the request has ended.
 	go func() {
-		defer func() { <-c.counting }()
+		defer func() { <-c.countSem }()
 		var of result
 		of.err = c.list(r.WithContext(context.WithoutCancel(r.Context())), "storedresources", &of.list)
 		done <- &of
@@ -191,7 +191,7 @@ func (c *console) fillers(r *http.Request) (title string, data any, err error) {
 	return title, p, nil
 }
 
-// plot returns an SVG path that is 32 units high and one unit wide for each number.
+// plot draws the numbers as an SVG path, one unit apart and 32 units high. It also returns the largest number.
 func plot(all []int64) (path string, most int64) {
 	most = slices.Max(all)
 	var b strings.Builder

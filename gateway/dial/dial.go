@@ -22,8 +22,8 @@ import (
 type Config struct {
 	// Endpoints are URLs or addresses of members. The first endpoint that answers is used.
 	Endpoints []string
-	// TLS secures https endpoints and addresses without a scheme. If TLS is nil, https uses the system's CAs, and
-	// addresses without a scheme use plain text.
+	// TLS is used for https URLs and for bare addresses. If it is nil, https URLs use the system's CAs, and bare
+	// addresses use plain text.
 	TLS *tls.Config
 	// User is empty for anonymous access.
 	User, Password string

@@ -186,7 +186,7 @@ func (c *audited) page(t *testing.T, path string) string {
 	return string(body)
 }
 
-// testTwoWriters lets two users write alternately with the same client program, so fast that some writes have the same
+// testTwoWriters lets two users write in turn with the same client program. They write so fast that some writes share a
 // timestamp.
 func (c *audited) testTwoWriters(t *testing.T) {
 	const with = " with Go-http-client"
@@ -208,8 +208,8 @@ func (c *audited) testTwoWriters(t *testing.T) {
 		_, err := client.patch(t.Context(), "/api/v1/namespaces/shop/secrets/turns", fmt.Sprintf(`{"stringData":{"turn":"%s-%d"}}`, confidential, i))
 		require.NoError(t, err)
 	}
-	// If the last version matches both requests, its author is "alice or bob". A slow machine may separate the
-	// requests in time, which gives "probably bob".
+	// The last version may match both requests, so that its author is "alice or bob". On a slow machine the requests
+	// are further apart, and the author is "probably bob".
 	secret := regexp.MustCompile(`(?s)probably carol .*\n.*probably alice [^\n]*\n[^\n]*(probably|or) bob `)
 	waitFor(t, "the authors of the Secret", func() bool { return secret.MatchString(c.versionsAt(t, 2, "secrets/turns")) })
 	t.Log("\n" + c.versionsAt(t, 2, "secrets/turns"))

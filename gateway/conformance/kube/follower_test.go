@@ -25,8 +25,8 @@ type follower struct {
 	reopened int
 }
 
-// run passes each event except bookmarks to onEvent, in order. It stops when ctx ends or onEvent returns an error.
-// errStop is not reported as an error.
+// run calls onEvent for each event except bookmarks, until ctx ends or onEvent returns an error. If that error is
+// errStop, run returns nil.
 func (f *follower) run(ctx context.Context, revision string, onEvent func(event) error) error {
 	for first := true; ; first = false {
 		if !first {

@@ -56,7 +56,7 @@ func session(t *testing.T, l layout, dir string, b binaries, brief bool) {
 	expiry := c.createExpiringEvent(t, "early")
 	t.Run("config maps", c.testConfigMaps)
 	t.Run("optimistic updates", c.testOptimisticUpdates)
-	// Run the paging test early: the "compaction" test needs the revision of its first page to be old.
+	// Run "paging" early: "compaction" reuses the revision of its first page, which must be old by then.
 	t.Run("paging", c.testPaging)
 	if !brief {
 		t.Run("secrets", c.testSecrets)

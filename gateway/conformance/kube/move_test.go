@@ -158,7 +158,8 @@ func (s *movedStore) revision(t *testing.T) int64 {
 	return r.Header.Revision
 }
 
-// addExpiringKeys makes one lease expire each second for ten minutes, as the leases of events do.
+// addExpiringKeys imitates Kubernetes events: it adds keys with leases, and one lease expires each second for ten
+// minutes.
 func (s *movedStore) addExpiringKeys(t *testing.T) {
 	t.Helper()
 	var all errgroup.Group

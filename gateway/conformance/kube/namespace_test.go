@@ -26,7 +26,8 @@ const (
 	envStormEvents = "PEBBLEDASH_KUBE_EVENTS"
 	envStormPods   = "PEBBLEDASH_KUBE_PODS"
 
-	// envInside passes the paths of the binaries to the child process, and marks it as running in the namespace.
+	// envInside names the variable that passes the binaries' paths to the child process. It is set only inside the
+	// network namespace.
 	envInside = "PEBBLEDASH_KUBE_INSIDE"
 )
 

@@ -24,8 +24,7 @@ type report struct {
 	mu   sync.Mutex
 	rows []row // guarded by mu
 
-	// verified counts API objects whose content, revision or absence was compared with an earlier
-	// response.
+	// verified counts the API objects that were checked against an earlier response.
 	verified atomic.Int64
 }
 

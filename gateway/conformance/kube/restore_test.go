@@ -75,8 +75,8 @@ func (c *cluster) place(m *storeMember) int {
 // maxLateEntries is how many log entries per group a member may still receive before SIGSTOP takes effect.
 const maxLateEntries = 30
 
-// restoreOnce makes a member catch up by snapshot. The member is paused while filler writes, until the other members
-// have truncated their logs.
+// restoreOnce makes a member catch up by snapshot. It pauses the member, and writes keys until the other members have
+// truncated their logs.
 func (c *cluster) restoreOnce(t *testing.T, victim int, filler *clientv3.Client) {
 	t.Helper()
 	p := c.store[victim].process
@@ -86,8 +86,8 @@ func (c *cluster) restoreOnce(t *testing.T, victim int, filler *clientv3.Client)
 		t.Fatal(err)
 	}
 	defer func() { _ = p.cmd.Process.Signal(syscall.SIGCONT) }() // In case the test fails while the member is paused.
-	// Cut the member's peer connections, which would otherwise buffer messages until it resumes. New connections
-	// cannot be established while it is paused.
+	// Cut the member's peer connections, or they would buffer messages during the pause. The paused member cannot
+	// establish new ones.
 	port := strconv.Itoa(peerPort + victim*portStep)
 	if out, err := exec.CommandContext(t.Context(), "ss", "--kill", "sport", "=", port, "or", "dport", "=", port).CombinedOutput(); err != nil {
 		t.Fatalf("ss: %v: %s", err, out)

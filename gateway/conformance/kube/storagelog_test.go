@@ -41,9 +41,9 @@ var (
 		`resource ?version|healthz|readyz|reflector|transport|status\.go|timeout|timed out|deadline`)
 	// harmless matches lines that are not the store's fault.
 	harmless = regexp.MustCompile(`^Skipping API .* because it has no resources|stream closed|client disconnected|` +
-		// gRPC also dials the store's next address after 250 ms. When one attempt succeeds, it aborts the others.
+		// If a dial takes 250 ms, gRPC also dials the store's next address. The first success aborts the other dials.
 		`createTransport failed to connect .*(use of closed network connection|operation was canceled|context canceled)|` +
-		// Two of kube-apiserver's controllers race to update the store's APIService. Runs on etcd do not install it.
+		// Two controllers race to update Pebbledash's APIService. The baseline lacks this line: etcd has no APIService.
 		`apiservices\.apiregistration\.k8s\.io \\"v1alpha1\.pebbledash\.github\.io\\": the object has been modified`)
 
 	// connectionLost matches messages that are allowed while the store or its leader is down.
@@ -54,9 +54,9 @@ var (
 		`Failed to update lease.*the object has been modified`)
 )
 
-// normalise lists replacements for the parts of a message that differ from run to run. The order matters: longer
-// patterns come first.
-var normalise = []struct {
+// replacements rewrites the parts of a message that differ from run to run. The order matters: longer patterns come
+// first.
+var replacements = []struct {
 	pattern *regexp.Regexp
 	with    string
 }{
@@ -85,7 +85,7 @@ func complaint(line string) string {
 		}
 		text = fmt.Sprintf("%s: %s %s: %s", said.Level, said.Msg, said.Method, said.Error)
 	}
-	for _, n := range normalise {
+	for _, n := range replacements {
 		text = n.pattern.ReplaceAllString(text, n.with)
 	}
 	return level + " " + source + "] " + text

@@ -31,7 +31,7 @@ type layout struct {
 	flags []string
 	// eventTTL overrides kube-apiserver's --event-ttl, unless it is zero.
 	eventTTL time.Duration
-	// brief is set if the layout runs even with -short. Such a run skips the tests that do not depend on the layout.
+	// brief is set if the layout also runs with -short, but then only with the tests that depend on the layout.
 	brief bool
 }
 

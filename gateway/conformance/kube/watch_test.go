@@ -57,8 +57,8 @@ func (c *cluster) testWatch(t *testing.T) {
 	}
 	c.wantRefused(t, err, http.StatusGone)
 
-	// kube-apiserver sends a bookmark 2 s before it ends a watch, but only if its cache has advanced since the watch
-	// began. One more write advances it.
+	// kube-apiserver sends a bookmark 2 s before a watch times out, but only if the watch cache has advanced meanwhile.
+	// So write once more after opening the watch.
 	ending := open("resourceVersion", written[len(written)-1].revision, "allowWatchBookmarks", "true", "timeoutSeconds", "6")
 	last, err := c.api.patch(ctx, path+"/watched-1", `{"data":{"step":"last"}}`)
 	if err != nil {
@@ -99,8 +99,8 @@ func (c *cluster) writeWatched(t *testing.T, path string) []change {
 	return written
 }
 
-// wantChanges reads one event for each change in want, and compares them. It fills in the revisions of deletions
-// in want.
+// wantChanges checks that the watch's next events match want. If a deletion in want has no revision, wantChanges fills
+// it in from the event.
 func (c *cluster) wantChanges(t *testing.T, what string, w *watch, want []change) {
 	t.Helper()
 	var last int64

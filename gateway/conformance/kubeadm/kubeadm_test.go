@@ -50,7 +50,7 @@ func readManifest(t *testing.T) manifest {
 	t.Helper()
 	script, err := os.ReadFile("../../../benchmarks/peers/build.sh")
 	require.NoError(t, err)
-	// This is the newest Kubernetes version that our Go toolchain can download. Version 1.38 has the same manifest.
+	// hollow_version is the newest Kubernetes that our Go toolchain can download. Version 1.38 has the same manifest.
 	version := regexp.MustCompile(`(?m)^readonly hollow_version=(\S+)$`).FindSubmatch(script)
 	require.NotNil(t, version)
 	out, err := exec.CommandContext(t.Context(), "go", "mod", "download", "-json", "k8s.io/kubernetes@"+string(version[1])).Output()

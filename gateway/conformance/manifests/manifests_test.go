@@ -17,8 +17,8 @@ type kind struct {
 	// match is a glob pattern, relative to manifests/.
 	match string
 	check func(t *testing.T, content string) error
-	// mutations holds pairs of a text and its replacement. Each pair is applied in turn to every matching file that
-	// contains the text.
+	// mutations holds old, new string pairs, as for strings.NewReplacer. Each pair is tried separately on every
+	// matching file that contains the old string.
 	mutations []string
 }
 

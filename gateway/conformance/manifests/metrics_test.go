@@ -41,8 +41,8 @@ var seldom = map[string]labels{
 	"etcd_network_peer_sent_failures_total":          newLabels("To"),
 }
 
-// knownMetrics returns the metrics that gateway/conformance/metrics has recorded: Pebbledash's own, and
-// those of etcd that Pebbledash exports.
+// knownMetrics returns the labels of each metric that Pebbledash exports. Its sources are docs/, the recorded list of
+// etcd's metrics, and the map above.
 func knownMetrics(t *testing.T) map[string]labels {
 	t.Helper()
 	known := map[string]labels{}

@@ -64,7 +64,7 @@ func testEtcd(t *testing.T, scrapes []scrape) {
 		require.NoError(t, err)
 		var b strings.Builder
 		b.WriteString("# What /metrics of etcd 3.7.4 has: one member, and three. go test ./gateway/conformance/metrics -rewrite\n")
-		theirs := describe(append(busy(t, etcd, 3), busy(t, etcd, 1)...))
+		theirs := describe(append(runAndScrape(t, etcd, 3), runAndScrape(t, etcd, 1)...))
 		for _, name := range slices.Sorted(maps.Keys(theirs)) {
 			if !strings.HasPrefix(name, "go_") { // The go_ metrics depend on the Go version.
 				fmt.Fprintf(&b, "%s %s\n", name, theirs[name])
@@ -99,7 +99,7 @@ func testEtcd(t *testing.T, scrapes []scrape) {
 	}
 	for name := range ours {
 		_, known := theirs[name]
-		want, seldom := rare[name]
+		want, seldom := rareMetrics[name]
 		switch {
 		case !strings.HasPrefix(name, "etcd_") || known:
 		case !seldom:
@@ -110,9 +110,9 @@ func testEtcd(t *testing.T, scrapes []scrape) {
 	}
 }
 
-// rare holds metrics that etcd exports only after some event. Pebbledash exports them from the start. The
+// rareMetrics holds metrics that etcd exports only after some event. Pebbledash exports them from the start. The
 // descriptions are taken from etcd's source.
-var rare = map[string]string{
+var rareMetrics = map[string]string{
 	"etcd_network_server_stream_failures_total": "counter {API,Type}",
 	"etcd_network_peer_sent_failures_total":     "counter {To}",
 	"etcd_network_peer_round_trip_time_seconds": "histogram {To} 0.0001,0.0002,0.0004,0.0008,0.0016,0.0032,0.0064,0.0128," +

@@ -43,8 +43,8 @@ func read(t *testing.T, s *server.Server) scrape {
 	return scrape{text, families}
 }
 
-// busy starts a cluster of n members, exercises everything that is counted, and reads their metrics.
-func busy(t *testing.T, binary *server.Binary, n int, args ...string) []scrape {
+// runAndScrape starts a cluster of n members, exercises everything that is counted, and returns each member's metrics.
+func runAndScrape(t *testing.T, binary *server.Binary, n int, args ...string) []scrape {
 	t.Helper()
 	members := server.RunCluster(t, server.Config{Binary: binary.Path, Args: append([]string{"--metrics=extensive"}, args...)}, n)
 	var scrapes []scrape
@@ -123,7 +123,7 @@ func resolve(t *testing.T) *server.Binary {
 // TestMetrics starts a single member and a cluster of three, and runs all checks on their metrics.
 func TestMetrics(t *testing.T) {
 	binary := resolve(t)
-	one, three := busy(t, binary, 1)[0], busy(t, binary, 3, steadyLeader)
+	one, three := runAndScrape(t, binary, 1)[0], runAndScrape(t, binary, 3, steadyLeader)
 	t.Run("etcd", func(t *testing.T) { testEtcd(t, append(three, one)) })
 	t.Run("mixin", func(t *testing.T) { testMixin(t, one, three) })
 	t.Run("lint", func(t *testing.T) { testLint(t, append(three, one)) })

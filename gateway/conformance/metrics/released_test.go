@@ -16,10 +16,10 @@ func TestReleasedMetrics(t *testing.T) {
 		t.Skip("builds the released versions where they are not cached")
 	}
 	today := resolve(t)
-	is := describe(append(busy(t, today, 3), busy(t, today, 1)...))
+	is := describe(append(runAndScrape(t, today, 3), runAndScrape(t, today, 1)...))
 	server.EachRelease(t, func(t *testing.T, _ string, old *server.Binary) {
 		t.Helper()
-		was := describe(append(busy(t, old, 3), busy(t, old, 1)...))
+		was := describe(append(runAndScrape(t, old, 3), runAndScrape(t, old, 1)...))
 		require.Greater(t, len(was), 150)
 		for name, want := range was {
 			if !strings.HasPrefix(name, "go_") { // The go_ metrics depend on the Go version.

@@ -83,8 +83,7 @@ func (c *collector) call(t *testing.T, method string) (span *tracepb.Span, child
 	return span, children
 }
 
-// requireChildSpans checks that the children lie within span, and are in the expected order. names lists their names,
-// separated by spaces.
+// requireChildSpans checks that the children lie within span, and have the given space-separated names, in order.
 func requireChildSpans(t *testing.T, span *tracepb.Span, children []*tracepb.Span, names string) {
 	t.Helper()
 	var got []string

@@ -38,8 +38,8 @@ type machines struct {
 	root    string
 	program string // the program that the units start
 
-	// network replaces the address prefix "10.0.0." in the pages. No other test uses this loopback subnet, so the pages
-	// can keep their ports.
+	// network is the loopback prefix that replaces "10.0.0." in the documentation pages. No other test uses this
+	// subnet, so the pages' ports are free.
 	network string
 	// bucket is the local replacement for exampleBucket. It is nil unless the page under test needs it.
 	bucket *backups.Bucket

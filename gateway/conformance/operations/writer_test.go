@@ -38,10 +38,11 @@ type writer struct {
 
 	mu    sync.Mutex
 	calls int
-	// unknown holds the errors of writes with an unknown outcome. failed holds all other errors.
+	// unknown holds the errors of writes that may or may not have happened.
 	unknown []string
-	failed  []string
-	slow    time.Duration
+	// failed holds all other errors.
+	failed []string
+	slow   time.Duration
 }
 
 // writer implements the shell commands "writer start ENDPOINTS" and "writer stop". "writer stop" fails if a writer has

@@ -19,8 +19,8 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/conformance/server"
 )
 
-// startThree starts three members, of which the first serves the console. awaitOverview waits until the overview page
-// contains the text, and returns the page.
+// startThree starts three members, of which the first serves the console. The returned function waits until the
+// overview page contains a text, and returns the page.
 func startThree(t *testing.T, configureLast func(*server.Config)) (last *server.Server, awaitOverview func(text string) string) {
 	t.Helper()
 	urls, err := server.FreeURLs(4)

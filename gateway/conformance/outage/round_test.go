@@ -29,15 +29,15 @@ type round struct {
 	lostKeys map[string]bool
 }
 
-// stream is the second seed of the random generator. With this value the release at commit c6eac26 loses writes in the
+// secondSeed is the random generator's second seed. With this value, the release at commit c6eac26 loses writes in the
 // first rounds.
-const stream = 265
+const secondSeed = 265
 
 // play runs a round. The members start with oldProgram, and restart with newProgram after they are killed.
 func play(t *testing.T, oldProgram, newProgram string, seed uint64) *figures {
 	t.Helper()
 	r := &round{
-		cluster: newCluster(t, oldProgram), rng: rand.New(rand.NewPCG(seed, stream)),
+		cluster: newCluster(t, oldProgram), rng: rand.New(rand.NewPCG(seed, secondSeed)),
 		ledger: &ledger{written: map[string]int64{}}, lostKeys: map[string]bool{},
 	}
 	r.startFounders()
@@ -82,7 +82,7 @@ func names(members []*member) string {
 	return strings.Join(all, ", ")
 }
 
-// awaitWrites waits for a random number of further acknowledged writes, less than n.
+// awaitWrites picks a random number below n, and waits until that many more writes are acknowledged.
 func (r *round) awaitWrites(n int) {
 	n = r.rng.IntN(n)
 	select {
@@ -173,8 +173,8 @@ func (r *round) end() {
 	case 1:
 		r.killedEarly = []*member{running[r.rng.IntN(len(running))]}
 	case 2, 3:
-		// Kill founding members early, because their state on disk may still date from the cluster's creation. Leave
-		// out the leader.
+		// Kill founding members early, except the leader. Their state on disk may still date from the cluster's
+		// creation.
 		for _, m := range running[:founders] {
 			if leads, _ := r.isSet(r.t.Context(), m, "etcd_server_is_leader"); !leads && len(r.killedEarly) < founders-1 {
 				r.killedEarly = append(r.killedEarly, m)
@@ -259,8 +259,8 @@ func (r *round) requireNoLeader(some []*member) {
 			}
 		}
 	}
-	// The members are running now. Each campaigns at least once in two election timeouts. So if they could elect a
-	// leader, five timeouts would be enough.
+	// Wait long enough for an election to succeed, if one can. Each member campaigns at least once in two election
+	// timeouts, so five timeouts are enough.
 	ctx, cancel = context.WithTimeout(r.t.Context(), 5*electionTimeout)
 	defer cancel()
 	var answered sync.Map

@@ -15,10 +15,10 @@ const chunkBytes = 32 << 10
 
 // link is a proxy in front of a member. It lets a test control how far the member lags, on a machine of any speed.
 type link struct {
-	// throttled makes each connection wait for a call of passChunk after every chunk.
+	// If throttled is set, each connection pauses after every chunk until passChunk is called.
 	throttled atomic.Bool
 	turns     chan struct{}
-	// maxBack is how many bytes the member may send back on a connection before the link cuts it.
+	// maxBack is how many bytes the member may send back on a connection. The link then closes the connection.
 	maxBack int64
 }
 

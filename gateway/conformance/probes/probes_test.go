@@ -50,7 +50,7 @@ func TestStartWhileLagging(t *testing.T) {
 	c.expect(m, ok, fails, fails)
 }
 
-// TestQuorumLost kills all members but one, while that member knows of a revision that it has not received.
+// TestQuorumLost kills all members but one. The survivor has heard of a revision, but has not received its changes.
 func TestQuorumLost(t *testing.T) {
 	c := newCluster(t, 3)
 	leader, m := c.roles()
@@ -61,7 +61,7 @@ func TestQuorumLost(t *testing.T) {
 		if m.link.passChunk() {
 			c.put(leader, 4)
 		}
-		// A linearizable read makes m learn the leader's revision. The read then waits until m has reached it.
+		// A linearizable read makes m learn the leader's revision. The read may time out while m catches up.
 		ctx, cancel := context.WithTimeout(c.ctx, 10*pace)
 		defer cancel()
 		_, _ = m.client.Get(ctx, "key")

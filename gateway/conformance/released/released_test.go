@@ -23,7 +23,7 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/conformance/server"
 )
 
-// eachRelease runs a test once for each released program. today is the path of the program under test.
+// eachRelease runs a test once for each released program. The test also gets the path of the current program.
 func eachRelease(t *testing.T, test func(t *testing.T, old release, today string)) {
 	t.Helper()
 	if testing.Short() {
@@ -228,12 +228,12 @@ func testPages(t *testing.T, old release, today string) {
 	}
 }
 
-// unreadable is a gRPC codec that sends messages that no server can decode, so that calls have no effect.
-type unreadable struct{}
+// garbageCodec is a gRPC codec whose messages no server can decode, so that calls have no effect.
+type garbageCodec struct{}
 
-func (unreadable) Marshal(any) ([]byte, error) { return []byte{0xff}, nil }
-func (unreadable) Unmarshal([]byte, any) error { return nil }
-func (unreadable) Name() string                { return "proto" }
+func (garbageCodec) Marshal(any) ([]byte, error) { return []byte{0xff}, nil }
+func (garbageCodec) Unmarshal([]byte, any) error { return nil }
+func (garbageCodec) Name() string                { return "proto" }
 
 // TestMethods checks that every gRPC method of a release is still implemented.
 func TestMethods(t *testing.T) { eachRelease(t, testMethods) }
@@ -242,7 +242,8 @@ func testMethods(t *testing.T, old release, today string) {
 	t.Helper()
 	for _, binary := range []string{old.path, today} {
 		conn, err := grpc.NewClient(strings.TrimPrefix(server.Run(t, server.Config{Binary: binary}).Endpoint(), "http://"),
-			grpc.WithTransportCredentials(insecure.NewCredentials()), grpc.WithDefaultCallOptions(grpc.ForceCodec(unreadable{})))
+			grpc.WithTransportCredentials(insecure.NewCredentials()),
+			grpc.WithDefaultCallOptions(grpc.ForceCodec(garbageCodec{})))
 		require.NoError(t, err)
 		t.Cleanup(func() { require.NoError(t, conn.Close()) })
 		call := func(method string) codes.Code {

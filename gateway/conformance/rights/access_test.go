@@ -116,7 +116,7 @@ func TestPasswordOutlivesItsToken(t *testing.T) {
 		require.Equal(t, http.StatusOK, code)
 	}
 
-	// A client that sends an outdated token itself gets an error, not an empty list.
+	// If the client sends its own token, and the token is outdated, the client gets an error rather than an empty list.
 	login, err := m.root.Authenticate(t.Context(), "root", "root")
 	require.NoError(t, err)
 	client := http.Client{Transport: &http.Transport{TLSClientConfig: m.as(t, "nobody"), DisableKeepAlives: true}}

@@ -42,14 +42,14 @@ func fetch(t *testing.T, as *tls.Config, url string) (result, body string) {
 		require.True(t, err == nil || errors.Is(err, io.EOF), "%s: %v", url, err)
 		all.WriteString(body)
 	}
-	if strings.Contains(all.String(), counting) {
+	if strings.Contains(all.String(), countingText) {
 		return fetch(t, as, url)
 	}
 	return strconv.Itoa(resp.StatusCode), all.String()
 }
 
-// counting is the text that a console page shows while it is not ready. Such a page must be reloaded.
-const counting = "is being counted"
+// countingText appears on a console page that is not ready yet and must be reloaded.
+const countingText = "is being counted"
 
 // denial matches etcd's permission errors by their text. Some of them have no specific gRPC code, and a watch reports
 // them inside a response.

@@ -78,7 +78,7 @@ func TestTable(t *testing.T) {
 	}
 }
 
-// ask sends a request to a listener. The listener's name is a command in testdata/table.txt.
+// ask sends a request to a listener, which is named as in testdata/table.txt.
 func (m *member) ask(t *testing.T, listener string, c caller, request string) (result, body string) {
 	t.Helper()
 	switch listener {

@@ -11,21 +11,21 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 )
 
-// sortedExactly is the largest number of elements for which etcd's sort is stable.
-const sortedExactly = 12
+// maxStableSort is the largest number of elements for which etcd's sort is stable.
+const maxStableSort = 12
 
-// normal removes the parts of a response that may differ between etcd and Pebbledash (see doc.go). It modifies the
-// response.
-func normal(req proto.Message, a answer) answer {
+// normalize removes the parts of a response that may differ between etcd and Pebbledash (see doc.go). It works in
+// place.
+func normalize(req proto.Message, a answer) answer {
 	if a.err != nil {
 		return a
 	}
 	plainHeader(a.resp)
 	switch r := a.resp.(type) {
 	case *pb.RangeResponse:
-		normalRange(req.(*pb.RangeRequest), r)
+		normalizeRange(req.(*pb.RangeRequest), r)
 	case *pb.TxnResponse:
-		normalTxn(req.(*pb.TxnRequest), r)
+		normalizeTxn(req.(*pb.TxnRequest), r)
 	case *pb.LeaseTimeToLiveResponse:
 		if 0 < r.TTL && r.TTL <= r.GrantedTTL {
 			r.TTL = r.GrantedTTL
@@ -52,7 +52,7 @@ func plainHeader(resp proto.Message) {
 	m.Set(field, protoreflect.ValueOfMessage((&pb.ResponseHeader{Revision: h.Revision}).ProtoReflect()))
 }
 
-func normalTxn(req *pb.TxnRequest, r *pb.TxnResponse) {
+func normalizeTxn(req *pb.TxnRequest, r *pb.TxnResponse) {
 	branch := req.Failure
 	if r.Succeeded {
 		branch = req.Success
@@ -65,7 +65,7 @@ func normalTxn(req *pb.TxnRequest, r *pb.TxnResponse) {
 		case *pb.ResponseOp_ResponseRange:
 			plainHeader(op.ResponseRange)
 			if q := branch[i].GetRequestRange(); q != nil {
-				normalRange(q, op.ResponseRange)
+				normalizeRange(q, op.ResponseRange)
 			}
 		case *pb.ResponseOp_ResponsePut:
 			plainHeader(op.ResponsePut)
@@ -74,19 +74,19 @@ func normalTxn(req *pb.TxnRequest, r *pb.TxnResponse) {
 		case *pb.ResponseOp_ResponseTxn:
 			plainHeader(op.ResponseTxn)
 			if q := branch[i].GetRequestTxn(); q != nil {
-				normalTxn(q, op.ResponseTxn)
+				normalizeTxn(q, op.ResponseTxn)
 			}
 		}
 	}
 }
 
-func normalRange(req *pb.RangeRequest, r *pb.RangeResponse) {
+func normalizeRange(req *pb.RangeRequest, r *pb.RangeResponse) {
 	if req.KeysOnly && req.SortTarget != pb.RangeRequest_VALUE {
 		for _, kv := range r.Kvs {
 			kv.Lease = 0
 		}
 	}
-	if target := targetOf(req.SortTarget); target != nil && r.Count > sortedExactly {
+	if target := targetOf(req.SortTarget); target != nil && r.Count > maxStableSort {
 		for rest := r.Kvs; len(rest) > 0; {
 			n := 1
 			for n < len(rest) && target(rest[n], rest[0]) == 0 {
@@ -108,7 +108,7 @@ func targetOf(t pb.RangeRequest_SortTarget) func(a, b *mvccpb.KeyValue) int {
 	case pb.RangeRequest_MOD:
 		return func(a, b *mvccpb.KeyValue) int { return cmp.Compare(a.ModRevision, b.ModRevision) }
 	case pb.RangeRequest_VALUE:
-		// In a keys-only response all elements compare equal, because etcd removes the values after sorting.
+		// etcd removes the values of a keys-only response after sorting, so here all its elements compare equal.
 		return func(a, b *mvccpb.KeyValue) int { return bytes.Compare(a.Value, b.Value) }
 	default:
 		return nil

@@ -179,7 +179,7 @@ func covers(d *evaluate.DeleteRange, key []byte) bool {
 
 // ask turns an op into a step, and applies the op to the model.
 func (p *planner) ask(op evaluate.Op) step {
-	p.arrange(op)
+	p.dropUnsafeLimits(op)
 	s := step{req: request(op), op: op}
 	all := p.oneIn(6)
 	switch r := s.req.(type) {
@@ -204,15 +204,15 @@ func serialize(t *pb.TxnRequest, all bool) {
 	}
 }
 
-// arrange removes the limit from ranges for which etcd's response is ambiguous or wrong; see doc.go.
-func (p *planner) arrange(op evaluate.Op) {
+// dropUnsafeLimits removes a range's limit if it would make etcd's response ambiguous or wrong; see doc.go.
+func (p *planner) dropUnsafeLimits(op evaluate.Op) {
 	switch op := op.(type) {
 	case *evaluate.Range:
 		if op.SortTarget == evaluate.SortByKey {
 			return
 		}
-		// Stay below sortedExactly, because a transaction may put more keys into the range before it reads the range.
-		const most = sortedExactly - 8
+		// Leave a margin: earlier ops of the same transaction may add keys to the range.
+		const most = maxStableSort - 8
 		res, err := p.model.Do(&evaluate.Range{Key: op.Key, End: op.End, CountOnly: true, Revision: op.Revision})
 		if op.SortOrder == evaluate.SortNone || err == nil && res.Count > most {
 			op.Limit = 0
@@ -220,7 +220,7 @@ func (p *planner) arrange(op evaluate.Op) {
 	case *evaluate.Txn:
 		for _, ops := range [][]evaluate.Op{op.Success, op.Failure} {
 			for _, o := range ops {
-				p.arrange(o)
+				p.dropUnsafeLimits(o)
 			}
 		}
 	}
@@ -322,7 +322,7 @@ func (p *planner) burst() {
 		p.queue = append(p.queue, p.ask(put))
 	}
 	r := &pb.WatchCreateRequest{Key: []byte{0}, RangeEnd: []byte{0}, StartRevision: from, Fragment: !p.oneIn(4), PrevKv: p.oneIn(2)}
-	p.queue = append(p.queue, p.opens(r))
+	p.queue = append(p.queue, p.createWatch(r))
 }
 
 // watch returns a step that opens or cancels a watch.
@@ -348,11 +348,11 @@ func (p *planner) watch() step {
 	if p.oneIn(4) {
 		r.Filters = append(r.Filters, pb.WatchCreateRequest_FilterType(p.rng.IntN(2)))
 	}
-	return p.opens(r)
+	return p.createWatch(r)
 }
 
-// opens assigns a number, a lane and an ID to a new watch, and returns its step.
-func (p *planner) opens(r *pb.WatchCreateRequest) step {
+// createWatch assigns a number, a stream and an ID to a new watch, and returns the step that creates it.
+func (p *planner) createWatch(r *pb.WatchCreateRequest) step {
 	w := openWatch{number: p.created, lane: p.rng.IntN(lanes)}
 	p.created++
 	switch p.rng.IntN(8) {
@@ -362,13 +362,13 @@ func (p *planner) opens(r *pb.WatchCreateRequest) step {
 	default:
 		r.WatchId = 1000 + int64(w.number)
 	}
-	if !empty(r) {
+	if !isEmptyRange(r) {
 		p.open = append(p.open, w)
 	}
 	return step{req: r, watch: w.number, lane: w.lane}
 }
 
-// empty reports whether a watch's range can contain no key. Servers refuse such a watch.
-func empty(r *pb.WatchCreateRequest) bool {
+// isEmptyRange reports whether a watch's range cannot contain any key. Servers refuse such a watch.
+func isEmptyRange(r *pb.WatchCreateRequest) bool {
 	return len(r.RangeEnd) > 0 && string(r.RangeEnd) != "\x00" && bytes.Compare(r.Key, r.RangeEnd) >= 0
 }

@@ -28,8 +28,7 @@ const (
 // runner sends a sequence to several systems. The first system is the reference.
 type runner struct {
 	systems []*system
-	// model predicts how many events a watch must get. Their contents are compared with those of the reference
-	// system.
+	// model predicts only how many events a watch must get. The reference system defines their contents.
 	model *sim.Model
 	// compactions holds every revision at which the store was compacted.
 	compactions map[int64]bool
@@ -168,7 +167,7 @@ func (r *runner) step(ctx context.Context, st step) (*difference, error) {
 				return err
 			}
 		}
-		answers[i] = normal(st.req, s.do(ctx, st))
+		answers[i] = normalize(st.req, s.do(ctx, st))
 		return nil
 	}); err != nil {
 		return nil, err
@@ -402,7 +401,7 @@ func (s *system) collect(
 			in.dropped += len(in.events)
 			in.events = nil
 			if in.cancelResp != nil {
-				ends[number] = normal(nil, answer{resp: proto.Clone(in.cancelResp)}).String()
+				ends[number] = normalize(nil, answer{resp: proto.Clone(in.cancelResp)}).String()
 			}
 		}
 		r.count(len(l.notes), l.fragments)

@@ -37,7 +37,7 @@ type lane struct {
 // note records a progress notification.
 type note struct {
 	revision int64
-	// eventCounts holds how many events each notified watch had received by then, indexed by watch number.
+	// eventCounts maps the number of each notified watch to its count of events when the notification arrived.
 	eventCounts map[int]int
 }
 
@@ -46,10 +46,10 @@ type inbox struct {
 	number int
 	id     int64
 	events []*mvccpb.Event
-	// dropped is the number of earlier events that were compared and discarded. last is the
-	// revision of the last event.
+	// dropped is the number of earlier events that were compared and discarded.
 	dropped int
-	last    int64
+	// last is the revision of the last event.
+	last int64
 	// synced is set once the server has sent the watch an event or progress.
 	synced bool
 	// cancelResp is the response that cancelled the watch because of a compaction.
@@ -172,7 +172,7 @@ func (l *lane) create(ctx context.Context, number int, r *pb.WatchCreateRequest)
 	// The server assigns IDs in ascending order.
 	l.mu.Lock()
 	w := &inbox{number: number, id: r.WatchId}
-	if w.id == 0 && !empty(r) {
+	if w.id == 0 && !isEmptyRange(r) {
 		for l.byID[l.nextID] != nil {
 			l.nextID++
 		}

@@ -20,8 +20,8 @@ func RunProgram(tb testing.TB, cmd *exec.Cmd, logPath string) <-chan struct{} {
 	started, exited := make(chan error), make(chan struct{})
 	go func() {
 		defer close(exited)
-		// dieWithParent requires a locked thread. The unlock matters too: a thread that is still locked exits with its
-		// goroutine, which would kill any other process started from that thread.
+		// dieWithParent requires a locked thread. Unlock it afterwards, or the thread would exit with this goroutine.
+		// That would kill any other process started from the thread.
 		runtime.LockOSThread()
 		defer runtime.UnlockOSThread()
 		err := cmd.Start()

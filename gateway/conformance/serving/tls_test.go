@@ -29,9 +29,9 @@ const (
 	loaders  = 4
 )
 
-// secure returns the configuration and the metrics URL of a member that requires client certificates on all its
-// listeners. The certificate files are in f.
-func secure(t *testing.T, f folder) (cfg server.Config, ops string) {
+// secureConfig configures a member to require client certificates on all listeners, using the certificate files in f.
+// It also returns the member's metrics URL.
+func secureConfig(t *testing.T, f folder) (cfg server.Config, ops string) {
 	t.Helper()
 	urls, err := server.FreeURLs(3)
 	require.NoError(t, err)
@@ -69,8 +69,8 @@ func put(t *testing.T, endpoint string, config *tls.Config) error {
 	return err
 }
 
-// shown returns the name in the certificate that a server presents to a client with config.
-func shown(t *testing.T, endpoint string, config *tls.Config) (string, error) {
+// presentedName connects to endpoint, and returns the name in the server's certificate.
+func presentedName(t *testing.T, endpoint string, config *tls.Config) (string, error) {
 	t.Helper()
 	u, err := url.Parse(endpoint)
 	require.NoError(t, err)
@@ -196,7 +196,7 @@ func TestRotationUnderLoad(t *testing.T) {
 	first, second := newAuthority(t, "first CA"), newAuthority(t, "second CA")
 	f.trust(t, "ca.crt", first)
 	f.put(t, "server", first.issue(t, "one"))
-	cfg, ops := secure(t, f)
+	cfg, ops := secureConfig(t, f)
 	s := server.Run(t, cfg)
 
 	old, renewed := first.issue(t, "old client"), second.issue(t, "new client")
@@ -210,7 +210,7 @@ func TestRotationUnderLoad(t *testing.T) {
 	}
 	await := func(endpoint, name string) {
 		require.Eventually(t, func() bool {
-			got, err := shown(t, endpoint, as(mine.Load()))
+			got, err := presentedName(t, endpoint, as(mine.Load()))
 			return err == nil && got == name
 		}, patience, pause, name)
 	}
@@ -276,7 +276,7 @@ func TestRotationBetweenMembers(t *testing.T) {
 		t.Helper()
 		for _, m := range members {
 			require.Eventually(t, func() bool {
-				got, err := shown(t, m.PeerURL(), trusted)
+				got, err := presentedName(t, m.PeerURL(), trusted)
 				return err == nil && got == name
 			}, patience, pause)
 		}
@@ -335,7 +335,7 @@ func startSecureCluster(t *testing.T, f folder) []*server.Server {
 // With --auto-tls a member generates its own certificates and reuses them after a restart. A client must trust these
 // certificates or skip verification.
 func TestAutoTLS(t *testing.T) {
-	cfg, ops := secure(t, folder(t.TempDir()))
+	cfg, ops := secureConfig(t, folder(t.TempDir()))
 	cfg.Args = []string{"--auto-tls", "--peer-auto-tls", "--listen-metrics-urls=" + ops}
 	s := server.Run(t, cfg)
 	anyServer := &http.Client{Transport: &http.Transport{TLSClientConfig: &tls.Config{InsecureSkipVerify: true}, DisableKeepAlives: true}}

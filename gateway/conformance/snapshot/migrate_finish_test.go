@@ -34,8 +34,8 @@ func testLeasesEnd(t *testing.T, b binaries, from, to string) {
 	_, done := mirror.start()
 	waitForText(t, mirror.output, "in step")
 
-	// finish runs "migrate finish". hooks maps gRPC method names to functions. Each function runs just before the first
-	// call of its method reaches the destination.
+	// finish runs "migrate finish", with hooks keyed by gRPC method name. A hook runs just before the first call of its
+	// method reaches the destination.
 	finish := func(hooks map[string]func() error) (string, error) {
 		var mu sync.Mutex
 		out, err := newMigration(t, b, from, relay(t, to, func(method string, _ int) bool {

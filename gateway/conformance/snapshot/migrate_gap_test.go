@@ -47,8 +47,8 @@ func TestMigrationRefusesRestoredSource(t *testing.T) {
 	require.Error(t, <-done)
 }
 
-// TestMigrationGapSurvivesLateBatch checks that a late batch from a killed migrate process does not disturb the next
-// process while it fills a gap. A gap is a range of revisions that the source has compacted.
+// TestMigrationGapSurvivesLateBatch runs migrate across a gap, a range of revisions that the source has compacted. A
+// late batch from an earlier, killed migrate process must not disturb the run.
 func TestMigrationGapSurvivesLateBatch(t *testing.T) {
 	t.Parallel()
 	b := resolve(t)

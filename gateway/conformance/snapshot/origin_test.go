@@ -144,14 +144,14 @@ func TestEqualRestoresMakeACluster(t *testing.T) {
 
 	requireRefusal(t, odd)
 	require.NoError(t, odd.Kill())
-	// Restore the odd member from the right backup, and run it with the released version. The others must accept it,
-	// although that version does not report where its data came from.
+	// Restore the refused member from the right backup, and run it with the released version. That version does not
+	// report the origin of its data, but the other members must accept it.
 	mended := begin(t, byRelease(t, right)[0], restoreEach(t, ps[:3], nil, nil, right), ps[:3], 2)
 	waitForText(t, mended.LogPath(), readyText)
 }
 
-// TestCorruptCheckSeesDifferentRestores checks that the corruption check raises an alarm for a member that was restored
-// from a different backup than the other two. The members are compacted at different revisions.
+// TestCorruptCheckSeesDifferentRestores restores one of three members from a different backup. The corruption check
+// must raise an alarm for that member, even though it is compacted at a different revision.
 func TestCorruptCheckSeesDifferentRestores(t *testing.T) {
 	t.Parallel()
 	b := resolve(t)
@@ -172,7 +172,7 @@ func TestCorruptCheckSeesDifferentRestores(t *testing.T) {
 				waitForText(t, members[1].LogPath(), readyText)
 				return append(members, begin(t, binary, dir, ps, 2, args...))
 			}
-			// Form the cluster with the release at commit c6eac26, which accepts the odd member. Then upgrade it.
+			// Form the cluster with the release at commit c6eac26, which accepts different backups. Then upgrade.
 			members := startInOrder(older[0])
 			waitForText(t, members[2].LogPath(), readyText)
 			odd, err := client(t, ps[2].client, "").Status(t.Context(), ps[2].client)

@@ -45,7 +45,7 @@ func testReleasedData(t *testing.T, b binaries, old string) {
 		run(t, b.etcdctl, "--endpoints="+one[0].client, "--user=root:"+password, "snapshot", "save", dir(name+".db"))
 		backup(t, binary, one[0].client, dir("repository"), "--user=root:"+password)
 	}
-	var want seen
+	var want clientView
 	// checkData starts a member on the named data directory, compares its contents with want, and stops it.
 	checkData := func(binary, data string, beforeStop func()) {
 		t.Helper()
@@ -99,7 +99,7 @@ func TestReleasedDataAfterKill(t *testing.T) {
 	})
 }
 
-// Deleting manyKeys keys at once is a bulk delete. This release uses bulk deletes only if all members support them.
+// manyKeys is enough keys for a bulk delete. The current version uses bulk deletes only if all members support them.
 const manyKeys = 6000
 
 // everyKind sends requests of all kinds, each as large as the limits allow.

@@ -197,8 +197,8 @@ func addUsers(t *testing.T, c *clientv3.Client) {
 	require.NoError(t, err)
 }
 
-// seen is everything that a client can see of a store, as text.
-type seen struct {
+// clientView is everything that a client can see of a store, as text.
+type clientView struct {
 	Hash     uint32
 	Revision int64
 	// AtRevision lists all keys at each revision, starting with the compacted revision.
@@ -209,14 +209,14 @@ type seen struct {
 	Alarms     []string
 }
 
-func look(t *testing.T, url string) seen {
+func look(t *testing.T, url string) clientView {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), patience)
 	defer cancel()
 	c := client(t, url, "root")
 	hash, err := c.HashKV(ctx, url, 0)
 	require.NoError(t, err)
-	s := seen{Hash: hash.Hash, Revision: hash.Header.Revision}
+	s := clientView{Hash: hash.Hash, Revision: hash.Header.Revision}
 	text := func(v any) string {
 		data, err := json.Marshal(v)
 		require.NoError(t, err)
@@ -284,7 +284,7 @@ func look(t *testing.T, url string) seen {
 	return s
 }
 
-func same(t *testing.T, want, got seen, where string) {
+func same(t *testing.T, want, got clientView, where string) {
 	t.Helper()
 	require.Equal(t, want.AtRevision, got.AtRevision, where)
 	require.Equal(t, want.History, got.History, where)
