@@ -17,6 +17,6 @@
 //  4. Events are published once, in revision order, in whole revisions, and only up to Closed. If
 //     some cannot be published, Sink.Restored is called.
 //
-// All methods may be called concurrently. Callbacks are called without locks, on the goroutine
-// whose call caused them, and must not block.
+// All methods may be called concurrently. A callback runs on the goroutine whose call caused it,
+// and must not block. No lock is held during a callback, except that calls of the Sink are serialized.
 package revline

@@ -209,7 +209,7 @@ func (s *Sequencer) evaluate(rd *round, calls []*call) {
 		}
 		o := s.evaluateCall(rd, c)
 		if errors.Is(o.err, evaluate.ErrDrain) {
-			break // The call reads a revision that this round has written, so it waits for the next round.
+			break // The call depends on changes that are not applied yet, so it waits for the next round.
 		}
 		done = append(done, o)
 	}
