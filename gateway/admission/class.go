@@ -25,8 +25,8 @@ var classNames = [classes]string{"exempt", "leases", "mutating", "readonly", "li
 
 func (c Class) String() string { return classNames[c] }
 
-// kvService is the prefix of the KV service's methods. Methods of other services are exempt, unless classify
-// has a case for their request type.
+// kvService is the prefix of the KV service's methods. Methods of other services are exempt from the limits, unless
+// classify has a case for their request type.
 const kvService = "/etcdserverpb.KV/"
 
 // call holds the properties of a request that the limiter needs.
@@ -127,8 +127,8 @@ func (l *Limiter) classifyTxn(r *pb.TxnRequest) call {
 	return c
 }
 
-// pointClass returns the class of a single-key request. Kubernetes Lease objects and masterleases have the class
-// Leases. All other keys have the given class.
+// pointClass returns the class of a single-key request. It returns Leases for Kubernetes Lease objects and
+// masterleases, and the given class for all other keys.
 func (l *Limiter) pointClass(class Class, key []byte) Class {
 	for _, root := range l.leaseRoots {
 		// Match the root key too: kube-apiserver reads that key before answering a GET from its cache.

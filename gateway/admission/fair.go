@@ -10,8 +10,8 @@ import (
 const (
 	// numQueues is the number of queues at a gate, as in kube-apiserver's busier priority levels.
 	numQueues = 64
-	// handSize is the number of queues that one flow may use, also as in kube-apiserver. The chance that two flows
-	// share all their queues is one in several billion.
+	// handSize is the number of queues that one flow may use, as in kube-apiserver. Two flows share all their queues
+	// with a chance of one in several billion.
 	handSize = 8
 	// queueLength bounds the requests in one queue. So one flow may have up to handSize*queueLength waiting
 	// requests.
@@ -35,8 +35,8 @@ type waiter struct {
 	seats      int64
 	ticket     *Ticket
 	turn       turn
-	// arrived is the request's sequence number in the order of arrival. It breaks ties between queues.
-	arrived uint64
+	// seq numbers the requests in order of arrival. It breaks ties between queues.
+	seq uint64
 }
 
 // queue is a FIFO list of waiting requests.
@@ -48,8 +48,10 @@ type queue struct {
 	// start is the virtual time at which the first request is due. The non-empty queue with the lowest start is served
 	// next.
 	start time.Duration
-	// executing counts the running requests that came from this queue. seats counts the seats that they hold.
-	executing, seats int64
+	// executing is the number of running requests that came from this queue.
+	executing int64
+	// seats is the number of seats that those requests hold.
+	seats int64
 }
 
 // fairQueues decides which waiting request runs next. It is guarded by gate.mu.
@@ -98,7 +100,7 @@ func (f *fairQueues) push(w *waiter, flow uint64) bool {
 		q.start = max(q.start, f.now)
 	}
 	f.arrivals++
-	w.arrived, w.queue, w.prev, w.next = f.arrivals, q, q.last, nil
+	w.seq, w.queue, w.prev, w.next = f.arrivals, q, q.last, nil
 	if q.last != nil {
 		q.last.next = w
 	} else {
@@ -115,7 +117,7 @@ func (f *fairQueues) first() *waiter {
 	for left := f.busy; left != 0; left &= left - 1 {
 		w := f.all[bits.TrailingZeros64(left)].first
 		if first == nil || w.queue.start < first.queue.start ||
-			w.queue.start == first.queue.start && w.arrived < first.arrived {
+			w.queue.start == first.queue.start && w.seq < first.seq {
 			first = w
 		}
 	}

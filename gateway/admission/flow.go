@@ -9,9 +9,10 @@ import (
 	"google.golang.org/grpc/peer"
 )
 
-// A flow consists of the requests of one client for one resource. Each flow gets a fair share, so a client that
-// floods the events resource delays neither other clients nor its own requests for pods. A client is identified
-// by its certificate's common name, or else by its address without the port.
+// A flow is all requests from one client for one resource. Each flow gets a fair share of the seats. So a client's
+// flood of events delays neither other clients nor the same client's requests for pods.
+//
+// A client is identified by its certificate's common name, or else by its address without the port.
 
 // clientOf returns the client of a call, or nil if it is not known.
 func clientOf(ctx context.Context) *peer.Peer {

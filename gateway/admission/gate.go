@@ -111,8 +111,8 @@ type arrival struct {
 	client   *peer.Peer
 }
 
-// enqueue queues a request, and adds its size to waitingBytes. It returns the reason for a refusal, or "admitted" if
-// the request was queued.
+// enqueue queues a request, and adds its size to waitingBytes. If the request is refused, enqueue returns the reason.
+// Otherwise it returns the constant admitted, although the request may still be waiting.
 func (g *gate) enqueue(w *waiter, a *arrival, h *Handoff) reason {
 	if g.waitingBytes.Add(a.bytes) > maxWaitingBytes && a.bytes > 0 {
 		g.waitingBytes.Add(-a.bytes)
@@ -149,8 +149,8 @@ func (g *gate) dequeue(w *waiter, why reason, h *Handoff) bool {
 	return true
 }
 
-// giveUpLocked stops counting a request as waiting. It then seats the next requests, because the free seats
-// may be enough for them.
+// giveUpLocked decrements the count of waiting requests. It then tries to seat the next requests, which may need fewer
+// seats than the request that gave up.
 func (g *gate) giveUpLocked(h *Handoff) {
 	g.state.Add(^uint64(oneWaiting - 1))
 	g.seatLocked(g.clock.Now(), h)

@@ -16,8 +16,8 @@ func (h *Handoff) add(w *waiter) {
 	h.last = w
 }
 
-// Notify advances each collected request to its next gate. It then calls the notify function for the requests
-// that were admitted or refused.
+// Notify advances each collected request to its next gate. If a request is then admitted or refused, Notify passes its
+// ticket to the callback of Ticket.Enqueue.
 func (h *Handoff) Notify() {
 	for h.first != nil {
 		w := h.first

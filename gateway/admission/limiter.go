@@ -87,8 +87,8 @@ type Limiter struct {
 	gates    [classes]*gate
 	maxWidth int
 
-	// computing is a semaphore. It holds one token for each long list that is using a processor.
-	computing chan struct{}
+	// cpuSem is a semaphore. It holds one token for each long list that is using a processor.
+	cpuSem chan struct{}
 
 	// tickets is a pool of Tickets for Visit.Wait.
 	tickets sync.Pool
@@ -134,7 +134,7 @@ func New(cfg Config) (*Limiter, error) {
 		l.gates[Mutating] = newGate(Mutating.String(), max(1, n-leases), l.clock)
 	}
 	l.gates[Passwords] = newGate(Passwords.String(), max(1, runtime.GOMAXPROCS(0)/passwordShare), l.clock)
-	l.computing = make(chan struct{}, max(1, runtime.GOMAXPROCS(0)/2))
+	l.cpuSem = make(chan struct{}, max(1, runtime.GOMAXPROCS(0)/2))
 	l.resources.Store(&map[string]*resource{})
 	for _, limit := range cfg.Resources {
 		path := strings.TrimSuffix(limit.Path, "/")

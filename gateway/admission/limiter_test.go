@@ -288,15 +288,15 @@ func TestFairness(t *testing.T) {
 		}
 		stop.Store(true)
 		all.Wait()
-		// The 600 flooding requests share 6 seats. So with a single queue the polite client would wait 100 times the
-		// duration of a request.
+		// The 600 flooding requests share 6 seats. With a single queue, the polite client would wait for 100 rounds of
+		// requests.
 		require.LessOrEqual(t, longest, 8*took)
 		require.Greater(t, flood.Load(), 4*polite.Load())
 	})
 }
 
-// apart returns two clients whose requests for a resource have no queue in common.
-func apart(ctx context.Context, l *Limiter, resource string) [2]context.Context {
+// disjointClients returns two clients that share no queue for the given resource.
+func disjointClients(ctx context.Context, l *Limiter, resource string) [2]context.Context {
 	hand := func(ctx context.Context) (mask uint64) {
 		dealer.Deal(l.flowOf(resource, clientOf(ctx)), func(i int) { mask |= 1 << i })
 		return mask
@@ -313,7 +313,7 @@ func apart(ctx context.Context, l *Limiter, resource string) [2]context.Context 
 func TestFairTime(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := newLimiter(t, Config{MaxMutatingInflight: 8, MaxWait: time.Hour})
-		clients := apart(t.Context(), l, "pods")
+		clients := disjointClients(t.Context(), l, "pods")
 		var had [2]atomic.Int64
 		var all sync.WaitGroup
 		began := clock.Real{}.Now()

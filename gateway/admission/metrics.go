@@ -5,8 +5,8 @@ import (
 	"github.com/prometheus/client_golang/prometheus/promauto"
 )
 
-// The metrics mirror kube-apiserver's, with the prefix pebbledash_ instead of apiserver_, and the label
-// "resource" instead of "flow_schema". A scrape reads the limiter's counters directly.
+// The metrics mirror kube-apiserver's. The prefix pebbledash_ replaces apiserver_, and the label "resource" replaces
+// "flow_schema". A scrape reads the limiter's counters directly.
 
 const flowcontrol = "pebbledash_flowcontrol_"
 

@@ -13,7 +13,7 @@ import (
 // A Ticket lets a request wait for seats without blocking a goroutine. The goroutine that frees seats advances the
 // waiting tickets (see Handoff). For a blocking wait, use Visit.Wait.
 type Ticket struct {
-	// Caller is opaque to the limiter. It lets the notify function of Enqueue find the ticket's request.
+	// Caller is opaque to the limiter. Enqueue's callback can use it to find the ticket's request.
 	Caller any
 
 	// notify receives the ticket when the request is admitted or refused. It is nil in Visit.Wait.
@@ -35,8 +35,8 @@ type Ticket struct {
 // MaxWait returns how long a request may wait.
 func (l *Limiter) MaxWait() time.Duration { return l.maxWait }
 
-// Wait blocks until the request is admitted or refused. On success the caller must call Leave. An error is meant for
-// the client. ctx must be the request's context, which identifies the client.
+// Wait blocks until the request is admitted or refused. On success the caller must call Leave. On failure the error can
+// be sent to the client. ctx must be the request's context, which identifies the client.
 func (v *Visit) Wait(ctx context.Context, req any) (err error) {
 	l := v.limiter
 	t, ok := l.tickets.Get().(*Ticket)
@@ -92,11 +92,13 @@ func (t *Ticket) Enqueue(ctx context.Context, req any, notify func([]*Ticket)) {
 }
 
 // Outcome returns the visit of an admitted request, or the error for the client. The caller must call Leave on the
-// visit. REQUIRES: Enqueue's notify function has received the ticket.
+// visit.
+//
+// REQUIRES: the ticket has been passed to Enqueue's callback.
 func (t *Ticket) Outcome() (Visit, error) { return t.visit, t.err }
 
 // Cancel ends the wait after a timeout or a cancellation. It returns false if the request was already admitted or
-// refused. The ticket then still goes to Enqueue's notify function.
+// refused. In that case Enqueue's callback still receives the ticket.
 func (t *Ticket) Cancel(timedOut bool) bool {
 	var h Handoff
 	defer h.Notify()

@@ -22,8 +22,8 @@ type Visit struct {
 	inside bool
 }
 
-// Arrive classifies a request, and admits it if it need not wait. Visit.Inside reports the outcome. The caller must
-// later call Leave for an admitted request, and must call Wait or Ticket for any other.
+// Arrive classifies a request, and admits it if it need not wait. If Visit.Inside then reports true, the caller must
+// later call Leave. Otherwise the caller must call Wait or Ticket.
 func (l *Limiter) Arrive(method string, req any) Visit {
 	c := l.classify(method, req)
 	v := Visit{limiter: l, class: c.class, resource: l.other}
@@ -86,7 +86,8 @@ func (v *Visit) Leave() {
 	h.Notify()
 }
 
-// LeaveTo is like Leave, but adds the requests that receive the seats to h. The caller must call h.Notify.
+// LeaveTo is like Leave, but does not notify the requests that get the freed seats. It adds them to h, and the caller
+// must call h.Notify.
 func (v *Visit) LeaveTo(h *Handoff) {
 	if v.inside {
 		v.inside = false
@@ -104,12 +105,12 @@ func (v *Visit) LeaveTo(h *Handoff) {
 func (v *Visit) Long() bool { return v.list != nil && v.count > 0 && v.seats[v.count-1] > 1 }
 
 // Compute waits until a long list may use a processor. On success, the caller must call Rest before sending data to the
-// client. REQUIRES: v.Long().
+// client. Long lists share half of the processors, which leaves the other half for urgent requests.
 //
-// Lists get only half of the processors, so that urgent requests always find a free processor.
+// REQUIRES: v.Long().
 func (v *Visit) Compute(ctx context.Context) error {
 	select {
-	case v.limiter.computing <- struct{}{}:
+	case v.limiter.cpuSem <- struct{}{}:
 		return nil
 	case <-ctx.Done():
 		return ctx.Err()
@@ -117,13 +118,13 @@ func (v *Visit) Compute(ctx context.Context) error {
 }
 
 // Rest gives back the processor that Compute has taken.
-func (v *Visit) Rest() { <-v.limiter.computing }
+func (v *Visit) Rest() { <-v.limiter.cpuSem }
 
-// Learn records the size of a list, for estimating later lists. The arguments are the number of keys in the range, the
-// number of keys sent, and the bytes of the keys and values sent.
-func (v *Visit) Learn(keys, sent, sentBytes int64) {
+// Learn records the size of a list, for estimating later lists. The range had the given number of keys. The answer
+// carried sentKeys key-value pairs, with a total size of sentBytes.
+func (v *Visit) Learn(keys, sentKeys, sentBytes int64) {
 	if v.list != nil {
-		v.list.learn(keys, sent, sentBytes)
+		v.list.learn(keys, sentKeys, sentBytes)
 	}
 }
 

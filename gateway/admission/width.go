@@ -19,8 +19,8 @@ const (
 	listShare = 4
 )
 
-// estimate predicts the size of a list from recent lists. It rises at once and falls slowly, because an
-// overestimate only causes waiting, whereas an underestimate costs memory.
+// An estimate predicts the size of a list from recent lists. The prediction rises at once but falls slowly. Too high a
+// prediction only causes waiting, whereas too low a prediction costs memory.
 type estimate struct {
 	// keys is the number of keys in the range, or 0 if not yet known.
 	keys atomic.Int64
@@ -44,8 +44,8 @@ func settle(value *atomic.Int64, observed int64) {
 	value.Store(observed)
 }
 
-// Expected estimates the bytes of keys and values in the answer to a list, from recent lists. It returns 0
-// if there is no estimate.
+// Expected estimates the size of a list's answer, in bytes of keys and values. It returns 0 if there is no recent list
+// to estimate from.
 func (v *Visit) Expected(r *pb.RangeRequest) int {
 	if v.list == nil || v.list.keys.Load() == 0 {
 		return 0

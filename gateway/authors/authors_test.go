@@ -182,7 +182,7 @@ func TestAuthors(t *testing.T) {
 	}
 }
 
-// TestGapInHistory uses a history with a missing version: the one that set the pod's deletionTimestamp.
+// In TestGapInHistory, the history lacks the version that set the pod's deletionTimestamp.
 func TestGapInHistory(t *testing.T) {
 	marked := pod(`"deletionTimestamp":"2026-01-01T12:00:00Z","deletionGracePeriodSeconds":30,"resourceVersion":"20"`)
 	var log memoryLog
@@ -204,8 +204,8 @@ func TestClusterScopedEvents(t *testing.T) {
 		{"namespaces", `{"kind":"Namespace",` + terminating + `,"spec":{"finalizers":["kubernetes"]}}`, auditlog.Update},
 		{"namespaces", `{"kind":"PartialObjectMetadata",` + terminating + `}`, auditlog.Update},
 	} {
-		// These resources are cluster-scoped, so the URI has no namespace. The event still has one, which comes from
-		// the request body. That namespace must not become part of the key.
+		// These resources are cluster-scoped, so the URI has no namespace. But the event has a namespace from the
+		// request body, which must not become part of the key.
 		scoped := strings.NewReplacer("namespaces/sh%6fp/pods", c.resource+"/web", "pods", c.resource)
 		var log memoryLog
 		log.post("apiserver", scoped.Replace(list(call{user: "alice", verb: "update", response: c.response})))

@@ -189,8 +189,8 @@ func (e *event) isDryRun(query url.Values) bool {
 	case len(e.RequestObject) > 0:
 		return len(decodeBody[options](e.RequestObject).DryRun) > 0
 	}
-	// kube-apiserver ignores the query of a delete request that has a body. This event shows no request body, but
-	// perhaps no bodies were recorded. So trust the query only if the response body was recorded.
+	// If a delete request has a body, kube-apiserver ignores the query. This event shows no request body, but bodies
+	// may not have been recorded at all. A response body proves that they were, so trust the query only then.
 	return query.Has("dryRun") && len(e.ResponseObject) > 0
 }
 
@@ -205,8 +205,8 @@ func (e *event) folder(prefix route.Prefix, urlPath string) (string, bool) {
 		return "", false
 	}
 	folder := prefix.Join(path) + "/"
-	// Check the namespace against the URL. For a cluster-scoped object, the event may have a namespace from the
-	// request body, which kube-apiserver ignores.
+	// Use the event's namespace only if the URL has it too. For a cluster-scoped object, the namespace may come from
+	// the request body, and kube-apiserver ignores it.
 	urlPath, _ = url.PathUnescape(urlPath) // kube-apiserver refuses a malformed path.
 	if ref.Namespace != "" && !e.isNamespace() && strings.Contains(urlPath, "/namespaces/"+ref.Namespace+"/") {
 		folder += ref.Namespace + "/"

@@ -44,8 +44,8 @@ func (f Finder) Authors(before, after *historypb.Version) []*historypb.Author {
 	if err != nil {
 		return nil
 	}
-	// Also find the requests for the key's whole collection. The error is checked only at the end, because a certain
-	// match for the key itself makes these requests unnecessary.
+	// Also find the requests for the key's whole collection. The error is checked later: it does not matter if a
+	// request for the key itself is a certain match.
 	collection, err := f.Source.Find(key[:strings.LastIndexByte(key, '/')+1], from, to)
 	if len(requests)+len(collection) == 0 {
 		return nil
@@ -53,16 +53,16 @@ func (f Finder) Authors(before, after *historypb.Version) []*historypb.Author {
 	c := newChange(before, after)
 	var fitting, proven []*historypb.Author
 	for _, r := range slices.Concat(requests, collection) {
-		if m := c.match(r); m == certain {
+		if m := c.match(r); m == certainMatch {
 			proven = append(proven, authorOf(r, true))
-		} else if m != no {
-			fitting = append(fitting, authorOf(r, m == named))
+		} else if m != noMatch {
+			fitting = append(fitting, authorOf(r, m == namedMatch))
 		}
 	}
 	switch {
 	case len(proven) > 0:
 		return byUser(proven)
-	case err != nil && (c.Deleted || c.isMarked || c.after == nil || c.isCreation() && c.hasGeneratedName()):
+	case err != nil && (c.Deleted || c.isMarked || c.cur == nil || c.isCreation() && c.hasGeneratedName()):
 		return nil
 	}
 	return byUser(fitting)
@@ -72,21 +72,22 @@ func (f Finder) Authors(before, after *historypb.Version) []*historypb.Author {
 type verdict int
 
 const (
-	no verdict = iota
-	// The verdict "maybe" means that the object, the verb, the field manager and the time match.
-	maybe
-	// The verdict "named" means that the response names the version or the object. This is no proof: a request that
-	// changes nothing also returns the current version.
-	named
-	// The verdict "certain" means that the response proves that the request made the change.
-	certain
+	noMatch verdict = iota
+	// maybeMatch means that the object, the verb, the field manager and the time match.
+	maybeMatch
+	// namedMatch means that the response names the version or the object. This is no proof: a request that changes
+	// nothing also returns the current version.
+	namedMatch
+	// certainMatch means that the response proves that the request made the change.
+	certainMatch
 )
 
 // change holds a version of an object, and describes how it differs from the previous version.
 type change struct {
 	*historypb.Version
-	// before and after are the decoded objects. Each is nil if that version is absent, unknown or encrypted.
-	before, after *unstructured.Unstructured
+	// prev and cur hold the decoded object before and after the change. Each is nil if that version is absent, unknown
+	// or encrypted.
+	prev, cur *unstructured.Unstructured
 	// managers are the field managers that made the change, if they are known.
 	managers []objects.Manager
 	// isMarked is set if a delete request marked the object for deletion without removing it.
@@ -94,15 +95,15 @@ type change struct {
 }
 
 func newChange(before, after *historypb.Version) *change {
-	c := &change{Version: after, after: decode(after)}
+	c := &change{Version: after, cur: decode(after)}
 	// Compare only consecutive versions. Across a gap in the history, the difference would include other users'
 	// changes.
 	if before != nil && bytes.Equal(before.Key, after.Key) && (after.Deleted || before.Version+1 == after.Version) {
-		c.before = decode(before)
+		c.prev = decode(before)
 	}
-	if c.after != nil && (c.before != nil || c.isCreation()) {
-		c.managers = objects.Managers(c.before, c.after)
-		c.isMarked = c.before != nil && objects.IsMarked(c.before, c.after)
+	if c.cur != nil && (c.prev != nil || c.isCreation()) {
+		c.managers = objects.Managers(c.prev, c.cur)
+		c.isMarked = c.prev != nil && objects.IsMarked(c.prev, c.cur)
 	}
 	return c
 }
@@ -120,14 +121,14 @@ func decode(v *historypb.Version) *unstructured.Unstructured {
 
 func (c *change) isCreation() bool { return !c.Deleted && c.Version.Version == 1 }
 
-func (c *change) hasGeneratedName() bool { return c.after == nil || c.after.GetGenerateName() != "" }
+func (c *change) hasGeneratedName() bool { return c.cur == nil || c.cur.GetGenerateName() != "" }
 
 // wasMarked reports whether the object was being deleted before the change.
-func (c *change) wasMarked() bool { return c.before != nil && c.before.GetDeletionTimestamp() != nil }
+func (c *change) wasMarked() bool { return c.prev != nil && c.prev.GetDeletionTimestamp() != nil }
 
 func (c *change) match(r *auditlog.Request) verdict {
-	if obj := cmp.Or(c.after, c.before); obj != nil && !selects(r, obj) {
-		return no
+	if obj := cmp.Or(c.cur, c.prev); obj != nil && !selects(r, obj) {
+		return noMatch
 	}
 	switch {
 	case c.isCreation():
@@ -139,7 +140,7 @@ func (c *change) match(r *auditlog.Request) verdict {
 	case r.Verb == auditlog.Delete:
 		return c.matchMark(r)
 	}
-	return no
+	return noMatch
 }
 
 // selects reports whether the object matches the request's UID and label selector.
@@ -151,24 +152,24 @@ func selects(r *auditlog.Request, obj *unstructured.Unstructured) bool {
 	return err != nil || selector.Matches(labels.Set(obj.GetLabels()))
 }
 
-// byRevision judges a request by whether its response names the change's revision. A response without a revision is
+// byRevision compares the revision in r's response with the change's revision. A response without a revision is
 // inconclusive.
 func (c *change) byRevision(r *auditlog.Request) verdict {
 	switch {
 	case r.Revision == 0:
-		return maybe
+		return maybeMatch
 	case r.Revision != c.Revision:
-		return no
+		return noMatch
 	case c.isCreation() || c.Deleted:
-		return certain
+		return certainMatch
 	}
-	return named
+	return namedMatch
 }
 
 func (c *change) matchCreation(r *auditlog.Request) verdict {
 	isUnnamed := strings.HasSuffix(r.Key, "/")
 	if r.Verb != auditlog.Create || isUnnamed && (!c.hasGeneratedName() || !c.allowsManager(r)) {
-		return no
+		return noMatch
 	}
 	return c.byRevision(r)
 }
@@ -176,24 +177,24 @@ func (c *change) matchCreation(r *auditlog.Request) verdict {
 func (c *change) matchUpdate(r *auditlog.Request) verdict {
 	switch {
 	case r.Wrote && r.Revision == c.Revision:
-		return certain
+		return certainMatch
 	case c.isMarked || !c.allowsManager(r) || r.Revision == 0 && !c.allowsSubresource(r):
-		return no
+		return noMatch
 	case !c.managedFieldsConfirm(r):
 		// A patch that changes nothing also returns the current version, so a matching revision does not prove
 		// authorship.
-		return min(c.byRevision(r), maybe)
+		return min(c.byRevision(r), maybeMatch)
 	}
 	return c.byRevision(r)
 }
 
-// managedFieldsConfirm reports whether the object's managed fields attribute the change to r's field manager. An entry
-// counts only if it is no older than r, compared in whole seconds.
+// managedFieldsConfirm reports whether the object's managed fields attribute the change to r's field manager. It
+// ignores entries from before the second in which r started.
 func (c *change) managedFieldsConfirm(r *auditlog.Request) bool {
 	if r.Subresource == "scale" { // Scaling records no time. Scaling to zero also records no manager.
-		return c.before != nil && c.after != nil && c.allowsSubresource(r)
+		return c.prev != nil && c.cur != nil && c.allowsSubresource(r)
 	}
-	return len(c.managers) > 0 && slices.ContainsFunc(c.after.GetManagedFields(), func(e metav1.ManagedFieldsEntry) bool {
+	return len(c.managers) > 0 && slices.ContainsFunc(c.cur.GetManagedFields(), func(e metav1.ManagedFieldsEntry) bool {
 		return e.Manager == r.Manager && e.Subresource == r.Subresource && e.Time != nil && e.Time.Unix() >= time.UnixMilli(r.Start).Unix()
 	})
 }
@@ -206,10 +207,10 @@ func (c *change) allowsManager(r *auditlog.Request) bool {
 
 // allowsSubresource reports whether a write to r's subresource could have made this change.
 func (c *change) allowsSubresource(r *auditlog.Request) bool {
-	if c.before == nil || c.after == nil || len(c.managers) > 0 {
+	if c.prev == nil || c.cur == nil || len(c.managers) > 0 {
 		return true
 	}
-	changesSpec := slices.ContainsFunc(objects.Changes(c.before, c.after), func(d objects.Change) bool {
+	changesSpec := slices.ContainsFunc(objects.Changes(c.prev, c.cur), func(d objects.Change) bool {
 		return d.Path == "spec" || strings.HasPrefix(d.Path, "spec.")
 	})
 	switch r.Subresource {
@@ -225,23 +226,23 @@ func (c *change) allowsSubresource(r *auditlog.Request) bool {
 // object for deletion.
 func (c *change) matchMark(r *auditlog.Request) verdict {
 	switch {
-	case c.after == nil || c.before == nil && c.after.GetDeletionTimestamp() != nil:
-		return min(c.byRevision(r), maybe) // The change may or may not have marked the object for deletion.
+	case c.cur == nil || c.prev == nil && c.cur.GetDeletionTimestamp() != nil:
+		return min(c.byRevision(r), maybeMatch) // The change may or may not have marked the object for deletion.
 	case !c.isMarked:
 		// An eviction adds a condition to the pod's status before it deletes the pod, so it may have made this change.
-		if r.Subresource == "eviction" && c.before != nil && len(c.managers) == 0 && objects.OnlyStatus(objects.Changes(c.before, c.after)) {
-			return maybe
+		if r.Subresource == "eviction" && c.prev != nil && len(c.managers) == 0 && objects.OnlyStatus(objects.Changes(c.prev, c.cur)) {
+			return maybeMatch
 		}
-		return no
+		return noMatch
 	case r.Revision > c.Revision:
 		// The response names a later revision, but the request may still match. A delete without a grace period writes
 		// twice: it marks the pod for deletion, and then removes the pod.
-		if grace := c.after.GetDeletionGracePeriodSeconds(); grace != nil && *grace == 0 {
-			return maybe
+		if grace := c.cur.GetDeletionGracePeriodSeconds(); grace != nil && *grace == 0 {
+			return maybeMatch
 		}
-		return no
+		return noMatch
 	case c.isListedBy(r):
-		return named
+		return namedMatch
 	}
 	return c.byRevision(r)
 }
@@ -249,43 +250,43 @@ func (c *change) matchMark(r *auditlog.Request) verdict {
 // isListedBy reports whether r is a deletecollection whose response lists the object. It returns false if the object
 // was already being deleted.
 func (c *change) isListedBy(r *auditlog.Request) bool {
-	return r.Revision == 0 && r.UID != "" && c.before != nil && !c.wasMarked()
+	return r.Revision == 0 && r.UID != "" && c.prev != nil && !c.wasMarked()
 }
 
 func (c *change) matchRemoval(r *auditlog.Request) verdict {
-	hadFinalizers := c.before != nil && (len(c.before.GetFinalizers()) > 0 || hasNamespaceFinalizers(c.before))
+	hadFinalizers := c.prev != nil && (len(c.prev.GetFinalizers()) > 0 || hasNamespaceFinalizers(c.prev))
 	switch r.Verb {
 	case auditlog.Finalize:
-		// Without finalizers the match is uncertain. The request may be an update that succeeded while another request
-		// removed the pod.
+		// If the object had no finalizers, the match is uncertain. The request may be an update that succeeded while
+		// another request removed the pod.
 		if hadFinalizers {
-			return certain
+			return certainMatch
 		}
-		return maybe
+		return maybeMatch
 	case auditlog.Remove:
-		// Certainty needs a matching revision, or both the bodies and the previous version. The bodies rule out a dry
-		// run. The previous version's UID rules out another object of the same name.
-		if r.HadBodies && c.before != nil || r.Revision == c.Revision {
-			return certain
+		// The match is certain if the revision is equal, or if the event's bodies and the previous version are known.
+		// The bodies rule out a dry run. The previous version's UID rules out another object of the same name.
+		if r.HadBodies && c.prev != nil || r.Revision == c.Revision {
+			return certainMatch
 		}
-		return maybe
+		return maybeMatch
 	case auditlog.Update:
 		if r.Revision == 0 && c.wasMarked() && hadFinalizers {
-			return maybe
+			return maybeMatch
 		}
 	case auditlog.Delete:
 		switch {
 		case r.Revision != 0:
 			return c.byRevision(r)
 		case c.wasMarked() && hadFinalizers:
-			return no
+			return noMatch
 		case c.isListedBy(r):
-			return named
+			return namedMatch
 		}
-		return maybe
+		return maybeMatch
 	case auditlog.Create:
 	}
-	return no
+	return noMatch
 }
 
 func hasNamespaceFinalizers(obj *unstructured.Unstructured) bool {

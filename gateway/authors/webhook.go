@@ -60,14 +60,14 @@ type WebhookConfig struct {
 // Webhook is the HTTP handler for kube-apiserver's audit webhook.
 type Webhook struct {
 	cfg WebhookConfig
-	// reading is a semaphore that holds one token for each batch being read.
-	reading chan struct{}
+	// readSem is a semaphore that holds one token for each batch being read.
+	readSem chan struct{}
 	warned  throttle.Throttle
 }
 
 // NewWebhook returns a Webhook.
 func NewWebhook(cfg WebhookConfig) *Webhook {
-	return &Webhook{cfg: cfg, reading: make(chan struct{}, maxBatches)}
+	return &Webhook{cfg: cfg, readSem: make(chan struct{}, maxBatches)}
 }
 
 // ServeHTTP implements http.Handler. It answers before the events are on disk.
@@ -107,8 +107,8 @@ func (h *Webhook) receive(w http.ResponseWriter, r *http.Request) (code int, err
 	timer := h.cfg.Clock.NewTimer(maxWait)
 	defer timer.Stop()
 	select {
-	case h.reading <- struct{}{}:
-		defer func() { <-h.reading }()
+	case h.readSem <- struct{}{}:
+		defer func() { <-h.readSem }()
 	case <-timer.C():
 		return http.StatusTooManyRequests, errBusy
 	}

@@ -19,7 +19,7 @@ const (
 	revisionInterval = 5 * time.Minute
 )
 
-// Config configures Run. Exactly one of Period and Revisions must be set; it determines how much is retained.
+// Config configures Run. Set either Period or Revisions, but not both, to choose how much history is retained.
 type Config struct {
 	Period    time.Duration
 	Revisions int64
@@ -28,8 +28,7 @@ type Config struct {
 	Leads func() bool
 	// Revision returns the newest revision.
 	Revision func() int64
-	// Compact drops the history below a revision. It returns mvcc.ErrCompacted if that is already
-	// done.
+	// Compact drops the history below a revision. It returns mvcc.ErrCompacted if the revision is already compacted.
 	Compact func(ctx context.Context, revision int64) error
 
 	Clock  clock.Clock

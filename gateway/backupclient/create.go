@@ -31,8 +31,8 @@ type Options struct {
 	// Progress, if not nil, is called on the caller's goroutine.
 	Progress func(Progress)
 
-	// onBegin, if not nil, is called before the transfer. Only a Follower sets it. Setting it also makes more errors
-	// fatal (see creator.isFatal).
+	// onBegin, if not nil, is called before the transfer. Only a Follower sets it, so creator.isFatal uses it to
+	// recognize a Follower.
 	onBegin func(line string, mark backup.Mark)
 }
 
@@ -69,7 +69,7 @@ func Run(ctx context.Context, cfg dial.Config, to *backup.Creation, opts Options
 type creator struct {
 	Options
 	to *backup.Creation
-	// tip is the newest mark in the previous backup's line of backups, or zero.
+	// tip is the newest mark in the backup.Line that the previous backup belongs to, or zero.
 	tip backup.Mark
 
 	// creator.begin sets these fields.
@@ -128,10 +128,11 @@ func manifestOf(head *backuppb.Head) *backup.Manifest {
 	}
 }
 
-// chooseLine returns the line of backups for a new full backup. It keeps the previous line if the member confirms that
-// its history continues that line. If the member cannot check, chooseLine sets m.Unconfirmed.
+// chooseLine returns the name of the backup.Line for a new full backup. It keeps the previous backup's line if the
+// member confirms that the cluster's history has not diverged. If the member cannot check, chooseLine sets
+// m.Unconfirmed.
 func (c *creator) chooseLine(ctx context.Context, client backuppb.BackupClient, m *backup.Manifest) (string, error) {
-	// Derive the line's name deterministically, so that two writers that begin at the same time agree on it.
+	// Derive the line's name deterministically, so that concurrent writers choose the same name.
 	seed := m.ClusterID
 	if p := c.to.Previous; p != nil {
 		if seed += p.ID; p.Line != "" {

@@ -18,9 +18,9 @@ import (
 const (
 	// maxBackoff bounds the pause after a failed backup.
 	maxBackoff = time.Minute
-	// minSpacing is the minimum time between two backups, in multiples of Interval. It applies to the extra backups
-	// that follow a gap in the segments. Otherwise a client that keeps compacting the newest revision would cause a
-	// backup in every Interval.
+	// minSpacing*Interval is the minimum time from one backup to an extra backup. A gap in the segments triggers an
+	// extra backup. Without this limit, a client could cause a backup in every Interval by always compacting the newest
+	// revision.
 	minSpacing = 5
 )
 
@@ -56,14 +56,14 @@ type Follower struct {
 	next *position
 	// restorable is true if the stored backups and segments can restore the state at Follower.next.
 	restorable bool
-	// end is the point of the newest backup or segment in the current line.
+	// end is the revision and time of the newest backup or segment in the current backup.Line.
 	end backup.Point
-	// covered is the last time at which the repository contained every write. It has a monotonic clock reading.
-	covered time.Time
-	// backedUp is when the last backup began. It has a monotonic clock reading.
-	backedUp time.Time
-	// following is true once the repository has caught up in this process.
-	following bool
+	// coveredAt is when the repository last contained every write. It has a monotonic clock reading.
+	coveredAt time.Time
+	// backedUpAt is when the last backup began. It has a monotonic clock reading.
+	backedUpAt time.Time
+	// caughtUp is true once the repository has caught up with the cluster since this process started.
+	caughtUp bool
 }
 
 // position is a mark, together with the line of backups that it belongs to.
@@ -75,7 +75,7 @@ type position struct {
 // NewFollower returns a Follower, and registers its metrics.
 func NewFollower(cfg FollowConfig) *Follower {
 	now := cfg.Clock.Now()
-	f := &Follower{cfg: cfg, backupNeeded: make(chan struct{}, 1), covered: now, backedUp: now}
+	f := &Follower{cfg: cfg, backupNeeded: make(chan struct{}, 1), coveredAt: now, backedUpAt: now}
 	f.metrics = newMetrics(f)
 	return f
 }
@@ -84,7 +84,7 @@ func NewFollower(cfg FollowConfig) *Follower {
 func (f *Follower) Following() bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	return f.following
+	return f.caughtUp
 }
 
 // Run copies the cluster's changes to the repository until ctx ends. It retries all failures, and returns an error
@@ -119,8 +119,8 @@ func (f *Follower) Run(ctx context.Context) error {
 			f.failed(ctx, taskBackup, err)
 			due, pause = pause, min(2*pause, maxBackoff)
 		}
-		// Do not prune after a failed backup, because the next attempt reuses the files that the failed backup has
-		// stored. Prune anyway if the disk is full.
+		// Do not prune after a failed backup, because the next attempt reuses the files already stored. Prune anyway if
+		// the disk is full.
 		if err == nil || errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT) {
 			f.prune(ctx, repository)
 		}
@@ -144,8 +144,8 @@ func (f *Follower) sleep(ctx context.Context, d time.Duration, wake <-chan struc
 	return ctx.Err() == nil
 }
 
-// resume positions the Follower at the end of the newest backup's line. It returns the time until the next backup is
-// due.
+// resume makes the Follower continue after the newest stored backup and its segments. It returns the time until the
+// next backup is due.
 func (f *Follower) resume(ctx context.Context, r *backup.Repository) (time.Duration, error) {
 	c, err := r.Catalog(ctx)
 	if err != nil || len(c.Backups) == 0 {
@@ -167,12 +167,12 @@ func (f *Follower) resume(ctx context.Context, r *backup.Repository) (time.Durat
 	defer f.mu.Unlock()
 	// Initialize the times from the repository, so that a restart does not reset the reported lag.
 	now := f.cfg.Clock.Now()
-	f.covered, f.backedUp = now.Add(-max(now.Sub(end.Time), 0)), now.Add(-max(now.Sub(newest.Time), 0))
+	f.coveredAt, f.backedUpAt = now.Add(-max(now.Sub(end.Time), 0)), now.Add(-max(now.Sub(newest.Time), 0))
 	f.next, f.restorable, f.end = &position{newest.Line, tip}, end.Revision == tip.Revision, end
 	if !f.restorable {
 		return 0, nil
 	}
-	return f.cfg.IncrementalEvery - now.Sub(f.backedUp), nil
+	return f.cfg.IncrementalEvery - now.Sub(f.backedUpAt), nil
 }
 
 // backUp adds a backup.
@@ -194,8 +194,8 @@ func (f *Follower) backUp(ctx context.Context, began time.Time) (err error) {
 	to.Interval = f.cfg.IncrementalEvery
 	opts := Options{onBegin: f.onBackupBegin}
 	if p := to.Previous; p != nil {
-		// Take a full backup if the last full backup is FullEvery old. Its age is measured up to the previous backup,
-		// plus one interval for the time since then. Another half interval allows for jitter.
+		// Take a full backup every FullEvery. The subtraction gives the last full backup's age at the time of the
+		// previous backup. Add one interval for the time since then, and half an interval for jitter.
 		opts.Full = p.SteadyTime.Sub(p.Checkpoint().SteadyTime)+to.Interval*3/2 > f.cfg.FullEvery
 	}
 	m, err := Run(ctx, from, to, opts)
@@ -208,13 +208,13 @@ func (f *Follower) backUp(ctx context.Context, began time.Time) (err error) {
 
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.restorable, f.backedUp = f.next != nil, began
+	f.restorable, f.backedUpAt = f.next != nil, began
 	f.coverLocked(began)
 	f.extendLocked(m.Point())
 	return nil
 }
 
-// onBackupBegin is called when a backup begins. It makes the following segments belong to that backup's line.
+// onBackupBegin is called when a backup begins. It directs all later segments to that backup's line.
 func (f *Follower) onBackupBegin(line string, mark backup.Mark) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -236,8 +236,8 @@ func (f *Follower) extendLocked(p backup.Point) {
 }
 
 func (f *Follower) coverLocked(t time.Time) {
-	if f.following = true; t.After(f.covered) {
-		f.covered = t
+	if f.caughtUp = true; t.After(f.coveredAt) {
+		f.coveredAt = t
 	}
 }
 

@@ -34,10 +34,10 @@ func newMetrics(f *Follower) *metrics {
 	}
 	auto.NewGaugeFunc(prometheus.GaugeOpts{
 		Name: "pebbledash_backup_lag_seconds", Help: "Time since the repository last had every acknowledged write.",
-	}, since(&f.covered))
+	}, since(&f.coveredAt))
 	auto.NewGaugeFunc(prometheus.GaugeOpts{
 		Name: "pebbledash_backup_last_backup_age_seconds", Help: "Age of the newest full or incremental backup.",
-	}, since(&f.backedUp))
+	}, since(&f.backedUpAt))
 	auto.NewGauge(prometheus.GaugeOpts{
 		Name: "pebbledash_backup_schedule_seconds", Help: "Value of --incremental-every.",
 	}).Set(f.cfg.IncrementalEvery.Seconds())

@@ -21,7 +21,7 @@ func (c *Cluster) backups(now time.Time) []Finding {
 	var knownSince time.Time
 	for _, m := range c.Members {
 		if m.Report == nil {
-			// The silent member may have just served a backup, so no backup counts as late.
+			// This member sent no report, and may have just served a backup. So do not warn about a late backup.
 			knownSince = now
 			continue
 		}
@@ -75,8 +75,8 @@ func regularInterval(times []time.Time) time.Duration {
 	}
 	slices.Sort(gaps)
 	least, median, most := gaps[0], gaps[len(gaps)/2], gaps[len(gaps)-1]
-	// Backups that are very close together or irregular were probably taken by hand. The limits have some slack,
-	// because a member notices a backup up to sampleInterval late.
+	// If backups are irregular or very close together, they were probably taken by hand. The limits have some slack,
+	// because a member may take up to sampleInterval to notice a backup.
 	if least < 4*sampleInterval || most-least > median/10+2*sampleInterval {
 		return 0
 	}

@@ -213,7 +213,7 @@ func TestLateBackups(t *testing.T) {
 	require.Equal(t, "warn [] The continuous backup has fetched nothing for 10 minutes.", c.findings(t))
 }
 
-// A hung disk blocks the one goroutine that builds a report, but does not block any caller.
+// A hung disk blocks only the goroutine that builds a report. Callers return when their context ends.
 func TestHangingDisk(t *testing.T) {
 	f, release := newCluster()[0], make(chan struct{})
 	ctx, cancel := context.WithCancel(t.Context())

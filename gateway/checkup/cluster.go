@@ -24,7 +24,7 @@ const (
 	maxOffset = time.Second
 	// maxBehind is the largest tolerated lag of a member, in revisions.
 	maxBehind = 1000
-	// fullPercent is the percentage of the quota that may be used before it is reported as a finding.
+	// fullPercent is the quota usage, in percent, that triggers a finding.
 	fullPercent = 80
 )
 
@@ -67,8 +67,8 @@ func (m *Member) Level(topic string) Level {
 
 // Cluster returns the health of all members.
 func (m *Monitor) Cluster(ctx context.Context) *Cluster {
-	m.collecting.Lock()
-	defer m.collecting.Unlock()
+	m.collectMu.Lock()
+	defer m.collectMu.Unlock()
 	if m.cluster == nil || m.cfg.Clock.Since(m.collected) >= freshFor {
 		// Other callers share the result, so this caller's cancellation must not interrupt the collection.
 		m.cluster = m.collect(context.WithoutCancel(ctx))
@@ -136,8 +136,8 @@ func (m *Monitor) ask(ctx context.Context, other *Member) {
 		// Member.judge adds a finding for the missing report.
 	default:
 		other.Report, other.Behind = &r, max(0, closed-r.Revision)
-		// With equal clocks, r.Time would lie between the request and the reply. Only its distance from that interval
-		// counts as an offset.
+		// If the clocks agreed, r.Time would lie between the request and the reply. The offset is how far r.Time lies
+		// outside that interval.
 		other.Offset = max(0, r.Time.Sub(answered)) + min(0, r.Time.Sub(asked))
 	}
 }

@@ -162,8 +162,8 @@ func addHistogram(to map[float64]float64, h *dto.Histogram) {
 	to[math.Inf(1)] += float64(h.GetSampleCount())
 }
 
-// p99 returns the 99th percentile of the observations between two samples of a histogram, or 0 if there are none. The
-// result is a bucket's upper bound, and at most the last finite bound.
+// p99 returns the 99th percentile of the observations between two samples of a histogram, or 0 if there are none. It
+// rounds up to a bucket's bound, but never beyond the last finite bound.
 func p99(newer, older map[float64]float64, minOutliers float64) (bound float64) {
 	total := newer[math.Inf(1)] - older[math.Inf(1)]
 	if total == 0 {

@@ -71,9 +71,10 @@ type Monitor struct {
 	backups  []time.Time
 	followed time.Time
 
-	collecting sync.Mutex // guards the fields below, and is held while reports are collected; mu may be taken after it
-	cluster    *Cluster
-	collected  time.Time
+	// collectMu guards the fields below, and is held while reports are collected. It is taken before mu.
+	collectMu sync.Mutex
+	cluster   *Cluster
+	collected time.Time
 }
 
 // New returns a Monitor.

@@ -54,7 +54,7 @@ type Report struct {
 	Expires time.Time `json:"expires,omitzero"`
 	// Backups are the times of the latest backups and snapshots that the member has served, oldest first.
 	Backups []time.Time `json:"backups,omitempty"`
-	// Followed is when "backup follow" last fetched changes from the member, or zero if it never has.
+	// Followed is when "backup follow" last fetched changes from the member. It is zero if there was no fetch.
 	Followed time.Time `json:"followed,omitzero"`
 	Findings []Finding `json:"findings,omitempty"`
 }

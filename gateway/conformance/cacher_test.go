@@ -166,7 +166,8 @@ func podIndexes() (map[string]storage.IndexerFunc, *cache.Indexers) {
 // the cacher). No other wait in the cacher has this duration.
 const compactionPeriod = 15 * time.Second
 
-// compactionClock is the real clock, except that timers of compactionPeriod fire only on a send to ticks.
+// compactionClock is the real clock, except for timers of length compactionPeriod. These timers fire only when the test
+// sends on the ticks channel.
 type compactionClock struct {
 	clock.RealClock
 
@@ -232,8 +233,8 @@ func (s *settledStore) Create(ctx context.Context, key string, obj, out runtime.
 func ignoreKey(context.Context, *testing.T, string) {}
 func ignoreCalls(*testing.T, uint64, uint64)        {}
 
-// TestCacher runs Kubernetes' suites over its watch cache, each on a server of
-// its own, set up as in k8s.io/apiserver's cacher/cacher_test.go.
+// TestCacher runs Kubernetes' suites over its watch cache. Each suite gets a fresh server. The setup follows
+// cacher/cacher_test.go in k8s.io/apiserver.
 func TestCacher(t *testing.T) {
 	runCacherOfVersion(t)
 	t.Run("Create", func(t *testing.T) {

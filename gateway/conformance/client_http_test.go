@@ -28,8 +28,7 @@ func (m *member) http(t *testing.T, method, path, body string) string {
 
 const decidedVersion = `200: {"etcdserver":"3.7.4","etcdcluster":"3.7.0","storage":"3.7.0"}`
 
-// awaitVersion waits until the cluster has decided on its version, which etcd
-// does just after it is ready.
+// awaitVersion waits until the cluster version is set. etcd sets it shortly after becoming ready.
 func (m *member) awaitVersion(t *testing.T) {
 	t.Helper()
 	eventually(within(t), t, func() bool { return m.http(t, http.MethodGet, "/version", "") == decidedVersion })

@@ -155,7 +155,7 @@ func (m *member) stream(t *testing.T, req *pb.RangeRequest) string {
 	return m.drain(t, rs, &pb.RangeResponse{})
 }
 
-// drain reads the remaining chunks of a stream, appends them to the response read so far, and renders the result.
+// drain appends the remaining chunks of a stream to the given response, and renders the result.
 func (m *member) drain(t *testing.T, rs pb.KV_RangeStreamClient, whole *pb.RangeResponse) string {
 	t.Helper()
 	for {

@@ -23,8 +23,7 @@ import (
 )
 
 const (
-	// requestTimeout limits every request of a test, and every wait for a watch response. The test
-	// fails if it expires.
+	// requestTimeout limits every request, and every wait for a watch response. A timeout fails the test.
 	requestTimeout = 15 * time.Second
 
 	// maxMessageBytes exceeds the size of any response in these tests.
@@ -255,8 +254,8 @@ func (m *member) renderDelete(r *pb.DeleteRangeResponse) string {
 	return s
 }
 
-// renderTxn shows the branch taken and, in braces, each operation's answer
-// with the revision of its own header.
+// renderTxn shows the branch taken, and then each operation's answer in braces. Each answer includes the revision from
+// its own header.
 func (m *member) renderTxn(r *pb.TxnResponse) string {
 	s := "else"
 	if r.Succeeded {

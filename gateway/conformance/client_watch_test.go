@@ -286,7 +286,7 @@ func TestWatchStart(t *testing.T) {
 		w.create(t, from(8, on("k")))
 		w.expect(t, "#0 created rev=5")
 		w.requestProgress(t) // No response, because the watch has not reached its start revision.
-		// The refusal of an empty range shows that the server has read the progress request.
+		// Send an invalid watch request. Its refusal proves that the server has read the earlier progress request.
 		w.create(t, onRange("k", "k"))
 		w.expect(t, `#-1 created canceled rev=5 "mvcc: watcher range is empty"`)
 		for i := range 4 { // Up to revision 9.
@@ -614,8 +614,8 @@ func TestWatchSlowReader(t *testing.T) {
 	t.Parallel()
 	once(t)
 	m := start(t)
-	// The watcher has a separate connection, and reads nothing until the writes are done. Their events exceed its
-	// flow-control window.
+	// The watcher has a separate connection, and reads nothing until the writes are done. The events overflow that
+	// connection's flow-control window.
 	slow := *m
 	slow.connect(t)
 	stream, err := pb.NewWatchClient(slow.conn).Watch(t.Context())

@@ -73,9 +73,8 @@ func (s *etcd3Store) checkCalls(t *testing.T, pageSize, objects uint64) {
 	require.Equal(t, calls, s.kv.GetReadsAndReset()+s.kv.GetStreamReadsAndReset(), "requests")
 }
 
-// TestEtcd3 runs Kubernetes' suites over its etcd3 store, each on a server of
-// its own, set up as in k8s.io/apiserver's etcd3/store_test.go and
-// watcher_test.go.
+// TestEtcd3 runs Kubernetes' suites over its etcd3 store. Each suite gets a fresh server. The setup follows
+// etcd3/store_test.go and etcd3/watcher_test.go in k8s.io/apiserver.
 func TestEtcd3(t *testing.T) {
 	runEtcd3OfVersion(t)
 	t.Run("Create", func(t *testing.T) {

@@ -103,8 +103,7 @@ func (c *tally) fail(name string) {
 	c.failed[name] = true
 }
 
-// report prints the summary. `go test` shows it when it is run in this folder,
-// or with -v.
+// report prints the summary. `go test` shows the summary only with -v, or when run in this folder.
 func (c *tally) report(w io.Writer) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

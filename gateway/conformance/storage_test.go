@@ -33,8 +33,8 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/conformance/server"
 )
 
-// This file sets up Kubernetes' etcd3 store for its storage suites, as Kubernetes' own tests do, but over
-// a server process instead of an embedded etcd.
+// This file sets up Kubernetes' etcd3 store for the storage suites. The setup follows Kubernetes' own tests, but uses a
+// server process instead of an embedded etcd.
 
 // codecsOf makes the scheme of the example API that the suites store.
 func codecsOf(t *testing.T) (*runtime.Scheme, serializer.CodecFactory) {
@@ -155,8 +155,8 @@ func (s *etcd3Store) compact(ctx context.Context, t *testing.T, resourceVersion 
 	t.Helper()
 	rv, err := storage.APIObjectVersioner{}.ParseResourceVersion(resourceVersion)
 	require.NoError(t, err)
-	// Compact needs the current version of compact_rev_key. Given a wrong version, it only returns the right one, so a
-	// second call may be needed.
+	// Compact needs the current version of compact_rev_key. If the first call has the wrong version, it compacts
+	// nothing and returns the right version for a second call.
 	version, _, compacted, err := etcd3.Compact(ctx, s.client.Client, 0, int64(rv))
 	if err == nil && compacted != int64(rv) {
 		_, _, _, err = etcd3.Compact(ctx, s.client.Client, version, int64(rv))
@@ -217,8 +217,8 @@ func newPrefixTransformer() *storagetesting.PrefixTransformer {
 	return storagetesting.NewPrefixTransformer([]byte(testPrefix), false)
 }
 
-// withPrefixTransformer is a store whose PrefixTransformer a suite may change. The store must have been created with
-// newPrefixTransformer.
+// withPrefixTransformer is a store that lets a suite change the PrefixTransformer. The store must have been created
+// with newPrefixTransformer.
 type withPrefixTransformer struct {
 	storage.Interface
 
