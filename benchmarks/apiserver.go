@@ -108,8 +108,8 @@ func measureReads(ctx context.Context, t *turn, api *apiserver.Server, name stri
 	if err != nil {
 		return err
 	}
-	// Let a lease renewal finish between any two reads, as in a busy cluster. Without these writes, kube-apiserver's
-	// cache would often be up to date already.
+	// Let a lease renewal finish between any two reads, as in a busy cluster. Without the renewals, kube-apiserver's
+	// cache would often be up to date, and reads would not wait.
 	renewed := make(chan struct{})
 	var g errgroup.Group
 	g.Go(func() error {

@@ -24,7 +24,7 @@ import (
 // keys over all resources and namespaces.
 const backupEvery = 101
 
-// followEvery is like backupEvery for the measurement of "backup follow". It selects about 10% of the keys.
+// followEvery makes the benchmark rewrite every 11th key (about 10%) when it measures "backup follow".
 const followEvery = 11
 
 // The columns of the backup table. Each step of the benchmark is a row.
@@ -69,17 +69,17 @@ func runBackups(ctx context.Context, t *turn) (err error) {
 	if err := t.fillStore(ctx, server, 1); err != nil {
 		return err
 	}
-	if err := r.snapshots(ctx); err != nil || process.IsEtcd(t.peer().binary) {
+	if err := r.measureSnapshots(ctx); err != nil || process.IsEtcd(t.peer().binary) {
 		return err
 	}
 	if err := r.backups(ctx); err != nil {
 		return err
 	}
-	return r.following(ctx)
+	return r.measureFollow(ctx)
 }
 
-// snapshots measures "etcdctl snapshot save", and a restore with the measured server's own tool.
-func (r backupRun) snapshots(ctx context.Context) error {
+// measureSnapshots measures "etcdctl snapshot save", and then a restore with etcdutl or pebbledash.
+func (r backupRun) measureSnapshots(ctx context.Context) error {
 	i := slices.IndexFunc(r.peers, func(p peer) bool { return process.IsEtcd(p.binary) })
 	if i < 0 {
 		return nil
@@ -135,8 +135,8 @@ func (r backupRun) backups(ctx context.Context) error {
 	return errors.Join(err, os.RemoveAll(data))
 }
 
-// following measures the same writes twice: while "backup follow" runs, and without it.
-func (r backupRun) following(ctx context.Context) error {
+// measureFollow measures the same writes twice: with and without "backup follow" running.
+func (r backupRun) measureFollow(ctx context.Context) error {
 	write := func() error { return r.fillStore(ctx, r.server, followEvery) }
 	follower := r.backup(ctx, "follow")
 	err := r.addRow("writes of 10%, followed", follower, func() (err error) {

@@ -33,7 +33,7 @@ var (
 	perByte    = &metric{"written B/B"}
 )
 
-// sample holds the measurements for one table row from one run of one server. A metric that was not measured has no
+// sample holds the values that one run of a server contributes to a table row. A metric that was not measured has no
 // entry.
 type sample map[*metric]float64
 
@@ -108,8 +108,8 @@ func (b *book) write(w io.Writer) error {
 	return nil
 }
 
-// writeRow prints a line for each server, and then the ratio of each server to the last one. It skips servers without
-// samples.
+// writeRow prints a line for each server that has samples. It then prints the ratios between each server and the last
+// server.
 func (b *book) writeRow(w io.Writer, columns []*metric, r *row) {
 	first, last := r.name, len(b.peers)-1
 	for i, samples := range r.samples {

@@ -32,12 +32,12 @@ const (
 	bulkKeepAlive = 2 * time.Second
 	// bulkPoll is how often the benchmark checks whether the keys are deleted.
 	bulkPoll = 20 * time.Millisecond
-	// besideInterval is how often the background client (see beside) puts the key that it watches.
-	besideInterval = 5 * time.Millisecond
-	// bulkBeside is how long the background client runs before the deletion, and again after it. The second period
-	// covers the server's deferred work.
-	bulkBeside  = 5 * time.Second
-	bulkTimeout = time.Hour
+	// bystanderInterval is how often the bystander client puts its key.
+	bystanderInterval = 5 * time.Millisecond
+	// bystanderTime is how long the bystander client runs before the deletion, and again after the deletion. The second
+	// period covers the server's deferred work.
+	bystanderTime = 5 * time.Second
+	bulkTimeout   = time.Hour
 )
 
 // The columns of the bulk deletion table.
@@ -112,7 +112,7 @@ func runBulk(ctx context.Context, t *turn) error {
 func (t *turn) runBulk(ctx context.Context, b bulk, keys int) (err error) {
 	ctx, cancel := context.WithTimeout(ctx, bulkTimeout)
 	defer cancel()
-	server, stop, err := t.start(ctx, t.roomy())
+	server, stop, err := t.start(ctx, t.maxQuota())
 	if err != nil {
 		return err
 	}
@@ -151,17 +151,17 @@ func (t *turn) runBulk(ctx context.Context, b bulk, keys int) (err error) {
 	if err := server.ResetPeak(); err != nil {
 		return err
 	}
-	beside, err := beginBeside(ctx, leader.Address)
+	bystander, err := startBystander(ctx, leader.Address)
 	if err != nil {
 		return err
 	}
-	if err := openloop.Sleep(ctx, bulkBeside); err != nil {
+	if err := openloop.Sleep(ctx, bystanderTime); err != nil {
 		return err
 	}
-	before := beside.reset()
-	told := func() error { return nil }
+	before := bystander.reset()
+	waitForEvents := func() error { return nil }
 	if b.watched {
-		if told, err = watchBulk(ctx, pb.NewWatchClient(conn), keys); err != nil {
+		if waitForEvents, err = watchBulk(ctx, pb.NewWatchClient(conn), keys); err != nil {
 			return err
 		}
 	}
@@ -179,15 +179,15 @@ func (t *turn) runBulk(ctx context.Context, b bulk, keys int) (err error) {
 			late++
 			err = waitGone(ctx, kv) // The server continues to delete after the request has timed out.
 		}
-		err = errors.Join(err, told())
+		err = errors.Join(err, waitForEvents())
 	} else if err = stopRenewing(); err == nil {
 		began, err = waitBulk(ctx, leases, len(ids), profile)
 	}
 	took := time.Since(began)
-	err = errors.Join(err, openloop.Sleep(ctx, bulkBeside))
-	puts, watches, besideErr := beside.end()
+	err = errors.Join(err, openloop.Sleep(ctx, bystanderTime))
+	puts, watches, bystanderErr := bystander.end()
 	profiling.Wait()
-	if err = errors.Join(err, besideErr, profiled); err != nil {
+	if err = errors.Join(err, bystanderErr, profiled); err != nil {
 		return err
 	}
 	after, err := maintenance.Status(ctx, &pb.StatusRequest{})
@@ -200,13 +200,14 @@ func (t *turn) runBulk(ctx context.Context, b bulk, keys int) (err error) {
 	}
 	t.add(bulkSheet, count(keys)+", "+b.name, sample{
 		bulkSeconds: took.Seconds(), quietPause: before.Seconds() * 1000, putPause: puts.Seconds() * 1000, watchPause: watches.Seconds() * 1000,
-		memory: mib(peak), termChanges: float64(after.RaftTerm - was.RaftTerm), timeouts: float64(late + beside.timeouts),
+		memory: mib(peak), termChanges: float64(after.RaftTerm - was.RaftTerm),
+		timeouts: float64(late + bystander.timeouts),
 	})
 	return nil
 }
 
 // watchBulk watches the keys, and returns a function that waits until all are deleted.
-func watchBulk(ctx context.Context, client pb.WatchClient, keys int) (told func() error, err error) {
+func watchBulk(ctx context.Context, client pb.WatchClient, keys int) (wait func() error, err error) {
 	stream, err := client.Watch(ctx)
 	if err != nil {
 		return nil, err
@@ -337,8 +338,8 @@ func waitBulk(ctx context.Context, client pb.LeaseClient, n int, onFirstExpiry f
 	}
 }
 
-// beside is a client that puts and watches one key during the deletion.
-type beside struct {
+// bystander is a client that puts and watches an unrelated key during the deletion.
+type bystander struct {
 	stop context.CancelFunc
 	all  sync.WaitGroup
 	// longestPut is the duration of the slowest put since the last reset.
@@ -350,13 +351,13 @@ type beside struct {
 	putErr, gotErr error
 }
 
-func beginBeside(ctx context.Context, address string) (*beside, error) {
+func startBystander(ctx context.Context, address string) (*bystander, error) {
 	conn, err := process.Dial(address)
 	if err != nil {
 		return nil, err
 	}
 	ctx, cancel := context.WithCancel(ctx)
-	b := &beside{stop: cancel}
+	b := &bystander{stop: cancel}
 	key := []byte("/registry/configmaps/default/beside")
 	stream, err := pb.NewWatchClient(conn).Watch(ctx)
 	if err == nil {
@@ -382,7 +383,7 @@ func beginBeside(ctx context.Context, address string) (*beside, error) {
 				return
 			}
 			storeMax(&b.longestPut, time.Since(began))
-			_ = openloop.Sleep(ctx, besideInterval) // The loop checks ctx.
+			_ = openloop.Sleep(ctx, bystanderInterval) // The loop checks ctx.
 		}
 	})
 	b.all.Go(func() {
@@ -400,14 +401,14 @@ func beginBeside(ctx context.Context, address string) (*beside, error) {
 }
 
 // end stops the client, and returns two durations: the longest put, and the longest gap between events.
-func (b *beside) end() (puts, watches time.Duration, err error) {
+func (b *bystander) end() (puts, watches time.Duration, err error) {
 	b.stop()
 	b.all.Wait()
 	return time.Duration(b.longestPut.Load()), time.Duration(b.longestGap.Load()), errors.Join(b.putErr, b.gotErr)
 }
 
 // reset clears both maxima, and returns the previous value of longestPut.
-func (b *beside) reset() time.Duration {
+func (b *bystander) reset() time.Duration {
 	b.longestGap.Store(0)
 	return time.Duration(b.longestPut.Swap(0))
 }

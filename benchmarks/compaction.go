@@ -73,7 +73,7 @@ func compactedKey(i int) []byte {
 }
 
 func runCompacted(ctx context.Context, t *turn) (err error) {
-	server, stop, err := t.start(ctx, t.roomy())
+	server, stop, err := t.start(ctx, t.maxQuota())
 	if err != nil {
 		return err
 	}
@@ -167,7 +167,7 @@ func besideWriter(ctx context.Context, t *turn, server process.Cluster, fn func(
 
 // runSteady puts and compacts, and counts the bytes written to disk until the server is idle again.
 func runSteady(ctx context.Context, t *turn, name string, value func(i int) []byte) (err error) {
-	server, stop, err := t.start(ctx, t.roomy())
+	server, stop, err := t.start(ctx, t.maxQuota())
 	if err != nil {
 		return err
 	}

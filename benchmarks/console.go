@@ -54,7 +54,7 @@ func runConsole(ctx context.Context, t *turn) (err error) {
 		return err
 	}
 	base := "http://" + addresses[0]
-	server, stop, err := t.start(ctx, t.roomy(), "--console", "--listen-operators-urls="+base)
+	server, stop, err := t.start(ctx, t.maxQuota(), "--console", "--listen-operators-urls="+base)
 	if err != nil {
 		return err
 	}

@@ -20,12 +20,12 @@ import (
 const (
 	// probeInterval is the time between two puts to each surviving member.
 	probeInterval = 10 * time.Millisecond
-	// probeTimeout is the timeout of a put. The next put does not wait for it.
+	// probeTimeout is the timeout of one put. Puts may overlap.
 	probeTimeout = 5 * time.Second
 	// failoverTimeout bounds the wait for a write.
 	failoverTimeout = time.Minute
-	// calm is the pause after a member has restarted, before the next kill.
-	calm = time.Second
+	// restartPause is the time between a member's restart and the next kill.
+	restartPause = time.Second
 )
 
 // The columns of the failover table.
@@ -63,7 +63,7 @@ func runFailover(ctx context.Context, t *turn) (err error) {
 			return err
 		}
 		back = append(back, leader.Started)
-		if err := openloop.Sleep(ctx, calm); err != nil {
+		if err := openloop.Sleep(ctx, restartPause); err != nil {
 			return err
 		}
 	}

@@ -17,7 +17,7 @@ import (
 	"github.com/pebbledash/pebbledash/benchmarks/workload"
 )
 
-// growthShape is the number of connections and clients in all measurements of the growth mode.
+// growthShape sets the numbers of connections and clients for the growth benchmark.
 var growthShape = workload.Shape{Conns: 8, Clients: 64}
 
 const (
@@ -63,8 +63,10 @@ func runGrowth(ctx context.Context, t *turn) error {
 	return nil
 }
 
-// grown measures puts and gets on a server that already holds the keys of p.
-func (t *turn) grown(ctx context.Context, server process.Cluster, s sheet, row string, p workload.Population) error {
+// measureGrowth measures puts and gets. The server must already hold the keys of p.
+func (t *turn) measureGrowth(
+	ctx context.Context, server process.Cluster, s sheet, row string, p workload.Population,
+) error {
 	put, get := p.Loads()
 	one := sample{}
 	for _, l := range []struct {
@@ -83,8 +85,10 @@ func (t *turn) grown(ctx context.Context, server process.Cluster, s sheet, row s
 	return nil
 }
 
-// grownAfresh is like grown, but starts and populates a new server.
-func (t *turn) grownAfresh(ctx context.Context, s sheet, row string, p workload.Population, args ...string) (err error) {
+// measureFresh is like measureGrowth, but starts and populates a new server.
+func (t *turn) measureFresh(
+	ctx context.Context, s sheet, row string, p workload.Population, args ...string,
+) (err error) {
 	server, stop, err := t.start(ctx, args...)
 	if err != nil {
 		return err
@@ -93,7 +97,7 @@ func (t *turn) grownAfresh(ctx context.Context, s sheet, row string, p workload.
 	if err := t.populate(ctx, server, p, 0); err != nil {
 		return err
 	}
-	return t.grown(ctx, server, s, row, p)
+	return t.measureGrowth(ctx, server, s, row, p)
 }
 
 // populate puts the keys of p, starting at firstIndex.
@@ -106,14 +110,14 @@ func (t *turn) populate(ctx context.Context, server process.Cluster, p workload.
 
 // growKeys multiplies the number of keys by ten at each step.
 func growKeys(ctx context.Context, t *turn) (err error) {
-	server, stop, err := t.start(ctx, t.roomy())
+	server, stop, err := t.start(ctx, t.maxQuota())
 	if err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, stop()) }()
 	most := t.keys
 	if process.IsEtcd(t.peer().binary) {
-		most = min(most, etcdMostKeys)
+		most = min(most, etcdMaxKeys)
 	}
 	for from, n := 0, growthKeys; n <= most; from, n = n, 10*n {
 		p := workload.Population{Keys: n, ValueBytes: growthValue}
@@ -123,7 +127,8 @@ func growKeys(ctx context.Context, t *turn) (err error) {
 		if _, err := settle(server, settleTimeout); err != nil {
 			return err
 		}
-		if err := t.grown(ctx, server, growthSheet("keys", "the number of keys of 1 KiB"), fmt.Sprint(n), p); err != nil {
+		s := growthSheet("keys", "the number of keys of 1 KiB")
+		if err := t.measureGrowth(ctx, server, s, fmt.Sprint(n), p); err != nil {
 			return err
 		}
 	}
@@ -132,7 +137,7 @@ func growKeys(ctx context.Context, t *turn) (err error) {
 
 // growWatchers multiplies the number of watchers by ten at each step. The watched keys are never written.
 func growWatchers(ctx context.Context, t *turn) (err error) {
-	server, stop, err := t.start(ctx, t.roomy())
+	server, stop, err := t.start(ctx, t.maxQuota())
 	if err != nil {
 		return err
 	}
@@ -158,7 +163,8 @@ func growWatchers(ctx context.Context, t *turn) (err error) {
 				return fmt.Errorf("watcher %d: %w", watchers, err)
 			}
 		}
-		if err := t.grown(ctx, server, growthSheet("watchers", "the number of watchers of other keys"), fmt.Sprint(n), p); err != nil {
+		s := growthSheet("watchers", "the number of watchers of other keys")
+		if err := t.measureGrowth(ctx, server, s, fmt.Sprint(n), p); err != nil {
 			return err
 		}
 	}
@@ -174,19 +180,20 @@ func growGroups(ctx context.Context, t *turn) error {
 	}
 	p := workload.Population{Keys: growthKeys, ValueBytes: growthValue, Resources: resources}
 	for _, groups := range numbers {
-		args := []string{t.roomy()}
+		args := []string{t.maxQuota()}
 		if !process.IsEtcd(t.peer().binary) {
 			args = append(args, "--resource-groups="+resourceGroups(groups, resources))
 		}
 		s := growthSheet("groups", "the number of raft groups that 15 resources are in")
-		if err := t.grownAfresh(ctx, s, fmt.Sprint(groups), p, args...); err != nil {
+		if err := t.measureFresh(ctx, s, fmt.Sprint(groups), p, args...); err != nil {
 			return fmt.Errorf("%d groups: %w", groups, err)
 		}
 	}
 	return nil
 }
 
-// resourceGroups distributes resources over groups. One of the groups is the default group.
+// resourceGroups returns a value for --resource-groups that spreads the resources evenly. The default group counts as
+// one of the groups.
 func resourceGroups(groups, resources int) string {
 	var pairs []string
 	for i := range resources {
@@ -201,7 +208,8 @@ func resourceGroups(groups, resources int) string {
 func growValues(ctx context.Context, t *turn) error {
 	for _, size := range []int{100, 1 << 10, 10 << 10, 100 << 10, 1 << 20} {
 		p := workload.Population{Keys: min(growthKeys, growthBytes/size), ValueBytes: size}
-		if err := t.grownAfresh(ctx, growthSheet("bytes", "the size of values"), fmt.Sprint(size), p, t.roomy()); err != nil {
+		s := growthSheet("bytes", "the size of values")
+		if err := t.measureFresh(ctx, s, fmt.Sprint(size), p, t.maxQuota()); err != nil {
 			return fmt.Errorf("values of %d bytes: %w", size, err)
 		}
 	}

@@ -16,8 +16,8 @@ import (
 
 const (
 	largeValue = 1 << 10
-	// etcdMostKeys is the number of values of largeValue bytes that fit into 8 GiB, etcd's recommended maximum.
-	etcdMostKeys = 4_000_000
+	// etcdMaxKeys limits the number of keys for etcd, so that its database stays within the recommended 8 GiB.
+	etcdMaxKeys = 4_000_000
 )
 
 // The columns of the table for large stores.
@@ -37,11 +37,11 @@ var (
 
 // runLarge loads a server with many keys. It then kills and restarts the server, and waits for its first response.
 func runLarge(ctx context.Context, t *turn) (err error) {
-	if process.IsEtcd(t.peer().binary) && t.keys > etcdMostKeys {
+	if process.IsEtcd(t.peer().binary) && t.keys > etcdMaxKeys {
 		fmt.Fprintf(t.progress, "skipping %s: %d keys exceed its maximum quota\n", t.peer().name, t.keys)
 		return nil
 	}
-	server, stop, err := t.start(ctx, t.roomy())
+	server, stop, err := t.start(ctx, t.maxQuota())
 	if err != nil {
 		return err
 	}

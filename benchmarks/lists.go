@@ -72,7 +72,7 @@ func runLists(ctx context.Context, t *turn) error {
 }
 
 func runListSet(ctx context.Context, t *turn, set listSet) (err error) {
-	server, stop, err := t.start(ctx, t.roomy())
+	server, stop, err := t.start(ctx, t.maxQuota())
 	if err != nil {
 		return err
 	}
@@ -87,7 +87,7 @@ func runListSet(ctx context.Context, t *turn, set listSet) (err error) {
 		if err := errors.Join(server.Stop(), server[0].Restart(ctx)); err != nil {
 			return err
 		}
-		if l.idle, err = settled(server, settleTimeout); err != nil {
+		if l.idle, err = idleMemory(server, settleTimeout); err != nil {
 			return err
 		}
 		for _, c := range []struct {

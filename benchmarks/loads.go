@@ -50,7 +50,7 @@ func loadSheet(p *plan, l workload.Load) sheet {
 
 // runLoads starts a server on an empty directory, runs all loads, and stops it.
 func runLoads(ctx context.Context, t *turn) (err error) {
-	loads, args := t.loads, []string{t.roomy()} // Many puts of 16 KiB exceed etcd's default quota.
+	loads, args := t.loads, []string{t.maxQuota()} // Many puts of 16 KiB exceed etcd's default quota.
 	for _, l := range loads {
 		t.book.page(loadSheet(t.plan, l)) // Create the tables now, so that their order is the same for any set of servers.
 	}
@@ -100,7 +100,7 @@ func runLoads(ctx context.Context, t *turn) (err error) {
 			}
 		}
 	}
-	one, err := whole(server, before, writes)
+	one, err := totalUsage(server, before, writes)
 	if err != nil {
 		return err
 	}
@@ -120,8 +120,8 @@ func prepare(ctx context.Context, leader *process.Server) error {
 	return errors.Join(workload.Prepare(ctx, conn), conn.Close())
 }
 
-// whole returns the server's total usage over all loads, including deferred flushes and LSM compactions.
-func whole(server process.Cluster, before process.Usage, writes int) (sample, error) {
+// totalUsage returns the server's usage over all loads, including deferred flushes and LSM compactions.
+func totalUsage(server process.Cluster, before process.Usage, writes int) (sample, error) {
 	after, space, err := settledOnDisk(server)
 	if err != nil {
 		return nil, err

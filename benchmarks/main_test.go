@@ -122,7 +122,7 @@ func TestWithOverrides(t *testing.T) {
 	require.Equal(t, []string{"a", "a-overrides", "b-overrides", "b"}, names)
 }
 
-// The keys that storeKey returns are unique and cover all resources in families, even if only every n-th key is put.
+// TestStoreKey checks that the keys are unique and cover all resources, even if only every n-th key is used.
 func TestStoreKey(t *testing.T) {
 	const keys = 20_000
 	for _, scatter := range []bool{false, true} {

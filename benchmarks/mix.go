@@ -14,8 +14,8 @@ import (
 )
 
 const (
-	// mixLimit is the highest acceptable p99 latency. It applies to all non-list requests together, and separately to
-	// node lease renewals.
+	// mixLimit is the highest acceptable p99 latency. It is checked twice: for all requests except lists, and for node
+	// lease renewals alone.
 	mixLimit = 100 * time.Millisecond
 	// findMaxNodes is the largest cluster size that -find tries.
 	findMaxNodes = 200_000
@@ -111,8 +111,8 @@ func largest(first, most, steps int, ok func(n int) (bool, error)) (int, error) 
 // ownGroups are the resources that get separate addresses with -overrides.
 var ownGroups = []string{"events", "leases", "pods"}
 
-// startMix starts one server, or as many as -overrides needs. It returns a function that gives the address for each
-// resource.
+// startMix starts one server, or several for etcd with -overrides. It also returns a function that maps a resource to
+// its address.
 func startMix(ctx context.Context, t *turn) (process.Cluster, func(resource string) string, func() error, error) {
 	addresses := map[string]string{}
 	var args []string
@@ -127,13 +127,13 @@ func startMix(ctx context.Context, t *turn) (process.Cluster, func(resource stri
 			args = append(args, "--group-listen-client-urls="+group+"=http://"+free[i])
 		}
 	}
-	servers, stop, err := t.start(ctx, append(args, t.roomy())...)
+	servers, stop, err := t.start(ctx, append(args, t.maxQuota())...)
 	if err != nil {
 		return nil, nil, nil, err
 	}
 	if peer.overrides && process.IsEtcd(peer.binary) {
 		for _, group := range ownGroups {
-			more, stopOne, err := t.start(ctx, t.roomy())
+			more, stopOne, err := t.start(ctx, t.maxQuota())
 			if err != nil {
 				return nil, nil, nil, errors.Join(err, stop())
 			}

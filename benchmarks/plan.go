@@ -22,7 +22,7 @@ import (
 type peer struct {
 	name, binary string
 	args         []string
-	// overrides is set if events, leases and pods have their own addresses, for kube-apiserver's
+	// overrides is set if events, leases and pods each have a separate address, as with kube-apiserver's
 	// --etcd-servers-overrides.
 	overrides bool
 }

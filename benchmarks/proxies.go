@@ -105,7 +105,7 @@ func runProxies(ctx context.Context, t *turn) error {
 			{"100 watches", pb.Watch_Watch_FullMethodName, 100, &pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: watch}}},
 			{"500 gets", pb.KV_Range_FullMethodName, 500, &pb.RangeRequest{Key: []byte(unreadKey)}},
 		} {
-			if err := t.behind(ctx, p, u); err != nil {
+			if err := t.measureProxy(ctx, p, u); err != nil {
 				return fmt.Errorf("%s, %s: %w", p.name, u.name, err)
 			}
 		}
@@ -113,8 +113,8 @@ func runProxies(ctx context.Context, t *turn) error {
 	return nil
 }
 
-// behind measures one proxy with one kind of unread calls, on a new server.
-func (t *turn) behind(ctx context.Context, p proxy, u unread) (err error) {
+// measureProxy measures puts through proxy p on a new server, while the calls of u leave their responses unread.
+func (t *turn) measureProxy(ctx context.Context, p proxy, u unread) (err error) {
 	server, stop, err := t.start(ctx)
 	if err != nil {
 		return err
@@ -157,8 +157,7 @@ func (t *turn) behind(ctx context.Context, p proxy, u unread) (err error) {
 	return errors.Join(err, ctx.Err())
 }
 
-// impatientPuts puts at a fixed rate once the warm-up is over. A put that fails is recorded with the latency
-// putPatience.
+// impatientPuts puts at a fixed rate after the warm-up. A failed put counts as if it had taken putPatience.
 func (t *turn) impatientPuts(ctx context.Context, kv pb.KVClient) sample {
 	begin := time.Now().Add(t.warmup)
 	end := begin.Add(t.measure)

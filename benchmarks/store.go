@@ -12,7 +12,7 @@ import (
 	"github.com/pebbledash/pebbledash/benchmarks/process"
 )
 
-// families are the resources that fill the store in equal parts, one for each raft group.
+// families lists one resource for each raft group. Each resource gets an equal share of the keys.
 var families = []string{"/registry/pods/", "/registry/events/", "/registry/leases/", "/registry/configmaps/"}
 
 // filling describes the store's contents.
@@ -42,7 +42,7 @@ func storeKey(i int, scatter bool) []byte {
 	return fmt.Appendf(nil, "%snamespace-%d/%020d", families[i%len(families)], i%50, name)
 }
 
-// storeSettle bounds the wait until flushes and compactions of a filled store are done.
+// storeSettle bounds the wait for flushes and LSM compactions after the store has been filled.
 const storeSettle = 2 * time.Minute
 
 // cost holds the resources that the server used for one operation.
@@ -56,7 +56,7 @@ type cost struct {
 
 // atRest waits until the server has finished its deferred work, and then measures the cost of fn.
 func atRest(server process.Cluster, fn func() error) (cost, error) {
-	before, err := settled(server, storeSettle)
+	before, err := idleMemory(server, storeSettle)
 	if err != nil {
 		return cost{}, err
 	}

@@ -56,8 +56,8 @@ func (t *turn) start(ctx context.Context, more ...string) (server process.Cluste
 	return server, func() error { return errors.Join(server.Stop(), os.RemoveAll(dir)) }, nil
 }
 
-// roomy returns the flag for the largest quota. etcd gets its recommended maximum of 8 GiB; other servers get no limit.
-func (t *turn) roomy() string {
+// maxQuota returns the flag for the largest quota: the recommended 8 GiB for etcd, and no limit for other servers.
+func (t *turn) maxQuota() string {
 	if process.IsEtcd(t.peer().binary) {
 		return "--quota-backend-bytes=8589934592"
 	}
@@ -68,9 +68,9 @@ func (t *turn) roomy() string {
 const settleTimeout = 10 * time.Second
 
 // settle waits until the server is idle, but no longer than the given timeout.
-func settle(server process.Cluster, within time.Duration) (process.Usage, error) {
+func settle(server process.Cluster, timeout time.Duration) (process.Usage, error) {
 	const interval, idle = 250 * time.Millisecond, 0.04
-	for end := time.Now().Add(within); ; {
+	for end := time.Now().Add(timeout); ; {
 		before, err := server.Usage()
 		if err != nil {
 			return process.Usage{}, err
@@ -86,9 +86,9 @@ func settle(server process.Cluster, within time.Duration) (process.Usage, error)
 	}
 }
 
-// settled waits until the server is idle, resets its peak memory, and returns its resident memory.
-func settled(server process.Cluster, within time.Duration) (int64, error) {
-	if _, err := settle(server, within); err != nil {
+// idleMemory waits until the server is idle, and returns its resident memory. It also resets the peak memory.
+func idleMemory(server process.Cluster, timeout time.Duration) (int64, error) {
+	if _, err := settle(server, timeout); err != nil {
 		return 0, err
 	}
 	if err := server.ResetPeak(); err != nil {
@@ -112,7 +112,7 @@ func peakAndIdle(server process.Cluster) (peak, idle int64, err error) {
 	if peak, err = server.PeakBytes(); err != nil {
 		return 0, 0, err
 	}
-	idle, err = settled(server, settleTimeout)
+	idle, err = idleMemory(server, settleTimeout)
 	return peak, idle, err
 }
 

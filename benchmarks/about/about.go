@@ -83,8 +83,8 @@ func versions(text string) string {
 	return strings.Join(told, ", ")
 }
 
-// Command returns the command line that repeats a measurement. To hide local paths, it replaces each flag that has an
-// entry in replacements. An empty entry drops the flag.
+// Command returns the command line that repeats a measurement. If a flag's name is in replacements, the mapped text
+// replaces the flag and its value. Callers use this to hide local paths.
 func Command(script string, args []string, replacements map[string]string) string {
 	words := []string{script}
 	for i := 0; i < len(args); i++ {

@@ -1,5 +1,5 @@
 //go:build linux
 
-// Package about describes the machine, the programs and the command of a measurement. These are the
-// rows above the tables of results.
+// Package about describes the machine, the programs and the command of a measurement. The description is printed above
+// the results.
 package about

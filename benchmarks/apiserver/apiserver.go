@@ -123,7 +123,7 @@ func (s *Server) call(ctx context.Context, method, path, body string, out io.Wri
 	return err
 }
 
-// CacheWaits returns the sum and the count of kube-apiserver's histogram of waits for a fresh cache.
+// CacheWaits returns how long reads have waited in total for kube-apiserver's watch cache, and the number of waits.
 func (s *Server) CacheWaits(ctx context.Context) (seconds, count float64, err error) {
 	const name = "apiserver_watch_cache_read_wait_seconds"
 	var text strings.Builder

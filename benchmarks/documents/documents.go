@@ -22,8 +22,8 @@ func Pod(i, v, size int) []byte {
 	for _, condition := range []string{"PodReadyToStartContainers", "Initialized", "Ready", "ContainersReady", "PodScheduled"} {
 		b = fmt.Appendf(b, `,{"type":"%s","status":"True","observedGeneration":%d,"lastProbeTime":null,"lastTransitionTime":"%s"}`, condition, v+1, now)
 	}
-	// Pad with volumes, containers and managed fields. They are mostly equal in all objects, apart
-	// from a few random IDs.
+	// Pad with volumes, containers and managed fields. The padding is nearly the same in all objects; only names and
+	// IDs differ.
 	for n := 0; len(b) < size; n++ {
 		b = fmt.Appendf(b, `,{"name":"container-%d","image":"registry.example.com/team-%d/web@sha256:%016x%016x","resources":{"limits":{"cpu":"500m","memory":"256Mi"},"requests":{"cpu":"100m","memory":"128Mi"}},"volumeMounts":[{"name":"kube-api-access-%05x","readOnly":true,"mountPath":"/var/run/secrets/kubernetes.io/serviceaccount"}],"terminationMessagePath":"/dev/termination-log","terminationMessagePolicy":"File","imagePullPolicy":"IfNotPresent","containerID":"containerd://%016x%016x%016x%016x"}`,
 			n, i%20, same.Uint64(), same.Uint64(), same.Uint32()>>12, same.Uint64(), same.Uint64(), same.Uint64(), same.Uint64())

@@ -54,7 +54,7 @@ type Report struct {
 	Delivered int64
 	// Responses counts the watch responses that carried the events.
 	Responses int64
-	// Latencies is a sorted sample of the times from sending a put to receiving one of its events.
+	// Latencies is a sorted sample of event delays, measured from sending a put until a watcher receives the event.
 	Latencies []time.Duration
 }
 
@@ -64,8 +64,8 @@ type run struct {
 	puts      atomic.Int64
 	delivered atomic.Int64
 	responses atomic.Int64
-	// every is the sampling interval. A value of 10 records the latency of every tenth event.
-	every int64
+	// sampleInterval selects the events whose latency is recorded: 10 means every tenth event.
+	sampleInterval int64
 
 	mu      sync.Mutex // guards samples
 	samples []time.Duration
@@ -76,7 +76,7 @@ func Run(ctx context.Context, cfg Config) (*Report, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	r := &run{cfg: cfg}
-	r.every = max(1, int64(cfg.Watchers)*int64(cfg.Rate)*int64(cfg.Measure/time.Second+1)/maxSamples)
+	r.sampleInterval = max(1, int64(cfg.Watchers)*int64(cfg.Rate)*int64(cfg.Measure/time.Second+1)/maxSamples)
 	var watchers sync.WaitGroup
 	defer watchers.Wait()
 	defer cancel()
@@ -185,7 +185,7 @@ func (r *run) follow(stream grpc.ClientStream) error {
 				return
 			}
 			n++
-			if seen++; seen%r.every == 0 && r.measuring.Load() {
+			if seen++; seen%r.sampleInterval == 0 && r.measuring.Load() {
 				if sent := sentAt(event); sent > 0 {
 					r.sample(time.Duration(now - sent))
 				}

@@ -87,8 +87,7 @@ func (c *client) open(ctx context.Context, method, path string, body any) (*http
 // patch is a JSON merge patch.
 type patch string
 
-// do sends one request, and records its duration in the ledger under kind. It decodes the response into answer, unless
-// answer is nil.
+// do sends one request, and records its duration in the ledger. If answer is not nil, the response is decoded into it.
 func (c *client) do(ctx context.Context, kind, method, path string, body, answer any) error {
 	timed, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
@@ -154,9 +153,9 @@ func (c *client) readyNodes(ctx context.Context) (int, error) {
 const (
 	// requestHistogram measures requests to kube-apiserver.
 	requestHistogram = "apiserver_request_duration_seconds"
-	// promiseHistogram measures requests as the SLOs do, without the time in webhooks and queues. Its lowest bucket is
+	// sliHistogram measures requests as the SLOs do: it excludes the time in webhooks and queues. Its lowest bucket is
 	// 50 ms.
-	promiseHistogram = "apiserver_request_sli_duration_seconds"
+	sliHistogram = "apiserver_request_sli_duration_seconds"
 	// storeHistogram measures kube-apiserver's requests to the store.
 	storeHistogram = "etcd_request_duration_seconds"
 )
@@ -169,7 +168,7 @@ func (c *client) metrics(ctx context.Context) ([]exposition.Sample, error) {
 	}
 	defer resp.Body.Close()
 	return exposition.Parse(resp.Body, func(name string) bool {
-		for _, histogram := range []string{requestHistogram, promiseHistogram, storeHistogram} {
+		for _, histogram := range []string{requestHistogram, sliHistogram, storeHistogram} {
 			if strings.HasPrefix(name, histogram) {
 				return true
 			}

@@ -20,7 +20,7 @@ const (
 	// startTimeout limits the waits for kube-apiserver and for all nodes to be ready. It allows for a busy machine.
 	startTimeout = 5 * time.Minute
 
-	// hollowNodes is the name of the binary and the process that run the hollow nodes.
+	// hollowNodes names the program that runs the hollow nodes.
 	hollowNodes = "hollow-nodes"
 )
 

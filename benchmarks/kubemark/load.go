@@ -150,7 +150,7 @@ func (l *load) activities() []activity {
 func (l *load) run(ctx, scheduleCtx context.Context) {
 	var all sync.WaitGroup
 	for _, a := range l.activities() {
-		all.Go(func() { every(ctx, scheduleCtx, a.interval, a.do) })
+		all.Go(func() { runEvery(ctx, scheduleCtx, a.interval, a.do) })
 	}
 	all.Wait()
 }
@@ -224,7 +224,7 @@ func (l *load) listNodes(ctx context.Context, n int) {
 	_ = l.client(n).do(ctx, "list nodes", http.MethodGet, "/api/v1/nodes", nil, nil)
 }
 
-// listPages lists all pods in pages, as clients do. kube-apiserver serves only the first page from its cache.
+// listPages lists all pods in pages, as clients do.
 func (l *load) listPages(ctx context.Context, n int) {
 	for next := ""; ; {
 		var list struct{ Metadata struct{ Continue string } }

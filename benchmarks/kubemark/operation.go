@@ -40,7 +40,7 @@ func (t *turn) step(name string, do func() error) error {
 	_, failed := t.ledger.counts()
 	began := time.Now()
 	err := do()
-	// Store the failure count negated. When settleFailures adds the later count, only this step's failures remain.
+	// Subtract the earlier failures now. settleFailures later adds the new total, which leaves this step's failures.
 	t.result.steps = append(t.result.steps, step{name, time.Since(began), -failed})
 	if err != nil {
 		return fmt.Errorf("%s: %w", name, err)
@@ -140,7 +140,7 @@ func (t *turn) join(ctx context.Context, i int, others []string) error {
 	return t.inOrder(
 		plannedStep{name + " is announced", func() error { return s.addLearner(ctx, others, i) }},
 		plannedStep{name + " starts", func() error {
-			s.joins(i)
+			s.prepareJoin(i)
 			return s.launch(i)
 		}},
 		plannedStep{name + " has a vote", func() error { return s.promote(ctx, others, name) }},

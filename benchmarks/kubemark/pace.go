@@ -12,8 +12,8 @@ import (
 // not overwhelmed.
 const maxInflight = 64
 
-// every calls f in a new goroutine once per interval, until scheduleCtx is done. The calls are numbered from 0.
-func every(ctx, scheduleCtx context.Context, interval time.Duration, f func(ctx context.Context, n int)) {
+// runEvery calls f in a new goroutine at each interval, until scheduleCtx is done. The calls are numbered from 0.
+func runEvery(ctx, scheduleCtx context.Context, interval time.Duration, f func(ctx context.Context, n int)) {
 	ticker := time.NewTicker(interval)
 	defer ticker.Stop()
 	seats := make(chan struct{}, maxInflight)

@@ -106,8 +106,8 @@ func requestsOf(t *result) map[string]exposition.Histogram { return t.requests }
 func promisedOf(t *result) map[string]exposition.Histogram { return t.promised }
 func storageIn(t *result) map[string]exposition.Histogram  { return t.storage }
 
-// latencies returns the latencies of each kind of request to kube-apiserver over all repetitions, most frequent
-// first.
+// latencies returns kube-apiserver's latencies by kind of request, merged over all repetitions. The most frequent kind
+// comes first.
 func (r *report) latencies(store string, of func(*result) map[string]exposition.Histogram) []latency {
 	var all []latency
 	for key, h := range r.merged(store, of) {
@@ -130,10 +130,11 @@ func (r *report) writePromises(w io.Writer) error {
 		}
 		rows = append(rows, row)
 	}
-	return table(w, "what Kubernetes promises, of the worst kind of request, by "+promiseHistogram, head, rows)
+	return table(w, "what Kubernetes promises, of the worst kind of request, by "+sliHistogram, head, rows)
 }
 
-// decidingP99 returns the p99 latency to compare with an SLO's bound, and the kind of request that had this latency.
+// decidingP99 returns the p99 latency that decides whether an SLO is met. It also names the kind of request with that
+// latency.
 func (r *report) decidingP99(store, promise string) (p99 float64, kind string) {
 	if promise == podStartup {
 		if all := r.durations(store, func(t *result) []time.Duration { return t.startup }); len(all) > 0 {

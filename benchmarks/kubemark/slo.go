@@ -85,8 +85,7 @@ type latency struct {
 // minCount is the minimum number of requests for a meaningful 99th percentile.
 const minCount = 20
 
-// worst returns the kind of request that has the highest p99, considering only the kinds that the given SLO covers.
-// Each kind must meet the SLO separately.
+// worst returns the slowest kind of request that the given SLO covers, by p99. Each kind must meet the SLO separately.
 func worst(all []latency, promise string) (latency, bool) {
 	of := slices.DeleteFunc(slices.Clone(all), func(l latency) bool {
 		return l.Request.promise() != promise || l.Count < minCount

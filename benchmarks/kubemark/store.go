@@ -35,7 +35,7 @@ type store struct {
 	members  []*child
 	urls     []string // client URLs of all maxMembers possible members
 
-	// mu is held while a member is replaced, and while its usage is read.
+	// mu is held while a member is started, stopped or replaced, and while usage is read.
 	mu sync.Mutex
 	// stoppedUsage is the total usage of the processes that have been stopped.
 	stoppedUsage process.Usage
@@ -88,8 +88,8 @@ func (s *store) member(i int, more ...string) *child {
 	}
 }
 
-// joins configures member i to join the existing cluster of members 0 to i-1.
-func (s *store) joins(i int) {
+// prepareJoin configures member i to join the existing cluster of members 0 to i-1.
+func (s *store) prepareJoin(i int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	m := s.member(i, "--initial-cluster="+initialCluster(i+1), "--initial-cluster-state=existing")
@@ -224,8 +224,8 @@ func (s *store) sum(of func(i int) (int64, error)) (int64, error) {
 	return sum, nil
 }
 
-// requests returns the number of evaluated requests by raft group, and nothing for etcd. A restart
-// resets a member's counts.
+// requests returns how many requests each raft group has evaluated. For etcd the map is empty. A restart resets a
+// member's counts.
 func (s *store) requests(ctx context.Context) (map[string]float64, error) {
 	const evaluated = "pebbledash_group_evaluated_requests_total"
 	sum := map[string]float64{}

@@ -134,7 +134,7 @@ func (t *turn) phases(ctx context.Context) error {
 	go func() {
 		err := t.operate(ctx)
 		operated <- err
-		// Let the load run for its planned time, and for at least a quarter of that time after the operation.
+		// Run the load for its planned time. After the operation, continue for at least a quarter of the planned time.
 		if err != nil || pause(ctx, max(t.plan.steady/4, t.plan.steady-time.Since(steady))) {
 			over()
 		}
@@ -212,7 +212,7 @@ func (t *turn) note(before, after reading) error {
 	r.answered = after.answered - before.answered
 	_, r.failed = t.ledger.counts()
 	r.requests = delta(before.samples, after.samples, requestHistogram, requestOf)
-	r.promised = delta(before.samples, after.samples, promiseHistogram, requestOf)
+	r.promised = delta(before.samples, after.samples, sliHistogram, requestOf)
 	r.storage = delta(before.samples, after.samples, storeHistogram, storageOf)
 	r.own, r.failures = t.ledger.latencies(), t.ledger.failures
 	r.startup, r.lag = t.load.watch.startups(), t.load.lag.lags
@@ -231,11 +231,13 @@ func (t *turn) note(before, after reading) error {
 	return err
 }
 
-// delta returns a histogram's growth between two readings, grouped by a function of the labels.
-func delta(before, after []exposition.Sample, name string, of func(map[string]string) string) map[string]exposition.Histogram {
-	earlier := exposition.Histograms(before, name, of)
+// delta returns the growth of the named histogram between two readings. Series are summed by groupBy(labels).
+func delta(
+	before, after []exposition.Sample, name string, groupBy func(map[string]string) string,
+) map[string]exposition.Histogram {
+	earlier := exposition.Histograms(before, name, groupBy)
 	d := map[string]exposition.Histogram{}
-	for key, h := range exposition.Histograms(after, name, of) {
+	for key, h := range exposition.Histograms(after, name, groupBy) {
 		if since := h.Since(earlier[key]); since.Count() > 0 {
 			d[key] = since
 		}
@@ -243,7 +245,7 @@ func delta(before, after []exposition.Sample, name string, of func(map[string]st
 	return d
 }
 
-// storageOf returns the name of a kind of request from kube-apiserver to the store, given its metric labels.
+// storageOf names a kind of store request by its metric labels: the operation and the resource.
 func storageOf(labels map[string]string) string {
 	return labels["operation"] + " " + labels["resource"]
 }

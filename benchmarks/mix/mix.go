@@ -75,8 +75,8 @@ func (r *Report) Of(k Kind) []time.Duration {
 }
 
 const (
-	// patience is how long a run waits for outstanding responses and events after the measurement has ended.
-	patience = 20 * time.Second
+	// drainTimeout is how long a run waits for the remaining responses and events after the measurement.
+	drainTimeout = 20 * time.Second
 	// eventTTL is the TTL, in seconds, of kube-apiserver's leases for events. kube-apiserver reuses each lease for a
 	// minute.
 	eventTTL = 3660
@@ -127,7 +127,7 @@ func Run(ctx context.Context, cfg Config) (*Report, error) {
 	err = r.send(ctx, begin, from, end)
 	// Wait for the last events and progress notifications.
 	missing, open := r.outstanding()
-	for deadline := time.Now().Add(patience); missing+open > 0 && err == nil && time.Now().Before(deadline); {
+	for deadline := time.Now().Add(drainTimeout); missing+open > 0 && err == nil && time.Now().Before(deadline); {
 		err = openloop.Sleep(ctx, 10*time.Millisecond)
 		missing, open = r.outstanding()
 	}
@@ -205,7 +205,7 @@ func (r *run) watchAll(ctx context.Context) (*sync.WaitGroup, error) {
 
 // send sends all requests of the run, and waits for their responses.
 func (r *run) send(ctx context.Context, begin, from, end time.Time) error {
-	answers, cancel := context.WithDeadline(ctx, end.Add(patience))
+	answers, cancel := context.WithDeadline(ctx, end.Add(drainTimeout))
 	defer cancel()
 	var all sync.WaitGroup
 	for n, k := range rates(r.cfg.Nodes) {
@@ -253,7 +253,7 @@ func (r *run) note(ctx context.Context, kind Kind, due time.Time, err error) {
 	case err == nil:
 		r.recorders[kind].Done(due)
 	case status.Code(err) == codes.ResourceExhausted,
-		// A compaction can overtake a slow list, because etcd 3.7's streams do not hold a read view.
+		// A slow list can fail if its revision is compacted meanwhile: etcd 3.7's streams do not hold a read view.
 		status.Code(err) == codes.OutOfRange && kind == List:
 		r.refused.Add(1)
 	case status.Code(err) == codes.DeadlineExceeded && ctx.Err() == nil:
@@ -341,7 +341,8 @@ func (r *run) write(ctx context.Context, one *resource, o *object, due time.Time
 	for {
 		t, err := one.kv.Txn(ctx, requests.Update(o.key, mod, value(o.version), 0))
 		if err != nil {
-			// The write may have taken effect. If so, the next write conflicts and learns the revision.
+			// The write may still have taken effect. In that case the next write conflicts, and learns the new
+			// revision.
 			return 0, err
 		}
 		if t.Succeeded {

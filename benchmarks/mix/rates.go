@@ -17,7 +17,7 @@ const (
 	Grant    Kind = "lease grant"
 	Count    Kind = "count"
 	Health   Kind = "health"
-	// Watched is not a request. It is the time from when a write was due until its event arrived.
+	// Watched is not a request. Its latency runs from a write's due time until the write's event arrives.
 	Watched Kind = "event delivered"
 )
 
@@ -39,7 +39,7 @@ const (
 
 	// nodePeriod is how often a node renews its lease, in seconds.
 	nodePeriod = 10
-	// minPerSecond is the rate at which even an idle cluster sends revision reads and progress requests.
+	// minPerSecond is the lowest rate of revision reads and of progress requests. Even an idle cluster sends them.
 	minPerSecond = 1
 )
 

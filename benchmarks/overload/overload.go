@@ -90,13 +90,13 @@ func Main(ctx context.Context, args []string, out io.Writer) error {
 	}
 	c := &client{address: args[1]}
 	c.report.Priority = "normal"
-	// In a real cluster, the overloading clients would run on other machines. To imitate that, they get CPU time only
-	// while the server and the nodes are idle.
+	// In a real cluster, the overloading clients would run on other machines. Here they get CPU time only while the
+	// server and the nodes are idle.
 	if args[0] == Nodes {
 		if err := syscall.Setpriority(syscall.PRIO_PGRP, 0, nodesNice); err == nil {
 			c.report.Priority = "nice " + strconv.Itoa(nodesNice)
 		}
-	} else if err := idle(); err != nil {
+	} else if err := setIdlePolicy(); err != nil {
 		return err
 	} else {
 		c.report.Priority = "idle"
@@ -113,8 +113,8 @@ func Main(ctx context.Context, args []string, out io.Writer) error {
 	return json.NewEncoder(out).Encode(&c.report)
 }
 
-// idle sets the scheduling policy of all threads to SCHED_IDLE. New threads inherit it.
-func idle() error {
+// setIdlePolicy sets the scheduling policy of all threads to SCHED_IDLE. New threads inherit the policy.
+func setIdlePolicy() error {
 	for range 2 { // The second pass covers threads that started during the first.
 		threads, err := os.ReadDir("/proc/self/task")
 		if err != nil {
@@ -146,8 +146,8 @@ type client struct {
 	report Report
 }
 
-// answered counts a response. It returns err, or nil if the server refused the request because of overload.
-func (c *client) answered(err error, began time.Time) error {
+// countResponse adds a response to the counters. It returns err, unless err is a refusal because of overload.
+func (c *client) countResponse(err error, began time.Time) error {
 	counts := !began.Before(c.from) && began.Before(c.to)
 	switch {
 	case status.Code(err) == codes.ResourceExhausted:
@@ -216,7 +216,7 @@ func renew(ctx context.Context, c *client) error {
 			case err == nil:
 				mod = t.Header.Revision
 			}
-			if err := c.answered(err, began); err != nil {
+			if err := c.countResponse(err, began); err != nil {
 				return err
 			}
 			if !began.Before(c.from) {
@@ -246,7 +246,7 @@ func storm(ctx context.Context, c *client) error {
 			began := time.Now()
 			key := fmt.Appendf(nil, "/registry/events/default/%s.%04d.%d", run, i, n)
 			_, err := kv.Txn(ctx, requests.Update(key, 0, event[i:i+eventBytes], 0), grpc.WaitForReady(true))
-			if err := c.answered(err, began); err != nil {
+			if err := c.countResponse(err, began); err != nil {
 				return err
 			}
 			if err != nil { // The server refused the request, so back off.
@@ -274,7 +274,7 @@ func list(ctx context.Context, c *client) error {
 				grpc.MaxCallRecvMsgSize(1<<30), grpc.WaitForReady(true))
 			got := m.Size()
 			m.Free()
-			if err := c.answered(err, began); err != nil {
+			if err := c.countResponse(err, began); err != nil {
 				return err
 			}
 			if !began.Before(c.from) {

@@ -23,10 +23,10 @@ func TestMainArgs(t *testing.T) {
 func TestAnswered(t *testing.T) {
 	now := time.Now()
 	c := &client{from: now, to: now.Add(time.Second)}
-	require.NoError(t, c.answered(nil, now.Add(-1)))
-	require.NoError(t, c.answered(nil, now))
-	require.NoError(t, c.answered(status.Error(codes.ResourceExhausted, ""), now))
-	require.ErrorIs(t, c.answered(context.Canceled, now), context.Canceled)
+	require.NoError(t, c.countResponse(nil, now.Add(-1)))
+	require.NoError(t, c.countResponse(nil, now))
+	require.NoError(t, c.countResponse(status.Error(codes.ResourceExhausted, ""), now))
+	require.ErrorIs(t, c.countResponse(context.Canceled, now), context.Canceled)
 	require.Equal(t, int64(1), c.done.Load())
 	require.Equal(t, int64(1), c.refused.Load())
 }

@@ -48,7 +48,7 @@ func (s *Server) Usage() (Usage, error) {
 	return Usage{CPU: cpu, WrittenBytes: written - cancelled}, err
 }
 
-// cpuTime returns the CPU time of a process. /proc/<pid>/stat shows the same counter, but only in hundredths of a
+// cpuTime returns the CPU time of a process. It is more precise than /proc/<pid>/stat, which counts hundredths of a
 // second.
 func cpuTime(pid int) (time.Duration, error) {
 	// Build the ID of the process's scheduler clock in the same way as clock_getcpuclockid(3).
@@ -126,11 +126,11 @@ func (s *Server) DiskBytes() (int64, error) {
 	var sum int64
 	err := filepath.WalkDir(filepath.Join(s.dir, "data"), func(_ string, e fs.DirEntry, err error) error {
 		if err != nil {
-			return gone(err)
+			return ignoreNotExist(err)
 		}
 		info, err := e.Info()
 		if err != nil {
-			return gone(err)
+			return ignoreNotExist(err)
 		}
 		if stat, ok := info.Sys().(*syscall.Stat_t); ok && info.Mode().IsRegular() {
 			const blockBytes = 512 // the unit of Stat_t.Blocks on every file system
@@ -141,8 +141,8 @@ func (s *Server) DiskBytes() (int64, error) {
 	return sum, err
 }
 
-// gone returns nil if err means that a file no longer exists. Otherwise it returns err.
-func gone(err error) error {
+// ignoreNotExist returns err, or nil if err means that a file does not exist.
+func ignoreNotExist(err error) error {
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}

@@ -1,3 +1,3 @@
-// Package raw receives gRPC messages without decoding them. Decoding a list or an event would cost
-// more CPU than the server needs to send it, and would distort the measurement.
+// Package raw receives gRPC messages without decoding them. Decoding would distort the measurement: the client would
+// spend more CPU on a list or an event than the server does.
 package raw
