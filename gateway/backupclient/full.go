@@ -92,8 +92,11 @@ func (r *receiver) run(ctx context.Context, total uint64) error {
 			return err
 		}
 	}
-	if _, err := r.stream.Recv(); !errors.Is(err, io.EOF) {
-		return fmt.Errorf("the server did not end the stream after the last file: %w", err)
+	switch _, err := r.stream.Recv(); {
+	case err == nil:
+		return errors.New("the server sent a message after the last file")
+	case !errors.Is(err, io.EOF):
+		return fmt.Errorf("the stream failed after the last file: %w", err)
 	}
 	return nil
 }

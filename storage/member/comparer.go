@@ -1,6 +1,7 @@
 package member
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -11,6 +12,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/group"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
+
+var errOtherCompaction = errors.New("the member has compacted to a different revision")
 
 // comparer compares the checksums of the members, to find corruption.
 type comparer struct {
@@ -143,7 +146,8 @@ func (cp *comparer) compareAt(ctx context.Context, rev int64, members []Info, qu
 		case a := <-answers:
 			left--
 			if a.err != nil || a.CompactRevision != own.CompactRevision {
-				cp.cfg.Logger.Info("cannot compare a member's checksum", "member", FormatID(a.id), "error", a.err)
+				cp.cfg.Logger.Info("cannot compare a member's checksum", "member", FormatID(a.id),
+					"error", cmp.Or(a.err, errOtherCompaction))
 				again.note(a)
 				continue
 			}
