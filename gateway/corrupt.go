@@ -52,7 +52,7 @@ func (s *Server) compareMembers(ctx context.Context) {
 		}
 		return
 	}
-	s.log.Info("compared the data of all members", slog.Int64("revision", c.Revision),
+	s.log.Info("compared the data of the members", slog.Int64("revision", c.Revision),
 		slog.Int("members", len(c.Compared)), slog.Int("missing", len(c.Missing)),
 		slog.Int("different", len(c.Different)), slog.Duration("took", s.clock.Since(began)))
 	for _, id := range c.Different {

@@ -162,7 +162,7 @@ func toVersions(r *historypb.VersionsRequest) (*member.VersionsRequest, error) {
 	if r.Namespace != "" {
 		_, err := route.ParsePrefix(string(r.Key))
 		if err != nil || r.Key[len(r.Key)-1] != '/' || strings.Contains(r.Namespace, "/") {
-			return nil, status.Error(codes.InvalidArgument, "pebbledash: if a namespace is given, the key must be kube-apiserver's --etcd-prefix followed by a slash")
+			return nil, status.Error(codes.InvalidArgument, "pebbledash: if a namespace is given, the namespace must not contain a slash, and the key must be kube-apiserver's --etcd-prefix followed by a slash, such as /registry/")
 		}
 	}
 	to := &member.VersionsRequest{Key: r.Key, End: r.RangeEnd, Namespace: r.Namespace, Serializable: r.Serializable, Changed: r.Changed}
@@ -177,7 +177,7 @@ func toMoment(m *historypb.Moment) (member.Moment, error) {
 		return member.Moment{}, nil
 	}
 	if m.GetRevision() < 0 || m.GetTime() < 0 || m.At == nil {
-		return member.Moment{}, status.Error(codes.InvalidArgument, "pebbledash: a moment must be a non-negative revision, or a time not before 1970")
+		return member.Moment{}, status.Error(codes.InvalidArgument, "pebbledash: a moment must be a revision of 0 or more, or a time in 1970 or later")
 	}
 	at := member.Moment{Revision: m.GetRevision()}
 	if _, ok := m.At.(*historypb.Moment_Time); ok {

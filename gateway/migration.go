@@ -152,7 +152,7 @@ func (s *migrationServer) retry(ctx context.Context, fn func(context.Context, mi
 func (s *migrationServer) Begin(ctx context.Context, r *migrationpb.BeginRequest) (*migrationpb.StatusResponse, error) {
 	from := r.GetSource()
 	if from.GetClusterId() == 0 || len(from.GetName()) > maxSourceName || r.Base < 0 {
-		return nil, status.Error(codes.InvalidArgument, "pebbledash: a migration needs the source's cluster ID and name")
+		return nil, status.Error(codes.InvalidArgument, "pebbledash: cannot begin the migration: the source's cluster ID is missing, the source's name is too long, or the base revision is negative")
 	}
 	if from.ClusterId == s.headers.clusterID {
 		return nil, status.Error(codes.InvalidArgument, "pebbledash: the source of the migration is this cluster itself")
@@ -360,7 +360,7 @@ func (s *migrationServer) Finish(ctx context.Context, r *migrationpb.FinishReque
 			revision, err = s.store.ReadIndex(ctx)
 		}
 		if err == nil && revision != r.Revision {
-			err = status.Errorf(codes.FailedPrecondition, "pebbledash: the cluster is at revision %d, not at %d", revision, r.Revision)
+			err = status.Errorf(codes.FailedPrecondition, "pebbledash: cannot finish the migration: the destination is at revision %d, but the request expects revision %d", revision, r.Revision)
 		}
 		if why := s.quota.shortage(); err == nil && why != "" {
 			err = status.Error(codes.ResourceExhausted, "pebbledash: not enough free quota: "+why)
@@ -408,7 +408,7 @@ func (s *migrationServer) takeUsers(ctx context.Context, rows []*migrationpb.Row
 		return status.Errorf(codes.InvalidArgument, "pebbledash: invalid users and roles: %v", err)
 	}
 	if len(there) > 0 {
-		return status.Error(codes.FailedPrecondition, "pebbledash: the cluster has users that differ from the source's")
+		return status.Error(codes.FailedPrecondition, "pebbledash: the destination cluster already has users or roles, and they differ from the source's")
 	}
 	_, err = s.store.WriteRecords(ctx, auth.Table, version, writes)
 	return err

@@ -137,7 +137,7 @@ func (c *console) fillChanges(r *http.Request, p *changesPage) (err error) {
 	}
 	if p.Of != "" && p.scope.Namespace == "" && len(all.all) == 0 {
 		if ok, err := c.existed(r, p.scope, ask.From); !ok && err == nil {
-			return status.Errorf(codes.NotFound, "no such object or key has existed since the selected time: %q", p.Of)
+			return status.Errorf(codes.NotFound, "no such object or key at the selected time or later: %q", p.Of)
 		}
 	}
 	args := p.arguments()

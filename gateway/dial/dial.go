@@ -80,7 +80,7 @@ func connect(cfg Config, endpoint string) (*grpc.ClientConn, error) {
 	case scheme == "https" || scheme == "unixs" || scheme == "" && cfg.TLS != nil:
 		creds = credentials.NewTLS(cfg.TLS)
 	case scheme != "" && scheme != "http" && scheme != "unix":
-		return nil, fmt.Errorf("endpoint %q is neither an address nor a URL of http, https, unix or unixs", endpoint)
+		return nil, fmt.Errorf("endpoint %q has an unsupported scheme; use host:port, or a URL with the scheme http, https, unix or unixs", endpoint)
 	case cfg.TLS != nil:
 		return nil, fmt.Errorf("endpoint %q does not use TLS, but certificates are given: use https://", endpoint)
 	}

@@ -38,7 +38,7 @@ func (m *mirror) compareKeys(ctx context.Context, revision int64) (hash uint32, 
 	case max(got.CompactRevision, 1) != max(want.CompactRevision, 1): // -1 and 1 both mean that nothing is compacted
 		return 0, 0, errCompactedMeanwhile
 	case got.Hash != want.Hash:
-		return 0, 0, fmt.Errorf("the destination differs from the source: at revision %d, compacted at %d, its hash is %x, but the source's is %x; do not switch to it; empty it and start again",
+		return 0, 0, fmt.Errorf("the destination differs from the source: at revision %d (compacted at %d) the destination's hash is %x, but the source's is %x; do not switch to the destination: empty it, and start the migration again",
 			revision, m.compacted, got.Hash, want.Hash)
 	}
 	return got.Hash, max(got.CompactRevision, 0), nil

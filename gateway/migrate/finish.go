@@ -62,7 +62,7 @@ func Finish(ctx context.Context, cfg Config, force bool) (done Finished, err err
 func reconnectAndCountLost(ctx context.Context, cfg Config, revision int64) (int64, error) {
 	m, ctx, err := open(ctx, cfg, 0)
 	if err != nil {
-		return 0, fmt.Errorf("the migration was finished, at revision %d, but the source cannot be checked for later writes: %w", revision, err)
+		return 0, fmt.Errorf("the migration was finished at revision %d, but the source cannot be checked for later writes: %w", revision, err)
 	}
 	defer m.close()
 	return m.countLost(ctx, revision), nil

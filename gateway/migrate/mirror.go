@@ -260,7 +260,7 @@ func (m *mirror) begin(ctx context.Context) error {
 }
 
 // errRestored means that the source has lost changes which the destination has.
-var errRestored = errors.New("it was restored or replaced; empty the destination and start over")
+var errRestored = errors.New("the source cluster was restored or replaced; empty the destination and start over")
 
 // resume continues an earlier migration from dstRevision, the destination's revision.
 func (m *mirror) resume(ctx context.Context, dstRevision, base int64) error {

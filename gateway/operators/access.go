@@ -32,7 +32,7 @@ const proxiedUser = "X-Remote-User"
 
 // errAnonymous refuses a direct request without credentials if Config.Kubeconfig is set. Such a request would bypass
 // kube-apiserver's RBAC.
-var errAnonymous = errors.New("a direct request needs a client certificate or a store user's credentials, because --operators-kubeconfig is set")
+var errAnonymous = errors.New("a request that bypasses kube-apiserver needs a client certificate or a store user's credentials, because --operators-kubeconfig is set")
 
 // identify returns the caller of a direct request, for the API and the console.
 func (d direct) identify(r *http.Request) (gateway.Caller, error) {

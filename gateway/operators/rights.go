@@ -59,7 +59,7 @@ func (r *rights) check(ctx context.Context, q *query) (visible func(key []byte) 
 	if by, ok := who.(*caller); ok {
 		if !by.seesValues {
 			return nil, apierrors.NewForbidden(v1alpha1.GroupVersion.WithResource("objectversions").GroupResource(), "",
-				errors.New("objects are shown only to clients on this machine while the store has no users: enable authentication, or require client certificates"))
+				errors.New("the store has no users, so objects are shown only to clients on the member's own machine: enable authentication, or require client certificates"))
 		}
 		visible, allowed = by.Visible, allowed || by.MayRead(named.keys(r.prefix))
 	} else {

@@ -204,7 +204,7 @@ func (q *query) parse(options *internalversion.ListOptions, now time.Time) error
 		return errors.New("the objectName selector requires the resource selector, and cannot contain a slash")
 	}
 	if q.namespace != "" && objects.ScopeOf(q.path) == objects.ClusterWide {
-		return errors.New("the resource is not namespaced: ask for all namespaces")
+		return errors.New("the resource is cluster-scoped: use --all-namespaces")
 	}
 	if options.Continue == "" {
 		return nil

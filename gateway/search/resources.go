@@ -162,7 +162,7 @@ func (s *Searcher) checkNamespace(ctx context.Context, name string, visible Visi
 	case err != nil:
 		return err
 	}
-	return status.Errorf(codes.NotFound, "no such namespace, or you may read nothing in it: %q", name)
+	return status.Errorf(codes.NotFound, "no such namespace, or you have no permission to read its objects: %q", name)
 }
 
 // scan calls fn for each visible key of a range in this member's local state.

@@ -43,7 +43,7 @@ func (r *crlFile) load() error {
 	}
 	serials, err := parseRevoked(content)
 	if err = errors.Join(pemfile.Check(content), err); err != nil {
-		return fmt.Errorf("cannot load revoked certificates of %s: %w", r.file, err)
+		return fmt.Errorf("cannot load revoked certificates from %s: %w", r.file, err)
 	}
 	if r.serials != nil {
 		r.onChange()

@@ -286,7 +286,7 @@ func (t *TLS) Verify(r *http.Request) error {
 		return nil
 	}
 	if r.TLS == nil {
-		return errors.New("clients need a certificate, and this connection has no TLS")
+		return errors.New("a client certificate is required, but this connection does not use TLS; use https")
 	}
 	shown := r.TLS.PeerCertificates
 	if len(shown) == 0 {

@@ -109,7 +109,7 @@ func Open(cfg Config) (*Log, error) {
 func open(cfg Config) (*Log, error) {
 	l := &Log{cfg: cfg, wake: make(chan struct{}, 1), stop: func() {}}
 	l.fuse = engine.NewFuse(func(err error) error {
-		cfg.Logger.Error("the audit log has failed; the history shows no users until the member restarts", "dir", cfg.Dir, "error", err)
+		cfg.Logger.Error("the audit log has failed; the history cannot show the users who made changes until the member restarts", "dir", cfg.Dir, "error", err)
 		return fmt.Errorf("auditlog: %w", err)
 	})
 	err := l.do(func() (err error) {
@@ -194,7 +194,7 @@ func (l *Log) enqueue(r row) error {
 func (l *Log) Drop(n int, reason error) {
 	l.cfg.Metrics.dropped.Add(float64(n))
 	if skipped, ok := l.warned.Allow(l.cfg.Clock.Now()); ok {
-		l.cfg.Logger.Warn("dropped audit events; the history will not name their users", "events", n, "suppressed", skipped, "error", reason)
+		l.cfg.Logger.Warn("dropped audit events; the history will not show the users who made these changes", "events", n, "suppressed", skipped, "error", reason)
 	}
 }
 

@@ -168,7 +168,7 @@ func (s Sum) MarshalText() ([]byte, error) { return []byte(s.String()), nil }
 // UnmarshalText implements encoding.TextUnmarshaler.
 func (s *Sum) UnmarshalText(text []byte) error {
 	if len(text) != hex.EncodedLen(len(s)) {
-		return fmt.Errorf("a checksum has the wrong length of %d digits", len(text))
+		return fmt.Errorf("a checksum has %d characters, expected 64 hexadecimal digits", len(text))
 	}
 	_, err := hex.Decode(s[:], text)
 	return err

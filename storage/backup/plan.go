@@ -73,14 +73,14 @@ func (c *Catalog) lines(name string) ([]*Line, error) {
 	if i := slices.IndexFunc(c.Lines, func(l *Line) bool { return l.Name == name }); i >= 0 {
 		return c.Lines[i : i+1], nil
 	}
-	return nil, fmt.Errorf("repository %s has no line %q; see \"pebbledash backup list\"", c.repository, name)
+	return nil, fmt.Errorf("repository %s has no line of backups named %q; see \"pebbledash backup list\"", c.repository, name)
 }
 
 // Now returns the plan for the newest moment of the named line. If line is empty, it considers all lines. Now fails if
 // the newest moment lies beyond a Hole.
 func (c *Catalog) Now(line string) (*Plan, error) {
 	if n := len(c.IDs); line == "" && n > 0 && c.Damaged[c.IDs[n-1]] != nil {
-		return nil, fmt.Errorf("%w; this backup may have begun a new line of backups, so set --line, or give --at a time or a revision", c.Damaged[c.IDs[n-1]])
+		return nil, fmt.Errorf("%w; this is the newest backup, and it may have begun a new line of backups: choose a line with --line, or a time or revision with --at", c.Damaged[c.IDs[n-1]])
 	}
 	lines, err := c.lines(line)
 	if err != nil {

@@ -128,7 +128,7 @@ func (c *Catalog) checkPrunable(rule Retention, stored map[string]int64) error {
 	newest := c.Backups[len(c.Backups)-1]
 	for _, f := range newest.allFiles() {
 		if _, ok := stored[f.object()]; !ok {
-			return fmt.Errorf("the newest backup, %s, lacks %s; run \"pebbledash backup create\" first", newest.ID, c.repository.nameOf(f.object()))
+			return fmt.Errorf("the newest backup, %s, is incomplete: %s is missing; run \"pebbledash backup create\" first", newest.ID, c.repository.nameOf(f.object()))
 		}
 	}
 	return nil

@@ -154,7 +154,7 @@ func (r *Repository) make(ctx context.Context) error {
 		if slices.Contains([]string{labelName, lockName, createLockName, backupsName, filesName, changesName, tempName}, top) {
 			return nil // Another writer is creating the repository, or was killed while doing so.
 		}
-		return MismatchError{fmt.Errorf("the location is not a repository, but contains %s: choose an empty directory or prefix", top)}
+		return MismatchError{fmt.Errorf("the location is neither empty nor a backup repository (it contains %s): choose an empty directory or prefix", top)}
 	})
 	l := label{Format: plainFormat}
 	if r.key != nil && err == nil {

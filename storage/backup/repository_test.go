@@ -252,7 +252,7 @@ func TestRefuses(t *testing.T) {
 	cfg := backup.Config{Dir: dir}
 	require.NoError(t, os.WriteFile(filepath.Join(dir, "precious"), nil, 0o600))
 	_, err := create(t.Context(), cfg, content{"x": "1"}, 5, epoch)
-	require.ErrorContains(t, err, "but contains precious")
+	require.ErrorContains(t, err, "(it contains precious)")
 	_, err = backup.Open(t.Context(), backup.Config{Dir: filepath.Join(dir, "none")})
 	require.ErrorContains(t, err, "is not a backup repository")
 	_, err = backup.Open(t.Context(), backup.Config{})

@@ -238,7 +238,7 @@ func (rs *Restore) apply(ctx context.Context, changes *ChangesReader, upTo int64
 		return err
 	}
 	if sum != from.Sum {
-		return fmt.Errorf("cannot apply the changes: their checksum for revision %d does not match the restored data; the cluster was replaced or restored before they were recorded", from.Revision)
+		return fmt.Errorf("cannot apply the changes: their checksum for revision %d does not match the restored data; the cluster was replaced or restored before these changes were recorded", from.Revision)
 	}
 	if partial {
 		rs.position = Mark{Revision: upTo}

@@ -173,7 +173,7 @@ func (w *Writer) put(t *tree, flags uint32, key []byte, size int, value func([]b
 	case size > maxValue:
 		w.err = fmt.Errorf("bolt: a value of %d bytes is too large", size)
 	case t.last != nil && bytes.Compare(t.last, key) >= 0:
-		w.err = fmt.Errorf("bolt: key %x follows key %x", key, t.last)
+		w.err = fmt.Errorf("bolt: keys are out of order: key %x follows key %x", key, t.last)
 	}
 	if w.err != nil {
 		return

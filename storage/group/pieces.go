@@ -62,7 +62,7 @@ func (g *Group) isLong(bytes int) bool {
 
 // cut splits an entry into pieces. It returns the last piece, and proposes the others.
 func (g *Group) cut(e flying) flying {
-	g.cfg.Logger.Info("logging a large request in pieces", "bytes", len(e.data), "pieces", 1+(len(e.data)-1)/g.cfg.PieceBytes)
+	g.cfg.Logger.Info("splitting a large request into several raft entries", "bytes", len(e.data), "pieces", 1+(len(e.data)-1)/g.cfg.PieceBytes)
 	rest := e.data
 	for ; len(rest) > g.cfg.PieceBytes; rest = rest[g.cfg.PieceBytes:] {
 		data := g.compressor.encodePiece(KindPiece, e.epoch, e.number, e.piece, rest[:g.cfg.PieceBytes])

@@ -23,7 +23,7 @@ func (g *Group) Step(m *raftpb.Message) {
 
 var (
 	errEmptyProposal = errors.New("the proposal is empty")
-	errLocalMessage  = errors.New("the message type is local to a replica")
+	errLocalMessage  = errors.New("this message type must not be sent between members")
 	// errLent is the error for an entry that is only a placeholder (lent.go). An older version of this program could
 	// send one.
 	errLent = errors.New("an entry holds a placeholder instead of its data")

@@ -46,7 +46,7 @@ func (g *Group) unreadable(index uint64, err error) error {
 	}
 	// Raft needs the entries only for another member. Return ErrCompacted, the only error that raft tolerates. Raft
 	// then sends that member a snapshot.
-	g.cfg.Logger.Error("cannot read old entries of the log; a member that lacks them gets a snapshot", "index", index, "error", err)
+	g.cfg.Logger.Error("cannot read old raft log entries; members that need them will get a snapshot instead", "index", index, "error", err)
 	return raft.ErrCompacted
 }
 

@@ -319,7 +319,7 @@ func (d *DataDir) check(want Identity) error {
 	case want.MemberID != 0 && want.MemberID != have.MemberID:
 		return mismatch("member ID", FormatID(have.MemberID), FormatID(want.MemberID))
 	case want.Routes != "" && want.Routes != have.Routes:
-		return fmt.Errorf("data directory %s was created with different --resource-groups or --etcd-prefix, and these cannot be changed: correct the flags, or bootstrap a new cluster with them and move the data there; the directory has the routes %q, but the flags specify %q",
+		return fmt.Errorf("data directory %s was created with different --resource-groups or --etcd-prefix, and these cannot be changed: use the original values, or bootstrap a new cluster with the new values and move the data there; the directory has the routes %q, but the flags specify %q",
 			d.dir, have.Routes, want.Routes)
 	}
 	return nil
@@ -356,7 +356,7 @@ func (d *DataDir) inspect() (*versionFile, error) {
 		default:
 			return v, nil
 		}
-		return nil, fmt.Errorf("data directory %s is missing the subdirectory %s/: restore it from a backup, or remove the member and add it again with an empty data directory", d.dir, lost)
+		return nil, fmt.Errorf("data directory %s is missing the subdirectory %s/: restore the whole data directory from a backup, or remove the member and add it again with an empty data directory", d.dir, lost)
 	}
 	return nil, d.inspectNew(names)
 }
@@ -371,7 +371,7 @@ func (d *DataDir) inspectNew(names []string) error {
 		}
 		for _, name := range data {
 			if name != lostAndFound && !strings.HasPrefix(name, ".") {
-				return fmt.Errorf("%s is the data directory of an etcd member (it has member/%s/%s), which Pebbledash cannot open: give it an empty data directory, and restore the data from a snapshot of the etcd member (etcdctl snapshot save, pebbledash snapshot restore)", d.dir, sub, name)
+				return fmt.Errorf("%s is the data directory of an etcd member (it has member/%s/%s), which Pebbledash cannot open: set --data-dir to an empty directory, and restore the data from a snapshot of the etcd member (etcdctl snapshot save, pebbledash snapshot restore)", d.dir, sub, name)
 			}
 		}
 	}
@@ -381,7 +381,7 @@ func (d *DataDir) inspectNew(names []string) error {
 		case tempName, lockName, holderName, peersName, originName, lostAndFound, FixturesName:
 		case logName, logFilesName, stateName, checkpointsName, historyName:
 			if data, err := d.holds(name); err != nil || len(data) > 0 {
-				return fmt.Errorf("data directory %s has no %s, but %s/ is not empty (%s): cannot open it; empty the directory if you no longer need the data", d.dir, versionName, name, enumerate(data))
+				return fmt.Errorf("data directory %s has no %s, but %s/ is not empty (%s): refusing to open the data directory; empty it if you no longer need the data", d.dir, versionName, name, enumerate(data))
 			}
 		default:
 			d.others = append(d.others, name)

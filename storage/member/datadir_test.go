@@ -163,8 +163,8 @@ func TestDataDirRoutes(t *testing.T) {
 	require.NoError(t, d.Close())
 	_, _, err = openAndBind(fsys, testDir, Identity{Routes: "core=1"})
 	require.EqualError(t, err, "data directory /var/lib/pebbledash was created with different "+
-		"--resource-groups or --etcd-prefix, and these cannot be changed: correct the flags, "+
-		"or bootstrap a new cluster with them and move the data there; "+
+		"--resource-groups or --etcd-prefix, and these cannot be changed: use the original values, "+
+		"or bootstrap a new cluster with the new values and move the data there; "+
 		`the directory has the routes "etcd-prefix=/registry core=1 pods=2:/registry/pods,/registry/pods/", but the flags specify "core=1"`)
 }
 
@@ -197,13 +197,13 @@ func TestDataDirRefuses(t *testing.T) {
 		files      map[string]string
 	}{
 		{
-			"etcd", "/var/lib/pebbledash is the data directory of an etcd member (it has member/snap/db), which Pebbledash cannot open: give it an empty data directory, and restore the data from a snapshot of the etcd member (etcdctl snapshot save, pebbledash snapshot restore)",
+			"etcd", "/var/lib/pebbledash is the data directory of an etcd member (it has member/snap/db), which Pebbledash cannot open: set --data-dir to an empty directory, and restore the data from a snapshot of the etcd member (etcdctl snapshot save, pebbledash snapshot restore)",
 			map[string]string{"member/snap/db": "x"},
 		},
 		{"etcd's WAL", "it has member/wal", map[string]string{"member/wal/0.tmp": ""}},
 		{"etcd's WAL beside others' files", "it has member/wal/0-0.wal", map[string]string{"config": "x", "member/wal/0-0.wal": ""}},
 		{
-			"a log without VERSION", "data directory /var/lib/pebbledash has no VERSION, but log/ is not empty (000002.log): cannot open it; empty the directory if you no longer need the data",
+			"a log without VERSION", "data directory /var/lib/pebbledash has no VERSION, but log/ is not empty (000002.log): refusing to open the data directory; empty it if you no longer need the data",
 			map[string]string{"log/000002.log": "", "VERSION.tmp": testVersion},
 		},
 		{
@@ -214,7 +214,7 @@ func TestDataDirRefuses(t *testing.T) {
 		{"a state without VERSION", "state/ is not empty", map[string]string{"state/MANIFEST-000001": ""}},
 		{"a file in place of a directory", "log/ is not empty", map[string]string{"log": ""}},
 		{
-			"the log is gone", "data directory /var/lib/pebbledash is missing the subdirectory log/: restore it from a backup, or remove the member and add it again with an empty data directory",
+			"the log is gone", "data directory /var/lib/pebbledash is missing the subdirectory log/: restore the whole data directory from a backup, or remove the member and add it again with an empty data directory",
 			map[string]string{"VERSION": testVersion, "state/x": ""},
 		},
 		{"the log files are gone", "is missing the subdirectory raft/", map[string]string{"VERSION": version(`"format": 1`, `"format": 6`, "46bebc5b", "1e9db2f8"), "state/x": ""}},
@@ -234,8 +234,8 @@ func TestDataDirRefuses(t *testing.T) {
 		{"no format", "invalid format 0", map[string]string{"VERSION": "{}"}},
 		{"format below", "invalid format -1", map[string]string{"VERSION": version(`"format": 1`, `"format": -1`)}},
 		{"unknown field", `unknown field "shape"`, map[string]string{"VERSION": version("{", `{"shape": "round",`)}},
-		{"another member", `the file states "46bebc5b", but its content gives "bf45474a"`, map[string]string{"VERSION": version("4694d", "4694e")}},
-		{"no checksum", `the file states ""`, map[string]string{"VERSION": version("46bebc5b", "")}},
+		{"another member", `stored "46bebc5b", computed "bf45474a"`, map[string]string{"VERSION": version("4694d", "4694e")}},
+		{"no checksum", `its checksum is wrong: stored ""`, map[string]string{"VERSION": version("46bebc5b", "")}},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			fsys := engine.NewMem()

@@ -167,7 +167,7 @@ func (fm *formats) ask(ctx context.Context, id uint64, newLevel group.Formats) (
 	}
 	theirs, n := binary.Uvarint(reply)
 	if n <= 0 {
-		return 0, errors.New("member: bad answer to a formats request")
+		return 0, errors.New("member: another member sent a malformed format level in its answer")
 	}
 	return group.Formats(theirs), nil
 }
@@ -176,7 +176,7 @@ func (fm *formats) ask(ctx context.Context, id uint64, newLevel group.Formats) (
 func (fm *formats) serve(payload []byte) ([]byte, error) {
 	newLevel, n := binary.Uvarint(payload)
 	if n <= 0 {
-		return nil, errors.New("member: bad formats request")
+		return nil, errors.New("member: the request has a malformed format level")
 	}
 	if err := fm.bind(group.Formats(newLevel)); err != nil {
 		return nil, err

@@ -102,7 +102,7 @@ func (hl *health) closedProblem(closed, present int64, stalled time.Duration) er
 
 func (hl *health) diskProblem() error {
 	if stalled := hl.backend.writer.Stalled(); stalled >= hl.cfg.electionTimeout() {
-		return fmt.Errorf("the log has not been written for %v", stalled)
+		return fmt.Errorf("a write to the raft log has been stalled for %v", stalled)
 	}
 	left, total, known, err := engine.SpaceLeft(hl.cfg.FS, hl.cfg.Dir)
 	switch {

@@ -102,7 +102,7 @@ func TestChecksOfAStalledLog(t *testing.T) {
 	<-met
 	clk.ahead.Add(int64(time.Minute))
 	require.Eventually(t, func() bool {
-		return strings.HasPrefix(problems(t, m)["disk"], "the log has not been written for ") && log.count("disk is slow") > 0
+		return strings.HasPrefix(problems(t, m)["disk"], "a write to the raft log has been stalled for ") && log.count("disk is slow") > 0
 	}, time.Minute, 10*time.Millisecond)
 	stalls.Store(false)
 	goOn()

@@ -79,7 +79,7 @@ func ParseInitialCluster(value, token string) (InitialCluster, error) {
 		// Two members can get the same ID: it is a hash of the concatenated URLs, and different lists can concatenate
 		// to the same string. Also refuse the ID 0, which means "no member" in raft.
 		if j := slices.Index(ids[:i], m.ID); j >= 0 || m.ID == 0 {
-			return InitialCluster{}, fmt.Errorf("error setting up initial cluster: the id %s of member %q cannot be used; change its peer URLs", FormatID(m.ID), m.Name)
+			return InitialCluster{}, fmt.Errorf("error setting up initial cluster: the ID %s of member %q is zero or the same as another member's; change the peer URLs, from which the ID is computed", FormatID(m.ID), m.Name)
 		}
 		ids[i] = m.ID
 	}

@@ -105,7 +105,7 @@ func TestInitialClusterErrors(t *testing.T) {
 		// The two URLs of m1, concatenated, equal the URL of m2. So both members get the same ID.
 		{
 			"m1=unix://a,m1=unix://b,m2=unix://aunix://b",
-			`error setting up initial cluster: the id 730c4f07a1e4cc85 of member "m2" cannot be used; change its peer URLs`,
+			`error setting up initial cluster: the ID 730c4f07a1e4cc85 of member "m2" is zero or the same as another member's; change the peer URLs, from which the ID is computed`,
 		},
 	} {
 		_, err := ParseInitialCluster(c.value, "etcd-cluster")

@@ -109,6 +109,6 @@ func (be *backend) checkRestored(core *replica) error {
 	if err != nil || answer.ClusterID != be.id.ClusterID || answer.Origin != be.origin || !hasServed(self) {
 		return nil //nolint:nilerr // If no member answers, the cluster is new.
 	}
-	return fmt.Errorf("member %[1]s has already served in the running cluster, and its data directory was restored again: delete %[2]s, remove the member (etcdctl member remove %[1]s), and add it anew; to restore the whole cluster again, stop all other members first",
+	return fmt.Errorf("member %[1]s was restored again after it had served in the running cluster, so it cannot rejoin: delete %[2]s, remove the member (etcdctl member remove %[1]s), and add it again; to restore the whole cluster again, stop all other members first",
 		FormatID(self.ID), be.cfg.Dir)
 }

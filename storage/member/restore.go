@@ -76,7 +76,7 @@ func Restore(ctx context.Context, cfg RestoreConfig) (_ Restored, err error) {
 		cfg.Routes = route.CoreOnly()
 	}
 	if f := cfg.Files; f != nil && f.Plan.Backup.Routes != cfg.Routes.String() {
-		return Restored{}, fmt.Errorf("--resource-groups or --etcd-prefix differs from the backup's: leave out both flags; to change them, restore the backup first, run \"etcdctl snapshot save\", and restore that snapshot with the new values (pebbledash snapshot restore); the backup has the routes %q, but the flags specify %q",
+		return Restored{}, fmt.Errorf("--resource-groups or --etcd-prefix differs from the backup's: leave out both flags to use the backup's values; to change the values, restore the backup first, start the member, run \"etcdctl snapshot save\", and restore that snapshot with the new values (pebbledash snapshot restore); the backup has the routes %q, but the flags specify %q",
 			f.Plan.Backup.Routes, cfg.Routes.String())
 	}
 	initial, err := ParseInitialCluster(cfg.InitialCluster, cfg.ClusterToken)
@@ -137,7 +137,7 @@ func prepareCleanup(fsys engine.FS, dir string) (remove func() error, err error)
 	default:
 		for _, name := range names {
 			if name != "lost+found" { // exists in the root of a file system
-				return nil, fmt.Errorf("data directory %s is not empty (%s): a snapshot is restored into a new directory; give another --data-dir, or move this one out of the way", dir, enumerate(names))
+				return nil, fmt.Errorf("data directory %s is not empty (%s): a restore needs a new or empty directory; set another --data-dir, or move this directory away", dir, enumerate(names))
 			}
 		}
 		return func() error {

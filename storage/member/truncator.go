@@ -133,7 +133,7 @@ func (tr *truncator) followLaggards(ctx context.Context) {
 		r.laggards.follow(all, applied-min(applied, tr.cfg.CatchUpEntries), tr.network.isGone)
 		for held := r.heldBytes(); held > tr.cfg.HeldLogBytes; held = r.heldBytes() {
 			for _, id := range r.laggards.giveUp() {
-				tr.cfg.Logger.Warn("cannot retain the log for a member that lags too far behind; it will need another snapshot; "+
+				tr.cfg.Logger.Warn("cannot retain the log for a member that lags too far behind; that member will need another snapshot; "+
 					"give it a faster link, or reduce the write rate", "group", r.name, "member", FormatID(id), "log_bytes", held)
 			}
 		}

@@ -188,7 +188,7 @@ func TestHeldLogIsBounded(t *testing.T) {
 	at := l.metric(leader, "pebbledash_group_applied_index")
 	l.write(200, 20_000)
 	l.truncated(leader, at)
-	const message = "cannot retain the log for a member that lags too far behind; it will need another snapshot; " +
+	const message = "cannot retain the log for a member that lags too far behind; that member will need another snapshot; " +
 		"give it a faster link, or reduce the write rate"
 	l.eventually(func() bool { return leader.log.count(message) > 0 }, "the leader did not log that it released the log")
 	open()

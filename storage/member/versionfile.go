@@ -111,7 +111,7 @@ func decodeVersion(content []byte, maxFormat group.Formats) (*versionFile, error
 		return nil, err
 	}
 	if want := j.checksum(); j.CRC32C != want {
-		return nil, fmt.Errorf("its checksum is wrong: the file states %q, but its content gives %q", j.CRC32C, want)
+		return nil, fmt.Errorf("its checksum is wrong: stored %q, computed %q", j.CRC32C, want)
 	}
 	id, err := j.identity()
 	if err != nil {

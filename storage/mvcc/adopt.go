@@ -191,7 +191,7 @@ func (ad *adopter) drop(s *Store, revs, key []byte) (freed int64, err error) {
 	data := g.dataKey(nil, key, rev)
 	rec, closer, err := ad.db.Get(data)
 	if err != nil {
-		return 0, fmt.Errorf("revision %d.%d of key %q: %w", rev.Main, rev.Sub, key, err)
+		return 0, fmt.Errorf("cannot read revision %d.%d of key %q: %w", rev.Main, rev.Sub, key, err)
 	}
 	var h Head
 	if freed = versionBytes(key, len(rec)); len(rec) > 0 {

@@ -208,7 +208,7 @@ func (in *Ingest) note(key, value []byte) (err error) {
 		}
 		in.scrubbed = int64(binary.BigEndian.Uint64(value))
 	case bytes.Equal(key, in.keys.closed), bytes.Equal(key, in.keys.restored):
-		return fmt.Errorf("row %x is local to the sending member", key)
+		return fmt.Errorf("row %x is local to the sending member, and must not be in a snapshot", key)
 	}
 	return nil
 }

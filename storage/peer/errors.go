@@ -10,13 +10,13 @@ var (
 	ErrNotSent = errors.New("peer: not sent")
 	// ErrUnknown means that a call may or may not take effect. The call may have been sent before the connection broke
 	// or the caller gave up.
-	ErrUnknown = errors.New("peer: sent, but the outcome is not known")
+	ErrUnknown = errors.New("peer: the call may have been sent, and its outcome is unknown")
 	// ErrBusy means that too many calls or bytes are in flight. The call was not handled.
 	ErrBusy = errors.New("peer: too many calls")
 	// ErrClusterMismatch means that the other side belongs to another cluster.
 	ErrClusterMismatch = errors.New("peer: the member belongs to another cluster")
 	// ErrMemberMismatch means that a different member answers at a member's URL.
-	ErrMemberMismatch = errors.New("peer: another member is at this URL")
+	ErrMemberMismatch = errors.New("peer: the wrong member answers at this URL")
 	// ErrVersionMismatch means that two members have no protocol version in common.
 	ErrVersionMismatch = errors.New("peer: no common protocol version")
 	// ErrProtocol means that the other side has violated the protocol.

@@ -110,7 +110,7 @@ func (h hello) checkAnswer(b []byte) error {
 		return &refusedError{err}
 	}
 	if len(b) < welcomeBytes-1 {
-		return fmt.Errorf("%w: a welcome of %d bytes is too short", ErrProtocol, len(b))
+		return fmt.Errorf("%w: the answer to the greeting is too short (%d bytes)", ErrProtocol, len(b))
 	}
 	cluster, member := binary.BigEndian.Uint64(b[1:]), binary.BigEndian.Uint64(b[9:])
 	switch {

@@ -156,7 +156,7 @@ func TestParseErrors(t *testing.T) {
 		{strings.Repeat("a.", 150) + "b/x#a", "", "the name is too long"},
 		{
 			"app/deployments#a", "",
-			`--resource-groups: resource "app/deployments": "app" is neither a built-in API group nor a custom one, which would contain a dot; write the full group name, or omit the group for a built-in resource`,
+			`--resource-groups: resource "app/deployments": "app" is neither a built-in API group nor a custom API group (custom groups contain a dot); write the full group name, or omit the group for a built-in resource`,
 		},
 		{
 			"events#a;events.k8s.io/events#b", "/registry",

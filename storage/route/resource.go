@@ -73,7 +73,7 @@ func PathOf(resource string) (string, error) {
 	case strings.Contains(group, "."):
 		return group + "/" + name, nil
 	default:
-		return "", fmt.Errorf("resource %q: %q is neither a built-in API group nor a custom one, which would contain a dot; write the full group name, or omit the group for a built-in resource", resource, group)
+		return "", fmt.Errorf("resource %q: %q is neither a built-in API group nor a custom API group (custom groups contain a dot); write the full group name, or omit the group for a built-in resource", resource, group)
 	}
 }
 

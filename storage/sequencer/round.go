@@ -366,7 +366,7 @@ func encodeEffects(effects []evaluate.GroupEffects) []byte {
 	return dst
 }
 
-var errShortEffects = errors.New("the effects of a decision are truncated")
+var errShortEffects = errors.New("the effects of a multi-group change are truncated")
 
 func decodeEffects(data []byte) ([]evaluate.GroupEffects, error) {
 	var effects []evaluate.GroupEffects
@@ -380,7 +380,7 @@ func decodeEffects(data []byte) ([]evaluate.GroupEffects, error) {
 			return nil, errShortEffects
 		}
 		if g == 0 || g > 1<<16-1 {
-			return nil, fmt.Errorf("the effects of a decision have the invalid group ID %d", g)
+			return nil, fmt.Errorf("the effects of a multi-group change have the invalid group ID %d", g)
 		}
 		data = data[n+m:]
 		effects = append(effects, evaluate.GroupEffects{Group: mvcc.GroupID(g), Effects: data[:size:size]})

@@ -149,11 +149,11 @@ func (r *Replay) sort() error {
 		}
 		low, high := r.bounds.revisionRange(c)
 		if c.Result.Revision < low {
-			return fmt.Errorf("sim: this call has a lower revision than one that was answered before it began:\n%s\n%s",
+			return fmt.Errorf("sim: the first call below began after the second was answered, but has a lower revision:\n%s\n%s",
 				c, r.bounds.newestBefore(c))
 		}
 		if c.Result.Revision > high {
-			return fmt.Errorf("sim: this call ended before any call that could have made its revision began:\n%s", c)
+			return fmt.Errorf("sim: this call returned a revision from the future: no call that could have written that revision had begun yet:\n%s", c)
 		}
 		if !changes(c.Op, c.Result) {
 			continue

@@ -61,7 +61,7 @@ func sameChanges(t Target, m *Model, key, end []byte, from, to int64) (int, erro
 	for _, e := range want {
 		kv, err := t.Previous(e.Kv.Key, e.Kv.ModRevision)
 		if err != nil {
-			return 0, fmt.Errorf("sim: the state before %s: %w", FormatEvent(e, false), err)
+			return 0, fmt.Errorf("sim: cannot read the previous value for event %s: %w", FormatEvent(e, false), err)
 		}
 		if err := differ(FormatKV(kv), FormatKV(e.PrevKv)); err != nil {
 			return 0, fmt.Errorf("before %s: %w", FormatEvent(e, false), err)

@@ -82,7 +82,7 @@ func packedIn(in *os.File) (io.Reader, error) {
 			continue
 		}
 		if found != nil {
-			return nil, fmt.Errorf("the archive contains several files, such as %q and %q: unpack the snapshot yourself", found.Name, f.Name)
+			return nil, fmt.Errorf("the archive contains several files, such as %q and %q: extract the snapshot from the archive, and use that file", found.Name, f.Name)
 		}
 		found = f
 	}

@@ -39,7 +39,7 @@ func Open(ctx context.Context, path string, skipHash bool) (*File, error) {
 		return nil, err
 	}
 	if !hashed && !skipHash {
-		return nil, fmt.Errorf("%s has no hash at its end: it was cut short, or copied from an etcd's data directory; if it was copied while etcd was stopped, use --skip-hash-check", path)
+		return nil, fmt.Errorf("%s has no hash at its end: the file is truncated, or was copied from etcd's data directory; if the file was copied while etcd was stopped, use --skip-hash-check", path)
 	}
 	if skipHash {
 		if err := checkPages(path, size); err != nil {
@@ -89,7 +89,7 @@ func checkHash(ctx context.Context, path string, skip bool) (size int64, hashed 
 		return 0, false, fmt.Errorf("cannot read the snapshot: %w", err)
 	}
 	if got := sum.Sum(nil); !bytes.Equal(got, want) {
-		return 0, false, fmt.Errorf("%s: %w: its hash is %x, but the stored hash is %x; copy it again, or take another snapshot; if a tool such as etcdutl hashkv has opened the file, only the hash may be wrong: --skip-hash-check checks its pages instead", path, ErrDamaged, got, want)
+		return 0, false, fmt.Errorf("%s: %w: its hash is %x, but the stored hash is %x; copy the file again, or take another snapshot; if a tool such as etcdutl hashkv has opened the file, the data may be intact: use --skip-hash-check, which checks the file's pages instead", path, ErrDamaged, got, want)
 	}
 	return size, true, nil
 }

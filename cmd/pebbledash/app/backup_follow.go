@@ -42,7 +42,7 @@ Name all members in --endpoints. With users enabled, only root may follow.`
 	address := fs.String("listen-metrics", "", "Address, as host:port, that serves /metrics, /livez and /readyz over HTTP.")
 	cmd.RunE = func(cmd *cobra.Command, _ []string) (err error) {
 		if cfg.Interval < minFollowInterval || cfg.IncrementalEvery < cfg.Interval || cfg.FullEvery < cfg.IncrementalEvery {
-			return usageError{fmt.Errorf("--interval, --incremental-every and --full-every must be at least %v, and must not decrease in that order", minFollowInterval)}
+			return usageError{fmt.Errorf("the intervals must satisfy %v <= --interval <= --incremental-every <= --full-every", minFollowInterval)}
 		}
 		if r := cfg.Retention; min(r.Last, r.Hourly, r.Daily, r.Weekly) < 0 || r.Within < 0 {
 			return usageError{errors.New("the --keep flags must not be negative")}

@@ -49,10 +49,10 @@ history manifests" does:
 	fs.StringVar(&f.etcdPrefix, "etcd-prefix", route.DefaultEtcdPrefix, "kube-apiserver's --etcd-prefix, for --namespace.")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		if len(args) > 1 || (len(args) == 1) == (f.at != "") || f.line != "" && f.at == "" {
-			return usageError{fmt.Errorf("pebbledash backup restore needs exactly one of: a backup ID, %s, or --at (with or without --line); got %d arguments", backup.Latest, len(args))}
+			return usageError{fmt.Errorf("pebbledash backup restore needs either one argument (a backup ID or \"%s\") or --at, and --line needs --at; got %d arguments", backup.Latest, len(args))}
 		}
 		if f.namespace != "" && f.dataDir != "" {
-			return usageError{errors.New("--namespace cannot be combined with --data-dir: it only prints manifests")}
+			return usageError{errors.New("--namespace cannot be combined with --data-dir: --namespace prints manifests and creates no data directory")}
 		}
 		at, err := historyclient.ParseMoment(f.at, time.Now())
 		if err != nil {

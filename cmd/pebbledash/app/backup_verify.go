@@ -150,7 +150,7 @@ func verifyAgainstCluster(cmd *cobra.Command, r *backup.Repository, c *backup.Ca
 		return err
 	}
 	if got != want.Sum {
-		return fmt.Errorf("%v has hash %d in the repository, and %d in the cluster", p.Point, got, want.Sum)
+		return fmt.Errorf("hash mismatch: %v has hash %d in the repository, but %d in the cluster", p.Point, got, want.Sum)
 	}
 	_, err = fmt.Fprintf(cmd.OutOrStdout(), "%v has hash %d in the repository and in the cluster: ok\n", p.Point, got)
 	return err

@@ -101,7 +101,7 @@ func (k *kubeHistory) find(ctx context.Context, q search.Query, limit int64) (*s
 	case apierrors.IsNotFound(err), apierrors.IsServiceUnavailable(err):
 		return nil, fmt.Errorf("kube-apiserver cannot reach the operators' API; install it from manifests/operators, or set --endpoints to ask members directly: %w", err)
 	case apierrors.IsBadRequest(err) && strings.HasPrefix(err.Error(), strconv.Quote(v1alpha1.FieldSearch)):
-		return nil, errors.New("the member that answered is too old to search; name another with --endpoints")
+		return nil, errors.New("the member that answered runs an older version that cannot search; set --endpoints to a member with a newer version")
 	case err != nil:
 		return nil, err
 	}

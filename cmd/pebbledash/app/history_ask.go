@@ -363,7 +363,7 @@ func (a *askHistory) define(f *historyFlags, t *target) error {
 		t.hasCRD = true // Assume that the user gave the full name, plural.group.
 		return nil
 	case isForbidden(err):
-		return fmt.Errorf("%q is not a built-in resource, and you may not read custom resource definitions: use the plural and the group, as in widgets.example.com: %w", t.resource, err)
+		return fmt.Errorf("%q is not a built-in resource, and you lack permission to read custom resource definitions: give the full name as plural.group, as in widgets.example.com: %w", t.resource, err)
 	case err != nil || len(all) == 0:
 		return err
 	case len(all) > 1:
@@ -467,7 +467,7 @@ func (a *askHistory) versionsOf(t target, fn func(*historypb.Version) error) (fo
 		case errors.Is(err, io.EOF):
 			return found, nil
 		case status.Code(err) == codes.Unimplemented:
-			return found, fmt.Errorf("the server has no history; it is not Pebbledash, or too old: %w", err)
+			return found, fmt.Errorf("the server has no History service: it is etcd, or an older Pebbledash: %w", err)
 		case err != nil:
 			return found, memberError{err}
 		}

@@ -67,7 +67,7 @@ func verify(ctx context.Context, dir *inspect.Dir, out io.Writer, path string) e
 		return err
 	}
 	if history > 0 {
-		return fmt.Errorf("the history in %s is damaged (see above), and everything else is intact: remove %s, and the member starts a new history", path, filepath.Join(path, "history"))
+		return fmt.Errorf("the history in %s is damaged (see above), but all other data is intact; remove %s, and the member will start a new history", path, filepath.Join(path, "history"))
 	}
 	line("ok")
 	return failed

@@ -147,7 +147,7 @@ func (l *lock) Err() error {
 	// set back.
 	now := l.b.clock.Now()
 	if l.lost = l.lost || max(now.Sub(l.written), now.Round(0).Sub(l.written.Round(0))) > lockTrust; l.lost {
-		return fmt.Errorf("the lock of %s could not be renewed in time", l.b)
+		return fmt.Errorf("the lock on repository %s could not be renewed in time", l.b)
 	}
 	return nil
 }

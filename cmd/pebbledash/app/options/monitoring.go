@@ -66,7 +66,7 @@ func (c CompletedOptions) validateAuditWebhook() (errs []error) {
 		return nil
 	}
 	if !slices.ContainsFunc(c.o.Monitoring.ListenOperatorsURLs.list(), Secure) || c.o.Security.Client.TrustedCAFile == "" {
-		errs = append(errs, errors.New("--audit-webhook-allowed-cn needs an https URL in --listen-operators-urls, and --trusted-ca-file"))
+		errs = append(errs, errors.New("--audit-webhook-allowed-cn needs --trusted-ca-file and an https URL in --listen-operators-urls"))
 	}
 	if !c.o.History.Enabled {
 		errs = append(errs, errors.New("--audit-webhook-allowed-cn cannot be used with --history=false"))

@@ -101,7 +101,7 @@ func (o *StorageOptions) retention() (period time.Duration, revisions int64, err
 	}
 	d, err := time.ParseDuration(o.CompactionRetention)
 	if err != nil || d < 0 || 0 < d && d < time.Second || o.CompactionMode == compactionRevision {
-		return 0, 0, fmt.Errorf("--auto-compaction-retention %q is not a valid retention for --auto-compaction-mode=%s",
+		return 0, 0, fmt.Errorf("--auto-compaction-retention %q is not valid for --auto-compaction-mode=%s: periodic takes a number of hours or a duration of at least 1s, and revision takes a number of revisions",
 			o.CompactionRetention, o.CompactionMode)
 	}
 	return d, 0, nil

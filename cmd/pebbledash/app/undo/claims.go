@@ -136,7 +136,7 @@ func (p *Plan) protect(ctx context.Context, claim *Step, users []*Step) {
 func (s *Step) keepBond() error {
 	was, is := text(s.old, "spec", "volumeName"), text(s.newest, "spec", "volumeName")
 	if s.isBound = was == "" || was == is; !s.isBound {
-		return fmt.Errorf("a new claim has its name, and is not bound to volume %s; stop its workload and delete the new claim first", was)
+		return fmt.Errorf("a new claim with the same name is not bound to the old volume %s; first stop the workload that uses the new claim, and delete that claim", was)
 	}
 	copyField(s.After, s.newest, "spec", "volumeName")
 	size := []string{"spec", "resources", "requests", "storage"}

@@ -51,7 +51,7 @@ func (p *Plan) readVolumes() (pastVolumes, error) {
 			}
 		}
 		if c.Existed && c.Was == nil {
-			v.err = errors.New("the history does not keep its versions")
+			v.err = errors.New("the history has no version of the volume from that moment")
 		}
 		all.byName[c.Name] = v
 	})
