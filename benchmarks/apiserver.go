@@ -19,7 +19,7 @@ import (
 )
 
 const (
-	// renewalRate is the number of lease renewals per second while reads are measured.
+	// renewalRate is the number of lease renewals per second in measureReads.
 	renewalRate = 50
 	// apiRate is the number of mixed calls per second (see apiserver.Server.Mixed).
 	apiRate = 200
@@ -72,7 +72,8 @@ func callAt(ctx context.Context, rate float64, length time.Duration, call apiser
 	var n atomic.Int64
 	begin := time.Now()
 	openloop.Run(ctx, rate, 1, begin, begin.Add(length), func(i int, _ time.Time) {
-		// Use new values in each phase, because kube-apiserver skips a write that changes nothing.
+		// Offset i by the start time, so that each phase writes new values. kube-apiserver skips a write that changes
+		// nothing.
 		if err := call(ctx, int(begin.UnixMilli())+i); err != nil {
 			fail(err)
 		}

@@ -165,7 +165,8 @@ func besideWriter(ctx context.Context, t *turn, server process.Cluster, fn func(
 	}, nil
 }
 
-// runSteady puts and compacts, and counts the bytes written to disk until the server is idle again.
+// runSteady sends many puts, with periodic compactions. It counts the bytes written to disk until the server is
+// idle again.
 func runSteady(ctx context.Context, t *turn, name string, value func(i int) []byte) (err error) {
 	server, stop, err := t.start(ctx, t.maxQuota())
 	if err != nil {

@@ -132,7 +132,7 @@ func podNamespace(i int) string { return fmt.Sprintf("namespace-%02d", i%podName
 
 func podKey(i int) []byte { return fmt.Appendf(nil, "/registry/pods/%s/pod-%06d", podNamespace(i), i) }
 
-// fillCluster puts pods and nodes, as kube-apiserver writes them.
+// fillCluster stores pods and nodes in the form that kube-apiserver uses.
 func (t *turn) fillCluster(ctx context.Context, address string) error {
 	for _, c := range []struct {
 		n     int

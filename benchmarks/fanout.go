@@ -51,7 +51,7 @@ var fanoutSheet = sheet{
 	"watchers, puts", fanoutColumns,
 }
 
-// runFanouts measures each fanoutShape on a new server, so that all begin with the same memory use.
+// runFanouts measures each fanoutShape on a new server, so that every measurement begins with the same memory use.
 func runFanouts(ctx context.Context, t *turn) error {
 	for _, shape := range fanoutShapes {
 		if t.watchers != 0 && shape.watchers != t.watchers {

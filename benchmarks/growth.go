@@ -23,7 +23,7 @@ var growthShape = workload.Shape{Conns: 8, Clients: 64}
 const (
 	growthKeys  = 10_000
 	growthValue = 1 << 10
-	// growthBytes bounds the total size of large values.
+	// growthBytes limits the total size of the values that growValues stores.
 	growthBytes = 256 << 20
 	// watchersPerConn approximates the number of watches on a connection of kube-apiserver.
 	watchersPerConn = 100

@@ -138,7 +138,7 @@ func keepAlive(ctx context.Context, t *turn, server process.Cluster, clients []p
 		if err != nil {
 			return err
 		}
-		// The channel has room for two keep-alives per lease, because a lease rarely has more than one in flight.
+		// A lease rarely has more than one keep-alive in flight, so room for two per lease is enough.
 		streams[i] = &aliveStream{stream: s, due: make(chan time.Time, 2*len(ids)/leaseStreams+1024)}
 		go func() { errs <- streams[i].receive(recorder) }()
 	}

@@ -14,8 +14,8 @@ import (
 )
 
 const (
-	// mixLimit is the highest acceptable p99 latency. It is checked twice: for all requests except lists, and for node
-	// lease renewals alone.
+	// mixLimit is the highest acceptable p99 latency. It applies to all non-list requests taken together, and
+	// separately to the renewals of node leases.
 	mixLimit = 100 * time.Millisecond
 	// findMaxNodes is the largest cluster size that -find tries.
 	findMaxNodes = 200_000

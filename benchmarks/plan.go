@@ -131,7 +131,7 @@ func modeNames() string {
 
 var (
 	singleShapes = []workload.Shape{{Conns: 1, Clients: 1}, {Conns: 8, Clients: 64}, {Conns: 32, Clients: 512}}
-	// clusterShapes have numbers of connections that divide evenly among three members.
+	// clusterShapes use either one connection, or a multiple of three to spread evenly over three members.
 	clusterShapes = []workload.Shape{
 		{Conns: 1, Clients: 1},
 		{Conns: 9, Clients: 64},

@@ -94,7 +94,7 @@ func (s *Server) awaitReady(ctx context.Context) error {
 	return nil
 }
 
-// Stop kills kube-apiserver. In a graceful shutdown, kube-apiserver would wait for its own watches to end.
+// Stop kills kube-apiserver, because a graceful shutdown would wait for its watches to end.
 func (s *Server) Stop() {
 	_ = s.cmd.Process.Kill() // It may have exited already.
 	<-s.exited

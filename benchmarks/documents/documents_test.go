@@ -38,7 +38,7 @@ func TestCompressible(t *testing.T) {
 	require.Less(t, ratio, 12.0)
 }
 
-// Lease and Event fit into their sizes, so truncation cuts nothing off.
+// The objects that Lease and Event generate are short enough not to be truncated.
 func TestRoom(t *testing.T) {
 	require.True(t, bytes.HasSuffix(bytes.TrimRight(Lease(99_999, 99_999), " "), []byte("}}")))
 	require.True(t, bytes.HasSuffix(bytes.TrimRight(Event(99_999), " "), []byte("}")))

@@ -226,7 +226,7 @@ func sentAt(event []byte) int64 {
 	return int64(binary.BigEndian.Uint64(value))
 }
 
-// write puts at the configured rate, or as fast as the server responds if that is slower.
+// write sends puts at the configured rate. It slows down if the server cannot keep up.
 func (r *run) write(ctx context.Context, kv pb.KVClient) error {
 	interval := time.Second / time.Duration(r.cfg.Rate)
 	room := make(chan struct{}, maxInFlight)

@@ -17,7 +17,7 @@ import (
 const (
 	apiURL = "https://127.0.0.1:6443"
 
-	// startTimeout limits the waits for kube-apiserver and for all nodes to be ready. It allows for a busy machine.
+	// startTimeout is how long kube-apiserver, or the nodes, may take to become ready. It allows for a busy machine.
 	startTimeout = 5 * time.Minute
 
 	// hollowNodes names the program that runs the hollow nodes.
@@ -37,8 +37,8 @@ type cluster struct {
 	token     string // the administrator's bearer token
 }
 
-// startCluster starts everything, and returns when all nodes are ready. The caller must stop a returned
-// cluster, even after an error.
+// startCluster starts a cluster, and waits until all nodes are ready. If the cluster is not nil, the caller must stop
+// it, even after an error.
 func startCluster(ctx context.Context, dir string, b binaries, storeName string, members, nodes int, say func(string)) (*cluster, error) {
 	creds, err := certs.NewKubernetes(dir)
 	if err != nil {
@@ -80,7 +80,7 @@ func startCluster(ctx context.Context, dir string, b binaries, storeName string,
 			"--kubeconfig=" + controllers, "--bind-address=127.0.0.1", "--use-service-account-credentials",
 			"--service-account-private-key-file=" + creds.Path("service-account.key"),
 			"--root-ca-file=" + creds.Path("ca.crt"), "--kube-api-qps=200", "--kube-api-burst=400",
-			// On a busy machine, the controllers must not lose their leadership or declare a node dead.
+			// Keep the controllers from losing their leadership or declaring a node dead when the machine is busy.
 			"--leader-elect=false", "--node-monitor-grace-period=2m",
 		}},
 		{name: "kube-scheduler", args: []string{"--kubeconfig=" + scheduler, "--bind-address=127.0.0.1", "--leader-elect=false"}},

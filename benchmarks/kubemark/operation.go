@@ -40,7 +40,8 @@ func (t *turn) step(name string, do func() error) error {
 	_, failed := t.ledger.counts()
 	began := time.Now()
 	err := do()
-	// Subtract the earlier failures now. settleFailures later adds the new total, which leaves this step's failures.
+	// Start the step's count at minus the failures so far. settleFailures later adds the new total. The sum is the
+	// number of failures since this step began.
 	t.result.steps = append(t.result.steps, step{name, time.Since(began), -failed})
 	if err != nil {
 		return fmt.Errorf("%s: %w", name, err)

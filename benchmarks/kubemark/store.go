@@ -17,8 +17,8 @@ import (
 	"github.com/pebbledash/pebbledash/benchmarks/process"
 )
 
-// The first member's ports. Each further member adds portStep. The ports are always free, because the network
-// namespace is private.
+// The first member's ports. Each member's ports are portStep higher than the previous member's. The ports are always
+// free, because the network namespace is private.
 const (
 	clientPort = 2379
 	peerPort   = 2380

@@ -35,7 +35,7 @@ type result struct {
 	answered, failed     int           // numbers of the load's calls
 	// requests holds kube-apiserver's request durations, by kind.
 	requests map[string]exposition.Histogram
-	// promised is like requests, but measured as the SLOs define.
+	// promised is like requests, but holds the durations that the SLOs apply to (see sliHistogram).
 	promised map[string]exposition.Histogram
 	// storage holds the durations of requests to the store, by operation and resource.
 	storage              map[string]exposition.Histogram

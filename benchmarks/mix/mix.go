@@ -36,7 +36,7 @@ type Config struct {
 // Report holds the results of the requests that were due during the measurement.
 type Report struct {
 	Kinds []KindReport
-	// Refused counts "too many requests" errors and lists that must start over.
+	// Refused counts the requests that failed with "too many requests", and the lists whose revision was compacted.
 	Refused int
 	// Unanswered counts the requests that timed out.
 	Unanswered int
@@ -253,7 +253,8 @@ func (r *run) note(ctx context.Context, kind Kind, due time.Time, err error) {
 	case err == nil:
 		r.recorders[kind].Done(due)
 	case status.Code(err) == codes.ResourceExhausted,
-		// A slow list can fail if its revision is compacted meanwhile: etcd 3.7's streams do not hold a read view.
+		// etcd 3.7 does not hold a read view while it streams a list. So a slow list can fail if its revision is
+		// compacted.
 		status.Code(err) == codes.OutOfRange && kind == List:
 		r.refused.Add(1)
 	case status.Code(err) == codes.DeadlineExceeded && ctx.Err() == nil:

@@ -17,7 +17,8 @@ const (
 	Grant    Kind = "lease grant"
 	Count    Kind = "count"
 	Health   Kind = "health"
-	// Watched is not a request. Its latency runs from a write's due time until the write's event arrives.
+	// Watched stands for watch events, not requests. Latency is measured from when a write was due until its event
+	// arrives.
 	Watched Kind = "event delivered"
 )
 

@@ -27,7 +27,7 @@ const (
 	valueOffsets = 1 << 16
 	// keyStep is a prime, which spreads the puts over all keys.
 	keyStep = 7919
-	// farOff is longer than any run. It is the duration for puts that continue until their context is done.
+	// farOff is longer than any run. RunUntil schedules puts this far ahead, and relies on its context to stop them.
 	farOff = 24 * time.Hour
 )
 

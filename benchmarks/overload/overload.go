@@ -230,8 +230,8 @@ func renew(ctx context.Context, c *client) error {
 	})
 }
 
-// storm runs the clients that create events. Their requests wait for the connection to be ready, which can take long
-// under overload.
+// storm runs the clients that create events. Connecting to an overloaded server can be slow, so each request waits
+// until its connection is ready.
 func storm(ctx context.Context, c *client) error {
 	conns, err := dial(c.address, writersConns)
 	if err != nil {

@@ -19,7 +19,7 @@ func TestMainArgs(t *testing.T) {
 	}
 }
 
-// Requests that began during the measurement count. Refusals are not errors.
+// A request is counted only if it began during the measurement. Refusals are not errors.
 func TestAnswered(t *testing.T) {
 	now := time.Now()
 	c := &client{from: now, to: now.Add(time.Second)}

@@ -112,8 +112,8 @@ func arguments(binary, dir string, at place) []string {
 	}
 }
 
-// Environ returns this process's environment without etcd's variables, because both etcd and Pebbledash would read
-// them.
+// Environ returns this process's environment without the ETCD_ variables. Both etcd and Pebbledash would read those as
+// settings.
 func Environ() []string {
 	var env []string
 	for _, kv := range os.Environ() {

@@ -1,3 +1,3 @@
-// Package exposition parses Prometheus' text format, far enough to compute counts and durations
-// between two scrapes. It has no state.
+// Package exposition parses a subset of Prometheus' text format. The subset is enough to compute counts and durations
+// between two scrapes. The package has no state.
 package exposition

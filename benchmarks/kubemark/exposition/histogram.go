@@ -7,7 +7,7 @@ import (
 	"strings"
 )
 
-// Histogram counts values by upper bounds, cumulatively as in Prometheus.
+// Histogram is a cumulative histogram, as in Prometheus. Each bucket counts all values up to its upper bound.
 type Histogram struct {
 	// Buckets maps upper bounds to counts. The greatest bound is +Inf.
 	Buckets map[float64]float64
@@ -65,8 +65,8 @@ func (h Histogram) Plus(other Histogram) Histogram {
 // Count returns the number of values.
 func (h Histogram) Count() float64 { return h.Buckets[math.Inf(1)] }
 
-// Quantile interpolates within a bucket as Prometheus' histogram_quantile does. Values above the greatest
-// finite bound count as that bound. An empty histogram gives NaN.
+// Quantile estimates the quantile q, or returns NaN if h is empty. It interpolates within a bucket, like Prometheus'
+// histogram_quantile. The result never exceeds the greatest finite bound.
 func (h Histogram) Quantile(q float64) float64 {
 	rank := q * h.Count()
 	if h.Count() <= 0 {
