@@ -72,8 +72,8 @@ func classify(q *request, err error) outcome {
 	case strings.Contains(text, compactedText):
 		return refused
 	case q.revoke == 0 && strings.Contains(text, leaseNotFound):
-		// client/v3 never retries a put, so this error proves that the put had no effect. Revocations are excluded:
-		// they are retried, and an earlier attempt may have succeeded.
+		// client/v3 never retries a put, so this error proves that the put had no effect. It proves nothing for a
+		// revocation: client/v3 retries revocations, and an earlier attempt may have succeeded.
 		return refused
 	default:
 		return unknown

@@ -29,16 +29,16 @@ const (
 	// retryPause is the wait before a membership change is retried.
 	retryPause = 200 * time.Millisecond
 
-	// notLearner is the end of the error text for promoting a member that is already a voter. Match it only as a
-	// suffix: the error for a premature promotion also contains these words.
+	// notLearner is the suffix of the error that a promotion returns if the member is already a voter. Match it only
+	// as a suffix: the error for a learner that has not caught up contains the same words.
 	notLearner = "can only promote a learner member"
 
 	// noClusters is the error text of a program that does not support more than one member.
 	noClusters = "only clusters of one member are supported"
 )
 
-// memberArgs are the flags of every member. They make progress notifications frequent, and keep the default election
-// timeouts.
+// memberArgs are the flags of every member. Watchers get frequent progress notifications. The election timeouts are
+// the defaults.
 var memberArgs = []string{
 	"--watch-progress-notify-interval=200ms",
 	"--heartbeat-interval=100", "--election-timeout=1000",

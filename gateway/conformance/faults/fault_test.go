@@ -26,11 +26,10 @@ type fault struct {
 	calm bool
 	// stages names the operations that the fault interrupts, if any. A fault with stages runs with short raft logs.
 	stages []string
-	// spares is the number of members that the fault adds. Their places in the cluster are vacant at first, and
-	// occupied after each round; see [member].
+	// spares is the number of members that the fault adds. The cluster starts with a vacant place for each of them;
+	// see [member]. Every round ends with all places occupied.
 	spares int
-	// outages is set if the fault kills members before they have written recent membership changes to their state on
-	// disk.
+	// outages is set if the fault kills members whose state on disk still lacks recent membership changes.
 	outages bool
 	// long is set if the fault runs only with -duration.
 	long bool
@@ -47,7 +46,8 @@ const (
 
 	// valuesPerFlood is the maximum number of values that one call of flood writes.
 	valuesPerFlood = 150
-	// maxFloodValues limits the values of all floods in a session, because the test keeps the history in memory.
+	// maxFloodValues is the maximum number of values that flood writes in a whole session. The limit is needed
+	// because the test keeps the history in memory.
 	maxFloodValues = 1000
 	// floodBytes is the size of each value that flood writes.
 	floodBytes = 250 << 10

@@ -267,8 +267,8 @@ func (j *judge) compare(o *op, x execution) {
 // attach checks that no key is attached to a revoked lease.
 func (j *judge) attach(rev int64, events []event) {
 	j.removers = slices.DeleteFunc(j.removers, func(o *op) bool {
-		// Revoking a lease without keys creates no revision, so such a request is still in j.removers. Record the lease
-		// as revoked if the request was acknowledged before revision rev.
+		// If a lease has no keys, its revocation creates no revision and so stays in j.removers. Record the lease as
+		// revoked if the revocation was acknowledged at a revision before rev.
 		ended := o.revoke != 0 && o.outcome == answered && o.rev < rev
 		if ended {
 			j.revokedAt[o.revoke] = o.rev

@@ -88,8 +88,8 @@ func loseMembers(ctx context.Context, s *session, _ int) error {
 		if err != nil {
 			return err
 		}
-		// Destroy the leader last, so that no survivor has to lead. A leader updates its state on disk when it sends a
-		// snapshot, and the survivors must keep an old state.
+		// The survivors must keep an old state on disk. So none of them may lead, because a leader updates its state on
+		// disk when it sends a snapshot. Destroy the leader last.
 		if i := slices.IndexFunc(old, func(o *member) bool { return o != m }); left > 1 || !slices.Contains(old, m) {
 			m = old[i]
 		}
@@ -97,7 +97,7 @@ func loseMembers(ctx context.Context, s *session, _ int) error {
 		if err := errors.Join(s.destroy(m), s.writeSlowly(ctx)); err != nil {
 			return err
 		}
-		// Let a new member send the last snapshot, for the same reason.
+		// Make a new member the leader, so that no survivor has to send the last snapshot.
 		if left == 1 {
 			if err := s.giveLead(ctx, s.voters[len(s.voters)-1]); err != nil {
 				return err
@@ -159,7 +159,7 @@ func killAfterChange(ctx context.Context, s *session, n int) error {
 	return s.perform(ctx, acts[last+1:])
 }
 
-// oldest returns as many of the oldest voters as the fault has spares. The caller removes them. If n is even, oldest
+// oldest returns the oldest voters, for the caller to remove. Their number is s.fault.spares. If n is even, oldest
 // skips the leader.
 func (s *session) oldest(ctx context.Context, n int) ([]*member, error) {
 	leader, err := s.leader(ctx)
@@ -219,8 +219,8 @@ func (s *session) writeSlowly(ctx context.Context) error {
 	return nil
 }
 
-// outage kills all members and restarts them in the same order. It checks that a minority answers only serializable
-// reads, and that a majority accepts writes. If leader is nil, outage looks it up.
+// outage kills all members, and restarts them in the order in which they were killed. It checks that a minority answers
+// only serializable reads, and that a majority accepts writes. If leader is nil, outage looks it up.
 func (s *session) outage(ctx context.Context, leader *member, killAtOnce bool) (err error) {
 	if leader == nil {
 		if leader, err = s.leader(ctx); err != nil {
@@ -275,8 +275,8 @@ func (s *session) outage(ctx context.Context, leader *member, killAtOnce bool) (
 	return err
 }
 
-// killMembers kills all members. It returns the members to restart, in the order in which they were killed. Unless
-// killAtOnce is set, the oldest members die first, and a majority continues for a while.
+// killMembers kills all members. It returns the members to restart, in the order in which they were killed. If
+// killAtOnce is false, it kills the oldest members first, and lets a majority serve for a while.
 func (s *session) killMembers(ctx context.Context, leader *member, killAtOnce bool) ([]*member, error) {
 	var first, rest []*member
 	for _, m := range s.members {
@@ -329,8 +329,8 @@ func (s *session) restartAsync(ctx context.Context, members ...*member) <-chan e
 	return done
 }
 
-// beginChanges pauses the load in two of three rounds. The pause exposes an idle member that fails to write its commit
-// index to disk. Load would hide that bug, because every new entry also writes the commit index.
+// beginChanges pauses the load in two out of three rounds. This tests that an idle member writes its commit index to
+// disk. Load would hide a missing write, because the commit index is also written with every new entry.
 func (s *session) beginChanges() {
 	if s.rounds%3 != 0 {
 		s.recorder.pauseWorkers()

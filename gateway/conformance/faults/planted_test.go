@@ -129,7 +129,7 @@ func timeOut(o *op) *op {
 }
 
 // TestPlanted checks that the checkers find each planted fault, and accept correct histories. Porcupine is expected to
-// miss faults in watches, and faults that some order of the requests can explain.
+// miss a fault if it is in a watch, or if some order of the requests explains it.
 func TestPlanted(t *testing.T) {
 	const found = "finds no order"
 	for name, c := range map[string]struct {

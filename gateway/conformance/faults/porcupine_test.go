@@ -22,8 +22,8 @@ const (
 	porcupineTimeout = time.Minute
 )
 
-// placed is a request with its position in the order of all requests. A change is placed at its revision. A read is
-// placed after the change that created the revision in its header.
+// placed is a request with its position in the order of all requests. A change is placed at the revision that it
+// created. A read is placed at the revision in its response header, after that revision's change.
 type placed struct {
 	*op
 	rev     int64
@@ -146,8 +146,8 @@ func operations(all []placed, end int64, last past) []porcupine.Operation {
 
 // storeModel returns porcupine's model of the store, starting from the given state.
 func storeModel(all []placed, initial past) porcupine.Model {
-	// Count the reads of each revision, to prune the search. A change is accepted only after all reads of the previous
-	// revision. No valid order is lost, because those reads would fail after the change.
+	// Count the reads of each revision. Step accepts a change only after all reads of the previous revision, which
+	// prunes the search. This loses no valid order: those reads would fail after the change.
 	reads := map[int64]int{}
 	for _, p := range all {
 		if !p.change {

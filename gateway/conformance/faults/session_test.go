@@ -360,7 +360,8 @@ func (s *session) readAtAllMembers(ctx context.Context, c *client) error {
 	return err
 }
 
-// history collects the history for the checkers. It starts over if an unanswered request takes effect meanwhile.
+// history collects the history for the checkers. It starts over if the store's revision changes meanwhile. That happens
+// when an unanswered request takes effect late.
 func (s *session) history(ctx context.Context) (*history, error) {
 	ctx, cancel := context.WithTimeout(ctx, waitTimeout)
 	defer cancel()

@@ -36,8 +36,8 @@ type stage struct {
 type spot struct{ stage, interruption string }
 
 const (
-	// An interruption begins after a random delay. The upper bound of the delay is zero at first, and then doubles from
-	// firstSpan up to longestSpan; see interruptRunning.
+	// An interruption begins after a random delay. The limit of the delay starts at zero. Whenever an interruption
+	// hits the stage, the limit doubles and is clamped to [firstSpan, longestSpan]; see interruptRunning.
 	firstSpan   = time.Millisecond
 	longestSpan = time.Second
 )
@@ -222,8 +222,8 @@ func (s *session) stall(m *member) error {
 // killed.
 const inflightEntries = 30
 
-// truncationCheck returns a check that succeeds once all other members have truncated the log entries that m lacks. All
-// must have done so, because any of them may lead when m returns. Call truncationCheck just before m goes down.
+// truncationCheck returns a function that succeeds once no other member's log has the entries that m lacks. It checks
+// every other member, because any of them may lead when m returns. Call truncationCheck just before m goes down.
 func (s *session) truncationCheck(ctx context.Context, m *member) (func(context.Context) error, error) {
 	if s.target == server.Etcd {
 		// etcd reports each truncation in its output. Wait for two, because the first may remove only entries that m
@@ -411,8 +411,8 @@ func (s *session) stop(m *member) error {
 	return nil
 }
 
-// inChange replaces a member, and interrupts each step of the replacement. It updates a member's URL and removes the
-// old member. Then it adds, starts and promotes a learner.
+// inChange replaces a member, and interrupts each step of the replacement. It updates the old member's peer URL, and
+// removes that member. Then it adds, starts and promotes a learner.
 func inChange(ctx context.Context, s *session, n int) error {
 	old, err := s.someone(ctx, n+1)
 	if err != nil {

@@ -138,8 +138,8 @@ func (w *watchLog) sightings() []sighting {
 	return all
 }
 
-// truth returns the events that the watcher has received up to revision upTo. They are the reference for compacted
-// revisions.
+// truth returns the events that the watcher has received up to revision upTo. The final history uses them for the
+// revisions that the store has compacted.
 //
 // REQUIRES: w watches all keys, without fragments, and has received a revision after upTo.
 func (w *watchLog) truth(upTo int64) *truth {

@@ -124,8 +124,8 @@ func (w *witness) panicked() string {
 	return w.broken
 }
 
-// pending returns the snapshot index of each unfinished restore, by group. A snapshot that was obsolete on arrival also
-// stays pending, because no end is logged for it.
+// pending returns the snapshot index of each unfinished restore, by group. The result includes snapshots that were
+// obsolete on arrival, because the member never logs the end of such a restore.
 func (w *witness) pending() map[string]uint64 {
 	w.mu.Lock()
 	defer w.mu.Unlock()

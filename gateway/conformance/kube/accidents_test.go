@@ -87,7 +87,8 @@ func TestAccidents(t *testing.T) {
 	fmt.Fprintln(table, "accident\tharmed\tcreated\tchanged\tby name\tleft alone\tcompared\twrong\ttime")
 	for i, a := range accidents {
 		ok := t.Run(a.name, func(t *testing.T) {
-			// The undo goes back to this moment, but must keep the legitimate changes that precede the mistake.
+			// The undo goes back to this moment. It must keep the legitimate changes that are made between this
+			// moment and the mistake.
 			good := c.markAndChange(t, i)
 			want := c.contents(t)
 			for _, command := range a.commands {

@@ -208,8 +208,8 @@ func (c *audited) testTwoWriters(t *testing.T) {
 		_, err := client.patch(t.Context(), "/api/v1/namespaces/shop/secrets/turns", fmt.Sprintf(`{"stringData":{"turn":"%s-%d"}}`, confidential, i))
 		require.NoError(t, err)
 	}
-	// The last version may match both requests, so that its author is "alice or bob". On a slow machine the requests
-	// are further apart, and the author is "probably bob".
+	// The last version may match both requests. Its author is then "alice or bob". On a slow machine the requests are
+	// further apart, and the author is "probably bob".
 	secret := regexp.MustCompile(`(?s)probably carol .*\n.*probably alice [^\n]*\n[^\n]*(probably|or) bob `)
 	waitFor(t, "the authors of the Secret", func() bool { return secret.MatchString(c.versionsAt(t, 2, "secrets/turns")) })
 	t.Log("\n" + c.versionsAt(t, 2, "secrets/turns"))

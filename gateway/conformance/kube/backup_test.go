@@ -21,7 +21,7 @@ import (
 // envFollow names the variable that sets how long TestBackups runs.
 const envFollow = "PEBBLEDASH_KUBE_FOLLOW"
 
-// maxLoss is the longest period of recent writes that may be missing after a restore from the backups.
+// maxLoss is how far the backups may lag behind the cluster. A restore must bring back all older writes.
 const maxLoss = 10 * time.Second
 
 // backedUp is a cluster that "pebbledash backup follow" backs up continuously.

@@ -159,7 +159,7 @@ func (c *cluster) check(t *testing.T) {
 	}
 }
 
-// stop stops all processes, clients before the servers that they use.
+// stop stops all processes. It stops each client before the server that the client uses.
 func (c *cluster) stop(t *testing.T) {
 	t.Helper()
 	for i := len(c.others) - 1; i >= 0; i-- {
