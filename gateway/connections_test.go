@@ -183,7 +183,8 @@ func TestSilentConnections(t *testing.T) {
 	require.Eventually(t, func() bool { return s.mux.Connections().Pending() == 1 }, 20*time.Second, time.Millisecond)
 	second := open("")
 	require.Eventually(t, pending, 20*time.Second, time.Millisecond)
-	// A third pending connection exceeds the limit, so it replaces the oldest pending connection.
+	// The Put opens a third connection, which exceeds the limit. The server closes the oldest pending connection to
+	// make room.
 	require.NoError(t, put(t, addr))
 	ended(first)
 	third := open("PRI *")

@@ -37,7 +37,7 @@ var notRun = map[string]map[string]string{
 	},
 }
 
-// versionFuncs names, for each test file, the function that runs its version-specific suites. These functions are in
+// versionFuncs maps each test file to the function that runs its version-specific suites. These functions are in
 // versionFile.
 var versionFuncs = map[string]string{"etcd3_test.go": "runEtcd3OfVersion", "cacher_test.go": "runCacherOfVersion"}
 

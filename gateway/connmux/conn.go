@@ -68,8 +68,8 @@ func (c *conn) SetDeadline(t time.Time) error {
 	return c.Conn.SetDeadline(t)
 }
 
-// SyscallConn implements syscall.Conn, unless the connection has TLS. gateway/transport uses it to read
-// and write the socket directly, after the preface.
+// SyscallConn implements syscall.Conn. It fails on a TLS connection. After the preface, gateway/transport uses
+// SyscallConn to read and write the socket directly.
 func (c *conn) SyscallConn() (syscall.RawConn, error) {
 	sc, ok := c.Conn.(syscall.Conn)
 	if !ok {
@@ -78,8 +78,8 @@ func (c *conn) SyscallConn() (syscall.RawConn, error) {
 	return sc.SyscallConn()
 }
 
-// NetConn returns the underlying connection, like tls.Conn.NetConn. gateway/transport queries the socket for the
-// number of bytes that have reached the client.
+// NetConn returns the underlying connection, like tls.Conn.NetConn. gateway/transport uses it to ask the socket how
+// many bytes have reached the client.
 func (c *conn) NetConn() net.Conn { return c.raw }
 
 // CloseWrite closes the sending side.

@@ -8,8 +8,8 @@ import (
 // connKey is the context key under which a TLS handshake finds its *conn.
 type connKey struct{}
 
-// ServerTLS returns a copy of base that negotiates HTTP/2 or HTTP/1.1 (ALPN). Use it to configure a TLS listener for
-// Mux.Listener. Configurations that are passed directly to a Mux do not need it.
+// ServerTLS returns a copy of base that negotiates HTTP/2 or HTTP/1.1 (ALPN). Use it if you create a TLS listener
+// yourself and pass it to Mux.Listener. A Mux calls ServerTLS on any tls.Config that it is given.
 func ServerTLS(base *tls.Config) *tls.Config {
 	with := func(c *tls.Config, proto string) *tls.Config {
 		c = c.Clone()
@@ -20,7 +20,7 @@ func ServerTLS(base *tls.Config) *tls.Config {
 	http1, http2 := with(base, "http/1.1"), with(base, "h2")
 	outer := base.Clone()
 	outer.GetConfigForClient = func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
-		// Prefer HTTP/1.1, unless a Mux handles the connection.
+		// If the client offers both protocols, choose HTTP/2 on a Mux's connection and HTTP/1.1 on any other.
 		wantsHTTP1 := slices.Contains(hello.SupportedProtos, "http/1.1")
 		if c, ok := hello.Context().Value(connKey{}).(*conn); ok && slices.Contains(hello.SupportedProtos, "h2") {
 			c.offersBoth, wantsHTTP1 = wantsHTTP1, false

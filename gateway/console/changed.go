@@ -114,8 +114,8 @@ func (c *console) fillChanges(r *http.Request, p *changesPage) (err error) {
 	}
 	ask.From, ask.To = member.Moment{Revision: p.Head.From}, member.Moment{Revision: p.Head.To}
 	ask.Changed = true
-	// readByKey takes time per key, and readByRevision per change. A narrow scope has few keys, so prefer readByKey
-	// there.
+	// The cost of readByKey grows with the number of keys, and the cost of readByRevision with the number of changes.
+	// Prefer readByKey for a narrow scope, which has few keys.
 	isNarrow := p.scope.Namespace != "" || p.scope.Name != ""
 	var all pairs
 	if !isNarrow {
@@ -160,7 +160,7 @@ func (p *pair) size() int { return len(p.before.GetValue()) + len(p.after.Value)
 type pairs struct {
 	all   []pair
 	bytes int
-	// dropped is the newest revision of a dropped pair, or 0.
+	// dropped is the highest revision among the pairs that sortAndTrim has dropped, or 0 if it has dropped none.
 	dropped int64
 }
 
@@ -186,7 +186,7 @@ func (p *pairs) sortAndTrim() {
 	}
 }
 
-// isWanted reports whether the page should show a key. The key must lie in the key range of the page's scope.
+// isWanted reports whether the page should show a key. It assumes that the key is in the range of the page's scope.
 func (c *console) isWanted(p *changesPage, key []byte) bool {
 	hidesHeartbeats := p.Of == "" || p.scope.Namespace != ""
 	return p.scope.has(c.Prefix, key) && (!hidesHeartbeats || !historyclient.IsHeartbeat(c.root(), string(key)))

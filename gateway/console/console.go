@@ -205,8 +205,8 @@ func isForeign(r *http.Request) bool {
 	if site != "" && site != "same-origin" && site != "none" && r.Header.Get("Sec-Fetch-Mode") != "navigate" {
 		return true
 	}
-	// An old browser may send neither Sec-Fetch-Site nor Origin. Its request passes, but the browser hides the response
-	// from the foreign page.
+	// An old browser may send neither Sec-Fetch-Site nor Origin. Such a request is allowed, but the browser does not
+	// let the other site's page read the response.
 	return httpaccess.HasForeignOrigin(r)
 }
 
@@ -285,7 +285,7 @@ type problem struct {
 	code    int
 }
 
-// take shows err below the form if the user can correct the error, and then returns nil. Other errors are returned
+// take handles an error that the user can correct: it stores the error in p and returns nil. It returns any other error
 // unchanged.
 func (p *problem) take(err error) error {
 	if code := codeOf(err); code == http.StatusBadRequest || code == http.StatusNotFound {

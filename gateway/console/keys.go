@@ -121,7 +121,7 @@ func (e *entry) describe(value []byte, create, mod int64) {
 	}
 }
 
-// date looks up when a key was created and changed, from its revisions.
+// date uses the entry's revisions to look up when its key was created and last changed.
 func (c *console) date(ctx context.Context, e *entry) (err error) {
 	if e.mod > 0 {
 		e.Changed, err = c.madeAt(ctx, e.mod)
@@ -177,7 +177,7 @@ func (l *lister) add(key []byte) bool {
 const (
 	// countTime limits the time that a page spends counting the keys in its folders.
 	countTime = 500 * time.Millisecond
-	// fewKeys limits how many more keys are counted per folder once countTime has passed.
+	// fewKeys is the most keys that a page still counts in each folder after countTime has passed.
 	fewKeys = 250
 )
 
@@ -219,7 +219,8 @@ func (l *lister) isInLast(key []byte) bool {
 	return last.IsFolder && len(key) >= len(last.Key) && string(key[:len(last.Key)]) == last.Key
 }
 
-// maxSkipped limits how many keys listThen reads inside one folder. It then seeks past the folder with a new read.
+// maxSkipped limits how many keys listThen reads inside one folder. At the limit, listThen starts a new read after the
+// folder.
 const maxSkipped = 20
 
 // listThen lists the keys at an earlier moment.

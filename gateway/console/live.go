@@ -19,7 +19,7 @@ const (
 	// maxChanges limits the number of changes in one response. The browser script fetches the remaining changes with
 	// another request.
 	maxChanges = 200
-	// fewChanges is how many recent changes are enough for a newly opened page.
+	// fewChanges is the number of changes at which a newly opened page stops looking for older ones.
 	fewChanges = 50
 	// firstLiveBatch is how many revisions a newly opened page reads first. Each further batch doubles.
 	firstLiveBatch = 100

@@ -44,7 +44,7 @@ func (c *console) redirectToUTC(next http.Handler) http.Handler {
 	})
 }
 
-// momentOf parses the end of a period. It returns the zero Moment to mean now.
+// momentOf parses the end of a period. A zero result means now.
 func (c *console) momentOf(text string) (member.Moment, error) {
 	if strings.TrimSpace(text) == "now" {
 		return member.Moment{}, nil
@@ -52,7 +52,7 @@ func (c *console) momentOf(text string) (member.Moment, error) {
 	return c.beginOf(text)
 }
 
-// beginOf parses the start of a period. It returns the zero Moment to mean the beginning of the history.
+// beginOf parses the start of a period. A zero result means the beginning of the history.
 func (c *console) beginOf(text string) (member.Moment, error) {
 	m, err := historyclient.MomentOf(text, c.Clock.Now().UTC())
 	if err != nil {
@@ -95,7 +95,7 @@ func (c *console) then(r *http.Request, action string, fields ...field) (then, e
 // isNow reports whether the page shows the present.
 func (t *then) isNow() bool { return t.At == "" }
 
-// begin pins t to the revision in the head of a history response, so that later reads see the same revision.
+// begin receives the head of a history response. It pins t to h.From, so that later reads see the same revision.
 func (t *then) begin(h *historypb.Head) error {
 	t.Revision, t.Lacks, t.Since = h.From, h.From < h.Since, h
 	t.moment = member.Moment{Revision: h.From}

@@ -107,7 +107,7 @@ func TestStoredTextIsEscaped(t *testing.T) {
 	assert.Contains(t, run(t, target.Path, "dump", m.DataDir()), text, "a pipe gets the exact bytes")
 }
 
-// The exit code must be 64, because systemd does not restart the member after that code.
+// The member must exit with code 64. systemd does not restart a member that exits with this code.
 func TestSecureURLWithoutCertificate(t *testing.T) {
 	t.Parallel()
 	urls, err := server.FreeURLs(3)

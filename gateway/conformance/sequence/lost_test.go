@@ -10,8 +10,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 )
 
-// TestLostWatches provokes etcd into cancelling a watch that starts in the past. etcd reads past events only ten
-// times a second, so an immediate compaction can remove them first.
+// TestLostWatches makes etcd cancel a watch that starts at a past revision. etcd reads past events only ten times a
+// second, so a compaction can remove the events before etcd reads them.
 func TestLostWatches(t *testing.T) {
 	reference, under := programs(t)
 	r := newRunner(t, []kind{reference, {name: "one member", members: 1, lax: under.Target == server.Etcd, binary: under.Path}})

@@ -46,7 +46,7 @@ type watched struct {
 	next int64
 	// startCompacted is set if the watch began below the compacted revision.
 	startCompacted bool
-	// lost is set if a compaction made etcd cancel the watch before sending its events. Lost watches are not compared.
+	// lost is set if etcd cancelled the watch because its unsent events were compacted. Lost watches are not compared.
 	lost bool
 }
 
@@ -198,7 +198,7 @@ func usesLeases(st step) bool {
 func (r *runner) leaveOut(st step) bool {
 	switch req := st.req.(type) {
 	case *pb.HashKVRequest:
-		// At a compaction's own revision, etcd returns an earlier hash; see doc.go.
+		// etcd returns an earlier hash if the store was compacted at exactly the requested revision; see doc.go.
 		return r.compactions[req.Revision] || req.Revision == 0 && r.compactions[r.model.Revision()]
 	case *pb.WatchCancelRequest:
 		// A watch that was refused cannot be cancelled.

@@ -31,7 +31,7 @@ type kind struct {
 	binary  string
 	members int
 	args    []string
-	// lax is set for etcd, whose members may lag in their knowledge of leases.
+	// lax is set for etcd, whose members may have stale leases.
 	lax bool
 }
 

@@ -37,7 +37,7 @@ type lane struct {
 // note records a progress notification.
 type note struct {
 	revision int64
-	// eventCounts maps the number of each notified watch to its count of events when the notification arrived.
+	// eventCounts records how many events each notified watch had received by then. The key is the watch's number.
 	eventCounts map[int]int
 }
 

@@ -1,7 +1,7 @@
 package server
 
 // LogArgs returns the flags that set the length of a member's raft logs. Short logs make snapshots and state flushes
-// frequent. A test would otherwise wait minutes or hours for them.
+// frequent. With long logs, a test would wait minutes or hours for a snapshot or a flush.
 func LogArgs(target Target, short bool) []string {
 	if !short {
 		return []string{"--snapshot-count=1000"}

@@ -20,8 +20,8 @@ func RunProgram(tb testing.TB, cmd *exec.Cmd, logPath string) <-chan struct{} {
 	started, exited := make(chan error), make(chan struct{})
 	go func() {
 		defer close(exited)
-		// dieWithParent requires a locked thread. Unlock it afterwards, or the thread would exit with this goroutine.
-		// That would kill any other process started from the thread.
+		// dieWithParent requires a locked thread. Unlock the thread before the goroutine returns. Otherwise the thread
+		// exits, and the kernel kills any other process that the thread has started.
 		runtime.LockOSThread()
 		defer runtime.UnlockOSThread()
 		err := cmd.Start()

@@ -271,7 +271,7 @@ func TestBackupBesideWrites(t *testing.T) {
 	run(t, binary, "backup", "verify", "--repository="+repository)
 }
 
-// compactionMiB is the number of MiB that a test writes to make LSM compactions rewrite tables.
+// compactionMiB is enough data, in MiB, to trigger LSM compactions that rewrite tables.
 const compactionMiB = 48
 
 // fillLarge writes mib MiB of incompressible values.

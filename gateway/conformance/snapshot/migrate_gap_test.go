@@ -38,7 +38,7 @@ func TestMigrationRefusesRestoredSource(t *testing.T) {
 	mirrorOnce(t, b, from[0].client, to[0].client)
 	require.NoError(t, old.Kill())
 
-	// The restore rolls key "a" back. With a bumped revision, clients see only what looks like a compaction.
+	// The restore rolls key "a" back. It also bumps the revision, so to clients it looks like a mere compaction.
 	dir := restoreEach(t, from, bumped([]string{b.etcdutl, "snapshot", "restore", file}, 1000))
 	defer server.End(t, startAll(t, b.etcd, dir, from)[0])
 	m := newMigration(t, b, from[0].client, to[0].client)
@@ -76,7 +76,7 @@ func TestMigrationGapSurvivesLateBatch(t *testing.T) {
 	}))
 	m.start()
 	require.Eventually(t, func() bool { return batches.Load() > 0 }, patience, 20*time.Millisecond)
-	// Send the late batch. It takes the revision that the running process has planned for the gap's deletions.
+	// Send the late batch. It writes revision 4, which the running process had planned to use for the gap's deletions.
 	late, err := migrationpb.NewMigrationClient(dst.ActiveConnection()).Mirror(t.Context())
 	require.NoError(t, err)
 	require.NoError(t, late.Send(&migrationpb.MirrorRequest{

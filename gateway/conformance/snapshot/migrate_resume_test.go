@@ -96,7 +96,7 @@ func testResumes(t *testing.T, b binaries, from, to string) {
 		budget.Store(large * values / 2)
 		before := revisionOf(t, dst)
 		kill, _ := m.start()
-		// Kill migrate during its initial copy. Only in the last round, let it catch up first.
+		// Kill migrate during its initial copy. In the last round, kill it after it has caught up instead.
 		if round < rounds-1 {
 			require.Eventually(t, func() bool { return revisionOf(t, dst) > before }, patience, 20*time.Millisecond)
 			require.Less(t, revisionOf(t, dst), filled)
@@ -160,6 +160,6 @@ func TestSecondMigrationWaitsForTheCopy(t *testing.T) {
 	m.start()
 	waitForText(t, m.output, "is still copying")
 	release()
-	// The copy ends at revision 2, but the source has moved on. Neither process may report "in step" there.
+	// The copy ends at revision 2, but the source has moved on. Neither process may report "in step" at revision 2.
 	require.NotContains(t, waitForText(t, m.output, "in step"), "in step at revision 2")
 }

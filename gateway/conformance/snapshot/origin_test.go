@@ -135,7 +135,7 @@ func TestEqualRestoresMakeACluster(t *testing.T) {
 	for _, s := range first {
 		waitForText(t, s.LogPath(), readyText)
 	}
-	// A new member can join, and it also refuses the odd member.
+	// A new member can join. It too refuses the member that was restored from the other backup.
 	_, err := client(t, ps[0].client, "").MemberAddAsLearner(t.Context(), []string{ps[3].peer})
 	require.NoError(t, err)
 	joined := begin(t, b.pebbledash, dir, ps, 3, "--initial-cluster-state=existing")
@@ -151,7 +151,7 @@ func TestEqualRestoresMakeACluster(t *testing.T) {
 }
 
 // TestCorruptCheckSeesDifferentRestores restores one of three members from a different backup. The corruption check
-// must raise an alarm for that member, even though it is compacted at a different revision.
+// must raise an alarm for that member, even though its compacted revision differs from that of the others.
 func TestCorruptCheckSeesDifferentRestores(t *testing.T) {
 	t.Parallel()
 	b := resolve(t)

@@ -372,7 +372,7 @@ func TestLastMember(t *testing.T) {
 	folder := t.TempDir()
 	dir := func(name string) string { return filepath.Join(folder, name) }
 	three := places(t, 3)
-	// An election would fail writes, so a busy machine must not cause one.
+	// Writes would fail during an election. Use a long timeout, so that a busy machine does not trigger one.
 	members := startAll(t, b.pebbledash, dir("three-"), three, "--election-timeout=5000")
 	c := client(t, three[0].client, "")
 	families := []string{"/registry/pods/default/p", "/registry/events/default/e", "/registry/leases/kube-node-lease/l", "plain"}
