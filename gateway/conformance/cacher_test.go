@@ -77,8 +77,8 @@ func newCachedStore(t *testing.T, opts cacherOptions) *cachedStore {
 // open starts a new cache.
 func (s *cachedStore) open(t *testing.T) {
 	t.Helper()
-	// As in upstream's tests, the first list fails, so that every case covers a relist. With
-	// WatchListClient the reflector does not list at all.
+	// Fail the first list, as upstream's tests do, so that every case covers a relist. Inject no failure if
+	// WatchListClient is enabled: the reflector then does not list at all.
 	failing := &storagetesting.StorageInjectingListErrors{Interface: s.under, Errors: 1}
 	if clientfeatures.FeatureGates().Enabled(clientfeatures.WatchListClient) {
 		failing.Errors = 0
@@ -115,7 +115,7 @@ func (s *cachedStore) open(t *testing.T) {
 	})
 	s.Interface = delegator
 
-	// The suites expect a ready cache, and no injected list errors.
+	// Wait until the injected list error is used up and the cache is ready. The suites expect both.
 	ctx, cancel := context.WithTimeout(context.Background(), wait.ForeverTestTimeout)
 	defer cancel()
 	eventually(ctx, t, func() bool {

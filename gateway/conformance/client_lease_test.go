@@ -156,7 +156,7 @@ func TestLeaseExpiry(t *testing.T) {
 	w.create(t, onRange("\x00", "\x00"))
 	w.expect(t, "#0 created rev=2")
 
-	// Keep renewing lease 8 while lease 7 and then lease 9 expire. By then lease 8 has outlived its TTL.
+	// Keep renewing lease 8 while two other leases expire, first 7 and then 9. This takes longer than lease 8's TTL.
 	stream, err := pb.NewLeaseClient(m.conn).LeaseKeepAlive(t.Context())
 	require.NoError(t, err)
 	keep := func() {

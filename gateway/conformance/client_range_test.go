@@ -242,8 +242,8 @@ func TestRangeStreamLarge(t *testing.T) {
 	t.Parallel()
 	once(t)
 	m := start(t)
-	// With this many keys, the server begins to send before it has read them all. This also holds for Range, although
-	// its response is a single message.
+	// Use so many keys that the server starts its response before it has read them all. The server does this even for
+	// Range, whose response is a single message.
 	const keys = 3000
 	rev := m.manyKeys(t, keys, 1000)
 	kv := pb.NewKVClient(m.conn)

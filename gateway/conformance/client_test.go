@@ -50,7 +50,7 @@ func start(t *testing.T, args ...string) *member {
 	return m
 }
 
-// connect opens a new conn, and records the IDs that every header must carry.
+// connect sets m.conn to a new connection. It records the cluster and member IDs, which all response headers must have.
 func (m *member) connect(t *testing.T) {
 	t.Helper()
 	u, err := url.Parse(m.Endpoint())

@@ -371,7 +371,7 @@ func TestWatchMany(t *testing.T) {
 			want[fmt.Sprintf("#%d put %s=x@%d/%d/%d", i, key, 2+i, rev, round+1)]++
 		}
 	}
-	// If the stream lags behind the puts, a response has a later revision than its events.
+	// Ignore the revision in each response's header. It is later than the events if the stream lags behind the puts.
 	for n := 0; n < 2*watches; {
 		r := w.next(t)
 		require.NotEmpty(t, r.Events, m.renderWatch(r))
@@ -589,7 +589,7 @@ func TestWatchFragment(t *testing.T) {
 	parts.create(t, &pb.WatchCreateRequest{Key: b("k"), RangeEnd: b("l"), PrevKv: true, Fragment: true})
 	parts.expect(t, "#0 created rev=2")
 
-	// With the previous values, the events exceed 2 MiB.
+	// Overwrite the keys. The events include the previous values, so together they exceed 2 MiB.
 	m.must(t, txn(nil, write, nil), "rev=3 then"+repeat(" {rev=3 put}", keys))
 	want := m.renderWatch(whole.next(t))
 	require.Equal(t, keys, strings.Count(want, "put"), want)

@@ -28,8 +28,8 @@ const (
 	SecretKey  = "test-secret-key"
 )
 
-// patience is how long a test waits before it assumes a hang. It must outlast the repository lock that a killed command
-// may leave behind.
+// patience is how long a test waits before it assumes a hang. A killed command may leave the repository locked, and
+// patience must outlast that lock.
 const patience = 5 * time.Minute
 
 // Bucket is a running S3 server with an empty bucket.

@@ -84,8 +84,8 @@ func load(ctx context.Context, c *clientv3.Client) {
 	}
 }
 
-// testFollow runs "backup follow" on three members under load, with faults. It compares restores of random moments with
-// the cluster's history. Finally, it restores the cluster after the loss of all members.
+// testFollow runs "backup follow" on three members under load, and injects faults. It restores random moments, and
+// compares the results with the cluster's history. Finally, it restores the cluster after the loss of all members.
 func testFollow(t *testing.T, b *Bucket) {
 	t.Helper()
 	members := server.RunCluster(t, server.Config{Binary: program(t), Args: []string{WholeHistory}}, 3)

@@ -1,5 +1,4 @@
-// Package certs writes certificates for tests into a folder: an authority, and certificates that it
-// has signed.
+// Package certs creates a certificate authority for tests, and issues certificates. It writes them into a folder.
 //
 // [Kubernetes] adds the tokens and kubeconfigs of a control plane.
 package certs

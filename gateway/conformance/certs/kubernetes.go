@@ -41,7 +41,7 @@ func (k *Kubernetes) WriteTokens() error {
 	return os.WriteFile(k.Path("tokens.csv"), []byte(strings.Join(k.tokens, "\n")+"\n"), 0o600)
 }
 
-// Kubeconfig writes name.kubeconfig for a server's URL and a token, and returns its path.
+// Kubeconfig writes the file name.kubeconfig, and returns its path. The file contains the given server URL and token.
 func (k *Kubernetes) Kubeconfig(name, server, token string) (string, error) {
 	ca := pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: k.cert.Raw})
 	text := fmt.Appendf(nil, `apiVersion: v1

@@ -32,7 +32,7 @@ func TestMutex(t *testing.T) {
 	require.True(t, queue().IsCreate())
 	cancel()
 	require.ErrorIs(t, <-left, context.Canceled)
-	// If the waiter gave up before the put of its key was acknowledged, the key remains. So delete the key.
+	// Delete the waiter's key. The waiter leaves it behind if it gives up before its put is acknowledged.
 	_, err = c.Delete(within(t), fmt.Sprintf("/door/%x", second.Lease()))
 	require.NoError(t, err)
 
@@ -108,7 +108,7 @@ func TestIsolation(t *testing.T) {
 	for _, l := range []struct {
 		name  string
 		level concurrency.Isolation
-		// Each field is the expected number of attempts when a concurrent write changes the described key.
+		// These fields hold the expected number of attempts when a concurrent write changes:
 		changedRead    int // a key that the transaction has already read
 		changedUnread  int // a key that the transaction reads next
 		changedWritten int // the key that the transaction writes

@@ -238,7 +238,7 @@ func electionPart(ctx context.Context, _ *play, c *clientv3.Client, round func()
 				more := round()
 				leading.Add(-1)
 				key := e.Key()
-				// Resign by deleting the key, which can be retried if the outcome is unknown.
+				// Delete the key to resign. A delete can be retried if its outcome is unknown.
 				err = persist(ctx, func(ctx context.Context) error {
 					_, err := c.Delete(ctx, key)
 					return err
@@ -310,7 +310,7 @@ func stmPart(ctx context.Context, _ *play, c *clientv3.Client, round func() bool
 	return tellers.Wait()
 }
 
-// mirrorPart writes keys while a mirror follows them, and compares both at the end.
+// mirrorPart writes keys while a mirror copies them. At the end it compares the copy with the store.
 func mirrorPart(ctx context.Context, p *play, c *clientv3.Client, round func() bool) error {
 	writer, err := clientv3.New(clientv3.Config{Endpoints: p.endpoints, DialTimeout: patience})
 	if err != nil {

@@ -131,7 +131,8 @@ func TestElectionService(t *testing.T) {
 func TestUsersGiveUpTheirPlaces(t *testing.T) {
 	t.Parallel()
 	if target.Target == server.Etcd {
-		// etcd tries to delete the key without credentials, so the key stays until its lease ends.
+		// etcd uses no credentials when it tries to delete the waiter's key. The delete fails, and the key stays until
+		// its lease ends.
 		t.Skip("etcd 3.7.4 keeps the waiter's key")
 	}
 	s := server.Run(t, server.Config{Binary: target.Path})

@@ -84,7 +84,7 @@ var masks = []struct {
 	{regexp.MustCompile(" {1,5}" + server.ID.String()), " <id>"},
 }
 
-// mask replaces output that differs from run to run, and sorts lines that are ordered by id.
+// mask replaces output that differs from run to run. It also sorts lists of members, which etcdctl orders by ID.
 func (s *session) mask(out string) string {
 	known := func(id string) bool {
 		return slices.ContainsFunc(s.members, func(m *member) bool { return fmt.Sprintf("%x", m.id) == id })

@@ -36,8 +36,8 @@ func (s *session) handover() string {
 	return "a new leader at a greater term, and the old one gone, within half of an election timeout\n"
 }
 
-// handOver stops a leader. It returns two durations: until all other members reported a new leader, and until the old
-// leader exited.
+// handOver sends SIGTERM to the leader. It returns how long the other members took to report a new leader, and how long
+// the old leader took to exit.
 func (s *session) handOver(old *member) (elected, gone time.Duration) {
 	s.t.Helper()
 	before, err := s.status(old)

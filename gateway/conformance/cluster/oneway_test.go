@@ -89,8 +89,8 @@ func ownAddress(t *testing.T) string {
 	return ""
 }
 
-// TestSetMemberLocalAddr listens on the peer URL of a second member, and checks the source address of the first
-// member's connections.
+// TestSetMemberLocalAddr checks the source address of a member's outgoing peer connections. The test itself listens on
+// the peer's URL.
 func TestSetMemberLocalAddr(t *testing.T) {
 	binary, own := program(t), ownAddress(t)
 	for on, want := range map[bool]string{true: own, false: "127.0.0.1"} {

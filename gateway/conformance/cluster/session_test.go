@@ -47,7 +47,7 @@ type session struct {
 	seen map[uint64]bool
 	// filled lists the keys that the last `fill` command wrote.
 	filled []string
-	// The last `leader` command found these members to be the leader and a follower.
+	// leading and following are the leader and a follower, as of the last `leader` command.
 	leading, following *member
 }
 

@@ -154,8 +154,8 @@ func TestConsole(t *testing.T) {
 	b.click("Live", "/registry/secrets/shop/password")
 	b.see(plantedName)
 	k.change(t, in+"/configmaps/settings", `{"data":{"colour":"blue"}}`)
-	// Search the first three rows, because lease renewals may push the new row down. The older row for "settings" is
-	// too far down to match.
+	// Look for the change in the first three rows, because lease renewals may push it down. An earlier change of
+	// "settings" is also listed, but below those rows.
 	b.do(chromedp.WaitVisible(chromedp.CSS(`#changes tbody tr:nth-child(-n+3) a[href*="settings"]`)))
 	b.look("live")
 	b.click("Pause", "/registry/secrets/shop/password")

@@ -29,7 +29,7 @@ func newChecker(l *ledger, h *history) *checker {
 	return &checker{ledger: l, history: h, model: newModel()}
 }
 
-// advance checks all revisions up to rev. No client may have seen a later revision.
+// advance checks all revisions up to rev, which must be at least the highest revision that any client has seen.
 //
 // REQUIRES: no client is running, and the history has every existing revision up to rev.
 func (c *checker) advance(rev int64) {

@@ -31,7 +31,7 @@ const (
 	retryPause = 100 * time.Millisecond
 )
 
-// cluster holds a session's members, other than the server that the clients use.
+// cluster holds all members of a session except the one that the clients use.
 type cluster struct {
 	clk    clock.Clock
 	cfg    server.Config
@@ -55,8 +55,8 @@ type other struct {
 	up bool
 }
 
-// TestKillCluster grows and shrinks a cluster between kills of all its members. Clients use one member, which must obey
-// the same rules as a single server; see doc.go.
+// TestKillCluster repeatedly kills all members of a cluster, and adds and removes members in between. Clients use one
+// member, which must obey the same rules as a single server; see doc.go.
 func TestKillCluster(t *testing.T) {
 	outages := max(1, int(number(t, killsVariable, defaultKills))/killsPerOutage)
 	seed := seeds.First()

@@ -38,7 +38,7 @@ func (s *scene) sent(o *op) *op {
 	return o
 }
 
-// answered records the op's response at rev, with the previous values.
+// answered records a successful response to o. The response has revision rev and the given previous values.
 func (s *scene) answered(o *op, rev int64, was ...[]item) {
 	o.outcome, o.rev, o.was = applied, rev, was
 	s.done(o)

@@ -63,7 +63,7 @@ func TestKillHistory(t *testing.T) {
 		t.Run(p.name, func(t *testing.T) {
 			s := newPast(t, p, seed)
 			for s.amid < kills {
-				// Some kills come after the phase has ended.
+				// A kill may come too late to interrupt the phase, so allow extra attempts.
 				require.Less(t, s.kills, 20*kills, "too few kills interrupted a %s: %d", p.name, s.amid)
 				s.round()
 			}
@@ -277,7 +277,7 @@ func (s *past) round() {
 	s.victim = next
 	require.NoError(t, next.Restart(t.Context()))
 	s.check()
-	// Compact again, so that only the history has the versions written so far, and check once more.
+	// Compact again, and repeat the check. After this compaction, only the history has the older versions.
 	s.write(1)
 	require.NoError(t, compact(t.Context(), s.dial(next.Endpoint()), s.newest()))
 	s.check()

@@ -50,7 +50,7 @@ func TestKill(t *testing.T) {
 	}
 	s.report(t.Output(), seed)
 	for _, task := range tasks {
-		// With ten or more kills per task, at least one kill must have interrupted each task.
+		// If the run had at least ten kills per task, each task must have been interrupted at least once.
 		if s.figures.kills >= 10*len(tasks) && s.figures.amid[task.name] == 0 && (task.name != "backup" || target.Target != server.Etcd) {
 			t.Errorf("the server was never killed during a %s", task.name)
 		}

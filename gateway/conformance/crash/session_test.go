@@ -27,7 +27,8 @@ const (
 
 	maxMarks = 10 // how often the first write after a start is attempted
 
-	// A round waits for a random number of responses before the kill. The limit is usually maxAcks, sometimes fewAcks.
+	// A round waits for a random number of responses before the kill. That number is below maxAcks, and in some rounds
+	// below fewAcks.
 	maxAcks, fewAcks = 1500, 20
 	// maxDelay bounds the random delay between the last of these responses and the kill.
 	maxDelay = 20 * time.Millisecond
@@ -154,8 +155,8 @@ func (s *session) started() {
 	s.figures.starts = append(s.figures.starts, s.server.StartDuration())
 }
 
-// mark makes the first write after a start of the server. Every watch receives this write, and its revision separates
-// the new run from the previous run.
+// mark makes the first write after the server starts. Every watch receives this write. The write's revision is the
+// boundary between the server's previous run and the new one.
 func (s *session) mark(t *testing.T) {
 	t.Helper()
 	life := len(s.ledger.lives) - 1

@@ -160,7 +160,7 @@ func (s *session) verifyHashes(ctx context.Context, c *client, upTo int64) error
 	return nil
 }
 
-// verifyLeases checks that exactly the unrevoked leases exist.
+// verifyLeases checks that no revoked or unknown lease exists, and that no long-lived lease has been lost.
 func (s *session) verifyLeases(ctx context.Context, c *client, upTo int64) error {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()

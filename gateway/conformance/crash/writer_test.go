@@ -221,8 +221,8 @@ func (w *writer) list(ctx context.Context) error {
 	return err
 }
 
-// watchNew starts a watch at the current revision. The watch must begin after every revision that the
-// member has reported, and send nothing older.
+// watchNew starts a watch at the current revision. That revision must be at least the highest one that the member has
+// reported. The watch must deliver only later events.
 func (w *writer) watchNew(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
@@ -267,7 +267,7 @@ func (w *writer) between(low, high int64) int64 {
 	return low + w.random.Int64N(high-low+1)
 }
 
-// isCompacted reports whether err correctly refuses a request for a compacted revision.
+// isCompacted reports whether err is a "compacted" error and a client has requested a compaction above rev.
 func (w *writer) isCompacted(err error, rev int64) bool {
 	return status.Code(err) == codes.OutOfRange && strings.Contains(err.Error(), "compacted") && rev < w.ledger.compactedAtMost()
 }
@@ -275,7 +275,8 @@ func (w *writer) isCompacted(err error, rev int64) bool {
 // compact compacts at a random revision that all watchers have reached. If physical is set, it waits until the old
 // versions are deleted.
 func (w *writer) compact(ctx context.Context, physical bool) error {
-	// Serialize compactions: otherwise the second to arrive could have the lower revision, and be refused.
+	// Send one compaction at a time. Otherwise two could arrive out of order, and the server would refuse the one with
+	// the lower revision.
 	w.ledger.compactionMu.Lock()
 	defer w.ledger.compactionMu.Unlock()
 	low, high := w.ledger.compactedAtMost()+1, w.ledger.highest()
@@ -378,7 +379,7 @@ func (w *writer) leased(o *op, l *lease) step {
 	return step{key: key, value: w.value(o), lease: l.id}
 }
 
-// writeShort is like write, but tolerates a lease that has already expired on a slow machine.
+// writeShort is like write, but ignores "lease not found". On a slow machine a short lease may expire before the write.
 func (w *writer) writeShort(ctx context.Context, o *op) error {
 	err := w.write(ctx, o)
 	if status.Code(err) == codes.NotFound && strings.Contains(err.Error(), "lease not found") {

@@ -28,7 +28,8 @@ func (e *electorate) agreed() { e.oldVoters = e.voters }
 
 func (e *electorate) change(voters []*member) { e.oldVoters, e.voters = e.voters, voters }
 
-// elects reports whether the given members can elect a leader, whether or not they know of the last membership change.
+// elects reports whether the given members are a majority of the voters, both before and after the last membership
+// change. If so, they can elect a leader even if they have not learned of the change.
 func (e *electorate) elects(some []*member) bool {
 	return isMajority(some, e.voters) && isMajority(some, e.oldVoters)
 }
