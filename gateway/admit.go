@@ -129,7 +129,7 @@ func (s *Server) serveLongList(
 	return l, nil
 }
 
-// cpuShare tracks whether a long list holds a processor. Lists may use only some of the processors.
+// cpuShare tracks whether a long list holds a processor (see admission.Visit.Compute).
 type cpuShare struct {
 	visit *admission.Visit
 	// noProcessor is set while the list holds no processor. It is always set for a short list.
@@ -156,8 +156,8 @@ func (s *cpuShare) acquire(ctx context.Context) error {
 
 // waitForProcessor blocks until a long list gets a processor.
 func (s *Server) waitForProcessor(ctx context.Context, v *admission.Visit, req any) error {
-	// A linearizable list waits for the quorum first. Otherwise a loss of quorum would tie up processors that
-	// serializable lists could use.
+	// A linearizable list waits for the quorum before it takes a processor. Otherwise it would hold the processor while
+	// the quorum is lost, and block serializable lists.
 	if r, ok := req.(*pb.RangeRequest); ok && !r.Serializable {
 		if _, err := s.store.ReadIndex(ctx); err != nil {
 			return toGRPC(err)

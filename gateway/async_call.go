@@ -71,8 +71,8 @@ func (c *asyncCall) prepare() (ok bool) {
 	return true
 }
 
-// decode sets c.req, and reports whether the call can be asynchronous. Writes can, and so can single-key reads that
-// need no other member.
+// decode sets c.req, and reports whether the call can be asynchronous. The call must be a write, or a single-key read
+// that needs no other member.
 func (c *asyncCall) decode() bool {
 	switch c.call.Method() {
 	case pb.KV_Put_FullMethodName:

@@ -461,8 +461,8 @@ func TestAsyncCallsEnd(t *testing.T) {
 	require.Len(t, resp.Kvs, 3, "only the keys before, first and z may exist")
 }
 
-// With far more calls than seats, every call is answered, even though some are cancelled and the server
-// stops.
+// Clients send far more calls than there are seats, and cancel some of them. Then the server stops. Every call must be
+// answered.
 func TestAsyncCallsTakeTurns(t *testing.T) {
 	limiter, err := admission.New(admission.Config{MaxMutatingInflight: 4, MaxInflight: 4})
 	require.NoError(t, err)

@@ -233,7 +233,7 @@ func (s *Server) changeAuth(ctx context.Context, change func(st *auth.State) ([]
 	ctx, cancel := context.WithTimeout(ctx, s.cfg.RequestTimeout)
 	defer cancel()
 	return toGRPC(s.users.Change(ctx, func(st *auth.State) ([]auth.Write, error) {
-		// Refuse during a migration, which copies the users of its source.
+		// A migration copies the users from the source cluster, so refuse changes while it runs.
 		if err := s.checkNotMigrating(ctx); err != nil {
 			return nil, err
 		}

@@ -20,7 +20,7 @@ const (
 	backupChunk = 128 << 10
 	// backupFiles is the maximum number of files that one message announces.
 	backupFiles = 1000
-	// backupAhead limits how many bytes are checksummed before the files are announced to the client.
+	// backupAhead ends a message that announces files, once this many bytes have been checksummed for it.
 	backupAhead = 64 << 20
 )
 
@@ -50,7 +50,8 @@ func (s *backupServer) Create(stream backupStream) error {
 }
 
 func (s *backupServer) backup(b *backupSender) (err error) {
-	// Read the alarms first. Otherwise the backup would miss an alarm that is disarmed right after the checkpoint.
+	// Read the alarms before taking the checkpoint. Otherwise an alarm could be disarmed between the two steps, and the
+	// backup would miss it.
 	alarms := s.activeAlarms()
 	if b.Checkpoint, err = s.store.Checkpoint(b.stream.Context()); err != nil {
 		return err

@@ -64,8 +64,8 @@ func (s *Server) serveBatch(calls []*transport.Call) (async int) {
 	return async
 }
 
-// startAdmitted is called when queued calls finish waiting for a seat. It starts the admitted calls, and answers the
-// refused calls.
+// startAdmitted receives the tickets of calls that are no longer waiting for a seat. It starts the admitted calls, and
+// answers the refused ones.
 func (s *Server) startAdmitted(tickets []*admission.Ticket) {
 	b := s.newBatch()
 	for _, t := range tickets {

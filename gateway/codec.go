@@ -54,8 +54,8 @@ func (c *codec) Marshal(v any) (mem.BufferSlice, error) {
 			return buffers, nil
 		}
 	}
-	// proto.Size caches the sizes in m for UseCachedSize. This is safe because m does not change before it is
-	// marshaled.
+	// proto.Size caches sizes inside m, and MarshalAppend reuses them. This is safe because m does not change between
+	// the two calls.
 	size := proto.Size(m)
 	c.sent.Add(int64(size))
 	b := c.buffers.Get(size)

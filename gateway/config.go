@@ -79,7 +79,7 @@ type Config struct {
 
 	// CorruptCheckTime is the interval at which the leader compares the members' data. 0 disables the check.
 	CorruptCheckTime time.Duration
-	// CompactHashCheckTime is the interval of another data comparison, which runs only after a new compaction.
+	// CompactHashCheckTime is like CorruptCheckTime, but the comparison is skipped unless there was a new compaction.
 	CompactHashCheckTime time.Duration
 
 	// Hub fans out the store's events. The caller creates the hub, because the store needs it before the Server

@@ -74,7 +74,7 @@ func (g *gate) leave(seats int64, t turn, h *Handoff) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	if t.queue != nil {
-		// The request had waited, so its queue was charged an estimate. Correct that charge.
+		// This request went through a queue, which was charged for its estimated seat time. Correct that charge.
 		g.fair.settle(t, seats, now)
 	}
 	g.seatLocked(now, h)
@@ -112,7 +112,7 @@ type arrival struct {
 }
 
 // enqueue queues a request, and adds its size to waitingBytes. If the request is refused, enqueue returns the reason.
-// Otherwise it returns the constant admitted, although the request may still be waiting.
+// The result "admitted" means only that the request was not refused: it may still be waiting.
 func (g *gate) enqueue(w *waiter, a *arrival, h *Handoff) reason {
 	if g.waitingBytes.Add(a.bytes) > maxWaitingBytes && a.bytes > 0 {
 		g.waitingBytes.Add(-a.bytes)

@@ -253,7 +253,7 @@ func TestLimitsHold(t *testing.T) {
 		}
 		all.Wait()
 		for i := range 6 {
-			// The lower bound is loose, because puts of events and puts of pods compete for the seats of one class.
+			// Events and pods compete for the same write seats. So a kind of request may stay below its limit.
 			require.LessOrEqual(t, most[i].Load(), want[i], "%T", reqs[i])
 			require.GreaterOrEqual(t, most[i].Load(), min(want[i], 3)-1, "seats were left empty: %v", reqs[i])
 		}
@@ -418,7 +418,7 @@ func TestExempt(t *testing.T) {
 	}
 }
 
-// Writes of leases have their own seats, which a flood of requests in other classes cannot take.
+// Some seats are reserved for writing Lease objects. A flood of other requests cannot take them.
 func TestLeasesHaveSeatsOfTheirOwn(t *testing.T) {
 	l := newLimiter(t, Config{MaxInflight: 20, MaxMutatingInflight: 10})
 	var visits []Visit

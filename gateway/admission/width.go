@@ -19,8 +19,8 @@ const (
 	listShare = 4
 )
 
-// An estimate predicts the size of a list from recent lists. The prediction rises at once but falls slowly. Too high a
-// prediction only causes waiting, whereas too low a prediction costs memory.
+// An estimate predicts the size of a list from recent lists. The prediction rises at once but falls slowly.
+// Overestimating only makes requests wait, but underestimating costs memory.
 type estimate struct {
 	// keys is the number of keys in the range, or 0 if not yet known.
 	keys atomic.Int64

@@ -158,8 +158,8 @@ func (e *event) isNamespace() bool {
 	return e.ObjectRef.APIGroup == "" && e.ObjectRef.Resource == "namespaces"
 }
 
-// mayHaveNamespaceFinalizers reports whether the object is a namespace that may have finalizers in its spec. If the
-// response does not show the spec, finalizers are assumed.
+// mayHaveNamespaceFinalizers reports whether the object is a namespace that may have finalizers in its spec. It assumes
+// that a namespace has finalizers if the response does not include the spec.
 func (e *event) mayHaveNamespaceFinalizers() bool {
 	type namespace struct {
 		Kind string `json:"kind"`
@@ -189,8 +189,8 @@ func (e *event) isDryRun(query url.Values) bool {
 	case len(e.RequestObject) > 0:
 		return len(decodeBody[options](e.RequestObject).DryRun) > 0
 	}
-	// If a delete request has a body, kube-apiserver ignores the query. This event shows no request body, but bodies
-	// may not have been recorded at all. A response body proves that they were, so trust the query only then.
+	// kube-apiserver ignores the query of a delete request that has a body. This event has no request body, but the
+	// audit policy may omit bodies. So trust the query only if the event has a response body.
 	return query.Has("dryRun") && len(e.ResponseObject) > 0
 }
 
@@ -205,8 +205,8 @@ func (e *event) folder(prefix route.Prefix, urlPath string) (string, bool) {
 		return "", false
 	}
 	folder := prefix.Join(path) + "/"
-	// Use the event's namespace only if the URL has it too. For a cluster-scoped object, the namespace may come from
-	// the request body, and kube-apiserver ignores it.
+	// Use the event's namespace only if the URL has it too. The request body may name a namespace even for a
+	// cluster-scoped object. kube-apiserver ignores such a namespace.
 	urlPath, _ = url.PathUnescape(urlPath) // kube-apiserver refuses a malformed path.
 	if ref.Namespace != "" && !e.isNamespace() && strings.Contains(urlPath, "/namespaces/"+ref.Namespace+"/") {
 		folder += ref.Namespace + "/"

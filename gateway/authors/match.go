@@ -44,8 +44,8 @@ func (f Finder) Authors(before, after *historypb.Version) []*historypb.Author {
 	if err != nil {
 		return nil
 	}
-	// Also find the requests for the key's whole collection. The error is checked later: it does not matter if a
-	// request for the key itself is a certain match.
+	// Also find the requests for the key's whole collection. The error is checked later, and is ignored if there is a
+	// certain match.
 	collection, err := f.Source.Find(key[:strings.LastIndexByte(key, '/')+1], from, to)
 	if len(requests)+len(collection) == 0 {
 		return nil
@@ -264,7 +264,7 @@ func (c *change) matchRemoval(r *auditlog.Request) verdict {
 		}
 		return maybeMatch
 	case auditlog.Remove:
-		// The match is certain if the revision is equal, or if the event's bodies and the previous version are known.
+		// Equal revisions prove the match. Otherwise the proof needs both the event's bodies and the previous version.
 		// The bodies rule out a dry run. The previous version's UID rules out another object of the same name.
 		if r.HadBodies && c.prev != nil || r.Revision == c.Revision {
 			return certainMatch
@@ -300,7 +300,7 @@ func authorOf(r *auditlog.Request, exact bool) *historypb.Author {
 	}
 }
 
-// byUser merges the authors that are the same user, and clears the fields in which they differ.
+// byUser merges authors that have the same user and impersonator. It clears the fields in which they differ.
 func byUser(authors []*historypb.Author) (merged []*historypb.Author) {
 	common := func(a, b string) string {
 		if a != b {

@@ -31,8 +31,7 @@ type Options struct {
 	// Progress, if not nil, is called on the caller's goroutine.
 	Progress func(Progress)
 
-	// onBegin, if not nil, is called before the transfer. Only a Follower sets it, so creator.isFatal uses it to
-	// recognize a Follower.
+	// onBegin, if not nil, is called before the transfer. Only a Follower sets it, and creator.isFatal relies on that.
 	onBegin func(line string, mark backup.Mark)
 }
 

@@ -18,9 +18,9 @@ import (
 const (
 	// maxBackoff bounds the pause after a failed backup.
 	maxBackoff = time.Minute
-	// minSpacing*Interval is the minimum time from one backup to an extra backup. A gap in the segments triggers an
-	// extra backup. Without this limit, a client could cause a backup in every Interval by always compacting the newest
-	// revision.
+	// minSpacing limits the rate of extra backups, which are taken after a gap in the segments. An extra backup starts
+	// at least minSpacing*Interval after the previous backup. Otherwise a client could force a backup in every Interval
+	// by always compacting the newest revision.
 	minSpacing = 5
 )
 
@@ -194,8 +194,8 @@ func (f *Follower) backUp(ctx context.Context, began time.Time) (err error) {
 	to.Interval = f.cfg.IncrementalEvery
 	opts := Options{onBegin: f.onBackupBegin}
 	if p := to.Previous; p != nil {
-		// Take a full backup every FullEvery. The subtraction gives the last full backup's age at the time of the
-		// previous backup. Add one interval for the time since then, and half an interval for jitter.
+		// Take a full backup if the last one is older than FullEvery. To estimate its age, take the time from that
+		// backup to p. Add one interval for the time since p, and half an interval for jitter.
 		opts.Full = p.SteadyTime.Sub(p.Checkpoint().SteadyTime)+to.Interval*3/2 > f.cfg.FullEvery
 	}
 	m, err := Run(ctx, from, to, opts)
@@ -218,7 +218,7 @@ func (f *Follower) backUp(ctx context.Context, began time.Time) (err error) {
 func (f *Follower) onBackupBegin(line string, mark backup.Mark) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	// Start the segments at the backup's mark right away. By the end of the backup, that revision might be compacted.
+	// Start the segments at mark now. If they waited for the backup to finish, mark's revision might be compacted.
 	if f.next == nil || f.next.line != line {
 		f.next, f.restorable, f.end = &position{line, mark}, false, backup.Point{}
 	}

@@ -34,8 +34,8 @@ type segmenter struct {
 	// conn is nil after a failure. token is the metadata that authenticates the calls on conn.
 	conn  *grpc.ClientConn
 	token metadata.MD
-	// firstEndpoint is the index of the endpoint to try first, modulo the number of endpoints. Each failure of a member
-	// increments it.
+	// firstEndpoint is the index of the endpoint to try first, modulo the number of endpoints. It is incremented each
+	// time a member fails.
 	firstEndpoint int
 	// last is the head of the last stored segment.
 	last backup.ChangesHead

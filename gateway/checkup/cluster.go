@@ -95,7 +95,7 @@ func (m *Monitor) collect(ctx context.Context) *Cluster {
 		}
 	}
 	asking.Wait()
-	// Read the local revision after all reports have arrived. An earlier reading would be older than the reports, and
+	// Read the local revision after all reports have arrived. Otherwise the reports could include later writes, and
 	// this member would seem to lag.
 	closed, newest := source.Closed(), int64(0)
 	for _, one := range c.Members {

@@ -29,7 +29,8 @@ const (
 	// fewOutliers is how many slow observations are always tolerated. Otherwise a single slow sync could determine the
 	// 99th percentile of an idle member.
 	fewOutliers = 2
-	// A certificate causes a warning if it expires within expiresSoon, and an urgent finding within expiresNow.
+	// A certificate that expires within expiresSoon causes a warning. If it expires within expiresNow, the finding is
+	// urgent.
 	expiresSoon = 28 * 24 * time.Hour
 	expiresNow  = 48 * time.Hour
 )
@@ -171,7 +172,7 @@ func p99(newer, older map[float64]float64, minOutliers float64) (bound float64) 
 	}
 	bounds := slices.Sorted(maps.Keys(newer))
 	for _, bound = range bounds[:len(bounds)-1] {
-		// Ignore the slowest 1% of the observations, but at least minOutliers of them.
+		// Ignore the slowest observations: 1% of the total or minOutliers, whichever is more.
 		if total-(newer[bound]-older[bound]) <= max(total/100, minOutliers) {
 			break
 		}

@@ -145,8 +145,8 @@ func (m *Monitor) Encoded(ctx context.Context) []byte {
 
 // report builds this member's report. It returns nil if ctx is done first.
 //
-// Only one report is built at a time. I/O on a hung disk cannot be interrupted, so blocked goroutines would otherwise
-// pile up.
+// Only one report is built at a time. Otherwise goroutines would pile up on a hung disk, because disk I/O cannot be
+// interrupted.
 func (m *Monitor) report(ctx context.Context) *Report {
 	select {
 	case m.reporting <- struct{}{}:
