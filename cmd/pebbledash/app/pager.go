@@ -81,7 +81,7 @@ func colour(text, code string) string {
 }
 
 // output calls write with a writer that buffers and escapes the command's output. On a terminal, the output is shown
-// in a pager. It is not an error if the reader stops early.
+// in a pager. It is not an error if the pager or the other end of a pipe stops reading early.
 func output(cmd *cobra.Command, environ []string, write func(io.Writer) error) error {
 	to := terminal.Raw(cmd.OutOrStdout())
 	withColours := func(out *terminal.Writer) error {

@@ -6,9 +6,9 @@ import (
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
-// createPrivately makes all files that the process creates from now on accessible only to their
-// owner. Pebble takes its modes from the umask.
+// createPrivately sets the umask of the process so that only the owner can access new files. Pebble takes its file
+// modes from the umask.
 //
-// NB: the server calls it after it has opened its listeners, so that the operator's umask decides
-// who may connect to a Unix socket.
+// NB: the server opens its listeners before it calls createPrivately. That way the operator's umask decides who may
+// connect to a Unix socket.
 func createPrivately() { syscall.Umask(member.OthersMode) }

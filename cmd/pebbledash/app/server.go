@@ -23,8 +23,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
-// stopGrace is how long requests may take to finish once the server stops. It is short so that, like etcd, the process
-// normally exits within 1.5 seconds of SIGTERM.
+// stopGrace is how long a shutdown waits for requests to finish. It is short because the process should normally exit
+// within 1.5 seconds of SIGTERM, as etcd does.
 const stopGrace = time.Second
 
 // resolveTimeout bounds the DNS lookups of a new cluster's members, as in etcd.
@@ -235,8 +235,8 @@ func (r *runner) serve(ctx context.Context, env *Env, srv server) error {
 	r.notify(env.Logger, "STOPPING=1")
 	stopCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), stopGrace)
 	defer cancel()
-	// Main enforces stopLimit only after a signal. If the server stops because of a failure, nothing else would end a
-	// hung shutdown, so enforce the limit here too.
+	// Enforce stopLimit here too. Main enforces it only after a signal, so a shutdown after a failure could otherwise
+	// hang forever.
 	err := withStopLimit(stopCtx, r.clock, func() error { return errors.Join(srv.Stop(stopCtx), <-served) })
 	env.Logger.Info("stopped")
 	if errors.Is(err, failure) {

@@ -38,7 +38,7 @@ func addSkipExisting(cmd *cobra.Command) {
 		if below, err := filepath.Rel(dir, flags.Lookup("wal-dir").Value.String()); err == nil && filepath.IsLocal(below) {
 			_ = flags.Set("wal-dir", "") // The flag has no effect, and its path would not be below the staging directory.
 		}
-		// If dir is a symbolic link, replace its target, which may be on another disk, and keep the link.
+		// If dir is a symbolic link, keep the link and restore into its target. The target may be on another disk.
 		if info, err := os.Lstat(dir); err == nil && info.Mode()&fs.ModeSymlink != 0 {
 			if dir, err = filepath.EvalSymlinks(dir); err != nil {
 				return fmt.Errorf("--data-dir is a broken link: %w", err)

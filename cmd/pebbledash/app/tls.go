@@ -48,8 +48,8 @@ func newCertificates(c *options.CompletedConfig, logger *slog.Logger, clk clock.
 	return &cs, nil
 }
 
-// selfSign points config to the member's self-signed certificate for the hosts of urls. It creates
-// the certificate if there is none.
+// selfSign makes config use the member's self-signed certificate. If there is none, selfSign creates one for the hosts
+// in urls.
 func selfSign(config *serving.TLSConfig, side string, urls []url.URL, c *options.CompletedConfig, logger *slog.Logger, clk clock.Clock) error {
 	var hosts []string
 	for _, u := range urls {

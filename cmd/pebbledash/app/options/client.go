@@ -146,8 +146,8 @@ func defaultKeepAlive() KeepAliveConfig {
 // withDefaults returns k with zero values replaced by defaults.
 func (k KeepAliveConfig) withDefaults() KeepAliveConfig {
 	d := defaultKeepAlive()
-	// etcd would use gRPC's default of five minutes here. But kube-apiserver pings twice a minute, and existing
-	// configurations rely on the server accepting these pings.
+	// If MinTime is 0, etcd uses gRPC's default of five minutes. That is too long for kube-apiserver, which pings
+	// twice a minute. Existing configurations need the server to accept these pings.
 	if k.MinTime == 0 {
 		k.MinTime = d.MinTime
 	}

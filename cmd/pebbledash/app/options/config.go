@@ -37,8 +37,8 @@ type CompletedConfig struct {
 	InitialName         string
 	Discovery           DiscoveryConfig
 	InitialClusterToken string
-	// NewCluster is false if the member joins an existing cluster. It is ignored once the data
-	// directory holds a member.
+	// NewCluster is true if the member forms a new cluster, and false if it joins an existing one. It is ignored once
+	// the data directory holds a member.
 	NewCluster bool
 	// HeartbeatInterval is the length of a raft tick.
 	HeartbeatInterval time.Duration

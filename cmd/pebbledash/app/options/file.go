@@ -21,8 +21,7 @@ import (
 // variables.
 const ConfigFileFlag = "config-file"
 
-// section is a part of the configuration file: the file itself, or a key that holds
-// further keys.
+// section describes one level of keys in the configuration file: the top level, or the keys nested under one key.
 type section struct {
 	// prefix turns a key into a flag name: the flag is named prefix+key.
 	prefix string
@@ -211,8 +210,8 @@ func isCommandFlag(name string) bool {
 	return name == ConfigFileFlag || name == "version" || name == "help"
 }
 
-// reportUnknown records an error if an unknown key looks misspelt. Any other unknown key is ignored, as in etcd, and
-// gets a warning.
+// reportUnknown reports an unknown key. A key that looks misspelt is an error. Any other key only causes a warning, and
+// is ignored as in etcd.
 func (r *fileReader) reportUnknown(path, key string, n *yaml.Node, s section) {
 	known := slices.Collect(maps.Keys(s.sections))
 	known = slices.AppendSeq(known, maps.Keys(s.flags))

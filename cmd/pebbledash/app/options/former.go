@@ -13,8 +13,8 @@ import (
 // the obsolete flags of etcd 3.4 and later, also as environment variables and configuration keys.
 type formerFlag struct {
 	name string
-	// successor names the flag that has replaced this one. The obsolete flag's value is copied to it. If successor has
-	// the form "name=value", the obsolete flag is a boolean that sets this fixed value.
+	// successor names the flag that replaces this one and receives its value. It may also have the form "name=value".
+	// The obsolete flag is then a boolean: if it is true, the named flag is set to that value.
 	successor string
 	// gate is the feature gate that has replaced this boolean flag.
 	gate string

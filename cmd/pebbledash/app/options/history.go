@@ -50,8 +50,8 @@ func (o *HistoryOptions) Validate() []error {
 	return errs
 }
 
-// perResource parses a comma-separated list of resource#value elements, and calls fn for each. A bare value applies to
-// all resources, and is passed with an empty path.
+// perResource parses a comma-separated list of resource#value elements. It calls fn with the path of each resource and
+// its value. A value without a resource applies to all resources, and its path is empty.
 func perResource(text string, fn func(path, value string) error) error {
 	seen := map[string]string{}
 	for s := range strings.SplitSeq(text, ",") {

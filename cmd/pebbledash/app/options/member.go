@@ -22,7 +22,7 @@ type MemberOptions struct {
 	ElectionMS     uint
 	ListenPeerURLs URLs
 	PreVote        bool
-	// ElectionTickAdvance is ignored, because a starting member that finds no leader always starts an election early.
+	// ElectionTickAdvance is ignored. If a member finds no leader at startup, it always calls an early election.
 	ElectionTickAdvance bool
 }
 

@@ -166,8 +166,8 @@ func (c CompletedOptions) Validate() []error {
 	return errs
 }
 
-// validateListeners checks across sections that addresses do not collide, and that each TLS
-// listener has a certificate.
+// validateListeners checks the listen URLs of all sections. Their addresses must not collide, and each TLS listener
+// must have a certificate.
 func (c CompletedOptions) validateListeners() []error {
 	var errs []error
 	shared := append(c.o.Client.ListenURLs.list(), c.o.Client.ListenHTTPURLs.list()...)

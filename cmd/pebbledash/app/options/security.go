@@ -172,8 +172,8 @@ func (o *sideOptions) validate() []error {
 	return errs
 }
 
-// flag prepends "client-" to name on the client side, as in client-crl-file, and returns name unchanged on the peer
-// side. It is meant for the flags that restrict incoming certificates. The result does not include o.prefix.
+// flag returns the name, without o.prefix, of a flag that restricts incoming certificates. For example, "crl-file"
+// becomes "client-crl-file" for clients, and stays "crl-file" for peers.
 func (o *sideOptions) flag(name string) string {
 	if o.prefix == "" {
 		return "client-" + name
@@ -193,8 +193,8 @@ func (o *SecurityOptions) applyTo(c *CompletedConfig) {
 	}
 	c.PeerTLS.CheckAddress = !o.Peer.SkipAddress
 	if o.Peer.TrustedCAFile == "" {
-		// Without a CA file, the system's authorities verify peers. With --discovery-srv, a peer's certificate must
-		// then name the SRV domain instead of the peer's host, as in etcd.
+		// Peers are verified against the system's CAs. If --discovery-srv is set, a peer's certificate must name the
+		// SRV domain instead of the peer's host, as in etcd.
 		c.PeerTLS.DialHost = c.Discovery.SRV
 	}
 	c.ClientCertAuth = o.Client.ClientCertAuth

@@ -50,8 +50,8 @@ func (p *Plan) claimUsers() claimUsers {
 
 func (s *Step) grows() bool { return s.Action == Create || replicasOf(s.After) > replicasOf(s.Before) }
 
-// makers returns the step for the claim's creator, which is a StatefulSet or a controlling custom resource. A creator
-// replaces a missing claim with an empty one.
+// makers returns the steps for the objects that create the claim: a StatefulSet, or a custom resource that controls the
+// claim. If the claim is missing, such an object creates an empty one.
 func (u claimUsers) makers(claim *Step) []*Step {
 	makers := u.statefulSets[Ref{claims, claim.Namespace, strings.TrimRight(claim.Name, "0123456789")}]
 	if claim.old != nil && len(makers) == 0 {

@@ -88,8 +88,8 @@ func inParallel(ctx context.Context, steps []*Step, fn func(context.Context, *St
 	_ = g.Wait() // The errors were already passed to report.
 }
 
-// AwaitDeletions waits until the terminating namespaces and CustomResourceDefinitions are gone, or their deletion
-// stalls. Resolve must have found them first.
+// AwaitDeletions waits for the deletions of namespaces and CustomResourceDefinitions that Resolve found in progress.
+// It returns when they finish or stall.
 //
 // It reports whether it had to wait. If so, the plan is out of date.
 func (p *Plan) AwaitDeletions(ctx context.Context, onProgress func(ref Ref, remaining string)) (bool, error) {

@@ -27,7 +27,7 @@ func (p *Plan) Do(ctx context.Context, report func(*Step, error)) error {
 		for n < len(steps) && steps[n].Resource == steps[0].Resource {
 			n++
 		}
-		// The steps of one resource share a single deadline for the control plane to catch up.
+		// A step may have to wait for the control plane to catch up. All steps of a resource share one deadline.
 		retryCtx, cancel := context.WithTimeout(ctx, catchUpTimeout)
 		inParallel(ctx, steps[:n], func(ctx context.Context, s *Step) error { return p.do(ctx, retryCtx, s) }, func(s *Step, err error) {
 			s.failed = err != nil

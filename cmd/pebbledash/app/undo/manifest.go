@@ -57,7 +57,7 @@ func dropControllerAnnotations(m *unstructured.Unstructured, by owners) {
 	m.SetAnnotations(annotations)
 }
 
-// withChanges returns a copy of the live object with the changes from oldManifest to newManifest applied.
+// withChanges applies the differences between oldManifest and newManifest to a copy of live, and returns the copy.
 func withChanges(live, oldManifest, newManifest *unstructured.Unstructured) *unstructured.Unstructured {
 	obj := live.DeepCopy()
 	overlay(obj.Object, oldManifest.Object, newManifest.DeepCopy().Object)

@@ -36,7 +36,7 @@ func (m *merger) merge(path string, was, is field) field {
 	if !both.hasController() || was.exists == is.exists && reflect.DeepEqual(was.value, is.value) {
 		return was
 	}
-	// Merge a map or list in parts only if its elements have owners. The elements of an atomic value have none.
+	// Merge a map or list element by element only if the elements have owners. In an atomic value they have none.
 	if element, divided := anyElement(both); divided && both.hasPerson() {
 		if element.FieldName != nil && isA[map[string]any](was) && isA[map[string]any](is) {
 			return m.mergeMaps(path, was, is)
@@ -67,8 +67,8 @@ func anyElement(all owners) (element fieldpath.PathElement, ok bool) {
 
 // choose picks one version of a whole field: the current one if only controllers wrote it, and otherwise the old one.
 func (m *merger) choose(path string, was, is field) field {
-	// A field's owner is its last writer. Kubernetes does not record which manager removed a field, so assume that the
-	// previous owner did.
+	// A field's owner is its last writer. Kubernetes does not record who removed a field, so assume that the previous
+	// owner removed it.
 	writers := is.owners
 	if !is.exists || len(writers) == 0 {
 		writers = was.owners

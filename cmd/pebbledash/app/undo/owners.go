@@ -132,8 +132,8 @@ func (all owners) isDeclared(obj *unstructured.Unstructured) bool {
 	return slices.ContainsFunc(all, owner.hasToolAnnotation) || !all.onlyControllers() && !content.onlyControllers()
 }
 
-// transferFields hands the undo's fields in entries over to other managers. It looks up each field's manager first in
-// preferred, and then in fallback. A field that is in neither list, such as a defaulted one, gets no manager.
+// transferFields reassigns the fields that fieldManager owns in entries. Each field goes to its manager in preferred,
+// or else to its manager in fallback. A field that is in neither list, such as a defaulted one, gets no manager.
 func transferFields(entries, preferred, fallback []metav1.ManagedFieldsEntry) ([]metav1.ManagedFieldsEntry, error) {
 	ours := slices.IndexFunc(entries, func(e metav1.ManagedFieldsEntry) bool { return e.Manager == fieldManager })
 	if ours < 0 {

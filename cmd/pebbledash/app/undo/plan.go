@@ -135,8 +135,8 @@ func (p *Plan) judge(s *Step, c *Change) {
 		s.skip(Refuse, unreadable.Error())
 		return
 	}
-	// Use the newest stored version in place of the live object, if it can be compared with the old version. For that,
-	// both must have the same API version, and decoding must drop the same parts of both.
+	// The newest stored version stands in for the live object if it is comparable with the old version. Two versions
+	// are comparable if they have the same API version and lose the same parts in decoding.
 	is, err := objects.Decode(c.Last)
 	losses := objects.Losses(c.Was)
 	alike := err == nil && is.GetAPIVersion() == s.old.GetAPIVersion() && slices.Equal(losses, objects.Losses(c.Last))

@@ -56,8 +56,7 @@ func (p *Plan) writeSteps() []*Step {
 	return slices.DeleteFunc(slices.Clone(p.Steps), func(s *Step) bool { return !s.Writes() })
 }
 
-// finish marks risky steps and sorts the plan. It also skips each on-demand object, such as a namespace, unless another
-// step needs it.
+// finish marks the risky steps, skips the on-demand steps that no other step needs, and sorts the plan.
 func (p *Plan) finish() {
 	for _, s := range p.writeSteps() {
 		s.Risk = cmp.Or(riskOf(s.Before, s.After), s.Risk)

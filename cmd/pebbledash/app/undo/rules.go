@@ -38,7 +38,7 @@ const (
 // A rule keeps certain objects out of a plan, regardless of their field managers.
 type rule struct {
 	reason string
-	// override is how precisely the user must select an object to include it despite the rule.
+	// override is the least precise Naming that includes an object despite the rule.
 	override Naming
 	// risk describes the irreversible effect of restoring an object that falls under the rule.
 	risk string
@@ -87,7 +87,7 @@ var (
 	leaving = rule{reason: "it was being deleted at that moment", override: ByName}
 )
 
-// schedulerKinds matches kinds such as CronJob, which schedule jobs but do not run themselves. They are exempt from the
+// schedulerKinds are patterns for the kinds that only schedule jobs, such as CronJob. These kinds are exempt from the
 // runsOnce rule.
 var schedulerKinds = []string{"*Cron*.*", "Scheduled*", "Recurring*", "ScaledJob.*"}
 
@@ -117,7 +117,7 @@ func ruleFor(old, current *unstructured.Unstructured) *rule {
 	return nil
 }
 
-// hazardOf returns the rule that describes the hazard of writing an object, or nil.
+// hazardOf returns the rule that explains why writing an object may do harm, or nil.
 func hazardOf(old, current *unstructured.Unstructured) *rule {
 	kind := kindOf(old)
 	for _, r := range []*rule{&notes, &rights, &admission, &outside} {
@@ -161,8 +161,8 @@ func (r *rule) advice() string {
 	return r.reason + "; name it to include it"
 }
 
-// Caution explains why applying an object's old manifest may do harm, or returns "". It sets omit for controller state
-// and certificate requests, because users write no manifests for such objects.
+// Caution explains why applying an object's old manifest may do harm, or returns "". omit is true if the object is a
+// certificate request or holds a controller's state. Users write no manifests for such objects.
 func Caution(obj *unstructured.Unstructured) (reason string, omit bool) {
 	r := ruleFor(obj, nil)
 	if r == nil || r == &made {

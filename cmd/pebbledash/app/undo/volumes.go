@@ -58,7 +58,7 @@ func (p *Plan) readVolumes() (pastVolumes, error) {
 	return all, err
 }
 
-// bind adds a step that reserves the volume of a deleted claim for the recreated claim.
+// bind pairs a recreated claim with its former volume. It adds a step that reserves the volume for the claim.
 func (p *Plan) bind(ctx context.Context, claim *Step, readPast func() (pastVolumes, error)) error {
 	name := cmp.Or(text(claim.old, "spec", "volumeName"), text(claim.newest, "spec", "volumeName"))
 	if name == "" {
@@ -98,7 +98,7 @@ func (p *Plan) bind(ctx context.Context, claim *Step, readPast func() (pastVolum
 }
 
 // check verifies that a volume still holds the claim's data, and returns the volume's newest version. liveVolume is nil
-// if the volume was deleted. Error messages continue the phrase "its volume NAME".
+// if the volume was deleted. The caller puts "its volume NAME" in front of an error's message.
 func (past pastVolumes) check(claim Ref, name string, liveVolume *unstructured.Unstructured, named bool) (*unstructured.Unstructured, error) {
 	v := cmp.Or(past.byName[name], &pastVolume{})
 	versions := v.versions
