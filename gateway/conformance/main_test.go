@@ -41,7 +41,7 @@ func TestMain(m *testing.M) {
 	os.Exit(code)
 }
 
-// everythingRan reports whether no flag excluded cases from this run.
+// everythingRan reports whether this run includes all cases. Flags such as -run and -short exclude some.
 func everythingRan() bool {
 	for _, name := range []string{"test.run", "test.skip", "test.list"} {
 		if f := flag.Lookup(name); f != nil && f.Value.String() != "" {

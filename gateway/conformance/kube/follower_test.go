@@ -97,7 +97,7 @@ func goesBack(prev, next string) (bool, error) {
 	return n < l, err
 }
 
-// ledger records the objects of one collection, from the responses to writes or from a watch.
+// ledger records the objects of one collection. They come either from write responses or from a watch.
 type ledger struct {
 	mu      sync.Mutex
 	changed *sync.Cond        // uses mu

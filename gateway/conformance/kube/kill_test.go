@@ -157,8 +157,8 @@ func (c *cluster) killOnce(t *testing.T, what string, acked, seen *ledger, while
 	c.outages = append(c.outages, span{from, c.apiserver.logSize(t)})
 }
 
-// touchEverything lists one object of every resource. kube-apiserver has a connection to the store for each
-// resource, and a request makes it reconnect.
+// touchEverything makes kube-apiserver reconnect to the store. It lists one object of every resource, because each
+// resource has its own connection.
 func (c *cluster) touchEverything(t *testing.T) {
 	t.Helper()
 	for _, path := range c.resources(t) {

@@ -47,7 +47,7 @@ func TestKube(t *testing.T) {
 func session(t *testing.T, l layout, dir string, b binaries, brief bool) {
 	t.Helper()
 	r := &report{}
-	// Register this cleanup first, so that it prints the report last.
+	// Cleanups run in reverse order. Register this one first, to print the report after all others have run.
 	t.Cleanup(func() { t.Logf("on %s, %s:\n%s", filepath.Base(b.store), l.name, r) })
 	began := now()
 	c := startCluster(t, l, dir, b, r)
@@ -56,7 +56,7 @@ func session(t *testing.T, l layout, dir string, b binaries, brief bool) {
 	expiry := c.createExpiringEvent(t, "early")
 	t.Run("config maps", c.testConfigMaps)
 	t.Run("optimistic updates", c.testOptimisticUpdates)
-	// Run "paging" early: "compaction" reuses the revision of its first page, which must be old by then.
+	// Run "paging" early. "compaction" needs an old revision, and takes it from the first page that "paging" lists.
 	t.Run("paging", c.testPaging)
 	if !brief {
 		t.Run("secrets", c.testSecrets)

@@ -152,7 +152,7 @@ func names(list *object) []string {
 	return all
 }
 
-// difference names some missing and some unexpected items.
+// difference describes how got differs from want. It lists up to five missing items, and up to five unexpected ones.
 func difference(want, got []string) string {
 	var missing, extra []string
 	for _, name := range want {

@@ -27,8 +27,7 @@ import (
 const (
 	// envMove names the variable that sets the size of TestMove's etcd, in MB.
 	envMove = "PEBBLEDASH_KUBE_MOVE_MB"
-	// Ballast is random data that fills etcd. Its keys belong to no resource, so that kube-apiserver does not
-	// cache them.
+	// Ballast is random data that fills etcd. kube-apiserver does not cache it, because its keys belong to no resource.
 	ballastPrefix = "/registry/ballast/"
 	ballastBytes  = 125_000
 	// moveLimit is the timeout for steps that read all data.
@@ -244,8 +243,8 @@ func (m *move) write(t *testing.T) (stop func()) {
 	}
 }
 
-// movePauses is how often migrate is killed during its initial copy. After each kill the test deletes one key under
-// ballastPrefix.
+// movePauses is how many times the test kills the migrate command during the initial copy. After each kill the test
+// deletes one key under ballastPrefix.
 const movePauses = 2
 
 // copyWithPauses runs the migrate command, and interrupts its initial copy movePauses times. It returns the running

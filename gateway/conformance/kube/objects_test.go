@@ -202,7 +202,7 @@ func (c *cluster) testServiceAccounts(t *testing.T) {
 	_, err := mason.get(t.Context(), configMaps(nsSession)+"/counter")
 	c.wantRefused(t, err, http.StatusForbidden)
 
-	// The authorizer learns of the binding through its watch.
+	// The binding takes effect only when the authorizer's watch delivers it.
 	c.kubectl(t, "create", "rolebinding", "mason", "-n", nsSession, "--clusterrole=view", "--serviceaccount="+nsSession+":mason")
 	waitFor(t, "the role binding to take effect", func() bool {
 		_, err := mason.get(t.Context(), configMaps(nsSession)+"/counter")

@@ -93,13 +93,13 @@ func (c *cluster) restoreOnce(t *testing.T, victim int, filler *clientv3.Client)
 		t.Fatalf("ss: %v: %s", err, out)
 	}
 	waitFor(t, "logs to be truncated", func() bool {
-		// Write quickly, so that kube-apiserver's own leases of 15 seconds do not expire during the pause.
+		// Write quickly to keep the pause short. kube-apiserver's own leases expire after 15 seconds.
 		for range maxLateEntries {
 			if _, err := filler.Put(t.Context(), "/pebbledash/restores", ""); err != nil {
 				t.Fatal(err)
 			}
 		}
-		// Any other member may lead the group later, so all of them must have truncated their logs.
+		// Look for a group whose log is truncated on all other members, because any of them may become its leader.
 		lacks := map[string]int{}
 		for i := range c.store {
 			if i == victim {

@@ -31,7 +31,7 @@ type layout struct {
 	flags []string
 	// eventTTL overrides kube-apiserver's --event-ttl, unless it is zero.
 	eventTTL time.Duration
-	// brief is set if the layout also runs with -short, but then only with the tests that depend on the layout.
+	// If brief is set, -short does not skip this layout. It skips only the tests that do not depend on the layout.
 	brief bool
 }
 
@@ -40,7 +40,7 @@ var layouts = []layout{
 	{name: "three members", members: 3},
 	{name: "overrides to one member", members: 1, overrides: true},
 	{name: "overrides to three members", members: 3, overrides: true, brief: true},
-	// With these limits requests often queue. They may be slow, but must be correct.
+	// These limits make many requests wait in a queue. The responses may be slow, but must be correct.
 	{name: "few seats", members: 1, flags: []string{"--max-requests-inflight=20", "--max-mutating-requests-inflight=10"}},
 }
 
@@ -151,7 +151,8 @@ func (c *cluster) makeStore() {
 			if by := os.Getenv(server.TransportVariable); by != "" {
 				m.args = append(m.args, "--grpc-transport="+by)
 			}
-			// With short logs, a member that was down catches up by snapshots; see testRestores.
+			// Use short raft logs if there are several members. A member that was down then needs snapshots to catch
+			// up. See testRestores.
 			m.args = append(m.args, server.LogArgs(server.Pebbledash, c.layout.members > 1)...)
 		}
 		c.store = append(c.store, m)

@@ -20,8 +20,8 @@ const (
 	nsStorm = "storm"
 	// stormClients is the number of concurrent creations.
 	stormClients = 48
-	// ttlPerEvent scales the events' TTL with their number. Even a slow machine must create the last event before the
-	// first one expires.
+	// ttlPerEvent makes the TTL grow with the number of events. Even a slow machine must create the last event before
+	// the first one expires.
 	ttlPerEvent = 4 * time.Millisecond
 	// bystanderPause is the time between two writes of the bystander.
 	bystanderPause = 50 * time.Millisecond

@@ -234,8 +234,8 @@ func (c *cluster) testUndoNotes(t *testing.T) {
 	assert.Equal(t, "good 50 ", c.field(t, "deployment/busy", fields))
 }
 
-// testUndoUnknownField stores a config map as a newer kube-apiserver would, with an unknown field. An undo must refuse
-// to restore it.
+// testUndoUnknownField checks that an undo refuses to restore a config map that has an unknown field. A newer
+// kube-apiserver could have stored such a field.
 func (c *cluster) testUndoUnknownField(t *testing.T) {
 	const key, magic = "/registry/configmaps/default/newer", "k8s\x00"
 	c.kubectl(t, "create", "configmap", "newer", "--from-literal=a=good")

@@ -89,7 +89,7 @@ func readManifest(t *testing.T) manifest {
 			case strings.HasSuffix(f.Sel.Name, "Probe"):
 				m.probes = append(m.probes, literal(n.Args[1]))
 			case f.Sel.Name == "SetArgValues" && literal(n.Args[1]) == "initial-cluster-state":
-				// kubeadm sets this flag only for a joining member.
+				// Skip this flag. kubeadm sets it only for a member that joins an existing cluster.
 			case f.Sel.Name == "SetArgValues" && len(m.args) > 0 && m.args[len(m.args)-1].name != literal(n.Args[1]):
 				m.args = append(m.args, argument{name: literal(n.Args[1])})
 			}

@@ -47,7 +47,7 @@ const healthy = `load 1m
 	pebbledash_backup_failures_total{job="pebbledash-backup",instance="f1",task="segment"} 0+1x60
 `
 
-// ill maps each alert to series on which it must fire.
+// ill maps each alert to the time series that must make it fire.
 var ill = map[string]string{
 	"PebbledashMemberDown":       `up{job="pebbledash",instance="m4"} 0+0x60`,
 	"PebbledashQuorumEndangered": "up{job=\"pebbledash\",instance=\"m4\"} 0+0x60\n\tup{job=\"pebbledash\",instance=\"m5\"} 0+0x60\n\tup{job=\"pebbledash\",instance=\"m6\"} 0+0x60",

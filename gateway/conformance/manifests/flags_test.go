@@ -17,7 +17,7 @@ import (
 	utilerrors "k8s.io/apimachinery/pkg/util/errors"
 )
 
-// complete completes and validates the options, as the server does after it has parsed its flags.
+// complete calls Complete and Validate on the options, as the server does after it has parsed its flags.
 func complete(o *options.Options, flags *pflag.FlagSet) error {
 	return utilerrors.NewAggregate(o.Complete(flags.Changed).Validate())
 }

@@ -17,8 +17,8 @@ type kind struct {
 	// match is a glob pattern, relative to manifests/.
 	match string
 	check func(t *testing.T, content string) error
-	// mutations holds old, new string pairs, as for strings.NewReplacer. Each pair is tried separately on every
-	// matching file that contains the old string.
+	// mutations holds (old, new) pairs of strings, like the arguments of strings.NewReplacer. Each pair is tried
+	// separately on every matching file that contains the old string.
 	mutations []string
 }
 

@@ -12,7 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// labels are the labels that a metric or an expression's result may have.
+// labels is a set of label names. It describes a metric, or the result of an expression.
 type labels map[string]bool
 
 func newLabels(names ...string) labels {
@@ -32,8 +32,8 @@ var foreign = map[string]labels{
 	"kubelet_volume_stats_capacity_bytes":  newLabels("namespace", "persistentvolumeclaim"),
 }
 
-// seldom holds our metrics that appear only after some event. The list in gateway/conformance/metrics lacks them, so
-// TestSeldomMetrics checks them.
+// seldom holds the metrics that Pebbledash exports only after some event. They are missing from the list in
+// gateway/conformance/metrics. TestSeldomMetrics checks them instead.
 var seldom = map[string]labels{
 	"etcd_debugging_server_alarms":                   newLabels("server_id", "alarm_type"),
 	"pebbledash_flowcontrol_rejected_requests_total": newLabels("priority_level", "resource", "reason"),

@@ -9,7 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// lintKnown lists the names that promtool rejects, but that must match etcd's.
+// lintKnown lists the metric names that promtool rejects. We keep them, because etcd uses the same names.
 var lintKnown = map[string]bool{
 	"etcd_debugging_lease_ttl_total":                                true,
 	"etcd_debugging_mvcc_db_compaction_pause_duration_milliseconds": true,

@@ -20,7 +20,7 @@ import (
 
 var rewrite = flag.Bool("rewrite", false, "rewrite the expected files")
 
-// steadyLeader keeps a busy machine from causing an election, which would fail writes and change the terms.
+// steadyLeader prevents elections on a busy machine. An election would make writes fail, and change the raft terms.
 const steadyLeader = "--election-timeout=5000"
 
 // scrape is one member's /metrics.

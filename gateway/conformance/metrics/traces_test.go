@@ -83,7 +83,8 @@ func (c *collector) call(t *testing.T, method string) (span *tracepb.Span, child
 	return span, children
 }
 
-// requireChildSpans checks that the children lie within span, and have the given space-separated names, in order.
+// requireChildSpans checks that the children lie within span. names lists their expected names in order, separated by
+// spaces.
 func requireChildSpans(t *testing.T, span *tracepb.Span, children []*tracepb.Span, names string) {
 	t.Helper()
 	var got []string
@@ -209,7 +210,7 @@ func TestTracesOfCluster(t *testing.T) {
 	requireChildSpans(t, get, children, "point wait read")
 }
 
-// TestNoCollector checks that a tracing member serves, and stops in time, while its collector is down.
+// TestNoCollector enables tracing while the collector is down. The member must still serve requests, and stop in time.
 func TestNoCollector(t *testing.T) {
 	m := server.Run(t, server.Config{Binary: resolve(t).Path, Env: []string{atOnce}, Args: []string{
 		"--enable-distributed-tracing", "--distributed-tracing-address=127.0.0.1:1",

@@ -28,7 +28,7 @@ import (
 
 const (
 	systemd = "../../../manifests/systemd"
-	// startPatience and stopPatience bound the waits of systemctl.
+	// startPatience and stopPatience limit how long systemctl waits for a unit to start and to stop.
 	startPatience = time.Minute
 	stopPatience  = 30 * time.Second
 )
@@ -316,7 +316,7 @@ func (m *machines) launch(instance string, cmd *exec.Cmd, env []string) (*unit, 
 	return u, nil
 }
 
-// stop stops a unit as systemd does. It fails if the process exits with an error, or has already done so.
+// stop stops a unit as systemd does. It fails if the process exits with an error, even if it exited before the call.
 func (m *machines) stop(ctx context.Context, instance string) error {
 	m.mu.Lock()
 	u := m.units[instance]

@@ -119,7 +119,7 @@ func TestKubectl(t *testing.T) {
 	require.Contains(t, kubectl(t, api, "explain", "storedresources.status.noOpWrites"), "wrote the value that was")
 }
 
-// A watch delivers the changes after a list.
+// A watch that starts at a list's resource version delivers the later changes.
 func TestWatch(t *testing.T) {
 	c, api := start(t)
 	code, body := ask(t, http.DefaultClient, api+group+"clustermembers", nil)

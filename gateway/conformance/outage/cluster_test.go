@@ -178,7 +178,7 @@ func (c *cluster) isMinority(some []*member) bool {
 	return !slices.ContainsFunc(c.voters, func(v []*member) bool { return votes(v, some) > len(v)/2 })
 }
 
-// change attempts a membership change through each of the given members in turn, until an attempt succeeds or ctx ends.
+// change makes a membership change. It tries the given members in turn, until an attempt succeeds or ctx ends.
 func (c *cluster) change(ctx context.Context, by []*member, alreadyDoneText string, do func(context.Context, pb.ClusterClient) error) error {
 	for i := 0; ; i++ {
 		bounded, cancel := context.WithTimeout(ctx, patience/4)

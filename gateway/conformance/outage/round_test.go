@@ -41,7 +41,8 @@ func play(t *testing.T, oldProgram, newProgram string, seed uint64) *figures {
 		ledger: &ledger{written: map[string]int64{}}, lostKeys: map[string]bool{},
 	}
 	r.startFounders()
-	// Vary the load: a busy member often stores the commit index with its log entries, but an idle member seldom does.
+	// Vary the load. A busy member often saves the commit index when it writes log entries. An idle member seldom
+	// saves it.
 	loads := []load{{1, 300 * time.Millisecond}, {1, 150 * time.Millisecond}, {4, 150 * time.Millisecond}, {4, 0}}
 	load := loads[r.rng.IntN(len(loads))]
 	r.say("%s form a cluster; clients: %d, pauses between writes: up to %v", names(r.running()), load.clients, load.pause)
@@ -216,8 +217,8 @@ func (r *round) restartAndVerify() {
 		enough += r.rng.IntN(len(order) - enough + 1)
 	}
 	if r.isUpgrade {
-		// The older release (c6eac26) does not persist that the last membership change is committed, so an election may
-		// need all members.
+		// The older release (c6eac26) does not record on disk that the last membership change is committed. So an
+		// election may need all members.
 		enough = len(order)
 	}
 	r.start(order[few:enough], "now a majority")

@@ -18,7 +18,7 @@ type link struct {
 	// If throttled is set, each connection pauses after every chunk until passChunk is called.
 	throttled atomic.Bool
 	turns     chan struct{}
-	// maxBack is how many bytes the member may send back on a connection. The link then closes the connection.
+	// maxBack limits the bytes that the member sends back on a connection. At the limit the link closes the connection.
 	maxBack int64
 }
 

@@ -17,7 +17,7 @@ import (
 
 const ok, fails = http.StatusOK, http.StatusServiceUnavailable
 
-// A member that lags continuously still passes its initial data check, and serves.
+// A member passes its initial data check and serves requests, even if it never catches up with the leader.
 func TestStartWhileLagging(t *testing.T) {
 	c := newCluster(t, 3)
 	if c.program.Target == server.Etcd {
@@ -158,8 +158,8 @@ func TestProbesWithAlarms(t *testing.T) {
 	c.expect(m, ok, fails, fails)
 }
 
-// TestWritesAtPausedLeader sends writes to a paused leader. When that member resumes, it must forward them to the new
-// leader.
+// TestWritesAtPausedLeader pauses the leader until another member is elected, and sends writes to the paused member.
+// When it resumes, it must forward the writes to its successor.
 func TestWritesAtPausedLeader(t *testing.T) {
 	c := newCluster(t, 3)
 	if c.program.Target == server.Etcd {

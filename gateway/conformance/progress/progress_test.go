@@ -62,7 +62,7 @@ func TestProgress(t *testing.T) {
 	}
 	for _, n := range []int{1, 3} {
 		t.Run(fmt.Sprint(n, " members"), func(t *testing.T) {
-			// An election would fail writes, so a busy machine must not cause one.
+			// The long election timeout prevents elections on a busy machine. An election would make writes fail.
 			args := []string{"--watch-progress-notify-interval=1h", "--election-timeout=5000"}
 			members := server.RunCluster(t, server.Config{Binary: binary.Path, Args: args}, n)
 			ctx, cancel := context.WithTimeout(t.Context(), time.Minute)

@@ -154,8 +154,7 @@ var releases = map[string]release{
 	},
 }
 
-// newDefaults lists the flags whose defaults have changed since the releases, with their new defaults. They affect only
-// memory use.
+// newDefaults holds the flag defaults that have changed since the releases. These changes affect only memory use.
 var newDefaults = map[string]string{"memtable-mib": "8"}
 
 // TestCommands checks that the current version still has all commands and flags of each release.
@@ -199,7 +198,7 @@ func get(t *testing.T, url string) (status int, kind, body string) {
 	return resp.StatusCode, resp.Header.Get("Content-Type"), string(content)
 }
 
-// checks matches the passed checks on a verbose health page.
+// checks is the pattern for the "ok" lines of a verbose health page.
 var checks = regexp.MustCompile(`(?m)^\[\+\].* ok$`)
 
 // TestPages compares the HTTP pages of the current version with those of each release, on every port.

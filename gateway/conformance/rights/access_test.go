@@ -133,7 +133,7 @@ func TestPasswordOutlivesItsToken(t *testing.T) {
 	}
 }
 
-// The shipped configurations without TLS refuse requests from web pages, including by DNS rebinding.
+// Some shipped configurations have no TLS. They must refuse requests from web pages, even if a page uses DNS rebinding.
 func TestShippedConfigurationsRefuseWebPages(t *testing.T) {
 	t.Parallel()
 	for _, file := range []string{"Makefile", "manifests/packages/files/pebbledash.env"} {

@@ -86,7 +86,7 @@ func (m *member) put(t *testing.T, key, value string) {
 	require.NoError(t, err)
 }
 
-// addUser adds a user who may read from key to end. The user's role and password are both equal to name.
+// addUser adds a user who may read the range [key, end). The user's role and password are both equal to name.
 func (m *member) addUser(t *testing.T, name, key, end string) {
 	t.Helper()
 	_, err := m.root.UserAdd(t.Context(), name, name)
