@@ -31,11 +31,11 @@ var (
 )
 
 const (
-	// unreadKey is the key that the unread calls request.
+	// unreadKey is the key to get or watch in calls whose responses stay unread.
 	unreadKey = "/unread"
 	// unreadVersions is the number of 1 MiB versions of unreadKey. Their total size exceeds the buffers of every proxy.
 	unreadVersions = 12
-	// callsPerConn is below every proxy's limit of streams.
+	// callsPerConn is the number of calls on one connection. It is below the stream limit of every proxy.
 	callsPerConn = 50
 	// putPatience is the timeout of a put.
 	putPatience = 2 * time.Second
@@ -157,7 +157,7 @@ func (t *turn) measureProxy(ctx context.Context, p proxy, u unread) (err error) 
 	return errors.Join(err, ctx.Err())
 }
 
-// impatientPuts puts at a fixed rate after the warm-up. A failed put counts as if it had taken putPatience.
+// impatientPuts sends puts at a fixed rate after the warm-up. The latency of a failed put is recorded as putPatience.
 func (t *turn) impatientPuts(ctx context.Context, kv pb.KVClient) sample {
 	begin := time.Now().Add(t.warmup)
 	end := begin.Add(t.measure)

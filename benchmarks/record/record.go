@@ -12,7 +12,7 @@ import (
 	"strings"
 )
 
-// Suffix is the extension of record files. Each has a .txt file of the same name with the printed results.
+// Suffix is the extension of a record file. A .txt file with the same base name holds the printed results.
 const Suffix = ".jsonl"
 
 // File holds the results of one benchmark run.

@@ -23,8 +23,8 @@ type Goal struct {
 	AtLeast bool
 	// Absolute applies Bound to the measurement itself instead of a ratio.
 	Absolute bool
-	// Against, if set, names a row of the same server that is the baseline. By default, the baseline is the server
-	// that record.File.Last names.
+	// Against selects another row of the same server as the baseline. If it is empty, the baseline is the same row of
+	// the server record.File.Last.
 	Against string
 }
 
@@ -34,7 +34,7 @@ const (
 	ourCluster = "four-groups"
 )
 
-// The modes that measure loads on one member.
+// single lists the benchmark modes that measure loads on one member.
 var single = []string{"full", "quick"}
 
 // Goals lists all goals. Columns and rows have the same names as in the tables of results.

@@ -15,7 +15,7 @@ import (
 	"github.com/pebbledash/pebbledash/benchmarks/svg"
 )
 
-// section is a part of the page. It has one chart per metric, and each chart shows the rows of all its sheets.
+// section is a part of the page. It has one chart per metric. Each chart shows the rows of all sheets in the section.
 type section struct {
 	title, text string
 	sheets      []string

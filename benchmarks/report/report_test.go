@@ -16,7 +16,7 @@ import (
 	"github.com/pebbledash/pebbledash/benchmarks/record"
 )
 
-// file returns a result in which two servers have measured one row. Each server has one value per repetition.
+// file returns a result with one row for each of two servers. mine and theirs hold one value per repetition.
 func file(name, mode, sheet, row, metric string, mine, theirs []float64) *record.File {
 	one := func(peer string, xs []float64) record.Row {
 		return record.Row{Sheet: sheet, Title: "a title", First: "clients", Row: row, Peer: peer, Values: record.Values{metric: xs}}

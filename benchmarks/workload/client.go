@@ -99,7 +99,7 @@ func (c *client) setKey(i int) {
 	copy(end[keyDigits-len(number):], number)
 }
 
-// value returns random bytes, so that no server gains from compression.
+// value returns a value of the given size. Its bytes are random, so no server benefits from compression.
 func (c *client) value(size int) []byte {
 	at := c.random.IntN(len(c.values) - size)
 	return c.values[at : at+size]
@@ -132,8 +132,7 @@ func (c *client) create(ctx context.Context, size, i int) error {
 	return err
 }
 
-// beginTxn learns the revisions of the client's own keys, which may have been
-// written before.
+// beginTxn prepares the client for transactions. The client's keys may already exist, so it reads their revisions.
 func (c *client) beginTxn(ctx context.Context) error {
 	for _, key := range c.keys {
 		prefix := key[:len(key)-keyDigits]

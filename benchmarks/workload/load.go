@@ -82,8 +82,8 @@ func All() []Load { return slices.Concat(Loads, Large, Huge, Grouped) }
 // Population describes a set of keys that are spread over a number of resources.
 type Population struct {
 	Keys, ValueBytes int
-	// Resources is the number of resources, which are named by Resource. If it is 0, all keys share
-	// the default resource.
+	// Resources is the number of resources. If it is 0, all keys share the default resource.
+	// The function Resource returns the name of each resource.
 	Resources int
 }
 
@@ -137,7 +137,7 @@ func (l Load) folders() []string {
 	return folders
 }
 
-// ParseLoads returns the loads that a comma-separated list of names selects.
+// ParseLoads returns the loads with the given comma-separated names.
 func ParseLoads(names string) ([]Load, error) {
 	return Pick("load", All(), func(l Load) string { return l.Name }, names)
 }
@@ -145,7 +145,7 @@ func ParseLoads(names string) ([]Load, error) {
 // Names returns the names of loads, separated by commas.
 func Names(loads []Load) string { return NamesOf(loads, func(l Load) string { return l.Name }) }
 
-// Pick returns the elements that a comma-separated list of names selects. The noun, such as "load", appears in errors.
+// Pick returns the elements with the given comma-separated names. noun, such as "load", is the word to use in errors.
 func Pick[T any](noun string, all []T, nameOf func(T) string, names string) (picked []T, err error) {
 	for name := range strings.SplitSeq(names, ",") {
 		i := slices.IndexFunc(all, func(one T) bool { return nameOf(one) == name })
@@ -169,7 +169,7 @@ func NamesOf[T any](all []T, nameOf func(T) string) string {
 // Shape is a number of clients, and the number of connections that they share.
 type Shape struct {
 	Conns, Clients int
-	// Leader sends all connections to the leader. By default they are assigned round-robin, with the leader last.
+	// Leader is set if all connections go to the leader. Otherwise they go to the members in turn, the leader last.
 	Leader bool
 }
 

@@ -106,7 +106,7 @@ func restoreDataDir(cmd *cobra.Command, r *backup.Repository, p *backup.Plan, cf
 	return err
 }
 
-// printNamespace restores a moment into a scratch directory, and prints a namespace as manifests.
+// printNamespace carries out the restore plan p in a scratch directory, and prints a namespace's objects as manifests.
 func (f *backupRestoreFlags) printNamespace(cmd *cobra.Command, environ []string, r *backup.Repository, p *backup.Plan) error {
 	prefix, err := route.ParsePrefix(f.etcdPrefix)
 	if err != nil {

@@ -26,8 +26,8 @@ func (j *joined) monitor(version string) {
 	j.background.Go(func() { m.Run(j.lifetime) })
 }
 
-// report returns this member's encoded checkup report to send to another member. It returns nil if the monitor has
-// not started yet.
+// report returns this member's checkup report, encoded for another member. It returns nil if the monitor has not
+// started yet.
 func (j *joined) report(ctx context.Context) []byte {
 	if m := j.checkup.Load(); m != nil {
 		return m.Encoded(ctx)

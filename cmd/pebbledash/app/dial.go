@@ -49,7 +49,7 @@ func (f *clientFlags) add(to *pflag.FlagSet) {
 
 func envName(flag string) string { return strings.ToUpper(strings.ReplaceAll(flag, "-", "_")) }
 
-// fromEnv sets each flag that was not given on the command line from its ETCDCTL_ variable.
+// fromEnv sets the client flags from the ETCDCTL_ variables. A flag on the command line takes precedence.
 func (f *clientFlags) fromEnv(flags *pflag.FlagSet, environ []string) error {
 	own := pflag.NewFlagSet("", pflag.ContinueOnError)
 	new(clientFlags).add(own)

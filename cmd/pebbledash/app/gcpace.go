@@ -18,22 +18,22 @@ const (
 	minShare = 8
 	// extraHeadroom is the maximum amount by which the headroom may exceed the live heap.
 	extraHeadroom = 128 << 20
-	// minLiveBytes is a lower bound for the live heap size when the GC percentage is computed.
+	// The GC percentage is computed as if the live heap held at least minLiveBytes.
 	minLiveBytes = 8 << 20
 
 	paceInterval = 250 * time.Millisecond
 	// calmTime is how long the load must be low before the headroom shrinks.
 	calmTime = 5 * time.Second
-	// These rates are in collections per second. The headroom grows above busyRate, and may shrink below calmRate.
+	// These rates are in collections per second. If the rate exceeds busyRate, the headroom grows. If the rate is
+	// below calmRate, the headroom may shrink.
 	busyRate, calmRate = 4.0, 1.0
-	// These rates are in bytes marked per second. The headroom grows above busyMarking, and may shrink below
-	// calmMarking.
+	// busyMarking and calmMarking are like busyRate and calmRate, but in bytes marked per second.
 	busyMarking, calmMarking = 64 << 20, 16 << 20
 )
 
 // pacer chooses the heap's headroom. It is not safe for concurrent use.
 //
-// Go's default headroom equals the live heap, which has two drawbacks:
+// Go's default headroom equals the live heap. This default has two drawbacks:
 //   - A small heap is collected many times a second. The collections shrink the stacks of waiting calls, and take a
 //     third of a get request's CPU time.
 //   - A large, stable heap takes twice the memory that it needs.
@@ -50,7 +50,7 @@ func (p *pacer) look(elapsed time.Duration, collections, live uint64) int {
 	p.elapsed += elapsed
 	p.collections += collections
 	p.live = live
-	// One collection can fall into any interval by chance, so a count of 0 or 1 does not measure the rate.
+	// Even a short interval may contain one collection by chance. A count of 0 or 1 is too low to give a reliable rate.
 	seconds := max(p.elapsed, time.Second).Seconds()
 	rate := float64(p.collections) / seconds
 	most := float64(p.collections+1) / seconds

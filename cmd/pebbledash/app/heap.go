@@ -48,7 +48,8 @@ func returnMemory(ctx context.Context, c clock.Clock, read func() heapUse, free 
 		case <-ticker.C():
 		}
 		now := read()
-		// Only allocations and a slow timer trigger collections, so an idle process would keep its garbage for minutes.
+		// Force a collection if the process is idle. Without allocations, Go collects only on a slow timer, so the
+		// garbage would stay for minutes.
 		if now.collections == before.collections && now.returnable >= minReturnBytes {
 			free()
 			now = read()

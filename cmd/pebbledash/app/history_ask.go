@@ -65,7 +65,7 @@ type target struct {
 	namespace string
 	// fallback is the target to read if this one has no versions.
 	fallback *target
-	// isCustom is set if the resource is not built in, so its name must be looked up.
+	// isCustom is set if the resource is not built in. The name of such a resource must be looked up.
 	isCustom bool
 	// hasCRD is set if the resource has a CustomResourceDefinition. It is also set if the user may not read CRDs.
 	hasCRD bool
@@ -354,7 +354,8 @@ func (f *historyFlags) connect(cmd *cobra.Command, from, to string) (*askHistory
 	return a, err
 }
 
-// define resolves the custom resource that a target names, even if its CustomResourceDefinition has been deleted.
+// define looks up the CustomResourceDefinition of t's resource, and updates t from it. It also finds a definition that
+// has been deleted.
 func (a *askHistory) define(f *historyFlags, t *target) error {
 	all, err := a.definitions(f, t.resource)
 	isNamed := strings.Contains(t.resource, ".")

@@ -30,8 +30,8 @@ func (a *askHistory) mayExist(t target) (ok bool, hint string, err error) {
 	return false, hint, err
 }
 
-// checkNames rejects resources and namespaces that are not in the history, so that a typo is not mistaken for a
-// period without changes.
+// checkNames returns an error if a resource or namespace is not in the history. Without this check, a typo would look
+// like a period without changes.
 func (a *askHistory) checkNames(prefix route.Prefix, targets []target) error {
 	checked := map[string]bool{"": true, "default": true}
 	for _, t := range targets {

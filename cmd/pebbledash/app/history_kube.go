@@ -68,8 +68,8 @@ type kubeHistory struct {
 	client rest.Interface
 	params runtime.ParameterCodec
 	prefix route.Prefix
-	// rejectOldMembers makes requests to older versions of Pebbledash fail. Those versions silently drop unknown fields
-	// from objects.
+	// If rejectOldMembers is set, a request fails when the member runs an older version of Pebbledash. Such members
+	// silently drop unknown fields from objects.
 	rejectOldMembers bool
 }
 

@@ -9,8 +9,8 @@ import (
 	"k8s.io/klog/v2"
 )
 
-// routeKlog sends the logs of Kubernetes' libraries and of gRPC to logger. Both libraries have global loggers, so the
-// call affects the whole process.
+// routeKlog sends the logs of Kubernetes' libraries and of gRPC to logger. It replaces global loggers, so it affects
+// the whole process.
 func routeKlog(logger *slog.Logger) {
 	klog.SetSlogLogger(slog.New(libraryHandler{logger.Handler()}))
 	// Lower gRPC's errors to debug level, because they include mistakes of clients.
@@ -47,7 +47,7 @@ func (h libraryHandler) Enabled(ctx context.Context, level slog.Level) bool {
 func (h libraryHandler) Handle(ctx context.Context, r slog.Record) error {
 	r.Level = libraryLevel(r.Level)
 	if r.Message == retryMessage {
-		// Debug level is enough: gateway/serving already logs files that cannot be loaded.
+		// Debug level is enough. If a file cannot be loaded, gateway/serving logs that failure itself.
 		if r.Level = slog.LevelDebug; !h.Handler.Enabled(ctx, r.Level) {
 			return nil
 		}

@@ -22,7 +22,7 @@ type Listener struct {
 	net.Listener
 	// URL is the URL as given on the command line. Port 0 is not replaced by the actual port.
 	URL url.URL
-	// Group is the raft group that --group-listen-client-urls names for this URL, or "". Even if Group is set, the
+	// Group is the raft group given for this URL in --group-listen-client-urls, or "". Even if Group is set, the
 	// listener serves the keys of all groups.
 	Group string
 	// Either is the TLS configuration of a listener that serves both TLS and plain text. Other listeners leave it nil.

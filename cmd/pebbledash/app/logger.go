@@ -40,8 +40,8 @@ func newLogger(cfg options.LogConfig, stdout, stderr io.Writer) (*slog.Logger, i
 				return nil, nil, errors.Join(fmt.Errorf("cannot open log: %w", err), files.Close())
 			}
 			if cfg.Rotation != nil {
-				// lumberjack opens the file only when the first line is written. The file is also opened above, so that
-				// a bad path fails at startup.
+				// lumberjack does not open the file until the first write. The OpenFile call above is still needed
+				// to detect a bad path at startup.
 				r := rotated(output, cfg.Rotation)
 				files, writers = append(files, f, r), append(writers, r)
 				break

@@ -16,7 +16,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// With manyProcessors or more processors, GOMAXPROCS keeps Go's default.
+// manyProcessors is the smallest number of processors for which GOMAXPROCS is not doubled.
 const manyProcessors = 8
 
 // shareProcessors doubles GOMAXPROCS on a machine with few processors. An explicit GOMAXPROCS variable takes
@@ -50,8 +50,8 @@ func threads(processors, goDefault int, given bool) (n int, why string) {
 		// would then pause the whole process, including heartbeats.
 		return goDefault, "the control group has a CPU quota"
 	case goDefault < manyProcessors:
-		// Go lets long work, such as a list or an LSM compaction, block other goroutines for ten milliseconds.
-		// The kernel switches threads much sooner, so extra threads shorten the wait.
+		// A long task, such as a list or an LSM compaction, can run for ten milliseconds before Go preempts it.
+		// The kernel switches threads much sooner, so extra threads shorten the wait of other goroutines.
 		n = 2 * goDefault
 		if n+1 >= minCalmThreads {
 			n++ // for calmMonitor

@@ -32,7 +32,7 @@ func newCompletionCommand() *cobra.Command {
 	return cmd
 }
 
-// newManualCommand returns the command "man". sections are the flags of the server.
+// newManualCommand returns the "man" command. The manual page lists the server's flags, which it takes from sections.
 func newManualCommand(sections cliflag.NamedFlagSets) *cobra.Command {
 	cmd := newOffline("man", "Print the manual page: pebbledash man | man -l -")
 	cmd.Args = noArguments

@@ -239,7 +239,8 @@ func systemCertificate(t *testing.T) *pki {
 	return certs
 }
 
-// serveDNS starts a DNS server whose SRV records for service point to localhost, at the ports of addresses.
+// serveDNS starts a DNS server with SRV records for the given service. The records point to localhost, and take their
+// ports from addresses.
 func serveDNS(t *testing.T, service string, addresses []string) *net.Resolver {
 	t.Helper()
 	conn, err := net.ListenPacket("udp", "127.0.0.1:0")

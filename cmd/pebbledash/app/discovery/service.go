@@ -115,7 +115,7 @@ func (s *service) size(ctx context.Context) (int, error) {
 	return size, nil
 }
 
-// members returns the earliest registered members, up to the cluster size, and the revision of the read.
+// members returns the members that registered first, at most size of them. It also returns the revision of the read.
 func (s *service) members(ctx context.Context, size int) ([]string, int64, error) {
 	var answer *clientv3.GetResponse
 	err := s.retry(ctx, func(ctx context.Context) (err error) {
