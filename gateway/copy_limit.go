@@ -2,9 +2,9 @@ package gateway
 
 import "time"
 
-// A backup or snapshot may take copyGrace, plus the time to send its data at minCopyBytesPerSecond. Without this limit,
-// a very slow client could pin obsolete files for weeks. stallGuard does not prevent that, because it ends a call only
-// if the client stops reading.
+// The time limit of a backup or snapshot is copyGrace + size/minCopyBytesPerSecond. Without this limit, a very slow
+// client could pin obsolete files for weeks. stallGuard does not prevent that, because it ends a call only if the
+// client stops reading.
 const (
 	copyGrace             = time.Hour
 	minCopyBytesPerSecond = 256 << 10

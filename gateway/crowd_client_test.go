@@ -39,7 +39,7 @@ func (s *socket) Read(b []byte) (int, error) {
 type line struct {
 	*grpc.ClientConn
 	socket atomic.Pointer[socket]
-	// leaving is set when the client must start no more calls.
+	// leaving tells the client to stop making new calls.
 	leaving atomic.Bool
 	// severed is set when the connection is broken on purpose. Running calls may then fail.
 	severed atomic.Bool

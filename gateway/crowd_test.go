@@ -457,8 +457,8 @@ func assertEventually(done func() bool) bool {
 	return false
 }
 
-// TestCrowd checks that calls end, answers are correct and nothing leaks, however clients behave and
-// disconnect.
+// TestCrowd runs clients that act and disconnect at random. It checks that all calls end, all answers are correct, and
+// nothing leaks.
 func TestCrowd(t *testing.T) {
 	length, seed := *crowdFor, *crowdSeed
 	if length == 0 {

@@ -82,7 +82,7 @@ func encodeRange(r *pb.RangeResponse, stream bool, pool *bufferpool.Pool) (mem.B
 	return w.out, total
 }
 
-// maxNumber is the maximum size of a varint field, or of the tag and length of a bytes field.
+// maxNumber is the maximum size of a tag followed by a varint. The varint is either a field's value or its length.
 const maxNumber = 1 + 10
 
 // listWriter writes fields into chunks.

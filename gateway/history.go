@@ -26,7 +26,7 @@ const (
 	maxHistoryWait = 15 * time.Second
 )
 
-// historyServer serves the History service. The current permission to read a key also grants access to its history.
+// historyServer serves the History service. A user who may read a key now may also read its history.
 type historyServer struct {
 	*Server
 	historypb.UnsafeHistoryServer

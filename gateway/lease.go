@@ -15,7 +15,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/lease"
 )
 
-// maxLeaseIDs is how many random IDs are tried for a new lease. Among 2^63 IDs even one collision is unlikely.
+// maxLeaseIDs limits how many random IDs LeaseGrant tries. There are 2^63 IDs, so even one collision is unlikely.
 const maxLeaseIDs = 4
 
 // leaseServer serves etcd's Lease service.
@@ -48,7 +48,7 @@ func (s *leaseServer) LeaseGrant(ctx context.Context, r *pb.LeaseGrantRequest) (
 		case r.ID != 0:
 			return nil, err
 		case err == rpctypes.ErrGRPCLeaseExist && lost: //nolint:errorlint // doAs returns the sentinel.
-			// An earlier attempt created this lease, and then failed because the leader changed. The ID is random, so
+			// An earlier attempt failed because the leader changed, but it did create the lease. The ID is random, so
 			// the lease does not belong to another client.
 			info, err := s.store.LeaseTimeToLive(ctx, id, false)
 			if err != nil {

@@ -13,7 +13,7 @@ import (
 const firstPart = 4 << 10
 
 // listPart holds a part of a list, encoded as the key-value fields of a RangeResponse. Each key and value is copied
-// only once. A new listPart needs only pool and maxBytes.
+// only once. To create a listPart, set only pool and maxBytes.
 type listPart struct {
 	pool *bufferpool.Pool
 	// maxBytes limits the size of a part. A part with a single key may be larger.

@@ -9,8 +9,8 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/lockpb"
 )
 
-// lockServer serves etcd's Lock service. It uses the mutex of etcd's client library, so its locks also exclude
-// clients that use that mutex directly.
+// lockServer serves etcd's Lock service. It is built on the mutex of etcd's client library. Callers of the service and
+// direct users of that mutex therefore exclude each other.
 type lockServer struct {
 	*Server
 	lockpb.UnsafeLockServer

@@ -41,8 +41,8 @@ type detachedKV struct{ clientv3.KV }
 
 // Txn implements clientv3.KV.
 func (kv detachedKV) Txn(ctx context.Context) clientv3.Txn {
-	// The transaction may add the caller to a lock's queue. If the caller cancels, it must be removed from the queue,
-	// and that requires the transaction's result.
+	// The transaction may add the caller to a lock's queue. A caller that cancels must be removed from that queue. The
+	// removal needs the transaction's result, so let the transaction finish.
 	return &retryingTxn{Txn: kv.KV.Txn(context.WithoutCancel(ctx))}
 }
 

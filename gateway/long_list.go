@@ -25,7 +25,7 @@ import (
 // length is a few bytes too high for each key. The server pads the message to that length with extra Count fields.
 // The padding is harmless, because protobuf keeps only the last value of a field.
 
-// maxInMemoryBytes bounds the bytes of keys and values in an answer that is built in memory.
+// maxInMemoryBytes limits the total size of the keys and values in an answer that is built in memory.
 const maxInMemoryBytes = 256 << 10
 
 // grpcDefaultLimit is the default message size limit of gRPC clients. etcd's clients accept 2 GiB.

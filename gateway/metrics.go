@@ -64,7 +64,7 @@ type methodMetrics struct {
 
 type requestSeconds struct{ failed, succeeded prometheus.Observer }
 
-// requestTypes maps the methods whose duration etcd measures to their labels.
+// requestTypes maps method names to metric labels. It lists only the methods whose duration etcd measures.
 var requestTypes = map[string]string{
 	"Range": "Range", "Put": "Put", "DeleteRange": "DeleteRange", "Txn": "Txn", "Compact": "Compaction",
 	"LeaseGrant": "LeaseGrant", "LeaseRevoke": "LeaseRevoke",

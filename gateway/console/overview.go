@@ -196,7 +196,7 @@ type level struct {
 	Seats   float64 `json:"seats"` // maximum number of seats
 	Used    float64 `json:"used"`
 	Waiting float64 `json:"waiting"`
-	// Who is the resource with the most waiting requests, if there are any.
+	// Who names the resource with the most waiting requests. It is empty if no request is waiting.
 	Who  string `json:"who"`
 	most float64
 }

@@ -77,8 +77,8 @@ func (c *console) scopeOf(r *http.Request, of string) (scope, error) {
 		return scope{Prefix: of}, nil
 	}
 	resource, rest, hasSlash := strings.Cut(of, "/")
-	// Try the input as a namespace first or, if it has a slash, as a key without kube-apiserver's prefix. The History
-	// page shows keys in that form, such as services/specs/shop/web.
+	// Make a first guess. Input without a slash may be a namespace. Input with a slash may be a key as the History page
+	// shows it, without kube-apiserver's prefix: services/specs/shop/web.
 	guess, at := scope{Prefix: c.root(), Namespace: of}, search.PlaceOf(c.Prefix, []byte(c.root()+of))
 	if hasSlash {
 		guess = scope{Prefix: c.root() + of, Name: string(at.Name)}

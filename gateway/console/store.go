@@ -116,7 +116,7 @@ func (c *console) storedResources(r *http.Request) (*v1alpha1.StoredResourceList
 		return nil, nil
 	}
 	done := make(chan *result, 1)
-	// Only one count runs at a time. It continues after the request has ended.
+	// Count in the background, even after the request has ended. c.countSem allows only one count at a time.
 	go func() {
 		defer func() { <-c.countSem }()
 		var of result

@@ -41,11 +41,11 @@ type Record struct {
 	Millis int64 `json:"-"`
 }
 
-// Past describes a sequence of versions, by comparing each with the previous version of the same key.
+// Past turns a sequence of versions into Records. It compares each version with the previous version of the same key.
 type Past struct {
 	// Plain returns the note for a value that is not an object.
 	Plain func(key, value []byte) string
-	// Authors looks up the authors of a change, and is set only inside a member. If it is nil, Tell uses
+	// Authors looks up the authors of a change. Only code that runs in a member sets it. If it is nil, Tell uses
 	// Version.Authors.
 	Authors AuthorsFunc
 	// Object is decoded from the version last passed to Tell. It is nil if that version is a deletion or unreadable.

@@ -42,8 +42,8 @@ type Loopback struct {
 	closed bool
 }
 
-// New returns a Loopback. For each connection it calls serve, which must start a goroutine that
-// serves the listener with Credentials.
+// New returns a Loopback. The Loopback calls serve once for each of its connections. serve must start a goroutine that
+// serves the listener, using [Credentials].
 func New(serve func(net.Listener), options ...grpc.DialOption) *Loopback {
 	return &Loopback{serve: serve, options: options, conns: map[bool]*grpc.ClientConn{}}
 }

@@ -149,7 +149,8 @@ func (b *batch) revoke(id int64) {
 	b.next.Revokes = append(b.next.Revokes, id)
 }
 
-// flushLeases sends the batch if its leases fill a message. Only the first message of a batch can carry leases.
+// flushLeases sends the batch once it has enough leases to fill a message. Only the first message of a batch can carry
+// leases.
 func (b *batch) flushLeases(ctx context.Context) error {
 	if changeBytes*(len(b.next.Grants)+len(b.next.Revokes)) < messageBytes {
 		return nil
@@ -167,8 +168,8 @@ func (b *batch) flush(context.Context) error {
 	if b.isEmpty() {
 		return nil
 	}
-	// A gap's revisions lack some versions, which is allowed only for compacted revisions. So compact as far as the gap
-	// has been filled.
+	// The revisions in a gap are incomplete, and only compacted revisions may be incomplete. So compact the part of the
+	// gap that has been filled.
 	if upTo := min(b.lastAdded, b.gapEnd); upTo > b.m.sentCompacted {
 		b.next.CompactRevision, b.m.sentCompacted = upTo, upTo
 	}

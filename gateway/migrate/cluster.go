@@ -100,7 +100,8 @@ const maxTimeouts = 6
 // repeatTimeouts is an interceptor that retries calls that time out at a busy member. All calls of a migration are safe
 // to repeat.
 func repeatTimeouts(ctx context.Context, method string, req, reply any, conn *grpc.ClientConn, call grpc.UnaryInvoker, opts ...grpc.CallOption) error {
-	// Retrying the call is cheap. A failed migration attempt discards the spool, and may require a new snapshot.
+	// A retry is cheaper than failing the migration attempt. A failed attempt discards the spool, and may require
+	// a new snapshot.
 	for n := 1; ; n++ {
 		err := call(ctx, method, req, reply, conn, opts...)
 		if n == maxTimeouts || !strings.HasPrefix(status.Convert(err).Message(), rpctypes.ErrorDesc(rpctypes.ErrGRPCTimeout)) {
@@ -181,7 +182,8 @@ func (c *cluster) watchAll(ctx context.Context, r *pb.WatchCreateRequest) (pb.Wa
 
 // compacted returns the cluster's compacted revision if it is greater than revision, and 0 otherwise.
 func (c *cluster) compacted(ctx context.Context, revision int64) (int64, error) {
-	// Only a watch reports the compacted revision. A read is cheaper, so first use one to detect a newer compaction.
+	// Only a watch reports the compacted revision. Start with a read, which is cheaper and fails if revision has been
+	// compacted.
 	revision = max(revision, 1)
 	_, err := c.kv.Range(ctx, &pb.RangeRequest{Key: []byte{0}, Revision: revision, CountOnly: true})
 	if !isCompacted(err) {

@@ -46,8 +46,8 @@ func (m *mirror) compareKeys(ctx context.Context, revision int64) (hash uint32, 
 
 // hash returns the hash of the versions that the cluster keeps, up to revision.
 func (c *cluster) hash(ctx context.Context, revision, compacted int64) (r *pb.HashKVResponse, err error) {
-	// NB: avoid asking HashKV for the compacted revision. It would hash the state before the compaction, which the
-	// destination may never have had. Hash the current state instead.
+	// NB: at the compacted revision, HashKV hashes the state from before the compaction. The destination may never have
+	// had that state. So if revision is compacted, hash the current state instead.
 	switch {
 	case revision > compacted:
 		r, err = c.maintenance.HashKV(ctx, &pb.HashKVRequest{Revision: revision})
@@ -72,8 +72,8 @@ func (m *mirror) compareLeases(ctx context.Context) (int, error) {
 		return 0, fmt.Errorf("source: %w", err)
 	}
 	for id := range ids {
-		// Ask the destination first, because a lease disappears from the destination only after it has disappeared
-		// from the source.
+		// Ask the destination first. A lease ends at the source before it ends at the destination, so the opposite
+		// order could report a false mismatch.
 		has, err := m.dst.ttl(ctx, id)
 		if err != nil {
 			return 0, fmt.Errorf("destination: %w", err)

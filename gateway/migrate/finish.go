@@ -29,7 +29,7 @@ type Finished struct {
 	// Lost counts the revisions that clients have written to the source after Revision. The
 	// destination lacks them.
 	Lost int64
-	// Users is set if users and roles were copied, along with the setting that enables authentication.
+	// Users is set if users and roles were copied. The copy includes whether authentication is enabled.
 	Users bool
 	// finishRequested is set once the destination has been asked to finish.
 	finishRequested bool
@@ -191,7 +191,7 @@ func (m *mirror) users(ctx context.Context) (u users, err error) {
 	if len(have.Users)+len(roles.Roles) == 0 {
 		return u, nil
 	}
-	// Use a fixed name. If this process is killed, the next run then removes the leftover file.
+	// Use a fixed name, so that the next run removes any file that a killed process has left behind.
 	path := m.snapshotPath() + ".users"
 	defer func() { err = errors.Join(err, removeSnapshot(path)) }()
 	if err := m.fetch(ctx, path); err != nil {
