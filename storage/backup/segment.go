@@ -102,7 +102,7 @@ func (r *Repository) AddSegment(ctx context.Context, line string, head ChangesHe
 	return w.size, nil
 }
 
-// Following returns a copy of h whose segment sorts after the given point. It raises Time if necessary.
+// Following returns a copy of h. If necessary, it raises Time to make the segment sort after previous.
 func (h ChangesHead) Following(previous Point) ChangesHead {
 	// Points with equal revisions are ordered by time, and a member's clock may be behind. If the segment sorted too
 	// early, a restore would skip it and miss its lease changes.

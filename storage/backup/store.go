@@ -6,8 +6,8 @@ import (
 	"io"
 )
 
-// Store holds the objects of a repository: a directory, or a bucket. Names are separated by slashes.
-// All methods may be called concurrently.
+// Store is a directory or a bucket that holds the objects of a repository. The name of an object is a slash-separated
+// path. All methods may be called concurrently.
 type Store interface {
 	// String names the store in messages. It contains no credentials.
 	String() string

@@ -63,8 +63,8 @@ func (c *Catalog) Checks(ids []string) (checks []Check) {
 // Verify restores each backup into the scratch directory, checks its rows as "pebbledash verify" does, and compares
 // hashes. It calls onResult for each backup. Verify returns an error only if ctx ends.
 func (r *Repository) Verify(ctx context.Context, checks []Check, s Scratch, onResult func(Verified)) error {
-	// replayedHashes holds each backup's expected hash, by ID. The hash comes from replaying the segments on the
-	// previous backup.
+	// replayedHashes holds each backup's expected hash, by ID. It is the hash of the previous backup after that
+	// backup's segments have been applied.
 	replayedHashes := map[string]uint32{}
 	for _, c := range checks {
 		m := c.Plan.Backup

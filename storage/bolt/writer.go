@@ -143,7 +143,7 @@ func (w *Writer) Bulk(rows, bytes int64, maxKey int) error {
 	total := uint64(bytes) + uint64(rows)*elementLen
 	leaves := total/used + 2
 	w.next += leaves
-	// A branch that overflows passes its last element to the next page, so subtract one.
+	// Subtract one, because push moves the last element of a full branch to the next page.
 	full := uint64(PageSize-headerLen)/uint64(elementLen+maxKey) - 1
 	for n := min(leaves, uint64(rows)); n > 1; {
 		n = (n-1)/full + 1
@@ -331,8 +331,8 @@ func (w *Writer) writeBranch(b *branch, endPage uint64) (page uint64) {
 	return page
 }
 
-// begin allocates enough pages for size bytes, plus any remaining pages before endPage. It puts the first page's header
-// into w.buf.
+// begin allocates enough pages for size bytes. If pages before endPage remain, it allocates those too. It puts the
+// first page's header into w.buf.
 func (w *Writer) begin(kind uint16, count, size int, endPage uint64) (page uint64) {
 	page = w.next
 	w.next += uint64(roundUp(size) / PageSize)

@@ -77,8 +77,8 @@ func (fs *failStop) finishOpen() error {
 	}
 }
 
-// check passes a fatal error to fail, and then blocks forever. It returns any other error unchanged. During Open, every
-// error is fatal.
+// check returns err unless it is fatal. For a fatal error, check calls fs.fail and blocks forever. An error is fatal if
+// alwaysFatal is set or Open is still running.
 func (fs *failStop) check(err error, alwaysFatal bool) error {
 	if err != nil && (alwaysFatal || fs.opening.Load()) {
 		fs.fail(fmt.Errorf("engine: the disk has failed: %w", err))

@@ -11,14 +11,15 @@ import (
 // once, such as those of old versions. And a miss costs only a few microseconds, because the operating system caches
 // the files too.
 const (
-	// maxHoldGrowth is how much the cache may grow during a Hold. With no growth, an empty cache would be useless.
+	// maxHoldGrowth is how much the cache may grow during a Hold. If it were 0, an empty cache would stay empty and be
+	// useless.
 	maxHoldGrowth = 16 << 20
 	// evictionStep is the minimum step by which shrinkLocked lowers the limit.
 	evictionStep = 1 << 20
 	// busyMisses is the number of misses per second above which a full cache doubles. That rate costs about 1% of a
 	// CPU.
 	busyMisses = 2000
-	// The cache shrinks by a quarter after calmTime with fewer than calmMisses misses per second.
+	// The cache shrinks by a quarter when the misses per second have stayed below calmMisses for calmTime.
 	calmMisses = 200
 	calmTime   = 30 * time.Second
 )
@@ -99,8 +100,8 @@ func (c *Cache) shrinkLocked(size int64) {
 	c.limitLocked(c.budget)
 }
 
-// Fit adjusts the cache's size to the miss rate, and reports whether blocks may have been freed. Pass the time since
-// the previous call as elapsed, or 0 to reset the size to minBytes.
+// Fit adjusts the cache's size to the miss rate, and reports whether blocks may have been freed. elapsed is the time
+// since the previous call. If elapsed is 0, Fit resets the size to minBytes.
 func (c *Cache) Fit(elapsed time.Duration, minBytes int64) (freed bool) {
 	m := c.blocks.Metrics()
 	c.mu.Lock()

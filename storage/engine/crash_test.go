@@ -185,8 +185,8 @@ func TestFailedLog(t *testing.T) {
 	// Do not close the failed database, because Close may never return.
 }
 
-// TestFailedValues fails each operation on a blob file in turn. Fatal must be called, and the flush must not
-// finish.
+// TestFailedValues makes the operations on a blob file fail, one at a time. Fatal must be called, and the flush must
+// not finish.
 func TestFailedValues(t *testing.T) {
 	broken := errors.New("the disk is gone")
 	// flush flushes a large value, and fails the failAt-th operation on a blob file. If failAt is 0, nothing fails.

@@ -117,7 +117,7 @@ func (d *DB) DeleteRange(lower, upper []byte, opts *WriteOptions) error {
 // ones. REQUIRES: the tables do not overlap.
 func (d *DB) Ingest(ctx context.Context, paths []string) error { return d.pebble.Ingest(ctx, paths) }
 
-// Excise atomically deletes the rows in [lower, upper), and the files that hold no other rows.
+// Excise atomically deletes the rows in [lower, upper). It also deletes the files that hold only such rows.
 // REQUIRES: lower and upper have no version.
 func (d *DB) Excise(ctx context.Context, lower, upper []byte) error {
 	return d.pebble.Excise(ctx, pebble.KeyRange{Start: lower, End: upper})

@@ -54,8 +54,8 @@ var valueSeparation = pebble.ValueSeparationPolicy{
 	Enabled: true,
 	// Small values are cheaper to read next to their keys.
 	MinimumSize: 256,
-	// Rewrite the values of a key range once they are spread over too many blob files. Open raises this limit for small
-	// memtables.
+	// Rewrite the values of a key range once they are spread over more blob files than this. Open raises the limit for
+	// small memtables.
 	//
 	// A limit of 20 would double the database's CPU time for sustained puts of 1 KiB. Lists would be no faster, because
 	// each blob file is in key order.
@@ -77,8 +77,8 @@ const (
 
 // runs returns the number of flushes that trigger an LSM compaction.
 func (c *Config) runs() int {
-	// Allow more flushes for small memtables. With a fixed number, 8 MiB memtables would write 1.3 times as much to
-	// disk as 32 MiB ones (measured with 1 KiB puts).
+	// Allow more flushes for small memtables. Otherwise Pebble would write 1.3 times as much to disk with 8 MiB
+	// memtables as with 32 MiB ones (measured with 1 KiB puts).
 	return int(min(max(unsortedBytes/max(c.MemTableBytes, 1), minRuns), maxRuns))
 }
 

@@ -111,7 +111,7 @@ func initialRecords(t *testing.T, manifest []byte) (short, sorted []byte) {
 	require.NoError(t, w.Close())
 	short, err := engine.ShortManifest(&out)
 	require.NoError(t, err)
-	// Sorting makes the bytes comparable, although Pebble lists the files in random order.
+	// Pebble lists the files in random order, so sort the bytes to make them comparable.
 	return short, slices.Sorted(slices.Values(both.Bytes()))
 }
 

@@ -16,8 +16,8 @@ const (
 	// The size is small because Open reads the whole manifest, and each checkpoint copies it. With Pebble's default of
 	// 128 MiB, Open can take 1.2 GB of memory and 20 s.
 	manifestBytes = 1 << 20
-	// longManifest is the minimum size of a manifest that Open shortens (see shortManifest). Manifests that long may
-	// come from earlier releases, which used Pebble's default size.
+	// longManifest is the size from which Open shortens a manifest (see shortManifest). Earlier releases used Pebble's
+	// default size, and may have left such long manifests.
 	longManifest = 4 * manifestBytes
 )
 

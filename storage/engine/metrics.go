@@ -100,7 +100,7 @@ func NewCollector() *Collector {
 	add(counter, "compacted_bytes_total", "Bytes that LSM compactions have written.",
 		func(m *Metrics, _ *Stalls) float64 {
 			t := m.Total()
-			// Subtract the values that flushes write, which Pebble also counts as compacted.
+			// Pebble counts flushed blob bytes as compacted too, so subtract them.
 			return float64(t.TableBytesCompacted + t.BlobBytesCompacted - t.BlobBytesFlushed)
 		})
 	add(counter, "compaction_seconds_total", "Time that LSM compactions took.",

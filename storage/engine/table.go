@@ -71,7 +71,8 @@ func NewTableWriter(db *DB, fs FS, path string) (*TableWriter, error) {
 		return nil, fmt.Errorf("engine: create table: %w", err)
 	}
 	options := opts.MakeWriterOptions(bottomLevel, db.pebble.TableFormat())
-	// The versions of a key compress better together. Value blocks would separate older versions from the newest.
+	// Pebble's value blocks would store the older versions of a key apart from the newest. The versions compress better
+	// together.
 	options.DisableValueBlocks = db.packed
 	if db.packed {
 		// Sync in steps, so that other syncs do not wait for the whole table.

@@ -15,8 +15,8 @@ type Range struct{ Lower, Upper []byte }
 // never force the flush.
 const flushWithin = time.Millisecond
 
-// NewFileIter returns an iterator over [lower, upper) that pins only files, so it may be kept for hours. NewFileIter
-// blocks until the rows in view have been flushed.
+// NewFileIter returns an iterator over [lower, upper). The iterator pins only files, so it may be kept for hours.
+// NewFileIter blocks until the rows that the iterator sees have been flushed.
 //
 // An ordinary iterator also pins memtables, which can add up to several times Config.MemTableBytes.
 func NewFileIter(ctx context.Context, db *DB, lower, upper []byte) (*Iterator, error) {
@@ -33,7 +33,7 @@ func NewFileIters(ctx context.Context, db *DB, ranges []Range) (its []*Iterator,
 	for i, r := range ranges {
 		keys[i] = pebble.KeyRange{Start: r.Lower, End: r.Upper}
 	}
-	// Pebble panics if rows are replaced under a view that is not flushed yet.
+	// Block Replace. Pebble panics if the view's rows are replaced before they are flushed.
 	db.replaceMu.RLock()
 	defer db.replaceMu.RUnlock()
 	view := db.pebble.NewEventuallyFileOnlySnapshot(keys)

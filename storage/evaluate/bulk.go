@@ -101,17 +101,17 @@ func (c *keyCount) count(ctx context.Context) (mvcc.Selected, error) {
 }
 
 const (
-	// maxRecounted limits how many changes evaluation examines to bring a key count up to date. If there are more, the
+	// maxRecounted is the maximum number of changes that recount examines to update a key count. If there are more, the
 	// caller must count the keys again.
 	maxRecounted = 4096
 	// maxBulk is the maximum number of BulkDeletes in one request.
 	maxBulk = 256
-	// maxScanChecks limits how long a request scans for keys to delete. The unit is one call of ctx.Err. Limiting the
-	// number of keys is not enough: the scan may have to skip many deleted keys that are still on disk.
+	// maxScanChecks limits the scan for keys to delete: it is aborted after this many calls of ctx.Err. A limit on the
+	// keys found is not enough, because the scan may have to skip many deleted keys that are still on disk.
 	maxScanChecks = 16
 )
 
-// errMany means that there are too many keys to list.
+// errMany means that there are too many keys to delete one by one.
 var errMany = errors.New("evaluate: too many keys to delete one by one")
 
 // listAllowance returns how many keys the request may still delete one by one, or -1 for any number.
@@ -156,8 +156,8 @@ func (r *request) mustList(span mvcc.Span) bool {
 	return false
 }
 
-// countFirst checks whether any range deletes of a transaction still need counting. If so, it returns one *Uncounted
-// that covers them all.
+// countFirst finds the DeleteRange ops of a transaction whose keys must still be counted. If there are any, it returns
+// one *Uncounted for all of them.
 func (r *request) countFirst() error {
 	var spans []mvcc.Span
 	for _, op := range r.ops {
@@ -311,8 +311,8 @@ type bulkInFlight struct {
 // hasBulk reports whether there is a BulkDelete that is not applied yet.
 func (w *working) hasBulk() bool { return len(w.bulk)+len(w.overlay.bulk) > 0 }
 
-// deletedInBulk reports whether an unapplied BulkDelete covers key at mod revision mod. It calls readHead only if it
-// needs the key's lease.
+// deletedInBulk reports whether an unapplied BulkDelete covers the version of key with the given mod revision. It calls
+// readHead only if it needs the key's lease.
 func (w *working) deletedInBulk(key []byte, mod int64, readHead func() (mvcc.Head, error)) (bool, error) {
 	by := func(d *mvcc.BulkDelete) (bool, error) {
 		if !d.Deletes(key, mvcc.Head{Mod: mod, Lease: d.Lease}) {

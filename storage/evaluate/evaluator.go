@@ -41,8 +41,8 @@ type Config struct {
 	// Compacted returns the revision of the last compaction that core has applied on this member. If Compacted is nil,
 	// the state's compacted revision is used.
 	//
-	// NB: a compaction counts even before it takes effect. Otherwise evaluation could log a second compaction at a
-	// lower revision, and no replica could apply that entry.
+	// NB: Compacted must return that revision even before the compaction takes effect. Otherwise evaluation could log a
+	// second compaction at a lower revision, and no replica could apply that entry.
 	Compacted func() int64
 	// Mirroring reports whether the cluster is mirroring another cluster, according to the applied state. Ordinary
 	// writes are refused during mirroring.
@@ -167,7 +167,8 @@ func (e *Evaluator) Applied() {
 func (e *Evaluator) mayAttach(id int64, _ []byte) error {
 	switch {
 	case e.group != mvcc.CoreGroup:
-		// The group must first join the lease, which needs a MultiGroup. A joined lease always exists.
+		// The group must join the lease first, and joining needs a MultiGroup. If the group has joined, the lease
+		// exists.
 		if !e.cfg.Leases.Joined(id, e.group) {
 			return ErrMultiGroup
 		}

@@ -162,8 +162,7 @@ func TestReadInFlightDrains(t *testing.T) {
 	require.Equal(t, []string{"a=1@2", "b=2@3"}, b.keys())
 }
 
-// Requests see the effects in flight, for keys and for ranges. The answer shows the revision that they
-// saw.
+// Reads of single keys and of ranges see the effects in flight. The revision in the answer includes those effects.
 func TestInFlightIsSeen(t *testing.T) {
 	b := newBench(t)
 	b.entry(put("a", "1"), put("c", "1"), put("d", "1"))

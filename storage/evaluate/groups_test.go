@@ -159,8 +159,8 @@ func (s *groupScript) run(t *testing.T, d *datadriven.TestData) string {
 		}
 		return out
 
-	// "apply group=ID" applies everything in flight in the group, and shows the changes: events with their
-	// revisions, and leases.
+	// "apply group=ID" applies the group's entries in flight. It prints the events with their revisions, and the
+	// changes of leases.
 	case "apply":
 		g := s.group(t, d)
 		var out []string

@@ -54,8 +54,8 @@ func TestOthersHaveTheirTurn(t *testing.T) {
 	})
 }
 
-// TestRangesOfATransaction: each range sees the earlier deletions and puts, and the effects in flight, for
-// spans of every kind.
+// TestRangesOfATransaction checks that each range sees the transaction's earlier deletions and puts, and the effects in
+// flight. It covers spans of every kind.
 func TestRangesOfATransaction(t *testing.T) {
 	b := newBench(t)
 	b.entry(put("b", "1"), put("a", "1"), put("d", "1"))

@@ -192,7 +192,7 @@ func (r *request) mirrorChange(main int64, c *MirrorChange) error {
 	return nil
 }
 
-// takeMirrored reserves the mirrored revisions with Config.NextAt. This keeps them from being published before they are
+// takeMirrored reserves the mirrored revisions with Config.NextAt. A reserved revision is not published until it is
 // applied.
 func (r *request) takeMirrored() {
 	if len(r.changes) > 0 {
