@@ -49,7 +49,7 @@ type Store interface {
 	LeaseRenew(ctx context.Context, id int64) (ttl int64, err error)
 	LeaseTimeToLive(ctx context.Context, id int64, keys bool) (member.LeaseInfo, error)
 	Leases(ctx context.Context) ([]int64, error)
-	// LeaseKeys returns the keys of a lease, as this member has applied them.
+	// LeaseKeys returns the keys of a lease. It reads this member's applied state.
 	LeaseKeys(id int64) ([][]byte, error)
 
 	Status() member.Status
@@ -65,7 +65,7 @@ type Store interface {
 	MemberRemove(ctx context.Context, id uint64) ([]member.Info, error)
 	MemberUpdate(ctx context.Context, id uint64, peerURLs []string) ([]member.Info, error)
 	MemberPromote(ctx context.Context, id uint64) ([]member.Info, error)
-	// Records returns a table and its version, as this member has applied them.
+	// Records returns a table and its version. It reads this member's applied state.
 	Records(table string) (version int64, rows map[string][]byte, err error)
 	// RecordsNow is like Records, but linearizable.
 	RecordsNow(ctx context.Context, table string) (version int64, rows map[string][]byte, err error)

@@ -79,8 +79,8 @@ func (t *tracer) begin(ctx context.Context, method string) (context.Context, *tr
 
 const million = 1_000_000
 
-// isUnsampled reports whether a traceparent header marks the call as not sampled. It avoids a full parse, because most
-// calls of a tracing client carry such a header.
+// isUnsampled reports whether a traceparent header marks the call as not sampled. Most calls are not sampled even if
+// the client traces, so this check avoids parsing the whole header.
 func isUnsampled(parent string) bool {
 	const version, length = "00-", 55
 	return len(parent) == length && strings.HasPrefix(parent, version) && strings.IndexByte("02468ace", parent[length-1]) >= 0
@@ -103,8 +103,8 @@ func (t *tracer) withParent(ctx context.Context, parents []string) (context.Cont
 // childSpans defines the child spans of a call. If the call fails during a child span, that span ends with the call.
 var childSpans = []struct {
 	name string
-	// from and to list the steps that can start and end the span. Steps that the call never reached are skipped, and
-	// the first remaining step of each list is used.
+	// from lists the steps that can start the span, and to lists those that can end it. In each list, the first step
+	// that the call has reached is used.
 	from, to []tracing.Step
 }{
 	{"queue", []tracing.Step{tracing.Queued}, []tracing.Step{tracing.Admitted}},

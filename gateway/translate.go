@@ -44,8 +44,8 @@ func toDelete(r *pb.DeleteRangeRequest) evaluate.DeleteRange {
 	return evaluate.DeleteRange{Key: r.Key, End: r.RangeEnd, PrevKV: r.PrevKv}
 }
 
-// A txnCall is a translated transaction. Its inline arrays let a transaction of kube-apiserver be translated with one
-// allocation.
+// A txnCall is a translated transaction. Its inline arrays are large enough for kube-apiserver's transactions, so
+// translating one takes a single allocation.
 type txnCall struct {
 	txn evaluate.Txn
 	// serializable is set if all ranges are serializable. Unlike in etcd, a transaction with only

@@ -46,7 +46,8 @@ type TLSConfig struct {
 	AllowedHosts []string
 	// DialHost is the name that a server's certificate must have. It defaults to the dialed host.
 	DialHost string
-	// CheckAddress requires a client to connect from a host named in its certificate. Certificates without hosts pass.
+	// CheckAddress requires a client to connect from a host named in its certificate. The check is skipped if the
+	// certificate names no hosts.
 	CheckAddress bool
 	// SelfSigned is set if both sides use self-signed certificates, which cannot be verified.
 	SelfSigned bool
@@ -183,7 +184,7 @@ func (t *TLS) base() *tls.Config {
 	}
 }
 
-// reloadLogger is a listener that logs the reload of a changed file.
+// reloadLogger logs a message when its file has changed and was reloaded.
 type reloadLogger struct {
 	t    *TLS
 	file string
@@ -260,8 +261,8 @@ func (t *TLS) Server() *tls.Config {
 	return c
 }
 
-// Asking is like Server, but requests a client certificate without requiring or verifying it. The
-// caller verifies requests later, with Verify.
+// Asking is like Server, but the handshake only asks for a client certificate. It neither requires nor verifies one.
+// The caller checks each HTTP request later, with Verify.
 func (t *TLS) Asking() *tls.Config {
 	if t.controller == nil {
 		return nil

@@ -31,7 +31,7 @@ type folder string
 
 func (f folder) path(name string) string { return filepath.Join(string(f), name) }
 
-// write replaces a file atomically, like tools that renew certificates.
+// write replaces a file atomically, as certificate renewal tools do.
 func (f folder) write(t *testing.T, name string, content []byte) {
 	t.Helper()
 	require.NoError(t, os.WriteFile(f.path(name+".new"), content, 0o600))
@@ -376,7 +376,7 @@ func TestClientsNeedACertificate(t *testing.T) {
 	require.NoError(t, err)
 }
 
-// A revocation takes effect immediately, in PEM or DER, and stays in force if the file breaks.
+// A revocation takes effect immediately, and stays in force if the file breaks. The file may be in PEM or DER.
 func TestRevoked(t *testing.T) {
 	s := newSide(t, func(f folder, c *TLSConfig) {
 		c.CRLFile = f.path("revoked.crl")

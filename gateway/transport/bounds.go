@@ -34,12 +34,12 @@ const (
 	maxUntaken = 64 << 20
 	// maxCharge caps what one answer counts against a budget, so that a single large list delays no other call.
 	maxCharge = maxUntaken / 8
-	// maxOverdrawn is a budget's hard limit: from there on, errUnread replaces long answers. A budget can grow past
-	// maxUntaken because keptAnswers are queued even if it is full.
+	// maxOverdrawn is a budget's hard limit. Usage can exceed maxUntaken, because keptAnswers are queued even if their
+	// budget is full. Once usage reaches maxOverdrawn, long answers are replaced with errUnread.
 	maxOverdrawn = 4 * maxUntaken
 	// streamQueue is the number of queued bytes at which a stream's handler blocks.
 	streamQueue = 16 << 10
-	// maxIdleFrames is how many frames in a row may make no progress within idleTime.
+	// maxIdleFrames limits the consecutive frames that make no progress. The count restarts after idleTime.
 	maxIdleFrames = 1000
 	idleTime      = time.Minute
 	// largestFrame limits the size of outgoing frames, even if the client accepts larger ones.

@@ -37,8 +37,8 @@ const (
 	answerKinds
 )
 
-// errUnread replaces a dropped answer. Its code must not suggest that the call was refused, or clients would retry a
-// write that has already taken effect.
+// errUnread is sent in place of a dropped answer. Its code must not suggest that the call was refused. Otherwise
+// clients would retry a write that has already taken effect.
 var errUnread = status.Error(codes.Unknown,
 	"transport: the call was carried out, but its answer was dropped: the connection has too many unread answers")
 

@@ -89,7 +89,7 @@ type Call struct {
 	movedAt uint32
 	// heldBytes is the memory reserved for an incomplete request.
 	heldBytes int32
-	// neededWindow is how much more receive window the request needs than has been granted.
+	// neededWindow is the amount of receive window that the request needs but has not been granted yet.
 	neededWindow int
 	// uploadElem is the call's element in the queue for upload turns, or nil.
 	uploadElem *list.Element

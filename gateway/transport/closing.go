@@ -76,7 +76,7 @@ func (cl *closing) tickLocked(c *conn, now uint32) {
 	if c.writing || c.backlogBytes > 0 {
 		cl.waitStart = now // The client is still reading, so restart the wait. conn.tick limits the reading time.
 	}
-	// Double the time, because the first tick may occur immediately.
+	// Wait for twice lingerTime, because the first tick may occur immediately.
 	if now-cl.waitStart >= c.server.inTicks(2*lingerTime) {
 		go c.close(errDrained)
 	}

@@ -15,8 +15,8 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// lingerBytes and lingerTime limit how much input the server discards after GOAWAY, and for how long. The input must be
-// read: closing a socket with unread input could lose the GOAWAY.
+// lingerBytes and lingerTime limit how much input the server reads and discards after GOAWAY, and for how long. If the
+// server closed the socket with unread input, the GOAWAY could be lost.
 const (
 	lingerBytes = 1 << 20
 	lingerTime  = time.Second
@@ -51,7 +51,8 @@ type conn struct {
 	owedWindow int
 	// idleFrames counts the consecutive frames that made no progress.
 	idleFrames int
-	// freeResets is the client's allowance of resets that do not count as idle frames. Each opened stream adds one.
+	// freeResets is how many more resets the client may send before they count as idle frames. It grows by one for each
+	// stream that the client opens.
 	freeResets int
 	// idleSince is the server tick at which idleFrames was last zero.
 	idleSince uint32

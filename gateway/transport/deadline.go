@@ -19,8 +19,8 @@ type deadlines struct {
 // now returns the system time. Contexts and sockets measure their deadlines by it.
 func now() time.Time { return time.Now() } //nolint:forbidigo // Deadlines need the real clock.
 
-// scanPause is the minimum pause between two scans for expired deadlines, per call scanned. It is much longer than the
-// scan of one call, so conn.mu stays free most of the time.
+// scanPause limits how often a connection scans its calls for expired deadlines. After a scan of n calls, the next scan
+// waits at least n*scanPause. Checking one call takes far less than scanPause, so conn.mu stays free most of the time.
 const scanPause = 500 * time.Nanosecond
 
 func (d *deadlines) addLocked(c *conn, at time.Time) {

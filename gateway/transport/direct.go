@@ -39,10 +39,11 @@ func (s *Call) Serve() { s.conn.server.assign(s) }
 var ErrLate = errors.New("transport: the call exceeded its time limit")
 
 // OnEnd registers a callback that runs at most once, on the first of these events:
-//   - The call is canceled or its deadline passes, even before OnEnd. The callback receives the context's error.
+//   - The call is canceled or its deadline passes. The callback receives the context's error.
 //   - timeLimit passes. The callback receives ErrLate, and the context stays valid.
 //
-// The callback may run while the call is being answered.
+// If the context has already ended, OnEnd runs the callback at once. The callback may run while the call is being
+// answered.
 func (s *Call) OnEnd(onEnd func(error), timeLimit time.Time) {
 	c := s.conn
 	c.mu.Lock()

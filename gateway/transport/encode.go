@@ -131,12 +131,12 @@ func (e *encoder) page(b []byte, stream uint32, status int, fields metadata.MD) 
 	return endBlock(b, at)
 }
 
-// ownFields is the most that the transport's own fields add to the size of a header list. The values of content-type
-// and grpc-message are not included.
+// ownFields is the maximum size of the fields that the transport itself adds to a header list. It does not include the
+// values of content-type and grpc-message.
 const ownFields = len(":status200"+"content-type"+"grpc-status16"+"grpc-message") + 4*entryOverhead
 
-// headerRoomLocked returns the bytes left under the client's header list limit, after counting md. Some clients close
-// the connection if a list exceeds their limit (RFC 9113, section 6.5.2).
+// headerRoomLocked returns how many more bytes fit into a header list that contains md. The client sets the limit (RFC
+// 9113, section 6.5.2). Some clients close the connection if a list exceeds it.
 func (s *Call) headerRoomLocked(md metadata.MD) int {
 	room := s.conn.headerList - ownFields - len(s.request.contentType)
 	for name, values := range md {

@@ -24,8 +24,8 @@ type pings struct {
 	strikes int
 }
 
-// take records a ping and reports whether it is allowed. An early ping is no strike if the server has sent something
-// for a call since the previous ping.
+// take records a ping and reports whether it is allowed. A ping that arrives too early counts as a strike. If the
+// server has sent something for a call since the previous ping, the strikes are reset to zero instead.
 func (p *pings) take(now time.Time, sentSincePing bool, minInterval time.Duration) bool {
 	early := now.Sub(p.last) < minInterval
 	p.last = now

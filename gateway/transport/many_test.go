@@ -61,8 +61,8 @@ func giveUpMany(t *testing.T, ask string) {
 	require.True(t, r.answered(t))
 }
 
-// TestIdleFramesOverTime checks that a client that only listens may keep sending occasional SETTINGS frames
-// without being disconnected.
+// TestIdleFramesOverTime checks that occasional SETTINGS frames do not end the connection, even if the client makes no
+// calls.
 func TestIdleFramesOverTime(t *testing.T) {
 	clk := clock.NewManual(now())
 	srv, _ := run(t, Config{Clock: clk})
@@ -95,8 +95,8 @@ func advance(srv *Server, clk *clock.Manual) {
 	}
 }
 
-// TestSettingsOfManyCalls checks that a SETTINGS frame that changes the initial window many times is cheap,
-// even with many open calls.
+// TestSettingsOfManyCalls sends SETTINGS frames that each change the initial window many times. The server must handle
+// them cheaply, even with many open calls.
 func TestSettingsOfManyCalls(t *testing.T) {
 	srv, _ := run(t, Config{})
 	r := dialRaw(t, srv, false)

@@ -8,8 +8,8 @@ import "google.golang.org/grpc/mem"
 const (
 	// copiedBytes is the size of the largest piece that is copied into the output buffer.
 	copiedBytes = 512
-	// maxPooledOutput is the largest capacity at which an output buffer is still reused. A write of maxOutput bytes
-	// must fit.
+	// maxPooledOutput is the capacity above which an output buffer is not reused. It must be large enough for a write
+	// of maxOutput bytes.
 	maxPooledOutput = 2 * maxOutput
 )
 

@@ -38,7 +38,8 @@ func sendParts(ctx context.Context, r any, _ *grpc.UnaryServerInfo, handle grpc.
 	return nil, err
 }
 
-// plainCredentials wrap a connection without encrypting it, so that the server cannot use its socket directly.
+// plainCredentials hides a connection's socket behind a wrapper, so the server cannot use the socket directly. It does
+// not encrypt.
 type plainCredentials struct {
 	credentials.TransportCredentials
 }
