@@ -42,8 +42,8 @@ func history(m *sim.Model) (all []evaluate.MirrorRevision) {
 	return all
 }
 
-// TestMirror mirrors random histories of a model into groups, in random and partly repeated batches, and
-// compares the contents at every revision.
+// TestMirror copies a model's random history into the groups, and compares the contents at every revision. The batches
+// have random sizes and may overlap.
 func TestMirror(t *testing.T) {
 	for seed := range uint64(30) {
 		gen := sim.NewGenerator(seed)

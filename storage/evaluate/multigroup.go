@@ -136,7 +136,7 @@ func (c *MultiGroup) grow(int) {}
 
 // setRevision sets the revision for the next effects that are added to p.
 func (c *MultiGroup) setRevision(p *groupBuilder, main int64) {
-	// Record the time before the group's first revision.
+	// If this is the first revision in p, precede it with a timestamp.
 	if len(p.revisions) == 0 && c.cfg.Time != nil {
 		if now := c.cfg.Time(); now != 0 {
 			p.effects.Time(now)

@@ -17,7 +17,7 @@ type version struct {
 	head    mvcc.Head
 	value   []byte
 	deleted bool
-	// entry is the number of the entry that writes it.
+	// entry is the number of the entry that writes this version.
 	entry uint64
 }
 
@@ -191,8 +191,8 @@ func (v *version) keyValue(key []byte) *mvccpb.KeyValue {
 }
 
 func (w *working) scan(ctx context.Context, span mvcc.Span) (mvcc.Cursor, error) {
-	// Collect the unapplied keys before reading the store. The scan cannot miss a key: only this goroutine removes keys
-	// from the overlay, and only once the store has them.
+	// Collect the unapplied keys before reading the store. The scan cannot miss a key: a key leaves the overlay only
+	// after the store has it, and no other goroutine removes keys.
 	over := w.keysIn(span)
 	base, err := w.state.ScanLatest(ctx, span)
 	if err != nil {

@@ -37,7 +37,7 @@ func (s snapshot) scan(ctx context.Context, span mvcc.Span) (mvcc.Cursor, error)
 func (s snapshot) knownCount(span mvcc.Span) (int64, bool) { return s.state.KnownCount(span, s.rev) }
 func (s snapshot) noteCount(span mvcc.Span, n int64)       { s.state.NoteCount(span, s.rev, n) }
 
-// snapshotAt returns a snapshot at rev, or at head if rev is not positive. Its checks are in the same order as etcd's.
+// snapshotAt returns a snapshot at rev, or at head if rev is not positive. It runs its checks in etcd's order.
 func snapshotAt(state Reader, rev, head int64) (snapshot, error) {
 	switch {
 	case rev > head:
@@ -61,7 +61,7 @@ func Read(ctx context.Context, state Reader, head int64, r *Range) (Result, erro
 	return res, err
 }
 
-// MaxExcess is the maximum number of bytes per key by which Extent.Bytes overestimates the size.
+// MaxExcess bounds the error of Extent.Bytes. The estimate is at most MaxExcess bytes too high for each key.
 const MaxExcess = 5
 
 // Extent is the size of a range's result.
@@ -164,8 +164,8 @@ func measure(ctx context.Context, src source, span mvcc.Span, r *Range) (Extent,
 	return e, err
 }
 
-// yieldEvery is the number of keys after which a list yields the processor. Otherwise a list would run for several
-// milliseconds until Go preempts it. A 10 µs write could wait that long at each of its goroutine switches.
+// yieldEvery is the number of keys that a list reads between two yields. A list that never yields runs for several
+// milliseconds before Go preempts it. A 10 µs write could wait that long each time it moves to another goroutine.
 const yieldEvery = 64
 
 // Yield yields the processor periodically. n is the number of keys listed so far.

@@ -115,8 +115,8 @@ type LeaseGrant struct{ ID, TTL int64 }
 // LeaseRevoke removes a lease and deletes its keys, all at one revision.
 type LeaseRevoke struct{ ID int64 }
 
-// LeaseCheckpoint records the remaining time of leases, so that a new leader does not restart them
-// with the full TTL.
+// LeaseCheckpoint records the remaining time of leases. Without a checkpoint, a new leader would give each lease its
+// full TTL again.
 type LeaseCheckpoint struct{ Remaining []LeaseRemaining }
 
 // Records atomically changes a table of the cluster's records (mvcc.RecordWrite). A table's name

@@ -205,8 +205,8 @@ func (r *request) checkRange(g *Range) error {
 	if err := checkRange(g, r.head, r.compacted); err != nil {
 		return err
 	}
-	// A read at an explicit revision sees only the applied state, so it must wait for changes in flight. Checking this
-	// stage is enough: elsewhere, no change up to r.head can be in flight.
+	// A read at an explicit revision sees only the applied state, so it must wait for changes in flight. Only this
+	// stage needs checking: no other stage can have a change up to r.head in flight.
 	if g.Revision > 0 && r.s.unsettled(g.Revision) {
 		return ErrDrain
 	}

@@ -46,7 +46,7 @@ type State interface {
 type scope interface {
 	// mayAttach returns an error unless key may be attached to the lease.
 	mayAttach(lease int64, key []byte) error
-	// mayRevoke returns an error unless the lease, which exists, may be revoked.
+	// mayRevoke returns an error unless the lease may be revoked. The lease must exist.
 	mayRevoke(lease int64) error
 	// change encodes the effect of a change. Calls are in revision order.
 	change(c *change)
@@ -58,7 +58,7 @@ type scope interface {
 	core() *mvcc.Effects
 	// revoked is called after the effect that revokes the lease has been encoded.
 	revoked(lease int64)
-	// takesPart reports whether keys of a group may be attached to the lease.
+	// takesPart reports whether the group might hold keys of the lease.
 	takesPart(lease int64, group mvcc.GroupID) bool
 }
 
@@ -222,8 +222,8 @@ func (r *request) forget() {
 // already have taken the next revision.
 func (r *request) takeRevision(res *Result) {
 	assumed := r.main
-	// NB: if the epoch has ended unnoticed, the state may already contain the next sequencer's changes. Next can then
-	// return less than the provisional revision. That is harmless, because this entry will be dropped.
+	// NB: Config.Next can return less than the provisional revision if the epoch has ended unnoticed. The state may
+	// then contain the next sequencer's changes. That is harmless, because this entry will be dropped.
 	r.main = max(r.s.cfg.Next(), assumed)
 	if r.main != assumed {
 		for i := range r.changes {
@@ -255,8 +255,8 @@ func (r *request) settle(res *Result, assumed int64) {
 	case res.Revision == assumed:
 		res.Revision = r.main
 	case r.multiOp && res.Revision == r.head:
-		// This op ran before the transaction's first change, so report the revision just before the transaction's. That
-		// revision may belong to another group, but it is visible whenever r.main is.
+		// This op ran before the transaction's first change, so report the preceding revision. That revision may belong
+		// to another group, but it is visible whenever r.main is.
 		res.Revision = r.main - 1
 	}
 	if r.multiOp && r.main != assumed {
@@ -491,7 +491,7 @@ func (r *request) assumeRevision() {
 	}
 }
 
-// add records a change whose revision is set.
+// add records a change that already has its revision.
 func (r *request) add(c change) {
 	r.s.step()
 	r.changes = append(r.changes, c)

@@ -158,8 +158,8 @@ func (a *applier) do(t task) error {
 // the compressed size of entries.
 const maxBatchBytes = 16 << 20
 
-// applySome applies as many entries as fit in one batch, answers their callers, and returns the number of entries. If
-// that was all of them, it also passes the response to raft.
+// applySome applies as many entries as fit in one batch, and answers their callers. It returns the number of entries
+// applied. If no entries remain, it also passes response to raft.
 func (a *applier) applySome(entries []*raftpb.Entry, response *raftpb.Message) (n int, err error) {
 	if first, before := entries[0].GetIndex(), a.index.Load(); first != before+1 {
 		return 0, fmt.Errorf("cannot apply entry %d: the last applied entry is %d", first, before)
@@ -201,8 +201,8 @@ func (a *applier) applySome(entries []*raftpb.Entry, response *raftpb.Message) (
 	a.g.cfg.Line.Applied(a.g.cfg.ID, a.g.cfg.Store.Applied(), &out)
 	answered := 0
 	var later []*Proposal
-	// Remove the entries from a.flight only now that their effects are readable. A request may have read these effects
-	// and changed nothing. Once a.flight is empty, nothing delays that request's answer.
+	// The entries must stay in a.flight until their effects are readable. A request that changes nothing may have seen
+	// these effects, and only the entries in a.flight hold back its answer.
 	for _, e := range a.entries {
 		f, own := a.flight.take(e.epoch, e.number, e.piece)
 		if !own {

@@ -37,7 +37,7 @@ type cluster struct {
 	roaming bool
 	// epoch is the greatest epoch so far in a roaming cluster.
 	epoch uint64
-	// asked holds the pending requests to confirm an epoch, in a roaming cluster.
+	// asked holds the unanswered Confirm calls of a roaming cluster.
 	asked []question
 	// cut holds the links that drop all messages. The key is from*10+to.
 	cut map[uint64]bool
@@ -270,7 +270,7 @@ func (c *cluster) enthrone(n *node) {
 	n.seq.setEpoch(c.epoch)
 }
 
-// answerOne answers the oldest pending request to confirm an epoch.
+// answerOne answers the oldest pending Confirm call.
 func (c *cluster) answerOne() {
 	q := c.asked[0]
 	c.asked = slices.Delete(c.asked, 0, 1)
@@ -555,7 +555,8 @@ func isOutcomeUnknown(err error) bool {
 	return errors.Is(err, ErrStopped) || errors.Is(err, ErrLeaderChanged)
 }
 
-// settle ends all faults and runs until all replicas have applied the same entries. Failing that, it stops the test.
+// settle heals all faults, then runs the cluster until all replicas have applied the same entries. It fails the test
+// if they never do.
 func (c *cluster) settle() {
 	clear(c.cut)
 	stands := func(n *node) bool { return n.seq.epoch == c.epoch }
@@ -712,7 +713,7 @@ func changes(op evaluate.Op, res evaluate.Result) bool {
 	}
 }
 
-// judgeAnswer compares an answer with the states before and at its revision.
+// judgeAnswer checks an answer against the state at its revision and the preceding state.
 func (c *cluster) judgeAnswer(k *call, before, now state) {
 	t := c.t
 	show := func(kvs []*mvccpb.KeyValue) string {

@@ -69,9 +69,9 @@ var confChangeTypes = map[ConfChange]raftpb.ConfChangeType{
 // ProposeConfChange proposes one change to the configuration oldConf. In the core group, the change also stores the
 // given row, which describes the member.
 //
-// The change takes effect only if oldConf and this member's epoch are still current when it is applied. Raft accepts
-// one change at a time, and may drop any proposal. The caller must therefore check the result (Observer.Configured) and
-// retry.
+// When the change is applied, oldConf and this member's epoch must still be current, or the change has no effect. Raft
+// accepts one change at a time, and may drop any proposal. The caller must therefore check the result
+// (Observer.Configured) and retry.
 func (g *Group) ProposeConfChange(oldConf Replicas, change ConfChange, member uint64, row []byte) {
 	g.post(func() {
 		if !g.seq.begun {

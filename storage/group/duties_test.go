@@ -82,7 +82,7 @@ func TestVoteIsStoredFirst(t *testing.T) {
 	}
 	ask(1, 0)
 	require.True(t, refuses(), "the candidate lacks entries")
-	// The term is already stored, because of the refused request. The next answer must still wait until the vote is
+	// The replica stored the term when it refused that request. Its next answer must still wait until the vote is
 	// stored.
 	ask(1, 4)
 	require.Empty(t, c.net)
@@ -97,8 +97,8 @@ func TestVoteIsStoredFirst(t *testing.T) {
 	require.False(t, refuses())
 }
 
-// auditor is a Transport that inspects the sender's disk. A vote must be durable before it is sent, and so must
-// acknowledged entries. Only every tenth acknowledgement is checked.
+// auditor is a Transport that inspects the sender's disk. A vote must be durable before it is sent. Entries must be
+// durable before they are acknowledged. The auditor checks only every tenth acknowledgement.
 type auditor struct {
 	*node
 	votes, acks *int

@@ -152,7 +152,7 @@ func TestFenceIsRepeated(t *testing.T) {
 	require.Len(t, c.net, sent, "an applied fence is not proposed again")
 }
 
-// TestBegin checks that Begin has an effect only for the epoch of the group's current fence.
+// TestBegin checks that Begin does nothing unless the group's current fence belongs to the given epoch.
 func TestBegin(t *testing.T) {
 	c, a, _ := remote(t)
 	defer c.end()

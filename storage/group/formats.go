@@ -31,8 +31,8 @@ const (
 	TimeFormats Formats = 4
 	// BulkFormats adds bulk deletes, which do not list their keys (storage/mvcc, bulk.go).
 	BulkFormats Formats = 5
-	// LogFileFormats adds raft logs in files (storage/raftlog). A member's log files are private to it, so a new
-	// cluster uses them at any format level.
+	// LogFileFormats adds raft logs in files (storage/raftlog). No other member reads these files, so a new cluster
+	// uses them at any format level.
 	LogFileFormats Formats = 6
 
 	// NewestFormats is the newest level that this binary reads.

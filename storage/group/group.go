@@ -52,8 +52,8 @@ const (
 	// maxInflightMessages bounds raft's unacknowledged messages to a peer.
 	maxInflightMessages = 256
 	// maxInflightBytes limits the total size of the entries in unacknowledged messages. All groups share one send queue
-	// per member, and a full queue drops messages (storage/peer). The limit misses entries for which raft has only a
-	// short placeholder (lent.go).
+	// per member, and a full queue drops messages (storage/peer). If raft has only a short placeholder for an entry
+	// (lent.go), the entry's real size is not counted.
 	maxInflightBytes = 16 << 20
 )
 
@@ -90,8 +90,8 @@ type Transport interface {
 
 // Core confirms that this member is still the sequencer. *Group implements it.
 type Core interface {
-	// Confirm runs the callback once a quorum has confirmed the epoch. The quorum must answer messages sent after the
-	// call.
+	// Confirm runs the callback once a quorum has confirmed the epoch. Only replies to messages sent after this call
+	// count toward the quorum.
 	Confirm(answer func(error))
 	// Sole reports whether this member is the only voter, in which case no other member can have ended the epoch.
 	Sole() bool
@@ -179,7 +179,7 @@ type Group struct {
 	queue   []*Proposal
 	// kept is the length of the queue after the last dropAbandoned.
 	kept int
-	// unconfirmed holds the requests that wait for Core.Confirm, so that failAll can answer them.
+	// unconfirmed holds the requests that wait for Core.Confirm. failAll answers them if the loop ends first.
 	unconfirmed map[*unconfirmed]struct{}
 	conf        *raftpb.ConfState
 	// incoming holds the received snapshots that raft has not accepted yet.
@@ -386,7 +386,7 @@ func (g *Group) tick() {
 // handle processes the inputs from the inbox.
 func (g *Group) handle(box *inputs) {
 	g.handleRaft(box)
-	// Handle applied batches before box.calls. The goroutine that posted a call may already have seen these batches
+	// Handle box.applied before box.calls. The goroutine that posted a call may already know that these batches are
 	// applied.
 	for _, a := range box.applied {
 		g.noteApplied(a)
@@ -491,7 +491,7 @@ func (g *Group) handleOne(rd raft.Ready) {
 			case m.GetType() == raftpb.MsgSnap:
 				g.cfg.Transport.SendSnapshot(g.cfg.ID, m)
 			case m.GetType() == raftpb.MsgPreVote && g.yieldsElection():
-				// Drop the message. This replica still votes for others.
+				// Drop the pre-vote to let another replica win the election. This replica still votes for others.
 			default:
 				out = append(out, m)
 			}
@@ -568,8 +568,8 @@ func (g *Group) write(m *raftpb.Message) {
 	g.cfg.Writer.submit(appendRequest{log: g.cfg.Log, msg: m, done: g.inbox.step})
 }
 
-// fewRequests limits the batches that the loop applies itself. For so few requests, a handover to the applier would
-// take longer.
+// fewRequests is the size of the largest batch that the loop applies itself. Handing such a small batch to the applier
+// would take longer than applying it.
 const fewRequests = 2
 
 // mayApplyInline reports whether the loop may apply entries itself. Only a sole voter under light load may do so.
@@ -675,10 +675,10 @@ func (g *Group) failAll() {
 // post runs fn on the loop. It drops fn if the group has stopped.
 func (g *Group) post(fn func()) { _ = g.inbox.call(fn) }
 
-// Bootstrap writes the initial state and log of a group. It may be repeated until it succeeds, and all voters must pass
-// the same arguments.
+// Bootstrap writes the initial state and log of a group. It is safe to retry after a failure. All voters must pass the
+// same arguments.
 //
-// memberRows holds the rows to store, if any, by member ID. flushState must make the state durable.
+// memberRows maps member IDs to the rows to store, and may be empty. flushState must make the state durable.
 func Bootstrap(l *Log, store *mvcc.Store, voters []uint64, memberRows map[uint64][]byte, flushState func() error) error {
 	const index, term = 1, 1
 	if l.Bootstrapped() {
