@@ -30,7 +30,7 @@ const (
 	// maxMirrors limits the concurrent Mirror streams, to bound their memory. A migration uses one stream, but may
 	// reconnect before the server notices that the old stream is broken.
 	maxMirrors = 4
-	// maxSourceName limits the length of the name of a migration's source.
+	// maxSourceName limits the length of the source cluster's name.
 	maxSourceName = 4 << 10
 )
 
@@ -83,7 +83,7 @@ func loadMigrations(version int64, rows map[string][]byte, err error) (migration
 	return m, err
 }
 
-// migrations returns the migrations as this member has applied them. Use migrationsNow for a linearizable read.
+// migrations reads the migrations from this member's local state. Use migrationsNow for a linearizable read.
 func (s *Server) migrations() (migrations, error) {
 	return loadMigrations(s.store.Records(member.MirrorTable))
 }

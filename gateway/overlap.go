@@ -171,10 +171,8 @@ func (c *changes) check() error {
 	slices.SortFunc(c.puts, func(a, b putKey) int { return bytes.Compare(a.key, b.key) })
 	slices.SortFunc(c.dels, func(a, b span) int { return bytes.Compare(a.start, b.start) })
 
-	// Sweep the keys in order, and track two of the deletes seen so far. A put is checked against the first of them
-	// whose owner differs from the put's owner:
-	//  1. farthest, the delete that ends last.
-	//  2. runnerUp, the delete that ends last if the owner of farthest is left out.
+	// Sweep the keys in order. Of the deletes seen so far, farthest is the one that ends last. runnerUp ends last among
+	// the deletes whose owner differs from farthest.owner.
 	var farthest, runnerUp *span
 	dels, puts := c.dels, c.puts[:0]
 	for _, put := range c.puts {
@@ -197,6 +195,7 @@ func (c *changes) check() error {
 				runnerUp = d
 			}
 		}
+		// Check the put against a delete of another owner.
 		other := farthest
 		if farthest != nil && farthest.owner == put.owner {
 			other = runnerUp

@@ -30,7 +30,7 @@ func (s *Server) permitted(ctx context.Context, may users.Rule) error {
 	return toGRPC(s.users.Check(ctx, may))
 }
 
-// doAs runs the write op on behalf of a caller, if that caller passes the given rule.
+// doAs runs a write on behalf of a caller, if the given rule permits it.
 func (s *Server) doAs(ctx context.Context, by Caller, op evaluate.Op, may users.Rule) (res evaluate.Result, err error) {
 	err = s.users.Write(ctx, by, may, func(checked member.TableVersion) (err error) {
 		res, err = s.do(ctx, op, checked)
@@ -39,7 +39,7 @@ func (s *Server) doAs(ctx context.Context, by Caller, op evaluate.Op, may users.
 	return res, toGRPC(err)
 }
 
-// read runs a range or a read-only transaction, if the caller passes the given rule.
+// read runs a range or a read-only transaction, if the given rule permits it.
 func (s *Server) read(ctx context.Context, op evaluate.Op, serializable bool, may users.Rule) (res evaluate.Result, err error) {
 	by, err := s.users.Identify(ctx)
 	if err == nil {

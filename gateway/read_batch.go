@@ -55,7 +55,7 @@ type readBatch struct {
 
 	// mu guards handoff.
 	mu sync.Mutex
-	// An answered read passes its seat to a waiting call. handoff collects these calls until they are notified.
+	// handoff holds the waiting calls that have received the seat of an answered read, but are not notified yet.
 	handoff admission.Handoff
 }
 
@@ -84,7 +84,7 @@ func (b *readBatch) answer() {
 	b.notify()
 }
 
-// notify hands the seats of the answered reads to waiting calls.
+// notify tells the calls in b.handoff that they have a seat.
 func (b *readBatch) notify() {
 	b.mu.Lock()
 	handoff := b.handoff

@@ -61,7 +61,8 @@ type Server struct {
 	// grpc serves clients.
 	grpc grpcServer
 	// inner serves the loopback calls, which this server makes on behalf of clients. It has no stream limit, because
-	// waiting Lock calls could use up all streams. The limits on the clients' own calls bound its load.
+	// blocked Lock calls could use up all streams. Its load is still bounded, because the clients' own calls are
+	// limited.
 	inner    *grpc.Server
 	loopback *loopback.Loopback
 	health   *health.Server
@@ -156,8 +157,8 @@ func New(cfg Config, store Store) *Server {
 	return s
 }
 
-// QuotaReached reports whether a NOSPACE alarm is raised. During such an alarm, requests that free space should not be
-// delayed.
+// QuotaReached reports whether a NOSPACE alarm is raised. During such an alarm, deletes and compactions should not be
+// delayed, because they free space.
 func (s *Server) QuotaReached() bool { return s.alarms.quotaReached() }
 
 // grpcServer is a *transport.Server or a *grpc.Server.

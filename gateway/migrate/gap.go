@@ -40,7 +40,7 @@ type gap struct {
 	// toDelete lists the keys that still have to be deleted. Each revision deletes perRevision of them.
 	toDelete    []string
 	perRevision int
-	// nextRev is the revision that receives the next deletions.
+	// nextRev is the revision to which the next deletions are added.
 	nextRev int64
 	// end is the source's compacted revision.
 	end int64
@@ -102,7 +102,8 @@ func (g *gap) plan(have map[string]int64) {
 	g.perRevision = max(minDeletions, int(int64(len(g.toDelete))/max(g.end-g.nextRev, 1))+1)
 }
 
-// advance adds the deletions that are due before a revision. Call it before adding that revision's changes.
+// advance adds the deletions that are planned for revisions below the given one. Call it before adding the changes of
+// the given revision.
 func (g *gap) advance(ctx context.Context, revision int64) error {
 	if last := g.end - 1; g.snapshotKeys != nil && revision >= last && g.batch.lastAdded < last {
 		if err := g.planAgain(ctx, last); err != nil {
@@ -135,7 +136,7 @@ func (g *gap) planAgain(ctx context.Context, revision int64) error {
 	return nil
 }
 
-// deleteBefore adds the deletions that are due before a revision.
+// deleteBefore adds the deletions that are planned for revisions below the given one.
 func (g *gap) deleteBefore(ctx context.Context, revision int64) error {
 	for ; len(g.toDelete) > 0 && g.nextRev < revision; g.nextRev++ {
 		n := min(g.perRevision, len(g.toDelete))

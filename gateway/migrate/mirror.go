@@ -26,7 +26,7 @@ import (
 const (
 	// pollInterval is the time between two polls of the source's revision.
 	pollInterval = time.Second
-	// pollsPerCheck is how many polls pass between two checks of the source's leases and compactions.
+	// pollsPerCheck is the interval, in polls, at which the source's leases and compactions are checked.
 	pollsPerCheck = 5
 	// retryInterval is the pause after a failed attempt.
 	retryInterval = time.Second
@@ -64,7 +64,8 @@ type Progress struct {
 	Bytes int64
 	// Of is the snapshot's total size.
 	Of int64
-	// Lag is the time from the arrival of the latest batch's first change until the batch was acknowledged.
+	// Lag is the delay of the latest batch. It runs from the arrival of the first change to the batch's
+	// acknowledgement.
 	Lag time.Duration
 	// NoRoom explains why the destination would soon refuse writes. If NoRoom is not empty, Finish fails.
 	NoRoom string
@@ -102,8 +103,8 @@ func Run(ctx context.Context, cfg Config) error {
 func withRetries(ctx context.Context, cfg Config, fn func(context.Context, *mirror) error) error {
 	for n := 0; ; n++ {
 		err := attempt(ctx, cfg, n, fn)
-		// Finishing a migration may enable authentication at the destination. Retry in that case, because the next
-		// attempt logs in.
+		// Finishing a migration may enable authentication at the destination, which then refuses anonymous calls. Retry
+		// after such a refusal: the next attempt logs in.
 		needsLogin := cfg.To.User != "" && err != nil &&
 			strings.HasSuffix(err.Error(), rpctypes.ErrorDesc(rpctypes.ErrGRPCUserEmpty))
 		if err == nil || ctx.Err() != nil || !isTransient(err) && !needsLogin {
@@ -431,7 +432,7 @@ func (m *mirror) followLeases(ctx context.Context, refreshTTLs bool) error {
 		return fmt.Errorf("source: %w", err)
 	}
 	for id := range want {
-		// Even a lease that both clusters have can differ in its TTL, because the source may have reused the ID.
+		// The same lease ID can have different TTLs in the two clusters, because the source may have reused the ID.
 		if there[id] && !refreshTTLs {
 			continue
 		}

@@ -35,7 +35,7 @@ type spool struct {
 
 const spoolHead = 4 + 8
 
-// spoolShrink is a file size. A larger spool is truncated once it has been read completely.
+// spoolShrink is the size above which a fully read spool file is truncated.
 const spoolShrink = 16 << 20
 
 func newSpool(dir string) (*spool, error) {
@@ -86,8 +86,8 @@ func (s *spool) end(err error) {
 	s.tell()
 }
 
-// take removes and returns the oldest response, or nil if no complete response is queued. In the latter case it also
-// returns the error that ended the watch, if any.
+// take removes and returns the oldest response. If no complete response is queued, it returns nil and the error that
+// ended the watch, if any.
 func (s *spool) take() (*pb.WatchResponse, time.Time, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -116,8 +116,8 @@ func (s *spool) take() (*pb.WatchResponse, time.Time, error) {
 // snapshot.
 const errLeftBehind = transientError("the source has compacted changes that were not mirrored yet")
 
-// watchFrom fills the spool with the source's changes from a revision on, until ctx ends. It
-// returns once the watch is created.
+// watchFrom starts a watch on the source at the given revision, and returns once the watch is created. The watch fills
+// the spool until ctx ends.
 func (m *mirror) watchFrom(ctx context.Context, revision int64) error {
 	w, err := m.src.watchAll(ctx, &pb.WatchCreateRequest{StartRevision: revision, ProgressNotify: true, Fragment: true})
 	if err != nil {

@@ -113,8 +113,8 @@ func (c *comparison) lists(path string, before, after []any) bool {
 	return false
 }
 
-// byField indexes the items of list by the value of field, and appends unseen values to order. It returns false unless
-// every item has a unique value.
+// byField indexes the items of list by the given field. It also appends each item's value to order, unless order
+// already contains it. It returns false if an item lacks the field, or if two items have the same value.
 func byField(list []any, field string, order []string) (map[string]any, []string, bool) {
 	items := map[string]any{}
 	for _, item := range list {

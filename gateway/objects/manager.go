@@ -36,8 +36,8 @@ const (
 	// placeholderManager is the manager that Kubernetes assigns to the existing fields when an object is first
 	// applied. It is not a real writer.
 	placeholderManager = "before-first-apply"
-	// maxCreateDelay is how long a managed fields entry may predate the creation of its object. An older entry is
-	// assumed to be copied from a manifest.
+	// maxCreateDelay is how much older than its object an entry in managedFields may be. An even older entry is assumed
+	// to be copied from a manifest.
 	maxCreateDelay = time.Minute
 	// maxSearchedItems limits the length of the lists that changedIn searches, because the search takes quadratic
 	// time.
@@ -60,8 +60,8 @@ func Managers(prev, obj *unstructured.Unstructured) (all []Manager) {
 			since = e.Time.Time
 		}
 	}
-	// Drop the entries with an old timestamp, because a write renews the timestamp of its manager. Keep the entries
-	// without a timestamp, because writes to the scale subresource set none.
+	// A write renews the timestamp of its manager, so drop the entries with an old timestamp. A write to the scale
+	// subresource sets no timestamp, so keep the entries that have none.
 	recent := slices.DeleteFunc(obj.GetManagedFields(), func(e metav1.ManagedFieldsEntry) bool {
 		return e.Manager == placeholderManager || e.Time != nil && e.Time.Time.Before(since)
 	})
@@ -96,7 +96,7 @@ func IsMarked(prev, obj *unstructured.Unstructured) bool {
 		!reflect.DeepEqual(prev.GetDeletionGracePeriodSeconds(), obj.GetDeletionGracePeriodSeconds())
 }
 
-// ownsChange reports whether a managed fields entry owns a field whose value has changed.
+// ownsChange reports whether the entry e owns a field whose value has changed.
 func ownsChange(e metav1.ManagedFieldsEntry, before, after *unstructured.Unstructured) bool {
 	var owned fieldpath.Set
 	if e.FieldsV1 == nil || owned.FromJSON(bytes.NewReader(e.FieldsV1.GetRawBytes())) != nil {

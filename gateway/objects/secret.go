@@ -52,7 +52,7 @@ func secretFields(obj *unstructured.Unstructured) [3]map[string]any {
 	return all
 }
 
-// forEachHidden calls fn for each value fields[i][name] that must be hidden. The maps come from secretFields.
+// forEachHidden calls fn(i, name) whenever fields[i][name] must be hidden. The maps come from secretFields.
 func forEachHidden(fields [3]map[string]any, fn func(i int, name string)) {
 	for i, in := range fields {
 		for name := range in {

@@ -30,8 +30,8 @@ type direct struct{ *Config }
 // proxiedUser is the header in which kube-apiserver names its user.
 const proxiedUser = "X-Remote-User"
 
-// errAnonymous refuses a direct request without credentials if Config.Kubeconfig is set. Such a request would bypass
-// kube-apiserver's RBAC.
+// errAnonymous is returned if Config.Kubeconfig is set and a direct request has no credentials. Such a request would
+// bypass kube-apiserver's RBAC.
 var errAnonymous = errors.New("a request that bypasses kube-apiserver needs a client certificate or a store user's credentials, because --operators-kubeconfig is set")
 
 // identify returns the caller of a direct request, for the API and the console.
@@ -82,8 +82,8 @@ func (d direct) AuthenticateRequest(r *http.Request) (*authenticator.Response, b
 	return &authenticator.Response{User: &caller{user.DefaultInfo{Name: name, Groups: []string{user.AllAuthenticated}}, who, who.MaySeeValues(r)}}, true, nil
 }
 
-// readOnly returns an authorizer that denies all writes and allows reads by the store's users. Other users' reads are
-// passed to fallback, or denied if fallback is nil.
+// readOnly returns an authorizer that denies all writes. Users of the store may always read. For other users, fallback
+// decides. If fallback is nil, they are denied.
 func readOnly(fallback authorizer.Authorizer) authorizer.Authorizer {
 	return authorizer.AuthorizerFunc(func(ctx context.Context, what authorizer.Attributes) (authorizer.Decision, string, error) {
 		if !what.IsReadOnly() {

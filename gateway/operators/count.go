@@ -198,7 +198,7 @@ func share(shares map[string]*v1alpha1.Share, name string) *v1alpha1.Share {
 	return s
 }
 
-// largest sorts the shares by descending metric, and returns at most maxShares of them.
+// largest returns up to maxShares shares with the highest metric, in descending order.
 func largest(shares map[string]*v1alpha1.Share, metric func(*v1alpha1.Share) int64) []v1alpha1.Share {
 	all := flatten(shares)
 	slices.SortFunc(all, func(a, b v1alpha1.Share) int {

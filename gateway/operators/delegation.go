@@ -66,8 +66,8 @@ func delegate(ctx context.Context, kubeconfig string, logger *slog.Logger) (*gat
 	}
 	logger.Info("the operators' API delegates authorization to kube-apiserver", "server", config.Host)
 	return &gate{
-		// kube-aggregator requests the OpenAPI documents without naming a group. Add all users to system:authenticated,
-		// so that RBAC allows these requests.
+		// kube-aggregator names no user group when it requests the OpenAPI documents. Add all users to
+		// system:authenticated, so that RBAC allows these requests.
 		authenticator: group.NewAuthenticatedGroupAdder(headerrequest.NewDynamicVerifyOptionsSecure(authorities.VerifyOptions,
 			headerrequest.StringSliceProviderFunc(headers.AllowedClientNames),
 			headerrequest.StringSliceProviderFunc(headers.UsernameHeaders),

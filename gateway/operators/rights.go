@@ -71,7 +71,7 @@ func (r *rights) check(ctx context.Context, q *query) (visible func(key []byte) 
 			allowed, err = by.mayReadAny(ctx, named)
 		}
 	}
-	// The filter already enforces the permissions. This error only spares the user a misleading empty list.
+	// The filter already enforces the permissions. But without this error, the user would get a misleading empty list.
 	if err == nil && !allowed {
 		err = apierrors.NewForbidden(r.resource(q.path), q.name, errors.New("you need permission to read the object in order to read its versions"))
 	}
@@ -111,8 +111,8 @@ type kubeUser struct {
 	known map[place]bool
 }
 
-// mayReadAny reports whether the user may read any of the places. It fails if kube-apiserver does not answer, so
-// that a list never omits objects silently.
+// mayReadAny reports whether the user may read any of the places. It returns an error if kube-apiserver does not
+// answer. Returning false instead would silently omit objects from a list.
 func (u *kubeUser) mayReadAny(ctx context.Context, places ...place) (bool, error) {
 	for _, at := range places {
 		allowed, ok := u.known[at]

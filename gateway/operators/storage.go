@@ -196,7 +196,8 @@ func (w *watcher) follow(ctx context.Context, events []watch.Event) error {
 	ticker := w.storage.clock.NewTicker(watchInterval)
 	defer ticker.Stop()
 	for {
-		// Check permissions after reading the events, so that no event written after a revocation is sent.
+		// Check permissions after the events are read. Otherwise a user could receive an event that happened after
+		// their permission was revoked.
 		checked, err := w.storage.gate.recheck(ctx)
 		if err != nil {
 			return err

@@ -40,7 +40,7 @@ const (
 	pageBytes = 8 << 20
 	// scanBytes ends a page early, once this much has been read. Objects that the label selector rejects count too.
 	scanBytes = 64 << 20
-	// fewVersions is the highest page limit for which the history is read in small batches.
+	// fewVersions is the maximum size of a small page. For a small page, the history is read in small batches.
 	fewVersions = 20
 )
 
@@ -387,8 +387,8 @@ func microTime(t time.Time) *metav1.MicroTime {
 	return &metav1.MicroTime{Time: t}
 }
 
-// wants reports whether the query selects an object. The key range alone does not ensure this, because a forged
-// continue token can move the start of the range.
+// wants reports whether the query selects an object. It is not enough that the object's key is in the scanned range,
+// because a forged continue token can move the start of that range.
 func (q *query) wants(at *place) bool {
 	switch {
 	case q.path == "" && historyclient.IsHeartbeat("", at.path),

@@ -62,8 +62,8 @@ func AppendHead(b []byte, tag byte, n int) []byte {
 	return protowire.AppendVarint(append(b, tag), uint64(n))
 }
 
-// largeValue is the value size from which Event leaves the allocation to append. That is faster than make, which zeroes
-// the memory first.
+// largeValue is the minimum size of a large value. For such a value, Event lets append allocate the memory. That is
+// faster than make, which zeroes the memory first.
 const largeValue = 16 << 10
 
 // Event encodes ev, omitting PrevKv and the outer tag and length. It also returns a copy of ev.Kv that shares no

@@ -28,7 +28,8 @@ const (
 	MaxLimit = 10_000
 	// maxResponseBytes bounds the size of the objects in a response. gRPC clients accept 4 MiB by default.
 	maxResponseBytes = 2 << 20
-	// maxExplainedBytes limits how many bytes one search decodes to show which fields matched.
+	// maxExplainedBytes limits the total size of the values that one search decodes. A search decodes values to show
+	// which fields matched.
 	maxExplainedBytes = 2 << 20
 	// maxDuration is how long a search may run. maxWait is how long it may wait for other searches to finish.
 	maxDuration = 10 * time.Second
