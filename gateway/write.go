@@ -55,7 +55,7 @@ func (s *Server) write(ctx context.Context, req any) (any, error) {
 func (s *Server) prepareWrite(
 	ctx context.Context, req any, identify func(context.Context) (Caller, error),
 ) (op evaluate.Op, by Caller, err error) {
-	// Errors take precedence in etcd's order: a malformed request, then a bad token, then an excessive size.
+	// Report errors in the same order as etcd: first a malformed request, then a bad token, then an oversized request.
 	var tooLarge error
 	switch r := req.(type) {
 	case *pb.PutRequest:

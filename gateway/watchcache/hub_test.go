@@ -99,8 +99,8 @@ func TestStart(t *testing.T) {
 	require.Len(t, r.drain(s), 5)
 }
 
-// If the store acknowledged a change before a watch from the current revision began, the watch does not receive that
-// change. This holds even if the change is published later.
+// A watch from the current revision receives no change that the store has already acknowledged. This holds even if the
+// change is published after the watch begins.
 func TestStartBeforePublish(t *testing.T) {
 	r := newRig(t, Config{})
 	events := r.store.apply(change{"a", "1"})
@@ -272,8 +272,8 @@ func TestPreloadBehindALargeRevision(t *testing.T) {
 	require.Less(t, store.events.Load(), int64(500))
 }
 
-// When many watchers are behind, they read the window by key, and receive the same events as a single
-// watcher.
+// When many watchers are behind, the window's events are sorted by key. Each watcher must still receive the same events
+// as it would alone.
 func TestHerd(t *testing.T) {
 	r := newRig(t, Config{WindowBytes: 100 * eventOverhead, ChunkEvents: 7})
 	for i := range 90 {
@@ -509,7 +509,7 @@ func TestStoreFails(t *testing.T) {
 	require.ErrorIs(t, err, r.store.failing)
 }
 
-// After the store has jumped ahead, the unpublished events are read from the store.
+// A restore moves the store ahead without publishing events. A watcher reads those events from the store.
 func TestRestored(t *testing.T) {
 	r := newRig(t, Config{})
 	s := r.hub.NewStream()

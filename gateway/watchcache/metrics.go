@@ -79,7 +79,7 @@ func resourceDesc(name, help string) *prometheus.Desc {
 	return prometheus.NewDesc(prometheus.BuildFQName("pebbledash", "watchcache_resource", name), help, []string{"resource"}, nil)
 }
 
-// maxReported limits the resources that have their own metrics. It is lower than maxResources because time
+// maxReported is the maximum number of resources with their own metrics. It is lower than maxResources because time
 // series are expensive for operators.
 const maxReported = 200
 

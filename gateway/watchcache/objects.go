@@ -28,7 +28,7 @@ const (
 // at recent revisions.
 type objects struct {
 	history *history
-	// total points to the byte count that all resources share.
+	// total points to the counter of the memory that all resources use together.
 	total *atomic.Int64
 	// maxBytes limits the memory of this resource's objects.
 	maxBytes int64
@@ -41,7 +41,7 @@ type objects struct {
 	hasTree atomic.Bool
 	// next is the sequence number of the next event to apply.
 	next int64
-	// oldest is the sequence number of the event that belongs to replaced[0].
+	// oldest is the sequence number of the first event that o.replaced covers.
 	oldest int64
 	// replaced holds, for each recent event, the version of the key before that event. An entry is nil if the key did
 	// not exist.

@@ -49,8 +49,8 @@ func (p *previousValues) record(e *Event) (previous *mvccpb.KeyValue) {
 	if e.plain.Type == mvccpb.Event_DELETE {
 		last.kv = nil
 	}
-	// PrevKv is the version from before the transaction, so a version from the same revision is of no use. A nil result
-	// leaves the lookup to the store.
+	// PrevKv must be the version from before the transaction, so it cannot have e's revision. If the result is nil, the
+	// previous version is read from the store when needed.
 	if e.creates() || previous == nil || previous.ModRevision >= e.revision {
 		return nil
 	}

@@ -23,8 +23,8 @@ var (
 	roundFlag = flag.Int("watchcache.rounds", 6, "how many seeds TestRandom runs")
 )
 
-// TestRandom adds, removes and pauses watchers at random. Meanwhile a writer writes in bursts, compacts and jumps
-// ahead.
+// TestRandom adds, removes and pauses watchers at random. Meanwhile a writer makes bursts of changes, compacts the
+// store, and moves it ahead as a restore would.
 //
 // Each watcher must receive all its events once, in order, in whole revisions, and with the right previous values.
 // Progress must never overtake events or decrease.
@@ -263,7 +263,7 @@ func (c *client) run(ctx context.Context) error {
 			return nil
 		}
 		if status == Idle && (final || c.rnd.IntN(2) == 0) {
-			// While the writer runs, the stream's Wake channel may never fire, so wait for the writer's progress
+			// The stream's Wake channel may never fire. So until the writer has finished, wait for the store's revision
 			// instead.
 			if final {
 				<-c.stream.Wake()

@@ -21,8 +21,8 @@ func (threeResources) ResourcePath(key []byte) []byte {
 
 func (threeResources) ResourceName(path string) string { return path }
 
-// TestRecentEventsFollowTheStore checks that a smaller store keeps fewer recent events in memory. When the limit falls,
-// events must stay until the hub has read them.
+// TestRecentEventsFollowTheStore checks that the memory limit for recent events scales with the store's size. Lowering
+// the limit must not drop events that the hub has not read.
 func TestRecentEventsFollowTheStore(t *testing.T) {
 	const mib = 1 << 20
 	store := newFakeStore()

@@ -25,10 +25,10 @@ const (
 	// maxResources limits the number of cached resources. Further resources are read from the store, as are keys that
 	// belong to no resource.
 	maxResources = 4096
-	// loadAfter is how often a resource must be listed from the store before its objects are cached. A resource that is
-	// listed only once is not worth caching.
+	// loadAfter is how many list requests must miss the cache before a resource's objects are loaded. A resource that
+	// is listed only once is not worth caching.
 	loadAfter = 2
-	// retryAfter delays the next load if a resource's objects did not fit. It is the number of lists to wait.
+	// retryAfter is how many list requests must miss the cache before a failed load is retried.
 	retryAfter = 100
 	// objectsShare limits one resource's objects to 1/objectsShare of Config.MaxBytes when they are loaded. They may
 	// then grow to twice that size.
@@ -36,8 +36,8 @@ const (
 	// Larger resources are left to the store's block cache, which is more compact. Caching them here would save a third
 	// of a list's CPU time, but more than double a small store's memory.
 	objectsShare = 8
-	// unusedAfter protects recently read objects from eviction by a load. The protection ends after this many cache
-	// hits on other resources.
+	// unusedAfter defines when a resource counts as unused: after this many cache hits, none of them on that resource.
+	// A load may evict only the objects of unused resources.
 	unusedAfter = 100
 )
 
@@ -50,7 +50,7 @@ type resource struct {
 
 	// hits and misses count reads.
 	hits, misses atomic.Int64
-	// missedLists counts the lists that missed the cache since the objects were last loaded. A failed load makes the
+	// missedLists counts the list requests that have missed the cache since the last load. A failed load makes the
 	// count negative, to delay the next attempt.
 	missedLists atomic.Int64
 	// lastRead is the value of resources.clock at the last cache hit.
@@ -68,7 +68,7 @@ type resources struct {
 	of       Resources // nil if keys are not grouped into resources
 	maxBytes int64
 	recent   *recentLimit
-	// events is the default size of a history. sizes overrides it for individual paths. A size of zero
+	// events is the default size of a history, and the sizes map overrides it for individual paths. A size of zero
 	// disables the cache.
 	events int
 	sizes  map[string]int
@@ -86,8 +86,8 @@ type resources struct {
 	// byPath is copy-on-write. mu serializes its writers.
 	byPath atomic.Pointer[map[string]*resource]
 	mu     sync.Mutex
-	// origin is the revision after which a newly created history starts. Invariant: a resource without a
-	// history has no events above origin.
+	// origin is the starting point of every new history, which covers the revisions above it. Invariant: a resource
+	// without a history has no events above origin.
 	origin int64
 	// created counts the resources that were created.
 	created int64
@@ -281,8 +281,8 @@ func (rs *resources) reset(revision int64) {
 	}
 }
 
-// prepend adds older events, whose revisions are in (base, to], to the front of their resources' histories. The
-// publisher calls it once.
+// prepend inserts older events at the front of their resources' histories. The events cover the revisions in
+// (base, to]. The publisher calls prepend once.
 func (rs *resources) prepend(base, to int64, revisions []batch) {
 	if rs.of == nil {
 		return

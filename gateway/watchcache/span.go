@@ -28,7 +28,7 @@ type span struct {
 	base int64
 	// idle holds the watchers that have read the whole log.
 	idle []*Watcher
-	// round counts how often takeIdleLocked has emptied that list.
+	// round is the number of times that takeIdleLocked has emptied span.idle.
 	round uint64
 	// watchers counts the span's watchers.
 	watchers int

@@ -42,7 +42,7 @@ type Watcher struct {
 	lastDelivered int64
 	// span is nil while the watcher is behind and has to catch up.
 	span *span
-	// started is set once the start revision has passed the check for compaction.
+	// started is set once the start revision has been accepted as not compacted.
 	started bool
 	// idle is set if the watcher has read all of its span's log. The flag is out of date while the watcher is in the
 	// stream's inbox.
@@ -63,7 +63,7 @@ type Watcher struct {
 
 	// queued is set while the watcher is in the stream's inbox. Stream.mu guards it.
 	queued bool
-	// queuedFrom is a lower bound on the revisions of a queued watcher's new events. Stream.mu guards it.
+	// queuedFrom applies to a queued watcher: none of its new events is below this revision. Stream.mu guards it.
 	queuedFrom int64
 }
 
@@ -125,8 +125,8 @@ type Stream struct {
 	// work[workAt:] holds the watchers left in this cycle.
 	work   []*Watcher
 	workAt int
-	// nextWork holds the watchers of the next cycle. A watcher that is not idle appears exactly once in work, nextWork
-	// or inbox.
+	// nextWork holds the watchers of the next cycle. A watcher that is not idle appears exactly once: in s.work,
+	// s.nextWork or s.inbox.
 	nextWork []*Watcher
 
 	// maxShown is the highest revision that the stream has shown to its client.
@@ -144,7 +144,7 @@ type Stream struct {
 	// hasWaiters is set if a watcher may be waiting for the events of a bulk delete.
 	hasWaiters bool
 
-	// events is the slice behind the last Delivery.
+	// events is the buffer that holds the Events of the last Delivery.
 	events []*Event
 	// bytes is the approximate size of those events.
 	bytes int
@@ -202,7 +202,7 @@ func (s *Stream) unlockAndWake() {
 // Add starts a watch and returns the current revision. A watch without a Start receives everything above that revision.
 func (s *Stream) Add(watch Watch) (w *Watcher, revision int64, err error) {
 	h := s.hub
-	// NB: count the watcher before loading the current revision; see Publish.
+	// NB: increment h.watchers before loading the current revision; see Publish.
 	if n := h.watchers.Add(1); n > h.cfg.MaxWatchers {
 		h.watchers.Add(-1)
 		return nil, 0, ErrTooManyWatchers
@@ -342,7 +342,7 @@ func (s *Stream) Next(ctx context.Context, d *Delivery) (Status, error) {
 	return More, nil
 }
 
-// check panics unless d continues w's earlier deliveries, in whole revisions.
+// check panics if d is out of order, or repeats a revision that was already delivered to w.
 func (w *Watcher) check(d *Delivery) {
 	last := w.lastDelivered
 	for _, e := range d.Events {
@@ -395,7 +395,7 @@ func (s *Stream) beginCycle() bool {
 	s.work, s.nextWork, s.workAt = s.nextWork, s.work[:0], 0
 	if s.barrier != 0 || s.hasWaiters {
 		s.hasWaiters = false
-		// Hold back the watchers that have reached the barrier, or whose events are being loaded.
+		// Hold a watcher back if it has reached the barrier, or if it waits for the events of a bulk delete.
 		s.work = slices.DeleteFunc(s.work, func(w *Watcher) bool {
 			waits := w.isWaiting()
 			s.hasWaiters = s.hasWaiters || waits

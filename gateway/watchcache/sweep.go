@@ -2,8 +2,8 @@ package watchcache
 
 import "math"
 
-// Sweep forgets the resources that have had no events or reads since the previous call, such as a deleted CRD. This
-// frees their memory and metrics, and makes room for other resources.
+// Sweep forgets each resource that has had no events or reads since the previous Sweep. A deleted CRD is one example.
+// This frees the resource's memory and metrics, and makes room for another.
 func (h *Hub) Sweep() {
 	h.publishMu.Lock()
 	defer h.publishMu.Unlock()
@@ -21,7 +21,7 @@ func (h *Hub) Sweep() {
 			r.sweptActivity, kept[path] = now, r
 			continue
 		}
-		// A future history for this path would lack the events that are dropped here, so it must start after them.
+		// If this path is cached again, its new history must start after the events that are dropped here.
 		rs.origin = max(rs.origin, r.history.retire())
 		r.objects.empty()
 	}
@@ -36,7 +36,7 @@ func (h *history) retire() (last int64) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.dropLocked(len(h.events) - h.head)
-	// A reader may still have a pointer to h, which gets no further events. Make its reads fail.
+	// h gets no further events, but a reader may still have a pointer to it. Make all further reads fail.
 	last, h.start = h.start, math.MaxInt64
 	return last
 }

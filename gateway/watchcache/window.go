@@ -13,8 +13,8 @@ import (
 // segmentBatches is how many batches a segment holds at most.
 const segmentBatches = 256
 
-// batch holds the events of one Publish, in whole revisions. revision is the store's revision after
-// them.
+// batch holds the events of one call to Publish, and the store's revision after those events. A batch contains only
+// whole revisions.
 type batch struct {
 	events   []*Event
 	revision int64
@@ -110,7 +110,7 @@ func (k keyedEvents) find(start, end []byte, dst []keyed) []keyed {
 type window struct {
 	// maxBytes and maxEvents limit the window, but its last two segments are always kept.
 	maxBytes, maxEvents int64
-	// recent may lower the size limit, but only for events that the hub has already read.
+	// recent is a second size limit, which may be below maxBytes. It evicts only events that the hub has already read.
 	recent *recentLimit
 	// fanned points to Hub.fanned. The hub has read all events up to that revision.
 	fanned *atomic.Int64

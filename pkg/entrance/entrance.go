@@ -122,8 +122,8 @@ func (e *Entrance) enterLocked(g *Guest) (victim *Guest, ok bool) {
 // share returns the part of n that one address may use.
 func share(n int) int { return n - n/4 }
 
-// victimLocked returns the pending connection to evict, or nil. If a host is given, only its connections are
-// considered.
+// victimLocked chooses a pending connection to evict. It returns nil if none may be evicted. If a host is given, it
+// considers only that host's connections.
 func (e *Entrance) victimLocked(now time.Time, from *host) *Guest {
 	var oldest *Guest
 	for p := e.pending.Front(); p != nil; p = p.Next() {

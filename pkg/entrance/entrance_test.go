@@ -112,8 +112,8 @@ func TestNoAddressTakesAll(t *testing.T) {
 	require.False(t, first.closed)
 	require.Equal(t, 4, h.Pending())
 
-	// Settled connections are never evicted. Once they fill an address's limit, new connections from that address are
-	// refused.
+	// Only pending connections are evicted. So if an address is at its limit and has none pending, its new connections
+	// are refused.
 	h = newHouse(t, 8, 4)
 	var guests []*Guest
 	for range 6 {

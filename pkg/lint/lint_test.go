@@ -34,8 +34,8 @@ var allowedImporters = map[string][]string{
 // layer maps each top-level folder to its level. A package may not import from a higher level.
 var layer = map[string]int{"pkg": 0, "storage": 1, "gateway": 2, "cmd": 3, "benchmarks": 4}
 
-// importOrder lists the storage packages in the order in which a request passes them. A package may not import one that
-// is listed before it.
+// importOrder lists the storage packages from the highest layer to the lowest. A package may not import one that is
+// listed before it.
 var importOrder = []string{
 	"storage/inspect", "storage/member", "storage/peer", "storage/evaluate/codec", "storage/sequencer", "storage/group",
 	"storage/evaluate", "storage/keyspace", "storage/revline", "storage/lease", "storage/history", "storage/auditlog", "storage/backup", "storage/route",

@@ -106,7 +106,7 @@ func checkWords(t *testing.T, path string, src any) (problems []string) {
 			}
 		}
 	}
-	// A doc comment starts with the name that it documents, which may be Who or What.
+	// Record the name that each doc comment starts with. An identifier named Who or What must not be reported.
 	names := map[*ast.CommentGroup]string{}
 	ast.Inspect(file, func(node ast.Node) bool {
 		switch node := node.(type) {

@@ -57,8 +57,8 @@ func Writev(fd uintptr, parts [][]byte) (int, error) {
 		return result(syscall.RawSyscall(unix.SYS_WRITEV, fd, uintptr(unsafe.Pointer(&vector[0])), uintptr(len(parts))))
 	}
 	if invariants.Enabled {
-		// The race detector knows that a write happens before the peer's read only if syscall.Write was called.
-		// unix.Writev bypasses that function, so call it here with no data.
+		// syscall.Write tells the race detector that a write happens before the peer's read. unix.Writev does not, so
+		// call syscall.Write with no data first.
 		_, _ = syscall.Write(-1, nil)
 	}
 	return unix.Writev(int(fd), parts)

@@ -18,7 +18,8 @@ var (
 	ErrEncrypted = errors.New("the private key is encrypted; store it without a password (openssl pkey -in ENCRYPTED -out KEY)")
 )
 
-// Check returns ErrMarked, ErrWide or ErrEncrypted if the content has that problem, and nil otherwise.
+// Check returns ErrMarked if content starts with a UTF-8 byte order mark, ErrWide if it starts with a UTF-16 one, and
+// ErrEncrypted if it holds an encrypted key. Otherwise it returns nil.
 func Check(content []byte) error {
 	switch {
 	case bytes.HasPrefix(content, []byte("\xef\xbb\xbf")):

@@ -30,7 +30,7 @@ type allocator struct {
 	remaining int
 }
 
-// Listen listens on a loopback port that was free.
+// Listen finds a free loopback port and listens on it.
 func Listen() (net.Listener, error) { return defaultAllocator.listen() }
 
 func (a *allocator) listen() (net.Listener, error) {
