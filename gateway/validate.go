@@ -9,8 +9,8 @@ import (
 )
 
 const (
-	// maxTxnDepth bounds the nesting of transactions. With the default MaxTxnOps of 128, a deep transaction exceeds
-	// MaxTxnOps first.
+	// maxTxnDepth limits the nesting of transactions. Each level also uses up a part of MaxTxnOps. So with the default
+	// MaxTxnOps of 128, a deep transaction hits that limit first.
 	maxTxnDepth = 128
 	// A transaction may have totalOpsFactor * Config.MaxTxnOps operations in total, including nested ones. In etcd,
 	// only the request size limits this total.
@@ -86,8 +86,8 @@ func checkTxn(r *pb.TxnRequest, maxOps int) error {
 	return checkOverlaps(r.GetFailure())
 }
 
-// checkTxnOps checks each operation of r in isolation. maxOps limits the comparisons and each branch separately.
-// opsLeft is a budget that all levels of nesting share.
+// checkTxnOps checks each operation of r in isolation. r may have up to maxOps comparisons, and up to maxOps operations
+// in each branch. opsLeft is a budget that all levels of nesting share.
 func checkTxnOps(r *pb.TxnRequest, maxOps, maxDepth int, opsLeft *int) error {
 	longest := max(len(r.GetCompare()), len(r.GetSuccess()), len(r.GetFailure()))
 	*opsLeft -= len(r.GetCompare()) + len(r.GetSuccess()) + len(r.GetFailure())

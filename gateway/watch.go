@@ -45,7 +45,7 @@ type watchServer struct {
 	// largeResponse is a semaphore of size one. Its holder may assemble a response in memory without measuring the
 	// response first (watch_large.go).
 	largeResponse chan struct{}
-	// measuredBytes is a byte budget for assembling large responses in memory after they have been measured.
+	// measuredBytes limits the total size of the large responses that are first measured and then assembled in memory.
 	measuredBytes *semaphore.Weighted
 
 	// mu guards streams. No other lock is taken while mu is held.
@@ -83,7 +83,7 @@ func newWatchServer(s *Server) pb.WatchServer {
 	return ws
 }
 
-// wakeOnStop wakes every stream when the server or the hub stops, so that streams need not select on those
+// wakeOnStop wakes every stream when the server or the hub stops. This saves each stream from selecting on the two stop
 // channels.
 func (s *watchServer) wakeOnStop() {
 	select {

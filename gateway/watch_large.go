@@ -38,8 +38,8 @@ const (
 
 var (
 	errLargeResponse = errors.New("gateway: a watch response is too long")
-	// errResponseChanged means that a response has shrunk since it was measured, because a compaction removed some
-	// PrevKvs. The code Unavailable makes the client resume its watches.
+	// errResponseChanged means that a compaction removed some PrevKvs after a response was measured. The response is
+	// then shorter than its measured size. The code Unavailable makes the client resume its watches.
 	errResponseChanged = status.Error(codes.Unavailable, "pebbledash: the size of a watch response changed while it was being sent")
 )
 

@@ -56,8 +56,8 @@ func (s *Server) maybeWantProgress(r *pb.RangeRequest, revision int64) {
 	}
 }
 
-// ProgressWanted asks this member's watches of a resource to report progress once they reach revision. The resource is
-// identified by its root key. ProgressWanted does not block.
+// ProgressWanted requests a progress notification from each watch of a resource on this member. root is the resource's
+// root key. A watch sends the notification once it reaches revision. ProgressWanted does not block.
 func (s *Server) ProgressWanted(root []byte, revision int64) {
 	all := &s.resourceWatches
 	all.mu.RLock()

@@ -35,8 +35,8 @@ type watch struct {
 type watchStream struct {
 	server *watchServer
 	rpc    watchRPC
-	// These two fields are set if the transport can signal incoming requests. watchStream.underlying becomes nil when
-	// the client half-closes.
+	// These two fields are set if the transport can signal that a request has arrived. When the client half-closes the
+	// stream, ws.underlying is set to nil.
 	underlying *serverStream
 	arrivals   transport.Arrivals
 	// If the transport cannot signal requests, a goroutine receives them and feeds these two channels.
@@ -373,7 +373,7 @@ func (ws *watchStream) deliver(ctx context.Context, d *watchcache.Delivery) erro
 	return ws.sendEvents(w, d)
 }
 
-// compacted ends w, and notifies the client that its revision was compacted.
+// compacted ends w, because w needs a revision that has been compacted. It notifies the client.
 func (ws *watchStream) compacted(w *watch, revision int64) error {
 	ws.end(w)
 	// As in etcd, the response has no CancelReason. Unlike in etcd, its header has a revision.

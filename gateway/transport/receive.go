@@ -407,7 +407,8 @@ func (c *conn) registerLocked(s *Call) {
 	c.sendResetLocked(s.id, code)
 }
 
-// beginLocked reports whether a call may start now. If not, it refuses or postpones the call.
+// beginLocked reports whether a call may start now. If the call may not start and is not already ending, beginLocked
+// refuses or postpones it.
 func (c *conn) beginLocked(s *Call) bool {
 	switch {
 	case s.over, s.ending: // The call was refused before its request was complete.

@@ -10,7 +10,8 @@ const (
 	maxOutput = 256 << 10
 	// firstFrames is how many frames a call may send before it must take turns with other calls.
 	firstFrames = 4
-	// maxRounds limits the consecutive writes by the connection's reader or a handler. A new goroutine then takes over.
+	// maxRounds is how many writes in a row the connection's reader or a handler may make. After that many, a new
+	// goroutine takes over.
 	maxRounds = 4
 )
 
@@ -164,8 +165,8 @@ func (c *conn) leaveLineLocked(at int) {
 	c.line = c.line[:last]
 }
 
-// sentLocked must be called after s has sent data. If the queue is short, it wakes blocked senders. If the queue is
-// empty and the call has its status, it finishes the call.
+// sentLocked must be called after s has sent data. It wakes blocked senders if the queue of s is short. It finishes the
+// call if the queue is empty and only the status remains to be sent.
 func (c *conn) sentLocked(s *Call) {
 	if s.drained != nil && s.queued < streamQueue {
 		s.drained.Broadcast()

@@ -22,8 +22,8 @@ import (
 
 // Config configures a Server. Zero values select the defaults.
 type Config struct {
-	// Credentials perform the handshake; nil means none. If the resulting connection implements syscall.Conn, the
-	// server bypasses it and uses the socket once the HTTP/2 preface is read.
+	// Credentials perform the handshake; nil means no handshake. If the resulting connection implements syscall.Conn,
+	// the server reads only the HTTP/2 preface through it. After that, the server uses the socket directly.
 	Credentials credentials.TransportCredentials
 	// HandshakeTimeout limits the time until the client's first SETTINGS. The default is two
 	// minutes.
@@ -106,7 +106,7 @@ type Server struct {
 	methods  map[string]*method
 	// direct is the handler registered with Direct.
 	direct func([]*Call)
-	// streamKey is gRPC's key for the transport's stream in a context.
+	// streamKey is the context key under which gRPC looks up the transport's stream.
 	streamKey any
 	// work passes calls to idle workers.
 	work chan *Call

@@ -11,8 +11,8 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/nonblock"
 )
 
-// socket accesses a connection's file descriptor directly. This allows non-blocking writes, and waiting for input
-// without holding a buffer. One goroutine may read while another writes.
+// socket accesses a connection's file descriptor directly. It can write without blocking, and it holds no buffer while
+// it waits for input. One goroutine may read while another writes.
 type socket struct {
 	raw syscall.RawConn
 

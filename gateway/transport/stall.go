@@ -6,8 +6,8 @@ import "context"
 // Config.WriteTimeout / crowdedDivisor.
 const crowdedDivisor = 12
 
-// resetStalledLocked resets and returns the calls whose client has stopped reading or sending. The client has received
-// the output up to deliveredOffset.
+// resetStalledLocked resets the calls whose client has stopped reading or sending, and returns them. deliveredOffset is
+// the offset up to which the client has received the output.
 func (c *conn) resetStalledLocked(deliveredOffset int64, now uint32) (stalled []*Call) {
 	long := c.server.inTicks(c.server.cfg.WriteTimeout)
 	short := max(long/crowdedDivisor, turnTicks)
@@ -43,8 +43,8 @@ func (c *conn) resetStalledLocked(deliveredOffset int64, now uint32) (stalled []
 	return stalled
 }
 
-// streamedLocked returns how many queued bytes of s count against the memory limit that all streams and Long messages
-// share.
+// streamedLocked returns the number of queued bytes of s that count against maxUntaken. All streams and Long messages
+// share that memory limit.
 func (s *Call) streamedLocked() int {
 	if s.budget != nil {
 		return 0

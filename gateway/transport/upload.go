@@ -115,8 +115,8 @@ func (c *conn) collect(s *Call, p []byte) bool {
 		s.neededWindow += need - s.recvWindow
 		s.recvWindow = need
 	}
-	// Ask for an upload turn, which widens the window. If no turn is free, the call joins the queue only after it has
-	// used half of its window.
+	// The call needs an upload turn to get a wider window. If no turn is free, do not queue the call until it has used
+	// half of its current window.
 	if s.neededWindow > 0 &&
 		(s.hasUploadTurn || c.large.active < maxUploads || s.recvWindow-s.neededWindow <= streamWindow/2) {
 		c.large.askLocked(c, s)

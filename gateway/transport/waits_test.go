@@ -157,8 +157,8 @@ func TestStalledUploads(t *testing.T) {
 	require.Equal(t, map[string]int{endOK: 1, "REFUSED_STREAM": len(stalled) - 1}, p.ends(stalled...))
 }
 
-// TestStalledUploadsGiveMemoryBack checks that short requests pass while stalled uploads hold all the
-// memory, and that long requests pass soon afterwards.
+// TestStalledUploadsGiveMemoryBack lets stalled uploads take all the memory. A short request must still succeed, and a
+// long request must succeed soon afterwards.
 func TestStalledUploadsGiveMemoryBack(t *testing.T) {
 	p := newProxy(t, blanks(func() {}))
 	m := blankRequest(askWrite, 1, 2*mib-14)

@@ -27,7 +27,8 @@ type Store interface {
 type Config struct {
 	Store  Store
 	Tokens auth.Tokens
-	// CommonNames, if set, uses the certificate's common name as the user name if a client sends no token.
+	// CommonNames enables identification by certificate. If a client sends no token, the common name of its certificate
+	// is its user name.
 	CommonNames bool
 	// BcryptCost is the cost of new password hashes. 0 or a cost out of range means bcrypt's default.
 	BcryptCost int
@@ -106,7 +107,7 @@ func (a *Authority) load(version int64, rows map[string][]byte, err error) *auth
 	return st
 }
 
-// Check identifies the caller and applies a rule, using this member's possibly stale users and roles.
+// Check identifies the caller and applies a rule. It uses this member's users and roles, which may be stale.
 //
 // Use it for requests that return only local data, and for requests that etcd also checks only once.
 func (a *Authority) Check(ctx context.Context, may Rule) error {
@@ -119,8 +120,8 @@ func (a *Authority) Check(ctx context.Context, may Rule) error {
 
 // Write calls fn if the rule permits the request.
 //
-// fn must pass the checked table version to the store. If fn returns evaluate.ErrRecordsChanged, Write starts over
-// with the latest users.
+// fn receives the version of the auth table that was used for the check, and must pass it to the store. If fn returns
+// evaluate.ErrRecordsChanged, Write starts over with the latest users.
 func (a *Authority) Write(ctx context.Context, by Caller, may Rule, fn func(checked member.TableVersion) error) error {
 	return a.run(ctx, by, false, may, fn)
 }
@@ -137,8 +138,8 @@ func (a *Authority) Read(ctx context.Context, by Caller, serializable bool, may 
 	}, fn)
 }
 
-// run implements Write and Read. Unless trustRefusal is set, it rechecks a refused request with the latest users, in
-// case this member has not applied a new permission yet.
+// run implements Write and Read. A refusal can be wrong if this member has not applied a new permission yet.
+// So run checks a refused request again with the latest users, unless trustRefusal is set.
 func (a *Authority) run(ctx context.Context, by Caller, trustRefusal bool, may Rule, do func(checked member.TableVersion) error) error {
 	for ; ; trustRefusal = true {
 		var err error

@@ -85,8 +85,8 @@ func (a *Authority) isPassword(password string, hash []byte) bool {
 	if bcrypt.CompareHashAndPassword(hash, []byte(password)) == nil {
 		return true
 	}
-	// Pause for as long as the comparison took, still holding the seat in gateway/admission. This limits wrong guesses
-	// to half of the CPU that password checks may use.
+	// Pause for as long as the comparison took. The call keeps its seat in gateway/admission during the pause. So wrong
+	// guesses get at most half of the CPU that password checks may use.
 	if took := a.cfg.Clock.Since(start); took > 0 {
 		// Ignore the call's context, or an attacker could skip the pause by canceling.
 		select {

@@ -103,8 +103,8 @@ func (h *Hub) PublishBulk(events []*mvccpb.Event, spans []mvcc.Span, revision in
 	h.rouse()
 }
 
-// endBulkLocked ends the spans that overlap b, because their watchers need events that are not
-// loaded yet.
+// endBulkLocked ends the watched spans that overlap the keys deleted by b. The watchers of these spans need b's events,
+// which are not loaded yet.
 func (h *Hub) endBulkLocked(b *bulk) {
 	end := func(sp *span) {
 		if !b.touches(sp.key, sp.end) {
@@ -124,8 +124,8 @@ func (h *Hub) endBulkLocked(b *bulk) {
 	}
 }
 
-// resolveBulks handles the pending bulk deletes that the hub has reached. If a delete affected a watcher, its events
-// are loaded. Otherwise its read view is released.
+// resolveBulks handles the pending bulk deletes that the hub has reached. It loads the events of each delete that
+// affected a watcher. It releases the read views of the other deletes.
 func (h *Hub) resolveBulks() {
 	if !h.hasPendingBulks.Load() {
 		return

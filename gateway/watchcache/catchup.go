@@ -48,8 +48,8 @@ func (s *Stream) catchUp(ctx context.Context, w *Watcher) (revision, compacted i
 	return s.finishStep(w), 0, nil
 }
 
-// handleReadError handles a failed read for w. If w's next revision is compacted, only w's watch ends. Otherwise err is
-// returned, and ends the whole stream.
+// handleReadError handles a failed read for w. If w's next revision is compacted, it removes only w. Otherwise it
+// returns err, which ends the whole stream.
 func (s *Stream) handleReadError(ctx context.Context, w *Watcher, err error) (revision, compacted int64, _ error) {
 	if compacted = s.hub.source.Compacted(); ctx.Err() == nil && w.next < compacted {
 		s.dropEvents()

@@ -82,7 +82,7 @@ func (h *Hub) WithPrevious(e *Event) ([]byte, error) {
 	}
 	prev := e.prev.Load()
 	if prev == nil {
-		// Under the lock, only the first watcher of e reads from the store. The other watchers reuse the result.
+		// The lock ensures that only the first watcher of e reads from the store. The others reuse the result.
 		mu := &h.previousMu[e.revision%previousLocks]
 		mu.Lock()
 		defer mu.Unlock()

@@ -57,8 +57,8 @@ type Config struct {
 	// MaxBytes limits the total size of all histories, cached objects, and previous values attached to events. Previous
 	// values take at most a quarter. The default is 256 MiB. A small store keeps fewer events and previous values.
 	MaxBytes int64
-	// MaxPendingEvents limits the number of events in a span's log. If one revision exceeds the limit, watchers read it
-	// from the window instead. The default is 1024.
+	// MaxPendingEvents limits the number of events in a span's log. If a single revision has more events than that,
+	// watchers read the revision from the window instead. The default is 1024.
 	MaxPendingEvents int
 	// MaxWatchers limits the watchers of all streams. The default is 1,000,000.
 	MaxWatchers int64
@@ -230,8 +230,8 @@ func (h *Hub) Publish(events []*mvccpb.Event, revision int64) {
 	}
 	extended := h.window.publish(events, revision, nil)
 	h.publishMu.Unlock()
-	// A new segment must wake the hub even without watchers. Otherwise the hub's old position would keep all later
-	// segments in memory.
+	// Wake the hub for a new segment, even if there are no watchers. Otherwise the hub would stay at its old position,
+	// which keeps all later segments in memory.
 	//
 	// NB: a concurrent Stream.Add cannot miss this batch. Add increments h.watchers before it loads the published
 	// revision. So either Add sees the batch, or this load sees the watcher.
@@ -274,7 +274,8 @@ func (h *Hub) preload() {
 	const few = 16
 	budget := int(h.window.maxBytes / 8)
 	var revisions []batch
-	// Read backwards in small steps, to avoid reading much more than fits. The events' sizes are not known in advance.
+	// The sizes of the events are not known in advance. Read backwards in small steps, to avoid reading far beyond the
+	// budget.
 	last, size := to, 0
 	for step := int64(few); last >= from && size < budget; {
 		first := max(last-step+1, from)
@@ -459,8 +460,8 @@ func (h *Hub) wakeStreams() {
 
 	h.mu.Lock()
 	h.passing = false
-	// Stream.Add or a catch-up step may have raised h.appended during the wake-ups, skipping events. They do so only
-	// while no span is watched. No live watcher needs the skipped events, so h.fanned may skip them too.
+	// During the wake-ups, Stream.Add or a catch-up step may have skipped events and raised h.appended. That happens
+	// only while no span is watched, so no live watcher needs those events. h.fanned may therefore skip them too.
 	fanned := h.appended
 	h.fanned.Store(fanned)
 	h.mu.Unlock()
@@ -537,8 +538,8 @@ func (h *Hub) appendLocked() {
 		}
 		h.touched[i] = nil
 	}
-	// Trim more logs than this pass has written to. That way every log is trimmed soon, and cannot pin old events for
-	// long.
+	// This pass has written to len(h.touched) logs. Trim a few more than that, so that every log gets its turn soon and
+	// cannot pin old events for long.
 	h.dropOldLocked(len(h.touched) + 2)
 	h.touched = h.touched[:0]
 }
