@@ -14,7 +14,7 @@ const (
 	// A P is held only while the number of writes per second is between minRate and maxRate. Below minRate, holding
 	// it costs more than it saves. Above maxRate, the process is rarely idle anyway.
 	minRate, maxRate = 50, 5000
-	// maxProcessors is a limit on CPU use, in cores. A busier process may need all its Ps, so Calm holds none.
+	// maxProcessors is the highest CPU use, in cores, at which Calm holds a P. A busier process may need all its Ps.
 	maxProcessors = 1
 	// sampleInterval is how often the load is measured.
 	sampleInterval = 250 * time.Millisecond

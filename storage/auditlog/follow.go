@@ -23,8 +23,8 @@ const (
 
 var errBadCursor = errors.New("auditlog: another member sent a message without a valid cursor")
 
-// Outbox answers another member's Fetch with a new cursor, followed by the requests since the given cursor. Requests
-// that were copied from other members are not included.
+// Outbox answers another member's Fetch. The answer holds a new cursor, and then the requests that come after the given
+// cursor. It omits requests that were copied from other members.
 func (l *Log) Outbox(cursor []byte) ([]byte, error) {
 	if len(cursor) != cursorLen {
 		return nil, errBadCursor

@@ -190,7 +190,7 @@ func (l *Log) enqueue(r row) error {
 	return nil
 }
 
-// Drop counts and logs requests that are lost.
+// Drop records that n requests were lost. It updates a metric and logs a warning.
 func (l *Log) Drop(n int, reason error) {
 	l.cfg.Metrics.dropped.Add(float64(n))
 	if skipped, ok := l.warned.Allow(l.cfg.Clock.Now()); ok {
@@ -259,8 +259,8 @@ func (l *Log) commit(rows []row, key, value []byte) error {
 	return err
 }
 
-// Find returns a key's requests that overlap the interval [from, to]. If the key's history begins after the interval's
-// start, the result could be incomplete, so Find returns nothing.
+// Find returns the requests for key that overlap the interval [from, to]. It returns nothing if the interval starts
+// before the key's history does, because the result could be incomplete.
 func (l *Log) Find(key string, from, to time.Time) ([]*Request, error) {
 	resource := l.cfg.Prefix.ResourcePath([]byte(key))
 	if resource == nil || from.Before(l.cfg.Horizon([]byte(key))) {

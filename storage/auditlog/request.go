@@ -43,8 +43,8 @@ type Request struct {
 	// Revision and UID identify the object in the response. They are zero if unknown.
 	Revision int64  `json:"rev,omitempty"`
 	UID      string `json:"uid,omitempty"`
-	// Wrote is set if this request is known to have created Revision. That is known if the request required a specific
-	// revision, and the response has a different one.
+	// Wrote is set if this request certainly created Revision: the request expected the object at one revision, and the
+	// response has another.
 	Wrote bool `json:"wrote,omitempty"`
 	// HadBodies is set if the audit event included the request and response bodies.
 	HadBodies bool `json:"bodies,omitempty"`
@@ -66,8 +66,9 @@ const (
 
 // durationClasses groups requests by duration. Each value is the longest duration in its class.
 //
-// Rows are sorted by end time. A request can overlap an interval and end after it, so Find must scan further, by the
-// longest possible duration. Classes keep this extra scan small for short requests, which are the majority.
+// Rows are sorted by end time, and a request that overlaps an interval may end after it. So Find must scan past the
+// interval, as far as the longest duration in the class. Most requests are short, and for their class this extra scan
+// is small.
 var durationClasses = [...]time.Duration{2 * time.Second, 2 * time.Minute}
 
 // row is an encoded request.

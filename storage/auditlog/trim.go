@@ -58,8 +58,8 @@ func (l *Log) trim(ctx context.Context) error {
 	}
 }
 
-// deleteBefore deletes the requests that ended before the given minute, or before their key's history begins. It
-// returns a lower bound on the end minute of the remaining requests.
+// deleteBefore deletes the requests that ended before the given minute, or before their key's history begins. No
+// remaining request ended before the returned minute.
 func (l *Log) deleteBefore(ctx context.Context, floor int64) (oldest int64, err error) {
 	resources, err := l.oldestMinutes()
 	if err != nil {

@@ -138,7 +138,7 @@ func (st *State) DeleteRole(name string) ([]Write, error) {
 	return st.withNextRevision(writes...), nil
 }
 
-// GrantPermission adds a permission to a role, or changes the type of an existing one.
+// GrantPermission adds a permission to a role, or changes the type of a permission that the role already has.
 func (st *State) GrantPermission(role string, p *Permission) ([]Write, error) {
 	switch {
 	case p == nil:

@@ -126,7 +126,7 @@ func (st *State) Enabled() bool { return st.enabled }
 // Revision returns the auth revision, which counts the changes.
 func (st *State) Revision() uint64 { return st.revision }
 
-// User returns a user, which the caller must not modify, or ErrUserNotFound.
+// User returns the named user, or ErrUserNotFound. The caller must not modify the result.
 func (st *State) User(name string) (*User, error) {
 	a := st.users[name]
 	if a == nil {
@@ -138,8 +138,8 @@ func (st *State) User(name string) (*User, error) {
 // Users returns the users' names, sorted.
 func (st *State) Users() []string { return slices.Sorted(maps.Keys(st.users)) }
 
-// Role returns a role, which the caller must not modify, or ErrRoleNotFound. The role root is
-// always reported with access to all keys.
+// Role returns the named role, or ErrRoleNotFound. The caller must not modify the result. The role root is always
+// reported with access to all keys.
 func (st *State) Role(name string) (*Role, error) {
 	r := st.roles[name]
 	switch {

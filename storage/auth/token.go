@@ -28,8 +28,8 @@ type Members interface {
 	// TokenKeys returns a member's recent signing keys, newest first, or nil if they are unknown. The local member's
 	// keys are always known. Keys exist only in memory, and are rotated.
 	TokenKeys(member uint64) [][]byte
-	// HaveTokenKeys reports whether all members have signing keys. Once it returns true, a member cannot rejoin with a
-	// release that lacks these keys.
+	// HaveTokenKeys reports whether all members have signing keys. Once it returns true, a member that runs a release
+	// without signing keys cannot rejoin.
 	HaveTokenKeys() bool
 }
 
@@ -66,8 +66,8 @@ func (noTokens) Verify(*State, string) (Identity, bool) { return Identity{}, fal
 type simpleTokens struct {
 	ttl     time.Duration
 	cluster Members
-	// lastSharedAt is when this process last saw the cluster use versionShared, or 0 if it never did. It is in Unix
-	// nanoseconds on this member's clock.
+	// lastSharedAt is the last time at which this process saw versionShared in use, in Unix nanoseconds on this
+	// member's clock. It is 0 if the process has never seen that version in use.
 	lastSharedAt atomic.Int64
 	// Every issued token contains this member's ID and a processID, which is chosen at random on each start.
 	member, processID uint64

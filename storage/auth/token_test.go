@@ -37,7 +37,7 @@ type fakeMembers struct {
 	by    map[uint64]time.Duration
 	// unknownID is the ID of a member whose clock and keys are unknown.
 	unknownID uint64
-	// upgrading points to true while the cluster may contain members that support only versionShared.
+	// upgrading points to a flag that is set while some members may support only versionShared.
 	upgrading *bool
 	// rotations counts the key rotations. Members know the current and the previous key.
 	rotations int

@@ -29,7 +29,7 @@ type memBucket struct {
 	beforeCommit func(name string)
 	// beforeRemove, if not nil, is called before objects are removed.
 	beforeRemove func()
-	// lockErr is the result of Err for all locks of backups.
+	// lockErr is the error that Err returns for every lock that a backup holds.
 	lockErr error
 }
 
@@ -142,7 +142,7 @@ func TestFrozenPrune(t *testing.T) {
 	// With overlap, the new backup finishes only after the Prune has continued.
 	for _, overlap := range []bool{false, true} {
 		completed := 0
-		// Each round freezes the Prune one store request later.
+		// Each round lets the Prune make one more request before it freezes.
 		for at, frozen := 0, true; frozen; at++ {
 			bucket := &memBucket{objects: map[string][]byte{}}
 			cfg := backup.Config{Store: bucket}
@@ -270,8 +270,8 @@ func TestLateManifest(t *testing.T) {
 	}
 }
 
-// TestIDsOfTwoWriters checks that concurrent writers do not all choose the same ID. Their clocks are set to a time
-// before the newest backup.
+// TestIDsOfTwoWriters checks that concurrent writers do not all choose the same ID, even if their clocks are behind the
+// time of the newest backup.
 func TestIDsOfTwoWriters(t *testing.T) {
 	bucket := &memBucket{objects: map[string][]byte{}}
 	first, err := create(t.Context(), backup.Config{Store: bucket}, content{"x": "1"}, 5, epoch.Add(time.Hour))

@@ -51,8 +51,8 @@ type ChangesHead struct {
 	Time time.Time `json:"time"`
 	// Compacted is the member's compacted revision at Time.
 	Compacted int64 `json:"compacted"`
-	// Gap is true if a compaction has freed some of the changes, so deletions may be missing. To make up for that, the
-	// set lists the older versions that still exist. Such a set can restore only revision To.
+	// Gap is true if a compaction has freed some of the changes. The set may then lack deletions, so it also lists the
+	// older versions that still exist. Such a set can restore only revision To.
 	Gap bool `json:"gap,omitempty"`
 	// AllLeases is true if State.Leases is a full list instead of a list of changes. A member sends the full list if it
 	// does not know which leases changed.

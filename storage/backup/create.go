@@ -30,7 +30,7 @@ type Creation struct {
 	stored map[string]int64
 	// generations holds the File.Generation of the previous backup's files, by checksum.
 	generations map[Sum]string
-	// next collects the files, the increments and the count of new bytes for the new manifest.
+	// next is the manifest being built. It collects the files, the increments and the count of new bytes.
 	next Manifest
 }
 
@@ -170,8 +170,8 @@ func (w *summedWriter) sum() Sum { return Sum(w.hash.Sum(nil)) }
 // maxIncrements is the maximum number of increments in one backup.
 const maxIncrements = 500
 
-// CanExtend reports whether the new backup may be an increment on top of c.Previous. It returns false if c.Previous
-// lacks a file, or if a restore would take much longer than from a full backup.
+// CanExtend reports whether the new backup may be an increment on top of c.Previous. It returns false if a file of
+// c.Previous is missing, or if the result would be much slower to restore than a full backup.
 func (c *Creation) CanExtend() bool {
 	p := c.Previous
 	return p != nil && p.Line != "" && len(p.Increments) < maxIncrements && sizeOf(p.Increments) < sizeOf(p.Files) &&
@@ -243,8 +243,8 @@ func (c *Creation) checkUnlocked(ctx context.Context, m *Manifest) error {
 
 var errRemoved = errors.New("a file was removed during the backup")
 
-// checkStored returns errRemoved if the repository lacks a file of m. In a bucket, a Prune may remove the file while
-// this process is frozen and its lock has expired.
+// checkStored returns errRemoved if the repository lacks a file of m. That can happen in a bucket: if this process
+// freezes until its lock expires, a Prune may remove the file.
 func (c *Creation) checkStored(ctx context.Context, m *Manifest) (err error) {
 	if c.stored, err = c.storedFiles(ctx); err != nil {
 		return err

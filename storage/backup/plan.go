@@ -15,8 +15,8 @@ const Latest = "latest"
 
 // Plan describes how to restore a moment.
 type Plan struct {
-	// Point is the moment to restore. Point.Time is when the member read the leases, users and roles that will be
-	// restored.
+	// Point is the moment to restore. The restored leases, users and roles are those that the member read at
+	// Point.Time.
 	Point
 	Line   string
 	Backup *Manifest
@@ -122,7 +122,7 @@ func (l *Line) end() lineEnd {
 // isBehind reports whether e and other belong to the same cluster, and e is the older state.
 // REQUIRES: other's line precedes e's line in Catalog.Lines.
 func (e lineEnd) isBehind(other lineEnd) bool {
-	// A lower revision alone is no proof, because restoring a cluster also lowers its revision.
+	// A lower revision does not prove that e is older, because restoring a cluster also lowers its revision.
 	mayLag := e.plan.Backup.Unconfirmed && len(e.plan.Segments) == 0
 	return e.plan.Backup.ClusterID == other.plan.Backup.ClusterID && e.Revision < other.Revision &&
 		(mayLag || e.Time.Before(other.Time))
@@ -190,7 +190,7 @@ func (c *Catalog) lineAt(ctx context.Context, l *Line, at Point) (*Plan, error) 
 	return found.plan(l, before, rev), nil
 }
 
-// minJump is the threshold for a jump of the clock. Only a longer time between two steps can count as a jump.
+// minJump is the threshold for a jump of the clock. Two steps must be more than minJump apart to count as a jump.
 const minJump = time.Minute
 
 // jumpsOver reports whether the clock jumped over time t between step i and the next step.

@@ -139,8 +139,8 @@ func TestRetention(t *testing.T) {
 	require.Equal(t, "a:1680-1680 a:2160-2160 a:2300-2310 b:2360-2360 b:2370-2410 ", coverage(t, cfg), "the end of the old line must be kept")
 }
 
-// TestRetentionWithoutSchedule runs "backup create" with a clock that is far ahead. The jump must count as one usual
-// interval between backups, so that the older backups do not all expire.
+// TestRetentionWithoutSchedule runs "backup create" after the clock has jumped far ahead. The jump must count as one
+// usual interval between backups. Otherwise all older backups would expire.
 func TestRetentionWithoutSchedule(t *testing.T) {
 	cfg := backup.Config{Dir: "r", FS: engine.NewMem()}
 	for i, days := range []int{0, 1, 2, 3, 4, 5000} {

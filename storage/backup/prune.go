@@ -106,16 +106,16 @@ func (c *Catalog) isCurrent(name string) bool {
 	return ok && (len(c.Backups) == 0 || generation >= c.Backups[len(c.Backups)-1].ID)
 }
 
-// checkPrunable returns an error if a Prune might remove something that is needed. The map holds the size of each
-// stored file, by name.
+// checkPrunable returns an error if a Prune might remove something that is needed. stored maps the name of each file in
+// the repository to its size.
 func (c *Catalog) checkPrunable(rule Retention, stored map[string]int64) error {
 	if c.vanishedErr != nil {
 		// A manifest was listed but could not be found. It may exist after all, and then its files are still needed.
 		return c.vanishedErr
 	}
 	for _, id := range c.IDs {
-		// A manifest that looks damaged may just need another key or a newer release. Its time is unknown, so drop it
-		// only if the rule has no field but Last, and that many newer backups are intact.
+		// A manifest that looks damaged may just need another key or a newer release. Its time is unknown, so only a
+		// rule that sets nothing but Last may drop it. At least rule.Last newer backups must then be intact.
 		err, n := c.Damaged[id], len(c.Backups)
 		if err != nil && (rule != Retention{Last: rule.Last} || n < rule.Last || id > c.Backups[n-rule.Last].ID) {
 			return fmt.Errorf("%w; to discard this backup, remove its manifest and prune again", err)
@@ -139,7 +139,7 @@ func (c *Catalog) unneededSegments(kept map[string]bool) []Segment {
 	// If a line has no backup, its segments are useless: any future backup will be newer than these segments.
 	unneeded := slices.Clone(c.orphans)
 	for _, l := range c.Lines {
-		// Find the first backup that is kept with its segments. All segments before that backup are unneeded.
+		// Find the first backup whose later segments must be kept. All segments before that backup are unneeded.
 		first := slices.IndexFunc(l.Backups, func(m *Manifest) bool { return kept[m.ID] })
 		for _, s := range l.Segments {
 			if first < 0 || s.To < l.Backups[first].Revision || s.To == l.Backups[first].Revision && s.Time.Before(l.Backups[first].Point().Time) {

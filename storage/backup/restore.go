@@ -131,7 +131,7 @@ func (rs *Restore) Run(ctx context.Context, p *Plan) error {
 
 // Source returns a string that identifies the restored state. Call it after Run.
 //
-// The string is part of the protocol between members: they refuse each other if their strings differ.
+// The string is part of the protocol between members. Two members with different strings refuse each other.
 func (rs *Restore) Source(p *Plan) string {
 	if len(p.Segments) == 0 {
 		return fmt.Sprintf("backup %s of member %s", p.Backup.ID, p.Backup.MemberID)
@@ -218,8 +218,7 @@ func (rs *Restore) apply(ctx context.Context, changes *ChangesReader, upTo int64
 	for _, l := range changes.State.Leases {
 		rs.leases.mention(l)
 	}
-	// Find the checksum that the set has for from.Revision. If it differs from from.Sum, the set belongs to another
-	// history.
+	// Find the change set's checksum for from.Revision. If it is not from.Sum, the set belongs to another history.
 	sum, seen := uint32(0), head.After.Revision == from.Revision
 	if seen {
 		sum = head.After.Sum

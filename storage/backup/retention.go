@@ -10,14 +10,14 @@ import (
 type Retention struct {
 	// Last keeps this many of the newest backups, and every moment since the oldest of them.
 	Last int
-	// Within keeps every moment since the newest backup's time minus Within.
+	// Within keeps every moment since a cutoff. The cutoff is this long before the newest backup.
 	Within time.Duration
 	// Hourly keeps the last backup of each hour, for this many recent hours. Hours without a backup do not count. Daily
 	// and Weekly do the same for days and weeks.
 	Hourly, Daily, Weekly int
 }
 
-// minInterval is the lower bound on the expected interval between two unscheduled backups.
+// minInterval is the shortest interval that nextSteadyTime expects when backups follow no schedule.
 const minInterval = time.Hour
 
 // nextSteadyTime returns the SteadyTime and the Interval of a backup that is added now.
@@ -37,8 +37,8 @@ func nextSteadyTime(previous *Manifest, now time.Time, scheduled time.Duration) 
 	return previous.steadyTime().Add(min(interval, scheduled)), interval
 }
 
-// keeps returns the IDs of the backups to keep, as the keys of a map. A value is true if the segments after that backup
-// must be kept too.
+// keeps returns a map with the ID of each backup to keep. The ID maps to true if the segments after that backup must be
+// kept too.
 func (rule Retention) keeps(c *Catalog) map[string]bool {
 	kept := map[string]bool{}
 	if len(c.Backups) == 0 {
@@ -73,8 +73,8 @@ func (rule Retention) keeps(c *Catalog) map[string]bool {
 		if last := l.Backups[len(l.Backups)-1]; last.Line != "" && last.ID >= oldest {
 			kept[last.ID] = true
 		}
-		// A follower may have kept extending l after windowStart, although windowStart is in another line. Keep the
-		// backup that the follower's segments build on.
+		// Even if windowStart is in another line, a follower may have added segments to l since then. Keep the backup
+		// that these segments build on.
 		if n := len(l.Segments); l.Name != windowStart.Line && n > 0 && l.Segments[n-1].Time.After(windowStart.Point().Time) {
 			for _, m := range slices.Backward(l.Backups) {
 				if m.ID < windowStart.ID {

@@ -52,7 +52,7 @@ func (c *chain) RetrieveWithCredContext(cc *credentials.CredContext) (credential
 	}
 	c.current = nil
 	if cmp.Or(c.getenv("AWS_PROFILE"), c.getenv("AWS_SHARED_CREDENTIALS_FILE")) != "" {
-		// Pass err on only if it comes from the file system, because a parse error may quote a secret.
+		// Return err only if it comes from the file system. A parse error may quote a secret.
 		if _, ok := errors.AsType[*fs.PathError](err); ok {
 			return value, err
 		}

@@ -128,8 +128,8 @@ func (l *lock) checkOthers(ctx context.Context, use backup.Use, firstListing map
 	delete(written, l.name)
 	var expired []string
 	for name, at := range written {
-		// A lock dated far in the future also counts as expired, because the bucket's clock was set back. But a lock
-		// written after firstListing is always valid: its date can be far ahead if this process was frozen.
+		// A date far in the future means that the bucket's clock was set back, so such a lock also counts as expired.
+		// But a lock written after firstListing is always valid. Its date can be far ahead if this process was frozen.
 		if at.Equal(firstListing[name]) && now.Sub(at).Abs() > lockLife {
 			expired = append(expired, name)
 		} else if use == backup.ToPrune || strings.HasPrefix(path.Base(name), string(backup.ToPrune)) {
