@@ -15,8 +15,8 @@ var ErrEnded = errors.New("revline: the epoch has ended")
 type Point struct {
 	// Revision is the revision to read at.
 	Revision int64
-	// Indexes holds a log index for each group, in the order of Config.Groups. Before reading a group, wait until the
-	// group has applied its index.
+	// Indexes holds a log index for each group, in the order of Config.Groups. A group must apply its log up to that
+	// index before it is read.
 	Indexes []uint64
 	// Compacted is the compacted revision at the sequencer.
 	Compacted int64
@@ -128,8 +128,8 @@ func (l *Line) WaitSettled(ctx context.Context, groups mvcc.GroupSet, revision i
 	})
 }
 
-// HasOwn is for a former sequencer. It reports whether revision is within this member's last epoch, and the groups have
-// applied every change up to it. HasOwn returns false while the member is the sequencer.
+// HasOwn reports whether a former sequencer has applied every change of the groups up to revision. It returns false if
+// revision is beyond this member's last epoch, or if the member is still the sequencer.
 func (l *Line) HasOwn(groups mvcc.GroupSet, revision int64) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -7,8 +7,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// Resources assigns a number to each resource that has a route. There are few such resources, whatever keys clients
-// write. A Resources value is immutable, and may be used concurrently.
+// Resources assigns a number to each resource that has a route. There are few such resources, and clients cannot add
+// more by writing keys. A Resources value is immutable, and may be used concurrently.
 type Resources struct {
 	table *Table
 	names []string

@@ -122,8 +122,8 @@ func (t *Table) Lookup(name string) (Group, bool) {
 	return Group{}, false
 }
 
-// EtcdPrefix returns kube-apiserver's --etcd-prefix for the routes, with a leading slash and no
-// trailing one. It is empty if there are no routes.
+// EtcdPrefix returns the common prefix of the routes, which is kube-apiserver's --etcd-prefix. The result has a leading
+// slash and no trailing one. It is empty if there are no routes.
 func (t *Table) EtcdPrefix() string { return t.prefix }
 
 // Equal reports whether two tables have the same groups with the same keys.

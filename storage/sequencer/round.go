@@ -147,7 +147,7 @@ func (s *Sequencer) stepLocked() {
 	}
 	s.round = rd
 	s.noteRoundLocked(rd)
-	// Hold core last, so that it keeps working while the other groups finish their requests in flight.
+	// Hold core last. It can keep working while the other groups finish the requests that they have in flight.
 	rd.groups = rd.groups.Without(mvcc.CoreGroup)
 	for _, g := range s.groups {
 		if rd.groups.Has(g.ID()) {
@@ -281,8 +281,8 @@ func (s *Sequencer) proposeLocked(rd *round) {
 	}
 }
 
-// answerUnchangedLocked answers a round that has changed nothing, once the epoch
-// is confirmed.
+// answerUnchangedLocked answers a round that has changed nothing. It sends the answers only after raft has confirmed
+// the epoch.
 func (s *Sequencer) answerUnchangedLocked(rd *round) {
 	// Leave the round in s.round, so that endLocked fails its calls if the epoch ends before it is confirmed.
 	s.groups[0].Confirm(func(err error) {
@@ -305,8 +305,8 @@ func (s *Sequencer) confirmed(rd *round, err error) {
 	s.releaseLocked(rd)
 }
 
-// decideLocked logs the round's decision in core. It then logs a completion in every other group that the round
-// changes.
+// decideLocked commits a round that changes several groups. It first logs all the changes in core (the decision). It
+// then logs each other group's part in that group (a completion).
 func (s *Sequencer) decideLocked(rd *round) {
 	s.groups[0].Submit(rd.epoch, group.KindDecision, 0, rd.coreEffects, rd.encodedEffects, func(id uint64) {
 		s.mu.Lock()

@@ -57,7 +57,7 @@ type Sequencer struct {
 	completed []uint64
 	// pendingCompletions counts the groups that have yet to apply their part of core's last decision.
 	pendingCompletions int
-	// completionsProposed is set once all missing completions are proposed and counted in pendingCompletions.
+	// completionsProposed is set once each group's missing part has been proposed and counted in pendingCompletions.
 	completionsProposed bool
 	queue               []*call
 	round               *round

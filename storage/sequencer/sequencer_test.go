@@ -280,8 +280,8 @@ func TestOneGroupAfterAll(t *testing.T) {
 	}
 }
 
-// TestLeases checks leases with keys in several groups. Core records a group when the group attaches its first key;
-// further keys involve no other group. Revoking the lease deletes all its keys atomically.
+// TestLeases checks leases with keys in several groups. When a group attaches its first key to a lease, core records
+// that group. The group can then attach more keys on its own. Revoking the lease deletes all its keys atomically.
 func TestLeases(t *testing.T) {
 	fs := engine.NewMem()
 	r := newRig(t, fs)
@@ -342,7 +342,7 @@ func TestLeases(t *testing.T) {
 	r.must(attach(3, "a"))
 }
 
-// TestJoinsAndRevokesRace: a key is never left with a lease that is gone.
+// TestJoinsAndRevokesRace checks that a key never stays attached to a revoked lease.
 func TestJoinsAndRevokesRace(t *testing.T) {
 	r := newRig(t, engine.NewMem())
 	defer r.stop()

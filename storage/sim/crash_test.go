@@ -221,8 +221,8 @@ func (l *lineage) checkHash(target *memberTarget) {
 	l.tally.Hashes++
 }
 
-// exhaust writes to a member on a permanently broken disk, and checks that the member fails instead of blocking. A
-// broken log must cause the failure at once. A broken state may cause it later.
+// exhaust writes to a member on a permanently broken disk, and checks that the member fails instead of blocking. The
+// member must fail at once if it cannot write its log. It may fail later if it cannot write its state.
 func (l *lineage) exhaust(target *memberTarget, crew *crew) {
 	l.tb.Helper()
 	big := bytes.Repeat([]byte("x"), 32<<10)

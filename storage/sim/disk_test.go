@@ -19,8 +19,8 @@ import (
 // disk is an in-memory file system that outlives a member. By default, only synced data survives a power loss.
 type disk struct {
 	mem guarded
-	// If journal is set, some unsynced data survives too: random blocks, and all directory entries. The entries are not
-	// picked at random, because Pebble requires that changes to a directory survive in order.
+	// If journal is set, some unsynced data survives too: random blocks, and all directory entries. Pebble requires
+	// that changes to a directory survive in order, so a crash must not drop random entries.
 	journal bool
 }
 

@@ -147,7 +147,7 @@ func (h *etcdHistory) do(op evaluate.Op) (evaluate.Result, error) {
 // hash compares etcd's HashKV with the model's, at a random revision.
 func (h *etcdHistory) hash() {
 	rev := max(0, h.gen.Revision(h.model))
-	// Skip the revision of a compaction: etcd may return a hash that it computed before that compaction.
+	// Skip rev if the store was compacted at it. etcd may then return a hash from before the compaction.
 	if h.compactions[rev] || rev == 0 && h.compactions[h.model.Revision()] {
 		return
 	}

@@ -40,8 +40,8 @@ func (m *Model) hashKV(revision, compacted int64) (uint32, error) {
 	case revision <= 0:
 		revision = m.revision
 	}
-	// As in etcd, the hash includes a compacted change only if it is still current at one revision, the anchor. The
-	// anchor is the requested revision, unless no key exists there.
+	// As in etcd, the hash includes a compacted change only if it is the key's current version at anchor. That is the
+	// requested revision, or the compacted revision if the store is empty at the requested one.
 	anchor := revision
 	if len(m.live([]byte{0}, []byte{0}, revision)) == 0 {
 		anchor = compacted

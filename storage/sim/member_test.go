@@ -24,8 +24,8 @@ import (
 // callTimeout limits every call to a member. A call that takes longer counts as hung.
 const callTimeout = 20 * time.Second
 
-// graceTimeout limits the wait for a failed member's Close. Close need not return, because a real
-// process would exit instead.
+// graceTimeout limits the wait for a failed member's Close. That call is allowed to hang, because a real process would
+// exit after the failure.
 const graceTimeout = 200 * time.Millisecond
 
 // memberTarget is a sim.Target that runs a member on an in-memory disk.
@@ -227,7 +227,7 @@ type sink struct {
 	// events holds all published events, and revision is the last published revision.
 	events   []*mvccpb.Event
 	revision int64
-	// bulk holds the spans of bulk deletes by revision. Their events are not published.
+	// bulk maps a revision to the spans of its bulk deletes. The member publishes no events for these deletes.
 	bulk map[int64][]mvcc.Span
 	// err collects the violations of the publishing order.
 	err error

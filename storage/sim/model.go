@@ -179,8 +179,8 @@ type step struct {
 }
 
 func (m *Model) run(t *evaluate.Txn) (evaluate.Result, error) {
-	// Evaluate all compares, including nested ones, and validate all steps first. Both must see the state before the
-	// txn.
+	// First evaluate all compares, including nested ones, and validate all steps. This must use the state from before
+	// the txn.
 	s := m.decide(t)
 	if err := m.check(s); err != nil {
 		return evaluate.Result{}, err

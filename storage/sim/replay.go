@@ -81,8 +81,8 @@ type Replay struct {
 	Calls []*Call
 	// UpTo is the store's last revision; later calls are ignored. 0 means no limit.
 	UpTo int64
-	// Witness returns the store's events at a revision. Replay uses it to explain revisions that no acknowledged call
-	// created. It may be nil if there are no such revisions.
+	// Witness returns the store's events at a revision. Replay calls it for a revision that no acknowledged call
+	// accounts for. Witness may be nil if there are no such revisions.
 	Witness func(revision int64) ([]*mvccpb.Event, error)
 	// Crash is the logical time of a crash, or 0. A crash may leave a gap in the revisions: one group loses an
 	// unacknowledged change, while another group keeps a later change. Calls that were answered after the crash may
@@ -284,8 +284,8 @@ func (r *Replay) witnessed(revision int64) (done bool, err error) {
 	return false, fmt.Errorf("sim: no call wrote revision %d:\n%s", revision, want)
 }
 
-// place checks and dequeues the calls that can have run at the model's current revision. It stops at calls that created
-// a revision.
+// place verifies each call that could have run at the model's current revision, and removes it from its queue. It does
+// not go past a call that created a revision.
 func (r *Replay) place() error {
 	for w := range r.queues {
 		for len(r.queues[w]) > 0 {
@@ -335,7 +335,7 @@ func (r *Replay) try(c *Call) error {
 	latest := r.Model.compacted
 	compact, compacts := c.Op.(*evaluate.Compact)
 	// Try each compacted revision that may have been in force during the call. A read that overlaps a Compact call need
-	// not see the compaction, even if the read's answer has the later revision.
+	// not see the compaction. This holds even if the read returned a later revision than Compact did.
 	for _, last := range slices.Backward(r.compacted) {
 		if last.supersededAt < c.Begin || compacts && last.revision != latest {
 			break

@@ -70,8 +70,8 @@ func sameChanges(t Target, m *Model, key, end []byte, from, to int64) (int, erro
 	return len(want), nil
 }
 
-// dropSuperseded drops the events that a store may already have scrubbed. If a key changed several times at the
-// compacted revision, only the last of these events is sure to remain, as in etcd.
+// dropSuperseded drops the events that a compaction may already have removed from a store. If a key changed several
+// times at the compacted revision, only the last of these events is sure to remain, as in etcd.
 func dropSuperseded(events []*mvccpb.Event, compacted int64) []*mvccpb.Event {
 	var kept []*mvccpb.Event
 	for i, e := range events {

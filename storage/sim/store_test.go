@@ -59,7 +59,7 @@ type storeTarget struct {
 	leases map[int64]int64
 	// maxListed is the evaluator's Limits.Listed.
 	maxListed int
-	// bulk counts the requests after which some tombstones of bulk deletes were not written yet.
+	// bulk counts how often a request ended while a bulk delete still had tombstones to write.
 	bulk int
 }
 

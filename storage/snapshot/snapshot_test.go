@@ -198,8 +198,8 @@ func TestCompacted(t *testing.T) {
 	require.Len(t, all, 3)
 }
 
-// TestBatches checks that a snapshot at any revision contains exactly the written versions, in order. The rows vary in
-// size, so that View.Versions reads ahead in batches of both many and few rows.
+// TestBatches checks that a snapshot at any revision contains exactly the written versions, in order. View.Versions
+// reads ahead in batches. The rows vary in size, so some batches have many rows and others have few.
 func TestBatches(t *testing.T) {
 	s := newStores(t)
 	seed := seeds.First()

@@ -114,7 +114,7 @@ func (wr *Writer) Write(ctx context.Context, out io.Writer) error {
 	return nil
 }
 
-// revokedTTL is the TTL that a snapshot records for a revoked lease, because its real TTL is unknown.
+// revokedTTL is the TTL that a snapshot records for a revoked lease. The lease's real TTL is no longer known.
 const revokedTTL = 1
 
 // count adds a version to the size of the key bucket. Versions arrive in key order.
