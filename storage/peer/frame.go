@@ -143,7 +143,7 @@ const (
 	smallBytes = 1 << 10
 )
 
-// begin starts decoding the frame m. m must not be freed before the last call of next.
+// begin starts decoding a frame. The caller must not free m until the last call of decoder.next has returned.
 func (d *decoder) begin(m *message) {
 	d.rest, d.cur, d.remaining, d.err = m.buffers, nil, m.buffers.Len(), nil
 }

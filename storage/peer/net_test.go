@@ -199,8 +199,8 @@ type proxy struct {
 
 	mu    sync.Mutex
 	conns map[net.Conn]struct{}
-	// Each gate is a closed channel while data may pass. forwardGate controls the data from the dialing side, and
-	// backwardGate the data to that side.
+	// forwardGate controls the data from the dialing side. backwardGate controls the data in the other direction. Data
+	// waits until the gate's channel is closed.
 	forwardGate, backwardGate chan struct{}
 	// cutAfter cuts all connections after this many bytes from the dialing side; 0 disables it.
 	cutAfter int64
@@ -319,7 +319,7 @@ func (p *proxy) cutLater(bytes int64) {
 	p.cutAfter = bytes
 }
 
-// hold holds or releases the data in transit.
+// hold pauses forwarding in both directions if on is true, and resumes it otherwise.
 func (p *proxy) hold(on bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -33,12 +33,10 @@ type outbox struct {
 	nextNotice notice
 	// newerNotice is the newest notice that arrived while nextNotice was pinned.
 	newerNotice notice
-	// noticePinned keeps nextNotice from being replaced. It is set once a frame has left without nextNotice. A
-	// replacement goes to the end of the queue, so without pinning, a stream of new notices could delay delivery
-	// forever.
+	// noticePinned keeps nextNotice from being replaced. It is set once nextNotice has missed a frame. A new notice
+	// must wait for all records queued before it. If notices could always be replaced, none might ever be sent.
 	noticePinned bool
-	// urgent is set if something must be sent without delay. armed is set while timer runs for lazy
-	// records.
+	// urgent is set if something must be sent without delay. armed is set while the timer for lazy records is running.
 	urgent, armed bool
 	idle, closed  bool
 }

@@ -26,7 +26,7 @@ type peer struct {
 	cancel     context.CancelFunc
 	// A signal on kicks shortens the pause between two attempts to connect. The channel has a buffer of one.
 	kicks chan struct{}
-	// callbacks passes the member's callback streams to askForCallback.
+	// callbacks carries the streams that the member opens when it calls us back. askForCallback receives them.
 	callbacks chan *callback
 	// callingBack is a semaphore that limits the concurrent callbacks to the member.
 	callingBack chan struct{}
@@ -40,8 +40,8 @@ type peer struct {
 	// notice is the newest unsent notice while there is no connection.
 	notice notice
 
-	// failures holds the last error for each URL, so that repeats are not logged. Only the goroutine of peer.run uses
-	// it.
+	// failures holds the last error for each URL, to avoid logging the same error again. Only the goroutine of peer.run
+	// uses the map.
 	failures map[string]string
 }
 
@@ -131,8 +131,8 @@ func (p *peer) run() {
 		pause time.Duration
 		// broken is set when a connection breaks, and cleared when Handler.Lost is called.
 		broken bool
-		// graceDeadline is the earliest time to call Handler.Lost after a callback connection breaks. The member's URLs
-		// may refuse connections even while the member is running, so give it time to dial us again.
+		// graceDeadline delays Handler.Lost after a callback connection breaks, to give the member time to dial us
+		// again. Such a member may be running even though its URLs refuse connections.
 		graceDeadline time.Time
 	)
 	for {

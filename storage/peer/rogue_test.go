@@ -223,8 +223,8 @@ func TestSnapshotWithoutItsEnd(t *testing.T) {
 	require.ErrorAs(t, err, new(*RemoteError))
 }
 
-// TestOlderMemberIsNotAskedToCallBack checks that an older member gets no callback record, which would make it close
-// the connection.
+// TestOlderMemberIsNotAskedToCallBack checks that no callback record is sent to an older member. That member would
+// close the connection if it received one.
 func TestOlderMemberIsNotAskedToCallBack(t *testing.T) {
 	for newest, want := range map[byte]int64{callbackVersion - 1: 0, callbackVersion: 1} {
 		r := newRogue(t, time.Minute)

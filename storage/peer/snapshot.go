@@ -180,8 +180,8 @@ func (t *Transport) snapshot(st stream, raw net.Conn) error {
 // error is logged at once.
 const snapshotErrorInterval = 10 * time.Minute
 
-// snapshotErrors throttles the log lines about failed snapshots, because retries may fail the same way for hours. A
-// successful snapshot does not reset the throttle, since it may belong to another group.
+// snapshotErrors throttles the log lines about failed snapshots. Retries may fail the same way for hours. Snapshots of
+// other groups may succeed in between, so a success does not reset the throttle.
 type snapshotErrors struct {
 	mu   sync.Mutex
 	last map[uint64]loggedError // by sender

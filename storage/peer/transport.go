@@ -39,8 +39,8 @@ type Handler interface {
 	// nextChunk returns one chunk at a time, and the handler owns each chunk. At the end, nextChunk returns io.EOF if
 	// the snapshot is complete, or another error if not.
 	Snapshot(ctx context.Context, from uint64, header []byte, nextChunk func() ([]byte, error)) error
-	// Admit returns an error if a member may not connect. The error is sent to that member like an error of
-	// Handler.Call. Admit must not block.
+	// Admit returns an error to refuse a member's connection. That member receives the error in the same form as an
+	// error from Handler.Call. Admit must not block.
 	Admit(from uint64) error
 
 	// The three methods below must not block. For each member, a single goroutine calls them.
@@ -86,8 +86,8 @@ type Config struct {
 	RedialMin, RedialMax time.Duration
 	// PingInterval is the time between two pings.
 	PingInterval time.Duration
-	// MaxSilence is how long a member may be silent without losing its connections. It is at least two ping intervals.
-	// The dialing side waits one or two more intervals before it cuts the connection.
+	// MaxSilence is how long a member may be silent without losing its connections. The minimum is twice PingInterval.
+	// The dialing side cuts a silent connection one or two ping intervals after MaxSilence has passed.
 	MaxSilence time.Duration
 	// LazyDelay is how long a lazy message waits for others to share its frame.
 	LazyDelay time.Duration
@@ -360,14 +360,15 @@ func (t *Transport) Call(ctx context.Context, to uint64, method byte, payload []
 	return s.call(ctx, method, payload)
 }
 
-// Calling reports whether a call with a matching method is waiting for an answer from the member.
+// Calling reports whether any call to the member is still unanswered. It considers only the methods for which matches
+// returns true.
 func (t *Transport) Calling(to uint64, matches func(method byte) bool) bool {
 	s := t.session(to)
 	return s != nil && len(s.calls.find(matches)) > 0
 }
 
-// Abandon fails the pending calls to a member, but only those with a matching method. They fail with ErrNotSent or
-// ErrUnknown. The connection stays open.
+// Abandon makes pending calls to a member fail with ErrNotSent or ErrUnknown. It affects only the methods for which
+// matches returns true. The connection stays open.
 func (t *Transport) Abandon(to uint64, matches func(method byte) bool) {
 	if s := t.session(to); s != nil {
 		s.abandon(matches)

@@ -228,8 +228,8 @@ func (f *Files) Load(g mvcc.GroupID, fn func(p Position, bytes int) error) (s St
 	return l.Stored, true, nil
 }
 
-// Behind returns the total size of the segments that the given entry pins: the entry's segment and all later ones. The
-// newest segment does not count, because it is never freed.
+// Behind returns how many bytes an entry keeps on disk: the size of its segment and of all later ones. The newest
+// segment does not count, because it is never freed.
 func (f *Files) Behind(g mvcc.GroupID, index uint64) int64 {
 	f.mu.Lock()
 	defer f.mu.Unlock()

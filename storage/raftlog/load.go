@@ -16,7 +16,7 @@ import (
 const (
 	// readBytes is the size of the read buffer.
 	readBytes = 256 << 10
-	// maxEntries exceeds the length of any valid log.
+	// maxEntries is a sanity limit. No valid log has this many entries.
 	maxEntries = 1 << 28
 )
 
@@ -92,8 +92,8 @@ func (f *Files) openForAppend(start, end int64) error {
 
 // firstNeeded returns the index in f.segments of the oldest segment that is needed.
 func (f *Files) firstNeeded() (int, error) {
-	// Each segment starts with the number of the oldest needed segment. Use the newest segment that has a complete
-	// record.
+	// The first record of each segment names the oldest segment that is still needed. Read that number from the newest
+	// segment that has a complete record.
 	for i, s := range slices.Backward(f.segments) {
 		from := uint64(0)
 		_, _, err := f.eachRecord(s, func(items []item) error {
@@ -143,8 +143,8 @@ func (f *Files) replayItem(s *segment, it *item, first bool) error {
 		if it.last.Index < it.position.Index || it.last.Index-it.position.Index > maxEntries {
 			return fmt.Errorf("the log of group %d has an invalid range of entries, %d to %d", l.id, it.position.Index+1, it.last.Index)
 		}
-		// Each segment begins with the state of every log. Adopt the state from the first replayed segment. In later
-		// segments, check it against the log replayed so far.
+		// Each segment begins with the state of every log. In the first replayed segment, this state initializes the
+		// log. In a later segment, it must match the log that has been replayed so far.
 		if first {
 			l.Begins, l.entries = it.position, make([]place, it.last.Index-it.position.Index)
 			if n := len(l.entries); n > 0 {

@@ -204,8 +204,8 @@ func TestAtRandom(t *testing.T) {
 	require.Greater(t, lost, 10)
 }
 
-// TestCrashAnywhere simulates a power failure before every disk operation, even if an earlier write is not synced yet.
-// The recovered logs must match the state either before or after a write.
+// TestCrashAnywhere simulates a power failure before every disk operation. Some failures happen while an earlier write
+// is still unsynced. Each write must survive whole or not at all.
 func TestCrashAnywhere(t *testing.T) {
 	const segmentBytes = 16 << 10
 	rng := rand.New(rand.NewPCG(1, 0))

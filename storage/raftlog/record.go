@@ -43,7 +43,7 @@ type recordWriter struct {
 	// offset is the file offset of the next write.
 	offset int64
 	buf    []byte
-	// checksummed is the offset in buf at which addSum continues the checksum.
+	// checksummed is the offset of the first byte in buf that addSum has yet to add to the checksum.
 	checksummed int
 	sum         uint32
 	err         error

@@ -13,8 +13,7 @@ import (
 )
 
 const (
-	// minCopyAge determines when a short log is copied to the new segment. The log's first entry must be at least this
-	// many segments old.
+	// minCopyAge is how many segments back a short log must begin before it is copied to a new segment.
 	minCopyAge = 4
 	// maxCopyFraction is the fraction of a new segment that copied logs may fill.
 	maxCopyFraction = 1. / 16
@@ -106,8 +105,8 @@ func (f *Files) fill(s *segment, bytes int64) error {
 	if f.w.offset+bytes < s.size || bytes > zeros/4 || s.size >= f.cfg.SegmentBytes {
 		return nil
 	}
-	// Write the zeros page by page. The kernel would cache one large write as a single unit, and count each later small
-	// record as a write of that whole unit.
+	// Write the zeros page by page. After one large write, the kernel would cache them as a single unit. It would then
+	// count the whole unit as written each time a small record changes a part of it.
 	page := make([]byte, 4<<10)
 	for end := s.size + zeros; s.size < end; s.size += int64(len(page)) {
 		if _, err := f.w.file.WriteAt(page, s.size); err != nil {

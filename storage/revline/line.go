@@ -12,8 +12,8 @@ import (
 
 // Sink receives the merged events of all groups. Its methods must not block.
 type Sink interface {
-	// Publish receives the next events, possibly none, up to the closed revision. They are in revision order, and a
-	// revision is never split between calls.
+	// Publish receives the next events up to the closed revision, in revision order. There may be no events. A revision
+	// is never split between calls.
 	Publish(events []*mvccpb.Event, closed int64)
 	// PublishBulk is like Publish, for one revision that contains a bulk delete of the given spans. The keys of the
 	// bulk delete have no events; the sink can read them from the stores.
@@ -37,9 +37,9 @@ type Config struct {
 	Advanced func()
 	// Tell, if set, is called when there is a new promise for the other members.
 	Tell func()
-	// MaxHeldBytes limits the size of the events that wait for their revision to close. The revision with the most
-	// bytes is not counted. Above the limit, the Line drops the events and calls Sink.Restored instead. The default is
-	// 64 MiB.
+	// MaxHeldBytes limits the total size of the events that are buffered until their revision is closed. The revision
+	// with the most bytes is not counted. If the events exceed the limit, the Line drops them, and later reports the
+	// gap with Sink.Restored. The default is 64 MiB.
 	MaxHeldBytes int
 	// Forgot, if set, is called when events are dropped.
 	Forgot func()
@@ -50,8 +50,8 @@ const defaultMaxHeldBytes = 64 << 20
 // Line is one member's view of the revision line.
 type Line struct {
 	cfg Config
-	// These are the results of Present, Closed and Published. The first two are written under mu. The third is written
-	// under publishMu, or under mu if there is no sink.
+	// The methods Present, Closed and Published return these values. Writing present or closed requires mu. Writing
+	// published requires publishMu, or mu if there is no sink.
 	present, closed, published atomic.Int64
 	// forgotten counts how often buffered events were dropped.
 	forgotten atomic.Int64
@@ -65,8 +65,8 @@ type Line struct {
 	lastRevision int64
 	// lastEpoch is the last epoch that this member has begun.
 	lastEpoch uint64
-	// ownRevision is 0 during this member's epoch. Afterwards it is the greatest revision of that epoch that is applied
-	// here. A later sequencer hands out only greater revisions.
+	// ownRevision is 0 while this member is the sequencer. After its epoch ends, ownRevision is the greatest revision
+	// that this member has applied from that epoch. A later sequencer hands out only greater revisions.
 	ownRevision int64
 	// seenRevision is the greatest revision that a later sequencer has reported during this member's epoch.
 	seenRevision int64
@@ -302,8 +302,8 @@ func (l *Line) update(change func()) {
 	l.settleAndUnlock(0, &mvcc.Outcome{})
 }
 
-// settleAndUnlock recomputes the closed revision, releases mu, publishes events and wakes waiters. Its arguments are
-// the index of a group and that group's new changes, if any.
+// settleAndUnlock recomputes the closed revision, releases mu, publishes events and wakes waiters. If a group has just
+// applied changes, out holds them, and group is its index in l.groups.
 func (l *Line) settleAndUnlock(group int, out *mvcc.Outcome) {
 	before := l.closed.Load()
 	if l.epoch != 0 {
@@ -374,9 +374,9 @@ func (l *Line) Saw(revision int64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.epoch != 0 {
-		// The revision comes from a later sequencer, but this member's epoch has not ended yet. Defer raising l.present
-		// until the epoch ends. Before that, the closed revision follows l.present, and could pass changes that are not
-		// applied here.
+		// The revision comes from a later sequencer, but this member's epoch has not ended yet. Do not raise l.present
+		// until it ends. During the epoch, the closed revision is computed from l.present. Raising l.present now
+		// could close revisions that this member has not applied.
 		l.seenRevision = max(l.seenRevision, revision)
 		return
 	}

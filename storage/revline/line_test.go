@@ -431,8 +431,8 @@ func TestRestored(t *testing.T) {
 	require.Equal(t, []string{"publish 11: a@11"}, r.hear())
 }
 
-// TestOpenedAgain checks that a restart never publishes only part of a revision. One group replays revisions that
-// another group applied before the restart.
+// TestOpenedAgain checks that the line never publishes an incomplete revision after a restart. One group has applied
+// its part of the revision before the restart. The other group applies its part afterwards.
 func TestOpenedAgain(t *testing.T) {
 	r := newRig(2, func(c *Config) {
 		c.Applied = []mvcc.Applied{{Index: 9, Revision: 8}, {Index: 5, Revision: 5}}

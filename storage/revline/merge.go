@@ -123,8 +123,8 @@ func (m *merge) gone(revision int64) {
 	}
 }
 
-// enforceLimit drops all events if they exceed maxBytes, and reports whether it did. The caller should first take the
-// events that are ready to be published, or they are dropped too.
+// enforceLimit drops all queued events if their size exceeds maxBytes, and reports whether it dropped them. This
+// includes events that are ready to be published, so the caller should take those first.
 func (m *merge) enforceLimit() (dropped bool) {
 	if m.queuedBytes-m.largest.bytes <= m.maxBytes {
 		return false
@@ -233,8 +233,8 @@ func (q *eventQueue) drop(m *merge, n int) {
 	q.events, q.subs = q.events[n:], q.subs[n:]
 }
 
-// next returns the queue with the oldest event, or nil if that event's revision is not closed. The caller may take the
-// queue's events up to end, exclusive.
+// next returns the queue with the oldest event, or nil if that event's revision is not closed. From that queue, the
+// caller may take the events that sort before end.
 func (m *merge) next(closed int64) (oldest *eventQueue, end place) {
 	// Stop at the first revision that is not closed, or earlier at the oldest event of another queue.
 	end = place{closed + 1, 0}

@@ -43,16 +43,16 @@ func (l *Line) Promised(p Promise) {
 			return
 		}
 		if n := len(l.promises); n == maxPromises {
-			// Replace the newest promise, not the oldest. If this member always lags, only old promises can advance its
-			// closed revision.
+			// Replace the newest promise, not the oldest. A member that always lags never reaches the indexes of the
+			// newest promise. It needs the older ones to advance its closed revision.
 			l.promises = l.promises[:n-1]
 		}
 		l.promises = append(l.promises, p)
 	})
 }
 
-// closedByPromisesLocked returns the greatest revision that a promise closes, or 0. A promise counts only once this
-// member has applied the promise's indexes. Promises up to the returned revision are dropped.
+// closedByPromisesLocked considers the promises whose indexes this member has applied. It returns their greatest Closed
+// revision, or 0 if there are none. It drops all promises at or below that revision.
 func (l *Line) closedByPromisesLocked() int64 {
 	var closed int64
 	for _, p := range l.promises {

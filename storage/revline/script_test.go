@@ -207,7 +207,8 @@ func (s *script) run(t *testing.T, d *datadriven.TestData) {
 		m.line.Promised(s.promise)
 		m.show()
 
-	// saw MEMBER REVISION: the member has given a client an answer from the sequencer that carries this revision.
+	// saw MEMBER REVISION: the sequencer has answered with this revision, and the member has passed the answer to a
+	// client.
 	case "saw":
 		m.line.Saw(number(t, args[0]))
 		m.show()
