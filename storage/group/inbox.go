@@ -119,8 +119,8 @@ func (in *inbox) step(m *raftpb.Message) {
 }
 
 func (in *inbox) apply(a appliedNote) error {
-	// A batch is urgent if it has a fence, a callback or a piece of an entry. The loop needs other batches only for its
-	// next evaluation.
+	// A batch is urgent if it has a fence, a callback or a piece of an entry. Any other batch can wait until the loop
+	// evaluates again.
 	urgent := a.fence != 0 || len(a.calls) > 0 || a.own > a.evaluated
 	return in.enqueue(urgent, func(l *inputs) error { l.applied = append(l.applied, a); return nil })
 }

@@ -324,7 +324,8 @@ func TestLostConfirmation(t *testing.T) {
 	}
 	require.Zero(t, a.group.inbox.reading.Load())
 
-	// A restarted replica must ignore answers to earlier rounds, so its new round numbers are far from the old ones.
+	// After a restart, the round numbers must be far from the old ones. Otherwise a late answer could match a new
+	// round.
 	number := a.group.reads.number
 	a.close()
 	a.open()
@@ -583,8 +584,8 @@ func TestCommitIndexIsStored(t *testing.T) {
 	}
 }
 
-// TestCommitIndexOfTheStart checks that a replica stores the commit index that it infers at startup. The next append
-// must write that index, because the append may overwrite the entries on which the inference rests.
+// TestCommitIndexOfTheStart checks that a replica stores the commit index that it infers at startup. The replica infers
+// it from log entries, and the next append may overwrite those entries. So that append must also write the index.
 func TestCommitIndexOfTheStart(t *testing.T) {
 	c := newCluster(t, 1, 3, false)
 	defer c.end()
@@ -607,8 +608,9 @@ func TestCommitIndexOfTheStart(t *testing.T) {
 	require.Equal(t, committed, log.hard.GetCommit())
 }
 
-// TestMarkAtANewLeader checks that Mark makes a majority store the commit index. The sequencer applies a put and calls
-// Mark. At that point, the new leader does not know yet that the put is committed.
+// TestMarkAtANewLeader checks that a majority has the commit index on disk after Mark. The sequencer applies a put.
+// Another replica then becomes the raft leader, and does not know yet that the put is committed. At that point the
+// sequencer calls Mark.
 func TestMarkAtANewLeader(t *testing.T) {
 	c := newCluster(t, 1, 3, true)
 	defer c.end()

@@ -51,8 +51,8 @@ func (g *Group) redeem(rd *raft.Ready) {
 		return
 	}
 	g.redeemAll(rd.Entries)
-	// Replace the placeholders in messages too. A message can carry entries that are missing from rd.Entries, because a
-	// newer leader has overwritten them. Other replicas may still accept these entries.
+	// Replace the placeholders in messages too. If a newer leader has overwritten an entry, the entry is missing from
+	// rd.Entries. But a message can still carry it, and other replicas may still accept it.
 	for _, m := range rd.Messages {
 		if m.GetType() == raftpb.MsgApp {
 			g.redeemAll(m.GetEntries()) // Usually the same entries as rd.Entries.

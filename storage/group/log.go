@@ -68,8 +68,8 @@ type Log struct {
 	sizes []sizeMark
 	// applied is the index of the last applied entry. Entries up to it may be evicted from tail.
 	applied uint64
-	// raftApplied is the applied index as raft knows it. Raft may still request later entries, so they are not
-	// truncated.
+	// raftApplied is the applied index as raft knows it. Truncate keeps the entries after it, because raft may still
+	// request them.
 	raftApplied uint64
 	// hasRaftApplied is set once setRaftApplied has been called.
 	hasRaftApplied bool
@@ -125,8 +125,8 @@ func OpenLog(logs Logs, group mvcc.GroupID) (*Log, error) {
 		l.note(e.Term, sizes[i])
 	}
 	l.written = l.last
-	// Raise the hard state to the log's initial term. Raft assumes that the initial term is already stored, and never
-	// asks to write it.
+	// The hard state's term must be at least the term at which the log begins. Raft assumes that this term is already
+	// stored, and never asks to write it.
 	if term := stored.Begins.Term; l.hard.GetTerm() < term {
 		l.hard.Term, l.hard.Vote = &term, nil
 	}
@@ -167,8 +167,9 @@ func (l *Log) start(applied uint64, conf *raftpb.ConfState) error {
 	return nil
 }
 
-// knownCommitted takes a committed index, and returns the highest index that the log then proves to be committed. Older
-// versions of this program did not write the commit index with the entries, so their logs need this inference.
+// knownCommitted returns the highest index that the log proves to be committed. The argument must be a committed index.
+//
+// Older versions of this program did not write the commit index with the entries, so their logs need this inference.
 func (l *Log) knownCommitted(index uint64) (uint64, error) {
 	// Every configuration change in the log is committed, except perhaps the last: a leader proposes a change only
 	// after applying the previous change.

@@ -139,8 +139,8 @@ func TestLogBegins(t *testing.T) {
 	l.close(t)
 }
 
-// TestLogOverwritten lets a new leader's entries replace the old leader's, both in an earlier batch
-// and in the same batch.
+// TestLogOverwritten checks that a new leader's entries replace the old leader's. The old entries are written either in
+// an earlier batch or in the same batch as the new ones.
 func TestLogOverwritten(t *testing.T) {
 	for _, oneBatch := range []bool{false, true} {
 		t.Run(fmt.Sprintf("one batch=%t", oneBatch), func(t *testing.T) {

@@ -5,8 +5,8 @@ import (
 	"go.etcd.io/raft/v3/tracker"
 )
 
-// MaxLeadLag is how many entries a replica may lag and still be handed the leadership. Raft drops all proposals while
-// that replica catches up, for up to an election timeout.
+// MaxLeadLag is the maximum lag, in entries, of the target of a leadership transfer. Raft drops all proposals until the
+// target has caught up or an election timeout has passed.
 const MaxLeadLag = 1000
 
 // yieldTimeouts is how many election timeouts a lagging member waits before it campaigns. It cannot wait forever,
@@ -28,8 +28,8 @@ func (g *Group) isNear(id uint64) bool {
 	return has+1 >= first && has+MaxLeadLag >= last
 }
 
-// yieldsElection reports whether this replica should let another replica win, by not campaigning. A replica that yields
-// still votes.
+// yieldsElection reports whether this replica should hold off campaigning, so that another replica can win. A replica
+// that yields still votes.
 func (g *Group) yieldsElection() bool {
 	return g.cfg.Behind != nil && g.leaderless < yieldTimeouts*g.cfg.ElectionTicks && g.cfg.Behind()
 }

@@ -83,8 +83,8 @@ func (c *compressor) encodePiece(kind Kind, epoch, number, before uint64, bytes 
 	return e.encode()
 }
 
-// joinPieces reassembles an entry from its pieces. It has no size limit, because rejecting a committed entry would make
-// every restart fail.
+// joinPieces reassembles an entry from its pieces. It accepts an entry of any size. The entry is already committed, so
+// rejecting it would make every restart fail.
 func joinPieces(pieces [][]byte) (entry, error) {
 	length := 0
 	for _, p := range pieces {

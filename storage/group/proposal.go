@@ -136,8 +136,8 @@ func (g *Group) DoAsync(ps []*Proposal) {
 // Finish delivers the outcomes of proposals: it wakes their waiting callers, or calls their listeners.
 func Finish(ps ...*Proposal) { notify(finishNow(nil, ps)) }
 
-// finishNow wakes the callers that wait for proposals in ps. If a proposal has a listener instead, it is appended to
-// toNotify. The caller must pass the result to notify.
+// finishNow wakes the callers that wait for proposals in ps. It appends the proposals that have a listener to toNotify.
+// The caller must pass the result to notify.
 func finishNow(toNotify, ps []*Proposal) []*Proposal {
 	for i, p := range ps {
 		if p.listener == nil {

@@ -28,7 +28,7 @@ type seqState struct {
 	queueFirst bool
 	// drain pauses evaluation until nothing is in flight.
 	drain bool
-	// lead and term record raft's leader and term as of the last time that the entries in flight were proposed.
+	// lead and term are the raft leader and the term under which the entries in flight were last proposed.
 	lead, term uint64
 	// quiet counts the ticks since an entry in flight was last applied.
 	quiet int
@@ -49,8 +49,8 @@ func (g *Group) Fence(epoch uint64) {
 	})
 }
 
-// Begin lets the group evaluate requests. REQUIRES: the group has applied this epoch's fence, and its part of every
-// multi-group change that core has decided.
+// Begin lets the group evaluate requests. REQUIRES: the group has applied this epoch's fence. It has also applied its
+// part of every multi-group change that core has decided.
 func (g *Group) Begin(epoch uint64) {
 	g.post(func() {
 		if g.seq.epoch == epoch && g.seq.fenced && !g.seq.begun {
@@ -273,7 +273,8 @@ func (g *Group) evaluate() {
 	}
 }
 
-// largeRequest is the size from which evaluateEntry does not preallocate room for a lone request.
+// largeRequest is the minimum size of a large request. If an entry has only one request and that request is large,
+// evaluateEntry does not preallocate room for it.
 const largeRequest = 32 << 10
 
 // evaluateEntry evaluates queued requests into one entry and proposes it.
@@ -363,8 +364,8 @@ func (g *Group) answerUnchanged(ps []*Proposal) {
 	epoch := g.seq.epoch
 	u := &unconfirmed{ps}
 	g.unconfirmed[u] = struct{}{}
-	// Ask core even if an entry is in flight. That entry can still commit after a newer sequencer has acknowledged
-	// writes, and these requests would have missed those writes.
+	// Confirm the epoch with core even if an entry is in flight. Waiting for that entry is not enough: it can still
+	// commit after a newer sequencer has acknowledged writes. The answers to ps would then miss those writes.
 	g.cfg.Core.Confirm(func(err error) {
 		g.post(func() {
 			delete(g.unconfirmed, u)

@@ -95,8 +95,8 @@ func TestLogRestartsBehindASnapshot(t *testing.T) {
 	}
 }
 
-// TestTruncateBesideARestart checks that Truncate has no effect while a snapshot restarts the log, or if the state is
-// ahead of the log.
+// TestTruncateBesideARestart checks that Truncate has no effect in two cases: when the state is ahead of the log, and
+// while the log is being restarted after a snapshot.
 func TestTruncateBesideARestart(t *testing.T) {
 	l := openLogs(t, engine.NewMem())
 	require.NoError(t, l.log.Bootstrap(1, 1))

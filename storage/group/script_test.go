@@ -235,7 +235,7 @@ func (s *script) places(names []string) (all []int) {
 
 func everything(action) bool { return true }
 
-// act lets members perform actions until none is left. It skips the actions that the given predicate rejects.
+// act runs the members' pending actions until no action is left. It skips those for which may returns false.
 func (s *script) act(members []*member, may func(action) bool) {
 	for range 100_000 {
 		s.c.look()

@@ -28,8 +28,8 @@ func within(busy *bool, turn func()) {
 // noGroup is the group index for a turn that belongs to no group.
 const noGroup = -1
 
-// between is called in the middle of a turn of group g on member m, and sometimes runs other actions. A multi-group
-// request passes noGroup.
+// between sometimes runs other actions. It is called in the middle of a turn of group g on member m. For a multi-group
+// request, g is noGroup.
 func (c *cluster) between(m *member, g int) {
 	// Do nothing while the group's applier runs on its own goroutine, because the simulation is waiting for that
 	// goroutine.

@@ -27,8 +27,8 @@ type call struct {
 	maxExposed int64
 	// compacted is the revision of the highest compaction acknowledged before the call.
 	compacted int64
-	// memberAnswered is like maxAnswered, but only for the member that gets the call, and only since that member last
-	// started.
+	// memberAnswered is like maxAnswered, but covers only the member that gets the call. Answers from before that
+	// member's last start do not count.
 	memberAnswered int64
 	// leaseStood is set if the call's lease was granted before the call, and no revocation had been sent.
 	leaseStood bool
@@ -219,7 +219,7 @@ func (c *cluster) endRefused(k *call) {
 			bad = bad || r.Revision <= 0 || r.Revision >= c.compacting
 		}
 	case errors.Is(err, mvcc.ErrFutureRevision):
-		// The error is wrong if an answer before the call had already reached the requested revision.
+		// The error is wrong if an answer before the call already had the requested revision or a later one.
 		if r, ok := k.op.(*evaluate.Range); ok && k.kind != readsSerializable {
 			bad = r.Revision <= k.maxAnswered
 		}

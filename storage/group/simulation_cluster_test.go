@@ -448,11 +448,13 @@ func (c *cluster) request() {
 	op, kind := c.requests.next()
 	switch {
 	case c.overtaken != nil:
-		// Send a plain put. A multi-group request would block the other groups while it waits for core's paused loop.
+		// Send a plain put. A multi-group request would wait for core's loop, which is paused. Meanwhile it would block
+		// the other groups.
 		c.requests.put = 0
 		op, kind = c.requests.putOf(c.requests.group()), writes
 	case c.deposing != nil, m == c.deposed && m.isSequencer && !c.delayNews:
-		// A deposed sequencer could never commit a write, and the write would block its other requests.
+		// Send a request that changes nothing. A write would never commit at a deposed sequencer, and would block that
+		// member's other requests.
 		op, kind = c.requests.unchanging()
 	case m == c.deposed && m.isSequencer:
 		op, kind = c.requests.long(), writes
