@@ -12,7 +12,7 @@ import (
 const (
 	// minCaughtUpPercent is the share of the log that the learner must have received, as in etcd.
 	minCaughtUpPercent = 90
-	// maxInflightEntries is how many entries the learner may lack. That many may simply be in flight.
+	// maxInflightEntries is how many entries the learner may lack. The missing entries may just be in flight.
 	maxInflightEntries = 16
 )
 
@@ -47,8 +47,8 @@ func (rc *reconfig) inSync(ctx context.Context, learner uint64) error {
 	return nil
 }
 
-// waitInSync waits until this member is a voter, or a learner that could be promoted. Readiness waits for this step,
-// because tools promote a learner as soon as it is ready.
+// waitInSync waits until this member is a voter, or a learner that could be promoted. Tools promote a learner as
+// soon as it is ready, so the member must not report readiness earlier.
 func (rc *reconfig) waitInSync(ctx context.Context) {
 	for {
 		self, found := find(rc.membership.list(), rc.id.MemberID)

@@ -104,8 +104,8 @@ func (rs *records) get(name string) (version int64, rows map[string][]byte, err 
 func (rs *records) read(name string) (version int64, rows map[string][]byte, err error) {
 	rs.mu.Lock()
 	defer rs.mu.Unlock()
-	// This read may miss a concurrent change. The stale rows do not stay in the cache, because core invalidates the
-	// table under rs.mu after applying the change.
+	// This read may miss a concurrent change. That is safe: core first applies the change, and then takes rs.mu to
+	// invalidate the table. So stale rows do not stay in the cache.
 	t := new(table)
 	if t.version, t.rows, err = rs.backend.core.store.Records(name); err != nil {
 		return 0, nil, err

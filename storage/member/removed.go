@@ -77,8 +77,8 @@ func (ms *membership) stillNeeded(removed map[uint64]bool) (map[uint64]bool, err
 			return nil, err
 		}
 		for id := range removed {
-			// A non-voter refuses nobody. A voter may forget the removal in a power loss, and then need the removed
-			// member's vote.
+			// If this member is not a voter, it refuses nobody. The voters may still forget the removal in a power
+			// loss, and would then need the removed member's vote.
 			if replicas.Has(id) || !slices.Contains(replicas.Voters, ms.id.MemberID) {
 				all[id] = true
 			}

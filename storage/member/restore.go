@@ -173,8 +173,7 @@ const (
 	restoreMemTableBytes = 32 << 20
 )
 
-// restoreState builds the state. It uses a goroutine, because calls to a failed database may never return,
-// and some disk failures make Pebble panic.
+// restoreState builds the state.
 func restoreState(ctx context.Context, cfg RestoreConfig, dir *DataDir) (Restored, error) {
 	if err := cfg.FS.MkdirAll(dir.StateDir(), dirMode); err != nil {
 		return Restored{}, err
@@ -195,6 +194,7 @@ func restoreState(ctx context.Context, cfg RestoreConfig, dir *DataDir) (Restore
 		default: // Report only the first failure.
 		}
 	}
+	// Use a separate goroutine. Calls to a failed database may never return, and some disk failures make Pebble panic.
 	go func() {
 		defer func() {
 			if p := recover(); p != nil {

@@ -107,8 +107,8 @@ func asRetryable(err error) error {
 // remote returns the member to send requests to, or 0 if requests should wait here.
 func (sl *sequencerLink) remote() uint64 {
 	leader := sl.backend.core.Status().Leader
-	// Also wait if the leader's heartbeats are overdue. A write sent to a dead leader fails, but a waiting write goes
-	// to the next leader.
+	// Also wait if the leader's heartbeats are overdue. A write would fail at a dead leader. If the write waits here,
+	// it can go to the next leader.
 	if leader == sl.id.MemberID || sl.network.silentTicks(leader) > sl.cfg.ElectionTicks/2 {
 		return 0
 	}

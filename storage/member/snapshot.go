@@ -23,8 +23,8 @@ import (
 // Snapshot writes the store in etcd's snapshot format. It passes the snapshot's size to begin, which returns the
 // destination.
 //
-// The snapshot holds all groups at one revision, and includes every write acknowledged before the call. Without a
-// quorum, Snapshot uses this member's closed revision instead.
+// The snapshot holds all groups at one revision, and includes every write acknowledged before the call. If there is
+// no quorum, the snapshot is taken at this member's closed revision, and may lack some of these writes.
 func (m *Member) Snapshot(
 	ctx context.Context, storageVersion, clusterVersion string, begin func(size int64) io.Writer,
 ) error {

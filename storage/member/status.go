@@ -16,8 +16,8 @@ type Status struct {
 	// Index is core's last committed raft index. AppliedIndex is its last applied index.
 	Index, AppliedIndex uint64
 	// DBSize is Member.Bytes plus the size of an empty store. It is reported as both the total size and the size in
-	// use, and counts against the quota. The files on disk can be smaller through compression, or larger until the next
-	// LSM compaction.
+	// use, and counts against the quota. The size on disk differs: compression reduces it, and deleted data stays there
+	// until the next LSM compaction.
 	DBSize    int64
 	IsLearner bool
 }

@@ -18,8 +18,8 @@ type truncator struct {
 
 // These constants set how often the logs' lengths are checked. The interval grows with Config.SnapshotCount.
 //
-// The checks are infrequent, because finding a long log triggers an early flush of the state. Each flush costs several
-// syncs and adds a table for LSM compaction. A busy cluster soon fills the memtable and flushes anyway.
+// A check that finds a long log flushes the state early. Each flush costs several syncs, and creates a table that
+// Pebble must compact. So the checks are infrequent. A busy cluster soon fills the memtable and flushes anyway.
 const (
 	checkIntervalPerEntry = time.Millisecond
 	minLogCheckInterval   = 100 * time.Millisecond
@@ -88,9 +88,9 @@ func (tr *truncator) truncate() error {
 	return nil
 }
 
-// maxCatchUpBytes bounds the disk space of the entries that are kept for slightly lagging replicas. The limit applies
-// to whole log files, which the groups share. Otherwise one old entry of a quiet group could pin all later writes of
-// the other groups.
+// maxCatchUpBytes bounds the disk space of the entries that are kept for slightly lagging replicas. The groups share
+// the log files, so one old entry of a quiet group could pin all later writes of the other groups. To prevent that,
+// the limit applies to whole files.
 const maxCatchUpBytes = 256 << 20
 
 // truncatableUpTo returns the index up to which a log may be truncated. maxIndex is the last entry that the state no

@@ -9,8 +9,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
-// TestMessagesThatWait checks that a raft message is delayed only if nothing waits for it or it carries no new
-// information.
+// TestMessagesThatWait checks which raft messages may be delayed. A message may be delayed if it is not urgent, or if
+// it carries no new information.
 func TestMessagesThatWait(t *testing.T) {
 	message := func(typ raftpb.MessageType, change func(*raftpb.Message)) *raftpb.Message {
 		m := &raftpb.Message{Type: typ.Enum()}

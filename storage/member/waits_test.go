@@ -17,8 +17,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
-// host is the clock and the listener of a member that can be paused. A paused member neither ticks nor reads. The
-// ticker for pings never fires, so a member keeps the connections that it has dialed.
+// host lets a test pause a member. It serves as the member's clock and listener. A paused member neither ticks nor
+// reads. The ticker for pings never fires, so a member keeps the connections that it has dialed.
 type host struct {
 	clock.Real
 	net.Listener

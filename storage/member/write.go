@@ -32,15 +32,15 @@ type writePath struct {
 // package mvcc, evaluate or lease, the request had no effect. After any other error, the outcome is unknown.
 //
 // Do fails with evaluate.ErrRecordsChanged if the table version was already outdated before the call. The sequencer
-// checks the version just before it evaluates the request. If the table changes between these two steps, the request
-// appears to precede the change.
+// checks the version, and then evaluates the request. The table may change in between. In that case the request is
+// treated as if it had run before the change.
 func (m *Member) Do(ctx context.Context, op evaluate.Op, checked TableVersion) (evaluate.Result, error) {
 	return m.writes.do(ctx, op, checked)
 }
 
 func (wp *writePath) do(ctx context.Context, op evaluate.Op, checked TableVersion) (evaluate.Result, error) {
-	// If the process was suspended, confirm that this member is still the sequencer. A deposed sequencer would fail all
-	// writes that arrived in the meantime.
+	// If the process was suspended, confirm that this member is still the sequencer. If it has been replaced, all
+	// writes that arrived during the pause would fail here.
 	if wp.pauses.mayBeDeposed() {
 		if _, err := wp.reads.linearizableRevision(ctx, 0); err != nil {
 			return evaluate.Result{}, err

@@ -167,8 +167,8 @@ func (ad *adopter) group(s *Store) error {
 	return ad.batch.Set(s.group.metaKey(metaApplied), applied.encode(), nil)
 }
 
-// detach deletes the lease attachments ('a' rows) that only d still needed. A row stays if its key has d's lease at
-// the backup's revision.
+// detach deletes the lease attachments ('a' rows) that were kept only for d. A row stays if its key is attached to
+// d.Lease at the backup's revision.
 func (ad *adopter) detach(s *Store, d *bulkDelete) error {
 	lower, upper := s.group.attachBounds(d.Lease)
 	return s.each(lower, upper, func(row, _ []byte) error {
@@ -208,7 +208,7 @@ func (ad *adopter) drop(s *Store, revs, key []byte) (freed int64, err error) {
 	if err != nil {
 		return 0, err
 	}
-	// Attach the surviving version last, because the deletions above may have removed its 'a' row.
+	// The deletions above may have removed the 'a' row of the surviving version. Write that row again.
 	stays := Head{}
 	if err := s.point(key, ad.At, func(h Head, _ []byte) { stays = h }); err != nil || stays.Lease == 0 {
 		return freed, err

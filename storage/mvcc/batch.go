@@ -456,8 +456,8 @@ func (b *Batch) commitBulk() error {
 
 // commitRows commits and closes a Pebble batch. Only the applying goroutine may call it.
 func (s *Store) commitRows(rows *engine.Batch) error {
-	// Lock out WriteTombstones, which writes only while a BulkDelete is pending. None can become pending after this
-	// check, because only this goroutine adds BulkDeletes.
+	// The lock excludes WriteTombstones, and is needed only while a BulkDelete is pending. Only this goroutine adds
+	// BulkDeletes, so an empty list stays empty during the commit.
 	if len(s.pending()) > 0 {
 		s.commitMu.Lock()
 		defer s.commitMu.Unlock()

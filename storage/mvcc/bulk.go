@@ -119,7 +119,7 @@ func (l bulkDeletes) next(key []byte, h Head, upTo int64) int64 {
 	return 0
 }
 
-// mayUseRow reports whether a BulkDelete in l may rely on the lease attachment ('a' row) to find key.
+// mayUseRow reports whether a BulkDelete in l may need the attachment ('a' row) of lease and key to find the key.
 func (l bulkDeletes) mayUseRow(lease int64, key []byte) bool {
 	return slices.ContainsFunc(l, func(d *bulkDelete) bool { return d.Lease == lease && d.spans(key) })
 }
@@ -132,7 +132,8 @@ func (l bulkDeletes) needs(lease int64, key []byte) bool {
 	})
 }
 
-// mayDetach reports whether the 'a' row of lease and key may belong to a version that a BulkDelete has deleted.
+// mayDetach reports whether a BulkDelete in l may have deleted key while it was attached to lease. If so, the key's
+// 'a' row may be stale.
 func (l bulkDeletes) mayDetach(lease int64, key []byte) bool {
 	return slices.ContainsFunc(l, func(d *bulkDelete) bool { return (d.Lease == 0 || d.Lease == lease) && d.spans(key) })
 }

@@ -25,8 +25,8 @@ func (s *Store) HashKV(ctx context.Context, rev int64) (hash uint32, hashRev, co
 	return hash, rev, compacted, err
 }
 
-// HashKV is like Store.HashKV for several stores. It hashes all stores as if they were compacted at maxCompacted,
-// which is the maximum of the compacted argument and each store's compacted revision.
+// HashKV is like Store.HashKV for several stores. It hashes all stores as if they were compacted at the same revision,
+// and returns that revision as maxCompacted. It is the greatest of compacted and the stores' compacted revisions.
 // REQUIRES: all changes up to rev are applied.
 func HashKV(
 	ctx context.Context, stores []*Store, rev, compacted int64,
@@ -40,8 +40,8 @@ func HashKV(
 	if maxCompacted = compactedIn(stores, compacted); rev < maxCompacted {
 		return 0, 0, ErrCompacted
 	}
-	// Of the versions up to the compacted revision, etcd hashes only those that are live at an anchor revision.
-	// The anchor is rev, or the compacted revision if no key exists at rev.
+	// etcd hashes a version at or below the compacted revision only if the version is live at rev. If no key exists
+	// at rev, etcd checks at the compacted revision instead.
 	anchor := rev
 	if live, err := anyLive(ctx, stores, rev); err != nil {
 		return 0, 0, err

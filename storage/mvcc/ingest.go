@@ -334,8 +334,8 @@ func (in *Ingest) Drop() {
 	_ = in.fs.RemoveAll(in.dir)
 }
 
-// ReplacedIn counts the ingests that have replaced the stores' rows, or are about to. As long as the count is
-// unchanged, the stores still have the tombstones that FinishDeletes wrote.
+// ReplacedIn counts the ingests that have replaced the stores' rows, or are about to. An ingest may drop tombstones
+// that FinishDeletes wrote. If the count is unchanged, the stores still have these tombstones.
 func ReplacedIn(stores []*Store) (n int64) {
 	for _, s := range stores {
 		n += s.ingestCount.Load()

@@ -19,5 +19,5 @@ func (s *Store) Scrubbing() bool {
 // WhenListed makes each later read call fn between loading the pending BulkDeletes and opening its view.
 func (s *Store) WhenListed(fn func()) { s.beforeViewHook = fn }
 
-// IsCut reports whether the last revision that Scrub has reached is only partly scrubbed.
+// IsCut reports whether Scrub has stopped in the middle of a revision.
 func (s *Store) IsCut() bool { return s.partlyScrubbed.Load() }

@@ -27,8 +27,9 @@ type Keeper interface {
 	// Keep receives the key, the revision and the 'k' row of a version. key and record are valid only during
 	// the call.
 	Keep(key []byte, rev Revision, record []byte)
-	// Kept ends a round: Keep has received all versions that were freed up to the given revision. The scrub may
-	// delete these versions as soon as Kept returns, so the Keeper must make them durable first or accept their loss.
+	// Kept ends a round. By then, Keep has received all versions that are freed at or before the given revision.
+	// The scrub may delete them as soon as Kept returns, so the Keeper must make them durable first or accept their
+	// loss.
 	Kept(to int64)
 }
 
