@@ -64,8 +64,8 @@ func (b *Batch) endLong() error {
 			return err
 		}
 	}
-	// After a restart, the log is replayed, and this batch may not reach the partly written entry yet. Keep
-	// metaUnfinished in that case.
+	// The log is replayed after a restart, so this batch may end before the partly written entry. Keep metaUnfinished
+	// in that case.
 	if b.store.unfinished == 0 || b.store.unfinished > b.next.Revision {
 		return nil
 	}

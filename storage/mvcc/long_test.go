@@ -70,7 +70,7 @@ func TestLongEntry(t *testing.T) {
 		s.SetLongBytes(bytes)
 		beforeLongEntry(t, s)
 		before := len(dump(t, db, mvcc.CoreGroup))
-		// The member stops when all batches but the last are written.
+		// Simulate a crash just before the last batch is written.
 		b := s.NewBatch()
 		require.NoError(t, b.Add(2, 1, longEntry()))
 		b.Drop()

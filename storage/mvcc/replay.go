@@ -40,8 +40,8 @@ func (r *Replay) Moment(m Moment) error {
 	return r.rows.set(CoreGroup.timeKey(nil, m.Revision), binary.BigEndian.AppendUint64(nil, uint64(m.Time.UnixMilli())))
 }
 
-// Retain deletes every version that nextKept does not list. nextKept must return revisions in ascending order,
-// and false at the end.
+// Retain keeps the versions whose revisions nextKept returns, and deletes all others. nextKept must return the
+// revisions in ascending order, and false at the end.
 func (r *Replay) Retain(ctx context.Context, nextKept func() (Revision, bool, error)) error {
 	stores, err := r.stores()
 	if err != nil {

@@ -59,7 +59,7 @@ type Scanner struct {
 
 	// started is set once the iterator is positioned. done is set when no rows are left.
 	started, done bool
-	// steps counts the rows between checks of ctx.
+	// steps counts the visited rows, to decide when to check ctx.
 	steps int
 
 	key     []byte

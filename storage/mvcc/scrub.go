@@ -124,7 +124,7 @@ type scrubRound struct {
 	last int64
 	// looked counts the examined changes.
 	looked int
-	// keptBytes counts the bytes passed to the Keeper, and must not exceed maxBytes.
+	// keptBytes is the number of bytes passed to the Keeper. maxBytes is its limit.
 	keptBytes, maxBytes int64
 	// tombstones holds the deletions of the latest scrubbed revision. Their rows stay until a step moves past
 	// that revision.
@@ -135,12 +135,12 @@ type scrubRound struct {
 type scrubChange struct {
 	key []byte
 	rev Revision
-	// replacedRev is the revision of the version that the change replaced, or zero if there is none. It is also zero
-	// if that version is a tombstone from this round: the tombstone's own scrubChange deletes it.
+	// replacedRev identifies the key's previous version, or is zero if there is none. It is also zero if that version
+	// is a tombstone from this round. Such a tombstone is deleted through its own scrubChange.
 	replacedRev Revision
 	// size is the size of the replaced version.
 	size int
-	// tombstone is set if the change is a deletion, whose row is deleted too.
+	// tombstone is set if the change is a deletion. Scrub then removes the change's own row as well.
 	tombstone bool
 }
 
@@ -283,7 +283,8 @@ func (r *scrubRound) findReplaced(data *engine.Iterator, changes []scrubChange) 
 				continue // The state is damaged. A read of this revision reports it.
 			}
 		}
-		// If a revision changed a key several times, all but the last version are deleted as replaced versions.
+		// A revision may change a key several times. Mark only the last change as a tombstone. The earlier ones are
+		// deleted anyway, because the next change replaces them.
 		isLast := i == 0 || byKey[i-1].rev.Main != c.rev.Main || !bytes.Equal(byKey[i-1].key, c.key)
 		if v := data.LazyValue(); v.Len() == 0 && isLast {
 			c.tombstone = true

@@ -14,7 +14,7 @@ import (
 )
 
 // TestPartScrubKeepsTombstone reopens a partly scrubbed store, which then appears compacted at the last scrubbed
-// revision. Changes must still deliver a deletion at that revision.
+// revision. Store.Changes must still deliver a deletion at that revision.
 func TestPartScrubKeepsTombstone(t *testing.T) {
 	for steps := 1; steps <= 6; steps++ {
 		t.Run(fmt.Sprint(steps), func(t *testing.T) {
@@ -29,8 +29,8 @@ func TestPartScrubKeepsTombstone(t *testing.T) {
 				revs = append(revs, e.Kv.ModRevision)
 				return nil
 			}))
-			// Changes must deliver every revision from the compacted one on. The puts at 2, 4 and 6 are replaced
-			// later, so they may be missing if they are exactly at the compacted revision.
+			// Store.Changes must deliver the compacted revision and all later ones. As an exception, a put at the
+			// compacted revision may be missing if it is replaced later (2, 4 and 6).
 			for rev := max(2, store.Compacted()); rev <= 7; rev++ {
 				if rev != 2 && rev != 4 && rev != 6 || rev > store.Compacted() {
 					require.Contains(t, revs, rev, "compacted at %d", store.Compacted())
@@ -124,7 +124,8 @@ func TestScrubOfManyKeys(t *testing.T) {
 					}
 					s.run(t, &datadriven.TestData{Cmd: "crash"})
 					s.store.SetKeeper(k)
-					// Until the compaction takes effect again, clients may read at the scrubbed revision.
+					// After a restart, clients may read at the scrubbed revision until the compaction takes effect
+					// again.
 					store, err := mvcc.Open(s.db, mvcc.CoreGroup)
 					require.NoError(t, err)
 					store.DeferCompactions()

@@ -10,9 +10,8 @@ import (
 // A revision may delete ten million keys, too many to scrub in one batch. Such a long revision is scrubbed in many
 // steps.
 //
-// After the first step, older revisions can no longer be read, so that step already records the long revision as
-// scrubbed. After a crash, the last recorded revision may therefore be unfinished. To finish it, the first scrub
-// after Open starts one revision early.
+// The first step already makes older revisions unreadable. It therefore records the long revision as scrubbed, although
+// work remains. A crash may leave this work undone, so the first scrub after Open starts one revision early.
 
 // scrubFrom returns the revision at which the next scrub starts. REQUIRES: s.scrubMu is held.
 func (s *Store) scrubFrom() int64 {

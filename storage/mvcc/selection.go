@@ -86,7 +86,7 @@ func (s *Store) Select(ctx context.Context, sel Selection) (Selected, error) {
 // head returns the newest revision known to be fully applied in this store. It is never below the compacted
 // revision.
 func (s *Store) head() int64 {
-	// The compacted revision is higher if the latest changes were in other groups. It also counts as applied,
+	// The compacted revision may exceed s.Revision() if the latest changes were in other groups. It is safe to return,
 	// because a compaction takes effect only after all earlier changes are applied.
 	return max(s.Revision(), s.Compacted())
 }
@@ -108,7 +108,7 @@ func (s *Store) selectAttached(ctx context.Context, sel Selection) (n Selected, 
 	if err != nil {
 		return n, err
 	}
-	// A long entry writes some of its rows before it is applied. The keys cannot be counted in that state.
+	// The keys cannot be counted while a long entry is only partly written.
 	unfinished, err := viewRevision(view, s.group.metaKey(metaUnfinished))
 	if err != nil {
 		return n, err

@@ -2,8 +2,8 @@ package mvcc
 
 import "context"
 
-// HashTail lets a client ask for the hash at a revision even after a compaction at that revision, as etcd does. It
-// holds the checksum of the changes in (From, To], computed before any of them are scrubbed.
+// HashTail holds the checksum of the changes in (From, To], computed before any of them are scrubbed. With it, a member
+// can still report the hash at To after a compaction at To, as etcd does.
 //
 // The full hash also covers older versions that are still live at To. These survive the compaction, so HashKV reads
 // them from the stores.

@@ -10,8 +10,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// About once a second, the sequencer records the time of a revision in each busy group (storage/evaluate). A revision
-// without a time is at most a second younger than the last revision that has one.
+// In each busy group, the sequencer records the time of a revision about once a second (storage/evaluate). A revision
+// without a time was made at most a second after the preceding recorded time.
 //
 // The times are in the log, so all members agree on them. They come from the sequencer's clock, and may go
 // backwards when the sequencer changes.

@@ -35,8 +35,8 @@ type bulkKeys struct {
 	err  error
 }
 
-// bulkKeys returns an iterator over the keys of d, in the given iterator's read view. pending must include all
-// earlier BulkDeletes that are pending in that view.
+// bulkKeys returns an iterator over the keys of d. It reads from the same view as the given iterator. If an earlier
+// BulkDelete is unfinished in that view, it must be listed in pending.
 func (s *Store) bulkKeys(ctx context.Context, it *engine.Iterator, d *bulkDelete, pending bulkDeletes) (*bulkKeys, error) {
 	return s.bulkKeysIn(ctx, it, d, d.rest(), pending)
 }
@@ -156,7 +156,7 @@ func (k *bulkKeys) close() error {
 	return err
 }
 
-// ErrBulkDiffers means that a BulkDelete found other keys than the sequencer counted: this replica has diverged. The
+// ErrBulkDiffers means that this replica has diverged: the keys of a BulkDelete do not match the sequencer's count. The
 // deletion is completed anyway.
 var ErrBulkDiffers = errors.New("mvcc: a bulk delete found different keys than the sequencer counted")
 

@@ -82,7 +82,7 @@ func (s *Store) Verify(ctx context.Context, ownsKey func(key []byte) bool, onDam
 		func() error { return v.table(tableRevs, func(_, _ []byte) error { revs++; return nil }) },
 		func() error { return v.table(tableAttach, func(_, _ []byte) error { attached++; return nil }) },
 		func() error {
-			// Search for stray 'r' rows only if the table has more rows than were matched with versions.
+			// If every 'r' row was matched with a version, there is no need to search for stray ones.
 			if revs == v.revsFound {
 				return nil
 			}

@@ -99,8 +99,8 @@ func (v *View) open(stores []*Store, its []*engine.Iterator, compactedRev func()
 		if i == 0 || scrubbed < v.Scrubbed {
 			v.Scrubbed = scrubbed
 		}
-		// The view was opened first, so any compaction that removed rows from it is already reflected in these
-		// revisions. Reads at or above their maximum are safe.
+		// These revisions are read after the view was opened, so they cover every compaction that has removed rows
+		// from the view. Reads at or above their maximum are safe.
 		v.Compacted = max(v.Compacted, s.Compacted(), scrubbed)
 	}
 	if v.Compacted = max(v.Compacted, compactedRev()); v.Compacted > v.Revision {

@@ -23,7 +23,7 @@ type walk struct {
 	key []byte
 	err error
 
-	// steps counts the revisions between checks of ctx.
+	// steps counts the visited revisions, to decide when to check ctx.
 	steps   int
 	seekBuf []byte
 }
@@ -47,8 +47,8 @@ type storeWalk struct {
 
 // newWalk begins a walk over the main revisions [from, to]. The walk may omit bulk-deleted keys outside span.
 //
-// A compaction can remove changes before the walk opens. To rule that out, the caller must check afterwards that
-// no store is compacted beyond the start of the range.
+// A compaction may already have removed some of the changes. After newWalk returns, the caller must therefore check
+// that no store is compacted beyond the start of the range.
 func newWalk(ctx context.Context, stores []*Store, span Span, from, to int64) (*walk, error) {
 	w := &walk{ctx: ctx, stores: make([]storeWalk, 0, len(stores))}
 	for _, s := range stores {

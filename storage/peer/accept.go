@@ -41,8 +41,8 @@ func (t *Transport) newServer() *grpc.Server {
 		grpc.ReadBufferSize(ioBuffer),
 		grpc.WriteBufferSize(ioBuffer),
 		grpc.WaitForHandlers(true),
-		// Tolerate silence twice as long as the dialing side does. A member that was paused can then still receive the
-		// answers to its calls. The long timeout is harmless: a new connection replaces a dead one anyway.
+		// Use twice the timeout of the dialing side, so that a member can still receive the answers to its calls after
+		// a pause. The long timeout is harmless: a new connection replaces a dead one anyway.
 		grpc.KeepaliveParams(keepalive.ServerParameters{
 			Time:    t.cfg.PingInterval,
 			Timeout: 2 * time.Duration(t.cfg.silentPings()) * t.cfg.PingInterval,
@@ -194,8 +194,8 @@ func (t *Transport) admit(s stream, raw net.Conn) (h hello, ok bool, err error) 
 	return h, false, s.SendMsg(outgoing(refused.append(nil)))
 }
 
-// inbound is a connection on which this member serves another member. The other member has dialed it, unless it is a
-// callback.
+// inbound is a connection on which this member serves another member. Normally the other member has dialed it. For a
+// callback, this member has.
 type inbound struct {
 	session
 	// ctx is canceled when the connection closes.

@@ -111,8 +111,8 @@ func (p *peer) callBack() {
 	})
 }
 
-// calledBack is a stream that this member has dialed at another member's request. Only that member may send its
-// greeting on the stream.
+// calledBack is a stream that this member has dialed at another member's request. The greeting on the stream must come
+// from the member that made the request.
 type calledBack struct {
 	stream
 	member uint64

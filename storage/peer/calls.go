@@ -23,8 +23,8 @@ type pendingCall struct {
 	withdrawn bool
 }
 
-// finish completes the call. If the call is synchronous, finish wakes the caller. Otherwise it appends the call to the
-// given slice. It returns the slice in both cases.
+// finish wakes the caller of a synchronous call, or appends an asynchronous call to the given slice. It returns the
+// slice in both cases.
 func (c *pendingCall) finish(finished []*AsyncCall) []*AsyncCall {
 	if c.async != nil {
 		return append(finished, c.async)

@@ -49,8 +49,8 @@ func (codec) Marshal(v any) (mem.BufferSlice, error) {
 	return m.buffers, nil
 }
 
-// Unmarshal stores the buffers in the message v. gRPC still owns the data slice, so Unmarshal copies the slice and adds
-// a reference to each buffer.
+// Unmarshal stores the received buffers in v, which must be a *message. gRPC keeps ownership of data, so Unmarshal
+// copies the list of buffers and takes a reference to each one.
 func (codec) Unmarshal(data mem.BufferSlice, v any) error {
 	m, ok := v.(*message)
 	if !ok {

@@ -181,8 +181,8 @@ func (d *dialer) open(rawURL string) (*link, error) {
 	return l, nil
 }
 
-// cut ends the stream and closes the raw connection. Closing the TLS or gRPC connection instead would block on
-// unwritten data.
+// cut ends the stream and closes the raw connection. It does not close the TLS or gRPC connection, because that would
+// block on unwritten data.
 func (l *link) cut() {
 	l.cancel()
 	if c := l.conn.Load(); c != nil {
