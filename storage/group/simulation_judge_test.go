@@ -18,8 +18,8 @@ import (
 
 func formatEvents(events []*mvccpb.Event) string { return sim.FormatEvents(events, false) }
 
-// judge applies the store's new changes to the model in the order of revisions, and compares every answer
-// and every change.
+// judge applies the store's new changes to the model, in revision order. It checks every answer and every change
+// against the model.
 func (c *cluster) judge() {
 	seen := map[int64][]*call{}
 	for _, k := range c.answers {

@@ -58,7 +58,7 @@ type member struct {
 	leases      leases
 	compactions keyspace.Pending
 	isSequencer bool
-	// firstPromise is the closed revision of the first promise received.
+	// firstPromise is the first closed revision that a sequencer announced to this member.
 	firstPromise int64
 	ready        bool
 	// news counts changes of the leaders, the sequencer and the connections. Tasks poll this counter, whereas the real
@@ -95,8 +95,8 @@ type member struct {
 	published int64
 	// answered is the highest revision in a response of this member.
 	answered int64
-	// denseUpTo is the last revision that checkDense has covered. While the member is the sequencer, all greater
-	// revisions belong to its epoch.
+	// denseUpTo is the last revision that checkDense has checked. While the member is the sequencer, all later
+	// revisions belong to the member's epoch.
 	denseUpTo int64
 	// told holds the calls to the sink that have not been checked yet.
 	told []told
@@ -364,8 +364,8 @@ func (m *member) close(keptLog, keptState bool) {
 	crash := func(fs *engine.MemFS, kept bool) *engine.MemFS {
 		cfg := engine.CrashCloneCfg{}
 		if kept {
-			// NB: keep either all unsynced data or none, and use a private random source. If only a part were kept, the
-			// choice would depend on map order.
+			// NB: keep all unsynced data or none. With a lower percentage, map order would decide which data survives.
+			// Use a private random source.
 			cfg.UnsyncedDataPercent, cfg.RNG = 100, rand.New(rand.NewPCG(0, 0))
 		}
 		return fs.CrashClone(cfg)
@@ -598,7 +598,7 @@ func (o observer) Applied(_ uint64, out *mvcc.Outcome) {
 	m.c.between(m, o.place)
 }
 
-// expandBulk returns the outcome with one more delete event for each key that a bulk delete removes.
+// expandBulk returns out with its bulk deletes expanded into one delete event per key.
 func (m *member) expandBulk(g int, out *mvcc.Outcome) *mvcc.Outcome {
 	if len(out.Bulk) == 0 {
 		return out
@@ -709,7 +709,7 @@ func (g gate) Now() time.Time {
 	return g.Clock.Now()
 }
 
-// apply runs the next task of a group's applier. If the task will wait for the loop, it gets a goroutine.
+// apply runs the next task of a group's applier. A task that must wait for the loop runs on its own goroutine.
 func (m *member) apply(g int) {
 	h := m.groups[g]
 	if !h.ApplyWaits() {

@@ -15,7 +15,7 @@ type memberChange struct {
 	id   uint64
 }
 
-// reconfigure makes the sequencer change the membership in a way that cannot cause a loss of quorum.
+// reconfigure has the sequencer start a random membership change. It picks only changes that preserve the quorum.
 func (c *cluster) reconfigure() {
 	m := c.randomMember(func(m *member) bool { return m.up && m.isSequencer })
 	if m == nil || m.changing {

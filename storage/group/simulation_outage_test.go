@@ -67,8 +67,8 @@ func (w *watchedChange) has(step changeStep) bool {
 	return true
 }
 
-// outage simulates a power failure during a series of membership changes. No state is flushed during the changes, and
-// some members are down.
+// outage simulates a power failure during a series of membership changes. During the changes,
+// some members are down and no member flushes its state.
 func (c *cluster) outage() {
 	c.tally.Outages++
 	f := &c.faults
@@ -124,7 +124,7 @@ func (c *cluster) changeMembers(times int) {
 	}
 }
 
-// changeOn runs one step of the simulation while the membership is being changed.
+// changeOn tries to start a membership change, and then runs one step of the simulation.
 func (c *cluster) changeOn() {
 	if m := c.randomMember(func(m *member) bool { return !m.up && !m.gone && !m.away }); m != nil {
 		m.open() // Start a newly added member.

@@ -81,7 +81,7 @@ func (r *requests) someLease() int64 {
 	return max(1, newest-r.c.rng.Int64N(4))
 }
 
-// near returns a revision close to the last answered revision.
+// near returns a random revision near the latest one that a client has received.
 func (r *requests) near() int64 {
 	rev := r.c.answered
 	switch r.c.rng.IntN(6) {

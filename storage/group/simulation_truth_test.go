@@ -84,8 +84,8 @@ func (g *groupTruth) upTo(rev int64) int {
 	return n
 }
 
-// applied records the changes that a replica of group g has just applied. It takes the replica's previous count of
-// applied revisions as pos, and returns the new count.
+// applied records the changes that a replica of group g has just applied. pos is the number of revisions that the
+// replica had applied before. applied returns the new number.
 func (t *truth) applied(g, pos int, place mvcc.Applied, out *mvcc.Outcome) int {
 	gt := &t.groups[g]
 	for i := 0; i < len(out.Events); pos++ {

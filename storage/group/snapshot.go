@@ -36,8 +36,8 @@ func (g *Group) snapshotSource() (index, term uint64, conf *raftpb.ConfState) {
 	return index, term, g.conf
 }
 
-// unreadable handles an error that raft got when reading the log at index. It runs on the loop, and returns the error
-// to pass to raft.
+// unreadable is called when raft cannot read the log at index. It returns the error that raft should see. It runs on
+// the loop.
 func (g *Group) unreadable(index uint64, err error) error {
 	if index > g.rn.BasicStatus().Applied {
 		// This replica has yet to apply the entries, so it cannot continue.
@@ -160,7 +160,7 @@ func (g *Group) restored(m *raftpb.Message) {
 		g.deferredAppends = g.deferredAppends[1:]
 		// Stop at the next snapshot, because raft requires the writes to be done in order.
 		if next.Snapshot != nil {
-			return // Its message is written once it is restored.
+			return // next is written after its snapshot is restored.
 		}
 		g.log(next)
 	}

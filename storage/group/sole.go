@@ -63,7 +63,7 @@ func (l *Log) MakeSole(member uint64, others []uint64) error {
 			Index: proto.Uint64(last + uint64(i) + 1), Term: &term, Type: raftpb.EntryConfChange.Enum(), Data: data,
 		})
 	}
-	// Commit the whole log, because only the other members could tell which entries were really committed.
+	// Without the other members, there is no way to tell which entries were committed. So commit them all.
 	m.Commit = proto.Uint64(last + uint64(len(changes)))
 	change, _ := l.change(m)
 	if err := l.logs.Write([]raftlog.Change{change}, true); err != nil {
@@ -107,7 +107,7 @@ func (l *Log) possibleReplicas(store *mvcc.Store, member uint64) (map[uint64]boo
 		case removes && guard == forcedGuard:
 			delete(all, cc.GetNodeId())
 		case !removes:
-			// The member counts whether or not the change takes effect.
+			// Include the added member, even if the change may never take effect.
 			all[cc.GetNodeId()] = true
 		}
 		return bad != nil

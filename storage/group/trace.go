@@ -25,7 +25,7 @@ func (g *Group) logged() {
 		return
 	}
 	// A leader appends its entries one batch at a time, so this append contains all requests proposed so far. A
-	// follower has only forwarded its entries, so it drops the traces unmarked.
+	// follower has only forwarded its entries to the leader, so it drops the traces without marking them.
 	if g.ledTerm != 0 {
 		for _, r := range g.unlogged {
 			r.Mark(tracing.Logged)

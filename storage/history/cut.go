@@ -134,7 +134,7 @@ func (a *Store) deleteReplaced(ctx context.Context, in engine.Range, rev int64) 
 		if row.replacedBy > rev {
 			return nil
 		}
-		// Delete each key's newest selected row last, because it may be a tombstone. If the tombstone went first, a
+		// Among the rows of one key, delete the newest last. It may be a tombstone. If the tombstone went first, a
 		// crash could leave the older versions behind, and the key would seem to exist.
 		goes := row.key
 		if !row.sameUserKey(&newest) {
@@ -315,7 +315,8 @@ func (a *Store) latestTimeUpTo(rev int64) (t time.Time, err error) {
 	return t, nil
 }
 
-// sizes is a histogram of the bytes that each revision replaced. Its buckets widen when there are more than maxBuckets.
+// sizes is a histogram that sums the sizes of versions by the revision that replaced them. The buckets double in width
+// when their number exceeds maxBuckets.
 type sizes struct {
 	of map[int64]int64 // bytes per bucket, keyed by revision >> shift
 	// total counts the bytes of all versions, including those that are in no bucket.
@@ -344,8 +345,9 @@ func (s *sizes) add(rev, size int64) {
 	s.of = coarse
 }
 
-// cutRevision returns the revision up to which a cut must delete to free the given fraction of the bytes. It returns 0
-// if no known revision frees enough, or if the cut would delete everything.
+// cutRevision returns the revision at which to cut. Deleting the versions that were replaced up to that revision frees
+// at least the given fraction of the bytes. cutRevision returns 0 if no known revision frees enough, or if the cut
+// would delete everything.
 func (s *sizes) cutRevision(fraction float64) int64 {
 	sum, needed := int64(0), int64(fraction*float64(s.total))
 	for _, at := range slices.Sorted(maps.Keys(s.of)) {

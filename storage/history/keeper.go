@@ -65,8 +65,8 @@ func (k *keeper) Most() int64 { return min(k.a.MaxBytes()/4, maxScrubBytes) }
 // momentsPerRead is the number of recorded times to read at once.
 const momentsPerRead = 1 << 10
 
-// BatchEnd implements mvcc.Keeper. It ends a batch at the end of a slot. The history sorts by slot and then by key, so
-// a batch in key order must stay within one slot.
+// BatchEnd implements mvcc.Keeper. It keeps each batch within one slot. A batch arrives in key order, but the
+// history sorts by slot first.
 func (k *keeper) BatchEnd(rev int64) (last int64) {
 	last = math.MaxInt64
 	for from := rev; k.err == nil; {
@@ -99,7 +99,7 @@ func (k *keeper) slotOf(m mvcc.Moment) slot { return min(slotOf(m.Time), k.nowSl
 
 // Wants implements mvcc.Keeper.
 func (k *keeper) Wants(key []byte, by int64) bool {
-	// Skip revisions that the history already covers. A scrub passes them again after a crash.
+	// After a crash, a scrub offers versions that the history already has. Skip them.
 	return k.err == nil && k.a.classes.keeps(k.a.classes.classOf(key, &k.piece), key) && !contains(k.covered, by)
 }
 

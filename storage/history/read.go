@@ -86,8 +86,8 @@ func (a *Store) Read(ctx context.Context, span mvcc.Span, from, to time.Time, fn
 	return a.do(func() error { return a.read(ctx, span, slotOf(from), slotOf(to), fn) })
 }
 
-// slack is the extra time that ReadSince looks back. A sequencer with a slow clock puts versions into slots that are
-// too early.
+// slack is how much further back ReadSince reads than it is asked to. If a sequencer's clock is behind, versions end up
+// in earlier slots than they should.
 const slack = time.Hour + slotSpan
 
 // ReadSince is like Read, but passes every replaced version that was current at or after the given time. It may also

@@ -73,10 +73,10 @@ type Store struct {
 	grown atomic.Bool
 
 	trimMu sync.Mutex // held by Trim; writeMu and mu may be taken while it is held
-	// writeMu serialises writes. Only mu may be locked while it is held.
+	// writeMu serialises writes. Its holder may take mu, but no other lock.
 	writeMu sync.Mutex
 	mu      sync.Mutex // guards the fields below; no other lock is taken while it is held
-	// covered holds the revisions whose replaced versions are all kept.
+	// covered holds intervals of revisions. Every version that was replaced in these intervals is kept.
 	covered intervals
 	// forgotten holds a time for each current or former class. Versions before that time may be missing (trim.go).
 	forgotten map[string]time.Time

@@ -11,8 +11,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// A 'd' row holds the time up to which versions of a class may be missing. The time is 0 if no version is missing, and
-// Latest while the class has no history.
+// A 'd' row holds a time for one class. Versions before that time may be missing. The time is 0 if no version is
+// missing. It is Latest while the class has no history.
 //
 // The row stays when a resource's own limits are removed, because the operator may set them again.
 

@@ -7,8 +7,8 @@ import "slices"
 type Pending struct {
 	// Decided is the greatest revision that was added.
 	Decided int64
-	// revisions is sorted in ascending order. Older revisions are kept because, with frequent compactions, a lagging
-	// member may never catch up with the newest one.
+	// revisions is sorted in ascending order. Keeping only the newest revision is not enough: if compactions are
+	// frequent, a lagging member may never reach it.
 	revisions []int64
 }
 

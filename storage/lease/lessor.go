@@ -204,10 +204,11 @@ func (le *Lessor) Checkpointed(id, remaining int64) {
 	}
 }
 
-// Promote makes this member the primary. Each lease restarts from its last checkpoint, or from its full TTL if it has
-// none. Promote adds extension to every lease, and delays expiries as needed to stay within MaxExpiriesPerSecond.
+// Promote makes this member the primary. Each lease gets the time that was left at its last checkpoint, plus extension.
+// A lease without a checkpoint gets its full TTL, plus extension. Promote delays expiries further if their rate would
+// exceed MaxExpiriesPerSecond.
 //
-// REQUIRES: all entries of earlier leaders are applied, so that none of their revocations can be applied later.
+// REQUIRES: all entries of earlier leaders are applied. Otherwise one of their revocations could be applied later.
 func (le *Lessor) Promote(extension time.Duration) {
 	le.mu.Lock()
 	defer le.mu.Unlock()
