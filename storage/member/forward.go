@@ -128,7 +128,7 @@ func (wp *writePath) takeAnswers(calls []*peer.AsyncCall) {
 	}
 }
 
-// releaseAnswers delivers the answers whose revisions are closed here.
+// releaseAnswers delivers the pending answers up to this member's closed revision.
 func (wp *writePath) releaseAnswers() {
 	shown := wp.pending.takeUpTo(wp.backend.line.Closed())
 	for _, p := range shown {
@@ -233,7 +233,7 @@ func (b *WriteBatch) addIncoming(c *peer.Incoming) bool {
 }
 
 // serveWrite runs a forwarded write, and blocks until it is done. It is the slow path, for writes that may have to wait
-// for more than their commit.
+// for something besides their commit.
 func (wp *writePath) serveWrite(ctx context.Context, method byte, payload []byte) ([]byte, error) {
 	op, checked, err := decodeWrite(method, payload)
 	if err != nil {

@@ -114,7 +114,8 @@ func TestWriteBatchAnywhere(t *testing.T) {
 	c.same()
 }
 
-// TestWriteBatchWhileTheLeadMoves: every outcome is correct, at every member, while the sequencer moves.
+// TestWriteBatchWhileTheLeadMoves writes through every member while the leadership moves. A successful write must be
+// applied exactly once. A refused write must have no effect.
 func TestWriteBatchWhileTheLeadMoves(t *testing.T) {
 	c := newCluster(t, 3, nil)
 	var mu sync.Mutex

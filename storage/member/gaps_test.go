@@ -12,8 +12,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
-// hookContext calls fn on every call of Value. This lets a test run code right after a transaction's last step, when
-// evaluation looks up the answer's size limit in the context.
+// hookContext calls fn on every call of Value. Evaluation calls Value right after a transaction's last step, to look up
+// the answer's size limit. A test can use fn to run code at that point.
 type hookContext struct {
 	context.Context
 	fn func()

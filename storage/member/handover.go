@@ -151,8 +151,8 @@ func (ho *handover) announceStop(ctx context.Context, ids []uint64) {
 	told.Wait()
 }
 
-// serveLeaving handles the announcement that another member is stopping. It waits until that member no longer leads
-// core, and has answered every call that was sent to it as the sequencer.
+// serveLeaving handles the announcement that member id is stopping. It returns once id no longer leads core and has
+// answered all of this member's calls to the sequencer.
 func (ho *handover) serveLeaving(ctx context.Context, id uint64) error {
 	ho.network.leaving.Store(id, true)
 	for {

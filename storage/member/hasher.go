@@ -76,7 +76,7 @@ func (hs *hasher) rememberedHash(ctx context.Context, rev int64) (hash uint32, c
 		if compacted != rev || last == rev || err != nil {
 			return hash, compacted, err
 		}
-		// A compaction at rev has become effective meanwhile.
+		// A compaction at rev took effect meanwhile. Retry to get the checksum from before it.
 	}
 }
 

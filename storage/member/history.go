@@ -176,8 +176,8 @@ func (kh *keyHistory) extent() (e extent) {
 	return e
 }
 
-// checkNotForgotten returns ErrForgotten if, during a read, the history dropped versions that h reports as available.
-// oldExtent is the history's extent before the read.
+// checkNotForgotten returns ErrForgotten if the history has dropped requested versions that h reports as available.
+// oldExtent is the history's extent before the read began.
 func (kh *keyHistory) checkNotForgotten(oldExtent extent, span mvcc.Span, h *VersionsHead) error {
 	if h.From == 0 || kh.extent() == oldExtent {
 		return nil

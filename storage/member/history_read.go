@@ -91,8 +91,8 @@ func (kh *keyHistory) versions(ctx context.Context, r *VersionsRequest, begin fu
 	}
 	h := VersionsHead{Revision: head, To: head}
 	spans := []mvcc.Span{mvcc.SpanOf(r.Key, r.End)}
-	// For a single key, delay computing h.Since and calling begin until the first window is read. This makes h.Since
-	// valid for the versions in that window.
+	// For a single key, read the first window before computing h.Since and calling begin. Then h.Since is valid for the
+	// versions in that window.
 	begun := !spans[0].Single() || len(r.Start) > 0 || r.Namespace != ""
 	var oldExtent extent
 	err = kh.reading(ctx, func(ctx context.Context) (err error) {

@@ -39,8 +39,8 @@ type window struct {
 
 	// lastKey is the key that was last passed to window.wants.
 	lastKey []byte
-	// sawNewer is true if lastKey has a requested version after From. sawOlder is the same for a version at or before
-	// From.
+	// sawNewer is set once wants has seen a requested version of lastKey after From. sawOlder is set once it has seen
+	// one at or before From.
 	sawNewer, sawOlder bool
 }
 
@@ -105,7 +105,7 @@ func (w *window) add(v *mvcc.Version) error {
 	return nil
 }
 
-// shrink sorts the versions, and drops duplicates and versions that were replaced before From. If the rest still
+// shrink sorts the versions. It drops duplicates, and versions that were already replaced at From. If the rest still
 // exceeds the limit, shrink lowers hi to cut off the excess.
 func (w *window) shrink() {
 	slices.SortFunc(w.all, func(a, b PastVersion) int { return place{a.Key, a.Rev}.compare(b.Key, b.Rev) })

@@ -16,14 +16,14 @@ import (
 // each transfer, and the replica would need one snapshot after another.
 
 const (
-	// defaultHeldLogBytes holds about ten minutes of a busy cluster's writes.
+	// defaultHeldLogBytes is enough for about ten minutes of a busy cluster's writes.
 	defaultHeldLogBytes = 1 << 30
 	// laggardPatience is how long the leader keeps the log for a silent laggard, in election timeouts.
 	laggardPatience = 10
 	// minPause and maxPause bound the exponential backoff after a failed snapshot.
 	minPause = 500 * time.Millisecond
 	maxPause = 5 * time.Second
-	// After a slow attempt, the backoff is as long as the attempt took, up to maxCostlyPause.
+	// maxCostlyPause bounds the backoff after a slow attempt. That backoff lasts as long as the attempt did.
 	maxCostlyPause = time.Minute
 )
 
@@ -132,7 +132,7 @@ func (ls *laggards) keptBehind() uint64 {
 }
 
 // needsSnapshot reports whether a replica's last snapshot failed in the given term. It returns false while a snapshot
-// is being sent; the receiver reports that state itself, in serveReach.
+// is being sent. A member that is receiving a snapshot reports this itself, in serveReach.
 func (ls *laggards) needsSnapshot(id, term uint64) bool {
 	ls.mu.Lock()
 	defer ls.mu.Unlock()
@@ -140,8 +140,8 @@ func (ls *laggards) needsSnapshot(id, term uint64) bool {
 	return l != nil && l.term == term && l.state == laggardFailed
 }
 
-// follow updates the laggards from raft's progress, and drops those that have caught up or are gone. caughtUpIndex is
-// the index after which the log is kept even without laggards.
+// follow updates the laggards from raft's progress, and drops those that have caught up or are gone. The leader keeps
+// the entries after caughtUpIndex anyway, even if there are no laggards.
 func (ls *laggards) follow(progress map[uint64]group.Progress, caughtUpIndex uint64, isGone func(uint64) bool) {
 	ls.mu.Lock()
 	defer ls.mu.Unlock()
@@ -151,7 +151,7 @@ func (ls *laggards) follow(progress map[uint64]group.Progress, caughtUpIndex uin
 		case !ok:
 			delete(ls.all, id)
 		case l.state == laggardSent:
-			// The transfer may delay all other messages of the replica, so silence does not mean that it is gone.
+			// Keep the replica even if it is silent. The snapshot transfer may be delaying all its other messages.
 		case pr.Match >= max(caughtUpIndex, l.keepAfter) || isGone(id):
 			delete(ls.all, id)
 		default:

@@ -223,9 +223,9 @@ func (g *leadKeeper) abandonDeposed() {
 		g.leader[0], g.electedAt = leader, now
 	}
 	for _, id := range g.backend.core.Replicas().Voters {
-		// Count only the silence before the election. After it, the former sequencer is a follower, and followers send
-		// each other no raft messages. If it was responsive until then, wait for its answers: it knows which writes had
-		// no effect.
+		// If the former sequencer was responsive until the election, wait for its answers: it knows which writes had no
+		// effect. Silence after the election does not count. The former sequencer is then a follower, and followers
+		// send each other no raft messages.
 		wasOverdue := g.network.silentTicks(id)-int(now-g.electedAt) > g.cfg.ElectionTicks/2
 		if leader != 0 && leader != id && wasOverdue && g.network.isSilent(id) {
 			g.network.peers.Abandon(id, isForSequencer)

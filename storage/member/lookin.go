@@ -25,7 +25,7 @@ func LookIn(cfg DataDirConfig) (*DataDir, error) {
 	if _, err := d.fs.Stat(d.dir); errors.Is(err, fs.ErrNotExist) {
 		return nil, fmt.Errorf("there is no data directory %s", d.dir)
 	}
-	// As in OpenDataDir, inspect once before LOCK is touched, and once under the lock.
+	// As in OpenDataDir, inspect the directory twice: before touching the LOCK file, and again under the lock.
 	if err := d.look(); err != nil {
 		return nil, err
 	}

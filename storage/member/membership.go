@@ -9,8 +9,8 @@ import (
 	"sync"
 )
 
-// Info describes a member of the cluster. Core stores its JSON, which is part of the file format, and
-// should not be changed.
+// Info describes a member of the cluster. Core stores it as JSON. This encoding is part of the file format, and should
+// not be changed.
 type Info struct {
 	ID         uint64   `json:"id"`
 	Name       string   `json:"name"`
@@ -43,7 +43,7 @@ type membership struct {
 	members []Info
 	// removed holds the IDs of all former members.
 	removed map[uint64]bool
-	// refused holds the former members that may no longer connect, because no local group needs them.
+	// refused holds the former members that no local group needs any more. They are not allowed to connect.
 	refused map[uint64]bool
 }
 

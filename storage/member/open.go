@@ -203,8 +203,8 @@ func (m *Member) startGroups() error {
 }
 
 func (m *Member) startWorkers() {
-	// Stop the groups when the member stops. m.run would not do: it starts nothing if the member has already failed,
-	// but the groups are running by now.
+	// Stop the groups when the member stops. They are already running, so they must be stopped even if the member has
+	// failed by now. Do not use m.run, which starts nothing after a failure.
 	m.workers.Go(func() {
 		<-m.stopCtx.Done()
 		m.seq.local.End()

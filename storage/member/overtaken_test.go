@@ -44,7 +44,7 @@ func TestCompactionOvertakesTransaction(t *testing.T) {
 		Success: []evaluate.Op{&evaluate.Range{Key: k, Revision: 2}},
 	}
 
-	// After the comparison has run, make it false, and compact the revision that the branch reads.
+	// Between the comparison and the branch, change the compared key and compact away the branch's revision.
 	then = func() {
 		put()
 		do(t, m, &evaluate.Compact{Revision: 3})

@@ -136,7 +136,7 @@ func (r *replica) encodedSnapshotSize() []byte {
 	return binary.BigEndian.AppendUint64(nil, min(onDisk, uint64(max(r.store.Bytes(), 0))))
 }
 
-// checkRoom refuses a snapshot that cannot fit on the disk, before it is transferred.
+// checkRoom returns errNoRoom if a snapshot cannot fit on the disk. It runs before the transfer.
 func (rt *raftTransport) checkRoom(s *raftpb.Snapshot) error {
 	size := s.GetData()
 	s.Data = nil

@@ -46,7 +46,7 @@ func (rt *raftTransport) canWait(r *replica, msg *raftpb.Message) bool {
 		// the commit index to answer requests.
 		return len(msg.GetEntries()) == 0 && rt.seq.isLocal.Load()
 	case raftpb.MsgAppResp:
-		// A response that repeats the previous index answers an empty append, and can wait.
+		// If the index is the same as in the previous response, this is the response to an empty append. It can wait.
 		return r.acknowledged.Swap(msg.GetIndex()) == msg.GetIndex() && !msg.GetReject()
 	}
 	return false

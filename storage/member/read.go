@@ -31,8 +31,9 @@ type readPath struct {
 // Read answers an *evaluate.Range, or a read-only *evaluate.Txn, at one revision. Unless serializable is
 // set, that revision includes every write acknowledged before the call.
 //
-// Read fails with evaluate.ErrRecordsChanged if the table version is outdated on this member when the read ends. If the
-// given version is not 0, a linearizable read also detects every table change acknowledged before the call.
+// Read fails with evaluate.ErrRecordsChanged if this member has a newer version of checked.Table when the read ends. If
+// the read is linearizable and checked.Version is not 0, this check sees every table change acknowledged before the
+// call.
 func (m *Member) Read(ctx context.Context, op evaluate.Op, serializable bool, checked TableVersion) (evaluate.Result, error) {
 	groups := m.leases.groupsOf(op)
 	if checked.Version > 0 && !serializable {
@@ -120,7 +121,7 @@ func (m *Member) RangeStream(
 
 // revision chooses the revision for a read, and waits until the given groups have applied that revision.
 func (rp *readPath) revision(ctx context.Context, groups mvcc.GroupSet, serializable bool) (int64, error) {
-	// The sequencer needs no confirmation for a serializable read, or if it is the only voter.
+	// The sequencer need not confirm its epoch if the read is serializable, or if there is no other voter.
 	if rp.seq.isLocal.Load() && (serializable || rp.backend.core.Sole()) {
 		if rev := rp.backend.line.Present(); rp.backend.line.IsSettled(groups, rev) {
 			return rev, nil

@@ -33,9 +33,9 @@ func (rp *readPath) serializableRevision(ctx context.Context, groups mvcc.GroupS
 	}
 	rev, err := rp.closedRevision(ctx)
 	if err == nil && rev < shown {
-		// This member is behind a revision that it has reported to clients, so read at an older revision. The revision
-		// in the response header may then go backwards. But a key's version cannot go backwards if the read stays
-		// within one group.
+		// This member has reported a revision to clients, but has not caught up to it. Read at an older revision
+		// instead. The revision in the response header may then go backwards. But a key's version cannot go backwards
+		// if the read stays within one group.
 		rev = rp.backend.line.Complete(groups)
 	}
 	return rev, err

@@ -29,7 +29,7 @@ var (
 	ErrLearnerNotReady = errors.New("member: the learner is not in sync with the leader yet")
 	// ErrTooManyLearners means that the cluster already has Config.MaxLearners learners.
 	ErrTooManyLearners = errors.New("member: too many learners")
-	// ErrNotEnoughStarted means that a change would lose the quorum, because too few members have started.
+	// ErrNotEnoughStarted means that the started members would not form a quorum after the change.
 	ErrNotEnoughStarted = errors.New("member: not enough started members")
 	// ErrUnhealthy means that a change might lose the quorum, because too few members have been connected
 	// for long enough.
@@ -188,8 +188,8 @@ func (rc *reconfig) serveChange(ctx context.Context, payload []byte) ([]byte, er
 func (rc *reconfig) noteChange(ctx context.Context) error {
 	// A cluster of two needs no extra entry, because its only majority is both members.
 	//
-	// Also skip the wait if the quorum is lost, for example by adding a member that has not started. This member will
-	// soon stop leading, and must first acknowledge the change, as etcd does.
+	// Also skip the wait if the quorum is lost, for example because an added member has not started. The sequencer will
+	// then soon lose its leadership. It must acknowledge the change before that, as etcd does.
 	if len(rc.backend.core.Replicas().Voters) <= 2 || !rc.network.canElect() {
 		return nil
 	}
@@ -236,9 +236,9 @@ func (rc *reconfig) makeChange(ctx context.Context, change memberChange) error {
 		return err
 	}
 	if change.Kind == group.RemoveReplica && change.Info.ID == rc.id.MemberID {
-		// The sequencer must not remove itself, so hand over first. A removed member must keep running until the
-		// sequencer has applied the removal in every group, because its vote may be needed. In a cluster of two, the
-		// remaining member might otherwise never learn that the removal is committed.
+		// The sequencer must not remove itself, so hand over first. The groups may still need a removed member's vote,
+		// so the member must keep running until the sequencer has applied the removal in every group. In a cluster of
+		// two, the remaining member might otherwise never learn that the removal is committed.
 		if to := rc.handover.successor(ctx); to != 0 {
 			if rc.handover.moveLead(ctx, to) == nil && !rc.cfg.SpreadLeaders {
 				rc.handover.giveGroups(ctx)
