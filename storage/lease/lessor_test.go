@@ -148,7 +148,7 @@ func TestWait(t *testing.T) {
 		clk.Advance(1)
 		require.NoError(t, <-woken)
 
-		// Wait does not sleep again until Expired has returned the lease.
+		// Wait returns at once, because Expired has not returned the lease yet.
 		wait()
 		require.NoError(t, <-woken)
 		require.Equal(t, []int64{1}, le.Expired(1))

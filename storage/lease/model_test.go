@@ -33,7 +33,7 @@ type modelLease struct {
 	retry          time.Duration // when Expired returns a lost lease again; forever while its revocation is pending
 	checkpoint     time.Duration // when the next checkpoint is due; forever if none is scheduled
 	out, unsettled bool
-	// promised is the earliest expiry that the last acknowledged renewal allows.
+	// promised is the time until which the lease must live, given its last acknowledged renewal.
 	promised time.Duration
 }
 
@@ -175,8 +175,8 @@ func runModel(t *testing.T, seed uint64) bool {
 	m := &model{cfg: cfg, leases: map[int64]*modelLease{}}
 	var batch []Remaining // the checkpoint in flight
 
-	// settle completes the checkpoint in flight. A failed checkpoint may still be applied, before any later
-	// proposal.
+	// settle completes the checkpoint in flight. A checkpoint may be applied even if it is reported as failed. In that
+	// case it is applied before any later proposal.
 	settle := func(failed, applied bool) {
 		if batch == nil {
 			return

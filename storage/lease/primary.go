@@ -50,8 +50,8 @@ func (le *Lessor) renew(id int64) (ttl int64, reset bool, wait <-chan struct{}, 
 	now := le.now()
 	le.expireAtLocked(l, after(now, seconds(l.ttl)))
 	if l.checkpointing {
-		// The lease is renewed in memory, but an older checkpoint is still in flight. Wait for that checkpoint, so that
-		// it cannot overwrite the caller's checkpoint of 0.
+		// The lease is renewed in memory, but an older checkpoint is still in flight. Wait for that checkpoint.
+		// Otherwise it could overwrite the checkpoint of 0 that Renew's caller applies.
 		return 0, false, le.waitingLocked(id), nil
 	}
 	if l.pos[byCheckpoint] < 0 {
@@ -126,8 +126,8 @@ func (le *Lessor) Expired(limit int) []int64 {
 	return ids
 }
 
-// RevokeFailed reports that the revocation of an expired lease has failed, or that its outcome is
-// unknown. The lease stays expired, and Expired returns it again after RetryInterval.
+// RevokeFailed records that the revocation of an expired lease has failed, or that its outcome is unknown. The lease
+// stays expired, and Expired returns it again after RetryInterval.
 func (le *Lessor) RevokeFailed(id int64) {
 	le.mu.Lock()
 	defer le.mu.Unlock()
@@ -157,7 +157,7 @@ func (le *Lessor) DueCheckpoints(limit int) []Remaining {
 		left := ceilSeconds(l.due[byExpiry] - now)
 		switch {
 		case left <= 0:
-			// The lease's time is up, so it needs no checkpoint. A late renewal would schedule the next one.
+			// The lease's time is up, so it needs no checkpoint. If a late renewal comes, renew schedules one.
 		case left >= l.effectiveTTL():
 			// The lease has been renewed. A new primary would give it no more time than it has now, so skip this
 			// checkpoint.

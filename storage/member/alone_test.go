@@ -15,8 +15,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
-// A single member becomes the leader after a restart without waiting for a tick. This holds even if its log has an
-// unapplied membership change, such as the one that publishes its name and client URLs.
+// After a restart, a single member becomes the leader without waiting for a tick. This holds even if its log has an
+// unapplied membership change, such as the one that publishes the member's name and client URLs.
 func TestRestartAlone(t *testing.T) {
 	fs := engine.NewCrashableMem()
 	open := func(clk clock.Clock) *member.Member {

@@ -27,7 +27,7 @@ func (be *backend) withCopy(fn func(*engine.DB) error) (err error) {
 	}
 	db, remove, err := be.copyState()
 	if err != nil {
-		// The disk may be full, which is when an operator needs the scan most.
+		// Scan anyway. The copy can fail on a full disk, and an operator needs the scan most at such a time.
 		be.cfg.Logger.Warn("cannot copy the database for a scan; scanning the live database instead", "error", err)
 		defer be.cache.Hold()()
 		return fn(be.state)

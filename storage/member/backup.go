@@ -93,8 +93,8 @@ func (bk *backups) checkpoint(ctx context.Context) (_ *Checkpoint, err error) {
 	defer context.AfterFunc(bk.stopCtx, cancel)()
 	for tries := 1; ; tries++ {
 		leases := bk.leases.journal.cursor()
-		// Choose a revision that all groups have applied. The files may also get later changes, because pausing the
-		// groups would delay writes. A restore drops those changes (mvcc.Adopt).
+		// Choose a revision that all groups have applied. The groups are not paused, because that would delay writes.
+		// So the files may also contain later changes, which a restore drops (mvcc.Adopt).
 		if c.Revision, err = bk.revision(ctx); err != nil {
 			return nil, err
 		}
@@ -111,7 +111,7 @@ func (bk *backups) checkpoint(ctx context.Context) (_ *Checkpoint, err error) {
 		if c.dir, err = bk.backend.linkState(); err != nil {
 			return nil, err
 		}
-		// Read the compacted revision after linking, so that the files are sure to have every version above it.
+		// Read the compacted revision only after linking. The files then have every version above that revision.
 		c.Compacted = bk.backend.maxCompacted()
 		noBulkDeletes := bk.backend.noBulkDeleteAfter(c.Revision) && mvcc.ReplacedIn(bk.backend.stores()) == replaced
 		if c.Compacted <= c.Revision && (noBulkDeletes || tries >= maxBulkTries) {
@@ -126,8 +126,8 @@ func (bk *backups) checkpoint(ctx context.Context) (_ *Checkpoint, err error) {
 
 // maxBulkTries bounds the attempts to get a checkpoint without bulk deletes.
 //
-// Bulk deletes are a problem only if an older release restores the backup: they stay in force, and delete keys that are
-// put later. This release removes them in mvcc.Adopt.
+// Bulk deletes are a problem only if an older release restores the backup. That release leaves them in force, so they
+// also delete keys that are put after the restore. This release removes them in mvcc.Adopt.
 const maxBulkTries = 5
 
 // revision chooses the revision of a backup, and waits until this member has applied it.

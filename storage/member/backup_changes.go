@@ -38,8 +38,8 @@ type lineage struct {
 // sum.
 //
 // REQUIRES: the caller has called env.hold.
-// REQUIRES: the caller took the lease cursor before it chose rev. Otherwise a lease change could be recorded only in a
-// change set that ends before the full backup, and a restore skips such sets.
+// REQUIRES: the caller took the lease cursor before it chose rev. Otherwise a restore could miss a lease change. A
+// restore skips the change sets that end before its full backup, and the later sets might lack that change.
 func (bk *backups) mark(ctx context.Context, rev int64, leases leaseCursor) (backup.Mark, error) {
 	mark := backup.Mark{Revision: rev}
 	l := lineage{Cluster: bk.id.ClusterID, Routes: bk.id.Routes, Origin: bk.backend.origin.encode(), Leases: leases}
@@ -121,8 +121,8 @@ func (m *Member) CheckMark(ctx context.Context, mark backup.Mark) error {
 // WriteChanges writes a change set to out. The set starts at the given mark, and includes every write acknowledged
 // before the call.
 //
-// If some of the changes are compacted, WriteChanges returns mvcc.ErrCompacted, unless allowGap permits a set with a
-// gap. It writes nothing if it returns mvcc.ErrCompacted or ErrDiverged.
+// If some of the changes are compacted and allowGap is true, the set has a gap. If allowGap is false, WriteChanges
+// returns mvcc.ErrCompacted instead. It writes nothing if it returns mvcc.ErrCompacted or ErrDiverged.
 func (m *Member) WriteChanges(ctx context.Context, after backup.Mark, allowGap bool, out io.Writer) error {
 	for {
 		leases := m.backups.leases.journal.cursor()

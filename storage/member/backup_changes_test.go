@@ -254,8 +254,8 @@ func TestLeaseDuringChanges(t *testing.T) {
 	require.NoError(t, m.Close())
 }
 
-// TestIncrementCarriesChanges checks that an incremental backup after a compaction contains only the changed keys.
-// It must also carry a bulk delete whose tombstones the compaction has removed.
+// TestIncrementCarriesChanges checks that an incremental backup after a compaction contains only the changed keys. The
+// backup must also reflect a bulk delete, although the compaction has removed the tombstones.
 func TestIncrementCarriesChanges(t *testing.T) {
 	fs := engine.NewMem()
 	m, r := start(t, engine.NewMem(), nil), repositoryOn(t, fs)

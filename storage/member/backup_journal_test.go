@@ -8,7 +8,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// TestLeaseJournal checks that a journal refuses a cursor once it has dropped changes after that cursor.
+// TestLeaseJournal checks that a journal refuses a cursor if some of the changes since that cursor have been dropped.
 func TestLeaseJournal(t *testing.T) {
 	var j leaseJournal
 	j.add(mvcc.Lease{ID: 1})

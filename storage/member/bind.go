@@ -108,7 +108,7 @@ func checkNew(ctx context.Context, cfg Config, initial InitialCluster, self Init
 	return sameRoutes(cfg, answer)
 }
 
-// checkNotMeantToJoin returns an error if the flags describe a new cluster, but this member should join a running one.
+// checkNotMeantToJoin returns an error if this member should join a running cluster, but its flags describe a new one.
 //
 // The check passes if the new cluster can still form. One member with wrong flags must not keep the others from
 // starting.

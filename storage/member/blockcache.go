@@ -15,7 +15,7 @@ const (
 	cachedShare     = 16
 
 	fitInterval = 250 * time.Millisecond
-	// returnInterval is the minimum interval at which freed blocks are returned to the operating system.
+	// Freed blocks are returned to the operating system at most once per returnInterval.
 	returnInterval = 5 * time.Second
 )
 

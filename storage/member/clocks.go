@@ -10,11 +10,11 @@ import (
 	"github.com/pebbledash/pebbledash/storage/peer"
 )
 
-// clocks tracks the offsets of the other members' clocks. With them, a timestamp from another member can be compared
-// with that member's current time. Members exchange their times when they connect.
+// clocks tracks the offsets of the other members' clocks. The offsets let this member compare another member's
+// timestamp with the current time on that member. Members exchange their times when they connect.
 //
-// A member's time is its wall clock at startup plus the monotonic time since. So the offsets stay valid when a wall
-// clock is set.
+// A member reads its wall clock once at startup, and from then on adds the elapsed monotonic time. So the offsets stay
+// valid if a wall clock is adjusted.
 type clocks struct {
 	*env
 	network *network

@@ -178,8 +178,8 @@ func TestStopWhileFlushesFail(t *testing.T) {
 		c.Fatal = func(err error) { failed <- err }
 	})
 	full.Store(true)
-	// Write more than all memtables hold. The values are large enough to be stored apart from their keys, which
-	// makes Pebble retry the flush.
+	// Write more data than fits in the memtables. The values are large enough to be stored apart from their keys. With
+	// such values Pebble retries a failed flush.
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
 	var writers sync.WaitGroup

@@ -110,7 +110,7 @@ func (s *sink) Restored(revision int64) {
 	s.restored++
 }
 
-// upTo returns the last published revision. It may be below the closed revision, which advances first.
+// upTo returns the last published revision. It can lag behind the closed revision.
 func (s *sink) upTo() int64 {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -42,7 +42,8 @@ func (c *compactions) decide(rev int64) {
 
 // advance makes a compaction effective once every revision up to it is published.
 func (c *compactions) advance() {
-	// Being applied is not enough: publishing a bulk delete reads its events from the store.
+	// Wait until the revisions are published, not just applied. The events of a bulk delete are read from the store
+	// when they are published, so a compaction must not free them earlier.
 	published := c.backend.line.Published()
 	if next := c.next.Load(); next == 0 || next > published {
 		return
@@ -52,8 +53,8 @@ func (c *compactions) advance() {
 	rev := c.pending.Take(published)
 	c.next.Store(c.pending.First())
 	if rev > 0 {
-		// Only SetCompacted passes the compaction to the stores. So call it even if backend.space already refuses reads
-		// below rev, as it may after a snapshot.
+		// After a snapshot, backend.space may already refuse reads below rev. Call SetCompacted anyway, because nothing
+		// else passes the compaction to the stores.
 		//
 		// mu is held, so lastEffective sees the compaction in all stores or in none.
 		c.backend.space.SetCompacted(rev)

@@ -29,8 +29,8 @@ type comparer struct {
 type Comparison struct {
 	// Revision is the revision up to which keys and their history were compared.
 	Revision int64
-	// Different lists the members whose keys differ from the majority's, sorted. Without a majority it
-	// lists all compared members.
+	// Different is the sorted list of members whose keys differ from the majority's. If no majority agrees, it lists
+	// all compared members.
 	Different []uint64
 	// Compared lists the members whose checksums were comparable, including this member.
 	Compared []uint64
@@ -137,8 +137,8 @@ func (cp *comparer) compareAt(ctx context.Context, rev int64, members []Info, qu
 	limit := cp.cfg.Clock.NewTimer(took + cp.requestTime())
 	defer limit.Stop()
 	hashes := map[uint64]uint32{cp.id.MemberID: own.Hash}
-	// Stop early once a quorum may agree with this member. A member with a different compacted revision counts too,
-	// because its live keys are compared later.
+	// Stop early once a quorum of members agrees with this member. For now, count a member with a different compacted
+	// revision as agreeing. Its live keys are compared later.
 	for left, equal := len(c.Missing), 1; left > 0 && equal+len(again.otherCompaction) < quorum; {
 		select {
 		case <-limit.C():
@@ -204,7 +204,7 @@ func (cp *comparer) serveHash(ctx context.Context, payload []byte) ([]byte, erro
 	if rev <= 0 {
 		return nil, errors.New("member: bad revision in a hash request")
 	}
-	// The caller may have applied the revision before this member.
+	// This member may lag behind the caller, so wait until it has reached rev.
 	wait, cancel := cp.bounded(ctx)
 	err := cp.backend.line.WaitClosed(wait, rev)
 	cancel()

@@ -62,8 +62,8 @@ type Config struct {
 	// CatchUpEntries is etcd's --snapshot-catchup-entries: each log keeps this many entries, so that slow
 	// members need no snapshot. It defaults to 5,000.
 	CatchUpEntries uint64
-	// HeldLogBytes bounds the log that a group retains so that replicas can catch up after a snapshot. It defaults to
-	// 1 GiB.
+	// HeldLogBytes bounds the log that a group retains for replicas that are catching up after a snapshot. It defaults
+	// to 1 GiB.
 	HeldLogBytes int64
 	// Version is the program's version. A new data directory records it.
 	Version string

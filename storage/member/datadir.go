@@ -151,8 +151,8 @@ type DataDir struct {
 	others []string
 }
 
-// HoldsMember reports whether dir contains a member's VERSION file. The directory need not exist. Without that file,
-// HoldsMember fails like OpenDataDir if dir is unfit for a new member.
+// HoldsMember reports whether dir contains a member's VERSION file. The directory need not exist. If dir has no such
+// file and is unfit for a new member, HoldsMember fails as OpenDataDir would.
 func HoldsMember(dir string) (bool, error) {
 	if _, err := os.Stat(filepath.Join(dir, versionName)); !errors.Is(err, fs.ErrNotExist) {
 		return err == nil, err
@@ -257,8 +257,8 @@ func (d *DataDir) Bind(want Identity, createdBy string) (id Identity, created bo
 		want.Voters = nil // An empty slice would be read back as nil.
 	}
 	v := &versionFile{format: group.FirstFormats, identity: want, createdBy: createdBy}
-	// A joining member uses the cluster's format level instead (see bindDir), so that it can still be downgraded to the
-	// release of the other members.
+	// Only a founding member starts at LogFileFormats. A joining member takes the cluster's format level (see bindDir),
+	// so it can still be downgraded to the release that the other members run.
 	if d.newest >= group.LogFileFormats && !want.Joined {
 		v.format = group.LogFileFormats
 	}
@@ -269,7 +269,7 @@ func (d *DataDir) Bind(want Identity, createdBy string) (id Identity, created bo
 	return want, true, nil
 }
 
-// LogDir returns the directory of the database that stores the raft logs until they are moved to LogFiles.
+// LogDir returns the directory of the log database. The raft logs are stored there until they are moved to LogFiles.
 func (d *DataDir) LogDir() string { return d.path(logName) }
 
 // LogFiles returns the directory of the raft log files, and reports whether the logs are there.
@@ -282,7 +282,7 @@ func (d *DataDir) LogFiles() (dir string, there bool, err error) {
 	if err != nil || len(files) > 0 {
 		return dir, err == nil, err
 	}
-	// An empty directory may be just a mount point, while the logs are still in the database in LogDir.
+	// dir is empty, and may be just a mount point. Check whether the logs are still in LogDir.
 	rows, err := d.holds(logName)
 	return dir, err == nil && len(rows) == 0, err
 }

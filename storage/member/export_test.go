@@ -12,7 +12,7 @@ import (
 // MaxCatchUpBytes exports maxCatchUpBytes.
 const MaxCatchUpBytes = maxCatchUpBytes
 
-// CatchUpBehind returns how far log may be truncated, given its applied index.
+// CatchUpBehind returns how far the log may be truncated. index is the applied index.
 func (c *Config) CatchUpBehind(log *group.Log, index uint64) uint64 {
 	return c.catchUpBehind(log, index)
 }

@@ -7,7 +7,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/group"
 )
 
-// forceNewCluster implements --force-new-cluster. It appends entries that remove the other members to every group's
+// forceNewCluster implements --force-new-cluster. It removes the other members by appending entries to every group's
 // log. Uncommitted entries are kept. The sequencer later completes unfinished multi-group changes, as after any
 // failure.
 func (be *backend) forceNewCluster() error {
@@ -45,7 +45,7 @@ func (be *backend) forceNewCluster() error {
 		be.cfg.Logger.Warn("--force-new-cluster has no effect, because the cluster has no other members; remove the flag")
 		return nil
 	}
-	// Change core last, so that this member cannot become the sequencer alone before all groups are changed.
+	// Change core last. Otherwise this member could make itself the sequencer before all groups are changed.
 	for i, r := range slices.Backward(be.replicas) {
 		if len(others[i]) == 0 {
 			continue

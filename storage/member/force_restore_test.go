@@ -15,8 +15,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
-// --force-new-cluster is refused if some groups have applied a snapshot and core has not. Otherwise core would reuse
-// log indexes, which those groups already know as the IDs of multi-group changes.
+// --force-new-cluster is refused if some groups have applied a snapshot and core has not. The ID of a multi-group
+// change is its index in core's log, and core would reuse IDs that those groups have already seen.
 func TestForceNewClusterAmidRestore(t *testing.T) {
 	routes, err := route.Parse(route.DefaultResourceGroups, "/registry")
 	require.NoError(t, err)

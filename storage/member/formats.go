@@ -63,8 +63,8 @@ func (fm *formats) load() error {
 	if err != nil {
 		return err
 	}
-	// Usually the data directory already has this level. But a member that joined through a lagging member was told an
-	// older level.
+	// Usually the data directory already has this level. It can have an older one if this member joined through a
+	// lagging member, which reported an outdated level.
 	if err := fm.bind(level); err != nil {
 		return err
 	}
