@@ -139,7 +139,7 @@ func New(cfg Config) (*Limiter, error) {
 	for _, limit := range cfg.Resources {
 		path := strings.TrimSuffix(limit.Path, "/")
 		if path == otherName {
-			return nil, fmt.Errorf("admission: %q cannot have its own limit: the name stands for all untracked resources", otherName)
+			return nil, fmt.Errorf("admission: %q cannot have its own limit: the name is reserved", otherName)
 		}
 		if r := l.addResource(path, limit.N); r.gate == nil || r.gate.limit != int64(limit.N) {
 			return nil, fmt.Errorf("admission: %s has two limits", path)

@@ -177,7 +177,7 @@ func (l *lister) add(key []byte) bool {
 const (
 	// countTime limits the time that a page spends counting the keys in its folders.
 	countTime = 500 * time.Millisecond
-	// fewKeys is the most keys that a page still counts in each folder after countTime has passed.
+	// fewKeys limits the count in each remaining folder once countTime is used up.
 	fewKeys = 250
 )
 

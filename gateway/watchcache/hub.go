@@ -263,7 +263,7 @@ func (h *Hub) Start(source Source, revision int64) {
 	go h.run()
 }
 
-// preload fills up to an eighth of the window with the store's latest events. Without it, all watchers that reconnect
+// preload loads the store's latest events into at most an eighth of the window. Otherwise all watchers that reconnect
 // after a restart would read from the store. A failure leaves the window unchanged.
 func (h *Hub) preload() {
 	to := h.window.start.Load()
@@ -460,8 +460,8 @@ func (h *Hub) wakeStreams() {
 
 	h.mu.Lock()
 	h.passing = false
-	// During the wake-ups, Stream.Add or a catch-up step may have skipped events and raised h.appended. That happens
-	// only while no span is watched, so no live watcher needs those events. h.fanned may therefore skip them too.
+	// h.appended may have advanced during the wake-ups, because Stream.Add and catch-up steps skip events while nothing
+	// is watched. No live watcher needs the skipped events, so they count as fanned out.
 	fanned := h.appended
 	h.fanned.Store(fanned)
 	h.mu.Unlock()

@@ -13,8 +13,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// TestPruneWithoutOneKey checks that Prune keeps the backups that it cannot decrypt. They look damaged, but the key
-// file only lacks their identity.
+// TestPruneWithoutOneKey checks that Prune keeps the backups that it cannot decrypt. They look damaged, but their
+// key is merely missing from the key file.
 func TestPruneWithoutOneKey(t *testing.T) {
 	first, err := backup.NewKeyFile()
 	require.NoError(t, err)

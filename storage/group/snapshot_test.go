@@ -189,8 +189,8 @@ func TestSnapshotAnswers(t *testing.T) {
 	c.judge()
 }
 
-// TestSnapshotEndsAnEpoch lets a sequencer learn from a snapshot that it is deposed. It must not mistake the snapshot's
-// changes for its own.
+// TestSnapshotEndsAnEpoch deposes a sequencer, which finds out when it receives a snapshot. The sequencer must not
+// mistake the snapshot's changes for its own.
 func TestSnapshotEndsAnEpoch(t *testing.T) {
 	c, a, b := remote(t)
 	defer c.end()

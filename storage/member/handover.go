@@ -124,7 +124,7 @@ func (ho *handover) giveGroups(ctx context.Context) {
 		if to == ho.id.MemberID || !ho.network.isConnected(to) || ho.network.isLeaving(to) || !ho.network.canElect() {
 			return
 		}
-		// Wait until another member leads every group, because the elections may need this member's vote.
+		// Stay until every group has a leader other than this member. The elections may need this member's vote.
 		moved := true
 		for _, r := range ho.backend.replicas[1:] {
 			if leader := r.Status().Leader; leader == 0 || leader == ho.id.MemberID {

@@ -176,7 +176,7 @@ func (kh *keyHistory) extent() (e extent) {
 	return e
 }
 
-// checkNotForgotten returns ErrForgotten if the history has dropped requested versions that h reports as available.
+// checkNotForgotten returns ErrForgotten if the history has lost versions that h promised to the caller.
 // oldExtent is the history's extent before the read began.
 func (kh *keyHistory) checkNotForgotten(oldExtent extent, span mvcc.Span, h *VersionsHead) error {
 	if h.From == 0 || kh.extent() == oldExtent {

@@ -266,8 +266,8 @@ func (sc *Scanner) Look(kv *mvccpb.KeyValue, keysOnly bool) error {
 
 // MaxSize implements Cursor.
 func (sc *Scanner) MaxSize() int {
-	// A 'k' row and a KeyValue both encode numbers as varints. The KeyValue adds only tags, lengths, the key and
-	// the mod revision.
+	// The stored row's length is a bound for the value and the numbers, because both encodings use varints.
+	// A KeyValue adds only tags, lengths, the key and the mod revision.
 	const tags = 6
 	value := sc.it.LazyValue()
 	n := value.Len()

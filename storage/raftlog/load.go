@@ -153,7 +153,8 @@ func (f *Files) replayItem(s *segment, it *item, first bool) error {
 		}
 		l.truncate(it.position)
 		if got := (Position{l.last(), l.lastTerm()}); got != it.last {
-			return fmt.Errorf("the log of group %d is damaged: the previous file ends at entry %d of term %d, expected entry %d of term %d",
+			return fmt.Errorf("the log of group %d is damaged: one file ends at entry %d of term %d, "+
+				"but the next file continues after entry %d of term %d",
 				l.id, got.Index, got.Term, it.last.Index, it.last.Term)
 		}
 		l.HardState = it.hardState

@@ -85,7 +85,7 @@ type Replay struct {
 	// accounts for. Witness may be nil if there are no such revisions.
 	Witness func(revision int64) ([]*mvccpb.Event, error)
 	// Crash is the logical time of a crash, or 0. A crash may leave a gap in the revisions: one group loses an
-	// unacknowledged change, while another group keeps a later change. Calls that were answered after the crash may
+	// unacknowledged change, while another group keeps a later change. A call that was still running at the crash may
 	// have seen the lost change.
 	Crash int64
 

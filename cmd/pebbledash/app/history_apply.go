@@ -147,7 +147,7 @@ func (u *undoing) confirm(plan *undo.Plan, server string) error {
 		fmt.Fprintln(u.cmd.ErrOrStderr())
 	}
 	if answer = strings.ToLower(strings.TrimSpace(answer)); answer != "y" && answer != "yes" {
-		return errors.New("nothing was changed: answer y, or give --yes")
+		return errors.New("nothing was changed; to apply the plan, run the command again and confirm it, or add --yes")
 	}
 	return nil
 }

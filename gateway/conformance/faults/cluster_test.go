@@ -56,7 +56,7 @@ type member struct {
 	srv *server.Server
 	// up is set if the member should be running.
 	up atomic.Bool
-	// full is set if the disk has been full since the process started. A full disk may make the process exit.
+	// full is set if the disk was full at any time in this run of the process. A full disk may make the process exit.
 	full atomic.Bool
 	// leaving is set while the member is being removed or its place is vacant. The member must not be started while
 	// leaving is set.

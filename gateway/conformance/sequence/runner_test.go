@@ -38,7 +38,7 @@ type runner struct {
 	tally tally
 }
 
-// watched is a watch that every system has opened.
+// watched describes one watch. The test opens the same watch on each of the servers that it compares.
 type watched struct {
 	number, lane int
 	req          *pb.WatchCreateRequest

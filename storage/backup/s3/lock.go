@@ -128,8 +128,8 @@ func (l *lock) checkOthers(ctx context.Context, use backup.Use, firstListing map
 	delete(written, l.name)
 	var expired []string
 	for name, at := range written {
-		// A date far in the future means that the bucket's clock was set back, so such a lock also counts as expired.
-		// But a lock written after firstListing is always valid. Its date can be far ahead if this process was frozen.
+		// A lock that has changed since firstListing is alive, whatever its date: this process may have been frozen.
+		// An unchanged lock has expired if its date is far from now. A future date means that the clock was set back.
 		if at.Equal(firstListing[name]) && now.Sub(at).Abs() > lockLife {
 			expired = append(expired, name)
 		} else if use == backup.ToPrune || strings.HasPrefix(path.Base(name), string(backup.ToPrune)) {

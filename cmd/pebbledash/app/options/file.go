@@ -115,7 +115,7 @@ func (r *fileReader) parse(data []byte) (*yaml.Node, error) {
 // explain adds the probable cause to a YAML error.
 func explain(data []byte, err error) error {
 	if bytes.IndexByte(data, 0) >= 0 {
-		return fmt.Errorf("the file is neither UTF-8 nor UTF-16 with a byte order mark; save it as UTF-8: %w", err)
+		return fmt.Errorf("the file contains NUL bytes, so it may be in UTF-16; save it as UTF-8: %w", err)
 	}
 	for i, line := range bytes.Split(data, []byte("\n")) {
 		switch {

@@ -169,7 +169,7 @@ func TestAdvertisedHost(t *testing.T) {
 func TestFileErrors(t *testing.T) {
 	for _, bad := range []struct{ file, want string }{
 		{"name: a\npeer-transport-security:\n\tcert-file: x\n", "line 3 is indented with a tab, but YAML needs spaces"},
-		{wide(binary.LittleEndian, "name: a\n"), "neither UTF-8 nor UTF-16 with a byte order mark"},
+		{wide(binary.LittleEndian, "name: a\n"), "contains NUL bytes, so it may be in UTF-16"},
 		{"name: f\xfcr", "line 1 is not in UTF-8"},
 		{"name: a\ndata-dir:\u00a0b", "line 2 has a non-breaking space"},
 		{"```yaml\nname: a\n```\n", "line 1 is a Markdown code fence, not YAML"},

@@ -119,8 +119,8 @@ func (all owners) names(wantTools bool) string {
 	return strings.Join(names, ", ")
 }
 
-// isDeclared reports whether a person, rather than a controller, declared obj. An object without owners, such as one
-// with only a name, counts as declared.
+// isDeclared reports whether a person, rather than a controller, declared obj. The object also counts as declared
+// if no field manager owns any of its content.
 func (all owners) isDeclared(obj *unstructured.Unstructured) bool {
 	// Ignore metadata here: a person who labels a controller's object has not declared that object.
 	var content owners

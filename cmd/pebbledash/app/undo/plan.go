@@ -38,7 +38,7 @@ type Config struct {
 	// Selector limits the plan to the objects whose labels matched at the target moment. For an object that was
 	// created later, the newest labels count.
 	Selector labels.Selector
-	// Managers are patterns for further field managers that write on behalf of people.
+	// Managers extends the default list of field managers that write on behalf of people. The elements are patterns.
 	Managers []string
 }
 
