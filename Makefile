@@ -111,10 +111,6 @@ help:
 	@echo 'make fuzz         each fuzz test for $(FUZZTIME) (FUZZTIME=...)'
 	@echo 'make clean        remove bin and dist; data stays'
 
-# The compiler takes a sixth less time if it collects its garbage less often. It then needs up to 1.5 GB.
-# -toolexec sets GOGC for the compiler and the linker only, and does not change the keys of Go's cache.
-LESS_GC := -toolexec='env GOGC=400'
-
 # compile builds bin/pebbledash with the given flags of go build.
 #
 # With cgo Pebble keeps memtables and blocks outside Go's heap. Without it they double the size to
@@ -142,7 +138,7 @@ DEV_GOFLAGS := $(strip $(shell go env GOFLAGS) -gcflags=all=-dwarf=false)
 build-dev: export GOFLAGS := $(DEV_GOFLAGS)
 build-dev: LDFLAGS += -w
 build-dev:
-	$(call compile,$(LESS_GC),4)
+	$(call compile,,5)
 
 # See docs/install.md.
 .PHONY: dist
@@ -177,8 +173,8 @@ test: test-long
 else
 test: export GOFLAGS := $(DEV_GOFLAGS)
 test: build-dev
-	go test $(LESS_GC) -vet=off -short -p 4 -parallel 4 -timeout 5m ./...
-	$(call in-other-modules,go test $(LESS_GC) -vet=off -short -timeout 5m ./...)
+	go test -vet=off -short -p 4 -parallel 4 -timeout 5m ./...
+	$(call in-other-modules,go test -vet=off -short -timeout 5m ./...)
 endif
 
 # In parts, so that make --keep-going runs them all, whatever fails. The packages that take longest are
