@@ -11,6 +11,7 @@ import (
 
 	"github.com/pebbledash/pebbledash/benchmarks/process"
 	"github.com/pebbledash/pebbledash/benchmarks/workload"
+	"github.com/pebbledash/pebbledash/pkg/sysmon"
 )
 
 // The columns of the tables for single loads, and of the table of totals.
@@ -190,9 +191,7 @@ func (c *cell) run(ctx context.Context) (sample, error) {
 }
 
 func (c *cell) read(usage, led *process.Usage, own *time.Duration) (err error) {
-	if *own, err = process.OwnCPU(); err != nil {
-		return err
-	}
+	*own = sysmon.CPUTime()
 	if *led, err = c.leader.Usage(); err != nil {
 		return err
 	}

@@ -11,6 +11,7 @@ import (
 	"github.com/pebbledash/pebbledash/benchmarks/mix"
 	"github.com/pebbledash/pebbledash/benchmarks/process"
 	"github.com/pebbledash/pebbledash/pkg/ports"
+	"github.com/pebbledash/pebbledash/pkg/sysmon"
 )
 
 const (
@@ -195,9 +196,7 @@ func mixOf(ctx context.Context, t *turn, nodes int) (report *mix.Report, err err
 }
 
 func readUsage(servers process.Cluster, usage *process.Usage, own *time.Duration) (err error) {
-	if *own, err = process.OwnCPU(); err != nil {
-		return err
-	}
+	*own = sysmon.CPUTime()
 	*usage, err = servers.Usage()
 	return err
 }

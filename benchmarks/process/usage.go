@@ -60,9 +60,6 @@ func cpuTime(pid int) (time.Duration, error) {
 	return time.Duration(ts.Nano()), nil
 }
 
-// OwnCPU is the CPU time of this process.
-func OwnCPU() (time.Duration, error) { return cpuTime(os.Getpid()) }
-
 // IdleCPU returns the idle time since the machine booted, summed over all processors.
 func IdleCPU() (time.Duration, error) {
 	text, err := os.ReadFile("/proc/uptime")
