@@ -16,7 +16,7 @@ const maxWaitingBytes = 64 << 20
 // A gate has a number of seats, and fair queues for them.
 //
 // While seats are free and no request waits, a request enters with one atomic operation on state, and bypasses
-// the queues. Otherwise it waits in a queue, and finished requests pass their seats on. The field state is the
+// the queues. Otherwise it waits in a queue, and finished requests pass their seats on. gate.state is the
 // only record of the seats in use:
 //
 //  1. While state counts a waiting request, no request bypasses the queues.

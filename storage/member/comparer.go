@@ -83,14 +83,14 @@ func (cp *comparer) compareSelf(ctx context.Context) (Comparison, error) {
 // compareSelfAt compares this member with the first majority that answers.
 func (cp *comparer) compareSelfAt(ctx context.Context, rev int64) (Comparison, error) {
 	members := cp.membership.list()
-	for quorum := len(members)/2 + 1; ; quorum = len(members) {
-		c, again, err := cp.compareAt(ctx, rev, members, quorum)
+	for minAgreeing := len(members)/2 + 1; ; minAgreeing = len(members) {
+		c, again, err := cp.compareAt(ctx, rev, members, minAgreeing)
 		if err != nil || len(again.otherCompaction) == 0 {
 			return c, err
 		}
 		// Fall back to comparing the live keys. If no majority agrees on them, repeat with all members.
 		c, err = cp.compareLive(ctx, c, again.otherCompaction, again.limit)
-		if err != nil || quorum == len(members) || len(c.Compared) >= quorum && len(c.Different) == 0 {
+		if err != nil || minAgreeing == len(members) || len(c.Compared) >= minAgreeing && len(c.Different) == 0 {
 			return c, err
 		}
 	}
@@ -104,7 +104,9 @@ type hashAnswer struct {
 }
 
 // compareAt asks all members concurrently to hash their keys up to rev, and compares the checksums.
-func (cp *comparer) compareAt(ctx context.Context, rev int64, members []Info, quorum int) (Comparison, recheck, error) {
+func (cp *comparer) compareAt(
+	ctx context.Context, rev int64, members []Info, minAgreeing int,
+) (Comparison, recheck, error) {
 	var calls sync.WaitGroup
 	defer calls.Wait()
 	asking, cancel := context.WithCancelCause(ctx)
@@ -137,9 +139,9 @@ func (cp *comparer) compareAt(ctx context.Context, rev int64, members []Info, qu
 	limit := cp.cfg.Clock.NewTimer(took + cp.requestTime())
 	defer limit.Stop()
 	hashes := map[uint64]uint32{cp.id.MemberID: own.Hash}
-	// Stop early once a quorum of members agrees with this member. For now, count a member with a different compacted
+	// Stop early once minAgreeing members agree, including this one. For now, count a member with a different compacted
 	// revision as agreeing. Its live keys are compared later.
-	for left, equal := len(c.Missing), 1; left > 0 && equal+len(again.otherCompaction) < quorum; {
+	for left, equal := len(c.Missing), 1; left > 0 && equal+len(again.otherCompaction) < minAgreeing; {
 		select {
 		case <-limit.C():
 			cancel(group.ErrTimeout) // The remaining calls fail.
