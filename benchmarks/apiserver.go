@@ -119,7 +119,7 @@ func measureReads(ctx context.Context, t *turn, api *apiserver.Server, name stri
 			err := api.Renew(ctx, i)
 			select {
 			case renewed <- struct{}{}:
-			default: // A read is in progress.
+			default: // Nothing waits for this renewal, because a read is in progress.
 			}
 			return err
 		})

@@ -24,7 +24,8 @@ import (
 // keys over all resources and namespaces.
 const backupEvery = 101
 
-// followEvery makes the benchmark rewrite every 11th key (about 10%) when it measures "backup follow".
+// followEvery is the stride of the keys that are rewritten while "backup follow" is measured. Every 11th key
+// is about 10% of the keys.
 const followEvery = 11
 
 // The columns of the backup table. Each step of the benchmark is a row.

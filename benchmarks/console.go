@@ -199,7 +199,7 @@ func nodeValue(i int) []byte {
 	return encode(n)
 }
 
-// askPage measures pageRequests requests for a page.
+// askPage requests a page pageRequests times, and measures the latency and the server's extra memory.
 func askPage(ctx context.Context, server process.Cluster, at string) (sample, error) {
 	var took []time.Duration
 	c, err := atRest(server, func() error {

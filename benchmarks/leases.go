@@ -119,7 +119,7 @@ func grantAll(ctx context.Context, t *turn, server process.Cluster, clients []pb
 // aliveStream is a keep-alive stream. Responses arrive in request order.
 type aliveStream struct {
 	stream pb.Lease_LeaseKeepAliveClient
-	mu     sync.Mutex // guards sends, so that the times in due are in the order of the requests
+	mu     sync.Mutex // serializes sends, so that the due channel is in request order
 	due    chan time.Time
 }
 

@@ -203,7 +203,7 @@ func TestReportKnowsTheTables(t *testing.T) {
 	}
 	for name, own := range columns {
 		for _, m := range report.Metrics(name) {
-			if !strings.HasPrefix(name, "overload") && !strings.HasPrefix(name, "lease-") { // These tables share a section with others.
+			if !strings.HasPrefix(name, "overload") && !strings.HasPrefix(name, "lease-") { // Their sections also chart other tables' columns.
 				require.Contains(t, own, m, name)
 			}
 		}

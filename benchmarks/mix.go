@@ -43,7 +43,8 @@ var (
 	}
 )
 
-// runMix measures the given cluster sizes, or searches for the largest size that is served in time.
+// runMix measures the given cluster sizes. If t.find is set, it instead searches for the largest size that the
+// server can handle within the latency limit, mixLimit.
 func runMix(ctx context.Context, t *turn) error {
 	if t.find {
 		most, err := largest(t.nodes[0], findMaxNodes, findSteps, func(n int) (bool, error) {
@@ -112,8 +113,8 @@ func largest(first, most, steps int, ok func(n int) (bool, error)) (int, error) 
 // ownGroups are the resources that get separate addresses with -overrides.
 var ownGroups = []string{"events", "leases", "pods"}
 
-// startMix starts one server, or several for etcd with -overrides. It also returns a function that maps a resource to
-// its address.
+// startMix starts the server. For etcd with -overrides, it starts several servers. It also returns a function
+// that maps a resource to the address that serves it.
 func startMix(ctx context.Context, t *turn) (process.Cluster, func(resource string) string, func() error, error) {
 	addresses := map[string]string{}
 	var args []string

@@ -113,7 +113,8 @@ func runProxies(ctx context.Context, t *turn) error {
 	return nil
 }
 
-// measureProxy measures puts through proxy p on a new server, while the calls of u leave their responses unread.
+// measureProxy starts a new server and measures puts through the proxy p. Meanwhile the client makes the calls
+// that u describes, and never reads their responses.
 func (t *turn) measureProxy(ctx context.Context, p proxy, u unread) (err error) {
 	server, stop, err := t.start(ctx)
 	if err != nil {
@@ -186,7 +187,7 @@ func (p proxy) start(ctx context.Context, dir, back string) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	file := filepath.Join(dir, "proxy.yml") // Only Traefik needs the extension.
+	file := filepath.Join(dir, "proxy.yml") // Only Traefik requires the .yml suffix.
 	fill := strings.NewReplacer("FRONT", free[0], "BACK", back, "DIR", dir, "FILE", file).Replace
 	if err := os.WriteFile(file, []byte(fill(p.config)), 0o600); err != nil {
 		return "", err

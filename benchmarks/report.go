@@ -31,7 +31,7 @@ func results(command string, args []string) (dir string, files []*record.File, e
 	return dir, files, err
 }
 
-// goals prints which goals the saved results meet.
+// goals checks the saved results against report.Goals, and prints which goals are met.
 func goals(args []string, out io.Writer) error {
 	_, files, err := results(goalsCommand, args)
 	if err != nil {

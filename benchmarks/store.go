@@ -15,7 +15,7 @@ import (
 // families lists one resource for each raft group. Each resource gets an equal share of the keys.
 var families = []string{"/registry/pods/", "/registry/events/", "/registry/leases/", "/registry/configmaps/"}
 
-// filling describes the store's contents.
+// filling returns a description of the data with which the store is filled.
 func (p *plan) filling() string {
 	order := "about as they sort"
 	if p.scatter {

@@ -45,8 +45,8 @@ func (s *Server) waitForSeat(ctx context.Context, v *admission.Visit, req any) e
 	return err
 }
 
-// waitEnded records the end of a wait for a seat: in the trace if the call was admitted, and in the log if it was
-// refused.
+// waitEnded records the outcome of a call's wait for a seat. It marks an admitted call in the trace, and logs
+// a refused call.
 func (s *Server) waitEnded(ctx context.Context, req any, err error) {
 	if err == nil {
 		s.trace(ctx).Mark(tracing.Admitted)
@@ -104,7 +104,7 @@ func (s *Server) serveList(ctx context.Context, v admission.Visit, req any, hand
 	if !long {
 		return resp, nil
 	}
-	// Encode a long list here, while it still holds its processor.
+	// Encode a long list now, while the request still holds a processor (see cpuShare).
 	held = true
 	return holdUntilSent(r, &s.codec.buffers, v), nil
 }

@@ -94,7 +94,7 @@ func TestListsHoldSeats(t *testing.T) {
 	store.stream = func(_ context.Context, _ *evaluate.Range, emit func(...*mvccpb.KeyValue) error) (evaluate.Result, error) {
 		return evaluate.Result{Revision: fakeRevision, Count: 2}, errors.Join(emit(chunk()...), emit(chunk()...))
 	}
-	store.extent = evaluate.Extent{Revision: fakeRevision, Keys: 2, Count: 2, Bytes: 3 << 20} // The store reports this extent once the list is expected to be long.
+	store.extent = evaluate.Extent{Revision: fakeRevision, Keys: 2, Count: 2, Bytes: 3 << 20} // The store reports this only once the server expects a long list.
 	store.read = func(context.Context, evaluate.Op, bool) (evaluate.Result, error) {
 		return evaluate.Result{Revision: fakeRevision, Count: 1, KVs: chunk()}, nil
 	}
@@ -203,8 +203,8 @@ func TestSeatsMeetTheAnswer(t *testing.T) {
 	require.False(t, next.Inside())
 	left := make(chan struct{})
 	next.Ticket(nil).Enqueue(t.Context(), put, func(tickets []*admission.Ticket) {
-		// The put now has the list's seats. Sending its answer on the same connection could free the list's buffers,
-		// and so reenter heldVisit.leave. Simulate that.
+		// The put has now taken over the list's seats. Sending the put's answer on the same connection could free the
+		// list's buffers, which would reenter heldVisit.leave. Simulate that.
 		answer.buffers.Free()
 		next, _ := tickets[0].Outcome()
 		next.Leave()

@@ -53,7 +53,7 @@ func (s *Server) newAsyncCall(call *transport.Call, now time.Time) *asyncCall {
 // prepare decodes and checks the request, and tries to take a seat, without blocking. If prepare returns false, it has
 // had no effect.
 func (c *asyncCall) prepare() (ok bool) {
-	defer func() { _ = recover() }() // The handler will hit the same panic, and Server.unary logs it.
+	defer func() { _ = recover() }() // After a panic, Server.unary reruns the call and logs the repeated panic.
 	s := c.server
 	if !c.decode() || s.checkAvailable(c.req) != nil {
 		return false
@@ -166,15 +166,15 @@ func (c *asyncCall) answerNow(resp any, err error) {
 	handoff.Notify()
 }
 
-// answer ends the call. It adds the response to answers and frees the seat. Waiting calls that receive the seat
-// are added to handoff.
+// answer ends the call, adds its response to answers, and frees its seat. If the seat passes to waiting calls,
+// it adds those calls to handoff.
 func (c *asyncCall) answer(answers *transport.Answers, handoff *admission.Handoff, took time.Duration, resp any, err error) {
 	c.end(took, err)
 	c.visit.LeaveTo(handoff)
 	answers.Add(c.call, resp, err)
 }
 
-// deadlineIn returns the time d from now. It reads the real clock, because contexts do.
+// deadlineIn returns the current time plus d. It reads the real clock, because contexts use the real clock.
 func deadlineIn(d time.Duration) time.Time {
 	return time.Now().Add(d) //nolint:forbidigo // Contexts use the real clock.
 }

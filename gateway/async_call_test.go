@@ -310,7 +310,7 @@ func TestAsyncCallsPanic(t *testing.T) {
 	limiter, err := admission.New(admission.Config{QuotaReached: func() bool { panic("in prepare") }})
 	require.NoError(t, err)
 	r := newAsyncRig(t, Config{Admission: limiter}, func(s *Server) {
-		s.users.Current() // Load the users, because writes are asynchronous only once they are in memory.
+		s.users.Current() // Writes are asynchronous only after the users have been loaded.
 		s.quota = nil
 	})
 	_, err = r.DeleteRange(within(t), &pb.DeleteRangeRequest{Key: []byte("k")})
@@ -383,7 +383,8 @@ func asRoot(ctx context.Context, t *testing.T, client pb.AuthClient) context.Con
 	return metadata.NewIncomingContext(metadata.NewOutgoingContext(ctx, md), md)
 }
 
-// Calls end in time and free their seats while the disk hangs. This covers both queued and proposed calls.
+// TestAsyncCallsEnd checks that calls end on time and free their seats even if the disk hangs. It covers both
+// queued and proposed calls.
 func TestAsyncCallsEnd(t *testing.T) {
 	limiter, err := admission.New(admission.Config{MaxMutatingInflight: 4, MaxWait: 200 * time.Millisecond}) // Writes get three seats; the fourth is reserved for leases.
 	require.NoError(t, err)

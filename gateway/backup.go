@@ -20,7 +20,8 @@ const (
 	backupChunk = 128 << 10
 	// backupFiles is the maximum number of files that one message announces.
 	backupFiles = 1000
-	// backupAhead ends a message that announces files, once this many bytes have been checksummed for it.
+	// backupAhead limits the work for one message that announces files. Once this many bytes of files have been
+	// checksummed, no more files are added to the message.
 	backupAhead = 64 << 20
 )
 
@@ -115,7 +116,8 @@ func (b *backupSender) sendAll() error {
 	return nil
 }
 
-// announce sends one message with the names and checksums of the first n files, and returns n.
+// announce sends one message with the names and checksums of the first few files. It returns the number of
+// files in the message.
 func (b *backupSender) announce(files []member.CheckpointFile) (n int, err error) {
 	var msg backuppb.Files
 	for read := int64(0); n < len(files) && n < backupFiles && read < backupAhead; n++ {

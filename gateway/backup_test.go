@@ -39,7 +39,7 @@ func TestSlowCopiesEnd(t *testing.T) {
 		require.NoError(t, err)
 	}
 	manual := clock.NewManual(time.Unix(1, 0))
-	// Without timers, stallGuard cannot end the calls.
+	// Use a clock whose timers never fire, so that only copyLimit can end the calls, and not stallGuard.
 	_, addr := serve(t, Config{Clock: withoutTimers{manual}}, m)
 	// With a fixed window the client does not read ahead.
 	conn := dial(t, addr, grpc.WithTransportCredentials(insecure.NewCredentials()), grpc.WithStaticStreamWindowSize(64<<10))

@@ -95,7 +95,7 @@ func (b *callBatch) add(c *asyncCall) {
 
 // addWrite adds a write to the batch. It returns false if the write exceeds a quota or cannot be batched.
 func (b *callBatch) addWrite(c *asyncCall) (ok bool) {
-	defer func() { _ = recover() }() // The handler will hit the same panic, and log it.
+	defer func() { _ = recover() }() // Ignore a panic: the call's handler will hit it again and log it.
 	p := &c.proposal
 	p.Set(c.ctx, p.Op, writeListener{b.server})
 	fits, _ := b.server.quota.fits(p.Op)
@@ -132,13 +132,14 @@ func (l writeListener) Finished(proposals []*group.Proposal) {
 			errors.Is(err, evaluate.ErrRecordsChanged):
 			go c.finishBlocking() // The write had no effect, so it can run again.
 		case c.traced != nil, took >= l.server.cfg.SlowRequest, res.Bytes() > maxAsyncBytes:
-			// Ending a trace, logging a slow call or encoding a large response here would delay the other writes.
+			// This call needs slow work: ending a trace, logging a slow call, or encoding a large response. Use
+			// another goroutine, so that the other writes are not delayed.
 			go func() { c.answerNow(c.response(new(reusedAnswers))) }()
 		default:
 			resp, err := c.response(&reuse)
 			c.answer(&answers, &handoff, took, resp, err)
 		}
 	}
-	handoff.Notify() // Notify first, so that the store works on the next writes during Send.
+	handoff.Notify() // Notify before Send, so that the store starts on the next writes meanwhile.
 	answers.Send()
 }

@@ -34,7 +34,7 @@ type Config struct {
 	// MaxPendingConnections limits the connections whose protocol is not known yet. At the limit, a new
 	// connection replaces the oldest silent connection (pkg/entrance).
 	MaxPendingConnections int
-	// HandshakeTimeout limits how long a connection may stay pending.
+	// HandshakeTimeout limits how long a connection may stay pending, that is, with its protocol still unknown.
 	HandshakeTimeout time.Duration
 	// Transport selects the implementation of gRPC. The default is TransportPebbledash.
 	Transport Transport
@@ -79,7 +79,8 @@ type Config struct {
 
 	// CorruptCheckTime is the interval at which the leader compares the members' data. 0 disables the check.
 	CorruptCheckTime time.Duration
-	// CompactHashCheckTime is like CorruptCheckTime, but the comparison is skipped unless there was a new compaction.
+	// CompactHashCheckTime is the interval of a second check like that of CorruptCheckTime. This check compares the
+	// members' data only if there has been a new compaction.
 	CompactHashCheckTime time.Duration
 
 	// Hub fans out the store's events. The caller creates the hub, because the store needs it before the Server

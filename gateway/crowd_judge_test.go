@@ -12,8 +12,8 @@ import (
 	"go.etcd.io/etcd/api/v3/mvccpb"
 )
 
-// A spot names a key or a key prefix below /registry. A spot without a name covers all keys of one client. A spot
-// without a client covers the whole resource.
+// A spot identifies a key or a key prefix below /registry. If the name field is empty, the spot covers all of
+// one client's keys in the resource. If the client field is empty, the spot covers the whole resource.
 type spot struct{ resource, client, name string }
 
 func (s spot) String() string {

@@ -89,7 +89,7 @@ const maxNumber = 1 + 10
 type listWriter struct {
 	pool *bufferpool.Pool
 	out  mem.BufferSlice
-	// chunk is the current buffer from the pool. b is the part of it that has been written.
+	// chunk is the current buffer, taken from the pool. The slice b is the filled part of chunk.
 	chunk *[]byte
 	b     []byte
 	// aliases holds the values that were not copied into b. flush inserts them into the output.

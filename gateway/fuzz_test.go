@@ -27,8 +27,8 @@ func seed(f *testing.F, messages ...proto.Message) {
 	f.Add([]byte("\xff\xff\xff\xff"))
 }
 
-// known unmarshals a message and drops its unknown fields. Such fields do not reach the log, so the quick size
-// checks do not count them.
+// known holds options that drop unknown fields when a message is unmarshaled. The quick size checks do not
+// count such fields, because they never reach the log.
 var known = proto.UnmarshalOptions{DiscardUnknown: true}
 
 func FuzzRange(f *testing.F) {

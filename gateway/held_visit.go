@@ -45,7 +45,7 @@ func holdUntilSent(r *pb.RangeResponse, pool *bufferpool.Pool, v admission.Visit
 	h := &heldAnswer{heldVisit: heldVisit{visit: v}}
 	h.buffers, _ = encodeRange(r, false, pool)
 	// Append an empty buffer as a marker. gRPC frees the marker after sending, and markPool then releases the seats.
-	mark := pool.Get(bufferpool.MinBytes) // gRPC does not return smaller buffers to the pool.
+	mark := pool.Get(bufferpool.MinBytes) // gRPC would not return a smaller buffer to the pool.
 	*mark = (*mark)[:0]
 	h.buffers = append(h.buffers, mem.NewBuffer(mark, &markPool{h, pool}))
 	// NB: if the connection breaks, gRPC never frees a partly sent message. The timer then releases the seats.
@@ -56,7 +56,8 @@ func holdUntilSent(r *pb.RangeResponse, pool *bufferpool.Pool, v admission.Visit
 // WireBuffers implements wireMessage. gRPC calls it once.
 func (h *heldAnswer) WireBuffers() mem.BufferSlice { return h.buffers }
 
-// markPool frees the seats of an answer when gRPC returns the answer's marker to the pool.
+// markPool is the buffer pool for an answer's marker (see holdUntilSent). When gRPC returns the marker,
+// markPool frees the answer's seats.
 type markPool struct {
 	answer *heldAnswer
 	pool   *bufferpool.Pool

@@ -125,8 +125,8 @@ func TestMetrics(t *testing.T) {
 	}
 	require.NotContains(t, metrics, "etcd_network_client_grpc_received_bytes_total 0\n")
 	require.NotContains(t, metrics, "etcd_network_client_grpc_sent_bytes_total 0\n")
-	// etcd 3.7.4 has metrics for 45 methods. It adds 7 lock and election methods on their first use. All other
-	// methods belong to Pebbledash's own services.
+	// etcd 3.7.4 has metrics for 45 methods from the start, and for 7 lock and election methods after their
+	// first use. Any further methods must belong to Pebbledash's own services.
 	all := strings.Count(metrics, "\ngrpc_server_started_total{")
 	own := regexp.MustCompile(`\ngrpc_server_started_total\{.*grpc_service="pebbledash`).FindAllString(metrics, -1)
 	require.NotEmpty(t, own)
@@ -151,8 +151,8 @@ func (s *checkedStore) Checks() []member.Check {
 	}
 }
 
-// The metrics listeners serve all pages, and run the store's checks. The client ports serve only the pages and
-// checks that etcd has.
+// The metrics listeners serve all pages, including the store's own health checks. The client ports serve only
+// the pages and health checks that etcd also has.
 func TestOps(t *testing.T) {
 	store := &checkedStore{fakeStore: newFakeStore()}
 	s := New(Config{Profiling: true}, store)

@@ -83,8 +83,8 @@ func TestJSONHasTheClientsAddress(t *testing.T) {
 	require.Equal(t, "127.0.0.1", <-came)
 }
 
-// The size limit applies to each message and not to the whole body, because a watch may send requests
-// forever.
+// The size limit applies to each message, not to the whole body, because a watch client may keep sending
+// requests in one body forever.
 func TestJSONIsBounded(t *testing.T) {
 	addr := serveWatch(t, Config{MaxRequestBytes: 1000}, watchcache.Config{}).addr
 	limit := 2 * (1000 + recvOverhead)
@@ -95,7 +95,7 @@ func TestJSONIsBounded(t *testing.T) {
 	code, body := postJSON(t, "http://"+addr+"/v3/kv/range", strings.NewReader(padded(limit)))
 	require.Equal(t, http.StatusBadRequest, code)
 	require.Contains(t, body, "etcdserver: request is too large")
-	// The limit also bounds how much the server reads after the end of the message. The request still succeeds.
+	// Data after the end of the message is also read only up to the limit. Excess data does not fail the request.
 	code, _ = postJSON(t, "http://"+addr+"/v3/kv/range", strings.NewReader(`{"key":"aw=="}`+strings.Repeat(" ", 2*limit)))
 	require.Equal(t, http.StatusOK, code)
 

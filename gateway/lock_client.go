@@ -49,8 +49,9 @@ func (kv detachedKV) Txn(ctx context.Context) clientv3.Txn {
 // maxJoinTries bounds the attempts to join the queue of a lock or an election.
 const maxJoinTries = 3
 
-// retryingTxn retries after a leader change, but only if the transaction joins the queue of a lock or an election.
-// Joining twice is safe: the caller keeps its original place.
+// retryingTxn is a Txn that may be retried after a leader change. It retries only a transaction that adds the
+// caller to the queue of a lock or an election. Repeating such a transaction is safe, because the caller keeps
+// its original place in the queue.
 type retryingTxn struct {
 	clientv3.Txn
 	joinsQueue bool
@@ -58,7 +59,7 @@ type retryingTxn struct {
 
 // If implements clientv3.Txn.
 func (t *retryingTxn) If(cs ...clientv3.Cmp) clientv3.Txn {
-	// A transaction that joins a queue has a single condition: that a key does not exist.
+	// Recognize a transaction that joins a queue. Its only comparison checks that a key does not exist.
 	if len(cs) == 1 {
 		c := cs[0].GetCompare()
 		created, ok := c.TargetUnion.(*pb.Compare_CreateRevision)
@@ -90,7 +91,7 @@ func (t *retryingTxn) Commit() (*clientv3.TxnResponse, error) {
 	}
 }
 
-// asCaller passes a client from callAs to the callback, and closes the client afterwards.
+// asCaller calls the function do with a client that s.callAs creates. It closes the client afterwards.
 func asCaller[R any](
 	ctx context.Context, s *Server, do func(context.Context, *clientv3.Client) (*R, error),
 ) (*R, error) {
@@ -103,7 +104,8 @@ func asCaller[R any](
 	return r, callError(ctx, err)
 }
 
-// callError translates an error of the callAs client into the error that the gRPC caller receives.
+// callError translates an error from a client that callAs has created. The result is the error that the gRPC
+// caller receives.
 func callError(bound context.Context, err error) error {
 	if err != nil && context.Cause(bound) == rpctypes.ErrGRPCStopped { //nolint:errorlint // The cause is never wrapped.
 		return rpctypes.ErrGRPCStopped

@@ -173,7 +173,7 @@ func (l *longList) finish() error {
 // appendSuffix appends the fields that follow the padding.
 func (l *longList) appendSuffix(b []byte) []byte {
 	if l.end.count == 0 {
-		// Write Count even if it is 0. Otherwise the client would take the padding for the count.
+		// Write Count even if it is 0. The padding consists of Count fields, and the client uses the last one.
 		return append(b, rangeCount, 0)
 	}
 	return l.end.appendSuffix(b)
@@ -194,7 +194,7 @@ func appendPadding(b []byte, n int) []byte {
 		if n-size == 1 {
 			size--
 		}
-		// Use the smallest number whose field is exactly size bytes long.
+		// Append a Count field of exactly size bytes. Its value is the smallest number that needs that many.
 		b = protowire.AppendVarint(append(b, rangeCount), 1<<(7*(size-2)))
 		n -= size
 	}

@@ -8,13 +8,13 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 )
 
-// A transaction may not change a key twice. If a put can run together with another put or a delete of the same key, the
-// transaction is refused. This applies at any depth of nesting. The two branches of a nested transaction never run
-// together. Deletes may overlap, because the second delete finds nothing.
+// A transaction may not change a key twice. It is refused if one execution could run both a put and another
+// put or delete of the same key, at any depth of nesting. The two branches of a nested transaction do not
+// conflict, because only one of them runs. Deletes may overlap, because the second delete finds nothing.
 //
-// etcd's check has two gaps that this check closes. First, etcd accepts a put in one nested transaction followed by a
-// delete in the next, although it refuses the reverse order. Second, etcd mistakes the open range end "\x00" for a key.
-// In both cases etcd fails when it applies the transaction, and again at every restart.
+// etcd's check has two gaps that this check closes. First, etcd accepts a put in one nested transaction
+// followed by a delete in the next, although it refuses the reverse order. Second, etcd mistakes the open range
+// end "\x00" for a key. In both cases etcd fails when it applies the transaction, and again at every restart.
 
 // A span is the key range of a delete.
 type span struct {
@@ -166,13 +166,14 @@ func changesOf(ops []*pb.RequestOp) (changes, error) {
 // check returns an error if a put conflicts with a change from another top-level operation. It also sorts c and drops
 // duplicate puts.
 func (c *changes) check() error {
-	// Changes with the same owner are not compared. Either they were compared already, or they are in branches that
-	// exclude each other.
+	// Skip pairs of changes that belong to the same top-level operation (their owner). Such a pair was either
+	// checked already, or is in two branches that cannot both run.
 	slices.SortFunc(c.puts, func(a, b putKey) int { return bytes.Compare(a.key, b.key) })
 	slices.SortFunc(c.dels, func(a, b span) int { return bytes.Compare(a.start, b.start) })
 
-	// Sweep the keys in order. Of the deletes seen so far, farthest is the one that ends last. runnerUp ends last among
-	// the deletes whose owner differs from farthest.owner.
+	// Sweep the keys in order, and track two of the deletes seen so far:
+	//   - farthest is the delete whose range ends last.
+	//   - runnerUp is the delete whose range ends last, not counting the deletes of farthest.owner.
 	var farthest, runnerUp *span
 	dels, puts := c.dels, c.puts[:0]
 	for _, put := range c.puts {
@@ -195,7 +196,7 @@ func (c *changes) check() error {
 				runnerUp = d
 			}
 		}
-		// Check the put against a delete of another owner.
+		// Check the put against the farthest-reaching delete from a different top-level operation.
 		other := farthest
 		if farthest != nil && farthest.owner == put.owner {
 			other = runnerUp

@@ -142,8 +142,9 @@ func overlapsByDefinition(list ops) bool {
 	return false
 }
 
-// TestCheckOverlapsAgainstDefinition compares checkOverlaps with overlapsByDefinition on random lists. The
-// lists have few changes over many keys, so that both outcomes are frequent.
+// TestCheckOverlapsAgainstDefinition compares checkOverlaps with overlapsByDefinition on random lists of
+// operations. Each list changes only a few of the possible keys, so lists with and without overlaps are both
+// common.
 func TestCheckOverlapsAgainstDefinition(t *testing.T) {
 	seed := seeds.First()
 	t.Logf("seed %d", seed)

@@ -55,7 +55,8 @@ type readBatch struct {
 
 	// mu guards handoff.
 	mu sync.Mutex
-	// handoff holds the waiting calls that have received the seat of an answered read, but are not notified yet.
+	// handoff collects waiting calls that have been given a seat but have not been notified yet. The seats come
+	// from the reads that this batch has answered.
 	handoff admission.Handoff
 }
 

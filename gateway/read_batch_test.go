@@ -97,7 +97,7 @@ func TestSlowReadOnKeptGoroutine(t *testing.T) {
 		c := r.server.newAsyncCall(calls[0], r.server.clock.Now())
 		assert.True(t, c.prepare())
 		c.begin()
-		r.server.reader.work <- &readBatch{reads: []*asyncCall{c}} // Only the worker receives from this channel.
+		r.server.reader.work <- &readBatch{reads: []*asyncCall{c}} // Once this send returns, the worker has the batch.
 		close(held)
 	}
 	r.serveHook.Store(&hold)

@@ -34,7 +34,8 @@ func (s searchServer) Find(ctx context.Context, r *searchpb.FindRequest) (*searc
 	return s.server.Find(ctx, by, r)
 }
 
-// Find searches the keys that an authenticated caller may read. Its errors are gRPC statuses.
+// Find searches on behalf of a caller that is already authenticated. It covers only the keys that the caller
+// may read. Its errors are gRPC statuses.
 func (s *Server) Find(ctx context.Context, by Caller, r *searchpb.FindRequest) (*searchpb.FindResponse, error) {
 	if s.cfg.Search == nil {
 		return nil, unimplemented("search is not enabled on this server")

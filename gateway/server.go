@@ -89,7 +89,7 @@ type Server struct {
 	// stopping is closed when the server begins to stop. Closing it ends long-lived calls, such as watches.
 	stopping chan struct{}
 	stopOnce sync.Once
-	// lifetime ends when stopping is closed.
+	// lifetime is cancelled when the channel Server.stopping is closed.
 	lifetime    context.Context
 	endLifetime context.CancelFunc
 	// background tracks the goroutines that live as long as the server.

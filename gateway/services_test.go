@@ -72,8 +72,8 @@ func TestAskedAgainOfTheNextLeader(t *testing.T) {
 		require.NoError(t, err)
 		require.Equal(t, 2, places)
 
-		// A grant with a client-chosen ID is not retried, because an existing lease could belong to another
-		// client.
+		// If the client chose the ID, a grant is not retried. A retry that found a lease with this ID could not tell
+		// whether the lease belongs to another client.
 		grants = nil
 		_, err = pb.NewLeaseClient(cc).LeaseGrant(ctx, &pb.LeaseGrantRequest{ID: 5, TTL: 9})
 		requireRPC(t, rpctypes.ErrGRPCLeaderChanged, err)

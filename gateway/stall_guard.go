@@ -15,8 +15,8 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/transport"
 )
 
-// While the server sends a list or a backup, it pins an old state of the store. Deleted data cannot be freed during
-// that time. The server therefore waits only a limited time for a client that does not read.
+// While the server sends a list or a backup, it pins an old state of the store, so deleted data cannot be
+// freed. If the client stops reading, the server therefore waits only for a limited time.
 
 const (
 	// maxStall is a call's time budget for waiting on its client. The call is ended when the budget runs out.

@@ -136,7 +136,7 @@ func (c *tracedCall) end(err error) {
 			to = now
 		}
 		if to.Before(from) {
-			continue // The other members committed the entry before this one logged it.
+			continue // The other members committed the entry before this member logged it.
 		}
 		_, span := c.tracer.tracer.Start(c.ctx, s.name, trace.WithTimestamp(from))
 		if !ok {

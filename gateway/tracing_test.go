@@ -212,7 +212,7 @@ func TestSpanOfQueue(t *testing.T) {
 	require.Less(t, queued(), writes, "the first write must not be queued")
 }
 
-// TestSampling sends calls that are sampled, that are not, and that have no trace context.
+// TestSampling sends sampled calls, unsampled calls, and calls without a trace context.
 func TestSampling(t *testing.T) {
 	r, provider := recorder()
 	begin := func(perMillion int32, parent string) (*tracedCall, context.Context) {

@@ -11,8 +11,8 @@ import (
 
 // toRange translates a range request.
 func toRange(r *pb.RangeRequest) evaluate.Range {
-	// A negative revision is preserved. It normally means the current revision, but after the first compaction a
-	// transaction refuses it as compacted.
+	// Pass a negative revision through unchanged. It normally means the current revision. But once the store has
+	// been compacted, a range inside a transaction refuses a negative revision as compacted.
 	return evaluate.Range{
 		Key:        r.Key,
 		End:        r.RangeEnd,
@@ -58,7 +58,7 @@ type txnCall struct {
 	put      [1]evaluate.Put
 	del      [1]evaluate.DeleteRange
 	ranges   [2]evaluate.Range
-	// These fields count the elements of put, del and ranges that are in use.
+	// These fields count the used elements in the arrays put, del and ranges.
 	usedPuts, usedDels, usedRanges int
 }
 
@@ -178,7 +178,7 @@ func toCompare(c *pb.Compare) (cmp evaluate.Compare, alwaysTrue bool) {
 			cmp.Value = u.Value
 		}
 	default:
-		// As in etcd, an unknown Target makes the two sides equal.
+		// As in etcd, if Target is unknown, the two sides of the comparison count as equal.
 		if c.Result == pb.Compare_NOT_EQUAL || c.Result == pb.Compare_GREATER || c.Result == pb.Compare_LESS {
 			return alwaysFalse(c.Key), false
 		}

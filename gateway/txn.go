@@ -25,7 +25,7 @@ func (s *kvServer) Txn(ctx context.Context, r *pb.TxnRequest) (*pb.TxnResponse, 
 	return a.fill(&call.txn, &res), nil
 }
 
-// isReadOnly reports whether no branch of a transaction can change anything, at any depth.
+// isReadOnly reports whether a transaction has only reads, in both branches and in all nested transactions.
 func isReadOnly(r *pb.TxnRequest) bool {
 	for _, branch := range [...][]*pb.RequestOp{r.GetSuccess(), r.GetFailure()} {
 		for _, op := range branch {

@@ -101,7 +101,8 @@ func checkTxnOps(r *pb.TxnRequest, maxOps, maxDepth int, opsLeft *int) error {
 	}
 	for _, branch := range [2][]*pb.RequestOp{r.GetSuccess(), r.GetFailure()} {
 		for _, op := range branch {
-			// As in etcd, a nested transaction gets a smaller limit: the parent's longest list is subtracted.
+			// As in etcd, the limit for a nested transaction is its parent's limit minus the length of the parent's
+			// longest list (Compare, Success or Failure).
 			if err := checkOp(op, maxOps-longest, maxDepth-1, opsLeft); err != nil {
 				return err
 			}

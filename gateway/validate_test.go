@@ -130,8 +130,8 @@ func TestCheckTxnOperations(t *testing.T) {
 		require.Equal(t, c.want, checkTxn(c.req, maxOps), c.name)
 	}
 
-	// etcd limits each path through the nested transactions, but not the total number of operations. It would accept 64
-	// transactions of 64 transactions each, and so on. checkTxn limits the total too.
+	// etcd limits the number of operations along each path through nested transactions, but not the total. It would
+	// accept 64 transactions of 64 transactions each, and so on. checkTxn limits the total too.
 	wide := func(n, depth int) *pb.RequestOp {
 		op := opTxn(many(n), nil)
 		for range depth {

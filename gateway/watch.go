@@ -42,10 +42,11 @@ type watchServer struct {
 	pb.UnsafeWatchServer
 	interval                  time.Duration
 	receiveFailed, sendFailed prometheus.Counter
-	// largeResponse is a semaphore of size one. Its holder may assemble a response in memory without measuring the
-	// response first (watch_large.go).
+	// largeResponse is a semaphore of size one. The stream that holds it may assemble a large response in memory
+	// without first measuring the response's size (watch_large.go).
 	largeResponse chan struct{}
-	// measuredBytes limits the total size of the large responses that are first measured and then assembled in memory.
+	// measuredBytes is a semaphore for the memory of large responses. A response that must be assembled in memory
+	// is measured first, and then acquires its size.
 	measuredBytes *semaphore.Weighted
 
 	// mu guards streams. No other lock is taken while mu is held.

@@ -16,18 +16,19 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/watchcache"
 )
 
-// One revision may have any number of events. A client that accepts fragments gets them while they are
-// read from the store. For other clients etcd's protocol requires one response with all events:
+// One revision may have any number of events. If a client accepts fragments, the server sends the events as it
+// reads them from the store. For other clients, etcd's protocol requires one response with all events:
 //
 //  1. The server assembles one such response at a time in memory. For that it reads the events only once.
-//  2. If another response is due meanwhile, it does not wait until the first has been sent. The server reads
-//     its events twice: once to measure the response, and once to send it in parts.
-//  3. With grpc-go, JSON or compression, a response cannot be sent in parts. So it is measured, and then
-//     assembled in memory as soon as the total size of such responses fits into Config.MaxWatchResponseBytes.
-//  4. A response that exceeds the limit of gRPC clients ends the watch, with a reason. The client then
-//     lists the keys again. With etcd it would ask for the same events forever.
+//  2. A second response that is due meanwhile does not wait for the first. Instead, the server reads the second
+//     response's events twice: once to measure the response, and once to send it in parts.
+//  3. With grpc-go, JSON or compression, a response cannot be sent in parts. The server measures it, and
+//     assembles it in memory as soon as the total size of such responses fits into
+//     Config.MaxWatchResponseBytes.
+//  4. If a response exceeds the limit of gRPC clients, the server ends the watch and gives a reason. The client
+//     then lists the keys again. With etcd, the client would ask for the same events forever.
 //
-// In all cases the call is ended if the client stops reading, just as for a list (stall_guard.go).
+// In all cases, the server ends the call if the client stops reading, just as for a list (stall_guard.go).
 
 const (
 	// responseBufferBytes is the size of the parts of an assembled response.
@@ -158,7 +159,7 @@ func (ws *watchStream) sendInParts(
 	var out *transport.Long
 	client, part, left := ws.stallGuard(), head.appendBare(nil), size
 	send := func() (err error) {
-		if out == nil { // Start the message only now, because the revision may have been compacted since it was measured.
+		if out == nil { // Start as late as possible: the revision may be compacted after it was measured.
 			if out, err = transport.SendLong(ctx, size); err != nil {
 				return err
 			}

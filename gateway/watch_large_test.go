@@ -110,8 +110,8 @@ func TestWatchResponseIsBounded(t *testing.T) {
 	require.Len(t, events, 100)
 }
 
-// The server ends the call of a client that does not read a large response. Afterwards, another client can still
-// receive that response.
+// If a client does not read a large watch response, the server ends that client's call. Another client can
+// still receive the same response afterwards.
 func TestLargeResponsesAreTaken(t *testing.T) {
 	manual := clock.NewManual(time.Unix(1, 0))
 	w := largeRevision(t, Config{Clock: manual}, 1000)

@@ -56,8 +56,9 @@ func (s *Server) maybeWantProgress(r *pb.RangeRequest, revision int64) {
 	}
 }
 
-// ProgressWanted requests a progress notification from each watch of a resource on this member. root is the resource's
-// root key. A watch sends the notification once it reaches revision. ProgressWanted does not block.
+// ProgressWanted requests a progress notification from each of this member's watches on one resource. root is
+// the root key of that resource. Each watch sends its notification once it has reached the given revision.
+// ProgressWanted does not block.
 func (s *Server) ProgressWanted(root []byte, revision int64) {
 	all := &s.resourceWatches
 	all.mu.RLock()
@@ -116,12 +117,12 @@ func (all *resourceWatches) remove(w *watch) {
 
 // pushProgress sends the progress notifications that ProgressWanted has requested.
 func (ws *watchStream) pushProgress(idle bool) error {
-	// The scan below visits all n watches. A busy stream runs it only about every nth turn, so that the average cost of
-	// a turn stays constant.
+	// The scan below visits every watch. With n watches, a busy stream scans only about once in n turns, so that
+	// the average cost of a turn stays constant.
 	if !ws.progressWanted.Load() || !idle && ws.turn%uint(len(ws.progressWatches)+1) != 0 {
 		return nil
 	}
-	ws.progressWanted.Store(false) // NB: reset the flag before the loop, so that a concurrent reader can set it again.
+	ws.progressWanted.Store(false) // NB: reset it before the loop, or a concurrent ProgressWanted could be lost.
 	for w := range ws.progressWatches {
 		wanted := w.progress.wantedRev.Load()
 		if wanted <= w.progress.reportedRev.Load() {

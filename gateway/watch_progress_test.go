@@ -28,8 +28,8 @@ func TestReadPushesProgress(t *testing.T) {
 		require.NoError(t, err)
 	}
 	root := &pb.RangeRequest{Key: []byte("/r/pods"), Limit: 1}
-	// expectNothing checks that no notification is pending. A pending notification would arrive within these
-	// few round trips.
+	// expectNothing checks that no notification is pending. It makes a few round trips, during which a pending
+	// notification would arrive.
 	expectNothing := func(revision string) {
 		t.Helper()
 		for range 8 {
@@ -45,8 +45,8 @@ func TestReadPushesProgress(t *testing.T) {
 	w.create(on("/r/pods/", "/r/pods0"))
 	w.expect("#0@1 created", "#1@1 created", "#2@1 created", "#3@1 created")
 
-	// Reading the root key notifies a watch only if it covers the whole resource and has set ProgressNotify. A second
-	// read at the same revision sends no notification.
+	// A read of the root key triggers a progress notification only for watches that cover the whole resource and
+	// have ProgressNotify set. A second read at the same revision triggers none.
 	w.store.write("/r/leases/a=1")
 	readAt(2, root)
 	w.expect("#0@2")

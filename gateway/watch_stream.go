@@ -35,8 +35,8 @@ type watch struct {
 type watchStream struct {
 	server *watchServer
 	rpc    watchRPC
-	// These two fields are set if the transport can signal that a request has arrived. When the client half-closes the
-	// stream, ws.underlying is set to nil.
+	// underlying and arrivals are set if the transport can signal that a request has arrived. When the client
+	// half-closes the stream, ws.underlying is reset to nil.
 	underlying *serverStream
 	arrivals   transport.Arrivals
 	// If the transport cannot signal requests, a goroutine receives them and feeds these two channels.

@@ -379,7 +379,7 @@ func TestWatchProgressNotify(t *testing.T) {
 	const jittered = 1100 * time.Millisecond
 	c.Advance(jittered)
 	w.expect("#0@1")
-	// A watch that has received events skips its next notification.
+	// If a watch has received events since the last tick, it gets no progress notification at the next tick.
 	w.store.write("a=1")
 	got := map[string]bool{}
 	for range 2 {

@@ -1,17 +1,17 @@
 // Package storage contains the packages behind the gateway, and no code of its own. Each package's doc
 // describes its task. Together they give these guarantees to the clients of any member:
 //
-//  1. Every change has a revision. Revisions are unique for each request that changes keys, and
-//     increase, over all groups. Unless a member fails, each is the previous one plus one. A store that
-//     was never written is at revision 1. [revline, sequencer, group]
+//  1. Every change has a revision. Each request that changes keys gets a revision of its own. Revisions
+//     increase across all groups. Unless a member fails, each revision is the previous one plus one. A store
+//     that was never written is at revision 1. [revline, sequencer, group]
 //  2. A request that changes nothing takes no revision, and neither does anything that the cluster
 //     writes for itself. [evaluate]
-//  3. A request makes all of its changes at one revision, or none, in any number of groups.
-//     [evaluate, sequencer, mvcc]
+//  3. A request makes either all of its changes, at one revision, or none of them. This holds for any number
+//     of groups. [evaluate, sequencer, mvcc]
 //  4. If a request completes before another begins, the second one sees the first, whichever members
 //     they were sent to. [sequencer, revline, member]
-//  5. A read at a revision shows every change up to it and none after it, until the revision is
-//     compacted. [mvcc]
+//  5. A read at a revision shows every change up to that revision and no later change. Such a read is possible
+//     until the revision is compacted. [mvcc]
 //  6. An acknowledged change survives a crash. An unacknowledged one exists completely or not at
 //     all. A revision that a client may have seen is never used again. [group]
 //  7. A damaged log or state is refused at start, or stops the member. It is never served.

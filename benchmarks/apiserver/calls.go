@@ -51,7 +51,7 @@ func (s *Server) Get(ctx context.Context, i int) error {
 	return s.send(ctx, http.MethodGet, fmt.Sprint(core, "/configmaps/o", i%configMaps), "")
 }
 
-// List is a consistent list of the config maps.
+// List requests a consistent list of the config maps.
 func (s *Server) List(ctx context.Context, _ int) error {
 	return s.send(ctx, http.MethodGet, core+"/configmaps?limit=500", "")
 }

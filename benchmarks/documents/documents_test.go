@@ -22,7 +22,7 @@ func TestDocuments(t *testing.T) {
 	require.Len(t, Node(3, 0), NodeBytes)
 }
 
-// A thousand pods compress about as well as a real cluster's.
+// A thousand generated pods compress about as well as the pods of a real cluster.
 func TestCompressible(t *testing.T) {
 	var packed bytes.Buffer
 	w, err := flate.NewWriter(&packed, flate.DefaultCompression)

@@ -193,11 +193,11 @@ func (l *load) configMaps(ctx context.Context, n int) {
 	_ = c.do(ctx, "delete configmaps", http.MethodDelete, all+"/"+name, nil, nil)
 }
 
-// stampedObjects is the number of timestamped objects. It is large enough that two updates of the same object do not
-// overlap.
+// stampedObjects is the number of objects that stamp updates in turn. There are enough of them that two updates
+// of the same object do not overlap.
 const stampedObjects = 20
 
-// stamp writes the time into an object that is watched.
+// stamp writes the current time into a watched ConfigMap, so that the watcher can measure its lag.
 func (l *load) stamp(ctx context.Context, n int) {
 	c, all, name := l.client(n), "/api/v1/namespaces/"+lagNamespace+"/configmaps", fmt.Sprintf("lag%d", n%stampedObjects)
 	m := configMap(name, strconv.FormatInt(time.Now().UnixNano(), 10))

@@ -31,7 +31,7 @@ func (s *store) etcdctl(ctx context.Context, endpoints []string, args ...string)
 	return tool(ctx, s.binaries["etcdctl"], append([]string{"--endpoints=" + strings.Join(endpoints, ",")}, args...)...)
 }
 
-// patiently repeats an etcdctl command that may be refused at first.
+// patiently runs an etcdctl command, and retries it until it succeeds or changePatience has passed.
 func (s *store) patiently(ctx context.Context, endpoints []string, args ...string) error {
 	ctx, cancel := context.WithTimeout(ctx, changePatience)
 	defer cancel()

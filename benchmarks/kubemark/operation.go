@@ -31,7 +31,7 @@ var operations = map[string]operation{
 type step struct {
 	name   string
 	took   time.Duration
-	failed int // calls of the load that failed before the next step began or the load ended
+	failed int // load calls that failed from this step's start until the next step or the end
 }
 
 // step runs and times one step of an operation. Failed calls count against this step until the next step begins.
@@ -40,8 +40,8 @@ func (t *turn) step(name string, do func() error) error {
 	_, failed := t.ledger.counts()
 	began := time.Now()
 	err := do()
-	// Start the step's count at minus the failures so far. settleFailures later adds the new total. The sum is the
-	// number of failures since this step began.
+	// Store the number of failures so far, negated. settleFailures later adds the total at that time, which leaves
+	// the number of failures since this step began.
 	t.result.steps = append(t.result.steps, step{name, time.Since(began), -failed})
 	if err != nil {
 		return fmt.Errorf("%s: %w", name, err)

@@ -91,8 +91,8 @@ func TestReportOfSteps(t *testing.T) {
 	require.Regexp(t, `etcd +turn 2 +m2 starts +0.5 +3\n`, out.String())
 }
 
-// TestSteps checks which step a failed call counts against. It fails calls before, during, between and after the
-// steps.
+// TestSteps checks that each failed call is attributed to the right step. It records failures before, during,
+// between and after the steps.
 func TestSteps(t *testing.T) {
 	turn := &turn{ledger: newLedger(), result: &result{}}
 	fail := func() error {
@@ -168,7 +168,8 @@ func aPod(uid, phase string) (p pod) {
 	return p
 }
 
-// TestPodWatcherBeginsAnew creates, runs and deletes pods while the watch is down.
+// TestPodWatcherBeginsAnew checks that the watcher catches up from a new list of pods. While its watch was
+// down, pods were created, started and deleted.
 func TestPodWatcherBeginsAnew(t *testing.T) {
 	w, now := newPodWatcher(), time.Now()
 	w.replace([]pod{aPod("a", "Running"), aPod("b", "Pending"), aPod("c", "Pending")}, now)

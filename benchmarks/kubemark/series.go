@@ -12,7 +12,7 @@ import (
 // moment holds the measurements for one second of a run.
 type moment struct {
 	at time.Duration // since the load began
-	// storeCores and apiCores are CPU seconds per second.
+	// storeCores and apiCores are the CPU usage of the store and of kube-apiserver, in cores.
 	storeCores, apiCores float64
 	storeMiB             float64
 	pods                 float64 // the number of running pods

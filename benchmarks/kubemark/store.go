@@ -39,7 +39,7 @@ type store struct {
 	mu sync.Mutex
 	// stoppedUsage is the total usage of the processes that have been stopped.
 	stoppedUsage process.Usage
-	// stoppedPeak is the peak memory of each member's stopped processes.
+	// stoppedPeak holds, for each member, the peak memory of its processes that have been stopped.
 	stoppedPeak [maxMembers]int64
 }
 

@@ -134,7 +134,8 @@ func (t *turn) phases(ctx context.Context) error {
 	go func() {
 		err := t.operate(ctx)
 		operated <- err
-		// Run the load for its planned time. After the operation, continue for at least a quarter of the planned time.
+		// The operation has ended. Keep the load running until its planned time is over, but for at least another
+		// quarter of that time.
 		if err != nil || pause(ctx, max(t.plan.steady/4, t.plan.steady-time.Since(steady))) {
 			over()
 		}
@@ -204,7 +205,7 @@ func (t *turn) read(ctx context.Context) (r reading, err error) {
 	return r, nil
 }
 
-// note records the difference of two readings.
+// note records in t.result the differences between the two readings.
 func (t *turn) note(before, after reading) error {
 	r := t.result
 	r.took = after.at.Sub(before.at)
@@ -218,7 +219,7 @@ func (t *turn) note(before, after reading) error {
 	r.startup, r.lag = t.load.watch.startups(), t.load.lag.lags
 	slices.Sort(r.lag)
 	r.groups = map[string]float64{}
-	if t.plan.during == "" { // an operation restarts members, which resets their counters
+	if t.plan.during == "" { // The operation in plan.during restarts members, which resets their counters.
 		for group, n := range after.groups {
 			r.groups[group] = (n - before.groups[group]) / r.took.Seconds()
 		}
@@ -231,7 +232,8 @@ func (t *turn) note(before, after reading) error {
 	return err
 }
 
-// delta returns the growth of the named histogram between two readings. Series are summed by groupBy(labels).
+// delta returns the growth of the named histogram between two readings. It sums the series for whose labels
+// groupBy returns the same key.
 func delta(
 	before, after []exposition.Sample, name string, groupBy func(map[string]string) string,
 ) map[string]exposition.Histogram {
@@ -245,7 +247,8 @@ func delta(
 	return d
 }
 
-// storageOf names a kind of store request by its metric labels: the operation and the resource.
+// storageOf returns the name for a kind of store request. The name joins the metric labels "operation" and
+// "resource".
 func storageOf(labels map[string]string) string {
 	return labels["operation"] + " " + labels["resource"]
 }

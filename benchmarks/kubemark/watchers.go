@@ -25,7 +25,7 @@ type podWatcher struct {
 
 	// Only the watcher's goroutine uses the maps below.
 	seen    map[string]time.Time // the time of the first event of each pod that is not running yet, by UID
-	counted map[string]bool      // UIDs of the pods counted in running
+	counted map[string]bool      // UIDs of the pods that podWatcher.running has counted
 }
 
 func newPodWatcher() *podWatcher {

@@ -17,8 +17,8 @@ const (
 	Grant    Kind = "lease grant"
 	Count    Kind = "count"
 	Health   Kind = "health"
-	// Watched stands for watch events, not requests. Latency is measured from when a write was due until its event
-	// arrives.
+	// Watched stands for watch events, not requests. An event's latency is the time from the scheduled start
+	// of its write to the arrival of the event.
 	Watched Kind = "event delivered"
 )
 

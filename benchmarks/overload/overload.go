@@ -90,8 +90,8 @@ func Main(ctx context.Context, args []string, out io.Writer) error {
 	}
 	c := &client{address: args[1]}
 	c.report.Priority = "normal"
-	// In a real cluster, the overloading clients would run on other machines. Here they get CPU time only while the
-	// server and the nodes are idle.
+	// In a real cluster, the overloading clients would run on other machines. To imitate that, give them CPU time
+	// only while the server and the simulated nodes are idle.
 	if args[0] == Nodes {
 		if err := syscall.Setpriority(syscall.PRIO_PGRP, 0, nodesNice); err == nil {
 			c.report.Priority = "nice " + strconv.Itoa(nodesNice)
@@ -134,7 +134,7 @@ func setIdlePolicy() error {
 	return nil
 }
 
-// client holds the state that the clients of one process share.
+// client holds the state that is shared by all simulated clients in one process.
 type client struct {
 	address string
 	// The measurement covers the interval [from, to).

@@ -7,7 +7,8 @@ import (
 	"github.com/pebbledash/pebbledash/benchmarks/svg"
 )
 
-// goalDots draws each result as a dot, relative to the goal's bound. Better results always lie further left.
+// goalDots draws each result as a dot. The dot's position shows the result relative to the goal's limit.
+// Further left is always better.
 func goalDots(verdicts []Verdict) string {
 	var shares []float64
 	longest := 0
@@ -44,7 +45,8 @@ func goalDots(verdicts []Verdict) string {
 	return s.Done("goals")
 }
 
-// share returns the result relative to the bound. It is 1 at the bound, and less than 1 if the result is better.
+// share returns the measurement relative to the goal's bound. The ratio is 1 at the bound, and less than 1 if
+// the measurement is better than the bound.
 func (v Verdict) share() float64 {
 	if v.AtLeast {
 		return v.Bound / v.Measured.Median

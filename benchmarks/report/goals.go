@@ -23,8 +23,8 @@ type Goal struct {
 	AtLeast bool
 	// Absolute applies Bound to the measurement itself instead of a ratio.
 	Absolute bool
-	// Against selects another row of the same server as the baseline. If it is empty, the baseline is the same row of
-	// the server record.File.Last.
+	// Against names the row that serves as the baseline, measured on the same server. If Against is empty, the
+	// baseline is Row, measured on the server that record.File.Last names.
 	Against string
 }
 
@@ -196,7 +196,7 @@ func finite(xs []float64) []float64 {
 	return kept
 }
 
-// WriteGoals prints verdicts, and how many goals are met.
+// WriteGoals prints a table of the verdicts, followed by the number of goals that are met.
 func WriteGoals(w io.Writer, verdicts []Verdict) error {
 	table := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)
 	fmt.Fprintln(table, "figure to reach\twanted\tmeasured\t\tfrom")

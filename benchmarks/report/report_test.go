@@ -56,7 +56,7 @@ func TestJudge(t *testing.T) {
 	against := less
 	against.Against = "1/1"
 	require.InDelta(t, 0.6, Judge([]Goal{against}, []*record.File{groups})[0].Measured.Median, 1e-9, "against another row")
-	// Judge uses the latest result that measures the goal. It skips a later result that does not measure it.
+	// Judge uses the latest result that measures the goal, here file 2. File 3 is later, but measures another load.
 	files := []*record.File{
 		file("1", "full", "put256", "8/64", "CPU µs/op", []float64{10}, []float64{100}),
 		file("2", "quick", "put256", "8/64", "CPU µs/op", []float64{90}, []float64{100}),

@@ -39,11 +39,13 @@
 //
 // # Processors
 //
-// Seats bound memory and the disk's queue, but Go's scheduler does not distinguish classes. So long lists may
-// use at most half of the processors, but at least one ([Visit.Compute]), and they yield periodically. On
-// machines with few processors, GOMAXPROCS is doubled (cmd/pebbledash/app), so that the kernel's scheduler
-// helps to share the CPU. Reducing the seats of writes while many goroutines are runnable does not help: writes
-// become a third slower, and lease renewals do not become measurably faster.
+// Seats bound memory and the disk's queue, but not CPU time: Go's scheduler does not distinguish classes. So
+// long lists are limited to half of the processors, with a minimum of one ([Visit.Compute]), and they yield
+// periodically. On machines with few processors, cmd/pebbledash/app doubles GOMAXPROCS, so that the kernel's
+// scheduler helps to share the CPU.
+//
+// It does not help to give writes fewer seats while many goroutines are runnable. Writes become a third slower,
+// and lease renewals do not become measurably faster.
 //
 // # Invariants
 //

@@ -164,7 +164,7 @@ func (f *fairQueues) remove(w *waiter) {
 
 // settle replaces the estimated charge of a finished request with its actual cost.
 func (f *fairQueues) settle(t turn, seats int64, now time.Time) {
-	const weight = 16 // f.guess is a moving average, in which each request counts 1/weight.
+	const weight = 16 // f.guess is a moving average; a new request weighs 1/weight.
 	took := now.Sub(t.began)
 	t.queue.executing--
 	t.queue.seats -= seats

@@ -15,14 +15,14 @@ const maxWaitingBytes = 64 << 20
 
 // A gate has a number of seats, and fair queues for them.
 //
-// While seats are free and no request waits, a request enters with one atomic operation on state, and bypasses
-// the queues. Otherwise it waits in a queue, and finished requests pass their seats on. gate.state is the
-// only record of the seats in use:
+// If seats are free and no request is waiting, a new request bypasses the queues: it enters with one atomic
+// operation on gate.state. Otherwise the request waits in a queue until finished requests pass their seats to
+// it. gate.state is the only record of the seats in use, and it also counts the waiting requests:
 //
-//  1. While state counts a waiting request, no request bypasses the queues.
-//  2. A request takes its seats and stops counting as waiting in one step.
-//  3. A request that frees a seat while others wait checks the queues, and so does a request that begins
-//     to wait. So no seat stays empty while the next request fits.
+//  1. While that count is above zero, no request bypasses the queues.
+//  2. A waiting request takes its seats and decrements that count in a single step.
+//  3. A request checks the queues when it begins to wait, and when it frees a seat while others are waiting.
+//     So no seat stays empty if the next request fits.
 type gate struct {
 	name  string
 	limit int64

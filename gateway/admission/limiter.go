@@ -101,8 +101,8 @@ type Limiter struct {
 	mu sync.Mutex
 }
 
-// New returns a limiter. It fails if a limit is negative, or if a resource has two limits or is called
-// "other".
+// New returns a limiter. It fails if a limit is negative, if a resource has two limits, or if a limit is given
+// for the reserved resource name "other".
 func New(cfg Config) (*Limiter, error) {
 	l := &Limiter{
 		maxWait: cfg.MaxWait, clock: cfg.Clock, quota: cfg.QuotaReached, seed: maphash.MakeSeed(),

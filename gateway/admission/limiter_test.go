@@ -253,7 +253,7 @@ func TestLimitsHold(t *testing.T) {
 		}
 		all.Wait()
 		for i := range 6 {
-			// Events and pods compete for the same write seats. So a kind of request may stay below its limit.
+			// Events and pods compete for the same write seats, so one kind of request might never reach its own limit.
 			require.LessOrEqual(t, most[i].Load(), want[i], "%T", reqs[i])
 			require.GreaterOrEqual(t, most[i].Load(), min(want[i], 3)-1, "seats were left empty: %v", reqs[i])
 		}
@@ -614,7 +614,7 @@ func TestNameOf(t *testing.T) {
 	require.Empty(t, nameOf(&peer.Peer{}))
 	require.Equal(t, "@", nameOf(&peer.Peer{Addr: &net.UnixAddr{Name: "@"}}))
 
-	// Flows differ by address and resource, but not by port.
+	// The flow depends on the client's address and on the resource, but not on the client's port.
 	l := newLimiter(t, Config{})
 	seen := map[uint64]string{}
 	for _, address := range []net.Addr{

@@ -16,7 +16,7 @@ type Ticket struct {
 	// Caller is opaque to the limiter. Enqueue's callback can use it to find the ticket's request.
 	Caller any
 
-	// notify receives the ticket when the request is admitted or refused. It is nil in Visit.Wait.
+	// notify is called with the ticket when the request is admitted or refused. Visit.Wait leaves it nil.
 	notify func([]*Ticket)
 	// Only Visit.Wait uses the channel and the timer.
 	done  chan struct{}
@@ -58,7 +58,7 @@ func (v *Visit) Wait(ctx context.Context, req any) (err error) {
 	t.timer.Stop()
 	if err != nil {
 		if t.Cancel(timedOut) {
-			return err // A Handoff may still hold the ticket, so it is not reused.
+			return err // Do not reuse the ticket, because a Handoff may still hold it.
 		}
 		<-t.done
 	}
@@ -118,8 +118,8 @@ func (t *Ticket) Cancel(timedOut bool) bool {
 		why = timeout
 	}
 	v.waited(t.began, why)
-	// dequeue fails if the gate has already given the request its seats. The ticket is then in a Handoff, and
-	// Ticket.onSeated will release the seats.
+	// If the gate has already given the request its seats, dequeue returns false. In that case the ticket is in a
+	// Handoff, and Ticket.onSeated will release the seats.
 	if g := v.gates[v.entered]; g.dequeue(&t.waiter, why, &h) {
 		g.waitingBytes.Add(-t.arrival.bytes)
 		v.LeaveTo(&h)

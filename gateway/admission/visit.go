@@ -63,8 +63,8 @@ func (v *Visit) width() int {
 	return int(v.seats[v.count-1])
 }
 
-// tryGates takes seats at the remaining gates, as far as possible without waiting. It reports whether the request has
-// passed all gates and now counts as executing.
+// tryGates takes seats at the remaining gates in order, and stops at the first gate where it would have to
+// wait. It reports whether the request has passed all gates. If so, the request now counts as executing.
 func (v *Visit) tryGates() bool {
 	for ; v.entered < v.count; v.entered++ {
 		if !v.gates[v.entered].tryEnter(v.seats[v.entered]) {

@@ -158,8 +158,8 @@ func (e *event) isNamespace() bool {
 	return e.ObjectRef.APIGroup == "" && e.ObjectRef.Resource == "namespaces"
 }
 
-// mayHaveNamespaceFinalizers reports whether the object is a namespace that may have finalizers in its spec. It assumes
-// that a namespace has finalizers if the response does not include the spec.
+// mayHaveNamespaceFinalizers reports whether the object is a namespace that may have finalizers in its spec. If
+// the response does not include the spec, the namespace is assumed to have finalizers.
 func (e *event) mayHaveNamespaceFinalizers() bool {
 	type namespace struct {
 		Kind string `json:"kind"`
@@ -190,7 +190,8 @@ func (e *event) isDryRun(query url.Values) bool {
 		return len(decodeBody[options](e.RequestObject).DryRun) > 0
 	}
 	// kube-apiserver ignores the query of a delete request that has a body. This event has no request body, but the
-	// audit policy may omit bodies. So trust the query only if the event has a response body.
+	// request may still have had one, because the audit policy may omit bodies. A response body in the event shows
+	// that the policy records bodies. Trust the query only in that case.
 	return query.Has("dryRun") && len(e.ResponseObject) > 0
 }
 

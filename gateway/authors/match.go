@@ -18,7 +18,8 @@ import (
 )
 
 const (
-	// timeStep is the resolution of revision times: a revision may be this much later than its recorded time.
+	// timeStep is the resolution of the recorded revision times. A revision may have been made up to timeStep
+	// after its recorded time.
 	timeStep = time.Second
 	// maxSkew is how far the clocks of kube-apiserver and the members may be apart.
 	maxSkew = time.Second
@@ -44,8 +45,8 @@ func (f Finder) Authors(before, after *historypb.Version) []*historypb.Author {
 	if err != nil {
 		return nil
 	}
-	// Also find the requests for the key's whole collection. The error is checked later, and is ignored if there is a
-	// certain match.
+	// Also find the requests that address the key's whole collection. If this lookup fails, a certain match among
+	// the other requests is still valid. So err is checked only after the matching.
 	collection, err := f.Source.Find(key[:strings.LastIndexByte(key, '/')+1], from, to)
 	if len(requests)+len(collection) == 0 {
 		return nil
@@ -75,8 +76,8 @@ const (
 	noMatch verdict = iota
 	// maybeMatch means that the object, the verb, the field manager and the time match.
 	maybeMatch
-	// namedMatch means that the response names the version or the object. This is no proof: a request that changes
-	// nothing also returns the current version.
+	// namedMatch means that the response identifies the version or the object. That does not prove that the
+	// request made the change, because a request that changes nothing also returns the current version.
 	namedMatch
 	// certainMatch means that the response proves that the request made the change.
 	certainMatch
@@ -188,10 +189,10 @@ func (c *change) matchUpdate(r *auditlog.Request) verdict {
 	return c.byRevision(r)
 }
 
-// managedFieldsConfirm reports whether the object's managed fields attribute the change to r's field manager. It
-// ignores entries from before the second in which r started.
+// managedFieldsConfirm reports whether the object's managedFields attribute the change to r's field manager. It
+// ignores managedFields entries that are older than the start of r, comparing whole seconds.
 func (c *change) managedFieldsConfirm(r *auditlog.Request) bool {
-	if r.Subresource == "scale" { // Scaling records no time. Scaling to zero also records no manager.
+	if r.Subresource == "scale" { // A scale leaves no time in the managed fields; a scale to 0, no manager.
 		return c.prev != nil && c.cur != nil && c.allowsSubresource(r)
 	}
 	return len(c.managers) > 0 && slices.ContainsFunc(c.cur.GetManagedFields(), func(e metav1.ManagedFieldsEntry) bool {
@@ -229,14 +230,15 @@ func (c *change) matchMark(r *auditlog.Request) verdict {
 	case c.cur == nil || c.prev == nil && c.cur.GetDeletionTimestamp() != nil:
 		return min(c.byRevision(r), maybeMatch) // The change may or may not have marked the object for deletion.
 	case !c.isMarked:
-		// An eviction adds a condition to the pod's status before it deletes the pod, so it may have made this change.
+		// An eviction adds a condition to the pod's status before deleting the pod. So a change that affects
+		// only the status may come from this request.
 		if r.Subresource == "eviction" && c.prev != nil && len(c.managers) == 0 && objects.OnlyStatus(objects.Changes(c.prev, c.cur)) {
 			return maybeMatch
 		}
 		return noMatch
 	case r.Revision > c.Revision:
-		// The response names a later revision, but the request may still match. A delete without a grace period writes
-		// twice: it marks the pod for deletion, and then removes the pod.
+		// The response names a later revision than this change, but the request may still have made the change. A
+		// delete without a grace period writes twice: it marks the pod for deletion, and then removes the pod.
 		if grace := c.cur.GetDeletionGracePeriodSeconds(); grace != nil && *grace == 0 {
 			return maybeMatch
 		}
@@ -257,15 +259,16 @@ func (c *change) matchRemoval(r *auditlog.Request) verdict {
 	hadFinalizers := c.prev != nil && (len(c.prev.GetFinalizers()) > 0 || hasNamespaceFinalizers(c.prev))
 	switch r.Verb {
 	case auditlog.Finalize:
-		// If the object had no finalizers, the match is uncertain. The request may be an update that succeeded while
-		// another request removed the pod.
+		// If the object had no finalizers, the match is uncertain: r may be an ordinary update that succeeded
+		// while another request removed the object.
 		if hadFinalizers {
 			return certainMatch
 		}
 		return maybeMatch
 	case auditlog.Remove:
-		// Equal revisions prove the match. Otherwise the proof needs both the event's bodies and the previous version.
-		// The bodies rule out a dry run. The previous version's UID rules out another object of the same name.
+		// The match is certain if the revisions are equal. It is also certain if the audit event had bodies and the
+		// object's previous version is known. The bodies rule out a dry run. The previous version's UID rules out
+		// another object of the same name.
 		if r.HadBodies && c.prev != nil || r.Revision == c.Revision {
 			return certainMatch
 		}

@@ -13,7 +13,7 @@ import (
 const (
 	// maxInterval is the longest interval between two periodic compactions, as in etcd.
 	maxInterval = time.Hour
-	// samplesPerInterval is how often the revision is sampled between two periodic compactions.
+	// samplesPerInterval is the number of times that the revision is sampled between two periodic compactions.
 	samplesPerInterval = 10
 	// revisionInterval is the interval between two compactions in revision mode, as in etcd.
 	revisionInterval = 5 * time.Minute
@@ -101,7 +101,7 @@ func (r *runner) compact(ctx context.Context) {
 		return
 	}
 	if !r.Leads() {
-		return // Sampling continues, in case this member takes over.
+		return // Keep sampling, in case this member becomes the leader.
 	}
 	err := r.Compact(ctx, target)
 	if err != nil && !errors.Is(err, mvcc.ErrCompacted) {

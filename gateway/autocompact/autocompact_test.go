@@ -13,7 +13,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// rig is a runner for a store that gains ten revisions per minute.
+// rig wraps a runner for tests. Its fake store gains ten revisions per minute.
 type rig struct {
 	*runner
 	clk       *clock.Manual

@@ -26,7 +26,7 @@ func markProto(m backup.Mark) *backuppb.Mark {
 	return &backuppb.Mark{Revision: m.Revision, Sum: m.Sum, Lineage: m.Lineage}
 }
 
-// call starts the RPC Changes, and returns the stream with its first message.
+// call starts the Changes RPC. It returns the stream, and the first message received from it.
 func call(ctx context.Context, client backuppb.BackupClient, r *backuppb.ChangesRequest) (backuppb.Backup_ChangesClient, *backuppb.ChangesResponse, error) {
 	stream, err := client.Changes(ctx, r)
 	if err != nil {

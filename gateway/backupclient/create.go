@@ -68,10 +68,10 @@ func Run(ctx context.Context, cfg dial.Config, to *backup.Creation, opts Options
 type creator struct {
 	Options
 	to *backup.Creation
-	// tip is the newest mark in the backup.Line that the previous backup belongs to, or zero.
+	// tip is the newest mark in the previous backup's line (see backup.Line), or zero.
 	tip backup.Mark
 
-	// creator.begin sets these fields.
+	// The following fields are set by creator.begin.
 	manifest *backup.Manifest
 	transfer func(context.Context) error
 }
@@ -93,8 +93,9 @@ func (c *creator) begin(ctx context.Context, conn *grpc.ClientConn) error {
 
 // isFatal reports whether an error from the Changes RPC must fail the backup.
 func (c *creator) isFatal(err error) bool {
-	// The RPC fails if the member has no quorum, is a learner or runs an older version. Such a member can still send a
-	// full backup, which begins a new line of backups. "backup create" accepts a new line, but a Follower does not.
+	// The RPC fails if the member has no quorum, is a learner or runs an older version. Such a member can still
+	// send a full backup, but that backup begins a new line of backups. A new line is acceptable for
+	// "backup create", but not for a Follower. Only a Follower sets c.onBegin.
 	return c.onBegin != nil && err != nil && !isDiverged(err)
 }
 
@@ -143,8 +144,8 @@ func (c *creator) chooseLine(ctx context.Context, client backuppb.BackupClient, 
 		}
 	}
 	for line := backup.LineName(seed); ; line = backup.LineName(line) {
-		// A failed backup may have left segments in this line. Use the line only if the member's history continues
-		// from those segments.
+		// A failed backup may have left segments in this line. If so, use the line only if the member's changes
+		// continue where those segments end.
 		tip, err := c.to.Tip(ctx, line, nil)
 		if err != nil || tip.Revision == 0 {
 			return line, err

@@ -18,9 +18,9 @@ import (
 const (
 	// maxBackoff bounds the pause after a failed backup.
 	maxBackoff = time.Minute
-	// minSpacing limits the rate of extra backups, which are taken after a gap in the segments. An extra backup starts
-	// at least minSpacing*Interval after the previous backup. Otherwise a client could force a backup in every Interval
-	// by always compacting the newest revision.
+	// minSpacing limits the rate of the extra backups that are taken after a gap in the segments. An extra backup
+	// starts at least minSpacing*Interval after the previous backup. Without this limit, a client that keeps
+	// compacting at the newest revision would cause a gap, and thus a backup, in every Interval.
 	minSpacing = 5
 )
 
@@ -52,7 +52,8 @@ type Follower struct {
 	backupNeeded chan struct{}
 
 	mu sync.Mutex // guards the fields below; no other lock is taken while it is held
-	// next is where the next segment starts. While next is nil, segments pause until a new backup begins.
+	// next is the position where the next segment starts. If it is nil, no segments are stored until a new
+	// backup begins.
 	next *position
 	// restorable is true if the stored backups and segments can restore the state at Follower.next.
 	restorable bool
@@ -119,8 +120,8 @@ func (f *Follower) Run(ctx context.Context) error {
 			f.failed(ctx, taskBackup, err)
 			due, pause = pause, min(2*pause, maxBackoff)
 		}
-		// Do not prune after a failed backup, because the next attempt reuses the files already stored. Prune anyway if
-		// the disk is full.
+		// Skip pruning after a failed backup, so that the next attempt can reuse the files that are already stored.
+		// The exception is a backup that failed because the disk is full.
 		if err == nil || errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT) {
 			f.prune(ctx, repository)
 		}
@@ -194,8 +195,10 @@ func (f *Follower) backUp(ctx context.Context, began time.Time) (err error) {
 	to.Interval = f.cfg.IncrementalEvery
 	opts := Options{onBegin: f.onBackupBegin}
 	if p := to.Previous; p != nil {
-		// Take a full backup if the last one is older than FullEvery. To estimate its age, take the time from that
-		// backup to p. Add one interval for the time since p, and half an interval for jitter.
+		// Take a full backup if the last full backup is older than FullEvery. Estimate its age as the sum of:
+		//   - the time from the last full backup to the previous backup, p;
+		//   - one interval, for the time since p;
+		//   - half an interval, for jitter.
 		opts.Full = p.SteadyTime.Sub(p.Checkpoint().SteadyTime)+to.Interval*3/2 > f.cfg.FullEvery
 	}
 	m, err := Run(ctx, from, to, opts)
@@ -218,7 +221,8 @@ func (f *Follower) backUp(ctx context.Context, began time.Time) (err error) {
 func (f *Follower) onBackupBegin(line string, mark backup.Mark) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	// Start the segments at mark now. If they waited for the backup to finish, mark's revision might be compacted.
+	// Let the segments start from mark without waiting for the backup to finish. By then, mark's revision might
+	// have been compacted.
 	if f.next == nil || f.next.line != line {
 		f.next, f.restorable, f.end = &position{line, mark}, false, backup.Point{}
 	}

@@ -55,8 +55,8 @@ func (c *creator) beginFull(ctx context.Context, conn *grpc.ClientConn) error {
 	return nil
 }
 
-// askHash returns the member's hash of the backup, or nil if the request fails or a restore could not
-// reproduce the hash.
+// askHash asks the member for its hash at the backup's revision. It returns nil if the request fails, or if a
+// restore could not reproduce the hash.
 func askHash(ctx context.Context, conn *grpc.ClientConn, head *backuppb.Head) *backup.Hash {
 	if hash, err := hashKV(ctx, conn, head.Revision); err == nil && hash.Compacted >= head.Compacted {
 		return &hash

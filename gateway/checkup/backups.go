@@ -16,8 +16,8 @@ const (
 func (c *Cluster) backups(now time.Time) []Finding {
 	var times []time.Time
 	var followed time.Time
-	// All backups after knownSince are known. Earlier ones may be missing, because a restarted member forgets its
-	// backups.
+	// The reports list every backup made after knownSince. Earlier backups may be missing, because a member
+	// forgets its backups when it restarts.
 	var knownSince time.Time
 	for _, m := range c.Members {
 		if m.Report == nil {

@@ -43,7 +43,7 @@ type Cluster struct {
 type Member struct {
 	ID   uint64
 	Name string
-	// Report is nil if the member sent none. Absence then gives a brief reason.
+	// Report is nil if the member sent no report. The Absence field then holds a brief reason.
 	Report  *Report
 	Absence string
 	// Offset is how far the member's clock is ahead of the local clock. It is negative if the member's clock is behind.

@@ -12,14 +12,15 @@ import (
 const (
 	// diskInterval is how often Run checks the free space.
 	diskInterval = time.Second
-	// repeatInterval is how often the log repeats a warning if the free space does not shrink further.
+	// repeatInterval is how often a warning is logged again if the shortage of disk space gets no worse.
 	repeatInterval = time.Hour
 )
 
 // diskLevel rates the free space. It warns below 15%, as the monitoring alerts do.
 func diskLevel(left, total uint64) Level {
-	// Each threshold is clamped to a range of bytes. So a small volume warns early, and a large volume does not warn
-	// while it has plenty of room.
+	// Each threshold is a percentage of the volume, with a minimum and a maximum in bytes. The minimum makes the
+	// warning come early enough on a small volume. The maximum avoids a warning while a large volume still has
+	// plenty of room.
 	switch {
 	case total == 0:
 		return Good
@@ -60,7 +61,8 @@ type diskLog struct {
 func (d *diskLog) note(ctx context.Context, now time.Time, left, total uint64) {
 	level := diskLevel(left, total)
 	if level == Good {
-		// Require a margin of 10%, so that the warning does not flap around the threshold.
+		// Clear the warning only if it would stay clear with 10% less free space. This keeps it from flapping around
+		// the threshold.
 		if d.level != Good && total > 0 && diskLevel(left-left/10, total) == Good {
 			d.logger.InfoContext(ctx, "the disk has enough free space again", "free_bytes", left, "total_bytes", total)
 			d.level = Good

@@ -22,8 +22,8 @@ const (
 	// shortWindow and longWindow are the time windows that the monitoring alerts use.
 	shortWindow = 5 * time.Minute
 	longWindow  = 15 * time.Minute
-	// slowSync and slowWait are thresholds, in seconds, for the 99th percentile of log syncs and of admission
-	// waits.
+	// slowSync is the threshold for the 99th percentile of the duration of log syncs. slowWait is the same for the
+	// time that requests wait for admission. Both are in seconds.
 	slowSync = 0.512
 	slowWait = 1.0
 	// fewOutliers is how many slow observations are always tolerated. Otherwise a single slow sync could determine the

@@ -47,7 +47,7 @@ type Config struct {
 	// Space returns the free and the total bytes of the data directory's file system, or zeros if they are
 	// unknown.
 	Space func() (left, total uint64, err error)
-	// QuotaBytes is the quota that Source.Bytes is compared with. There is no quota unless it is positive.
+	// QuotaBytes is the quota for Source.Bytes. Zero or less means no quota.
 	QuotaBytes int64
 	Version    string
 	Gatherer   prometheus.Gatherer
@@ -199,7 +199,7 @@ func (m *Monitor) check(ctx context.Context, r *Report) {
 		switch err := c.Run(ctx); {
 		case err == nil:
 		case c.Name == "disk":
-			if diskLevel(r.DiskLeft, r.DiskTotal) != Bad { // Otherwise diskFindings has reported the likely cause.
+			if diskLevel(r.DiskLeft, r.DiskTotal) != Bad { // If the disk is nearly full, diskFindings has already reported that.
 				add(Bad, "The disk does not work: "+err.Error()+".", "Check the disk and the kernel's log. If the disk is broken, replace the member.")
 			}
 		case status.Leader != 0:

@@ -187,7 +187,7 @@ func TestAlarmAfterRestart(t *testing.T) {
 	m.must(t, put("k", "1"), "rev=2")
 }
 
-// A snapshot is a file followed by the SHA-256 of its bytes.
+// TestSnapshot checks that the Snapshot stream consists of a file, followed by the file's SHA-256.
 func TestSnapshot(t *testing.T) {
 	t.Parallel()
 	once(t)

@@ -60,7 +60,7 @@ func TestLease(t *testing.T) {
 		{"the shortest outlives an election", grant(8, 1), "rev=1 lease=8 ttl=2"},
 		{"even if it has no time at all", grant(9, 0), "rev=1 lease=9 ttl=2"},
 	})
-	for _, id := range []int64{8, 9} { // On a slow machine these leases have already expired.
+	for _, id := range []int64{8, 9} { // On a slow machine these leases may have expired already.
 		require.Contains(t, []string{"rev=1", noLease}, m.answer(within(t), revoke(id)))
 	}
 	tell(t, m, []step{

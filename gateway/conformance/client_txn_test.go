@@ -74,7 +74,7 @@ func over(end string, c *pb.Compare) *pb.Compare {
 func TestTxnCompare(t *testing.T) {
 	t.Parallel()
 	m := start(t)
-	m.fixture(t) // a=9@10/10/1 b=8@3/5/3 c=3@2/11/2 d=4@6/9/4
+	m.fixture(t) // key=value@create/mod/version: a=9@10/10/1 b=8@3/5/3 c=3@2/11/2 d=4@6/9/4
 	m.must(t, &pb.LeaseGrantRequest{ID: 7, TTL: 1000}, "rev=13 lease=7 ttl=1000")
 	m.must(t, &pb.PutRequest{Key: b("l"), Value: b("1"), Lease: 7}, "rev=14")
 	m.must(t, &pb.LeaseGrantRequest{ID: 5, TTL: 1000}, "rev=14 lease=5 ttl=1000")
@@ -93,7 +93,7 @@ func TestTxnCompare(t *testing.T) {
 	for _, c := range []struct {
 		key              string
 		what             string
-		below, at, above any // relative to the key's value
+		below, at, above any // operands less than, equal to and greater than the key's value
 	}{
 		{"b", "version", 2, 3, 4},
 		{"b", "create", 2, 3, 4},

@@ -371,7 +371,8 @@ func TestWatchMany(t *testing.T) {
 			want[fmt.Sprintf("#%d put %s=x@%d/%d/%d", i, key, 2+i, rev, round+1)]++
 		}
 	}
-	// Ignore the revision in each response's header. It is later than the events if the stream lags behind the puts.
+	// Ignore the revision in each response's header. If the stream lags behind the puts, that revision is higher
+	// than the revisions of the response's events.
 	for n := 0; n < 2*watches; {
 		r := w.next(t)
 		require.NotEmpty(t, r.Events, m.renderWatch(r))

@@ -64,7 +64,7 @@ func TestPut(t *testing.T) {
 func TestDeleteRange(t *testing.T) {
 	t.Parallel()
 	m := start(t)
-	m.fixture(t) // a=9@10/10/1 b=8@3/5/3 c=3@2/11/2 d=4@6/9/4
+	m.fixture(t) // The keys, as key=value@create/mod/version: a=9@10/10/1 b=8@3/5/3 c=3@2/11/2 d=4@6/9/4
 	tell(t, m, []step{
 		{"a key that is not there", del("x"), "rev=13 deleted=0"},
 		{"a key that was deleted before", del("e"), "rev=13 deleted=0"},

@@ -76,7 +76,8 @@ type storageOptions struct {
 	serverArgs  []string
 
 	clusterScoped bool
-	// keyError, if set, is returned by every attempt to parse a key. Kubernetes parses keys from 1.38 on.
+	// keyError, if set, is returned by every attempt to parse a key. Kubernetes parses keys only in version 1.38
+	// and later.
 	keyError error
 	// wrapWatcher, if set, wraps the client's Watcher.
 	wrapWatcher func(clientv3.Watcher) clientv3.Watcher
@@ -155,8 +156,8 @@ func (s *etcd3Store) compact(ctx context.Context, t *testing.T, resourceVersion 
 	t.Helper()
 	rv, err := storage.APIObjectVersioner{}.ParseResourceVersion(resourceVersion)
 	require.NoError(t, err)
-	// Compact needs the current version of compact_rev_key. If the first call has the wrong version, it compacts
-	// nothing and returns the right version for a second call.
+	// etcd3.Compact needs the current version of compact_rev_key. Given a wrong version, it compacts nothing and
+	// returns the right one. So call it a second time if necessary.
 	version, _, compacted, err := etcd3.Compact(ctx, s.client.Client, 0, int64(rv))
 	if err == nil && compacted != int64(rv) {
 		_, _, _, err = etcd3.Compact(ctx, s.client.Client, version, int64(rv))
@@ -243,7 +244,7 @@ func (s *withTransformerOverride) UpdateTransformer(modify storagetesting.Transf
 
 var errSynthetic = errors.New("synthetic error")
 
-// failingTransformer fails to read while fail is set.
+// failingTransformer is a Transformer whose reads return an error while failingTransformer.fail is set.
 type failingTransformer struct {
 	value.Transformer
 

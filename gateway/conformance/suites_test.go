@@ -17,7 +17,8 @@ import (
 
 const suitesPackage = "k8s.io/apiserver/pkg/storage/testing"
 
-// fromMemory explains why the suites that use a failing transformer are not run over the watch cache.
+// fromMemory is the reason for skipping some suites when the watch cache is in use. These are the suites that
+// use a failing transformer.
 const fromMemory = "the cache answers from objects it has read before, so it does not see the transformer fail; upstream does not run it either"
 
 // notRun gives the reason for each suite that is not run, by test file and then by suite name.
@@ -41,8 +42,8 @@ var notRun = map[string]map[string]string{
 // versionFile.
 var versionFuncs = map[string]string{"etcd3_test.go": "runEtcd3OfVersion", "cacher_test.go": "runCacherOfVersion"}
 
-// Every suite that Kubernetes exports must run over both the etcd3 store and the watch cache, or have a row in notRun.
-// So a new suite in k8s.io/apiserver cannot go unnoticed.
+// TestNoSuiteIsForgotten checks that every test suite that Kubernetes exports is either listed in notRun, or is
+// run against both the etcd3 store and the watch cache. This catches new suites in k8s.io/apiserver.
 func TestNoSuiteIsForgotten(t *testing.T) {
 	suites := exportedSuites(t)
 	t.Logf("%d suites", len(suites))

@@ -168,7 +168,8 @@ func (m *Mux) ConnState(c net.Conn, state http.ConnState) {
 	}
 }
 
-// handshakeFailed logs the cause of a failed TLS handshake, because the client learns little about it.
+// handshakeFailed logs the cause of a failed TLS handshake. The log is needed because the client gets few
+// details about the failure.
 func (m *Mux) handshakeFailed(c net.Conn, err error) {
 	if errors.Is(err, io.EOF) {
 		return // The client has disconnected, as port probes do.

@@ -107,7 +107,7 @@ func (c *console) fillChanges(r *http.Request, p *changesPage) (err error) {
 	by := callerOf(r)
 	err = c.History(r.Context(), by, ask, func(h *historypb.Head) error {
 		p.Head = h
-		return errEnough // Only the revisions are needed.
+		return errEnough // Stop here: only the head's From and To revisions are needed.
 	}, nil)
 	if !errors.Is(err, errEnough) {
 		return err
@@ -305,7 +305,8 @@ func (c *console) addRows(ctx context.Context, p *changesPage, all *pairs) error
 // continueAt makes the next page start at nextRev. newestRev is the revision at which this page starts.
 func (p *changesPage) continueAt(nextRev, newestRev int64) {
 	if p.Older = nextRev; nextRev == newestRev {
-		// The next page would repeat this page. Skip the rest of the revision, and show a warning.
+		// The next page would start at the same revision, and so repeat this page. Skip the remaining changes of
+		// that revision, and show a warning.
 		p.Older, p.Partly = nextRev-1, true
 	}
 }

@@ -8,8 +8,8 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/historypb"
 )
 
-// TestNextPageOfChanges ends a page in the middle of a revision. The next page must repeat that revision, unless the
-// two pages would then be identical.
+// TestNextPageOfChanges ends a page in the middle of a revision. The next page must start at that revision
+// again. But if the revision fills the whole page, the next page must skip the rest of the revision.
 func TestNextPageOfChanges(t *testing.T) {
 	for _, tc := range []struct {
 		newest, older int64

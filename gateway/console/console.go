@@ -62,7 +62,7 @@ type Config struct {
 	// Caller authenticates a request; see operators.Server.Caller.
 	Caller func(*http.Request) (gateway.Caller, error)
 	Prefix route.Prefix
-	// QuotaBytes is the quota on the total size of all versions of all keys. There is no quota unless it is positive.
+	// QuotaBytes limits the total size of all versions of all keys. Zero or less means no quota.
 	QuotaBytes int64
 	Gatherer   prometheus.Gatherer
 	// History reads old versions of keys; see gateway.Server.History.

@@ -39,7 +39,7 @@ type line struct {
 type diffPage struct {
 	Key, From, To string
 	Before, After *historypb.Version
-	// First and Last are the revisions of the moments From and To.
+	// First is the revision at the moment From. Last is the revision at the moment To.
 	First, Last int64
 	Columns     bool
 	Lines       []line
@@ -192,7 +192,8 @@ func (p *diffPage) same(a, b []string, i, j, n int) {
 	}
 }
 
-// differ adds removed and added lines, side by side or one after the other.
+// differ appends the removed lines a and the added lines b to the page, either side by side or one block after
+// the other.
 func (p *diffPage) differ(a, b []string, i, j int) {
 	if !p.Columns {
 		for n, text := range a {

@@ -13,7 +13,8 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
-// TestStrangers checks that every route refuses other machines and other sites if the store has no users.
+// TestStrangers checks a store that has no users. Every route of the console must then refuse requests from
+// other machines, and from the pages of other web sites.
 func TestStrangers(t *testing.T) {
 	// Source is nil: the console must refuse a request before it reads anything.
 	pages, err := New(Config{

@@ -41,7 +41,7 @@ type keysPage struct {
 	More    string // the name after which the next page begins
 	After   string
 	Then    then
-	// Filters holds the kind and the namespace that Prefix refers to.
+	// Filters presets the page's search form with the resource kind and the namespace named in p.Prefix.
 	Filters search.Query
 	// Total holds the sums over all entries.
 	Total entry
@@ -121,7 +121,7 @@ func (e *entry) describe(value []byte, create, mod int64) {
 	}
 }
 
-// date uses the entry's revisions to look up when its key was created and last changed.
+// date sets e.Created and e.Changed to the times of the entry's create revision and mod revision.
 func (c *console) date(ctx context.Context, e *entry) (err error) {
 	if e.mod > 0 {
 		e.Changed, err = c.madeAt(ctx, e.mod)
@@ -177,7 +177,7 @@ func (l *lister) add(key []byte) bool {
 const (
 	// countTime limits the time that a page spends counting the keys in its folders.
 	countTime = 500 * time.Millisecond
-	// fewKeys limits the count in each remaining folder once countTime is used up.
+	// Once countTime is used up, the page counts at most fewKeys more keys in each folder.
 	fewKeys = 250
 )
 
@@ -219,8 +219,8 @@ func (l *lister) isInLast(key []byte) bool {
 	return last.IsFolder && len(key) >= len(last.Key) && string(key[:len(last.Key)]) == last.Key
 }
 
-// maxSkipped limits how many keys listThen reads inside one folder. At the limit, listThen starts a new read after the
-// folder.
+// maxSkipped limits how many keys listThen skips one by one inside a folder that it has already listed. If the
+// folder has more keys, listThen stops reading, and starts a new read at the first key after the folder.
 const maxSkipped = 20
 
 // listThen lists the keys at an earlier moment.

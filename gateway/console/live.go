@@ -19,11 +19,12 @@ const (
 	// maxChanges limits the number of changes in one response. The browser script fetches the remaining changes with
 	// another request.
 	maxChanges = 200
-	// fewChanges is the number of changes at which a newly opened page stops looking for older ones.
+	// A newly opened page stops looking for older changes once it has found at least fewChanges changes.
 	fewChanges = 50
-	// firstLiveBatch is how many revisions a newly opened page reads first. Each further batch doubles.
+	// firstLiveBatch is the number of revisions in the first batch that a newly opened page reads. Each later
+	// batch is twice as large as the one before.
 	firstLiveBatch = 100
-	// maxRecent limits how many revisions a new page looks back.
+	// maxRecent limits how far back, in revisions, a newly opened page looks for changes.
 	maxRecent = 1500
 )
 
@@ -33,7 +34,7 @@ type livePage struct {
 	Of    string
 	Scope scope
 	changes
-	// All is set if leases and events are shown.
+	// All is set if the page also shows leases and events.
 	All bool
 	// Denied is set if the caller may not read the scope.
 	Denied bool
@@ -95,7 +96,7 @@ func (c *console) since(r *http.Request, of scope, from int64) (answer changes, 
 	if err := checkRange(r.Context(), s.start, s.end); err != nil {
 		return answer, err
 	}
-	// In a large cluster, leases and events would bury all other changes.
+	// Hide Kubernetes Leases and Events by default. In a large cluster they would bury all other changes.
 	s.hidesHeartbeats = r.URL.Query().Get("all") != "yes" && !historyclient.IsHeartbeat(c.root(), of.Prefix)
 	closed := c.Source.Closed()
 	s.from, s.to = from, closed
@@ -112,7 +113,7 @@ func (c *console) since(r *http.Request, of scope, from int64) (answer changes, 
 			older := changes{Next: closed + 1}
 			s.from = max(first, s.to-revisions+1)
 			err = c.changesIn(r.Context(), &s, &older)
-			if older.Next <= closed { // The changes of this batch did not all fit.
+			if older.Next <= closed { // This batch has more changes than fit in one answer.
 				if s.to == closed {
 					answer = older
 				}

@@ -95,7 +95,8 @@ func (c *console) then(r *http.Request, action string, fields ...field) (then, e
 // isNow reports whether the page shows the present.
 func (t *then) isNow() bool { return t.At == "" }
 
-// begin receives the head of a history response. It pins t to h.From, so that later reads see the same revision.
+// begin updates t from the head of a history response. It pins t to the revision h.From, so that later reads
+// see the same revision.
 func (t *then) begin(h *historypb.Head) error {
 	t.Revision, t.Lacks, t.Since = h.From, h.From < h.Since, h
 	t.moment = member.Moment{Revision: h.From}

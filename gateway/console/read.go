@@ -11,8 +11,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// Pages read keys only through this file, Config.History and Config.Find. All three check the caller's
-// permissions.
+// The console's pages read keys in only three ways: through the functions in this file, through Config.History,
+// and through Config.Find. Each way checks the caller's permissions.
 
 // checkRange returns errForbidden unless the request's caller may read the keys from key to end.
 func checkRange(ctx context.Context, key, end []byte) error {

@@ -51,7 +51,7 @@ func (c *console) request(s scope) *member.VersionsRequest {
 	return r
 }
 
-// existed reports whether the history has any key in the scope since a moment.
+// existed reports whether the history has a version of any key in scope s, from the given moment on.
 func (c *console) existed(r *http.Request, s scope, since member.Moment) (bool, error) {
 	ask := c.request(s)
 	ask.From, ask.Few = since, true
@@ -77,8 +77,8 @@ func (c *console) scopeOf(r *http.Request, of string) (scope, error) {
 		return scope{Prefix: of}, nil
 	}
 	resource, rest, hasSlash := strings.Cut(of, "/")
-	// Make a first guess. Input without a slash may be a namespace. Input with a slash may be a key as the History page
-	// shows it, without kube-apiserver's prefix: services/specs/shop/web.
+	// Make a first guess. Input without a slash may be a namespace. Input with a slash may be a key without
+	// kube-apiserver's prefix, such as services/specs/shop/web. The History page shows keys in that form.
 	guess, at := scope{Prefix: c.root(), Namespace: of}, search.PlaceOf(c.Prefix, []byte(c.root()+of))
 	if hasSlash {
 		guess = scope{Prefix: c.root() + of, Name: string(at.Name)}

@@ -21,7 +21,7 @@ const replacedSpan = 24 * time.Hour
 // filler is the table row for one stored resource.
 type filler struct {
 	v1alpha1.StoredResource
-	// Percent is the resource's share of the sort column's total.
+	// Percent is the resource's share of the total, in the column by which the table is sorted.
 	Percent share
 	Prefix  string // common prefix of the resource's keys
 	// Plot is an SVG path of the replaced or deleted bytes over time. It is empty if there is no data.
@@ -191,7 +191,8 @@ func (c *console) fillers(r *http.Request) (title string, data any, err error) {
 	return title, p, nil
 }
 
-// plot draws the numbers as an SVG path, one unit apart and 32 units high. It also returns the largest number.
+// plot draws the numbers as an SVG path. The points are one unit apart, and fit into a height of 32 units.
+// plot also returns the largest number.
 func plot(all []int64) (path string, most int64) {
 	most = slices.Max(all)
 	var b strings.Builder

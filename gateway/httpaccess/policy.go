@@ -43,7 +43,8 @@ func New(cfg Config) *Policy {
 	if p.AllowsOrigin(wildcard) {
 		return p
 	}
-	// CORS headers only hide the response. They do not stop a form, which a browser submits without a preflight.
+	// CORS headers are not enough, because they only hide the response from the page. A browser submits a
+	// cross-origin HTML form without a preflight request, so the server itself must refuse the form.
 	p.protection = http.NewCrossOriginProtection()
 	for _, o := range p.origins {
 		if err := p.protection.AddTrustedOrigin(o); err != nil {

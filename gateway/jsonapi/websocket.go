@@ -137,7 +137,7 @@ func (w *webSocketWriter) Write(b []byte) (int, error) {
 	}
 }
 
-// end sends the last line if it has no trailing newline.
+// end sends the buffered incomplete line, if there is one.
 func (w *webSocketWriter) end() error { return w.send() }
 
 func (w *webSocketWriter) send() error {

@@ -123,8 +123,8 @@ type authInfo struct {
 // AuthType implements credentials.AuthInfo.
 func (authInfo) AuthType() string { return "loopback" }
 
-// Credentials returns the transport credentials for the server of a Loopback. They accept no other
-// connections.
+// Credentials returns the transport credentials for the gRPC server that serves a Loopback. The credentials
+// reject any connection that does not come from a Loopback.
 func Credentials() credentials.TransportCredentials {
 	return serverCredentials{insecure.NewCredentials()}
 }

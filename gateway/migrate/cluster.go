@@ -182,8 +182,8 @@ func (c *cluster) watchAll(ctx context.Context, r *pb.WatchCreateRequest) (pb.Wa
 
 // compacted returns the cluster's compacted revision if it is greater than revision, and 0 otherwise.
 func (c *cluster) compacted(ctx context.Context, revision int64) (int64, error) {
-	// Only a watch reports the compacted revision. Start with a read, which is cheaper and fails if revision has been
-	// compacted.
+	// Only a watch can report the compacted revision, but a read is cheaper. So read first, and open a watch only
+	// if the read fails because the given revision is compacted.
 	revision = max(revision, 1)
 	_, err := c.kv.Range(ctx, &pb.RangeRequest{Key: []byte{0}, Revision: revision, CountOnly: true})
 	if !isCompacted(err) {

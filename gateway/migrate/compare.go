@@ -46,8 +46,8 @@ func (m *mirror) compareKeys(ctx context.Context, revision int64) (hash uint32, 
 
 // hash returns the hash of the versions that the cluster keeps, up to revision.
 func (c *cluster) hash(ctx context.Context, revision, compacted int64) (r *pb.HashKVResponse, err error) {
-	// NB: at the compacted revision, HashKV hashes the state from before the compaction. The destination may never have
-	// had that state. So if revision is compacted, hash the current state instead.
+	// NB: HashKV at exactly the compacted revision returns the hash from before the compaction. The destination may
+	// never have had that state. So unless revision is above the compacted revision, hash the current state.
 	switch {
 	case revision > compacted:
 		r, err = c.maintenance.HashKV(ctx, &pb.HashKVRequest{Revision: revision})

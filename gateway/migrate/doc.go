@@ -1,20 +1,20 @@
-// Package migrate moves a running cluster, an etcd or a Pebbledash, into another running
-// Pebbledash. The destination mirrors the source until the clients switch over.
+// Package migrate moves a running etcd or Pebbledash cluster into another running Pebbledash cluster. The
+// destination mirrors the source until the clients switch over.
 //
 // The package is a client of both clusters:
 //
 //  1. It watches all keys of the source, and writes the events to a file (the spool), because the
 //     source may compact them before they are needed.
-//  2. It takes a snapshot of the source. The destination replays it, each version of a key at its
-//     original revision.
-//  3. It continues with the events of the spool. Leases and compactions have no events, so it asks
-//     the source for them regularly, and for a lease when a key first names it.
+//  2. It takes a snapshot of the source. The destination replays the snapshot, and stores each version of a
+//     key at its original revision.
+//  3. It continues with the events of the spool. Leases and compactions have no events, so it polls the
+//     source for them. It also fetches a lease when a key first refers to that lease.
 //  4. At the end it compares the hashes of both clusters ([Finish]).
 //
-// Only the snapshot survives a restart, and only until it is replayed. The destination's revision
-// is its progress: after a restart it continues there, and repeated changes are skipped
-// (evaluate.Mirror). If the source has compacted that revision, a newer snapshot fills the gap. Two
-// migrations of the same pair may run at once.
+// Of the files that a migration writes, only the snapshot survives a restart, and only until it is replayed.
+// The destination's revision records the progress. After a restart, the migration continues from that revision,
+// and the destination skips changes that it already has (evaluate.Mirror). If the source has compacted that
+// revision, a newer snapshot fills the gap. Two migrations between the same two clusters may run at once.
 //
 // gateway/migration.go decides what the destination accepts.
 //

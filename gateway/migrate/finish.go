@@ -53,7 +53,7 @@ func Finish(ctx context.Context, cfg Config, force bool) (done Finished, err err
 		return err
 	})
 	if errors.Is(err, ErrFinished) && done.finishRequested {
-		done.Lost, err = reconnectAndCountLost(ctx, cfg, done.Revision) // The migration was finished, but the response did not arrive.
+		done.Lost, err = reconnectAndCountLost(ctx, cfg, done.Revision) // An earlier attempt finished the migration, but got no response.
 	}
 	return done, err
 }
@@ -68,8 +68,8 @@ func reconnectAndCountLost(ctx context.Context, cfg Config, revision int64) (int
 	return m.countLost(ctx, revision), nil
 }
 
-// countLost counts the revisions that clients have written to the source after the given one. It returns 0 if the
-// source is unreachable.
+// countLost returns the number of revisions that clients wrote to the source after the given revision. It
+// returns 0 if the source is unreachable.
 func (m *mirror) countLost(ctx context.Context, revision int64) int64 {
 	w, err := m.writesAfter(ctx, revision)
 	if err != nil {
@@ -83,7 +83,8 @@ func (m *mirror) finish(ctx context.Context, guard *writeGuard) (done Finished, 
 	if err := refuseNoRoom(m.noRoom); err != nil {
 		return done, err
 	}
-	// Reading the users may download a snapshot. Do this slow step first, because clients are waiting for the switch.
+	// Reading the users is slow if it has to download a snapshot. Do it before catching up with the source,
+	// because clients are waiting for the switch.
 	users, err := m.users(ctx)
 	if err != nil {
 		return done, err
@@ -212,8 +213,8 @@ func (m *mirror) users(ctx context.Context) (u users, err error) {
 	return u, err
 }
 
-// Status returns the destination's progress. It asks only the first URL, once. Server errors are gRPC statuses. The
-// code Unimplemented means that the server is not Pebbledash.
+// Status returns the destination's progress. It sends one request to the first URL, and does not retry. An
+// error from the server is a gRPC status error. Its code is Unimplemented if the server is not Pebbledash.
 func Status(ctx context.Context, to Endpoint) (*migrationpb.StatusResponse, error) {
 	c, err := connect(ctx, to, 0)
 	if err != nil {

@@ -22,22 +22,23 @@ const (
 
 // A gap is a range of revisions that the source compacted before the destination received them.
 //
-// A newer snapshot has every put of the gap that still matters, but not the deletions. So the keys that the
-// destination has but the snapshot lacks are deleted in the gap's first revisions, after the changes of those
-// revisions. The destination is then compacted at the source's compacted revision. That drops the added deletions,
-// and leaves both clusters with the same history.
+// A newer snapshot has every put of the gap that still matters, but not the deletions. So the migration makes
+// up a deletion for each key that is in the destination but not in the snapshot. It appends these deletions to
+// the changes of the gap's first revisions. It then compacts the destination at the source's compacted
+// revision. The compaction drops the added deletions, and leaves both clusters with the same history.
 //
-// A delayed batch or a second migration may write the gap's first revisions before this migration does. The destination
-// then skips those revisions, including the added deletions. So the destination's keys are listed again just before the
-// gap ends.
+// A delayed batch or a second migration may write the gap's first revisions before this migration does. The
+// destination then skips this migration's copy of those revisions, including the added deletions. To catch such
+// keys, the migration lists the destination's keys again just before the gap ends.
 //
-// Invariant: all deletions are added before any revision greater than gap.end. So a migration that stops before it has
-// added them all still has a gap when it resumes, and finds the remaining keys again.
+// Invariant: all deletions are added before any revision greater than gap.end. So if a migration stops before
+// it has added them all, it still sees a gap when it resumes, and finds the remaining keys again.
 type gap struct {
 	batch *batch
 	// snapshotKeys maps each key in the snapshot to its mod revision at the end of the gap. planAgain sets it to nil.
 	snapshotKeys map[string]int64
-	// toDelete lists the keys that still have to be deleted. Each revision deletes perRevision of them.
+	// toDelete lists the keys that still have to be deleted. They are deleted in batches of perRevision keys, one
+	// batch per revision.
 	toDelete    []string
 	perRevision int
 	// nextRev is the revision to which the next deletions are added.
@@ -87,8 +88,8 @@ func (m *mirror) findGap(ctx context.Context, file *snapshot.File, compacted int
 	return g, nil
 }
 
-// plan schedules the deletion of the destination's keys that are not in the snapshot. It spreads the deletions over the
-// remaining revisions of the gap.
+// plan finds the keys that the destination has but the snapshot lacks, and schedules their deletion. It spreads
+// the deletions over the remaining revisions of the gap.
 func (g *gap) plan(have map[string]int64) {
 	g.toDelete = nil
 	for key := range have {
@@ -97,8 +98,8 @@ func (g *gap) plan(have map[string]int64) {
 		}
 	}
 	slices.Sort(g.toDelete)
-	// Try to finish the deletions before g.end. The compaction at g.end would keep any tombstones at exactly that
-	// revision.
+	// Try to finish the deletions before revision g.end. A tombstone written at exactly g.end would survive the
+	// compaction at that revision.
 	g.perRevision = max(minDeletions, int(int64(len(g.toDelete))/max(g.end-g.nextRev, 1))+1)
 }
 
@@ -136,7 +137,7 @@ func (g *gap) planAgain(ctx context.Context, revision int64) error {
 	return nil
 }
 
-// deleteBefore adds the deletions that are planned for revisions below the given one.
+// deleteBefore adds to the batch the deletions that are planned for revisions below the given revision.
 func (g *gap) deleteBefore(ctx context.Context, revision int64) error {
 	for ; len(g.toDelete) > 0 && g.nextRev < revision; g.nextRev++ {
 		n := min(g.perRevision, len(g.toDelete))

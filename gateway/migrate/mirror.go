@@ -26,7 +26,7 @@ import (
 const (
 	// pollInterval is the time between two polls of the source's revision.
 	pollInterval = time.Second
-	// pollsPerCheck is the interval, in polls, at which the source's leases and compactions are checked.
+	// The source's leases and compactions are checked once every pollsPerCheck polls.
 	pollsPerCheck = 5
 	// retryInterval is the pause after a failed attempt.
 	retryInterval = time.Second
@@ -64,8 +64,8 @@ type Progress struct {
 	Bytes int64
 	// Of is the snapshot's total size.
 	Of int64
-	// Lag is the delay of the latest batch. It runs from the arrival of the first change to the batch's
-	// acknowledgement.
+	// Lag is the delay of the latest batch: the time from the arrival of its first change until the batch was
+	// acknowledged.
 	Lag time.Duration
 	// NoRoom explains why the destination would soon refuse writes. If NoRoom is not empty, Finish fails.
 	NoRoom string
@@ -82,7 +82,7 @@ type mirror struct {
 	workers  sync.WaitGroup
 	cancel   context.CancelFunc
 
-	// noRoom is the current value for Progress.NoRoom.
+	// noRoom explains why the destination would soon refuse writes, or is empty. It is reported as Progress.NoRoom.
 	noRoom string
 	// head and compacted are the source's last known revision and compacted revision.
 	head, compacted int64
@@ -255,8 +255,8 @@ func (m *mirror) begin(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	// The snapshot file is no longer needed. Remove it in every case, because a killed migration may have left it
-	// behind.
+	// The snapshot file is no longer needed. Remove it even if this run did not create it, because an earlier
+	// run may have been killed before removing it.
 	return removeSnapshot(m.snapshotPath())
 }
 
@@ -384,8 +384,9 @@ func (m *mirror) mirrorWatched(ctx context.Context) error {
 				return err
 			}
 		}
-		// NB: trust progress notifications only from Pebbledash. etcd may send one before the events that it covers
-		// (etcd issue 15220). etcd never skips a revision, so its events are enough.
+		// NB: trust progress notifications only from Pebbledash. etcd may send a notification before the events that
+		// it covers (etcd issue 15220). With etcd, the events alone show the progress, because etcd never skips a
+		// revision.
 		if at := r.Header.GetRevision(); m.src.runsPebbledash && len(r.Events) == 0 &&
 			at > max(m.batch.lastAdded, m.batch.lastAcked) {
 			if err := m.batch.startRevision(ctx, at); err != nil {
@@ -432,7 +433,8 @@ func (m *mirror) followLeases(ctx context.Context, refreshTTLs bool) error {
 		return fmt.Errorf("source: %w", err)
 	}
 	for id := range want {
-		// The same lease ID can have different TTLs in the two clusters, because the source may have reused the ID.
+		// If refreshTTLs is set, copy the TTL even if the destination has the lease. The source may have reused the
+		// lease ID with a different TTL.
 		if there[id] && !refreshTTLs {
 			continue
 		}

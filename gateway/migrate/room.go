@@ -9,7 +9,8 @@ import (
 // memberTimeout limits a request to one member of the destination.
 const memberTimeout = 5 * time.Second
 
-// noRoom returns why the destination would soon refuse writes, or "" if it has room. It skips unreachable members.
+// noRoom returns the reason why the destination would soon refuse writes, or "" if the destination has room. It
+// skips unreachable members.
 func noRoom(ctx context.Context, to Endpoint) string {
 	// Ask every member: each has its own quota, and an alarm on one stops all writes.
 	for _, url := range to.URLs {

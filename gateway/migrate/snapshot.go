@@ -28,7 +28,8 @@ func (m *mirror) snapshotPath() string {
 func (m *mirror) newSnapshot(ctx context.Context) (*snapshot.File, error) {
 	head, err := m.src.head(ctx)
 	if err == nil {
-		// Start the watch first, because the source may compact during the download.
+		// Start the watch before the download. Otherwise the source might compact away the revisions that follow the
+		// snapshot while the download is running.
 		m.head = head.Revision
 		err = m.watchFrom(ctx, m.head+1)
 	}

@@ -14,7 +14,7 @@ import (
 
 // A writeGuard detects clients' writes to the source, across all attempts of one Finish.
 type writeGuard struct {
-	// force disables the check, so that writes are tolerated.
+	// force disables the detection, so that clients' writes do not cause an error.
 	force bool
 	// head is the source's revision at the last successful check. It is 0 before the first check.
 	head int64
@@ -34,7 +34,7 @@ func (g *writeGuard) check(ctx context.Context, m *mirror) error {
 	switch {
 	case since.count > 0:
 		return fmt.Errorf("%w (%d writes after revision %d, the last to %q)", ErrStillWritten, since.count, g.head, since.key)
-	case errors.Is(err, errLeftBehind): // A retry could not examine the compacted changes either.
+	case errors.Is(err, errLeftBehind): // Do not retry: the compacted changes can never be examined.
 		return fmt.Errorf("%w (the source changed after revision %d, and those changes are already compacted)", ErrStillWritten, g.head)
 	case err != nil:
 		return fmt.Errorf("source: %w", err)
@@ -49,7 +49,7 @@ type writes struct {
 	head int64
 	// count is the number of revisions that clients have written. Lease expiries do not count.
 	count int64
-	// key is a key from the last counted revision.
+	// key is one of the keys that were written in the last revision included in count.
 	key []byte
 }
 

@@ -65,7 +65,7 @@ func (c *comparison) maps(path string, before, after map[string]any) {
 		case below == annotationsPath:
 			b, _ := before[name].(map[string]any)
 			a, _ := after[name].(map[string]any)
-			c.maps(below, b, a) // compare each annotation, even if one version has none
+			c.maps(below, b, a) // Compare annotations one by one, even if a version has none.
 		default:
 			c.values(below, before[name], after[name])
 		}
@@ -90,8 +90,8 @@ func (c *comparison) values(path string, before, after any) {
 	c.all = append(c.all, Change{Path: path, Before: before, After: after})
 }
 
-// idFields lists the fields that can identify a list item. The comparison uses the first field that is present and
-// unique in all items.
+// idFields lists the fields that can identify a list item. The comparison uses the first of these fields for
+// which every item of a list has a distinct value.
 var idFields = []string{"name", "type", "key", "containerPort", "port", "uid", "ip"}
 
 // lists compares two lists item by item. It returns false if no field identifies the items.
@@ -113,8 +113,9 @@ func (c *comparison) lists(path string, before, after []any) bool {
 	return false
 }
 
-// byField indexes the items of list by the given field. It also appends each item's value to order, unless order
-// already contains it. It returns false if an item lacks the field, or if two items have the same value.
+// byField returns a map of the items in list, keyed by the value of the given field. It also returns order,
+// extended by the keys that order lacked. It returns false if an item lacks the field, or if two items have the
+// same key.
 func byField(list []any, field string, order []string) (map[string]any, []string, bool) {
 	items := map[string]any{}
 	for _, item := range list {

@@ -13,11 +13,13 @@ type Custom struct {
 	Scope         Scope
 }
 
-// String returns the resource's name for kubectl. Its CustomResourceDefinition has the same name.
+// String returns the name by which kubectl knows the resource. It is also the name of the resource's
+// CustomResourceDefinition.
 func (c Custom) String() string { return c.Plural + "." + c.Group }
 
-// CustomOf returns the resource that a CustomResourceDefinition defines, and reports whether the given name refers to
-// that resource. It accepts the plural, singular, short name or kind, optionally followed by ".group".
+// CustomOf returns the resource that a CustomResourceDefinition defines, and reports whether name refers to
+// that resource. name may be the resource's plural, singular, short name or kind, optionally followed by
+// ".group".
 func CustomOf(definition *unstructured.Unstructured, name string) (c Custom, ok bool) {
 	text := func(fields ...string) string {
 		s, _, _ := unstructured.NestedString(definition.Object, append([]string{"spec"}, fields...)...)

@@ -11,7 +11,7 @@ import (
 // Field numbers in Kubernetes' protobuf messages.
 const (
 	unknownRaw       = 2  // runtime.Unknown.Raw, which holds the object
-	objectMetadata   = 1  // the metadata of every object
+	objectMetadata   = 1  // the metadata field, which has this number in every kind
 	metaFields       = 17 // ObjectMeta.ManagedFields
 	entryManager     = 1  // ManagedFieldsEntry.Manager
 	entryTime        = 4

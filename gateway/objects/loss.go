@@ -19,7 +19,7 @@ import (
 type Loss struct {
 	// Reason names the part, as in "this program does not know field 45 of spec".
 	Reason string
-	// content distinguishes losses that have the same reason.
+	// content holds the data that is lost. It distinguishes losses that have the same Reason.
 	content string
 }
 
@@ -35,7 +35,7 @@ func Losses(value []byte) []Loss {
 	message, isProtobuf := bytes.CutPrefix(value, protobufMagic)
 	var envelope runtime.Unknown
 	if !isProtobuf || envelope.Unmarshal(message) != nil {
-		return nil // JSON and CBOR are decoded without a schema.
+		return nil // JSON and CBOR are decoded without a schema, so nothing is lost.
 	}
 	var l losses
 	if typ, ok := scheme.Scheme.AllKnownTypes()[envelope.GroupVersionKind()]; ok {
@@ -80,7 +80,7 @@ func (l *losses) value(path string, typ reflect.Type, content []byte) {
 	case reflect.Pointer, reflect.Slice:
 		l.value(path, typ.Elem(), content)
 	case reflect.Map:
-		if typ.Elem().Kind() != reflect.Slice { // A list in a map is wrapped in a message without a Go type.
+		if typ.Elem().Kind() != reflect.Slice { // Skip a map of lists: protobuf wraps each list in a message that has no Go type.
 			_, content = find(content, mapValue)
 			l.value(path, typ.Elem(), content)
 		}

@@ -36,8 +36,8 @@ const (
 	// placeholderManager is the manager that Kubernetes assigns to the existing fields when an object is first
 	// applied. It is not a real writer.
 	placeholderManager = "before-first-apply"
-	// maxCreateDelay is how much older than its object an entry in managedFields may be. An even older entry is assumed
-	// to be copied from a manifest.
+	// maxCreateDelay limits how long before an object's creation an entry in its managedFields may be dated. An
+	// entry with an earlier time is assumed to have been copied from a manifest.
 	maxCreateDelay = time.Minute
 	// maxSearchedItems limits the length of the lists that changedIn searches, because the search takes quadratic
 	// time.
@@ -60,8 +60,9 @@ func Managers(prev, obj *unstructured.Unstructured) (all []Manager) {
 			since = e.Time.Time
 		}
 	}
-	// A write renews the timestamp of its manager, so drop the entries with an old timestamp. A write to the scale
-	// subresource sets no timestamp, so keep the entries that have none.
+	// A write updates the timestamp in its field manager's entry. So an entry with an old timestamp is not from
+	// this write, and is dropped. An entry without a timestamp is kept, because a write to the scale subresource
+	// sets none.
 	recent := slices.DeleteFunc(obj.GetManagedFields(), func(e metav1.ManagedFieldsEntry) bool {
 		return e.Manager == placeholderManager || e.Time != nil && e.Time.Time.Before(since)
 	})
@@ -80,8 +81,8 @@ func Managers(prev, obj *unstructured.Unstructured) (all []Manager) {
 	if len(all) > 0 || prev == nil {
 		return all
 	}
-	// No timestamp has changed, which happens if two writes fall in the same second. Look for the owner of the changed
-	// fields instead, because a manager takes over the fields that it changes.
+	// No timestamp has changed, which happens if two writes fall in the same second. A write makes its manager the
+	// owner of the fields that it changes, so look for the owner of the changed fields instead.
 	add(func(e metav1.ManagedFieldsEntry) bool { return ownsChange(e, prev, obj) })
 	if len(all) > 1 {
 		return nil

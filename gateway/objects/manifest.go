@@ -173,8 +173,8 @@ func IsMade(obj *unstructured.Unstructured) bool {
 	case "APIService/apiregistration.k8s.io":
 		return obj.GetLabels()["kube-aggregator.kubernetes.io/automanaged"] != ""
 	case "Endpoints/":
-		// The endpoints controller marks its objects with a label and an annotation, but either may be missing. The
-		// label is new in Kubernetes 1.33, and the annotation is not always set.
+		// The endpoints controller marks its objects with a label and an annotation. Accept either mark: the label
+		// exists only since Kubernetes 1.33, and the annotation is not always set.
 		_, triggered := obj.GetAnnotations()["endpoints.kubernetes.io/last-change-trigger-time"]
 		return triggered || obj.GetLabels()["endpoints.kubernetes.io/managed-by"] != ""
 	case "ClusterTrustBundle/certificates.k8s.io":

@@ -96,7 +96,7 @@ type Scope int
 const (
 	Namespaced  Scope = iota
 	ClusterWide       // in no namespace
-	Unknown           // a custom resource, which may be either
+	Unknown           // a custom resource: namespaced or cluster-wide
 )
 
 // ScopeOf returns the scope of the resource at a path below --etcd-prefix.

@@ -50,8 +50,8 @@ func (d direct) identify(r *http.Request) (gateway.Caller, error) {
 // this server with the user's credentials.
 func (d direct) refuseForeignPages(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		// Exempt proxied requests, because kube-apiserver forwards its clients' Origin header. A web page cannot forge
-		// the proxiedUser header.
+		// Skip the origin check for requests that kube-apiserver proxies, because it forwards its clients' Origin
+		// header. The exemption is safe, because a web page cannot forge the proxiedUser header.
 		if _, proxied := r.Header[proxiedUser]; !proxied && httpaccess.HasForeignOrigin(r) {
 			http.Error(w, "cross-site requests are refused", http.StatusForbidden)
 		} else if d.CheckHost(w, r) {
@@ -99,8 +99,8 @@ func readOnly(fallback authorizer.Authorizer) authorizer.Authorizer {
 	})
 }
 
-// mayRead reports whether the caller may see a stored resource. A user of the store needs read permission for the
-// resource's keys. All other users were already authorized by kube-apiserver.
+// mayRead reports whether the caller may see a stored resource. If the caller is one of the store's own users,
+// it needs read permission for the resource's keys. Any other caller was already authorized by kube-apiserver.
 func (c *counter) mayRead(ctx context.Context, o object) bool {
 	who, _ := request.UserFrom(ctx)
 	by, ok := who.(*caller)

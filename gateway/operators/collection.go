@@ -38,8 +38,8 @@ type collection struct {
 	gone    []object
 }
 
-// newCollection returns a collection whose resource versions start at firstVersion. Watches from an earlier process
-// must be forced to restart, so firstVersion must exceed every version that such a process issued.
+// newCollection returns a collection whose resource versions start at firstVersion. firstVersion must exceed
+// every version that an earlier process issued, so that watches from that process are forced to restart.
 func newCollection(firstVersion uint64, load func(context.Context) ([]object, error)) *collection {
 	return &collection{load: load, version: firstVersion, oldest: firstVersion, objects: map[string]object{}}
 }

@@ -158,7 +158,8 @@ func (c *counter) count(ctx context.Context) (map[string]*tally, error) {
 	return tallies, err
 }
 
-// tally returns the tally of a key's resource, and the key's namespace if it has one.
+// tally returns the entry in tallies for the resource that key belongs to, creating the entry if needed. It
+// also returns the key's namespace, if any.
 func (c *counter) tally(tallies map[string]*tally, key []byte, since int64) (t *tally, namespace string) {
 	path := c.prefix.ResourcePath(key)
 	if t = tallies[string(path)]; t == nil {

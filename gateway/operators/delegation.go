@@ -27,8 +27,8 @@ const (
 	deniedFor  = 10 * time.Second
 )
 
-// The rate limit for requests to kube-apiserver, per second. Reading a namespace's history takes one request per
-// resource.
+// The rate limit for requests to kube-apiserver, per second. It is high, because reading a namespace's history
+// takes one request for each resource.
 const (
 	kubeRate  = 200
 	kubeBurst = 400

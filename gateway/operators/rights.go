@@ -48,8 +48,8 @@ func (r *rights) resource(path string) schema.GroupResource {
 	return allResources
 }
 
-// check returns a filter that reports whether the request's user may read a key. check fails if the query names a
-// resource or object that the user may not read.
+// check returns a function that reports whether the user who sent the request may read a key. If q names a
+// resource or object that the user may not read, check returns an error.
 func (r *rights) check(ctx context.Context, q *query) (visible func(key []byte) (bool, error), err error) {
 	who, ok := request.UserFrom(ctx)
 	if !ok {
@@ -71,7 +71,8 @@ func (r *rights) check(ctx context.Context, q *query) (visible func(key []byte) 
 			allowed, err = by.mayReadAny(ctx, named)
 		}
 	}
-	// The filter already enforces the permissions. But without this error, the user would get a misleading empty list.
+	// The visible function already hides the keys that the user may not read. Return an error anyway, because an
+	// empty list would be misleading.
 	if err == nil && !allowed {
 		err = apierrors.NewForbidden(r.resource(q.path), q.name, errors.New("you need permission to read the object in order to read its versions"))
 	}

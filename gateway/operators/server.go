@@ -59,8 +59,8 @@ type Config struct {
 	CheckHost func(http.ResponseWriter, *http.Request) bool
 	Routes    *route.Table
 	Prefix    route.Prefix
-	// Kubeconfig is the path of a kubeconfig file, or empty. The kube-apiserver in that file may proxy requests for its
-	// users.
+	// Kubeconfig is the path of a kubeconfig file, or empty. If it is set, the kube-apiserver that the file names
+	// may forward its users' requests to this API.
 	Kubeconfig string
 	Logger     *slog.Logger
 	Clock      clock.Clock
@@ -82,7 +82,8 @@ type Server struct {
 const (
 	// maxRequests bounds the concurrent requests, not counting watches.
 	maxRequests = 100
-	// requestTimeout limits each request. It must allow for the first count of a large store.
+	// requestTimeout limits each request. It must be long enough to count all keys of a large store for the first
+	// time (count.go).
 	requestTimeout = time.Minute
 	headerTimeout  = 10 * time.Second
 	idleTimeout    = 2 * time.Minute
@@ -180,7 +181,8 @@ func storages(cfg *Config, g *gate, mayRead *rights, count *counter) map[string]
 // API returns the API's handler, for calls within the process.
 func (s *Server) API() http.Handler { return s.api.Handler }
 
-// Caller authenticates a direct request as the API does.
+// Caller authenticates a request that does not come through kube-apiserver. It applies the same checks as the
+// operators' API.
 func (s *Server) Caller(r *http.Request) (gateway.Caller, error) { return s.direct.identify(r) }
 
 // Connections returns the number of open connections.

@@ -12,7 +12,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
-// A namespace may be the largest overall without being among the largest for any single resource. It is still found.
+// The largest namespace overall must be found even if it is not among the largest for any single resource.
 func TestSharesOfAllResources(t *testing.T) {
 	source := &storedVersions{}
 	add := func(key string, bytes int) {

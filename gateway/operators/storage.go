@@ -161,7 +161,8 @@ type watcher struct {
 	version uint64
 }
 
-// begin returns all objects as additions, followed by a bookmark if the client wants one.
+// begin returns the watch's initial events: an Added event for each object, and then a Bookmark event if the
+// client has asked for one.
 func (w *watcher) begin(ctx context.Context, bookmark bool) ([]watch.Event, error) {
 	all, version, err := w.storage.collection.list(ctx)
 	if err != nil {

@@ -36,9 +36,10 @@ import (
 const (
 	// pageVersions is the maximum number of versions in one page of a list.
 	pageVersions = 500
-	// pageBytes ends a page early, once its values reach this size.
+	// pageBytes limits the size of the values in one page. A page that reaches the limit ends early.
 	pageBytes = 8 << 20
-	// scanBytes ends a page early, once this much has been read. Objects that the label selector rejects count too.
+	// scanBytes limits the bytes that are read for one page. The page ends early at this limit. Objects that the
+	// label selector rejects also count toward it.
 	scanBytes = 64 << 20
 	// fewVersions is the maximum size of a small page. For a small page, the history is read in small batches.
 	fewVersions = 20
@@ -362,8 +363,8 @@ func (p *page) span() member.VersionsRequest {
 	return r
 }
 
-// visible reports whether the query selects key and the caller may read it. Other keys never reach the page, so the
-// continue token cannot reveal them.
+// visible reports whether the query selects key and the caller may read it. Keys that are not visible never
+// reach the page, so the continue token cannot reveal them.
 func (p *page) visible(key []byte) (bool, error) {
 	if at := placeOf(p.prefix, key); at == nil || !p.wants(at) {
 		return false, nil
@@ -387,8 +388,8 @@ func microTime(t time.Time) *metav1.MicroTime {
 	return &metav1.MicroTime{Time: t}
 }
 
-// wants reports whether the query selects an object. It is not enough that the object's key is in the scanned range,
-// because a forged continue token can move the start of that range.
+// wants reports whether the query selects an object. The bounds of the scan alone do not ensure this, because a
+// forged continue token can move the start of the scan.
 func (q *query) wants(at *place) bool {
 	switch {
 	case q.path == "" && historyclient.IsHeartbeat("", at.path),

@@ -114,7 +114,7 @@ func isSecretKey(key []byte, at Place) bool {
 	return string(at.Path) == "secrets" || at.Path == nil && bytes.Contains(key, []byte("/secrets/"))
 }
 
-// isSecret reports whether a value is a Secret, wherever it is stored.
+// isSecret reports whether a value holds a Kubernetes Secret, judging by its kind and not by its key.
 func isSecret(plain []byte) bool {
 	if !bytes.Contains(plain, []byte("Secret")) {
 		return false

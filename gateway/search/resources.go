@@ -27,8 +27,8 @@ type Visible = func(key []byte) (bool, error)
 
 // Place is the identity of an object, as parsed from its key.
 type Place struct {
-	// Path is the resource's path below kube-apiserver's --etcd-prefix. It is empty if the key is not an object's key.
-	// In that case Name is the whole key.
+	// Path is the resource's path below kube-apiserver's --etcd-prefix. If the key does not belong to an
+	// object, Path is empty and Name is the whole key.
 	Path, Namespace, Name []byte
 }
 
@@ -99,8 +99,8 @@ func (s *Searcher) resources(ctx context.Context, name string, visible Visible) 
 	return paths, err
 }
 
-// storedPaths resolves a resource name to storage paths by reading one key of each stored resource. The name may
-// include the API group.
+// storedPaths returns the storage paths of the resources with the given name. The name may include the API
+// group. To learn which resources exist, storedPaths reads one key of each.
 func (s *Searcher) storedPaths(ctx context.Context, name string, visible Visible) (paths []string, err error) {
 	from, end := []byte(s.folder("")), endOf(s.folder(""))
 	for err = errStop; errors.Is(err, errStop); {

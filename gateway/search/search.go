@@ -122,7 +122,8 @@ type finder struct {
 	found   *searchpb.FindResponse
 
 	resources, namespaces tally
-	// responseBytes and explainedBytes are limited by maxResponseBytes and maxExplainedBytes.
+	// responseBytes is the size of the objects in the response so far; see maxResponseBytes.
+	// explainedBytes is the size of the values decoded so far to show which fields matched; see maxExplainedBytes.
 	responseBytes, explainedBytes int
 	// place is the parsed form of the current key.
 	place Place
@@ -229,8 +230,8 @@ func (f *finder) list(plain []byte) {
 	if metadata, _ := objects.MetadataOf(plain); !metadata.Created.IsZero() {
 		o.Created = metadata.Created.UnixMilli()
 	}
-	// Add an excerpt if a search word matched in the value instead of the key. This cannot leak a Secret, because words
-	// never match in a Secret's value.
+	// If a search word was found in the value but not in the key, add an excerpt of the value. The excerpt
+	// cannot leak a Secret, because words never match in a Secret's value.
 	if missing := f.matcher.missingWords; len(missing) > 0 && f.explainedBytes+len(plain) <= maxExplainedBytes {
 		f.explainedBytes += len(plain)
 		o.Match = text([]byte(explain(plain, missing[0].text)))

@@ -21,8 +21,8 @@ type Mux interface {
 	Paths() []string
 }
 
-// InstallPages adds /flagz and /statusz to mux. Call it after adding all other pages, because /statusz lists them.
-// /flagz hides the values of classified flags.
+// InstallPages adds /flagz and /statusz to mux. Call it after adding all other pages, because /statusz lists
+// them. /flagz hides the value of each flag that has the annotation "classified".
 func InstallPages(mux Mux, flags cliflag.NamedFlagSets, binaryVersion, etcdVersion string) {
 	flagz.Install(mux, component, flagz.NamedFlagSetsReader{FlagSets: flags})
 	v, err := version.ParseSemantic(binaryVersion)

@@ -360,8 +360,8 @@ func (t *TLS) admitFrom(ctx context.Context, shown []*x509.Certificate, from str
 	return checkAddress(ctx, shown[0], from)
 }
 
-// checkAddress returns an error if a certificate names hosts and the client connects from none of
-// them.
+// checkAddress checks that the client connects from one of the hosts that its certificate names. A certificate
+// that names no hosts passes.
 func checkAddress(ctx context.Context, cert *x509.Certificate, from string) error {
 	host, _, err := net.SplitHostPort(from)
 	if err != nil || len(cert.IPAddresses)+len(cert.DNSNames) == 0 {
@@ -370,7 +370,8 @@ func checkAddress(ctx context.Context, cert *x509.Certificate, from string) erro
 	if len(cert.IPAddresses) > 0 && cert.VerifyHostname(host) == nil {
 		return nil
 	}
-	// Try a reverse lookup of the address, and then forward lookups of the names.
+	// Check whether the address resolves to a name in the certificate. Failing that, check whether a name in
+	// the certificate resolves to the address.
 	called, _ := net.DefaultResolver.LookupAddr(ctx, host)
 	for _, name := range called {
 		if cert.VerifyHostname(name) == nil {

@@ -30,16 +30,20 @@ const (
 	maxOrphans = 1000
 	// maxUnsent limits the unwritten output. Above it, the server stops reading from the connection.
 	maxUnsent = 1 << 20
-	// maxUntaken is the size of each budget for unread answers (budget.go).
+	// maxUntaken limits the memory of a connection's unread answers. The limit applies to each kind of answer
+	// separately (budget.go).
 	maxUntaken = 64 << 20
-	// maxCharge caps what one answer counts against a budget, so that a single large list delays no other call.
+	// maxCharge is the most that one answer is charged to a budget. It keeps a single large list from filling the
+	// budget and delaying other calls.
 	maxCharge = maxUntaken / 8
-	// maxOverdrawn is a budget's hard limit. Usage can exceed maxUntaken, because keptAnswers are queued even if their
-	// budget is full. Once usage reaches maxOverdrawn, long answers are replaced with errUnread.
+	// maxOverdrawn is a budget's hard limit. Usage can exceed maxUntaken, because answers of the kind keptAnswers
+	// are queued even if their budget is full. Once usage reaches maxOverdrawn, the server replaces long answers
+	// with errUnread.
 	maxOverdrawn = 4 * maxUntaken
 	// streamQueue is the number of queued bytes at which a stream's handler blocks.
 	streamQueue = 16 << 10
-	// maxIdleFrames limits the consecutive frames that make no progress. The count restarts after idleTime.
+	// maxIdleFrames is how many frames in a row may make no progress before the connection is closed. The count is
+	// reset idleTime after the first such frame.
 	maxIdleFrames = 1000
 	idleTime      = time.Minute
 	// largestFrame limits the size of outgoing frames, even if the client accepts larger ones.

@@ -12,7 +12,8 @@ import (
 //
 // If a read's answer does not fit, the answer is dropped. The read runs again once room is reserved for it.
 
-// A budget limits the memory of one kind of unread unary answers on a connection. conn.mu guards it.
+// A budget limits the memory held by a connection's unary answers that the client has not read yet. Each kind
+// of answer has its own budget. conn.mu guards the budgets.
 //
 // Invariant: on an open connection, calls wait only if the budget is full.
 type budget struct {
@@ -26,8 +27,8 @@ func (b *budget) full() bool { return b.bytes >= maxUntaken }
 // These are the kinds of answers, each with its own budget. Clients behind a proxy share one connection. With separate
 // budgets, a slow client delays fewer of the other clients' calls.
 const (
-	// keptAnswers are short answers, and the answers of calls that cannot be repeated. They are queued even if their
-	// budget is full. New calls wait instead.
+	// keptAnswers is the kind for short answers, and for the answers of calls that cannot be repeated. Such answers
+	// are queued even if their budget is used up. In that case, new calls have to wait.
 	keptAnswers = iota
 	// fittingReads are read answers that fit into their stream's send window. They wait only for the connection's
 	// window.
@@ -42,11 +43,11 @@ const (
 var errUnread = status.Error(codes.Unknown,
 	"transport: the call was carried out, but its answer was dropped: the connection has too many unread answers")
 
-// budgetLocked returns the budget for an answer of size bytes, and reports whether the call has to wait for room in
-// that budget.
+// budgetLocked returns the budget that an answer of the given size is charged to. The result wait is true if
+// the call must wait for room in that budget.
 func (s *Call) budgetLocked(size int, repeatable bool) (b *budget, wait bool) {
 	switch {
-	case s.budget != nil: // This is the call's second run, for which room was reserved.
+	case s.budget != nil: // The call is being repeated, and already has room reserved.
 		return s.budget, false
 	case !repeatable || s.headerSent:
 		return &s.conn.budgets[keptAnswers], false

@@ -71,7 +71,8 @@ type Call struct {
 	queueArray [2]piece
 	// prefix holds the gRPC prefix of a unary answer. It saves an allocation.
 	prefix [messagePrefix]byte
-	// answerDropped is set if the call's first answer was dropped because its budget was full.
+	// answerDropped is set if the handler's first answer was dropped because the call's budget was full. The
+	// handler runs again when the budget has room.
 	answerDropped bool
 	// budget is the budget that the call is charged to or waits for, if any.
 	budget *budget
@@ -216,7 +217,7 @@ func (s *Call) sendAnswer(answer any, err error) (again bool) {
 		data = nil
 		if s.endLocked(nil); !s.over {
 			s.chargeLocked(b, chargeOf(size))
-			c.resumeLocked(b) // The answer may be shorter than its reservation.
+			c.resumeLocked(b) // The answer may be shorter than its reservation, which leaves room for waiting calls.
 		}
 	}
 	c.mu.Unlock()

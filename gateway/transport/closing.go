@@ -74,7 +74,7 @@ func (cl *closing) tickLocked(c *conn, now uint32) {
 		return
 	}
 	if c.writing || c.backlogBytes > 0 {
-		cl.waitStart = now // The client is still reading, so restart the wait. conn.tick limits the reading time.
+		cl.waitStart = now // Output is pending, so restart the wait. conn.tick limits how long the client may read.
 	}
 	// Wait for twice lingerTime, because the first tick may occur immediately.
 	if now-cl.waitStart >= c.server.inTicks(2*lingerTime) {

@@ -54,7 +54,7 @@ type conn struct {
 	// freeResets is how many more resets the client may send before they count as idle frames. It grows by one for each
 	// stream that the client opens.
 	freeResets int
-	// idleSince is the server tick at which idleFrames was last zero.
+	// idleSince is the server tick at which the current count in idleFrames began.
 	idleSince uint32
 	pings     pings
 	// newCalls holds the calls that the last socket read opened.
@@ -82,7 +82,7 @@ type conn struct {
 	forgotten  recentStreams
 	deadlines  deadlines
 	closing    closing
-	// pingedAt is the server tick of the unanswered keepalive ping, or 0 if there is none.
+	// pingedAt is the server tick at which a keepalive ping was sent. It is 0 if no ping awaits an answer.
 	pingedAt uint32
 	// lastAnswers is the batch that most recently added an answer to this connection. Answers.Send clears the field.
 	lastAnswers *Answers

@@ -53,8 +53,8 @@ func (x *callContext) Err() error {
 	return x.err
 }
 
-// Value implements context.Context. gRPC's key for the transport stream is private; see
-// findStreamKey.
+// Value implements context.Context. It returns the call's transport stream when gRPC asks for it. gRPC does not
+// export the context key for that stream, so findStreamKey discovers the key.
 func (x *callContext) Value(key any) any {
 	if key == x.call.conn.server.streamKey {
 		return grpc.ServerTransportStream(transportStream{x.call})

@@ -23,7 +23,7 @@ func (c *conn) takeWindowUpdate(stream uint32, p []byte) error {
 		if c.sendWindow += n; c.sendWindow > maxWindow {
 			return errWindow
 		}
-		c.progressAt = c.server.ticks.Load() // This frame shows that the client is reading, even if the socket does not.
+		c.progressAt = c.server.ticks.Load() // The client is reading, even if the socket shows no progress.
 		c.pumpLocked()
 		return nil
 	}
@@ -122,7 +122,7 @@ func (c *conn) takeReset(stream uint32, p []byte) error {
 	if len(p) != 4 {
 		return errFrameSize
 	}
-	if stream > c.lastID { // The client canceled a call before sending it. That is allowed once per stream.
+	if stream > c.lastID { // The client canceled a call that it never sent. It may do so once per stream.
 		if stream > c.neverOpened {
 			c.neverOpened = stream
 			return nil
@@ -132,7 +132,7 @@ func (c *conn) takeReset(stream uint32, p []byte) error {
 	if s := c.find(stream); s != nil {
 		c.drop(s)
 	}
-	if c.freeResets > 0 { // One reset for each opened call does not count as an idle frame.
+	if c.freeResets > 0 { // The client may send one free reset per call.
 		c.freeResets--
 		return nil
 	}

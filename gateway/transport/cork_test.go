@@ -8,7 +8,8 @@ import (
 	"google.golang.org/grpc"
 )
 
-// corkedStreams opens n streams of one connection for the test to send on.
+// corkedStreams opens n streams on one connection. It returns the server's ends, so that the test can send on
+// them.
 func corkedStreams(t *testing.T, n int, patience time.Duration) (*proxy, []*serverStream) {
 	t.Helper()
 	opened := make(chan *serverStream, n)

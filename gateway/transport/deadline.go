@@ -46,8 +46,8 @@ func (d *deadlines) stopLocked() {
 	}
 }
 
-// expire ends the calls whose deadline has passed. If only the time limit given to OnEnd has passed, the call continues
-// and the OnEnd callback receives ErrLate.
+// expire ends the calls whose deadline has passed. A call may also have a time limit, set with OnEnd. If that
+// limit has passed but the deadline has not, the call continues, and its OnEnd callback receives ErrLate.
 func (c *conn) expire() {
 	present := now()
 	var expired, late []*Call

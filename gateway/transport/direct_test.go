@@ -96,7 +96,7 @@ func TestDirect(t *testing.T) {
 	require.NoError(t, <-served)
 }
 
-// TestDirectEnds checks that a call's handler is notified once when the client stops waiting.
+// TestDirectEnds checks that a call's handler gets exactly one notification when the client stops waiting.
 func TestDirectEnds(t *testing.T) {
 	l := listen(t)
 	srv := New(Config{})

@@ -59,38 +59,41 @@
 //
 // # Waits
 //
-// Each wait below is ended by a specific event, and no call waits while nothing is queued
-// (TestNoCallWaitsForNothing). Any wait of an unanswered call also ends when the call is reset, its deadline
-// passes, or the connection ends. Below, "late" means after Config.WriteTimeout without progress, and "early"
-// means after a twelfth of that time (stall.go). The tests that cover a wait are named at the end of its item.
+// The list below names each wait, the event that ends it, and the tests that cover it. No call waits while
+// nothing is queued (TestNoCallWaitsForNothing). Any wait of an unanswered call also ends when the call is
+// reset, its deadline passes, or the connection ends. There are two timeouts (stall.go). The long timeout is
+// Config.WriteTimeout without progress. The short timeout is a twelfth of that time.
 //
-//  1. A new call waits while the budget of keptAnswers is full. dischargeLocked starts it. If the client
+//  1. A new call waits while the budget of keptAnswers is full. dischargeLocked starts the call. If the client
 //     never reads, see 3. TestPostponedCallsResume.
-//  2. A read whose answer was dropped waits for room in its budget. dischargeLocked starts it again. If
+//  2. A read whose answer was dropped waits for room in its budget. dischargeLocked starts the read again. If
 //     the client never reads, see 3. TestBurstOfReads.
-//  3. A queued answer waits for the windows and for its turn to send. WINDOW_UPDATE, SETTINGS and the end of a write
-//     resume it. If the client never reads, the call is reset. The reset is early if another call waits for the
-//     same budget and the stream's window is closed, and late otherwise. TestStalledAnswers.
-//  4. SendMsg and the Write of a plain HTTP response wait until the stream's queue is short. sentLocked wakes them.
-//     If the client never reads, the stream is reset early while all streams together queue more than 64 MiB.
-//     Otherwise the stream stays open, and nothing waits for it. TestUnreadStreams, TestHTTP.
-//  5. Long.Wait waits as in 4, but a unary call is reset late in any case. TestSendersAreWoken.
-//  6. A large upload waits for one of 64 turns. endTurnLocked passes a turn on when its upload ends, or
-//     delivers less than 16 KiB in two ticks. TestStalledUploads.
-//  7. A unary call waits for the rest of its message. DATA completes it, and a second message fails it.
-//     If the client never sends, it is reset: early while such messages hold more than 64 MiB, else late.
-//     TestStalledUploadsGiveMemoryBack, TestSecondMessage.
+//  3. A queued answer waits for the windows and for its turn to send. WINDOW_UPDATE, SETTINGS and the end of a
+//     write resume it. If the client never reads, the call is reset. If another call waits for the same budget
+//     and the stream's window is closed, the short timeout applies, and otherwise the long one.
+//     TestStalledAnswers.
+//  4. SendMsg and the Write of a plain HTTP response wait until the stream's queue is short. sentLocked wakes
+//     them. If the client never reads, and all streams together queue more than 64 MiB, the stream is reset
+//     after the short timeout. Otherwise the stream stays open, and nothing waits for it. TestUnreadStreams,
+//     TestHTTP.
+//  5. Long.Wait waits as in 4, but a unary call is reset after the long timeout in any case.
+//     TestSendersAreWoken.
+//  6. A large upload waits for one of 64 turns. When an upload ends, or delivers less than 16 KiB in two ticks,
+//     endTurnLocked gives its turn to another upload. TestStalledUploads.
+//  7. A unary call waits for the rest of its message. DATA completes the message, and a second message fails
+//     the call. If the client never sends, the call is reset. If incomplete messages hold more than 64 MiB, the
+//     short timeout applies, and otherwise the long one. TestStalledUploadsGiveMemoryBack, TestSecondMessage.
 //  8. RecvMsg and a request's Body wait for DATA, or for the handler to return. If the client never sends,
 //     the stream stays open, and nothing waits for it. TestReceiverEndsWithHandler.
-//  9. The writer waits for the socket. If the client never reads, the connection is closed (late).
-//     TestSlowReader.
+//  9. The writer waits for the socket. If the client never reads, the connection is closed after the long
+//     timeout. TestSlowReader.
 //  10. The reader waits while 1 MiB is unwritten. The writer wakes it; see 9. TestReaderWaitsForWriter.
-//  11. The reader waits while 1,000 canceled calls run. Their contexts have ended, and returnedLocked
-//     wakes it. TestReaderWaitsForOrphans.
+//  11. The reader waits while 1,000 canceled calls are still running. Their contexts have ended, and
+//     returnedLocked wakes the reader. TestReaderWaitsForOrphans.
 //  12. The reader waits for the socket. If the client never sends, Config.HandshakeTimeout or an
 //     unanswered ping closes the connection. TestSilentClient.
-//  13. The answer to a ping waits for other output, or for a timer. TestLonePingIsAnswered. The answer to grpc-go's
-//     window probe waits for 32 KiB of output, or for a tick. TestWindowProbe.
+//  13. The answer to a ping waits for other output, or for a timer. TestLonePingIsAnswered. The answer to
+//     grpc-go's window probe waits for 32 KiB of output, or for a tick. TestWindowProbe.
 //  14. A draining connection waits for the answer to its ping, for its calls, and for the client to close.
 //     Ticks end the first and the last wait. TestClientStays, TestLastAnswerNotTaken.
 //  15. GracefulStop waits for connections and handlers. Stop ends them. TestStopEndsGracefulStop.

@@ -22,8 +22,8 @@ import (
 type encoder struct {
 	// tableLen counts the entries in the client's table.
 	tableLen int
-	// typeAt and okAt are the table positions of the content type and the OK status. The first entry inserted has
-	// position 1, and 0 means not inserted yet.
+	// typeAt and okAt are the positions of the content type and of the OK status in the client's table.
+	// Positions count from 1, in the order of insertion. 0 means that the field has not been inserted yet.
 	typeAt, okAt int
 	// literalsOnly is set if the client's table is smaller than the default. The encoder then uses no table.
 	literalsOnly bool
@@ -69,8 +69,8 @@ func endBlock(b []byte, at int) []byte {
 	return b
 }
 
-// appendCommon appends the content type or the OK status. On first use, it inserts the field into the client's table
-// and sets *position.
+// appendCommon appends a frequent header field: the content type or the OK status. The first time, it also
+// inserts the field into the client's HPACK table, and stores the field's place in *position.
 func (e *encoder) appendCommon(b []byte, position *int, name, value string) []byte {
 	if e.literalsOnly {
 		return appendField(b, name, value)

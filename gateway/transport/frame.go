@@ -37,7 +37,7 @@ const (
 	flagPriority   = 0x20
 )
 
-// The settings.
+// The identifiers of the parameters in a SETTINGS frame.
 const (
 	settingTableSize     = 0x1
 	settingEnablePush    = 0x2

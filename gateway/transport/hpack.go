@@ -57,7 +57,7 @@ type decoder struct {
 	newest  int // index of the latest entry
 	entries int // number of entries
 	size    int // size of the table in bytes
-	maxSize int // limit on size
+	maxSize int // upper bound on the table's size, in bytes
 	// recent caches literal fields by a hash of their encoding.
 	recent [recentSlots]*field
 
@@ -101,8 +101,8 @@ func (d *decoder) add(f *field) {
 	d.size += f.size()
 }
 
-// decode decodes a whole header block. After errMalformedBlock the table is out of sync with the
-// client's.
+// decode decodes a whole header block. If it returns errMalformedBlock, the decoder's dynamic table no longer
+// matches the client's table.
 func (d *decoder) decode(b []byte, maxList int) error {
 	clear(d.fields)
 	d.fields, d.timeout = d.fields[:0], nil
@@ -204,7 +204,7 @@ func readNumber(b []byte, bits uint) (n uint64, rest []byte, err error) {
 	if n < most {
 		return n, b, nil
 	}
-	const maxShift = 28 // No valid number exceeds the size of a frame.
+	const maxShift = 28 // enough for any valid number, which is at most the size of a frame
 	for shift := uint(0); len(b) > 0 && shift <= maxShift; shift += 7 {
 		c := b[0]
 		b = b[1:]

@@ -85,7 +85,7 @@ func (in *input) next() error {
 		if n == len(in.idleBuffer) && n < maxIdleBuffer {
 			in.idleBuffer = make([]byte, 2*n)
 		}
-		return nil // Any error can wait, because the next read will return it again.
+		return nil // Ignore err for now: the next read will return it again.
 	}
 	n, err := in.nc.Read(in.buffer[in.to:])
 	in.to += n

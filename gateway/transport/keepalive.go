@@ -24,8 +24,8 @@ type pings struct {
 	strikes int
 }
 
-// take records a ping and reports whether it is allowed. A ping that arrives too early counts as a strike. If the
-// server has sent something for a call since the previous ping, the strikes are reset to zero instead.
+// take records a ping and reports whether it is allowed. If the server has sent anything for a call since the
+// previous ping, take resets the strike count. Otherwise, a ping that arrives too early counts as a strike.
 func (p *pings) take(now time.Time, sentSincePing bool, minInterval time.Duration) bool {
 	early := now.Sub(p.last) < minInterval
 	p.last = now
@@ -65,11 +65,12 @@ func (c *conn) takePing(flags byte, p []byte) error {
 	return nil
 }
 
-// windowProbe is the payload of the ping with which grpc-go sizes its windows. grpc-go sends a probe whenever it
-// receives data and has no probe outstanding. It widens its windows if 42 KiB arrive before the ack.
+// windowProbe is the payload of a probe: the ping that grpc-go uses to size its flow-control windows. Whenever
+// grpc-go receives data and has no probe outstanding, it sends one. If it then receives 42 KiB before the ack,
+// it widens its windows.
 //
-// The server delays the ack until it has sent probeBytes, or until the next tick. With immediate acks, every small
-// response would trigger a new probe and double the wake-ups on both sides.
+// The server delays the ack until it has sent probeBytes of output, or until the next tick. With immediate
+// acks, every small response would trigger a new probe and double the wake-ups on both sides.
 const (
 	windowProbe = "\x02\x04\x10\x10\x09\x0e\x07\x07"
 	probeBytes  = 32 << 10

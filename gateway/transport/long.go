@@ -78,7 +78,7 @@ func (s *Call) sendPart(part mem.Buffer) error {
 		part.Free()
 		return s.endedErr()
 	}
-	if part.Len() == 0 { // Do not queue an empty part, which would wait there for a frame of its own.
+	if part.Len() == 0 { // Do not queue an empty part: it would wait for a frame of its own.
 		c.mu.Unlock()
 		part.Free()
 		return nil

@@ -29,8 +29,8 @@ func TestLongRefusal(t *testing.T) {
 	require.Equal(t, codes.Canceled, status.Code(<-waits))
 }
 
-// TestLastStreams checks that a connection serves calls up to the highest stream ID, and can still cancel its first
-// call afterwards.
+// TestLastStreams checks that a connection serves calls up to the highest stream ID, and that the client can
+// still cancel the connection's first call afterwards.
 func TestLastStreams(t *testing.T) {
 	srv, e := run(t, Config{})
 	r := dialRaw(t, srv, true)

@@ -28,7 +28,7 @@ func TestEmptyFrameBeforeMessage(t *testing.T) {
 			c.Serve()
 		}
 		if in := &calls[0].conn.in; in.buffer != nil {
-			clear(in.buffer[:in.from]) // The connection's next read would overwrite these bytes.
+			clear(in.buffer[:in.from]) // Simulate the connection's next read, which overwrites these bytes.
 		}
 	}, pathUnary)
 	l := listen(t)

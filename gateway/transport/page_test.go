@@ -7,8 +7,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// TestPageComesOnce checks that a non-gRPC request is answered only once. The end of the request arrives while flow
-// control blocks the answer.
+// TestPageComesOnce checks that a non-gRPC request is answered only once. The client ends its request while
+// the server's answer is still blocked by flow control.
 func TestPageComesOnce(t *testing.T) {
 	srv, _ := run(t, Config{})
 	r := dialRaw(t, srv, true)

@@ -38,16 +38,16 @@ func (c blankCodec) Marshal(m any) (mem.BufferSlice, error) {
 const (
 	askRead  = 'r'
 	askWrite = 'w'
-	// askLong requests a Long with two parts of that size.
+	// askLong requests a Long with two parts, each of the requested size.
 	askLong = 'l'
-	// askStream requests two messages of that size.
+	// askStream requests a stream of two messages, each of the requested size.
 	askStream = 's'
 )
 
 const mib = 1 << 20
 
-// blanks configures a server that answers with zero-filled messages and has a stopped clock. Each unary call first
-// runs onCall.
+// blanks returns the configuration of a server that answers with zero-filled messages. The server's clock is
+// stopped. Each unary call first runs onCall.
 func blanks(onCall func()) Config {
 	zeros := make([]byte, 8*mib)
 	parse := func(r any) (byte, int) {
@@ -195,7 +195,7 @@ func (p *proxy) seen(id uint32) seen {
 	return p.streams[id]
 }
 
-// ends waits until the streams have ended, and counts them by outcome.
+// ends waits until the given streams have ended. It returns the number of streams for each outcome.
 func (p *proxy) ends(ids ...uint32) map[string]int {
 	p.t.Helper()
 	counts := map[string]int{}

@@ -18,7 +18,7 @@ func TestNoCallWaitsForNothing(t *testing.T) {
 	waited := map[string]bool{}
 	first := seeds.First()
 	waits := []string{"to start", "to repeat", "to upload", "to send"}
-	unseen := func(wait string) bool { return !waited[wait] } // Which waits occur depends on the scheduler as well as on the seed.
+	unseen := func(wait string) bool { return !waited[wait] } // The seed alone does not decide which waits occur.
 	for seed := first; seed < first+8 || seed < first+100 && slices.ContainsFunc(waits, unseen); seed++ {
 		t.Run(fmt.Sprint("PEBBLEDASH_SEED=", seed), func(t *testing.T) { actAtRandom(t, seed, waited) })
 	}

@@ -56,7 +56,7 @@ func (c *conn) read(onReady func()) error {
 func (c *conn) readPreface() error {
 	var b [len(preface)]byte
 	for n := 0; n < len(b); {
-		// Do not read the socket directly yet: c.nc may have buffered the preface.
+		// Read through c.nc, and not directly from the socket, because c.nc may already have buffered the preface.
 		m, err := c.nc.Read(b[n:])
 		n += m
 		if !bytes.HasPrefix([]byte(preface), b[:n]) {
@@ -170,7 +170,8 @@ func (c *conn) find(stream uint32) *Call {
 	return c.calls[stream]
 }
 
-// isNew reports whether s was opened during the current socket read. Only the connection's reader can see a new call.
+// isNew reports whether s was opened during the current socket read. Such a call is visible only to the
+// goroutine that reads the connection.
 func (c *conn) isNew(s *Call) bool { return len(c.newCalls) > 0 && s.id >= c.newCalls[0].id }
 
 func living(s *Call) *Call {
@@ -349,8 +350,8 @@ func (c *conn) completed(s *Call) {
 	c.ready = append(c.ready, s)
 }
 
-// startOpened registers the new calls of the last socket read, and starts the calls that are ready. A streaming call is
-// ready at once. A unary call is ready when its request is complete.
+// startOpened registers the calls that arrived in the last read from the socket, and starts those that are
+// ready. A streaming call is ready at once. A unary call is ready when its request is complete.
 func (c *conn) startOpened() {
 	if len(c.newCalls) == 0 && len(c.ready) == 0 {
 		return
@@ -407,8 +408,8 @@ func (c *conn) registerLocked(s *Call) {
 	c.sendResetLocked(s.id, code)
 }
 
-// beginLocked reports whether a call may start now. If the call may not start and is not already ending, beginLocked
-// refuses or postpones it.
+// beginLocked reports whether a call may start now. If not, it refuses or postpones the call. A call that is
+// already ending is left alone.
 func (c *conn) beginLocked(s *Call) bool {
 	switch {
 	case s.over, s.ending: // The call was refused before its request was complete.

@@ -10,8 +10,8 @@ const (
 	maxOutput = 256 << 10
 	// firstFrames is how many frames a call may send before it must take turns with other calls.
 	firstFrames = 4
-	// maxRounds is how many writes in a row the connection's reader or a handler may make. After that many, a new
-	// goroutine takes over.
+	// maxRounds limits the consecutive writes that the connection's reader goroutine or a handler makes itself.
+	// After that many, a new goroutine takes over the writing.
 	maxRounds = 4
 )
 
@@ -63,7 +63,7 @@ type sender struct {
 	headerList int
 	// line holds the calls that take turns to send. Each has queued data and an open stream window.
 	line []*Call
-	// turn is the index in line of the call that sends next.
+	// turn is the index of the call that sends next, in the slice named line.
 	turn int
 	// queued is the total size of all calls' queues.
 	queued int
@@ -86,7 +86,8 @@ func (c *conn) outputLen() int {
 	return c.out.len()
 }
 
-// sendQueueLocked sends the first frames of a call's queue, and adds the call to c.line if data remains.
+// sendQueueLocked sends the first few frames that are queued for a call. If data remains, the call joins
+// c.line, where calls take turns to send.
 func (c *conn) sendQueueLocked(s *Call) {
 	if s.inLine {
 		return
@@ -180,8 +181,8 @@ func (c *conn) sentLocked(s *Call) {
 func (c *conn) dropQueueLocked(s *Call) {
 	if len(s.queue) > 0 {
 		if p := &s.queue[0]; p.isRemainder && !c.copyOutput && (c.writing || c.out != nil) {
-			// An earlier part of the buffer may still be in the output, so free the buffer after that
-			// output is written.
+			// The connection's pending output may still refer to an earlier part of p.buffer. So queue the buffer
+			// behind that output, to be freed once the output is written.
 			c.outLocked().add(piece{buffer: p.buffer}, false)
 			p.buffer = nil
 		}
@@ -290,11 +291,11 @@ func (c *conn) dropOutLocked() {
 	c.out = nil
 }
 
-// writeOut writes the given output to the connection. Unless wait is set, it returns the parts that it cannot write
-// without blocking.
+// writeOut writes the given output to the connection. If wait is false, it returns the parts that it cannot
+// write without blocking.
 func (c *conn) writeOut(out *output, wait bool) (left [][]byte, err error) {
 	if c.in.socket == nil {
-		_, err := c.nc.Write(out.b) // Without a socket all pieces are copied, so out.b is the whole output.
+		_, err := c.nc.Write(out.b) // c.copyOutput is set, so out.b holds all the output.
 		return nil, err
 	}
 	c.parts = out.parts(c.parts[:0])

@@ -30,8 +30,8 @@ type Config struct {
 	HandshakeTimeout time.Duration
 	// Codec encodes and decodes messages. The default is protobuf.
 	Codec encoding.CodecV2
-	// Sharing, if set, decodes a request without copying. The request may alias the message bytes, which are never
-	// overwritten. To fall back to Codec, Sharing leaves the request empty and returns false.
+	// Sharing, if set, is a decoder that does not copy: the decoded request may point into message, which is never
+	// overwritten. If Sharing returns false, it must leave request empty, and Codec decodes the message instead.
 	Sharing func(message []byte, request any) bool
 	// Short, if set, encodes an answer of at most MaxShort bytes and appends it to b. It returns false to fall back to
 	// Codec. It runs with the connection locked.
@@ -59,8 +59,8 @@ type Config struct {
 	KeepaliveInterval time.Duration
 	// KeepaliveTimeout is how long a client may take to answer a ping. The default is 20 seconds.
 	KeepaliveTimeout time.Duration
-	// WriteTimeout is how long a client may stop reading, or leave a request incomplete. The
-	// default is a minute.
+	// WriteTimeout limits how long a client may go without reading. It also limits how long a client may leave a
+	// request incomplete. The default is a minute.
 	WriteTimeout time.Duration
 	// Workers is the number of long-lived goroutines that serve calls. More are started on demand.
 	Workers int

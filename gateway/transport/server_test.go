@@ -201,8 +201,8 @@ func TestStopEndsGracefulStop(t *testing.T) {
 	<-stopped
 }
 
-// TestArrivals checks that a handler that uses arrival notifications misses neither a message nor the end of
-// the stream.
+// TestArrivals checks that a handler misses neither a message nor the end of the stream if it waits for
+// notifications from Arrivals.OnArrival.
 func TestArrivals(t *testing.T) {
 	srv := New(Config{})
 	srv.RegisterService(&grpc.ServiceDesc{ServiceName: "test.Echo", HandlerType: (*any)(nil), Streams: []grpc.StreamDesc{{

@@ -43,8 +43,8 @@ func (c *conn) resetStalledLocked(deliveredOffset int64, now uint32) (stalled []
 	return stalled
 }
 
-// streamedLocked returns the number of queued bytes of s that count against maxUntaken. All streams and Long messages
-// share that memory limit.
+// streamedLocked returns how many of s's queued bytes count against maxUntaken, the memory limit that all
+// streams and Long messages share. It returns 0 for a call that is charged to a budget instead.
 func (s *Call) streamedLocked() int {
 	if s.budget != nil {
 		return 0
@@ -55,11 +55,11 @@ func (s *Call) streamedLocked() int {
 // unreadForLocked returns the number of ticks since the client last read any of the call's data.
 func (c *conn) unreadForLocked(s *Call, deliveredOffset int64, now uint32) uint32 {
 	sent, moved := s.lastDataEnd, s.movedAt
-	if s.inLine { // The call waits only for the connection, so use the connection's progress.
+	if s.inLine { // The call only awaits its turn to send, so use the connection's progress.
 		sent, moved = c.lastDataEnd, max(s.movedAt, c.lastDataAt)
 	}
 	if sent > deliveredOffset {
-		// Data is still in flight. That is no stall: the client cannot open its window before the data arrives.
+		// Data is still in flight, so the client has not stalled. It cannot open its window until the data arrives.
 		s.movedAt = now
 		return 0
 	}

@@ -239,7 +239,8 @@ func (ss *serverStream) SendMsg(m any) error {
 	return nil
 }
 
-// Readier is implemented by a Server's streams. If a send will not block, the handler need not start a timer for it.
+// Readier is implemented by a Server's streams. It lets a handler find out that a send will not block, so that
+// the handler need not start a timer for that send.
 type Readier interface {
 	// Ready reports whether SendMsg would return without blocking.
 	Ready() bool

@@ -13,7 +13,8 @@ func (c *conn) takeData(stream uint32, flags byte, p []byte) error {
 		return errIdleStream
 	}
 	length, end := len(p), flags&flagEndStream != 0
-	// Reopen the connection's window without waiting for the handler, so that an unread stream blocks no other stream.
+	// Replenish the connection's flow-control window without waiting for the handler to read the data. Otherwise a
+	// stream that is not being read could block the other streams.
 	if c.recvWindow -= length; c.recvWindow < 0 {
 		return errOverrun
 	}
@@ -97,8 +98,8 @@ func (c *conn) collect(s *Call, p []byte) bool {
 	}
 	progress := n/minMaxFrame > len(s.body)/minMaxFrame
 	s.body, s.ownsBody = append(s.body, p...), true
-	// Grant one byte more than the message needs. Otherwise an illegal second message would block on flow
-	// control forever, instead of being detected.
+	// Grant one byte more than the message needs, so that an illegal second message can arrive and be detected.
+	// Otherwise flow control would block that message forever.
 	need := length + messagePrefix + 1 - n
 	if !progress && need <= s.recvWindow {
 		return true
@@ -115,8 +116,8 @@ func (c *conn) collect(s *Call, p []byte) bool {
 		s.neededWindow += need - s.recvWindow
 		s.recvWindow = need
 	}
-	// The call needs an upload turn to get a wider window. If no turn is free, do not queue the call until it has used
-	// half of its current window.
+	// To get a wider flow-control window, the call needs one of the maxUploads upload turns. If none is free, the
+	// call joins the queue for a turn only after it has used half of its current window.
 	if s.neededWindow > 0 &&
 		(s.hasUploadTurn || c.large.active < maxUploads || s.recvWindow-s.neededWindow <= streamWindow/2) {
 		c.large.askLocked(c, s)
@@ -169,8 +170,8 @@ func (c *conn) makeRoom(s *Call, n, totalSize int) bool {
 	return true
 }
 
-// uploads limits the memory that a connection spends on large requests. A request that exceeds a stream's window must
-// wait for one of maxUploads turns.
+// uploads limits the memory that a connection spends on large requests. A request that is larger than a
+// stream's window needs a turn to upload. At most maxUploads calls have a turn at a time; the others wait.
 type uploads struct {
 	// active counts the calls that have a turn.
 	active  int

@@ -110,8 +110,8 @@ func TestPostponedCallsResume(t *testing.T) {
 	}
 }
 
-// TestSendersAreWoken checks that ending a call wakes its handler from a blocked send. No other call may be left
-// waiting.
+// TestSendersAreWoken checks that a handler that is blocked in a send wakes up when its call ends. Afterwards
+// no other call on the connection may still be waiting.
 func TestSendersAreWoken(t *testing.T) {
 	for name, end := range map[string]func(*proxy, ...uint32){
 		"expired": (*proxy).expire, "canceled": (*proxy).cancel,
@@ -250,7 +250,7 @@ func TestSilentClient(t *testing.T) {
 	require.ErrorIs(t, c.waitForRoom(), errSilent)
 }
 
-// TestLonePingIsAnswered checks that the answer to a ping is sent even if nothing else is.
+// TestLonePingIsAnswered checks that the server answers a ping even if it has nothing else to send.
 func TestLonePingIsAnswered(t *testing.T) {
 	srv, _ := run(t, Config{Clock: clock.NewManual(now())})
 	r := dialRaw(t, srv, true)
@@ -326,6 +326,7 @@ func TestEndingIsLinear(t *testing.T) {
 		c.abandon(s, io.EOF)
 	}
 	require.Empty(t, c.line)
-	// Ending should cost about as much as queueing. Searching c.line for each call would cost over 30 times as much.
+	// Ending the calls should cost about as much CPU time as queueing them. If each call had to be searched for in
+	// c.line, the cost would be over 30 times as high.
 	require.Less(t, sysmon.CPUTime()-queued, 20*(queued-began))
 }

@@ -40,7 +40,8 @@ func TestReaderGoesOnReading(t *testing.T) {
 	_, err = r.write(b, data(id, flagEndStream, message("")), appendWindowUpdate(nil, 0, maxWindow-defaultWindow))
 	require.NoError(t, err)
 
-	// Leave the SETTINGS ack unread, so that its write is in progress when the list is sent.
+	// Send SETTINGS, but do not read the server's ack. The server is then still writing the ack when the
+	// handler sends the list.
 	c := connsOf(srv)[0]
 	_, err = r.write(appendFrame(nil, 0, frameSettings, 0, 0))
 	require.NoError(t, err)
@@ -63,8 +64,8 @@ func TestReaderGoesOnReading(t *testing.T) {
 	}
 }
 
-// TestStalledClientCanCancel checks that a client that does not read can still cancel a call and start
-// another, even without direct access to the socket.
+// TestStalledClientCanCancel checks that a client can cancel a call and start another, even if it does not read
+// the server's output. The connection is a net.Pipe, so the server has no direct access to a socket.
 func TestStalledClientCanCancel(t *testing.T) {
 	srv, e := run(t, Config{})
 	r := dialRaw(t, srv, true)

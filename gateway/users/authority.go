@@ -132,7 +132,7 @@ func (a *Authority) Read(ctx context.Context, by Caller, serializable bool, may 
 	return a.run(ctx, by, serializable, func(by Caller) error {
 		err := may(by)
 		if err == nil && by.Identity.Revision > by.State.Revision() {
-			err = auth.ErrAuthOldRevision // The token is from another cluster. As in etcd, only its reads are refused.
+			err = auth.ErrAuthOldRevision // The token is from another cluster. As in etcd, it may write but not read.
 		}
 		return err
 	}, fn)

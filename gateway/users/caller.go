@@ -17,8 +17,8 @@ import (
 // jsonHeader is the metadata key that marks a call that arrived as JSON.
 const jsonHeader = "grpcgateway-accept"
 
-// errWouldBlock is returned by TryIdentify if it would have to block. Checks on a Caller from TryIdentify return it
-// too.
+// errWouldBlock is returned by TryIdentify instead of blocking. If TryIdentify has created a Caller, later
+// checks of that Caller also return this error instead of blocking.
 var errWouldBlock = errors.New("users: the check would block")
 
 // A Caller is the sender of a request.
@@ -45,7 +45,8 @@ func (a *Authority) Identify(ctx context.Context) (Caller, error) {
 	if err == nil {
 		return by, nil
 	}
-	// This member may not have applied the user or the password yet, so try again with the latest users.
+	// This member may not have applied the change that added the user or set the password. Try again with the
+	// latest users.
 	st, failed := a.latest(ctx)
 	if failed != nil || st.Version() == by.State.Version() {
 		return by, err
@@ -74,8 +75,8 @@ func (a *Authority) IdentifyLatest(ctx context.Context) (Caller, error) {
 	return a.identify(ctx, st)
 }
 
-// PredatesUsers reports whether the caller was identified before this member applied its first users or roles. It
-// returns false while there are still none.
+// PredatesUsers reports whether the caller was identified before this member applied the first user or role. If
+// the member has not applied any user or role yet, PredatesUsers returns false.
 func (a *Authority) PredatesUsers(by Caller) bool {
 	return by.State.Version() == 0 && a.Current().Version() > 0
 }

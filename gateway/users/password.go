@@ -58,8 +58,8 @@ func (a *Authority) Authenticate(ctx context.Context, name, password string) (to
 			return "", err
 		}
 		if st.NeedsSecret() {
-			// Users that were restored from a snapshot have no token secret yet, so create one. A concurrent login
-			// may do so first.
+			// After a restore from a snapshot there is no secret for signing tokens yet, so create one. Ignore
+			// ErrRecordsChanged: a concurrent login may have created the secret first.
 			if err := a.write(ctx, st, st.GiveSecret(NewSecret())); err != nil && !errors.Is(err, evaluate.ErrRecordsChanged) {
 				return "", err
 			}
@@ -85,10 +85,12 @@ func (a *Authority) isPassword(password string, hash []byte) bool {
 	if bcrypt.CompareHashAndPassword(hash, []byte(password)) == nil {
 		return true
 	}
-	// Pause for as long as the comparison took. The call keeps its seat in gateway/admission during the pause. So wrong
-	// guesses get at most half of the CPU that password checks may use.
+	// Pause for as long as the comparison took. The call keeps its seat in gateway/admission during the pause, so
+	// that seat is idle half of the time. Wrong guesses thus get at most half of the CPU that password checks may
+	// use.
 	if took := a.cfg.Clock.Since(start); took > 0 {
-		// Ignore the call's context, or an attacker could skip the pause by canceling.
+		// Do not end the pause when the call's context is done. Otherwise an attacker could skip the pause by canceling
+		// the call.
 		select {
 		case <-a.cfg.Clock.After(took):
 		case <-a.cfg.Stopping:

@@ -122,7 +122,8 @@ func (a *Authority) CheckLease(ctx context.Context, by Caller, id int64) error {
 	return a.CheckRenewal(by, id)
 }
 
-// CheckRenewal is like CheckLease, but uses the keys that this member has applied, which may be stale.
+// CheckRenewal is like CheckLease, but it reads the lease's keys from this member's applied state, which may
+// be stale.
 func (a *Authority) CheckRenewal(by Caller, id int64) error {
 	if err := Known(by); err != nil {
 		return err
@@ -172,8 +173,9 @@ func (c Caller) CheckLeaseKeys(keys [][]byte) error {
 // CheckStream identifies the caller of a streamed range, and checks that the caller may read the range.
 func (a *Authority) CheckStream(ctx context.Context, r *pb.RangeRequest) (Caller, error) {
 	by, err := a.Identify(ctx)
-	// A stream cannot be retried if the users change, so check a linearizable stream against the latest users. Skip
-	// this if the member has no users yet: RecheckStream checks again when the first users appear.
+	// A stream cannot be retried if the users change. So for a linearizable stream, identify the caller against the
+	// latest users. If this member has no users yet, skip that step: RecheckStream repeats the permission check
+	// once the first users appear.
 	if err == nil && by.State.Version() > 0 && !r.Serializable {
 		by, err = a.IdentifyLatest(ctx)
 	}
@@ -183,8 +185,8 @@ func (a *Authority) CheckStream(ctx context.Context, r *pb.RangeRequest) (Caller
 	return by, err
 }
 
-// RecheckStream repeats the permission check if this member has applied its first users since CheckStream. Call it
-// before each message of a streamed range.
+// RecheckStream repeats the permission check if this member had no users at the time of CheckStream, but has
+// some now. Call it before each message of a streamed range.
 func (a *Authority) RecheckStream(ctx context.Context, by Caller, r *pb.RangeRequest) error {
 	if !a.PredatesUsers(by) {
 		return nil

@@ -91,7 +91,7 @@ func (h *Hub) PublishBulk(events []*mvccpb.Event, spans []mvcc.Span, revision in
 	h.hasPendingBulks.Store(true)
 	select {
 	case <-h.stop:
-		b.releaseView() // Close may already have emptied h.pendingBulks, and would then miss b.
+		b.releaseView() // Close misses b if it emptied h.pendingBulks before b was added.
 	default:
 	}
 	h.publishMu.Lock()
@@ -124,13 +124,13 @@ func (h *Hub) endBulkLocked(b *bulk) {
 	}
 }
 
-// resolveBulks handles the pending bulk deletes that the hub has reached. It loads the events of each delete that
-// affected a watcher. It releases the read views of the other deletes.
+// resolveBulks handles the pending bulk deletes whose revisions the hub has reached. If a bulk delete affects a
+// watcher, resolveBulks loads its events. Otherwise it releases the bulk delete's read view.
 func (h *Hub) resolveBulks() {
 	if !h.hasPendingBulks.Load() {
 		return
 	}
-	h.hasPendingBulks.Store(false) // Reset the flag before reading the list, so that no addition is missed.
+	h.hasPendingBulks.Store(false) // Reset the flag first, so that a concurrent addition sets it again.
 	h.bulksMu.Lock()
 	all := h.pendingBulks
 	h.pendingBulks = nil

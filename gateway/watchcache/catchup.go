@@ -48,8 +48,8 @@ func (s *Stream) catchUp(ctx context.Context, w *Watcher) (revision, compacted i
 	return s.finishStep(w), 0, nil
 }
 
-// handleReadError handles a failed read for w. If w's next revision is compacted, it removes only w. Otherwise it
-// returns err, which ends the whole stream.
+// handleReadError handles a failed read for w. If w's next revision is compacted, it removes w, and the stream
+// continues. Otherwise it returns err, which ends the whole stream.
 func (s *Stream) handleReadError(ctx context.Context, w *Watcher, err error) (revision, compacted int64, _ error) {
 	if compacted = s.hub.source.Compacted(); ctx.Err() == nil && w.next < compacted {
 		s.dropEvents()
@@ -59,8 +59,8 @@ func (s *Stream) handleReadError(ctx context.Context, w *Watcher, err error) (re
 	return 0, 0, err
 }
 
-// finishStep ends a catch-up step: w joins its span, or is queued for another step. It returns the revision up to which
-// w has received everything.
+// finishStep ends a catch-up step. It tries to join w to the live watchers of its span, and otherwise queues w
+// for another step. It returns the revision up to which w has received everything.
 func (s *Stream) finishStep(w *Watcher) (revision int64) {
 	revision = w.next - 1
 	if !s.maybeJoin(w) {
@@ -80,7 +80,7 @@ func (s *Stream) maybeJoin(w *Watcher) bool {
 
 // fullAt reports whether the current chunk is too full for an event at revision.
 func (s *Stream) fullAt(revision, prevRevision int64) bool {
-	// A revision is never split, so an event always fits if the preceding event has the same revision.
+	// A revision is never split across chunks. So if the preceding event has the same revision, this one fits.
 	return revision != prevRevision && (len(s.events) >= s.hub.cfg.ChunkEvents || s.bytes >= s.hub.cfg.ChunkBytes)
 }
 
@@ -107,7 +107,7 @@ func (s *Stream) readWindow(w *Watcher, p position) error {
 	next := w.next
 	var last, visited int64
 	for {
-		following := p.seg.next.Load() // Load next before n, because n is final once next is set.
+		following := p.seg.next.Load() // Load seg.next before seg.n: once seg.next is set, seg.n no longer changes.
 		batches := p.seg.batches[p.i:p.seg.n.Load()]
 		if b := bulkOf(p.seg, batches); b != nil && b.revision >= w.next && b.touches(w.key, w.end) {
 			if ok, err := s.readBulk(w, b); !ok || err != nil {
@@ -219,7 +219,7 @@ func (s *Stream) readStore(ctx context.Context, w *Watcher) error {
 	}
 	next := to + 1
 	var last int64
-	var events, bytes int // the size of the chunk before the last revision
+	var events, bytes int // the chunk's size before the current revision was added
 	err := h.source.Changes(ctx, w.key, w.end, w.next, to, func(ev *mvccpb.Event) error {
 		rev := ev.Kv.ModRevision
 		if s.fullAt(rev, last) {

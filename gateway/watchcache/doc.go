@@ -20,11 +20,11 @@
 //
 // A watcher is in one of three states:
 //
-//   - idle: it has received everything in its span's log;
-//   - queued: its span's log has more for it;
-//   - behind: it is in no span, because it starts in the past, or its span's log dropped events
-//     that it had not read, or the hub was overrun. It reads from the window, or from the store,
-//     until it has reached Hub.appended, and then joins its span.
+//   - idle: the watcher has received everything in its span's log.
+//   - queued: the span's log has events that the watcher has not received yet.
+//   - behind: the watcher belongs to no span. This happens if it starts in the past, if its span's log
+//     dropped events that it had not read, or if the hub was overrun. The watcher reads from the window
+//     or from the store until it reaches Hub.appended, and then joins its span.
 //
 // # Invariants
 //

@@ -26,7 +26,8 @@ type Event struct {
 
 	// prev is the key's previous version, if known. It is cleared when wireWithPrev is set.
 	prev atomic.Pointer[mvccpb.KeyValue]
-	// wireWithPrev caches the encoded event with PrevKv. If the key did not exist before, it points to Event.wire.
+	// wireWithPrev caches the encoding of the event with its PrevKv. If the key did not exist before the
+	// event, wireWithPrev points to Event.wire.
 	wireWithPrev atomic.Pointer[[]byte]
 	// attached is the number of bytes that Hub.attachments has counted for this event. attachments.mu guards it.
 	attached int64

@@ -54,8 +54,9 @@ type Config struct {
 	HistoryEvents int
 	// HistorySizes overrides HistoryEvents by resource path. A size of 0 disables the cache for that resource.
 	HistorySizes map[string]int
-	// MaxBytes limits the total size of all histories, cached objects, and previous values attached to events. Previous
-	// values take at most a quarter. The default is 256 MiB. A small store keeps fewer events and previous values.
+	// MaxBytes limits the total size of all histories, cached objects, and previous values attached to events.
+	// Previous values take at most a quarter of it. The default is 256 MiB. If the store is small, the hub keeps
+	// fewer events and previous values.
 	MaxBytes int64
 	// MaxPendingEvents limits the number of events in a span's log. If a single revision has more events than that,
 	// watchers read the revision from the window instead. The default is 1024.
@@ -120,10 +121,10 @@ type Hub struct {
 	source Source // set by Start
 	window window
 	recent recentLimit
-	// resources holds the histories and objects, which outlast the window.
+	// resources holds each resource's cached events and objects. They are kept longer than the window's events.
 	resources resources
 
-	// fanned is the last revision that has been fanned out. If a watcher has new events up to this revision, it has
+	// fanned is the last revision that has been fanned out. Every watcher with new events up to this revision has
 	// been queued on its stream. See invariant 4 in doc.go. Writers must hold mu.
 	fanned atomic.Int64
 	// asleep is set while the hub's goroutine waits for a wake-up.
@@ -137,7 +138,7 @@ type Hub struct {
 	reads chan struct{}
 	// attachments accounts for the previous values attached to events.
 	attachments attachments
-	// previousMu serializes the reads of previous values, striped by revision.
+	// previousMu serializes the reads of previous values. An event's revision selects one of the mutexes.
 	previousMu [previousLocks]sync.Mutex
 
 	counts
@@ -158,16 +159,18 @@ type Hub struct {
 	mu sync.Mutex
 	// pos is the hub's position in the window. All earlier events have been appended to the spans.
 	pos position
-	// appended is the last revision before pos.
+	// appended is the revision up to which events have been appended to the spans: the last one before pos.
 	appended int64
 	index    index
 	// passing is set while a pass has changed the spans but has not yet woken all streams.
 	passing bool
 	// previousWanted counts the watchers that want PrevKv.
 	previousWanted int
-	// previous is updated only while previousWanted is positive.
+	// previous remembers the previous values of keys, for PrevKv. It is updated only while previousWanted is
+	// positive.
 	previous previousValues
-	// logs[logsAt:] lists the spans whose logs may hold events. No span is listed twice. dropOldLocked visits them.
+	// logs[logsAt:] lists the spans that may have events in their logs. No span is listed twice. dropOldLocked
+	// visits these spans.
 	logs   []*span
 	logsAt int
 
@@ -215,10 +218,12 @@ func NewHub(cfg Config) *Hub {
 	return h
 }
 
-// Publish passes events to the hub, in whole revisions and in revision order. It never waits for watchers. revision is
-// the store's new revision. The events may be empty, and the caller must not modify them afterwards.
+// Publish passes events to the hub, and reports that the store has reached revision. It never waits for
+// watchers. The events must be in revision order, and must make up whole revisions. The slice may be empty.
+// The caller must not modify the events afterwards.
 //
-// REQUIRES: the changes can be read from the Source, and Publish is called after every increase of Source.Closed.
+// REQUIRES: the changes can already be read from the Source.
+// REQUIRES: Publish is called after every increase of Source.Closed.
 func (h *Hub) Publish(events []*mvccpb.Event, revision int64) {
 	h.publishMu.Lock()
 	if h.window.last == nil {
@@ -230,11 +235,11 @@ func (h *Hub) Publish(events []*mvccpb.Event, revision int64) {
 	}
 	extended := h.window.publish(events, revision, nil)
 	h.publishMu.Unlock()
-	// Wake the hub for a new segment, even if there are no watchers. Otherwise the hub would stay at its old position,
-	// which keeps all later segments in memory.
+	// If the window has a new segment, wake the hub even if there are no watchers. Otherwise the hub would stay at
+	// its old position, and so keep all later segments in memory.
 	//
 	// NB: a concurrent Stream.Add cannot miss this batch. Add increments h.watchers before it loads the published
-	// revision. So either Add sees the batch, or this load sees the watcher.
+	// revision. So either Add sees the batch, or the check of h.watchers below sees the new watcher.
 	if extended || h.watchers.Load() > 0 {
 		h.rouse()
 	}
@@ -263,8 +268,9 @@ func (h *Hub) Start(source Source, revision int64) {
 	go h.run()
 }
 
-// preload loads the store's latest events into at most an eighth of the window. Otherwise all watchers that reconnect
-// after a restart would read from the store. A failure leaves the window unchanged.
+// preload loads the store's latest events into the window, filling at most an eighth of it. Without preloading,
+// all watchers that reconnect after a restart would read from the store. If preload fails, the window is
+// unchanged.
 func (h *Hub) preload() {
 	to := h.window.start.Load()
 	from := max(to-h.cfg.PreloadRevisions+1, h.source.Compacted(), 1)
@@ -282,7 +288,7 @@ func (h *Hub) preload() {
 		part, partSize, err := h.readChanges(first, last, 2*budget)
 		if errors.Is(err, errEventsTooLarge) {
 			if step == 1 {
-				break // Even a single revision does not fit.
+				break // Not even one revision fits.
 			}
 			step /= 2
 			continue
@@ -430,7 +436,8 @@ func (h *Hub) pass() (more bool) {
 	return more
 }
 
-// advance is the first half of a pass. It appends events to the spans, and fills h.wakeUps.
+// advance is the first half of a pass. It appends new events to the logs of the spans, and records the wake-ups
+// for the second half in h.wakeUps.
 func (h *Hub) advance() (more bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -460,8 +467,8 @@ func (h *Hub) wakeStreams() {
 
 	h.mu.Lock()
 	h.passing = false
-	// h.appended may have advanced during the wake-ups, because Stream.Add and catch-up steps skip events while nothing
-	// is watched. No live watcher needs the skipped events, so they count as fanned out.
+	// While nothing is watched, Stream.Add and catch-up steps skip events. So h.appended may have advanced during
+	// the wake-ups. No live watcher needs the skipped events, so they count as fanned out.
 	fanned := h.appended
 	h.fanned.Store(fanned)
 	h.mu.Unlock()
@@ -470,7 +477,8 @@ func (h *Hub) wakeStreams() {
 	}
 }
 
-// minFanOut is how many watchers a pass must wake before it pays to batch their responses.
+// minFanOut is the smallest number of woken watchers for which a pass batches the responses. With fewer
+// watchers, batching is not worth its cost.
 const minFanOut = 8
 
 // announce calls the OnFanOut callback of each stream that is about to be woken. It does nothing if the pass wakes
@@ -538,8 +546,8 @@ func (h *Hub) appendLocked() {
 		}
 		h.touched[i] = nil
 	}
-	// This pass has written to len(h.touched) logs. Trim a few more than that, so that every log gets its turn soon and
-	// cannot pin old events for long.
+	// This pass has written to len(h.touched) logs. Trim slightly more logs than it wrote to. That way every log
+	// is trimmed soon, and no log keeps old events in memory for long.
 	h.dropOldLocked(len(h.touched) + 2)
 	h.touched = h.touched[:0]
 }
@@ -581,7 +589,7 @@ func (h *Hub) overrunLocked() {
 	h.index.clear()
 	clear(h.logs)
 	h.logs, h.logsAt = h.logs[:0], 0
-	h.passing = true // Keep fanned from rising until the streams are woken.
+	h.passing = true // h.fanned must not advance until the streams are woken.
 	h.skipToTailLocked()
 }
 

@@ -118,8 +118,8 @@ func TestStartBeforePublish(t *testing.T) {
 	require.Equal(t, []string{"a@3: 3:a=2"}, r.drain(s))
 }
 
-// A watcher reads from the store only up to the closed revision. Above that revision there may be gaps that a change
-// will still fill.
+// A watcher reads from the store only up to the closed revision. Above that revision, some changes may not have
+// been applied yet.
 func TestOpenRevisions(t *testing.T) {
 	r := &rig{t, newFakeStore(), NewHub(Config{})}
 	for i := range 4 {
@@ -146,8 +146,8 @@ func TestOpenRevisions(t *testing.T) {
 	require.Equal(t, []string{"a@5: 5:a=5", "progress 5"}, r.drain(s))
 }
 
-// After the store was restored from a snapshot, a watcher reads the skipped events from the store, but only up to the
-// closed revision.
+// When the store is restored from a snapshot, the hub misses some events. A watcher reads them from the store,
+// but only up to the closed revision.
 func TestOpenRevisionsAfterRestore(t *testing.T) {
 	r := newRig(t, Config{})
 	s := r.hub.NewStream()
@@ -165,8 +165,8 @@ func TestOpenRevisionsAfterRestore(t *testing.T) {
 	require.Equal(t, []string{"a@6: 6:a=6"}, r.drain(s))
 }
 
-// Start works if the store is ahead of the published revision. It also works if the replay of the log has already
-// published revisions.
+// TestPublishBeforeStart checks that the hub can start after the replay of the log has published revisions. The
+// store is either at the last published revision or ahead of it.
 func TestPublishBeforeStart(t *testing.T) {
 	store := newFakeStore()
 	var published []*mvccpb.Event
@@ -224,7 +224,7 @@ func TestPreload(t *testing.T) {
 		store.events.Store(0)
 		r.hub.preload()
 		store.changes.Store(0)
-		// Events that do not fit are not read.
+		// preload must not read the events that would not fit into the window.
 		require.Less(t, store.events.Load(), 2*(2*r.hub.window.events.Load()+16))
 		s := r.hub.NewStream()
 		_, ok := r.hub.window.find(c.first - 1)
@@ -542,7 +542,7 @@ func TestPrevious(t *testing.T) {
 	require.Equal(t, want, r.drain(other))
 	require.EqualValues(t, 2, r.store.previous.Load(), "once each for a=3 and b=6, whatever the number of watchers")
 
-	// The hub must forget its cached previous values when it skips events.
+	// While there is no watcher, the hub skips events. It must then forget the previous values that it has cached.
 	s.Remove(w)
 	other.Close()
 	r.put("a=7")
@@ -553,7 +553,7 @@ func TestPrevious(t *testing.T) {
 	r.pass()
 	require.Equal(t, []string{"p@8: 8:-a(7)"}, r.drain(s))
 
-	// A compacted previous value is omitted.
+	// An event omits its previous value if that value has been compacted.
 	r.put("a=9", "a=10", "a=11")
 	r.pass()
 	r.store.compacted.Store(10)
@@ -598,7 +598,7 @@ func TestProgress(t *testing.T) {
 	s.RequestProgress()
 	require.Equal(t, []string{"progress 1"}, r.drain(s))
 
-	// Progress waits until the hub has reached the revision of the request.
+	// Progress is not reported until the hub has reached the revision at which progress was requested.
 	r.put("other=1")
 	s.RequestProgress()
 	require.Empty(t, r.drain(s))
@@ -609,7 +609,7 @@ func TestProgress(t *testing.T) {
 	<-s.Wake()
 	require.Equal(t, []string{"progress 2"}, r.drain(s))
 
-	// Progress waits for pending events.
+	// A progress notification is sent only after the pending events.
 	r.put("a=3")
 	s.RequestProgress()
 	r.pass()
@@ -673,8 +673,8 @@ func TestProgressBarrier(t *testing.T) {
 	require.Greater(t, events, 100)
 }
 
-// Progress must not advance in the middle of Hub.pass. At that point the new events are in the spans' logs, but the
-// streams have not been woken.
+// Progress must not advance in the middle of Hub.pass, when the new events are already in the spans' logs but
+// the streams have not been woken yet.
 func TestProgressInsidePass(t *testing.T) {
 	r := newRig(t, Config{WindowBytes: 8 * eventOverhead})
 	s, other := r.hub.NewStream(), r.hub.NewStream()
@@ -693,7 +693,8 @@ func TestProgressInsidePass(t *testing.T) {
 	r.hub.wakeStreams()
 	require.Equal(t, []string{"a@2: 2:a=2", "progress 2"}, r.drain(s))
 
-	// The same holds for a pass that handles an overrun, even if a new watcher joins meanwhile.
+	// Progress must not advance in the middle of a Hub.pass that handles an overrun either, even if a new watcher
+	// joins during the pass.
 	for i := range 40 {
 		r.put(fmt.Sprintf("a=%d", i+3))
 	}

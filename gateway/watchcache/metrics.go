@@ -116,15 +116,15 @@ func (m *resourceMetrics) Collect(metrics chan<- prometheus.Metric) {
 	}
 }
 
-// resourcesToReport returns the resources that get metrics. Built-in resources come before custom resources, and each
-// kind is ordered by first use.
+// resourcesToReport returns the resources that get metrics: first the built-in resources, then the custom
+// resources. Both parts are in the order of first use.
 func (m *resourceMetrics) resourcesToReport() []*resource {
 	custom := func(r *resource) int { return min(1, strings.Count(r.name, ".")) }
 	all := slices.SortedFunc(maps.Values(*m.of.byPath.Load()), func(a, b *resource) int {
 		return cmp.Or(cmp.Compare(custom(a), custom(b)), cmp.Compare(a.serial, b.serial))
 	})
-	// Resource names come from arbitrary keys. Skip a resource if it is unused, or if its name would be an invalid or
-	// duplicate label.
+	// Skip unused resources. Also skip a name that would be an invalid or duplicate label value, which is
+	// possible because the names come from arbitrary keys.
 	named := map[string]bool{}
 	all = slices.DeleteFunc(all, func(r *resource) bool {
 		if r.activity() == 0 || named[r.name] || !utf8.ValidString(r.name) {

@@ -41,7 +41,7 @@ type objects struct {
 	hasTree atomic.Bool
 	// next is the sequence number of the next event to apply.
 	next int64
-	// oldest is the sequence number of the first event that o.replaced covers.
+	// oldest is the sequence number of the first event that has an entry in o.replaced.
 	oldest int64
 	// replaced holds, for each recent event, the version of the key before that event. An entry is nil if the key did
 	// not exist.
@@ -255,7 +255,8 @@ type undoEntry struct {
 	kv  *mvccpb.KeyValue
 }
 
-// cursor iterates over a view: the tree, with recent changes undone. It implements mvcc.Cursor.
+// cursor iterates over a view, which shows the tree as it was before its recent changes. It implements
+// mvcc.Cursor.
 type cursor struct {
 	ctx  context.Context //nolint:containedctx // It is the context of the cursor's owner.
 	err  error

@@ -12,11 +12,12 @@ import (
 //
 // Hub.mu guards the cache. The hub must clear the cache whenever it skips an event.
 type previousValues struct {
-	// maxBytes bounds the total size of the events recorded in young and old. Overwritten versions still count.
+	// maxBytes bounds the total size of the events recorded in p.young and p.old. An event still counts after a
+	// newer version of its key has replaced it.
 	maxBytes int64
 	recent   *recentLimit
 	bytes    int64
-	// The keys are kept in two generations. A key is forgotten if it does not change for a whole generation.
+	// young and old hold two generations of keys. A key that does not change for a whole generation is forgotten.
 	young map[string]*lastVersion
 	old   map[string]*lastVersion
 }
@@ -49,8 +50,8 @@ func (p *previousValues) record(e *Event) (previous *mvccpb.KeyValue) {
 	if e.plain.Type == mvccpb.Event_DELETE {
 		last.kv = nil
 	}
-	// PrevKv must be the version from before the transaction, so it cannot have e's revision. If the result is nil, the
-	// previous version is read from the store when needed.
+	// PrevKv must be the version from before the transaction, so it cannot have e's revision. Returning nil is
+	// safe: the previous version is then read from the store if it is needed.
 	if e.creates() || previous == nil || previous.ModRevision >= e.revision {
 		return nil
 	}

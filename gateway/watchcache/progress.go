@@ -92,7 +92,7 @@ func (s *Stream) maybeProgress(d *Delivery) bool {
 	}
 	s.minProgress, s.barrier = 0, 0
 	if !s.allBegun(reached) {
-		return false // A watcher that was added after the request starts at a later revision.
+		return false // A watcher added since the progress request starts above the revision reached.
 	}
 	s.maxShown = reached
 	*d = Delivery{Revision: reached}

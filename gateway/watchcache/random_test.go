@@ -263,8 +263,8 @@ func (c *client) run(ctx context.Context) error {
 			return nil
 		}
 		if status == Idle && (final || c.rnd.IntN(2) == 0) {
-			// The stream's Wake channel may never fire. So until the writer has finished, wait for the store's revision
-			// instead.
+			// While the writer is still running, wait for the store's revision. Waiting on the stream's Wake channel
+			// could block forever, because the stream may get no more events.
 			if final {
 				<-c.stream.Wake()
 			} else {

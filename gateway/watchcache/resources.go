@@ -30,14 +30,14 @@ const (
 	loadAfter = 2
 	// retryAfter is how many list requests must miss the cache before a failed load is retried.
 	retryAfter = 100
-	// objectsShare limits one resource's objects to 1/objectsShare of Config.MaxBytes when they are loaded. They may
-	// then grow to twice that size.
+	// objectsShare limits the size of one resource's cached objects. They are loaded only if they fit into
+	// Config.MaxBytes/objectsShare. Once loaded, they may grow to twice that limit.
 	//
-	// Larger resources are left to the store's block cache, which is more compact. Caching them here would save a third
-	// of a list's CPU time, but more than double a small store's memory.
+	// Larger resources are left to the store's block cache, which is more compact. Caching them here would save a
+	// third of a list's CPU time, but it would more than double the memory use of a small store.
 	objectsShare = 8
-	// unusedAfter defines when a resource counts as unused: after this many cache hits, none of them on that resource.
-	// A load may evict only the objects of unused resources.
+	// A resource counts as unused if none of the last unusedAfter cache hits was on that resource. To make room
+	// for loading a resource, the cache may evict only the objects of unused resources.
 	unusedAfter = 100
 )
 
@@ -68,8 +68,8 @@ type resources struct {
 	of       Resources // nil if keys are not grouped into resources
 	maxBytes int64
 	recent   *recentLimit
-	// events is the default size of a history, and the sizes map overrides it for individual paths. A size of zero
-	// disables the cache.
+	// events is the default number of events in a resource's history. The map sizes overrides this default for
+	// individual paths. A size of zero disables the cache.
 	events int
 	sizes  map[string]int
 
@@ -86,8 +86,8 @@ type resources struct {
 	// byPath is copy-on-write. mu serializes its writers.
 	byPath atomic.Pointer[map[string]*resource]
 	mu     sync.Mutex
-	// origin is the starting point of every new history, which covers the revisions above it. Invariant: a resource
-	// without a history has no events above origin.
+	// origin is the revision at which every new history starts: the history covers the revisions above origin.
+	// Invariant: a resource without a history has no events above origin.
 	origin int64
 	// created counts the resources that were created.
 	created int64
@@ -99,7 +99,8 @@ type resources struct {
 	loads sync.WaitGroup
 	// startMu keeps a load from starting while the hub closes.
 	startMu sync.Mutex
-	// loadMu serializes the loads of objects, because a load's memory is counted only when it finishes.
+	// loadMu lets only one resource load its objects at a time. A load's memory is counted only when the load
+	// finishes, so concurrent loads could together exceed the memory limit.
 	loadMu sync.Mutex
 }
 
@@ -204,13 +205,13 @@ func (rs *resources) addEvents(events []*Event) {
 	}
 }
 
-// forget empties the cache of each resource that b touches. Those caches would be stale, because a bulk delete adds no
-// events to the histories. Only the publisher calls it.
+// forget empties the cache of each resource that the bulk delete b touches. A bulk delete adds no events to the
+// resources' histories, so these caches would otherwise be stale. Only the publisher calls forget.
 func (rs *resources) forget(b *bulk) {
 	rs.mu.Lock()
 	defer rs.mu.Unlock()
-	// The delete may also have touched resources that have no cache yet. Their future histories must start after
-	// b.revision.
+	// The bulk delete may also have touched resources that have no cache yet. If such a resource gets a cache
+	// later, its history must start after b.revision.
 	rs.origin = b.revision
 	for _, r := range *rs.byPath.Load() {
 		end := []byte(r.path)
@@ -229,8 +230,9 @@ func (rs *resources) shrinkHistories() {
 		if size <= limit {
 			return
 		}
-		// Halve every history that is larger than limit/2/len(all). The smaller histories add up to at most limit/2, so
-		// the larger ones hold at least limit/2. Each round thus frees about limit/4, which keeps rounds rare.
+		// Halve every history that is larger than limit/2/len(all). The other histories add up to at most limit/2, and
+		// the total exceeds limit. So the halved histories held at least limit/2, and each round frees about limit/4.
+		// Freeing that much keeps rounds rare.
 		all := *rs.byPath.Load()
 		for _, r := range all {
 			if r.history.bytes.Load() > limit/2/int64(len(all)) {

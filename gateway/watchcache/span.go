@@ -35,7 +35,7 @@ type span struct {
 	// ended is set if the hub removed the span while the span still had watchers. These watchers must catch up by
 	// themselves.
 	ended bool
-	// endedAt is the revision up to which the log was complete when the span ended.
+	// endedAt is set when the hub ends the span. The span's log is complete up to this revision.
 	endedAt int64
 }
 

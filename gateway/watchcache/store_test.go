@@ -18,7 +18,7 @@ import (
 // fakeStore is a store that keeps its whole history in a slice.
 type fakeStore struct {
 	revision, compacted atomic.Int64
-	// open is how far Closed lags behind the current revision. These newest revisions cannot be read yet.
+	// open is the number of newest revisions that cannot be read yet. Closed returns revision minus open.
 	open              atomic.Int64
 	bytes             atomic.Int64 // the result of Bytes
 	changes, previous atomic.Int64 // count the calls of Changes and Previous

@@ -42,7 +42,7 @@ type Watcher struct {
 	lastDelivered int64
 	// span is nil while the watcher is behind and has to catch up.
 	span *span
-	// started is set once the start revision has been accepted as not compacted.
+	// started is set once the hub has checked that the watcher's start revision is not compacted.
 	started bool
 	// idle is set if the watcher has read all of its span's log. The flag is out of date while the watcher is in the
 	// stream's inbox.
@@ -58,12 +58,13 @@ type Watcher struct {
 	cursor int64
 	// round is the value of span.round when the watcher last became idle.
 	round uint64
-	// place is the watcher's index in span.idle. It is valid only while round equals span.round.
+	// place is the watcher's index in span.idle. It is valid only while the watcher's round equals span.round.
 	place int
 
 	// queued is set while the watcher is in the stream's inbox. Stream.mu guards it.
 	queued bool
-	// queuedFrom applies to a queued watcher: none of its new events is below this revision. Stream.mu guards it.
+	// queuedFrom is a lower bound on the revisions of the watcher's new events. It is valid only while the watcher
+	// is queued. Stream.mu guards it.
 	queuedFrom int64
 }
 
@@ -83,8 +84,8 @@ type Delivery struct {
 	Watcher *Watcher
 	// Events holds the events of whole revisions, in order. The slice is valid until the next call of Next.
 	Events []*Event
-	// Large is set if Revision has too many events for memory. The caller must read them with Stream.Each before it
-	// calls Next again.
+	// Large is set if the events at Revision are too many to hold in memory. The caller must read them with
+	// Stream.Each before it calls Next again.
 	Large bool
 	// Revision is the revision up to which the watcher has received everything.
 	Revision int64
@@ -120,7 +121,7 @@ type Stream struct {
 	announce func()
 
 	watchers []*Watcher
-	// behind counts the watchers that are in no span.
+	// behind counts the watchers that are catching up, and so are not attached to a span.
 	behind int
 	// work[workAt:] holds the watchers left in this cycle.
 	work   []*Watcher
@@ -133,8 +134,8 @@ type Stream struct {
 	maxShown int64
 	// latestStart is an upper bound on the start revisions of all watchers.
 	latestStart int64
-	// minProgress is the lowest revision that can answer the pending progress request. It is 0 if no request is
-	// pending.
+	// minProgress is the lowest revision that the answer to the pending progress request may report. It is 0 if no
+	// request is pending.
 	minProgress int64
 	// newRequest is set if there is a progress request that Next has not yet tried to answer.
 	newRequest bool
@@ -148,7 +149,8 @@ type Stream struct {
 	events []*Event
 	// bytes is the approximate size of those events.
 	bytes int
-	// pendingEvents is this stream's share of the hub's metric of pending events.
+	// pendingEvents is the number of events in the last Delivery, until Stream.settle counts them as sent.
+	// They are included in the metric Hub.pending.
 	pendingEvents int64
 	// hits and recent are scratch space.
 	hits   []keyed
@@ -175,7 +177,8 @@ func (h *Hub) NewStream() *Stream {
 // REQUIRES: the stream has had no watcher yet.
 func (s *Stream) OnFanOut(announce func()) { s.announce = announce }
 
-// InCycle reports whether the current cycle has a next watcher, and that watcher is not behind.
+// InCycle reports whether the current cycle of Next has another watcher to serve. It returns false if that
+// watcher is still catching up.
 func (s *Stream) InCycle() bool { return s.workAt < len(s.work) && s.work[s.workAt].span != nil }
 
 // Wake returns a channel that fires when Next may have work, and after Poke.

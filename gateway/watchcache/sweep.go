@@ -2,8 +2,8 @@ package watchcache
 
 import "math"
 
-// Sweep forgets each resource that has had no events or reads since the previous Sweep. A deleted CRD is one example.
-// This frees the resource's memory and metrics, and makes room for another.
+// Sweep forgets each resource that has had no events or reads since the previous Sweep, such as the resource
+// of a deleted CRD. Sweep frees the resource's memory and metrics, and so makes room for another resource.
 func (h *Hub) Sweep() {
 	h.publishMu.Lock()
 	defer h.publishMu.Unlock()
@@ -31,7 +31,8 @@ func (h *Hub) Sweep() {
 // activity counts the events and reads of r.
 func (r *resource) activity() int64 { return r.hits.Load() + r.misses.Load() + r.history.end.Load() }
 
-// retire drops all events for good. It returns an upper bound on their revisions.
+// retire drops all events and disables the history permanently. It returns an upper bound on the revisions of
+// the dropped events.
 func (h *history) retire() (last int64) {
 	h.mu.Lock()
 	defer h.mu.Unlock()

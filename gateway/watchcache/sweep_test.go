@@ -67,8 +67,8 @@ func TestSweepLosesNoEvent(t *testing.T) {
 	require.Positive(t, r.hub.caughtUpStore.Load())
 }
 
-// A sweep makes room in a full cache for another resource. That resource's earlier events were not cached, so a watcher
-// reads them from the store.
+// When the cache holds maxResources resources, a sweep makes room for a new one. The new resource's earlier
+// events were not cached, so a watcher reads them from the store.
 func TestSweepFreesAPlace(t *testing.T) {
 	r := newRig(t, Config{WindowEvents: 1, WindowBytes: 1, Resources: route.Prefix("/registry")})
 	full := map[string]*resource{}

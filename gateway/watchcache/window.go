@@ -34,11 +34,11 @@ type segment struct {
 	evicted atomic.Bool
 	// sorted caches the result of byKey.
 	sorted atomic.Pointer[keyedEvents]
-	// bulk is set if the segment holds a bulk delete. The segment then has a single batch, which holds any other events
-	// of that revision. Do not read this field until n is positive.
+	// bulk is the segment's bulk delete, or nil. A segment with a bulk delete has a single batch, which holds
+	// the other events of the same revision, if any. Do not read bulk until segment.n is positive.
 	bulk *bulk
-	// bytes and events count the segment's contents. The publisher updates them. For a bulk delete, window.grow
-	// also updates them.
+	// bytes and events are the segment's size and number of events. The publisher updates both fields. If the
+	// segment holds a bulk delete, window.grow updates them too.
 	bytes, events int64
 }
 
@@ -110,7 +110,8 @@ func (k keyedEvents) find(start, end []byte, dst []keyed) []keyed {
 type window struct {
 	// maxBytes and maxEvents limit the window, but its last two segments are always kept.
 	maxBytes, maxEvents int64
-	// recent is a second size limit, which may be below maxBytes. It evicts only events that the hub has already read.
+	// recent is a second size limit, which may be lower than maxBytes. This limit never evicts an event that the
+	// hub has yet to read.
 	recent *recentLimit
 	// fanned points to Hub.fanned. The hub has read all events up to that revision.
 	fanned *atomic.Int64
@@ -182,7 +183,7 @@ func (w *window) publish(events []*mvccpb.Event, revision int64, bulkDelete *bul
 	return extended
 }
 
-// limit returns the window's size limit for the events that the hub has already read.
+// limit returns the size above which the window drops events that the hub has already read.
 func (w *window) limit() int64 { return w.recent.limit(w.maxBytes) }
 
 // isFullLocked reports whether the window should drop its oldest segment, which ends at revision oldestEnd.
@@ -215,7 +216,8 @@ func (w *window) extend(seg *segment, base int64) *segment {
 	return next
 }
 
-// grow adds the loaded events of b to the window's counts. It does nothing if b has left the window.
+// grow adds the size and number of b's loaded events to the window's totals. It does nothing if b is no longer
+// in the window.
 func (w *window) grow(b *bulk, size, events int64) {
 	w.mu.Lock()
 	defer w.mu.Unlock()

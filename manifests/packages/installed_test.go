@@ -42,7 +42,7 @@ func TestInstalled(t *testing.T) {
 	}
 }
 
-// machineName returns this machine's architecture as packages name it.
+// machineName returns the name of this machine's architecture in the package format kind, such as "rpm".
 func machineName(kind string) string {
 	if kind == "rpm" {
 		return map[string]string{"amd64": "x86_64", "arm64": "aarch64"}[runtime.GOARCH]

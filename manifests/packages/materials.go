@@ -46,7 +46,7 @@ func (r *release) materials(p *program) error {
 	})
 }
 
-// golang returns the component of a Go module.
+// golang returns the CycloneDX component that describes a Go module.
 func golang(path, version string) cyclonedx.Component {
 	url := "pkg:golang/" + path + "@" + strings.ReplaceAll(version, "+", "%2B")
 	return cyclonedx.Component{Type: cyclonedx.ComponentTypeLibrary, BOMRef: url, Name: path, Version: version, PackageURL: url}

@@ -69,7 +69,7 @@ func TestManualTicker(t *testing.T) {
 	c.Advance(time.Second)
 	require.Equal(t, 1*time.Second, received(ticker.C()))
 
-	// Ticks that are not received are dropped, and the period is kept.
+	// The ticker drops ticks that nobody receives. Later ticks stay on the original schedule.
 	c.Advance(3500 * time.Millisecond)
 	require.Equal(t, 2*time.Second, received(ticker.C()))
 	require.Equal(t, time.Duration(-1), received(ticker.C()))

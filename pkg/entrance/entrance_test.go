@@ -47,7 +47,8 @@ func newHouse(t *testing.T, open, pending int) *house {
 	return h
 }
 
-// enter offers a connection from an address. If sentData is set, the connection is not silent.
+// enter passes a connection from the given address to Entrance.Enter. If sentData is set, the connection has
+// already sent data.
 func (h *house) enter(from string, sentData bool) (c *caller, g *Guest, ok bool) {
 	h.t.Helper()
 	c = &caller{from: from}
@@ -98,7 +99,8 @@ func TestTheOldestSilentOneGoes(t *testing.T) {
 	require.True(t, speaking.closed, "its patience has expired")
 }
 
-// TestNoAddressTakesAll checks that an address at its limit evicts only its own connections, or is refused.
+// TestNoAddressTakesAll checks a new connection from an address that is at its limit. The connection either
+// evicts another one from the same address, or is refused.
 func TestNoAddressTakesAll(t *testing.T) {
 	h := newHouse(t, 8, 4)
 	const greedy, other = "2001:db8::1", "10.0.0.1"
@@ -112,8 +114,8 @@ func TestNoAddressTakesAll(t *testing.T) {
 	require.False(t, first.closed)
 	require.Equal(t, 4, h.Pending())
 
-	// Only pending connections are evicted. So if an address is at its limit and has none pending, its new connections
-	// are refused.
+	// Only pending connections are evicted. So if an address has reached its limit and none of its connections is
+	// pending, a new connection from that address is refused.
 	h = newHouse(t, 8, 4)
 	var guests []*Guest
 	for range 6 {

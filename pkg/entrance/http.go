@@ -9,7 +9,8 @@ import (
 	"syscall"
 )
 
-// An HTTP server keeps at most maxHTTP connections, and uses at most 1/filesPerHTTP of the process's file limit.
+// An HTTP server keeps at most maxHTTP connections. They may also take at most a fraction, 1/filesPerHTTP, of
+// the process's limit on open files.
 const (
 	maxHTTP      = 1024
 	filesPerHTTP = 8
@@ -74,8 +75,8 @@ func (h *HTTP) enter(c net.Conn) (victim net.Conn) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if len(h.visitors) >= h.limit {
-		// Evict the longest-idle connection. If busy connections take up over three quarters of the limit, evict the
-		// longest-busy one instead.
+		// Evict the connection that has been idle longest. But if busy connections exceed three quarters of the limit,
+		// evict the connection that has been busy longest.
 		oldest := h.idle.Front()
 		if oldest == nil || h.busy.Len() > share(h.limit) {
 			oldest = h.busy.Front()

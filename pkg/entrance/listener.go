@@ -25,7 +25,7 @@ func (l listener) Accept() (net.Conn, error) {
 	return &conn{Conn: nonblock.Wrap(c)}, nil
 }
 
-// conn records whether data has arrived.
+// conn wraps a net.Conn, and records whether any data has been read from it.
 type conn struct {
 	net.Conn
 	gotData atomic.Bool

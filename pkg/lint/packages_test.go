@@ -15,7 +15,7 @@ func TestPackagesAreDescribed(t *testing.T) {
 	require.NoError(t, err)
 	for _, p := range list(t) {
 		dir := strings.TrimPrefix(p.ImportPath, module+"/")
-		// benchmarks and conformance have their own tables, and the folder storage has no code.
+		// benchmarks/ and gateway/conformance/ list their packages in their own tables. storage/ itself has no code.
 		if within(dir, []string{"benchmarks", "gateway/conformance"}) || dir == "storage" {
 			continue
 		}

@@ -106,7 +106,8 @@ func checkWords(t *testing.T, path string, src any) (problems []string) {
 			}
 		}
 	}
-	// Record the name that each doc comment starts with. An identifier named Who or What must not be reported.
+	// Record the name that each doc comment starts with, so that a comment on an identifier named Who or What is
+	// not reported.
 	names := map[*ast.CommentGroup]string{}
 	ast.Inspect(file, func(node ast.Node) bool {
 		switch node := node.(type) {

@@ -9,8 +9,8 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/invariants"
 )
 
-// shortBytes and shortParts limit the size of a raw system call. A raw call blocks its processor and delays the garbage
-// collector.
+// shortBytes and shortParts limit the bytes and the buffers of one raw system call. The limits are needed
+// because a raw call holds on to its processor (the Go scheduler's P) and delays the garbage collector.
 const (
 	shortBytes = 64 << 10
 	shortParts = 16
@@ -57,8 +57,8 @@ func Writev(fd uintptr, parts [][]byte) (int, error) {
 		return result(syscall.RawSyscall(unix.SYS_WRITEV, fd, uintptr(unsafe.Pointer(&vector[0])), uintptr(len(parts))))
 	}
 	if invariants.Enabled {
-		// syscall.Write tells the race detector that a write happens before the peer's read. unix.Writev does not, so
-		// call syscall.Write with no data first.
+		// Unlike unix.Writev, syscall.Write tells the race detector that a write happens before the peer's read. So
+		// first call syscall.Write with no data.
 		_, _ = syscall.Write(-1, nil)
 	}
 	return unix.Writev(int(fd), parts)

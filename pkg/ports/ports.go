@@ -22,7 +22,7 @@ var defaultAllocator allocator
 // allocator reserves blocks and hands out their ports.
 type allocator struct {
 	mu sync.Mutex // guards the fields below
-	// blocks holds the listeners that reserve the blocks. They stay open.
+	// blocks holds one listener for each reserved block of ports. A listener reserves its block by staying open.
 	blocks []net.Listener
 	// next is the next port to hand out.
 	next int
@@ -77,7 +77,7 @@ func Free(n int) ([]string, error) {
 		if err != nil {
 			return nil, err
 		}
-		defer l.Close() // Held until all are chosen, so that they differ.
+		defer l.Close() // Keep all ports open until the end, so that none is chosen twice.
 		addrs[i] = l.Addr().String()
 	}
 	return addrs, nil

@@ -11,10 +11,12 @@ import (
 )
 
 const (
-	// A P is held only while the number of writes per second is between minRate and maxRate. Below minRate, holding
-	// it costs more than it saves. Above maxRate, the process is rarely idle anyway.
+	// Calm holds a P (a processor of Go's scheduler) only while the number of writes per second is between minRate
+	// and maxRate. Below minRate, holding a P costs more than it saves. Above maxRate, the process is rarely idle
+	// anyway.
 	minRate, maxRate = 50, 5000
-	// maxProcessors is the highest CPU use, in cores, at which Calm holds a P. A busier process may need all its Ps.
+	// maxProcessors is the process's CPU use, in cores, above which Calm does not hold a P. A busier process may
+	// need all its Ps.
 	maxProcessors = 1
 	// sampleInterval is how often the load is measured.
 	sampleInterval = 250 * time.Millisecond
@@ -24,8 +26,8 @@ const (
 	holdMillis = 8
 )
 
-// Calm holds a P whenever the server's load is moderate, until ctx ends. writeCount returns the number of writes that
-// the server has made so far.
+// Calm keeps one of the Go runtime's Ps (logical processors) in a system call whenever the server's load is
+// moderate. It runs until ctx ends. writeCount returns the number of writes that the server has made so far.
 func Calm(ctx context.Context, c clock.Clock, writeCount func() int64) {
 	calm(ctx, c, writeCount, CPUTime, hold)
 }
@@ -58,9 +60,11 @@ func CPUTime() time.Duration {
 	return time.Duration(usage.Utime.Nano() + usage.Stime.Nano())
 }
 
-// hold keeps the caller's P in a system call for holdMillis.
+// hold blocks in a system call for holdMillis. The calling goroutine keeps its P (the Go scheduler's processor)
+// during the call.
 func hold() {
-	_, _ = unix.Poll(nil, holdMillis) // An interrupted call is merely shorter.
-	// Yield between calls. Otherwise the monitor would see one goroutine running for 10 ms, and take the P back.
+	_, _ = unix.Poll(nil, holdMillis) // An interruption only shortens the wait, which is harmless.
+	// Yield between system calls. Otherwise the monitor would see that one goroutine has run for 10 ms, and would
+	// take the P back.
 	runtime.Gosched()
 }

@@ -15,7 +15,8 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
-// TestCalm checks that a P is held only after an interval with a moderate load, and only while that load lasts.
+// TestCalm checks that calm holds a P (a processor of Go's scheduler) only under moderate load. It must start
+// after an interval with such a load, and stop when the load ends.
 func TestCalm(t *testing.T) {
 	c := clock.NewManual(time.Unix(0, 0))
 	var writes, cpu atomic.Int64
@@ -43,8 +44,8 @@ func TestCalm(t *testing.T) {
 	}
 }
 
-// BenchmarkSyscall counts context switches while the process alternates between 1 ms in a system call and 1 ms idle.
-// Holding a P should reduce the count sharply.
+// BenchmarkSyscall counts context switches while the process alternates between 1 ms in a system call and 1 ms
+// idle. Holding a P (a processor of the Go scheduler) should reduce the count sharply.
 func BenchmarkSyscall(b *testing.B) {
 	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(4))
 	switches := func() int64 {

@@ -7,7 +7,8 @@ import (
 	"sigs.k8s.io/yaml"
 )
 
-// YAML is like yaml.Marshal, but works for untrusted objects.
+// YAML is like yaml.Marshal, but is safe for untrusted objects: it escapes the characters that a terminal would
+// interpret or that the YAML parser would reject.
 func YAML(v any) ([]byte, error) {
 	text, err := json.Marshal(v)
 	if err != nil {

@@ -5,7 +5,7 @@ import (
 	"time"
 )
 
-// minInterval is the minimum time between two lines.
+// minInterval is the minimum time between two log lines.
 const minInterval = time.Second
 
 // Throttle limits the rate of a log message. Its zero value is ready to use, and its methods may be

@@ -13,7 +13,7 @@ type Step int
 
 // The steps are listed in the order in which a request passes them. A request may skip some steps.
 const (
-	// Queued and Admitted enclose the wait for admission.
+	// Queued and Admitted mark the start and the end of the wait for admission.
 	Queued Step = iota
 	Admitted
 	// Forwarded and Returned enclose a round trip to the sequencer.
@@ -32,8 +32,8 @@ const (
 	Committed
 	// Applied is when the entry's effects can be read.
 	Applied
-	// Confirming and Confirmed apply to a write that changed nothing. They enclose its wait until the epoch is
-	// confirmed and the changes that it saw are applied.
+	// Confirming and Confirmed mark the start and the end of the wait of a write that changed nothing. Such a
+	// write waits until the epoch is confirmed, and until the changes that it saw are applied.
 	Confirming
 	Confirmed
 

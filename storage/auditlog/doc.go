@@ -12,10 +12,13 @@
 //	'o' sequence (8)                                                  requests as JSON, one a line
 //	'r' resource 0 minute (8) name 0 class (1) end (8) checksum (8)   a request as JSON
 //
-// resource is the common prefix of a resource's keys, and name is the rest of a key. end is the
-// request's end time in Unix milliseconds, and minute is that time in minutes. class is an index into
-// durationClasses. sequence is roughly the Unix time in nanoseconds, so it keeps growing even if the
-// log is lost. The layout is part of the file format, and should not be changed.
+// In this table:
+//   - "resource" is the common prefix of a resource's keys, and "name" is the rest of a key.
+//   - "end" is the request's end time in Unix milliseconds, and "minute" is that time in minutes.
+//   - "class" is an index into durationClasses.
+//   - "sequence" is roughly the Unix time in nanoseconds, so it keeps growing even if the log is lost.
+//
+// The layout is part of the file format, and should not be changed.
 //
 // # Invariants
 //

@@ -27,11 +27,11 @@ type Config struct {
 	// Horizon returns the time at which a key's history begins. If the key has no history, Horizon returns a time in
 	// the future.
 	Horizon func(key []byte) time.Time
-	// CatchUp is how long requests stay in the outbox.
+	// CatchUp is how long requests stay in the outbox, where other members can copy them.
 	CatchUp time.Duration
 	// MaxBytes limits the size on disk. The oldest requests are deleted first.
 	MaxBytes int64
-	// Peers returns the IDs of the connected members. Fetch calls Outbox on one of them.
+	// Peers returns the IDs of the connected members. Fetch calls Log.Outbox on the given member.
 	Peers   func() []uint64
 	Fetch   func(ctx context.Context, member uint64, cursor []byte) ([]byte, error)
 	Metrics *Metrics
@@ -44,7 +44,8 @@ const (
 	memTableBytes = 2 << 20
 	// maxQueuedBytes limits the size of the requests that wait to be written.
 	maxQueuedBytes = 16 << 20
-	// maxEntryBytes is the size at which an outbox entry or a response of Outbox counts as full.
+	// maxEntryBytes is the size at which an outbox entry is full. The same limit applies to an answer of
+	// Log.Outbox.
 	maxEntryBytes = 512 << 10
 	// minFreeBytes is the free disk space below which the log stops writing.
 	minFreeBytes = 512 << 20
@@ -161,7 +162,7 @@ func (l *Log) do(fn func() error) error {
 	return l.fuse.Do(fn)
 }
 
-// Add queues a request, unless its key has no history. It does not block.
+// Add queues r without blocking. It ignores r if the history of r's key does not reach back to r's time.
 func (l *Log) Add(r *Request) {
 	if time.UnixMilli(r.End).Before(l.cfg.Horizon([]byte(r.Key))) {
 		return

@@ -52,7 +52,7 @@ func request(key, user string, start time.Time, duration time.Duration) *Request
 	return &Request{Key: key, Verb: Update, User: user, Start: start.UnixMilli(), End: start.Add(duration).UnixMilli()}
 }
 
-// usersAt returns the users of the requests that were in progress within one second after the given time.
+// usersAt returns the users whose requests for key were in progress at some time between at and at+1s.
 func usersAt(t *testing.T, l *Log, key string, at time.Time) (users []string) {
 	t.Helper()
 	found, err := l.Find(key, at, at.Add(time.Second))
@@ -67,7 +67,7 @@ func TestFind(t *testing.T) {
 	cfg, now := testConfig()
 	l, err := Open(cfg)
 	require.NoError(t, err)
-	at := now.Now().Add(-10*time.Minute - 500*time.Millisecond) // The searched second crosses a minute boundary.
+	at := now.Now().Add(-10*time.Minute - 500*time.Millisecond) // The search for one second from here crosses a minute boundary.
 	for range 2 {
 		l.Add(request(pod, "earlier", at.Add(-time.Second), 999*time.Millisecond))
 		l.Add(request(pod, "first", at.Add(-time.Second), time.Second))
@@ -214,7 +214,7 @@ func TestDamagedLogIsReplaced(t *testing.T) {
 	require.NoError(t, err)
 	l.Add(request(pod, "alice", now.Now(), 0))
 	l.writeQueue()
-	l.tryTrim(t.Context()) // trim flushes a table.
+	l.tryTrim(t.Context()) // Trimming flushes the memtable to an .sst file.
 	require.NoError(t, l.Close())
 	tables, err := filepath.Glob(filepath.Join(cfg.Dir, "*.sst"))
 	require.NoError(t, err)

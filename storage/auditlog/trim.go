@@ -28,8 +28,8 @@ func (l *Log) tryTrim(ctx context.Context) {
 	}
 }
 
-// trim deletes the requests that are older than their key's history. If the log is still too large, trim also deletes
-// the oldest requests until the log fits.
+// trim deletes each request that was made before its key's history begins. If the log is still too large, trim
+// then deletes the oldest requests until the log fits.
 func (l *Log) trim(ctx context.Context) error {
 	l.trimMu.Lock()
 	defer l.trimMu.Unlock()
@@ -58,8 +58,9 @@ func (l *Log) trim(ctx context.Context) error {
 	}
 }
 
-// deleteBefore deletes the requests that ended before the given minute, or before their key's history begins. No
-// remaining request ended before the returned minute.
+// deleteBefore deletes the requests that ended before floor, which is a Unix time in minutes. It also deletes
+// the requests that ended before the history of their key begins. All remaining requests ended in or after the
+// minute that it returns.
 func (l *Log) deleteBefore(ctx context.Context, floor int64) (oldest int64, err error) {
 	resources, err := l.oldestMinutes()
 	if err != nil {

@@ -47,8 +47,7 @@ func (st *State) check(who Identity, key, end []byte, write bool) error {
 	return nil
 }
 
-// CheckAdmin returns an error unless the caller is an administrator. As in etcd, the identity's
-// revision does not matter.
+// CheckAdmin returns an error unless the caller is an administrator. As in etcd, it ignores who.Revision.
 func (st *State) CheckAdmin(who Identity) error {
 	if !st.enabled {
 		return nil

@@ -10,9 +10,9 @@
 // # Invariants
 //
 //  1. Every change of users, roles, permissions and passwords raises the revision by one. As in
-//     etcd, enabling authentication does not, and disabling it does.
-//  2. A check refuses an Identity of an older revision than the State's (ErrAuthOldRevision),
-//     because its user may have changed.
+//     etcd, disabling authentication also raises the revision, but enabling it does not.
+//  2. If an Identity has an older revision than the State, its user may have changed. A check
+//     refuses such an Identity with ErrAuthOldRevision.
 //  3. A token is valid only while its user exists, the password is unchanged, and authentication
 //     stays enabled.
 //
@@ -20,14 +20,14 @@
 //
 // The errors have etcd's texts. If etcd has no gRPC code for an error, clients see this text.
 //
-//	a change that names nothing          ErrUserEmpty, ErrRoleEmpty, ErrPermissionNotGiven
+//	a change lacks a name or permission  ErrUserEmpty, ErrRoleEmpty, ErrPermissionNotGiven
 //	something is missing                 ErrUserNotFound, ErrRoleNotFound, ErrRoleNotGranted,
 //	                                     ErrPermissionNotGranted
 //	something already exists             ErrUserAlreadyExist, ErrRoleAlreadyExist
-//	authentication without root          ErrRootUserNotExist, ErrRootRoleNotExist
-//	a change that takes root's rights
-//	while authentication is on, or
-//	grants no range                      ErrInvalidAuthMgmt
+//	enabling authentication without root ErrRootUserNotExist, ErrRootRoleNotExist
+//	removing root's rights while
+//	authentication is on                 ErrInvalidAuthMgmt
+//	granting an empty key range          ErrInvalidAuthMgmt
 //	a check without a user               ErrUserEmpty
 //	a check that fails                   ErrAuthOldRevision, ErrPermissionDenied
 //	CheckAdmin for a deleted user        ErrUserNotFound

@@ -37,7 +37,8 @@ func (p *Permission) isValid() bool {
 func grant(permissions []Permission, p Permission) []Permission {
 	i := sort.Search(len(permissions), func(i int) bool { return bytes.Compare(permissions[i].Key, p.Key) >= 0 })
 	with := slices.Clone(permissions)
-	// Update an existing permission for the same range. As in etcd, only the first one with this Key is checked.
+	// If a permission for the same range exists, update its type. Like etcd, look only at the first permission
+	// that starts at p.Key.
 	if i < len(with) && bytes.Equal(with[i].Key, p.Key) && bytes.Equal(with[i].End, p.End) {
 		with[i].Type = p.Type
 		return with

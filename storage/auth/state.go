@@ -13,8 +13,8 @@ import (
 // and should not be changed.
 const Table = "auth"
 
-// Root names both a role and a user. The role may do everything. The user must exist before authentication can be
-// enabled.
+// Root is the name of both the root role and the root user. The root role has all permissions. The root user
+// must exist before authentication can be enabled.
 const Root = "root"
 
 // The keys of the table's rows. They are part of the file format, and should not be changed:
@@ -57,7 +57,7 @@ type User struct {
 // IsRoot reports whether the user may do everything.
 func (u *User) IsRoot() bool { return u.HasRole(Root) }
 
-// HasRole reports whether the user has a role.
+// HasRole reports whether the user has the given role.
 func (u *User) HasRole(role string) bool {
 	_, has := slices.BinarySearch(u.Roles, role)
 	return has

@@ -22,14 +22,14 @@ type Tokens interface {
 
 // Members provides the clocks and signing keys of the cluster's members.
 type Members interface {
-	// TimeOf returns a member's current time, or false if that is unknown. The local member's time
-	// is always known. These clocks never jump.
+	// TimeOf returns the current time on a member's clock, or false if the time is unknown. The local member's time
+	// is always known. No member's clock ever jumps.
 	TimeOf(member uint64) (time.Time, bool)
 	// TokenKeys returns a member's recent signing keys, newest first, or nil if they are unknown. The local member's
 	// keys are always known. Keys exist only in memory, and are rotated.
 	TokenKeys(member uint64) [][]byte
-	// HaveTokenKeys reports whether all members have signing keys. Once it returns true, a member that runs a release
-	// without signing keys cannot rejoin.
+	// HaveTokenKeys reports whether all members have signing keys. After it has returned true, a member cannot
+	// rejoin the cluster if its release lacks signing keys.
 	HaveTokenKeys() bool
 }
 
@@ -48,21 +48,21 @@ type noTokens struct{}
 func (noTokens) Issue(*State, string) (string, error)   { return "", ErrAuthFailed }
 func (noTokens) Verify(*State, string) (Identity, bool) { return Identity{}, false }
 
-// simpleTokens are signed by the issuing member, with a key that it announces to the other members.
-// So a login writes nothing, and every member can verify any token. The key exists only in memory,
-// never in a file or backup, and is discarded on rotation or when the process exits. The signature
-// also covers the table's secret, so disabling authentication invalidates all tokens.
+// simpleTokens issues and verifies signed tokens. The issuing member signs a token with its own key, which it
+// announces to the other members. So a login writes nothing, and every member can verify any token. The key
+// exists only in memory, never in a file or backup. It is discarded on rotation or when the process exits. The
+// signature also covers the auth table's secret, so disabling authentication invalidates all tokens.
 //
-// Older members support only versionShared: they sign with the table's secret alone, which is in every backup. All
-// members use that format while the cluster may contain an older member. After the cluster switches to versionOwn,
-// tokens in the old format stay valid for at most one more TTL. A member accepts them only if it issued or checked
-// such a token before the switch, and has not restarted since.
+// Older members support only the format versionShared, whose signing key is the auth table's secret. That
+// secret is in every backup. While the cluster may contain an older member, all members use versionShared.
+// After the cluster switches to versionOwn, old tokens stay valid for at most one more TTL. A member accepts
+// old tokens only if it issued or checked such a token before the switch, and has not restarted
+// since.
 //
-// As in etcd, a token is valid for a TTL after its last use, but each member sees only the requests
-// that it serves. If a member has not seen a token yet, it measures the age from the time of issue
-// on the issuer's clock, because clocks differ. A client that moves to another member with an old
-// token is refused, and logs in again. As in etcd, a member refuses its own tokens after it
-// restarts.
+// As in etcd, a token is valid for a TTL after its last use. But each member knows only of the uses that it has
+// served itself. When a member first sees a token, it counts the TTL from the time of issue. Because clocks
+// differ, it uses the issuer's clock for this. So if a client takes an old token to another member, the client
+// is refused and logs in again. As in etcd, a member that restarts refuses the tokens that it issued before.
 type simpleTokens struct {
 	ttl     time.Duration
 	cluster Members
@@ -96,9 +96,9 @@ type seenToken struct {
 //	issued     int64    Unix seconds on the issuer's clock
 //	since      uint64   User.Since
 //	user       bytes
-//	signature  32 bytes HMAC-SHA256 of the bytes above. In version 1 the key is the
-//	                    secret. In version 2 it is the member's key, and the secret is
-//	                    appended to the signed bytes
+//	signature  32 bytes HMAC-SHA256 of the bytes above. In version 1 the HMAC key is the
+//	                    auth table's secret. In version 2 the HMAC key is the issuer's
+//	                    signing key, and the secret is appended to the signed bytes
 const (
 	versionShared  = 1
 	versionOwn     = 2
@@ -171,7 +171,7 @@ func sign(key []byte, secret string, b []byte) []byte {
 func (t *simpleTokens) accepts(version byte, now time.Time) bool {
 	switch version {
 	case versionOwn:
-		return true // even if this member still issues versionShared
+		return true // Accept it even if this member still issues versionShared tokens.
 	case versionShared:
 		return t.version() == versionShared || now.UnixNano()-t.lastSharedAt.Load() <= int64(t.ttl)
 	}

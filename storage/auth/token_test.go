@@ -162,7 +162,7 @@ func TestSimpleTokensAge(t *testing.T) {
 		clk.Advance(50 * time.Second)
 		knows(t, used, st, alice, "alice")
 	}
-	refuses(t, other, st, alice) // this member has seen none of the uses
+	refuses(t, other, st, alice) // Expired: this member has not seen the token being used.
 	clk.Advance(time.Minute)
 	knows(t, used, st, alice, "alice")
 	clk.Advance(time.Minute + time.Second)
@@ -196,8 +196,8 @@ func TestSimpleTokensOfOtherTimes(t *testing.T) {
 	refuses(t, m(1, times), st, issued(t, m(9, fakeMembers{clock: clk}), st, "alice"))
 }
 
-// TestSimpleTokensOfBackups checks that tokens cannot be forged from a backup once members sign with their own keys.
-// Clients must not notice the switch to these keys.
+// TestSimpleTokensOfBackups checks that, once members sign tokens with their own keys, the secret in a backup
+// can no longer be used to forge tokens. Clients must not notice the switch to the members' keys.
 func TestSimpleTokensOfBackups(t *testing.T) {
 	clk, upgrading := clock.NewManual(begin), true
 	m, err := NewMint(TokenConfig{Spec: "simple", SimpleTTL: time.Minute, Clock: clk})
@@ -205,7 +205,8 @@ func TestSimpleTokensOfBackups(t *testing.T) {
 	st := population(t).do(t, enable)
 	members := fakeMembers{clock: clk, upgrading: &upgrading}
 	first, second := m(1, members), m(2, members)
-	// forge returns a token that is signed only with the secret, which any backup contains.
+	// forge returns a token that is signed with the secret alone, without a member's own key. Every backup
+	// contains the secret.
 	forge := func() string { return issued(t, m(3, fakeMembers{clock: clk, upgrading: &upgrading}), st, "alice") }
 
 	old, forged := issued(t, first, st, "alice"), forge()

@@ -18,8 +18,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
-// memBucket is an in-memory Store that behaves like a bucket: several backups may be created at once. The lock of a
-// Prune excludes nobody, as if it had expired unnoticed. memBucket is not safe for concurrent use.
+// memBucket is an in-memory Store that behaves like a bucket: several backups may be created at once. Prune's
+// lock has no effect, as if it had expired unnoticed. memBucket is not safe for concurrent use.
 type memBucket struct {
 	objects  map[string][]byte
 	creators int
@@ -29,7 +29,7 @@ type memBucket struct {
 	beforeCommit func(name string)
 	// beforeRemove, if not nil, is called before objects are removed.
 	beforeRemove func()
-	// lockErr is the error that Err returns for every lock that a backup holds.
+	// lockErr is returned by the Err method of every lock on this bucket. Setting it makes the locks expire.
 	lockErr error
 }
 
@@ -117,7 +117,7 @@ func (l memLock) Close() error {
 	return nil
 }
 
-// expiringLock is a memLock that is lost once its bucket has a lockErr.
+// expiringLock is a memLock that reports itself as lost once the test sets bucket.lockErr.
 type expiringLock struct {
 	memLock
 	bucket *memBucket
@@ -134,15 +134,15 @@ func begin(t *testing.T, cfg backup.Config, c content) *backup.Creation {
 	return to
 }
 
-// TestFrozenPrune checks that a frozen Prune does not damage a backup that starts during the freeze. The backup
-// contains the files that the Prune is about to remove.
+// TestFrozenPrune freezes a Prune, and starts a backup during the freeze. The backup has the files that the
+// Prune is about to remove. When the Prune continues, it must not damage the backup.
 func TestFrozenPrune(t *testing.T) {
 	all := content{"pruned": "1", "kept": "2", "of an old failure": "3", "of a recent failure": "4", "new": "5"}
 	only := func(name string) content { return content{name: all[name]} }
-	// With overlap, the new backup finishes only after the Prune has continued.
+	// If overlap is set, the new backup finishes only after the frozen Prune has resumed.
 	for _, overlap := range []bool{false, true} {
 		completed := 0
-		// Each round lets the Prune make one more request before it freezes.
+		// In each round, Prune freezes one request later than in the previous round.
 		for at, frozen := 0, true; frozen; at++ {
 			bucket := &memBucket{objects: map[string][]byte{}}
 			cfg := backup.Config{Store: bucket}
@@ -235,8 +235,8 @@ func onLine(revision int64) *backup.Manifest {
 	return &backup.Manifest{Revision: revision, Routes: route.CoreOnly().String(), Line: backup.LineName("x"), Mark: backup.Mark{Revision: revision}}
 }
 
-// TestLateManifest finishes an incremental backup with an expired lock, just as a Prune starts to remove files. Either
-// the backup fails, or its increment must survive.
+// TestLateManifest finishes an incremental backup whose lock has expired, just as a Prune starts to
+// remove files. The backup may fail. If it succeeds, the Prune must not remove its increment.
 func TestLateManifest(t *testing.T) {
 	for _, overtaken := range []bool{false, true} {
 		bucket := &memBucket{objects: map[string][]byte{}}
@@ -286,8 +286,9 @@ func TestIDsOfTwoWriters(t *testing.T) {
 	require.Greater(t, len(ids), 1)
 }
 
-// TestFormatOfFullBackups checks that a full backup has format 1 in a directory, and format 2 in a bucket. If a bucket
-// is copied to a directory, format 2 keeps older releases from pruning its files.
+// TestFormatOfFullBackups checks that a full backup has format 1 in a directory, and format 2 in a bucket.
+// Format 2 matters if someone copies the bucket to a directory: it prevents older releases from pruning the
+// copied files.
 func TestFormatOfFullBackups(t *testing.T) {
 	for format, cfg := range map[int]backup.Config{
 		1: {Dir: "r", FS: engine.NewMem()},

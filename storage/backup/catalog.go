@@ -26,7 +26,7 @@ type Catalog struct {
 	Backups []*Manifest
 	// Damaged maps the ID of each damaged manifest to its error.
 	Damaged map[string]error
-	// Lines is sorted by each line's newest backup, in ascending order.
+	// Lines is sorted by the age of each line's newest backup. The line with the most recent backup comes last.
 	Lines []*Line
 
 	repository *Repository
@@ -99,7 +99,7 @@ func (l *Line) ClusterID() string { return l.Backups[0].ClusterID }
 // Span is a part of a line in which every revision can be restored.
 type Span struct {
 	From, To Point
-	// steps are the backups and the segments that end in the span, in order.
+	// steps holds, in order, every backup and segment that ends within the span.
 	steps []step
 }
 
@@ -127,8 +127,8 @@ func (l *Line) Spans() (spans []Span) {
 		if s.segment != nil {
 			begins = s.segment.After
 		}
-		// Merge all spans that s overlaps. There can be several if s is a segment: a backup taken in the middle of s
-		// may have started a new span.
+		// Merge all spans that s overlaps. If s is a segment, it can overlap several spans, because a backup
+		// taken in the middle of the segment may have started a new span.
 		first := len(spans)
 		for first > 0 && spans[first-1].To.Revision >= begins {
 			first--
@@ -153,7 +153,7 @@ func (l *Line) Spans() (spans []Span) {
 //
 // A hole appears if a segment is lost, or if changes are compacted before the follower has stored them.
 type Hole struct {
-	// From is the end of the span before the hole.
+	// From is the end of the Span that precedes the hole.
 	From Point
 	// To is the end of the last segment that cannot be restored.
 	To Point
@@ -170,8 +170,8 @@ func (l *Line) HoleAfter(span Span) *Hole {
 		return sort.Search(len(segments), func(i int) bool { return segments[i].To > rev })
 	}
 	if i := slices.IndexFunc(l.Backups, func(m *Manifest) bool { return m.Revision > span.To.Revision }); i >= 0 {
-		// Ignore the segments that end at or after the next backup. Prune may have removed the segments before them, so
-		// a gap there does not mean that changes were lost.
+		// Ignore the segments that end at or after the next backup. A gap before those segments does not mean that
+		// changes were lost, because Prune may have removed the earlier segments.
 		h.Bridged, segments = true, segments[:upTo(l.Backups[i].Revision-1)]
 	}
 	if segments = segments[upTo(span.To.Revision):]; len(segments) == 0 {

@@ -29,8 +29,8 @@ import (
 //	'e'   the end: CRC-32C of all earlier records
 //
 // A delta is the difference from the main revision of the previous 'k' or 'v' record.
-// The kinds appear in this order. The format is part of the file format and of the protocol, and
-// should not be changed.
+// Records appear in the order in which their kinds are listed above. This layout is part of the file format
+// and of the protocol, and should not be changed.
 const (
 	kindHead    = 'h'
 	kindLease   = 'l'
@@ -47,7 +47,7 @@ type ChangesHead struct {
 	// After and To delimit the set's revisions. After is excluded, and To is included.
 	After Mark `json:"after"`
 	To    Mark `json:"to"`
-	// Time is the member's time when To was the newest revision.
+	// Time is a time, by the member's clock, at which To was the newest revision.
 	Time time.Time `json:"time"`
 	// Compacted is the member's compacted revision at Time.
 	Compacted int64 `json:"compacted"`
@@ -140,7 +140,7 @@ func (w *ChangesWriter) Kept(rev mvcc.Revision) error {
 }
 
 // Version adds a change, with the TTL of its lease.
-// REQUIRES: the calls are in revision order, and follow all calls of Kept.
+// REQUIRES: Version is called in revision order, and only after the last call of w.Kept.
 func (w *ChangesWriter) Version(v *mvcc.Version, leaseTTL int64) error {
 	w.revision(v.Rev)
 	w.numbers(v.Head.Create, v.Head.Version, v.Head.Lease, leaseTTL)

@@ -69,7 +69,7 @@ func (c *Creation) generationOf(f File) string {
 	case c.Previous == nil:
 		return firstGeneration
 	}
-	// This is the current generation. Prune does not remove its files.
+	// The previous backup's ID is the current generation. Prune does not remove files of that generation.
 	return c.Previous.ID
 }
 
@@ -232,8 +232,8 @@ func (c *Creation) checkUnlocked(ctx context.Context, m *Manifest) error {
 	case err != nil:
 		return err
 	}
-	// A Prune may still be running. m's files are safe only if that Prune saw c.Previous as the newest backup. So fail
-	// if another backup was added after c.Previous.
+	// A Prune may still be running. It keeps the files of the newest backup that it has seen, and m reuses files of
+	// c.Previous. If another backup was added after c.Previous, Prune may remove those files, so fail.
 	ids, err := c.IDs(ctx)
 	if slices.ContainsFunc(ids, func(id string) bool { return id != m.ID && (c.Previous == nil || id > c.Previous.ID) }) {
 		return c.lock.Err()
@@ -276,7 +276,7 @@ func (c *Creation) assignID(ctx context.Context, m *Manifest) error {
 	}
 	step := time.Millisecond
 	if c.store.LocksExpire() {
-		// A bucket admits several writers at once. With a fixed step they would all choose the same ID.
+		// Several processes may write to a bucket at once. Randomize the step, or they would all choose the same ID.
 		step += mathrand.N(time.Second)
 	}
 	m.ID = last.Add(step).Format(idLayout)

@@ -20,8 +20,8 @@ import (
 const (
 	// basicFormat is the only format that older releases accept.
 	basicFormat = 1
-	// extendedFormat adds increments and generations. Older releases must refuse this format, or they would prune the
-	// files whose names they do not recognize.
+	// extendedFormat adds increments and generations. It has a new number so that older releases refuse it. They
+	// would otherwise prune the files whose names they do not recognize.
 	extendedFormat = 2
 )
 
@@ -54,7 +54,7 @@ type Manifest struct {
 
 	// Line names the history that the backup belongs to. Older releases omit Line, Mark and MemberTime.
 	Line string `json:"line,omitempty"`
-	// Mark identifies the backup's revision in that history.
+	// Mark identifies the backup's revision in the history that Line names.
 	Mark Mark `json:"mark,omitzero"`
 	// MemberTime is the member's time at the backup's revision.
 	MemberTime time.Time `json:"member_time,omitzero"`
@@ -126,8 +126,9 @@ type File struct {
 	Name string `json:"name"`
 	Size int64  `json:"size"`
 	SHA  Sum    `json:"sha256"`
-	// Generation is the ID of the backup that was newest when the file was written, or firstGeneration. It is part of
-	// the file's name in a bucket: see Repository.Prune for the reason. In a directory it is "".
+	// Generation is the ID of the backup that was newest when the file was written, or firstGeneration. In a
+	// bucket, Generation is part of the file's name; see Repository.Prune for the reason. If the repository is a
+	// directory, Generation is "".
 	Generation string `json:"generation,omitempty"`
 }
 

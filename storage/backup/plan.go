@@ -103,7 +103,7 @@ func (c *Catalog) Now(line string) (*Plan, error) {
 // lineEnd is the newest point of a line.
 type lineEnd struct {
 	Point
-	// plan restores the newest point that can be restored.
+	// plan leads to the line's newest restorable point.
 	plan *Plan
 	// hole is the gap between the end of the plan and Point, or nil.
 	hole *Hole
@@ -157,8 +157,8 @@ func (c *Catalog) At(ctx context.Context, lineName string, at Point) (*Plan, err
 
 // lineAt returns the plan that restores the given moment from line l, or nil if l does not cover the moment.
 func (c *Catalog) lineAt(ctx context.Context, l *Line, at Point) (*Plan, error) {
-	// After a jump of the clock, several pairs of steps may enclose a time. Choose the pair whose times are closest
-	// together.
+	// If the clock has jumped, at.Time may lie between more than one pair of consecutive steps. Choose the pair
+	// whose times are closest together.
 	var found *Span
 	var before int
 	var width time.Duration
@@ -190,7 +190,8 @@ func (c *Catalog) lineAt(ctx context.Context, l *Line, at Point) (*Plan, error) 
 	return found.plan(l, before, rev), nil
 }
 
-// minJump is the threshold for a jump of the clock. Two steps must be more than minJump apart to count as a jump.
+// minJump is the threshold for detecting a clock jump. A gap of at most minJump between two consecutive steps
+// never counts as a jump.
 const minJump = time.Minute
 
 // jumpsOver reports whether the clock jumped over time t between step i and the next step.
@@ -199,7 +200,8 @@ func (span *Span) jumpsOver(i int, t time.Time) bool {
 	if from.Equal(t) || to.Sub(from) <= minJump {
 		return false
 	}
-	// Assume a jump if another step's time is out of order: an earlier step is after t, or a later step is before t.
+	// Assume a jump if another step's time falls between the times of steps i and i+1, and on the wrong side of t.
+	// That is the case if an earlier step's time is after t, or a later step's time is before t.
 	return slices.ContainsFunc(span.steps[:i], func(s step) bool { return s.Time.After(t) && s.Time.Before(to) }) ||
 		slices.ContainsFunc(span.steps[i+2:], func(s step) bool { return s.Time.After(from) && s.Time.Before(t) })
 }
@@ -223,7 +225,7 @@ func (c *Catalog) revisionAt(ctx context.Context, span *Span, i int, t time.Time
 	return rev, err
 }
 
-// segmentAfter returns the first segment that contains the revision after step i, or nil.
+// segmentAfter returns the first segment that contains revision span.steps[i].Revision+1, or nil.
 func (span *Span) segmentAfter(i int) *Segment {
 	rev := span.steps[i].Revision
 	for _, s := range span.steps[i+1:] {
@@ -243,8 +245,8 @@ func (span *Span) plan(l *Line, last int, rev int64) *Plan {
 	p := &Plan{Point: span.steps[first].Point, Line: l.Name, Backup: span.steps[first].backup}
 	reached := first
 	for i := first + 1; i <= last; i++ {
-		// Skip a segment that begins after the revision reached so far. A longer segment from a second writer
-		// covers its changes.
+		// Use a segment only if it continues from the revision reached so far. If a segment begins later, a longer
+		// segment from a second writer covers its changes.
 		if s := span.steps[i]; s.segment.After <= p.Revision {
 			p.Point, p.Segments, reached = s.Point, append(p.Segments, *s.segment), i
 		}

@@ -32,7 +32,7 @@ func addHead(t *testing.T, cfg backup.Config, line string, head backup.ChangesHe
 	require.NoError(t, err)
 }
 
-// addToLine adds a backup as an hourly follower does.
+// addToLine adds a backup to the given line, as "backup follow" does when it takes a backup every hour.
 func addToLine(t *testing.T, cfg backup.Config, line string, revision int64, now time.Time) {
 	t.Helper()
 	m := &backup.Manifest{ClusterID: line, Revision: revision, Line: backup.LineName(line), Mark: backup.Mark{Revision: revision}, MemberTime: now}
@@ -123,8 +123,8 @@ func TestRetention(t *testing.T) {
 		addHourly(now)
 		now = now.Add(time.Hour)
 	}
-	// The rule keeps the last backups of the previous week and the previous day, five hourly backups, and
-	// every moment of the last three hours.
+	// The rule keeps the last backup of the previous week, the last backup of the previous day, five hourly
+	// backups, and every moment of the last three hours.
 	require.Equal(t, "a:1680-1680 a:2160-2160 a:2240-2240 a:2250-2290 ", coverage(t, cfg))
 
 	addHourly(now.AddDate(10, 0, 0))
@@ -152,8 +152,9 @@ func TestRetentionWithoutSchedule(t *testing.T) {
 	require.Equal(t, "c:3-3 c:4-4 c:5-5 c:6-6 ", coverage(t, cfg))
 }
 
-// TestRetentionKeepsTheFollowedLine checks that a follower's Line stays restorable when the newest backup is in another
-// Line. This happens if the backup came from a member without a quorum, or from an older release.
+// TestRetentionKeepsTheFollowedLine checks that the Line that a follower writes to stays restorable when the
+// newest backup is in another Line. A backup is in another Line if it came from a member without a quorum, or
+// from an older release.
 func TestRetentionKeepsTheFollowedLine(t *testing.T) {
 	cfg := backup.Config{Dir: "r", FS: engine.NewMem()}
 	addToLine(t, cfg, "a", 10, second(0))
@@ -190,7 +191,7 @@ func TestHoles(t *testing.T) {
 	const hole = "revisions 21 to 30 are missing, so the later segments up to revision 50"
 	for _, compacted := range []int64{5, 25} {
 		cfg := backup.Config{Dir: "r", FS: engine.NewMem()}
-		// The files are not a real checkpoint, so Verify always finds other damage too.
+		// Verify always reports some unrelated damage here, because the files are not a real checkpoint.
 		damage := func() (text string) {
 			c := catalog(t, cfg)
 			scratch := backup.Scratch{FS: engine.NewMem(), Dir: "s", Progress: func(int64) {}}
@@ -219,7 +220,7 @@ func TestHoles(t *testing.T) {
 
 		_, err = open(t, cfg).Prune(t.Context(), backup.Retention{Last: 1})
 		require.NoError(t, err)
-		addToLine(t, cfg, "a", 10, second(10)) // as if retention had kept it without its segments
+		addToLine(t, cfg, "a", 10, second(10)) // Re-add the old backup, as if retention had kept it but not its segments.
 		require.NotContains(t, damage(), "are missing")
 	}
 }

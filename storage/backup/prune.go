@@ -21,11 +21,12 @@ type Pruned struct {
 // Prune removes the backups that the rule does not keep, and then the files and segments that no
 // backup needs. If it is interrupted, the next Prune completes the work.
 //
-// The process that runs Prune may freeze at any point, for so long that its lock in a bucket expires. It may then
-// continue while new backups are added. That is safe, without relying on any clock:
+// The process that runs Prune may freeze at any point. If the repository is in a bucket, its lock may expire
+// meanwhile, and Prune may then resume while new backups are being added. That is safe, without relying on any
+// clock:
 //
-//  1. Prune lists the content first, and takes the lock afterwards. It gives up if a backup was added in
-//     between. So every backup is either in its catalog, or begins after the listing.
+//  1. Prune first lists the repository, and then takes the lock. It gives up if a backup was added in between.
+//     So every backup either is in the listing, or begins after the listing.
 //  2. A backup that begins later uses only the files of the previous backup, and files of the current
 //     generation (Creation.generationOf). Prune keeps both: the newest backup, and the files of its generation.
 //
@@ -110,12 +111,15 @@ func (c *Catalog) isCurrent(name string) bool {
 // the repository to its size.
 func (c *Catalog) checkPrunable(rule Retention, stored map[string]int64) error {
 	if c.vanishedErr != nil {
-		// A manifest was listed but could not be found. It may exist after all, and then its files are still needed.
+		// The repository listed a manifest that was then not found. If the manifest exists after all, its files are
+		// still needed.
 		return c.vanishedErr
 	}
 	for _, id := range c.IDs {
-		// A manifest that looks damaged may just need another key or a newer release. Its time is unknown, so only a
-		// rule that sets nothing but Last may drop it. At least rule.Last newer backups must then be intact.
+		// A manifest that looks damaged may only need another encryption key or a newer release. The time of
+		// its backup is unknown, so the backup may be dropped only if both conditions hold:
+		//   - Last is the only field that is set in the rule.
+		//   - At least rule.Last newer backups are intact.
 		err, n := c.Damaged[id], len(c.Backups)
 		if err != nil && (rule != Retention{Last: rule.Last} || n < rule.Last || id > c.Backups[n-rule.Last].ID) {
 			return fmt.Errorf("%w; to discard this backup, remove its manifest and prune again", err)
@@ -136,10 +140,12 @@ func (c *Catalog) checkPrunable(rule Retention, stored map[string]int64) error {
 
 // unneededSegments returns the segments that Prune may remove, given the result of Retention.keeps.
 func (c *Catalog) unneededSegments(kept map[string]bool) []Segment {
-	// If a line has no backup, its segments are useless: any future backup will be newer than these segments.
+	// Start with the segments of lines that have no backup. They are useless: a restore starts from a backup, and
+	// any future backup will be newer than these segments.
 	unneeded := slices.Clone(c.orphans)
 	for _, l := range c.Lines {
-		// Find the first backup whose later segments must be kept. All segments before that backup are unneeded.
+		// Find the oldest backup that is retained together with the segments that follow it. The segments before that
+		// backup are unneeded.
 		first := slices.IndexFunc(l.Backups, func(m *Manifest) bool { return kept[m.ID] })
 		for _, s := range l.Segments {
 			if first < 0 || s.To < l.Backups[first].Revision || s.To == l.Backups[first].Revision && s.Time.Before(l.Backups[first].Point().Time) {

@@ -43,7 +43,8 @@ func TestPruneWithoutOneKey(t *testing.T) {
 	require.Equal(t, []string{m.ID}, p.Removed)
 }
 
-// TestPruneWithHiddenManifest checks that Prune keeps the files of a manifest that is listed but not found.
+// TestPruneWithHiddenManifest makes a manifest appear in the directory listing, but fail to open with
+// fs.ErrNotExist. Prune must keep that backup's files.
 func TestPruneWithHiddenManifest(t *testing.T) {
 	mem := engine.NewMem()
 	cfg := backup.Config{Dir: "r", FS: mem}

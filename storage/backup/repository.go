@@ -178,7 +178,8 @@ func (r *Repository) make(ctx context.Context) error {
 	return nil
 }
 
-// Lock locks the repository, or returns ErrInUse. In a directory, a ToRead lock keeps Prune from running.
+// Lock locks the repository, or returns ErrInUse. If the repository is a directory, a ToRead lock keeps Prune
+// from running. In a bucket, a ToRead lock has no effect.
 func (r *Repository) Lock(ctx context.Context, use Use) (Lock, error) {
 	lock, err := r.store.Lock(ctx, use)
 	if err != nil {

@@ -188,7 +188,7 @@ func TestLocks(t *testing.T) {
 	require.NoError(t, err)
 }
 
-// TestLatest checks that "latest" is refused if the repository has several clusters.
+// TestLatest checks that the backup name "latest" is refused if the repository has backups of several clusters.
 func TestLatest(t *testing.T) {
 	cfg := backup.Config{Dir: "r", FS: engine.NewMem()}
 	first, err := create(t.Context(), cfg, content{"x": "1"}, 5, epoch)
@@ -291,8 +291,9 @@ func TestPruneKeepsWhatItCantRead(t *testing.T) {
 	check(t, cfg, first.ID, one)
 }
 
-// addAndPrune adds the given number of backups, and prunes after every third. It stops at the first error. It returns
-// the IDs of the backups that must still exist, and their contents. A failed backup may exist too.
+// addAndPrune adds the given number of backups, and prunes after every third one. It stops at the first error.
+// It returns the IDs of the backups that must still exist, and their contents. If adding a backup failed, that
+// backup may exist too.
 func addAndPrune(
 	ctx context.Context, cfg backup.Config, steps int,
 ) (kept []string, contents map[string]content, err error) {

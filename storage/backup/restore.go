@@ -102,7 +102,7 @@ type Restore struct {
 	leasesSum uint32
 }
 
-// Run advances the checkpoint in DB to the plan's moment.
+// Run advances the checkpoint in rs.DB to the point in time that the plan restores.
 func (rs *Restore) Run(ctx context.Context, p *Plan) error {
 	routes, err := route.Decode(p.Backup.Routes)
 	if err != nil {
@@ -136,8 +136,8 @@ func (rs *Restore) Source(p *Plan) string {
 	if len(p.Segments) == 0 {
 		return fmt.Sprintf("backup %s of member %s", p.Backup.ID, p.Backup.MemberID)
 	}
-	// Equal states must give equal strings. So identify leases and users by their content, not by the segment that
-	// supplied them.
+	// Two restores of the same state must return the same string, even if they used different segments. So identify
+	// the leases and users by their content, not by the segment that supplied them.
 	users := "of backup " + p.Backup.ID
 	if rs.state != nil {
 		users = fmt.Sprintf("%08x", sumOfTables(rs.state.Tables))
@@ -166,7 +166,7 @@ func (rs *Restore) advance(ctx context.Context, routes *route.Table, increments 
 	rs.replay = mvcc.NewReplay(rs.DB, rs.groups, routes.Of, rs.position.Revision)
 	defer rs.replay.Drop()
 	for _, f := range increments {
-		clear(rs.leases.fallback) // Only the last increment matters, because increments are complete and in order.
+		clear(rs.leases.fallback) // Keep only the last increment's fallbacks: increments are complete and ordered.
 		err := r.readFile(ctx, f, rs.Progress, func(in io.Reader) error {
 			return r.decodeChanges(f.object(), in, func(changes *ChangesReader) error {
 				return rs.apply(ctx, changes, changes.Head.To.Revision, false)
@@ -218,7 +218,8 @@ func (rs *Restore) apply(ctx context.Context, changes *ChangesReader, upTo int64
 	for _, l := range changes.State.Leases {
 		rs.leases.mention(l)
 	}
-	// Find the change set's checksum for from.Revision. If it is not from.Sum, the set belongs to another history.
+	// Find the change set's checksum for from.Revision. If the checksum differs from from.Sum, the change set
+	// belongs to another history.
 	sum, seen := uint32(0), head.After.Revision == from.Revision
 	if seen {
 		sum = head.After.Sum
@@ -251,7 +252,7 @@ func (rs *Restore) apply(ctx context.Context, changes *ChangesReader, upTo int64
 const (
 	// readAhead is how many segments a restore reads concurrently. Each read from a bucket takes tens of milliseconds.
 	readAhead = 16
-	// readAheadBytes is the size of the largest segment that is read ahead.
+	// A restore reads a segment ahead only if its size is at most readAheadBytes.
 	readAheadBytes = 2 << 20
 )
 

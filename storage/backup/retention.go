@@ -8,22 +8,24 @@ import (
 // Retention selects the backups that Prune keeps. A backup is kept if any field selects it. The newest
 // backup is always kept.
 type Retention struct {
-	// Last keeps this many of the newest backups, and every moment since the oldest of them.
+	// Last is the number of newest backups to keep. Every moment since the oldest of them also stays restorable.
 	Last int
-	// Within keeps every moment since a cutoff. The cutoff is this long before the newest backup.
+	// Within keeps every moment since a cutoff: the time of the newest backup minus Within.
 	Within time.Duration
-	// Hourly keeps the last backup of each hour, for this many recent hours. Hours without a backup do not count. Daily
-	// and Weekly do the same for days and weeks.
+	// Hourly is a number of recent hours. The last backup of each of these hours is kept. Hours without a backup
+	// do not count toward the number. Daily and Weekly do the same for days and weeks.
 	Hourly, Daily, Weekly int
 }
 
-// minInterval is the shortest interval that nextSteadyTime expects when backups follow no schedule.
+// minInterval is a lower bound on the expected time between two backups. nextSteadyTime applies it only to
+// backups without a schedule.
 const minInterval = time.Hour
 
 // nextSteadyTime returns the SteadyTime and the Interval of a backup that is added now.
 //
-// Retention measures ages in steady time, and never reads the clock. So a jump of the clock or a long pause ages the
-// existing backups by at most one interval.
+// Steady time follows the clock, but advances by at most one expected interval from one backup to the next.
+// Retention measures ages in steady time, and never reads the clock. So a jump of the clock or a long pause
+// adds at most one interval to the age of the existing backups.
 func nextSteadyTime(previous *Manifest, now time.Time, scheduled time.Duration) (time.Time, time.Duration) {
 	if previous == nil {
 		return now, 0
@@ -59,22 +61,22 @@ func (rule Retention) keeps(c *Catalog) map[string]bool {
 	// windowStart is the oldest backup that rule.Last or rule.Within keeps.
 	var windowStart *Manifest
 	for i, m := range slices.Backward(c.Backups) {
-		// rule.Within also keeps the last backup before its period. That backup is needed to restore the start of the
-		// period.
+		// rule.Within keeps the backups of a period, and also the last backup before that period. A restore to the
+		// start of the period needs that earlier backup.
 		if len(c.Backups)-i > max(rule.Last, 1) && newest.Sub(c.Backups[i+1].steadyTime()) >= rule.Within {
 			break
 		}
 		kept[m.ID], windowStart = true, m
 	}
-	// The end of a line may be the last moment before a disaster. So keep each line's last backup as long as
-	// any older backup is kept.
+	// The end of a line may be the last moment before a disaster. So if any older backup is kept, keep the line's
+	// last backup too.
 	oldest := c.Backups[slices.IndexFunc(c.Backups, func(m *Manifest) bool { _, ok := kept[m.ID]; return ok })].ID
 	for _, l := range c.Lines {
 		if last := l.Backups[len(l.Backups)-1]; last.Line != "" && last.ID >= oldest {
 			kept[last.ID] = true
 		}
-		// Even if windowStart is in another line, a follower may have added segments to l since then. Keep the backup
-		// that these segments build on.
+		// A follower may have added segments to l after the time of windowStart, even if windowStart belongs
+		// to another line. In that case, keep the backup that these segments build on.
 		if n := len(l.Segments); l.Name != windowStart.Line && n > 0 && l.Segments[n-1].Time.After(windowStart.Point().Time) {
 			for _, m := range slices.Backward(l.Backups) {
 				if m.ID < windowStart.ID {

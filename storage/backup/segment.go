@@ -25,7 +25,8 @@ type Segment struct {
 	Size int64
 }
 
-// segmentLayout formats a segment's file name from To, Time in milliseconds, and After. It is part of the file format.
+// segmentLayout is the format of a segment's file name. Its arguments are Segment.To, Segment.Time in Unix
+// milliseconds, and Segment.After. It is part of the file format.
 const segmentLayout = "%019d-%d-%d"
 
 func (s Segment) object() string {
@@ -102,10 +103,11 @@ func (r *Repository) AddSegment(ctx context.Context, line string, head ChangesHe
 	return w.size, nil
 }
 
-// Following returns a copy of h. If necessary, it raises Time to make the segment sort after previous.
+// Following returns a copy of h whose segment sorts after the point previous. If necessary, the copy has a
+// later Time than h.
 func (h ChangesHead) Following(previous Point) ChangesHead {
-	// Points with equal revisions are ordered by time, and a member's clock may be behind. If the segment sorted too
-	// early, a restore would skip it and miss its lease changes.
+	// Points with equal revisions are ordered by time. If the member's clock is behind, the segment could sort
+	// before previous. A restore would then skip the segment and miss its lease changes.
 	if earliest := previous.Time.Add(time.Millisecond); h.To.Revision == previous.Revision && h.Time.Before(earliest) {
 		h.Time = earliest
 	}

@@ -41,7 +41,7 @@ type Upload interface {
 // Use is the purpose of a lock. A ToPrune lock conflicts with the lock of any other writer.
 type Use string
 
-// The purposes of locks. Segments are added without a lock.
+// These are the purposes for which a repository can be locked. Adding a segment needs no lock.
 const (
 	ToRead   Use = "read"
 	ToCreate Use = "create"

@@ -27,12 +27,13 @@ type Verified struct {
 	Damage []string
 }
 
-// Check describes a backup to verify, and the segments that follow it. The segments end at the next backup or hole.
+// Check describes one unit of verification: a backup, and the segments that follow it up to the next backup
+// or hole.
 type Check struct {
 	Plan *Plan
 	// next is the backup at which the plan ends, or nil.
 	next *Manifest
-	// hole is the hole at which the plan ends, or nil.
+	// hole is the gap in the recorded changes at which the plan ends, or nil.
 	hole *Hole
 }
 
@@ -63,8 +64,8 @@ func (c *Catalog) Checks(ids []string) (checks []Check) {
 // Verify restores each backup into the scratch directory, checks its rows as "pebbledash verify" does, and compares
 // hashes. It calls onResult for each backup. Verify returns an error only if ctx ends.
 func (r *Repository) Verify(ctx context.Context, checks []Check, s Scratch, onResult func(Verified)) error {
-	// replayedHashes holds each backup's expected hash, by ID. It is the hash of the previous backup after that
-	// backup's segments have been applied.
+	// replayedHashes maps a backup's ID to its expected hash. The expected hash is computed by restoring the
+	// previous backup and applying the segments that follow it.
 	replayedHashes := map[string]uint32{}
 	for _, c := range checks {
 		m := c.Plan.Backup

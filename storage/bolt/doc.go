@@ -23,15 +23,15 @@
 //
 // # Two passes
 //
-// The meta pages come first, but hold the root and the page count, which are known last. So the
-// rows are produced twice: [Plan] counts pages, and [Write] writes them. A tree grows from the
-// bottom. A page is written as soon as it is full, after its children. At most one page per level
-// of a tree is in memory.
+// The meta pages come first in the file. But they hold the root and the page count, which are known only at
+// the end. So the rows are produced twice: [Plan] counts pages, and [Write] writes them. A tree is built from
+// the leaves up. A page is written as soon as it is full, after its children. At most one page per level of a
+// tree is in memory.
 //
-// If rows are expensive to produce in order, Plan needs only their number and size ([Writer.Bulk]),
-// and reserves pages for the worst case. The unused pages follow all buckets, as overflow pages of
-// the last bucket's root. So no free list has to name them, and bbolt frees them when it rewrites
-// that page.
+// If rows are expensive to produce in order, Plan needs only their number and size ([Writer.Bulk]).
+// It then reserves pages for the worst case. The pages that stay unused are placed after all buckets,
+// as overflow pages of the last bucket's root page. They need no entry in a free list, because bbolt
+// frees them when it rewrites that root page.
 //
 //	... | bulk | other buckets, the last one's root | left over | names
 //

@@ -37,7 +37,7 @@ const (
 	// minBranch is the minimum number of elements in a branch page.
 	minBranch = 2
 
-	// maxWaste bounds the unused space in a leaf to 1/maxWaste of its size. The last leaf of a tree is exempt.
+	// maxWaste limits a leaf's unused space to the fraction 1/maxWaste. The last leaf of a tree is exempt.
 	maxWaste = 16
 )
 
@@ -84,7 +84,7 @@ type Writer struct {
 
 	// planned is Layout.namesPage, or 0 during Plan.
 	planned uint64
-	// names is the tree of bucket names. rows is the tree of the current bucket, and name is that bucket's name.
+	// The tree of bucket names (names), the current bucket's tree (rows), and the current bucket's name (name).
 	names, rows tree
 	name        []byte
 	inBucket    bool
@@ -143,7 +143,8 @@ func (w *Writer) Bulk(rows, bytes int64, maxKey int) error {
 	total := uint64(bytes) + uint64(rows)*elementLen
 	leaves := total/used + 2
 	w.next += leaves
-	// Subtract one, because push moves the last element of a full branch to the next page.
+	// full is the minimum number of elements in a full branch page. It is one less than the number that fits,
+	// because push moves the last element of a full branch to the next page.
 	full := uint64(PageSize-headerLen)/uint64(elementLen+maxKey) - 1
 	for n := min(leaves, uint64(rows)); n > 1; {
 		n = (n-1)/full + 1
@@ -152,8 +153,8 @@ func (w *Writer) Bulk(rows, bytes int64, maxKey int) error {
 	return w.err
 }
 
-// Put adds a row with a value of the given size. It calls appendValue to append the value to dst, except during Plan.
-// It does not retain appendValue.
+// Put adds a row with a value of the given size. The callback appendValue must append the value to dst. Put
+// does not call it during Plan, and does not retain it.
 func (w *Writer) Put(key []byte, size int, appendValue func(dst []byte) []byte) error {
 	if !w.inBucket {
 		return errors.New("bolt: cannot add a row before the first bucket")
@@ -216,7 +217,7 @@ type leaf struct {
 	count int
 	// bytes counts the bytes of keys and values.
 	bytes int
-	// elements and data are empty during Plan.
+	// During Plan, the fields elements and data stay empty.
 	elements []leafElement
 	data     []byte
 }
@@ -260,8 +261,8 @@ func (w *Writer) push(t *tree, level int, key []byte, page uint64) {
 	b.size += e.size()
 }
 
-// finish writes the rest of a tree, resets the tree, and returns its root. Any unused pages before endPage become
-// overflow pages of the root.
+// finish writes the remaining pages of t, resets t, and returns its root page. If unused pages remain before
+// endPage, they become overflow pages of the root.
 func (w *Writer) finish(t *tree, endPage uint64) uint64 {
 	upTo := func(level int) uint64 {
 		if level == len(t.branches) {
@@ -285,7 +286,7 @@ func (w *Writer) writeLeaf(l *leaf, endPage uint64) (page uint64) {
 	size := l.size()
 	page = w.begin(kindLeaf, l.count, size, endPage)
 	if w.out != nil {
-		at := l.count * elementLen // relative to the current element
+		at := l.count * elementLen // the offset from the current element to its key
 		for _, e := range l.elements {
 			for _, v := range [...]uint32{e.flags, uint32(at), e.key, e.value} {
 				w.buf = binary.LittleEndian.AppendUint32(w.buf, v)
@@ -331,8 +332,8 @@ func (w *Writer) writeBranch(b *branch, endPage uint64) (page uint64) {
 	return page
 }
 
-// begin allocates enough pages for size bytes. If pages before endPage remain, it allocates those too. It puts the
-// first page's header into w.buf.
+// begin allocates enough pages for size bytes. If the allocation would end before endPage, begin extends it up
+// to endPage. It puts the first page's header into w.buf.
 func (w *Writer) begin(kind uint16, count, size int, endPage uint64) (page uint64) {
 	page = w.next
 	w.next += uint64(roundUp(size) / PageSize)
@@ -358,8 +359,8 @@ func (w *Writer) writeMeta(l Layout, page uint64) {
 	for _, v := range [...]uint32{magic, version, PageSize, 0} {
 		w.buf = binary.LittleEndian.AppendUint32(w.buf, v)
 	}
-	// Use the page number as the transaction ID, which is the last field. bbolt reads the meta page with the greater
-	// ID.
+	// The last field is the transaction ID. Of the two meta pages, bbolt reads the one with the greater ID. Use the
+	// page number as the ID.
 	for _, v := range [...]uint64{l.root, 0, freelistPage, l.pages, page} {
 		w.buf = binary.LittleEndian.AppendUint64(w.buf, v)
 	}

@@ -171,7 +171,7 @@ func TestGoOn(t *testing.T) {
 			require.NoError(t, db.Update(func(tx *bbolt.Tx) error {
 				for range 7 { // small steps, so that no page is emptied at once
 					if n < rows {
-						// Delete from the end, because the last pages lose their siblings first.
+						// Delete from the end: the last pages are the first to be left without siblings.
 						require.NoError(t, tx.Bucket([]byte("key")).Delete(b.rows[rows-1-n].key))
 						n++
 					}
@@ -210,7 +210,7 @@ func TestBulk(t *testing.T) {
 			for n := range rng.IntN(3000) {
 				r := row{fmt.Appendf(nil, "%0*d", 17+rng.IntN(2), n*2), make([]byte, rng.IntN(size))}
 				if rng.IntN(2) == 0 {
-					r.value = make([]byte, size) // rows of equal size pack either worst or best
+					r.value = make([]byte, size) // equal sizes give the best or the worst packing of pages
 				}
 				big.rows = append(big.rows, r)
 			}

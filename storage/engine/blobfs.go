@@ -77,8 +77,8 @@ func (fs *failStop) finishOpen() error {
 	}
 }
 
-// check returns err unless it is fatal. For a fatal error, check calls fs.fail and blocks forever. An error is fatal if
-// alwaysFatal is set or Open is still running.
+// check handles the result of a file operation. An error is fatal if alwaysFatal is set or Open is still
+// running. If err is fatal, check calls fs.fail and blocks forever. Otherwise it returns err.
 func (fs *failStop) check(err error, alwaysFatal bool) error {
 	if err != nil && (alwaysFatal || fs.opening.Load()) {
 		fs.fail(fmt.Errorf("engine: the disk has failed: %w", err))
@@ -90,7 +90,8 @@ func (fs *failStop) check(err error, alwaysFatal bool) error {
 // Create implements FS.
 func (fs *failStop) Create(name string, category vfs.DiskWriteCategory) (vfs.File, error) {
 	if fs.failed.Load() {
-		// Block after any failure of the database, or Pebble would retry a failing flush in a tight loop.
+		// Once the database has failed, block forever. If Create returned an error instead, Pebble would retry the
+		// failing flush in a tight loop.
 		select {}
 	}
 	f, err := fs.FS.Create(name, category)

@@ -11,8 +11,8 @@ import (
 // once, such as those of old versions. And a miss costs only a few microseconds, because the operating system caches
 // the files too.
 const (
-	// maxHoldGrowth is how much the cache may grow during a Hold. If it were 0, an empty cache would stay empty and be
-	// useless.
+	// maxHoldGrowth is how many bytes the cache may grow while Cache.Hold is in effect. It is not 0, because an
+	// empty cache would then stay empty and be useless.
 	maxHoldGrowth = 16 << 20
 	// evictionStep is the minimum step by which shrinkLocked lowers the limit.
 	evictionStep = 1 << 20
@@ -39,7 +39,7 @@ type Cache struct {
 	holders int
 	// sizeBeforeHold is the cache's size when holders last rose from 0 to 1.
 	sizeBeforeHold int64
-	// unreserve undoes the last reservation. limitLocked shrinks the cache by reserving part of its space.
+	// limitLocked shrinks the cache by reserving part of its space. unreserve undoes the latest such reservation.
 	unreserve func()
 	// misses is Pebble's miss count at the last Fit.
 	misses int64
@@ -70,8 +70,8 @@ func (c *Cache) limitLocked(bytes int64) {
 	c.unreserve = c.blocks.Reserve(int(max(c.blocks.MaxSize()-bytes, 0)))
 }
 
-// Hold keeps the cache from growing much until release is called. Use it for full scans, whose blocks are not
-// read again.
+// Hold lets the cache grow by only a small amount until release is called. Use it for a full scan, which reads
+// each block only once.
 func (c *Cache) Hold() (release func()) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -91,7 +91,8 @@ func (c *Cache) Hold() (release func()) {
 
 // shrinkLocked evicts blocks until the cache is no larger than size, and then resets the limit to c.budget.
 func (c *Cache) shrinkLocked(size int64) {
-	// Lower the limit in steps: Pebble does not report how much it currently reserves for memtables.
+	// Pebble counts its reservation for memtables against the limit, but does not report the current amount. So
+	// the right limit is unknown. Lower the limit in steps until the cache is small enough.
 	limit := c.blocks.Size() + c.memTables
 	for excess := c.blocks.Size() - size; excess > 0 && limit > size; excess = c.blocks.Size() - size {
 		limit = max(limit-max(excess, evictionStep), size)
@@ -114,7 +115,7 @@ func (c *Cache) Fit(elapsed time.Duration, minBytes int64) (freed bool) {
 	switch {
 	case elapsed == 0:
 		c.budget = minBytes
-	case c.holders > 0: // Ignore the misses of a full scan.
+	case c.holders > 0: // A full scan is running, so ignore the misses.
 	case float64(misses) > busyMisses*elapsed.Seconds():
 		// Grow only if the cache is filling up. LSM compactions cause misses too, but they add no blocks, so a larger
 		// cache would not help.

@@ -189,7 +189,8 @@ func TestFailedLog(t *testing.T) {
 // not finish.
 func TestFailedValues(t *testing.T) {
 	broken := errors.New("the disk is gone")
-	// flush flushes a large value, and fails the failAt-th operation on a blob file. If failAt is 0, nothing fails.
+	// flush flushes a large value, and injects an error into blob file operation number failAt. If failAt is 0, it
+	// injects no error.
 	flush := func(failAt int64) (ops int64, flushed <-chan struct{}, fatal chan error) {
 		var count atomic.Int64
 		fs := engine.WrapFaulty(engine.NewMem(), errorfs.InjectorFunc(func(op errorfs.Op) error {

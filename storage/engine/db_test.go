@@ -77,7 +77,8 @@ func checkWhole(it *pebble.Iterator) error {
 func TestReplaceIsSeenWhole(t *testing.T) {
 	lower, upper := spanBounds('b')
 	opts := &engine.IterOptions{LowerBound: lower, UpperBound: upper}
-	// The first reader bypasses DB and uses Pebble directly. Run until it has seen 20 half-finished states.
+	// The first reader bypasses DB and uses Pebble directly, so it can see half-finished states. Run the test
+	// until that reader has seen 20 of them.
 	var torn atomic.Int64
 	enough := func() bool { return torn.Load() >= 20 }
 	replaceUntil(t, enough, func(db *engine.DB) error {
@@ -122,8 +123,8 @@ func TestReplaceBesideFileIters(t *testing.T) {
 	})
 }
 
-// TestReplaceHoldsUpItsSpan: a Replace blocks NewFileIter and new reads of its span, but not reads of other
-// spans.
+// TestReplaceHoldsUpItsSpan checks that a Replace blocks NewFileIter, and blocks new reads of the span being
+// replaced. Reads of other spans must not block.
 func TestReplaceHoldsUpItsSpan(t *testing.T) {
 	lower, upper := spanBounds('b')
 	reads := map[string]func(db *engine.DB) (string, error){
@@ -164,7 +165,8 @@ func TestReplaceHoldsUpItsSpan(t *testing.T) {
 					value, err := read(db)
 					done <- seen{value, err}
 				}()
-				// Give the reader time to finish, in case it fails to block.
+				// The reader should block. Give it enough time to finish, so that the test notices if it does not
+				// block.
 				for range 100_000 {
 					runtime.Gosched()
 				}

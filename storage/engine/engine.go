@@ -70,15 +70,15 @@ const (
 	// unsortedBytes is the amount of flushed data that triggers an LSM compaction. Writers also stall when
 	// the memtables reach this total size.
 	unsortedBytes = 128 << 20
-	// minRuns and maxRuns bound the number of flushes that trigger an LSM compaction. Each flush adds a sorted run that
-	// reads must visit.
+	// An LSM compaction starts after a number of flushes that is between minRuns and maxRuns. Each flush adds a
+	// sorted run that reads must visit.
 	minRuns, maxRuns = 4, 16
 )
 
 // runs returns the number of flushes that trigger an LSM compaction.
 func (c *Config) runs() int {
-	// Allow more flushes for small memtables. Otherwise Pebble would write 1.3 times as much to disk with 8 MiB
-	// memtables as with 32 MiB ones (measured with 1 KiB puts).
+	// Allow more flushes if the memtables are small. With a fixed number, Pebble would write 1.3 times as much to
+	// disk with 8 MiB memtables as with 32 MiB memtables (measured with 1 KiB puts).
 	return int(min(max(unsortedBytes/max(c.MemTableBytes, 1), minRuns), maxRuns))
 }
 
@@ -171,8 +171,8 @@ func Open(cfg Config) (*DB, error) {
 	return d, nil
 }
 
-// open runs Pebble's Open on its own goroutine, because a failing disk may block or end that
-// goroutine.
+// open calls pebble.Open on a new goroutine. If the disk fails, pebble.Open may block forever or call
+// runtime.Goexit.
 func (fs *failStop) open(dir string, opts *pebble.Options) (*pebble.DB, error) {
 	type result struct {
 		db  *pebble.DB

@@ -5,8 +5,8 @@ import (
 	"fmt"
 )
 
-// Guard protects a program from damaged databases, on which Pebble may panic or end the calling
-// goroutine.
+// Guard protects a program from damaged databases. When Pebble finds damage, it may panic or end the calling
+// goroutine. A Guard turns either into an error.
 type Guard struct{ fatal chan error }
 
 // NewGuard returns a Guard. Each database that it protects must be configured with the Guard's Fatal method.

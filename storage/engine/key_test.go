@@ -126,7 +126,7 @@ func FuzzSplitVersion(f *testing.F) {
 			return // AppendVersion never encodes a sub-revision of 0.
 		}
 		again := engine.AppendVersion(bytes.Clone(prefix), main, sub)
-		again[n] = key[n] // the prefix's terminator is 0 in all our keys
+		again[n] = key[n] // AppendVersion writes 0 here, but a fuzzed key may have any byte
 		require.Equal(t, key, again)
 	})
 }

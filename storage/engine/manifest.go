@@ -49,7 +49,7 @@ type listing struct {
 	// numbers holds the newest values of tagLog, tagNextFile and tagLastSequence, indexed by tag.
 	numbers  [tagLastSequence + 1]uint64
 	tables   map[uint64]tableField // by number
-	backings map[uint64]uint64     // sizes by number
+	backings map[uint64]uint64     // the size of each backing file, by file number
 	blobs    map[uint64]blobField  // by id
 }
 
@@ -64,7 +64,7 @@ type edit struct {
 type (
 	tableField struct {
 		level, number uint64
-		// backing is the number of the file that contains the table, if isPart is set.
+		// If isPart is set, the table is part of a backing file, and backing is that file's number.
 		backing uint64
 		isPart  bool
 		// field is the encoded field, with its tag.
@@ -79,8 +79,8 @@ type (
 
 // shortManifest reads a manifest, and returns an equivalent one without the deleted files.
 //
-// This saves memory in Open, where Pebble loads even the metadata of deleted files. Loading takes ten times the
-// manifest's size in memory.
+// The shorter manifest saves memory in Open. Pebble loads the metadata of every file in a manifest, even of
+// deleted files, and needs ten times the manifest's size to do so.
 func shortManifest(in io.Reader) ([]byte, error) {
 	l := listing{tables: map[uint64]tableField{}, backings: map[uint64]uint64{}, blobs: map[uint64]blobField{}}
 	records := record.NewReader(in, 0)
@@ -232,7 +232,8 @@ func (l *listing) apply(e *edit) error {
 	return nil
 }
 
-// backed reports whether a table has its own file, or is part of an existing backing file.
+// backed reports whether the file of table t is known. That is so if t has a file of its own, or if t is part
+// of a backing file that is in the listing.
 func (l *listing) backed(t tableField) bool {
 	_, ok := l.backings[t.backing]
 	return ok || !t.isPart

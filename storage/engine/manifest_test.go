@@ -92,7 +92,8 @@ func writeEdit(t *testing.T, w *record.Writer, edit []byte) {
 	require.NoError(t, err)
 }
 
-// initialRecords returns the first two records of a manifest in two forms: shortened, and with their bytes sorted.
+// initialRecords returns the first two records of a manifest in two forms. The first form is the output of
+// engine.ShortManifest. The second is the records' bytes in sorted order.
 //
 // The two records describe the database at Open: its files, next file number and last sequence number.
 func initialRecords(t *testing.T, manifest []byte) (short, sorted []byte) {
@@ -278,7 +279,8 @@ func churnEdits(tables int) iter.Seq[[]byte] {
 	}
 }
 
-// TestUnknownManifest: a manifest with a field that shortManifest does not know is read unchanged.
+// TestUnknownManifest adds a field that shortManifest does not know to a manifest. The database must still
+// open, by reading the manifest unchanged.
 func TestUnknownManifest(t *testing.T) {
 	fs, path, content := withOneTable(t)
 	// Pebble ignores this field, which is a level's compaction pointer.
@@ -307,7 +309,8 @@ func TestOldManifest(t *testing.T) {
 		require.NoError(t, err)
 		require.Equal(t, map[string]int{"kept": 10}, spanValues(t, db, 'a'))
 		require.NoError(t, db.Close())
-		// Without shortening, Open allocates 40 times the manifest's size, and holds a quarter of that at once.
+		// If Open did not shorten the manifest, it would allocate 40 times the manifest's size in total, and hold a
+		// quarter of that memory at once.
 		require.Less(t, after.TotalAlloc-before.TotalAlloc, uint64(8*size))
 	}
 	allocated(func() (*engine.DB, error) {
@@ -375,7 +378,7 @@ func FuzzShortManifest(f *testing.F) {
 		require.NoError(t, w.Close())
 		return out.Bytes()
 	}
-	begin := []byte("\x01\x01c\x02\x07\x03\x08\x04\x09") // the comparer, and each of the three numbers
+	begin := []byte("\x01\x01c\x02\x07\x03\x08\x04\x09") // the comparer, tagLog, tagNextFile and tagLastSequence
 	table := []byte("\x64\x00\x05\x10\x01a\x01b\x01\x02")
 	part := []byte("\x69\x0a\x20\x67\x06\x0b\x10\x01a\x01b\x01\x02\x06\x01\x05\x42\x0a\x45\x01\x01\x07\x10\x01\x6b\x07\x0c\x10\x10\x01")
 	for _, edit := range [][]byte{nil, table, part, append(bytes.Clone(table), part...), []byte("\x06\x00\x05"), []byte("\x6a\x0a\x6c\x07\x0c"), []byte("\x6b\xff\xff\xff\xff\x0f")} {
@@ -415,7 +418,7 @@ func TestTornManifest(t *testing.T) {
 		_, err = f.Write(bytes.Clone(torn)) // In builds with invariants, Write overwrites its argument.
 		require.NoError(t, errors.Join(err, f.Close()))
 		read, err := engine.OpenReadOnly(engine.ReadConfig{Dir: "db", FS: fs, CacheBytes: 1 << 20, Fatal: func(err error) { t.Error(err) }})
-		require.NoError(t, err) // Pebble has read the original manifest.
+		require.NoError(t, err) // Pebble too accepts the torn manifest.
 		require.Equal(t, map[string]int{"kept": 10}, spanValues(t, read, 'a'))
 		require.NoError(t, read.Close())
 	}

@@ -16,8 +16,8 @@ const (
 	// The size is small because Open reads the whole manifest, and each checkpoint copies it. With Pebble's default of
 	// 128 MiB, Open can take 1.2 GB of memory and 20 s.
 	manifestBytes = 1 << 20
-	// longManifest is the size from which Open shortens a manifest (see shortManifest). Earlier releases used Pebble's
-	// default size, and may have left such long manifests.
+	// longManifest is the size at or above which Open shortens a manifest (see shortManifest). Earlier releases
+	// may have left such long manifests, because they used Pebble's default size limit.
 	longManifest = 4 * manifestBytes
 )
 
@@ -27,7 +27,7 @@ const (
 // shortManifests is used as a pointer, because Pebble compares FS values with ==.
 type shortManifests struct {
 	vfs.FS
-	// minBytes is the minimum size of a manifest that is shortened.
+	// minBytes is the size below which a manifest is not shortened.
 	minBytes int64
 	// opened is set once the database is open. After that only checkpoints read the manifest, and they need its real
 	// length.

@@ -44,7 +44,7 @@ func pack(opts *pebble.Options) {
 		// Zstandard would compress 30-fold instead of 20-fold, but would take four times as long.
 		opts.Levels[i].Compression = func() *sstable.CompressionProfile { return sstable.FastCompression }
 	}
-	// Avoid LSM compactions, which would compress everything again.
+	// Set thresholds so high that LSM compactions are avoided. They would compress the data again.
 	opts.L0CompactionThreshold = 1 << 10
 	opts.L0CompactionFileThreshold = 1 << 16
 	opts.L0StopWritesThreshold = 1 << 20
@@ -71,8 +71,8 @@ func NewTableWriter(db *DB, fs FS, path string) (*TableWriter, error) {
 		return nil, fmt.Errorf("engine: create table: %w", err)
 	}
 	options := opts.MakeWriterOptions(bottomLevel, db.pebble.TableFormat())
-	// Pebble's value blocks would store the older versions of a key apart from the newest. The versions compress better
-	// together.
+	// In a packed database, keep all versions of a key together, because they compress better that way. Pebble's
+	// value blocks would store the older versions apart from the newest.
 	options.DisableValueBlocks = db.packed
 	if db.packed {
 		// Sync in steps, so that other syncs do not wait for the whole table.
@@ -102,12 +102,13 @@ func (t *TableWriter) Close() error {
 	return nil
 }
 
-// Replace replaces all rows in [lower, upper) with the tables at paths, and takes ownership of those files. A reader
-// sees the old rows or the new ones, never a mix. Open iterators stay valid.
+// Replace replaces all rows in [lower, upper) with the tables at paths, and takes ownership of those files. A
+// reader sees the old rows or the new ones, never a mix. Open iterators stay valid.
 //
 // When Replace returns, the new rows and all earlier commits to db are durable.
 //
-// REQUIRES: the tables lie within the bounds, the bounds have no version, and nothing writes to the span.
+// REQUIRES: all keys of the tables are in [lower, upper), and nothing writes to that range. Neither lower nor
+// upper has a version suffix.
 func Replace(ctx context.Context, db *DB, lower, upper []byte, paths []string) error {
 	// Flush to make earlier commits durable. This also avoids a stall: if a memtable still had rows of the span, the
 	// ingest would block all commits while flushing that memtable.

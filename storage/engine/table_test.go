@@ -126,7 +126,8 @@ func TestReplace(t *testing.T) {
 	}
 }
 
-// TestReplaceKeepsWhatCameBefore: if the new tables survive a crash, so do all earlier batches, in any span.
+// TestReplaceKeepsWhatCameBefore checks that a crash after Replace loses neither the new tables nor earlier
+// batches, even batches outside the replaced span.
 func TestReplaceKeepsWhatCameBefore(t *testing.T) {
 	fs := engine.NewCrashableMem()
 	db, err := engine.Open(config(fs, false))
@@ -236,15 +237,15 @@ func TestTablesAreAsPebbles(t *testing.T) {
 	require.Equal(t, seen[0], seen[1])
 }
 
-// awaitZombies waits until exactly n flushed memtables remain allocated. Pebble's background work, such as
-// collecting table statistics, may pin others for a while.
+// awaitZombies waits until exactly n flushed memtables remain allocated. The wait is needed because Pebble's
+// background work, such as collecting table statistics, may pin additional memtables for a while.
 func awaitZombies(t *testing.T, db *engine.DB, n int64) {
 	t.Helper()
 	require.Eventually(t, func() bool { return db.Metrics().MemTable.ZombieCount == n }, time.Minute, time.Millisecond,
 		"the number of flushed memtables did not become %d", n)
 }
 
-// TestFileIter: the view of a file iterator does not change, and pins no memtables.
+// TestFileIter checks that an iterator from NewFileIter sees no later writes and pins no memtables.
 func TestFileIter(t *testing.T) {
 	db := open(t, engine.NewMem(), false)
 	set(t, db, 'a', 0, 100, "old")

@@ -27,13 +27,13 @@ func NewFileIter(ctx context.Context, db *DB, lower, upper []byte) (*Iterator, e
 	return its[0], nil
 }
 
-// NewFileIters is like NewFileIter for several ranges, in one view.
+// NewFileIters is like NewFileIter, but returns an iterator for each range. All iterators share one read view.
 func NewFileIters(ctx context.Context, db *DB, ranges []Range) (its []*Iterator, err error) {
 	keys := make([]pebble.KeyRange, len(ranges))
 	for i, r := range ranges {
 		keys[i] = pebble.KeyRange{Start: r.Lower, End: r.Upper}
 	}
-	// Block Replace. Pebble panics if the view's rows are replaced before they are flushed.
+	// Hold off calls of Replace. Pebble panics if rows in the view are replaced before they have been flushed.
 	db.replaceMu.RLock()
 	defer db.replaceMu.RUnlock()
 	view := db.pebble.NewEventuallyFileOnlySnapshot(keys)

@@ -30,7 +30,7 @@ type againKey struct{}
 // Again marks a read as a repeat, so that caches do not count the same request twice.
 func Again(ctx context.Context) context.Context { return context.WithValue(ctx, againKey{}, true) }
 
-// IsAgain reports whether Again has marked ctx.
+// IsAgain reports whether ctx is marked as a repeated read (see [Again]).
 func IsAgain(ctx context.Context) bool { return ctx.Value(againKey{}) != nil }
 
 // answerFits reports whether res is within the size limit set by WithMaxAnswer.

@@ -56,7 +56,7 @@ type Counts map[selectionID]*keyCount
 
 type countsKey struct{}
 
-// With returns a context that carries the counts to a retry of the request.
+// With returns a child of ctx that carries c, so that a retry of the request can use the counts.
 func (c Counts) With(ctx context.Context) context.Context {
 	return context.WithValue(ctx, countsKey{}, c)
 }
@@ -74,7 +74,7 @@ func (u *Uncounted) Count(ctx context.Context) (Counts, error) {
 	for _, c := range u.need {
 		n, err := c.count(ctx)
 		if errors.Is(err, mvcc.ErrUnsettled) {
-			continue // The next attempt returns an Uncounted for this selection again.
+			continue // The request's next attempt will ask for this count again.
 		}
 		if err != nil {
 			return nil, err
@@ -106,8 +106,9 @@ const (
 	maxRecounted = 4096
 	// maxBulk is the maximum number of BulkDeletes in one request.
 	maxBulk = 256
-	// maxScanChecks limits the scan for keys to delete: it is aborted after this many calls of ctx.Err. A limit on the
-	// keys found is not enough, because the scan may have to skip many deleted keys that are still on disk.
+	// maxScanChecks limits the scan that finds the keys to delete. The scan calls ctx.Err periodically, and is
+	// aborted after this many calls. Limiting the number of keys found would not be enough, because the scan may
+	// have to skip many deleted keys that are still on disk.
 	maxScanChecks = 16
 )
 
@@ -119,7 +120,8 @@ func (r *request) listAllowance() int {
 	if r.s.limits.Listed == 0 {
 		return -1
 	}
-	// Always allow a few keys, so that many small ranges do not become many BulkDeletes.
+	// Allow a few keys even if the request has used up its limit. Otherwise every further range, however small,
+	// would become a BulkDelete.
 	return max(r.s.limits.Listed-len(r.changes), r.s.limits.Listed/64)
 }
 
@@ -137,8 +139,8 @@ func (h *boundedContext) Err() error {
 	return h.Context.Err()
 }
 
-// mustList reports whether the keys in span must be deleted one by one. A bulk delete is ruled out if the request also
-// changes a key in span, or has reached maxBulk.
+// mustList reports whether the keys in span must be deleted one by one instead of by a bulk delete. That is the
+// case if the request also changes a key in span, or already has maxBulk bulk deletes.
 func (r *request) mustList(span mvcc.Span) bool {
 	if r.numBulk >= maxBulk || len(r.s.w.changed.appendIn(nil, span)) > 0 {
 		return true
@@ -156,8 +158,8 @@ func (r *request) mustList(span mvcc.Span) bool {
 	return false
 }
 
-// countFirst finds the DeleteRange ops of a transaction whose keys must still be counted. If there are any, it returns
-// one *Uncounted for all of them.
+// countFirst looks for DeleteRange ops in the transaction whose keys have not been counted yet. If it finds
+// any, it returns a single *Uncounted error that covers all of them.
 func (r *request) countFirst() error {
 	var spans []mvcc.Span
 	for _, op := range r.ops {
@@ -218,8 +220,8 @@ func (r *request) deleteMany(sel mvcc.Selection) (keys int64, err error) {
 	return keys, nil
 }
 
-// countAll splits a selection by store. It returns the parts that still need counting, and a BulkDelete for
-// each counted part, in key order.
+// countAll splits sel into one part per store. It returns the parts whose keys must still be counted. It also
+// returns a BulkDelete for each non-empty part whose count is known, in key order.
 func (r *request) countAll(sel mvcc.Selection) (need []*keyCount, found []*mvcc.BulkDelete, err error) {
 	for _, seg := range r.s.state.StoresOf(sel.Span) {
 		if sel.Lease != 0 && !r.s.scope.takesPart(sel.Lease, seg.Store.Group()) {
@@ -241,8 +243,8 @@ func (r *request) countAll(sel mvcc.Selection) (need []*keyCount, found []*mvcc.
 	return need, found, nil
 }
 
-// recount fills in c's key count. It starts from the count of an earlier attempt, and corrects it for later changes. ok
-// is false if the caller must count the keys first.
+// recount fills in c's key count. It starts from the count that an earlier attempt made, and corrects that
+// count for the changes since then. It returns false if the caller must count the keys first.
 func (r *request) recount(c *keyCount) (ok bool, err error) {
 	if known := r.counts[c.name()]; known != nil {
 		c.Selected = known.Selected

@@ -31,7 +31,8 @@ type Leases interface {
 
 // Config connects evaluation to its member. Optional functions may be nil.
 //
-// Only Next, NextAt and Meanwhile differ among a member's Evaluators and its MultiGroup.
+// A member's Evaluators and its MultiGroup all have the same Config, except for the fields Next, NextAt and
+// Meanwhile.
 type Config struct {
 	Leases Leases
 	// MinTTL is the minimum TTL of a lease, in seconds.
@@ -167,8 +168,8 @@ func (e *Evaluator) Applied() {
 func (e *Evaluator) mayAttach(id int64, _ []byte) error {
 	switch {
 	case e.group != mvcc.CoreGroup:
-		// The group must join the lease first, and joining needs a MultiGroup. If the group has joined, the lease
-		// exists.
+		// A group must join a lease before it attaches keys to the lease, and joining requires a MultiGroup. If the
+		// group has already joined, the lease is known to exist.
 		if !e.cfg.Leases.Joined(id, e.group) {
 			return ErrMultiGroup
 		}
@@ -222,7 +223,8 @@ func (e *Evaluator) jump(main int64) {
 // core implements scope.
 func (e *Evaluator) core() *mvcc.Effects { return e.effects }
 
-// revoked implements scope. It has nothing to do: mayRevoke refuses a lease that other groups have joined.
+// revoked implements scope. It does nothing, because no other group has joined the revoked lease. Otherwise
+// mayRevoke would have refused the request.
 func (e *Evaluator) revoked(int64) {}
 
 // takesPart implements scope.

@@ -162,8 +162,8 @@ func (h *fuzzHistory) applied() *sim.Model {
 	return h.model
 }
 
-// lose drops the newest entry, as the end of an epoch may. As in a group, nothing is evaluated
-// until the other entries are applied. Then the evaluator starts over in a new epoch.
+// lose drops the newest entry, which can happen when an epoch ends. As a real group does, it applies the
+// remaining entries before anything else is evaluated. Then the evaluator starts over in a new epoch.
 func (h *fuzzHistory) lose() {
 	if len(h.s.flight) == 0 {
 		return

@@ -187,7 +187,7 @@ func (s *groupScript) run(t *testing.T, d *datadriven.TestData) string {
 		}
 		return strings.Join(out, "\n")
 
-	// "needs" shows which groups each line touches.
+	// The command "needs" shows the groups that each input line touches.
 	case "needs":
 		var out []string
 		for line := range strings.Lines(d.Input) {
@@ -211,7 +211,8 @@ func (s *groupScript) run(t *testing.T, d *datadriven.TestData) string {
 		s.space.SetCompacted(s.compacted)
 		return ""
 
-	// "read" answers ranges, and txns of ranges, from the applied state of all groups.
+	// "read" runs Range requests, and transactions that contain only ranges. It reads the applied state of all
+	// groups.
 	case "read":
 		return s.do(t, d.Input, func(ctx context.Context, op evaluate.Op) (evaluate.Result, error) {
 			if r, ok := op.(*evaluate.Range); ok {
@@ -310,8 +311,8 @@ func TestPanicOverGroups(t *testing.T) {
 	require.Empty(t, s.multi.Seal(), "a batch is sealed once")
 }
 
-// A batch does not see the changes of an earlier batch that was never applied, whether or not that batch was
-// sealed.
+// A batch does not see the changes of an abandoned batch, that is, an earlier batch that was never applied.
+// This holds even if the abandoned batch was sealed.
 func TestBatchIsGivenUp(t *testing.T) {
 	s := newGroupScript(t)
 	s.leases[7] = nil

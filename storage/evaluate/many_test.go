@@ -31,8 +31,8 @@ func (b *bench) requireMeanwhile(what string, fn func()) {
 	require.Greater(b.t, b.meanwhileCalls-before, manyKeys/1100, what)
 }
 
-// TestOthersHaveTheirTurn: every loop over many keys calls Config.Meanwhile, including a scan over deleted keys
-// and the cleanup after an entry is applied.
+// TestOthersHaveTheirTurn checks that every loop over many keys calls Config.Meanwhile. These loops include
+// the scan over deleted keys, and the cleanup that runs after an entry has been applied.
 func TestOthersHaveTheirTurn(t *testing.T) {
 	b := newBench(t)
 	all := &evaluate.DeleteRange{Key: []byte("k"), End: []byte("l")}

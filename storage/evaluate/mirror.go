@@ -32,8 +32,8 @@ type Mirror struct {
 	Grants []LeaseGrant
 	// Revisions lists the source's revisions, in increasing order.
 	Revisions []MirrorRevision
-	// Revokes lists the leases that were revoked or have expired at the source. A lease is skipped if it still has keys
-	// in this cluster. A later revision will delete those keys.
+	// Revokes lists the leases that were revoked or have expired at the source. If a lease still has keys in this
+	// cluster, it is not revoked. A later revision will delete those keys.
 	Revokes []int64
 	// Compact is the source's compacted revision; 0 for none.
 	Compact int64
@@ -47,8 +47,8 @@ type MirrorRevision struct {
 
 // MirrorChange is one version of a key, or its deletion.
 type MirrorChange struct {
-	// Sub is the change's sub-revision. Lower ones may be missing because the source has compacted
-	// them.
+	// Sub is the change's sub-revision. Changes with lower sub-revisions may be missing, if the source has
+	// compacted them.
 	Sub                    int64
 	Key, Value             []byte
 	Create, Version, Lease int64

@@ -26,7 +26,7 @@ func (s *groupScript) mirror(op *evaluate.Mirror) (evaluate.Result, []evaluate.G
 	return res, effects, err
 }
 
-// history returns the revisions that a mirror of a model must copy.
+// history returns all revisions of the model m, in the form in which a mirror copies them.
 func history(m *sim.Model) (all []evaluate.MirrorRevision) {
 	for _, e := range m.History() {
 		if n := len(all); n == 0 || all[n-1].Revision != e.Kv.ModRevision {

@@ -22,7 +22,8 @@ type MultiGroup struct {
 	stage
 	router  Router
 	effects []*groupBuilder
-	// joined overrides Leases.Groups for each lease whose groups this batch has changed.
+	// joined holds the new groups of each lease whose groups this batch has changed. It takes precedence over
+	// Leases.Groups.
 	joined map[int64][]mvcc.GroupID
 }
 
@@ -131,7 +132,8 @@ func (c *MultiGroup) change(ch *change) {
 	}
 }
 
-// grow implements scope. It does nothing, because the groups of the changes are not known yet.
+// grow implements scope. It reserves no space, because each group has its own effects, and it is not yet known
+// which groups the changes belong to.
 func (c *MultiGroup) grow(int) {}
 
 // setRevision sets the revision for the next effects that are added to p.
@@ -148,7 +150,7 @@ func (c *MultiGroup) setRevision(p *groupBuilder, main int64) {
 	}
 }
 
-// jump implements scope. A revision without changes is recorded in the core group.
+// jump implements scope. It records a revision that has no changes. The core group stores such revisions.
 func (c *MultiGroup) jump(main int64) { c.setRevision(c.of(mvcc.CoreGroup), main) }
 
 // join records in core that group g has joined a lease, unless g has joined it before.
@@ -166,7 +168,7 @@ func (c *MultiGroup) takesPart(id int64, g mvcc.GroupID) bool {
 	return g == mvcc.CoreGroup || slices.Contains(c.Groups(id), g)
 }
 
-// revoked implements scope. It removes all groups from the lease, and records that in core.
+// revoked implements scope. It records in core that all groups have left the lease.
 func (c *MultiGroup) revoked(id int64) {
 	for _, g := range slices.Sorted(slices.Values(c.Groups(id))) {
 		c.core().LeaseLeave(id, g)

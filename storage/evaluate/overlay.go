@@ -87,8 +87,8 @@ func (o *overlay) detach(key string) {
 	}
 }
 
-// maxReusedKeys is the number of keys above which a map or slice is discarded instead of reused. Clearing a map takes
-// time proportional to its peak size.
+// maxReusedKeys limits the size of the maps and slices that are reused. Larger ones are discarded, because
+// clearing a map takes time proportional to its peak size.
 const maxReusedKeys = 16 << 10
 
 func (o *overlay) reset() {
@@ -191,8 +191,8 @@ func (v *version) keyValue(key []byte) *mvccpb.KeyValue {
 }
 
 func (w *working) scan(ctx context.Context, span mvcc.Span) (mvcc.Cursor, error) {
-	// Collect the unapplied keys before reading the store. The scan cannot miss a key: a key leaves the overlay only
-	// after the store has it, and no other goroutine removes keys.
+	// Collect the unapplied keys before reading the store. In this order the scan cannot miss a key. A key leaves
+	// the overlay only after the store has it, and only this goroutine removes keys from the overlay.
 	over := w.keysIn(span)
 	base, err := w.state.ScanLatest(ctx, span)
 	if err != nil {

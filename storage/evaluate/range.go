@@ -164,8 +164,9 @@ func measure(ctx context.Context, src source, span mvcc.Span, r *Range) (Extent,
 	return e, err
 }
 
-// yieldEvery is the number of keys that a list reads between two yields. A list that never yields runs for several
-// milliseconds before Go preempts it. A 10 µs write could wait that long each time it moves to another goroutine.
+// yieldEvery is the number of keys that a list reads before it yields the processor. Without yielding, a list
+// would run for several milliseconds before Go preempts it. A write takes only 10 µs, but could then wait
+// those milliseconds each time it is handed to another goroutine.
 const yieldEvery = 64
 
 // Yield yields the processor periodically. n is the number of keys listed so far.

@@ -134,7 +134,7 @@ func (r *request) deleteRange(d *DeleteRange, res *Result) error {
 func (r *request) list(d *DeleteRange) ([]*mvccpb.KeyValue, error) {
 	span := mvcc.SpanOf(d.Key, d.End)
 	if most := r.listAllowance(); most >= 0 && !d.PrevKV {
-		kvs, err := []*mvccpb.KeyValue(nil), errMany // A retry already knows that there are too many keys.
+		kvs, err := []*mvccpb.KeyValue(nil), errMany // On a retry, the range is already known to have too many keys.
 		if countsOf(r.ctx) == nil {
 			kvs, err = r.listSome(&boundedContext{r.scanContext(), maxScanChecks}, d, span, most)
 		}
@@ -205,8 +205,9 @@ func (r *request) checkRange(g *Range) error {
 	if err := checkRange(g, r.head, r.compacted); err != nil {
 		return err
 	}
-	// A read at an explicit revision sees only the applied state, so it must wait for changes in flight. Only this
-	// stage needs checking: no other stage can have a change up to r.head in flight.
+	// A read at an explicit revision sees only the applied state, so it must wait until the changes in flight are
+	// applied. It is enough to check this stage, because no other stage can have a change in flight at or below
+	// r.head.
 	if g.Revision > 0 && r.s.unsettled(g.Revision) {
 		return ErrDrain
 	}
@@ -253,8 +254,9 @@ type deferredFilter struct {
 	res *Result
 }
 
-// loosen returns a copy of g with MinMod and MinCreate capped at the provisional revision. Without the cap, these
-// filters could drop the request's own writes before their final revision is known.
+// loosen returns a copy of g with MinMod and MinCreate capped at r.main, the request's provisional revision.
+// Without the cap, these filters could drop keys that the request itself has written, although the final
+// revision of those keys is not known yet.
 func (r *request) loosen(g *Range) *Range {
 	loose := *g
 	loose.MinMod, loose.MinCreate = min(g.MinMod, r.main), min(g.MinCreate, r.main)
@@ -337,7 +339,7 @@ func (r *request) someLeaseKeys(id int64) ([][]byte, error) {
 	case most < 0:
 		return r.leaseKeys(r.scanContext(), id, most)
 	case countsOf(r.ctx) != nil:
-		return nil, errMany // A retry already knows that there are too many keys.
+		return nil, errMany // This is a retry, and an earlier attempt found too many keys.
 	default:
 		return r.leaseKeys(&boundedContext{r.scanContext(), maxScanChecks}, id, most)
 	}

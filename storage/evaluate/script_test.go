@@ -210,7 +210,7 @@ func parseLine(t *testing.T, line string) evaluate.Op {
 		if line[0] != '"' {
 			end := strings.IndexAny(line, " ;\n")
 			if end == 0 {
-				end = 1 // a semicolon
+				end = 1 // The word is a semicolon.
 			}
 			if end < 0 {
 				end = len(line)

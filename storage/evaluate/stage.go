@@ -21,7 +21,7 @@ type Reader interface {
 	Scan(ctx context.Context, span mvcc.Span, rev int64) (mvcc.Cursor, error)
 	// KnownCount returns the cached number of keys in span. With the cache, a paginated list counts its keys only once.
 	KnownCount(span mvcc.Span, rev int64) (int64, bool)
-	// NoteCount adds a count to that cache.
+	// NoteCount records that span has n keys at revision rev, in the cache that KnownCount reads.
 	NoteCount(span mvcc.Span, rev, n int64)
 	Compacted() int64
 }
@@ -46,7 +46,8 @@ type State interface {
 type scope interface {
 	// mayAttach returns an error unless key may be attached to the lease.
 	mayAttach(lease int64, key []byte) error
-	// mayRevoke returns an error unless the lease may be revoked. The lease must exist.
+	// mayRevoke returns an error if the lease may not be revoked.
+	// REQUIRES: the lease exists.
 	mayRevoke(lease int64) error
 	// change encodes the effect of a change. Calls are in revision order.
 	change(c *change)
@@ -79,8 +80,8 @@ type stage struct {
 
 	overlay overlay
 	w       working
-	// newest is the greatest revision that the state has applied or this stage has assigned. A MultiGroup ignores
-	// applied revisions that clients cannot see yet.
+	// newest is the greatest revision that the state has applied or that this stage has assigned. In a MultiGroup,
+	// an applied revision counts only once clients can see it.
 	newest int64
 	// base is the greatest revision that any group had applied at MultiGroup.Begin. It is 0 for an Evaluator.
 	base int64
@@ -133,7 +134,7 @@ func (s *stage) begin() {
 	}
 }
 
-// maxReusedChanges is the greatest capacity at which the buffer stage.changes is reused.
+// maxReusedChanges is the capacity limit for reusing the buffer stage.changes. A larger buffer is dropped.
 const maxReusedChanges = 128
 
 // defaultPace is the number of keys processed between two calls of Config.Meanwhile. Processing them takes a
@@ -222,8 +223,9 @@ func (r *request) forget() {
 // already have taken the next revision.
 func (r *request) takeRevision(res *Result) {
 	assumed := r.main
-	// NB: Config.Next can return less than the provisional revision if the epoch has ended unnoticed. The state may
-	// then contain the next sequencer's changes. That is harmless, because this entry will be dropped.
+	// NB: if the epoch has ended without this member noticing, the state may already contain the next sequencer's
+	// changes. Config.Next can then return less than the provisional revision. That is harmless, because this
+	// entry will be dropped.
 	r.main = max(r.s.cfg.Next(), assumed)
 	if r.main != assumed {
 		for i := range r.changes {
@@ -289,8 +291,8 @@ type request struct {
 	head int64
 	// compacted is the compacted revision, as the request sees it.
 	compacted int64
-	// main is the request's revision, or 0 before its first change. Until takeRevision runs, main is a provisional
-	// value above every revision that the request can see.
+	// main is the request's revision. It is 0 until the request's first change. From then until takeRevision runs,
+	// it is a provisional value above every revision that the request can see.
 	//
 	// For a Mirror, main stays 0: each mirrored change has its own revision.
 	main int64
@@ -307,14 +309,15 @@ type request struct {
 	sub int64
 	// numBulk is the number of the request's BulkDeletes.
 	numBulk int
-	// ops lists the ops that a transaction runs, including nested ones. It is set only if the
-	// transaction may need bulk deletes.
+	// ops lists the operations that a transaction runs, including those of nested transactions. The field is set
+	// only if the transaction may need bulk deletes.
 	ops []Op
 	// counts caches the key counts that recount has brought up to date.
 	counts Counts
 	// deleted is the tombstone that all the request's deletions share.
 	deleted *version
-	// beforeChanges writes the effects that precede the key changes: a Mirror's lease grants.
+	// beforeChanges holds the functions that write effects ahead of the key changes. These effects are the lease
+	// grants of a Mirror.
 	beforeChanges []func(*mvcc.Effects)
 	// afterChanges writes the effects that follow the key changes. They concern leases, compaction and records.
 	afterChanges []func(*mvcc.Effects)
@@ -407,7 +410,7 @@ func (r *request) commit() {
 	if n := len(r.changes); n > 0 {
 		s.noteRevisions(in, r.changes[0].main, r.changes[n-1].main)
 		if n > 1 {
-			s.scope.grow(r.size) // Skip this for a single change, where append is cheaper: it does not zero memory.
+			s.scope.grow(r.size) // For a single change, append is cheaper: it does not zero memory.
 		}
 	}
 	for i := range r.changes {

@@ -183,7 +183,8 @@ func holds(ctx context.Context, src source, readHead func([]byte) (mvcc.Head, bo
 	if err := cur.Err(); err != nil || found {
 		return found && err == nil, err
 	}
-	// The range is empty: a comparison of values fails, and numbers count as 0.
+	// The range has no keys. A comparison of values is then false. Any other comparison treats the key's field
+	// as 0.
 	return c.Target != CompareValue && relation(compareHead(mvcc.Head{}, c), c.Result), nil
 }
 

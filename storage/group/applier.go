@@ -107,8 +107,8 @@ const maxInlineBytes = 256 << 10
 // messages are not applied yet.
 func (a *applier) applyNow(m *raftpb.Message) bool {
 	for _, e := range m.GetEntries() {
-		// Leave long entries and configuration changes to the applier. A configuration change waits for the loop, so
-		// applying one on the loop would deadlock.
+		// Leave long entries and configuration changes to the applier's goroutine. Applying a configuration change
+		// waits for the loop, so the loop would deadlock if it applied one itself.
 		if e.GetType() != raftpb.EntryNormal || isEnd(e.GetData()) || entryLength(e.GetData()) > maxInlineBytes {
 			return false
 		}
@@ -132,7 +132,7 @@ func (a *applier) doLocked(t task) {
 	if a.failed {
 		return
 	}
-	a.failed = true // The flag stays set if a failed commit terminates this goroutine.
+	a.failed = true // Set the flag first, because a failed commit may terminate this goroutine.
 	err := a.do(t)
 	if a.failed = err != nil; a.failed && !errors.Is(err, ErrStopped) {
 		a.g.cfg.Fatal(fmt.Errorf("group: apply: %w", err))
@@ -170,7 +170,7 @@ func (a *applier) applySome(entries []*raftpb.Entry, response *raftpb.Message) (
 	configured := false
 	for n < len(entries) && batch.Len() < maxBatchBytes {
 		if data := entries[n].GetData(); n > 0 && (a.isLong(data) || isFence(data)) {
-			break // These start a new batch. The line must see all that precedes a fence.
+			break // Long entries and fences start a new batch: revline must first see all entries before a fence.
 		}
 		if err := a.add(batch, entries[n], &note, &configured); err != nil {
 			batch.Drop()
@@ -196,7 +196,7 @@ func (a *applier) applySome(entries []*raftpb.Entry, response *raftpb.Message) (
 	}
 	a.index.Store(last.GetIndex())
 	a.g.cfg.Log.setApplied(last.GetIndex())
-	// Notify the observer first, because Line.Applied wakes the goroutines that wait for this index.
+	// Call the observer before Line.Applied, which wakes the goroutines that are waiting for this index.
 	a.g.cfg.Observer.Applied(last.GetIndex(), &out)
 	a.g.cfg.Line.Applied(a.g.cfg.ID, a.g.cfg.Store.Applied(), &out)
 	answered := 0

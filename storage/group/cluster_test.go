@@ -91,7 +91,7 @@ type call struct {
 	readDone chan error
 	// readRev is the revision that was read.
 	readRev int64
-	// shown is the greatest revision shown to any client when the call began.
+	// shown is the greatest revision that any client had seen when the call began.
 	shown int64
 	ended bool
 }
@@ -263,7 +263,7 @@ func (n *node) Fenced(epoch, completed uint64) { n.seq.Fenced(epoch, completed) 
 // isSequencer reports whether a replica evaluates requests.
 func (n *node) isSequencer() bool { return n.group.seq.begun }
 
-// enthrone makes a replica the sequencer of a new epoch. The cluster must be roaming.
+// enthrone makes a replica the sequencer of a new epoch. REQUIRES: c.roaming is set.
 func (c *cluster) enthrone(n *node) {
 	c.epoch++
 	c.tally.Epochs++
@@ -339,7 +339,7 @@ func (c *cluster) deliver(faults bool) {
 		c.tally.Dropped++
 	}
 	if p.rows != nil {
-		// The sender learns the outcome, unless it has restarted.
+		// Tell the sender whether the snapshot arrived.
 		c.nodes[p.message.GetFrom()-1].group.SnapshotSent(p.to, !lost)
 	}
 	switch {
@@ -424,8 +424,9 @@ func (c *cluster) fault() {
 	}
 }
 
-// changeSequencer replaces the sequencer of a roaming cluster, or ends its epoch. A replaced sequencer is not notified,
-// so it may find out only by applying entries.
+// changeSequencer picks a random replica of a roaming cluster. It either makes that replica the sequencer, or
+// ends the replica's epoch. A replaced sequencer is not notified, so it may learn of its successor only when it
+// applies entries.
 func (c *cluster) changeSequencer() {
 	n := c.nodes[c.rng.IntN(len(c.nodes))]
 	if c.rng.IntN(3) == 0 {
@@ -713,7 +714,7 @@ func changes(op evaluate.Op, res evaluate.Result) bool {
 	}
 }
 
-// judgeAnswer checks an answer against the state at its revision and the preceding state.
+// judgeAnswer checks an answer against two states: the one at the answer's revision, and the one just before.
 func (c *cluster) judgeAnswer(k *call, before, now state) {
 	t := c.t
 	show := func(kvs []*mvccpb.KeyValue) string {

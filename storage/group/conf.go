@@ -19,7 +19,7 @@ type Replicas struct {
 	Voters, Learners []uint64
 }
 
-// Has reports whether a member has a replica.
+// Has reports whether the member with the given ID is a voter or a learner.
 func (r Replicas) Has(id uint64) bool {
 	return slices.Contains(r.Voters, id) || slices.Contains(r.Learners, id)
 }
@@ -149,7 +149,7 @@ func (a *applier) configure(batch *mvcc.Batch, e *raftpb.Entry) error {
 		a.g.cfg.Logger.Error("ignored an invalid configuration change", "index", e.GetIndex(), "error", err)
 		cc.NodeId = nil
 	}
-	// A change forced by MakeSole carries no row, so the remaining member keeps its existing row.
+	// A change that MakeSole forces carries no member row. Keep the row that the remaining member already has.
 	keepRow := forced && cc.GetType() != raftpb.ConfChangeRemoveNode
 	if a.g.cfg.ID == mvcc.CoreGroup && cc.GetNodeId() != 0 && !keepRow {
 		// NB: the row of a removed member is emptied, not deleted.
@@ -192,8 +192,8 @@ func nextConf(conf *raftpb.ConfState, cc *raftpb.ConfChange) (*raftpb.ConfState,
 	return c.Tracker.ConfState(), nil
 }
 
-// applyConfChange runs on the loop, and applies a committed configuration change to raft. The change must result in
-// conf.
+// applyConfChange applies a committed configuration change to raft, and panics if the resulting configuration
+// differs from conf. It runs on the group's loop.
 func (g *Group) applyConfChange(cc *raftpb.ConfChange, conf *raftpb.ConfState) {
 	if g.restoring > 0 {
 		// Raft already uses the configuration of a newer snapshot, so skip this change.

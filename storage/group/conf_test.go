@@ -101,7 +101,7 @@ func TestConfChange(t *testing.T) {
 	r.change(t, r.Replicas(), UpdateMember, 1, "one")
 	require.Equal(t, map[uint64]string{1: "one", 2: "two"}, r.members(t))
 	require.Equal(t, Replicas{[]uint64{1}, []uint64{2}}, r.conf(t))
-	// A removed member keeps an empty row, even if the proposal carries a row.
+	// The row of a removed member becomes empty, even if the proposal carries a value for it ("gone").
 	r.change(t, r.Replicas(), RemoveReplica, 2, "gone")
 	require.Equal(t, map[uint64]string{1: "one", 2: ""}, r.members(t))
 	require.True(t, alone.Equal(r.Replicas()))
@@ -127,8 +127,8 @@ func TestConfChange(t *testing.T) {
 	require.ErrorIs(t, <-unanswered, ErrStopped)
 }
 
-// TestConfChangeOutOfPlace checks that a change from another epoch, or for another configuration, affects neither the
-// replicas nor the members' rows.
+// TestConfChangeOutOfPlace checks that a configuration change is ignored if it was made in another epoch, or is
+// based on another configuration. Neither the set of replicas nor the members' rows may change.
 func TestConfChangeOutOfPlace(t *testing.T) {
 	r := startReplica(t, engine.NewMem())
 	defer r.stop(t)
@@ -251,7 +251,7 @@ func TestStopDuringConfChange(t *testing.T) {
 		}},
 		Responses: []*raftpb.Message{{}},
 	}})
-	// The applier waits for the loop, which stops without answering.
+	// Wait until the applier has sent its request to the loop. Then stop the loop before it answers.
 	<-r.inbox.wake
 	r.once.Do(func() { close(r.Group.stop) })
 	release()

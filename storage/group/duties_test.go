@@ -48,7 +48,7 @@ func TestTermIsKept(t *testing.T) {
 	n.writeAll()
 	c.net = nil
 	n.crash()
-	// Raft panics if it has to refuse a vote and has no term.
+	// Send a pre-vote that the replica must reject. If the crash had lost the term, raft would panic here.
 	n.group.Step(&raftpb.Message{
 		Type: raftpb.MsgPreVote.Enum(), From: proto.Uint64(2), To: &n.id, Term: &term, Index: &term, LogTerm: &term,
 	})
@@ -82,8 +82,8 @@ func TestVoteIsStoredFirst(t *testing.T) {
 	}
 	ask(1, 0)
 	require.True(t, refuses(), "the candidate lacks entries")
-	// The replica stored the term when it refused that request. Its next answer must still wait until the vote is
-	// stored.
+	// The replica has already stored the term, when it refused the first request. Even so, it must not answer the
+	// second request until it has also stored its vote.
 	ask(1, 4)
 	require.Empty(t, c.net)
 	n.crash()
@@ -130,7 +130,8 @@ func (a *auditor) audit(m *raftpb.Message, check func(*Log)) {
 	}
 }
 
-// TestAnswersOutliveACrash: under all kinds of faults, raft's answers are sent only after their writes are durable.
+// TestAnswersOutliveACrash checks that a replica sends a vote or an acknowledgement only after the
+// corresponding write is durable. The test injects all kinds of faults.
 func TestAnswersOutliveACrash(t *testing.T) {
 	votes, acks := 0, 0
 	for seed := range uint64(3) {
@@ -155,7 +156,8 @@ func TestAnswersOutliveACrash(t *testing.T) {
 	require.Greater(t, acks, 1000)
 }
 
-// TestReturnedEntriesStay: raft owns the slice that the log returns, and the entries in it never change.
+// TestReturnedEntriesStay checks that raft owns the slice that Log.Entries returns. Appending to the slice does
+// not affect the log, and later changes to the log do not affect the returned entries.
 func TestReturnedEntriesStay(t *testing.T) {
 	l := openLogs(t, engine.NewMem())
 	defer l.close(t)
@@ -256,8 +258,9 @@ func TestSnapshotIsReported(t *testing.T) {
 	require.Equal(t, leader.store.Applied(), lags.store.Applied())
 }
 
-// TestSnapshotIsOfItsMessage sends a snapshot whose message has the wrong index, term or configuration. The receiver
-// must stop. After a restart, it continues from the snapshot's rows.
+// TestSnapshotIsOfItsMessage sends a snapshot in a raft message that has the wrong index, term or
+// configuration. The receiver must stop with an error. After a restart, the receiver must have the state that
+// the snapshot contained.
 func TestSnapshotIsOfItsMessage(t *testing.T) {
 	for name, change := range map[string]func(*raftpb.SnapshotMetadata){
 		"another entry":         func(m *raftpb.SnapshotMetadata) { *m.Index++ },

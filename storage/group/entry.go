@@ -19,14 +19,14 @@ import (
 //	piece       epoch | number | pieces before it | S2 of the next bytes
 //	end         epoch | number | pieces before it | S2 of the last bytes
 //
-// With entryFormat the data is as shown. With compressedFormat, the first byte is followed by the S2 encoding of such
-// data. Compression halves Kubernetes' data in the log and on the network.
+// If the format byte is entryFormat, the data is as shown. If it is compressedFormat, the rest is the S2
+// encoding of such data. Compression halves Kubernetes' data in the log and on the network.
 //
-// An entry that is too long is split into pieces and an end, all with its epoch and number. Together they hold its
-// uncompressed data (pieces.go).
+// An entry that is too long is split into entries of the kind "piece", and a last one of the kind "end". All
+// have the original entry's epoch and number, and together they hold its uncompressed data (pieces.go).
 //
-// epoch is the epoch of the sequencer that created the entry. number counts the group's entries in that epoch
-// (docs/protocol.md, 1). effects is an encoded mvcc.Effects.
+// In the table, "epoch" is the epoch of the sequencer that created the entry, and "number" counts the group's
+// entries in that epoch (docs/protocol.md, 1). The "effects" field is an encoded mvcc.Effects.
 const (
 	entryFormat      = 1
 	compressedFormat = 2
@@ -35,8 +35,8 @@ const (
 const (
 	// worthCompressing is the minimum size of data that is compressed.
 	worthCompressing = 512
-	// maxExpansion exceeds S2's highest compression ratio: at best, five compressed bytes expand to about 1<<24
-	// bytes. Data that claims a higher ratio is damaged.
+	// maxExpansion is an upper bound on S2's compression ratio: at best, five compressed bytes expand to about
+	// 1<<24 bytes. Data that claims to expand by more than this factor is damaged.
 	maxExpansion = 1 << 24
 )
 
@@ -62,8 +62,8 @@ func (c *compressor) free(b []byte) {
 	}
 }
 
-// pack returns data in its logged form, compressed if that is worthwhile. It takes ownership of data. The result has
-// little spare capacity, and the compressor never reuses it.
+// pack returns data in the form that is written to the log, compressed if that is worthwhile. It takes
+// ownership of data. The result has little spare capacity, and the compressor never reuses the result's memory.
 func (c *compressor) pack(data []byte) []byte {
 	packed := c.compress(data)
 	if len(packed) == len(data) {
@@ -100,7 +100,8 @@ func (c *compressor) compress(data []byte) []byte {
 }
 
 const (
-	// sampled is the number of bytes that looksRandom examines. The samples are at least eight bytes apart on average.
+	// sampled is the number of bytes that looksRandom examines. The data must have at least worthSampling bytes,
+	// so that the samples are at least eight bytes apart on average.
 	sampled       = 512
 	worthSampling = 8 * sampled
 )
@@ -111,7 +112,7 @@ func looksRandom(data []byte) bool {
 	var counts [256]uint16
 	step := len(data) / sampled
 	for i := range sampled {
-		counts[data[i*step&^7+i%8]]++ // Vary the offset, in case the data is an array of integers.
+		counts[data[i*step&^7+i%8]]++ // Sample all 8 byte positions, in case data is an array of integers.
 	}
 	// For random bytes, the sum of the squared counts is close to this constant. For text it is many times larger.
 	const expected = sampled + sampled*(sampled-1)/256
@@ -164,7 +165,8 @@ const (
 type entry struct {
 	kind          Kind
 	epoch, number uint64
-	// id is the decision's ID for KindCompletion. For KindPiece and KindEnd, it is the number of earlier pieces.
+	// id is the decision's ID if kind is KindCompletion. If kind is KindPiece or KindEnd, id instead counts the
+	// pieces that precede this one.
 	id uint64
 	// effects holds the encoded effects. For KindPiece and KindEnd, it holds an S2-compressed part of the split entry.
 	effects []byte

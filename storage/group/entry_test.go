@@ -157,7 +157,8 @@ func TestEntriesKeepTheirMemory(t *testing.T) {
 	}
 }
 
-// TestEntryOfAnyLength checks that decoding has no size limit. Rejecting a logged entry would fail every restart.
+// TestEntryOfAnyLength checks that decoding has no size limit. If the decoder rejected an entry that is already
+// in the log, every restart would fail.
 func TestEntryOfAnyLength(t *testing.T) {
 	const repeats, each = 64, 1<<24 - 1 + 1<<16 + 4
 	const length = 1 + 4 + repeats*each

@@ -264,8 +264,8 @@ func TestHoldOfAnIdleGroup(t *testing.T) {
 	require.Zero(t, *held)
 }
 
-// TestDecisionsAndCompletions: a decision's ID is the index of its entry. A repeated completion has no effect, but
-// still uses up an entry number.
+// TestDecisionsAndCompletions checks that a decision's ID is the index of its log entry. It also checks that a
+// repeated completion has no effect, but still consumes an entry number.
 func TestDecisionsAndCompletions(t *testing.T) {
 	c, a, _ := remote(t)
 	defer c.end()

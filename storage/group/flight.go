@@ -8,7 +8,8 @@ type flight struct {
 	mu      sync.Mutex // guards the fields below. No other lock is taken while it is held
 	entries []flying
 	bytes   int
-	// fed counts the entries proposed to raft since the last rewind. They are entries[:fed].
+	// fed counts the entries that have been proposed to raft since the last call of flight.rewind. These are
+	// entries[:fed].
 	fed int
 	// fedBytes is the total size of entries[:fed].
 	fedBytes int
@@ -16,7 +17,7 @@ type flight struct {
 
 type flying struct {
 	epoch, number uint64
-	// piece is the number of earlier pieces, if the entry is cut into pieces.
+	// piece is the zero-based index of this piece, if the entry is cut into pieces.
 	piece uint64
 	cut   bool
 	data  []byte

@@ -31,16 +31,16 @@ const (
 	TimeFormats Formats = 4
 	// BulkFormats adds bulk deletes, which do not list their keys (storage/mvcc, bulk.go).
 	BulkFormats Formats = 5
-	// LogFileFormats adds raft logs in files (storage/raftlog). No other member reads these files, so a new cluster
-	// uses them at any format level.
+	// LogFileFormats adds raft logs in files (storage/raftlog). No other member reads these files, so the founding
+	// members of a new cluster use them from the start, whatever the cluster's format level is.
 	LogFileFormats Formats = 6
 
 	// NewestFormats is the newest level that this binary reads.
 	NewestFormats = LogFileFormats
 )
 
-// Time returns the current time in Unix milliseconds, or 0 if the level does not allow times in
-// entries.
+// Time returns the current time in Unix milliseconds. It returns 0 if the format level is below TimeFormats,
+// because log entries cannot carry a time at those levels.
 func Time(formats Formats, now clock.Clock) int64 {
 	if formats < TimeFormats {
 		return 0

@@ -51,9 +51,9 @@ const (
 	maxMessageBytes = 1 << 20
 	// maxInflightMessages bounds raft's unacknowledged messages to a peer.
 	maxInflightMessages = 256
-	// maxInflightBytes limits the total size of the entries in unacknowledged messages. All groups share one send queue
-	// per member, and a full queue drops messages (storage/peer). If raft has only a short placeholder for an entry
-	// (lent.go), the entry's real size is not counted.
+	// maxInflightBytes limits the total size of the entries in unacknowledged messages. The limit is needed because
+	// all groups share one send queue per member, and a full queue drops messages (storage/peer). An entry that was
+	// proposed as a placeholder (lent.go) counts only with the size of the placeholder.
 	maxInflightBytes = 16 << 20
 )
 
@@ -69,12 +69,12 @@ type Observer interface {
 	// Leads is called on the loop when this replica starts or stops leading. A new leader first applies all entries of
 	// earlier terms, and then reports its term. A term of 0 means that the replica has stopped leading.
 	Leads(term uint64)
-	// Fenced is called on the loop after the group applies an epoch's fence. It also gets the ID of the group's last
-	// completed decision.
+	// Fenced is called on the loop after the group applies an epoch's fence. The second argument is the ID of the
+	// last decision that the group has completed.
 	Fenced(epoch, completed uint64)
 	// Changed is called on the loop when the leader or the term in Status changes.
 	Changed()
-	// Configured is called when raft's configuration has changed and is stored.
+	// Configured is called after a change to raft's configuration has been stored.
 	Configured()
 }
 
@@ -163,7 +163,7 @@ type Group struct {
 	lentTerm uint64
 	// lentSize is the total size of the entries in Group.lent.
 	lentSize int
-	// lendFrom is the minimum size of an entry that gets a placeholder.
+	// lendFrom is the minimum size of an entry that is proposed as a placeholder, to avoid a copy (see lent.go).
 	lendFrom int
 	role     raft.StateType
 	// leaderless counts the ticks for which no leader has been known.
@@ -244,7 +244,7 @@ func Open(cfg Config) (*Group, error) {
 	if err := cfg.Log.start(applied.Index, conf); err != nil {
 		return nil, err
 	}
-	g.unwritten = cfg.Log.hard // Raft does not request a write of its initial state.
+	g.unwritten = cfg.Log.hard // Raft never asks for its initial hard state to be written.
 	cfg.Log.setSnapshotSource(g.snapshotSource)
 	cfg.Log.unreadable = g.unreadable
 	cfg.Log.setRaftApplied(applied.Index)
@@ -340,8 +340,8 @@ func (g *Group) run() {
 			g.tick()
 		case <-g.inbox.wake:
 		}
-		// Process the inbox after a tick too. New requests do not wake the loop during a long append, so cancelled
-		// requests would otherwise pile up.
+		// Process the inbox even if a tick woke the loop. During a long append, new requests do not wake the loop.
+		// Cancelled requests would pile up in the inbox if ticks did not empty it.
 		g.inbox.take(&box)
 		g.handle(&box)
 		g.evaluate()
@@ -386,8 +386,8 @@ func (g *Group) tick() {
 // handle processes the inputs from the inbox.
 func (g *Group) handle(box *inputs) {
 	g.handleRaft(box)
-	// Handle box.applied before box.calls. The goroutine that posted a call may already know that these batches are
-	// applied.
+	// Handle box.applied before box.calls. The goroutine that posted a call may already have seen that the batches
+	// in box.applied are applied, so the loop must know it too when the call runs.
 	for _, a := range box.applied {
 		g.noteApplied(a)
 	}
@@ -425,7 +425,7 @@ func (g *Group) step(m *raftpb.Message) {
 	case m.GetType() == raftpb.MsgTransferLeader && g.role == raft.StateLeader && !g.isNear(m.GetFrom()):
 		return // The candidate lags, and all writes would wait for it.
 	case m.GetType() == raftpb.MsgTimeoutNow && g.cfg.Behind != nil && g.cfg.Behind():
-		return // This replica lags, and would transfer leadership back at once.
+		return // This replica lags. As leader, it would give up the leadership at once.
 	}
 	if err := g.rn.Step(m); err != nil {
 		g.cfg.Logger.Debug("raft rejected a message", "type", m.GetType().String(), "error", err)
@@ -447,7 +447,7 @@ func (g *Group) handleReady() {
 		for g.rn.HasReady() {
 			g.handleOne(g.rn.Ready())
 		}
-		// Starting a round of confirmation for the waiting reads may give raft more work, so check again.
+		// Start a round of confirmation for the waiting reads. This may give raft more work, so check HasReady again.
 		g.reads.serve(g)
 		if !g.rn.HasReady() {
 			break
@@ -517,12 +517,13 @@ func (g *Group) apply(m *raftpb.Message) {
 	g.applier.submit(task{m: m})
 }
 
-// log passes an append to the log writer. A new commit index alone is not worth a sync, so the index is written with
-// the next entries.
+// log passes raft's append message m to the log writer. If only the commit index has changed, a sync is not
+// worth its cost. The new index is then written later, together with the next entries.
 func (g *Group) log(m *raftpb.Message) {
-	// Deferring the commit index is safe for elections (docs/protocol.md, 8). A leader proposes a configuration change
-	// only after the previous change is committed. So the append of each change also records the commit of the previous
-	// change. After a restart, a member can have forgotten only its latest configuration.
+	// Writing the commit index late is safe for elections (docs/protocol.md, 8). A leader proposes a configuration
+	// change only after the previous change is committed. So the append that carries a change also carries a commit
+	// index that covers the previous change. A restart can therefore make a member forget only its latest
+	// configuration.
 	if len(m.GetEntries()) == 0 && !g.cfg.Log.changesVote(m) {
 		if m.Term != nil {
 			g.unwritten = hardStateOf(m)
@@ -541,7 +542,7 @@ func (g *Group) log(m *raftpb.Message) {
 	// A sole voter writes the log on the loop. The loop would be idle anyway until the append is durable.
 	if g.writing == 0 && g.isAlone() {
 		g.addCommit(m)
-		g.writing++ // The count is not decremented if the write fails.
+		g.writing++ // g.written undoes this, unless the write fails.
 		if g.cfg.Writer.writeNow(appendRequest{log: g.cfg.Log, msg: m, done: g.written}) {
 			return
 		}
@@ -561,7 +562,8 @@ func (g *Group) addCommit(m *raftpb.Message) {
 	}
 }
 
-// write hands an append to the log writer, which returns it to the inbox once it is durable.
+// write passes m, a request to append to the log, to the log writer. Once the data is durable, the log writer
+// puts m into the group's inbox.
 func (g *Group) write(m *raftpb.Message) {
 	g.addCommit(m)
 	g.writing++
@@ -615,7 +617,7 @@ func (g *Group) noteApplied(a appliedNote) {
 		}
 		g.cfg.Observer.Fenced(a.fence, a.completed)
 	}
-	// An applied entry of this term implies that all entries of earlier terms are applied.
+	// Once an entry of the current term is applied, all entries of earlier terms are applied too.
 	if term := g.rn.BasicStatus().GetTerm(); g.role == raft.StateLeader && g.ledTerm != term && a.term == term {
 		g.setLeads(term)
 	}

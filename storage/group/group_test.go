@@ -344,7 +344,7 @@ func TestAbandonedRequestsKeepNobodyOut(t *testing.T) {
 			r.inLoop(t, func() {})
 		}
 	}
-	r.inLoop(t, func() {}) // Lets the loop finish dropping the requests of its previous turn.
+	r.inLoop(t, func() {}) // Wait until the loop has finished dropping the cancelled requests.
 	require.Greater(t, told.Load(), int64(maxQueued))
 	for range maxQueued / 2 {
 		request(t.Context())

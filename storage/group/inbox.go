@@ -42,7 +42,7 @@ type appliedNote struct {
 	calls []appliedCall
 	// fence is the epoch of the batch's last fence, or 0.
 	fence uint64
-	// completed is the ID of the group's last completed decision, as of that fence.
+	// completed is the ID of the last decision that the group had completed when it applied that fence.
 	completed uint64
 	// term is the term of the last entry.
 	term uint64
@@ -95,7 +95,7 @@ func (in *inbox) enqueue(urgent bool, add func(*inputs) error) error {
 	return err
 }
 
-// rest records whether the loop is about to wait for a log append. The loop calls rest before blocking.
+// rest records whether the loop is about to wait for a log append. The loop calls this method before it blocks.
 func (in *inbox) rest(awaitsAppend bool) {
 	in.mu.Lock()
 	defer in.mu.Unlock()

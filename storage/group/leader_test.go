@@ -472,7 +472,8 @@ func TestOutOfPlace(t *testing.T) {
 	require.EqualValues(t, 3, p.succeeded(t).Revision)
 }
 
-// TestFailedApplyInLoop makes the loop fail to apply an entry. No later entry may be applied.
+// TestFailedApplyInLoop checks that once the group's loop has failed to apply an entry, no later entry is
+// applied.
 func TestFailedApplyInLoop(t *testing.T) {
 	r := startReplica(t, engine.NewMem())
 	r.do(t, put("before", 1))
@@ -480,7 +481,7 @@ func TestFailedApplyInLoop(t *testing.T) {
 	require.ErrorContains(t, <-r.fatal, "unknown entry format 99 or kind 1")
 	p := polledProposal(put("after", 1))
 	r.DoAsync([]*Proposal{p})
-	for range 2 { // The second posted call runs after all inputs that arrived with the first.
+	for range 2 { // Post twice: the second call runs only after all inputs that were queued with the first.
 		turned := make(chan struct{})
 		r.post(func() { close(turned) })
 		<-turned
@@ -519,8 +520,8 @@ func TestFailedApply(t *testing.T) {
 	p.failed(t, ErrStopped)
 }
 
-// TestManyLentEntries: messages stay near their size limit, although raft sees only short placeholders instead of the
-// long entries (see lent.go).
+// TestManyLentEntries checks that messages do not grow much beyond their size limit when entries are long.
+// Raft cannot ensure this, because it sees only a short placeholder for each long entry (see lent.go).
 func TestManyLentEntries(t *testing.T) {
 	const entries, size = 20, maxMessageBytes / 4
 	c := newCluster(t, 1, 3, false)
@@ -584,8 +585,9 @@ func TestCommitIndexIsStored(t *testing.T) {
 	}
 }
 
-// TestCommitIndexOfTheStart checks that a replica stores the commit index that it infers at startup. The replica infers
-// it from log entries, and the next append may overwrite those entries. So that append must also write the index.
+// TestCommitIndexOfTheStart checks that a replica stores the commit index that it infers from its log entries
+// at startup. The first append after the start may overwrite those entries, so it must also write the commit
+// index.
 func TestCommitIndexOfTheStart(t *testing.T) {
 	c := newCluster(t, 1, 3, false)
 	defer c.end()
@@ -660,12 +662,13 @@ func TestMarkAtANewLeader(t *testing.T) {
 	for i := 0; i < 30 && !marked; i++ {
 		turn(b)
 		turn(d)
-		if i > 3 { // Delay a, so that d logs Mark's entry before any entry of b's term is committed.
+		if i > 3 { // Delay member a, so that d logs Mark's entry before any entry of b's term commits.
 			turn(a)
 		}
 	}
 	require.True(t, marked)
-	// Every majority must now include a member whose stored commit index covers the put.
+	// At least two of the three members must have stored a commit index that covers the put. Then every
+	// majority includes one of them.
 	know := 0
 	for _, n := range c.nodes {
 		log, err := OpenLog(n.files.logs, mvcc.CoreGroup)

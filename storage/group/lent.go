@@ -13,18 +13,18 @@ import (
 const (
 	// worthLending is the minimum size of an entry that is lent, that is, proposed as a placeholder.
 	worthLending = 1 << 10
-	// A placeholder is lentFormat followed by an index into Group.lent. No real entry begins with
-	// that byte.
+	// lentFormat is the first byte of a placeholder. An index into Group.lent follows it. No real entry begins with
+	// this byte.
 	lentFormat = 0
 	lentBytes  = 5
 )
 
 // offer proposes an entry.
 func (g *Group) offer(data []byte) error {
-	// NB: only a leader may use placeholders, because a follower would forward them.
+	// NB: only a leader may use placeholders. A follower would forward the placeholder instead of the data.
 	//
-	// Also limit the total size of the lent entries. Raft sees only the short placeholders, so it may put all entries
-	// since the last Ready into one message.
+	// The total size of the lent entries is limited too. Raft sees only the short placeholders, so it may put all
+	// entries since the last Ready into one message.
 	if len(data) < g.lendFrom || len(g.lent) > 0 && g.lentSize+len(data) > maxMessageBytes ||
 		g.rn.BasicStatus().RaftState != raft.StateLeader {
 		return g.rn.Propose(data)
@@ -51,8 +51,8 @@ func (g *Group) redeem(rd *raft.Ready) {
 		return
 	}
 	g.redeemAll(rd.Entries)
-	// Replace the placeholders in messages too. If a newer leader has overwritten an entry, the entry is missing from
-	// rd.Entries. But a message can still carry it, and other replicas may still accept it.
+	// Replace the placeholders in messages too. An entry that a newer leader has overwritten is missing from
+	// rd.Entries. But a message can still carry that entry, and other replicas may still accept it.
 	for _, m := range rd.Messages {
 		if m.GetType() == raftpb.MsgApp {
 			g.redeemAll(m.GetEntries()) // Usually the same entries as rd.Entries.

@@ -64,7 +64,8 @@ type Log struct {
 	alone bool
 	// bytes is the running total of the sizes of the stored entries.
 	bytes int64
-	// sizes records the running total at some indexes. Invariant: sizes[0].index <= truncated.
+	// sizes records the value that the bytes field had at some log indexes.
+	// Invariant: sizes[0].index <= truncated.
 	sizes []sizeMark
 	// applied is the index of the last applied entry. Entries up to it may be evicted from tail.
 	applied uint64
@@ -125,8 +126,8 @@ func OpenLog(logs Logs, group mvcc.GroupID) (*Log, error) {
 		l.note(e.Term, sizes[i])
 	}
 	l.written = l.last
-	// The hard state's term must be at least the term at which the log begins. Raft assumes that this term is already
-	// stored, and never asks to write it.
+	// Raise the hard state's term to the term at which the log begins, if it is lower. Raft assumes that the hard
+	// state already holds that term, and never asks to write it.
 	if term := stored.Begins.Term; l.hard.GetTerm() < term {
 		l.hard.Term, l.hard.Vote = &term, nil
 	}
@@ -167,9 +168,11 @@ func (l *Log) start(applied uint64, conf *raftpb.ConfState) error {
 	return nil
 }
 
-// knownCommitted returns the highest index that the log proves to be committed. The argument must be a committed index.
+// knownCommitted returns the highest index that can be inferred from the log to be committed. The argument must
+// be a committed index.
 //
-// Older versions of this program did not write the commit index with the entries, so their logs need this inference.
+// The inference is needed for logs from older versions of this program, which did not write the commit index
+// with the entries.
 func (l *Log) knownCommitted(index uint64) (uint64, error) {
 	// Every configuration change in the log is committed, except perhaps the last: a leader proposes a change only
 	// after applying the previous change.
@@ -318,8 +321,10 @@ func (l *Log) setRaftApplied(index uint64) {
 	l.hasRaftApplied, l.raftApplied = true, max(l.raftApplied, index)
 }
 
-// Truncate drops the entries up to index, but not beyond raft's applied index. It does nothing if the log ends before
-// index. REQUIRES: the entries are applied to the durable state.
+// Truncate drops the entries up to index, but not beyond raft's applied index. If the log ends before index,
+// Truncate does nothing.
+//
+// REQUIRES: the entries have been applied to the state, and that state is durable.
 func (l *Log) Truncate(index uint64) error {
 	l.truncateMu.Lock()
 	defer l.truncateMu.Unlock()

@@ -198,7 +198,7 @@ func testLogTruncated(t *testing.T, l *logs) {
 	require.Equal(t, "(1.1 2.2 3.2 4.3 5.3]", render(t, l.log))
 	require.NoError(t, l.log.Truncate(3))
 	require.Equal(t, "(3.2 4.3 5.3]", render(t, l.log))
-	require.NoError(t, l.log.Truncate(2)) // done already
+	require.NoError(t, l.log.Truncate(2)) // already truncated past this index
 	require.Equal(t, "(3.2 4.3 5.3]", render(t, l.log))
 	require.NoError(t, l.log.Truncate(6)) // beyond the end of the log
 	require.Equal(t, "(3.2 4.3 5.3]", render(t, l.log))
@@ -487,8 +487,8 @@ func (h *logHistory) forget(index uint64) {
 	}
 }
 
-// restarted starts the reopened log and checks its initial state. If a crash has undone the last truncation, that
-// truncation is repeated first.
+// restarted starts the log after it has been reopened, and checks its initial state. If a crash has undone the
+// last truncation, restarted first truncates the log again.
 func (h *logHistory) restarted() {
 	first, err := h.log.FirstIndex()
 	require.NoError(h.t, err)
@@ -652,8 +652,8 @@ func TestLogIsFreeDuringRead(t *testing.T) {
 	require.Equal(t, 2, reads)
 }
 
-// TestCommittedChanges checks that all but the last configuration change in a log count as committed, even beyond the
-// stored commit index.
+// TestCommittedChanges checks that every configuration change in a log, except the last one, counts as
+// committed after a restart. This holds even for a change beyond the stored commit index.
 func TestCommittedChanges(t *testing.T) {
 	change := func(index uint64) *raftpb.Entry {
 		e := logEntry(index, 1, 0)

@@ -17,7 +17,7 @@ import (
 const (
 	// defaultPieceBytes is the uncompressed size of a piece.
 	defaultPieceBytes = 1 << 20
-	// An entry of at most wholePieces * Config.PieceBytes bytes is not cut. Few requests are larger than that.
+	// wholePieces is the size limit of an uncut entry, as a multiple of Config.PieceBytes. Few requests exceed it.
 	wholePieces = 4
 	// maxFedBytes limits the total size of the pieces that are proposed but not yet applied. These pieces occupy the
 	// disk and the network, and so delay other groups.
@@ -25,8 +25,8 @@ const (
 	// maxChangeBytes limits the size of one request's changes. Memory holds several copies of the changes until they
 	// are applied.
 	maxChangeBytes = 1 << 30
-	// maxWholeBytes replaces maxChangeBytes if the format level does not allow pieces. An entry of this size fits in
-	// one message between members.
+	// maxWholeBytes is used instead of maxChangeBytes if the format level does not allow cutting an entry into
+	// pieces. An entry of this size fits in one message between members.
 	maxWholeBytes = 48 << 20
 )
 

@@ -16,7 +16,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// scales is a Transport that delivers messages through the embedded wires, and records the size of the longest message.
+// A scales is a Transport that records the size of the longest message. It leaves the delivery to the embedded
+// Transport.
 type scales struct {
 	wires
 	longest atomic.Int64

@@ -73,10 +73,10 @@ func (p *Proposal) Size() int { return p.size }
 // Outcome returns the result as Group.Do would. REQUIRES: the listener has received the proposal.
 func (p *Proposal) Outcome() (*evaluate.Result, error) { return &p.res, p.err }
 
-// GiveUp records that the caller has stopped waiting. A caller with a listener must call GiveUp itself, because the end
-// of the context does not finish the proposal. The listener may still receive the proposal later.
+// GiveUp records that the caller has stopped waiting. A proposal does not finish just because its context ends,
+// so a caller that uses a listener must call GiveUp itself. The listener may still receive the proposal later.
 //
-// A request has no effect if its context ends before evaluation.
+// If the context ends before the request is evaluated, the request has no effect.
 func (p *Proposal) GiveUp() { p.Executor.Abandoned() }
 
 // Abandoned implements Executor.
@@ -136,8 +136,8 @@ func (g *Group) DoAsync(ps []*Proposal) {
 // Finish delivers the outcomes of proposals: it wakes their waiting callers, or calls their listeners.
 func Finish(ps ...*Proposal) { notify(finishNow(nil, ps)) }
 
-// finishNow wakes the callers that wait for proposals in ps. It appends the proposals that have a listener to toNotify.
-// The caller must pass the result to notify.
+// finishNow wakes the callers that wait for the proposals in ps. A proposal that has a listener is instead
+// appended to toNotify. finishNow returns the extended slice, which the caller must pass to notify.
 func finishNow(toNotify, ps []*Proposal) []*Proposal {
 	for i, p := range ps {
 		if p.listener == nil {

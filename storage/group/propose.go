@@ -21,10 +21,10 @@ type seqState struct {
 	number uint64
 	// hold is the callback that was passed to Hold. The loop calls it once nothing is in flight.
 	hold func()
-	// held is set when the loop calls the hold callback, and cleared by Release.
+	// held is set when the loop calls the callback that was passed to Hold. Release clears it.
 	held bool
-	// queueFirst is set by Release. It lets queued requests run before the next Hold takes effect, so that a series of
-	// holds cannot starve them.
+	// queueFirst makes queued requests run before the next Hold takes effect, so that a series of holds cannot
+	// starve them. Release sets it.
 	queueFirst bool
 	// drain pauses evaluation until nothing is in flight.
 	drain bool
@@ -49,8 +49,10 @@ func (g *Group) Fence(epoch uint64) {
 	})
 }
 
-// Begin lets the group evaluate requests. REQUIRES: the group has applied this epoch's fence. It has also applied its
-// part of every multi-group change that core has decided.
+// Begin lets the group evaluate requests.
+//
+// REQUIRES: the group has applied this epoch's fence, and its own part of every multi-group change that core
+// has decided.
 func (g *Group) Begin(epoch uint64) {
 	g.post(func() {
 		if g.seq.epoch == epoch && g.seq.fenced && !g.seq.begun {
@@ -95,7 +97,8 @@ func (g *Group) Hold(epoch uint64, fn func()) {
 	})
 }
 
-// Release resumes evaluation against the currently applied state. It also cancels a Hold that has not taken effect yet.
+// Release ends a Hold: evaluation resumes from the state that is now applied. If the Hold has not taken effect
+// yet, Release cancels it.
 func (g *Group) Release(epoch uint64) {
 	g.post(func() {
 		if g.seq.epoch != epoch {
@@ -127,10 +130,11 @@ func (g *Group) Submit(epoch uint64, kind Kind, id uint64, effects, otherEffects
 	})
 }
 
-// Mark spreads the commit index by proposing an empty entry. A member that logs this entry also stores a commit index.
-// That index covers everything that was applied here before the call.
+// Mark proposes an empty entry in order to spread the commit index. When a member logs this entry, it also
+// stores a commit index that covers everything that this replica had applied before the call.
 //
-// The loop calls onApplied when the entry is applied, unless the epoch ends first. Mark does nothing before Begin.
+// The loop calls onApplied when the entry is applied, unless the epoch ends first. Mark does nothing if Begin
+// has not been called.
 func (g *Group) Mark(onApplied func()) {
 	g.post(func() {
 		if !g.seq.begun {
@@ -214,8 +218,8 @@ const quietTicks = 3
 
 // Limits on the entries in flight per group.
 const (
-	// maxForwarded applies only while another member is the raft leader. A leader needs no such limit, because it
-	// appends one entry at a time.
+	// maxForwarded is the limit while another member is the raft leader. If this member leads, it needs no such
+	// limit, because it appends only one entry at a time.
 	maxForwarded   = 4
 	maxFlight      = 256
 	maxFlightBytes = 64 << 20
@@ -273,8 +277,8 @@ func (g *Group) evaluate() {
 	}
 }
 
-// largeRequest is the minimum size of a large request. If an entry has only one request and that request is large,
-// evaluateEntry does not preallocate room for it.
+// largeRequest is the size from which a request counts as large. If an entry consists of a single large
+// request, evaluateEntry does not preallocate room for the request.
 const largeRequest = 32 << 10
 
 // evaluateEntry evaluates queued requests into one entry and proposes it.
@@ -344,8 +348,8 @@ func (g *Group) evaluateEntry() {
 	g.handleReady()
 }
 
-// isRedirect reports whether an error tells the caller to retry the request in another way. Such an answer need not
-// wait for the entries in flight.
+// isRedirect reports whether err tells the caller to retry the request in another way. Such an error can be
+// returned at once, without waiting for the entries in flight.
 func isRedirect(err error) bool {
 	_, uncounted := errors.AsType[*evaluate.Uncounted](err)
 	return uncounted || errors.Is(err, evaluate.ErrMultiGroup)
@@ -399,7 +403,7 @@ func (g *Group) answerApplied(ps []*Proposal) {
 	Finish(ps...)
 }
 
-// drained resumes evaluation, or starts a pending hold, if nothing is in flight.
+// drained does nothing while any entry is in flight. Otherwise it resumes evaluation, or starts a pending hold.
 func (g *Group) drained() {
 	if n, _ := g.applier.flight.size(); n > 0 || g.eval.InFlight() > 0 {
 		return

@@ -33,7 +33,7 @@ func (q *readQueue) leaderChanged(g *Group) {
 	}
 }
 
-// tick advances the timeout of the current round, which lasts limit ticks.
+// tick counts one tick of the current round. The round times out after more than limit ticks.
 func (q *readQueue) tick(limit int) {
 	if q.ticks++; q.ticks > limit {
 		// The round's messages may have been lost. Queue its reads for a new round.

@@ -37,7 +37,7 @@ func check(m *raftpb.Message) error {
 	case raftpb.MsgProp:
 		return checkProposal(m.GetEntries())
 	case raftpb.MsgReadIndex, raftpb.MsgReadIndexResp:
-		return errLocalMessage // see readQueue
+		return errLocalMessage // These messages are never sent between members; see readQueue.
 	}
 	return nil
 }

@@ -202,7 +202,7 @@ func (c *testSequencer) Fenced(epoch, completed uint64) {
 	case c.epoch == 0 || epoch < c.epoch:
 	case epoch > c.epoch:
 		c.endLocked()
-	case c.line.Epoch() == epoch: // a snapshot has reported the fence again
+	case c.line.Epoch() == epoch: // This epoch has already begun; a snapshot repeated its fence.
 	case c.line.Begin(epoch):
 		c.group.Begin(epoch)
 	}

@@ -13,16 +13,17 @@ import (
 
 // A snapshot is restored in two steps:
 //
-//  1. Its rows replace the state, together with the marker that mvcc.Store.Restored returns.
+//  1. Its rows replace the state. With them, a marker records the snapshot's index and term (see
+//     mvcc.Store.Restored).
 //  2. The log is restarted: one synced write drops all entries, even those after the snapshot, and
 //     makes the log begin after the snapshot.
 //
 // Dropping the entries after the snapshot is safe. Raft restores a snapshot only if the log lacks
 // the snapshot's last entry, so any later entries are from another leader and were never committed.
 //
-// Raft hands out no entries to apply between the two steps. So if the state's applied index and term still equal those
-// in the marker, and the log has no such entry, the member crashed between the steps, and finishRestore does step 2. In
-// any other case, a log that lags its state is damaged.
+// Raft hands out no entries to apply between the two steps. So a crash between them leaves two signs: the
+// state's applied index and term still equal the marker's, and the log has no entry with that index and term.
+// If finishRestore finds both signs, it does step 2. In any other case, a log that lags its state is damaged.
 
 // BeginEmpty bootstraps an empty log at index 0, for a replica that will receive a snapshot. It
 // does nothing if the log is already bootstrapped.
@@ -45,8 +46,8 @@ func (l *Log) finishRestore(store *mvcc.Store) error {
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	// A replica bootstraps its log before it receives a snapshot (BeginEmpty). So if the log is not bootstrapped here,
-	// it has been lost, along with the replica's vote.
+	// A replica bootstraps its log before it receives a snapshot (see BeginEmpty). So a log that is not
+	// bootstrapped at this point means that the original log was lost, and the replica's vote with it.
 	if !l.begun || index < l.truncated {
 		return nil // Log.start reports the damage.
 	}
@@ -93,7 +94,7 @@ func (l *Log) restartLocked(index, term uint64) {
 	l.terms = []termRun{{index, term}}
 	l.tail, l.tailSize = nil, 0
 	l.sizes = []sizeMark{{index, l.bytes}}
-	// Raft requests no entries from before the snapshot.
+	// Raft will not ask for entries from before the snapshot.
 	l.applied, l.raftApplied = max(l.applied, index), max(l.raftApplied, index)
 	l.restarting = false
 }

@@ -104,7 +104,7 @@ func TestTruncateBesideARestart(t *testing.T) {
 	// The state is already at index 20, ahead of the log.
 	require.NoError(t, l.log.Truncate(20))
 	require.Equal(t, "(1.1 2.2 3.2 4.2]", render(t, l.log))
-	// Begin to restart the log after a snapshot, but do not finish the write yet.
+	// Begin a write that restarts the log after a snapshot, but do not finish it yet.
 	m := snapshotMessage(20, 4)
 	change, ok := l.log.change(m)
 	require.True(t, ok)
@@ -270,8 +270,8 @@ func transfer(t *testing.T, source, store *mvcc.Store, db *engine.DB, fs engine.
 	in.Drop()
 }
 
-// TestFinishRestore checks that finishRestore restarts a log only if a crash came between ingesting a snapshot and
-// restarting the log.
+// TestFinishRestore checks that finishRestore restarts a log only when necessary: after a crash that came when
+// a snapshot had been ingested but the log had not been restarted yet.
 func TestFinishRestore(t *testing.T) {
 	begin := appendMessage(2, 1, 1, logEntry(2, 2, 0), logEntry(3, 2, 0), logEntry(4, 2, 0), logEntry(5, 2, 0), logEntry(6, 2, 0))
 	for _, c := range []struct {
@@ -621,8 +621,8 @@ func TestPowerLostWhileRaftRestores(t *testing.T) {
 	leader.close()
 }
 
-// TestRaftAsksForBoth shows that one message to the log may carry a snapshot, the entries that
-// follow it, and responses to both.
+// TestRaftAsksForBoth shows that raft may ask the log to store both a snapshot and the following entries in a
+// single message. That message also carries the responses for both.
 func TestRaftAsksForBoth(t *testing.T) {
 	leader := newLeader(t)
 	learner := newLearner(t, engine.NewCrashableMem())

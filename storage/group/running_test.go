@@ -114,7 +114,7 @@ func TestRunningReplicas(t *testing.T) {
 		written += 200
 		require.EqualValues(t, 1+written, r.store.Revision())
 		for _, other := range all {
-			// The applier raises its index before it calls the observer.
+			// Wait for the events too, because the applier advances the applied index before it calls the observer.
 			for other.AppliedIndex() < r.AppliedIndex() || other.seen.eventCount() < written {
 				runtime.Gosched()
 			}

@@ -35,7 +35,7 @@ func TestScripts(t *testing.T) {
 	require.NotEmpty(t, paths)
 	for _, path := range paths {
 		t.Run(strings.TrimSuffix(filepath.Base(path), ".txt"), func(t *testing.T) {
-			cryptotest.SetGlobalRandom(t, 1) // raft's election timeouts
+			cryptotest.SetGlobalRandom(t, 1) // Make raft's random election timeouts repeatable.
 			synctest.Test(t, func(t *testing.T) {
 				s := &script{t: t}
 				defer s.end()
@@ -235,7 +235,7 @@ func (s *script) places(names []string) (all []int) {
 
 func everything(action) bool { return true }
 
-// act runs the members' pending actions until no action is left. It skips those for which may returns false.
+// act runs the members' pending actions until none is left. It skips an action a if may(a) returns false.
 func (s *script) act(members []*member, may func(action) bool) {
 	for range 100_000 {
 		s.c.look()

@@ -28,8 +28,8 @@ func within(busy *bool, turn func()) {
 // noGroup is the group index for a turn that belongs to no group.
 const noGroup = -1
 
-// between sometimes runs other actions. It is called in the middle of a turn of group g on member m. For a multi-group
-// request, g is noGroup.
+// between is called in the middle of a turn of group g on member m, and at random runs other actions of the
+// simulation at that point. For a multi-group request, g is noGroup.
 func (c *cluster) between(m *member, g int) {
 	// Do nothing while the group's applier runs on its own goroutine, because the simulation is waiting for that
 	// goroutine.
@@ -60,9 +60,9 @@ func (c *cluster) between(m *member, g int) {
 	}
 }
 
-// beforePieces is called when a group's loop is about to propose an entry in pieces. The loop
-// handles messages between pieces, so another leader's entries may replace the pieces just
-// proposed.
+// beforePieces is called when a group's loop is about to split an entry into pieces and propose them. The loop
+// handles raft messages between two pieces. So entries from another leader may replace the pieces that the loop
+// has just proposed.
 func (c *cluster) beforePieces(m *member, g int) group.Formats {
 	if m == c.deposed && c.delayNews && slices.ContainsFunc(c.members, func(o *member) bool { return o.up && o.supersedes(m, g) }) {
 		c.hearNews()
@@ -76,7 +76,8 @@ func (m *member) supersedes(oldLeader *member, g int) bool {
 	return now.Leader == m.id && old.Leader == oldLeader.id && now.Term > old.Term
 }
 
-// mayBeWithin reports whether an action may run in the middle of the turns that are in progress.
+// mayBeWithin reports whether the action may run now, when other turns may be half done. A group's loop or
+// applier cannot begin a turn while it is in the middle of one.
 func (a action) mayBeWithin() bool {
 	switch a.kind { //nolint:exhaustive // The other kinds are not turns.
 	case turns:

@@ -30,7 +30,7 @@ type call struct {
 	// memberAnswered is like maxAnswered, but covers only the member that gets the call. Answers from before that
 	// member's last start do not count.
 	memberAnswered int64
-	// leaseStood is set if the call's lease was granted before the call, and no revocation had been sent.
+	// leaseStood is set if, when the call began, its lease had been granted and no revocation had been sent.
 	leaseStood bool
 	// leaseGone is set if a revocation of the lease was answered before the call.
 	leaseGone bool
@@ -48,7 +48,7 @@ const (
 	readsSerializable
 	// probes are writes that are retried until they succeed.
 	probes
-	// writesBriefly are writes that limit the size of the answer. Some answers exceed the limit.
+	// writesBriefly are writes that are sent with a limit on the size of their answers. Some answers exceed it.
 	writesBriefly
 )
 
@@ -219,7 +219,8 @@ func (c *cluster) endRefused(k *call) {
 			bad = bad || r.Revision <= 0 || r.Revision >= c.compacting
 		}
 	case errors.Is(err, mvcc.ErrFutureRevision):
-		// The error is wrong if an answer before the call already had the requested revision or a later one.
+		// ErrFutureRevision is wrong if the requested revision, or a later one, had already appeared in an answer
+		// when this call began.
 		if r, ok := k.op.(*evaluate.Range); ok && k.kind != readsSerializable {
 			bad = r.Revision <= k.maxAnswered
 		}

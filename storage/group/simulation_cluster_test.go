@@ -37,8 +37,8 @@ type cluster struct {
 	// The following settings stay fixed for the life of the cluster.
 	electionTicks int
 	heldBytes     int
-	// pieceBytes and longBytes are small, so that many entries are cut into pieces and written in
-	// several batches.
+	// pieceBytes and longBytes are usually small. A small pieceBytes cuts many entries into pieces. A small
+	// longBytes makes the store write many entries in several batches.
 	pieceBytes, longBytes int
 	// maxListed is the maximum number of deleted keys that an entry lists individually. 0 means no limit.
 	maxListed    int
@@ -62,8 +62,8 @@ type cluster struct {
 	// delayNews is set if messages to the deposed member are delayed rather than lost. They may then arrive in the
 	// middle of a turn, while the member still acts as the sequencer.
 	delayNews bool
-	// noMultiGroup is set if the deposed member gets no multi-group requests. Such a request would pause the member's
-	// groups until the epoch is confirmed, and so block all other requests.
+	// noMultiGroup is set if the simulation sends no multi-group requests to the deposed member. Such a request
+	// would pause that member's groups until its epoch is confirmed, which would block all its other requests.
 	noMultiGroup bool
 	// overtaken is a sequencer whose core loop is paused while another member takes over (see cluster.overtake).
 	overtaken *member
@@ -132,11 +132,12 @@ type tally struct {
 	ReadsOfOwn int
 	// ConfNotes counts the membership changes that were followed by a Group.Mark in every group.
 	ConfNotes int
-	// Overthrown counts the sequencers that were replaced without noticing.
+	// Overthrown counts the members that still acted as the sequencer after another member had replaced them.
 	Overthrown int
 	// Overtaken counts the sequencers that learned of their successor from a fence in a group other than core.
 	Overtaken int
-	// LateNews counts the leaders that learned of their successor in the middle of a turn.
+	// LateNews counts the deposed leaders that learned of their successor in the middle of a turn of a
+	// group's loop.
 	LateNews int
 	// Between counts the actions that ran in the middle of a turn.
 	Between     int
@@ -147,9 +148,10 @@ type tally struct {
 type faults struct {
 	// tick and request are the rates per step of clock ticks and of client requests.
 	tick, request int
-	// fault is the rate per step of the larger faults, which faults.kinds lists.
+	// fault is the rate per step of larger faults. The field kinds lists these faults.
 	fault int
-	// between is the rate at which other actions run in the middle of a turn.
+	// between sets how often other actions run in the middle of a turn: with a chance of 1 in this value at each
+	// opportunity, or never if it is 0.
 	between                  int
 	lose, duplicate, reorder int
 	// guided makes core's leader take over the leadership of the other groups.

@@ -2,7 +2,8 @@ package group_test
 
 import "github.com/pebbledash/pebbledash/storage/evaluate"
 
-// maxPending is smaller than the same limit in storage/member, so that the simulation reaches it.
+// maxPending limits the compactions that wait to take effect. It is lower than the limit in storage/member, so
+// that the simulation reaches it.
 const maxPending = 3
 
 // compact mirrors member.compactions.advance.

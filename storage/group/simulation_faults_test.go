@@ -296,7 +296,7 @@ func (c *cluster) depose() {
 	c.deposeNow(m)
 }
 
-// isIdle reports whether the member to be deposed has nothing in flight.
+// isIdle reports whether c.deposing, the sequencer that is about to be deposed, has no entries in flight.
 func (c *cluster) isIdle() bool {
 	m := c.deposing
 	if m != nil && (!m.up || !m.isSequencer) {
@@ -331,7 +331,8 @@ func (c *cluster) deposeNow(m *member) {
 			c.net.cutOff(o.id, m.id, true)
 		}
 	}
-	// Usually take over all groups, because an epoch begins only when every group has a reachable leader.
+	// Usually let the other member take the lead of every group, because an epoch begins only when every group
+	// has a reachable leader.
 	all := c.rng.IntN(4) > 0
 	for g, h := range other.groups {
 		if all || g == 0 || c.rng.IntN(2) == 0 {

@@ -195,7 +195,8 @@ func (m *member) readRevision(t *task, groups mvcc.GroupSet, serializable bool, 
 // shownRevision mirrors member.readPath.serializableRevision, for a caller without a deadline.
 func (m *member) shownRevision(t *task, groups mvcc.GroupSet, done func(int64, error)) {
 	closed := func() {
-		// A member that has just stopped being the sequencer has already applied everything that it acknowledged.
+		// A former sequencer has applied every write that it acknowledged. So it may be able to read above its closed
+		// revision.
 		if rev := m.line.Present(); rev > m.line.Closed() && rev >= m.space.Compacted() && m.line.HasOwn(groups, rev) {
 			m.c.tally.ReadsOfOwn++
 			done(rev, nil)
@@ -247,7 +248,7 @@ func (m *member) confirmed(t *task, groups mvcc.GroupSet, done func(int64, error
 		m.line.Saw(p.Revision)
 		isNew := p.Compacted > m.space.Compacted()
 		if isNew {
-			groups = groups.With(mvcc.CoreGroup) // the sequencer has ordered the compaction
+			groups = groups.With(mvcc.CoreGroup) // Core decides compactions.
 		}
 		t.wait(func() bool { return m.hasPoint(groups, p) }, func() {
 			if !isNew {

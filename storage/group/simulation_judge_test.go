@@ -48,8 +48,8 @@ func (c *cluster) judge() {
 	clear(c.sent)
 }
 
-// judgeChange applies a revision to the model. It takes the calls that were answered with this revision, and returns
-// all but the call that created it.
+// judgeChange applies revision r to the model. The seen slice lists the calls whose answers carried r.
+// judgeChange returns those calls, except for the one that created r.
 func (c *cluster) judgeChange(r *revision, seen []*call) []*call {
 	events := r.events()
 	if len(r.groups) > 1 {
@@ -110,7 +110,8 @@ func (c *cluster) revoker(r *revision, seen []*call) *call {
 	return nil
 }
 
-// judgeUnowned applies a revision to the model when no answered call is known to have created it.
+// judgeUnowned applies a revision to the model. It is for revisions that cannot be attributed to any answered
+// call.
 func (c *cluster) judgeUnowned(main int64, events []*mvccpb.Event) {
 	t := &evaluate.Txn{}
 	for _, e := range events {
@@ -139,7 +140,8 @@ func (c *cluster) compareChanges(main int64, events []*mvccpb.Event, owner *call
 	}
 }
 
-// ensureLeases grants a request's leases in the model. The model does not check the lifetimes of leases.
+// ensureLeases grants, in the model, every lease that op uses. The model does not check the lifetimes of
+// leases.
 func (c *cluster) ensureLeases(op evaluate.Op) {
 	if t, ok := op.(*evaluate.Txn); ok {
 		for _, o := range append(slices.Clone(t.Success), t.Failure...) {

@@ -64,7 +64,7 @@ type member struct {
 	// news counts changes of the leaders, the sequencer and the connections. Tasks poll this counter, whereas the real
 	// member.Member waits on a channel.
 	news int
-	// confSteps is a similar counter for the steps of membership changes.
+	// confSteps counts the steps of membership changes. Tasks poll it, as they poll m.news.
 	confSteps int
 	ticks     int
 	points    points
@@ -74,7 +74,7 @@ type member struct {
 	removed, connected [maxMembers + 1]bool
 	// campaignTicks is the number of ticks for which this member will keep campaigning for core.
 	campaignTicks int
-	// lostMember is the ID of the member that the campaign tries to replace.
+	// lostMember is the ID of the lost leader whose successor the campaign tries to elect.
 	lostMember uint64
 	// changing is set during a membership change.
 	changing bool
@@ -100,11 +100,11 @@ type member struct {
 	denseUpTo int64
 	// told holds the calls to the sink that have not been checked yet.
 	told []told
-	// shown holds the revisions that the member has exposed, until they are checked.
+	// shown holds the revisions that the member has exposed and that have not been checked yet.
 	shown []int64
 }
 
-// pause holds, for each part of a member, the step until which it is paused.
+// pause holds the simulation step at which each part of a member may run again.
 type pause struct {
 	all, disk, tasks int
 	loops, appliers  []int
@@ -300,7 +300,7 @@ func (m *member) openGroups() {
 
 func (m *member) core() *group.Hand { return m.groups[0] }
 
-// maybeReady mirrors member.readiness.update.
+// maybeReady is the simulation's counterpart of readiness.update in storage/member.
 func (m *member) maybeReady() {
 	if m.firstPromise > 0 && m.line.Closed() >= m.firstPromise {
 		m.ready = true
@@ -322,8 +322,8 @@ func (m *member) ended() {
 // needs returns the groups that a request touches.
 func (m *member) needs(op evaluate.Op) mvcc.GroupSet { return evaluate.Needs(op, m.space, &m.leases) }
 
-// loadMembers mirrors member.membership.load. Messages from a removed member are refused once no group needs that
-// member.
+// loadMembers is the simulation's counterpart of member.membership.load. It updates the set of removed members
+// whose messages are refused. A removed member enters that set only once no group needs it.
 func (m *member) loadMembers() {
 	removed := m.removed
 	must(m.stores[0].Members(func(id uint64, row []byte) { removed[id] = len(row) == 0 }))
@@ -364,8 +364,8 @@ func (m *member) close(keptLog, keptState bool) {
 	crash := func(fs *engine.MemFS, kept bool) *engine.MemFS {
 		cfg := engine.CrashCloneCfg{}
 		if kept {
-			// NB: keep all unsynced data or none. With a lower percentage, map order would decide which data survives.
-			// Use a private random source.
+			// NB: keep all unsynced data or none. At a percentage in between, map iteration order would decide which
+			// data survives. Use a private random source.
 			cfg.UnsyncedDataPercent, cfg.RNG = 100, rand.New(rand.NewPCG(0, 0))
 		}
 		return fs.CrashClone(cfg)
@@ -652,7 +652,7 @@ func (o observer) Restored(mvcc.Applied) {
 // Leads implements group.Observer.
 func (o observer) Leads(term uint64) {
 	if term != 0 {
-		// Check here too, because a sole replica sends no messages that would reveal it as the leader.
+		// Leaders are also detected by their messages, but a sole replica sends none. So check the leader here too.
 		o.m.c.leads(o.place, term, o.m.id)
 		o.m.c.tally.Elections++
 		o.m.c.trace("member %d leads group %d in term %d", o.m.id, o.place, term)
@@ -680,8 +680,8 @@ func (o observer) Configured() {
 
 var _ group.Observer = observer{}
 
-// waitingApplier is an applier that must wait for the group's loop, and so runs on a goroutine. After the loop replies,
-// the applier continues in a separate simulation step.
+// waitingApplier is an applier that runs on its own goroutine, because it must wait for the group's loop.
+// After the loop replies, the applier continues in a separate simulation step.
 type waitingApplier struct {
 	atGate atomic.Bool
 	open   chan struct{}

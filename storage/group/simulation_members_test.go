@@ -69,7 +69,7 @@ func (c *cluster) change(m *member, change memberChange) {
 	}
 	if int(change.id) > len(c.members) {
 		o := c.newMember(true)
-		o.gone = true // Keep it from starting until core lists it.
+		o.gone = true // The new member must not start until core lists it.
 	}
 	last := func(err error) {
 		if err != nil {
@@ -123,7 +123,7 @@ func (change memberChange) after(r group.Replicas) group.Replicas {
 	return without
 }
 
-// follow mirrors member.reconfig.followInAll.
+// follow is the simulation's counterpart of reconfig.followInAll in package member.
 func (m *member) follow(t *task, to group.Replicas, done func(error)) {
 	var next func(i int)
 	next = func(i int) {

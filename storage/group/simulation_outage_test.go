@@ -93,7 +93,8 @@ func (c *cluster) outage() {
 	}
 	c.changeMembers(c.rng.IntN(3))
 	c.failInChange()
-	// The least up-to-date members restart first: either the members that were down, or the original voters.
+	// Restart the least up-to-date members first: either those that were already down before the outage, or a
+	// majority of the original voters.
 	first := away
 	if len(away) == 0 || c.rng.IntN(2) == 0 {
 		// Pick a majority of the original voters.
@@ -133,8 +134,8 @@ func (c *cluster) changeOn() {
 	c.step()
 }
 
-// failInChange cuts the power of all members, or of only the sequencer, right after some step of a
-// change.
+// failInChange waits until a change has reached a randomly chosen step. It then cuts the power of all members,
+// or of only the sequencer.
 func (c *cluster) failInChange() {
 	step, g := changeStep(c.rng.IntN(int(changeSteps))), c.rng.IntN(len(c.groups))
 	c.watched = watchedChange{}

@@ -95,7 +95,7 @@ func (r *requests) near() int64 {
 	return max(1, rev)
 }
 
-// compare returns a compare that holds about half of the time.
+// compare returns a random comparison that is true about half of the time.
 func (r *requests) compare(g int) evaluate.Compare {
 	c := evaluate.Compare{Key: r.key(g)}
 	switch r.c.rng.IntN(5) {
@@ -168,7 +168,7 @@ func (r *requests) noopTxn(g int) *evaluate.Txn {
 	}
 }
 
-// brief makes a transaction that changes something and then reads.
+// brief returns a transaction of one put followed by one range read.
 func (r *requests) brief() *evaluate.Txn {
 	g := r.group()
 	key, end := r.span(g)

@@ -24,10 +24,10 @@ var (
 
 var errGaveUp = errors.New("the client gave up")
 
-// TestSimulation runs simulated clusters through schedules of faults. It uses a model to check everything that clients,
-// watchers and members receive.
+// TestSimulation runs simulated clusters through schedules of faults. It uses a model to check everything that
+// clients, watchers and members receive.
 //
-// The members share only a random source, and a seed replays exactly.
+// The members share only a random source. The same seed always produces the same run.
 func TestSimulation(t *testing.T) {
 	clusters := *simClusters
 	first := *simFirst
@@ -62,7 +62,8 @@ func TestSimulation(t *testing.T) {
 	}
 }
 
-// enoughClusters is the size of a full run. A run this large must produce every kind of event in the tally.
+// enoughClusters is the number of clusters in a full run. A run with at least this many must produce every kind
+// of event that the tally counts.
 const enoughClusters = 25
 
 // simulate runs one cluster through its schedules.

@@ -36,7 +36,8 @@ type truth struct {
 type groupTruth struct {
 	// revisions holds the revisions of the group's changes, in log order.
 	revisions []int64
-	// places holds the applied state at some indexes of the log.
+	// places maps a log index to the applied state that a replica had after that entry. Not every index is
+	// present.
 	places map[uint64]mvcc.Applied
 	// closed is the highest revision that any member has declared closed in this group.
 	closed    int64
@@ -84,8 +85,8 @@ func (g *groupTruth) upTo(rev int64) int {
 	return n
 }
 
-// applied records the changes that a replica of group g has just applied. pos is the number of revisions that the
-// replica had applied before. applied returns the new number.
+// applied records the changes that a replica of group g has just applied. pos is the number of revisions that
+// the replica had applied before these changes. The result is pos plus the number of revisions in out.
 func (t *truth) applied(g, pos int, place mvcc.Applied, out *mvcc.Outcome) int {
 	gt := &t.groups[g]
 	for i := 0; i < len(out.Events); pos++ {
@@ -119,7 +120,8 @@ func (g *groupTruth) revisionAt(pos int) int64 {
 	return g.revisions[pos-1]
 }
 
-// place checks that all replicas have the same applied state after the same entry.
+// place records a replica's applied state in group g. It checks that every other replica had the same state at
+// the same log index.
 func (t *truth) place(g int, place mvcc.Applied) {
 	places := t.groups[g].places
 	if before, ok := places[place.Index]; ok && before != place {

@@ -10,7 +10,7 @@ import (
 
 // Rows holds the received rows of a snapshot, which are not in the state yet.
 type Rows interface {
-	// Floor returns the revision below which the rows may lack versions.
+	// Floor returns the revision up to which compaction may have deleted old versions from the rows.
 	Floor() int64
 	// Commit durably replaces the group's state with the rows.
 	Commit() error
@@ -25,8 +25,8 @@ type Incoming struct {
 	Rows    Rows
 }
 
-// snapshotSource describes a snapshot of the applied state. It runs on the loop. The snapshot that
-// is eventually sent may be newer.
+// snapshotSource returns the index, term and configuration for a snapshot of the applied state. The snapshot
+// that is eventually sent may be newer. snapshotSource runs on the loop.
 func (g *Group) snapshotSource() (index, term uint64, conf *raftpb.ConfState) {
 	index = g.applier.index.Load()
 	term, err := g.cfg.Log.Term(index)
@@ -40,12 +40,12 @@ func (g *Group) snapshotSource() (index, term uint64, conf *raftpb.ConfState) {
 // the loop.
 func (g *Group) unreadable(index uint64, err error) error {
 	if index > g.rn.BasicStatus().Applied {
-		// This replica has yet to apply the entries, so it cannot continue.
+		// This replica has not applied the unreadable entries yet, and cannot continue without them.
 		g.cfg.Fatal(err)
 		runtime.Goexit()
 	}
-	// Raft needs the entries only for another member. Return ErrCompacted, the only error that raft tolerates. Raft
-	// then sends that member a snapshot.
+	// This replica has applied the entries, so raft needs them only to send them to another member. Return
+	// ErrCompacted, the only error that raft tolerates. Raft then sends that member a snapshot instead.
 	g.cfg.Logger.Error("cannot read old raft log entries; members that need them will get a snapshot instead", "index", index, "error", err)
 	return raft.ErrCompacted
 }
@@ -160,7 +160,7 @@ func (g *Group) restored(m *raftpb.Message) {
 		g.deferredAppends = g.deferredAppends[1:]
 		// Stop at the next snapshot, because raft requires the writes to be done in order.
 		if next.Snapshot != nil {
-			return // next is written after its snapshot is restored.
+			return // The message next will be written once its snapshot is restored.
 		}
 		g.log(next)
 	}
@@ -210,11 +210,12 @@ func (g *Group) GiveLead(to uint64) {
 	})
 }
 
-// Lost notifies the group that a member is known to be down. If that leaves the group without a known leader, an
-// election need not wait for the timeout. If campaign is also set, this replica starts the election.
+// Lost notifies the group that a member is known to be down. If the group then has no known leader, an election
+// can start without waiting for the election timeout. In that case, if the campaign argument is true, this
+// replica starts the election.
 func (g *Group) Lost(member uint64, campaign bool) {
 	g.post(func() {
-		g.rn.ReportUnreachable(member) // A leader then sends the member only one message at a time.
+		g.rn.ReportUnreachable(member) // If this replica leads, raft now sends member one message at a time.
 		if g.rn.BasicStatus().LeadTransferee == member {
 			g.rn.TransferLeader(g.cfg.Replica) // Abort the transfer, because raft drops proposals during it.
 		}

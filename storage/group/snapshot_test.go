@@ -17,7 +17,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// truncate drops the part of a replica's log that its state covers.
+// truncate flushes a replica's state, and then truncates its log up to the applied index.
 func (n *node) truncate() {
 	require.NoError(n.c.t, n.files.state.Flush())
 	durable, err := n.store.DurableApplied()
@@ -321,8 +321,8 @@ func TestAppendsAmongSnapshots(t *testing.T) {
 	c.judge()
 }
 
-// applyAll applies a replica's queued tasks, and runs its loop concurrently, because a configuration change waits for
-// the loop.
+// applyAll applies a replica's queued tasks. It runs the replica's loop at the same time, because applying a
+// configuration change blocks until the loop has handled it.
 func (n *node) applyAll() {
 	for len(n.group.applier.queue) > 0 {
 		work := n.group.applier.queue[0]
@@ -342,8 +342,8 @@ func (n *node) applyAll() {
 	}
 }
 
-// calmBut runs the cluster for a while, without letting the given node apply any entry. Messages to replicas outside
-// the cluster are dropped.
+// calmBut runs the cluster for a while, but does not let the given node apply entries. It drops messages to
+// replicas outside the cluster.
 func (c *cluster) calmBut(but *node) {
 	for range 300 {
 		c.net = slices.DeleteFunc(c.net, func(p packet) bool { return p.to > uint64(len(c.nodes)) })
@@ -369,8 +369,9 @@ func (c *cluster) calmBut(but *node) {
 
 // TestConfChangeBehindSnapshot checks that a removed learner does not reappear in raft or in the state.
 //
-// A lagging replica has committed the learner's addition, but has not applied it. Then a snapshot arrives that also
-// covers the removal. The check includes a crash between applying the addition and restoring the snapshot.
+// A lagging replica has committed the entry that adds the learner, but has not applied it. The replica then
+// receives a snapshot in which the learner is already removed. The test also checks the state that a crash
+// would leave after the entry is applied, but before the snapshot is restored.
 func TestConfChangeBehindSnapshot(t *testing.T) {
 	c := newCluster(t, 1, 3, false)
 	defer c.end()

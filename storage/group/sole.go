@@ -47,7 +47,8 @@ func (l *Log) MakeSole(member uint64, others []uint64) error {
 	l.mu.Lock()
 	last, term := l.last, l.hard.GetTerm()+1
 	l.mu.Unlock()
-	// If member is a learner, it must become a voter before the last other voter is removed.
+	// First make member a voter. It may be a learner, and the removals below must not leave the group without a
+	// voter.
 	changes := []*raftpb.ConfChange{{Type: raftpb.ConfChangeAddNode.Enum(), NodeId: &member}}
 	for _, id := range others {
 		changes = append(changes, &raftpb.ConfChange{Type: raftpb.ConfChangeRemoveNode.Enum(), NodeId: &id})
@@ -107,7 +108,7 @@ func (l *Log) possibleReplicas(store *mvcc.Store, member uint64) (map[uint64]boo
 		case removes && guard == forcedGuard:
 			delete(all, cc.GetNodeId())
 		case !removes:
-			// Include the added member, even if the change may never take effect.
+			// Count the member that this entry adds, even though the entry may never take effect.
 			all[cc.GetNodeId()] = true
 		}
 		return bad != nil

@@ -24,8 +24,9 @@ func (g *Group) logged() {
 	if len(g.unlogged) == 0 || g.appending > 0 {
 		return
 	}
-	// A leader appends its entries one batch at a time, so this append contains all requests proposed so far. A
-	// follower has only forwarded its entries to the leader, so it drops the traces without marking them.
+	// A leader appends one batch of entries at a time, so the append that has just finished contains all requests
+	// proposed so far. On a follower, the entries have only been forwarded to the leader, so their traces are
+	// dropped unmarked.
 	if g.ledTerm != 0 {
 		for _, r := range g.unlogged {
 			r.Mark(tracing.Logged)

@@ -19,8 +19,8 @@ import (
 // isLarge reports whether a slot of n bytes takes too much of the size limit to be deleted whole.
 func isLarge(n, limit int64) bool { return n > limit/4 }
 
-// cutTarget returns the size that a cut aims for. A cut rewrites the rest of the slot, so the target is well below the
-// limit to keep cuts rare.
+// cutTarget returns the size that should remain after a cut. The target is well below limit, so that cuts are
+// rare. They are expensive, because each one rewrites the rest of the slot.
 func cutTarget(limit int64) int64 { return limit - limit/4 }
 
 // cut describes the partial deletion of a slot.
@@ -105,7 +105,8 @@ func (a *Store) cut(ctx context.Context, c *cut) (ok bool, err error) {
 	return true, nil
 }
 
-// noteCut records that versions replaced up to rev may be missing. revTime must not be earlier than the time of rev.
+// noteCut records that the history may lack versions that were replaced at or before rev.
+// REQUIRES: revTime is at or after the time of rev.
 func (a *Store) noteCut(c *cut, rev int64, revTime time.Time) error {
 	return a.do(func() error {
 		a.writeMu.Lock()
@@ -161,8 +162,8 @@ type replacedRow struct {
 	key  []byte // the engine key
 	size int64
 	rev  mvcc.Revision
-	// replacedBy is the revision that replaced the version, or an upper bound on that revision. A tombstone uses its
-	// own revision.
+	// replacedBy is the revision that replaced the version, or an upper bound on that revision. For a tombstone,
+	// replacedBy is the tombstone's own revision.
 	replacedBy int64
 }
 
@@ -197,7 +198,8 @@ func (a *Store) forEachRow(ctx context.Context, in engine.Range, fn func(*replac
 		if err != nil {
 			return err
 		}
-		// Read the state outside a.do, because a function passed to a.do may still be running after a.do returns.
+		// Call findReplacing outside a.do, because it reads the member's state. If a.do fails, the function passed to
+		// it may keep running, and the state must not be read after this call has returned.
 		if err := a.findReplacing(&last, rows); err != nil {
 			return err
 		}
@@ -216,8 +218,8 @@ func (a *Store) forEachRow(ctx context.Context, in engine.Range, fn func(*replac
 	return nil
 }
 
-// rows reads a batch of rows. It also returns the key at which to continue, or nil at the end. It sets replacedBy only
-// for tombstones.
+// rows reads a batch of rows. It also returns the key at which to continue, or nil if no rows remain. The
+// replacedBy field is set only in rows that are tombstones.
 func (a *Store) rows(lower, upper []byte) (rows []replacedRow, next []byte, err error) {
 	it, err := a.db.NewIter(&engine.IterOptions{LowerBound: lower, UpperBound: upper})
 	if err != nil {
@@ -262,8 +264,8 @@ func (a *Store) findReplacing(prev *replacedRow, rows []replacedRow) error {
 		case bytes.Equal(key, before):
 			row.replacedBy = prev.rev.Main
 		default:
-			// Look in the state for the version that replaced this row. That version may have moved to the history too.
-			// The lookup then finds a later version, whose revision is still an upper bound.
+			// Look in the state for the version that replaced this row. If that version has moved to the history too,
+			// the lookup finds a later one. The later version's revision still serves as an upper bound for replacedBy.
 			newest, of = append(newest, mvcc.KeyRevision{Key: key, Rev: row.rev}), append(of, row)
 		}
 		prev, before = row, key
@@ -315,13 +317,13 @@ func (a *Store) latestTimeUpTo(rev int64) (t time.Time, err error) {
 	return t, nil
 }
 
-// sizes is a histogram that sums the sizes of versions by the revision that replaced them. The buckets double in width
-// when their number exceeds maxBuckets.
+// sizes is a histogram of bytes by revision. Each version's size counts toward the revision that replaced the
+// version. When there are more than maxBuckets buckets, their width doubles.
 type sizes struct {
 	of map[int64]int64 // bytes per bucket, keyed by revision >> shift
 	// total counts the bytes of all versions, including those that are in no bucket.
 	total int64
-	// maxRev is the greatest known replacing revision.
+	// maxRev is the greatest revision that is known to have replaced one of the versions.
 	maxRev int64
 	shift  int
 }
@@ -331,7 +333,7 @@ const maxBuckets = 1 << 14
 func (s *sizes) add(rev, size int64) {
 	s.total += size
 	if rev == math.MaxInt64 {
-		return // The replacing revision is not known.
+		return // It is unknown which revision replaced this version.
 	}
 	s.maxRev = max(s.maxRev, rev)
 	if s.of[rev>>s.shift] += size; len(s.of) <= maxBuckets {

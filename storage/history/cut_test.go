@@ -187,7 +187,7 @@ func TestNoCut(t *testing.T) {
 	}
 }
 
-// TestOnlyOne keeps the versions of a single resource, and checks that they share one table.
+// TestOnlyOne enables the history for a single resource, and checks that all its versions go into one table.
 func TestOnlyOne(t *testing.T) {
 	h := newTimeline(9)
 	m := newMember(t, h, func(cfg *history.Config) {

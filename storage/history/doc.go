@@ -22,18 +22,19 @@
 //	's' slot (4)  resource @to.group        see Usage: varints
 //	'v' slot (4)  user key @main.sub        the version, as storage/mvcc has it in 'k'
 //
-// A slot covers ten minutes, so expiry drops whole tables. Only a slot that takes a large part of the size
-// limit is deleted in part (cut.go). A version belongs to the slot in which it was replaced, and a tombstone to
-// the slot in which it was written. A 'd' row holds the time up to which versions may be missing (trim.go). The
-// layout is part of the file format, and should not be changed.
+// A slot covers ten minutes, so expiry drops whole tables. A slot is deleted as a whole, unless it takes up a
+// large share of the size limit (cut.go). A version belongs to the slot in which it was replaced. A tombstone
+// belongs to the slot in which it was written. A 'd' row holds the time up to which versions may be missing
+// (trim.go). The layout is part of the file format, and should not be changed.
 //
 // # Invariants
 //
-//  1. If a key has a history, each of its versions is durable here before a scrub deletes it. If that fails, the
-//     revision that replaced the version is left out of the intervals that Store.Covered returns.
-//  2. A version that was current at or after the time that Store.Since returns is here or in the state.
-//  3. If scrubs pass the same version twice, the same row is written both times.
-//  4. Only scrubs wait for the history, and only while it writes or trims.
+//  1. If a key has a history, each of its versions is stored durably in the history before a scrub deletes it.
+//     If a version cannot be stored, Store.Covered omits the revision that replaced that version.
+//  2. Let t be the time that Store.Since returns. Every version that was current at t or later is in the
+//     history or in the state.
+//  3. If scrubs pass the same version to the history twice, the same row is written both times.
+//  4. Only scrubs wait for the history, and only while the history writes or trims.
 //
 // A Store may be used concurrently. A keeper is used only by the scrubs of its group.
 package history

@@ -57,8 +57,8 @@ func TestBegunLater(t *testing.T) {
 	require.Len(t, m.history.Covered(mvcc.CoreGroup), 1)
 }
 
-// TestPartFails scrubs one revision in several parts, and the history fails to keep one part. The later parts must not
-// mark the revision as covered.
+// TestPartFails scrubs one revision in several parts, and makes the history fail to store one of them. Storing
+// the later parts must not mark the revision as covered.
 func TestPartFails(t *testing.T) {
 	h := newTimeline(1)
 	m := newMember(t, h, nil)
@@ -123,7 +123,7 @@ func TestClocksDiffer(t *testing.T) {
 		m.apply()
 		m.scrub(1000, nil)
 		require.Zero(t, m.checkCovered())
-		// Each version is found by a read that starts just before it was replaced.
+		// For each version, ReadSince must find it when given a time just before the version was replaced.
 		for _, v := range h.all[:len(h.all)-1] {
 			found := false
 			require.NoError(t, m.history.ReadSince(t.Context(), all, v.replacedAt.Add(-time.Second), func(r *mvcc.Version) error {
@@ -135,8 +135,8 @@ func TestClocksDiffer(t *testing.T) {
 	})
 }
 
-// TestLimitsChange restarts a member with different limits. The history must not claim versions that earlier
-// limits have dropped.
+// TestLimitsChange restarts a member with different limits. If earlier limits caused versions to be dropped,
+// the history must not claim that it still has them.
 func TestLimitsChange(t *testing.T) {
 	m := newRetaining(t)
 	long := history.Limits{Retention: 3 * day, MaxBytes: 1 << 30}

@@ -28,7 +28,8 @@ type keeper struct {
 	covered []Interval
 	// err is the first error of this scrub. Once it is set, no more versions are kept.
 	err error
-	// Versions that were replaced at or before lastMissing may have been deleted without a copy in the history.
+	// lastMissing is a revision. A version that was replaced at or before it may have been deleted without
+	// being copied to the history.
 	lastMissing int64
 	// slot is the slot of the current batch.
 	slot slot
@@ -65,8 +66,8 @@ func (k *keeper) Most() int64 { return min(k.a.MaxBytes()/4, maxScrubBytes) }
 // momentsPerRead is the number of recorded times to read at once.
 const momentsPerRead = 1 << 10
 
-// BatchEnd implements mvcc.Keeper. It keeps each batch within one slot. A batch arrives in key order, but the
-// history sorts by slot first.
+// BatchEnd implements mvcc.Keeper. It ends a batch where the slot ends. The history sorts by slot and then by
+// key, so a batch, which arrives in key order, is in the history's order only if it stays within one slot.
 func (k *keeper) BatchEnd(rev int64) (last int64) {
 	last = math.MaxInt64
 	for from := rev; k.err == nil; {

@@ -78,8 +78,8 @@ func newClasses(prefix route.Prefix, common Limits, own map[string]Limits) *clas
 		}
 	}
 	slices.SortStableFunc(c.pieces, func(a, b piece) int { return cmp.Compare(a.start, b.start) })
-	// If one class begins at the key where another ends, two pieces have the same start. Keep the piece of
-	// the class that begins there.
+	// If one class begins at the key where another ends, two pieces have the same start. Keep the piece that
+	// begins a class, and drop the piece that only marks the end of the other class.
 	for i := 0; i+1 < len(c.pieces); {
 		if c.pieces[i].start != c.pieces[i+1].start {
 			i++
@@ -118,7 +118,7 @@ func (c *classes) keeps(class int, key []byte) bool {
 	return c.all[class].keeps() && string(key) != compactor
 }
 
-// pieceOf returns the index of a key's piece.
+// pieceOf returns the index in c.pieces of the key range that contains key.
 func (c *classes) pieceOf(key []byte) int {
 	i, found := slices.BinarySearchFunc(c.pieces, key, func(p piece, key []byte) int {
 		return strings.Compare(p.start, string(key))

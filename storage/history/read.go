@@ -14,8 +14,9 @@ import (
 // Latest is a time after all real times.
 var Latest = time.UnixMilli(int64(1<<32-2) * slotSpan.Milliseconds())
 
-// Since returns how far back the history of span reaches, given the age and size limits. It returns the zero time if
-// the limits have deleted nothing. ok is false if some keys in span have no history.
+// Since returns how far back the history of span reaches, given the age and size limits. If the limits have
+// not caused any deletion yet, it returns the zero time. ok is false if history is turned off for a part of
+// span.
 func (a *Store) Since(span mvcc.Span) (since time.Time, ok bool) {
 	now := a.cfg.Clock.Now()
 	later := func(forgotten time.Time, l Limits) {
@@ -40,7 +41,7 @@ func (a *Store) Since(span mvcc.Span) (since time.Time, ok bool) {
 		}
 		later(a.forgotten[c.name], c.Limits)
 	}
-	// Include resources that used to have their own limits.
+	// Also include the resources that once had their own limits, but now use the default limits.
 	for name, t := range a.forgotten {
 		if _, own := a.classes.byName[name]; !own && name != "" && a.cfg.Limits.keeps() && a.classes.touches(name, span) {
 			later(t, a.cfg.Limits)
@@ -49,7 +50,8 @@ func (a *Store) Since(span mvcc.Span) (since time.Time, ok bool) {
 	return since, ok
 }
 
-// Horizon returns the time before which changes of a key are not kept, or Latest if the key has no history.
+// Horizon returns the time from which the history keeps the changes of a key. If the history keeps no changes
+// of that key, Horizon returns Latest.
 func (a *Store) Horizon(key []byte) time.Time {
 	c := a.classes.all[a.classes.pieces[a.classes.pieceOf(key)].class]
 	if !c.keeps() {
@@ -86,8 +88,8 @@ func (a *Store) Read(ctx context.Context, span mvcc.Span, from, to time.Time, fn
 	return a.do(func() error { return a.read(ctx, span, slotOf(from), slotOf(to), fn) })
 }
 
-// slack is how much further back ReadSince reads than it is asked to. If a sequencer's clock is behind, versions end up
-// in earlier slots than they should.
+// slack is subtracted from the time that is passed to ReadSince. The margin is needed because a sequencer's
+// clock may be behind, which puts versions into slots that are too early.
 const slack = time.Hour + slotSpan
 
 // ReadSince is like Read, but passes every replaced version that was current at or after the given time. It may also

@@ -43,8 +43,8 @@ func (s slot) bounds() (lower, upper []byte) {
 	return engine.AppendPrefix(s.table(nil, tableVersions)), engine.AppendPrefix((s + 1).table(nil, tableVersions))
 }
 
-// versionsKey returns the engine key at which the versions of key begin in the slot. It sorts before these versions,
-// and after those of all smaller keys.
+// versionsKey returns the engine key that marks the start of key's versions in slot s. The result sorts before
+// all versions of key, and after all versions of smaller keys.
 func (s slot) versionsKey(dst, key []byte) []byte {
 	return engine.AppendPrefix(append(s.table(dst, tableVersions), key...))
 }

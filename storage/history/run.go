@@ -27,7 +27,7 @@ type runWriter struct {
 	// class, piece and resource describe the last version added.
 	class, piece int
 	resource     []byte
-	// resourceUsage points to the usage counters of that version's resource.
+	// resourceUsage points to the usage counters for the resource of the last version added.
 	resourceUsage *Usage
 	// unchecked counts the bytes written since the last check of the disk space.
 	unchecked int

@@ -24,7 +24,7 @@ type Config struct {
 	FS engine.FS
 	// Prefix is kube-apiserver's --etcd-prefix.
 	Prefix route.Prefix
-	// Limits holds the common limits.
+	// Limits applies to every resource that has no entry in Resources.
 	Limits Limits
 	// Resources overrides Limits for individual resources. It is keyed by the resource's path below Prefix
 	// (route.PathOf).
@@ -76,9 +76,11 @@ type Store struct {
 	// writeMu serialises writes. Its holder may take mu, but no other lock.
 	writeMu sync.Mutex
 	mu      sync.Mutex // guards the fields below; no other lock is taken while it is held
-	// covered holds intervals of revisions. Every version that was replaced in these intervals is kept.
+	// covered holds intervals of revisions. If a version was replaced at a revision in one of these intervals, the
+	// history keeps that version.
 	covered intervals
-	// forgotten holds a time for each current or former class. Versions before that time may be missing (trim.go).
+	// forgotten maps each current or former class to a time. The class's versions from before that time may
+	// be missing (trim.go).
 	forgotten map[string]time.Time
 	// present lists the slots that may have versions, in order. It is copied on write.
 	present []slot
@@ -87,9 +89,9 @@ type Store struct {
 	Versions, Bytes atomic.Int64
 	// Lost counts the scrubs whose versions could not be kept.
 	Lost atomic.Int64
-	// Slots counts the whole and partial deletions of slots.
+	// Slots counts how often a slot was deleted, in whole or in part.
 	Slots atomic.Int64
-	// tables is the number of the last table file written.
+	// tables is a counter that numbers the table files as they are written.
 	tables atomic.Int64
 }
 
@@ -196,14 +198,14 @@ func (a *Store) Run(ctx context.Context) {
 	}
 }
 
-// errBehind means that the history is ahead of the state. The times of the newest revisions are unknown until the log
-// is replayed.
+// errBehind means that the member's state is behind the history. The times of the history's newest revisions
+// are unknown until the member has replayed its log.
 var errBehind = errors.New("history: the member has not yet applied all revisions that the history contains")
 
 // behindRetryDelay is the delay before the next attempt after errBehind.
 const behindRetryDelay = 100 * time.Millisecond
 
-// tryTrim calls Trim. It returns false after errBehind, in which case the caller must try again.
+// tryTrim calls Trim. If Trim fails with errBehind, tryTrim returns false, and the caller must try again.
 func (a *Store) tryTrim(ctx context.Context) bool {
 	err := a.Trim(ctx)
 	if errors.Is(err, errBehind) {

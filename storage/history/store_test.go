@@ -287,7 +287,7 @@ func TestWhole(t *testing.T) {
 			}
 			for _, m := range members {
 				m.scrub(1000, nil)
-				// After one more crash, scrubbed versions can come only from the history.
+				// Crash once more, so that the reads below can find the scrubbed versions only in the history.
 				m.crash(m.crashed())
 				m.scrub(1000, nil)
 				is := func(prefix string) func(*version) bool {
@@ -364,7 +364,7 @@ func (m *retaining) simulate(hours int) {
 	m.scrub(1000, nil)
 }
 
-// checkComplete checks that a key's history has no gaps, as far back as Store.Since claims.
+// checkComplete checks that a key's history has no gaps after the time that Store.Since returns.
 func (m *member) checkComplete(key string) (since time.Time, got []string) {
 	m.t.Helper()
 	since, ok := m.history.Since(mvcc.SpanOf([]byte(key), nil))
@@ -379,7 +379,7 @@ func (m *member) checkComplete(key string) (since time.Time, got []string) {
 	return since, got
 }
 
-// checkAge checks that a key's history begins the given duration ago, and is complete since then.
+// checkAge checks that key's history reaches back by the duration ago, and is complete from that time on.
 func (m *retaining) checkAge(key string, ago time.Duration) {
 	m.t.Helper()
 	since, got := m.checkComplete(key)
@@ -593,7 +593,7 @@ func TestStorm(t *testing.T) {
 						size += len(v)
 					}
 					require.Greater(t, size, most/2)
-					require.Less(t, size, 3*most) // Hexadecimal digits compress to half their size.
+					require.Less(t, size, 3*most) // The limit applies to compressed data, and hex digits compress to half.
 				}
 				require.Greater(t, cuts, 3)
 				require.Less(t, h.time.Sub(begin), history.Step)

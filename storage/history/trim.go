@@ -11,10 +11,11 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// A 'd' row holds a time for one class. Versions before that time may be missing. The time is 0 if no version is
-// missing. It is Latest while the class has no history.
+// A 'd' row holds a time for one class. Versions of that class from before this time may be missing. The time
+// is 0 if no version is missing, and the special value Latest while the class has no history.
 //
-// The row stays when a resource's own limits are removed, because the operator may set them again.
+// If the operator removes the limits that were set for a resource, its row stays, because the operator may set
+// the limits again.
 
 // retentionMargin is how long a slot is kept past its retention. It allows for clock skew between sequencers, and for
 // the one-second precision of revision times.
@@ -43,15 +44,15 @@ func setForgotten(batch *engine.Batch, class string, t time.Time) error {
 	return batch.Set(engine.AppendPrefix(append([]byte{tableForgotten}, class...)), binary.BigEndian.AppendUint64(nil, ms), nil)
 }
 
-// changeLimits updates the 'd' rows to match the configured limits, which may have changed since the history
-// was last opened.
+// changeLimits updates each class's 'd' row, which holds the time before which versions may be missing. The
+// rows must match the configured limits, and these may have changed since the history was last opened.
 func (a *Store) changeLimits() error {
 	now := a.cfg.Clock.Now()
 	after := map[string]time.Time{}
 	keeps := func(class string, does bool) {
 		t, known := a.forgotten[class]
 		if !known {
-			t = a.forgotten[""] // The class used the common limits until now.
+			t = a.forgotten[""] // The class had no limits of its own, so the common ones applied.
 		}
 		if !does {
 			t = Latest
@@ -109,8 +110,9 @@ func (a *Store) Trim(ctx context.Context) error {
 	}
 }
 
-// trim deletes whole slots. If a slot should be deleted only in part, trim stops and returns a cut for the caller to
-// carry out. With skipCut, trim deletes that slot whole and continues.
+// trim deletes whole slots. If it reaches a slot that should be deleted only in part, it stops and returns a
+// cut for the caller to carry out. If skipCut is set, trim instead deletes the first such slot whole, and
+// continues.
 func (a *Store) trim(ctx context.Context, skipCut bool) (*cut, error) {
 	slots, err := a.slots()
 	if err != nil || len(slots) == 0 {
@@ -170,8 +172,8 @@ func (a *Store) slots() (all []slot, err error) {
 	return all, errors.Join(it.Error(), it.Close())
 }
 
-// shorten advances firstKept[class] until the class fits in maxBytes. It returns a cut if a slot must be deleted in
-// part.
+// shorten advances firstKept[class] until the class fits in maxBytes. If only a part of a slot must be deleted,
+// shorten returns a cut that describes this deletion.
 func (a *Store) shorten(slots []slot, firstKept []slot, class int, maxBytes int64) (*cut, error) {
 	left := maxBytes
 	for i := len(slots) - 1; i >= 0 && slots[i] >= firstKept[class]; i-- {
@@ -235,8 +237,8 @@ func (a *Store) forget(ctx context.Context, slots, firstKept []slot) error {
 	return nil
 }
 
-// excise deletes a slot's versions in [lower, upper), if there are any. It first records that they may be
-// missing.
+// excise deletes a slot's versions in [lower, upper), if there are any. Before deleting them, it records that
+// the history may lack these versions.
 func (a *Store) excise(ctx context.Context, s slot, firstKept []slot, lower, upper []byte) error {
 	it, err := a.db.NewIter(&engine.IterOptions{LowerBound: lower, UpperBound: upper})
 	if err != nil {
@@ -318,8 +320,8 @@ func (a *Store) forgetUsage(batch *engine.Batch, s slot, match func(class int) b
 	return errors.Join(err, it.Error(), it.Close())
 }
 
-// trimAll deletes the oldest slots of all classes until the history fits its total size limit. See trim for skipCut and
-// the returned cut.
+// trimAll deletes the oldest slots of all classes until the history fits its total size limit. The skipCut
+// parameter and the returned cut have the same meaning as in Store.trim.
 func (a *Store) trimAll(ctx context.Context, slots, firstKept []slot, skipCut bool) (*cut, error) {
 	most := a.MaxBytes()
 	for _, s := range slots {

@@ -97,8 +97,8 @@ func (d *Dir) Close() error {
 	if d.history != nil {
 		_ = d.history.Close() // Nothing was written, so the error does not matter.
 	}
-	// Nothing was written, so errors do not matter. If a read has hit damage, Pebble reports leaked iterators when it
-	// is closed.
+	// Ignore the errors of Close, because nothing was written. Errors can occur: if a read has found damaged data,
+	// Pebble's Close reports leaked iterators.
 	if d.state != nil {
 		_ = d.guard(d.state.Close)
 	}

@@ -7,8 +7,8 @@ import "slices"
 type Pending struct {
 	// Decided is the greatest revision that was added.
 	Decided int64
-	// revisions is sorted in ascending order. Keeping only the newest revision is not enough: if compactions are
-	// frequent, a lagging member may never reach it.
+	// revisions holds the revisions of the pending compactions, in ascending order. The newest one alone would not
+	// be enough: if compactions are frequent, it keeps moving ahead, and a lagging member may never reach it.
 	revisions []int64
 }
 

@@ -31,8 +31,9 @@ var (
 const (
 	defaultCheckpointInterval = 5 * time.Minute
 	defaultRetryInterval      = 500 * time.Millisecond
-	// defaultMaxExpiriesPerSecond is etcd's value. etcd can revoke 1000 leases per second, and reserves a quarter of
-	// that for ordinary expiries.
+	// defaultMaxExpiriesPerSecond is etcd's value. etcd can revoke 1000 leases per second. It spreads
+	// expiries after a leader change at three quarters of that rate, which leaves room for leases that
+	// expire normally.
 	defaultMaxExpiriesPerSecond = 750
 	// maxCheckpointsPerSecond bounds the rate of the checkpoints that Promote schedules.
 	maxCheckpointsPerSecond = 1000
@@ -96,7 +97,7 @@ type Lessor struct {
 	// waiting holds, by lease ID, the channels on which Renew calls block. A channel is closed when the lease's
 	// revocation or checkpoint completes.
 	waiting map[int64]chan struct{}
-	// armed is the deadline until which Wait sleeps.
+	// armed is the time at which Wait is due to wake up.
 	armed time.Duration
 }
 
@@ -113,7 +114,7 @@ type lease struct {
 	pos [numQueues]int32
 	// Invariant: if revoking is set, this member is the primary and the lease is not in the byCheckpoint queue.
 	revoking bool
-	// checkpointing is set from DueCheckpoints until CheckpointDone.
+	// checkpointing is set by DueCheckpoints and cleared by CheckpointDone.
 	checkpointing bool
 	// unsettled is set if a checkpoint has failed but may still be applied.
 	unsettled bool

@@ -148,7 +148,7 @@ func TestWait(t *testing.T) {
 		clk.Advance(1)
 		require.NoError(t, <-woken)
 
-		// Wait returns at once, because Expired has not returned the lease yet.
+		// The lease has expired, but le.Expired has not reported it yet. So le.Wait returns at once.
 		wait()
 		require.NoError(t, <-woken)
 		require.Equal(t, []int64{1}, le.Expired(1))
@@ -176,7 +176,7 @@ func TestWait(t *testing.T) {
 		require.NoError(t, <-woken)
 		require.Equal(t, []int64{2}, le.Expired(1))
 
-		// A renewal also extends Wait's sleep.
+		// Renewing a lease also delays the return of Wait.
 		le.Granted(4, 5)
 		wait()
 		clk.Advance(4 * time.Second)
@@ -196,7 +196,8 @@ func TestWait(t *testing.T) {
 	})
 }
 
-// Promote spreads the expiries so that no second has too many, whatever the TTLs are.
+// Promote spreads out the leases' expiry times, so that not too many leases expire in any one second. This
+// holds for any mix of TTLs.
 func TestPromoteSpreads(t *testing.T) {
 	const rate = 50
 	rng := rand.New(rand.NewPCG(1, 2))

@@ -30,10 +30,10 @@ type modelLease struct {
 	ttl, remaining int64
 	expiry         time.Duration
 	lost           bool          // returned by Expired
-	retry          time.Duration // when Expired returns a lost lease again; forever while its revocation is pending
+	retry          time.Duration // time at which Expired returns a lost lease again; set to forever during a revocation
 	checkpoint     time.Duration // when the next checkpoint is due; forever if none is scheduled
 	out, unsettled bool
-	// promised is the time until which the lease must live, given its last acknowledged renewal.
+	// promised is the earliest time at which the lease may expire, given its last acknowledged renewal.
 	promised time.Duration
 }
 
@@ -260,8 +260,8 @@ func runModel(t *testing.T, seed uint64) bool {
 				require.Nil(t, wait)
 				require.Equal(t, l.ttl, ttl)
 				require.Equal(t, l.remaining > 0 || l.unsettled, reset)
-				// If reset is true, the caller must apply a checkpoint of 0. If that fails, the client gets an error,
-				// and the renewal guarantees nothing.
+				// If reset is true, Renew's caller must apply a checkpoint of 0. Sometimes simulate a failure to apply
+				// it. The client then gets an error, so the renewal guarantees nothing.
 				if reset && rng.IntN(3) == 0 {
 					break
 				}
@@ -304,7 +304,7 @@ func runModel(t *testing.T, seed uint64) bool {
 			settle(failed, !failed || rng.IntN(2) == 0)
 
 		case op < 97:
-			// Complete the checkpoint in flight first, because the log is applied before a new primary begins.
+			// Complete the checkpoint in flight first. A real member also applies its log before a new primary starts.
 			settle(true, rng.IntN(2) == 0)
 			le.Demote()
 			m.demote()

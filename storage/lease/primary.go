@@ -50,8 +50,9 @@ func (le *Lessor) renew(id int64) (ttl int64, reset bool, wait <-chan struct{}, 
 	now := le.now()
 	le.expireAtLocked(l, after(now, seconds(l.ttl)))
 	if l.checkpointing {
-		// The lease is renewed in memory, but an older checkpoint is still in flight. Wait for that checkpoint.
-		// Otherwise it could overwrite the checkpoint of 0 that Renew's caller applies.
+		// The lease is now renewed in memory, but a checkpoint from before the renewal is still in flight. Renew's
+		// caller may have to clear the lease's checkpoint by applying a checkpoint of 0. The older checkpoint could
+		// overwrite that 0, so wait for it first.
 		return 0, false, le.waitingLocked(id), nil
 	}
 	if l.pos[byCheckpoint] < 0 {
@@ -90,7 +91,7 @@ func (le *Lessor) Wait(ctx context.Context) error {
 	}
 }
 
-// sleep returns nil after d, or sooner if earlier work is scheduled.
+// sleep waits for d. It returns sooner if new work is scheduled before then, or if ctx is done.
 func (le *Lessor) sleep(ctx context.Context, d time.Duration) error {
 	timer := le.clock.NewTimer(d)
 	defer timer.Stop()
@@ -159,8 +160,8 @@ func (le *Lessor) DueCheckpoints(limit int) []Remaining {
 		case left <= 0:
 			// The lease's time is up, so it needs no checkpoint. If a late renewal comes, renew schedules one.
 		case left >= l.effectiveTTL():
-			// The lease has been renewed. A new primary would give it no more time than it has now, so skip this
-			// checkpoint.
+			// The lease has been renewed. Even without this checkpoint, a new primary would not extend the lease beyond
+			// the time that it has left now. So skip the checkpoint.
 			le.planCheckpointLocked(l, now)
 		default:
 			l.checkpointing = true

@@ -53,12 +53,12 @@ func (s *script) run(t *testing.T, d *datadriven.TestData) string {
 	}
 
 	switch d.Cmd {
-	// advance by=DURATION moves the clock.
+	// "advance by=DURATION" moves the clock.
 	case "advance":
 		s.clock.Advance(duration(t, d, "by"))
 		return ""
 
-	// grant id=N ttl=SECONDS computes the TTL as the leader does, and applies the grant.
+	// "grant id=N ttl=SECONDS" computes the TTL as the leader does, and applies the grant.
 	case "grant":
 		ttl, err := GrantTTL(ttl, 2)
 		if err != nil {
@@ -121,15 +121,15 @@ func (s *script) run(t *testing.T, d *datadriven.TestData) string {
 			return "no"
 		}
 
-	// expired [limit=N] calls Expired; failed id=N calls RevokeFailed.
+	// "expired [limit=N]" calls Expired. "failed id=N" calls RevokeFailed.
 	case "expired":
 		return fmt.Sprint(s.lessor.Expired(limit))
 	case "failed":
 		s.lessor.RevokeFailed(id)
 		return ""
 
-	// due [limit=N] calls DueCheckpoints; done [failed] applies the checkpoints unless failed is given, and calls
-	// CheckpointDone.
+	// "due [limit=N]" calls DueCheckpoints.
+	// "done [failed]" applies the checkpoints, and calls CheckpointDone. With "failed", it does not apply them.
 	case "due":
 		s.batch = s.lessor.DueCheckpoints(limit)
 		return fmt.Sprint(s.batch)
@@ -194,7 +194,7 @@ func (le *Lessor) check(tb testing.TB) {
 			revoking++
 			require.Negative(tb, l.pos[byCheckpoint])
 		}
-		// The queues of a primary never lose a lease.
+		// On a primary, every lease that is not being revoked must be in the expiry queue.
 		require.Equal(tb, le.primary && !l.revoking, le.primary && !l.revoking && l.pos[byExpiry] >= 0)
 		if !le.primary {
 			require.Equal(tb, forever, l.due[byExpiry])

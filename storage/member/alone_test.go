@@ -29,8 +29,8 @@ func TestRestartAlone(t *testing.T) {
 		return m
 	}
 	m := open(clock.Real{})
-	// Write concurrently, so that the log records the commit index. A new commit index is only written together with
-	// later entries.
+	// The log records a new commit index only together with later entries. Write concurrently, so that there are
+	// such entries.
 	var puts sync.WaitGroup
 	for range 20 {
 		puts.Go(func() {

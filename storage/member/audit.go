@@ -49,8 +49,8 @@ func (m *Member) OpenAuditLog(metrics *auditlog.Metrics) (*auditlog.Log, error) 
 	return log, err
 }
 
-// RemoveAuditLog deletes the audit log of an earlier process. Events expire only while the log is open, so an unused
-// log would stay forever.
+// RemoveAuditLog deletes the audit log that an earlier run of the member has left. Events expire only while the
+// log is open, so a log that is no longer used would otherwise stay on disk forever.
 // REQUIRES: OpenAuditLog has not been called.
 func (m *Member) RemoveAuditLog() error { return m.cfg.FS.RemoveAll(m.auditDir()) }
 

@@ -18,8 +18,9 @@ const (
 	smallShare = 16
 )
 
-// withCopy calls fn with a read-only copy of the state, so that a full scan does not evict hot blocks from the block
-// cache. The copy has everything that was applied before the call. A small state is not copied.
+// withCopy calls fn with a read-only copy of the state, so that a full scan does not evict hot blocks from the
+// block cache. The copy has everything that was applied before the call. If the state is small or cannot be
+// copied, fn gets the live state instead.
 // REQUIRES: the caller has called env.hold.
 func (be *backend) withCopy(fn func(*engine.DB) error) (err error) {
 	if be.bytes() < be.cfg.CacheBytes/smallShare {

@@ -31,7 +31,7 @@ type backups struct {
 	reads   *readPath
 	leases  *leases
 
-	mu sync.Mutex // guards the fields below; no lock is taken after it
+	mu sync.Mutex // guards the fields below; no other lock is taken while it is held
 	// open counts the open checkpoints.
 	open int
 	// sums caches the checksums of files by name. While the database is open its files never change, and no
@@ -65,8 +65,8 @@ type Checkpoint struct {
 	Files []CheckpointFile
 }
 
-// Checkpoint flushes the state and hard-links its tables, for a backup. The checkpoint includes every write
-// acknowledged before the call. Without a quorum, the latest writes may be missing.
+// Checkpoint flushes the state and hard-links its tables, for a backup. If this member can reach a quorum, the
+// checkpoint includes every write acknowledged before the call. Otherwise the latest writes may be missing.
 func (m *Member) Checkpoint(ctx context.Context) (*Checkpoint, error) {
 	return m.backups.checkpoint(ctx)
 }
@@ -111,13 +111,14 @@ func (bk *backups) checkpoint(ctx context.Context) (_ *Checkpoint, err error) {
 		if c.dir, err = bk.backend.linkState(); err != nil {
 			return nil, err
 		}
-		// Read the compacted revision only after linking. The files then have every version above that revision.
+		// Read the compacted revision only after the state's files are linked. This ensures that the linked files have
+		// every version above that revision.
 		c.Compacted = bk.backend.maxCompacted()
 		noBulkDeletes := bk.backend.noBulkDeleteAfter(c.Revision) && mvcc.ReplacedIn(bk.backend.stores()) == replaced
 		if c.Compacted <= c.Revision && (noBulkDeletes || tries >= maxBulkTries) {
 			return c, c.list()
 		}
-		// A compaction has passed c.Revision, or the files may hold bulk deletes. Try again.
+		// Either the compacted revision is now above c.Revision, or the files may hold bulk deletes. Try again.
 		if err := c.remove(); err != nil {
 			return nil, err
 		}
@@ -126,8 +127,8 @@ func (bk *backups) checkpoint(ctx context.Context) (_ *Checkpoint, err error) {
 
 // maxBulkTries bounds the attempts to get a checkpoint without bulk deletes.
 //
-// Bulk deletes are a problem only if an older release restores the backup. That release leaves them in force, so they
-// also delete keys that are put after the restore. This release removes them in mvcc.Adopt.
+// Bulk deletes in a checkpoint are a problem only if an older release restores the backup. This release removes
+// them in mvcc.Adopt. An older release leaves them active, so they also delete keys written after the restore.
 const maxBulkTries = 5
 
 // revision chooses the revision of a backup, and waits until this member has applied it.

@@ -26,20 +26,21 @@ type lineage struct {
 	Origin  json.RawMessage `json:"origin"`
 	// Moment holds the last timestamped revision at or before the mark, and its time in Unix milliseconds.
 	//
-	// Cluster and Origin cannot tell apart two clusters restored from one backup, or a cluster before and after a
-	// rollback. Moment can, even after a compaction.
+	// Two clusters that were restored from the same backup can have equal Cluster and Origin fields. So can one
+	// cluster before and after a rollback. The Moment field tells them apart, even after a compaction.
 	Moment [2]int64 `json:"moment"`
-	// Leases is the position in the member's leaseJournal at which the next change set starts. It does not identify the
-	// history, so checkMark ignores it.
+	// Leases is the position in the member's leaseJournal at which the next change set starts. This field plays no
+	// part in identifying the cluster's history, so checkMark ignores it.
 	Leases leaseCursor `json:"leases"`
 }
 
-// mark returns the mark of a closed revision. If rev is compacted, it returns mvcc.ErrCompacted and a mark without a
-// sum.
+// mark returns the mark of a closed revision. If rev is compacted, it returns mvcc.ErrCompacted and a mark
+// without a sum.
 //
 // REQUIRES: the caller has called env.hold.
-// REQUIRES: the caller took the lease cursor before it chose rev. Otherwise a restore could miss a lease change. A
-// restore skips the change sets that end before its full backup, and the later sets might lack that change.
+// REQUIRES: the caller took the lease cursor before it chose rev. Otherwise a lease change might appear only in
+// a change set that ends before a full backup. A restore from that backup skips such sets, and would miss the
+// change.
 func (bk *backups) mark(ctx context.Context, rev int64, leases leaseCursor) (backup.Mark, error) {
 	mark := backup.Mark{Revision: rev}
 	l := lineage{Cluster: bk.id.ClusterID, Routes: bk.id.Routes, Origin: bk.backend.origin.encode(), Leases: leases}
@@ -95,8 +96,8 @@ func (bk *backups) checkMark(ctx context.Context, theirs backup.Mark, head int64
 	return nil
 }
 
-// openDelta opens a view of the revisions [from, to]. It also returns the compacted revision, below which the view may
-// lack versions.
+// openDelta opens a view of the revisions [from, to]. It also returns the compacted revision. Versions older
+// than that revision may be missing from the view.
 func (bk *backups) openDelta(ctx context.Context, from, to int64) (d *mvcc.Delta, compacted int64, err error) {
 	for ok := false; !ok; {
 		if err := bk.backend.finishDeletes(ctx, to); err != nil {

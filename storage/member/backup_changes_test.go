@@ -89,8 +89,9 @@ func planAt(t *testing.T, r *backup.Repository, rev int64) (*backup.Plan, error)
 	return c.At(t.Context(), "", backup.Point{Revision: rev})
 }
 
-// TestRestoreMoments checks that a restored revision has the keys that the member had at that revision. During random
-// requests, it takes full and incremental backups and writes two series of segments.
+// TestRestoreMoments checks that restoring a revision yields the keys that the member had at that revision.
+// While the test sends random requests, it takes full and incremental backups and writes two series of
+// segments.
 func TestRestoreMoments(t *testing.T) {
 	routes, err := route.Parse(route.DefaultResourceGroups, "/registry")
 	require.NoError(t, err)
@@ -223,7 +224,7 @@ func TestRestoreLeasesAndUsers(t *testing.T) {
 	require.NoError(t, m.Close())
 }
 
-// changesClock calls hook when WriteChanges reads the time, which it does after it has chosen its revision.
+// changesClock calls hook when WriteChanges reads the time. By then WriteChanges has chosen its revision.
 type changesClock struct {
 	clock.Real
 	hook func()
@@ -236,8 +237,8 @@ func (c changesClock) Now() time.Time {
 	return c.Real.Now()
 }
 
-// TestLeaseDuringChanges grants a lease while a change set is being written. The next set must repeat the lease,
-// because a restore from a concurrent full backup would skip the first set.
+// TestLeaseDuringChanges grants a lease while a change set is being written. The next change set must contain
+// the lease too. A full backup may be taken at the same time, and a restore from it would skip the first set.
 func TestLeaseDuringChanges(t *testing.T) {
 	var m *member.Member
 	grant := sync.OnceFunc(func() { do(t, m, &evaluate.LeaseGrant{ID: 1, TTL: 100}) })

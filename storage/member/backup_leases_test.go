@@ -81,7 +81,8 @@ func TestRestoredKeysHaveTheirLeases(t *testing.T) {
 	fs := engine.NewMem()
 	m, r := start(t, engine.NewMem(), nil), repositoryOn(t, fs)
 	mark := backUp(t, m, fs).Mark
-	// The segment with this grant is lost. It contains no revisions, so its loss leaves no gap.
+	// Lose the segment that contains this grant. A grant takes no revision, so the loss leaves no gap in the
+	// revisions.
 	do(t, m, &evaluate.LeaseGrant{ID: 1, TTL: 1000})
 	_, lost := leasesAfter(t, m, mark)
 	mark = lost.To

@@ -77,8 +77,9 @@ func bindDir(ctx context.Context, dir *DataDir, cfg Config) (Identity, error) {
 	return id, nil
 }
 
-// checkNewTimeout is how long a first start looks for an existing cluster. It is short, as in etcd, because the wait
-// often times out: other starting members accept connections but cannot answer yet.
+// checkNewTimeout is how long a member looks for an existing cluster when it first starts. As in etcd, the
+// timeout is short because it often expires: members that are still starting accept connections, but cannot
+// answer yet.
 const checkNewTimeout = time.Second
 
 // checkNew looks for a running cluster when a founding member first starts. It fails if that cluster has different
@@ -108,10 +109,11 @@ func checkNew(ctx context.Context, cfg Config, initial InitialCluster, self Init
 	return sameRoutes(cfg, answer)
 }
 
-// checkNotMeantToJoin returns an error if this member should join a running cluster, but its flags describe a new one.
+// checkNotMeantToJoin returns an error if this member should join a running cluster, but its flags describe a
+// new cluster.
 //
-// The check passes if the new cluster can still form. One member with wrong flags must not keep the others from
-// starting.
+// If the new cluster can still form, checkNotMeantToJoin returns nil. The wrong flags may then be another
+// member's, and one member with wrong flags must not keep the others from starting.
 func checkNotMeantToJoin(running joinAnswer, self InitialMember, others []string) error {
 	if !slices.ContainsFunc(running.Members, hasServed) {
 		return nil

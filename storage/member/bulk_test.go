@@ -12,9 +12,9 @@ import (
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
-// TestBulkDeletes checks that the log stays small after bulk deletes, and that the members stay identical. It sends
-// each member a range delete, a transaction and a lease revocation. These delete keys in several groups. The test then
-// immediately puts some of the keys again.
+// TestBulkDeletes checks that large deletions are carried out as bulk deletes, and that the members stay
+// identical. Each member receives a range delete, a transaction and a lease revocation, all of which delete
+// keys in several groups. Right after the range delete, the test puts deleted keys again.
 func TestBulkDeletes(t *testing.T) {
 	const keys = 400
 	c := newCluster(t, 3, func(cfg *member.Config) {

@@ -141,7 +141,7 @@ var crashes = map[string]int{"killed": 0, "power lost": 100}
 func TestMajorityBehindAPromotion(t *testing.T) {
 	for name, lost := range crashes {
 		t.Run(name, func(t *testing.T) {
-			// Use a long election timeout, so that reconfig.noteChange does not give up before it has finished.
+			// reconfig.noteChange gives up after one election timeout. Use a long timeout, so that it can finish.
 			c := newMortals(t, lost, 1, steady)
 			a := c.nodes[0]
 			b := c.joined(a, true)
@@ -159,8 +159,8 @@ func TestMajorityBehindAPromotion(t *testing.T) {
 	}
 }
 
-// TestFounderDoesNotElectItself crashes the sole founder of a cluster after other voters have joined. The founder must
-// remember those voters.
+// TestFounderDoesNotElectItself starts a cluster with one member, adds two voters, and crashes the first
+// member. After a restart, that member must remember the other voters, and so must not elect itself.
 func TestFounderDoesNotElectItself(t *testing.T) {
 	for name, lost := range crashes {
 		t.Run(name, func(t *testing.T) {

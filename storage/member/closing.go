@@ -51,7 +51,7 @@ func (m *Member) Close() error {
 			m.stop()
 			return m.close()
 		}))
-		m.stop() // The handover may not have returned.
+		m.stop() // The task above may be stuck in the handover, before its own m.stop.
 	})
 	return err
 }
@@ -61,7 +61,7 @@ func (m *Member) awaitClosed(closed *task) error {
 	defer limit.Stop()
 	failed := m.failed
 	if errors.Is(m.Err(), ErrRemoved) {
-		failed = nil // A removed member's databases are intact, so wait for them to close.
+		failed = nil // Removal is not a failure of the databases, so wait for them to close as usual.
 	}
 	select {
 	case <-closed.done:

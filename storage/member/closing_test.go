@@ -81,7 +81,7 @@ func TestStartOnAFullDisk(t *testing.T) {
 			refused++
 			require.ErrorIs(t, err, syscall.ENOSPC, "write %d", at)
 		} else {
-			_ = m.Close() // It may have failed meanwhile.
+			_ = m.Close() // The member may have failed since it was opened.
 		}
 		if at%10 == 1 {
 			m, err := openOn(t.Context(), t, attempt.CrashClone(engine.CrashCloneCfg{}), clock.Real{})

@@ -653,7 +653,7 @@ func TestMemberRemovesItself(t *testing.T) {
 	}
 }
 
-// stopped waits until a member stops because it was removed, and closes it.
+// stopped waits for the removed member n to stop, and then closes n.
 func (c *cluster) stopped(n *node) {
 	c.t.Helper()
 	ctx, cancel := context.WithTimeout(context.Background(), patience)

@@ -53,10 +53,10 @@ func (c *compactions) advance() {
 	rev := c.pending.Take(published)
 	c.next.Store(c.pending.First())
 	if rev > 0 {
-		// After a snapshot, backend.space may already refuse reads below rev. Call SetCompacted anyway, because nothing
-		// else passes the compaction to the stores.
+		// If a snapshot was restored, backend.space may already refuse reads below rev. Call SetCompacted anyway,
+		// because it is the only call that passes the compaction on to the stores.
 		//
-		// mu is held, so lastEffective sees the compaction in all stores or in none.
+		// c.mu is held during the call, so lastEffective sees the compaction either in all stores or in none.
 		c.backend.space.SetCompacted(rev)
 		c.wakeScrubber()
 		c.effective.notify()

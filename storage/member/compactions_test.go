@@ -56,7 +56,7 @@ func TestCompactionsOneAfterAnother(t *testing.T) {
 	require.EqualValues(t, 20, l.Compacted(), "a compaction at a closed revision must take effect at once")
 }
 
-// A compaction does not wait for a later one that core has applied in the same batch.
+// Core applies two compactions in one batch. The first must take effect without waiting for the second.
 func TestCompactionsInOneBatch(t *testing.T) {
 	l := newLagging(t)
 	l.apply(0, 20, &mvcc.Outcome{})

@@ -57,15 +57,17 @@ func (cp *comparer) compare(ctx context.Context) (Comparison, error) {
 	return cp.compareLive(ctx, c, slices.Concat(again.otherCompaction, again.compactedPast), again.limit)
 }
 
-// CompareSelf is like Compare, but returns as soon as a majority agrees with this member. A starting member uses it to
-// check its own keys. If the member lags or has no quorum, the comparison uses the revision that it has reached.
+// CompareSelf is like Compare, but returns as soon as a majority agrees with this member. A starting member
+// calls it to check its own keys. If this member lags or has no quorum, CompareSelf compares at the revision
+// that this member has reached so far.
 func (m *Member) CompareSelf(ctx context.Context) (Comparison, error) {
 	return m.comparer.compareSelf(ctx)
 }
 
 func (cp *comparer) compareSelf(ctx context.Context) (Comparison, error) {
 	for {
-		// Checksums are comparable only if the members have the same compacted revision, so try to catch up first.
+		// Checksums are comparable only if the members have the same compacted revision. This member may not have
+		// applied the latest compaction yet, so try to catch up first.
 		if _, err := cp.reads.readIndex(ctx); err != nil && ctx.Err() == nil {
 			cp.cfg.Logger.Warn("this member has not caught up; comparing checksums at an older revision", "error", err)
 		}
@@ -121,7 +123,7 @@ func (cp *comparer) compareAt(
 		c.Missing = append(c.Missing, i.ID)
 		calls.Go(func() {
 			if !cp.network.isConnected(i.ID) {
-				<-hashing.Done() // A member that has just started may connect in the meantime.
+				<-hashing.Done() // Ask later: the member may be starting, and connect while we hash.
 			}
 			res, err := cp.hashOf(asking, i.ID, rev)
 			answers <- hashAnswer{res, i.ID, err}
@@ -133,7 +135,8 @@ func (cp *comparer) compareAt(
 	if err != nil {
 		return Comparison{}, recheck{}, err
 	}
-	// The other members may take twice as long as this member, plus the request timeout.
+	// Allow the other members twice the time that this member took, plus the request timeout. They began when
+	// this member did, so the timer counts took only once.
 	took := cp.cfg.Clock.Since(began)
 	again := recheck{limit: 2*took + cp.requestTime()}
 	limit := cp.cfg.Clock.NewTimer(took + cp.requestTime())

@@ -12,23 +12,24 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// Checksums cannot be compared between members with different compacted revisions. Such a difference is usually brief,
-// but persists if the members began with different states. The fallback is to compare only the keys that are live at a
-// revision. No compaction up to that revision changes those keys.
+// If two members have different compacted revisions, their checksums cannot be compared. Such a difference is
+// usually brief, but it persists if the members began with different states. As a fallback, the members compare
+// only the keys that are live at one revision. A compaction at or below that revision does not affect those
+// keys.
 
-// liveQuestion is the payload of methodHash that asks for the checksum of the live keys. Members that run an older
-// release answer with an error. The JSON is part of the protocol between members.
+// liveQuestion is a payload of methodHash. It asks for the checksum of the live keys. A member that runs an
+// older release answers with an error. The JSON encoding is part of the protocol between members.
 type liveQuestion struct {
 	Revision int64 `json:"live_at"`
 }
 
-// recheck lists the members that compareAt could not compare because of their compacted revision.
+// recheck lists the members that compareAt could not compare because they have compacted at another revision.
 type recheck struct {
 	// otherCompaction lists the members that can read the compared revision, but have a different compacted revision.
 	otherCompaction []uint64
 	// compactedPast lists the members that have compacted past the compared revision.
 	compactedPast []uint64
-	// limit is how long these members may take to compute another checksum.
+	// limit is how long to wait for another checksum from the listed members.
 	limit time.Duration
 }
 
@@ -64,7 +65,7 @@ func (cp *comparer) compareLive(ctx context.Context, c Comparison, ids []uint64,
 		if theirs.CompactRevision <= c.Revision {
 			hashes[id] = theirs.Hash
 		} else if now, err := cp.reads.readIndex(ctx); err == nil && theirs.CompactRevision > now {
-			hashes[id] = ^own.Hash // Force a mismatch: the cluster never reached that compacted revision.
+			hashes[id] = ^own.Hash // Force a mismatch: that member compacted beyond the cluster's revision.
 		}
 	}
 	c.Compared, c.Different = slices.Sorted(maps.Keys(hashes)), outvoted(hashes)

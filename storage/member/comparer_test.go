@@ -63,7 +63,7 @@ func TestCompare(t *testing.T) {
 		require.Equal(t, c.nodes[0].Revision(), got.Revision)
 	}
 
-	// Compact, and stop one member. It must be reported as missing, not as different.
+	// Compact, and stop one member. Compare must report that member as missing, not as different.
 	c.nodes[0].do(&evaluate.Compact{Revision: c.nodes[0].Revision()})
 	bad := c.nodes[1]
 	id := bad.id()

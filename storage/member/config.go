@@ -31,7 +31,7 @@ type Config struct {
 	ClientURLs     []string
 	InitialCluster string
 	ClusterToken   string
-	// PresumedCluster means that InitialCluster is the default, which names only this member.
+	// PresumedCluster is set if InitialCluster has its default value, which names only this member.
 	PresumedCluster bool
 	// InitialName is this member's name in InitialCluster. It defaults to Name.
 	InitialName string
@@ -123,8 +123,8 @@ const (
 	defaultCatchUp       = 5000
 	// logCacheBytes is small, because a log is read only at startup and for lagging replicas.
 	logCacheBytes = 8 << 20
-	// logMemTables is the size of the log's memtable, as a multiple of the state's. The smaller memtable fills first,
-	// so the state is flushed first. Most log entries can then be truncated before they are flushed.
+	// logMemTables is the ratio of the log's memtable size to the state's memtable size. The state's memtable is
+	// smaller, so it fills up and is flushed first. Most log entries can then be truncated while still in memory.
 	logMemTables = 2
 )
 

@@ -35,8 +35,8 @@ import (
 //	<dir>/checkpoints/  hard links for backups in progress
 //	<dir>/fixtures/     certificates of --auto-tls and --peer-auto-tls
 //
-// VERSION is created last. If it exists, state/ and the logs exist too, and nothing is written to them before it
-// exists. So a directory without VERSION has no data, and the next start can initialize it again.
+// VERSION is created last: after state/ and the logs are created, but before any data is written to them. So a
+// directory without VERSION has no data, and the next start can initialize it again.
 //
 // The names are part of the file format, and should not be changed.
 const (
@@ -151,8 +151,10 @@ type DataDir struct {
 	others []string
 }
 
-// HoldsMember reports whether dir contains a member's VERSION file. The directory need not exist. If dir has no such
-// file and is unfit for a new member, HoldsMember fails as OpenDataDir would.
+// HoldsMember reports whether dir contains a member's VERSION file. The directory need not exist.
+//
+// If the file is missing, HoldsMember also checks that a new member could use dir. If not, it returns the
+// error that OpenDataDir would return.
 func HoldsMember(dir string) (bool, error) {
 	if _, err := os.Stat(filepath.Join(dir, versionName)); !errors.Is(err, fs.ErrNotExist) {
 		return err == nil, err
@@ -239,10 +241,10 @@ func (d *DataDir) CreatedBy() string {
 	return d.version.createdBy
 }
 
-// Bind stores an identity durably in a new directory. The identity must be complete.
+// Bind durably stores the identity want in a new directory. In that case want must be complete.
 //
-// If the directory already has an identity, Bind only checks that the non-zero fields of the argument match. It ignores
-// Voters and Joined: as in etcd, the initial members matter only at the first start.
+// If the directory already has an identity, Bind only checks that the non-zero fields of want match it. The
+// check ignores Voters and Joined: as in etcd, the initial members matter only at the first start.
 func (d *DataDir) Bind(want Identity, createdBy string) (id Identity, created bool, err error) {
 	if d.version != nil {
 		if err := d.check(want); err != nil {
@@ -254,7 +256,7 @@ func (d *DataDir) Bind(want Identity, createdBy string) (id Identity, created bo
 		return Identity{}, false, fmt.Errorf("data directory %s is new, and cannot be initialized: %w", d.dir, err)
 	}
 	if want.Joined {
-		want.Voters = nil // An empty slice would be read back as nil.
+		want.Voters = nil // Decoding yields nil, so an empty slice would not compare equal.
 	}
 	v := &versionFile{format: group.FirstFormats, identity: want, createdBy: createdBy}
 	// Only a founding member starts at LogFileFormats. A joining member takes the cluster's format level (see bindDir),
@@ -342,8 +344,8 @@ func (d *DataDir) inspect() (*versionFile, error) {
 		if err := errors.Join(err, serr); err != nil {
 			return nil, fmt.Errorf("cannot read data directory %s: %w", d.dir, err)
 		}
-		// An empty log/ is a valid log database only if state/ is empty too, as it is before a joining member's first
-		// start. If state/ has data, an empty log/ is just a mount point.
+		// Decide whether log/ counts as a log database. An empty log/ counts if state/ is empty too: both are empty
+		// before a joining member's first start. If state/ has data, an empty log/ is just a mount point.
 		hasRows := slices.Contains(names, logName) && (len(rows) > 0 || len(state) == 0)
 		lost := ""
 		switch {
@@ -361,8 +363,8 @@ func (d *DataDir) inspect() (*versionFile, error) {
 	return nil, d.inspectNew(names)
 }
 
-// inspectNew checks that a directory without VERSION is fit for a new member. It refuses etcd's data, data in
-// Pebbledash's subdirectories, and too many foreign files.
+// inspectNew checks that a directory without a VERSION file is fit for a new member. It returns an error if the
+// directory holds etcd's data, has data in one of Pebbledash's subdirectories, or has too many unrelated files.
 func (d *DataDir) inspectNew(names []string) error {
 	for _, sub := range []string{"snap", "wal"} {
 		data, err := d.list(d.fs.PathJoin("member", sub))
@@ -418,7 +420,8 @@ func (d *DataDir) holds(sub string) ([]string, error) {
 	return slices.DeleteFunc(names, func(name string) bool { return name == lostAndFound }), err
 }
 
-// checkRemoved filters the error from removing a subdirectory. It returns nil if the subdirectory is gone or empty.
+// checkRemoved takes the error from an attempt to remove the subdirectory sub. It returns nil if sub is gone or
+// empty, and err otherwise.
 func (d *DataDir) checkRemoved(sub string, err error) error {
 	if err == nil || errors.Is(err, fs.ErrNotExist) {
 		return nil
@@ -445,7 +448,7 @@ func (d *DataDir) warnOfMode(logger *slog.Logger) {
 // makeDir durably creates the directory and its parents.
 func (d *DataDir) makeDir() error {
 	var parents []string
-	missing := 0 // the number of parents that get a new entry
+	missing := 0 // how many parents get a new subdirectory
 	for at := d.dir; d.fs.PathDir(at) != at; at = d.fs.PathDir(at) {
 		parents = append(parents, d.fs.PathDir(at))
 		if !d.exists(at) {
@@ -466,8 +469,8 @@ func (d *DataDir) makeDir() error {
 	return nil
 }
 
-// cantSync reports whether err means that a directory's mode or file system forbids a sync. Such a directory needs no
-// sync, because an earlier start cannot have created an entry in it.
+// cantSync reports whether err means that a directory cannot be synced because of its permissions or its
+// file system. An earlier process cannot have created an entry in such a directory, so no sync is needed.
 func cantSync(err error) bool {
 	return errors.Is(err, fs.ErrPermission) || errors.Is(err, errors.ErrUnsupported) ||
 		errors.Is(err, syscall.EINVAL) || errors.Is(err, syscall.EROFS)
@@ -476,7 +479,7 @@ func cantSync(err error) bool {
 // create initializes the directory, and writes VERSION last.
 func (d *DataDir) create(v *versionFile) error {
 	content := v.encode()
-	// Check that the content decodes to v again. JSON cannot hold invalid UTF-8, and a name may be too long.
+	// Check that v survives a round trip. It may not: JSON cannot hold invalid UTF-8, and a name may be too long.
 	if again, err := decodeVersion(content, d.newest); err != nil || !reflect.DeepEqual(again, v) {
 		return fmt.Errorf("%s cannot store the member name %q, which may be too long or not valid UTF-8", versionName, v.identity.Name)
 	}

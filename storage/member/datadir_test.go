@@ -168,7 +168,8 @@ func TestDataDirRoutes(t *testing.T) {
 		`the directory has the routes "etcd-prefix=/registry core=1 pods=2:/registry/pods,/registry/pods/", but the flags specify "core=1"`)
 }
 
-// The identity survives a restart, both for one of three founders and for a member that has joined later.
+// The identity survives a restart. The test covers a founder of a three-member cluster, and a member that
+// joined later.
 func TestDataDirVoters(t *testing.T) {
 	three, err := ParseInitialCluster("c=http://10.0.0.3:2380,a=http://10.0.0.1:2380,b=https://[::1]:1,b=unix:///run/b&<c>", "token")
 	require.NoError(t, err)
@@ -284,8 +285,8 @@ func TestDataDirWithFilesOfOthers(t *testing.T) {
 	require.NoError(t, d.Close())
 }
 
-// A VERSION with a correct checksum but an invalid identity is refused. Bind refuses the same identity for a new
-// directory.
+// A VERSION file is refused if its identity is invalid, even if its checksum is correct. Bind also refuses to
+// give such an identity to a new directory.
 func TestVersionWithoutIdentity(t *testing.T) {
 	good, err := decodeVersion([]byte(testVersion), group.NewestFormats)
 	require.NoError(t, err)
@@ -437,8 +438,8 @@ func TestDataDirCrash(t *testing.T) {
 	require.Greater(t, seen[false], 10)
 }
 
-// TestDataDirKilled kills the first start at each of its operations. The second start must sync whatever the first left
-// unsynced, so that the directory survives a power loss.
+// TestDataDirKilled simulates a kill of the first start at each of its file operations in turn. The second
+// start must sync everything that the first start left unsynced, so that the directory survives a power loss.
 func TestDataDirKilled(t *testing.T) {
 	for last := 0; ; last++ {
 		mem := engine.NewCrashableMem()
@@ -463,8 +464,8 @@ func TestDataDirKilled(t *testing.T) {
 	}
 }
 
-// TestDataDirBelowOthers: a parent directory that cannot be synced does not prevent a start, unless the cause is an I/O
-// error.
+// TestDataDirBelowOthers checks that the data directory opens even if a parent directory cannot be synced. The
+// exception is an I/O error, which OpenDataDir must return.
 func TestDataDirBelowOthers(t *testing.T) {
 	mem := engine.NewMem()
 	require.NoError(t, mem.MkdirAll(testDir, 0o700))

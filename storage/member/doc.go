@@ -51,22 +51,24 @@
 //
 // # Invariants
 //
-//  1. A data directory belongs to one member of one cluster for ever, and to one process at a time,
-//     which holds its lock.
-//  2. A log is truncated only up to what the state has on disk. If there are other replicas, it keeps
-//     CatchUpEntries more entries, unless they occupy too many files. The state is flushed at the latest after
-//     SnapshotCount entries.
-//  3. A read is answered at one revision, and the groups that it touches have applied everything up to
-//     that revision here. A linearizable read sees every write that was acknowledged before it arrived.
-//  4. A forwarded write is answered when the closed revision here has reached that of the answer.
-//  5. A compaction takes effect in all groups at once, when its revision is closed and published. Reads
-//     are refused before the versions that they need are deleted, or replaced by a snapshot that lacks them.
-//  6. Only the sequencer changes the members of a running cluster, one change at a time. It answers
-//     when all groups match core's replicas. A member refuses a removed member only once the
-//     removal is durable in its own state.
-//  7. The databases are closed when their last user has finished. A user that is not a worker holds them
-//     open (env.hold). Close does not wait for calls that hang on a failed disk; these keep the directory
-//     locked until the process ends (closing.go).
+//  1. A data directory belongs to one member of one cluster forever. Only the process that holds its lock
+//     may use it.
+//  2. A log is truncated only up to the last entry that the state has on disk. If there are other replicas,
+//     the log keeps CatchUpEntries more entries, unless they occupy too many files. The state is flushed at
+//     least once every SnapshotCount entries.
+//  3. A read is answered at one revision. On this member, the groups that the read touches have applied
+//     everything up to that revision. A linearizable read sees every write that was acknowledged before the
+//     read arrived.
+//  4. A forwarded write is answered once this member's closed revision has reached the answer's revision.
+//  5. A compaction takes effect in all groups at once, when its revision is closed and published. The member
+//     starts to refuse reads of old versions before it deletes those versions, and before it installs a
+//     snapshot that lacks them.
+//  6. Only the sequencer changes the members of a running cluster, one change at a time. It answers once
+//     every group has the same replicas as core. A member refuses a removed member only once the removal is
+//     durable in the refusing member's state.
+//  7. The databases are closed when their last user has finished. Users other than workers call env.hold to
+//     keep the databases open. Close does not wait for calls that hang on a failed disk. Such calls keep the
+//     directory locked until the process ends (closing.go).
 //
 // All methods of a Member may be called concurrently. A WriteBatch, a Checkpoint and a DataDir are not safe
 // for concurrent use.

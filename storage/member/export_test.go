@@ -17,7 +17,8 @@ func (c *Config) CatchUpBehind(log *group.Log, index uint64) uint64 {
 	return c.catchUpBehind(log, index)
 }
 
-// HeldBytes returns how many log bytes are kept for a replica that was sent a snapshot up to the given index.
+// HeldBytes returns how many bytes of the log are kept for a replica that was sent a snapshot. The argument
+// behind is the snapshot's index.
 func HeldBytes(log *group.Log, behind uint64) int64 {
 	r := replica{log: log}
 	r.laggards.all = map[uint64]*laggard{1: {to: 1, keepAfter: behind}}

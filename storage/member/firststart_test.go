@@ -27,7 +27,8 @@ func TestJoinWithoutStateExisting(t *testing.T) {
 	require.Equal(t, first.Status().ClusterID, second.Status().ClusterID)
 }
 
-// One member that was started alone by mistake does not keep the other two from forming the cluster.
+// If one of three members was started as a cluster of its own by mistake, the other two still form their
+// cluster.
 func TestFirstStartBesideAStranger(t *testing.T) {
 	c := newCluster(t, 1, nil)
 	second, third := c.add(false), c.add(false)
@@ -35,8 +36,8 @@ func TestFirstStartBesideAStranger(t *testing.T) {
 	require.NotEqual(t, c.nodes[0].Status().ClusterID, second.Status().ClusterID)
 }
 
-// A member restored from a snapshot may start later than the others. Once it has served clients, it cannot rejoin from
-// a second restore.
+// A member restored from a snapshot may start later than the others. But if it has served clients and is then
+// restored again, it must refuse to start.
 func TestRestoredTwice(t *testing.T) {
 	source := newCluster(t, 1, nil)
 	file := save(t, source.nodes[0].Member)

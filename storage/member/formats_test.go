@@ -50,7 +50,7 @@ func TestFormats(t *testing.T) {
 		}
 	}
 	a, b, d := c.nodes[0], c.nodes[1], c.nodes[2]
-	for _, n := range c.nodes { // First the level rises to the newest that all members can read.
+	for _, n := range c.nodes { // First the format level rises to the newest one that all can read.
 		c.eventually(func() bool { return n.Formats() == older }, "the level does not rise")
 	}
 

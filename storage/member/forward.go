@@ -75,7 +75,7 @@ func (wp *writePath) forward(fs []*forwarded) {
 		wp.trace(f.proposal.Context()).Mark(tracing.Forwarded)
 		calls[i] = &f.AsyncCall
 	}
-	wp.network.peers.CallAsync(wp.seq.remote(), calls) // Without a known sequencer, the calls fail as not sent.
+	wp.network.peers.CallAsync(wp.seq.remote(), calls) // If no sequencer is known, the calls fail with peer.ErrNotSent.
 }
 
 // onAnswers receives the sequencer's answers. It must not block, so it decodes each long answer on a new goroutine.
@@ -128,7 +128,7 @@ func (wp *writePath) takeAnswers(calls []*peer.AsyncCall) {
 	}
 }
 
-// releaseAnswers delivers the pending answers up to this member's closed revision.
+// releaseAnswers delivers the pending answers whose revision is at or below this member's closed revision.
 func (wp *writePath) releaseAnswers() {
 	shown := wp.pending.takeUpTo(wp.backend.line.Closed())
 	for _, p := range shown {
@@ -162,7 +162,7 @@ func (u *pendingAnswers) abandon(f *forwarded) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	f.abandoned = true
-	// Drop abandoned writes in bulk, once they may make up more than half of the list.
+	// Drop all abandoned writes in one pass, once the counter u.abandoned exceeds half the length of the list.
 	if u.abandoned++; u.abandoned > len(u.list)/2 {
 		u.list, u.abandoned = slices.DeleteFunc(u.list, isAbandoned), 0
 	}
@@ -224,7 +224,7 @@ func (b *WriteBatch) addIncoming(c *peer.Incoming) bool {
 		return false
 	}
 	ctx := c.Context()
-	if _, ok := op.(*evaluate.Put); !ok { // A put's answer has at most one key and value.
+	if _, ok := op.(*evaluate.Put); !ok { // A put needs no limit: its answer has at most one key and value.
 		ctx = evaluate.WithMaxAnswer(ctx, wp.cfg.MaxAnswerBytes)
 	}
 	p := &group.Proposal{Caller: c}

@@ -44,7 +44,7 @@ func (n *node) together(ctx context.Context, c *crowd, ops ...evaluate.Op) []*gr
 	for i, op := range ops {
 		p := &group.Proposal{}
 		p.Set(ctx, op, c)
-		// After a stall of the process the sequencer refuses batches for an election timeout (mayBeDeposed).
+		// If the process has stalled, the sequencer refuses batches for one election timeout (see mayBeDeposed).
 		if add := func() bool { return all.Add(p, member.TableVersion{}) }; !add() {
 			n.c.eventually(add, "the batch does not accept the request")
 		}
@@ -217,7 +217,7 @@ func TestAbandonedWritesAreDropped(t *testing.T) {
 	}, "the lead does not move")
 	stalls.Store(true)
 
-	// Some writes fail if the other members elect a new leader meanwhile.
+	// Count the writes that succeed. Some may fail, because the other members may elect a new leader meanwhile.
 	var told atomic.Int64
 	shown := crowd{onAnswer: func(p *group.Proposal) {
 		if _, err := p.Outcome(); err == nil {
@@ -250,8 +250,9 @@ func TestAbandonedWritesAreDropped(t *testing.T) {
 	c.same()
 }
 
-// TestDoForwards calls Do on a member that is not the sequencer. When Do returns a long answer, the change must be
-// readable on that member. If the context has already ended, Do must not send the request.
+// TestDoForwards calls Do on a member that is not the sequencer. Once Do has returned, the change must be
+// readable on that member. The test checks this with a request whose answer is large. If the context has
+// already ended, Do must not send the request.
 func TestDoForwards(t *testing.T) {
 	c := newCluster(t, 3, func(cfg *member.Config) {
 		steady(cfg)

@@ -12,8 +12,9 @@ import (
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
-// hookContext calls fn on every call of Value. Evaluation calls Value right after a transaction's last step, to look up
-// the answer's size limit. A test can use fn to run code at that point.
+// hookContext is a context that calls fn whenever its Value method is called. The evaluator calls Value right
+// after a transaction's last step, to look up the size limit of the answer. So a test can use fn to run code at
+// that point.
 type hookContext struct {
 	context.Context
 	fn func()

@@ -12,7 +12,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/revline"
 )
 
-// handler passes the messages and calls of other members to the parts of this one.
+// handler dispatches messages and calls from other members to the components of this member.
 type handler struct{ m *Member }
 
 // Raft implements peer.Handler.

@@ -45,7 +45,7 @@ func (ho *handover) beforeStop() {
 // giveCoreForGood pauses the sequencer permanently, and transfers core's leadership to a successor.
 func (ho *handover) giveCoreForGood(ctx context.Context) {
 	to := ho.successor(ctx)
-	// NB: the sequencer is not resumed, because the shutdown would interrupt any new write.
+	// NB: pause the sequencer and never resume it, because the shutdown would interrupt any new write.
 	_, _ = ho.seq.local.Rest(ctx)
 	for to != 0 {
 		err := ho.giveLead(ctx, to)
@@ -53,7 +53,7 @@ func (ho *handover) giveCoreForGood(ctx context.Context) {
 		case errors.Is(err, ErrUnhealthy):
 			to = ho.successor(ctx) // The chosen successor has stopped, too.
 			continue
-		case err != nil && !errors.Is(err, group.ErrTimeout): // Any successor is fine.
+		case err != nil && !errors.Is(err, group.ErrTimeout): // ErrTimeout means that a third member leads, which is fine.
 			ho.cfg.Logger.Warn("could not transfer leadership before stopping", "to", FormatID(to), "error", err)
 		}
 		return
@@ -81,7 +81,7 @@ func (ho *handover) moveLeader(ctx context.Context, to uint64) error {
 // moveLead pauses the sequencer, and transfers core's leadership to another voter. If the transfer fails, the
 // sequencer resumes.
 func (ho *handover) moveLead(ctx context.Context, to uint64) error {
-	// Allow two election timeouts, because raft abandons an attempt to transfer the leadership after one.
+	// Raft abandons a leadership transfer after one election timeout, so allow twice that time.
 	ctx, cancel := context.WithTimeoutCause(ctx, 2*ho.cfg.electionTimeout(), group.ErrTimeout)
 	defer cancel()
 	// Writes in flight at the end of an epoch have an unknown outcome. So let them finish first.
@@ -151,8 +151,8 @@ func (ho *handover) announceStop(ctx context.Context, ids []uint64) {
 	told.Wait()
 }
 
-// serveLeaving handles the announcement that member id is stopping. It returns once id no longer leads core and has
-// answered all of this member's calls to the sequencer.
+// serveLeaving handles another member's announcement that it is stopping. It returns once that member no longer
+// leads core, and has answered every call that this member sent to it as the sequencer.
 func (ho *handover) serveLeaving(ctx context.Context, id uint64) error {
 	ho.network.leaving.Store(id, true)
 	for {
@@ -192,7 +192,7 @@ func (ho *handover) successorNow() uint64 {
 func (ho *handover) candidates(ctx context.Context) []uint64 {
 	ids := ho.backend.core.Replicas().Without(ho.id.MemberID).Voters
 	if len(ids) == 0 {
-		return nil // Do not ask core's loop, which may be waiting for the disk.
+		return nil // Avoid calling progress: it waits for core's loop, which may be blocked on the disk.
 	}
 	all, err := ho.backend.core.progress(ctx)
 	if err != nil {

@@ -47,7 +47,7 @@ func TestHashOfMuch(t *testing.T) {
 
 	compacted := hash(0)
 	require.NotEqual(t, head.Hash, compacted.Hash)
-	// HashKV must return the same hash if it cannot copy the state.
+	// HashKV must return the same hash even if it cannot copy the state.
 	require.NoError(t, n.fs.RemoveAll("data/checkpoints"))
 	f, err := n.fs.Create("data/checkpoints", "")
 	require.NoError(t, err)

@@ -29,8 +29,8 @@ type HashResult struct {
 
 // HashKV returns a checksum of this member's history up to rev. A rev of 0 means the newest revision.
 //
-// If the last compaction was at rev, the result is the same as before that compaction, including CompactRevision. This
-// no longer holds after a restart.
+// If the last compaction was at rev, HashKV returns the result that it would have returned before that
+// compaction, including CompactRevision. The member forgets that earlier result when it restarts.
 func (m *Member) HashKV(ctx context.Context, rev int64) (HashResult, error) {
 	began := m.cfg.Clock.Now()
 	res, err := m.hasher.hashAt(ctx, rev, m.hasher.rememberedHash)
@@ -38,8 +38,9 @@ func (m *Member) HashKV(ctx context.Context, rev int64) (HashResult, error) {
 	return res, err
 }
 
-// hashNow is like HashKV, but always hashes the versions that exist now, even if the last compaction was at rev. So a
-// restart does not change the result.
+// hashNow is like HashKV, but always hashes the versions that exist now. If the last compaction was at rev,
+// HashKV may instead return a hash remembered from before the compaction, which a restart loses. The result of
+// hashNow is the same after a restart.
 func (hs *hasher) hashNow(ctx context.Context, rev int64) (HashResult, error) {
 	return hs.hashAt(ctx, rev, hs.hashCopy)
 }
@@ -47,15 +48,16 @@ func (hs *hasher) hashNow(ctx context.Context, rev int64) (HashResult, error) {
 // hashCopy is like Space.HashKV, but reads a copy of the state, so that it evicts nothing from the block cache.
 func (hs *hasher) hashCopy(ctx context.Context, rev int64) (hash uint32, compacted int64, err error) {
 	err = hs.backend.withCopiedStores(func(stores []*mvcc.Store) (err error) {
-		// Read the compacted revision after making the copy. Then the copy has every version above that revision.
+		// Read the compacted revision after making the copy. If it were read first, a compaction in between could
+		// leave the copy without some of the versions to hash.
 		hash, compacted, err = mvcc.HashKV(ctx, stores, rev, hs.backend.maxCompacted())
 		return err
 	})
 	return hash, compacted, err
 }
 
-// rememberedHash is like hashCopy, but if rev is the last compacted revision, it returns the checksum from before
-// that compaction.
+// rememberedHash is like hashCopy, except when rev is the revision of the last compaction. In that case it
+// returns the checksum as it was before that compaction.
 func (hs *hasher) rememberedHash(ctx context.Context, rev int64) (hash uint32, compacted int64, err error) {
 	for {
 		last := hs.compactions.lastEffective()
@@ -76,7 +78,7 @@ func (hs *hasher) rememberedHash(ctx context.Context, rev int64) (hash uint32, c
 		if compacted != rev || last == rev || err != nil {
 			return hash, compacted, err
 		}
-		// A compaction at rev took effect meanwhile. Retry to get the checksum from before it.
+		// A compaction at rev took effect during this attempt. Retry to get the checksum from before that compaction.
 	}
 }
 
@@ -143,7 +145,7 @@ type sharedHashes struct {
 	running map[hashSpan]*sharedHash
 }
 
-// hashSpan is the history that a checksum covers.
+// hashSpan is the range of revisions that a checksum covers.
 type hashSpan struct{ compacted, revision int64 }
 
 type sharedHash struct {

@@ -44,7 +44,7 @@ type Check struct {
 func (m *Member) Alive(key []byte) error {
 	_, err := heldReader{m.backend.space, m.env}.Get(key, m.backend.line.Complete(m.backend.groups))
 	if errors.Is(err, mvcc.ErrCompacted) {
-		return nil // A snapshot has moved one group ahead of the others.
+		return nil // Not a failure: a snapshot has moved one group ahead of the others.
 	}
 	return err
 }

@@ -15,7 +15,7 @@ import (
 
 // HistoryConfig specifies which versions are kept after a compaction frees them.
 type HistoryConfig struct {
-	// Limits apply to every resource that is not in Resources.
+	// Limits holds the default limits, for resources that have no entry in Resources.
 	history.Limits
 	// Resources has the limits of individual resources, keyed by their path below Prefix (route.PathOf).
 	Resources map[string]history.Limits
@@ -98,10 +98,10 @@ func (kh *keyHistory) revisionAt(at Moment, fallback, head int64) (int64, error)
 	case at.Time.IsZero():
 		return fallback, nil
 	}
-	rev, known := head, head <= 1 // A new store has no revision that could have a timestamp.
+	rev, known := head, head <= 1 // A new store has had no writes, so it needs no timestamps.
 	for _, r := range kh.backend.replicas {
-		// Find the group's first revision with a later timestamp. All groups share one revision line, so the result
-		// must be below that revision.
+		// Find the group's first revision whose timestamp is after at.Time. Revisions are ordered across all groups,
+		// so the revision at at.Time must be lower than the one found.
 		after, later, err := r.store.MomentAfter(at.Time)
 		if err != nil {
 			return 0, err
@@ -176,8 +176,8 @@ func (kh *keyHistory) extent() (e extent) {
 	return e
 }
 
-// checkNotForgotten returns ErrForgotten if the history has lost versions that h promised to the caller.
-// oldExtent is the history's extent before the read began.
+// checkNotForgotten returns ErrForgotten if the history has lost versions that the response header h reports as
+// available. oldExtent is the history's extent before the read began.
 func (kh *keyHistory) checkNotForgotten(oldExtent extent, span mvcc.Span, h *VersionsHead) error {
 	if h.From == 0 || kh.extent() == oldExtent {
 		return nil
@@ -214,19 +214,19 @@ func (kh *keyHistory) setSince(span mvcc.Span, h *VersionsHead) (err error) {
 	if errors.Is(err, ErrNoTimestamps) && !later {
 		return nil
 	}
-	// Compare the revisions as well as the times. Many revisions share a timestamp, and h.SinceTime may be later than
-	// the real time of h.Since.
+	// Comparing the times is not enough, so compare the revisions too. Many revisions share one timestamp, and
+	// h.SinceTime may be later than the time at which revision h.Since was really written.
 	if rev > h.Since || later {
 		h.Since, h.SinceTime = max(h.Since, rev), at
 	}
 	return err
 }
 
-// Replaced reports how many bytes of keys and values were replaced or deleted over time, according to the history. It
-// returns false if the member has no usable history.
+// Replaced reads from the history how many bytes of keys and values were replaced or deleted over time. It
+// calls fn once for each resource and each interval of length history.Step. The resource argument is the
+// resource's path below --etcd-prefix.
 //
-// fn is called for each resource and each interval of length history.Step. A resource is named by its path below
-// --etcd-prefix.
+// If the member has no usable history, ok is false.
 func (m *Member) Replaced(ctx context.Context, fn func(begin time.Time, resource string, bytes int64)) (ok bool, err error) {
 	err = m.reading(ctx, func(ctx context.Context) error {
 		a := m.history.usable()

@@ -15,8 +15,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
-// Moment is a point in the history, given as a revision or as a time. A time stands for the newest revision at that
-// time. As a bound of an interval, the zero Moment means no bound.
+// Moment is a point in the history, given as a revision or as a time. A time denotes the revision that was
+// current at that time. If the zero Moment is used as a bound of an interval, that side is unbounded.
 type Moment struct {
 	Revision int64
 	Time     time.Time
@@ -26,13 +26,13 @@ type Moment struct {
 type VersionsRequest struct {
 	// Key and End select the keys, as in a Range request.
 	Key, End []byte
-	// Namespace selects a Kubernetes namespace and its objects. Key is then kube-apiserver's --etcd-prefix
-	// with a trailing slash.
+	// Namespace, if set, selects a Kubernetes namespace and its objects. In that case Key must be the value of
+	// kube-apiserver's --etcd-prefix, with a trailing slash.
 	Namespace string
 	// If Start is set, keys that sort before it are omitted.
 	Start    []byte
 	From, To Moment
-	// Serializable reads this member's state without consulting the sequencer.
+	// If Serializable is set, the read uses this member's state without consulting the sequencer.
 	Serializable bool
 	// If Changed is set, keys that have no version after From are omitted. Their values are not read.
 	Changed bool
@@ -43,15 +43,16 @@ type VersionsRequest struct {
 	Visible func(key []byte) (bool, error)
 }
 
-// VersionsHead describes the versions that follow it.
+// VersionsHead is the header that precedes a sequence of versions.
 type VersionsHead struct {
 	// Revision is the newest revision. From and To are the revisions of the requested moments.
 	Revision, From, To int64
-	// Since is the revision from which this member's history is complete, or 0 if nothing is missing.
+	// Since is the revision at which this member's complete history begins. It is 0 if nothing is missing.
 	Since int64
 	// SinceTime is the approximate time of that revision, or zero if unknown.
 	SinceTime time.Time
-	// Partly is true if some of the keys have no history. Their versions reach back only to the last compaction.
+	// Partly is true if the history does not cover some of the keys. The versions of those keys reach back only
+	// to the last compaction.
 	Partly bool
 }
 
@@ -71,15 +72,16 @@ var (
 )
 
 const (
-	// versionsBytes is roughly the memory that a call of Versions uses. fewBytes replaces it if Few is set.
+	// versionsBytes is roughly the memory that a call of Versions uses. If the request has Few set, fewBytes
+	// applies instead.
 	versionsBytes = 4 << 20
 	fewBytes      = 64 << 10
 )
 
-// Versions calls begin once, and then emit for each version, ordered by key and then from oldest to newest. emit may
-// retain its argument.
+// Versions first calls the begin callback once. It then calls the emit callback for each version, ordered by
+// key and then from oldest to newest. emit may retain its argument.
 //
-// Deletions after r.From are included. So are compacted versions, if the history still has them.
+// The versions include deletions after r.From. They also include compacted versions that the history still has.
 func (m *Member) Versions(ctx context.Context, r *VersionsRequest, begin func(*VersionsHead) error, emit func(*PastVersion) error) error {
 	return m.history.versions(ctx, r, begin, emit)
 }
@@ -91,8 +93,8 @@ func (kh *keyHistory) versions(ctx context.Context, r *VersionsRequest, begin fu
 	}
 	h := VersionsHead{Revision: head, To: head}
 	spans := []mvcc.Span{mvcc.SpanOf(r.Key, r.End)}
-	// For a single key, read the first window before computing h.Since and calling begin. Then h.Since is valid for the
-	// versions in that window.
+	// For a single key, delay computing h.Since and calling begin until the first window has been read. That
+	// order makes h.Since valid for the versions in the window.
 	begun := !spans[0].Single() || len(r.Start) > 0 || r.Namespace != ""
 	var oldExtent extent
 	err = kh.reading(ctx, func(ctx context.Context) (err error) {
@@ -136,8 +138,8 @@ func (kh *keyHistory) versions(ctx context.Context, r *VersionsRequest, begin fu
 		for more := true; more; {
 			err := kh.reading(ctx, func(ctx context.Context) error {
 				if !r.Few && !span.Single() {
-					// The blocks that this scan reads also contain the values of other keys. Keep these blocks from
-					// filling the cache.
+					// This scan reads many blocks, which also hold the values of unrelated keys. Do not let these
+					// blocks fill the cache.
 					defer kh.backend.cache.Hold()()
 				}
 				if err := kh.fill(ctx, &w, span); err != nil {
@@ -290,6 +292,6 @@ func (kh *keyHistory) versionsOf(ctx context.Context, r *replica, span mvcc.Span
 		if !errors.Is(err, mvcc.ErrBulkDiffers) {
 			return err
 		}
-		_ = kh.backend.logMismatch(r, err) // No version was added, so try again.
+		_ = kh.backend.logMismatch(r, err) // Store.Versions added nothing to w, so a retry is safe.
 	}
 }

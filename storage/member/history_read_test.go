@@ -243,8 +243,8 @@ type frozen struct {
 
 func (c *frozen) Now() time.Time { return c.now }
 
-// TestSinceWithinASecond checks that VersionsHead.Since excludes dropped versions even if all timestamps are equal. The
-// test freezes the clock.
+// TestSinceWithinASecond checks that VersionsHead.Since lies after the versions that the history has dropped,
+// even if all versions have the same timestamp. The test freezes the clock to make the timestamps equal.
 func TestSinceWithinASecond(t *testing.T) {
 	now := &frozen{now: clock.Real{}.Now()}
 	c := newCluster(t, 1, func(cfg *member.Config) { cfg.Clock = now })

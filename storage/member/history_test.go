@@ -54,7 +54,7 @@ func TestHistory(t *testing.T) {
 		require.Equal(t, want, n.history("/registry/pods/a"), n.name)
 	}
 
-	// Without a history nothing is kept.
+	// With the history disabled, the member keeps no compacted versions.
 	a := c.nodes[0]
 	c.configure = nil
 	c.open(c.nodes...)

@@ -31,7 +31,8 @@ type window struct {
 	// limit is the approximate capacity in bytes.
 	limit int
 	lo    place
-	// hi is the exclusive end of the window. It is set, along with hasHi, once some versions do not fit.
+	// hi is the exclusive end of the window. It is valid only if hasHi is set, which happens once the versions
+	// exceed the window's capacity.
 	hi    place
 	hasHi bool
 	all   []PastVersion
@@ -39,15 +40,15 @@ type window struct {
 
 	// lastKey is the key that was last passed to window.wants.
 	lastKey []byte
-	// sawNewer is set once wants has seen a requested version of lastKey after From. sawOlder is set once it has seen
-	// one at or before From.
+	// sawNewer and sawOlder record which versions of lastKey window.wants has seen. sawNewer is set for a
+	// version in (From, To], and sawOlder for a version at or before From.
 	sawNewer, sawOlder bool
 }
 
 func (v *PastVersion) size() int { return len(v.Key) + len(v.Value) + 200 }
 
-// has reports whether a version is in the window. It returns history.ErrNextSlot if all later keys are
-// outside, too.
+// has reports whether a version is in the window. If key sorts after the window's end, the error is
+// history.ErrNextSlot, because no later key can be in the window either.
 func (w *window) has(key []byte, rev mvcc.Revision) (bool, error) {
 	if w.hasHi && bytes.Compare(key, w.hi.key) > 0 {
 		return false, history.ErrNextSlot
@@ -59,8 +60,8 @@ func (w *window) has(key []byte, rev mvcc.Revision) (bool, error) {
 	return w.visible(key)
 }
 
-// wants reports whether a version in the state should be read and passed to w.add. The caller must present the
-// versions of each key from the newest to the oldest.
+// wants reports whether the given version from a group's state should be read and passed to w.add. The caller
+// must call wants for the versions of each key in order, from the newest to the oldest.
 func (w *window) wants(key []byte, rev mvcc.Revision) (bool, error) {
 	if !bytes.Equal(key, w.lastKey) {
 		w.lastKey, w.sawNewer, w.sawOlder = append(w.lastKey[:0], key...), false, false
@@ -88,7 +89,7 @@ func (w *window) shows(i int) bool {
 	case i+1 < len(w.all):
 		return bytes.Equal(w.all[i+1].Key, v.Key)
 	}
-	return w.hasHi && bytes.Equal(w.hi.key, v.Key) // The key's next version is in the next window.
+	return w.hasHi && bytes.Equal(w.hi.key, v.Key) // Is the key's next version in the next window?
 }
 
 // add adds a version. It returns history.ErrNextSlot if all later keys are outside the window.
@@ -122,8 +123,8 @@ func (w *window) shrink() {
 		if len(kept) > 0 && w.bytes+v.size() > w.limit {
 			w.hi, w.hasHi = place{v.Key, v.Rev}, true
 			if v.Rev.Main <= w.head.From {
-				// v might not be the version that was current at From, because a newer one may still be added. So leave
-				// the whole key to the next window.
+				// v is not newer than From, but a later call to add may bring a version that had already replaced
+				// v at From. So leave all versions of this key to the next window.
 				w.hi.rev = mvcc.Revision{}
 			}
 			break

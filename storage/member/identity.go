@@ -262,8 +262,8 @@ func addedMemberID(peerURLs []string, now time.Time) uint64 {
 	return memberID(peerURLs, strconv.FormatInt(now.Unix(), 10))
 }
 
-// memberID hashes peerURLs, which must come from ParseURLs, with suffix. The suffix is the cluster token, or the
-// time at which the member was added.
+// memberID returns a hash of peerURLs and suffix. The suffix is the cluster token, or the time at which the
+// member was added. peerURLs must come from ParseURLs.
 func memberID(peerURLs []string, suffix string) uint64 {
 	return hashID([]byte(strings.Join(slices.Sorted(slices.Values(peerURLs)), "") + suffix))
 }

@@ -109,7 +109,7 @@ func join(ctx context.Context, cfg Config, initial InitialCluster, self InitialM
 	}, answer, nil
 }
 
-// has reports whether a member has one of these peer URLs.
+// has reports whether any member in the answer has one of the given peer URLs.
 func (a joinAnswer) has(urls []string) bool {
 	return slices.ContainsFunc(a.Members, func(m Info) bool {
 		return slices.ContainsFunc(m.PeerURLs, func(u string) bool { return slices.Contains(urls, u) })
@@ -208,7 +208,8 @@ func askFirst(ctx context.Context, cfg Config, urls []string, which joinQuestion
 			if len(selfURLs) == 0 || answer.has(selfURLs) {
 				return answer, nil
 			}
-			// A member that has just started may not know the caller yet. Wait for a better answer.
+			// This answer does not list the caller; the member that sent it may have just started. Keep the answer as a
+			// fallback, and wait for one that lists the caller.
 			other = &answer
 		case err := <-failures:
 			errs = append(errs, err)

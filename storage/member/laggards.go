@@ -23,7 +23,8 @@ const (
 	// minPause and maxPause bound the exponential backoff after a failed snapshot.
 	minPause = 500 * time.Millisecond
 	maxPause = 5 * time.Second
-	// maxCostlyPause bounds the backoff after a slow attempt. That backoff lasts as long as the attempt did.
+	// After a failed snapshot, the backoff is extended to the duration of the attempt. maxCostlyPause limits this
+	// extended backoff.
 	maxCostlyPause = time.Minute
 )
 
@@ -35,7 +36,7 @@ var (
 
 // laggards are the replicas to which this member, as the group's leader, sends snapshots.
 type laggards struct {
-	mu sync.Mutex // guards all, and the fields of each laggard; no lock is taken after it
+	mu sync.Mutex // guards the map and each laggard's fields; no other lock is taken while it is held
 	// all is keyed by member ID.
 	all map[uint64]*laggard
 }
@@ -62,7 +63,8 @@ const (
 	laggardFailed
 )
 
-// begin starts to keep the log for a snapshot that raft has requested.
+// begin registers the receiver of a snapshot that raft has requested. From now on, the log entries after the
+// snapshot's index are kept for that receiver.
 func (ls *laggards) begin(m *raftpb.Message) *laggard {
 	ls.mu.Lock()
 	defer ls.mu.Unlock()
@@ -70,7 +72,7 @@ func (ls *laggards) begin(m *raftpb.Message) *laggard {
 	if before := ls.all[l.to]; before != nil {
 		l.failures, l.reason = before.failures, before.reason
 		if before.state == laggardRestored && before.term == l.term {
-			l.keepAfter = min(l.keepAfter, before.keepAfter) // The previous snapshot may still be used.
+			l.keepAfter = min(l.keepAfter, before.keepAfter) // The replica may still catch up from the previous snapshot.
 		}
 	}
 	if ls.all == nil {
@@ -104,7 +106,7 @@ func (ls *laggards) isKept(l *laggard) bool {
 	return ls.all[l.to] == l && l.state == laggardSent
 }
 
-// isLast reports whether l belongs to the latest snapshot that raft has requested for its replica.
+// isLast reports whether raft has requested no newer snapshot for l's replica since l was created.
 func (ls *laggards) isLast(l *laggard) bool {
 	ls.mu.Lock()
 	defer ls.mu.Unlock()
@@ -118,7 +120,8 @@ func (ls *laggards) isEmpty() bool {
 	return len(ls.all) == 0
 }
 
-// keptBehind returns the index after which the log is kept, or math.MaxUint64 if no replica needs it.
+// keptBehind returns an index such that the lagging replicas need the log entries after it. It returns
+// math.MaxUint64 if no replica needs any entries.
 func (ls *laggards) keptBehind() uint64 {
 	ls.mu.Lock()
 	defer ls.mu.Unlock()
@@ -131,8 +134,8 @@ func (ls *laggards) keptBehind() uint64 {
 	return behind
 }
 
-// needsSnapshot reports whether a replica's last snapshot failed in the given term. It returns false while a snapshot
-// is being sent. A member that is receiving a snapshot reports this itself, in serveReach.
+// needsSnapshot reports whether the last snapshot sent to a replica failed in the given term. It returns false
+// while a snapshot is being sent, because the receiving member reports that state itself (serveReach).
 func (ls *laggards) needsSnapshot(id, term uint64) bool {
 	ls.mu.Lock()
 	defer ls.mu.Unlock()
@@ -140,8 +143,8 @@ func (ls *laggards) needsSnapshot(id, term uint64) bool {
 	return l != nil && l.term == term && l.state == laggardFailed
 }
 
-// follow updates the laggards from raft's progress, and drops those that have caught up or are gone. The leader keeps
-// the entries after caughtUpIndex anyway, even if there are no laggards.
+// follow updates the laggards from raft's progress, and drops those that have caught up or are gone. A replica
+// that has reached caughtUpIndex can be dropped, because the leader keeps the later entries in any case.
 func (ls *laggards) follow(progress map[uint64]group.Progress, caughtUpIndex uint64, isGone func(uint64) bool) {
 	ls.mu.Lock()
 	defer ls.mu.Unlock()

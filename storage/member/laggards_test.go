@@ -9,8 +9,8 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// TestLastSnapshot checks that a newer snapshot for a member supersedes the older one, whose outcome must not be
-// reported to raft.
+// TestLastSnapshot checks that a newer snapshot for a member supersedes the older one. The outcome of a
+// superseded snapshot must not be reported to raft.
 func TestLastSnapshot(t *testing.T) {
 	var ls laggards
 	ask := func(to uint64) *laggard {

@@ -84,7 +84,7 @@ func (g *leadKeeper) lookAt(i int, r *replica, leadsCore bool) {
 	isLost := func(id uint64) bool { return g.network.isAway(id) || !r.Replicas().Has(id) }
 	leaderless := s.Leader == 0 || isLost(s.Leader)
 	if !leaderless {
-		g.leader[i], g.ticksSinceMove[i] = s.Leader, max(g.ticksSinceMove[i], 0) // An election is over.
+		g.leader[i], g.ticksSinceMove[i] = s.Leader, max(g.ticksSinceMove[i], 0) // The group has a leader, so any election is over.
 	} else if last := g.leader[i]; last != 0 && isLost(last) {
 		// The leader is lost, so stop waiting for any transfer that this member has requested from it.
 		g.leader[i], g.ticksSinceMove[i] = 0, g.cfg.ElectionTicks
@@ -125,8 +125,8 @@ func (g *leadKeeper) home(r *replica) uint64 {
 // slowWrite is the threshold at which a write to the raft log is reported as slow.
 const slowWrite = 5 * time.Second
 
-// reportSlow warns once about a slow write to the log files, while the write is still in progress. Logs in a database
-// need no such warning, because Pebble reports slow writes itself.
+// reportSlow warns once about a slow write to the raft log files, while the write is still in progress. If the
+// raft logs are stored in Pebble, it does not warn, because Pebble reports slow writes itself.
 func (g *leadKeeper) reportSlow(took time.Duration) {
 	_, isFiles := g.backend.logs.(logFiles)
 	if slow := isFiles && took >= slowWrite; slow != g.warnedSlow {
@@ -215,17 +215,18 @@ func (g *leadKeeper) campaign(ctx context.Context, lostLeader uint64, rank int) 
 	}
 }
 
-// abandonDeposed aborts the calls to a former sequencer that is silent, once core has a new leader. Idempotent calls
-// are retried at the new sequencer. A write that was already sent returns an error.
+// abandonDeposed aborts the pending calls to a former sequencer if core has a new leader and the former
+// sequencer is silent. Idempotent calls are then retried at the new sequencer. A write that was already sent
+// returns an error.
 func (g *leadKeeper) abandonDeposed() {
 	leader, now := g.backend.core.Status().Leader, g.network.ticks.Load()
 	if leader != g.leader[0] {
 		g.leader[0], g.electedAt = leader, now
 	}
 	for _, id := range g.backend.core.Replicas().Voters {
-		// If the former sequencer was responsive until the election, wait for its answers: it knows which writes had no
-		// effect. Silence after the election does not count. The former sequencer is then a follower, and followers
-		// send each other no raft messages.
+		// If the former sequencer was responsive until the election, wait for its answers, because it knows which
+		// writes had no effect. So count only its silence before the election. Later silence is normal: the former
+		// sequencer is then a follower, and followers send each other no raft messages.
 		wasOverdue := g.network.silentTicks(id)-int(now-g.electedAt) > g.cfg.ElectionTicks/2
 		if leader != 0 && leader != id && wasOverdue && g.network.isSilent(id) {
 			g.network.peers.Abandon(id, isForSequencer)

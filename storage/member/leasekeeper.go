@@ -78,7 +78,7 @@ func (lk *leaseKeeper) serveRenew(ctx context.Context, payload []byte) ([]byte, 
 	return binary.AppendVarint(nil, ttl), nil
 }
 
-// asSequencer turns lease.ErrNotPrimary into group.ErrNotSequencer, so that the caller asks the next
+// asSequencer turns lease.ErrNotPrimary into group.ErrNotSequencer, which makes the caller retry at the next
 // sequencer.
 func asSequencer(err error) error {
 	if errors.Is(err, lease.ErrNotPrimary) {
@@ -174,7 +174,8 @@ func (lk *leaseKeeper) expired(ctx context.Context) []int64 {
 	})
 }
 
-// revocationBatch takes leases from expired until the batch has expiryBatch leases or expiryKeys attached keys.
+// revocationBatch builds a batch of leases to revoke, calling expired for one lease at a time. The batch is
+// full when it has expiryBatch leases, or when its leases have at least expiryKeys attached keys in total.
 func revocationBatch(expired func(n int) []int64, keysOf func(id int64) int) (ids []int64) {
 	for keys := 0; len(ids) < expiryBatch && keys < expiryKeys; {
 		next := expired(1)

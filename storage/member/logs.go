@@ -23,7 +23,7 @@ type logStore interface {
 // logFiles stores the logs in the files of package raftlog.
 type logFiles struct{ *raftlog.Files }
 
-// Metrics reports the size of the log files as if they were a database's write-ahead log.
+// Metrics reports the size of the log files in the WAL fields of engine.Metrics.
 func (f logFiles) Metrics() *engine.Metrics {
 	m := &engine.Metrics{}
 	m.WAL.PhysicalSize, m.WAL.BytesWritten = uint64(f.Size()), uint64(f.Written())
@@ -36,14 +36,14 @@ type logRows struct {
 	*engine.DB
 }
 
-// Reasons why the logs stay in a database.
+// These errors explain why the raft logs cannot be moved from their database to files.
 var (
 	errNoRoomForFiles = errors.New("not enough disk space to copy the logs")
 	errMountPoint     = errors.New("cannot replace the directory of the log files")
 )
 
-// openLogs opens the raft logs. If they are still in a database, it moves them to files when the format level and the
-// free disk space allow.
+// openLogs opens the raft logs. If the logs are still in a database, it moves them to files. The move requires
+// a sufficient format level and enough free disk space.
 func (be *backend) openLogs() (logStore, error) {
 	dir, there, err := be.dir.LogFiles()
 	if err != nil {
@@ -51,7 +51,8 @@ func (be *backend) openLogs() (logStore, error) {
 	}
 	if !there {
 		rows, err := be.openLogRows()
-		// Below LogFileFormats an older binary may still open the directory, so the logs stay in the database.
+		// If the format level is below LogFileFormats, leave the logs in the database. An older binary may still
+		// open this directory.
 		if err != nil || be.dir.Formats() < group.LogFileFormats {
 			return rows, err
 		}
@@ -64,7 +65,7 @@ func (be *backend) openLogs() (logStore, error) {
 			return nil, fmt.Errorf("member: move the logs to files: %w", err)
 		}
 	}
-	// Remove the old log database, if a move has left it behind.
+	// Remove the old log database. It may be left over from moving the logs to files.
 	if err := be.dir.checkRemoved(logName, be.cfg.FS.RemoveAll(be.dir.LogDir())); err != nil {
 		return nil, err
 	}

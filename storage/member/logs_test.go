@@ -106,8 +106,8 @@ func TestDiskFullWhileLogsMove(t *testing.T) {
 	require.NoError(t, m.Close())
 }
 
-// TestNoRoomForLogFiles: a member without room for a copy of its logs keeps them in the database, and moves
-// them at a later start.
+// TestNoRoomForLogFiles starts a member whose disk has no room to copy the raft logs from the database to log
+// files. The member must keep the logs in the database, and move them at a later start, when there is room.
 func TestNoRoomForLogFiles(t *testing.T) {
 	disk := &smallDisk{FS: engine.NewMem()}
 	disk.left.Store(1 << 30)

@@ -24,7 +24,7 @@ const maxLongMessage = math.MaxInt32
 
 // longMessages tracks the long messages that are being sent.
 type longMessages struct {
-	mu sync.Mutex // guards to; no lock is taken after it
+	mu sync.Mutex // mu guards the map below. No other lock is taken while mu is held.
 	to map[longMessage]bool
 }
 

@@ -114,7 +114,7 @@ func testRestartKeepsEverything(t *testing.T, routes *route.Table) {
 	_, err = m.Read(t.Context(), &evaluate.Range{Key: []byte("k"), Revision: 49}, false, member.TableVersion{})
 	require.ErrorIs(t, err, mvcc.ErrCompacted)
 
-	// Revoking the lease deletes its key at one revision.
+	// Revoking the lease deletes its key, which takes one revision.
 	require.EqualValues(t, 104, do(t, m, &evaluate.LeaseRevoke{ID: 7}).Revision)
 	var types []mvccpb.Event_EventType
 	require.NoError(t, m.Changes(t.Context(), []byte("/registry/events/leased"), nil, 50, m.Revision(), func(e *mvccpb.Event) error {
@@ -132,7 +132,7 @@ func TestPowerLostInTheFirstStart(t *testing.T) {
 		t.Helper()
 		mem := engine.NewCrashableMem()
 		rng := rand.New(rand.NewPCG(1, 0))
-		left := map[string]*engine.MemFS{} // keyed by a description of the loss
+		left := map[string]*engine.MemFS{} // the disk after each simulated power cut, keyed by a description
 		var mu sync.Mutex                  // guards left and the variables below
 		writes, created := 0, ""
 		m := start(t, engine.WrapFaulty(mem, errorfs.InjectorFunc(func(op errorfs.Op) error {
@@ -176,8 +176,9 @@ func TestPowerLostInTheFirstStart(t *testing.T) {
 	})
 }
 
-// onlyNewest simulates a power loss on a file system that persists directory entries out of order. Of all unsynced
-// entries, only name survives. It returns nil if name is already durable, or if its directory is not durable.
+// onlyNewest simulates a power loss on a file system that persists directory entries out of order. It returns a
+// copy of mem in which the file called name is the only unsynced entry to survive. It returns nil if that file
+// is already durable, or if its directory is not durable.
 func onlyNewest(mem *engine.MemFS, name string) *engine.MemFS {
 	left := mem.CrashClone(engine.CrashCloneCfg{})
 	if _, err := left.Stat(name); err == nil {

@@ -43,7 +43,8 @@ type membership struct {
 	members []Info
 	// removed holds the IDs of all former members.
 	removed map[uint64]bool
-	// refused holds the former members that no local group needs any more. They are not allowed to connect.
+	// refused holds the IDs of the former members that may not connect. A former member is refused once none
+	// of this member's replicas needs it any more; see stillNeeded.
 	refused map[uint64]bool
 }
 

@@ -95,7 +95,7 @@ func (m *metrics) promotion(err error) {
 	m.notPromoted.WithLabelValues("other").Inc()
 }
 
-// confirmation counts the linearizable reads that could not be confirmed.
+// confirmation updates the failure counters, given the outcome of confirming a linearizable read.
 func (m *metrics) confirmation(err error) {
 	switch {
 	case err == nil, errors.Is(err, context.Canceled), errors.Is(err, context.DeadlineExceeded):

@@ -1,7 +1,7 @@
 package member
 
-// MirrorTable is the record table that names the source cluster of a migration. While the row MirrorOn exists, only
-// evaluate.Mirror may change keys, and no lease expires.
+// MirrorTable is the table of records that names the source cluster of a migration. While that table has a row
+// with the key MirrorOn, keys may be changed only by evaluate.Mirror, and no lease expires.
 const (
 	MirrorTable = "mirror"
 	MirrorOn    = "on"
@@ -9,8 +9,9 @@ const (
 
 // loadMirroring loads MirrorTable from this member's replica of core.
 //
-// It runs before a write to the table is acknowledged, so the sequencer evaluates all later requests with the new
-// value. Earlier requests may still be in flight, but a Mirror request waits for them.
+// It runs before a write to the table is acknowledged. So the sequencer uses the new value for all requests
+// that follow the acknowledgement. Requests evaluated with the old value may still be in flight, but a Mirror
+// request waits until they have finished.
 func (m *Member) loadMirroring() error {
 	_, rows, err := m.records.read(MirrorTable)
 	if err != nil {

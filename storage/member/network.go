@@ -21,7 +21,8 @@ type network struct {
 	ticks atomic.Uint64
 	// lastHeard maps each other member to the tick at which its last raft message arrived.
 	lastHeard sync.Map
-	// leaving holds the IDs of the members that have announced that they are stopping, until they reconnect.
+	// leaving holds the IDs of the members that have announced a shutdown. An ID is removed when its member
+	// reconnects.
 	leaving sync.Map
 
 	mu sync.Mutex // guards connectedAt; no lock is taken after it

@@ -80,7 +80,8 @@ func (o observer) Configured() {
 // onEpochBegin is called when this member has become the sequencer.
 func (m *Member) onEpochBegin(uint64) {
 	m.seq.isLocal.Store(true)
-	// Extend the leases, so that none expires because it could not be renewed during the election.
+	// Clients could not renew their leases during the election. Extend the leases, so that none expires for
+	// that reason.
 	extend := m.cfg.electionTimeout()
 	if r := m.backend.core.Replicas(); len(r.Voters) == 1 {
 		extend = 0

@@ -203,8 +203,8 @@ func (m *Member) startGroups() error {
 }
 
 func (m *Member) startWorkers() {
-	// Stop the groups when the member stops. They are already running, so they must be stopped even if the member has
-	// failed by now. Do not use m.run, which starts nothing after a failure.
+	// Stop the groups when the member stops. The groups are already running, so this goroutine is needed even if
+	// the member has already failed. Do not use m.run here: after a failure, it starts no goroutine.
 	m.workers.Go(func() {
 		<-m.stopCtx.Done()
 		m.seq.local.End()

@@ -16,7 +16,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
-// If a member fails during Open, when its groups are already running, everything stops.
+// If a member fails during Open, after its groups have started, the whole member stops.
 func TestFailureWhileOpening(t *testing.T) {
 	var broken atomic.Bool
 	failed := make(chan error, 1)

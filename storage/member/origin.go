@@ -72,15 +72,16 @@ func (d *DataDir) writeOrigin(o origin) error {
 	return nil
 }
 
-// loadOrigin reads ORIGIN.
-// REQUIRES: this process has not bootstrapped core.
+// loadOrigin reads the ORIGIN file into be.origin.
+// REQUIRES: this process has not yet bootstrapped core.
 func (be *backend) loadOrigin(core *replica) error {
 	content, err := be.dir.readFile(originName)
 	if errors.Is(err, fs.ErrNotExist) {
 		if core.log.Bootstrapped() || be.id.Joined {
 			return nil
 		}
-		// An older release restored this member, and the member has never run. So core still has its initial state.
+		// This member has never run, so core still has its initial state. ORIGIN is missing because an older release
+		// restored the member.
 		be.origin = origin{Revision: max(core.store.Applied().Revision, mvcc.FirstRevision), Compacted: core.store.Decided()}
 		return be.dir.writeOrigin(be.origin)
 	}

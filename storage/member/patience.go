@@ -10,16 +10,17 @@ import (
 	"github.com/pebbledash/pebbledash/storage/group"
 )
 
-// A request that deletes many keys is patient: it waits as long as the sequencer makes progress on large requests.
-// A fixed timeout would report a failure for a request that later succeeds.
+// patienceKey is the context key that marks a request as patient. A patient request has no fixed timeout: it
+// waits as long as the sequencer makes progress on large requests. Requests that delete many keys are patient,
+// because a fixed timeout could report a failure for a delete that later succeeds.
 
 type patienceKey struct{}
 
 // isPatient reports whether a request times out on lack of progress instead of after a fixed time.
 func isPatient(ctx context.Context) bool { return ctx.Value(patienceKey{}) != nil }
 
-// patiently runs fn with a context that does not end at the request timeout, as long as the sequencer keeps making
-// progress.
+// patiently runs fn with a context that outlives the request timeout for as long as the sequencer keeps
+// making progress.
 func (wp *writePath) patiently(ctx context.Context, fn func(context.Context) error) error {
 	patient, cancel := context.WithCancelCause(context.WithValue(ctx, patienceKey{}, true))
 	defer cancel(nil)

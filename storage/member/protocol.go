@@ -88,7 +88,7 @@ func fromRemote(err error) error {
 		case errors.Is(e, group.ErrStopped):
 			return group.ErrLeaderChanged // The other member has stopped, not this one.
 		case e != nil:
-			return asSequencer(e) // Older members do not translate lease.ErrNotPrimary.
+			return asSequencer(e) // Translate lease.ErrNotPrimary here, because older members do not.
 		}
 		return errors.New(remote.Message)
 	case errors.Is(err, peer.ErrNotSent), errors.Is(err, peer.ErrBusy):

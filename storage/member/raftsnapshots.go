@@ -25,7 +25,7 @@ func (rt *raftTransport) SendSnapshot(g mvcc.GroupID, msg *raftpb.Message) {
 		return
 	}
 	r := rt.backend.replicas[g-mvcc.CoreGroup]
-	l := r.laggards.begin(msg) // Do this before returning, because the log may be truncated at any time.
+	l := r.laggards.begin(msg) // Pin the log before SendSnapshot returns, or it could be truncated.
 	rt.run(func(ctx context.Context) {
 		began := rt.cfg.Clock.Now()
 		err := rt.streamSnapshot(ctx, r, msg, l)
@@ -45,8 +45,8 @@ func (rt *raftTransport) SendSnapshot(g mvcc.GroupID, msg *raftpb.Message) {
 			}
 			rt.holdBack(ctx, r, l, max(pauseAfter(failures), min(rt.cfg.Clock.Since(began), maxCostlyPause)))
 		}
-		// Raft applies a reported outcome to its latest snapshot request in the current term. So do not report the
-		// outcome of an older request.
+		// Raft assumes that a report is about the last snapshot that it has requested in the current term. So do not
+		// report the outcome of an older request.
 		if r.Status().Term == l.term && r.laggards.isLast(l) {
 			r.SnapshotSent(l.to, err == nil)
 		}
@@ -94,8 +94,8 @@ func pauseAfter(failures int) time.Duration {
 	return min(pause, maxPause)
 }
 
-// holdBack waits for d before the next snapshot to a replica. It returns early if that replica's member reconnects,
-// because the fault may have been fixed.
+// holdBack delays the next snapshot to a replica by d. If the replica's member reconnects, holdBack returns
+// early, because the cause of the last failure may be gone. It also returns early if the raft term changes.
 func (rt *raftTransport) holdBack(ctx context.Context, r *replica, l *laggard, d time.Duration) {
 	before := rt.network.connectedSince(l.to)
 	timer := rt.cfg.Clock.NewTimer(d)
@@ -131,7 +131,7 @@ func (rt *raftTransport) checkStillUseful(r *replica, l *laggard) error {
 func (r *replica) encodedSnapshotSize() []byte {
 	onDisk, err := r.store.DiskUsage()
 	if err != nil {
-		return nil // The receiver then skips checkRoom.
+		return nil // Without a size, the receiver does not check for disk space.
 	}
 	return binary.BigEndian.AppendUint64(nil, min(onDisk, uint64(max(r.store.Bytes(), 0))))
 }
@@ -185,8 +185,9 @@ func (rt *raftTransport) receiveSnapshot(ctx context.Context, from uint64, heade
 		return errors.New("member: the rows of a snapshot do not match its index and term")
 	}
 	r.StepSnapshot(&group.Incoming{Message: msg, Rows: in})
-	// Do not return before the local raft node has processed the snapshot. Returning lets the leader send the next
-	// entries. If the node rejected them as too early, the leader would send another snapshot.
+	// Wait until the local raft node has processed the snapshot. Once this call returns, the leader sends the
+	// entries that follow the snapshot. If they arrived too early, the node would reject them, and the leader
+	// would send another snapshot.
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer context.AfterFunc(rt.stopCtx, cancel)()

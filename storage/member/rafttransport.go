@@ -41,12 +41,12 @@ func (rt *raftTransport) canWait(r *replica, msg *raftpb.Message) bool {
 	case raftpb.MsgHeartbeat, raftpb.MsgHeartbeatResp:
 		return len(msg.GetContext()) == 0 // A heartbeat with a context confirms an epoch, and reads wait for it.
 	case raftpb.MsgApp:
-		// An empty append only carries the commit index. The sequencer may delay it, because the receiver must wait for
-		// the sequencer's next entry or promise anyway. Any other leader sends it at once, because the sequencer needs
-		// the commit index to answer requests.
+		// An empty append carries only the commit index. If this leader is the sequencer, the append can wait: the
+		// receiver must wait for the sequencer's next entry or promise anyway. If another member is the sequencer, the
+		// append is urgent: the sequencer needs the commit index to answer requests.
 		return len(msg.GetEntries()) == 0 && rt.seq.isLocal.Load()
 	case raftpb.MsgAppResp:
-		// If the index is the same as in the previous response, this is the response to an empty append. It can wait.
+		// A response with the same index as the previous response answers an empty append, so it can wait.
 		return r.acknowledged.Swap(msg.GetIndex()) == msg.GetIndex() && !msg.GetReject()
 	}
 	return false

@@ -37,7 +37,8 @@ func (ho *handover) canBeSequencer(ctx context.Context, id uint64) bool {
 			return false
 		}
 	}
-	// A member that answers slowly, perhaps over a busy link, would be a slow sequencer.
+	// Limit the wait for the reply. A member that answers slowly, perhaps over a busy link, would be a slow
+	// sequencer.
 	ctx, cancel := context.WithTimeout(ctx, ho.cfg.electionTimeout())
 	defer cancel()
 	reply, err := ho.network.peers.Call(ctx, id, methodReach, nil)

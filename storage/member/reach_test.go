@@ -31,7 +31,7 @@ func TestNoLeadDuringRestore(t *testing.T) {
 	open()
 	l.lags.ready()
 	require.Equal(t, "written at once", l.lags.get("k"))
-	// The member can become the leader only after the snapshot transfer has ended. It may begin to serve earlier, so
-	// retry.
+	// The lagging member can become the leader only after the snapshot transfer has ended. But it may begin to
+	// serve before that, so retry MoveLeader.
 	l.eventually(func() bool { return other.MoveLeader(t.Context(), l.lags.id()) == nil }, "the leadership did not move")
 }

@@ -31,9 +31,9 @@ type readPath struct {
 // Read answers an *evaluate.Range, or a read-only *evaluate.Txn, at one revision. Unless serializable is
 // set, that revision includes every write acknowledged before the call.
 //
-// Read fails with evaluate.ErrRecordsChanged if this member has a newer version of checked.Table when the read ends. If
-// the read is linearizable and checked.Version is not 0, this check sees every table change acknowledged before the
-// call.
+// After reading, Read compares checked.Version with this member's version of checked.Table. If the member's
+// version is newer, Read fails with evaluate.ErrRecordsChanged. For a linearizable read with a nonzero
+// checked.Version, the member's version includes every table change acknowledged before the call.
 func (m *Member) Read(ctx context.Context, op evaluate.Op, serializable bool, checked TableVersion) (evaluate.Result, error) {
 	groups := m.leases.groupsOf(op)
 	if checked.Version > 0 && !serializable {
@@ -70,8 +70,8 @@ func (rp *readPath) atHead(
 		trace.Mark(tracing.Reading)
 		res, err := fn(head)
 		trace.Mark(tracing.Read)
-		// A concurrent compaction can fail a read in two ways. It may delete versions that the read needs, or it may
-		// take effect between a transaction's comparisons and its branch.
+		// Retry if a concurrent compaction may have caused the error. A compaction can delete versions that the
+		// read needs, or it can take effect between a transaction's comparisons and its branch.
 		if !errors.Is(err, mvcc.ErrCompacted) || compacted <= head && rp.backend.space.Compacted() == compacted {
 			return res, err
 		}
@@ -110,7 +110,8 @@ func (m *Member) RangeStream(
 		}
 	}
 	res, err := m.reads.atHead(ctx, groups, serializable, func(head int64) (evaluate.Result, error) {
-		// A retry by atHead is safe: ErrCompacted can only occur before w gets the first key.
+		// It is safe for atHead to call this function again. It does so only after ErrCompacted, and that error cannot
+		// occur once w has received a key.
 		return evaluate.Stream(ctx, m.reads.reader, head, r, &walk)
 	})
 	if err == nil && !begun {

@@ -25,8 +25,8 @@ func (rp *readPath) serializableRevision(ctx context.Context, groups mvcc.GroupS
 			return 0, rp.cause(wait)
 		}
 	}
-	// A former sequencer has applied every write that it acknowledged, so it may be able to read above its closed
-	// revision.
+	// A former sequencer may be able to read above its closed revision, because it has already applied every
+	// write that it acknowledged.
 	shown := rp.backend.line.Present()
 	if shown > rp.backend.line.Closed() && shown >= rp.backend.space.Compacted() && rp.backend.line.HasOwn(groups, shown) {
 		return shown, nil
@@ -34,15 +34,15 @@ func (rp *readPath) serializableRevision(ctx context.Context, groups mvcc.GroupS
 	rev, err := rp.closedRevision(ctx)
 	if err == nil && rev < shown {
 		// This member has reported a revision to clients, but has not caught up to it. Read at an older revision
-		// instead. The revision in the response header may then go backwards. But a key's version cannot go backwards
-		// if the read stays within one group.
+		// instead. The revision in the response header may then go backwards. Even so, a read within one group never
+		// sees a key's version go backwards.
 		rev = rp.backend.line.Complete(groups)
 	}
 	return rev, err
 }
 
-// closedRevision returns the closed revision, after a limited wait for it to catch up. The result may still be below a
-// revision that this member has reported to clients.
+// closedRevision returns the closed revision. If this member has already reported a higher revision to clients,
+// closedRevision first waits for that revision to close. The wait is limited, so the result may still be lower.
 func (rp *readPath) closedRevision(ctx context.Context) (int64, error) {
 	if err := rp.readiness.wait(ctx); err != nil {
 		return 0, err
@@ -62,8 +62,8 @@ func (rp *readPath) closedRevision(ctx context.Context) (int64, error) {
 	return rp.backend.line.Closed(), nil
 }
 
-// unlessStuck runs the given wait function, but gives up with errStuck if the member is stuck. It interrupts the wait
-// at every tick to check.
+// unlessStuck calls wait and returns its result, or returns errStuck if the member is stuck. At every tick it
+// interrupts wait, checks whether the member is stuck, and calls wait again.
 func (rp *readPath) unlessStuck(ctx context.Context, wait func(context.Context) error) error {
 	for !rp.isStuck() {
 		tick, cancel := context.WithTimeout(ctx, rp.cfg.TickInterval)
@@ -76,14 +76,14 @@ func (rp *readPath) unlessStuck(ctx context.Context, wait func(context.Context) 
 	return errStuck
 }
 
-// isStuck reports whether waiting for the closed revision to catch up is useless.
+// isStuck reports whether the closed revision has stalled, and there is no point in waiting for it.
 func (rp *readPath) isStuck() bool {
 	still := rp.health.stalledFor(&rp.health.closing)
 	if still == 0 {
 		return false
 	}
-	// Give up if a remote sequencer has not advanced the revision for an election timeout, or if no quorum is
-	// reachable.
+	// The member is stuck in two cases: the sequencer is another member and has not advanced the closed revision
+	// for an election timeout, or no quorum is reachable.
 	if still >= rp.cfg.electionTimeout() && !rp.seq.isLocal.Load() {
 		return true
 	}

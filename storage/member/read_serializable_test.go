@@ -120,7 +120,7 @@ func TestShownAfterTheEpoch(t *testing.T) {
 		waits <- answer{rev, err}
 	}()
 	l.backend.line.End()
-	// Revision 5 was already in the log, so it is applied and acknowledged.
+	// Revision 5 was in the log before the epoch ended, so it is still applied and acknowledged.
 	l.apply(0, 5, &mvcc.Outcome{})
 	require.EqualValues(t, 5, l.Revision())
 	require.Equal(t, answer{2, nil}, <-waits, "revision 3 may still be applied, so the read must stay below it")
@@ -131,7 +131,8 @@ func TestShownAfterTheEpoch(t *testing.T) {
 	require.EqualValues(t, 2, l.Closed())
 }
 
-// A serializable read that stops waiting for the closed revision still sees the newest keys of its group.
+// TestShownWithoutPromise makes a serializable read give up waiting for the closed revision. The read must
+// still see the newest keys of its group.
 func TestShownWithoutPromise(t *testing.T) {
 	l := newLagging(t)
 	close(l.readiness.ready)

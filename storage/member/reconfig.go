@@ -31,8 +31,8 @@ var (
 	ErrTooManyLearners = errors.New("member: too many learners")
 	// ErrNotEnoughStarted means that the started members would not form a quorum after the change.
 	ErrNotEnoughStarted = errors.New("member: not enough started members")
-	// ErrUnhealthy means that a change might lose the quorum, because too few members have been connected
-	// for long enough.
+	// ErrUnhealthy means that a membership change could leave the cluster without a quorum: too few members have
+	// been connected for long enough.
 	ErrUnhealthy = errors.New("member: unhealthy cluster")
 )
 
@@ -53,8 +53,8 @@ type reconfig struct {
 type memberChange struct {
 	Kind group.ConfChange `json:"kind"`
 	Info Info             `json:"info"`
-	// Promote is set if an AddVoter change promotes a learner. Publish is set if an UpdateMember change sets the
-	// name and the client URLs.
+	// Promote is set if Kind is AddVoter and the change promotes a learner.
+	// Publish is set if Kind is UpdateMember and the change sets the member's name and client URLs.
 	Promote bool `json:"promote,omitempty"`
 	Publish bool `json:"publish,omitempty"`
 	// Again means that an earlier attempt had an unknown outcome. If that attempt made the change, this attempt
@@ -72,8 +72,8 @@ func (m *Member) MemberAdd(ctx context.Context, peerURLs []string, learner bool)
 	for now := m.cfg.Clock.Now(); ; now = now.Add(time.Second) {
 		info := Info{ID: addedMemberID(peerURLs, now), PeerURLs: peerURLs}
 		members, err := m.reconfig.request(ctx, memberChange{Kind: kind, Info: info})
-		// The new ID may belong to a removed member, and IDs are never reused. An ID is a hash of the URLs and the time
-		// in seconds, so retry with the next second.
+		// The new ID may equal that of a removed member, and IDs are never reused. An ID is a hash of the URLs and of
+		// the time in seconds. So add a second to the time, and retry with the resulting ID.
 		if errors.Is(err, ErrMemberExists) && ctx.Err() == nil {
 			continue
 		}
@@ -113,8 +113,8 @@ func (rc *reconfig) request(ctx context.Context, change memberChange) ([]Info, e
 		}
 		if change.Kind == group.RemoveReplica && change.Info.ID == rc.id.MemberID &&
 			(rc.isMade(change) || errors.Is(rc.err(), ErrRemoved)) {
-			// This member may never apply its own removal, because the others no longer talk to it. So the local list
-			// may still contain this member.
+			// This member may never apply its own removal, because the others no longer talk to it. Its local list of
+			// members may therefore still include it, so remove it from the result.
 			isThis := func(i Info) bool { return i.ID == rc.id.MemberID }
 			return slices.DeleteFunc(rc.membership.list(), isThis), nil
 		}
@@ -128,8 +128,8 @@ func (rc *reconfig) request(ctx context.Context, change memberChange) ([]Info, e
 	return decodeMembers(reply)
 }
 
-// serveMembersNow implements MembersNow on the sequencer. Once the sequencer has confirmed its epoch, it has
-// applied every acknowledged change.
+// serveMembersNow implements MembersNow on the sequencer. It first confirms the sequencer's epoch. That
+// guarantees that the sequencer has applied every acknowledged membership change.
 func (rc *reconfig) serveMembersNow(ctx context.Context) ([]byte, error) {
 	if _, err := rc.seq.localPoint(ctx, 0); err != nil {
 		return nil, err
@@ -180,16 +180,17 @@ func (rc *reconfig) serveChange(ctx context.Context, payload []byte) ([]byte, er
 	return rc.membership.encode()
 }
 
-// noteChange waits until each group has committed one more entry after the membership change. After a crash, that entry
-// tells a member that the change is committed. So any majority of the new membership can elect a leader, even if all
-// members are killed right after the change is acknowledged.
+// noteChange waits until each group has committed one more entry after the membership change. A member that
+// finds this entry in its log after a crash knows that the change is committed. So any majority of the new
+// membership can elect a leader, even if all members are killed right after the change is acknowledged.
 //
 // If the quorum is lost during the wait, noteChange gives up after an election timeout.
 func (rc *reconfig) noteChange(ctx context.Context) error {
 	// A cluster of two needs no extra entry, because its only majority is both members.
 	//
-	// Also skip the wait if the quorum is lost, for example because an added member has not started. The sequencer will
-	// then soon lose its leadership. It must acknowledge the change before that, as etcd does.
+	// Also skip the wait if the quorum is lost, for example because an added member has not started. Without a
+	// quorum the sequencer soon loses its leadership. Like etcd, it must acknowledge the change while it still
+	// leads.
 	if len(rc.backend.core.Replicas().Voters) <= 2 || !rc.network.canElect() {
 		return nil
 	}
@@ -215,7 +216,8 @@ func (rc *reconfig) noteChange(ctx context.Context) error {
 	return err
 }
 
-// isMade reports whether core has applied a change. It is always false for an update, which is idempotent.
+// isMade reports whether core has applied a membership change. For a member update it always returns false,
+// which is safe because an update is idempotent.
 func (rc *reconfig) isMade(change memberChange) bool {
 	r, id := rc.backend.core.Replicas(), change.Info.ID
 	switch change.Kind {
@@ -236,9 +238,10 @@ func (rc *reconfig) makeChange(ctx context.Context, change memberChange) error {
 		return err
 	}
 	if change.Kind == group.RemoveReplica && change.Info.ID == rc.id.MemberID {
-		// The sequencer must not remove itself, so hand over first. The groups may still need a removed member's vote,
-		// so the member must keep running until the sequencer has applied the removal in every group. In a cluster of
-		// two, the remaining member might otherwise never learn that the removal is committed.
+		// The sequencer must not remove itself, so hand its role to another member first. A member that is being
+		// removed must keep running until the sequencer has applied the removal in every group, because the groups may
+		// still need its vote. Otherwise, in a cluster of two, the remaining member might never learn that the removal
+		// is committed.
 		if to := rc.handover.successor(ctx); to != 0 {
 			if rc.handover.moveLead(ctx, to) == nil && !rc.cfg.SpreadLeaders {
 				rc.handover.giveGroups(ctx)
@@ -258,8 +261,8 @@ func (rc *reconfig) makeChange(ctx context.Context, change memberChange) error {
 	if err := rc.followInAll(ctx, rc.backend.core.Replicas()); err != nil {
 		return err
 	}
-	// A member joins core first and leaves core last. This way core always knows the members that the other groups need
-	// for a quorum (docs/protocol.md, 8).
+	// A member joins core before the other groups, and leaves core after them. So core always knows every member
+	// that another group needs for a quorum (docs/protocol.md, 8).
 	if change.Kind == group.RemoveReplica {
 		if err := rc.followInAll(ctx, rc.backend.core.Replicas().Without(change.Info.ID)); err != nil {
 			return err
@@ -291,7 +294,8 @@ func (rc *reconfig) changeCore(ctx context.Context, change memberChange) error {
 	})
 }
 
-// followInAll changes the replicas of every group except core, one step at a time, until they equal the given set.
+// followInAll gives every group except core the replicas in the set to. It proposes one configuration change at
+// a time.
 func (rc *reconfig) followInAll(ctx context.Context, to group.Replicas) error {
 	for _, r := range rc.backend.replicas[1:] {
 		err := rc.proposeUntil(ctx,
@@ -344,7 +348,7 @@ func (rc *reconfig) proposeUntil(ctx context.Context, isDone func() bool, propos
 			return group.ErrLeaderChanged
 		}
 		if ctx.Err() != nil {
-			return rc.cause(ctx) // Do not propose after the caller may have seen a failure.
+			return rc.cause(ctx) // Do not propose: the caller may already have seen a failure.
 		}
 		propose()
 		if err := rc.await(ctx, changed, rc.cfg.TickInterval); err != nil {

@@ -8,7 +8,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/group"
 )
 
-// checkChange applies etcd's checks to a change, and completes change.Info with the member's unchanged fields.
+// checkChange validates a membership change as etcd does. If the change updates or promotes a member,
+// checkChange also copies the member's unchanged fields into change.Info.
 func (rc *reconfig) checkChange(ctx context.Context, change *memberChange) error {
 	members := rc.membership.list()
 	have, found := find(members, change.Info.ID)
@@ -66,8 +67,8 @@ func (rc *reconfig) checkAdd(members []Info, learner bool) error {
 			return ErrNotEnoughStarted
 		}
 	}
-	// As in etcd, assume that the new member never starts, even if it is a learner. A single member is exempt,
-	// because otherwise its cluster could never grow.
+	// As in etcd, require a healthy quorum even if the new member never starts. This applies to a new learner too.
+	// A cluster with one voter is exempt, because it could otherwise never grow.
 	if len(v) > 1 && rc.network.countHealthy(v, healthInterval) < (len(v)+1)/2+1 {
 		return ErrUnhealthy
 	}
@@ -87,7 +88,7 @@ func (rc *reconfig) checkRemove(members []Info, gone Info) error {
 		return ErrNotEnoughStarted
 	}
 	if gone.ID != rc.id.MemberID && rc.network.isAway(gone.ID) {
-		return nil // The member to remove is not part of the current quorum.
+		return nil // The member is unreachable, so the quorum does not depend on it.
 	}
 	if rc.network.countHealthy(v, healthInterval)-1 < 1+(len(v)-1)/2 {
 		return ErrUnhealthy

@@ -8,11 +8,11 @@ import (
 	"github.com/pebbledash/pebbledash/storage/group"
 )
 
-// A learner can be promoted if it meets either of these limits.
+// A learner can be promoted if it satisfies at least one of these two thresholds.
 const (
 	// minCaughtUpPercent is the share of the log that the learner must have received, as in etcd.
 	minCaughtUpPercent = 90
-	// maxInflightEntries is how many entries the learner may lack. The missing entries may just be in flight.
+	// maxInflightEntries is how many entries the learner may lack. So few entries may simply still be in flight.
 	maxInflightEntries = 16
 )
 
@@ -47,8 +47,8 @@ func (rc *reconfig) inSync(ctx context.Context, learner uint64) error {
 	return nil
 }
 
-// waitInSync waits until this member is a voter, or a learner that could be promoted. Tools promote a learner as
-// soon as it is ready, so the member must not report readiness earlier.
+// waitInSync waits until this member is a voter, or a learner that could be promoted. The member must not
+// report readiness before then, because tools promote a learner as soon as it reports readiness.
 func (rc *reconfig) waitInSync(ctx context.Context) {
 	for {
 		self, found := find(rc.membership.list(), rc.id.MemberID)
@@ -65,7 +65,8 @@ type caughtUpQuestion struct {
 	Learner uint64 `json:"learner"`
 }
 
-// askCaughtUp is like inSync for one group. It asks the group's leader, which alone tracks the learner's progress.
+// askCaughtUp is like inSync, but checks only one group. It asks the group's leader, because only the leader
+// tracks the learner's progress.
 func (rc *reconfig) askCaughtUp(ctx context.Context, q caughtUpQuestion) error {
 	leader := rc.backend.replicas[q.Place].Status().Leader
 	if leader == rc.id.MemberID {

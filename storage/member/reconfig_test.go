@@ -64,8 +64,8 @@ func TestAddWhileOneIsDown(t *testing.T) {
 // must answer at once, so that the operator can start the new member. A leader that waited for a quorum would step down
 // and never answer.
 func TestAddThatLosesTheQuorum(t *testing.T) {
-	// The election timeout is 12 s. That is short enough for the first election to finish before the test gives up, and
-	// long enough for a leader without a quorum to answer before it steps down.
+	// The election timeout is 12 s. A longer timeout could make the test give up before the first election
+	// finishes. A shorter one could make a leader without a quorum step down before it answers.
 	c := newCluster(t, 3, func(cfg *member.Config) { cfg.ElectionTicks = 400 })
 	leader := c.leader()
 	down := c.nodes[0]

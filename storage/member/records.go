@@ -20,7 +20,7 @@ type records struct {
 	backend *backend
 	seq     *sequencerLink
 
-	mu sync.Mutex // held while a table is read from core's store, and while tables is replaced
+	mu sync.Mutex // held while reading a table from core's store or replacing rs.tables
 	// tables has an entry for each table that was ever read. The entry is nil if the table must be read again. The
 	// map is replaced and never modified, so that a request's lookup takes no lock.
 	tables atomic.Pointer[map[string]*table]
@@ -166,7 +166,8 @@ func (wp *writePath) writeRecords(
 	if _, err := wp.do(ctx, &evaluate.Records{Table: name, Version: version, Writes: writes}, TableVersion{}); err != nil {
 		return 0, err
 	}
-	// Records have no revision, so wp.do has not waited for them to be applied here.
+	// wp.do waits only until this member has reached the answer's revision. A write of records has no revision,
+	// so wait here until this member has applied the write.
 	return version + 1, wp.records.wait(ctx, name, version+1)
 }
 

@@ -71,8 +71,9 @@ func (r *removal) apply(groupIndex int, voters []uint64, removed ...uint64) {
 	require.NoError(r.t, err)
 }
 
-// TestRemovalsAtOnce checks that a removal is not missed if it happens during a flush. Core removes two members and
-// flushes. Meanwhile a second group drops one of the two. Both members must end up refused.
+// TestRemovalsAtOnce checks that a removal is not missed if it happens during a flush. The core group removes
+// two members, which starts a flush. During the flush, a second group also removes one of these members. In the
+// end, Admit must refuse both members.
 func TestRemovalsAtOnce(t *testing.T) {
 	var r *removal
 	var others sync.WaitGroup
@@ -96,8 +97,9 @@ func TestRemovalsAtOnce(t *testing.T) {
 	require.Error(t, handler{r.Member}.Admit(leaves))
 }
 
-// TestNeededMemberIsNotForgotten checks that core's removal of a member is not flushed while another group needs the
-// member's vote. Only core stores the member's address, so a restart after the flush would lose the address.
+// TestNeededMemberIsNotForgotten removes a member from core while another group still needs that member's
+// vote. The removal must not be flushed to disk yet. Only core stores the member's address, so a restart after
+// such a flush would lose the address.
 func TestNeededMemberIsNotForgotten(t *testing.T) {
 	var flushes atomic.Int64
 	r := newRemoval(t, func() { flushes.Add(1) })

@@ -7,8 +7,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/group"
 )
 
-// load reads the members from core's state, and connects to them. It refuses connections from a removed member once no
-// local group lists that member as a replica.
+// load reads the members from core's state, and connects to them. Once no local group lists a removed member
+// as a replica, load makes this member refuse connections from the removed member.
 func (ms *membership) load() error {
 	ms.loadMu.Lock()
 	defer ms.loadMu.Unlock()
@@ -30,11 +30,11 @@ func (ms *membership) load() error {
 	news := len(removed) > len(ms.removed)
 	refuses := slices.ContainsFunc(ids, func(id uint64) bool { return refused[id] && !ms.refused[id] })
 	ms.mu.Unlock()
-	// Make a removal durable in every group before refusing the removed member. Once refused, that member stops, and no
-	// group can get its vote or its commit index.
+	// Make a removal durable in every group before refusing the removed member's connections. A refused member
+	// stops, and then no group can get its vote or its commit index.
 	//
-	// Do not flush while a group still needs the removed member. The flush erases the member's address from disk, so
-	// the group could not reach the member after a restart.
+	// Do not flush while a group still needs the removed member. The flush erases the member's address from
+	// disk, so the group could not reach the member after a restart.
 	if refuses {
 		if err := ms.backend.flushState(); err != nil {
 			return err
@@ -77,8 +77,8 @@ func (ms *membership) stillNeeded(removed map[uint64]bool) (map[uint64]bool, err
 			return nil, err
 		}
 		for id := range removed {
-			// If this member is not a voter, it refuses nobody. The voters may still forget the removal in a power
-			// loss, and would then need the removed member's vote.
+			// If this member is not a voter, treat every removed member as still needed. A power loss could make the
+			// voters forget the removal, and they would then need the removed member's vote.
 			if replicas.Has(id) || !slices.Contains(replicas.Voters, ms.id.MemberID) {
 				all[id] = true
 			}
@@ -87,9 +87,9 @@ func (ms *membership) stillNeeded(removed map[uint64]bool) (map[uint64]bool, err
 	return all, nil
 }
 
-// refusesAll reports whether all removed members are refused.
+// refusesAll reports whether this member refuses every member that has been removed from the cluster.
 func (ms *membership) refusesAll() bool {
-	// Wait for a running call of load, which may have read a group's replicas before they changed.
+	// If ms.load is running, wait for it to return. It may have read a group's replicas before they changed.
 	ms.loadMu.Lock()
 	defer ms.loadMu.Unlock()
 	ms.mu.Lock()

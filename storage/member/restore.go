@@ -96,7 +96,7 @@ func Restore(ctx context.Context, cfg RestoreConfig) (_ Restored, err error) {
 	}
 	dir, err := OpenDataDir(DataDirConfig{Dir: cfg.Dir, FS: cfg.FS, Logger: cfg.Logger})
 	if errors.Is(err, ErrLocked) {
-		return Restored{}, err // Another process owns the directory by now.
+		return Restored{}, err // Do not clean up: another process has locked the directory.
 	}
 	if err != nil {
 		return Restored{}, errors.Join(err, remove())

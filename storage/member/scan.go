@@ -16,7 +16,8 @@ const cachedScanKeys = 1000
 func (m *Member) Scan(ctx context.Context, key, end []byte, serializable bool, fn func(mvcc.Cursor) error) (int64, error) {
 	res, err := m.reads.atHead(ctx, m.backend.groups, serializable, func(head int64) (evaluate.Result, error) {
 		res := evaluate.Result{Revision: head}
-		// atHead retries after ErrCompacted. That is safe, because the error can only occur before the first key.
+		// If this Scan returns ErrCompacted, atHead runs the whole callback again. That is safe: the error can occur
+		// only before the first key, so fn sees no key twice.
 		cursor, err := heldReader{m.backend.space, m.env}.Scan(ctx, mvcc.SpanOf(key, end), head)
 		if err != nil {
 			return res, err

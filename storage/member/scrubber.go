@@ -70,7 +70,7 @@ func (s *scrubber) scrub(ctx context.Context) error {
 		}
 		switch err := s.saveHashTail(ctx, to); {
 		case errors.Is(err, mvcc.ErrCompacted):
-			continue // A newer compaction is effective, so remember its hash instead.
+			continue // A newer compaction has taken effect. Start over with it.
 		case err != nil:
 			return err
 		}

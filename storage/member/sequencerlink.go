@@ -107,8 +107,8 @@ func asRetryable(err error) error {
 // remote returns the member to send requests to, or 0 if requests should wait here.
 func (sl *sequencerLink) remote() uint64 {
 	leader := sl.backend.core.Status().Leader
-	// Also wait if the leader's heartbeats are overdue. A write would fail at a dead leader. If the write waits here,
-	// it can go to the next leader.
+	// Requests also wait if the leader's heartbeats are overdue, because the leader may be dead. A write that is
+	// sent to a dead leader fails. A write that waits here can go to the next leader.
 	if leader == sl.id.MemberID || sl.network.silentTicks(leader) > sl.cfg.ElectionTicks/2 {
 		return 0
 	}
@@ -126,7 +126,7 @@ func (sl *sequencerLink) callRemote(ctx context.Context, method byte, payload []
 	return sl.network.callMember(ctx, leader, method, payload)
 }
 
-// awaitChange waits until a leader may have changed, for at most a tick.
+// awaitChange waits until a leader may have changed, or until one tick has passed.
 func (sl *sequencerLink) awaitChange(ctx context.Context) error {
 	return sl.await(ctx, sl.changed.wait(), sl.cfg.TickInterval)
 }

@@ -12,8 +12,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
-// silentHost is the listener of a host that can vanish. Once it is closed, new connections are neither
-// refused nor answered.
+// silentHost is a listener that simulates a host that vanishes from the network. Once the listener is closed,
+// new connections are neither refused nor answered.
 type silentHost struct {
 	net.Listener
 	conns  chan net.Conn

@@ -85,7 +85,7 @@ func sameStore(t *testing.T, want, got *member.Member) {
 	ctx := t.Context()
 	require.Equal(t, want.Revision(), got.Revision())
 	require.Equal(t, want.Compacted(), got.Compacted())
-	// Compacted versions may be visible until they are deleted.
+	// Compacted versions may stay visible until they are deleted, so wait for the deletion.
 	require.NoError(t, want.CompactWait(ctx, want.Compacted()))
 	require.NoError(t, got.CompactWait(ctx, got.Compacted()))
 	require.Equal(t, allChanges(t, want, want.Revision()), allChanges(t, got, want.Revision()))
@@ -276,7 +276,8 @@ func besideWrites(t *testing.T, copied func(*member.Member) *member.Member) {
 	go func() { done <- churn(ctx, m) }()
 	copies := histories(20)
 	compared := 0
-	// A copy cannot be compared if its revision is compacted meanwhile, so extra copies may be needed.
+	// The test compares each copy with the member at the copy's revision. If the member has compacted that revision
+	// by then, the comparison is skipped, so the loop may need extra copies.
 	for n := 0; n < copies || m.Compacted() == 0 || (compared <= copies/2 && n < 10*copies); n++ {
 		again := copied(m)
 		got, err := again.Read(t.Context(), &evaluate.Range{Key: []byte{0}, End: []byte{0}}, false, member.TableVersion{})
@@ -321,7 +322,7 @@ func churn(ctx context.Context, m *member.Member) error {
 		if _, err := m.Do(all, &evaluate.LeaseRevoke{ID: i}, member.TableVersion{}); err != nil {
 			return err
 		}
-		// Compact far behind the current revision, so that the revision of a concurrent copy can still be read.
+		// Compact far behind the current revision, so that a concurrent copy can still be read at its revision.
 		if rev := m.Revision() - 3000; i%10 == 0 && rev > 0 {
 			if _, err := m.Do(all, &evaluate.Compact{Revision: rev}, member.TableVersion{}); err != nil {
 				return err
@@ -356,7 +357,7 @@ func TestSnapshotStops(t *testing.T) {
 	require.NoError(t, err)
 	closed := make(chan error, 1)
 	go func() { closed <- m.Close() }()
-	for !errors.Is(err, group.ErrStopped) { // Once reads are refused, the snapshot is cancelled too.
+	for !errors.Is(err, group.ErrStopped) { // Wait until Close refuses reads. By then it has cancelled the snapshot.
 		_, err = m.Previous([]byte("k"), 2)
 	}
 	_, err = io.Copy(io.Discard, r)
@@ -434,7 +435,7 @@ func TestRestoreRefuses(t *testing.T) {
 			case op.Kind.ReadOrWrite() != errorfs.OpIsWrite || op.Kind == errorfs.OpRemoveAll || op.Kind == errorfs.OpRemove:
 				return nil
 			case over.Load():
-				select {} // A failed database would retry for ever.
+				select {} // Block, or the failed database would retry for ever.
 			case n.Add(1) >= at:
 				if at == other {
 					_ = fs.MkdirAll(fmt.Sprintf("f%d/other", at), 0o700)

@@ -26,8 +26,8 @@ func (rs *records) checkVersion(v TableVersion) error {
 	return err
 }
 
-// knowsNewest reports whether checkVersion would return nil. It never blocks: if the table is not cached, it returns
-// false.
+// knowsNewest is a non-blocking form of checkVersion. It reports whether checkVersion would return nil. If the
+// table is not cached, it returns false.
 func (rs *records) knowsNewest(v TableVersion) bool {
 	t := rs.all()[v.Table]
 	return v.Table == "" || t != nil && t.version <= v.Version

@@ -120,7 +120,8 @@ func (k *tokenKeys) loop(ctx context.Context) {
 	}
 }
 
-// learn fetches a member's keys. A member of the first release does not implement the method, and has no keys.
+// learn fetches a member's keys. A member that runs the first release does not implement methodTokenKeys, and
+// has no keys.
 func (k *tokenKeys) learn(ctx context.Context, id uint64) error {
 	ctx, cancel := context.WithTimeout(ctx, k.cfg.electionTimeout())
 	defer cancel()

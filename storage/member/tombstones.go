@@ -20,7 +20,8 @@ type tombstoneWriter struct {
 	due chan struct{}
 }
 
-// loop writes the missing tombstones. Only compactions, snapshots and backups wait for them.
+// loop writes the missing tombstones. Nothing waits for these tombstones except compactions, snapshots and
+// backups.
 func (tw *tombstoneWriter) loop(ctx context.Context) {
 	for {
 		for more := true; more; {

@@ -61,7 +61,8 @@ func (tr *truncator) loop(ctx context.Context) {
 	}
 }
 
-// isLogLong reports whether a flush of the state would let a log drop SnapshotCount entries.
+// isLogLong reports whether any group could truncate at least SnapshotCount entries from its log if the state
+// were flushed.
 func (tr *truncator) isLogLong() bool {
 	for _, r := range tr.backend.replicas {
 		first, _ := r.log.FirstIndex()
@@ -88,9 +89,9 @@ func (tr *truncator) truncate() error {
 	return nil
 }
 
-// maxCatchUpBytes bounds the disk space of the entries that are kept for slightly lagging replicas. The groups share
-// the log files, so one old entry of a quiet group could pin all later writes of the other groups. To prevent that,
-// the limit applies to whole files.
+// maxCatchUpBytes bounds the disk space of the log entries that are kept for slightly lagging replicas. The
+// limit counts the whole files that these entries keep on disk, not just the entries. The groups share the log
+// files, so one old entry of a quiet group could otherwise pin all later writes of the other groups.
 const maxCatchUpBytes = 256 << 20
 
 // truncatableUpTo returns the index up to which a log may be truncated. maxIndex is the last entry that the state no
@@ -112,14 +113,15 @@ func (c *Config) catchUpBehind(log *group.Log, maxIndex uint64) uint64 {
 	}))
 }
 
-// bytesFor returns the disk space needed to keep the entries after index: the larger of the entries' size and their
-// files' size.
+// bytesFor returns the disk space needed to keep the entries after index. This is the size of the entries or
+// the size of the files that hold them, whichever is larger.
 func bytesFor(log *group.Log, index uint64) int64 {
 	return max(log.BytesBehind(index), log.BytesKept(index+1))
 }
 
-// followLaggards releases the log entries that lagging replicas no longer need. If the remaining entries exceed
-// Config.HeldLogBytes, it gives up on lagging replicas.
+// followLaggards releases the log entries that lagging replicas no longer need. While the entries still held
+// for a group exceed Config.HeldLogBytes, followLaggards gives up on lagging replicas and stops holding entries
+// for them.
 func (tr *truncator) followLaggards(ctx context.Context) {
 	for _, r := range tr.backend.replicas {
 		if r.laggards.isEmpty() {

@@ -46,8 +46,8 @@ func metricOf(t *testing.T, reg *prometheus.Registry, name, group string) (sum f
 	return sum
 }
 
-// TestSnapshotCount: the log is truncated after a few small changes, although they fill no memtable. So a member that
-// has missed these changes needs a snapshot.
+// TestSnapshotCount checks that the log is truncated after a few small changes, even though they do not fill a
+// memtable. A member that has missed these changes must then receive a snapshot.
 func TestSnapshotCount(t *testing.T) {
 	registries := map[string]*prometheus.Registry{}
 	c := newCluster(t, 3, func(cfg *member.Config) {
@@ -196,7 +196,8 @@ func TestHeldLogIsBounded(t *testing.T) {
 	l.same()
 }
 
-// farLogs makes the entries in [first, upTo] too costly to keep, by reporting more than MaxCatchUpBytes for them.
+// farLogs reports that a replica at an index in [first, upTo] is more than MaxCatchUpBytes behind. That makes
+// the entries too costly to keep for such a replica.
 type farLogs struct {
 	*raftlog.Files
 	first, upTo uint64
@@ -246,8 +247,8 @@ func (largeRows) Load(_ mvcc.GroupID, entry func(raftlog.Position, int) error) (
 	return s, true, err
 }
 
-// TestLargeEntriesInDatabase: a log in a database also bounds the bytes that it keeps for slightly lagging
-// replicas.
+// TestLargeEntriesInDatabase checks that the entries kept for slightly lagging replicas are limited in bytes,
+// even if the log is stored in a database.
 func TestLargeEntriesInDatabase(t *testing.T) {
 	log, err := group.OpenLog(largeRows{}, 1)
 	require.NoError(t, err)
@@ -256,8 +257,8 @@ func TestLargeEntriesInDatabase(t *testing.T) {
 	require.EqualValues(t, 50, cfg.CatchUpBehind(log, 50), "entries after the applied index must be kept")
 }
 
-// TestNoRoom: a snapshot that does not fit is retried with backoff, logged once, and accepted when there is
-// room.
+// TestNoRoom checks that the leader retries a snapshot with backoff while the receiver's disk has no room for
+// it. Neither member may log every attempt. Once there is room, the receiver must accept the snapshot.
 func TestNoRoom(t *testing.T) {
 	disk := &smallDisk{}
 	l := newLagging(t, func(fs engine.FS) engine.FS { disk.FS = fs; return disk }, nil)

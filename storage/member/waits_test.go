@@ -17,8 +17,9 @@ import (
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
-// host lets a test pause a member. It serves as the member's clock and listener. A paused member neither ticks nor
-// reads. The ticker for pings never fires, so a member keeps the connections that it has dialed.
+// host lets a test pause a member. It serves as the member's clock and listener. A paused member gets no ticks,
+// and does not read from the connections that it has accepted. No member sends pings on a timer, so the members
+// that have dialed a paused member do not drop their connections to it.
 type host struct {
 	clock.Real
 	net.Listener
@@ -74,8 +75,8 @@ func (c hostConn) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// Close waits for the end of a pause. Otherwise gRPC's keepalive, which runs on real time, could close the connection
-// of a paused member.
+// Close blocks while the host is paused. Otherwise gRPC's keepalive, which runs on real time, could close the
+// connection of a paused member.
 func (c hostConn) Close() error {
 	c.host.pauseMu.RLock()
 	defer c.host.pauseMu.RUnlock()
@@ -219,7 +220,7 @@ func TestNoLeadForLeavingMember(t *testing.T) {
 	c := newCluster(t, 3, steady)
 	leader := c.leader()
 	leaving := c.except(leader)[0]
-	leaving.put("k", "v") // The put ensures that leaving is connected to the leader.
+	leaving.put("k", "v") // Connect the member to the leader by forwarding a put.
 	require.NoError(t, leader.NoteLeaving(t.Context(), leaving.id()))
 	require.ErrorIs(t, leader.MoveLeader(t.Context(), leaving.id()), member.ErrUnhealthy)
 }
@@ -230,8 +231,9 @@ func TestStrangerIsLoggedOnce(t *testing.T) {
 	c, hosts := onHosts(t)
 	leader := c.leader()
 	stranger := c.except(leader)[0]
-	// Wait until all members know each other's client URLs. Otherwise the replaced member would seem never to have
-	// served clients, and checkNotMeantToJoin would keep the stranger from starting.
+	// Wait until all members know each other's client URLs. A member without client URLs counts as never having
+	// served clients. If the member that the stranger replaces looked like that, checkNotMeantToJoin would keep
+	// the stranger from starting.
 	for _, n := range c.nodes {
 		c.eventually(func() bool {
 			return !slices.ContainsFunc(n.Members(), func(i member.Info) bool { return len(i.ClientURLs) == 0 })

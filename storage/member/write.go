@@ -28,19 +28,20 @@ type writePath struct {
 	pending pendingAnswers
 }
 
-// Do runs a write request, and returns once its effects are committed and applied on this member. After an error from
-// package mvcc, evaluate or lease, the request had no effect. After any other error, the outcome is unknown.
+// Do runs a write request, and returns once its effects are committed and applied on this member. After an
+// error from package mvcc, evaluate or lease, the request had no effect. After any other error, the outcome is
+// unknown.
 //
-// Do fails with evaluate.ErrRecordsChanged if the table version was already outdated before the call. The sequencer
-// checks the version, and then evaluates the request. The table may change in between. In that case the request is
-// treated as if it had run before the change.
+// If the table version in checked was already outdated before the call, Do fails with
+// evaluate.ErrRecordsChanged. The sequencer first checks the version, and then evaluates the request. If the
+// table changes between these two steps, the request is treated as if it had run before the change.
 func (m *Member) Do(ctx context.Context, op evaluate.Op, checked TableVersion) (evaluate.Result, error) {
 	return m.writes.do(ctx, op, checked)
 }
 
 func (wp *writePath) do(ctx context.Context, op evaluate.Op, checked TableVersion) (evaluate.Result, error) {
-	// If the process was suspended, confirm that this member is still the sequencer. If it has been replaced, all
-	// writes that arrived during the pause would fail here.
+	// If the process was suspended, another member may have become the sequencer. Check that first. Otherwise all
+	// writes that arrived during the pause would be tried locally, and would fail.
 	if wp.pauses.mayBeDeposed() {
 		if _, err := wp.reads.linearizableRevision(ctx, 0); err != nil {
 			return evaluate.Result{}, err
@@ -85,12 +86,13 @@ func (wp *writePath) doRemote(ctx context.Context, op evaluate.Op, checked Table
 	case err != nil && ctx.Err() != nil:
 		err = wp.cause(ctx)
 	case err == nil && compacts(op) > 0:
-		_, err = wp.reads.linearizableRevision(ctx, 0) // This waits until the compaction is effective here.
+		_, err = wp.reads.linearizableRevision(ctx, 0) // Wait until the compaction has taken effect on this member.
 	}
 	return res, err
 }
 
-// doLocal runs a request at the sequencer, which has applied every write acknowledged before its epoch.
+// doLocal runs a request on this member, which is the sequencer. A sequencer has applied every write that was
+// acknowledged before its epoch.
 func (wp *writePath) doLocal(ctx context.Context, op evaluate.Op, checked TableVersion) (evaluate.Result, error) {
 	for {
 		// Check the table version on every attempt, because counting the keys to delete may take a long time.
@@ -129,8 +131,8 @@ func (wp *writePath) tryLocal(ctx context.Context, op evaluate.Op) (res evaluate
 	return res, err
 }
 
-// unsettledPause is the delay before a delete request recounts its keys. The delay is needed only if a long log entry
-// is still being applied.
+// unsettledPause is how long a delete request waits before it counts its keys again. It waits only if a long
+// log entry is still being applied.
 const unsettledPause = 10 * time.Millisecond
 
 // count counts the keys that a request deletes, for the next attempt.

@@ -14,11 +14,11 @@ import (
 type Adoption struct {
 	// At is the revision of the backup. Newer versions in the checkpoint are dropped.
 	At int64
-	// Revision is the initial revision of the new state, and Compacted is its compacted revision. Invariant:
-	// At <= Revision, Compacted <= Revision.
+	// Revision is the initial revision of the new state, and Compacted is its compacted revision.
+	// Invariant: At <= Revision && Compacted <= Revision.
 	Revision, Compacted int64
-	// Keep reports whether to keep a record (records.go). A table's version is passed with an empty row name.
-	// If Keep is nil, all records are dropped.
+	// Keep reports whether to keep a record (records.go). It is also called for each table's version, with an
+	// empty row name. If Keep is nil, all records are dropped.
 	Keep func(table, row string) bool
 }
 
@@ -43,18 +43,18 @@ type adopter struct {
 	found Adopted
 }
 
-// Adopt turns a checkpoint of another member's state into the initial state of new groups, at the backup's revision
-// a.At. Its cost grows with the number of changes after that revision, not with the number of keys.
+// Adopt turns a checkpoint of another member's state into the initial state of new groups, at the backup's
+// revision a.At. Its cost grows with the number of changes after a.At, not with the number of keys.
 //
-//  1. It drops the versions after the revision, with their index rows and times. Their keys are
-//     attached to their earlier leases again.
-//  2. It drops the data of the old cluster: the applied indexes, raft's configuration, the last
-//     decision, the members, and the records that are not kept. The byte counts and the progress of
-//     Scrub stay.
-//  3. Leases have no revision, so those of the checkpoint stay. A lease that was revoked after the
-//     backup's revision may have left keys, through step 1 or because their group lagged. It is
-//     recreated with a minimal TTL, so that the keys expire. Snapshots in etcd's format do the same
-//     (storage/snapshot, noteLease).
+//  1. It drops the versions after a.At, with their index rows and times. It attaches the affected keys
+//     to their earlier leases again.
+//  2. It drops the old cluster's data: the applied indexes, raft's configuration, the last decision,
+//     the members, and the records that a.Keep rejects. It keeps the byte counts and the progress of
+//     Scrub.
+//  3. It keeps the checkpoint's leases, because leases have no revision. A lease that was revoked after
+//     a.At may still have keys, because step 1 brought them back or because their group lagged. Adopt
+//     recreates such a lease with a minimal TTL, so that the keys expire. Snapshots in etcd's format do
+//     the same (storage/snapshot, noteLease).
 func Adopt(ctx context.Context, db *engine.DB, groups []GroupID, a Adoption) (Adopted, error) {
 	ad := &adopter{Adoption: a, ctx: ctx, db: db, batch: db.NewBatch()}
 	defer func() { _ = ad.batch.Close() }()
@@ -208,7 +208,8 @@ func (ad *adopter) drop(s *Store, revs, key []byte) (freed int64, err error) {
 	if err != nil {
 		return 0, err
 	}
-	// The deletions above may have removed the 'a' row of the surviving version. Write that row again.
+	// The surviving version of key may use the same 'a' row as the version just deleted. So write the surviving
+	// version's 'a' row again.
 	stays := Head{}
 	if err := s.point(key, ad.At, func(h Head, _ []byte) { stays = h }); err != nil || stays.Lease == 0 {
 		return freed, err
@@ -259,7 +260,8 @@ func (ad *adopter) leases(g GroupID) error {
 		if g == CoreGroup {
 			return nil
 		}
-		// Always write the join row: the lease may have been revoked and granted again with the same ID.
+		// Write the join row even if the lease already existed. The lease may have been revoked, and then granted
+		// again with the same ID.
 		return errors.Join(ad.batch.Set(CoreGroup.joinKey(nil, id, g), nil, nil), ad.maybeCommit())
 	})
 }

@@ -34,7 +34,8 @@ type Batch struct {
 
 	// bulk holds the BulkDeletes that were added to the batch.
 	bulk bulkDeletes
-	// detached holds the 'a' rows of keys that left a lease. Commit deletes each row unless a BulkDelete needs it.
+	// detached holds the lease attachments ('a' rows) of keys that were detached from a lease. Commit deletes each
+	// row unless a BulkDelete needs it.
 	detached map[string]struct{}
 	// staged holds the pieces of an incomplete entry (staged.go).
 	staged [][]byte
@@ -65,7 +66,8 @@ type eventWithKV struct {
 	kv    mvccpb.KeyValue
 }
 
-// maxEventsPerAlloc limits how many events are allocated together. One retained event pins them all.
+// maxEventsPerAlloc limits how many events share one allocation. Keeping any one of these events keeps all of
+// them in memory.
 const maxEventsPerAlloc = 16
 
 // event adds an event to the batch's Outcome, and returns the event's Kv for the caller to fill in.
@@ -105,7 +107,7 @@ type Outcome struct {
 	Revision int64
 }
 
-// LeaseChange is a grant, revocation or checkpoint of a lease, or a group joining or leaving it.
+// LeaseChange records that a lease was granted, revoked or checkpointed, or that a group joined or left it.
 type LeaseChange struct {
 	ID int64
 	// TTL is the granted TTL, in seconds.
@@ -439,7 +441,7 @@ func (b *Batch) commitBulk() error {
 	for row := range b.detached {
 		lease, key := splitAttachKey([]byte(row))
 		if b.bulk.needs(lease, key) || s.pending().needs(lease, key) {
-			continue // WriteTombstones deletes it.
+			continue // WriteTombstones deletes this row later.
 		}
 		if err := b.pb.Delete([]byte(row), nil); err != nil {
 			return err
@@ -456,8 +458,8 @@ func (b *Batch) commitBulk() error {
 
 // commitRows commits and closes a Pebble batch. Only the applying goroutine may call it.
 func (s *Store) commitRows(rows *engine.Batch) error {
-	// The lock excludes WriteTombstones, and is needed only while a BulkDelete is pending. Only this goroutine adds
-	// BulkDeletes, so an empty list stays empty during the commit.
+	// commitMu keeps WriteTombstones from running during the commit. That matters only while a BulkDelete is
+	// pending. If none is pending now, none can appear during the commit, because only this goroutine adds them.
 	if len(s.pending()) > 0 {
 		s.commitMu.Lock()
 		defer s.commitMu.Unlock()

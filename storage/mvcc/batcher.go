@@ -169,9 +169,10 @@ func (b *batch) each(fn func(*Version) error) error {
 	return nil
 }
 
-// eachVersion calls fn for each revision of a walk, with its row. It reads the next batch concurrently.
+// eachVersion calls fn for each version that w visits. While fn processes one batch of versions, another
+// goroutine reads the next batch.
 func eachVersion(ctx context.Context, w *walk, fn func(*Version) error) error {
-	caller := ctx // caller.Err may become non-nil before the derived context is canceled.
+	caller := ctx // Keep the parent context, whose Err may be set before the child is canceled.
 	ctx, cancel := context.WithCancel(ctx)
 	w.ctx = ctx
 	free, full := make(chan *batch, 2), make(chan *batch)

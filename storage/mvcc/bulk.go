@@ -11,18 +11,19 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// One request may delete any number of keys: a range, or all keys of a lease. If they are many, the log does not list
-// them. It holds a BulkDelete with their bounds, their number and the revision. All replicas have the same versions
-// before that revision, so they find the same keys.
+// One request may delete any number of keys: a range, or all keys of a lease. If there are many keys, the log
+// does not list them. Instead it holds a BulkDelete with the keys' bounds, their count and the revision. All
+// replicas have the same versions before that revision, so every replica finds the same keys.
 //
-// Applying a BulkDelete writes one row, which hides the keys from that revision on. Their tombstones are written later,
-// in small batches, while other requests are served (tombstones.go). So neither the memory nor the delay of other
-// requests grows with the number of keys.
+// Applying a BulkDelete writes one row, which hides the keys from that revision on. Their tombstones are
+// written later, in small batches, while other requests are served (tombstones.go). So deleting more keys does
+// not take more memory, and does not delay other requests for longer.
 //
-//  1. In a revision with a BulkDelete, all changes are of different keys. So a BulkDelete deletes only versions of
-//     earlier revisions.
-//  2. A reader loads the list of pending BulkDeletes before it opens its view (Store.view). A BulkDelete that is not in
-//     the list either has all its tombstones in the view, or is newer than the revision being read.
+//  1. A revision with a BulkDelete changes no key twice. So a BulkDelete deletes only versions from earlier
+//     revisions.
+//  2. A reader loads the list of pending BulkDeletes before it opens its view (Store.view). If a BulkDelete is
+//     not in the list, then either the view has all its tombstones, or it is newer than the revision being
+//     read.
 
 // BulkDelete deletes the keys in [First, Last] that exist before its revision. If Lease is not 0, it deletes only the
 // keys of that lease.
@@ -119,7 +120,8 @@ func (l bulkDeletes) next(key []byte, h Head, upTo int64) int64 {
 	return 0
 }
 
-// mayUseRow reports whether a BulkDelete in l may need the attachment ('a' row) of lease and key to find the key.
+// mayUseRow reports whether a BulkDelete in l may need the 'a' row that attaches key to lease. A BulkDelete of
+// a lease finds its keys through these rows.
 func (l bulkDeletes) mayUseRow(lease int64, key []byte) bool {
 	return slices.ContainsFunc(l, func(d *bulkDelete) bool { return d.Lease == lease && d.spans(key) })
 }
@@ -132,8 +134,8 @@ func (l bulkDeletes) needs(lease int64, key []byte) bool {
 	})
 }
 
-// mayDetach reports whether a BulkDelete in l may have deleted key while it was attached to lease. If so, the key's
-// 'a' row may be stale.
+// mayDetach reports whether a BulkDelete in l may have deleted key while the key was attached to lease. If so,
+// the key's 'a' row may be stale.
 func (l bulkDeletes) mayDetach(lease int64, key []byte) bool {
 	return slices.ContainsFunc(l, func(d *bulkDelete) bool { return (d.Lease == 0 || d.Lease == lease) && d.spans(key) })
 }
@@ -177,7 +179,8 @@ func (s *Store) view(opts *engine.IterOptions) (*engine.Iterator, bulkDeletes, e
 		if err != nil || s.ingestCount.Load() == ingestsAtStart {
 			return it, pending, err
 		}
-		// An ingest has replaced the rows, and the new rows may have fewer tombstones. Try again.
+		// An ingest has just replaced the rows. The new rows may lack tombstones of BulkDeletes that were not yet in
+		// the pending list when it was read above. Try again.
 		if err := it.Close(); err != nil {
 			return nil, nil, err
 		}

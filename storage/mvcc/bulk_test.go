@@ -75,8 +75,8 @@ func (tw *twins) crash() {
 	tw.open()
 }
 
-// restore makes the bulk store ingest an earlier export of itself, which may have fewer tombstones. This imitates a
-// snapshot from a slower replica. It calls check during the ingest.
+// restore imitates a snapshot from a slower replica. It exports tw.bulk, lets that store write a few more
+// tombstones, and then makes it ingest the export. It calls check during the ingest.
 func (tw *twins) restore(check func()) {
 	rows := chunks(tw.t, tw.bulk, 1000)
 	_, err := tw.bulk.WriteTombstones(tw.t.Context(), 1+tw.rng.IntN(20))
@@ -86,7 +86,8 @@ func (tw *twins) restore(check func()) {
 
 func (tw *twins) key() string { return fmt.Sprintf("k%02d", tw.rng.IntN(30)) }
 
-// change either puts some keys, or deletes the keys of a range or a lease and sometimes puts one more key.
+// change makes one random change. It either puts a few keys, or deletes the keys of a range or of a lease. A
+// delete is sometimes followed by one put.
 func (tw *twins) change() {
 	named, bulk := mvcc.NewEffects(nil), mvcc.NewEffects(nil)
 	both := func(fn func(*mvcc.Effects)) { fn(named); fn(bulk) }
@@ -153,8 +154,8 @@ func (tw *twins) compact() {
 	tw.apply(tw.bulk, uint64(len(tw.log)), e.Bytes())
 }
 
-// readAll runs every kind of read, and returns the results as text. It reads the changes in the revisions [from, to],
-// and the keys at the last of these revisions.
+// readAll runs every kind of read, and returns the results as text. It reads the changes in the revision range
+// [from, to], and the keys as of the end of that range.
 func (tw *twins) readAll(s *mvcc.Store, from, to int64, one string) (out []string) {
 	ctx := context.Background()
 	sc, err := s.Scan(ctx, mvcc.Span{}, to)
@@ -312,8 +313,8 @@ func verified(t *testing.T, s *mvcc.Store) mvcc.Rows {
 	return rows
 }
 
-// TestBackupAmidTombstones adopts a checkpoint in which bulk deletes have only some of their tombstones. Deletes up to
-// the backup's revision must be completed, and later deletes must be undone.
+// TestBackupAmidTombstones adopts a checkpoint that was taken while the tombstones of bulk deletes were only
+// partly written. Bulk deletes up to the backup's revision must be completed, and later ones must be undone.
 func TestBackupAmidTombstones(t *testing.T) {
 	amid, before := 0, 0
 	for seed := range uint64(40) {
@@ -323,8 +324,8 @@ func TestBackupAmidTombstones(t *testing.T) {
 		}
 		at := tw.main
 		want := tw.readAll(tw.perKey, 1, at, "k07")
-		// finishMode selects when to finish the deletes up to the backup's revision: before the later changes (0),
-		// after them (1), or never (2).
+		// finishMode selects when the test calls FinishDeletes for the backup's revision: before the later
+		// changes (0), after them (1), or never (2).
 		finishMode := seed % 3
 		if finishMode == 0 {
 			require.NoError(t, tw.bulk.FinishDeletes(t.Context(), at))
@@ -358,8 +359,8 @@ func TestBackupAmidTombstones(t *testing.T) {
 	require.Greater(t, before, 5)
 }
 
-// TestReadsAmidAnIngest checks that a read in progress does not see deleted keys after an ingest. The ingested rows
-// lack some tombstones that the store had already written.
+// TestReadsAmidAnIngest checks that deleted keys do not reappear in a read that overlaps with an ingest. The
+// ingest replaces the store's rows with an older copy, which lacks some of the store's tombstones.
 func TestReadsAmidAnIngest(t *testing.T) {
 	tw := newTwins(t, 1)
 	e := mvcc.NewEffects(nil)
@@ -443,7 +444,7 @@ func TestReadsAmidAnIngest(t *testing.T) {
 			require.NoError(t, err)
 			require.Zero(t, found)
 			require.True(t, came)
-			if name != "versions" { // Versions writes the missing tombstones.
+			if name != "versions" { // The "versions" read writes the missing tombstones itself.
 				require.EqualValues(t, 3, tw.bulk.MissingTombstones())
 			}
 		})
@@ -461,8 +462,9 @@ func (c hookContext) Err() error {
 	return c.Context.Err()
 }
 
-// TestViewAmidAnIngest checks that a View has all tombstones despite an ingest. While NewView works on the second of
-// two stores, the first store ingests rows that lack tombstones.
+// TestViewAmidAnIngest checks that a View has all tombstones even if an ingest happens while the View is being
+// created. The test has two stores. While NewView is working on the second store, the first store ingests rows
+// that lack tombstones.
 func TestViewAmidAnIngest(t *testing.T) {
 	const keys = 1100 // enough for the walk to check the context
 	tw := newTwins(t, 1)

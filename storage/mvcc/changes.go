@@ -141,7 +141,7 @@ type keyChanges struct {
 	fn       func(*mvccpb.Event) error
 	// bulk holds the pending BulkDeletes that may delete the key.
 	bulk bulkDeletes
-	// last is the previous version, or nil if there is none or it is a tombstone.
+	// last is the most recently read version of the key. It is nil before the first version and after a tombstone.
 	last *Head
 }
 

@@ -28,7 +28,7 @@ type Counts struct {
 func spanCountKey(span Span, rev int64) countKey {
 	k := countKey{rev: rev, start: string(span.Key), end: string(span.End)}
 	if span.End == nil {
-		k.end = "\x00" // never a real end, because every End is greater than its Key
+		k.end = "\x00" // No real End is "\x00", because End is greater than Key.
 	}
 	return k
 }

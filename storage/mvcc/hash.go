@@ -25,8 +25,8 @@ func (s *Store) HashKV(ctx context.Context, rev int64) (hash uint32, hashRev, co
 	return hash, rev, compacted, err
 }
 
-// HashKV is like Store.HashKV for several stores. It hashes all stores as if they were compacted at the same revision,
-// and returns that revision as maxCompacted. It is the greatest of compacted and the stores' compacted revisions.
+// HashKV is like Store.HashKV, but for several stores. It hashes them as if all were compacted at maxCompacted,
+// which is the maximum of the compacted argument and each store's compacted revision.
 // REQUIRES: all changes up to rev are applied.
 func HashKV(
 	ctx context.Context, stores []*Store, rev, compacted int64,

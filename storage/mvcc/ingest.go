@@ -25,20 +25,21 @@ const maxTableBytes = 64 << 20
 //
 // # The order of Commit
 //
-//  1. Scrub is blocked. Otherwise a step of it could act on rows that no longer exist, and overwrite the
-//     scrubbed revision of the new rows with a lower one.
-//  2. Reads below the scrubbed revision of the new rows are refused, so no read misses a scrubbed version. A
-//     read that still sees the old rows may be refused early, but only for a compaction that is already
-//     decided. The pending BulkDeletes of the new rows are published too, because the old rows may have
-//     tombstones that the new rows lack (Store.view).
+//  1. Commit blocks Scrub. Otherwise a step of Scrub could act on rows that no longer exist, and overwrite
+//     the scrubbed revision of the new rows with a lower one.
+//  2. The store starts to refuse reads below the scrubbed revision of the new rows, because such reads could
+//     miss scrubbed versions. This may refuse a read that the old rows could still answer, but only for a
+//     compaction that is already decided. Commit also adds the pending BulkDeletes of the new rows to the
+//     store's list, because the new rows may lack tombstones that the old rows have (Store.view).
 //  3. The new rows replace the old ones, atomically and durably.
-//  4. The member's closed revision is written again. It is still valid, because the new state has all changes
-//     of the old state. A crash may lose this write, like any batch, together with all later batches.
-//  5. The store reloads its state in memory, and publishes its revision last.
+//  4. Commit writes the member's closed revision again. That revision is still valid, because the new state
+//     has all changes of the old state. As with any batch, a crash may lose this write and all later batches.
+//  5. The store reloads its in-memory state, and publishes its revision last.
 //
-// After a crash the stored closed revision is never ahead of the state. It covers only batches that were
-// committed before it, and memtables are flushed in order, so if it survived, those batches survived too.
-// Ingested rows were durable before it was written.
+// After a crash the stored closed revision is never ahead of the state. The closed revision covers only batches
+// that were committed before it was written. Memtables are flushed in order, so if that write survived the
+// crash, the earlier batches survived too. Ingested rows were already durable when the closed revision was
+// written.
 type Ingest struct {
 	db    *engine.DB
 	fs    engine.FS
@@ -334,8 +335,10 @@ func (in *Ingest) Drop() {
 	_ = in.fs.RemoveAll(in.dir)
 }
 
-// ReplacedIn counts the ingests that have replaced the stores' rows, or are about to. An ingest may drop tombstones
-// that FinishDeletes wrote. If the count is unchanged, the stores still have these tombstones.
+// ReplacedIn returns the number of ingests that have replaced the stores' rows, or are about to replace them.
+//
+// An ingest may drop tombstones that FinishDeletes wrote. To detect this, call ReplacedIn before and after
+// FinishDeletes. If both calls return the same number, the stores still have the tombstones.
 func ReplacedIn(stores []*Store) (n int64) {
 	for _, s := range stores {
 		n += s.ingestCount.Load()
@@ -361,7 +364,7 @@ func (s *Store) reload() error {
 	if !s.deferred {
 		s.Compact(compacted)
 	}
-	// Store the revision last, as Batch.Commit does.
+	// Store the revision last, so that a reader that sees it also sees all its effects. Batch.Commit does the same.
 	s.revision.Store(applied.Revision)
 	return nil
 }

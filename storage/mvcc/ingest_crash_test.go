@@ -58,7 +58,7 @@ type ingestCrash struct {
 	mem *engine.MemFS
 	db  *engine.DB
 	fs  engine.FS
-	// applied holds each group's applied index. durable holds the index of each group's last ingest.
+	// applied[g] is the applied index of group g. durable[g] is the index of the group's last ingest.
 	applied, durable [crashGroups]atomic.Uint64
 	committing       atomic.Int32
 	linkMu           sync.RWMutex // see linkFS; a leaf lock
@@ -217,7 +217,8 @@ func (c *ingestCrash) apply(s *mvcc.Store, g int, rng *rand.Rand, member bool) e
 	}
 	closed := c.closedAt(func(g int) uint64 { return c.applied[g].Load() })
 	if !member {
-		// Give the source a closed revision that is too high for the receiver, to check that an export omits it.
+		// Give the source a closed revision that is too high for the receiver. This checks that an export does not
+		// carry the source's closed revision.
 		closed = crashEntries
 	}
 	if rng.IntN(3) == 0 {
@@ -244,7 +245,7 @@ func (c *ingestCrash) ingest(s, source *mvcc.Store, id mvcc.GroupID) error {
 	for {
 		chunk, err := e.Next()
 		if err != nil {
-			break // If err is not io.EOF, Commit fails.
+			break // After any error but io.EOF, Commit will fail.
 		}
 		if err := in.Add(chunk); err != nil {
 			return err

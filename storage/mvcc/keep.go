@@ -12,8 +12,8 @@ import (
 //
 // The Keeper may receive a version twice, if the member crashes or ingests a snapshot before that version is deleted.
 type Keeper interface {
-	// Begin starts a round, and Kept ends it. The round covers the versions that were replaced in the revisions
-	// (from, to]. If the scrub abandons a round, later rounds deliver the same versions again.
+	// Begin starts a round, which lasts until the call of Kept. The round covers the versions that were replaced at
+	// a revision in (from, to]. If the scrub abandons a round, later rounds deliver the same versions again.
 	Begin(from, to int64)
 	// Most returns the approximate size limit of a round, in bytes.
 	Most() int64
@@ -45,7 +45,8 @@ type KeyRevision struct {
 	Newer int64
 }
 
-// Newer fills in each missing KeyRevision.Newer by looking up the key's next version in the store.
+// Newer sets the Newer field of each element where that field is 0. It finds the value by looking up the
+// key's next version in the store.
 func (s *Store) Newer(all []KeyRevision) error {
 	lower, upper := s.group.bounds(tableData)
 	it, err := s.db.NewIter(&engine.IterOptions{LowerBound: lower, UpperBound: upper})

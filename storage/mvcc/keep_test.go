@@ -70,7 +70,7 @@ func (k *keeper) Keep(key []byte, rev mvcc.Revision, record []byte) {
 	require.NoError(k.t, err)
 	k.versions++
 	k.bytes += int64(len(key) + len(record))
-	// The smallest round has two changes, and may exceed the limit.
+	// A round cannot shrink below two changes, so a round of that size may exceed the byte limit.
 	require.True(k.t, k.bytes <= k.maxBytes || k.versions <= 4, "%d bytes in %d versions", k.bytes, k.versions)
 	k.pending[rev] = fmt.Sprintf("%s deleted=%t v%d %s", v.Key, v.Tombstone, v.Head.Version, v.Value)
 	if k.lastKey != nil {

@@ -2,19 +2,19 @@ package mvcc
 
 import "errors"
 
-// An entry may be larger than a Pebble batch should be. So the key rows of a long entry are written
-// in several batches, and only the last marks the entry as applied:
+// An entry may be too large for one Pebble batch. So the key rows of a long entry are written in several
+// batches, and only the last batch marks the entry as applied:
 //
-//  1. Readers do not see the rows until then, because the rows' revisions are above the store's revision.
-//     Evaluation does read the newest versions, but it overlays them with the unapplied entries
+//  1. Readers do not see the rows before the last batch, because the rows' revisions are above the store's
+//     revision. Evaluation does read the newest versions, but it overlays them with the unapplied entries
 //     anyway.
-//  2. A crash in between leaves some of the rows. The entry is committed, so it is applied again
-//     after the start and writes the same rows. Rows without a revision, such as records and
-//     compactions, are in the last batch.
+//  2. A crash between batches leaves some of the rows. The entry is committed, so it is applied again after
+//     the restart and writes the same rows. Rows without a revision, such as records and compactions, are in
+//     the last batch.
 //  3. Until the entry is applied, metaUnfinished holds the highest revision of the rows written so far,
 //     so that Verify does not report them as damage.
-//  4. WriteTombstones may run in between. It keeps the 'a' rows that the entry may need
-//     (attachedAgain).
+//  4. WriteTombstones may run between batches. It keeps the 'a' rows that the entry may need (see
+//     attachedAgain).
 
 // defaultLongBytes is the default for SetLongBytes. If an entry's effects are larger, they are written in batches
 // of about this size.
@@ -64,8 +64,8 @@ func (b *Batch) endLong() error {
 			return err
 		}
 	}
-	// The log is replayed after a restart, so this batch may end before the partly written entry. Keep metaUnfinished
-	// in that case.
+	// After a restart the log is replayed, and this batch may hold only entries that precede the partly written
+	// one. In that case, keep the metaUnfinished row.
 	if b.store.unfinished == 0 || b.store.unfinished > b.next.Revision {
 		return nil
 	}

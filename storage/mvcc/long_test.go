@@ -13,8 +13,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// longEntry returns an entry that moves 300 keys to another lease, and deletes all but one in the next
-// revision.
+// longEntry returns an entry with two revisions. The first moves 300 keys to another lease, and the second
+// deletes all but one of them.
 func longEntry() []byte {
 	e := mvcc.NewEffects(nil)
 	e.LeaseGrant(8, 60)

@@ -55,7 +55,7 @@ func BenchmarkMemTables(b *testing.B) {
 				m := db.Metrics()
 				t := m.Total()
 				b.ReportMetric(float64(used.Nanoseconds())/1000/float64(puts), "cpu-µs/put")
-				// Pebble includes the values that flushes write to blob files in BlobBytesCompacted.
+				// In Pebble, BlobBytesCompacted also counts the values that are written to blob files during a flush.
 				b.ReportMetric(float64(t.TableBytesFlushed+t.TableBytesCompacted+t.BlobBytesCompacted)/float64(puts), "written-B/put")
 				b.ReportMetric(0, "ns/op")
 				require.NoError(b, db.Close())

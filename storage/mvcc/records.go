@@ -9,8 +9,9 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// Records hold small amounts of cluster data, such as users and alarms. Unlike clients' keys, they have no revision.
-// Instead, each table of records has a version that counts its changes. The version is stored under the empty key.
+// Records hold small amounts of cluster data, such as users and alarms. Unlike clients' keys, records have no
+// revision. Instead, each table of records has a version that counts its changes. The table stores this version
+// in the row whose key is empty.
 
 // RecordWrite sets or deletes one row of a table of records.
 type RecordWrite struct {

@@ -64,7 +64,7 @@ func (r *Replay) Retain(ctx context.Context, nextKept func() (Revision, bool, er
 	return errors.Join(err, w.err)
 }
 
-// remove deletes the current version of w.
+// remove deletes the version at which w is positioned.
 func (r *Replay) remove(w *walk) error {
 	rec, err := w.record()
 	if err != nil {

@@ -152,7 +152,7 @@ func (r *Restore) attach(g GroupID) error {
 	if err != nil {
 		return err
 	}
-	var joined int64 // The rows are sorted by lease.
+	var joined int64 // the last lease joined; the rows are sorted by lease
 	return r.settleAttachments(context.Background(), s, func(lease int64) error {
 		if g == CoreGroup || lease == joined || !r.leases[lease] {
 			return nil

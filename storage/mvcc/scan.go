@@ -266,8 +266,9 @@ func (sc *Scanner) Look(kv *mvccpb.KeyValue, keysOnly bool) error {
 
 // MaxSize implements Cursor.
 func (sc *Scanner) MaxSize() int {
-	// The stored row's length is a bound for the value and the numbers, because both encodings use varints.
-	// A KeyValue adds only tags, lengths, the key and the mod revision.
+	// The stored row holds the value and the numeric fields, and uses varints as protobuf does. So the row's length
+	// is an upper bound on their size in a KeyValue. A KeyValue adds only tags, lengths, the key and the mod
+	// revision.
 	const tags = 6
 	value := sc.it.LazyValue()
 	n := value.Len()

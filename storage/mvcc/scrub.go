@@ -49,8 +49,8 @@ func (s *Store) ScrubTo(rev int64, stepRows int, pause func() bool) error {
 	return nil
 }
 
-// scrubLimit returns the revision up to which Scrub may run. Scrub needs tombstones, so it stops before a pending
-// BulkDelete (bulk.go).
+// scrubLimit returns the revision up to which Scrub may run. The limit is below any pending BulkDelete
+// (bulk.go), because Scrub needs the tombstones that the BulkDelete has yet to write.
 func (s *Store) scrubLimit(to int64) int64 {
 	to = min(to, s.compacted.Load())
 	if l := s.pending(); len(l) > 0 {
@@ -115,8 +115,8 @@ type scrubRound struct {
 	from, to int64
 	// keptUpTo is the revision that findAllReplaced reports to Keeper.Kept.
 	keptUpTo int64
-	// changes holds the changes that remain to be scrubbed, in revision order. It starts with the last revision
-	// of the previous round, because that revision still has its tombstones.
+	// changes holds the changes that remain to be scrubbed, in revision order. The list starts at the last
+	// revision of the previous round, because the tombstones of that revision have not been deleted yet.
 	changes []scrubChange
 	// tooLong is set if a revision has too many changes for a round. scrubLong handles that revision.
 	tooLong bool
@@ -124,7 +124,7 @@ type scrubRound struct {
 	last int64
 	// looked counts the examined changes.
 	looked int
-	// keptBytes is the number of bytes passed to the Keeper. maxBytes is its limit.
+	// keptBytes is the number of bytes passed to the Keeper. maxBytes is the limit for keptBytes.
 	keptBytes, maxBytes int64
 	// tombstones holds the deletions of the latest scrubbed revision. Their rows stay until a step moves past
 	// that revision.
@@ -135,8 +135,9 @@ type scrubRound struct {
 type scrubChange struct {
 	key []byte
 	rev Revision
-	// replacedRev identifies the key's previous version, or is zero if there is none. It is also zero if that version
-	// is a tombstone from this round. Such a tombstone is deleted through its own scrubChange.
+	// replacedRev is the revision of the key's previous version. It is zero in two cases:
+	//   - The key has no previous version.
+	//   - The previous version is a tombstone from this round. The tombstone's own scrubChange deletes it.
 	replacedRev Revision
 	// size is the size of the replaced version.
 	size int
@@ -144,7 +145,8 @@ type scrubChange struct {
 	tombstone bool
 }
 
-// prepare lists the next changes, up to about limit, and finds the versions that they free.
+// prepare lists the next changes, at most about limit of them. It then finds the versions that these changes
+// have replaced.
 func (r *scrubRound) prepare(limit int) (err error) {
 	s := r.store
 	it, err := s.db.NewIter(&engine.IterOptions{
@@ -168,8 +170,8 @@ func (r *scrubRound) prepare(limit int) (err error) {
 // errTooMuch means that the replaced versions exceed the Keeper's limit.
 var errTooMuch = errors.New("mvcc: the compacted versions of one scrub round exceed the history's size limit for a round")
 
-// withinKeeperLimit calls fn with the maximum number of changes to examine. If fn passes too many bytes to the
-// Keeper, withinKeeperLimit retries with fewer changes.
+// withinKeeperLimit calls fn, and tells it how many changes it may examine. If fn hands too many bytes to the
+// Keeper, withinKeeperLimit calls fn again with a lower number.
 func (r *scrubRound) withinKeeperLimit(limit int, fn func(limit int) error) error {
 	if r.keeper == nil {
 		return fn(limit)
@@ -223,7 +225,8 @@ func (r *scrubRound) findAllReplaced(it *engine.Iterator) error {
 	return nil
 }
 
-// list reads the round's changes. It never splits a revision, and includes at least one revision after r.last.
+// list reads the round's changes into r.changes. It never splits a revision. It includes at least one revision
+// after r.last, unless that revision has too many changes for one round (see cutLong).
 func (r *scrubRound) list(it *engine.Iterator, limit int) error {
 	for ok := it.First(); ok; ok = it.Next() {
 		rev, err := splitRevsKey(it.Key())
@@ -280,11 +283,11 @@ func (r *scrubRound) findReplaced(data *engine.Iterator, changes []scrubChange) 
 				if err := data.Error(); err != nil {
 					return fmt.Errorf("mvcc: scrub: %w", err)
 				}
-				continue // The state is damaged. A read of this revision reports it.
+				continue // The state is damaged. Reads of this revision report the damage.
 			}
 		}
-		// A revision may change a key several times. Mark only the last change as a tombstone. The earlier ones are
-		// deleted anyway, because the next change replaces them.
+		// A revision may change a key several times. Only the last of these changes can count as a tombstone. The rows
+		// of the earlier changes are deleted anyway, because each is replaced by the next change.
 		isLast := i == 0 || byKey[i-1].rev.Main != c.rev.Main || !bytes.Equal(byKey[i-1].key, c.key)
 		if v := data.LazyValue(); v.Len() == 0 && isLast {
 			c.tombstone = true

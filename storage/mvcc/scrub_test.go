@@ -29,8 +29,8 @@ func TestPartScrubKeepsTombstone(t *testing.T) {
 				revs = append(revs, e.Kv.ModRevision)
 				return nil
 			}))
-			// Store.Changes must deliver the compacted revision and all later ones. As an exception, a put at the
-			// compacted revision may be missing if it is replaced later (2, 4 and 6).
+			// Store.Changes must deliver the compacted revision and all later ones. Revisions 2, 4 and 6 are puts that
+			// a later revision supersedes, so each may be missing if it is the compacted revision.
 			for rev := max(2, store.Compacted()); rev <= 7; rev++ {
 				if rev != 2 && rev != 4 && rev != 6 || rev > store.Compacted() {
 					require.Contains(t, revs, rev, "compacted at %d", store.Compacted())
@@ -40,8 +40,9 @@ func TestPartScrubKeepsTombstone(t *testing.T) {
 	}
 }
 
-// A step must not end inside a revision. Otherwise a read at the previous revision would miss the versions that
-// the step has already deleted.
+// TestStepEndsWithRevision checks that a step of Scrub never ends in the middle of a revision. If it did, the
+// store would allow reads at the previous revision after a restart, although the step has deleted versions that
+// these reads need.
 func TestStepEndsWithRevision(t *testing.T) {
 	for i := range 30 {
 		rows, steps := 1+i/3, 1+i%3
@@ -124,8 +125,8 @@ func TestScrubOfManyKeys(t *testing.T) {
 					}
 					s.run(t, &datadriven.TestData{Cmd: "crash"})
 					s.store.SetKeeper(k)
-					// After a restart, clients may read at the scrubbed revision until the compaction takes effect
-					// again.
+					// After a restart, the compaction is not in effect at first. Until it takes effect again, clients
+					// may read at the revision up to which the store is scrubbed.
 					store, err := mvcc.Open(s.db, mvcc.CoreGroup)
 					require.NoError(t, err)
 					store.DeferCompactions()

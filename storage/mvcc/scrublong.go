@@ -7,11 +7,12 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// A revision may delete ten million keys, too many to scrub in one batch. Such a long revision is scrubbed in many
-// steps.
+// One revision may delete ten million keys, too many to scrub in one batch. Such a long revision is scrubbed in
+// many steps.
 //
-// The first step already makes older revisions unreadable. It therefore records the long revision as scrubbed, although
-// work remains. A crash may leave this work undone, so the first scrub after Open starts one revision early.
+// Older revisions are unreadable after the first step. So that step already records the long revision as
+// scrubbed, although more steps remain. A crash may prevent the remaining steps. To make up for them, the first
+// scrub after Open starts one revision early.
 
 // scrubFrom returns the revision at which the next scrub starts. REQUIRES: s.scrubMu is held.
 func (s *Store) scrubFrom() int64 {
@@ -24,7 +25,8 @@ func (s *Store) scrubFrom() int64 {
 
 // cutLong ends the round just before revision main, which has too many changes for one round.
 func (r *scrubRound) cutLong(main int64) {
-	// If no earlier revision is left to scrub, let scrubLong handle this one.
+	// If main is the next revision to scrub, there is nothing before it for this round to do. Leave main to
+	// scrubLong.
 	if r.tooLong = main-1 <= r.last; r.tooLong {
 		r.changes = nil
 		return

@@ -86,8 +86,8 @@ func (s *Store) Select(ctx context.Context, sel Selection) (Selected, error) {
 // head returns the newest revision known to be fully applied in this store. It is never below the compacted
 // revision.
 func (s *Store) head() int64 {
-	// The compacted revision may exceed s.Revision() if the latest changes were in other groups. It is safe to return,
-	// because a compaction takes effect only after all earlier changes are applied.
+	// s.Compacted() may exceed s.Revision() if the latest changes were in other groups. Returning s.Compacted() is
+	// safe, because a compaction takes effect only after all earlier changes are applied.
 	return max(s.Revision(), s.Compacted())
 }
 
@@ -183,7 +183,7 @@ func (s *Store) ChangedSince(ctx context.Context, span Span, rev int64, limit in
 // false if there are too many changes, or if they cannot be listed.
 func (s *Store) Reselect(ctx context.Context, sel Selection, old Selected) (n Selected, ok bool, err error) {
 	n = old
-	n.At = s.head() // Read this before listing the changes.
+	n.At = s.head() // Read the head before listing the changes.
 	keys := map[string]struct{}{}
 	// Processing one change costs about as much as scanning sixteen keys.
 	ok, err = s.ChangedSince(ctx, sel.Span, old.At, int(old.Keys/16)+stepsPerCheck, keys)

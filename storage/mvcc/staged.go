@@ -15,7 +15,7 @@ import (
 // Stage stores the next piece of an incomplete entry. The caller must not modify piece afterwards.
 func (b *Batch) Stage(piece []byte) error {
 	b.keyBuf = b.store.group.stagedKey(b.keyBuf[:0], len(b.staged))
-	// NB: force a copy, because a dropped Batch may share the backing array.
+	// NB: force append to copy the slice. A Batch that was discarded may share the backing array.
 	b.staged = append(b.staged[:len(b.staged):len(b.staged)], piece)
 	return b.pb.Set(b.keyBuf, piece, nil)
 }

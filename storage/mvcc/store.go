@@ -24,7 +24,7 @@ type Store struct {
 	compacted atomic.Int64
 	// scrubbed is the revision up to which Scrub has run.
 	scrubbed atomic.Int64
-	// partlyScrubbed is set while the last scrubbed revision is unfinished (scrublong.go).
+	// partlyScrubbed is set while Scrub has recorded a revision as scrubbed but has not finished it (scrublong.go).
 	partlyScrubbed atomic.Bool
 	// resumed is set once Scrub has finished any work left by an earlier process. Guarded by scrubMu.
 	resumed bool
@@ -46,12 +46,13 @@ type Store struct {
 	// commitMu serializes the writes of the applying goroutine with those of WriteTombstones. No other lock is taken
 	// while it is held.
 	commitMu sync.Mutex
-	// bulk holds the pending BulkDeletes (bulk.go). After Open, a writer must hold commitMu. The applying goroutine
-	// may hold scrubMu instead.
+	// bulk holds the pending BulkDeletes (bulk.go). After Open, changing bulk requires commitMu. As an
+	// exception, the applying goroutine may hold scrubMu instead.
 	bulk atomic.Pointer[bulkDeletes]
-	// missingTombstones is the result of MissingTombstones. Writers follow the same lock rule as for Store.bulk.
+	// missingTombstones holds the value that MissingTombstones returns. Changing it requires the same locks as
+	// changing Store.bulk.
 	missingTombstones atomic.Int64
-	// lastBulk is the result of LastBulk.
+	// lastBulk is an upper bound on the revisions of the store's BulkDeletes. See LastBulk.
 	lastBulk atomic.Int64
 	// worked is the progress counter that Worked returns.
 	worked atomic.Int64
@@ -72,7 +73,7 @@ type Store struct {
 	// deferred is set by DeferCompactions.
 	deferred bool
 
-	// bytes is the result of Bytes: Applied.Written - freed.
+	// bytes holds the value that Store.Bytes returns: Applied.Written minus the freed field.
 	bytes atomic.Int64
 	// freed is the total size of the versions that scrubs have deleted. Guarded by scrubMu.
 	freed int64
@@ -152,7 +153,7 @@ func (s *Store) Worked() int64 { return s.worked.Load() }
 // Group returns the store's group.
 func (s *Store) Group() GroupID { return s.group }
 
-// StoresOf returns span as a single segment of s.
+// StoresOf returns a single Segment, which assigns the whole span to s.
 func (s *Store) StoresOf(span Span) []Segment { return []Segment{{s, span}} }
 
 // Revision returns the greatest revision that readers may see.
@@ -268,7 +269,7 @@ func (s *Store) point(key []byte, rev int64, fn func(Head, []byte)) error {
 	var keyBuf, upperBuf [256]byte
 	seek := s.group.dataSeek(keyBuf[:0], key, rev)
 	opts := engine.IterOptions{UpperBound: s.group.dataPrefix(upperBuf[:0], key)}
-	// The first engine key after all versions of key is the prefix of key+"\x00".
+	// Extend the bound to the dataPrefix of key+"\x00". That is the first engine key after all versions of key.
 	opts.UpperBound = engine.AppendPrefix(opts.UpperBound)
 	it, pending, err := s.view(&opts)
 	if err != nil {

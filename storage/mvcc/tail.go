@@ -20,8 +20,8 @@ type HashTail struct {
 	isFullHash bool
 }
 
-// NewHashTail returns the HashTail for a compaction at the given revision. It returns nil if some of the changes to
-// hash are already scrubbed, for example after a restart during a scrub.
+// NewHashTail returns the HashTail for a compaction at the given revision. It returns nil if a scrub has
+// already deleted some of the changes that it must hash. This can happen if the member restarts during a scrub.
 // REQUIRES: all changes up to the revision are applied, and no scrub is running.
 func NewHashTail(ctx context.Context, stores []*Store, to int64) (*HashTail, error) {
 	t := &HashTail{From: stores[0].Scrubbed(), To: to}
@@ -75,7 +75,7 @@ func (t *HashTail) HashKV(ctx context.Context, stores []*Store, compactedRev fun
 		return 0, err
 	}
 	defer w.close()
-	// The views may lack versions that a later compaction has freed.
+	// If a later compaction has passed t.To, the walk may miss versions that the hash needs.
 	if compactedIn(stores, compactedRev()) > t.To {
 		return 0, ErrCompacted
 	}
@@ -90,7 +90,7 @@ func (t *HashTail) HashKV(ctx context.Context, stores []*Store, compactedRev fun
 // size of the second. A CRC is the remainder of a polynomial division over GF(2), so the result is
 // first*x^(8*size) + second.
 func joinChecksums(first, second uint32, size int64) uint32 {
-	const one, x8 = 1 << 31, 1 << 23 // the lowest power is the highest bit
+	const one, x8 = 1 << 31, 1 << 23 // the polynomials 1 and x^8; the top bit stands for x^0
 	shift, power := uint32(one), uint32(x8)
 	for n := size; n > 0; n >>= 1 {
 		if n&1 != 0 {

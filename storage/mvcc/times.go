@@ -62,8 +62,8 @@ func momentAt(it *engine.Iterator, valid bool) (m Moment, ok bool, err error) {
 	return m, err == nil, err
 }
 
-// Moments returns up to n recorded times, in order, starting with the last one at or before rev if
-// there is one.
+// Moments returns up to n recorded times, in order. It starts with the last time that was recorded at or
+// before rev. If there is no such time, it starts with the first recorded time.
 func (s *Store) Moments(rev int64, n int) (all []Moment, err error) {
 	it, err := s.times()
 	if err != nil {
@@ -117,8 +117,8 @@ func (s *Store) MomentAfter(t time.Time) (m Moment, ok bool, err error) {
 // timesSlack delays the deletion of old times, so that many are deleted at once.
 const timesSlack = time.Hour
 
-// ForgetTimes deletes the recorded times before t, even if their revisions can still be read. It keeps the last time
-// before t, because later revisions may have no time of their own.
+// ForgetTimes deletes the revision timestamps that are older than t, even if their revisions can still be
+// read. It keeps the newest of these timestamps, because later revisions may have none of their own.
 func (s *Store) ForgetTimes(t time.Time) error {
 	// Keep an Ingest from replacing the rows meanwhile.
 	s.scrubMu.Lock()

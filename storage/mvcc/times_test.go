@@ -10,7 +10,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// timed applies the revisions [from, to]. It records a time for each revision that is in the seconds map.
+// timed applies the revisions [from, to]. If the map named seconds has an entry for a revision, timed records
+// that entry as the revision's time.
 func timed(t *testing.T, s *mvcc.Store, index uint64, seconds map[int64]int64, from, to int64) {
 	t.Helper()
 	b := s.NewBatch()
@@ -72,7 +73,7 @@ func TestTimes(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, []mvcc.Moment{{Revision: 4, Time: time.Unix(10, 0)}}, all)
 
-	// The last time before the cutoff is kept, because it applies to the revisions after it.
+	// ForgetTimes keeps the last timestamp before the cutoff, because later revisions may have none of their own.
 	require.NoError(t, store.ForgetTimes(time.Unix(15, 0)))
 	require.Equal(t, [2]int64{4, 10}, of(5), "times less than an hour before the cutoff must be kept")
 	timed(t, store, 2, map[int64]int64{13: 8000, 14: 8001}, 13, 15)

@@ -20,7 +20,7 @@ type bulkKeys struct {
 	scan *Scanner
 	// attached iterates over the lease's attachments ('a' rows). It is set only if d deletes a lease's keys.
 	attached *engine.Iterator
-	// data looks up the versions of the attached keys.
+	// data is the iterator for looking up the versions of the lease's keys.
 	data *engine.Iterator
 	// earlier holds the pending BulkDeletes of revisions before d.
 	earlier bulkDeletes
@@ -35,8 +35,8 @@ type bulkKeys struct {
 	err  error
 }
 
-// bulkKeys returns an iterator over the keys of d. It reads from the same view as the given iterator. If an earlier
-// BulkDelete is unfinished in that view, it must be listed in pending.
+// bulkKeys returns an iterator over the keys of d. The new iterator is cloned from the given one, so both read
+// the same view. pending must list every earlier BulkDelete that is unfinished in that view.
 func (s *Store) bulkKeys(ctx context.Context, it *engine.Iterator, d *bulkDelete, pending bulkDeletes) (*bulkKeys, error) {
 	return s.bulkKeysIn(ctx, it, d, d.rest(), pending)
 }
@@ -211,7 +211,8 @@ func (s *Store) WriteTombstones(ctx context.Context, n int) (more bool, err erro
 type bulkKey struct {
 	key   []byte
 	lease int64
-	// spared is set if the key has an 'a' row for the BulkDelete's lease, but is not deleted.
+	// spared is set if the BulkDelete does not delete the key, although an 'a' row attaches the key to the
+	// BulkDelete's lease.
 	spared bool
 }
 
@@ -229,7 +230,7 @@ func (s *Store) nextBulkKeys(ctx context.Context, d *bulkDelete, n int) (found [
 		return nil, false, err
 	}
 	defer func() { err = errors.Join(err, keys.close()) }()
-	keys.visitSpared = true // Also visit the 'a' rows that Batch.detach has kept for d.
+	keys.visitSpared = true // Also visit the lease attachments that Batch.detach kept for d.
 	for len(found) < n && keys.next() {
 		lease, err := keys.lease()
 		if err != nil {
@@ -275,8 +276,8 @@ func (s *Store) writeTombstones(d *bulkDelete, laterDeletes bulkDeletes, keys []
 	return nil
 }
 
-// detachDeleted deletes the lease attachments ('a' rows) of keys. A row stays if a later BulkDelete needs it, or if
-// its key was put again with the same lease.
+// detachDeleted deletes the 'a' rows that attach the given keys to leases. A row stays if a later BulkDelete
+// needs it, or if its key was put again with the same lease.
 // REQUIRES: s.scrubMu and s.commitMu are held.
 func (s *Store) detachDeleted(b *engine.Batch, d *bulkDelete, later bulkDeletes, keys []bulkKey) (err error) {
 	keys = slices.DeleteFunc(keys, func(k bulkKey) bool { return k.lease == 0 || later.mayUseRow(k.lease, k.key) })
@@ -319,9 +320,9 @@ func (s *Store) detachDeleted(b *engine.Batch, d *bulkDelete, later bulkDeletes,
 // attachedAgain reports whether the key at seek was put with the given lease at or after minRev. Such a key may
 // still need its 'a' row.
 func attachedAgain(data *engine.Iterator, seek []byte, lease, minRev, applied int64) (bool, error) {
-	// Check the newest applied version, and all newer ones. Newer versions come from a long entry that is still
-	// being applied. That entry may hold a BulkDelete that is not pending yet, but will need the 'a' row
-	// (TestTombstonesAmidLongEntry).
+	// Check the key's versions from the newest down to the first one that is fully applied. Any version above
+	// applied comes from a long entry that is still being applied. That entry may also hold a BulkDelete that is
+	// not yet pending and that will need the 'a' row (TestTombstonesAmidLongEntry).
 	for ok := data.SeekPrefixGE(seek); ok; ok = data.Next() {
 		_, rev, err := splitDataKey(data.Key())
 		if err != nil || rev.Main < minRev {
@@ -356,6 +357,6 @@ func (s *Store) FinishDeletes(ctx context.Context, rev int64) error {
 		if _, err := s.WriteTombstones(ctx, TombstonesAtOnce); err != nil {
 			return err
 		}
-		runtime.Gosched() // Let the blocked applying goroutine run.
+		runtime.Gosched() // If the applying goroutine was blocked, let it run.
 	}
 }

@@ -232,7 +232,7 @@ func (v *verifier) chain(older version) {
 	}
 }
 
-// has reports whether a row exists, and passes it to fn if that is not nil.
+// has reports whether a row exists. If the row exists and fn is not nil, has calls fn with the row.
 func (v *verifier) has(key []byte, fn func(row []byte)) (bool, error) {
 	row, closer, err := v.db.Get(key)
 	if errors.Is(err, engine.ErrNotFound) {
@@ -399,8 +399,8 @@ func (s *Store) History(ctx context.Context, key []byte, fn func(*Version) error
 		return fmt.Errorf("mvcc: history: %w", err)
 	}
 	defer func() { _ = it.Close() }()
-	// A pending BulkDelete may have deleted the last version that fn received. Its tombstone is not stored yet, so
-	// synthesize one, without a sub-revision.
+	// last is the version most recently passed to fn. If a pending BulkDelete has deleted that version, no
+	// tombstone is stored yet. The function below then synthesizes a tombstone, without a sub-revision.
 	var last *Head
 	deleted := func(upTo int64) error {
 		if last == nil {

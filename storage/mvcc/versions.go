@@ -8,13 +8,15 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// Versions calls fn for every stored version of the keys in span, by key and then newest first. This includes
-// compacted versions that are not scrubbed yet. The Version is valid only during the call.
+// Versions calls fn for every stored version of the keys in span. It visits the keys in order, and each key's
+// versions from newest to oldest. Compacted versions are included until they are scrubbed. The Version passed
+// to fn is valid only during that call.
 //
-// An optional filter selects versions before their values are read. An error from filter or fn ends the iteration.
+// An optional filter selects versions before their values are read. An error from filter or fn ends the
+// iteration.
 //
-// Versions first writes any missing tombstones up to revision upTo. If that fails with ErrBulkDiffers, no callback
-// has run, and the caller may retry.
+// Before it iterates, Versions writes any missing tombstones up to revision upTo. If this step fails with
+// ErrBulkDiffers, no callback has run, and the caller may retry.
 func (s *Store) Versions(
 	ctx context.Context, span Span, upTo int64, filter func(key []byte, rev Revision) (bool, error), fn func(*Version) error,
 ) error {
@@ -27,7 +29,8 @@ func (s *Store) Versions(
 var ErrNoTombstones = errors.New("mvcc: a bulk delete has not written all its tombstones yet")
 
 // VersionsIn calls fn for every version of the keys in span. It reads from db, which is the store's database or
-// a copy. If db lacks tombstones up to revision upTo, it returns ErrNoTombstones without calling fn.
+// a copy. If a bulk delete in span, at or below revision upTo, has not written all its tombstones to db,
+// VersionsIn returns ErrNoTombstones without calling fn.
 func (s *Store) VersionsIn(ctx context.Context, db *engine.DB, span Span, upTo int64, fn func(*Version) error) error {
 	return s.versionsIn(ctx, func(opts *engine.IterOptions) (*engine.Iterator, error) {
 		it, err := db.NewIter(opts)
@@ -110,11 +113,12 @@ func (s *Store) eachRow(ctx context.Context, rows rowsOf, span Span, step func(*
 	return errors.Join(err, it.Error())
 }
 
-// viewWithTombstones opens a view that has all tombstones in span up to revision upTo.
+// viewWithTombstones opens a view in which no tombstone in span is missing, up to revision upTo. If pending
+// bulk deletes still owe such tombstones, it writes them first.
 func (s *Store) viewWithTombstones(ctx context.Context, opts *engine.IterOptions, span Span, upTo int64) (*engine.Iterator, error) {
 	for {
-		// NB: check again after each FinishDeletes. Before the view is opened, an ingest may replace the rows with ones
-		// that lack the tombstones.
+		// NB: the loop checks the pending deletes again after each FinishDeletes. Between that call and the opening of
+		// the view, an ingest may replace the rows with rows that lack the tombstones.
 		it, pending, err := s.view(opts)
 		if err != nil || len(pending.in(span, upTo)) == 0 {
 			return it, err

@@ -20,7 +20,7 @@ type View struct {
 	Revision int64
 	// Compacted is the compacted revision, or 0.
 	Compacted int64
-	// Scrubbed is the revision up to which freed rows are deleted, or 0.
+	// Scrubbed is the revision up to which the rows that compactions freed have been deleted, or 0.
 	Scrubbed int64
 	applied  Applied
 }
@@ -34,8 +34,8 @@ type Version struct {
 	Tombstone bool
 }
 
-// NewView pins a view of the stores at rev, after waiting for a flush of the memtables. It returns ErrCompacted if
-// a compaction has passed rev. compactedRev must return the revision below which reads are refused.
+// NewView waits for the memtables to be flushed, and then pins a view of the stores at rev. If rev is already
+// compacted, it returns ErrCompacted. compactedRev must return the revision below which reads are refused.
 // REQUIRES: stores[0] is core's store, and every change up to rev is applied.
 func NewView(ctx context.Context, stores []*Store, rev int64, compactedRev func() int64) (*View, error) {
 	its, err := wholeIters(ctx, stores, rev)
@@ -99,8 +99,8 @@ func (v *View) open(stores []*Store, its []*engine.Iterator, compactedRev func()
 		if i == 0 || scrubbed < v.Scrubbed {
 			v.Scrubbed = scrubbed
 		}
-		// These revisions are read after the view was opened, so they cover every compaction that has removed rows
-		// from the view. Reads at or above their maximum are safe.
+		// Reads at or above the highest of these revisions are safe. The revisions were loaded after the view was
+		// opened, so they cover every compaction that has removed rows from the view.
 		v.Compacted = max(v.Compacted, s.Compacted(), scrubbed)
 	}
 	if v.Compacted = max(v.Compacted, compactedRev()); v.Compacted > v.Revision {
@@ -134,7 +134,7 @@ func viewRevision(it *engine.Iterator, key []byte) (int64, error) {
 	return int64(binary.BigEndian.Uint64(row)), nil
 }
 
-// Applied returns core's applied position, which may be before or after Revision.
+// Applied returns core's applied position. That position may be behind or ahead of the view's Revision.
 func (v *View) Applied() Applied { return v.applied }
 
 // ConfState returns raft's configuration in core, nil if there is none.

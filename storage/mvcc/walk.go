@@ -91,8 +91,8 @@ func (w *walk) addBulk(i int, span Span, from, to int64) error {
 		if err != nil {
 			return err
 		}
-		// NB: if span excludes earlier keys of d, the tombstones get sub-revisions that are too low. They still sort
-		// correctly among other changes.
+		// NB: if some of d's keys lie before span, they are not counted, so the tombstones in span get sub-revisions
+		// that are too low. The tombstones still sort correctly among the other changes.
 		w.stores = append(w.stores, storeWalk{store: s, number: len(w.stores), keys: keys, sub: d.Rev.Sub + d.written - 1})
 	}
 	return nil
@@ -166,7 +166,7 @@ func (w *walk) moveBulk(s *storeWalk) {
 // rewind restarts the walk.
 func (w *walk) rewind() { w.cur, w.err = nil, nil }
 
-// data returns the iterator over the versions of the current revision's store.
+// data returns an iterator over the versions in w.cur, the store that holds the current revision.
 func (w *walk) data() (*engine.Iterator, error) { return w.dataOf(w.cur) }
 
 func (w *walk) dataOf(s *storeWalk) (*engine.Iterator, error) {

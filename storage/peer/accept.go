@@ -41,8 +41,9 @@ func (t *Transport) newServer() *grpc.Server {
 		grpc.ReadBufferSize(ioBuffer),
 		grpc.WriteBufferSize(ioBuffer),
 		grpc.WaitForHandlers(true),
-		// Use twice the timeout of the dialing side, so that a member can still receive the answers to its calls after
-		// a pause. The long timeout is harmless: a new connection replaces a dead one anyway.
+		// Use twice the keepalive timeout of the dialing side. That way a member that was paused can still receive the
+		// answers to its calls. The longer timeout does no harm, because a dead connection is replaced as soon as the
+		// member dials again.
 		grpc.KeepaliveParams(keepalive.ServerParameters{
 			Time:    t.cfg.PingInterval,
 			Timeout: 2 * time.Duration(t.cfg.silentPings()) * t.cfg.PingInterval,
@@ -194,8 +195,8 @@ func (t *Transport) admit(s stream, raw net.Conn) (h hello, ok bool, err error) 
 	return h, false, s.SendMsg(outgoing(refused.append(nil)))
 }
 
-// inbound is a connection on which this member serves another member. Normally the other member has dialed it. For a
-// callback, this member has.
+// inbound is a connection on which this member serves another member. Normally the other member dialed the
+// connection. If the connection is a callback, this member dialed it.
 type inbound struct {
 	session
 	// ctx is canceled when the connection closes.
@@ -267,8 +268,8 @@ func (t *Transport) talk(st stream, raw net.Conn) error {
 	return err
 }
 
-// enter makes conn the current connection from its member. It cuts the previous connection, and waits until that
-// connection has ended. The result is false if the Transport is closed.
+// enter makes conn the current connection from the member that dialed it. If that member has an older
+// connection, enter cuts it and waits until it has ended. enter returns false if the Transport is closed.
 func (t *Transport) enter(conn *inbound) bool {
 	t.mu.Lock()
 	old := t.accepted[conn.member]

@@ -27,8 +27,8 @@ type AsyncCall struct {
 	via atomic.Pointer[outbound]
 }
 
-// Outcome returns the result as Transport.Call would. REQUIRES: Config.Answered has received the
-// call.
+// Outcome returns the result that Transport.Call would have returned.
+// REQUIRES: c has been passed to Config.Answered.
 func (c *AsyncCall) Outcome() (reply []byte, err error) { return c.pending.reply, c.pending.err }
 
 // CallAsync sends a batch of calls to a member. Config.Answered receives the outcomes, possibly
@@ -63,7 +63,7 @@ func (t *Transport) CallAsync(to uint64, calls []*AsyncCall) {
 	if len(records) > 0 {
 		queued, err := s.out.pushAll(records)
 		for _, r := range records[queued:] {
-			// If the call is no longer in the table, it was already failed when the connection broke.
+			// If the call is no longer in the table, the connection has broken, and that has already failed the call.
 			if c := s.calls.remove(r.id); c != nil {
 				fail(c.async, notSent(err))
 			}

@@ -155,7 +155,7 @@ func TestLaterCallersGiveUp(t *testing.T) {
 	calls[2].GiveUp()
 	receive(t, incoming[2].Context().Done())
 	require.ErrorIs(t, incoming[2].Context().Err(), context.Canceled)
-	receive(t, incoming[1].Context().Done()) // This is the first call of Done, and it comes after the cancellation.
+	receive(t, incoming[1].Context().Done()) // Done must work even if first called after the cancellation.
 	var all peer.Answers
 	for _, call := range incoming {
 		all.Add(call, call.Payload(), nil)

@@ -37,7 +37,7 @@ func (c *callback) close() {
 	c.release()
 }
 
-// watch does nothing, because gRPC's keepalive watches accepted connections.
+// watch does nothing, because gRPC's keepalive already detects when an accepted connection is dead.
 func (*callback) watch(context.Context, *Config, func(time.Duration)) {}
 
 // askForCallback asks the member to call back, and waits at most DialTimeout. It returns a stream for the given gRPC

@@ -108,8 +108,9 @@ func (t *callTable) find(matches func(method byte) bool) (ids []uint64) {
 	return ids
 }
 
-// close fails all calls, and returns the asynchronous ones. REQUIRES: the outbox is closed, so that
-// no call's sent flag changes.
+// close fails all calls, and returns the asynchronous ones.
+//
+// REQUIRES: the outbox is closed, so that it can no longer mark a call as sent.
 func (t *callTable) close(cause error) (finished []*AsyncCall) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -182,7 +183,7 @@ func (s *outbound) call(ctx context.Context, method byte, payload []byte) ([]byt
 		<-c.done // The answer is being delivered.
 	}
 	reply, err := c.reply, c.err
-	if !c.withdrawn { // The queue still refers to a withdrawn call.
+	if !c.withdrawn { // Do not reuse a withdrawn call: the queue still refers to it.
 		s.t.calls.put(c)
 	}
 	return reply, err

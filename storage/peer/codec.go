@@ -40,7 +40,7 @@ var _ encoding.CodecV2 = codec{}
 // Name returns the content subtype.
 func (codec) Name() string { return "pebbledash-peer" }
 
-// Marshal hands the message's buffers, and its references to them, to gRPC.
+// Marshal returns the message's buffers without copying them. gRPC takes over the message's references to them.
 func (codec) Marshal(v any) (mem.BufferSlice, error) {
 	m, ok := v.(*message)
 	if !ok {

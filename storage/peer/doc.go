@@ -1,12 +1,12 @@
 // Package peer carries bytes between the members of a cluster: raft messages of all groups, calls
 // and their replies, notices, and snapshots. A notice is a message that supersedes all earlier
-// notices. The payloads are opaque to this package. storage/member sends them, and receives those
-// of other members through a Handler.
+// notices. The payloads are opaque to this package. Package storage/member sends the payloads, and
+// receives other members' payloads through a Handler.
 //
-// Each member connects to each other one, so there are two connections between two members. A
-// member sends its messages, and receives the replies to its calls, over the connection that it
-// dialed. All groups share it. A snapshot has a connection of its own, so that it delays nothing
-// else. A member that cannot dial another asks the other to call back (callback.go).
+// Each member dials every other member, so each pair of members has two connections. A member sends
+// its messages, and receives the replies to its calls, over the connection that it dialed. All
+// groups share that connection. A snapshot has a connection of its own, so that it delays nothing
+// else. If member A cannot dial member B, A asks B to call back (callback.go).
 //
 //	                    dialed by A
 //	A: Send, Notify ──▶ outbox ─▶ writer ══ stream ══▶ reader ─▶ B: Handler.Raft, Notice
@@ -38,9 +38,10 @@
 //
 // # The protocol
 //
-// This is the protocol between members. Change it only with a new version. Numbers of a fixed width
-// are big-endian, the others are unsigned varints. Method pebbledash.Peer/Talk, a stream, after the
-// greeting:
+// This is the protocol between members. Change it only with a new version. Fixed-width numbers are
+// big-endian. All other numbers are unsigned varints.
+//
+// The method pebbledash.Peer/Talk is a stream. After the greeting, it carries frames:
 //
 //	frame    record ...
 //	record   1 raft      group, length, payload
@@ -59,16 +60,18 @@
 //	welcome  0, version byte, cluster, member: 8 bytes each
 //	refusal  class byte (not 0), code byte, message
 //
-// Method Snapshot, a stream, after the greeting; the last message is the receiver's:
+// Method Snapshot is a stream. After the greeting, the sender sends messages of kinds 1 to 3, and the receiver
+// sends the final answer:
 //
 //	1 header    2 chunk    3 end    answer
 //
-// Method CallBack, a stream, is the answer to record 7. After the greeting the accepting side sends
-// the full name of Talk or Snapshot. The stream then continues as that method, with a new greeting
-// and with the roles swapped.
+// Method CallBack is a stream that is opened in response to record 7. After the greeting, the accepting side
+// sends the full method name of Talk or Snapshot. The stream then continues as that method, with a new
+// greeting and with the roles swapped.
 //
-// Methods Ask and Ping are unary. Ask takes a method byte and a payload and returns an answer. Ping
-// is empty.
+// The methods Ask and Ping are unary. Ask takes a method byte and a payload, and returns an answer. Ping
+// carries no data. An answer has one of two forms:
 //
-//	answer   0, payload, or class byte (not 0), code byte, message
+//	success  0, payload
+//	error    class byte (not 0), code byte, message
 package peer

@@ -96,7 +96,7 @@ func encode(records []record, pool *bufferpool.Pool) mem.BufferSlice {
 		return mem.BufferSlice{mem.NewBuffer(buf, pool)}
 	}
 
-	// The frame alternates between slices of the buffer and the large payloads.
+	// Build the frame from alternating parts: a slice of buf, a large payload, the next slice of buf, and so on.
 	ends := make([]int, 0, large)
 	for i := range records {
 		b = records[i].appendHead(b)
@@ -131,7 +131,7 @@ type decoder struct {
 	cur []byte
 	// remaining is the number of unread bytes in the frame.
 	remaining int
-	// block is the unused part of the allocation that small payloads share.
+	// block is the unused rest of a shared buffer, from which small payloads are allocated.
 	block []byte
 	err   error
 }

@@ -44,7 +44,7 @@ func (h hello) encode() []byte {
 }
 
 func decodeHello(b []byte) (hello, error) {
-	// A newer version may append fields.
+	// Only a short greeting is an error. A longer one may come from a newer version that has appended fields.
 	if len(b) < helloBytes {
 		return hello{}, fmt.Errorf("%w: a greeting of %d bytes is too short", ErrProtocol, len(b))
 	}

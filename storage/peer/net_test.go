@@ -202,7 +202,8 @@ type proxy struct {
 	// forwardGate controls the data from the dialing side. backwardGate controls the data in the other direction. Data
 	// waits until the gate's channel is closed.
 	forwardGate, backwardGate chan struct{}
-	// cutAfter cuts all connections after this many bytes from the dialing side; 0 disables it.
+	// cutAfter is the number of bytes that the dialing side may still send before the proxy cuts all connections.
+	// 0 means no limit.
 	cutAfter int64
 	refusing bool
 	refused  chan struct{} // Buffer of one. Signaled on each refusal.
@@ -285,7 +286,7 @@ func (p *proxy) copy(to, from net.Conn, there bool) {
 			p.cut()
 			return
 		}
-		<-held // Delay the close of the connection too.
+		<-held // Wait before checking err, so that the gate also delays the close of the connection.
 		if err != nil {
 			return
 		}

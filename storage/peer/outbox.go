@@ -33,8 +33,9 @@ type outbox struct {
 	nextNotice notice
 	// newerNotice is the newest notice that arrived while nextNotice was pinned.
 	newerNotice notice
-	// noticePinned keeps nextNotice from being replaced. It is set once nextNotice has missed a frame. A new notice
-	// must wait for all records queued before it. If notices could always be replaced, none might ever be sent.
+	// noticePinned keeps nextNotice from being replaced. It is set when a frame is built and nextNotice is not
+	// yet due. A notice is due only after all records queued before it, so each replacement can delay it further.
+	// Without pinning, a steady stream of notices could keep all of them from being sent.
 	noticePinned bool
 	// urgent is set if something must be sent without delay. armed is set while the timer for lazy records is running.
 	urgent, armed bool
@@ -235,7 +236,8 @@ func (o *outbox) take(batch []record) []record {
 		batch = append(batch, record{kind: recordNotice, payload: n})
 	}
 	if o.head == len(o.queue) {
-		// The queue is empty. A notice waits only for the records before it, so no notice is left to send either.
+		// The queue is empty. A notice is held back only by records that were queued before it, so any notice has
+		// been taken too.
 		o.queue, o.head = o.queue[:0], 0
 		o.urgent, o.armed = false, false
 	}

@@ -104,7 +104,7 @@ func TestNoticesBehindWhatWasSentBefore(t *testing.T) {
 		rng := rand.New(rand.NewPCG(seed, 0))
 		o, _ := testOutbox()
 		pushed, notices, got, newest := 0, 0, 0, -1
-		before := map[int]int{} // How many records were pushed before a notice.
+		before := map[int]int{} // for each notice, the number of records pushed before it
 		take := func() {
 			for _, r := range o.take(nil) {
 				if r.kind != recordNotice {
@@ -170,7 +170,7 @@ func TestWithdrawnCallIsNotSent(t *testing.T) {
 	require.Zero(t, o.messages.Load())
 }
 
-// TestLazyRecordsWait checks when the writer wakes.
+// TestLazyRecordsWait checks the conditions under which the outbox wakes its writer.
 func TestLazyRecordsWait(t *testing.T) {
 	o, c := testOutbox()
 	woken := make(chan string)
@@ -274,7 +274,7 @@ func TestAnswersThatFindNoRoom(t *testing.T) {
 	require.Empty(t, s.active)
 	classes := map[uint64]byte{}
 	for _, r := range o.take(nil) {
-		classes[r.id] = r.method // In a failure, method holds the class.
+		classes[r.id] = r.method // A failure record stores its error class in the method field.
 	}
 	require.Equal(t, map[uint64]byte{0: 0, 1: classUnknown, 2: classRemote, 3: 0}, classes)
 }

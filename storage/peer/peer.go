@@ -37,15 +37,15 @@ type peer struct {
 	// mu guards the fields below. The outbox's lock may be taken while it is held.
 	mu   sync.Mutex
 	urls []string
-	// notice is the newest unsent notice while there is no connection.
+	// notice holds the newest notice that could not be sent because there is no connection.
 	notice notice
 
-	// failures holds the last error for each URL, to avoid logging the same error again. Only the goroutine of peer.run
-	// uses the map.
+	// failures holds the last error for each URL, to avoid logging the same error again. Only the goroutine that
+	// runs peer.run accesses failures.
 	failures map[string]string
 }
 
-// outbound is a connection that we have dialed, or have asked the member to dial.
+// outbound is a connection that this member has dialed, or that the peer has dialed at this member's request.
 type outbound struct {
 	session
 	link  carrier
@@ -131,8 +131,9 @@ func (p *peer) run() {
 		pause time.Duration
 		// broken is set when a connection breaks, and cleared when Handler.Lost is called.
 		broken bool
-		// graceDeadline delays Handler.Lost after a callback connection breaks, to give the member time to dial us
-		// again. Such a member may be running even though its URLs refuse connections.
+		// graceDeadline is the earliest time to call Handler.Lost after a callback connection has broken. A
+		// member that had to call back may be running although its URLs refuse connections, so it gets time
+		// to dial us again.
 		graceDeadline time.Time
 	)
 	for {
@@ -169,7 +170,8 @@ func (p *peer) run() {
 	}
 }
 
-// sleep pauses for d, and returns false if the peer is removed meanwhile. peer.kick shortens the pause to RedialMin.
+// sleep pauses for d. It returns false if the peer is removed during the pause. A call of peer.kick ends the
+// pause early, but not before RedialMin has passed.
 func (p *peer) sleep(d time.Duration) bool {
 	select {
 	case <-p.kicks:

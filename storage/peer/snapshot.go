@@ -192,7 +192,8 @@ type loggedError struct {
 	at   time.Time
 }
 
-// isNews reports whether err should be logged, and if so records it.
+// isNews reports whether err should be logged: it is not a recent repeat of the last error logged for that
+// sender. If it returns true, it records err as the last error.
 func (s *snapshotErrors) isNews(from uint64, err error, now time.Time) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -60,7 +60,8 @@ type Handler interface {
 type Config struct {
 	ClusterID, MemberID uint64
 	Handler             Handler
-	// FirstState is a short text that each greeting carries.
+	// FirstState is a short description of the cluster's initial state. It is sent in the greeting that opens a
+	// connection to another member.
 	FirstState string
 	// AdmitFirstState, if set, checks the FirstState of a connecting member. It is not called for an empty FirstState.
 	// If it returns an error, the member is refused with ErrClusterMismatch.
@@ -79,7 +80,7 @@ type Config struct {
 	Clock      clock.Clock
 	Registerer prometheus.Registerer
 
-	// DialTimeout bounds connecting and greeting.
+	// DialTimeout limits the time to connect to a member and exchange greetings.
 	DialTimeout time.Duration
 	// RedialMin and RedialMax bound the pause between two attempts to connect. The pause doubles after each failed
 	// attempt.
@@ -106,8 +107,8 @@ type Config struct {
 	MaxAsks int
 	// MaxSnapshots limits the concurrent incoming snapshots.
 	MaxSnapshots int
-	// MaxConnections limits the accepted connections. At the limit, a new connection evicts the oldest silent one (see
-	// pkg/entrance).
+	// MaxConnections limits the number of accepted connections. At the limit, a new connection evicts a pending
+	// one, preferably the oldest that has sent no data (see pkg/entrance).
 	MaxConnections int
 	// MaxChunkBytes limits the snapshot data in one message.
 	MaxChunkBytes int
@@ -151,7 +152,7 @@ func (c Config) withDefaults() Config {
 	return c
 }
 
-// silentPings returns how many ping intervals in a row may pass without input before a connection is cut.
+// silentPings returns the number of consecutive ping intervals without input after which a connection is cut.
 func (c Config) silentPings() int { return int((c.MaxSilence-1)/c.PingInterval) + 2 }
 
 func setDefault[T comparable](field *T, value T) {

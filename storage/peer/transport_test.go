@@ -237,7 +237,8 @@ func TestStalledMemberHoldsUpNothing(t *testing.T) {
 	require.Equal(t, uint16(5), receive(t, got))
 	_, err := a.Call(t.Context(), 3, 1, nil)
 	require.NoError(t, err)
-	// The writer may still free a little room in the queue. Use a huge call, which fits only in an empty queue.
+	// The queue is full, but the writer may still free a little room. So make the call so large that it fits only
+	// in an empty queue.
 	_, err = a.Call(t.Context(), 2, 1, make([]byte, peer.MaxPayloadBytes))
 	require.ErrorIs(t, err, peer.ErrBusy, "there is no room for the call")
 
@@ -298,7 +299,7 @@ func TestIdleConnectionLives(t *testing.T) {
 	isPing := func(stack string) bool { return strings.Contains(stack, "peer.(*link).watch in goroutine") }
 	for n := range 20 {
 		eventually(t, func() bool { return a.gathered(t, "etcd_network_peer_round_trip_time_seconds") > float64(n) })
-		// A tick starts no ping until the goroutine of the previous ping has finished.
+		// A tick starts no new ping while the goroutine of the previous ping is running. Wait until it has ended.
 		eventually(t, func() bool { return !slices.ContainsFunc(goroutines(), isPing) })
 		c.Advance(time.Second)
 	}
@@ -378,7 +379,7 @@ func TestBrokenConnectionIsNotLost(t *testing.T) {
 	}
 	require.InDelta(t, 3, a.gathered(t, "etcd_network_disconnected_peers_total"), 0)
 
-	// Lost is not called either if only some of the member's URLs refuse connections.
+	// If some of the member's URLs refuse connections but others do not, Lost is still not called.
 	nowhere := start(t, 9, &handler{})
 	nowhere.Close()
 	a.SetPeer(2, []string{nowhere.url, p.url, nowhere.url})
@@ -403,7 +404,7 @@ func TestOtherURLs(t *testing.T) {
 	nowhere.Close()
 	a.SetPeer(2, []string{nowhere.url, "ftp://x:1", "https://127.0.0.1:1", "http://nothing", silent(t), b.url})
 	a.expect(t, "connected 2")
-	// Changing the URLs keeps the connection open, and the call in flight completes.
+	// When a peer's URLs change, the connection stays open and the call in flight completes.
 	p := newProxy(t, b)
 	moved <- p.url
 	_, err := a.Call(t.Context(), 2, 1, nil)
@@ -473,7 +474,7 @@ func TestNewConnectionTakesThePlaceOfTheOld(t *testing.T) {
 			return nil, ctx.Err()
 		},
 	})
-	// A long redial pause keeps the replaced process from reconnecting.
+	// Each round starts a new instance of member 1. A long redial pause keeps the old ones from reconnecting.
 	slow := func(c *peer.Config) { c.RedialMin, c.RedialMax = time.Hour, time.Hour }
 	var (
 		n     atomic.Uint64

@@ -8,7 +8,7 @@ import (
 // workers is a pool of goroutines that handle calls. Reusing goroutines avoids growing their stacks
 // again. The pool has no limit of its own; its users limit the number of concurrent calls.
 type workers struct {
-	// work is unbuffered, and passes a call to an idle worker.
+	// work is an unbuffered channel that passes a call to an idle worker.
 	work    chan *Incoming
 	maxIdle int32
 	idle    atomic.Int32

@@ -53,8 +53,8 @@ type Config struct {
 	SegmentBytes int64
 	// ReadOnly opens the files only for reading.
 	ReadOnly bool
-	// Fatal is called when a write or sync fails, and must not block. Afterwards the goroutine that called Write exits.
-	// Fatal is required unless ReadOnly is set.
+	// Fatal is called when a write or sync fails. It must not block. After Fatal returns, the goroutine that called
+	// Write exits. Fatal is required unless ReadOnly is set.
 	Fatal func(error)
 }
 
@@ -228,8 +228,8 @@ func (f *Files) Load(g mvcc.GroupID, fn func(p Position, bytes int) error) (s St
 	return l.Stored, true, nil
 }
 
-// Behind returns how many bytes an entry keeps on disk: the size of its segment and of all later ones. The newest
-// segment does not count, because it is never freed.
+// Behind returns how many bytes cannot be freed while the entry at index is needed. That is the total size of
+// the entry's segment and all later segments. The newest segment does not count, because it is never freed.
 func (f *Files) Behind(g mvcc.GroupID, index uint64) int64 {
 	f.mu.Lock()
 	defer f.mu.Unlock()

@@ -75,8 +75,8 @@ func (f *Files) openForAppend(start, end int64) error {
 	if f.w.file, err = f.cfg.FS.OpenReadWrite(f.path(s), diskWriteCategory); err != nil {
 		return err
 	}
-	// The last record and the file's name may not be durable yet. Write the record again, and then sync. A sync alone
-	// is not enough: if an earlier sync failed, the kernel does not retry its pages.
+	// The last record and the file's directory entry may not be durable yet. Write the record again, and then sync.
+	// A sync alone is not enough: after a failed sync, the kernel does not try to write the same pages again.
 	buf := make([]byte, readBytes)
 	for f.w.offset = start; f.w.offset < end; {
 		part := buf[:min(end-f.w.offset, readBytes)]
@@ -92,8 +92,8 @@ func (f *Files) openForAppend(start, end int64) error {
 
 // firstNeeded returns the index in f.segments of the oldest segment that is needed.
 func (f *Files) firstNeeded() (int, error) {
-	// The first record of each segment names the oldest segment that is still needed. Read that number from the newest
-	// segment that has a complete record.
+	// The first record of each segment holds the number of the oldest segment that is still needed. Read that
+	// number from the newest segment that has a complete record.
 	for i, s := range slices.Backward(f.segments) {
 		from := uint64(0)
 		_, _, err := f.eachRecord(s, func(items []item) error {
@@ -106,8 +106,8 @@ func (f *Files) firstNeeded() (int, error) {
 			return 0, err
 		}
 		if from > 0 {
-			// Walk back to the oldest needed segment, but stop at a gap in the numbers. Segments may have been removed
-			// since the record was written, and a crash may have undone only some of the removals.
+			// Walk back to the oldest needed segment, but stop at a gap in the segment numbers. A gap can arise if
+			// segments were removed after the record was written, and a crash then brought only some of them back.
 			first := i
 			for first > 0 && f.segments[first-1].number == f.segments[first].number-1 && f.segments[first-1].number >= from {
 				first--

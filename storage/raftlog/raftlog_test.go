@@ -170,7 +170,7 @@ func TestAtRandom(t *testing.T) {
 					fs = fs.CrashClone(engine.CrashCloneCfg{UnsyncedDataPercent: 25 * rng.IntN(5), RNG: rng})
 					require.NoError(t, f.Close())
 					f = openFiles(t, fs, 128<<10)
-					for g, l := range want { // Truncations may be lost.
+					for g, l := range want { // Repeat the truncations, which the crash may have lost.
 						require.NoError(t, f.Write([]Change{{Group: g, Truncate: &l.begins}}, false))
 					}
 					if got := render(t, f); got != before {
@@ -256,8 +256,8 @@ func TestCrashAnywhere(t *testing.T) {
 	for i := range 120 {
 		g := mvcc.GroupID(1 + i%2)
 		if f.w.offset >= segmentBytes && len(may) == 1 && i%2 == 0 {
-			// The next write starts a new segment. Truncate all logs first. These truncations are not on disk yet when
-			// that write begins.
+			// The next entry will start a new segment. First truncate all logs without a sync, so that the truncations
+			// are not yet on disk when that entry is written.
 			for g, l := range want {
 				l.begins, l.entries = Position{l.last(), 1}, nil
 				upTo := l.begins
@@ -470,8 +470,8 @@ func TestFilesMissing(t *testing.T) {
 	}
 }
 
-// TestLastReplacementLost damages a segment's last record, which replaced an entry. The damage looks like a torn write,
-// so Open must detect it from the log state in the next segment.
+// TestLastReplacementLost damages the last record of a segment. That record replaced an earlier entry. The
+// damage looks like a torn write, so Open can detect it only from the log state in the next segment.
 func TestLastReplacementLost(t *testing.T) {
 	fs := engine.NewMem()
 	f := openFiles(t, fs, 1<<20)

@@ -13,14 +13,15 @@ import (
 )
 
 const (
-	// minCopyAge is how many segments back a short log must begin before it is copied to a new segment.
+	// minCopyAge is the age, counted in segments, that the first entry of a short log must reach before the log
+	// is copied to a new segment.
 	minCopyAge = 4
 	// maxCopyFraction is the fraction of a new segment that copied logs may fill.
 	maxCopyFraction = 1. / 16
 	// spareSegments limits the obsolete segments that are kept for reuse.
 	spareSegments = 4
-	// fillBytes is how many zeros are added to a new segment at a time. Overwriting the zeros later takes half as long
-	// as appending.
+	// fillBytes is how many zero bytes are appended to a new segment at a time. Records later overwrite the zeros,
+	// which takes half as long as appending the records.
 	fillBytes = 1 << 20
 	// diskWriteCategory labels these writes in the file system's statistics.
 	diskWriteCategory = "pebbledash-raftlog"
@@ -50,7 +51,7 @@ func (f *Files) path(s *segment) string {
 	return f.cfg.FS.PathJoin(f.cfg.Dir, fmt.Sprintf("%016x-%016x.log", s.number, s.id))
 }
 
-// parseName is the inverse of path.
+// parseName parses a segment's file name, as built by Files.path.
 func parseName(name string) (*segment, bool) {
 	s := &segment{}
 	n, err := fmt.Sscanf(name, "%016x-%016x.log", &s.number, &s.id)
@@ -152,8 +153,8 @@ func (f *Files) beginSegment() error {
 	return nil
 }
 
-// entriesToCopy returns the entries of all short logs that begin in an old segment. Copying them to the new segment
-// keeps an idle group from pinning old segments.
+// entriesToCopy returns the entries of every short log that begins in an old segment. These entries are copied
+// to the new segment, so that an idle group does not pin old segments.
 func (f *Files) entriesToCopy(to *segment) (changes []Change) {
 	left := int64(float64(f.cfg.SegmentBytes) * maxCopyFraction)
 	for _, l := range f.groups {

@@ -9,13 +9,14 @@
 //
 // # Invariants
 //
-//  1. A revision is handed out once in an epoch, and is greater than the one before.
-//  2. During this member's epoch, Present is the greatest revision that a group has applied here.
-//     Otherwise it is the greatest that this member has returned or seen. It never decreases.
-//  3. Every change with a revision up to Closed is applied here, in all groups, and no further one
-//     will appear. Closed never decreases.
+//  1. Within an epoch, each revision is handed out once, and is greater than the previous one.
+//  2. While this member is the sequencer, Present is the greatest revision that any group has applied
+//     here. At other times, Present is the greatest revision that this member has returned or seen.
+//     Present never decreases.
+//  3. All changes with a revision up to Closed are applied here, in all groups. No new change will
+//     appear at or below Closed. Closed never decreases.
 //  4. Events are published once, in revision order, in whole revisions, and only up to Closed. If
-//     some cannot be published, Sink.Restored is called.
+//     some events cannot be published, Sink.Restored is called.
 //
 // All methods may be called concurrently. A callback runs on the goroutine whose call caused it,
 // and must not block. No lock is held during a callback, except that calls of the Sink are serialized.

@@ -18,8 +18,8 @@ type Sink interface {
 	// PublishBulk is like Publish, for one revision that contains a bulk delete of the given spans. The keys of the
 	// bulk delete have no events; the sink can read them from the stores.
 	PublishBulk(events []*mvccpb.Event, spans []mvcc.Span, revision int64)
-	// Restored reports that the closed revision has jumped to revision, and that the events up to it were not
-	// published.
+	// Restored tells the sink that the closed revision has jumped to the given revision. The events that the jump
+	// skipped were not published.
 	Restored(revision int64)
 }
 
@@ -37,9 +37,9 @@ type Config struct {
 	Advanced func()
 	// Tell, if set, is called when there is a new promise for the other members.
 	Tell func()
-	// MaxHeldBytes limits the total size of the events that are buffered until their revision is closed. The revision
-	// with the most bytes is not counted. If the events exceed the limit, the Line drops them, and later reports the
-	// gap with Sink.Restored. The default is 64 MiB.
+	// MaxHeldBytes limits the total size of the events that are buffered until their revision is closed. The
+	// largest buffered revision does not count against the limit. If the events exceed the limit, the Line drops
+	// them, and later reports the gap with Sink.Restored. The default is 64 MiB.
 	MaxHeldBytes int
 	// Forgot, if set, is called when events are dropped.
 	Forgot func()
@@ -68,7 +68,8 @@ type Line struct {
 	// ownRevision is 0 while this member is the sequencer. After its epoch ends, ownRevision is the greatest revision
 	// that this member has applied from that epoch. A later sequencer hands out only greater revisions.
 	ownRevision int64
-	// seenRevision is the greatest revision that a later sequencer has reported during this member's epoch.
+	// seenRevision is the greatest revision that a later sequencer has reported while this member's own epoch has
+	// not ended yet.
 	seenRevision int64
 	// multiOutstanding holds the outstanding revisions of multi-group requests. These requests concern the groups
 	// in multiGroups.
@@ -149,8 +150,8 @@ func (l *Line) revisionLocked() int64 {
 	return rev
 }
 
-// Begin begins this member's epoch, whose revisions start above everything applied here. It returns false if the epoch
-// has already ended.
+// Begin starts this member's epoch. The epoch's revisions are above every revision that this member has
+// applied. Begin returns false if the epoch has already ended.
 // REQUIRES: epoch is greater than all earlier epochs, and all groups have completed core's decisions.
 func (l *Line) Begin(epoch uint64) (ok bool) {
 	l.update(func() {
@@ -166,7 +167,7 @@ func (l *Line) Begin(epoch uint64) (ok bool) {
 		ok = true
 		l.epoch, l.lastEpoch, l.lastRevision = epoch, epoch, l.revisionLocked()
 		l.promises = nil
-		l.clearLocked() // Drops revisions that a group took after the last epoch had ended.
+		l.clearLocked() // Drop any revisions that a group obtained after the previous epoch ended.
 	})
 	return ok
 }
@@ -204,7 +205,7 @@ func (l *Line) Next(g mvcc.GroupID) int64 {
 	return l.lastRevision
 }
 
-// BeginMultiGroup sets the groups that the following multi-group requests may change.
+// BeginMultiGroup sets the groups that subsequent multi-group requests may change.
 func (l *Line) BeginMultiGroup(groups mvcc.GroupSet) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -265,8 +266,8 @@ func (l *Line) appliedLocked(s *groupLine, applied mvcc.Applied) {
 	fenced := s.epoch != applied.Epoch
 	s.index, s.revision, s.epoch = applied.Index, applied.Revision, applied.Epoch
 	if s.epoch > l.epoch && l.epoch != 0 {
-		// NB: end the epoch first. The batch may come from the next sequencer, and this member does not know which of
-		// that sequencer's revisions are outstanding.
+		// NB: end this member's epoch before handling the batch. The batch may come from the next sequencer, and this
+		// member does not know which of that sequencer's revisions are outstanding.
 		l.endLocked()
 	}
 	if fenced {
@@ -289,7 +290,8 @@ func (l *Line) appliedLocked(s *groupLine, applied mvcc.Applied) {
 	}
 }
 
-// answeredLocked notes that a revision is applied and will be answered, though its epoch has ended.
+// answeredLocked records that a revision is applied, and that its request will be answered although the epoch
+// has ended.
 func (l *Line) answeredLocked(revision int64) {
 	l.raisePresent(revision)
 	l.ownRevision = max(l.ownRevision, revision)
@@ -302,8 +304,8 @@ func (l *Line) update(change func()) {
 	l.settleAndUnlock(0, &mvcc.Outcome{})
 }
 
-// settleAndUnlock recomputes the closed revision, releases mu, publishes events and wakes waiters. If a group has just
-// applied changes, out holds them, and group is its index in l.groups.
+// settleAndUnlock recomputes the closed revision, releases mu, publishes events and wakes waiters. If a group
+// has just applied changes, the caller passes the group's index in l.groups as group, and the changes as out.
 func (l *Line) settleAndUnlock(group int, out *mvcc.Outcome) {
 	before := l.closed.Load()
 	if l.epoch != 0 {
@@ -311,7 +313,7 @@ func (l *Line) settleAndUnlock(group int, out *mvcc.Outcome) {
 	}
 	closed := max(before, l.findClosedLocked())
 	if closed > before {
-		l.raisePresent(closed) // First, so that no response has a lower revision than an earlier read.
+		l.raisePresent(closed) // Before l.closed, so that no response has a lower revision than an earlier read.
 		l.closed.Store(closed)
 	}
 	due := l.waiters.take()
@@ -374,9 +376,9 @@ func (l *Line) Saw(revision int64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.epoch != 0 {
-		// The revision comes from a later sequencer, but this member's epoch has not ended yet. Do not raise l.present
-		// until it ends. During the epoch, the closed revision is computed from l.present. Raising l.present now
-		// could close revisions that this member has not applied.
+		// The revision comes from a later sequencer, but this member's epoch has not ended yet. During the epoch,
+		// the closed revision is computed from l.present, so raising l.present could close revisions that this
+		// member has not applied. Save the revision until the epoch ends.
 		l.seenRevision = max(l.seenRevision, revision)
 		return
 	}

@@ -273,8 +273,9 @@ func TestNewerEpochEndsTheOlder(t *testing.T) {
 	}
 }
 
-// TestAppliedBehindTheEpoch applies changes after their epoch has ended, but before the next fence. Clients still get
-// answers for these changes, so Present must rise. A change is readable if no earlier change is missing.
+// TestAppliedBehindTheEpoch applies changes after their epoch has ended, but before the next fence. Clients
+// still get answers for these changes, so Line.Present must advance to include them. Such a change can be read
+// once all earlier changes are applied.
 func TestAppliedBehindTheEpoch(t *testing.T) {
 	r := newRig(3, nil)
 	r.begin(t, 1)
@@ -291,13 +292,13 @@ func TestAppliedBehindTheEpoch(t *testing.T) {
 	require.True(t, r.HasOwn(0b1010, 5))
 	require.False(t, r.HasOwn(0b0100, 5))
 	require.False(t, r.HasOwn(0b1010, 6), "revision 6 may be reused by the next sequencer")
-	// The second group has not noticed the end of the epoch. It takes and applies revision 7.
+	// The second group has not noticed the end of the epoch. It obtains revision 7 and applies it.
 	require.EqualValues(t, 7, r.next(1))
 	r.apply(1, 3, 6, 7)
 	require.Equal(t, [2]int64{7, 1}, r.at())
 	require.True(t, r.HasOwn(0b1110, 7))
 
-	// The next sequencer's changes do not raise Present.
+	// Changes that the next sequencer has evaluated do not raise the revision that Line.Present returns.
 	require.EqualValues(t, 8, r.next(0))
 	require.EqualValues(t, 9, r.next(0))
 	r.apply(0, 8)
@@ -322,8 +323,8 @@ func TestAppliedBehindTheEpoch(t *testing.T) {
 	require.True(t, r.HasOwn(0b1110, 22))
 }
 
-// TestNextBehindTheFence checks that a revision taken after the next sequencer's fence is void. A group can take such a
-// revision before its loop learns of the fence.
+// TestNextBehindTheFence checks that a revision is void if a group takes it from Line.Next after the next
+// sequencer's fence. This can happen while the group's loop has not yet learned of the fence.
 func TestNextBehindTheFence(t *testing.T) {
 	r := newRig(2, nil)
 	r.begin(t, 1)
@@ -340,8 +341,9 @@ func TestNextBehindTheFence(t *testing.T) {
 	require.True(t, r.HasOwn(0b110, 2))
 }
 
-// TestSawDuringTheEpoch reports a later sequencer's revision before that sequencer's fences arrive. The revision is not
-// applied here, so it must not raise Present or Closed until the epoch ends.
+// TestSawDuringTheEpoch calls Saw with a revision from a later sequencer, before that sequencer's fences
+// arrive. This member has not applied the revision. So the revision must not raise Present or Closed while
+// this member's epoch lasts.
 func TestSawDuringTheEpoch(t *testing.T) {
 	r := newRig(2, nil)
 	r.begin(t, 1)
@@ -468,7 +470,7 @@ func TestWhoIsTold(t *testing.T) {
 		"publish 2: a@2", "advanced 2, present 2", "settled {Revision:2 Indexes:[3] Compacted:0} <nil>",
 		"tell {Epoch:3 Closed:2 Indexes:[3]} true",
 	}, r.hear())
-	// A member that is not the sequencer notifies no other member.
+	// After End the member is no longer the sequencer, so it must not notify the other members.
 	r.End()
 	r.apply(0, 3)
 	r.Promised(Promise{Closed: 3, Indexes: []uint64{4}})
@@ -580,8 +582,8 @@ func TestWaitClosed(t *testing.T) {
 	r.waitFor(0)
 }
 
-// TestLineConcurrently calls all methods concurrently. Publications must be in order, and closed revisions
-// must be applied.
+// TestLineConcurrently uses a Line from several goroutines. Events must be published in revision order. At the
+// end, the closed revision must equal the greatest applied revision.
 func TestLineConcurrently(t *testing.T) {
 	const groups, each = 4, 400
 	sink := &ordered{t: t}

@@ -15,8 +15,8 @@ type merge struct {
 	queues []eventQueue
 	// queuedBytes is the size of all events in the queues.
 	queuedBytes int
-	// maxBytes limits queuedBytes. The revision with the most bytes is not counted, so a revision of any size can be
-	// published.
+	// maxBytes limits queuedBytes. The largest queued revision does not count against the limit, so that a
+	// revision of any size can be published.
 	maxBytes int
 	// last is the revision of the most recently added event.
 	last heldRevision
@@ -65,8 +65,8 @@ func (m *merge) missed(revision, closed int64) {
 	m.gone(m.missingRev)
 }
 
-// pass adds a group's next events, and returns the publications up to the closed revision, in order. It also reports
-// whether the size limit made it drop events.
+// pass adds a group's next events to the merge, and returns the publications up to the closed revision, in
+// order. It also reports whether any events were dropped to stay within the size limit.
 func (m *merge) pass(group int, out *mvcc.Outcome, closed int64) (all []publication, dropped bool) {
 	n := len(out.Events)
 	if m.queuedBytes == 0 && m.missingRev == 0 && len(m.bulk)+len(out.Bulk) == 0 &&
@@ -116,15 +116,16 @@ func (m *merge) hold(e *mvccpb.Event) {
 	}
 }
 
-// gone records that the events up to revision have left the queues.
+// gone records that all events up to the given revision have been removed from the queues.
 func (m *merge) gone(revision int64) {
 	if m.largest.revision <= revision {
 		m.largest = heldRevision{}
 	}
 }
 
-// enforceLimit drops all queued events if their size exceeds maxBytes, and reports whether it dropped them. This
-// includes events that are ready to be published, so the caller should take those first.
+// enforceLimit drops all queued events if their size, not counting the largest revision, exceeds maxBytes. It
+// reports whether it dropped them. It drops even the events that are ready to be published, so the caller
+// should take those first.
 func (m *merge) enforceLimit() (dropped bool) {
 	if m.queuedBytes-m.largest.bytes <= m.maxBytes {
 		return false
@@ -153,8 +154,8 @@ type publication struct {
 	missingRev int64
 }
 
-// takeBulk removes and returns the events up to the last bulk delete whose revision is closed. Each revision with a
-// bulk delete gets its own publication.
+// takeBulk removes and returns all events up to the last bulk delete at or below the closed revision. Each
+// revision that has a bulk delete gets its own publication.
 func (m *merge) takeBulk(closed int64) (all []publication) {
 	for len(m.bulk) > 0 && m.bulk[0].Rev.Main <= closed {
 		main := m.bulk[0].Rev.Main
@@ -233,10 +234,11 @@ func (q *eventQueue) drop(m *merge, n int) {
 	q.events, q.subs = q.events[n:], q.subs[n:]
 }
 
-// next returns the queue with the oldest event, or nil if that event's revision is not closed. From that queue, the
-// caller may take the events that sort before end.
+// next returns the queue that holds the oldest event. It returns nil if no queued event is at or below the
+// closed revision. The caller may take events from the returned queue up to, but not including, position end.
 func (m *merge) next(closed int64) (oldest *eventQueue, end place) {
-	// Stop at the first revision that is not closed, or earlier at the oldest event of another queue.
+	// Limit end to the first revision that is not closed. If one of the other queues has an earlier event,
+	// the loop lowers end to the earliest such event.
 	end = place{closed + 1, 0}
 	for i := range m.queues {
 		q := &m.queues[i]

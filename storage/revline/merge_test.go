@@ -100,7 +100,7 @@ func (h *history) between(from, to int64) (names []string) {
 	return names
 }
 
-// Publish implements Sink. It expects all events since the last call, in order.
+// Publish implements Sink. It checks that events holds every event since the previous call, in order.
 func (h *history) Publish(events []*mvccpb.Event, revision int64) {
 	require.Greater(h.t, revision, h.published)
 	var got []string
@@ -321,7 +321,8 @@ func TestSequencersPublish(t *testing.T) {
 	}
 }
 
-// TestMergeOfTheSamePlace: two groups must not report the same change, which would be published twice.
+// TestMergeOfTheSamePlace checks that the merge panics if two groups report an event at the same revision and
+// sub-revision. Otherwise the change would be published twice.
 func TestMergeOfTheSamePlace(t *testing.T) {
 	r := newRig(2, nil)
 	for g := range mvcc.GroupID(2) {
@@ -335,8 +336,9 @@ func TestMergeOfTheSamePlace(t *testing.T) {
 	})
 }
 
-// TestOneRevisionIsLargerThanTheBound checks that a revision of any size is published without loss of earlier events.
-// It covers both the sequencer and a member that closes the revision later.
+// TestOneRevisionIsLargerThanTheBound checks that a single revision whose events exceed MaxHeldBytes is
+// published, and that no earlier events are dropped. It tests this on the sequencer, and on another member,
+// which closes the revision only when a promise arrives.
 func TestOneRevisionIsLargerThanTheBound(t *testing.T) {
 	const many = 100
 	large := make([]int64, many)

@@ -43,16 +43,16 @@ func (l *Line) Promised(p Promise) {
 			return
 		}
 		if n := len(l.promises); n == maxPromises {
-			// Replace the newest promise, not the oldest. A member that always lags never reaches the indexes of the
-			// newest promise. It needs the older ones to advance its closed revision.
+			// The list is full. Replace the newest promise, not the oldest. A member that always lags has never caught
+			// up with the newest promise, so only the older promises can advance its closed revision.
 			l.promises = l.promises[:n-1]
 		}
 		l.promises = append(l.promises, p)
 	})
 }
 
-// closedByPromisesLocked considers the promises whose indexes this member has applied. It returns their greatest Closed
-// revision, or 0 if there are none. It drops all promises at or below that revision.
+// closedByPromisesLocked returns the greatest Closed revision among the promises whose indexes this member has
+// applied, or 0 if there is no such promise. It drops every promise whose Closed is at or below the result.
 func (l *Line) closedByPromisesLocked() int64 {
 	var closed int64
 	for _, p := range l.promises {

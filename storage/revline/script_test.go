@@ -90,8 +90,8 @@ type scriptMember struct {
 	s    *script
 	name string
 	line *Line
-	// applied holds the position of each replica. proposed holds, per group, the entries that the
-	// member proposed as the sequencer.
+	// applied holds the applied position of each replica.
+	// proposed holds, for each group, the entries that the member proposed while it was the sequencer.
 	applied  []mvcc.Applied
 	proposed [][]scriptEntry
 	// shown is the last output of show.
@@ -386,8 +386,8 @@ func (m *scriptMember) apply(g int) {
 	m.line.Applied(mvcc.GroupID(g+1), m.applied[g], out)
 }
 
-// wait runs the given function on a new goroutine, and prints a line if the function blocks. The result appears in the
-// step during which the function returns.
+// wait runs the given function on a new goroutine, and prints a line if the function blocks. When the function
+// returns, its result is printed in the output of the script step that is running then.
 func (m *scriptMember) wait(what string, wait func() error) {
 	over := false
 	go func() {

@@ -88,8 +88,8 @@ func (l *Line) wait(ctx context.Context, isReady func(w *waiter) bool) error {
 	}
 }
 
-// Settled calls fn with a read point once the groups have nothing outstanding at or below revision. If the epoch ends
-// first, fn gets ErrEnded.
+// Settled calls fn with a read point once the given groups have applied all their changes at or below revision.
+// If the epoch ends first, fn gets ErrEnded.
 func (l *Line) Settled(epoch uint64, groups mvcc.GroupSet, revision int64, fn func(Point, error)) {
 	p := Point{Revision: revision}
 	l.when(func(w *waiter) bool {
@@ -108,8 +108,8 @@ func (l *Line) Settled(epoch uint64, groups mvcc.GroupSet, revision int64, fn fu
 	}, func(err error) { fn(p, err) })
 }
 
-// IsSettled reports whether this member is the sequencer and nothing at or below revision is
-// outstanding in the groups.
+// IsSettled reports whether this member is the sequencer and none of the given groups has an outstanding
+// revision at or below the given one.
 func (l *Line) IsSettled(groups mvcc.GroupSet, revision int64) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -128,18 +128,19 @@ func (l *Line) WaitSettled(ctx context.Context, groups mvcc.GroupSet, revision i
 	})
 }
 
-// HasOwn reports whether a former sequencer has applied every change of the groups up to revision. It returns false if
-// revision is beyond this member's last epoch, or if the member is still the sequencer.
+// HasOwn reports whether this member, as a former sequencer, has applied every change of the groups up to
+// revision. It returns false if the member is still the sequencer, or if revision lies beyond the member's last
+// epoch.
 func (l *Line) HasOwn(groups mvcc.GroupSet, revision int64) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	// Revisions up to l.ownRevision cannot come from a later sequencer. So this member knows which of them are missing:
-	// the outstanding ones.
+	// A later sequencer hands out only revisions above l.ownRevision. So this member knows about every revision
+	// up to l.ownRevision. If such a revision is not outstanding, it is not missing here.
 	return l.epoch == 0 && revision <= l.ownRevision && !l.outstandingLocked(groups, revision)
 }
 
-// Complete returns a revision up to which every change of the groups is applied here. It is between Closed and
-// Present. Complete assumes that each group's revisions increase in log order.
+// Complete returns a revision up to which this member has applied every change in the given groups. The result
+// lies between Closed and Present. Complete assumes that each group's revisions increase in log order.
 func (l *Line) Complete(groups mvcc.GroupSet) int64 {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -39,6 +39,6 @@
 //
 //  1. Every key has exactly one owner.
 //  2. A Table is immutable, and may be used concurrently.
-//  3. A table's text holds the keys themselves, not resource names. So a later version of
-//     Kubernetes, or of this package, moves no key.
+//  3. The text form of a table holds the keys themselves, not resource names. So no key changes its owner when
+//     Kubernetes or this package is upgraded.
 package route

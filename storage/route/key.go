@@ -36,7 +36,8 @@ func (p Prefix) ResourceOf(key []byte) (path []byte, isObject bool) {
 	}
 	path = key[n:]
 	i := bytes.IndexByte(path, '/')
-	// Custom resources, and a few built-in ones, are below their API group, whose name has a dot.
+	// The path of a custom resource, and of a few built-in ones, starts with the API group. The dot in the group's
+	// name identifies such a path.
 	if i >= 0 && (bytes.IndexByte(path[:i], '.') >= 0 || string(path[:i]) == "services") {
 		j := bytes.IndexByte(path[i+1:], '/')
 		if j < 0 {

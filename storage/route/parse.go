@@ -24,8 +24,9 @@ const (
 
 // Parse builds a table from the values of --resource-groups and --etcd-prefix.
 //
-// resourceGroups is a semicolon-separated list of resource#group. See the package documentation for the names of
-// resources. An empty list gives all keys to core. A resource assigned to core has no route.
+// resourceGroups is a semicolon-separated list of resource#group. See the package documentation for the names
+// of resources. An empty list assigns all keys to core. Core is the default, so the table has no route for a
+// resource that the list assigns to core.
 //
 // Groups are numbered in the order of their names, starting at 2.
 func Parse(resourceGroups, etcdPrefix string) (*Table, error) {

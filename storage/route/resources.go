@@ -16,7 +16,7 @@ type Resources struct {
 	numbers []int
 }
 
-// Other is the resource number for all keys without a route. OtherName is its name.
+// Other is the resource number shared by all keys that have no route. OtherName is the name of that resource.
 const (
 	Other     = 0
 	OtherName = "other"

@@ -104,7 +104,8 @@ func (t *Table) extend(border string, owner mvcc.GroupID) {
 	if n > 0 && t.owners[n-1] == owner {
 		return
 	}
-	// Clip the border. Segments returns keys that alias it, and callers may append to those keys.
+	// Remove the border's spare capacity. Table.Segments returns keys that alias the border, and callers may append
+	// to those keys.
 	t.borders = append(t.borders, slices.Clip([]byte(border)))
 	t.owners = append(t.owners, owner)
 }
@@ -175,7 +176,8 @@ func (t *Table) Touches(span mvcc.Span) mvcc.GroupSet {
 	}
 }
 
-// cut returns the end of the part of span that owners[i] owns, and reports whether the span continues after it.
+// cut returns the key at which the part of span owned by t.owners[i] ends. more reports whether span continues
+// beyond that key.
 func (t *Table) cut(i int, span mvcc.Span) (end []byte, more bool) {
 	if i+1 < len(t.borders) {
 		if next := t.borders[i+1]; span.End == nil || string(next) < string(span.End) {

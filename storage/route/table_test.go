@@ -97,7 +97,8 @@ func TestSegments(t *testing.T) {
 		{"/registry/pods/default/", "/registry/pods/default0", `pods ["/registry/pods/default/","/registry/pods/default0")`},
 		{"/registry/pods0", "/registry/pods1", `core ["/registry/pods0","/registry/pods1")`},
 		{"/registry/minions/", "/registry/minions0", `core ["/registry/minions/","/registry/minions0")`},
-		// A prefix without the trailing slash also covers the key /registry/pods itself, and neighbouring keys of core.
+		// Without the trailing slash, the prefix also covers the key /registry/pods itself, and neighbouring keys that
+		// belong to core.
 		{
 			"/registry/pods", "/registry/podt",
 			`pods ["/registry/pods","/registry/pods\x00"); core ["/registry/pods\x00","/registry/pods/"); ` +
@@ -114,7 +115,7 @@ func TestSegments(t *testing.T) {
 				`leases ["/registry/leases","/registry/leases\x00"); core ["/registry/leases\x00","/registry/leases/"); ` +
 				`leases ["/registry/leases/","/registry/leases/a")`,
 		},
-		// Spans without an upper bound.
+		// The following spans have no upper bound.
 		{
 			"/registry/pods/x", "\x00",
 			`pods ["/registry/pods/x","/registry/pods0"); core ["/registry/pods0",)`,
@@ -222,7 +223,7 @@ func TestSegmentsAndOf(t *testing.T) {
 	}
 }
 
-// slowOf looks up the owner of a key in the table's text.
+// slowOf returns the group that owns key. It finds the group the slow way, by parsing table.String().
 func slowOf(table *Table, key []byte) mvcc.GroupID {
 	for _, g := range table.Groups()[1:] {
 		_, list, _ := strings.Cut(table.String(), fmt.Sprintf(" %s=%d:", g.Name, g.ID))

@@ -10,7 +10,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/group"
 )
 
-// Rest lets the requests in flight finish, and makes later requests wait.
+// TestRest checks that Sequencer.Rest lets the requests in flight finish, and makes later requests wait.
 func TestRest(t *testing.T) {
 	for _, ends := range []bool{true, false} {
 		r := newRig(t, engine.NewMem())

@@ -269,7 +269,7 @@ func (r *rig) openGroups(fatal func(error)) {
 			go f()
 		},
 	})
-	var core group.Core // nil while core itself, the first group, is opened
+	var core group.Core // Core is the first group, so this is nil while core is being opened.
 	for i, g := range r.routes.Groups() {
 		r.saw(i)
 		member, err := group.Open(group.Config{
@@ -308,7 +308,8 @@ func (r *rig) begin() uint64 {
 	return epoch
 }
 
-// until waits for done to return true. While the gate is closed, it lets syncs pass one at a time.
+// until waits for the function done to return true. If the gate is closed, syncs are let through one at a time
+// during the wait.
 func (r *rig) until(done func() bool) {
 	r.t.Helper()
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
@@ -336,7 +337,8 @@ func (r *rig) await(done func() bool) {
 	}
 }
 
-// settle yields to other goroutines for a while, or until done returns true. It lets no sync pass the gate.
+// settle yields to other goroutines for a while, or until done returns true. Unlike rig.until, it does not
+// release log syncs that wait at the gate.
 func (r *rig) settle(done func() bool) {
 	for range 3000 {
 		if done() {
@@ -425,5 +427,6 @@ func (r *rig) all() (out []string) {
 	return out
 }
 
-// same returns the result of rig.all when all four keys have the same value and revision.
+// same returns four copies of value, such as "x@4". Tests compare the result with rig.all, to check that all
+// four keys have that value and revision.
 func same(value string) []string { return []string{value, value, value, value} }

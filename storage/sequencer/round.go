@@ -147,7 +147,8 @@ func (s *Sequencer) stepLocked() {
 	}
 	s.round = rd
 	s.noteRoundLocked(rd)
-	// Hold core last. It can keep working while the other groups finish the requests that they have in flight.
+	// Hold the other groups first, and core last. Core can then keep working while the other groups finish
+	// their requests in flight.
 	rd.groups = rd.groups.Without(mvcc.CoreGroup)
 	for _, g := range s.groups {
 		if rd.groups.Has(g.ID()) {
@@ -166,7 +167,7 @@ func (s *Sequencer) holdCoreLocked(rd *round) {
 	s.groups[0].Hold(rd.epoch, func() { s.next(rd, s.evaluateLocked) })
 }
 
-// next counts the arrival of one callback for the round. After the last expected callback, it calls nextStep.
+// next records that one of the round's callbacks has arrived. If no more are expected, it calls nextStep.
 func (s *Sequencer) next(rd *round, nextStep func(*round)) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -284,7 +285,7 @@ func (s *Sequencer) proposeLocked(rd *round) {
 // answerUnchangedLocked answers a round that has changed nothing. It sends the answers only after raft has confirmed
 // the epoch.
 func (s *Sequencer) answerUnchangedLocked(rd *round) {
-	// Leave the round in s.round, so that endLocked fails its calls if the epoch ends before it is confirmed.
+	// Keep rd in s.round. If the epoch ends before raft confirms it, endLocked then fails the round's calls.
 	s.groups[0].Confirm(func(err error) {
 		s.cfg.Go(func() { s.confirmed(rd, err) })
 	})
@@ -328,7 +329,8 @@ func (s *Sequencer) decideLocked(rd *round) {
 // next round still waits for the other groups to apply their parts.
 func (s *Sequencer) releaseCoreLocked(rd *round) {
 	rd.groups = rd.groups.Without(mvcc.CoreGroup)
-	// The round's revisions stay outstanding only in the other groups.
+	// Tell the line that the round's revisions are no longer outstanding in core. They stay outstanding in the
+	// round's other groups.
 	s.cfg.Line.BeginMultiGroup(rd.groups)
 	s.groups[0].Release(rd.epoch)
 }

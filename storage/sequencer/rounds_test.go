@@ -24,7 +24,7 @@ func TestRoundsAreShort(t *testing.T) {
 	value := strings.Repeat("x", maxRoundChangeBytes/len(keys)*3/4)
 	wait := func(done func() bool) {
 		for !done() {
-			runtime.Gosched() // Unlike rig.until, this lets no sync pass the gate.
+			runtime.Gosched() // Unlike rig.until, this loop keeps all syncs blocked at the gate.
 		}
 	}
 	multis := []chan answer{r.async(everywhere(value))}

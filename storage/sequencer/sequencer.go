@@ -53,15 +53,17 @@ type Sequencer struct {
 	begun bool
 	// fenced is the set of groups that have applied the epoch's fence.
 	fenced mvcc.GroupSet
-	// completed holds each group's last completed decision, as of the fence.
+	// completed holds, for each group, the ID of the last decision that the group had completed when it applied the
+	// fence.
 	completed []uint64
 	// pendingCompletions counts the groups that have yet to apply their part of core's last decision.
 	pendingCompletions int
-	// completionsProposed is set once each group's missing part has been proposed and counted in pendingCompletions.
+	// completionsProposed is set once the sequencer has proposed all missing parts of core's last decision, and has
+	// counted them in pendingCompletions.
 	completionsProposed bool
 	queue               []*call
 	round               *round
-	// evaluating is set while a round of this or an earlier epoch uses the MultiGroup.
+	// evaluating is set while a round is using Config.MultiGroup. The round may belong to an earlier epoch.
 	evaluating bool
 
 	counts counts
@@ -138,8 +140,8 @@ func (s *Sequencer) Fenced(i int, epoch, lastCompleted uint64) {
 	}
 }
 
-// completeLocked finishes the last multi-group change that core has decided. It proposes a completion in each group
-// that has not applied its part. The epoch begins once these entries are applied.
+// completeLocked finishes the last multi-group change that core has decided. It proposes a completion in each
+// group that has not applied its part of the change. The epoch begins only after these completions are applied.
 func (s *Sequencer) completeLocked() {
 	id, blob, err := s.cfg.Core.Decision()
 	if err == nil {
@@ -191,7 +193,7 @@ func (s *Sequencer) maybeBeginLocked() {
 		return
 	}
 	if !s.cfg.Line.Begin(s.epoch) {
-		return // Fenced is about to report a newer epoch.
+		return // The epoch has ended. A call of s.Fenced will report the newer one.
 	}
 	s.begun = true
 	s.counts.begun.Add(1)

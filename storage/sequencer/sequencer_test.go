@@ -53,7 +53,7 @@ func TestSequencer(t *testing.T) {
 	r.begin()
 	require.EqualValues(t, 5, r.must(everywhere("z")).Revision)
 	// Another member's fence in any group ends the epoch.
-	r.Fenced(2, epoch, 0) // A fence of an older epoch does not end it.
+	r.Fenced(2, epoch, 0) // A fence of an older epoch does not end the current epoch.
 	require.EqualValues(t, 1, r.ends.Load())
 	r.Fenced(2, epoch+10, 0)
 	require.EqualValues(t, 2, r.ends.Load())
@@ -238,7 +238,7 @@ func TestCoreGoesOn(t *testing.T) {
 	multi := r.async(everywhere("x"))
 	r.until(func() bool { return r.applied(0).Revision == 2 })
 	one := r.async(put(keys[0], "y"))
-	// Core must evaluate the put while the completions of the other groups wait at the gate.
+	// Wait until core has evaluated the put. The gate still holds back the other groups' completions.
 	r.await(func() bool { return !r.line.IsSettled(mvcc.OnlyCore, 3) })
 	require.True(t, r.line.IsSettled(mvcc.OnlyCore, 2), "core can be read")
 	require.False(t, r.line.IsSettled(mvcc.GroupSet(0).With(r.members[1].ID()), 2))
@@ -438,7 +438,8 @@ func TestRoundIsBounded(t *testing.T) {
 		require.NoError(t, c.err)
 		require.EqualValues(t, i+3, c.res.Revision)
 	}
-	// The queued requests take four rounds: 512 small; one small and two large; two large; one large.
+	// The queued requests run in four rounds: (1) 512 small requests, (2) one small and two large requests,
+	// (3) two large requests, (4) one large request.
 	require.EqualValues(t, maxRound+1+5+2, r.line.Present())
 }
 
@@ -588,7 +589,7 @@ func TestPowerLostBetweenDecisionAndCompletion(t *testing.T) {
 	r := newRig(t, mem)
 	r.begin()
 	r.gate.beforeSync = func() {
-		n := acked.Load() // Load this before the crash: later answers need not survive it.
+		n := acked.Load() // Load before the crash: writes that are acknowledged later need not survive.
 		crashes = append(crashes, crash{mem.CrashClone(engine.CrashCloneCfg{UnsyncedDataPercent: 25 * rng.IntN(5), RNG: rng}), n})
 	}
 	r.must(&evaluate.LeaseGrant{ID: 7, TTL: 60})

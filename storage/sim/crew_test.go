@@ -23,7 +23,8 @@ type crew struct {
 	workers  sync.WaitGroup
 	members  []*worker
 	quit     atomic.Bool
-	// These are the store's revision and its compacted revision: the greatest values that any worker has seen.
+	// revision is the greatest store revision that any worker has seen. compacted is the greatest compacted
+	// revision that any worker has seen.
 	revision, compacted atomic.Int64
 }
 

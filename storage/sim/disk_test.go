@@ -120,7 +120,7 @@ func (o *outage) MaybeError(op errorfs.Op) error {
 
 // fail triggers the power loss now, unless it has already happened.
 func (o *outage) fail() {
-	if o.count.Add(o.at) < 2*o.at { // The count now exceeds o.at, so no write can trigger the power loss again.
+	if o.count.Add(o.at) < 2*o.at { // Adding o.at moves the count past the trigger, so no later write fires it.
 		o.strike()
 		close(o.struck)
 	}
@@ -171,7 +171,7 @@ func (f *fault) MaybeError(op errorfs.Op) error {
 	case op.Kind.ReadOrWrite() != errorfs.OpIsWrite || op.Kind == errorfs.OpFileClose || !f.armed.Load() || !strings.HasPrefix(op.Path, f.path):
 		return nil
 	case op.Kind == errorfs.OpFileSync && op.Path == "data/state":
-		// Pebble panics if it cannot sync a directory, which would abort the test.
+		// Never fail the sync of this directory. Pebble would panic, and that would abort the test.
 		return nil
 	}
 	if n := f.count.Add(1); n == f.at || f.permanent && n > f.at {

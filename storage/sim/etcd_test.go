@@ -147,7 +147,8 @@ func (h *etcdHistory) do(op evaluate.Op) (evaluate.Result, error) {
 // hash compares etcd's HashKV with the model's, at a random revision.
 func (h *etcdHistory) hash() {
 	rev := max(0, h.gen.Revision(h.model))
-	// Skip rev if the store was compacted at it. etcd may then return a hash from before the compaction.
+	// Skip rev if a compaction was made at exactly that revision. For such a revision, etcd may return a hash from
+	// before the compaction.
 	if h.compactions[rev] || rev == 0 && h.compactions[h.model.Revision()] {
 		return
 	}
@@ -176,7 +177,7 @@ func (h *etcdHistory) watches(n int) {
 		from := max(1, h.gen.Revision(h.model))
 		empty := len(end) > 0 && string(end) != "\x00" && bytes.Compare(key, end) >= 0
 		if empty || from > h.model.Revision() {
-			continue // There are no past events, or etcd would refuse the empty span.
+			continue // Either etcd would refuse the empty span, or there are no past events.
 		}
 		opts := []clientv3.OpOption{clientv3.WithRev(from), clientv3.WithPrevKV()}
 		if len(end) > 0 {

@@ -33,8 +33,8 @@ func FuzzEvaluate(f *testing.F) {
 	})
 }
 
-// choices is a rand.Source that takes the top byte of each value from data, until data runs out.
-// The top bits determine most random choices.
+// choices is a rand.Source that is steered by the fuzzer's input. Each byte of that input becomes the top byte
+// of one value, until the input runs out. The top bits determine most random choices.
 type choices struct {
 	data []byte
 	rest rand.Source

@@ -79,7 +79,7 @@ type groupsTally struct {
 	batched int
 	// drains counts the requests that had to wait for entries in flight.
 	drains int
-	// joins and leaves count how often a group joined or left a lease.
+	// joins counts how often a group was added to a lease's set of groups. leaves counts the removals.
 	joins, leaves int
 	// countRetries is the number of evaluations that were retried after an evaluate.Uncounted error.
 	countRetries int
@@ -539,7 +539,7 @@ func (s *groupsTarget) HashKV(revision int64) (uint32, error) {
 		revision = s.lastRevision
 	}
 	if revision > s.lastRevision {
-		return 0, mvcc.ErrFutureRevision // in a real store the member checks this
+		return 0, mvcc.ErrFutureRevision // In a real store, the member makes this check.
 	}
 	hash, _, err := s.space.HashKV(context.Background(), revision)
 	return hash, err

@@ -19,8 +19,8 @@ type Target interface {
 	Do(op evaluate.Op) (evaluate.Result, error)
 	// RangeStream streams the keys of r and assembles them into one result; see Collect.
 	RangeStream(r *evaluate.Range) (evaluate.Result, error)
-	// Changes and the methods below, up to Lease, behave like those of Model. There are two differences: Changes omits
-	// PrevKv, and Compacted returns 0 if there was no compaction.
+	// The methods from Changes to Lease behave like those of Model, with two differences: Changes omits PrevKv,
+	// and Compacted returns 0 if there was no compaction.
 	Changes(key, end []byte, from, to int64) ([]*mvccpb.Event, error)
 	Previous(key []byte, revision int64) (*mvccpb.KeyValue, error)
 	HashKV(revision int64) (uint32, error)

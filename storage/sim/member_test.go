@@ -141,7 +141,7 @@ func (t *memberTarget) Close() error {
 	}
 }
 
-// limited returns a context that ends only if a call hangs.
+// limited returns a context with a timeout so long that only a hanging call reaches it.
 func limited() (context.Context, context.CancelFunc) {
 	return context.WithTimeout(context.Background(), callTimeout)
 }

@@ -31,8 +31,8 @@ func Semantic(err error) error {
 
 // A change is one put or deletion of one key. It is never modified.
 type change struct {
-	// kv is the key's new state; for a deletion it holds the key and the
-	// revision of the deletion, as etcd's events do.
+	// kv is the key's new state. For a deletion it holds only the key and the revision of the deletion, as in
+	// etcd's events.
 	kv      *mvccpb.KeyValue
 	deleted bool
 	// sub is the index among the changes of one revision.
@@ -52,7 +52,7 @@ type Model struct {
 	revision int64
 	// compacted is the revision of the last compaction, or -1 if there was none.
 	compacted int64
-	// compactions holds the revisions of all compactions, after an initial -1.
+	// compactions starts with -1, followed by the revision of each compaction.
 	compactions []int64
 	// history holds every change in order. This includes the changes of the running txn, at revision+1.
 	history []change
@@ -102,7 +102,8 @@ func (m *Model) Do(op evaluate.Op) (evaluate.Result, error) {
 	case *evaluate.Txn:
 		return m.run(op)
 	case *evaluate.Range, *evaluate.Put, *evaluate.DeleteRange:
-		// A single op behaves like a txn with only that op, except that a negative revision means the latest.
+		// A single op behaves like a txn that contains only that op. There is one exception: outside a txn, a Range
+		// with a negative revision reads the latest revision.
 		if r, ok := op.(*evaluate.Range); ok && r.Revision < 0 {
 			head := *r
 			head.Revision = 0

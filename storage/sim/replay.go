@@ -64,7 +64,8 @@ func (r *Recorder) Do(worker int, op evaluate.Op, fn func(evaluate.Op) (evaluate
 	return c
 }
 
-// Calls returns all calls, in order for each worker. REQUIRES: recording has ended.
+// Calls returns all calls, grouped by worker. Each worker's calls are in order.
+// REQUIRES: recording has ended.
 func (r *Recorder) Calls() []*Call { return slices.Concat(r.calls...) }
 
 // A Replay puts concurrent calls in order, runs them through the model, and compares every response.
@@ -229,7 +230,7 @@ func (r *Replay) lost(revision int64) (bool, error) {
 	if r.Crash == 0 || revision >= r.UpTo {
 		return false, nil
 	}
-	// sawRevision[w] is set if the next call of worker w returned this revision.
+	// sawRevision[w] is set if the first call in the queue of worker w returned this revision.
 	sawRevision := make([]bool, len(r.queues))
 	for w, q := range r.queues {
 		sawRevision[w] = len(q) > 0 && !q[0].Unknown && q[0].Err == nil && q[0].Result.Revision == revision
@@ -284,8 +285,8 @@ func (r *Replay) witnessed(revision int64) (done bool, err error) {
 	return false, fmt.Errorf("sim: no call wrote revision %d:\n%s", revision, want)
 }
 
-// place verifies each call that could have run at the model's current revision, and removes it from its queue. It does
-// not go past a call that created a revision.
+// place verifies each call that could have run at the model's current revision, and removes the call from its
+// worker's queue. In each queue, place stops when it reaches a call that created a revision.
 func (r *Replay) place() error {
 	for w := range r.queues {
 		for len(r.queues[w]) > 0 {
@@ -308,7 +309,7 @@ func (r *Replay) placeOne(c *Call) (bool, error) {
 	case c.Unknown:
 		return !Writes(c.Op), nil
 	case r.gap && c.End > r.Crash && r.changed[c.Result.Revision] != c && (c.Err != nil || c.Result.Revision <= now):
-		_ = r.try(c) // Ignore a difference, because the call may have seen the lost change.
+		_ = r.try(c) // Ignore a mismatch with the model: the call may have seen the lost change.
 		return true, nil
 	case c.Err != nil:
 		if now < low {
@@ -412,8 +413,8 @@ func (m *Model) Adopt(t Target, isUncertain func(lease int64) bool) error {
 
 // bounds computes the range of revisions at which a call can have taken effect.
 type bounds struct {
-	// byEnd and byBegin hold one bound for each call, sorted by Call.End and Call.Begin respectively. In each slice,
-	// bound.revision is the running maximum of the calls' revisions.
+	// byEnd and byBegin each hold one bound per call. byEnd is sorted by Call.End, and byBegin by Call.Begin.
+	// In both slices, a bound's revision is the greatest revision of its own call and all calls before it.
 	byEnd, byBegin []bound
 }
 

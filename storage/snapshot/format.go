@@ -25,7 +25,7 @@ const (
 	bucketMeta           = "meta"
 )
 
-// The rows of meta, cluster and auth.
+// The keys of the rows in etcd's buckets "meta", "cluster" and "auth".
 const (
 	rowConfState        = "confState"
 	rowConsistentIndex  = "consistent_index"

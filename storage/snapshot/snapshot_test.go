@@ -198,8 +198,9 @@ func TestCompacted(t *testing.T) {
 	require.Len(t, all, 3)
 }
 
-// TestBatches checks that a snapshot at any revision contains exactly the written versions, in order. View.Versions
-// reads ahead in batches. The rows vary in size, so some batches have many rows and others have few.
+// TestBatches checks that a snapshot at any revision contains exactly the versions that were written, in order.
+// The test varies the size of the rows, because View.Versions reads ahead in batches. Some batches then have
+// many rows, and others have few.
 func TestBatches(t *testing.T) {
 	s := newStores(t)
 	seed := seeds.First()
@@ -252,7 +253,7 @@ func TestBatches(t *testing.T) {
 		require.Equal(t, at, i)
 	}
 
-	// An error of the callback, or a canceled context, ends the iteration.
+	// The iteration ends if the callback returns an error or the context is canceled.
 	view, err := s.view(1199)
 	require.NoError(t, err)
 	defer view.Close()

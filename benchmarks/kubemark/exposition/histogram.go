@@ -41,7 +41,7 @@ func Histograms(samples []Sample, name string, key func(labels map[string]string
 	return all
 }
 
-// Since returns the difference to an earlier reading.
+// Since returns h minus an earlier reading of the same histogram.
 func (h Histogram) Since(earlier Histogram) Histogram {
 	d := Histogram{Buckets: map[float64]float64{}, Sum: h.Sum - earlier.Sum}
 	for bound, n := range h.Buckets {

@@ -49,9 +49,10 @@ type spanReport struct {
 	ClusterID string `json:"cluster_id"`
 	// Covered is false for a gap.
 	Covered bool `json:"covered"`
-	// From is the start of the span. This moment can be restored even if the span is a gap.
+	// From is the start of the span. A restore to this moment is possible even if the span is a gap.
 	From backup.Point `json:"from"`
-	// To is the end of the span. This moment can be restored unless the span is a gap at the end of a line of backups.
+	// To is the end of the span. This moment can be restored, with one exception: the span is a gap, and it comes
+	// last in its line of backups.
 	To backup.Point `json:"to"`
 }
 

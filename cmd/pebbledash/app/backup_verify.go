@@ -138,8 +138,9 @@ func verifyAgainstCluster(cmd *cobra.Command, r *backup.Repository, c *backup.Ca
 	err = withScratch(cmd, scratch, p.Bytes(), func(s backup.Scratch, _ *progress) error {
 		return r.Visit(cmd.Context(), p, s, func(restored *backup.Restored) (err error) {
 			if want.Compacted < restored.Compacted() {
-				// The cluster was compacted at exactly this revision. Like etcd, a member then returns the hash from
-				// before the compaction. The restored data is already compacted, so the hashes would differ.
+				// The cluster was compacted at exactly p.Revision. For that revision a member returns the hash from
+				// before the compaction, as etcd does. The restored data is already compacted, so the hashes would
+				// differ.
 				return fmt.Errorf("cannot compare hashes: the cluster was compacted at the repository's newest revision, %d; try again after a write", p.Revision)
 			}
 			got, err = restored.Hash(cmd.Context(), want.Compacted)

@@ -66,7 +66,8 @@ func (p program) mappings(smaps io.Reader) (found []mapping, err error) {
 		name, rest, _ := strings.Cut(line, " ")
 		switch name {
 		case "Anonymous:", "Swap:":
-			// Skip a mapping with modified pages. Dropping them would undo the changes of a debugger or kernel probe.
+			// Skip a mapping that has modified pages. A debugger or kernel probe may have patched them, and dropping
+			// the pages from memory would undo the patch.
 			if constant && strings.TrimSpace(rest) != "0 kB" {
 				found, constant = found[:len(found)-1], false
 			}

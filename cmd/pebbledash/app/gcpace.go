@@ -12,7 +12,7 @@ import (
 
 // These constants control the heap's headroom: the memory that may be allocated between two garbage collections.
 const (
-	// minHeadroom is the smallest headroom. It accounts for much of a small store's memory use.
+	// minHeadroom is the smallest headroom. If the store is small, this headroom is much of the process's memory.
 	minHeadroom = 24 << 20
 	// The headroom is at least 1/minShare of the live heap.
 	minShare = 8
@@ -50,7 +50,8 @@ func (p *pacer) look(elapsed time.Duration, collections, live uint64) int {
 	p.elapsed += elapsed
 	p.collections += collections
 	p.live = live
-	// Even a short interval may contain one collection by chance. A count of 0 or 1 is too low to give a reliable rate.
+	// A count of 0 or 1 collections gives no reliable rate, because even a short interval may contain one
+	// by chance.
 	seconds := max(p.elapsed, time.Second).Seconds()
 	rate := float64(p.collections) / seconds
 	most := float64(p.collections+1) / seconds

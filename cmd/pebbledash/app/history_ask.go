@@ -61,13 +61,14 @@ func (f *historyFlags) asksKube() bool {
 // target is a range of keys that a command reads.
 type target struct {
 	key, end string
-	// namespace limits the range to one namespace and its objects.
+	// namespace, if set, selects only that Namespace object and the objects in the namespace.
 	namespace string
 	// fallback is the target to read if this one has no versions.
 	fallback *target
 	// isCustom is set if the resource is not built in. The name of such a resource must be looked up.
 	isCustom bool
-	// hasCRD is set if the resource has a CustomResourceDefinition. It is also set if the user may not read CRDs.
+	// hasCRD is set if the resource has a CustomResourceDefinition. If the user lacks permission to read CRDs, a
+	// resource named as plural.group is assumed to have one.
 	hasCRD bool
 	// explicit is set if the user named a resource or a key, rather than whole namespaces.
 	explicit bool
@@ -283,8 +284,8 @@ type askHistory struct {
 	onlyChanged bool
 	// withAuthors asks the server for the users who wrote each version.
 	withAuthors bool
-	// These fields are the start and end of the time range. After the first response, they hold the revisions that the
-	// server chose.
+	// from and to are the start and end of the time range. After the first response, they hold the revisions
+	// that the server chose.
 	from, to *historypb.Moment
 	head     *historypb.Head
 }
@@ -354,8 +355,7 @@ func (f *historyFlags) connect(cmd *cobra.Command, from, to string) (*askHistory
 	return a, err
 }
 
-// define looks up the CustomResourceDefinition of t's resource, and updates t from it. It also finds a definition that
-// has been deleted.
+// define updates t from the CustomResourceDefinition of t's resource. The lookup includes deleted definitions.
 func (a *askHistory) define(f *historyFlags, t *target) error {
 	all, err := a.definitions(f, t.resource)
 	isNamed := strings.Contains(t.resource, ".")

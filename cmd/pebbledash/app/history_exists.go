@@ -14,8 +14,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
-// mayExist reports whether the history has any version of t. If the user may not read t, the result is true.
-// A false result may come with a hint for the error message.
+// mayExist reports whether the history has any version of t. It also returns true if the user is not allowed to
+// read t. If it returns false, hint may hold a note to add to the error message.
 func (a *askHistory) mayExist(t target) (ok bool, hint string, err error) {
 	ask, errFound := *a, errors.New("found")
 	ask.from, ask.to, ask.onlyChanged, ask.withAuthors = nil, nil, false, false
@@ -47,7 +47,8 @@ func (a *askHistory) checkNames(prefix route.Prefix, targets []target) error {
 			continue
 		}
 		checked[t.kubeNamespace] = true
-		// The objects of a namespace may be in the history for longer than the namespace itself.
+		// The history may still have a namespace's objects after it has dropped the Namespace object. So if that object
+		// is missing, look for any object in the namespace.
 		namespace, contents := ofKey(prefix, prefix.Join("namespaces/"+t.kubeNamespace)), below(strings.TrimSuffix(string(prefix), "/")+"/")
 		contents.namespace, contents.kubeNamespace, contents.explicit = t.kubeNamespace, t.kubeNamespace, false
 		namespace.fallback = &contents
@@ -82,7 +83,8 @@ func (a *askHistory) checkObjects(notes io.Writer, targets []target) error {
 	return nil
 }
 
-// checkExists returns the given error, with a hint appended, if the target does not exist.
+// checkExists checks that the target exists. If it does not, checkExists returns the error passed as missing,
+// with a hint appended.
 func (a *askHistory) checkExists(t target, missing error) error {
 	ok, hint, err := a.mayExist(t)
 	if ok || err != nil {

@@ -68,8 +68,8 @@ type kubeHistory struct {
 	client rest.Interface
 	params runtime.ParameterCodec
 	prefix route.Prefix
-	// If rejectOldMembers is set, a request fails when the member runs an older version of Pebbledash. Such members
-	// silently drop unknown fields from objects.
+	// rejectOldMembers makes requests fail at a member that runs an older version of Pebbledash. Such a member
+	// would silently drop the object fields that it does not know.
 	rejectOldMembers bool
 }
 
@@ -99,7 +99,7 @@ func (k *kubeHistory) versions(ctx context.Context, t *target, from, to *history
 			chosen[name] = value
 		}
 	}
-	if k.rejectOldMembers { // Older members fail on this field.
+	if k.rejectOldMembers { // Older members reject a selector with this field.
 		chosen[v1alpha1.FieldChanged] = strconv.FormatBool(changed)
 	}
 	options := metav1.ListOptions{FieldSelector: chosen.AsSelector().String()}

@@ -234,7 +234,8 @@ func (a *askHistory) objectsAtMoment(targets []target, selector labels.Selector)
 			obj, err := objects.Decode(v.Value)
 			switch {
 			case err != nil && !t.explicit && errors.Is(err, objects.ErrNoObject):
-				// Skip values that are not objects. For example, kube-apiservers store such values to coordinate.
+				// Skip values that are not objects, such as those that kube-apiservers store to coordinate with each
+				// other.
 			case err != nil:
 				unreadable = append(unreadable, fmt.Sprintf("%s: %v", printable(v.Key), err))
 			case matches(selector, obj) && t.shouldPrint(obj):

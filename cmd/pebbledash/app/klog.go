@@ -47,7 +47,8 @@ func (h libraryHandler) Enabled(ctx context.Context, level slog.Level) bool {
 func (h libraryHandler) Handle(ctx context.Context, r slog.Record) error {
 	r.Level = libraryLevel(r.Level)
 	if r.Message == retryMessage {
-		// Debug level is enough. If a file cannot be loaded, gateway/serving logs that failure itself.
+		// Log a failed retry only at debug level. If the cause is a file that cannot be loaded, gateway/serving
+		// already logs that error.
 		if r.Level = slog.LevelDebug; !h.Handler.Enabled(ctx, r.Level) {
 			return nil
 		}

@@ -16,7 +16,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// manyProcessors is the smallest number of processors for which GOMAXPROCS is not doubled.
+// manyProcessors is a threshold: GOMAXPROCS is doubled only on machines with fewer processors.
 const manyProcessors = 8
 
 // shareProcessors doubles GOMAXPROCS on a machine with few processors. An explicit GOMAXPROCS variable takes
@@ -30,7 +30,7 @@ func shareProcessors(logger *slog.Logger) {
 	logger.Info("using GOMAXPROCS", "threads", n, "processors", runtime.NumCPU(), "reason", why)
 }
 
-// calmMonitor needs a spare thread, so it runs only if GOMAXPROCS is at least minCalmThreads.
+// minCalmThreads is the lowest GOMAXPROCS at which calmMonitor runs. calmMonitor needs a spare thread.
 const minCalmThreads = 5
 
 // calmMonitor keeps the runtime's monitor thread from polling during each sync of the log. See package sysmon.

@@ -185,8 +185,8 @@ func TestUnixPeers(t *testing.T) {
 	requireCluster(t, []string{"m1", "m2", "m3"}, clients...)
 }
 
-// Three members find each other, given only a DNS domain. With TLS and no CA file, their certificate must name that
-// domain instead of their hosts.
+// Three members find each other, given only a DNS domain. If they use TLS without a CA file, their peer
+// certificate must be issued for that domain, not for their host names.
 func TestDiscoveryInDNS(t *testing.T) {
 	certs := systemCertificate(t)
 	for _, c := range []struct {

@@ -344,8 +344,8 @@ func (j *joined) Serve() error {
 			if err := j.checkSelf(); err != nil {
 				return err
 			}
-			// Close j.ready before serving, so that probes on the client ports see the member as ready. No connection
-			// is refused in between, because the sockets are already listening.
+			// Close j.ready before serving, so that probes on the client ports see the member as ready. A client that
+			// connects between these two steps is not refused, because the sockets are already listening.
 			close(j.ready)
 			for _, ls := range [...][]Listener{env.ClientListeners, env.GroupListeners} {
 				for _, l := range ls {

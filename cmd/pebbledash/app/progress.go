@@ -61,7 +61,8 @@ func (l *liveLine) show(now time.Time, fraction float64, text string) {
 		text = withBar(fraction, text, columns)
 	}
 	text = terminal.Text(text)
-	// \x1b[K clears the rest of the row. On a full row it would clear the last character, so add a space.
+	// \x1b[K clears the rest of the row. If the text fills its last row exactly, \x1b[K would erase the last
+	// character. Add a space in that case.
 	if utf8.RuneCountInString(text)%columns == 0 {
 		text += " "
 	}
@@ -71,7 +72,7 @@ func (l *liveLine) show(now time.Time, fraction float64, text string) {
 
 // rewind returns the control sequence that moves the cursor to the start of the line, and clears any wrapped rows.
 func (l *liveLine) rewind() string {
-	// If the terminal was resized, the number of wrapped rows is unknown, so leave them on the screen.
+	// If the terminal was resized, the number of wrapped rows is unknown. In that case do not clear those rows.
 	if !l.drawn || l.extraRows == 0 || l.columns != columnsOf(l.out) {
 		return "\r"
 	}

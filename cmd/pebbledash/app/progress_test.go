@@ -33,7 +33,8 @@ func TestBarFitsTerminal(t *testing.T) {
 	}
 }
 
-// TestWrappedStatus checks that a status without a bar is shown whole, and that the next one replaces all its rows.
+// TestWrappedStatus shows a status that has no progress bar and wraps over several rows. The whole status must
+// be shown, and the next status must replace all of these rows.
 func TestWrappedStatus(t *testing.T) {
 	screen, terminal := openTerminal(t)
 	require.NoError(t, unix.IoctlSetWinsize(int(terminal.Fd()), unix.TIOCSWINSZ, &unix.Winsize{Col: 10, Row: 24}))

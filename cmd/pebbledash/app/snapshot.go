@@ -42,7 +42,8 @@ func refuseOthers(cmd *cobra.Command, hint string) {
 		if len(args) == 0 || args[0] == "help" {
 			return cmd.Help()
 		}
-		// By default cobra prints the help and exits with 0. A script would then think "snapshot save" had worked.
+		// Report an unknown subcommand as an error. By default cobra would print the help and exit with 0, so a script
+		// would think that a command such as "snapshot save" had worked.
 		return usageError{fmt.Errorf("%s has no command %q; %s", cmd.CommandPath(), args[0], hint)}
 	}
 }

@@ -387,7 +387,8 @@ func keeping(lease int64) call {
 		&pb.LeaseKeepAliveRequest{ID: lease})
 }
 
-// forOthers skips c if the caller is root. Use it for calls that cannot be undone once they succeed.
+// forOthers returns a call that is like c, but is skipped if the caller is root. Use it for calls that cannot
+// be undone once they succeed.
 func forOthers(c call) call {
 	do := c.do
 	c.do = func(ctx context.Context, conn *grpc.ClientConn) string {

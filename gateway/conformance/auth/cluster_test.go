@@ -49,8 +49,8 @@ func write(t *testing.T, conn *grpc.ClientConn, token, key string) error {
 	return err
 }
 
-// TestCluster checks that tokens and revoked permissions take effect on all three members immediately. It also kills
-// and restarts members.
+// TestCluster checks that a new token and the revocation of a permission both take effect on all three members
+// immediately. It also kills and restarts members.
 func TestCluster(t *testing.T) {
 	if testing.Short() {
 		t.Skip("starts three servers")

@@ -28,8 +28,8 @@ const (
 	SecretKey  = "test-secret-key"
 )
 
-// patience is how long a test waits before it assumes a hang. A killed command may leave the repository locked, and
-// patience must outlast that lock.
+// patience is how long a test waits before it assumes a hang. It must be longer than the lifetime of a lock
+// that a killed command leaves in the repository.
 const patience = 5 * time.Minute
 
 // Bucket is a running S3 server with an empty bucket.
@@ -38,8 +38,8 @@ type Bucket struct {
 	URL string
 }
 
-// Env returns environment variables with the bucket's credentials. They also keep a command from looking for other
-// credentials.
+// Env returns environment variables that hold the bucket's credentials. The variables also stop a command from
+// asking the EC2 metadata service for credentials.
 func Env() []string {
 	return []string{"AWS_ACCESS_KEY_ID=" + AccessKey, "AWS_SECRET_ACCESS_KEY=" + SecretKey, "AWS_EC2_METADATA_DISABLED=true"}
 }

@@ -146,8 +146,8 @@ func (r Repository) CompareMoments(tb testing.TB, source *clientv3.Client, spans
 		urls, err := server.FreeURLs(1)
 		require.NoError(tb, err)
 		said := r.Run(tb, "restore", "--at="+at, "--data-dir="+dir, "--initial-cluster=default="+urls[0], "--initial-advertise-peer-urls="+urls[0])
-		// Find out which revision was restored, to read the keys at that revision. The latest state may differ, because
-		// leases can expire once the restored member runs.
+		// Find out which revision was restored. The keys must be read at that revision and not at the latest one,
+		// because leases can expire once the restored member runs.
 		var restoredAt int64
 		_, err = fmt.Sscanf(said[strings.LastIndex(said, ", revision "):], ", revision %d", &restoredAt)
 		require.NoError(tb, err, said)

@@ -32,7 +32,7 @@ func TestMutex(t *testing.T) {
 	require.True(t, queue().IsCreate())
 	cancel()
 	require.ErrorIs(t, <-left, context.Canceled)
-	// Delete the waiter's key. The waiter leaves it behind if it gives up before its put is acknowledged.
+	// Delete the waiter's key. If the waiter gives up before its put is acknowledged, the key is left behind.
 	_, err = c.Delete(within(t), fmt.Sprintf("/door/%x", second.Lease()))
 	require.NoError(t, err)
 
@@ -110,7 +110,7 @@ func TestIsolation(t *testing.T) {
 		level concurrency.Isolation
 		// These fields hold the expected number of attempts when a concurrent write changes:
 		changedRead    int // a key that the transaction has already read
-		changedUnread  int // a key that the transaction reads next
+		changedUnread  int // a key that the transaction has yet to read
 		changedWritten int // the key that the transaction writes
 	}{
 		{"serializable snapshot", concurrency.SerializableSnapshot, 2, 2, 2},

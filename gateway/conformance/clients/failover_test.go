@@ -357,7 +357,7 @@ func mirrorPart(ctx context.Context, p *play, c *clientv3.Client, round func() b
 	}
 	var all *clientv3.GetResponse
 	if err := persist(ctx, func(ctx context.Context) (err error) {
-		// The mirror is complete when it has seen this key.
+		// Write an end marker. Once the mirror has seen this key, it has seen all changes.
 		if _, err = writer.Put(ctx, "/mirror/end", ""); err == nil {
 			all, err = writer.Get(ctx, "/mirror/", clientv3.WithPrefix())
 		}
@@ -393,7 +393,7 @@ func modified(r *clientv3.GetResponse) (rev int64) {
 	return rev
 }
 
-// namingPart changes an endpoint, and waits until the watcher sees it.
+// namingPart changes an endpoint's address in each round, and waits until a watch reports the new address.
 func namingPart(ctx context.Context, _ *play, c *clientv3.Client, round func() bool) error {
 	m, err := endpoints.NewManager(c, "naming")
 	if err != nil {

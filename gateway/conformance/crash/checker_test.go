@@ -84,7 +84,7 @@ func (c *checker) revision(rev int64) {
 		} else {
 			c.Violation("revision %d is missing in the history", rev)
 		}
-		return // If a write was acknowledged at this revision, advance reports it.
+		return // checker.advance reports any acknowledged write at this revision.
 	}
 	if o := c.explain(rev, seen); o != nil {
 		c.compare(o, rev, seen.events)
@@ -188,8 +188,8 @@ func (c *checker) compare(o *op, rev int64, got []event) {
 	}
 }
 
-// expiry reports whether the expiry of a lease created revision rev. If so, it checks that the lease did not expire
-// early.
+// expiry reports whether revision rev resulted from a lease expiring. If so, it also checks that the lease did
+// not expire early.
 func (c *checker) expiry(rev int64, seen account) bool {
 	for _, id := range sortedKeys(c.leases) {
 		l := c.leases[id]

@@ -22,7 +22,8 @@ const (
 	// A cluster grows and shrinks between these sizes.
 	initialMembers, maxMembers = 3, 5
 
-	// killsPerOutage converts the requested number of kills into a number of cluster outages.
+	// killsPerOutage is the number of kills that one outage of the cluster counts as. TestKillCluster divides the
+	// requested number of kills by it.
 	killsPerOutage = 3
 
 	// minorityDuration is how long a minority runs alone after an outage. It is long enough for an election.
@@ -285,8 +286,8 @@ func (c *cluster) kill(others ...*other) error {
 	return errors.Join(errs...)
 }
 
-// start starts members in the background. A member is not ready until a majority runs, so waiting for each would block.
-// The returned channel receives nil once all of them serve, or else an error.
+// start starts members in the background. It cannot wait for each one in turn, because a member is not ready
+// until a majority is running. The returned channel receives nil once all of them serve, or else an error.
 func (c *cluster) start(ctx context.Context, others ...*other) <-chan error {
 	done := make(chan error, 1)
 	errs := make(chan error, len(others))
@@ -304,7 +305,8 @@ func (c *cluster) start(ctx context.Context, others ...*other) <-chan error {
 	return done
 }
 
-// moveLead transfers the leadership to or from the member that the clients use. It ignores failures.
+// moveLead transfers the leadership to the member that the clients use, or away from that member if it is the
+// leader. It ignores failures.
 func (s *session) moveLead(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout/5)
 	defer cancel()

@@ -32,7 +32,8 @@ type phase struct {
 	beginLog, endLog string
 	members          int
 	shortLogs        bool
-	// restartFlags are extra flags for the restart that triggers the phase. If nil, the phase needs no restart.
+	// restartFlags holds extra flags for the restart that triggers the phase. It is nil if the phase needs no
+	// restart.
 	restartFlags []string
 	// keepsAll is set if the history must still have every version after the kill.
 	keepsAll bool
@@ -218,7 +219,8 @@ func compact(ctx context.Context, c *clientv3.Client, rev int64) error {
 
 func (s *past) newest() int64 { return s.written[len(s.written)-1].rev }
 
-// round writes, kills the member once during the phase, and checks the history after a restart.
+// round writes changes, and kills the member at a random point in the phase under test. It then restarts the
+// member and checks the history.
 func (s *past) round() {
 	t := s.t
 	t.Helper()
@@ -353,7 +355,7 @@ func (s *past) check() {
 		replaced, ok := next[c.key]
 		next[c.key] = c.rev
 		if ok && replaced <= head.Since || c.rev <= head.Since && len(c.value) == 0 {
-			continue // the member reports that its history begins after this version
+			continue // the history is complete only from head.Since on
 		}
 		v := have[place{c.key, c.rev}]
 		require.NotNil(t, v, "%s has no version at revision %d, although the history is complete from %d on", c.key, c.rev, head.Since)

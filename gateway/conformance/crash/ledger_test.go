@@ -10,8 +10,8 @@ import (
 
 // life is one run of the server, from the moment it is ready until it is killed.
 type life struct {
-	// mark is the revision of the first write of this life. No request of an earlier life may take effect after that
-	// revision.
+	// mark is the revision of the first write in this life. A request that was sent in an earlier life must not
+	// take effect after that revision.
 	mark int64
 	// maxSeen is the highest revision that any client had seen when the server died.
 	maxSeen int64

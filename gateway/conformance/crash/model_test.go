@@ -101,7 +101,7 @@ func (m *model) apply(rev int64, events []event) {
 			m.keys = slices.Insert(m.keys, i, e.Key)
 		}
 		s := state{item: e.Item, gone: e.Removed}
-		s.Mod = rev // The method at searches by Mod, so do not rely on the event's value.
+		s.Mod = rev // model.at searches by Mod, so do not trust the event's Mod.
 		m.states[e.Key] = append(m.states[e.Key], s)
 	}
 	m.revision = rev

@@ -56,7 +56,7 @@ type session struct {
 
 	verified int64 // the revision up to which watchers have been checked
 	figures  figures
-	spans    map[string]time.Duration // the longest delay before a kill, by task; see killAmid
+	spans    map[string]time.Duration // maps a task's name to the longest delay before a kill; see killAmid
 }
 
 func newSession(t *testing.T, seed uint64) *session {
@@ -243,7 +243,8 @@ func (s *session) load(t *testing.T, fn func(context.Context)) {
 	s.ledger.endLife()
 }
 
-// kill waits for a random number of responses, and then kills the server: either after a short delay, or during a task.
+// kill waits for a random number of responses. It then kills the server, either after a short delay or in the
+// middle of a task, such as a compaction.
 func (s *session) kill(ctx context.Context, t *testing.T) {
 	t.Helper()
 	acks := s.random.IntN(maxAcks)

@@ -44,7 +44,7 @@ var tasks = []task{
 		if err != nil {
 			return err
 		}
-		// etcd exits by raising the signal that stopped it.
+		// etcd exits by raising SIGTERM again, so death by that signal counts as a clean exit.
 		if status, ok := state.Sys().(syscall.WaitStatus); ok && status.Signal() != syscall.SIGTERM && !state.Success() {
 			return errors.New(state.String())
 		}
@@ -52,8 +52,9 @@ var tasks = []task{
 	}},
 }
 
-// killAmid starts the next task, and tries to kill the server before the task ends. It assumes that the task takes as
-// long as last time.
+// killAmid starts the next task, and tries to kill the server before the task ends. The kill comes after a
+// random delay below s.spans[task.name]. That bound doubles if the kill interrupts the task. Otherwise it
+// becomes half of the elapsed time.
 func (s *session) killAmid(ctx context.Context, t *testing.T) {
 	t.Helper()
 	task := tasks[s.figures.kills%len(tasks)]

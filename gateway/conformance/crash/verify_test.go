@@ -195,7 +195,8 @@ func (s *session) verifyLeases(ctx context.Context, c *client, upTo int64) error
 	return nil
 }
 
-// verifyLease checks the TTL of a long-lived lease, and that the lease has the same keys as at revision upTo.
+// verifyLease checks a long-lived lease. Its TTL must be in range, and its keys must be those that the model
+// has attached to it at revision upTo.
 func (s *session) verifyLease(ctx context.Context, c *client, l *lease, upTo int64) error {
 	r, err := c.lease.LeaseTimeToLive(ctx, &pb.LeaseTimeToLiveRequest{ID: l.id, Keys: true})
 	if err != nil {

@@ -40,7 +40,7 @@ const (
 	longTTL  = 3600 // seconds
 
 	maxLongLeases  = 8
-	maxShortLeases = 3 // per writer and run of the server
+	maxShortLeases = 3 // for each writer, during one run of the server
 )
 
 // writer is one client during one run of the server. It sends one request at a time.
@@ -59,8 +59,8 @@ type writer struct {
 	shorts int
 }
 
-// run sends requests until the server goes down or stop is closed. A failure before the kill is a violation, unless a
-// leader change explains it.
+// run sends requests until the server goes down or stop is closed. If a request fails before the test has
+// killed the server, and no leader change explains the failure, run reports a violation.
 func (w *writer) run(ctx context.Context, stop <-chan struct{}) {
 	for {
 		select {

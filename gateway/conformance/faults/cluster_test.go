@@ -58,11 +58,11 @@ type member struct {
 	up atomic.Bool
 	// full is set if the disk was full at any time in this run of the process. A full disk may make the process exit.
 	full atomic.Bool
-	// leaving is set while the member is being removed or its place is vacant. The member must not be started while
-	// leaving is set.
+	// leaving is set while the member is being removed, and while its place in the cluster is vacant. The member
+	// must not be started during that time.
 	leaving atomic.Bool
 	witness *witness
-	// generation counts the members that have run in this place.
+	// generation counts the members that have held this position in the cluster, including the current one.
 	generation int
 }
 
@@ -76,7 +76,7 @@ type cluster struct {
 	folder  string
 	logs    string
 	members []*member // members[i] is node i+1
-	// founders is the number of initial members. The other places are vacant until members are added.
+	// founders is the number of initial members. The remaining nodes in members are vacant until they are added.
 	founders int
 	disks    bool
 }
@@ -168,7 +168,8 @@ func (c *cluster) launch(ctx context.Context, m *member, initial, state string) 
 	return c.ensure(ctx, m)
 }
 
-// settle configures a new member in the place m, without starting it.
+// settle configures a new member without starting it. The new member reuses m's network namespace, address and
+// disk.
 func (c *cluster) settle(m *member, initial, state string) (err error) {
 	m.name = m.nextName()
 	m.generation++

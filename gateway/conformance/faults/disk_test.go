@@ -132,8 +132,8 @@ func (d *disk) empty() error {
 	return err
 }
 
-// clearDisks thaws and removes all disks under scratch. No process may still use them, except processes that are
-// blocked on a frozen disk.
+// clearDisks thaws and removes all disks under scratch. REQUIRES: any process that still uses one of the disks
+// is blocked on a frozen disk.
 func clearDisks(scratch string) error {
 	mounts, err := os.ReadFile("/proc/self/mounts")
 	if err != nil {
@@ -145,7 +145,7 @@ func clearDisks(scratch string) error {
 		if len(fields) < 2 || filepath.Dir(fields[1]) != scratch || !strings.HasSuffix(fields[1], diskSuffix) {
 			continue
 		}
-		// This fails if the disk is not frozen.
+		// Ignore the error: thawing fails if the disk is not frozen.
 		_ = ioctl(fields[1], thawRequest)
 		errs = append(errs, run("umount", "--lazy", fields[1]))
 	}

@@ -48,19 +48,23 @@
 //  4. this order agrees with real time over all members, groups and watchers: no request sees an
 //     older revision than any client had seen before the request was sent.
 //
-// The tests make rare states common. In some sessions (in all with -short-logs) members keep so little of their logs
-// that a short absence requires a snapshot. The faults whose names begin with "in a" run stages: restores, starts,
-// stops, membership changes, compactions, snapshots and backups. They interrupt each stage. Log lines and the time at
-// which the stage ends show whether an interruption hit the stage while it ran. The last table of the report counts
-// these hits, and a session without a hit fails. Compacted revisions cannot be watched again, so the events that a
-// watch received earlier serve as the reference, and all watches must agree on them.
+// The tests make rare states common. In some sessions, members keep so little of their logs that a short
+// absence requires a snapshot. With -short-logs, this applies to all sessions.
 //
-// A killed member must remember the configuration that it last used. The three faults with outages change the
-// membership and then kill all members. The oldest members are killed first, while the others continue, and they also
-// restart first. No request may be answered before a majority is up, and writes must be answered soon after. The load
-// pauses during most membership changes, because each new entry also writes the commit index to disk, which would hide
-// a bug. A session fails unless at least one killed member had a state on disk that was older than the last membership
-// change.
+// A stage is an operation that a fault runs and then interrupts: a restore, start, stop, membership change,
+// compaction, snapshot or backup. The names of such faults begin with "in a". An interruption is a hit if it
+// arrives while the stage is running; the test tells this from log lines and from the time at which the stage
+// ends. The last table of the report counts the hits, and a session without a hit fails.
+//
+// Compacted revisions cannot be watched again. So the events that a watch received earlier serve as the
+// reference, and all watches must agree on them.
+//
+// A killed member must remember the configuration that it last used. Three faults test this with an outage:
+// they change the membership and then kill all members. The oldest members are killed first, while the others
+// keep running. The oldest members also restart first. No request may be answered before a majority is up, and
+// writes must be answered soon after. The load pauses during most membership changes. Otherwise each new entry
+// would write the commit index to disk, which could hide a bug. For a session to pass, at least one killed
+// member's state on disk must have been older than the last membership change.
 //
 // The judge checks the history in one pass. Independently, porcupine searches for an order of the same
 // requests on its own model. A search that times out is a failure too.

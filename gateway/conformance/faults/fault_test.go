@@ -29,7 +29,7 @@ type fault struct {
 	// spares is the number of members that the fault adds. The cluster starts with a vacant place for each of them;
 	// see [member]. Every round ends with all places occupied.
 	spares int
-	// outages is set if the fault kills members whose state on disk still lacks recent membership changes.
+	// outages is set if the fault kills members before recent membership changes have reached their state on disk.
 	outages bool
 	// long is set if the fault runs only with -duration.
 	long bool

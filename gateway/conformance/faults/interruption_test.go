@@ -21,7 +21,7 @@ type interruption struct {
 // briefDuration is the length of a brief interruption, which the other members may not notice.
 const briefDuration = 300 * time.Millisecond
 
-// interruptions lists the failures that can hit a stage.
+// interruptions lists the failures that the test can inject during a rare operation (see stage).
 var interruptions = []interruption{
 	{name: "kill -9", lasts: briefDuration, begin: killed, end: alive},
 	{name: "kill -9 leader", leader: true, lasts: briefDuration, begin: killed, end: alive},

@@ -44,19 +44,18 @@ type counts struct {
 	gaps         int // revisions that do not exist
 }
 
-// judge checks all responses against the final history (see truth), in about linear time. It places a change at its
-// revision, and a read at the revision in its header. So the order of all requests is known. The judge checks that each
-// request is correct at its place, and that the order agrees with real time.
+// judge checks all responses against the final history (see truth), in about linear time. It places a change at
+// its revision, and a read at the revision in its header. So the order of all requests is known. The judge
+// checks that each request is correct at its place, and that the order agrees with real time:
 //
-//  1. Each revision is the whole effect of one request on the previous revision, and the response
-//     matches the previous state.
-//  2. Each acknowledged change exists, so none is lost and no two share a revision. A change of
-//     unknown outcome exists at most once, and a refused one not at all.
-//  3. Each read, and each transaction that changed nothing, returns the state at the revision in
-//     its header.
-//  4. A request that is sent after any client has seen a revision is answered at that revision or
-//     a later one. A change gets a later one.
-//  5. No client sees a revision before the requests of all revisions up to it were sent.
+//  1. Each revision results from applying one whole request to the previous revision. That request's response
+//     matches the state at the previous revision.
+//  2. Each acknowledged change is in the history, so none is lost and no two share a revision. A change of
+//     unknown outcome appears at most once. A refused change does not appear.
+//  3. Each read, and each transaction that changed nothing, returns the state at the revision in its header.
+//  4. Once any client has seen revision r, every request sent afterwards is answered at r or later. If the
+//     request makes a change, its revision is greater than r.
+//  5. A client sees revision r only after the requests that created all revisions up to r were sent.
 type judge struct {
 	*verdict
 	*history
@@ -66,7 +65,7 @@ type judge struct {
 
 	byID      map[int64]*op
 	changes   map[int64]*op // acknowledged changes, by revision
-	removers  []*op         // deletions and revocations not yet matched to a revision; no value identifies them
+	removers  []*op         // unmatched deletions and revocations; unlike puts, they carry no identifying value
 	revokedAt map[int64]int64
 	floors    []sighting // sorted by time; rev is the running maximum
 }
@@ -113,7 +112,7 @@ func (j *judge) sort() {
 	}
 }
 
-// floor returns the sighting of the greatest revision that any client knew of before the given time.
+// floor returns the sighting with the highest revision that any client had seen before the given time.
 func (j *judge) floor(at time.Duration) sighting {
 	i := sort.Search(len(j.floors), func(i int) bool { return j.floors[i].at >= at })
 	if i == 0 {
@@ -267,8 +266,8 @@ func (j *judge) compare(o *op, x execution) {
 // attach checks that no key is attached to a revoked lease.
 func (j *judge) attach(rev int64, events []event) {
 	j.removers = slices.DeleteFunc(j.removers, func(o *op) bool {
-		// If a lease has no keys, its revocation creates no revision and so stays in j.removers. Record the lease as
-		// revoked if the revocation was acknowledged at a revision before rev.
+		// Revoking a lease without keys creates no revision, so such an op is never matched and stays in j.removers.
+		// If the op was acknowledged at a revision before rev, record the lease as revoked now.
 		ended := o.revoke != 0 && o.outcome == answered && o.rev < rev
 		if ended {
 			j.revokedAt[o.revoke] = o.rev

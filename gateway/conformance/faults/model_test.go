@@ -143,7 +143,7 @@ type model struct {
 	states   map[string][]state
 }
 
-// state is a version of a key, valid from revision mod on.
+// state is a version of a key. It is valid starting at the revision in mod.
 type state struct {
 	mod  int64
 	item stored

@@ -38,11 +38,11 @@ const (
 //	          |             3 |-- eth0, 10.97.0.3  namespace pbf0m3
 //	          +---------------+
 //
-// Nodes have static ARP entries for each other. To cut one direction of a link, the sender's entry for the receiver is
-// set to a hardware address that no node has. Packets are then lost silently, even on open connections. Those
-// connections continue when the entry is restored.
+// Nodes have static ARP entries for each other. To cut one direction of a link, the test changes the sender's
+// ARP entry for the receiver to an unused hardware address. Packets are then lost silently, even on open
+// connections. Those connections continue when the entry is restored.
 //
-// Names and addresses include a slot number, which a file lock reserves for this network.
+// Names and addresses include a slot number. A file lock reserves the slot for this network.
 type network struct {
 	slot int
 	lock *os.File
@@ -284,7 +284,7 @@ func (n *network) clear() error {
 	for _, name := range mine {
 		errs = append(errs, killAll(name))
 	}
-	// Killed processes that hang on a frozen disk exit when clearDisks thaws it.
+	// A killed process may hang on a frozen disk. It exits when clearDisks thaws the disk.
 	errs = append(errs, clearDisks(n.scratch()))
 	// Unplug the clients before deleting the namespaces. Otherwise unplugClients would race with the kernel, which
 	// removes a deleted namespace's links in the background.

@@ -87,7 +87,7 @@ func (s step) String() string {
 	}
 }
 
-// guard requires that a key was last changed at mod, or does not exist if mod is 0.
+// A guard is a condition that the key's mod revision equals mod. If mod is 0, the key must not exist.
 type guard struct {
 	key string
 	mod int64

@@ -19,8 +19,8 @@ const (
 	// election.
 	minorityDuration = 4 * time.Second
 
-	// majorityTimeout is how long a restarted majority may take to answer writes. It must be shorter than the time
-	// after which package server kills a member that is not ready.
+	// majorityTimeout is how long a restarted majority may take to answer writes. It must be shorter than the
+	// startup timeout in package server, which kills a member that is not ready in time.
 	majorityTimeout = 40 * time.Second
 
 	// answersWhileDegraded is the number of requests that the cluster must answer while some of its members are down.
@@ -30,7 +30,8 @@ const (
 	slowWriteCount = 3
 )
 
-// outageArgs returns the flags for a fault with outages. They allow membership changes in quick succession.
+// outageArgs returns the members' flags for testing a fault that includes outages. The flags allow membership
+// changes in quick succession.
 func outageArgs(shortLogs bool) []string {
 	args := []string{"--strict-reconfig-check=false"}
 	if !shortLogs {
@@ -88,8 +89,8 @@ func loseMembers(ctx context.Context, s *session, _ int) error {
 		if err != nil {
 			return err
 		}
-		// The survivors must keep an old state on disk. So none of them may lead, because a leader updates its state on
-		// disk when it sends a snapshot. Destroy the leader last.
+		// The test needs the surviving members to keep an old state on disk. A leader updates its state on disk when it
+		// sends a snapshot, so no survivor may become the leader. Therefore destroy the current leader last.
 		if i := slices.IndexFunc(old, func(o *member) bool { return o != m }); left > 1 || !slices.Contains(old, m) {
 			m = old[i]
 		}
@@ -113,8 +114,8 @@ func loseMembers(ctx context.Context, s *session, _ int) error {
 	return s.outage(ctx, nil, s.rounds%2 == 1)
 }
 
-// killAfterChange makes several membership changes, and kills all members right after one of the changes. n selects the
-// kind of that change.
+// killAfterChange makes several membership changes. Right after one of them, it kills all members. n selects
+// whether the kill follows a promotion, a removal or an addition.
 func killAfterChange(ctx context.Context, s *session, n int) error {
 	s.beginChanges()
 	change := []string{memberPromoted, memberRemoved, memberAdded}[n%3]
@@ -151,16 +152,15 @@ func killAfterChange(ctx context.Context, s *session, n int) error {
 	if err := s.perform(ctx, acts[last:last+1]); err != nil {
 		return err
 	}
-	// After a removal, kill all members at once. Otherwise the members that keep running would soon learn what the
-	// killed members have forgotten.
+	// After a removal, kill all members at once. If some kept running, they would soon learn that the removal is
+	// committed, and it would not matter that the killed members have forgotten this.
 	if err := s.outage(ctx, leader, change == memberRemoved || s.rounds%2 == 0); err != nil {
 		return fmt.Errorf("after the %s: %w", change, err)
 	}
 	return s.perform(ctx, acts[last+1:])
 }
 
-// oldest returns the oldest voters, for the caller to remove. Their number is s.fault.spares. If n is even, oldest
-// skips the leader.
+// oldest returns the s.fault.spares oldest voters, for the caller to remove. If n is even, it skips the leader.
 func (s *session) oldest(ctx context.Context, n int) ([]*member, error) {
 	leader, err := s.leader(ctx)
 	if err != nil {
@@ -275,8 +275,10 @@ func (s *session) outage(ctx context.Context, leader *member, killAtOnce bool) (
 	return err
 }
 
-// killMembers kills all members. It returns the members to restart, in the order in which they were killed. If
-// killAtOnce is false, it kills the oldest members first, and lets a majority serve for a while.
+// killMembers kills all members. It returns the members to restart, in the order in which they were killed.
+//
+// If killAtOnce is false, it first kills only some of the oldest members. The remaining majority serves for a
+// while, and is then killed too.
 func (s *session) killMembers(ctx context.Context, leader *member, killAtOnce bool) ([]*member, error) {
 	var first, rest []*member
 	for _, m := range s.members {
@@ -285,8 +287,8 @@ func (s *session) killMembers(ctx context.Context, leader *member, killAtOnce bo
 		}
 	}
 	for _, m := range s.voters {
-		// Keep the leader running, because it knows the last membership change. Without that change the other members
-		// may be unable to elect a new leader.
+		// Keep the leader running, because it has the last membership change. Members that have not yet learned of
+		// that change may be unable to elect a new leader.
 		left := without(rest, m)
 		if !killAtOnce && m != leader && len(left) < len(rest) &&
 			(s.elects(left) || slices.Contains(left, leader) && isMajority(left, s.voters)) {
@@ -329,8 +331,9 @@ func (s *session) restartAsync(ctx context.Context, members ...*member) <-chan e
 	return done
 }
 
-// beginChanges pauses the load in two out of three rounds. This tests that an idle member writes its commit index to
-// disk. Load would hide a missing write, because the commit index is also written with every new entry.
+// beginChanges pauses the load in two out of three rounds, to test that an idle member writes its commit index
+// to disk. Under load the test could not notice if the member failed to do so, because the commit index is also
+// written with every new entry.
 func (s *session) beginChanges() {
 	if s.rounds%3 != 0 {
 		s.recorder.pauseWorkers()

@@ -117,7 +117,7 @@ func (s *scene) lose(rev int64) {
 	s.watch.deliveries = slices.DeleteFunc(s.watch.deliveries, func(d delivery) bool { return d.kind == events && d.rev == rev })
 }
 
-// of returns the index in s.watch.deliveries of the events of revision rev.
+// of finds the delivery that holds the events of revision rev, and returns its index in s.watch.deliveries.
 func (s *scene) of(rev int64) int {
 	return slices.IndexFunc(s.watch.deliveries, func(d delivery) bool { return d.kind == events && d.rev == rev })
 }
@@ -128,8 +128,8 @@ func timeOut(o *op) *op {
 	return o
 }
 
-// TestPlanted checks that the checkers find each planted fault, and accept correct histories. Porcupine is expected to
-// miss a fault if it is in a watch, or if some order of the requests explains it.
+// TestPlanted checks that the checkers find each planted fault, and accept correct histories. Porcupine is
+// expected to miss two kinds of faults: those in watches, and those that some order of the requests explains.
 func TestPlanted(t *testing.T) {
 	const found = "finds no order"
 	for name, c := range map[string]struct {
@@ -543,8 +543,9 @@ func TestCrowd(t *testing.T) {
 	}
 }
 
-// TestPlantedInCrowd plants a fault among many overlapping requests. The linear checker (judge) must always find the
-// fault. Porcupine must find it unless some order of the requests explains it.
+// TestPlantedInCrowd plants a fault among many overlapping requests. Each fault lists the checkers that must
+// find it: the linear checker (judge), Porcupine, or the checker of watches. Porcupine need not find a fault
+// that some order of the requests explains.
 func TestPlantedInCrowd(t *testing.T) {
 	faults := map[string]func(s *scene, random *rand.Rand) (judge, porcupine, watch bool){
 		"lost write": func(s *scene, random *rand.Rand) (bool, bool, bool) {

@@ -52,8 +52,8 @@ func (l *line) attached(lease int64) []stored {
 	return slices.DeleteFunc(slices.Clone(l.items), func(s stored) bool { return s.Value().Lease != lease })
 }
 
-// order returns the requests as placed values, sorted by revision. It omits serializable reads, and unanswered requests
-// that left no trace in the history.
+// order returns the requests, each with its revision, sorted by that revision. It omits serializable reads. It
+// also omits unanswered requests that left no trace in the history.
 func order(h *history) []placed {
 	var all []placed
 	changes := []int64{firstRevision - 1}
@@ -146,8 +146,8 @@ func operations(all []placed, end int64, last past) []porcupine.Operation {
 
 // storeModel returns porcupine's model of the store, starting from the given state.
 func storeModel(all []placed, initial past) porcupine.Model {
-	// Count the reads of each revision. Step accepts a change only after all reads of the previous revision, which
-	// prunes the search. This loses no valid order: those reads would fail after the change.
+	// Count the reads at each revision. To prune the search, Step accepts a change only after all reads at the
+	// previous revision. No valid order is lost, because those reads would fail if they came after the change.
 	reads := map[int64]int{}
 	for _, p := range all {
 		if !p.change {

@@ -18,7 +18,7 @@ type recorder struct {
 	compacting atomic.Int64
 
 	mu  sync.Mutex
-	ops []*op // guarded by mu; only its client may access an op's fields until the request returns
+	ops []*op // guarded by mu; an op belongs to its client until the request returns
 	// failures counts errors by their text.
 	failures map[string]int // guarded by mu
 	answers  int            // guarded by mu

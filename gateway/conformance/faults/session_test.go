@@ -24,7 +24,7 @@ const (
 	// Exceeding it is a violation.
 	waitTimeout = 60 * time.Second
 
-	workersPerMember = 2 // workers that are connected to a single member
+	workersPerMember = 2 // workers per member that use only that member
 	workersOfAll     = 3 // workers that use all members
 
 	probeInterval = 10 * time.Millisecond
@@ -54,7 +54,7 @@ type session struct {
 
 	electorate
 	unchanged uint64 // core's applied index before the last membership change
-	behind    int    // number of killed members whose state on disk lacked the last membership change
+	behind    int    // counts killed members that had logged the last membership change, but lacked it in their state
 
 	next    []time.Duration // for each injected fault, the time until the next successful write
 	struck  int             // number of faults injected
@@ -90,7 +90,8 @@ func newSession(ctx context.Context, t *testing.T, program *server.Binary, f *fa
 	return s
 }
 
-// play runs workers and watchers, and repeats the fault for at least duration, and at least once.
+// play runs workers and watchers while it injects the fault repeatedly. It injects the fault at least once, and
+// continues for at least the given duration.
 func (s *session) play(ctx context.Context, duration time.Duration, seed uint64) error {
 	watching, stopWatching := context.WithCancel(ctx)
 	defer func() { stopWatching(); s.running.Wait() }()
@@ -181,7 +182,7 @@ func (s *session) newest() int64 {
 	return max(s.logs[0].at()-1, firstRevision)
 }
 
-// log creates and registers the record of a watch that lasts for the whole session.
+// log creates and registers the watchLog for a watch that stays open for the whole session.
 func (s *session) log(name, key, end string) *watchLog {
 	l := newWatchLog(name, key, end, firstRevision)
 	l.sessionLong = true
@@ -288,7 +289,7 @@ func (s *session) ensureAll(ctx context.Context) error {
 		}
 		ended, err := s.serves(ctx, m)
 		if ended {
-			// The member had a full disk, and exited after the call of ensure above. Restart it.
+			// The member's disk was full, and the member exited only after s.ensure had checked it. Restart it.
 			if err := s.ensure(ctx, m); err != nil {
 				return err
 			}
@@ -439,7 +440,8 @@ func (s *session) sameHash(ctx context.Context, rev int64) {
 	}
 }
 
-// readTruth reads the history with a watch, and appends it to t. The compacted revisions must already be in t.
+// readTruth uses a watch to read the revisions after t.upTo, up to last, and appends them to t.
+// REQUIRES: t already holds the revisions that have been compacted.
 func readTruth(ctx context.Context, lib *clientv3.Client, t *truth, last int64) (*truth, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()

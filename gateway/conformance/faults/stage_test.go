@@ -36,13 +36,15 @@ type stage struct {
 type spot struct{ stage, interruption string }
 
 const (
-	// An interruption begins after a random delay. The limit of the delay starts at zero. Whenever an interruption
-	// hits the stage, the limit doubles and is clamped to [firstSpan, longestSpan]; see interruptRunning.
+	// firstSpan and longestSpan bound the maximum of the random delay before an interruption. That maximum
+	// starts at zero. Whenever an interruption begins while the stage is still running, the maximum doubles and
+	// is clamped to [firstSpan, longestSpan]; see interruptRunning.
 	firstSpan   = time.Millisecond
 	longestSpan = time.Second
 )
 
-// disturb runs a stage, and injects the kind of interruption that has hit this stage least often so far.
+// disturb runs a stage and interrupts it. It picks the kind of interruption that this stage has had least often
+// so far.
 func (s *session) disturb(ctx context.Context, st *stage) error {
 	who, i := st.member, s.rarest(st.name)
 	if i.leader {
@@ -57,7 +59,8 @@ func (s *session) disturb(ctx context.Context, st *stage) error {
 	begin := func() { go func() { over <- st.do(ctx) }() }
 	var err error
 	if i.slow && st.awaitBegin == nil {
-		// Begin the interruption before the stage. Otherwise the stage would end before the disk is full or slow.
+		// Begin the interruption before the stage. It takes time to make the disk full or slow, and the stage would
+		// otherwise be over by then.
 		err = i.begin(ctx, s, who)
 		begin()
 		s.reached[spot{st.name, i.name}]++
@@ -90,8 +93,8 @@ func (s *session) disturb(ctx context.Context, st *stage) error {
 	return s.nextWrite(ctx, since)
 }
 
-// revive restarts m whenever it exits because of a full disk, until ctx is done. The quorum may need m, and m may exit
-// long after its disk was full.
+// revive restarts m whenever it exits because of a full disk, until ctx is done. It keeps checking because m
+// may exit long after its disk was full, and m may be needed for a quorum.
 func (s *session) revive(ctx context.Context, m *member) {
 	for ctx.Err() == nil {
 		if m.up.Load() && m.full.Load() && m.hasExited() {
@@ -101,8 +104,9 @@ func (s *session) revive(ctx context.Context, m *member) {
 	}
 }
 
-// interruptRunning tries to begin an interruption while the stage is still running. It first waits for a random delay.
-// Each call adjusts the limit of the next delay.
+// interruptRunning waits for a random delay and then begins an interruption, in the hope that the stage is
+// still running. If the stage had already ended, it lowers the maximum delay for the next call. Otherwise it
+// raises the maximum.
 func (s *session) interruptRunning(ctx context.Context, st *stage, i *interruption, who *member, over chan error) error {
 	began := s.recorder.now()
 	if st.awaitBegin != nil {
@@ -137,7 +141,7 @@ func (s *session) interruptRunning(ctx context.Context, st *stage, i *interrupti
 	return nil
 }
 
-// rarest returns one of the interruptions that have hit the named stage least often.
+// rarest returns the interruption that has occurred least often in the named stage. It breaks ties at random.
 func (s *session) rarest(name string) *interruption {
 	var best *interruption
 	for _, n := range s.random.Perm(len(interruptions)) {
@@ -214,7 +218,8 @@ func (s *session) stall(m *member) error {
 	if err := s.pause(m); err != nil {
 		return err
 	}
-	// Open connections would buffer messages until m resumes. New connections cannot be made while m is paused.
+	// Break the open connections, which would buffer messages until m resumes. New connections cannot be made while
+	// m is paused.
 	return s.sever(m.node)
 }
 
@@ -222,8 +227,9 @@ func (s *session) stall(m *member) error {
 // killed.
 const inflightEntries = 30
 
-// truncationCheck returns a function that succeeds once no other member's log has the entries that m lacks. It checks
-// every other member, because any of them may lead when m returns. Call truncationCheck just before m goes down.
+// truncationCheck returns a function that checks whether all other members have truncated their logs so far
+// that m cannot catch up from them. All of them are checked, because any of them may be the leader when m comes
+// back. Call truncationCheck just before m goes down.
 func (s *session) truncationCheck(ctx context.Context, m *member) (func(context.Context) error, error) {
 	if s.target == server.Etcd {
 		// etcd reports each truncation in its output. Wait for two, because the first may remove only entries that m
@@ -411,8 +417,8 @@ func (s *session) stop(m *member) error {
 	return nil
 }
 
-// inChange replaces a member, and interrupts each step of the replacement. It updates the old member's peer URL, and
-// removes that member. Then it adds, starts and promotes a learner.
+// inChange replaces a member, and interrupts each step of the replacement. The steps are: update the old
+// member's peer URL, remove the old member, add a learner, start the learner, and promote it.
 func inChange(ctx context.Context, s *session, n int) error {
 	old, err := s.someone(ctx, n+1)
 	if err != nil {

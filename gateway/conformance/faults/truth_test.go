@@ -12,7 +12,7 @@ import (
 type truth struct {
 	revs []int64 // increasing
 	at   map[int64][]told
-	upTo int64 // revisions up to upTo are compacted, and come from a watcher's log
+	upTo int64 // the last compacted revision; events up to it come from a watcher's log
 }
 
 func newTruth() *truth { return &truth{at: map[int64][]told{}, upTo: firstRevision - 1} }

@@ -77,8 +77,8 @@ func (s *stream) once(ctx context.Context) {
 	}
 }
 
-// checkCompacted checks that the server was right to cancel a watch as compacted. At least one watch in logs must have
-// needed a compacted revision.
+// checkCompacted checks that the server was right to cancel a watch as compacted. The cancellation is right
+// only if at least one watch in logs needed a revision that may have been compacted.
 func checkCompacted(v *verdict, r *recorder, logs []*watchLog, compacted int64) {
 	asked := r.compacting.Load()
 	for _, l := range logs {
@@ -139,8 +139,8 @@ func (s *stream) take(r *pb.WatchResponse, isCreated []bool) bool {
 // watchLibrary watches with client/v3, which resumes a broken stream by itself.
 func watchLibrary(ctx context.Context, v *verdict, r *recorder, library *clientv3.Client, l *watchLog, leader bool) {
 	for ctx.Err() == nil {
-		// A member without a leader may end the watch. Then start a new watch at the next revision, as kube-apiserver
-		// does.
+		// A member without a leader may end the watch. If it does, start a new watch at the next revision, as
+		// kube-apiserver does.
 		once, cancel := context.WithCancel(ctx)
 		if leader {
 			once = clientv3.WithRequireLeader(once)

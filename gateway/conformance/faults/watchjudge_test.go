@@ -32,8 +32,8 @@ type watchJudge struct {
 	begun  bool     // set once next is known
 }
 
-// checkWatch checks the responses to a watch, and returns the number of correct events. A session-long watch must have
-// reached finalRev.
+// checkWatch checks the responses to a watch, and returns the number of correct events. If the watch lasted
+// for the whole session, it must have received all its events up to finalRev.
 func checkWatch(v *verdict, w *watchLog, t *truth, m *model, finalRev int64) int {
 	j := &watchJudge{verdict: v, watchLog: w, truth: t, model: m}
 	for _, d := range w.deliveries {

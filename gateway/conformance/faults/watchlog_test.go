@@ -28,7 +28,7 @@ type delivery struct {
 	rev      int64 // the revision in the header
 	fragment bool  // more fragments of this response follow
 	events   []told
-	prev     []stored // each event's previous state, or the zero handle; nil if no event has one
+	prev     []stored // the previous state for each event (zero if it has none); nil if no event has one
 }
 
 // watchLog records a watcher's requests and deliveries.
@@ -68,7 +68,8 @@ func (w *watchLog) open(at time.Duration) int64 {
 	return w.next
 }
 
-// take records a response without checking it. Like a client, it tracks the revision at which to resume.
+// take records a response without checking it. It also tracks the revision at which to resume the watch, as a
+// client would.
 func (w *watchLog) take(d delivery) {
 	w.mu.Lock()
 	defer w.mu.Unlock()

@@ -23,8 +23,8 @@ var (
 	// takingLines and tookLines mark the start and the end of a restore from another member's snapshot.
 	takingLines = [][]byte{[]byte(`"receiving a snapshot"`), []byte(`"taking a snapshot"`), []byte(`"receiving database snapshot"`)}
 	tookLines   = [][]byte{[]byte(`"applied a snapshot"`), []byte(`"took a snapshot"`), []byte(`"applied snapshot"`)}
-	// etcd truncates its raft log after saving a snapshot, unless it prints one of notTruncatedLines. Pebbledash's
-	// truncations are read from a metric instead.
+	// truncatedLines marks a snapshot that etcd has saved. etcd then truncates its raft log, unless it prints one
+	// of notTruncatedLines. For Pebbledash, the test reads the truncations from a metric instead.
 	truncatedLines    = [][]byte{[]byte(`"saved snapshot to disk"`)}
 	notTruncatedLines = [][]byte{[]byte(`"skip compaction since there is an inflight snapshot"`)}
 	brokenLines       = [][]byte{[]byte("panic: "), []byte("fatal error: "), []byte("WARNING: DATA RACE")}
@@ -124,8 +124,8 @@ func (w *witness) panicked() string {
 	return w.broken
 }
 
-// pending returns the snapshot index of each unfinished restore, by group. The result includes snapshots that were
-// obsolete on arrival, because the member never logs the end of such a restore.
+// pending returns the snapshot index of each unfinished restore, by group. If a snapshot was already obsolete
+// when it arrived, the member never logs the end of its restore. So such a snapshot stays in the result.
 func (w *witness) pending() map[string]uint64 {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -219,8 +219,8 @@ func (c *cluster) keepLogs(t *testing.T) {
 	}
 }
 
-// trims counts the truncations of the members' raft logs by sampling their metrics. If a member is killed, its
-// truncations since the last sample are missed.
+// trims counts how often the members truncate their raft logs. The count comes from periodic samples of their
+// metrics. So if a member is killed, its truncations since the last sample are missed.
 type trims struct {
 	last  map[string]float64 // the last sampled value of each counter, by member and group
 	count int

@@ -61,7 +61,7 @@ func Brief(value string) string {
 	return fmt.Sprintf("%s...(%d bytes)", id, len(value))
 }
 
-// Everything selects all keys, if it is both the key and the end of a range.
+// Everything selects all keys when it is used as both the start key and the end of a range.
 const Everything = "\x00"
 
 // Covers reports whether the range from key to end contains k. An empty end selects only key.

@@ -35,8 +35,8 @@ type accident struct {
 	// commands are the command lines that cause the accident. Each is passed to kubectl, unless it begins with "helm".
 	// $CLAIMED stands for the name of the volume claimed in the namespace "billing".
 	commands []string
-	// byName lists objects that "apply -A" must skip. The test restores them with a second undo, which takes this
-	// string as its arguments.
+	// byName names the objects that "apply -A" must skip, in the form of arguments for "history apply". The test
+	// restores these objects with a second undo.
 	byName string
 	// untouchedKeys is a regular expression for the keys of objects that the undo must not change.
 	untouchedKeys string
@@ -140,7 +140,7 @@ func (c *cluster) populate(t *testing.T) {
 	c.define(t, "IPPool", "ippools.crd.projectcalico.org", "Cluster")
 	c.define(t, "IPAMBlock", "ipamblocks.crd.projectcalico.org", "Cluster")
 	c.define(t, "GlobalNetworkPolicy", "globalnetworkpolicies.crd.projectcalico.org", "Cluster")
-	for i := range 8 { // Three volumes stay free, so that a claim that loses its binding would get a wrong volume.
+	for i := range 8 { // Three are spares, so that a claim that loses its binding would bind to a wrong one.
 		c.declare(t, volumeManifest(fmt.Sprint("pool-", i), "pool", "Retain"))
 	}
 	c.run(t, "apply -f testdata/applications.yaml")
@@ -219,7 +219,7 @@ func (c *cluster) contents(t *testing.T) map[string]string {
 			delete(annotations, name)
 		}
 		fresh := []string{"status", "spec.claimRef.uid", "spec.claimRef.resourceVersion", "data.token"}
-		if obj.GetNamespace() == "blog" { // The Service in "store" has a fixed address.
+		if obj.GetNamespace() == "blog" { // Only the Service in namespace "store" keeps its address.
 			fresh = append(fresh, "spec.clusterIP", "spec.clusterIPs")
 		}
 		for _, path := range fresh {

@@ -208,8 +208,8 @@ func (c *audited) testTwoWriters(t *testing.T) {
 		_, err := client.patch(t.Context(), "/api/v1/namespaces/shop/secrets/turns", fmt.Sprintf(`{"stringData":{"turn":"%s-%d"}}`, confidential, i))
 		require.NoError(t, err)
 	}
-	// The last version may match both requests. Its author is then "alice or bob". On a slow machine the requests are
-	// further apart, and the author is "probably bob".
+	// The last version of the Secret may match both patch requests, so its author is shown as "alice or bob". On a
+	// slow machine the requests are further apart in time, and the author is shown as "probably bob".
 	secret := regexp.MustCompile(`(?s)probably carol .*\n.*probably alice [^\n]*\n[^\n]*(probably|or) bob `)
 	waitFor(t, "the authors of the Secret", func() bool { return secret.MatchString(c.versionsAt(t, 2, "secrets/turns")) })
 	t.Log("\n" + c.versionsAt(t, 2, "secrets/turns"))
@@ -245,7 +245,7 @@ func (c *audited) testDeletionAuthors(t *testing.T) {
 func (c *audited) testWebhookOutage(t *testing.T) {
 	c.store[0].process.kill(t)
 	killed, receiver := now(), c.store[0]
-	c.store = c.store[1:] // c.check expects all members of c.store to run.
+	c.store = c.store[1:] // Omit the killed member: c.check expects all of c.store to be running.
 	// Retry, because a write fails if kube-apiserver sends it to the killed member.
 	waitFor(t, "kube-apiserver to write again", func() bool {
 		_, err := c.api.patch(t.Context(), "/api/v1/namespaces/shop", `{"metadata":{"labels":{"outage":"yes"}}}`)

@@ -40,7 +40,7 @@ func testHistory(t *testing.T, dir string, b binaries) {
 	c.wantShop(t)
 	good := "--at=" + format(c.revisionNow(t))
 
-	// First undo changes to objects that still exist.
+	// Start by undoing changes to objects that still exist.
 	change := func() {
 		in("scale", "deployment", "web", "--replicas=5")
 		in("set", "image", "deployment/web", "web="+image+":2")
@@ -67,7 +67,7 @@ func testHistory(t *testing.T, dir string, b binaries) {
 	c.history(t, "apply", "namespaces/"+nsShop, good, "--yes")
 	c.kubectl(t, "delete", "namespace", nsShop)
 	gone := c.revisionNow(t)
-	t.Run("no harm", c.testUndoDoesNoHarm) // runs here to use the wait for the compactions below
+	t.Run("no harm", c.testUndoDoesNoHarm) // runs here, to overlap with the wait for compactions
 	store := c.storeClient(t)
 	poll(t, 2*stepTimeout, "two compactions", func(ctx context.Context) bool {
 		_, err := store.Get(ctx, "k", clientv3.WithRev(gone))
@@ -142,7 +142,7 @@ func (c *cluster) testHistoryByKubeconfig(t *testing.T, changed, good string) {
 		t.Errorf("the administrator does not see the secret:\n%s", out)
 	}
 
-	// The undo also works without the store's address.
+	// The undo also works when it is given only a kubeconfig, and not the store's address.
 	c.kubectl(t, "-n", nsShop, "delete", "deployment,configmap", "--all")
 	if out, err := c.runHistory(t, "", "apply", "-n", nsShop, good, "--yes", "--kubeconfig="+c.kubeconfig); err != nil {
 		t.Errorf("%v:\n%s", err, out)

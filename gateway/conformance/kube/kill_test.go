@@ -298,7 +298,7 @@ func (c *cluster) verifyWritten(t *testing.T, acked, seen *ledger) {
 		}
 		c.compareRevisions(t, fmt.Sprintf("the list with %q", query), told, listed)
 	}
-	// The lists came from kube-apiserver's cache. Single reads go to the store.
+	// The lists above came from kube-apiserver's cache. A get of a single object reads the store instead.
 	c.compareRevisions(t, "one get each", told, c.getEach(t, path, told))
 }
 

@@ -81,7 +81,7 @@ func moduleRoot() (string, error) {
 // targetIsEtcd reports whether the tests run against etcd instead of Pebbledash.
 func targetIsEtcd() bool { return os.Getenv(envTarget) == "etcd" }
 
-// findBinaries locates the programs, and builds those that are missing, which takes long.
+// findBinaries locates the programs, and builds those that are missing. Building takes a long time.
 func findBinaries() (binaries, error) {
 	root, err := moduleRoot()
 	if err != nil {

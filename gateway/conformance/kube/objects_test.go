@@ -284,7 +284,7 @@ func (c *cluster) testServerSideApply(t *testing.T) {
 	c.kubectlIn(t, apply(`{colour: red, size: small}`), as("bob", "--force-conflicts")...)
 	c.wantData(t, get(), dict{"colour": "red", "size": "small"})
 
-	// A field that no manager applies any more is removed.
+	// A field is removed once all of its managers have stopped applying it.
 	c.kubectlIn(t, apply(`{size: small}`), as("bob")...)
 	c.kubectlIn(t, apply(`{}`), as("alice")...)
 	c.wantData(t, get(), dict{"size": "small"})

@@ -76,7 +76,8 @@ func (c *cluster) countStoreRequests(t *testing.T) storeRequests {
 		labels, ok := strings.CutPrefix(lines.Text(), "etcd_requests_total{")
 		if !ok {
 			sums = counted.failed
-			// Since Kubernetes 1.38 a failed comparison counts as an error, although the store has answered.
+			// Kubernetes 1.38 and later count a failed comparison as an error. Skip such errors, because the store did
+			// answer.
 			labels, ok = strings.CutPrefix(lines.Text(), "etcd_request_errors_total{")
 			if !ok || strings.Contains(labels, `reason="Conflict"`) {
 				continue

@@ -56,7 +56,7 @@ func (c *cluster) testRestores(t *testing.T) {
 	wg.Wait()
 	c.waitReady(t, stepTimeout)
 	c.touchEverything(t)
-	// Wait until the requests that the member had forwarded before its pause have been answered or have timed out.
+	// The member may have forwarded requests before it was paused. Wait until they are answered or time out.
 	waitFor(t, "requests to time out", func() bool { return now().Sub(resumed) > storeTimeout })
 	c.outages = append(c.outages, span{from, c.apiserver.logSize(t)})
 	c.report.add("a member restored", fmt.Sprintf("%d times in %d rounds, %d config maps created, %d not",
@@ -86,20 +86,22 @@ func (c *cluster) restoreOnce(t *testing.T, victim int, filler *clientv3.Client)
 		t.Fatal(err)
 	}
 	defer func() { _ = p.cmd.Process.Signal(syscall.SIGCONT) }() // In case the test fails while the member is paused.
-	// Cut the member's peer connections, or they would buffer messages during the pause. The paused member cannot
-	// establish new ones.
+	// Cut the member's peer connections. Otherwise they would buffer messages during the pause, and the member
+	// would receive those afterwards. While it is paused, the member cannot establish new connections.
 	port := strconv.Itoa(peerPort + victim*portStep)
 	if out, err := exec.CommandContext(t.Context(), "ss", "--kill", "sport", "=", port, "or", "dport", "=", port).CombinedOutput(); err != nil {
 		t.Fatalf("ss: %v: %s", err, out)
 	}
 	waitFor(t, "logs to be truncated", func() bool {
-		// Write quickly to keep the pause short. kube-apiserver's own leases expire after 15 seconds.
+		// Write quickly, so that the member is paused only briefly: kube-apiserver's own leases expire after 15
+		// seconds.
 		for range maxLateEntries {
 			if _, err := filler.Put(t.Context(), "/pebbledash/restores", ""); err != nil {
 				t.Fatal(err)
 			}
 		}
-		// Look for a group whose log is truncated on all other members, because any of them may become its leader.
+		// Look for a group in which the victim needs a snapshot. All other members must have truncated that group's
+		// log, because any of them may become the group's leader.
 		lacks := map[string]int{}
 		for i := range c.store {
 			if i == victim {
@@ -181,7 +183,8 @@ func (c *cluster) testCaches(t *testing.T) {
 	}
 }
 
-// compareCache compares a list with the store's keys for the same resource, at the list's revision.
+// compareCache compares a list from kube-apiserver with the keys that the store holds for the listed resource.
+// It reads the store at the list's revision.
 func (c *cluster) compareCache(t *testing.T, client *clientv3.Client, what string, list *object) {
 	t.Helper()
 	stored, err := client.Get(t.Context(), "/registry/", clientv3.WithPrefix(), clientv3.WithKeysOnly(), clientv3.WithRev(list.revision(t)))

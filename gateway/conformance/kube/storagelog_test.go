@@ -43,7 +43,8 @@ var (
 	harmless = regexp.MustCompile(`^Skipping API .* because it has no resources|stream closed|client disconnected|` +
 		// If a dial takes 250 ms, gRPC also dials the store's next address. The first success aborts the other dials.
 		`createTransport failed to connect .*(use of closed network connection|operation was canceled|context canceled)|` +
-		// Two controllers race to update Pebbledash's APIService. etcd has none, so the baseline lacks this message.
+		// Two controllers race to update Pebbledash's APIService. The baseline run with etcd has no such APIService,
+		// so it never logs this message.
 		`apiservices\.apiregistration\.k8s\.io \\"v1alpha1\.pebbledash\.github\.io\\": the object has been modified`)
 
 	// connectionLost matches messages that are allowed while the store or its leader is down.

@@ -31,7 +31,8 @@ type layout struct {
 	flags []string
 	// eventTTL overrides kube-apiserver's --event-ttl, unless it is zero.
 	eventTTL time.Duration
-	// If brief is set, -short does not skip this layout. It skips only the tests that do not depend on the layout.
+	// brief makes this layout run even with -short. In that mode, the subtests that do not depend on the layout
+	// are skipped.
 	brief bool
 }
 
@@ -55,7 +56,7 @@ var serverOverrides = []struct{ resource, group string }{
 const (
 	clientPort = 2379
 	peerPort   = 2380
-	groupPort  = 2479 // the first of consecutive ports, one for each entry of serverOverrides
+	groupPort  = 2479 // serverOverrides[i] uses groupPort+i
 	portStep   = 10000
 )
 
@@ -117,8 +118,8 @@ func (c *cluster) makeStore() {
 		client, peer := scheme()+address(clientPort, i), scheme()+address(peerPort, i)
 		listen := client
 		if c.layout.overrides {
-			// Pebbledash ties each additional URL to a group. etcd has no groups, so it gets them as ordinary client
-			// URLs.
+			// Add one URL for each override. Pebbledash ties each of these URLs to a group. etcd has no groups, so it
+			// listens on them as ordinary client URLs.
 			for j, o := range serverOverrides {
 				url := scheme() + address(groupPort+j, i)
 				if targetIsEtcd() {

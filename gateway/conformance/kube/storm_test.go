@@ -18,7 +18,7 @@ import (
 
 const (
 	nsStorm = "storm"
-	// stormClients is the number of concurrent creations.
+	// stormClients is the number of clients that create objects concurrently.
 	stormClients = 48
 	// ttlPerEvent makes the TTL grow with the number of events. Even a slow machine must create the last event before
 	// the first one expires.

@@ -257,7 +257,7 @@ func (x *expiry) follow(ctx context.Context, path, revision string) {
 	}
 }
 
-// test waits until the event is deleted, which must not happen before its TTL has passed.
+// test waits until the Kubernetes Event is deleted, and checks that it lived for at least its TTL.
 func (x *expiry) test(t *testing.T) {
 	x.cluster.begin(t)
 	ctx, cancel := context.WithTimeout(t.Context(), stepTimeout)

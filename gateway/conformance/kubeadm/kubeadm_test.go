@@ -50,7 +50,8 @@ func readManifest(t *testing.T) manifest {
 	t.Helper()
 	script, err := os.ReadFile("../../../benchmarks/peers/build.sh")
 	require.NoError(t, err)
-	// hollow_version is the newest Kubernetes that our Go toolchain can download. Version 1.38 has the same manifest.
+	// The script's hollow_version names the newest Kubernetes release that our Go toolchain can download.
+	// Kubernetes 1.38 has the same etcd manifest as that release.
 	version := regexp.MustCompile(`(?m)^readonly hollow_version=(\S+)$`).FindSubmatch(script)
 	require.NotNil(t, version)
 	out, err := exec.CommandContext(t.Context(), "go", "mod", "download", "-json", "k8s.io/kubernetes@"+string(version[1])).Output()
@@ -101,8 +102,8 @@ func readManifest(t *testing.T) manifest {
 	return m
 }
 
-// TestManifest checks that our static pod has the same flags as kubeadm's. It also compares the values that are
-// literals in kubeadm's source.
+// TestManifest checks that our static pod has the same flags as kubeadm's. If kubeadm's source gives a flag's
+// value as a literal, the values must be equal too.
 func TestManifest(t *testing.T) {
 	if testing.Short() {
 		t.Skip("reads kubeadm's source")

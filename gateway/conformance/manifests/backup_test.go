@@ -53,8 +53,8 @@ func checkFollower(t *testing.T, content string) error {
 	return err
 }
 
-// checkFollowerEnv checks the env file of "backup follow". The command's help must name each variable, and each flag
-// must exist.
+// checkFollowerEnv checks the env file of "backup follow". Each flag in FOLLOW_FLAGS must exist. Each other
+// variable, except for the access keys, must appear in the command's help.
 func checkFollowerEnv(t *testing.T, content string) error {
 	t.Helper()
 	_, flags, _ := strings.Cut(content, "\nFOLLOW_FLAGS=")

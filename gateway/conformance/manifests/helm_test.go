@@ -174,7 +174,7 @@ func TestChartWithoutRestore(t *testing.T) {
 func TestChartScales(t *testing.T) {
 	dir := t.TempDir()
 	require.NoError(t, os.CopyFS(dir, os.DirFS(chart)))
-	require.NoError(t, os.RemoveAll(dir+"/files")) // The symbolic links in files are relative, so they break in the copy.
+	require.NoError(t, os.RemoveAll(dir+"/files")) // The copy breaks the relative symlinks in files/.
 	file := dir + "/templates/statefulset.yaml"
 	// Helm has no cluster to query here, so replace its lookup with a fake StatefulSet of three members.
 	text := strings.Replace(read(t, file), `lookup "apps/v1" "StatefulSet" .Release.Namespace $name`,

@@ -41,8 +41,8 @@ var seldom = map[string]labels{
 	"etcd_network_peer_sent_failures_total":          newLabels("To"),
 }
 
-// knownMetrics returns the labels of each metric that Pebbledash exports. Its sources are docs/, the recorded list of
-// etcd's metrics, and the map above.
+// knownMetrics returns the labels of each metric that Pebbledash exports. It collects the metrics from docs/,
+// from the recorded list of etcd's metrics, and from the map named seldom.
 func knownMetrics(t *testing.T) map[string]labels {
 	t.Helper()
 	known := map[string]labels{}

@@ -31,7 +31,8 @@ type objects struct {
 	rules        []*monitoringv1.PrometheusRule
 }
 
-// podOf is a pod, with the volumes that its StatefulSet claims.
+// A podOf holds the spec and labels of a pod. For a pod of a StatefulSet, it also holds the volume claims and
+// the service name.
 type podOf struct {
 	spec    *corev1.PodSpec
 	labels  map[string]string

@@ -59,7 +59,8 @@ func (c *collector) Export(_ context.Context, r *collectorpb.ExportTraceServiceR
 	return &collectorpb.ExportTraceServiceResponse{}, nil
 }
 
-// call waits for the span of a method, and returns it with its children, sorted by start time.
+// call waits for the span of the given method. It returns that span and its children. The children are sorted
+// by start time.
 func (c *collector) call(t *testing.T, method string) (span *tracepb.Span, children []*tracepb.Span) {
 	t.Helper()
 	require.Eventually(t, func() bool {

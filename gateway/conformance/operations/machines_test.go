@@ -38,8 +38,8 @@ type machines struct {
 	root    string
 	program string // the program that the units start
 
-	// network is the loopback prefix that replaces "10.0.0." in the documentation pages. No other test uses this
-	// subnet, so the pages' ports are free.
+	// network is a prefix of loopback addresses. It replaces "10.0.0." in the documentation pages. No other test
+	// uses this subnet, so the ports that the pages name are free.
 	network string
 	// bucket is the local replacement for exampleBucket. It is nil unless the page under test needs it.
 	bucket *backups.Bucket
@@ -47,7 +47,7 @@ type machines struct {
 	mu      sync.Mutex
 	units   map[string]*unit
 	writers []*writer
-	// requireOutcome is set if no write may have an unknown outcome.
+	// requireOutcome is set if the outcome of every write must be known.
 	requireOutcome bool
 }
 
@@ -58,7 +58,7 @@ type unit struct {
 	ready, exited chan struct{}
 }
 
-// localize replaces the addresses and folders in a page's text with local ones.
+// localize replaces the addresses and folders in the text of a documentation page with those of this test.
 func (m *machines) localize(text string) string {
 	for _, folder := range []string{"/etc/", "/var/", "/usr/local/"} {
 		text = strings.ReplaceAll(text, folder, m.root+folder)
@@ -244,7 +244,7 @@ func (m *machines) start(ctx context.Context, instance string, wait bool) error 
 		return err
 	}
 	if err := os.MkdirAll(filepath.Join(m.root, "var/lib/pebbledash", instance), 0o700); err != nil {
-		return err // systemd would create this folder as StateDirectory.
+		return err // Under systemd, StateDirectory= would create this folder.
 	}
 	words := strings.Fields(commands[0])
 	if instance == followerUnit {

@@ -37,7 +37,7 @@ func TestPages(t *testing.T) {
 	for _, file := range append(files, filepath.Join(systemd, "README.md")) {
 		name := strings.TrimSuffix(filepath.Base(file), ".md")
 		if name == "README" && filepath.Dir(file) == pages {
-			continue // This page runs as a part of each other page.
+			continue // README.md runs as part of every other page.
 		}
 		if name == "waits" {
 			continue // This page has no commands.
@@ -50,7 +50,8 @@ func TestPages(t *testing.T) {
 	}
 }
 
-// TestRollingRestartOfEtcd runs rolling-restart.md with etcd, which may leave the outcome of a few writes unknown.
+// TestRollingRestartOfEtcd runs rolling-restart.md with etcd. Unlike Pebbledash, etcd is allowed to leave the
+// outcome of a few writes unknown.
 func TestRollingRestartOfEtcd(t *testing.T) {
 	if testing.Short() {
 		t.Skip("starts clusters")
@@ -60,7 +61,8 @@ func TestRollingRestartOfEtcd(t *testing.T) {
 	runPage(t, etcd.Path, filepath.Join(pages, "rolling-restart.md"), false)
 }
 
-// runPage runs a page on new simulated machines. If requireOutcome is set, no write may have an unknown outcome.
+// runPage runs the commands of a documentation page on new simulated machines. If requireOutcome is set, the
+// outcome of every write must be known.
 func runPage(t *testing.T, program, file string, requireOutcome bool) {
 	t.Helper()
 	// The systemd page creates its own certificates.
@@ -85,7 +87,8 @@ func runPage(t *testing.T, program, file string, requireOutcome bool) {
 	require.NoError(t, err, "%s does not work", file)
 }
 
-// TestPagesFail checks that a page's script stops at a failing command, and reports the line of its block.
+// TestPagesFail checks that the script built from a documentation page stops at the first command that fails.
+// The script must report the line number of the code block that contains the command.
 func TestPagesFail(t *testing.T) {
 	_, err := exec.LookPath("bash")
 	require.NoError(t, err)

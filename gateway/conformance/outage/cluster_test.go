@@ -61,7 +61,7 @@ type cluster struct {
 	logs   string
 	// program is the path of the members' program.
 	program string
-	members []*member // m1 first; those after the founders are added during the round
+	members []*member // in order from m1: the initial members, then those added during the round
 	// voters lists the possible sets of voting members. There is one set, or two if the outcome of a membership change
 	// is unknown.
 	voters [][]*member
@@ -173,7 +173,7 @@ func (c *cluster) isMajority(some []*member) bool {
 	return !slices.ContainsFunc(c.voters, func(v []*member) bool { return votes(v, some) <= len(v)/2 })
 }
 
-// isMinority reports whether the given members certainly cannot elect a leader.
+// isMinority reports whether the given members are certain to be too few to elect a leader.
 func (c *cluster) isMinority(some []*member) bool {
 	return !slices.ContainsFunc(c.voters, func(v []*member) bool { return votes(v, some) > len(v)/2 })
 }

@@ -41,8 +41,8 @@ func play(t *testing.T, oldProgram, newProgram string, seed uint64) *figures {
 		ledger: &ledger{written: map[string]int64{}}, lostKeys: map[string]bool{},
 	}
 	r.startFounders()
-	// Vary the load. A busy member often saves the commit index when it writes log entries. An idle member seldom
-	// saves it.
+	// Vary the load. A member saves the commit index along with the log entries that it writes. So a busy member
+	// saves the index often, and an idle member seldom.
 	loads := []load{{1, 300 * time.Millisecond}, {1, 150 * time.Millisecond}, {4, 150 * time.Millisecond}, {4, 0}}
 	load := loads[r.rng.IntN(len(loads))]
 	r.say("%s form a cluster; clients: %d, pauses between writes: up to %v", names(r.running()), load.clients, load.pause)
@@ -94,7 +94,8 @@ func (r *round) awaitWrites(n int) {
 	}
 }
 
-// grow adds members. It may return right after the last membership change, or kill all members during that change.
+// grow adds members. It may return right after the last membership change, without waiting for more writes.
+// Sometimes it instead kills all members during that change.
 func (r *round) grow() {
 	for i, m := range r.members[founders:] {
 		ctx, cancel := context.WithTimeout(r.t.Context(), 2*patience)
@@ -164,7 +165,8 @@ func (r *round) killNow(members []*member) {
 	r.kills += len(members)
 }
 
-// end kills all running members. It may kill some of them earlier, while a majority keeps running.
+// end kills all running members. Sometimes it first kills only a minority, and lets the remaining members
+// accept more writes.
 func (r *round) end() {
 	running := r.running()
 	if len(running) == 0 {
@@ -174,8 +176,8 @@ func (r *round) end() {
 	case 1:
 		r.killedEarly = []*member{running[r.rng.IntN(len(running))]}
 	case 2, 3:
-		// Kill founding members early, except the leader. Their state on disk may still date from the cluster's
-		// creation.
+		// Kill founding members other than the leader early. The state that they have on disk may still date from the
+		// cluster's creation.
 		for _, m := range running[:founders] {
 			if leads, _ := r.isSet(r.t.Context(), m, "etcd_server_is_leader"); !leads && len(r.killedEarly) < founders-1 {
 				r.killedEarly = append(r.killedEarly, m)
@@ -323,7 +325,7 @@ func (r *round) verifyMajority(majority []*member) bool {
 	return true
 }
 
-// readSoon waits until m answers, and reads all its keys.
+// readSoon reads all keys from m. It retries until m answers or exits.
 func (r *round) readSoon(ctx context.Context, m *member) (there map[string]int64, err error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()

@@ -31,7 +31,7 @@ type ledger struct {
 	written map[string]int64
 	// goal is the number of acknowledged writes that a caller is waiting for.
 	goal int
-	// goalReached is closed when the ledger has that many writes. It is nil if no caller is waiting.
+	// goalReached is closed when len(written) reaches goal. It is nil if no caller is waiting.
 	goalReached chan struct{}
 }
 
@@ -58,7 +58,7 @@ func (l *ledger) more(n int) <-chan struct{} {
 	return reached
 }
 
-// missing returns the acknowledged keys that the given map lacks, or has at a different revision.
+// missing returns the acknowledged keys that are absent from the given map, or have a different revision there.
 func (l *ledger) missing(stored map[string]int64) (keys []string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

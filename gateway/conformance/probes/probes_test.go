@@ -76,7 +76,8 @@ func TestQuorumLost(t *testing.T) {
 	if ours {
 		require.Less(t, c.localRevision(m), c.status(m).Header.Revision)
 	}
-	// If each request waited for an election timeout, this loop would take longer than the timeout of the whole test.
+	// These requests must not wait for an election timeout. If they did, the loop would outlast the test's
+	// timeout.
 	for range int(patience.Seconds()) {
 		c.localRevision(m)
 		require.Equal(t, ok, m.probe(c.ctx, "/health?serializable=true"))

@@ -76,7 +76,7 @@ func flags(t *testing.T, binary string, command []string) map[string]flag {
 	t.Helper()
 	found := map[string]flag{}
 	for _, m := range flagLine.FindAllStringSubmatch(output(t, binary, append(command, "--help")...), -1) {
-		f := flag{short: m[1], kind: strings.TrimSuffix(m[3], "s")} // a "strings" flag accepts what a "string" flag did
+		f := flag{short: m[1], kind: strings.TrimSuffix(m[3], "s")} // treat "strings" as "string": it accepts the same values
 		if d := defaultText.FindStringSubmatch(m[4]); d != nil {
 			f.byDefault = d[1]
 		}

@@ -19,7 +19,7 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/conformance/server"
 )
 
-// refusesAnonymous checks that the operators' http URL shows nothing without credentials.
+// refusesAnonymous checks that the operators' plain HTTP endpoint refuses requests without credentials.
 func (m *member) refusesAnonymous(t *testing.T) {
 	t.Helper()
 	m.put(t, "/registry/secrets/a/b", "secret")

@@ -10,7 +10,8 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/conformance/server"
 )
 
-// auditFlag lets only kube-apiserver send audit events. No caller in testdata/table.txt has that common name.
+// auditFlag accepts audit events only from the common name "kube-apiserver". No caller in
+// testdata/table.txt has that name.
 const auditFlag = "--audit-webhook-allowed-cn=kube-apiserver"
 
 func TestOnlyKubeAPIServerSendsAuditEvents(t *testing.T) {

@@ -91,7 +91,7 @@ func (m *member) call(t *testing.T, as *tls.Config, request string) (result, bod
 		}
 	}
 	if method.Name() == "Snapshot" {
-		return "passes", "" // Ignore the body: the values may be in any message.
+		return "passes", "" // Ignore the body: the stored values may be in a later message.
 	}
 	return "passes", body
 }

@@ -96,7 +96,8 @@ func (m *member) ask(t *testing.T, listener string, c caller, request string) (r
 	return fetch(t, c.tls, m.secure+request)
 }
 
-// revealedObjects lists the objects that a response body reveals: "+name" for a value, "+(name)" for only a key.
+// revealedObjects lists the objects that a response body reveals. An object appears as "+name" if the body
+// contains its value, and as "+(name)" if the body contains only its key.
 func revealedObjects(request, body string) string {
 	var all strings.Builder
 	for _, o := range objects {

@@ -26,26 +26,26 @@
 // lease's TTL and keys, HashKV, invalid requests, and watches of all kinds, which are opened and
 // cancelled at any time. In a cluster, each request goes to a random member.
 //
-// Every response must be equal, including the header's revision, and so must the code and text of every
-// error. The exceptions:
+// The responses must be equal, including the header's revision. Errors must have the same code and text.
+// The exceptions:
 //
-//  1. Ids of members and of the cluster, and raft terms.
-//  2. etcd 3.7 omits the lease from a keys-only response, unless it is sorted by value. Pebbledash
-//     includes it, as etcd's documentation says.
+//  1. Ids of members and of the cluster, and raft terms, may differ.
+//  2. etcd 3.7 omits the lease from a keys-only response, unless the response is sorted by value. Pebbledash
+//     includes the lease, as etcd's documentation says.
 //  3. If a range has a sort target but no order, etcd applies the limit in key order, before it
 //     sorts. The test sends such requests without a limit.
 //  4. etcd's sort is not stable for more than twelve elements. The test sends such requests without
 //     a limit, and sorts equal elements by key before comparing.
 //  5. RangeStream with a sort target and no order is not sent, because etcd sorts each chunk separately.
-//  6. HashKV at a compaction's own revision: etcd returns its earlier hash.
-//  7. The seconds that a lease has left, and the order of leases and of a
-//     lease's keys. No lease expires.
-//  8. Pebbledash refuses a transaction in which a nested one puts a key and a later one deletes it;
+//  6. If the store was compacted at exactly the revision that HashKV asks for, etcd returns an earlier hash.
+//  7. The seconds that a lease has left may differ, and so may the order of leases and of a lease's keys.
+//     No lease expires during the test.
+//  8. Pebbledash refuses a transaction if one nested transaction puts a key and a later one deletes the key.
 //     etcd refuses only the opposite order. Such transactions are not sent.
-//  9. The header of the response that cancels a watch because of a compaction. etcd's is empty.
+//  9. If a compaction cancels a watch, the header of that response may differ. etcd's header is empty.
 //  10. A member may lag in its local responses (serializable reads, leases, hashes, the start of a
 //     watch). So the test sends it a linearizable read first.
-//  11. etcd reads the past events of a new watch only ten times a second, and cancels the watch if
-//     a compaction passes its start first. Pebbledash has delivered the events by then. The test
-//     stops comparing such a watch.
+//  11. etcd reads the past events of a new watch only ten times a second. If a compaction passes the watch's
+//     start revision before that read, etcd cancels the watch. Pebbledash has delivered the events by then.
+//     The test stops comparing such a watch.
 package sequence

@@ -38,11 +38,11 @@ const (
 
 	// A burst is burstPuts puts of burstValue bytes each. It is too large for one watch response.
 	burstPuts, burstValue = 16, 64 << 10
-	// A watch response is limited to requestBytes plus 512 KiB.
+	// requestBytes is the server's --max-request-bytes. A watch response is limited to this size plus 512 KiB.
 	requestBytes = 256 << 10
 )
 
-// planner generates a sequence of requests. Its model lets it aim at existing keys and revisions.
+// planner generates a sequence of requests. It uses a model of the store to pick existing keys and revisions.
 type planner struct {
 	rng   *rand.Rand
 	gen   *sim.Generator
@@ -193,7 +193,7 @@ func (p *planner) ask(op evaluate.Op) step {
 	return s
 }
 
-// serialize sets Serializable on the top-level reads of a transaction.
+// serialize sets the Serializable field of each top-level read in t to the given value.
 func serialize(t *pb.TxnRequest, all bool) {
 	for _, ops := range [][]*pb.RequestOp{t.Success, t.Failure} {
 		for _, op := range ops {

@@ -198,7 +198,8 @@ func usesLeases(st step) bool {
 func (r *runner) leaveOut(st step) bool {
 	switch req := st.req.(type) {
 	case *pb.HashKVRequest:
-		// etcd returns an earlier hash if the store was compacted at exactly the requested revision; see doc.go.
+		// Skip HashKV at a revision at which the store was compacted. For such a revision etcd returns a hash that it
+		// computed earlier; see doc.go.
 		return r.compactions[req.Revision] || req.Revision == 0 && r.compactions[r.model.Revision()]
 	case *pb.WatchCancelRequest:
 		// A watch that was refused cannot be cancelled.
@@ -256,7 +257,8 @@ func revisionOf(resp proto.Message) int64 {
 	return h.GetHeader().GetRevision()
 }
 
-// checkpoint waits until every watch has all its events so far, and compares them.
+// checkpoint waits until every watch has received all events up to the current revision, and then compares
+// the events.
 func (r *runner) checkpoint(ctx context.Context) (*difference, error) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
@@ -314,7 +316,8 @@ func (r *runner) checkpoint(ctx context.Context) (*difference, error) {
 	return nil, nil
 }
 
-// isLost reports whether an etcd system has cancelled w without sending any event or progress notification.
+// isLost reports whether an etcd under test has cancelled w before sending it any event or progress
+// notification.
 func (r *runner) isLost(w *watched) bool {
 	for i, s := range r.systems {
 		if in := s.lanes[w.lane].inbox(w.number); !w.startCompacted && in.cancelResp != nil && !in.synced && (i == 0 || s.lax) {
@@ -359,7 +362,8 @@ func (s *system) collect(
 				quiet = quiet && !w.startCompacted && !w.lost && w.req.StartRevision <= head
 			}
 		}
-		// Request progress before the events have arrived, to check that the notification does not overtake them.
+		// Request progress before the events have arrived. This tests that the progress notification does not overtake
+		// the events.
 		ask := quiet && len(mine) > 0
 		if ask {
 			if err := l.stream.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_ProgressRequest{
@@ -472,7 +476,7 @@ func (l *lane) checkNotes(mine map[int]*watched, head int64, want map[int][]*mvc
 	return nil
 }
 
-// sameHashes compares the hash of all members of all systems.
+// sameHashes checks that all members of all systems return the same HashKV.
 func (r *runner) sameHashes(ctx context.Context) (*difference, error) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()

@@ -24,7 +24,7 @@ func shrink(t *testing.T, reference, other kind, steps []step, patience time.Dur
 		}
 		defer r.close()
 		if d, err = r.run(t.Context(), steps); err != nil {
-			return nil // This is not the difference that is being shrunk.
+			return nil // A run that fails with an error does not reproduce the difference.
 		}
 		return d
 	}

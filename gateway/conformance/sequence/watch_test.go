@@ -37,7 +37,8 @@ type lane struct {
 // note records a progress notification.
 type note struct {
 	revision int64
-	// eventCounts records how many events each notified watch had received by then. The key is the watch's number.
+	// eventCounts maps the number of each notified watch to how many events the watch had received before the
+	// notification.
 	eventCounts map[int]int
 }
 
@@ -168,8 +169,8 @@ func (l *lane) ask(ctx context.Context, r *pb.WatchRequest) answer {
 
 // create opens a watch and registers it under the given number.
 func (l *lane) create(ctx context.Context, number int, r *pb.WatchCreateRequest) answer {
-	// Events may follow the response at once, so register the inbox first, under the expected ID.
-	// The server assigns IDs in ascending order.
+	// Events may arrive right after the response, so register the inbox before sending the request. The watch's ID
+	// is predictable, because the server assigns IDs in ascending order.
 	l.mu.Lock()
 	w := &inbox{number: number, id: r.WatchId}
 	if w.id == 0 && !isEmptyRange(r) {

@@ -20,8 +20,9 @@ func RunProgram(tb testing.TB, cmd *exec.Cmd, logPath string) <-chan struct{} {
 	started, exited := make(chan error), make(chan struct{})
 	go func() {
 		defer close(exited)
-		// dieWithParent requires a locked thread. Unlock the thread before the goroutine returns. Otherwise the thread
-		// exits, and the kernel kills any other process that the thread has started.
+		// dieWithParent requires this goroutine to be locked to its thread. The goroutine must unlock the thread before
+		// it returns, or Go terminates the thread. The kernel would then kill any other process that the thread has
+		// started.
 		runtime.LockOSThread()
 		defer runtime.UnlockOSThread()
 		err := cmd.Start()

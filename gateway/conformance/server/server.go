@@ -108,8 +108,8 @@ type Server struct {
 	startup time.Duration
 }
 
-// New returns a member that is not started yet. Call Restart or Begin before any other method that needs the process.
-// Only Kill is safe to call earlier.
+// New returns a member that is not started yet. Until Restart or Begin has been called, do not call methods
+// that need the process, except for Kill.
 func New(cfg Config) (*Server, error) {
 	if err := cfg.complete(); err != nil {
 		return nil, err

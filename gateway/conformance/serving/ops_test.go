@@ -81,7 +81,7 @@ func TestPages(t *testing.T) {
 			case c.clients:
 				require.Equal(t, http.StatusOK, code)
 				require.Regexp(t, c.body, body)
-			case code == http.StatusOK: // etcd has a page with the same path
+			case code == http.StatusOK: // etcd serves a page at this path on the client port
 				require.NotContains(t, body, "group_")
 			default:
 				require.Equal(t, http.StatusNotFound, code)

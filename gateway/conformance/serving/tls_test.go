@@ -109,7 +109,7 @@ func refusal(t *testing.T, endpoint string, config *tls.Config) error {
 	defer conn.Close()
 	stop := context.AfterFunc(ctx, func() { conn.Close() })
 	defer stop()
-	_, err = conn.Read(make([]byte, 1)) // In TLS 1.3 the client finishes the handshake before the server has checked it.
+	_, err = conn.Read(make([]byte, 1)) // In TLS 1.3 a client learns of a rejection only when it reads.
 	return err
 }
 
@@ -238,7 +238,7 @@ func TestRotationUnderLoad(t *testing.T) {
 	}
 	l.during(func() { mine.Store(&renewed) })
 	f.trust(t, "ca.crt", second)
-	// Every listener refuses a certificate that the first CA has signed, and sends the reason.
+	// The first CA is no longer trusted. Every listener refuses that CA's certificates, and tells the client why.
 	for _, e := range endpoints {
 		waitRefused(t, e, as(&old), "tls: unknown certificate authority")
 		waitRefused(t, e, &tls.Config{RootCAs: pool(second)}, "tls: certificate required")

@@ -493,7 +493,7 @@ func TestBackupDamage(t *testing.T) {
 	damage(manifest, flip, "the manifest of backup "+made.ID+" is damaged", "its content does not match the checksum in its last line")
 	damage(manifest, cut, "the manifest of backup "+made.ID+" is damaged", "it is cut short")
 
-	// The next backup fetches a missing file again.
+	// If a file is missing from the repository, the next backup fetches it again.
 	require.NoError(t, os.Remove(largest))
 	source = start(t, binary, filepath.Join(folder, "source"), ps, 0)
 	backup(t, binary, ps[0].client, repository)

@@ -69,7 +69,8 @@ func testLeasesEnd(t *testing.T, b binaries, from, to string) {
 	require.Error(t, err, out)
 	require.Contains(t, out, `the last to "copied"`)
 
-	// Write to the source and compact it, which forces a second attempt. "migrate finish" must still notice the write.
+	// Write to the source and compact the source, which forces "migrate finish" to make a second attempt. The
+	// command must still notice the write.
 	out, err = finish(map[string]func() error{"LeaseTimeToLive": func() error {
 		put, err := source.Put(t.Context(), "compacted", "1")
 		if err == nil {
@@ -84,7 +85,7 @@ func testLeasesEnd(t *testing.T, b binaries, from, to string) {
 	end := func(i int) func() error {
 		return func() error { _, err := source.Revoke(t.Context(), leases[i]); return err }
 	}
-	// Revoke a lease at each step of the command, as a leader does when a lease expires.
+	// Revoke one lease at each step of "migrate finish". This imitates a leader that revokes expired leases.
 	out, err = finish(map[string]func() error{"LeaseTimeToLive": end(0), "HashKV": end(1), "Finish": end(2)})
 	require.NoError(t, err, out)
 	left, err := client(t, to, "").Get(t.Context(), "/registry/events/0", clientv3.WithRange("/registry/events/2"))

@@ -38,7 +38,8 @@ func TestMigrationRefusesRestoredSource(t *testing.T) {
 	mirrorOnce(t, b, from[0].client, to[0].client)
 	require.NoError(t, old.Kill())
 
-	// The restore rolls key "a" back. It also bumps the revision, so to clients it looks like a mere compaction.
+	// The restore rolls key "a" back. It also raises the revision and marks it as compacted, so clients cannot
+	// tell the restore from a compaction.
 	dir := restoreEach(t, from, bumped([]string{b.etcdutl, "snapshot", "restore", file}, 1000))
 	defer server.End(t, startAll(t, b.etcd, dir, from)[0])
 	m := newMigration(t, b, from[0].client, to[0].client)
@@ -76,7 +77,8 @@ func TestMigrationGapSurvivesLateBatch(t *testing.T) {
 	}))
 	m.start()
 	require.Eventually(t, func() bool { return batches.Load() > 0 }, patience, 20*time.Millisecond)
-	// Send the late batch. It writes revision 4, which the running process had planned to use for the gap's deletions.
+	// Send the late batch. It writes revision 4, which the running migration had planned to use for the deletions
+	// that it missed in the gap.
 	late, err := migrationpb.NewMigrationClient(dst.ActiveConnection()).Mirror(t.Context())
 	require.NoError(t, err)
 	require.NoError(t, late.Send(&migrationpb.MirrorRequest{

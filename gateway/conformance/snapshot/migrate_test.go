@@ -121,7 +121,7 @@ type writers struct {
 func startWriters(t *testing.T, c *clientv3.Client, n int) *writers {
 	t.Helper()
 	w := &writers{t: t, c: c}
-	w.all.Go(func() { // This writer never waits for a lease.
+	w.all.Go(func() { // Unlike the others, this writer never pauses for a lease to expire.
 		for n := 0; !w.stop.Load(); n++ {
 			if _, err := c.Put(t.Context(), "steady", fmt.Sprint(n)); err != nil {
 				t.Errorf("writing to the source: %v", err)
@@ -220,7 +220,7 @@ func revisionOf(t *testing.T, c *clientv3.Client) int64 {
 	return r.Header.Revision
 }
 
-// compact compacts at the current revision minus back.
+// compact compacts the store at a revision that is back revisions before the current one.
 func compact(t *testing.T, c *clientv3.Client, back int64) {
 	t.Helper()
 	_, err := c.Compact(t.Context(), revisionOf(t, c)-back)
@@ -409,7 +409,8 @@ func TestMigrationOfLargeRevisions(t *testing.T) {
 			startNew(t, binary, from)
 			startNew(t, b.pebbledash, to)
 			source, dst := client(t, from[0].client, ""), client(t, to[0].client, "")
-			// Use few but long keys: etcd's time to fragment a message is quadratic in the number of events.
+			// Use a small number of long keys. The time that etcd takes to fragment a watch response is quadratic in
+			// the number of events.
 			const keys, atOnce = 3000, 100
 			for i := 0; i < keys; i += atOnce {
 				var puts []clientv3.Op

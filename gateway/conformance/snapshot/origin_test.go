@@ -17,8 +17,9 @@ import (
 
 // restoreCommands holds command lines that restore a data directory. They lack the flags that name the member.
 type restoreCommands struct {
-	// laterBackup has one more write than backup. laterSnapshot has one more lease than snapshot, at the same
-	// revision.
+	// Each command restores a different copy of the store. The copy for laterBackup has one more write than the
+	// copy for backup. The copies for snapshot and laterSnapshot are at the same revision, but the later one has
+	// one more lease.
 	backup, laterBackup, snapshot, laterSnapshot []string
 }
 
@@ -172,7 +173,8 @@ func TestCorruptCheckSeesDifferentRestores(t *testing.T) {
 				waitForText(t, members[1].LogPath(), readyText)
 				return append(members, begin(t, binary, dir, ps, 2, args...))
 			}
-			// Form the cluster with the release at commit c6eac26, which accepts different backups. Then upgrade.
+			// Form the cluster with the release at commit c6eac26, which accepts members that were restored from
+			// different backups. Then upgrade.
 			members := startInOrder(older[0])
 			waitForText(t, members[2].LogPath(), readyText)
 			odd, err := client(t, ps[2].client, "").Status(t.Context(), ps[2].client)

@@ -32,7 +32,7 @@ func relay(t *testing.T, url string, allowFn func(method string, size int) bool)
 			return err
 		}
 		go func() {
-			var m emptypb.Empty // an Empty keeps any message's fields as unknown fields, and so forwards them
+			var m emptypb.Empty // Empty preserves all fields as unknown fields, so it can relay any message.
 			for in.RecvMsg(&m) == nil {
 				if !allowFn(path.Base(method), proto.Size(&m)) || out.SendMsg(&m) != nil {
 					return

@@ -136,8 +136,8 @@ func runCacherOfVersion(t *testing.T) {
 	}
 }
 
-// awaitProgressSupport waits until the feature checker has detected, from the server's version,
-// that the cache may serve consistent reads.
+// awaitProgressSupport waits until Kubernetes' feature checker has learned from the server's version that the
+// server supports watch progress requests. The cache needs that feature to serve consistent reads.
 func (s *cachedStore) awaitProgressSupport(t *testing.T) {
 	t.Helper()
 	eventually(t.Context(), t, func() bool { return etcdfeature.DefaultFeatureSupportChecker.Supports(storage.RequestWatchProgress) })

@@ -108,7 +108,7 @@ type StoredResource struct {
 	// +optional
 	metav1.ObjectMeta `json:"metadata,omitempty"`
 
-	// Status has the counts. A request makes the member count the store, and later requests reuse the result for some
+	// Status has the counts. The member computes them on request by reading the store, and reuses them for some
 	// time. See countedAt.
 	Status StoredResourceStatus `json:"status"`
 }

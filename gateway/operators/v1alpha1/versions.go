@@ -5,7 +5,7 @@ import (
 	"k8s.io/apimachinery/pkg/runtime"
 )
 
-// Fields that select versions of objects, with --field-selector.
+// These are the fields that --field-selector can use to select versions of objects.
 const (
 	// FieldResource selects a resource, such as deployments or widgets.example.com. FieldObjectName selects one of its
 	// objects by name.
@@ -16,8 +16,8 @@ const (
 	FieldTo   = "to"
 	// FieldChanged, if true, leaves out the objects that have not changed between FieldFrom and FieldTo.
 	FieldChanged = "changed"
-	// FieldSearch is a query of "pebbledash find". The list then has the current versions that match. Each version
-	// omits its Object, and its Change names the field that matched.
+	// FieldSearch holds a query, as for "pebbledash find". If it is set, the list contains the current versions
+	// that match the query. In each version, Object is omitted, and Change names the field that matched.
 	FieldSearch = "search"
 )
 
@@ -66,8 +66,8 @@ type ObjectVersion struct {
 	Raw []byte `json:"raw,omitempty"`
 }
 
-// Author describes a user of kube-apiserver, and that user's request that may have made a version. If several of the
-// user's requests match the version, the fields in which these requests differ are omitted.
+// Author describes a kube-apiserver user who may have written a version, and the user's matching request. If
+// several of the user's requests match the version, the fields in which these requests differ are omitted.
 type Author struct {
 	// User is the name of the user.
 	User string `json:"user"`

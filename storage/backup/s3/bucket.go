@@ -199,7 +199,7 @@ func isMissing(err error) bool { return minio.ToErrorResponse(err).Code == minio
 func (b *Bucket) Clean(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, requestLimit)
 	defer cancel()
-	// Process only one page. Later calls abort the remaining uploads.
+	// List only the first page of uploads. Later calls of Clean handle the rest.
 	page, err := b.client.ListMultipartUploads(ctx, b.name, b.prefix, "", "", "", 1000)
 	if status := minio.ToErrorResponse(err).StatusCode; status == http.StatusForbidden || status == http.StatusNotImplemented || status == http.StatusNotFound {
 		return nil

@@ -14,8 +14,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/backup/s3"
 )
 
-// TestMissingCredentialsFile checks that a missing credentials file is not reported as fs.ErrNotExist, which
-// would mean that the object is missing.
+// TestMissingCredentialsFile checks that a missing credentials file is not reported as fs.ErrNotExist. Callers
+// would take that error to mean that an object is missing from the bucket.
 func TestMissingCredentialsFile(t *testing.T) {
 	server := httptest.NewServer(http.NotFoundHandler())
 	defer server.Close()

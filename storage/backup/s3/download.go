@@ -51,7 +51,8 @@ func (d *download) request() error {
 			return fmt.Errorf("%s: %w", d.key, fs.ErrNotExist)
 		}
 		if errors.Is(err, fs.ErrNotExist) {
-			// A credentials file is missing. Hide fs.ErrNotExist, which would mean that the object is missing.
+			// A credentials file is missing. Do not wrap err: the caller would take fs.ErrNotExist to mean that the
+			// object is missing.
 			return errors.New(err.Error())
 		}
 		return err

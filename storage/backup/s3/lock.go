@@ -87,7 +87,7 @@ func (b *Bucket) Lock(ctx context.Context, use backup.Use) (backup.Lock, error) 
 func (l *lock) write(ctx context.Context) error {
 	began := l.b.clock.Now()
 	if err := l.Err(); err != nil {
-		return err // Writing a lost lock again would only block other processes.
+		return err // The lock is lost. Writing it again would only block other processes.
 	}
 	if err := l.b.putSmall(ctx, l.b.prefix+l.name, []byte("\n")); err != nil {
 		return err
@@ -128,8 +128,11 @@ func (l *lock) checkOthers(ctx context.Context, use backup.Use, firstListing map
 	delete(written, l.name)
 	var expired []string
 	for name, at := range written {
-		// A lock that has changed since firstListing is alive, whatever its date: this process may have been frozen.
-		// An unchanged lock has expired if its date is far from now. A future date means that the clock was set back.
+		// The variable now is the date of our own lock, so it is stale if this process was frozen after writing the
+		// lock. So treat a lock that has changed since firstListing as alive, whatever its date.
+		//
+		// An unchanged lock has expired if its date is more than lockLife before or after now. A date after now means
+		// that the bucket's clock was set back.
 		if at.Equal(firstListing[name]) && now.Sub(at).Abs() > lockLife {
 			expired = append(expired, name)
 		} else if use == backup.ToPrune || strings.HasPrefix(path.Base(name), string(backup.ToPrune)) {

@@ -16,7 +16,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/backup/s3"
 )
 
-// TestLockAges checks whether a ToCreate lock blocks a prune, depending on the lock's age.
+// TestLockAges checks at which ages a backup creator's lock (ToCreate) still blocks a prune.
 func TestLockAges(t *testing.T) {
 	now := time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC)
 	for name, c := range map[string]struct {

@@ -31,8 +31,9 @@ import (
 	"k8s.io/kubernetes/cmd/kubemark/app"
 )
 
-// defaultRegistry is Kubernetes' global metrics registry. All kubelets register collectors under the same names, so a
-// second kubelet would panic unless the registry is replaced. Only linkname allows that.
+// defaultRegistry is Kubernetes' global metrics registry. All kubelets register collectors under the same
+// names, so a second kubelet would panic unless the registry is replaced. The variable is unexported, so
+// replacing it takes go:linkname.
 //
 //go:linkname defaultRegistry k8s.io/component-base/metrics/legacyregistry.defaultRegistry
 var defaultRegistry metrics.KubeRegistry
@@ -47,7 +48,8 @@ func (r firstOnly) CustomMustRegister(cs ...metrics.StableCollector) {
 	}
 }
 
-// firstRegisterer is like firstOnly for Prometheus' default registerer.
+// firstRegisterer wraps Prometheus' default registerer. Like firstOnly, it ignores a collector whose name is
+// already registered.
 type firstRegisterer struct{ prometheus.Registerer }
 
 func (r firstRegisterer) MustRegister(cs ...prometheus.Collector) {

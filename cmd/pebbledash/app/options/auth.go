@@ -49,5 +49,5 @@ func (o *AuthOptions) Validate() []error {
 func (o *AuthOptions) applyTo(c *CompletedConfig) {
 	c.AuthToken = o.Token
 	c.AuthTokenTTL = time.Duration(o.TokenTTL) * time.Second
-	c.BcryptCost = int(min(o.BcryptCost, 1<<10)) // The clamped value is still out of bounds, but fits in an int.
+	c.BcryptCost = int(min(o.BcryptCost, 1<<10)) // Clamp to fit an int. 1<<10 is still too high to be a valid cost.
 }

@@ -147,7 +147,7 @@ func defaultKeepAlive() KeepAliveConfig {
 func (k KeepAliveConfig) withDefaults() KeepAliveConfig {
 	d := defaultKeepAlive()
 	// If MinTime is 0, etcd uses gRPC's default of five minutes. That is too long for kube-apiserver, which pings
-	// twice a minute. Existing configurations need the server to accept these pings.
+	// twice a minute. Use our own default instead, so that existing configurations keep working.
 	if k.MinTime == 0 {
 		k.MinTime = d.MinTime
 	}

@@ -23,7 +23,7 @@ func Explain(fs *pflag.FlagSet, err error) error {
 			}
 		})
 		given := unknown.GetSpecifiedName()
-		if short := unknown.GetSpecifiedShortnames(); short != "" { // This may be a long name with one dash, which etcd accepts.
+		if short := unknown.GetSpecifiedShortnames(); short != "" { // The user may have typed -name for --name, as etcd allows.
 			given, _, _ = strings.Cut(short, "=")
 		}
 		if meant := nearest(given, names); meant != "" {

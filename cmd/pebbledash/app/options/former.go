@@ -13,8 +13,10 @@ import (
 // the obsolete flags of etcd 3.4 and later, also as environment variables and configuration keys.
 type formerFlag struct {
 	name string
-	// successor names the flag that replaces this one and receives its value. It may also have the form "name=value".
-	// The obsolete flag is then a boolean: if it is true, the named flag is set to that value.
+	// successor is the flag that replaces the obsolete flag. It has one of two forms:
+	//
+	//   - "name": the named flag receives the obsolete flag's value.
+	//   - "name=value": the obsolete flag is a boolean. If it is true, the named flag is set to value.
 	successor string
 	// gate is the feature gate that has replaced this boolean flag.
 	gate string

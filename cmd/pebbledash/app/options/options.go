@@ -35,7 +35,8 @@ type Options struct {
 	// HostAddress returns the address at which other hosts reach this machine, or "" if it is unknown. The
 	// function may be nil.
 	HostAddress func() string
-	// HoldsMember reports whether a data directory holds a member. If it is nil, the member is assumed to be new.
+	// HoldsMember reports whether a data directory holds a member. If this function is nil, the member is assumed
+	// to be new.
 	HoldsMember func(dir string) bool
 	// fromFile is set if the flags came from a configuration file.
 	fromFile bool

@@ -50,8 +50,8 @@ func (p *Plan) claimUsers() claimUsers {
 
 func (s *Step) grows() bool { return s.Action == Create || replicasOf(s.After) > replicasOf(s.Before) }
 
-// makers returns the steps for the objects that create the claim: a StatefulSet, or a custom resource that controls the
-// claim. If the claim is missing, such an object creates an empty one.
+// makers returns the plan's steps for the objects that can create the claim. Such an object is a StatefulSet,
+// or a custom resource that is the claim's controller. If it finds the claim missing, it creates an empty one.
 func (u claimUsers) makers(claim *Step) []*Step {
 	makers := u.statefulSets[Ref{claims, claim.Namespace, strings.TrimRight(claim.Name, "0123456789")}]
 	if claim.old != nil && len(makers) == 0 {
@@ -72,8 +72,8 @@ func (p *Plan) resolveClaims(ctx context.Context) {
 		}
 		makers := users.makers(s)
 		all := slices.Concat(makers, users.workloads[s.Ref])
-		// Restore an on-demand claim only if the plan also restores the claim's namespace, or a workload that uses the
-		// claim.
+		// If the plan restores the claim's namespace, or a workload that uses the claim, the claim is needed and is no
+		// longer on demand. A claim that remains on demand is not restored.
 		if s.onDemand = s.onDemand && len(all)+len(s.needs) == 0; s.onDemand && s.Writes() {
 			continue
 		}
@@ -114,7 +114,7 @@ func (p *Plan) bindOrRefuse(ctx context.Context, s *Step, past func() (pastVolum
 // protect warns if the ongoing deletion of a claim will erase the claim's disk.
 func (p *Plan) protect(ctx context.Context, claim *Step, users []*Step) {
 	name := text(claim.newest, "spec", "volumeName")
-	if len(validation.IsDNS1123Subdomain(name)) > 0 { // The claim has no volume, or the name is unsafe in the command below.
+	if len(validation.IsDNS1123Subdomain(name)) > 0 { // The name is empty (no volume), or unsafe to print in a command.
 		return
 	}
 	if volume, err := p.get(ctx, Ref{Resource: volumes, Name: name}); err == nil && (volume == nil || isRetained(volume)) {
@@ -123,7 +123,7 @@ func (p *Plan) protect(ctx context.Context, claim *Step, users []*Step) {
 	claim.Urgent = true
 	claim.Reason = "it is being deleted, and its disk will be erased when its pods end; to save the data run now: " +
 		fmt.Sprintf(`kubectl patch pv %s -p '{"spec":{"persistentVolumeReclaimPolicy":"Retain"}}'`, name)
-	// The claim survives only while running pods use it. Refuse the updates that would replace those pods.
+	// The claim survives only as long as a running pod uses it. So refuse any update that would replace such a pod.
 	for _, s := range users {
 		if s.Action == Update {
 			s.skip(Refuse, fmt.Sprintf("its running pods keep the disk of claim %s from being erased", claim.Name))

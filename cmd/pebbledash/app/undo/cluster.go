@@ -52,7 +52,7 @@ func updateOptions(dryRun ...string) metav1.UpdateOptions {
 func (p *Plan) clientFor(s *Step) dynamic.ResourceInterface {
 	version := s.old.GroupVersionKind().Version
 	if s.Resource == definitions {
-		version = "v1" // CustomResourceDefinitions are stored in a version that is not served.
+		version = "v1" // CustomResourceDefinitions are stored in an API version that kube-apiserver does not serve.
 	}
 	return p.Client.Resource(s.Resource.WithVersion(version)).Namespace(s.Namespace)
 }

@@ -113,11 +113,12 @@ func (p *Plan) update(ctx context.Context, s *Step) error {
 	})
 }
 
-// returnFields gives the written fields back to their former managers. Otherwise the next server-side apply by Helm,
-// Flux or kubectl would conflict. A later undo would also mistake the controllers' fields for the user's.
+// returnFields makes the former field managers the owners of the written fields again. Otherwise the next
+// server-side apply by Helm, Flux or kubectl would conflict, and a later undo would treat fields that
+// controllers have set as the user's.
 func (p *Plan) returnFields(ctx context.Context, s *Step) error {
 	former := s.old.GetManagedFields()
-	var kept []metav1.ManagedFieldsEntry // entries of the controllers whose values the recreated object keeps
+	var kept []metav1.ManagedFieldsEntry // the controllers' entries; the recreated object keeps their values
 	if s.Action == Create && s.Resource != volumes && s.Resource != claims {
 		by := p.owners(s.newest)
 		for i, e := range s.newest.GetManagedFields() {

@@ -1,21 +1,23 @@
-// Package undo puts back the objects that people had declared in a Kubernetes cluster at an earlier
-// moment. "pebbledash history apply" is its caller.
+// Package undo restores the user-declared objects of a Kubernetes cluster to their state at an earlier moment.
+// The command "pebbledash history apply" uses it.
 //
 // A [Plan] is made and carried out in three stages:
 //
-//	Add      takes an object that the history shows as changed, and drops it if no declared field differs
-//	Resolve  asks kube-apiserver about the remaining objects, and pairs claims with their volumes
+//	Add      adds an object that has changed according to the history, if one of its declared fields differs
+//	Resolve  asks kube-apiserver about the added objects, and pairs claims with their volumes
 //	Do       writes the objects
 //
-// rules.go decides about whole objects, owners.go and merge.go about single fields, and claims.go and
-// volumes.go about the binding of PersistentVolumeClaims to PersistentVolumes.
+// rules.go has the rules for whole objects. owners.go and merge.go handle single fields. claims.go and
+// volumes.go handle the binding of PersistentVolumeClaims to PersistentVolumes.
 //
 // Invariants:
 //
 //  1. Nothing is deleted.
-//  2. An object is written only if it has not changed since the plan showed it. Its status may differ.
+//  2. An object is written only if it has not changed since the plan showed it. Changes to its status do not
+//     count.
 //  3. An object that cannot be decoded without loss is not written.
-//  4. A volume that had a claim is never open to a claim of another name, even if Do is interrupted.
+//  4. A volume that had a claim never becomes available to a claim with a different name, even if Do is
+//     interrupted.
 //  5. An object that has not changed costs no request to kube-apiserver.
 //
 // A Plan may be used by one goroutine at a time.

@@ -64,8 +64,8 @@ func withChanges(live, oldManifest, newManifest *unstructured.Unstructured) *uns
 	if kindOf(obj) != kindPod {
 		return obj
 	}
-	// Keep the pod's live volume mounts. They are immutable, and the manifests lack the mount of the service account
-	// token.
+	// Keep the volume mounts of the live pod, because mounts are immutable. The mounts in the manifests would
+	// differ from them: they omit the service account token.
 	for _, list := range []string{"containers", "initContainers"} {
 		old, now := itemsAt(live, "spec", list), itemsAt(obj, "spec", list)
 		for i := range min(len(old), len(now)) {

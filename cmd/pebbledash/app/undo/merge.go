@@ -36,7 +36,8 @@ func (m *merger) merge(path string, was, is field) field {
 	if !both.hasController() || was.exists == is.exists && reflect.DeepEqual(was.value, is.value) {
 		return was
 	}
-	// Merge a map or list element by element only if the elements have owners. In an atomic value they have none.
+	// Merge a map or list element by element only if its elements have owners. The elements of an atomic map or
+	// list have no owners.
 	if element, divided := anyElement(both); divided && both.hasPerson() {
 		if element.FieldName != nil && isA[map[string]any](was) && isA[map[string]any](is) {
 			return m.mergeMaps(path, was, is)
@@ -65,10 +66,11 @@ func anyElement(all owners) (element fieldpath.PathElement, ok bool) {
 	return element, ok
 }
 
-// choose picks one version of a whole field: the current one if only controllers wrote it, and otherwise the old one.
+// choose picks either the current or the old version of a whole field. If only controllers wrote the field,
+// choose returns the current version. Otherwise it returns the old version.
 func (m *merger) choose(path string, was, is field) field {
-	// A field's owner is its last writer. Kubernetes does not record who removed a field, so assume that the previous
-	// owner removed it.
+	// The owner of a field is its last writer. If the field was removed, Kubernetes does not record the writer. In
+	// that case, assume that the field's previous owner removed it.
 	writers := is.owners
 	if !is.exists || len(writers) == 0 {
 		writers = was.owners
@@ -96,8 +98,8 @@ func (m *merger) mergeMaps(path string, was, is field) field {
 	return field{value: merged, exists: len(merged) > 0 || was.exists && (is.exists || len(before) == 0)}
 }
 
-// mergeLists merges two versions of a list item by item. It returns false if a version is not a list, or has duplicate
-// items. sampleItem shows which key fields identify an item.
+// mergeLists merges two versions of a list item by item. It returns false if a version is not a list, or has
+// duplicate items. If sampleItem names key fields, items are matched by those fields instead of by value.
 func (m *merger) mergeLists(path string, sampleItem fieldpath.PathElement, was, is field) (field, bool) {
 	before, orderBefore, okBefore := itemsOf(was, sampleItem)
 	after, orderAfter, okAfter := itemsOf(is, sampleItem)
@@ -108,7 +110,7 @@ func (m *merger) mergeLists(path string, sampleItem fieldpath.PathElement, was, 
 	for _, id := range orderBefore {
 		join := m.merge
 		if !after[id].exists {
-			join = m.choose // Merging only part of an item would make it invalid.
+			join = m.choose // The item is gone. Restore all of it or none: a part would be invalid.
 		}
 		if f := join(path+id, before[id], after[id]); f.exists {
 			merged = append(merged, f.value)
@@ -127,7 +129,7 @@ func itemsOf(list field, sampleItem fieldpath.PathElement) (items map[string]fie
 	values, _ := list.value.([]any)
 	items = make(map[string]field, len(values))
 	for _, v := range values {
-		// An item's ID is its whole value, unless sampleItem names key fields.
+		// If sampleItem names key fields, their values form the item's ID. Otherwise the ID is the item's whole value.
 		element := fieldpath.ValueElement(value.NewValueInterface(v))
 		if sampleItem.Key != nil {
 			fields, _ := v.(map[string]any)

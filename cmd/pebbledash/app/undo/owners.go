@@ -37,8 +37,8 @@ type owner struct {
 // owners are the owners of one field, or of an object.
 type owners []owner
 
-// ownersOf returns the owners in an object's managedFields. extraTools holds name patterns for additional managers that
-// write on behalf of people.
+// ownersOf returns the owners in an object's managedFields. A manager counts as a person if it is a tool that
+// people use. extraTools holds name patterns for more such tools, in addition to the built-in ones.
 func ownersOf(obj *unstructured.Unstructured, extraTools []string) (all owners) {
 	for _, entry := range obj.GetManagedFields() {
 		o := owner{manager: entry.Manager, subfields: fieldsOf(entry)}
@@ -58,7 +58,8 @@ func fieldsOf(entry metav1.ManagedFieldsEntry) *fieldpath.Set {
 
 // matchesAny reports whether a name matches one of the patterns, ignoring case.
 func matchesAny(patterns []string, name string) bool {
-	// Replace slashes so that * matches them: some managers have slashes in their names.
+	// Some managers have slashes in their names, but * in path.Match does not match a slash. So replace slashes
+	// with NUL bytes.
 	fold := func(s string) string { return strings.ReplaceAll(strings.ToLower(s), "/", "\x00") }
 	name = fold(name)
 	return slices.ContainsFunc(patterns, func(pattern string) bool {
@@ -119,8 +120,9 @@ func (all owners) names(wantTools bool) string {
 	return strings.Join(names, ", ")
 }
 
-// isDeclared reports whether a person, rather than a controller, declared obj. The object also counts as declared
-// if no field manager owns any of its content.
+// isDeclared reports whether obj was declared by a person rather than by a controller. If no field manager
+// owns any of obj's content, the owners of its metadata and status decide: obj counts as declared unless they
+// are all controllers. An object without any owner counts as declared.
 func (all owners) isDeclared(obj *unstructured.Unstructured) bool {
 	// Ignore metadata here: a person who labels a controller's object has not declared that object.
 	var content owners

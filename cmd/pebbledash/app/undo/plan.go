@@ -21,7 +21,7 @@ type Change struct {
 	Ref
 	// Existed is set if the object existed at the target moment.
 	Existed bool
-	// Was is the stored value at the target moment, or nil if the history lacks that value.
+	// Was holds the value that was stored at the target moment. It is nil if the history lacks that value.
 	Was []byte
 	// Last is the newest stored value. Deleted is set if the object was deleted afterwards.
 	Last    []byte
@@ -86,7 +86,7 @@ func (p *Plan) Add(c *Change, naming Naming) {
 		s.Resource.Group = obj.GroupVersionKind().Group
 	}
 	if !s.Writes() {
-		s.old, s.newest = nil, nil // Free the memory: most objects of a large cluster are not written.
+		s.old, s.newest = nil, nil // Free the memory. In a large cluster, most steps write nothing.
 	}
 	if s.Action != same && p.byRef[s.Ref] == nil {
 		p.insert(s)
@@ -135,8 +135,8 @@ func (p *Plan) judge(s *Step, c *Change) {
 		s.skip(Refuse, unreadable.Error())
 		return
 	}
-	// The newest stored version stands in for the live object if it is comparable with the old version. Two versions
-	// are comparable if they have the same API version and lose the same parts in decoding.
+	// Use the newest stored version in place of the live object, provided that it can be compared with the old
+	// version. For that, both must have the same API version, and decoding must drop the same parts of both.
 	is, err := objects.Decode(c.Last)
 	losses := objects.Losses(c.Was)
 	alike := err == nil && is.GetAPIVersion() == s.old.GetAPIVersion() && slices.Equal(losses, objects.Losses(c.Last))
@@ -163,8 +163,8 @@ func (p *Plan) judge(s *Step, c *Change) {
 	}
 }
 
-// applyRules skips an object if a rule excludes it, or if no person declared it. current is nil if the object was
-// deleted.
+// applyRules marks the step as skipped if a rule excludes its object, or if the object was declared by a
+// controller rather than a person. current is nil if the object was deleted.
 func (p *Plan) applyRules(s *Step, current *unstructured.Unstructured) {
 	r := ruleFor(s.old, current)
 	if r == nil && hasRun(s.newest) {

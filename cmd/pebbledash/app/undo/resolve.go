@@ -154,7 +154,7 @@ func (p *Plan) findParents(ctx context.Context, steps []*Step) error {
 			}
 			if _, known := live[ref]; !known {
 				obj, err := p.get(ctx, ref)
-				if apierrors.IsForbidden(err) { // The user may still be allowed to write the objects inside it.
+				if apierrors.IsForbidden(err) { // The user may be unable to read the parent, yet able to write its objects.
 					obj, err = &unstructured.Unstructured{}, nil
 				}
 				if err != nil {
@@ -179,8 +179,8 @@ func (s *Step) parents() (refs []Ref) {
 	return refs
 }
 
-// checkParent refuses a creation if the object's namespace or CustomResourceDefinition is gone or being deleted.
-// liveParent is nil if that parent is gone.
+// checkParent checks the parent of the object that s creates: its namespace or CustomResourceDefinition. If the
+// parent is gone or being deleted, checkParent refuses the step. liveParent is nil if the parent is gone.
 func (p *Plan) checkParent(s *Step, ref Ref, liveParent *unstructured.Unstructured) {
 	switch {
 	case liveParent == nil:
@@ -212,7 +212,7 @@ func (p *Plan) findAutoscalers(ctx context.Context) error {
 		listed[s.Namespace] = true
 		list, err := p.Client.Resource(autoscalers.WithVersion("v2")).Namespace(s.Namespace).List(ctx, metav1.ListOptions{})
 		if apierrors.IsForbidden(err) {
-			continue // Most autoscaled workloads can still be recognized by their managed fields.
+			continue // Without the list, isAutoscaled still detects most cases by managed fields.
 		}
 		if err != nil {
 			return fmt.Errorf("cannot list autoscalers: %w", err)

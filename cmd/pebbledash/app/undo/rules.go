@@ -38,7 +38,8 @@ const (
 // A rule keeps certain objects out of a plan, regardless of their field managers.
 type rule struct {
 	reason string
-	// override is the least precise Naming that includes an object despite the rule.
+	// override is how precisely the user must select an object to override the rule. Any more precise Naming
+	// overrides it too.
 	override Naming
 	// risk describes the irreversible effect of restoring an object that falls under the rule.
 	risk string
@@ -102,7 +103,7 @@ func ruleFor(old, current *unstructured.Unstructured) *rule {
 		corev1.SecretType(text(old, "type"))):
 		return &credential
 	case kind == kindClaim && controller != nil && controller.Kind != kindPod && old.GetDeletionTimestamp() == nil:
-		return nil // Restore the claim, or its controller would create an empty one.
+		return nil // Restore the claim. Otherwise its controller would create an empty one.
 	case isDefaultAccount(old) && (current != nil || !isBare(old)):
 		return nil
 	case objects.IsMade(old):
@@ -171,7 +172,8 @@ func Caution(obj *unstructured.Unstructured) (reason string, omit bool) {
 	return r.reason, r == &signed || r == &notes
 }
 
-// riskOf returns the irreversible effect of a change, or "". For a creation, the first argument is nil.
+// riskOf describes the irreversible effect of a change. It returns "" if there is none. If the change creates
+// the object, the first argument is nil.
 func riskOf(before, after *unstructured.Unstructured) string {
 	switch kindOf(after) {
 	case kindService:

@@ -82,8 +82,8 @@ func (p *Plan) bind(ctx context.Context, claim *Step, readPast func() (pastVolum
 	if p.byRef[ref] == nil {
 		p.insert(volume)
 	}
-	// Use the volume's newest version, not the one at the target moment, because restoring an older reclaim policy
-	// could erase the disk.
+	// Use the volume's newest version, not its version at the moment that the undo returns to. An older version may
+	// have a different reclaim policy, and restoring that policy could erase the disk.
 	volume.old, volume.newest, volume.reserves = last, last, true
 	volume.Action, volume.Before, volume.After = Create, nil, manifest(last)
 	volume.Reason, volume.Risk = "it is the volume of "+claim.String(), outside.risk
@@ -91,7 +91,7 @@ func (p *Plan) bind(ctx context.Context, claim *Step, readPast func() (pastVolum
 		volume.Action, volume.Before, volume.Risk = Update, volume.view(live), ""
 	}
 	volume.reserve(claim.Ref)
-	volume.needs = slices.Clone(claim.needs) // If someone else has taken the namespace's name, do not expose the data to them.
+	volume.needs = slices.Clone(claim.needs) // Depend on the claim's namespace, so that a new owner of that name cannot get the data.
 	claim.needs = append(claim.needs, volume)
 	claim.Reason += "; bound to its volume " + name
 	return unstructured.SetNestedField(claim.After.Object, name, "spec", "volumeName")
@@ -146,7 +146,7 @@ func (past pastVolumes) check(claim Ref, name string, liveVolume *unstructured.U
 func (s *Step) reserve(claim Ref) {
 	if claim != (Ref{}) {
 		ref := map[string]string{"apiVersion": "v1", "kind": kindClaim, "namespace": claim.Namespace, "name": claim.Name}
-		_ = unstructured.SetNestedStringMap(s.After.Object, ref, "spec", "claimRef") // A volume has a spec.
+		_ = unstructured.SetNestedStringMap(s.After.Object, ref, "spec", "claimRef") // It cannot fail: a volume has a spec.
 	}
 }
 
