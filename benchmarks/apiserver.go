@@ -72,8 +72,8 @@ func callAt(ctx context.Context, rate float64, length time.Duration, call apiser
 	var n atomic.Int64
 	begin := time.Now()
 	openloop.Run(ctx, rate, 1, begin, begin.Add(length), func(i int, _ time.Time) {
-		// Offset i by the start time, so that each phase writes new values. kube-apiserver skips a write that changes
-		// nothing.
+		// Add the start time to i, so that each phase writes new values. kube-apiserver would skip a write that
+		// changes nothing.
 		if err := call(ctx, int(begin.UnixMilli())+i); err != nil {
 			fail(err)
 		}
@@ -119,7 +119,7 @@ func measureReads(ctx context.Context, t *turn, api *apiserver.Server, name stri
 			err := api.Renew(ctx, i)
 			select {
 			case renewed <- struct{}{}:
-			default: // Nothing waits for this renewal, because a read is in progress.
+			default: // A read is still in progress, so this renewal starts no new read.
 			}
 			return err
 		})

@@ -20,12 +20,12 @@ import (
 	"github.com/pebbledash/pebbledash/benchmarks/process"
 )
 
-// backupEvery makes the benchmark rewrite every 101st key (about 1%) between two backups. A prime spreads the rewritten
-// keys over all resources and namespaces.
+// backupEvery makes the benchmark rewrite every 101st key (about 1%) between two backups. The number is prime,
+// so that the rewritten keys are spread over all resources and namespaces.
 const backupEvery = 101
 
-// followEvery is the stride of the keys that are rewritten while "backup follow" is measured. Every 11th key
-// is about 10% of the keys.
+// followEvery selects the keys that are rewritten while "backup follow" is measured: every 11th key, which is
+// about 10% of them.
 const followEvery = 11
 
 // The columns of the backup table. Each step of the benchmark is a row.

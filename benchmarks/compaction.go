@@ -62,7 +62,7 @@ func runCompaction(ctx context.Context, t *turn) error {
 		{"like Kubernetes'", func(i int) []byte { return documents.Pod(i%compactedKeys, i/compactedKeys, compactedValue) }},
 	} {
 		if err := runSteady(ctx, t, v.name, v.value); err != nil {
-			return fmt.Errorf("values %s: %w", v.name, err)
+			return fmt.Errorf("compaction benchmark (values: %s) failed: %w", v.name, err)
 		}
 	}
 	return nil

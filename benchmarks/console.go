@@ -231,7 +231,7 @@ func firstContent(ctx context.Context, at string) (time.Duration, error) {
 	first := time.Since(began)
 	text, err := io.ReadAll(a.Body)
 	if err == nil && a.StatusCode != http.StatusOK {
-		err = fmt.Errorf("%s answers %s: %.500s", at, a.Status, text)
+		err = fmt.Errorf("%s returned %s: %.500s", at, a.Status, text)
 	}
 	return first, err
 }

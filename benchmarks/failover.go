@@ -56,7 +56,7 @@ func runFailover(ctx context.Context, t *turn) (err error) {
 		}
 		took, err := killLeader(ctx, cluster, leader)
 		if err != nil {
-			return fmt.Errorf("kill %d: %w", i+1, err)
+			return fmt.Errorf("failover test %d failed: %w", i+1, err)
 		}
 		next = append(next, took)
 		if err := leader.Restart(ctx); err != nil {

@@ -30,7 +30,7 @@ var fanoutShapes = []fanoutShape{
 	{1000, 1, 100},
 	{1000, 1, 300},
 	{1000, 1, 1000},
-	{1000, 125, 100}, // like eight of etcd's Go clients
+	{1000, 125, 100}, // 8 streams, like 8 instances of etcd's Go client
 	{1000, 125, 300},
 	{10_000, 1, 1000},
 }
@@ -58,7 +58,7 @@ func runFanouts(ctx context.Context, t *turn) error {
 			continue
 		}
 		if err := runFanout(ctx, t, shape); err != nil {
-			return fmt.Errorf("watchers %s: %w", shape, err)
+			return fmt.Errorf("benchmark with watchers (%s) failed: %w", shape, err)
 		}
 	}
 	return nil

@@ -77,7 +77,7 @@ func (t *turn) measureGrowth(
 		c.profile = t.profileName(fmt.Sprintf("%s-%s-%s", s.name, row, l.Name))
 		measured, err := c.run(ctx)
 		if err != nil {
-			return fmt.Errorf("%s of %s: %w", l.Name, row, err)
+			return fmt.Errorf("benchmark %s (%s) failed: %w", l.Name, row, err)
 		}
 		one[l.cpu], one[l.p50], one[memory] = measured[serverCPU], measured[p50], measured[memory]
 	}
@@ -171,7 +171,8 @@ func growWatchers(ctx context.Context, t *turn) (err error) {
 	return nil
 }
 
-// growGroups spreads the same keys over more raft groups at each step. etcd is measured only with one group.
+// growGroups measures the same keys repeatedly, each time spread over more raft groups. etcd has only one
+// group, so it is measured once.
 func growGroups(ctx context.Context, t *turn) error {
 	const resources = 15
 	numbers := []int{1, 2, 4, 8, resources}
@@ -186,7 +187,7 @@ func growGroups(ctx context.Context, t *turn) error {
 		}
 		s := growthSheet("groups", "the number of raft groups that 15 resources are in")
 		if err := t.measureFresh(ctx, s, fmt.Sprint(groups), p, args...); err != nil {
-			return fmt.Errorf("%d groups: %w", groups, err)
+			return fmt.Errorf("benchmark with %d raft groups failed: %w", groups, err)
 		}
 	}
 	return nil
@@ -210,7 +211,7 @@ func growValues(ctx context.Context, t *turn) error {
 		p := workload.Population{Keys: min(growthKeys, growthBytes/size), ValueBytes: size}
 		s := growthSheet("bytes", "the size of values")
 		if err := t.measureFresh(ctx, s, fmt.Sprint(size), p, t.maxQuota()); err != nil {
-			return fmt.Errorf("values of %d bytes: %w", size, err)
+			return fmt.Errorf("the run with values of %d bytes failed: %w", size, err)
 		}
 	}
 	return nil

@@ -123,7 +123,7 @@ type aliveStream struct {
 	due    chan time.Time
 }
 
-// keepAlive measures the keep-alives.
+// keepAlive sends keep-alives for the given leases at a fixed rate, and measures how the server handles them.
 func keepAlive(ctx context.Context, t *turn, server process.Cluster, clients []pb.LeaseClient, ids []int64) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()

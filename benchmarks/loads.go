@@ -14,7 +14,7 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/sysmon"
 )
 
-// The columns of the tables for single loads, and of the table of totals.
+// These are columns of the per-load tables and of the table of totals.
 var (
 	leaderCPU = &metric{"of it leader"}
 	written   = &metric{"written B/op"}
@@ -112,7 +112,7 @@ func runLoads(ctx context.Context, t *turn) (err error) {
 	return nil
 }
 
-// prepare puts the keys that loads read.
+// prepare writes the keys that the benchmark's loads will read.
 func prepare(ctx context.Context, leader *process.Server) error {
 	conn, err := process.Dial(leader.Address)
 	if err != nil {

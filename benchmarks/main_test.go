@@ -203,7 +203,7 @@ func TestReportKnowsTheTables(t *testing.T) {
 	}
 	for name, own := range columns {
 		for _, m := range report.Metrics(name) {
-			if !strings.HasPrefix(name, "overload") && !strings.HasPrefix(name, "lease-") { // Their sections also chart other tables' columns.
+			if !strings.HasPrefix(name, "overload") && !strings.HasPrefix(name, "lease-") { // The reports of these sheets also use columns of other sheets.
 				require.Contains(t, own, m, name)
 			}
 		}

@@ -68,7 +68,7 @@ func runMix(ctx context.Context, t *turn) error {
 	}
 	for _, n := range t.nodes {
 		if _, err := mixOf(ctx, t, n); err != nil {
-			return fmt.Errorf("%d nodes: %w", n, err)
+			return fmt.Errorf("the run with %d nodes failed: %w", n, err)
 		}
 	}
 	return nil

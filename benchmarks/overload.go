@@ -17,7 +17,8 @@ import (
 	"github.com/pebbledash/pebbledash/benchmarks/overload"
 )
 
-// overloadClient is the first argument of a child process that runs clients.
+// overloadClient is the first command-line argument of a child process. It tells the child to run the clients
+// of the overload benchmark.
 const overloadClient = "overload-client"
 
 // The columns of the overload tables.
@@ -66,7 +67,7 @@ func runOverload(ctx context.Context, t *turn) (err error) {
 		return err
 	}
 
-	// The overload starts before the lease renewals and ends after them.
+	// slack makes the overload outlast the lease renewals. The overload also starts before the renewals do.
 	const slack = 2 * time.Second
 	around := make([]overload.Report, len(p.overloadKinds))
 	ended := make(chan error, len(p.overloadKinds))
@@ -84,7 +85,7 @@ func runOverload(ctx context.Context, t *turn) (err error) {
 	select {
 	case <-timer.C:
 	case err := <-ended:
-		return errors.Join(errors.New("the storm ended early"), err)
+		return errors.Join(errors.New("the clients that generate the overload stopped early"), err)
 	}
 	used, err := server.Usage()
 	if err != nil {
@@ -145,7 +146,7 @@ func runClients(ctx context.Context, kind, address string, warmup, measure time.
 	cmd.Stdout, cmd.Stderr = &out, &complaint
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	if err := cmd.Run(); err != nil {
-		return nil, fmt.Errorf("the %s: %w: %s", kind, err, strings.TrimSpace(complaint.String()))
+		return nil, fmt.Errorf("the %s client process failed: %w: %s", kind, err, strings.TrimSpace(complaint.String()))
 	}
 	var r overload.Report
 	return &r, json.Unmarshal(out.Bytes(), &r)

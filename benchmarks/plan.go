@@ -44,7 +44,7 @@ type plan struct {
 	fill int64
 	// value is the size of each value.
 	value int64
-	// scatter is set if keys are put out of order.
+	// scatter is set if the keys are written in random order.
 	scatter bool
 	// keys is the maximum number of keys in the modes "large", "lists", "growth", "bulk" and "console".
 	keys int
@@ -62,14 +62,16 @@ type plan struct {
 	revisions int
 	// puts is the number of puts in runSteady.
 	puts int
-	// kills is how often the leader is killed.
+	// kills is the number of times that the leader is killed.
 	kills int
 	// nodes lists the cluster sizes for the mode "mix".
 	nodes       []int
 	podsPerNode int
-	// find makes the mode "mix" search for the largest cluster that meets mixLimit. The search starts at nodes[0].
+	// find, if set, makes the "mix" mode search for the largest cluster whose latency stays within mixLimit. The
+	// search starts at the size nodes[0].
 	find bool
-	// overrides adds a second run of each server, with a separate address for each resource in ownGroups.
+	// overrides, if set, adds a second run of each server. In that run, each resource in ownGroups has its own
+	// address.
 	overrides bool
 
 	// kubeAPIServer is the path of the kube-apiserver binary.
@@ -164,12 +166,12 @@ func parse(args []string) (p *plan, name string, err error) {
 	case flags.NArg() > 0:
 		return nil, "", fmt.Errorf("unexpected arguments %q", flags.Args())
 	case len(p.peers) == 0:
-		return nil, "", errors.New("no -server to measure")
+		return nil, "", errors.New("at least one -server is required")
 	case p.members < 1 || p.turns < 1 || p.measure <= 0 || p.warmup < 0,
 		was.fill > 0 != (p.fill > 0), was.value > 0 != (p.value > 0), p.fill < p.value, p.scatter && was.fill == 0,
 		was.keys > 0 != (p.keys > 0), was.minKeys > 0 != (p.minKeys > 0), was.deleteMethods == nil != (p.deleteMethods == nil), was.growing == nil != (p.growing == nil), was.kills > 0 != (p.kills > 0), was.leases > 0 != (p.leases > 0),
 		was.revisions > 0 != (p.revisions > 0), was.puts > 0 != (p.puts > 0):
-		return nil, "", errors.New("a flag is out of range, or does not apply to the mode " + name)
+		return nil, "", errors.New("a flag has an invalid value or cannot be used in mode " + name)
 	}
 	if p.overrides {
 		p.peers = withOverrides(p.peers)

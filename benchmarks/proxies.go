@@ -31,7 +31,7 @@ var (
 )
 
 const (
-	// unreadKey is the key to get or watch in calls whose responses stay unread.
+	// unreadKey is the key for the gets and watches whose responses the client never reads.
 	unreadKey = "/unread"
 	// unreadVersions is the number of 1 MiB versions of unreadKey. Their total size exceeds the buffers of every proxy.
 	unreadVersions = 12

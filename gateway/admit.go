@@ -51,7 +51,7 @@ func (s *Server) waitEnded(ctx context.Context, req any, err error) {
 	if err == nil {
 		s.trace(ctx).Mark(tracing.Admitted)
 	} else if ctx.Err() == nil {
-		s.logRefusal("too many requests are waiting for a seat", slog.String("request", fmt.Sprintf("%T", req)))
+		s.logRefusal("too many requests are queued for execution", slog.String("request", fmt.Sprintf("%T", req)))
 	}
 }
 
@@ -132,7 +132,8 @@ func (s *Server) serveLongList(
 // cpuShare tracks whether a long list holds a processor (see admission.Visit.Compute).
 type cpuShare struct {
 	visit *admission.Visit
-	// noProcessor is set while the list holds no processor. It is always set for a short list.
+	// noProcessor is set while the list request holds no processor. A short list never takes a processor, so the
+	// field stays set for it.
 	noProcessor bool
 }
 
@@ -156,8 +157,8 @@ func (s *cpuShare) acquire(ctx context.Context) error {
 
 // waitForProcessor blocks until a long list gets a processor.
 func (s *Server) waitForProcessor(ctx context.Context, v *admission.Visit, req any) error {
-	// A linearizable list waits for the quorum before it takes a processor. Otherwise it would hold the processor while
-	// the quorum is lost, and block serializable lists.
+	// A linearizable list waits for the quorum before it takes one of the processors that long lists share.
+	// Otherwise, during a loss of quorum, it would hold that processor and block serializable lists.
 	if r, ok := req.(*pb.RangeRequest); ok && !r.Serializable {
 		if _, err := s.store.ReadIndex(ctx); err != nil {
 			return toGRPC(err)

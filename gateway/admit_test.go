@@ -94,7 +94,7 @@ func TestListsHoldSeats(t *testing.T) {
 	store.stream = func(_ context.Context, _ *evaluate.Range, emit func(...*mvccpb.KeyValue) error) (evaluate.Result, error) {
 		return evaluate.Result{Revision: fakeRevision, Count: 2}, errors.Join(emit(chunk()...), emit(chunk()...))
 	}
-	store.extent = evaluate.Extent{Revision: fakeRevision, Keys: 2, Count: 2, Bytes: 3 << 20} // The store reports this only once the server expects a long list.
+	store.extent = evaluate.Extent{Revision: fakeRevision, Keys: 2, Count: 2, Bytes: 3 << 20} // The store reports this extent once the list is expected to be long.
 	store.read = func(context.Context, evaluate.Op, bool) (evaluate.Result, error) {
 		return evaluate.Result{Revision: fakeRevision, Count: 1, KVs: chunk()}, nil
 	}

@@ -36,8 +36,8 @@ type asyncCall struct {
 	visit admission.Visit
 	// ticket holds the call's place in the queue.
 	ticket *admission.Ticket
-	// settled is set when a proposed write either finishes or is abandoned. The goroutine that sets it first
-	// answers the call.
+	// settled is set when a proposed write finishes or is abandoned. Whichever goroutine sets it first must answer
+	// the call.
 	settled atomic.Bool
 	// put holds the request of a Put, which saves an allocation.
 	put pb.PutRequest
@@ -53,7 +53,7 @@ func (s *Server) newAsyncCall(call *transport.Call, now time.Time) *asyncCall {
 // prepare decodes and checks the request, and tries to take a seat, without blocking. If prepare returns false, it has
 // had no effect.
 func (c *asyncCall) prepare() (ok bool) {
-	defer func() { _ = recover() }() // After a panic, Server.unary reruns the call and logs the repeated panic.
+	defer func() { _ = recover() }() // Ignore a panic: Server.unary then reruns the call, and logs the panic if it recurs.
 	s := c.server
 	if !c.decode() || s.checkAvailable(c.req) != nil {
 		return false
@@ -71,8 +71,8 @@ func (c *asyncCall) prepare() (ok bool) {
 	return true
 }
 
-// decode sets c.req, and reports whether the call can be asynchronous. The call must be a write, or a single-key read
-// that needs no other member.
+// decode sets c.req, and reports whether the call can be asynchronous. Only two kinds of calls can be: writes,
+// and single-key reads that this member can answer alone.
 func (c *asyncCall) decode() bool {
 	switch c.call.Method() {
 	case pb.KV_Put_FullMethodName:

@@ -344,7 +344,8 @@ func TestAsyncCallsPanicLater(t *testing.T) {
 	v.Leave()
 }
 
-// A write may be admitted just as its wait times out. It must still get the whole RequestTimeout.
+// A write may get a seat just as its wait for the seat times out. The write must then still have the whole
+// RequestTimeout to run.
 func TestSeatInTheLastMoment(t *testing.T) {
 	limiter, err := admission.New(admission.Config{MaxMutatingInflight: 2})
 	require.NoError(t, err)
@@ -374,7 +375,8 @@ func TestSeatInTheLastMoment(t *testing.T) {
 	require.NoError(t, <-ended)
 }
 
-// asRoot returns a context with root's token, for clients and for calls inside the server.
+// asRoot returns a context that carries root's token as both outgoing and incoming metadata. So the context
+// works for a client, and for a direct call inside the server.
 func asRoot(ctx context.Context, t *testing.T, client pb.AuthClient) context.Context {
 	t.Helper()
 	login, err := client.Authenticate(ctx, &pb.AuthenticateRequest{Name: auth.Root, Password: auth.Root})
@@ -388,7 +390,7 @@ func asRoot(ctx context.Context, t *testing.T, client pb.AuthClient) context.Con
 func TestAsyncCallsEnd(t *testing.T) {
 	limiter, err := admission.New(admission.Config{MaxMutatingInflight: 4, MaxWait: 200 * time.Millisecond}) // Writes get three seats; the fourth is reserved for leases.
 	require.NoError(t, err)
-	r := newAsyncRig(t, Config{RequestTimeout: 4 * time.Second, Admission: limiter}) // The second call is cancelled before this timeout.
+	r := newAsyncRig(t, Config{RequestTimeout: 4 * time.Second, Admission: limiter}) // long enough to cancel the second call first
 	free := func() bool {
 		for range 3 {
 			v := limiter.Arrive("", putOf("k"))

@@ -111,7 +111,7 @@ func (s *authServer) UserDelete(ctx context.Context, r *pb.AuthUserDeleteRequest
 // UserChangePassword changes a user's password, which invalidates the user's tokens.
 func (s *authServer) UserChangePassword(ctx context.Context, r *pb.AuthUserChangePasswordRequest) (*pb.AuthUserChangePasswordResponse, error) {
 	var hash []byte
-	var bad error // This error is returned only to an administrator, and only if user r.Name has a password.
+	var bad error // returned only after the admin check, and only if the user has a password
 	if r.Password == "" {
 		if hash, bad = base64.StdEncoding.DecodeString(r.HashedPassword); bad != nil {
 			hash, bad = nil, auth.ErrNoPasswordUser // As in etcd.

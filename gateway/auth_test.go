@@ -55,7 +55,8 @@ func (f *fakeStore) revoke(t *testing.T) {
 	require.NoError(t, err)
 }
 
-// A server refuses requests that need a revoked role, even if it has not applied the revocation yet.
+// Once a role is revoked, a server must refuse requests that depend on the role, even if the server has not yet
+// applied the revocation.
 func TestRevokedWhereItLags(t *testing.T) {
 	for name, call := range map[string]func(ctx context.Context, kv pb.KVClient) error{
 		"put": func(ctx context.Context, kv pb.KVClient) error {
@@ -137,7 +138,8 @@ func (s *passwordStore) RecordsNow(ctx context.Context, table string) (int64, ma
 	return s.fakeStore.RecordsNow(ctx, table)
 }
 
-// A flood of wrong passwords leaves processors for other requests, and the right password still works.
+// A flood of logins with wrong passwords must not occupy all processors. A login with the right password must
+// still succeed.
 func TestWrongPasswordsAreTakenInTurn(t *testing.T) {
 	const many = 64
 	store := &passwordStore{fakeStore: newFakeStore(), goOn: make(chan struct{})}

@@ -20,8 +20,8 @@ const (
 	backupChunk = 128 << 10
 	// backupFiles is the maximum number of files that one message announces.
 	backupFiles = 1000
-	// backupAhead limits the work for one message that announces files. Once this many bytes of files have been
-	// checksummed, no more files are added to the message.
+	// backupAhead limits how many bytes of files are checksummed for one announcement message. Once the limit is
+	// reached, no more files are added to the message.
 	backupAhead = 64 << 20
 )
 
@@ -104,7 +104,8 @@ func (b *backupSender) sendAll() error {
 		last := -1
 		for _, w := range wanted.Wanted {
 			if uint64(w) >= uint64(announced) || int(w) <= last {
-				return status.Errorf(codes.InvalidArgument, "pebbledash: the requested file index %d must be below %d and above the previous index %d", w, announced, last)
+				return status.Errorf(codes.InvalidArgument, "pebbledash: invalid file index %d in the backup request: "+
+					"it must be less than %d (the number of files) and greater than %d (the previous index)", w, announced, last)
 			}
 			last = int(w)
 			if err := b.send(files[w]); err != nil {

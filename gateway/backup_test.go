@@ -41,12 +41,12 @@ func TestSlowCopiesEnd(t *testing.T) {
 	manual := clock.NewManual(time.Unix(1, 0))
 	// Use a clock whose timers never fire, so that only copyLimit can end the calls, and not stallGuard.
 	_, addr := serve(t, Config{Clock: withoutTimers{manual}}, m)
-	// With a fixed window the client does not read ahead.
+	// Use a fixed flow-control window, so that the client does not read ahead.
 	conn := dial(t, addr, grpc.WithTransportCredentials(insecure.NewCredentials()), grpc.WithStaticStreamWindowSize(64<<10))
 
 	t.Run("snapshot", func(t *testing.T) {
 		stream, err := pb.NewMaintenanceClient(conn).Snapshot(t.Context(), &pb.SnapshotRequest{})
-		for ; err == nil; manual.Advance(pause / 2) { // Advance half as far, because snapshot messages are half as large as backup messages.
+		for ; err == nil; manual.Advance(pause / 2) { // Snapshot messages are half the size of backup messages.
 			_, err = stream.Recv()
 		}
 		require.ErrorContains(t, err, errStalled.Error())

@@ -140,6 +140,6 @@ func (l writeListener) Finished(proposals []*group.Proposal) {
 			c.answer(&answers, &handoff, took, resp, err)
 		}
 	}
-	handoff.Notify() // Notify before Send, so that the store starts on the next writes meanwhile.
+	handoff.Notify() // Notify first, so that the store works on the next writes during Send.
 	answers.Send()
 }

@@ -19,7 +19,8 @@ import (
 
 // Config configures a Server. A zero field means the default, which is etcd's if etcd has the setting.
 type Config struct {
-	// MaxRequestBytes limits the size of a write. The size is that of the log entry that etcd would write for it.
+	// MaxRequestBytes limits the size of a write request. A request is measured by the size of the log entry that
+	// etcd would create for it.
 	MaxRequestBytes int
 	// MaxTxnOps limits the number of operations in each branch of a transaction.
 	MaxTxnOps int
@@ -79,8 +80,8 @@ type Config struct {
 
 	// CorruptCheckTime is the interval at which the leader compares the members' data. 0 disables the check.
 	CorruptCheckTime time.Duration
-	// CompactHashCheckTime is the interval of a second check like that of CorruptCheckTime. This check compares the
-	// members' data only if there has been a new compaction.
+	// CompactHashCheckTime is the interval of a second comparison of the members' data. Unlike the check of
+	// CorruptCheckTime, this one runs only if there has been a new compaction.
 	CompactHashCheckTime time.Duration
 
 	// Hub fans out the store's events. The caller creates the hub, because the store needs it before the Server
@@ -117,7 +118,7 @@ type Config struct {
 	// HostWhitelist lists the host names that are accepted in plaintext HTTP requests. "*" or an empty list allows all.
 	HostWhitelist []string
 
-	// Profiling serves profiles of the process below /debug/pprof/.
+	// Profiling enables the pages below /debug/pprof/, which serve profiles of the process.
 	Profiling bool
 	// TracerProvider receives the spans of calls. Nil turns tracing off.
 	TracerProvider trace.TracerProvider

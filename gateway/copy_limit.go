@@ -10,8 +10,8 @@ const (
 	minCopyBytesPerSecond = 256 << 10
 )
 
-// copyLimit starts the time limit for a backup or snapshot of the given size. The returned function fails once the
-// limit is exceeded.
+// copyLimit sets a deadline for sending a backup or snapshot of the given size. Once the deadline has passed,
+// the returned function returns an error.
 func (s *Server) copyLimit(method string, size int64) (checkDeadline func() error) {
 	began, limit := s.clock.Now(), copyGrace+time.Duration(size/minCopyBytesPerSecond)*time.Second
 	return func() error {

@@ -38,7 +38,7 @@ func (s spot) has(other spot) bool {
 	return s.resource == other.resource && (s.client == "" || s.client == other.client) && (s.name == "" || s.name == other.name)
 }
 
-// keys returns the range of the spot.
+// keys returns the key range that s covers.
 func (s spot) keys() (key, end []byte) {
 	key = []byte(s.String())
 	if s.name != "" {
@@ -89,7 +89,7 @@ func (s *spotState) add(kv *mvccpb.KeyValue) {
 	s.sum ^= sumOf(kv)
 }
 
-// claim is the state of a spot at a revision, according to one answer of the server.
+// A claim records what one answer of the server showed: the state of a spot at a revision.
 type claim struct {
 	call string
 	at   spot

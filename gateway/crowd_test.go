@@ -353,7 +353,7 @@ var storeAtZero = []string{
 	"pebbledash_revline_waiters",
 }
 
-// serverAtZero are the metrics that are 0 when the server has no clients.
+// serverAtZero lists the metrics that are 0 when the server has no clients.
 var serverAtZero = []string{
 	"etcd_debugging_mvcc_pending_events_total",
 	"etcd_debugging_mvcc_watch_stream_total",
@@ -372,7 +372,7 @@ var serverAtZero = []string{
 func heap() int {
 	var m runtime.MemStats
 	runtime.GC()
-	runtime.GC() // The second collection empties the pools.
+	runtime.GC() // A sync.Pool is emptied only by the second collection.
 	runtime.ReadMemStats(&m)
 	return int(m.HeapAlloc >> 20)
 }

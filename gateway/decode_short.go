@@ -12,9 +12,9 @@ import (
 // handles puts, single-key reads, and kube-apiserver's transactions (one comparison, one operation per branch).
 // All other messages are left to protobuf.
 
-// errLong means that a request needs the protobuf decoder and exceeds maxAsyncBytes. That decoder copies the data, and
-// a large copy would delay the connection's reader.
-var errLong = errors.New("gateway: the request is too large to decode on the connection's reader")
+// errLong means that a request is larger than maxAsyncBytes, and that only the protobuf decoder can decode it.
+// The protobuf decoder copies the data, and a large copy would delay the connection's reader.
+var errLong = errors.New("gateway: the request is too large to decode on the goroutine that reads the connection")
 
 // The decode functions below return requests that point into the input. They reject any input that protobuf rejects.
 // They may also return errLong.

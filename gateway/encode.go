@@ -109,7 +109,8 @@ type alias struct {
 func (w *listWriter) ensureRoom() {
 	if cap(w.b)-len(w.b) < maxNumber {
 		w.flush()
-		// Add maxNumber spare bytes. Otherwise the check above would start a needless chunk for the last few bytes.
+		// Ask for maxNumber bytes more than are left to write. Otherwise, near the end of the list, the check above
+		// would find too little room and start another chunk for the last few bytes.
 		w.chunk = w.pool.Get(min(w.bytesLeft+maxNumber, listChunk))
 		w.b = (*w.chunk)[:0]
 	}

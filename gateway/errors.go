@@ -21,8 +21,9 @@ import (
 var errInternal = status.Error(codes.Internal, "pebbledash: internal error; see the server's log")
 
 // errAnswerTooLong is returned for a request whose answer exceeds a size limit.
-var errAnswerTooLong = status.Error(codes.InvalidArgument, "pebbledash: the keys and values in the response exceed 64 MiB, the limit for a write that is forwarded to the leader; "+
-	"nothing was changed; send the request to the leader, or request fewer keys")
+var errAnswerTooLong = status.Error(codes.InvalidArgument, "pebbledash: the response is too large: a write that is "+
+	"forwarded to the leader can return at most 64 MiB of keys and values; nothing was changed; send the request "+
+	"directly to the leader, or request fewer keys")
 
 // errMirroring is returned for a write during a migration. Prefer Server.errMigrating, which also names the cluster
 // being migrated.

@@ -285,7 +285,7 @@ func (i *interviewer) askRanges() {
 	r.SortOrder, r.SortTarget, r.Limit = pb.RangeRequest_ASCEND, pb.RangeRequest_VALUE, 3
 	i.rng("by value", r)
 	r = all()
-	r.SortTarget = pb.RangeRequest_VALUE // No limit here: with one, etcd would sort only the keys that it has read.
+	r.SortTarget = pb.RangeRequest_VALUE // Set no limit: with a limit, etcd would sort only the keys that it has read.
 	i.rng("by value, without an order", r)
 }
 

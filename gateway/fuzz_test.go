@@ -11,8 +11,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 )
 
-// The fuzzers send arbitrary messages. The checks must never panic, and a request that passes them must be
-// translated and answered.
+// The fuzzers generate arbitrary requests. Validating a request must never panic. If a request is valid, the
+// gateway must be able to translate and answer it.
 
 func seed(f *testing.F, messages ...proto.Message) {
 	f.Helper()
@@ -27,8 +27,8 @@ func seed(f *testing.F, messages ...proto.Message) {
 	f.Add([]byte("\xff\xff\xff\xff"))
 }
 
-// known holds options that drop unknown fields when a message is unmarshaled. The quick size checks do not
-// count such fields, because they never reach the log.
+// known unmarshals a message without its unknown fields. Unknown fields never reach the log, so the quick size
+// checks do not count them.
 var known = proto.UnmarshalOptions{DiscardUnknown: true}
 
 func FuzzRange(f *testing.F) {

@@ -2,7 +2,7 @@ package gateway
 
 import pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
-// headers fills the header of every answer.
+// A headers value fills in the response header of every answer.
 type headers struct {
 	clusterID, memberID uint64
 	raft                raftStatus
@@ -20,8 +20,8 @@ func newHeaders(store Store) headers {
 	}
 }
 
-// fill sets all fields of h, and returns h. Pass the revision of the store's answer, or 0 for the current revision.
-// Other revisions may not be safe to show to the client.
+// fill sets all fields of h, and returns h. revision must be the revision of the store's answer, or 0 for the
+// current revision. Any other revision might be unsafe to show to the client.
 func (hs *headers) fill(h *pb.ResponseHeader, revision int64) *pb.ResponseHeader {
 	if revision == 0 {
 		revision = hs.revision()

@@ -25,8 +25,8 @@ type heldVisit struct {
 
 // leave releases the seats, unless they are already released.
 func (h *heldVisit) leave() {
-	// NB: a lock would deadlock here. Releasing seats starts other requests, which may free this list's answer.
-	// Freeing the answer calls leave again.
+	// NB: guarding this code with a mutex would deadlock, because leave can be re-entered. Releasing the seats
+	// starts other requests. They may free this list's answer, and freeing the answer calls leave again.
 	if !h.left.Swap(true) {
 		h.visit.Leave()
 	}
@@ -45,7 +45,7 @@ func holdUntilSent(r *pb.RangeResponse, pool *bufferpool.Pool, v admission.Visit
 	h := &heldAnswer{heldVisit: heldVisit{visit: v}}
 	h.buffers, _ = encodeRange(r, false, pool)
 	// Append an empty buffer as a marker. gRPC frees the marker after sending, and markPool then releases the seats.
-	mark := pool.Get(bufferpool.MinBytes) // gRPC would not return a smaller buffer to the pool.
+	mark := pool.Get(bufferpool.MinBytes) // gRPC never puts a smaller buffer back into its pool.
 	*mark = (*mark)[:0]
 	h.buffers = append(h.buffers, mem.NewBuffer(mark, &markPool{h, pool}))
 	// NB: if the connection breaks, gRPC never frees a partly sent message. The timer then releases the seats.
@@ -56,8 +56,8 @@ func holdUntilSent(r *pb.RangeResponse, pool *bufferpool.Pool, v admission.Visit
 // WireBuffers implements wireMessage. gRPC calls it once.
 func (h *heldAnswer) WireBuffers() mem.BufferSlice { return h.buffers }
 
-// markPool is the buffer pool for an answer's marker (see holdUntilSent). When gRPC returns the marker,
-// markPool frees the answer's seats.
+// markPool is the buffer pool for an answer's marker (see holdUntilSent). When gRPC puts the marker back into
+// this pool, the pool frees the answer's seats.
 type markPool struct {
 	answer *heldAnswer
 	pool   *bufferpool.Pool

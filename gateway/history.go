@@ -162,7 +162,9 @@ func toVersions(r *historypb.VersionsRequest) (*member.VersionsRequest, error) {
 	if r.Namespace != "" {
 		_, err := route.ParsePrefix(string(r.Key))
 		if err != nil || r.Key[len(r.Key)-1] != '/' || strings.Contains(r.Namespace, "/") {
-			return nil, status.Error(codes.InvalidArgument, "pebbledash: if a namespace is given, the namespace must not contain a slash, and the key must be kube-apiserver's --etcd-prefix followed by a slash, such as /registry/")
+			return nil, status.Error(codes.InvalidArgument, "pebbledash: invalid request for a namespace: the "+
+				"namespace must not contain a slash, and the key must be kube-apiserver's --etcd-prefix with a "+
+				"trailing slash, such as /registry/")
 		}
 	}
 	to := &member.VersionsRequest{Key: r.Key, End: r.RangeEnd, Namespace: r.Namespace, Serializable: r.Serializable, Changed: r.Changed}

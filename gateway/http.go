@@ -61,7 +61,7 @@ func (s *Server) initHTTP() {
 	s.ops = pages.NewServer(s.opsPages)
 	connections := entrance.LimitHTTP(s.ops)
 	promauto.With(cfg.Registerer).NewGaugeFunc(prometheus.GaugeOpts{
-		Name: "pebbledash_gateway_metrics_connections", Help: "Open connections of --listen-metrics-urls.",
+		Name: "pebbledash_gateway_metrics_connections", Help: "Number of open connections to --listen-metrics-urls.",
 	}, func() float64 { return float64(connections.Open()) })
 }
 

@@ -125,8 +125,8 @@ func TestMetrics(t *testing.T) {
 	}
 	require.NotContains(t, metrics, "etcd_network_client_grpc_received_bytes_total 0\n")
 	require.NotContains(t, metrics, "etcd_network_client_grpc_sent_bytes_total 0\n")
-	// etcd 3.7.4 has metrics for 45 methods from the start, and for 7 lock and election methods after their
-	// first use. Any further methods must belong to Pebbledash's own services.
+	// etcd 3.7.4 exports metrics for 45 methods at startup. It adds 7 lock and election methods when they are
+	// first used. Any further methods must belong to Pebbledash's own services.
 	all := strings.Count(metrics, "\ngrpc_server_started_total{")
 	own := regexp.MustCompile(`\ngrpc_server_started_total\{.*grpc_service="pebbledash`).FindAllString(metrics, -1)
 	require.NotEmpty(t, own)
@@ -172,7 +172,7 @@ func TestOps(t *testing.T) {
 	expect("/readyz?exclude=disk", http.StatusOK, "ok\n")
 	expect("/readyz/disk", http.StatusServiceUnavailable, "[-]disk failed: full\n\n")
 	expect("/readyz/group_core", http.StatusOK, "ok\n")
-	// A failure that a restart cannot fix does not affect liveness.
+	// A restart would not fix a full disk, so the liveness checks still pass.
 	expect("/livez?verbose", http.StatusOK, "[+]serializable_read ok\nok\n")
 	expect("/healthz?verbose", http.StatusOK, "[+]serializable_read ok\nok\n")
 	expect("/readyz/nonsense", http.StatusNotFound, "404 page not found\n")

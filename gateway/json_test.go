@@ -64,7 +64,8 @@ func TestJSONAfterTheEnd(t *testing.T) {
 	require.Error(t, err)
 }
 
-// Admission sees the client's real address, and not one that the client claims.
+// TestJSONHasTheClientsAddress checks that admission control sees a JSON client's real address, not the address
+// that the client claims in X-Forwarded-For.
 func TestJSONHasTheClientsAddress(t *testing.T) {
 	store := newFakeStore()
 	came := make(chan string, 1)
@@ -95,7 +96,8 @@ func TestJSONIsBounded(t *testing.T) {
 	code, body := postJSON(t, "http://"+addr+"/v3/kv/range", strings.NewReader(padded(limit)))
 	require.Equal(t, http.StatusBadRequest, code)
 	require.Contains(t, body, "etcdserver: request is too large")
-	// Data after the end of the message is also read only up to the limit. Excess data does not fail the request.
+	// The size limit also applies to data after the JSON message. The server stops reading at the limit, and the
+	// request still succeeds.
 	code, _ = postJSON(t, "http://"+addr+"/v3/kv/range", strings.NewReader(`{"key":"aw=="}`+strings.Repeat(" ", 2*limit)))
 	require.Equal(t, http.StatusOK, code)
 

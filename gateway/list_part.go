@@ -93,7 +93,8 @@ func (e *listEnd) appendSuffix(b []byte) []byte {
 // rangeChunk is an encoded RangeStreamResponse.
 type rangeChunk struct {
 	buffers mem.BufferSlice
-	// keys and bytes measure the key-value pairs in the chunk. count is its Count field.
+	// keys is the number of keys in the chunk, and bytes is the total size of these keys and their values. count is
+	// the response's Count field.
 	keys, bytes, count int64
 }
 

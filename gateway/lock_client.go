@@ -41,8 +41,8 @@ type detachedKV struct{ clientv3.KV }
 
 // Txn implements clientv3.KV.
 func (kv detachedKV) Txn(ctx context.Context) clientv3.Txn {
-	// The transaction may add the caller to a lock's queue. A caller that cancels must be removed from that queue. The
-	// removal needs the transaction's result, so let the transaction finish.
+	// Let the transaction finish even if the caller cancels. The transaction may add the caller to a lock's queue.
+	// A cancelled caller must then be removed from that queue, which requires the transaction's result.
 	return &retryingTxn{Txn: kv.KV.Txn(context.WithoutCancel(ctx))}
 }
 
@@ -59,7 +59,8 @@ type retryingTxn struct {
 
 // If implements clientv3.Txn.
 func (t *retryingTxn) If(cs ...clientv3.Cmp) clientv3.Txn {
-	// Recognize a transaction that joins a queue. Its only comparison checks that a key does not exist.
+	// Recognize the transaction with which a client joins the queue of waiters. It has a single comparison, which
+	// checks that a key does not exist.
 	if len(cs) == 1 {
 		c := cs[0].GetCompare()
 		created, ok := c.TargetUnion.(*pb.Compare_CreateRevision)
@@ -91,7 +92,8 @@ func (t *retryingTxn) Commit() (*clientv3.TxnResponse, error) {
 	}
 }
 
-// asCaller calls the function do with a client that s.callAs creates. It closes the client afterwards.
+// asCaller gets a client from s.callAs, which acts on behalf of the user in ctx. It passes the client to the
+// callback, and closes the client afterwards.
 func asCaller[R any](
 	ctx context.Context, s *Server, do func(context.Context, *clientv3.Client) (*R, error),
 ) (*R, error) {

@@ -48,16 +48,17 @@ type longList struct {
 	guard  stallGuard
 	part   listPart
 	out    *transport.Long
-	// bytesLeft is how much of the announced length remains for keys and padding.
+	// bytesLeft is the number of bytes of keys and padding that must still be sent to reach the announced length.
 	bytesLeft int64
 	// keysLeft counts the keys that have not been read yet.
 	keysLeft int64
 	end      listEnd
 	// waitTime is the time spent waiting for the client.
 	waitTime time.Duration
-	// keys and bytes count what was sent.
+	// keys and bytes are the numbers of keys and bytes sent so far.
 	keys, bytes int64
-	// padded is set if longList.begin returned errPadded.
+	// padded is set if longList.begin returned errPadded: the padding alone would push the list over
+	// grpcDefaultLimit.
 	padded bool
 }
 
@@ -173,7 +174,8 @@ func (l *longList) finish() error {
 // appendSuffix appends the fields that follow the padding.
 func (l *longList) appendSuffix(b []byte) []byte {
 	if l.end.count == 0 {
-		// Write Count even if it is 0. The padding consists of Count fields, and the client uses the last one.
+		// Write Count even though it is 0. The padding consists of Count fields, and the client uses the last Count
+		// that it sees. So the real Count must follow the padding.
 		return append(b, rangeCount, 0)
 	}
 	return l.end.appendSuffix(b)
@@ -194,7 +196,8 @@ func appendPadding(b []byte, n int) []byte {
 		if n-size == 1 {
 			size--
 		}
-		// Append a Count field of exactly size bytes. Its value is the smallest number that needs that many.
+		// Append a Count field that is exactly size bytes long: one byte for the tag, and the rest for a varint. Use
+		// the smallest value whose varint has that length.
 		b = protowire.AppendVarint(append(b, rangeCount), 1<<(7*(size-2)))
 		n -= size
 	}

@@ -31,8 +31,8 @@ func callerOf(ctx context.Context) string {
 	return "nobody"
 }
 
-// The internal calls of the Lock service act for the lock's caller. A client cannot impersonate another
-// caller.
+// The Lock service makes its internal calls on behalf of the client that asked for the lock. A client cannot
+// impersonate another client.
 func TestCallsInTheNameOfTheCaller(t *testing.T) {
 	serverTLS, clientTLS := certify(t)
 	serverTLS.ClientAuth, serverTLS.ClientCAs = tls.RequireAndVerifyClientCert, clientTLS.RootCAs
@@ -82,7 +82,7 @@ func TestCallsInTheNameOfTheCaller(t *testing.T) {
 	close(goOn)
 	require.NoError(t, <-unlocked)
 
-	// After the call the server has forgotten the caller.
+	// Once the call has ended, the server no longer recognizes the caller's ID.
 	conn, err = s.loopback.Trusted()
 	require.NoError(t, err)
 	go func() {

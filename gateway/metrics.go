@@ -119,7 +119,7 @@ func newServerMetrics(cfg *Config, c *codec, conns *entrance.Entrance, authority
 		Help: "Bytes of memory held by watch responses for very large revisions.",
 	})
 	m.stalledStreams = counter("pebbledash", "gateway", "stalled_streams_total",
-		"Calls that were ended because their clients did not read or send.").WithLabelValues()
+		"Calls that the server ended because the client stopped reading or sending.").WithLabelValues()
 	failures := counter("etcd", "network", "server_stream_failures_total",
 		"The total number of stream failures from the local server.", "Type", "API")
 	m.keepAliveReceive = failures.WithLabelValues("receive", "lease-keepalive")
@@ -139,7 +139,7 @@ func newServerMetrics(cfg *Config, c *codec, conns *entrance.Entrance, authority
 		}, func() float64 { return float64(value()) })
 	}
 	gauge("connections", "Client connections.", conns.Open)
-	gauge("connections_limit", "Limit of connections.", func() int { return cfg.MaxConnections })
+	gauge("connections_limit", "Maximum number of client connections.", func() int { return cfg.MaxConnections })
 	gauge("pending_connections", "Client connections whose protocol is not known yet.", conns.Pending)
 	gauge("pending_connections_limit", "Limit of pending_connections.", func() int { return cfg.MaxPendingConnections })
 	count := func(name, help string, value func() int64) {
@@ -178,7 +178,8 @@ func (m *serverMetrics) addMethods(cfg *Config, g grpcServer) {
 
 	byResource := auto.NewCounterVec(prometheus.CounterOpts{
 		Namespace: "pebbledash", Subsystem: "gateway", Name: "requests_total",
-		Help: "Requests by method and by the resource of their first key. Resources without a route are counted as other.",
+		Help: "Requests by method and by the resource of their first key. Resources that are not listed in " +
+			"--resource-groups are counted as \"other\".",
 	}, []string{"method", "resource"})
 	routed := cfg.Routes.Resources()
 
@@ -260,7 +261,7 @@ func (m *serverMetrics) countVersion(version string, stream bool) {
 	}
 }
 
-// countResource counts a request by the resource of its first key.
+// countResource increments the request counter of the resource that req's first key belongs to.
 func (m *methodMetrics) countResource(req any) {
 	if m.resources != nil {
 		m.resources[m.routed.Of(firstKey(req))].Inc()

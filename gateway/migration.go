@@ -152,7 +152,8 @@ func (s *migrationServer) retry(ctx context.Context, fn func(context.Context, mi
 func (s *migrationServer) Begin(ctx context.Context, r *migrationpb.BeginRequest) (*migrationpb.StatusResponse, error) {
 	from := r.GetSource()
 	if from.GetClusterId() == 0 || len(from.GetName()) > maxSourceName || r.Base < 0 {
-		return nil, status.Error(codes.InvalidArgument, "pebbledash: cannot begin the migration: the source's cluster ID is missing, the source's name is too long, or the base revision is negative")
+		return nil, status.Error(codes.InvalidArgument, "pebbledash: cannot begin the migration: the request must have "+
+			"the source's cluster ID, a source name within the length limit, and a base revision of 0 or more")
 	}
 	if from.ClusterId == s.headers.clusterID {
 		return nil, status.Error(codes.InvalidArgument, "pebbledash: the source of the migration is this cluster itself")
@@ -170,7 +171,8 @@ func (s *migrationServer) Begin(ctx context.Context, r *migrationpb.BeginRequest
 		case m.running.Empty:
 			return nil
 		}
-		// The cluster now refuses other writes. Wait for the writes in flight before checking that it is empty.
+		// The cluster now refuses other writes. Wait for the writes in flight, and only then check that the cluster is
+		// empty.
 		if _, err := s.store.Do(ctx, &evaluate.Mirror{After: mvcc.FirstRevision}, member.TableVersion{}); err != nil {
 			return err
 		}
@@ -182,7 +184,8 @@ func (s *migrationServer) Begin(ctx context.Context, r *migrationpb.BeginRequest
 			if err := s.writeRow(ctx, m, member.MirrorOn, nil); err != nil {
 				return err
 			}
-			return status.Errorf(codes.FailedPrecondition, "pebbledash: a migration needs a cluster that was never written to, and this one has %s", what)
+			return status.Errorf(codes.FailedPrecondition, "pebbledash: cannot start the migration: the destination "+
+				"must be a new, unused cluster, but it has %s", what)
 		}
 		m.running.Empty = true
 		if err := s.writeRow(ctx, m, member.MirrorOn, m.running); err != nil {
@@ -269,7 +272,7 @@ func (s *migrationServer) Mirror(stream grpc.BidiStreamingServer[migrationpb.Mir
 	case token := <-s.mirrors:
 		defer func() { s.mirrors <- token }()
 	default:
-		return status.Errorf(codes.ResourceExhausted, "pebbledash: %d mirrors are already running", maxMirrors)
+		return status.Errorf(codes.ResourceExhausted, "pebbledash: too many migration streams: %d are already running", maxMirrors)
 	}
 	ctx := stream.Context()
 	for {
@@ -366,8 +369,8 @@ func (s *migrationServer) Finish(ctx context.Context, r *migrationpb.FinishReque
 			err = status.Error(codes.ResourceExhausted, "pebbledash: not enough free quota: "+why)
 		}
 		if err == nil {
-			// The copied users take effect at once. If Finish is interrupted after this step, the retry needs the
-			// credentials of the source's administrator.
+			// The users copied from the source take effect at once. So if Finish is interrupted after this step, the
+			// client must retry with the credentials of the source's administrator.
 			err = s.takeUsers(ctx, r.Users)
 		}
 		if err != nil {

@@ -163,11 +163,11 @@ func changesOf(ops []*pb.RequestOp) (changes, error) {
 	return all, all.check()
 }
 
-// check returns an error if a put conflicts with a change from another top-level operation. It also sorts c and drops
-// duplicate puts.
+// check returns an error if a put conflicts with a change from another top-level operation. As a side effect,
+// it sorts c.puts and c.dels, and removes duplicates from c.puts.
 func (c *changes) check() error {
-	// Skip pairs of changes that belong to the same top-level operation (their owner). Such a pair was either
-	// checked already, or is in two branches that cannot both run.
+	// Two changes from the same top-level operation (the same owner) are not compared here. Either they were
+	// compared earlier, or they are in alternative branches of which only one runs.
 	slices.SortFunc(c.puts, func(a, b putKey) int { return bytes.Compare(a.key, b.key) })
 	slices.SortFunc(c.dels, func(a, b span) int { return bytes.Compare(a.start, b.start) })
 
@@ -196,7 +196,8 @@ func (c *changes) check() error {
 				runnerUp = d
 			}
 		}
-		// Check the put against the farthest-reaching delete from a different top-level operation.
+		// A put conflicts only with the deletes of other top-level operations. Among those deletes, check the one whose
+		// range ends last.
 		other := farthest
 		if farthest != nil && farthest.owner == put.owner {
 			other = runnerUp

@@ -118,7 +118,7 @@ func (q *quota) shortage() string {
 		}
 	}
 	if now := q.alarms.now.Load(); now.noSpace || now.groups != 0 {
-		return "the alarm NOSPACE is raised: run etcdctl alarm disarm"
+		return "the NOSPACE alarm is active; to clear it, run \"etcdctl alarm disarm\""
 	}
 	return ""
 }

@@ -93,7 +93,7 @@ func (s *kvServer) RangeStream(r *pb.RangeRequest, stream grpc.ServerStreamingSe
 		err = send(listEnd{s.header(res.Revision), res.More, res.Count})
 	}
 	if err == nil && by.Identity.Revision != 0 && by.Identity.Revision != s.users.Current().Revision() {
-		err = rpctypes.ErrGRPCAuthOldRevision // As in etcd, the call fails although all chunks were sent.
+		err = rpctypes.ErrGRPCAuthOldRevision // Users or roles have changed. As in etcd, fail even after the last chunk.
 	}
 	var sending streamError
 	if errors.As(err, &sending) {

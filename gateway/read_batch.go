@@ -55,14 +55,14 @@ type readBatch struct {
 
 	// mu guards handoff.
 	mu sync.Mutex
-	// handoff collects waiting calls that have been given a seat but have not been notified yet. The seats come
-	// from the reads that this batch has answered.
+	// handoff collects the waiting calls that have been given a seat but have not been notified yet. Their seats
+	// were freed by the reads that this batch has answered.
 	handoff admission.Handoff
 }
 
 func (b *readBatch) answer() {
 	var answers transport.Answers
-	var takenOver atomic.Bool // takenOver is set once another goroutine has taken over.
+	var takenOver atomic.Bool // set once another goroutine has taken over the remaining reads
 	if b.next.Load() < int64(len(b.reads))-1 {
 		defer time.AfterFunc(readDelayLimit, func() {
 			takenOver.Store(true)

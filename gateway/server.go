@@ -60,9 +60,9 @@ type Server struct {
 	mux *connmux.Mux
 	// grpc serves clients.
 	grpc grpcServer
-	// inner serves the loopback calls, which this server makes on behalf of clients. It has no stream limit, because
-	// blocked Lock calls could use up all streams. Its load is still bounded, because the clients' own calls are
-	// limited.
+	// inner serves the loopback calls, which this server makes on behalf of clients. inner does not limit the
+	// number of streams, because blocked Lock calls could use up any such limit. The limits on the clients' own
+	// calls still bound inner's load.
 	inner    *grpc.Server
 	loopback *loopback.Loopback
 	health   *health.Server

@@ -204,7 +204,7 @@ func TestRangeStream(t *testing.T) {
 	require.EqualValues(t, 3, chunks[1].Count)
 }
 
-// lockedBuffer is a log that may be read while it is written.
+// lockedBuffer collects log output. It may be read and written concurrently.
 type lockedBuffer struct {
 	mu sync.Mutex
 	b  bytes.Buffer

@@ -412,7 +412,7 @@ func TestLearner(t *testing.T) {
 	snapshot, err := maintenance.Snapshot(ctx, &pb.SnapshotRequest{})
 	require.NoError(t, err)
 	_, err = snapshot.Recv()
-	requireRPC(t, rpctypes.ErrGRPCTimeout, err) // The error comes from the store, so the learner has accepted the call.
+	requireRPC(t, rpctypes.ErrGRPCTimeout, err) // Only the store returns this error, so the learner let the call through.
 }
 
 func TestAuth(t *testing.T) {

@@ -15,8 +15,8 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/transport"
 )
 
-// While the server sends a list or a backup, it pins an old state of the store, so deleted data cannot be
-// freed. If the client stops reading, the server therefore waits only for a limited time.
+// While the server sends a list or a backup, it pins an old state of the store, which keeps deleted data from
+// being freed. So the server limits how long it waits for a client that has stopped reading.
 
 const (
 	// maxStall is a call's time budget for waiting on its client. The call is ended when the budget runs out.

@@ -78,8 +78,8 @@ type Store interface {
 	// Snapshot writes a backup in etcd's file format. It calls begin with the backup's size to obtain the writer. If a
 	// quorum is reachable, the backup includes every write acknowledged before the call.
 	Snapshot(ctx context.Context, storageVersion, clusterVersion string, begin func(size int64) io.Writer) error
-	// Checkpoint pins the state's files so that a backup can copy them. It includes the same writes as a Snapshot
-	// would.
+	// Checkpoint pins the state's files so that a backup can copy them. The checkpoint includes the same writes
+	// that a call of Snapshot would include.
 	Checkpoint(ctx context.Context) (*member.Checkpoint, error)
 	// WriteChanges writes all changes since mark to w.
 	WriteChanges(ctx context.Context, mark backup.Mark, allowGap bool, w io.Writer) error

@@ -79,8 +79,8 @@ func (t *tracer) begin(ctx context.Context, method string) (context.Context, *tr
 
 const million = 1_000_000
 
-// isUnsampled reports whether a traceparent header marks the call as not sampled. Most calls are not sampled even if
-// the client traces, so this check avoids parsing the whole header.
+// isUnsampled reports whether a traceparent header marks the call as not sampled. It is a fast path that avoids
+// parsing the whole header: even a client that has tracing enabled leaves most of its calls unsampled.
 func isUnsampled(parent string) bool {
 	const version, length = "00-", 55
 	return len(parent) == length && strings.HasPrefix(parent, version) && strings.IndexByte("02468ace", parent[length-1]) >= 0
@@ -140,7 +140,7 @@ func (c *tracedCall) end(err error) {
 		}
 		_, span := c.tracer.tracer.Start(c.ctx, s.name, trace.WithTimestamp(from))
 		if !ok {
-			span.SetStatus(codes.Error, "the call ended here")
+			span.SetStatus(codes.Error, "the call ended before this step finished")
 		}
 		span.End(trace.WithTimestamp(to))
 	}

@@ -71,7 +71,8 @@ func TestSpans(t *testing.T) {
 	store := newFakeStore()
 	_, addr := serve(t, Config{TracerProvider: provider, TracesPerMillion: million, Clock: c}, store)
 	kv := pb.NewKVClient(dial(t, addr))
-	// spans waits for a call's span, which ends after its answer was sent.
+	// spans waits until the call's span has ended, which happens only after the answer is sent. It returns the
+	// ended spans.
 	spans := func() []sdktrace.ReadOnlySpan {
 		require.Eventually(t, func() bool {
 			all := r.Ended()
@@ -274,7 +275,7 @@ func TestNotTracedIsFree(t *testing.T) {
 	require.LessOrEqual(t, testing.AllocsPerRun(100, func() { _, _ = tr.begin(ctx, "/p.S/M") }), 1.0)
 }
 
-// The table of spans in docs/monitoring.md matches childSpans exactly.
+// TestStretchesAreDocumented checks that the table of spans in docs/monitoring.md matches childSpans exactly.
 func TestStretchesAreDocumented(t *testing.T) {
 	page, err := os.ReadFile("../docs/monitoring.md")
 	require.NoError(t, err)

@@ -11,8 +11,9 @@ import (
 
 // toRange translates a range request.
 func toRange(r *pb.RangeRequest) evaluate.Range {
-	// Pass a negative revision through unchanged. It normally means the current revision. But once the store has
-	// been compacted, a range inside a transaction refuses a negative revision as compacted.
+	// Pass a negative revision through unchanged. It normally means the current revision, but there is one
+	// exception. In a store that has been compacted, a range inside a transaction treats a negative revision as
+	// compacted, and fails.
 	return evaluate.Range{
 		Key:        r.Key,
 		End:        r.RangeEnd,
@@ -58,7 +59,7 @@ type txnCall struct {
 	put      [1]evaluate.Put
 	del      [1]evaluate.DeleteRange
 	ranges   [2]evaluate.Range
-	// These fields count the used elements in the arrays put, del and ranges.
+	// These fields count how many elements of the arrays put, del and ranges are in use.
 	usedPuts, usedDels, usedRanges int
 }
 
@@ -117,7 +118,7 @@ func (c *txnCall) op(op *pb.RequestOp) evaluate.Op {
 		*d = toDelete(u.RequestDeleteRange)
 		return d
 	case *pb.RequestOp_RequestTxn:
-		// As in etcd, a nested transaction is always linearizable.
+		// As in etcd, a transaction that contains a nested transaction is always linearizable.
 		c.serializable = false
 		return &evaluate.Txn{
 			Compare: toCompares(u.RequestTxn.GetCompare(), nil),
@@ -125,7 +126,7 @@ func (c *txnCall) op(op *pb.RequestOp) evaluate.Op {
 			Failure: c.ops(u.RequestTxn.GetFailure(), nil),
 		}
 	default:
-		// validate.go refuses a request without an operation.
+		// Unreachable: validate.go refuses any RequestOp that has no operation set.
 		panic("gateway: a transaction has an operation that was not validated")
 	}
 }

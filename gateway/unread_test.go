@@ -18,8 +18,8 @@ func dialNarrow(t *testing.T, addr string) *grpc.ClientConn {
 	return dial(t, addr, grpc.WithTransportCredentials(insecure.NewCredentials()), grpc.WithStaticStreamWindowSize(1<<16))
 }
 
-// TestUnreadReads checks that a put is not blocked while the client leaves the answers to earlier reads unread.
-// The server may discard such an answer, but must then run the read again.
+// TestUnreadReads sends many reads, but does not receive their answers. A later put must not be blocked. The
+// server may discard an answer that the client has not received, but must then run the read again.
 func TestUnreadReads(t *testing.T) {
 	const calls, size = 100, 1 << 20
 	r := newAsyncRig(t, Config{})
@@ -42,7 +42,7 @@ func TestUnreadReads(t *testing.T) {
 	for _, s := range streams {
 		readers.Go(func() error { return s.RecvMsg(new(pb.RangeResponse)) })
 	}
-	if err := readers.Wait(); err != nil { // On a slow machine the server may have reset the first reads because they stalled.
+	if err := readers.Wait(); err != nil { // On a slow machine, the first reads may stall and be reset.
 		require.ErrorContains(t, err, "INTERNAL_ERROR")
 	}
 	require.Greater(t, r.server.codec.sent.Load(), int64((calls+1)*size), "no read was repeated")

@@ -9,8 +9,8 @@ import (
 )
 
 const (
-	// maxTxnDepth limits the nesting of transactions. Each level also uses up a part of MaxTxnOps. So with the default
-	// MaxTxnOps of 128, a deep transaction hits that limit first.
+	// maxTxnDepth limits the nesting of transactions. Each level of nesting also counts against MaxTxnOps. So if
+	// MaxTxnOps has its default of 128, a deeply nested transaction exceeds MaxTxnOps before maxTxnDepth.
 	maxTxnDepth = 128
 	// A transaction may have totalOpsFactor * Config.MaxTxnOps operations in total, including nested ones. In etcd,
 	// only the request size limits this total.

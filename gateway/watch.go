@@ -45,8 +45,8 @@ type watchServer struct {
 	// largeResponse is a semaphore of size one. The stream that holds it may assemble a large response in memory
 	// without first measuring the response's size (watch_large.go).
 	largeResponse chan struct{}
-	// measuredBytes is a semaphore for the memory of large responses. A response that must be assembled in memory
-	// is measured first, and then acquires its size.
+	// measuredBytes is a semaphore that limits the memory of large responses. Before a stream assembles such a
+	// response in memory, it measures the response and acquires that many bytes.
 	measuredBytes *semaphore.Weighted
 
 	// mu guards streams. No other lock is taken while mu is held.

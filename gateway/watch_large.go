@@ -19,14 +19,15 @@ import (
 // One revision may have any number of events. If a client accepts fragments, the server sends the events as it
 // reads them from the store. For other clients, etcd's protocol requires one response with all events:
 //
-//  1. The server assembles one such response at a time in memory. For that it reads the events only once.
-//  2. A second response that is due meanwhile does not wait for the first. Instead, the server reads the second
-//     response's events twice: once to measure the response, and once to send it in parts.
-//  3. With grpc-go, JSON or compression, a response cannot be sent in parts. The server measures it, and
-//     assembles it in memory as soon as the total size of such responses fits into
-//     Config.MaxWatchResponseBytes.
-//  4. If a response exceeds the limit of gRPC clients, the server ends the watch and gives a reason. The client
-//     then lists the keys again. With etcd, the client would ask for the same events forever.
+//  1. Normally the server reads the events once, and assembles the response in memory. It does so for only
+//     one response at a time.
+//  2. If a second response is due meanwhile, it does not wait for the first. Instead, the server reads the
+//     second response's events twice: once to measure the response, and once to send it in parts.
+//  3. With grpc-go, JSON or compression, a response cannot be sent in parts. The server measures the response,
+//     and waits until there is room to assemble it in memory. Config.MaxWatchResponseBytes limits the total
+//     size of such responses.
+//  4. If a response exceeds the size limit of gRPC clients, the server ends the watch and gives a reason. The
+//     client then lists the keys again. With etcd, the client would ask for the same events forever.
 //
 // In all cases, the server ends the call if the client stops reading, just as for a list (stall_guard.go).
 
@@ -34,7 +35,8 @@ const (
 	// responseBufferBytes is the size of the parts of an assembled response.
 	responseBufferBytes = 1 << 20
 
-	reasonLargeRevision = "pebbledash: a revision has more events than fit in a response: list the keys again, or watch with fragments"
+	reasonLargeRevision = "pebbledash: the events of one revision do not fit in a watch response: list the keys again, " +
+		"or enable the watch's fragment option"
 )
 
 var (
@@ -159,7 +161,7 @@ func (ws *watchStream) sendInParts(
 	var out *transport.Long
 	client, part, left := ws.stallGuard(), head.appendBare(nil), size
 	send := func() (err error) {
-		if out == nil { // Start as late as possible: the revision may be compacted after it was measured.
+		if out == nil { // Begin the response late, in case a compaction makes the read fail.
 			if out, err = transport.SendLong(ctx, size); err != nil {
 				return err
 			}

@@ -117,8 +117,8 @@ func (all *resourceWatches) remove(w *watch) {
 
 // pushProgress sends the progress notifications that ProgressWanted has requested.
 func (ws *watchStream) pushProgress(idle bool) error {
-	// The scan below visits every watch. With n watches, a busy stream scans only about once in n turns, so that
-	// the average cost of a turn stays constant.
+	// The scan below visits all n watches of the stream. So a busy stream runs the scan only about once every n
+	// turns. This keeps the average cost of a turn constant.
 	if !ws.progressWanted.Load() || !idle && ws.turn%uint(len(ws.progressWatches)+1) != 0 {
 		return nil
 	}

@@ -45,8 +45,8 @@ func TestReadPushesProgress(t *testing.T) {
 	w.create(on("/r/pods/", "/r/pods0"))
 	w.expect("#0@1 created", "#1@1 created", "#2@1 created", "#3@1 created")
 
-	// A read of the root key triggers a progress notification only for watches that cover the whole resource and
-	// have ProgressNotify set. A second read at the same revision triggers none.
+	// A read of the root key triggers a progress notification. Only the watches that cover the whole resource and
+	// set ProgressNotify receive it. A second read at the same revision triggers no notification.
 	w.store.write("/r/leases/a=1")
 	readAt(2, root)
 	w.expect("#0@2")

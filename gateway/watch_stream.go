@@ -35,11 +35,12 @@ type watch struct {
 type watchStream struct {
 	server *watchServer
 	rpc    watchRPC
-	// underlying and arrivals are set if the transport can signal that a request has arrived. When the client
-	// half-closes the stream, ws.underlying is reset to nil.
+	// The fields underlying and arrivals are set if the transport can signal that a request has arrived. When the
+	// client half-closes the stream, ws.underlying is reset to nil.
 	underlying *serverStream
 	arrivals   transport.Arrivals
-	// If the transport cannot signal requests, a goroutine receives them and feeds these two channels.
+	// These two channels are used only if the transport cannot signal that a request has arrived. A goroutine then
+	// receives the requests and sends them, or the error, to the channels.
 	requests chan *pb.WatchRequest
 	recvErr  chan error
 	// corker combines the responses of one Hub.Publish into one socket write. It is nil with grpc-go.
@@ -151,7 +152,7 @@ func (ws *watchStream) receive() {
 func (ws *watchStream) serve(ctx context.Context) error {
 	d := &ws.delivery
 	for {
-		// Handle requests and ticks between two deliveries.
+		// Before each delivery, handle any pending requests and ticks.
 		if err := ws.handlePending(ctx); err != nil {
 			return err
 		}

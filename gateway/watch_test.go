@@ -420,7 +420,7 @@ func TestWatchHalfClosed(t *testing.T) {
 			for i := range watches {
 				w.expect(fmt.Sprintf("#%d@1 created", i))
 			}
-			// Only grpc-go needs a goroutine for receiving the requests.
+			// Only the grpc-go transport needs an extra goroutine to receive the watch requests.
 			var goroutines strings.Builder
 			require.NoError(t, pprof.Lookup("goroutine").WriteTo(&goroutines, 1))
 			require.Equal(t, by == TransportGRPCGo, strings.Contains(goroutines.String(), "(*watchStream).receive"))

@@ -23,7 +23,7 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/ports"
 )
 
-// startTimeout bounds the start of kube-apiserver on a busy machine.
+// startTimeout is how long kube-apiserver may take to start. It allows for a busy machine.
 const startTimeout = 3 * time.Minute
 
 // Server is a running kube-apiserver.

@@ -38,7 +38,7 @@ func TestCompressible(t *testing.T) {
 	require.Less(t, ratio, 12.0)
 }
 
-// The objects that Lease and Event generate are short enough not to be truncated.
+// The functions Lease and Event must generate objects that are short enough to escape truncation.
 func TestRoom(t *testing.T) {
 	require.True(t, bytes.HasSuffix(bytes.TrimRight(Lease(99_999, 99_999), " "), []byte("}}")))
 	require.True(t, bytes.HasSuffix(bytes.TrimRight(Event(99_999), " "), []byte("}")))

@@ -103,7 +103,7 @@ func Run(ctx context.Context, cfg Config) (*Report, error) {
 		}
 		watchers.Go(func() {
 			if err := r.follow(stream); ctx.Err() == nil {
-				fail(fmt.Errorf("a watcher: %w", err))
+				fail(fmt.Errorf("a watcher failed: %w", err))
 			}
 		})
 	}
@@ -117,7 +117,7 @@ func Run(ctx context.Context, cfg Config) (*Report, error) {
 	defer writer.Close()
 	watchers.Go(func() {
 		if err := r.write(ctx, pb.NewKVClient(writer)); err != nil && ctx.Err() == nil {
-			fail(fmt.Errorf("the writer: %w", err))
+			fail(fmt.Errorf("the writer failed: %w", err))
 		}
 	})
 	wait := func(d time.Duration) error {

@@ -72,7 +72,7 @@ func Run(ctx context.Context, cfg Config) error {
 			for at := int(next.Add(1)) - 1; at < len(batches); at = int(next.Add(1)) - 1 {
 				b := batches[at]
 				if err := send(ctx, kvs[i%conns], cfg, b, random); err != nil {
-					errs <- fmt.Errorf("key %d: %w", b.first, err)
+					errs <- fmt.Errorf("cannot write the batch that starts at key %d: %w", b.first, err)
 					cancel() // Stop the other workers.
 					return
 				}
@@ -82,7 +82,7 @@ func Run(ctx context.Context, cfg Config) error {
 	}
 	all.Wait()
 	select {
-	case err := <-errs: // Later errors result from the first.
+	case err := <-errs: // The first error is the cause of any later ones.
 		return err
 	default:
 		return ctx.Err()

@@ -33,7 +33,7 @@ type curve struct {
 	points [][2]float64
 }
 
-// lines draws curves, and a vertical line at x = bound unless bound is NaN.
+// lines draws a chart of the given curves. Unless bound is NaN, it adds a vertical line at x = bound.
 func lines(title string, curves []curve, kind svg.Kind, bound float64) string {
 	xs, ys := []float64{bound}, []float64(nil)
 	for _, c := range curves {

@@ -25,7 +25,7 @@ type child struct {
 
 	cmd  *exec.Cmd
 	gone chan struct{}
-	// use reads the resource usage of the process that was started last.
+	// use measures the resource usage of the child's most recently started process.
 	use *process.Server
 }
 
@@ -44,7 +44,7 @@ func (c *child) start() error {
 	// Use a separate process group, so that Ctrl-C does not reach the child. The parent stops its children in order.
 	c.cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL, Setpgid: true}
 	if c.gone, err = process.Launch(c.cmd); err != nil {
-		return fmt.Errorf("start %s: %w", c.name, err)
+		return fmt.Errorf("cannot start %s: %w", c.name, err)
 	}
 	c.use, err = process.Attach(c.cmd.Process.Pid, c.data)
 	return err

@@ -153,8 +153,8 @@ func (c *client) readyNodes(ctx context.Context) (int, error) {
 const (
 	// requestHistogram measures requests to kube-apiserver.
 	requestHistogram = "apiserver_request_duration_seconds"
-	// sliHistogram holds the request durations that the SLOs apply to. They exclude the time in webhooks and queues.
-	// The lowest bucket is 50 ms.
+	// sliHistogram holds the request durations that the SLOs apply to. These durations exclude the time spent in
+	// webhooks and queues. The lowest bucket is 50 ms.
 	sliHistogram = "apiserver_request_sli_duration_seconds"
 	// storeHistogram measures kube-apiserver's requests to the store.
 	storeHistogram = "etcd_request_duration_seconds"

@@ -37,8 +37,8 @@ type cluster struct {
 	token     string // the administrator's bearer token
 }
 
-// startCluster starts a cluster, and waits until all nodes are ready. If the cluster is not nil, the caller must stop
-// it, even after an error.
+// startCluster starts a cluster, and waits until all nodes are ready. It may return a cluster together with an
+// error. The caller must stop any non-nil cluster.
 func startCluster(ctx context.Context, dir string, b binaries, storeName string, members, nodes int, say func(string)) (*cluster, error) {
 	creds, err := certs.NewKubernetes(dir)
 	if err != nil {

@@ -193,7 +193,7 @@ func (l *load) configMaps(ctx context.Context, n int) {
 	_ = c.do(ctx, "delete configmaps", http.MethodDelete, all+"/"+name, nil, nil)
 }
 
-// stampedObjects is the number of objects that stamp updates in turn. There are enough of them that two updates
+// stampedObjects is the number of objects that load.stamp cycles through. It is large enough that two updates
 // of the same object do not overlap.
 const stampedObjects = 20
 

@@ -78,7 +78,8 @@ func parse(args []string) (*plan, error) {
 	return p, p.check(f)
 }
 
-// podsPerNode is below a hollow kubelet's limit of 110 pods, to leave room for rollouts.
+// podsPerNode is the maximum number of pods per node. It is below a hollow kubelet's limit of 110, to leave
+// room for rollouts.
 const podsPerNode = 100
 
 func (p *plan) check(f *flag.FlagSet) error {
@@ -102,7 +103,7 @@ func (p *plan) check(f *flag.FlagSet) error {
 	case p.members != 1 && p.members != 3:
 		return errors.New("-members must be 1 or 3")
 	case p.during != "" && op.members == 0:
-		return fmt.Errorf("-during=%s is not known; see -help", p.during)
+		return fmt.Errorf("unknown operation in -during=%s; see -help", p.during)
 	case p.during != "" && op.members != p.members:
 		return fmt.Errorf("-during=%s requires -members=%d", p.during, op.members)
 	}
@@ -147,7 +148,8 @@ func run(p *plan) (err error) {
 		return err
 	}
 	if err := os.Mkdir(p.dir, 0o700); err != nil {
-		return fmt.Errorf("cannot create the run's folder; a run with this name may be in progress, or was kept: %w", err)
+		return fmt.Errorf("cannot create the directory for this run (another run with the same name may be in "+
+			"progress, or may have kept its files): %w", err)
 	}
 	defer func() {
 		if p.keep {
@@ -157,7 +159,7 @@ func run(p *plan) (err error) {
 		err = errors.Join(err, os.RemoveAll(p.dir))
 	}()
 	if err := netns.RaiseLoopback(); err != nil {
-		return fmt.Errorf("raise the loopback interface: %w", err)
+		return fmt.Errorf("cannot bring up the loopback interface: %w", err)
 	}
 	a, err := describe(ctx, p, os.Args[1:])
 	if err != nil {

@@ -31,7 +31,7 @@ var operations = map[string]operation{
 type step struct {
 	name   string
 	took   time.Duration
-	failed int // load calls that failed from this step's start until the next step or the end
+	failed int // failed calls of the load, from the start of this step until the next step or the end
 }
 
 // step runs and times one step of an operation. Failed calls count against this step until the next step begins.
@@ -40,8 +40,8 @@ func (t *turn) step(name string, do func() error) error {
 	_, failed := t.ledger.counts()
 	began := time.Now()
 	err := do()
-	// Store the number of failures so far, negated. settleFailures later adds the total at that time, which leaves
-	// the number of failures since this step began.
+	// Store the negative of the current failure count. Later, settleFailures adds the new failure count to it. The
+	// sum is the number of failures since this step began.
 	t.result.steps = append(t.result.steps, step{name, time.Since(began), -failed})
 	if err != nil {
 		return fmt.Errorf("%s: %w", name, err)

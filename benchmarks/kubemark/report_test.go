@@ -168,8 +168,8 @@ func aPod(uid, phase string) (p pod) {
 	return p
 }
 
-// TestPodWatcherBeginsAnew checks that the watcher catches up from a new list of pods. While its watch was
-// down, pods were created, started and deleted.
+// TestPodWatcherBeginsAnew checks that the watcher catches up by listing the pods again, after pods were
+// created, started and deleted while its watch was down.
 func TestPodWatcherBeginsAnew(t *testing.T) {
 	w, now := newPodWatcher(), time.Now()
 	w.replace([]pod{aPod("a", "Running"), aPod("b", "Pending"), aPod("c", "Pending")}, now)

@@ -32,10 +32,11 @@ type result struct {
 	took                 time.Duration // the measured period: fill, steady load and removal
 	storeUsed, apiUsed   process.Usage // resources used in the measured period
 	peakBytes, diskBytes int64         // the store's peak memory and size on disk
-	answered, failed     int           // numbers of the load's calls
+	answered, failed     int           // counts of the load's calls, by outcome
 	// requests holds kube-apiserver's request durations, by kind.
 	requests map[string]exposition.Histogram
-	// promised is like requests, but holds the durations that the SLOs apply to (see sliHistogram).
+	// promised holds the request durations that the SLOs apply to (see sliHistogram). It has the same keys as
+	// the requests field.
 	promised map[string]exposition.Histogram
 	// storage holds the durations of requests to the store, by operation and resource.
 	storage              map[string]exposition.Histogram
@@ -43,7 +44,7 @@ type result struct {
 	startup, lag         []time.Duration            // pod startup times and watch lags, sorted
 	groups               map[string]float64         // evaluated requests per second, by raft group
 	fillStartup          []time.Duration            // the startup times of the pods created before the steady load, sorted
-	fillIdle, steadyIdle float64                    // the average number of idle processors in these two phases
+	fillIdle, steadyIdle float64                    // average idle processors before and during the steady load
 	series               []moment
 	failures             map[string]int
 	steps                []step // the steps of the maintenance operation, if any
@@ -134,8 +135,8 @@ func (t *turn) phases(ctx context.Context) error {
 	go func() {
 		err := t.operate(ctx)
 		operated <- err
-		// The operation has ended. Keep the load running until its planned time is over, but for at least another
-		// quarter of that time.
+		// The operation has ended. Keep the load running for the rest of t.plan.steady, or for a quarter of
+		// t.plan.steady if that is longer.
 		if err != nil || pause(ctx, max(t.plan.steady/4, t.plan.steady-time.Since(steady))) {
 			over()
 		}
@@ -219,7 +220,7 @@ func (t *turn) note(before, after reading) error {
 	r.startup, r.lag = t.load.watch.startups(), t.load.lag.lags
 	slices.Sort(r.lag)
 	r.groups = map[string]float64{}
-	if t.plan.during == "" { // The operation in plan.during restarts members, which resets their counters.
+	if t.plan.during == "" { // An operation during the load would restart members and reset the counters.
 		for group, n := range after.groups {
 			r.groups[group] = (n - before.groups[group]) / r.took.Seconds()
 		}
@@ -232,8 +233,8 @@ func (t *turn) note(before, after reading) error {
 	return err
 }
 
-// delta returns the growth of the named histogram between two readings. It sums the series for whose labels
-// groupBy returns the same key.
+// delta returns the growth of the named histogram between two readings. groupBy maps the labels of each series
+// to a key, and series with the same key are summed.
 func delta(
 	before, after []exposition.Sample, name string, groupBy func(map[string]string) string,
 ) map[string]exposition.Histogram {

@@ -23,8 +23,8 @@ type podWatcher struct {
 	startup []time.Duration
 	running atomic.Int64
 
-	// Only the watcher's goroutine uses the maps below.
-	seen    map[string]time.Time // the time of the first event of each pod that is not running yet, by UID
+	// Only the watcher's goroutine accesses the following maps.
+	seen    map[string]time.Time // by UID: when each pod was first seen; only pods not yet running
 	counted map[string]bool      // UIDs of the pods that podWatcher.running has counted
 }
 

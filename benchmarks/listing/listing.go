@@ -34,7 +34,7 @@ var Methods = []Method{Whole, Pages, Stream}
 // Result describes a finished list.
 type Result struct {
 	Keys int
-	// First and Took are the times until the first and the last response.
+	// First is the time until the first response. Took is the time until the last response.
 	First, Took time.Duration
 }
 

@@ -90,14 +90,14 @@ type run struct {
 
 	eventLease                     atomic.Int64
 	refused, unanswered, conflicts atomic.Int64
-	mu                             sync.Mutex // guards made
+	mu                             sync.Mutex // guards the field below
 	made                           []*object  // pods that run.create has added and run.delete has not yet removed
 
 	cancel context.CancelCauseFunc
 }
 
 // ErrNotServed means that a request or a watch failed in a way that kube-apiserver does not expect.
-var ErrNotServed = errors.New("mix: not served")
+var ErrNotServed = errors.New("mix: a request or watch failed unexpectedly")
 
 func (r *run) fail(err error) { r.cancel(fmt.Errorf("%w: %w", ErrNotServed, err)) }
 
@@ -196,7 +196,7 @@ func (r *run) watchAll(ctx context.Context) (*sync.WaitGroup, error) {
 		r.watchers[name] = w
 		following.Go(func() {
 			if err := w.follow(); ctx.Err() == nil {
-				r.fail(fmt.Errorf("the watcher of %s: %w", name, err))
+				r.fail(fmt.Errorf("the watch of %s failed: %w", name, err))
 			}
 		})
 	}
@@ -259,13 +259,14 @@ func (r *run) note(ctx context.Context, kind Kind, due time.Time, err error) {
 		r.refused.Add(1)
 	case status.Code(err) == codes.DeadlineExceeded && ctx.Err() == nil:
 		r.unanswered.Add(1)
-		r.recorders[kind].Done(due) // The time so far is a lower bound of its latency.
+		r.recorders[kind].Done(due) // The time so far is a lower bound on the request's latency.
 	default:
 		r.fail(fmt.Errorf("%s: %w", kind, err))
 	}
 }
 
-// kinds returns the function that sends each kind of request. i counts the requests of that kind.
+// kinds maps each kind of request to the function that sends it. The function's argument i numbers the
+// requests of that kind.
 func (r *run) kinds() map[Kind]func(ctx context.Context, i int, due time.Time) error {
 	return map[Kind]func(context.Context, int, time.Time) error{
 		Renew:  r.renew,

@@ -7,7 +7,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// The rates match the observed ones, and most scale with the number of nodes.
+// The rates for 100 nodes match those observed at a real kube-apiserver. Most rates are proportional to the
+// number of nodes.
 func TestRates(t *testing.T) {
 	of := func(nodes int) map[Kind]float64 {
 		m := map[Kind]float64{}

@@ -17,8 +17,8 @@ const (
 	Grant    Kind = "lease grant"
 	Count    Kind = "count"
 	Health   Kind = "health"
-	// Watched stands for watch events, not requests. An event's latency is the time from the scheduled start
-	// of its write to the arrival of the event.
+	// Watched is the Kind for watch events, which are not requests. An event's latency runs from the scheduled
+	// start of the write that caused it until the event arrives.
 	Watched Kind = "event delivered"
 )
 
@@ -40,11 +40,12 @@ const (
 
 	// nodePeriod is how often a node renews its lease, in seconds.
 	nodePeriod = 10
-	// minPerSecond is the lowest rate of revision reads and of progress requests. Even an idle cluster sends them.
+	// minPerSecond is the lowest rate for two kinds of request: reads of the current revision, and progress
+	// requests. Even an idle cluster sends both kinds.
 	minPerSecond = 1
 )
 
-// rate is the number of requests per second of one kind.
+// rate is the frequency of one kind of request, in requests per second.
 type rate struct {
 	kind      Kind
 	perSecond float64

@@ -17,7 +17,7 @@ import (
 // watcher is the watch that kube-apiserver's cache keeps on a resource.
 type watcher struct {
 	stream grpc.ClientStream
-	mu     sync.Mutex // guards the fields below, and sends on stream
+	mu     sync.Mutex // guards the fields below, and serializes calls of stream.SendMsg
 	// writeDue maps a revision to the time at which its write was due.
 	writeDue map[int64]time.Time
 	// eventArrival maps a revision to the time at which its event arrived. An event may arrive before the write's

@@ -54,7 +54,7 @@ func TestNoCoordinatedOmission(t *testing.T) {
 	})
 }
 
-// A delayed request is measured from when it was due.
+// TestOutstanding checks that a delayed request's latency counts from the time when the request was due.
 func TestOutstanding(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		begin := time.Now()

@@ -46,7 +46,7 @@ func (p *Puts) RunUntil(ctx context.Context, begin time.Time, r *Recorder) error
 			Key: p.Key(i * keyStep % p.Keys), Value: pool[i%valueOffsets:][:p.ValueBytes],
 		}, grpc.WaitForReady(true))
 		if err != nil {
-			once.Do(func() { failed = fmt.Errorf("a put: %w", err) })
+			once.Do(func() { failed = fmt.Errorf("put failed: %w", err) })
 			stop()
 			return
 		}

@@ -77,7 +77,7 @@ const (
 // server's address, and the durations of warm-up and measurement.
 func Main(ctx context.Context, args []string, out io.Writer) error {
 	if len(args) != 4 {
-		return errors.New("want: kind address warmup measure")
+		return errors.New("expected 4 arguments: client kind, server address, warm-up duration and measurement duration")
 	}
 	warmup, err1 := time.ParseDuration(args[2])
 	measure, err2 := time.ParseDuration(args[3])
@@ -183,7 +183,8 @@ func value(n int) []byte {
 	return b
 }
 
-// renew runs the nodes. Each sends one transaction per period, as kube-apiserver would.
+// renew simulates nodes that renew their leases. Each node sends one transaction per period, as kube-apiserver
+// would on its behalf.
 func renew(ctx context.Context, c *client) error {
 	conn, err := process.Dial(c.address)
 	if err != nil {
@@ -285,7 +286,7 @@ func list(ctx context.Context, c *client) error {
 					return err
 				}
 			} else if got < pods*podBytes {
-				return fmt.Errorf("a list of all pods has only %d bytes", got)
+				return fmt.Errorf("listing all pods returned only %d bytes", got)
 			}
 		}
 		return nil
@@ -315,7 +316,7 @@ func closeAll(conns []*grpc.ClientConn) {
 	}
 }
 
-// Prepare puts the keys that lists read.
+// Prepare writes the keys that the list requests will read.
 func Prepare(ctx context.Context, address string) error {
 	conn, err := process.Dial(address)
 	if err != nil {

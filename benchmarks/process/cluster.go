@@ -17,7 +17,7 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/ports"
 )
 
-// Cluster is one server, or several that are members of one cluster. Their usage is summed.
+// Cluster is a single server, or the members of one cluster. Its resource usage is the sum over its servers.
 type Cluster []*Server
 
 // Start starts a new cluster of n members, and waits until all members answer. Each member gets a subdirectory of dir.

@@ -79,7 +79,7 @@ func TestArguments(t *testing.T) {
 	require.False(t, IsEtcd("/etcd/pebbledash"))
 }
 
-// A killed server can be restarted in the same directory, and stopping it is not an error.
+// A killed server can be restarted in the same directory. Calling Stop on a killed server is not an error.
 func TestRestart(t *testing.T) {
 	dir := t.TempDir()
 	bin := filepath.Join(dir, "server")

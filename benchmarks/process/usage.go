@@ -34,7 +34,7 @@ func (u Usage) Since(earlier Usage) Usage {
 func (s *Server) Usage() (Usage, error) {
 	cpu, err := cpuTime(s.cmd.Process.Pid)
 	if err != nil {
-		return Usage{}, fmt.Errorf("CPU time of process %d: %w", s.cmd.Process.Pid, err)
+		return Usage{}, fmt.Errorf("cannot read the CPU time of process %d: %w", s.cmd.Process.Pid, err)
 	}
 	io, err := os.ReadFile(s.proc("io"))
 	if err != nil {
@@ -115,7 +115,7 @@ func field(text []byte, name string) (int64, error) {
 		}
 		return strconv.ParseInt(string(words[0]), 10, 64)
 	}
-	return 0, fmt.Errorf("process: no %q in %q", name, text)
+	return 0, fmt.Errorf("process: cannot find field %q in %q", name, text)
 }
 
 // DiskBytes returns the disk space that the data directory uses.

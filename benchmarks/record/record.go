@@ -21,7 +21,7 @@ type File struct {
 	Name string `json:"-"`
 	// Mode is the benchmark's mode.
 	Mode string `json:"mode"`
-	// Last names the server that all ratios are relative to.
+	// Last is the name of the last server in the run. It is the baseline for all ratios.
 	Last string `json:"last"`
 	// About describes the machine, the versions and the time.
 	About [][2]string `json:"about"`

@@ -98,7 +98,8 @@ var Goals = []Goal{
 // Verdict is the result for a goal.
 type Verdict struct {
 	Goal
-	// Measured is the value or the ratio, or NaN if it was not measured.
+	// Measured is the value or the ratio that is compared with the goal's bound. It is NaN if the goal was not
+	// measured.
 	Measured stats.Summary
 	// File is the name of the result that Measured comes from.
 	File string

@@ -161,7 +161,7 @@ func (c *client) beginTxn(ctx context.Context) error {
 }
 
 // errCompare aborts the run when a compare fails. Such a transaction writes nothing, and would flatter the result.
-var errCompare = errors.New("a transaction's compare failed, though nobody else writes its key")
+var errCompare = errors.New("the comparison in a transaction failed, although no other client writes that key")
 
 func (c *client) txn(ctx context.Context, size int) error {
 	i := c.random.IntN(txnKeys)

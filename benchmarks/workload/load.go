@@ -90,7 +90,7 @@ type Population struct {
 // Resource returns the name of resource number i.
 func Resource(i int) string { return fmt.Sprintf("resource%02d", i) }
 
-// populated is the folder of a population's keys.
+// populated is the name of the folder that holds the keys of a Population.
 const populated = "population"
 
 // Key returns key i.
@@ -192,7 +192,8 @@ func ParseShapes(text string) ([]Shape, error) {
 		s.Leader = leader
 		if n, err := fmt.Sscanf(counts, "%d/%d", &s.Conns, &s.Clients); n != 2 || err != nil || s.String() != one ||
 			s.Conns < 1 || s.Clients < s.Conns {
-			return nil, fmt.Errorf("%q is not conns/clients with at least as many clients as connections", one)
+			return nil, fmt.Errorf("invalid shape %q: want conns/clients, with at least one connection and at least as "+
+				"many clients as connections", one)
 		}
 		shapes = append(shapes, s)
 	}

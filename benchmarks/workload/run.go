@@ -16,7 +16,7 @@ import (
 	"github.com/pebbledash/pebbledash/benchmarks/process"
 )
 
-// Prepare puts the keys that the get loads read.
+// Prepare writes the keys that the "get" workloads will read.
 func Prepare(ctx context.Context, conn *grpc.ClientConn) error {
 	const clients = 64
 	values := randomBytes()

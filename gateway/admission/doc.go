@@ -18,12 +18,12 @@
 // Each class has its own seats and queues. Classes do not lend seats to each other, because a lent seat
 // might not be available when its owner needs it.
 //
-//	exempt    health checks, status, members, lease revokes; no limit
-//	leases    node leases, and those of kube-apiserver     1/4 of Config.MaxMutatingInflight
-//	mutating  all other requests that may change keys      3/4 of Config.MaxMutatingInflight
-//	lists     ranges of more than one key                  1/2 of Config.MaxInflight
-//	readonly  reads of one key                             1/2 of Config.MaxInflight
-//	passwords logins, and passwords that are set           1/4 of the processors
+//	exempt     health checks, status, members, lease revokes  no limit
+//	leases     node leases and kube-apiserver's leases        1/4 of Config.MaxMutatingInflight
+//	mutating   all other requests that may change keys        3/4 of Config.MaxMutatingInflight
+//	lists      ranges of more than one key                    1/2 of Config.MaxInflight
+//	readonly   reads of one key                               1/2 of Config.MaxInflight
+//	passwords  logins, and requests that set a password       1/4 of the processors
 //
 // Leases have their own class because Kubernetes considers a node lost if its lease is renewed late. Lists are
 // separate because one list takes as long as thousands of single reads. Exempt requests are health checks, and
@@ -44,14 +44,13 @@
 // periodically. On machines with few processors, cmd/pebbledash/app doubles GOMAXPROCS, so that the kernel's
 // scheduler helps to share the CPU.
 //
-// It does not help to give writes fewer seats while many goroutines are runnable. Writes become a third slower,
-// and lease renewals do not become measurably faster.
+// One idea did not help: giving writes fewer seats while many goroutines are runnable. It made writes a third
+// slower, and did not make lease renewals measurably faster.
 //
 // # Invariants
 //
 //  1. A gate never has more seats in use than its limit.
-//  2. No request overtakes another that waits at the same gate, except by the order of the fair
-//     queues.
+//  2. No request overtakes another that waits at the same gate, unless the fair queues order them that way.
 //  3. Every admitted request releases its seats, even after a panic, a cancellation or a timeout.
 //  4. A request that need not wait takes no lock and allocates nothing.
 //

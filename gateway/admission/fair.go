@@ -45,8 +45,8 @@ type queue struct {
 	length      int
 	// number is the queue's index in fairQueues.all.
 	number int
-	// start is the virtual time at which the first request is due. The non-empty queue with the lowest start is served
-	// next.
+	// start is the virtual time at which this queue's first request is due. Among the non-empty queues, the one
+	// with the lowest start time is served next.
 	start time.Duration
 	// executing is the number of running requests that came from this queue.
 	executing int64
@@ -134,7 +134,7 @@ func (f *fairQueues) dispatch(w *waiter, at time.Time) {
 	q.seats += w.seats
 	f.charge(q, w.turn.charged)
 	if f.busy == 0 {
-		f.now = f.latest // No request waits, so past charges no longer count.
+		f.now = f.latest // No request is waiting, so forget what the queues were charged.
 	}
 }
 
@@ -164,7 +164,7 @@ func (f *fairQueues) remove(w *waiter) {
 
 // settle replaces the estimated charge of a finished request with its actual cost.
 func (f *fairQueues) settle(t turn, seats int64, now time.Time) {
-	const weight = 16 // f.guess is a moving average; a new request weighs 1/weight.
+	const weight = 16 // f.guess is a moving average, in which each new request counts for 1/weight.
 	took := now.Sub(t.began)
 	t.queue.executing--
 	t.queue.seats -= seats

@@ -9,8 +9,9 @@ import (
 	"google.golang.org/grpc/peer"
 )
 
-// A flow is all requests from one client for one resource. Each flow gets a fair share of the seats. Suppose that a
-// client floods the server with events. This delays neither other clients nor that client's requests for pods.
+// A flow consists of all requests from one client for one resource. Each flow gets a fair share of the seats.
+// For example, a client that floods the server with events delays neither other clients nor its own requests
+// for pods.
 //
 // A client is identified by its certificate's common name, or else by its address without the port.
 

@@ -74,13 +74,14 @@ func (g *gate) leave(seats int64, t turn, h *Handoff) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	if t.queue != nil {
-		// This request went through a queue, which was charged for its estimated seat time. Correct that charge.
+		// The request waited in a queue, and that queue was charged for the request's estimated seat time. Correct
+		// the charge now that the actual time is known.
 		g.fair.settle(t, seats, now)
 	}
 	g.seatLocked(now, h)
 }
 
-// take gives seats to a waiting request, if they are free.
+// take gives a waiting request the seats that it needs, if enough are free. It reports whether it did so.
 func (g *gate) take(seats int64) bool {
 	for {
 		old := g.state.Load()

@@ -1,7 +1,7 @@
 package admission
 
-// A Handoff collects waiting requests that were given seats. It belongs to one goroutine, which
-// calls Notify when it holds no locks.
+// A Handoff collects requests that were waiting and have just been given seats. It is owned by a single
+// goroutine, which calls Notify after releasing all its locks.
 type Handoff struct {
 	first, last *waiter
 	finished    []*Ticket

@@ -142,7 +142,7 @@ func New(cfg Config) (*Limiter, error) {
 			return nil, fmt.Errorf("admission: %q cannot have its own limit: the name is reserved", otherName)
 		}
 		if r := l.addResource(path, limit.N); r.gate == nil || r.gate.limit != int64(limit.N) {
-			return nil, fmt.Errorf("admission: %s has two limits", path)
+			return nil, fmt.Errorf("admission: conflicting request limits are set for %s", path)
 		}
 	}
 	l.register(cfg.Registerer)

@@ -224,7 +224,7 @@ func TestParseResourceLimits(t *testing.T) {
 	}
 }
 
-// No more requests run than there are seats.
+// The number of running requests never exceeds the number of seats.
 func TestLimitsHold(t *testing.T) {
 	limits, err := ParseResourceLimits("events#3,nodes#2")
 	require.NoError(t, err)
@@ -254,6 +254,7 @@ func TestLimitsHold(t *testing.T) {
 		all.Wait()
 		for i := range 6 {
 			// Events and pods compete for the same write seats, so one kind of request might never reach its own limit.
+			// That is why the test does not require the peak to equal the limit.
 			require.LessOrEqual(t, most[i].Load(), want[i], "%T", reqs[i])
 			require.GreaterOrEqual(t, most[i].Load(), min(want[i], 3)-1, "seats were left empty: %v", reqs[i])
 		}
@@ -288,8 +289,8 @@ func TestFairness(t *testing.T) {
 		}
 		stop.Store(true)
 		all.Wait()
-		// The 600 flooding requests share 6 seats. With a single queue, the polite client would wait for 100 rounds of
-		// requests.
+		// The 600 flooding requests share 6 seats. With a single queue, the polite client would wait behind all of
+		// them, for 100 times the duration of a request.
 		require.LessOrEqual(t, longest, 8*took)
 		require.Greater(t, flood.Load(), 4*polite.Load())
 	})
@@ -491,7 +492,7 @@ func TestGivingUp(t *testing.T) {
 		l.resourceOf([]byte("/registry/pods/")).whole.learn(1000, 1000, 1<<30)
 		l.resourceOf([]byte("/registry/nodes/")).whole.learn(1, 1, 1)
 		var inside []Visit
-		for range 35 { // Take 35 of the 40 seats of lists.
+		for range 35 { // Take 35 of the 40 seats that lists may use.
 			inside = append(inside, l.Arrive("", all("/registry/nodes/")))
 		}
 		ctx, cancel := context.WithCancel(t.Context())
@@ -538,7 +539,7 @@ func TestSeatsComeBack(t *testing.T) {
 				})
 			})
 		}
-		all.Wait() // The cleanup of newLimiter checks the seats.
+		all.Wait() // newLimiter's cleanup checks that all seats are free.
 	})
 }
 
@@ -598,7 +599,7 @@ func TestWidth(t *testing.T) {
 	v = l.Arrive("", pods)
 	v.Learn(1_000_000, 10_000, 10_000<<10)
 	v.Leave()
-	require.Equal(t, 50, width(pods)) // No list takes more seats than this.
+	require.Equal(t, 50, width(pods)) // 50 seats is the maximum for a list.
 	for range 60 {
 		v = l.Arrive("", pods)
 		v.Learn(1, 1, 100)
@@ -650,7 +651,7 @@ func TestMetricsAndDump(t *testing.T) {
 # TYPE pebbledash_current_inflight_requests gauge
 pebbledash_current_inflight_requests{request_kind="mutating"} 1
 pebbledash_current_inflight_requests{request_kind="readOnly"} 0
-# HELP pebbledash_flowcontrol_current_inqueue_requests Requests that are currently waiting for seats.
+# HELP pebbledash_flowcontrol_current_inqueue_requests Requests that are currently waiting in a queue.
 # TYPE pebbledash_flowcontrol_current_inqueue_requests gauge
 pebbledash_flowcontrol_current_inqueue_requests{priority_level="mutating",resource="events"} 1
 `), "pebbledash_current_inflight_requests", "pebbledash_flowcontrol_current_inqueue_requests"))

@@ -21,17 +21,17 @@ var (
 	descSeats = prometheus.NewDesc(flowcontrol+"current_executing_seats",
 		"Seats occupied by currently executing requests.", byResource, nil)
 	descWaiting = prometheus.NewDesc(flowcontrol+"current_inqueue_requests",
-		"Requests that are currently waiting for seats.", byResource, nil)
+		"Requests that are currently waiting in a queue.", byResource, nil)
 	descDispatched = prometheus.NewDesc(flowcontrol+"dispatched_requests_total",
 		"Requests that were admitted.", byResource, nil)
 	descRejected = prometheus.NewDesc(flowcontrol+"rejected_requests_total",
 		"Requests that were refused, or were cancelled while waiting.", append(byResource, "reason"), nil)
 	descLimit = prometheus.NewDesc(flowcontrol+"nominal_limit_seats",
-		"Number of seats.", byClass, nil)
+		"Concurrency limit, in seats. Each executing request occupies one or more seats.", byClass, nil)
 	descUsed = prometheus.NewDesc(flowcontrol+"current_limit_seats_used",
-		"Seats that are taken.", byClass, nil)
+		"Seats (units of request concurrency) that are in use.", byClass, nil)
 	descWaitingBytes = prometheus.NewDesc(flowcontrol+"current_inqueue_bytes",
-		"Bytes of the requests that are waiting for seats.", byClass, nil)
+		"Bytes of the requests that are currently waiting in a queue.", byClass, nil)
 
 	descriptions = []*prometheus.Desc{
 		descInflight, descExecuting, descSeats, descWaiting, descDispatched, descRejected,
@@ -45,7 +45,7 @@ func (l *Limiter) register(reg prometheus.Registerer) {
 	}
 	waits := promauto.With(reg).NewHistogramVec(prometheus.HistogramOpts{
 		Name:    flowcontrol + "request_wait_duration_seconds",
-		Help:    "Time that queued requests waited for a seat. Requests admitted at once are not counted.",
+		Help:    "Time that requests waited in a queue before they could run. Requests that were admitted immediately are not counted.",
 		Buckets: []float64{.0002, .001, .005, .02, .05, .1, .2, .5, 1, 2, 5, 10, 15, 30},
 	}, byClass)
 	for c := Leases; c < classes; c++ {

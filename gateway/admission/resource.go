@@ -15,15 +15,15 @@ const maxResources = 1 << 9
 // maxResources.
 const otherName = "other"
 
-// resource holds the limiter's state for one resource. Its name is its path in kube-apiserver's keys: pods,
-// minions, services/specs, example.com/widgets.
+// resource holds the limiter's state for one resource. A resource is named by its path in kube-apiserver's
+// keys, such as "pods", "minions", "services/specs" or "example.com/widgets".
 type resource struct {
 	name string
 	// gate enforces the resource's own limit. It is nil if the resource has no limit.
 	gate *gate
-	// whole estimates lists of the entire resource.
+	// whole is the estimated size of a list that covers the entire resource.
 	whole estimate
-	// part estimates all other lists.
+	// part predicts the size of a list that covers only part of the resource.
 	part estimate
 
 	counts [classes]counts

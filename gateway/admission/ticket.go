@@ -22,7 +22,7 @@ type Ticket struct {
 	done  chan struct{}
 	timer clock.Timer
 
-	// mu guards the fields below until the wait is over. It is taken before the locks of gates.
+	// mu guards the fields below until the request has finished waiting. It must be taken before a gate's lock.
 	mu           sync.Mutex
 	visit        Visit
 	err          error
@@ -76,8 +76,8 @@ func (v *Visit) Ticket(caller any) *Ticket {
 
 // Enqueue queues the request without blocking. The caller must call Cancel when MaxWait has passed.
 //
-// notify is called when the request is admitted or refused, possibly before Enqueue returns. One call may receive
-// several tickets, so all tickets of a Limiter must use the same notify function.
+// notify is called when the request is admitted or refused, possibly before Enqueue returns. A single call of
+// notify may report several tickets, so all tickets of a Limiter must use the same notify function.
 func (t *Ticket) Enqueue(ctx context.Context, req any, notify func([]*Ticket)) {
 	var h Handoff
 	t.mu.Lock()

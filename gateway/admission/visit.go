@@ -22,8 +22,9 @@ type Visit struct {
 	inside bool
 }
 
-// Arrive classifies a request, and admits it if it need not wait. If Visit.Inside then reports true, the caller must
-// later call Leave. Otherwise the caller must call Wait or Ticket.
+// Arrive classifies a request, and admits it if that is possible without waiting. Visit.Inside reports whether
+// the request was admitted. If it was, the caller must later call Leave. If not, the caller must call Wait or
+// Ticket.
 func (l *Limiter) Arrive(method string, req any) Visit {
 	c := l.classify(method, req)
 	v := Visit{limiter: l, class: c.class, resource: l.other}

@@ -79,7 +79,8 @@ func (e *estimate) width(r *pb.RangeRequest) int {
 	return int(1 + keys*size/seatBytes)
 }
 
-// estimateOf returns the estimate for a list's range.
+// estimateOf returns the size estimate for a list that starts at key. A resource has two estimates: one for
+// lists of the whole resource, and one for lists of a part.
 func (l *Limiter) estimateOf(key []byte, r *resource) *estimate {
 	if l.isWhole(key, r) {
 		return &r.whole

@@ -182,7 +182,8 @@ func TestAuthors(t *testing.T) {
 	}
 }
 
-// In TestGapInHistory, the history lacks the version that set the pod's deletionTimestamp.
+// TestGapInHistory looks up the authors of a change when the history is missing the version that set the pod's
+// deletionTimestamp.
 func TestGapInHistory(t *testing.T) {
 	marked := pod(`"deletionTimestamp":"2026-01-01T12:00:00Z","deletionGracePeriodSeconds":30,"resourceVersion":"20"`)
 	var log memoryLog

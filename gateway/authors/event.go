@@ -71,8 +71,8 @@ func (r response) revision() int64 {
 
 // decodeBody decodes a JSON body. It returns the zero T if the body is missing or does not match T.
 func decodeBody[T any](body []byte) T {
-	// Field names are case-sensitive, as in kube-apiserver. Users control the bodies, so this code must read a body
-	// exactly as kube-apiserver did.
+	// Match field names case-sensitively, as kube-apiserver does. Users can put anything in a body, so this code
+	// must interpret the body exactly as kube-apiserver did.
 	var decoded, zero T
 	if len(body) == 0 || utiljson.Unmarshal(body, &decoded) != nil {
 		return zero
@@ -80,7 +80,8 @@ func decodeBody[T any](body []byte) T {
 	return decoded
 }
 
-// requests returns the writes that an event reports, with one request for each object if possible.
+// requests returns the write requests that an audit event reports. If the event covers several objects, the
+// result has one request for each object where possible.
 func (e *event) requests(prefix route.Prefix) []*auditlog.Request {
 	path, rawQuery, _ := strings.Cut(e.RequestURI, "?")
 	query, _ := url.ParseQuery(rawQuery) // kube-apiserver also ignores malformed parameters.
@@ -109,7 +110,7 @@ func (e *event) requests(prefix route.Prefix) []*auditlog.Request {
 			break
 		}
 		if meta.DeletionTimestamp != "" && meta.DeletionGracePeriodSeconds == 0 && len(meta.Finalizers) == 0 && !e.mayHaveNamespaceFinalizers() {
-			r.Verb, r.Revision = auditlog.Finalize, 0 // Before Kubernetes 1.38 the response has the previous revision.
+			r.Verb, r.Revision = auditlog.Finalize, 0 // Ignore the response's revision: before Kubernetes 1.38 it is the previous one.
 		} else if expected, _ := strconv.ParseInt(e.ObjectRef.ResourceVersion, 10, 64); expected != 0 && r.Revision != 0 {
 			if r.Wrote = r.Revision != expected; !r.Wrote {
 				return nil // The update changed nothing.
@@ -189,9 +190,9 @@ func (e *event) isDryRun(query url.Values) bool {
 	case len(e.RequestObject) > 0:
 		return len(decodeBody[options](e.RequestObject).DryRun) > 0
 	}
-	// kube-apiserver ignores the query of a delete request that has a body. This event has no request body, but the
-	// request may still have had one, because the audit policy may omit bodies. A response body in the event shows
-	// that the policy records bodies. Trust the query only in that case.
+	// The event has no request body, so only the query can indicate a dry run. But kube-apiserver ignores the query
+	// if a delete request has a body, and the audit policy may have omitted that body from the event. Trust the
+	// query only if the event has a response body, which proves that the policy records bodies.
 	return query.Has("dryRun") && len(e.ResponseObject) > 0
 }
 
@@ -208,7 +209,7 @@ func (e *event) folder(prefix route.Prefix, urlPath string) (string, bool) {
 	folder := prefix.Join(path) + "/"
 	// Use the event's namespace only if the URL has it too. The request body may name a namespace even for a
 	// cluster-scoped object. kube-apiserver ignores such a namespace.
-	urlPath, _ = url.PathUnescape(urlPath) // kube-apiserver refuses a malformed path.
+	urlPath, _ = url.PathUnescape(urlPath) // This cannot fail: kube-apiserver refuses malformed paths.
 	if ref.Namespace != "" && !e.isNamespace() && strings.Contains(urlPath, "/namespaces/"+ref.Namespace+"/") {
 		folder += ref.Namespace + "/"
 	}
@@ -243,7 +244,7 @@ func (e *event) deletedItems(r *auditlog.Request, folder, selector string) (all 
 		Items []response `json:"items"`
 	}
 	items := decodeBody[list](e.ResponseObject).Items
-	// If the objects are unknown or too many, record one request for the whole collection.
+	// If the response does not list the objects, or lists too many, record one request for the whole collection.
 	if items == nil || len(items) > maxItems {
 		if r.Key = folder; len(selector) <= maxKeyBytes {
 			r.Selector = selector

@@ -45,8 +45,8 @@ func (f Finder) Authors(before, after *historypb.Version) []*historypb.Author {
 	if err != nil {
 		return nil
 	}
-	// Also find the requests that address the key's whole collection. If this lookup fails, a certain match among
-	// the other requests is still valid. So err is checked only after the matching.
+	// Also find the requests that address the key's whole collection. This lookup may fail, but a request that is
+	// proven to have made the change (certainMatch) is a valid result anyway. So check err only after the matching.
 	collection, err := f.Source.Find(key[:strings.LastIndexByte(key, '/')+1], from, to)
 	if len(requests)+len(collection) == 0 {
 		return nil
@@ -74,12 +74,12 @@ type verdict int
 
 const (
 	noMatch verdict = iota
-	// maybeMatch means that the object, the verb, the field manager and the time match.
+	// maybeMatch means that the request and the change agree in object, verb, field manager and time.
 	maybeMatch
-	// namedMatch means that the response identifies the version or the object. That does not prove that the
-	// request made the change, because a request that changes nothing also returns the current version.
+	// namedMatch means that the request's response identifies the version or the object. This is no proof that the
+	// request made the change: a request that changes nothing also gets the current version in its response.
 	namedMatch
-	// certainMatch means that the response proves that the request made the change.
+	// certainMatch means that the response is proof that this request made the change.
 	certainMatch
 )
 
@@ -190,9 +190,9 @@ func (c *change) matchUpdate(r *auditlog.Request) verdict {
 }
 
 // managedFieldsConfirm reports whether the object's managedFields attribute the change to r's field manager. It
-// ignores managedFields entries that are older than the start of r, comparing whole seconds.
+// ignores managedFields entries from before r started. Times are compared in whole seconds.
 func (c *change) managedFieldsConfirm(r *auditlog.Request) bool {
-	if r.Subresource == "scale" { // A scale leaves no time in the managed fields; a scale to 0, no manager.
+	if r.Subresource == "scale" { // Scaling records no time in managedFields, and scaling to 0 records no manager.
 		return c.prev != nil && c.cur != nil && c.allowsSubresource(r)
 	}
 	return len(c.managers) > 0 && slices.ContainsFunc(c.cur.GetManagedFields(), func(e metav1.ManagedFieldsEntry) bool {
@@ -228,7 +228,7 @@ func (c *change) allowsSubresource(r *auditlog.Request) bool {
 func (c *change) matchMark(r *auditlog.Request) verdict {
 	switch {
 	case c.cur == nil || c.prev == nil && c.cur.GetDeletionTimestamp() != nil:
-		return min(c.byRevision(r), maybeMatch) // The change may or may not have marked the object for deletion.
+		return min(c.byRevision(r), maybeMatch) // It is unknown whether the change marked the object for deletion.
 	case !c.isMarked:
 		// An eviction adds a condition to the pod's status before deleting the pod. So a change that affects
 		// only the status may come from this request.
@@ -249,8 +249,8 @@ func (c *change) matchMark(r *auditlog.Request) verdict {
 	return c.byRevision(r)
 }
 
-// isListedBy reports whether r is a deletecollection whose response lists the object. It returns false if the object
-// was already being deleted.
+// isListedBy reports whether r is a deletecollection request whose response lists the changed object. It
+// returns false if the object was already marked for deletion before the change.
 func (c *change) isListedBy(r *auditlog.Request) bool {
 	return r.Revision == 0 && r.UID != "" && c.prev != nil && !c.wasMarked()
 }
@@ -259,16 +259,16 @@ func (c *change) matchRemoval(r *auditlog.Request) verdict {
 	hadFinalizers := c.prev != nil && (len(c.prev.GetFinalizers()) > 0 || hasNamespaceFinalizers(c.prev))
 	switch r.Verb {
 	case auditlog.Finalize:
-		// If the object had no finalizers, the match is uncertain: r may be an ordinary update that succeeded
+		// The match is certain only if the object had finalizers. Otherwise r may be an ordinary update that succeeded
 		// while another request removed the object.
 		if hadFinalizers {
 			return certainMatch
 		}
 		return maybeMatch
 	case auditlog.Remove:
-		// The match is certain if the revisions are equal. It is also certain if the audit event had bodies and the
-		// object's previous version is known. The bodies rule out a dry run. The previous version's UID rules out
-		// another object of the same name.
+		// The match is certain if the revisions are equal. It is also certain if both of these are true:
+		//   - The audit event included the request and response bodies. They rule out a dry run.
+		//   - The object's previous version is known. Its UID rules out another object of the same name.
 		if r.HadBodies && c.prev != nil || r.Revision == c.Revision {
 			return certainMatch
 		}

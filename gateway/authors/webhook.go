@@ -32,7 +32,7 @@ const (
 )
 
 var (
-	errNoEventList   = errors.New("the body is not an EventList of audit.k8s.io/v1 in JSON")
+	errNoEventList   = errors.New("the request body is not a JSON-encoded audit.k8s.io/v1 EventList")
 	errEventTooLarge = fmt.Errorf("an event is larger than %d MiB; set kube-apiserver's --audit-webhook-truncate-enabled", maxEventBytes>>20)
 	errBusy          = errors.New("too many batches of audit events are being received at once")
 	errFuture        = errors.New("an event's timestamp is in the future; synchronise the clocks of kube-apiserver and this member")
@@ -95,7 +95,7 @@ func (h *Webhook) authorize(r *http.Request) (code int, err error) {
 		return http.StatusUnauthorized, err
 	}
 	if r.TLS == nil || len(r.TLS.VerifiedChains) == 0 {
-		return http.StatusUnauthorized, errors.New("audit events need a client certificate")
+		return http.StatusUnauthorized, errors.New("a client certificate is required to send audit events")
 	}
 	if name := r.TLS.VerifiedChains[0][0].Subject.CommonName; !slices.Contains(h.cfg.AllowedNames, name) {
 		return http.StatusForbidden, fmt.Errorf("the common name %q is not in --audit-webhook-allowed-cn", name)

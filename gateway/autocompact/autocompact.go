@@ -96,7 +96,8 @@ func (r *runner) target() int64 {
 func (r *runner) compact(ctx context.Context) {
 	now := r.Clock.Now()
 	target := r.target()
-	// Allow half a tick of slack, because a late tick shortens the next interval.
+	// If the last compaction ran on a late tick, slightly less than r.interval may have passed. So allow half a
+	// tick of slack.
 	if now.Sub(r.lastTime) < r.interval-r.tick/2 || target <= r.lastRevision || target <= 1 {
 		return
 	}

@@ -31,7 +31,8 @@ type Options struct {
 	// Progress, if not nil, is called on the caller's goroutine.
 	Progress func(Progress)
 
-	// onBegin, if not nil, is called before the transfer. Only a Follower sets it, and creator.isFatal relies on that.
+	// onBegin, if not nil, is called before the transfer. Only a Follower may set it, because creator.isFatal uses
+	// it to recognize a Follower.
 	onBegin func(line string, mark backup.Mark)
 }
 
@@ -86,7 +87,7 @@ func (c *creator) begin(ctx context.Context, conn *grpc.ClientConn) error {
 	}
 	err := c.beginFull(ctx, conn)
 	if status.Code(err) == codes.Unimplemented {
-		return fmt.Errorf("the server is not Pebbledash; \"etcdctl snapshot save\" works with etcd and with Pebbledash: %w", err)
+		return fmt.Errorf("the server is not Pebbledash (to back up etcd, use \"etcdctl snapshot save\"): %w", err)
 	}
 	return err
 }
@@ -94,8 +95,8 @@ func (c *creator) begin(ctx context.Context, conn *grpc.ClientConn) error {
 // isFatal reports whether an error from the Changes RPC must fail the backup.
 func (c *creator) isFatal(err error) bool {
 	// The RPC fails if the member has no quorum, is a learner or runs an older version. Such a member can still
-	// send a full backup, but that backup begins a new line of backups. A new line is acceptable for
-	// "backup create", but not for a Follower. Only a Follower sets c.onBegin.
+	// send a full backup, but that backup cannot continue the current line of backups. "backup create" may begin
+	// a new line, but a Follower must not. c.onBegin is set only for a Follower.
 	return c.onBegin != nil && err != nil && !isDiverged(err)
 }
 
@@ -128,9 +129,9 @@ func manifestOf(head *backuppb.Head) *backup.Manifest {
 	}
 }
 
-// chooseLine returns the name of the backup.Line for a new full backup. It keeps the previous backup's line if the
-// member confirms that the cluster's history has not diverged. If the member cannot check, chooseLine sets
-// m.Unconfirmed.
+// chooseLine returns the name of the backup.Line for a new full backup. If the member confirms that the
+// cluster's history has not diverged, chooseLine returns the previous backup's line. If the member cannot tell
+// whether the history has diverged, chooseLine sets m.Unconfirmed.
 func (c *creator) chooseLine(ctx context.Context, client backuppb.BackupClient, m *backup.Manifest) (string, error) {
 	// Derive the line's name deterministically, so that concurrent writers choose the same name.
 	seed := m.ClusterID

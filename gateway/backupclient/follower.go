@@ -18,9 +18,9 @@ import (
 const (
 	// maxBackoff bounds the pause after a failed backup.
 	maxBackoff = time.Minute
-	// minSpacing limits the rate of the extra backups that are taken after a gap in the segments. An extra backup
-	// starts at least minSpacing*Interval after the previous backup. Without this limit, a client that keeps
-	// compacting at the newest revision would cause a gap, and thus a backup, in every Interval.
+	// minSpacing is the minimum time between a backup and an extra backup, in multiples of Interval. An extra
+	// backup is taken after a gap in the segments. A client that keeps compacting at the newest revision causes a
+	// gap in every Interval. Without this limit, each of those gaps would cause a backup.
 	minSpacing = 5
 )
 
@@ -59,7 +59,7 @@ type Follower struct {
 	restorable bool
 	// end is the revision and time of the newest backup or segment in the current backup.Line.
 	end backup.Point
-	// coveredAt is when the repository last contained every write. It has a monotonic clock reading.
+	// coveredAt is the last time at which the repository was fully up to date. It has a monotonic clock reading.
 	coveredAt time.Time
 	// backedUpAt is when the last backup began. It has a monotonic clock reading.
 	backedUpAt time.Time
@@ -67,7 +67,7 @@ type Follower struct {
 	caughtUp bool
 }
 
-// position is a mark, together with the line of backups that it belongs to.
+// position is a backup.Mark and the name of the backup.Line that the mark belongs to.
 type position struct {
 	line string
 	mark backup.Mark
@@ -81,7 +81,7 @@ func NewFollower(cfg FollowConfig) *Follower {
 	return f
 }
 
-// Following reports whether the repository has caught up with the cluster since the start.
+// Following reports whether the repository has caught up with the cluster at least once since f started.
 func (f *Follower) Following() bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -221,8 +221,8 @@ func (f *Follower) backUp(ctx context.Context, began time.Time) (err error) {
 func (f *Follower) onBackupBegin(line string, mark backup.Mark) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	// Let the segments start from mark without waiting for the backup to finish. By then, mark's revision might
-	// have been compacted.
+	// Start the segments at mark right away. If they waited for the backup to finish, mark's revision might be
+	// compacted in the meantime.
 	if f.next == nil || f.next.line != line {
 		f.next, f.restorable, f.end = &position{line, mark}, false, backup.Point{}
 	}

@@ -33,7 +33,7 @@ func newMetrics(f *Follower) *metrics {
 		}
 	}
 	auto.NewGaugeFunc(prometheus.GaugeOpts{
-		Name: "pebbledash_backup_lag_seconds", Help: "Time since the repository last had every acknowledged write.",
+		Name: "pebbledash_backup_lag_seconds", Help: "Time since the backup repository was last up to date with all acknowledged writes.",
 	}, since(&f.coveredAt))
 	auto.NewGaugeFunc(prometheus.GaugeOpts{
 		Name: "pebbledash_backup_last_backup_age_seconds", Help: "Age of the newest full or incremental backup.",
@@ -44,11 +44,15 @@ func newMetrics(f *Follower) *metrics {
 	m := &metrics{
 		revision: auto.NewGauge(prometheus.GaugeOpts{Name: "pebbledash_backup_revision", Help: "Newest revision that can be restored."}),
 		gaps: auto.NewCounter(prometheus.CounterOpts{
-			Name: "pebbledash_backup_gaps_total", Help: "Times that changes could not be followed: they were compacted, or the cluster was replaced.",
+			Name: "pebbledash_backup_gaps_total", Help: "Number of gaps in the backed-up changes. A gap occurs when " +
+				"changes are compacted before they are backed up, or when the cluster is restored or replaced.",
 		}),
-		failures: auto.NewCounterVec(prometheus.CounterOpts{Name: "pebbledash_backup_failures_total", Help: "Failed attempts to add a segment, add a backup, or prune."}, []string{"task"}),
-		count:    auto.NewCounterVec(prometheus.CounterOpts{Name: "pebbledash_backup_added_total", Help: "Backups and segments that were added."}, []string{"kind"}),
-		bytes:    auto.NewCounterVec(prometheus.CounterOpts{Name: "pebbledash_backup_added_bytes_total", Help: "Bytes that backups and segments have added."}, []string{"kind"}),
+		failures: auto.NewCounterVec(prometheus.CounterOpts{Name: "pebbledash_backup_failures_total", Help: "Failed " +
+			"attempts to store changes, take a backup, or prune the repository, by task."}, []string{"task"}),
+		count: auto.NewCounterVec(prometheus.CounterOpts{Name: "pebbledash_backup_added_total", Help: "Number of " +
+			"backups and segments added to the repository. A segment holds changes made between backups."}, []string{"kind"}),
+		bytes: auto.NewCounterVec(prometheus.CounterOpts{Name: "pebbledash_backup_added_bytes_total", Help: "Bytes " +
+			"added to the repository by backups and by the changes stored between them (segments)."}, []string{"kind"}),
 	}
 	for _, task := range []string{taskSegment, taskBackup, taskPrune} {
 		m.failures.WithLabelValues(task)

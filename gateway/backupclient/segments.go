@@ -18,7 +18,8 @@ const (
 	// idleInterval is the time between two segments while the cluster has no changes. These empty segments record
 	// that the repository covers the idle period.
 	idleInterval = 10 * time.Second
-	// headLimit is how long a member may take to begin a segment, before the next endpoint is tried.
+	// headLimit is how long to wait for a member to begin sending a segment. After that, the next endpoint
+	// is tried.
 	headLimit = 10 * time.Second
 	// lastSegmentLimit is how long a stopping Follower may take to store its last segment.
 	lastSegmentLimit = 5 * time.Second
@@ -26,7 +27,7 @@ const (
 	logInterval = time.Minute
 )
 
-// segmenter adds a Follower's segments.
+// segmenter writes segments to the repository on behalf of a Follower.
 type segmenter struct {
 	*Follower
 	repository *backup.Repository
@@ -41,7 +42,7 @@ type segmenter struct {
 	last backup.ChangesHead
 	// storedAt is when that segment was stored.
 	storedAt time.Time
-	// loggedAt is when a failure was last logged. It is zero while segments succeed.
+	// loggedAt is when a failure was last logged. It is zero as long as segments are stored successfully.
 	loggedAt time.Time
 }
 
@@ -57,7 +58,7 @@ func (s *segmenter) run(ctx context.Context) {
 			last, cancel := context.WithTimeout(context.WithoutCancel(ctx), lastSegmentLimit)
 			defer cancel()
 			if s.step(last); last.Err() != nil {
-				s.cfg.Logger.Warn("timed out storing the last changes before stopping", "limit", lastSegmentLimit)
+				s.cfg.Logger.Warn("could not store the last changes before shutdown: timed out", "limit", lastSegmentLimit)
 			}
 			return
 		}
@@ -86,7 +87,7 @@ func (s *segmenter) step(ctx context.Context) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	switch {
-	case s.next != from: // A backup has begun another line.
+	case s.next != from: // Meanwhile a backup has started a new backup.Line.
 	case err == nil:
 		s.extendLocked(backup.Point{Revision: s.last.To.Revision, Time: s.last.Time})
 		if s.next = (&position{from.line, to}); s.restorable {
@@ -97,9 +98,10 @@ func (s *segmenter) step(ctx context.Context) {
 		s.next, s.restorable = nil, false
 		s.metrics.gaps.Inc()
 		if isDiverged(err) {
-			s.cfg.Logger.Warn("the cluster was restored or replaced; taking a full backup to start a new line of backups", "line", from.line, "revision", from.mark.Revision)
+			s.cfg.Logger.Warn("the cluster was restored or replaced; starting over with a full backup", "line", from.line, "revision", from.mark.Revision)
 		} else {
-			s.cfg.Logger.Warn("changes were compacted before they were stored; taking a backup to continue after the gap", "line", from.line, "revision", from.mark.Revision)
+			s.cfg.Logger.Warn("the cluster compacted some changes before they were backed up; taking a new backup to "+
+				"continue after the gap", "line", from.line, "revision", from.mark.Revision)
 		}
 		select {
 		case s.backupNeeded <- struct{}{}:

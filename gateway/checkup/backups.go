@@ -16,8 +16,8 @@ const (
 func (c *Cluster) backups(now time.Time) []Finding {
 	var times []time.Time
 	var followed time.Time
-	// The reports list every backup made after knownSince. Earlier backups may be missing, because a member
-	// forgets its backups when it restarts.
+	// The reports cover the latest backups made after knownSince. Earlier backups may be missing, because a
+	// member forgets its backups when it restarts.
 	var knownSince time.Time
 	for _, m := range c.Members {
 		if m.Report == nil {
@@ -50,7 +50,7 @@ func (c *Cluster) backups(now time.Time) []Finding {
 	age := now.Sub(knownSince)
 	due, f := defaultMaxAge, Finding{
 		Level: Warn, What: "No member has served a backup or a snapshot for " + Span(age) + ".",
-		Advice: `Check the job that takes them, or set one up with "pebbledash backup".`,
+		Advice: "Check your backup job, or set one up with \"pebbledash backup\".",
 	}
 	if isFollowLast {
 		due, f.What, f.Advice = followPause, "The continuous backup has fetched nothing for "+Span(age)+".", `Check that "pebbledash backup follow" runs, and read its log.`
@@ -75,8 +75,8 @@ func regularInterval(times []time.Time) time.Duration {
 	}
 	slices.Sort(gaps)
 	least, median, most := gaps[0], gaps[len(gaps)/2], gaps[len(gaps)-1]
-	// If backups are irregular or very close together, they were probably taken by hand. The limits have some slack,
-	// because a member may take up to sampleInterval to notice a backup.
+	// Backups that are irregular or very close together were probably taken by hand. The thresholds below allow for
+	// a member needing up to sampleInterval to notice a backup.
 	if least < 4*sampleInterval || most-least > median/10+2*sampleInterval {
 		return 0
 	}

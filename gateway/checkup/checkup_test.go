@@ -129,18 +129,18 @@ func TestFindings(t *testing.T) {
 		},
 		{func(c *cluster) { c[1].diskErr = errors.New("stalled") }, "bad [m2] The disk does not work: stalled."},
 		{func(c *cluster) { c[1].sync(fewOutliers) }, ""},
-		{func(c *cluster) { c[1].sync(5) }, "warn [m2] The disk is slow: more than 1% of the log's syncs take over half a second."},
+		{func(c *cluster) { c[1].sync(5) }, "warn [m2] The disk is slow: more than 1% of raft log syncs take longer than half a second."},
 		{func(c *cluster) { c[1].sync(5); c.pass(2 * shortWindow) }, ""},
 		{func(c *cluster) { c[0].expireIn(29 * day) }, ""},
 		{func(c *cluster) { c[0].expireIn(6 * day); c[2].expireIn(6 * day) }, "warn [m1 m3] The certificate for members expires in 5 days."},
 		{func(c *cluster) { c[1].expireIn(-day) }, "bad [m2] The certificate for members has expired."},
 		{func(c *cluster) { c[1].clock.Advance(maxOffset) }, ""},
-		{func(c *cluster) { c[1].clock.Advance(5 * time.Minute) }, "warn [m2] The clock is 5 minutes ahead of this member's."},
-		{func(c *cluster) { c[0].clock.Advance(3 * time.Second) }, "warn [m2 m3] The clock is 3 seconds behind this member's."},
+		{func(c *cluster) { c[1].clock.Advance(5 * time.Minute) }, "warn [m2] The member's clock is 5 minutes ahead of the clock of the member that ran this check."},
+		{func(c *cluster) { c[0].clock.Advance(3 * time.Second) }, "warn [m2 m3] The member's clock is 3 seconds behind the clock of the member that ran this check."},
 		{func(c *cluster) { c[0].closed, c[1].closed = 5000, 4500 }, "warn [m3] The member is more than 1000 revisions behind."},
 		{func(c *cluster) { c[1].closed, c[2].closed = 5000, 5000 }, "warn [m1] The member is more than 1000 revisions behind."},
 		{func(c *cluster) { c[2].isDown = true }, "warn [m3] The member is down, or cannot be reached from this one."},
-		{func(c *cluster) { c[2].askErr = context.DeadlineExceeded }, "warn [m3] The member runs, but has not reported its condition."},
+		{func(c *cluster) { c[2].askErr = context.DeadlineExceeded }, "warn [m3] The member is running, but has not reported its status."},
 		{
 			func(c *cluster) { c[2].askErr = member.ErrNoReports },
 			"warn [m3] The member runs an older version, which does not report its disk, certificates and clock.",
@@ -155,7 +155,7 @@ func TestFindings(t *testing.T) {
 					alarm.Alarm{Kind: alarm.Corrupt, Member: 3}.Row(): nil,
 				}
 			},
-			"bad [] The data of member m3 differs from that of the others.\nbad [] The quota of the store is reached: it accepts no new data.",
+			"bad [] The data of member m3 differs from that of the others.\nbad [] The store has reached its quota and accepts no new data.",
 		},
 	} {
 		all := newCluster()

@@ -150,8 +150,8 @@ func (m *Member) absent(absence, what, advice string) {
 func (m *Member) judge() {
 	if m.Report == nil {
 		if m.Absence == "" {
-			m.absent("no answer", "The member runs, but has not reported its condition.",
-				"It may be starting or overloaded, or its disk may hang. Check its log and its /readyz.")
+			m.absent("no answer", "The member is running, but has not reported its status.",
+				"It may be starting or overloaded, or its disk may be unresponsive. Check its log and its /readyz endpoint.")
 		}
 		return
 	}
@@ -159,7 +159,7 @@ func (m *Member) judge() {
 	if m.Behind > maxBehind {
 		m.Findings = append(m.Findings, Finding{
 			Level: Warn, Topic: TopicLag, What: fmt.Sprintf("The member is more than %d revisions behind.", maxBehind),
-			Advice: "Reads from it wait, and its watches are late. Unless it has just started, check its disk, CPU and network.",
+			Advice: "Reads and watch events from this member are delayed. Unless it has just started, check its disk, CPU and network.",
 		})
 	}
 	if m.Offset.Abs() > maxOffset {
@@ -168,7 +168,8 @@ func (m *Member) judge() {
 			direction = "behind"
 		}
 		m.Findings = append(m.Findings, Finding{
-			Level: Warn, Topic: TopicClock, What: fmt.Sprintf("The clock is %s %s this member's.", Span(m.Offset.Abs().Round(time.Second)), direction),
+			Level: Warn, Topic: TopicClock, What: fmt.Sprintf("The member's clock is %s %s the clock of the member "+
+				"that ran this check.", Span(m.Offset.Abs().Round(time.Second)), direction),
 			Advice: "Times in the history and in the logs will be wrong. Synchronize the clocks of all machines with NTP.",
 		})
 	}
@@ -211,8 +212,8 @@ func (m *Monitor) alarms(c *Cluster) (all []Finding) {
 			continue
 		}
 		f := Finding{
-			Level: Bad, What: "The quota of the store is reached: it accepts no new data.",
-			Advice: "Delete keys or raise the quota, compact, and run etcdctl alarm disarm.",
+			Level: Bad, What: "The store has reached its quota and accepts no new data.",
+			Advice: "Delete keys or raise the quota. Then compact the store, and run \"etcdctl alarm disarm\".",
 		}
 		switch {
 		case a.Kind == alarm.Corrupt:
@@ -223,7 +224,7 @@ func (m *Monitor) alarms(c *Cluster) (all []Finding) {
 			f.What = "The data of member " + name + " differs from that of the others."
 			f.Advice = "Remove the member, add it again with an empty data directory, and run etcdctl alarm disarm."
 		case a.Group != "":
-			f.What = "The quota of group " + a.Group + " is reached: it accepts no new data."
+			f.What = "The quota of group " + a.Group + " is used up, so the group accepts no new data."
 		}
 		if !slices.ContainsFunc(all, func(other Finding) bool { return other.What == f.What }) {
 			all = append(all, f)

@@ -52,7 +52,7 @@ func diskFindings(left, total uint64) []Finding {
 // once an hour.
 type diskLog struct {
 	logger *slog.Logger
-	// These fields describe the last warning. The level is Good if no warning is active.
+	// level, left and at describe the last warning. If no warning is active, level is Good.
 	level Level
 	left  uint64
 	at    time.Time
@@ -61,8 +61,8 @@ type diskLog struct {
 func (d *diskLog) note(ctx context.Context, now time.Time, left, total uint64) {
 	level := diskLevel(left, total)
 	if level == Good {
-		// Clear the warning only if it would stay clear with 10% less free space. This keeps it from flapping around
-		// the threshold.
+		// Clear the warning only if the level would still be Good with 10% less free space. This keeps the warning
+		// from flapping around the threshold.
 		if d.level != Good && total > 0 && diskLevel(left-left/10, total) == Good {
 			d.logger.InfoContext(ctx, "the disk has enough free space again", "free_bytes", left, "total_bytes", total)
 			d.level = Good

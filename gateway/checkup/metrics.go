@@ -10,7 +10,7 @@ import (
 	dto "github.com/prometheus/client_model/go"
 )
 
-// These metrics are sampled although no rule refers to them.
+// These metrics are sampled too, although they are not in the rules table.
 const (
 	syncMetric        = "etcd_disk_wal_fsync_duration_seconds"
 	waitMetric        = "pebbledash_flowcontrol_request_wait_duration_seconds"
@@ -22,8 +22,8 @@ const (
 	// shortWindow and longWindow are the time windows that the monitoring alerts use.
 	shortWindow = 5 * time.Minute
 	longWindow  = 15 * time.Minute
-	// slowSync is the threshold for the 99th percentile of the duration of log syncs. slowWait is the same for the
-	// time that requests wait for admission. Both are in seconds.
+	// slowSync and slowWait are thresholds for 99th percentiles, in seconds. slowSync applies to the duration of
+	// log syncs. slowWait applies to the time that requests wait for admission.
 	slowSync = 0.512
 	slowWait = 1.0
 	// fewOutliers is how many slow observations are always tolerated. Otherwise a single slow sync could determine the
@@ -52,10 +52,10 @@ var rules = []rule{
 		Level: Bad, What: "LSM compactions have failed in the last 15 minutes.", Advice: "The member's log has the cause. Check the disk and its free space.",
 	}},
 	{"pebbledash_engine_slow_disk_operations_total", longWindow, 0, Finding{
-		Level: Warn, Topic: TopicSync, What: "Writes to the disk have taken more than 5 seconds in the last 15 minutes.", Advice: fasterDisk,
+		Level: Warn, Topic: TopicSync, What: "In the last 15 minutes, at least one disk write took more than 5 seconds.", Advice: fasterDisk,
 	}},
 	{"pebbledash_engine_write_stall_seconds_total", shortWindow, 3, Finding{
-		Level: Warn, Topic: TopicSync, What: "Writes have waited for the disk in the last 5 minutes.", Advice: fasterDisk,
+		Level: Warn, Topic: TopicSync, What: "In the last 5 minutes, writes stalled because the disk could not keep up.", Advice: fasterDisk,
 	}},
 	{"pebbledash_archive_failures_total", longWindow, 0, Finding{
 		Level: Warn, What: "Old versions could not be added to the history in the last 15 minutes.", Advice: "The history has a gap. The member's log has the cause.",
@@ -65,7 +65,7 @@ var rules = []rule{
 		Advice: "Unless members were restarted, look for a slow disk or a slow network, or raise --election-timeout.",
 	}},
 	{"etcd_server_proposals_failed_total", longWindow, 90, Finding{
-		Level: Warn, What: "Many writes have failed in the last 15 minutes.", Advice: "Look for changes of the leader and for members that cannot reach each other.",
+		Level: Warn, What: "Many writes have failed in the last 15 minutes.", Advice: "Check for leader changes and for members that cannot reach each other.",
 	}},
 	{"pebbledash_group_apply_lag_entries", 0, 1000, Finding{
 		Level: Warn, Topic: TopicLag, What: "More than 1000 committed entries are not applied yet.", Advice: "Reads from this member wait. Check its disk and its CPU.",
@@ -74,18 +74,19 @@ var rules = []rule{
 		Level: Warn, What: "Watchers are more than 1000 revisions behind.", Advice: "Give the member more CPU, or spread the watches over the members.",
 	}},
 	{"pebbledash_watchcache_overruns_total", longWindow, 0, Finding{
-		Level: Warn, What: "All watchers have had to catch up in the last 15 minutes.", Advice: "Changes came faster than they could be sent. Give the member more CPU.",
+		Level: Warn, What: "In the last 15 minutes, all watchers fell behind and had to catch up.", Advice: "Changes came faster than they could be sent. Give the member more CPU.",
 	}},
 	{"pebbledash_flowcontrol_rejected_requests_total", shortWindow, 0, Finding{
 		Level: Warn, What: "Requests have been rejected for overload in the last 5 minutes.", Advice: overloadAdvice,
 	}},
 	{"pebbledash_gateway_refused_connections_total", shortWindow, 0, Finding{
-		Level: Warn, What: "Client connections have been refused in the last 5 minutes: there are too many.",
+		Level: Warn, What: "In the last 5 minutes, client connections were refused because too many were open.",
 		Advice: "Look for a client that leaks connections, or raise the process's limit of open files.",
 	}},
 }
 
-const overloadAdvice = "/debug/flowcontrol/ on --listen-metrics-urls shows which client sends them. Slow that client down, or raise --max-requests-inflight and --max-mutating-requests-inflight."
+const overloadAdvice = "To see which client sends the requests, open /debug/flowcontrol/ on --listen-metrics-urls. " +
+	"Slow that client down, or raise --max-requests-inflight and --max-mutating-requests-inflight."
 
 // sample holds the values of the metrics at one time.
 type sample struct {
@@ -163,8 +164,9 @@ func addHistogram(to map[float64]float64, h *dto.Histogram) {
 	to[math.Inf(1)] += float64(h.GetSampleCount())
 }
 
-// p99 returns the 99th percentile of the observations between two samples of a histogram, or 0 if there are none. It
-// rounds up to a bucket's bound, but never beyond the last finite bound.
+// p99 returns the 99th percentile of the observations that a histogram recorded between two samples. It returns
+// 0 if there are no such observations. The result is rounded up to a bucket's bound, and is at most the last
+// finite bound.
 func p99(newer, older map[float64]float64, minOutliers float64) (bound float64) {
 	total := newer[math.Inf(1)] - older[math.Inf(1)]
 	if total == 0 {
@@ -185,12 +187,13 @@ func (s *sample) judge(r *Report, ago func(time.Duration) *sample) {
 	r.Sync = time.Duration(p99(s.syncs, ago(shortWindow).syncs, 0) * float64(time.Second))
 	if p99(s.syncs, ago(shortWindow).syncs, fewOutliers) > slowSync {
 		r.Findings = append(r.Findings, Finding{
-			Level: Warn, Topic: TopicSync, What: "The disk is slow: more than 1% of the log's syncs take over half a second.",
+			Level: Warn, Topic: TopicSync, What: "The disk is slow: more than 1% of raft log syncs take longer than half a second.",
 			Advice: "Every write waits for a sync. " + fasterDisk,
 		})
 	}
 	if p99(s.waits, ago(shortWindow).waits, fewOutliers) > slowWait {
-		r.Findings = append(r.Findings, Finding{Level: Warn, What: "Requests wait more than a second for their turn.", Advice: overloadAdvice})
+		r.Findings = append(r.Findings, Finding{Level: Warn, What: "Requests are queued for more than a second before " +
+			"they run.", Advice: overloadAdvice})
 	}
 	for _, rule := range rules {
 		for labels, value := range s.series[rule.metric] {
@@ -214,7 +217,8 @@ func (s *sample) judge(r *Report, ago func(time.Duration) *sample) {
 		left := end.Sub(s.at)
 		f := Finding{
 			Level: Bad, Topic: TopicCertificate, What: fmt.Sprintf("The certificate for %s expires in %s.", c.side, Span(left)),
-			Advice: fmt.Sprintf("Then %s cannot connect. Replace the file of %s; the member loads it without a restart.", c.side, c.flag),
+			Advice: fmt.Sprintf("Once it expires, %s cannot connect. Replace the certificate file that %s points to. "+
+				"The member reloads it without a restart.", c.side, c.flag),
 		}
 		switch {
 		case left >= expiresSoon:
@@ -223,7 +227,8 @@ func (s *sample) judge(r *Report, ago func(time.Duration) *sample) {
 			f.Level = Warn
 		case left <= 0:
 			f.What = fmt.Sprintf("The certificate for %s has expired.", c.side)
-			f.Advice = fmt.Sprintf("New connections fail. Replace the file of %s; the member loads it without a restart.", c.flag)
+			f.Advice = fmt.Sprintf("New connections fail. Replace the certificate file that %s points to. The member "+
+				"reloads it without a restart.", c.flag)
 		}
 		r.Findings = append(r.Findings, f)
 	}

@@ -63,7 +63,8 @@ type Monitor struct {
 	reporting chan struct{}
 
 	mu sync.Mutex // guards the fields below, and is held while the metrics are gathered
-	// samples covers the last 15 minutes, oldest first. The initial sample is empty, because counters start at 0.
+	// samples holds the samples of the last 15 minutes, oldest first. The initial sample is empty, because
+	// counters start at 0.
 	samples []*sample
 	// latest is the newest sample. It is not always stored in samples.
 	latest *sample
@@ -139,7 +140,7 @@ func (m *Monitor) Encoded(ctx context.Context) []byte {
 	if r == nil {
 		return nil
 	}
-	text, _ := json.Marshal(r) // On an error text is empty, which the requesting member treats as no report.
+	text, _ := json.Marshal(r) // On error, text is nil, which means "no report" to the requester.
 	return text
 }
 
@@ -178,7 +179,7 @@ func (m *Monitor) examine(ctx context.Context) *Report {
 
 // check adds a finding for each failing check of /livez and /readyz.
 func (m *Monitor) check(ctx context.Context, r *Report) {
-	const connections = "Check that more than half of the members run and reach each other."
+	const connections = "Check that more than half of the members are running and can reach each other."
 	source := m.cfg.Source
 	add := func(level Level, what, advice string) {
 		r.Findings = append(r.Findings, Finding{Level: level, What: what, Advice: advice})
@@ -188,9 +189,9 @@ func (m *Monitor) check(ctx context.Context, r *Report) {
 	}
 	status := source.Status()
 	if status.IsLearner {
-		add(Warn, "The member is a learner: it does not vote, and serves no kube-apiserver.", "Run etcdctl member promote once it has caught up.")
+		add(Warn, "The member is a learner: it does not vote, and kube-apiserver cannot use it.", "Run etcdctl member promote once it has caught up.")
 	}
-	// Without a leader every group fails its check, so report a single finding.
+	// If there is no leader, every group fails its check. Report that as one finding, instead of one per group.
 	isLed := status.Leader != 0
 	if !isLed {
 		add(Bad, "No leader is known, so nothing can be written.", connections)
@@ -199,12 +200,12 @@ func (m *Monitor) check(ctx context.Context, r *Report) {
 		switch err := c.Run(ctx); {
 		case err == nil:
 		case c.Name == "disk":
-			if diskLevel(r.DiskLeft, r.DiskTotal) != Bad { // If the disk is nearly full, diskFindings has already reported that.
+			if diskLevel(r.DiskLeft, r.DiskTotal) != Bad { // If the disk is nearly full, diskFindings has reported that.
 				add(Bad, "The disk does not work: "+err.Error()+".", "Check the disk and the kernel's log. If the disk is broken, replace the member.")
 			}
 		case status.Leader != 0:
 			isLed = false
-			what := "Watches and reads wait"
+			what := "Watches and reads are blocked"
 			if group, ok := strings.CutPrefix(c.Name, "group_"); ok {
 				what = "Raft group " + group + " is not ready"
 			}

@@ -162,8 +162,9 @@ func podIndexes() (map[string]storage.IndexerFunc, *cache.Indexers) {
 	}
 }
 
-// compactionPeriod is how often the cache asks its store for the compact revision (compactorPollPeriod in
-// the cacher). No other wait in the cacher has this duration.
+// compactionPeriod is how often the cacher asks its store for the compact revision (the cacher's
+// compactorPollPeriod). No other timer of the cacher has this duration, so compactionClock can recognize the
+// timer by its duration.
 const compactionPeriod = 15 * time.Second
 
 // compactionClock is the real clock, except for timers of length compactionPeriod. These timers fire only when the test
@@ -228,8 +229,8 @@ func (s *settledStore) Create(ctx context.Context, key string, obj, out runtime.
 	})
 }
 
-// ignoreKey and ignoreCalls replace a suite's checks of the underlying store with no-ops. TestEtcd3 already runs those
-// checks.
+// ignoreKey and ignoreCalls are no-ops. They replace the callbacks with which a suite checks the underlying
+// store, because TestEtcd3 already runs those checks.
 func ignoreKey(context.Context, *testing.T, string) {}
 func ignoreCalls(*testing.T, uint64, uint64)        {}
 
@@ -351,7 +352,7 @@ func TestCacher(t *testing.T) {
 			if !ok {
 				return "", fmt.Errorf("%T is not a pod", obj)
 			}
-			return resourcePrefix + path.Join(pod.Namespace, pod.Name), nil // The suite uses empty namespaces and names.
+			return resourcePrefix + path.Join(pod.Namespace, pod.Name), nil // Accept empty namespaces and names, because the suite uses them.
 		}
 		storagetesting.RunTestKeySchema(t.Context(), t, newCachedStore(t, opts))
 	})

@@ -284,15 +284,15 @@ func TestRangeStreamIsASnapshot(t *testing.T) {
 	require.Equal(t, whole, m.drain(t, rs, first.RangeResponse), "the same keys under the header of the beginning")
 }
 
-// A sort target without an order means ascending order, as for Range. etcd fails this test: it
-// sorts each chunk separately, loses its position, and sends keys twice.
+// If a RangeStream request has a sort target but no sort order, the order is ascending, as for Range. etcd
+// fails this test: it sorts each chunk separately, loses its position, and sends keys twice.
 func TestRangeStreamTargetWithoutOrder(t *testing.T) {
 	t.Parallel()
 	once(t)
 	m := start(t)
 	const keys = 50
 	m.manyKeys(t, keys, 1)
-	for i := range keys { // Newer keys sort first.
+	for i := range keys { // Write in reverse key order, so that key order and revision order differ.
 		m.must(t, put(fmt.Sprintf("k%04d", keys-1-i), "y"), fmt.Sprintf("rev=%d", 3+i))
 	}
 	rs, err := pb.NewKVClient(m.conn).RangeStream(within(t), sorted(pb.RangeRequest_MOD, pb.RangeRequest_NONE, 0))

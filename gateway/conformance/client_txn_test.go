@@ -93,7 +93,7 @@ func TestTxnCompare(t *testing.T) {
 	for _, c := range []struct {
 		key              string
 		what             string
-		below, at, above any // operands less than, equal to and greater than the key's value
+		below, at, above any // operands that are less than, equal to and greater than the compared field
 	}{
 		{"b", "version", 2, 3, 4},
 		{"b", "create", 2, 3, 4},

@@ -286,7 +286,8 @@ func TestWatchStart(t *testing.T) {
 		w.create(t, from(8, on("k")))
 		w.expect(t, "#0 created rev=5")
 		w.requestProgress(t) // No response, because the watch has not reached its start revision.
-		// Send an invalid watch request. Its refusal proves that the server has read the earlier progress request.
+		// Send an invalid watch request. Once the server has refused it, the server must also have read the progress
+		// request above.
 		w.create(t, onRange("k", "k"))
 		w.expect(t, `#-1 created canceled rev=5 "mvcc: watcher range is empty"`)
 		for i := range 4 { // Up to revision 9.

@@ -90,7 +90,7 @@ func TestDeleteRange(t *testing.T) {
 func TestCompact(t *testing.T) {
 	t.Parallel()
 	m := start(t)
-	m.fixture(t) // e was put at 12 and deleted at 13.
+	m.fixture(t) // The key "e" was put at revision 12 and deleted at revision 13.
 	const (
 		compacted = "OutOfRange: etcdserver: mvcc: required revision has been compacted"
 		future    = "OutOfRange: etcdserver: mvcc: required revision is a future revision"

@@ -197,7 +197,7 @@ func TestEtcd3(t *testing.T) {
 		storagetesting.RunTestListContinuation(t.Context(), t, s, s.checkCalls)
 	})
 	t.Run("ListPaginationRareObject", func(t *testing.T) {
-		gate(t, features.ListFromCacheSnapshot, false) // With this feature the store makes extra reads, which distort the count.
+		gate(t, features.ListFromCacheSnapshot, false) // The feature adds reads, which s.checkCalls would count.
 		s := testEtcd3(t)
 		storagetesting.RunTestListPaginationRareObject(t.Context(), t, s, s.checkCalls)
 	})

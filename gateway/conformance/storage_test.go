@@ -94,10 +94,10 @@ type etcd3Store struct {
 	recorder    *storagetesting.KubernetesRecorder
 }
 
-// newEtcd3Store starts a server and opens a store over it, for one case.
+// newEtcd3Store starts a server for one test case, and opens a store on that server.
 //
-// NB: nothing here may run in parallel with other tests: feature gates and the
-// feature support checker belong to the whole process.
+// NB: these test cases must not run in parallel with other tests, because feature gates and the feature support
+// checker are global to the process.
 func newEtcd3Store(t *testing.T, opts storageOptions) *etcd3Store {
 	t.Helper()
 	longUnlessChosen(t)
@@ -130,7 +130,8 @@ func newEtcd3Store(t *testing.T, opts storageOptions) *etcd3Store {
 	return s
 }
 
-// increaseRV writes a key that no suite looks at.
+// increaseRV raises the store's revision by writing a key that no test suite reads. It returns the new
+// revision.
 func (s *etcd3Store) increaseRV(ctx context.Context, t *testing.T) int64 {
 	t.Helper()
 	r, err := s.client.Put(ctx, "increaseRV", "ok")

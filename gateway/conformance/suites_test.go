@@ -17,8 +17,8 @@ import (
 
 const suitesPackage = "k8s.io/apiserver/pkg/storage/testing"
 
-// fromMemory is the reason for skipping some suites when the watch cache is in use. These are the suites that
-// use a failing transformer.
+// fromMemory is the skip message for the suites that use a failing transformer. These suites are skipped when
+// the watch cache is in use.
 const fromMemory = "the cache answers from objects it has read before, so it does not see the transformer fail; upstream does not run it either"
 
 // notRun gives the reason for each suite that is not run, by test file and then by suite name.

@@ -9,8 +9,8 @@ import (
 	storagetesting "k8s.io/apiserver/pkg/storage/testing"
 )
 
-// This file holds the code that is specific to k8s.io/apiserver 1.37, the version in go.mod. kube138.sh replaces it
-// with testdata/version138_test.go.
+// This file holds the code that is specific to k8s.io/apiserver 1.37, the version in go.mod. The script
+// kube138.sh replaces this file with testdata/version138_test.go.
 
 const versionFile = "version_test.go"
 

@@ -13,7 +13,7 @@ import (
 
 // conn is an accepted connection. gRPC keeps using it after the handshake.
 type conn struct {
-	net.Conn // Either raw itself, or the TLS connection over raw.
+	net.Conn // The TLS connection that wraps conn.raw, or conn.raw itself.
 	raw      net.Conn
 	guest    *entrance.Guest
 	// tls and tlsOptional are copied from the listener.

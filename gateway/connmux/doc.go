@@ -1,9 +1,9 @@
-// Package connmux lets gRPC and HTTP share the client ports, with or without TLS. It also bounds the
+// Package connmux lets gRPC and HTTP share the client ports, with or without TLS. It also limits the number of
 // connections (pkg/entrance).
 //
-// The gRPC server accepts every connection and asks its transport credentials for a handshake. Those
-// credentials are the [Mux]. It does the TLS handshake, reads the first bytes, and passes a connection
-// that is not HTTP/2 to the HTTP server. So gRPC keeps its own transport, over TLS too.
+// The gRPC server accepts every connection and asks its transport credentials for a handshake. The [Mux] acts
+// as those credentials. It does the TLS handshake and reads the first bytes. If the connection is not HTTP/2,
+// the Mux passes it to the HTTP server. So gRPC still uses its own HTTP/2 transport, even over TLS.
 //
 // A client that offers both HTTP/2 and HTTP/1.1 may be curl, a gRPC client on net/http, or a proxy that sends both
 // kinds of requests. It gets HTTP/2, and gateway/transport serves both its gRPC calls and its HTTP requests.

@@ -25,7 +25,7 @@ const http2Preface = "PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 const tlsHandshake = 0x16
 
 var (
-	errNotOurs  = errors.New("connmux: the connection is not from a listener of the Mux")
+	errNotOurs  = errors.New("connmux: the connection was not accepted through Mux.Listener")
 	errNoClient = errors.New("connmux: a Mux has no client side")
 )
 
@@ -59,8 +59,9 @@ type Mux struct {
 	// its *conn.
 	http2Conns sync.Map
 
-	// entrance limits the number of connections. It also tracks the pending ones, which neither server has taken over
-	// yet. Pending connections would delay gRPC's shutdown, so Close closes them.
+	// entrance limits the number of connections. It also tracks the pending connections: those that neither the
+	// gRPC server nor the HTTP server has taken over yet. Close closes them, because they would delay gRPC's
+	// shutdown.
 	entrance *entrance.Entrance
 }
 
@@ -110,7 +111,7 @@ func (m *Mux) ServerHandshake(accepted net.Conn) (net.Conn, credentials.AuthInfo
 		secure = first[0] == tlsHandshake
 	}
 	var info credentials.AuthInfo
-	t, isTLS := c.raw.(*tls.Conn) // The listener is a TLS listener.
+	t, isTLS := c.raw.(*tls.Conn) // raw is already a TLS connection if it came from a TLS listener.
 	if secure && !isTLS {
 		t = tls.Server(&peekedConn{Conn: c.raw, peeked: c.peeked}, c.tls)
 		c.Conn, c.peeked = t, nil
@@ -144,7 +145,8 @@ func (m *Mux) ServerHandshake(accepted net.Conn) (net.Conn, credentials.AuthInfo
 	return nil, nil, m.passToHTTP(c, hc)
 }
 
-// passToHTTP hands a wrapper of c to the HTTP server. The returned error makes gRPC abandon its handshake.
+// passToHTTP hands wrapped, a wrapper of c, to the HTTP server. It always returns an error, which makes gRPC
+// abandon its handshake.
 func (m *Mux) passToHTTP(c *conn, wrapped net.Conn) error {
 	c.passedToHTTP = true
 	c.guest.Settle()

@@ -42,9 +42,9 @@ type changesPage struct {
 	Of, From, To string
 	Status       bool
 	Changes      []versionRow // the newest first
-	// Left is the number of status-only changes that are omitted.
+	// Left counts the changes that the page omits because they affect only an object's status.
 	Left int64
-	// Older is the newest revision of the next page, or 0 if there is no next page.
+	// Older is the revision at which the next, older page starts. It is 0 if there is no next page.
 	Older int64
 	// Partly is set if changes may be missing.
 	Partly    bool
@@ -107,7 +107,7 @@ func (c *console) fillChanges(r *http.Request, p *changesPage) (err error) {
 	by := callerOf(r)
 	err = c.History(r.Context(), by, ask, func(h *historypb.Head) error {
 		p.Head = h
-		return errEnough // Stop here: only the head's From and To revisions are needed.
+		return errEnough // Stop before the versions: only h.From and h.To are needed.
 	}, nil)
 	if !errors.Is(err, errEnough) {
 		return err
@@ -137,7 +137,7 @@ func (c *console) fillChanges(r *http.Request, p *changesPage) (err error) {
 	}
 	if p.Of != "" && p.scope.Namespace == "" && len(all.all) == 0 {
 		if ok, err := c.existed(r, p.scope, ask.From); !ok && err == nil {
-			return status.Errorf(codes.NotFound, "no such object or key at the selected time or later: %q", p.Of)
+			return status.Errorf(codes.NotFound, "object or key %q did not exist at the selected time or at any time since", p.Of)
 		}
 	}
 	args := p.arguments()
@@ -220,7 +220,7 @@ func (c *console) readByRevision(ctx context.Context, ask *member.VersionsReques
 	return all, nil
 }
 
-// loadPrevious fills in the older version of a pair, which readByRevision leaves out.
+// loadPrevious fills in the older version of a pair, because readByRevision does not load that version.
 func (c *console) loadPrevious(one *pair) error {
 	if one.before != nil || one.after.Version == 1 || one.after.Revision <= c.Source.Compacted() {
 		return nil

@@ -8,8 +8,9 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/historypb"
 )
 
-// TestNextPageOfChanges ends a page in the middle of a revision. The next page must start at that revision
-// again. But if the revision fills the whole page, the next page must skip the rest of the revision.
+// TestNextPageOfChanges ends a page in the middle of a revision. Normally the next page must start again at
+// that revision. If that revision alone fills the whole page, the next page must instead skip the revision's
+// remaining changes.
 func TestNextPageOfChanges(t *testing.T) {
 	for _, tc := range []struct {
 		newest, older int64

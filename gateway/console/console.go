@@ -59,7 +59,7 @@ type Config struct {
 	Name string
 	// API is the handler of the operators' API. The console calls it with the credentials of the browser's request.
 	API http.Handler
-	// Caller authenticates a request; see operators.Server.Caller.
+	// Caller authenticates a request and returns its sender; see operators.Server.Caller.
 	Caller func(*http.Request) (gateway.Caller, error)
 	Prefix route.Prefix
 	// QuotaBytes limits the total size of all versions of all keys. Zero or less means no quota.
@@ -153,7 +153,7 @@ func Routes() (all []string) {
 type console struct {
 	Config
 	pages map[string]*template.Template
-	// countSem allows only one count of the stored resources at a time.
+	// countSem ensures that only one goroutine at a time counts the stored resources.
 	countSem chan struct{}
 }
 
@@ -187,12 +187,12 @@ func (c *console) guard(next http.Handler) http.Handler {
 		who, err := c.Caller(r)
 		if err != nil {
 			h.Set("WWW-Authenticate", `Basic realm="Pebbledash", charset="UTF-8"`)
-			http.Error(w, "the console needs a client's credentials: "+failureOf(err).Text, http.StatusUnauthorized)
+			http.Error(w, "the console requires client credentials: "+failureOf(err).Text, http.StatusUnauthorized)
 			return
 		}
 		if !who.MaySeeValues(r) {
-			http.Error(w, "the console accepts only requests from this machine while the store has no users: enable authentication, "+
-				"or require client certificates", http.StatusForbidden)
+			http.Error(w, "the console accepts only local requests because authentication is not enabled; for remote "+
+				"access, enable authentication or require client certificates", http.StatusForbidden)
 			return
 		}
 		next.ServeHTTP(w, r.WithContext(context.WithValue(r.Context(), callerKey{}, who)))
@@ -217,7 +217,7 @@ var (
 	// errNotFound means that a key does not exist.
 	errNotFound = errors.New("there is no such key")
 	// errNotThen means that a key did not exist at the chosen moment.
-	errNotThen = errors.New("there was no such key")
+	errNotThen = errors.New("the key did not exist at that time")
 	// errNoResource means that a resource has no objects, or that the caller may not read them.
 	errNoResource = errors.New("no such resource is stored, or you may not read it")
 )

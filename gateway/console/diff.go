@@ -32,7 +32,7 @@ const (
 // line is one row of a diff. It shows a line from one version, or from both versions side by side.
 type line struct {
 	Kind, Before, After     string
-	BeforeLine, AfterLine   int // 0 if the version has no line in this row
+	BeforeLine, AfterLine   int // line numbers; 0 if this row shows no line of that version
 	BeforeClass, AfterClass string
 }
 

@@ -1,14 +1,14 @@
-// Package console serves read-only pages for a browser: the condition of the members, what fills the
-// store, its objects, and their changes. The pages share the listener of the operators' API
-// (gateway/operators), and load nothing from elsewhere. They get their data from that API, from the
-// history, from gateway/search and from gateway/checkup.
+// Package console serves read-only pages for a browser. They show the condition of the members, the store's use
+// of space, its objects, and their changes. The pages share the listener of the operators' API
+// (gateway/operators), and load nothing from other sites. They get their data from that API, from the history,
+// from gateway/search and from gateway/checkup.
 //
 // # Access
 //
 //  1. A caller has the permissions of its user in the store, as with the operators' API. Every read of
-//     keys checks them (read.go).
-//  2. If the store has no users and requires no certificates, only local requests are served, and only
-//     under an IP address or localhost. Any other host name may be DNS rebinding.
+//     keys checks these permissions (read.go).
+//  2. If the store has no users and requires no certificates, only local requests are served. Their Host
+//     header must be an IP address or localhost, because any other name may be a DNS rebinding attack.
 //  3. Pages change nothing. Other sites can neither read them nor show them in a frame.
 //  4. Values of Secrets are hidden until the user asks for them.
 //  5. Keys and values appear only as text.

@@ -151,7 +151,8 @@ func shell(text string, args ...string) string {
 		case strings.Contains(arg, "\x00") || strings.HasSuffix(arg, "\n"):
 			return ""
 		default:
-			// Use only printable characters: a terminal obeys pasted control characters even inside quotes.
+			// Escape the argument, so that the command contains only printable characters. When a command is pasted,
+			// the terminal acts on control characters even inside quotes.
 			arg = `"$(printf '` + octal(arg) + `')"`
 		}
 		text += " " + arg

@@ -24,7 +24,7 @@ const pageLength = 200
 type entry struct {
 	Name, Key string
 	IsFolder  bool
-	// Count is the number of keys in a folder, or 0 if they were not counted.
+	// Count is the number of keys in a folder, or 0 if the keys were not counted.
 	Count, Bytes int64
 	// IsPartly is set if Count and Bytes are only lower bounds.
 	IsPartly bool
@@ -41,11 +41,12 @@ type keysPage struct {
 	More    string // the name after which the next page begins
 	After   string
 	Then    then
-	// Filters presets the page's search form with the resource kind and the namespace named in p.Prefix.
+	// Filters holds the initial values of the page's search form: the resource kind and the namespace that
+	// appear in Prefix.
 	Filters search.Query
 	// Total holds the sums over all entries.
 	Total entry
-	// HasKeys is set unless all entries are folders.
+	// HasKeys is set if at least one entry is a key rather than a folder.
 	HasKeys bool
 }
 
@@ -115,13 +116,14 @@ func (c *console) keys(r *http.Request) (string, any, error) {
 // describe fills in an entry's size, revisions and creation time from a version of its key.
 func (e *entry) describe(value []byte, create, mod int64) {
 	e.Count, e.Bytes, e.create, e.mod = 1, int64(len(value)), create, mod
-	plain, _ := objects.Plain(value) // On an error, c.date later derives the creation time from the revision.
+	plain, _ := objects.Plain(value) // If this fails, console.date uses the time of the create revision instead.
 	if metadata, _ := objects.MetadataOf(plain); !metadata.Created.IsZero() {
 		e.Created = metadata.Created.UnixMilli()
 	}
 }
 
-// date sets e.Created and e.Changed to the times of the entry's create revision and mod revision.
+// date sets e.Changed to the time of the entry's mod revision. If e.Created is not set yet, date sets it to the
+// time of the create revision.
 func (c *console) date(ctx context.Context, e *entry) (err error) {
 	if e.mod > 0 {
 		e.Changed, err = c.madeAt(ctx, e.mod)
@@ -223,7 +225,7 @@ func (l *lister) isInLast(key []byte) bool {
 // folder has more keys, listThen stops reading, and starts a new read at the first key after the folder.
 const maxSkipped = 20
 
-// listThen lists the keys at an earlier moment.
+// listThen lists the keys that existed at the past moment t.
 func (c *console) listThen(r *http.Request, t *then, l *lister) error {
 	for l.nextKey != nil {
 		ask, skipped := &member.VersionsRequest{Key: l.nextKey, End: l.end, From: t.moment, To: t.moment, Few: true}, 0

@@ -80,7 +80,7 @@ type changes struct {
 	Cut bool `json:"cut,omitempty"`
 }
 
-var errEnough = errors.New("there are more")
+var errEnough = errors.New("stopped reading early: enough results were found")
 
 // changes returns the changes in a scope, starting at the revision in the URL's "from" parameter. For from=0 it returns
 // the latest changes.
@@ -107,7 +107,8 @@ func (c *console) since(r *http.Request, of scope, from int64) (answer changes, 
 	case from > 0:
 		err = c.changesIn(r.Context(), &s, &answer)
 	default:
-		// Fill a new page. Read backwards from the newest revision, in batches that double in size.
+		// The page has just been opened, so fill it with recent changes. Read backwards from the newest revision, in
+		// batches that double in size.
 		first := max(1, closed-maxRecent, c.Source.Compacted()+1)
 		for revisions := int64(firstLiveBatch); s.to >= first && len(answer.Changes) < fewChanges && err == nil; revisions *= 2 {
 			older := changes{Next: closed + 1}

@@ -76,7 +76,7 @@ func condition(m *checkup.Member) map[string]cell {
 	}
 	r, ok := m.Report, m.Report != nil
 	if ok {
-		cells["condition"] = cell{map[checkup.Level]string{checkup.Good: "well", checkup.Warn: "at risk", checkup.Bad: "critical"}[m.Level("")], m.Level("")}
+		cells["condition"] = cell{map[checkup.Level]string{checkup.Good: "healthy", checkup.Warn: "at risk", checkup.Bad: "critical"}[m.Level("")], m.Level("")}
 	}
 	put(checkup.TopicDisk, ok && r.DiskTotal > 0, func() string {
 		return fmt.Sprintf("%s (%s)", size(int64(r.DiskLeft)), percent(int64(r.DiskLeft), int64(r.DiskTotal)))
@@ -85,7 +85,7 @@ func condition(m *checkup.Member) map[string]cell {
 	put(checkup.TopicCertificate, ok && !r.Expires.IsZero(), func() string { return r.Expires.UTC().Format(time.DateOnly) })
 	put(checkup.TopicClock, ok, func() string {
 		if m.Level(checkup.TopicClock) == checkup.Good {
-			return "in step"
+			return "in sync"
 		}
 		return fmt.Sprintf("%+.0f s", m.Offset.Seconds())
 	})

@@ -16,7 +16,7 @@ func TestFindings(t *testing.T) {
 	cells := condition(&checkup.Member{Report: &checkup.Report{DiskLeft: 1 << 20, DiskTotal: 50 << 20}, Findings: []checkup.Finding{full}})
 	require.Equal(t, cell{"critical", checkup.Bad}, cells["condition"])
 	require.Equal(t, cell{"1.0 MiB (2%)", checkup.Bad}, cells["disk"])
-	require.Equal(t, cell{"in step", checkup.Good}, cells["clock"])
+	require.Equal(t, cell{"in sync", checkup.Good}, cells["clock"])
 	cells = condition(&checkup.Member{Absence: "older version", Findings: []checkup.Finding{{Level: checkup.Warn}}})
 	require.Equal(t, cell{"older version", checkup.Warn}, cells["condition"])
 	require.Equal(t, cell{"–", checkup.Good}, cells["clock"])

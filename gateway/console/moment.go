@@ -68,10 +68,11 @@ type then struct {
 	// Revision is the newest revision at the shown moment. Millis is the moment in Unix milliseconds, if the user
 	// gave a time.
 	Revision, Millis int64
-	// Lacks is set if the history begins after the shown moment. Since records where the history begins.
+	// Lacks is set if the history does not reach back to the shown moment. The field Since says where the history
+	// begins.
 	Lacks bool
 	Since *historypb.Head
-	// Action and Fields are the target and the parameters of the link that returns to the present.
+	// Action is the URL path of the link that leads back to the present. Fields holds the link's parameters.
 	Action string
 	Fields []field
 

@@ -28,7 +28,7 @@ type objectPage struct {
 	Kind, Text, ManagedFields string
 	// Note explains why the value is unreadable or only partly readable.
 	Note string
-	// Covered is set if the value is a secret and the page hides it.
+	// IsSecret is set if the value is a secret. Covered is set if, in addition, the page hides the value.
 	Covered, IsSecret bool
 	Cut               bool
 	// Millis is the time of the last write, and Born is the time of creation. Each is 0 if unknown.
@@ -100,7 +100,7 @@ func (c *console) short(key string) string { return cmp.Or(strings.TrimPrefix(ke
 
 func folderOf(key string) string { return key[:strings.LastIndexByte(key, '/')+1] }
 
-// show fills in the content of a value. It hides secrets unless reveal is set.
+// show sets the page's fields that display the given value. It hides secrets unless reveal is true.
 func (p *objectPage) show(value []byte, reveal bool) {
 	obj, err := objects.Decode(value)
 	p.IsSecret = p.IsSecret || objects.IsSecret(obj)

@@ -43,7 +43,7 @@ func (c *console) scan(ctx context.Context, key, end []byte, fn func(mvcc.Cursor
 	return err
 }
 
-// eachChange calls fn for each change of the keys from key to end, at the revisions in [from, to].
+// eachChange calls fn for each change in the key range [key, end) whose revision is in [from, to].
 func (c *console) eachChange(ctx context.Context, key, end []byte, from, to int64, fn func(*mvccpb.Event) error) error {
 	if err := checkRange(ctx, key, end); err != nil {
 		return err

@@ -77,8 +77,10 @@ func (c *console) scopeOf(r *http.Request, of string) (scope, error) {
 		return scope{Prefix: of}, nil
 	}
 	resource, rest, hasSlash := strings.Cut(of, "/")
-	// Make a first guess. Input without a slash may be a namespace. Input with a slash may be a key without
-	// kube-apiserver's prefix, such as services/specs/shop/web. The History page shows keys in that form.
+	// First guess what the input means:
+	//   - Without a slash, it may be a namespace.
+	//   - With a slash, it may be a key that lacks kube-apiserver's prefix, such as services/specs/shop/web.
+	//     The History page shows keys in that form.
 	guess, at := scope{Prefix: c.root(), Namespace: of}, search.PlaceOf(c.Prefix, []byte(c.root()+of))
 	if hasSlash {
 		guess = scope{Prefix: c.root() + of, Name: string(at.Name)}
@@ -109,7 +111,7 @@ func (c *console) scopeOf(r *http.Request, of string) (scope, error) {
 	case hasSlash:
 		return scope{}, err
 	}
-	return scope{}, status.Errorf(codes.NotFound, "no such namespace, and no such resource: %q", of)
+	return scope{}, status.Errorf(codes.NotFound, "no namespace or resource is named %q", of)
 }
 
 // resourcePath returns the storage path of the resource with the given name. It fails if the name is ambiguous.

@@ -21,7 +21,7 @@ const replacedSpan = 24 * time.Hour
 // filler is the table row for one stored resource.
 type filler struct {
 	v1alpha1.StoredResource
-	// Percent is the resource's share of the total, in the column by which the table is sorted.
+	// Percent is the resource's share of the total. It is computed from the column that the table is sorted by.
 	Percent share
 	Prefix  string // common prefix of the resource's keys
 	// Plot is an SVG path of the replaced or deleted bytes over time. It is empty if there is no data.
@@ -33,7 +33,7 @@ type filler struct {
 type storePage struct {
 	// Counting is set while the keys in the store are still being counted.
 	Counting bool
-	// Of is the resource that the page shows. It is empty if the page shows all resources.
+	// Of names the one resource that the page shows. If Of is "", the page shows all resources.
 	Of        string
 	Columns   []column
 	CountedAt int64
@@ -41,7 +41,7 @@ type storePage struct {
 	HasPlots bool
 	Rows     []filler
 	Total    v1alpha1.StoredResourceStatus
-	// Namespaces and Managers are the largest namespaces and the busiest field managers across all rows.
+	// Namespaces lists the largest namespaces, and Managers lists the busiest field managers. Both cover all rows.
 	Namespaces, Managers []v1alpha1.Share
 }
 
@@ -77,7 +77,7 @@ func columns(sortBy string) (all []column, sorted *column) {
 		{By: "keys", Name: "Objects", number: func(s *status) int64 { return s.Keys }},
 		{By: "history", Name: "Old versions", isBytes: true, number: func(s *status) int64 { return s.HistoryBytes }},
 		{By: "writes", Name: "Writes", number: func(s *status) int64 { return s.Writes }},
-		{By: "unchanged", Name: "Without a change", number: func(s *status) int64 { return s.NoOpWrites }},
+		{By: "unchanged", Name: "No-op writes", number: func(s *status) int64 { return s.NoOpWrites }},
 	}
 	sorted = &all[0]
 	for i := range all {
@@ -99,7 +99,7 @@ func (p *storePage) add(s *v1alpha1.StoredResourceStatus) {
 	p.CountedAt = s.CountedAt.UnixMilli()
 }
 
-// countPatience is how long a page waits for the store to be counted.
+// countPatience is how long a page waits while the keys in the store are being counted.
 const countPatience = 150 * time.Millisecond
 
 // storedResources returns the stored resources that the caller may read, or nil while they are still being counted.

@@ -64,7 +64,7 @@ func First(ctx context.Context, cfg Config, onConnect func(ctx context.Context, 
 		errs = append(errs, err)
 	}
 	if len(errs) == 0 {
-		return nil, errors.New("no endpoint is given; set --endpoints")
+		return nil, errors.New("no endpoint specified; set --endpoints")
 	}
 	return nil, errors.Join(errs...)
 }

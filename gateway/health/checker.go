@@ -20,7 +20,7 @@ import (
 type Member interface {
 	// Alive returns an error only for problems that a restart may fix.
 	Alive() error
-	// Read fails if a read by a newly connected client would fail.
+	// Read returns an error if a client that connected now would be unable to read.
 	Read(ctx context.Context, serializable bool) error
 	// Alarms returns the active alarms, under the names that etcd uses.
 	Alarms() []string

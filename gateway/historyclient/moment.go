@@ -40,7 +40,7 @@ func ParseMoment(text string, now time.Time) (*historypb.Moment, error) {
 		at, ok = clockTime(text, now)
 	}
 	if !ok || at.UnixMilli() < 0 {
-		return nil, fmt.Errorf("%q is not a time or a revision; write %s", text, MomentHelp)
+		return nil, fmt.Errorf("%q is not a time or a revision; use a value such as %s", text, MomentHelp)
 	}
 	if at.After(now) {
 		return nil, fmt.Errorf("%q is in the future", text)

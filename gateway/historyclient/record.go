@@ -43,10 +43,10 @@ type Record struct {
 
 // Past turns a sequence of versions into Records. It compares each version with the previous version of the same key.
 type Past struct {
-	// Plain returns the note for a value that is not an object.
+	// Plain returns the text of Record.Note for a value that is not a Kubernetes object.
 	Plain func(key, value []byte) string
-	// Authors looks up the authors of a change. Only code that runs in a member sets it. If it is nil, Tell uses
-	// Version.Authors.
+	// Authors looks up the authors of a change. It is set only by callers that run inside a member. If it is nil,
+	// Tell uses Version.Authors.
 	Authors AuthorsFunc
 	// Object is decoded from the version last passed to Tell. It is nil if that version is a deletion or unreadable.
 	Object *unstructured.Unstructured
@@ -89,7 +89,7 @@ func (p *Past) Tell(v *historypb.Version) *Record {
 	var enc *objects.EncryptedError
 	switch {
 	case errors.As(err, &enc):
-		r.Note = fmt.Sprintf("%d bytes that kube-apiserver has encrypted (%s)", len(v.Value), enc.By)
+		r.Note = fmt.Sprintf("%d bytes, encrypted by kube-apiserver (%s)", len(v.Value), enc.By)
 	case errors.Is(err, objects.ErrNoObject):
 		r.Note = p.Plain(v.Key, v.Value)
 	case err != nil && !errors.Is(err, objects.ErrPartly):

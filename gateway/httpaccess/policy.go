@@ -95,8 +95,8 @@ func (p *Policy) CheckOrigin(w http.ResponseWriter, r *http.Request) bool {
 	return true
 }
 
-// CheckHost reports whether a request uses TLS or names an allowed host. Otherwise it writes an error response and
-// returns false.
+// CheckHost returns true if the request uses TLS or names an allowed host. Otherwise it writes an error
+// response and returns false.
 func (p *Policy) CheckHost(w http.ResponseWriter, r *http.Request) bool {
 	if host := hostname(r); r.TLS == nil && !allowed(p.hosts, host) {
 		p.refuseHost(w, host)
@@ -126,7 +126,7 @@ func (p *Policy) refuseOrigin(w http.ResponseWriter, origin string) {
 		p.log.Warn("refused a request from a web page whose origin is not in --cors",
 			slog.String("origin", origin), slog.Int("suppressed", skipped))
 	}
-	http.Error(w, "pebbledash: web pages of this origin may not use the server; --cors names the accepted origins", http.StatusForbidden)
+	http.Error(w, "pebbledash: requests from this origin are not allowed; to allow them, add the origin to --cors", http.StatusForbidden)
 }
 
 // hostname returns the host of a request, without the port.

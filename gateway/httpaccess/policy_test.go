@@ -40,7 +40,7 @@ func TestCheckOrigin(t *testing.T) {
 		{some, http.MethodPost, good, true, http.StatusOK, good},
 		{some, http.MethodOptions, good, false, http.StatusOK, good},
 		{some, http.MethodPost, "", true, http.StatusOK, ""},
-		{some, http.MethodGet, other, true, http.StatusOK, ""}, // Served, but without a CORS header the page cannot read it.
+		{some, http.MethodGet, other, true, http.StatusOK, ""}, // Served, but the missing CORS header hides the response from the page.
 		{some, http.MethodPost, other, false, http.StatusForbidden, ""},
 	} {
 		w, r := httptest.NewRecorder(), httptest.NewRequest(c.method, "http://member.test/", nil)

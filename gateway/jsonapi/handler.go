@@ -28,7 +28,7 @@ const (
 // jsonGrowth is the assumed maximum ratio of JSON size to protobuf size. Base64 needs 4/3, and the rest is a margin.
 const jsonGrowth = 2
 
-// errTooLargeJSON stops the reading of a message that exceeds the server's size limit.
+// errTooLargeJSON aborts a read when the message exceeds the server's size limit.
 var errTooLargeJSON = bodyError(status.Convert(rpctypes.ErrGRPCRequestTooLarge).Message())
 
 type bodyError string

@@ -4,8 +4,9 @@
 //
 // # Invariants
 //
-//  1. Only a call on the trusted connection can act for another caller, and only while that caller's
-//     own call lasts. Clients control the metadata on the untrusted one.
+//  1. There are two connections: [Loopback.Trusted] and [Loopback.Untrusted]. Clients control the metadata
+//     on the untrusted connection. So only a call on the trusted connection can act for another caller, and
+//     only while that caller's own call lasts.
 //  2. A connection is made at its first use, and never after [Loopback.Shutdown].
 //
 // All methods may be called concurrently.

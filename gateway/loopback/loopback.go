@@ -37,7 +37,7 @@ type Loopback struct {
 
 	// mu guards the fields below. No other lock is taken while it is held.
 	mu sync.Mutex
-	// conns holds the open connections. The key is true for the trusted connection.
+	// conns holds the open connections: conns[true] is the trusted one, and conns[false] the untrusted one.
 	conns  map[bool]*grpc.ClientConn
 	closed bool
 }

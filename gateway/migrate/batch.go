@@ -168,8 +168,8 @@ func (b *batch) flush(context.Context) error {
 	if b.isEmpty() {
 		return nil
 	}
-	// The revisions in a gap are incomplete, which is allowed only for compacted revisions. So compact the
-	// gap as far as it has been filled.
+	// The revisions in a gap are incomplete, and only compacted revisions may be incomplete. So compact up to the
+	// last revision of the gap that has been added.
 	if upTo := min(b.lastAdded, b.gapEnd); upTo > b.m.sentCompacted {
 		b.next.CompactRevision, b.m.sentCompacted = upTo, upTo
 	}

@@ -59,7 +59,7 @@ func (t token) RequireTransportSecurity() bool { return false }
 // connect connects to a member and logs in. Successive attempts rotate through the URLs.
 func connect(ctx context.Context, e Endpoint, attempt int) (*cluster, error) {
 	if len(e.URLs) == 0 {
-		return nil, errors.New("no endpoint is given")
+		return nil, errors.New("no endpoint specified")
 	}
 	u, err := url.Parse(e.URLs[attempt%len(e.URLs)])
 	if err != nil || u.Host == "" || u.Scheme != "http" && u.Scheme != "https" {

@@ -44,10 +44,11 @@ func (m *mirror) compareKeys(ctx context.Context, revision int64) (hash uint32, 
 	return got.Hash, max(got.CompactRevision, 0), nil
 }
 
-// hash returns the hash of the versions that the cluster keeps, up to revision.
+// hash returns the hash of the cluster's stored versions up to the given revision.
 func (c *cluster) hash(ctx context.Context, revision, compacted int64) (r *pb.HashKVResponse, err error) {
 	// NB: HashKV at exactly the compacted revision returns the hash from before the compaction. The destination may
-	// never have had that state. So unless revision is above the compacted revision, hash the current state.
+	// never have had that state. So if revision is at or below the compacted revision, hash the current state
+	// instead.
 	switch {
 	case revision > compacted:
 		r, err = c.maintenance.HashKV(ctx, &pb.HashKVRequest{Revision: revision})
@@ -66,14 +67,16 @@ func (c *cluster) hash(ctx context.Context, revision, compacted int64) (r *pb.Ha
 
 // compareLeases checks that the destination has every lease of the source, and returns the source's lease count.
 func (m *mirror) compareLeases(ctx context.Context) (int, error) {
-	// The destination may have extra leases. These have just ended at the source, and will end at the destination too.
+	// Ignore leases that only the destination has. They have just ended at the source, and will end at the
+	// destination too.
 	ids, err := m.src.leases(ctx)
 	if err != nil {
 		return 0, fmt.Errorf("source: %w", err)
 	}
 	for id := range ids {
-		// Ask the destination first. A lease ends at the source before it ends at the destination, so the opposite
-		// order could report a false mismatch.
+		// Read the destination's TTL first. A lease ends at the source before it ends at the destination. If the
+		// source were read first, the lease could end on both sides between the two reads, and would look like a
+		// mismatch.
 		has, err := m.dst.ttl(ctx, id)
 		if err != nil {
 			return 0, fmt.Errorf("destination: %w", err)

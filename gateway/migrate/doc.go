@@ -11,10 +11,12 @@
 //     source for them. It also fetches a lease when a key first refers to that lease.
 //  4. At the end it compares the hashes of both clusters ([Finish]).
 //
-// Of the files that a migration writes, only the snapshot survives a restart, and only until it is replayed.
-// The destination's revision records the progress. After a restart, the migration continues from that revision,
-// and the destination skips changes that it already has (evaluate.Mirror). If the source has compacted that
-// revision, a newer snapshot fills the gap. Two migrations between the same two clusters may run at once.
+// The snapshot is the only file of a migration that survives a restart. It is kept until it has been replayed.
+//
+// The destination's revision shows how far the migration has come. After a restart, the migration continues
+// from that revision, and the destination skips changes that it already has (evaluate.Mirror). If the source
+// has compacted that revision, a newer snapshot fills the gap. Two migrations between the same two clusters may
+// run at once.
 //
 // gateway/migration.go decides what the destination accepts.
 //

@@ -21,15 +21,15 @@ var ErrStillWritten = errors.New("the source is still receiving writes: stop its
 type Finished struct {
 	// Revision is the final revision of both clusters. Compacted is their compacted revision.
 	Revision, Compacted int64
-	// Hash is the hash that both clusters have at revision Compared. Compared may be less than Revision, because leases
-	// may expire after the comparison.
+	// Hash is the hash that both clusters have at the revision in the field Compared. That revision may be below
+	// Finished.Revision, because leases may expire after the comparison.
 	Hash     uint32
 	Compared int64
 	Leases   int
 	// Lost counts the revisions that clients have written to the source after Revision. The
 	// destination lacks them.
 	Lost int64
-	// Users is set if users and roles were copied. The copy includes whether authentication is enabled.
+	// Users is true if the users and roles were copied, along with the setting that enables authentication.
 	Users bool
 	// finishRequested is set once the destination has been asked to finish.
 	finishRequested bool
@@ -53,7 +53,7 @@ func Finish(ctx context.Context, cfg Config, force bool) (done Finished, err err
 		return err
 	})
 	if errors.Is(err, ErrFinished) && done.finishRequested {
-		done.Lost, err = reconnectAndCountLost(ctx, cfg, done.Revision) // An earlier attempt finished the migration, but got no response.
+		done.Lost, err = reconnectAndCountLost(ctx, cfg, done.Revision) // An earlier attempt succeeded, but its response was lost.
 	}
 	return done, err
 }
@@ -140,8 +140,8 @@ func (m *mirror) catchUp(ctx context.Context, revision int64, refreshTTLs bool) 
 
 // end finishes the migration at the destination's current revision, and returns that revision.
 func (m *mirror) end(ctx context.Context, guard *writeGuard, users []*migrationpb.Row) (int64, error) {
-	// A concurrent migration may still advance the destination. If so, check the source again and retry at the new
-	// revision.
+	// Another migration that runs concurrently may still advance the destination's revision. If that happens, check
+	// the source again and retry at the new revision.
 	for revision := m.batch.lastAcked; ; {
 		if err := guard.check(ctx, m); err != nil {
 			return revision, err

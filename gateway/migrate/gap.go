@@ -22,17 +22,18 @@ const (
 
 // A gap is a range of revisions that the source compacted before the destination received them.
 //
-// A newer snapshot has every put of the gap that still matters, but not the deletions. So the migration makes
-// up a deletion for each key that is in the destination but not in the snapshot. It appends these deletions to
-// the changes of the gap's first revisions. It then compacts the destination at the source's compacted
-// revision. The compaction drops the added deletions, and leaves both clusters with the same history.
+// A newer snapshot of the source contains the gap's puts that still matter, but not the gap's deletions. So the
+// migration generates a deletion for each key that is in the destination but not in the snapshot. It appends
+// these deletions to the changes of the gap's first revisions. It then compacts the destination at the source's
+// compacted revision. The compaction drops the generated deletions, and leaves both clusters with the same
+// history.
 //
 // A delayed batch or a second migration may write the gap's first revisions before this migration does. The
-// destination then skips this migration's copy of those revisions, including the added deletions. To catch such
-// keys, the migration lists the destination's keys again just before the gap ends.
+// destination then skips this migration's copy of those revisions, including the generated deletions. To find
+// the keys that were not deleted, the migration lists the destination's keys again just before the gap ends.
 //
-// Invariant: all deletions are added before any revision greater than gap.end. So if a migration stops before
-// it has added them all, it still sees a gap when it resumes, and finds the remaining keys again.
+// Invariant: the migration adds all deletions before it adds any revision greater than gap.end. So a migration
+// that stops with deletions left still sees a gap when it resumes, and finds the remaining keys again.
 type gap struct {
 	batch *batch
 	// snapshotKeys maps each key in the snapshot to its mod revision at the end of the gap. planAgain sets it to nil.
@@ -41,7 +42,7 @@ type gap struct {
 	// batch per revision.
 	toDelete    []string
 	perRevision int
-	// nextRev is the revision to which the next deletions are added.
+	// nextRev is the revision that the next deletions will get.
 	nextRev int64
 	// end is the source's compacted revision.
 	end int64
@@ -114,8 +115,8 @@ func (g *gap) advance(ctx context.Context, revision int64) error {
 	return g.deleteBefore(ctx, revision)
 }
 
-// planAgain fills the gap up to revision-1. It then lists the destination's keys again, and plans the remaining
-// deletions from revision on.
+// planAgain fills the gap up to revision-1. It then lists the destination's keys again, and schedules the
+// remaining deletions, starting at the given revision.
 func (g *gap) planAgain(ctx context.Context, revision int64) error {
 	err := g.deleteBefore(ctx, revision)
 	if err == nil && g.batch.lastAdded < revision-1 {

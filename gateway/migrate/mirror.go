@@ -26,7 +26,7 @@ import (
 const (
 	// pollInterval is the time between two polls of the source's revision.
 	pollInterval = time.Second
-	// The source's leases and compactions are checked once every pollsPerCheck polls.
+	// pollsPerCheck is the number of polls between two checks of the source's leases and compactions.
 	pollsPerCheck = 5
 	// retryInterval is the pause after a failed attempt.
 	retryInterval = time.Second
@@ -62,7 +62,7 @@ type Progress struct {
 	Revision, Source int64
 	// Bytes is how much of the snapshot has been downloaded.
 	Bytes int64
-	// Of is the snapshot's total size.
+	// Of is the snapshot's total size in bytes.
 	Of int64
 	// Lag is the delay of the latest batch: the time from the arrival of its first change until the batch was
 	// acknowledged.
@@ -126,7 +126,7 @@ type transientError string
 
 func (e transientError) Error() string { return string(e) }
 
-// isTransient reports whether an error is transient.
+// isTransient reports whether a retry may succeed after err.
 func isTransient(err error) bool {
 	if errors.Is(err, io.EOF) || errors.As(err, new(transientError)) {
 		return true
@@ -175,10 +175,10 @@ func (m *mirror) prepare(ctx context.Context) error {
 		return err
 	}
 	defer func() { _ = dir.Close() }()
-	// Some network file systems cannot lock a directory, so ignore all errors but EWOULDBLOCK. Without the lock, the
-	// snapshot's hash check still detects concurrent writers.
+	// Some network file systems cannot lock a directory, so ignore all errors except EWOULDBLOCK. If there is no
+	// lock and two processes write the snapshot at once, the check of the snapshot's hash detects the damage.
 	if err := syscall.Flock(int(dir.Fd()), syscall.LOCK_EX|syscall.LOCK_NB); errors.Is(err, syscall.EWOULDBLOCK) {
-		return transientError("another migration in the work directory is still copying")
+		return transientError("another migration is using the same work directory and is still copying data")
 	}
 	if err := m.begin(ctx); err != nil {
 		return err
@@ -260,7 +260,7 @@ func (m *mirror) begin(ctx context.Context) error {
 	return removeSnapshot(m.snapshotPath())
 }
 
-// errRestored means that the source has lost changes which the destination has.
+// errRestored means that the source has lost changes that were already copied to the destination.
 var errRestored = errors.New("the source cluster was restored or replaced; empty the destination and start over")
 
 // resume continues an earlier migration from dstRevision, the destination's revision.
@@ -288,7 +288,8 @@ func (m *mirror) resume(ctx context.Context, dstRevision, base int64) error {
 	return m.beginBatches(ctx, base)
 }
 
-// beginBatches opens the stream of changes to the destination, at the destination's revision.
+// beginBatches opens the stream that sends changes to the destination. The stream continues from the
+// destination's current revision.
 func (m *mirror) beginBatches(ctx context.Context, base int64) error {
 	st, err := m.dst.migration.Begin(ctx, &migrationpb.BeginRequest{Source: m.source, Base: base})
 	if err != nil {
@@ -300,14 +301,14 @@ func (m *mirror) beginBatches(ctx context.Context, base int64) error {
 }
 
 // ErrFinished means that the migration is already finished.
-var ErrFinished = errors.New("the migration was finished")
+var ErrFinished = errors.New("the migration already finished")
 
 // isFinished returns ErrFinished if the migration from this source is finished.
 func (m *mirror) isFinished(st *migrationpb.StatusResponse) error {
 	if st.On || st.FinishedRevision == 0 || st.Source.GetClusterId() != m.source.ClusterId {
 		return nil
 	}
-	return fmt.Errorf("%w, at revision %d: there is nothing to mirror any more", ErrFinished, st.FinishedRevision)
+	return fmt.Errorf("%w at revision %d, so there is nothing left to mirror", ErrFinished, st.FinishedRevision)
 }
 
 // forwardCompaction adds the source's compaction to the batch, once the batch has reached the compacted revision.
@@ -343,7 +344,8 @@ func (m *mirror) follow(ctx context.Context, until int64) error {
 		}
 		m.head = head.Revision
 		if m.src.runsPebbledash && m.head > m.batch.lastAcked {
-			// Request a progress notification, because nothing else reveals revisions that have no changes.
+			// A Pebbledash source may skip revisions, and those have no events. Request a progress notification, which
+			// is the only way to learn that the watch has passed them.
 			err := m.watch.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_ProgressRequest{}})
 			if err != nil {
 				return err

@@ -24,7 +24,8 @@ func (m *mirror) snapshotPath() string {
 	return filepath.Join(m.cfg.WorkDir, "pebbledash-migrate-"+member.FormatID(m.source.ClusterId)+".db")
 }
 
-// newSnapshot fetches a snapshot, and watches the changes after it.
+// newSnapshot downloads a snapshot from the source. It also starts a watch for the changes that follow the
+// snapshot.
 func (m *mirror) newSnapshot(ctx context.Context) (*snapshot.File, error) {
 	head, err := m.src.head(ctx)
 	if err == nil {
@@ -46,8 +47,8 @@ func (m *mirror) newSnapshot(ctx context.Context) (*snapshot.File, error) {
 	return snapshot.Open(ctx, m.snapshotPath(), false)
 }
 
-// keptSnapshot opens the snapshot of an earlier attempt, and watches the changes after it. It returns nil if there is
-// no usable snapshot.
+// keptSnapshot opens the snapshot that an earlier attempt has left behind. It also starts a watch for the
+// changes that follow the snapshot. It returns nil if there is no usable snapshot.
 func (m *mirror) keptSnapshot(ctx context.Context, dstRevision int64) *snapshot.File {
 	file, err := snapshot.Open(ctx, m.snapshotPath(), false)
 	if err != nil {
@@ -134,7 +135,7 @@ func (m *mirror) copySnapshot(ctx context.Context, file *snapshot.File) error {
 	return m.replay(ctx, file, compacted)
 }
 
-// replay sends the history in a snapshot to the destination.
+// replay reads the history of changes from a snapshot file, and sends it to the destination.
 func (m *mirror) replay(ctx context.Context, file *snapshot.File, compacted int64) error {
 	err := file.Leases(ctx, func(l snapshot.Lease) error {
 		m.batch.ttls[l.ID] = l.TTL

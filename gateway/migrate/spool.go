@@ -44,7 +44,7 @@ func newSpool(dir string) (*spool, error) {
 		err = os.Remove(file.Name())
 	}
 	if err != nil {
-		return nil, fmt.Errorf("cannot store the watched changes: %w", err)
+		return nil, fmt.Errorf("cannot create a temporary file to buffer the source's changes: %w", err)
 	}
 	return &spool{file: file, news: make(chan struct{}, 1)}, nil
 }
@@ -114,7 +114,7 @@ func (s *spool) take() (*pb.WatchResponse, time.Time, error) {
 
 // errLeftBehind means that the source no longer has the next changes. The next attempt fills the gap from a new
 // snapshot.
-const errLeftBehind = transientError("the source has compacted changes that were not mirrored yet")
+const errLeftBehind = transientError("changes were compacted on the source before they could be mirrored")
 
 // watchFrom starts a watch on the source at the given revision, and returns once the watch is created. The watch fills
 // the spool until ctx ends.

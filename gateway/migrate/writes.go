@@ -9,8 +9,9 @@ import (
 	"go.etcd.io/etcd/api/v3/mvccpb"
 )
 
-// Lease expiries at the source do not count as client writes: leases keep expiring for an hour after the last
-// kube-apiserver has stopped. Missing an expiry is safe, because the destination expires the same lease by itself.
+// Lease expiries at the source do not count as client writes, because leases keep expiring for an hour after
+// the last kube-apiserver has stopped. The migration can safely miss an expiry, because the destination expires
+// the same lease by itself.
 
 // A writeGuard detects clients' writes to the source, across all attempts of one Finish.
 type writeGuard struct {
@@ -33,7 +34,7 @@ func (g *writeGuard) check(ctx context.Context, m *mirror) error {
 	since, err := m.writesAfter(ctx, g.head)
 	switch {
 	case since.count > 0:
-		return fmt.Errorf("%w (%d writes after revision %d, the last to %q)", ErrStillWritten, since.count, g.head, since.key)
+		return fmt.Errorf("%w (%d writes after revision %d; the last was to key %q)", ErrStillWritten, since.count, g.head, since.key)
 	case errors.Is(err, errLeftBehind): // Do not retry: the compacted changes can never be examined.
 		return fmt.Errorf("%w (the source changed after revision %d, and those changes are already compacted)", ErrStillWritten, g.head)
 	case err != nil:
@@ -49,7 +50,7 @@ type writes struct {
 	head int64
 	// count is the number of revisions that clients have written. Lease expiries do not count.
 	count int64
-	// key is one of the keys that were written in the last revision included in count.
+	// key is one of the keys that the last counted revision wrote.
 	key []byte
 }
 

@@ -65,7 +65,7 @@ func (c *comparison) maps(path string, before, after map[string]any) {
 		case below == annotationsPath:
 			b, _ := before[name].(map[string]any)
 			a, _ := after[name].(map[string]any)
-			c.maps(below, b, a) // Compare annotations one by one, even if a version has none.
+			c.maps(below, b, a) // Compare annotations one by one, even if one of the two objects has none.
 		default:
 			c.values(below, before[name], after[name])
 		}
@@ -90,8 +90,8 @@ func (c *comparison) values(path string, before, after any) {
 	c.all = append(c.all, Change{Path: path, Before: before, After: after})
 }
 
-// idFields lists the fields that can identify a list item. The comparison uses the first of these fields for
-// which every item of a list has a distinct value.
+// idFields lists the fields that can identify a list item, in order of preference. A field is used only if
+// every item of the list has the field, and no two items have the same value in it.
 var idFields = []string{"name", "type", "key", "containerPort", "port", "uid", "ip"}
 
 // lists compares two lists item by item. It returns false if no field identifies the items.

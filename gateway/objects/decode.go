@@ -32,7 +32,7 @@ var (
 	// ErrNoObject means that a value is not a Kubernetes object.
 	ErrNoObject = errors.New("not a Kubernetes object")
 	// ErrPartly means that only the metadata of an object can be read.
-	ErrPartly = errors.New("the object is of a kind that this binary does not know: only its metadata can be read")
+	ErrPartly = errors.New("this binary does not know the object's kind, so it can read only the metadata")
 )
 
 // EncryptedError means that kube-apiserver has encrypted a value.
@@ -41,7 +41,9 @@ type EncryptedError struct {
 	By string
 }
 
-func (e *EncryptedError) Error() string { return "kube-apiserver has encrypted it (" + e.By + ")" }
+func (e *EncryptedError) Error() string {
+	return "the value is encrypted by kube-apiserver (" + e.By + ")"
+}
 
 // Decode decodes a stored object. If the error is ErrPartly, the returned object holds only the metadata.
 func Decode(value []byte) (*unstructured.Unstructured, error) {
@@ -105,7 +107,7 @@ func unframe(value []byte) ([]byte, error) {
 		return rest, nil
 	case 1:
 	default:
-		return nil, fmt.Errorf("the value has an unknown compression (%d)", how)
+		return nil, fmt.Errorf("the value uses an unknown compression algorithm (%d)", how)
 	}
 	length, n := binary.Uvarint(rest)
 	if n <= 0 || length > maxInflated {
@@ -114,7 +116,7 @@ func unframe(value []byte) ([]byte, error) {
 	r := flate.NewReader(bytes.NewReader(rest[n:]))
 	plain, err := io.ReadAll(io.LimitReader(r, int64(length)+1))
 	if err == nil && uint64(len(plain)) != length {
-		err = fmt.Errorf("its length is not the stated %d bytes", length)
+		err = fmt.Errorf("it does not decompress to the declared length of %d bytes", length)
 	}
 	if err != nil {
 		return nil, fmt.Errorf("the compressed value is damaged: %w", err)

@@ -17,13 +17,14 @@ import (
 
 // A Loss is a part of a stored value that Decode drops.
 type Loss struct {
-	// Reason names the part, as in "this program does not know field 45 of spec".
+	// Reason describes the dropped part, for example "this program does not know field 45 of spec".
 	Reason string
-	// content holds the data that is lost. It distinguishes losses that have the same Reason.
+	// content holds the dropped data. It distinguishes two Loss values that have the same Reason.
 	content string
 }
 
-// metaClusterName is the number of ObjectMeta's clusterName field. Kubernetes wrote it, always empty, until 1.24.
+// metaClusterName is the protobuf field number of ObjectMeta.clusterName. Until version 1.24, Kubernetes wrote
+// this field, always with an empty value.
 const metaClusterName = 15
 
 // Losses returns the parts of value that Decode drops, such as fields of a newer Kubernetes. Writing the decoded

@@ -36,16 +36,16 @@ const (
 	// placeholderManager is the manager that Kubernetes assigns to the existing fields when an object is first
 	// applied. It is not a real writer.
 	placeholderManager = "before-first-apply"
-	// maxCreateDelay limits how long before an object's creation an entry in its managedFields may be dated. An
-	// entry with an earlier time is assumed to have been copied from a manifest.
+	// maxCreateDelay is the longest time by which a managedFields entry may predate the creation of its object.
+	// An older entry is assumed to have been copied from a manifest.
 	maxCreateDelay = time.Minute
 	// maxSearchedItems limits the length of the lists that changedIn searches, because the search takes quadratic
 	// time.
 	maxSearchedItems = 1000
 )
 
-// Managers returns the field managers that changed prev into obj, or nil if the managed fields do not identify them.
-// prev is nil if there is no previous version.
+// Managers returns the field managers that made the change from prev to obj. It returns nil if the objects'
+// managedFields do not identify these managers. prev is nil if there is no previous version.
 func Managers(prev, obj *unstructured.Unstructured) (all []Manager) {
 	var old []metav1.ManagedFieldsEntry
 	since := obj.GetCreationTimestamp().Add(-maxCreateDelay)
@@ -81,8 +81,8 @@ func Managers(prev, obj *unstructured.Unstructured) (all []Manager) {
 	if len(all) > 0 || prev == nil {
 		return all
 	}
-	// No timestamp has changed, which happens if two writes fall in the same second. A write makes its manager the
-	// owner of the fields that it changes, so look for the owner of the changed fields instead.
+	// No timestamp has changed, which happens if two writes fall in the same second. Look for the owner of the
+	// changed fields instead: a manager that changes a field becomes its owner.
 	add(func(e metav1.ManagedFieldsEntry) bool { return ownsChange(e, prev, obj) })
 	if len(all) > 1 {
 		return nil
@@ -90,8 +90,8 @@ func Managers(prev, obj *unstructured.Unstructured) (all []Manager) {
 	return all
 }
 
-// IsMarked reports whether a delete request changed prev into obj. An object with finalizers or a grace period is not
-// removed at once, but only marked for deletion.
+// IsMarked reports whether the change from prev to obj marked the object for deletion. A delete request only
+// marks an object, instead of removing it at once, if the object has finalizers or a grace period.
 func IsMarked(prev, obj *unstructured.Unstructured) bool {
 	return !prev.GetDeletionTimestamp().Equal(obj.GetDeletionTimestamp()) ||
 		!reflect.DeepEqual(prev.GetDeletionGracePeriodSeconds(), obj.GetDeletionGracePeriodSeconds())
@@ -116,7 +116,7 @@ func changedIn(owned *fieldpath.Set, before, after any) (changed bool) {
 	owned.Members.Iterate(func(step fieldpath.PathElement) {
 		_, hasChildren := owned.Children.Get(step)
 		now := child(after, step)
-		// A map is not a leaf, because other managers may own its fields.
+		// Do not count a map as a leaf, because other managers may own the fields inside it.
 		if _, isMap := now.(map[string]any); !hasChildren && !isMap && now != nil && !reflect.DeepEqual(child(before, step), now) {
 			changed = true
 		}

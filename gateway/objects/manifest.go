@@ -41,19 +41,20 @@ var (
 		"foregroundDeletion", "orphan", "kubernetes.io/pvc-protection", "kubernetes.io/pv-protection",
 		"batch.kubernetes.io/job-tracking", "service.kubernetes.io/load-balancer-cleanup",
 	}
-	// ownFields lists additional server-written fields, by kind and API group.
+	// ownFields lists further fields that the server writes, but only in objects of one kind. The map's keys have
+	// the form "kind/API group".
 	ownFields = map[string][][]string{
 		"Namespace/": {{"spec"}},
 		"Pod/":       {{"spec", "nodeName"}},
 		"Service/":   {{"spec", "clusterIP"}, {"spec", "clusterIPs"}, {"spec", "healthCheckNodePort"}},
-		// Keep the claim's name in claimRef. Without it, any other claim could bind the volume.
+		// Keep the claim's name in claimRef. Without the name, any other claim could bind the volume.
 		"PersistentVolume/": {{"spec", "claimRef", "uid"}, {"spec", "claimRef", "resourceVersion"}},
 		// If the manifest kept the field "operation", Argo CD would repeat the sync that was under way.
 		"Application/argoproj.io": {{"operation"}},
 	}
 )
 
-// Manifest returns an object in the form that "kubectl apply" accepts, for a creation or an update.
+// Manifest returns a copy of obj that "kubectl apply" can use to create or update the object.
 func Manifest(obj *unstructured.Unstructured) *unstructured.Unstructured {
 	obj = obj.DeepCopy()
 	headless, _, _ := unstructured.NestedString(obj.Object, "spec", "clusterIP")
@@ -108,7 +109,7 @@ func orNil(m map[string]string) map[string]string {
 	return m
 }
 
-// kindOf returns the kind and the API group, without its version.
+// kindOf returns an object's kind and API group, as in "Deployment/apps". It omits the API version.
 func kindOf(obj *unstructured.Unstructured) string {
 	k := obj.GroupVersionKind()
 	return k.Kind + "/" + k.Group
@@ -227,7 +228,8 @@ func rank(kind string) int {
 	return slices.Index(lastKinds, kind) + 1
 }
 
-// Compare orders objects so that each can be applied after those before it.
+// Compare orders objects so that each can be applied after those before it. For example, a Namespace comes
+// before a Pod.
 func Compare(a, b *unstructured.Unstructured) int {
 	return cmp.Or(
 		cmp.Compare(rank(a.GetKind()), rank(b.GetKind())), cmp.Compare(a.GetKind(), b.GetKind()),

@@ -52,7 +52,8 @@ func secretFields(obj *unstructured.Unstructured) [3]map[string]any {
 	return all
 }
 
-// forEachHidden calls fn(i, name) whenever fields[i][name] must be hidden. The maps come from secretFields.
+// forEachHidden calls fn(i, name) for each value fields[i][name] that must be hidden. fields must be the result
+// of secretFields.
 func forEachHidden(fields [3]map[string]any, fn func(i int, name string)) {
 	for i, in := range fields {
 		for name := range in {
@@ -76,7 +77,7 @@ func Cover(obj *unstructured.Unstructured) {
 	})
 }
 
-// hideBoth hides the values of two Secrets, but shows whether they differ.
+// hideBoth hides the values in two versions of a Secret. The placeholders still show which values differ.
 func hideBoth(before, after *unstructured.Unstructured) {
 	b, a := secretFields(before), secretFields(after)
 	forEachHidden(b, func(in int, name string) {

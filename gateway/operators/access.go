@@ -32,7 +32,8 @@ const proxiedUser = "X-Remote-User"
 
 // errAnonymous is returned if Config.Kubeconfig is set and a direct request has no credentials. Such a request would
 // bypass kube-apiserver's RBAC.
-var errAnonymous = errors.New("a request that bypasses kube-apiserver needs a client certificate or a store user's credentials, because --operators-kubeconfig is set")
+var errAnonymous = errors.New("credentials are required because --operators-kubeconfig is set: go through " +
+	"kube-apiserver, present a client certificate, or log in as a user of the store")
 
 // identify returns the caller of a direct request, for the API and the console.
 func (d direct) identify(r *http.Request) (gateway.Caller, error) {
@@ -63,8 +64,8 @@ func (d direct) refuseForeignPages(next http.Handler) http.Handler {
 // AuthenticateRequest implements authenticator.Request.
 func (d direct) AuthenticateRequest(r *http.Request) (*authenticator.Response, bool, error) {
 	if _, proxied := r.Header[proxiedUser]; proxied {
-		// The request came through a kube-apiserver that this member does not trust, or does not trust yet. Its users
-		// have no rights in the store.
+		// The request came through a kube-apiserver that this member does not trust, at least not yet. The users of
+		// that kube-apiserver have no rights in the store.
 		return nil, false, nil
 	}
 	who, err := d.identify(r)

@@ -32,14 +32,16 @@ type collection struct {
 	// mu guards the fields below, and is held while load runs.
 	mu      sync.Mutex
 	version uint64
-	// oldest is the earliest resource version from which a watch can start. All later deletions are still remembered.
+	// oldest is the earliest resource version from which a watch can start. The collection remembers every
+	// deletion after that version.
 	oldest  uint64
 	objects map[string]object
 	gone    []object
 }
 
 // newCollection returns a collection whose resource versions start at firstVersion. firstVersion must exceed
-// every version that an earlier process issued, so that watches from that process are forced to restart.
+// every version issued by an earlier process. This forces clients to restart the watches that they began with
+// that process.
 func newCollection(firstVersion uint64, load func(context.Context) ([]object, error)) *collection {
 	return &collection{load: load, version: firstVersion, oldest: firstVersion, objects: map[string]object{}}
 }
@@ -118,8 +120,8 @@ func (c *collection) since(ctx context.Context, version uint64) ([]watch.Event, 
 	var events []watch.Event
 	for _, o := range c.objects {
 		if versionOf(o) > version {
-			// NB: an object that is new to the watcher is also sent as modified. Clients treat that as an
-			// addition.
+			// NB: the event type is Modified even if the watcher has never seen the object. Clients treat such an event
+			// as an addition.
 			events = append(events, watch.Event{Type: watch.Modified, Object: o})
 		}
 	}

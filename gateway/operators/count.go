@@ -20,7 +20,7 @@ import (
 )
 
 const (
-	// The pause after a count lasts restFactor times as long as the count took, and at least minRest.
+	// After each count, the counter pauses for restFactor times the count's duration, but for at least minRest.
 	restFactor = 30
 	minRest    = 10 * time.Second
 	// maxShares is how many namespaces and how many field managers are shown for each resource.
@@ -37,7 +37,8 @@ type counter struct {
 	clock  clock.Clock
 	// paths maps the name of each resource to the prefix of its keys.
 	paths sync.Map
-	// shares maps the name of each resource to its totals per namespace and per field manager, as of the last count.
+	// shares holds the result of the last count. For each resource name, it has the totals per namespace and the
+	// totals per field manager.
 	shares atomic.Pointer[map[string]shares]
 
 	// mu guards the fields below, and is held during a count.

@@ -27,15 +27,15 @@ const (
 	deniedFor  = 10 * time.Second
 )
 
-// The rate limit for requests to kube-apiserver, per second. It is high, because reading a namespace's history
-// takes one request for each resource.
+// The rate limit for requests to kube-apiserver: requests per second, and burst size. The limit is high because
+// reading a namespace's history takes one request for each resource.
 const (
 	kubeRate  = 200
 	kubeBurst = 400
 )
 
-// delegate returns a gate that checks the users of a kube-apiserver. The gate follows changes of the authentication
-// settings until ctx is done.
+// delegate returns a gate that authenticates and authorizes kube-apiserver's users. Until ctx is done, the gate
+// picks up changes to kube-apiserver's authentication settings.
 func delegate(ctx context.Context, kubeconfig string, logger *slog.Logger) (*gate, error) {
 	config, err := clientcmd.BuildConfigFromFlags("", kubeconfig)
 	if err != nil {

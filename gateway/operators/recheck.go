@@ -32,8 +32,9 @@ func keepOriginal(next http.Handler) http.Handler {
 	})
 }
 
-// recheck authenticates and authorizes the request of ctx again, and returns ctx with the user's current rights.
-// REQUIRES: the request has passed keepOriginal.
+// recheck repeats the authentication and authorization of the request that ctx belongs to. It returns a context
+// with the user's current rights.
+// REQUIRES: the request has gone through keepOriginal.
 func (g *gate) recheck(ctx context.Context) (context.Context, error) {
 	answer, ok, err := g.authenticator.AuthenticateRequest(ctx.Value(originalKey{}).(*http.Request).Clone(ctx))
 	if err != nil || !ok {

@@ -36,8 +36,9 @@ func newRights(prefix route.Prefix, kube authorizer.Authorizer) *rights {
 	return &rights{prefix: prefix, kube: kube, resources: objects.Resources()}
 }
 
-// resource returns the resource at a storage path, or allResources if the path is unknown. Permissions are checked by
-// path, so a misleading resource name in a request cannot reveal other keys.
+// resource returns the resource at a storage path, or allResources if the path is unknown. Permission checks
+// use this resource, not the resource that a request names. So a request cannot reveal other keys by giving a
+// misleading resource name.
 func (r *rights) resource(path string) schema.GroupResource {
 	if known, ok := r.resources[path]; ok {
 		return known
@@ -48,18 +49,19 @@ func (r *rights) resource(path string) schema.GroupResource {
 	return allResources
 }
 
-// check returns a function that reports whether the user who sent the request may read a key. If q names a
-// resource or object that the user may not read, check returns an error.
+// check returns an error if q names a resource or object that the requesting user may not read. Otherwise it
+// returns a function that reports whether this user may read a given key.
 func (r *rights) check(ctx context.Context, q *query) (visible func(key []byte) (bool, error), err error) {
 	who, ok := request.UserFrom(ctx)
 	if !ok {
-		return nil, apierrors.NewUnauthorized("the request has no user")
+		return nil, apierrors.NewUnauthorized("the request has no authenticated user")
 	}
 	named, allowed := place{path: q.path, namespace: q.namespace, name: q.name}, q.path == ""
 	if by, ok := who.(*caller); ok {
 		if !by.seesValues {
 			return nil, apierrors.NewForbidden(v1alpha1.GroupVersion.WithResource("objectversions").GroupResource(), "",
-				errors.New("the store has no users, so objects are shown only to clients on the member's own machine: enable authentication, or require client certificates"))
+				errors.New("authentication is disabled, so only clients on the member's own machine may see objects: "+
+					"enable authentication, or require client certificates"))
 		}
 		visible, allowed = by.Visible, allowed || by.MayRead(named.keys(r.prefix))
 	} else {
@@ -71,20 +73,22 @@ func (r *rights) check(ctx context.Context, q *query) (visible func(key []byte) 
 			allowed, err = by.mayReadAny(ctx, named)
 		}
 	}
-	// The visible function already hides the keys that the user may not read. Return an error anyway, because an
-	// empty list would be misleading.
+	// The function assigned to visible would hide the keys that the user may not read. But the resulting empty list
+	// would be misleading, so return an error.
 	if err == nil && !allowed {
 		err = apierrors.NewForbidden(r.resource(q.path), q.name, errors.New("you need permission to read the object in order to read its versions"))
 	}
 	return visible, err
 }
 
-// enclosingPlaces returns the places that contain an object. A user who may read any of them may see the object.
+// enclosingPlaces returns the scopes that contain an object, such as its resource and its namespace. A user who
+// may read any of these scopes may see the object.
 func (q *query) enclosingPlaces(at *place) (all []place) {
 	if at == nil {
 		return nil
 	}
-	// Put the widest place first: once its authorization is cached, most objects need no further check.
+	// Put the widest place first. Once the authorization for that place is cached, most objects need no further
+	// check.
 	wide := place{path: at.path}
 	if q.name != "" {
 		wide.name = at.name
@@ -105,7 +109,7 @@ func (q *query) enclosingPlaces(at *place) (all []place) {
 // meanwhile the request occupies one of the few slots for reading the history.
 const maxReviews = 2000
 
-// kubeUser is a user of kube-apiserver during one request.
+// A kubeUser represents a user of kube-apiserver for the duration of one request.
 type kubeUser struct {
 	*rights
 	who   user.Info
@@ -119,7 +123,8 @@ func (u *kubeUser) mayReadAny(ctx context.Context, places ...place) (bool, error
 		allowed, ok := u.known[at]
 		if !ok {
 			if len(u.known) == maxReviews {
-				return false, apierrors.NewBadRequest("the permissions of too many namespaces would have to be checked: name a namespace or a resource")
+				return false, apierrors.NewBadRequest("the request needs permission checks in too many namespaces; " +
+					"narrow it to a namespace or a resource")
 			}
 			decision, _, err := u.kube.Authorize(ctx, u.attributes(at))
 			if err != nil {

@@ -32,7 +32,8 @@ func searchOf(options *internalversion.ListOptions) (string, bool) {
 func (s *versions) find(ctx context.Context, text string, options *internalversion.ListOptions) (*v1alpha1.ObjectVersionList, error) {
 	for _, r := range options.FieldSelector.Requirements() {
 		if r.Field != v1alpha1.FieldSearch || r.Value != text {
-			return nil, apierrors.NewBadRequest("search cannot be combined with other fields; its query can name a kind and a name")
+			return nil, apierrors.NewBadRequest("the field selector \"search\" cannot be combined with other field " +
+				"selectors; put the kind and the name in the search query instead")
 		}
 	}
 	after, err := base64.RawURLEncoding.DecodeString(options.Continue)
@@ -49,7 +50,7 @@ func (s *versions) find(ctx context.Context, text string, options *internalversi
 	}
 	r := &searchpb.FindRequest{Query: scope.String() + " " + text, After: after, Limit: min(options.Limit, search.MaxLimit)}
 	found, err := s.search(ctx, r, func(key []byte) (bool, error) {
-		// Hide the objects of other namespaces, but not cluster-wide objects: the search needs the
+		// Hide the objects of other namespaces. Do not hide cluster-wide objects, because the search needs the
 		// CustomResourceDefinitions to resolve the names of custom resources.
 		if at := placeOf(s.prefix, key); at == nil || scope.Namespace != "" && at.namespace != "" && at.namespace != scope.Namespace {
 			return false, nil
@@ -64,7 +65,7 @@ func (s *versions) find(ctx context.Context, text string, options *internalversi
 	case err != nil:
 		return nil, asStatus(err)
 	case found.Incomplete:
-		return nil, apierrors.NewTimeoutError("the search ran out of time: name a kind or a namespace", 0)
+		return nil, apierrors.NewTimeoutError("the search timed out; narrow it to a kind or a namespace", 0)
 	case found.Unreadable > 0:
 		warning.AddWarning(ctx, "", fmt.Sprintf("encrypted or damaged values that could not be searched: %d", found.Unreadable))
 	}

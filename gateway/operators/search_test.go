@@ -14,8 +14,8 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/searchpb"
 )
 
-// A user of kube-apiserver can search only the objects that RBAC lets them list: here, the namespace shop without
-// its Secrets.
+// A user of kube-apiserver can search only the objects that RBAC allows that user to list. In this test, these
+// are the objects in the namespace "shop", except for Secrets.
 func TestSearchFollowsRBAC(t *testing.T) {
 	rbac := authorizer.AuthorizerFunc(func(_ context.Context, a authorizer.Attributes) (authorizer.Decision, string, error) {
 		if a.GetVerb() == "list" && a.GetNamespace() == "shop" && a.GetResource() != "secrets" {

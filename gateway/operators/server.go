@@ -53,9 +53,10 @@ type Config struct {
 	Search gateway.SearchFunc
 	// Caller authenticates a request. gateway.Server implements it.
 	Caller func(*http.Request) (gateway.Caller, error)
-	// Verify checks the certificate of a direct request.
+	// Verify checks the client certificate of a direct request, which is one that bypasses kube-apiserver.
 	Verify func(*http.Request) error
-	// CheckHost refuses a request for a foreign host name. gateway.Server implements it.
+	// CheckHost reports whether a request uses TLS or names an allowed host. If not, it writes an error response.
+	// gateway.Server implements it.
 	CheckHost func(http.ResponseWriter, *http.Request) bool
 	Routes    *route.Table
 	Prefix    route.Prefix

@@ -2,8 +2,8 @@ package operators
 
 import "github.com/pebbledash/pebbledash/gateway/operators/v1alpha1"
 
-// shares holds a resource's totals for every namespace and field manager. The API shows only the maxShares largest of
-// each list.
+// shares holds two lists of a resource's totals: by namespace and by field manager. The API shows only the
+// largest entries of each list, at most maxShares.
 type shares struct{ namespaces, managers []v1alpha1.Share }
 
 func flatten(byName map[string]*v1alpha1.Share) []v1alpha1.Share {
@@ -14,9 +14,9 @@ func flatten(byName map[string]*v1alpha1.Share) []v1alpha1.Share {
 	return all
 }
 
-// Shares returns the largest namespaces and the busiest field managers across the given stored resources, as of
-// the last count.
-// REQUIRES: the caller may see these resources.
+// Shares returns the largest namespaces and the busiest field managers, summed over the given resources. The
+// numbers come from the most recent count of the store.
+// REQUIRES: the caller is permitted to see these resources.
 func (s *Server) Shares(resources []string) (namespaces, managers []v1alpha1.Share) {
 	return s.counter.sum(resources)
 }

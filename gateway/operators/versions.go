@@ -41,7 +41,7 @@ const (
 	// scanBytes limits the bytes that are read for one page. The page ends early at this limit. Objects that the
 	// label selector rejects also count toward it.
 	scanBytes = 64 << 20
-	// fewVersions is the maximum size of a small page. For a small page, the history is read in small batches.
+	// fewVersions is the largest page limit for which the history is read in small batches.
 	fewVersions = 20
 )
 
@@ -53,7 +53,7 @@ func objectVersions(now func() time.Time) kind {
 		columns: []metav1.TableColumnDefinition{
 			nameColumn("The resource, the object's name and the revision."),
 			column("Age", "string", "How long ago the version was made."),
-			column("By", "string", "The user who made it, with groups and address, and the field manager."),
+			column("By", "string", "The user who wrote this version, the user's groups and address, and the field manager."),
 			column("Change", "string", "The difference from the previous version."),
 			wide("Agent", "string", "The user agent of the request."),
 			wide("Audit ID", "string", "The ID of the request in kube-apiserver's audit log."),
@@ -77,7 +77,7 @@ type versions struct {
 	prefix route.Prefix
 	clock  clock.Clock
 	rights *rights
-	// turn is Config.HistoryTurn.
+	// turn waits for a free slot for reading the history; see Config.HistoryTurn.
 	turn    func(context.Context) (done func(), err error)
 	authors historyclient.AuthorsFunc
 	search  gateway.SearchFunc
@@ -224,7 +224,7 @@ func (q *query) parse(options *internalversion.ListOptions, now time.Time) error
 func (q *query) fields(all fields.Requirements, now time.Time) error {
 	for _, r := range all {
 		if r.Operator != selection.Equals && r.Operator != selection.DoubleEquals {
-			return fmt.Errorf("%s: only the operator = is supported", r.Field)
+			return fmt.Errorf("field selector %s supports only the = operator", r.Field)
 		}
 		var err error
 		switch r.Field {
@@ -243,7 +243,7 @@ func (q *query) fields(all fields.Requirements, now time.Time) error {
 				err = errors.New("the value must match the namespace in the request's path")
 			}
 		default:
-			err = errors.New("versions cannot be selected by this field")
+			err = errors.New("not a supported field selector for versions")
 		}
 		if err != nil {
 			return fmt.Errorf("%s: %w", r.Field, err)
@@ -320,7 +320,7 @@ func (s *versions) read(ctx context.Context, q *query) (*v1alpha1.ObjectVersionL
 	}
 	defer done()
 	p := &page{versions: s, query: q, may: may, past: historyclient.Past{Authors: s.authors, Plain: func(_, value []byte) string {
-		return fmt.Sprintf("%d bytes that are not an object", len(value))
+		return fmt.Sprintf("%d bytes (not a Kubernetes object)", len(value))
 	}}}
 	p.list.Items = []v1alpha1.ObjectVersion{}
 	r := p.span()
@@ -357,7 +357,7 @@ func (p *page) span() member.VersionsRequest {
 	case p.path == "":
 		r.Namespace, at = p.namespace, place{}
 	case p.namespace == "" && objects.ScopeOf(p.path) != objects.ClusterWide:
-		at.name = "" // An object with this name may be in any namespace.
+		at.name = "" // Read all namespaces, because any of them may have an object with this name.
 	}
 	r.Key, r.End = at.keys(p.prefix)
 	return r
@@ -402,8 +402,8 @@ func (q *query) wants(at *place) bool {
 	return at.path == namespacesPath && at.name == q.namespace
 }
 
-// add adds v to the page. If alreadyListed is set, v is from an earlier page, and serves only as the base for the next
-// version's diff.
+// add adds v to the page. If alreadyListed is set, v was listed on an earlier page and is not listed again. It
+// is then needed only to compute the diff of the next version.
 func (p *page) add(v *member.PastVersion, alreadyListed bool) error {
 	p.scanned += len(v.Key) + len(v.Value)
 	item, matchesLabels, err := p.tell(v, placeOf(p.prefix, v.Key))

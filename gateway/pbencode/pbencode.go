@@ -41,7 +41,7 @@ func SizeBytes(n int) int {
 }
 
 // SizeField returns the encoded size of a field with n bytes of content, including its tag and length. Unlike
-// SizeBytes, it assumes that an empty field is written too.
+// SizeBytes, it counts the tag and length even if n is 0.
 func SizeField(n int) int { return 1 + protowire.SizeVarint(uint64(n)) + n }
 
 // SizeKV returns the size of a KeyValue without tag and length.
@@ -63,8 +63,8 @@ func AppendHead(b []byte, tag byte, n int) []byte {
 	return protowire.AppendVarint(append(b, tag), uint64(n))
 }
 
-// largeValue is the value size from which Event lets append allocate the memory for the value. At such sizes
-// append is faster than make, which zeroes the memory first.
+// largeValue is the value size at which Event stops preallocating room for the value, and lets append grow the
+// buffer instead. For values this large, append is faster than make, because make zeroes the memory first.
 const largeValue = 16 << 10
 
 // Event encodes ev, omitting PrevKv and the outer tag and length. It also returns a copy of ev.Kv that shares no

@@ -75,7 +75,8 @@ func (m *matcher) wants(at Place) bool {
 	return bytes.Contains(m.folded, m.name)
 }
 
-// needsValue reports whether the match depends on the value of key. It also sets m.missingWords for this key.
+// needsValue reports whether the value of key must be read to decide the match. It also sets m.missingWords to
+// the search words that the key itself does not contain.
 func (m *matcher) needsValue(key []byte) bool {
 	m.folded, m.missingWords = lowerASCII(m.folded, key), m.missingWords[:0]
 	for _, w := range m.words {
@@ -132,7 +133,8 @@ func lowerASCII(buf, text []byte) []byte {
 	for ; i+8 <= len(text); i += 8 {
 		x := binary.LittleEndian.Uint64(text[i:])
 		low := x &^ high
-		// Set the high bit of each byte in 'A'..'Z'. The first sum tests for >= 'A', and the second for > 'Z'.
+		// Set the high bit of each byte that is an uppercase letter. The first sum sets the bit for bytes >= 'A',
+		// and the second sum sets it for bytes > 'Z'.
 		upper := (low + (0x80-'A')*ones) &^ (low + (0x7f-'Z')*ones) &^ x & high
 		binary.LittleEndian.PutUint64(buf[i:], x|upper>>2)
 	}

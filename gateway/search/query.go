@@ -27,7 +27,7 @@ type Query struct {
 	Name string
 	// Labels is a label selector.
 	Labels string
-	// Words must all occur in the key or the value.
+	// Words lists the search words. Each of them must occur in the key or the value.
 	Words []string
 }
 
@@ -71,7 +71,7 @@ func cutTerm(text string) (term, rest string, err error) {
 	}
 	quoted, err := strconv.QuotedPrefix(text)
 	if err != nil {
-		return "", "", errors.New(`a double quote is not closed; between quotes, write \" for a quote and \\ for a backslash`)
+		return "", "", errors.New(`a quoted term has no closing quote or has an invalid escape; inside quotes, write \" for a quote and \\ for a backslash`)
 	}
 	term, err = strconv.Unquote(quoted)
 	return term, text[len(quoted):], err

@@ -100,7 +100,7 @@ func (s *Searcher) resources(ctx context.Context, name string, visible Visible) 
 }
 
 // storedPaths returns the storage paths of the resources with the given name. The name may include the API
-// group. To learn which resources exist, storedPaths reads one key of each.
+// group. storedPaths discovers the existing resources by reading one key per resource.
 func (s *Searcher) storedPaths(ctx context.Context, name string, visible Visible) (paths []string, err error) {
 	from, end := []byte(s.folder("")), endOf(s.folder(""))
 	for err = errStop; errors.Is(err, errStop); {

@@ -175,7 +175,7 @@ func (f *finder) consider(c mvcc.Cursor) error {
 	key := c.Key()
 	below := key
 	if f.place.Path != nil {
-		below = key[len(strings.TrimSuffix(string(f.prefix), "/"))+1:] // Strip the prefix, which would match in every key.
+		below = key[len(strings.TrimSuffix(string(f.prefix), "/"))+1:] // Strip the prefix, or a search word in it would match every key.
 	}
 	decides := f.matcher.needsValue(below)
 	if len(f.matcher.missingWords) > 0 && isSecretKey(key, f.place) {

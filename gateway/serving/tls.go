@@ -78,7 +78,7 @@ type TLS struct {
 // source is a file that is reloaded when it changes.
 type source struct {
 	file string
-	// keyFile is empty unless file is a certificate with a key.
+	// keyFile is the path of the private key if the source is a certificate with a key. Otherwise it is empty.
 	keyFile string
 	load    func(context.Context) error
 	// run watches the files until the context ends. It may be nil.
@@ -136,7 +136,7 @@ func checkFiles(names ...string) error {
 	for _, name := range names {
 		content, err := os.ReadFile(name)
 		if err != nil {
-			continue // The loaders report an unreadable file clearly.
+			continue // Leave this error to the loaders, whose message for it is clear.
 		}
 		if err := pemfile.Check(content); err != nil {
 			return fmt.Errorf("cannot load %s: %w", name, err)
@@ -163,7 +163,7 @@ func (t *TLS) initController() error {
 	if t.ca != nil {
 		authorities = t.ca
 		base.ClientAuth = tls.RequireAndVerifyClientCert
-		base.SessionTicketsDisabled = true // A resumed session would skip the check against the newest files.
+		base.SessionTicketsDisabled = true // A resumed session would not be checked against the newest files.
 	}
 	t.controller = dynamiccertificates.NewDynamicServingCertificateController(base, authorities, t.cert, nil, nil)
 	if err := t.controller.RunOnce(); err != nil {
@@ -192,7 +192,7 @@ type reloadLogger struct {
 
 // Enqueue implements dynamiccertificates.Listener.
 func (l reloadLogger) Enqueue() {
-	l.t.logger.Info("loaded changed certificates", "file", l.file)
+	l.t.logger.Info("reloaded certificates after their file changed", "file", l.file)
 }
 
 // Run reloads changed files until ctx ends.

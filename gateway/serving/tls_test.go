@@ -101,7 +101,7 @@ func (a *authority) issue(t *testing.T, name string, hosts ...string) tls.Certif
 	return tls.Certificate{Certificate: [][]byte{der}, PrivateKey: key, Leaf: leaf}
 }
 
-// revoke returns the authority's list of revoked certificates in DER.
+// revoke returns a DER-encoded revocation list, issued by the authority, that revokes the given certificates.
 func (a *authority) revoke(t *testing.T, certs ...tls.Certificate) []byte {
 	t.Helper()
 	list := &x509.RevocationList{Number: big.NewInt(1), ThisUpdate: time.Unix(0, 0), NextUpdate: time.Unix(1<<33, 0)}
@@ -252,7 +252,7 @@ func TestFilesAreFollowed(t *testing.T) {
 	require.Eventually(t, func() bool { return s.greet(t, alice) != nil }, soon, often)
 	require.ErrorContains(t, s.greet(t, alice), "unknown certificate authority")
 	require.NoError(t, s.greet(t, bob))
-	require.Positive(t, s.log.count("loaded changed certificates"))
+	require.Positive(t, s.log.count("reloaded certificates after their file changed"))
 }
 
 // Outgoing connections also use the new files after they are replaced.
@@ -299,7 +299,7 @@ func TestBrokenFiles(t *testing.T) {
 		require.Equal(t, i+1, s.log.count(complaint), s.log.b.String())
 		require.Positive(t, s.log.count(broken.name))
 	}
-	require.Zero(t, s.log.count("loaded certificates"))
+	require.Zero(t, s.log.count("reloaded certificates after their file changed"))
 	require.NoError(t, os.Remove(s.folder.path("server.key")))
 	s.check(t.Context())
 	require.NoError(t, s.greet(t, alice))
@@ -396,7 +396,7 @@ func TestRevoked(t *testing.T) {
 	require.Error(t, s.greet(t, bob))
 	s.folder.write(t, "revoked.crl", append([]byte("\ufeff"), both...))
 	require.Error(t, s.greet(t, bob), "a file that would lose its first list is not loaded")
-	require.Equal(t, 2, s.log.count("loaded changed certificates"))
+	require.Equal(t, 2, s.log.count("reloaded certificates after their file changed"))
 	require.ErrorContains(t, s.admit([]*x509.Certificate{bob.Leaf}), `"bob" with serial number 67 was revoked`)
 	require.ErrorContains(t, s.admit(nil), "no certificate")
 }

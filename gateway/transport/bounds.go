@@ -19,8 +19,8 @@ const (
 	maxUnfinished = 128 << 20
 	// shortReserve is extra memory, beyond maxUnfinished, for messages that fit into one frame.
 	shortReserve = 8 << 20
-	// turnTicks is how many server ticks an upload may take to send a frame's worth of data. A slower upload loses its
-	// turn (see uploads). One tick would be too few, because the first tick may come immediately.
+	// turnTicks is how many server ticks an upload may take to send a frame's worth of data. A slower upload loses
+	// its turn (see the type uploads). One tick would be too few, because the first tick may come immediately.
 	turnTicks = 2
 	// callBytes is the approximate memory of a call without its message.
 	callBytes = 1 << 10
@@ -28,22 +28,23 @@ const (
 	maxPages = 250
 	// maxOrphans limits the calls that are still running although their client has canceled them.
 	maxOrphans = 1000
-	// maxUnsent limits the unwritten output. Above it, the server stops reading from the connection.
+	// maxUnsent limits the bytes of output that wait to be written to a connection. Above this limit, the server
+	// stops reading from the connection.
 	maxUnsent = 1 << 20
 	// maxUntaken limits the memory of a connection's unread answers. The limit applies to each kind of answer
 	// separately (budget.go).
 	maxUntaken = 64 << 20
-	// maxCharge is the most that one answer is charged to a budget. It keeps a single large list from filling the
-	// budget and delaying other calls.
+	// maxCharge caps the number of bytes that one answer counts against a budget. The cap keeps a single large
+	// list from filling the budget and delaying other calls.
 	maxCharge = maxUntaken / 8
-	// maxOverdrawn is a budget's hard limit. Usage can exceed maxUntaken, because answers of the kind keptAnswers
-	// are queued even if their budget is full. Once usage reaches maxOverdrawn, the server replaces long answers
-	// with errUnread.
+	// maxOverdrawn is the hard limit of a budget. A budget can grow past maxUntaken, because some answers are
+	// queued even when it is full (see keptAnswers). Once a budget reaches maxOverdrawn, the server replaces long
+	// answers with errUnread.
 	maxOverdrawn = 4 * maxUntaken
 	// streamQueue is the number of queued bytes at which a stream's handler blocks.
 	streamQueue = 16 << 10
-	// maxIdleFrames is how many frames in a row may make no progress before the connection is closed. The count is
-	// reset idleTime after the first such frame.
+	// maxIdleFrames limits the number of consecutive frames that make no progress. One more closes the connection.
+	// The count also restarts once idleTime has passed since the first of these frames.
 	maxIdleFrames = 1000
 	idleTime      = time.Minute
 	// largestFrame limits the size of outgoing frames, even if the client accepts larger ones.

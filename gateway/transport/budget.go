@@ -41,10 +41,10 @@ const (
 // errUnread is sent in place of a dropped answer. Its code must not suggest that the call was refused. Otherwise
 // clients would retry a write that has already taken effect.
 var errUnread = status.Error(codes.Unknown,
-	"transport: the call was carried out, but its answer was dropped: the connection has too many unread answers")
+	"transport: the request was executed, but its response was dropped because the client has too many unread responses on this connection")
 
-// budgetLocked returns the budget that an answer of the given size is charged to. The result wait is true if
-// the call must wait for room in that budget.
+// budgetLocked returns the budget to charge for an answer of the given size. It also reports whether the call
+// must wait for room in that budget.
 func (s *Call) budgetLocked(size int, repeatable bool) (b *budget, wait bool) {
 	switch {
 	case s.budget != nil: // The call is being repeated, and already has room reserved.
@@ -63,7 +63,8 @@ func (s *Call) budgetLocked(size int, repeatable bool) (b *budget, wait bool) {
 // answer is sent, because one unsent byte may pin the whole buffer.
 func chargeOf(size int) int32 { return int32(min(size+callBytes, maxCharge)) }
 
-// chargeLocked charges an answer to b. The charge replaces the call's reservation, if it has one.
+// chargeLocked counts the size of the call's answer against budget b. If the call has reserved bytes in b, the
+// charge replaces that reservation.
 func (s *Call) chargeLocked(b *budget, charge int32) {
 	b.bytes += int(charge - s.charge)
 	s.budget, s.charge = b, charge
@@ -86,7 +87,7 @@ func (c *conn) dischargeLocked(s *Call) {
 func (c *conn) postponeLocked(s *Call, b *budget) bool {
 	c.releaseLocked(s)
 	s.copyBody()
-	// While the call waits, its request counts as an incomplete message.
+	// While the call waits, charge its request to c.unfinished, as if the request were an incomplete message.
 	s.heldBytes = int32(len(s.body) + callBytes)
 	if c.unfinished += int(s.heldBytes); c.unfinished > maxUnfinished {
 		c.removeLocked(s)
@@ -97,7 +98,7 @@ func (c *conn) postponeLocked(s *Call, b *budget) bool {
 	return true
 }
 
-// resumeLocked starts the waiting calls that b has room for.
+// resumeLocked starts the calls that are waiting for budget b, until b is full.
 func (c *conn) resumeLocked(b *budget) {
 	var ready []*Call
 	for b.waiting.Len() > 0 && !b.full() && c.err == nil {

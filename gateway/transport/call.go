@@ -303,7 +303,7 @@ func (s *Call) sendPageHeaderLocked(status int, fields metadata.MD) {
 	out.b = s.conn.encoder.page(out.b, s.id, status, fields)
 }
 
-// endLocked ends the call once its queue is sent. A nil status means success.
+// endLocked ends the call as soon as the data in s.queue has been sent. A nil status means success.
 func (s *Call) endLocked(st *status.Status) {
 	if s.over || s.ending {
 		return

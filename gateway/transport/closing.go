@@ -23,7 +23,7 @@ type closing struct {
 	step closingStep
 	// last is the ID of the last stream that was accepted.
 	last uint32
-	// waitStart is the server tick at which the current step's timeout started.
+	// waitStart is the time, in server ticks, from which the timeout of the current step is measured.
 	waitStart uint32
 }
 
@@ -74,9 +74,10 @@ func (cl *closing) tickLocked(c *conn, now uint32) {
 		return
 	}
 	if c.writing || c.backlogBytes > 0 {
-		cl.waitStart = now // Output is pending, so restart the wait. conn.tick limits how long the client may read.
+		cl.waitStart = now // Restart the wait while output is pending; conn.tick bounds that time.
 	}
-	// Wait for twice lingerTime, because the first tick may occur immediately.
+	// The wait is counted in ticks, and the first tick may come right after the wait starts. Allow twice lingerTime
+	// to make up for that.
 	if now-cl.waitStart >= c.server.inTicks(2*lingerTime) {
 		go c.close(errDrained)
 	}

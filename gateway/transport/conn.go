@@ -28,8 +28,8 @@ type conn struct {
 	nc     net.Conn
 	// base is the parent context of all calls. It carries the peer.
 	base context.Context //nolint:containedctx // It is the parent of the calls' contexts.
-	// copyOutput is set if all output must be copied into one buffer. This keeps a layer such as TLS from writing each
-	// piece separately.
+	// copyOutput is set if all output must be copied into one buffer before it is written. Otherwise a layer such
+	// as TLS would make a separate write for each piece.
 	copyOutput bool
 	// heardAt is the server tick at which input last arrived.
 	heardAt atomic.Uint32
@@ -51,10 +51,10 @@ type conn struct {
 	owedWindow int
 	// idleFrames counts the consecutive frames that made no progress.
 	idleFrames int
-	// freeResets is how many more resets the client may send before they count as idle frames. It grows by one for each
-	// stream that the client opens.
+	// freeResets is the number of RST_STREAM frames that the client may still send without penalty. Further resets
+	// count as idle frames. Each stream that the client opens adds one to freeResets.
 	freeResets int
-	// idleSince is the server tick at which the current count in idleFrames began.
+	// idleSince is the server tick at which idleFrames was last reset.
 	idleSince uint32
 	pings     pings
 	// newCalls holds the calls that the last socket read opened.
@@ -222,7 +222,8 @@ func (c *conn) removeLocked(s *Call) {
 	}
 }
 
-// releaseLocked stops counting the call's request as an incomplete message, and ends its upload turn.
+// releaseLocked removes the call's request from the connection's count of bytes in incomplete messages. It also
+// ends the call's turn to upload.
 func (c *conn) releaseLocked(s *Call) {
 	c.unfinished -= int(s.heldBytes)
 	s.heldBytes = 0

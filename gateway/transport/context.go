@@ -62,7 +62,8 @@ func (x *callContext) Value(key any) any {
 	return x.base.Value(key)
 }
 
-// AfterFunc lets package context derive contexts from this one without a goroutine.
+// AfterFunc implements an optional method that the standard context package looks for. With this method,
+// deriving a context from x needs no goroutine.
 func (x *callContext) AfterFunc(f func()) (stop func() bool) {
 	x.ctxMu.Lock()
 	defer x.ctxMu.Unlock()

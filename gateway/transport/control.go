@@ -122,7 +122,7 @@ func (c *conn) takeReset(stream uint32, p []byte) error {
 	if len(p) != 4 {
 		return errFrameSize
 	}
-	if stream > c.lastID { // The client canceled a call that it never sent. It may do so once per stream.
+	if stream > c.lastID { // The client canceled a call before sending it. That is allowed once per stream.
 		if stream > c.neverOpened {
 			c.neverOpened = stream
 			return nil
@@ -132,7 +132,7 @@ func (c *conn) takeReset(stream uint32, p []byte) error {
 	if s := c.find(stream); s != nil {
 		c.drop(s)
 	}
-	if c.freeResets > 0 { // The client may send one free reset per call.
+	if c.freeResets > 0 { // One reset per call does not count as an idle frame.
 		c.freeResets--
 		return nil
 	}

@@ -11,7 +11,7 @@ import (
 // end long before their deadline, so the timer is rarely reset.
 type deadlines struct {
 	next    time.Time // when the timer fires; zero if it is not set
-	rest    time.Time // the calls are not scanned again before this time
+	rest    time.Time // earliest time for the next scan of the calls
 	timer   *time.Timer
 	stopped bool
 }
@@ -46,8 +46,8 @@ func (d *deadlines) stopLocked() {
 	}
 }
 
-// expire ends the calls whose deadline has passed. A call may also have a time limit, set with OnEnd. If that
-// limit has passed but the deadline has not, the call continues, and its OnEnd callback receives ErrLate.
+// expire ends the calls whose deadline has passed. It also checks the separate time limits that OnEnd sets. If
+// only a call's time limit has passed, the call continues, and its OnEnd callback receives ErrLate.
 func (c *conn) expire() {
 	present := now()
 	var expired, late []*Call

@@ -17,43 +17,44 @@
 //
 // # Protocol
 //
-// HTTP/2 is RFC 9113, HPACK RFC 7541. These rules are easy to get wrong:
+// RFC 9113 specifies HTTP/2, and RFC 7541 specifies HPACK. These rules are easy to get wrong:
 //
 //  1. SETTINGS are acknowledged before any frame that depends on them is sent.
 //  2. A change of the initial window also changes the windows of open streams.
-//  3. Frames that arrive for a stream that we have reset are not an error. The header blocks of such a stream are still
-//     decoded, because all streams share the HPACK table.
+//  3. It is not an error if frames arrive for a stream that we have reset. The header blocks of such a stream
+//     are still decoded, because all streams share the HPACK table.
 //  4. Header blocks are sent in the order in which they were encoded.
-//  5. If an answer ends before its request is complete, RST_STREAM with NO_ERROR follows, so that the client can stop
-//     sending.
-//  6. The client gets a moment to read GOAWAY before the connection is closed. Closing a socket with unread input
-//     discards the output too.
+//  5. If an answer ends before its request is complete, RST_STREAM with NO_ERROR follows, so that the client
+//     can stop sending.
+//  6. The client gets a moment to read GOAWAY before the connection is closed. Closing a socket with unread
+//     input discards the output too.
 //  7. Draining a connection takes three steps (closing.go), so that no call is lost.
-//  8. The connection's window is reopened as soon as data arrives. A stream's window is reopened when its handler has
-//     consumed the data.
-//  9. A reset of a stream that was never opened is ignored, although RFC 9113 makes it an error. gRPC's C core
-//     sends such a reset for a call that is canceled before it is sent.
-//  10. A header list is no larger than the client's SETTINGS_MAX_HEADER_LIST_SIZE: the text of a
-//     status is cut, and metadata is refused.
+//  8. The connection's window is reopened as soon as data arrives. A stream's window is reopened when its
+//     handler has consumed the data.
+//  9. The server ignores a reset of a stream that was never opened, although RFC 9113 makes it an error. gRPC's
+//     C core sends such a reset for a call that is canceled before it is sent.
+//  10. A header list must not exceed the client's SETTINGS_MAX_HEADER_LIST_SIZE. The server truncates a status
+//     message that does not fit, and refuses to add metadata that does not fit.
 //
 // # Bounds
 //
 // These limits apply to each connection (bounds.go):
 //
-//  1. A header block: 64 KiB, both encoded and decoded. A larger one ends the connection or the call.
-//  2. Concurrent calls: Config.MaxStreams; more are refused. While 1,000 canceled calls are still running,
-//     the server stops reading from the connection.
-//  3. Incomplete messages: each may fill its stream's window, and only 64 at a time may be larger. A call that would
-//     take their total past 128 MiB is reset.
-//  4. Unread unary answers: three budgets of 64 MiB (budget.go). Running calls that cannot be repeated may
-//     overdraw their budget up to 256 MiB; past that, a long answer is replaced by an error. A stream
-//     queues one message. When all streams together queue more than 64 MiB, the stalled streams are reset.
-//  5. Unwritten output: 1 MiB; past that, the server stops reading from the connection. The connection is
-//     closed if the client reads nothing for Config.WriteTimeout. A slow client stays connected, because
-//     the socket's send queue shows its progress (keepalive.go).
-//  6. Frames that make no progress: 1,000 in a row within a minute; canceling a call does not count. At most two
-//     pings may arrive too early. A ping is too early if it follows the previous ping within Config.KeepaliveMinTime,
-//     and the server has sent nothing in between.
+//  1. A header block: 64 KiB, both encoded and decoded. A larger block ends the connection or the call.
+//  2. Concurrent calls: Config.MaxStreams. Further calls are refused. While 1,000 canceled calls are still
+//     running, the server stops reading from the connection.
+//  3. Incomplete messages: 128 MiB in total. A call that would exceed this total is reset. Any message may fill
+//     its stream's window, but only 64 messages at a time may be larger than the window.
+//  4. Unread unary answers: three budgets of 64 MiB each (budget.go). If a running call cannot be repeated, its
+//     answer may overdraw the budget. Once a budget's usage reaches 256 MiB, the server replaces long answers
+//     with an error. Each stream queues one message. When all streams together queue more than 64 MiB, the
+//     stalled streams are reset.
+//  5. Unwritten output: 1 MiB. Above this limit, the server stops reading from the connection. If the client
+//     reads nothing for Config.WriteTimeout, the connection is closed. A client that reads slowly stays
+//     connected, because the server sees the client's progress in the socket's send queue (keepalive.go).
+//  6. Frames that make no progress: 1,000 in a row within a minute. A frame that cancels a call does not count.
+//     At most two pings may arrive too early. A ping is too early if it follows the previous ping within
+//     Config.KeepaliveMinTime, and the server has sent nothing in between.
 //
 // A slow reader delays only its own connection. Goroutines that answer other clients never wait for it.
 //
@@ -61,17 +62,17 @@
 //
 // The list below names each wait, the event that ends it, and the tests that cover it. No call waits while
 // nothing is queued (TestNoCallWaitsForNothing). Any wait of an unanswered call also ends when the call is
-// reset, its deadline passes, or the connection ends. There are two timeouts (stall.go). The long timeout is
-// Config.WriteTimeout without progress. The short timeout is a twelfth of that time.
+// reset, its deadline passes, or the connection ends. Two timeouts limit the time without progress (stall.go).
+// The long timeout is Config.WriteTimeout. The short timeout is a twelfth of the long one.
 //
 //  1. A new call waits while the budget of keptAnswers is full. dischargeLocked starts the call. If the client
 //     never reads, see 3. TestPostponedCallsResume.
 //  2. A read whose answer was dropped waits for room in its budget. dischargeLocked starts the read again. If
 //     the client never reads, see 3. TestBurstOfReads.
-//  3. A queued answer waits for the windows and for its turn to send. WINDOW_UPDATE, SETTINGS and the end of a
-//     write resume it. If the client never reads, the call is reset. If another call waits for the same budget
-//     and the stream's window is closed, the short timeout applies, and otherwise the long one.
-//     TestStalledAnswers.
+//  3. A queued answer waits for the flow-control windows and for its turn to send. It resumes on WINDOW_UPDATE,
+//     on SETTINGS, or when a write ends. If the client never reads, the call is reset after the long timeout.
+//     If another call waits for the same budget and the stream's window is closed, the short timeout applies
+//     instead. TestStalledAnswers.
 //  4. SendMsg and the Write of a plain HTTP response wait until the stream's queue is short. sentLocked wakes
 //     them. If the client never reads, and all streams together queue more than 64 MiB, the stream is reset
 //     after the short timeout. Otherwise the stream stays open, and nothing waits for it. TestUnreadStreams,
@@ -81,8 +82,9 @@
 //  6. A large upload waits for one of 64 turns. When an upload ends, or delivers less than 16 KiB in two ticks,
 //     endTurnLocked gives its turn to another upload. TestStalledUploads.
 //  7. A unary call waits for the rest of its message. DATA completes the message, and a second message fails
-//     the call. If the client never sends, the call is reset. If incomplete messages hold more than 64 MiB, the
-//     short timeout applies, and otherwise the long one. TestStalledUploadsGiveMemoryBack, TestSecondMessage.
+//     the call. If the client never sends, the call is reset after the long timeout. If incomplete messages
+//     hold more than 64 MiB, the short timeout applies instead. TestStalledUploadsGiveMemoryBack,
+//     TestSecondMessage.
 //  8. RecvMsg and a request's Body wait for DATA, or for the handler to return. If the client never sends,
 //     the stream stays open, and nothing waits for it. TestReceiverEndsWithHandler.
 //  9. The writer waits for the socket. If the client never reads, the connection is closed after the long
@@ -95,7 +97,8 @@
 //  13. The answer to a ping waits for other output, or for a timer. TestLonePingIsAnswered. The answer to
 //     grpc-go's window probe waits for 32 KiB of output, or for a tick. TestWindowProbe.
 //  14. A draining connection waits for the answer to its ping, for its calls, and for the client to close.
-//     Ticks end the first and the last wait. TestClientStays, TestLastAnswerNotTaken.
+//     The waits for the ping and for the close time out after some ticks. TestClientStays,
+//     TestLastAnswerNotTaken.
 //  15. GracefulStop waits for connections and handlers. Stop ends them. TestStopEndsGracefulStop.
 //  16. A message waits while a stream of its connection is corked. The last Uncork or a timer writes it.
 //     TestCorksEnd.

@@ -18,7 +18,7 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// TestNoCallIsLost checks that every call that the server ran before a graceful stop is answered.
+// TestNoCallIsLost stops the server gracefully, and checks that every call whose handler ran is answered.
 func TestNoCallIsLost(t *testing.T) {
 	from := httptest.NewTLSServer(nil) // The test needs only this server's certificate.
 	defer from.Close()

@@ -10,7 +10,7 @@ import (
 type fieldKind uint8
 
 const (
-	// fieldMetadata is passed to handlers.
+	// fieldMetadata is the kind of the header fields that handlers receive as metadata.
 	fieldMetadata fieldKind = iota
 	fieldMethod
 	fieldPath

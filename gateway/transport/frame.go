@@ -99,12 +99,12 @@ var (
 	errPush         = &connError{codeProtocol, "a client may not push"}
 	errSetting      = &connError{codeProtocol, "invalid value of a setting"}
 	errDependency   = &connError{codeProtocol, "a stream depends on itself"}
-	errWindow       = &connError{codeFlowControl, "flow control window overflows"}
+	errWindow       = &connError{codeFlowControl, "the flow control window exceeds the maximum size"}
 	errWindowZero   = &connError{codeProtocol, "WINDOW_UPDATE of zero"}
-	errOverrun      = &connError{codeFlowControl, "the client sent more than the window of the connection"}
+	errOverrun      = &connError{codeFlowControl, "the client sent more data than the connection's flow control window allows"}
 	errHeaderBlock  = &connError{codeCompression, "a header block cannot be decoded"}
 	errHeaderSize   = &connError{codeCalm, "a header block is too large"}
-	errIdleFrames   = &connError{codeCalm, "too many frames without progress"}
+	errIdleFrames   = &connError{codeCalm, "too many consecutive frames that do not advance any request"}
 	errPings        = &connError{codeCalm, "too_many_pings"} // grpc-go's clients look for this text
 )
 

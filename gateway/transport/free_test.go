@@ -53,7 +53,7 @@ func TestAnswersAreFreedOutside(t *testing.T) {
 			t.Helper()
 			_, err := r.write(appendFrame(nil, 0, frameSettings, 0, 0))
 			require.NoError(t, err)
-			// Leave the rest of the SETTINGS ack unread, so that further output stays pending.
+			// Read only one byte of the SETTINGS ack, so that the server's later output stays pending.
 			_, err = r.Read(make([]byte, 1))
 			require.NoError(t, err)
 			b, _ := r.call("hello")

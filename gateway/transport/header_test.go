@@ -27,8 +27,8 @@ func TestLargeMetadata(t *testing.T) {
 	require.Equal(t, []string{sent}, trailer[keyEcho])
 }
 
-// TestHeaderIsSentOnce checks that the header is sent only once when the server falls back from Config.Short to the
-// codec.
+// TestHeaderIsSentOnce checks that the header is sent only once, even if Config.Short declines to encode the
+// answer and the server falls back to Config.Codec.
 func TestHeaderIsSentOnce(t *testing.T) {
 	around := func(ctx context.Context, r any, _ *grpc.UnaryServerInfo, handle grpc.UnaryHandler) (any, error) {
 		if err := grpc.SendHeader(ctx, metadata.Pairs("x", "y")); err != nil {

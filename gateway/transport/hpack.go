@@ -63,7 +63,8 @@ type decoder struct {
 
 	// fields holds the most recently decoded block, without grpc-timeout.
 	fields []*field
-	// timeout is the last block's grpc-timeout. It is stored separately because it differs from call to call.
+	// timeout is the grpc-timeout field of the most recently decoded block. It is stored apart from the other
+	// fields, because its value differs from call to call.
 	timeout *field
 }
 
@@ -153,7 +154,7 @@ func (d *decoder) decode(b []byte, maxList int) error {
 	return nil
 }
 
-// literal reads a literal field, whose name may be indexed.
+// literal decodes an HPACK literal field. The field's name is either a string or a table index.
 func (d *decoder) literal(b []byte, bits uint) (f *field, rest []byte, err error) {
 	i, b, err := readNumber(b, bits)
 	if err != nil {

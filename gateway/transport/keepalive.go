@@ -65,9 +65,9 @@ func (c *conn) takePing(flags byte, p []byte) error {
 	return nil
 }
 
-// windowProbe is the payload of a probe: the ping that grpc-go uses to size its flow-control windows. Whenever
-// grpc-go receives data and has no probe outstanding, it sends one. If it then receives 42 KiB before the ack,
-// it widens its windows.
+// windowProbe is the payload of a probe. A probe is a ping that grpc-go uses to size its flow-control windows.
+// grpc-go sends a probe whenever it receives data and has no probe outstanding. If 42 KiB arrive before the
+// probe's ack, grpc-go widens its windows.
 //
 // The server delays the ack until it has sent probeBytes of output, or until the next tick. With immediate
 // acks, every small response would trigger a new probe and double the wake-ups on both sides.
@@ -87,8 +87,8 @@ func (c *conn) answerProbeLocked() {
 	c.probePending, c.probeAckEnd = false, c.submitted+int64(out.len())
 }
 
-// flushBatch flushes the output that one socket read has caused. If the output holds only ping acks, the flush is
-// delayed.
+// flushBatch flushes the output that was produced in response to one socket read. If the output holds only ping
+// acks, the flush is delayed.
 func (c *conn) flushBatch() {
 	c.mu.Lock()
 	wait := !c.writing && c.acks > 0 && c.outputLen() == c.acks*ackBytes
@@ -101,7 +101,7 @@ func (c *conn) flushBatch() {
 	}
 	c.mu.Unlock()
 	if !wait {
-		c.flushAsync() // Do not block: a client that does not read may still be sending.
+		c.flushAsync() // Do not block this reader: the client may keep sending without reading.
 	}
 }
 

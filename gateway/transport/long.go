@@ -64,7 +64,7 @@ func SendLong(ctx context.Context, size int) (*Long, error) {
 func (l *Long) Send(part mem.Buffer) error {
 	if l.left -= part.Len(); l.left < 0 {
 		part.Free()
-		return status.Error(codes.Internal, "transport: the message is longer than announced")
+		return status.Error(codes.Internal, "transport: the message is longer than its declared length")
 	}
 	return l.call.sendPart(part)
 }
@@ -134,8 +134,8 @@ func (s *Call) endLongLocked(err error) {
 		// The message cannot be completed, so drop its queued parts.
 		s.conn.dropQueueLocked(s)
 		if s.expired {
-			// Let the client notice the deadline itself. A reset could arrive first, and the client would then report
-			// a broken message instead of a timeout.
+			// The deadline has expired. Send no reset, and let the client's own timer end the call. If a reset arrived
+			// first, the client would report a broken message instead of a timeout.
 			s.conn.forgotten.add(s.id)
 			s.conn.removeLocked(s)
 			return

@@ -35,7 +35,7 @@ func freeAll(ps []piece) {
 	}
 }
 
-// reference is a piece that an output points to instead of copying it.
+// reference is a piece that is not copied into the output's buffer. The output only points to the piece.
 type reference struct {
 	piece
 	// at is the piece's position in output.b.
@@ -46,7 +46,7 @@ type reference struct {
 type output struct {
 	b          []byte
 	references []reference
-	// referenced is the total size of the references.
+	// referenced is the total size of the data that output.references point to.
 	referenced int
 }
 

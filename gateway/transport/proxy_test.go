@@ -263,7 +263,7 @@ func locked(c *conn, cond func() bool) bool {
 	return cond()
 }
 
-// within returns a context that ends if the test hangs.
+// within returns a context with a timeout, so that a test that hangs fails.
 func within(t *testing.T) context.Context {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), patience)

@@ -35,7 +35,7 @@ func (c *conn) read(onReady func()) error {
 		if err != nil {
 			return err
 		}
-		if c.heardClosing { // All streams opened before the ping ack are registered now.
+		if c.heardClosing { // By now, every stream that the client opened before its ack is registered.
 			c.heardClosing = false
 			c.mu.Lock()
 			c.closing.refuseLocked(c)

@@ -50,7 +50,7 @@ func (c *conn) requestOf() *request {
 	fields := c.decoder.fields
 	for i := range c.known {
 		if r := c.known[i]; r != nil && slices.Equal(r.fields, fields) {
-			if i > 0 { // Frequent requests move to the front.
+			if i > 0 { // Move each hit up one place, so that frequent requests are found first.
 				c.known[i], c.known[i-1] = c.known[i-1], r
 			}
 			return r

@@ -24,8 +24,8 @@ type sender struct {
 	writing bool
 	// flushPending is set while flushSoon is about to write.
 	flushPending bool
-	// writeClosed is set once the sending side is shut down. Later output must be dropped. Writing it would fail, which
-	// would close the connection before the client has read everything.
+	// writeClosed is set once the sending side is shut down. Any later output must be dropped: a write would fail,
+	// and that failure would close the connection before the client has read everything.
 	writeClosed bool
 	// progressAt is the last tick at which the output made progress.
 	progressAt uint32
@@ -49,7 +49,7 @@ type sender struct {
 	sentSincePing bool
 	// probePending is set while the ack of a windowProbe ping is delayed.
 	probePending bool
-	// probeAckEnd is the output offset just past the latest windowProbe ack.
+	// probeAckEnd is the offset in the connection's output at which the latest ack of a windowProbe ping ends.
 	probeAckEnd int64
 	corks       corks
 
@@ -63,7 +63,7 @@ type sender struct {
 	headerList int
 	// line holds the calls that take turns to send. Each has queued data and an open stream window.
 	line []*Call
-	// turn is the index of the call that sends next, in the slice named line.
+	// turn is the index of the next call to send: line[turn].
 	turn int
 	// queued is the total size of all calls' queues.
 	queued int
@@ -166,8 +166,8 @@ func (c *conn) leaveLineLocked(at int) {
 	c.line = c.line[:last]
 }
 
-// sentLocked must be called after s has sent data. It wakes blocked senders if the queue of s is short. It finishes the
-// call if the queue is empty and only the status remains to be sent.
+// sentLocked must be called after call s has sent data. If s.queue is now short, sentLocked wakes the blocked
+// senders. If s.queue is empty and only the status remains to be sent, sentLocked finishes the call.
 func (c *conn) sentLocked(s *Call) {
 	if s.drained != nil && s.queued < streamQueue {
 		s.drained.Broadcast()
@@ -186,7 +186,7 @@ func (c *conn) dropQueueLocked(s *Call) {
 			c.outLocked().add(piece{buffer: p.buffer}, false)
 			p.buffer = nil
 		}
-		go freeAll(s.queue) // Use a goroutine, because the buffers' pool may take c.mu.
+		go freeAll(s.queue) // Freeing a buffer may take c.mu, so use another goroutine.
 	}
 	c.queued -= s.queued
 	s.queue, s.queued = nil, 0
@@ -286,7 +286,7 @@ func (c *conn) writeLocked(wait bool) {
 // dropOutLocked discards the pending output.
 func (c *conn) dropOutLocked() {
 	if c.out != nil && len(c.out.references) > 0 {
-		go c.out.release() // Use a goroutine, because the buffers' pool may take c.mu.
+		go c.out.release() // Releasing the buffers may take c.mu, which is held here.
 	}
 	c.out = nil
 }

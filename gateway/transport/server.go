@@ -33,8 +33,8 @@ type Config struct {
 	// Sharing, if set, is a decoder that does not copy: the decoded request may point into message, which is never
 	// overwritten. If Sharing returns false, it must leave request empty, and Codec decodes the message instead.
 	Sharing func(message []byte, request any) bool
-	// Short, if set, encodes an answer of at most MaxShort bytes and appends it to b. It returns false to fall back to
-	// Codec. It runs with the connection locked.
+	// Short is an optional encoder for answers of at most MaxShort bytes. It appends the encoded answer to b. If it
+	// returns false, the server uses Codec instead. Short runs with the connection locked.
 	Short func(b []byte, answer any) ([]byte, bool)
 	// Tap is called with the header of each call. It runs on the connection's reader and must not block.
 	Tap tap.ServerInHandle

@@ -201,8 +201,8 @@ func TestStopEndsGracefulStop(t *testing.T) {
 	<-stopped
 }
 
-// TestArrivals checks that a handler misses neither a message nor the end of the stream if it waits for
-// notifications from Arrivals.OnArrival.
+// TestArrivals runs a handler that waits for notifications from Arrivals.OnArrival. The handler must see every
+// message and the end of the stream.
 func TestArrivals(t *testing.T) {
 	srv := New(Config{})
 	srv.RegisterService(&grpc.ServiceDesc{ServiceName: "test.Echo", HandlerType: (*any)(nil), Streams: []grpc.StreamDesc{{

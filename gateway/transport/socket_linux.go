@@ -116,7 +116,8 @@ func (b backlog) bytes() (n int64) {
 // maxParts is the kernel's IOV_MAX.
 const maxParts = 1024
 
-// send writes parts. Unless wait is set, it returns the parts that it cannot write without blocking.
+// send writes parts. If wait is false, send writes only as much as it can without blocking, and returns the
+// rest.
 func (s *socket) send(parts [][]byte, wait bool) (left [][]byte, err error) {
 	s.parts, s.wait, s.writeErr = parts, wait, nil
 	err = s.raw.Write(s.writeFunc)

@@ -20,7 +20,7 @@ func (c *conn) resetStalledLocked(deliveredOffset int64, now uint32) (stalled []
 	for _, s := range c.calls {
 		var idle uint32
 		var crowded, mayStay bool
-		code := codeInternal // etcd's clients resume their watches after this code.
+		code := codeInternal // etcd's clients resume their watches after a reset with this code.
 		switch {
 		case len(s.queue) > 0 && s.budget != nil:
 			idle, crowded = c.unreadForLocked(s, deliveredOffset, now), !s.inLine && s.budget.waiting.Len() > 0
@@ -43,8 +43,8 @@ func (c *conn) resetStalledLocked(deliveredOffset int64, now uint32) (stalled []
 	return stalled
 }
 
-// streamedLocked returns how many of s's queued bytes count against maxUntaken, the memory limit that all
-// streams and Long messages share. It returns 0 for a call that is charged to a budget instead.
+// streamedLocked returns how many of the call's queued bytes count against maxUntaken. That memory limit is
+// shared by all streams and Long messages. If the call is charged to a budget instead, the result is 0.
 func (s *Call) streamedLocked() int {
 	if s.budget != nil {
 		return 0

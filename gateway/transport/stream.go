@@ -18,7 +18,7 @@ import (
 type incoming struct {
 	call *Call
 
-	// current holds the data that the handler is consuming, and current[at:] is still unread. Only the handler uses
+	// current holds the data that the handler is consuming. The unread part is current[at:]. Only the handler uses
 	// these two fields.
 	current []byte
 	at      int
@@ -79,8 +79,8 @@ func (in *incoming) close(err error) {
 // errNoMessage reports that a non-blocking read found no complete message.
 var errNoMessage = errors.New("transport: no complete message is available")
 
-// next returns a message, which is valid until the following call. If no message is complete and wait is false, it
-// returns errNoMessage.
+// next returns the next message, which is valid until next is called again. If no complete message has arrived
+// and wait is false, it returns errNoMessage.
 func (in *incoming) next(maxSize int, wait bool) (compressed byte, message []byte, err error) {
 	for {
 		if rest := in.current[in.at:]; len(rest) >= messagePrefix {
@@ -137,7 +137,7 @@ func (in *incoming) take(wait bool) error {
 		in.window += in.owedWindow
 		in.call.conn.grant(in.call.id, in.owedWindow)
 		in.owedWindow = 0
-		go in.call.conn.flush() // Writing here would hold in.mu, which the connection's reader needs.
+		go in.call.conn.flush() // Do not write while holding in.mu: the connection's reader needs it.
 	}
 	return nil
 }
@@ -164,7 +164,7 @@ func (s *Call) endStream(err error, midMessage bool) {
 	c.returnedLocked(s)
 	if midMessage && !s.over {
 		// Reset the stream, because clients ignore a status in the middle of a message.
-		c.sendResetLocked(s.id, codeInternal) // etcd's clients resume their watches after this code.
+		c.sendResetLocked(s.id, codeInternal) // etcd's clients resume their watches if they get this error code.
 		c.removeLocked(s)
 	}
 	s.endLocked(statusOf(err))

@@ -116,8 +116,8 @@ func (c *conn) collect(s *Call, p []byte) bool {
 		s.neededWindow += need - s.recvWindow
 		s.recvWindow = need
 	}
-	// To get a wider flow-control window, the call needs one of the maxUploads upload turns. If none is free, the
-	// call joins the queue for a turn only after it has used half of its current window.
+	// To get a wider flow-control window, the call needs an upload turn, and there are only maxUploads turns. If no
+	// turn is free, the call does not queue for one until it has used half of its current window.
 	if s.neededWindow > 0 &&
 		(s.hasUploadTurn || c.large.active < maxUploads || s.recvWindow-s.neededWindow <= streamWindow/2) {
 		c.large.askLocked(c, s)

@@ -11,7 +11,7 @@ import (
 // TestWholeCallsDoNotWait checks that a complete call is answered while the next call has only partly arrived.
 func TestWholeCallsDoNotWait(t *testing.T) {
 	srv, _ := run(t, Config{})
-	// Over a pipe, as over TLS, the server cannot detect whether more data is waiting.
+	// Connect over a pipe. With a pipe, as with TLS, the server cannot detect whether more data is waiting.
 	r := dialRaw(t, srv, true)
 	_ = r.SetDeadline(now().Add(10 * time.Second))
 	answer := func(id uint32) {

@@ -13,8 +13,9 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
-// TestReaderGoesOnReading checks that a connection's reader does not get stuck writing the output of other
-// goroutines. Otherwise it would read nothing while a large list is sent over TLS.
+// TestReaderGoesOnReading checks that the goroutine that reads a connection does not get stuck writing output
+// that other goroutines have queued. If it got stuck, the server would read nothing from the connection while
+// sending a large list over TLS.
 func TestReaderGoesOnReading(t *testing.T) {
 	const large = 8 << 20
 	begin := make(chan struct{})

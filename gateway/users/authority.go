@@ -81,7 +81,7 @@ func (a *Authority) Current() *auth.State {
 		if a.invalidations.Load() == before {
 			return st
 		}
-		a.state.Store(nil) // The read may have missed a concurrent change.
+		a.state.Store(nil) // The table may have changed while it was being read, so read it again.
 	}
 }
 
@@ -97,7 +97,8 @@ func (a *Authority) latest(ctx context.Context) (*auth.State, error) {
 	return a.load(version, rows, nil), nil
 }
 
-// load decodes the table. After an error it returns a state that permits nothing.
+// load decodes the table of users and roles. If err is not nil or decoding fails, it returns a state that
+// permits nothing.
 func (a *Authority) load(version int64, rows map[string][]byte, err error) *auth.State {
 	st, bad := auth.Load(version, rows)
 	if err = errors.Join(err, bad); err != nil {
@@ -132,14 +133,14 @@ func (a *Authority) Read(ctx context.Context, by Caller, serializable bool, may 
 	return a.run(ctx, by, serializable, func(by Caller) error {
 		err := may(by)
 		if err == nil && by.Identity.Revision > by.State.Revision() {
-			err = auth.ErrAuthOldRevision // The token is from another cluster. As in etcd, it may write but not read.
+			err = auth.ErrAuthOldRevision // As in etcd, a token from another cluster permits writes but not reads.
 		}
 		return err
 	}, fn)
 }
 
-// run implements Write and Read. A refusal can be wrong if this member has not applied a new permission yet.
-// So run checks a refused request again with the latest users, unless trustRefusal is set.
+// run implements Write and Read. A refusal can be wrong if this member has not yet applied a new permission.
+// So unless trustRefusal is set, run checks a refused request again, against the latest users.
 func (a *Authority) run(ctx context.Context, by Caller, trustRefusal bool, may Rule, do func(checked member.TableVersion) error) error {
 	for ; ; trustRefusal = true {
 		var err error

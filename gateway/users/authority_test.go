@@ -175,7 +175,7 @@ func TestWriteUsesTheLatestUsers(t *testing.T) {
 	require.ErrorIs(t, put("a"), auth.ErrPermissionDenied)
 }
 
-// The goroutine that reads a connection uses TryIdentify, and must not wait for other members.
+// TryIdentify must never wait for other members, because it runs on a connection's reader goroutine.
 func TestTryIdentifyNeverWaits(t *testing.T) {
 	a, store := newAuthority(t)
 	enable(t, a)

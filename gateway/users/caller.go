@@ -17,8 +17,8 @@ import (
 // jsonHeader is the metadata key that marks a call that arrived as JSON.
 const jsonHeader = "grpcgateway-accept"
 
-// errWouldBlock is returned by TryIdentify instead of blocking. If TryIdentify has created a Caller, later
-// checks of that Caller also return this error instead of blocking.
+// errWouldBlock means that a check would have to block. It is returned by TryIdentify, and by later checks of a
+// Caller that TryIdentify has created.
 var errWouldBlock = errors.New("users: the check would block")
 
 // A Caller is the sender of a request.
@@ -39,7 +39,8 @@ func (c Caller) TableVersion() member.TableVersion {
 	return member.TableVersion{Table: auth.Table, Version: c.State.Version()}
 }
 
-// Identify returns the caller of a gRPC call. It may block before it rejects a token.
+// Identify returns the caller of a gRPC call. Before it rejects a token, it checks again with the latest
+// users, which may block.
 func (a *Authority) Identify(ctx context.Context) (Caller, error) {
 	by, err := a.identify(ctx, a.Current())
 	if err == nil {
@@ -75,8 +76,7 @@ func (a *Authority) IdentifyLatest(ctx context.Context) (Caller, error) {
 	return a.identify(ctx, st)
 }
 
-// PredatesUsers reports whether the caller was identified before this member applied the first user or role. If
-// the member has not applied any user or role yet, PredatesUsers returns false.
+// PredatesUsers reports whether this member has applied its first user or role since it identified the caller.
 func (a *Authority) PredatesUsers(by Caller) bool {
 	return by.State.Version() == 0 && a.Current().Version() > 0
 }

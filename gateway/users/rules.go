@@ -33,7 +33,8 @@ func (c Caller) CheckRange(key, end []byte) error { return c.State.CheckRange(c.
 // MayRead reports whether CheckRange returns nil.
 func (c Caller) MayRead(key, end []byte) bool { return c.CheckRange(key, end) == nil }
 
-// Visible is MayRead for one key, with the signature that member.VersionsRequest needs.
+// Visible reports whether the caller may read key. It wraps MayRead in the signature that
+// member.VersionsRequest needs.
 func (c Caller) Visible(key []byte) (bool, error) { return c.MayRead(key, nil), nil }
 
 // CheckRequest checks a Put, a DeleteRange or a Txn. A transaction needs the permissions for both
@@ -173,9 +174,9 @@ func (c Caller) CheckLeaseKeys(keys [][]byte) error {
 // CheckStream identifies the caller of a streamed range, and checks that the caller may read the range.
 func (a *Authority) CheckStream(ctx context.Context, r *pb.RangeRequest) (Caller, error) {
 	by, err := a.Identify(ctx)
-	// A stream cannot be retried if the users change. So for a linearizable stream, identify the caller against the
-	// latest users. If this member has no users yet, skip that step: RecheckStream repeats the permission check
-	// once the first users appear.
+	// Once a stream has begun, it cannot be retried with newer users. So if the stream is linearizable, identify
+	// the caller again, using the latest users. Skip this step if this member has no users yet. In that case
+	// RecheckStream repeats the permission check once the first users appear.
 	if err == nil && by.State.Version() > 0 && !r.Serializable {
 		by, err = a.IdentifyLatest(ctx)
 	}

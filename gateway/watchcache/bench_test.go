@@ -71,7 +71,7 @@ func BenchmarkFanOut(b *testing.B) {
 	}
 }
 
-// BenchmarkDistinct measures the cost of an event among many watchers of other keys.
+// BenchmarkDistinct measures the cost of one event when there are many watchers, each on different keys.
 func BenchmarkDistinct(b *testing.B) {
 	for _, kind := range []string{"keys", "prefixes"} {
 		const watchers = 10_000

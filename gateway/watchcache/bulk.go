@@ -82,7 +82,7 @@ func (b *bulk) touches(key, end []byte) bool {
 func (h *Hub) PublishBulk(events []*mvccpb.Event, spans []mvcc.Span, revision int64) {
 	b := &bulk{spans: spans, revision: revision}
 	if h.watchers.Load() > 0 {
-		// An error is harmless: the events are then read from the store later, like those of any other revision.
+		// Ignore an error. Without a view, the events are read from the store later, like those of any other revision.
 		b.view, _ = h.viewOf(revision)
 	}
 	h.bulksMu.Lock()
@@ -91,7 +91,7 @@ func (h *Hub) PublishBulk(events []*mvccpb.Event, spans []mvcc.Span, revision in
 	h.hasPendingBulks.Store(true)
 	select {
 	case <-h.stop:
-		b.releaseView() // Close misses b if it emptied h.pendingBulks before b was added.
+		b.releaseView() // Close may have emptied h.pendingBulks before b was added.
 	default:
 	}
 	h.publishMu.Lock()
@@ -103,8 +103,8 @@ func (h *Hub) PublishBulk(events []*mvccpb.Event, spans []mvcc.Span, revision in
 	h.rouse()
 }
 
-// endBulkLocked ends the watched spans that overlap the keys deleted by b. The watchers of these spans need b's events,
-// which are not loaded yet.
+// endBulkLocked ends every watched span that overlaps the keys deleted by b. The watchers of such a span need
+// the events of b, but the hub has not loaded those events yet.
 func (h *Hub) endBulkLocked(b *bulk) {
 	end := func(sp *span) {
 		if !b.touches(sp.key, sp.end) {
@@ -197,7 +197,7 @@ func (h *Hub) loadNow(ctx context.Context, b *bulk) {
 		events, size, err = nil, 0, nil
 	}
 	if err != nil {
-		err = fmt.Errorf("watchcache: changes of revision %d: %w", b.revision, err)
+		err = fmt.Errorf("watchcache: cannot read the changes of revision %d: %w", b.revision, err)
 	}
 	h.window.grow(b, int64(size), int64(len(events)))
 	b.mu.Lock()

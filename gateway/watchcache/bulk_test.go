@@ -82,7 +82,7 @@ func TestBulkOfNobody(t *testing.T) {
 	require.Zero(t, r.store.views.Load())
 	require.Empty(t, r.drain(s))
 
-	// A watcher that is added later causes the events to be loaded.
+	// Adding a watcher now causes the bulk delete's events to be loaded.
 	r.add(s, "a", "c", 2)
 	require.Equal(t, []string{"a@2: 2:a=1 2:b=1", "a@4: 3:-a 3:-b 4:a=2 4:b=2", "a@5: 5:-a 5:-b"}, r.await(s, 3))
 	r.hub.resources.close()
@@ -106,8 +106,8 @@ func TestBulkBesideClose(t *testing.T) {
 	require.Zero(t, r.store.views.Load())
 }
 
-// TestLargeRevisions checks revisions that are too large for memory: watchers read them from the store in chunks. It
-// covers a bulk delete and a past revision.
+// TestLargeRevisions checks that watchers read a revision from the store in chunks if its events do not fit in
+// memory. It covers a bulk delete, and a watcher that starts in the past.
 func TestLargeRevisions(t *testing.T) {
 	r := newRig(t, Config{ChunkEvents: 2, MaxRevisionBytes: 3 * eventOverhead, MaxStoreReads: 1})
 	r.put("a=1 b=1 c=1 d=1 e=1")
@@ -124,7 +124,8 @@ func TestLargeRevisions(t *testing.T) {
 	require.ElementsMatch(t, []string{"a@3: 3:-a 3:-b 3:-c 3:-d 3:-e 3:x=put", "a@4: 4:a=2", "b@3: 3:-b 3:-c"}, r.await(s, 3))
 	require.EqualValues(t, 5+1+1, r.hub.window.events.Load(), "the events of the large revision must not be kept")
 
-	// A watcher that starts in the past reads from the store. The first revision, which puts the keys, is large too.
+	// A watcher that starts in the past reads from the store. Like the revision that deletes the keys, the earlier
+	// revision that puts them is large.
 	r.hub.Restored(r.store.Revision())
 	past := r.hub.NewStream()
 	r.add(past, "a", "\x00", 1)

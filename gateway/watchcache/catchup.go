@@ -48,8 +48,8 @@ func (s *Stream) catchUp(ctx context.Context, w *Watcher) (revision, compacted i
 	return s.finishStep(w), 0, nil
 }
 
-// handleReadError handles a failed read for w. If w's next revision is compacted, it removes w, and the stream
-// continues. Otherwise it returns err, which ends the whole stream.
+// handleReadError handles a failed read for w. If w's next revision has been compacted, handleReadError
+// removes w from the stream, and the stream continues. Otherwise it returns err, which ends the whole stream.
 func (s *Stream) handleReadError(ctx context.Context, w *Watcher, err error) (revision, compacted int64, _ error) {
 	if compacted = s.hub.source.Compacted(); ctx.Err() == nil && w.next < compacted {
 		s.dropEvents()
@@ -78,9 +78,10 @@ func (s *Stream) maybeJoin(w *Watcher) bool {
 	return true
 }
 
-// fullAt reports whether the current chunk is too full for an event at revision.
+// fullAt reports whether the current chunk is too full to take an event with the given revision.
 func (s *Stream) fullAt(revision, prevRevision int64) bool {
-	// A revision is never split across chunks. So if the preceding event has the same revision, this one fits.
+	// A revision is never split across chunks. So an event always fits if it has the same revision as the preceding
+	// event.
 	return revision != prevRevision && (len(s.events) >= s.hub.cfg.ChunkEvents || s.bytes >= s.hub.cfg.ChunkBytes)
 }
 
@@ -238,7 +239,7 @@ func (s *Stream) readStore(ctx context.Context, w *Watcher) error {
 		return nil
 	})
 	if err != nil && !errors.Is(err, errChunkFull) {
-		return fmt.Errorf("watchcache: changes from revision %d: %w", w.next, err)
+		return fmt.Errorf("watchcache: cannot read the changes starting at revision %d: %w", w.next, err)
 	}
 	w.next = next
 	return nil

@@ -377,7 +377,8 @@ func TestLargeResource(t *testing.T) {
 	}
 }
 
-// TestListedOnce checks that a single list, however it is read, does not bring a resource's objects into memory.
+// TestListedOnce checks that listing a resource only once does not bring its objects into memory, no matter how
+// the list is read.
 func TestListedOnce(t *testing.T) {
 	b := newHubPair(t, rand.New(rand.NewPCG(1, 1)), watchcache.Config{})
 	defer b.close()

@@ -115,7 +115,7 @@ func (h *Hub) readPrevious(e *Event) (*mvccpb.KeyValue, error) {
 	case err != nil && e.revision-1 < h.source.Compacted():
 		return noPrevious, nil
 	case err != nil:
-		return nil, fmt.Errorf("watchcache: previous value at revision %d: %w", e.revision, err)
+		return nil, fmt.Errorf("watchcache: cannot read the previous value for the event at revision %d: %w", e.revision, err)
 	case prev == nil:
 		return noPrevious, nil
 	}

@@ -59,7 +59,7 @@ func TestHistory(t *testing.T) {
 	require.False(t, ok)
 	require.Equal(t, h.end.Load(), h.oldest()+5)
 
-	// Older events from the store are prepended, as many as fit.
+	// prepend adds older events from the store, but only as many as fit.
 	full := &history{maxEvents: 4, start: 10, total: new(atomic.Int64), historyTotal: new(atomic.Int64)}
 	full.add(changesAt(11, 12))
 	full.prepend(5, 9, changesAt(6, 8, 9))

@@ -121,7 +121,8 @@ type Hub struct {
 	source Source // set by Start
 	window window
 	recent recentLimit
-	// resources holds each resource's cached events and objects. They are kept longer than the window's events.
+	// resources holds each resource's cached events and objects. They stay in memory longer than the events in
+	// the window do.
 	resources resources
 
 	// fanned is the last revision that has been fanned out. Every watcher with new events up to this revision has
@@ -154,12 +155,12 @@ type Hub struct {
 	// while it is held.
 	publishMu sync.Mutex
 
-	// mu guards the fields below. The locks of the spans, the window and the attachments may be taken while mu is held.
-	// The hub releases mu before it wakes streams.
+	// mu guards the fields below. While mu is held, the locks of the spans, of the window and of the attachments
+	// may be taken. The hub releases mu before waking streams.
 	mu sync.Mutex
 	// pos is the hub's position in the window. All earlier events have been appended to the spans.
 	pos position
-	// appended is the revision up to which events have been appended to the spans: the last one before pos.
+	// appended is the last revision before Hub.pos. All events up to that revision have been appended to the spans.
 	appended int64
 	index    index
 	// passing is set while a pass has changed the spans but has not yet woken all streams.
@@ -169,7 +170,7 @@ type Hub struct {
 	// previous remembers the previous values of keys, for PrevKv. It is updated only while previousWanted is
 	// positive.
 	previous previousValues
-	// logs[logsAt:] lists the spans that may have events in their logs. No span is listed twice. dropOldLocked
+	// logs[logsAt:] lists the spans whose event logs may be non-empty. No span is listed twice. dropOldLocked
 	// visits these spans.
 	logs   []*span
 	logsAt int
@@ -436,8 +437,8 @@ func (h *Hub) pass() (more bool) {
 	return more
 }
 
-// advance is the first half of a pass. It appends new events to the logs of the spans, and records the wake-ups
-// for the second half in h.wakeUps.
+// advance is the first half of Hub.pass. It appends new events to the spans' logs. It also records in h.wakeUps
+// the wake-ups that the second half, wakeStreams, will deliver.
 func (h *Hub) advance() (more bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -467,8 +468,8 @@ func (h *Hub) wakeStreams() {
 
 	h.mu.Lock()
 	h.passing = false
-	// While nothing is watched, Stream.Add and catch-up steps skip events. So h.appended may have advanced during
-	// the wake-ups. No live watcher needs the skipped events, so they count as fanned out.
+	// h.appended may have advanced during the wake-ups, because Stream.Add and catch-up steps skip events while
+	// nothing is watched. No live watcher needs the skipped events, so they count as fanned out.
 	fanned := h.appended
 	h.fanned.Store(fanned)
 	h.mu.Unlock()
@@ -500,7 +501,8 @@ func (h *Hub) announce() {
 	}
 }
 
-// appendLocked appends about passEvents events from the window to the spans.
+// appendLocked appends new events from the window to the spans that contain their keys. It stops after about
+// passEvents events.
 func (h *Hub) appendLocked() {
 	remember := h.previousWanted > 0
 	for n := 0; n < passEvents; {
@@ -546,8 +548,8 @@ func (h *Hub) appendLocked() {
 		}
 		h.touched[i] = nil
 	}
-	// This pass has written to len(h.touched) logs. Trim slightly more logs than it wrote to. That way every log
-	// is trimmed soon, and no log keeps old events in memory for long.
+	// This pass wrote to len(h.touched) logs, so trim slightly more logs than that. Every log then soon gets its
+	// turn, and none keeps old events in memory for long.
 	h.dropOldLocked(len(h.touched) + 2)
 	h.touched = h.touched[:0]
 }
@@ -639,7 +641,7 @@ func (h *Hub) wakeWaiting(fanned int64) {
 	for s, revision := range h.waiting {
 		if revision <= fanned {
 			delete(h.waiting, s)
-			// NB: poke s even if it is awake, because it may be about to sleep.
+			// NB: poke the stream even if it is awake, because it may be about to sleep.
 			s.Poke()
 		}
 	}

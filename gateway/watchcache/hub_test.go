@@ -99,8 +99,8 @@ func TestStart(t *testing.T) {
 	require.Len(t, r.drain(s), 5)
 }
 
-// A watch from the current revision receives no change that the store has already acknowledged. This holds even if the
-// change is published after the watch begins.
+// A watch that starts at the current revision must not receive changes that the store acknowledged before the
+// watch began. This holds even if those changes are published later.
 func TestStartBeforePublish(t *testing.T) {
 	r := newRig(t, Config{})
 	events := r.store.apply(change{"a", "1"})
@@ -165,8 +165,8 @@ func TestOpenRevisionsAfterRestore(t *testing.T) {
 	require.Equal(t, []string{"a@6: 6:a=6"}, r.drain(s))
 }
 
-// TestPublishBeforeStart checks that the hub can start after the replay of the log has published revisions. The
-// store is either at the last published revision or ahead of it.
+// TestPublishBeforeStart checks that the hub can start after the log replay has already published some
+// revisions. It covers a store that is at the last published revision, and a store that is ahead.
 func TestPublishBeforeStart(t *testing.T) {
 	store := newFakeStore()
 	var published []*mvccpb.Event
@@ -272,8 +272,8 @@ func TestPreloadBehindALargeRevision(t *testing.T) {
 	require.Less(t, store.events.Load(), int64(500))
 }
 
-// When many watchers are behind, the window's events are sorted by key. Each watcher must still receive the same events
-// as it would alone.
+// TestHerd makes many watchers fall behind, which causes the window's events to be sorted by key. Each watcher
+// must still receive the same events as if it were the only watcher.
 func TestHerd(t *testing.T) {
 	r := newRig(t, Config{WindowBytes: 100 * eventOverhead, ChunkEvents: 7})
 	for i := range 90 {
@@ -392,7 +392,7 @@ func TestSlow(t *testing.T) {
 	}
 }
 
-// The spans' logs do not pin events that the window has dropped.
+// Once the window has dropped an event, the spans' logs do not keep it in memory.
 func TestLogsFollowWindow(t *testing.T) {
 	r := newRig(t, Config{WindowBytes: 10 * eventOverhead})
 	slow := r.hub.NewStream()
@@ -502,7 +502,7 @@ func TestStoreFails(t *testing.T) {
 	r.store.failing = errors.New("disk on fire")
 	s := r.hub.NewStream()
 	r.add(s, "a", "", 1)
-	require.Equal(t, []string{"watchcache: changes from revision 1: disk on fire"}, r.drain(s))
+	require.Equal(t, []string{"watchcache: cannot read the changes starting at revision 1: disk on fire"}, r.drain(s))
 
 	e := newEvent(&mvccpb.Event{Kv: &mvccpb.KeyValue{Key: []byte("a"), ModRevision: 3, CreateRevision: 2}})
 	_, err := r.hub.WithPrevious(e)
@@ -673,8 +673,8 @@ func TestProgressBarrier(t *testing.T) {
 	require.Greater(t, events, 100)
 }
 
-// Progress must not advance in the middle of Hub.pass, when the new events are already in the spans' logs but
-// the streams have not been woken yet.
+// Progress must not advance in the middle of Hub.pass. At that point the new events are already in the spans'
+// logs, but the streams have not been woken yet.
 func TestProgressInsidePass(t *testing.T) {
 	r := newRig(t, Config{WindowBytes: 8 * eventOverhead})
 	s, other := r.hub.NewStream(), r.hub.NewStream()
@@ -693,8 +693,8 @@ func TestProgressInsidePass(t *testing.T) {
 	r.hub.wakeStreams()
 	require.Equal(t, []string{"a@2: 2:a=2", "progress 2"}, r.drain(s))
 
-	// Progress must not advance in the middle of a Hub.pass that handles an overrun either, even if a new watcher
-	// joins during the pass.
+	// The same holds if the pass handles an overrun (the window has dropped events before the hub read them).
+	// Progress must not advance even if a new watcher joins during that pass.
 	for i := range 40 {
 		r.put(fmt.Sprintf("a=%d", i+3))
 	}

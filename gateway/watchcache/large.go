@@ -10,7 +10,7 @@ import (
 // A revision may be too large for memory: deleting ten million keys produces several gigabytes of events.
 // The watcher then gets a Delivery without events, and reads the events from the store in chunks.
 
-// giveLarge fills d with a Large delivery of w's next revision.
+// giveLarge fills d with w's next revision, which is too large for memory. It sets d.Large and adds no events.
 func (s *Stream) giveLarge(w *Watcher, d *Delivery) {
 	d.Watcher, d.Revision, d.Large = w, w.large, true
 	s.maxShown = max(s.maxShown, w.large)
@@ -65,7 +65,7 @@ func (s *Stream) Preview(ctx context.Context, d *Delivery, fn func([]*Event) err
 		return compacted, nil
 	}
 	if err != nil {
-		return 0, fmt.Errorf("watchcache: changes of revision %d: %w", d.Revision, err)
+		return 0, fmt.Errorf("watchcache: cannot read the changes of revision %d: %w", d.Revision, err)
 	}
 	return 0, nil
 }

@@ -24,7 +24,7 @@ func (s largeStore) Previous(key []byte, rev int64) (*mvccpb.KeyValue, error) {
 
 func heapBytes() int64 {
 	runtime.GC()
-	runtime.GC() // The second collection frees what the first has finalized.
+	runtime.GC() // This frees the objects whose finalizers the first collection triggered.
 	var stats runtime.MemStats
 	runtime.ReadMemStats(&stats)
 	return int64(stats.HeapAlloc)

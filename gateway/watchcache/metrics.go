@@ -45,29 +45,33 @@ func (h *Hub) register(reg prometheus.Registerer) {
 		}, func() float64 { return float64(value()) })
 	}
 	our("window_bytes", "Bytes of recent events in memory.", h.window.bytes.Load)
-	our("window_limit_bytes", "Limit of window_bytes.", h.window.limit)
+	our("window_limit_bytes", "Maximum bytes of recent events to keep in memory (the limit for window_bytes).", h.window.limit)
 	our("window_events", "Recent events in memory.", h.window.events.Load)
-	our("watchers_limit", "Limit of etcd_debugging_mvcc_watcher_total.", func() int64 { return h.cfg.MaxWatchers })
-	our("lag_revisions", "Revisions that have been published and not yet fanned out.", h.lag)
+	our("watchers_limit", "Maximum number of watchers (the limit for etcd_debugging_mvcc_watcher_total).", func() int64 { return h.cfg.MaxWatchers })
+	our("lag_revisions", "Revisions that have reached the watch cache but have not been distributed to watchers yet.", h.lag)
 	count := func(name, help string, value *atomic.Int64, labels prometheus.Labels) {
 		auto.NewCounterFunc(prometheus.CounterOpts{
 			Namespace: "pebbledash", Subsystem: "watchcache", Name: name, Help: help, ConstLabels: labels,
 		}, func() float64 { return float64(value.Load()) })
 	}
 	count("overruns_total",
-		"How often the window dropped events before they were fanned out, so that all watchers had to catch up.",
+		"Times that events were dropped from memory before they were sent to watchers, which forced all watchers to catch up.",
 		&h.overruns, nil)
-	count("previous_reads_total", "Previous values read from the store for events.", &h.previousRead, nil)
+	count("previous_reads_total", "Number of times that a watch event's previous value (prev_kv) had to be read from "+
+		"the store.", &h.previousRead, nil)
 	const catchup = "Chunks of events that lagging watchers have read to catch up, by source."
 	count("catchup_chunks_total", catchup, &h.caughtUpWindow, prometheus.Labels{"source": "window"})
 	count("catchup_chunks_total", catchup, &h.caughtUpHistory, prometheus.Labels{"source": "history"})
 	count("catchup_chunks_total", catchup, &h.caughtUpStore, prometheus.Labels{"source": "store"})
 	count("evicted_objects_total", "Times that the cached objects of a resource were evicted to free memory.", &h.resources.evicted, nil)
-	our("previous_bytes", "Bytes of cached events that include their previous values, for watchers with prev_kv.", h.attachments.bytes.Load)
-	our("previous_limit_bytes", "Limit of previous_bytes.", h.attachments.limit)
+	our("previous_bytes", "Memory used by cached previous values (prev_kv) and the events that they belong to, in "+
+		"bytes.", h.attachments.bytes.Load)
+	our("previous_limit_bytes", "Maximum bytes of cached events that include their previous values (the limit for "+
+		"previous_bytes).", h.attachments.limit)
 	count("dropped_previous_total", "Previous values that were dropped to make room. Watchers read them from the store.",
 		&h.attachments.dropped, nil)
-	our("bytes", "Bytes of recent events, their previous values, and objects of all resources in memory.", h.resources.bytes.Load)
+	our("bytes", "Bytes that the watch cache holds in memory for all resources: recent events, their previous values, "+
+		"and cached objects.", h.resources.bytes.Load)
 	our("limit_bytes", "Limit of pebbledash_watchcache_bytes.", func() int64 { return h.cfg.MaxBytes })
 	reg.MustRegister(&resourceMetrics{&h.resources})
 }

@@ -15,7 +15,7 @@ import (
 )
 
 const (
-	// objectOverhead is the memory of a cached object without its key and value.
+	// objectOverhead is the size in bytes of a cached object, without its key and value.
 	objectOverhead = 150
 	// maxUndo limits how many changes a read may undo to reach a past revision. Older revisions are read from the
 	// store.
@@ -165,7 +165,7 @@ func (o *objects) applyEventsLocked() (ok bool) {
 	return true
 }
 
-// forgetLocked drops the versions that the n oldest events replaced.
+// forgetLocked drops the previous versions that are kept for the n oldest events.
 func (o *objects) forgetLocked(n int) {
 	for _, was := range o.replaced[:n] {
 		o.growLocked(-objectBytes(was))
@@ -237,7 +237,8 @@ func (o *objects) scan(ctx context.Context, span mvcc.Span, revision int64) (cur
 	cur = &cursor{ctx: ctx, span: span}
 	seen := map[string]bool{}
 	for i, e := range changed {
-		// If a key changed several times after revision, the view needs the version that the first change replaced.
+		// If a key changed several times after the given revision, use only the first change. That change replaced the
+		// version that the view needs.
 		if key := e.plain.Kv.Key; span.Contains(key) && !seen[string(key)] {
 			seen[string(key)] = true
 			cur.undo = append(cur.undo, undoEntry{key, old[i]})
@@ -255,8 +256,8 @@ type undoEntry struct {
 	kv  *mvccpb.KeyValue
 }
 
-// cursor iterates over a view, which shows the tree as it was before its recent changes. It implements
-// mvcc.Cursor.
+// cursor implements mvcc.Cursor for a view. A view shows an earlier state of the tree, without the tree's
+// recent changes.
 type cursor struct {
 	ctx  context.Context //nolint:containedctx // It is the context of the cursor's owner.
 	err  error

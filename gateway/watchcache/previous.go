@@ -50,8 +50,8 @@ func (p *previousValues) record(e *Event) (previous *mvccpb.KeyValue) {
 	if e.plain.Type == mvccpb.Event_DELETE {
 		last.kv = nil
 	}
-	// PrevKv must be the version from before the transaction, so it cannot have e's revision. Returning nil is
-	// safe: the previous version is then read from the store if it is needed.
+	// PrevKv must be the version from before e's transaction, so a version with e's own revision is not usable.
+	// Returning nil is safe: if the previous version is needed, it is read from the store.
 	if e.creates() || previous == nil || previous.ModRevision >= e.revision {
 		return nil
 	}

@@ -36,7 +36,7 @@ func (s *Stream) allBegun(revision int64) bool {
 // Synced reports whether w is up to date, and returns the revision to report as its progress. As in
 // etcd, a watcher that starts in the future is not synced.
 func (s *Stream) Synced(w *Watcher) (revision int64, ok bool) {
-	fanned := s.hub.fanned.Load() // Load fanned first; see invariant 4 in doc.go.
+	fanned := s.hub.fanned.Load() // Load hub.fanned before w.queued; see invariant 4 in doc.go.
 	s.mu.Lock()
 	queued := w.queued
 	s.mu.Unlock()
@@ -48,8 +48,10 @@ func (s *Stream) Synced(w *Watcher) (revision int64, ok bool) {
 	return revision, true
 }
 
-// Reached is like Synced, but also requires w to have reached minRevision. If ok is false, then either Next has more
-// events for w, or Wake will fire when the hub reaches minRevision.
+// Reached is like Synced, but also requires w to have reached minRevision. If ok is false, one of the following
+// holds:
+//   - Stream.Next has more events for w.
+//   - The Stream.Wake channel will fire when the hub reaches minRevision.
 //
 // REQUIRES: minRevision >= w.start.
 func (s *Stream) Reached(w *Watcher, minRevision int64) (revision int64, ok bool) {
@@ -61,7 +63,7 @@ func (s *Stream) Reached(w *Watcher, minRevision int64) (revision int64, ok bool
 	return s.Synced(w)
 }
 
-// maybeProgress answers a request for progress if that is possible now.
+// maybeProgress answers the client's pending progress request, if the request can be answered now.
 func (s *Stream) maybeProgress(d *Delivery) bool {
 	if s.minProgress == 0 {
 		return false
@@ -92,7 +94,7 @@ func (s *Stream) maybeProgress(d *Delivery) bool {
 	}
 	s.minProgress, s.barrier = 0, 0
 	if !s.allBegun(reached) {
-		return false // A watcher added since the progress request starts above the revision reached.
+		return false // A watcher was added after the request, and starts above the reached revision.
 	}
 	s.maxShown = reached
 	*d = Delivery{Revision: reached}

@@ -180,7 +180,7 @@ func (m *model) write(hub *Hub, rnd *rand.Rand, revisions int64) {
 			m.store.compacted.Store(max(m.store.Compacted(), rev-int64(rnd.IntN(100))))
 		}
 		m.broadcast(false)
-		if rnd.IntN(3) == 0 { // Otherwise the writes come in a burst.
+		if rnd.IntN(3) == 0 { // Yield only sometimes, so that the writes come in bursts.
 			runtime.Gosched()
 		}
 	}
@@ -263,8 +263,8 @@ func (c *client) run(ctx context.Context) error {
 			return nil
 		}
 		if status == Idle && (final || c.rnd.IntN(2) == 0) {
-			// While the writer is still running, wait for the store's revision. Waiting on the stream's Wake channel
-			// could block forever, because the stream may get no more events.
+			// If the writer has finished (final), wait on the stream's Wake channel. Otherwise wait for a revision of
+			// the store: the stream may get no more events, so waiting on Wake could block forever.
 			if final {
 				<-c.stream.Wake()
 			} else {
@@ -274,8 +274,8 @@ func (c *client) run(ctx context.Context) error {
 	}
 }
 
-// dropsProgress reports whether the stream would drop a progress request. It does so if it has no watcher, or if a
-// watcher starts in the future.
+// dropsProgress reports whether the stream would drop a progress request. A stream drops the request if it
+// has no watchers, or if one of its watchers starts at a future revision.
 func (c *client) dropsProgress() bool {
 	for w := range c.watches {
 		if w.start > c.m.store.Revision() {

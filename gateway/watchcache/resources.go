@@ -36,8 +36,9 @@ const (
 	// Larger resources are left to the store's block cache, which is more compact. Caching them here would save a
 	// third of a list's CPU time, but it would more than double the memory use of a small store.
 	objectsShare = 8
-	// A resource counts as unused if none of the last unusedAfter cache hits was on that resource. To make room
-	// for loading a resource, the cache may evict only the objects of unused resources.
+	// unusedAfter is a number of cache hits. A resource counts as unused once other resources have had this many
+	// hits since it was last read. When the cache needs room to load a resource, it evicts only the objects of
+	// unused resources.
 	unusedAfter = 100
 )
 
@@ -48,7 +49,7 @@ type resource struct {
 	history    history
 	objects    objects
 
-	// hits and misses count reads.
+	// hits counts the reads that were served from memory. misses counts the reads that had to use the store.
 	hits, misses atomic.Int64
 	// missedLists counts the list requests that have missed the cache since the last load. A failed load makes the
 	// count negative, to delay the next attempt.
@@ -68,7 +69,7 @@ type resources struct {
 	of       Resources // nil if keys are not grouped into resources
 	maxBytes int64
 	recent   *recentLimit
-	// events is the default number of events in a resource's history. The map sizes overrides this default for
+	// events is the default number of events in a resource's history. resources.sizes overrides this default for
 	// individual paths. A size of zero disables the cache.
 	events int
 	sizes  map[string]int
@@ -97,7 +98,7 @@ type resources struct {
 	cancel context.CancelFunc
 	// loads tracks the goroutines of startLoad.
 	loads sync.WaitGroup
-	// startMu keeps a load from starting while the hub closes.
+	// startMu serializes startLoad with resources.close, so that no load starts once the hub is closing.
 	startMu sync.Mutex
 	// loadMu lets only one resource load its objects at a time. A load's memory is counted only when the load
 	// finishes, so concurrent loads could together exceed the memory limit.
@@ -230,9 +231,9 @@ func (rs *resources) shrinkHistories() {
 		if size <= limit {
 			return
 		}
-		// Halve every history that is larger than limit/2/len(all). The other histories add up to at most limit/2, and
-		// the total exceeds limit. So the halved histories held at least limit/2, and each round frees about limit/4.
-		// Freeing that much keeps rounds rare.
+		// Halve every history that is larger than limit/2/len(all). This frees about limit/4, which is enough to keep
+		// rounds rare. The smaller histories add up to at most limit/2, and the total exceeds limit, so the histories
+		// that are halved hold at least limit/2.
 		all := *rs.byPath.Load()
 		for _, r := range all {
 			if r.history.bytes.Load() > limit/2/int64(len(all)) {
@@ -396,7 +397,7 @@ func (rs *resources) load(r *resource) bool {
 	return cur.Err() == nil && r.objects.fill(tree, size, revision)
 }
 
-// through is a Reader that tries the cache before the store.
+// A through is a Reader that tries the cache before the store.
 type through struct {
 	evaluate.Reader
 	rs *resources
@@ -412,7 +413,7 @@ func (h *Hub) Through(store evaluate.Reader) evaluate.Reader {
 	return through{store, &h.resources}
 }
 
-// knows reports whether the cache may serve a revision.
+// knows reports whether a read at the given revision may be served from the cache.
 func (t through) knows(revision int64) bool {
 	return revision <= t.rs.published.Load() && revision >= t.Compacted()
 }

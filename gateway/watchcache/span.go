@@ -86,8 +86,8 @@ func (sp *span) takeIdleLocked() []*Watcher {
 	return idle
 }
 
-// finish ends the span, whose log is complete up to revision. It returns the idle watchers. The hub's goroutine calls
-// it with Hub.mu held.
+// finish ends the span and returns its idle watchers. The span's log must be complete up to the given revision.
+// The hub's goroutine calls finish with Hub.mu held.
 func (sp *span) finish(revision int64) (idle []*Watcher) {
 	sp.mu.Lock()
 	defer sp.mu.Unlock()

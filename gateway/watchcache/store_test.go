@@ -18,7 +18,8 @@ import (
 // fakeStore is a store that keeps its whole history in a slice.
 type fakeStore struct {
 	revision, compacted atomic.Int64
-	// open is the number of newest revisions that cannot be read yet. Closed returns revision minus open.
+	// open counts the most recent revisions, which are not yet closed and so cannot be read. The method Closed
+	// subtracts this count from the current revision.
 	open              atomic.Int64
 	bytes             atomic.Int64 // the result of Bytes
 	changes, previous atomic.Int64 // count the calls of Changes and Previous
@@ -166,8 +167,8 @@ func newRig(tb testing.TB, cfg Config) *rig {
 	return r
 }
 
-// put applies each line as one revision, and publishes the revisions together. A line has the form "k=v
-// k=v", and "-k" deletes a key.
+// put applies each line as one revision, and publishes the revisions together. A line is a list of changes,
+// separated by spaces: "k=v" sets key k, and "-k" deletes it.
 func (r *rig) put(lines ...string) {
 	r.t.Helper()
 	var events []*mvccpb.Event

@@ -42,15 +42,16 @@ type Watcher struct {
 	lastDelivered int64
 	// span is nil while the watcher is behind and has to catch up.
 	span *span
-	// started is set once the hub has checked that the watcher's start revision is not compacted.
+	// started is set once the watcher's start revision has been accepted as not compacted.
 	started bool
-	// idle is set if the watcher has read all of its span's log. The flag is out of date while the watcher is in the
-	// stream's inbox.
+	// idle is set if the watcher has read its span's whole log. While the watcher is in the stream's inbox, idle
+	// may still be set although the log has new events.
 	idle bool
 	// awaitedBulk is the bulk delete that the watcher waits for, or nil. The wait ends when the delete's events are
 	// loaded.
 	awaitedBulk *bulk
-	// large is the watcher's next revision if that revision is too large for memory, and otherwise 0.
+	// large is 0 unless the watcher's next revision is too large to hold in memory. In that case large is that
+	// revision.
 	large int64
 
 	// cursor is the sequence number of the next event to read from the span's log. While the watcher is idle, span.mu
@@ -117,7 +118,7 @@ const maxSteps = 64
 type Stream struct {
 	hub  *Hub
 	wake chan struct{}
-	// announce is the callback of OnFanOut, or nil.
+	// announce is the callback that was registered with OnFanOut, or nil.
 	announce func()
 
 	watchers []*Watcher
@@ -149,8 +150,8 @@ type Stream struct {
 	events []*Event
 	// bytes is the approximate size of those events.
 	bytes int
-	// pendingEvents is the number of events in the last Delivery, until Stream.settle counts them as sent.
-	// They are included in the metric Hub.pending.
+	// pendingEvents is the number of events in the last Delivery. These events are included in the metric
+	// Hub.pending until Stream.settle counts them as sent and resets pendingEvents.
 	pendingEvents int64
 	// hits and recent are scratch space.
 	hits   []keyed
@@ -177,8 +178,8 @@ func (h *Hub) NewStream() *Stream {
 // REQUIRES: the stream has had no watcher yet.
 func (s *Stream) OnFanOut(announce func()) { s.announce = announce }
 
-// InCycle reports whether the current cycle of Next has another watcher to serve. It returns false if that
-// watcher is still catching up.
+// InCycle reports whether Next has another watcher to serve in its current cycle. If that next watcher is still
+// catching up, InCycle returns false.
 func (s *Stream) InCycle() bool { return s.workAt < len(s.work) && s.work[s.workAt].span != nil }
 
 // Wake returns a channel that fires when Next may have work, and after Poke.
@@ -350,12 +351,13 @@ func (w *Watcher) check(d *Delivery) {
 	last := w.lastDelivered
 	for _, e := range d.Events {
 		if e.revision <= w.lastDelivered || e.revision < last || e.revision < w.start {
-			panic(fmt.Sprintf("watchcache: revision %d after %d, and %d before; start %d", e.revision, last, w.lastDelivered, w.start))
+			panic(fmt.Sprintf("watchcache: event at revision %d is out of order or repeated: previous event %d, last "+
+				"delivered revision %d, watch start revision %d", e.revision, last, w.lastDelivered, w.start))
 		}
 		last = e.revision
 	}
 	if d.Compacted == 0 && d.Revision < last {
-		panic(fmt.Sprintf("watchcache: revision %d delivered as up to %d", last, d.Revision))
+		panic(fmt.Sprintf("watchcache: a delivery reaches revision %d, but claims to end at revision %d", last, d.Revision))
 	}
 	w.lastDelivered = max(last, d.Revision)
 }

@@ -46,7 +46,7 @@ func TestMetricsOfManyResources(t *testing.T) {
 	require.Len(t, *r.hub.resources.byPath.Load(), 2)
 }
 
-// A watch whose start revision precedes a sweep still receives the events that the sweep has dropped.
+// A sweep drops cached events. A watch that starts at an earlier revision must still receive those events.
 func TestSweepLosesNoEvent(t *testing.T) {
 	r := newRig(t, Config{WindowEvents: 1, WindowBytes: 1, Resources: oneResource{}})
 	r.put("p/a=1")
@@ -75,7 +75,7 @@ func TestSweepFreesAPlace(t *testing.T) {
 	for i := range maxResources {
 		path := fmt.Sprintf("/registry/r%d/", i)
 		full[path] = r.hub.resources.getOrCreate([]byte(path))
-		r.hub.resources.byPath.Store(&map[string]*resource{}) // Otherwise each addition would copy the whole map.
+		r.hub.resources.byPath.Store(&map[string]*resource{}) // Empty the map, because getOrCreate copies it each time.
 	}
 	r.hub.resources.byPath.Store(&full)
 	r.put("/registry/late/a=1")

@@ -37,7 +37,7 @@ type segment struct {
 	// bulk is the segment's bulk delete, or nil. A segment with a bulk delete has a single batch, which holds
 	// the other events of the same revision, if any. Do not read bulk until segment.n is positive.
 	bulk *bulk
-	// bytes and events are the segment's size and number of events. The publisher updates both fields. If the
+	// bytes is the segment's size, and events is its number of events. The publisher updates both fields. If the
 	// segment holds a bulk delete, window.grow updates them too.
 	bytes, events int64
 }
@@ -117,8 +117,7 @@ type window struct {
 	fanned *atomic.Int64
 	// bytes and events count the window's contents. The publisher writes them.
 	bytes, events atomic.Int64
-	// published is the revision of the last batch. It is stored before the batch
-	// can be read.
+	// published is the revision of the last batch. It is updated before that batch becomes visible to readers.
 	published atomic.Int64
 	// Invariant: the window has every event with a revision above start.
 	start atomic.Int64

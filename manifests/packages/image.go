@@ -85,7 +85,8 @@ func (r *release) image(p *program) error {
 	if err != nil {
 		return err
 	}
-	// The annotations name the image when it is loaded. podman and docker read the first annotation.
+	// The annotations give the image its name when a container runtime loads it. podman and docker use
+	// io.containerd.image.name.
 	if err := files.AppendImage(img, layout.WithPlatform(v1.Platform{OS: "linux", Architecture: p.arch}), layout.WithAnnotations(map[string]string{
 		"io.containerd.image.name": name, "org.opencontainers.image.ref.name": r.version,
 	})); err != nil {
@@ -116,7 +117,7 @@ func (r *release) layer(fill func(*tarWriter)) (v1.Layer, error) {
 func authorities() []byte {
 	var b bytes.Buffer
 	for root := range bundle.Roots() {
-		if root.Constraint == nil { // a PEM file cannot express constraints
+		if root.Constraint == nil { // Skip constrained roots: a PEM file cannot express constraints.
 			_ = pem.Encode(&b, &pem.Block{Type: "CERTIFICATE", Bytes: root.Certificate})
 		}
 	}

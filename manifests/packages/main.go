@@ -99,7 +99,8 @@ func (r *release) check() error {
 			continue
 		}
 		if _, err := exec.LookPath(c.command); err != nil {
-			return fmt.Errorf("%s needs %s: apt install %s, or make dist ARCHS=%s", arch, c.command, c.packages, runtime.GOARCH)
+			return fmt.Errorf("building for %s requires %s: run \"apt install %s\", or build only for this machine "+
+				"with \"make dist ARCHS=%s\"", arch, c.command, c.packages, runtime.GOARCH)
 		}
 	}
 	return nil
@@ -170,14 +171,14 @@ func libc(compiler string) (string, error) {
 	return strings.Join(strings.Fields(string(out)), "."), nil
 }
 
-// document runs the program to write its manual and its shell completions.
+// document runs the binary of p to generate its man page and its shell completions.
 func (r *release) document(p *program) error {
 	if p.manual != nil {
 		return nil
 	}
 	var err error
 	if p.manual, err = exec.Command(p.binary, "man").Output(); err != nil {
-		return fmt.Errorf("pebbledash man: %w", err)
+		return fmt.Errorf("cannot generate the man page with \"pebbledash man\": %w", err)
 	}
 	p.completions = map[string][]byte{}
 	for _, shell := range []string{"bash", "fish", "zsh"} {

@@ -86,7 +86,7 @@ func (r *release) write(name string, fill func(*os.File) error) error {
 	return f.Close()
 }
 
-// contents returns the files of a package. Upgrades do not replace the configuration.
+// contents returns the files of a package. The configuration file is marked so that upgrades do not replace it.
 func (r *release) contents(p *program) (files.Contents, error) {
 	template, unit, err := r.units()
 	if err != nil {
@@ -157,8 +157,8 @@ func (r *release) followerUnit() ([]byte, error) {
 	return bytes.Replace(unit, []byte("ExecStart=pebbledash "), []byte("ExecStart=/usr/bin/pebbledash "), 1), err
 }
 
-// units returns the package's two systemd units for members: the template pebbledash@.service, and a plain unit for the
-// member that pebbledash.env configures.
+// units returns the package's two systemd units that run members. template is pebbledash@.service. unit is not
+// a template: it runs the one member that is configured in pebbledash.env.
 func (r *release) units() (template, unit []byte, err error) {
 	template, err = os.ReadFile(filepath.Join(r.root, "manifests/systemd/pebbledash@.service"))
 	if err != nil {

@@ -49,8 +49,8 @@ type Guest struct {
 	conn     net.Conn
 	since    time.Time
 	from     netip.Addr
-	// place is the guest's element in Entrance.pending, or nil once the guest is no longer pending. Entrance.mu guards
-	// it.
+	// place is the guest's element in the list Entrance.pending, or nil once the guest has left that list.
+	// Entrance.mu guards this field.
 	place *list.Element
 	// released is set once the guest no longer counts against the limits. Entrance.mu guards it.
 	released bool
@@ -73,10 +73,10 @@ func (e *Entrance) Enter(c net.Conn) (g *Guest, ok bool) {
 	case victim != nil:
 		_ = underlying(victim.conn).Close()
 		e.dropped.Add(1)
-		e.logClosed(now, "the oldest pending one", victim.conn)
+		e.logClosed(now, "the oldest pending connection", victim.conn)
 	case !ok:
 		e.refused.Add(1)
-		e.logClosed(now, "the new one", c)
+		e.logClosed(now, "the new connection", c)
 	}
 	return g, ok
 }
@@ -131,7 +131,7 @@ func (e *Entrance) victimLocked(now time.Time, from *host) *Guest {
 		if from != nil && e.hosts[g.from] != from {
 			continue
 		}
-		// Prefer the oldest silent connection.
+		// Prefer the oldest connection that has sent no data.
 		if !hasSentData(g.conn) {
 			return g
 		}
@@ -139,7 +139,7 @@ func (e *Entrance) victimLocked(now time.Time, from *host) *Guest {
 			oldest = g
 		}
 	}
-	// All candidates have sent data. Evict the oldest, but only after its grace period.
+	// All candidates have sent data. Evict the oldest, unless it is still within its grace period.
 	if oldest != nil && now.Sub(oldest.since) < gracePeriod {
 		return nil
 	}

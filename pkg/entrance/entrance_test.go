@@ -99,8 +99,8 @@ func TestTheOldestSilentOneGoes(t *testing.T) {
 	require.True(t, speaking.closed, "its patience has expired")
 }
 
-// TestNoAddressTakesAll checks a new connection from an address that is at its limit. The connection either
-// evicts another one from the same address, or is refused.
+// TestNoAddressTakesAll opens a new connection from an address that is at its limit. The new connection must
+// either evict another connection from the same address, or be refused.
 func TestNoAddressTakesAll(t *testing.T) {
 	h := newHouse(t, 8, 4)
 	const greedy, other = "2001:db8::1", "10.0.0.1"

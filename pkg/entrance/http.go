@@ -9,8 +9,8 @@ import (
 	"syscall"
 )
 
-// An HTTP server keeps at most maxHTTP connections. They may also take at most a fraction, 1/filesPerHTTP, of
-// the process's limit on open files.
+// An HTTP server has two limits on its connections: maxHTTP, and the process's limit on open files divided by
+// filesPerHTTP. The lower limit applies.
 const (
 	maxHTTP      = 1024
 	filesPerHTTP = 8

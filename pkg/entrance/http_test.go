@@ -22,7 +22,7 @@ func TestHTTPMakesRoom(t *testing.T) {
 	h.addHandlers(all[1], 1)
 	h.addHandlers(all[1], -1)
 	require.Same(t, all[2], enter(), "it has been idle longest")
-	h.addHandlers(all[2], 1) // A request that was already on its way starts on the evicted connection.
+	h.addHandlers(all[2], 1) // A request that was in transit starts on the evicted connection.
 
 	for _, c := range all[3:] {
 		h.addHandlers(c, 1)

@@ -40,8 +40,9 @@ func (c *conn) Read(b []byte) (int, error) {
 	return n, err
 }
 
-// SyscallConn implements syscall.Conn. Raw reads do not set c.gotData. That is harmless: the flag matters only for
-// pending connections, and those are never read raw.
+// SyscallConn implements syscall.Conn. Reads through the returned RawConn do not set c.gotData. That is
+// harmless: gotData matters only while a connection is pending, and a pending connection is never read through
+// its RawConn.
 func (c *conn) SyscallConn() (syscall.RawConn, error) {
 	sc, ok := c.Conn.(syscall.Conn)
 	if !ok {

@@ -57,8 +57,8 @@ func Writev(fd uintptr, parts [][]byte) (int, error) {
 		return result(syscall.RawSyscall(unix.SYS_WRITEV, fd, uintptr(unsafe.Pointer(&vector[0])), uintptr(len(parts))))
 	}
 	if invariants.Enabled {
-		// Unlike unix.Writev, syscall.Write tells the race detector that a write happens before the peer's read. So
-		// first call syscall.Write with no data.
+		// The race detector must learn that this write happens before the peer's read. syscall.Write reports that
+		// ordering, but unix.Writev does not. So first call syscall.Write with no data.
 		_, _ = syscall.Write(-1, nil)
 	}
 	return unix.Writev(int(fd), parts)

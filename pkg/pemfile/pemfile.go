@@ -13,8 +13,9 @@ import (
 
 // The errors of Check.
 var (
-	ErrMarked    = errors.New("the file begins with a byte order mark, which hides its first PEM block: save it as plain text, in UTF-8 without a byte order mark")
-	ErrWide      = errors.New("the file is text in UTF-16: save it as plain text, in UTF-8 without a byte order mark")
+	ErrMarked = errors.New("the file begins with a byte order mark, so its first PEM block cannot be read: save the " +
+		"file as UTF-8 without a byte order mark")
+	ErrWide      = errors.New("the file is encoded in UTF-16: save it as UTF-8 without a byte order mark")
 	ErrEncrypted = errors.New("the private key is encrypted; store it without a password (openssl pkey -in ENCRYPTED -out KEY)")
 )
 
@@ -63,7 +64,7 @@ func Pair(certFile, keyFile string) (tls.Certificate, error) {
 	}
 	pair, err := tls.X509KeyPair(cert, key)
 	if err != nil {
-		return tls.Certificate{}, fmt.Errorf("%s with the key %s: %w", certFile, keyFile, err)
+		return tls.Certificate{}, fmt.Errorf("cannot load certificate %s with key %s: %w", certFile, keyFile, err)
 	}
 	return pair, nil
 }

@@ -1,10 +1,11 @@
-// Package ports gives tests and benchmarks loopback addresses for their servers.
+// Package ports provides loopback addresses for the servers of tests and benchmarks.
 //
-// The ports lie below the range that Linux uses for outgoing connections (32768 and up). In that
-// range a client that keeps dialling a stopped server can get the server's port as its own. TCP
-// then connects the client to itself, and the server cannot listen again.
+// The ports lie below Linux's ephemeral range (32768 and up), which is used for outgoing connections. If a
+// server used an ephemeral port and then stopped, a client that kept dialling it could be assigned the same
+// port as its source port. TCP would connect the client to itself, and the server could not listen again.
 //
-// Tests run in several processes at once, and a server may listen long after its port was chosen,
-// or be down for a while. So a process reserves a block of ports by listening on the first of them.
-// It hands out a port twice only when it has no unused ones.
+// Tests run in several processes at once. A server may begin to listen long after its port was chosen, or may
+// be down for a while, so another process could mistake the port for a free one. To prevent this, each process
+// reserves a block of ports by listening on the block's first port. A process hands out a port a second time
+// only when it has no unused ports left.
 package ports

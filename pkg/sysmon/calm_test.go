@@ -15,8 +15,8 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
-// TestCalm checks that calm holds a P (a processor of Go's scheduler) only under moderate load. It must start
-// after an interval with such a load, and stop when the load ends.
+// TestCalm checks that the function calm holds a P (a processor of Go's scheduler) only under moderate load.
+// It must start to hold the P after an interval of moderate load, and stop when the load ends.
 func TestCalm(t *testing.T) {
 	c := clock.NewManual(time.Unix(0, 0))
 	var writes, cpu atomic.Int64
@@ -44,8 +44,8 @@ func TestCalm(t *testing.T) {
 	}
 }
 
-// BenchmarkSyscall counts context switches while the process alternates between 1 ms in a system call and 1 ms
-// idle. Holding a P (a processor of the Go scheduler) should reduce the count sharply.
+// BenchmarkSyscall counts context switches. The process repeatedly spends 1 ms in a system call, and then
+// sleeps for 1 ms. The count should drop sharply if a goroutine holds a P (a processor of the Go scheduler).
 func BenchmarkSyscall(b *testing.B) {
 	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(4))
 	switches := func() int64 {

@@ -16,7 +16,7 @@ const (
 	// Queued and Admitted mark the start and the end of the wait for admission.
 	Queued Step = iota
 	Admitted
-	// Forwarded and Returned enclose a round trip to the sequencer.
+	// Forwarded and Returned mark the start and the end of a round trip to the sequencer.
 	Forwarded
 	Returned
 
@@ -32,17 +32,17 @@ const (
 	Committed
 	// Applied is when the entry's effects can be read.
 	Applied
-	// Confirming and Confirmed mark the start and the end of the wait of a write that changed nothing. Such a
-	// write waits until the epoch is confirmed, and until the changes that it saw are applied.
+	// A write that changed nothing waits until the epoch is confirmed, and until the changes that it saw are
+	// applied. Confirming marks the start of this wait, and Confirmed marks its end.
 	Confirming
 	Confirmed
 
 	// Asked is when a read asks the sequencer which revision to read at.
 	Asked
-	// Pointed is when the sequencer's answer arrives.
+	// Pointed is when the sequencer's answer, the read point, arrives.
 	Pointed
-	// Ready is when the local state has reached the revision in the sequencer's answer. Forwarded requests pass this
-	// step too.
+	// Ready is when the local state has reached the revision that the sequencer returned. This step applies to
+	// forwarded requests as well as to reads.
 	Ready
 	Reading
 	Read

@@ -90,7 +90,7 @@ func FromBuckets(buckets map[string]map[string][]byte) ([]string, error) {
 	for _, key := range slices.Sorted(maps.Keys(buckets[bucket])) {
 		a, err := decode([]byte(key))
 		if err != nil {
-			return nil, fmt.Errorf("alarm: %x: %w", key, err)
+			return nil, fmt.Errorf("alarm: cannot decode etcd's alarm record %x: %w", key, err)
 		}
 		rows = append(rows, a.Row())
 	}

@@ -110,7 +110,8 @@ func Open(cfg Config) (*Log, error) {
 func open(cfg Config) (*Log, error) {
 	l := &Log{cfg: cfg, wake: make(chan struct{}, 1), stop: func() {}}
 	l.fuse = engine.NewFuse(func(err error) error {
-		cfg.Logger.Error("the audit log has failed; the history cannot show the users who made changes until the member restarts", "dir", cfg.Dir, "error", err)
+		cfg.Logger.Error("the audit log has failed; until the member restarts, the history cannot show who made a "+
+			"change", "dir", cfg.Dir, "error", err)
 		return fmt.Errorf("auditlog: %w", err)
 	})
 	err := l.do(func() (err error) {
@@ -162,7 +163,7 @@ func (l *Log) do(fn func() error) error {
 	return l.fuse.Do(fn)
 }
 
-// Add queues r without blocking. It ignores r if the history of r's key does not reach back to r's time.
+// Add queues r without blocking. It ignores r if r ended before the history of its key begins (Config.Horizon).
 func (l *Log) Add(r *Request) {
 	if time.UnixMilli(r.End).Before(l.cfg.Horizon([]byte(r.Key))) {
 		return
@@ -260,8 +261,8 @@ func (l *Log) commit(rows []row, key, value []byte) error {
 	return err
 }
 
-// Find returns the requests for key that overlap the interval [from, to]. It returns nothing if the interval starts
-// before the key's history does, because the result could be incomplete.
+// Find returns the requests for key that overlap the interval [from, to]. If the interval starts before the
+// beginning of the key's history (Config.Horizon), the result could be incomplete, so Find returns nothing.
 func (l *Log) Find(key string, from, to time.Time) ([]*Request, error) {
 	resource := l.cfg.Prefix.ResourcePath([]byte(key))
 	if resource == nil || from.Before(l.cfg.Horizon([]byte(key))) {

@@ -25,8 +25,8 @@ const (
 	secret = "/registry/secrets/shop/password"
 )
 
-// testConfig returns a Config that keeps requests for pods for a day, and requests for secrets for an hour. It keeps
-// none for events.
+// testConfig returns a Config that keeps pod requests for a day and secret requests for an hour. It does not
+// keep event requests.
 func testConfig() (Config, *clock.Manual) {
 	now := clock.NewManual(time.Date(2026, 1, 1, 12, 0, 0, 0, time.UTC))
 	return Config{
@@ -67,7 +67,7 @@ func TestFind(t *testing.T) {
 	cfg, now := testConfig()
 	l, err := Open(cfg)
 	require.NoError(t, err)
-	at := now.Now().Add(-10*time.Minute - 500*time.Millisecond) // The search for one second from here crosses a minute boundary.
+	at := now.Now().Add(-10*time.Minute - 500*time.Millisecond) // Searching the next second crosses a minute boundary.
 	for range 2 {
 		l.Add(request(pod, "earlier", at.Add(-time.Second), 999*time.Millisecond))
 		l.Add(request(pod, "first", at.Add(-time.Second), time.Second))

@@ -16,16 +16,19 @@ func NewMetrics(r prometheus.Registerer) *Metrics {
 	with := promauto.With(r)
 	return &Metrics{
 		stored: with.NewCounter(prometheus.CounterOpts{
-			Name: "pebbledash_auditlog_stored_total", Help: "Write requests that were stored, from kube-apiserver's audit webhook or from another member.",
+			Name: "pebbledash_auditlog_stored_total", Help: "Number of write requests recorded in the audit log. They " +
+				"come from kube-apiserver's audit webhook or from another member.",
 		}),
 		dropped: with.NewCounter(prometheus.CounterOpts{
-			Name: "pebbledash_auditlog_dropped_total", Help: "Audit events that were dropped. An unreadable batch counts once.",
+			Name: "pebbledash_auditlog_dropped_total", Help: "Audit events that were dropped. A batch that cannot be " +
+				"read counts as one event.",
 		}),
 		queuedBytes: with.NewGauge(prometheus.GaugeOpts{
-			Name: "pebbledash_auditlog_queued_bytes", Help: "Size of the audit events that wait for the disk. The limit is 16 MiB.",
+			Name: "pebbledash_auditlog_queued_bytes", Help: "Bytes of audit events waiting to be written to disk. The limit is 16 MiB.",
 		}),
 		diskBytes: with.NewGauge(prometheus.GaugeOpts{
-			Name: "pebbledash_auditlog_disk_bytes", Help: "Size of the audit log on disk. The limit is a quarter of the history's.",
+			Name: "pebbledash_auditlog_disk_bytes", Help: "Size of the audit log on disk. The limit is a quarter of " +
+				"the history's size limit (--history-max-bytes).",
 		}),
 	}
 }

@@ -43,8 +43,8 @@ type Request struct {
 	// Revision and UID identify the object in the response. They are zero if unknown.
 	Revision int64  `json:"rev,omitempty"`
 	UID      string `json:"uid,omitempty"`
-	// Wrote is set if this request is known to have written the object's version at Revision. That is known if the
-	// request expected the object at one revision, and the response shows the object at a different one.
+	// Wrote is set if this request is known to have written the object's version at Revision. The evidence is that
+	// the request expected the object at one revision, and the response shows the object at a different revision.
 	Wrote bool `json:"wrote,omitempty"`
 	// HadBodies is set if the audit event included the request and response bodies.
 	HadBodies bool `json:"bodies,omitempty"`
@@ -64,11 +64,11 @@ const (
 	tableRequests = 'r'
 )
 
-// durationClasses groups requests by duration. Each value is the longest duration in its class.
+// durationClasses divides requests into classes by duration. Each element is the longest duration of a class.
 //
-// Rows are sorted by end time, and a request that overlaps an interval may end after it. So Find must scan past the
-// interval, as far as the longest duration in the class. Most requests are short, and for their class this extra scan
-// is small.
+// The classes keep Find's scans short. Rows are sorted by end time, and a request that overlaps an interval may
+// end after the interval. So Find must scan beyond the interval's end, by the longest duration of the class.
+// Most requests are short, and for their class this extra scan is small.
 var durationClasses = [...]time.Duration{2 * time.Second, 2 * time.Minute}
 
 // row is an encoded request.
@@ -76,7 +76,7 @@ type row struct {
 	key, value []byte
 }
 
-var errNoObject = errors.New("auditlog: the key in an audit event does not belong to any resource")
+var errNoObject = errors.New("auditlog: the key in an audit event is not the key of a Kubernetes resource")
 
 func newRow(prefix route.Prefix, r *Request) (row, error) {
 	resource := prefix.ResourcePath([]byte(r.Key))

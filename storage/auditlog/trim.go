@@ -28,13 +28,13 @@ func (l *Log) tryTrim(ctx context.Context) {
 	}
 }
 
-// trim deletes each request that was made before its key's history begins. If the log is still too large, trim
-// then deletes the oldest requests until the log fits.
+// trim deletes each request that is older than the start of its key's history. If the log is then still too
+// large, trim deletes the oldest requests until the log fits.
 func (l *Log) trim(ctx context.Context) error {
 	l.trimMu.Lock()
 	defer l.trimMu.Unlock()
 	l.bytesSinceTrim.Store(0)
-	if err := l.db.Flush(); err != nil { // EstimateDiskUsage ignores memtables.
+	if err := l.db.Flush(); err != nil { // Flush first, because EstimateDiskUsage ignores memtables.
 		return err
 	}
 	now := minuteOf(l.cfg.Clock.Now().UnixMilli())
@@ -58,9 +58,10 @@ func (l *Log) trim(ctx context.Context) error {
 	}
 }
 
-// deleteBefore deletes the requests that ended before floor, which is a Unix time in minutes. It also deletes
-// the requests that ended before the history of their key begins. All remaining requests ended in or after the
-// minute that it returns.
+// deleteBefore deletes the requests that ended before floor, which is a Unix time in minutes. It also deletes a
+// request if the history of the request's key does not reach back to the request's end.
+//
+// The result is also a Unix time in minutes. No remaining request ended before that minute.
 func (l *Log) deleteBefore(ctx context.Context, floor int64) (oldest int64, err error) {
 	resources, err := l.oldestMinutes()
 	if err != nil {
@@ -90,7 +91,7 @@ func (l *Log) oldestMinutes() (first map[string]int64, err error) {
 	for ok := it.First(); ok; {
 		resource, rest, _ := bytes.Cut(it.Key()[1:], []byte{0})
 		if len(rest) < 8 {
-			return nil, fmt.Errorf("auditlog: bad key %q", it.Key())
+			return nil, fmt.Errorf("auditlog: the stored key %q is malformed", it.Key())
 		}
 		first[string(resource)] = int64(binary.BigEndian.Uint64(rest))
 		ok = it.SeekGE(engine.AppendPrefix(minuteKey(resource, math.MaxInt64)))

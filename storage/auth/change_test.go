@@ -144,7 +144,7 @@ func TestLoadDamaged(t *testing.T) {
 			tb := population(t)
 			tb.rows[key] = []byte(value)
 			_, err := Load(1, tb.rows)
-			require.ErrorContains(t, err, "auth: bad row")
+			require.ErrorContains(t, err, "auth: cannot decode stored record")
 			require.ErrorContains(t, err, key)
 		})
 	}

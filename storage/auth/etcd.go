@@ -34,7 +34,7 @@ func (st *State) Buckets() (map[string]map[string][]byte, error) {
 			Options: &authpb.UserAddOptions{NoPassword: u.NoPassword},
 		})
 		if err != nil {
-			return nil, fmt.Errorf("auth: user %q: %w", name, err)
+			return nil, fmt.Errorf("auth: cannot encode user %q in etcd's format: %w", name, err)
 		}
 		users[name] = data
 	}
@@ -47,7 +47,7 @@ func (st *State) Buckets() (map[string]map[string][]byte, error) {
 		}
 		data, err := proto.Marshal(role)
 		if err != nil {
-			return nil, fmt.Errorf("auth: role %q: %w", name, err)
+			return nil, fmt.Errorf("auth: cannot encode role %q: %w", name, err)
 		}
 		roles[name] = data
 	}
@@ -69,12 +69,12 @@ func FromBuckets(buckets map[string]map[string][]byte) ([]Write, error) {
 	if row := buckets[bucketAuth][rowRevision]; len(row) == 8 {
 		m.Revision = max(m.Revision, binary.BigEndian.Uint64(row))
 	} else if len(row) > 0 {
-		return nil, fmt.Errorf("auth: bad revision %x", row)
+		return nil, fmt.Errorf("auth: etcd's stored auth revision is malformed: %x", row)
 	}
 	if row := buckets[bucketAuth][rowEnabled]; len(row) == 1 {
 		m.Enabled = row[0] == 1
 	} else if len(row) > 0 {
-		return nil, fmt.Errorf("auth: bad row %s: %x", rowEnabled, row)
+		return nil, fmt.Errorf("auth: row %s has an invalid value: %x", rowEnabled, row)
 	}
 	if len(users) == 0 && len(roles) == 0 && m == (metaRow{Revision: firstRevision}) {
 		return nil, nil
@@ -83,7 +83,7 @@ func FromBuckets(buckets map[string]map[string][]byte) ([]Write, error) {
 	for _, name := range slices.Sorted(maps.Keys(roles)) {
 		var from authpb.Role
 		if err := proto.Unmarshal(roles[name], &from); err != nil {
-			return nil, fmt.Errorf("auth: role %q: %w", name, err)
+			return nil, fmt.Errorf("auth: cannot decode role %q: %w", name, err)
 		}
 		to := Role{Name: name}
 		for _, p := range from.KeyPermission {
@@ -94,7 +94,7 @@ func FromBuckets(buckets map[string]map[string][]byte) ([]Write, error) {
 	for _, name := range slices.Sorted(maps.Keys(users)) {
 		var from authpb.User
 		if err := proto.Unmarshal(users[name], &from); err != nil {
-			return nil, fmt.Errorf("auth: user %q: %w", name, err)
+			return nil, fmt.Errorf("auth: cannot decode etcd user %q: %w", name, err)
 		}
 		slices.Sort(from.Roles)
 		writes = append(writes, row(userPrefix+name, User{

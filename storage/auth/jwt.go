@@ -131,7 +131,7 @@ func newJWTs(c *TokenConfig, options map[string]string) (*jwts, error) {
 	return t, nil
 }
 
-// publicKey and privateKey are the methods common to Go's key types.
+// publicKey and privateKey are the interfaces that Go's public and private key types implement.
 type publicKey interface{ Equal(crypto.PublicKey) bool }
 
 type privateKey interface{ Public() crypto.PublicKey }

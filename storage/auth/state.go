@@ -111,7 +111,7 @@ func Load(version int64, rows map[string][]byte) (*State, error) {
 			st.roles[role] = r
 		}
 		if err != nil {
-			return nil, fmt.Errorf("auth: bad row %q: %w", key, err)
+			return nil, fmt.Errorf("auth: cannot decode stored record %q: %w", key, err)
 		}
 	}
 	return st, nil
@@ -138,8 +138,8 @@ func (st *State) User(name string) (*User, error) {
 // Users returns the users' names, sorted.
 func (st *State) Users() []string { return slices.Sorted(maps.Keys(st.users)) }
 
-// Role returns the named role, or ErrRoleNotFound. The caller must not modify the result. The role root is always
-// reported with access to all keys.
+// Role returns the named role, or ErrRoleNotFound. The caller must not modify the result. For the role "root",
+// the result always grants access to all keys.
 func (st *State) Role(name string) (*Role, error) {
 	r := st.roles[name]
 	switch {

@@ -28,8 +28,8 @@ type Members interface {
 	// TokenKeys returns a member's recent signing keys, newest first, or nil if they are unknown. The local member's
 	// keys are always known. Keys exist only in memory, and are rotated.
 	TokenKeys(member uint64) [][]byte
-	// HaveTokenKeys reports whether all members have signing keys. After it has returned true, a member cannot
-	// rejoin the cluster if its release lacks signing keys.
+	// HaveTokenKeys reports whether all members have signing keys. Once it has returned true, a member that runs
+	// a release without signing keys can no longer rejoin the cluster.
 	HaveTokenKeys() bool
 }
 
@@ -48,21 +48,24 @@ type noTokens struct{}
 func (noTokens) Issue(*State, string) (string, error)   { return "", ErrAuthFailed }
 func (noTokens) Verify(*State, string) (Identity, bool) { return Identity{}, false }
 
-// simpleTokens issues and verifies signed tokens. The issuing member signs a token with its own key, which it
-// announces to the other members. So a login writes nothing, and every member can verify any token. The key
-// exists only in memory, never in a file or backup. It is discarded on rotation or when the process exits. The
-// signature also covers the auth table's secret, so disabling authentication invalidates all tokens.
+// simpleTokens issues and verifies signed tokens. The issuing member signs a token with its own key, and
+// announces that key to the other members. So a login needs no write to the store, and every member can verify
+// any token. The key exists only in memory, never in a file or backup. It is discarded on rotation or when the
+// process exits. The signature also covers the auth table's secret, so disabling authentication invalidates all
+// tokens.
 //
-// Older members support only the format versionShared, whose signing key is the auth table's secret. That
-// secret is in every backup. While the cluster may contain an older member, all members use versionShared.
-// After the cluster switches to versionOwn, old tokens stay valid for at most one more TTL. A member accepts
-// old tokens only if it issued or checked such a token before the switch, and has not restarted
-// since.
+// The token format described above is versionOwn. Older members support only the format versionShared, whose
+// signing key is the auth table's secret. That secret is in every backup. As long as the cluster may contain an
+// older member, all members use versionShared. After the cluster switches to versionOwn, versionShared tokens
+// stay valid for at most one more TTL. During that time, a member accepts them only if its current process
+// issued or checked a versionShared token before the switch.
 //
-// As in etcd, a token is valid for a TTL after its last use. But each member knows only of the uses that it has
-// served itself. When a member first sees a token, it counts the TTL from the time of issue. Because clocks
-// differ, it uses the issuer's clock for this. So if a client takes an old token to another member, the client
-// is refused and logs in again. As in etcd, a member that restarts refuses the tokens that it issued before.
+// As in etcd, a token is valid for one TTL after its last use. But a member knows only of the uses that it has
+// served itself. When a member sees a token for the first time, it counts the TTL from the token's time of
+// issue. It measures that age on the issuer's clock, because clocks differ.
+//
+// As a result, a member refuses a token that it has not seen before and that is older than the TTL. The client
+// then logs in again. As in etcd, a restarted member also refuses the tokens that it issued before the restart.
 type simpleTokens struct {
 	ttl     time.Duration
 	cluster Members
@@ -77,7 +80,7 @@ type simpleTokens struct {
 
 // seenToken is a cached token whose signature has been verified.
 type seenToken struct {
-	// secret is the auth table's secret that the token was signed with.
+	// secret is the secret from the auth table that was used to sign the token.
 	secret string
 	user   string
 	// version is the token's format.
@@ -171,7 +174,7 @@ func sign(key []byte, secret string, b []byte) []byte {
 func (t *simpleTokens) accepts(version byte, now time.Time) bool {
 	switch version {
 	case versionOwn:
-		return true // Accept it even if this member still issues versionShared tokens.
+		return true // Accept versionOwn even while this member still issues versionShared tokens.
 	case versionShared:
 		return t.version() == versionShared || now.UnixNano()-t.lastSharedAt.Load() <= int64(t.ttl)
 	}

@@ -106,7 +106,7 @@ func TestSimpleTokens(t *testing.T) {
 	_, err := first.Issue(st, "mallory")
 	require.ErrorIs(t, err, ErrAuthFailed)
 
-	// A restarted member refuses its own earlier tokens.
+	// A restarted member refuses the tokens that it issued before the restart.
 	refuses(t, of(1), st, alice)
 	knows(t, of(3), st, alice, "alice")
 
@@ -144,7 +144,7 @@ func TestSimpleTokensEnd(t *testing.T) {
 			knows(t, tokens, st, alice, "alice")
 			st = tb.do(t, c...)
 			refuses(t, tokens, st, alice)
-			refuses(t, of(2), st, alice) // a member that has not cached the token
+			refuses(t, of(2), st, alice) // Member 2, which has not cached the token, refuses it too.
 			if st.Enabled() && st.secret == "secret" {
 				knows(t, tokens, st, bob, "bob")
 			}
@@ -162,7 +162,7 @@ func TestSimpleTokensAge(t *testing.T) {
 		clk.Advance(50 * time.Second)
 		knows(t, used, st, alice, "alice")
 	}
-	refuses(t, other, st, alice) // Expired: this member has not seen the token being used.
+	refuses(t, other, st, alice) // The token has expired for other, which has not seen it being used.
 	clk.Advance(time.Minute)
 	knows(t, used, st, alice, "alice")
 	clk.Advance(time.Minute + time.Second)
@@ -196,8 +196,8 @@ func TestSimpleTokensOfOtherTimes(t *testing.T) {
 	refuses(t, m(1, times), st, issued(t, m(9, fakeMembers{clock: clk}), st, "alice"))
 }
 
-// TestSimpleTokensOfBackups checks that, once members sign tokens with their own keys, the secret in a backup
-// can no longer be used to forge tokens. Clients must not notice the switch to the members' keys.
+// TestSimpleTokensOfBackups covers the switch to tokens that members sign with their own keys. After the
+// switch, the secret stored in a backup must be useless for forging tokens. Clients must not notice the switch.
 func TestSimpleTokensOfBackups(t *testing.T) {
 	clk, upgrading := clock.NewManual(begin), true
 	m, err := NewMint(TokenConfig{Spec: "simple", SimpleTTL: time.Minute, Clock: clk})
@@ -214,10 +214,10 @@ func TestSimpleTokensOfBackups(t *testing.T) {
 	knows(t, first, st, forged, "alice")
 
 	upgrading = false
-	for _, tokens := range []Tokens{first, second} { // earlier tokens stay valid for one TTL
+	for _, tokens := range []Tokens{first, second} { // Tokens from before the upgrade stay valid for one TTL.
 		knows(t, tokens, st, old, "alice")
 	}
-	refuses(t, m(2, members), st, old) // a member that started after the upgrade refuses them
+	refuses(t, m(2, members), st, old) // A member that started after the upgrade refuses earlier tokens.
 	own := issued(t, first, st, "alice")
 	knows(t, second, st, own, "alice")
 	clk.Advance(40 * time.Second)

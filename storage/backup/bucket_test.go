@@ -18,8 +18,9 @@ import (
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
-// memBucket is an in-memory Store that behaves like a bucket: several backups may be created at once. Prune's
-// lock has no effect, as if it had expired unnoticed. memBucket is not safe for concurrent use.
+// memBucket is an in-memory Store that behaves like a bucket: it allows several backups to be in progress at
+// once. The lock that Prune takes excludes nothing, as if the lock had expired without Prune noticing.
+// memBucket is not safe for concurrent use.
 type memBucket struct {
 	objects  map[string][]byte
 	creators int
@@ -29,7 +30,7 @@ type memBucket struct {
 	beforeCommit func(name string)
 	// beforeRemove, if not nil, is called before objects are removed.
 	beforeRemove func()
-	// lockErr is returned by the Err method of every lock on this bucket. Setting it makes the locks expire.
+	// lockErr is returned by the Err method of every lock that a backup holds. Setting it makes these locks expire.
 	lockErr error
 }
 
@@ -134,15 +135,15 @@ func begin(t *testing.T, cfg backup.Config, c content) *backup.Creation {
 	return to
 }
 
-// TestFrozenPrune freezes a Prune, and starts a backup during the freeze. The backup has the files that the
-// Prune is about to remove. When the Prune continues, it must not damage the backup.
+// TestFrozenPrune freezes a Prune, and starts a backup during the freeze. The new backup contains the same
+// files that the Prune is about to remove. When the Prune continues, it must not damage the new backup.
 func TestFrozenPrune(t *testing.T) {
 	all := content{"pruned": "1", "kept": "2", "of an old failure": "3", "of a recent failure": "4", "new": "5"}
 	only := func(name string) content { return content{name: all[name]} }
 	// If overlap is set, the new backup finishes only after the frozen Prune has resumed.
 	for _, overlap := range []bool{false, true} {
 		completed := 0
-		// In each round, Prune freezes one request later than in the previous round.
+		// Freeze Prune at its first request to the bucket, in the next round at its second request, and so on.
 		for at, frozen := 0, true; frozen; at++ {
 			bucket := &memBucket{objects: map[string][]byte{}}
 			cfg := backup.Config{Store: bucket}
@@ -235,8 +236,8 @@ func onLine(revision int64) *backup.Manifest {
 	return &backup.Manifest{Revision: revision, Routes: route.CoreOnly().String(), Line: backup.LineName("x"), Mark: backup.Mark{Revision: revision}}
 }
 
-// TestLateManifest finishes an incremental backup whose lock has expired, just as a Prune starts to
-// remove files. The backup may fail. If it succeeds, the Prune must not remove its increment.
+// TestLateManifest finishes an incremental backup just as Prune starts to remove files. The backup's lock has
+// expired, so the backup may fail. But if the backup succeeds, Prune must not remove the backup's increment.
 func TestLateManifest(t *testing.T) {
 	for _, overtaken := range []bool{false, true} {
 		bucket := &memBucket{objects: map[string][]byte{}}
@@ -270,8 +271,8 @@ func TestLateManifest(t *testing.T) {
 	}
 }
 
-// TestIDsOfTwoWriters checks that concurrent writers do not all choose the same ID, even if their clocks are behind the
-// time of the newest backup.
+// TestIDsOfTwoWriters checks that concurrent writers do not all choose the same backup ID. This must hold even
+// if their clocks show a time before the newest backup.
 func TestIDsOfTwoWriters(t *testing.T) {
 	bucket := &memBucket{objects: map[string][]byte{}}
 	first, err := create(t.Context(), backup.Config{Store: bucket}, content{"x": "1"}, 5, epoch.Add(time.Hour))
@@ -287,8 +288,8 @@ func TestIDsOfTwoWriters(t *testing.T) {
 }
 
 // TestFormatOfFullBackups checks that a full backup has format 1 in a directory, and format 2 in a bucket.
-// Format 2 matters if someone copies the bucket to a directory: it prevents older releases from pruning the
-// copied files.
+// Older releases refuse format 2. If someone copies the bucket to a directory, those releases therefore cannot
+// prune the copied files.
 func TestFormatOfFullBackups(t *testing.T) {
 	for format, cfg := range map[int]backup.Config{
 		1: {Dir: "r", FS: engine.NewMem()},

@@ -96,7 +96,7 @@ func (r *Repository) Catalog(ctx context.Context) (*Catalog, error) {
 // ClusterID returns the ID of the line's cluster.
 func (l *Line) ClusterID() string { return l.Backups[0].ClusterID }
 
-// Span is a part of a line in which every revision can be restored.
+// Span is a stretch of a Line. Every revision within a Span can be restored.
 type Span struct {
 	From, To Point
 	// steps holds, in order, every backup and segment that ends within the span.
@@ -159,7 +159,7 @@ type Hole struct {
 	To Point
 	// Next is the first segment after the hole.
 	Next Segment
-	// Bridged is true if the line has a later backup.
+	// Bridged is true if the line has a backup after the hole.
 	Bridged bool
 }
 
@@ -170,8 +170,8 @@ func (l *Line) HoleAfter(span Span) *Hole {
 		return sort.Search(len(segments), func(i int) bool { return segments[i].To > rev })
 	}
 	if i := slices.IndexFunc(l.Backups, func(m *Manifest) bool { return m.Revision > span.To.Revision }); i >= 0 {
-		// Ignore the segments that end at or after the next backup. A gap before those segments does not mean that
-		// changes were lost, because Prune may have removed the earlier segments.
+		// Ignore the segments that reach or pass the next backup's revision. Prune may have removed the segments
+		// before them, so a gap there does not mean that changes were lost.
 		h.Bridged, segments = true, segments[:upTo(l.Backups[i].Revision-1)]
 	}
 	if segments = segments[upTo(span.To.Revision):]; len(segments) == 0 {
@@ -182,7 +182,7 @@ func (l *Line) HoleAfter(span Span) *Hole {
 	return h
 }
 
-// String describes the hole in messages.
+// String returns a description of the hole, for use in messages.
 func (h *Hole) String() string {
 	return fmt.Sprintf("the changes of revisions %d to %d are missing, so the later segments up to revision %d cannot be restored",
 		h.From.Revision+1, h.Next.After, h.To.Revision)

@@ -51,8 +51,9 @@ type ChangesHead struct {
 	Time time.Time `json:"time"`
 	// Compacted is the member's compacted revision at Time.
 	Compacted int64 `json:"compacted"`
-	// Gap is true if a compaction has freed some of the changes. The set may then lack deletions, so it also lists the
-	// older versions that still exist. Such a set can restore only revision To.
+	// Gap is true if a compaction has freed some of the changes, so that the set may lack deletions. To make up for
+	// them, the set also lists the older versions that still exist. Such a set can restore only the revision in
+	// the To field.
 	Gap bool `json:"gap,omitempty"`
 	// AllLeases is true if State.Leases is a full list instead of a list of changes. A member sends the full list if it
 	// does not know which leases changed.
@@ -178,7 +179,7 @@ func (w *ChangesWriter) record(kind byte, rest []byte) {
 	for _, part := range [...][]byte{w.frame, w.payload, rest} {
 		w.sum = crc32.Update(w.sum, castagnoli, part)
 		if _, err := w.out.Write(part); err != nil {
-			w.err = fmt.Errorf("write changes: %w", err)
+			w.err = fmt.Errorf("cannot write the changes: %w", err)
 		}
 	}
 	w.payload = w.payload[:0]

@@ -147,7 +147,7 @@ func (r *ChangesReader) advance() {
 		err = io.ErrUnexpectedEOF
 	}
 	if err != nil {
-		r.err = fmt.Errorf("read changes: %w", err)
+		r.err = fmt.Errorf("cannot read changes: %w", err)
 		return
 	}
 	r.kind, r.rest, r.sum = kind, r.payload.Bytes(), r.nextSum

@@ -63,7 +63,7 @@ func (r *Repository) Create(ctx context.Context) (*Creation, error) {
 func (c *Creation) generationOf(f File) string {
 	switch generation, ok := c.generations[f.SHA]; {
 	case !c.store.LocksExpire():
-		return "" // Older releases read only names without a generation.
+		return "" // Older releases cannot read file names that include a generation.
 	case ok:
 		return generation
 	case c.Previous == nil:
@@ -110,7 +110,7 @@ func (c *Creation) has(f File) bool {
 	return ok && size == f.Size
 }
 
-// Has reports whether the repository has a file. If so, the file becomes part of the backup.
+// Has reports whether the repository already contains f. If so, Has also adds f to the new backup.
 func (c *Creation) Has(f File) (bool, error) {
 	f.Generation = c.generationOf(f)
 	if err := f.check(); err != nil || !c.has(f) {
@@ -223,8 +223,9 @@ func (c *Creation) Finish(ctx context.Context, m *Manifest) error {
 	return c.checkUnlocked(ctx, m)
 }
 
-// checkUnlocked is called if the lock expired while m was being written. A Prune may then have started without seeing
-// m. checkUnlocked returns an error unless m's files are safe from that Prune.
+// checkUnlocked is called if the lock expired while the manifest m was being written. In that case a Prune may
+// have started without seeing the manifest. checkUnlocked returns nil only if the manifest's files are safe
+// from that Prune.
 func (c *Creation) checkUnlocked(ctx context.Context, m *Manifest) error {
 	switch err := c.checkStored(ctx, m); {
 	case errors.Is(err, errRemoved):
@@ -232,8 +233,9 @@ func (c *Creation) checkUnlocked(ctx context.Context, m *Manifest) error {
 	case err != nil:
 		return err
 	}
-	// A Prune may still be running. It keeps the files of the newest backup that it has seen, and m reuses files of
-	// c.Previous. If another backup was added after c.Previous, Prune may remove those files, so fail.
+	// A Prune may still be running. It keeps the files of the newest backup that it has seen. If that backup is
+	// c.Previous, the files that m reuses from c.Previous are safe. If another backup was added after c.Previous,
+	// the Prune may remove those files, so fail.
 	ids, err := c.IDs(ctx)
 	if slices.ContainsFunc(ids, func(id string) bool { return id != m.ID && (c.Previous == nil || id > c.Previous.ID) }) {
 		return c.lock.Err()
@@ -272,11 +274,12 @@ func (c *Creation) assignID(ctx context.Context, m *Manifest) error {
 	}
 	last, err := time.Parse(idLayout, m.BasedOn)
 	if err != nil {
-		return fmt.Errorf("cannot name the backup: repository %s has a backup %q whose ID is not a time; rename its manifest", c, m.BasedOn)
+		return fmt.Errorf("cannot choose an ID for the new backup: repository %s contains backup %q, whose ID is not a "+
+			"timestamp; rename that backup's manifest", c, m.BasedOn)
 	}
 	step := time.Millisecond
 	if c.store.LocksExpire() {
-		// Several processes may write to a bucket at once. Randomize the step, or they would all choose the same ID.
+		// Several processes may write to a bucket at once. Randomize the step, so that they do not choose the same ID.
 		step += mathrand.N(time.Second)
 	}
 	m.ID = last.Add(step).Format(idLayout)

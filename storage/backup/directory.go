@@ -28,8 +28,8 @@ const (
 const (
 	dirMode       = 0o700
 	writeCategory = "pebbledash-backup"
-	// segmentTemp is the prefix of a segment's temporary file. The writer of a segment holds no lock, so
-	// Clean removes such a file only after segmentTempLife.
+	// segmentTemp is the name prefix of a segment's temporary file. Segments are written without a lock, so such a
+	// file may still be in use. Clean therefore removes it only once it is older than segmentTempLife.
 	segmentTemp     = "segment-"
 	segmentTempLife = time.Hour
 )
@@ -131,7 +131,8 @@ func (u *fileUpload) Commit() error {
 		err = d.fs.Rename(u.temp, to)
 		u.renamed = err == nil
 	}
-	// Sync all parent directories. Another writer may have created one, and been killed before it synced it.
+	// Sync all parent directories, including those that existed already. Another writer may have created a
+	// directory and been killed before syncing it.
 	for name := u.name; err == nil && name != "."; {
 		name = path.Dir(name)
 		err = engine.SyncDir(d.fs, d.path(name))

@@ -38,5 +38,5 @@
 //  4. Segments need no lock. The segments of two writers overlap, and a restore skips duplicate changes.
 //  5. Retention does not read the clock: see nextSteadyTime in retention.go.
 //
-// A Repository may be used concurrently. A Creation and a Restore may not.
+// A Repository is safe for concurrent use. A Creation or a Restore is not.
 package backup

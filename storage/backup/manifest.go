@@ -54,9 +54,9 @@ type Manifest struct {
 
 	// Line names the history that the backup belongs to. Older releases omit Line, Mark and MemberTime.
 	Line string `json:"line,omitempty"`
-	// Mark identifies the backup's revision in the history that Line names.
+	// Mark identifies the backup's revision within the history given by the Line field.
 	Mark Mark `json:"mark,omitzero"`
-	// MemberTime is the member's time at the backup's revision.
+	// MemberTime is the time on the member's clock at the backup's revision.
 	MemberTime time.Time `json:"member_time,omitzero"`
 	// Unconfirmed is true if the member could not check whether the backup continues the previous Line. For example,
 	// the member may have had no quorum. The backup then begins a new Line, and its data may be stale.
@@ -74,7 +74,8 @@ type Manifest struct {
 	Increments []File `json:"increments,omitempty"`
 }
 
-// Checkpoint describes the state in a backup's Files. A restore drops versions that are newer than Mark.
+// Checkpoint describes the state that is stored in a backup's files. When the backup is restored, versions
+// newer than Checkpoint.Mark are dropped.
 type Checkpoint struct {
 	Mark       Mark      `json:"mark"`
 	Compacted  int64     `json:"compacted"`
@@ -115,7 +116,7 @@ func (m *Manifest) steadyTime() time.Time { return cmp.Or(m.SteadyTime, m.Time) 
 
 // Point returns the moment of the backup.
 func (m *Manifest) Point() Point {
-	// Truncate to the precision of the times in the names of segments.
+	// Truncate to milliseconds, because the times in segment names have that precision.
 	return Point{m.Revision, cmp.Or(m.MemberTime, m.Time).Truncate(time.Millisecond)}
 }
 
@@ -126,9 +127,9 @@ type File struct {
 	Name string `json:"name"`
 	Size int64  `json:"size"`
 	SHA  Sum    `json:"sha256"`
-	// Generation is the ID of the backup that was newest when the file was written, or firstGeneration. In a
-	// bucket, Generation is part of the file's name; see Repository.Prune for the reason. If the repository is a
-	// directory, Generation is "".
+	// Generation is the ID of the newest backup at the time when the file was written. If there was no backup yet,
+	// it is firstGeneration. In a bucket, Generation is part of the file's name; see Repository.Prune for the
+	// reason. If the repository is a directory, Generation is "".
 	Generation string `json:"generation,omitempty"`
 }
 
@@ -199,9 +200,10 @@ func (m *Manifest) check() error {
 	case m.Format > extendedFormat:
 		return fmt.Errorf("it has format %d, but this binary supports only formats up to %d: use a newer pebbledash", m.Format, extendedFormat)
 	case m.Format != m.leastFormat() || (m.Full != nil) != (len(m.Increments) > 0):
-		return fmt.Errorf("its format (%d), its files and its number of increments (%d) are inconsistent", m.Format, len(m.Increments))
+		return fmt.Errorf("its format (%d) does not match its files or its number of incremental backups (%d)", m.Format, len(m.Increments))
 	case m.Line != "" && (!isLine(m.Line) || m.Mark.Revision != m.Revision):
-		return fmt.Errorf("its line ID %q is invalid, or its mark has the wrong revision %d", m.Line, m.Mark.Revision)
+		return fmt.Errorf("its \"line\" field (%q) is invalid, or its \"mark.revision\" field (%d) does not match the "+
+			"backup's revision", m.Line, m.Mark.Revision)
 	case m.Revision < 1 || m.Compacted < 0 || m.Compacted > m.Revision:
 		return fmt.Errorf("its revision %d or its compacted revision %d is invalid", m.Revision, m.Compacted)
 	case len(m.Files) == 0:

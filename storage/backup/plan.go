@@ -15,8 +15,7 @@ const Latest = "latest"
 
 // Plan describes how to restore a moment.
 type Plan struct {
-	// Point is the moment to restore. The restored leases, users and roles are those that the member read at
-	// Point.Time.
+	// Point is the moment to restore. Leases, users and roles are restored as the member saw them at Point.Time.
 	Point
 	Line   string
 	Backup *Manifest
@@ -51,7 +50,7 @@ func (c *Catalog) Find(id string) (*Plan, error) {
 	}
 	for _, id := range c.IDs {
 		if err := c.Damaged[id]; err != nil {
-			return nil, fmt.Errorf("%w; name a backup or a moment instead of %q", err, Latest)
+			return nil, fmt.Errorf("%w; specify a backup ID or a point in time instead of %q", err, Latest)
 		}
 	}
 	for _, m := range c.Backups {
@@ -73,14 +72,15 @@ func (c *Catalog) lines(name string) ([]*Line, error) {
 	if i := slices.IndexFunc(c.Lines, func(l *Line) bool { return l.Name == name }); i >= 0 {
 		return c.Lines[i : i+1], nil
 	}
-	return nil, fmt.Errorf("repository %s has no line of backups named %q; see \"pebbledash backup list\"", c.repository, name)
+	return nil, fmt.Errorf("repository %s has no backup line named %q; run \"pebbledash backup list\" to see the names", c.repository, name)
 }
 
 // Now returns the plan for the newest moment of the named line. If line is empty, it considers all lines. Now fails if
 // the newest moment lies beyond a Hole.
 func (c *Catalog) Now(line string) (*Plan, error) {
 	if n := len(c.IDs); line == "" && n > 0 && c.Damaged[c.IDs[n-1]] != nil {
-		return nil, fmt.Errorf("%w; this is the newest backup, and it may have begun a new line of backups: choose a line with --line, or a time or revision with --at", c.Damaged[c.IDs[n-1]])
+		return nil, fmt.Errorf("%w; this is the newest backup, so the cluster's current history cannot be identified; "+
+			"choose a history with --line, or a time or revision with --at", c.Damaged[c.IDs[n-1]])
 	}
 	lines, err := c.lines(line)
 	if err != nil {
@@ -94,7 +94,7 @@ func (c *Catalog) Now(line string) (*Plan, error) {
 		}
 	}
 	if p := newest.plan; newest.hole != nil {
-		return nil, fmt.Errorf("line %s: %v; the newest moment that can be restored is %v: set --line=%s --at=%d",
+		return nil, fmt.Errorf("backup line %s is incomplete: %v. The latest restorable point is %v; to restore it, use --line=%s --at=%d",
 			p.Line, newest.hole, p.Point, p.Line, p.Revision)
 	}
 	return newest.plan, nil
@@ -105,7 +105,7 @@ type lineEnd struct {
 	Point
 	// plan leads to the line's newest restorable point.
 	plan *Plan
-	// hole is the gap between the end of the plan and Point, or nil.
+	// hole is the gap between the point that lineEnd.plan reaches and lineEnd.Point. It is nil if there is no gap.
 	hole *Hole
 }
 
@@ -119,17 +119,18 @@ func (l *Line) end() lineEnd {
 	return e
 }
 
-// isBehind reports whether e and other belong to the same cluster, and e is the older state.
-// REQUIRES: other's line precedes e's line in Catalog.Lines.
+// isBehind reports whether e is an older state of the same cluster as other.
+// REQUIRES: in Catalog.Lines, the line of other comes before the line of e.
 func (e lineEnd) isBehind(other lineEnd) bool {
-	// A lower revision does not prove that e is older, because restoring a cluster also lowers its revision.
+	// A lower revision alone does not prove that e is older, because a restore also lowers a cluster's revision. So
+	// compare the times too, unless e is just an unconfirmed backup, whose data may be stale.
 	mayLag := e.plan.Backup.Unconfirmed && len(e.plan.Segments) == 0
 	return e.plan.Backup.ClusterID == other.plan.Backup.ClusterID && e.Revision < other.Revision &&
 		(mayLag || e.Time.Before(other.Time))
 }
 
-// At returns the plan for at.Revision. If the revision is 0, it uses at.Time instead, accurate to about a second.
-// lineName may be empty if only one line covers the moment.
+// At returns the plan that restores the revision at.Revision. If at.Revision is 0, the plan restores the time
+// at.Time instead, accurate to about a second. If only one Line covers that moment, lineName may be empty.
 func (c *Catalog) At(ctx context.Context, lineName string, at Point) (*Plan, error) {
 	lines, err := c.lines(lineName)
 	if err != nil {
@@ -152,7 +153,8 @@ func (c *Catalog) At(ctx context.Context, lineName string, at Point) (*Plan, err
 	case 1:
 		return plans[0], nil
 	}
-	return nil, fmt.Errorf("several lines of backups cover that moment (%s): set --line; see \"pebbledash backup list\"", strings.Join(names, " and "))
+	return nil, fmt.Errorf("more than one backup line (cluster history) covers that time or revision (%s): choose one "+
+		"with --line; see \"pebbledash backup list\"", strings.Join(names, " and "))
 }
 
 // lineAt returns the plan that restores the given moment from line l, or nil if l does not cover the moment.
@@ -200,8 +202,8 @@ func (span *Span) jumpsOver(i int, t time.Time) bool {
 	if from.Equal(t) || to.Sub(from) <= minJump {
 		return false
 	}
-	// Assume a jump if another step's time falls between the times of steps i and i+1, and on the wrong side of t.
-	// That is the case if an earlier step's time is after t, or a later step's time is before t.
+	// Look for another step whose time lies between the times of steps i and i+1. Assume a jump if that step is out
+	// of order with t: an earlier step with a time after t, or a later step with a time before t.
 	return slices.ContainsFunc(span.steps[:i], func(s step) bool { return s.Time.After(t) && s.Time.Before(to) }) ||
 		slices.ContainsFunc(span.steps[i+2:], func(s step) bool { return s.Time.After(from) && s.Time.Before(t) })
 }
@@ -245,8 +247,8 @@ func (span *Span) plan(l *Line, last int, rev int64) *Plan {
 	p := &Plan{Point: span.steps[first].Point, Line: l.Name, Backup: span.steps[first].backup}
 	reached := first
 	for i := first + 1; i <= last; i++ {
-		// Use a segment only if it continues from the revision reached so far. If a segment begins later, a longer
-		// segment from a second writer covers its changes.
+		// Use a segment only if it continues from the revision reached so far. A segment that begins after that
+		// revision can be skipped, because a longer segment from a second writer covers its changes.
 		if s := span.steps[i]; s.segment.After <= p.Revision {
 			p.Point, p.Segments, reached = s.Point, append(p.Segments, *s.segment), i
 		}
@@ -278,10 +280,10 @@ func notCovered(lines []*Line, at Point) error {
 	}
 	text := "the repository does not cover that moment"
 	if before.Revision != 0 {
-		text += fmt.Sprintf("; the nearest before it is %v", before)
+		text += fmt.Sprintf("; the nearest earlier moment is %v", before)
 	}
 	if after.Revision != 0 {
-		text += fmt.Sprintf("; the nearest after it is %v", after)
+		text += fmt.Sprintf("; the nearest later moment is %v", after)
 	}
 	return fmt.Errorf("%s; see \"pebbledash backup list\"", text)
 }

@@ -63,7 +63,7 @@ func TestPlans(t *testing.T) {
 	addSegment(t, cfg, "a", 40, 45, second(-1e9)) // The clock jumps back.
 	addSegment(t, cfg, "a", 45, 50, second(50))
 	addSegment(t, cfg, "a", 50, 60, second(60))
-	addSegment(t, cfg, "a", 70, 80, second(80)) // after a gap, without a backup
+	addSegment(t, cfg, "a", 70, 80, second(80)) // This segment follows a gap, and no backup covers its start.
 	addToLine(t, cfg, "a", 90, second(90))
 	addSegment(t, cfg, "a", 93, 96, second(96)) // A second writer added this segment.
 	addSegment(t, cfg, "a", 90, 99, second(99))
@@ -87,10 +87,10 @@ func TestPlans(t *testing.T) {
 		{Revision: 20}:     "20 from 10,20,20 partial=false",
 		{Revision: 22}:     "22 from 10,20,20,30 partial=true",
 		{Revision: 27}:     "27 from 25,30 partial=true",
-		{Revision: 75}:     "nearest before it is revision 60 (2026-01-02T03:05:05Z); the nearest after it is revision 90",
+		{Revision: 75}:     "nearest earlier moment is revision 60 (2026-01-02T03:05:05Z); the nearest later moment is revision 90",
 		{Revision: 96}:     "96 from 90,99 partial=true",
-		{Revision: 99}:     "set --line",
-		{Time: second(-1)}: "does not cover", // This time and the next one fall into a jump of the clock.
+		{Revision: 99}:     "choose one with --line",
+		{Time: second(-1)}: "does not cover", // The clock jumped over this time, and over the time in the next case.
 		{Time: second(75)}: "does not cover",
 		{Time: second(1)}:  "10 from 10 partial=false",
 		{Time: second(5)}:  "15 from 10,20 partial=true",
@@ -152,9 +152,9 @@ func TestRetentionWithoutSchedule(t *testing.T) {
 	require.Equal(t, "c:3-3 c:4-4 c:5-5 c:6-6 ", coverage(t, cfg))
 }
 
-// TestRetentionKeepsTheFollowedLine checks that the Line that a follower writes to stays restorable when the
-// newest backup is in another Line. A backup is in another Line if it came from a member without a quorum, or
-// from an older release.
+// TestRetentionKeepsTheFollowedLine checks that a follower's Line stays restorable, even if the newest backup
+// belongs to another Line. That happens if the backup came from a member without a quorum, or from an older
+// release.
 func TestRetentionKeepsTheFollowedLine(t *testing.T) {
 	cfg := backup.Config{Dir: "r", FS: engine.NewMem()}
 	addToLine(t, cfg, "a", 10, second(0))
@@ -191,7 +191,8 @@ func TestHoles(t *testing.T) {
 	const hole = "revisions 21 to 30 are missing, so the later segments up to revision 50"
 	for _, compacted := range []int64{5, 25} {
 		cfg := backup.Config{Dir: "r", FS: engine.NewMem()}
-		// Verify always reports some unrelated damage here, because the files are not a real checkpoint.
+		// damage returns the problems that Verify reports. Some of them are always unrelated to the test, because
+		// the files are not a real checkpoint.
 		damage := func() (text string) {
 			c := catalog(t, cfg)
 			scratch := backup.Scratch{FS: engine.NewMem(), Dir: "s", Progress: func(int64) {}}
@@ -225,8 +226,8 @@ func TestHoles(t *testing.T) {
 	}
 }
 
-// TestLatestOfTwoLines checks which of two Lines Find(Latest) selects. A follower has extended the first Line to
-// revision 30, and a later backup begins the second.
+// TestLatestOfTwoLines checks which Line is selected by Find(Latest) if there are two candidates. A follower
+// has extended the first Line to revision 30. A later backup starts the second Line.
 func TestLatestOfTwoLines(t *testing.T) {
 	for name, c := range map[string]struct {
 		revision, want int64

@@ -111,14 +111,14 @@ func (c *Catalog) isCurrent(name string) bool {
 // the repository to its size.
 func (c *Catalog) checkPrunable(rule Retention, stored map[string]int64) error {
 	if c.vanishedErr != nil {
-		// The repository listed a manifest that was then not found. If the manifest exists after all, its files are
-		// still needed.
+		// A manifest was listed, but could not be found when it was read. Do not prune: the manifest may still
+		// exist, and then its files are needed.
 		return c.vanishedErr
 	}
 	for _, id := range c.IDs {
-		// A manifest that looks damaged may only need another encryption key or a newer release. The time of
-		// its backup is unknown, so the backup may be dropped only if both conditions hold:
-		//   - Last is the only field that is set in the rule.
+		// A manifest that looks damaged may be intact: reading it may require another encryption key or a newer
+		// release. The time of its backup is unknown, so the backup may be dropped only if both conditions hold:
+		//   - The rule sets no field other than Last.
 		//   - At least rule.Last newer backups are intact.
 		err, n := c.Damaged[id], len(c.Backups)
 		if err != nil && (rule != Retention{Last: rule.Last} || n < rule.Last || id > c.Backups[n-rule.Last].ID) {
@@ -128,7 +128,8 @@ func (c *Catalog) checkPrunable(rule Retention, stored map[string]int64) error {
 	if len(c.Backups) == 0 {
 		return nil
 	}
-	// If the newest backup lacks a file, the older ones may be the only backups that can be restored.
+	// Refuse to prune if a file of the newest backup is missing. The older backups may then be the only ones that
+	// can be restored.
 	newest := c.Backups[len(c.Backups)-1]
 	for _, f := range newest.allFiles() {
 		if _, ok := stored[f.object()]; !ok {
@@ -138,14 +139,13 @@ func (c *Catalog) checkPrunable(rule Retention, stored map[string]int64) error {
 	return nil
 }
 
-// unneededSegments returns the segments that Prune may remove, given the result of Retention.keeps.
+// unneededSegments returns the segments that Prune may remove. kept is the map that Retention.keeps returned.
 func (c *Catalog) unneededSegments(kept map[string]bool) []Segment {
-	// Start with the segments of lines that have no backup. They are useless: a restore starts from a backup, and
-	// any future backup will be newer than these segments.
+	// Start with the orphans: the segments whose Line has no backup. No restore can use them, because a restore
+	// replays only the segments after a backup, and any future backup will be newer than the orphans.
 	unneeded := slices.Clone(c.orphans)
 	for _, l := range c.Lines {
-		// Find the oldest backup that is retained together with the segments that follow it. The segments before that
-		// backup are unneeded.
+		// Find the oldest backup whose later segments must be kept. The segments before that backup are unneeded.
 		first := slices.IndexFunc(l.Backups, func(m *Manifest) bool { return kept[m.ID] })
 		for _, s := range l.Segments {
 			if first < 0 || s.To < l.Backups[first].Revision || s.To == l.Backups[first].Revision && s.Time.Before(l.Backups[first].Point().Time) {

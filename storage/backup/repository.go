@@ -84,7 +84,7 @@ func open(ctx context.Context, cfg Config, mayMake bool) (*Repository, error) {
 	switch {
 	case r.store != nil:
 	case cfg.Dir == "":
-		return nil, errors.New("no repository is given; set --repository")
+		return nil, errors.New("no repository specified; set --repository")
 	case cfg.FS == nil:
 		r.store = &directory{fs: engine.OSFS(), root: cfg.Dir, clock: r.clock, flocks: true}
 	default:
@@ -135,7 +135,7 @@ func (r *Repository) checkLabel(content []byte) error {
 	case l.Format > encryptedFormat:
 		return fmt.Errorf("repository %s has format %d, but this binary supports only formats up to %d: use a newer pebbledash", r, l.Format, encryptedFormat)
 	case l.Format == plainFormat && r.key != nil:
-		return fmt.Errorf("repository %s is not encrypted: leave out --encryption-key-file, or use a new repository", r)
+		return fmt.Errorf("repository %s is not encrypted: omit --encryption-key-file, or use a new repository", r)
 	case l.Format == encryptedFormat && r.key == nil:
 		return fmt.Errorf("repository %s is encrypted: set --encryption-key-file", r)
 	case len(l.KeyCheck) == 0:
@@ -183,7 +183,7 @@ func (r *Repository) make(ctx context.Context) error {
 func (r *Repository) Lock(ctx context.Context, use Use) (Lock, error) {
 	lock, err := r.store.Lock(ctx, use)
 	if err != nil {
-		return nil, fmt.Errorf("repository %s: %w", r, err)
+		return nil, fmt.Errorf("cannot lock repository %s: %w", r, err)
 	}
 	return lock, nil
 }

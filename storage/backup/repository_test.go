@@ -165,8 +165,8 @@ func TestRepository(t *testing.T) {
 	require.ErrorContains(t, err, "at least one must be positive")
 }
 
-// TestLocks checks that a prune excludes all other users of the repository, and that a backup excludes other
-// backups.
+// TestLocks checks that a prune cannot run while anything else uses the repository, and that two backups cannot
+// run at once.
 func TestLocks(t *testing.T) {
 	cfg := backup.Config{Dir: t.TempDir()}
 	_, err := create(t.Context(), cfg, content{"x": "1"}, 5, epoch)
@@ -292,8 +292,8 @@ func TestPruneKeepsWhatItCantRead(t *testing.T) {
 }
 
 // addAndPrune adds the given number of backups, and prunes after every third one. It stops at the first error.
-// It returns the IDs of the backups that must still exist, and their contents. If adding a backup failed, that
-// backup may exist too.
+// It returns the IDs and the contents of the backups that must still exist. A backup whose creation failed is
+// not returned, but may exist anyway.
 func addAndPrune(
 	ctx context.Context, cfg backup.Config, steps int,
 ) (kept []string, contents map[string]content, err error) {

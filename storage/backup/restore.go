@@ -39,7 +39,8 @@ func (r *Repository) Copy(ctx context.Context, m *Manifest, to engine.FS, dir st
 	return engine.SyncDir(to, dir)
 }
 
-// readFile passes the content of f to fn, which must read all of it. It then checks the file's size and checksum.
+// readFile passes the content of f to fn, which must read all of it. readFile then checks the file's size and
+// checksum.
 func (r *Repository) readFile(ctx context.Context, f File, progress func(int64), fn func(io.Reader) error) error {
 	name, opened := r.nameOf(f.object()), false
 	err := r.get(ctx, f.object(), func(in io.Reader) error {
@@ -136,8 +137,8 @@ func (rs *Restore) Source(p *Plan) string {
 	if len(p.Segments) == 0 {
 		return fmt.Sprintf("backup %s of member %s", p.Backup.ID, p.Backup.MemberID)
 	}
-	// Two restores of the same state must return the same string, even if they used different segments. So identify
-	// the leases and users by their content, not by the segment that supplied them.
+	// Source must return the same string for two restores of the same state, even if they used different segments.
+	// So identify the leases and users by their content, not by the segment that supplied them.
 	users := "of backup " + p.Backup.ID
 	if rs.state != nil {
 		users = fmt.Sprintf("%08x", sumOfTables(rs.state.Tables))
@@ -166,14 +167,14 @@ func (rs *Restore) advance(ctx context.Context, routes *route.Table, increments 
 	rs.replay = mvcc.NewReplay(rs.DB, rs.groups, routes.Of, rs.position.Revision)
 	defer rs.replay.Drop()
 	for _, f := range increments {
-		clear(rs.leases.fallback) // Keep only the last increment's fallbacks: increments are complete and ordered.
+		clear(rs.leases.fallback) // Increments are complete and in order, so older fallbacks are not needed.
 		err := r.readFile(ctx, f, rs.Progress, func(in io.Reader) error {
 			return r.decodeChanges(f.object(), in, func(changes *ChangesReader) error {
 				return rs.apply(ctx, changes, changes.Head.To.Revision, false)
 			})
 		})
 		if err != nil {
-			return fmt.Errorf("backup %s: %w", p.Backup.ID, err)
+			return fmt.Errorf("cannot apply the incremental changes of backup %s: %w", p.Backup.ID, err)
 		}
 	}
 	err = r.eachSegment(ctx, p.Segments, func(i int, changes *ChangesReader) error {
@@ -218,8 +219,8 @@ func (rs *Restore) apply(ctx context.Context, changes *ChangesReader, upTo int64
 	for _, l := range changes.State.Leases {
 		rs.leases.mention(l)
 	}
-	// Find the change set's checksum for from.Revision. If the checksum differs from from.Sum, the change set
-	// belongs to another history.
+	// Find the checksum that the change set has for from.Revision. If that checksum is not from.Sum, the change
+	// set belongs to another history.
 	sum, seen := uint32(0), head.After.Revision == from.Revision
 	if seen {
 		sum = head.After.Sum
@@ -252,7 +253,7 @@ func (rs *Restore) apply(ctx context.Context, changes *ChangesReader, upTo int64
 const (
 	// readAhead is how many segments a restore reads concurrently. Each read from a bucket takes tens of milliseconds.
 	readAhead = 16
-	// A restore reads a segment ahead only if its size is at most readAheadBytes.
+	// readAheadBytes is the size of the largest segment that a restore reads in advance.
 	readAheadBytes = 2 << 20
 )
 

@@ -10,10 +10,11 @@ import (
 type Retention struct {
 	// Last is the number of newest backups to keep. Every moment since the oldest of them also stays restorable.
 	Last int
-	// Within keeps every moment since a cutoff: the time of the newest backup minus Within.
+	// Within is the length of a period that ends at the newest backup. Every moment since the start of that period
+	// stays restorable.
 	Within time.Duration
-	// Hourly is a number of recent hours. The last backup of each of these hours is kept. Hours without a backup
-	// do not count toward the number. Daily and Weekly do the same for days and weeks.
+	// Hourly keeps the last backup of each hour, for this many recent hours. Hours without a backup are not
+	// counted. Daily and Weekly do the same for days and weeks.
 	Hourly, Daily, Weekly int
 }
 
@@ -39,8 +40,8 @@ func nextSteadyTime(previous *Manifest, now time.Time, scheduled time.Duration) 
 	return previous.steadyTime().Add(min(interval, scheduled)), interval
 }
 
-// keeps returns a map with the ID of each backup to keep. The ID maps to true if the segments after that backup must be
-// kept too.
+// keeps returns the set of backups to keep, as a map keyed by backup ID. A value of true means that the
+// segments after that backup must be kept too.
 func (rule Retention) keeps(c *Catalog) map[string]bool {
 	kept := map[string]bool{}
 	if len(c.Backups) == 0 {
@@ -61,22 +62,22 @@ func (rule Retention) keeps(c *Catalog) map[string]bool {
 	// windowStart is the oldest backup that rule.Last or rule.Within keeps.
 	var windowStart *Manifest
 	for i, m := range slices.Backward(c.Backups) {
-		// rule.Within keeps the backups of a period, and also the last backup before that period. A restore to the
-		// start of the period needs that earlier backup.
+		// rule.Within keeps all backups of the most recent period of that length. It also keeps the last backup
+		// before the period, because a restore to the start of the period needs that backup.
 		if len(c.Backups)-i > max(rule.Last, 1) && newest.Sub(c.Backups[i+1].steadyTime()) >= rule.Within {
 			break
 		}
 		kept[m.ID], windowStart = true, m
 	}
-	// The end of a line may be the last moment before a disaster. So if any older backup is kept, keep the line's
-	// last backup too.
+	// A line may have ended in a disaster, which makes its last backup valuable. So keep the last backup of each
+	// line, unless it is older than every backup kept so far.
 	oldest := c.Backups[slices.IndexFunc(c.Backups, func(m *Manifest) bool { _, ok := kept[m.ID]; return ok })].ID
 	for _, l := range c.Lines {
 		if last := l.Backups[len(l.Backups)-1]; last.Line != "" && last.ID >= oldest {
 			kept[last.ID] = true
 		}
-		// A follower may have added segments to l after the time of windowStart, even if windowStart belongs
-		// to another line. In that case, keep the backup that these segments build on.
+		// Even if l is not the line of windowStart, a follower may have added segments to l that are newer than
+		// windowStart. In that case, keep the backup that these segments build on.
 		if n := len(l.Segments); l.Name != windowStart.Line && n > 0 && l.Segments[n-1].Time.After(windowStart.Point().Time) {
 			for _, m := range slices.Backward(l.Backups) {
 				if m.ID < windowStart.ID {

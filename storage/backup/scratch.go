@@ -22,7 +22,7 @@ type Scratch struct {
 	FS engine.FS
 	// Dir is created for each restore, and removed with all its content afterwards.
 	Dir string
-	// Progress is called with the number of bytes of each read from the repository.
+	// Progress is called for each read from the repository, with the number of bytes read.
 	Progress func(n int64)
 }
 
@@ -63,7 +63,7 @@ func (r *Repository) Visit(ctx context.Context, p *Plan, s Scratch, fn func(*Res
 	})
 }
 
-// advance applies the segments of a plan that begins with the restored backup.
+// advance applies the segments of p. The plan must start from the backup that r was restored from.
 func (r *Restored) advance(ctx context.Context, p *Plan) error {
 	if err := r.restore.advance(ctx, r.routes, nil, p); err != nil {
 		return err
@@ -86,7 +86,8 @@ func (r *Restored) stores() (stores []*mvcc.Store, err error) {
 // Compacted returns the compacted revision, or 0.
 func (r *Restored) Compacted() int64 { return r.restore.Compacted }
 
-// Hash returns etcd's HashKV at the restored revision, as if the store had been compacted at the given revision.
+// Hash returns etcd's HashKV at the restored revision, as if the store had been compacted at the given
+// revision.
 func (r *Restored) Hash(ctx context.Context, compacted int64) (uint32, error) {
 	stores, err := r.stores()
 	if err != nil {

@@ -71,8 +71,8 @@ func (r *Repository) Segments(ctx context.Context, line string) (all []Segment, 
 	return all, nil
 }
 
-// Tip returns the Mark of the line's last intact segment or of backup m, whichever is newer. The backup wins a
-// tie. m may be nil. Without a segment or a backup, Tip returns the zero Mark.
+// Tip returns the newer of two Marks: that of backup m, and that of the line's last intact segment. The backup
+// wins a tie. m may be nil. If there is neither a segment nor a backup, Tip returns the zero Mark.
 func (r *Repository) Tip(ctx context.Context, line string, m *Manifest) (tip Mark, err error) {
 	if m != nil {
 		tip = m.Mark
@@ -103,11 +103,11 @@ func (r *Repository) AddSegment(ctx context.Context, line string, head ChangesHe
 	return w.size, nil
 }
 
-// Following returns a copy of h whose segment sorts after the point previous. If necessary, the copy has a
-// later Time than h.
+// Following returns a copy of h, adjusted so that its segment sorts after the given point. To achieve this,
+// Following may advance the copy's Time.
 func (h ChangesHead) Following(previous Point) ChangesHead {
 	// Points with equal revisions are ordered by time. If the member's clock is behind, the segment could sort
-	// before previous. A restore would then skip the segment and miss its lease changes.
+	// before the previous point. A restore would then skip the segment and miss its lease changes.
 	if earliest := previous.Time.Add(time.Millisecond); h.To.Revision == previous.Revision && h.Time.Before(earliest) {
 		h.Time = earliest
 	}

@@ -38,7 +38,8 @@ type Upload interface {
 	Abort()
 }
 
-// Use is the purpose of a lock. A ToPrune lock conflicts with the lock of any other writer.
+// Use is the purpose of a lock. A ToPrune lock conflicts with every other ToPrune or ToCreate lock. In a
+// directory, it also conflicts with ToRead locks.
 type Use string
 
 // These are the purposes for which a repository can be locked. Adding a segment needs no lock.
@@ -56,5 +57,5 @@ type Lock interface {
 	io.Closer
 }
 
-// ErrInUse means that another process holds a lock that excludes this one.
+// ErrInUse means that another process holds a conflicting lock on the repository.
 var ErrInUse = errors.New("the repository is in use")

@@ -18,9 +18,10 @@ type Verified struct {
 	Hash uint32
 	// EqualsMember is true if the restored backup has the hash that the member reported.
 	EqualsMember bool
-	// EqualsChanges is true if replaying the segments on the previous backup gives the same Hash.
+	// EqualsChanges is true if the previous backup, with its segments replayed on top, has the same hash as this
+	// backup.
 	EqualsChanges bool
-	// Segments is the number of segments that were applied, and Reached is the revision after them.
+	// Segments is the number of segments that were applied. Reached is the revision after the last segment.
 	Segments int
 	Reached  int64
 	// Damage describes each problem that was found.
@@ -122,7 +123,7 @@ func (v *Verified) backup(ctx context.Context, restored *Restored, m *Manifest, 
 	}
 	if want, ok := replayed[m.ID]; ok {
 		if v.EqualsChanges = want == v.Hash; !v.EqualsChanges {
-			v.damage("its hash is %d, but the previous backup and its segments give %d", v.Hash, want)
+			v.damage("its hash is %d, but replaying the changes since the previous backup gives hash %d", v.Hash, want)
 		}
 	}
 	if m.Hash == nil {
@@ -130,7 +131,7 @@ func (v *Verified) backup(ctx context.Context, restored *Restored, m *Manifest, 
 	}
 	got, err := restored.Hash(ctx, m.Hash.Compacted)
 	if v.EqualsMember = got == m.Hash.Sum; !v.EqualsMember && err == nil {
-		v.damage("its hash including old versions is %d, but the member reported %d", got, m.Hash.Sum)
+		v.damage("the hash of the restored data (including old versions) is %d, but the member reported %d", got, m.Hash.Sum)
 	}
 	return err
 }
@@ -154,7 +155,7 @@ func (v *Verified) rows(ctx context.Context, restored *Restored) (all mvcc.Rows,
 			v.damage("group %s: %d more problems are not shown", g.Name, more)
 		}
 		if err != nil {
-			return all, fmt.Errorf("group %s: %w", g.Name, err)
+			return all, fmt.Errorf("cannot verify group %s: %w", g.Name, err)
 		}
 		all.Keys += rows.Keys
 		all.Versions += rows.Versions

@@ -155,11 +155,11 @@ func (c *checker) elements(name string, b []byte, depth int, inNameTree bool, pa
 		e := b[headerLen+i*elementLen:]
 		at, keyLen, valueLen := element(kind, e)
 		if uint64(at)+uint64(keyLen)+uint64(valueLen) > uint64(len(e)) || keyLen == 0 || keyLen > maxKey {
-			return fmt.Errorf("%s: element %d exceeds the page", name, i)
+			return fmt.Errorf("%s: element %d has an invalid offset or length", name, i)
 		}
 		key := e[at : at+keyLen]
 		if order := bytes.Compare(last, key); last != nil && (order > 0 || order == 0 && i > 0) {
-			return fmt.Errorf("%s: key %x follows key %x", name, key, last)
+			return fmt.Errorf("%s: keys are out of order: %x follows %x", name, key, last)
 		}
 		last = key
 		var err error
@@ -178,7 +178,7 @@ func (c *checker) elements(name string, b []byte, depth int, inNameTree bool, pa
 	return nil
 }
 
-// bucket checks a bucket. A small bucket's page is inline in the value.
+// bucket checks the bucket that is described by value. If the bucket is small, value contains its page inline.
 func (c *checker) bucket(value []byte, depth int, allowed bool) error {
 	if len(value) < 16 || !allowed {
 		return fmt.Errorf("invalid bucket of %d bytes", len(value))

@@ -7,9 +7,9 @@
 // The format is that of bbolt v1.5.0 (internal/common: page.go, meta.go, bucket.go, inode.go) on a
 // little-endian machine. A file consists of pages of PageSize bytes:
 //
-//	page 0, 1   meta: the root, how many pages there are; with a checksum, twice
-//	page 2      the free pages: none
-//	page 3...   the trees of the buckets, then the tree of their names
+//	page 0, 1   two meta pages, each with the root, the page count and a checksum
+//	page 2      the list of free pages, which is empty
+//	page 3...   the trees of the buckets, then the tree of the bucket names
 //
 // Every page begins with 16 bytes: its number (8), its kind (2), its number of elements (2), and
 // its number of overflow pages (4). In a leaf or a branch, 16 bytes per element follow, and then

@@ -82,9 +82,10 @@ type Writer struct {
 	next uint64
 	err  error
 
-	// planned is Layout.namesPage, or 0 during Plan.
+	// planned is the page at which the tree of bucket names must begin (Layout.namesPage). It is 0 during Plan.
 	planned uint64
-	// The tree of bucket names (names), the current bucket's tree (rows), and the current bucket's name (name).
+	// names is the tree of bucket names, and rows is the current bucket's tree. Writer.name holds the current
+	// bucket's name.
 	names, rows tree
 	name        []byte
 	inBucket    bool
@@ -129,8 +130,8 @@ func (w *Writer) Set(key, value []byte) error {
 // maxBulkKey is the longest key that Bulk allows, so that several keys fit into a branch page.
 const maxBulkKey = 512
 
-// Bulk reserves pages for a bucket's rows during Plan, so that the caller need not add each row. It takes the number of
-// rows, the total size of their keys and values, and the maximum key length.
+// Bulk reserves pages for a bucket's rows, so that the caller need not add each row during Plan. The arguments
+// are the number of rows, the total size of their keys and values, and the maximum key length.
 func (w *Writer) Bulk(rows, bytes int64, maxKey int) error {
 	switch {
 	case !w.inBucket || w.out != nil:
@@ -153,8 +154,8 @@ func (w *Writer) Bulk(rows, bytes int64, maxKey int) error {
 	return w.err
 }
 
-// Put adds a row with a value of the given size. The callback appendValue must append the value to dst. Put
-// does not call it during Plan, and does not retain it.
+// Put adds a row whose value is size bytes long. The callback appendValue must append the value to dst. During
+// Plan, the callback is not called. Put never retains the callback.
 func (w *Writer) Put(key []byte, size int, appendValue func(dst []byte) []byte) error {
 	if !w.inBucket {
 		return errors.New("bolt: cannot add a row before the first bucket")
@@ -179,8 +180,9 @@ func (w *Writer) put(t *tree, flags uint32, key []byte, size int, value func([]b
 	if w.err != nil {
 		return
 	}
-	// If the row does not fit, close the leaf only if it is nearly full. Otherwise let the leaf grow into overflow
-	// pages. Always closing it would waste space: a value of 3/4 of a page would leave the other 1/4 empty.
+	// If the row does not fit and the leaf is nearly full, close the leaf. If the leaf still has much room, let it
+	// grow into overflow pages, because closing it would waste that room. For example, a value of 3/4 of a page
+	// would leave the other 1/4 empty.
 	pages, grown := roundUp(l.size()), l.size()+elementLen+len(key)+size
 	if l.count > 0 && grown > pages && (pages-l.size())*maxWaste <= pages {
 		w.push(t, 0, l.first, w.writeLeaf(l, 0))
@@ -246,8 +248,8 @@ func (w *Writer) push(t *tree, level int, key []byte, page uint64) {
 	e := branchElement{bytes.Clone(key), page}
 	b := &t.branches[level]
 	if n := len(b.elements); b.size+e.size() > PageSize && n > minBranch {
-		// Move the last element to the next page, so that the new element is not alone there. This page keeps at least
-		// minBranch elements.
+		// The page is full. Move its last element to the next page, so that e is not the only element there. The full
+		// page still keeps at least minBranch elements.
 		last := b.elements[n-1]
 		b.elements = b.elements[:n-1]
 		first := b.elements[0].key
@@ -332,8 +334,8 @@ func (w *Writer) writeBranch(b *branch, endPage uint64) (page uint64) {
 	return page
 }
 
-// begin allocates enough pages for size bytes. If the allocation would end before endPage, begin extends it up
-// to endPage. It puts the first page's header into w.buf.
+// begin allocates enough pages for size bytes, and writes the first page's header to w.buf. If the allocated
+// pages would end before endPage, begin allocates all pages up to endPage.
 func (w *Writer) begin(kind uint16, count, size int, endPage uint64) (page uint64) {
 	page = w.next
 	w.next += uint64(roundUp(size) / PageSize)
@@ -379,8 +381,8 @@ func (w *Writer) flush(b []byte) {
 
 var zeros [PageSize]byte
 
-// pad writes zeros up to the start of page w.next. The caller has already written size bytes, beginning at the given
-// page.
+// pad writes zeros from the end of the caller's data to the start of page w.next. The data begins at the given
+// page, and is size bytes long.
 func (w *Writer) pad(page uint64, size int) {
 	w.flush(zeros[:roundUp(size)-size])
 	for range w.next - page - uint64(roundUp(size)/PageSize) {

@@ -44,7 +44,7 @@ func fillWith(buckets []bucket) func(*bolt.Writer) error {
 	}
 }
 
-// write writes a database file and appends extra bytes to it, as a snapshot appends its checksum.
+// write writes a database file. It appends extra bytes to imitate the checksum at the end of a snapshot file.
 func write(t *testing.T, fill func(*bolt.Writer) error) string {
 	t.Helper()
 	layout, err := bolt.Plan(fill)
@@ -171,7 +171,7 @@ func TestGoOn(t *testing.T) {
 			require.NoError(t, db.Update(func(tx *bbolt.Tx) error {
 				for range 7 { // small steps, so that no page is emptied at once
 					if n < rows {
-						// Delete from the end: the last pages are the first to be left without siblings.
+						// Delete from the end, because the last pages of the tree lose their siblings soonest.
 						require.NoError(t, tx.Bucket([]byte("key")).Delete(b.rows[rows-1-n].key))
 						n++
 					}
@@ -189,8 +189,8 @@ func TestGoOn(t *testing.T) {
 	}
 }
 
-// TestBulk plans a bucket from only the number and size of its rows. The file must be valid, and
-// not much larger than one that was planned row by row.
+// TestBulk plans a bucket when only the number and size of its rows are known. The resulting file must be
+// valid, and not much larger than a file that was planned row by row.
 func TestBulk(t *testing.T) {
 	rounds, first := 60, seeds.First()
 	if testing.Short() {
@@ -240,8 +240,8 @@ func TestBulk(t *testing.T) {
 			db := open(t, writePlanned(t, layout, fillWith(buckets)), false)
 			checkFile(t, db)
 			same(t, db, buckets)
-			// The pages that were planned but not needed are overflow pages of the last bucket's root. A write to that
-			// bucket rewrites the root, so bbolt frees them.
+			// The writer turns the pages that were planned but not needed into overflow pages of the last bucket's
+			// root. Write to that bucket, so that bbolt rewrites the root and frees these pages.
 			last := buckets[len(buckets)-1]
 			require.NoError(t, db.Update(func(tx *bbolt.Tx) error {
 				return tx.Bucket([]byte(last.name)).Put([]byte("zz"), []byte("1"))

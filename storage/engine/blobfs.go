@@ -30,7 +30,8 @@ type failStop struct {
 	openErr chan error
 	// opening is set while Open runs.
 	opening atomic.Bool
-	// mu keeps the opening flag from changing while a failure is reported. No other lock is taken under mu.
+	// mu is held while a failure is reported, so that the field "opening" cannot change meanwhile. No other lock is
+	// taken while mu is held.
 	mu sync.Mutex
 	// failed is set once a failure has been reported.
 	failed atomic.Bool
@@ -42,7 +43,7 @@ func newFailStop(fatal func(error)) *failStop {
 	return fs
 }
 
-// fail passes err to the running call of Open or, if the database is already open, to Config.Fatal.
+// fail reports err. If Open is still running, Open fails with err. Otherwise err is passed to Config.Fatal.
 func (fs *failStop) fail(err error) {
 	fs.failed.Store(true)
 	if !fs.failOpen(err) {
@@ -77,8 +78,8 @@ func (fs *failStop) finishOpen() error {
 	}
 }
 
-// check handles the result of a file operation. An error is fatal if alwaysFatal is set or Open is still
-// running. If err is fatal, check calls fs.fail and blocks forever. Otherwise it returns err.
+// check handles the error of a file operation. The error is fatal if alwaysFatal is set, or if Open has not
+// returned yet. For a fatal error, check calls fs.fail and blocks forever. Otherwise it returns err.
 func (fs *failStop) check(err error, alwaysFatal bool) error {
 	if err != nil && (alwaysFatal || fs.opening.Load()) {
 		fs.fail(fmt.Errorf("engine: the disk has failed: %w", err))

@@ -7,17 +7,17 @@ import (
 	"github.com/cockroachdb/pebble/v2"
 )
 
-// Cache.Fit keeps the cache small unless misses are frequent. A large cache would fill with blocks that are read only
-// once, such as those of old versions. And a miss costs only a few microseconds, because the operating system caches
-// the files too.
+// Cache.Fit keeps the cache small unless misses are frequent. There are two reasons:
+//   - A large cache would fill up with blocks that are read only once, such as the blocks of old versions.
+//   - A miss costs only a few microseconds, because the operating system also caches the files.
 const (
-	// maxHoldGrowth is how many bytes the cache may grow while Cache.Hold is in effect. It is not 0, because an
-	// empty cache would then stay empty and be useless.
+	// maxHoldGrowth limits the cache's growth during Cache.Hold, in bytes. With a limit of 0, an empty cache
+	// would stay empty and be useless.
 	maxHoldGrowth = 16 << 20
 	// evictionStep is the minimum step by which shrinkLocked lowers the limit.
 	evictionStep = 1 << 20
-	// busyMisses is the number of misses per second above which a full cache doubles. That rate costs about 1% of a
-	// CPU.
+	// A full cache doubles in size if it has more than busyMisses misses per second. At that rate, the misses cost
+	// about 1% of a CPU.
 	busyMisses = 2000
 	// The cache shrinks by a quarter when the misses per second have stayed below calmMisses for calmTime.
 	calmMisses = 200
@@ -39,7 +39,8 @@ type Cache struct {
 	holders int
 	// sizeBeforeHold is the cache's size when holders last rose from 0 to 1.
 	sizeBeforeHold int64
-	// limitLocked shrinks the cache by reserving part of its space. unreserve undoes the latest such reservation.
+	// unreserve releases the cache space that limitLocked last reserved. Reserving space is how limitLocked shrinks
+	// the cache.
 	unreserve func()
 	// misses is Pebble's miss count at the last Fit.
 	misses int64
@@ -70,7 +71,7 @@ func (c *Cache) limitLocked(bytes int64) {
 	c.unreserve = c.blocks.Reserve(int(max(c.blocks.MaxSize()-bytes, 0)))
 }
 
-// Hold lets the cache grow by only a small amount until release is called. Use it for a full scan, which reads
+// Hold limits the cache's growth to a small amount until release is called. Use it for a full scan, which reads
 // each block only once.
 func (c *Cache) Hold() (release func()) {
 	c.mu.Lock()
@@ -91,8 +92,9 @@ func (c *Cache) Hold() (release func()) {
 
 // shrinkLocked evicts blocks until the cache is no larger than size, and then resets the limit to c.budget.
 func (c *Cache) shrinkLocked(size int64) {
-	// Pebble counts its reservation for memtables against the limit, but does not report the current amount. So
-	// the right limit is unknown. Lower the limit in steps until the cache is small enough.
+	// Pebble subtracts its reservation for memtables from the cache's limit, but does not report how large the
+	// reservation currently is. So the limit that yields the wanted size cannot be computed. Instead, lower the
+	// limit in steps until the cache is small enough.
 	limit := c.blocks.Size() + c.memTables
 	for excess := c.blocks.Size() - size; excess > 0 && limit > size; excess = c.blocks.Size() - size {
 		limit = max(limit-max(excess, evictionStep), size)
@@ -117,8 +119,8 @@ func (c *Cache) Fit(elapsed time.Duration, minBytes int64) (freed bool) {
 		c.budget = minBytes
 	case c.holders > 0: // A full scan is running, so ignore the misses.
 	case float64(misses) > busyMisses*elapsed.Seconds():
-		// Grow only if the cache is filling up. LSM compactions cause misses too, but they add no blocks, so a larger
-		// cache would not help.
+		// Grow only if the cache is filling up. Misses alone are not enough: LSM compactions also cause misses, but
+		// they add no blocks to the cache, so a larger cache would not help them.
 		if m.Size >= (c.budget-minBytes)/2 {
 			c.budget *= 2
 		}

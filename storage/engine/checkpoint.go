@@ -12,7 +12,7 @@ func Checkpoint(db *DB, dir string) error {
 	db.replaceMu.RLock()
 	defer db.replaceMu.RUnlock()
 	if err := db.pebble.Checkpoint(dir); err != nil {
-		return fmt.Errorf("engine: checkpoint: %w", err)
+		return fmt.Errorf("engine: cannot create a checkpoint: %w", err)
 	}
 	return nil
 }

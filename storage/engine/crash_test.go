@@ -189,8 +189,8 @@ func TestFailedLog(t *testing.T) {
 // not finish.
 func TestFailedValues(t *testing.T) {
 	broken := errors.New("the disk is gone")
-	// flush flushes a large value, and injects an error into blob file operation number failAt. If failAt is 0, it
-	// injects no error.
+	// flush flushes a large value. It makes the failAt-th write, sync or close of a blob file fail. If failAt is
+	// 0, nothing fails.
 	flush := func(failAt int64) (ops int64, flushed <-chan struct{}, fatal chan error) {
 		var count atomic.Int64
 		fs := engine.WrapFaulty(engine.NewMem(), errorfs.InjectorFunc(func(op errorfs.Op) error {
@@ -217,7 +217,7 @@ func TestFailedValues(t *testing.T) {
 		return count.Load(), flushed, fatal
 	}
 	ops, _, _ := flush(0)
-	require.GreaterOrEqual(t, ops, int64(2)) // The count includes closing the file that was opened for reading.
+	require.GreaterOrEqual(t, ops, int64(2)) // The last operation closes a read-only file. The loop skips it.
 	for at := int64(1); at < ops; at++ {
 		_, flushed, fatal := flush(at)
 		require.ErrorIs(t, <-fatal, broken, "operation %d", at)

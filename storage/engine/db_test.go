@@ -19,8 +19,8 @@ import (
 // replaceRows is the number of rows that each Replace writes.
 const replaceRows = 50
 
-// replaceUntil replaces the rows of span b repeatedly, until isDone returns true. Meanwhile it calls each reader in a
-// loop, on a separate goroutine.
+// replaceUntil repeatedly replaces the rows of the span 'b', until isDone returns true. Meanwhile each reader
+// runs in a loop on its own goroutine.
 func replaceUntil(t *testing.T, isDone func() bool, readers ...func(db *engine.DB) error) {
 	t.Helper()
 	fs := engine.NewMem()
@@ -77,8 +77,8 @@ func checkWhole(it *pebble.Iterator) error {
 func TestReplaceIsSeenWhole(t *testing.T) {
 	lower, upper := spanBounds('b')
 	opts := &engine.IterOptions{LowerBound: lower, UpperBound: upper}
-	// The first reader bypasses DB and uses Pebble directly, so it can see half-finished states. Run the test
-	// until that reader has seen 20 of them.
+	// The first reader bypasses DB and uses Pebble directly, so it can see a half-finished Replace. Run the test
+	// until that has happened 20 times.
 	var torn atomic.Int64
 	enough := func() bool { return torn.Load() >= 20 }
 	replaceUntil(t, enough, func(db *engine.DB) error {

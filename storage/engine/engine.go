@@ -54,11 +54,11 @@ var valueSeparation = pebble.ValueSeparationPolicy{
 	Enabled: true,
 	// Small values are cheaper to read next to their keys.
 	MinimumSize: 256,
-	// Rewrite the values of a key range once they are spread over more blob files than this. Open raises the limit for
-	// small memtables.
+	// If the values of a key range are spread over more than this many blob files, rewrite them. The function Open
+	// raises the limit if the memtables are small.
 	//
-	// A limit of 20 would double the database's CPU time for sustained puts of 1 KiB. Lists would be no faster, because
-	// each blob file is in key order.
+	// Under sustained puts of 1 KiB, a limit of 20 would double the database's CPU time. It would not make lists
+	// any faster, because each blob file is in key order.
 	MaxBlobReferenceDepth: 80,
 	// Rewrite a blob file once 30% of it is garbage.
 	TargetGarbageRatio: 0.3,
@@ -67,18 +67,19 @@ var valueSeparation = pebble.ValueSeparationPolicy{
 }
 
 const (
-	// unsortedBytes is the amount of flushed data that triggers an LSM compaction. Writers also stall when
-	// the memtables reach this total size.
+	// unsortedBytes is the amount of flushed data that triggers an LSM compaction. It is also the total size of the
+	// memtables at which writes stall.
 	unsortedBytes = 128 << 20
-	// An LSM compaction starts after a number of flushes that is between minRuns and maxRuns. Each flush adds a
-	// sorted run that reads must visit.
+	// minRuns and maxRuns bound the number of flushes that trigger an LSM compaction. Each flush adds a sorted run
+	// that reads must visit.
 	minRuns, maxRuns = 4, 16
 )
 
 // runs returns the number of flushes that trigger an LSM compaction.
 func (c *Config) runs() int {
-	// Allow more flushes if the memtables are small. With a fixed number, Pebble would write 1.3 times as much to
-	// disk with 8 MiB memtables as with 32 MiB memtables (measured with 1 KiB puts).
+	// If the memtables are small, allow more flushes before an LSM compaction. With a fixed number of flushes,
+	// 8 MiB memtables would make Pebble write 1.3 times as much to disk as 32 MiB memtables (measured with 1 KiB
+	// puts).
 	return int(min(max(unsortedBytes/max(c.MemTableBytes, 1), minRuns), maxRuns))
 }
 
@@ -88,8 +89,8 @@ type Config struct {
 	Dir string
 	// FS defaults to the operating system's file system.
 	FS FS
-	// Log enables the write-ahead log. Without it a crash loses the unflushed batches, but always
-	// leaves a prefix of the commits.
+	// Log enables the write-ahead log. If Log is false, a crash loses the unflushed batches. The batches that
+	// survive are always a prefix of the committed ones.
 	Log bool
 	// CacheBytes bounds the block cache, if Cache is nil.
 	CacheBytes int64
@@ -141,7 +142,8 @@ func Open(cfg Config) (*DB, error) {
 		Logger:                      logger{cfg.Logger, cfg.Fatal},
 		EventListener:               listener(cfg),
 	}
-	// Detect slow disk operations until the database is closed. By default Pebble does so only if opts.FS is nil.
+	// WithFSDefaults makes Pebble detect slow disk operations until the database is closed. Without this call,
+	// Pebble detects them only if opts.FS is nil.
 	opts.WithFSDefaults()
 	stop.FS = &longLogs{opts.FS}
 	manifests := &shortManifests{FS: &markerFS{&bufferedFS{stop}}, minBytes: cmp.Or(cfg.longManifest, longManifest)}
@@ -158,12 +160,12 @@ func Open(cfg Config) (*DB, error) {
 		separation.MaxBlobReferenceDepth *= cfg.runs() / minRuns
 		opts.Experimental.ValueSeparationPolicy = func() pebble.ValueSeparationPolicy { return separation }
 	}
-	// Pebble may queue ingested tables for a later flush, and report success at once. Forbid that if there is no
-	// write-ahead log, because the queued tables would not be durable.
+	// Pebble may queue ingested tables for a later flush, and report success at once. Without a write-ahead log the
+	// queued tables would not be durable, so disable the queueing in that case.
 	opts.Experimental.DisableIngestAsFlushable = func() bool { return !cfg.Log }
 	db, err := stop.open(cfg.Dir, opts)
 	if err != nil {
-		return nil, fmt.Errorf("engine: open %s: %w", cfg.Dir, err)
+		return nil, fmt.Errorf("engine: cannot open the database in %s: %w", cfg.Dir, err)
 	}
 	manifests.opened.Store(true)
 	d := newDB(db)
@@ -205,7 +207,7 @@ func listener(cfg Config) *pebble.EventListener {
 	}
 	l := &pebble.EventListener{
 		BackgroundError: func(err error) {
-			// Pebble reports one failure several times. Log only the first report.
+			// Pebble reports the same failure several times. Log only the first report.
 			switch failures.Add(1) {
 			case 1:
 				cfg.Logger.Error("a background write to the database failed; retrying", "dir", cfg.Dir, "error", err.Error())

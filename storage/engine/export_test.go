@@ -17,7 +17,8 @@ func WithManifests(cfg Config, manifestBytes, longManifest int64) Config {
 	return cfg
 }
 
-// WithLongManifest is like WithManifests for a read-only database.
+// WithLongManifest returns cfg with an override for the constant longManifest. It is the counterpart of
+// WithManifests for a read-only database.
 func WithLongManifest(cfg ReadConfig, long int64) ReadConfig {
 	cfg.longManifest = long
 	return cfg

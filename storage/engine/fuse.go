@@ -6,10 +6,10 @@ import (
 	"sync/atomic"
 )
 
-// Fuse lets the process outlive the failure of an optional database. After the failure, every call of Do returns an
-// error. Unlike a Guard, a Fuse is safe for concurrent use.
+// Fuse keeps the process running when an optional database fails. After the failure, every call of Do returns
+// an error. Unlike a Guard, a Fuse is safe for concurrent use.
 type Fuse struct {
-	// onFailure maps the first failure to the error that Do and Err return afterwards.
+	// onFailure converts the database's first failure into the error that Do and Err return from then on.
 	onFailure func(error) error
 	blowing   atomic.Bool
 	blown     chan struct{}
@@ -39,8 +39,8 @@ func (f *Fuse) Err() error {
 	return f.err
 }
 
-// Do calls fn, and returns fn's error or the database's failure. NB: fn may still be running after Do has returned an
-// error.
+// Do calls fn and returns its error. If the database has failed, Do returns that failure instead.
+// NB: if Do returns an error, fn may still be running.
 func (f *Fuse) Do(fn func() error) error {
 	if err := f.Err(); err != nil {
 		return err

@@ -7,17 +7,20 @@ import (
 	"github.com/cockroachdb/pebble/v2/cockroachkvs"
 )
 
-// A key of the engine is a prefix and, if it has versions, a version suffix.
-// The order is by prefix, then from the newest version to the oldest:
+// An engine key consists of a prefix and an optional version suffix. Keys sort by prefix, and then from the
+// newest version to the oldest:
 //
 //	prefix bytes | 0x00 | main revision, 8 bytes | sub revision, 4 bytes | length
 //	             '------+------------- only with a version --------------------'
 //
-// The sub-revision is omitted if it is 0. The last byte is the length of the suffix, including
-// itself; without a suffix, the 0x00 serves as that length. This is CockroachDB's key layout (wall
-// time and logical time), so Pebble's comparer, columnar key schema and bloom filters for it apply
-// (Pebble, cockroachkvs/cockroachkvs.go). It is part of the file format, and should not be changed.
-// A prefix must not be empty, because Pebble's tables cannot hold such a key.
+// The sub-revision is omitted if it is 0. The last byte holds the length of the suffix, and counts itself.
+// In a key without a suffix, the last byte is the 0x00, which then reads as a length of 0. A prefix must not be
+// empty, because Pebble's tables cannot hold such a key.
+//
+// CockroachDB uses the same key layout for its wall time and logical time. So Pebble's comparer, columnar key
+// schema and bloom filters for CockroachDB work here too (Pebble, cockroachkvs/cockroachkvs.go).
+//
+// The layout is part of the file format, and should not be changed.
 
 // MaxSuffix is the maximum number of bytes that a version adds to a prefix, including the 0x00.
 const MaxSuffix = 14

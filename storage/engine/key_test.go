@@ -123,7 +123,7 @@ func FuzzSplitVersion(f *testing.F) {
 		n := len(prefix)
 		require.Equal(t, key[:n], prefix)
 		if sub == 0 && len(key)-n == 14 {
-			return // AppendVersion never encodes a sub-revision of 0.
+			return // AppendVersion omits a sub-revision of 0, so it cannot reproduce this key.
 		}
 		again := engine.AppendVersion(bytes.Clone(prefix), main, sub)
 		again[n] = key[n] // AppendVersion writes 0 here, but a fuzzed key may have any byte

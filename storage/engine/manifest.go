@@ -26,7 +26,7 @@ const (
 	tagDeletedTable   = 6   // level, number
 	tagNewTable       = 100 // level, number, size, least key, greatest key, least and greatest sequence number
 	tagNewTableFields = 103 // like tagNewTable, followed by tagged fields up to tableEnd
-	tagNewBacking     = 105 // number of a backing file of virtual tables, size
+	tagNewBacking     = 105 // file number and size of a file that backs virtual tables
 	tagDeletedBacking = 106 // number
 	tagNewBlob        = 107 // id, number, size, size of the values, time
 	tagDeletedBlob    = 108 // id, number
@@ -36,7 +36,7 @@ const (
 	tableTime   = 6  // string
 	tablePartOf = 66 // number of the backing file
 	tableBlobs  = 69 // depth, count, then the id and size of each blob file
-	bottommost  = 6  // level
+	bottommost  = 6  // the number of the lowest LSM level; not a tag
 )
 
 // errUnknownManifest means that a manifest has a field or a sequence of edits that shortManifest does not
@@ -64,7 +64,7 @@ type edit struct {
 type (
 	tableField struct {
 		level, number uint64
-		// If isPart is set, the table is part of a backing file, and backing is that file's number.
+		// backing is the number of the backing file that contains the table. It is valid only if isPart is set.
 		backing uint64
 		isPart  bool
 		// field is the encoded field, with its tag.
@@ -143,7 +143,7 @@ func (l *listing) field(r *fieldReader, e *edit) error {
 	case tagComparer:
 		name := r.string()
 		if l.comparer != nil && !bytes.Equal(l.comparer, name) {
-			return fmt.Errorf("%w: the comparer changes", errUnknownManifest)
+			return fmt.Errorf("%w: the edit changes the key comparer", errUnknownManifest)
 		}
 		l.comparer = bytes.Clone(name)
 	case tagLog, tagNextFile, tagLastSequence:
@@ -190,7 +190,7 @@ func (l *listing) apply(e *edit) error {
 	wrong := func(what string, number uint64) error {
 		return fmt.Errorf("%w: %s %d", errUnknownManifest, what, number)
 	}
-	// Like Pebble, process the fields by kind, not in their encoded order.
+	// Process the edit's fields one kind at a time, as Pebble does, and not in the order of their encoding.
 	for _, b := range e.newBlobs {
 		b.field = bytes.Clone(b.field)
 		l.blobs[b.id] = b

@@ -92,10 +92,10 @@ func writeEdit(t *testing.T, w *record.Writer, edit []byte) {
 	require.NoError(t, err)
 }
 
-// initialRecords returns the first two records of a manifest in two forms. The first form is the output of
-// engine.ShortManifest. The second is the records' bytes in sorted order.
+// initialRecords reads the first two records of a manifest. They describe the database at Open: its files, the
+// next file number and the last sequence number.
 //
-// The two records describe the database at Open: its files, next file number and last sequence number.
+// It returns the records in two forms: as engine.ShortManifest rewrites them, and as their raw bytes, sorted.
 func initialRecords(t *testing.T, manifest []byte) (short, sorted []byte) {
 	t.Helper()
 	r := record.NewReader(bytes.NewReader(manifest), 0)
@@ -194,7 +194,7 @@ func TestShortManifestSaysTheSame(t *testing.T) {
 			case n < 85:
 				path := writeTable(t, db, fs, fmt.Sprintf("in/%d", step), span, 0, 1+rng.IntN(500), "r")
 				require.NoError(t, engine.Replace(t.Context(), db, lower, upper, []string{path}))
-			case n < 93: // Excise leaves virtual tables.
+			case n < 93: // Call db.Excise, which creates virtual tables.
 				from := rng.IntN(5000)
 				require.NoError(t, db.Excise(t.Context(), engine.AppendPrefix(fmt.Appendf(nil, "%c%05d", span, from)), engine.AppendPrefix(fmt.Appendf(nil, "%c%05d", span, from+rng.IntN(100)+1))))
 			case n < 96:
@@ -283,7 +283,7 @@ func churnEdits(tables int) iter.Seq[[]byte] {
 // open, by reading the manifest unchanged.
 func TestUnknownManifest(t *testing.T) {
 	fs, path, content := withOneTable(t)
-	// Pebble ignores this field, which is a level's compaction pointer.
+	// Append a compaction pointer for an LSM level. Pebble ignores this field.
 	appendEdits(t, fs, path, content, slices.Values([][]byte{[]byte("\x05\x01\x01k")}))
 	_, content = manifest(t, fs, "db")
 	_, err := engine.ShortManifest(bytes.NewReader(content))
@@ -325,7 +325,7 @@ func TestOldManifest(t *testing.T) {
 func TestManifestsAreShort(t *testing.T) {
 	fs := engine.NewMem()
 	db := open(t, fs, false)
-	key := engine.AppendVersion(bytes.Repeat([]byte("k"), 20_000), 1, 0) // A long key makes each edit large, because an edit holds a table's bounds.
+	key := engine.AppendVersion(bytes.Repeat([]byte("k"), 20_000), 1, 0) // Edits hold the bounds of tables, so a long key makes them large.
 	names, written := map[string]bool{}, 0
 	for range 150 {
 		require.NoError(t, db.Set(key, nil, engine.NoSync))
@@ -345,7 +345,8 @@ func TestManifestsAreShort(t *testing.T) {
 	}, time.Minute, time.Millisecond, "old manifests were not deleted")
 }
 
-// TestFilesDoNotPileUp: however often a database is opened and flushed, it has few files besides its tables.
+// TestFilesDoNotPileUp opens and flushes a database many times, and checks that it still has only a few files
+// besides its tables.
 func TestFilesDoNotPileUp(t *testing.T) {
 	for _, log := range []bool{true, false} {
 		fs := engine.NewMem()
@@ -366,7 +367,7 @@ func TestFilesDoNotPileUp(t *testing.T) {
 	}
 }
 
-// FuzzShortManifest shortens manifests with arbitrary edits.
+// FuzzShortManifest fuzzes the shortening of manifests. The input manifests contain arbitrary version edits.
 func FuzzShortManifest(f *testing.F) {
 	encode := func(t *testing.T, edits ...[]byte) []byte {
 		t.Helper()
@@ -418,7 +419,7 @@ func TestTornManifest(t *testing.T) {
 		_, err = f.Write(bytes.Clone(torn)) // In builds with invariants, Write overwrites its argument.
 		require.NoError(t, errors.Join(err, f.Close()))
 		read, err := engine.OpenReadOnly(engine.ReadConfig{Dir: "db", FS: fs, CacheBytes: 1 << 20, Fatal: func(err error) { t.Error(err) }})
-		require.NoError(t, err) // Pebble too accepts the torn manifest.
+		require.NoError(t, err) // Pebble also accepts the torn manifest.
 		require.Equal(t, map[string]int{"kept": 10}, spanValues(t, read, 'a'))
 		require.NoError(t, read.Close())
 	}

@@ -72,7 +72,8 @@ func NewCollector() *Collector {
 	}
 	add(gauge, "disk_usage_bytes", "Size of the database on disk.",
 		func(m *Metrics, _ *Stalls) float64 { return float64(m.DiskSpaceUsage()) })
-	add(gauge, "garbage_bytes", "Part of disk_usage_bytes that only open iterators need.",
+	add(gauge, "garbage_bytes", "Bytes of obsolete table files that are not deleted yet, for example because open "+
+		"iterators still use them. Included in disk_usage_bytes.",
 		func(m *Metrics, _ *Stalls) float64 { return float64(m.Table.ObsoleteSize + m.Table.ZombieSize) })
 	add(gauge, "memtable_bytes", "Bytes of memtables.",
 		func(m *Metrics, _ *Stalls) float64 { return float64(m.MemTable.Size) })
@@ -100,7 +101,7 @@ func NewCollector() *Collector {
 	add(counter, "compacted_bytes_total", "Bytes that LSM compactions have written.",
 		func(m *Metrics, _ *Stalls) float64 {
 			t := m.Total()
-			// Pebble counts flushed blob bytes as compacted too, so subtract them.
+			// Pebble includes the flushed blob bytes in BlobBytesCompacted, so subtract them.
 			return float64(t.TableBytesCompacted + t.BlobBytesCompacted - t.BlobBytesFlushed)
 		})
 	add(counter, "compaction_seconds_total", "Time that LSM compactions took.",

@@ -48,7 +48,7 @@ func OpenReadOnly(cfg ReadConfig) (*DB, error) {
 	setTableOptions(opts)
 	db, err := pebble.Open(cfg.Dir, opts)
 	if err != nil {
-		return nil, fmt.Errorf("engine: open %s: %w", cfg.Dir, err)
+		return nil, fmt.Errorf("engine: cannot open the database in %s: %w", cfg.Dir, err)
 	}
 	return newDB(db), nil
 }
@@ -57,7 +57,7 @@ func OpenReadOnly(cfg ReadConfig) (*DB, error) {
 // checksum is wrong or the tables are out of order.
 func CheckLevels(db *DB) error {
 	if err := db.pebble.CheckLevels(nil); err != nil {
-		return fmt.Errorf("engine: check: %w", err)
+		return fmt.Errorf("engine: the database integrity check failed: %w", err)
 	}
 	return nil
 }

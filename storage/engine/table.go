@@ -44,7 +44,7 @@ func pack(opts *pebble.Options) {
 		// Zstandard would compress 30-fold instead of 20-fold, but would take four times as long.
 		opts.Levels[i].Compression = func() *sstable.CompressionProfile { return sstable.FastCompression }
 	}
-	// Set thresholds so high that LSM compactions are avoided. They would compress the data again.
+	// Avoid LSM compactions, which would compress the data again, by setting very high thresholds.
 	opts.L0CompactionThreshold = 1 << 10
 	opts.L0CompactionFileThreshold = 1 << 16
 	opts.L0StopWritesThreshold = 1 << 20
@@ -68,7 +68,7 @@ func NewTableWriter(db *DB, fs FS, path string) (*TableWriter, error) {
 	opts.EnsureDefaults()
 	f, err := fs.Create(path, vfs.WriteCategoryUnspecified)
 	if err != nil {
-		return nil, fmt.Errorf("engine: create table: %w", err)
+		return nil, fmt.Errorf("engine: cannot create an SSTable: %w", err)
 	}
 	options := opts.MakeWriterOptions(bottomLevel, db.pebble.TableFormat())
 	// In a packed database, keep all versions of a key together, because they compress better that way. Pebble's
@@ -86,7 +86,7 @@ func NewTableWriter(db *DB, fs FS, path string) (*TableWriter, error) {
 // REQUIRES: key is greater than all keys added before.
 func (t *TableWriter) Set(key, value []byte) error {
 	if err := t.w.Set(key, value); err != nil {
-		return fmt.Errorf("engine: write table: %w", err)
+		return fmt.Errorf("engine: cannot write to an SSTable: %w", err)
 	}
 	return nil
 }
@@ -97,7 +97,7 @@ func (t *TableWriter) Size() uint64 { return t.w.Raw().EstimatedSize() }
 // Close ends the table and makes its content durable.
 func (t *TableWriter) Close() error {
 	if err := t.w.Close(); err != nil {
-		return fmt.Errorf("engine: write table: %w", err)
+		return fmt.Errorf("engine: cannot finish writing an SSTable: %w", err)
 	}
 	return nil
 }
@@ -113,14 +113,14 @@ func Replace(ctx context.Context, db *DB, lower, upper []byte, paths []string) e
 	// Flush to make earlier commits durable. This also avoids a stall: if a memtable still had rows of the span, the
 	// ingest would block all commits while flushing that memtable.
 	if err := db.Flush(); err != nil {
-		return fmt.Errorf("engine: replace: %w", err)
+		return fmt.Errorf("engine: cannot flush the database before replacing a key range: %w", err)
 	}
 	err := db.replace(lower, upper, func() error {
 		_, err := db.pebble.IngestAndExcise(ctx, paths, nil, nil, pebble.KeyRange{Start: lower, End: upper})
 		return err
 	})
 	if err != nil {
-		return fmt.Errorf("engine: replace: %w", err)
+		return fmt.Errorf("engine: cannot replace a key range with new SSTables: %w", err)
 	}
 	return nil
 }

@@ -24,7 +24,8 @@ func spanBounds(span byte) (lower, upper []byte) {
 	return engine.AppendPrefix([]byte{span}), engine.AppendPrefix([]byte{span + 1})
 }
 
-// writeTable writes a table with n rows of a span, starting at the i-th key. All rows have the given value.
+// writeTable writes a table with n rows in the given span, starting at key number i. All rows have the given
+// value.
 func writeTable(t *testing.T, db *engine.DB, fs engine.FS, path string, span byte, i, n int, value string) string {
 	t.Helper()
 	w, err := engine.NewTableWriter(db, fs, path)
@@ -63,8 +64,8 @@ func set(t *testing.T, db *engine.DB, span byte, i, n int, value string) {
 	}
 }
 
-// TestReplace replaces one span. Beforehand, the span has flushed, unflushed and deleted rows, and shares its files
-// with other spans.
+// TestReplace replaces one span. Before the replacement, the span contains a mix of flushed rows, unflushed
+// rows and deleted rows. It also shares its files with other spans.
 func TestReplace(t *testing.T) {
 	for _, log := range []bool{true, false} {
 		t.Run(fmt.Sprintf("log=%t", log), func(t *testing.T) {
@@ -105,7 +106,8 @@ func TestReplace(t *testing.T) {
 			require.Equal(t, map[string]int{"old": 3 * 499, "newer": 3000}, values(t, before), "an open iterator must keep its view")
 			require.NoError(t, before.Close())
 
-			// Replace has taken over the files. The new rows are durable, and so are earlier commits.
+			// Replace has taken over the table files, so their directory must be empty. The new rows and all earlier
+			// commits must survive a crash.
 			left, err := fs.List("in")
 			require.NoError(t, err)
 			require.Empty(t, left)
@@ -145,8 +147,8 @@ func TestReplaceKeepsWhatCameBefore(t *testing.T) {
 	require.NoError(t, db.Close())
 }
 
-// TestReplaceOverMemtable: the tables that Replace installs are durable even if rows of the span are written to a
-// memtable during the Replace.
+// TestReplaceOverMemtable writes a row of the span to a memtable during a Replace. The tables installed by the
+// Replace must still survive a crash.
 func TestReplaceOverMemtable(t *testing.T) {
 	mem := engine.NewCrashableMem()
 	var db *engine.DB
@@ -253,7 +255,7 @@ func TestFileIter(t *testing.T) {
 	lower, upper := spanBounds('a')
 	it, err := engine.NewFileIter(context.Background(), db, lower, upper)
 	require.NoError(t, err)
-	// Pebble keeps one flushed memtable for reuse.
+	// Pebble keeps one flushed memtable for reuse, so expect one memtable to remain even if no iterator pins it.
 	require.NoError(t, db.Flush())
 	const kept = 1
 	rng := rand.New(rand.NewPCG(1, 1))

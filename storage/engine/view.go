@@ -33,7 +33,7 @@ func NewFileIters(ctx context.Context, db *DB, ranges []Range) (its []*Iterator,
 	for i, r := range ranges {
 		keys[i] = pebble.KeyRange{Start: r.Lower, End: r.Upper}
 	}
-	// Hold off calls of Replace. Pebble panics if rows in the view are replaced before they have been flushed.
+	// Block calls of Replace. Pebble panics if rows in the view are replaced before they have been flushed.
 	db.replaceMu.RLock()
 	defer db.replaceMu.RUnlock()
 	view := db.pebble.NewEventuallyFileOnlySnapshot(keys)
@@ -46,7 +46,7 @@ func NewFileIters(ctx context.Context, db *DB, ranges []Range) (its []*Iterator,
 			for _, it := range its {
 				_ = it.Close()
 			}
-			its, err = nil, fmt.Errorf("engine: open a read view: %w", err)
+			its, err = nil, fmt.Errorf("engine: cannot open a read view: %w", err)
 		}
 	}()
 	if err := view.WaitForFileOnlySnapshot(ctx, flushWithin); err != nil {

@@ -30,7 +30,7 @@ func (*Uncounted) Error() string { return "evaluate: the keys to delete must be 
 type keyCount struct {
 	store *mvcc.Store
 	mvcc.Selection
-	// Selected holds the count. Selected.At is 0 until the keys have been counted.
+	// The embedded Selected holds the count. Its field At is 0 until the keys have been counted.
 	mvcc.Selected
 }
 
@@ -84,8 +84,8 @@ func (u *Uncounted) Count(ctx context.Context) (Counts, error) {
 	return counts, nil
 }
 
-// Unsettled reports whether Count had to skip a selection because of mvcc.ErrUnsettled. Pass the context that Count was
-// given, and the counts that it returned.
+// Unsettled reports whether Count had to skip a selection because of mvcc.ErrUnsettled. ctx must be the context
+// that was passed to Count, and counts must be the result of that call.
 func (u *Uncounted) Unsettled(ctx context.Context, counts Counts) bool {
 	before := countsOf(ctx)
 	return slices.ContainsFunc(u.need, func(c *keyCount) bool { return counts[c.name()] == before[c.name()] })
@@ -220,8 +220,8 @@ func (r *request) deleteMany(sel mvcc.Selection) (keys int64, err error) {
 	return keys, nil
 }
 
-// countAll splits sel into one part per store. It returns the parts whose keys must still be counted. It also
-// returns a BulkDelete for each non-empty part whose count is known, in key order.
+// countAll splits sel into one part per store. need holds the parts whose keys must still be counted. found
+// holds a BulkDelete for each remaining part that has any keys, in key order.
 func (r *request) countAll(sel mvcc.Selection) (need []*keyCount, found []*mvcc.BulkDelete, err error) {
 	for _, seg := range r.s.state.StoresOf(sel.Span) {
 		if sel.Lease != 0 && !r.s.scope.takesPart(sel.Lease, seg.Store.Group()) {
@@ -243,8 +243,8 @@ func (r *request) countAll(sel mvcc.Selection) (need []*keyCount, found []*mvcc.
 	return need, found, nil
 }
 
-// recount fills in c's key count. It starts from the count that an earlier attempt made, and corrects that
-// count for the changes since then. It returns false if the caller must count the keys first.
+// recount sets c's key count. It takes the count from an earlier attempt at the request, and adjusts it for
+// the changes made since. If recount returns false, the caller must count the keys first.
 func (r *request) recount(c *keyCount) (ok bool, err error) {
 	if known := r.counts[c.name()]; known != nil {
 		c.Selected = known.Selected

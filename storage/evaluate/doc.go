@@ -5,12 +5,12 @@
 // yet. A request that changes something adds its effects to the entry that is being built; other requests add
 // nothing. An entry can be applied without the request, and without any other state.
 //
-// A request that changes a key takes the next revision only when it can no longer fail, so that no
-// revision is skipped. Until then it is evaluated with a provisional revision.
+// A request that changes a key takes the next revision only once the request can no longer fail. This ensures
+// that no revision is skipped. Until then the request is evaluated with a provisional revision.
 //
-// A MultiGroup evaluates requests whose keys are in several groups (Needs), and requests that need other groups
-// because of a lease (ErrMultiGroup). It reads the states of all groups (storage/keyspace) while the affected
-// groups are held. It shares its code with Evaluator (stage.go).
+// A MultiGroup evaluates two kinds of requests: those whose keys are in several groups (see Needs), and those
+// that involve other groups because of a lease (see ErrMultiGroup). While the affected groups are held, the
+// MultiGroup reads the states of all groups (storage/keyspace). It shares its code with Evaluator (stage.go).
 //
 // The same code answers reads, from the applied state at one revision.
 //

@@ -17,7 +17,7 @@ var (
 	ErrDrain = errors.New("evaluate: the request must wait until all entries in flight are applied")
 	// ErrMultiGroup means that a request needs a MultiGroup, for example because its lease has keys in other
 	// groups.
-	ErrMultiGroup = errors.New("evaluate: the request needs other groups")
+	ErrMultiGroup = errors.New("evaluate: the request involves more than one raft group")
 )
 
 // Leases is the applied state of the leases.
@@ -58,8 +58,8 @@ type Config struct {
 	// Next hands out the next revision. It is called once for each request that changes a key, when
 	// the request can no longer fail.
 	Next func() int64
-	// NextAt reserves a specific revision for a Mirror. The revision must exceed all earlier revisions. Only a
-	// MultiGroup has NextAt, because a Mirror involves all groups.
+	// NextAt reserves a specific revision for a Mirror. The revision must exceed all earlier revisions. NextAt is
+	// set only for a MultiGroup, because a Mirror involves all groups.
 	NextAt func(revision int64)
 	// Meanwhile is called periodically during a long evaluation, so that the caller can attend to urgent
 	// tasks. It must not call the evaluator.
@@ -83,7 +83,7 @@ type Evaluator struct {
 	group mvcc.GroupID
 	// effects holds the effects of the entry being built.
 	effects *mvcc.Effects
-	// main is the revision of that entry's last change.
+	// main is the revision of the last change in the entry being built.
 	main int64
 	// lastTime is the last time that was recorded in an entry, in Unix milliseconds.
 	lastTime int64
@@ -133,8 +133,8 @@ func (e *Evaluator) Applied() {
 	e.entries = slices.Delete(e.entries, 0, 1)
 	many := len(done.keys.keys) > maxReusedKeys || done.bulk
 	if many {
-		// Reset the cache instead of updating it. Adding this many keys would evict everything else, and a bulk
-		// delete makes the cached versions stale.
+		// Reset the cache instead of updating it. If the entry has many keys, adding them would evict everything else.
+		// If it has a bulk delete, the cached versions are stale.
 		e.w.heads.reset()
 	}
 	if done.bulk {
@@ -223,8 +223,8 @@ func (e *Evaluator) jump(main int64) {
 // core implements scope.
 func (e *Evaluator) core() *mvcc.Effects { return e.effects }
 
-// revoked implements scope. It does nothing, because no other group has joined the revoked lease. Otherwise
-// mayRevoke would have refused the request.
+// revoked implements scope. It has nothing to do, because mayRevoke refuses to revoke a lease that another
+// group has joined.
 func (e *Evaluator) revoked(int64) {}
 
 // takesPart implements scope.

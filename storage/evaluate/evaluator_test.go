@@ -28,9 +28,9 @@ type bench struct {
 	taken int
 	// meanwhileCalls counts the calls of Config.Meanwhile.
 	meanwhileCalls int
-	// maxBytes, if not 0, is Limits.Bytes.
+	// maxBytes, if not 0, is the value to use for Limits.Bytes.
 	maxBytes int
-	// maxListed is Limits.Listed.
+	// maxListed is the value for Limits.Listed: the most keys that a request deletes one by one.
 	maxListed int
 	// lease is the ID of the only lease that exists.
 	lease int64

@@ -13,11 +13,11 @@ import (
 	"github.com/pebbledash/pebbledash/storage/sim"
 )
 
-// FuzzEvaluate uses its input to choose the requests, how many share an entry, how many entries are in flight,
-// when they are applied, which entries raft drops, and which requests panic. Every answer must match the
-// model's, and so must the applied state after each entry.
+// FuzzEvaluate lets its input choose the requests, how many requests share an entry, how many entries are in
+// flight, when entries are applied, which entries raft drops, and which requests panic. Every answer must match
+// the model's answer. After each entry, the applied state must match the model's state.
 //
-// This test covers entries. The fuzz test in storage/sim covers crashes.
+// This test covers the handling of entries. The fuzz test in storage/sim covers crashes.
 func FuzzEvaluate(f *testing.F) {
 	for seed := range uint64(24) {
 		rng := rand.New(rand.NewPCG(seed, 5))
@@ -162,8 +162,9 @@ func (h *fuzzHistory) applied() *sim.Model {
 	return h.model
 }
 
-// lose drops the newest entry, which can happen when an epoch ends. As a real group does, it applies the
-// remaining entries before anything else is evaluated. Then the evaluator starts over in a new epoch.
+// lose drops the newest entry in flight, as may happen when an epoch ends. It then applies the remaining
+// entries before anything else is evaluated, as a real group does. Finally it resets the evaluator for a new
+// epoch.
 func (h *fuzzHistory) lose() {
 	if len(h.s.flight) == 0 {
 		return

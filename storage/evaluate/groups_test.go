@@ -375,8 +375,9 @@ func (b hookContext) Err() error {
 	return b.Context.Err()
 }
 
-// TestRevisionIsTakenLast lets another group take revisions in the middle of a transaction. A failed transaction must
-// leave no gap. A successful transaction must take and report the next free revision.
+// TestRevisionIsTakenLast lets another group take revisions while a transaction is being evaluated. If the
+// transaction fails, it must leave no gap in the revisions. If it succeeds, it must take the next free revision
+// and report that revision.
 func TestRevisionIsTakenLast(t *testing.T) {
 	s := newGroupScript(t)
 	events, pods := s.groups[2], s.groups[3]

@@ -6,7 +6,7 @@ import "github.com/pebbledash/pebbledash/storage/mvcc"
 // typical Kubernetes keys.
 const headsBytes = 16 << 20
 
-// headOverhead is the approximate memory of a cache entry without its key.
+// headOverhead is the approximate size of a cache entry without its key, in bytes.
 const headOverhead = 96
 
 // heads caches the applied metadata of recently used keys. Most writes need only the metadata, and a lookup in the

@@ -65,7 +65,7 @@ func (m *Mirror) Check() error {
 	}
 	for _, g := range m.Grants {
 		if g.ID == 0 || g.TTL <= 0 || g.TTL > lease.MaxTTL {
-			return fmt.Errorf("evaluate: mirrored lease %x with a TTL of %d s is invalid", g.ID, g.TTL)
+			return fmt.Errorf("evaluate: mirrored lease has an invalid ID or TTL (ID %x, TTL %d s)", g.ID, g.TTL)
 		}
 	}
 	last := m.After

@@ -150,7 +150,7 @@ func TestMirrorJumps(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, []int64{2, 5, 4, 7}, []int64{kv.CreateRevision, kv.ModRevision, kv.Version, kv.Lease})
 
-	// A lease that still has keys is not revoked until the keys are deleted.
+	// The Mirror does not revoke a lease while the lease still has keys.
 	_, effects, err = s.mirror(&evaluate.Mirror{After: 12, Revokes: []int64{7}})
 	require.NoError(t, err)
 	require.Empty(t, effects)

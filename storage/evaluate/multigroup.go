@@ -16,14 +16,14 @@ type Space interface {
 
 // MultiGroup evaluates batches of requests that span several groups. It is not safe for concurrent use.
 //
-// The caller must hold core, and every other group that a batch touches, until the batch is applied. A held group has
-// nothing in flight and evaluates no other requests.
+// Until a batch is applied, the caller must keep core and every other group that the batch touches on hold. A
+// group on hold has nothing in flight and evaluates no other requests.
 type MultiGroup struct {
 	stage
 	router  Router
 	effects []*groupBuilder
-	// joined holds the new groups of each lease whose groups this batch has changed. It takes precedence over
-	// Leases.Groups.
+	// joined maps a lease to the updated list of groups that have joined it. It has an entry only if this batch
+	// has changed that list. An entry takes precedence over Leases.Groups.
 	joined map[int64][]mvcc.GroupID
 }
 
@@ -168,7 +168,7 @@ func (c *MultiGroup) takesPart(id int64, g mvcc.GroupID) bool {
 	return g == mvcc.CoreGroup || slices.Contains(c.Groups(id), g)
 }
 
-// revoked implements scope. It records in core that all groups have left the lease.
+// revoked implements scope. It records in core that no group has keys attached to the lease any more.
 func (c *MultiGroup) revoked(id int64) {
 	for _, g := range slices.Sorted(slices.Values(c.Groups(id))) {
 		c.core().LeaseLeave(id, g)

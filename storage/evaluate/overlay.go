@@ -113,7 +113,8 @@ type working struct {
 	changed keyRuns
 	// bulk are the request's own BulkDeletes.
 	bulk []*mvcc.BulkDelete
-	// tombstone stands in for any unapplied version that a BulkDelete has deleted.
+	// tombstone is returned in place of a version if that version is not applied yet and a BulkDelete has already
+	// deleted it.
 	tombstone *version
 }
 
@@ -191,8 +192,9 @@ func (v *version) keyValue(key []byte) *mvccpb.KeyValue {
 }
 
 func (w *working) scan(ctx context.Context, span mvcc.Span) (mvcc.Cursor, error) {
-	// Collect the unapplied keys before reading the store. In this order the scan cannot miss a key. A key leaves
-	// the overlay only after the store has it, and only this goroutine removes keys from the overlay.
+	// Collect the unapplied keys from the overlay first, and then read the store. This order cannot miss a key,
+	// because a key leaves the overlay only after the store has it, and only this goroutine removes keys from the
+	// overlay.
 	over := w.keysIn(span)
 	base, err := w.state.ScanLatest(ctx, span)
 	if err != nil {

@@ -165,8 +165,8 @@ func measure(ctx context.Context, src source, span mvcc.Span, r *Range) (Extent,
 }
 
 // yieldEvery is the number of keys that a list reads before it yields the processor. Without yielding, a list
-// would run for several milliseconds before Go preempts it. A write takes only 10 µs, but could then wait
-// those milliseconds each time it is handed to another goroutine.
+// would run for several milliseconds before Go preempts it. A write needs only 10 µs of work, but it could
+// lose several milliseconds at every handoff between goroutines.
 const yieldEvery = 64
 
 // Yield yields the processor periodically. n is the number of keys listed so far.

@@ -134,7 +134,7 @@ func (r *request) deleteRange(d *DeleteRange, res *Result) error {
 func (r *request) list(d *DeleteRange) ([]*mvccpb.KeyValue, error) {
 	span := mvcc.SpanOf(d.Key, d.End)
 	if most := r.listAllowance(); most >= 0 && !d.PrevKV {
-		kvs, err := []*mvccpb.KeyValue(nil), errMany // On a retry, the range is already known to have too many keys.
+		kvs, err := []*mvccpb.KeyValue(nil), errMany // A retry already knows that the request has too many keys.
 		if countsOf(r.ctx) == nil {
 			kvs, err = r.listSome(&boundedContext{r.scanContext(), maxScanChecks}, d, span, most)
 		}
@@ -205,9 +205,9 @@ func (r *request) checkRange(g *Range) error {
 	if err := checkRange(g, r.head, r.compacted); err != nil {
 		return err
 	}
-	// A read at an explicit revision sees only the applied state, so it must wait until the changes in flight are
-	// applied. It is enough to check this stage, because no other stage can have a change in flight at or below
-	// r.head.
+	// A read at an explicit revision sees only the applied state. So the read must wait until all changes up to
+	// that revision are applied. Only this stage needs to be checked: no other stage can have a change in flight at
+	// or below r.head.
 	if g.Revision > 0 && r.s.unsettled(g.Revision) {
 		return ErrDrain
 	}
@@ -255,8 +255,8 @@ type deferredFilter struct {
 }
 
 // loosen returns a copy of g with MinMod and MinCreate capped at r.main, the request's provisional revision.
-// Without the cap, these filters could drop keys that the request itself has written, although the final
-// revision of those keys is not known yet.
+// The keys that the request itself has written still carry that revision, and their final revision may be
+// higher. Without the cap, the filters could wrongly drop these keys.
 func (r *request) loosen(g *Range) *Range {
 	loose := *g
 	loose.MinMod, loose.MinCreate = min(g.MinMod, r.main), min(g.MinCreate, r.main)
@@ -291,7 +291,7 @@ func (r *request) runCompact(c *Compact, res *Result) error {
 
 func (r *request) grant(g *LeaseGrant, res *Result) error {
 	if g.ID == 0 {
-		return errors.New("evaluate: lease without an id")
+		return errors.New("evaluate: cannot grant a lease without an ID")
 	}
 	var err error
 	if res.TTL, err = lease.GrantTTL(g.TTL, r.s.cfg.MinTTL); err != nil {
@@ -400,7 +400,7 @@ func (r *request) records(c *Records, res *Result) error {
 	version, ok := r.s.overlay.records[c.Table]
 	if !ok {
 		if r.s.recordsVersion == nil {
-			return errors.New("evaluate: a multi-group request cannot change records")
+			return errors.New("evaluate: a request that spans several raft groups cannot change internal records")
 		}
 		var err error
 		if version.version, err = r.s.recordsVersion(c.Table); err != nil {

@@ -77,8 +77,8 @@ func (s *script) Groups(int64) []mvcc.GroupID { return nil }
 func (s *script) run(t *testing.T, d *datadriven.TestData) string {
 	t.Helper()
 	switch d.Cmd {
-	// entry evaluates the lines below into one entry, and puts it in flight unless it is empty. Each line is a
-	// request:
+	// "entry" evaluates the lines below it as one log entry. If that entry is not empty, it is put in flight.
+	// Each line is a request:
 	//
 	//	put KEY VALUE [lease=ID] [prev] [ignore-value] [ignore-lease]
 	//	del KEY [END] [prev]
@@ -88,7 +88,7 @@ func (s *script) run(t *testing.T, d *datadriven.TestData) string {
 	//	txn { COMPARE; ... } { REQUEST; ... } { REQUEST; ... }
 	//	      a COMPARE is: value|version|create|mod|lease KEY [END] =|!=|<|> X
 	//	compact REVISION, grant ID TTL, revoke ID, checkpoint ID SECONDS
-	//	panic [KEY]         a txn that puts KEY, else "panic", and then panics
+	//	panic [KEY]         a txn that puts KEY (by default "panic"), and then panics
 	//
 	// A word that begins with a quote is a Go string.
 	case "entry":
@@ -253,7 +253,7 @@ func (p *parser) number(s string) int64 {
 	return n
 }
 
-// options calls fn for each remaining word of the request, split at "=".
+// options splits each remaining word of the request at "=", and calls fn with the name and the value.
 func (p *parser) options(fn func(name, value string)) {
 	for p.peek() != "" && p.peek() != ";" && p.peek() != "}" {
 		name, value, _ := strings.Cut(p.next(), "=")

@@ -81,7 +81,7 @@ type stage struct {
 	overlay overlay
 	w       working
 	// newest is the greatest revision that the state has applied or that this stage has assigned. In a MultiGroup,
-	// an applied revision counts only once clients can see it.
+	// newest ignores applied revisions that clients cannot see yet.
 	newest int64
 	// base is the greatest revision that any group had applied at MultiGroup.Begin. It is 0 for an Evaluator.
 	base int64
@@ -154,7 +154,7 @@ func (s *stage) step() {
 	}
 }
 
-// unsettled reports whether a change up to revision rev is in flight.
+// unsettled reports whether any change in flight has a revision of rev or lower.
 func (s *stage) unsettled(rev int64) bool {
 	for i := range s.entries {
 		if first := s.entries[i].first; first != 0 {
@@ -316,10 +316,11 @@ type request struct {
 	counts Counts
 	// deleted is the tombstone that all the request's deletions share.
 	deleted *version
-	// beforeChanges holds the functions that write effects ahead of the key changes. These effects are the lease
-	// grants of a Mirror.
+	// beforeChanges holds functions that write the effects that must precede the key changes. The only such effects
+	// are the lease grants of a Mirror request.
 	beforeChanges []func(*mvcc.Effects)
-	// afterChanges writes the effects that follow the key changes. They concern leases, compaction and records.
+	// afterChanges holds the functions that write effects after the key changes. These effects concern leases,
+	// compaction and records.
 	afterChanges []func(*mvcc.Effects)
 	// leases maps the granted leases to true, and the revoked ones to false.
 	leases  map[int64]bool
@@ -372,7 +373,7 @@ func (r *request) evaluate(op Op) (res Result, err error) {
 	return res, err
 }
 
-// tombstone returns the version that all deletions of the request share.
+// tombstone returns the request's deletion marker. All keys that the request deletes share this one version.
 func (r *request) tombstone() *version {
 	if r.deleted == nil {
 		r.deleted = &version{deleted: true}
@@ -410,7 +411,7 @@ func (r *request) commit() {
 	if n := len(r.changes); n > 0 {
 		s.noteRevisions(in, r.changes[0].main, r.changes[n-1].main)
 		if n > 1 {
-			s.scope.grow(r.size) // For a single change, append is cheaper: it does not zero memory.
+			s.scope.grow(r.size) // Skipped for a single change: append is cheaper, as it zeroes no memory.
 		}
 	}
 	for i := range r.changes {

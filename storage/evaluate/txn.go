@@ -11,9 +11,11 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// A transaction is evaluated in etcd's three passes. First, all compares, including nested ones,
-// run on the state before the transaction. Then every op of the chosen branches is checked, so that
-// nothing can fail halfway. Finally the ops run in order, each seeing the earlier ones.
+// A transaction is evaluated in three passes, as in etcd:
+//
+//  1. Evaluate all comparisons, including nested ones, against the state before the transaction.
+//  2. Check every op of the chosen branches, so that nothing can fail halfway.
+//  3. Run the ops in order. Each op sees the changes of the earlier ones.
 
 // branches records which branch a transaction takes.
 type branches struct {

@@ -132,10 +132,10 @@ func (a *applier) doLocked(t task) {
 	if a.failed {
 		return
 	}
-	a.failed = true // Set the flag first, because a failed commit may terminate this goroutine.
+	a.failed = true // Assume failure: if a commit fails, a.do may end this goroutine.
 	err := a.do(t)
 	if a.failed = err != nil; a.failed && !errors.Is(err, ErrStopped) {
-		a.g.cfg.Fatal(fmt.Errorf("group: apply: %w", err))
+		a.g.cfg.Fatal(fmt.Errorf("group: cannot apply raft entries or a snapshot: %w", err))
 	}
 }
 
@@ -170,7 +170,7 @@ func (a *applier) applySome(entries []*raftpb.Entry, response *raftpb.Message) (
 	configured := false
 	for n < len(entries) && batch.Len() < maxBatchBytes {
 		if data := entries[n].GetData(); n > 0 && (a.isLong(data) || isFence(data)) {
-			break // Long entries and fences start a new batch: revline must first see all entries before a fence.
+			break // A long entry or a fence starts a new batch. revline must see earlier entries before a fence.
 		}
 		if err := a.add(batch, entries[n], &note, &configured); err != nil {
 			batch.Drop()
@@ -201,8 +201,8 @@ func (a *applier) applySome(entries []*raftpb.Entry, response *raftpb.Message) (
 	a.g.cfg.Line.Applied(a.g.cfg.ID, a.g.cfg.Store.Applied(), &out)
 	answered := 0
 	var later []*Proposal
-	// The entries must stay in a.flight until their effects are readable. A request that changes nothing may have seen
-	// these effects, and only the entries in a.flight hold back its answer.
+	// Remove the entries from a.flight only now that their effects are readable. A request that changes nothing may
+	// have seen these effects during evaluation. Its answer is delayed only while the entries are in a.flight.
 	for _, e := range a.entries {
 		f, own := a.flight.take(e.epoch, e.number, e.piece)
 		if !own {
@@ -255,7 +255,7 @@ func (a *applier) add(batch *mvcc.Batch, re *raftpb.Entry, note *appliedNote, co
 	}
 	e, err := decodeEntry(re.GetData())
 	if err != nil {
-		return fmt.Errorf("entry %d: %w", index, err)
+		return fmt.Errorf("cannot decode entry %d: %w", index, err)
 	}
 	epoch, number, completed := batch.Place()
 	if e.kind == KindFence {
@@ -270,7 +270,7 @@ func (a *applier) add(batch *mvcc.Batch, re *raftpb.Entry, note *appliedNote, co
 	}
 	cut := e.kind == KindPiece || e.kind == KindEnd
 	if e.epoch != epoch || e.number != number+1 || cut && e.id != uint64(len(batch.Staged())) {
-		return batch.Add(index, term, nil) // a duplicate, out of order, or of an ended epoch
+		return batch.Add(index, term, nil) // The entry is a duplicate, is out of order, or belongs to an ended epoch.
 	}
 	applied := appliedEntry{epoch: e.epoch, number: e.number, index: index}
 	if cut {
@@ -296,7 +296,7 @@ func (a *applier) add(batch *mvcc.Batch, re *raftpb.Entry, note *appliedNote, co
 		batch.SetCompleted(e.id)
 	case KindDecision:
 		if err := batch.SetDecision(index, e.others); err != nil {
-			return fmt.Errorf("entry %d: %w", index, err)
+			return fmt.Errorf("cannot apply entry %d: %w", index, err)
 		}
 	case KindEffects, KindFence, KindPiece, KindEnd:
 	}

@@ -32,8 +32,8 @@ type cluster struct {
 	rng   *rand.Rand
 	nodes []*node
 	net   []packet
-	// roaming is set if the test chooses the sequencer, as in groups other than core. Otherwise the raft leader is the
-	// sequencer.
+	// roaming is set if the test chooses the sequencer independently of the raft leader. This models a group other
+	// than core. If roaming is not set, the raft leader is the sequencer.
 	roaming bool
 	// epoch is the greatest epoch so far in a roaming cluster.
 	epoch uint64
@@ -55,7 +55,7 @@ type clusterTally struct {
 	Answered, Unknown, Failed, Reads, Elections, Epochs, Crashes, Refused, Dropped, Snapshots int
 }
 
-// question is a roaming sequencer's request to confirm its epoch.
+// question is a sequencer's request to confirm its epoch. It is used only if cluster.roaming is set.
 type question struct {
 	epoch  uint64
 	answer func(error)
@@ -98,7 +98,7 @@ type call struct {
 
 func newCluster(t *testing.T, seed uint64, size int, roaming bool) *cluster {
 	t.Helper()
-	cryptotest.SetGlobalRandom(t, seed) // raft's election timeouts
+	cryptotest.SetGlobalRandom(t, seed) // Make raft's random election timeouts repeatable.
 	c := &cluster{
 		t: t, seed: seed, rng: rand.New(rand.NewPCG(seed, 0)), roaming: roaming, cut: map[uint64]bool{},
 		history: map[int64]string{}, events: map[int64][]*mvccpb.Event{}, shown: 1,
@@ -196,7 +196,7 @@ func (in ingest) Floor() int64 { return in.Scrubbed() }
 // Commit implements Rows.
 func (in ingest) Commit() error { return in.Ingest.Commit(context.Background(), in.store) }
 
-// take receives a snapshot's message and rows.
+// take makes the node receive the snapshot in p: it ingests the rows, and passes the raft message to the group.
 func (n *node) take(p packet) {
 	in, err := mvcc.NewIngest(n.files.state, n.fs, "state", mvcc.CoreGroup)
 	require.NoError(n.c.t, err)
@@ -511,7 +511,7 @@ func (c *cluster) request() {
 	c.sequencer().group.DoAsync([]*Proposal{k.p})
 }
 
-// answers collects the answered calls.
+// answers polls the pending calls, and handles those that have been answered.
 func (c *cluster) answers() {
 	for _, k := range c.calls {
 		if k.ended {

@@ -131,8 +131,8 @@ func (r Replicas) digest() uint64 {
 	return h.Sum64()
 }
 
-// configure applies a configuration change to the state, and waits until the loop has applied it to
-// raft.
+// configure applies a configuration change to the state. It then waits until the group's loop has applied the
+// same change to raft.
 func (a *applier) configure(batch *mvcc.Batch, e *raftpb.Entry) error {
 	if e.GetType() != raftpb.EntryConfChange {
 		return fmt.Errorf("entry %d: unknown kind of configuration change; a newer version may have written it", e.GetIndex())
@@ -149,7 +149,8 @@ func (a *applier) configure(batch *mvcc.Batch, e *raftpb.Entry) error {
 		a.g.cfg.Logger.Error("ignored an invalid configuration change", "index", e.GetIndex(), "error", err)
 		cc.NodeId = nil
 	}
-	// A change that MakeSole forces carries no member row. Keep the row that the remaining member already has.
+	// MakeSole's forced changes carry no member row. When such a change adds the remaining member, keep that
+	// member's existing row.
 	keepRow := forced && cc.GetType() != raftpb.ConfChangeRemoveNode
 	if a.g.cfg.ID == mvcc.CoreGroup && cc.GetNodeId() != 0 && !keepRow {
 		// NB: the row of a removed member is emptied, not deleted.
@@ -157,11 +158,11 @@ func (a *applier) configure(batch *mvcc.Batch, e *raftpb.Entry) error {
 			row = nil
 		}
 		if err := batch.SetMember(cc.GetNodeId(), row); err != nil {
-			return fmt.Errorf("entry %d: %w", e.GetIndex(), err)
+			return fmt.Errorf("cannot apply the membership change in entry %d: %w", e.GetIndex(), err)
 		}
 	}
 	if a.conf, err = nextConf(a.conf, cc); err != nil {
-		return fmt.Errorf("entry %d: %w", e.GetIndex(), err)
+		return fmt.Errorf("cannot apply the configuration change in entry %d: %w", e.GetIndex(), err)
 	}
 	conf, done := a.conf, make(chan struct{})
 	if err := a.g.inbox.call(func() { a.g.applyConfChange(cc, conf); close(done) }); err != nil {
@@ -184,7 +185,7 @@ func nextConf(conf *raftpb.ConfState, cc *raftpb.ConfChange) (*raftpb.ConfState,
 	c := confchange.Changer{Tracker: tracker.MakeProgressTracker(1, 0)}
 	var err error
 	if c.Tracker.Config, c.Tracker.Progress, err = confchange.Restore(c, conf); err != nil {
-		return nil, fmt.Errorf("bad configuration: %w", err)
+		return nil, fmt.Errorf("the current raft configuration is invalid: %w", err)
 	}
 	if c.Tracker.Config, _, err = c.Simple(cc.AsV2().Changes...); err != nil {
 		return nil, fmt.Errorf("invalid configuration change: %w", err)
@@ -200,7 +201,7 @@ func (g *Group) applyConfChange(cc *raftpb.ConfChange, conf *raftpb.ConfState) {
 		return
 	}
 	if err := conf.Equivalent(g.rn.ApplyConfChange(cc)); err != nil {
-		panic(fmt.Sprintf("group: raft's configuration differs from the state's: %v", err))
+		panic(fmt.Sprintf("group: raft's membership differs from the state machine's membership: %v", err))
 	}
 	g.setConf(conf)
 }

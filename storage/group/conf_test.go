@@ -38,8 +38,9 @@ func (r *replica) change(t *testing.T, from Replicas, change ConfChange, member 
 	r.waitRaftApplied(t, before+1)
 }
 
-// waitRaftApplied waits until raft knows that the given index is applied. Raft learns this after AppliedIndex has
-// advanced. Raft ignores a new configuration change while it considers the previous change unapplied.
+// waitRaftApplied waits until raft knows that the given index is applied. Waiting for AppliedIndex is not
+// enough, because raft is told only after AppliedIndex has advanced. Until then, raft considers a configuration
+// change at that index unapplied, and ignores the next one.
 func (r *replica) waitRaftApplied(t *testing.T, index uint64) {
 	t.Helper()
 	for applied := uint64(0); applied < index; {
@@ -191,10 +192,10 @@ func TestUnreadableConfChange(t *testing.T) {
 		change raftpb.ConfChangeI
 		want   string
 	}{
-		"no guard": {&raftpb.ConfChange{Type: raftpb.ConfChangeAddLearnerNode.Enum(), NodeId: proto.Uint64(2)}, "cut short"},
+		"no guard": {&raftpb.ConfChange{Type: raftpb.ConfChangeAddLearnerNode.Enum(), NodeId: proto.Uint64(2)}, "the raft entry is too short"},
 		"a half guard": {&raftpb.ConfChange{
 			Type: raftpb.ConfChangeAddLearnerNode.Enum(), NodeId: proto.Uint64(2), Context: make([]byte, 15),
-		}, "cut short"},
+		}, "the raft entry is too short"},
 		"a joint change": {&raftpb.ConfChangeV2{Changes: []*raftpb.ConfChangeSingle{{
 			Type: raftpb.ConfChangeAddLearnerNode.Enum(), NodeId: proto.Uint64(2),
 		}}}, "a newer version may have written it"},

@@ -42,24 +42,24 @@
 //
 // # Raft's duties
 //
-// The raft library requires the following of its user. The tests on the right check it.
+// The raft library requires the following of its user. The tests on the right check each requirement.
 //
-//	The disk has votes and entries before answers go out  TestVoteIsStoredFirst, TestAnswersOutliveACrash
+//	Votes and entries are on disk before answers go out   TestVoteIsStoredFirst, TestAnswersOutliveACrash
 //	The term and the commit index survive a crash         TestTermIsKept, TestCommitIndexIsStored
-//	A new entry replaces all from its index on            TestLogOverwritten, TestLogAtRandom
+//	A new entry replaces entries at or after its index    TestLogOverwritten, TestLogAtRandom
 //	The log and the state follow raft's order             TestAppendsAmongSnapshots, TestAppliedInOrder
 //	Entries do not change once they are handed out        TestReturnedEntriesStay, TestMessagesStay
 //	The log knows the term before its first entry         TestLogTruncated
 //	An entry that cannot be read counts as truncated      TestUnreadableLog
-//	Raft starts with the index and voters of the state    TestLogStarts, TestRestartReplays
+//	Raft starts with the state's index and voters         TestLogStarts, TestRestartReplays
 //	A snapshot's message and its rows agree               TestSnapshotIsOfItsMessage
 //	Raft learns the outcome of each snapshot              TestSnapshotIsReported
 //	Raft learns that a member is gone                     TestLostMemberIsSentLittle
-//	The state alone decides on a change of members        TestConfChangeIsDecidedByTheState
+//	Only the state decides a membership change            TestConfChangeIsDecidedByTheState
 //	No change leaves a group without a voter              TestLastVoterStays
 //	A leader has a majority, and is a voter               TestCutOff, TestRemovedLeaderStepsDown
-//	Lost proposals and questions are repeated             TestForwardedIsLost, TestLostConfirmation
-//	Proposals wait while the lead is handed over          TestRefusedProposal
+//	Lost proposals and ReadIndex requests are retried     TestForwardedIsLost, TestLostConfirmation
+//	Proposals wait during a leadership transfer           TestRefusedProposal
 //	Raft ticks while the loop is busy                     TestMeanwhile
 //	Local messages come from this replica only            TestStep
 //	Unanswered messages and entries are bounded           TestInFlightIsBounded, TestFlightIsBounded

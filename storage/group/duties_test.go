@@ -82,8 +82,8 @@ func TestVoteIsStoredFirst(t *testing.T) {
 	}
 	ask(1, 0)
 	require.True(t, refuses(), "the candidate lacks entries")
-	// The replica has already stored the term, when it refused the first request. Even so, it must not answer the
-	// second request until it has also stored its vote.
+	// The replica stored the term when it refused the first request, so only its vote is new. It must still store
+	// that vote before it answers the second request.
 	ask(1, 4)
 	require.Empty(t, c.net)
 	n.crash()
@@ -125,7 +125,7 @@ func (a *auditor) audit(m *raftpb.Message, check func(*Log)) {
 	l := openLogs(a.c.t, a.fs.CrashClone(engine.CrashCloneCfg{}))
 	defer l.close(a.c.t)
 	require.GreaterOrEqual(a.c.t, l.log.hard.GetTerm(), m.GetTerm())
-	if l.log.hard.GetTerm() == m.GetTerm() { // A later term may have replaced the vote and the entries.
+	if l.log.hard.GetTerm() == m.GetTerm() { // In a later term, the vote and the entries may have been replaced.
 		check(l.log)
 	}
 }
@@ -193,8 +193,8 @@ func (r *recorder) Send(id mvcc.GroupID, ms []*raftpb.Message) {
 	r.Transport.Send(id, ms)
 }
 
-// TestMessagesStay: a message does not change once raft has handed it out. So a message can be encoded while the log is
-// written.
+// TestMessagesStay checks that a message does not change once raft has handed it out. This property makes it
+// safe to encode a message while the log is being written.
 func TestMessagesStay(t *testing.T) {
 	c := newCluster(t, 1, 3, false)
 	defer c.end()
@@ -238,8 +238,8 @@ func TestAppliedInOrder(t *testing.T) {
 	require.NoError(t, apply(at.Index+1))
 }
 
-// TestSnapshotIsReported has a leader send a snapshot. The leader must send that replica nothing more until raft learns
-// the outcome of the transfer.
+// TestSnapshotIsReported has a leader send a snapshot to a lagging replica. Until raft is told the outcome of
+// the transfer, the leader must send nothing more to the replica.
 func TestSnapshotIsReported(t *testing.T) {
 	c, leader, lags := lagging(t)
 	defer c.end()
@@ -275,7 +275,7 @@ func TestSnapshotIsOfItsMessage(t *testing.T) {
 			lags.take(s)
 			lags.turn()
 			require.Len(t, lags.group.applier.queue, 1)
-			require.ErrorContains(t, lags.group.applier.do(lags.group.applier.queue[0]), "does not match the message")
+			require.ErrorContains(t, lags.group.applier.do(lags.group.applier.queue[0]), "does not match the snapshot's metadata")
 			lags.close()
 			lags.open()
 			require.Equal(t, leader.store.Applied(), lags.store.Applied())

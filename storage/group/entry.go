@@ -19,11 +19,13 @@ import (
 //	piece       epoch | number | pieces before it | S2 of the next bytes
 //	end         epoch | number | pieces before it | S2 of the last bytes
 //
-// If the format byte is entryFormat, the data is as shown. If it is compressedFormat, the rest is the S2
-// encoding of such data. Compression halves Kubernetes' data in the log and on the network.
+// If the format byte is entryFormat, the remaining bytes are laid out as shown above. If it is
+// compressedFormat, they have the same layout, but are compressed with S2. Compression halves the size of
+// Kubernetes' data in the log and on the network.
 //
-// An entry that is too long is split into entries of the kind "piece", and a last one of the kind "end". All
-// have the original entry's epoch and number, and together they hold its uncompressed data (pieces.go).
+// An entry that is too long is split into entries of the kind "piece", followed by one of the kind "end". Each
+// of them has the original entry's epoch and number. Once decompressed and joined, they give the original
+// entry's uncompressed data (pieces.go).
 //
 // In the table, "epoch" is the epoch of the sequencer that created the entry, and "number" counts the group's
 // entries in that epoch (docs/protocol.md, 1). The "effects" field is an encoded mvcc.Effects.
@@ -100,8 +102,8 @@ func (c *compressor) compress(data []byte) []byte {
 }
 
 const (
-	// sampled is the number of bytes that looksRandom examines. The data must have at least worthSampling bytes,
-	// so that the samples are at least eight bytes apart on average.
+	// sampled is the number of bytes that looksRandom examines. worthSampling is the minimum length of the data. It
+	// keeps the samples at least eight bytes apart on average.
 	sampled       = 512
 	worthSampling = 8 * sampled
 )
@@ -112,7 +114,7 @@ func looksRandom(data []byte) bool {
 	var counts [256]uint16
 	step := len(data) / sampled
 	for i := range sampled {
-		counts[data[i*step&^7+i%8]]++ // Sample all 8 byte positions, in case data is an array of integers.
+		counts[data[i*step&^7+i%8]]++ // Sample every offset within an 8-byte word, in case data holds integers.
 	}
 	// For random bytes, the sum of the squared counts is close to this constant. For text it is many times larger.
 	const expected = sampled + sampled*(sampled-1)/256
@@ -127,7 +129,7 @@ func looksRandom(data []byte) bool {
 func decompress(data []byte) ([]byte, error) {
 	n, err := s2.DecodedLen(data)
 	if err == nil && n/maxExpansion > len(data) {
-		err = fmt.Errorf("a compressed entry of %d bytes declares an impossible uncompressed size of %d bytes", len(data), n)
+		err = fmt.Errorf("a compressed raft entry (%d bytes) declares an invalid uncompressed size of %d bytes", len(data), n)
 	}
 	if err == nil {
 		data, err = s2.Decode(nil, data)
@@ -206,7 +208,7 @@ func (e *entry) encode() []byte {
 	return append(dst, e.others...)
 }
 
-var errShortEntry = errors.New("entry is cut short")
+var errShortEntry = errors.New("the raft entry is too short")
 
 func decodeEntry(data []byte) (entry, error) {
 	var e entry
@@ -246,7 +248,7 @@ func decodeEntry(data []byte) (entry, error) {
 	e.effects = data
 	switch {
 	case e.kind == KindFence && len(data) > 0:
-		return e, errors.New("fence entry has effects")
+		return e, errors.New("a fence entry must have no payload, but this entry has one")
 	case e.kind == KindDecision:
 		if length > uint64(len(data)) {
 			return e, errShortEntry

@@ -82,10 +82,10 @@ func TestCompress(t *testing.T) {
 	}
 	// A short entry that claims a huge uncompressed length is rejected.
 	_, err := decodeEntry(append([]byte{compressedFormat}, binary.AppendUvarint(nil, 1<<30)...))
-	require.ErrorContains(t, err, "5 bytes declares an impossible uncompressed size of 1073741824")
+	require.ErrorContains(t, err, "(5 bytes) declares an invalid uncompressed size of 1073741824")
 }
 
-// TestLooksRandom: only incompressible data bypasses S2.
+// TestLooksRandom checks that S2 compression is skipped only for incompressible data.
 func TestLooksRandom(t *testing.T) {
 	rng := rand.NewChaCha8([32]byte{2})
 	for n := worthSampling; n < 2<<20; n = n*5/4 + 1 {
@@ -165,8 +165,10 @@ func TestEntryOfAnyLength(t *testing.T) {
 	require.Greater(t, length, 1<<30)
 	header := appendHeader(nil, 300, 2)
 	data := binary.AppendUvarint([]byte{compressedFormat}, uint64(len(header)+length))
-	// Build the S2 data by hand. It starts with a literal: the header and an "e". Next comes a four-byte copy at offset
-	// one, then many repeats of the maximum length.
+	// Build the S2 data by hand, from three parts:
+	//  1. A literal that holds the entry's header and the byte "e".
+	//  2. A copy operation with length 4 and offset 1.
+	//  3. Many repeat operations, each of the maximum length.
 	data = append(append(data, byte(len(header))<<2), header...)
 	data = append(data, 'e', 1, 1)
 	data = append(data, bytes.Repeat([]byte{7<<2 | 1, 0, 0xff, 0xff, 0xff}, repeats)...)
@@ -214,9 +216,9 @@ func TestEntryRefused(t *testing.T) {
 		"\x03\x01\x01\x01":                      "unknown entry format 3 or kind 1",
 		"\x01\x00\x01\x01":                      "unknown entry format 1 or kind 0",
 		"\x01\x07\x01\x01":                      "unknown entry format 1 or kind 7",
-		"\x01\x02\x01x":                         "fence entry has effects",
-		"\x01\x01" + strings.Repeat("\xff", 11): "cut short",
-		"\x01\x03\x01\x01\x04own":               "cut short",
+		"\x01\x02\x01x":                         "a fence entry must have no payload, but this entry has one",
+		"\x01\x01" + strings.Repeat("\xff", 11): "the raft entry is too short",
+		"\x01\x03\x01\x01\x04own":               "the raft entry is too short",
 	} {
 		_, err := decodeEntry([]byte(data))
 		require.ErrorContains(t, err, want, "%q", data)

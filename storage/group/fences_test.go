@@ -82,7 +82,7 @@ func TestBehindAFence(t *testing.T) {
 		require.Equal(t, "before=1@2 ", contents(t, n.store))
 		require.Equal(t, [2]uint64{c.epoch, 0}, n.place())
 	}
-	// No client saw the dropped entry's revision, so it is reused.
+	// No client saw the revision of the dropped entry, so the next put gets that revision again.
 	p := d.propose(put("k", 1))
 	c.settle()
 	require.EqualValues(t, 3, p.succeeded(t).Revision)
@@ -119,7 +119,7 @@ func TestFenceBeginsABatch(t *testing.T) {
 	c, a, _ := remote(t)
 	defer c.end()
 	d := c.nodes[2]
-	c.cut[21] = true // a can send but not receive
+	c.cut[21] = true // Replica a can send but not receive.
 	c.enthrone(d)
 	c.calm(c.nodes...)
 	p, q := a.propose(put("k", "old")), a.propose(put("k", "old"))
@@ -255,7 +255,7 @@ func TestHoldOfAnIdleGroup(t *testing.T) {
 	c.settle()
 	require.EqualValues(t, 2, p.succeeded(t).Revision, "the group is no longer held")
 
-	// The epoch ends before this hold takes effect.
+	// If the epoch ends before a hold takes effect, the hold is never granted.
 	p = a.propose(put("k", 2))
 	held := a.hold(c.epoch)
 	c.enthrone(a)
@@ -297,7 +297,7 @@ func TestDecisionsAndCompletions(t *testing.T) {
 		require.EqualValues(t, 8, n.store.Applied().Completed)
 		require.Equal(t, [2]uint64{epoch, 5}, n.place())
 	}
-	// The ID of the last completed decision survives a fence, and Observer.Fenced receives that ID.
+	// The ID of the last completed decision survives a fence.
 	c.enthrone(a)
 	c.settle()
 	require.EqualValues(t, 8, a.store.Applied().Completed)

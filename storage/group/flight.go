@@ -108,8 +108,8 @@ func (f *flight) takeLocked() flying {
 	return e
 }
 
-// takeUpTo removes the oldest entry if a snapshot covers it. The snapshot ends with the entry at (epoch, number), plus
-// the first stagedPieces pieces of the next entry.
+// takeUpTo removes the oldest entry if a snapshot covers it. The snapshot covers all entries up to and
+// including (epoch, number). It also covers the first stagedPieces pieces of the following entry.
 func (f *flight) takeUpTo(epoch, number uint64, stagedPieces int) (flying, bool) {
 	f.mu.Lock()
 	defer f.mu.Unlock()

@@ -18,7 +18,7 @@ type Formats int
 
 // The format levels. Their values are part of the file format, and should not be changed.
 const (
-	// FirstFormats is the initial level. It includes the entry formats 1 and 2 (entry.go), and the kinds up to
+	// FirstFormats is the initial level. It includes entry formats 1 and 2 (entry.go), and all entry kinds up to
 	// KindCompletion.
 	FirstFormats Formats = 1
 	// TokenKeyFormats gives each member its own key for signing tokens. Members announce their keys to each other and
@@ -31,8 +31,9 @@ const (
 	TimeFormats Formats = 4
 	// BulkFormats adds bulk deletes, which do not list their keys (storage/mvcc, bulk.go).
 	BulkFormats Formats = 5
-	// LogFileFormats adds raft logs in files (storage/raftlog). No other member reads these files, so the founding
-	// members of a new cluster use them from the start, whatever the cluster's format level is.
+	// LogFileFormats adds raft logs that are stored in files (storage/raftlog). A member's log files are never read
+	// by another member. So the founding members of a new cluster use log files from the start, regardless of the
+	// cluster's format level.
 	LogFileFormats Formats = 6
 
 	// NewestFormats is the newest level that this binary reads.

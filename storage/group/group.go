@@ -47,13 +47,13 @@ const (
 	// however large.
 	maxEntryRequests = 2048
 	maxEntryBytes    = 1 << 20
-	// maxMessageBytes bounds the entries of one raft message.
+	// maxMessageBytes limits the total size of the entries in one raft message.
 	maxMessageBytes = 1 << 20
 	// maxInflightMessages bounds raft's unacknowledged messages to a peer.
 	maxInflightMessages = 256
 	// maxInflightBytes limits the total size of the entries in unacknowledged messages. The limit is needed because
-	// all groups share one send queue per member, and a full queue drops messages (storage/peer). An entry that was
-	// proposed as a placeholder (lent.go) counts only with the size of the placeholder.
+	// all groups share one send queue per member, and a full queue drops messages (storage/peer). While raft has
+	// only a short placeholder for an entry (lent.go), the entry's real size is not counted.
 	maxInflightBytes = 16 << 20
 )
 
@@ -124,7 +124,8 @@ type Config struct {
 	ApplySeconds prometheus.Observer
 	// Traced is set if the contexts of requests may carry a tracing.Request.
 	Traced bool
-	// Formats returns the format level that may be written now. If it is nil, NewestFormats is used.
+	// Formats returns the format level that the group may currently write. If the field is nil, the level is
+	// NewestFormats.
 	Formats func() Formats
 	// Behind, if set, reports whether this member lags in other groups. A lagging member would be a poor leader, so it
 	// lets the others win elections if they can.
@@ -152,7 +153,8 @@ type Group struct {
 	appending int
 	// writing counts all unfinished log appends, with or without entries.
 	writing int
-	// unwritten is a hard state in which only the commit index is new. It is written with the next entries.
+	// unwritten is a hard state whose write has been deferred, because only its commit index has changed. It is
+	// written together with the next entries.
 	unwritten *raftpb.HardState
 	// taken is the number of requests in the most recently evaluated batch.
 	taken      int
@@ -234,7 +236,7 @@ func Open(cfg Config) (*Group, error) {
 	}
 	conf := &raftpb.ConfState{}
 	if err := proto.Unmarshal(row, conf); err != nil {
-		return nil, fmt.Errorf("group: bad configuration row: %w", err)
+		return nil, fmt.Errorf("group: cannot decode the stored raft configuration: %w", err)
 	}
 	g.setConf(conf)
 	applied := cfg.Store.Applied()
@@ -244,7 +246,7 @@ func Open(cfg Config) (*Group, error) {
 	if err := cfg.Log.start(applied.Index, conf); err != nil {
 		return nil, err
 	}
-	g.unwritten = cfg.Log.hard // Raft never asks for its initial hard state to be written.
+	g.unwritten = cfg.Log.hard // Raft never asks us to write its initial hard state.
 	cfg.Log.setSnapshotSource(g.snapshotSource)
 	cfg.Log.unreadable = g.unreadable
 	cfg.Log.setRaftApplied(applied.Index)
@@ -266,7 +268,7 @@ func Open(cfg Config) (*Group, error) {
 		Logger:            raftLogger{cfg.Logger},
 	})
 	if err != nil {
-		return nil, fmt.Errorf("group: start raft: %w", err)
+		return nil, fmt.Errorf("group: cannot start raft: %w", err)
 	}
 	evaluation := cfg.Evaluation
 	evaluation.Next = func() int64 { return cfg.Line.Next(cfg.ID) }
@@ -332,7 +334,7 @@ func (g *Group) run() {
 	var box inputs
 	for {
 		g.handleReady()
-		g.inbox.rest(g.role == raft.StateLeader && g.appending > 0) // see canEvaluate
+		g.inbox.rest(g.role == raft.StateLeader && g.appending > 0) // A leader does not evaluate during an append; see canEvaluate.
 		select {
 		case <-g.stop:
 			return
@@ -340,8 +342,8 @@ func (g *Group) run() {
 			g.tick()
 		case <-g.inbox.wake:
 		}
-		// Process the inbox even if a tick woke the loop. During a long append, new requests do not wake the loop.
-		// Cancelled requests would pile up in the inbox if ticks did not empty it.
+		// Empty the inbox even if the loop was woken by a tick. During a long log append, new requests do not wake the
+		// loop, so cancelled requests could otherwise pile up in the inbox.
 		g.inbox.take(&box)
 		g.handle(&box)
 		g.evaluate()
@@ -354,7 +356,8 @@ func (g *Group) isAlone() bool {
 	return len(v) == 1 && v[0] == g.cfg.Replica
 }
 
-// campaignAlone makes the only voter the leader without waiting for an election timeout.
+// campaignAlone makes this replica the leader without waiting for an election timeout. It is called if the
+// replica is the only voter.
 func (g *Group) campaignAlone() {
 	// Raft refuses to campaign until all committed configuration changes are applied. After a restart some are often
 	// still unapplied, so noteApplied tries again later.
@@ -386,8 +389,8 @@ func (g *Group) tick() {
 // handle processes the inputs from the inbox.
 func (g *Group) handle(box *inputs) {
 	g.handleRaft(box)
-	// Handle box.applied before box.calls. The goroutine that posted a call may already have seen that the batches
-	// in box.applied are applied, so the loop must know it too when the call runs.
+	// Handle box.applied before box.calls. A goroutine may see that a batch is applied, and then post a call that
+	// relies on this. So by the time the call runs, the loop must also know that the batch is applied.
 	for _, a := range box.applied {
 		g.noteApplied(a)
 	}
@@ -423,7 +426,7 @@ func (g *Group) stored(m *raftpb.Message) {
 func (g *Group) step(m *raftpb.Message) {
 	switch {
 	case m.GetType() == raftpb.MsgTransferLeader && g.role == raft.StateLeader && !g.isNear(m.GetFrom()):
-		return // The candidate lags, and all writes would wait for it.
+		return // The proposed leader lags, and all writes would wait until it has caught up.
 	case m.GetType() == raftpb.MsgTimeoutNow && g.cfg.Behind != nil && g.cfg.Behind():
 		return // This replica lags. As leader, it would give up the leadership at once.
 	}
@@ -479,7 +482,7 @@ func (g *Group) handleOne(rd raft.Ready) {
 			case m.Snapshot != nil:
 				g.restore(m)
 			case g.restoring > 0:
-				// The write must wait for the snapshots that are being restored.
+				// Defer this log append until the pending snapshots have been restored.
 				g.deferredAppends = append(g.deferredAppends, m)
 			default:
 				g.log(m)
@@ -520,10 +523,10 @@ func (g *Group) apply(m *raftpb.Message) {
 // log passes raft's append message m to the log writer. If only the commit index has changed, a sync is not
 // worth its cost. The new index is then written later, together with the next entries.
 func (g *Group) log(m *raftpb.Message) {
-	// Writing the commit index late is safe for elections (docs/protocol.md, 8). A leader proposes a configuration
-	// change only after the previous change is committed. So the append that carries a change also carries a commit
-	// index that covers the previous change. A restart can therefore make a member forget only its latest
-	// configuration.
+	// Writing the commit index late is safe for elections (docs/protocol.md, 8), because a restart can make a
+	// member forget only its latest configuration change. The previous change is known to be committed: a leader
+	// proposes a change only after the previous one has committed, so the append with the new change also carries
+	// a commit index that covers the previous one.
 	if len(m.GetEntries()) == 0 && !g.cfg.Log.changesVote(m) {
 		if m.Term != nil {
 			g.unwritten = hardStateOf(m)
@@ -539,7 +542,8 @@ func (g *Group) log(m *raftpb.Message) {
 	if len(m.GetEntries()) > 0 {
 		g.appending++
 	}
-	// A sole voter writes the log on the loop. The loop would be idle anyway until the append is durable.
+	// If this replica is the only voter, the group's loop writes the log itself. The loop would otherwise be idle
+	// until the append is durable.
 	if g.writing == 0 && g.isAlone() {
 		g.addCommit(m)
 		g.writing++ // g.written undoes this, unless the write fails.
@@ -570,8 +574,8 @@ func (g *Group) write(m *raftpb.Message) {
 	g.cfg.Writer.submit(appendRequest{log: g.cfg.Log, msg: m, done: g.inbox.step})
 }
 
-// fewRequests is the size of the largest batch that the loop applies itself. Handing such a small batch to the applier
-// would take longer than applying it.
+// fewRequests is the largest batch size for which the group's loop applies the batch without the applier.
+// Handing such a small batch to the applier would take longer than applying it.
 const fewRequests = 2
 
 // mayApplyInline reports whether the loop may apply entries itself. Only a sole voter under light load may do so.
@@ -688,7 +692,7 @@ func Bootstrap(l *Log, store *mvcc.Store, voters []uint64, memberRows map[uint64
 	}
 	row, err := proto.Marshal(&raftpb.ConfState{Voters: voters})
 	if err != nil {
-		return fmt.Errorf("group: bootstrap: %w", err)
+		return fmt.Errorf("group: cannot encode the initial raft configuration: %w", err)
 	}
 	if store.Applied().Index == 0 {
 		b := store.NewBatch()
@@ -698,15 +702,16 @@ func Bootstrap(l *Log, store *mvcc.Store, voters []uint64, memberRows map[uint64
 		}
 		if err != nil {
 			b.Drop()
-			return fmt.Errorf("group: bootstrap: %w", err)
+			return fmt.Errorf("group: cannot write the initial state: %w", err)
 		}
 		if _, err := b.Commit(); err != nil {
 			return err
 		}
 	}
-	// The state must be durable before the log is created, because the log starts after the state's index.
+	// Flush the state before creating the log. The log starts after the state's applied index, so it could not
+	// rebuild the state after a crash.
 	if err := flushState(); err != nil {
-		return fmt.Errorf("group: bootstrap: %w", err)
+		return fmt.Errorf("group: cannot flush the initial state to disk: %w", err)
 	}
 	return l.Bootstrap(index, term)
 }

@@ -91,7 +91,7 @@ func TestRestartReplays(t *testing.T) {
 	}
 }
 
-// TestReplayBeginsBehindTheState: entries that the state already has are not applied again.
+// TestReplayBeginsBehindTheState checks that a replay skips the entries that the state already contains.
 func TestReplayBeginsBehindTheState(t *testing.T) {
 	fs := engine.NewMem()
 	r := startReplica(t, fs)
@@ -118,7 +118,7 @@ func TestReplayBeginsBehindTheState(t *testing.T) {
 // batches by their uncompressed size, and respond to raft only once, after the last batch.
 func TestLargeMessage(t *testing.T) {
 	r := makeReplica(t, engine.NewMem(), engine.NewMem(), 1, []uint64{1}, nil)
-	r.cfg.Formats = func() Formats { return FirstFormats } // This level has no pieces.
+	r.cfg.Formats = func() Formats { return FirstFormats } // At this format level, entries are never cut into pieces.
 	r.Start()
 	<-r.Ready()
 	for i := range 5 {
@@ -264,7 +264,8 @@ func TestQueueIsBounded(t *testing.T) {
 	r := startReplica(t, engine.NewMem())
 	defer r.stop(t)
 	for _, begun := range []bool{true, false} {
-		// The requests wait in the inbox or, if the loop may not evaluate yet, in the loop's queue.
+		// If begun is true, the requests wait in the inbox. Otherwise the loop may not evaluate yet, and they wait in
+		// the loop's queue.
 		release := r.block(t)
 		if !begun {
 			release()
@@ -519,7 +520,7 @@ func TestUnreadableEntry(t *testing.T) {
 			require.EqualValues(t, 2, r.Status().Term)
 			r.inLoop(t, func() { require.NoError(t, r.rn.Propose(data)) })
 			err := <-r.fatal
-			require.ErrorContains(t, err, "group: apply: ")
+			require.ErrorContains(t, err, "group: cannot apply raft entries or a snapshot: ")
 			require.ErrorContains(t, err, fmt.Sprintf("entry %d", index+1))
 			require.Equal(t, index, r.AppliedIndex())
 			require.Equal(t, index, r.store.Applied().Index)

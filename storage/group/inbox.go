@@ -34,9 +34,10 @@ type appliedNote struct {
 	response *raftpb.Message
 	// epoch is the epoch of the batch's local entries. An entry is local if this member had it in flight.
 	epoch uint64
-	// own counts the local entries.
+	// own is the number of local entries in the batch.
 	own int
-	// evaluated counts the local entries that the evaluator produced.
+	// evaluated counts the local entries that came from the evaluator. An entry that was cut into pieces counts
+	// once, when its last piece is applied.
 	evaluated int
 	// calls holds the callbacks of the local entries.
 	calls []appliedCall
@@ -119,8 +120,8 @@ func (in *inbox) step(m *raftpb.Message) {
 }
 
 func (in *inbox) apply(a appliedNote) error {
-	// A batch is urgent if it has a fence, a callback or a piece of an entry. Any other batch can wait until the loop
-	// evaluates again.
+	// Wake the loop at once if the applied batch has a fence, a callback or a piece of an entry. For any other
+	// batch, the note can wait until the loop evaluates again.
 	urgent := a.fence != 0 || len(a.calls) > 0 || a.own > a.evaluated
 	return in.enqueue(urgent, func(l *inputs) error { l.applied = append(l.applied, a); return nil })
 }

@@ -238,8 +238,8 @@ func TestLostEntry(t *testing.T) {
 	c.judge()
 }
 
-// TestNewSequencerWaits: a new leader evaluates nothing until it has applied its own fence. By then it has applied all
-// entries of earlier sequencers.
+// TestNewSequencerWaits checks that a new leader evaluates nothing until it has applied its own fence. By then
+// it has applied all entries of earlier sequencers.
 func TestNewSequencerWaits(t *testing.T) {
 	c := newCluster(t, 1, 3, false)
 	defer c.end()
@@ -342,7 +342,7 @@ func TestForgottenConfirmation(t *testing.T) {
 	a.group.Confirm(func(err error) { answer <- err })
 	a.turn()
 	before := a.group.reads.number
-	a.group.reads.number += 5 // as if raft had never received the request
+	a.group.reads.number += 5 // Simulate a lost request: raft has never received this round's number.
 	for range 10 {
 		a.tick()
 		c.calm(c.nodes...)
@@ -481,7 +481,7 @@ func TestFailedApplyInLoop(t *testing.T) {
 	require.ErrorContains(t, <-r.fatal, "unknown entry format 99 or kind 1")
 	p := polledProposal(put("after", 1))
 	r.DoAsync([]*Proposal{p})
-	for range 2 { // Post twice: the second call runs only after all inputs that were queued with the first.
+	for range 2 { // Post twice, so that the loop finishes all inputs that were queued with the first post.
 		turned := make(chan struct{})
 		r.post(func() { close(turned) })
 		<-turned
@@ -565,7 +565,7 @@ func TestNothingIsSaidBehindAFailedWrite(t *testing.T) {
 	require.Len(t, c.net, 1, "the vote is not on the disk")
 }
 
-// TestCommitIndexIsStored: a new commit index is written with the next entries.
+// TestCommitIndexIsStored checks that a new commit index is written to the log together with the next entries.
 func TestCommitIndexIsStored(t *testing.T) {
 	c := newCluster(t, 1, 3, false)
 	defer c.end()
@@ -585,8 +585,8 @@ func TestCommitIndexIsStored(t *testing.T) {
 	}
 }
 
-// TestCommitIndexOfTheStart checks that a replica stores the commit index that it infers from its log entries
-// at startup. The first append after the start may overwrite those entries, so it must also write the commit
+// TestCommitIndexOfTheStart restarts a replica, which infers its commit index from its log entries. The first
+// append after the restart may overwrite those entries. So that append must also store the inferred commit
 // index.
 func TestCommitIndexOfTheStart(t *testing.T) {
 	c := newCluster(t, 1, 3, false)
@@ -662,7 +662,7 @@ func TestMarkAtANewLeader(t *testing.T) {
 	for i := 0; i < 30 && !marked; i++ {
 		turn(b)
 		turn(d)
-		if i > 3 { // Delay member a, so that d logs Mark's entry before any entry of b's term commits.
+		if i > 3 { // Delay member a, so that d logs the Mark entry before b commits anything in its term.
 			turn(a)
 		}
 	}
@@ -692,7 +692,7 @@ func TestUnreadableLog(t *testing.T) {
 		c.calm(a, c.nodes[1])
 	}
 	c.net = nil
-	a.log.setAlone(true) // No applied entry stays in memory.
+	a.log.setAlone(true) // Make the log evict applied entries from memory.
 	a.propose(put("b", 1))
 	c.calm(a, c.nodes[1])
 	a.log.logs = unreadableLogs{a.log.logs}

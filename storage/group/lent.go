@@ -11,7 +11,8 @@ import (
 // instead. Group.redeem puts the real data back when raft returns the entry in a Ready.
 
 const (
-	// worthLending is the minimum size of an entry that is lent, that is, proposed as a placeholder.
+	// worthLending is the minimum size at which an entry is lent. To lend an entry is to propose a placeholder in
+	// its place.
 	worthLending = 1 << 10
 	// lentFormat is the first byte of a placeholder. An index into Group.lent follows it. No real entry begins with
 	// this byte.
@@ -23,8 +24,8 @@ const (
 func (g *Group) offer(data []byte) error {
 	// NB: only a leader may use placeholders. A follower would forward the placeholder instead of the data.
 	//
-	// The total size of the lent entries is limited too. Raft sees only the short placeholders, so it may put all
-	// entries since the last Ready into one message.
+	// Also limit the total size of the lent entries. Raft's own limit on messages counts only the short
+	// placeholders, so raft could put all entries since the last Ready into one oversized message.
 	if len(data) < g.lendFrom || len(g.lent) > 0 && g.lentSize+len(data) > maxMessageBytes ||
 		g.rn.BasicStatus().RaftState != raft.StateLeader {
 		return g.rn.Propose(data)
@@ -44,15 +45,17 @@ func isLent(e *raftpb.Entry) bool {
 	return len(d) == lentBytes && d[0] == lentFormat
 }
 
-// redeem replaces the placeholders in a Ready with the real data. It must be called for every Ready. All placeholders
-// are this member's own, because incoming messages with placeholders are rejected (received.go).
+// redeem replaces the placeholders in a Ready with the real data. It must be called for every Ready.
+//
+// A Ready contains no placeholders from other members, because this member rejects any incoming message that
+// has one (received.go).
 func (g *Group) redeem(rd *raft.Ready) {
 	if len(g.lent) == 0 {
 		return
 	}
 	g.redeemAll(rd.Entries)
-	// Replace the placeholders in messages too. An entry that a newer leader has overwritten is missing from
-	// rd.Entries. But a message can still carry that entry, and other replicas may still accept it.
+	// Replace the placeholders in messages too. If a newer leader has overwritten an entry, rd.Entries no longer
+	// contains it. But a message can still carry that entry, and other replicas may still accept it.
 	for _, m := range rd.Messages {
 		if m.GetType() == raftpb.MsgApp {
 			g.redeemAll(m.GetEntries()) // Usually the same entries as rd.Entries.

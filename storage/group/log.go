@@ -64,7 +64,7 @@ type Log struct {
 	alone bool
 	// bytes is the running total of the sizes of the stored entries.
 	bytes int64
-	// sizes records the value that the bytes field had at some log indexes.
+	// sizes holds earlier values of Log.bytes, each with the log index at which it was recorded.
 	// Invariant: sizes[0].index <= truncated.
 	sizes []sizeMark
 	// applied is the index of the last applied entry. Entries up to it may be evicted from tail.
@@ -78,7 +78,7 @@ type Log struct {
 	begun bool
 	// restarting is set while the log is being restarted after a snapshot.
 	restarting bool
-	// source, if set, describes the snapshot that could be sent now.
+	// source, if set, returns the metadata of the snapshot that this replica could send right now.
 	source func() (index, term uint64, conf *raftpb.ConfState)
 
 	// unreadable, if set, is called when reading the log at index fails. It returns the error to pass to raft. Set it
@@ -89,7 +89,7 @@ type Log struct {
 // termRun is a run of entries with the same term, starting at index.
 type termRun struct{ index, term uint64 }
 
-// sizeMark records the value of Log.bytes at an entry.
+// sizeMark records the value that Log.bytes had at a given log index.
 type sizeMark struct {
 	index uint64
 	bytes int64
@@ -112,7 +112,7 @@ func OpenLog(logs Logs, group mvcc.GroupID) (*Log, error) {
 	l.terms = []termRun{{l.truncated, stored.Begins.Term}}
 	l.sizes = []sizeMark{{index: l.truncated}}
 	if err := proto.Unmarshal(stored.HardState, l.hard); err != nil {
-		return nil, fmt.Errorf("group: bad hard state: %w", err)
+		return nil, fmt.Errorf("group: cannot decode the stored raft HardState: %w", err)
 	}
 	for i, e := range entries {
 		if e.Index != l.last+1 {
@@ -126,8 +126,8 @@ func OpenLog(logs Logs, group mvcc.GroupID) (*Log, error) {
 		l.note(e.Term, sizes[i])
 	}
 	l.written = l.last
-	// Raise the hard state's term to the term at which the log begins, if it is lower. Raft assumes that the hard
-	// state already holds that term, and never asks to write it.
+	// If the hard state's term is lower than the term at which the log begins, raise it to that term. Raft assumes
+	// that the hard state already holds that term, and never asks to write it.
 	if term := stored.Begins.Term; l.hard.GetTerm() < term {
 		l.hard.Term, l.hard.Vote = &term, nil
 	}
@@ -141,7 +141,7 @@ func (l *Log) Bootstrapped() bool { return l.begun }
 func (l *Log) Bootstrap(index, term uint64) error {
 	begins := &raftlog.Position{Index: index, Term: term}
 	if err := l.logs.Write([]raftlog.Change{{Group: l.group, Restart: begins}}, true); err != nil {
-		return fmt.Errorf("group: bootstrap log: %w", err)
+		return fmt.Errorf("group: cannot initialize the raft log: %w", err)
 	}
 	l.begun = true
 	l.truncated, l.last, l.written = index, index, index
@@ -168,11 +168,11 @@ func (l *Log) start(applied uint64, conf *raftpb.ConfState) error {
 	return nil
 }
 
-// knownCommitted returns the highest index that can be inferred from the log to be committed. The argument must
-// be a committed index.
+// knownCommitted returns the highest index that the log's entries prove to be committed. The argument must be
+// a committed index.
 //
-// The inference is needed for logs from older versions of this program, which did not write the commit index
-// with the entries.
+// Older versions of this program did not write the commit index with the entries, so for their logs it has to
+// be inferred.
 func (l *Log) knownCommitted(index uint64) (uint64, error) {
 	// Every configuration change in the log is committed, except perhaps the last: a leader proposes a change only
 	// after applying the previous change.
@@ -333,7 +333,7 @@ func (l *Log) Truncate(index uint64) error {
 	if l.hasRaftApplied && index <= l.last {
 		index = min(index, l.raftApplied)
 	}
-	// The log can end before index if a snapshot has been ingested but the log is not restarted yet.
+	// index can exceed l.last if a snapshot has been ingested but the log has not been restarted yet.
 	done := index <= from || index > l.last || l.restarting
 	term, err := l.termLocked(index)
 	l.mu.Unlock()
@@ -341,7 +341,7 @@ func (l *Log) Truncate(index uint64) error {
 		return nil
 	}
 	if err != nil {
-		return fmt.Errorf("group: truncate to %d: %w", index, err)
+		return fmt.Errorf("group: cannot truncate the raft log to index %d: %w", index, err)
 	}
 	// Update memory first, so that raft does not request entries that are being dropped.
 	l.mu.Lock()
@@ -363,7 +363,7 @@ func (l *Log) Truncate(index uint64) error {
 	// No sync is needed. If a crash loses this write, the next truncation drops the entries.
 	change := raftlog.Change{Group: l.group, Truncate: &raftlog.Position{Index: index, Term: term}}
 	if err := l.logs.Write([]raftlog.Change{change}, false); err != nil {
-		return fmt.Errorf("group: truncate: %w", err)
+		return fmt.Errorf("group: cannot truncate the raft log: %w", err)
 	}
 	return nil
 }
@@ -395,7 +395,7 @@ func (l *Log) Entries(lo, hi, maxSize uint64) ([]*raftpb.Entry, error) {
 	done, err := l.readEntries(lo, from, full)
 	if err != nil {
 		if first, _ := l.FirstIndex(); lo < first {
-			return nil, raft.ErrCompacted // truncated during the read
+			return nil, raft.ErrCompacted // the log was truncated during the read
 		}
 		if l.unreadable != nil {
 			err = l.unreadable(lo, err)
@@ -403,15 +403,15 @@ func (l *Log) Entries(lo, hi, maxSize uint64) ([]*raftpb.Entry, error) {
 		return nil, err
 	}
 	if !done {
-		// The remaining entries may have been evicted from the tail during the disk read. The result then lacks them,
-		// and raft requests them again.
+		// Add the remaining entries from the in-memory tail. They may have been evicted during the disk read. In that
+		// case the result lacks them, and raft requests them again.
 		_, _ = l.tailEntries(from, hi, full)
 	}
 	return out, nil
 }
 
-// tailEntries returns the first index in [lo, hi) that is in memory, or hi if there is none. If the whole range is in
-// memory, it also calls stop on each entry until stop returns true.
+// tailEntries returns the first index in [lo, hi) that is in memory, or hi if there is none. If the whole range
+// is in memory, it also passes each entry to the callback, until the callback returns true.
 func (l *Log) tailEntries(lo, hi uint64, stop func(*raftpb.Entry) bool) (from uint64, err error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -433,7 +433,8 @@ func (l *Log) tailEntries(lo, hi uint64, stop func(*raftpb.Entry) bool) (from ui
 	return from, nil
 }
 
-// readEntries reads the entries in [lo, hi) from disk. It calls stop on each entry until stop returns true.
+// readEntries reads the entries in [lo, hi) from disk, and passes each to the callback. If the callback returns
+// true, reading ends early and done is true.
 func (l *Log) readEntries(lo, hi uint64, stop func(*raftpb.Entry) bool) (done bool, err error) {
 	if lo >= hi {
 		return false, nil
@@ -443,7 +444,7 @@ func (l *Log) readEntries(lo, hi uint64, stop func(*raftpb.Entry) bool) (done bo
 		return !done
 	})
 	if err != nil {
-		err = fmt.Errorf("group: read log: %w", err)
+		err = fmt.Errorf("group: cannot read the raft log: %w", err)
 	}
 	return done, err
 }

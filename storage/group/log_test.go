@@ -90,7 +90,7 @@ func (l *logs) reopen(t *testing.T) *logs {
 	return l.openOn(t, l.fs)
 }
 
-// openOn opens logs of the same kind as l on another file system.
+// openOn opens logs on the file system fs. They are of the same kind as l.
 func (l *logs) openOn(t *testing.T, fs *engine.MemFS) *logs {
 	t.Helper()
 	if l.db != nil {
@@ -203,7 +203,7 @@ func testLogTruncated(t *testing.T, l *logs) {
 	require.NoError(t, l.log.Truncate(6)) // beyond the end of the log
 	require.Equal(t, "(3.2 4.3 5.3]", render(t, l.log))
 
-	// Truncated and future entries are refused.
+	// The log refuses to read entries that are truncated or not yet written.
 	_, err := l.log.Entries(3, 5, 1<<62)
 	require.ErrorIs(t, err, raft.ErrCompacted)
 	_, err = l.log.Entries(4, 7, 1<<62)
@@ -270,11 +270,11 @@ func TestDamagedLog(t *testing.T) {
 			t.Helper()
 			require.NoError(t, l.db.Set([]byte{0, 1, 'e', 9, 0}, []byte{2, 0}, engine.Sync))
 		}},
-		{"the truncated index", "group: invalid truncated-index row: 05", func(t *testing.T, l *logs) {
+		{"the truncated index", "group: the record of where the raft log begins is damaged: 05", func(t *testing.T, l *logs) {
 			t.Helper()
 			require.NoError(t, l.db.Set(logKey(mvcc.CoreGroup, tableTruncated), []byte{5}, engine.Sync))
 		}},
-		{"the hard state", "group: bad hard state", func(t *testing.T, l *logs) {
+		{"the hard state", "group: cannot decode the stored raft HardState", func(t *testing.T, l *logs) {
 			t.Helper()
 			require.NoError(t, l.db.Set(logKey(mvcc.CoreGroup, tableHardState), []byte{0xff}, engine.Sync))
 		}},
@@ -299,10 +299,10 @@ func TestLogDamagedWhileOpen(t *testing.T) {
 	l = l.reopen(t)
 	require.NoError(t, l.db.Delete(entryKey(nil, mvcc.CoreGroup, 3), engine.Sync))
 	_, err := l.log.Entries(2, 5, 1<<62)
-	require.ErrorContains(t, err, "group: read log: the log is damaged: found entry 4 instead of 3")
+	require.ErrorContains(t, err, "group: cannot read the raft log: the log is damaged: found entry 4 instead of 3")
 	require.NoError(t, l.db.Delete(entryKey(nil, mvcc.CoreGroup, 4), engine.Sync))
 	_, err = l.log.Entries(2, 5, 1<<62)
-	require.ErrorContains(t, err, "group: read log: the log is damaged: entry 3 is missing")
+	require.ErrorContains(t, err, "group: cannot read the raft log: the log is damaged: entry 3 is missing")
 	l.close(t)
 }
 
@@ -382,8 +382,8 @@ func TestWritesShareASync(t *testing.T) {
 	require.NoError(t, db.Close())
 }
 
-// TestLogAtRandom appends, overwrites, truncates, reopens and crashes, and compares the log with a
-// slice. The entries are large, so only a few stay in memory.
+// TestLogAtRandom runs random appends, overwrites, truncations, reopens and crashes on a log. It compares the
+// log with a slice of the expected entries. The entries are large, so only a few stay in memory.
 func TestLogAtRandom(t *testing.T) {
 	for seed := range uint64(12) {
 		t.Run(fmt.Sprintf("seed=%d", seed), func(t *testing.T) {
@@ -428,7 +428,7 @@ func (h *logHistory) last() uint64 { return h.truncated + uint64(len(h.entries))
 func (h *logHistory) step() {
 	switch n := h.rng.IntN(20); {
 	case n < 11:
-		// Several messages of raft may be written in one batch.
+		// One batch may hold several raft messages.
 		var ms []*raftpb.Message
 		for range 1 + h.rng.IntN(3) {
 			ms = append(ms, h.message())
@@ -465,7 +465,7 @@ func (h *logHistory) message() *raftpb.Message {
 		entries = append(entries, logEntry(from+i, h.term, h.rng.IntN(300<<10)))
 	}
 	if len(entries) == 0 {
-		// Raft removes entries only by replacing them.
+		// Add at least one entry, because raft removes entries only by overwriting them with new ones.
 		entries = append(entries, logEntry(from, h.term, 0))
 	}
 	h.entries = append(h.entries, entries...)
@@ -582,7 +582,7 @@ func TestTailIsBounded(t *testing.T) {
 }
 
 func TestLogRowsAreAsWritten(t *testing.T) {
-	// Part of the file format: these rows cannot change.
+	// The rows that this test expects are part of the file format, and should not be changed.
 	l := openRows(t, engine.NewMem())
 	require.NoError(t, l.log.Bootstrap(7, 3))
 	l.write(appendMessage(4, 2, 7, &raftpb.Entry{
@@ -614,7 +614,7 @@ func (l heldLogs) Read(g mvcc.GroupID, lo, hi uint64, fn func(*raftpb.Entry) boo
 	return l.closingLogs.Read(g, lo, hi, fn)
 }
 
-// TestLogIsFreeDuringRead: a slow read of old entries blocks neither appends nor truncation.
+// TestLogIsFreeDuringRead checks that a slow read of old entries blocks neither appends nor truncation.
 func TestLogIsFreeDuringRead(t *testing.T) {
 	l := openLogs(t, engine.NewMem())
 	defer l.close(t)

@@ -160,7 +160,7 @@ func (w *LogWriter) commit() {
 			}
 		}()
 	}
-	// Set w.failed in advance. If the disk fails, Write exits the goroutine instead of returning.
+	// Assume failure until Write returns: if the disk fails, Write exits the goroutine and never returns.
 	w.failed = true
 	if err := w.logs.Write(w.changes, true); err != nil {
 		panic(err)

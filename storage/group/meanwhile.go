@@ -2,10 +2,10 @@ package group
 
 import "go.etcd.io/raft/v3/raftpb"
 
-// meanwhile handles ticks and raft messages during a long operation on the loop, so that a leader keeps its leadership.
-// It changes nothing that evaluation depends on.
+// meanwhile handles ticks and raft messages while the loop is busy with a long operation, so that a leader does
+// not lose its leadership. It changes nothing that evaluation depends on.
 //
-// The evaluator and Group.cut call it. It must not be called from within handleReady.
+// Its callers are the evaluator and Group.cut. It must not be called from within handleReady.
 func (g *Group) meanwhile() {
 	g.counts.worked.Add(1)
 	select {
@@ -19,7 +19,7 @@ func (g *Group) meanwhile() {
 	g.handleReady()
 }
 
-// handleRaft processes the raft messages and reads in box.
+// handleRaft processes the raft messages in box, and queues the read requests in box.
 func (g *Group) handleRaft(box *inputs) {
 	for _, m := range box.steps {
 		switch m.GetType() {

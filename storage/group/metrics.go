@@ -96,7 +96,7 @@ func NewCollector(names []string, groups []*Group) *Collector {
 		func(s *sample) float64 { return float64(s.status.Commit - min(s.status.Commit, s.applied)) })
 	gauge("proposals_pending", "Requests that wait for evaluation on this member.",
 		func(s *sample) float64 { return float64(s.Queued()) })
-	gauge("reads_pending", "Reads that wait for raft to confirm that this member leads.",
+	gauge("reads_pending", "Number of reads waiting for raft to confirm that this member is the leader.",
 		func(s *sample) float64 { return float64(s.inbox.reading.Load()) })
 	gauge("inflight_entries", "Entries that were proposed here and are not applied yet.",
 		func(s *sample) float64 { return float64(s.flying) })
@@ -109,7 +109,8 @@ func NewCollector(names []string, groups []*Group) *Collector {
 		func(s *sample) float64 { return float64(s.tailBytes) })
 	gauge("restoring_snapshots", "Snapshots that are being restored.",
 		func(s *sample) float64 { return float64(s.counts.restoring.Load()) })
-	gauge("staged_bytes", "Bytes of the received pieces of a long entry, which is applied with its last piece.",
+	gauge("staged_bytes", "Bytes received so far of a large entry that was split into parts. The entry is applied when "+
+		"its last part arrives.",
 		func(s *sample) float64 { return float64(s.cfg.Store.StagedBytes()) })
 	counter("evaluated_requests_total", "Requests that were evaluated here.",
 		func(s *sample) *atomic.Int64 { return &s.counts.evaluated })
@@ -127,7 +128,7 @@ func NewCollector(names []string, groups []*Group) *Collector {
 		func(s *sample) *atomic.Int64 { return &s.cfg.Log.truncations })
 	counter("leader_changes_total", "Leader changes seen by this member.",
 		func(s *sample) *atomic.Int64 { return &s.counts.leaderChanges })
-	counter("fences_total", "Fence entries applied. Each fence begins a sequencer's epoch.",
+	counter("fences_total", "Number of fence entries applied. A fence is the raft log entry with which a new sequencer takes over.",
 		func(s *sample) *atomic.Int64 { return &s.counts.fences })
 	counter("snapshots_sent_total", "Snapshots that another member has accepted.",
 		func(s *sample) *atomic.Int64 { return &s.counts.snapshotsSent })

@@ -5,8 +5,8 @@ import (
 	"go.etcd.io/raft/v3/tracker"
 )
 
-// MaxLeadLag is the maximum lag, in entries, of the target of a leadership transfer. Raft drops all proposals until the
-// target has caught up or an election timeout has passed.
+// MaxLeadLag is how many entries a replica may lag and still be the target of a leadership transfer. During a
+// transfer, raft drops all proposals until the target has caught up or an election timeout has passed.
 const MaxLeadLag = 1000
 
 // yieldTimeouts is how many election timeouts a lagging member waits before it campaigns. It cannot wait forever,

@@ -17,13 +17,14 @@ import (
 const (
 	// defaultPieceBytes is the uncompressed size of a piece.
 	defaultPieceBytes = 1 << 20
-	// wholePieces is the size limit of an uncut entry, as a multiple of Config.PieceBytes. Few requests exceed it.
+	// An entry may be as large as wholePieces*Config.PieceBytes before it is cut into pieces. Few requests are
+	// larger.
 	wholePieces = 4
 	// maxFedBytes limits the total size of the pieces that are proposed but not yet applied. These pieces occupy the
 	// disk and the network, and so delay other groups.
 	maxFedBytes = 4 << 20
-	// maxChangeBytes limits the size of one request's changes. Memory holds several copies of the changes until they
-	// are applied.
+	// maxChangeBytes limits the size of one request's changes, because several copies of them stay in memory until
+	// they are applied.
 	maxChangeBytes = 1 << 30
 	// maxWholeBytes is used instead of maxChangeBytes if the format level does not allow cutting an entry into
 	// pieces. An entry of this size fits in one message between members.
@@ -35,8 +36,8 @@ var (
 	ErrTooLarge = errors.New("group: the changes of the request exceed the limit of 1 GiB")
 	// ErrTooLargeYet means that a request's changes exceed maxWholeBytes, the limit that applies while some members run
 	// an older version. The request had no effect.
-	ErrTooLargeYet = errors.New("group: the changes of the request exceed the limit of 48 MiB, " +
-		"which applies until all members are upgraded")
+	ErrTooLargeYet = errors.New("group: the request changes more than 48 MiB of data, which is the limit until all " +
+		"members are upgraded")
 )
 
 // Limits returns the limits that apply to one request at the given format level.
@@ -60,7 +61,7 @@ func (g *Group) isLong(bytes int) bool {
 	return bytes > wholePieces*g.cfg.PieceBytes && g.cfg.Formats() >= PieceFormats
 }
 
-// cut splits an entry into pieces. It returns the last piece, and proposes the others.
+// cut splits an entry into pieces. It proposes all pieces except the last, which it returns.
 func (g *Group) cut(e flying) flying {
 	g.cfg.Logger.Info("splitting a large request into several raft entries", "bytes", len(e.data), "pieces", 1+(len(e.data)-1)/g.cfg.PieceBytes)
 	rest := e.data
@@ -90,7 +91,8 @@ func joinPieces(pieces [][]byte) (entry, error) {
 	for _, p := range pieces {
 		n, err := s2.DecodedLen(p)
 		if err == nil && n/maxExpansion > len(p) {
-			err = fmt.Errorf("a compressed piece of %d bytes declares an impossible uncompressed size of %d bytes", len(p), n)
+			err = fmt.Errorf("a compressed part of a raft entry (%d bytes) declares an invalid uncompressed size of %d "+
+				"bytes", len(p), n)
 		}
 		if err != nil {
 			return entry{}, fmt.Errorf("piece: %w", err)
@@ -117,7 +119,7 @@ func addPiece(batch *mvcc.Batch, e entry) (whole entry, ok bool, err error) {
 	}
 	whole, err = joinPieces(append(batch.Staged()[:len(batch.Staged()):len(batch.Staged())], e.effects))
 	if err == nil && (whole.kind == KindFence || whole.kind >= KindPiece || whole.epoch != e.epoch || whole.number != e.number) {
-		err = fmt.Errorf("the pieces of entry %d.%d contain an unexpected entry: kind %d, number %d.%d",
+		err = fmt.Errorf("the parts of large entry %d.%d were reassembled into an unexpected entry (kind %d, number %d.%d)",
 			e.epoch, e.number, whole.kind, whole.epoch, whole.number)
 	}
 	if err != nil {

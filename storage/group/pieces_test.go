@@ -16,8 +16,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// A scales is a Transport that records the size of the longest message. It leaves the delivery to the embedded
-// Transport.
+// scales is a Transport that measures messages and records the size of the longest one. The embedded Transport
+// delivers the messages.
 type scales struct {
 	wires
 	longest atomic.Int64
@@ -103,8 +103,8 @@ func keysOf(t *testing.T, s *mvcc.Store) (keys []string) {
 	return keys
 }
 
-// TestTooLarge: unless all members support pieces, an oversized request is refused and changes
-// nothing.
+// TestTooLarge checks that an oversized request succeeds if all members support pieces. Otherwise the request
+// must be refused, and must change nothing.
 func TestTooLarge(t *testing.T) {
 	for formats, want := range map[Formats]error{FirstFormats: ErrTooLargeYet, PieceFormats: nil} {
 		r := makeReplica(t, engine.NewMem(), engine.NewMem(), 1, []uint64{1}, nil)

@@ -136,8 +136,8 @@ func (g *Group) DoAsync(ps []*Proposal) {
 // Finish delivers the outcomes of proposals: it wakes their waiting callers, or calls their listeners.
 func Finish(ps ...*Proposal) { notify(finishNow(nil, ps)) }
 
-// finishNow wakes the callers that wait for the proposals in ps. A proposal that has a listener is instead
-// appended to toNotify. finishNow returns the extended slice, which the caller must pass to notify.
+// finishNow wakes the caller of each proposal in ps that has no listener. It appends the other proposals to
+// toNotify and returns the extended slice. The caller of finishNow must pass that slice to notify.
 func finishNow(toNotify, ps []*Proposal) []*Proposal {
 	for i, p := range ps {
 		if p.listener == nil {

@@ -204,7 +204,8 @@ func TestNoLeaderToProposeTo(t *testing.T) {
 	}
 	require.Equal(t, 2, a.inFlight())
 	require.Empty(t, c.forwarded(2))
-	// The leader's next heartbeat triggers the proposals, without a tick at the sequencer.
+	// The sequencer proposes the entries as soon as it gets the leader's next heartbeat. It needs no tick of its
+	// own.
 	c.nodes[1].tick()
 	c.calm(c.nodes...)
 	require.EqualValues(t, 2, p.succeeded(t).Revision)

@@ -19,16 +19,16 @@ type seqState struct {
 	begun bool
 	// number is the number of the last proposed entry.
 	number uint64
-	// hold is the callback that was passed to Hold. The loop calls it once nothing is in flight.
+	// hold is the callback that was passed to Hold. The loop calls it as soon as nothing is in flight.
 	hold func()
-	// held is set when the loop calls the callback that was passed to Hold. Release clears it.
+	// held is set once a Hold has taken effect, that is, when the loop calls Hold's callback. Release clears it.
 	held bool
-	// queueFirst makes queued requests run before the next Hold takes effect, so that a series of holds cannot
-	// starve them. Release sets it.
+	// queueFirst is set by Release. While it is set, queued requests run before the next Hold takes effect, so
+	// that a series of holds cannot starve them.
 	queueFirst bool
-	// drain pauses evaluation until nothing is in flight.
+	// drain is set while evaluation is paused until no entry is in flight.
 	drain bool
-	// lead and term are the raft leader and the term under which the entries in flight were last proposed.
+	// lead and term are raft's leader and term at the time when the entries in flight were last proposed.
 	lead, term uint64
 	// quiet counts the ticks since an entry in flight was last applied.
 	quiet int
@@ -144,8 +144,9 @@ func (g *Group) Mark(onApplied func()) {
 		g.seq.number++
 		e := entry{kind: KindEffects, epoch: g.seq.epoch, number: g.seq.number}
 		g.propose(flying{epoch: e.epoch, number: e.number, data: e.encode(), applied: func(index uint64) {
-			// The leader sends its commit index with the entry. But a new leader may not know the commit index until it
-			// has committed an entry of its own term. So try again if the term has changed.
+			// Members learn the commit index from the leader's message that carries this entry. But a new leader may
+			// not know the commit index until it has committed an entry of its own term. So if the term has changed,
+			// call Mark again.
 			if term, err := g.cfg.Log.Term(index); err != nil || term != appliedTerm {
 				g.Mark(onApplied)
 				return
@@ -218,7 +219,7 @@ const quietTicks = 3
 
 // Limits on the entries in flight per group.
 const (
-	// maxForwarded is the limit while another member is the raft leader. If this member leads, it needs no such
+	// maxForwarded limits the number of entries while another member is the raft leader. A leader needs no such
 	// limit, because it appends only one entry at a time.
 	maxForwarded   = 4
 	maxFlight      = 256
@@ -277,8 +278,8 @@ func (g *Group) evaluate() {
 	}
 }
 
-// largeRequest is the size from which a request counts as large. If an entry consists of a single large
-// request, evaluateEntry does not preallocate room for the request.
+// largeRequest is the minimum size of a large request. If an entry consists of a single large request,
+// evaluateEntry does not preallocate room for the request.
 const largeRequest = 32 << 10
 
 // evaluateEntry evaluates queued requests into one entry and proposes it.
@@ -301,7 +302,7 @@ func (g *Group) evaluateEntry() {
 	var changed []*Proposal
 	for _, p := range g.queue[:n] {
 		if g.eval.Len() > maxEntryBytes {
-			break // A small request may cause large effects.
+			break // The entry is full. Even small requests can have large effects.
 		}
 		if p.ctx.Err() != nil {
 			// The caller has given up, and the request has had no effect.
@@ -368,8 +369,9 @@ func (g *Group) answerUnchanged(ps []*Proposal) {
 	epoch := g.seq.epoch
 	u := &unconfirmed{ps}
 	g.unconfirmed[u] = struct{}{}
-	// Confirm the epoch with core even if an entry is in flight. Waiting for that entry is not enough: it can still
-	// commit after a newer sequencer has acknowledged writes. The answers to ps would then miss those writes.
+	// Confirm the epoch with core even if an entry is in flight. The commit of that entry does not prove that the
+	// epoch is current: the entry can commit after a newer sequencer has acknowledged writes. The answers to ps
+	// would then not reflect those writes.
 	g.cfg.Core.Confirm(func(err error) {
 		g.post(func() {
 			delete(g.unconfirmed, u)
@@ -403,7 +405,7 @@ func (g *Group) answerApplied(ps []*Proposal) {
 	Finish(ps...)
 }
 
-// drained does nothing while any entry is in flight. Otherwise it resumes evaluation, or starts a pending hold.
+// drained resumes evaluation, or starts a pending hold. If any entry is still in flight, it does nothing.
 func (g *Group) drained() {
 	if n, _ := g.applier.flight.size(); n > 0 || g.eval.InFlight() > 0 {
 		return

@@ -15,7 +15,7 @@ func (g *Group) Step(m *raftpb.Message) {
 		return
 	}
 	if err := check(m); err != nil {
-		g.cfg.Logger.Warn("dropped a bad raft message", "type", m.GetType().String(), "from", m.GetFrom(), "error", err)
+		g.cfg.Logger.Warn("dropped an invalid raft message", "type", m.GetType().String(), "from", m.GetFrom(), "error", err)
 		return
 	}
 	g.inbox.step(m)

@@ -31,7 +31,7 @@ type closingLogs interface {
 	Close() error
 }
 
-// closingRows are RowLogs with their database.
+// closingRows is a RowLogs whose Close method closes the underlying database.
 type closingRows struct {
 	RowLogs
 	db *engine.DB

@@ -46,8 +46,8 @@ func (l *Log) finishRestore(store *mvcc.Store) error {
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	// A replica bootstraps its log before it receives a snapshot (see BeginEmpty). So a log that is not
-	// bootstrapped at this point means that the original log was lost, and the replica's vote with it.
+	// A replica bootstraps its log before it receives a snapshot (see BeginEmpty). So if the log is not
+	// bootstrapped here, the original log has been lost, together with the replica's vote.
 	if !l.begun || index < l.truncated {
 		return nil // Log.start reports the damage.
 	}
@@ -56,7 +56,7 @@ func (l *Log) finishRestore(store *mvcc.Store) error {
 	case err == nil && got == term:
 		return nil
 	case err != nil && !errors.Is(err, raft.ErrUnavailable):
-		return fmt.Errorf("group: finish restore: %w", err)
+		return fmt.Errorf("group: cannot finish restoring a snapshot: %w", err)
 	case index == l.truncated:
 		return fmt.Errorf("group: the data directory is damaged: entry %d has term %d in the state, but term %d in the log", index, term, got)
 	}
@@ -70,7 +70,7 @@ func (l *Log) finishRestore(store *mvcc.Store) error {
 		Group: l.group, Restart: &raftlog.Position{Index: index, Term: term}, HardState: encodeHardState(hard),
 	}}, true)
 	if err != nil {
-		return fmt.Errorf("group: finish restore: %w", err)
+		return fmt.Errorf("group: cannot reset the raft log after restoring a snapshot: %w", err)
 	}
 	l.written = index
 	l.hard = hard

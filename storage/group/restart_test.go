@@ -220,8 +220,8 @@ func TestSnapshotSource(t *testing.T) {
 	l.close(t)
 }
 
-// restoredState returns a store that was restored from a snapshot at index. The store has applied the entries through
-// upTo.
+// restoredState returns a store that was restored from a snapshot at the given index, and has then applied the
+// entries up to index upTo.
 func restoredState(t *testing.T, index, term, upTo uint64) (*mvcc.Store, func()) {
 	t.Helper()
 	fs := engine.NewMem()
@@ -270,8 +270,8 @@ func transfer(t *testing.T, source, store *mvcc.Store, db *engine.DB, fs engine.
 	in.Drop()
 }
 
-// TestFinishRestore checks that finishRestore restarts a log only when necessary: after a crash that came when
-// a snapshot had been ingested but the log had not been restarted yet.
+// TestFinishRestore checks that finishRestore restarts a log only when necessary. It is necessary if the member
+// crashed between ingesting a snapshot and restarting the log.
 func TestFinishRestore(t *testing.T) {
 	begin := appendMessage(2, 1, 1, logEntry(2, 2, 0), logEntry(3, 2, 0), logEntry(4, 2, 0), logEntry(5, 2, 0), logEntry(6, 2, 0))
 	for _, c := range []struct {
@@ -547,7 +547,7 @@ func newLearner(t *testing.T, fs *engine.MemFS) *raftReplica {
 func meet(t *testing.T, leader, learner *raftReplica) {
 	t.Helper()
 	learner.source = leader
-	// Raft sends no snapshot to a replica that has never answered.
+	// Let the learner answer the leader first, because raft sends no snapshot to a replica that has never answered.
 	for range 5 {
 		leader.rn.Tick()
 		exchange(leader, learner)

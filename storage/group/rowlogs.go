@@ -45,7 +45,7 @@ func (r RowLogs) Load(g mvcc.GroupID, entry func(raftlog.Position, int) error) (
 		return s, false, err
 	}
 	if len(row) != 16 {
-		return s, false, fmt.Errorf("group: invalid truncated-index row: %x", row)
+		return s, false, fmt.Errorf("group: the record of where the raft log begins is damaged: %x", row)
 	}
 	s.Begins = raftlog.Position{Index: binary.BigEndian.Uint64(row), Term: binary.BigEndian.Uint64(row[8:])}
 	if s.HardState, err = r.get(g, tableHardState); err != nil {
@@ -62,7 +62,7 @@ func (r RowLogs) get(g mvcc.GroupID, table byte) ([]byte, error) {
 		return nil, nil
 	}
 	if err != nil {
-		return nil, fmt.Errorf("group: read log: %w", err)
+		return nil, fmt.Errorf("group: cannot read the raft log: %w", err)
 	}
 	out := append([]byte{}, row...)
 	return out, closer.Close()
@@ -72,7 +72,7 @@ func (r RowLogs) get(g mvcc.GroupID, table byte) ([]byte, error) {
 func (r RowLogs) each(lower, upper []byte, fn func(*raftpb.Entry) error) error {
 	it, err := r.db.NewIter(&engine.IterOptions{LowerBound: lower, UpperBound: upper})
 	if err != nil {
-		return fmt.Errorf("group: read log: %w", err)
+		return fmt.Errorf("group: cannot read the raft log: %w", err)
 	}
 	defer func() { _ = it.Close() }()
 	for ok := it.First(); ok; ok = it.Next() {
@@ -85,7 +85,7 @@ func (r RowLogs) each(lower, upper []byte, fn func(*raftpb.Entry) error) error {
 		}
 	}
 	if err := it.Error(); err != nil {
-		return fmt.Errorf("group: read log: %w", err)
+		return fmt.Errorf("group: cannot read the raft log: %w", err)
 	}
 	return nil
 }
@@ -94,7 +94,7 @@ func decodeLogRow(it *engine.Iterator) (*raftpb.Entry, error) {
 	key := it.Key()
 	row, err := it.ValueAndErr()
 	if err != nil {
-		return nil, fmt.Errorf("group: read log: %w", err)
+		return nil, fmt.Errorf("group: cannot read the raft log: %w", err)
 	}
 	term, n := binary.Uvarint(row)
 	kind, m := binary.Uvarint(row[max(n, 0):])
@@ -172,7 +172,8 @@ func encodeRows(batch *engine.Batch, c *raftlog.Change) error {
 	if len(c.Entries) == 0 {
 		return nil
 	}
-	// A new leader's entries replace the old leader's. Some of the old entries may be in this same batch.
+	// A new leader's entries replace the old leader's, so delete the old entries beyond the last new one. Some of
+	// the old entries may have been added to this same batch.
 	if last := c.Entries[len(c.Entries)-1].GetIndex(); last < before {
 		if err := batch.DeleteRange(entryKey(nil, c.Group, last+1), entryKey(nil, c.Group, before+1), nil); err != nil {
 			return err

@@ -110,9 +110,9 @@ func (s *script) put(d *datadriven.TestData, m *member, keys []string) {
 	s.calls = append(s.calls, &scriptCall{k, "put " + strings.Join(keys, " ")})
 	if m := s.member(busy); m != nil {
 		k.task.run()
-		// Deliver the busy member's pending messages right after the put is evaluated. To run code at that point,
-		// queue a second proposal whose context delivers them in its Err method. The loop calls Err when it reaches
-		// that proposal.
+		// Deliver the busy member's pending messages right after the put is evaluated. To do so, queue a second
+		// proposal with a special context, whose Err method delivers the messages. The loop calls Err when it reaches
+		// the second proposal.
 		g, _ := m.needs(op).Only()
 		m.groups[g-mvcc.CoreGroup].Propose(givenUp{context.Background(), func() {
 			s.receive(&datadriven.TestData{}, []*member{m})

@@ -29,7 +29,7 @@ type replicaState struct {
 	leader, term     uint64
 	voters, learners []uint64
 	flying           []string
-	// truncated is the index after which the log starts.
+	// truncated is the index just before the log's first entry.
 	truncated uint64
 	// terms holds the term of each entry in the log.
 	terms           []uint64
@@ -150,7 +150,7 @@ func members(k replicaState) string {
 	return "voters" + name(k.voters)
 }
 
-// changes describes the changes of a replica's state.
+// changes describes the differences between two states of a replica.
 func (s *script) changes(m *member, g int, before, now replicaState) (all []string) {
 	add := func(format string, args ...any) { all = append(all, fmt.Sprintf(format, args...)) }
 	if now.leader != before.leader || now.term != before.term {

@@ -18,16 +18,16 @@ import (
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 )
 
-// TestScripts runs the scenarios in testdata. It uses the same simulated members as TestSimulation. They are complete
-// except for sockets and clocks, and they act only when the script tells them to.
+// TestScripts runs the scenarios in testdata, with the same simulated members as TestSimulation. These members
+// have every part of a real member except sockets and clocks. They act only when the script tells them to.
 //
-// A step is one command or several, one per line. Its output says what has changed, by member and
+// A step consists of one or more commands, one per line. The step's output lists the changes, by member and
 // group:
 //
 //	m1 core: proposes 2.1 a   m1 gives raft the first entry of epoch 2, which changes the key a
-//	m1 core: logs 4 (2.1 a)   the entry is durable in the log that m1 has of core, at index 4
-//	m1 core: commits 4        m1 knows that a majority has it
-//	m1 core: applies 4        the change can be read at m1; or: drops 4, it has no effect
+//	m1 core: logs 4 (2.1 a)   the entry is durable at index 4 of core's log on m1
+//	m1 core: commits 4        m1 knows that a majority has the entry
+//	m1 core: applies 4        the change can be read at m1 ("drops 4" if the entry has no effect)
 //	put a: revision 2         the client gets this answer.
 func TestScripts(t *testing.T) {
 	paths, err := filepath.Glob("testdata/*.txt")
@@ -66,7 +66,7 @@ type scriptCall struct {
 func (s *script) end() {
 	if found := recover(); found != nil {
 		if _, ok := found.(violation); !ok {
-			// An assertion of the product has failed, so no clean shutdown is possible.
+			// An assertion in the code under test has failed, so no clean shutdown is possible.
 			fmt.Fprintf(os.Stderr, "%v\n%s", found, debug.Stack())
 			panic(found)
 		}

@@ -25,11 +25,11 @@ func within(busy *bool, turn func()) {
 	*busy = false
 }
 
-// noGroup is the group index for a turn that belongs to no group.
+// noGroup is passed in place of a group index for a multi-group request.
 const noGroup = -1
 
-// between is called in the middle of a turn of group g on member m, and at random runs other actions of the
-// simulation at that point. For a multi-group request, g is noGroup.
+// between is called in the middle of a turn of group g on member m. Sometimes, chosen at random, it runs other
+// actions of the simulation before the turn continues. For a multi-group request, g is noGroup.
 func (c *cluster) between(m *member, g int) {
 	// Do nothing while the group's applier runs on its own goroutine, because the simulation is waiting for that
 	// goroutine.
@@ -60,9 +60,9 @@ func (c *cluster) between(m *member, g int) {
 	}
 }
 
-// beforePieces is called when a group's loop is about to split an entry into pieces and propose them. The loop
-// handles raft messages between two pieces. So entries from another leader may replace the pieces that the loop
-// has just proposed.
+// beforePieces is called when a group's loop is about to split an entry into pieces and propose them. If m is
+// the deposed leader, beforePieces may now release the delayed messages from m's successor. The loop handles
+// raft messages between pieces, so the successor's entries may replace the pieces that m has just proposed.
 func (c *cluster) beforePieces(m *member, g int) group.Formats {
 	if m == c.deposed && c.delayNews && slices.ContainsFunc(c.members, func(o *member) bool { return o.up && o.supersedes(m, g) }) {
 		c.hearNews()
@@ -76,8 +76,8 @@ func (m *member) supersedes(oldLeader *member, g int) bool {
 	return now.Leader == m.id && old.Leader == oldLeader.id && now.Term > old.Term
 }
 
-// mayBeWithin reports whether the action may run now, when other turns may be half done. A group's loop or
-// applier cannot begin a turn while it is in the middle of one.
+// mayBeWithin reports whether the action may run while other turns are in progress. A group's loop or applier
+// cannot begin a new turn until its current turn has ended.
 func (a action) mayBeWithin() bool {
 	switch a.kind { //nolint:exhaustive // The other kinds are not turns.
 	case turns:

@@ -27,10 +27,11 @@ type call struct {
 	maxExposed int64
 	// compacted is the revision of the highest compaction acknowledged before the call.
 	compacted int64
-	// memberAnswered is like maxAnswered, but covers only the member that gets the call. Answers from before that
-	// member's last start do not count.
+	// memberAnswered is the greatest revision that the called member had returned before the call. It covers
+	// only the answers since that member last started.
 	memberAnswered int64
-	// leaseStood is set if, when the call began, its lease had been granted and no revocation had been sent.
+	// leaseStood is set if the call's lease was certainly alive when the call began: the lease had been granted,
+	// and no revocation had been sent.
 	leaseStood bool
 	// leaseGone is set if a revocation of the lease was answered before the call.
 	leaseGone bool
@@ -48,7 +49,8 @@ const (
 	readsSerializable
 	// probes are writes that are retried until they succeed.
 	probes
-	// writesBriefly are writes that are sent with a limit on the size of their answers. Some answers exceed it.
+	// writesBriefly is the kind for writes that have a limit on the size of their answer. Some answers exceed
+	// the limit.
 	writesBriefly
 )
 

@@ -27,7 +27,7 @@ type cluster struct {
 	rng   *rand.Rand
 	table *route.Table
 	clock *clock.Manual
-	// groups is in the order of revline.Config.Groups.
+	// groups lists the group IDs, in the same order as revline.Config.Groups.
 	groups   []mvcc.GroupID
 	founders []uint64
 	members  []*member
@@ -37,8 +37,8 @@ type cluster struct {
 	// The following settings stay fixed for the life of the cluster.
 	electionTicks int
 	heldBytes     int
-	// pieceBytes and longBytes are usually small. A small pieceBytes cuts many entries into pieces. A small
-	// longBytes makes the store write many entries in several batches.
+	// pieceBytes and longBytes are usually small, so that the code for large entries runs often. An entry above
+	// pieceBytes is cut into pieces. An entry above longBytes is written to the store in several batches.
 	pieceBytes, longBytes int
 	// maxListed is the maximum number of deleted keys that an entry lists individually. 0 means no limit.
 	maxListed    int
@@ -134,10 +134,10 @@ type tally struct {
 	ConfNotes int
 	// Overthrown counts the members that still acted as the sequencer after another member had replaced them.
 	Overthrown int
-	// Overtaken counts the sequencers that learned of their successor from a fence in a group other than core.
+	// Overtaken counts how often a sequencer learned of its successor through a fence in a non-core group.
 	Overtaken int
-	// LateNews counts the deposed leaders that learned of their successor in the middle of a turn of a
-	// group's loop.
+	// LateNews counts how often a deposed leader learned of its successor while a group's loop was in the middle of
+	// a turn.
 	LateNews int
 	// Between counts the actions that ran in the middle of a turn.
 	Between     int
@@ -146,12 +146,11 @@ type tally struct {
 
 // faults sets the rates of faults in a schedule. A rate of n means a probability of 1/n. A rate of 0 means never.
 type faults struct {
-	// tick and request are the rates per step of clock ticks and of client requests.
+	// tick is the rate of clock ticks, and request is the rate of client requests. Both apply at each step.
 	tick, request int
-	// fault is the rate per step of larger faults. The field kinds lists these faults.
+	// fault is the rate per step of the larger faults, which faults.kinds lists.
 	fault int
-	// between sets how often other actions run in the middle of a turn: with a chance of 1 in this value at each
-	// opportunity, or never if it is 0.
+	// between is the rate at which other actions run in the middle of a turn.
 	between                  int
 	lose, duplicate, reorder int
 	// guided makes core's leader take over the leadership of the other groups.
@@ -417,8 +416,8 @@ func (c *cluster) tick() {
 // maxOpen limits the number of unanswered calls at one member.
 const maxOpen = 6
 
-// request sends a random request to a member. If several members consider themselves the sequencer, it usually picks
-// one of them.
+// request sends a random request to a member. If several members each believe that they are the sequencer,
+// request usually picks one of those members.
 func (c *cluster) request() {
 	open := map[*member]int{}
 	for _, k := range c.open {
@@ -450,8 +449,8 @@ func (c *cluster) request() {
 	op, kind := c.requests.next()
 	switch {
 	case c.overtaken != nil:
-		// Send a plain put. A multi-group request would wait for core's loop, which is paused. Meanwhile it would block
-		// the other groups.
+		// Send a plain put. A multi-group request would wait for core's loop, which is paused, and would block the
+		// other groups while it waits.
 		c.requests.put = 0
 		op, kind = c.requests.putOf(c.requests.group()), writes
 	case c.deposing != nil, m == c.deposed && m.isSequencer && !c.delayNews:

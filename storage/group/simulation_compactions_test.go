@@ -6,7 +6,7 @@ import "github.com/pebbledash/pebbledash/storage/evaluate"
 // that the simulation reaches it.
 const maxPending = 3
 
-// compact mirrors member.compactions.advance.
+// compact is the simulation's counterpart of compactions.advance in storage/member.
 func (m *member) compact() {
 	if m.line == nil {
 		return // The member is still being opened.

@@ -80,9 +80,9 @@ func (c *cluster) leads(g int, term, leader uint64) {
 	}
 	e.leaders[term] = leader
 	c.votes(g, term, leader, leader)
-	// The winner needs a majority in one of the last two configurations. It cannot have used an older
-	// configuration, because a leader proposes a change only after it has applied the previous change. So a
-	// candidate whose log has the last change knows that all earlier changes are committed.
+	// A leader proposes a configuration change only after it has applied the previous change. So an up-to-date
+	// candidate knows that all changes but the last are committed. The winner must therefore have used one of the
+	// last two configurations, and needs a majority in one of them.
 	for _, voters := range e.confs[max(0, len(e.confs)-2):] {
 		n := 0
 		for _, v := range voters {

@@ -22,7 +22,7 @@ func (c *cluster) plan() {
 		f.lose, f.duplicate, f.reorder = 10+r.IntN(60), 10+r.IntN(60), 5+r.IntN(30)
 	}
 	f.fault = 15 + r.IntN(150)
-	// Pick a subset of the kinds, so that each schedule has a different mix.
+	// Pick a subset of the fault kinds, so that each schedule has a different mix of faults.
 	all := []func(*cluster){
 		(*cluster).crash, (*cluster).crashAll, (*cluster).restart, (*cluster).restart, (*cluster).stopOne,
 		(*cluster).cutOne, (*cluster).cutSome, (*cluster).mend, (*cluster).breakConnection,
@@ -286,8 +286,8 @@ func (c *cluster) depose() {
 		return
 	}
 	c.noMultiGroup = c.rng.IntN(2) == 0
-	// Usually stop the clients' writes first, and wait until nothing is in flight. An entry in flight would never
-	// commit, and would block all answers of the old sequencer.
+	// In most cases, first stop the clients' writes and wait until no entry is in flight. Such an entry would never
+	// commit, so the old sequencer could not answer any further request.
 	if c.rng.IntN(4) > 0 {
 		c.trace("member %d is deposed when nothing is in flight", m.id)
 		c.deposing = m
@@ -331,8 +331,8 @@ func (c *cluster) deposeNow(m *member) {
 			c.net.cutOff(o.id, m.id, true)
 		}
 	}
-	// Usually let the other member take the lead of every group, because an epoch begins only when every group
-	// has a reachable leader.
+	// Usually make the chosen member the leader of every group. Its epoch cannot begin until every group has a
+	// reachable leader.
 	all := c.rng.IntN(4) > 0
 	for g, h := range other.groups {
 		if all || g == 0 || c.rng.IntN(2) == 0 {
@@ -341,9 +341,9 @@ func (c *cluster) deposeNow(m *member) {
 	}
 }
 
-// overthrow stops the sequencer's clock and deposes it, with no other faults. Soon two members act as the sequencer,
-// and clients use both. Random faults rarely produce two sequencers, because the old sequencer usually steps down
-// first.
+// overthrow stops the sequencer's clock and deposes the sequencer. It injects no other faults. Soon two members
+// both act as the sequencer, and clients use both. Random faults rarely produce this case, because the old
+// sequencer usually steps down before a new one begins.
 func (c *cluster) overthrow() {
 	f := &c.faults
 	f.tick, f.request, f.fault, f.lose, f.duplicate, f.reorder, f.guided = 60, 0, 0, 0, 0, 0, true
@@ -430,7 +430,8 @@ func (c *cluster) flush() {
 	}
 }
 
-// truncate truncates the logs of one member or of all, up to or near the highest safe index.
+// truncate truncates the logs of a random subset of the running members. Each log is truncated up to its
+// group's durable applied index, or up to a slightly lower index.
 func (c *cluster) truncate() {
 	for _, m := range c.members {
 		if !m.up || c.rng.IntN(3) == 0 {

@@ -12,8 +12,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/revline"
 )
 
-// This file mirrors the path of a request through storage/member. Wherever the real code blocks, this code suspends a
-// task instead. So the simulation decides how soon a task resumes once its condition holds.
+// This file imitates the path of a request through storage/member. Wherever the real code blocks, this code
+// suspends a task instead. This lets the simulation decide how soon the task resumes after its wait is over.
 
 // task stands in for a goroutine of a member. It continues when its condition holds.
 type task struct {
@@ -23,7 +23,7 @@ type task struct {
 	ready func() bool
 	// next is the task's continuation. It is nil once the task is finished.
 	next func()
-	// timedOut is set if a read gave up waiting for the member's closed revision to catch up with Line.Present.
+	// timedOut is set if a read timed out before the member's closed revision had reached Line.Present.
 	timedOut bool
 }
 
@@ -45,7 +45,7 @@ func (t *task) run() {
 	next()
 }
 
-// do mirrors member.Member.Do.
+// do is the simulation's counterpart of member.Member.Do.
 func (m *member) do(ctx context.Context, t *task, op evaluate.Op, done func(evaluate.Result, error)) {
 	var res evaluate.Result
 	m.retryAtSequencer(t, func(tried func(error)) {
@@ -112,7 +112,7 @@ func (m *member) tryHere(ctx context.Context, t *task, op evaluate.Op, done func
 	})
 }
 
-// cross calls sequencer.Sequencer.Do on a goroutine, because it blocks.
+// cross passes op to Sequencer.Do. Do blocks, so it runs on a new goroutine.
 func (m *member) cross(ctx context.Context, t *task, op evaluate.Op, done func(evaluate.Result, error)) {
 	var res evaluate.Result
 	var err error
@@ -195,8 +195,8 @@ func (m *member) readRevision(t *task, groups mvcc.GroupSet, serializable bool, 
 // shownRevision mirrors member.readPath.serializableRevision, for a caller without a deadline.
 func (m *member) shownRevision(t *task, groups mvcc.GroupSet, done func(int64, error)) {
 	closed := func() {
-		// A former sequencer has applied every write that it acknowledged. So it may be able to read above its closed
-		// revision.
+		// A former sequencer has applied every write that it acknowledged, even those above its closed revision. So
+		// this member may be able to serve the read at a revision above the closed one.
 		if rev := m.line.Present(); rev > m.line.Closed() && rev >= m.space.Compacted() && m.line.HasOwn(groups, rev) {
 			m.c.tally.ReadsOfOwn++
 			done(rev, nil)
@@ -271,7 +271,8 @@ func (m *member) hasPoint(groups mvcc.GroupSet, p revline.Point) bool {
 	return m.line.WaitPoint(gaveUp, groups, p) == nil
 }
 
-// points asks the sequencer for read points. All reads that arrive while a request is in flight share the next request.
+// A points fetches read points from the sequencer. All reads that arrive while a request is in flight share the
+// next request.
 type points struct {
 	waiting []*pointWait
 	asking  bool

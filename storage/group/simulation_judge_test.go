@@ -48,8 +48,8 @@ func (c *cluster) judge() {
 	clear(c.sent)
 }
 
-// judgeChange applies revision r to the model. The seen slice lists the calls whose answers carried r.
-// judgeChange returns those calls, except for the one that created r.
+// judgeChange applies revision r to the model. It is given the calls whose answers reported revision r. It
+// returns all of them except the call that created r.
 func (c *cluster) judgeChange(r *revision, seen []*call) []*call {
 	events := r.events()
 	if len(r.groups) > 1 {

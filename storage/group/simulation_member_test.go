@@ -74,13 +74,13 @@ type member struct {
 	removed, connected [maxMembers + 1]bool
 	// campaignTicks is the number of ticks for which this member will keep campaigning for core.
 	campaignTicks int
-	// lostMember is the ID of the lost leader whose successor the campaign tries to elect.
+	// lostMember is the ID of the leader whose loss started the campaign.
 	lostMember uint64
 	// changing is set during a membership change.
 	changing bool
 	exports  []export
 	pause    pause
-	// waits holds the appliers that are waiting for their loop.
+	// waits holds the appliers that are waiting for a reply from their group's loop.
 	waits []*waitingApplier
 	// busy records, for each group, whether its loop and its applier are running.
 	busy []busy
@@ -171,8 +171,8 @@ func (c *cluster) openLogs(fs engine.FS) logStore {
 func (c *cluster) openDB(fs engine.FS, dir string) *engine.DB {
 	db, err := engine.Open(engine.Config{
 		Dir: dir, FS: fs, Log: dir == "log", CacheBytes: 8 << 10, Logger: quietLog, Fatal: c.fatal,
-		// NB: the simulation flushes the memtable before it is full, because Pebble's own flushes depend on random
-		// numbers.
+		// NB: the simulation flushes the memtable itself, before the memtable is full. Otherwise Pebble would start
+		// a flush, at a time that depends on random numbers.
 		MemTableBytes: 1 << 20,
 	})
 	must(err)
@@ -322,8 +322,9 @@ func (m *member) ended() {
 // needs returns the groups that a request touches.
 func (m *member) needs(op evaluate.Op) mvcc.GroupSet { return evaluate.Needs(op, m.space, &m.leases) }
 
-// loadMembers is the simulation's counterpart of member.membership.load. It updates the set of removed members
-// whose messages are refused. A removed member enters that set only once no group needs it.
+// loadMembers is the simulation's counterpart of member.membership.load. It updates m.removed, the set of
+// removed members whose messages m refuses. A removed member is added to the set only when no group needs that
+// member any more.
 func (m *member) loadMembers() {
 	removed := m.removed
 	must(m.stores[0].Members(func(id uint64, row []byte) { removed[id] = len(row) == 0 }))
@@ -364,8 +365,8 @@ func (m *member) close(keptLog, keptState bool) {
 	crash := func(fs *engine.MemFS, kept bool) *engine.MemFS {
 		cfg := engine.CrashCloneCfg{}
 		if kept {
-			// NB: keep all unsynced data or none. At a percentage in between, map iteration order would decide which
-			// data survives. Use a private random source.
+			// NB: keep either all unsynced data or none. With any other percentage, map iteration order would decide
+			// which data survives. Give the clone a random source of its own.
 			cfg.UnsyncedDataPercent, cfg.RNG = 100, rand.New(rand.NewPCG(0, 0))
 		}
 		return fs.CrashClone(cfg)
@@ -433,7 +434,7 @@ func (s sink) Restored(revision int64) {
 	s.m.told = append(s.m.told, told{revision: revision, restored: true})
 }
 
-// check checks what the member has published since the last step.
+// check verifies the events and revisions that the member has published since the last step.
 func (m *member) check() {
 	if len(m.told) > 0 {
 		all := m.told
@@ -455,8 +456,8 @@ func (m *member) check() {
 	m.checkOwn()
 }
 
-// checkOwn checks that Line.HasOwn is right on a member whose epoch has ended. The member relies on HasOwn to serve
-// serializable reads at Line.Present.
+// checkOwn verifies the result of Line.HasOwn on a member whose epoch has ended. Such a member uses HasOwn to
+// decide whether it can serve serializable reads at the revision Line.Present.
 func (m *member) checkOwn() {
 	rev := m.line.Present()
 	if rev <= m.line.Closed() {
@@ -469,8 +470,8 @@ func (m *member) checkOwn() {
 	}
 }
 
-// checkDense checks that the sequencer's revisions have no gaps up to the closed revision. Only later revisions may be
-// lost when the epoch ends.
+// checkDense checks that the sequencer's revisions have no gaps up to the closed revision. When an epoch ends,
+// only revisions above the closed revision may be lost.
 func (m *member) checkDense() {
 	if m.line.Epoch() == 0 || !m.isSequencer {
 		return
@@ -652,7 +653,8 @@ func (o observer) Restored(mvcc.Applied) {
 // Leads implements group.Observer.
 func (o observer) Leads(term uint64) {
 	if term != 0 {
-		// Leaders are also detected by their messages, but a sole replica sends none. So check the leader here too.
+		// The simulation usually detects a leader by the messages that it sends. A group's only replica sends no
+		// messages, so check the leader here too.
 		o.m.c.leads(o.place, term, o.m.id)
 		o.m.c.tally.Elections++
 		o.m.c.trace("member %d leads group %d in term %d", o.m.id, o.place, term)
@@ -687,8 +689,8 @@ type waitingApplier struct {
 	open   chan struct{}
 }
 
-// gate is a group's clock. The applier calls Now just before each commit, which lets the simulation pause the applier
-// there.
+// A gate is a group's clock. The applier calls Now just before each commit, so the simulation can pause the
+// applier by blocking in Now.
 type gate struct {
 	clock.Clock
 	m     *member
@@ -701,7 +703,7 @@ func (g gate) Now() time.Time {
 		w.atGate.Store(true)
 		select {
 		case <-w.open:
-			w.atGate.Store(false) // The applier may wait for its loop again before its next commit.
+			w.atGate.Store(false) // Before its next commit, the applier may block on the loop again.
 		case <-g.m.dead:
 			runtime.Goexit()
 		}

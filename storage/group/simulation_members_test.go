@@ -54,8 +54,8 @@ func (c *cluster) reconfigure() {
 	}
 }
 
-// change mirrors member.reconfig.serveChange. A new member is created at the start of the change, and may start as soon
-// as core lists it.
+// change simulates member.reconfig.serveChange. If the change adds a member, the simulation creates that member
+// first. The new member may start as soon as core lists it.
 func (c *cluster) change(m *member, change memberChange) {
 	c.trace("member %d changes the members: %+v", m.id, change)
 	m.changing = true
@@ -206,7 +206,7 @@ func stepTo(from, to group.Replicas) (memberChange, bool) {
 // forever is the deadline, in ticks, of a caller that never gives up.
 const forever = math.MaxInt
 
-// until mirrors member.reconfig.proposeUntil. The caller's deadline is given as a tick.
+// until is the simulation's version of member.reconfig.proposeUntil. It times out when m.ticks reaches tick.
 func (m *member) until(t *task, tick int, is func() bool, propose func(), done func(error)) {
 	switch {
 	case is():

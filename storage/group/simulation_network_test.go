@@ -148,7 +148,7 @@ func (n *network) arrive(from, to uint64, p *packet) {
 	}
 }
 
-// drop empties a link.
+// drop discards all messages that are queued on the link from one member to another.
 func (n *network) drop(from, to uint64) {
 	l := &n.links[from][to]
 	queue := l.queue

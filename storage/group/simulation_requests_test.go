@@ -172,11 +172,11 @@ func (r *requests) noopTxn(g int) *evaluate.Txn {
 func (r *requests) brief() *evaluate.Txn {
 	g := r.group()
 	key, end := r.span(g)
-	reads := g
+	putGroup := g
 	if r.oneIn(3) {
-		reads = r.group()
+		putGroup = r.group()
 	}
-	return &evaluate.Txn{Success: []evaluate.Op{r.putOf(reads), &evaluate.Range{Key: key, End: end}}}
+	return &evaluate.Txn{Success: []evaluate.Op{r.putOf(putGroup), &evaluate.Range{Key: key, End: end}}}
 }
 
 // leased makes a put with a lease, or a transaction of such puts.
@@ -303,7 +303,7 @@ func branch(t *evaluate.Txn, res *evaluate.Result) []evaluate.Op {
 	return t.Failure
 }
 
-// readsOf appends to dst the Range requests in op that were executed.
+// readsOf appends op's executed Range requests to dst.
 func readsOf(dst []*evaluate.Range, op evaluate.Op, res *evaluate.Result) []*evaluate.Range {
 	switch op := op.(type) {
 	case *evaluate.Range:

@@ -27,7 +27,7 @@ var errGaveUp = errors.New("the client gave up")
 // TestSimulation runs simulated clusters through schedules of faults. It uses a model to check everything that
 // clients, watchers and members receive.
 //
-// The members share only a random source. The same seed always produces the same run.
+// The members share nothing except a random number generator. The same seed always produces the same run.
 func TestSimulation(t *testing.T) {
 	clusters := *simClusters
 	first := *simFirst
@@ -62,8 +62,8 @@ func TestSimulation(t *testing.T) {
 	}
 }
 
-// enoughClusters is the number of clusters in a full run. A run with at least this many must produce every kind
-// of event that the tally counts.
+// enoughClusters is the number of clusters in a full run. A run with at least this many clusters must produce
+// each kind of event in the tally at least once.
 const enoughClusters = 25
 
 // simulate runs one cluster through its schedules.

@@ -11,15 +11,14 @@ import (
 	"github.com/pebbledash/pebbledash/storage/sim"
 )
 
-// truth holds the groups' committed changes, as reported by the first replica that applied them. Later
-// replicas are checked against it:
+// truth holds the groups' committed changes, each as reported by the first replica that applied it. The other
+// replicas are checked against this record. The rules are:
 //
-//   - all replicas of a group apply the same entries once, in the same order, with the same
-//     revisions;
-//   - a revision that was shown (in a header, a promise, a progress notification, or a row read at
-//     a restart) is at most the highest that some replica has applied, and all later changes get
-//     higher ones;
-//   - no gap below a closed revision is filled later.
+//   - All replicas of a group apply the same entries once, in the same order, with the same revisions.
+//   - A revision is shown only after some replica has applied it or a higher one. A revision counts as shown
+//     if it appears in a header, a promise, a progress notification, or a row that is read at a restart.
+//   - Once a revision has been shown, all later changes get higher revisions.
+//   - No gap below a closed revision is filled later.
 type truth struct {
 	groups []groupTruth
 	// byRevision holds the changes of each revision.

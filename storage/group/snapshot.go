@@ -89,7 +89,8 @@ func (g *Group) restore(m *raftpb.Message) {
 // restore replaces the state with a snapshot's rows, and then asks the loop to restart the log. A
 // crash in between leaves the state ahead of the log (restart.go).
 func (a *applier) restore(m *raftpb.Message, in *Incoming) error {
-	// Reads below the floor must be refused before the rows become visible.
+	// The snapshot's rows may lack versions below their floor revision. So the observer must start to refuse
+	// reads below the floor before the rows become visible.
 	a.g.cfg.Observer.Restoring(in.Rows.Floor())
 	err := in.Rows.Commit()
 	in.Rows.Drop()
@@ -139,7 +140,7 @@ func (a *applier) checkRestored(meta *raftpb.SnapshotMetadata) error {
 	}
 	applied := a.g.cfg.Store.Applied()
 	if applied.Index != meta.GetIndex() || applied.Term != meta.GetTerm() || !replicas.Equal(replicasOf(meta.GetConfState())) {
-		return fmt.Errorf("snapshot: the restored state (entry %d, term %d, replicas %+v) does not match the message: %v",
+		return fmt.Errorf("snapshot: the restored state (entry %d, term %d, replicas %+v) does not match the snapshot's metadata: %v",
 			applied.Index, applied.Term, replicas, meta)
 	}
 	return nil
@@ -160,7 +161,7 @@ func (g *Group) restored(m *raftpb.Message) {
 		g.deferredAppends = g.deferredAppends[1:]
 		// Stop at the next snapshot, because raft requires the writes to be done in order.
 		if next.Snapshot != nil {
-			return // The message next will be written once its snapshot is restored.
+			return // This message will be written once its snapshot is restored.
 		}
 		g.log(next)
 	}
@@ -200,8 +201,8 @@ func (g *Group) TakeLead(leaderGone bool) {
 	})
 }
 
-// GiveLead transfers leadership to another member, if this replica leads and that member is nearly
-// up to date.
+// GiveLead transfers leadership to the given member. It does nothing unless this replica is the leader and the
+// given member is nearly up to date.
 func (g *Group) GiveLead(to uint64) {
 	g.post(func() {
 		if g.role == raft.StateLeader && g.isNear(to) {
@@ -210,12 +211,12 @@ func (g *Group) GiveLead(to uint64) {
 	})
 }
 
-// Lost notifies the group that a member is known to be down. If the group then has no known leader, an election
-// can start without waiting for the election timeout. In that case, if the campaign argument is true, this
-// replica starts the election.
+// Lost notifies the group that a member is known to be down. If this leaves the group without a known leader,
+// an election need not wait for the election timeout. If campaign is true, this replica then starts the
+// election.
 func (g *Group) Lost(member uint64, campaign bool) {
 	g.post(func() {
-		g.rn.ReportUnreachable(member) // If this replica leads, raft now sends member one message at a time.
+		g.rn.ReportUnreachable(member) // A leader then sends that member only one message at a time.
 		if g.rn.BasicStatus().LeadTransferee == member {
 			g.rn.TransferLeader(g.cfg.Replica) // Abort the transfer, because raft drops proposals during it.
 		}
@@ -223,7 +224,7 @@ func (g *Group) Lost(member uint64, campaign bool) {
 			return
 		}
 		if err := g.rn.ForgetLeader(); err != nil {
-			g.cfg.Logger.Debug("raft did not forget its leader", "error", err)
+			g.cfg.Logger.Debug("could not make raft forget the unreachable leader", "error", err)
 		}
 		if campaign {
 			if err := g.rn.Campaign(); err != nil {

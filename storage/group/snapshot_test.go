@@ -81,7 +81,7 @@ func TestAppendsWaitForASnapshot(t *testing.T) {
 	require.Len(t, lags.group.applier.queue, 1)
 	require.Empty(t, lags.writer.queue)
 
-	// A candidate asks for a vote, which has to be durable before it is given.
+	// A candidate asks for a vote. The replica must make its vote durable before it answers.
 	term := lags.group.rn.BasicStatus().GetTerm() + 1
 	lags.group.Step(&raftpb.Message{
 		Type: raftpb.MsgVote.Enum(), From: proto.Uint64(2), To: proto.Uint64(3), Term: &term,
@@ -160,8 +160,9 @@ func TestUnwantedSnapshots(t *testing.T) {
 	require.Equal(t, counted{dropped: 2}, *rows)
 }
 
-// TestSnapshotAnswers lets a lagging sequencer receive its own entries in a snapshot. The sequencer must answer the
-// waiting callers and close the entries' revisions.
+// TestSnapshotAnswers covers a sequencer whose replica lags, and so receives the sequencer's own entries as
+// part of a snapshot. The sequencer must still answer the waiting callers, and close the revisions of those
+// entries.
 func TestSnapshotAnswers(t *testing.T) {
 	c, a, b := remote(t)
 	defer c.end()
@@ -189,8 +190,8 @@ func TestSnapshotAnswers(t *testing.T) {
 	c.judge()
 }
 
-// TestSnapshotEndsAnEpoch deposes a sequencer, which finds out when it receives a snapshot. The sequencer must not
-// mistake the snapshot's changes for its own.
+// TestSnapshotEndsAnEpoch deposes a sequencer, which learns of this only when it receives a snapshot. The
+// sequencer must not mistake the snapshot's changes for changes that it evaluated itself.
 func TestSnapshotEndsAnEpoch(t *testing.T) {
 	c, a, b := remote(t)
 	defer c.end()

@@ -58,7 +58,7 @@ func (l *Log) MakeSole(member uint64, others []uint64) error {
 		cc.Context = forcedGuard.append(nil)
 		data, err := proto.Marshal(cc)
 		if err != nil {
-			return fmt.Errorf("group: remove the other replicas: %w", err)
+			return fmt.Errorf("group: cannot encode the configuration change that removes the other replicas: %w", err)
 		}
 		m.Entries = append(m.Entries, &raftpb.Entry{
 			Index: proto.Uint64(last + uint64(i) + 1), Term: &term, Type: raftpb.EntryConfChange.Enum(), Data: data,
@@ -68,7 +68,7 @@ func (l *Log) MakeSole(member uint64, others []uint64) error {
 	m.Commit = proto.Uint64(last + uint64(len(changes)))
 	change, _ := l.change(m)
 	if err := l.logs.Write([]raftlog.Change{change}, true); err != nil {
-		return fmt.Errorf("group: remove the other replicas: %w", err)
+		return fmt.Errorf("group: cannot write the raft log entries that remove the other replicas: %w", err)
 	}
 	l.stable(m)
 	return nil

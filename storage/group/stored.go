@@ -11,7 +11,7 @@ import (
 func DecodeReplicas(row []byte) (Replicas, error) {
 	conf := &raftpb.ConfState{}
 	if err := proto.Unmarshal(row, conf); err != nil {
-		return Replicas{}, fmt.Errorf("group: bad configuration: %w", err)
+		return Replicas{}, fmt.Errorf("group: cannot decode the stored raft configuration: %w", err)
 	}
 	return replicasOf(conf), nil
 }

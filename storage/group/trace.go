@@ -19,14 +19,15 @@ func (g *Group) noteTraced(ps []*Proposal) {
 	}
 }
 
-// logged marks the traces in g.unlogged with tracing.Logged. It is called when an append of entries is durable.
+// logged records the step tracing.Logged in the traces in g.unlogged. It is called when appended entries have
+// become durable.
 func (g *Group) logged() {
 	if len(g.unlogged) == 0 || g.appending > 0 {
 		return
 	}
 	// A leader appends one batch of entries at a time, so the append that has just finished contains all requests
-	// proposed so far. On a follower, the entries have only been forwarded to the leader, so their traces are
-	// dropped unmarked.
+	// proposed so far. A follower has only forwarded its entries to the leader, so it drops their traces without
+	// marking them.
 	if g.ledTerm != 0 {
 		for _, r := range g.unlogged {
 			r.Mark(tracing.Logged)

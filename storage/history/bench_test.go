@@ -69,7 +69,7 @@ func BenchmarkVersions(b *testing.B) {
 								}
 							}
 							e := mvcc.NewEffects(nil)
-							if now := (clock.Real{}).Now(); now.Sub(told) >= time.Second { // as the sequencer does
+							if now := (clock.Real{}).Now(); now.Sub(told) >= time.Second { // Record the time once a second, as the sequencer does.
 								e.Time(now.UnixMilli())
 								told = now
 							}

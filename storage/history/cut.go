@@ -97,7 +97,7 @@ func (a *Store) cut(ctx context.Context, c *cut) (ok bool, err error) {
 		if err := a.deleteReplaced(ctx, r, rev); err != nil {
 			return false, err
 		}
-		// Only an LSM compaction frees the space.
+		// Deleting rows frees no disk space until an LSM compaction runs, so force one.
 		if err := a.do(func() error { return a.db.Compact(ctx, r.Lower, r.Upper, false) }); err != nil {
 			return false, err
 		}
@@ -135,8 +135,8 @@ func (a *Store) deleteReplaced(ctx context.Context, in engine.Range, rev int64) 
 		if row.replacedBy > rev {
 			return nil
 		}
-		// Among the rows of one key, delete the newest last. It may be a tombstone. If the tombstone went first, a
-		// crash could leave the older versions behind, and the key would seem to exist.
+		// Delete a key's newest row last, because that row may be a tombstone. If the tombstone were deleted first,
+		// a crash could leave the older versions behind, and the key would seem to exist.
 		goes := row.key
 		if !row.sameUserKey(&newest) {
 			goes, newest = newest.key, *row
@@ -198,8 +198,8 @@ func (a *Store) forEachRow(ctx context.Context, in engine.Range, fn func(*replac
 		if err != nil {
 			return err
 		}
-		// Call findReplacing outside a.do, because it reads the member's state. If a.do fails, the function passed to
-		// it may keep running, and the state must not be read after this call has returned.
+		// findReplacing reads the member's state, which must not be read after this function has returned. So call
+		// findReplacing outside a.do: if a.do fails, its callback may keep running.
 		if err := a.findReplacing(&last, rows); err != nil {
 			return err
 		}
@@ -264,8 +264,9 @@ func (a *Store) findReplacing(prev *replacedRow, rows []replacedRow) error {
 		case bytes.Equal(key, before):
 			row.replacedBy = prev.rev.Main
 		default:
-			// Look in the state for the version that replaced this row. If that version has moved to the history too,
-			// the lookup finds a later one. The later version's revision still serves as an upper bound for replacedBy.
+			// Look in the state for the version that replaced this row. If the replacing version has also moved to the
+			// history, the lookup finds a later version instead. The revision of that later version is still a valid
+			// upper bound for replacedBy.
 			newest, of = append(newest, mvcc.KeyRevision{Key: key, Rev: row.rev}), append(of, row)
 		}
 		prev, before = row, key
@@ -317,8 +318,8 @@ func (a *Store) latestTimeUpTo(rev int64) (t time.Time, err error) {
 	return t, nil
 }
 
-// sizes is a histogram of bytes by revision. Each version's size counts toward the revision that replaced the
-// version. When there are more than maxBuckets buckets, their width doubles.
+// sizes is a histogram of bytes by revision. Each version is counted at the revision that replaced it. When the
+// histogram has more than maxBuckets buckets, the bucket width doubles.
 type sizes struct {
 	of map[int64]int64 // bytes per bucket, keyed by revision >> shift
 	// total counts the bytes of all versions, including those that are in no bucket.
@@ -347,9 +348,9 @@ func (s *sizes) add(rev, size int64) {
 	s.of = coarse
 }
 
-// cutRevision returns the revision at which to cut. Deleting the versions that were replaced up to that revision frees
-// at least the given fraction of the bytes. cutRevision returns 0 if no known revision frees enough, or if the cut
-// would delete everything.
+// cutRevision returns the revision at which to cut in order to free at least the given fraction of the bytes.
+// A cut deletes the versions that were replaced at or before that revision. cutRevision returns 0 if no known
+// revision frees enough, or if the cut would delete everything.
 func (s *sizes) cutRevision(fraction float64) int64 {
 	sum, needed := int64(0), int64(fraction*float64(s.total))
 	for _, at := range slices.Sorted(maps.Keys(s.of)) {

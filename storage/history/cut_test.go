@@ -53,8 +53,8 @@ func (m *member) current(at time.Time) map[string]string {
 	return now
 }
 
-// TestCutEndsEarly interrupts a cut between two rows: a tombstone, and the key's previous version. The deleted key must
-// not reappear.
+// TestCutEndsEarly interrupts a cut (the partial deletion of a slot) between a key's tombstone and the key's
+// previous version. The deleted key must not reappear.
 func TestCutEndsEarly(t *testing.T) {
 	const rowsPerRead = 1 << 12
 	h := newTimeline(6)
@@ -158,8 +158,8 @@ func (d *smallDisk) GetDiskUsage(string) (vfs.DiskUsage, error) {
 	return vfs.DiskUsage{AvailBytes: d.left, TotalBytes: 1 << 40}, nil
 }
 
-// TestNoCut: a slot is deleted whole if it cannot be cut, because the disk is too full or the slot is
-// unreadable.
+// TestNoCut checks that Trim deletes a whole slot if it cannot cut the slot. A cut is impossible if the disk is
+// too full or the slot is unreadable.
 func TestNoCut(t *testing.T) {
 	for name, left := range map[string]uint64{"small disk": 512<<20 + 50<<10, "bad sectors": 1 << 30, "nothing": 1 << 30} {
 		t.Run(name, func(t *testing.T) {

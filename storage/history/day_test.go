@@ -162,8 +162,8 @@ func (d *workload) replace(old, p *corev1.Pod) {
 	}
 }
 
-// BenchmarkDay compares the size of a day's history with that of its values. There are 100 nodes and 2,000 pods of
-// 100 deployments, and each deployment is updated four times.
+// BenchmarkDay compares the size of one day's history with the total size of the values in it. The workload has
+// 100 nodes and 100 deployments with 2,000 pods in all. Each deployment is updated four times.
 func BenchmarkDay(b *testing.B) {
 	const nodes, deployments, replicas, updates = 100, 100, 20, 4
 	for b.Loop() {

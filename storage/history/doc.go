@@ -22,10 +22,10 @@
 //	's' slot (4)  resource @to.group        see Usage: varints
 //	'v' slot (4)  user key @main.sub        the version, as storage/mvcc has it in 'k'
 //
-// A slot covers ten minutes, so expiry drops whole tables. A slot is deleted as a whole, unless it takes up a
-// large share of the size limit (cut.go). A version belongs to the slot in which it was replaced. A tombstone
-// belongs to the slot in which it was written. A 'd' row holds the time up to which versions may be missing
-// (trim.go). The layout is part of the file format, and should not be changed.
+// A slot is a period of ten minutes. A version belongs to the slot in which it was replaced. A tombstone
+// belongs to the slot in which it was written. Rows are sorted by slot, so expiry drops whole tables. A slot is
+// deleted as a whole, unless it takes up a large share of the size limit (cut.go). A 'd' row holds the time up
+// to which versions may be missing (trim.go). The layout is part of the file format, and should not be changed.
 //
 // # Invariants
 //

@@ -93,7 +93,7 @@ func TestPartFails(t *testing.T) {
 	require.Equal(t, missing, m.checkCovered())
 }
 
-// TestClocksDiffer uses times that are in the future, and times that go back.
+// TestClocksDiffer covers revision times that are ahead of the member's clock, and times that go backwards.
 func TestClocksDiffer(t *testing.T) {
 	t.Run("ahead", func(t *testing.T) {
 		h := newTimeline(1)
@@ -123,7 +123,7 @@ func TestClocksDiffer(t *testing.T) {
 		m.apply()
 		m.scrub(1000, nil)
 		require.Zero(t, m.checkCovered())
-		// For each version, ReadSince must find it when given a time just before the version was replaced.
+		// ReadSince must find each version when it starts reading just before that version was replaced.
 		for _, v := range h.all[:len(h.all)-1] {
 			found := false
 			require.NoError(t, m.history.ReadSince(t.Context(), all, v.replacedAt.Add(-time.Second), func(r *mvcc.Version) error {
@@ -135,8 +135,8 @@ func TestClocksDiffer(t *testing.T) {
 	})
 }
 
-// TestLimitsChange restarts a member with different limits. If earlier limits caused versions to be dropped,
-// the history must not claim that it still has them.
+// TestLimitsChange restarts a member with different limits. If the earlier limits made the history drop some
+// versions, the history must not claim to have those versions after the restart.
 func TestLimitsChange(t *testing.T) {
 	m := newRetaining(t)
 	long := history.Limits{Retention: 3 * day, MaxBytes: 1 << 30}

@@ -28,8 +28,8 @@ type keeper struct {
 	covered []Interval
 	// err is the first error of this scrub. Once it is set, no more versions are kept.
 	err error
-	// lastMissing is a revision. A version that was replaced at or before it may have been deleted without
-	// being copied to the history.
+	// lastMissing is the last revision for which the history may be incomplete. A version that was replaced at or
+	// before this revision may have been deleted without being copied to the history.
 	lastMissing int64
 	// slot is the slot of the current batch.
 	slot slot
@@ -66,8 +66,9 @@ func (k *keeper) Most() int64 { return min(k.a.MaxBytes()/4, maxScrubBytes) }
 // momentsPerRead is the number of recorded times to read at once.
 const momentsPerRead = 1 << 10
 
-// BatchEnd implements mvcc.Keeper. It ends a batch where the slot ends. The history sorts by slot and then by
-// key, so a batch, which arrives in key order, is in the history's order only if it stays within one slot.
+// BatchEnd implements mvcc.Keeper. It ends each batch at the end of a slot. A batch arrives in key order, but
+// the history sorts first by slot and then by key. The two orders agree only if the batch stays within one
+// slot.
 func (k *keeper) BatchEnd(rev int64) (last int64) {
 	last = math.MaxInt64
 	for from := rev; k.err == nil; {
@@ -134,7 +135,7 @@ func (k *keeper) Kept(to int64) {
 	k.lastMissing = max(k.lastMissing, k.to)
 	if errors.Is(k.err, errNoTimes) {
 		// The cluster has, or recently had, a member that runs an older release, so no times were recorded.
-		a.cfg.Logger.Info("the history skips this compaction, because the cluster does not record revision times yet",
+		a.cfg.Logger.Info("not saving compacted versions to the history, because the cluster does not record the times of revisions yet",
 			"group", k.group, "up_to_revision", to)
 	} else {
 		a.Lost.Add(1)

@@ -45,8 +45,8 @@ type classes struct {
 	pieces []piece
 }
 
-// maxBytes returns the limit on the total size on disk. If the common limit is 0, it returns the sum of the
-// per-resource limits.
+// maxBytes returns the limit on the history's total size on disk. This is the common limit, unless that is 0.
+// In that case it is the sum of the per-resource limits.
 func (c *classes) maxBytes() (n int64) {
 	if n = c.all[0].MaxBytes; n > 0 {
 		return n
@@ -104,8 +104,8 @@ func (c *classes) resource(key []byte) []byte {
 	return name
 }
 
-// classOf returns the class of a key. *hint caches an index in c.pieces between calls, which saves a search for
-// neighbouring keys.
+// classOf returns the class of a key. *hint is the index in c.pieces that the previous call found, and classOf
+// updates it. If key lies in the same piece as the previous key, no search is needed.
 func (c *classes) classOf(key []byte, hint *int) int {
 	if string(key) < c.pieces[*hint].start || *hint+1 < len(c.pieces) && string(key) >= c.pieces[*hint+1].start {
 		*hint = c.pieceOf(key)
@@ -129,7 +129,7 @@ func (c *classes) pieceOf(key []byte) int {
 	return i
 }
 
-// touches reports whether a resource has keys in a span.
+// touches reports whether the span may contain keys of the resource.
 func (c *classes) touches(resource string, span mvcc.Span) bool {
 	if resource == Other {
 		return true

@@ -61,7 +61,7 @@ func (a *Store) Verify(ctx context.Context, report func(damage string)) (v Verif
 			v.Versions++
 			v.Bytes += int64(len(version.Key) + len(row))
 			if h := version.Head; !version.Tombstone && (h.Create <= 0 || h.Create > version.Rev.Main || h.Version <= 0) {
-				report(fmt.Sprintf("key %q at revision %d cannot be version %d, created at %d", version.Key, version.Rev.Main, h.Version, h.Create))
+				report(fmt.Sprintf("key %q at revision %d has an impossible version (%d) or create revision (%d)", version.Key, version.Rev.Main, h.Version, h.Create))
 			}
 			if steps++; steps%stepsPerCheck == 0 {
 				return ctx.Err()
@@ -104,7 +104,8 @@ func (a *Store) verifyTables(report func(damage string)) (err error) {
 	for g, of := range a.covered {
 		for i := 1; i < len(of); i++ {
 			if of[i].From <= of[i-1].To {
-				report(fmt.Sprintf("revisions %d to %d of group %d are in two coverage intervals", of[i].From, of[i-1].To, g))
+				report(fmt.Sprintf("revisions %d to %d of group %d appear twice in the history's list of covered "+
+					"revisions", of[i].From, of[i-1].To, g))
 			}
 		}
 	}

@@ -23,7 +23,7 @@ func (a *Store) Since(span mvcc.Span) (since time.Time, ok bool) {
 		if forgotten.IsZero() {
 			return
 		}
-		// Some of the versions that are older than the retention may be missing.
+		// Versions older than l.Retention may be missing too, so use the later of the two times.
 		for _, t := range []time.Time{forgotten, now.Add(-l.Retention)} {
 			if t.After(since) {
 				since = t
@@ -41,7 +41,7 @@ func (a *Store) Since(span mvcc.Span) (since time.Time, ok bool) {
 		}
 		later(a.forgotten[c.name], c.Limits)
 	}
-	// Also include the resources that once had their own limits, but now use the default limits.
+	// Also include the resources that once had their own limits, but now use the common limits.
 	for name, t := range a.forgotten {
 		if _, own := a.classes.byName[name]; !own && name != "" && a.cfg.Limits.keeps() && a.classes.touches(name, span) {
 			later(t, a.cfg.Limits)
@@ -92,8 +92,8 @@ func (a *Store) Read(ctx context.Context, span mvcc.Span, from, to time.Time, fn
 // clock may be behind, which puts versions into slots that are too early.
 const slack = time.Hour + slotSpan
 
-// ReadSince is like Read, but passes every replaced version that was current at or after the given time. It may also
-// pass older versions. The zero time selects the whole history.
+// ReadSince is like Read, but calls fn for each version that was replaced at or after the given time. It may
+// also call fn for older versions. The zero time selects the whole history.
 func (a *Store) ReadSince(ctx context.Context, span mvcc.Span, since time.Time, fn func(*mvcc.Version) error) error {
 	if !since.IsZero() {
 		since = since.Add(-slack)

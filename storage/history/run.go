@@ -24,7 +24,7 @@ type runWriter struct {
 	a *Store
 	run
 	table *engine.TableWriter // nil if none is open
-	// class, piece and resource describe the last version added.
+	// The fields class, piece and resource belong to the most recently added version.
 	class, piece int
 	resource     []byte
 	// resourceUsage points to the usage counters for the resource of the last version added.
@@ -108,7 +108,7 @@ func (a *Store) add(g mvcc.GroupID, done Interval, r *run) error {
 	if len(r.paths) > 0 {
 		a.addSlots(r.slots)
 		if err := a.db.Ingest(context.Background(), r.paths); err != nil {
-			return fmt.Errorf("history: add versions: %w", err)
+			return fmt.Errorf("history: cannot add old versions of keys to the database: %w", err)
 		}
 	}
 	batch := a.db.NewBatch()
@@ -133,7 +133,7 @@ func (a *Store) add(g mvcc.GroupID, done Interval, r *run) error {
 		err = batch.Commit(engine.Sync)
 	}
 	if err != nil {
-		return fmt.Errorf("history: add versions: %w", err)
+		return fmt.Errorf("history: cannot store old versions of keys: %w", err)
 	}
 	a.mu.Lock()
 	a.covered = now

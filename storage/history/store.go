@@ -24,7 +24,8 @@ type Config struct {
 	FS engine.FS
 	// Prefix is kube-apiserver's --etcd-prefix.
 	Prefix route.Prefix
-	// Limits applies to every resource that has no entry in Resources.
+	// Limits holds the common limits, which apply to every resource that has no entry in Resources.
+	// Its MaxBytes, unless 0, also limits the total size of the history.
 	Limits Limits
 	// Resources overrides Limits for individual resources. It is keyed by the resource's path below Prefix
 	// (route.PathOf).
@@ -54,8 +55,8 @@ func (c *Config) complete() {
 const (
 	cacheBytes    = 16 << 20
 	memTableBytes = 1 << 20
-	// leastSpace is the disk space that the history leaves free for the member. If less is free, the history
-	// deletes its oldest versions.
+	// leastSpace is the disk space that the history leaves free for the member. If the free space falls below
+	// leastSpace, the history deletes its oldest versions.
 	leastSpace = 512 << 20
 )
 
@@ -232,7 +233,7 @@ func (a *Store) MakeRoom(ctx context.Context) {
 // REQUIRES: no other call is running.
 func (a *Store) Close() error {
 	if a.Err() != nil {
-		return nil // A failed database may never return from Close.
+		return nil // Closing a failed database could block forever.
 	}
 	return a.do(a.db.Close)
 }
@@ -256,7 +257,8 @@ func each(db *engine.DB, table byte, fn func(key, row []byte) error) (err error)
 	return it.Error()
 }
 
-// Covered returns sorted intervals of a group's revisions. Every version that was replaced in these intervals is kept.
+// Covered returns the intervals of g's revisions for which the history is complete, in order. If a version was
+// replaced at a revision in one of these intervals, the history has that version.
 func (a *Store) Covered(g mvcc.GroupID) []Interval {
 	a.mu.Lock()
 	defer a.mu.Unlock()

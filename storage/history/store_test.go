@@ -240,8 +240,8 @@ func prefix(p string) mvcc.Span {
 	return mvcc.Span{Key: []byte(p), End: append([]byte(p[:len(p)-1]), p[len(p)-1]+1)}
 }
 
-// TestWhole crashes members during scrubs, which run at different times on each member. Each member must end up
-// with every freed version exactly once.
+// TestWhole crashes members during scrubs. The members scrub at different times. In the end, each member's
+// history must contain every freed version exactly once.
 func TestWhole(t *testing.T) {
 	seeds := uint64(40)
 	if testing.Short() {
@@ -379,7 +379,7 @@ func (m *member) checkComplete(key string) (since time.Time, got []string) {
 	return since, got
 }
 
-// checkAge checks that key's history reaches back by the duration ago, and is complete from that time on.
+// checkAge checks that key's history reaches back to the time now-ago, and is complete from that time on.
 func (m *retaining) checkAge(key string, ago time.Duration) {
 	m.t.Helper()
 	since, got := m.checkComplete(key)
@@ -396,7 +396,7 @@ func (m *retaining) checkAge(key string, ago time.Duration) {
 	}
 }
 
-// retentions maps each key that retaining.simulate writes to the key's retention.
+// retentions holds the retention period of each key that the method retaining.simulate writes.
 var retentions = map[string]time.Duration{
 	"/registry/pods/a": 2 * time.Hour, "/registry/secrets/a": 3 * day, "/registry/nodes/a": day,
 	"/registry/nodes/slow": day, "/registry/pods/slow": 2 * time.Hour, "/registry/secretsx/a": day,
@@ -593,7 +593,7 @@ func TestStorm(t *testing.T) {
 						size += len(v)
 					}
 					require.Greater(t, size, most/2)
-					require.Less(t, size, 3*most) // The limit applies to compressed data, and hex digits compress to half.
+					require.Less(t, size, 3*most) // The limit is on compressed data, and hex digits compress to half their size.
 				}
 				require.Greater(t, cuts, 3)
 				require.Less(t, h.time.Sub(begin), history.Step)

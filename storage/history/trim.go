@@ -44,15 +44,15 @@ func setForgotten(batch *engine.Batch, class string, t time.Time) error {
 	return batch.Set(engine.AppendPrefix(append([]byte{tableForgotten}, class...)), binary.BigEndian.AppendUint64(nil, ms), nil)
 }
 
-// changeLimits updates each class's 'd' row, which holds the time before which versions may be missing. The
-// rows must match the configured limits, and these may have changed since the history was last opened.
+// changeLimits updates each class's 'd' row to match the configured limits, which may have changed since the
+// history was last opened. A 'd' row holds the time before which the class may lack versions.
 func (a *Store) changeLimits() error {
 	now := a.cfg.Clock.Now()
 	after := map[string]time.Time{}
 	keeps := func(class string, does bool) {
 		t, known := a.forgotten[class]
 		if !known {
-			t = a.forgotten[""] // The class had no limits of its own, so the common ones applied.
+			t = a.forgotten[""] // The class had no limits of its own, so use the time for the common limits.
 		}
 		if !does {
 			t = Latest
@@ -111,8 +111,8 @@ func (a *Store) Trim(ctx context.Context) error {
 }
 
 // trim deletes whole slots. If it reaches a slot that should be deleted only in part, it stops and returns a
-// cut for the caller to carry out. If skipCut is set, trim instead deletes the first such slot whole, and
-// continues.
+// cut, which the caller must carry out. If skipCut is set, trim does not stop at the first such slot. It
+// deletes that whole slot and continues.
 func (a *Store) trim(ctx context.Context, skipCut bool) (*cut, error) {
 	slots, err := a.slots()
 	if err != nil || len(slots) == 0 {
@@ -172,8 +172,8 @@ func (a *Store) slots() (all []slot, err error) {
 	return all, errors.Join(it.Error(), it.Close())
 }
 
-// shorten advances firstKept[class] until the class fits in maxBytes. If only a part of a slot must be deleted,
-// shorten returns a cut that describes this deletion.
+// shorten advances firstKept[class] until the class fits in maxBytes. It may be enough to delete a part of one
+// slot. In that case shorten returns a cut that describes this part.
 func (a *Store) shorten(slots []slot, firstKept []slot, class int, maxBytes int64) (*cut, error) {
 	left := maxBytes
 	for i := len(slots) - 1; i >= 0 && slots[i] >= firstKept[class]; i-- {
@@ -211,7 +211,8 @@ func (a *Store) pieceBounds(s slot, piece int) (lower, upper []byte) {
 	return lower, upper
 }
 
-// forget deletes each class's versions in the slots before firstKept[class].
+// forget deletes the versions in expired slots. For a given class, a slot has expired if it comes before
+// firstKept[class].
 func (a *Store) forget(ctx context.Context, slots, firstKept []slot) error {
 	for _, s := range slots {
 		if err := ctx.Err(); err != nil {
@@ -257,8 +258,8 @@ func (a *Store) excise(ctx context.Context, s slot, firstKept []slot, lower, upp
 	return err
 }
 
-// noteMissing records that the matching classes may lack versions before the given time. It also deletes their usage
-// rows in slot s, up to rev.
+// noteMissing records that the history may lack versions from before the given time, in each class for which
+// match returns true. It also deletes the usage rows of these classes in slot s, up to rev.
 // REQUIRES: a.writeMu is held.
 func (a *Store) noteMissing(s slot, until time.Time, match func(class int) bool, rev int64) error {
 	batch := a.db.NewBatch()
@@ -266,7 +267,8 @@ func (a *Store) noteMissing(s slot, until time.Time, match func(class int) bool,
 	noted := map[string]time.Time{}
 	a.mu.Lock()
 	for name, t := range a.forgotten {
-		// A resource that no longer has its own limits maps to index 0, the class with the common limits.
+		// If a resource no longer has limits of its own, byName yields 0. That is the index of the class with the
+		// common limits.
 		if match(a.classes.byName[name]) && t.Before(until) {
 			noted[name] = until
 		}

@@ -55,7 +55,7 @@ func splitUsage(key, row []byte) (at usageKey, u Usage, err error) {
 		err = errors.New("the key is truncated")
 	}
 	if err != nil {
-		return at, u, fmt.Errorf("history: malformed usage row: %x: %w", key, err)
+		return at, u, fmt.Errorf("history: a usage record is malformed (key %x): %w", key, err)
 	}
 	return usageKey{slot(binary.BigEndian.Uint32(prefix[1:])), string(prefix[slotPrefixLen:])}, u, nil
 }

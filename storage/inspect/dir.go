@@ -25,7 +25,9 @@ import (
 const cacheBytes = 32 << 20
 
 // advice tells the operator what to do about damage.
-const advice = "don't start a member from it; if the other members are healthy, remove this one and add an empty one (etcdctl member remove, member add); otherwise restore a snapshot (pebbledash snapshot restore)"
+const advice = "do not start a member from this directory. If the other members are healthy, replace this member with " +
+	"a new, empty one (etcdctl member remove, then member add). Otherwise, restore a snapshot (pebbledash snapshot " +
+	"restore)"
 
 // Advice returns the remedy for a damaged data directory.
 func Advice() string { return advice }
@@ -151,7 +153,7 @@ func (d *Dir) Groups() (all []Group, err error) {
 		for _, g := range d.routes.Groups() {
 			info, err := d.group(g)
 			if err != nil {
-				return fmt.Errorf("group %s: %w", g.Name, err)
+				return fmt.Errorf("cannot read group %s: %w", g.Name, err)
 			}
 			all = append(all, info)
 		}
@@ -229,7 +231,7 @@ func (d *Dir) space() (*keyspace.Space, error) {
 	for _, g := range d.routes.Groups() {
 		s, err := mvcc.Open(d.state, g.ID)
 		if err != nil {
-			return nil, fmt.Errorf("group %s: %w", g.Name, err)
+			return nil, fmt.Errorf("cannot open group %s: %w", g.Name, err)
 		}
 		stores[g.ID] = s
 	}
@@ -248,9 +250,9 @@ func (d *Dir) Keys(ctx context.Context, prefix []byte, revision int64, keysOnly 
 		case revision == 0:
 			revision = mvcc.Latest
 		case revision < 0 || revision > head:
-			return fmt.Errorf("revision %d does not exist yet: the state is at revision %d", revision, head)
+			return fmt.Errorf("revision %d does not exist: the data directory is at revision %d", revision, head)
 		case revision < compacted:
-			return fmt.Errorf("revision %d has been compacted: the oldest that can be read is %d, the newest %d", revision, compacted, head)
+			return fmt.Errorf("revision %d has been compacted; revisions %d to %d can be read", revision, compacted, head)
 		}
 		cur, err := space.Scan(ctx, prefixSpan(prefix), revision)
 		if err != nil {

@@ -137,8 +137,8 @@ func TestKeys(t *testing.T) {
 	require.Equal(t, []string{"/registry/leases/l=l@4", "/registry/pods/p=p2@3"}, keys(t, d, "", 7))
 	require.Equal(t, []string{"/registry/pods/p=p2@3"}, keys(t, d, "/registry/p", 8))
 	nothing := func(*mvccpb.KeyValue) error { return nil }
-	require.ErrorContains(t, d.Keys(t.Context(), nil, 3, false, nothing), "revision 3 has been compacted: the oldest that can be read is 4, the newest 9")
-	require.ErrorContains(t, d.Keys(t.Context(), nil, 10, false, nothing), "revision 10 does not exist yet: the state is at revision 9")
+	require.ErrorContains(t, d.Keys(t.Context(), nil, 3, false, nothing), "revision 3 has been compacted; revisions 4 to 9 can be read")
+	require.ErrorContains(t, d.Keys(t.Context(), nil, 10, false, nothing), "revision 10 does not exist: the data directory is at revision 9")
 	require.ErrorIs(t, d.Keys(t.Context(), nil, 0, true, func(kv *mvccpb.KeyValue) error {
 		require.Empty(t, kv.Value)
 		return os.ErrClosed
@@ -215,7 +215,7 @@ func TestDamage(t *testing.T) {
 		want   []string
 	}{
 		{
-			name: "head of a version", want: []string{`pods: key "/registry/pods/p" at revision 9 is version 3, created at 3, but must be version 3, created at 2 (the previous version is at revision 3)`},
+			name: "head of a version", want: []string{`pods: key "/registry/pods/p" at revision 9 has version 3 and create revision 3, but should have version 3 and create revision 2 (the previous version is at revision 3)`},
 			plant: func(t *testing.T, db *engine.DB) {
 				t.Helper()
 				row := get(t, db, dataKey(pods, "/registry/pods/p", 9))
@@ -225,8 +225,8 @@ func TestDamage(t *testing.T) {
 		},
 		{
 			name: "impossible head", want: []string{
-				`core: key "core" at revision 5 cannot be version 1, created at 69`,
-				`core: key "core" at revision 6 is version 2, created at 5, but must be version 2, created at 69 (the previous version is at revision 5)`,
+				`core: key "core" at revision 5 has inconsistent metadata: version 1, create revision 69`,
+				`core: key "core" at revision 6 has version 2 and create revision 5, but should have version 2 and create revision 69 (the previous version is at revision 5)`,
 			},
 			plant: func(t *testing.T, db *engine.DB) {
 				t.Helper()
@@ -237,9 +237,9 @@ func TestDamage(t *testing.T) {
 		},
 		{
 			name: "cut record", want: []string{
-				`leases: key "/registry/leases/l" at revision 4: mvcc: bad record of 1 bytes at revision 4`,
-				`leases: key "/registry/leases/l", which is attached to lease`,
-				`leases: the versions take`,
+				`leases: key "/registry/leases/l" at revision 4: mvcc: malformed record of 1 bytes at revision 4`,
+				`leases: cannot read key "/registry/leases/l", which is attached to lease`,
+				`leases: the stored versions total`,
 			},
 			plant: func(t *testing.T, db *engine.DB) {
 				t.Helper()
@@ -256,7 +256,7 @@ func TestDamage(t *testing.T) {
 		{
 			name: "revision row of another key", want: []string{
 				`core: the index maps revision 6.0 to key "bore", but the revision belongs to key "core"`,
-				`core: revision 6.0 of key "bore" has no row`,
+				`core: revision 6.0 of key "bore" is in the index, but its data is missing`,
 			},
 			plant: func(t *testing.T, db *engine.DB) {
 				t.Helper()
@@ -264,7 +264,7 @@ func TestDamage(t *testing.T) {
 			},
 		},
 		{
-			name: "data row", want: []string{`core: revision 6.0 of key "core" has no row`, `core: the versions take`},
+			name: "data row", want: []string{`core: revision 6.0 of key "core" is in the index, but its data is missing`, `core: the stored versions total`},
 			plant: func(t *testing.T, db *engine.DB) {
 				t.Helper()
 				require.NoError(t, db.Delete(dataKey(core, "core", 6), engine.NoSync))
@@ -272,8 +272,8 @@ func TestDamage(t *testing.T) {
 		},
 		{
 			name: "both rows of a version", want: []string{
-				`core: key "core" at revision 8 is version 1, created at 8, but must be version 3, created at 5 (the previous version is at revision 6)`,
-				`core: the versions take`,
+				`core: key "core" at revision 8 has version 1 and create revision 8, but should have version 3 and create revision 5 (the previous version is at revision 6)`,
+				`core: the stored versions total`,
 			},
 			plant: func(t *testing.T, db *engine.DB) {
 				t.Helper()
@@ -283,7 +283,7 @@ func TestDamage(t *testing.T) {
 		},
 		{
 			name: "lost newest version", want: []string{
-				`pods: revision 9.0 of key "/registry/pods/p" has no row`, `pods: the versions take`,
+				`pods: revision 9.0 of key "/registry/pods/p" is in the index, but its data is missing`, `pods: the stored versions total`,
 			},
 			plant: func(t *testing.T, db *engine.DB) {
 				t.Helper()
@@ -291,7 +291,7 @@ func TestDamage(t *testing.T) {
 			},
 		},
 		{
-			name: "deleted twice", want: []string{`core: key "core" at revision 7 is deleted twice (the previous version is at revision 6)`, `core: the versions take`},
+			name: "deleted twice", want: []string{`core: key "core" at revision 7 is deleted twice (the previous version is at revision 6)`, `core: the stored versions total`},
 			plant: func(t *testing.T, db *engine.DB) {
 				t.Helper()
 				require.NoError(t, db.Set(dataKey(core, "core", 6), nil, engine.NoSync))
@@ -321,7 +321,7 @@ func TestDamage(t *testing.T) {
 			},
 		},
 		{
-			name: "key of another group", want: []string{`core: key "/registry/pods/q" belongs to another group`, `core: the versions take`},
+			name: "key of another group", want: []string{`core: key "/registry/pods/q" belongs to another group`, `core: the stored versions total`},
 			plant: func(t *testing.T, db *engine.DB) {
 				t.Helper()
 				row := get(t, db, dataKey(core, "core", 5))
@@ -331,7 +331,7 @@ func TestDamage(t *testing.T) {
 			},
 		},
 		{
-			name: "future", want: []string{`core: key "core" has a version at revision 100, above the group's revision 8`, `core: the versions take`},
+			name: "future", want: []string{`core: key "core" has a version at revision 100, above the group's revision 8`, `core: the stored versions total`},
 			plant: func(t *testing.T, db *engine.DB) {
 				t.Helper()
 				require.NoError(t, db.Set(dataKey(core, "core", 100), nil, engine.NoSync))
@@ -339,21 +339,21 @@ func TestDamage(t *testing.T) {
 			},
 		},
 		{
-			name: "counted bytes", want: []string{`pods: the versions take 134 bytes, but the group's counter is 200`},
+			name: "counted bytes", want: []string{`pods: the stored versions total 134 bytes, but the group's size counter says 200`},
 			plant: func(t *testing.T, db *engine.DB) {
 				t.Helper()
 				require.NoError(t, db.Set(metaKey(pods, "freed"), binary.BigEndian.AppendUint64(nil, 1), engine.NoSync))
 			},
 		},
 		{
-			name: "applied row", want: []string{"events: mvcc: malformed applied index row"},
+			name: "applied row", want: []string{"events: mvcc: the stored applied index is malformed"},
 			plant: func(t *testing.T, db *engine.DB) {
 				t.Helper()
 				require.NoError(t, db.Set(metaKey(events, "applied"), []byte("x"), engine.NoSync))
 			},
 		},
 		{
-			name: "applied too far", want: []string{"events: the state is applied up to entry 99, but the log ends at entry"},
+			name: "applied too far", want: []string{"events: entries up to 99 have been applied, but the raft log ends at entry"},
 			plant: func(t *testing.T, db *engine.DB) {
 				t.Helper()
 				row := get(t, db, metaKey(events, "applied"))
@@ -369,14 +369,14 @@ func TestDamage(t *testing.T) {
 			},
 		},
 		{
-			name: "strange group", want: []string{`: the state has rows of group 9, which the cluster does not have`},
+			name: "strange group", want: []string{`: the state database has rows of group 9, but the cluster has no such group`},
 			plant: func(t *testing.T, db *engine.DB) {
 				t.Helper()
 				require.NoError(t, db.Set(engine.AppendPrefix([]byte{0, 9, 'm', 'x'}), nil, engine.NoSync))
 			},
 		},
 		{
-			name: "lease row", want: []string{`core: mvcc: bad lease row`},
+			name: "lease row", want: []string{`core: mvcc: a stored lease is malformed`},
 			plant: func(t *testing.T, db *engine.DB) {
 				t.Helper()
 				require.NoError(t, db.Set(engine.AppendPrefix(binary.BigEndian.AppendUint64([]byte{0, core, 'l'}, lease)), nil, engine.NoSync))
@@ -390,7 +390,7 @@ func TestDamage(t *testing.T) {
 			},
 		},
 		{
-			name: "log begins behind the state", inLogs: true, want: []string{"events: the state is applied up to entry"},
+			name: "log begins behind the state", inLogs: true, want: []string{"events: entries up to"},
 			plant: func(t *testing.T, db *engine.DB) {
 				t.Helper()
 				row := binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(nil, 50), 2)
@@ -399,7 +399,7 @@ func TestDamage(t *testing.T) {
 			},
 		},
 		{
-			name: "log lost", inLogs: true, want: []string{"events: the state is applied up to entry"},
+			name: "log lost", inLogs: true, want: []string{"events: entries up to"},
 			plant: func(t *testing.T, db *engine.DB) {
 				t.Helper()
 				require.NoError(t, db.Delete(engine.AppendPrefix([]byte{0, events, 't'}), engine.NoSync))

@@ -46,7 +46,7 @@ func (f logFiles) check() error { return nil } // raftlog.Open has checked the f
 func (f logFiles) reportUnknownGroups(known map[mvcc.GroupID]bool, report func(Damage)) error {
 	for _, g := range f.Groups() {
 		if !known[g] {
-			report(unknownGroup("the logs have entries", g))
+			report(unknownGroup("the raft logs have entries", g))
 		}
 	}
 	return nil
@@ -66,5 +66,5 @@ func (r logRows) reportUnknownGroups(known map[mvcc.GroupID]bool, report func(Da
 }
 
 func unknownGroup(what string, g mvcc.GroupID) Damage {
-	return Damage{"", fmt.Sprintf("%s of group %d, which the cluster does not have", what, g)}
+	return Damage{"", fmt.Sprintf("%s of group %d, but the cluster has no such group", what, g)}
 }

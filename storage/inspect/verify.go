@@ -119,12 +119,12 @@ func verifyLog(store *mvcc.Store, g *Group, reportf func(string, ...any)) error 
 	switch {
 	case !g.Begun:
 		if applied.Index > 0 && (applied.Index != 1 || applied.Number > 0) {
-			reportf("the state is applied up to entry %d, but the log was never written", applied.Index)
+			reportf("entries up to %d have been applied, but the raft log was never written", applied.Index)
 		}
 	case applied.Index < g.First-1:
-		reportf("the state is applied up to entry %d, but the log begins at entry %d", applied.Index, g.First)
+		reportf("entries up to %d have been applied, but the raft log only begins at entry %d", applied.Index, g.First)
 	case applied.Index > g.Last && (applied.Index != restored || applied.Term != term):
-		reportf("the state is applied up to entry %d, but the log ends at entry %d", applied.Index, g.Last)
+		reportf("entries up to %d have been applied, but the raft log ends at entry %d", applied.Index, g.Last)
 	case g.Commit > max(g.Last, applied.Index):
 		reportf("entry %d is committed, but the log ends at entry %d", g.Commit, g.Last)
 	}
@@ -142,10 +142,11 @@ func (d *Dir) reportUnknownGroups(report func(Damage)) error {
 			return err
 		}
 	}
-	return reportUnknownRows(d.state, "the state has", known, report)
+	return reportUnknownRows(d.state, "the state database has", known, report)
 }
 
-// reportUnknownRows reports the rows of unknown groups. It seeks past the rows of each group.
+// reportUnknownRows reports each unknown group that has rows in db. It reads only the first row of each group,
+// and then seeks to the next group.
 func reportUnknownRows(db *engine.DB, has string, known map[mvcc.GroupID]bool, report func(Damage)) (err error) {
 	it, err := db.NewIter(nil)
 	if err != nil {

@@ -9,13 +9,13 @@
 //
 // # Invariants
 //
-//  1. The result of a read does not depend on which groups own its keys. It is the same as from
-//     a single store with the rows of all groups.
-//  2. A compaction takes effect in all groups at once: Space.Compacted is raised before any store
-//     is compacted, and every read checks it before it reads a store. Once a revision is refused, or
-//     Compacted has returned a higher one, that revision is refused in every group.
-//  3. No row is deleted that an accepted read needs: the store checks the compacted revision again
-//     after it has opened its read view.
+//  1. The result of a read does not depend on which groups own its keys. A single store with the rows
+//     of all groups would give the same result.
+//  2. A compaction takes effect in all groups at once. Space.Compacted is raised before any store is
+//     compacted, and every read checks Space.Compacted before it reads a store. So once a read at
+//     revision r is refused, or Compacted has returned a revision above r, every group refuses r.
+//  3. An accepted read finds every row that it needs, because the store checks the compacted revision
+//     again after it has opened its read view.
 //
 // All methods may be called concurrently.
 package keyspace

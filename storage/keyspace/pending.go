@@ -5,10 +5,10 @@ import "slices"
 // Pending is a queue of compactions that are decided but not yet in effect. A compaction waits until this member has
 // applied everything up to its revision. Pending is not safe for concurrent use.
 type Pending struct {
-	// Decided is the greatest revision that was added.
+	// Decided is the greatest revision that was passed to Add.
 	Decided int64
-	// revisions holds the revisions of the pending compactions, in ascending order. The newest one alone would not
-	// be enough: if compactions are frequent, it keeps moving ahead, and a lagging member may never reach it.
+	// revisions holds the revisions of all pending compactions, in ascending order. Keeping only the newest
+	// revision would not be enough: frequent compactions keep raising it, so a lagging member might never reach it.
 	revisions []int64
 }
 

@@ -30,7 +30,7 @@ type Space struct {
 	Router
 	// stores is indexed by group ID.
 	stores [maxGroups]*mvcc.Store
-	all    []*mvcc.Store // the same stores without gaps, in ID order
+	all    []*mvcc.Store // the non-nil elements of stores, in ID order
 
 	// compacted is the compacted revision of all groups (invariant 2 in doc.go).
 	compacted atomic.Int64

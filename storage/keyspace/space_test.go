@@ -353,7 +353,7 @@ func filled(tb testing.TB, n int) (*keyspace.Space, map[mvcc.GroupID]*mvcc.Store
 	return space, stores
 }
 
-// A read ends with the error of its context or of its callback.
+// A read stops if its context is canceled or its callback fails, and returns that error.
 func TestReadsEnd(t *testing.T) {
 	space, _ := filled(t, 1000)
 	ctx, cancel := context.WithCancel(t.Context())
@@ -432,7 +432,8 @@ func TestScanKeepsItsView(t *testing.T) {
 	require.NoError(t, sc.Close())
 }
 
-// Changes keeps its initial view of every group, even if the rows are compacted and scrubbed meanwhile.
+// Space.Changes keeps reading from its initial view of every group, even if the rows are compacted and scrubbed
+// during the call.
 func TestChangesKeepTheirView(t *testing.T) {
 	space, stores := filled(t, 10)
 	next := int64(2)
@@ -494,7 +495,7 @@ func TestCompactionOfOneIsOfAll(t *testing.T) {
 	}
 }
 
-// A key count that was cached for a paginated list is not returned once its revision is compacted.
+// A paginated list caches a key count. Once the count's revision is compacted, the cache must not return it.
 func TestCountsAreCompacted(t *testing.T) {
 	space, _ := filled(t, 10)
 	page := &evaluate.Range{Key: []byte("/"), End: []byte("0"), Limit: 5, Revision: 30}

@@ -23,17 +23,17 @@ var (
 	ErrExists = errors.New("lease already exists")
 	// ErrTTLTooLarge means that the requested TTL exceeds MaxTTL.
 	ErrTTLTooLarge = errors.New("too large lease TTL")
-	// ErrNotPrimary means that only the primary can serve the request. It had no effect, and may be
-	// sent to the new primary.
+	// ErrNotPrimary means that this Lessor is not the primary, and so cannot serve the request. The request had no
+	// effect, and may be sent to the new primary.
 	ErrNotPrimary = errors.New("not a primary lessor")
 )
 
 const (
 	defaultCheckpointInterval = 5 * time.Minute
 	defaultRetryInterval      = 500 * time.Millisecond
-	// defaultMaxExpiriesPerSecond is etcd's value. etcd can revoke 1000 leases per second. It spreads
-	// expiries after a leader change at three quarters of that rate, which leaves room for leases that
-	// expire normally.
+	// defaultMaxExpiriesPerSecond is the same as in etcd, which can revoke 1000 leases per second. After a leader
+	// change, etcd spreads out the expiries so that they use only three quarters of that rate. The last quarter is
+	// left for leases that expire normally.
 	defaultMaxExpiriesPerSecond = 750
 	// maxCheckpointsPerSecond bounds the rate of the checkpoints that Promote schedules.
 	maxCheckpointsPerSecond = 1000
@@ -112,6 +112,7 @@ type lease struct {
 	// pos is the lease's index in each queue.
 	// Invariant: pos[q] < 0, or queues[q].items[pos[q]] is the lease.
 	pos [numQueues]int32
+	// revoking is set once Expired has returned the lease.
 	// Invariant: if revoking is set, this member is the primary and the lease is not in the byCheckpoint queue.
 	revoking bool
 	// checkpointing is set by DueCheckpoints and cleared by CheckpointDone.
@@ -205,11 +206,12 @@ func (le *Lessor) Checkpointed(id, remaining int64) {
 	}
 }
 
-// Promote makes this member the primary. Each lease gets the time that was left at its last checkpoint, plus extension.
-// A lease without a checkpoint gets its full TTL, plus extension. Promote delays expiries further if their rate would
-// exceed MaxExpiriesPerSecond.
+// Promote makes this member the primary, and resets each lease's remaining time. The new time is extension plus
+// the time left at the lease's last checkpoint, or extension plus the full TTL if there is no checkpoint. If
+// leases would then expire faster than MaxExpiriesPerSecond, Promote delays some of them further.
 //
-// REQUIRES: all entries of earlier leaders are applied. Otherwise one of their revocations could be applied later.
+// REQUIRES: all entries of earlier leaders are applied. Otherwise an earlier leader's revocation could be
+// applied after Promote.
 func (le *Lessor) Promote(extension time.Duration) {
 	le.mu.Lock()
 	defer le.mu.Unlock()
@@ -325,7 +327,7 @@ func (le *Lessor) Leases() []int64 {
 	return ids
 }
 
-// entry is a copy of a lease's sort key, so that sorting a million leases does not chase pointers.
+// entry holds a copy of a lease's sort key, so that sorting a million leases needs no pointer chasing.
 type entry struct {
 	due   time.Duration
 	id    int64

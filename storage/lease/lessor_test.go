@@ -92,8 +92,8 @@ func TestRenewWaits(t *testing.T) {
 	}
 }
 
-// A renewal extends the lease at once, even while Renew waits for a checkpoint. That checkpoint is then out of date, so
-// Renew must return reset=true.
+// If a checkpoint of the lease is in flight, Renew waits for it, but must extend the lease before it waits. The
+// renewal makes the checkpoint out of date, so Renew must return reset=true.
 func TestRenewWaitsForCheckpoint(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		clk := clock.NewManual(time.Unix(0, 0))

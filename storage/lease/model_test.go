@@ -29,8 +29,8 @@ type model struct {
 type modelLease struct {
 	ttl, remaining int64
 	expiry         time.Duration
-	lost           bool          // returned by Expired
-	retry          time.Duration // time at which Expired returns a lost lease again; set to forever during a revocation
+	lost           bool          // Expired has returned this lease
+	retry          time.Duration // when Expired returns this lease again; forever while it is being revoked
 	checkpoint     time.Duration // when the next checkpoint is due; forever if none is scheduled
 	out, unsettled bool
 	// promised is the earliest time at which the lease may expire, given its last acknowledged renewal.
@@ -260,8 +260,8 @@ func runModel(t *testing.T, seed uint64) bool {
 				require.Nil(t, wait)
 				require.Equal(t, l.ttl, ttl)
 				require.Equal(t, l.remaining > 0 || l.unsettled, reset)
-				// If reset is true, Renew's caller must apply a checkpoint of 0. Sometimes simulate a failure to apply
-				// it. The client then gets an error, so the renewal guarantees nothing.
+				// If Renew returned reset == true, its caller must apply a checkpoint of 0. Sometimes simulate that
+				// this step fails. The client then gets an error, so the renewal guarantees nothing.
 				if reset && rng.IntN(3) == 0 {
 					break
 				}
@@ -304,7 +304,8 @@ func runModel(t *testing.T, seed uint64) bool {
 			settle(failed, !failed || rng.IntN(2) == 0)
 
 		case op < 97:
-			// Complete the checkpoint in flight first. A real member also applies its log before a new primary starts.
+			// End the checkpoint that is in flight before the demotion. A real member likewise applies its log before
+			// a new primary starts.
 			settle(true, rng.IntN(2) == 0)
 			le.Demote()
 			m.demote()

@@ -13,13 +13,13 @@ type Remaining struct{ ID, Seconds int64 }
 // If reset is true, the caller must apply a checkpoint of 0 for this lease before it acknowledges
 // the renewal. Otherwise the next primary would use an earlier checkpoint with less time.
 //
-// The caller must also confirm that this member still leads core. A round of heartbeats that begins after Renew returns
-// confirms this, and so does applying the checkpoint of 0. The confirmation ensures that Promote runs on another member
-// only after the renewal.
+// The caller must also confirm that this member still leads core. That proves that no other member ran Promote
+// before the renewal. There are two ways to confirm: a round of heartbeats that begins after Renew returns, or
+// applying the checkpoint of 0.
 //
-// A lease whose time is up can be renewed until Expired returns it, because its keys still exist.
-// After that, Renew waits until the revocation is applied and returns ErrNotFound. If this member
-// is demoted first, it returns ErrNotPrimary, because the lease may live on at the next primary.
+// A lease whose time is up still has its keys, so it can be renewed until a call of Expired has returned the
+// lease. After that, Renew waits until the revocation is applied, and then returns ErrNotFound. If this member
+// is demoted during the wait, Renew returns ErrNotPrimary, because the lease may live on at the next primary.
 func (le *Lessor) Renew(ctx context.Context, id int64) (ttl int64, reset bool, err error) {
 	for {
 		ttl, reset, wait, err := le.renew(id)
@@ -50,9 +50,8 @@ func (le *Lessor) renew(id int64) (ttl int64, reset bool, wait <-chan struct{}, 
 	now := le.now()
 	le.expireAtLocked(l, after(now, seconds(l.ttl)))
 	if l.checkpointing {
-		// The lease is now renewed in memory, but a checkpoint from before the renewal is still in flight. Renew's
-		// caller may have to clear the lease's checkpoint by applying a checkpoint of 0. The older checkpoint could
-		// overwrite that 0, so wait for it first.
+		// The lease is now renewed in memory, but an older checkpoint is still in flight. Wait for that checkpoint.
+		// Renew's caller may have to apply a checkpoint of 0, and the older checkpoint could otherwise overwrite it.
 		return 0, false, le.waitingLocked(id), nil
 	}
 	if l.pos[byCheckpoint] < 0 {
@@ -91,7 +90,8 @@ func (le *Lessor) Wait(ctx context.Context) error {
 	}
 }
 
-// sleep waits for d. It returns sooner if new work is scheduled before then, or if ctx is done.
+// sleep waits for the duration d. It returns early if ctx is done, or if new work is scheduled for an earlier
+// time.
 func (le *Lessor) sleep(ctx context.Context, d time.Duration) error {
 	timer := le.clock.NewTimer(d)
 	defer timer.Stop()
@@ -160,8 +160,8 @@ func (le *Lessor) DueCheckpoints(limit int) []Remaining {
 		case left <= 0:
 			// The lease's time is up, so it needs no checkpoint. If a late renewal comes, renew schedules one.
 		case left >= l.effectiveTTL():
-			// The lease has been renewed. Even without this checkpoint, a new primary would not extend the lease beyond
-			// the time that it has left now. So skip the checkpoint.
+			// Skip the checkpoint, because the lease has been renewed. A new primary would give the lease its
+			// effective TTL, which is no more than the lease has left now.
 			le.planCheckpointLocked(l, now)
 		default:
 			l.checkpointing = true

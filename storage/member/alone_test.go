@@ -29,8 +29,8 @@ func TestRestartAlone(t *testing.T) {
 		return m
 	}
 	m := open(clock.Real{})
-	// The log records a new commit index only together with later entries. Write concurrently, so that there are
-	// such entries.
+	// A new commit index is written to the log only along with a later entry. Put concurrently, so that new entries
+	// are still being appended when earlier ones commit.
 	var puts sync.WaitGroup
 	for range 20 {
 		puts.Go(func() {

@@ -46,7 +46,8 @@ type replica struct {
 	name  string
 	log   *group.Log
 	store *mvcc.Store
-	// laggards tracks the followers that catch up from a snapshot. The leader retains log entries for them.
+	// laggards tracks the followers that are catching up from a snapshot. The leader retains the log entries that
+	// they will need after the snapshot.
 	laggards laggards
 	// receiving counts the snapshots being received.
 	receiving atomic.Int64
@@ -112,7 +113,7 @@ func (be *backend) flushState() error {
 	}
 	flushed, err := be.state.AsyncFlush()
 	if err != nil {
-		return fmt.Errorf("member: flush: %w", err)
+		return fmt.Errorf("member: cannot flush the database to disk: %w", err)
 	}
 	select {
 	case <-flushed:
@@ -131,8 +132,8 @@ func (be *backend) stores() []*mvcc.Store {
 	return stores
 }
 
-// maxCompacted returns the highest compacted revision among the key space and the groups' stores. Versions below that
-// revision may be missing.
+// maxCompacted returns the highest compacted revision that the key space or any group's store reports. Versions
+// below that revision may be missing.
 func (be *backend) maxCompacted() int64 {
 	compacted := be.space.Compacted()
 	for _, s := range be.stores() {

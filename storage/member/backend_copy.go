@@ -13,8 +13,8 @@ const (
 	// copyCacheBytes is the size of the block cache for a copy of the state. A scan reads each block once, so a
 	// small cache is enough.
 	copyCacheBytes = 4 << 20
-	// A state smaller than 1/smallShare of the block cache is scanned in place. Copying it would take longer than the
-	// scan.
+	// If the state is smaller than 1/smallShare of the block cache, withCopy scans the live state. Making a copy
+	// would take longer than the scan.
 	smallShare = 16
 )
 
@@ -55,7 +55,8 @@ func (be *backend) withCopiedStores(fn func([]*mvcc.Store) error) error {
 	})
 }
 
-// copyState makes a copy of the state from hard links, and opens it. The caller must close db and then call remove.
+// copyState copies the state's files by hard-linking them, and opens the copy. The caller must close db and
+// then call remove.
 func (be *backend) copyState() (db *engine.DB, remove func() error, err error) {
 	dir, err := be.linkState()
 	if dir == "" {
@@ -89,7 +90,7 @@ func (be *backend) linkState() (dir string, err error) {
 // removeCheckpoints removes the checkpoints that an earlier process has left.
 func (be *backend) removeCheckpoints() error {
 	if err := be.dir.checkRemoved(checkpointsName, be.cfg.FS.RemoveAll(be.dir.checkpointsDir())); err != nil {
-		return fmt.Errorf("member: remove old checkpoints: %w", err)
+		return fmt.Errorf("member: cannot remove old checkpoints: %w", err)
 	}
 	return nil
 }

@@ -111,8 +111,8 @@ func (bk *backups) checkpoint(ctx context.Context) (_ *Checkpoint, err error) {
 		if c.dir, err = bk.backend.linkState(); err != nil {
 			return nil, err
 		}
-		// Read the compacted revision only after the state's files are linked. This ensures that the linked files have
-		// every version above that revision.
+		// Read the compacted revision only after the state's files are linked. Any compaction that has deleted
+		// versions from these files is then at or below c.Compacted.
 		c.Compacted = bk.backend.maxCompacted()
 		noBulkDeletes := bk.backend.noBulkDeleteAfter(c.Revision) && mvcc.ReplacedIn(bk.backend.stores()) == replaced
 		if c.Compacted <= c.Revision && (noBulkDeletes || tries >= maxBulkTries) {
@@ -160,13 +160,13 @@ func (bk *backups) count() int {
 func (c *Checkpoint) list() error {
 	names, err := c.backups.cfg.FS.List(c.dir)
 	if err != nil {
-		return fmt.Errorf("member: checkpoint: %w", err)
+		return fmt.Errorf("member: cannot list the files of the backup checkpoint: %w", err)
 	}
 	there := map[string]bool{}
 	for _, name := range names {
 		info, err := c.backups.cfg.FS.Stat(c.backups.cfg.FS.PathJoin(c.dir, name))
 		if err != nil {
-			return fmt.Errorf("member: checkpoint: %w", err)
+			return fmt.Errorf("member: cannot stat a file of the backup checkpoint: %w", err)
 		}
 		there[name] = true
 		c.Files = append(c.Files, CheckpointFile{name, info.Size()})
@@ -213,15 +213,15 @@ func (c *Checkpoint) Sum(ctx context.Context, f CheckpointFile) (sum [sha256.Siz
 			break
 		}
 		if err = errors.Join(err, ctx.Err()); err != nil {
-			return sum, read, fmt.Errorf("member: checkpoint: %s: %w", f.Name, err)
+			return sum, read, fmt.Errorf("member: cannot compute the checksum of %s in the backup checkpoint: %w", f.Name, err)
 		}
 	}
 	if read != f.Size {
-		return sum, read, fmt.Errorf("member: checkpoint: %s has %d bytes, expected %d", f.Name, read, f.Size)
+		return sum, read, fmt.Errorf("member: file %s in the backup checkpoint has %d bytes, expected %d", f.Name, read, f.Size)
 	}
 	sum = [sha256.Size]byte(hash.Sum(nil))
-	// Cache only the sums of tables, which are immutable. Other files have the same name in every checkpoint, but may
-	// have different content.
+	// Cache only the checksums of Pebble's table and blob files, which are immutable. Any other file may have
+	// different content in each checkpoint, under the same name.
 	if strings.HasSuffix(f.Name, ".sst") || strings.HasSuffix(f.Name, ".blob") {
 		s.mu.Lock()
 		defer s.mu.Unlock()
@@ -241,7 +241,7 @@ func (c *Checkpoint) remove() error {
 		return nil
 	}
 	if err := c.backups.cfg.FS.RemoveAll(c.dir); err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return fmt.Errorf("member: remove checkpoint: %w", err)
+		return fmt.Errorf("member: cannot remove the backup checkpoint: %w", err)
 	}
 	c.dir = ""
 	return nil

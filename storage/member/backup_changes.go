@@ -24,23 +24,25 @@ type lineage struct {
 	Cluster uint64          `json:"cluster"`
 	Routes  string          `json:"routes"`
 	Origin  json.RawMessage `json:"origin"`
-	// Moment holds the last timestamped revision at or before the mark, and its time in Unix milliseconds.
+	// Moment holds two values: the last revision at or before the mark that has a timestamp, and that timestamp in
+	// Unix milliseconds.
 	//
-	// Two clusters that were restored from the same backup can have equal Cluster and Origin fields. So can one
-	// cluster before and after a rollback. The Moment field tells them apart, even after a compaction.
+	// Cluster and Origin are not enough to identify a history. They can be equal for two clusters that were
+	// restored from the same backup, or for one cluster before and after a rollback. Moment tells such histories
+	// apart, even after a compaction.
 	Moment [2]int64 `json:"moment"`
 	// Leases is the position in the member's leaseJournal at which the next change set starts. This field plays no
 	// part in identifying the cluster's history, so checkMark ignores it.
 	Leases leaseCursor `json:"leases"`
 }
 
-// mark returns the mark of a closed revision. If rev is compacted, it returns mvcc.ErrCompacted and a mark
-// without a sum.
+// mark returns the backup.Mark of a closed revision. If rev is compacted, it returns mvcc.ErrCompacted and a
+// Mark without a checksum.
 //
 // REQUIRES: the caller has called env.hold.
-// REQUIRES: the caller took the lease cursor before it chose rev. Otherwise a lease change might appear only in
-// a change set that ends before a full backup. A restore from that backup skips such sets, and would miss the
-// change.
+// REQUIRES: the caller took the lease cursor before it chose rev. Otherwise a restore from a full backup could
+// miss a lease change. The change might be only in a change set that ends before the backup, and the restore
+// skips such sets.
 func (bk *backups) mark(ctx context.Context, rev int64, leases leaseCursor) (backup.Mark, error) {
 	mark := backup.Mark{Revision: rev}
 	l := lineage{Cluster: bk.id.ClusterID, Routes: bk.id.Routes, Origin: bk.backend.origin.encode(), Leases: leases}
@@ -75,7 +77,8 @@ func (bk *backups) mark(ctx context.Context, rev int64, leases leaseCursor) (bac
 	return mark, err
 }
 
-// checkMark returns ErrDiverged unless the given mark belongs to this cluster's history, at or before revision head.
+// checkMark checks that the given mark belongs to this cluster's history, and that its revision is at most
+// head. Otherwise it returns ErrDiverged.
 func (bk *backups) checkMark(ctx context.Context, theirs backup.Mark, head int64) error {
 	if theirs.Revision > head || theirs.Revision < mvcc.FirstRevision {
 		return ErrDiverged
@@ -119,11 +122,12 @@ func (m *Member) CheckMark(ctx context.Context, mark backup.Mark) error {
 	return m.reading(ctx, func(ctx context.Context) error { return m.backups.checkMark(ctx, mark, head) })
 }
 
-// WriteChanges writes a change set to out. The set starts at the given mark, and includes every write acknowledged
-// before the call.
+// WriteChanges writes a change set to out. The set starts at the given mark, and includes every write
+// acknowledged before the call.
 //
-// If some of the changes are compacted and allowGap is true, the set has a gap. If allowGap is false, WriteChanges
-// returns mvcc.ErrCompacted instead. It writes nothing if it returns mvcc.ErrCompacted or ErrDiverged.
+// Some of the changes may already be compacted. In that case, WriteChanges writes a set with a gap if allowGap
+// is true, and returns mvcc.ErrCompacted otherwise. If the error is mvcc.ErrCompacted or ErrDiverged, nothing
+// has been written to out.
 func (m *Member) WriteChanges(ctx context.Context, after backup.Mark, allowGap bool, out io.Writer) error {
 	for {
 		leases := m.backups.leases.journal.cursor()
@@ -173,7 +177,8 @@ func (bk *backups) writeChanges(ctx context.Context, head backup.ChangesHead, le
 	if err != nil {
 		return err
 	}
-	// The state may include lease changes after the cursor. The next change set repeats them, which is harmless.
+	// The state may include lease changes that are newer than the lease cursor in head.To. The next change set
+	// repeats these changes, which is harmless.
 	state, err := bk.backupState(&head)
 	if err != nil {
 		return err

@@ -237,8 +237,9 @@ func (c changesClock) Now() time.Time {
 	return c.Real.Now()
 }
 
-// TestLeaseDuringChanges grants a lease while a change set is being written. The next change set must contain
-// the lease too. A full backup may be taken at the same time, and a restore from it would skip the first set.
+// TestLeaseDuringChanges grants a lease while a change set is being written. Both that change set and the next
+// one must contain the lease. The next one needs it because a full backup may be taken at the same time as the
+// first set. A restore from that backup would skip the first set.
 func TestLeaseDuringChanges(t *testing.T) {
 	var m *member.Member
 	grant := sync.OnceFunc(func() { do(t, m, &evaluate.LeaseGrant{ID: 1, TTL: 100}) })

@@ -15,7 +15,7 @@ const maxJournaledLeases = 1 << 17
 // leaseJournal keeps recent lease grants, checkpoints and revocations in memory. Leases have no revisions, so without
 // the journal every change set would have to list all leases. Recording starts when the first cursor is taken.
 type leaseJournal struct {
-	mu sync.Mutex // guards the fields below; no lock is taken after it
+	mu sync.Mutex // guards the fields below; no other lock is taken while it is held
 	// id is random, so a journal never accepts another journal's cursor. It is "" until cursor is called.
 	id string
 	// first is the position of changes[0].
@@ -30,7 +30,7 @@ type leaseCursor struct {
 }
 
 // add appends the new state of a lease.
-// REQUIRES: the change is applied to core's store.
+// REQUIRES: the change has already been applied to core's store.
 func (j *leaseJournal) add(l mvcc.Lease) {
 	j.mu.Lock()
 	defer j.mu.Unlock()

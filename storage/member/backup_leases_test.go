@@ -13,7 +13,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// leasesAfter returns the leases in the change set after a mark, and the set's head.
+// leasesAfter fetches the change set that starts after the given mark, and returns its leases and its head.
 func leasesAfter(t *testing.T, m *member.Member, after backup.Mark) ([]mvcc.Lease, backup.ChangesHead) {
 	t.Helper()
 	var changes bytes.Buffer
@@ -76,13 +76,14 @@ func TestSegmentsCarryChangedLeases(t *testing.T) {
 	require.NoError(t, m.Close())
 }
 
-// TestRestoredKeysHaveTheirLeases restores keys whose leases are not in the last complete segment.
+// TestRestoredKeysHaveTheirLeases checks that restored keys have their leases, even if the last complete
+// segment does not list those leases.
 func TestRestoredKeysHaveTheirLeases(t *testing.T) {
 	fs := engine.NewMem()
 	m, r := start(t, engine.NewMem(), nil), repositoryOn(t, fs)
 	mark := backUp(t, m, fs).Mark
-	// Lose the segment that contains this grant. A grant takes no revision, so the loss leaves no gap in the
-	// revisions.
+	// Simulate the loss of the segment that contains this grant. A grant does not create a revision, so the loss
+	// leaves no gap in the revisions.
 	do(t, m, &evaluate.LeaseGrant{ID: 1, TTL: 1000})
 	_, lost := leasesAfter(t, m, mark)
 	mark = lost.To

@@ -201,7 +201,7 @@ func TestBackupIsIncremental(t *testing.T) {
 	for _, f := range last.Files {
 		stored[f.SHA] = true
 	}
-	// Pebble may still be rewriting tables. Once it has finished, a backup adds almost nothing.
+	// Pebble may still be rewriting tables, so repeat the backup until it adds almost nothing.
 	ctx, cancel := context.WithTimeout(t.Context(), patience)
 	defer cancel()
 	for settled := false; !settled; {
@@ -285,7 +285,7 @@ func TestBackupRefusesOtherRoutes(t *testing.T) {
 		Dir:   "data", FS: data, Name: "a", InitialCluster: "a=http://127.0.0.1:2380",
 		PeerURLs: []string{"http://127.0.0.1:2380"}, Routes: routes,
 	})
-	require.ErrorContains(t, err, "--resource-groups or --etcd-prefix differs from the backup's")
+	require.ErrorContains(t, err, "--resource-groups or --etcd-prefix does not match the backup")
 	_, err = data.Stat("data")
 	require.ErrorIs(t, err, os.ErrNotExist)
 }

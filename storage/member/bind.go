@@ -39,7 +39,8 @@ func bindDir(ctx context.Context, dir *DataDir, cfg Config) (Identity, error) {
 	}
 	if cfg.ForceNewCluster {
 		// Do not create a new member: if --data-dir is mistyped, clients would be served by an empty cluster.
-		return Identity{}, fmt.Errorf("--force-new-cluster: %s holds no member: correct --data-dir, or restore a snapshot there (pebbledash snapshot restore)", cfg.Dir)
+		return Identity{}, fmt.Errorf("--force-new-cluster: %s contains no member data: check --data-dir, or restore a "+
+			"snapshot into that directory (pebbledash snapshot restore)", cfg.Dir)
 	}
 	if err != nil {
 		return Identity{}, err
@@ -97,7 +98,8 @@ func checkNew(ctx context.Context, cfg Config, initial InitialCluster, self Init
 	}
 	for _, m := range answer.Members {
 		if m.ID == self.ID && hasServed(m) {
-			// The data directory is empty, so the member has lost its votes and the writes that it acknowledged.
+			// The member has served before, but its data directory is empty. So it has lost its votes and the writes
+			// that it acknowledged.
 			return errBootstrapped(m)
 		}
 	}
@@ -109,11 +111,11 @@ func checkNew(ctx context.Context, cfg Config, initial InitialCluster, self Init
 	return sameRoutes(cfg, answer)
 }
 
-// checkNotMeantToJoin returns an error if this member should join a running cluster, but its flags describe a
-// new cluster.
+// checkNotMeantToJoin returns an error if this member's flags describe a new cluster, although the member
+// ought to join a running one.
 //
-// If the new cluster can still form, checkNotMeantToJoin returns nil. The wrong flags may then be another
-// member's, and one member with wrong flags must not keep the others from starting.
+// If the new cluster can still form, checkNotMeantToJoin returns nil. In that case it may be another member
+// that has the wrong flags, and one misconfigured member must not keep the others from starting.
 func checkNotMeantToJoin(running joinAnswer, self InitialMember, others []string) error {
 	if !slices.ContainsFunc(running.Members, hasServed) {
 		return nil
@@ -122,7 +124,7 @@ func checkNotMeantToJoin(running joinAnswer, self InitialMember, others []string
 	var pairs []string
 	for _, m := range running.Members {
 		if hasServed(m) && slices.ContainsFunc(m.PeerURLs, func(u string) bool { return slices.Contains(self.PeerURLs, u) }) {
-			return nil // The new cluster replaces the running one, member by member.
+			return nil // This member reuses an old member's URL: the new cluster is replacing the running one.
 		}
 		for _, u := range m.PeerURLs {
 			pairs = append(pairs, cmp.Or(m.Name, self.Name)+"="+u)
@@ -142,7 +144,8 @@ func checkNotMeantToJoin(running joinAnswer, self InitialMember, others []string
 // sameRoutes returns an error if the configured routes differ from the cluster's.
 func sameRoutes(cfg Config, answer joinAnswer) error {
 	if flags := cfg.Routes.String(); answer.Routes != flags {
-		return fmt.Errorf("--resource-groups or --etcd-prefix differs from the cluster's; all members must use the same values: the cluster has the routes %q, but the flags specify %q",
+		return fmt.Errorf("this member's --resource-groups or --etcd-prefix does not match the cluster: the cluster "+
+			"assigns keys to raft groups as %q, but the flags specify %q; use the same values on all members",
 			answer.Routes, flags)
 	}
 	return nil
@@ -152,6 +155,7 @@ func sameRoutes(cfg Config, answer joinAnswer) error {
 func hasServed(m Info) bool { return len(m.ClientURLs) > 0 }
 
 func errBootstrapped(m Info) error {
-	return fmt.Errorf("member %s has already been bootstrapped, but its data directory is empty; it must not rejoin with its old identity: remove it (etcdctl member remove %s), and add it anew",
+	return fmt.Errorf("member %s has already been bootstrapped, but its data directory is empty, so it cannot rejoin "+
+		"with its old identity: remove the member (etcdctl member remove %s), and add it again",
 		FormatID(m.ID), FormatID(m.ID))
 }

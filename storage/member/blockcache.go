@@ -9,8 +9,8 @@ import (
 )
 
 const (
-	// The block cache may always use the sum of three amounts: leastCacheBytes, the size of two memtables, and the
-	// store's size divided by cachedShare. The last amount is for indexes and filters.
+	// The block cache is always allowed at least leastCacheBytes, plus the size of two memtables, plus
+	// 1/cachedShare of the store's size. The share of the store's size is meant for indexes and filters.
 	leastCacheBytes = 16 << 20
 	cachedShare     = 16
 

@@ -82,7 +82,8 @@ func TestBulkDeletes(t *testing.T) {
 	}
 }
 
-// TestBulkDeletesWait: the log lists each deleted key until all members can read the bulk format.
+// TestBulkDeletesWait checks that the bulk format is used only once all members can read it. Until then, the
+// log entry of a delete lists each deleted key.
 func TestBulkDeletesWait(t *testing.T) {
 	reads := map[string]group.Formats{"b": group.TimeFormats}
 	c := newCluster(t, 3, func(cfg *member.Config) {
@@ -123,8 +124,8 @@ func attached(t *testing.T, n *node, id int64) [][]byte {
 	return keys
 }
 
-// TestAnswersAreBounded: a forwarded request whose answer is too long to send fails without effect. The same
-// request succeeds if it is sent directly to the leader.
+// TestAnswersAreBounded checks that a forwarded request fails, and has no effect, if its answer is too long to
+// send back. The same request succeeds if it is sent directly to the leader.
 func TestAnswersAreBounded(t *testing.T) {
 	c := newCluster(t, 3, func(cfg *member.Config) {
 		steady(cfg)

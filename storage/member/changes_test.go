@@ -31,8 +31,8 @@ type mortals struct {
 	lost int
 }
 
-// newMortals starts a cluster with the given number of founding members. Each optional function can modify the
-// members' Config.
+// newMortals starts a cluster with the given number of founding members. Any further arguments are functions
+// that modify each member's Config.
 func newMortals(t *testing.T, lost, founders int, more ...func(*member.Config)) *mortals {
 	t.Helper()
 	c := &mortals{dead: map[string]*atomic.Bool{}, lost: lost}
@@ -141,7 +141,8 @@ var crashes = map[string]int{"killed": 0, "power lost": 100}
 func TestMajorityBehindAPromotion(t *testing.T) {
 	for name, lost := range crashes {
 		t.Run(name, func(t *testing.T) {
-			// reconfig.noteChange gives up after one election timeout. Use a long timeout, so that it can finish.
+			// Use a long election timeout. reconfig.noteChange gives up after one such timeout, and must have time to
+			// finish.
 			c := newMortals(t, lost, 1, steady)
 			a := c.nodes[0]
 			b := c.joined(a, true)
@@ -183,8 +184,9 @@ func TestFounderDoesNotElectItself(t *testing.T) {
 	}
 }
 
-// TestTwoOfFive grows a cluster from three members to five, and then crashes two founders. After restarting, the two
-// must not elect a leader. They are no longer a majority, and have missed acknowledged writes.
+// TestTwoOfFive grows a cluster from three members to five, and then crashes two of the original three. When
+// these two restart, they must not elect a leader: they are no longer a majority, and they have missed
+// acknowledged writes.
 func TestTwoOfFive(t *testing.T) {
 	for name, lost := range crashes {
 		t.Run(name, func(t *testing.T) {

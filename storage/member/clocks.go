@@ -10,16 +10,17 @@ import (
 	"github.com/pebbledash/pebbledash/storage/peer"
 )
 
-// clocks tracks the offsets of the other members' clocks. The offsets let this member compare another member's
-// timestamp with the current time on that member. Members exchange their times when they connect.
+// clocks tracks the offsets of the other members' clocks. With these offsets, this member can tell the current
+// time on another member, and compare it with a timestamp from that member. Members exchange their times when
+// they connect.
 //
-// A member reads its wall clock once at startup, and from then on adds the elapsed monotonic time. So the offsets stay
-// valid if a wall clock is adjusted.
+// A member reads its wall clock once at startup, and from then on adds the elapsed monotonic time. So the
+// offsets stay valid if a wall clock is adjusted.
 type clocks struct {
 	*env
 	network *network
 
-	mu sync.Mutex // guards ahead; no lock is taken after it
+	mu sync.Mutex // guards the map below; no other lock is taken while it is held
 	// ahead maps each member's ID to how far its clock is ahead of this member's.
 	ahead map[uint64]time.Duration
 }
@@ -69,7 +70,7 @@ func (ck *clocks) ask(ctx context.Context, id uint64) (time.Duration, error) {
 		return 0, err
 	}
 	if len(reply) != 8 {
-		return 0, errors.New("member: bad answer to a time request")
+		return 0, errors.New("member: another member sent a malformed response when asked for its time")
 	}
 	// Assume that the other member read its clock halfway through the call.
 	between := asked.Add(ck.now().Sub(asked) / 2)

@@ -8,8 +8,8 @@ import (
 )
 
 const (
-	// closeLimit bounds the duration of Close, which mostly flushes the state. If the flush does not finish, the
-	// next start replays the missing entries from the log.
+	// closeLimit bounds the duration of Close. Close spends most of its time flushing the state. If the flush
+	// does not finish, the next start replays the missing entries from the log.
 	closeLimit = 20 * time.Second
 	// failedLimit bounds the wait for goroutines to exit after the member has failed or Open was cancelled.
 	failedLimit = 3 * time.Second
@@ -51,7 +51,7 @@ func (m *Member) Close() error {
 			m.stop()
 			return m.close()
 		}))
-		m.stop() // The task above may be stuck in the handover, before its own m.stop.
+		m.stop() // The task may be stuck in the handover, and not have called m.stop.
 	})
 	return err
 }
@@ -61,7 +61,7 @@ func (m *Member) awaitClosed(closed *task) error {
 	defer limit.Stop()
 	failed := m.failed
 	if errors.Is(m.Err(), ErrRemoved) {
-		failed = nil // Removal is not a failure of the databases, so wait for them to close as usual.
+		failed = nil // Removal is not a database failure, so wait for a normal close.
 	}
 	select {
 	case <-closed.done:

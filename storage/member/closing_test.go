@@ -63,8 +63,8 @@ func openOn(ctx context.Context, t *testing.T, fs engine.FS, clk clock.Clock) (*
 	})
 }
 
-// A start fails with a clear error, no matter at which write the disk becomes full. The next start succeeds once
-// there is free space.
+// If the disk fills up at any write during a start, the start fails with a clear error. The next start succeeds
+// once there is free space.
 func TestStartOnAFullDisk(t *testing.T) {
 	disk := killed(t)
 	refused := 0
@@ -119,7 +119,7 @@ func (s *silence) inject(op errorfs.Op) error {
 	return nil
 }
 
-// A start can be cancelled while the disk hangs. The directory is unlocked when the disk responds again.
+// Open can be cancelled while the disk hangs. The data directory stays locked until the disk responds again.
 func TestStartOnASilentDisk(t *testing.T) {
 	disk, quiet := killed(t), newSilence()
 	fs := engine.WrapFaulty(disk, errorfs.InjectorFunc(func(op errorfs.Op) error {
@@ -178,8 +178,8 @@ func TestStopWhileFlushesFail(t *testing.T) {
 		c.Fatal = func(err error) { failed <- err }
 	})
 	full.Store(true)
-	// Write more data than fits in the memtables. The values are large enough to be stored apart from their keys. With
-	// such values Pebble retries a failed flush.
+	// Write more data than fits in the memtables. The values are large enough that Pebble stores them apart from
+	// their keys. This matters because Pebble retries a failed flush that contains such values.
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
 	var writers sync.WaitGroup

@@ -745,7 +745,7 @@ func TestMinority(t *testing.T) {
 	res, err := n.Read(t.Context(), &evaluate.Range{Key: []byte("k")}, true, member.TableVersion{})
 	require.NoError(t, err)
 	require.Equal(t, "1", string(res.KVs[0].Value))
-	// An unacknowledged write may still take effect.
+	// Restore the quorum. The write that failed above may still take effect.
 	c.open(c.nodes[0])
 	require.Contains(t, []string{"1", "2"}, n.get("k"))
 	n.put("k", "3")
@@ -807,7 +807,7 @@ func TestRoutesAreChecked(t *testing.T) {
 	require.NoError(t, err)
 	ours := c.routes
 	c.routes = route.CoreOnly()
-	added.refused("--resource-groups or --etcd-prefix differs from the cluster's; all members must use the same values")
+	added.refused("--resource-groups or --etcd-prefix does not match the cluster: the cluster assigns keys to raft groups as")
 	c.routes = ours
 	c.open(added)
 	require.Equal(t, "x", added.get("/registry/pods/p"))
@@ -821,7 +821,7 @@ func TestRoutesAreChecked(t *testing.T) {
 	for _, routes := range []*route.Table{other, route.CoreOnly()} {
 		c.routes = routes
 		for _, n := range c.nodes {
-			n.refused("was created with different --resource-groups or --etcd-prefix, and these cannot be changed")
+			n.refused("was created with a different --resource-groups or --etcd-prefix (stored: ")
 		}
 	}
 	c.routes = ours
@@ -837,7 +837,7 @@ func TestJoinIsRefused(t *testing.T) {
 	_, _, err := c.nodes[0].MemberAdd(t.Context(), []string{added.url}, true)
 	require.NoError(t, err)
 	stranger := c.add(true)
-	added.refused("--initial-cluster names a member that the cluster does not have")
+	added.refused("--initial-cluster lists a member that is not in the cluster")
 	c.nodes = c.nodes[:2]
 	_ = stranger.listener.Close()
 	first := c.nodes[0]
@@ -848,7 +848,7 @@ func TestJoinIsRefused(t *testing.T) {
 	c.nodes = []*node{first, added}
 	c.open(added)
 
-	// A member that has served cannot rejoin without its data.
+	// A member that has already served clients cannot rejoin after losing its data.
 	c.eventually(func() bool {
 		return !slices.ContainsFunc(first.Members(), func(i member.Info) bool { return len(i.ClientURLs) == 0 })
 	}, "a member did not publish its client URLs")

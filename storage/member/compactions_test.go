@@ -33,8 +33,8 @@ func TestPublishedBeforeCompacted(t *testing.T) {
 	require.EqualValues(t, 11, l.Compacted())
 }
 
-// A compaction takes effect and is acknowledged once all revisions up to it are applied. It does not wait for a
-// later compaction that is already decided.
+// A compaction takes effect and is acknowledged as soon as all revisions up to its own are applied. This holds
+// even if a later compaction has already been decided and is still waiting.
 func TestCompactionsOneAfterAnother(t *testing.T) {
 	l := newLagging(t)
 	l.apply(0, 20, &mvcc.Outcome{})

@@ -82,7 +82,8 @@ func (cp *comparer) compareSelf(ctx context.Context) (Comparison, error) {
 	}
 }
 
-// compareSelfAt compares this member with the first majority that answers.
+// compareSelfAt compares this member's data at revision rev with the data of the other members. The first
+// members that answer are enough if they form an agreeing majority.
 func (cp *comparer) compareSelfAt(ctx context.Context, rev int64) (Comparison, error) {
 	members := cp.membership.list()
 	for minAgreeing := len(members)/2 + 1; ; minAgreeing = len(members) {
@@ -90,7 +91,8 @@ func (cp *comparer) compareSelfAt(ctx context.Context, rev int64) (Comparison, e
 		if err != nil || len(again.otherCompaction) == 0 {
 			return c, err
 		}
-		// Fall back to comparing the live keys. If no majority agrees on them, repeat with all members.
+		// Some members have a different compacted revision, so compare only their live keys. If no majority agrees
+		// on the live keys, repeat the comparison with all members.
 		c, err = cp.compareLive(ctx, c, again.otherCompaction, again.limit)
 		if err != nil || minAgreeing == len(members) || len(c.Compared) >= minAgreeing && len(c.Different) == 0 {
 			return c, err
@@ -123,7 +125,7 @@ func (cp *comparer) compareAt(
 		c.Missing = append(c.Missing, i.ID)
 		calls.Go(func() {
 			if !cp.network.isConnected(i.ID) {
-				<-hashing.Done() // Ask later: the member may be starting, and connect while we hash.
+				<-hashing.Done() // Ask after our own hash is done. A starting member may have connected by then.
 			}
 			res, err := cp.hashOf(asking, i.ID, rev)
 			answers <- hashAnswer{res, i.ID, err}
@@ -135,15 +137,15 @@ func (cp *comparer) compareAt(
 	if err != nil {
 		return Comparison{}, recheck{}, err
 	}
-	// Allow the other members twice the time that this member took, plus the request timeout. They began when
-	// this member did, so the timer counts took only once.
+	// Allow the other members twice this member's hashing time, plus the request timeout. One hashing time has
+	// already elapsed, so the timer covers only the remainder.
 	took := cp.cfg.Clock.Since(began)
 	again := recheck{limit: 2*took + cp.requestTime()}
 	limit := cp.cfg.Clock.NewTimer(took + cp.requestTime())
 	defer limit.Stop()
 	hashes := map[uint64]uint32{cp.id.MemberID: own.Hash}
-	// Stop early once minAgreeing members agree, including this one. For now, count a member with a different compacted
-	// revision as agreeing. Its live keys are compared later.
+	// Stop early once at least minAgreeing members agree, counting this member. A member with a different
+	// compacted revision counts as agreeing for now. Its live keys are compared later.
 	for left, equal := len(c.Missing), 1; left > 0 && equal+len(again.otherCompaction) < minAgreeing; {
 		select {
 		case <-limit.C():
@@ -207,7 +209,7 @@ func (cp *comparer) serveHash(ctx context.Context, payload []byte) ([]byte, erro
 		rev, hash = live.Revision, cp.hasher.hashLive
 	}
 	if rev <= 0 {
-		return nil, errors.New("member: bad revision in a hash request")
+		return nil, errors.New("member: a hash request has an invalid revision")
 	}
 	// This member may lag behind the caller, so wait until it has reached rev.
 	wait, cancel := cp.bounded(ctx)

@@ -12,10 +12,10 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// If two members have different compacted revisions, their checksums cannot be compared. Such a difference is
-// usually brief, but it persists if the members began with different states. As a fallback, the members compare
-// only the keys that are live at one revision. A compaction at or below that revision does not affect those
-// keys.
+// Two members cannot compare their checksums if their compacted revisions differ. The difference is usually
+// brief, but it persists if the members began with different states. As a fallback, the members compare only
+// the keys that are live at a chosen revision. This works because a compaction at or below that revision does
+// not affect those keys.
 
 // liveQuestion is a payload of methodHash. It asks for the checksum of the live keys. A member that runs an
 // older release answers with an error. The JSON encoding is part of the protocol between members.
@@ -23,7 +23,8 @@ type liveQuestion struct {
 	Revision int64 `json:"live_at"`
 }
 
-// recheck lists the members that compareAt could not compare because they have compacted at another revision.
+// recheck lists the members that compareAt could not compare, because their compacted revision differs from
+// this member's.
 type recheck struct {
 	// otherCompaction lists the members that can read the compared revision, but have a different compacted revision.
 	otherCompaction []uint64
@@ -33,7 +34,8 @@ type recheck struct {
 	limit time.Duration
 }
 
-// note records an answer that could not be compared.
+// note takes an answer that could not be compared. If a compaction is the reason, note adds the answering
+// member to the matching list in r.
 func (r *recheck) note(a hashAnswer) {
 	switch {
 	case a.err == nil:

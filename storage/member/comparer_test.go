@@ -143,7 +143,7 @@ func TestCompareBesideHangingMember(t *testing.T) {
 	}
 }
 
-// A starting member can be compared with members that have a different compacted revision.
+// A member that is starting can compare its data with other members, even if their compacted revisions differ.
 func TestCompareSelfAcrossCompactions(t *testing.T) {
 	c := newCluster(t, 3, nil)
 	bad := c.nodes[0]

@@ -35,8 +35,8 @@ import (
 //	<dir>/checkpoints/  hard links for backups in progress
 //	<dir>/fixtures/     certificates of --auto-tls and --peer-auto-tls
 //
-// VERSION is created last: after state/ and the logs are created, but before any data is written to them. So a
-// directory without VERSION has no data, and the next start can initialize it again.
+// VERSION is created last. At that point state/ and the logs exist, but hold no data yet. So a directory
+// without VERSION has no data, and the next start can initialize it again.
 //
 // The names are part of the file format, and should not be changed.
 const (
@@ -61,8 +61,9 @@ const (
 	FixturesName = "fixtures"
 )
 
-// maxForeignFiles bounds the number of foreign files in a new data directory. RKE2, OpenShift and Bitnami's images keep
-// a few there. A directory with more, such as /etc, was probably given by mistake.
+// maxForeignFiles limits how many unrelated files a new data directory may already contain. RKE2, OpenShift and
+// the Bitnami images keep a few files there. A directory with more, such as /etc, was probably given by
+// mistake.
 const maxForeignFiles = 10
 
 // dirMode is the mode that etcd uses. It keeps other users from reading keys and values.
@@ -97,7 +98,7 @@ func (id Identity) check() error {
 		return errors.New("the name, cluster ID or member ID is missing")
 	}
 	if id.Routes == "" {
-		return errors.New("the routes are missing")
+		return errors.New("the table that assigns keys to raft groups is missing")
 	}
 	if _, err := route.Decode(id.Routes); err != nil {
 		return err
@@ -116,13 +117,14 @@ func (id Identity) check() error {
 			return fmt.Errorf("the peer URLs of member %q are invalid or unsorted", v.Name)
 		}
 		if v.ID == 0 || slices.Contains(ids, v.ID) || v.Name == "" || i > 0 && id.Voters[i-1].Name >= v.Name {
-			return errors.New("the initial members are invalid or unsorted")
+			return errors.New("the list of initial members is invalid: IDs must be unique and non-zero, and names must " +
+				"be unique, non-empty and sorted")
 		}
 		ids = append(ids, v.ID)
 		found = found || v.ID == id.MemberID && v.Name == id.Name
 	}
 	if !found || ClusterID(ids) != id.ClusterID {
-		return errors.New("the initial members do not match the cluster ID or this member")
+		return errors.New("the list of initial members does not include this member, or does not match the cluster ID")
 	}
 	return nil
 }
@@ -147,14 +149,14 @@ type DataDir struct {
 	newest group.Formats
 	// version is the content of VERSION. It is nil in a new directory.
 	version *versionFile
-	// others lists the files in a new directory that Pebbledash did not create.
+	// others lists the foreign files in a new data directory, that is, the files not created by Pebbledash.
 	others []string
 }
 
 // HoldsMember reports whether dir contains a member's VERSION file. The directory need not exist.
 //
-// If the file is missing, HoldsMember also checks that a new member could use dir. If not, it returns the
-// error that OpenDataDir would return.
+// If the file is missing and dir is unsuitable for a new member, HoldsMember returns the error that
+// OpenDataDir would return.
 func HoldsMember(dir string) (bool, error) {
 	if _, err := os.Stat(filepath.Join(dir, versionName)); !errors.Is(err, fs.ErrNotExist) {
 		return err == nil, err
@@ -175,7 +177,7 @@ func OpenDataDir(cfg DataDirConfig) (*DataDir, error) {
 		cfg.Logger = slog.New(slog.DiscardHandler)
 	}
 	if d.dir == "" {
-		return nil, errors.New("no data directory is given")
+		return nil, errors.New("no data directory specified")
 	}
 	// Inspect before writing anything, so that a foreign directory stays untouched.
 	version, err := d.inspect()
@@ -241,10 +243,10 @@ func (d *DataDir) CreatedBy() string {
 	return d.version.createdBy
 }
 
-// Bind durably stores the identity want in a new directory. In that case want must be complete.
+// Bind durably stores the given identity, if the directory is new. In that case the identity must be complete.
 //
-// If the directory already has an identity, Bind only checks that the non-zero fields of want match it. The
-// check ignores Voters and Joined: as in etcd, the initial members matter only at the first start.
+// If the directory already has an identity, Bind only checks that it matches the non-zero fields of the given
+// one. The check ignores Voters and Joined: as in etcd, the initial members matter only at the first start.
 func (d *DataDir) Bind(want Identity, createdBy string) (id Identity, created bool, err error) {
 	if d.version != nil {
 		if err := d.check(want); err != nil {
@@ -259,8 +261,8 @@ func (d *DataDir) Bind(want Identity, createdBy string) (id Identity, created bo
 		want.Voters = nil // Decoding yields nil, so an empty slice would not compare equal.
 	}
 	v := &versionFile{format: group.FirstFormats, identity: want, createdBy: createdBy}
-	// Only a founding member starts at LogFileFormats. A joining member takes the cluster's format level (see bindDir),
-	// so it can still be downgraded to the release that the other members run.
+	// Only a founding member starts at the format level LogFileFormats. A joining member takes the cluster's level
+	// (see bindDir), so that the member can still be downgraded to the release that the other members run.
 	if d.newest >= group.LogFileFormats && !want.Joined {
 		v.format = group.LogFileFormats
 	}
@@ -274,7 +276,8 @@ func (d *DataDir) Bind(want Identity, createdBy string) (id Identity, created bo
 // LogDir returns the directory of the log database. The raft logs are stored there until they are moved to LogFiles.
 func (d *DataDir) LogDir() string { return d.path(logName) }
 
-// LogFiles returns the directory of the raft log files, and reports whether the logs are there.
+// LogFiles returns the directory for the raft log files. It also reports whether the logs are stored in that
+// directory, rather than in LogDir.
 func (d *DataDir) LogFiles() (dir string, there bool, err error) {
 	dir = d.path(logFilesName)
 	if _, err := d.fs.Stat(dir); errors.Is(err, fs.ErrNotExist) || err == nil && d.Formats() < group.LogFileFormats {
@@ -284,7 +287,7 @@ func (d *DataDir) LogFiles() (dir string, there bool, err error) {
 	if err != nil || len(files) > 0 {
 		return dir, err == nil, err
 	}
-	// dir is empty, and may be just a mount point. Check whether the logs are still in LogDir.
+	// dir is empty, so it may be just a mount point. If LogDir is not empty, the logs have not been moved yet.
 	rows, err := d.holds(logName)
 	return dir, err == nil && len(rows) == 0, err
 }
@@ -311,7 +314,8 @@ func (d *DataDir) path(name string) string { return d.fs.PathJoin(d.dir, name) }
 func (d *DataDir) check(want Identity) error {
 	have := d.version.identity
 	mismatch := func(what, have, want string) error {
-		return fmt.Errorf("data directory %s belongs to another member: its %s is %s, but the flags specify %s; correct the flags, or give another data directory", d.dir, what, have, want)
+		return fmt.Errorf("data directory %s belongs to another member: its %s is %s, but the flags specify %s; "+
+			"correct the flags, or use a different data directory", d.dir, what, have, want)
 	}
 	switch {
 	case want.Name != "" && want.Name != have.Name:
@@ -321,7 +325,9 @@ func (d *DataDir) check(want Identity) error {
 	case want.MemberID != 0 && want.MemberID != have.MemberID:
 		return mismatch("member ID", FormatID(have.MemberID), FormatID(want.MemberID))
 	case want.Routes != "" && want.Routes != have.Routes:
-		return fmt.Errorf("data directory %s was created with different --resource-groups or --etcd-prefix, and these cannot be changed: use the original values, or bootstrap a new cluster with the new values and move the data there; the directory has the routes %q, but the flags specify %q",
+		return fmt.Errorf("data directory %s was created with a different --resource-groups or --etcd-prefix (stored: "+
+			"%q; flags: %q); these flags cannot be changed: use the original values, or bootstrap a new cluster with "+
+			"the new values and move the data there",
 			d.dir, have.Routes, want.Routes)
 	}
 	return nil
@@ -344,7 +350,7 @@ func (d *DataDir) inspect() (*versionFile, error) {
 		if err := errors.Join(err, serr); err != nil {
 			return nil, fmt.Errorf("cannot read data directory %s: %w", d.dir, err)
 		}
-		// Decide whether log/ counts as a log database. An empty log/ counts if state/ is empty too: both are empty
+		// hasRows is true if log/ counts as a log database. An empty log/ counts only if state/ is empty too, as it is
 		// before a joining member's first start. If state/ has data, an empty log/ is just a mount point.
 		hasRows := slices.Contains(names, logName) && (len(rows) > 0 || len(state) == 0)
 		lost := ""
@@ -383,14 +389,16 @@ func (d *DataDir) inspectNew(names []string) error {
 		case tempName, lockName, holderName, peersName, originName, lostAndFound, FixturesName:
 		case logName, logFilesName, stateName, checkpointsName, historyName:
 			if data, err := d.holds(name); err != nil || len(data) > 0 {
-				return fmt.Errorf("data directory %s has no %s, but %s/ is not empty (%s): refusing to open the data directory; empty it if you no longer need the data", d.dir, versionName, name, enumerate(data))
+				return fmt.Errorf("cannot open data directory %s: the %s file is missing, but %s/ contains data (%s); "+
+					"if you no longer need the data, empty the data directory", d.dir, versionName, name, enumerate(data))
 			}
 		default:
 			d.others = append(d.others, name)
 		}
 	}
 	if len(d.others) > maxForeignFiles {
-		return fmt.Errorf("%s is full of other files (%s), so it was probably given by mistake: use a dedicated data directory, such as %s",
+		return fmt.Errorf("%s contains many unrelated files (%s), so it is probably the wrong directory: use a "+
+			"dedicated data directory, such as %s",
 			d.dir, enumerate(d.others), d.path("pebbledash"))
 	}
 	return nil
@@ -448,7 +456,7 @@ func (d *DataDir) warnOfMode(logger *slog.Logger) {
 // makeDir durably creates the directory and its parents.
 func (d *DataDir) makeDir() error {
 	var parents []string
-	missing := 0 // how many parents get a new subdirectory
+	missing := 0 // number of parents that will get a new subdirectory
 	for at := d.dir; d.fs.PathDir(at) != at; at = d.fs.PathDir(at) {
 		parents = append(parents, d.fs.PathDir(at))
 		if !d.exists(at) {
@@ -469,8 +477,9 @@ func (d *DataDir) makeDir() error {
 	return nil
 }
 
-// cantSync reports whether err means that a directory cannot be synced because of its permissions or its
-// file system. An earlier process cannot have created an entry in such a directory, so no sync is needed.
+// cantSync reports whether err means that a directory's permissions or file system do not allow a sync. makeDir
+// ignores such an error for a parent that it has not changed: an earlier process cannot have created an entry
+// there either, so there is nothing to sync.
 func cantSync(err error) bool {
 	return errors.Is(err, fs.ErrPermission) || errors.Is(err, errors.ErrUnsupported) ||
 		errors.Is(err, syscall.EINVAL) || errors.Is(err, syscall.EROFS)
@@ -479,7 +488,8 @@ func cantSync(err error) bool {
 // create initializes the directory, and writes VERSION last.
 func (d *DataDir) create(v *versionFile) error {
 	content := v.encode()
-	// Check that v survives a round trip. It may not: JSON cannot hold invalid UTF-8, and a name may be too long.
+	// Check that content decodes back to v. This fails if the member name is too long, or is invalid UTF-8, which
+	// JSON cannot hold.
 	if again, err := decodeVersion(content, d.newest); err != nil || !reflect.DeepEqual(again, v) {
 		return fmt.Errorf("%s cannot store the member name %q, which may be too long or not valid UTF-8", versionName, v.identity.Name)
 	}
@@ -571,8 +581,10 @@ func (d *DataDir) takeLock() error {
 		d.lock = lock
 		return nil
 	}
-	// A lock held by another process yields a bare errno. A lock held by this process yields Pebble's own error. A
-	// *PathError means that LOCK cannot be created.
+	// The type of err shows why locking failed:
+	//   - a bare errno if another process holds the lock
+	//   - Pebble's own error if this process holds the lock
+	//   - a *PathError if LOCK cannot be created
 	var pathErr *fs.PathError
 	var errno syscall.Errno
 	held := !errors.As(err, &pathErr)

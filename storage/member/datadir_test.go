@@ -135,7 +135,7 @@ func TestDataDir(t *testing.T) {
 	}{
 		{testIdentity, ""},
 		{Identity{Name: "default"}, ""},
-		// The initial members are not checked again.
+		// On a restart, the initial members need not match the stored ones.
 		{Identity{Routes: testIdentity.Routes, Joined: true}, ""},
 		{Identity{Voters: []InitialMember{{7, "x", nil}}}, ""},
 		{Identity{Name: "infra0", ClusterID: testIdentity.ClusterID}, `its name is "default", but the flags specify "infra0"`},
@@ -149,23 +149,23 @@ func TestDataDir(t *testing.T) {
 			continue
 		}
 		require.EqualError(t, err, "data directory /var/lib/pebbledash belongs to another member: "+c.err+
-			"; correct the flags, or give another data directory")
+			"; correct the flags, or use a different data directory")
 	}
 	_, err = OpenDataDir(DataDirConfig{})
-	require.EqualError(t, err, "no data directory is given")
+	require.EqualError(t, err, "no data directory specified")
 }
 
-// The routes of the first start cannot be changed.
+// TestDataDirRoutes checks that the routes cannot be changed after the first start.
 func TestDataDirRoutes(t *testing.T) {
 	fsys := engine.NewMem()
 	d, _, err := openAndBind(fsys, testDir, testIdentity)
 	require.NoError(t, err)
 	require.NoError(t, d.Close())
 	_, _, err = openAndBind(fsys, testDir, Identity{Routes: "core=1"})
-	require.EqualError(t, err, "data directory /var/lib/pebbledash was created with different "+
-		"--resource-groups or --etcd-prefix, and these cannot be changed: use the original values, "+
-		"or bootstrap a new cluster with the new values and move the data there; "+
-		`the directory has the routes "etcd-prefix=/registry core=1 pods=2:/registry/pods,/registry/pods/", but the flags specify "core=1"`)
+	require.EqualError(t, err, "data directory /var/lib/pebbledash was created with a different --resource-groups or --etcd-prefix "+
+		`(stored: "etcd-prefix=/registry core=1 pods=2:/registry/pods,/registry/pods/"; flags: "core=1"); `+
+		"these flags cannot be changed: use the original values, "+
+		"or bootstrap a new cluster with the new values and move the data there")
 }
 
 // The identity survives a restart. The test covers a founder of a three-member cluster, and a member that
@@ -204,16 +204,16 @@ func TestDataDirRefuses(t *testing.T) {
 		{"etcd's WAL", "it has member/wal", map[string]string{"member/wal/0.tmp": ""}},
 		{"etcd's WAL beside others' files", "it has member/wal/0-0.wal", map[string]string{"config": "x", "member/wal/0-0.wal": ""}},
 		{
-			"a log without VERSION", "data directory /var/lib/pebbledash has no VERSION, but log/ is not empty (000002.log): refusing to open the data directory; empty it if you no longer need the data",
+			"a log without VERSION", "cannot open data directory /var/lib/pebbledash: the VERSION file is missing, but log/ contains data (000002.log); if you no longer need the data, empty the data directory",
 			map[string]string{"log/000002.log": "", "VERSION.tmp": testVersion},
 		},
 		{
-			"a home directory", "/var/lib/pebbledash is full of other files (f0, f1, f10, f2, f3 and 6 more), so it was probably given by mistake: use a dedicated data directory, such as /var/lib/pebbledash/pebbledash",
+			"a home directory", "/var/lib/pebbledash contains many unrelated files (f0, f1, f10, f2, f3 and 6 more), so it is probably the wrong directory: use a dedicated data directory, such as /var/lib/pebbledash/pebbledash",
 			crowd(11),
 		},
-		{"others' checkpoints", "checkpoints/ is not empty (epoch-1)", map[string]string{"checkpoints/epoch-1": ""}},
-		{"a state without VERSION", "state/ is not empty", map[string]string{"state/MANIFEST-000001": ""}},
-		{"a file in place of a directory", "log/ is not empty", map[string]string{"log": ""}},
+		{"others' checkpoints", "checkpoints/ contains data (epoch-1)", map[string]string{"checkpoints/epoch-1": ""}},
+		{"a state without VERSION", "state/ contains data", map[string]string{"state/MANIFEST-000001": ""}},
+		{"a file in place of a directory", "log/ contains data", map[string]string{"log": ""}},
 		{
 			"the log is gone", "data directory /var/lib/pebbledash is missing the subdirectory log/: restore the whole data directory from a backup, or remove the member and add it again with an empty data directory",
 			map[string]string{"VERSION": testVersion, "state/x": ""},
@@ -222,7 +222,7 @@ func TestDataDirRefuses(t *testing.T) {
 		{"the log files are gone, and log/ is a mount point", "is missing the subdirectory raft/", map[string]string{"VERSION": version(`"format": 1`, `"format": 6`, "46bebc5b", "1e9db2f8"), "state/x": "", "log/lost+found/x": ""}},
 		{"the state is gone", "is missing the subdirectory state/", map[string]string{"VERSION": testVersion, "log/x": ""}},
 		{
-			"newer", `data directory /var/lib/pebbledash was written by a newer Pebbledash (format 99, this binary knows 6; the directory was made by version "9.9.9"); refusing to open it: upgrade the binary`,
+			"newer", `data directory /var/lib/pebbledash was written by a newer Pebbledash (format 99, this binary knows 6; the directory was created by version "9.9.9"); refusing to open it: upgrade the binary`,
 			map[string]string{"VERSION": `{"format": 99, "created_by": "9.9.9", "cluster_id": 17, "shape": "round"}`},
 		},
 		{"empty VERSION", "/var/lib/pebbledash/VERSION is damaged, refusing to open the data directory: unexpected end of JSON input", map[string]string{"VERSION": ""}},
@@ -299,16 +299,16 @@ func TestVersionWithoutIdentity(t *testing.T) {
 		{"invalid syntax", func(j *versionJSON) { j.ClusterID = "" }},
 		{"invalid syntax", func(j *versionJSON) { j.MemberID = "xyz" }},
 		{"invalid syntax", func(j *versionJSON) { j.MemberID = "-1" }},
-		{"the routes are missing", func(j *versionJSON) { j.Routes = "" }},
+		{"the table that assigns keys to raft groups is missing", func(j *versionJSON) { j.Routes = "" }},
 		{`routes "pods" cannot be read`, func(j *versionJSON) { j.Routes = "pods" }},
 		{"this member joined an existing cluster", func(j *versionJSON) { j.Joined = true }},
-		{"the initial members do not match the cluster ID or this member", func(j *versionJSON) { j.Voters = nil }},
-		{"the initial members do not match the cluster ID or this member", func(j *versionJSON) { j.ClusterID = "1" }},
-		{"the initial members do not match the cluster ID or this member", func(j *versionJSON) { j.Voters[0].ID = "1" }},
-		{"the initial members do not match the cluster ID or this member", func(j *versionJSON) { j.Voters[0].Name = "other" }},
-		{"the initial members are invalid or unsorted", func(j *versionJSON) { j.Voters[0].ID = "0" }},
-		{"the initial members are invalid or unsorted", func(j *versionJSON) { j.Voters = append(j.Voters, j.Voters[0]) }},
-		{"the initial members are invalid or unsorted", func(j *versionJSON) {
+		{"the list of initial members does not include this member, or does not match the cluster ID", func(j *versionJSON) { j.Voters = nil }},
+		{"the list of initial members does not include this member, or does not match the cluster ID", func(j *versionJSON) { j.ClusterID = "1" }},
+		{"the list of initial members does not include this member, or does not match the cluster ID", func(j *versionJSON) { j.Voters[0].ID = "1" }},
+		{"the list of initial members does not include this member, or does not match the cluster ID", func(j *versionJSON) { j.Voters[0].Name = "other" }},
+		{"the list of initial members is invalid: IDs must be unique and non-zero, and names must be unique, non-empty and sorted", func(j *versionJSON) { j.Voters[0].ID = "0" }},
+		{"the list of initial members is invalid: IDs must be unique and non-zero, and names must be unique, non-empty and sorted", func(j *versionJSON) { j.Voters = append(j.Voters, j.Voters[0]) }},
+		{"the list of initial members is invalid: IDs must be unique and non-zero, and names must be unique, non-empty and sorted", func(j *versionJSON) {
 			j.Voters = append(j.Voters, voterJSON{"2", "a", []string{"http://a:1"}})
 		}},
 		{"invalid syntax", func(j *versionJSON) { j.Voters[0].ID = "" }},
@@ -372,7 +372,8 @@ func TestDataDirLeftovers(t *testing.T) {
 	}
 }
 
-// The leftovers of an attempt to found a cluster do not affect where a joining member keeps its logs.
+// TestDataDirLeftoverLogs joins a cluster from a directory with leftovers of an attempt to create a cluster.
+// The leftovers must not affect where the member keeps its logs.
 func TestDataDirLeftoverLogs(t *testing.T) {
 	fsys := engine.NewMem()
 	require.NoError(t, fsys.MkdirAll(testDir+"/raft", 0o700))
@@ -438,7 +439,7 @@ func TestDataDirCrash(t *testing.T) {
 	require.Greater(t, seen[false], 10)
 }
 
-// TestDataDirKilled simulates a kill of the first start at each of its file operations in turn. The second
+// TestDataDirKilled simulates killing a member during its first start, once at each file operation. The second
 // start must sync everything that the first start left unsynced, so that the directory survives a power loss.
 func TestDataDirKilled(t *testing.T) {
 	for last := 0; ; last++ {

@@ -12,13 +12,13 @@ import (
 // MaxCatchUpBytes exports maxCatchUpBytes.
 const MaxCatchUpBytes = maxCatchUpBytes
 
-// CatchUpBehind returns how far the log may be truncated. index is the applied index.
+// CatchUpBehind returns the index up to which the log may be truncated, given the applied index.
 func (c *Config) CatchUpBehind(log *group.Log, index uint64) uint64 {
 	return c.catchUpBehind(log, index)
 }
 
-// HeldBytes returns how many bytes of the log are kept for a replica that was sent a snapshot. The argument
-// behind is the snapshot's index.
+// HeldBytes returns how many bytes of the log are kept for a replica that was sent a snapshot at the given
+// index.
 func HeldBytes(log *group.Log, behind uint64) int64 {
 	r := replica{log: log}
 	r.laggards.all = map[uint64]*laggard{1: {to: 1, keepAfter: behind}}
@@ -36,7 +36,7 @@ func (m *Member) GroupLeaders() (ids []uint64) {
 // IsSilent reports whether another member has sent nothing for an election timeout.
 func (m *Member) IsSilent(id uint64) bool { return m.network.isSilent(id) }
 
-// CompactUnnoticed compacts core without waking the scrubber, as a received snapshot does.
+// CompactUnnoticed compacts core without waking the scrubber. A received snapshot has the same effect.
 func (m *Member) CompactUnnoticed(rev int64) { m.backend.core.store.Compact(rev) }
 
 // Scrubbed returns the revision up to which core has deleted its compacted versions.
@@ -51,7 +51,7 @@ func (m *Member) CountLeases(on bool) {
 	}
 }
 
-// Restored sends the member the notification that core sends after applying a snapshot.
+// Restored notifies the member as if core had just applied a snapshot.
 func (m *Member) Restored() { observer{m, 0}.Restored(m.backend.core.store.Applied()) }
 
 // CachedBytes returns the size of the state's block cache.

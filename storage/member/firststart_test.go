@@ -11,8 +11,9 @@ import (
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
-// A member is refused if its flags describe a new cluster although the cluster is already running. The data directory
-// stays uninitialized, so the operator only has to correct the flags.
+// TestJoinWithoutStateExisting starts a member with the flags for a new cluster, although the cluster is
+// already running. The member must be refused. Its data directory must stay uninitialized, so that the operator
+// only has to correct the flags.
 func TestJoinWithoutStateExisting(t *testing.T) {
 	c := newCluster(t, 1, steady)
 	first, second := c.nodes[0], c.add(false)

@@ -33,8 +33,8 @@ func (be *backend) forceNewCluster() error {
 		}
 		alone = alone && len(others[i]) == 0
 	}
-	// Refuse if a group has applied a multi-group change that is not yet in core's log. Such a group has received a
-	// snapshot that is newer than this member's replica of core.
+	// Refuse if a group has applied a multi-group change that is not yet in core's log. This happens if the group
+	// has received a snapshot that is newer than this member's replica of core.
 	last, _ := be.core.log.LastIndex()
 	for _, r := range be.replicas {
 		if r.store.Applied().Completed > last {
@@ -54,12 +54,15 @@ func (be *backend) forceNewCluster() error {
 			return err
 		}
 	}
-	be.cfg.Logger.Warn("this member is now the only member of its cluster; remove --force-new-cluster before the next start; before you start the other members, delete their data directories and add them again")
+	be.cfg.Logger.Warn("this member is now the only member of its cluster; remove --force-new-cluster before the next " +
+		"start; to bring the other members back, delete their data directories, add them to the cluster again, and " +
+		"only then start them")
 	return nil
 }
 
-var errHalfRestored = errors.New("--force-new-cluster: this member was being restored, and its groups are at different points in time:" +
-	" use the flag on another member, or restore a snapshot (pebbledash snapshot restore)")
+var errHalfRestored = errors.New("cannot use --force-new-cluster on this member: an unfinished restore left its raft " +
+	"groups at different points in time; use the flag on another member, or restore a snapshot (pebbledash snapshot " +
+	"restore)")
 
-var errNotSole = errors.New("--force-new-cluster: this member was removed, was being removed, or was not completely added:" +
-	" use the flag on another member, or restore a snapshot (pebbledash snapshot restore)")
+var errNotSole = errors.New("--force-new-cluster: this member never finished joining its cluster, or was fully or " +
+	"partly removed from it; use the flag on another member, or restore a snapshot (pebbledash snapshot restore)")

@@ -15,8 +15,9 @@ import (
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
-// --force-new-cluster is refused if some groups have applied a snapshot and core has not. The ID of a multi-group
-// change is its index in core's log, and core would reuse IDs that those groups have already seen.
+// --force-new-cluster is refused if some groups have applied a snapshot but core has not. The reason is that a
+// multi-group change uses its index in core's log as its ID. Core is behind, so it would hand out IDs that the
+// other groups have already seen.
 func TestForceNewClusterAmidRestore(t *testing.T) {
 	routes, err := route.Parse(route.DefaultResourceGroups, "/registry")
 	require.NoError(t, err)
@@ -81,5 +82,5 @@ func TestForceNewClusterAmidRestore(t *testing.T) {
 		n.close()
 	}
 	lags.fs, force, holdsCore = crashed, "c", false
-	require.ErrorContains(t, lags.open(), "this member was being restored")
+	require.ErrorContains(t, lags.open(), "an unfinished restore left its raft groups at different points in time")
 }

@@ -95,7 +95,7 @@ func TestForceNewClusterIsRefused(t *testing.T) {
 	require.NoError(t, err)
 	c.stopped(gone)
 	force = gone.name
-	gone.refused("--force-new-cluster: this member was removed, was being removed, or was not completely added")
+	gone.refused("--force-new-cluster: this member never finished joining its cluster, or was fully or partly removed from it")
 }
 
 // --force-new-cluster refuses an empty data directory, so that the member does not serve an empty store.
@@ -104,7 +104,7 @@ func TestForceNewClusterNeedsData(t *testing.T) {
 	for range 3 {
 		c.add(false)
 	}
-	c.nodes[0].refused("data holds no member: correct --data-dir")
+	c.nodes[0].refused("data contains no member data: check --data-dir")
 	for _, n := range c.nodes[1:] {
 		require.NoError(t, n.listener.Close())
 	}

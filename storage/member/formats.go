@@ -63,8 +63,8 @@ func (fm *formats) load() error {
 	if err != nil {
 		return err
 	}
-	// Usually the data directory already has this level. It can have an older one if this member joined through a
-	// lagging member, which reported an outdated level.
+	// Record the level in the data directory. Usually it is recorded already. But if this member joined through a
+	// lagging member, it may have been given an outdated level.
 	if err := fm.bind(level); err != nil {
 		return err
 	}
@@ -133,7 +133,7 @@ func (fm *formats) maybeRaise(ctx context.Context) error {
 	defer fm.reconfig.end()
 	for _, i := range fm.membership.list() {
 		if _, err := fm.ask(ctx, i.ID, level); err != nil {
-			return fmt.Errorf("member %s: %w", FormatID(i.ID), err)
+			return fmt.Errorf("member %s did not confirm the new format level: %w", FormatID(i.ID), err)
 		}
 	}
 	version, _, err := fm.records.get(formatsTable)
@@ -191,7 +191,8 @@ func (fm *formats) checkJoiner(ctx context.Context, theirs group.Formats) error 
 		level = fm.level()
 	}
 	if theirs < level {
-		return fmt.Errorf("the cluster writes format level %d, but this binary reads only up to level %d: upgrade it to the version of the other members", level, theirs)
+		return fmt.Errorf("the cluster uses data format %d, but this binary supports only formats up to %d; upgrade "+
+			"this member to the same version as the others", level, theirs)
 	}
 	return nil
 }

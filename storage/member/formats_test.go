@@ -50,7 +50,7 @@ func TestFormats(t *testing.T) {
 		}
 	}
 	a, b, d := c.nodes[0], c.nodes[1], c.nodes[2]
-	for _, n := range c.nodes { // First the format level rises to the newest one that all can read.
+	for _, n := range c.nodes { // First wait for the newest format level that all members can read.
 		c.eventually(func() bool { return n.Formats() == older }, "the level does not rise")
 	}
 
@@ -75,7 +75,7 @@ func TestFormats(t *testing.T) {
 	_, _, err := a.MemberAdd(t.Context(), []string{e.url}, true)
 	require.NoError(t, err)
 	reads["d"] = older
-	e.refused("upgrade it to the version of the other members")
+	e.refused("upgrade this member to the same version as the others")
 	reads["d"], reads["b"] = newer, newer
 	c.open(b, e)
 	require.Equal(t, newer, e.Formats())

@@ -121,9 +121,9 @@ func (wp *writePath) takeAnswers(calls []*peer.AsyncCall) {
 	if len(done) > 0 {
 		wp.backend.line.Saw(newest)
 		wp.pending.add(done)
-		wp.releaseAnswers() // The closed revision may have arrived before the answer.
+		wp.releaseAnswers() // This member may already have reached the answers' revisions.
 		if wp.stopCtx.Err() != nil {
-			wp.failAnswers() // The member may have stopped before the answers were added.
+			wp.failAnswers() // An earlier failAnswers may have missed the answers just added.
 		}
 	}
 }
@@ -162,7 +162,7 @@ func (u *pendingAnswers) abandon(f *forwarded) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	f.abandoned = true
-	// Drop all abandoned writes in one pass, once the counter u.abandoned exceeds half the length of the list.
+	// Drop abandoned writes in one pass, once they may make up more than half of the list.
 	if u.abandoned++; u.abandoned > len(u.list)/2 {
 		u.list, u.abandoned = slices.DeleteFunc(u.list, isAbandoned), 0
 	}
@@ -183,7 +183,7 @@ func (u *pendingAnswers) add(fs []*forwarded) {
 	}
 }
 
-// takeUpTo removes and returns the writes that were answered at or before the given revision.
+// takeUpTo removes and returns the writes whose answers carry the given revision or a lower one.
 func (u *pendingAnswers) takeUpTo(revision int64) []*group.Proposal {
 	u.mu.Lock()
 	defer u.mu.Unlock()

@@ -250,9 +250,9 @@ func TestAbandonedWritesAreDropped(t *testing.T) {
 	c.same()
 }
 
-// TestDoForwards calls Do on a member that is not the sequencer. Once Do has returned, the change must be
-// readable on that member. The test checks this with a request whose answer is large. If the context has
-// already ended, Do must not send the request.
+// TestDoForwards calls Do on a member that is not the sequencer, and checks two things:
+//   - Once Do has returned, the change is readable on that member. This case uses a large answer.
+//   - If the context has already ended, Do does not send the request.
 func TestDoForwards(t *testing.T) {
 	c := newCluster(t, 3, func(cfg *member.Config) {
 		steady(cfg)

@@ -26,8 +26,8 @@ func (b hookContext) Value(key any) any {
 	return b.Context.Value(key)
 }
 
-// TestNoRevisionIsMissing checks that a failed transaction leaves no gap in the revisions. The transaction fails after
-// its put, with an answer that is too long. Meanwhile another group takes a write.
+// TestNoRevisionIsMissing checks that a failed transaction leaves no gap in the revisions. The transaction puts
+// a key, and then fails because its answer is too long. While it runs, another group accepts a write.
 func TestNoRevisionIsMissing(t *testing.T) {
 	leader := newCluster(t, 1, nil).leader()
 	first := leader.put("/registry/pods/p", strings.Repeat("v", 2000))

@@ -68,7 +68,7 @@ func (m *Member) MoveLeader(ctx context.Context, to uint64) error {
 }
 
 func (ho *handover) moveLeader(ctx context.Context, to uint64) error {
-	// Refuse a voter that is not ready, because all requests would wait for it.
+	// Refuse a voter that is not ready. If it became the sequencer, all requests would have to wait for it.
 	if to != ho.id.MemberID && (!ho.network.isConnected(to) || !ho.canBeSequencer(ctx, to)) {
 		if ctx.Err() != nil {
 			return ho.cause(ctx)
@@ -86,7 +86,7 @@ func (ho *handover) moveLead(ctx context.Context, to uint64) error {
 	defer cancel()
 	// Writes in flight at the end of an epoch have an unknown outcome. So let them finish first.
 	if resume, err := ho.seq.local.Rest(ctx); err == nil {
-		defer resume() // It does nothing if the epoch has ended.
+		defer resume() // If the epoch has ended, resume does nothing.
 	}
 	return ho.giveLead(ctx, to)
 }
@@ -151,8 +151,9 @@ func (ho *handover) announceStop(ctx context.Context, ids []uint64) {
 	told.Wait()
 }
 
-// serveLeaving handles another member's announcement that it is stopping. It returns once that member no longer
-// leads core, and has answered every call that this member sent to it as the sequencer.
+// serveLeaving handles the announcement that member id is stopping. It returns once both of these are true:
+//   - Member id no longer leads core.
+//   - Member id has answered all calls for the sequencer that this member has sent to it.
 func (ho *handover) serveLeaving(ctx context.Context, id uint64) error {
 	ho.network.leaving.Store(id, true)
 	for {
@@ -198,7 +199,7 @@ func (ho *handover) candidates(ctx context.Context) []uint64 {
 	if err != nil {
 		return nil
 	}
-	// NB: use isAway and not the Active flag of raft's progress, which is false for a moment after every election
+	// NB: use isAway, not the Active flag of raft's progress. That flag is briefly false after every election
 	// timeout.
 	ids = slices.DeleteFunc(ids, ho.network.isAway)
 	slices.SortStableFunc(ids, func(a, b uint64) int { return cmp.Compare(all[b].Match, all[a].Match) })

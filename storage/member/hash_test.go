@@ -35,7 +35,7 @@ func TestHashOfMuch(t *testing.T) {
 		require.InDelta(t, cached, n.CachedBytes(), 100_000)
 		return res
 	}
-	// EachVersion is called only to flush the memtables.
+	// Call EachVersion only for its side effect: it flushes the memtables.
 	require.NoError(t, n.EachVersion(t.Context(), func(*mvcc.Version) error { return nil }))
 	// A compaction must not change the hash at the compacted revision.
 	head, before := hash(0), hash(rev)

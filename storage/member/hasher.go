@@ -38,9 +38,8 @@ func (m *Member) HashKV(ctx context.Context, rev int64) (HashResult, error) {
 	return res, err
 }
 
-// hashNow is like HashKV, but always hashes the versions that exist now. If the last compaction was at rev,
-// HashKV may instead return a hash remembered from before the compaction, which a restart loses. The result of
-// hashNow is the same after a restart.
+// hashNow is like HashKV, but always hashes the versions that exist now, even if the last compaction was at
+// rev. So a restart does not change the result.
 func (hs *hasher) hashNow(ctx context.Context, rev int64) (HashResult, error) {
 	return hs.hashAt(ctx, rev, hs.hashCopy)
 }
@@ -95,7 +94,7 @@ func (hs *hasher) hashAt(
 	case rev <= 0:
 		rev = present
 	}
-	// The timeout applies only to this wait, because reading all keys may take arbitrarily long.
+	// Apply the timeout only to this wait. The hashing that follows reads all keys, and may take arbitrarily long.
 	wait, cancel := hs.bounded(ctx)
 	defer cancel()
 	if err := hs.backend.line.WaitClosed(wait, rev); err != nil {

@@ -12,8 +12,8 @@ import (
 )
 
 const (
-	// maxLag is how many committed entries may be unapplied in a healthy group. etcd refuses requests beyond the
-	// same limit.
+	// maxLag is the most committed but unapplied entries that a healthy group may have. etcd has the same limit,
+	// and refuses requests when it is exceeded.
 	maxLag = 5000
 	// minFreeBytes is the free disk space needed to write the log and flush the state.
 	minFreeBytes = 64 << 20
@@ -44,7 +44,7 @@ type Check struct {
 func (m *Member) Alive(key []byte) error {
 	_, err := heldReader{m.backend.space, m.env}.Get(key, m.backend.line.Complete(m.backend.groups))
 	if errors.Is(err, mvcc.ErrCompacted) {
-		return nil // Not a failure: a snapshot has moved one group ahead of the others.
+		return nil // Not a failure: the revision is compacted because a snapshot put one group ahead.
 	}
 	return err
 }
@@ -95,7 +95,7 @@ func (hl *health) proposalProblem(inFlight int64, stalled time.Duration) error {
 
 func (hl *health) closedProblem(closed, present int64, stalled time.Duration) error {
 	if closed < present && stalled >= hl.stallTimeout() {
-		return fmt.Errorf("the closed revision has been stuck at %d for %v; the current revision is %d", closed, stalled, present)
+		return fmt.Errorf("this member has been stuck at revision %d for %v; the current revision is %d", closed, stalled, present)
 	}
 	return nil
 }
@@ -116,7 +116,8 @@ func (hl *health) diskProblem() error {
 
 func (hl *health) stallTimeout() time.Duration { return stallTimeouts * hl.cfg.electionTimeout() }
 
-// stallCounter counts the ticks for which a position has not advanced towards its goal.
+// stallCounter counts the consecutive ticks during which a position has stood still without having reached its
+// goal.
 type stallCounter struct {
 	// lastPos is the position at the last tick. Only observe accesses it.
 	lastPos uint64

@@ -41,7 +41,7 @@ func (kh *keyHistory) open() error {
 	dir := kh.backend.dir.HistoryDir()
 	if kh.cfg.History == nil {
 		if err := kh.backend.dir.checkRemoved(historyName, kh.cfg.FS.RemoveAll(dir)); err != nil {
-			return fmt.Errorf("member: remove the history: %w", err)
+			return fmt.Errorf("member: cannot remove the history directory: %w", err)
 		}
 		return nil
 	}
@@ -100,8 +100,8 @@ func (kh *keyHistory) revisionAt(at Moment, fallback, head int64) (int64, error)
 	}
 	rev, known := head, head <= 1 // A new store has had no writes, so it needs no timestamps.
 	for _, r := range kh.backend.replicas {
-		// Find the group's first revision whose timestamp is after at.Time. Revisions are ordered across all groups,
-		// so the revision at at.Time must be lower than the one found.
+		// Find the group's first revision with a timestamp after at.Time. All groups share one order of revisions,
+		// so the result must be lower than that revision.
 		after, later, err := r.store.MomentAfter(at.Time)
 		if err != nil {
 			return 0, err
@@ -147,7 +147,8 @@ func (kh *keyHistory) timeOf(rev int64) (t time.Time, err error) {
 	return t, nil
 }
 
-// extent describes how far back the history reaches. If the extent has changed, versions may have been dropped.
+// extent describes how far back the history reaches. A reader compares the extents before and after its read:
+// if they differ, versions may have been dropped meanwhile.
 type extent struct {
 	// sinceRev is the revision from which the member has seen all changes without a gap.
 	sinceRev int64
@@ -176,8 +177,8 @@ func (kh *keyHistory) extent() (e extent) {
 	return e
 }
 
-// checkNotForgotten returns ErrForgotten if the history has lost versions that the response header h reports as
-// available. oldExtent is the history's extent before the read began.
+// checkNotForgotten returns ErrForgotten if the response header h reports versions as available, but the
+// history has since lost them. oldExtent is the history's extent before the read began.
 func (kh *keyHistory) checkNotForgotten(oldExtent extent, span mvcc.Span, h *VersionsHead) error {
 	if h.From == 0 || kh.extent() == oldExtent {
 		return nil
@@ -222,9 +223,9 @@ func (kh *keyHistory) setSince(span mvcc.Span, h *VersionsHead) (err error) {
 	return err
 }
 
-// Replaced reads from the history how many bytes of keys and values were replaced or deleted over time. It
-// calls fn once for each resource and each interval of length history.Step. The resource argument is the
-// resource's path below --etcd-prefix.
+// Replaced reports the size of the keys and values that were replaced or deleted, according to the history. It
+// calls fn once for each resource and each time interval of length history.Step. fn receives the start of the
+// interval, the resource's path below --etcd-prefix, and the size in bytes.
 //
 // If the member has no usable history, ok is false.
 func (m *Member) Replaced(ctx context.Context, fn func(begin time.Time, resource string, bytes int64)) (ok bool, err error) {

@@ -13,11 +13,12 @@ func newHistoryMetrics() historyMetrics {
 	}
 	return historyMetrics{
 		versions: desc("versions_total", "Versions that were added to the history."),
-		bytes:    desc("bytes_total", "Bytes of keys and values that were added to the history, before they are packed."),
+		bytes:    desc("bytes_total", "Bytes of keys and values added to the history, before compression."),
 		lost:     desc("failures_total", "Failures to add compacted versions to the history."),
-		slots:    desc("forgotten_slots_total", "Deletions of old history. Each removes a ten-minute slot or a part of one."),
-		disk:     desc("disk_bytes", "Size of the history on disk."),
-		limit:    desc("disk_limit_bytes", "Maximum size of the history on disk."),
+		slots: desc("forgotten_slots_total", "Number of times that old history was deleted. Each deletion removes "+
+			"up to ten minutes of history."),
+		disk:  desc("disk_bytes", "Size of the history on disk."),
+		limit: desc("disk_limit_bytes", "Maximum size of the history on disk."),
 	}
 }
 

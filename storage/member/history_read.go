@@ -47,9 +47,9 @@ type VersionsRequest struct {
 type VersionsHead struct {
 	// Revision is the newest revision. From and To are the revisions of the requested moments.
 	Revision, From, To int64
-	// Since is the revision at which this member's complete history begins. It is 0 if nothing is missing.
+	// Since is the revision from which this member's history is complete. It is 0 if no versions are missing.
 	Since int64
-	// SinceTime is the approximate time of that revision, or zero if unknown.
+	// SinceTime is the approximate time of the revision in the field Since, or zero if the time is unknown.
 	SinceTime time.Time
 	// Partly is true if the history does not cover some of the keys. The versions of those keys reach back only
 	// to the last compaction.
@@ -72,8 +72,8 @@ var (
 )
 
 const (
-	// versionsBytes is roughly the memory that a call of Versions uses. If the request has Few set, fewBytes
-	// applies instead.
+	// versionsBytes is the approximate memory budget of one call of Versions. If the request's Few field is set,
+	// the budget is fewBytes instead.
 	versionsBytes = 4 << 20
 	fewBytes      = 64 << 10
 )
@@ -93,8 +93,8 @@ func (kh *keyHistory) versions(ctx context.Context, r *VersionsRequest, begin fu
 	}
 	h := VersionsHead{Revision: head, To: head}
 	spans := []mvcc.Span{mvcc.SpanOf(r.Key, r.End)}
-	// For a single key, delay computing h.Since and calling begin until the first window has been read. That
-	// order makes h.Since valid for the versions in the window.
+	// For a single key, read the first window of versions before computing h.Since and calling begin. This order
+	// ensures that h.Since is valid for the versions in that window.
 	begun := !spans[0].Single() || len(r.Start) > 0 || r.Namespace != ""
 	var oldExtent extent
 	err = kh.reading(ctx, func(ctx context.Context) (err error) {
@@ -249,7 +249,7 @@ func prefixEnd(path []byte) []byte {
 	return end
 }
 
-// fill reads the versions of a window.
+// fill reads the versions that belong in the window w, and adds them to it.
 func (kh *keyHistory) fill(ctx context.Context, w *window, span mvcc.Span) error {
 	span.Key = w.lo.key
 	if span.Empty() {
@@ -292,6 +292,6 @@ func (kh *keyHistory) versionsOf(ctx context.Context, r *replica, span mvcc.Span
 		if !errors.Is(err, mvcc.ErrBulkDiffers) {
 			return err
 		}
-		_ = kh.backend.logMismatch(r, err) // Store.Versions added nothing to w, so a retry is safe.
+		_ = kh.backend.logMismatch(r, err) // A retry is safe: the failed call added nothing to w.
 	}
 }

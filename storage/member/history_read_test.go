@@ -198,8 +198,8 @@ func TestEachVersion(t *testing.T) {
 	require.InDelta(t, before, n.CachedBytes(), 100_000, "the cache has grown")
 }
 
-// TestVersionsForgotten compacts versions while they are read. With a history the reader gets all of them. Without
-// a history it gets an error.
+// TestVersionsForgotten runs a compaction during a read of versions. If the member keeps a history, the reader
+// still gets every version. Otherwise the read fails with ErrForgotten.
 func TestVersionsForgotten(t *testing.T) {
 	for _, with := range []bool{true, false} {
 		c := newCluster(t, 1, func(cfg *member.Config) {
@@ -243,8 +243,8 @@ type frozen struct {
 
 func (c *frozen) Now() time.Time { return c.now }
 
-// TestSinceWithinASecond checks that VersionsHead.Since lies after the versions that the history has dropped,
-// even if all versions have the same timestamp. The test freezes the clock to make the timestamps equal.
+// TestSinceWithinASecond checks that VersionsHead.Since is later than every version that the history has
+// dropped. This must hold even if all versions have the same timestamp, so the test freezes the clock.
 func TestSinceWithinASecond(t *testing.T) {
 	now := &frozen{now: clock.Real{}.Now()}
 	c := newCluster(t, 1, func(cfg *member.Config) { cfg.Clock = now })

@@ -8,7 +8,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// place is a position in the order of keys and, within a key, of revisions.
+// place is a position in a list of versions that is sorted by key and then by revision.
 type place struct {
 	key []byte
 	rev mvcc.Revision
@@ -40,8 +40,8 @@ type window struct {
 
 	// lastKey is the key that was last passed to window.wants.
 	lastKey []byte
-	// sawNewer and sawOlder record which versions of lastKey window.wants has seen. sawNewer is set for a
-	// version in (From, To], and sawOlder for a version at or before From.
+	// sawNewer is set once window.wants has seen a version of lastKey in (From, To]. sawOlder is set once it has
+	// seen a version of lastKey at or before From.
 	sawNewer, sawOlder bool
 }
 
@@ -60,8 +60,8 @@ func (w *window) has(key []byte, rev mvcc.Revision) (bool, error) {
 	return w.visible(key)
 }
 
-// wants reports whether the given version from a group's state should be read and passed to w.add. The caller
-// must call wants for the versions of each key in order, from the newest to the oldest.
+// wants reports whether the caller should read the given version from a group's state, and pass it to w.add.
+// REQUIRES: the calls for each key go from its newest version to its oldest.
 func (w *window) wants(key []byte, rev mvcc.Revision) (bool, error) {
 	if !bytes.Equal(key, w.lastKey) {
 		w.lastKey, w.sawNewer, w.sawOlder = append(w.lastKey[:0], key...), false, false
@@ -89,10 +89,11 @@ func (w *window) shows(i int) bool {
 	case i+1 < len(w.all):
 		return bytes.Equal(w.all[i+1].Key, v.Key)
 	}
-	return w.hasHi && bytes.Equal(w.hi.key, v.Key) // Is the key's next version in the next window?
+	return w.hasHi && bytes.Equal(w.hi.key, v.Key) // The key's next version may begin the next window.
 }
 
-// add adds a version. It returns history.ErrNextSlot if all later keys are outside the window.
+// add adds v if it is inside the window. If v's key is past the end of the window, add returns
+// history.ErrNextSlot.
 func (w *window) add(v *mvcc.Version) error {
 	if ok, err := w.has(v.Key, v.Rev); err != nil || !ok {
 		return err
@@ -106,8 +107,8 @@ func (w *window) add(v *mvcc.Version) error {
 	return nil
 }
 
-// shrink sorts the versions. It drops duplicates, and versions that were already replaced at From. If the rest still
-// exceeds the limit, shrink lowers hi to cut off the excess.
+// shrink sorts the versions. It drops duplicates, and versions that were replaced at or before revision
+// w.head.From. If the remaining versions exceed w.limit, shrink drops the excess and lowers w.hi accordingly.
 func (w *window) shrink() {
 	slices.SortFunc(w.all, func(a, b PastVersion) int { return place{a.Key, a.Rev}.compare(b.Key, b.Rev) })
 	kept := w.all[:0]
@@ -123,8 +124,9 @@ func (w *window) shrink() {
 		if len(kept) > 0 && w.bytes+v.size() > w.limit {
 			w.hi, w.hasHi = place{v.Key, v.Rev}, true
 			if v.Rev.Main <= w.head.From {
-				// v is not newer than From, but a later call to add may bring a version that had already replaced
-				// v at From. So leave all versions of this key to the next window.
+				// v is at or before revision From, so it may be the key's version at From. But a later call to
+				// w.add may bring a newer version that is also at or before From, and that supersedes v. So leave
+				// all versions of this key to the next window.
 				w.hi.rev = mvcc.Revision{}
 			}
 			break

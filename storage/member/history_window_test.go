@@ -75,8 +75,8 @@ func TestWindow(t *testing.T) {
 	require.Greater(t, windows, 900, "too few cases needed several windows")
 }
 
-// TestWindowOfChanges checks that unchanged keys are omitted, no matter where a window ends. Each version is in the
-// state, in the history, or in both.
+// TestWindowOfChanges checks that the windows omit every key that has not changed between From and To, no
+// matter where each window ends. The test places each version in the state, in the history, or in both.
 func TestWindowOfChanges(t *testing.T) {
 	cut := 0
 	for seed := range uint64(500) {

@@ -76,10 +76,11 @@ func ParseInitialCluster(value, token string) (InitialCluster, error) {
 
 	ids := make([]uint64, len(c.Members))
 	for i, m := range c.Members {
-		// Two members can get the same ID: it is a hash of the concatenated URLs, and different lists can concatenate
-		// to the same string. Also refuse the ID 0, which means "no member" in raft.
+		// Two members can get the same ID, because the ID is a hash of the member's concatenated URLs. Different
+		// lists of URLs can concatenate to the same string. Also refuse the ID 0, which means "no member" in raft.
 		if j := slices.Index(ids[:i], m.ID); j >= 0 || m.ID == 0 {
-			return InitialCluster{}, fmt.Errorf("error setting up initial cluster: the ID %s of member %q is zero or the same as another member's; change the peer URLs, from which the ID is computed", FormatID(m.ID), m.Name)
+			return InitialCluster{}, fmt.Errorf("error setting up initial cluster: cannot use ID %s for member %q: IDs "+
+				"must be unique and not zero; change the member's peer URLs to get a different ID", FormatID(m.ID), m.Name)
 		}
 		ids[i] = m.ID
 	}
@@ -162,7 +163,7 @@ func (c InitialCluster) CheckAdvertised(ctx context.Context, name string, advert
 // sameEndpoints returns an error that describes how two lists of URLs differ, or nil if they are equal.
 func sameEndpoints(ctx context.Context, a, b []string, resolve Resolver) error {
 	if len(a) != len(b) {
-		return fmt.Errorf("the lists have %d and %d URLs", len(a), len(b))
+		return fmt.Errorf("the two lists have different numbers of URLs: %d and %d", len(a), len(b))
 	}
 	plain := func(u *url.URL) (string, error) { return normalizeHost(u.Host), nil }
 	if differ(a, b, plain) == nil {
@@ -199,7 +200,7 @@ func differ(a, b []string, mapHost func(*url.URL) (string, error)) error {
 	}
 	for i := range lists[0] {
 		if lists[0][i] != lists[1][i] {
-			return fmt.Errorf("%q is not %q", lists[0][i], lists[1][i])
+			return fmt.Errorf("URL %q does not match %q", lists[0][i], lists[1][i])
 		}
 	}
 	return nil

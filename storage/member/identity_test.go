@@ -105,7 +105,7 @@ func TestInitialClusterErrors(t *testing.T) {
 		// The two URLs of m1, concatenated, equal the URL of m2. So both members get the same ID.
 		{
 			"m1=unix://a,m1=unix://b,m2=unix://aunix://b",
-			`error setting up initial cluster: the ID 730c4f07a1e4cc85 of member "m2" is zero or the same as another member's; change the peer URLs, from which the ID is computed`,
+			`error setting up initial cluster: cannot use ID 730c4f07a1e4cc85 for member "m2": IDs must be unique and not zero; change the member's peer URLs to get a different ID`,
 		},
 	} {
 		_, err := ParseInitialCluster(c.value, "etcd-cluster")
@@ -137,22 +137,22 @@ func TestCheckAdvertised(t *testing.T) {
 		{
 			"more in the cluster", "m1=http://a:1,m1=http://b:1",
 			[]string{"http://a:1"},
-			`--initial-cluster has m1=http://b:1 but missing from --initial-advertise-peer-urls=http://a:1 (the lists have 2 and 1 URLs)`,
+			`--initial-cluster has m1=http://b:1 but missing from --initial-advertise-peer-urls=http://a:1 (the two lists have different numbers of URLs: 2 and 1)`,
 		},
 		{
 			"more advertised", "m1=http://a:1",
 			[]string{"http://a:1", "http://b:1"},
-			`--initial-advertise-peer-urls has http://b:1 but missing from --initial-cluster=m1=http://a:1 (the lists have 1 and 2 URLs)`,
+			`--initial-advertise-peer-urls has http://b:1 but missing from --initial-cluster=m1=http://a:1 (the two lists have different numbers of URLs: 1 and 2)`,
 		},
 		{
 			"another scheme", "m1=https://m1.example:2380",
 			[]string{"http://192.0.2.1:2380"},
-			`--initial-cluster has m1=https://m1.example:2380 but missing from --initial-advertise-peer-urls=http://192.0.2.1:2380 ("https://192.0.2.1:2380" is not "http://192.0.2.1:2380")`,
+			`--initial-cluster has m1=https://m1.example:2380 but missing from --initial-advertise-peer-urls=http://192.0.2.1:2380 (URL "https://192.0.2.1:2380" does not match "http://192.0.2.1:2380")`,
 		},
 		{
 			"localhost is never resolved", "m1=http://localhost:24801",
 			[]string{"http://192.0.2.1:2380"},
-			`--initial-cluster has m1=http://localhost:24801 but missing from --initial-advertise-peer-urls=http://192.0.2.1:2380 ("http://localhost:24801" is not "http://192.0.2.1:2380")`,
+			`--initial-cluster has m1=http://localhost:24801 but missing from --initial-advertise-peer-urls=http://192.0.2.1:2380 (URL "http://localhost:24801" does not match "http://192.0.2.1:2380")`,
 		},
 		{
 			"unknown host", "m1=http://nowhere:1",
@@ -162,7 +162,7 @@ func TestCheckAdvertised(t *testing.T) {
 		{
 			"unix", "m1=unix://a",
 			[]string{"unix://b"},
-			`--initial-cluster has m1=unix://a but missing from --initial-advertise-peer-urls=unix://b ("unix://a" is not "unix://b")`,
+			`--initial-cluster has m1=unix://a but missing from --initial-advertise-peer-urls=unix://b (URL "unix://a" does not match "unix://b")`,
 		},
 	} {
 		t.Run(c.name, func(t *testing.T) {

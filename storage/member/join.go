@@ -33,7 +33,8 @@ type joinQuestion byte
 const (
 	// knownMembers asks for the members that the callee knows.
 	knownMembers joinQuestion = iota
-	// currentMembers asks for the sequencer's member list. The callee's own list may be stale, and lack the caller.
+	// currentMembers asks for the sequencer's member list, because the callee's own list may be too old to include
+	// the caller.
 	currentMembers
 )
 
@@ -84,7 +85,8 @@ func join(ctx context.Context, cfg Config, initial InitialCluster, self InitialM
 	for i, m := range answer.Members {
 		for _, u := range m.PeerURLs {
 			if _, ok := named[u]; !ok {
-				return Identity{}, joinAnswer{}, fmt.Errorf("member %s (%s) of the cluster has the peer URL %s, which --initial-cluster does not name: list exactly the cluster's members",
+				return Identity{}, joinAnswer{}, fmt.Errorf("member %s (%s) has peer URL %s, which is missing from "+
+					"--initial-cluster: the flag must list exactly the cluster's current members",
 					FormatID(m.ID), m.Name, u)
 			}
 			if slices.Contains(self.PeerURLs, u) {
@@ -102,7 +104,8 @@ func join(ctx context.Context, cfg Config, initial InitialCluster, self InitialM
 		return Identity{}, joinAnswer{}, err
 	}
 	if len(named) != countURLs(answer.Members) {
-		return Identity{}, joinAnswer{}, errors.New("--initial-cluster names a member that the cluster does not have: list exactly the cluster's members")
+		return Identity{}, joinAnswer{}, errors.New("--initial-cluster lists a member that is not in the cluster: the " +
+			"flag must list exactly the cluster's current members")
 	}
 	return Identity{
 		Name: cfg.Name, ClusterID: answer.ClusterID, MemberID: me.ID, Routes: answer.Routes, Joined: true,

@@ -23,8 +23,8 @@ const (
 	// minPause and maxPause bound the exponential backoff after a failed snapshot.
 	minPause = 500 * time.Millisecond
 	maxPause = 5 * time.Second
-	// After a failed snapshot, the backoff is extended to the duration of the attempt. maxCostlyPause limits this
-	// extended backoff.
+	// maxCostlyPause limits the backoff after a snapshot that took long to fail. Up to this limit, the backoff
+	// is at least as long as the failed attempt.
 	maxCostlyPause = time.Minute
 )
 
@@ -120,8 +120,8 @@ func (ls *laggards) isEmpty() bool {
 	return len(ls.all) == 0
 }
 
-// keptBehind returns an index such that the lagging replicas need the log entries after it. It returns
-// math.MaxUint64 if no replica needs any entries.
+// keptBehind returns the highest index up to which the log can be truncated without dropping entries that a
+// lagging replica needs. It returns math.MaxUint64 if no replica needs any entries.
 func (ls *laggards) keptBehind() uint64 {
 	ls.mu.Lock()
 	defer ls.mu.Unlock()
@@ -134,8 +134,9 @@ func (ls *laggards) keptBehind() uint64 {
 	return behind
 }
 
-// needsSnapshot reports whether the last snapshot sent to a replica failed in the given term. It returns false
-// while a snapshot is being sent, because the receiving member reports that state itself (serveReach).
+// needsSnapshot reports whether the last snapshot for a replica was sent in the given term and has failed.
+// While a snapshot is being sent, needsSnapshot returns false: the receiving member itself reports that it is
+// restoring (see serveReach).
 func (ls *laggards) needsSnapshot(id, term uint64) bool {
 	ls.mu.Lock()
 	defer ls.mu.Unlock()
@@ -154,7 +155,8 @@ func (ls *laggards) follow(progress map[uint64]group.Progress, caughtUpIndex uin
 		case !ok:
 			delete(ls.all, id)
 		case l.state == laggardSent:
-			// Keep the replica even if it is silent. The snapshot transfer may be delaying all its other messages.
+			// The snapshot is still being sent. Keep the laggard even if it is silent, because the transfer may be
+			// delaying all its other messages.
 		case pr.Match >= max(caughtUpIndex, l.keepAfter) || isGone(id):
 			delete(ls.all, id)
 		default:

@@ -34,8 +34,8 @@ type leadKeeper struct {
 	warnedSlow bool
 }
 
-// loop moves the leadership of every group to core's leader, or with SpreadLeaders to the group's home member. It also
-// runs the member's periodic checks.
+// loop moves the leadership of every group to the member that leads core. If SpreadLeaders is set, it moves
+// the leadership to each group's home member instead. loop also runs the member's periodic checks.
 func (g *leadKeeper) loop(ctx context.Context) {
 	ticker := g.cfg.Clock.NewTicker(g.cfg.TickInterval)
 	defer ticker.Stop()
@@ -84,9 +84,9 @@ func (g *leadKeeper) lookAt(i int, r *replica, leadsCore bool) {
 	isLost := func(id uint64) bool { return g.network.isAway(id) || !r.Replicas().Has(id) }
 	leaderless := s.Leader == 0 || isLost(s.Leader)
 	if !leaderless {
-		g.leader[i], g.ticksSinceMove[i] = s.Leader, max(g.ticksSinceMove[i], 0) // The group has a leader, so any election is over.
+		g.leader[i], g.ticksSinceMove[i] = s.Leader, max(g.ticksSinceMove[i], 0) // A leader exists, so stop waiting for an election.
 	} else if last := g.leader[i]; last != 0 && isLost(last) {
-		// The leader is lost, so stop waiting for any transfer that this member has requested from it.
+		// The leader is gone. If this member has asked it for a leadership transfer, stop waiting for that transfer.
 		g.leader[i], g.ticksSinceMove[i] = 0, g.cfg.ElectionTicks
 	}
 	if g.ticksSinceMove[i] < g.cfg.ElectionTicks/2 {
@@ -149,7 +149,7 @@ func (g *leadKeeper) checkDisk() {
 	if to := g.handover.successorNow(); to != 0 {
 		for _, r := range g.backend.replicas {
 			if r.Status().Leader == g.id.MemberID {
-				g.cfg.Logger.Warn("the log's disk has stalled; transferring leadership", "group", r.name, "to", FormatID(to))
+				g.cfg.Logger.Warn("a write to the raft log has stalled; transferring leadership", "group", r.name, "to", FormatID(to))
 				r.GiveLead(to)
 			}
 		}
@@ -168,7 +168,8 @@ func (g *leadKeeper) checkSequencer() {
 	}
 	g.waitTicks = 0
 	if to := g.handover.successorNow(); to != 0 {
-		g.cfg.Logger.Warn("this member leads the core group but cannot become the sequencer of all groups; transferring leadership", "to", FormatID(to))
+		g.cfg.Logger.Warn("this member leads the core group but cannot become the sequencer, which evaluates writes "+
+			"for all groups; transferring leadership", "to", FormatID(to))
 		g.backend.core.GiveLead(to)
 	}
 }
@@ -195,8 +196,8 @@ func (g *leadKeeper) onLost(id uint64) {
 
 // campaign starts elections in core until core has a leader other than lostLeader.
 func (g *leadKeeper) campaign(ctx context.Context, lostLeader uint64, rank int) {
-	// Give the other members a moment to notice that the leader is lost. Then wait one tick for each member of lower
-	// rank, to let that member win first.
+	// Give the other members a moment to notice that the leader is lost. Then wait one tick for each member of
+	// lower rank (a connected voter with a lower ID), so that those members get the first chance to win.
 	wait := g.cfg.TickInterval / 10
 	wait += time.Duration(rank) * g.cfg.TickInterval
 	for range g.cfg.ElectionTicks / 2 {
@@ -215,18 +216,18 @@ func (g *leadKeeper) campaign(ctx context.Context, lostLeader uint64, rank int) 
 	}
 }
 
-// abandonDeposed aborts the pending calls to a former sequencer if core has a new leader and the former
-// sequencer is silent. Idempotent calls are then retried at the new sequencer. A write that was already sent
-// returns an error.
+// abandonDeposed aborts the pending calls to a former sequencer. It does so only if core has a new leader and
+// the former sequencer is silent. Idempotent calls are then retried at the new sequencer. A write that was
+// already sent fails with an error.
 func (g *leadKeeper) abandonDeposed() {
 	leader, now := g.backend.core.Status().Leader, g.network.ticks.Load()
 	if leader != g.leader[0] {
 		g.leader[0], g.electedAt = leader, now
 	}
 	for _, id := range g.backend.core.Replicas().Voters {
-		// If the former sequencer was responsive until the election, wait for its answers, because it knows which
-		// writes had no effect. So count only its silence before the election. Later silence is normal: the former
-		// sequencer is then a follower, and followers send each other no raft messages.
+		// Count only the former sequencer's silence before the election. Later silence is normal: it is then a
+		// follower, and followers send each other no raft messages. If it was responsive until the election, keep
+		// waiting for its answers, because it knows which writes had no effect.
 		wasOverdue := g.network.silentTicks(id)-int(now-g.electedAt) > g.cfg.ElectionTicks/2
 		if leader != 0 && leader != id && wasOverdue && g.network.isSilent(id) {
 			g.network.peers.Abandon(id, isForSequencer)

@@ -15,8 +15,8 @@ import (
 const (
 	// expiryBatch bounds the number of lease revocations in one batch. Other requests run between two batches.
 	expiryBatch = 512
-	// expiryKeys roughly bounds the number of keys that one batch deletes. kube-apiserver attaches up to 1,000 events
-	// to one lease.
+	// expiryKeys roughly bounds the number of keys that one batch deletes. For scale: kube-apiserver attaches up
+	// to 1,000 Event objects to one lease.
 	expiryKeys = 1000
 	// checkpointBatch bounds the number of leases in one checkpoint.
 	checkpointBatch = 1000
@@ -53,7 +53,7 @@ func (m *Member) LeaseRenew(ctx context.Context, id int64) (int64, error) {
 	return ttl, nil
 }
 
-var errBadLease = errors.New("member: bad lease request or answer")
+var errBadLease = errors.New("member: malformed lease message from another member")
 
 // serveRenew implements LeaseRenew on the sequencer.
 func (lk *leaseKeeper) serveRenew(ctx context.Context, payload []byte) ([]byte, error) {
@@ -168,7 +168,8 @@ func (lk *leaseKeeper) expire(ctx context.Context) {
 // expired returns the leases that are to be revoked next, the oldest first.
 func (lk *leaseKeeper) expired(ctx context.Context) []int64 {
 	return revocationBatch(lk.leases.Expired, func(id int64) int {
-		// The count may be inexact, because it only sizes the batch. The revocation itself finds all keys.
+		// An inexact count is acceptable: it only determines the size of the batch. The revocation itself finds all
+		// keys.
 		attached, _ := lk.backend.space.AttachedKeys(ctx, id, expiryKeys)
 		return len(attached)
 	})

@@ -39,11 +39,11 @@ type logRows struct {
 // These errors explain why the raft logs cannot be moved from their database to files.
 var (
 	errNoRoomForFiles = errors.New("not enough disk space to copy the logs")
-	errMountPoint     = errors.New("cannot replace the directory of the log files")
+	errMountPoint     = errors.New("cannot replace the directory that holds the raft log files")
 )
 
-// openLogs opens the raft logs. If the logs are still in a database, it moves them to files. The move requires
-// a sufficient format level and enough free disk space.
+// openLogs opens the raft logs. If the logs are still in a database, openLogs tries to move them to files. The
+// move needs a format level of at least group.LogFileFormats, and enough free disk space.
 func (be *backend) openLogs() (logStore, error) {
 	dir, there, err := be.dir.LogFiles()
 	if err != nil {
@@ -62,7 +62,7 @@ func (be *backend) openLogs() (logStore, error) {
 			return rows, nil
 		}
 		if err := errors.Join(err, rows.Close()); err != nil {
-			return nil, fmt.Errorf("member: move the logs to files: %w", err)
+			return nil, fmt.Errorf("member: cannot move the raft logs from the database to files: %w", err)
 		}
 	}
 	// Remove the old log database. It may be left over from moving the logs to files.

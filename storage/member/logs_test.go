@@ -37,7 +37,8 @@ func TestLogsMoveToFiles(t *testing.T) {
 	}
 	require.Equal(t, "log", logs(fs))
 
-	// A single member soon raises its format level to allow log files. Until then the member can be downgraded.
+	// A single member soon raises its format level to one that allows log files. Until it does, the member can be
+	// downgraded.
 	m = start(t, fs, nil)
 	require.Eventually(t, func() bool { return m.Formats() == group.NewestFormats }, time.Minute, time.Millisecond)
 	do(t, m, &evaluate.Put{Key: []byte("last")})

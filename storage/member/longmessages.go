@@ -15,9 +15,10 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// A long message is a raft message that exceeds the transport's size limit. Long messages exist because the first
-// release logged entries of any length. Like a snapshot, each gets a separate connection, so that it does not delay
-// other messages. Members that run the first release refuse such connections.
+// A long message is a raft message that exceeds the transport's size limit. Long messages exist because
+// Pebbledash's first release logged entries of any length. Like a snapshot, a long message is sent on its own
+// connection, so that it does not delay other messages. Members that run the first release refuse such
+// connections.
 
 // maxLongMessage is the maximum size of a protobuf message.
 const maxLongMessage = math.MaxInt32
@@ -28,7 +29,8 @@ type longMessages struct {
 	to map[longMessage]bool
 }
 
-// longMessage identifies a long message by its group and receiver. Raft resends the message until it is answered.
+// longMessage identifies a long message by its group and receiver. Raft resends a message until it is answered,
+// so sendLong uses this key to avoid sending several at once.
 type longMessage struct {
 	group mvcc.GroupID
 	to    uint64
@@ -100,7 +102,7 @@ func (rt *raftTransport) receiveLong(place int, next func() ([]byte, error)) err
 	}
 	msg := &raftpb.Message{}
 	if err := proto.Unmarshal(payload, msg); err != nil || msg.GetTo() != rt.id.MemberID {
-		return errors.New("member: bad raft message")
+		return errors.New("member: a received raft message is malformed or is addressed to another member")
 	}
 	rt.backend.replicas[place].Step(msg)
 	return nil

@@ -19,7 +19,7 @@ func LookIn(cfg DataDirConfig) (*DataDir, error) {
 		cfg.FS = engine.OSFS()
 	}
 	if cfg.Dir == "" {
-		return nil, errors.New("no data directory is given")
+		return nil, errors.New("no data directory specified")
 	}
 	d := &DataDir{fs: engine.ReadOnlyFS(cfg.FS), dir: cfg.Dir, newest: cmp.Or(cfg.Formats, group.NewestFormats)}
 	if _, err := d.fs.Stat(d.dir); errors.Is(err, fs.ErrNotExist) {
@@ -44,7 +44,8 @@ func LookIn(cfg DataDirConfig) (*DataDir, error) {
 func (d *DataDir) look() error {
 	version, err := d.inspect()
 	if err == nil && version == nil {
-		err = fmt.Errorf("%s holds no member's data (there is no %s in it): give the --data-dir of a member", d.dir, versionName)
+		err = fmt.Errorf("%s is not a member's data directory (it has no %s file): set --data-dir to the data "+
+			"directory of a member", d.dir, versionName)
 	}
 	d.version = version
 	return err
@@ -60,7 +61,7 @@ func StoredMembers(core *mvcc.Store) (members []Info, removed []uint64, err erro
 		}
 		var info Info
 		if err := json.Unmarshal(row, &info); err != nil || info.ID != id {
-			bad = fmt.Errorf("member: bad row of member %s: %q", FormatID(id), row)
+			bad = fmt.Errorf("member: the stored record of member %s is invalid: %q", FormatID(id), row)
 			return
 		}
 		members = append(members, info)

@@ -43,8 +43,8 @@ type membership struct {
 	members []Info
 	// removed holds the IDs of all former members.
 	removed map[uint64]bool
-	// refused holds the IDs of the former members that may not connect. A former member is refused once none
-	// of this member's replicas needs it any more; see stillNeeded.
+	// refused holds the IDs of the former members that may not connect. A former member may still connect while
+	// any of this member's replicas needs it; see stillNeeded.
 	refused map[uint64]bool
 }
 
@@ -88,10 +88,10 @@ type membersAnswer struct {
 func decodeMembers(reply []byte) ([]Info, error) {
 	var answer membersAnswer
 	if err := json.Unmarshal(reply, &answer); err != nil {
-		return nil, fmt.Errorf("member: bad member list from the leader: %w", err)
+		return nil, fmt.Errorf("member: cannot decode the leader's member list: %w", err)
 	}
 	if len(answer.Learners) > len(answer.Members) {
-		return nil, errors.New("member: bad member list from the leader: more learners than members")
+		return nil, errors.New("member: the leader's member list has more learners than members")
 	}
 	for i, learner := range answer.Learners {
 		answer.Members[i].IsLearner = learner

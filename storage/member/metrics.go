@@ -269,7 +269,8 @@ func newDBCollector(m *Member) *dbCollector {
 		versions: desc("pebbledash_member_group_versions_bytes",
 			"Uncompressed size of a group's keys and their history. Quotas apply to this size.", "group"),
 		heldLog: desc("pebbledash_member_held_log_bytes",
-			"Log bytes retained for members that are catching up after a snapshot of the group, including other groups' entries in the same files.", "group"),
+			"Bytes of raft log kept so that members can catch up after receiving a snapshot of this group. Includes "+
+				"other groups' entries in the same files.", "group"),
 	}
 }
 

@@ -1,7 +1,7 @@
 package member
 
-// MirrorTable is the table of records that names the source cluster of a migration. While that table has a row
-// with the key MirrorOn, keys may be changed only by evaluate.Mirror, and no lease expires.
+// MirrorTable is the name of a table of records. The table identifies the source cluster of a migration. While
+// it has a row with the key MirrorOn, only evaluate.Mirror may change keys, and no lease expires.
 const (
 	MirrorTable = "mirror"
 	MirrorOn    = "on"

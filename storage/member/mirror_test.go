@@ -49,7 +49,7 @@ func TestMirror(t *testing.T) {
 		}
 		op.Compact = last - 20
 		for j := range c.nodes {
-			res, err := mirror((i+j)%3, op) // A repetition changes nothing.
+			res, err := mirror((i+j)%3, op) // Applying op again changes nothing.
 			require.NoError(t, err)
 			require.Equal(t, last, res.Revision)
 			require.Equal(t, last-20, c.nodes[(i+j)%3].Compacted())

@@ -11,7 +11,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// TestMoments resolves times to revisions, with timestamps that several groups have recorded.
+// TestMoments resolves times to revisions when the timestamps are spread over several groups.
 func TestMoments(t *testing.T) {
 	db, err := engine.Open(engine.Config{
 		Dir: "state", FS: engine.NewMem(), CacheBytes: 1 << 20, MemTableBytes: 1 << 20,

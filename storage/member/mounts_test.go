@@ -105,8 +105,8 @@ func TestMountPoints(t *testing.T) {
 				}
 				names, err := disk.List("data/log")
 				names = slices.DeleteFunc(names, func(name string) bool { return name == "lost+found" })
-				// Moving the logs to files would replace the directory "raft". That is impossible for a mount point, so
-				// the logs stay in the older binary's database.
+				// To move the logs from the older binary's database to files, the member must replace the directory
+				// "raft". A mount point cannot be replaced, so in that case the logs stay in the database.
 				stay := older && dir == "raft"
 				require.Equal(t, stay, err == nil && len(names) > 0, "%v", names)
 			})

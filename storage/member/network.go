@@ -32,7 +32,7 @@ type network struct {
 
 func (nw *network) serve(ctx context.Context) {
 	if err := nw.peers.Serve(); err != nil && ctx.Err() == nil {
-		nw.fail(fmt.Errorf("member: serve other members: %w", err))
+		nw.fail(fmt.Errorf("member: cannot accept connections from other members: %w", err))
 	}
 }
 

@@ -4,7 +4,7 @@ import "sync"
 
 // A notifier wakes all its waiters by closing a channel. The zero value is ready to use.
 type notifier struct {
-	mu sync.Mutex // guards ch; no lock is taken after it
+	mu sync.Mutex // guards ch; no other lock is taken while it is held
 	ch chan struct{}
 }
 

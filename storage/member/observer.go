@@ -2,7 +2,8 @@ package member
 
 import "github.com/pebbledash/pebbledash/storage/mvcc"
 
-// observer passes the events of backend.replicas[place] to the parts of the member.
+// observer receives the events of one replica, backend.replicas[place], and passes them on to the member's
+// components.
 type observer struct {
 	m     *Member
 	place int

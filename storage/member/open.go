@@ -211,7 +211,7 @@ func (m *Member) startWorkers() {
 		for _, r := range m.backend.replicas {
 			r.Stop()
 		}
-		m.seq.local.End() // An epoch may have begun meanwhile.
+		m.seq.local.End() // A new epoch may have begun while the groups were stopping.
 		m.writes.failAnswers()
 	})
 	if m.network.peers != nil {

@@ -21,8 +21,8 @@ import (
 // The file's name and JSON are part of the file format and of the protocol between members, and should not be changed.
 const originName = "ORIGIN"
 
-// origin describes the initial state of a cluster. A member that first ran under an older release has the zero origin,
-// which matches every other.
+// An origin describes the initial state of a cluster. A member that first ran under an older release has the
+// zero value. The zero value matches any origin.
 type origin struct {
 	Revision  int64 `json:"revision,omitempty"`
 	Compacted int64 `json:"compacted,omitempty"`
@@ -55,13 +55,14 @@ func (o origin) encode() []byte {
 func (o origin) admit(encoded string) error {
 	var other origin
 	if err := json.Unmarshal([]byte(encoded), &other); err != nil {
-		return fmt.Errorf("bad origin: %w", err)
+		return fmt.Errorf("cannot decode the other member's description of its initial state: %w", err)
 	}
 	sameSource := o.Source == other.Source || o.Source == "" || other.Source == ""
 	if o.Revision == 0 || other.Revision == 0 || sameSource && o.Revision == other.Revision && o.Compacted == other.Compacted {
 		return nil
 	}
-	return fmt.Errorf("the members have different origins: the refused member was created from %s, but the member that refused it was created from %s; restore all members from the same backup or snapshot, with the same --bump-revision", other, o)
+	return fmt.Errorf("the members were created from different data: the refused member was created from %s, but the "+
+		"other member from %s; restore all members from the same backup or snapshot, with the same --bump-revision", other, o)
 }
 
 // writeOrigin writes ORIGIN durably.
@@ -110,6 +111,8 @@ func (be *backend) checkRestored(core *replica) error {
 	if err != nil || answer.ClusterID != be.id.ClusterID || answer.Origin != be.origin || !hasServed(self) {
 		return nil //nolint:nilerr // If no member answers, the cluster is new.
 	}
-	return fmt.Errorf("member %[1]s was restored again after it had served in the running cluster, so it cannot rejoin: delete %[2]s, remove the member (etcdctl member remove %[1]s), and add it again; to restore the whole cluster again, stop all other members first",
+	return fmt.Errorf("member %[1]s cannot rejoin the running cluster: its data was restored again after it had "+
+		"already run in that cluster. To fix this, delete %[2]s, remove the member (etcdctl member remove %[1]s), "+
+		"and add it again. To restore the whole cluster instead, stop all other members first",
 		FormatID(self.ID), be.cfg.Dir)
 }

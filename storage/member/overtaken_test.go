@@ -44,7 +44,8 @@ func TestCompactionOvertakesTransaction(t *testing.T) {
 		Success: []evaluate.Op{&evaluate.Range{Key: k, Revision: 2}},
 	}
 
-	// Between the comparison and the branch, change the compared key and compact away the branch's revision.
+	// Run these writes after the transaction's comparison and before its branch. They change the compared key, and
+	// compact away the revision that the branch reads.
 	then = func() {
 		put()
 		do(t, m, &evaluate.Compact{Revision: 3})
@@ -54,7 +55,7 @@ func TestCompactionOvertakesTransaction(t *testing.T) {
 	require.False(t, res.Succeeded)
 	require.EqualValues(t, 4, res.Revision)
 
-	// If the comparison is still true, the read fails with ErrCompacted.
+	// If the comparison is still true after the compaction, the read fails with ErrCompacted.
 	put()
 	once.Compare[0].Number = 5
 	then = func() { do(t, m, &evaluate.Compact{Revision: 5}) }

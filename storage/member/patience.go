@@ -10,17 +10,17 @@ import (
 	"github.com/pebbledash/pebbledash/storage/group"
 )
 
-// patienceKey is the context key that marks a request as patient. A patient request has no fixed timeout: it
-// waits as long as the sequencer makes progress on large requests. Requests that delete many keys are patient,
-// because a fixed timeout could report a failure for a delete that later succeeds.
+// A patient request has no fixed timeout: it waits as long as the sequencer makes progress on large requests.
+// Requests that may delete many keys are patient, because a fixed timeout could report a failure for a delete
+// that later succeeds. The context key patienceKey marks such a request.
 
 type patienceKey struct{}
 
-// isPatient reports whether a request times out on lack of progress instead of after a fixed time.
+// isPatient reports whether the request in ctx has no fixed timeout, and times out only if progress stops.
 func isPatient(ctx context.Context) bool { return ctx.Value(patienceKey{}) != nil }
 
-// patiently runs fn with a context that outlives the request timeout for as long as the sequencer keeps
-// making progress.
+// patiently runs fn, and lets it exceed the request timeout while the sequencer is making progress. After the
+// timeout, fn's context is cancelled as soon as the progress stops.
 func (wp *writePath) patiently(ctx context.Context, fn func(context.Context) error) error {
 	patient, cancel := context.WithCancelCause(context.WithValue(ctx, patienceKey{}, true))
 	defer cancel(nil)
@@ -77,7 +77,7 @@ func (wp *writePath) askWorkCounter(ctx context.Context) (int64, error) {
 		return 0, err
 	}
 	if len(reply) != 8 {
-		return 0, errors.New("member: bad answer to a progress request")
+		return 0, errors.New("member: the sequencer sent a malformed reply when asked for its progress")
 	}
 	return int64(binary.BigEndian.Uint64(reply)), nil
 }

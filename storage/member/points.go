@@ -77,8 +77,8 @@ func (rp *readPath) askPoints() {
 	}
 }
 
-// remotePoint asks the sequencer for a read point. The payload is the set of groups, with core at bit 0. It
-// is part of the protocol between members.
+// remotePoint asks the sequencer for a read point. The payload is a bit set of the groups, with core at bit 0.
+// This encoding is part of the protocol between members.
 func (rp *readPath) remotePoint(groups mvcc.GroupSet) (revline.Point, error) {
 	reply, err := rp.seq.callRemote(rp.stopCtx, methodPoint, binary.AppendUvarint(nil, uint64(groups>>mvcc.CoreGroup)))
 	if err != nil {
@@ -87,7 +87,7 @@ func (rp *readPath) remotePoint(groups mvcc.GroupSet) (revline.Point, error) {
 	return decodePoint(reply, len(rp.backend.replicas))
 }
 
-var errBadPoint = errors.New("member: bad read point")
+var errBadPoint = errors.New("member: another member sent a malformed request or response for a linearizable read")
 
 func decodePoint(data []byte, groups int) (revline.Point, error) {
 	p := revline.Point{Indexes: make([]uint64, groups)}

@@ -28,7 +28,7 @@ func MakePrivate(dir string) error {
 		if err == nil {
 			err = filepath.Walk(root, func(path string, info fs.FileInfo, err error) error {
 				if filepath.Base(path) == lostAndFound {
-					return filepath.SkipDir // root is a mount point.
+					return filepath.SkipDir // lost+found exists if root is a mount point.
 				}
 				if err == nil && info.Mode().Type() != fs.ModeSymlink && info.Mode()&OthersMode != 0 {
 					err = os.Chmod(path, info.Mode()&^OthersMode)
@@ -42,5 +42,5 @@ func MakePrivate(dir string) error {
 	return first
 }
 
-// OthersMode holds the permission bits that no file of a member may have.
+// OthersMode holds the permission bits for group and others. A member's files must not have these bits.
 const OthersMode = 0o077

@@ -23,15 +23,15 @@ const (
 	methodMembersNow
 	// methodHash may be called on any member.
 	methodHash
-	// methodDoChecked is methodDo with a TableVersion before the request.
+	// methodDoChecked is like methodDo, but its payload begins with a TableVersion.
 	methodDoChecked
-	// methodCaughtUp is called on a group's leader.
+	// methodCaughtUp asks a group's leader whether a learner is in sync.
 	methodCaughtUp
 	// methodFormats may be called on any member.
 	methodFormats
 	// methodTime may be called on any member.
 	methodTime
-	// methodReach may be called on any member.
+	// methodReach asks a member for the applied index of each of its groups. It may be called on any member.
 	methodReach
 	// methodTokenKeys may be called on any member.
 	methodTokenKeys
@@ -40,7 +40,7 @@ const (
 	methodLeaving
 	// methodReport may be called on any member.
 	methodReport
-	// methodAudit may be called on any member.
+	// methodAudit fetches a member's audit events after a cursor. It may be called on any member.
 	methodAudit
 )
 
@@ -86,7 +86,7 @@ func fromRemote(err error) error {
 	case errors.As(err, &remote):
 		switch e := remoteErrors[remote.Code]; {
 		case errors.Is(e, group.ErrStopped):
-			return group.ErrLeaderChanged // The other member has stopped, not this one.
+			return group.ErrLeaderChanged // ErrStopped would wrongly suggest that this member has stopped.
 		case e != nil:
 			return asSequencer(e) // Translate lease.ErrNotPrimary here, because older members do not.
 		}

@@ -25,7 +25,7 @@ func (rt *raftTransport) SendSnapshot(g mvcc.GroupID, msg *raftpb.Message) {
 		return
 	}
 	r := rt.backend.replicas[g-mvcc.CoreGroup]
-	l := r.laggards.begin(msg) // Pin the log before SendSnapshot returns, or it could be truncated.
+	l := r.laggards.begin(msg) // Pin the log before SendSnapshot returns, to prevent its truncation.
 	rt.run(func(ctx context.Context) {
 		began := rt.cfg.Clock.Now()
 		err := rt.streamSnapshot(ctx, r, msg, l)
@@ -45,8 +45,8 @@ func (rt *raftTransport) SendSnapshot(g mvcc.GroupID, msg *raftpb.Message) {
 			}
 			rt.holdBack(ctx, r, l, max(pauseAfter(failures), min(rt.cfg.Clock.Since(began), maxCostlyPause)))
 		}
-		// Raft assumes that a report is about the last snapshot that it has requested in the current term. So do not
-		// report the outcome of an older request.
+		// Raft applies the result of SnapshotSent to the last snapshot that it requested in the current term. So do
+		// not report the result of an older request.
 		if r.Status().Term == l.term && r.laggards.isLast(l) {
 			r.SnapshotSent(l.to, err == nil)
 		}
@@ -126,12 +126,12 @@ func (rt *raftTransport) checkStillUseful(r *replica, l *laggard) error {
 	return nil
 }
 
-// encodedSnapshotSize encodes a low estimate of a snapshot's size. The estimate is sent in the snapshot's Data
-// field, which raft ignores.
+// encodedSnapshotSize returns an encoded estimate of a snapshot's size. The estimate errs on the low side. It
+// is sent in the snapshot's Data field, which raft ignores.
 func (r *replica) encodedSnapshotSize() []byte {
 	onDisk, err := r.store.DiskUsage()
 	if err != nil {
-		return nil // Without a size, the receiver does not check for disk space.
+		return nil // If the size is missing, the receiver skips its disk space check.
 	}
 	return binary.BigEndian.AppendUint64(nil, min(onDisk, uint64(max(r.store.Bytes(), 0))))
 }
@@ -153,12 +153,12 @@ func (rt *raftTransport) checkRoom(s *raftpb.Snapshot) error {
 // receiveSnapshot receives a snapshot, or a raft message that is too long to be sent with others.
 func (rt *raftTransport) receiveSnapshot(ctx context.Context, from uint64, header []byte, next func() ([]byte, error)) error {
 	if len(header) < 2 {
-		return errors.New("member: bad snapshot")
+		return errors.New("member: the header of the received snapshot is too short")
 	}
 	i := int(binary.BigEndian.Uint16(header)) - int(mvcc.CoreGroup)
 	msg := &raftpb.Message{}
 	if err := proto.Unmarshal(header[2:], msg); err != nil || i < 0 || i >= len(rt.backend.replicas) || msg.GetTo() != rt.id.MemberID {
-		return errors.New("member: bad snapshot")
+		return errors.New("member: the header of a received snapshot is malformed or is addressed to the wrong group or member")
 	}
 	switch msg.GetType() {
 	case raftpb.MsgSnap:
@@ -166,7 +166,7 @@ func (rt *raftTransport) receiveSnapshot(ctx context.Context, from uint64, heade
 		rt.network.heardFrom(from)
 		return rt.receiveLong(i, next)
 	default:
-		return errors.New("member: bad snapshot")
+		return errors.New("member: the header of a received snapshot has an unexpected raft message type")
 	}
 	r := rt.backend.replicas[i]
 	if err := rt.checkRoom(msg.GetSnapshot()); err != nil {
@@ -182,12 +182,12 @@ func (rt *raftTransport) receiveSnapshot(ctx context.Context, from uint64, heade
 	}
 	if meta := msg.GetSnapshot().GetMetadata(); in.Applied().Index != meta.GetIndex() || in.Applied().Term != meta.GetTerm() {
 		in.Drop()
-		return errors.New("member: the rows of a snapshot do not match its index and term")
+		return errors.New("member: the data of a received snapshot does not match the index and term in its metadata")
 	}
 	r.StepSnapshot(&group.Incoming{Message: msg, Rows: in})
-	// Wait until the local raft node has processed the snapshot. Once this call returns, the leader sends the
-	// entries that follow the snapshot. If they arrived too early, the node would reject them, and the leader
-	// would send another snapshot.
+	// Wait until the local raft node has processed the snapshot. As soon as this handler returns, the leader sends
+	// the entries that follow the snapshot. If those entries arrived before the snapshot was processed, the node
+	// would reject them, and the leader would send another snapshot.
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer context.AfterFunc(rt.stopCtx, cancel)()

@@ -39,14 +39,14 @@ func (rt *raftTransport) Send(g mvcc.GroupID, messages []*raftpb.Message) {
 func (rt *raftTransport) canWait(r *replica, msg *raftpb.Message) bool {
 	switch msg.GetType() { //nolint:exhaustive // All other types are sent at once.
 	case raftpb.MsgHeartbeat, raftpb.MsgHeartbeatResp:
-		return len(msg.GetContext()) == 0 // A heartbeat with a context confirms an epoch, and reads wait for it.
+		return len(msg.GetContext()) == 0 // A heartbeat with a context is urgent: it confirms the epoch for reads.
 	case raftpb.MsgApp:
-		// An empty append carries only the commit index. If this leader is the sequencer, the append can wait: the
-		// receiver must wait for the sequencer's next entry or promise anyway. If another member is the sequencer, the
-		// append is urgent: the sequencer needs the commit index to answer requests.
+		// An empty append carries only the commit index. If this leader is the sequencer, the append may be delayed,
+		// because the receiver has to wait for the sequencer's next entry or promise anyway. If another member is the
+		// sequencer, the append is urgent, because the sequencer needs the commit index to answer requests.
 		return len(msg.GetEntries()) == 0 && rt.seq.isLocal.Load()
 	case raftpb.MsgAppResp:
-		// A response with the same index as the previous response answers an empty append, so it can wait.
+		// If the index is the same as in the previous response, the append was empty. Such a response can wait.
 		return r.acknowledged.Swap(msg.GetIndex()) == msg.GetIndex() && !msg.GetReject()
 	}
 	return false

@@ -13,8 +13,8 @@ import (
 // group before becoming the sequencer, and all requests would wait (docs/protocol.md, 3). So leadership is not
 // transferred to such a member, and the member delays its own campaigns.
 
-// serveReach returns the applied index of each group, in the order of their IDs, or nil if this member cannot be
-// the sequencer. The encoding is part of the protocol between members.
+// serveReach returns the applied index of each group, ordered by group ID. If this member cannot be the
+// sequencer, serveReach returns nil. The encoding is part of the protocol between members.
 func (ho *handover) serveReach() []byte {
 	if !ho.backend.hasAllReplicas() || ho.backend.isRestoring() {
 		return nil

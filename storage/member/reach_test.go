@@ -31,7 +31,7 @@ func TestNoLeadDuringRestore(t *testing.T) {
 	open()
 	l.lags.ready()
 	require.Equal(t, "written at once", l.lags.get("k"))
-	// The lagging member can become the leader only after the snapshot transfer has ended. But it may begin to
-	// serve before that, so retry MoveLeader.
+	// Retry MoveLeader: the lagging member may begin to serve before its snapshot transfer has ended, but it can
+	// become the leader only afterwards.
 	l.eventually(func() bool { return other.MoveLeader(t.Context(), l.lags.id()) == nil }, "the leadership did not move")
 }

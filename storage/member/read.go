@@ -98,7 +98,8 @@ func (m *Member) RangeStream(
 	if checked.Version > 0 && !serializable {
 		groups = groups.With(mvcc.CoreGroup) // The records are stored in core.
 	}
-	// Check the table version just before w.Begin, or at the end if there is no w.Begin.
+	// If w.Begin is set, check the table version just before calling it. Otherwise check the version after the
+	// read.
 	walk, begun := *w, false
 	if w.Begin != nil {
 		walk.Begin = func(e evaluate.Extent) error {
@@ -110,8 +111,8 @@ func (m *Member) RangeStream(
 		}
 	}
 	res, err := m.reads.atHead(ctx, groups, serializable, func(head int64) (evaluate.Result, error) {
-		// It is safe for atHead to call this function again. It does so only after ErrCompacted, and that error cannot
-		// occur once w has received a key.
+		// atHead may call this closure again, but only after ErrCompacted. That is safe: ErrCompacted cannot occur
+		// once w has received a key, so w never sees a key twice.
 		return evaluate.Stream(ctx, m.reads.reader, head, r, &walk)
 	})
 	if err == nil && !begun {

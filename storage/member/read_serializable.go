@@ -33,9 +33,9 @@ func (rp *readPath) serializableRevision(ctx context.Context, groups mvcc.GroupS
 	}
 	rev, err := rp.closedRevision(ctx)
 	if err == nil && rev < shown {
-		// This member has reported a revision to clients, but has not caught up to it. Read at an older revision
-		// instead. The revision in the response header may then go backwards. Even so, a read within one group never
-		// sees a key's version go backwards.
+		// This member has already shown a revision to clients, but has not caught up to that revision. Read at an older
+		// one instead. A client may then get a lower header revision than before. Even so, a read within one group
+		// never returns an older version of a key than before.
 		rev = rp.backend.line.Complete(groups)
 	}
 	return rev, err
@@ -55,7 +55,8 @@ func (rp *readPath) closedRevision(ctx context.Context) (int64, error) {
 			return 0, ctx.Err()
 		}
 	}
-	// Nothing can be read below the compacted revision, so this wait has no timeout.
+	// The closed revision must reach the compacted revision, or there is no revision left to read. So unlike the
+	// wait above, this one has no timeout.
 	if err := rp.backend.line.WaitClosed(ctx, rp.backend.space.Compacted()); err != nil {
 		return 0, err
 	}
@@ -76,7 +77,7 @@ func (rp *readPath) unlessStuck(ctx context.Context, wait func(context.Context) 
 	return errStuck
 }
 
-// isStuck reports whether the closed revision has stalled, and there is no point in waiting for it.
+// isStuck reports whether the closed revision has stopped advancing and is not worth waiting for.
 func (rp *readPath) isStuck() bool {
 	still := rp.health.stalledFor(&rp.health.closing)
 	if still == 0 {

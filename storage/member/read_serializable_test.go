@@ -74,7 +74,7 @@ func (l *lagging) apply(groupIndex int, revision int64, out *mvcc.Outcome) {
 	l.backend.line.Applied(mvcc.CoreGroup+mvcc.GroupID(groupIndex), *a, out)
 }
 
-// decide makes core apply compactions.
+// decide applies a compaction in the core group for each of the given revisions.
 func (l *lagging) decide(revisions ...int64) {
 	for _, rev := range revisions {
 		l.apply(0, 0, &mvcc.Outcome{Compactions: []int64{rev}, Compacted: rev})
@@ -86,8 +86,9 @@ func (l *lagging) promise(closed int64) {
 	l.backend.line.Promised(revline.Promise{Closed: closed, Indexes: []uint64{l.applied[0].Index, l.applied[1].Index}})
 }
 
-// A former sequencer still serves every write that it has acknowledged, even while it knows no successor. This holds
-// for serializable reads, and for new watches, which start after Member.Revision.
+// A former sequencer must still show every write that it has acknowledged, even before it learns of a
+// successor. This applies to serializable reads. It also applies to new watches, which start after the
+// revision that Member.Revision returns.
 func TestShownAfterTheEpoch(t *testing.T) {
 	l := newLagging(t)
 	close(l.readiness.ready)
@@ -103,7 +104,7 @@ func TestShownAfterTheEpoch(t *testing.T) {
 		require.NoError(t, err)
 		return rev
 	}
-	l.backend.line.Next(mvcc.CoreGroup)     // 2
+	l.backend.line.Next(mvcc.CoreGroup)     // revision 2
 	l.backend.line.Next(mvcc.CoreGroup + 1) // 3
 	l.backend.line.Next(mvcc.CoreGroup)     // 4
 	l.apply(0, 2, &mvcc.Outcome{})
@@ -113,7 +114,7 @@ func TestShownAfterTheEpoch(t *testing.T) {
 		err      error
 	}
 	waits := make(chan answer, 1)
-	l.backend.line.Next(mvcc.CoreGroup) // 5
+	l.backend.line.Next(mvcc.CoreGroup) // revision 5
 	l.apply(0, 4, &mvcc.Outcome{})
 	go func() {
 		rev, err := l.reads.revision(t.Context(), pods, true)
@@ -131,8 +132,8 @@ func TestShownAfterTheEpoch(t *testing.T) {
 	require.EqualValues(t, 2, l.Closed())
 }
 
-// TestShownWithoutPromise makes a serializable read give up waiting for the closed revision. The read must
-// still see the newest keys of its group.
+// TestShownWithoutPromise tests a serializable read that gives up waiting for the closed revision to advance.
+// The read must still see the newest keys of its group.
 func TestShownWithoutPromise(t *testing.T) {
 	l := newLagging(t)
 	close(l.readiness.ready)

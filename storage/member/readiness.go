@@ -59,8 +59,8 @@ func (rd *readiness) wait(ctx context.Context) error {
 func (m *Member) publish(ctx context.Context) {
 	defer func() {
 		m.reconfig.waitInSync(ctx)
-		// A single member raises the format level before it is ready, so that its first clients can use all
-		// features.
+		// If this is the cluster's only member, raise the format level before reporting readiness, so that the first
+		// clients can use all features.
 		if r := m.backend.core.Replicas(); len(r.Voters)+len(r.Learners) == 1 && m.Formats() < m.cfg.Formats {
 			if err := m.formats.maybeRaise(ctx); err != nil {
 				m.cfg.Logger.Debug("cannot raise the format level yet", "formats", m.Formats(), "error", err)

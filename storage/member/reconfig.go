@@ -15,7 +15,7 @@ import (
 
 // Errors of membership changes. They correspond to etcd's errors.
 var (
-	// ErrRemoved is the failure with which a member stops after it was removed from its cluster.
+	// ErrRemoved is the error with which a member stops after it has been removed from its cluster.
 	ErrRemoved = errors.New("member: this member was removed from the cluster")
 	// ErrMemberNotFound means that no member has the ID.
 	ErrMemberNotFound = errors.New("member: no such member")
@@ -30,7 +30,7 @@ var (
 	// ErrTooManyLearners means that the cluster already has Config.MaxLearners learners.
 	ErrTooManyLearners = errors.New("member: too many learners")
 	// ErrNotEnoughStarted means that the started members would not form a quorum after the change.
-	ErrNotEnoughStarted = errors.New("member: not enough started members")
+	ErrNotEnoughStarted = errors.New("member: too few members have started to form a quorum after this change")
 	// ErrUnhealthy means that a membership change could leave the cluster without a quorum: too few members have
 	// been connected for long enough.
 	ErrUnhealthy = errors.New("member: unhealthy cluster")
@@ -72,8 +72,8 @@ func (m *Member) MemberAdd(ctx context.Context, peerURLs []string, learner bool)
 	for now := m.cfg.Clock.Now(); ; now = now.Add(time.Second) {
 		info := Info{ID: addedMemberID(peerURLs, now), PeerURLs: peerURLs}
 		members, err := m.reconfig.request(ctx, memberChange{Kind: kind, Info: info})
-		// The new ID may equal that of a removed member, and IDs are never reused. An ID is a hash of the URLs and of
-		// the time in seconds. So add a second to the time, and retry with the resulting ID.
+		// The new ID may collide with a removed member's ID, which must never be reused. An ID is a hash of the URLs
+		// and of the time in seconds, so retry with a time that is one second later.
 		if errors.Is(err, ErrMemberExists) && ctx.Err() == nil {
 			continue
 		}
@@ -113,8 +113,8 @@ func (rc *reconfig) request(ctx context.Context, change memberChange) ([]Info, e
 		}
 		if change.Kind == group.RemoveReplica && change.Info.ID == rc.id.MemberID &&
 			(rc.isMade(change) || errors.Is(rc.err(), ErrRemoved)) {
-			// This member may never apply its own removal, because the others no longer talk to it. Its local list of
-			// members may therefore still include it, so remove it from the result.
+			// This member may never apply its own removal, because the other members no longer talk to it. So the
+			// local member list may still include this member. Leave this member out of the result.
 			isThis := func(i Info) bool { return i.ID == rc.id.MemberID }
 			return slices.DeleteFunc(rc.membership.list(), isThis), nil
 		}
@@ -180,17 +180,17 @@ func (rc *reconfig) serveChange(ctx context.Context, payload []byte) ([]byte, er
 	return rc.membership.encode()
 }
 
-// noteChange waits until each group has committed one more entry after the membership change. A member that
-// finds this entry in its log after a crash knows that the change is committed. So any majority of the new
-// membership can elect a leader, even if all members are killed right after the change is acknowledged.
+// noteChange waits until each group has committed one more entry after the membership change. After a crash, a
+// member that finds this extra entry in its log knows that the change is committed, and can use the new
+// membership. So even if all members are killed right after the change is acknowledged, any majority of the new
+// membership can elect a leader.
 //
 // If the quorum is lost during the wait, noteChange gives up after an election timeout.
 func (rc *reconfig) noteChange(ctx context.Context) error {
 	// A cluster of two needs no extra entry, because its only majority is both members.
 	//
-	// Also skip the wait if the quorum is lost, for example because an added member has not started. Without a
-	// quorum the sequencer soon loses its leadership. Like etcd, it must acknowledge the change while it still
-	// leads.
+	// Also skip the wait if the quorum is lost, for example because an added member has not started. The sequencer
+	// will then soon lose its leadership, and it must acknowledge the change before that happens, as etcd does.
 	if len(rc.backend.core.Replicas().Voters) <= 2 || !rc.network.canElect() {
 		return nil
 	}
@@ -211,13 +211,13 @@ func (rc *reconfig) noteChange(ctx context.Context) error {
 		}
 	})
 	if errors.Is(err, context.DeadlineExceeded) || errors.Is(err, group.ErrTimeout) {
-		return nil // The change itself has succeeded.
+		return nil // The wait has timed out, but the membership change has succeeded.
 	}
 	return err
 }
 
-// isMade reports whether core has applied a membership change. For a member update it always returns false,
-// which is safe because an update is idempotent.
+// isMade reports whether core has already applied the given membership change. If the change only updates a
+// member, isMade always returns false. That is safe, because repeating an update does no harm.
 func (rc *reconfig) isMade(change memberChange) bool {
 	r, id := rc.backend.core.Replicas(), change.Info.ID
 	switch change.Kind {
@@ -238,10 +238,11 @@ func (rc *reconfig) makeChange(ctx context.Context, change memberChange) error {
 		return err
 	}
 	if change.Kind == group.RemoveReplica && change.Info.ID == rc.id.MemberID {
-		// The sequencer must not remove itself, so hand its role to another member first. A member that is being
-		// removed must keep running until the sequencer has applied the removal in every group, because the groups may
-		// still need its vote. Otherwise, in a cluster of two, the remaining member might never learn that the removal
-		// is committed.
+		// The sequencer must not remove itself, so first hand its role to another member.
+		//
+		// The groups may still need the vote of a member that is being removed. So that member must keep running
+		// until the sequencer has applied the removal in every group. If it stopped earlier in a cluster of two, the
+		// remaining member might never learn that the removal is committed.
 		if to := rc.handover.successor(ctx); to != 0 {
 			if rc.handover.moveLead(ctx, to) == nil && !rc.cfg.SpreadLeaders {
 				rc.handover.giveGroups(ctx)
@@ -294,8 +295,8 @@ func (rc *reconfig) changeCore(ctx context.Context, change memberChange) error {
 	})
 }
 
-// followInAll gives every group except core the replicas in the set to. It proposes one configuration change at
-// a time.
+// followInAll changes the replicas of every group except core to match the given set. It proposes one
+// configuration change at a time.
 func (rc *reconfig) followInAll(ctx context.Context, to group.Replicas) error {
 	for _, r := range rc.backend.replicas[1:] {
 		err := rc.proposeUntil(ctx,
@@ -368,7 +369,7 @@ func (rc *reconfig) followCore(ctx context.Context) {
 			}
 			rc.end()
 		}
-		// An abandoned change sends no notification, so also wake up on a timer.
+		// Wait with a timeout, because neither channel is signalled when a membership change is abandoned.
 		if rc.awaitEither(ctx, news, changed, rc.cfg.electionTimeout()) != nil {
 			return
 		}

@@ -67,8 +67,9 @@ func (rc *reconfig) checkAdd(members []Info, learner bool) error {
 			return ErrNotEnoughStarted
 		}
 	}
-	// As in etcd, require a healthy quorum even if the new member never starts. This applies to a new learner too.
-	// A cluster with one voter is exempt, because it could otherwise never grow.
+	// As in etcd, the healthy voters alone must form a quorum of the enlarged cluster, in case the new member never
+	// starts. This check also applies when the new member is a learner. A cluster with one voter is exempt, because
+	// it could otherwise never grow.
 	if len(v) > 1 && rc.network.countHealthy(v, healthInterval) < (len(v)+1)/2+1 {
 		return ErrUnhealthy
 	}

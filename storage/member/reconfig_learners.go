@@ -12,7 +12,8 @@ import (
 const (
 	// minCaughtUpPercent is the share of the log that the learner must have received, as in etcd.
 	minCaughtUpPercent = 90
-	// maxInflightEntries is how many entries the learner may lack. So few entries may simply still be in flight.
+	// maxInflightEntries is the number of entries by which the learner may lag. A lag this small may only mean that
+	// the entries are still in flight.
 	maxInflightEntries = 16
 )
 
@@ -60,7 +61,7 @@ func (rc *reconfig) waitInSync(ctx context.Context) {
 
 // caughtUpQuestion asks a group's leader whether a learner is in sync in that group.
 type caughtUpQuestion struct {
-	// Place is the group's index in the order of the groups' IDs.
+	// Place is the group's index in the list of groups, sorted by ID.
 	Place   int    `json:"part"`
 	Learner uint64 `json:"learner"`
 }
@@ -90,7 +91,7 @@ func (rc *reconfig) askCaughtUp(ctx context.Context, q caughtUpQuestion) error {
 func (rc *reconfig) serveCaughtUp(ctx context.Context, payload []byte) ([]byte, error) {
 	var q caughtUpQuestion
 	if err := json.Unmarshal(payload, &q); err != nil || q.Place < 0 || q.Place >= len(rc.backend.replicas) {
-		return nil, errors.New("member: bad request for a learner's progress")
+		return nil, errors.New("member: received a malformed request to check whether a learner has caught up")
 	}
 	return nil, rc.isCaughtUp(ctx, q)
 }

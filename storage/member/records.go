@@ -104,8 +104,8 @@ func (rs *records) get(name string) (version int64, rows map[string][]byte, err 
 func (rs *records) read(name string) (version int64, rows map[string][]byte, err error) {
 	rs.mu.Lock()
 	defer rs.mu.Unlock()
-	// This read may miss a concurrent change. That is safe: core first applies the change, and then takes rs.mu to
-	// invalidate the table. So stale rows do not stay in the cache.
+	// The read below may miss a concurrent change, but stale rows do not stay in the cache. After core applies a
+	// change, it takes rs.mu and invalidates the table, so the invalidation comes after this function returns.
 	t := new(table)
 	if t.version, t.rows, err = rs.backend.core.store.Records(name); err != nil {
 		return 0, nil, err
@@ -132,7 +132,7 @@ func (rs *records) getLatest(ctx context.Context, name string) (version int64, r
 	}
 	least, n := binary.Uvarint(reply)
 	if n <= 0 {
-		return 0, nil, errors.New("member: bad table version from the leader")
+		return 0, nil, errors.New("member: cannot decode the table version in the sequencer's reply")
 	}
 	if err := rs.wait(ctx, name, int64(least)); err != nil {
 		return 0, nil, err
@@ -149,11 +149,11 @@ func (rs *records) serveVersion(ctx context.Context, payload []byte) ([]byte, er
 	return binary.AppendUvarint(nil, uint64(version)), err
 }
 
-// WriteRecords changes a table with a compare-and-set on its version. It returns the new version once this member has
-// applied the change.
+// WriteRecords changes a table with a compare-and-set on its version. It returns the new version once this
+// member has applied the change.
 //
-// If the version does not match, WriteRecords changes nothing and returns evaluate.ErrRecordsChanged. After an error
-// from outside package evaluate, the outcome is unknown.
+// If the version does not match, WriteRecords changes nothing and returns evaluate.ErrRecordsChanged. If it
+// returns an error that does not come from package evaluate, the change may or may not have been made.
 func (m *Member) WriteRecords(
 	ctx context.Context, name string, version int64, writes []mvcc.RecordWrite,
 ) (now int64, err error) {

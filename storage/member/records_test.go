@@ -46,7 +46,7 @@ func TestRecords(t *testing.T) {
 		version, err := c.nodes[i%3].WriteRecords(t.Context(), "of-test", int64(i), []mvcc.RecordWrite{w})
 		require.NoError(t, err)
 		require.EqualValues(t, i+1, version)
-		// The change is visible at once on the member that wrote it, and RecordsNow shows it on the other members.
+		// On the member that wrote the change, Records returns it at once. The other members need RecordsNow.
 		_, rows, err := c.nodes[i%3].Records("of-test")
 		require.NoError(t, err)
 		require.Equal(t, want, rows)
@@ -79,7 +79,8 @@ func TestRecords(t *testing.T) {
 	}
 }
 
-// TestRecordsAreGuarded: if concurrent writers have read the same version of a table, only one of them succeeds.
+// TestRecordsAreGuarded checks that if concurrent writers have read the same version of a table, only one of
+// them succeeds.
 func TestRecordsAreGuarded(t *testing.T) {
 	c := newCluster(t, 3, steady)
 	const each = 20

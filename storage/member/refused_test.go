@@ -20,7 +20,8 @@ import (
 // Member IDs for the tests below.
 const stays, leaves, another = 1, 2, 3
 
-// removal is a fixture for testing member removals. Its Member has only the states of two groups.
+// removal is a fixture for testing member removals. Its Member is a stub that holds only the states of two
+// groups.
 type removal struct {
 	*Member
 	t       *testing.T
@@ -84,7 +85,7 @@ func TestRemovalsAtOnce(t *testing.T) {
 			observer{r.Member, 1}.Configured()
 			told.Store(true)
 		})
-		for i := 0; i < 10_000 && !told.Load(); i++ { // Configured may block until the flush ends.
+		for i := 0; i < 10_000 && !told.Load(); i++ { // Bound the wait: Configured may block until the flush ends.
 			runtime.Gosched()
 		}
 	}))
@@ -98,8 +99,8 @@ func TestRemovalsAtOnce(t *testing.T) {
 }
 
 // TestNeededMemberIsNotForgotten removes a member from core while another group still needs that member's
-// vote. The removal must not be flushed to disk yet. Only core stores the member's address, so a restart after
-// such a flush would lose the address.
+// vote. The removal must not be flushed to disk yet. Only core stores the member's address, and the flush
+// would erase it. After a restart, the other group could then not reach the member.
 func TestNeededMemberIsNotForgotten(t *testing.T) {
 	var flushes atomic.Int64
 	r := newRemoval(t, func() { flushes.Add(1) })
@@ -114,8 +115,9 @@ func TestNeededMemberIsNotForgotten(t *testing.T) {
 	require.Positive(t, flushes.Load())
 }
 
-// TestRefusalReplacesAnother checks that a new refusal causes a flush, even if the number of refused members stays the
-// same. Core has removed two members. A lagging group then adds one of them and removes the other, in a single batch.
+// TestRefusalReplacesAnother checks that refusing a newly removed member causes a flush, even if the number of
+// refused members stays the same. In the test, core has removed two members. A lagging group then applies a
+// single batch, which adds one of the two and removes the other.
 func TestRefusalReplacesAnother(t *testing.T) {
 	r := newRemoval(t, func() {})
 	r.apply(1, []uint64{stays, leaves})

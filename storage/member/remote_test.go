@@ -19,7 +19,7 @@ func TestRemoteErrors(t *testing.T) {
 			// Older members send this error. The call must be retried.
 			want = group.ErrNotSequencer
 		case errors.Is(err, group.ErrStopped):
-			// ErrStopped would wrongly suggest that the calling member has stopped.
+			// The caller must not see ErrStopped, which would suggest that its own member has stopped.
 			want = group.ErrLeaderChanged
 		}
 		require.Equal(t, want, fromRemote(toRemote(err)), code)

@@ -7,8 +7,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/group"
 )
 
-// load reads the members from core's state, and connects to them. Once no local group lists a removed member
-// as a replica, load makes this member refuse connections from the removed member.
+// load reads the members from core's state, and connects to them. It also makes this member refuse connections
+// from each removed member that no local group needs any longer (see stillNeeded).
 func (ms *membership) load() error {
 	ms.loadMu.Lock()
 	defer ms.loadMu.Unlock()

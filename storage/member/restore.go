@@ -30,7 +30,7 @@ type RestoreConfig struct {
 	PeerURLs       []string
 	InitialCluster string
 	ClusterToken   string
-	// If Files is set, Routes must equal the routes of that backup.
+	// Routes must equal the backup's routes if the restore is from a repository (RestoreConfig.Files).
 	Routes *route.Table
 	// BumpRevision is added to the backup's revision, and the store is compacted at the resulting revision. The
 	// compaction makes clients discard their caches, which may be newer than the backup.
@@ -76,7 +76,10 @@ func Restore(ctx context.Context, cfg RestoreConfig) (_ Restored, err error) {
 		cfg.Routes = route.CoreOnly()
 	}
 	if f := cfg.Files; f != nil && f.Plan.Backup.Routes != cfg.Routes.String() {
-		return Restored{}, fmt.Errorf("--resource-groups or --etcd-prefix differs from the backup's: leave out both flags to use the backup's values; to change the values, restore the backup first, start the member, run \"etcdctl snapshot save\", and restore that snapshot with the new values (pebbledash snapshot restore); the backup has the routes %q, but the flags specify %q",
+		return Restored{}, fmt.Errorf("--resource-groups or --etcd-prefix does not match the backup (backup: %q; "+
+			"flags: %q). Omit both flags to use the backup's values. To change the values, restore the backup, start "+
+			"the member, run \"etcdctl snapshot save\", and then run \"pebbledash snapshot restore\" with the new "+
+			"values",
 			f.Plan.Backup.Routes, cfg.Routes.String())
 	}
 	initial, err := ParseInitialCluster(cfg.InitialCluster, cfg.ClusterToken)

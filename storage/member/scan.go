@@ -16,13 +16,13 @@ const cachedScanKeys = 1000
 func (m *Member) Scan(ctx context.Context, key, end []byte, serializable bool, fn func(mvcc.Cursor) error) (int64, error) {
 	res, err := m.reads.atHead(ctx, m.backend.groups, serializable, func(head int64) (evaluate.Result, error) {
 		res := evaluate.Result{Revision: head}
-		// If this Scan returns ErrCompacted, atHead runs the whole callback again. That is safe: the error can occur
-		// only before the first key, so fn sees no key twice.
+		// If heldReader.Scan returns ErrCompacted, atHead runs the whole callback again. fn still sees no key twice,
+		// because that error can occur only before the first key.
 		cursor, err := heldReader{m.backend.space, m.env}.Scan(ctx, mvcc.SpanOf(key, end), head)
 		if err != nil {
 			return res, err
 		}
-		defer func() { _ = cursor.Close() }() // Err has reported any failure.
+		defer func() { _ = cursor.Close() }() // cursor.Err below reports any failure.
 		for n := 0; cursor.Next(); n++ {
 			if n == cachedScanKeys {
 				defer m.backend.cache.Hold()()

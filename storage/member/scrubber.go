@@ -93,7 +93,7 @@ func (s *scrubber) saveHashTail(ctx context.Context, rev int64) error {
 	}
 	tail, err := mvcc.NewHashTail(ctx, s.backend.stores(), rev)
 	if err != nil && ctx.Err() == nil {
-		return fmt.Errorf("member: compaction: %w", err)
+		return fmt.Errorf("member: cannot compute the hash of the versions that compaction will delete: %w", err)
 	}
 	if tail != nil && err == nil {
 		s.tail.Store(tail)
@@ -118,7 +118,7 @@ func (s *scrubber) scrubTo(ctx context.Context, rev int64) error {
 			return ctx.Err() == nil
 		})
 		if err != nil {
-			return fmt.Errorf("member: compaction of %s: %w", r.name, err)
+			return fmt.Errorf("member: cannot delete the compacted versions of group %s: %w", r.name, err)
 		}
 	}
 	if worked {
@@ -162,7 +162,7 @@ func (s *scrubber) wait(ctx context.Context, rev int64) error {
 func (s *scrubber) forgetTimes() error {
 	for _, r := range s.backend.replicas {
 		if err := r.store.ForgetTimes(s.cfg.Clock.Now().Add(-s.history.longestRetention() - 2*time.Hour)); err != nil {
-			return fmt.Errorf("member: group %s: %w", r.name, err)
+			return fmt.Errorf("member: cannot delete old revision timestamps of group %s: %w", r.name, err)
 		}
 	}
 	return nil

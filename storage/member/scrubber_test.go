@@ -11,8 +11,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 )
 
-// TestScrubAfterRestore checks that compacted versions are deleted again if a received snapshot brings them back. It
-// covers the background scrub, and a scrub that a caller waits for.
+// TestScrubAfterRestore checks that if a received snapshot brings back compacted versions, the member deletes
+// them again. It tests both the background scrub and the scrub that CompactWait waits for.
 func TestScrubAfterRestore(t *testing.T) {
 	m := start(t, engine.NewMem(), nil)
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)

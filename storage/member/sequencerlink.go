@@ -107,8 +107,8 @@ func asRetryable(err error) error {
 // remote returns the member to send requests to, or 0 if requests should wait here.
 func (sl *sequencerLink) remote() uint64 {
 	leader := sl.backend.core.Status().Leader
-	// Requests also wait if the leader's heartbeats are overdue, because the leader may be dead. A write that is
-	// sent to a dead leader fails. A write that waits here can go to the next leader.
+	// If the leader's heartbeats are overdue, the leader may be dead, so make requests wait. A write that is sent
+	// to a dead leader fails, but a write that waits here can go to the next leader.
 	if leader == sl.id.MemberID || sl.network.silentTicks(leader) > sl.cfg.ElectionTicks/2 {
 		return 0
 	}

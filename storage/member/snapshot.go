@@ -105,7 +105,7 @@ func (bk *backups) describe(src *snapshot.Source) error {
 	}
 	conf := &raftpb.ConfState{}
 	if err := proto.Unmarshal(row, conf); err != nil {
-		return fmt.Errorf("member: bad configuration: %w", err)
+		return fmt.Errorf("member: cannot decode the stored raft configuration: %w", err)
 	}
 	src.Voters, src.Learners = conf.Voters, conf.Learners
 	var bad error

@@ -246,7 +246,8 @@ func TestSnapshotBump(t *testing.T) {
 		got, err := again.Read(t.Context(), &evaluate.Range{Key: []byte{0}, End: []byte{0}}, false, member.TableVersion{})
 		require.NoError(t, err)
 		require.Len(t, got.KVs, len(groupKeys)-1)
-		// Save and restore the bumped member. Its revision must survive, although no row has that revision.
+		// Save and restore the member whose revision was bumped. The bumped revision must survive, although no row
+		// has that revision.
 		third := restored(t, save(t, again), routes)
 		sameStore(t, again, third)
 		require.Equal(t, res.Revision+1, do(t, third, &evaluate.Put{Key: []byte("k")}).Revision)
@@ -276,8 +277,8 @@ func besideWrites(t *testing.T, copied func(*member.Member) *member.Member) {
 	go func() { done <- churn(ctx, m) }()
 	copies := histories(20)
 	compared := 0
-	// The test compares each copy with the member at the copy's revision. If the member has compacted that revision
-	// by then, the comparison is skipped, so the loop may need extra copies.
+	// Compare each copy with the member's state at the copy's revision. If the member has already compacted that
+	// revision, skip the comparison. The loop makes extra copies if too many comparisons were skipped.
 	for n := 0; n < copies || m.Compacted() == 0 || (compared <= copies/2 && n < 10*copies); n++ {
 		again := copied(m)
 		got, err := again.Read(t.Context(), &evaluate.Range{Key: []byte{0}, End: []byte{0}}, false, member.TableVersion{})
@@ -322,7 +323,8 @@ func churn(ctx context.Context, m *member.Member) error {
 		if _, err := m.Do(all, &evaluate.LeaseRevoke{ID: i}, member.TableVersion{}); err != nil {
 			return err
 		}
-		// Compact far behind the current revision, so that a concurrent copy can still be read at its revision.
+		// Compact at a revision far behind the current one, so that the revision of a concurrent snapshot stays
+		// readable.
 		if rev := m.Revision() - 3000; i%10 == 0 && rev > 0 {
 			if _, err := m.Do(all, &evaluate.Compact{Revision: rev}, member.TableVersion{}); err != nil {
 				return err
@@ -343,7 +345,7 @@ func TestSnapshotBesideWrites(t *testing.T) {
 // TestSnapshotStops closes the member while a snapshot is being read.
 func TestSnapshotStops(t *testing.T) {
 	m := start(t, engine.NewMem(), nil)
-	for i := range 5000 { // A snapshot reads about 3,000 keys ahead.
+	for i := range 5000 { // Write more keys than a snapshot reads ahead (about 3,000).
 		do(t, m, &evaluate.Put{Key: fmt.Appendf(nil, "%d", i), Value: make([]byte, 1000)})
 	}
 	r, w := io.Pipe()

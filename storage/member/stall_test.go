@@ -51,5 +51,5 @@ func TestGroupAndClosedProblems(t *testing.T) {
 	require.EqualError(t, h.proposalProblem(2, long), "nothing was committed for 3s, although 2 proposals are pending")
 	require.NoError(t, h.closedProblem(7, 7, long))
 	require.NoError(t, h.closedProblem(6, 7, long-1))
-	require.EqualError(t, h.closedProblem(6, 7, long), "the closed revision has been stuck at 6 for 3s; the current revision is 7")
+	require.EqualError(t, h.closedProblem(6, 7, long), "this member has been stuck at revision 6 for 3s; the current revision is 7")
 }

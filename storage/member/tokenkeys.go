@@ -23,7 +23,7 @@ type tokenKeys struct {
 	network    *network
 	membership *membership
 
-	mu sync.Mutex // guards the fields below; no lock is taken after it
+	mu sync.Mutex // guards the fields below; no other lock is taken while it is held
 	// own holds this member's keys, the newest first.
 	own []tokenKey
 	// others holds the keys last received from each other member. Each list starts with that member's signing key.
@@ -50,7 +50,7 @@ const (
 	maxTokenKeys = 3
 )
 
-// renew creates this member's next key if that is due, and drops expired ones.
+// renew creates this member's next key when it is due, and drops the keys that have expired.
 func (k *tokenKeys) renew(now time.Time) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
@@ -120,8 +120,8 @@ func (k *tokenKeys) loop(ctx context.Context) {
 	}
 }
 
-// learn fetches a member's keys. A member that runs the first release does not implement methodTokenKeys, and
-// has no keys.
+// learn fetches the token keys of another member. If that member runs Pebbledash's first release, it does not
+// implement methodTokenKeys and has no keys.
 func (k *tokenKeys) learn(ctx context.Context, id uint64) error {
 	ctx, cancel := context.WithTimeout(ctx, k.cfg.electionTimeout())
 	defer cancel()

@@ -8,8 +8,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// tombstonePauseFactor is the pause after a batch of tombstones, as a multiple of the batch's duration. All members
-// write their tombstones at the same time, so they must pause to leave time for requests.
+// tombstonePauseFactor sets the pause after a batch of tombstones: the pause is the batch's duration times this
+// factor. All members write their tombstones at the same time, so they must pause to leave time for requests.
 const tombstonePauseFactor = 2
 
 // tombstoneWriter writes the tombstones of bulk deletes in the background (storage/mvcc/bulk.go).

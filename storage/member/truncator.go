@@ -73,7 +73,8 @@ func (tr *truncator) isLogLong() bool {
 	return false
 }
 
-// truncate truncates each log up to the index that the state has on disk.
+// truncate removes from each log the entries that are already durable in the state. It keeps some of them for
+// lagging replicas; see truncatableUpTo.
 func (tr *truncator) truncate() error {
 	for _, r := range tr.backend.replicas {
 		durable, err := r.store.DurableApplied()
@@ -83,7 +84,7 @@ func (tr *truncator) truncate() error {
 			}
 		}
 		if err != nil {
-			return fmt.Errorf("member: truncate log of %s: %w", r.name, err)
+			return fmt.Errorf("member: cannot truncate the raft log of group %s: %w", r.name, err)
 		}
 	}
 	return nil
@@ -94,8 +95,8 @@ func (tr *truncator) truncate() error {
 // files, so one old entry of a quiet group could otherwise pin all later writes of the other groups.
 const maxCatchUpBytes = 256 << 20
 
-// truncatableUpTo returns the index up to which a log may be truncated. maxIndex is the last entry that the state no
-// longer needs.
+// truncatableUpTo returns the index up to which a log may be truncated. The state needs no entry at or below
+// maxIndex.
 func (tr *truncator) truncatableUpTo(rep *replica, maxIndex uint64) uint64 {
 	if rep.Replicas().Alone() {
 		return maxIndex
@@ -103,8 +104,8 @@ func (tr *truncator) truncatableUpTo(rep *replica, maxIndex uint64) uint64 {
 	return min(tr.cfg.catchUpBehind(rep.log, maxIndex), rep.laggards.keptBehind())
 }
 
-// catchUpBehind returns the index up to which the log may be truncated, at most maxIndex. It leaves enough entries for
-// slightly lagging replicas to catch up.
+// catchUpBehind returns the index up to which the log may be truncated. The result is at most maxIndex. It
+// leaves enough entries in the log that a slightly lagging replica can catch up.
 func (c *Config) catchUpBehind(log *group.Log, maxIndex uint64) uint64 {
 	first, _ := log.FirstIndex()
 	from := min(max(maxIndex-min(maxIndex, c.CatchUpEntries), first-1), maxIndex)
@@ -119,9 +120,9 @@ func bytesFor(log *group.Log, index uint64) int64 {
 	return max(log.BytesBehind(index), log.BytesKept(index+1))
 }
 
-// followLaggards releases the log entries that lagging replicas no longer need. While the entries still held
-// for a group exceed Config.HeldLogBytes, followLaggards gives up on lagging replicas and stops holding entries
-// for them.
+// followLaggards releases the log entries that lagging replicas no longer need. The entries that remain held
+// for a group may still exceed Config.HeldLogBytes. In that case followLaggards stops holding entries for the
+// replicas that lag the most, until the rest fits.
 func (tr *truncator) followLaggards(ctx context.Context) {
 	for _, r := range tr.backend.replicas {
 		if r.laggards.isEmpty() {
@@ -135,8 +136,8 @@ func (tr *truncator) followLaggards(ctx context.Context) {
 		r.laggards.follow(all, applied-min(applied, tr.cfg.CatchUpEntries), tr.network.isGone)
 		for held := r.heldBytes(); held > tr.cfg.HeldLogBytes; held = r.heldBytes() {
 			for _, id := range r.laggards.giveUp() {
-				tr.cfg.Logger.Warn("cannot retain the log for a member that lags too far behind; that member will need another snapshot; "+
-					"give it a faster link, or reduce the write rate", "group", r.name, "member", FormatID(id), "log_bytes", held)
+				tr.cfg.Logger.Warn("a member is too far behind to catch up from the raft log, and will need another "+
+					"snapshot; give it a faster network link, or reduce the write rate", "group", r.name, "member", FormatID(id), "log_bytes", held)
 			}
 		}
 	}

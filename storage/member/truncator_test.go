@@ -109,8 +109,8 @@ func newLagging(t *testing.T, wrapFS func(engine.FS) engine.FS, configure func(*
 	for _, n := range l.nodes[:2] {
 		l.truncated(n, applied)
 	}
-	// The tests assume that core's leader also leads pods. A later leadership transfer would start another
-	// snapshot.
+	// The tests assume that core's leader also leads the group "pods". Wait for that now, because a leadership
+	// transfer during a test would start another snapshot.
 	l.eventually(l.leader().LeadsAreSettled, "the leads do not settle")
 	return l
 }
@@ -121,7 +121,8 @@ func (l *lagging) metric(n *node, name string) float64 {
 	return metricOf(l.t, l.registries[n.name], name, "pods")
 }
 
-// write puts incompressible values into the group pods, the given number of times.
+// write makes the given number of puts to the group "pods". Each value consists of size random bytes, so it
+// does not compress.
 func (l *lagging) write(times, size int) {
 	l.t.Helper()
 	value := make([]byte, size)
@@ -188,16 +189,16 @@ func TestHeldLogIsBounded(t *testing.T) {
 	at := l.metric(leader, "pebbledash_group_applied_index")
 	l.write(200, 20_000)
 	l.truncated(leader, at)
-	const message = "cannot retain the log for a member that lags too far behind; that member will need another snapshot; " +
-		"give it a faster link, or reduce the write rate"
+	const message = "a member is too far behind to catch up from the raft log, and will need another snapshot; " +
+		"give it a faster network link, or reduce the write rate"
 	l.eventually(func() bool { return leader.log.count(message) > 0 }, "the leader did not log that it released the log")
 	open()
 	l.lags.ready()
 	l.same()
 }
 
-// farLogs reports that a replica at an index in [first, upTo] is more than MaxCatchUpBytes behind. That makes
-// the entries too costly to keep for such a replica.
+// farLogs pretends that a replica is more than MaxCatchUpBytes behind if its index is in [first, upTo]. Keeping
+// log entries for such a replica is too costly.
 type farLogs struct {
 	*raftlog.Files
 	first, upTo uint64
@@ -247,8 +248,8 @@ func (largeRows) Load(_ mvcc.GroupID, entry func(raftlog.Position, int) error) (
 	return s, true, err
 }
 
-// TestLargeEntriesInDatabase checks that the entries kept for slightly lagging replicas are limited in bytes,
-// even if the log is stored in a database.
+// TestLargeEntriesInDatabase checks that a byte limit applies to the entries that the log keeps for slightly
+// lagging replicas, even if the log is stored in a database.
 func TestLargeEntriesInDatabase(t *testing.T) {
 	log, err := group.OpenLog(largeRows{}, 1)
 	require.NoError(t, err)
@@ -266,8 +267,8 @@ func TestNoRoom(t *testing.T) {
 	failures := func() float64 {
 		return metricOf(t, l.registries[leader.name], "etcd_network_snapshot_send_failures", "")
 	}
-	// There may be failures already: the leader may have offered a snapshot before it noticed that the member had
-	// stopped.
+	// The count may already be above 0. The leader may have offered a snapshot to the stopped member before it
+	// noticed that the member was down.
 	failed := failures()
 	began := clock.Real{}.Now()
 	require.NoError(t, l.lags.open())

@@ -41,7 +41,8 @@ type versionJSON struct {
 	Joined bool   `json:"joined"`
 	// Voters is empty if Joined is set.
 	Voters []voterJSON `json:"voters"`
-	// CRC32C is the hexadecimal checksum of the encoded object. It is computed while this field is empty.
+	// CRC32C is the checksum of the encoded object, in hexadecimal. The checksum is computed over an encoding in
+	// which this field is empty.
 	CRC32C string `json:"crc32c"`
 }
 
@@ -97,7 +98,7 @@ func decodeVersion(content []byte, maxFormat group.Formats) (*versionFile, error
 		return nil, err
 	}
 	if head.Format > maxFormat {
-		return nil, fmt.Errorf("%w (format %d, this binary knows %d; the directory was made by version %q)",
+		return nil, fmt.Errorf("%w (format %d, this binary knows %d; the directory was created by version %q)",
 			errNewerFormat, head.Format, maxFormat, head.CreatedBy)
 	}
 	if head.Format < 1 {

@@ -34,6 +34,6 @@ func TestMessagesThatWait(t *testing.T) {
 	))
 	require.Equal(t, []bool{true, false}, member.CanWait(false,
 		message(raftpb.MsgHeartbeat, nil),
-		message(raftpb.MsgApp, nil), // The sequencer needs the commit index to answer requests.
+		message(raftpb.MsgApp, nil), // Urgent: the sequencer needs this commit index to answer requests.
 	))
 }

@@ -18,8 +18,8 @@ import (
 )
 
 // host lets a test pause a member. It serves as the member's clock and listener. A paused member gets no ticks,
-// and does not read from the connections that it has accepted. No member sends pings on a timer, so the members
-// that have dialed a paused member do not drop their connections to it.
+// and does not read from the connections that it has accepted. The other members stay connected to a paused
+// member, because no member sends periodic pings.
 type host struct {
 	clock.Real
 	net.Listener
@@ -137,7 +137,8 @@ func TestVanishedLeader(t *testing.T) {
 	require.Empty(t, leader.get("sent"))
 }
 
-// TestAllLeadsMoveBeforeTheStop: a member stops only after other members lead all groups.
+// TestAllLeadsMoveBeforeTheStop checks that a member hands over the leadership of all its groups before it
+// stops.
 func TestAllLeadsMoveBeforeTheStop(t *testing.T) {
 	t.Parallel()
 	for name, spread := range map[string]bool{"together": false, "spread": true} {
@@ -231,9 +232,9 @@ func TestStrangerIsLoggedOnce(t *testing.T) {
 	c, hosts := onHosts(t)
 	leader := c.leader()
 	stranger := c.except(leader)[0]
-	// Wait until all members know each other's client URLs. A member without client URLs counts as never having
-	// served clients. If the member that the stranger replaces looked like that, checkNotMeantToJoin would keep
-	// the stranger from starting.
+	// Wait until all members know each other's client URLs. Otherwise the member that the stranger replaces might
+	// have no client URLs yet. checkNotMeantToJoin would conclude that this member has never served clients, and
+	// would keep the stranger from starting.
 	for _, n := range c.nodes {
 		c.eventually(func() bool {
 			return !slices.ContainsFunc(n.Members(), func(i member.Info) bool { return len(i.ClientURLs) == 0 })
@@ -263,13 +264,15 @@ func TestStalledLeaderIsReplaced(t *testing.T) {
 	disk.on.Store(true)
 	defer close(disk.over)
 	other.put("k", "v")
-	c.eventually(func() bool { return leader.log.count("the log's disk has stalled; transferring leadership") > 0 }, "the leader did not start a transfer")
+	c.eventually(func() bool {
+		return leader.log.count("a write to the raft log has stalled; transferring leadership") > 0
+	}, "the leader did not start a transfer")
 	for _, key := range groupKeys {
 		other.put(key, "v")
 	}
 }
 
-// TestJoinOfASilentCluster: a member that joins does not wait for ever.
+// TestJoinOfASilentCluster checks that a joining member gives up if no member of the cluster responds.
 func TestJoinOfASilentCluster(t *testing.T) {
 	c, hosts := onHosts(t)
 	for _, h := range hosts {

@@ -28,13 +28,14 @@ type writePath struct {
 	pending pendingAnswers
 }
 
-// Do runs a write request, and returns once its effects are committed and applied on this member. After an
-// error from package mvcc, evaluate or lease, the request had no effect. After any other error, the outcome is
-// unknown.
+// Do runs a write request, and returns once its effects are committed and applied on this member. If Do returns
+// an error from package mvcc, evaluate or lease, the request had no effect. After any other error, the outcome
+// is unknown.
 //
-// If the table version in checked was already outdated before the call, Do fails with
-// evaluate.ErrRecordsChanged. The sequencer first checks the version, and then evaluates the request. If the
-// table changes between these two steps, the request is treated as if it had run before the change.
+// The last argument is the table version against which the caller has checked the request. If that version was
+// already outdated before the call, Do fails with evaluate.ErrRecordsChanged. The sequencer first checks the
+// version, and then evaluates the request. If the table changes between these two steps, the request is treated
+// as if it had run before the change.
 func (m *Member) Do(ctx context.Context, op evaluate.Op, checked TableVersion) (evaluate.Result, error) {
 	return m.writes.do(ctx, op, checked)
 }
@@ -91,8 +92,8 @@ func (wp *writePath) doRemote(ctx context.Context, op evaluate.Op, checked Table
 	return res, err
 }
 
-// doLocal runs a request on this member, which is the sequencer. A sequencer has applied every write that was
-// acknowledged before its epoch.
+// doLocal runs a request on this member, which must be the sequencer. As the sequencer, the member has already
+// applied every write that was acknowledged in earlier epochs.
 func (wp *writePath) doLocal(ctx context.Context, op evaluate.Op, checked TableVersion) (evaluate.Result, error) {
 	for {
 		// Check the table version on every attempt, because counting the keys to delete may take a long time.
@@ -135,7 +136,7 @@ func (wp *writePath) tryLocal(ctx context.Context, op evaluate.Op) (res evaluate
 // log entry is still being applied.
 const unsettledPause = 10 * time.Millisecond
 
-// count counts the keys that a request deletes, for the next attempt.
+// count counts the keys that a request would delete. The caller retries the request with these counts.
 func (wp *writePath) count(ctx context.Context, u *evaluate.Uncounted) (evaluate.Counts, error) {
 	if !wp.hold() {
 		return nil, group.ErrStopped

@@ -39,7 +39,7 @@ func (b *WriteBatch) Add(p *group.Proposal, checked TableVersion) bool {
 	return !wp.pauses.mayBeDeposed() && wp.records.knowsNewest(checked) && b.addLocal(p)
 }
 
-// isShort reports whether op is a put, a delete or a transaction, and does not delete a range of keys.
+// isShort reports whether op is a put, a delete of a single key, or a transaction without range deletes.
 func isShort(op evaluate.Op) bool {
 	switch op.(type) {
 	case *evaluate.Put, *evaluate.DeleteRange, *evaluate.Txn:
@@ -91,7 +91,7 @@ func (b *WriteBatch) Submit() {
 	}
 }
 
-// Answered records a successful write of a WriteBatch in the metrics.
+// Answered updates the metrics for p, a write in a WriteBatch that has succeeded.
 func (m *Member) Answered(p *group.Proposal) {
 	res, _ := p.Outcome()
 	m.metrics.answered(p.Op, res)

@@ -17,8 +17,8 @@ type Adoption struct {
 	// Revision is the initial revision of the new state, and Compacted is its compacted revision.
 	// Invariant: At <= Revision && Compacted <= Revision.
 	Revision, Compacted int64
-	// Keep reports whether to keep a record (records.go). It is also called for each table's version, with an
-	// empty row name. If Keep is nil, all records are dropped.
+	// Keep reports whether to keep a record (records.go). The version of each table is stored like a record with an
+	// empty row name, so Keep is called for it too. If Keep is nil, all records are dropped.
 	Keep func(table, row string) bool
 }
 
@@ -59,14 +59,15 @@ func Adopt(ctx context.Context, db *engine.DB, groups []GroupID, a Adoption) (Ad
 	ad := &adopter{Adoption: a, ctx: ctx, db: db, batch: db.NewBatch()}
 	defer func() { _ = ad.batch.Close() }()
 	if err := ad.run(groups); err != nil {
-		return Adopted{}, fmt.Errorf("mvcc: adopt: %w", err)
+		return Adopted{}, fmt.Errorf("mvcc: cannot prepare the backup's data for the restored member: %w", err)
 	}
 	return ad.found, nil
 }
 
 func (ad *adopter) run(groups []GroupID) error {
 	if ad.At < FirstRevision || ad.At > ad.Revision || ad.Compacted > ad.Revision {
-		return fmt.Errorf("revision %d and compacted revision %d are invalid for a backup at revision %d", ad.Revision, ad.Compacted, ad.At)
+		return fmt.Errorf("the target revision %d or the compacted revision %d is invalid for a backup taken at "+
+			"revision %d", ad.Revision, ad.Compacted, ad.At)
 	}
 	for _, g := range groups {
 		s, err := Open(ad.db, g)
@@ -74,7 +75,7 @@ func (ad *adopter) run(groups []GroupID) error {
 			return err
 		}
 		if err := ad.group(s); err != nil {
-			return fmt.Errorf("group %d: %w", g, err)
+			return fmt.Errorf("cannot restore group %d: %w", g, err)
 		}
 	}
 	if err := ad.core(); err != nil {
@@ -86,7 +87,7 @@ func (ad *adopter) run(groups []GroupID) error {
 	}
 	for _, g := range groups {
 		if err := ad.leases(g); err != nil {
-			return fmt.Errorf("group %d: %w", g, err)
+			return fmt.Errorf("cannot restore the leases of group %d: %w", g, err)
 		}
 	}
 	if err := ad.commit(); err != nil {
@@ -112,7 +113,7 @@ func (ad *adopter) maybeCommit() error {
 // group performs steps 1 and 2 of Adopt for one group.
 func (ad *adopter) group(s *Store) error {
 	if s.Scrubbed() > ad.At {
-		return fmt.Errorf("the state is compacted at revision %d, after the backup's revision %d", s.Scrubbed(), ad.At)
+		return fmt.Errorf("the data is compacted at revision %d, which is later than the backup's revision %d", s.Scrubbed(), ad.At)
 	}
 	// Ignore a compaction that was decided after the backup's revision.
 	s.DeferCompactions()
@@ -130,7 +131,7 @@ func (ad *adopter) group(s *Store) error {
 	err = s.each(lower, upper, func(revs, key []byte) error {
 		freed, err := ad.drop(s, revs, key)
 		if rev, _ := splitRevsKey(revs); rev.Main <= s.applied.Revision {
-			applied.Written -= freed // Rows of an unfinished long entry were never counted (long.go).
+			applied.Written -= freed // Written never included rows of an unfinished long entry (long.go).
 		}
 		return errors.Join(err, ad.maybeCommit())
 	})
@@ -208,8 +209,8 @@ func (ad *adopter) drop(s *Store, revs, key []byte) (freed int64, err error) {
 	if err != nil {
 		return 0, err
 	}
-	// The surviving version of key may use the same 'a' row as the version just deleted. So write the surviving
-	// version's 'a' row again.
+	// The version just deleted may have shared its 'a' row (the lease attachment) with the key's surviving
+	// version. So if the surviving version has a lease, write its 'a' row again.
 	stays := Head{}
 	if err := s.point(key, ad.At, func(h Head, _ []byte) { stays = h }); err != nil || stays.Lease == 0 {
 		return freed, err
@@ -260,8 +261,8 @@ func (ad *adopter) leases(g GroupID) error {
 		if g == CoreGroup {
 			return nil
 		}
-		// Write the join row even if the lease already existed. The lease may have been revoked, and then granted
-		// again with the same ID.
+		// Write the row that joins g to the lease even if the lease already existed. The existing lease may be a new
+		// one that reuses the ID of a revoked lease.
 		return errors.Join(ad.batch.Set(CoreGroup.joinKey(nil, id, g), nil, nil), ad.maybeCommit())
 	})
 }
@@ -283,13 +284,13 @@ func (s *Store) attachedLeases(fn func(id int64) error) error {
 	lower, upper := s.group.bounds(tableAttach)
 	it, err := s.db.NewIter(&engine.IterOptions{LowerBound: lower, UpperBound: upper})
 	if err != nil {
-		return fmt.Errorf("mvcc: list attached leases: %w", err)
+		return fmt.Errorf("mvcc: cannot list the leases that have keys: %w", err)
 	}
 	defer func() { _ = it.Close() }()
 	for ok := it.First(); ok; {
 		key := it.Key()
 		if len(key) < tablePrefixLen+8 {
-			return fmt.Errorf("mvcc: malformed lease attachment row: %x", key)
+			return fmt.Errorf("mvcc: malformed row in the index of keys by lease: %x", key)
 		}
 		id := int64(binary.BigEndian.Uint64(key[tablePrefixLen:]))
 		if err := fn(id); err != nil {
@@ -299,7 +300,7 @@ func (s *Store) attachedLeases(fn func(id int64) error) error {
 		ok = it.SeekGE(next)
 	}
 	if err := it.Error(); err != nil {
-		return fmt.Errorf("mvcc: list attached leases: %w", err)
+		return fmt.Errorf("mvcc: cannot list the leases that have keys attached: %w", err)
 	}
 	return nil
 }

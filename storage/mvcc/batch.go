@@ -26,7 +26,7 @@ type Batch struct {
 	// main is the revision of the changes being added. sub is the lowest sub-revision that the next change
 	// may have.
 	main, sub int64
-	// time is when the next revision was made, in Unix milliseconds. It is 0 if the entry records no time.
+	// time is the timestamp of the entry's next revision, in Unix milliseconds, or 0 if that revision has none.
 	time int64
 
 	// indexed counts the events in out that already have a row in the revision index.
@@ -54,7 +54,8 @@ type Batch struct {
 // scratch holds memory that the batches of a store reuse.
 type scratch struct {
 	keyBuf, valueBuf []byte
-	// eventsHint sizes a new batch's slices. It is the previous batch's event count, at most maxEventsHint.
+	// eventsHint is the initial capacity of a new batch's slices. It is the number of events in the previous batch,
+	// capped at maxEventsHint.
 	eventsHint int
 }
 
@@ -107,7 +108,8 @@ type Outcome struct {
 	Revision int64
 }
 
-// LeaseChange records that a lease was granted, revoked or checkpointed, or that a group joined or left it.
+// LeaseChange records that a lease was granted, revoked or checkpointed, or that a group was added to or
+// removed from the groups that may attach keys to the lease.
 type LeaseChange struct {
 	ID int64
 	// TTL is the granted TTL, in seconds.
@@ -312,7 +314,8 @@ func deletion(key []byte, main int64) *mvccpb.Event {
 	return &mvccpb.Event{Type: mvccpb.Event_DELETE, Kv: &mvccpb.KeyValue{Key: key, ModRevision: main}}
 }
 
-// addIndex adds the missing rows of the revision index. Adding them together and in order is cheapest for a memtable.
+// addIndex adds the missing rows of the revision index. A memtable inserts rows fastest if they arrive together
+// and in key order.
 func (b *Batch) addIndex() error {
 	for ; b.indexed < len(b.out.Events); b.indexed++ {
 		kv := b.out.Events[b.indexed].Kv
@@ -400,11 +403,11 @@ func (b *Batch) Commit() (Outcome, error) {
 		err = b.endLong()
 	}
 	if err != nil {
-		return Outcome{}, fmt.Errorf("mvcc: apply: %w", err)
+		return Outcome{}, fmt.Errorf("mvcc: cannot write a batch of changes: %w", err)
 	}
 	b.valueBuf = b.next.append(b.valueBuf[:0])
 	if err := b.setMeta(metaApplied, b.valueBuf); err != nil {
-		return Outcome{}, fmt.Errorf("mvcc: apply: %w", err)
+		return Outcome{}, fmt.Errorf("mvcc: cannot write a batch of changes: %w", err)
 	}
 	if len(b.bulk)+len(b.detached) > 0 {
 		err = b.commitBulk()
@@ -412,7 +415,7 @@ func (b *Batch) Commit() (Outcome, error) {
 		err = s.commitRows(b.pb)
 	}
 	if err != nil {
-		return Outcome{}, fmt.Errorf("mvcc: apply: %w", err)
+		return Outcome{}, fmt.Errorf("mvcc: cannot write applied entries to the database: %w", err)
 	}
 	s.bytes.Add(b.next.Written - s.applied.Written)
 	s.applied = b.next
@@ -433,7 +436,8 @@ func (b *Batch) Commit() (Outcome, error) {
 	return b.out, nil
 }
 
-// commitBulk commits a batch that has BulkDeletes, or 'a' rows that a BulkDelete may still need.
+// commitBulk commits a batch in two cases: the batch has BulkDeletes, or it removes lease attachments ('a'
+// rows) that a BulkDelete may still need.
 func (b *Batch) commitBulk() error {
 	s := b.store
 	s.commitMu.Lock()

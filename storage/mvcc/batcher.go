@@ -143,13 +143,13 @@ func (r *batcher) row(data *engine.Iterator, at *batchRow, key []byte) ([]byte, 
 	r.seek = r.w.stores[at.store].store.group.dataKey(r.seek[:0], key, at.rev)
 	if !data.SeekGE(r.seek) || string(data.Key()) != string(r.seek) {
 		if err := data.Error(); err != nil {
-			return nil, fmt.Errorf("mvcc: view: %w", err)
+			return nil, fmt.Errorf("mvcc: cannot read a version of a key: %w", err)
 		}
-		return nil, fmt.Errorf("mvcc: the state is damaged: revision %d.%d of key %q has no row", at.rev.Main, at.rev.Sub, key)
+		return nil, fmt.Errorf("mvcc: the database is damaged: the data for revision %d.%d of key %q is missing", at.rev.Main, at.rev.Sub, key)
 	}
 	rec, err := data.ValueAndErr()
 	if err != nil {
-		return nil, fmt.Errorf("mvcc: view: %w", err)
+		return nil, fmt.Errorf("mvcc: cannot read a version of a key: %w", err)
 	}
 	return rec, nil
 }
@@ -172,7 +172,7 @@ func (b *batch) each(fn func(*Version) error) error {
 // eachVersion calls fn for each version that w visits. While fn processes one batch of versions, another
 // goroutine reads the next batch.
 func eachVersion(ctx context.Context, w *walk, fn func(*Version) error) error {
-	caller := ctx // Keep the parent context, whose Err may be set before the child is canceled.
+	caller := ctx // Keep the parent context: it may report an error before its child does.
 	ctx, cancel := context.WithCancel(ctx)
 	w.ctx = ctx
 	free, full := make(chan *batch, 2), make(chan *batch)

@@ -112,7 +112,7 @@ func TestWhatIsReadIsTheReaders(t *testing.T) {
 	}
 }
 
-// A scanner sees the state at its creation.
+// A scanner keeps seeing the state as it was when the scanner was created.
 func TestScannerKeepsItsView(t *testing.T) {
 	s := newScript(t)
 	s.apply([]string{"put a 1", "put b 1", "put c 1"})

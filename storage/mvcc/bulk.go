@@ -16,14 +16,16 @@ import (
 // replicas have the same versions before that revision, so every replica finds the same keys.
 //
 // Applying a BulkDelete writes one row, which hides the keys from that revision on. Their tombstones are
-// written later, in small batches, while other requests are served (tombstones.go). So deleting more keys does
-// not take more memory, and does not delay other requests for longer.
+// written later, in small batches, while other requests are served (tombstones.go). So neither the memory use
+// nor the delay of other requests grows with the number of deleted keys.
+//
+// Two invariants hold:
 //
 //  1. A revision with a BulkDelete changes no key twice. So a BulkDelete deletes only versions from earlier
 //     revisions.
-//  2. A reader loads the list of pending BulkDeletes before it opens its view (Store.view). If a BulkDelete is
-//     not in the list, then either the view has all its tombstones, or it is newer than the revision being
-//     read.
+//  2. A reader loads the list of pending BulkDeletes before it opens its view (Store.view). So a BulkDelete
+//     that is missing from the list either has all its tombstones in the view, or is newer than the revision
+//     being read.
 
 // BulkDelete deletes the keys in [First, Last] that exist before its revision. If Lease is not 0, it deletes only the
 // keys of that lease.
@@ -126,7 +128,7 @@ func (l bulkDeletes) mayUseRow(lease int64, key []byte) bool {
 	return slices.ContainsFunc(l, func(d *bulkDelete) bool { return d.Lease == lease && d.spans(key) })
 }
 
-// needs is like mayUseRow, but ignores BulkDeletes that have already processed key.
+// needs is like mayUseRow, but ignores any BulkDelete that has already processed the given key.
 // REQUIRES: Store.commitMu is held.
 func (l bulkDeletes) needs(lease int64, key []byte) bool {
 	return slices.ContainsFunc(l, func(d *bulkDelete) bool {
@@ -135,7 +137,7 @@ func (l bulkDeletes) needs(lease int64, key []byte) bool {
 }
 
 // mayDetach reports whether a BulkDelete in l may have deleted key while the key was attached to lease. If so,
-// the key's 'a' row may be stale.
+// the key's lease attachment (its 'a' row) may be stale.
 func (l bulkDeletes) mayDetach(lease int64, key []byte) bool {
 	return slices.ContainsFunc(l, func(d *bulkDelete) bool { return (d.Lease == 0 || d.Lease == lease) && d.spans(key) })
 }
@@ -179,8 +181,8 @@ func (s *Store) view(opts *engine.IterOptions) (*engine.Iterator, bulkDeletes, e
 		if err != nil || s.ingestCount.Load() == ingestsAtStart {
 			return it, pending, err
 		}
-		// An ingest has just replaced the rows. The new rows may lack tombstones of BulkDeletes that were not yet in
-		// the pending list when it was read above. Try again.
+		// An ingest has just replaced the rows. It may have brought BulkDeletes whose tombstones are not written yet,
+		// and the pending list read above may not include them. Try again.
 		if err := it.Close(); err != nil {
 			return nil, nil, err
 		}
@@ -281,7 +283,7 @@ func decodeBulk(key, row []byte) (*bulkDelete, error) {
 		r.err = errors.New("trailing bytes")
 	}
 	if err := errors.Join(r.err, d.check()); err != nil {
-		return nil, fmt.Errorf("mvcc: malformed bulk delete row: %x: %x: %w", key, row, err)
+		return nil, fmt.Errorf("mvcc: a bulk delete record is malformed (key %x, value %x): %w", key, row, err)
 	}
 	return d, nil
 }

@@ -64,7 +64,7 @@ func (tw *twins) apply(s *mvcc.Store, index uint64, effects []byte) {
 	require.NoError(tw.t, err)
 }
 
-// crash reopens the bulk store without its unflushed data.
+// crash simulates a crash of tw.bulk: it reopens the store, discarding any unflushed data.
 func (tw *twins) crash() {
 	if tw.rng.IntN(2) == 0 {
 		require.NoError(tw.t, tw.db.Flush())
@@ -75,8 +75,9 @@ func (tw *twins) crash() {
 	tw.open()
 }
 
-// restore imitates a snapshot from a slower replica. It exports tw.bulk, lets that store write a few more
-// tombstones, and then makes it ingest the export. It calls check during the ingest.
+// restore imitates receiving a snapshot from a slower replica. It exports the store tw.bulk, and has the store
+// write a few more tombstones. It then ingests the export into the same store, and calls check during the
+// ingest.
 func (tw *twins) restore(check func()) {
 	rows := chunks(tw.t, tw.bulk, 1000)
 	_, err := tw.bulk.WriteTombstones(tw.t.Context(), 1+tw.rng.IntN(20))
@@ -425,7 +426,7 @@ func TestReadsAmidAnIngest(t *testing.T) {
 			keys := map[string]struct{}{}
 			ok, err := tw.bulk.ChangedSince(t.Context(), mvcc.Span{}, 2, 100, keys)
 			if !ok {
-				return 0, err // The caller would have to scan all keys.
+				return 0, err // ChangedSince gave up; a real caller would then scan all keys.
 			}
 			return len(keys) - 3, err
 		},
@@ -466,7 +467,7 @@ func (c hookContext) Err() error {
 // created. The test has two stores. While NewView is working on the second store, the first store ingests rows
 // that lack tombstones.
 func TestViewAmidAnIngest(t *testing.T) {
-	const keys = 1100 // enough for the walk to check the context
+	const keys = 1100 // enough keys that the walk checks its context
 	tw := newTwins(t, 1)
 	second, err := mvcc.Open(tw.db, 2)
 	require.NoError(t, err)

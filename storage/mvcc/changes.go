@@ -22,7 +22,7 @@ func (s *Store) Changes(ctx context.Context, span Span, from, to int64, fn func(
 	return Changes(ctx, []*Store{s}, span, from, to, fn)
 }
 
-// Changes is Store.Changes for a span whose keys are in several stores.
+// Changes is like Store.Changes, but for a span whose keys are in several stores.
 func Changes(
 	ctx context.Context, stores []*Store, span Span, from, to int64, fn func(*mvccpb.Event) error,
 ) error {
@@ -44,7 +44,7 @@ func OpenChanges(stores []*Store, from, to int64) (*ChangesView, error) {
 	return openChanges(stores, Span{}, from, to)
 }
 
-// openChanges is like OpenChanges for the keys of span.
+// openChanges is like OpenChanges, but includes only the keys in span.
 func openChanges(stores []*Store, span Span, from, to int64) (*ChangesView, error) {
 	w, err := newWalk(context.Background(), stores, span, from, to)
 	if err != nil {
@@ -88,7 +88,7 @@ func (s *Store) changesOfKey(ctx context.Context, key []byte, from, to int64, fn
 	lower := s.group.dataSeek(nil, key, to)
 	it, pending, err := s.view(&engine.IterOptions{LowerBound: lower, UpperBound: s.group.dataSeek(nil, key, from-1)})
 	if err != nil {
-		return fmt.Errorf("mvcc: changes: %w", err)
+		return fmt.Errorf("mvcc: cannot read the changes of a key: %w", err)
 	}
 	defer func() { _ = it.Close() }()
 	if k.bulk = pending.in(SpanOf(key, nil), to); len(k.bulk) > 0 {
@@ -101,7 +101,7 @@ func (s *Store) changesOfKey(ctx context.Context, key []byte, from, to int64, fn
 	if len(k.bulk) == 0 {
 		ok = it.Last()
 	} else {
-		// Also read the last version before the range, because a BulkDelete in the range may delete it.
+		// Also read the last version before the revision range. A BulkDelete within that range may delete this version.
 		if it.SeekGE(s.group.dataSeek(nil, key, from-1)) {
 			if _, err := k.readEvent(it); err != nil {
 				return err
@@ -129,7 +129,7 @@ func (s *Store) changesOfKey(ctx context.Context, key []byte, from, to int64, fn
 		}
 	}
 	if err := it.Error(); err != nil {
-		return fmt.Errorf("mvcc: changes: %w", err)
+		return fmt.Errorf("mvcc: cannot read the changes to a key: %w", err)
 	}
 	return k.maybeEmitDelete(k.last, to)
 }
@@ -153,7 +153,7 @@ func (k *keyChanges) readEvent(it *engine.Iterator) (*mvccpb.Event, error) {
 	}
 	rec, err := it.ValueAndErr()
 	if err != nil {
-		return nil, fmt.Errorf("mvcc: changes: %w", err)
+		return nil, fmt.Errorf("mvcc: cannot read the value of a changed key: %w", err)
 	}
 	ev, err := makeEvent(k.key, rec, rev)
 	if err != nil {
@@ -193,13 +193,13 @@ func (s *Store) cloneForData(it *engine.Iterator) (*engine.Iterator, error) {
 func recordAt(data *engine.Iterator, seek, key []byte, rev Revision) ([]byte, error) {
 	if !data.SeekPrefixGE(seek) || string(data.Key()) != string(seek) {
 		if err := data.Error(); err != nil {
-			return nil, fmt.Errorf("mvcc: changes: %w", err)
+			return nil, fmt.Errorf("mvcc: cannot read a version of a key: %w", err)
 		}
-		return nil, fmt.Errorf("mvcc: the state is damaged: revision %d.%d of key %q has no row", rev.Main, rev.Sub, key)
+		return nil, fmt.Errorf("mvcc: the database is damaged: the data for revision %d.%d of key %q is missing", rev.Main, rev.Sub, key)
 	}
 	rec, err := data.ValueAndErr()
 	if err != nil {
-		return nil, fmt.Errorf("mvcc: changes: %w", err)
+		return nil, fmt.Errorf("mvcc: cannot look up a version of a key: %w", err)
 	}
 	return rec, nil
 }

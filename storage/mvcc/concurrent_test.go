@@ -20,8 +20,8 @@ import (
 )
 
 // TestReadersBesideWritersAndScrubs reads at random revisions during concurrent writes, compactions and scrubs.
-// Each read must return the written data, or fail because its revision was compacted. Applying the changes
-// between two revisions to the first state must yield the second.
+// Each read must return the written data, or fail because its revision was compacted. Also, the state at one
+// revision plus the changes up to a later revision must equal the state at the later revision.
 func TestReadersBesideWritersAndScrubs(t *testing.T) {
 	s := newScript(t)
 	r := &readers{store: s.store}
@@ -206,8 +206,8 @@ func (r *readers) walkChanges(rng *rand.Rand) error {
 	return nil
 }
 
-// hashTwice checks that a scrub does not change the hash. It hashes a revision twice, and compares the results if
-// the compacted revision has not changed.
+// hashTwice checks that a scrub does not change the hash. It hashes the same revision twice. If both calls
+// report the same compacted revision, the hashes must be equal.
 func (r *readers) hashTwice(rng *rand.Rand) error {
 	rev := r.revision(rng)
 	var hashes [2]uint32

@@ -23,9 +23,9 @@ func rawVersion(key string, main, sub int64) []byte {
 // TestDamagedMeta opens stores with corrupt metadata.
 func TestDamagedMeta(t *testing.T) {
 	for _, c := range []struct{ name, row, value, want string }{
-		{"short applied index", "applied", "short", "malformed applied index row"},
-		{"short compacted revision", "compacted", "\x05", "bad row compacted"},
-		{"short scrubbed revision", "scrubbed", "", "bad row scrubbed"},
+		{"short applied index", "applied", "short", "the stored applied index is malformed"},
+		{"short compacted revision", "compacted", "\x05", "metadata row compacted is not a valid revision"},
+		{"short scrubbed revision", "scrubbed", "", "metadata row scrubbed is not a valid revision"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			s := newScript(t)
@@ -72,7 +72,7 @@ func TestDamagedRows(t *testing.T) {
 		{
 			"a record cut short", rawVersion("a", 3, 0),
 			[]byte{2, 2},
-			"mvcc: bad record of 2 bytes at revision 3",
+			"mvcc: malformed record of 2 bytes at revision 3",
 			map[string]func(*mvcc.Store) error{"get": get, "head": head, "scan": scan, "changes": changes, "hash": hash},
 		},
 		{
@@ -83,17 +83,17 @@ func TestDamagedRows(t *testing.T) {
 		},
 		{
 			"a revision without a version", rawKey('r', "\x00\x00\x00\x00\x00\x00\x00\x03\x00\x00\x00\x09"), []byte("a"),
-			`mvcc: the state is damaged: revision 3.9 of key "a" has no row`,
+			`mvcc: the database is damaged: the data for revision 3.9 of key "a" is missing`,
 			map[string]func(*mvcc.Store) error{"changes": changes, "hash": hash},
 		},
 		{
-			"a short revision", rawKey('r', "\x00\x00\x00\x00\x00\x00\x00\x03\x05"), []byte("a"), "mvcc: bad revision row",
+			"a short revision", rawKey('r', "\x00\x00\x00\x00\x00\x00\x00\x03\x05"), []byte("a"), "in the revision index has the wrong length",
 			map[string]func(*mvcc.Store) error{"changes": changes, "hash": hash, "scrub": scrub},
 		},
 		{
 			"a lease cut short", rawKey('l', "\x00\x00\x00\x00\x00\x00\x00\x07"),
 			[]byte{60},
-			"mvcc: bad lease row 3c",
+			"mvcc: a stored lease is malformed: 3c",
 			map[string]func(*mvcc.Store) error{"leases": leases},
 		},
 	} {

@@ -9,8 +9,8 @@ import (
 // not wait for a flush. It must be closed, and is not safe for concurrent use.
 type Delta struct{ w *walk }
 
-// OpenDelta pins a view of the versions with a main revision in [from, to]. ok is false if a bulk delete in the
-// range lacks tombstones: call FinishDeletes and try again.
+// OpenDelta pins a view of the versions whose main revision is in [from, to]. If a bulk delete in that range
+// still lacks tombstones, ok is false; the caller must then call FinishDeletes and try again.
 //
 // NB: the view may lack versions below the compacted revision. Compactions may run concurrently, so check the
 // compacted revision only after OpenDelta has returned.

@@ -27,16 +27,16 @@
 //
 // # Invariants
 //
-//  1. One Pebble batch holds whole raft entries together with the applied index, so after a crash
-//     the state is that of some applied index. A long entry takes several batches. Its partial rows
-//     are invisible, and it is applied again after a crash (long.go).
+//  1. A Pebble batch holds whole raft entries together with the applied index, so a crash leaves the state
+//     at some applied index. The exception is a long entry, which takes several batches. The rows of a
+//     partly applied entry are invisible, and the entry is applied again after a crash (long.go).
 //  2. An 'r' row and its 'k' row are written and deleted together. The rows for a bulk delete are
 //     written later; until then readers derive them from the 'b' row (bulk.go).
-//  3. Of the versions of a key with main <= Compacted, only the newest can be read. Reads below
-//     Compacted are refused before any row below it is deleted, and a read checks again after it
-//     has opened its view.
-//  4. A tombstone at exactly the compacted revision is kept until the next
-//     compaction, so that a watch from there delivers the deletion, as in etcd.
+//  3. Among a key's versions with main <= Compacted, only the newest can be read. The store starts to
+//     refuse reads below Compacted before it deletes any row below that revision. A read checks
+//     Compacted again after it has opened its view.
+//  4. A tombstone at exactly the compacted revision is kept until the next compaction, so that a watch
+//     that starts at that revision delivers the deletion, as in etcd.
 //  5. An 'a' row exists if and only if the newest version of its key is attached to the lease, or was attached
 //     until a pending bulk delete removed the key.
 //

@@ -85,7 +85,7 @@ func (e *Effects) Delete(sub int64, key []byte, leaseBefore int64) {
 	e.num(leaseBefore)
 }
 
-// Time records when the following revision was made, in Unix milliseconds.
+// Time records the time at which the next revision in e was created, in Unix milliseconds.
 func (e *Effects) Time(ms int64) {
 	e.kind(effectTime)
 	e.num(ms)
@@ -141,7 +141,7 @@ func (e *Effects) LeaseLeave(id int64, g GroupID) {
 	e.num(int64(g))
 }
 
-var errShortEffect = errors.New("mvcc: truncated effect")
+var errShortEffect = errors.New("mvcc: an encoded change is truncated")
 
 // effectReader decodes effects. Byte strings alias the input.
 type effectReader struct {

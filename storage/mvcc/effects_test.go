@@ -154,8 +154,8 @@ func FuzzAdd(f *testing.F) {
 	})
 }
 
-// readAll reads a whole store with every read method. It compares the store's changes with out.Events, unless the
-// outcome has a compaction or no events.
+// readAll reads a whole store with every read method. If out has events and no compaction, readAll also
+// compares the store's changes with out.Events.
 func readAll(t *testing.T, store *mvcc.Store, out mvcc.Outcome) {
 	t.Helper()
 	ctx := context.Background()

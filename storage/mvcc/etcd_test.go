@@ -58,7 +58,7 @@ func compareHashes(t *testing.T, etcd *etcdScript, s *script, rng *rand.Rand) {
 		low := max(1, s.store.Compacted())
 		rev := low + rng.Int64N(head+1-low)
 		if compacted[rev] {
-			continue // For this revision, etcd returns the hash from before the compaction.
+			continue // At the compacted revision itself, etcd returns the hash from before the compaction.
 		}
 		ask := fmt.Sprintf("hash @%d", rev)
 		require.Equal(t, etcd.hash(t.Context(), rev), s.read(ask), "transaction %d: %s", i, ask)

@@ -75,14 +75,14 @@ func (s *Store) Export(maxBytes int) (*Export, error) {
 	lower, upper := s.group.span()
 	it, err := engine.NewFileIter(context.Background(), s.db, lower, upper)
 	if err != nil {
-		return nil, fmt.Errorf("mvcc: export: %w", err)
+		return nil, fmt.Errorf("mvcc: cannot open a read view for a snapshot: %w", err)
 	}
 	e := &Export{
 		it: it, maxBytes: maxBytes, sums: newChunkSums(),
 		closedKey: s.group.metaKey(metaClosed), restoredKey: s.group.metaKey(metaRestored),
 	}
 	if err := e.readMeta(s.group); err != nil {
-		return nil, errors.Join(fmt.Errorf("mvcc: export: %w", err), it.Close())
+		return nil, errors.Join(fmt.Errorf("mvcc: cannot read the metadata for a snapshot: %w", err), it.Close())
 	}
 	return e, nil
 }
@@ -131,7 +131,7 @@ func (e *Export) Next() ([]byte, error) {
 		}
 		value, err := e.it.ValueAndErr()
 		if err != nil {
-			return nil, fmt.Errorf("mvcc: export: %w", err)
+			return nil, fmt.Errorf("mvcc: cannot read a row for a snapshot: %w", err)
 		}
 		// Stay within maxBytes, but take at least one row.
 		if len(e.buf) > 1 && len(e.buf)+len(key)+len(value)+2*binary.MaxVarintLen32+chunkSumLen > e.maxBytes {
@@ -144,7 +144,7 @@ func (e *Export) Next() ([]byte, error) {
 		e.rows++
 	}
 	if err := e.it.Error(); err != nil {
-		return nil, fmt.Errorf("mvcc: export: %w", err)
+		return nil, fmt.Errorf("mvcc: cannot read rows for export: %w", err)
 	}
 	if len(e.buf) == 1 {
 		e.ended = true
@@ -158,7 +158,7 @@ func (e *Export) Next() ([]byte, error) {
 // Close releases the view.
 func (e *Export) Close() error {
 	if err := e.it.Close(); err != nil {
-		return fmt.Errorf("mvcc: export: %w", err)
+		return fmt.Errorf("mvcc: cannot close the iterator of an export: %w", err)
 	}
 	return nil
 }

@@ -40,8 +40,8 @@ func HashKV(
 	if maxCompacted = compactedIn(stores, compacted); rev < maxCompacted {
 		return 0, 0, ErrCompacted
 	}
-	// etcd hashes a version at or below the compacted revision only if the version is live at rev. If no key exists
-	// at rev, etcd checks at the compacted revision instead.
+	// etcd's hash includes an old version (one at or below the compacted revision) only if that version is live at
+	// the anchor revision. The anchor is normally rev. If no key exists at rev, it is the compacted revision.
 	anchor := rev
 	if live, err := anyLive(ctx, stores, rev); err != nil {
 		return 0, 0, err
@@ -91,8 +91,8 @@ type hasher struct {
 // newHasher returns a hasher that begins with the name of etcd's bucket, as etcd's hash does.
 func newHasher() hasher { return hasher{sum: crc32.Checksum([]byte("key"), castagnoli)} }
 
-// addAll hashes the changes of a walk. A version at or below the compacted revision is included only if it is live
-// at revision anchor.
+// addAll hashes the changes that w visits. It skips a version at or below the compacted revision, unless that
+// version is live at the revision given by anchor.
 func (h *hasher) addAll(w *walk, compacted, anchor int64) error {
 	for w.next() {
 		if w.rev.Main <= compacted {
@@ -126,7 +126,7 @@ func (h *hasher) add(w *walk) error {
 		h.buf = append(h.buf, 't')
 	}
 	if h.buf, err = (proto.MarshalOptions{Deterministic: true}).MarshalAppend(h.buf, v.Head.keyValue(v.Key, v.Value)); err != nil {
-		return fmt.Errorf("mvcc: hash: %w", err)
+		return fmt.Errorf("mvcc: cannot encode a key-value pair for hashing: %w", err)
 	}
 	h.sum = crc32.Update(h.sum, castagnoli, h.buf)
 	h.size += int64(len(h.buf))

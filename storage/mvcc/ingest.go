@@ -27,19 +27,19 @@ const maxTableBytes = 64 << 20
 //
 //  1. Commit blocks Scrub. Otherwise a step of Scrub could act on rows that no longer exist, and overwrite
 //     the scrubbed revision of the new rows with a lower one.
-//  2. The store starts to refuse reads below the scrubbed revision of the new rows, because such reads could
-//     miss scrubbed versions. This may refuse a read that the old rows could still answer, but only for a
-//     compaction that is already decided. Commit also adds the pending BulkDeletes of the new rows to the
-//     store's list, because the new rows may lack tombstones that the old rows have (Store.view).
+//  2. The store starts to refuse reads below the new rows' scrubbed revision, because such reads could miss
+//     scrubbed versions. The old rows might still be able to answer such a read, but a compaction above its
+//     revision is already decided. Commit also adds the new rows' pending BulkDeletes to the store's list.
+//     They are needed because the new rows may lack tombstones that the old rows have (Store.view).
 //  3. The new rows replace the old ones, atomically and durably.
 //  4. Commit writes the member's closed revision again. That revision is still valid, because the new state
 //     has all changes of the old state. As with any batch, a crash may lose this write and all later batches.
 //  5. The store reloads its in-memory state, and publishes its revision last.
 //
-// After a crash the stored closed revision is never ahead of the state. The closed revision covers only batches
-// that were committed before it was written. Memtables are flushed in order, so if that write survived the
-// crash, the earlier batches survived too. Ingested rows were already durable when the closed revision was
-// written.
+// After a crash, the stored closed revision is never ahead of the state. The closed revision covers only
+// batches that were committed before the closed revision was written. Memtables are flushed in order. So if
+// the write of the closed revision survived the crash, those batches survived too. Ingested rows were already
+// durable before that write.
 type Ingest struct {
 	db    *engine.DB
 	fs    engine.FS
@@ -87,7 +87,7 @@ func NewIngest(db *engine.DB, fs engine.FS, dir string, g GroupID) (*Ingest, err
 	in.keys.restored = g.metaKey(metaRestored)
 	in.keys.scrubbed = g.metaKey(metaScrubbed)
 	if err := fs.MkdirAll(in.dir, 0o700); err != nil {
-		return nil, fmt.Errorf("mvcc: ingest: %w", err)
+		return nil, fmt.Errorf("mvcc: cannot create a temporary directory for an incoming snapshot: %w", err)
 	}
 	return in, nil
 }
@@ -105,7 +105,7 @@ func RemoveIngests(fs engine.FS, dir string) error {
 		}
 	}
 	if err != nil {
-		return fmt.Errorf("mvcc: remove old ingests: %w", err)
+		return fmt.Errorf("mvcc: cannot remove temporary directories left by an earlier run: %w", err)
 	}
 	return nil
 }
@@ -114,7 +114,7 @@ func RemoveIngests(fs engine.FS, dir string) error {
 func (in *Ingest) Add(chunk []byte) error {
 	if in.err == nil {
 		if err := in.add(chunk); err != nil {
-			in.err = fmt.Errorf("mvcc: ingest: %w", err)
+			in.err = fmt.Errorf("mvcc: cannot store a chunk of the received snapshot: %w", err)
 		}
 	}
 	return in.err
@@ -184,7 +184,7 @@ func (in *Ingest) addRow(key, value []byte) error {
 	return in.write(key, value)
 }
 
-// note saves the content of a row if the ingest needs it later. This applies to BulkDeletes and some meta rows.
+// note decodes and saves the rows that the ingest needs later: the BulkDeletes and some of the meta rows.
 func (in *Ingest) note(key, value []byte) (err error) {
 	switch {
 	case key[2] == tableBulk:
@@ -205,7 +205,7 @@ func (in *Ingest) note(key, value []byte) (err error) {
 		in.conf = bytes.Clone(value)
 	case bytes.Equal(key, in.keys.scrubbed):
 		if len(value) != 8 {
-			return fmt.Errorf("bad row %s: %x", metaScrubbed, value)
+			return fmt.Errorf("metadata row %s has an invalid value: %x", metaScrubbed, value)
 		}
 		in.scrubbed = int64(binary.BigEndian.Uint64(value))
 	case bytes.Equal(key, in.keys.closed), bytes.Equal(key, in.keys.restored):
@@ -218,7 +218,7 @@ func (in *Ingest) note(key, value []byte) (err error) {
 // sorts later, because tables are written in key order.
 func (in *Ingest) writeRestored() error {
 	if in.applied.Index == 0 {
-		return errors.New("the row of the applied index is missing")
+		return errors.New("the snapshot has no applied index")
 	}
 	in.wroteRestored = true
 	row := binary.BigEndian.AppendUint64(nil, in.applied.Index)
@@ -248,7 +248,7 @@ func (in *Ingest) closeTable() error {
 	return table.Close()
 }
 
-// Applied returns the applied position that the received rows record. It is valid after the last chunk.
+// Applied returns the applied position stored in the received rows. It is valid after the last chunk.
 func (in *Ingest) Applied() Applied { return in.applied }
 
 // ConfState returns the raft configuration that the received rows record, or nil. It is valid after the last chunk.
@@ -264,7 +264,7 @@ func (in *Ingest) Finish() error {
 		return in.err
 	}
 	if err := in.finish(); err != nil {
-		in.err = fmt.Errorf("mvcc: ingest: %w", err)
+		in.err = fmt.Errorf("mvcc: cannot finish receiving the snapshot: %w", err)
 	}
 	return in.err
 }
@@ -296,7 +296,7 @@ func (in *Ingest) Commit(ctx context.Context, s *Store) error {
 		panic(fmt.Sprintf("mvcc: cannot ingest rows of group %d into group %d", in.group, s.group))
 	}
 	if in.applied.Index < s.applied.Index {
-		return fmt.Errorf("mvcc: ingest: the snapshot's index %d is below the applied index %d", in.applied.Index, s.applied.Index)
+		return fmt.Errorf("mvcc: cannot apply the snapshot: its index %d is below the applied index %d", in.applied.Index, s.applied.Index)
 	}
 	closed, err := s.readMeta(metaClosed)
 	if err != nil {
@@ -309,14 +309,14 @@ func (in *Ingest) Commit(ctx context.Context, s *Store) error {
 	s.ingestCount.Add(1)
 	lower, upper := in.group.span()
 	if err := engine.Replace(ctx, in.db, lower, upper, in.paths); err != nil {
-		return fmt.Errorf("mvcc: ingest: %w", err)
+		return fmt.Errorf("mvcc: cannot apply the snapshot: %w", err)
 	}
 	if in.afterReplaceHook != nil {
 		in.afterReplaceHook()
 	}
 	if closed != nil {
 		if err := s.db.Set(in.keys.closed, closed, engine.NoSync); err != nil {
-			return fmt.Errorf("mvcc: ingest: %w", err)
+			return fmt.Errorf("mvcc: cannot replace the group's data with the received snapshot: %w", err)
 		}
 	}
 	return s.reload()
@@ -337,8 +337,8 @@ func (in *Ingest) Drop() {
 
 // ReplacedIn returns the number of ingests that have replaced the stores' rows, or are about to replace them.
 //
-// An ingest may drop tombstones that FinishDeletes wrote. To detect this, call ReplacedIn before and after
-// FinishDeletes. If both calls return the same number, the stores still have the tombstones.
+// An ingest may drop tombstones that FinishDeletes wrote. To detect this, call ReplacedIn before FinishDeletes,
+// and again after opening a view. If both calls return the same number, the view has the tombstones.
 func ReplacedIn(stores []*Store) (n int64) {
 	for _, s := range stores {
 		n += s.ingestCount.Load()
@@ -376,7 +376,7 @@ func (s *Store) Restored() (index, term uint64, err error) {
 		return 0, 0, err
 	}
 	if len(row) != 16 {
-		return 0, 0, fmt.Errorf("mvcc: bad row %s: %x", metaRestored, row)
+		return 0, 0, fmt.Errorf("mvcc: metadata row %s has an invalid value: %x", metaRestored, row)
 	}
 	return binary.BigEndian.Uint64(row), binary.BigEndian.Uint64(row[8:]), nil
 }
@@ -392,7 +392,7 @@ func (g GroupID) checkKey(key []byte) error {
 		prefix, main, sub, err := engine.SplitVersion(key)
 		if err != nil || len(prefix) < tablePrefixLen || key[len(prefix)] != 0 || main <= 0 || sub > maxSub ||
 			(sub == 0) != (len(key) == len(prefix)+10) {
-			return fmt.Errorf("row %x is not a version of a key", key)
+			return fmt.Errorf("row %x is not a valid encoding of a key and its revision", key)
 		}
 	case tableAttach, tableBulk, tableJoin, tableLease, tableMember, tableMeta, tableRecord, tableRevs, tableStaged, tableTime:
 		if key[len(key)-1] != 0 {

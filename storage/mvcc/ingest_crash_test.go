@@ -63,7 +63,7 @@ type ingestCrash struct {
 	committing       atomic.Int32
 	linkMu           sync.RWMutex // see linkFS; a leaf lock
 
-	mu      sync.Mutex // guards the fields below; linkMu may be taken after it
+	mu      sync.Mutex // guards the fields below; linkMu may be taken while it is held
 	rng     *rand.Rand
 	crashes []crash
 }
@@ -245,7 +245,7 @@ func (c *ingestCrash) ingest(s, source *mvcc.Store, id mvcc.GroupID) error {
 	for {
 		chunk, err := e.Next()
 		if err != nil {
-			break // After any error but io.EOF, Commit will fail.
+			break // Usually io.EOF. After any other error, Commit will fail.
 		}
 		if err := in.Add(chunk); err != nil {
 			return err

@@ -407,7 +407,7 @@ func TestChunksAreAsAgreed(t *testing.T) {
 	// A tiny limit gives one row per chunk.
 	small := chunks(t, s.store, 1)
 	require.Len(t, small, 7)
-	// A larger limit gives as many rows per chunk as fit.
+	// With a larger limit, each chunk holds as many rows as fit.
 	for _, c := range chunks(t, s.store, 150) {
 		require.LessOrEqual(t, len(c), 150)
 	}
@@ -442,20 +442,20 @@ func TestIngestRefuses(t *testing.T) {
 		{"a table that is not known", "belongs to an unknown table", [][]byte{rowsChunk(row("\x00\x01z\x00", ""))}},
 		{"a version in an unversioned table", "has an unexpected version suffix", [][]byte{rowsChunk(row("\x00\x01l\x00\x00\x00\x00\x00\x00\x00\x00\x01\x09", ""))}},
 		{"a suffix longer than the key", "has an unexpected version suffix", [][]byte{rowsChunk(row("\x00\x01l\xff", ""))}},
-		{"no version in a versioned table", "is not a version of a key", [][]byte{rowsChunk(row("\x00\x01ka\x00", ""))}},
-		{"a version of another length", "is not a version of a key", [][]byte{rowsChunk(row("\x00\x01k12345678901234\x0a", ""))}},
-		{"a version that reaches into the table", "is not a version of a key", [][]byte{rowsChunk(row("\x00\x01k45678\x00\x00\x09", ""))}},
-		{"a version without a separator", "is not a version of a key", [][]byte{rowsChunk(row("\x00\x01ka\x01\x00\x00\x00\x00\x00\x00\x00\x01\x09", ""))}},
-		{"version 0", "is not a version of a key", [][]byte{rowsChunk(row(long("a", 0, 1), ""))}},
-		{"a negative version", "is not a version of a key", [][]byte{rowsChunk(row(long("a", 1<<63, 1), ""))}},
-		{"a sub revision of 0 that is written out", "is not a version of a key", [][]byte{rowsChunk(row(long("a", 1, 0), ""))}},
-		{"too large a sub revision", "is not a version of a key", [][]byte{rowsChunk(row(long("a", 1, 1<<32-1), ""))}},
+		{"no version in a versioned table", "is not a valid encoding of a key and its revision", [][]byte{rowsChunk(row("\x00\x01ka\x00", ""))}},
+		{"a version of another length", "is not a valid encoding of a key and its revision", [][]byte{rowsChunk(row("\x00\x01k12345678901234\x0a", ""))}},
+		{"a version that reaches into the table", "is not a valid encoding of a key and its revision", [][]byte{rowsChunk(row("\x00\x01k45678\x00\x00\x09", ""))}},
+		{"a version without a separator", "is not a valid encoding of a key and its revision", [][]byte{rowsChunk(row("\x00\x01ka\x01\x00\x00\x00\x00\x00\x00\x00\x01\x09", ""))}},
+		{"version 0", "is not a valid encoding of a key and its revision", [][]byte{rowsChunk(row(long("a", 0, 1), ""))}},
+		{"a negative version", "is not a valid encoding of a key and its revision", [][]byte{rowsChunk(row(long("a", 1<<63, 1), ""))}},
+		{"a sub revision of 0 that is written out", "is not a valid encoding of a key and its revision", [][]byte{rowsChunk(row(long("a", 1, 0), ""))}},
+		{"too large a sub revision", "is not a valid encoding of a key and its revision", [][]byte{rowsChunk(row(long("a", 1, 1<<32-1), ""))}},
 		{"the sender's closed revision", "is local to the sending member", [][]byte{rowsChunk(applied, row("\x00\x01mclosed\x00", "12345678"))}},
 		{"the sender's restored row", "is local to the sending member", [][]byte{rowsChunk(applied, row("\x00\x01mrestored\x00", "1234567812345678"))}},
-		{"a short applied index", "malformed applied index row", [][]byte{rowsChunk(row(applied.key, "1"))}},
+		{"a short applied index", "the stored applied index is malformed", [][]byte{rowsChunk(row(applied.key, "1"))}},
 		{"an applied index of 0", "the applied index of the snapshot is 0", [][]byte{rowsChunk(row(applied.key, strings.Repeat("\x00", 56)))}},
-		{"a short scrubbed revision", "bad row scrubbed", [][]byte{rowsChunk(applied, row("\x00\x01mscrubbed\x00", "1"))}},
-		{"no applied index", "the row of the applied index is missing", [][]byte{rowsChunk(row("\x00\x01r123456781234\x00", "a"))}},
+		{"a short scrubbed revision", "metadata row scrubbed has an invalid value", [][]byte{rowsChunk(applied, row("\x00\x01mscrubbed\x00", "1"))}},
+		{"no applied index", "the snapshot has no applied index", [][]byte{rowsChunk(row("\x00\x01r123456781234\x00", "a"))}},
 		{"a key that is cut short", "a row is truncated", [][]byte{rowsChunk(applied)[:9]}},
 		{"a row without a value", "a row is truncated", [][]byte{append(rowsChunk(applied), "\x02\x00\x01"...)}},
 		{"a value that is cut short", "a row is truncated", [][]byte{rowsChunk(applied)[:30]}},
@@ -482,7 +482,7 @@ func TestIngestRefuses(t *testing.T) {
 					require.NoError(t, err)
 					continue
 				}
-				require.ErrorContains(t, err, "mvcc: ingest: ")
+				require.ErrorContains(t, err, "mvcc: cannot store a chunk of the received snapshot: ")
 				require.ErrorContains(t, err, c.want)
 				require.Equal(t, err, in.Add(seal.seal(endChunk(uint64(i)))), "the error must persist")
 				require.Equal(t, err, in.Finish())
@@ -518,7 +518,7 @@ func TestIngestNeedsTheEnd(t *testing.T) {
 	for _, c := range all {
 		require.NoError(t, in.Add(c))
 	}
-	require.ErrorContains(t, in.Commit(t.Context(), s.store), "the snapshot's index 2 is below the applied index 3")
+	require.ErrorContains(t, in.Commit(t.Context(), s.store), "cannot apply the snapshot: its index 2 is below the applied index 3")
 	require.Panics(t, func() { _ = in.Commit(t.Context(), from.store) }, "another database")
 	in.Drop()
 	require.ErrorContains(t, in.Commit(t.Context(), s.store), "aborted")
@@ -530,7 +530,7 @@ func TestIngestNeedsTheEnd(t *testing.T) {
 	for _, c := range chunks(t, empty.store, 60) {
 		require.NoError(t, in.Add(c))
 	}
-	require.ErrorContains(t, in.Finish(), "the row of the applied index is missing")
+	require.ErrorContains(t, in.Finish(), "the snapshot has no applied index")
 	in.Drop()
 }
 
@@ -668,7 +668,8 @@ func TestReadersBesideAnIngest(t *testing.T) {
 	}
 }
 
-// TestScrubBesideAnIngest: a running scrub discards the work that it prepared for the old rows.
+// TestScrubBesideAnIngest checks that if an ingest replaces the rows during a scrub, the scrub discards the
+// work that it prepared for the old rows.
 func TestScrubBesideAnIngest(t *testing.T) {
 	s, from := newScript(t), newScript(t)
 	var lines []string
@@ -691,8 +692,8 @@ func TestScrubBesideAnIngest(t *testing.T) {
 	require.Equal(t, 3, steps)
 }
 
-// TestOldIngestsAreRemoved: files left by a crash are removed, and two ingests of a group do not
-// interfere.
+// TestOldIngestsAreRemoved checks that leftover files from a crash are removed, and that two ingests of the
+// same group do not interfere with each other.
 func TestOldIngestsAreRemoved(t *testing.T) {
 	from := newScript(t)
 	fill(t, from.store, rand.New(rand.NewPCG(3, 0)), 25)

@@ -12,8 +12,9 @@ import (
 //
 // The Keeper may receive a version twice, if the member crashes or ingests a snapshot before that version is deleted.
 type Keeper interface {
-	// Begin starts a round, which lasts until the call of Kept. The round covers the versions that were replaced at
-	// a revision in (from, to]. If the scrub abandons a round, later rounds deliver the same versions again.
+	// Begin starts a round, which lasts until Keeper.Kept is called. The round covers the versions that were
+	// replaced at a revision in (from, to]. If the scrub abandons a round, later rounds deliver the same versions
+	// again.
 	Begin(from, to int64)
 	// Most returns the approximate size limit of a round, in bytes.
 	Most() int64
@@ -27,17 +28,17 @@ type Keeper interface {
 	// Keep receives the key, the revision and the 'k' row of a version. key and record are valid only during
 	// the call.
 	Keep(key []byte, rev Revision, record []byte)
-	// Kept ends a round. By then, Keep has received all versions that are freed at or before the given revision.
-	// The scrub may delete them as soon as Kept returns, so the Keeper must make them durable first or accept their
-	// loss.
+	// Kept is called at the end of a round. By then, the Keep method has received every version that is freed at or
+	// before the given revision. The scrub may delete these versions as soon as Kept returns. So before returning,
+	// the Keeper must make them durable, or accept that they may be lost.
 	Kept(to int64)
 }
 
-// SetKeeper makes scrubs pass the versions that they delete to k. It must be called before the
-// first scrub.
+// SetKeeper sets the Keeper that receives the versions deleted by scrubs. It must be called before the first
+// scrub.
 func (s *Store) SetKeeper(k Keeper) { s.keeper = k }
 
-// KeyRevision identifies a version and its successor.
+// KeyRevision identifies one version of a key. It also holds the revision of the key's next version.
 type KeyRevision struct {
 	Key []byte
 	Rev Revision
@@ -45,13 +46,13 @@ type KeyRevision struct {
 	Newer int64
 }
 
-// Newer sets the Newer field of each element where that field is 0. It finds the value by looking up the
-// key's next version in the store.
+// Newer fills in KeyRevision.Newer for each element of the slice, by looking up the key's next version in the
+// store. It skips elements in which the field is already set.
 func (s *Store) Newer(all []KeyRevision) error {
 	lower, upper := s.group.bounds(tableData)
 	it, err := s.db.NewIter(&engine.IterOptions{LowerBound: lower, UpperBound: upper})
 	if err != nil {
-		return fmt.Errorf("mvcc: newer versions: %w", err)
+		return fmt.Errorf("mvcc: cannot look up newer versions of keys: %w", err)
 	}
 	defer func() { _ = it.Close() }()
 	var seek []byte
@@ -63,7 +64,7 @@ func (s *Store) Newer(all []KeyRevision) error {
 		seek = s.group.dataKey(seek[:0], v.Key, v.Rev)
 		if !it.SeekLT(seek) {
 			if err := it.Error(); err != nil {
-				return fmt.Errorf("mvcc: newer versions: %w", err)
+				return fmt.Errorf("mvcc: cannot look up the next version of a key: %w", err)
 			}
 			continue
 		}

@@ -22,7 +22,7 @@ type keeper struct {
 	from    int64
 	to      int64
 
-	maxBytes int64 // limit for one round, from Begin to Kept
+	maxBytes int64 // byte limit for one round (keeper.Begin to keeper.Kept)
 	bytes    int64 // bytes received in this round
 	versions int   // versions received in this round
 	retries  int   // rounds that were retried
@@ -70,7 +70,8 @@ func (k *keeper) Keep(key []byte, rev mvcc.Revision, record []byte) {
 	require.NoError(k.t, err)
 	k.versions++
 	k.bytes += int64(len(key) + len(record))
-	// A round cannot shrink below two changes, so a round of that size may exceed the byte limit.
+	// A round cannot shrink below two changes, which free up to four versions. Such a round may exceed the byte
+	// limit.
 	require.True(k.t, k.bytes <= k.maxBytes || k.versions <= 4, "%d bytes in %d versions", k.bytes, k.versions)
 	k.pending[rev] = fmt.Sprintf("%s deleted=%t v%d %s", v.Key, v.Tombstone, v.Head.Version, v.Value)
 	if k.lastKey != nil {

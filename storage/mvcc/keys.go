@@ -73,12 +73,13 @@ func (g GroupID) table(dst []byte, table byte) []byte {
 	return append(dst, byte(g>>8), byte(g), table)
 }
 
-// bounds returns the first key of a table and the first key after it.
+// bounds returns the range of a table's keys: lower is inclusive, and upper is exclusive.
 func (g GroupID) bounds(table byte) (lower, upper []byte) {
 	return engine.AppendPrefix(g.table(nil, table)), engine.AppendPrefix(g.table(nil, table+1))
 }
 
-// dataPrefix returns an engine key that sorts before all versions of key and after all smaller keys.
+// dataPrefix returns an engine key that sorts before all versions of key, and after all versions of smaller
+// user keys.
 func (g GroupID) dataPrefix(dst, key []byte) []byte {
 	return engine.AppendPrefix(append(g.table(dst, tableData), key...))
 }
@@ -113,7 +114,7 @@ func splitDataKey(k []byte) (key []byte, rev Revision, err error) {
 		return nil, Revision{}, err
 	}
 	if len(prefix) < tablePrefixLen {
-		return nil, Revision{}, fmt.Errorf("mvcc: short key %x", k)
+		return nil, Revision{}, fmt.Errorf("mvcc: stored key %x is too short", k)
 	}
 	return prefix[tablePrefixLen:], Revision{main, sub}, nil
 }
@@ -127,7 +128,7 @@ func (g GroupID) revsKey(dst []byte, rev Revision) []byte {
 
 func splitRevsKey(k []byte) (Revision, error) {
 	if len(k) != revsPrefixLen+1 {
-		return Revision{}, fmt.Errorf("mvcc: bad revision row %x", k)
+		return Revision{}, fmt.Errorf("mvcc: key %x in the revision index has the wrong length", k)
 	}
 	return Revision{
 		Main: int64(binary.BigEndian.Uint64(k[tablePrefixLen:])),
@@ -197,7 +198,7 @@ func splitRecord(rec []byte, mod int64) (h Head, value []byte, err error) {
 	for _, field := range []*int64{&h.Create, &h.Version, &h.Lease} {
 		v, n := binary.Uvarint(value)
 		if n <= 0 {
-			return Head{}, nil, fmt.Errorf("mvcc: bad record of %d bytes at revision %d", len(rec), mod)
+			return Head{}, nil, fmt.Errorf("mvcc: malformed record of %d bytes at revision %d", len(rec), mod)
 		}
 		*field, value = int64(v), value[n:]
 	}

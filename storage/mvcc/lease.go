@@ -35,7 +35,7 @@ func splitLease(row []byte) (ttl, remaining int64, err error) {
 			return int64(cmp.Or(t, max(r, lostTTL))), int64(r), nil
 		}
 	}
-	return 0, 0, fmt.Errorf("mvcc: bad lease row %x", row)
+	return 0, 0, fmt.Errorf("mvcc: a stored lease is malformed: %x", row)
 }
 
 // leaseTTL returns a lease's granted TTL as of this batch, or
@@ -88,7 +88,7 @@ func (s *Store) Joins(fn func(id int64, g GroupID)) error {
 	return s.each(lower, upper, func(key, _ []byte) error {
 		key = key[tablePrefixLen:]
 		if len(key) < 10 {
-			return fmt.Errorf("mvcc: malformed lease join row: %x", key)
+			return fmt.Errorf("mvcc: malformed key in the table that maps leases to raft groups: %x", key)
 		}
 		fn(int64(binary.BigEndian.Uint64(key)), GroupID(binary.BigEndian.Uint16(key[8:])))
 		return nil

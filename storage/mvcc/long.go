@@ -20,8 +20,8 @@ import "errors"
 // of about this size.
 const defaultLongBytes = 16 << 20
 
-// SetLongBytes sets the size of effects above which an entry is long. It must be called before the
-// store is used.
+// SetLongBytes sets the threshold for long entries: an entry is long if its effects exceed n bytes.
+// SetLongBytes must be called before the store is used.
 func (s *Store) SetLongBytes(n int) { s.longBytes = n }
 
 // IsLong reports whether effects of the given size need a Batch of their own.
@@ -39,7 +39,7 @@ func (b *Batch) maybeWriteLong() error {
 	if b.rows.Len() < b.store.longBytes {
 		return nil
 	}
-	// A version and its row in the index are written together.
+	// Add the index rows first, so that each version is in the same batch as its index row.
 	return errors.Join(b.addIndex(), b.writeLong())
 }
 
@@ -64,8 +64,8 @@ func (b *Batch) endLong() error {
 			return err
 		}
 	}
-	// After a restart the log is replayed, and this batch may hold only entries that precede the partly written
-	// one. In that case, keep the metaUnfinished row.
+	// Keep the metaUnfinished row if this batch ends before the partly written entry. That can happen when the log
+	// is replayed after a restart.
 	if b.store.unfinished == 0 || b.store.unfinished > b.next.Revision {
 		return nil
 	}

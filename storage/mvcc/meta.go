@@ -18,7 +18,7 @@ const (
 	metaCompacted = "compacted"
 	// metaScrubbed: the main revision up to which Scrub has run, 8 bytes.
 	metaScrubbed = "scrubbed"
-	// metaFreed: the total size of the versions that Scrub has deleted, 8 bytes; see Store.Bytes.
+	// metaFreed: the total size of the versions that Scrub has deleted, as an 8-byte number; see Store.Bytes.
 	metaFreed = "freed"
 	// metaConfState: raft's configuration as of the applied index.
 	metaConfState = "confstate"
@@ -28,8 +28,8 @@ const (
 	// metaRestored: the index and the term of the last ingested snapshot, 8 bytes each; see
 	// Store.Restored.
 	metaRestored = "restored"
-	// metaUnfinished: the highest revision written so far for a partly applied long entry, 8 bytes (long.go).
-	// The row is absent if there is no such entry.
+	// metaUnfinished exists only while a long entry is partly applied (long.go). It holds the highest revision that
+	// has been written for that entry so far, 8 bytes.
 	metaUnfinished = "unfinished"
 )
 
@@ -69,7 +69,7 @@ func (a Applied) append(b []byte) []byte {
 
 func decodeApplied(b []byte) (Applied, error) {
 	if len(b) != appliedLen {
-		return Applied{}, fmt.Errorf("mvcc: malformed applied index row: %x", b)
+		return Applied{}, fmt.Errorf("mvcc: the stored applied index is malformed: %x", b)
 	}
 	at := func(i int) uint64 { return binary.BigEndian.Uint64(b[8*i:]) }
 	return Applied{
@@ -85,7 +85,7 @@ func (s *Store) readMeta(name string) ([]byte, error) {
 		return nil, nil
 	}
 	if err != nil {
-		return nil, fmt.Errorf("mvcc: read %s: %w", name, err)
+		return nil, fmt.Errorf("mvcc: cannot read metadata row %s: %w", name, err)
 	}
 	out := append([]byte{}, v...)
 	return out, closer.Close()
@@ -97,7 +97,7 @@ func (s *Store) readMetaRevision(name string) (int64, error) {
 		return 0, err
 	}
 	if len(v) != 8 {
-		return 0, fmt.Errorf("mvcc: bad row %s: %x", name, v)
+		return 0, fmt.Errorf("mvcc: metadata row %s is not a valid revision: %x", name, v)
 	}
 	return int64(binary.BigEndian.Uint64(v)), nil
 }

@@ -41,7 +41,7 @@ func (s *Store) Tally() Tally {
 // versionBytes returns the size of a version's two rows. The 'k' row holds the key and the record, and the
 // 'r' row holds the key again.
 func versionBytes(key []byte, record int) int64 {
-	const fixed = 2*tablePrefixLen + 24 // the revisions and the keys' terminators
+	const fixed = 2*tablePrefixLen + 24 // 24 bytes hold the revisions and the key terminators.
 	return int64(fixed + 2*len(key) + record)
 }
 
@@ -53,8 +53,8 @@ func (s *Store) Bytes() int64 { return s.bytes.Load() }
 func (s *Store) loadBytes() error {
 	freed, err := s.readMetaRevision(metaFreed)
 	s.freed = freed
-	// Publish the size as a single value. If readers subtracted the two counters themselves, they could mix an old
-	// and a new counter, and see a size above any quota.
+	// Publish the size as a single value. If readers computed Written - freed themselves, they could combine an old
+	// value of one counter with a new value of the other, and get a size that exceeds the quota.
 	s.bytes.Store(s.applied.Written - freed)
 	return err
 }
@@ -64,7 +64,7 @@ func (s *Store) DiskUsage() (uint64, error) {
 	lower, upper := s.group.span()
 	n, err := s.db.EstimateDiskUsage(lower, upper)
 	if err != nil {
-		return 0, fmt.Errorf("mvcc: disk usage: %w", err)
+		return 0, fmt.Errorf("mvcc: cannot estimate disk usage: %w", err)
 	}
 	return n, nil
 }

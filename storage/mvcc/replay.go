@@ -13,7 +13,8 @@ import (
 //
 // Run a Replay before the raft logs are created. After Finish, call Adopt again with the new revision.
 type Replay struct {
-	// rows batches the writes. rows.written holds the bytes not yet added to each group's Applied.Written.
+	// rows batches the writes. For each group, rows.written counts the bytes that have not been added to
+	// Applied.Written yet.
 	rows      *Restore
 	revision  int64
 	compacted int64
@@ -26,7 +27,7 @@ func NewReplay(db *engine.DB, groups []GroupID, groupOf func(key []byte) GroupID
 	return r
 }
 
-// Version adds a version, whose revision must be above that of every version added before.
+// Version adds v. Its revision must be higher than the revisions of all versions that were added earlier.
 func (r *Replay) Version(v *Version) error {
 	if err := r.rows.Version(v); err != nil {
 		return err
@@ -40,8 +41,8 @@ func (r *Replay) Moment(m Moment) error {
 	return r.rows.set(CoreGroup.timeKey(nil, m.Revision), binary.BigEndian.AppendUint64(nil, uint64(m.Time.UnixMilli())))
 }
 
-// Retain keeps the versions whose revisions nextKept returns, and deletes all others. nextKept must return the
-// revisions in ascending order, and false at the end.
+// Retain deletes all versions except those whose revisions are returned by nextKept. Successive calls of
+// nextKept must return the revisions in ascending order, and then false when none are left.
 func (r *Replay) Retain(ctx context.Context, nextKept func() (Revision, bool, error)) error {
 	stores, err := r.stores()
 	if err != nil {
@@ -103,7 +104,7 @@ func (r *Replay) Compact(ctx context.Context, rev int64) error {
 func (r *Replay) stores() (stores []*Store, err error) {
 	db := r.rows.db
 	if err := r.rows.commit(); err != nil {
-		return nil, fmt.Errorf("mvcc: replay: %w", err)
+		return nil, fmt.Errorf("mvcc: cannot write the replayed changes: %w", err)
 	}
 	for _, g := range r.rows.groups {
 		s, err := Open(db, g)
@@ -112,7 +113,7 @@ func (r *Replay) stores() (stores []*Store, err error) {
 		}
 		applied := Applied{Revision: r.revision, Written: s.applied.Written + r.rows.written[g]}
 		if err := db.Set(g.metaKey(metaApplied), applied.encode(), engine.NoSync); err != nil {
-			return nil, fmt.Errorf("mvcc: replay: %w", err)
+			return nil, fmt.Errorf("mvcc: cannot record the revision of the replayed changes: %w", err)
 		}
 		delete(r.rows.written, g)
 		if s, err = Open(db, g); err != nil {
@@ -157,8 +158,8 @@ func (r *Replay) Replace(leases []Lease, tables []Table) error {
 	return nil
 }
 
-// Finish deletes stale lease attachments ('a' rows). If a key refers to a missing lease, Finish adds that lease
-// from laterLeases if possible.
+// Finish deletes stale lease attachments ('a' rows). If a key refers to a lease that is missing from the store,
+// and laterLeases has that lease, Finish adds it to the store.
 func (r *Replay) Finish(ctx context.Context, laterLeases []Lease) error {
 	stores, err := r.stores()
 	if err != nil {

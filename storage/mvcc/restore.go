@@ -28,7 +28,7 @@ type Restore struct {
 	keyBuf, valueBuf []byte
 }
 
-// NewRestore begins a restore into groups in db.
+// NewRestore returns a Restore that writes to the given groups in db.
 func NewRestore(db *engine.DB, groups []GroupID, groupOf func(key []byte) GroupID) *Restore {
 	return &Restore{
 		db: db, groups: groups, groupOf: groupOf, batch: db.NewBatch(),
@@ -41,7 +41,7 @@ func (r *Restore) Version(v *Version) error {
 	rev := v.Rev
 	switch last := r.last; {
 	case rev.Main <= 0 || rev.Sub < 0 || rev.Sub > maxSub:
-		return fmt.Errorf("mvcc: restore: a change has the invalid revision %d.%d", rev.Main, rev.Sub)
+		return fmt.Errorf("mvcc: cannot restore a change with the invalid revision %d.%d", rev.Main, rev.Sub)
 	case rev.Main < last.Main || rev.Main == last.Main && rev.Sub <= last.Sub:
 		return fmt.Errorf("mvcc: restore: revision %d.%d is out of order: the previous revision is %d.%d", rev.Main, rev.Sub, last.Main, last.Sub)
 	case len(v.Key) == 0:
@@ -86,7 +86,7 @@ func (r *Restore) set(key, value []byte) error {
 		err = r.commit()
 	}
 	if err != nil {
-		return fmt.Errorf("mvcc: restore: %w", err)
+		return fmt.Errorf("mvcc: cannot write the restored data: %w", err)
 	}
 	return nil
 }
@@ -110,13 +110,14 @@ func (r *Restore) commit() error {
 // REQUIRES: scrubbed <= compacted <= revision, and no version is above revision.
 func (r *Restore) Finish(revision, compacted, scrubbed int64) error {
 	if revision < r.last.Main || scrubbed > compacted || compacted > revision {
-		return fmt.Errorf("mvcc: restore: inconsistent revisions: current %d, compacted %d, scrubbed %d, last version %d",
+		return fmt.Errorf("mvcc: cannot restore data with inconsistent revisions: current revision %d, compacted up to "+
+			"%d, old versions deleted up to %d, newest write at %d",
 			revision, compacted, scrubbed, r.last.Main)
 	}
 	for _, g := range r.groups {
 		// Commit first, because attach reads these rows.
 		if err := r.commit(); err != nil {
-			return fmt.Errorf("mvcc: restore: %w", err)
+			return fmt.Errorf("mvcc: cannot write the restored data: %w", err)
 		}
 		if err := r.attach(g); err != nil {
 			return err
@@ -141,7 +142,7 @@ func (r *Restore) Finish(revision, compacted, scrubbed int64) error {
 		err = r.db.Flush()
 	}
 	if err != nil {
-		return fmt.Errorf("mvcc: restore: %w", err)
+		return fmt.Errorf("mvcc: cannot flush the restored data to disk: %w", err)
 	}
 	return nil
 }
@@ -152,7 +153,7 @@ func (r *Restore) attach(g GroupID) error {
 	if err != nil {
 		return err
 	}
-	var joined int64 // the last lease joined; the rows are sorted by lease
+	var joined int64 // the lease of the last join row written; attachments arrive sorted by lease
 	return r.settleAttachments(context.Background(), s, func(lease int64) error {
 		if g == CoreGroup || lease == joined || !r.leases[lease] {
 			return nil

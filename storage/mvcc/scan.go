@@ -122,7 +122,7 @@ func (s *Store) openSegment(span Span, rev int64) (openSegment, error) {
 	lower, upper := s.group.dataBounds(span)
 	it, deletes, err := s.view(&engine.IterOptions{LowerBound: lower, UpperBound: upper})
 	if err != nil {
-		return openSegment{}, fmt.Errorf("mvcc: scan: %w", err)
+		return openSegment{}, fmt.Errorf("mvcc: cannot start reading a range of keys: %w", err)
 	}
 	if err := s.checkCompacted(rev); err != nil {
 		_ = it.Close()
@@ -234,7 +234,7 @@ func (sc *Scanner) Mod() int64 { return sc.head.Mod }
 
 func (sc *Scanner) fail(err error) {
 	if err != nil && sc.err == nil {
-		sc.err = fmt.Errorf("mvcc: scan: %w", err)
+		sc.err = fmt.Errorf("mvcc: cannot scan a range of keys: %w", err)
 	}
 }
 
@@ -245,7 +245,7 @@ func (sc *Scanner) Key() []byte { return sc.key }
 func (sc *Scanner) record() (h Head, value []byte, err error) {
 	rec, err := sc.it.ValueAndErr()
 	if err != nil {
-		return Head{}, nil, fmt.Errorf("mvcc: scan: %w", err)
+		return Head{}, nil, fmt.Errorf("mvcc: cannot read a value during a range scan: %w", err)
 	}
 	return splitRecord(rec, sc.head.Mod)
 }
@@ -266,9 +266,9 @@ func (sc *Scanner) Look(kv *mvccpb.KeyValue, keysOnly bool) error {
 
 // MaxSize implements Cursor.
 func (sc *Scanner) MaxSize() int {
-	// The stored row holds the value and the numeric fields, and uses varints as protobuf does. So the row's length
-	// is an upper bound on their size in a KeyValue. A KeyValue adds only tags, lengths, the key and the mod
-	// revision.
+	// The stored row holds the value and the numeric fields. Like protobuf, it encodes numbers as varints, so
+	// these fields take at most the row's length in a KeyValue. The KeyValue adds only tags, lengths, the key and
+	// the mod revision.
 	const tags = 6
 	value := sc.it.LazyValue()
 	n := value.Len()
@@ -322,7 +322,7 @@ func (o *openSegment) close() error {
 	it := o.it
 	o.it = nil
 	if err := it.Close(); err != nil {
-		return fmt.Errorf("mvcc: scan: %w", err)
+		return fmt.Errorf("mvcc: cannot close the iterator of a range scan: %w", err)
 	}
 	return nil
 }

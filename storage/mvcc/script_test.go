@@ -72,8 +72,8 @@ func openDB(fs engine.FS) (*engine.DB, error) {
 func (s *script) run(t *testing.T, d *datadriven.TestData) string {
 	t.Helper()
 	switch d.Cmd {
-	// apply applies the lines below, each an entry of its own, in one batch, and prints the events. A line
-	// is a transaction or another kind of entry, its parts separated by ";":
+	// apply applies the input lines in one batch, and prints the events. Each line becomes one entry: a transaction
+	// or another kind of entry. The parts of a line are separated by ";":
 	//
 	//	put KEY VALUE [lease=ID]    the create revision, the version and the previous
 	//	                            lease are derived from the key's earlier versions

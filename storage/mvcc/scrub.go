@@ -16,7 +16,8 @@ func (s *Store) ScrubPending() bool {
 	return s.Scrubbed() < s.compacted.Load() || s.partlyScrubbed.Load()
 }
 
-// HasScrubbed reports whether Scrub has finished revision rev, or has no work left.
+// HasScrubbed reports whether Scrub has completed its work up to revision rev. It also returns true if Scrub
+// has no work pending.
 func (s *Store) HasScrubbed(rev int64) bool {
 	done := s.Scrubbed()
 	if s.partlyScrubbed.Load() {
@@ -59,8 +60,8 @@ func (s *Store) scrubLimit(to int64) int64 {
 	return to
 }
 
-// roundSteps limits the number of steps in a round of Scrub. Larger rounds are faster, because more of their
-// lookups share a block.
+// roundSteps limits the number of steps in a round of Scrub. Larger rounds make Scrub faster, because more of
+// a round's lookups fall into the same Pebble block.
 const roundSteps = 32
 
 // scrubSome runs one round: it finds the replaced versions, passes them to the Keeper if there is one, and deletes
@@ -105,8 +106,9 @@ func (s *Store) scrubSome(to int64, stepRows int, pause func() bool) (goOn bool,
 	return true, nil
 }
 
-// scrubRound scrubs a range of revisions in steps. After each step, the store looks as if it were compacted at the
-// step's last revision (doc.go, invariant 4). So after a restart, the store can be read from that revision on.
+// scrubRound scrubs a range of revisions in steps. After each step, the store looks as if it were compacted at
+// the step's last revision (doc.go, invariant 4). So if the member restarts in the middle of a round, the
+// store is readable from the last finished step's revision onwards.
 type scrubRound struct {
 	store *Store
 	// keeper receives the versions before they are deleted. It may be nil.
@@ -145,8 +147,8 @@ type scrubChange struct {
 	tombstone bool
 }
 
-// prepare lists the next changes, at most about limit of them. It then finds the versions that these changes
-// have replaced.
+// prepare lists the next changes, and finds the versions that they have replaced. limit is the approximate
+// maximum number of changes.
 func (r *scrubRound) prepare(limit int) (err error) {
 	s := r.store
 	it, err := s.db.NewIter(&engine.IterOptions{
@@ -154,7 +156,7 @@ func (r *scrubRound) prepare(limit int) (err error) {
 		UpperBound: s.group.revsKey(nil, Revision{Main: r.to + 1}),
 	})
 	if err != nil {
-		return fmt.Errorf("mvcc: scrub: %w", err)
+		return fmt.Errorf("mvcc: cannot delete compacted versions: %w", err)
 	}
 	defer func() { _ = it.Close() }()
 	to := r.to
@@ -168,10 +170,10 @@ func (r *scrubRound) prepare(limit int) (err error) {
 }
 
 // errTooMuch means that the replaced versions exceed the Keeper's limit.
-var errTooMuch = errors.New("mvcc: the compacted versions of one scrub round exceed the history's size limit for a round")
+var errTooMuch = errors.New("mvcc: too many bytes of compacted versions to save to the history in one batch")
 
-// withinKeeperLimit calls fn, and tells it how many changes it may examine. If fn hands too many bytes to the
-// Keeper, withinKeeperLimit calls fn again with a lower number.
+// withinKeeperLimit calls fn with the number of changes that fn may examine. If fn hands too many bytes to the
+// Keeper, withinKeeperLimit retries fn with a lower number.
 func (r *scrubRound) withinKeeperLimit(limit int, fn func(limit int) error) error {
 	if r.keeper == nil {
 		return fn(limit)
@@ -225,8 +227,9 @@ func (r *scrubRound) findAllReplaced(it *engine.Iterator) error {
 	return nil
 }
 
-// list reads the round's changes into r.changes. It never splits a revision. It includes at least one revision
-// after r.last, unless that revision has too many changes for one round (see cutLong).
+// list reads the round's changes into r.changes. It takes either all changes of a revision or none. The round
+// covers at least the first revision after r.last. The exception is a revision that has too many changes for
+// one round (see cutLong).
 func (r *scrubRound) list(it *engine.Iterator, limit int) error {
 	for ok := it.First(); ok; ok = it.Next() {
 		rev, err := splitRevsKey(it.Key())
@@ -242,12 +245,12 @@ func (r *scrubRound) list(it *engine.Iterator, limit int) error {
 		}
 		key, err := it.ValueAndErr()
 		if err != nil {
-			return fmt.Errorf("mvcc: scrub: %w", err)
+			return fmt.Errorf("mvcc: cannot list the compacted versions to remove: %w", err)
 		}
 		r.changes = append(r.changes, scrubChange{key: bytes.Clone(key), rev: rev})
 	}
 	if err := it.Error(); err != nil {
-		return fmt.Errorf("mvcc: scrub: %w", err)
+		return fmt.Errorf("mvcc: cannot list the compacted versions to remove: %w", err)
 	}
 	r.keptUpTo = r.to
 	return nil
@@ -281,7 +284,7 @@ func (r *scrubRound) findReplaced(data *engine.Iterator, changes []scrubChange) 
 		if !ok || !bytes.Equal(data.Key(), seek) {
 			if ok = data.SeekPrefixGE(seek); !ok || !bytes.Equal(data.Key(), seek) {
 				if err := data.Error(); err != nil {
-					return fmt.Errorf("mvcc: scrub: %w", err)
+					return fmt.Errorf("mvcc: cannot look up the compacted versions to remove: %w", err)
 				}
 				continue // The state is damaged. Reads of this revision report the damage.
 			}
@@ -301,7 +304,7 @@ func (r *scrubRound) findReplaced(data *engine.Iterator, changes []scrubChange) 
 		// left at most one old version of each key.
 		if ok = data.Next(); !ok {
 			if err := data.Error(); err != nil {
-				return fmt.Errorf("mvcc: scrub: %w", err)
+				return fmt.Errorf("mvcc: cannot delete compacted versions: %w", err)
 			}
 			continue
 		}
@@ -321,7 +324,8 @@ func (r *scrubRound) findReplaced(data *engine.Iterator, changes []scrubChange) 
 	return nil
 }
 
-// keep offers the iterator's current version to the Keeper. freedAt is the revision that frees the version.
+// keep offers the iterator's current version to the Keeper. freedAt is the lowest compaction revision that
+// frees the version.
 func (r *scrubRound) keep(data *engine.Iterator, key []byte, rev Revision, freedAt int64) error {
 	k := r.keeper
 	if k == nil || !k.Wants(key, freedAt) {
@@ -329,7 +333,7 @@ func (r *scrubRound) keep(data *engine.Iterator, key []byte, rev Revision, freed
 	}
 	row, err := data.ValueAndErr()
 	if err != nil {
-		return fmt.Errorf("mvcc: scrub: %w", err)
+		return fmt.Errorf("mvcc: cannot read a compacted version to add it to the history: %w", err)
 	}
 	if r.keptBytes += int64(len(key) + len(row)); r.keptBytes > r.maxBytes {
 		return errTooMuch
@@ -380,7 +384,7 @@ func (r *scrubRound) step(stepRows int) error {
 		return err
 	}
 	if err := r.store.commitScrub(&step, to); err != nil {
-		return fmt.Errorf("mvcc: scrub: %w", err)
+		return fmt.Errorf("mvcc: cannot delete compacted versions: %w", err)
 	}
 	r.last, r.store.resumed = to, true
 	r.store.partlyScrubbed.Store(false)
@@ -406,7 +410,7 @@ func (r *scrubRound) delete(step *scrubStep, key []byte, rev Revision, size int)
 		err = step.batch.Delete(g.revsKey(nil, rev), nil)
 	}
 	if err != nil {
-		return fmt.Errorf("mvcc: scrub: %w", err)
+		return fmt.Errorf("mvcc: cannot delete a compacted version of a key: %w", err)
 	}
 	step.freed += versionBytes(key, size)
 	step.versions++

@@ -13,8 +13,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// TestPartScrubKeepsTombstone reopens a partly scrubbed store, which then appears compacted at the last scrubbed
-// revision. Store.Changes must still deliver a deletion at that revision.
+// TestPartScrubKeepsTombstone reopens a store whose scrub is unfinished. The reopened store reports the last
+// scrubbed revision as its compacted revision. Store.Changes must still deliver a deletion at that revision.
 func TestPartScrubKeepsTombstone(t *testing.T) {
 	for steps := 1; steps <= 6; steps++ {
 		t.Run(fmt.Sprint(steps), func(t *testing.T) {
@@ -29,8 +29,8 @@ func TestPartScrubKeepsTombstone(t *testing.T) {
 				revs = append(revs, e.Kv.ModRevision)
 				return nil
 			}))
-			// Store.Changes must deliver the compacted revision and all later ones. Revisions 2, 4 and 6 are puts that
-			// a later revision supersedes, so each may be missing if it is the compacted revision.
+			// Store.Changes must deliver the compacted revision and all later ones. There is one exception: the
+			// compacted revision may be missing if it is 2, 4 or 6. These are puts that a later revision supersedes.
 			for rev := max(2, store.Compacted()); rev <= 7; rev++ {
 				if rev != 2 && rev != 4 && rev != 6 || rev > store.Compacted() {
 					require.Contains(t, revs, rev, "compacted at %d", store.Compacted())
@@ -40,9 +40,9 @@ func TestPartScrubKeepsTombstone(t *testing.T) {
 	}
 }
 
-// TestStepEndsWithRevision checks that a step of Scrub never ends in the middle of a revision. If it did, the
-// store would allow reads at the previous revision after a restart, although the step has deleted versions that
-// these reads need.
+// TestStepEndsWithRevision checks that a step of Scrub never ends in the middle of a revision. Such a step
+// would delete versions that reads at the previous revision need. After a restart, the store would still allow
+// those reads.
 func TestStepEndsWithRevision(t *testing.T) {
 	for i := range 30 {
 		rows, steps := 1+i/3, 1+i%3
@@ -125,8 +125,9 @@ func TestScrubOfManyKeys(t *testing.T) {
 					}
 					s.run(t, &datadriven.TestData{Cmd: "crash"})
 					s.store.SetKeeper(k)
-					// After a restart, the compaction is not in effect at first. Until it takes effect again, clients
-					// may read at the revision up to which the store is scrubbed.
+					// A restart forgets which compaction was in effect. Until that compaction takes effect again, the
+					// store's compacted revision is the last scrubbed revision. Clients may read there, so such reads
+					// must be correct.
 					store, err := mvcc.Open(s.db, mvcc.CoreGroup)
 					require.NoError(t, err)
 					store.DeferCompactions()

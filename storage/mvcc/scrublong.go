@@ -23,10 +23,10 @@ func (s *Store) scrubFrom() int64 {
 	return from
 }
 
-// cutLong ends the round just before revision main, which has too many changes for one round.
+// cutLong ends the round just before the given main revision, which has too many changes for one round.
 func (r *scrubRound) cutLong(main int64) {
-	// If main is the next revision to scrub, there is nothing before it for this round to do. Leave main to
-	// scrubLong.
+	// If main is the next revision to scrub, this round has nothing left to do. scrubLong will handle that
+	// revision.
 	if r.tooLong = main-1 <= r.last; r.tooLong {
 		r.changes = nil
 		return
@@ -55,7 +55,7 @@ func (s *Store) scrubLong(from, ingestsAtStart int64, stepRows int, pause func()
 			for isLast := len(next) == 0; ; {
 				goOn, err = r.stepOfLong(ingestsAtStart, stepRows, isLast)
 				if err != nil {
-					return false, fmt.Errorf("mvcc: scrub: %w", err)
+					return false, fmt.Errorf("mvcc: cannot delete compacted versions: %w", err)
 				}
 				if !goOn {
 					return true, nil // An ingest has replaced the rows, so the scrub starts over.
@@ -78,7 +78,7 @@ func (r *scrubRound) preparePart(first []byte, limit int) (next []byte, err erro
 	s := r.store
 	it, err := s.db.NewIter(&engine.IterOptions{LowerBound: first, UpperBound: s.group.revsKey(nil, Revision{Main: r.to + 1})})
 	if err != nil {
-		return nil, fmt.Errorf("mvcc: scrub: %w", err)
+		return nil, fmt.Errorf("mvcc: cannot read the revision index to delete compacted versions: %w", err)
 	}
 	defer func() { _ = it.Close() }()
 	err = r.withinKeeperLimit(limit, func(limit int) (err error) {
@@ -106,12 +106,12 @@ func (r *scrubRound) listPart(it *engine.Iterator, limit int) (next []byte, err 
 		}
 		key, err := it.ValueAndErr()
 		if err != nil {
-			return nil, fmt.Errorf("mvcc: scrub: %w", err)
+			return nil, fmt.Errorf("mvcc: cannot delete compacted versions: %w", err)
 		}
 		r.changes = append(r.changes, scrubChange{key: bytes.Clone(key), rev: rev})
 	}
 	if err := it.Error(); err != nil {
-		return nil, fmt.Errorf("mvcc: scrub: %w", err)
+		return nil, fmt.Errorf("mvcc: cannot delete compacted versions: %w", err)
 	}
 	return next, nil
 }

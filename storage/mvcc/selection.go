@@ -54,7 +54,7 @@ func (n *Selected) add(key []byte) {
 
 // ErrUnsettled means that keys cannot be counted now, because a long entry is being applied or a
 // compaction has overtaken the count. The caller should retry.
-var ErrUnsettled = errors.New("mvcc: the keys cannot be counted while the state changes")
+var ErrUnsettled = errors.New("mvcc: cannot count keys while a large write or a compaction is being applied")
 
 // Select counts the keys of a selection at the newest applied revision.
 func (s *Store) Select(ctx context.Context, sel Selection) (Selected, error) {
@@ -91,13 +91,14 @@ func (s *Store) head() int64 {
 	return max(s.Revision(), s.Compacted())
 }
 
-// selectAttached counts the keys of a lease by reading its 'a' rows, which reflect only the newest state.
+// selectAttached counts the keys of a lease by reading the lease's attachments ('a' rows). These rows reflect
+// only the newest state.
 func (s *Store) selectAttached(ctx context.Context, sel Selection) (n Selected, err error) {
 	compacted := s.Compacted() // Read this before opening the view.
 	lower, upper := s.group.span()
 	view, err := s.db.NewIter(&engine.IterOptions{LowerBound: lower, UpperBound: upper})
 	if err != nil {
-		return n, fmt.Errorf("mvcc: select: %w", err)
+		return n, fmt.Errorf("mvcc: cannot count the keys attached to a lease: %w", err)
 	}
 	defer func() { err = errors.Join(err, view.Close()) }()
 	row, err := viewRow(view, s.group.metaKey(metaApplied))
@@ -120,7 +121,8 @@ func (s *Store) selectAttached(ctx context.Context, sel Selection) (n Selected, 
 	if err != nil {
 		return n, err
 	}
-	// To list the lease's current keys, ask which keys a BulkDelete of the lease would delete at the next revision.
+	// To list the lease's current keys, pretend that a BulkDelete revokes the lease at the next revision, and
+	// iterate over the keys that it would delete.
 	all := &bulkDelete{BulkDelete: BulkDelete{Rev: Revision{Main: n.At + 1}, Lease: sel.Lease, First: sel.Span.Key}}
 	keys, err := s.bulkKeysIn(ctx, view, all, sel.Span, pending)
 	if err != nil {
@@ -149,7 +151,7 @@ func (s *Store) ChangedSince(ctx context.Context, span Span, rev int64, limit in
 	_, upper := s.group.bounds(tableRevs)
 	it, pending, err := s.view(&engine.IterOptions{LowerBound: s.group.revsKey(nil, Revision{Main: rev + 1}), UpperBound: upper})
 	if err != nil {
-		return false, fmt.Errorf("mvcc: changes: %w", err)
+		return false, fmt.Errorf("mvcc: cannot open a read view to list changed keys: %w", err)
 	}
 	defer func() { err = errors.Join(err, it.Close()) }()
 	for _, d := range pending {
@@ -170,7 +172,7 @@ func (s *Store) ChangedSince(ctx context.Context, span Span, rev int64, limit in
 		}
 		key, err := it.ValueAndErr()
 		if err != nil {
-			return false, fmt.Errorf("mvcc: changes: %w", err)
+			return false, fmt.Errorf("mvcc: cannot read the revision index to list changed keys: %w", err)
 		}
 		if span.Contains(key) {
 			keys[string(key)] = struct{}{}
@@ -179,13 +181,14 @@ func (s *Store) ChangedSince(ctx context.Context, span Span, rev int64, limit in
 	return true, it.Error()
 }
 
-// Reselect brings a result of Select up to the newest applied revision, using the changes since old.At. ok is
-// false if there are too many changes, or if they cannot be listed.
+// Reselect updates old, an earlier result of Select, to the newest applied revision. It does so by reading the
+// changes since old.At. ok is false if there are too many changes, or if they cannot be listed.
 func (s *Store) Reselect(ctx context.Context, sel Selection, old Selected) (n Selected, ok bool, err error) {
 	n = old
-	n.At = s.head() // Read the head before listing the changes.
+	n.At = s.head() // Read the head first, so that no change up to n.At is missed below.
 	keys := map[string]struct{}{}
-	// Processing one change costs about as much as scanning sixteen keys.
+	// Limit the changes to about a sixteenth of the keys, because processing one change costs about as much as
+	// scanning sixteen keys.
 	ok, err = s.ChangedSince(ctx, sel.Span, old.At, int(old.Keys/16)+stepsPerCheck, keys)
 	for key := range keys {
 		if !ok || err != nil {

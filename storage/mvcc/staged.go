@@ -55,7 +55,7 @@ func (s *Store) loadStaged() error {
 	lower, upper := s.group.bounds(tableStaged)
 	err := s.each(lower, upper, func(key, row []byte) error {
 		if want := s.group.stagedKey(nil, len(pieces)); !bytes.Equal(key, want) {
-			return fmt.Errorf("mvcc: found staged piece %x, expected %x", key, want)
+			return fmt.Errorf("mvcc: the stored parts of a large entry are out of sequence: found key %x, expected %x", key, want)
 		}
 		pieces = append(pieces, bytes.Clone(row))
 		return nil

@@ -24,7 +24,8 @@ type Store struct {
 	compacted atomic.Int64
 	// scrubbed is the revision up to which Scrub has run.
 	scrubbed atomic.Int64
-	// partlyScrubbed is set while Scrub has recorded a revision as scrubbed but has not finished it (scrublong.go).
+	// partlyScrubbed is set while a long revision is being scrubbed in steps. That revision is already recorded as
+	// scrubbed, although some steps remain (scrublong.go).
 	partlyScrubbed atomic.Bool
 	// resumed is set once Scrub has finished any work left by an earlier process. Guarded by scrubMu.
 	resumed bool
@@ -46,8 +47,8 @@ type Store struct {
 	// commitMu serializes the writes of the applying goroutine with those of WriteTombstones. No other lock is taken
 	// while it is held.
 	commitMu sync.Mutex
-	// bulk holds the pending BulkDeletes (bulk.go). After Open, changing bulk requires commitMu. As an
-	// exception, the applying goroutine may hold scrubMu instead.
+	// bulk holds the pending BulkDeletes (bulk.go). Once Open has returned, a goroutine must hold commitMu to
+	// change this field. The applying goroutine may hold scrubMu instead.
 	bulk atomic.Pointer[bulkDeletes]
 	// missingTombstones holds the value that MissingTombstones returns. Changing it requires the same locks as
 	// changing Store.bulk.
@@ -66,14 +67,14 @@ type Store struct {
 	// staged holds the pieces of an incomplete entry. The applying goroutine owns it.
 	staged      [][]byte
 	stagedBytes atomic.Int64
-	// unfinished mirrors the metaUnfinished row. The applying goroutine owns it.
+	// unfinished is an in-memory copy of the metaUnfinished row. The applying goroutine owns it.
 	unfinished int64
-	// longBytes is set by SetLongBytes.
+	// longBytes is the size of effects above which an entry is long. See SetLongBytes.
 	longBytes int
-	// deferred is set by DeferCompactions.
+	// deferred is set if compactions take effect only when Compact is called; see DeferCompactions.
 	deferred bool
 
-	// bytes holds the value that Store.Bytes returns: Applied.Written minus the freed field.
+	// bytes is the value that Store.Bytes returns. It equals Applied.Written - Store.freed.
 	bytes atomic.Int64
 	// freed is the total size of the versions that scrubs have deleted. Guarded by scrubMu.
 	freed int64
@@ -121,10 +122,11 @@ func (s *Store) load() (applied Applied, compacted, scrubbed int64, err error) {
 	return applied, compacted, scrubbed, err
 }
 
-// DeferCompactions makes compactions take effect only when Compact is called, not when their entry is applied. This
-// gives the other groups time to reach the compaction's revision.
+// DeferCompactions changes when a compaction takes effect: at the call of Compact, instead of when the store
+// applies the compaction's entry. The delay gives the other groups time to reach the compaction's revision.
 //
-// DeferCompactions must be called before the store is used. It returns the revision of the last compaction in the log.
+// DeferCompactions must be called before the store is used. It returns the revision of the last compaction in
+// the log.
 func (s *Store) DeferCompactions() (decided int64) {
 	s.deferred = true
 	s.compacted.Store(s.scrubbed.Load())
@@ -176,7 +178,7 @@ func (s *Store) Decision() (id uint64, others []byte, err error) {
 		return 0, nil, err
 	}
 	if len(row) < 8 {
-		return 0, nil, fmt.Errorf("mvcc: malformed decision row: %x", row)
+		return 0, nil, fmt.Errorf("mvcc: malformed record of the last change that spanned several raft groups: %x", row)
 	}
 	return binary.BigEndian.Uint64(row), row[8:], nil
 }
@@ -187,7 +189,7 @@ func (s *Store) Members(fn func(id uint64, row []byte)) error {
 	lower, upper := s.group.bounds(tableMember)
 	return s.each(lower, upper, func(key, row []byte) error {
 		if len(key) < tablePrefixLen+8 {
-			return fmt.Errorf("mvcc: malformed member row: %x", key)
+			return fmt.Errorf("mvcc: a member record has a malformed key: %x", key)
 		}
 		fn(binary.BigEndian.Uint64(key[tablePrefixLen:]), bytes.Clone(row))
 		return nil
@@ -205,7 +207,7 @@ func (s *Store) DurableApplied() (Applied, error) {
 		LowerBound: key, UpperBound: upper, OnlyReadGuaranteedDurable: true,
 	})
 	if err != nil {
-		return Applied{}, fmt.Errorf("mvcc: read durable index: %w", err)
+		return Applied{}, fmt.Errorf("mvcc: cannot read the applied index from disk: %w", err)
 	}
 	a := Applied{Revision: FirstRevision}
 	if it.First() && string(it.Key()) == string(key) {
@@ -273,7 +275,7 @@ func (s *Store) point(key []byte, rev int64, fn func(Head, []byte)) error {
 	opts.UpperBound = engine.AppendPrefix(opts.UpperBound)
 	it, pending, err := s.view(&opts)
 	if err != nil {
-		return fmt.Errorf("mvcc: read: %w", err)
+		return fmt.Errorf("mvcc: cannot open a read view to read a key: %w", err)
 	}
 	if err := s.checkCompacted(rev); err != nil {
 		_ = it.Close()
@@ -291,7 +293,7 @@ func (s *Store) point(key []byte, rev int64, fn func(Head, []byte)) error {
 		}
 	}
 	if cerr := it.Close(); err == nil && cerr != nil {
-		err = fmt.Errorf("mvcc: read: %w", cerr)
+		err = fmt.Errorf("mvcc: cannot close the iterator after reading a key: %w", cerr)
 	}
 	return err
 }
@@ -303,7 +305,7 @@ func (s *Store) pointRow(it *engine.Iterator, found func(Head, []byte)) error {
 	}
 	rec, err := it.ValueAndErr()
 	if err != nil {
-		return fmt.Errorf("mvcc: read: %w", err)
+		return fmt.Errorf("mvcc: cannot read a key's value: %w", err)
 	}
 	if len(rec) == 0 {
 		return nil

@@ -2,21 +2,22 @@ package mvcc
 
 import "context"
 
-// HashTail holds the checksum of the changes in (From, To], computed before any of them are scrubbed. With it, a member
-// can still report the hash at To after a compaction at To, as etcd does.
+// HashTail holds the checksum of the changes in (From, To]. The checksum is computed before any of these
+// changes are scrubbed. It lets a member report the hash at To even after a compaction at To, as etcd does.
 //
-// The full hash also covers older versions that are still live at To. These survive the compaction, so HashKV reads
-// them from the stores.
+// The full hash also covers older versions that are still live at To. These versions survive the compaction, so
+// HashKV reads them from the stores.
 type HashTail struct {
 	// From is the revision of the previous compaction.
 	From int64
-	// To is the revision of the new compaction, and of the hash.
+	// To is the revision of the new compaction. The hash is computed at this revision.
 	To int64
-	// sum is the checksum of the changes in (From, To]. size is the number of bytes that it covers.
+	// sum is the checksum of the changes in (From, To]. size is the number of bytes that went into the checksum.
 	sum  uint32
 	size int64
-	// isFullHash is set if sum also covers the versions up to From. This is needed if no key exists at To, because
-	// the hash then includes old versions that the compaction deletes.
+	// isFullHash is set if sum also covers the versions up to From, and so is the complete hash. This is needed if
+	// the store has no live key at revision To. In that case the hash includes old versions that the compaction
+	// deletes, so HashKV could not read them later.
 	isFullHash bool
 }
 
@@ -42,7 +43,7 @@ func NewHashTail(ctx context.Context, stores []*Store, to int64) (*HashTail, err
 		return nil, err
 	}
 	defer w.close()
-	// A snapshot may have replaced the rows meanwhile.
+	// Repeat the check, because a snapshot may have replaced the rows since the first check.
 	if !areScrubbed(stores, t.From) {
 		return nil, nil
 	}

@@ -10,8 +10,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// In each busy group, the sequencer records the time of a revision about once a second (storage/evaluate). A revision
-// without a time was made at most a second after the preceding recorded time.
+// In each busy group, the sequencer records the time of a revision about once a second (storage/evaluate). If a
+// revision has no recorded time, it was made at most a second after the last recorded time before it.
 //
 // The times are in the log, so all members agree on them. They come from the sequencer's clock, and may go
 // backwards when the sequencer changes.
@@ -22,7 +22,7 @@ type Moment struct {
 	Time     time.Time
 }
 
-// addTime stores the time of the revision that has just begun.
+// addTime stores the timestamp of the revision that the batch has just started to add.
 func (b *Batch) addTime() error {
 	b.keyBuf = b.store.group.timeKey(b.keyBuf[:0], b.main)
 	b.valueBuf = binary.BigEndian.AppendUint64(b.valueBuf[:0], uint64(b.time))
@@ -32,7 +32,7 @@ func (b *Batch) addTime() error {
 
 func splitTime(key, row []byte) (Moment, error) {
 	if len(key) != tablePrefixLen+9 || len(row) != 8 {
-		return Moment{}, fmt.Errorf("mvcc: malformed time row: %x: %x", key, row)
+		return Moment{}, fmt.Errorf("mvcc: the timestamp record of a revision is malformed (key %x, value %x)", key, row)
 	}
 	return Moment{
 		Revision: int64(binary.BigEndian.Uint64(key[tablePrefixLen:])),
@@ -45,7 +45,7 @@ func (s *Store) times() (*engine.Iterator, error) {
 	lower, upper := s.group.bounds(tableTime)
 	it, err := s.db.NewIter(&engine.IterOptions{LowerBound: lower, UpperBound: upper})
 	if err != nil {
-		return nil, fmt.Errorf("mvcc: times: %w", err)
+		return nil, fmt.Errorf("mvcc: cannot read revision times: %w", err)
 	}
 	return it, nil
 }
@@ -81,8 +81,8 @@ func (s *Store) Moments(rev int64, n int) (all []Moment, err error) {
 	return all, it.Error()
 }
 
-// MomentOf returns the last recorded time at or before rev, which is about when rev was made. ok is
-// false if there is none.
+// MomentOf returns the last moment that was recorded at or before revision rev. Its time is approximately when
+// rev was created. ok is false if there is no such moment.
 func (s *Store) MomentOf(rev int64) (m Moment, ok bool, err error) {
 	it, err := s.times()
 	if err != nil {
@@ -118,7 +118,8 @@ func (s *Store) MomentAfter(t time.Time) (m Moment, ok bool, err error) {
 const timesSlack = time.Hour
 
 // ForgetTimes deletes the revision timestamps that are older than t, even if their revisions can still be
-// read. It keeps the newest of these timestamps, because later revisions may have none of their own.
+// read. It keeps only the newest timestamp before t, because the revisions that follow that timestamp may have
+// none of their own.
 func (s *Store) ForgetTimes(t time.Time) error {
 	// Keep an Ingest from replacing the rows meanwhile.
 	s.scrubMu.Lock()
@@ -147,7 +148,7 @@ func (s *Store) ForgetTimes(t time.Time) error {
 		return err // there is nothing to delete
 	}
 	if err := s.db.DeleteRange(lower, s.group.timeKey(nil, last.Revision), engine.NoSync); err != nil {
-		return fmt.Errorf("mvcc: forget times: %w", err)
+		return fmt.Errorf("mvcc: cannot delete old revision timestamps: %w", err)
 	}
 	return nil
 }

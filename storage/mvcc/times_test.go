@@ -86,7 +86,7 @@ func TestTimes(t *testing.T) {
 	_, err = store.Verify(t.Context(), func([]byte) bool { return true }, func(damage string) { t.Error(damage) })
 	require.NoError(t, err)
 
-	// Adopt drops the times after the backup's revision.
+	// Adopt drops the times of all revisions later than the backup's revision.
 	_, err = mvcc.Adopt(t.Context(), s.db, []mvcc.GroupID{mvcc.CoreGroup}, mvcc.Adoption{At: 12, Revision: 20})
 	require.NoError(t, err)
 	require.Equal(t, [2]int64{10, 21}, of(100))

@@ -16,13 +16,14 @@ import (
 type bulkKeys struct {
 	store *Store
 	d     *bulkDelete
-	// scan reads the keys at the revision before d. It is set only if d deletes a range.
+	// scan reads the keys as they were just before the bulk delete. It is set only if the bulk delete is for a key
+	// range.
 	scan *Scanner
 	// attached iterates over the lease's attachments ('a' rows). It is set only if d deletes a lease's keys.
 	attached *engine.Iterator
 	// data is the iterator for looking up the versions of the lease's keys.
 	data *engine.Iterator
-	// earlier holds the pending BulkDeletes of revisions before d.
+	// earlier holds the pending BulkDeletes whose revisions are lower than d's.
 	earlier bulkDeletes
 	begun   bool
 	// visitSpared makes the iterator also stop at attached keys that d does not delete.
@@ -56,7 +57,7 @@ func (s *Store) bulkKeysIn(ctx context.Context, it *engine.Iterator, d *bulkDele
 	lower, upper := s.group.dataBounds(span)
 	data, err := it.Clone(engine.CloneOptions{IterOptions: &engine.IterOptions{LowerBound: lower, UpperBound: upper}})
 	if err != nil {
-		return nil, fmt.Errorf("mvcc: bulk delete: %w", err)
+		return nil, fmt.Errorf("mvcc: cannot read the keys affected by a bulk delete: %w", err)
 	}
 	if d.Lease == 0 {
 		k.scan = &Scanner{openSegment: openSegment{store: s, it: data, deletes: k.earlier}, ctx: ctx, main: d.Rev.Main - 1}
@@ -71,7 +72,7 @@ func (s *Store) bulkKeysIn(ctx context.Context, it *engine.Iterator, d *bulkDele
 	}
 	k.attached, err = it.Clone(engine.CloneOptions{IterOptions: &engine.IterOptions{LowerBound: lower, UpperBound: upper}})
 	if err != nil {
-		return nil, errors.Join(fmt.Errorf("mvcc: bulk delete: %w", err), data.Close())
+		return nil, errors.Join(fmt.Errorf("mvcc: cannot read the keys of a lease for a bulk delete: %w", err), data.Close())
 	}
 	return k, nil
 }
@@ -109,7 +110,7 @@ func (k *bulkKeys) nextAttached() (ok bool) {
 	}
 	if !ok {
 		if err := k.attached.Error(); err != nil {
-			k.err = fmt.Errorf("mvcc: bulk delete: %w", err)
+			k.err = fmt.Errorf("mvcc: cannot read the keys of a lease for a bulk delete: %w", err)
 		}
 		return false
 	}
@@ -166,8 +167,8 @@ func (s *Store) WriteTombstones(ctx context.Context, n int) (more bool, err erro
 	if len(s.pending()) == 0 {
 		return false, nil
 	}
-	// NB: the lock excludes ingests, Scrub and other calls of WriteTombstones, so nothing else can remove a pending
-	// BulkDelete.
+	// NB: s.scrubMu blocks ingests, Scrub and other calls of WriteTombstones. While it is held, only this call can
+	// remove a pending BulkDelete.
 	s.scrubMu.Lock()
 	defer s.scrubMu.Unlock()
 	if len(s.pending()) == 0 {
@@ -193,7 +194,7 @@ func (s *Store) WriteTombstones(ctx context.Context, n int) (more bool, err erro
 	}
 	later := s.pending()[1:]
 	if err := s.writeTombstones(d, later, keys, exhausted); err != nil {
-		return true, fmt.Errorf("mvcc: bulk delete: %w", err)
+		return true, fmt.Errorf("mvcc: cannot write the tombstones of a bulk delete: %w", err)
 	}
 	if !exhausted {
 		s.setPending(s.pending())
@@ -211,8 +212,8 @@ func (s *Store) WriteTombstones(ctx context.Context, n int) (more bool, err erro
 type bulkKey struct {
 	key   []byte
 	lease int64
-	// spared is set if the BulkDelete does not delete the key, although an 'a' row attaches the key to the
-	// BulkDelete's lease.
+	// spared is set if the key survives the BulkDelete, even though a lease attachment (an 'a' row) links the key
+	// to the BulkDelete's lease.
 	spared bool
 }
 
@@ -222,7 +223,7 @@ func (s *Store) nextBulkKeys(ctx context.Context, d *bulkDelete, n int) (found [
 	lower, upper := s.group.span()
 	view, err := s.db.NewIter(&engine.IterOptions{LowerBound: lower, UpperBound: upper})
 	if err != nil {
-		return nil, false, fmt.Errorf("mvcc: bulk delete: %w", err)
+		return nil, false, fmt.Errorf("mvcc: cannot read the keys for a bulk delete: %w", err)
 	}
 	defer func() { err = errors.Join(err, view.Close()) }()
 	keys, err := s.bulkKeys(ctx, view, d, nil)
@@ -230,7 +231,7 @@ func (s *Store) nextBulkKeys(ctx context.Context, d *bulkDelete, n int) (found [
 		return nil, false, err
 	}
 	defer func() { err = errors.Join(err, keys.close()) }()
-	keys.visitSpared = true // Also visit the lease attachments that Batch.detach kept for d.
+	keys.visitSpared = true // Also visit the 'a' rows that Batch.detach left because d was pending.
 	for len(found) < n && keys.next() {
 		lease, err := keys.lease()
 		if err != nil {
@@ -320,9 +321,10 @@ func (s *Store) detachDeleted(b *engine.Batch, d *bulkDelete, later bulkDeletes,
 // attachedAgain reports whether the key at seek was put with the given lease at or after minRev. Such a key may
 // still need its 'a' row.
 func attachedAgain(data *engine.Iterator, seek []byte, lease, minRev, applied int64) (bool, error) {
-	// Check the key's versions from the newest down to the first one that is fully applied. Any version above
-	// applied comes from a long entry that is still being applied. That entry may also hold a BulkDelete that is
-	// not yet pending and that will need the 'a' row (TestTombstonesAmidLongEntry).
+	// Check the key's versions, newest first, and stop after the first version that is fully applied. Checking
+	// only the newest version is not enough, because it may come from a long entry that is still being applied.
+	// The rest of that entry may hold a BulkDelete, which is not pending yet but will need the 'a' row
+	// (TestTombstonesAmidLongEntry).
 	for ok := data.SeekPrefixGE(seek); ok; ok = data.Next() {
 		_, rev, err := splitDataKey(data.Key())
 		if err != nil || rev.Main < minRev {
@@ -357,6 +359,6 @@ func (s *Store) FinishDeletes(ctx context.Context, rev int64) error {
 		if _, err := s.WriteTombstones(ctx, TombstonesAtOnce); err != nil {
 			return err
 		}
-		runtime.Gosched() // If the applying goroutine was blocked, let it run.
+		runtime.Gosched() // Yield, in case WriteTombstones has blocked the applying goroutine.
 	}
 }

@@ -72,7 +72,7 @@ func (s *Store) Verify(ctx context.Context, ownsKey func(key []byte) bool, onDam
 		return Rows{}, errUnfinished
 	}
 	v := &verifier{Store: s, ctx: ctx, ownsKey: ownsKey, onDamage: onDamage}
-	if core, err := Open(s.db, CoreGroup); err == nil { // If core is damaged, Verify on core's store reports it.
+	if core, err := Open(s.db, CoreGroup); err == nil { // Ignore damage in core: verifying core's store reports it.
 		v.compacted = core.Decided()
 	}
 	revs, attached := int64(0), int64(0)
@@ -82,7 +82,8 @@ func (s *Store) Verify(ctx context.Context, ownsKey func(key []byte) bool, onDam
 		func() error { return v.table(tableRevs, func(_, _ []byte) error { revs++; return nil }) },
 		func() error { return v.table(tableAttach, func(_, _ []byte) error { attached++; return nil }) },
 		func() error {
-			// If every 'r' row was matched with a version, there is no need to search for stray ones.
+			// If the number of 'r' rows equals the number that the versions account for, there are no stray rows to
+			// find.
 			if revs == v.revsFound {
 				return nil
 			}
@@ -101,7 +102,7 @@ func (s *Store) Verify(ctx context.Context, ownsKey func(key []byte) bool, onDam
 		}
 	}
 	if have := s.Bytes(); have != v.rows.Bytes {
-		v.damage("the versions take %d bytes, but the group's counter is %d", v.rows.Bytes, have)
+		v.damage("the stored versions total %d bytes, but the group's size counter says %d", v.rows.Bytes, have)
 	}
 	return v.rows, nil
 }
@@ -135,7 +136,7 @@ func (v *verifier) checkTableIDs() error {
 	lower, upper := v.group.span()
 	it, err := v.db.NewIter(&engine.IterOptions{LowerBound: lower, UpperBound: upper})
 	if err != nil {
-		return fmt.Errorf("mvcc: verify: %w", err)
+		return fmt.Errorf("mvcc: cannot read the group's rows to verify them: %w", err)
 	}
 	defer func() { _ = it.Close() }()
 	for ok := it.First(); ok; {
@@ -152,7 +153,7 @@ func (v *verifier) checkTableIDs() error {
 		ok = it.SeekGE(next)
 	}
 	if err := it.Error(); err != nil {
-		return fmt.Errorf("mvcc: verify: %w", err)
+		return fmt.Errorf("mvcc: cannot check the database for unknown tables: %w", err)
 	}
 	return nil
 }
@@ -185,7 +186,7 @@ func (v *verifier) dataRow(key, row []byte) error {
 		v.damage("key %q at revision %d: %v", user, rev.Main, err)
 		this.Head = Head{}
 	} else if !this.consistent() {
-		v.damage("key %q at revision %d cannot be version %d, created at %d", user, rev.Main, this.Version, this.Create)
+		v.damage("key %q at revision %d has inconsistent metadata: version %d, create revision %d", user, rev.Main, this.Version, this.Create)
 	}
 	switch {
 	case !first:
@@ -217,8 +218,8 @@ func (v *verifier) chain(older version) {
 	}
 	switch {
 	case newer.rev.Main <= v.compacted:
-		// The older version is compacted and awaits Scrub. A migration may have skipped versions between the two, so
-		// there is nothing to check.
+		// The older version is compacted, and Scrub has yet to delete it. A migration may have skipped versions
+		// between the older and the newer one, so the two need not be consecutive.
 	case newer.tombstone && older.tombstone:
 		at("is deleted twice")
 	case newer.tombstone:
@@ -227,7 +228,7 @@ func (v *verifier) chain(older version) {
 			at(fmt.Sprintf("is version %d, but must be version 1 after a deletion", newer.Version))
 		}
 	case newer.Create != older.Create || newer.Version != older.Version+1:
-		at(fmt.Sprintf("is version %d, created at %d, but must be version %d, created at %d",
+		at(fmt.Sprintf("has version %d and create revision %d, but should have version %d and create revision %d",
 			newer.Version, newer.Create, older.Version+1, older.Create))
 	}
 }
@@ -239,7 +240,7 @@ func (v *verifier) has(key []byte, fn func(row []byte)) (bool, error) {
 		return false, nil
 	}
 	if err != nil {
-		return false, fmt.Errorf("mvcc: verify: %w", err)
+		return false, fmt.Errorf("mvcc: cannot read a row during verification: %w", err)
 	}
 	if fn != nil {
 		fn(row)
@@ -287,13 +288,13 @@ func (v *verifier) revsRow(key, user []byte) error {
 		return nil
 	}
 	if rev.Main <= 0 || rev.Main == math.MaxInt64 {
-		v.damage("the index has the invalid revision %d.%d", rev.Main, rev.Sub)
+		v.damage("the revision index contains the invalid revision %d.%d", rev.Main, rev.Sub)
 		return nil
 	}
 	v.keyBuf = v.group.dataKey(v.keyBuf[:0], user, rev)
 	found, err := v.has(v.keyBuf, nil)
 	if err == nil && !found {
-		v.damage("revision %d.%d of key %q has no row", rev.Main, rev.Sub, user)
+		v.damage("revision %d.%d of key %q is in the index, but its data is missing", rev.Main, rev.Sub, user)
 	}
 	return err
 }
@@ -301,14 +302,14 @@ func (v *verifier) revsRow(key, user []byte) error {
 // attachRow checks that an 'a' row matches the newest version of its key.
 func (v *verifier) attachRow(key, _ []byte) error {
 	if len(key) < tablePrefixLen+9 {
-		v.damage("malformed lease attachment row: %x", key)
+		v.damage("a row that attaches a key to a lease is malformed: %x", key)
 		return nil
 	}
 	lease := int64(binary.BigEndian.Uint64(key[tablePrefixLen:]))
 	user := append([]byte{}, key[tablePrefixLen+8:len(key)-1]...)
 	switch h, live, err := v.Head(user); {
 	case err != nil:
-		v.damage("key %q, which is attached to lease %016x: %v", user, uint64(lease), err)
+		v.damage("cannot read key %q, which is attached to lease %016x: %v", user, uint64(lease), err)
 	case !live || h.Lease != lease:
 		v.damage("the lease index lists key %q under lease %016x, but the key does not have that lease", user, uint64(lease))
 	}
@@ -365,7 +366,7 @@ func (s *Store) RecordTables(fn func(RecordTable)) error {
 			n++
 		}
 		if n == 0 || n == len(rest) {
-			return fmt.Errorf("mvcc: malformed record row: %x", key)
+			return fmt.Errorf("mvcc: an internal record has a malformed key: %x", key)
 		}
 		if name := string(rest[:n]); name != at.Name {
 			if at.Name != "" {
@@ -396,11 +397,11 @@ func (s *Store) History(ctx context.Context, key []byte, fn func(*Version) error
 	lower := s.group.dataPrefix(nil, key)
 	it, bulk, err := s.view(&engine.IterOptions{LowerBound: lower, UpperBound: engine.AppendPrefix(lower[:len(lower):len(lower)])})
 	if err != nil {
-		return fmt.Errorf("mvcc: history: %w", err)
+		return fmt.Errorf("mvcc: cannot read the versions of a key: %w", err)
 	}
 	defer func() { _ = it.Close() }()
-	// last is the version most recently passed to fn. If a pending BulkDelete has deleted that version, no
-	// tombstone is stored yet. The function below then synthesizes a tombstone, without a sub-revision.
+	// last is the version most recently passed to fn. A pending BulkDelete may have deleted that version without
+	// storing a tombstone yet. In that case the function below synthesizes a tombstone, which has no sub-revision.
 	var last *Head
 	deleted := func(upTo int64) error {
 		if last == nil {
@@ -425,7 +426,7 @@ func (s *Store) History(ctx context.Context, key []byte, fn func(*Version) error
 		}
 		rec, err := it.ValueAndErr()
 		if err != nil {
-			return fmt.Errorf("mvcc: history: %w", err)
+			return fmt.Errorf("mvcc: cannot read a version of a key: %w", err)
 		}
 		if err := deleted(rev.Main - 1); err != nil {
 			return err
@@ -444,7 +445,7 @@ func (s *Store) History(ctx context.Context, key []byte, fn func(*Version) error
 		}
 	}
 	if err := it.Error(); err != nil {
-		return fmt.Errorf("mvcc: history: %w", err)
+		return fmt.Errorf("mvcc: cannot read the stored versions of keys: %w", err)
 	}
 	return deleted(maxRevision)
 }

@@ -29,8 +29,10 @@ func (s *Store) Versions(
 var ErrNoTombstones = errors.New("mvcc: a bulk delete has not written all its tombstones yet")
 
 // VersionsIn calls fn for every version of the keys in span. It reads from db, which is the store's database or
-// a copy. If a bulk delete in span, at or below revision upTo, has not written all its tombstones to db,
-// VersionsIn returns ErrNoTombstones without calling fn.
+// a copy of it.
+//
+// db must have all tombstones of the bulk deletes in span, up to revision upTo. If any are missing, VersionsIn
+// returns ErrNoTombstones without calling fn.
 func (s *Store) VersionsIn(ctx context.Context, db *engine.DB, span Span, upTo int64, fn func(*Version) error) error {
 	return s.versionsIn(ctx, func(opts *engine.IterOptions) (*engine.Iterator, error) {
 		it, err := db.NewIter(opts)
@@ -79,8 +81,9 @@ func (s *Store) versionsIn(
 	})
 }
 
-// Skim calls fn with the first key in span that has a stored version. fn returns the key to seek to, and Skim repeats
-// from there. The key passed to fn is valid only during the call.
+// Skim iterates over the keys in span that have a stored version, and lets fn skip ahead. It calls fn with the
+// first such key. fn returns the key to seek to, and Skim calls fn again with the first key at or after that
+// position. The key passed to fn is valid only during the call.
 func (s *Store) Skim(ctx context.Context, span Span, fn func(key []byte) (from []byte)) error {
 	return s.eachRow(ctx, s.db.NewIter, span, func(it *engine.Iterator) (bool, error) {
 		user, _, err := splitDataKey(it.Key())
@@ -100,7 +103,7 @@ func (s *Store) eachRow(ctx context.Context, rows rowsOf, span Span, step func(*
 	lower, upper := s.group.dataBounds(span)
 	it, err := rows(&engine.IterOptions{LowerBound: lower, UpperBound: upper})
 	if err != nil {
-		return fmt.Errorf("mvcc: versions: %w", err)
+		return fmt.Errorf("mvcc: cannot read the stored versions of keys: %w", err)
 	}
 	defer func() { err = errors.Join(err, it.Close()) }()
 	steps := 0
@@ -113,12 +116,12 @@ func (s *Store) eachRow(ctx context.Context, rows rowsOf, span Span, step func(*
 	return errors.Join(err, it.Error())
 }
 
-// viewWithTombstones opens a view in which no tombstone in span is missing, up to revision upTo. If pending
-// bulk deletes still owe such tombstones, it writes them first.
+// viewWithTombstones opens a view that contains every tombstone in span, up to revision upTo. If pending bulk
+// deletes have not written all of these tombstones yet, viewWithTombstones writes them first.
 func (s *Store) viewWithTombstones(ctx context.Context, opts *engine.IterOptions, span Span, upTo int64) (*engine.Iterator, error) {
 	for {
-		// NB: the loop checks the pending deletes again after each FinishDeletes. Between that call and the opening of
-		// the view, an ingest may replace the rows with rows that lack the tombstones.
+		// NB: check for pending deletes every time the view is opened, even after FinishDeletes. Since that call, an
+		// ingest may have replaced the store's rows with rows that lack the tombstones.
 		it, pending, err := s.view(opts)
 		if err != nil || len(pending.in(span, upTo)) == 0 {
 			return it, err

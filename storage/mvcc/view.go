@@ -20,7 +20,8 @@ type View struct {
 	Revision int64
 	// Compacted is the compacted revision, or 0.
 	Compacted int64
-	// Scrubbed is the revision up to which the rows that compactions freed have been deleted, or 0.
+	// Scrubbed is the revision that Scrub has reached, or 0. The rows freed by compactions up to this revision have
+	// been deleted.
 	Scrubbed int64
 	applied  Applied
 }
@@ -67,7 +68,7 @@ func wholeIters(ctx context.Context, stores []*Store, rev int64) ([]*engine.Iter
 		}
 		its, err := engine.NewFileIters(ctx, stores[0].db, ranges)
 		if err != nil {
-			return nil, fmt.Errorf("mvcc: view: %w", err)
+			return nil, fmt.Errorf("mvcc: cannot open a read view of the store: %w", err)
 		}
 		if ReplacedIn(stores) == replaced {
 			return its, nil
@@ -76,7 +77,7 @@ func wholeIters(ctx context.Context, stores []*Store, rev int64) ([]*engine.Iter
 		// written. Try again.
 		for _, it := range its {
 			if err := it.Close(); err != nil {
-				return nil, fmt.Errorf("mvcc: view: %w", err)
+				return nil, fmt.Errorf("mvcc: cannot close an outdated read view: %w", err)
 			}
 		}
 	}
@@ -89,7 +90,7 @@ func (v *View) open(stores []*Store, its []*engine.Iterator, compactedRev func()
 			UpperBound: s.group.revsKey(nil, Revision{Main: v.Revision + 1}),
 		}})
 		if err != nil {
-			return fmt.Errorf("mvcc: view: %w", err)
+			return fmt.Errorf("mvcc: cannot close an iterator of an outdated read view: %w", err)
 		}
 		v.walk.stores = append(v.walk.stores, storeWalk{store: s, revs: revs, number: i})
 		scrubbed, err := viewRevision(its[i], s.group.metaKey(metaScrubbed))
@@ -99,8 +100,8 @@ func (v *View) open(stores []*Store, its []*engine.Iterator, compactedRev func()
 		if i == 0 || scrubbed < v.Scrubbed {
 			v.Scrubbed = scrubbed
 		}
-		// Reads at or above the highest of these revisions are safe. The revisions were loaded after the view was
-		// opened, so they cover every compaction that has removed rows from the view.
+		// The view is safe to read at or above the highest of these revisions. They were loaded after the view was
+		// opened, so they account for every compaction whose deletions the view can see.
 		v.Compacted = max(v.Compacted, s.Compacted(), scrubbed)
 	}
 	if v.Compacted = max(v.Compacted, compactedRev()); v.Compacted > v.Revision {
@@ -129,7 +130,7 @@ func viewRevision(it *engine.Iterator, key []byte) (int64, error) {
 		return 0, err
 	}
 	if len(row) != 8 {
-		return 0, fmt.Errorf("mvcc: bad row %x: %x", key, row)
+		return 0, fmt.Errorf("mvcc: metadata row %x is not a valid revision: %x", key, row)
 	}
 	return int64(binary.BigEndian.Uint64(row)), nil
 }
@@ -184,7 +185,7 @@ func (v *View) VersionsByKey(ctx context.Context, fn func(row *Version, newest b
 			}
 			rec, err := data.ValueAndErr()
 			if err != nil {
-				return fmt.Errorf("mvcc: view: %w", err)
+				return fmt.Errorf("mvcc: cannot read a version of a key: %w", err)
 			}
 			if err := row.set(rev, key, rec); err != nil {
 				return err
@@ -196,7 +197,7 @@ func (v *View) VersionsByKey(ctx context.Context, fn func(row *Version, newest b
 			}
 		}
 		if err := data.Error(); err != nil {
-			return fmt.Errorf("mvcc: view: %w", err)
+			return fmt.Errorf("mvcc: cannot iterate over the versions of keys: %w", err)
 		}
 	}
 	return nil
@@ -232,7 +233,7 @@ func (v *View) each(table byte, fn func(key, row []byte) error) error {
 			err = fn(v.core.Key(), row)
 		}
 		if err != nil {
-			return fmt.Errorf("mvcc: view: %w", err)
+			return fmt.Errorf("mvcc: cannot read stored rows: %w", err)
 		}
 	}
 	return v.core.Error()

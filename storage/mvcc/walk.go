@@ -58,7 +58,7 @@ func newWalk(ctx context.Context, stores []*Store, span Span, from, to int64) (*
 		})
 		if err != nil {
 			w.close()
-			return nil, fmt.Errorf("mvcc: changes: %w", err)
+			return nil, fmt.Errorf("mvcc: cannot read changes: %w", err)
 		}
 		w.stores = append(w.stores, storeWalk{store: s, revs: it, number: len(w.stores)})
 		if len(pending) > 0 {
@@ -91,8 +91,8 @@ func (w *walk) addBulk(i int, span Span, from, to int64) error {
 		if err != nil {
 			return err
 		}
-		// NB: if some of d's keys lie before span, they are not counted, so the tombstones in span get sub-revisions
-		// that are too low. The tombstones still sort correctly among the other changes.
+		// NB: the numbering skips any keys of d that lie before span. In that case the tombstones in span get
+		// sub-revisions that are too low, but they still sort correctly among the other changes.
 		w.stores = append(w.stores, storeWalk{store: s, number: len(w.stores), keys: keys, sub: d.Rev.Sub + d.written - 1})
 	}
 	return nil
@@ -131,7 +131,7 @@ func (w *walk) next() bool {
 		return false
 	}
 	if w.key, w.err = w.cur.revs.ValueAndErr(); w.err != nil {
-		w.err = fmt.Errorf("mvcc: changes: %w", w.err)
+		w.err = fmt.Errorf("mvcc: cannot read an entry of the revision index: %w", w.err)
 	}
 	return w.err == nil
 }
@@ -147,7 +147,7 @@ func (w *walk) move(s *storeWalk, seek func(*engine.Iterator) bool) {
 	case ok:
 		s.sortKey = s.revs.Key()[tablePrefixLen:]
 	case s.revs.Error() != nil:
-		w.err = fmt.Errorf("mvcc: changes: %w", s.revs.Error())
+		w.err = fmt.Errorf("mvcc: cannot read changes: %w", s.revs.Error())
 	}
 }
 

@@ -41,9 +41,9 @@ func (t *Transport) newServer() *grpc.Server {
 		grpc.ReadBufferSize(ioBuffer),
 		grpc.WriteBufferSize(ioBuffer),
 		grpc.WaitForHandlers(true),
-		// Use twice the keepalive timeout of the dialing side. That way a member that was paused can still receive the
-		// answers to its calls. The longer timeout does no harm, because a dead connection is replaced as soon as the
-		// member dials again.
+		// Use twice the keepalive timeout of the dialing side, so that a member that was paused can still receive
+		// the answers to its calls. The longer timeout does not delay recovery: when the member dials again, the new
+		// connection replaces the dead one at once.
 		grpc.KeepaliveParams(keepalive.ServerParameters{
 			Time:    t.cfg.PingInterval,
 			Timeout: 2 * time.Duration(t.cfg.silentPings()) * t.cfg.PingInterval,
@@ -172,7 +172,7 @@ func (t *Transport) admit(s stream, raw net.Conn) (h hello, ok bool, err error) 
 	}
 	refused := h.check(t.cfg.ClusterID, t.cfg.MemberID)
 	if c, ok := s.(calledBack); ok && h.from != c.member {
-		refused = &failure{class: classMember, message: "the callback is for member " + formatID(c.member)}
+		refused = &failure{class: classMember, message: "wrong sender on this connection: expected member " + formatID(c.member)}
 	}
 	if refused == nil && h.firstState != "" && t.cfg.AdmitFirstState != nil {
 		if err := t.cfg.AdmitFirstState(h.firstState); err != nil {
@@ -268,8 +268,8 @@ func (t *Transport) talk(st stream, raw net.Conn) error {
 	return err
 }
 
-// enter makes conn the current connection from the member that dialed it. If that member has an older
-// connection, enter cuts it and waits until it has ended. enter returns false if the Transport is closed.
+// enter makes conn the current connection from conn.member. If that member has an older connection, enter cuts
+// it and waits until it has ended. enter returns false if the Transport is closed.
 func (t *Transport) enter(conn *inbound) bool {
 	t.mu.Lock()
 	old := t.accepted[conn.member]
@@ -392,7 +392,7 @@ func (s *inbound) answer(answers []record) {
 			continue
 		}
 		// The reply does not fit in the queue, or the connection is closed.
-		_ = s.fail(r.id, failure{class: classUnknown, message: "too many bytes of replies are queued"})
+		_ = s.fail(r.id, failure{class: classUnknown, message: "the reply queue is full"})
 	}
 }
 

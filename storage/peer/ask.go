@@ -28,7 +28,7 @@ func Ask(ctx context.Context, urls []string, origin Origin, method byte, payload
 		errs = append(errs, fmt.Errorf("%s: %w", url, err))
 	}
 	if len(errs) == 0 {
-		return nil, fmt.Errorf("%w: no URL", ErrNotSent)
+		return nil, fmt.Errorf("%w: there is no peer URL to send it to", ErrNotSent)
 	}
 	return nil, errors.Join(errs...)
 }

@@ -63,7 +63,7 @@ func (t *Transport) CallAsync(to uint64, calls []*AsyncCall) {
 	if len(records) > 0 {
 		queued, err := s.out.pushAll(records)
 		for _, r := range records[queued:] {
-			// If the call is no longer in the table, the connection has broken, and that has already failed the call.
+			// If the call is no longer in s.calls, it has already failed, because the connection has broken.
 			if c := s.calls.remove(r.id); c != nil {
 				fail(c.async, notSent(err))
 			}

@@ -143,7 +143,7 @@ func TestLaterCallersGiveUp(t *testing.T) {
 	from := start(t, 1, &handler{}, func(c *peer.Config) { answers = collectAnswers(c) })
 	connect(t, from, to)
 	calls := asyncCalls(3)
-	calls[0].GiveUp() // No effect before the call is sent.
+	calls[0].GiveUp() // This has no effect, because the call has not been sent yet.
 	from.CallAsync(to.id, calls)
 	var incoming [3]*peer.Incoming
 	for i := range incoming {

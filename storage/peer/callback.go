@@ -11,16 +11,16 @@ import (
 	"time"
 )
 
-// Sometimes member A cannot dial member B, although B can dial A. A then asks B to call back. The two swap roles on the
-// new connection, and continue as if A had dialed.
+// Sometimes member A cannot dial member B, although B can dial A. In that case A asks B to call back, and B
+// opens a new connection to A. Both members then use the connection as if A had dialed it.
 //
-// Possible causes are a firewall, NAT, a name that does not resolve yet, or a certificate that lacks the source address
-// of its member.
+// Dialing can fail in one direction because of a firewall, NAT, a name that does not resolve yet, or a
+// certificate that does not list the address from which its member connects.
 
 // callbackURL stands in for the URL of a callback connection, for example in log messages.
 const callbackURL = "(callback)"
 
-var errNoCallback = errors.New("peer: the member did not call back")
+var errNoCallback = errors.New("peer: the other member did not open a connection back to this member")
 
 // callback is a stream that another member has dialed at this member's request.
 type callback struct {
@@ -96,7 +96,8 @@ func (t *Transport) takeCallback(st stream, raw net.Conn) error {
 	return nil
 }
 
-// callBack answers the member's request for a callback, unless too many callbacks are running. It does not block.
+// callBack dials the peer, which has asked for a callback. If too many callbacks are running, it does nothing.
+// It does not block.
 func (p *peer) callBack() {
 	select {
 	case p.callingBack <- struct{}{}:

@@ -108,9 +108,9 @@ func (t *callTable) find(matches func(method byte) bool) (ids []uint64) {
 	return ids
 }
 
-// close fails all calls, and returns the asynchronous ones.
+// close fails all pending calls. It returns those that are asynchronous.
 //
-// REQUIRES: the outbox is closed, so that it can no longer mark a call as sent.
+// REQUIRES: the outbox is closed, so that the outbox cannot mark any more calls as sent.
 func (t *callTable) close(cause error) (finished []*AsyncCall) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -169,7 +169,7 @@ func (s *outbound) call(ctx context.Context, method byte, payload []byte) ([]byt
 	}
 	if err := s.out.push(record{kind: recordCall, method: method, id: id, payload: payload, call: c}, false); err != nil {
 		if s.calls.remove(id) == nil {
-			<-c.done // The connection has broken, and the call is being failed.
+			<-c.done // The connection has broken. Wait until the call has been marked as failed.
 		}
 		s.t.calls.put(c)
 		return nil, notSent(err)

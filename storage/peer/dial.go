@@ -215,7 +215,7 @@ func (d *dialer) greet(ctx context.Context, url, method string, h hello) (*link,
 	s, err := d.exchange(ctx, l, method, h)
 	close(done)
 	if !timer.Stop() && !errors.As(err, new(*refusedError)) {
-		err = fmt.Errorf("peer: %s did not answer the greeting within %v", url, d.timeout)
+		err = fmt.Errorf("peer: %s did not answer the handshake within %v", url, d.timeout)
 	}
 	if err != nil {
 		l.close()

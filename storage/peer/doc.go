@@ -52,8 +52,8 @@
 //	         6 failure   id, class byte, code byte, length, message
 //	         7 call back (since version 2)
 //
-// The dialing side sends 1 to 4, the other side 5 to 7. All streams begin with the greeting, one
-// message from each side:
+// The dialing side sends records of kinds 1 to 4, and the accepting side sends kinds 5 to 7. Every stream
+// begins with a greeting. The dialing side sends a hello, and gets a welcome or a refusal:
 //
 //	hello    newest and oldest version: a byte each; cluster, sender, receiver:
 //	         8 bytes each; optionally Config.FirstState, after 2 bytes of length

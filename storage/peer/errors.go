@@ -7,12 +7,12 @@ import (
 
 var (
 	// ErrNotSent means that a call or a snapshot has not reached the other member and will not.
-	ErrNotSent = errors.New("peer: not sent")
+	ErrNotSent = errors.New("peer: the request was not sent")
 	// ErrUnknown means that a call may or may not take effect. It is returned if, for example, the connection
 	// breaks or the caller gives up after the call may have been sent.
 	ErrUnknown = errors.New("peer: the call may have been sent, and its outcome is unknown")
 	// ErrBusy means that too many calls or bytes are in flight. The call was not handled.
-	ErrBusy = errors.New("peer: too many calls")
+	ErrBusy = errors.New("peer: too many calls or bytes are in flight")
 	// ErrClusterMismatch means that the other side belongs to another cluster.
 	ErrClusterMismatch = errors.New("peer: the member belongs to another cluster")
 	// ErrMemberMismatch means that a different member answers at a member's URL.

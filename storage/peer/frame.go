@@ -96,7 +96,7 @@ func encode(records []record, pool *bufferpool.Pool) mem.BufferSlice {
 		return mem.BufferSlice{mem.NewBuffer(buf, pool)}
 	}
 
-	// Build the frame from alternating parts: a slice of buf, a large payload, the next slice of buf, and so on.
+	// Build the frame from parts that alternate between a slice of buf and a large payload.
 	ends := make([]int, 0, large)
 	for i := range records {
 		b = records[i].appendHead(b)

@@ -151,8 +151,8 @@ func FuzzFrame(f *testing.F) {
 			}
 			return string(out), d.err
 		}
-		// A frame decodes the same however it is split into buffers, and survives a round trip of encoding
-		// and decoding.
+		// A frame must decode to the same records no matter how it is split into buffers. It must also survive a round
+		// trip of encoding and decoding.
 		one, oneErr := records(len(b) + 1)
 		other, otherErr := records(1 + int(longest))
 		require.Equal(t, one, other)

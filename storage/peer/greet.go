@@ -15,8 +15,9 @@ const (
 
 // wrongClusterRemedy is the advice that is logged when cluster IDs differ. Both sides log it, because either side may
 // have the wrong flags.
-const wrongClusterRemedy = "if either member is new and has never served clients, stop it, correct its --initial-cluster, " +
-	"--initial-cluster-token and --initial-cluster-state, and delete its data directory, which keeps the flags of the first start"
+const wrongClusterRemedy = "if either member is new and has never served clients, stop that member and correct its " +
+	"--initial-cluster, --initial-cluster-token and --initial-cluster-state; then delete its data directory, because " +
+	"the directory still holds the values from the first start"
 
 // hello is the dialing side's first message.
 type hello struct {
@@ -44,9 +45,9 @@ func (h hello) encode() []byte {
 }
 
 func decodeHello(b []byte) (hello, error) {
-	// Only a short greeting is an error. A longer one may come from a newer version that has appended fields.
+	// Refuse a greeting that is too short, but accept extra bytes: a newer version may have appended fields.
 	if len(b) < helloBytes {
-		return hello{}, fmt.Errorf("%w: a greeting of %d bytes is too short", ErrProtocol, len(b))
+		return hello{}, fmt.Errorf("%w: the handshake message is too short (%d bytes)", ErrProtocol, len(b))
 	}
 	var firstState string
 	if rest := b[helloBytes:]; len(rest) >= 2 && int(binary.BigEndian.Uint16(rest)) <= len(rest)-2 {
@@ -69,7 +70,8 @@ func (h hello) check(cluster, member uint64) *failure {
 	}
 	switch {
 	case h.newest < oldestVersion || h.oldest > version:
-		return refuse(classVersion, "the accepting member supports versions %d to %d, the dialing member %d to %d",
+		return refuse(classVersion, "incompatible peer protocol versions: the receiving member supports %d to %d, but "+
+			"the connecting member supports %d to %d",
 			oldestVersion, version, h.oldest, h.newest)
 	case h.cluster != cluster:
 		return refuse(classCluster, "expected cluster %x, but member %s belongs to %x; "+wrongClusterRemedy,
@@ -110,12 +112,12 @@ func (h hello) checkAnswer(b []byte) error {
 		return &refusedError{err}
 	}
 	if len(b) < welcomeBytes-1 {
-		return fmt.Errorf("%w: the answer to the greeting is too short (%d bytes)", ErrProtocol, len(b))
+		return fmt.Errorf("%w: the handshake response is too short (%d bytes)", ErrProtocol, len(b))
 	}
 	cluster, member := binary.BigEndian.Uint64(b[1:]), binary.BigEndian.Uint64(b[9:])
 	switch {
 	case b[0] < oldestVersion || b[0] > version:
-		return fmt.Errorf("%w: the member chose version %d", ErrVersionMismatch, b[0])
+		return fmt.Errorf("%w: the other member chose protocol version %d, which this member does not support", ErrVersionMismatch, b[0])
 	case cluster != h.cluster:
 		return &refusedError{fmt.Errorf("%w: found cluster %x, expected %x", ErrClusterMismatch, cluster, h.cluster)}
 	case member != h.to:

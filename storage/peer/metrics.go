@@ -76,7 +76,7 @@ func newMetrics(reg prometheus.Registerer, t *Transport) *metrics {
 		},
 		busyCalls: with.NewCounter(prometheus.CounterOpts{
 			Name: "pebbledash_peer_refused_calls_total",
-			Help: "Calls of other members that were not handled because too many were under way.",
+			Help: "Calls from other members that were refused because too many calls were in progress.",
 		}),
 		dropped: with.NewCounterVec(prometheus.CounterOpts{
 			Namespace: "pebbledash", Subsystem: "peer", Name: "dropped_messages_total",
@@ -122,7 +122,7 @@ func newQueueCollector(t *Transport) *queueCollector {
 		t:       t,
 		bytes:   gauge("queued_bytes", "Bytes that wait to be sent to a member."),
 		records: gauge("queued_records", "Messages and calls that wait to be sent to a member."),
-		calls:   gauge("calls", "Calls to a member that wait for their answer."),
+		calls:   gauge("calls", "Calls to another member that are waiting for a reply."),
 	}
 }
 

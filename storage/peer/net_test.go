@@ -313,7 +313,7 @@ func (p *proxy) refuse(on bool) {
 	p.refusing = on
 }
 
-// cutLater breaks all connections after the given number of further bytes.
+// cutLater breaks all connections once the dialing side has sent the given number of additional bytes.
 func (p *proxy) cutLater(bytes int64) {
 	p.mu.Lock()
 	defer p.mu.Unlock()

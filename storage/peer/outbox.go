@@ -33,16 +33,18 @@ type outbox struct {
 	nextNotice notice
 	// newerNotice is the newest notice that arrived while nextNotice was pinned.
 	newerNotice notice
-	// noticePinned keeps nextNotice from being replaced. It is set when a frame is built and nextNotice is not
-	// yet due. A notice is due only after all records queued before it, so each replacement can delay it further.
-	// Without pinning, a steady stream of notices could keep all of them from being sent.
+	// noticePinned keeps nextNotice from being replaced. It is set if nextNotice is not yet due when a frame is
+	// built. A notice becomes due once all records that were queued before it have left the queue. A replacement
+	// is queued later, so it may become due later. Without pinning, a steady stream of replacements could prevent
+	// any notice from being sent.
 	noticePinned bool
 	// urgent is set if something must be sent without delay. armed is set while the timer for lazy records is running.
 	urgent, armed bool
 	idle, closed  bool
 }
 
-// notice is an unsent notice. It is due once all earlier records have left the queue.
+// notice is a notice that waits in the outbox. It becomes due once all records that were queued before it have
+// left the queue.
 type notice struct {
 	payload []byte
 	// after is the value of outbox.numTaken at which the notice becomes due.
@@ -114,8 +116,8 @@ func (o *outbox) pushAll(rs []record) (queued int, err error) {
 
 func (o *outbox) hasRoomLocked(r *record, size int64) bool {
 	n := o.messages.Load()
-	// An empty queue accepts any record. Cancellations bypass both limits, and failures bypass maxBytes. Both kinds
-	// are few and small.
+	// An empty queue accepts any record. Records of kind recordCancel are exempt from maxMessages and maxBytes, and
+	// those of kind recordFailure are exempt from maxBytes. Records of both kinds are few and small.
 	if n == 0 || r.kind == recordCancel {
 		return true
 	}
@@ -236,8 +238,8 @@ func (o *outbox) take(batch []record) []record {
 		batch = append(batch, record{kind: recordNotice, payload: n})
 	}
 	if o.head == len(o.queue) {
-		// The queue is empty. A notice is held back only by records that were queued before it, so any notice has
-		// been taken too.
+		// The queue is empty, and no notice is left either: a notice waits only for the records that were queued
+		// before it, and those have all been taken.
 		o.queue, o.head = o.queue[:0], 0
 		o.urgent, o.armed = false, false
 	}

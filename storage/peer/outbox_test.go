@@ -209,7 +209,8 @@ func TestLazyRecordsWait(t *testing.T) {
 	require.NoError(t, o.push(raftRecord("d"), false))
 	require.Equal(t, "c, d", <-woken)
 
-	// The message that started the timer has been sent, so the next lazy message must wait for a full delay.
+	// "c" started the timer, but has already been sent. The next lazy message must not inherit that timer: it
+	// must wait for a full delay.
 	idle()
 	c.Advance(time.Millisecond / 2)
 	require.NoError(t, o.push(raftRecord("e"), true))

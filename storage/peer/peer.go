@@ -26,7 +26,7 @@ type peer struct {
 	cancel     context.CancelFunc
 	// A signal on kicks shortens the pause between two attempts to connect. The channel has a buffer of one.
 	kicks chan struct{}
-	// callbacks carries the streams that the member opens when it calls us back. askForCallback receives them.
+	// callbacks passes to askForCallback the streams that the other member opens when it calls this member back.
 	callbacks chan *callback
 	// callingBack is a semaphore that limits the concurrent callbacks to the member.
 	callingBack chan struct{}
@@ -76,7 +76,7 @@ func newPeer(t *Transport, id uint64, urls []string) *peer {
 	return p
 }
 
-// The reasons for dropping raft messages, in metric labels and in the log.
+// The reasons for dropping raft messages. They are values of a metric label, so they must not change.
 const (
 	dropUnconnected = "not connected"
 	dropFull        = "too much waits"
@@ -95,8 +95,8 @@ func (p *peer) drop(why string, n int) {
 	}
 }
 
-// setURLs changes the member's URLs. An existing connection stays open: it is known to reach the member, and it may be
-// carrying the call that changed the URLs.
+// setURLs changes the member's URLs. It does not close an existing connection. That connection is known to
+// reach the member, and may be carrying the very call that changed the URLs.
 func (p *peer) setURLs(urls []string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -131,9 +131,9 @@ func (p *peer) run() {
 		pause time.Duration
 		// broken is set when a connection breaks, and cleared when Handler.Lost is called.
 		broken bool
-		// graceDeadline is the earliest time to call Handler.Lost after a callback connection has broken. A
-		// member that had to call back may be running although its URLs refuse connections, so it gets time
-		// to dial us again.
+		// graceDeadline is set when a callback connection breaks. Handler.Lost is not called before this time. A member
+		// that needed a callback connection may be running even though its URLs refuse connections. The delay gives
+		// that member time to dial us again.
 		graceDeadline time.Time
 	)
 	for {
@@ -345,7 +345,7 @@ func (p *peer) end(s *outbound, cause error) {
 	p.t.answered(s.calls.close(cause))
 }
 
-// take handles a record from the accepting side.
+// take handles a record that the other member has sent on an outbound connection.
 func (p *peer) take(s *outbound, r *record) error {
 	switch r.kind {
 	case recordReply, recordFailure:

@@ -50,7 +50,7 @@ func (s *session) write(taken func(batch []record)) {
 		clear(batch)
 		s.sent.Add(float64(frame.buffers.Len()))
 		if err := s.stream.SendMsg(&frame); err != nil {
-			// The reader reports the cause.
+			// Do not report err here: the session's reader reports why the stream failed.
 			s.cut()
 			return
 		}

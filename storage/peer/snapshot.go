@@ -34,7 +34,7 @@ const (
 func (t *Transport) SendSnapshot(ctx context.Context, to uint64, header []byte, nextChunk func() ([]byte, error)) error {
 	p := t.peer(to)
 	if p == nil {
-		return fmt.Errorf("%w: no member %s", ErrNotSent, formatID(to))
+		return fmt.Errorf("%w: member %s is not a known peer", ErrNotSent, formatID(to))
 	}
 	id, m := formatID(to), &t.metrics.snapshotSent
 	start := t.clock.Now()
@@ -192,8 +192,8 @@ type loggedError struct {
 	at   time.Time
 }
 
-// isNews reports whether err should be logged: it is not a recent repeat of the last error logged for that
-// sender. If it returns true, it records err as the last error.
+// isNews reports whether err should be logged. It returns false if err repeats the last error logged for the
+// same sender, and that error is recent. Otherwise it records err as the sender's last error.
 func (s *snapshotErrors) isNews(from uint64, err error, now time.Time) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -266,7 +266,7 @@ func (s *snapshotReceiver) receiveAny() (kind byte, content []byte, err error) {
 		err = io.ErrUnexpectedEOF // The stream ended before the snapshot was complete.
 	}
 	if err != nil {
-		return 0, nil, fmt.Errorf("peer: receiving a snapshot: %w", err)
+		return 0, nil, fmt.Errorf("peer: cannot receive a snapshot: %w", err)
 	}
 	b := m.take()
 	if len(b) == 0 {

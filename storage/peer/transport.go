@@ -43,7 +43,7 @@ type Handler interface {
 	// error from Handler.Call. Admit must not block.
 	Admit(from uint64) error
 
-	// The three methods below must not block. For each member, a single goroutine calls them.
+	// Connected, Lost and Refused must not block. All calls for one member come from a single goroutine.
 
 	// Connected is called when a connection to a member is established.
 	Connected(member uint64)
@@ -71,7 +71,8 @@ type Config struct {
 	HandleBatch func(from uint64, calls []*Incoming)
 	// Answered receives the outcomes of CallAsync. It must not block.
 	Answered func(calls []*AsyncCall)
-	// TLSOnly is set if all Listeners use TLS. Callbacks are then served only over TLS.
+	// TLSOnly is set if all Listeners use TLS. If another member then asks this one to dial it (a callback), this
+	// member does so only over TLS.
 	TLSOnly bool
 	// Listeners are plain or TLS listeners; the Transport closes them.
 	Listeners  []net.Listener
@@ -87,8 +88,9 @@ type Config struct {
 	RedialMin, RedialMax time.Duration
 	// PingInterval is the time between two pings.
 	PingInterval time.Duration
-	// MaxSilence is how long a member may be silent without losing its connections. The minimum is twice PingInterval.
-	// The dialing side cuts a silent connection one or two ping intervals after MaxSilence has passed.
+	// MaxSilence is how long a member may be silent without losing its connections. The minimum is twice
+	// PingInterval. The dialing side closes a connection once it has been silent for MaxSilence plus one or two
+	// ping intervals.
 	MaxSilence time.Duration
 	// LazyDelay is how long a lazy message waits for others to share its frame.
 	LazyDelay time.Duration
@@ -175,7 +177,7 @@ type Transport struct {
 	workers *workers
 	asks    chan struct{}
 	snaps   chan struct{}
-	// entrance bounds the connections that are accepted.
+	// entrance limits the incoming connections.
 	entrance *entrance.Entrance
 	// snapshotErrors bounds the log lines about failed snapshots.
 	snapshotErrors snapshotErrors

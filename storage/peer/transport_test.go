@@ -299,7 +299,7 @@ func TestIdleConnectionLives(t *testing.T) {
 	isPing := func(stack string) bool { return strings.Contains(stack, "peer.(*link).watch in goroutine") }
 	for n := range 20 {
 		eventually(t, func() bool { return a.gathered(t, "etcd_network_peer_round_trip_time_seconds") > float64(n) })
-		// A tick starts no new ping while the goroutine of the previous ping is running. Wait until it has ended.
+		// Wait until the previous ping's goroutine has ended. While it runs, a tick does not start a new ping.
 		eventually(t, func() bool { return !slices.ContainsFunc(goroutines(), isPing) })
 		c.Advance(time.Second)
 	}
@@ -319,7 +319,7 @@ func TestClusterMismatch(t *testing.T) {
 	require.ErrorIs(t, err, peer.ErrNotSent)
 	require.ErrorIs(t, err, peer.ErrClusterMismatch)
 
-	// If a different member answers at the URL, Handler.Refused is not called.
+	// If the URL belongs to a member other than the expected one, Handler.Refused is not called.
 	a.SetPeer(3, []string{b.url, c.url})
 	a.await(t, "connected 3")
 	a.SetPeer(4, []string{c.url})
@@ -379,7 +379,7 @@ func TestBrokenConnectionIsNotLost(t *testing.T) {
 	}
 	require.InDelta(t, 3, a.gathered(t, "etcd_network_disconnected_peers_total"), 0)
 
-	// If some of the member's URLs refuse connections but others do not, Lost is still not called.
+	// Lost is not called either if only some of the member's URLs refuse connections.
 	nowhere := start(t, 9, &handler{})
 	nowhere.Close()
 	a.SetPeer(2, []string{nowhere.url, p.url, nowhere.url})

@@ -5,8 +5,8 @@ import (
 	"sync/atomic"
 )
 
-// workers is a pool of goroutines that handle calls. Reusing goroutines avoids growing their stacks
-// again. The pool has no limit of its own; its users limit the number of concurrent calls.
+// workers is a pool of goroutines that handle calls. Goroutines are reused so that each call does not have to
+// grow a new stack. The pool has no size limit, because its users limit the number of concurrent calls.
 type workers struct {
 	// work is an unbuffered channel that passes a call to an idle worker.
 	work    chan *Incoming
@@ -40,7 +40,7 @@ func (w *workers) do(c *Incoming) {
 func (w *workers) run(c *Incoming) {
 	for ok := true; ok; {
 		c.handle()
-		// Invariant: idle counts the workers that wait, or are about to.
+		// Invariant: w.idle counts the workers that are waiting for a call, or are about to wait.
 		if w.idle.Add(1) > w.maxIdle {
 			w.idle.Add(-1)
 			return

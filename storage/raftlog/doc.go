@@ -1,10 +1,11 @@
 // Package raftlog stores the raft logs of a member's groups in append-only files.
 //
-// storage/group makes one synced write at a time, and reads the entries that it has not cached. A
-// file is called a segment, and holds the entries of all groups. When a segment is full, a new one
-// is started. The new segment reuses the file of the oldest obsolete one, because syncing a file
-// that does not grow takes half the time. A short log that begins in an old segment is copied to
-// the new segment, so that the old one becomes obsolete.
+// Its caller, storage/group, makes one synced write at a time, and reads only the entries that are
+// not in its own cache. A file is called a segment, and holds the entries of all groups. When a
+// segment is full, a new one is started. The new segment reuses the file of the oldest obsolete
+// segment, because a sync takes half as long if the file does not grow. If a group's log is short
+// and begins in an old segment, the log is copied to the new segment. The old segment can then
+// become obsolete.
 //
 // # Format
 //
@@ -23,16 +24,16 @@
 //	         replaces all entries from its index on
 //	  'h'    length (2), raft's hard state as protobuf
 //
-// Checksums are CRC-32C. A record's checksum covers everything but the data of entries, which has
-// its own checksum. The format should not be changed.
+// Checksums are CRC-32C. A record's checksum covers the whole record except the entries' data. Each
+// entry has its own checksum for its data. The format should not be changed.
 //
 // # Invariants
 //
-//  1. A record is written only when all earlier ones are synced. So an incomplete record marks the
-//     end of its segment. If a complete record follows it, the file is damaged.
-//  2. The first record of a segment has the state of every group's log. So all segments before the
-//     oldest needed entry are obsolete.
-//  3. A segment is overwritten only after a synced record has dropped all its entries.
+//  1. A record is written only when all earlier ones are synced. So only the last record of a segment
+//     can be incomplete. If a complete record follows an incomplete one, the file is damaged.
+//  2. The first record of a segment has the state of every group's log. So older segments are needed
+//     only for their entries, and all segments before the oldest needed entry are obsolete.
+//  3. A segment is overwritten only after a synced record has dropped all of the segment's entries.
 //  4. Open syncs the data that it finds before relying on it.
 //
 // Write, Read and Load may be called concurrently.

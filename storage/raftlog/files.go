@@ -155,7 +155,7 @@ func Open(cfg Config) (*Files, error) {
 	}
 	f := &Files{cfg: cfg}
 	if err := f.load(); err != nil {
-		return nil, errors.Join(fmt.Errorf("raftlog: open %s: %w", cfg.Dir, err), f.Close())
+		return nil, errors.Join(fmt.Errorf("raftlog: cannot open the raft log in %s: %w", cfg.Dir, err), f.Close())
 	}
 	return f, nil
 }
@@ -251,7 +251,7 @@ func (f *Files) Read(g mvcc.GroupID, lo, hi uint64, fn func(*raftpb.Entry) bool)
 	for ; lo < hi; lo++ {
 		e, err := f.readEntry(g, lo)
 		if err != nil {
-			return fmt.Errorf("raftlog: read entry %d of group %d: %w", lo, g, err)
+			return fmt.Errorf("raftlog: cannot read entry %d of group %d: %w", lo, g, err)
 		}
 		if !fn(e) {
 			return nil
@@ -293,7 +293,7 @@ func (f *Files) pin(g mvcc.GroupID, index uint64) (*segment, place, error) {
 	p := l.at(index)
 	i := slices.IndexFunc(f.segments, func(s *segment) bool { return s.number == p.segment })
 	if i < 0 {
-		return nil, place{}, errors.New("the entry's segment is missing")
+		return nil, place{}, errors.New("the log file that holds the entry is missing")
 	}
 	f.segments[i].readers++
 	return f.segments[i], p, nil
@@ -343,11 +343,11 @@ func (f *Files) Write(changes []Change, sync bool) error {
 	f.writeMu.Lock()
 	defer f.writeMu.Unlock()
 	if f.failed {
-		runtime.Goexit() // Fatal was called.
+		runtime.Goexit() // An earlier failure has already called Config.Fatal.
 	}
 	f.failed = true // The flag stays set if the write fails.
 	if err := f.write(changes, sync); err != nil {
-		f.cfg.Fatal(fmt.Errorf("raftlog: write to %s: %w", f.cfg.Dir, err))
+		f.cfg.Fatal(fmt.Errorf("raftlog: cannot write to %s: %w", f.cfg.Dir, err))
 		runtime.Goexit()
 	}
 	f.failed = false
@@ -417,7 +417,7 @@ func (f *Files) write(changes []Change, sync bool) error {
 // needsRecord reports whether a change does more than truncate a log.
 func needsRecord(c Change) bool { return c.Restart != nil || len(c.Entries) > 0 || c.HardState != nil }
 
-// truncate applies truncations in memory.
+// truncate applies the truncations in changes to the in-memory state of the logs.
 func (f *Files) truncate(changes []Change) {
 	f.mu.Lock()
 	defer f.mu.Unlock()

@@ -50,7 +50,7 @@ func (f *Files) load() error {
 	var last, end int64
 	for i, s := range f.segments[first:] {
 		if i > 0 && s.number != f.segments[first+i-1].number+1 {
-			return fmt.Errorf("the file before %s is missing", f.path(s))
+			return fmt.Errorf("the raft log file that precedes %s is missing", f.path(s))
 		}
 		if last, end, err = f.replay(s, i == 0); err != nil {
 			return err
@@ -106,8 +106,8 @@ func (f *Files) firstNeeded() (int, error) {
 			return 0, err
 		}
 		if from > 0 {
-			// Walk back to the oldest needed segment, but stop at a gap in the segment numbers. A gap can arise if
-			// segments were removed after the record was written, and a crash then brought only some of them back.
+			// Walk back to the oldest needed segment, but stop at a gap in the segment numbers. A gap can arise in a
+			// crash: segments were removed after the record was written, and the crash undid only some of the removals.
 			first := i
 			for first > 0 && f.segments[first-1].number == f.segments[first].number-1 && f.segments[first-1].number >= from {
 				first--

@@ -112,7 +112,7 @@ func (l *modelLog) change(rng *rand.Rand, g mvcc.GroupID) Change {
 		}
 		l.entries, c.Entries = append(l.entries, e), append(c.Entries, e)
 	}
-	if len(c.Entries) == 0 { // Entries are only removed by overwriting them.
+	if len(c.Entries) == 0 { // Write at least one entry: old entries are removed only by overwriting.
 		e := entry(from, l.begins.Term, "one")
 		l.entries, c.Entries = append(l.entries, e), []*raftpb.Entry{e}
 	}
@@ -470,8 +470,9 @@ func TestFilesMissing(t *testing.T) {
 	}
 }
 
-// TestLastReplacementLost damages the last record of a segment. That record replaced an earlier entry. The
-// damage looks like a torn write, so Open can detect it only from the log state in the next segment.
+// TestLastReplacementLost damages the last record of a segment. That record had overwritten an earlier entry.
+// The damage looks like a torn write, so Open can detect it only because the next segment records where the
+// log ended.
 func TestLastReplacementLost(t *testing.T) {
 	fs := engine.NewMem()
 	f := openFiles(t, fs, 1<<20)
@@ -584,7 +585,7 @@ func TestDiskHangs(t *testing.T) {
 		defer close(done)
 		for i := uint64(2); i <= 3*kept; i++ {
 			c := Change{Group: 1, Entries: []*raftpb.Entry{entry(i, 1, strings.Repeat("x", 1000))}}
-			if i%kept == 0 { // Free more segments than are kept for reuse.
+			if i%kept == 0 { // Free more segments at once than Files keeps for reuse.
 				c.Truncate = &Position{i - 1, 1}
 			}
 			if err := f.Write([]Change{c}, true); err != nil {

@@ -27,8 +27,8 @@ const (
 	idBytes = 8
 	// entryBytes is the encoded length of an itemEntry, not counting the entry's data.
 	entryBytes = 3 + 8 + 8 + 1 + 4 + 4
-	// bufferBytes is the approximate size of the write buffer. Data of that size or more is written
-	// without a copy.
+	// bufferBytes is the approximate size of the write buffer. Data of bufferBytes or more is written directly,
+	// without being copied into the buffer.
 	bufferBytes = 64 << 10
 )
 
@@ -43,7 +43,7 @@ type recordWriter struct {
 	// offset is the file offset of the next write.
 	offset int64
 	buf    []byte
-	// checksummed is the offset of the first byte in buf that addSum has yet to add to the checksum.
+	// checksummed is the number of bytes at the start of buf that addSum has already added to the checksum.
 	checksummed int
 	sum         uint32
 	err         error

@@ -13,15 +13,15 @@ import (
 )
 
 const (
-	// minCopyAge is the age, counted in segments, that the first entry of a short log must reach before the log
-	// is copied to a new segment.
+	// minCopyAge is the age at which a short log is copied to a new segment. The age is the number of segments
+	// created since the one that holds the log's first entry.
 	minCopyAge = 4
 	// maxCopyFraction is the fraction of a new segment that copied logs may fill.
 	maxCopyFraction = 1. / 16
 	// spareSegments limits the obsolete segments that are kept for reuse.
 	spareSegments = 4
-	// fillBytes is how many zero bytes are appended to a new segment at a time. Records later overwrite the zeros,
-	// which takes half as long as appending the records.
+	// fillBytes is the number of zero bytes that are appended to a new segment at a time. Records later overwrite
+	// the zeros. Overwriting takes half as long as appending.
 	fillBytes = 1 << 20
 	// diskWriteCategory labels these writes in the file system's statistics.
 	diskWriteCategory = "pebbledash-raftlog"
@@ -106,8 +106,8 @@ func (f *Files) fill(s *segment, bytes int64) error {
 	if f.w.offset+bytes < s.size || bytes > zeros/4 || s.size >= f.cfg.SegmentBytes {
 		return nil
 	}
-	// Write the zeros page by page. After one large write, the kernel would cache them as a single unit. It would then
-	// count the whole unit as written each time a small record changes a part of it.
+	// Write the zeros one page at a time. The kernel would cache a single large write as one unit. Each small
+	// record that later changed a part of that unit would count as a write of the whole unit.
 	page := make([]byte, 4<<10)
 	for end := s.size + zeros; s.size < end; s.size += int64(len(page)) {
 		if _, err := f.w.file.WriteAt(page, s.size); err != nil {
@@ -153,8 +153,8 @@ func (f *Files) beginSegment() error {
 	return nil
 }
 
-// entriesToCopy returns the entries of every short log that begins in an old segment. These entries are copied
-// to the new segment, so that an idle group does not pin old segments.
+// entriesToCopy returns the entries to copy to the new segment, so that an idle group does not pin old
+// segments. A group's log is copied if it is short and begins in an old segment.
 func (f *Files) entriesToCopy(to *segment) (changes []Change) {
 	left := int64(float64(f.cfg.SegmentBytes) * maxCopyFraction)
 	for _, l := range f.groups {

@@ -50,8 +50,8 @@ const defaultMaxHeldBytes = 64 << 20
 // Line is one member's view of the revision line.
 type Line struct {
 	cfg Config
-	// The methods Present, Closed and Published return these values. Writing present or closed requires mu. Writing
-	// published requires publishMu, or mu if there is no sink.
+	// These fields hold the results of the methods Present, Closed and Published. l.present and l.closed are
+	// written with mu held. l.published is written with publishMu held, or with mu held if there is no sink.
 	present, closed, published atomic.Int64
 	// forgotten counts how often buffered events were dropped.
 	forgotten atomic.Int64
@@ -65,11 +65,11 @@ type Line struct {
 	lastRevision int64
 	// lastEpoch is the last epoch that this member has begun.
 	lastEpoch uint64
-	// ownRevision is 0 while this member is the sequencer. After its epoch ends, ownRevision is the greatest revision
-	// that this member has applied from that epoch. A later sequencer hands out only greater revisions.
+	// ownRevision is the greatest revision that this member has applied from its own epoch, once that epoch has
+	// ended. It is 0 while this member is the sequencer. A later sequencer hands out only greater revisions.
 	ownRevision int64
-	// seenRevision is the greatest revision that a later sequencer has reported while this member's own epoch has
-	// not ended yet.
+	// seenRevision is the greatest revision that a later sequencer has reported during this member's own epoch.
+	// Line.present is raised to seenRevision only when that epoch ends.
 	seenRevision int64
 	// multiOutstanding holds the outstanding revisions of multi-group requests. These requests concern the groups
 	// in multiGroups.
@@ -197,8 +197,8 @@ func (l *Line) Next(g mvcc.GroupID) int64 {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.lastRevision++
-	// A group may still ask for a revision just after the next sequencer's fence. Do not track that revision: the
-	// change is never applied, and the next sequencer may reuse the number.
+	// Group g may ask for a revision although it has just applied the next sequencer's fence. Do not track such a
+	// revision: its change is never applied, and the next sequencer may hand out the same number again.
 	if s := &l.groups[l.place(g)]; s.epoch == l.lastEpoch {
 		s.outstanding = append(s.outstanding, l.lastRevision)
 	}
@@ -233,7 +233,8 @@ func (l *Line) TakeMultiGroup(revision int64) {
 	}
 }
 
-// SettleMultiGroup records that the multi-group requests are applied in every group, and will be answered.
+// SettleMultiGroup records that all outstanding multi-group requests have been applied in every group, and are
+// about to be answered.
 func (l *Line) SettleMultiGroup() {
 	l.update(func() {
 		if n := len(l.multiOutstanding); n > 0 && l.epoch == 0 {
@@ -266,8 +267,8 @@ func (l *Line) appliedLocked(s *groupLine, applied mvcc.Applied) {
 	fenced := s.epoch != applied.Epoch
 	s.index, s.revision, s.epoch = applied.Index, applied.Revision, applied.Epoch
 	if s.epoch > l.epoch && l.epoch != 0 {
-		// NB: end this member's epoch before handling the batch. The batch may come from the next sequencer, and this
-		// member does not know which of that sequencer's revisions are outstanding.
+		// NB: end this member's epoch before handling the batch. The batch may come from the next sequencer, whose
+		// outstanding revisions are unknown to this member.
 		l.endLocked()
 	}
 	if fenced {
@@ -290,8 +291,8 @@ func (l *Line) appliedLocked(s *groupLine, applied mvcc.Applied) {
 	}
 }
 
-// answeredLocked records that a revision is applied, and that its request will be answered although the epoch
-// has ended.
+// answeredLocked records a revision that was applied after the epoch had ended. The revision's request will
+// still be answered.
 func (l *Line) answeredLocked(revision int64) {
 	l.raisePresent(revision)
 	l.ownRevision = max(l.ownRevision, revision)
@@ -305,7 +306,7 @@ func (l *Line) update(change func()) {
 }
 
 // settleAndUnlock recomputes the closed revision, releases mu, publishes events and wakes waiters. If a group
-// has just applied changes, the caller passes the group's index in l.groups as group, and the changes as out.
+// has just applied changes, out holds those changes, and the group argument is that group's index in l.groups.
 func (l *Line) settleAndUnlock(group int, out *mvcc.Outcome) {
 	before := l.closed.Load()
 	if l.epoch != 0 {
@@ -313,7 +314,7 @@ func (l *Line) settleAndUnlock(group int, out *mvcc.Outcome) {
 	}
 	closed := max(before, l.findClosedLocked())
 	if closed > before {
-		l.raisePresent(closed) // Before l.closed, so that no response has a lower revision than an earlier read.
+		l.raisePresent(closed) // Update before l.closed, so no response has a lower revision than an earlier read.
 		l.closed.Store(closed)
 	}
 	due := l.waiters.take()

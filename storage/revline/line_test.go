@@ -109,8 +109,8 @@ func TestNew(t *testing.T) {
 	r := newRig(2, nil)
 	require.Equal(t, [2]int64{1, 1}, r.at())
 	require.Zero(t, r.Epoch())
-	// A reopened line starts at the closed revision, even if its groups have applied more. Above the closed revision,
-	// some changes may be missing.
+	// A reopened Line starts at the closed revision, even if its groups have applied later revisions, because some
+	// changes above the closed revision may be missing.
 	l := New(Config{
 		Groups: []mvcc.GroupID{1, 2}, Applied: []mvcc.Applied{{Index: 9, Revision: 20, Epoch: 3}, {Index: 5, Revision: 12, Epoch: 3}},
 		Closed: 10,
@@ -221,7 +221,8 @@ func TestBegin(t *testing.T) {
 	require.False(t, r.Begin(3))
 	require.True(t, r.Begin(4))
 
-	// Epoch 5 cannot begin, because one group has already applied the fence of another member's epoch 6.
+	// Epoch 5 cannot begin: another member has started epoch 6, and one group has already applied that epoch's
+	// fence.
 	r.End()
 	require.Zero(t, r.Epoch())
 	r.fence(5, 0, 1)
@@ -323,8 +324,8 @@ func TestAppliedBehindTheEpoch(t *testing.T) {
 	require.True(t, r.HasOwn(0b1110, 22))
 }
 
-// TestNextBehindTheFence checks that a revision is void if a group takes it from Line.Next after the next
-// sequencer's fence. This can happen while the group's loop has not yet learned of the fence.
+// TestNextBehindTheFence calls Line.Next for a group after the next sequencer has fenced that group. The
+// returned revision must be void. Such a call can happen if the group's loop has not yet learned of the fence.
 func TestNextBehindTheFence(t *testing.T) {
 	r := newRig(2, nil)
 	r.begin(t, 1)
@@ -409,7 +410,8 @@ func TestRestoredAtTheSequencer(t *testing.T) {
 	require.Equal(t, []string{"publish 5: a@4 b@5"}, r.hear())
 }
 
-// TestRestored checks that no events up to a snapshot's revision are published, not even those of other groups.
+// TestRestored checks that after a group is restored from a snapshot, no events up to the snapshot's revision
+// are published. This includes the events of other groups.
 func TestRestored(t *testing.T) {
 	r := newRig(2, nil)
 	r.apply(1, 3, 4, 9)
@@ -425,7 +427,7 @@ func TestRestored(t *testing.T) {
 	r.Promised(Promise{Closed: 10, Indexes: []uint64{21, 5}})
 	require.Equal(t, []string{"publish 10: b@9 b@10"}, r.hear())
 
-	// If all revisions in a snapshot are already closed, restoring it skips no events.
+	// If all revisions in a snapshot are already closed, the line skips no events when the snapshot is restored.
 	r.groups[1].Index++
 	r.Line.Restored(2, r.groups[1])
 	r.apply(0, 11)

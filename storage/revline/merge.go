@@ -22,7 +22,7 @@ type merge struct {
 	last heldRevision
 	// largest is the queued revision with the most bytes, if known.
 	largest heldRevision
-	// bulk holds the bulk deletes in revision order. They have no events in queues.
+	// bulk holds the bulk deletes in revision order. The queues field holds no events for them.
 	bulk []mvcc.BulkDelete
 	// missingRev, if not 0, is the greatest revision whose events are unavailable. The queues hold no events up to
 	// that revision.
@@ -123,9 +123,9 @@ func (m *merge) gone(revision int64) {
 	}
 }
 
-// enforceLimit drops all queued events if their size, not counting the largest revision, exceeds maxBytes. It
-// reports whether it dropped them. It drops even the events that are ready to be published, so the caller
-// should take those first.
+// enforceLimit drops all queued events if their total size exceeds maxBytes, and reports whether it did. The
+// events of the revision with the most bytes do not count toward the total. Even events that are ready to be
+// published are dropped, so the caller should take those first.
 func (m *merge) enforceLimit() (dropped bool) {
 	if m.queuedBytes-m.largest.bytes <= m.maxBytes {
 		return false
@@ -154,8 +154,8 @@ type publication struct {
 	missingRev int64
 }
 
-// takeBulk removes and returns all events up to the last bulk delete at or below the closed revision. Each
-// revision that has a bulk delete gets its own publication.
+// takeBulk removes and returns the events up to and including the revision of the last bulk delete. It ignores
+// bulk deletes above the closed revision. Each revision that has a bulk delete gets its own publication.
 func (m *merge) takeBulk(closed int64) (all []publication) {
 	for len(m.bulk) > 0 && m.bulk[0].Rev.Main <= closed {
 		main := m.bulk[0].Rev.Main
@@ -182,8 +182,8 @@ func (m *merge) take(closed int64) (events []*mvccpb.Event, missingRev int64) {
 			m.missingRev = 0
 		}
 	}
-	// Usually only one group has events, and all their revisions are closed. The loop then takes them in one step,
-	// without a copy.
+	// In the usual case only one group has events, and all of them are at or below the closed revision. The loop
+	// then takes these events in one iteration, without copying them.
 	for {
 		q, end := m.next(closed)
 		if q == nil {
@@ -237,8 +237,8 @@ func (q *eventQueue) drop(m *merge, n int) {
 // next returns the queue that holds the oldest event. It returns nil if no queued event is at or below the
 // closed revision. The caller may take events from the returned queue up to, but not including, position end.
 func (m *merge) next(closed int64) (oldest *eventQueue, end place) {
-	// Limit end to the first revision that is not closed. If one of the other queues has an earlier event,
-	// the loop lowers end to the earliest such event.
+	// end starts at the first revision that is not closed. The loop lowers end to the earliest event in any queue
+	// other than the returned one.
 	end = place{closed + 1, 0}
 	for i := range m.queues {
 		q := &m.queues[i]

@@ -155,7 +155,7 @@ func (h *history) apply(g int) bool {
 	return true
 }
 
-// restore restores a group from a snapshot that contains its next few changes.
+// restore simulates a snapshot that advances group g past its next few changes.
 func (h *history) restore(g int) {
 	n := h.rng.IntN(10)
 	for ; n > 0 && h.at[g] < len(h.entries[g]); n-- {
@@ -362,7 +362,7 @@ func TestOneRevisionIsLargerThanTheBound(t *testing.T) {
 	r.begin(t, 1)
 	require.EqualValues(t, 2, r.next(0))
 	require.EqualValues(t, 3, r.next(1))
-	r.apply(1, large...) // waits for revision 2
+	r.apply(1, large...) // These changes are held back until revision 2 is applied.
 	require.Zero(t, published(r.hear()))
 	r.apply(0, 2)
 	require.Equal(t, many+1, published(r.hear()))

@@ -21,8 +21,8 @@ func (l *Line) Register(reg prometheus.Registerer) {
 		}
 	}
 	gauge("present_revision", "Greatest revision that this member may return to clients.", l.Present)
-	gauge("closed_revision", "Revision up to which everything is applied here.", l.Closed)
-	gauge("outstanding_revisions", "Revisions that this member has handed out and that are not applied yet.",
+	gauge("closed_revision", "Revision up to which this member has applied all changes of all raft groups.", l.Closed)
+	gauge("outstanding_revisions", "Number of revisions that this member has assigned but not yet applied.",
 		locked(func() int {
 			if l.epoch == 0 {
 				return 0
@@ -34,11 +34,14 @@ func (l *Line) Register(reg prometheus.Registerer) {
 			return n
 		}))
 	gauge("waiters", "Requests that wait until a revision or an index is applied.", locked(func() int { return len(l.waiters.list) }))
-	gauge("held_bytes", "Bytes of events that wait for the closed revision.", locked(func() int { return l.merge.queuedBytes }))
-	gauge("held_limit_bytes", "Limit of held_bytes. The largest revision does not count against it.",
+	gauge("held_bytes", "Bytes of events that are held back from watchers until every group has applied all changes up "+
+		"to their revision.", locked(func() int { return l.merge.queuedBytes }))
+	gauge("held_limit_bytes", "Maximum bytes of events that can be held back from watchers (the limit for held_bytes). "+
+		"The revision with the most bytes is not counted.",
 		locked(func() int { return l.merge.maxBytes }))
 	auto.NewCounterFunc(prometheus.CounterOpts{
 		Namespace: "pebbledash", Subsystem: "revline", Name: "forgotten_total",
-		Help: "Times that held events were dropped because held_bytes exceeded its limit. Watches then read them from the store.",
+		Help: "Times that buffered events were dropped because held_bytes exceeded its limit. Watches then read those " +
+			"events from the store.",
 	}, func() float64 { return float64(l.forgotten.Load()) })
 }

@@ -43,16 +43,19 @@ func (l *Line) Promised(p Promise) {
 			return
 		}
 		if n := len(l.promises); n == maxPromises {
-			// The list is full. Replace the newest promise, not the oldest. A member that always lags has never caught
-			// up with the newest promise, so only the older promises can advance its closed revision.
+			// The list is full. Replace the newest promise, not the oldest. A promise advances the closed revision only
+			// once this member has applied the promise's indexes. A member that always lags never gets as far as the
+			// newest promise, so it depends on the older ones.
 			l.promises = l.promises[:n-1]
 		}
 		l.promises = append(l.promises, p)
 	})
 }
 
-// closedByPromisesLocked returns the greatest Closed revision among the promises whose indexes this member has
-// applied, or 0 if there is no such promise. It drops every promise whose Closed is at or below the result.
+// closedByPromisesLocked returns the greatest Closed revision of any usable promise, or 0 if no promise is
+// usable. A promise is usable once this member has applied all indexes that the promise names.
+//
+// It also drops every promise whose Closed revision is at or below the result.
 func (l *Line) closedByPromisesLocked() int64 {
 	var closed int64
 	for _, p := range l.promises {
@@ -85,7 +88,7 @@ func (p Promise) Append(dst []byte) []byte {
 	return dst
 }
 
-var errBadPromise = errors.New("revline: bad promise")
+var errBadPromise = errors.New("revline: cannot decode the sequencer's progress message")
 
 // DecodePromise decodes the result of Append for the given number of groups.
 func DecodePromise(data []byte, groups int) (Promise, error) {

@@ -142,7 +142,8 @@ func (s *script) run(t *testing.T, d *datadriven.TestData) {
 	}
 	args = args[1:]
 	switch d.Cmd {
-	// begin MEMBER EPOCH: the member begins its epoch; end MEMBER: the member no longer leads core.
+	// begin MEMBER EPOCH: the member begins its epoch.
+	// end MEMBER: the member no longer leads core.
 	case "begin":
 		if m.line.Begin(uint64(number(t, args[0]))) {
 			s.printf("%s is the sequencer of epoch %s", m.name, args[0])
@@ -194,7 +195,8 @@ func (s *script) run(t *testing.T, d *datadriven.TestData) {
 		m.line.Restored(mvcc.GroupID(g+1), m.applied[g])
 		m.show()
 
-	// promise MEMBER: the member makes a promise; promised MEMBER: the member gets the last promise.
+	// "promise MEMBER" makes the member create a promise. "promised MEMBER" delivers the last promise to the
+	// member.
 	case "promise":
 		p, ok := m.line.Promise()
 		if !ok {
@@ -386,8 +388,8 @@ func (m *scriptMember) apply(g int) {
 	m.line.Applied(mvcc.GroupID(g+1), m.applied[g], out)
 }
 
-// wait runs the given function on a new goroutine, and prints a line if the function blocks. When the function
-// returns, its result is printed in the output of the script step that is running then.
+// wait runs the given function on a new goroutine, and prints a line if the function blocks. The function's
+// result appears in the output of the script step during which the function returns.
 func (m *scriptMember) wait(what string, wait func() error) {
 	over := false
 	go func() {

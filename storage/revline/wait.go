@@ -9,7 +9,7 @@ import (
 )
 
 // ErrEnded means that the epoch ended during the wait.
-var ErrEnded = errors.New("revline: the epoch has ended")
+var ErrEnded = errors.New("revline: the sequencer's term ended while the request was waiting")
 
 // Point specifies the state in which to serve a read.
 type Point struct {
@@ -108,16 +108,16 @@ func (l *Line) Settled(epoch uint64, groups mvcc.GroupSet, revision int64, fn fu
 	}, func(err error) { fn(p, err) })
 }
 
-// IsSettled reports whether this member is the sequencer and none of the given groups has an outstanding
-// revision at or below the given one.
+// IsSettled reports whether this member is the sequencer and the given groups are settled: none of them has an
+// outstanding revision at or below the given revision.
 func (l *Line) IsSettled(groups mvcc.GroupSet, revision int64) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.epoch != 0 && !l.outstandingLocked(groups, revision)
 }
 
-// WaitSettled blocks until nothing at or below revision is outstanding in the groups. It returns ErrEnded if this
-// member is no longer the sequencer.
+// WaitSettled blocks until the given groups have no outstanding revision at or below the given one. It returns
+// ErrEnded if this member is no longer the sequencer.
 func (l *Line) WaitSettled(ctx context.Context, groups mvcc.GroupSet, revision int64) error {
 	return l.wait(ctx, func(w *waiter) bool {
 		if l.epoch == 0 {
@@ -128,14 +128,14 @@ func (l *Line) WaitSettled(ctx context.Context, groups mvcc.GroupSet, revision i
 	})
 }
 
-// HasOwn reports whether this member, as a former sequencer, has applied every change of the groups up to
-// revision. It returns false if the member is still the sequencer, or if revision lies beyond the member's last
-// epoch.
+// HasOwn reports whether this member, a former sequencer, has applied every change in the given groups up to
+// the given revision. It returns false while the member is still the sequencer. It also returns false if the
+// revision is newer than the end of the member's last epoch.
 func (l *Line) HasOwn(groups mvcc.GroupSet, revision int64) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	// A later sequencer hands out only revisions above l.ownRevision. So this member knows about every revision
-	// up to l.ownRevision. If such a revision is not outstanding, it is not missing here.
+	// A later sequencer hands out only revisions above l.ownRevision, so this member knows of every revision up to
+	// l.ownRevision. Each change in that range is either still outstanding or already applied here.
 	return l.epoch == 0 && revision <= l.ownRevision && !l.outstandingLocked(groups, revision)
 }
 
@@ -165,7 +165,7 @@ func (l *Line) outstandingLocked(groups mvcc.GroupSet, revision int64) bool {
 	return false
 }
 
-// WaitPoint blocks until the groups have applied p.Indexes.
+// WaitPoint blocks until each of the given groups has applied its log up to its index in p.Indexes.
 func (l *Line) WaitPoint(ctx context.Context, groups mvcc.GroupSet, p Point) error {
 	return l.wait(ctx, func(*waiter) bool {
 		for i, index := range p.Indexes {

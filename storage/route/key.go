@@ -36,8 +36,8 @@ func (p Prefix) ResourceOf(key []byte) (path []byte, isObject bool) {
 	}
 	path = key[n:]
 	i := bytes.IndexByte(path, '/')
-	// The path of a custom resource, and of a few built-in ones, starts with the API group. The dot in the group's
-	// name identifies such a path.
+	// The path of a custom resource starts with its API group, and so do the paths of a few built-in resources.
+	// A first segment that contains a dot is an API group.
 	if i >= 0 && (bytes.IndexByte(path[:i], '.') >= 0 || string(path[:i]) == "services") {
 		j := bytes.IndexByte(path[i+1:], '/')
 		if j < 0 {
@@ -62,7 +62,8 @@ func (p Prefix) ResourcePath(key []byte) []byte {
 	return key[:n:n]
 }
 
-// ResourceName converts a result of ResourcePath to the resource's name, as PathOf accepts it.
+// ResourceName returns the name of the resource at path, which must be a result of ResourcePath. The name is in
+// the form that PathOf accepts.
 func (p Prefix) ResourceName(path string) string {
 	below := strings.Trim(strings.TrimPrefix(path, string(p)), "/")
 	for _, b := range builtinPaths {

@@ -67,13 +67,13 @@ func TestParseNumbers(t *testing.T) {
 		"#5":                   `"#5" is not of the form`,
 		"pods#":                `"pods#" is not of the form`,
 		"pods#5,":              `"" is not of the form`,
-		"pods#-1":              `"pods#-1": n must be a number between 0 and 10`,
+		"pods#-1":              `"pods#-1": the value after # must be a number between 0 and 10`,
 		"pods#11":              `must be a number between 0 and 10`,
 		"pods#many":            `must be a number between 0 and 10`,
 		"Pods#5":               `resource "Pods"`,
 		"apps.k8s/pods x#5":    `resource "apps.k8s/pods x"`,
-		"nodes#5,minions#6":    "both nodes#5 and minions#6 refer to the keys minions/",
-		"deploy/deployments#5": `"deploy" is neither a built-in API group`,
+		"nodes#5,minions#6":    "both nodes#5 and minions#6 refer to the keys under minions/",
+		"deploy/deployments#5": `unknown API group "deploy"`,
 	} {
 		_, err := ParseNumbers(text, 0, 10)
 		require.ErrorContains(t, err, want, text)

@@ -28,7 +28,7 @@ func ParseNumbers(text string, minN, maxN int) (Numbers, error) {
 		return nil, nil
 	}
 	var numbers Numbers
-	seen := map[string]string{} // the entry that names each path
+	seen := map[string]string{} // maps each path to the entry that named it
 	for s := range strings.SplitSeq(text, ",") {
 		s = strings.TrimSpace(s)
 		resource, number, ok := strings.Cut(s, "#")
@@ -37,14 +37,14 @@ func ParseNumbers(text string, minN, maxN int) (Numbers, error) {
 		}
 		n, err := strconv.Atoi(number)
 		if err != nil || n < minN || n > maxN {
-			return nil, fmt.Errorf("%q: n must be a number between %d and %d", s, minN, maxN)
+			return nil, fmt.Errorf("%q: the value after # must be a number between %d and %d", s, minN, maxN)
 		}
 		path, err := PathOf(resource)
 		if err != nil {
 			return nil, err
 		}
 		if before, ok := seen[path]; ok {
-			return nil, fmt.Errorf("both %s and %s refer to the keys %s/; leave one of them out", before, s, path)
+			return nil, fmt.Errorf("both %s and %s refer to the keys under %s/; remove one of the two", before, s, path)
 		}
 		seen[path] = s
 		numbers = append(numbers, Number{resource, path + "/", n})

@@ -84,7 +84,7 @@ func parseEntries(value, prefix string) (map[string]entry, error) {
 		}
 		at := strings.TrimSuffix(prefix, "/") + "/" + below
 		if other, ok := owners[at]; ok && other.group != e.group {
-			return nil, fmt.Errorf("both %s#%s and %s#%s refer to the keys %s/; leave one of them out",
+			return nil, fmt.Errorf("%s#%s and %s#%s assign the same key prefix %s/ to different groups; remove one of the two entries",
 				other.resource, other.group, e.resource, e.group, at)
 		}
 		owners[at] = e
@@ -99,7 +99,7 @@ func parseEntry(s string) (entry, error) {
 			s, DefaultResourceGroups)
 	}
 	if err := checkLabel(group); err != nil {
-		return entry{}, fmt.Errorf("group of %q: %w", s, err)
+		return entry{}, fmt.Errorf("invalid group name in %q: %w", s, err)
 	}
 	return entry{resource, group}, nil
 }

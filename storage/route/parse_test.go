@@ -142,7 +142,7 @@ func TestParseErrors(t *testing.T) {
 		{"pods#pods,leases#leases", "", `--resource-groups: "pods#pods,leases#leases" ` + notOfForm},
 		{"pods#a,b", "", `--resource-groups: "pods#a,b" ` + notOfForm},
 		{"pods#a#b", "", `--resource-groups: "pods#a#b" ` + notOfForm},
-		{"pods#Pods", "", `--resource-groups: group of "pods#Pods": "Pods" is not a valid name; use up to 63 lower-case letters, digits and hyphens, with no hyphen at either end`},
+		{"pods#Pods", "", `--resource-groups: invalid group name in "pods#Pods": "Pods" is not a valid name; use up to 63 lower-case letters, digits and hyphens, with no hyphen at either end`},
 		{"pods#-a", "", `"-a" is not a valid name`},
 		{"pods#a-", "", `"a-" is not a valid name`},
 		{"pods#a.b", "", `"a.b" is not a valid name`},
@@ -151,24 +151,24 @@ func TestParseErrors(t *testing.T) {
 		{"pods/#a", "", `--resource-groups: resource "pods/": "" is not a valid name`},
 		{"apps/*#a", "", `--resource-groups: resource "apps/*": "*" is not a valid name`},
 		{"/registry/pods/#a", "", `--resource-groups: resource "/registry/pods/": "registry/pods/" is not a valid name`},
-		{"Apps/x#a", "", `--resource-groups: API group of "Apps/x": "Apps" is not a valid name`},
-		{"a..b/x#a", "", `--resource-groups: API group of "a..b/x": "" is not a valid name`},
+		{"Apps/x#a", "", `--resource-groups: resource "Apps/x" has an invalid API group: "Apps" is not a valid name`},
+		{"a..b/x#a", "", `--resource-groups: resource "a..b/x" has an invalid API group: "" is not a valid name`},
 		{strings.Repeat("a.", 150) + "b/x#a", "", "the name is too long"},
 		{
 			"app/deployments#a", "",
-			`--resource-groups: resource "app/deployments": "app" is neither a built-in API group nor a custom API group (custom groups contain a dot); write the full group name, or omit the group for a built-in resource`,
+			`--resource-groups: resource "app/deployments": unknown API group "app": it is not built in, and custom groups must contain a dot; use the full group name, or omit the group for a built-in resource`,
 		},
 		{
 			"events#a;events.k8s.io/events#b", "/registry",
-			"--resource-groups: both events#a and events.k8s.io/events#b refer to the keys /registry/events/; leave one of them out",
+			"--resource-groups: events#a and events.k8s.io/events#b assign the same key prefix /registry/events/ to different groups; remove one of the two entries",
 		},
 		{
 			"nodes#core;/nodes#b", "/registry",
-			"--resource-groups: both nodes#core and /nodes#b refer to the keys /registry/minions/; leave one of them out",
+			"--resource-groups: nodes#core and /nodes#b assign the same key prefix /registry/minions/ to different groups; remove one of the two entries",
 		},
 		{
 			"apps/services#a;services#b", "/registry",
-			"--resource-groups: /registry/services/ (of group a) and /registry/services/specs (of group b) have keys in common; leave one of them out",
+			"--resource-groups: /registry/services/ (in group a) overlaps with /registry/services/specs (in group b); remove one of the two",
 		},
 		{many(15), "/registry", "--resource-groups names 15 groups, but at most 14 are allowed besides core; put several resources into one group"},
 		{"pods#a", "/reg istry", `--etcd-prefix: "/reg istry" has characters that cannot be used; use letters, digits and any of ._-~:@+/`},
@@ -177,7 +177,7 @@ func TestParseErrors(t *testing.T) {
 		{"", "/\xff", "--etcd-prefix"},
 		{
 			"pods#a", "/" + strings.Repeat("x", 1<<14),
-			"the encoded routes have 49191 bytes, which exceeds the limit of 32768",
+			"the table that maps resources to raft groups is too large: 49191 bytes, but the limit is 32768",
 		},
 	} {
 		_, err := Parse(c.flags, c.prefix)
@@ -206,7 +206,7 @@ func TestDecode(t *testing.T) {
 }
 
 func TestDecodeErrors(t *testing.T) {
-	const begin = "does not begin with etcd-prefix=, core=1 and a group"
+	const begin = "expected a field that starts with etcd-prefix=, then core=1, then at least one more raft group"
 	for _, c := range []struct{ text, want string }{
 		{" ", begin},
 		{"core=2", begin},
@@ -223,22 +223,22 @@ func TestDecodeErrors(t *testing.T) {
 		{"etcd-prefix=/ core=1 a=-2:/x", "is not a group ID"},
 		{"etcd-prefix=/ core=1 a=16:/x", "is not a group ID"},
 		{"etcd-prefix=/ core=1 a=65538:/x", "is not a group ID"},
-		{"etcd-prefix=/ core=1 a=0:/x", "is a duplicate or out of order"},
-		{"etcd-prefix=/ core=1 a=1:/x", "is a duplicate or out of order"},
-		{"etcd-prefix=/ core=1 core=2:/x", "is a duplicate or out of order"},
-		{"etcd-prefix=/ core=1 a=2:/x b=2:/y", "is a duplicate or out of order"},
-		{"etcd-prefix=/ core=1 a=3:/x b=2:/y", "is a duplicate or out of order"},
-		{"etcd-prefix=/ core=1 a=2:/x a=3:/y", "is a duplicate or out of order"},
+		{"etcd-prefix=/ core=1 a=0:/x", "is listed twice or out of order"},
+		{"etcd-prefix=/ core=1 a=1:/x", "is listed twice or out of order"},
+		{"etcd-prefix=/ core=1 core=2:/x", "is listed twice or out of order"},
+		{"etcd-prefix=/ core=1 a=2:/x b=2:/y", "is listed twice or out of order"},
+		{"etcd-prefix=/ core=1 a=3:/x b=2:/y", "is listed twice or out of order"},
+		{"etcd-prefix=/ core=1 a=2:/x a=3:/y", "is listed twice or out of order"},
 		{"etcd-prefix=/ core=1 a=2:", `"" is not a valid key, or is out of order`},
 		{"etcd-prefix=/ core=1 a=2:x", "is not a valid key"},
 		{"etcd-prefix=/ core=1 a=2:/y,/x", `"/x" is not a valid key, or is out of order`},
 		{"etcd-prefix=/ core=1 a=2:/x,/x", "is not a valid key, or is out of order"},
 		{"etcd-prefix=/ core=1 a=2:/x\x00", "is not a valid key"},
-		{"etcd-prefix=/ core=1 a=2:/x/,/x/y", "/x/ (of group a) and /x/y (of group a) have keys in common"},
-		{"etcd-prefix=/ core=1 a=2:/x/ b=3:/x/y/", "have keys in common"},
-		{"etcd-prefix=/ core=1 a=2:/x b=3:/x", "have keys in common"},
+		{"etcd-prefix=/ core=1 a=2:/x/,/x/y", "/x/ (in group a) overlaps with /x/y (in group a)"},
+		{"etcd-prefix=/ core=1 a=2:/x/ b=3:/x/y/", "overlaps with"},
+		{"etcd-prefix=/ core=1 a=2:/x b=3:/x", "overlaps with"},
 		{"etcd-prefix=/ core=1 a=02:/x", `the text is not in the canonical form "etcd-prefix=/ core=1 a=2:/x"`},
-		{strings.Repeat("x", 40_000), "the text of 40000 bytes exceeds the limit of 32768"},
+		{strings.Repeat("x", 40_000), "the text is 40000 bytes long, but the limit is 32768"},
 	} {
 		_, err := Decode(c.text)
 		require.ErrorContains(t, err, c.want, "%q", c.text)

@@ -59,7 +59,7 @@ func PathOf(resource string) (string, error) {
 	}
 	if group != "" {
 		if err := checkDomain(group); err != nil {
-			return "", fmt.Errorf("API group of %q: %w", resource, err)
+			return "", fmt.Errorf("resource %q has an invalid API group: %w", resource, err)
 		}
 	}
 	for _, b := range builtinPaths {
@@ -73,7 +73,8 @@ func PathOf(resource string) (string, error) {
 	case strings.Contains(group, "."):
 		return group + "/" + name, nil
 	default:
-		return "", fmt.Errorf("resource %q: %q is neither a built-in API group nor a custom API group (custom groups contain a dot); write the full group name, or omit the group for a built-in resource", resource, group)
+		return "", fmt.Errorf("resource %q: unknown API group %q: it is not built in, and custom groups must contain a "+
+			"dot; use the full group name, or omit the group for a built-in resource", resource, group)
 	}
 }
 

@@ -12,7 +12,7 @@ import (
 type Resources struct {
 	table *Table
 	names []string
-	// numbers[i] is the resource number of the keys from table.borders[i] up to the next border.
+	// numbers[i] identifies the resource of the keys in [table.borders[i], table.borders[i+1]).
 	numbers []int
 }
 

@@ -79,7 +79,7 @@ func build(prefix string, groups []routed) (*Table, error) {
 	t.extend("", mvcc.CoreGroup)
 	for i, c := range claims {
 		if i > 0 && claims[i-1].end > c.start {
-			return nil, fmt.Errorf("%s (of group %s) and %s (of group %s) have keys in common; leave one of them out",
+			return nil, fmt.Errorf("%s (in group %s) overlaps with %s (in group %s); remove one of the two",
 				claims[i-1].name, claims[i-1].group.Name, c.name, c.group.Name)
 		}
 		t.extend(c.start, c.group.ID)
@@ -87,7 +87,8 @@ func build(prefix string, groups []routed) (*Table, error) {
 	}
 	t.text = encode(prefix, groups)
 	if len(t.text) > maxTextBytes {
-		return nil, fmt.Errorf("the encoded routes have %d bytes, which exceeds the limit of %d", len(t.text), maxTextBytes)
+		return nil, fmt.Errorf("the table that maps resources to raft groups is too large: %d bytes, but the limit is "+
+			"%d", len(t.text), maxTextBytes)
 	}
 	return t, nil
 }

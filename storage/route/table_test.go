@@ -142,7 +142,7 @@ func TestSegments(t *testing.T) {
 		require.Equal(t, c.want, show(table, segments), "[%q,%q)", c.key, c.end)
 		require.Equal(t, ownersOf(segments), table.Touches(span), "[%q,%q)", c.key, c.end)
 
-		// Segments appends to dst, and a table without routes never splits a span.
+		// Check that Segments appends to dst, and that a table without routes never splits a span.
 		both := CoreOnly().Segments(span, segments[:len(segments):len(segments)])
 		if span.Empty() {
 			require.Empty(t, both)
@@ -179,8 +179,8 @@ func ownersOf(segments []Segment) (owners mvcc.GroupSet) {
 	return owners
 }
 
-// TestSegmentsAndOf checks that Segments splits a span into maximal parts with one owner each. Segments, Of and the
-// table's text must agree on the owners.
+// TestSegmentsAndOf checks that Segments splits a span into the largest possible parts that each have one
+// owner. The methods Segments and Of must report the same owners as the table's text.
 func TestSegmentsAndOf(t *testing.T) {
 	const seed = 7
 	rng := rand.New(rand.NewPCG(seed, 0))
@@ -258,7 +258,7 @@ func randomKey(rng *rand.Rand) []byte {
 	return key
 }
 
-// Appending to a key of a segment does not change the table.
+// Appending to the Key or End of a returned segment must not modify the table.
 func TestSegmentsAreSafe(t *testing.T) {
 	table := mustParse(t, DefaultResourceGroups)
 	for _, s := range table.Segments(mvcc.Span{}, nil) {

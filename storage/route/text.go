@@ -58,12 +58,12 @@ func decode(text string) (*Table, error) {
 		return CoreOnly(), nil
 	}
 	if len(text) > maxTextBytes {
-		return nil, fmt.Errorf("the text of %d bytes exceeds the limit of %d", len(text), maxTextBytes)
+		return nil, fmt.Errorf("the text is %d bytes long, but the limit is %d", len(text), maxTextBytes)
 	}
 	fields := strings.Split(text, " ")
 	prefix, ok := strings.CutPrefix(fields[0], prefixField)
 	if !ok || len(fields) < 3 || fields[1] != coreField {
-		return nil, fmt.Errorf("the text does not begin with %s, %s and a group", prefixField, coreField)
+		return nil, fmt.Errorf("expected a field that starts with %s, then %s, then at least one more raft group", prefixField, coreField)
 	}
 	if normal, err := normalizePrefix(prefix); err != nil || normal != prefix {
 		return nil, fmt.Errorf("%q is not a valid key prefix", prefix)
@@ -77,7 +77,7 @@ func decode(text string) (*Table, error) {
 			return nil, fmt.Errorf("%q: %w", field, err)
 		}
 		if g.ID <= last || names[g.Name] {
-			return nil, fmt.Errorf("%q is a duplicate or out of order", field)
+			return nil, fmt.Errorf("raft group %q is listed twice or out of order", field)
 		}
 		last, names[g.Name] = g.ID, true
 		groups = append(groups, g)

@@ -32,7 +32,7 @@ func (s *Sequencer) Register(reg prometheus.Registerer) {
 			Namespace: "pebbledash", Subsystem: subsystem, Name: name, Help: help,
 		}, func() float64 { return float64(value.Load()) })
 	}
-	gauge("epoch", "Epoch in which this member is, or is about to be, the sequencer; 0 if it is not.",
+	gauge("epoch", "This member's epoch (its term as the sequencer). 0 if it is neither the sequencer nor about to become the sequencer.",
 		func() float64 {
 			epoch, _ := s.Epoch()
 			return float64(epoch)
@@ -55,9 +55,11 @@ func (s *Sequencer) Register(reg prometheus.Registerer) {
 			return float64(n)
 		})
 	counter("begun_total", "Epochs that this member has begun as the sequencer.", &s.counts.begun)
-	counter("read_points_total", "Read points that this member has served as the sequencer.", &s.counts.points)
-	counter("crossing_requests_total", "Multi-group requests that were taken into a round.", &s.counts.calls)
-	counter("crossing_rounds_total", "Rounds (batches) of multi-group requests.", &s.counts.rounds)
+	counter("read_points_total", "Requests for a linearizable read point (the equivalent of etcd's read index) that "+
+		"this member has served as the sequencer.", &s.counts.points)
+	counter("crossing_requests_total", "Requests involving more than one raft group that the sequencer has started to "+
+		"process.", &s.counts.calls)
+	counter("crossing_rounds_total", "Batches of requests that involve more than one raft group.", &s.counts.rounds)
 	auto.NewCounterFunc(prometheus.CounterOpts{
 		Namespace: "pebbledash", Subsystem: subsystem, Name: "crossing_hold_seconds_total",
 		Help: "Total time for which multi-group requests have blocked their groups.",

@@ -7,8 +7,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/group"
 )
 
-// Rest pauses evaluation in all groups, and returns once nothing is in flight. If another member then becomes the
-// sequencer, no request is left with an unknown outcome.
+// Rest pauses evaluation in all groups, and returns once nothing is in flight. Another member can then become
+// the sequencer without leaving any request with an unknown outcome.
 //
 // New requests wait until resume is called. If the epoch ends first, they fail with group.ErrNotSequencer.
 // Do not call resume if Rest returns an error.

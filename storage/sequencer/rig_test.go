@@ -73,7 +73,8 @@ func (g *gate) open() {
 	}
 }
 
-// leases tracks the leases that core has applied, and the groups with keys attached to them.
+// leases tracks the leases that core has applied. For each lease, it also tracks which groups have keys
+// attached to the lease.
 type leases struct {
 	mu     sync.Mutex // guards the fields below
 	there  map[int64]bool
@@ -308,8 +309,8 @@ func (r *rig) begin() uint64 {
 	return epoch
 }
 
-// until waits for the function done to return true. If the gate is closed, syncs are let through one at a time
-// during the wait.
+// until blocks until done() returns true. If r.gate is closed, this method lets syncs pass the gate one at a
+// time while it waits.
 func (r *rig) until(done func() bool) {
 	r.t.Helper()
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
@@ -326,7 +327,8 @@ func (r *rig) until(done func() bool) {
 	}
 }
 
-// await is like rig.until, but lets no sync pass the gate, no matter how long the wait takes.
+// await waits until done returns true. Unlike rig.until, it never releases the log syncs that wait at the
+// gate.
 func (r *rig) await(done func() bool) {
 	r.t.Helper()
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)

@@ -66,8 +66,8 @@ type round struct {
 	stop    context.CancelFunc
 	// startTime is when the round began to hold groups. It is zero if Config.Clock is nil.
 	startTime time.Time
-	// rest is set if the round serves a call of Sequencer.Rest. Such a round holds all groups until it is resumed or
-	// the epoch ends.
+	// rest is the Sequencer.Rest call that this round serves, or nil. A round for Rest holds all groups until the
+	// caller resumes them or the epoch ends.
 	rest *call
 }
 
@@ -183,7 +183,7 @@ func (s *Sequencer) next(rd *round, nextStep func(*round)) {
 func (s *Sequencer) evaluateLocked(rd *round) {
 	if rd.rest != nil {
 		rd.answer()
-		rd.calls = nil // The round remains current until resume is called.
+		rd.calls = nil // The round stays current until the caller of Rest resumes it.
 		return
 	}
 	s.cfg.Line.BeginMultiGroup(rd.groups)
@@ -233,7 +233,8 @@ func (s *Sequencer) evaluate(rd *round, calls []*call) {
 	defer s.mu.Unlock()
 	s.evaluating = false
 	if s.round != rd {
-		// The round's epoch has ended. The next epoch may have been waiting for this evaluation to free the MultiGroup.
+		// The round's epoch has ended. The next epoch cannot begin while an evaluation is using the MultiGroup, so it
+		// may be waiting. Try to begin it now.
 		if s.completionsProposed {
 			s.maybeBeginLocked()
 		}
@@ -285,7 +286,7 @@ func (s *Sequencer) proposeLocked(rd *round) {
 // answerUnchangedLocked answers a round that has changed nothing. It sends the answers only after raft has confirmed
 // the epoch.
 func (s *Sequencer) answerUnchangedLocked(rd *round) {
-	// Keep rd in s.round. If the epoch ends before raft confirms it, endLocked then fails the round's calls.
+	// Keep rd in s.round, so that endLocked can fail the round's calls if the epoch ends before it is confirmed.
 	s.groups[0].Confirm(func(err error) {
 		s.cfg.Go(func() { s.confirmed(rd, err) })
 	})
@@ -368,7 +369,7 @@ func encodeEffects(effects []evaluate.GroupEffects) []byte {
 	return dst
 }
 
-var errShortEffects = errors.New("the effects of a multi-group change are truncated")
+var errShortEffects = errors.New("the encoded data of a change to several raft groups is truncated")
 
 func decodeEffects(data []byte) ([]evaluate.GroupEffects, error) {
 	var effects []evaluate.GroupEffects
@@ -382,7 +383,7 @@ func decodeEffects(data []byte) ([]evaluate.GroupEffects, error) {
 			return nil, errShortEffects
 		}
 		if g == 0 || g > 1<<16-1 {
-			return nil, fmt.Errorf("the effects of a multi-group change have the invalid group ID %d", g)
+			return nil, fmt.Errorf("a change that spans several raft groups contains the invalid group ID %d", g)
 		}
 		data = data[n+m:]
 		effects = append(effects, evaluate.GroupEffects{Group: mvcc.GroupID(g), Effects: data[:size:size]})

@@ -20,7 +20,7 @@ func TestRoundsAreShort(t *testing.T) {
 	r.gate.closed.Store(true)
 	busy := r.async(put(keys[3], "busy"))
 	r.await(func() bool { return r.gate.waiting.Load() > 0 })
-	// The first round has one request, and the other four are queued together for the next round.
+	// The first of five requests gets a round of its own. The other four queue up together for the next round.
 	value := strings.Repeat("x", maxRoundChangeBytes/len(keys)*3/4)
 	wait := func(done func() bool) {
 		for !done() {

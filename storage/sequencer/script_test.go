@@ -86,7 +86,8 @@ func (s *script) run(t *testing.T, d *datadriven.TestData) {
 		args = append(args, a.Key)
 	}
 	switch d.Cmd {
-	// lead EPOCH: the member is elected leader of core in this term. lose: it loses the leadership.
+	// lead EPOCH: the member is elected leader of core in the term EPOCH.
+	// lose: the member loses the leadership.
 	case "lead":
 		epoch, err := strconv.ParseUint(args[0], 10, 64)
 		require.NoError(t, err)
@@ -98,8 +99,8 @@ func (s *script) run(t *testing.T, d *datadriven.TestData) {
 	case "put":
 		s.put(args)
 
-	// evaluate [crash=N]: the waiting batch is evaluated. With crash=N, the member loses power just before the N-th log
-	// sync from now, and restarts.
+	// "evaluate [crash=N]" evaluates the waiting batch. With crash=N, the member loses power just before the Nth
+	// log sync from now, and then restarts.
 	case "evaluate":
 		crash := 0
 		d.MaybeScanArgs(t, "crash", &crash)

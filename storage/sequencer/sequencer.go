@@ -53,8 +53,8 @@ type Sequencer struct {
 	begun bool
 	// fenced is the set of groups that have applied the epoch's fence.
 	fenced mvcc.GroupSet
-	// completed holds, for each group, the ID of the last decision that the group had completed when it applied the
-	// fence.
+	// completed holds one decision ID per group: the last decision that the group completed before it applied
+	// the fence.
 	completed []uint64
 	// pendingCompletions counts the groups that have yet to apply their part of core's last decision.
 	pendingCompletions int
@@ -151,7 +151,7 @@ func (s *Sequencer) completeLocked() {
 			return
 		}
 	}
-	s.cfg.Fatal(fmt.Errorf("sequencer: cannot read the last decision: %w", err))
+	s.cfg.Fatal(fmt.Errorf("sequencer: cannot read the record of the last change that spanned several raft groups: %w", err))
 }
 
 func (s *Sequencer) proposeMissingLocked(id uint64, effects []evaluate.GroupEffects) {
@@ -193,7 +193,7 @@ func (s *Sequencer) maybeBeginLocked() {
 		return
 	}
 	if !s.cfg.Line.Begin(s.epoch) {
-		return // The epoch has ended. A call of s.Fenced will report the newer one.
+		return // The epoch has ended. A later call to s.Fenced will report the new epoch.
 	}
 	s.begun = true
 	s.counts.begun.Add(1)

@@ -157,8 +157,8 @@ func sumAt(t *testing.T, r *rig, account func(int) string, n int, rev int64) (to
 	return total
 }
 
-// TestRounds checks that waiting requests share a round, in which each request sees the earlier ones. If a request
-// reads at a revision that the round has written, it must wait for the next round.
+// TestRounds checks that waiting requests share a round, and that each request in the round sees the changes
+// of the earlier ones. A request must wait for the next round if it reads at a revision created in this round.
 func TestRounds(t *testing.T) {
 	r := newRig(t, engine.NewMem())
 	defer r.stop()
@@ -525,7 +525,7 @@ func TestEndInEachState(t *testing.T) {
 	}
 }
 
-// pastEvaluation reports whether a round was evaluated, and some of its entries are in flight.
+// pastEvaluation reports whether the current round has been evaluated and has entries in flight.
 func (r *rig) pastEvaluation() bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()

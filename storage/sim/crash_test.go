@@ -122,7 +122,8 @@ func (l *lineage) crash() {
 	crew.stop()
 	calls := recorder.Calls()
 
-	// The crash only cloned the disk. The original member kept running, so its state must reflect all calls.
+	// The simulated crash only cloned the disk, and did not stop the member. So the member's state must reflect all
+	// calls.
 	whole := l.model.Clone()
 	require.NoError(l.tb, (&sim.Replay{Model: whole, Calls: calls}).Run())
 	require.NoError(l.tb, sim.Same(target, whole))

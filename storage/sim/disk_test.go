@@ -19,8 +19,8 @@ import (
 // disk is an in-memory file system that outlives a member. By default, only synced data survives a power loss.
 type disk struct {
 	mem guarded
-	// If journal is set, some unsynced data survives too: random blocks, and all directory entries. Pebble requires
-	// that changes to a directory survive in order, so a crash must not drop random entries.
+	// If journal is set, some unsynced data survives too: a random choice of blocks, and all directory entries.
+	// The entries are not dropped at random, because Pebble requires that changes to a directory survive in order.
 	journal bool
 }
 
@@ -120,7 +120,7 @@ func (o *outage) MaybeError(op errorfs.Op) error {
 
 // fail triggers the power loss now, unless it has already happened.
 func (o *outage) fail() {
-	if o.count.Add(o.at) < 2*o.at { // Adding o.at moves the count past the trigger, so no later write fires it.
+	if o.count.Add(o.at) < 2*o.at { // Push the count past o.at, so that no later write triggers the outage again.
 		o.strike()
 		close(o.struck)
 	}

@@ -48,8 +48,8 @@ type Generator struct {
 	BigValue int
 	// LeaseBase is added to the generated lease IDs, which are 1 to 8.
 	LeaseBase int64
-	// Rewrites lets a txn put a key twice, or delete and put it, in ways that
-	// etcd's API refuses.
+	// Rewrites allows a txn to put a key twice, or to delete and put the same key, even where etcd's API would
+	// refuse the txn.
 	Rewrites bool
 
 	rng    *rand.Rand

@@ -593,7 +593,7 @@ func (s *groupsTarget) Crash(rng *rand.Rand) error {
 	return s.open()
 }
 
-// checkRows checks that compactions have left no row behind.
+// checkRows checks that the database holds no rows that compactions should have deleted.
 func (s *groupsTarget) checkRows(m *sim.Model) {
 	s.tb.Helper()
 	require.NoError(s.tb, s.settle())

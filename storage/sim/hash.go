@@ -21,8 +21,8 @@ func (m *Model) IsHashKV(revision int64, hash uint32) bool {
 		revision = m.revision
 	}
 	before := []int64{m.compacted}
-	// At the compacted revision, the store may return a hash that it computed before the last compaction. So also
-	// try the revision of each earlier compaction.
+	// If the requested revision is the compacted one, the store may return a hash that it computed before the last
+	// compaction. So also accept the hashes that result from each earlier compacted revision.
 	if revision == m.compacted {
 		before = m.compactions
 	}
@@ -41,9 +41,9 @@ func (m *Model) hashKV(revision, compacted int64) (uint32, error) {
 	case revision <= 0:
 		revision = m.revision
 	}
-	// As in etcd, the hash includes a compacted change only if the change is its key's current version at anchor.
-	// Normally anchor is the requested revision. If the store is empty at that revision, anchor is the compacted
-	// revision instead.
+	// As in etcd, the hash includes a compacted change only if that change is still the current version of its
+	// key at the anchor revision. Normally the anchor is the requested revision. If the store is empty at that
+	// revision, the anchor is the compacted revision instead.
 	anchor := revision
 	if len(m.live([]byte{0}, []byte{0}, revision)) == 0 {
 		anchor = compacted
@@ -52,8 +52,8 @@ func (m *Model) hashKV(revision, compacted int64) (uint32, error) {
 	sum := crc32.Checksum(row, crc32.MakeTable(crc32.Castagnoli))
 	for _, c := range m.history {
 		at := c.kv.ModRevision
-		// Skip a change that is newer than revision. Also skip a compacted change, unless it is its key's current
-		// version at anchor.
+		// Skip a change that is newer than the requested revision. Also skip a compacted change, unless the change is
+		// the current version of its key at the anchor revision.
 		if at > revision || at <= compacted && m.at(string(c.kv.Key), anchor) != c.kv {
 			continue
 		}

@@ -19,8 +19,8 @@ type Target interface {
 	Do(op evaluate.Op) (evaluate.Result, error)
 	// RangeStream streams the keys of r and assembles them into one result; see Collect.
 	RangeStream(r *evaluate.Range) (evaluate.Result, error)
-	// The methods from Changes to Lease behave like those of Model, with two differences: Changes omits PrevKv,
-	// and Compacted returns 0 if there was no compaction.
+	// The following methods, up to and including Lease, behave like the same methods of Model. There are two
+	// differences: Changes omits PrevKv, and Compacted returns 0 if there was no compaction.
 	Changes(key, end []byte, from, to int64) ([]*mvccpb.Event, error)
 	Previous(key []byte, revision int64) (*mvccpb.KeyValue, error)
 	HashKV(revision int64) (uint32, error)
@@ -203,7 +203,7 @@ func (h *History) pages() error {
 		r = &next
 		switch h.rng.IntN(20) {
 		case 0:
-			// A compaction between two pages may remove the list's revision.
+			// Compact between two pages of the list. The compaction may remove the revision that the list is reading.
 			if err := h.stepTo(h.Generator.Compact(h.Model)); err != nil {
 				return err
 			}
@@ -255,7 +255,7 @@ func (h *History) restart() error {
 	h.note("restart")
 	h.Tally.Restarts++
 	if err := h.Target.Restart(); err != nil {
-		return fmt.Errorf("sim: restart: %w", err)
+		return fmt.Errorf("sim: cannot restart the store under test: %w", err)
 	}
 	return Same(h.Target, h.Model)
 }
@@ -264,7 +264,7 @@ func (h *History) crash() error {
 	h.note("crash")
 	h.Tally.Crashes++
 	if err := h.Target.Crash(h.rng); err != nil {
-		return fmt.Errorf("sim: crash: %w", err)
+		return fmt.Errorf("sim: cannot crash and restart the store under test: %w", err)
 	}
 	return Same(h.Target, h.Model)
 }

@@ -12,7 +12,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/sim"
 )
 
-// TestHistories runs histories of one caller against a member. In half of them the member has four groups.
+// TestHistories runs random request sequences (sim.History) from a single caller against a member. In half of
+// the runs, the member has four groups.
 func TestHistories(t *testing.T) {
 	var total sim.Tally
 	for i := range histories(40) {

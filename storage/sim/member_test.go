@@ -263,7 +263,8 @@ func (s *sink) PublishBulk(events []*mvccpb.Event, spans []mvcc.Span, revision i
 	s.Publish(events, revision)
 }
 
-// Restored implements revline.Sink. It is called if the member starts in the middle of the history.
+// Restored implements revline.Sink. It is called if the member starts at a later revision, and so does not
+// publish the earlier events.
 func (s *sink) Restored(revision int64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

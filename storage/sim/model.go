@@ -228,7 +228,7 @@ func (m *Model) decide(op evaluate.Op) step {
 func (m *Model) holds(c evaluate.Compare) bool {
 	kvs := m.live(c.Key, c.End, m.revision)
 	if len(kvs) == 0 {
-		// In an empty span, a compare of the value fails, and any other compare sees 0.
+		// If the span has no keys, comparing the value fails. Any other comparison treats its field as 0.
 		if c.Target == evaluate.CompareValue {
 			return false
 		}
@@ -497,11 +497,11 @@ func (m *Model) Lease(id int64) (ttl int64, keys [][]byte, err error) {
 	return ttl, m.attached(id), nil
 }
 
-// Changes returns the events of a span in the revisions [from, to], in order. Each event's PrevKv is the result of
-// Previous for the event's key and revision.
+// Changes returns the events of a span in the revisions [from, to], in order. Each event's PrevKv is the result
+// of Previous for the event's key and revision.
 func (m *Model) Changes(key, end []byte, from, to int64) ([]*mvccpb.Event, error) {
-	// The compacted revision itself can be read: a compaction keeps each key's last change at that revision, even a
-	// deletion.
+	// A read may start at the compacted revision itself. A compaction keeps each key's last change at that
+	// revision, even if that change is a deletion.
 	if from < m.compacted {
 		return nil, mvcc.ErrCompacted
 	}

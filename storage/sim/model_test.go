@@ -120,11 +120,11 @@ func TestReplay(t *testing.T) {
 		}, "answers differ"},
 		{"nobody knows a revision before it is asked for", []*sim.Call{
 			call(0, 1, 2, get("a", 0), at(2)), call(1, 3, 4, put("a", ""), at(2)),
-		}, "answered before it began"},
+		}, "had already returned before the write began"},
 		{"a revision is one call's", []*sim.Call{
 			call(0, 1, 3, put("a", ""), at(2)), call(1, 2, 4, put("a", ""), at(2)),
 		}, "have the same revision"},
-		{"none is left out", []*sim.Call{call(0, 1, 2, put("a", ""), at(3))}, "without placing"},
+		{"none is left out", []*sim.Call{call(0, 1, 2, put("a", ""), at(3))}, "fits nowhere in the history"},
 	} {
 		err := (&sim.Replay{Model: sim.NewModel(), Calls: c.calls}).Run()
 		if c.want == "" {

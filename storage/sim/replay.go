@@ -95,7 +95,7 @@ type Replay struct {
 	// changed maps a revision to the acknowledged call that created it.
 	changed map[int64]*Call
 	bounds  bounds
-	// gap is set if a revision was lost in the crash.
+	// gap is set once the replay has skipped a revision that was lost in the crash.
 	gap bool
 	// compacted lists the compactions so far, oldest first.
 	compacted []compaction
@@ -160,7 +160,8 @@ func (r *Replay) sort() error {
 			continue
 		}
 		if c.Result.Revision == low {
-			return fmt.Errorf("sim: this change has a revision that was answered before it began:\n%s\n%s", c, r.bounds.newestBefore(c))
+			return fmt.Errorf("sim: this write returned a revision that another call had already returned before the "+
+				"write began:\n%s\n%s", c, r.bounds.newestBefore(c))
 		}
 		if other := r.changed[c.Result.Revision]; other != nil {
 			return fmt.Errorf("sim: two changes have the same revision:\n%s\n%s", other, c)
@@ -230,18 +231,19 @@ func (r *Replay) lost(revision int64) (bool, error) {
 	if r.Crash == 0 || revision >= r.UpTo {
 		return false, nil
 	}
-	// sawRevision[w] is set if the first call in the queue of worker w returned this revision.
+	// sawRevision[w] is set if worker w's first queued call returned this revision.
 	sawRevision := make([]bool, len(r.queues))
 	for w, q := range r.queues {
 		sawRevision[w] = len(q) > 0 && !q[0].Unknown && q[0].Err == nil && q[0].Result.Revision == revision
 		if sawRevision[w] && q[0].End <= r.Crash {
-			return false, nil // an acknowledged revision must not be lost
+			return false, nil // The revision was acknowledged, so it cannot count as lost.
 		}
 	}
 	if events, err := r.Witness(revision); err != nil || len(events) > 0 {
 		return false, err
 	}
-	// The revision is lost. If a worker saw it after the crash, discard that worker's remaining calls.
+	// The revision was lost. Discard the remaining calls of each worker whose call returned that revision after the
+	// crash.
 	for w := range sawRevision {
 		if sawRevision[w] {
 			r.queues[w] = nil
@@ -255,13 +257,14 @@ func (r *Replay) lost(revision int64) (bool, error) {
 // confirmRevision checks that c has brought the model to the given revision, and removes c from its worker's queue.
 func (r *Replay) confirmRevision(c *Call, revision int64) error {
 	if r.Model.revision != revision {
-		return fmt.Errorf("sim: the call should have made revision %d, the model is at %d:\n%s", revision, r.Model.revision, c)
+		return fmt.Errorf("sim: the call should have created revision %d, but the model is at revision %d:\n%s", revision, r.Model.revision, c)
 	}
 	r.queues[c.Worker] = r.queues[c.Worker][1:]
 	return nil
 }
 
-// witnessed finds the unanswered call that created a revision, and runs that call in the model.
+// witnessed finds the unanswered call that created the given revision, by comparing the events that r.Witness
+// returns for that revision. It then runs the call in the model.
 func (r *Replay) witnessed(revision int64) (done bool, err error) {
 	events, err := r.Witness(revision)
 	if err != nil || len(events) == 0 {
@@ -285,8 +288,8 @@ func (r *Replay) witnessed(revision int64) (done bool, err error) {
 	return false, fmt.Errorf("sim: no call wrote revision %d:\n%s", revision, want)
 }
 
-// place verifies each call that could have run at the model's current revision, and removes the call from its
-// worker's queue. In each queue, place stops when it reaches a call that created a revision.
+// place verifies each call that could have run at the model's current revision, and removes that call from its
+// worker's queue. It goes through each queue only as far as the first call that created a revision.
 func (r *Replay) place() error {
 	for w := range r.queues {
 		for len(r.queues[w]) > 0 {
@@ -309,7 +312,7 @@ func (r *Replay) placeOne(c *Call) (bool, error) {
 	case c.Unknown:
 		return !Writes(c.Op), nil
 	case r.gap && c.End > r.Crash && r.changed[c.Result.Revision] != c && (c.Err != nil || c.Result.Revision <= now):
-		_ = r.try(c) // Ignore a mismatch with the model: the call may have seen the lost change.
+		_ = r.try(c) // Ignore a mismatch with the model: the call may have seen a change that the crash lost.
 		return true, nil
 	case c.Err != nil:
 		if now < low {
@@ -371,7 +374,7 @@ func (r *Replay) rest() error {
 			low, high = c.Result.Revision, c.Result.Revision
 		}
 		if r.UpTo == 0 || low <= r.UpTo && high <= r.UpTo {
-			return fmt.Errorf("sim: the replay ended at revision %d without placing this call:\n%s", r.Model.revision, c)
+			return fmt.Errorf("sim: the replay ended at revision %d, but this call fits nowhere in the history:\n%s", r.Model.revision, c)
 		}
 	}
 	return nil
@@ -453,7 +456,8 @@ func (b bounds) revisionRange(c *Call) (low, high int64) {
 	return before(b.byEnd, c.Begin).revision, before(b.byBegin, c.End).revision
 }
 
-// newestBefore returns the call with the greatest revision among those answered before c began.
+// newestBefore considers the calls that were answered before c began, and returns the one with the greatest
+// revision.
 func (b bounds) newestBefore(c *Call) *Call { return before(b.byEnd, c.Begin).call }
 
 func before(bs []bound, moment int64) bound {

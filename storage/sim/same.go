@@ -64,7 +64,7 @@ func sameChanges(t Target, m *Model, key, end []byte, from, to int64) (int, erro
 			return 0, fmt.Errorf("sim: cannot read the previous value for event %s: %w", FormatEvent(e, false), err)
 		}
 		if err := differ(FormatKV(kv), FormatKV(e.PrevKv)); err != nil {
-			return 0, fmt.Errorf("before %s: %w", FormatEvent(e, false), err)
+			return 0, fmt.Errorf("wrong previous value for event %s: %w", FormatEvent(e, false), err)
 		}
 	}
 	return len(want), nil

@@ -38,7 +38,7 @@ func seedOf(i int) uint64 {
 	return base + uint64(i)
 }
 
-// replay makes a failing test print the command that repeats it.
+// replay makes a failing test log the command that reruns it with the same seed.
 func replay(tb testing.TB, seed uint64) {
 	tb.Helper()
 	tb.Cleanup(func() {

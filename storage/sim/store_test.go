@@ -220,7 +220,7 @@ func (s *storeTarget) do(ctx context.Context, op evaluate.Op) (evaluate.Result, 
 			return evaluate.Result{}, werr
 		}
 	}
-	// Leave some entries in flight. The response is final even so, because the test's log never loses an entry.
+	// Leave some entries unapplied. The response is still final, because the test's log never loses an entry.
 	if keep := s.rng.IntN(4); len(s.log)-s.applied() > keep {
 		if aerr := s.apply(len(s.log) - keep); aerr != nil {
 			return evaluate.Result{}, aerr

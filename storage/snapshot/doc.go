@@ -33,7 +33,7 @@
 //  3. Writing and reading need memory only for a few pages and for the IDs of the leases. ReadStatus is an
 //     exception: it holds all live keys.
 //
-// The members in a file are ignored when it is restored.
+// A restore ignores the list of cluster members in a file.
 //
 // A File and a Writer are not safe for concurrent use.
 package snapshot

@@ -51,7 +51,7 @@ func appendRevision(dst []byte, rev mvcc.Revision) []byte {
 func splitRevision(row []byte) (rev mvcc.Revision, tombstone bool, err error) {
 	n := len(row)
 	if n < revisionLen || n > revisionLen+1 || row[8] != '_' || n > revisionLen && row[revisionLen] != tombstoneMark {
-		return mvcc.Revision{}, false, fmt.Errorf("snapshot: %x is not a revision", row)
+		return mvcc.Revision{}, false, fmt.Errorf("snapshot: malformed revision key %x", row)
 	}
 	rev.Main = int64(binary.BigEndian.Uint64(row))
 	rev.Sub = int64(binary.BigEndian.Uint64(row[9:]))
@@ -126,7 +126,7 @@ func decodeVersion(row, value []byte, v *mvcc.Version) (err error) {
 		return err
 	}
 	if err := proto.Unmarshal(value, &kv); err != nil {
-		return fmt.Errorf("snapshot: revision %d.%d: %w", v.Rev.Main, v.Rev.Sub, err)
+		return fmt.Errorf("snapshot: cannot decode the key-value pair at revision %d.%d: %w", v.Rev.Main, v.Rev.Sub, err)
 	}
 	v.Key, v.Value, v.Head = kv.Key, kv.Value, mvcc.Head{}
 	if !v.Tombstone {
@@ -148,19 +148,19 @@ func decodeLease(b []byte) (l Lease, err error) {
 	for len(b) > 0 {
 		field, kind, n := protowire.ConsumeTag(b)
 		if n < 0 {
-			return l, fmt.Errorf("snapshot: lease: %w", protowire.ParseError(n))
+			return l, fmt.Errorf("snapshot: cannot decode a lease: %w", protowire.ParseError(n))
 		}
 		b = b[n:]
 		if kind != protowire.VarintType {
 			if n = protowire.ConsumeFieldValue(field, kind, b); n < 0 {
-				return l, fmt.Errorf("snapshot: lease: %w", protowire.ParseError(n))
+				return l, fmt.Errorf("snapshot: cannot decode a lease: %w", protowire.ParseError(n))
 			}
 			b = b[n:]
 			continue
 		}
 		v, n := protowire.ConsumeVarint(b)
 		if n < 0 {
-			return l, fmt.Errorf("snapshot: lease: %w", protowire.ParseError(n))
+			return l, fmt.Errorf("snapshot: cannot decode a lease: %w", protowire.ParseError(n))
 		}
 		b = b[n:]
 		switch field {

@@ -12,8 +12,8 @@ import (
 	"strings"
 )
 
-// maxUnpackedBytes limits an unpacked snapshot to eight times the largest store that etcd
-// recommends.
+// maxUnpackedBytes limits the size of an unpacked snapshot. It is eight times etcd's recommended maximum store
+// size.
 const maxUnpackedBytes = 64 << 30
 
 // Unpack extracts a zip or gzip snapshot to a temporary file, and returns that file's path. For an uncompressed
@@ -40,7 +40,7 @@ func unpack(ctx context.Context, path string, limit int64) (plain string, cleanu
 	cleanup = func() { _ = os.Remove(out.Name()) }
 	n, err := io.Copy(out, &untilDone{ctx, io.LimitReader(content, limit+1)})
 	if n > limit {
-		err = fmt.Errorf("the content exceeds the limit of %d bytes; if that is expected, unpack it yourself", limit)
+		err = fmt.Errorf("the unpacked snapshot exceeds the limit of %d bytes; if that size is expected, unpack the file yourself", limit)
 	}
 	if err = errors.Join(err, out.Close()); err != nil {
 		cleanup()

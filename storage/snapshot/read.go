@@ -89,7 +89,9 @@ func checkHash(ctx context.Context, path string, skip bool) (size int64, hashed 
 		return 0, false, fmt.Errorf("cannot read the snapshot: %w", err)
 	}
 	if got := sum.Sum(nil); !bytes.Equal(got, want) {
-		return 0, false, fmt.Errorf("%s: %w: its hash is %x, but the stored hash is %x; copy the file again, or take another snapshot; if a tool such as etcdutl hashkv has opened the file, the data may be intact: use --skip-hash-check, which checks the file's pages instead", path, ErrDamaged, got, want)
+		return 0, false, fmt.Errorf("%s: %w: its hash is %x, but the stored hash is %x. Copy the file again, or take a "+
+			"new snapshot. If a tool such as etcdutl hashkv has opened the file, the data may still be intact: use "+
+			"--skip-hash-check to check the file's pages instead", path, ErrDamaged, got, want)
 	}
 	return size, true, nil
 }

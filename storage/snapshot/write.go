@@ -95,7 +95,7 @@ func New(ctx context.Context, src Source) (*Writer, error) {
 // Size returns how many bytes Write writes.
 func (wr *Writer) Size() int64 { return wr.layout.Size() + sha256.Size }
 
-// Write writes the file. It may be called again.
+// Write writes the snapshot file to out. It may be called more than once.
 func (wr *Writer) Write(ctx context.Context, out io.Writer) error {
 	sum := sha256.New()
 	buf := bufio.NewWriterSize(io.MultiWriter(out, sum), pageBuffer)

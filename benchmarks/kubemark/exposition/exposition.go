@@ -52,7 +52,7 @@ func (s *Sample) readLabels(text string) (rest string, err error) {
 		}
 		name, quoted, found := strings.Cut(text, "=")
 		if !found {
-			return "", fmt.Errorf("no = in %q", text)
+			return "", fmt.Errorf("missing \"=\" after the label name in %q", text)
 		}
 		literal, err := strconv.QuotedPrefix(quoted)
 		if err != nil {

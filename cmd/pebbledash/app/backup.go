@@ -23,14 +23,14 @@ import (
 func newBackupCommand(environ []string) *cobra.Command {
 	cmd := newOffline("backup", "Back up a cluster to a directory or an S3 bucket, and restore any moment")
 	cmd.Long = `Keeps backups of a running cluster in a repository: a directory or an S3 bucket. "create" adds
-one backup. "follow" adds backups by schedule, and every change between them, so "restore" can
-return to any moment. For etcd's own format use "pebbledash snapshot".
+one backup. "follow" takes backups on a schedule and stores every change between them, so that
+"restore" can return to any moment. For etcd's own format, use "pebbledash snapshot".
 
 S3 credentials come from AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, a web identity,
 ~/.aws/credentials, or the role of the container or the instance, in this order.`
 	cmd.AddCommand(newBackupCreate(environ), newBackupFollow(environ), newBackupList(environ), newBackupVerify(environ),
 		newBackupRestore(environ), newBackupPrune(environ), newBackupKeygen())
-	refuseOthers(cmd, "pebbledash backup create takes a backup")
+	refuseOthers(cmd, "use pebbledash backup create to take a backup")
 	return cmd
 }
 
@@ -45,11 +45,14 @@ type repositoryFlags struct {
 func addRepositoryFlags(cmd *cobra.Command, environ []string) *repositoryFlags {
 	f, fs := &repositoryFlags{environ: environ}, cmd.Flags()
 	fs.StringVar(&f.location, "repository", "", "Directory, or s3://bucket/prefix. Required. [$PEBBLEDASH_REPOSITORY]")
-	fs.StringVar(&f.keyFile, "encryption-key-file", "", "File with the age identity that encrypts the repository; see \"backup keygen\". [$PEBBLEDASH_ENCRYPTION_KEY_FILE]")
+	fs.StringVar(&f.keyFile, "encryption-key-file", "", "File with the repository's encryption key, in the format of "+
+		"the age tool; see \"backup keygen\". [$PEBBLEDASH_ENCRYPTION_KEY_FILE]")
 	fs.StringVar(&f.s3Endpoint, "s3-endpoint", "", "URL of the S3 service, if it is not Amazon's. [$AWS_ENDPOINT_URL]")
-	fs.StringVar(&f.s3Region, "s3-region", "", "Region of the bucket. Looked up if it is empty. [$AWS_REGION]")
-	fs.StringVar(&f.s3Authority, "s3-cacert", "", "Certificate authorities that verify the S3 service. [$AWS_CA_BUNDLE]")
-	fs.BoolVar(&f.s3PathStyle, "s3-path-style", false, "Always put the bucket into the path of a URL, and not into its host name.")
+	fs.StringVar(&f.s3Region, "s3-region", "", "Region of the bucket. If empty, the region is detected automatically. [$AWS_REGION]")
+	fs.StringVar(&f.s3Authority, "s3-cacert", "", "File with the CA certificates used to verify the S3 service's "+
+		"certificate. [$AWS_CA_BUNDLE]")
+	fs.BoolVar(&f.s3PathStyle, "s3-path-style", false, "Always use path-style URLs, which have the bucket name in the "+
+		"path instead of the host name.")
 	return f
 }
 
@@ -71,7 +74,7 @@ func (f *repositoryFlags) config() (cfg backup.Config, err error) {
 	location := cmp.Or(f.location, f.getenv("PEBBLEDASH_REPOSITORY"))
 	switch {
 	case location == "":
-		return cfg, usageError{errors.New("no repository is given; set --repository")}
+		return cfg, usageError{errors.New("no repository specified; set --repository")}
 	case strings.HasPrefix(location, s3.Scheme):
 		cfg.Store, err = f.bucket(location)
 		return cfg, err
@@ -166,8 +169,9 @@ func writeOut(cmd *cobra.Command, formats []string, run func(cmd *cobra.Command,
 
 func newBackupKeygen() *cobra.Command {
 	cmd := newOffline("keygen <filename>", "Write a new key for --encryption-key-file")
-	cmd.Long = `Writes a new age identity to a file that must not exist. Keep a copy outside of the cluster and of the
-repository: the backups cannot be read without the key.`
+	cmd.Long = `Writes a new encryption key (an "age" identity) to a file. The file must not exist yet.
+Keep a copy of the key outside the cluster and the repository: without the key, the backups
+cannot be read.`
 	cmd.Args = oneFile
 	cmd.RunE = func(_ *cobra.Command, args []string) error {
 		content, err := backup.NewKeyFile()
@@ -186,17 +190,20 @@ repository: the backups cannot be read without the key.`
 
 // addRetentionFlags adds the --keep flags, which set the fields of r. The current values are the defaults.
 func addRetentionFlags(fs *pflag.FlagSet, r *backup.Retention) {
-	fs.IntVar(&r.Last, "keep", r.Last, "Keep this many of the newest backups, and every moment since the oldest of them.")
-	fs.DurationVar(&r.Within, "keep-within", r.Within, "Keep every moment that is at most this much older than the newest backup.")
-	fs.IntVar(&r.Hourly, "keep-hourly", r.Hourly, "Keep one backup for each of this many hours.")
-	fs.IntVar(&r.Daily, "keep-daily", r.Daily, "Keep one backup for each of this many days.")
+	fs.IntVar(&r.Last, "keep", r.Last, "Number of most recent backups to keep. Any point in time since the oldest of "+
+		"these backups can still be restored.")
+	fs.DurationVar(&r.Within, "keep-within", r.Within, "How far back to keep every point in time restorable, measured "+
+		"from the newest backup.")
+	fs.IntVar(&r.Hourly, "keep-hourly", r.Hourly, "Number of hourly backups to keep (the last backup of each hour).")
+	fs.IntVar(&r.Daily, "keep-daily", r.Daily, "Number of daily backups to keep (the last backup of each day).")
 	fs.IntVar(&r.Weekly, "keep-weekly", r.Weekly, "Keep one backup for each of this many weeks.")
 }
 
 func newBackupPrune(environ []string) *cobra.Command {
 	cmd := newOffline("prune", "Delete old backups and changes from a repository")
-	cmd.Long = `Deletes the backups that no --keep flag selects, with the files and changes that only they need.
-The newest backup is always kept. Hours, days and weeks without a backup do not count.`
+	cmd.Long = `Deletes the backups that no --keep flag selects. It also deletes the files and changes that no
+remaining backup needs. The newest backup is always kept. --keep-hourly, --keep-daily and
+--keep-weekly count only the hours, days and weeks that have a backup.`
 	cmd.Args = noArguments
 	where := addRepositoryFlags(cmd, environ)
 	var retention backup.Retention
@@ -216,7 +223,7 @@ The newest backup is always kept. Hours, days and weeks without a backup do not 
 		for _, id := range p.Removed {
 			fmt.Fprintf(cmd.OutOrStdout(), "removed backup %s\n", id)
 		}
-		_, err = fmt.Fprintf(cmd.OutOrStdout(), "removed %d backups, and %d files of %s that no other backup needs\n", len(p.Removed), p.Files, humanBytes(p.Bytes))
+		_, err = fmt.Fprintf(cmd.OutOrStdout(), "removed %d backups and %d unneeded files (%s)\n", len(p.Removed), p.Files, humanBytes(p.Bytes))
 		return err
 	}
 	return cmd

@@ -15,12 +15,13 @@ import (
 
 func newBackupCreate(environ []string) *cobra.Command {
 	cmd := newOffline("create", "Add a backup of a running cluster to a repository")
-	cmd.Long = `Adds a backup to a repository, and creates the repository if needed. The backup contains
-everything at one revision, with all writes that were acknowledged before. Writes are not
-blocked.
+	cmd.Long = `Adds a backup to a repository, and creates the repository if needed. The backup contains the whole
+store at one revision, including all writes that were acknowledged before the backup began. It
+does not block writes.
 
-The backup is incremental if the cluster's history continues the previous backup: it adds only
-the changes. It is full once the increments are as large as the last full backup.`
+If the cluster still has all changes since the previous backup, the new backup is incremental: it
+stores only those changes. Once the incremental backups add up to the size of the last full
+backup, the next backup is a full backup.`
 	cmd.Args = noArguments
 	where := addRepositoryFlags(cmd, environ)
 	full := cmd.Flags().Bool("full", false, "Take a full backup. Files that are already in the repository are not transferred again.")
@@ -53,7 +54,7 @@ the changes. It is full once the increments are as large as the last full backup
 			return err
 		}
 		if len(m.Alarms) > 0 {
-			fmt.Fprintf(cmd.ErrOrStderr(), "warning: alarms were raised: %s\n", strings.Join(m.Alarms, ", "))
+			fmt.Fprintf(cmd.ErrOrStderr(), "warning: the cluster had active alarms when the backup was taken: %s\n", strings.Join(m.Alarms, ", "))
 		}
 		if format == formatJSON {
 			return json.NewEncoder(cmd.OutOrStdout()).Encode(reportOf(m))

@@ -24,19 +24,22 @@ import (
 const minFollowInterval = 10 * time.Millisecond
 
 func newBackupFollow(environ []string) *cobra.Command {
-	cmd := newOffline("follow", "Keep a repository seconds behind a cluster")
-	cmd.Long = `Runs until it is stopped. It takes full and incremental backups by schedule, stores every change
-between them, and deletes the backups that no --keep flag selects. If all --keep flags are 0, it
-deletes nothing. It retries all failures, and has no state outside of the repository.
+	cmd := newOffline("follow", "Back up a cluster continuously, so that the repository is only seconds behind")
+	cmd.Long = `Runs until it is stopped. It takes full and incremental backups on a schedule, and stores every
+change between backups. It deletes old backups unless a --keep flag retains them. If all --keep
+flags are 0, it deletes nothing. It retries after any failure, and keeps all its state in the
+repository.
 
-Name all members in --endpoints. With users enabled, only root may follow.`
+List all members in --endpoints. If authentication is enabled, only root may run this command.`
 	cmd.Args = noArguments
 	where, fs := addRepositoryFlags(cmd, environ), cmd.Flags()
 	var client clientFlags
 	client.add(fs)
 	cfg := backupclient.FollowConfig{Clock: clock.Real{}, Retention: backup.Retention{Within: 24 * time.Hour, Hourly: 48, Daily: 7, Weekly: 4}}
-	fs.DurationVar(&cfg.Interval, "interval", 2*time.Second, "Time between two uploads of changes. A disaster loses the writes of about one interval.")
-	fs.DurationVar(&cfg.IncrementalEvery, "incremental-every", time.Hour, "Time between two backups. A restore replays the changes of at most this period.")
+	fs.DurationVar(&cfg.Interval, "interval", 2*time.Second, "Time between uploads of changes. If the cluster is lost, "+
+		"you lose about one interval of writes.")
+	fs.DurationVar(&cfg.IncrementalEvery, "incremental-every", time.Hour, "Interval between backups. A restore replays "+
+		"at most one interval of changes.")
 	fs.DurationVar(&cfg.FullEvery, "full-every", 24*time.Hour, "Time between two full backups.")
 	addRetentionFlags(fs, &cfg.Retention)
 	address := fs.String("listen-metrics", "", "Address, as host:port, that serves /metrics, /livez and /readyz over HTTP.")

@@ -49,20 +49,22 @@ type spanReport struct {
 	ClusterID string `json:"cluster_id"`
 	// Covered is false for a gap.
 	Covered bool `json:"covered"`
-	// From is the start of the span. A restore to this moment is possible even if the span is a gap.
+	// From is the start of the span. This moment can always be restored, even if the span describes a gap.
 	From backup.Point `json:"from"`
-	// To is the end of the span. This moment can be restored, with one exception: the span is a gap, and it comes
-	// last in its line of backups.
+	// To is the end of the span. A restore to this moment is possible, unless the span is a gap at the end of its
+	// line of backups.
 	To backup.Point `json:"to"`
 }
 
 func newBackupList(environ []string) *cobra.Command {
-	cmd := newOffline("list", "List the backups in a repository, and the moments that it covers")
-	cmd.Long = `Lists the backups, the oldest first. A second table shows which moments can be restored, and the gaps
-between them. A line is one history: a cluster that was restored or replaced begins a new one.`
+	cmd := newOffline("list", "List the backups in a repository, and the time ranges that can be restored")
+	cmd.Long = `Lists the backups, oldest first. A second table shows the time ranges that can be restored, and the
+gaps between them. Each backup belongs to a "line", which is one continuous history of a cluster.
+A new line begins when the cluster is restored or replaced.`
 	cmd.Args = noArguments
 	where := addRepositoryFlags(cmd, environ)
-	onlyCoverage := cmd.Flags().Bool("coverage", false, "List only the covered moments and the gaps. Without this flag, the formats simple and json list only the backups.")
+	onlyCoverage := cmd.Flags().Bool("coverage", false, "List only the periods that can be restored and the gaps "+
+		"between them. Without this flag, the \"simple\" and \"json\" formats list only the backups.")
 	writeOut(cmd, []string{formatTable, formatSimple, formatJSON}, func(cmd *cobra.Command, _ []string, format string) error {
 		return where.read(cmd.Context(), func(_ *backup.Repository, c *backup.Catalog) error {
 			out := cmd.OutOrStdout()

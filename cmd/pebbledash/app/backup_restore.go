@@ -27,26 +27,30 @@ type backupRestoreFlags struct {
 }
 
 func newBackupRestore(environ []string) *cobra.Command {
-	cmd := newOffline("restore --at=MOMENT | <ID> | latest", "Make the data directory of a member of a new cluster from a backup or a moment")
-	cmd.Long = `Makes the data directory of a member of a new cluster. It contains the keys with their revisions
-and history, leases, users and roles. It has the same raft groups as the backup. "latest" is the
-newest moment, if the repository has only one cluster.
+	cmd := newOffline("restore --at=MOMENT | <ID> | latest", "Restore a backup or a point in time into a data directory for a new cluster")
+	cmd.Long = `Creates a data directory for a member of a new cluster. The new cluster has the backup's keys
+(with their revisions and history), leases, users, roles and raft groups. "latest" restores the
+newest moment; it works only if all backups in the repository are from the same cluster.
 
-For a cluster, restore each member to the same revision, absolute time or ID, with the same
---initial-cluster and --initial-cluster-token. "now" and "10 minutes ago" differ from call to
-call, and members that were restored to different moments refuse each other.
+If the cluster has several members, restore each one to the same revision, absolute time or backup
+ID, with the same --initial-cluster and --initial-cluster-token. Do not use a relative time such
+as "now" or "10 minutes ago": it means a different moment on each run, and members restored to
+different moments refuse to connect to each other.
 
-With --namespace it prints the objects of a namespace as manifests instead, as "pebbledash
-history manifests" does:
+With --namespace, the command creates no data directory. It prints the namespace's objects as
+manifests, like "pebbledash history manifests":
 
     pebbledash backup restore --at="3 hours ago" -n shop > shop.yaml`
 	where, fs := addRepositoryFlags(cmd, environ), cmd.Flags()
 	f := backupRestoreFlags{scratch: scratchFlag(cmd)}
 	f.add(fs)
-	fs.StringVar(&f.at, "at", "", "Moment: "+historyclient.MomentHelp+". \"now\" is the newest in the repository.")
-	fs.StringVar(&f.line, "line", "", "Line to restore from, if several lines cover the moment of --at; see \"backup list\".")
-	fs.StringVarP(&f.namespace, "namespace", "n", "", "Print this namespace as manifests, instead of creating a data directory.")
-	fs.StringVar(&f.etcdPrefix, "etcd-prefix", route.DefaultEtcdPrefix, "kube-apiserver's --etcd-prefix, for --namespace.")
+	fs.StringVar(&f.at, "at", "", "Moment: "+historyclient.MomentHelp+". \"now\" means the newest moment in the repository.")
+	fs.StringVar(&f.line, "line", "", "Backup line to restore from, if more than one covers the moment given by --at. "+
+		"A line is one continuous history of a cluster; \"backup list\" shows the lines.")
+	fs.StringVarP(&f.namespace, "namespace", "n", "", "Print the objects in this namespace as manifests, instead of "+
+		"creating a data directory.")
+	fs.StringVar(&f.etcdPrefix, "etcd-prefix", route.DefaultEtcdPrefix, "The value of kube-apiserver's --etcd-prefix. "+
+		"Used only with --namespace.")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		if len(args) > 1 || (len(args) == 1) == (f.at != "") || f.line != "" && f.at == "" {
 			return usageError{fmt.Errorf("pebbledash backup restore needs either one argument (a backup ID or \"%s\") or --at, and --line needs --at; got %d arguments", backup.Latest, len(args))}
@@ -99,7 +103,7 @@ func restoreDataDir(cmd *cobra.Command, r *backup.Repository, p *backup.Plan, cf
 	}
 	what := "backup " + p.Backup.ID
 	if len(p.Segments) > 0 {
-		what = fmt.Sprintf("%v of line %s, from %s and %d segments,", p.Point, p.Line, what, len(p.Segments))
+		what = fmt.Sprintf("%v of backup line %s (from %s and %d segments of changes)", p.Point, p.Line, what, len(p.Segments))
 	}
 	_, err = fmt.Fprintf(cmd.OutOrStdout(), "restored %s to %s: member %s of cluster %s, revision %d, compacted at %d, %s\n",
 		what, cfg.Dir, member.FormatID(res.MemberID), member.FormatID(res.ClusterID), res.Revision, res.Compacted, humanBytes(p.Bytes()))

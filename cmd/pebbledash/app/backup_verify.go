@@ -33,16 +33,20 @@ func withScratch(cmd *cobra.Command, parent string, total int64, fn func(backup.
 }
 
 func newBackupVerify(environ []string) *cobra.Command {
-	cmd := newOffline("verify [ID...]", "Restore backups into a scratch directory, and compare their hashes")
-	cmd.Long = `Restores every backup, or those with the given IDs, into a scratch directory, and applies the changes
-that follow it. It checks all checksums, and the rows as "pebbledash verify" does. A full backup
-must have the hash that the member reported, and the changes must lead to the hash of the next
-backup. The repository is not changed. The exit code is 1 if anything is damaged or missing.
+	cmd := newOffline("verify [ID...]", "Check backups by restoring them into a scratch directory")
+	cmd.Long = `Restores each backup into a scratch directory, and applies the changes that were stored after it.
+If IDs are given, only those backups are verified. The repository is not modified. The exit code
+is 1 if anything is damaged or missing.
 
-With --against-cluster it restores only the newest moment, and compares its hash with that of the
-running cluster. The moment must not be compacted there.`
+It checks all checksums, and checks the restored data as "pebbledash verify" does. A full backup
+must have the hash that the member reported. After the changes are applied, the data must have the
+same hash as the next backup.
+
+With --against-cluster, it restores only the newest revision in the repository, and compares its
+hash with the running cluster's hash. The cluster must not have compacted that revision yet.`
 	where, scratch := addRepositoryFlags(cmd, environ), scratchFlag(cmd)
-	live := cmd.Flags().Bool("against-cluster", false, "Compare the newest moment with the cluster at --endpoints.")
+	live := cmd.Flags().Bool("against-cluster", false, "Compare the newest revision in the repository with the running "+
+		"cluster at --endpoints.")
 	var client clientFlags
 	client.add(cmd.Flags())
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
@@ -109,10 +113,10 @@ func writeVerified(out io.Writer, v backup.Verified) {
 	}
 	text := fmt.Sprintf("backup %s at revision %d: %d keys, %d versions, %d leases, hash %d", v.ID, v.Revision, v.Rows.Keys, v.Rows.Versions, v.Rows.Leases, v.Hash)
 	if v.EqualsMember {
-		text += ", equal to the member"
+		text += ", matches the member's hash"
 	}
 	if v.EqualsChanges {
-		text += ", equal to the changes before it"
+		text += ", matches the previous backup plus the changes since then"
 	}
 	if v.Segments > 0 {
 		text += fmt.Sprintf("; %d segments up to revision %d", v.Segments, v.Reached)
@@ -129,7 +133,7 @@ func verifyAgainstCluster(cmd *cobra.Command, r *backup.Repository, c *backup.Ca
 	if err != nil {
 		return err
 	}
-	// Request the hash first, because the revision may be compacted by the end of the restore.
+	// Request the hash before the restore. By the time the restore ends, the cluster may have compacted p.Revision.
 	want, err := backupclient.Hash(cmd.Context(), cfg, p.Revision)
 	if err != nil {
 		return fmt.Errorf("cannot get the cluster's hash at revision %d: %w", p.Revision, err)
@@ -141,7 +145,8 @@ func verifyAgainstCluster(cmd *cobra.Command, r *backup.Repository, c *backup.Ca
 				// The cluster was compacted at exactly p.Revision. For that revision a member returns the hash from
 				// before the compaction, as etcd does. The restored data is already compacted, so the hashes would
 				// differ.
-				return fmt.Errorf("cannot compare hashes: the cluster was compacted at the repository's newest revision, %d; try again after a write", p.Revision)
+				return fmt.Errorf("cannot compare hashes: the cluster was compacted at revision %d, which is the "+
+					"newest revision in the repository; write any key to the cluster, then try again", p.Revision)
 			}
 			got, err = restored.Hash(cmd.Context(), want.Compacted)
 			return err

@@ -80,7 +80,7 @@ func (p program) mappings(smaps io.Reader) (found []mapping, err error) {
 		var rights string
 		var offset uint64
 		if _, err := fmt.Sscanf(line, "%x-%x %s %x", &m.start, &m.end, &rights, &offset); err != nil {
-			return nil, fmt.Errorf("cannot parse the process's mappings: %w", err)
+			return nil, fmt.Errorf("cannot parse the memory mappings of this process: %w", err)
 		}
 		constant = strings.HasSuffix(line, " "+p.path) && !strings.Contains(rights, "w") && p.readOnlyOffsets[offset]
 		if constant {

@@ -10,7 +10,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// program.forget drops the resident pages of the executable from memory, and the program keeps running.
+// TestForgetCode checks that program.forget drops the executable's resident pages from memory, and that the
+// process keeps running afterwards.
 func TestForgetCode(t *testing.T) {
 	resident := func() int {
 		status, err := os.ReadFile("/proc/self/status")

@@ -115,8 +115,8 @@ func NewCommand(run runFunc, environ []string) *cobra.Command {
 		Long: `Pebbledash is a storage gateway that speaks the etcd v3 protocol. Point
 kube-apiserver's --etcd-servers at it.
 
-The flags are etcd's. Each flag has a variable: --data-dir can be set as
-ETCD_DATA_DIR. A flag overrides its variable.`,
+It takes etcd's flags. Each flag can also be set as an environment variable,
+such as ETCD_DATA_DIR for --data-dir. A flag overrides its variable.`,
 		PersistentPreRun: func(cmd *cobra.Command, _ []string) {
 			if cmd.HasParent() {
 				createPrivately()

@@ -142,15 +142,15 @@ func TestErrors(t *testing.T) {
 		{
 			name: "flags of etcd that cannot be ignored", code: exitUsage,
 			args: []string{"-proxy=on", "--discovery=https://discovery.etcd.io/x", "--initial-cluster=default=http://localhost:2380"},
-			stderr: "error: --proxy: on is not supported: a member is not a proxy; run etcd's own " +
+			stderr: "error: --proxy: on is not supported: Pebbledash has no proxy mode; use etcd's proxy instead " +
 				"(etcd grpc-proxy start --endpoints=...)\n" +
 				"error: --discovery is not supported: the v2 discovery service no longer exists; " +
 				"use --initial-cluster, --discovery-srv or --discovery-endpoints\n",
 		},
 		{
 			name: "etcd's gateway", args: []string{"gateway", "start", "--endpoints=a:1"}, code: exitUsage,
-			stderr: "error: pebbledash has no gateway of its own; etcd's works in front of it: " +
-				"run etcd gateway start --endpoints=HOST:2379,... --listen-addr=127.0.0.1:23790\n",
+			stderr: "error: pebbledash has no gateway command; you can run etcd's version of it in front of Pebbledash: " +
+				"etcd gateway start --endpoints=HOST:2379,... --listen-addr=127.0.0.1:23790\n",
 		},
 		{
 			name: "a missing configuration file", args: []string{"-config-file=/nowhere/etcd.yml"}, code: exitFailed,

@@ -84,7 +84,7 @@ func (f *clientFlags) config(ask io.Writer) (dial.Config, error) {
 	}
 	stdin := int(os.Stdin.Fd())
 	if !term.IsTerminal(stdin) {
-		return cfg, usageError{fmt.Errorf("--user=%s has no password: give --password, or --user=name:password", f.user)}
+		return cfg, usageError{fmt.Errorf("--user=%s has no password: set --password, or use --user=name:password", f.user)}
 	}
 	fmt.Fprint(ask, "Password: ")
 	password, err := term.ReadPassword(stdin)
@@ -111,7 +111,7 @@ func (f *clientFlags) tls() (*tls.Config, error) {
 	if f.cert != "" {
 		pair, err := pemfile.Pair(f.cert, f.key)
 		if err != nil {
-			return nil, fmt.Errorf("--cert and --key: %w", err)
+			return nil, fmt.Errorf("cannot load --cert and --key: %w", err)
 		}
 		cfg.Certificates = []tls.Certificate{pair}
 	}

@@ -43,7 +43,7 @@ Secrets are never searched. It fails if nothing matches.`
 	flags := cmd.Flags()
 	flags.Lookup("namespace").Usage = "Namespace. Empty for all."
 	flags.Lookup("etcd-prefix").Hidden = true // The member uses its own prefix, so this flag is not needed.
-	kinds := flags.String("kind", "", "Resources, comma-separated, as in kubectl.")
+	kinds := flags.String("kind", "", "Resource types to search, comma-separated and named as in kubectl, such as deploy,sts.")
 	selector := selectorFlag(cmd)
 	limit := flags.Int64("limit", search.DefaultLimit, fmt.Sprintf("Number of objects to list, at most %d.", search.MaxLimit))
 	writeOut(cmd, []string{formatTable, formatJSON}, func(cmd *cobra.Command, args []string, format string) error {
@@ -56,7 +56,7 @@ Secrets are never searched. It fails if nothing matches.`
 		case *limit < 1 || *limit > search.MaxLimit:
 			return usageError{fmt.Errorf("--limit must be between 1 and %d", search.MaxLimit)}
 		case f.consistency != "l" && f.consistency != "s":
-			return usageError{fmt.Errorf("--consistency must be l or s, not %q", f.consistency)}
+			return usageError{fmt.Errorf("--consistency must be \"l\" (linearizable) or \"s\" (serializable), not %q", f.consistency)}
 		}
 		a, err := f.connect(cmd, "", "")
 		if err != nil {
@@ -84,7 +84,8 @@ func findAtMember(a *askHistory, q search.Query, limit int64) (*searchpb.FindRes
 	found, err := searchpb.NewSearchClient(a.conn).Find(a.ctx, &searchpb.FindRequest{Query: q.String(), Limit: limit, Serializable: a.serializable})
 	switch status.Code(err) {
 	case codes.Unimplemented:
-		return nil, errors.New("the server cannot search: it is etcd, or an older Pebbledash; name another member with --endpoints")
+		return nil, errors.New("the server does not support search, because it is etcd or an older Pebbledash; choose " +
+			"another member with --endpoints")
 	case codes.NotFound, codes.InvalidArgument:
 		return nil, errors.New(status.Convert(err).Message())
 	default:

@@ -6,8 +6,8 @@ import (
 	"github.com/spf13/cobra"
 )
 
-// newFrontCommands returns stubs for etcd's proxy commands. The stubs refer the user to etcd's proxies, which work
-// in front of Pebbledash.
+// newFrontCommands returns stubs for etcd's proxy commands. Each stub tells the user to run etcd's own proxy,
+// which also works with Pebbledash as its backend.
 func newFrontCommands() []*cobra.Command {
 	var cmds []*cobra.Command
 	for _, c := range []struct{ use, instead string }{
@@ -18,7 +18,8 @@ func newFrontCommands() []*cobra.Command {
 		cmd.Hidden = true
 		cmd.DisableFlagParsing = true
 		cmd.RunE = func(*cobra.Command, []string) error {
-			return configError{errors.New("pebbledash has no " + c.use + " of its own; etcd's works in front of it: run " + c.instead)}
+			return configError{errors.New("pebbledash has no " + c.use + " command; you can run etcd's version of it " +
+				"in front of Pebbledash: " + c.instead)}
 		}
 		cmds = append(cmds, cmd)
 	}

@@ -27,7 +27,8 @@ const (
 	// These rates are in collections per second. If the rate exceeds busyRate, the headroom grows. If the rate is
 	// below calmRate, the headroom may shrink.
 	busyRate, calmRate = 4.0, 1.0
-	// busyMarking and calmMarking are like busyRate and calmRate, but in bytes marked per second.
+	// busyMarking and calmMarking are thresholds like busyRate and calmRate. Their unit is the bytes that the
+	// collector marks per second.
 	busyMarking, calmMarking = 64 << 20, 16 << 20
 )
 
@@ -50,8 +51,8 @@ func (p *pacer) look(elapsed time.Duration, collections, live uint64) int {
 	p.elapsed += elapsed
 	p.collections += collections
 	p.live = live
-	// A count of 0 or 1 collections gives no reliable rate, because even a short interval may contain one
-	// by chance.
+	// The rate is reliable only after two or more collections, because even a short interval may contain one
+	// collection by chance.
 	seconds := max(p.elapsed, time.Second).Seconds()
 	rate := float64(p.collections) / seconds
 	most := float64(p.collections+1) / seconds
@@ -63,8 +64,8 @@ func (p *pacer) look(elapsed time.Duration, collections, live uint64) int {
 	case p.collections > 1 && p.elapsed >= calmTime:
 		p.set(p.headroom)
 	}
-	// Without minLiveBytes, a tiny heap would get a huge percentage. If the heap then grew before the next sample, the
-	// headroom would be far too large.
+	// minLiveBytes keeps a tiny heap from getting a huge percentage. Such a percentage would give far too much
+	// headroom if the heap grew before the next sample.
 	return int(max(p.headroom, p.least()) * 100 / max(live, minLiveBytes))
 }
 

@@ -53,7 +53,7 @@ func TestPacer(t *testing.T) {
 	require.Equal(t, 240, look(1, 0, 10*mib))
 }
 
-// paceHeap sets the GC percentage only when its value changes.
+// TestPaceHeap checks that paceHeap sets the GC percentage at the start, and afterwards ignores small changes.
 func TestPaceHeap(t *testing.T) {
 	clk := clock.NewManual(time.Unix(0, 0))
 	ctx, cancel := context.WithCancel(t.Context())

@@ -20,23 +20,25 @@ import (
 
 // newHistoryApply returns the "history apply" command.
 func newHistoryApply(environ []string) *cobra.Command {
-	cmd := newOffline("apply [RESOURCE|OBJECT]...", "Restore declared objects to their state at an earlier moment, through kube-apiserver")
-	cmd.Long = `Puts objects back as they were at a moment, through kube-apiserver. It first shows a plan with a
-reason for each object, and asks for confirmation. It deletes nothing.
+	cmd := newOffline("apply [RESOURCE|OBJECT]...", "Restore Kubernetes objects to an earlier state, through "+
+		"kube-apiserver")
+	cmd.Long = `Restores objects to their state at an earlier time, through kube-apiserver. It first shows a plan
+with a reason for each object, and asks for confirmation. It deletes nothing.
 
     pebbledash history apply -n shop --at="10 minutes ago"
     pebbledash history apply deployments/web -n shop --at=14:05 --yes
 
-It puts back the fields that people have declared with kubectl, Helm, Argo CD, Flux and similar
-tools. Unless you name them, it leaves out objects that belong to a controller or a node, grant
-rights, run once, or name something outside the cluster. A claim comes back with its volume, or not
-at all.`
+It restores the fields that people set with kubectl, Helm, Argo CD, Flux and similar tools. It
+skips the following objects unless you name them: those that belong to a controller or a node,
+those that grant permissions, those that run only once, and those that refer to something outside
+the cluster. A PersistentVolumeClaim is restored only together with its volume.`
 	u := &undoing{cmd: cmd}
 	u.flags.add(cmd, environ)
 	cmd.Flags().BoolVarP(&u.flags.allNamespaces, "all-namespaces", "A", false, "All namespaces, and cluster-wide objects.")
 	at := cmd.Flags().String("at", "", "Moment: "+historyclient.MomentHelp+".")
 	labelled := selectorFlag(cmd)
-	cmd.Flags().StringSliceVar(&u.config.Managers, "managers", nil, "Additional field managers that write on behalf of people, such as your deployment script. * matches any text.")
+	cmd.Flags().StringSliceVar(&u.config.Managers, "managers", nil, "Additional field managers to treat as people "+
+		"rather than controllers, such as your deployment script. Use * as a wildcard.")
 	dryRun := cmd.Flags().Bool("dry-run", false, "Only show the plan.")
 	yes := cmd.Flags().BoolP("yes", "y", false, "Do not ask for confirmation.")
 	cmd.RunE = func(cmd *cobra.Command, args []string) (err error) {
@@ -119,7 +121,7 @@ func (u *undoing) show(out io.Writer, plan *undo.Plan) error {
 		}
 		name, now := nameOf(s.Ref), "now"
 		if s.Before == nil {
-			now = "not there"
+			now = "does not exist"
 		}
 		text, err := objects.Diff(s.Before, s.After, name+"\t"+now, fmt.Sprintf("%s\trevision %d", name, u.history.head.From))
 		if err != nil {
@@ -129,7 +131,7 @@ func (u *undoing) show(out io.Writer, plan *undo.Plan) error {
 			return err
 		}
 	}
-	_, err := fmt.Fprintf(out, "Plan: %d to create, %d to change, %d refused, %d left alone; %d cannot be undone.\n",
+	_, err := fmt.Fprintf(out, "Plan: %d to create, %d to change, %d refused, %d left alone. %d of the planned changes cannot be undone.\n",
 		plan.Count(undo.Create), plan.Count(undo.Update), plan.Count(undo.Refuse), plan.Count(undo.Leave, undo.Follow), risks)
 	return err
 }
@@ -175,7 +177,8 @@ func readLine(ctx context.Context, in io.Reader) (string, error) {
 func (u *undoing) do(plan *undo.Plan) error {
 	stderr := u.cmd.ErrOrStderr()
 	if plan.Count(undo.Update) > 0 {
-		fmt.Fprintf(stderr, "note: the current state of the objects remains in the history at --at=%d\n", u.history.head.To)
+		fmt.Fprintf(stderr, "note: the current state of the objects stays in the history; to return to it, use "+
+			"--at=%d\n", u.history.head.To)
 	}
 	bar := newObjectBar(stderr)
 	defer bar.erase()

@@ -39,9 +39,11 @@ type historyFlags struct {
 func (f *historyFlags) add(cmd *cobra.Command, environ []string) {
 	fs := cmd.Flags()
 	f.environ, f.set = environ, fs
-	fs.StringVarP(&f.namespace, "namespace", "n", "", "Namespace. Defaults to \"default\" if objects or resources are named.")
+	fs.StringVarP(&f.namespace, "namespace", "n", "", "Namespace of the objects. Defaults to \"default\" if you name "+
+		"objects or resources as arguments.")
 	fs.StringVar(&f.etcdPrefix, "etcd-prefix", "/registry", "kube-apiserver's --etcd-prefix.")
-	fs.StringVar(&f.consistency, "consistency", "l", "l (linearizable), or s (serializable) to read the member's local state, even without a quorum.")
+	fs.StringVar(&f.consistency, "consistency", "l", "Read consistency: l (linearizable) or s (serializable). "+
+		"Serializable reads use the member's local state, and work without a quorum.")
 	f.client.add(fs)
 	f.kube.add(fs)
 }
@@ -63,7 +65,7 @@ type target struct {
 	key, end string
 	// namespace, if set, selects only that Namespace object and the objects in the namespace.
 	namespace string
-	// fallback is the target to read if this one has no versions.
+	// fallback is read instead if this target has no versions.
 	fallback *target
 	// isCustom is set if the resource is not built in. The name of such a resource must be looked up.
 	isCustom bool
@@ -96,7 +98,7 @@ func (f *historyFlags) targets(args []string) (all []target, err error) {
 		return nil, usageError{errors.New("--namespace takes one name, and cannot be combined with --all-namespaces")}
 	}
 	if f.consistency != "l" && f.consistency != "s" {
-		return nil, usageError{fmt.Errorf("--consistency must be l or s, not %q", f.consistency)}
+		return nil, usageError{fmt.Errorf("--consistency must be \"l\" (linearizable) or \"s\" (serializable), not %q", f.consistency)}
 	}
 	if len(args) == 0 {
 		if f.namespace == "" && !f.allNamespaces {
@@ -122,7 +124,8 @@ func (f *historyFlags) targets(args []string) (all []target, err error) {
 		}
 		resources, name, isObject := strings.Cut(arg, "/")
 		if isObject && (strings.HasSuffix(arg, "/") || strings.Contains(arg, "//")) {
-			return nil, usageError{fmt.Errorf("%q does not name an object: write deployments/web, or a key that begins with a slash", arg)}
+			return nil, usageError{fmt.Errorf("%q is not an object: use a name such as deployments/web, or a key that "+
+				"begins with a slash", arg)}
 		}
 		if strings.Contains(name, "/") { // resource/namespace/name, as "history changes" prints it
 			all = append(all, ofKey(prefix, keyOf(prefix, arg)))
@@ -186,14 +189,16 @@ func namesOf(args []string) ([]string, error) {
 	for _, name := range names {
 		// "deployment ingress" may mean the deployment called ingress, or all deployments and all ingresses.
 		if path, err := route.PathOf(objects.Resource(name)); err == nil && objects.IsOwn(path) {
-			return nil, usageError{fmt.Errorf("%q may be a name or a resource: write %s/%s for the object, or %s,%s for both resources",
+			return nil, usageError{fmt.Errorf("%q could be an object name or a resource type: use %s/%s to select the "+
+				"object, or %s,%s to select both resource types",
 				name, resource, name, resource, name)}
 		}
 	}
 	return names, nil
 }
 
-// objects returns a target for each resource and name. The name "" selects all objects.
+// objects returns one target for each combination of a resource and a name. An empty name selects all objects
+// of the resource.
 func (f *historyFlags) objects(prefix route.Prefix, resources string, names []string) (all []target, err error) {
 	for resource := range strings.SplitSeq(resources, ",") {
 		path, err := route.PathOf(objects.Resource(resource))
@@ -364,7 +369,8 @@ func (a *askHistory) define(f *historyFlags, t *target) error {
 		t.hasCRD = true // Assume that the user gave the full name, plural.group.
 		return nil
 	case isForbidden(err):
-		return fmt.Errorf("%q is not a built-in resource, and you lack permission to read custom resource definitions: give the full name as plural.group, as in widgets.example.com: %w", t.resource, err)
+		return fmt.Errorf("%q is not a built-in resource, and you are not allowed to read custom resource definitions "+
+			"(use the full name, plural.group, such as widgets.example.com): %w", t.resource, err)
 	case err != nil || len(all) == 0:
 		return err
 	case len(all) > 1:
@@ -411,7 +417,8 @@ func (a *askHistory) definitions(f *historyFlags, name string) (found []objects.
 			return nil
 		})
 	}
-	// A definition is named plural.group, so try that name first. Reading all definitions can be slow.
+	// The name of a CustomResourceDefinition has the form plural.group. If name may have this form, look it up
+	// directly first, because reading all definitions can be slow.
 	if strings.Contains(name, ".") {
 		err = look(strings.ToLower(name))
 	}
@@ -483,7 +490,8 @@ func (a *askHistory) versionsOf(t target, fn func(*historypb.Version) error) (fo
 	}
 }
 
-// settle replaces a.from and a.to by the revisions in the first response, so that later requests read the same range.
+// settle sets a.from and a.to to the revisions that the first response reports. Later requests then read the
+// same range of revisions.
 func (a *askHistory) settle(h *historypb.Head) {
 	if a.head != nil {
 		h.Since, h.SinceTime = max(h.Since, a.head.Since), max(h.SinceTime, a.head.SinceTime)
@@ -505,7 +513,7 @@ func (a *askHistory) coverageNote() string {
 	if h.SinceTime > 0 {
 		text += ", " + formatTime(h.SinceTime)
 	}
-	return text + "; other members may have more (--endpoints)"
+	return text + "; other members may have older history (select one with --endpoints)"
 }
 
 // formatTime formats milliseconds since 1970 as local time.

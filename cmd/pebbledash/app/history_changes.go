@@ -19,8 +19,8 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/terminal"
 )
 
-// formatSummary returns the summary of r, escaped for a terminal. Colour codes break a table's alignment, so put the
-// result in the last column.
+// formatSummary returns the summary of r, escaped for a terminal. In a table, the caller must put the result in
+// the last column, because its colour codes would misalign any later columns.
 func formatSummary(r *historyclient.Record, coloured bool) string {
 	text := printable([]byte(r.Summary()))
 	if !coloured {
@@ -61,8 +61,8 @@ func newHistoryVersions(environ []string) *cobra.Command {
     pebbledash history versions widgets.example.com/w -w yaml`
 	var f historyFlags
 	f.add(cmd, environ)
-	from := cmd.Flags().String("from", "", "Start: "+historyclient.MomentHelp+". Empty for the beginning of the history.")
-	to := cmd.Flags().String("to", "", "End; empty for now.")
+	from := cmd.Flags().String("from", "", "Start of the time range: "+historyclient.MomentHelp+". Defaults to the beginning of the history.")
+	to := cmd.Flags().String("to", "", "End of the time range, in the same format as --from. Defaults to the current time.")
 	wide := wideFlag(cmd)
 	writeOut(cmd, []string{formatTable, formatJSON, formatYAML}, func(cmd *cobra.Command, args []string, format string) error {
 		targets, err := f.targets(args)
@@ -110,7 +110,7 @@ func newHistoryVersions(environ []string) *cobra.Command {
 				fmt.Fprintln(cmd.ErrOrStderr(), "note: "+note)
 			}
 			if !found {
-				return fmt.Errorf("there is no version of %s", &targets[0])
+				return fmt.Errorf("no versions found for %s", &targets[0])
 			}
 			return nil
 		})
@@ -134,13 +134,13 @@ func newHistoryChanges(environ []string) *cobra.Command {
     pebbledash history changes -n shop --from="10 minutes ago"
     pebbledash history changes deployments,configmaps --all-namespaces --from=14:05 --to=14:10
 
-It leaves out status-only changes (--status), and events and leases unless you name
-them.`
+Status-only changes are listed only with --status. Events and leases are listed only if you
+name them.`
 	var f historyFlags
 	f.add(cmd, environ)
-	cmd.Flags().BoolVarP(&f.allNamespaces, "all-namespaces", "A", false, "All namespaces, and cluster-wide objects.")
-	from := cmd.Flags().String("from", "1h", "Start: "+historyclient.MomentHelp+".")
-	to := cmd.Flags().String("to", "", "End; empty for now.")
+	cmd.Flags().BoolVarP(&f.allNamespaces, "all-namespaces", "A", false, "Include all namespaces and cluster-scoped objects.")
+	from := cmd.Flags().String("from", "1h", "Start of the time range: "+historyclient.MomentHelp+".")
+	to := cmd.Flags().String("to", "", "End of the time range, in the same format as --from. Defaults to the current time.")
 	wide := wideFlag(cmd)
 	withStatus := cmd.Flags().Bool("status", false, "Include status-only changes, and writes that changed nothing.")
 	labelled := selectorFlag(cmd)
@@ -183,7 +183,7 @@ them.`
 		}
 		slices.SortStableFunc(all, func(a, b *historyclient.Record) int { return cmp.Compare(a.Revision, b.Revision) })
 		if left > 0 {
-			fmt.Fprintf(cmd.ErrOrStderr(), "note: %d status-only changes are not shown (--status)\n", left)
+			fmt.Fprintf(cmd.ErrOrStderr(), "note: %d status-only changes are not shown; use --status to show them\n", left)
 		}
 		if note := a.coverageNote(); note != "" {
 			fmt.Fprintln(cmd.ErrOrStderr(), "note: "+note)

@@ -14,8 +14,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
-// mayExist reports whether the history has any version of t. It also returns true if the user is not allowed to
-// read t. If it returns false, hint may hold a note to add to the error message.
+// mayExist reports whether the history may have a version of t. It returns true if it finds a version, or if
+// the user is not allowed to read t. When ok is false, hint may hold a note for the caller's error message.
 func (a *askHistory) mayExist(t target) (ok bool, hint string, err error) {
 	ask, errFound := *a, errors.New("found")
 	ask.from, ask.to, ask.onlyChanged, ask.withAuthors = nil, nil, false, false
@@ -35,7 +35,8 @@ func (a *askHistory) mayExist(t target) (ok bool, hint string, err error) {
 func (a *askHistory) checkNames(prefix route.Prefix, targets []target) error {
 	checked := map[string]bool{"": true, "default": true}
 	for _, t := range targets {
-		// An unknown resource may belong to an aggregated API server. Reject it only if it has no objects.
+		// An unknown resource may still be valid, because an aggregated API server may serve it. So reject the
+		// resource only if the history has none of its objects.
 		if path, err := route.PathOf(objects.Resource(t.resource)); err == nil && !t.hasCRD && !objects.IsOwn(path) {
 			all := below(prefix.Join(path) + "/")
 			all.resource = t.resource
@@ -47,8 +48,8 @@ func (a *askHistory) checkNames(prefix route.Prefix, targets []target) error {
 			continue
 		}
 		checked[t.kubeNamespace] = true
-		// The history may still have a namespace's objects after it has dropped the Namespace object. So if that object
-		// is missing, look for any object in the namespace.
+		// The history may drop a Namespace object and still hold objects in that namespace. So if the Namespace
+		// object is missing, look for any object in the namespace.
 		namespace, contents := ofKey(prefix, prefix.Join("namespaces/"+t.kubeNamespace)), below(strings.TrimSuffix(string(prefix), "/")+"/")
 		contents.namespace, contents.kubeNamespace, contents.explicit = t.kubeNamespace, t.kubeNamespace, false
 		namespace.fallback = &contents
@@ -59,8 +60,8 @@ func (a *askHistory) checkNames(prefix route.Prefix, targets []target) error {
 	return nil
 }
 
-// checkObjects writes a note for each named object that is not in the history. It fails if all targets are
-// missing.
+// checkObjects writes a note for each target that names a single object that is not in the history. If all
+// targets are such missing objects, it returns an error instead.
 func (a *askHistory) checkObjects(notes io.Writer, targets []target) error {
 	var missing []string
 	var lastHint string
@@ -83,8 +84,8 @@ func (a *askHistory) checkObjects(notes io.Writer, targets []target) error {
 	return nil
 }
 
-// checkExists checks that the target exists. If it does not, checkExists returns the error passed as missing,
-// with a hint appended.
+// checkExists checks that the target exists. If the target does not exist, checkExists appends a hint to the
+// error argument and returns the result.
 func (a *askHistory) checkExists(t target, missing error) error {
 	ok, hint, err := a.mayExist(t)
 	if ok || err != nil {
@@ -101,7 +102,8 @@ func (e memberError) Unwrap() error { return e.error }
 func (e memberError) Error() string {
 	s := status.Convert(e.error)
 	if s.Code() == codes.OutOfRange && strings.Contains(s.Message(), "future revision") {
-		return "the store has not reached that revision; a number without a unit is a revision, and 10m is ten minutes ago"
+		return "the store has not reached that revision (a number without a unit is read as a revision; for a time, " +
+			"add a unit, as in 10m for ten minutes ago)"
 	}
 	return strings.TrimPrefix(s.Message(), "pebbledash: ")
 }

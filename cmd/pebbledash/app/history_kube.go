@@ -29,7 +29,8 @@ import (
 type kubeFlags struct{ kubeconfig, context string }
 
 func (f *kubeFlags) add(fs *pflag.FlagSet) {
-	fs.StringVar(&f.kubeconfig, "kubeconfig", "", "Kubeconfig of kube-apiserver. Empty for kubectl's: $KUBECONFIG, or ~/.kube/config.")
+	fs.StringVar(&f.kubeconfig, "kubeconfig", "", "Path to the kubeconfig file for connecting to kube-apiserver. "+
+		"Defaults to $KUBECONFIG or ~/.kube/config, as in kubectl.")
 	fs.StringVar(&f.context, "context", "", "Context of the kubeconfig. Empty for the current one.")
 }
 
@@ -52,8 +53,9 @@ func (f *kubeFlags) namespace() (string, error) {
 func (f *kubeFlags) config(warnings io.Writer) (*rest.Config, error) {
 	config, err := f.load().ClientConfig()
 	if clientcmd.IsEmptyConfig(err) {
-		return nil, errors.New("this command goes through kube-apiserver, but there is no kubeconfig: set --kubeconfig or $KUBECONFIG as for kubectl.\n" +
-			"Without kube-apiserver, \"pebbledash history manifests\" with --endpoints prints the objects as they were")
+		return nil, errors.New("this command needs kube-apiserver, but no kubeconfig was found: set --kubeconfig or " +
+			"$KUBECONFIG.\nTo print the old objects without kube-apiserver, run \"pebbledash history manifests\" " +
+			"with --endpoints")
 	}
 	if err != nil {
 		return nil, fmt.Errorf("kubeconfig: %w", err)
@@ -68,8 +70,8 @@ type kubeHistory struct {
 	client rest.Interface
 	params runtime.ParameterCodec
 	prefix route.Prefix
-	// rejectOldMembers makes requests fail at a member that runs an older version of Pebbledash. Such a member
-	// would silently drop the object fields that it does not know.
+	// If rejectOldMembers is set, a request fails if it reaches a member that runs an older version of Pebbledash.
+	// Such a member would otherwise silently drop the object fields that it does not know.
 	rejectOldMembers bool
 }
 
@@ -88,7 +90,8 @@ func newKubeHistory(config *rest.Config, prefix route.Prefix) (*kubeHistory, err
 // versions calls onHead once, and then calls fn for each version in the target.
 func (k *kubeHistory) versions(ctx context.Context, t *target, from, to *historypb.Moment, changed bool, onHead func(*historypb.Head), fn func(*historypb.Version) error) error {
 	if t.resource == "" && t.explicit {
-		return usageError{fmt.Errorf("%s is a key, which kube-apiserver cannot look up: name an object, such as deployments/web, or set --endpoints", t.key)}
+		return usageError{fmt.Errorf("cannot look up the raw key %s through kube-apiserver: name an object, such as "+
+			"deployments/web, or set --endpoints", t.key)}
 	}
 	chosen := fields.Set{}
 	for name, value := range map[string]string{
@@ -99,7 +102,7 @@ func (k *kubeHistory) versions(ctx context.Context, t *target, from, to *history
 			chosen[name] = value
 		}
 	}
-	if k.rejectOldMembers { // Older members reject a selector with this field.
+	if k.rejectOldMembers { // Older members reject a selector that contains FieldChanged.
 		chosen[v1alpha1.FieldChanged] = strconv.FormatBool(changed)
 	}
 	options := metav1.ListOptions{FieldSelector: chosen.AsSelector().String()}

@@ -88,8 +88,8 @@ func (u *undoing) planOnce(prefix route.Prefix) (*undo.Plan, error) {
 	return plan, plan.Resolve(u.cmd.Context(), func(done, total int) { bar.set("asking kube-apiserver", done, total) })
 }
 
-// checkSelection returns an error if the selection matched no object at the requested moment. This distinguishes a
-// typo from a selection without changes.
+// checkSelection returns an error if the selection matched no object at the requested moment. This lets the
+// user tell a mistyped selection from one whose objects simply have not changed.
 func (u *undoing) checkSelection() error {
 	ask, found := *u.history, errors.New("found")
 	ask.to, ask.onlyChanged = ask.from, false
@@ -119,7 +119,7 @@ func (u *undoing) checkCluster(prefix route.Prefix) error {
 		ask := *u.history
 		err = ask.versions(exactly(prefix.Join("namespaces/"+metav1.NamespaceSystem)), func(v *historypb.Version) error {
 			if stored, err := objects.Decode(v.Value); err == nil && stored.GetUID() != live.GetUID() {
-				return errors.New(`the kubeconfig and --endpoints belong to different clusters; check --context, or copy objects with "history manifests"`)
+				return errors.New(`the kubeconfig and --endpoints point to different clusters; check --context (to copy objects between clusters, use "history manifests")`)
 			}
 			return nil
 		})

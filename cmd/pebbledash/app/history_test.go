@@ -117,7 +117,8 @@ func words(line string) (all []string) {
 	return all
 }
 
-// keyOf accepts the names that "history changes" prints, and kubectl's names of resources.
+// TestKeyOf checks that keyOf accepts both kubectl's resource names and the names that the "history changes"
+// command prints.
 func TestKeyOf(t *testing.T) {
 	prefix, err := route.ParsePrefix("/registry")
 	require.NoError(t, err)

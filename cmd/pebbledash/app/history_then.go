@@ -23,16 +23,16 @@ import (
 // newHistoryDiff returns the "history diff" command.
 func newHistoryDiff(environ []string) *cobra.Command {
 	cmd := newOffline("diff [RESOURCE|OBJECT]...", "Show how objects differ between two moments, as a diff of YAML")
-	cmd.Long = `Shows how objects differ between two moments. For the data of Secrets it shows only whether it
-differs.
+	cmd.Long = `Shows how objects differ between two moments. For Secrets, it shows whether the data changed, but
+not the data itself.
 
     pebbledash history diff deployments/web -n shop --from="10 minutes ago"
     pebbledash history diff -n shop --from=14:05 --to=14:10`
 	var f historyFlags
 	f.add(cmd, environ)
 	cmd.Flags().BoolVarP(&f.allNamespaces, "all-namespaces", "A", false, "All namespaces, and cluster-wide objects.")
-	from := cmd.Flags().String("from", "1h", "Start: "+historyclient.MomentHelp+".")
-	to := cmd.Flags().String("to", "", "End; empty for now.")
+	from := cmd.Flags().String("from", "1h", "Start of the time range: "+historyclient.MomentHelp+".")
+	to := cmd.Flags().String("to", "", "End of the time range, in the same format as --from. Defaults to the current time.")
 	labelled := selectorFlag(cmd)
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		targets, selector, err := f.selection(args, *labelled)
@@ -134,7 +134,7 @@ func writeDiff(out io.Writer, text string, coloured bool) error {
 
 func (d *differ) title(name string, v *historypb.Version, at int64) string {
 	if v == nil || v.Deleted {
-		return fmt.Sprintf("%s\tat revision %d: not there", name, at)
+		return fmt.Sprintf("%s\tdid not exist at revision %d", name, at)
 	}
 	return fmt.Sprintf("%s\trevision %d, %s", name, v.Revision, formatTime(v.Time))
 }
@@ -166,15 +166,15 @@ func diffLine(line string, coloured bool) string {
 // newHistoryManifests returns the "history manifests" command.
 func newHistoryManifests(environ []string) *cobra.Command {
 	cmd := newOffline("manifests [RESOURCE|OBJECT]...", "Print objects as they were at a moment, as manifests for kubectl apply")
-	cmd.Long = `Prints objects as they were at a moment, in an order in which kubectl can apply them. It leaves
-out fields that the server sets, and objects that controllers create, unless you name the object.
-To undo an accident use "history apply", which checks much more.
+	cmd.Long = `Prints objects as they were at a given time, ordered so that kubectl can apply them. Fields that the
+server sets are omitted. Objects that controllers create are omitted too, unless you name them.
+To undo an accident, use "history apply", which runs many more checks.
 
     pebbledash history manifests -n shop --at="10 minutes ago" > shop.yaml
     pebbledash history manifests configmaps/settings -n shop --at=14:05`
 	var f historyFlags
 	f.add(cmd, environ)
-	cmd.Flags().BoolVarP(&f.allNamespaces, "all-namespaces", "A", false, "All namespaces, and cluster-wide objects.")
+	cmd.Flags().BoolVarP(&f.allNamespaces, "all-namespaces", "A", false, "Include objects from all namespaces, and cluster-scoped objects.")
 	at := cmd.Flags().String("at", "now", "Moment: "+historyclient.MomentHelp+".")
 	labelled := selectorFlag(cmd)
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
@@ -234,13 +234,14 @@ func (a *askHistory) objectsAtMoment(targets []target, selector labels.Selector)
 			obj, err := objects.Decode(v.Value)
 			switch {
 			case err != nil && !t.explicit && errors.Is(err, objects.ErrNoObject):
-				// Skip values that are not objects, such as those that kube-apiservers store to coordinate with each
-				// other.
+				// Skip values that are not objects. For example, kube-apiservers use such values to coordinate with
+				// each other.
 			case err != nil:
 				unreadable = append(unreadable, fmt.Sprintf("%s: %v", printable(v.Key), err))
 			case matches(selector, obj) && t.shouldPrint(obj):
 				if losses := objects.Losses(v.Value); len(losses) > 0 {
-					unreadable = append(unreadable, fmt.Sprintf("%s: a part of it would be lost: %s", printable(v.Key), losses[0].Reason))
+					unreadable = append(unreadable, fmt.Sprintf("%s: cannot be printed as a manifest without losing "+
+						"data: %s", printable(v.Key), losses[0].Reason))
 				} else {
 					all = append(all, obj)
 				}
@@ -248,7 +249,7 @@ func (a *askHistory) objectsAtMoment(targets []target, selector labels.Selector)
 			return nil
 		})
 		if note := a.coverageNote(); err == nil && note != "" {
-			err = errors.New(note) // The object may have existed before the history begins.
+			err = errors.New(note) // The object may be older than the history.
 		}
 		if err != nil {
 			return nil, nil, err

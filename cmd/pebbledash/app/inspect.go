@@ -91,7 +91,8 @@ func noteUnapplied(w io.Writer, dir *inspect.Dir) error {
 	if len(behind) == 0 {
 		return nil
 	}
-	_, err = fmt.Fprintf(w, "note: the member did not stop cleanly, so the state lacks the last entries of the logs (%s): start the member and stop it again to apply the committed entries\n",
+	_, err = fmt.Fprintf(w, "note: the member did not stop cleanly, so some raft log entries are not applied yet "+
+		"(entries per group: %s); to apply the committed entries, start the member and stop it again\n",
 		strings.Join(behind, ", "))
 	return err
 }

@@ -34,8 +34,8 @@ func newHistory(environ []string) *cobra.Command {
 			return errors.Join(err, w.flush())
 		})
 	cmd.Long = `Shows what changed, when and by whom, even after compactions, and restores earlier versions of objects.
-The commands below ask a running member. With a data directory and a key it prints every version
-of the key that a stopped member has.`
+The commands below query a running member. To read a stopped member instead, pass its data directory
+and a key: this prints every stored version of that key.`
 	args, run := cmd.Args, cmd.RunE
 	cmd.Args = func(cmd *cobra.Command, given []string) error {
 		if len(given) == 0 {

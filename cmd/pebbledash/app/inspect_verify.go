@@ -20,9 +20,10 @@ func newVerify() *cobra.Command {
 		func(cmd *cobra.Command, dir *inspect.Dir, out io.Writer, _ string, args []string) error {
 			return verify(cmd.Context(), dir, out, args[0])
 		})
-	cmd.Long = `Reads a stopped member's whole data directory. It checks the checksums of all tables, and
-compares versions of keys, the index of revisions, leases, counters, the logs and the state
-with each other, and reads the history. It changes nothing. The exit code is 1 if anything is damaged.`
+	cmd.Long = `Reads the whole data directory of a stopped member, including the history, and changes nothing.
+It verifies the checksums of all tables. It also checks that the key versions, the revision index,
+the leases, the counters, the raft logs and the applied state are consistent with each other.
+The exit code is 1 if anything is damaged.`
 	return cmd
 }
 
@@ -47,13 +48,13 @@ func verify(ctx context.Context, dir *inspect.Dir, out io.Writer, path string) e
 		}
 	}, func(v inspect.Verified) {
 		if more := of[v.Name] - maxDamage; more > 0 {
-			line("damaged: group %s: and %d more", v.Name, more)
+			line("damaged: group %s: %d more problems are not shown", v.Name, more)
 		}
 		state := "ok"
 		if v.Damaged > 0 {
 			state = "damaged"
 		}
-		line("group %s: %d keys, %d versions, %d bytes at revision %d; entries %d to %d of the log, %d not applied: %s",
+		line("group %s: %d keys, %d versions, %d bytes at revision %d; log entries %d to %d (%d not applied); status: %s",
 			v.Name, v.Rows.Keys, v.Rows.Versions, v.Rows.Bytes, v.Revision, v.First, v.Last, v.Unapplied(), state)
 	})
 	if err != nil {

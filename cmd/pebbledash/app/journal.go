@@ -39,7 +39,7 @@ type journalWriter struct {
 // journal fails later, lines are written to fallback.
 func newJournalHandler(cfg options.LogConfig, fallback io.Writer) (*journalHandler, error) {
 	if !journal.Enabled() {
-		return nil, errors.New("cannot open log: --log-outputs=systemd/journal: the journal is not available")
+		return nil, errors.New("cannot use --log-outputs=systemd/journal: the systemd journal is not available")
 	}
 	return journalTo(cfg, journal.Send, fallback), nil
 }

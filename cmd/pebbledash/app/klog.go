@@ -13,13 +13,14 @@ import (
 // the whole process.
 func routeKlog(logger *slog.Logger) {
 	klog.SetSlogLogger(slog.New(libraryHandler{logger.Handler()}))
-	// Lower gRPC's errors to debug level, because they include mistakes of clients.
+	// Log gRPC's errors at debug level, because some of them only report a client's mistake. libraryHandler lowers
+	// LevelInfo to debug.
 	errs := slog.NewLogLogger(libraryHandler{logger.Handler()}, slog.LevelInfo)
 	grpclog.SetLoggerV2(grpclog.NewLoggerV2(io.Discard, io.Discard, errs.Writer()))
 }
 
-// Quiet discards gRPC's log, because subcommands report their own errors. If the server starts, Run sends gRPC's log to
-// the member's logger instead.
+// Quiet discards gRPC's log, because subcommands report their own errors. When the program runs as a server,
+// Run later redirects gRPC's log to the member's logger.
 func Quiet() {
 	grpclog.SetLoggerV2(grpclog.NewLoggerV2(io.Discard, io.Discard, io.Discard))
 }

@@ -42,7 +42,7 @@ func listen(urls []url.URL, tlsConfig *tls.Config) ([]Listener, error) {
 		l, err := listenOne(u)
 		if err != nil {
 			if errors.Is(err, syscall.EADDRINUSE) {
-				err = fmt.Errorf("stop the process that uses this address, or choose another one: %w", err)
+				err = fmt.Errorf("%w; stop the process that uses this address, or choose another address", err)
 			}
 			return nil, errors.Join(fmt.Errorf("cannot listen on %s: %w", u.String(), err), closeAll(opened))
 		}

@@ -25,7 +25,7 @@ func TestListenUnix(t *testing.T) {
 	require.NoError(t, err, "the socket in use must stay open")
 	conn.Close()
 
-	// A process that is killed leaves its socket behind.
+	// Simulate a killed process, which leaves its socket file behind.
 	require.NoError(t, closeAll(first))
 	killed, err := net.ListenUnix("unix", &net.UnixAddr{Name: path, Net: "unix"})
 	require.NoError(t, err)

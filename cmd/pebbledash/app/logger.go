@@ -40,8 +40,8 @@ func newLogger(cfg options.LogConfig, stdout, stderr io.Writer) (*slog.Logger, i
 				return nil, nil, errors.Join(fmt.Errorf("cannot open log: %w", err), files.Close())
 			}
 			if cfg.Rotation != nil {
-				// lumberjack opens the file by itself, but only at the first write. So the OpenFile call above is
-				// needed to detect a bad path at startup.
+				// lumberjack opens the file itself, but not until the first write. The OpenFile call above is still
+				// needed, to detect a bad path at startup.
 				r := rotated(output, cfg.Rotation)
 				files, writers = append(files, f, r), append(writers, r)
 				break
@@ -145,8 +145,9 @@ func newPersonHandler(w io.Writer, level slog.Level) *personHandler {
 			// Drop the built-in level and message: personHandler.Handle prints them at the start of the line.
 			ReplaceAttr: func(groups []string, a slog.Attr) slog.Attr {
 				_, isLevel := a.Value.Any().(slog.Level)
-				// personHandler.Handle clears the record's built-in message and time. So an attribute named "time", or
-				// a non-empty one named "msg", comes from the caller and must be kept.
+				// personHandler.Handle clears the record's built-in message and time. So the built-in message is an
+				// empty "msg" attribute. A non-empty "msg", or any "time" attribute, comes from the caller and must be
+				// kept.
 				isMessage := a.Key == slog.MessageKey && a.Value.Kind() == slog.KindString && a.Value.String() == ""
 				if len(groups) == 0 && (a.Key == slog.LevelKey && isLevel || isMessage) {
 					return slog.Attr{}

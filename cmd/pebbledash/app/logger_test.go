@@ -95,7 +95,7 @@ func TestJournal(t *testing.T) {
 
 	if !journal.Enabled() {
 		_, _, err := newLogger(options.LogConfig{Outputs: []string{options.LogOutputJournal}}, io.Discard, io.Discard)
-		require.ErrorContains(t, err, "the journal is not available")
+		require.ErrorContains(t, err, "the systemd journal is not available")
 	}
 }
 

@@ -16,7 +16,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// manyProcessors is a threshold: GOMAXPROCS is doubled only on machines with fewer processors.
+// manyProcessors is the smallest number of processors for which GOMAXPROCS is not doubled.
 const manyProcessors = 8
 
 // shareProcessors doubles GOMAXPROCS on a machine with few processors. An explicit GOMAXPROCS variable takes
@@ -54,9 +54,9 @@ func threads(processors, goDefault int, given bool) (n int, why string) {
 		// The kernel switches threads much sooner, so extra threads shorten the wait of other goroutines.
 		n = 2 * goDefault
 		if n+1 >= minCalmThreads {
-			n++ // for calmMonitor
+			n++ // an extra thread for the goroutine that calmMonitor starts
 		}
-		return n, "extra threads reduce latency on few processors"
+		return n, "extra threads reduce latency when there are few processors"
 	}
 	return goDefault, "one thread per processor"
 }
@@ -69,8 +69,8 @@ const (
 	memTableShare = 64
 	minCacheMiB   = 8
 	minTableMiB   = 4
-	// memTables is the peak number of memtables, each of size --memtable-mib. The state has up to two. A raft log that
-	// is still stored in Pebble adds four.
+	// memTables is the peak number of memtables, each of size --memtable-mib. The state database has up to two. If
+	// the raft log is still stored in Pebble (the older format), its database has up to four more.
 	memTables = 6
 	// 1/spareShare of the memory limit is reserved for stacks, code and kernel memory.
 	spareShare = 10
@@ -91,7 +91,7 @@ func useMemory(c *options.CompletedConfig, logger *slog.Logger) {
 		return
 	}
 	heap := fitMemory(c, limit)
-	why := "the rest of the control group's limit"
+	why := "the heap gets the remainder of the cgroup memory limit"
 	if os.Getenv("GOMEMLIMIT") != "" {
 		heap, why = debug.SetMemoryLimit(-1), "GOMEMLIMIT is set"
 	} else {

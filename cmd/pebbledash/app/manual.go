@@ -94,8 +94,9 @@ func (m *manual) write(root *cobra.Command, sections cliflag.NamedFlagSets) {
 	m.macro("SH", "COMMANDS")
 	m.commands(root)
 	m.macro("SH", "EXIT STATUS")
-	m.text(fmt.Sprintf("0 after SIGTERM, or if the member was removed from its cluster; %d if flags or variables "+
-		"are wrong, so that another start would fail too; %d after any other failure.", exitUsage, exitFailed))
+	m.text(fmt.Sprintf("The status is 0 after SIGTERM, or if the member was removed from its cluster. It is %d if "+
+		"flags or environment variables are invalid, in which case a restart would fail too. It is %d after any "+
+		"other failure.", exitUsage, exitFailed))
 	m.macro("SH", "SEE ALSO")
 	m.text("etcdctl(1), https://github.com/pebbledash/pebbledash")
 }

@@ -125,7 +125,8 @@ func TestInitialCorruptCheck(t *testing.T) {
 		before, _, _ := strings.Cut(p.log.String(), "ready to serve client requests")
 		require.Contains(t, before, "compared with the other members")
 	})
-	// The comparison is slow for a large store. Stopping the member in the meantime is not a failure.
+	// For a large store, the comparison with the other members is slow. If the member is stopped during the
+	// comparison, it must not report a failure.
 	t.Run("stopped", func(t *testing.T) {
 		stopped := errors.New("stopped")
 		run := func(ctx context.Context, cfg *options.CompletedConfig) error {

@@ -36,7 +36,7 @@ func (cs *certificates) register(reg prometheus.Registerer) {
 	for side, files := range map[string]*serving.TLS{"clients": cs.clients, "members": cs.members} {
 		promauto.With(reg).NewGaugeFunc(prometheus.GaugeOpts{
 			Namespace: "pebbledash", Subsystem: "serving", Name: "certificate_expiration_timestamp_seconds",
-			Help:        "Earliest expiry time of the certificates used for clients or for other members; +Inf if there is none.",
+			Help:        "Time at which the first certificate for client or peer connections expires; +Inf if no certificate is in use.",
 			ConstLabels: prometheus.Labels{"side": side},
 		}, func() float64 {
 			first, shown := files.Expiration()
@@ -69,7 +69,7 @@ func fileLimit() float64 {
 // disabled.
 func operatorsConnections(s *operators.Server) prometheus.Collector {
 	return prometheus.NewGaugeFunc(prometheus.GaugeOpts{
-		Name: "pebbledash_operators_connections", Help: "Open connections of --listen-operators-urls.",
+		Name: "pebbledash_operators_connections", Help: "Number of open connections to --listen-operators-urls.",
 	}, func() float64 {
 		if s == nil {
 			return 0

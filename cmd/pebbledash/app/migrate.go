@@ -35,10 +35,11 @@ func (f *sideFlags) add(fs *pflag.FlagSet, side, what, fallback string) {
 		urls = []string{fallback}
 	}
 	options.ListVar(fs, &f.urls, side, urls, "Client URLs of "+what+", comma-separated. If one fails, the next is used.")
-	fs.StringVar(&f.caFile, side+"-cacert", "", "Certificate authorities that verify the server of --"+side+"; empty for the system's.")
+	fs.StringVar(&f.caFile, side+"-cacert", "", "File with the CA certificates used to verify the server certificate of --"+side+". If "+
+		"empty, the system's certificate authorities are used.")
 	fs.StringVar(&f.certFile, side+"-cert", "", "Client certificate for --"+side+".")
 	fs.StringVar(&f.keyFile, side+"-key", "", "Key of --"+side+"-cert.")
-	fs.BoolVar(&f.insecureSkipVerify, side+"-insecure-skip-tls-verify", false, "Do not verify the server of --"+side+".")
+	fs.BoolVar(&f.insecureSkipVerify, side+"-insecure-skip-tls-verify", false, "Do not verify the server certificate of --"+side+".")
 	fs.StringVar(&f.user, side+"-user", "", "Administrator of the --"+side+" cluster, as name:password. Required if authentication is enabled.")
 }
 
@@ -54,7 +55,7 @@ func (f *sideFlags) endpoint() (migrate.Endpoint, error) {
 	if f.caFile != "" {
 		var err error
 		if e.TLS.RootCAs, err = pemfile.Authorities(f.caFile); err != nil {
-			return e, fmt.Errorf("--%s-cacert: %w", f.side, err)
+			return e, fmt.Errorf("cannot load --%s-cacert: %w", f.side, err)
 		}
 	}
 	if f.certFile != "" || f.keyFile != "" {
@@ -77,7 +78,8 @@ type migrateFlags struct {
 func (f *migrateFlags) add(fs *pflag.FlagSet) {
 	f.from.add(fs, "from", "the cluster to migrate", "")
 	f.to.add(fs, "to", "the Pebbledash to migrate to", "http://127.0.0.1:2379")
-	fs.StringVar(&f.workDir, "work-dir", ".", "Directory for a snapshot of the old cluster, and for changes that arrive while it is copied. The files are deleted at the end.")
+	fs.StringVar(&f.workDir, "work-dir", ".", "Directory for temporary files: the old cluster's snapshot, and changes "+
+		"that arrive during the copy. The files are deleted at the end.")
 }
 
 func (f *migrateFlags) config(cmd *cobra.Command) (cfg migrate.Config, show *migrateProgress, err error) {
@@ -95,12 +97,12 @@ func (f *migrateFlags) config(cmd *cobra.Command) (cfg migrate.Config, show *mig
 // newMigrateCommand returns the command "migrate".
 func newMigrateCommand() *cobra.Command {
 	cmd := newOffline("migrate", "Move a running etcd or Pebbledash into an empty, running Pebbledash")
-	cmd.Long = `Copies a live cluster into an empty, running Pebbledash and keeps both in step: all
-keys with their revisions, the history since the last compaction, and leases. It runs
-until you stop it. Run it again to continue.
+	cmd.Long = `Copies a live cluster into an empty, running Pebbledash cluster and keeps the copy in
+sync. It copies all keys with their revisions, the history since the last compaction,
+and leases. It runs until you stop it. Run it again to continue.
 
-When both are in step, stop the clients that write to the old cluster, run "pebbledash
-migrate finish" with the same flags, and point the clients to the new cluster.`
+When it reports "in step", stop the clients that write to the old cluster, run
+"pebbledash migrate finish" with the same flags, and point the clients to the new cluster.`
 	cmd.Args = noArguments
 	var f migrateFlags
 	f.add(cmd.Flags())
@@ -126,14 +128,17 @@ migrate finish" with the same flags, and point the clients to the new cluster.`
 
 func newMigrateFinish() *cobra.Command {
 	cmd := newOffline("finish", "Compare the two clusters, and end the migration")
-	cmd.Long = `Waits until the new cluster has every change of the old one, compares all versions of
-keys and all leases, copies the users, and ends the migration. Then the new cluster
-accepts writes. It fails if the old cluster still receives writes, or if the data takes
-over 90% of a quota of the new one. Expiring leases do not count as writes.`
+	cmd.Long = `Waits until the new cluster has received every change from the old cluster. Then it compares all
+key versions and leases, copies the users, and ends the migration. After that, the new cluster
+accepts writes.
+
+The command fails if the old cluster still receives writes; expiring leases do not count as writes.
+It also fails if the data uses more than 90% of any quota in the new cluster.`
 	cmd.Args = noArguments
 	var f migrateFlags
 	f.add(cmd.Flags())
-	cmd.Flags().BoolVar(&f.force, "force", false, "Finish even if the old cluster still receives writes. Those that are not mirrored by then are lost.")
+	cmd.Flags().BoolVar(&f.force, "force", false, "Finish even if the old cluster is still receiving writes. Writes "+
+		"that have not been copied yet are lost.")
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		cfg, show, err := f.config(cmd)
 		if err != nil {
@@ -149,7 +154,9 @@ over 90% of a quota of the new one. Expiring leases do not count as writes.`
 			users = "users and roles were copied"
 		}
 		_, err = fmt.Fprintf(cmd.OutOrStdout(),
-			"finished: both clusters are at revision %d, compacted at %d, with hash %x at revision %d and %d leases; %s\npoint the clients to %s now (kube-apiserver: --etcd-servers), and do not switch them back\n",
+			"finished: both clusters are at revision %d (compacted at %d), have hash %x at revision %d, and hold %d "+
+				"leases; %s\npoint the clients to %s now (kube-apiserver: --etcd-servers), and do not switch them "+
+				"back\n",
 			done.Revision, done.Compacted, done.Hash, done.Compared, done.Leases, users, strings.Join(f.to.urls, ","))
 		if done.Lost > 0 {
 			return errors.Join(err, fmt.Errorf("the old cluster received writes after the comparison: %d revisions are lost", done.Lost))
@@ -167,7 +174,7 @@ func newMigrateAsk(use, short string, request func(context.Context, migrate.Endp
 	cmd := newOffline(use, short)
 	cmd.Args = noArguments
 	var to sideFlags
-	to.add(cmd.Flags(), "to", "the Pebbledash to ask", "http://127.0.0.1:2379")
+	to.add(cmd.Flags(), "to", "the destination Pebbledash cluster", "http://127.0.0.1:2379")
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		e, err := to.endpoint()
 		if err != nil {
@@ -194,7 +201,7 @@ func newMigrateStatus() *cobra.Command {
 		from := fmt.Sprintf("%s (cluster %s)", st.GetSource().GetName(), member.FormatID(st.GetSource().GetClusterId()))
 		switch {
 		case st.On:
-			text := fmt.Sprintf("a migration from %s is on; at revision %d, compacted at %d", from, st.Header.Revision, st.CompactRevision)
+			text := fmt.Sprintf("a migration from %s is in progress; this cluster is at revision %d, compacted at %d", from, st.Header.Revision, st.CompactRevision)
 			if st.NoRoom != "" {
 				text += "\ncannot finish: " + st.NoRoom
 			}
@@ -208,7 +215,7 @@ func newMigrateStatus() *cobra.Command {
 
 func newMigrateAbort() *cobra.Command {
 	return newMigrateAsk("abort", "Abort a migration. The new cluster keeps the data copied so far", func(ctx context.Context, to migrate.Endpoint) (string, error) {
-		return "the migration was aborted; empty the new cluster before you start another", migrate.Abort(ctx, to)
+		return "the migration was aborted; empty the new cluster before you start another migration", migrate.Abort(ctx, to)
 	})
 }
 
@@ -246,7 +253,7 @@ func (p *migrateProgress) report(now migrate.Progress) {
 		of = 0
 		text += fmt.Sprintf(" at revision %d, lag 0 revisions / %d ms", now.Revision, now.Lag.Milliseconds())
 		if now.NoRoom != "" {
-			text = fmt.Sprintf("cannot finish at revision %d: %s", now.Revision, now.NoRoom)
+			text = fmt.Sprintf("cannot finish the migration (now at revision %d): %s", now.Revision, now.NoRoom)
 		} else if p.hint != "" {
 			text += "; " + p.hint
 		}

@@ -45,7 +45,8 @@ type joined struct {
 	operators *operators.Server
 	audit     audit
 	traces    *traces
-	// atomicGateway is a copy of the gateway pointer, for callbacks that may run before the gateway exists.
+	// atomicGateway holds the same pointer as the gateway field. Callbacks use it, because they may run before
+	// the gateway exists.
 	atomicGateway atomic.Pointer[gateway.Server]
 	search        *search.Searcher
 	// checkup is nil until the member is open.

@@ -30,7 +30,8 @@ const (
 	// A progress bar is between minBarWidth and maxBarWidth columns wide.
 	minBarWidth = 10
 	maxBarWidth = 30
-	// barTextWidth columns are reserved for the text, so that the bar keeps its width when the numbers change.
+	// barTextWidth is the number of columns reserved for the text. It is fixed, so that the bar keeps its width
+	// when the numbers change.
 	barTextWidth = 52
 	// A terminal is redrawn every barInterval. Other outputs get a new line every lineInterval.
 	barInterval  = 100 * time.Millisecond

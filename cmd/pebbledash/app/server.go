@@ -235,8 +235,8 @@ func (r *runner) serve(ctx context.Context, env *Env, srv server) error {
 	r.notify(env.Logger, "STOPPING=1")
 	stopCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), stopGrace)
 	defer cancel()
-	// Enforce stopLimit here too. Main enforces it only after a signal, so a shutdown after a failure could otherwise
-	// hang forever.
+	// Enforce stopLimit here too, because Main enforces it only after a signal. Otherwise a shutdown that is caused
+	// by a failure could hang forever.
 	err := withStopLimit(stopCtx, r.clock, func() error { return errors.Join(srv.Stop(stopCtx), <-served) })
 	env.Logger.Info("stopped")
 	if errors.Is(err, failure) {

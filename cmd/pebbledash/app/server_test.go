@@ -62,7 +62,8 @@ func (s *fakeServer) Serve() error {
 func (s *fakeServer) Ready() <-chan struct{} { return s.ready }
 
 func (s *fakeServer) Stop(ctx context.Context) error {
-	// The deadline may already have passed on a busy machine, but the context must not be canceled.
+	// The context must have a deadline, and must not be canceled. Accept a deadline that has passed, which can
+	// happen on a busy machine.
 	if _, ok := ctx.Deadline(); !ok || errors.Is(ctx.Err(), context.Canceled) {
 		return errors.New("the context of Stop is canceled or has no deadline")
 	}
@@ -70,7 +71,7 @@ func (s *fakeServer) Stop(ctx context.Context) error {
 	return s.stopErr
 }
 
-// lockedBuffer may be read while it is written to.
+// lockedBuffer is a buffer that is safe for concurrent reads and writes.
 type lockedBuffer struct {
 	mu sync.Mutex
 	b  bytes.Buffer
@@ -249,9 +250,9 @@ func TestRunDoesNotStart(t *testing.T) {
 		args []string
 		want string
 	}{
-		{"port in use", []string{"--listen-metrics-urls=http://" + taken.Addr().String()}, "stop the process that uses this address, or choose another one"},
+		{"port in use", []string{"--listen-metrics-urls=http://" + taken.Addr().String()}, "stop the process that uses this address, or choose another address"},
 		{"no directory", []string{"--data-dir=" + file}, "--data-dir: stat "},
-		{"a directory of others", []string{"--data-dir=" + crowded, "--auto-tls"}, "--data-dir: " + crowded + " is full of other files ("},
+		{"a directory of others", []string{"--data-dir=" + crowded, "--auto-tls"}, "--data-dir: " + crowded + " contains many unrelated files ("},
 		{"no cluster to join", []string{"--initial-cluster-state=existing"}, "--initial-cluster names only this member"},
 		{
 			"URLs of others",
@@ -295,7 +296,8 @@ func TestRunExistingMember(t *testing.T) {
 	}
 }
 
-// A new member may join a cluster. The URLs of the other members are not checked.
+// A new member may be configured to join an existing cluster. prepareDataDir does not check the URLs of the
+// other members.
 func TestRunJoiningMember(t *testing.T) {
 	cfg := testConfig(t, "--initial-cluster-state=existing",
 		"--initial-cluster=default=http://10.0.0.1:2380,a=http://10.0.0.2:2380")

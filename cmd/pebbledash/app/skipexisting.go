@@ -21,7 +21,9 @@ const restoringSuffix = ".restoring"
 func addSkipExisting(cmd *cobra.Command) {
 	flags, restore := cmd.Flags(), cmd.RunE
 	skip := flags.Bool("skip-existing", false,
-		"Do nothing if --data-dir already holds a member; useful in an init container. Otherwise restore into ${data-dir}"+restoringSuffix+" and rename it.")
+		"Do nothing if --data-dir already holds a member's data; useful in an init container. Otherwise restore into "+
+			"the temporary directory ${data-dir}"+restoringSuffix+" "+
+			"and then rename that directory to --data-dir.")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		if !*skip {
 			return restore(cmd, args)
@@ -32,20 +34,21 @@ func addSkipExisting(cmd *cobra.Command) {
 			return fmt.Errorf("--data-dir: %w", err)
 		}
 		if holds {
-			_, err := fmt.Fprintf(cmd.OutOrStdout(), "%s holds a member: nothing is restored\n", dir)
+			_, err := fmt.Fprintf(cmd.OutOrStdout(), "skipping the restore: %s already contains a member's data\n", dir)
 			return err
 		}
 		if below, err := filepath.Rel(dir, flags.Lookup("wal-dir").Value.String()); err == nil && filepath.IsLocal(below) {
-			_ = flags.Set("wal-dir", "") // The flag has no effect, and its path would not be below the staging directory.
+			_ = flags.Set("wal-dir", "") // It has no effect, and would fail validation against the staging directory.
 		}
 		// If dir is a symbolic link, keep the link and restore into its target. The target may be on another disk.
 		if info, err := os.Lstat(dir); err == nil && info.Mode()&fs.ModeSymlink != 0 {
 			if dir, err = filepath.EvalSymlinks(dir); err != nil {
-				return fmt.Errorf("--data-dir is a broken link: %w", err)
+				return fmt.Errorf("--data-dir is a broken symbolic link: %w", err)
 			}
 		}
 		if err := os.Remove(dir); err != nil && !errors.Is(err, fs.ErrNotExist) {
-			return fmt.Errorf("--skip-existing needs a --data-dir that is missing or empty, and not a mount point: %w", err)
+			return fmt.Errorf("--skip-existing cannot replace --data-dir; if it exists, it must be an empty directory "+
+				"and not a mount point: %w", err)
 		}
 		// Restore into a staging directory, so that an interrupted restore is not mistaken for an existing member.
 		staging := dir + restoringSuffix

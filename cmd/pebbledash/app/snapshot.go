@@ -42,8 +42,8 @@ func refuseOthers(cmd *cobra.Command, hint string) {
 		if len(args) == 0 || args[0] == "help" {
 			return cmd.Help()
 		}
-		// Report an unknown subcommand as an error. By default cobra would print the help and exit with 0, so a script
-		// would think that a command such as "snapshot save" had worked.
+		// Report an unknown subcommand as an error. By default cobra would print the help and exit with 0. A script
+		// that ran "snapshot save", for example, would then assume that the command had worked.
 		return usageError{fmt.Errorf("%s has no command %q; %s", cmd.CommandPath(), args[0], hint)}
 	}
 }
@@ -165,12 +165,13 @@ type restoreFlags struct {
 
 func (f *restoreFlags) add(fs *pflag.FlagSet) {
 	fs.StringVar(&f.dataDir, "data-dir", "", "Data directory to create. It must be missing or empty. (default ${name}.etcd)")
-	fs.StringVar(&f.walDir, "wal-dir", "", "Must be below --data-dir, which always contains the log.")
+	fs.StringVar(&f.walDir, "wal-dir", "", "No effect: the raft log is always stored in --data-dir. If set, it must be "+
+		"a path inside --data-dir.")
 	fs.StringVar(&f.cluster, "initial-cluster", "default=http://localhost:2380", "Members of the new cluster, as name=url,name=url.")
 	fs.StringVar(&f.token, "initial-cluster-token", "etcd-cluster", "Name of the cluster; distinguishes clusters that were started with the same URLs.")
 	fs.StringVar(&f.peerURLs, "initial-advertise-peer-urls", "http://localhost:2380", "URLs at which other members reach this one.")
 	fs.StringVar(&f.name, "name", "default", "Name of this member.")
-	fs.Uint64Var(&f.bump, "bump-revision", 0, "Number to add to the revision, so that clients do not see it go back.")
+	fs.Uint64Var(&f.bump, "bump-revision", 0, "Amount to add to the restored revision, so that clients never see the revision decrease.")
 	fs.BoolVar(&f.markCompacted, "mark-compacted", false, "Compact the history at the new revision. Must be set together with --bump-revision.")
 }
 
@@ -187,7 +188,8 @@ func (f *restoreFlags) config() (member.RestoreConfig, error) {
 	}
 	if f.walDir != "" {
 		if below, err := filepath.Rel(f.dataDir, f.walDir); err != nil || below == ".." || strings.HasPrefix(below, "../") {
-			return member.RestoreConfig{}, usageError{fmt.Errorf("--wal-dir=%s is not supported: the log is in --data-dir", f.walDir)}
+			return member.RestoreConfig{}, usageError{fmt.Errorf("--wal-dir=%s is not supported: the raft log is "+
+				"always stored in --data-dir", f.walDir)}
 		}
 	}
 	ver, _ := Version()
@@ -199,11 +201,13 @@ func (f *restoreFlags) config() (member.RestoreConfig, error) {
 
 func newSnapshotRestore() *cobra.Command {
 	cmd := newOffline("restore <filename>", "Create a data directory for a member of a new cluster from a snapshot")
-	cmd.Long = `Creates a data directory for a member of a new cluster from a snapshot that
-"etcdctl snapshot save" has taken from etcd or Pebbledash. The file may be a .zip or
-.gz. The new cluster has the snapshot's keys with their revisions, leases, users and
-roles. For a cluster of several members restore each one from the same file, with the
-same --initial-cluster and --initial-cluster-token.`
+	cmd.Long = `Creates a data directory for a member of a new cluster from a snapshot file. Use
+"etcdctl snapshot save" to take the snapshot from etcd or Pebbledash. The file may
+be a .zip or .gz.
+
+The new cluster has the snapshot's keys (with their revisions), leases, users and
+roles. If the cluster has several members, restore each member from the same file,
+with the same --initial-cluster and --initial-cluster-token.`
 	cmd.Args = oneFile
 	var f restoreFlags
 	var skipHash bool
@@ -212,7 +216,8 @@ same --initial-cluster and --initial-cluster-token.`
 	fs.BoolVar(&skipHash, "skip-hash-check", false, "Do not check the hash at the end of the file. Needed for a file that was copied from etcd's data directory.")
 	fs.Uint64("initial-memory-map-size", 0, "No effect.")
 	fs.StringVar(&f.resourceGroups, "resource-groups", route.DefaultResourceGroups, "Kubernetes resources that get their own raft group; see the server's flag. Cannot be changed later.")
-	fs.StringVar(&f.etcdPrefix, "etcd-prefix", route.DefaultEtcdPrefix, "kube-apiserver's --etcd-prefix; see the server's flag. Cannot be changed later.")
+	fs.StringVar(&f.etcdPrefix, "etcd-prefix", route.DefaultEtcdPrefix, "The value of kube-apiserver's --etcd-prefix. "+
+		"See the same flag in \"pebbledash --help\". Cannot be changed later.")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error { return restore(cmd, &f, skipHash, args[0]) }
 	return cmd
 }
@@ -235,7 +240,7 @@ func restore(cmd *cobra.Command, f *restoreFlags, skipHash bool, path string) er
 	}
 	res, err := member.Restore(cmd.Context(), cfg)
 	if err != nil {
-		return err // the process exits, so the file may stay open
+		return err // The process is about to exit, so there is no need to close the file.
 	}
 	_, err = fmt.Fprintf(cmd.OutOrStdout(),
 		"restored %s to %s: member %s of cluster %s, revision %d, compacted at %d, %d versions of keys, %d leases\n",

@@ -71,7 +71,7 @@ func TestSnapshotRestoreCommand(t *testing.T) {
 		{[]string{path, "--bump-revision=5"}, exitUsage, "must be set together"},
 		{[]string{path, "--mark-compacted"}, exitUsage, "must be set together"},
 		{[]string{path, "--bump-revision=18446744073709551615", "--mark-compacted"}, exitUsage, "too large"},
-		{[]string{path, "--wal-dir=/elsewhere"}, exitUsage, "the log is in --data-dir"},
+		{[]string{path, "--wal-dir=/elsewhere"}, exitUsage, "the raft log is always stored in --data-dir"},
 		{[]string{path, path}, exitUsage, "but got 2"},
 		{[]string{}, exitUsage, "but got 0"},
 		{[]string{path, "--resource-groups=?"}, exitFailed, "resource-groups"},
@@ -121,7 +121,7 @@ func TestRestoreSkipsExisting(t *testing.T) {
 
 	code, stdout, stderr = restore(path + "-is-gone")
 	require.Zero(t, code, stderr)
-	require.Equal(t, dir+" holds a member: nothing is restored\n", stdout)
+	require.Equal(t, "skipping the restore: "+dir+" already contains a member's data\n", stdout)
 }
 
 // A data directory that is a link to another disk stays a link, even while that disk is not mounted.

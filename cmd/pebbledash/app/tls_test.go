@@ -135,7 +135,7 @@ func TestTLS(t *testing.T) {
 	client.Certificates = []tls.Certificate{bob}
 	_, err = greet(t, address, client)
 	require.NoError(t, err)
-	require.Contains(t, r.log.String(), "loaded changed certificates")
+	require.Contains(t, r.log.String(), "reloaded certificates after their file changed")
 
 	r.cancel()
 	require.NoError(t, <-r.done)

@@ -104,21 +104,15 @@ func readTracingConfig(path string) (*tracingapi.TracingConfiguration, error) {
 	group, version, _ := strings.Cut(file.APIVersion, "/")
 	if group != "apiserver.config.k8s.io" || file.Kind != "TracingConfiguration" ||
 		version != "v1" && version != "v1beta1" && version != "v1alpha1" {
-		return nil, fmt.Errorf("--tracing-config-file %s: found %s of %s, expected TracingConfiguration of apiserver.config.k8s.io/v1, v1beta1 or v1alpha1",
-			path, orNothing(file.Kind), orNothing(file.APIVersion))
+		return nil, fmt.Errorf("--tracing-config-file %s: the file has kind %q and apiVersion %q; expected kind "+
+			"TracingConfiguration and apiVersion apiserver.config.k8s.io/v1, v1beta1 or v1alpha1",
+			path, file.Kind, file.APIVersion)
 	}
 	errs := tracingapi.ValidateTracingConfiguration(&file.TracingConfiguration, nil, nil)
 	if err := errs.ToAggregate(); err != nil {
 		return nil, fmt.Errorf("--tracing-config-file %s: %w", path, err)
 	}
 	return &file.TracingConfiguration, nil
-}
-
-func orNothing(s string) string {
-	if s == "" {
-		return "nothing"
-	}
-	return s
 }
 
 // logTracing sends OpenTelemetry's errors to logger. It affects the whole process.

@@ -26,7 +26,8 @@ type call struct {
 	do     func(ctx context.Context, conn *grpc.ClientConn) string
 }
 
-// unary returns a call with one response. Its output includes all fields that are the same in every run.
+// unary returns a call of an RPC that has a single response. The call's output shows all response fields that
+// do not vary between runs.
 func unary[Resp any, P interface {
 	*Resp
 	proto.Message
@@ -246,7 +247,7 @@ func transacted(r *pb.TxnRequest) call {
 
 const fromKey = "\x00"
 
-// calls holds all calls by name. The output of a lease call has neither the lease's ID nor its TTL.
+// calls holds all calls by name. A call's output omits lease IDs and TTLs, which differ from run to run.
 var calls = map[string]call{
 	"get-a":             unary[pb.RangeResponse](pb.KV_Range_FullMethodName, get("a", "")),
 	"get-a-to-d":        unary[pb.RangeResponse](pb.KV_Range_FullMethodName, get("a", "d")),

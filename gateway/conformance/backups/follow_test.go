@@ -140,7 +140,7 @@ func testFollow(t *testing.T, b *Bucket) {
 	require.Contains(t, r.Run(t, "verify", "--against-cluster", "--endpoints="+members[2].Endpoint()), ": ok")
 	third.End(t, syscall.SIGTERM)
 	verified := r.Run(t, "verify")
-	require.Contains(t, verified, "equal to the member")
+	require.Contains(t, verified, "matches the member's hash")
 	t.Log("\n" + r.Run(t, "list") + verified)
 
 	var peers []string
@@ -198,9 +198,9 @@ func TestGapsAndLines(t *testing.T) {
 	red := object("shop", "red")
 	r.WaitFor(t, red)
 	green := object("shop", "green")
-	// The follower stores the last changes before it exits, unless the machine is so slow that the follower times out.
+	// The follower stores the last changes before it exits. On a very slow machine it may time out instead.
 	stored := green
-	if strings.Contains(f.End(t, syscall.SIGTERM), "timed out storing the last changes") {
+	if strings.Contains(f.End(t, syscall.SIGTERM), "could not store the last changes before shutdown: timed out") {
 		stored = r.WaitFor(t, red)[0].To.Revision
 	}
 	lost := object("shop", "blue")
@@ -215,7 +215,7 @@ func TestGapsAndLines(t *testing.T) {
 	require.Equal(t, stored, spans[1].From.Revision)
 	require.Contains(t, r.Run(t, "list"), backup.KindIncremental)
 	_, err = r.Try(t.Context(), "restore", fmt.Sprint("--at=", lost), "-n", "shop")
-	require.ErrorContains(t, err, fmt.Sprintf("the nearest before it is revision %d ", stored))
+	require.ErrorContains(t, err, fmt.Sprintf("the nearest earlier moment is revision %d ", stored))
 	require.Equal(t, "---\napiVersion: v1\ndata:\n  colour: red\nkind: ConfigMap\nmetadata:\n  name: settings\n  namespace: shop\n",
 		r.Run(t, "restore", fmt.Sprint("--at=", red), "-n", "shop"))
 
@@ -244,7 +244,7 @@ func TestGapsAndLines(t *testing.T) {
 		require.Contains(t, string(body), want)
 	}
 	log := f.End(t, syscall.SIGTERM)
-	require.Contains(t, log, "changes were compacted")
+	require.Contains(t, log, "compacted some changes before they were backed up")
 	require.Contains(t, log, "was restored or replaced")
 	require.NotContains(t, log, "yellow")
 }

@@ -33,7 +33,7 @@ type Repository struct {
 	Flags []string
 }
 
-// NewRepository returns an encrypted repository in the bucket, reached at an endpoint.
+// NewRepository returns an encrypted repository in the bucket BucketName, at the given S3 endpoint.
 func NewRepository(tb testing.TB, program, endpoint string) Repository {
 	tb.Helper()
 	key := filepath.Join(tb.TempDir(), "key")
@@ -118,7 +118,7 @@ func (r Repository) WaitFor(tb testing.TB, revision int64) (spans []Span) {
 		}
 		if require.NoError(tb, json.Unmarshal([]byte(out), &spans)); len(spans) == 0 ||
 			!spans[len(spans)-1].Covered || spans[len(spans)-1].To.Revision < revision {
-			return fmt.Errorf("it covers %s", out)
+			return fmt.Errorf("the repository covers only %s", out)
 		}
 		return nil
 	})

@@ -32,7 +32,8 @@ func TestMutex(t *testing.T) {
 	require.True(t, queue().IsCreate())
 	cancel()
 	require.ErrorIs(t, <-left, context.Canceled)
-	// Delete the waiter's key. If the waiter gives up before its put is acknowledged, the key is left behind.
+	// A waiter that gives up before its put is acknowledged leaves its key behind. Delete the key in case that
+	// has happened.
 	_, err = c.Delete(within(t), fmt.Sprintf("/door/%x", second.Lease()))
 	require.NoError(t, err)
 

@@ -66,7 +66,7 @@ func TestOneDirection(t *testing.T) {
 	t.Run("certificate", func(t *testing.T) {
 		addrs, err := ports.Free(2)
 		require.NoError(t, err)
-		// The second member connects from 127.0.0.1, which its certificate does not name.
+		// The second member's certificate names only 127.0.0.2, but its outgoing connections come from 127.0.0.1.
 		urls := []string{"https://" + addrs[0], "https://" + strings.Replace(addrs[1], "127.0.0.1", "127.0.0.2", 1)}
 		ca := newAuthority(t, t.TempDir())
 		require.NoError(t, ca.Issue("second", "member", "127.0.0.2"))

@@ -177,8 +177,8 @@ func (s *session) newCluster(n int, tls bool, without string) string {
 	return list(s.running()) + " serve\n"
 }
 
-// start starts the named members. If wantLog is set, it starts only the first, which must log wantLog and refuse to
-// serve.
+// start starts the named members. If wantLog is not empty, start expects a failure instead: it starts only the
+// first member, which must log wantLog and refuse to serve.
 func (s *session) start(names []string, state string, flags []string, wantLog string) string {
 	s.t.Helper()
 	if len(s.running()) > 0 {

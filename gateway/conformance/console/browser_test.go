@@ -163,7 +163,8 @@ func (b *browser) hides(texts ...string) {
 	}
 }
 
-// fill fills in a form from name-value pairs, submits it, and waits for the expected text.
+// fill fills in a form, submits it, and waits for the page to show the text passed as seen. fields holds
+// alternating names and values.
 func (b *browser) fill(seen string, fields ...string) {
 	b.t.Helper()
 	for i := 0; i < len(fields); i += 2 {

@@ -77,7 +77,7 @@ func TestConsole(t *testing.T) {
 	b.click("example.com/", "widgets/")
 	b.click("widgets/", "shop/")
 	b.click("shop/", "<script>")
-	b.click(strings.TrimSuffix(planted, "script>"), "script>") // The slash in the name splits it into two folders.
+	b.click(strings.TrimSuffix(planted, "script>"), "script>") // The slash in "</script>" splits the name in two.
 	b.click("script>", planted)
 	b.look("planted")
 

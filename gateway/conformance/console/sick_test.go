@@ -54,8 +54,8 @@ func TestSickCluster(t *testing.T) {
 
 	b := open(t, chromium, urls[3])
 	b.see("m1: The certificate for clients expires in 23 hours.")
-	// leave fills the small file system until the given number of bytes remain free. The page must show the new
-	// warnings without a reload.
+	// leave fills the small file system, leaving only the given number of bytes free. After each call, the page
+	// must show the new warning without a reload.
 	leave := func(name string, bytes int64) {
 		var fs syscall.Statfs_t
 		require.NoError(t, syscall.Statfs(small, &fs))

@@ -84,7 +84,7 @@ func (c *checker) revision(rev int64) {
 		} else {
 			c.Violation("revision %d is missing in the history", rev)
 		}
-		return // checker.advance reports any acknowledged write at this revision.
+		return // If a write was acknowledged at this revision, checker.advance reports it.
 	}
 	if o := c.explain(rev, seen); o != nil {
 		c.compare(o, rev, seen.events)
@@ -163,8 +163,8 @@ func (c *checker) explainPut(rev int64, e event) *op {
 	return o
 }
 
-// inTime reports whether the unanswered op o may have created revision rev. Once the server has restarted and made a
-// new write, o can no longer take effect.
+// inTime reports whether o, an op that got no answer, could have created revision rev. Such an op cannot take
+// effect once the server has restarted and made a new write.
 func (c *checker) inTime(o *op, rev int64) bool {
 	return o.life+1 >= len(c.lives) || rev < c.lives[o.life+1].mark
 }

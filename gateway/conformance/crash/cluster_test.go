@@ -22,8 +22,8 @@ const (
 	// A cluster grows and shrinks between these sizes.
 	initialMembers, maxMembers = 3, 5
 
-	// killsPerOutage is the number of kills that one outage of the cluster counts as. TestKillCluster divides the
-	// requested number of kills by it.
+	// killsPerOutage converts kills to outages: one outage of the cluster counts as this many kills.
+	// TestKillCluster divides the requested number of kills by killsPerOutage.
 	killsPerOutage = 3
 
 	// minorityDuration is how long a minority runs alone after an outage. It is long enough for an election.
@@ -141,7 +141,7 @@ func (s *session) clusterRound(t *testing.T) {
 	case <-s.clk.After(minorityDuration):
 	case <-ctx.Done():
 	}
-	enough := size / 2 // This many other members form a majority with s.server.
+	enough := size / 2 // s.server needs this many other members for a majority.
 	rest := slices.DeleteFunc(slices.Clone(c.others), func(o *other) bool { return slices.Contains(first, o) })
 	now := max(0, enough-len(first))
 	starting = append(starting, c.start(ctx, rest[:now]...))

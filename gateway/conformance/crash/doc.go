@@ -50,9 +50,10 @@
 //  9. After a response, a member never shows an older state. This holds for serializable
 //     reads and for new watches.
 //
-// In a cluster, clients use one member, which must keep all these rules. Only a leader change excuses an
-// error or a missing revision.
+// In a cluster, the clients use a single member, and all these rules apply to that member. The only exception
+// is a leader change, which may cause errors and missing revisions.
 //
-// NB: a killed process loses nothing that it has handed to the kernel. The tests of storage/group check
-// that writes are synced before they are acknowledged, on file systems that lose unsynced data.
+// NB: these tests cannot detect a missing sync, because a killed process loses nothing that it has handed to
+// the kernel. The tests of storage/group check that writes are synced before they are acknowledged. Those tests
+// use file systems that lose unsynced data.
 package crash

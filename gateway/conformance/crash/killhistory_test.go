@@ -73,7 +73,7 @@ func TestKillHistory(t *testing.T) {
 	}
 }
 
-// past holds a cluster and its acknowledged writes. The test kills the first member repeatedly.
+// A past holds a cluster and the writes that it has acknowledged. The test kills the first member repeatedly.
 type past struct {
 	phase
 	t      *testing.T
@@ -224,7 +224,7 @@ func (s *past) newest() int64 { return s.written[len(s.written)-1].rev }
 func (s *past) round() {
 	t := s.t
 	t.Helper()
-	s.write(400) // more changes than the history's retention or a short raft log keeps
+	s.write(400) // too many changes for a small history or a short raft log
 	started := make(chan error, 1)
 	if s.restartFlags == nil {
 		s.arm()

@@ -10,8 +10,8 @@ import (
 
 // life is one run of the server, from the moment it is ready until it is killed.
 type life struct {
-	// mark is the revision of the first write in this life. A request that was sent in an earlier life must not
-	// take effect after that revision.
+	// mark is the revision of the first write in this run of the server. A request that was sent during an earlier
+	// run must not take effect after that revision.
 	mark int64
 	// maxSeen is the highest revision that any client had seen when the server died.
 	maxSeen int64
@@ -70,7 +70,7 @@ type ledger struct {
 	cluster     uint64 // the cluster ID that every header must have
 	member      uint64
 	term        uint64
-	clustered   bool // set before any request
+	clustered   bool // the test runs a cluster; set before the first request
 
 	acks int // number of answered ops
 	goal int // the value of acks at which goalReached is closed

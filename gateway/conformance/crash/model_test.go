@@ -101,7 +101,7 @@ func (m *model) apply(rev int64, events []event) {
 			m.keys = slices.Insert(m.keys, i, e.Key)
 		}
 		s := state{item: e.Item, gone: e.Removed}
-		s.Mod = rev // model.at searches by Mod, so do not trust the event's Mod.
+		s.Mod = rev // Use rev, not the event's Mod, because model.at searches by Mod.
 		m.states[e.Key] = append(m.states[e.Key], s)
 	}
 	m.revision = rev

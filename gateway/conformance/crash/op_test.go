@@ -56,7 +56,7 @@ type op struct {
 
 	outcome outcome
 	rev     int64    // the revision in the response's header
-	was     [][]item // the previous values of each step, from the response
+	was     [][]item // for each step, the previous values that the response reported
 	found   []item   // the key's state, if the guard did not hold
 }
 

@@ -25,12 +25,12 @@ const (
 
 	connections = 4 // number of gRPC connections that the writers share
 
-	maxMarks = 10 // how often the first write after a start is attempted
+	maxMarks = 10 // maximum number of attempts at the first write after a start
 
-	// A round waits for a random number of responses before the kill. That number is below maxAcks, and in some rounds
-	// below fewAcks.
+	// Before the kill, a round waits for a random number of responses. That number is normally chosen below
+	// maxAcks, but some rounds choose it below fewAcks.
 	maxAcks, fewAcks = 1500, 20
-	// maxDelay bounds the random delay between the last of these responses and the kill.
+	// maxDelay bounds the random delay between the last response that a round waits for and the kill.
 	maxDelay = 20 * time.Millisecond
 )
 

@@ -52,9 +52,9 @@ var tasks = []task{
 	}},
 }
 
-// killAmid starts the next task, and tries to kill the server before the task ends. The kill comes after a
-// random delay below s.spans[task.name]. That bound doubles if the kill interrupts the task. Otherwise it
-// becomes half of the elapsed time.
+// killAmid starts the next task, and tries to kill the server before the task ends. It kills the server after a
+// random delay, which is shorter than the limit s.spans[task.name]. If the kill interrupts the task, killAmid
+// doubles the limit. Otherwise it sets the limit to half of the elapsed time.
 func (s *session) killAmid(ctx context.Context, t *testing.T) {
 	t.Helper()
 	task := tasks[s.figures.kills%len(tasks)]

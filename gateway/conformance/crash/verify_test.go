@@ -43,7 +43,8 @@ func (s *session) verify(t *testing.T) {
 	s.figures.verified++
 }
 
-// verifyUpTo checks all responses so far against the history that watchers received.
+// verifyUpTo waits until all watchers have reached revision upTo. It then checks the responses so far against
+// the history that the watchers received.
 func (s *session) verifyUpTo(t *testing.T, upTo int64) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), requestTimeout)

@@ -88,7 +88,7 @@ func (w *writer) run(ctx context.Context, stop <-chan struct{}) {
 // electionPause is how long a writer waits when there may be no leader.
 const electionPause = 50 * time.Millisecond
 
-// isElection reports whether a leader change can cause err.
+// isElection reports whether err could have been caused by a change of leader.
 func isElection(err error) bool {
 	code := status.Code(err)
 	return code == codes.Unavailable || code == codes.DeadlineExceeded || strings.Contains(err.Error(), "raft proposal dropped")
@@ -221,8 +221,9 @@ func (w *writer) list(ctx context.Context) error {
 	return err
 }
 
-// watchNew starts a watch at the current revision. That revision must be at least the highest one that the member has
-// reported. The watch must deliver only later events.
+// watchNew starts a watch at the current revision, and checks two things. The watch must not begin below any
+// revision that the member has already reported. It must deliver only events after the revision at which it
+// begins.
 func (w *writer) watchNew(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
@@ -335,8 +336,8 @@ func (w *writer) useLease(ctx context.Context) error {
 		o := w.op()
 		o.steps = []step{w.leased(o, l)}
 		if l.short() {
-			// A short lease may expire at any time, so use it only once. The attached key makes the expiry visible in
-			// the history, as a deletion.
+			// A short lease may expire at any time, so use it for only one write. That write attaches a key to the
+			// lease, so that the expiry appears in the history as the deletion of the key.
 			w.shorts++
 			return w.writeShort(ctx, o)
 		}

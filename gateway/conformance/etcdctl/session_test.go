@@ -14,15 +14,15 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/conformance/server"
 )
 
-// TestSession runs testdata/session.txt. The commands of the script:
+// TestSession runs the script testdata/session.txt, which has these commands:
 //
-//	etcdctl   each line of the input is a command line for etcdctl; a line
-//	          that begins with "< " is a line of its standard input
-//	watch     lines=n: the input is a command line that does not end by
-//	          itself; it is ended after n lines of output
+//	etcdctl   runs etcdctl once for each line of the input. A line that begins
+//	          with "< " is instead passed to etcdctl's standard input.
+//	watch     runs an etcdctl command line that never exits by itself, and
+//	          stops it after lines=n lines of output.
 //
-// Output that differs from run to run (ids, sizes, addresses, times) is printed as its kind in angle
-// brackets.
+// Output that differs from run to run (ids, sizes, addresses, times) is replaced with a placeholder in angle
+// brackets, which names the kind of value.
 func TestSession(t *testing.T) {
 	if testing.Short() {
 		t.Skip("builds etcdctl where it is not cached")

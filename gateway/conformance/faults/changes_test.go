@@ -19,8 +19,8 @@ import (
 type electorate struct {
 	// voters lists the current voters, oldest first.
 	voters []*member
-	// oldVoters lists the voters before the last membership change. A member uses this list until it learns of the
-	// change. Once all members have learned of it, oldVoters equals voters.
+	// oldVoters lists the voters from before the last membership change. A member still counts these as the
+	// voters until it learns of the change. Once all members know of the change, oldVoters equals voters.
 	oldVoters []*member
 }
 
@@ -181,7 +181,7 @@ func (s *session) reconfigure(ctx context.Context, doneSuffix string, call func(
 // agree waits until all members know of the last membership change, and checks that the cluster lists the expected
 // voters.
 func (s *session) agree(ctx context.Context) error {
-	for range 2 { // After the second round the logs also record that the change is committed.
+	for range 2 { // The second round makes the logs record that the change is committed.
 		if err := s.ensureAll(ctx); err != nil {
 			return err
 		}

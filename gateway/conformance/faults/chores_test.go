@@ -47,7 +47,8 @@ func (s *statefulSet) update() {
 	}
 }
 
-// drain evicts the leader's pod. Its address is unreachable until its volume is attached to another node.
+// drain evicts the leader's pod, as draining its node would. The pod's address stays unreachable for a while,
+// to simulate the time that it takes to attach the pod's volume to another node.
 func (s *statefulSet) drain() {
 	p, _ := s.roles()
 	p.delete()

@@ -58,8 +58,8 @@ type member struct {
 	up atomic.Bool
 	// full is set if the disk was full at any time in this run of the process. A full disk may make the process exit.
 	full atomic.Bool
-	// leaving is set while the member is being removed, and while its place in the cluster is vacant. The member
-	// must not be started during that time.
+	// leaving is set while the member is being removed. It also stays set as long as the member's place in the
+	// cluster is vacant. The member must not be started while leaving is set.
 	leaving atomic.Bool
 	witness *witness
 	// generation counts the members that have held this position in the cluster, including the current one.
@@ -118,7 +118,7 @@ func (c *cluster) wrapper(m *member) string {
 	return filepath.Join(c.folder, fmt.Sprintf("m%d.sh", m.node))
 }
 
-// prepare writes a member's files. It must run before any process starts.
+// prepare writes a member's files. It must be called before the test starts any process.
 func (c *cluster) prepare(m *member) error {
 	script := fmt.Sprintf("#!/bin/sh\nexec nsenter --net=/run/netns/%s -- %s \"$@\"\n", c.namespace(m.node), c.program)
 	// No process may be forked during this write. The child would briefly hold the script open for writing, and
@@ -190,7 +190,7 @@ func (c *cluster) settle(m *member, initial, state string) (err error) {
 	return err
 }
 
-// nextName returns the name for the next member that runs in this place.
+// nextName returns the name for the next member that takes m's position in the cluster.
 func (m *member) nextName() string {
 	if m.generation == 0 {
 		return fmt.Sprintf("m%d", m.node)
@@ -240,8 +240,8 @@ func (c *cluster) restart(ctx context.Context, members ...*member) error {
 	})
 }
 
-// ensure starts a member unless it is running. It fails if the member has exited unexpectedly. An exit after a full
-// disk is expected.
+// ensure starts a member unless it is running. If the member has exited by itself, ensure returns an error. The
+// exception is a member whose disk was full: that exit is expected, so ensure restarts the member.
 func (c *cluster) ensure(ctx context.Context, m *member) error {
 	switch {
 	case m.leaving.Load():

@@ -132,8 +132,8 @@ func (d *disk) empty() error {
 	return err
 }
 
-// clearDisks thaws and removes all disks under scratch. REQUIRES: any process that still uses one of the disks
-// is blocked on a frozen disk.
+// clearDisks thaws and removes all disks under scratch.
+// REQUIRES: no process uses these disks, except processes that are blocked on a frozen disk.
 func clearDisks(scratch string) error {
 	mounts, err := os.ReadFile("/proc/self/mounts")
 	if err != nil {

@@ -36,35 +36,37 @@
 //	statefulset_test.go  a cluster as manifests/statefulset describes it
 //	kubelet_test.go      starts, probes and stops a pod
 //
-// The store is checked as one object: a revision and all keys at that revision. Each change creates the next revision,
-// and every response carries its revision. So the order of all answered requests is known. At the end, a watch from the
-// first revision shows where the unanswered requests took effect, because each value contains the id of its request.
-// The history is strictly serializable if
+// The checker treats the store as one object, which consists of a revision and all keys at that revision. Each
+// change creates the next revision, and every response carries its revision. So the order of all answered
+// requests is known. Each written value contains the id of its request. So at the end, a watch from the first
+// revision shows where the unanswered requests took effect. The history is strictly serializable if
 //
-//  1. each revision is the whole effect of one request on the previous revision, and the
-//     request's response matches;
+//  1. each revision results from applying one whole request to the previous revision, and the
+//     request's response agrees with that result;
 //  2. each acknowledged change is alone at its revision, and any other change occurs at most once;
 //  3. each read is correct at the revision in its header, or at the revision that it asked for;
-//  4. this order agrees with real time over all members, groups and watchers: no request sees an
-//     older revision than any client had seen before the request was sent.
+//  4. the order of revisions agrees with real time across all members, groups and watchers: if any client
+//     has seen a revision, a request that is sent later sees that revision or a newer one.
 //
-// The tests make rare states common. In some sessions, members keep so little of their logs that a short
-// absence requires a snapshot. With -short-logs, this applies to all sessions.
+// The tests make rare states common. In some sessions, members keep so little of their logs that a member needs
+// a snapshot after even a short absence. With -short-logs, all sessions have such short logs.
 //
-// A stage is an operation that a fault runs and then interrupts: a restore, start, stop, membership change,
-// compaction, snapshot or backup. The names of such faults begin with "in a". An interruption is a hit if it
-// arrives while the stage is running; the test tells this from log lines and from the time at which the stage
-// ends. The last table of the report counts the hits, and a session without a hit fails.
+// Some faults start an operation and then interrupt it. Their names begin with "in a". The operation is called
+// a stage: a restore, start, stop, membership change, compaction, snapshot or backup. An interruption that
+// arrives while the stage is still running is a hit. The test detects hits from log lines and from the time at
+// which the stage ends. The last table of the report counts the hits. A session without a hit fails.
 //
-// Compacted revisions cannot be watched again. So the events that a watch received earlier serve as the
-// reference, and all watches must agree on them.
+// Compacted revisions cannot be watched again. So for those revisions, the reference is the events that a watch
+// received before the compaction. All watches must agree on these events.
 //
 // A killed member must remember the configuration that it last used. Three faults test this with an outage:
-// they change the membership and then kill all members. The oldest members are killed first, while the others
-// keep running. The oldest members also restart first. No request may be answered before a majority is up, and
-// writes must be answered soon after. The load pauses during most membership changes. Otherwise each new entry
-// would write the commit index to disk, which could hide a bug. For a session to pass, at least one killed
-// member's state on disk must have been older than the last membership change.
+// they change the membership and then kill all members. In some outages the oldest members are killed first,
+// while the others keep running for a while. Members restart in the order in which they were killed. Until a
+// majority is up, only serializable reads may be answered. Soon after that, writes must be answered too.
+//
+// The load pauses during most membership changes. Otherwise each new entry would write the commit index to
+// disk, which could hide a bug. A session passes only if it has exercised the critical case: at least one
+// member was killed before the last membership change had reached its state on disk.
 //
 // The judge checks the history in one pass. Independently, porcupine searches for an order of the same
 // requests on its own model. A search that times out is a failure too.

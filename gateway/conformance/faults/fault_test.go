@@ -29,7 +29,7 @@ type fault struct {
 	// spares is the number of members that the fault adds. The cluster starts with a vacant place for each of them;
 	// see [member]. Every round ends with all places occupied.
 	spares int
-	// outages is set if the fault kills members before recent membership changes have reached their state on disk.
+	// outages is set if the fault kills members whose state on disk still lacks recent membership changes.
 	outages bool
 	// long is set if the fault runs only with -duration.
 	long bool
@@ -263,8 +263,8 @@ func flap(ctx context.Context, s *session, _ int) error {
 	return s.heal()
 }
 
-// stopLeader pauses the leader with SIGSTOP. On resuming, the member finds waiting requests and still believes that it
-// leads.
+// stopLeader pauses the leader with SIGSTOP. When the member resumes, requests are waiting for it, and it still
+// believes that it is the leader.
 func stopLeader(ctx context.Context, s *session, _ int) error {
 	m, err := s.leader(ctx)
 	if err != nil {

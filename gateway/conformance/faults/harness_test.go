@@ -41,8 +41,8 @@ func TestNetwork(t *testing.T) {
 	})
 	there, err := l.Accept()
 	require.NoError(t, err)
-	// say sends text, and reports whether it arrives within timeout. Pass a short timeout only for data that must not
-	// arrive.
+	// say sends text, and reports whether it arrives within timeout. Use a short timeout only if the test expects
+	// the text not to arrive.
 	say := func(from, to net.Conn, text string, timeout time.Duration) bool {
 		_, err := from.Write([]byte(text))
 		require.NoError(t, err)

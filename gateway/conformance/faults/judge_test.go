@@ -19,7 +19,7 @@ type history struct {
 	mayLeaveGaps bool
 }
 
-// sighting records that a client knew at a certain time that the store had reached rev.
+// A sighting records a time at which a client knew that the store had reached revision rev.
 type sighting struct {
 	at  time.Duration
 	rev int64
@@ -37,7 +37,7 @@ func (s sighting) who() string {
 // counts holds the totals for the summary at the end of the test.
 type counts struct {
 	acknowledged int // acknowledged changes that are in the history
-	late         int // changes of unknown outcome that are in the history
+	late         int // changes that are in the history, but whose outcome the client never learned
 	absent       int // changes of unknown outcome that are not in the history
 	refused      int
 	reads        int // correct responses to reads
@@ -67,7 +67,7 @@ type judge struct {
 	changes   map[int64]*op // acknowledged changes, by revision
 	removers  []*op         // unmatched deletions and revocations; unlike puts, they carry no identifying value
 	revokedAt map[int64]int64
-	floors    []sighting // sorted by time; rev is the running maximum
+	floors    []sighting // sorted by time; each rev is the highest seen so far
 }
 
 // checkHistory runs all checks on a history. The returned judge holds the results.
@@ -266,8 +266,8 @@ func (j *judge) compare(o *op, x execution) {
 // attach checks that no key is attached to a revoked lease.
 func (j *judge) attach(rev int64, events []event) {
 	j.removers = slices.DeleteFunc(j.removers, func(o *op) bool {
-		// Revoking a lease without keys creates no revision, so such an op is never matched and stays in j.removers.
-		// If the op was acknowledged at a revision before rev, record the lease as revoked now.
+		// Revoking a lease that has no keys creates no revision. Such an op never matches a revision of the history, so
+		// it stays in j.removers. If its response has a revision below rev, record here that the lease is revoked.
 		ended := o.revoke != 0 && o.outcome == answered && o.rev < rev
 		if ended {
 			j.revokedAt[o.revoke] = o.rev
@@ -281,7 +281,7 @@ func (j *judge) attach(rev int64, events []event) {
 	}
 }
 
-// lost reports acknowledged changes that are missing from the history.
+// lost reports a violation for each acknowledged change that is missing from the history.
 func (j *judge) lost() {
 	for _, rev := range sortedKeys(j.changes) {
 		if o := j.changes[rev]; o.place == 0 {

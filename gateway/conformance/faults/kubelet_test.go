@@ -26,7 +26,7 @@ type pod struct {
 	set *statefulSet
 	// readySince is nil while the pod is not ready.
 	readySince atomic.Pointer[time.Time]
-	// release stops probing and restarting the container, and leaves its process running.
+	// release stops the probes and the restarts of the container. The container's process keeps running.
 	release func()
 }
 

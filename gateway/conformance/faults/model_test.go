@@ -143,7 +143,7 @@ type model struct {
 	states   map[string][]state
 }
 
-// state is a version of a key. It is valid starting at the revision in mod.
+// state is a version of a key. The version is valid from revision state.mod on.
 type state struct {
 	mod  int64
 	item stored

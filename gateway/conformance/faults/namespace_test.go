@@ -34,7 +34,7 @@ func inNamespace(t *testing.T, name string, fn func() error) {
 	defer there.Close()
 	done := make(chan error)
 	go func() {
-		runtime.LockOSThread() // If the thread cannot return to its namespace, it stays locked and exits with the goroutine.
+		runtime.LockOSThread() // A thread that is stuck in the other namespace stays locked, so Go discards it.
 		err := unix.Setns(int(there.Fd()), unix.CLONE_NEWNET)
 		if err == nil {
 			err = fn()

@@ -127,8 +127,8 @@ func (n *network) hardware(node int) string {
 	return fmt.Sprintf("02:00:0a:61:%02x:%02x", n.slot, node)
 }
 
-// scratch returns the folder for the members' disks. The path is fixed, so that a later run can clean up after a killed
-// one.
+// scratch returns the folder for the members' disks. The path is fixed, so that if a test run is killed, a
+// later run can remove its files.
 func (n *network) scratch() string {
 	return filepath.Join(os.TempDir(), fmt.Sprintf("pebbledash-faults-%d", n.slot))
 }

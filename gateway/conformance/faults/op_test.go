@@ -135,7 +135,8 @@ func (q *request) String() string {
 	return b.String()
 }
 
-// part is the response to one step. For a put or a removal, items are the previous values.
+// A part is the response to one step of a request. If the step is a put or a removal, part.items holds the
+// previous values.
 type part struct {
 	items []stored
 	count int64 // number of keys found or removed
@@ -172,7 +173,7 @@ type outcome int
 const (
 	// unknown means that the request failed, but may have taken effect or may still do so.
 	unknown outcome = iota
-	// answered means that the request was executed as its response says.
+	// answered means that the request was executed, and its response describes the result.
 	answered
 	// refused means that the request had no effect, and never will.
 	refused
@@ -192,7 +193,8 @@ type op struct {
 	// returnedAt is when the outcome became known, on the same clock as sentAt.
 	returnedAt time.Duration
 
-	// place is the revision that the request created according to the history, or 0.
+	// place is the revision that the request created, as determined from the cluster's events. It is 0 if the
+	// request created none.
 	place int64
 }
 

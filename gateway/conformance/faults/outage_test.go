@@ -30,7 +30,7 @@ const (
 	slowWriteCount = 3
 )
 
-// outageArgs returns the members' flags for testing a fault that includes outages. The flags allow membership
+// outageArgs returns the members' flags for tests of faults that include outages. The flags allow membership
 // changes in quick succession.
 func outageArgs(shortLogs bool) []string {
 	args := []string{"--strict-reconfig-check=false"}
@@ -89,8 +89,9 @@ func loseMembers(ctx context.Context, s *session, _ int) error {
 		if err != nil {
 			return err
 		}
-		// The test needs the surviving members to keep an old state on disk. A leader updates its state on disk when it
-		// sends a snapshot, so no survivor may become the leader. Therefore destroy the current leader last.
+		// The surviving members must keep an old state on disk. A leader updates its state on disk when it sends a
+		// snapshot, so no survivor may become the leader. If the current leader were destroyed early, a survivor
+		// could win the election. So destroy the current leader last.
 		if i := slices.IndexFunc(old, func(o *member) bool { return o != m }); left > 1 || !slices.Contains(old, m) {
 			m = old[i]
 		}
@@ -98,7 +99,8 @@ func loseMembers(ctx context.Context, s *session, _ int) error {
 		if err := errors.Join(s.destroy(m), s.writeSlowly(ctx)); err != nil {
 			return err
 		}
-		// Make a new member the leader, so that no survivor has to send the last snapshot.
+		// Before the last replacement, make a newly added member the leader. Otherwise one of the surviving old
+		// members might have to send the snapshot.
 		if left == 1 {
 			if err := s.giveLead(ctx, s.voters[len(s.voters)-1]); err != nil {
 				return err
@@ -152,15 +154,17 @@ func killAfterChange(ctx context.Context, s *session, n int) error {
 	if err := s.perform(ctx, acts[last:last+1]); err != nil {
 		return err
 	}
-	// After a removal, kill all members at once. If some kept running, they would soon learn that the removal is
-	// committed, and it would not matter that the killed members have forgotten this.
+	// After a removal, kill all members at once. The test needs the members to forget that the removal is
+	// committed. Any member that kept running would soon learn of the commit, and it would then not matter that the
+	// killed members had forgotten it.
 	if err := s.outage(ctx, leader, change == memberRemoved || s.rounds%2 == 0); err != nil {
 		return fmt.Errorf("after the %s: %w", change, err)
 	}
 	return s.perform(ctx, acts[last+1:])
 }
 
-// oldest returns the s.fault.spares oldest voters, for the caller to remove. If n is even, it skips the leader.
+// oldest returns the oldest voters, for the caller to remove. s.fault.spares sets how many. If n is even, the
+// result excludes the leader.
 func (s *session) oldest(ctx context.Context, n int) ([]*member, error) {
 	leader, err := s.leader(ctx)
 	if err != nil {
@@ -168,13 +172,15 @@ func (s *session) oldest(ctx context.Context, n int) ([]*member, error) {
 	}
 	all := slices.Clone(s.voters)
 	if n%2 == 0 {
-		// Removing the leader would cause an election, which makes the other members write their commit index to disk.
+		// Keep the leader. Removing it would cause an election, and an election makes the other members write their
+		// commit index to disk. That could hide a bug (see doc.go).
 		all = without(all, leader)
 	}
 	return all[:s.fault.spares], nil
 }
 
-// giveLead makes a member lead all groups, unless the leadership cannot be moved now.
+// giveLead makes the given member the leader of all groups. If the leadership cannot be moved at the moment,
+// giveLead gives up and returns nil.
 func (s *session) giveLead(ctx context.Context, to *member) error {
 	from, err := s.leader(ctx)
 	if err != nil {
@@ -287,8 +293,8 @@ func (s *session) killMembers(ctx context.Context, leader *member, killAtOnce bo
 		}
 	}
 	for _, m := range s.voters {
-		// Keep the leader running, because it has the last membership change. Members that have not yet learned of
-		// that change may be unable to elect a new leader.
+		// Keep the leader running, because it knows of the last membership change. Other members may not know of that
+		// change yet, and so may be unable to elect a new leader.
 		left := without(rest, m)
 		if !killAtOnce && m != leader && len(left) < len(rest) &&
 			(s.elects(left) || slices.Contains(left, leader) && isMajority(left, s.voters)) {
@@ -332,8 +338,7 @@ func (s *session) restartAsync(ctx context.Context, members ...*member) <-chan e
 }
 
 // beginChanges pauses the load in two out of three rounds, to test that an idle member writes its commit index
-// to disk. Under load the test could not notice if the member failed to do so, because the commit index is also
-// written with every new entry.
+// to disk. Load would hide a missing write, because the commit index is also written with every new entry.
 func (s *session) beginChanges() {
 	if s.rounds%3 != 0 {
 		s.recorder.pauseWorkers()

@@ -129,7 +129,7 @@ func timeOut(o *op) *op {
 }
 
 // TestPlanted checks that the checkers find each planted fault, and accept correct histories. Porcupine is
-// expected to miss two kinds of faults: those in watches, and those that some order of the requests explains.
+// expected to miss a fault if the fault is in a watch, or if some order of the requests explains the results.
 func TestPlanted(t *testing.T) {
 	const found = "finds no order"
 	for name, c := range map[string]struct {
@@ -543,9 +543,9 @@ func TestCrowd(t *testing.T) {
 	}
 }
 
-// TestPlantedInCrowd plants a fault among many overlapping requests. Each fault lists the checkers that must
-// find it: the linear checker (judge), Porcupine, or the checker of watches. Porcupine need not find a fault
-// that some order of the requests explains.
+// TestPlantedInCrowd plants a fault among many overlapping requests. For each fault, the test says which of
+// three checkers must find it: the linear checker (judge), Porcupine and the watch checker. If some order of
+// the requests explains a fault, Porcupine is not required to find it.
 func TestPlantedInCrowd(t *testing.T) {
 	faults := map[string]func(s *scene, random *rand.Rand) (judge, porcupine, watch bool){
 		"lost write": func(s *scene, random *rand.Rand) (bool, bool, bool) {

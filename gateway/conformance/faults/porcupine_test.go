@@ -146,8 +146,9 @@ func operations(all []placed, end int64, last past) []porcupine.Operation {
 
 // storeModel returns porcupine's model of the store, starting from the given state.
 func storeModel(all []placed, initial past) porcupine.Model {
-	// Count the reads at each revision. To prune the search, Step accepts a change only after all reads at the
-	// previous revision. No valid order is lost, because those reads would fail if they came after the change.
+	// Count the reads at each revision. Step uses the counts to prune the search: it accepts a change only after
+	// it has accepted every read at the previous revision. The pruning loses no valid order, because such a read
+	// would fail if it came after the change.
 	reads := map[int64]int{}
 	for _, p := range all {
 		if !p.change {
@@ -158,8 +159,8 @@ func storeModel(all []placed, initial past) porcupine.Model {
 		Init: func() any {
 			return &line{rev: initial.rev, items: initial.scan(everything, everything)}
 		},
-		// Use the revisions to prune the search. A change must directly follow the previous revision. A read must be at
-		// the revision in its header.
+		// Use the revisions to prune the search. A change is accepted only directly after the previous revision.
+		// A read is accepted only at the revision in its response header.
 		Step: func(state, input, _ any) (bool, any) {
 			l, p := state.(*line), input.(*placed)
 			if p.change {

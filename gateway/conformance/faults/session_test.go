@@ -24,7 +24,7 @@ const (
 	// Exceeding it is a violation.
 	waitTimeout = 60 * time.Second
 
-	workersPerMember = 2 // workers per member that use only that member
+	workersPerMember = 2 // for each member, the workers that use only that member
 	workersOfAll     = 3 // workers that use all members
 
 	probeInterval = 10 * time.Millisecond
@@ -47,14 +47,14 @@ type session struct {
 	mu   sync.Mutex
 	logs []*watchLog // guarded by mu
 
-	spans   map[string]time.Duration // the longest delay before an interruption, by stage; see interruptRunning
+	spans   map[string]time.Duration // by stage name: the upper limit of the random delay in interruptRunning
 	reached map[spot]int
 	rounds  int
 	trims   trims
 
 	electorate
 	unchanged uint64 // core's applied index before the last membership change
-	behind    int    // counts killed members that had logged the last membership change, but lacked it in their state
+	behind    int    // counts members killed with the last membership change in their log but not in their state
 
 	next    []time.Duration // for each injected fault, the time until the next successful write
 	struck  int             // number of faults injected
@@ -202,7 +202,8 @@ func (s *session) startWatchers(ctx context.Context, seed uint64) {
 		lasting := &stream{verdict: s.verdict, recorder: s.recorder, conn: conn, logs: []*watchLog{all}, requireLeader: true}
 		s.running.Go(func() { lasting.run(ctx) })
 
-		// Watch each prefix with different options. This stream requests progress, and is reopened periodically.
+		// Open one stream that has a watch for each prefix, with varying options. The stream sends progress requests,
+		// and is reopened periodically.
 		broken := &stream{
 			verdict: s.verdict, recorder: s.recorder, conn: conn, requestsProgress: true,
 			life: 700*time.Millisecond + time.Duration(m.node)*130*time.Millisecond,
@@ -215,7 +216,7 @@ func (s *session) startWatchers(ctx context.Context, seed uint64) {
 		broken.logs = append(broken.logs, s.log(who+" watch of a key", numbered(prefixes[0], 0), ""))
 		s.running.Go(func() { broken.run(ctx) })
 
-		// Start short watches from old revisions.
+		// Run short-lived watches that start at old revisions.
 		r := &roamer{
 			verdict: s.verdict, name: who, recorder: s.recorder, conn: conn, newest: s.newest, add: s.add,
 			random: rand.New(rand.NewPCG(seed, uint64(1000+m.node))),
@@ -302,7 +303,7 @@ func (s *session) ensureAll(ctx context.Context) error {
 	return nil
 }
 
-// serves waits until a member serves or has exited.
+// serves waits until m answers a read, or until its process exits.
 func (s *session) serves(ctx context.Context, m *member) (ended bool, err error) {
 	ctx, cancel := s.whileUp(ctx, m)
 	defer cancel()
@@ -440,7 +441,7 @@ func (s *session) sameHash(ctx context.Context, rev int64) {
 	}
 }
 
-// readTruth uses a watch to read the revisions after t.upTo, up to last, and appends them to t.
+// readTruth reads the revisions in (t.upTo, last] with a watch, and appends them to t.
 // REQUIRES: t already holds the revisions that have been compacted.
 func readTruth(ctx context.Context, lib *clientv3.Client, t *truth, last int64) (*truth, error) {
 	ctx, cancel := context.WithCancel(ctx)

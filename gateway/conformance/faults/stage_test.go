@@ -21,7 +21,7 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/conformance/server"
 )
 
-// stage is a rare operation of a cluster, which the test interrupts.
+// A stage is an infrequent cluster operation that the test interrupts.
 type stage struct {
 	name string
 	// member performs the operation, or receives the request for it.
@@ -36,15 +36,15 @@ type stage struct {
 type spot struct{ stage, interruption string }
 
 const (
-	// firstSpan and longestSpan bound the maximum of the random delay before an interruption. That maximum
-	// starts at zero. Whenever an interruption begins while the stage is still running, the maximum doubles and
-	// is clamped to [firstSpan, longestSpan]; see interruptRunning.
+	// An interruption begins after a random delay. The maximum delay starts at zero, and doubles whenever an
+	// interruption hits a stage that is still running. The doubled value is clamped to [firstSpan, longestSpan];
+	// see interruptRunning.
 	firstSpan   = time.Millisecond
 	longestSpan = time.Second
 )
 
-// disturb runs a stage and interrupts it. It picks the kind of interruption that this stage has had least often
-// so far.
+// disturb runs a stage and interrupts it. It picks the kind of interruption that has hit this stage least
+// often so far.
 func (s *session) disturb(ctx context.Context, st *stage) error {
 	who, i := st.member, s.rarest(st.name)
 	if i.leader {
@@ -74,7 +74,7 @@ func (s *session) disturb(ctx context.Context, st *stage) error {
 	}
 	since := s.recorder.now()
 	if err := <-over; err != nil {
-		// Retry the stage. Restart its member first if necessary, because a full disk may have made it exit.
+		// Retry the stage. A full disk may have made the stage's member exit, so first restart the member if needed.
 		again := func(ctx context.Context) error {
 			if err := s.ensure(ctx, st.member); err != nil {
 				return err
@@ -93,8 +93,8 @@ func (s *session) disturb(ctx context.Context, st *stage) error {
 	return s.nextWrite(ctx, since)
 }
 
-// revive restarts m whenever it exits because of a full disk, until ctx is done. It keeps checking because m
-// may exit long after its disk was full, and m may be needed for a quorum.
+// revive restarts m whenever m exits because of a full disk. It keeps checking until ctx is done, because m may
+// exit long after its disk was full, and the cluster may need m for a quorum.
 func (s *session) revive(ctx context.Context, m *member) {
 	for ctx.Err() == nil {
 		if m.up.Load() && m.full.Load() && m.hasExited() {
@@ -104,9 +104,9 @@ func (s *session) revive(ctx context.Context, m *member) {
 	}
 }
 
-// interruptRunning waits for a random delay and then begins an interruption, in the hope that the stage is
-// still running. If the stage had already ended, it lowers the maximum delay for the next call. Otherwise it
-// raises the maximum.
+// interruptRunning tries to interrupt a stage while the stage is still running. It waits for a random delay,
+// and then begins the interruption. If the stage has ended by then, interruptRunning lowers the maximum delay
+// for the next call. Otherwise it raises the maximum.
 func (s *session) interruptRunning(ctx context.Context, st *stage, i *interruption, who *member, over chan error) error {
 	began := s.recorder.now()
 	if st.awaitBegin != nil {
@@ -141,7 +141,7 @@ func (s *session) interruptRunning(ctx context.Context, st *stage, i *interrupti
 	return nil
 }
 
-// rarest returns the interruption that has occurred least often in the named stage. It breaks ties at random.
+// rarest returns the interruption that has hit the named stage least often. It breaks ties at random.
 func (s *session) rarest(name string) *interruption {
 	var best *interruption
 	for _, n := range s.random.Perm(len(interruptions)) {
@@ -209,7 +209,7 @@ func (s *session) forceSnapshot(ctx context.Context, m *member, n int) (back fun
 	if err := s.repeat(waiting, lacks); err != nil {
 		return nil, errors.Join(err, back(ctx))
 	}
-	// Discard buffered messages, which would let the member catch up without a snapshot.
+	// Discard the messages that are buffered for the member. They would let it catch up without a snapshot.
 	return back, s.sever(m.node)
 }
 
@@ -227,13 +227,13 @@ func (s *session) stall(m *member) error {
 // killed.
 const inflightEntries = 30
 
-// truncationCheck returns a function that checks whether all other members have truncated their logs so far
-// that m cannot catch up from them. All of them are checked, because any of them may be the leader when m comes
-// back. Call truncationCheck just before m goes down.
+// truncationCheck returns a function that checks that m can no longer catch up from any other member's log,
+// because the entries that m needs have been truncated. The function checks every other member, because any of
+// them may be the leader when m comes back. Call truncationCheck just before m goes down.
 func (s *session) truncationCheck(ctx context.Context, m *member) (func(context.Context) error, error) {
 	if s.target == server.Etcd {
-		// etcd reports each truncation in its output. Wait for two, because the first may remove only entries that m
-		// already has.
+		// etcd reports each truncation in its output. Wait for two truncations, because the first may remove only
+		// entries that m already has.
 		had := map[*member]int{}
 		for _, o := range s.others(m) {
 			had[o] = o.witness.count(func() int { return o.witness.truncated })
@@ -251,7 +251,7 @@ func (s *session) truncationCheck(ctx context.Context, m *member) (func(context.
 	if err != nil {
 		return nil, err
 	}
-	// Only the log of the group core is checked.
+	// Check only the core group's log.
 	next := metrics[metricFirst][core] + metrics[metricEntries][core] + inflightEntries
 	return func(ctx context.Context) error {
 		for _, o := range s.others(m) {
@@ -267,8 +267,8 @@ func (s *session) truncationCheck(ctx context.Context, m *member) (func(context.
 	}, nil
 }
 
-// calmRestores is the number of uninterrupted restores before each interrupted one. Bugs in a restore show up rarely,
-// so the test needs many restores.
+// calmRestores is the number of uninterrupted restores before each interrupted one. The test needs many
+// restores, because a bug may show up in only a few of them.
 const calmRestores = 4
 
 // inRestore repeatedly makes a follower catch up from a snapshot.
@@ -296,7 +296,7 @@ func inRestore(ctx context.Context, s *session, n int) error {
 	return s.disturb(ctx, s.restoring("restore", m, back))
 }
 
-// restoring returns the stage in which a member comes back and is restored from a snapshot.
+// restoring returns a stage that brings member m back, after which m is restored from a snapshot.
 func (s *session) restoring(name string, m *member, back func(context.Context) error) *stage {
 	w := m.witness
 	began, restored := w.count(func() int { return w.began }), w.count(func() int { return w.restored })
@@ -355,7 +355,7 @@ func (s *session) startWriteBurst(ctx context.Context, members []*member) *sync.
 	})
 }
 
-// caughtUp returns an error while a member is being restored.
+// caughtUp returns an error as long as m is still restoring a raft snapshot.
 func (s *session) caughtUp(ctx context.Context, m *member) error {
 	pending := m.witness.pending()
 	if len(pending) == 0 {
@@ -373,7 +373,7 @@ func (s *session) caughtUp(ctx context.Context, m *member) error {
 	return nil
 }
 
-// inStart interrupts the start of a member, and then the graceful stop of a member.
+// inStart interrupts one member while it starts. It then interrupts a member during a graceful stop.
 func inStart(ctx context.Context, s *session, n int) error {
 	m, err := s.someone(ctx, n)
 	if err != nil {
@@ -571,8 +571,8 @@ func (s *session) verifyBackups(ctx context.Context) {
 // compactionMargin is the number of recent revisions that are never compacted, so that reads of old revisions succeed.
 const compactionMargin = 400
 
-// compactableRevision waits until there is something to compact. It returns a revision that is at least
-// compactionMargin revisions behind every session-long watch.
+// compactableRevision waits until there is something to compact, and returns the revision to compact at. All
+// session-long watches are at least compactionMargin revisions past that revision.
 func (s *session) compactableRevision(ctx context.Context) (int64, error) {
 	for {
 		at := s.watchedRevision() - compactionMargin

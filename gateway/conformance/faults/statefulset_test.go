@@ -34,7 +34,7 @@ type statefulSet struct {
 	t        *testing.T
 	manifest appsv1.StatefulSet
 	pods     []*pod
-	// haste speeds up the test: probe periods and downtimes of members are divided by it.
+	// haste is the factor by which the test is sped up. It divides the probe periods and the members' downtimes.
 	haste time.Duration
 	// authorities maps the name of each secret volume to the CA that signs its certificates.
 	authorities map[string]*certs.Authority
@@ -110,7 +110,7 @@ func (s *statefulSet) issue() {
 		var names []string
 		for _, p := range s.pods {
 			if names = append(names, p.host()); v.Name == "server" {
-				names = append(names, s.address(p.node)) // The clients run outside the pods, and cannot resolve their names.
+				names = append(names, s.address(p.node)) // The clients run outside the pods, and cannot resolve pod names.
 			}
 		}
 		a, mount := s.authorities[v.Name], filepath.Join(s.folder, v.Name)

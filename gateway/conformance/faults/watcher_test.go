@@ -20,7 +20,7 @@ const (
 	roamInterval = 400 * time.Millisecond
 )
 
-// stream runs watches on a raw gRPC stream, and opens a new stream whenever it breaks.
+// stream runs watches on a raw gRPC stream. Whenever the gRPC stream breaks, it opens a new one.
 type stream struct {
 	*verdict
 	recorder *recorder

@@ -8,16 +8,14 @@ import (
 
 // watchJudge compares the responses that a watcher received with the final history. It checks these properties:
 //
-//   - ordered: revisions come in order, and the events of a revision in the order
-//     of its request's steps;
-//   - unique: no event is repeated, and none is from before the start;
-//   - atomic: all of a revision comes in one response, or in the fragments of
-//     one response, and is never split across a broken stream;
-//   - complete: nothing in between is left out, and each event is as in the
-//     truth, with the previous state if it was requested;
-//   - resumable: all this holds across broken streams, for a watcher that resumes
-//     where it was;
-//   - progress to a revision arrives only after all events up to it.
+//   - ordered: revisions arrive in order, and a revision's events arrive in the order of the request's steps;
+//   - unique: no event is repeated, and no event is older than the start of the watch;
+//   - atomic: all events of a revision arrive in one response, or in the fragments of one response. They are
+//     never split across a broken stream;
+//   - complete: no event is skipped, and each event matches the final history. An event includes the previous
+//     state if that was requested;
+//   - resumable: if a stream breaks and the watcher resumes where it left off, these properties still hold;
+//   - progress: a revision is reported as progress only after all events up to that revision have arrived.
 type watchJudge struct {
 	*verdict
 	*watchLog
@@ -25,11 +23,11 @@ type watchJudge struct {
 	model *model
 
 	next   int64    // the first revision that has not been delivered
-	parts  []told   // the events of a fragmented response so far
+	parts  []told   // the events received so far in a fragmented response
 	prevs  []stored // the previous state of each event in parts
 	right  int      // number of correct events
-	stream int64    // the greatest revision in this stream
-	begun  bool     // set once next is known
+	stream int64    // the greatest revision delivered since the stream was opened
+	begun  bool     // set once the field "next" has its initial value
 }
 
 // checkWatch checks the responses to a watch, and returns the number of correct events. If the watch lasted

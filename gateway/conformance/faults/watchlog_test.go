@@ -28,7 +28,7 @@ type delivery struct {
 	rev      int64 // the revision in the header
 	fragment bool  // more fragments of this response follow
 	events   []told
-	prev     []stored // the previous state for each event (zero if it has none); nil if no event has one
+	prev     []stored // each event's previous state, or zero; the slice is nil if no event has a previous state
 }
 
 // watchLog records a watcher's requests and deliveries.
@@ -40,7 +40,7 @@ type watchLog struct {
 	progress bool
 	// library is set if the watch uses client/v3, which resumes a broken stream itself.
 	library bool
-	// sessionLong is set if the watch lasts for the whole session, and must receive the last write.
+	// sessionLong is set if the watch lasts for the whole session. Such a watch must receive the last write.
 	sessionLong bool
 
 	mu         sync.Mutex
@@ -124,7 +124,7 @@ func (w *watchLog) request(id, start int64) *pb.WatchRequest {
 	}}}
 }
 
-// sightings are the revisions that the watcher has seen.
+// sightings returns each new highest revision that the watcher has seen, with the time at which it saw it.
 func (w *watchLog) sightings() []sighting {
 	var all []sighting
 	var seen int64
@@ -139,8 +139,8 @@ func (w *watchLog) sightings() []sighting {
 	return all
 }
 
-// truth returns the events that the watcher has received up to revision upTo. The final history uses them for the
-// revisions that the store has compacted.
+// truth returns the events that the watcher has received up to revision upTo. These events fill in the final
+// history where the store has compacted its revisions.
 //
 // REQUIRES: w watches all keys, without fragments, and has received a revision after upTo.
 func (w *watchLog) truth(upTo int64) *truth {

@@ -37,8 +37,8 @@ const (
 // resources lists Kubernetes resources that are stored in different raft groups.
 var resources = []string{"pods", "leases", "events", "configmaps"}
 
-// TestWeekly is the benchmark that make bench-weekly runs. It fails only if one of the operations in chores cannot be
-// completed.
+// TestWeekly is the benchmark behind "make bench-weekly". It fails only if an operation in the chores table
+// cannot be completed.
 func TestWeekly(t *testing.T) {
 	if *weeklyFlag == "" {
 		t.Skip("only with -weekly")
@@ -186,7 +186,7 @@ func (c *caller) run(ctx context.Context, call func(ctx context.Context, key str
 		})
 		<-ticker.C()
 	}
-	c.note(c.set.clk.Now(), nil) // A pause that lasts until the end counts too.
+	c.note(c.set.clk.Now(), nil) // Count the time since the last answer as a pause too.
 }
 
 func (c *caller) note(began time.Time, err error) {

@@ -18,13 +18,13 @@ import (
 	"time"
 )
 
-// The log messages, of Pebbledash and of etcd, that a witness looks for.
+// These are the log messages that a witness looks for. They cover both Pebbledash and etcd.
 var (
 	// takingLines and tookLines mark the start and the end of a restore from another member's snapshot.
 	takingLines = [][]byte{[]byte(`"receiving a snapshot"`), []byte(`"taking a snapshot"`), []byte(`"receiving database snapshot"`)}
 	tookLines   = [][]byte{[]byte(`"applied a snapshot"`), []byte(`"took a snapshot"`), []byte(`"applied snapshot"`)}
-	// truncatedLines marks a snapshot that etcd has saved. etcd then truncates its raft log, unless it prints one
-	// of notTruncatedLines. For Pebbledash, the test reads the truncations from a metric instead.
+	// truncatedLines holds the message that etcd logs when it has saved a snapshot. etcd then truncates its raft
+	// log, unless it logs one of notTruncatedLines. For Pebbledash, the test reads the truncations from a metric.
 	truncatedLines    = [][]byte{[]byte(`"saved snapshot to disk"`)}
 	notTruncatedLines = [][]byte{[]byte(`"skip compaction since there is an inflight snapshot"`)}
 	brokenLines       = [][]byte{[]byte("panic: "), []byte("fatal error: "), []byte("WARNING: DATA RACE")}

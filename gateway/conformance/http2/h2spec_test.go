@@ -35,8 +35,9 @@ func serve(t *testing.T) *net.TCPAddr {
 	return l.Addr().(*net.TCPAddr)
 }
 
-// allowed lists the h2spec cases that may fail. These cases expect the server to close the connection when an idle
-// stream is reset. The server tolerates the reset on purpose: gRPC's C core sends one when it cancels an unsent call.
+// allowed lists the h2spec cases that may fail. They reset an idle stream, and expect the server to close the
+// connection. The server tolerates such a reset on purpose, because gRPC's C core sends one when it cancels a
+// call that it has not sent yet.
 var allowed = []string{"idle: Sends a RST_STREAM frame", "Sends a RST_STREAM frame on a idle stream"}
 
 // TestH2Spec runs all of h2spec in strict mode.

@@ -46,9 +46,9 @@ const patience = 30 * time.Second
 //	finish     prints the answer to x.
 //	abandon    cancels x before it is answered.
 //
-// JSON is printed without spaces. Output that differs from run to run is replaced by its kind in
-// angle brackets. <lease> and <token> stand for the last lease and token seen, in both output and
-// requests.
+// JSON is printed without spaces. A value that differs from run to run is printed as a placeholder in angle
+// brackets. The placeholders <lease> and <token> stand for the last lease and the last token seen, and may
+// also be used in requests.
 func TestSessions(t *testing.T) {
 	binary, err := server.Resolve(t.Context())
 	require.NoError(t, err)

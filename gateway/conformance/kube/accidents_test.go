@@ -35,8 +35,8 @@ type accident struct {
 	// commands are the command lines that cause the accident. Each is passed to kubectl, unless it begins with "helm".
 	// $CLAIMED stands for the name of the volume claimed in the namespace "billing".
 	commands []string
-	// byName names the objects that "apply -A" must skip, in the form of arguments for "history apply". The test
-	// restores these objects with a second undo.
+	// byName lists the objects that "apply -A" must skip. The test restores them with a second undo, by passing
+	// byName as the arguments of "history apply".
 	byName string
 	// untouchedKeys is a regular expression for the keys of objects that the undo must not change.
 	untouchedKeys string
@@ -87,8 +87,8 @@ func TestAccidents(t *testing.T) {
 	fmt.Fprintln(table, "accident\tharmed\tcreated\tchanged\tby name\tleft alone\tcompared\twrong\ttime")
 	for i, a := range accidents {
 		ok := t.Run(a.name, func(t *testing.T) {
-			// The undo goes back to this moment. It must keep the legitimate changes that are made between this
-			// moment and the mistake.
+			// Mark the moment that the undo will return to. Then make some legitimate changes before the accident. The
+			// undo must keep these changes.
 			good := c.markAndChange(t, i)
 			want := c.contents(t)
 			for _, command := range a.commands {
@@ -127,7 +127,7 @@ func TestAccidents(t *testing.T) {
 	}
 	require.NoError(t, table.Flush())
 	t.Log("\n" + report.String())
-	for _, release := range []string{"blog", "wiki"} { // Helm must still be able to upgrade them.
+	for _, release := range []string{"blog", "wiki"} { // Helm must still be able to upgrade both releases.
 		c.run(t, "helm upgrade "+release+" testdata/chart -n blog --set=tag=3")
 		require.JSONEq(t, `{"theme-3":"plain"}`, c.field(t, "-n blog configmap/"+release, ".data"))
 	}
@@ -140,7 +140,7 @@ func (c *cluster) populate(t *testing.T) {
 	c.define(t, "IPPool", "ippools.crd.projectcalico.org", "Cluster")
 	c.define(t, "IPAMBlock", "ipamblocks.crd.projectcalico.org", "Cluster")
 	c.define(t, "GlobalNetworkPolicy", "globalnetworkpolicies.crd.projectcalico.org", "Cluster")
-	for i := range 8 { // Three are spares, so that a claim that loses its binding would bind to a wrong one.
+	for i := range 8 { // Three volumes are spare, so a claim that lost its binding would bind to a wrong volume.
 		c.declare(t, volumeManifest(fmt.Sprint("pool-", i), "pool", "Retain"))
 	}
 	c.run(t, "apply -f testdata/applications.yaml")
@@ -219,7 +219,7 @@ func (c *cluster) contents(t *testing.T) map[string]string {
 			delete(annotations, name)
 		}
 		fresh := []string{"status", "spec.claimRef.uid", "spec.claimRef.resourceVersion", "data.token"}
-		if obj.GetNamespace() == "blog" { // Only the Service in namespace "store" keeps its address.
+		if obj.GetNamespace() == "blog" { // This Service's cluster IP may change, unlike that in namespace "store".
 			fresh = append(fresh, "spec.clusterIP", "spec.clusterIPs")
 		}
 		for _, path := range fresh {
@@ -253,7 +253,7 @@ func TestUndoAmongMany(t *testing.T) {
 	n := stormSize(t, envUndoObjects, 100_000)
 	name := func(i int) string { return fmt.Sprintf("many-%07d", i) }
 
-	// Copying a stored value is much faster than creating objects through kube-apiserver.
+	// Create only the first object through kube-apiserver. Copying its stored value for the others is much faster.
 	c.kubectl(t, "create", "configmap", name(0), "--from-literal=a=good", "--from-literal=text="+strings.Repeat("x", 700))
 	store := c.storeClient(t)
 	first, err := store.Get(t.Context(), prefix+name(0))

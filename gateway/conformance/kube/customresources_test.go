@@ -53,7 +53,8 @@ func (c *cluster) testCustomResources(t *testing.T) {
 	ctx := t.Context()
 	c.kubectlIn(t, stoneDefinition, "apply", "-f", "-")
 	c.kubectl(t, "wait", "--for=condition=Established", "crd/stones.example.invalid", "--timeout=90s")
-	// kube-apiserver sets the condition Established shortly before it serves the resource, so wait for a response.
+	// kube-apiserver sets the Established condition shortly before it starts to serve the resource. So also wait
+	// until a request succeeds.
 	var empty *object
 	waitFor(t, "the custom resource to be served", func() bool {
 		var err error

@@ -18,8 +18,8 @@ import (
 
 const (
 	killWriters = 4
-	// killAfter is the number of acknowledged creations that the test waits for, before each kill and after each
-	// recovery.
+	// killAfter is how many creations must be acknowledged before the test continues. The test waits for that
+	// many before each kill and after each recovery.
 	killAfter = 150
 	// storeTimeout is how long a request may take while the store has no leader. It equals etcd's request timeout
 	// for the default election timeout.
@@ -150,8 +150,8 @@ func (c *cluster) killOnce(t *testing.T, what string, acked, seen *ledger, while
 	c.touchEverything(t)
 	c.report.measure(what+": every resource again, from store ready", now().Sub(up))
 	if len(c.store) > 1 {
-		// Wait until the requests forwarded to the killed leader have timed out. Their log lines then count as part of
-		// the outage.
+		// Other members may have forwarded requests to the killed leader. Wait until these requests have timed out,
+		// so that kube-apiserver logs the timeouts within the recorded outage.
 		waitFor(t, "requests to time out", func() bool { return now().Sub(began) > storeTimeout })
 	}
 	c.outages = append(c.outages, span{from, c.apiserver.logSize(t)})

@@ -47,7 +47,7 @@ func TestKube(t *testing.T) {
 func session(t *testing.T, l layout, dir string, b binaries, brief bool) {
 	t.Helper()
 	r := &report{}
-	// Cleanups run in reverse order. Register this one first, to print the report after all others have run.
+	// Cleanups run in reverse order. Register the report's cleanup first, so that it runs last.
 	t.Cleanup(func() { t.Logf("on %s, %s:\n%s", filepath.Base(b.store), l.name, r) })
 	began := now()
 	c := startCluster(t, l, dir, b, r)
@@ -90,7 +90,7 @@ func session(t *testing.T, l layout, dir string, b binaries, brief bool) {
 		t.Run("restores", c.testRestores)
 	}
 	t.Run("caches", c.testCaches)
-	t.Run("compaction", c.testCompaction) // causes failed requests on purpose
+	t.Run("compaction", c.testCompaction) // This test deliberately makes requests fail.
 	compacted := c.countStoreRequests(t)
 	t.Run("custom resource definition's deletion", c.testDefinitionDeletion)
 	t.Run("namespace deletion", c.testNamespaceDeletion)

@@ -157,8 +157,8 @@ func (s *movedStore) revision(t *testing.T) int64 {
 	return r.Header.Revision
 }
 
-// addExpiringKeys imitates Kubernetes events: it adds keys with leases, and one lease expires each second for ten
-// minutes.
+// addExpiringKeys adds keys with leases, to imitate Kubernetes events. For the next ten minutes, one of the
+// leases expires every second.
 func (s *movedStore) addExpiringKeys(t *testing.T) {
 	t.Helper()
 	var all errgroup.Group
@@ -199,7 +199,7 @@ func (m *move) fill(t *testing.T, s *movedStore) {
 // useStore starts kube-apiserver on the store s.
 func (m *move) useStore(t *testing.T, s *movedStore) {
 	t.Helper()
-	// etcd reads all its data for a compaction, so compact less often the more data there is.
+	// An etcd compaction reads all data, so lengthen the compaction interval in proportion to the data size.
 	interval := compactionInterval + time.Duration(m.megabytes)*5*time.Millisecond
 	args := append(m.apiserverArgs()[len(m.storeFlags()):], "--etcd-servers="+s.url, "--etcd-compaction-interval="+interval.String())
 	m.apiserver = startProcess(t, m.dir, "kube-apiserver", m.bin.apiserver, args...)
@@ -264,7 +264,8 @@ func (m *move) copyWithPauses(t *testing.T, from, to *movedStore, flags []string
 			mirror.kill(t)
 		})
 		require.Less(t, to.revision(t), int64(m.ballast()), "the copy was not interrupted: choose a greater size")
-		// While migrate is down, delete a key in etcd, and wait until kube-apiserver has compacted the deletion.
+		// While the migrate command is not running, delete a key in etcd. Then wait until kube-apiserver has compacted
+		// etcd past the deletion.
 		deleted, err := retryTimeouts(func() (*clientv3.DeleteResponse, error) { return from.client.Delete(t.Context(), ballastKey(i)) })
 		require.NoError(t, err)
 		poll(t, moveLimit, "kube-apiserver's compaction", func(ctx context.Context) bool {

@@ -80,8 +80,8 @@ func (c *cluster) testOperators(t *testing.T) {
 	}
 	t.Run("rights", c.testOperatorsRights)
 	t.Run("direct", c.testOperatorsDirectly)
-	// The following tests are slow. Cached authorization decisions must expire, and kube-aggregator takes minutes to
-	// retry.
+	// The following tests are slow. They wait for cached authorization decisions to expire, and for
+	// kube-aggregator, which takes minutes to retry.
 	if !testing.Short() && c.layout.name == layouts[0].name {
 		t.Run("revocation", c.testOperatorsRevocation)
 		poll(t, 3*stepTimeout, "kubectl explain to work", func(context.Context) bool {

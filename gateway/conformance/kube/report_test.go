@@ -107,8 +107,8 @@ func (c *cluster) countStoreRequests(t *testing.T) storeRequests {
 	return counted
 }
 
-// wantNoFailures requires that no request to the store failed between two calls of countStoreRequests. The store must
-// have been up all that time.
+// wantNoFailures checks that no request to the store failed between two calls of countStoreRequests. Use it
+// only if the store was up all that time.
 func (c *cluster) wantNoFailures(t *testing.T, what string, before, after storeRequests) {
 	t.Helper()
 	var made []string

@@ -22,8 +22,8 @@ import (
 // restoreRounds is the minimum number of times that a member is restored.
 const restoreRounds = 20
 
-// testRestores repeatedly makes one member catch up by snapshots, under load. kube-apiserver keeps reading and watching
-// through that member, and must notice only delays.
+// testRestores repeatedly makes one member catch up from snapshots, under load. kube-apiserver keeps reading
+// and watching through that member, and must see nothing worse than delays.
 func (c *cluster) testRestores(t *testing.T) {
 	c.begin(t)
 	victim := (c.place(c.leader(t)) + 1) % len(c.store)
@@ -86,8 +86,8 @@ func (c *cluster) restoreOnce(t *testing.T, victim int, filler *clientv3.Client)
 		t.Fatal(err)
 	}
 	defer func() { _ = p.cmd.Process.Signal(syscall.SIGCONT) }() // In case the test fails while the member is paused.
-	// Cut the member's peer connections. Otherwise they would buffer messages during the pause, and the member
-	// would receive those afterwards. While it is paused, the member cannot establish new connections.
+	// Cut the member's peer connections. Otherwise the connections would buffer messages during the pause, and
+	// deliver them when the member resumes. While it is paused, the member cannot establish new connections.
 	port := strconv.Itoa(peerPort + victim*portStep)
 	if out, err := exec.CommandContext(t.Context(), "ss", "--kill", "sport", "=", port, "or", "dport", "=", port).CombinedOutput(); err != nil {
 		t.Fatalf("ss: %v: %s", err, out)
@@ -100,8 +100,8 @@ func (c *cluster) restoreOnce(t *testing.T, victim int, filler *clientv3.Client)
 				t.Fatal(err)
 			}
 		}
-		// Look for a group in which the victim needs a snapshot. All other members must have truncated that group's
-		// log, because any of them may become the group's leader.
+		// Look for a group in which the victim needs a snapshot. Any other member may become the group's leader.
+		// So every other member must have truncated the group's log beyond the victim's position.
 		lacks := map[string]int{}
 		for i := range c.store {
 			if i == victim {

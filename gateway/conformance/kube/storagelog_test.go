@@ -55,8 +55,8 @@ var (
 		`Failed to update lease.*the object has been modified`)
 )
 
-// replacements rewrites the parts of a message that differ from run to run. The order matters: longer patterns come
-// first.
+// replacements lists patterns for the parts of a message that differ from run to run, each with a placeholder.
+// The order matters: longer patterns come first.
 var replacements = []struct {
 	pattern *regexp.Regexp
 	with    string
@@ -145,8 +145,8 @@ func (b baseline) write(path string) error {
 	return os.WriteFile(path, []byte(out.String()), 0o644)
 }
 
-// unknown returns the raw lines that are not in the baseline. Lines about lost connections are allowed during an
-// outage of the store.
+// unknown returns the original text of the log lines that are not in the baseline. It ignores lines about lost
+// connections if they were logged during an outage of the store.
 func (b baseline) unknown(normal, inOutage complaints) (raw []string) {
 	for _, line := range slices.Sorted(maps.Keys(normal)) {
 		if _, known := b[sectionAlways][line]; !known {

@@ -31,8 +31,8 @@ type layout struct {
 	flags []string
 	// eventTTL overrides kube-apiserver's --event-ttl, unless it is zero.
 	eventTTL time.Duration
-	// brief makes this layout run even with -short. In that mode, the subtests that do not depend on the layout
-	// are skipped.
+	// brief makes this layout run even with -short. Such a run skips the subtests that do not depend on the
+	// layout.
 	brief bool
 }
 

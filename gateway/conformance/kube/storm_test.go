@@ -20,8 +20,8 @@ const (
 	nsStorm = "storm"
 	// stormClients is the number of clients that create objects concurrently.
 	stormClients = 48
-	// ttlPerEvent makes the TTL grow with the number of events. Even a slow machine must create the last event before
-	// the first one expires.
+	// ttlPerEvent is added to the events' TTL once for each event that the test creates. The TTL must be so long
+	// that even a slow machine creates the last event before the first one expires.
 	ttlPerEvent = 4 * time.Millisecond
 	// bystanderPause is the time between two writes of the bystander.
 	bystanderPause = 50 * time.Millisecond
@@ -54,7 +54,7 @@ func TestStorm(t *testing.T) {
 	beside.end(t, r, "while events are created")
 	c.wantNoFailures(t, "while events are created", before, c.countStoreRequests(t))
 
-	// A restart of the store renews all leases, so the events will expire together.
+	// Restart the store. This renews all leases at the same time, so the events will expire together.
 	c.store[0].process.stop(t, stepTimeout)
 	r.measure("store: restart to ready", c.startStore(t, c.store[0]))
 	restarted := now()

@@ -126,7 +126,7 @@ func (c *cluster) testUndoLostDisk(t *testing.T) {
 	wantPlan(t, plan, "refuse", "persistentvolumeclaims/db -n default", "its disk has probably been erased")
 
 	plan = c.history(t, "apply", "pvc/db", good, "--yes")
-	wantPlan(t, plan, "create !", "persistentvolumeclaims/db -n default", "without its data")
+	wantPlan(t, plan, "create !", "persistentvolumeclaims/db -n default", "a different volume, without the old data")
 	require.Equal(t, "Pending", c.field(t, "pvc/db", ".spec.volumeName}{.status.phase"))
 }
 

@@ -189,7 +189,8 @@ func (c *cluster) testKubectlWatch(t *testing.T) {
 	if _, err := c.api.create(ctx, configMaps(nsSession), newConfigMap("followed", dict{"step": "0"})); err != nil {
 		t.Fatal(err)
 	}
-	// Use a field selector. With the name as an argument, kubectl would omit the first event, and could miss a change.
+	// Select the object with a field selector. If the name were passed as an argument instead, kubectl would omit
+	// the first event, and could miss a change.
 	cmd := c.kubectlCommand(ctx, "get", "configmaps", "--field-selector", "metadata.name=followed", "-n", nsSession, "--watch",
 		"-o", `jsonpath={.data.step}{"\n"}`)
 	out, err := cmd.StdoutPipe()

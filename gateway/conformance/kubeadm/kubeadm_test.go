@@ -50,8 +50,8 @@ func readManifest(t *testing.T) manifest {
 	t.Helper()
 	script, err := os.ReadFile("../../../benchmarks/peers/build.sh")
 	require.NoError(t, err)
-	// The script's hollow_version names the newest Kubernetes release that our Go toolchain can download.
-	// Kubernetes 1.38 has the same etcd manifest as that release.
+	// hollow_version in build.sh is the newest Kubernetes release that our Go toolchain can download. That release
+	// has the same etcd manifest as Kubernetes 1.38.
 	version := regexp.MustCompile(`(?m)^readonly hollow_version=(\S+)$`).FindSubmatch(script)
 	require.NotNil(t, version)
 	out, err := exec.CommandContext(t.Context(), "go", "mod", "download", "-json", "k8s.io/kubernetes@"+string(version[1])).Output()

@@ -67,7 +67,7 @@ func TestWithKubeadm(t *testing.T) {
 	require.NoError(t, os.Chmod(filepath.Dir(root), 0o755))
 	run("install", binary.Path, root+"/pebbledash")
 	require.NoError(t, os.WriteFile(root+"/etcd0+json.json", readPatch(t), 0o600))
-	const address = "192.0.2.1" // kubeadm refuses a loopback address. This one only appears in files.
+	const address = "192.0.2.1" // kubeadm refuses loopback addresses. This address is only written to files.
 	require.NoError(t, os.WriteFile(root+"/config", []byte(`apiVersion: kubeadm.k8s.io/v1beta4
 kind: InitConfiguration
 localAPIEndpoint: {advertiseAddress: `+address+`}

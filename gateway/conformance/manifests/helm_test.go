@@ -170,11 +170,11 @@ func TestChartWithoutRestore(t *testing.T) {
 	require.Empty(t, all.pods[0].spec.InitContainers)
 }
 
-// TestChartScales checks which changes to the number of members the chart accepts.
+// TestChartScales checks that the chart accepts valid changes to the number of members, and refuses the others.
 func TestChartScales(t *testing.T) {
 	dir := t.TempDir()
 	require.NoError(t, os.CopyFS(dir, os.DirFS(chart)))
-	require.NoError(t, os.RemoveAll(dir+"/files")) // The copy breaks the relative symlinks in files/.
+	require.NoError(t, os.RemoveAll(dir+"/files")) // The symlinks in files/ are relative, so they dangle in the copy.
 	file := dir + "/templates/statefulset.yaml"
 	// Helm has no cluster to query here, so replace its lookup with a fake StatefulSet of three members.
 	text := strings.Replace(read(t, file), `lookup "apps/v1" "StatefulSet" .Release.Namespace $name`,
@@ -204,7 +204,7 @@ func TestChartValues(t *testing.T) {
 	type schema struct{ Properties map[string]schema }
 	var whole schema
 	require.NoError(t, json.Unmarshal([]byte(read(t, chart+"/values.schema.json")), &whole))
-	delete(whole.Properties, "global") // Helm sets it in a subchart.
+	delete(whole.Properties, "global") // Helm adds this value when the chart is used as a subchart.
 	text := read(t, chart+"/values.yaml")
 	var values map[string]any
 	require.NoError(t, yaml.Unmarshal([]byte(text), &values))

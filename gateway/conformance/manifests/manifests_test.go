@@ -86,7 +86,7 @@ func read(t *testing.T, file string) string {
 	return string(content)
 }
 
-// TestManifests checks every file.
+// TestManifests checks the manifest files, and fails if it finds a file that has no check.
 func TestManifests(t *testing.T) {
 	checked := map[string]bool{}
 	for _, k := range kinds {

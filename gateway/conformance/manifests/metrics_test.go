@@ -32,8 +32,8 @@ var foreign = map[string]labels{
 	"kubelet_volume_stats_capacity_bytes":  newLabels("namespace", "persistentvolumeclaim"),
 }
 
-// seldom holds the metrics that Pebbledash exports only after some event. They are missing from the list in
-// gateway/conformance/metrics. TestSeldomMetrics checks them instead.
+// seldom holds the metrics that Pebbledash exports only after a particular event, such as an alarm. The list in
+// gateway/conformance/metrics lacks these metrics, so TestSeldomMetrics checks them.
 var seldom = map[string]labels{
 	"etcd_debugging_server_alarms":                   newLabels("server_id", "alarm_type"),
 	"pebbledash_flowcontrol_rejected_requests_total": newLabels("priority_level", "resource", "reason"),
@@ -42,7 +42,7 @@ var seldom = map[string]labels{
 }
 
 // knownMetrics returns the labels of each metric that Pebbledash exports. It collects the metrics from docs/,
-// from the recorded list of etcd's metrics, and from the map named seldom.
+// from the recorded list of etcd's metrics, and from the variable "seldom" above.
 func knownMetrics(t *testing.T) map[string]labels {
 	t.Helper()
 	known := map[string]labels{}

@@ -13,7 +13,8 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
-// TestSeldomMetrics checks the metrics that appear only with a peer or after an alarm.
+// TestSeldomMetrics checks the metrics that a member exports only if it has a peer, or after an alarm was
+// raised.
 func TestSeldomMetrics(t *testing.T) {
 	binary, err := server.Resolve(t.Context())
 	require.NoError(t, err)

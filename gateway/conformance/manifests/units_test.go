@@ -15,8 +15,8 @@ import (
 // maxExposure is the highest score, out of 100, that systemd-analyze may give the sandbox.
 const maxExposure = "20"
 
-// checkUnit checks the unit and its sandbox with systemd, if that is installed. Otherwise it checks only
-// sections and keys.
+// checkUnit checks a systemd unit file. If systemd is installed, systemd-analyze checks the unit and its
+// sandbox. Otherwise checkUnit checks only the file's sections and keys, and its ExecStart line.
 func checkUnit(t *testing.T, content string) error {
 	t.Helper()
 	if err := checkKeys(content); err != nil {

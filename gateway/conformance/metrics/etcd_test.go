@@ -110,8 +110,8 @@ func testEtcd(t *testing.T, scrapes []scrape) {
 	}
 }
 
-// rareMetrics holds metrics that etcd exports only after some event. Pebbledash exports them from the start. The
-// descriptions are taken from etcd's source.
+// rareMetrics holds the metrics that etcd exports only once a particular event has occurred. Pebbledash exports
+// them from the start. Their types, labels and buckets are taken from etcd's source.
 var rareMetrics = map[string]string{
 	"etcd_network_server_stream_failures_total": "counter {API,Type}",
 	"etcd_network_peer_sent_failures_total":     "counter {To}",

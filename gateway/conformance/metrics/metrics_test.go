@@ -54,7 +54,7 @@ func runAndScrape(t *testing.T, binary *server.Binary, n int, args ...string) []
 	for _, m := range members {
 		c := client(t, m)
 		_, err := c.Get(t.Context(), "\x00", clientv3.WithFromKey(), clientv3.WithCountOnly())
-		require.NoError(t, err) // The read waits until the member has applied everything.
+		require.NoError(t, err) // This linearizable read makes the member catch up.
 		scrapes = append(scrapes, read(t, m))
 	}
 	return scrapes

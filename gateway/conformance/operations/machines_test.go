@@ -38,8 +38,8 @@ type machines struct {
 	root    string
 	program string // the program that the units start
 
-	// network is a prefix of loopback addresses. It replaces "10.0.0." in the documentation pages. No other test
-	// uses this subnet, so the ports that the pages name are free.
+	// network is the prefix of the loopback addresses that the test uses in place of the documentation's "10.0.0.".
+	// No other test uses this subnet, so the ports that the documentation mentions are free.
 	network string
 	// bucket is the local replacement for exampleBucket. It is nil unless the page under test needs it.
 	bucket *backups.Bucket
@@ -47,7 +47,7 @@ type machines struct {
 	mu      sync.Mutex
 	units   map[string]*unit
 	writers []*writer
-	// requireOutcome is set if the outcome of every write must be known.
+	// requireOutcome makes the test fail if the outcome of any write is unknown.
 	requireOutcome bool
 }
 
@@ -118,7 +118,7 @@ func (m *machines) command(t *testing.T, name, text string) {
 	require.NoError(t, os.WriteFile(filepath.Join(m.root, "bin", name), []byte("#!/bin/bash\n"+text+"\n"), 0o700))
 }
 
-// certify makes the certificates that the env files name, for all machines at once.
+// certify creates the certificate files that are named in the env files. All machines share these certificates.
 func (m *machines) certify(t *testing.T) {
 	t.Helper()
 	folder := filepath.Join(m.root, "etc/pebbledash/tls")
@@ -316,7 +316,8 @@ func (m *machines) launch(instance string, cmd *exec.Cmd, env []string) (*unit, 
 	return u, nil
 }
 
-// stop stops a unit as systemd does. It fails if the process exits with an error, even if it exited before the call.
+// stop stops a unit as systemd does. It fails if the unit's process exits with an error, or had already exited
+// with an error before the call.
 func (m *machines) stop(ctx context.Context, instance string) error {
 	m.mu.Lock()
 	u := m.units[instance]

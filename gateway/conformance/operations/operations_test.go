@@ -37,7 +37,7 @@ func TestPages(t *testing.T) {
 	for _, file := range append(files, filepath.Join(systemd, "README.md")) {
 		name := strings.TrimSuffix(filepath.Base(file), ".md")
 		if name == "README" && filepath.Dir(file) == pages {
-			continue // README.md runs as part of every other page.
+			continue // runPage prepends README.md to each page in its directory.
 		}
 		if name == "waits" {
 			continue // This page has no commands.

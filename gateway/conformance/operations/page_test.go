@@ -16,7 +16,7 @@ type block struct {
 	text string
 }
 
-// readPage returns the blocks of a page that are to be run.
+// readPage returns the runnable blocks of the page at path.
 func readPage(t *testing.T, path string) []block {
 	t.Helper()
 	page, err := os.ReadFile(path)

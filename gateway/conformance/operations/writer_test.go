@@ -140,9 +140,9 @@ func (w *writer) call(ctx context.Context, write bool, f func(context.Context) e
 	switch {
 	case err == nil:
 	case write && code(err) == codes.Unavailable:
-		// The leader may have died with this write in flight. The client library retries only reads.
-		// Pebbledash returns "leader changed" at once. etcd 3.7.4 returns "request timed out, possibly due to previous
-		// leader failure" after seven seconds, sometimes even after a graceful stop.
+		// The leader may have died with this write in flight, and the client library retries only reads. In that
+		// case Pebbledash returns "leader changed" at once. etcd 3.7.4 takes seven seconds to return "request timed
+		// out, possibly due to previous leader failure", and sometimes does so even after a graceful stop.
 		w.unknown = append(w.unknown, err.Error())
 	default:
 		w.failed = append(w.failed, err.Error())

@@ -64,7 +64,7 @@ func TestConsole(t *testing.T) {
 		pageOf("/registry/configmaps/one/a"):    html.EscapeString(planted),
 		pageOf("/registry/configmaps/one/" + planted):                 html.EscapeString(planted),
 		pageOf("/registry/configmaps/one/binary"):                     "00 ff 01",
-		pageOf("/registry/configmaps/one/is-encrypted"):               "has encrypted it (aescbc:v1:key1)",
+		pageOf("/registry/configmaps/one/is-encrypted"):               "is encrypted by kube-apiserver (aescbc:v1:key1)",
 		pageOf("/registry/example.com/widgets/one/w"):                 "size: 3",
 		pageOf("/registry/secrets/one/s"):                             "*** (7 bytes)",
 		pageOf("/registry/secrets/one/s") + "&reveal=yes":             covered,

@@ -22,7 +22,7 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/conformance/server"
 )
 
-// patience bounds every request.
+// patience is the timeout of each request.
 const patience = 30 * time.Second
 
 // target is the program under test. It is set once, before any test runs.
@@ -116,7 +116,7 @@ func TestKubectl(t *testing.T) {
 	require.True(t, strings.HasPrefix(stored["pods"], "pods 1 "), stored)
 	require.Equal(t, "core 1 5 0 1 0", stored["other"])
 
-	require.Contains(t, kubectl(t, api, "explain", "storedresources.status.noOpWrites"), "wrote the value that was")
+	require.Contains(t, kubectl(t, api, "explain", "storedresources.status.noOpWrites"), "left the value the same")
 }
 
 // A watch that starts at a list's resource version delivers the later changes.

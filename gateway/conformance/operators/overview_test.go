@@ -54,7 +54,7 @@ func startThree(t *testing.T, configureLast func(*server.Config)) (last *server.
 	}
 }
 
-// The overview of one member includes problems that only another member can detect.
+// The overview page that one member serves includes problems that only another member can detect.
 func TestOverviewOfAllMembers(t *testing.T) {
 	ca, err := certs.New(t.TempDir(), "ca")
 	require.NoError(t, err)

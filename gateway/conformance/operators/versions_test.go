@@ -100,7 +100,8 @@ func TestObjectVersions(t *testing.T) {
 		require.Equal(t, http.StatusNotFound, code, "%s: %s", missing, body)
 	}
 
-	// A store without users serves anonymous callers, but refuses the proxy headers of an unknown kube-apiserver.
+	// A store without users serves anonymous callers. But it refuses a request whose proxy headers (X-Remote-User)
+	// do not come from a known kube-apiserver.
 	code, body := ask(t, http.DefaultClient, api+group+"objectversions", func(r *http.Request) { r.Header.Set("X-Remote-User", "somebody") })
 	require.Equal(t, http.StatusUnauthorized, code, body)
 	// The member also refuses a request with a foreign Host header. A web page could send such a request.

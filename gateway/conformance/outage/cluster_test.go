@@ -44,7 +44,8 @@ type member struct {
 	client, peer, metrics string
 	conn                  *grpc.ClientConn
 	kv                    pb.KVClient
-	// srv is nil if the member was never started. isDead is set from a kill until the next start.
+	// srv is nil if the member was never started. isDead is true from the time the member is killed until it is
+	// started again.
 	srv    *server.Server
 	isDead bool
 	id     uint64 // set only for added members
@@ -158,7 +159,7 @@ func (c *cluster) running() []*member {
 	return slices.DeleteFunc(slices.Clone(c.members), func(m *member) bool { return !m.runs() })
 }
 
-// votes counts the members that are in voters.
+// votes returns how many of the given members are voters.
 func votes(voters, members []*member) (n int) {
 	for _, m := range members {
 		if slices.Contains(voters, m) {
@@ -196,7 +197,7 @@ func (c *cluster) change(ctx context.Context, by []*member, alreadyDoneText stri
 	}
 }
 
-// add adds a member.
+// add adds m to the cluster through the MemberAdd RPC, and sets m.id.
 func (c *cluster) add(ctx context.Context, by []*member, m *member, learner bool) error {
 	err := c.change(ctx, by, "Peer URLs already exists", func(ctx context.Context, api pb.ClusterClient) error {
 		_, err := api.MemberAdd(ctx, &pb.MemberAddRequest{PeerURLs: []string{m.peer}, IsLearner: learner})

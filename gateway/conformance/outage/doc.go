@@ -1,10 +1,11 @@
-// Package outage kills all members of a cluster at once, like a power cut in a rack, while the cluster grows and
-// takes writes. It has only tests.
+// Package outage kills all members of a cluster at once, like a power cut in a rack, while the cluster grows
+// and takes writes. It has only tests.
 //
-// Each round runs a new cluster of real processes. Three members form it, and two more are added, as voters or as
-// learners that are then promoted. Clients write all the time. At a random moment all members get SIGKILL. Either some
-// are killed a little earlier than the others, or all are killed during or just after a membership change. Then they
-// restart in random order, and some stay down. A round requires:
+// Each round runs a new cluster of real processes. Three members form the cluster. Two more are added, either
+// as voters or as learners that are then promoted. Clients write all the time. At a random moment all members
+// get SIGKILL, in one of two ways: some members are killed a little before the others, or all are killed during
+// or just after a membership change. Then the members restart in random order, and some stay down. Each round
+// checks these rules:
 //
 //  1. Without a majority there is no leader, and no linearizable read is answered.
 //  2. With any majority there is a leader.

@@ -41,8 +41,8 @@ func play(t *testing.T, oldProgram, newProgram string, seed uint64) *figures {
 		ledger: &ledger{written: map[string]int64{}}, lostKeys: map[string]bool{},
 	}
 	r.startFounders()
-	// Vary the load. A member saves the commit index along with the log entries that it writes. So a busy member
-	// saves the index often, and an idle member seldom.
+	// Vary the load, to vary how often the members save the commit index. A member saves that index when it writes
+	// log entries, so a busy member saves it often, and an idle member seldom.
 	loads := []load{{1, 300 * time.Millisecond}, {1, 150 * time.Millisecond}, {4, 150 * time.Millisecond}, {4, 0}}
 	load := loads[r.rng.IntN(len(loads))]
 	r.say("%s form a cluster; clients: %d, pauses between writes: up to %v", names(r.running()), load.clients, load.pause)
@@ -94,8 +94,10 @@ func (r *round) awaitWrites(n int) {
 	}
 }
 
-// grow adds members. It may return right after the last membership change, without waiting for more writes.
-// Sometimes it instead kills all members during that change.
+// grow adds members one at a time. The last membership change ends in one of three ways, chosen at random:
+//   - grow waits for more writes after the change.
+//   - grow returns without waiting for more writes.
+//   - grow kills all members during the change.
 func (r *round) grow() {
 	for i, m := range r.members[founders:] {
 		ctx, cancel := context.WithTimeout(r.t.Context(), 2*patience)
@@ -176,8 +178,8 @@ func (r *round) end() {
 	case 1:
 		r.killedEarly = []*member{running[r.rng.IntN(len(running))]}
 	case 2, 3:
-		// Kill founding members other than the leader early. The state that they have on disk may still date from the
-		// cluster's creation.
+		// Choose founding members, except the leader, to be killed early. Their state on disk may still be the one from
+		// the cluster's creation.
 		for _, m := range running[:founders] {
 			if leads, _ := r.isSet(r.t.Context(), m, "etcd_server_is_leader"); !leads && len(r.killedEarly) < founders-1 {
 				r.killedEarly = append(r.killedEarly, m)
@@ -219,8 +221,8 @@ func (r *round) restartAndVerify() {
 		enough += r.rng.IntN(len(order) - enough + 1)
 	}
 	if r.isUpgrade {
-		// The older release (c6eac26) does not record on disk that the last membership change is committed. So an
-		// election may need all members.
+		// The older release (c6eac26) does not record on disk that the last membership change is committed. After a
+		// restart, a majority may therefore be too few to elect a leader. Start all members.
 		enough = len(order)
 	}
 	r.start(order[few:enough], "now a majority")

@@ -78,7 +78,7 @@ func (c *cluster) begin(args ...string) *member {
 	dir := t.TempDir()
 	maxBack := int64(math.MaxInt64)
 	if c.program.Target == server.Pebbledash {
-		maxBack = 2 * chunkBytes // Keep members from bypassing their links by getting entries over connections they dialed.
+		maxBack = 2 * chunkBytes // Otherwise a member could dial out for entries, and bypass its link.
 	}
 	m := &member{probeURL: urls[0], ownLog: filepath.Join(dir, "log"), link: newLink(t, c.peers[i], urls[1], maxBack)}
 	m.Server, err = server.New(server.Config{

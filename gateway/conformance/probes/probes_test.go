@@ -50,7 +50,8 @@ func TestStartWhileLagging(t *testing.T) {
 	c.expect(m, ok, fails, fails)
 }
 
-// TestQuorumLost kills all members but one. The survivor has heard of a revision, but has not received its changes.
+// TestQuorumLost kills all members but one. The survivor knows that a revision exists, but has not received the
+// changes of that revision.
 func TestQuorumLost(t *testing.T) {
 	c := newCluster(t, 3)
 	leader, m := c.roles()
@@ -76,8 +77,8 @@ func TestQuorumLost(t *testing.T) {
 	if ours {
 		require.Less(t, c.localRevision(m), c.status(m).Header.Revision)
 	}
-	// These requests must not wait for an election timeout. If they did, the loop would outlast the test's
-	// timeout.
+	// If each of these requests waited for an election timeout, the loop would exceed the test's timeout. So the
+	// loop checks that they do not wait.
 	for range int(patience.Seconds()) {
 		c.localRevision(m)
 		require.Equal(t, ok, m.probe(c.ctx, "/health?serializable=true"))

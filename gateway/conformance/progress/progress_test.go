@@ -28,7 +28,7 @@ type cache struct {
 	watch clientv3.WatchChan
 	// revision is the revision that the cache has reached.
 	revision int64
-	// version is the last received version of the watched pod's key.
+	// version is the Version of the watched pod's key in the last event received.
 	version       int64
 	notifications int
 }
@@ -102,8 +102,8 @@ func TestProgress(t *testing.T) {
 	}
 }
 
-// awaitPeers waits until a member is connected to n peers. Two followers can serve before they are connected to
-// each other.
+// awaitPeers waits until a member is connected to n peers. This wait is needed because two followers may
+// already serve clients before they have connected to each other.
 func awaitPeers(ctx context.Context, t *testing.T, m *server.Server, n int) {
 	t.Helper()
 	active := regexp.MustCompile(`(?m)^etcd_network_active_peers\{.*\} 1$`)

@@ -85,8 +85,8 @@ func flags(t *testing.T, binary string, command []string) map[string]flag {
 	return found
 }
 
-// release is a released program. Its pages and gRPC methods are listed here, because the test cannot query them from
-// the program.
+// release describes a released version of the program. The struct lists that version's HTTP pages and gRPC
+// methods, because the test cannot ask the program for them.
 type release struct {
 	path string
 	// operatorPages are the paths that the operators' port serves.
@@ -248,7 +248,7 @@ func testMethods(t *testing.T, old release, today string) {
 		call := func(method string) codes.Code {
 			stream, err := conn.NewStream(t.Context(), &grpc.StreamDesc{ServerStreams: true, ClientStreams: true}, method)
 			require.NoError(t, err)
-			_, _ = stream.SendMsg(t), stream.CloseSend() // RecvMsg returns their errors.
+			_, _ = stream.SendMsg(t), stream.CloseSend() // Any error is also returned by RecvMsg.
 			return status.Code(stream.RecvMsg(t))
 		}
 		for _, methods := range old.methods {

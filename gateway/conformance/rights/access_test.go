@@ -38,7 +38,7 @@ func TestPlainURLBesideClientCertificates(t *testing.T) {
 	m.refusesAnonymous(t)
 	log, err := os.ReadFile(m.LogPath())
 	require.NoError(t, err)
-	require.Contains(t, string(log), m.plain+" refuses every request")
+	require.Contains(t, string(log), m.plain+" will refuse every request")
 }
 
 func TestNoWayAroundKubeAPIServer(t *testing.T) {
@@ -60,7 +60,8 @@ func withPassword(url, user string) string {
 	return strings.Replace(url, "//", "//"+user+":"+user+"@", 1)
 }
 
-// Permissions apply to the keys that a request actually reads, which may differ from those that it seems to name.
+// Permissions are checked against the keys that a request actually reads. These may differ from the keys that
+// the request appears to ask for.
 func TestRightsApplyToKeysRead(t *testing.T) {
 	t.Parallel()
 	m := start(t, newAuthority(t), server.Config{})
@@ -84,7 +85,7 @@ func TestRightsApplyToKeysRead(t *testing.T) {
 func TestContinueTokenNamesNothingHidden(t *testing.T) {
 	t.Parallel()
 	m := start(t, nil, server.Config{})
-	for i := range 65 { // more data than the server scans for one page
+	for i := range 65 { // Write more data than the server scans for one page.
 		m.put(t, fmt.Sprint("/registry/secrets/hidden/", i), strings.Repeat("x", 1<<20))
 	}
 	m.put(t, "/registry/secrets/shop/a", "value")

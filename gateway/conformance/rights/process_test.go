@@ -22,9 +22,10 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
-// wrapperScript writes a script that runs command and then the server, and returns the script's path.
+// wrapperScript writes a script and returns its path. The script runs the given command, and then the server.
 //
-// Call it before t.Parallel. If another test forks during the write, the script fails with ETXTBSY.
+// Call wrapperScript before t.Parallel. If another test forks while the script is being written, running the
+// script fails with ETXTBSY.
 func wrapperScript(t *testing.T, command string) string {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "pebbledash")

@@ -18,13 +18,14 @@
 //	go test ./gateway/conformance/sequence -ops 500 -seed 7
 //	PEBBLEDASH_CONFORMANCE_TARGET=etcd go test ./gateway/conformance/sequence
 //
-// The last command compares one member of etcd with three, so any failure is a bug in the test.
+// The last command compares a single etcd member with an etcd cluster of three. Both sides are etcd, so any
+// failure is a bug in the test.
 //
-// The requests come from storage/sim's generator: puts, deletions, nested transactions, ranges in
-// all forms and at old revisions, compactions and leases. Their keys cover all groups and the
-// borders between them. The test adds Kubernetes' transactions, RangeStream, serializable reads, a
-// lease's TTL and keys, HashKV, invalid requests, and watches of all kinds, which are opened and
-// cancelled at any time. In a cluster, each request goes to a random member.
+// The requests come from storage/sim's generator: puts, deletions, nested transactions, ranges in all forms and
+// at old revisions, compactions and leases. Their keys cover all groups and the borders between groups. The
+// test adds Kubernetes' transactions, RangeStream, serializable reads, queries for a lease's TTL and keys,
+// HashKV, and invalid requests. It also opens and cancels watches of all kinds, at any time. In a cluster, each
+// request goes to a random member.
 //
 // The responses must be equal, including the header's revision. Errors must have the same code and text.
 // The exceptions:

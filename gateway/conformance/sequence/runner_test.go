@@ -28,7 +28,8 @@ const (
 // runner sends a sequence to several systems. The first system is the reference.
 type runner struct {
 	systems []*system
-	// model predicts only how many events a watch must get. The reference system defines their contents.
+	// model is used only to predict how many events a watch must get. The expected contents of the events come
+	// from the reference system.
 	model *sim.Model
 	// compactions holds every revision at which the store was compacted.
 	compactions map[int64]bool
@@ -225,7 +226,7 @@ func (r *runner) follow(st step, a answer) error {
 	case *pb.WatchCancelRequest:
 		delete(r.watches, st.watch)
 	}
-	if st.op == nil || st.stream { // The model does not know which RangeStreams are refused.
+	if st.op == nil || st.stream { // Skip RangeStreams: the model cannot predict which are refused.
 		return nil
 	}
 	res, err := r.model.Do(st.op)
@@ -316,8 +317,8 @@ func (r *runner) checkpoint(ctx context.Context) (*difference, error) {
 	return nil, nil
 }
 
-// isLost reports whether an etcd under test has cancelled w before sending it any event or progress
-// notification.
+// isLost reports whether an etcd system, the reference included, has cancelled w before sending it any event
+// or progress notification.
 func (r *runner) isLost(w *watched) bool {
 	for i, s := range r.systems {
 		if in := s.lanes[w.lane].inbox(w.number); !w.startCompacted && in.cancelResp != nil && !in.synced && (i == 0 || s.lax) {
@@ -362,8 +363,8 @@ func (s *system) collect(
 				quiet = quiet && !w.startCompacted && !w.lost && w.req.StartRevision <= head
 			}
 		}
-		// Request progress before the events have arrived. This tests that the progress notification does not overtake
-		// the events.
+		// Send a progress request without waiting for the events to arrive. This tests that the progress notification
+		// does not overtake the events.
 		ask := quiet && len(mine) > 0
 		if ask {
 			if err := l.stream.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_ProgressRequest{
@@ -448,7 +449,7 @@ func (s *system) awaitProgress(ctx context.Context, l *lane, head int64) error {
 	}
 }
 
-// checkNotes checks that no progress notification was ahead of the events.
+// checkNotes checks that no progress notification arrived before the events that it covers.
 func (l *lane) checkNotes(mine map[int]*watched, head int64, want map[int][]*mvccpb.Event) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -31,11 +31,11 @@ type kind struct {
 	binary  string
 	members int
 	args    []string
-	// lax is set for etcd, whose members may have stale leases.
+	// lax is set for etcd, because an etcd member's view of the leases may be stale.
 	lax bool
 }
 
-// system is a running single server or cluster, started as its kind describes.
+// system is a running server or cluster. The embedded kind describes how it is started.
 type system struct {
 	kind
 	clk     clock.Clock

@@ -37,8 +37,8 @@ type lane struct {
 // note records a progress notification.
 type note struct {
 	revision int64
-	// eventCounts maps the number of each notified watch to how many events the watch had received before the
-	// notification.
+	// eventCounts has an entry for each notified watch, keyed by the watch's number. The value is how many events
+	// the watch had received before the notification.
 	eventCounts map[int]int
 }
 

@@ -40,7 +40,7 @@ type Binary struct {
 	built string // a temporary directory with the program, or ""
 }
 
-// Close removes the program if it was built only for this Binary.
+// Close deletes the executable if it is a temporary build that was made for this Binary.
 func (b *Binary) Close() error {
 	if b.built == "" {
 		return nil

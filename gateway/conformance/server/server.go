@@ -108,8 +108,8 @@ type Server struct {
 	startup time.Duration
 }
 
-// New returns a member that is not started yet. Until Restart or Begin has been called, do not call methods
-// that need the process, except for Kill.
+// New returns a member that is not started yet. Call Restart or Begin before any method that needs the process.
+// Only Kill may be called earlier.
 func New(cfg Config) (*Server, error) {
 	if err := cfg.complete(); err != nil {
 		return nil, err
@@ -137,7 +137,7 @@ func (s *Server) Restart(ctx context.Context) error {
 	begin := s.clk.Now()
 	p, err := s.launch()
 	if err != nil {
-		return fmt.Errorf("server: start %s: %w", s.cfg.Binary, err)
+		return fmt.Errorf("server: cannot start %s: %w", s.cfg.Binary, err)
 	}
 	select {
 	case <-p.log.ready:
@@ -158,7 +158,7 @@ func (s *Server) Restart(ctx context.Context) error {
 // started.
 func (s *Server) Begin() error {
 	if _, err := s.launch(); err != nil {
-		return fmt.Errorf("server: start %s: %w", s.cfg.Binary, err)
+		return fmt.Errorf("server: cannot start %s: %w", s.cfg.Binary, err)
 	}
 	return nil
 }

@@ -12,8 +12,8 @@ import (
 // ID matches the ID of a member, a cluster or a lease in etcdctl's output, which omits leading zeros.
 var ID = regexp.MustCompile(`\b[0-9a-f]{11,16}\b`)
 
-// RunTests is the body of a TestMain. It resolves the program under test into *target, runs the tests,
-// and returns the exit code.
+// RunTests is the body of a TestMain. It finds the program under test and stores it in *target. It then runs
+// the tests and returns the exit code.
 func RunTests(m *testing.M, target **Binary) int {
 	binary, err := Resolve(context.Background())
 	if err != nil {

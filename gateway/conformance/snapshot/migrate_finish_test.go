@@ -34,8 +34,8 @@ func testLeasesEnd(t *testing.T, b binaries, from, to string) {
 	_, done := mirror.start()
 	waitForText(t, mirror.output, "in step")
 
-	// finish runs "migrate finish", with hooks keyed by gRPC method name. A hook runs just before the first call of its
-	// method reaches the destination.
+	// finish runs "migrate finish". hooks maps the names of gRPC methods to functions. Each function runs just
+	// before the first call of its method reaches the destination.
 	finish := func(hooks map[string]func() error) (string, error) {
 		var mu sync.Mutex
 		out, err := newMigration(t, b, from, relay(t, to, func(method string, _ int) bool {
@@ -67,10 +67,10 @@ func testLeasesEnd(t *testing.T, b binaries, from, to string) {
 		return err
 	}})
 	require.Error(t, err, out)
-	require.Contains(t, out, `the last to "copied"`)
+	require.Contains(t, out, `the last was to key "copied"`)
 
-	// Write to the source and compact the source, which forces "migrate finish" to make a second attempt. The
-	// command must still notice the write.
+	// Write to the source, and then compact it. The compaction forces "migrate finish" to make a second attempt,
+	// which must still notice the write.
 	out, err = finish(map[string]func() error{"LeaseTimeToLive": func() error {
 		put, err := source.Put(t.Context(), "compacted", "1")
 		if err == nil {
@@ -110,7 +110,7 @@ func TestFinishNeedsRoom(t *testing.T) {
 		m := newMigration(t, b, from[0].client, to[0].client)
 		kill, _ := m.start()
 		waitForText(t, m.output, " at revision 2")
-		// Try the released version of the command too. It relies on the member to refuse the request.
+		// Also run the released version of "migrate finish". That version leaves the quota check to the member.
 		for _, m.binary = range []string{b.pebbledash, released(t)} {
 			out, err := m.finish()
 			require.Error(t, err, out)

@@ -38,8 +38,8 @@ func TestMigrationRefusesRestoredSource(t *testing.T) {
 	mirrorOnce(t, b, from[0].client, to[0].client)
 	require.NoError(t, old.Kill())
 
-	// The restore rolls key "a" back. It also raises the revision and marks it as compacted, so clients cannot
-	// tell the restore from a compaction.
+	// The restore rolls back key "a". It also raises the revision and marks the new revision as compacted, so to
+	// clients the restore looks like a compaction.
 	dir := restoreEach(t, from, bumped([]string{b.etcdutl, "snapshot", "restore", file}, 1000))
 	defer server.End(t, startAll(t, b.etcd, dir, from)[0])
 	m := newMigration(t, b, from[0].client, to[0].client)
@@ -77,8 +77,8 @@ func TestMigrationGapSurvivesLateBatch(t *testing.T) {
 	}))
 	m.start()
 	require.Eventually(t, func() bool { return batches.Load() > 0 }, patience, 20*time.Millisecond)
-	// Send the late batch. It writes revision 4, which the running migration had planned to use for the deletions
-	// that it missed in the gap.
+	// Send the late batch, which writes revision 4. The running migration had planned to use that revision to
+	// delete the keys that the source deleted during the gap.
 	late, err := migrationpb.NewMigrationClient(dst.ActiveConnection()).Mirror(t.Context())
 	require.NoError(t, err)
 	require.NoError(t, late.Send(&migrationpb.MirrorRequest{

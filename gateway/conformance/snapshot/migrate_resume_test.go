@@ -113,7 +113,7 @@ func testResumes(t *testing.T, b binaries, from, to string) {
 			clientv3.OpDelete(key(round, "deleted last")))
 		_, err = source.Compact(t.Context(), revisionOf(t, source), clientv3.WithCompactPhysical())
 		require.NoError(t, err)
-		if round < rounds-1 { // After the last round, the source must be compacted at its newest revision.
+		if round < rounds-1 { // Skip the put in the last round: the source must end compacted at its newest revision.
 			do(t, source, clientv3.OpPut(key(round, "back later"), "2"))
 		}
 	}

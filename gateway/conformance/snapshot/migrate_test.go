@@ -121,7 +121,7 @@ type writers struct {
 func startWriters(t *testing.T, c *clientv3.Client, n int) *writers {
 	t.Helper()
 	w := &writers{t: t, c: c}
-	w.all.Go(func() { // Unlike the others, this writer never pauses for a lease to expire.
+	w.all.Go(func() { // Unlike the other writers, this one never waits for a lease to expire.
 		for n := 0; !w.stop.Load(); n++ {
 			if _, err := c.Put(t.Context(), "steady", fmt.Sprint(n)); err != nil {
 				t.Errorf("writing to the source: %v", err)
@@ -135,8 +135,8 @@ func startWriters(t *testing.T, c *clientv3.Client, n int) *writers {
 	return w
 }
 
-// write makes random changes. It waits for short leases to expire, so that the data does not change after
-// it returns.
+// write makes random changes. Whenever it grants a short lease, it waits for the lease to expire, so that the
+// data does not change after write returns.
 func (w *writers) write(rng *rand.Rand) {
 	ctx := w.t.Context()
 	key := func() string { return fmt.Sprint(families[rng.IntN(len(families))], rng.IntN(40)) }
@@ -220,7 +220,7 @@ func revisionOf(t *testing.T, c *clientv3.Client) int64 {
 	return r.Header.Revision
 }
 
-// compact compacts the store at a revision that is back revisions before the current one.
+// compact compacts the store at the current revision minus back.
 func compact(t *testing.T, c *clientv3.Client, back int64) {
 	t.Helper()
 	_, err := c.Compact(t.Context(), revisionOf(t, c)-back)
@@ -302,7 +302,7 @@ func TestMigration(t *testing.T) {
 	require.Contains(t, out, fmt.Sprint("was finished at revision ", want.Revision))
 	out, err = m.try(m.flags...)
 	require.Error(t, err)
-	require.Contains(t, out, "there is nothing to mirror any more")
+	require.Contains(t, out, "there is nothing left to mirror")
 	entries, err := os.ReadDir(filepath.Dir(m.output))
 	require.NoError(t, err)
 	require.Len(t, entries, 1, "the snapshot was not removed: %v", entries)
@@ -348,7 +348,7 @@ func TestMigrationIsRefused(t *testing.T) {
 	require.NoError(t, err, out)
 	_, err = dst.Put(t.Context(), "b", "1")
 	require.NoError(t, err)
-	refused("this one has reached revision 3", m.flags...)
+	refused("it has reached revision 3", m.flags...)
 }
 
 // TestMigrationKeepsLeases checks that no lease expires at the destination during a migration, and that each lease has
@@ -387,7 +387,7 @@ func TestMigrationKeepsLeases(t *testing.T) {
 	require.EqualValues(t, ttl, got.TTL)
 	out, err := m.try(append([]string{"finish"}, m.flags...)...)
 	require.NoError(t, err, out)
-	require.Contains(t, out, "both clusters are at revision 2, ")
+	require.Contains(t, out, "both clusters are at revision 2 (")
 	// The lease is not renewed at the destination, so it expires there.
 	for r := range dst.Watch(ctx, "held", clientv3.WithRev(3)) {
 		require.NoError(t, r.Err())
@@ -409,8 +409,8 @@ func TestMigrationOfLargeRevisions(t *testing.T) {
 			startNew(t, binary, from)
 			startNew(t, b.pebbledash, to)
 			source, dst := client(t, from[0].client, ""), client(t, to[0].client, "")
-			// Use a small number of long keys. The time that etcd takes to fragment a watch response is quadratic in
-			// the number of events.
+			// Use long keys, so that fewer keys are needed. The time that etcd takes to fragment a watch response is
+			// quadratic in the number of events.
 			const keys, atOnce = 3000, 100
 			for i := 0; i < keys; i += atOnce {
 				var puts []clientv3.Op
@@ -437,8 +437,8 @@ func TestMigrationOfLargeRevisions(t *testing.T) {
 	}
 }
 
-// TestMigrationOverTLS migrates between two clusters that each require certificates of their own
-// authority. Without a certificate, the command explains why it gets no answer.
+// TestMigrationOverTLS migrates between two clusters that require client certificates. Each cluster has its own
+// certificate authority. If the command is run without a certificate, it must explain why it gets no answer.
 func TestMigrationOverTLS(t *testing.T) {
 	b := resolve(t)
 	secured := func(binary string) (place, *certs.Authority) {

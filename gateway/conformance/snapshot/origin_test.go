@@ -17,9 +17,9 @@ import (
 
 // restoreCommands holds command lines that restore a data directory. They lack the flags that name the member.
 type restoreCommands struct {
-	// Each command restores a different copy of the store. The copy for laterBackup has one more write than the
-	// copy for backup. The copies for snapshot and laterSnapshot are at the same revision, but the later one has
-	// one more lease.
+	// Each command restores a different copy of the store:
+	//   - laterBackup has one more write than backup.
+	//   - laterSnapshot has the same revision as snapshot, but one more lease.
 	backup, laterBackup, snapshot, laterSnapshot []string
 }
 
@@ -119,8 +119,8 @@ func TestDifferentRestoresMakeNoCluster(t *testing.T) {
 	}
 }
 
-// TestEqualRestoresMakeACluster checks that two members restored from the same backup form a cluster, even if different
-// versions restored them. A member restored from another backup is refused.
+// TestEqualRestoresMakeACluster restores two members from the same backup, with different versions of the
+// program. The two must form a cluster. They must refuse a third member that was restored from another backup.
 func TestEqualRestoresMakeACluster(t *testing.T) {
 	t.Parallel()
 	b := resolve(t)

@@ -275,7 +275,7 @@ func look(t *testing.T, url string) clientView {
 	reader := client(t, url, "reader")
 	_, err = reader.Get(ctx, "/registry/pods/", clientv3.WithPrefix())
 	require.NoError(t, err)
-	_, err = reader.Delete(ctx, "/registry/pods/x") // A put could fail with NOSPACE instead.
+	_, err = reader.Delete(ctx, "/registry/pods/x") // Use a delete, because a put could fail with NOSPACE.
 	require.ErrorContains(t, err, "permission denied")
 	_, err = clientv3.New(clientv3.Config{
 		Endpoints: []string{url}, Logger: zap.NewNop(), DialTimeout: patience, Username: "root", Password: "wrong",

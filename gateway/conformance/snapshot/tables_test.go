@@ -56,8 +56,8 @@ func count(t *testing.T, dir, pattern string, matchFn func(*testing.T, vfs.File,
 	return n
 }
 
-// isPackedTable reports whether an sstable has blocks that are compressed the way the current version of
-// Pebbledash compresses them.
+// isPackedTable reports whether an sstable has blocks with the compression that the current version of
+// Pebbledash uses.
 func isPackedTable(t *testing.T, _ vfs.File, source objstorage.Readable) bool {
 	t.Helper()
 	r, err := sstable.NewReader(t.Context(), source, sstable.ReaderOptions{
@@ -70,8 +70,8 @@ func isPackedTable(t *testing.T, _ vfs.File, source objstorage.Readable) bool {
 	return strings.Contains(p.CompressionStats, sstable.FastestCompression.DataBlocks.String())
 }
 
-// arePackedValues reports whether a blob file has blocks that are compressed the way the current version of
-// Pebbledash compresses them.
+// arePackedValues reports whether a blob file uses the same compression algorithm as the current version of
+// Pebbledash. It examines only the file's last block of values.
 func arePackedValues(t *testing.T, f vfs.File, source objstorage.Readable) bool {
 	t.Helper()
 	r, err := blob.NewFileReader(t.Context(), source, blob.FileReaderOptions{})

@@ -125,7 +125,7 @@ type StoredResourceStatus struct {
 	HistoryBytes int64 `json:"historyBytes"`
 	// Writes is the number of changes since historySince.
 	Writes int64 `json:"writes"`
-	// NoOpWrites is the number of those changes that wrote the value that was there before.
+	// NoOpWrites is the number of changes in Writes that left the value the same.
 	NoOpWrites int64 `json:"noOpWrites"`
 	// HistorySince is the first revision whose changes are counted. It is the revision after the compacted revision.
 	HistorySince int64 `json:"historySince"`

@@ -24,9 +24,9 @@ const (
 // BytesAnnotation is an annotation on each version that a search returns. It holds the size of the stored value.
 const BytesAnnotation = "pebbledash.github.io/bytes"
 
-// ObjectVersion is an object of Kubernetes as it was at a revision. Its name is the resource, the
-// object's name and the revision, with colons between them. A user who may read the object may
-// read its versions.
+// ObjectVersion is a Kubernetes object as it was at a revision. Its name has three parts, separated by
+// colons: the resource, the object's name and the revision. A user who may read the object may read its
+// versions.
 //
 // +k8s:deepcopy-gen:interfaces=k8s.io/apimachinery/pkg/runtime.Object
 type ObjectVersion struct {
@@ -52,7 +52,7 @@ type ObjectVersion struct {
 	// +listType=atomic
 	By []string `json:"by,omitempty"`
 	// Authors are the users who may have made the version, according to kube-apiserver's audit
-	// events. If there are several, one of them made it.
+	// events. If several users are listed, one of them made the version, but it is not known which.
 	// +listType=atomic
 	Authors []Author `json:"authors,omitempty"`
 	// Change summarises the difference from the previous version.
@@ -102,7 +102,7 @@ type ObjectVersionList struct {
 	Items []ObjectVersion `json:"items"`
 }
 
-// HistoryRange is a part of the history that a member has.
+// HistoryRange describes a requested period, and how far back the member's history is complete.
 type HistoryRange struct {
 	// From and To are the start and the end of the requested period, as revisions.
 	From int64 `json:"from"`

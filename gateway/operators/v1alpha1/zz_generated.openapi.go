@@ -90,7 +90,7 @@ func schema_pebbledash_gateway_operators_v1alpha1_Author(ref common.ReferenceCal
 	return common.OpenAPIDefinition{
 		Schema: spec.Schema{
 			SchemaProps: spec.SchemaProps{
-				Description: "Author describes a user of kube-apiserver, and that user's request that may have made a version. If several of the user's requests match the version, the fields in which these requests differ are omitted.",
+				Description: "Author describes a kube-apiserver user who may have written a version, and the user's matching request. If several of the user's requests match the version, the fields in which these requests differ are omitted.",
 				Type:        []string{"object"},
 				Properties: map[string]spec.Schema{
 					"user": {
@@ -334,7 +334,7 @@ func schema_pebbledash_gateway_operators_v1alpha1_HistoryRange(ref common.Refere
 	return common.OpenAPIDefinition{
 		Schema: spec.Schema{
 			SchemaProps: spec.SchemaProps{
-				Description: "HistoryRange is a part of the history that a member has.",
+				Description: "HistoryRange describes a requested period, and how far back the member's history is complete.",
 				Type:        []string{"object"},
 				Properties: map[string]spec.Schema{
 					"from": {
@@ -378,7 +378,7 @@ func schema_pebbledash_gateway_operators_v1alpha1_ObjectVersion(ref common.Refer
 	return common.OpenAPIDefinition{
 		Schema: spec.Schema{
 			SchemaProps: spec.SchemaProps{
-				Description: "ObjectVersion is an object of Kubernetes as it was at a revision. Its name is the resource, the object's name and the revision, with colons between them. A user who may read the object may read its versions.",
+				Description: "ObjectVersion is a Kubernetes object as it was at a revision. Its name has three parts, separated by colons: the resource, the object's name and the revision. A user who may read the object may read its versions.",
 				Type:        []string{"object"},
 				Properties: map[string]spec.Schema{
 					"kind": {
@@ -471,7 +471,7 @@ func schema_pebbledash_gateway_operators_v1alpha1_ObjectVersion(ref common.Refer
 							},
 						},
 						SchemaProps: spec.SchemaProps{
-							Description: "Authors are the users who may have made the version, according to kube-apiserver's audit events. If there are several, one of them made it.",
+							Description: "Authors are the users who may have made the version, according to kube-apiserver's audit events. If several users are listed, one of them made the version, but it is not known which.",
 							Type:        []string{"array"},
 							Items: &spec.SchemaOrArray{
 								Schema: &spec.Schema{
@@ -835,7 +835,7 @@ func schema_pebbledash_gateway_operators_v1alpha1_StoredResource(ref common.Refe
 					},
 					"status": {
 						SchemaProps: spec.SchemaProps{
-							Description: "Status has the counts. A request makes the member count the store, and later requests reuse the result for some time. See countedAt.",
+							Description: "Status has the counts. The member computes them on request by reading the store, and reuses them for some time. See countedAt.",
 							Default:     map[string]interface{}{},
 							Ref:         ref(StoredResourceStatus{}.OpenAPIModelName()),
 						},
@@ -947,7 +947,7 @@ func schema_pebbledash_gateway_operators_v1alpha1_StoredResourceStatus(ref commo
 					},
 					"noOpWrites": {
 						SchemaProps: spec.SchemaProps{
-							Description: "NoOpWrites is the number of those changes that wrote the value that was there before.",
+							Description: "NoOpWrites is the number of changes in Writes that left the value the same.",
 							Default:     0,
 							Type:        []string{"integer"},
 							Format:      "int64",

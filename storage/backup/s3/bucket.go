@@ -146,7 +146,8 @@ func isBrokenOff(err error) bool {
 	return !ofRequest && (errors.Is(err, io.ErrUnexpectedEOF) || errors.Is(err, syscall.ECONNRESET))
 }
 
-// regionRetries retries the lookup of the bucket's region if the connection fails. minio-go would give up at once.
+// regionRetries is a RoundTripper that retries the lookup of the bucket's region if the connection fails.
+// Without it, minio-go would give up at once.
 type regionRetries struct{ http.RoundTripper }
 
 func (t regionRetries) RoundTrip(r *http.Request) (*http.Response, error) {

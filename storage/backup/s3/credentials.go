@@ -52,7 +52,7 @@ func (c *chain) RetrieveWithCredContext(cc *credentials.CredContext) (credential
 	}
 	c.current = nil
 	if cmp.Or(c.getenv("AWS_PROFILE"), c.getenv("AWS_SHARED_CREDENTIALS_FILE")) != "" {
-		// Return err only if it comes from the file system. A parse error may quote a secret.
+		// A parse error may quote a secret, so return err only if it is a file system error.
 		if _, ok := errors.AsType[*fs.PathError](err); ok {
 			return value, err
 		}

@@ -77,7 +77,7 @@ func (b *Bucket) Lock(ctx context.Context, use backup.Use) (backup.Lock, error) 
 			case <-ctx.Done():
 				return
 			case <-ticker.C():
-				_ = l.write(ctx) // Err returns an error if the writes keep failing.
+				_ = l.write(ctx) // If the writes keep failing, l.Err reports it.
 			}
 		}
 	})
@@ -87,7 +87,7 @@ func (b *Bucket) Lock(ctx context.Context, use backup.Use) (backup.Lock, error) 
 func (l *lock) write(ctx context.Context) error {
 	began := l.b.clock.Now()
 	if err := l.Err(); err != nil {
-		return err // The lock is lost. Writing it again would only block other processes.
+		return err // The lock is lost. Renewing it would only block other processes.
 	}
 	if err := l.b.putSmall(ctx, l.b.prefix+l.name, []byte("\n")); err != nil {
 		return err
@@ -115,7 +115,7 @@ func (b *Bucket) listLocks(ctx context.Context) (map[string]time.Time, error) {
 }
 
 // checkOthers returns backup.ErrInUse if another valid lock conflicts with l. It also removes expired locks.
-// firstListing is the result of listLocks from before l was written.
+// firstListing is the result of a call of listLocks that was made before l was written.
 func (l *lock) checkOthers(ctx context.Context, use backup.Use, firstListing map[string]time.Time) error {
 	written, err := l.b.listLocks(ctx)
 	if err != nil {
@@ -128,11 +128,12 @@ func (l *lock) checkOthers(ctx context.Context, use backup.Use, firstListing map
 	delete(written, l.name)
 	var expired []string
 	for name, at := range written {
-		// The variable now is the date of our own lock, so it is stale if this process was frozen after writing the
-		// lock. So treat a lock that has changed since firstListing as alive, whatever its date.
+		// Our own lock's date serves as the current time (now). That time is stale if this process was frozen after it
+		// wrote the lock, and a live lock could then look expired. So if a lock has changed since firstListing, treat
+		// it as alive whatever its date.
 		//
-		// An unchanged lock has expired if its date is more than lockLife before or after now. A date after now means
-		// that the bucket's clock was set back.
+		// An unchanged lock has expired if its date differs from the current time by more than lockLife, in either
+		// direction. A date in the future means that the bucket's clock was set back.
 		if at.Equal(firstListing[name]) && now.Sub(at).Abs() > lockLife {
 			expired = append(expired, name)
 		} else if use == backup.ToPrune || strings.HasPrefix(path.Base(name), string(backup.ToPrune)) {

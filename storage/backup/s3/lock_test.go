@@ -16,7 +16,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/backup/s3"
 )
 
-// TestLockAges checks at which ages a backup creator's lock (ToCreate) still blocks a prune.
+// TestLockAges checks how the age of a ToCreate lock determines whether the lock blocks a prune.
 func TestLockAges(t *testing.T) {
 	now := time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC)
 	for name, c := range map[string]struct {

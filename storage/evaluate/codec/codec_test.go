@@ -248,8 +248,8 @@ func TestUnknownIsRefused(t *testing.T) {
 	require.Panics(t, func() { codec.AppendOp(nil, nil) })
 }
 
-// TestAnnouncedCountsAllocateLittle decodes huge list lengths that are followed by junk. The decoder must not
-// allocate memory for the announced length.
+// TestAnnouncedCountsAllocateLittle decodes requests that announce a huge list but contain only junk. The
+// decoder must not allocate memory for the announced length.
 func TestAnnouncedCountsAllocateLittle(t *testing.T) {
 	const size = 16 << 20
 	junk := bytes.Repeat([]byte{0xff}, size)

@@ -131,7 +131,7 @@ func (d *decoder) int() int64 { return int64(d.uint()) }
 func (d *decoder) bytes() []byte {
 	n := d.uint()
 	if n > uint64(len(d.b)) {
-		d.fail("a string length exceeds the input")
+		d.fail("a string is longer than the remaining input")
 		return nil
 	}
 	if n == 0 {
@@ -146,7 +146,7 @@ func (d *decoder) bytes() []byte {
 func (d *decoder) count(minElemSize int) int {
 	n := d.uint()
 	if n > uint64(len(d.b)/minElemSize) {
-		d.fail("a list length exceeds the input")
+		d.fail("a list claims more elements than the remaining input can hold")
 		return 0
 	}
 	return int(n)

@@ -71,7 +71,7 @@ func DecodeOp(b []byte) (evaluate.Op, error) {
 	d := newDecoder(b)
 	op := d.op(MaxTxnDepth)
 	if err := d.finish(); err != nil {
-		return nil, fmt.Errorf("codec: decoding a request: %w", err)
+		return nil, fmt.Errorf("codec: cannot decode a request: %w", err)
 	}
 	return op, nil
 }
@@ -168,7 +168,7 @@ func appendTxn(b []byte, op *evaluate.Txn) []byte {
 	return b
 }
 
-// op decodes an op with at most depth levels of transactions.
+// op decodes an operation. The operation may contain transactions that are nested up to depth levels deep.
 func (d *decoder) op(depth int) evaluate.Op {
 	switch kind := d.byte(); kind {
 	case kindRange:
@@ -288,7 +288,7 @@ func (d *decoder) branch(depth int) []evaluate.Op {
 			break
 		}
 		if kind := d.peek(); kind > kindTxn {
-			d.fail("a request that is not allowed in a transaction")
+			d.fail("a transaction contains a type of request that is not allowed there")
 			break
 		}
 		ops = append(grow(ops, n), d.op(depth-1))

@@ -38,8 +38,8 @@ import (
 //go:linkname defaultRegistry k8s.io/component-base/metrics/legacyregistry.defaultRegistry
 var defaultRegistry metrics.KubeRegistry
 
-// firstOnly ignores a collector whose name is already registered. That does no harm, because nothing reads the metrics
-// of hollow kubelets.
+// firstOnly is a registry that ignores a collector whose name is already registered. Dropping the collector
+// does no harm, because nothing reads the metrics of hollow kubelets.
 type firstOnly struct{ metrics.KubeRegistry }
 
 func (r firstOnly) CustomMustRegister(cs ...metrics.StableCollector) {

@@ -41,7 +41,7 @@ func findInDomain(ctx context.Context, cfg Config) (Cluster, error) {
 			members = append(members, host+"="+service.scheme+"://"+host)
 			address, err := resolve(ctx, resolver, host)
 			if err != nil {
-				cfg.Logger.Warn("a member's name in the SRV records does not resolve", "host", host, "error", err)
+				cfg.Logger.Warn("cannot resolve a member's host name from the SRV records", "host", host, "error", err)
 			}
 			switch scheme := own[address]; scheme {
 			case "":

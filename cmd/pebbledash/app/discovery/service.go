@@ -199,7 +199,7 @@ func tlsOf(cfg options.DiscoveryConfig) (*tls.Config, error) {
 	if cfg.CertFile != "" {
 		pair, err := pemfile.Pair(cfg.CertFile, cfg.KeyFile)
 		if err != nil {
-			return nil, fmt.Errorf("--discovery-cert and --discovery-key: %w", err)
+			return nil, fmt.Errorf("cannot load --discovery-cert and --discovery-key: %w", err)
 		}
 		config.Certificates = []tls.Certificate{pair}
 	}

@@ -28,7 +28,8 @@ func (o *AuthOptions) AddFlags(fs *pflag.FlagSet) {
 	fs.StringVar(&o.Token, "auth-token", o.Token,
 		"Kind of tokens for users: \"simple\", or \"jwt\" with options, as in jwt,pub-key=FILE,priv-key=FILE,sign-method=RS256,ttl=10m.")
 	fs.UintVar(&o.TokenTTL, "auth-token-ttl", o.TokenTTL, "Seconds after which an unused simple token expires.")
-	fs.UintVar(&o.BcryptCost, "bcrypt-cost", o.BcryptCost, "Cost of hashing a password, between 4 and 31; each step doubles it.")
+	fs.UintVar(&o.BcryptCost, "bcrypt-cost", o.BcryptCost, "Bcrypt cost for hashing passwords, between 4 and 31. "+
+		"Adding 1 doubles the time to hash a password.")
 }
 
 // maxTokenTTL is the largest number of seconds that fits in a time.Duration.
@@ -49,5 +50,5 @@ func (o *AuthOptions) Validate() []error {
 func (o *AuthOptions) applyTo(c *CompletedConfig) {
 	c.AuthToken = o.Token
 	c.AuthTokenTTL = time.Duration(o.TokenTTL) * time.Second
-	c.BcryptCost = int(min(o.BcryptCost, 1<<10)) // Clamp to fit an int. 1<<10 is still too high to be a valid cost.
+	c.BcryptCost = int(min(o.BcryptCost, 1<<10)) // Clamp to fit an int. The limit is itself an invalid cost.
 }

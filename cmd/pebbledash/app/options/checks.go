@@ -24,12 +24,12 @@ var gates = map[string]string{
 	initialCorruptCheck:            "",
 	compactHashCheck:               "",
 	setMemberLocalAddr:             "",
-	"AllAlpha":                     "it turns on no feature here",
-	"AllBeta":                      "it turns on no feature here",
-	"FastLeaseKeepAlive":           "renewals never wait for the log to be applied",
+	"AllAlpha":                     "it enables no features in Pebbledash",
+	"AllBeta":                      "it enables no features in Pebbledash",
+	"FastLeaseKeepAlive":           "lease renewals never wait for the raft log to be applied",
 	"LeaseCheckpoint":              "the remaining time of leases is always recorded",
 	"LeaseCheckpointPersist":       "the remaining time of leases is always recorded",
-	"PriorityRequest":              "requests are queued by their flow (--max-requests-inflight)",
+	"PriorityRequest":              "requests wait in fair queues instead (see --max-requests-inflight)",
 	"StopGRPCServiceOnDefrag":      "there is nothing to defragment",
 	"TxnModeWriteWithSharedBuffer": whyBolt,
 }
@@ -46,11 +46,13 @@ func newCheckOptions() *CheckOptions { return &CheckOptions{CompactHashTime: tim
 // AddFlags adds the section's flags to fs.
 func (o *CheckOptions) AddFlags(fs *pflag.FlagSet) {
 	fs.StringVar(&o.Gates, "feature-gates", o.Gates,
-		"Features of etcd, as name=true,name=false. With InitialCorruptCheck a member compares its data with the others before it "+
-			"serves requests. With CompactHashCheck the leader compares all members after compactions. "+
-			"With SetMemberLocalAddr a member connects to others from the first IP address in --initial-advertise-peer-urls that is not a loopback address.")
+		"Feature gates of etcd, as comma-separated name=true or name=false pairs. InitialCorruptCheck: a member "+
+			"compares its data with the other members before it serves requests. CompactHashCheck: the leader "+
+			"compares all members' data after compactions. SetMemberLocalAddr: connections to other members use the "+
+			"first non-loopback IP address in --initial-advertise-peer-urls as their source address.")
 	fs.DurationVar(&o.CorruptCheckTime, "corrupt-check-time", o.CorruptCheckTime,
-		"How often the leader compares the data of all members, which reads all keys; 0 for never. A difference raises the alarm CORRUPT.")
+		"How often the leader compares the data of all members; 0 disables the check. Each check reads all keys. A "+
+			"mismatch raises the CORRUPT alarm.")
 	fs.DurationVar(&o.CompactHashTime, "compact-hash-check-time", o.CompactHashTime,
 		"How often the leader checks for a new compaction if CompactHashCheck is enabled.")
 }
@@ -122,5 +124,5 @@ func (c *CompletedConfig) setPeerLocalAddr() {
 		}
 	}
 	c.Warnings = append(c.Warnings, "--feature-gates=SetMemberLocalAddr=true has no effect: "+
-		"--initial-advertise-peer-urls has only names, loopback or unspecified addresses")
+		"--initial-advertise-peer-urls must contain an IP address other than a loopback address, 0.0.0.0 or [::]")
 }

@@ -69,7 +69,7 @@ func (o *ClientOptions) AddFlags(fs *pflag.FlagSet) {
 	fs.Uint32Var(&o.MaxConcurrentStreams, "max-concurrent-streams", o.MaxConcurrentStreams,
 		"Maximum number of concurrent streams on a connection (0 for no limit).")
 	fs.DurationVar(&o.KeepAlive.MinTime, "grpc-keepalive-min-time", o.KeepAlive.MinTime,
-		"Minimum time between pings of a client (0 for the default). A client that pings more often is disconnected.")
+		"Minimum time that a client must wait between keepalive pings (0 for the default). A client that pings more often is disconnected.")
 	fs.DurationVar(&o.KeepAlive.Interval, "grpc-keepalive-interval", o.KeepAlive.Interval,
 		"Time without traffic after which the server pings a client. "+
 			"0 resets this flag and --grpc-keepalive-timeout to their defaults.")
@@ -77,7 +77,7 @@ func (o *ClientOptions) AddFlags(fs *pflag.FlagSet) {
 		"Time to wait for the answer to a keepalive ping before the client is disconnected. "+
 			"0 resets this flag and --grpc-keepalive-interval to their defaults.")
 	fs.StringVar(&o.GRPCTransport, "grpc-transport", o.GRPCTransport,
-		"Implementation of gRPC for clients: pebbledash, or grpc-go, which needs more CPU.")
+		"gRPC implementation that serves clients: \"pebbledash\" or \"grpc-go\". grpc-go uses more CPU.")
 	fs.DurationVar(&o.WatchProgressInterval, "watch-progress-notify-interval", o.WatchProgressInterval,
 		"Interval of progress notifications on idle watches; at least 100ms.")
 }

@@ -57,7 +57,8 @@ func (o *ClusterOptions) AddFlags(fs *pflag.FlagSet) {
 	fs.StringVar(&o.ClusterToken, "initial-cluster-token", o.ClusterToken,
 		"Name of the cluster; distinguishes clusters that were started with the same URLs.")
 	fs.BoolVar(&o.ForceNewCluster, "force-new-cluster", o.ForceNewCluster,
-		"Make this member the only one of its cluster, after the others are permanently lost. Set it for one start only, and never start the others again.")
+		"Make this member the only member of its cluster, after the other members are permanently lost. Set this flag "+
+			"for one start only, and never start the other members with their old data.")
 	fs.BoolVar(&o.StrictReconfigCheck, "strict-reconfig-check", o.StrictReconfigCheck,
 		"Refuse membership changes that would cause a loss of quorum.")
 	fs.IntVar(&o.MaxLearners, "max-learners", o.MaxLearners, "Maximum number of learners.")
@@ -106,7 +107,7 @@ func (o *ClusterOptions) validateInitialCluster(name string) []error {
 			len(initial.Members), maxMembers)}
 	}
 	if _, err := initial.Member(name); err != nil {
-		return []error{fmt.Errorf("--initial-cluster %q does not name this member, %q (--name)", o.InitialCluster, name)}
+		return []error{fmt.Errorf("--initial-cluster %q has no entry for this member, whose --name is %q", o.InitialCluster, name)}
 	}
 	return nil
 }

@@ -51,7 +51,7 @@ type CompletedConfig struct {
 	// MaxLearners is the maximum number of non-voting members.
 	MaxLearners int
 
-	// ResourceGroups and EtcdPrefix hold the values of their flags.
+	// ResourceGroups and EtcdPrefix hold the values of --resource-groups and --etcd-prefix.
 	ResourceGroups string
 	EtcdPrefix     string
 	// Routes is parsed from ResourceGroups and EtcdPrefix. It applies only to a new cluster: an existing member reads

@@ -60,14 +60,16 @@ func newDiscoveryOptions() *DiscoveryOptions {
 
 // AddFlags adds the section's flags to fs.
 func (o *DiscoveryOptions) AddFlags(fs *pflag.FlagSet) {
-	fs.StringVar(&o.V2, "discovery", o.V2, "Ignored if the data directory already holds a member, otherwise refused: "+whyNoV2Service+".")
+	fs.StringVar(&o.V2, "discovery", o.V2, "Ignored if the data directory already holds a member. Otherwise this flag "+
+		"is an error, because "+whyNoV2Service+".")
 	fs.StringVar(&o.SRV, "discovery-srv", o.SRV,
 		"DNS domain whose SRV records _etcd-server-ssl._tcp and _etcd-server._tcp name the members of a new cluster.")
 	fs.StringVar(&o.ServiceName, "discovery-srv-name", o.ServiceName, "Suffix of the SRV record names, as in _etcd-server-ssl-SUFFIX._tcp.")
 	ListVar(fs, &o.Endpoints, "discovery-endpoints", o.Endpoints,
-		"Endpoints of the discovery service with which the members of a new cluster find each other, comma-separated.")
+		"Comma-separated endpoints of the discovery service. The members of a new cluster use this service to find each other.")
 	fs.StringVar(&o.Token, "discovery-token", o.Token,
-		"Name of the new cluster at the discovery service. Its key /_etcd/registry/TOKEN/_config/size holds the number of members.")
+		"Name of the new cluster at the discovery service. The expected number of members is read from the key "+
+			"/_etcd/registry/TOKEN/_config/size.")
 	fs.DurationVar(&o.DialTimeout, "discovery-dial-timeout", o.DialTimeout, "Timeout for connecting to the discovery service.")
 	fs.DurationVar(&o.RequestTimeout, "discovery-request-timeout", o.RequestTimeout, "Timeout for requests to the discovery service.")
 	fs.DurationVar(&o.KeepAliveTime, "discovery-keepalive-time", o.KeepAliveTime, "Time without traffic after which the discovery service is pinged.")
@@ -76,13 +78,16 @@ func (o *DiscoveryOptions) AddFlags(fs *pflag.FlagSet) {
 	fs.BoolVar(&o.SkipVerify, "discovery-insecure-skip-tls-verify", o.SkipVerify, "Do not verify the discovery service's certificate. For tests only.")
 	fs.StringVar(&o.CertFile, "discovery-cert", o.CertFile, "Client certificate for the discovery service.")
 	fs.StringVar(&o.KeyFile, "discovery-key", o.KeyFile, "Private key of --discovery-cert.")
-	fs.StringVar(&o.TrustedCAFile, "discovery-cacert", o.TrustedCAFile, "Certificate authorities that verify the discovery service.")
+	fs.StringVar(&o.TrustedCAFile, "discovery-cacert", o.TrustedCAFile, "File with the CA certificates used to verify "+
+		"the discovery service's certificate.")
 	fs.StringVar(&o.ServerName, "discovery-server-name", o.ServerName,
-		"Name in the discovery service's certificate, if it differs from the endpoint's. etcd accepts this only in its configuration file.")
+		"Server name to expect in the discovery service's certificate, if it differs from the endpoint's host name. In "+
+			"etcd, this option exists only in the configuration file.")
 	fs.StringVar(&o.user, "discovery-user", o.user, "User for the discovery service, as name[:password].")
-	fs.StringVar(&o.Password, passwordFlag, o.Password, "Password of --discovery-user, unless it is given as name:password.")
+	fs.StringVar(&o.Password, passwordFlag, o.Password, "Password for --discovery-user, if that flag does not include one (name:password).")
 	fs.StringVar(&o.AuthToken, "discovery-auth-token", o.AuthToken,
-		"Token for the discovery service, instead of a user. etcd accepts this only in its configuration file.")
+		"Authentication token for the discovery service, as an alternative to --discovery-user. etcd accepts this "+
+			"setting only in its configuration file.")
 }
 
 // Validate returns all errors. hasInitialCluster is true if --initial-cluster was given, and hasData is true if the
@@ -111,7 +116,8 @@ func (o *DiscoveryOptions) Validate(hasInitialCluster, hasData bool) []error {
 		errs = append(errs, errors.New("--discovery-cert and --discovery-key must be given together"))
 	}
 	if user, _, both := strings.Cut(o.user, ":"); o.user != "" && !both && o.Password == "" {
-		errs = append(errs, fmt.Errorf("--discovery-user has no password: give --discovery-password, or --discovery-user=%s:PASSWORD", user))
+		errs = append(errs, fmt.Errorf("--discovery-user has no password: set --discovery-password, or use "+
+			"--discovery-user=%s:PASSWORD", user))
 	}
 	return errs
 }

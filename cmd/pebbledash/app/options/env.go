@@ -15,7 +15,7 @@ const envPrefix = "ETCD_"
 //
 // The returned error joins all errors. The warnings never contain a variable's value.
 func ApplyEnv(fs *pflag.FlagSet, environ []string) (warnings []string, err error) {
-	// If a configuration file is named, all other variables are ignored.
+	// If a flag or a variable names a configuration file, ignore all other environment variables.
 	if file := fs.Lookup(ConfigFileFlag); file != nil && !file.Changed {
 		for _, kv := range environ {
 			if path, ok := strings.CutPrefix(kv, envName(ConfigFileFlag)+"="); ok && path != "" {
@@ -49,7 +49,8 @@ func ApplyEnv(fs *pflag.FlagSet, environ []string) (warnings []string, err error
 				clean = cleanValue(value)
 			}
 			if clean != value {
-				warnings = append(warnings, fmt.Sprintf("environment variable %s has blanks, a line break or quotation marks around its value; they are ignored", key))
+				warnings = append(warnings, fmt.Sprintf("ignoring the whitespace or quotation marks around the value "+
+					"of environment variable %s", key))
 			}
 			if clean == "" {
 				continue

@@ -142,7 +142,7 @@ func assertFound(t *testing.T, f *pflag.Flag, name string) bool {
 
 // normalize returns a default value in canonical form, so that 1m equals 1m0s.
 func normalize(v string) string {
-	if v == "math.MaxUint32" { // as etcd prints it
+	if v == "math.MaxUint32" { // etcd prints the constant's name, not its value
 		v = strconv.Itoa(math.MaxUint32)
 	}
 	v = strings.TrimSuffix(strings.TrimSuffix(v, "0s"), "0m")
@@ -186,7 +186,7 @@ func TestConfigFile(t *testing.T) {
 		{"name: a\nname: b", "already defined"},
 		{"heartbeat-interval: fast", "heartbeat-interval: --heartbeat-interval must be a whole number"},
 		{"client-transport-security:\n  certfile: a", "client-transport-security.certfile: there is no such key"},
-		{"client-transport-security: a", "client-transport-security must hold keys"},
+		{"client-transport-security: a", "client-transport-security must be a YAML mapping"},
 		{"name: {a: b}", "name: must be a value or a list of values"},
 		{"[", "yaml"},
 	} {

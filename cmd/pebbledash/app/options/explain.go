@@ -23,7 +23,7 @@ func Explain(fs *pflag.FlagSet, err error) error {
 			}
 		})
 		given := unknown.GetSpecifiedName()
-		if short := unknown.GetSpecifiedShortnames(); short != "" { // The user may have typed -name for --name, as etcd allows.
+		if short := unknown.GetSpecifiedShortnames(); short != "" { // etcd accepts -name for --name, so the user may have meant that.
 			given, _, _ = strings.Cut(short, "=")
 		}
 		if meant := nearest(given, names); meant != "" {

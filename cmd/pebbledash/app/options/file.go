@@ -23,7 +23,7 @@ const ConfigFileFlag = "config-file"
 
 // section describes one level of keys in the configuration file: the top level, or the keys nested under one key.
 type section struct {
-	// prefix turns a key into a flag name: the flag is named prefix+key.
+	// prefix is put in front of a key to form the name of the key's flag.
 	prefix string
 	// flags maps keys to flag names. It lists only the keys whose flag has a different name.
 	flags map[string]string
@@ -142,7 +142,7 @@ func (r *fileReader) read(path string, n *yaml.Node, s section) {
 		return
 	}
 	if n = resolve(n); n.Kind != yaml.MappingNode {
-		r.complain(n, cmp.Or(strings.TrimSuffix(path, "."), "the file"), " must hold keys, as in \"name: value\"")
+		r.complain(n, cmp.Or(strings.TrimSuffix(path, "."), "the file"), " must be a YAML mapping, such as \"name: value\"")
 		return
 	}
 	var keys map[string]yaml.Node
@@ -189,7 +189,7 @@ func (r *fileReader) set(path, key string, n *yaml.Node, s section) {
 	}
 }
 
-// lookup returns the flag of a key in a section, or nil.
+// lookup returns the flag that corresponds to key in section s, or nil if there is none.
 func (r *fileReader) lookup(key string, s section) *pflag.Flag {
 	name, ok := s.flags[key]
 	if !ok {
@@ -224,7 +224,7 @@ func (r *fileReader) reportUnknown(path, key string, n *yaml.Node, s section) {
 		r.complain(n, path, ": there is no such key; did you mean %s?", strings.TrimSuffix(path, path[strings.LastIndex(path, ".")+1:])+meant)
 		return
 	}
-	r.warnings = append(r.warnings, path+" has no effect: neither Pebbledash nor etcd has this key")
+	r.warnings = append(r.warnings, path+" has no effect: it is not a setting of Pebbledash or etcd")
 }
 
 // resolve follows an alias.

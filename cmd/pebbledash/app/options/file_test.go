@@ -62,7 +62,7 @@ client-transport-security:
 		t.Run(name, func(t *testing.T) {
 			have := config(t, file)
 			if name == "anchors" {
-				require.Equal(t, []string{"x-base has no effect: neither Pebbledash nor etcd has this key"}, have.Warnings)
+				require.Equal(t, []string{"x-base has no effect: it is not a setting of Pebbledash or etcd"}, have.Warnings)
 				have.Warnings = nil
 			}
 			require.Equal(t, want, have)
@@ -165,7 +165,7 @@ func TestAdvertisedHost(t *testing.T) {
 	require.Equal(t, []string{"http://192.0.2.7:7002"}, Strings(c.AdvertiseClientURLs))
 }
 
-// Errors in a configuration file name the cause and the line.
+// The error for a bad configuration file states the cause and the line number.
 func TestFileErrors(t *testing.T) {
 	for _, bad := range []struct{ file, want string }{
 		{"name: a\npeer-transport-security:\n\tcert-file: x\n", "line 3 is indented with a tab, but YAML needs spaces"},
@@ -173,7 +173,7 @@ func TestFileErrors(t *testing.T) {
 		{"name: f\xfcr", "line 1 is not in UTF-8"},
 		{"name: a\ndata-dir:\u00a0b", "line 2 has a non-breaking space"},
 		{"```yaml\nname: a\n```\n", "line 1 is a Markdown code fence, not YAML"},
-		{"ETCD_NAME=a\nETCD_DATA_DIR=/data\n", `line 1: the file must hold keys, as in "name: value"`},
+		{"ETCD_NAME=a\nETCD_DATA_DIR=/data\n", `line 1: the file must be a YAML mapping, such as "name: value"`},
 		{"name: a\nlisten-client-url: http://a:1", "line 2: listen-client-url: there is no such key; did you mean listen-client-urls?"},
 		{"peer-transport-security:\n  cert_file: a", "peer-transport-security.cert_file: there is no such key; did you mean peer-transport-security.cert-file?"},
 		{"Name: a\nname: b", "line 2: name: sets the same flag as Name"},

@@ -9,8 +9,8 @@ import (
 	"github.com/spf13/pflag"
 )
 
-// formerFlag describes an obsolete flag of etcd: either etcd 3.7 has dropped it, or etcd ignores it. Pebbledash accepts
-// the obsolete flags of etcd 3.4 and later, also as environment variables and configuration keys.
+// formerFlag describes an etcd flag that is obsolete: etcd 3.7 has removed it or ignores it. Pebbledash accepts
+// such flags from etcd 3.4 and later, as well as their environment variables and configuration keys.
 type formerFlag struct {
 	name string
 	// successor is the flag that replaces the obsolete flag. It has one of two forms:
@@ -31,7 +31,7 @@ type formerFlag struct {
 const (
 	whyIgnored = "etcd has ignored it since 2.0"
 	whyNoV2    = "there is no v2 API; clients speak v3"
-	whyNoProxy = "a member is not a proxy; run etcd's own (etcd grpc-proxy start --endpoints=...)"
+	whyNoProxy = "Pebbledash has no proxy mode; use etcd's proxy instead (etcd grpc-proxy start --endpoints=...)"
 	whyNoTimes = "there is no v2 proxy"
 )
 
@@ -40,7 +40,7 @@ var formerFlags = []formerFlag{
 	{name: "cluster-active-size", reason: whyIgnored},
 	{name: "cluster-remove-delay", reason: whyIgnored},
 	{name: "cluster-sync-interval", reason: whyIgnored},
-	{name: "config", reason: whyIgnored + "; the configuration file is --config-file"},
+	{name: "config", reason: whyIgnored + "; to use a configuration file, set --config-file"},
 	{name: "debug", successor: "log-level=debug"},
 	{name: "enable-v2", reason: whyNoV2},
 	{name: "experimental-backend-bbolt-freelist-type", successor: "backend-bbolt-freelist-type"},
@@ -124,13 +124,13 @@ func (o *FormerOptions) AddFlags(fs *pflag.FlagSet) {
 func (f *formerFlag) effect() string {
 	switch name, _, fixed := strings.Cut(f.successor, "="); {
 	case fixed:
-		return "is now --" + f.successor + " if it is true, and has no effect otherwise; see --" + name
+		return "is equivalent to --" + f.successor + " if it is true, and has no effect otherwise; see --" + name
 	case f.successor != "":
 		return "is now called --" + f.successor
 	case f.gate != "":
 		return "is now called --feature-gates=" + f.gate + "=true"
 	case f.allowedValues != nil:
-		return "has no effect if it is " + f.allowedValues[0] + ", and is refused otherwise: " + f.reason
+		return "has no effect if it is set to " + f.allowedValues[0] + "; other modes are refused: " + f.reason
 	}
 	return "has no effect: " + f.reason
 }

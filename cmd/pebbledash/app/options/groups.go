@@ -31,13 +31,14 @@ func newGroupOptions() *GroupOptions {
 // AddFlags adds the section's flags to fs.
 func (o *GroupOptions) AddFlags(fs *pflag.FlagSet) {
 	fs.StringVar(&o.ResourceGroups, "resource-groups", o.ResourceGroups,
-		"Kubernetes resources that get their own raft group, as resource#group;group/resource#group; empty for one group. "+
-			"Cannot be changed after the cluster is created.")
+		"Kubernetes resources that get their own raft group, separated by semicolons. Each has the form "+
+			"resource#raft-group or api-group/resource#raft-group. If empty, all keys are in one raft group. Cannot "+
+			"be changed after the cluster is created.")
 	fs.StringVar(&o.EtcdPrefix, "etcd-prefix", o.EtcdPrefix,
-		"kube-apiserver's --etcd-prefix. The resources of --resource-groups are below it.")
+		"Key prefix under which the resources in --resource-groups are stored. Must match kube-apiserver's --etcd-prefix.")
 	fs.Var(&o.ListenURLs, "group-listen-client-urls",
-		"Additional URLs on which to listen for clients, per raft group, as group=url,group=url. They serve all keys, and are "+
-			"for kube-apiserver's --etcd-servers-overrides. May be repeated.")
+		"Additional client URLs for each raft group, as group=url,group=url. Use them in kube-apiserver's "+
+			"--etcd-servers-overrides. Every URL serves all keys, not only its group's keys. May be repeated.")
 	fs.StringToInt64Var(&o.QuotaBytes, "group-quota-backend-bytes", nil,
 		"Quotas of raft groups, as group=bytes,group=bytes. A group that reaches its quota refuses puts; other groups are not affected.")
 	fs.BoolVar(&o.SpreadLeaders, "spread-leaders", o.SpreadLeaders,
@@ -69,7 +70,8 @@ func (o *GroupOptions) Validate() []error {
 			errs = append(errs, fmt.Errorf("--group-quota-backend-bytes: there is no group %q; --resource-groups defines %s",
 				name, strings.Join(known, ", ")))
 		} else if o.QuotaBytes[name] <= 0 {
-			errs = append(errs, fmt.Errorf("--group-quota-backend-bytes: %s=%d must be more than 0", name, o.QuotaBytes[name]))
+			errs = append(errs, fmt.Errorf("--group-quota-backend-bytes: the quota of group %s must be greater than 0, "+
+				"not %d", name, o.QuotaBytes[name]))
 		}
 	}
 	return errs
@@ -96,7 +98,7 @@ type GroupURL struct {
 // String returns u in its command-line form, group=url.
 func (u GroupURL) String() string { return u.Group + "=" + u.URL.String() }
 
-// GroupURLs is a sorted list without duplicates. Set adds to the list, except that Set("") clears it.
+// GroupURLs is a sorted list without duplicates. Its Set method adds to the list, but Set("") clears the list.
 type GroupURLs []GroupURL
 
 // Set implements pflag.Value.

@@ -38,10 +38,11 @@ func (o *HistoryOptions) AddFlags(fs *pflag.FlagSet) {
 	fs.BoolVar(&o.Enabled, "history", o.Enabled,
 		"Keep versions of keys after compactions, for \"pebbledash history\". With --history=false the member deletes its existing history.")
 	fs.StringVar(&o.Retention, "history-retention", o.Retention,
-		"How long to keep a version after it was replaced, with optional values per resource, as in 24h,secrets#0,example.com/widgets#72h. 0 keeps none, and is "+
-			"the default for "+strings.Join(route.Heartbeats(), ", ")+".")
+		"How long to keep a version after it is replaced. Accepts per-resource overrides, as in "+
+			"24h,secrets#0,example.com/widgets#72h. A value of 0 keeps no old versions, and is the default for "+strings.Join(route.Heartbeats(), ", ")+".")
 	fs.StringVar(&o.MaxBytes, "history-max-bytes", o.MaxBytes,
-		"Maximum size of the history on disk, with optional values per resource, as in 1073741824,pods#268435456. The oldest versions are deleted first.")
+		"Maximum size of the history on disk, in bytes. Add resource#bytes to give a resource its own limit. Example: "+
+			"1073741824,pods#268435456. The oldest versions are deleted first.")
 }
 
 // Validate returns all errors.
@@ -91,7 +92,7 @@ func (o *HistoryOptions) config() (*member.HistoryConfig, []error) {
 	err := perResource(o.Retention, func(path, value string) error {
 		d, err := time.ParseDuration(value)
 		if err != nil || d != 0 && (d < minHistoryRetention || d > maxHistoryRetention) {
-			return fmt.Errorf("the retention must be 0, or between %v and %v, as in 24h or 90m", minHistoryRetention, maxHistoryRetention)
+			return fmt.Errorf("the retention must be 0 or a duration between %v and %v, such as 24h or 90m", minHistoryRetention, maxHistoryRetention)
 		}
 		if path == "" {
 			c.Retention = d
@@ -133,6 +134,6 @@ func (o *HistoryOptions) config() (*member.HistoryConfig, []error) {
 
 func (o *HistoryOptions) applyTo(c *CompletedConfig) {
 	if o.Enabled {
-		c.History, _ = o.config() // Validate has reported the errors.
+		c.History, _ = o.config() // Validate has already reported any errors.
 	}
 }

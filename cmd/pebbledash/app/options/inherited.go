@@ -23,7 +23,7 @@ type inheritedFlag struct {
 
 const (
 	whyBolt  = "the data is in Pebble, not in bbolt"
-	whyPeers = "members detect broken connections by pings"
+	whyPeers = "members use pings to detect broken connections"
 )
 
 // inheritedFlags is sorted by name.
@@ -33,9 +33,10 @@ var inheritedFlags = []inheritedFlag{
 	{name: "backend-bbolt-freelist-type", etcdDefault: "map", reason: whyBolt},
 	{name: "bootstrap-defrag-threshold-megabytes", etcdDefault: uint(0), reason: "there is nothing to defragment"},
 	{name: "compaction-batch-limit", etcdDefault: 1000, reason: "a compaction deletes in the background, and chooses its own batch size"},
-	{name: "compaction-sleep-interval", etcdDefault: 10 * time.Millisecond, reason: "a compaction deletes in the background, and yields to requests"},
-	{name: "discovery-fallback", etcdDefault: "exit", reason: "--discovery has no effect either", values: []string{"exit", "proxy"}},
-	{name: "discovery-proxy", etcdDefault: "", reason: "--discovery has no effect either"},
+	{name: "compaction-sleep-interval", etcdDefault: 10 * time.Millisecond, reason: "compaction runs in the background " +
+		"and gives priority to requests"},
+	{name: "discovery-fallback", etcdDefault: "exit", reason: "it applies only to --discovery, which is not supported", values: []string{"exit", "proxy"}},
+	{name: "discovery-proxy", etcdDefault: "", reason: "it applies only to --discovery, which is not supported"},
 	{name: "downgrade-check-time", etcdDefault: 5 * time.Second, reason: "the store is not downgraded in place"},
 	{name: "max-snapshots", etcdDefault: uint(5), reason: "there are no snapshot files"},
 	{name: "max-wals", etcdDefault: uint(5), reason: "--snapshot-count decides when a log is truncated"},
@@ -49,8 +50,9 @@ var inheritedFlags = []inheritedFlag{
 		name: "v2-deprecation", etcdDefault: "write-only", reason: "there is no v2 store",
 		values: []string{"not-yet", "write-only", "write-only-skip-check", "write-only-drop-data", "gone"},
 	},
-	{name: "wal-dir", etcdDefault: "", reason: "the log is in --data-dir; put that on the faster disk"},
-	{name: "warning-apply-duration", etcdDefault: 100 * time.Millisecond, reason: "--warning-unary-request-duration logs slow requests"},
+	{name: "wal-dir", etcdDefault: "", reason: "the raft log is always stored in --data-dir; put --data-dir on the faster disk"},
+	{name: "warning-apply-duration", etcdDefault: 100 * time.Millisecond, reason: "use " +
+		"--warning-unary-request-duration to log slow requests"},
 }
 
 // InheritedOptions are the values of inheritedFlags.
@@ -76,7 +78,7 @@ func (o *InheritedOptions) AddFlags(fs *pflag.FlagSet) {
 		case time.Duration:
 			fs.Duration(f.name, standard, usage)
 		default:
-			panic(fmt.Sprintf("options: --%s of %T", f.name, standard))
+			panic(fmt.Sprintf("options: the default of --%s has unsupported type %T", f.name, standard))
 		}
 	}
 }

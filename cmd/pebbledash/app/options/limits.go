@@ -29,13 +29,14 @@ func newLimitOptions() *LimitOptions {
 // AddFlags adds the section's flags to fs.
 func (o *LimitOptions) AddFlags(fs *pflag.FlagSet) {
 	fs.IntVar(&o.MaxRequestsInflight, "max-requests-inflight", o.MaxRequestsInflight,
-		"Maximum number of reads that run at a time. Lists get half of them, and a long list counts as several. "+
-			"Further requests wait in fair queues. 0 for no limit.")
+		"Maximum number of concurrent reads (0 for no limit). Half of this limit is for list requests, and a large "+
+			"list counts as several reads. Requests over the limit wait in fair queues.")
 	fs.IntVar(&o.MaxMutatingRequestsInflight, "max-mutating-requests-inflight", o.MaxMutatingRequestsInflight,
 		"Maximum number of writes that run at a time. A quarter is reserved for node leases. "+
 			"Further requests wait in fair queues. 0 for no limit.")
 	fs.StringVar(&o.ResourceMaxInflight, "resource-max-inflight", o.ResourceMaxInflight,
-		"Additional limits on concurrent requests per resource, as resource#n,group/resource#n: events#50,leases#100.")
+		"Additional limits on concurrent requests per resource, as a comma-separated list of resource#n or "+
+			"group/resource#n. Example: events#50,leases#100.")
 }
 
 // Validate returns all errors.

@@ -31,7 +31,7 @@ type LoggingOptions struct {
 	Level   string
 	Format  string
 	Outputs string
-	// Rotate enables rotation. Rotation holds its settings as JSON.
+	// Rotate enables log rotation. The field Rotation holds the settings for it, as JSON.
 	Rotate   bool
 	Rotation string
 }
@@ -42,14 +42,18 @@ func newLoggingOptions() *LoggingOptions {
 
 // AddFlags adds the section's flags to fs.
 func (o *LoggingOptions) AddFlags(fs *pflag.FlagSet) {
-	fs.StringVar(&o.Level, "log-level", o.Level, "Minimum level of log lines: debug, info, warn, error; panic and fatal mean error.")
-	fs.StringVar(&o.Format, "log-format", o.Format, "\"json\" with etcd's keys, or \"console\" (or \"text\"), which is easier to read.")
+	fs.StringVar(&o.Level, "log-level", o.Level, "Minimum log level: debug, info, warn or error. The values panic and "+
+		"fatal are treated as error.")
+	fs.StringVar(&o.Format, "log-format", o.Format, "Log format: \"json\" (with the same field names as etcd) or "+
+		"\"console\" (easier to read). \"text\" is an alias for \"console\".")
 	fs.StringVar(&o.Outputs, "log-outputs", o.Outputs,
-		"Outputs of the log, comma-separated: stderr (or default), stdout, paths of files; or systemd/journal alone.")
+		"Where to write the log, comma-separated: stderr (also called default), stdout, file paths, or "+
+			"systemd/journal. systemd/journal cannot be combined with other outputs.")
 	fs.BoolVar(&o.Rotate, "enable-log-rotation", o.Rotate, "Rotate the log file. --log-outputs must name exactly one file.")
 	fs.StringVar(&o.Rotation, "log-rotation-config-json", o.Rotation,
-		"Rotation of the log file: maxsize (MB), maxage (days), maxbackups (files; 0 for all), localtime, compress.")
-	fs.StringVar(&o.Logger, "logger", o.Logger, "\"zap\", as in etcd. No effect.")
+		"Log rotation settings, as a JSON object with the fields maxsize (MB), maxage (days), maxbackups (number of "+
+			"old files to keep; 0 keeps all), localtime and compress.")
+	fs.StringVar(&o.Logger, "logger", o.Logger, "No effect. Accepted for compatibility with etcd, where the value is \"zap\".")
 }
 
 // Validate returns all errors.

@@ -48,9 +48,9 @@ func (o *MemberOptions) AddFlags(fs *pflag.FlagSet) {
 	fs.Var(&o.ListenPeerURLs, "listen-peer-urls",
 		"URLs on which to listen for other members: http, https, unix or unixs.")
 	fs.BoolVar(&o.PreVote, "pre-vote", o.PreVote,
-		"Start an election only if it can be won. Always on; false is refused.")
+		"Check that an election can be won before starting it. Always enabled; setting this flag to false is an error.")
 	fs.BoolVar(&o.ElectionTickAdvance, "initial-election-tick-advance", o.ElectionTickAdvance,
-		"Let a starting member that finds no leader start an election early. Always on; false has no effect.")
+		"At startup, begin an election early if no leader is found. Always on; false has no effect.")
 }
 
 // Complete fills in the values that depend on other flags.

@@ -33,18 +33,23 @@ const (
 // AddFlags adds the section's flags to fs.
 func (o *MonitoringOptions) AddFlags(fs *pflag.FlagSet) {
 	fs.Var(&o.ListenMetricsURLs, "listen-metrics-urls",
-		"URLs on which to serve metrics, health checks and other pages for operators. https uses the clients' certificates.")
+		"URLs on which to serve metrics, health checks and other pages for operators. https URLs use the same TLS "+
+			"settings as --listen-client-urls.")
 	fs.BoolVar(&o.EnablePprof, "enable-pprof", o.EnablePprof, "Serve profiles under /debug/pprof/.")
 	fs.StringVar(&o.Metrics, "metrics", o.Metrics,
-		"Level of detail: basic or extensive. extensive adds histograms of call durations, which one of etcd's alert rules needs.")
+		"Level of detail of the metrics: \"basic\" or \"extensive\". The extensive level adds histograms of gRPC call "+
+			"durations, which are needed by one of etcd's alerting rules.")
 	fs.Var(&o.ListenOperatorsURLs, "listen-operators-urls",
-		"URLs on which to serve the operators' API for kubectl; none by default. https uses the clients' certificates.")
+		"URLs on which to serve the operators' API for kubectl. None by default. https URLs use the same certificates "+
+			"as --listen-client-urls.")
 	fs.BoolVar(&o.Console, "console", o.Console, "Serve the web console at /console/ on --listen-operators-urls.")
 	fs.StringVar(&o.OperatorsKubeconfig, "operators-kubeconfig", o.OperatorsKubeconfig,
-		"Kubeconfig of a kube-apiserver that has an APIService for the operators' API. Its users and their permissions then apply.")
+		"Kubeconfig for the kube-apiserver that serves the operators' API through an APIService. That kube-apiserver's "+
+			"users and permissions apply to the requests that it forwards.")
 	ListVar(fs, &o.AuditWebhookAllowedCN, "audit-webhook-allowed-cn", o.AuditWebhookAllowedCN,
-		"Common names of the client certificates that may post kube-apiserver's audit events to /audit of --listen-operators-urls, comma-separated. "+
-			"The history then names the user of each change. Set it on all members.")
+		"Common names of the client certificates that may post kube-apiserver's audit events, comma-separated. Events "+
+			"are posted to /audit on --listen-operators-urls, and let the history show which user made each change. "+
+			"Set this flag on all members.")
 }
 
 // Validate returns all errors.
@@ -81,7 +86,8 @@ func (o *MonitoringOptions) applyTo(c *CompletedConfig) {
 	for _, u := range c.ListenOperatorsURLs {
 		if !Secure(u) && c.TLS.TrustedCAFile != "" {
 			c.Warnings = append(c.Warnings, fmt.Sprintf(
-				"--listen-operators-urls=%s refuses every request: with --trusted-ca-file clients need a certificate, so use https", u.String()))
+				"--listen-operators-urls=%s will refuse every request: --trusted-ca-file requires client certificates, "+
+					"which need TLS; use an https URL", u.String()))
 		}
 	}
 	c.Console, c.AuditWebhookAllowedCN = o.Console, o.AuditWebhookAllowedCN

@@ -90,13 +90,13 @@ func (o *Options) Flags() cliflag.NamedFlagSets {
 	add("monitoring", o.Monitoring.AddFlags)
 	add("traces", o.Tracing.AddFlags)
 	add("logging", o.Logging.AddFlags)
-	add("etcd's, without effect here", o.Inherited.AddFlags)
+	add("ignored etcd", o.Inherited.AddFlags)
 	add("global", o.Global.AddFlags)
 	classify(&fss)
 	return fss
 }
 
-// secretFlags are hidden from /flagz, because their values may be secrets.
+// secretFlags lists the flags that /flagz hides, because their values may be secrets.
 const secretFlags = `
 auth-token discovery-auth-token discovery-password discovery-token discovery-user initial-cluster-token
 `

@@ -63,16 +63,16 @@ func (o *SecurityOptions) AddFlags(fs *pflag.FlagSet) {
 	fs.StringVar(&c.CertFile, "cert-file", c.CertFile, "Certificate for serving clients, in PEM. All TLS files are reloaded when they change.")
 	fs.StringVar(&c.KeyFile, "key-file", c.KeyFile, "Private key of --cert-file.")
 	fs.StringVar(&c.TrustedCAFile, "trusted-ca-file", c.TrustedCAFile,
-		"Certificate authorities for clients. If set, every client needs a certificate.")
+		"CA certificates used to verify client certificates. If set, every client must present a certificate.")
 	fs.BoolVar(&c.ClientCertAuth, "client-cert-auth", c.ClientCertAuth,
 		"Require a certificate from every client. Needs --trusted-ca-file.")
-	fs.StringVar(&c.CRLFile, "client-crl-file", c.CRLFile, "Revoked certificates of clients, as a list in PEM or DER.")
+	fs.StringVar(&c.CRLFile, "client-crl-file", c.CRLFile, "Certificate revocation list (CRL) for client certificates, in PEM or DER.")
 	ListVar(fs, &c.AllowedNames, "client-cert-allowed-cn", c.AllowedNames,
 		"Accepted common names of clients' certificates, comma-separated; empty for all.")
 	ListVar(fs, &c.AllowedHosts, "client-cert-allowed-hostname", c.AllowedHosts,
-		"Accepted host names of clients' certificates, comma-separated; empty for all.")
+		"Host names to accept in client certificates, comma-separated. If empty, any host name is accepted.")
 	fs.StringVar(&c.DialCertFile, "client-cert-file", c.DialCertFile,
-		"No effect: etcd uses it to connect to itself.")
+		"Has no effect. In etcd, this is the client certificate that the server uses to connect to itself.")
 	fs.StringVar(&c.DialKeyFile, "client-key-file", c.DialKeyFile, "Private key of --client-cert-file.")
 	fs.BoolVar(&c.AutoTLS, "auto-tls", c.AutoTLS,
 		"Serve clients with a self-signed certificate, which is stored in --data-dir.")
@@ -87,22 +87,23 @@ func (o *SecurityOptions) AddFlags(fs *pflag.FlagSet) {
 		"Certificate authorities for members. If set, every member that connects needs a certificate.")
 	fs.BoolVar(&p.ClientCertAuth, "peer-client-cert-auth", p.ClientCertAuth,
 		"Require a certificate from every member that connects. Needs --peer-trusted-ca-file.")
-	fs.StringVar(&p.CRLFile, "peer-crl-file", p.CRLFile, "Revoked certificates of members, as a list in PEM or DER.")
+	fs.StringVar(&p.CRLFile, "peer-crl-file", p.CRLFile, "Certificate revocation list (CRL) for members' certificates, in PEM or DER.")
 	ListVar(fs, &p.AllowedNames, "peer-cert-allowed-cn", p.AllowedNames,
 		"Accepted common names of members' certificates, comma-separated; empty for all.")
 	ListVar(fs, &p.AllowedHosts, "peer-cert-allowed-hostname", p.AllowedHosts,
-		"Accepted host names of members' certificates, comma-separated; empty for all.")
+		"Host names to accept in members' certificates, comma-separated. If empty, any host name is accepted.")
 	fs.BoolVar(&p.SkipAddress, "peer-skip-client-san-verification", p.SkipAddress,
-		"Accept a member from an address that its certificate does not name.")
+		"Accept a connection from another member even if its certificate does not list the address that it connects from.")
 	fs.BoolVar(&p.AutoTLS, "peer-auto-tls", p.AutoTLS,
 		"Encrypt traffic between members with self-signed certificates, which are stored in --data-dir. Members are not verified.")
 
 	fs.UintVar(&o.ValidityYears, "self-signed-cert-validity", o.ValidityYears,
-		"Years that a certificate of --auto-tls or --peer-auto-tls is valid. An expired certificate is replaced at the next start.")
+		"Validity period, in years, of the certificates that --auto-tls and --peer-auto-tls generate. An expired "+
+			"certificate is replaced at the next start.")
 	fs.StringVar(&o.MinVersion, "tls-min-version", o.MinVersion, "Minimum version of TLS, \"TLS1.2\" or \"TLS1.3\".")
 	fs.StringVar(&o.MaxVersion, "tls-max-version", o.MaxVersion, "Maximum version of TLS; empty for the newest.")
 	ListVar(fs, &o.CipherSuites, "cipher-suites", o.CipherSuites,
-		"Cipher suites for TLS 1.2, by Go's names, comma-separated; empty for Go's choice.")
+		"Cipher suites for TLS 1.2, comma-separated, named as in Go's crypto/tls; empty for Go's defaults.")
 }
 
 // Validate returns all errors.
@@ -172,8 +173,8 @@ func (o *sideOptions) validate() []error {
 	return errs
 }
 
-// flag returns the name, without o.prefix, of a flag that restricts incoming certificates. For example, "crl-file"
-// becomes "client-crl-file" for clients, and stays "crl-file" for peers.
+// flag returns the name of a flag that restricts incoming certificates. The result does not include o.prefix.
+// For example, "crl-file" becomes "client-crl-file" for clients, and stays "crl-file" for peers.
 func (o *sideOptions) flag(name string) string {
 	if o.prefix == "" {
 		return "client-" + name
@@ -189,7 +190,7 @@ func (o *SecurityOptions) applyTo(c *CompletedConfig) {
 	c.TLS, c.PeerTLS = o.config(&o.Client), o.config(&o.Peer)
 	c.TLS.DialCertFile, c.TLS.DialKeyFile = "", "" // the member makes no TLS connections to itself
 	if !o.Client.hasCert() {
-		c.TLS.TrustedCAFile, c.TLS.CRLFile = "", "" // As in etcd, these files are not read without a serving certificate.
+		c.TLS.TrustedCAFile, c.TLS.CRLFile = "", "" // etcd also ignores these files if there is no server certificate.
 	}
 	c.PeerTLS.CheckAddress = !o.Peer.SkipAddress
 	if o.Peer.TrustedCAFile == "" {
@@ -241,9 +242,9 @@ func (o *sideOptions) warn(c *CompletedConfig, urls []url.URL) {
 		switch {
 		case Secure(u):
 		case o.CertFile != "":
-			c.Warnings = append(c.Warnings, fmt.Sprintf("serving %s in plain text although --%scert-file is given", u.String(), o.prefix))
+			c.Warnings = append(c.Warnings, fmt.Sprintf("serving %s in plain text although --%scert-file is set", u.String(), o.prefix))
 		case o.AutoTLS:
-			c.Warnings = append(c.Warnings, fmt.Sprintf("serving %s in plain text although --%sauto-tls is given", u.String(), o.prefix))
+			c.Warnings = append(c.Warnings, fmt.Sprintf("serving %s in plain text although --%sauto-tls is set", u.String(), o.prefix))
 		}
 	}
 }

@@ -55,19 +55,24 @@ func (o *StorageOptions) AddFlags(fs *pflag.FlagSet) {
 	fs.Uint64Var(&o.SnapshotCount, "snapshot-count", o.SnapshotCount,
 		"Number of applied entries after which a group's state is written to disk and its log truncated (0 for the default).")
 	fs.Uint64Var(&o.CatchUpEntries, "snapshot-catchup-entries", o.CatchUpEntries,
-		"Number of log entries to keep for slow members when a log is truncated. A member that is further behind gets a snapshot (0 for the default).")
+		"Number of raft log entries to keep for slow members when a log is truncated (0 for the default). A member "+
+			"that falls further behind gets a snapshot.")
 	fs.Int64Var(&o.QuotaBytes, "quota-backend-bytes", o.QuotaBytes,
-		"Maximum size of all versions of all keys, before compression; 0 for the default of 2 GiB, negative for no limit. "+
-			"At the quota the member raises the alarm NOSPACE, and puts are refused.")
+		"Maximum total size of all versions of all keys, before compression. When the store reaches this size, the "+
+			"member raises the NOSPACE alarm and refuses puts. 0 means the default of 2 GiB. A negative value means "+
+			"no limit.")
 	fs.StringVar(&o.CompactionMode, "auto-compaction-mode", o.CompactionMode,
 		"Meaning of --auto-compaction-retention: \"periodic\" or \"revision\".")
 	fs.StringVar(&o.CompactionRetention, "auto-compaction-retention", o.CompactionRetention,
-		"History that automatic compaction keeps: hours or a duration, or a number of revisions; 0 disables it.")
+		"How much history automatic compaction keeps: a number of hours or a duration in periodic mode, or a number of "+
+			"revisions in revision mode. 0 disables automatic compaction.")
 	fs.IntVar(&o.BlockCacheMiB, "block-cache-mib", o.BlockCacheMiB,
-		"Maximum memory for blocks that were read from disk, in MiB. The cache grows only while reads often miss it. The default is at most an eighth of a container's memory limit.")
+		"Maximum size of the cache for blocks read from disk, in MiB. The cache grows only while cache misses are "+
+			"frequent. In a container, the default is at most 1/8 of the memory limit.")
 	fs.IntVar(&o.MemTableMiB, "memtable-mib", o.MemTableMiB,
-		"Size of a memtable, which collects changes before they are written to the store's tables, in MiB. Up to two are in memory, "+
-			"and a restart replays up to twice as much of the log. The default is at most a 64th of a container's memory limit.")
+		"Size of a memtable, in MiB. A memtable buffers changes before they are written to tables on disk. Up to two "+
+			"memtables are in memory, and a restart replays up to twice this size from the log. In a container, the "+
+			"default is at most 1/64 of the memory limit.")
 }
 
 // Validate returns all errors.

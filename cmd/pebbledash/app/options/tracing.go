@@ -28,7 +28,8 @@ func newTracingOptions() *TracingOptions {
 // AddFlags adds the section's flags to fs.
 func (o *TracingOptions) AddFlags(fs *pflag.FlagSet) {
 	fs.StringVar(&o.ConfigFile, "tracing-config-file", o.ConfigFile,
-		"File with a TracingConfiguration, as for kube-apiserver: where to send traces, and the number of traced requests per million.")
+		"Path to a TracingConfiguration file, in kube-apiserver's format. It sets where to send traces and how many "+
+			"requests per million to trace.")
 	fs.BoolVar(&o.Distributed, "enable-distributed-tracing", o.Distributed,
 		"Send traces of requests. Use this with the --distributed-tracing flags, or use --tracing-config-file.")
 	fs.StringVar(&o.Address, "distributed-tracing-address", o.Address, "Address of the OpenTelemetry collector.")

@@ -28,11 +28,12 @@ func newWatchCacheOptions() *WatchCacheOptions {
 // AddFlags adds the section's flags to fs.
 func (o *WatchCacheOptions) AddFlags(fs *pflag.FlagSet) {
 	fs.BoolVar(&o.Enabled, "watch-cache", o.Enabled,
-		"Keep recent events and listed objects of each resource in memory. Without it, they are read from disk.")
+		"Cache each resource's recent events and listed objects in memory. If false, they are read from disk.")
 	fs.IntVar(&o.DefaultSize, "default-watch-cache-size", o.DefaultSize,
 		"Number of recent events to keep for each resource that --watch-cache-sizes does not name; 0 for none.")
 	fs.StringVar(&o.Sizes, "watch-cache-sizes", o.Sizes,
-		"Number of recent events to keep for individual resources, as resource#n,group/resource#n: pods#5000,nodes#1000; 0 for none.")
+		"Number of recent events to keep for individual resources (0 for none). A comma-separated list of resource#n "+
+			"or group/resource#n, such as pods#5000,nodes#1000.")
 	fs.IntVar(&o.MaxMiB, "watch-cache-max-mib", o.MaxMiB,
 		"Maximum memory for the events and objects of all resources, in MiB. The least recently read objects are dropped first. The default is at most an eighth of a container's memory limit.")
 }

@@ -19,8 +19,8 @@ import (
 type claimUsers struct {
 	// workloads maps each claim to the workloads that mount it.
 	workloads map[Ref][]*Step
-	// statefulSets maps a claim to the StatefulSet that creates it. The key omits the pod ordinal at the end of the
-	// claim's name.
+	// statefulSets maps a claim to the StatefulSet that creates the claim. In the map's keys, a claim's name
+	// lacks the trailing pod ordinal.
 	statefulSets map[Ref][]*Step
 	// byOldUID maps the old UID of a deleted object to the step that recreates it.
 	byOldUID map[types.UID][]*Step
@@ -40,8 +40,8 @@ func (p *Plan) claimUsers() claimUsers {
 		}
 		for _, template := range itemsAt(s.After, "spec", "volumeClaimTemplates") {
 			u.statefulSets[Ref{claims, s.Namespace, template.GetName() + "-" + s.Name + "-"}] = []*Step{s}
-			if s.grows() && (s.naming != ByScope || !p.Selector.Empty()) { // The selection may exclude the claims.
-				s.Risk = "it replaces any missing claims with new, empty ones"
+			if s.grows() && (s.naming != ByScope || !p.Selector.Empty()) { // The user's selection may leave the claims out of the plan.
+				s.Risk = "if any of its volume claims are missing, the StatefulSet creates new, empty ones"
 			}
 		}
 	}
@@ -51,7 +51,8 @@ func (p *Plan) claimUsers() claimUsers {
 func (s *Step) grows() bool { return s.Action == Create || replicasOf(s.After) > replicasOf(s.Before) }
 
 // makers returns the plan's steps for the objects that can create the claim. Such an object is a StatefulSet,
-// or a custom resource that is the claim's controller. If it finds the claim missing, it creates an empty one.
+// or a custom resource that is the claim's controller. If the claim is missing, such an object creates a new,
+// empty claim.
 func (u claimUsers) makers(claim *Step) []*Step {
 	makers := u.statefulSets[Ref{claims, claim.Namespace, strings.TrimRight(claim.Name, "0123456789")}]
 	if claim.old != nil && len(makers) == 0 {
@@ -72,8 +73,8 @@ func (p *Plan) resolveClaims(ctx context.Context) {
 		}
 		makers := users.makers(s)
 		all := slices.Concat(makers, users.workloads[s.Ref])
-		// If the plan restores the claim's namespace, or a workload that uses the claim, the claim is needed and is no
-		// longer on demand. A claim that remains on demand is not restored.
+		// An on-demand claim is restored only if it is needed. It is needed if the plan restores its namespace, or a
+		// workload that uses it. In that case, clear onDemand.
 		if s.onDemand = s.onDemand && len(all)+len(s.needs) == 0; s.onDemand && s.Writes() {
 			continue
 		}
@@ -90,9 +91,10 @@ func (p *Plan) resolveClaims(ctx context.Context) {
 				maker.needs = append(maker.needs, s)
 			case s.Action != Refuse || s.isBound:
 			case errors.Is(s.refusal, errDiskErased) || maker.naming == ByName:
-				maker.Risk = "it makes new claims, without the old data"
+				maker.Risk = "it will create new volume claims, without the old data"
 			default:
-				maker.skip(Refuse, fmt.Sprintf("it would start without the data of claim %s; name it to include it", s.Name))
+				maker.skip(Refuse, fmt.Sprintf("it would start without the data of claim %s; to restore this workload "+
+					"anyway, name it on the command line", s.Name))
 			}
 		}
 	}
@@ -105,13 +107,14 @@ func (p *Plan) bindOrRefuse(ctx context.Context, s *Step, past func() (pastVolum
 		s.refuse(err)
 	case s.naming == ByName:
 		unstructured.RemoveNestedField(s.After.Object, "spec", "volumeName")
-		s.Reason, s.Risk = err.Error(), "the claim gets another volume, without its data"
+		s.Reason, s.Risk = err.Error(), "the claim gets a different volume, without the old data"
 	default:
 		s.refuse(fmt.Errorf("%w; to get a new, empty volume, pass only the claim as an argument; if the disk still exists, pass both the claim and the volume", err))
 	}
 }
 
-// protect warns if the ongoing deletion of a claim will erase the claim's disk.
+// protect handles a PersistentVolumeClaim that is being deleted. If the deletion will erase the claim's disk,
+// protect warns the user, and refuses updates to the workloads that use the claim.
 func (p *Plan) protect(ctx context.Context, claim *Step, users []*Step) {
 	name := text(claim.newest, "spec", "volumeName")
 	if len(validation.IsDNS1123Subdomain(name)) > 0 { // The name is empty (no volume), or unsafe to print in a command.
@@ -121,12 +124,14 @@ func (p *Plan) protect(ctx context.Context, claim *Step, users []*Step) {
 		return
 	}
 	claim.Urgent = true
-	claim.Reason = "it is being deleted, and its disk will be erased when its pods end; to save the data run now: " +
+	claim.Reason = "it is being deleted, and its disk will be erased once its pods terminate; to keep the data, run this now: " +
 		fmt.Sprintf(`kubectl patch pv %s -p '{"spec":{"persistentVolumeReclaimPolicy":"Retain"}}'`, name)
-	// The claim survives only as long as a running pod uses it. So refuse any update that would replace such a pod.
+	// The claim will be deleted as soon as no running pod uses it. So refuse any update that would replace the pods
+	// that use the claim.
 	for _, s := range users {
 		if s.Action == Update {
-			s.skip(Refuse, fmt.Sprintf("its running pods keep the disk of claim %s from being erased", claim.Name))
+			s.skip(Refuse, fmt.Sprintf("an update would replace its running pods, and the disk of claim %s would then "+
+				"be erased", claim.Name))
 		}
 	}
 }
@@ -136,7 +141,8 @@ func (p *Plan) protect(ctx context.Context, claim *Step, users []*Step) {
 func (s *Step) keepBond() error {
 	was, is := text(s.old, "spec", "volumeName"), text(s.newest, "spec", "volumeName")
 	if s.isBound = was == "" || was == is; !s.isBound {
-		return fmt.Errorf("a new claim with the same name is not bound to the old volume %s; first stop the workload that uses the new claim, and delete that claim", was)
+		return fmt.Errorf("a newer claim has the same name but is not bound to the old volume %s; first stop the "+
+			"workload that uses the newer claim, then delete that claim", was)
 	}
 	copyField(s.After, s.newest, "spec", "volumeName")
 	size := []string{"spec", "resources", "requests", "storage"}

@@ -39,7 +39,8 @@ var (
 	namespaces  = schema.GroupResource{Resource: "namespaces"}
 	volumes     = schema.GroupResource{Resource: "persistentvolumes"}
 
-	// conflictBackoff retries a write for about ten seconds if the write conflicts with a controller.
+	// conflictBackoff is the retry schedule for a write that conflicts with a controller. The retries take about
+	// ten seconds in total.
 	conflictBackoff = wait.Backoff{Steps: 11, Duration: 10 * time.Millisecond, Factor: 2, Jitter: 0.1}
 )
 
@@ -88,8 +89,8 @@ func inParallel(ctx context.Context, steps []*Step, fn func(context.Context, *St
 	_ = g.Wait() // The errors were already passed to report.
 }
 
-// AwaitDeletions waits for the deletions of namespaces and CustomResourceDefinitions that Resolve found in progress.
-// It returns when they finish or stall.
+// AwaitDeletions waits for the namespaces and CustomResourceDefinitions that were being deleted when Resolve
+// ran. It returns when these deletions finish or stall.
 //
 // It reports whether it had to wait. If so, the plan is out of date.
 func (p *Plan) AwaitDeletions(ctx context.Context, onProgress func(ref Ref, remaining string)) (bool, error) {

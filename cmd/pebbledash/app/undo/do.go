@@ -43,7 +43,7 @@ func (p *Plan) Do(ctx context.Context, report func(*Step, error)) error {
 func (p *Plan) do(ctx, retryCtx context.Context, s *Step) (err error) {
 	for _, need := range s.needs {
 		if need.failed {
-			return fmt.Errorf("it needs %s, which could not be put back", need)
+			return fmt.Errorf("it depends on %s, which could not be restored", need)
 		}
 	}
 	write := p.update
@@ -113,12 +113,12 @@ func (p *Plan) update(ctx context.Context, s *Step) error {
 	})
 }
 
-// returnFields makes the former field managers the owners of the written fields again. Otherwise the next
-// server-side apply by Helm, Flux or kubectl would conflict, and a later undo would treat fields that
-// controllers have set as the user's.
+// returnFields gives the fields that the step has written back to their former field managers. Otherwise the
+// next server-side apply by Helm, Flux or kubectl would conflict. Also, a later undo would mistake fields set
+// by controllers for fields set by the user.
 func (p *Plan) returnFields(ctx context.Context, s *Step) error {
 	former := s.old.GetManagedFields()
-	var kept []metav1.ManagedFieldsEntry // the controllers' entries; the recreated object keeps their values
+	var kept []metav1.ManagedFieldsEntry // entries of controllers, whose field values the recreated object keeps
 	if s.Action == Create && s.Resource != volumes && s.Resource != claims {
 		by := p.owners(s.newest)
 		for i, e := range s.newest.GetManagedFields() {

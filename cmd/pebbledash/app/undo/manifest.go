@@ -64,8 +64,8 @@ func withChanges(live, oldManifest, newManifest *unstructured.Unstructured) *uns
 	if kindOf(obj) != kindPod {
 		return obj
 	}
-	// Keep the volume mounts of the live pod, because mounts are immutable. The mounts in the manifests would
-	// differ from them: they omit the service account token.
+	// Keep the volume mounts of the live pod, because mounts are immutable. The manifests' mounts cannot be used,
+	// because they omit the service account token.
 	for _, list := range []string{"containers", "initContainers"} {
 		old, now := itemsAt(live, "spec", list), itemsAt(obj, "spec", list)
 		for i := range min(len(old), len(now)) {
@@ -115,6 +115,6 @@ func replicasOf(obj *unstructured.Unstructured) int64 {
 // copyField copies the field at path from one object to the other. It does nothing if the source lacks the field.
 func copyField(to, from *unstructured.Unstructured, path ...string) {
 	if v := nested(from, path...); v != nil {
-		_ = unstructured.SetNestedField(to.Object, v, path...) // Both objects have the same kind, so the parents are maps.
+		_ = unstructured.SetNestedField(to.Object, v, path...) // Cannot fail: both objects have the same kind, so the fields along path are maps.
 	}
 }

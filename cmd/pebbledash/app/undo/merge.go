@@ -36,8 +36,8 @@ func (m *merger) merge(path string, was, is field) field {
 	if !both.hasController() || was.exists == is.exists && reflect.DeepEqual(was.value, is.value) {
 		return was
 	}
-	// Merge a map or list element by element only if its elements have owners. The elements of an atomic map or
-	// list have no owners.
+	// Merge a map or list element by element only if its elements have their own field managers. The elements of an
+	// atomic map or list have none.
 	if element, divided := anyElement(both); divided && both.hasPerson() {
 		if element.FieldName != nil && isA[map[string]any](was) && isA[map[string]any](is) {
 			return m.mergeMaps(path, was, is)
@@ -98,8 +98,9 @@ func (m *merger) mergeMaps(path string, was, is field) field {
 	return field{value: merged, exists: len(merged) > 0 || was.exists && (is.exists || len(before) == 0)}
 }
 
-// mergeLists merges two versions of a list item by item. It returns false if a version is not a list, or has
-// duplicate items. If sampleItem names key fields, items are matched by those fields instead of by value.
+// mergeLists merges two versions of a list item by item. If sampleItem names key fields, items are matched by
+// those fields instead of by value. mergeLists returns false if either version is not a list or has duplicate
+// items.
 func (m *merger) mergeLists(path string, sampleItem fieldpath.PathElement, was, is field) (field, bool) {
 	before, orderBefore, okBefore := itemsOf(was, sampleItem)
 	after, orderAfter, okAfter := itemsOf(is, sampleItem)
@@ -110,7 +111,7 @@ func (m *merger) mergeLists(path string, sampleItem fieldpath.PathElement, was, 
 	for _, id := range orderBefore {
 		join := m.merge
 		if !after[id].exists {
-			join = m.choose // The item is gone. Restore all of it or none: a part would be invalid.
+			join = m.choose // The item was removed. Restore it whole or not at all: a partial item would be invalid.
 		}
 		if f := join(path+id, before[id], after[id]); f.exists {
 			merged = append(merged, f.value)
@@ -129,7 +130,8 @@ func itemsOf(list field, sampleItem fieldpath.PathElement) (items map[string]fie
 	values, _ := list.value.([]any)
 	items = make(map[string]field, len(values))
 	for _, v := range values {
-		// If sampleItem names key fields, their values form the item's ID. Otherwise the ID is the item's whole value.
+		// If sampleItem has key fields, an item's ID consists of its values for those fields. Otherwise the whole item
+		// is its own ID.
 		element := fieldpath.ValueElement(value.NewValueInterface(v))
 		if sampleItem.Key != nil {
 			fields, _ := v.(map[string]any)

@@ -37,8 +37,9 @@ type owner struct {
 // owners are the owners of one field, or of an object.
 type owners []owner
 
-// ownersOf returns the owners in an object's managedFields. A manager counts as a person if it is a tool that
-// people use. extraTools holds name patterns for more such tools, in addition to the built-in ones.
+// ownersOf returns the owners listed in an object's managedFields. A field manager counts as a person if it is
+// a tool that people run, such as kubectl. The names of such tools are built in, and extraTools adds more name
+// patterns.
 func ownersOf(obj *unstructured.Unstructured, extraTools []string) (all owners) {
 	for _, entry := range obj.GetManagedFields() {
 		o := owner{manager: entry.Manager, subfields: fieldsOf(entry)}
@@ -108,8 +109,8 @@ func (all owners) hasController() bool {
 
 func (all owners) onlyControllers() bool { return len(all) > 0 && !all.hasPerson() }
 
-// names returns a comma-separated list of manager names: the tools (such as kubectl) if wantTools is set, and otherwise
-// the controllers.
+// names returns the names of managers, separated by commas. If wantTools is set, it lists the tools, such as
+// kubectl. Otherwise it lists the controllers.
 func (all owners) names(wantTools bool) string {
 	var names []string
 	for _, o := range all {
@@ -120,11 +121,16 @@ func (all owners) names(wantTools bool) string {
 	return strings.Join(names, ", ")
 }
 
-// isDeclared reports whether obj was declared by a person rather than by a controller. If no field manager
-// owns any of obj's content, the owners of its metadata and status decide: obj counts as declared unless they
-// are all controllers. An object without any owner counts as declared.
+// isDeclared reports whether obj was declared by a person rather than by a controller. The first rule that
+// applies decides:
+//
+//   - If a field manager owns one of the toolAnnotations, obj is declared.
+//   - If any field outside metadata and status has an owner, obj is declared if a person owns such a field.
+//   - If the metadata or the status has an owner, obj is declared if one of these owners is a person.
+//   - An object without any owner is declared.
 func (all owners) isDeclared(obj *unstructured.Unstructured) bool {
-	// Ignore metadata here: a person who labels a controller's object has not declared that object.
+	// Ignore metadata here: if a person only adds a label to a controller's object, the object does not count as
+	// declared by that person.
 	var content owners
 	for name := range obj.Object {
 		if name != "metadata" && name != "status" {
@@ -134,8 +140,9 @@ func (all owners) isDeclared(obj *unstructured.Unstructured) bool {
 	return slices.ContainsFunc(all, owner.hasToolAnnotation) || !all.onlyControllers() && !content.onlyControllers()
 }
 
-// transferFields reassigns the fields that fieldManager owns in entries. Each field goes to its manager in preferred,
-// or else to its manager in fallback. A field that is in neither list, such as a defaulted one, gets no manager.
+// transferFields hands the fields that fieldManager owns in entries to other managers. Each field goes to the
+// manager that owns it in the list preferred, or failing that, in the list fallback. A field that is in neither
+// list, such as a defaulted one, gets no manager.
 func transferFields(entries, preferred, fallback []metav1.ManagedFieldsEntry) ([]metav1.ManagedFieldsEntry, error) {
 	ours := slices.IndexFunc(entries, func(e metav1.ManagedFieldsEntry) bool { return e.Manager == fieldManager })
 	if ours < 0 {

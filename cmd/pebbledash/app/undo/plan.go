@@ -35,10 +35,10 @@ type Config struct {
 	Client dynamic.Interface
 	// Volumes calls its argument for each PersistentVolume that has changed since the target moment.
 	Volumes func(func(*Change)) error
-	// Selector limits the plan to the objects whose labels matched at the target moment. For an object that was
-	// created later, the newest labels count.
+	// Selector limits the plan to the objects whose labels matched it at the target moment. An object that was
+	// created after that moment is matched by its newest labels.
 	Selector labels.Selector
-	// Managers extends the default list of field managers that write on behalf of people. The elements are patterns.
+	// Managers holds name patterns of field managers that write on behalf of people. It extends the default list.
 	Managers []string
 }
 
@@ -113,14 +113,14 @@ func (p *Plan) judgeNew(s *Step, c *Change) {
 		p.releases[release] = true
 	}
 	if p.Selector.Matches(labels.Set(s.newest.GetLabels())) && !objects.IsMade(s.newest) && p.owners(s.newest).isDeclared(s.newest) {
-		s.skip(Leave, "it is newer than that moment, and undo deletes nothing")
+		s.skip(Leave, "it was created after the target time, and undo never deletes objects")
 	}
 }
 
 // judge chooses the action for an object that existed at the target moment.
 func (p *Plan) judge(s *Step, c *Change) {
 	if c.Was == nil {
-		s.skip(Refuse, "the history has no version of it from that moment; see --history-retention")
+		s.skip(Refuse, "the history has no version of this object at the requested time; see --history-retention")
 		return
 	}
 	var unreadable error
@@ -135,8 +135,8 @@ func (p *Plan) judge(s *Step, c *Change) {
 		s.skip(Refuse, unreadable.Error())
 		return
 	}
-	// Use the newest stored version in place of the live object, provided that it can be compared with the old
-	// version. For that, both must have the same API version, and decoding must drop the same parts of both.
+	// Use the newest stored version as a stand-in for the live object, but only if it is comparable with the old
+	// version. Two versions are comparable if they have the same API version and lose the same parts in decoding.
 	is, err := objects.Decode(c.Last)
 	losses := objects.Losses(c.Was)
 	alike := err == nil && is.GetAPIVersion() == s.old.GetAPIVersion() && slices.Equal(losses, objects.Losses(c.Last))
@@ -159,7 +159,7 @@ func (p *Plan) judge(s *Step, c *Change) {
 	case unreadable != nil:
 		s.skip(Refuse, unreadable.Error())
 	case len(losses) > 0:
-		s.skip(Refuse, "a part of it would be lost: "+losses[0].Reason)
+		s.skip(Refuse, "part of the object would be lost: "+losses[0].Reason)
 	}
 }
 
@@ -199,7 +199,7 @@ func (p *Plan) applyRules(s *Step, current *unstructured.Unstructured) {
 }
 
 func undeclared(by owners) string {
-	return fmt.Sprintf("written by %s; name it, or use --managers, to include it", by.names(false))
+	return fmt.Sprintf("written by %s; to include this object, pass it as an argument or use --managers", by.names(false))
 }
 
 func (p *Plan) owners(obj *unstructured.Unstructured) owners { return ownersOf(obj, p.Managers) }
@@ -220,10 +220,10 @@ func (p *Plan) desire(s *Step) (kept []string) {
 	switch n := replicasOf(is); {
 	case n > 0 && n != replicasOf(s.After) && p.isAutoscaled(s.newest):
 		copyField(s.After, is, "spec", "replicas")
-		kept = append(kept, "spec.replicas (an autoscaler)")
+		kept = append(kept, "spec.replicas (managed by an autoscaler)")
 	case n == 0 && len(p.owners(s.newest).field("spec", "replicas")) == 0:
-		// Scaling to 0 leaves spec.replicas without a manager, and disables any autoscaler. So always restore the old
-		// replica count.
+		// The object was scaled to 0. That leaves spec.replicas without a field manager, and disables any autoscaler.
+		// So no controller owns the field, and the old replica count is always restored.
 		copyField(s.After, was, "spec", "replicas")
 		kept = slices.DeleteFunc(kept, func(field string) bool { return strings.HasPrefix(field, "spec.replicas ") })
 	}
@@ -241,7 +241,7 @@ func (p *Plan) desire(s *Step) (kept []string) {
 	case len(by) == 0:
 		s.Reason = "no controller has written it"
 	default:
-		s.Reason = "declared objects need it"
+		s.Reason = "needed by objects that a user declared"
 	}
 	return kept
 }
@@ -282,7 +282,7 @@ func (p *Plan) prepareCreation(s *Step) {
 		s.reserve(cmp.Or(claimOf(s.newest), claimOf(s.old)))
 	}
 	if len(s.old.GetOwnerReferences()) > 0 {
-		s.Reason += "; it loses its owner references"
+		s.Reason += "; its owner references will not be restored"
 	}
 }
 

@@ -56,7 +56,8 @@ func (p *Plan) writeSteps() []*Step {
 	return slices.DeleteFunc(slices.Clone(p.Steps), func(s *Step) bool { return !s.Writes() })
 }
 
-// finish marks the risky steps, skips the on-demand steps that no other step needs, and sorts the plan.
+// finish marks the risky steps and sorts the plan. It also skips each step that has onDemand set, unless
+// another step needs it.
 func (p *Plan) finish() {
 	for _, s := range p.writeSteps() {
 		s.Risk = cmp.Or(riskOf(s.Before, s.After), s.Risk)
@@ -83,14 +84,14 @@ func (p *Plan) leaveHelmRecords() {
 		release := helmRelease(s.old)
 		if release != "" && s.naming != ByName && matchesAny([]string{"pending-*", "uninstalling"}, s.old.GetLabels()["status"]) {
 			p.releases[release] = p.releases[release] || s.Action == Update
-			s.skip(Leave, "Helm was working on this revision at that moment")
+			s.skip(Leave, "a Helm operation on this release revision was in progress at that moment")
 		}
 	}
 	for _, s := range p.writeSteps() {
 		if release := helmRelease(s.old); p.releases[release] && s.naming != ByName {
 			s.skip(Leave, "Helm has recorded a later revision")
 			if labels := s.old.GetLabels(); labels["status"] == "deployed" {
-				s.Reason += fmt.Sprintf("; \"helm rollback %s %s\" brings its records up to date", release, labels["version"])
+				s.Reason += fmt.Sprintf("; run \"helm rollback %s %s\" to bring Helm's release records up to date", release, labels["version"])
 			}
 		}
 	}
@@ -128,13 +129,13 @@ func (p *Plan) resolve(ctx context.Context, s *Step) error {
 			return err
 		}
 		if s.After = manifest(result); equal(s.Before, s.After) {
-			s.skip(Leave, "kube-apiserver's defaults or admission would keep it as it is")
+			s.skip(Leave, "the update would change nothing after kube-apiserver applies defaults and admission control")
 		}
 		return nil
 	})
 }
 
-// awaitsDefinition reports whether the step depends on another step that writes its CustomResourceDefinition.
+// awaitsDefinition reports whether s depends on a step that writes the CustomResourceDefinition for s's object.
 func (s *Step) awaitsDefinition() bool {
 	return slices.ContainsFunc(s.needs, func(need *Step) bool { return need.Resource == definitions })
 }
@@ -154,7 +155,7 @@ func (p *Plan) findParents(ctx context.Context, steps []*Step) error {
 			}
 			if _, known := live[ref]; !known {
 				obj, err := p.get(ctx, ref)
-				if apierrors.IsForbidden(err) { // The user may be unable to read the parent, yet able to write its objects.
+				if apierrors.IsForbidden(err) { // The user may have the right to write the object, but not to read its parent.
 					obj, err = &unstructured.Unstructured{}, nil
 				}
 				if err != nil {
@@ -184,12 +185,12 @@ func (s *Step) parents() (refs []Ref) {
 func (p *Plan) checkParent(s *Step, ref Ref, liveParent *unstructured.Unstructured) {
 	switch {
 	case liveParent == nil:
-		s.skip(Refuse, fmt.Sprintf("%s is gone; apply it first", ref))
+		s.skip(Refuse, fmt.Sprintf("%s no longer exists; restore it first", ref))
 	case liveParent.GetDeletionTimestamp() != nil:
 		p.deleting = append(p.deleting, ref)
 		s.skip(Refuse, fmt.Sprintf("%s is being deleted", ref))
 	case ref.Resource == namespaces && liveParent.GetCreationTimestamp().After(s.old.GetCreationTimestamp().Time) && p.owners(liveParent).names(true) != fieldManager:
-		s.Risk = cmp.Or(s.Risk, "its namespace was recreated, and its current users can read it")
+		s.Risk = cmp.Or(s.Risk, "its namespace was recreated, so users of the new namespace can read this object")
 	}
 }
 
@@ -212,7 +213,7 @@ func (p *Plan) findAutoscalers(ctx context.Context) error {
 		listed[s.Namespace] = true
 		list, err := p.Client.Resource(autoscalers.WithVersion("v2")).Namespace(s.Namespace).List(ctx, metav1.ListOptions{})
 		if apierrors.IsForbidden(err) {
-			continue // Without the list, isAutoscaled still detects most cases by managed fields.
+			continue // isAutoscaled still detects most autoscaled workloads from their managedFields.
 		}
 		if err != nil {
 			return fmt.Errorf("cannot list autoscalers: %w", err)

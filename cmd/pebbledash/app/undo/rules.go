@@ -23,7 +23,7 @@ const (
 	never
 )
 
-// The kinds that get special treatment, in the form that kindOf returns.
+// These kinds get special treatment. They are spelled as kindOf returns them.
 const (
 	kindAutoscaler  = "HorizontalPodAutoscaler.autoscaling"
 	kindClaim       = "PersistentVolumeClaim"
@@ -38,18 +38,18 @@ const (
 // A rule keeps certain objects out of a plan, regardless of their field managers.
 type rule struct {
 	reason string
-	// override is how precisely the user must select an object to override the rule. Any more precise Naming
-	// overrides it too.
+	// override is the least precise Naming that overrides the rule. An object that the user selects at least this
+	// precisely is included despite the rule.
 	override Naming
 	// risk describes the irreversible effect of restoring an object that falls under the rule.
 	risk string
-	// kinds are patterns for the kinds that always fall under the rule.
+	// kinds lists name patterns. An object whose kind matches one of them always falls under the rule.
 	kinds []string
 }
 
 var (
 	signed = rule{
-		reason: "it would request a certificate again in your name", override: never,
+		reason: "restoring it would request a new certificate in your name", override: never,
 		kinds: []string{"*Request.certificates.k8s.io", "CertificateRequest.cert-manager.io"},
 	}
 	made  = rule{reason: "a controller maintains it", override: ByName}
@@ -63,15 +63,16 @@ var (
 		},
 	}
 	rights = rule{
-		reason: "it grants rights", override: ByResource, risk: "rights that were revoked on purpose can be used again",
+		reason: "it grants rights", override: ByResource, risk: "it may restore permissions that were revoked on purpose",
 		kinds: []string{"*.rbac.authorization.k8s.io", "*RoleBinding.*", "ClusterTrustBundle.certificates.k8s.io"},
 	}
 	admission = rule{
 		reason: "it intercepts requests to kube-apiserver", override: ByResource, risk: "it may read, change or refuse other people's requests",
 		kinds: []string{"*.admissionregistration.k8s.io", "APIService.apiregistration.k8s.io"},
 	}
-	credential = rule{reason: "it is a credential for the cluster", override: ByName, risk: "its readers can authenticate to the cluster"}
-	runsOnce   = rule{
+	credential = rule{reason: "it is a credential for the cluster", override: ByName, risk: "anyone who can read it " +
+		"can authenticate to the cluster"}
+	runsOnce = rule{
 		reason: "it runs once", override: ByName, risk: "it may run again",
 		kinds: []string{
 			"*Job.*", "JobSet.*", "*Run.*", "Workflow.*", "SparkApplication.*", "*Backup.*", "*Restore.*", "*Snapshot.*",
@@ -79,13 +80,13 @@ var (
 		},
 	}
 	outside = rule{
-		reason: "it names something outside the cluster", override: ByName, risk: "the disk, address or machine that it names may have another owner now",
+		reason: "it refers to something outside the cluster", override: ByName, risk: "the disk, address or machine that it names may have another owner now",
 		kinds: []string{
 			kindVolume, "*SnapshotContent.*", "Endpoints", "EndpointSlice.discovery.k8s.io", "*.cluster.x-k8s.io", "NodeClaim.karpenter.sh",
 			"*.services.k8s.aws", "*.cnrm.cloud.google.com", "*.upbound.io",
 		},
 	}
-	leaving = rule{reason: "it was being deleted at that moment", override: ByName}
+	leaving = rule{reason: "it was being deleted at the requested time", override: ByName}
 )
 
 // schedulerKinds are patterns for the kinds that only schedule jobs, such as CronJob. These kinds are exempt from the
@@ -157,13 +158,15 @@ func (r *rule) advice() string {
 	case r == &made || r.override == never:
 		return r.reason
 	case r.override == ByResource:
-		return r.reason + "; name it or its resource to include it"
+		return r.reason + "; to include it, name the object or its resource type on the command line"
 	}
-	return r.reason + "; name it to include it"
+	return r.reason + "; to include it, name it on the command line"
 }
 
-// Caution explains why applying an object's old manifest may do harm, or returns "". omit is true if the object is a
-// certificate request or holds a controller's state. Users write no manifests for such objects.
+// Caution returns the reason why applying an object's old manifest may do harm, or "" if there is none.
+//
+// omit is true for objects that users write no manifests for: certificate requests, and objects that hold a
+// controller's state.
 func Caution(obj *unstructured.Unstructured) (reason string, omit bool) {
 	r := ruleFor(obj, nil)
 	if r == nil || r == &made {
@@ -186,15 +189,15 @@ func riskOf(before, after *unstructured.Unstructured) string {
 	case "CronJob.batch":
 		if before != nil && nested(after, "spec", "suspend") != true &&
 			(nested(before, "spec", "suspend") == true || text(before, "spec", "schedule") != text(after, "spec", "schedule")) {
-			return "a missed run may start at once"
+			return "it may immediately start a Job for a run that it missed"
 		}
 	case kindStatefulSet:
 		if replicasOf(after) < replicasOf(before) && text(after, "spec", "persistentVolumeClaimRetentionPolicy", "whenScaled") == "Delete" {
-			return "the claims of the surplus pods are deleted"
+			return "scaling down deletes the volume claims of the removed pods"
 		}
 	case kindDefinition:
 		if before != nil && !reflect.DeepEqual(nested(before, "spec", "versions"), nested(after, "spec", "versions")) {
-			return "its objects lose the fields that the old schema lacks"
+			return "existing custom resources lose any fields that are not in the old schema"
 		}
 	}
 	return ""

@@ -91,14 +91,15 @@ func (p *Plan) bind(ctx context.Context, claim *Step, readPast func() (pastVolum
 		volume.Action, volume.Before, volume.Risk = Update, volume.view(live), ""
 	}
 	volume.reserve(claim.Ref)
-	volume.needs = slices.Clone(claim.needs) // Depend on the claim's namespace, so that a new owner of that name cannot get the data.
+	volume.needs = slices.Clone(claim.needs) // Restore the namespace first, or someone who reuses its name could get the data.
 	claim.needs = append(claim.needs, volume)
 	claim.Reason += "; bound to its volume " + name
 	return unstructured.SetNestedField(claim.After.Object, name, "spec", "volumeName")
 }
 
-// check verifies that a volume still holds the claim's data, and returns the volume's newest version. liveVolume is nil
-// if the volume was deleted. The caller puts "its volume NAME" in front of an error's message.
+// check verifies that a volume still holds the claim's data, and returns the volume's newest version.
+// liveVolume is nil if the volume was deleted. The error messages have no subject, because the caller prefixes
+// them with "its volume NAME".
 func (past pastVolumes) check(claim Ref, name string, liveVolume *unstructured.Unstructured, named bool) (*unstructured.Unstructured, error) {
 	v := cmp.Or(past.byName[name], &pastVolume{})
 	versions := v.versions
@@ -114,7 +115,7 @@ func (past pastVolumes) check(claim Ref, name string, liveVolume *unstructured.U
 	last := versions[len(versions)-1]
 	for _, version := range versions {
 		if other := claimOf(version); other != claim && other != (Ref{}) {
-			return nil, fmt.Errorf("has been given to %s", other)
+			return nil, fmt.Errorf("has since been bound to another claim, %s", other)
 		}
 		if diskOf(version) != diskOf(last) {
 			return nil, errors.New("now refers to another disk")
@@ -127,7 +128,7 @@ func (past pastVolumes) check(claim Ref, name string, liveVolume *unstructured.U
 	isReserved := claimOf(last) == claim && text(last, "spec", "claimRef", "uid") == "" && policy != "Recycle"
 	switch {
 	case !slices.ContainsFunc(versions, func(v *unstructured.Unstructured) bool { return claimOf(v) == claim }):
-		return nil, errors.New("was never bound to it")
+		return nil, errors.New("was never bound to this claim")
 	case liveVolume != nil && liveVolume.GetDeletionTimestamp() != nil:
 		return nil, errors.New("is being deleted; try again when it is gone")
 	case liveVolume != nil && !isRetained(liveVolume) && !isReserved:
@@ -173,6 +174,6 @@ func diskOf(volume *unstructured.Unstructured) string {
 		_, isMap := v.(map[string]any)
 		return !isMap || name == "capacity" || name == "claimRef"
 	})
-	id, _ := json.Marshal(source) // The fields came from JSON.
+	id, _ := json.Marshal(source) // This cannot fail, because the fields were decoded from JSON.
 	return string(id)
 }

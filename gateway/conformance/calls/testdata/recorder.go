@@ -28,7 +28,7 @@ func init() {
 	}()
 }
 
-// Enter writes a line with the caller's goroutine and its stack, innermost first.
+// Enter writes one line that holds the calling goroutine's ID and its stack, innermost frame first.
 //
 //go:noinline
 func Enter() {
