@@ -42,6 +42,7 @@ var notShown = map[string]string{
 	"peer.ErrVersionMismatch":    "it ends a connection before any call",
 	"peer.ErrProtocol":           "it is another member's fault, and needs no code",
 	"backup.ErrInUse":            "only commands use repositories, without a server",
+	"backup.ErrNeedsUpgrade":     "only commands use repositories, without a server",
 	"auditlog.ErrTooMany":        "Config.Authors returns no error",
 	"codec.ErrMalformed":         "it is another member's fault, and needs no code",
 	"history.ErrFailed":          "its text needs no code",

@@ -194,11 +194,14 @@ func (m *Manifest) leastFormat() int {
 	return basicFormat
 }
 
+// ErrNeedsUpgrade means that a manifest is intact, but was written in a newer format.
+var ErrNeedsUpgrade = errors.New("use a newer pebbledash")
+
 // check validates the manifest.
 func (m *Manifest) check() error {
 	switch {
 	case m.Format > extendedFormat:
-		return fmt.Errorf("it has format %d, but this binary supports only formats up to %d: use a newer pebbledash", m.Format, extendedFormat)
+		return fmt.Errorf("it has format %d, but this binary supports only formats up to %d: %w", m.Format, extendedFormat, ErrNeedsUpgrade)
 	case m.Format != m.leastFormat() || (m.Full != nil) != (len(m.Increments) > 0):
 		return fmt.Errorf("its format (%d) does not match its files or its number of incremental backups (%d)", m.Format, len(m.Increments))
 	case m.Line != "" && (!isLine(m.Line) || m.Mark.Revision != m.Revision):

@@ -297,6 +297,10 @@ func (r *Repository) Manifest(ctx context.Context, id string) (*Manifest, error)
 	if err == nil && m.ID != id {
 		err = fmt.Errorf("it belongs to backup %q", m.ID)
 	}
+	if errors.Is(err, ErrNeedsUpgrade) {
+		// Callers skip this backup like a damaged one, so that they can still use the other backups.
+		return nil, damagedError{fmt.Errorf("cannot read backup %s: %w", id, err)}
+	}
 	if err != nil {
 		return nil, damagedError{fmt.Errorf("the manifest of backup %s is damaged (%s): %w", id, r.nameOf(manifestName(id)), err)}
 	}

@@ -274,6 +274,25 @@ func TestRefuses(t *testing.T) {
 	require.ErrorContains(t, err, "use a newer pebbledash")
 }
 
+// TestNewerManifest checks that an intact manifest in a newer format is not reported as damaged, and that the other
+// backups stay usable.
+func TestNewerManifest(t *testing.T) {
+	cfg := backup.Config{Dir: t.TempDir()}
+	older, err := create(t.Context(), cfg, content{"x": "1"}, 5, epoch)
+	require.NoError(t, err)
+	newer, err := create(t.Context(), cfg, content{"x": "2"}, 6, epoch.Add(time.Second))
+	require.NoError(t, err)
+	body := fmt.Appendf(nil, "{\"format\":99,\"id\":%q}\n", newer.ID)
+	body = fmt.Appendf(body, "sha256:%x\n", sha256.Sum256(body))
+	require.NoError(t, os.WriteFile(filepath.Join(cfg.Dir, "backups", newer.ID+".json"), body, 0o600))
+
+	c, err := open(t, cfg).Catalog(t.Context())
+	require.NoError(t, err)
+	require.ErrorIs(t, c.Damaged[newer.ID], backup.ErrNeedsUpgrade)
+	require.NotContains(t, c.Damaged[newer.ID].Error(), "damaged")
+	check(t, cfg, older.ID, content{"x": "1"})
+}
+
 // TestPruneKeepsWhatItCantRead checks that a damaged manifest, whose files are unknown, stops a prune.
 func TestPruneKeepsWhatItCantRead(t *testing.T) {
 	fs := engine.NewMem()

@@ -2,6 +2,7 @@ package app
 
 import (
 	"encoding/json"
+	"errors"
 	"fmt"
 	"io"
 	"slices"
@@ -32,6 +33,8 @@ type backupReport struct {
 	Line       string    `json:"line"`
 	// Damage is the error of a damaged manifest. If it is set, all fields except ID are empty.
 	Damage string `json:"damage,omitempty"`
+	// needsUpgrade is set if the manifest is intact, but has a newer format.
+	needsUpgrade bool
 }
 
 func reportOf(m *backup.Manifest) backupReport {
@@ -85,7 +88,7 @@ func backupReports(c *backup.Catalog) []backupReport {
 		all = append(all, reportOf(m))
 	}
 	for id, err := range c.Damaged {
-		all = append(all, backupReport{ID: id, Damage: err.Error()})
+		all = append(all, backupReport{ID: id, Damage: err.Error(), needsUpgrade: errors.Is(err, backup.ErrNeedsUpgrade)})
 	}
 	slices.SortFunc(all, func(a, b backupReport) int { return strings.Compare(a.ID, b.ID) })
 	return all
@@ -115,7 +118,11 @@ var (
 
 func (r backupReport) row() []string {
 	if r.Damage != "" {
-		return append([]string{r.ID, "damaged"}, make([]string, len(backupHeader)-2)...)
+		state := "damaged"
+		if r.needsUpgrade {
+			state = "newer format"
+		}
+		return append([]string{r.ID, state}, make([]string, len(backupHeader)-2)...)
 	}
 	return []string{
 		r.ID, r.ClusterID, r.Member, fmt.Sprint(r.Revision), fmt.Sprint(r.Compacted), fmt.Sprint(r.Files),

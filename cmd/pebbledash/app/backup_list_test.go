@@ -1,12 +1,20 @@
 package app
 
 import (
+	"io"
 	"testing"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/pebbledash/pebbledash/storage/backup"
 )
+
+func TestListShowsUnreadableBackups(t *testing.T) {
+	reports := backupReports(&backup.Catalog{Damaged: map[string]error{"a": io.ErrUnexpectedEOF, "b": backup.ErrNeedsUpgrade}})
+	require.Len(t, reports, 2)
+	require.Equal(t, []string{"a", "damaged"}, reports[0].row()[:2])
+	require.Equal(t, []string{"b", "newer format"}, reports[1].row()[:2])
+}
 
 func TestListShowsHole(t *testing.T) {
 	reports := spanReports(&backup.Catalog{Lines: []*backup.Line{{

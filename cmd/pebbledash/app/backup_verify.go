@@ -73,7 +73,9 @@ func verifyBackups(cmd *cobra.Command, r *backup.Repository, c *backup.Catalog, 
 	out := cmd.OutOrStdout()
 	var bad []string
 	for i, id := range ids {
-		if err := c.Damaged[id]; err != nil {
+		if err := c.Damaged[id]; errors.Is(err, backup.ErrNeedsUpgrade) {
+			return err
+		} else if err != nil {
 			bad = append(bad, id)
 			writeVerified(out, backup.Verified{ID: id, Damage: []string{err.Error()}})
 			continue
