@@ -52,10 +52,16 @@ manifests, like "pebbledash history manifests":
 	fs.StringVar(&f.etcdPrefix, "etcd-prefix", route.DefaultEtcdPrefix, "The value of kube-apiserver's --etcd-prefix. "+
 		"Used only with --namespace.")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		if len(args) > 1 || (len(args) == 1) == (f.at != "") || f.line != "" && f.at == "" {
-			return usageError{fmt.Errorf("pebbledash backup restore needs either one argument (a backup ID or \"%s\") or --at, and --line needs --at; got %d arguments", backup.Latest, len(args))}
-		}
-		if f.namespace != "" && f.dataDir != "" {
+		switch {
+		case len(args) > 1:
+			return usageError{fmt.Errorf("expected one backup ID, but got %d arguments", len(args))}
+		case len(args) == 1 && f.at != "":
+			return usageError{errors.New("--at cannot be combined with a backup ID")}
+		case len(args) == 0 && f.at == "":
+			return usageError{fmt.Errorf("specify what to restore: a backup ID, %q, or --at", backup.Latest)}
+		case f.line != "" && f.at == "":
+			return usageError{errors.New("--line needs --at")}
+		case f.namespace != "" && f.dataDir != "":
 			return usageError{errors.New("--namespace cannot be combined with --data-dir: --namespace prints manifests and creates no data directory")}
 		}
 		at, err := historyclient.ParseMoment(f.at, time.Now())

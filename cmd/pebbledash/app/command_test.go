@@ -125,7 +125,23 @@ func TestErrors(t *testing.T) {
 		},
 		{
 			name: "an unknown command, with a flag", args: []string{"backup", "--repository=x"}, code: exitUsage,
-			stderr: "error: unknown flag: --repository; pebbledash backup create takes a backup\nsee pebbledash --help\n",
+			stderr: "error: unknown flag: --repository; use pebbledash backup create to take a backup\nsee pebbledash --help\n",
+		},
+		{
+			name: "a restore without a backup", args: []string{"backup", "restore"}, code: exitUsage,
+			stderr: "error: specify what to restore: a backup ID, \"latest\", or --at\nsee pebbledash --help\n",
+		},
+		{
+			name: "a restore of two backups", args: []string{"backup", "restore", "a", "b"}, code: exitUsage,
+			stderr: "error: expected one backup ID, but got 2 arguments\nsee pebbledash --help\n",
+		},
+		{
+			name: "a restore of a backup and a moment", args: []string{"backup", "restore", "latest", "--at=5"}, code: exitUsage,
+			stderr: "error: --at cannot be combined with a backup ID\nsee pebbledash --help\n",
+		},
+		{
+			name: "a restore of a line without a moment", args: []string{"backup", "restore", "latest", "--line=x"}, code: exitUsage,
+			stderr: "error: --line needs --at\nsee pebbledash --help\n",
 		},
 		{
 			name: "a command of etcdctl", args: []string{"get", "k"}, code: exitUsage,
