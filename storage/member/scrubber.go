@@ -105,7 +105,6 @@ func (s *scrubber) saveHashTail(ctx context.Context, rev int64) error {
 func (s *scrubber) scrubTo(ctx context.Context, rev int64) error {
 	began, worked := s.cfg.Clock.Now(), false
 	s.cfg.Logger.Debug("deleting compacted versions", "up_to_revision", rev)
-	defer s.cfg.Logger.Debug("deleted compacted versions", "up_to_revision", rev)
 	for _, r := range s.backend.replicas {
 		step := s.cfg.Clock.Now()
 		// Yield to other goroutines between the steps.
@@ -120,6 +119,9 @@ func (s *scrubber) scrubTo(ctx context.Context, rev int64) error {
 		if err != nil {
 			return fmt.Errorf("member: cannot delete the compacted versions of group %s: %w", r.name, err)
 		}
+	}
+	if ctx.Err() == nil {
+		s.cfg.Logger.Debug("deleted compacted versions", "up_to_revision", rev)
 	}
 	if worked {
 		s.metrics.compaction.Observe(milliseconds(s.cfg.Clock.Since(began)))
