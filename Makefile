@@ -130,9 +130,15 @@ endef
 build:
 	$(call compile,-trimpath -pgo=$(PROFILE),6)
 
-# Without debugging information compiling takes less time. Go caches a package once for each
-# set of flags, so run, cluster and test all use these.
-DEV_GOFLAGS := $(strip $(shell go env GOFLAGS) -gcflags=all=-dwarf=false)
+# These flags shorten the first build. Go caches a package once for each set of flags, so run, cluster
+# and test all use them.
+#
+#   -dwarf=false   omits debugging information.
+#   pebblegozstd   makes Pebble use Zstandard in Go instead of C. Almost none of our data uses Zstandard.
+#   -N -l          does not optimise Kubernetes' packages. They are half of the build, and the
+#                  requests of etcd's clients spend almost no time in them.
+DEV_GOFLAGS := $(strip $(shell go env GOFLAGS) -tags=pebblegozstd -gcflags=all=-dwarf=false \
+	'-gcflags=k8s.io/...=-dwarf=false -N -l')
 
 .PHONY: build-dev
 build-dev: export GOFLAGS := $(DEV_GOFLAGS)
