@@ -25,7 +25,7 @@ func (s *Server) admit(ctx context.Context, method string, req any, handler grpc
 		return handler(ctx, req)
 	}
 	v := s.cfg.Admission.Arrive(method, req)
-	if !v.Inside() {
+	if !v.Admitted() {
 		if err := s.waitForSeat(ctx, &v, req); err != nil {
 			return nil, err
 		}
@@ -70,7 +70,7 @@ func (s *Server) serveList(ctx context.Context, v admission.Visit, req any, hand
 			v.Leave()
 		}
 	}()
-	long := v.Long()
+	long := v.IsLongList()
 	share := cpuShare{visit: &v, noProcessor: true}
 	if long {
 		if err := s.waitForProcessor(ctx, &v, req); err != nil {
@@ -87,9 +87,9 @@ func (s *Server) serveList(ctx context.Context, v admission.Visit, req any, hand
 	// First try to build the answer in memory. Skip the attempt if earlier lists suggest that it will not fit.
 	var resp any
 	err := errAnswerTooLong
-	if !mayBeLong || v.Expected(list) <= maxInMemoryBytes {
+	if !mayBeLong || v.EstimatedBytes(list) <= maxInMemoryBytes {
 		if resp, err = handler(ctx, req); err != nil {
-			ctx = evaluate.Again(ctx)
+			ctx = evaluate.WithRepeat(ctx)
 		}
 	}
 	if mayBeLong && err == errAnswerTooLong { //nolint:errorlint // The sentinel is never wrapped.
@@ -100,7 +100,7 @@ func (s *Server) serveList(ctx context.Context, v admission.Visit, req any, hand
 	if err != nil || !ok {
 		return resp, err
 	}
-	v.Learn(r.Count, int64(len(r.Kvs)), bytesOf(r))
+	v.RecordListSize(r.Count, int64(len(r.Kvs)), bytesOf(r))
 	if !long {
 		return resp, nil
 	}
@@ -119,17 +119,17 @@ func (s *Server) serveLongList(
 	defer h.leave()
 	defer h.timer.Stop()
 	l, err := s.sendLong(ctx, r, share)
-	if err == errPadded { //nolint:errorlint // The sentinel is never wrapped.
-		return handler(evaluate.WithMaxAnswer(evaluate.Again(ctx), 0), r)
+	if err == errPaddingExceedsLimit { //nolint:errorlint // The sentinel is never wrapped.
+		return handler(evaluate.WithMaxAnswer(evaluate.WithRepeat(ctx), 0), r)
 	}
 	if err != nil {
 		return nil, err
 	}
-	v.Learn(l.end.count, l.keys, l.bytes)
+	v.RecordListSize(l.end.count, l.keys, l.bytes)
 	return l, nil
 }
 
-// cpuShare tracks whether a long list holds a processor (see admission.Visit.Compute).
+// cpuShare tracks whether a long list holds a processor (see admission.Visit.AcquireProcessor).
 type cpuShare struct {
 	visit *admission.Visit
 	// noProcessor is set while the list request holds no processor. A short list never takes a processor, so the
@@ -141,16 +141,16 @@ type cpuShare struct {
 func (s *cpuShare) release() {
 	if !s.noProcessor {
 		s.noProcessor = true
-		s.visit.Rest()
+		s.visit.ReleaseProcessor()
 	}
 }
 
 // acquire waits for a processor. It does nothing if the list is short or already has a processor.
 func (s *cpuShare) acquire(ctx context.Context) error {
-	if !s.noProcessor || !s.visit.Long() {
+	if !s.noProcessor || !s.visit.IsLongList() {
 		return nil
 	}
-	err := s.visit.Compute(ctx)
+	err := s.visit.AcquireProcessor(ctx)
 	s.noProcessor = err != nil
 	return err
 }
@@ -164,7 +164,7 @@ func (s *Server) waitForProcessor(ctx context.Context, v *admission.Visit, req a
 			return toGRPC(err)
 		}
 	}
-	return v.Compute(ctx)
+	return v.AcquireProcessor(ctx)
 }
 
 // bytesOf returns the total size of the keys and values in r.
@@ -186,7 +186,7 @@ func (s admittedKV) RangeStream(r *pb.RangeRequest, stream grpc.ServerStreamingS
 		return s.kvServer.RangeStream(r, stream)
 	}
 	v := s.cfg.Admission.Arrive(pb.KV_RangeStream_FullMethodName, r)
-	if !v.Inside() {
+	if !v.Admitted() {
 		if err := s.waitForSeat(stream.Context(), &v, r); err != nil {
 			return err
 		}
@@ -196,7 +196,7 @@ func (s admittedKV) RangeStream(r *pb.RangeRequest, stream grpc.ServerStreamingS
 	held.timer = time.AfterFunc(maxHold, held.leave)
 	defer held.leave()
 	defer held.timer.Stop()
-	if v.Long() {
+	if v.IsLongList() {
 		if err := s.waitForProcessor(stream.Context(), &v, r); err != nil {
 			return err
 		}
@@ -205,7 +205,7 @@ func (s admittedKV) RangeStream(r *pb.RangeRequest, stream grpc.ServerStreamingS
 	}
 	err := s.kvServer.RangeStream(r, held)
 	if err == nil {
-		held.visit.Learn(held.count, held.keys, held.bytes)
+		held.visit.RecordListSize(held.count, held.keys, held.bytes)
 	}
 	return err
 }

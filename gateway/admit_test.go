@@ -107,7 +107,7 @@ func TestListsHoldSeats(t *testing.T) {
 			free := func() bool {
 				v := l.Arrive("", all)
 				defer v.Leave()
-				return v.Inside()
+				return v.Admitted()
 			}
 			var streams []grpc.ClientStream
 			ctx, leave := context.WithCancel(within(t))
@@ -140,7 +140,7 @@ func TestListsHoldSeats(t *testing.T) {
 				}
 				inside := 0
 				for i := range visits {
-					if visits[i].Inside() {
+					if visits[i].Admitted() {
 						inside++
 						visits[i].Leave()
 					}
@@ -196,11 +196,11 @@ func TestSeatsMeetTheAnswer(t *testing.T) {
 	require.NoError(t, err)
 	list, put := &pb.RangeRequest{Key: []byte("/registry/pods/"), RangeEnd: []byte("/registry/pods0")}, &pb.PutRequest{Key: []byte("/registry/pods/a/b")}
 	v := l.Arrive(pb.KV_Range_FullMethodName, list)
-	require.True(t, v.Inside())
+	require.True(t, v.Admitted())
 	answer := holdUntilSent(&pb.RangeResponse{Count: 1}, new(bufferpool.Pool), v)
 	defer answer.timer.Stop()
 	next := l.Arrive(pb.KV_Put_FullMethodName, put)
-	require.False(t, next.Inside())
+	require.False(t, next.Admitted())
 	left := make(chan struct{})
 	next.Ticket(nil).Enqueue(t.Context(), put, func(tickets []*admission.Ticket) {
 		// The put has now taken over the list's seats. Sending the put's answer on the same connection could free the

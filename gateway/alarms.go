@@ -114,7 +114,7 @@ func (r *alarmSet) members() []*pb.AlarmMember {
 // alarm that matches al.Kind and al.Member.
 func (a *alarms) change(ctx context.Context, raise bool, al alarm.Alarm) ([]alarm.Alarm, error) {
 	for {
-		version, rows, err := a.store.RecordsNow(ctx, alarm.Table)
+		version, rows, err := a.store.LinearizableRecords(ctx, alarm.Table)
 		if err != nil {
 			return nil, err
 		}
@@ -164,16 +164,16 @@ var (
 func (s *maintenanceServer) Alarm(ctx context.Context, r *pb.AlarmRequest) (*pb.AlarmResponse, error) {
 	may := users.Admin
 	if r.Action == pb.AlarmRequest_GET {
-		may = users.Known
+		may = users.Authenticated
 	}
-	if err := s.permitted(ctx, may); err != nil {
+	if err := s.checkPermission(ctx, may); err != nil {
 		return nil, err
 	}
 	resp := &pb.AlarmResponse{}
 	al := alarm.Alarm{Kind: alarm.Kind(r.Alarm), Member: r.MemberID}
 	switch r.Action {
 	case pb.AlarmRequest_GET:
-		if _, _, err := s.store.RecordsNow(ctx, alarm.Table); err != nil {
+		if _, _, err := s.store.LinearizableRecords(ctx, alarm.Table); err != nil {
 			return nil, toGRPC(err)
 		}
 		for _, m := range s.alarms.now.Load().members() {

@@ -89,7 +89,7 @@ func (c *asyncCall) decode() bool {
 	default:
 		r := new(pb.RangeRequest)
 		c.req = r
-		return c.server.asyncStore.ReadsAlone() && decodeRange(c.call.Message(), r) == nil && len(r.RangeEnd) == 0
+		return c.server.asyncStore.CanReadLocally() && decodeRange(c.call.Message(), r) == nil && len(r.RangeEnd) == 0
 	}
 }
 
@@ -104,7 +104,7 @@ func (c *asyncCall) enqueue() {
 
 // dequeue ends a queued call after a cancellation or a timeout.
 func (c *asyncCall) dequeue(err error) {
-	timedOut := errors.Is(err, transport.ErrLate)
+	timedOut := errors.Is(err, transport.ErrTimeLimit)
 	if !c.ticket.Cancel(timedOut) {
 		// It is too late to cancel: the call was just admitted or refused. An admitted write runs normally, with the
 		// whole RequestTimeout.
@@ -128,7 +128,7 @@ func (c *asyncCall) abandon(err error) {
 		return
 	}
 	c.proposal.GiveUp()
-	if errors.Is(err, transport.ErrLate) {
+	if errors.Is(err, transport.ErrTimeLimit) {
 		err = rpctypes.ErrGRPCTimeout
 	}
 	c.answerNow(nil, err)
@@ -141,7 +141,7 @@ func (c *asyncCall) response(reuse *reusedAnswers) (resp any, err error) {
 	if err != nil {
 		return nil, toGRPC(err)
 	}
-	c.server.asyncStore.Answered(&c.proposal)
+	c.server.asyncStore.ObserveWrite(&c.proposal)
 	return c.server.writeResponse(c.proposal.Op, res, reuse), nil
 }
 

@@ -102,7 +102,7 @@ func newAsyncRig(t *testing.T, cfg Config, prepare ...func(*Server)) *asyncRig {
 	for _, f := range prepare {
 		f(r.server)
 	}
-	r.server.grpc.(*transport.Server).Direct(func(calls []*transport.Call) {
+	r.server.grpc.(*transport.Server).HandleDirect(func(calls []*transport.Call) {
 		if instead := r.serveHook.Load(); instead != nil {
 			(*instead)(calls)
 			return
@@ -329,7 +329,7 @@ func TestAsyncCallsPanicLater(t *testing.T) {
 	require.NoError(t, err)
 	r := newAsyncRig(t, Config{Admission: limiter}, func(s *Server) { s.users.Current() })
 	v := limiter.Arrive("", putOf("k"))
-	require.True(t, v.Inside())
+	require.True(t, v.Admitted())
 	ended := make(chan error, 1)
 	go func() {
 		_, err := r.Put(within(t), putOf("k"))
@@ -340,7 +340,7 @@ func TestAsyncCallsPanicLater(t *testing.T) {
 	v.Leave() // This starts the waiting call.
 	requireRPC(t, errInternal, <-ended)
 	v = limiter.Arrive("", putOf("k"))
-	require.True(t, v.Inside(), "the seat was not released")
+	require.True(t, v.Admitted(), "the seat was not released")
 	v.Leave()
 }
 
@@ -351,12 +351,12 @@ func TestSeatInTheLastMoment(t *testing.T) {
 	require.NoError(t, err)
 	r := newAsyncRig(t, Config{Admission: limiter}, func(s *Server) { s.users.Current() })
 	v := limiter.Arrive("", putOf("k"))
-	require.True(t, v.Inside())
+	require.True(t, v.Admitted())
 	waits := make(chan *asyncCall, 1)
 	take := func(calls []*transport.Call) {
 		c := r.server.newAsyncCall(calls[0], r.server.clock.Now())
 		assert.True(t, c.prepare())
-		assert.False(t, c.visit.Inside())
+		assert.False(t, c.visit.Admitted())
 		c.enqueue()
 		waits <- c
 	}
@@ -369,8 +369,8 @@ func TestSeatInTheLastMoment(t *testing.T) {
 	c := <-waits
 	r.stuck.Store(true)
 	v.Leave()
-	require.True(t, c.visit.Inside())
-	c.dequeue(transport.ErrLate)
+	require.True(t, c.visit.Admitted())
+	c.dequeue(transport.ErrTimeLimit)
 	r.release()
 	require.NoError(t, <-ended)
 }
@@ -395,7 +395,7 @@ func TestAsyncCallsEnd(t *testing.T) {
 		for range 3 {
 			v := limiter.Arrive("", putOf("k"))
 			defer v.Leave()
-			if !v.Inside() {
+			if !v.Admitted() {
 				return false
 			}
 		}
@@ -515,7 +515,7 @@ func TestAsyncCallsTakeTurns(t *testing.T) {
 		for range 2 {
 			v := limiter.Arrive("", req)
 			defer v.Leave()
-			require.True(t, v.Inside(), "a seat was not released")
+			require.True(t, v.Admitted(), "a seat was not released")
 		}
 	}
 }

@@ -18,11 +18,11 @@ import (
 const (
 	// backupChunk is the maximum number of file bytes in one message.
 	backupChunk = 128 << 10
-	// backupFiles is the maximum number of files that one message announces.
-	backupFiles = 1000
-	// backupAhead limits how many bytes of files are checksummed for one announcement message. Once the limit is
+	// maxAnnouncedFiles is the maximum number of files that one message announces.
+	maxAnnouncedFiles = 1000
+	// maxAnnouncedBytes limits how many bytes of files are checksummed for one announcement message. Once the limit is
 	// reached, no more files are added to the message.
-	backupAhead = 64 << 20
+	maxAnnouncedBytes = 64 << 20
 )
 
 // backupServer serves file-level backups of the state. Like Snapshot, it is restricted to administrators.
@@ -35,7 +35,7 @@ type backupStream = grpc.BidiStreamingServer[backuppb.CreateRequest, backuppb.Cr
 
 // Create takes a checkpoint, and sends the files that the client does not have yet.
 func (s *backupServer) Create(stream backupStream) error {
-	if err := s.permitted(stream.Context(), users.Admin); err != nil {
+	if err := s.checkPermission(stream.Context(), users.Admin); err != nil {
 		return err
 	}
 	start := s.clock.Now()
@@ -67,7 +67,7 @@ func (s *backupServer) backup(b *backupSender) (err error) {
 	if err != nil {
 		return err
 	}
-	b.checkDeadline = s.copyLimit(backuppb.Backup_Create_FullMethodName, b.bytes())
+	b.checkDeadline = s.newCopyDeadline(backuppb.Backup_Create_FullMethodName, b.bytes())
 	return b.sendAll()
 }
 
@@ -77,7 +77,7 @@ type backupSender struct {
 	stream backupStream
 	buf    []byte
 	sent   int64
-	// checkDeadline returns an error once the copy has taken too long (see copyLimit).
+	// checkDeadline returns an error once the copy has taken too long (see newCopyDeadline).
 	checkDeadline func() error
 }
 
@@ -121,7 +121,7 @@ func (b *backupSender) sendAll() error {
 // files in the message.
 func (b *backupSender) announce(files []member.CheckpointFile) (n int, err error) {
 	var msg backuppb.Files
-	for read := int64(0); n < len(files) && n < backupFiles && read < backupAhead; n++ {
+	for read := int64(0); n < len(files) && n < maxAnnouncedFiles && read < maxAnnouncedBytes; n++ {
 		f := files[n]
 		sum, more, err := b.Sum(b.stream.Context(), f)
 		if err != nil {

@@ -15,7 +15,7 @@ type changesStream = grpc.ServerStreamingServer[backuppb.ChangesResponse]
 // Changes streams the changes that were made after the position r.After.
 func (s *backupServer) Changes(r *backuppb.ChangesRequest, stream changesStream) error {
 	ctx := stream.Context()
-	if err := s.permitted(ctx, users.Admin); err != nil {
+	if err := s.checkPermission(ctx, users.Admin); err != nil {
 		return err
 	}
 	after := backup.Mark{Revision: r.After.GetRevision(), Sum: r.After.GetSum(), Lineage: r.After.GetLineage()}
@@ -25,7 +25,7 @@ func (s *backupServer) Changes(r *backuppb.ChangesRequest, stream changesStream)
 	if err := stream.Send(&backuppb.ChangesResponse{Source: s.source()}); err != nil {
 		return err
 	}
-	out := changesSender{stream, s.copyLimit(backuppb.Backup_Changes_FullMethodName, s.store.Bytes())}
+	out := changesSender{stream, s.newCopyDeadline(backuppb.Backup_Changes_FullMethodName, s.store.Bytes())}
 	return toGRPC(s.store.WriteChanges(ctx, after, r.AllowGap, out))
 }
 

@@ -25,8 +25,8 @@ func (c withoutTimers) NewTimer(time.Duration) clock.Timer {
 	return clock.NewManual(c.Now()).NewTimer(time.Hour)
 }
 
-// TestSlowCopiesEnd checks that copyLimit ends a backup and a snapshot whose clients read too slowly. The member
-// must then release the files.
+// TestSlowCopiesEnd checks that the deadline from newCopyDeadline ends a backup and a snapshot whose clients read too
+// slowly. The member must then release the files.
 func TestSlowCopiesEnd(t *testing.T) {
 	t.Parallel()
 	const pause = stallCredit * 9 / 10
@@ -39,7 +39,7 @@ func TestSlowCopiesEnd(t *testing.T) {
 		require.NoError(t, err)
 	}
 	manual := clock.NewManual(time.Unix(1, 0))
-	// Use a clock whose timers never fire, so that only copyLimit can end the calls, and not stallGuard.
+	// Use a clock whose timers never fire, so that only the copy deadline can end the calls, and not stallGuard.
 	_, addr := serve(t, Config{Clock: withoutTimers{manual}}, m)
 	// Use a fixed flow-control window, so that the client does not read ahead.
 	conn := dial(t, addr, grpc.WithTransportCredentials(insecure.NewCredentials()), grpc.WithStaticStreamWindowSize(64<<10))

@@ -32,7 +32,7 @@ func (s *Server) enableAsync(t *transport.Server) {
 	if m, ok := s.store.(*member.Member); ok {
 		s.asyncStore = m
 		s.reader = &batchReader{work: make(chan *readBatch), stopping: s.stopping}
-		t.Direct(func(calls []*transport.Call) { s.serveBatch(calls) },
+		t.HandleDirect(func(calls []*transport.Call) { s.serveBatch(calls) },
 			pb.KV_Range_FullMethodName, pb.KV_Put_FullMethodName, pb.KV_DeleteRange_FullMethodName, pb.KV_Txn_FullMethodName)
 	}
 }
@@ -54,7 +54,7 @@ func (s *Server) serveBatch(calls []*transport.Call) (async int) {
 		async++
 		s.codec.received.Add(int64(call.Len()))
 		c.begin()
-		if s.cfg.Admission == nil || c.visit.Inside() {
+		if s.cfg.Admission == nil || c.visit.Admitted() {
 			b.add(c)
 		} else {
 			c.enqueue()

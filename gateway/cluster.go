@@ -22,11 +22,11 @@ func (s *clusterServer) MemberList(ctx context.Context, r *pb.MemberListRequest)
 	members := s.store.Members()
 	if r.Linearizable {
 		var err error
-		if members, err = s.store.MembersNow(ctx); err != nil {
+		if members, err = s.store.LinearizableMembers(ctx); err != nil {
 			return nil, toGRPC(err)
 		}
 	}
-	if err := s.permitted(ctx, users.Known); err != nil {
+	if err := s.checkPermission(ctx, users.Authenticated); err != nil {
 		return nil, err
 	}
 	return &pb.MemberListResponse{Header: s.memberHeader(), Members: membersOf(members)}, nil
@@ -38,7 +38,7 @@ func (s *clusterServer) MemberAdd(ctx context.Context, r *pb.MemberAddRequest) (
 	if err != nil {
 		return nil, rpctypes.ErrGRPCMemberBadURLs
 	}
-	if err := s.permitted(ctx, users.Admin); err != nil {
+	if err := s.checkPermission(ctx, users.Admin); err != nil {
 		return nil, err
 	}
 	added, members, err := s.store.MemberAdd(ctx, urls, r.IsLearner)
@@ -50,7 +50,7 @@ func (s *clusterServer) MemberAdd(ctx context.Context, r *pb.MemberAddRequest) (
 
 // MemberRemove removes a member from the cluster. The removed member shuts itself down.
 func (s *clusterServer) MemberRemove(ctx context.Context, r *pb.MemberRemoveRequest) (*pb.MemberRemoveResponse, error) {
-	if err := s.permitted(ctx, users.Admin); err != nil {
+	if err := s.checkPermission(ctx, users.Admin); err != nil {
 		return nil, err
 	}
 	members, err := s.store.MemberRemove(ctx, r.ID)
@@ -62,7 +62,7 @@ func (s *clusterServer) MemberRemove(ctx context.Context, r *pb.MemberRemoveRequ
 
 // MemberUpdate changes a member's peer URLs.
 func (s *clusterServer) MemberUpdate(ctx context.Context, r *pb.MemberUpdateRequest) (*pb.MemberUpdateResponse, error) {
-	if err := s.permitted(ctx, users.Admin); err != nil {
+	if err := s.checkPermission(ctx, users.Admin); err != nil {
 		return nil, err
 	}
 	urls, err := member.ParseURLs(r.PeerURLs)
@@ -78,7 +78,7 @@ func (s *clusterServer) MemberUpdate(ctx context.Context, r *pb.MemberUpdateRequ
 
 // MemberPromote makes a learner a voter. The learner must have caught up.
 func (s *clusterServer) MemberPromote(ctx context.Context, r *pb.MemberPromoteRequest) (*pb.MemberPromoteResponse, error) {
-	if err := s.permitted(ctx, users.Admin); err != nil {
+	if err := s.checkPermission(ctx, users.Admin); err != nil {
 		return nil, err
 	}
 	members, err := s.store.MemberPromote(ctx, r.ID)

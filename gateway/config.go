@@ -105,7 +105,7 @@ type Config struct {
 	TLS *tls.Config
 
 	// Tokens issues authentication tokens. Nil selects etcd's "simple" tokens.
-	Tokens auth.Mint
+	Tokens auth.TokensFactory
 	// BcryptCost is the cost of password hashes. A value out of range means bcrypt's default.
 	BcryptCost int
 	// CommonNames makes the server identify a client by its certificate's common name, if the client has no token.

@@ -121,7 +121,7 @@ func testOnePort(t *testing.T, by Transport) {
 		l, err := net.Listen("tcp", "127.0.0.1:0")
 		require.NoError(t, err)
 		served := make(chan error, 1)
-		go func() { served <- s.ServeEither(l, serverTLS) }()
+		go func() { served <- s.ServeOptionalTLS(l, serverTLS) }()
 		addr := l.Addr().String()
 		require.NoError(t, put(t, addr))
 		require.NoError(t, put(t, addr, secure))
@@ -178,9 +178,9 @@ func TestSilentConnections(t *testing.T) {
 		require.LessOrEqual(t, n, int64(100), "the server sent more than gRPC's SETTINGS")
 		require.NotErrorIs(t, err, os.ErrDeadlineExceeded, "the connection is still open") // A TCP reset also counts as closing the connection.
 	}
-	pending := func() bool { return s.mux.Connections().Pending() == 2 }
+	pending := func() bool { return s.mux.Connections().NumPending() == 2 }
 	first := open("")
-	require.Eventually(t, func() bool { return s.mux.Connections().Pending() == 1 }, 20*time.Second, time.Millisecond)
+	require.Eventually(t, func() bool { return s.mux.Connections().NumPending() == 1 }, 20*time.Second, time.Millisecond)
 	second := open("")
 	require.Eventually(t, pending, 20*time.Second, time.Millisecond)
 	// The Put opens a third connection, which exceeds the limit. The server closes the oldest pending connection to
@@ -195,8 +195,8 @@ func TestSilentConnections(t *testing.T) {
 	s.Stop(within(t))
 	ended(second)
 	ended(third)
-	require.Zero(t, s.mux.Connections().Pending())
-	require.Eventually(t, func() bool { return s.mux.Connections().Open() == 0 }, 20*time.Second, time.Millisecond)
+	require.Zero(t, s.mux.Connections().NumPending())
+	require.Eventually(t, func() bool { return s.mux.Connections().NumOpen() == 0 }, 20*time.Second, time.Millisecond)
 }
 
 func TestTooManyConnections(t *testing.T) {
@@ -208,10 +208,10 @@ func TestTooManyConnections(t *testing.T) {
 	require.Error(t, err)
 	require.Positive(t, s.mux.Connections().Refused())
 	require.NoError(t, first.Close())
-	require.Eventually(t, func() bool { return s.mux.Connections().Open() == 0 }, 20*time.Second, time.Millisecond)
+	require.Eventually(t, func() bool { return s.mux.Connections().NumOpen() == 0 }, 20*time.Second, time.Millisecond)
 	_, _, err = get(t, "http://"+addr+"/version", nil)
 	require.NoError(t, err)
-	require.Eventually(t, func() bool { return s.mux.Connections().Open() == 0 }, 20*time.Second, time.Millisecond, "the closed HTTP connection is still counted")
+	require.Eventually(t, func() bool { return s.mux.Connections().NumOpen() == 0 }, 20*time.Second, time.Millisecond, "the closed HTTP connection is still counted")
 }
 
 func TestHandshakeTimeout(t *testing.T) {
@@ -219,11 +219,11 @@ func TestHandshakeTimeout(t *testing.T) {
 	c, err := net.Dial("tcp", addr)
 	require.NoError(t, err)
 	t.Cleanup(func() { _ = c.Close() })
-	require.Eventually(t, func() bool { return s.mux.Connections().Pending() == 1 || s.mux.Connections().Open() == 0 }, 20*time.Second, time.Millisecond)
+	require.Eventually(t, func() bool { return s.mux.Connections().NumPending() == 1 || s.mux.Connections().NumOpen() == 0 }, 20*time.Second, time.Millisecond)
 	require.NoError(t, c.SetDeadline(time.Now().Add(20*time.Second))) //nolint:forbidigo // A socket's deadline.
 	_, err = c.Read(make([]byte, 1))
 	require.ErrorIs(t, err, io.EOF)
-	require.Eventually(t, func() bool { return s.mux.Connections().Open() == 0 }, 20*time.Second, time.Millisecond)
+	require.Eventually(t, func() bool { return s.mux.Connections().NumOpen() == 0 }, 20*time.Second, time.Millisecond)
 }
 
 // TestClientsOnNetHTTP checks that a client that offers both HTTP/2 and HTTP/1.1 can use gRPC, pages and
@@ -254,10 +254,10 @@ func TestClientsOnNetHTTP(t *testing.T) {
 				require.Equal(t, http.StatusOK, resp.StatusCode, c.path)
 				require.Contains(t, string(body), c.want)
 				require.Equal(t, c.status, resp.Header.Get("Grpc-Status")+resp.Trailer.Get("Grpc-Status"))
-				require.Equal(t, 1, s.mux.Connections().Open())
+				require.Equal(t, 1, s.mux.Connections().NumOpen())
 			}
 			s.Stop(within(t))
-			require.Eventually(t, func() bool { return s.mux.Connections().Open() == 0 }, 20*time.Second, time.Millisecond)
+			require.Eventually(t, func() bool { return s.mux.Connections().NumOpen() == 0 }, 20*time.Second, time.Millisecond)
 		})
 	}
 }

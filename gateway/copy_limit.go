@@ -10,9 +10,9 @@ const (
 	minCopyBytesPerSecond = 256 << 10
 )
 
-// copyLimit sets a deadline for sending a backup or snapshot of the given size. Once the deadline has passed,
+// newCopyDeadline sets a deadline for sending a backup or snapshot of the given size. Once the deadline has passed,
 // the returned function returns an error.
-func (s *Server) copyLimit(method string, size int64) (checkDeadline func() error) {
+func (s *Server) newCopyDeadline(method string, size int64) (checkDeadline func() error) {
 	began, limit := s.clock.Now(), copyGrace+time.Duration(size/minCopyBytesPerSecond)*time.Second
 	return func() error {
 		if s.clock.Since(began) <= limit {

@@ -8,9 +8,9 @@ import (
 	"github.com/pebbledash/pebbledash/storage/alarm"
 )
 
-// watchMembers periodically compares the members' data, and raises the CORRUPT alarm for any member that differs.
+// monitorCorruption periodically compares the members' data, and raises the CORRUPT alarm for any member that differs.
 // Only the leader compares. See Config.CorruptCheckTime.
-func (s *Server) watchMembers() {
+func (s *Server) monitorCorruption() {
 	always, stopAlways := s.tickEvery(s.cfg.CorruptCheckTime)
 	defer stopAlways()
 	compactions, stopCompactions := s.tickEvery(s.cfg.CompactHashCheckTime)

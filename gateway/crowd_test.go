@@ -119,7 +119,7 @@ func newCrowd(t *testing.T, clients []string, plain bool) *crowd {
 			s.RecordsChanged(table)
 		}
 	}, func(cfg *member.Config) {
-		cfg.Dir, cfg.Routes, cfg.Events, cfg.Through, cfg.Registerer = filepath.Join(t.TempDir(), "data"), routes, hub, hub.Through, c.metrics
+		cfg.Dir, cfg.Routes, cfg.Events, cfg.Through, cfg.Registerer = filepath.Join(t.TempDir(), "data"), routes, hub, hub.CachingReader, c.metrics
 	})
 	hub.Start(m, m.Closed())
 	by := Transport(os.Getenv("PEBBLEDASH_GRPC_TRANSPORT"))

@@ -12,45 +12,45 @@ import (
 // handles puts, single-key reads, and kube-apiserver's transactions (one comparison, one operation per branch).
 // All other messages are left to protobuf.
 
-// errLong means that a request is larger than maxAsyncBytes, and that only the protobuf decoder can decode it.
-// The protobuf decoder copies the data, and a large copy would delay the connection's reader.
-var errLong = errors.New("gateway: the request is too large to decode on the goroutine that reads the connection")
+// errTooLargeForAsync means that a request is larger than maxAsyncBytes, and that only the protobuf decoder can decode
+// it. The protobuf decoder copies the data, and a large copy would delay the connection's reader.
+var errTooLargeForAsync = errors.New("gateway: the request is too large to decode on the goroutine that reads the connection")
 
 // The decode functions below return requests that point into the input. They reject any input that protobuf rejects.
-// They may also return errLong.
+// They may also return errTooLargeForAsync.
 
 func decodePut(b []byte, r *pb.PutRequest) error {
-	f := fields{b: b}
+	f := fieldDecoder{b: b}
 	f.put(r)
 	return f.finish(b, r)
 }
 
 func decodeRange(b []byte, r *pb.RangeRequest) error {
-	f := fields{b: b}
+	f := fieldDecoder{b: b}
 	f.get(r)
 	return f.finish(b, r)
 }
 
 func decodeDelete(b []byte, r *pb.DeleteRangeRequest) error {
-	f := fields{b: b}
+	f := fieldDecoder{b: b}
 	f.delete(r)
 	return f.finish(b, r)
 }
 
 func decodeTxn(b []byte) (*pb.TxnRequest, error) {
 	t := new(shortTxn)
-	f := fields{b: b}
+	f := fieldDecoder{b: b}
 	f.txn(t)
 	return &t.txn, f.finish(b, &t.txn)
 }
 
 // finish completes the decoding of b. If b has an unsupported field, finish decodes all of b again with protobuf.
-func (f *fields) finish(b []byte, into proto.Message) error {
+func (f *fieldDecoder) finish(b []byte, into proto.Message) error {
 	if !f.unsupported {
 		return nil
 	}
 	if len(b) > maxAsyncBytes {
-		return errLong
+		return errTooLargeForAsync
 	}
 	return proto.Unmarshal(b, into) // Unmarshal resets the message first.
 }
@@ -58,7 +58,7 @@ func (f *fields) finish(b []byte, into proto.Message) error {
 // unmarshalSharing implements transport.Config.Sharing. It decodes b into v without copying, and reports
 // whether it could.
 func (c *codec) unmarshalSharing(b []byte, v any) bool {
-	f := fields{b: b}
+	f := fieldDecoder{b: b}
 	switch r := v.(type) {
 	case *pb.PutRequest:
 		f.put(r)
@@ -98,16 +98,16 @@ type shortOp struct {
 	ofDelete pb.RequestOp_RequestDeleteRange
 }
 
-// fields reads the fields of an encoded message. The tags that it matches are part of etcd's protocol, and
+// fieldDecoder reads the fields of an encoded message. The tags that it matches are part of etcd's protocol, and
 // should not be changed.
-type fields struct {
+type fieldDecoder struct {
 	b []byte
 	// unsupported is set if the message has a field that this file cannot decode.
 	unsupported bool
 }
 
 // next returns the tag of the next field, and its value as a number or as bytes. The tag is 0 at the end.
-func (f *fields) next() (tag byte, n uint64, v []byte) {
+func (f *fieldDecoder) next() (tag byte, n uint64, v []byte) {
 	const number, length, more = 0, 2, 0x80
 	if len(f.b) == 0 || f.unsupported {
 		return 0, 0, nil
@@ -129,7 +129,7 @@ func (f *fields) next() (tag byte, n uint64, v []byte) {
 	return tag, n, v[:len(v):len(v)]
 }
 
-func (f *fields) put(r *pb.PutRequest) {
+func (f *fieldDecoder) put(r *pb.PutRequest) {
 	for {
 		switch tag, n, v := f.next(); tag {
 		case 0:
@@ -152,7 +152,7 @@ func (f *fields) put(r *pb.PutRequest) {
 	}
 }
 
-func (f *fields) get(r *pb.RangeRequest) {
+func (f *fieldDecoder) get(r *pb.RangeRequest) {
 	for {
 		switch tag, n, v := f.next(); tag {
 		case 0:
@@ -177,7 +177,7 @@ func (f *fields) get(r *pb.RangeRequest) {
 	}
 }
 
-func (f *fields) delete(r *pb.DeleteRangeRequest) {
+func (f *fieldDecoder) delete(r *pb.DeleteRangeRequest) {
 	for {
 		switch tag, n, v := f.next(); tag {
 		case 0:
@@ -194,10 +194,10 @@ func (f *fields) delete(r *pb.DeleteRangeRequest) {
 	}
 }
 
-func (f *fields) txn(t *shortTxn) {
+func (f *fieldDecoder) txn(t *shortTxn) {
 	for {
 		tag, _, v := f.next()
-		in := fields{b: v}
+		in := fieldDecoder{b: v}
 		switch {
 		case tag == 0:
 			return
@@ -215,7 +215,7 @@ func (f *fields) txn(t *shortTxn) {
 	}
 }
 
-func (f *fields) compare(t *shortTxn) {
+func (f *fieldDecoder) compare(t *shortTxn) {
 	c := &t.compare
 	for {
 		switch tag, n, v := f.next(); tag {
@@ -237,10 +237,10 @@ func (f *fields) compare(t *shortTxn) {
 }
 
 // op decodes the only operation of a branch.
-func (f *fields) op(o *shortOp) []*pb.RequestOp {
+func (f *fieldDecoder) op(o *shortOp) []*pb.RequestOp {
 	o.ops[0] = &o.op
 	tag, _, v := f.next()
-	in := fields{b: v}
+	in := fieldDecoder{b: v}
 	switch tag {
 	case 1<<3 | 2:
 		o.ofGet.RequestRange, o.op.Request = &o.get, &o.ofGet

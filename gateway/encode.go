@@ -82,8 +82,9 @@ func encodeRange(r *pb.RangeResponse, stream bool, pool *bufferpool.Pool) (mem.B
 	return w.out, total
 }
 
-// maxNumber is the maximum size of a tag followed by a varint. The varint is either a field's value or its length.
-const maxNumber = 1 + 10
+// maxVarintFieldBytes is the maximum size of a tag followed by a varint. The varint is either a field's value or its
+// length.
+const maxVarintFieldBytes = 1 + 10
 
 // listWriter writes fields into chunks.
 type listWriter struct {
@@ -105,13 +106,13 @@ type alias struct {
 	value  []byte
 }
 
-// ensureRoom ensures that maxNumber bytes can be appended to w.b.
+// ensureRoom ensures that maxVarintFieldBytes bytes can be appended to w.b.
 func (w *listWriter) ensureRoom() {
-	if cap(w.b)-len(w.b) < maxNumber {
+	if cap(w.b)-len(w.b) < maxVarintFieldBytes {
 		w.flush()
-		// Ask for maxNumber bytes more than are left to write. Otherwise, near the end of the list, the check above
-		// would find too little room and start another chunk for the last few bytes.
-		w.chunk = w.pool.Get(min(w.bytesLeft+maxNumber, listChunk))
+		// Ask for maxVarintFieldBytes bytes more than are left to write. Otherwise, near the end of the list, the check
+		// above would find too little room and start another chunk for the last few bytes.
+		w.chunk = w.pool.Get(min(w.bytesLeft+maxVarintFieldBytes, listChunk))
 		w.b = (*w.chunk)[:0]
 	}
 }

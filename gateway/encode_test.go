@@ -51,7 +51,7 @@ func TestEncodeRange(t *testing.T) {
 		}
 		switch m.(type) {
 		case *pb.RangeResponse, *pb.RangeStreamResponse:
-			require.LessOrEqual(t, len(buffers), 1+len(want)/(listChunk-maxNumber)+2*len(want)/minAliasBytes)
+			require.LessOrEqual(t, len(buffers), 1+len(want)/(listChunk-maxVarintFieldBytes)+2*len(want)/minAliasBytes)
 		}
 		buffers.Free()
 	}

@@ -57,7 +57,7 @@ var translations = [...]translation{
 		"may be changed at once until all members have been upgraded; delete a smaller range")},
 	{evaluate.ErrAnswerTooLong, errAnswerTooLong},
 	{group.ErrNotSequencer, rpctypes.ErrGRPCLeaderChanged}, // This is rare, because the member usually retries.
-	{revline.ErrEnded, rpctypes.ErrGRPCLeaderChanged},
+	{revline.ErrEpochEnded, rpctypes.ErrGRPCLeaderChanged},
 	{member.ErrRemoved, rpctypes.ErrGRPCStopped},
 	{auth.ErrPermissionDenied, rpctypes.ErrGRPCPermissionDenied},
 	{auth.ErrInvalidAuthToken, rpctypes.ErrGRPCInvalidAuthToken},
@@ -90,7 +90,7 @@ var translations = [...]translation{
 	{member.ErrDiverged, status.Error(codes.Aborted, member.ErrDiverged.Error())},
 	{member.ErrTooManyBackups, status.Error(codes.ResourceExhausted, member.ErrTooManyBackups.Error())},
 	{member.ErrNoTimestamps, status.Error(codes.FailedPrecondition, member.ErrNoTimestamps.Error())},
-	{member.ErrForgotten, status.Error(codes.Aborted, member.ErrForgotten.Error())},
+	{member.ErrVersionsDropped, status.Error(codes.Aborted, member.ErrVersionsDropped.Error())},
 	{member.ErrFromAfterTo, status.Error(codes.InvalidArgument, member.ErrFromAfterTo.Error())},
 	// As in etcd, context errors pass unchanged, and gRPC translates them.
 	{context.Canceled, context.Canceled},

@@ -288,7 +288,7 @@ func (f *fakeStore) Records(table string) (int64, map[string][]byte, error) {
 	return int64(f.versions[table]), maps.Clone(f.tables[table]), nil
 }
 
-func (f *fakeStore) RecordsNow(_ context.Context, table string) (int64, map[string][]byte, error) {
+func (f *fakeStore) LinearizableRecords(_ context.Context, table string) (int64, map[string][]byte, error) {
 	return f.Records(table)
 }
 
@@ -321,7 +321,9 @@ func (f *fakeStore) WriteRecords(_ context.Context, table string, version int64,
 	return version + 1, nil
 }
 
-func (f *fakeStore) MembersNow(context.Context) ([]member.Info, error) { return f.Members(), nil }
+func (f *fakeStore) LinearizableMembers(context.Context) ([]member.Info, error) {
+	return f.Members(), nil
+}
 
 func (f *fakeStore) CompactWait(context.Context, int64) error { return nil }
 

@@ -20,9 +20,9 @@ import (
 )
 
 const (
-	// maxHistories limits the concurrent reads of the history, to bound their memory use.
-	maxHistories = 4
-	// maxHistoryWait is how long a read may wait while maxHistories other reads are running.
+	// maxHistoryReads limits the concurrent reads of the history, to bound their memory use.
+	maxHistoryReads = 4
+	// maxHistoryWait is how long a read may wait while maxHistoryReads other reads are running.
 	maxHistoryWait = 15 * time.Second
 )
 
@@ -35,7 +35,7 @@ type historyServer struct {
 }
 
 func newHistoryServer(s *Server) *historyServer {
-	return &historyServer{Server: s, running: make(chan struct{}, maxHistories)}
+	return &historyServer{Server: s, running: make(chan struct{}, maxHistoryReads)}
 }
 
 type versionsStream = grpc.ServerStreamingServer[historypb.VersionsResponse]
@@ -87,7 +87,7 @@ func (s *historyServer) readVersions(ctx context.Context, req *member.VersionsRe
 	if s.alarms.now.Load().corrupt {
 		return rpctypes.ErrGRPCCorrupt
 	}
-	done, err := s.HistoryTurn(ctx)
+	done, err := s.AcquireHistorySlot(ctx)
 	if err != nil {
 		return err
 	}
@@ -137,9 +137,9 @@ func (s *Server) History(ctx context.Context, by Caller, r *member.VersionsReque
 	}, emit)
 }
 
-// HistoryTurn waits for one of the maxHistories slots for reading the history. The caller must call the returned
-// function after its read.
-func (s *Server) HistoryTurn(ctx context.Context) (done func(), err error) {
+// AcquireHistorySlot waits for one of the maxHistoryReads slots for reading the history. The caller must call the
+// returned function after its read.
+func (s *Server) AcquireHistorySlot(ctx context.Context) (done func(), err error) {
 	timer := s.clock.NewTimer(maxHistoryWait)
 	defer timer.Stop()
 	running := s.history.running

@@ -70,7 +70,7 @@ func TestHistoryPermission(t *testing.T) {
 	requireRPC(t, rpctypes.ErrGRPCPermissionDenied, err)
 }
 
-// signalingClock is a manual clock that signals each time HistoryTurn starts its timer.
+// signalingClock is a manual clock that signals each time AcquireHistorySlot starts its timer.
 type signalingClock struct {
 	*clock.Manual
 	timerStarted chan struct{}
@@ -101,7 +101,7 @@ func TestHistoryWaits(t *testing.T) {
 		_, err := versionKeys(ctx, client, &historypb.VersionsRequest{Key: []byte("a")})
 		ended <- err
 	}
-	for range maxHistories {
+	for range maxHistoryReads {
 		go ask()
 		<-manual.timerStarted
 		<-running
@@ -114,7 +114,7 @@ func TestHistoryWaits(t *testing.T) {
 	<-manual.timerStarted
 	close(goOn)
 	<-running
-	for range maxHistories + 1 {
+	for range maxHistoryReads + 1 {
 		require.NoError(t, <-ended)
 	}
 }

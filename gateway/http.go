@@ -62,7 +62,7 @@ func (s *Server) initHTTP() {
 	connections := entrance.LimitHTTP(s.ops)
 	promauto.With(cfg.Registerer).NewGaugeFunc(prometheus.GaugeOpts{
 		Name: "pebbledash_gateway_metrics_connections", Help: "Number of open connections to --listen-metrics-urls.",
-	}, func() float64 { return float64(connections.Open()) })
+	}, func() float64 { return float64(connections.NumOpen()) })
 }
 
 // Ops returns the pages of the metrics listeners. Pages may be added until ServeOps is called.

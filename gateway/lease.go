@@ -15,8 +15,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/lease"
 )
 
-// maxLeaseIDs limits how many random IDs LeaseGrant tries. There are 2^63 IDs, so even one collision is unlikely.
-const maxLeaseIDs = 4
+// maxLeaseIDTries limits how many random IDs LeaseGrant tries. There are 2^63 IDs, so even one collision is unlikely.
+const maxLeaseIDTries = 4
 
 // leaseServer serves etcd's Lease service.
 type leaseServer struct {
@@ -28,7 +28,7 @@ type leaseServer struct {
 func (s *leaseServer) LeaseGrant(ctx context.Context, r *pb.LeaseGrantRequest) (*pb.LeaseGrantResponse, error) {
 	by, err := s.users.Identify(ctx)
 	if err == nil {
-		err = users.Known(by)
+		err = users.Authenticated(by)
 	}
 	if err != nil {
 		return nil, toGRPC(err)
@@ -41,7 +41,7 @@ func (s *leaseServer) LeaseGrant(ctx context.Context, r *pb.LeaseGrantRequest) (
 		if r.ID == 0 && !lost {
 			id = rand.Int64() // Like etcd's lease IDs, the result is never negative.
 		}
-		res, err := s.doAs(ctx, by, &evaluate.LeaseGrant{ID: id, TTL: r.TTL}, users.Known)
+		res, err := s.doAs(ctx, by, &evaluate.LeaseGrant{ID: id, TTL: r.TTL}, users.Authenticated)
 		switch {
 		case err == nil:
 			return &pb.LeaseGrantResponse{Header: s.header(res.Revision), ID: id, TTL: res.TTL}, nil
@@ -55,7 +55,7 @@ func (s *leaseServer) LeaseGrant(ctx context.Context, r *pb.LeaseGrantRequest) (
 				return nil, toGRPC(err)
 			}
 			return &pb.LeaseGrantResponse{Header: s.header(0), ID: id, TTL: info.GrantedTTL}, nil
-		case err == rpctypes.ErrGRPCLeaseExist && try < maxLeaseIDs: //nolint:errorlint // As above.
+		case err == rpctypes.ErrGRPCLeaseExist && try < maxLeaseIDTries: //nolint:errorlint // As above.
 		case err == rpctypes.ErrGRPCLeaderChanged && s.clock.Since(began) < s.cfg.RequestTimeout: //nolint:errorlint // As above.
 			lost = true
 		default:
@@ -71,7 +71,7 @@ func (s *leaseServer) LeaseRevoke(ctx context.Context, r *pb.LeaseRevokeRequest)
 		return nil, toGRPC(err)
 	}
 	res, err := s.doAs(ctx, by, &evaluate.LeaseRevoke{ID: r.ID}, func(by Caller) error {
-		if err := users.Known(by); err != nil {
+		if err := users.Authenticated(by); err != nil {
 			return err
 		}
 		return s.users.CheckLease(ctx, by, r.ID)
@@ -84,12 +84,12 @@ func (s *leaseServer) LeaseRevoke(ctx context.Context, r *pb.LeaseRevokeRequest)
 
 // LeaseTimeToLive returns the remaining time of a lease, or -1 if it does not exist.
 func (s *leaseServer) LeaseTimeToLive(ctx context.Context, r *pb.LeaseTimeToLiveRequest) (*pb.LeaseTimeToLiveResponse, error) {
-	if err := s.permitted(ctx, users.Known); err != nil {
+	if err := s.checkPermission(ctx, users.Authenticated); err != nil {
 		return nil, err
 	}
 	info, err := s.store.LeaseTimeToLive(ctx, r.ID, r.Keys)
 	if err == nil && r.Keys {
-		err = s.permitted(ctx, func(by Caller) error { return by.CheckLeaseKeys(info.Keys) })
+		err = s.checkPermission(ctx, func(by Caller) error { return by.CheckLeaseKeys(info.Keys) })
 	}
 	if errors.Is(err, lease.ErrNotFound) {
 		return &pb.LeaseTimeToLiveResponse{Header: s.header(0), ID: r.ID, TTL: -1}, nil
@@ -108,12 +108,12 @@ func (s *leaseServer) LeaseTimeToLive(ctx context.Context, r *pb.LeaseTimeToLive
 
 // LeaseLeases lists the leases.
 func (s *leaseServer) LeaseLeases(ctx context.Context, _ *pb.LeaseLeasesRequest) (*pb.LeaseLeasesResponse, error) {
-	if err := s.permitted(ctx, users.Known); err != nil {
+	if err := s.checkPermission(ctx, users.Authenticated); err != nil {
 		return nil, err
 	}
 	ids, err := s.store.Leases(ctx)
 	if err == nil {
-		err = s.permitted(ctx, func(by Caller) error { return s.users.CheckLeaseList(by, ids) })
+		err = s.checkPermission(ctx, func(by Caller) error { return s.users.CheckLeaseList(by, ids) })
 	}
 	if err != nil {
 		return nil, toGRPC(err)
@@ -161,7 +161,7 @@ func (s *leaseServer) keepAlive(stream grpc.BidiStreamingServer[pb.LeaseKeepAliv
 		// Build the header before renewing. Otherwise the header could show a revision at which the lease is
 		// already gone.
 		resp := &pb.LeaseKeepAliveResponse{Header: s.header(0), ID: r.ID}
-		if err := s.permitted(stream.Context(), func(by Caller) error { return s.users.CheckRenewal(by, r.ID) }); err != nil {
+		if err := s.checkPermission(stream.Context(), func(by Caller) error { return s.users.CheckRenewal(by, r.ID) }); err != nil {
 			return err
 		}
 		resp.TTL, err = s.store.LeaseRenew(stream.Context(), r.ID)

@@ -107,7 +107,7 @@ func (c *rangeChunk) WireBuffers() mem.BufferSlice { return c.buffers }
 func (p *listPart) chunk(end listEnd) *rangeChunk {
 	c := &rangeChunk{keys: p.keys, bytes: p.bytes, count: end.count}
 	prefix, suffix := end.appendPrefix(nil), end.appendSuffix(nil)
-	head := pbencode.AppendHead(make([]byte, 0, 2*maxNumber+len(prefix)), streamRange, len(prefix)+len(p.b)+len(suffix))
+	head := pbencode.AppendHead(make([]byte, 0, 2*maxVarintFieldBytes+len(prefix)), streamRange, len(prefix)+len(p.b)+len(suffix))
 	c.buffers = append(make(mem.BufferSlice, 0, 3), mem.SliceBuffer(append(head, prefix...)))
 	if list := p.take(); list != nil {
 		c.buffers = append(c.buffers, list)

@@ -19,7 +19,7 @@ func (s *Server) callAs(ctx context.Context) (client *clientv3.Client, bound con
 	if err != nil {
 		return nil, nil, nil, rpctypes.ErrGRPCStopped
 	}
-	ctx, release := s.loopback.ActFor(ctx)
+	ctx, release := s.loopback.OnBehalfOf(ctx)
 	bound, cancel := context.WithCancelCause(ctx)
 	stop := context.AfterFunc(s.lifetime, func() { cancel(rpctypes.ErrGRPCStopped) })
 	// The client outlives ctx, so that it can clean up after a cancelled call.

@@ -31,8 +31,9 @@ const maxInMemoryBytes = 256 << 10
 // grpcDefaultLimit is the default message size limit of gRPC clients. etcd's clients accept 2 GiB.
 const grpcDefaultLimit = 4 << 20
 
-// errPadded means that the padding alone would push a list over grpcDefaultLimit. Such a list is built in memory.
-var errPadded = errors.New("gateway: the padded list exceeds the default message size limit of gRPC clients")
+// errPaddingExceedsLimit means that the padding alone would push a list over grpcDefaultLimit. Such a list is built in
+// memory.
+var errPaddingExceedsLimit = errors.New("gateway: the padded list exceeds the default message size limit of gRPC clients")
 
 // mayBeLong reports whether the answer to r can be sent as a longList. Sorted and filtered ranges cannot, because
 // they need all keys first. Ranges without values are never treated as long.
@@ -47,7 +48,7 @@ type longList struct {
 	share  *cpuShare
 	guard  stallGuard
 	part   listPart
-	out    *transport.Long
+	out    *transport.LongMessage
 	// bytesLeft is the number of bytes of keys and padding that must still be sent to reach the announced length.
 	bytesLeft int64
 	// keysLeft counts the keys that have not been read yet.
@@ -57,7 +58,7 @@ type longList struct {
 	waitTime time.Duration
 	// keys and bytes are the numbers of keys and bytes sent so far.
 	keys, bytes int64
-	// padded is set if longList.begin returned errPadded: the padding alone would push the list over
+	// padded is set if longList.begin returned errPaddingExceedsLimit: the padding alone would push the list over
 	// grpcDefaultLimit.
 	padded bool
 }
@@ -74,13 +75,13 @@ func (s *Server) sendLong(ctx context.Context, r *pb.RangeRequest, share *cpuSha
 	}
 	defer l.part.drop()
 	op := toRange(r)
-	err = toGRPC(s.users.Read(ctx, by, r.Serializable, mayList(r), func(checked member.TableVersion) error {
+	err = toGRPC(s.users.Read(ctx, by, r.Serializable, rangeReadRule(r), func(checked member.TableVersion) error {
 		_, err := s.store.RangeStream(ctx, &op, r.Serializable, checked, &evaluate.Walk{Begin: l.begin, Take: l.take})
 		return err
 	}))
 	switch {
 	case l.padded:
-		err = errPadded
+		err = errPaddingExceedsLimit
 	case err == nil:
 		err = l.finish()
 	case l.out != nil && status.Code(err) == codes.Unknown:
@@ -100,7 +101,7 @@ func (l *longList) begin(e evaluate.Extent) (err error) {
 	size := len(l.part.b) + int(l.bytesLeft) + len(l.appendSuffix(nil))
 	l.padded = size > grpcDefaultLimit && int64(size)-minPadding-e.Keys*evaluate.MaxExcess <= grpcDefaultLimit
 	if l.padded {
-		return errPadded
+		return errPaddingExceedsLimit
 	}
 	l.server.codec.sent.Add(int64(size))
 	l.out, err = transport.SendLong(l.ctx, size)
@@ -166,7 +167,7 @@ func (l *longList) finish() error {
 		l.part.b = appendPadding(l.part.b, int(n))
 		l.bytesLeft -= n
 	}
-	l.part.grow(2 * maxNumber)
+	l.part.grow(2 * maxVarintFieldBytes)
 	l.part.b = l.appendSuffix(l.part.b)
 	return l.send()
 }
@@ -192,7 +193,7 @@ const (
 // REQUIRES: the caller appends the real Count field afterwards, and n is at least minPadding.
 func appendPadding(b []byte, n int) []byte {
 	for n > 0 {
-		size := min(n, maxNumber)
+		size := min(n, maxVarintFieldBytes)
 		if n-size == 1 {
 			size--
 		}

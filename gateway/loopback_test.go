@@ -56,7 +56,7 @@ func TestCallsInTheNameOfTheCaller(t *testing.T) {
 	s, addr := serve(t, Config{TLS: serverTLS}, store)
 	plain, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)
-	go func() { _ = s.ServeEither(plain, serverTLS) }()
+	go func() { _ = s.ServeOptionalTLS(plain, serverTLS) }()
 
 	locks := lockpb.NewLockClient(dial(t, addr, grpc.WithTransportCredentials(credentials.NewTLS(clientTLS))))
 	ctx := metadata.AppendToOutgoingContext(within(t), "token", "secret", "client-api-version", "3.7", "other", "x")

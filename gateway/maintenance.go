@@ -22,7 +22,7 @@ type maintenanceServer struct {
 
 // Status returns the state of this member.
 func (s *maintenanceServer) Status(ctx context.Context, _ *pb.StatusRequest) (*pb.StatusResponse, error) {
-	if err := s.permitted(ctx, users.Known); err != nil {
+	if err := s.checkPermission(ctx, users.Authenticated); err != nil {
 		return nil, err
 	}
 	st := s.store.Status()
@@ -51,7 +51,7 @@ func (s *maintenanceServer) Status(ctx context.Context, _ *pb.StatusRequest) (*p
 
 // Defragment only waits until the last compaction has freed its space. The store needs no defragmentation.
 func (s *maintenanceServer) Defragment(ctx context.Context, _ *pb.DefragmentRequest) (*pb.DefragmentResponse, error) {
-	if err := s.permitted(ctx, users.Admin); err != nil {
+	if err := s.checkPermission(ctx, users.Admin); err != nil {
 		return nil, err
 	}
 	s.defragmented.Do(func() {
@@ -67,7 +67,7 @@ func (s *maintenanceServer) Defragment(ctx context.Context, _ *pb.DefragmentRequ
 
 // Hash hashes the whole store.
 func (s *maintenanceServer) Hash(ctx context.Context, _ *pb.HashRequest) (*pb.HashResponse, error) {
-	if err := s.permitted(ctx, users.Admin); err != nil {
+	if err := s.checkPermission(ctx, users.Admin); err != nil {
 		return nil, err
 	}
 	hash, revision, err := s.store.Hash(ctx)
@@ -79,7 +79,7 @@ func (s *maintenanceServer) Hash(ctx context.Context, _ *pb.HashRequest) (*pb.Ha
 
 // HashKV hashes the keys as they were at a revision.
 func (s *maintenanceServer) HashKV(ctx context.Context, r *pb.HashKVRequest) (*pb.HashKVResponse, error) {
-	if err := s.permitted(ctx, users.Admin); err != nil {
+	if err := s.checkPermission(ctx, users.Admin); err != nil {
 		return nil, err
 	}
 	h, err := s.store.HashKV(ctx, r.Revision)
@@ -96,7 +96,7 @@ func (s *maintenanceServer) HashKV(ctx context.Context, r *pb.HashKVRequest) (*p
 
 // MoveLeader transfers the leadership to another member. A transfer to the current leader does nothing.
 func (s *maintenanceServer) MoveLeader(ctx context.Context, r *pb.MoveLeaderRequest) (*pb.MoveLeaderResponse, error) {
-	if err := s.permitted(ctx, users.Admin); err != nil {
+	if err := s.checkPermission(ctx, users.Admin); err != nil {
 		return nil, err
 	}
 	leader := s.headers.raft.Leader()
@@ -118,12 +118,12 @@ func (s *maintenanceServer) MoveLeader(ctx context.Context, r *pb.MoveLeaderRequ
 
 // Downgrade refuses to downgrade, because another version cannot read this store in place.
 func (s *maintenanceServer) Downgrade(ctx context.Context, r *pb.DowngradeRequest) (*pb.DowngradeResponse, error) {
-	if err := s.permitted(ctx, users.Admin); err != nil {
+	if err := s.checkPermission(ctx, users.Admin); err != nil {
 		return nil, err
 	}
 	switch r.Action {
 	case pb.DowngradeRequest_VALIDATE, pb.DowngradeRequest_ENABLE:
-		if !clusterVersion(r.Version) {
+		if !isClusterVersion(r.Version) {
 			return nil, rpctypes.ErrGRPCWrongDowngradeVersionFormat
 		}
 		return nil, unimplemented("the store cannot be downgraded in place")
@@ -137,8 +137,8 @@ func (s *maintenanceServer) Downgrade(ctx context.Context, r *pb.DowngradeReques
 	}
 }
 
-// clusterVersion reports whether v is major.minor or major.minor.patch.
-func clusterVersion(v string) bool {
+// isClusterVersion reports whether v is major.minor or major.minor.patch.
+func isClusterVersion(v string) bool {
 	parts := strings.Split(v, ".")
 	for _, p := range parts {
 		if _, err := strconv.ParseUint(p, 10, 32); err != nil {

@@ -73,7 +73,7 @@ var requestTypes = map[string]string{
 // keyedMethods are the methods that are counted by resource.
 var keyedMethods = []string{"Range", "RangeStream", "Put", "DeleteRange", "Txn"}
 
-func newServerMetrics(cfg *Config, c *codec, conns *entrance.Entrance, authority *users.Authority) *serverMetrics {
+func newServerMetrics(cfg *Config, c *codec, conns *entrance.Limiter, authority *users.Authority) *serverMetrics {
 	reg := cfg.Registerer
 	auto := promauto.With(reg)
 	auto.NewGauge(prometheus.GaugeOpts{
@@ -138,9 +138,9 @@ func newServerMetrics(cfg *Config, c *codec, conns *entrance.Entrance, authority
 			Namespace: "pebbledash", Subsystem: "gateway", Name: name, Help: help,
 		}, func() float64 { return float64(value()) })
 	}
-	gauge("connections", "Client connections.", conns.Open)
+	gauge("connections", "Client connections.", conns.NumOpen)
 	gauge("connections_limit", "Maximum number of client connections.", func() int { return cfg.MaxConnections })
-	gauge("pending_connections", "Client connections whose protocol is not known yet.", conns.Pending)
+	gauge("pending_connections", "Client connections whose protocol is not known yet.", conns.NumPending)
 	gauge("pending_connections_limit", "Limit of pending_connections.", func() int { return cfg.MaxPendingConnections })
 	count := func(name, help string, value func() int64) {
 		auto.NewCounterFunc(prometheus.CounterOpts{

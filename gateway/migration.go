@@ -89,7 +89,7 @@ func (s *Server) migrations() (migrations, error) {
 }
 
 func (s *migrationServer) migrationsNow(ctx context.Context) (migrations, error) {
-	return loadMigrations(s.store.RecordsNow(ctx, member.MirrorTable))
+	return loadMigrations(s.store.LinearizableRecords(ctx, member.MirrorTable))
 }
 
 // errMigrating returns the error for a write during a migration.
@@ -105,7 +105,7 @@ func (s *Server) errMigrating() error {
 
 // checkNotMigrating returns an error while a migration is running. Users and roles must not change during that time.
 func (s *Server) checkNotMigrating(ctx context.Context) error {
-	m, err := loadMigrations(s.store.RecordsNow(ctx, member.MirrorTable))
+	m, err := loadMigrations(s.store.LinearizableRecords(ctx, member.MirrorTable))
 	if err == nil && m.running != nil {
 		err = s.errMigrating()
 	}
@@ -132,7 +132,7 @@ func (s *migrationServer) writeRow(ctx context.Context, m migrations, name strin
 // retry checks that the caller is an administrator, and calls fn. It calls fn again if the migrations were changed
 // concurrently.
 func (s *migrationServer) retry(ctx context.Context, fn func(context.Context, migrations) error) error {
-	if err := s.permitted(ctx, users.Admin); err != nil {
+	if err := s.checkPermission(ctx, users.Admin); err != nil {
 		return err
 	}
 	ctx, cancel := context.WithTimeout(ctx, s.cfg.RequestTimeout)
@@ -210,7 +210,7 @@ func (s *migrationServer) contents(ctx context.Context) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	_, accounts, err := s.store.RecordsNow(ctx, auth.Table)
+	_, accounts, err := s.store.LinearizableRecords(ctx, auth.Table)
 	switch {
 	case err != nil:
 		return "", err
@@ -226,7 +226,7 @@ func (s *migrationServer) contents(ctx context.Context) (string, error) {
 
 // Status returns the progress of the migration. It is linearizable.
 func (s *migrationServer) Status(ctx context.Context, _ *migrationpb.StatusRequest) (*migrationpb.StatusResponse, error) {
-	if err := s.permitted(ctx, users.Admin); err != nil {
+	if err := s.checkPermission(ctx, users.Admin); err != nil {
 		return nil, err
 	}
 	revision, err := s.store.ReadIndex(ctx)
@@ -241,7 +241,7 @@ func (s *migrationServer) Status(ctx context.Context, _ *migrationpb.StatusReque
 	of := m.finished
 	if m.running != nil {
 		of, resp.On = m.running, true
-		resp.NoRoom = s.quota.shortage()
+		resp.NoRoom = s.quota.lowSpaceWarning()
 	}
 	if of != nil {
 		resp.Source = &migrationpb.Source{ClusterId: of.ClusterID, Name: of.Name}
@@ -250,8 +250,8 @@ func (s *migrationServer) Status(ctx context.Context, _ *migrationpb.StatusReque
 	return resp, nil
 }
 
-// mustBeFrom returns an error unless a migration from the cluster clusterID is running.
-func (m *migrations) mustBeFrom(clusterID uint64) error {
+// checkSource returns an error unless a migration from the cluster clusterID is running.
+func (m *migrations) checkSource(clusterID uint64) error {
 	switch {
 	case m.running == nil || !m.running.Empty:
 		return evaluate.ErrNotMirroring
@@ -265,7 +265,7 @@ func (m *migrations) mustBeFrom(clusterID uint64) error {
 // Mirror receives batches of changes from the migration's source, and applies them in order.
 func (s *migrationServer) Mirror(stream grpc.BidiStreamingServer[migrationpb.MirrorRequest, migrationpb.MirrorResponse]) error {
 	// Check the permission before the first batch is read, and again for each batch.
-	if err := s.permitted(stream.Context(), users.Admin); err != nil {
+	if err := s.checkPermission(stream.Context(), users.Admin); err != nil {
 		return err
 	}
 	select {
@@ -281,14 +281,14 @@ func (s *migrationServer) Mirror(stream grpc.BidiStreamingServer[migrationpb.Mir
 			return nil
 		}
 		if err == nil {
-			err = s.permitted(ctx, users.Admin)
+			err = s.checkPermission(ctx, users.Admin)
 		}
 		if err != nil {
 			return err
 		}
 		m, err := s.migrations()
 		if err == nil {
-			err = m.mustBeFrom(clusterID)
+			err = m.checkSource(clusterID)
 		}
 		if err == nil && op.Check() != nil {
 			err = status.Error(codes.InvalidArgument, op.Check().Error())
@@ -358,20 +358,20 @@ func (s *migrationServer) Finish(ctx context.Context, r *migrationpb.FinishReque
 		if m.running == nil && m.finished != nil && m.finished.ClusterID == r.ClusterId && m.finished.Revision == r.Revision {
 			return nil // An earlier call finished the migration, but its answer was lost.
 		}
-		err := m.mustBeFrom(r.ClusterId)
+		err := m.checkSource(r.ClusterId)
 		if err == nil {
 			revision, err = s.store.ReadIndex(ctx)
 		}
 		if err == nil && revision != r.Revision {
 			err = status.Errorf(codes.FailedPrecondition, "pebbledash: cannot finish the migration: the destination is at revision %d, but the request expects revision %d", revision, r.Revision)
 		}
-		if why := s.quota.shortage(); err == nil && why != "" {
+		if why := s.quota.lowSpaceWarning(); err == nil && why != "" {
 			err = status.Error(codes.ResourceExhausted, "pebbledash: not enough free quota: "+why)
 		}
 		if err == nil {
 			// The users copied from the source take effect at once. So if Finish is interrupted after this step, the
 			// client must retry with the credentials of the source's administrator.
-			err = s.takeUsers(ctx, r.Users)
+			err = s.importUsers(ctx, r.Users)
 		}
 		if err != nil {
 			return err
@@ -390,9 +390,9 @@ func (s *migrationServer) Finish(ctx context.Context, r *migrationpb.FinishReque
 	return &migrationpb.FinishResponse{Header: s.header(revision)}, nil
 }
 
-// takeUsers copies the source's users and roles into this cluster, unless they are already there.
-func (s *migrationServer) takeUsers(ctx context.Context, rows []*migrationpb.Row) error {
-	version, there, err := s.store.RecordsNow(ctx, auth.Table)
+// importUsers copies the source's users and roles into this cluster, unless they are already there.
+func (s *migrationServer) importUsers(ctx context.Context, rows []*migrationpb.Row) error {
+	version, there, err := s.store.LinearizableRecords(ctx, auth.Table)
 	if err != nil {
 		return err
 	}

@@ -53,8 +53,8 @@ func (s *span) reaches(key []byte) bool {
 	}
 }
 
-// farther reports whether s ends after t.
-func (s *span) farther(t *span) bool {
+// endsAfter reports whether s ends after t.
+func (s *span) endsAfter(t *span) bool {
 	if s.open || t.open {
 		return s.open && !t.open
 	}
@@ -90,14 +90,14 @@ const smallTxn = 8
 
 // checkOverlaps returns an error if a branch of a transaction could change a key twice.
 func checkOverlaps(ops []*pb.RequestOp) error {
-	if len(ops) <= smallTxn && !nests(ops) {
+	if len(ops) <= smallTxn && !hasNestedTxn(ops) {
 		return checkSmall(ops)
 	}
 	_, err := changesOf(ops)
 	return err
 }
 
-func nests(ops []*pb.RequestOp) bool {
+func hasNestedTxn(ops []*pb.RequestOp) bool {
 	for _, op := range ops {
 		if _, ok := op.Request.(*pb.RequestOp_RequestTxn); ok {
 			return true
@@ -187,12 +187,12 @@ func (c *changes) check() error {
 		for ; len(dels) > 0 && bytes.Compare(dels[0].start, put.key) <= 0; dels = dels[1:] {
 			d := &dels[0]
 			switch {
-			case farthest == nil || d.farther(farthest):
+			case farthest == nil || d.endsAfter(farthest):
 				if farthest != nil && farthest.owner != d.owner {
 					runnerUp = farthest
 				}
 				farthest = d
-			case d.owner != farthest.owner && (runnerUp == nil || d.farther(runnerUp)):
+			case d.owner != farthest.owner && (runnerUp == nil || d.endsAfter(runnerUp)):
 				runnerUp = d
 			}
 		}

@@ -15,18 +15,19 @@ import (
 // The functions in this file call gateway/users, and translate its errors to gRPC errors.
 
 func newAuthority(cfg *Config, store Store, stopping <-chan struct{}) *users.Authority {
-	mint := cfg.Tokens
-	if mint == nil {
-		mint, _ = auth.NewMint(auth.TokenConfig{Spec: "simple", Clock: cfg.Clock}) // "simple" is a valid Spec, so this cannot fail.
+	newTokens := cfg.Tokens
+	if newTokens == nil {
+		// "simple" is a valid Spec, so this cannot fail.
+		newTokens, _ = auth.NewTokensFactory(auth.TokenConfig{Spec: "simple", Clock: cfg.Clock})
 	}
 	return users.New(users.Config{
-		Store: store, Tokens: mint(store.Status().MemberID, store), CommonNames: cfg.CommonNames,
+		Store: store, Tokens: newTokens(store.Status().MemberID, store), CommonNames: cfg.CommonNames,
 		BcryptCost: cfg.BcryptCost, Stopping: stopping, Logger: cfg.Logger, Clock: cfg.Clock,
 	})
 }
 
-// permitted checks the caller against a rule, using the users and roles that this member has applied.
-func (s *Server) permitted(ctx context.Context, may users.Rule) error {
+// checkPermission checks the caller against a rule, using the users and roles that this member has applied.
+func (s *Server) checkPermission(ctx context.Context, may users.Rule) error {
 	return toGRPC(s.users.Check(ctx, may))
 }
 

@@ -77,7 +77,7 @@ func (q *quota) fits(op evaluate.Op) (ok bool, raise *alarm.Alarm) {
 		return false, nil
 	}
 	if now.groups != 0 || len(q.groupBytes) > 0 {
-		groups := grows(op, q.routes)
+		groups := groupsGrownBy(op, q.routes)
 		if groups&now.groups != 0 {
 			return false, nil
 		}
@@ -105,8 +105,8 @@ func (q *quota) check(ctx context.Context, op evaluate.Op) error {
 	return rpctypes.ErrGRPCNoSpace
 }
 
-// shortage returns a warning if a quota is over 90% full or a NOSPACE alarm is raised, and "" otherwise.
-func (q *quota) shortage() string {
+// lowSpaceWarning returns a warning if a quota is over 90% full or a NOSPACE alarm is raised, and "" otherwise.
+func (q *quota) lowSpaceWarning() string {
 	const text = "%s uses %d bytes, over 90%% of its quota of %d: restart the members with a higher %s"
 	short := func(used, most int64) bool { return most > 0 && used > most-most/10 }
 	if used := q.store.Bytes(); short(used, q.bytes) {
@@ -132,8 +132,8 @@ func (q *quota) name(id mvcc.GroupID) string {
 	return ""
 }
 
-// grows returns the groups to which a request may add data.
-func grows(op evaluate.Op, r *route.Table) (groups mvcc.GroupSet) {
+// groupsGrownBy returns the groups to which a request may add data.
+func groupsGrownBy(op evaluate.Op, r *route.Table) (groups mvcc.GroupSet) {
 	switch op := op.(type) {
 	case *evaluate.Put:
 		return groups.With(r.Of(op.Key))
@@ -142,7 +142,7 @@ func grows(op evaluate.Op, r *route.Table) (groups mvcc.GroupSet) {
 	case *evaluate.Txn:
 		for _, branch := range [...][]evaluate.Op{op.Success, op.Failure} {
 			for _, o := range branch {
-				groups |= grows(o, r)
+				groups |= groupsGrownBy(o, r)
 			}
 		}
 	}

@@ -30,7 +30,7 @@ func (s *kvServer) Range(ctx context.Context, r *pb.RangeRequest) (*pb.RangeResp
 	if err := checkRange(r); err != nil {
 		return nil, err
 	}
-	res, err := s.read(ctx, new(toRange(r)), r.Serializable, mayList(r))
+	res, err := s.read(ctx, new(toRange(r)), r.Serializable, rangeReadRule(r))
 	if err != nil {
 		return nil, err
 	}
@@ -41,8 +41,8 @@ func (s *kvServer) Range(ctx context.Context, r *pb.RangeRequest) (*pb.RangeResp
 	return &a.resp, nil
 }
 
-// mayList returns the permission rule for reading the range r.
-func mayList(r *pb.RangeRequest) users.Rule {
+// rangeReadRule returns the permission rule for reading the range r.
+func rangeReadRule(r *pb.RangeRequest) users.Rule {
 	return func(by Caller) error { return by.CheckRange(r.Key, r.RangeEnd) }
 }
 

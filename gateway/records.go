@@ -16,9 +16,9 @@ func (s *Server) RecordsChanged(table string) {
 	}
 }
 
-// ReadRecords refreshes the cached copies of all tables. Call it after connecting RecordsChanged to the store, to catch
-// up with earlier changes.
-func (s *Server) ReadRecords() {
+// ReloadRecords refreshes the cached copies of all tables. Call it after connecting RecordsChanged to the store, to
+// catch up with earlier changes.
+func (s *Server) ReloadRecords() {
 	s.alarms.load()
 	s.users.Invalidate()
 }

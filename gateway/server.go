@@ -149,9 +149,9 @@ func New(cfg Config, store Store) *Server {
 	}
 
 	s.initHTTP()
-	s.background.Go(s.watchLeader)
+	s.background.Go(s.monitorLeader)
 	if cfg.CorruptCheckTime > 0 || cfg.CompactHashCheckTime > 0 {
-		s.background.Go(s.watchMembers)
+		s.background.Go(s.monitorCorruption)
 	}
 	s.background.Go(func() { _ = s.http.Serve(s.mux.HTTPListener()) })
 	return s
@@ -184,7 +184,7 @@ func (s *Server) newGRPCServer() grpcServer {
 		Tap:               s.tap,
 		Unary:             s.unary,
 		Stream:            s.stream,
-		Repeatable:        changedNothing,
+		Repeatable:        isReadOnlyAnswer,
 		Stalled:           s.countStall,
 		HTTP:              http.HandlerFunc(s.serveHTTP),
 		MaxMessageBytes:   s.cfg.MaxRequestBytes + recvOverhead,
@@ -228,10 +228,10 @@ func (s *Server) Serve(l net.Listener) error {
 	return s.serveGRPC(s.mux.Listener(l))
 }
 
-// ServeEither is like Serve, but accepts both plaintext and TLS clients on l. TLS clients are served with
+// ServeOptionalTLS is like Serve, but accepts both plaintext and TLS clients on l. TLS clients are served with
 // config.
-func (s *Server) ServeEither(l net.Listener, config *tls.Config) error {
-	return s.serveGRPC(s.mux.EitherListener(l, config))
+func (s *Server) ServeOptionalTLS(l net.Listener, config *tls.Config) error {
+	return s.serveGRPC(s.mux.OptionalTLSListener(l, config))
 }
 
 func (s *Server) serveGRPC(l net.Listener) error {

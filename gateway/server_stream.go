@@ -133,9 +133,9 @@ func (l *leaderStreams) end() {
 	clear(l.streams)
 }
 
-// watchLeader runs until the server stops. If the cluster has no leader for too long, it ends the streams that require
-// a leader.
-func (s *Server) watchLeader() {
+// monitorLeader runs until the server stops. If the cluster has no leader for too long, it ends the streams that
+// require a leader.
+func (s *Server) monitorLeader() {
 	ticker := s.clock.NewTicker(s.cfg.ElectionTimeout)
 	defer ticker.Stop()
 	missed := 0

@@ -30,11 +30,11 @@ func (s *Server) logSlow(method string, req any, took time.Duration, err error) 
 		slog.String("code", codeOf(err).String()),
 		slog.Int("suppressed", suppressed),
 	}
-	s.log.LogAttrs(context.Background(), slog.LevelWarn, "slow request", append(attrs, subject(req)...)...)
+	s.log.LogAttrs(context.Background(), slog.LevelWarn, "slow request", append(attrs, requestLogAttrs(req)...)...)
 }
 
-// subject returns the log attributes of a request. They include its keys, but never its values.
-func subject(req any) []slog.Attr {
+// requestLogAttrs returns the log attributes of a request. They include its keys, but never its values.
+func requestLogAttrs(req any) []slog.Attr {
 	key := func(k []byte) slog.Attr { return slog.String("key", string(k[:min(len(k), loggedKeyBytes)])) }
 	end := func(e []byte) slog.Attr { return slog.String("range_end", string(e[:min(len(e), loggedKeyBytes)])) }
 	switch r := req.(type) {

@@ -16,14 +16,14 @@ const snapshotChunk = 64 << 10
 
 // Snapshot sends a backup in etcd's file format. As in etcd, the final checksum is sent in a separate message.
 func (s *maintenanceServer) Snapshot(_ *pb.SnapshotRequest, stream grpc.ServerStreamingServer[pb.SnapshotResponse]) error {
-	if err := s.permitted(stream.Context(), users.Admin); err != nil {
+	if err := s.checkPermission(stream.Context(), users.Admin); err != nil {
 		return err
 	}
 	start := s.clock.Now()
 	out := &snapshotSender{stream: stream, version: s.cfg.StorageVersion, buf: make([]byte, 0, snapshotChunk)}
 	err := s.store.Snapshot(stream.Context(), s.cfg.StorageVersion, s.cfg.ClusterVersion, func(size int64) io.Writer {
 		s.log.Info("sending a snapshot to a client", "bytes", size)
-		out.left, out.checkDeadline = size, s.copyLimit(pb.Maintenance_Snapshot_FullMethodName, size)
+		out.left, out.checkDeadline = size, s.newCopyDeadline(pb.Maintenance_Snapshot_FullMethodName, size)
 		return out
 	})
 	if err == nil {
@@ -47,7 +47,7 @@ type snapshotSender struct {
 	buf     []byte
 	// left counts the bytes that are still to be sent.
 	left int64
-	// checkDeadline returns an error once the copy has taken too long (see copyLimit).
+	// checkDeadline returns an error once the copy has taken too long (see newCopyDeadline).
 	checkDeadline func() error
 }
 

@@ -26,8 +26,8 @@ const (
 	stallCredit = 10 * time.Second
 )
 
-// holdsStore is the set of methods whose calls pin a state of the store.
-var holdsStore = map[string]bool{
+// pinningMethods is the set of methods whose calls pin a state of the store.
+var pinningMethods = map[string]bool{
 	pb.KV_RangeStream_FullMethodName:          true,
 	pb.Maintenance_Snapshot_FullMethodName:    true,
 	backuppb.Backup_Create_FullMethodName:     true,
@@ -59,7 +59,7 @@ type guardedStream struct {
 }
 
 func (s *Server) guardStream(method string, stream grpc.ServerStream) grpc.ServerStream {
-	if !holdsStore[method] {
+	if !pinningMethods[method] {
 		return stream
 	}
 	return &guardedStream{stream, s.stallGuard(method)}
@@ -68,7 +68,7 @@ func (s *Server) guardStream(method string, stream grpc.ServerStream) grpc.Serve
 // SendMsg implements grpc.ServerStream.
 func (s *guardedStream) SendMsg(m any) error {
 	if r, ok := s.ServerStream.(transport.Readier); ok && r.Ready() {
-		s.left = afterMessage(s.left, 0)
+		s.left = nextStallBudget(s.left, 0)
 		return s.ServerStream.SendMsg(m)
 	}
 	return s.wait(func() error { return s.ServerStream.SendMsg(m) })
@@ -89,7 +89,7 @@ func (p *stallGuard) wait(fn func() error) error {
 	go func() { done <- fn() }()
 	select {
 	case err := <-done:
-		p.left = afterMessage(p.left, p.server.clock.Since(start))
+		p.left = nextStallBudget(p.left, p.server.clock.Since(start))
 		return err
 	case <-timer.C():
 		p.server.countStall(p.method)
@@ -99,20 +99,20 @@ func (p *stallGuard) wait(fn func() error) error {
 	}
 }
 
-// afterMessage returns a call's new time budget after the client has read a message.
-func afterMessage(left, waited time.Duration) time.Duration {
+// nextStallBudget returns a call's new time budget after the client has read a message.
+func nextStallBudget(left, waited time.Duration) time.Duration {
 	return min(maxStall, left-waited+stallCredit)
 }
 
-// changedNothing reports whether answer belongs to a read-only call. If the client reads slowly, the
+// isReadOnlyAnswer reports whether answer belongs to a read-only call. If the client reads slowly, the
 // transport may discard such an answer and repeat the call later.
-func changedNothing(answer any) bool {
+func isReadOnlyAnswer(answer any) bool {
 	switch a := answer.(type) {
 	case *pb.RangeResponse, *heldAnswer:
 		return true
 	case *pb.TxnResponse:
 		for _, op := range a.Responses {
-			if nested := op.GetResponseTxn(); op.GetResponseRange() == nil && (nested == nil || !changedNothing(nested)) {
+			if nested := op.GetResponseTxn(); op.GetResponseRange() == nil && (nested == nil || !isReadOnlyAnswer(nested)) {
 				return false
 			}
 		}

@@ -31,8 +31,8 @@ type Store interface {
 	// has been applied here.
 	ReadIndex(ctx context.Context) (revision int64, err error)
 
-	// WantProgress passes its arguments to Server.ProgressWanted on the other members. It does not block.
-	WantProgress(key []byte, revision int64)
+	// RequestProgress passes its arguments to Server.ProgressWanted on the other members. It does not block.
+	RequestProgress(key []byte, revision int64)
 
 	// Revision returns the highest revision that may be shown to clients.
 	Revision() int64
@@ -58,8 +58,8 @@ type Store interface {
 	Hash(ctx context.Context) (hash uint32, revision int64, err error)
 	// Members returns this member's view of the membership.
 	Members() []member.Info
-	// MembersNow is like Members, but linearizable.
-	MembersNow(ctx context.Context) ([]member.Info, error)
+	// LinearizableMembers is like Members, but linearizable.
+	LinearizableMembers(ctx context.Context) ([]member.Info, error)
 	// These four methods change the membership, and return the resulting list of members.
 	MemberAdd(ctx context.Context, peerURLs []string, learner bool) (added member.Info, members []member.Info, err error)
 	MemberRemove(ctx context.Context, id uint64) ([]member.Info, error)
@@ -67,8 +67,8 @@ type Store interface {
 	MemberPromote(ctx context.Context, id uint64) ([]member.Info, error)
 	// Records returns a table and its version. It reads this member's applied state.
 	Records(table string) (version int64, rows map[string][]byte, err error)
-	// RecordsNow is like Records, but linearizable.
-	RecordsNow(ctx context.Context, table string) (version int64, rows map[string][]byte, err error)
+	// LinearizableRecords is like Records, but linearizable.
+	LinearizableRecords(ctx context.Context, table string) (version int64, rows map[string][]byte, err error)
 	// WriteRecords changes a table if it still has the given version. Otherwise it returns evaluate.ErrRecordsChanged.
 	WriteRecords(ctx context.Context, table string, version int64, writes []mvcc.RecordWrite) (now int64, err error)
 	// Bytes returns the size of all key versions that compaction has not freed.
@@ -103,16 +103,16 @@ type raftStatus interface {
 	IsLearner() bool
 }
 
-// statusOnly implements raftStatus by calling Store.Status.
-type statusOnly struct{ Store }
+// raftStatusFallback implements raftStatus by calling Store.Status.
+type raftStatusFallback struct{ Store }
 
-func (s statusOnly) Leader() uint64  { return s.Status().Leader }
-func (s statusOnly) Term() uint64    { return s.Status().Term }
-func (s statusOnly) IsLearner() bool { return s.Status().IsLearner }
+func (s raftStatusFallback) Leader() uint64  { return s.Status().Leader }
+func (s raftStatusFallback) Term() uint64    { return s.Status().Term }
+func (s raftStatusFallback) IsLearner() bool { return s.Status().IsLearner }
 
 func raftStatusOf(store Store) raftStatus {
 	if r, ok := store.(raftStatus); ok {
 		return r
 	}
-	return statusOnly{store}
+	return raftStatusFallback{store}
 }

@@ -115,8 +115,8 @@ var childSpans = []struct {
 	{"commit", []tracing.Step{tracing.Logged}, []tracing.Step{tracing.Committed}},
 	{"apply", []tracing.Step{tracing.Committed}, []tracing.Step{tracing.Applied}},
 	{"confirm", []tracing.Step{tracing.Confirming}, []tracing.Step{tracing.Confirmed}},
-	{"point", []tracing.Step{tracing.Asked}, []tracing.Step{tracing.Pointed, tracing.Ready}},
-	{"wait", []tracing.Step{tracing.Pointed, tracing.Returned}, []tracing.Step{tracing.Ready}},
+	{"point", []tracing.Step{tracing.ReadPointRequested}, []tracing.Step{tracing.ReadPointReceived, tracing.Ready}},
+	{"wait", []tracing.Step{tracing.ReadPointReceived, tracing.Returned}, []tracing.Step{tracing.Ready}},
 	{"read", []tracing.Step{tracing.Reading}, []tracing.Step{tracing.Read}},
 }
 
@@ -144,7 +144,7 @@ func (c *tracedCall) end(err error) {
 		}
 		span.End(trace.WithTimestamp(to))
 	}
-	code := canonical(codeOf(err).String())
+	code := canonicalCodeName(codeOf(err).String())
 	c.span.SetAttributes(attribute.String("rpc.response.status_code", code))
 	if err != nil {
 		c.span.SetStatus(codes.Error, code)
@@ -152,8 +152,8 @@ func (c *tracedCall) end(err error) {
 	c.span.End(trace.WithTimestamp(now))
 }
 
-// canonical spells a gRPC code as gRPC's specification does: DeadlineExceeded becomes DEADLINE_EXCEEDED.
-func canonical(code string) string {
+// canonicalCodeName spells a gRPC code as gRPC's specification does: DeadlineExceeded becomes DEADLINE_EXCEEDED.
+func canonicalCodeName(code string) string {
 	switch code {
 	case "OK":
 		return code

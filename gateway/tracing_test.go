@@ -127,7 +127,7 @@ func TestSpans(t *testing.T) {
 	require.Equal(t, "OUT_OF_RANGE", root.Status().Description)
 
 	store.read = func(ctx context.Context, _ evaluate.Op, _ bool) (evaluate.Result, error) {
-		steps(ctx, c, tracing.Asked, tracing.Pointed, tracing.Ready, tracing.Reading, tracing.Read)
+		steps(ctx, c, tracing.ReadPointRequested, tracing.ReadPointReceived, tracing.Ready, tracing.Reading, tracing.Read)
 		return evaluate.Result{Revision: fakeRevision}, nil
 	}
 	_, err = kv.Range(within(t), &pb.RangeRequest{Key: []byte("k")})
@@ -147,7 +147,7 @@ func TestSpans(t *testing.T) {
 	require.Equal(t, []stretch{{"forward", 1, 2}, {"wait", 2, 3}}, got)
 
 	store.stream = func(ctx context.Context, _ *evaluate.Range, emit func(...*mvccpb.KeyValue) error) (evaluate.Result, error) {
-		steps(ctx, c, tracing.Asked, tracing.Ready, tracing.Reading, tracing.Read)
+		steps(ctx, c, tracing.ReadPointRequested, tracing.Ready, tracing.Reading, tracing.Read)
 		return evaluate.Result{Revision: fakeRevision}, emit()
 	}
 	stream, err := kv.RangeStream(within(t), &pb.RangeRequest{Key: []byte("k")})

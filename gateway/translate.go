@@ -45,9 +45,9 @@ func toDelete(r *pb.DeleteRangeRequest) evaluate.DeleteRange {
 	return evaluate.DeleteRange{Key: r.Key, End: r.RangeEnd, PrevKV: r.PrevKv}
 }
 
-// A txnCall is a translated transaction. Its inline arrays are large enough for kube-apiserver's transactions, so
+// translatedTxn is a translated transaction. Its inline arrays are large enough for kube-apiserver's transactions, so
 // translating one takes a single allocation.
-type txnCall struct {
+type translatedTxn struct {
 	txn evaluate.Txn
 	// serializable is set if all ranges are serializable. Unlike in etcd, a transaction with only
 	// comparisons is linearizable.
@@ -63,8 +63,8 @@ type txnCall struct {
 	usedPuts, usedDels, usedRanges int
 }
 
-func toTxn(r *pb.TxnRequest) *txnCall {
-	c := &txnCall{serializable: true}
+func toTxn(r *pb.TxnRequest) *translatedTxn {
+	c := &translatedTxn{serializable: true}
 	c.txn.Compare = toCompares(r.GetCompare(), c.compares[:0])
 	c.txn.Success = c.ops(r.GetSuccess(), c.success[:0])
 	c.txn.Failure = c.ops(r.GetFailure(), c.failure[:0])
@@ -74,7 +74,7 @@ func toTxn(r *pb.TxnRequest) *txnCall {
 	return c
 }
 
-func (c *txnCall) ops(from []*pb.RequestOp, to []evaluate.Op) []evaluate.Op {
+func (c *translatedTxn) ops(from []*pb.RequestOp, to []evaluate.Op) []evaluate.Op {
 	if len(from) > cap(to) {
 		to = make([]evaluate.Op, 0, len(from))
 	}
@@ -84,7 +84,7 @@ func (c *txnCall) ops(from []*pb.RequestOp, to []evaluate.Op) []evaluate.Op {
 	return to
 }
 
-func (c *txnCall) op(op *pb.RequestOp) evaluate.Op {
+func (c *translatedTxn) op(op *pb.RequestOp) evaluate.Op {
 	switch u := op.GetRequest().(type) {
 	case *pb.RequestOp_RequestRange:
 		var r *evaluate.Range

@@ -48,7 +48,7 @@ func TestUnreadReads(t *testing.T) {
 	require.Greater(t, r.server.codec.sent.Load(), int64((calls+1)*size), "no read was repeated")
 }
 
-func TestChangedNothing(t *testing.T) {
+func TestIsReadOnlyAnswer(t *testing.T) {
 	txn := func(ops ...*pb.ResponseOp) *pb.TxnResponse { return &pb.TxnResponse{Responses: ops} }
 	nest := func(op *pb.ResponseOp) *pb.ResponseOp {
 		return &pb.ResponseOp{Response: &pb.ResponseOp_ResponseTxn{ResponseTxn: txn(op)}}
@@ -59,6 +59,6 @@ func TestChangedNothing(t *testing.T) {
 		&pb.RangeResponse{}: true, txn(read, nest(read)): true,
 		&pb.PutResponse{}: false, &pb.DeleteRangeResponse{}: false, txn(read, write): false, txn(read, nest(write)): false,
 	} {
-		require.Equal(t, want, changedNothing(answer), "%T %[1]v", answer)
+		require.Equal(t, want, isReadOnlyAnswer(answer), "%T %[1]v", answer)
 	}
 }

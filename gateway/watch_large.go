@@ -56,7 +56,7 @@ func (ws *watchStream) deliverLarge(ctx context.Context, w *watch, d *watchcache
 	compacted, err := send(ctx, w, d)
 	switch {
 	case compacted != 0:
-		return ws.compacted(w, compacted)
+		return ws.cancelCompacted(w, compacted)
 	case errors.Is(err, errLargeResponse):
 		ws.server.logRefusal("a revision has more events than fit in a watch response", slog.Int64("revision", d.Revision))
 		ws.events.Remove(d.Watcher)
@@ -79,7 +79,7 @@ func (ws *watchStream) sendInFragments(ctx context.Context, w *watch, d *watchca
 	limit, bare := ws.server.cfg.MaxRequestBytes+recvOverhead, m.sizeBare()
 	size := bare
 	client := guardedStream{ws.rpc, ws.stallGuard()}
-	compacted, err = ws.events.Each(ctx, d, ws.eventEncoder(w, func(ev []byte) error {
+	compacted, err = ws.events.ReadLarge(ctx, d, ws.eventEncoder(w, func(ev []byte) error {
 		n := pbencode.SizeField(len(ev))
 		if len(m.events) > 0 && size+n >= limit {
 			if err := client.SendMsg(&m); err != nil {
@@ -135,7 +135,7 @@ func (ws *watchStream) sendWhole(ctx context.Context, w *watch, d *watchcache.De
 	default:
 	}
 	size := head.sizeBare()
-	compacted, err = ws.events.Preview(ctx, d, ws.eventEncoder(w, func(ev []byte) error {
+	compacted, err = ws.events.PeekLarge(ctx, d, ws.eventEncoder(w, func(ev []byte) error {
 		if size += pbencode.SizeField(len(ev)); size > s.cfg.MaxWatchResponseBytes {
 			return errLargeResponse
 		}
@@ -158,7 +158,7 @@ func (ws *watchStream) sendWhole(ctx context.Context, w *watch, d *watchcache.De
 func (ws *watchStream) sendInParts(
 	ctx context.Context, w *watch, d *watchcache.Delivery, head *eventsMessage, size int,
 ) (compacted int64, err error) {
-	var out *transport.Long
+	var out *transport.LongMessage
 	client, part, left := ws.stallGuard(), head.appendBare(nil), size
 	send := func() (err error) {
 		if out == nil { // Begin the response late, in case a compaction makes the read fail.
@@ -173,7 +173,7 @@ func (ws *watchStream) sendInParts(
 		ws.server.codec.sent.Add(int64(len(part)))
 		return out.Send(mem.SliceBuffer(part))
 	}
-	compacted, err = ws.events.Each(ctx, d, ws.eventEncoder(w, func(ev []byte) error {
+	compacted, err = ws.events.ReadLarge(ctx, d, ws.eventEncoder(w, func(ev []byte) error {
 		n := pbencode.SizeField(len(ev))
 		if len(part)+n > left {
 			return errResponseChanged
@@ -209,7 +209,7 @@ func (ws *watchStream) sendAssembled(
 	m.add(head.sizeBare(), head.appendBare)
 	bare, held := m.size, ws.server.metrics.largeWatchBytes
 	defer func() { held.Sub(float64(m.size - bare)) }()
-	compacted, err = ws.events.Each(ctx, d, ws.eventEncoder(w, func(ev []byte) error {
+	compacted, err = ws.events.ReadLarge(ctx, d, ws.eventEncoder(w, func(ev []byte) error {
 		n := pbencode.SizeField(len(ev))
 		if m.size+n > ws.server.cfg.MaxWatchResponseBytes {
 			return errLargeResponse
@@ -243,7 +243,7 @@ func (ws *watchStream) sendAndWait(ctx context.Context, m *wholeResponse) error 
 		case <-m.taken:
 			left--
 			now := ws.server.clock.Now()
-			allowance = afterMessage(allowance, now.Sub(began))
+			allowance = nextStallBudget(allowance, now.Sub(began))
 			began = now
 			timer.Reset(allowance)
 		case <-timer.C():

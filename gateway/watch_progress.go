@@ -51,7 +51,7 @@ func (s *Server) isRootKey(key []byte) bool {
 // root key, the resource's watches are asked to report progress.
 func (s *Server) maybeWantProgress(r *pb.RangeRequest, revision int64) {
 	if len(r.RangeEnd) == 0 && !r.Serializable && r.Revision <= 0 && s.isRootKey(r.Key) {
-		s.store.WantProgress(r.Key, revision)
+		s.store.RequestProgress(r.Key, revision)
 		s.ProgressWanted(r.Key, revision)
 	}
 }
@@ -84,8 +84,8 @@ func (p *watchProgress) raiseWantedRev(revision int64) bool {
 	}
 }
 
-// maybeEnlist adds a new watch to resourceWatches, if it covers exactly one resource.
-func (ws *watchStream) maybeEnlist(w *watch, r *pb.WatchCreateRequest) {
+// maybeAddResourceWatch adds a new watch to resourceWatches, if it covers exactly one resource.
+func (ws *watchStream) maybeAddResourceWatch(w *watch, r *pb.WatchCreateRequest) {
 	root, isPath := bytes.CutSuffix(r.Key, []byte("/"))
 	if !isPath || !ws.server.isRootKey(root) || string(r.RangeEnd) != string(root)+"0" {
 		return

@@ -13,7 +13,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 )
 
-func (*fakeStore) WantProgress([]byte, int64) {}
+func (*fakeStore) RequestProgress([]byte, int64) {}
 
 func TestReadPushesProgress(t *testing.T) {
 	w := serveWatch(t, Config{Prefix: "/r", WatchProgressInterval: time.Hour}, watchcache.Config{})

@@ -38,7 +38,7 @@ type watchStream struct {
 	// The fields underlying and arrivals are set if the transport can signal that a request has arrived. When the
 	// client half-closes the stream, ws.underlying is reset to nil.
 	underlying *serverStream
-	arrivals   transport.Arrivals
+	arrivals   transport.AsyncReceiver
 	// These two channels are used only if the transport cannot signal that a request has arrived. A goroutine then
 	// receives the requests and sends them, or the error, to the channels.
 	requests chan *pb.WatchRequest
@@ -84,7 +84,7 @@ func (ws *watchStream) connect() {
 				ws.corker.UseCorks()
 				ws.events.OnFanOut(ws.corker.Cork)
 			}
-			if arrivals, ok := below.ServerStream.(transport.Arrivals); ok {
+			if arrivals, ok := below.ServerStream.(transport.AsyncReceiver); ok {
 				ws.underlying, ws.arrivals = below, arrivals
 				arrivals.OnArrival(ws.wake)
 				return
@@ -279,7 +279,7 @@ func (ws *watchStream) create(r *pb.WatchCreateRequest) error {
 		return ws.refuse(rpctypes.ErrorDesc(rpctypes.ErrGRPCCompacted))
 	}
 	// The stream's credentials are checked for each new watch. As in etcd, a running watch is not checked again.
-	if err := ws.server.permitted(ws.rpc.Context(), func(by Caller) error { return by.CheckRange(key, end) }); err != nil {
+	if err := ws.server.checkPermission(ws.rpc.Context(), func(by Caller) error { return by.CheckRange(key, end) }); err != nil {
 		return ws.refuse(err.Error())
 	}
 	switch {
@@ -315,7 +315,7 @@ func (ws *watchStream) create(r *pb.WatchCreateRequest) error {
 	if w.notify {
 		ws.progressWatches[w] = struct{}{}
 		ws.startTicker()
-		ws.maybeEnlist(w, r)
+		ws.maybeAddResourceWatch(w, r)
 	}
 	return ws.send(&pb.WatchResponse{Header: ws.server.header(revision), WatchId: w.id, Created: true})
 }
@@ -361,7 +361,7 @@ func (ws *watchStream) deliver(ctx context.Context, d *watchcache.Delivery) erro
 	}
 	w := d.Watcher.Owner().(*watch)
 	if d.Compacted != 0 {
-		return ws.compacted(w, d.Compacted)
+		return ws.cancelCompacted(w, d.Compacted)
 	}
 	if d.Large {
 		if ws.corker != nil {
@@ -374,8 +374,8 @@ func (ws *watchStream) deliver(ctx context.Context, d *watchcache.Delivery) erro
 	return ws.sendEvents(w, d)
 }
 
-// compacted ends w, because w needs a revision that has been compacted. It notifies the client.
-func (ws *watchStream) compacted(w *watch, revision int64) error {
+// cancelCompacted ends w, because w needs a revision that has been compacted. It notifies the client.
+func (ws *watchStream) cancelCompacted(w *watch, revision int64) error {
 	ws.end(w)
 	// As in etcd, the response has no CancelReason. Unlike in etcd, its header has a revision.
 	return ws.send(&pb.WatchResponse{

@@ -11,7 +11,7 @@ import (
 )
 
 func main() {
-	app.Quiet()
+	app.DiscardGRPCLogs()
 	ctx := app.StopOn(context.Background(), os.Interrupt, syscall.SIGTERM)
 	environ := os.Environ()
 	if strings.HasPrefix(filepath.Base(os.Args[0]), "kubectl-") {

@@ -18,10 +18,10 @@ const (
 	ReadOnly
 	Lists
 	Passwords
-	classes
+	numClasses
 )
 
-var classNames = [classes]string{"exempt", "leases", "mutating", "readonly", "lists", "passwords"}
+var classNames = [numClasses]string{"exempt", "leases", "mutating", "readonly", "lists", "passwords"}
 
 func (c Class) String() string { return classNames[c] }
 

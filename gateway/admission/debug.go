@@ -24,8 +24,8 @@ func (l *Limiter) Handler() http.Handler {
 	})
 }
 
-// all returns the resources, sorted by name.
-func (l *Limiter) all() []*resource {
+// allResources returns the resources, sorted by name.
+func (l *Limiter) allResources() []*resource {
 	known := *l.resources.Load()
 	list := slices.SortedFunc(maps.Values(known), func(a, b *resource) int { return cmp.Compare(a.name, b.name) })
 	return append(list, l.other)
@@ -39,7 +39,7 @@ func (l *Limiter) allGates() []*gate {
 			list = append(list, g)
 		}
 	}
-	for _, r := range l.all() {
+	for _, r := range l.allResources() {
 		if r.gate != nil {
 			list = append(list, r.gate)
 		}
@@ -75,7 +75,7 @@ func (l *Limiter) dump(to io.Writer) {
 		}
 	}
 	fmt.Fprint(w, "\nPriorityLevel\tResource\tExecuting\tSeats\tWaiting\tDispatched\tRejected\n")
-	for _, r := range l.all() {
+	for _, r := range l.allResources() {
 		for c := range r.counts {
 			n := &r.counts[c]
 			if refused := n.rejectedAll(); n.dispatched.Load()+n.waiting.Load()+refused > 0 {
@@ -85,7 +85,7 @@ func (l *Limiter) dump(to io.Writer) {
 		}
 	}
 	fmt.Fprint(w, "\nResource\tKeys\tBytesOfOne\tKeysInPart\tBytesOfOneInPart\n")
-	for _, r := range l.all() {
+	for _, r := range l.allResources() {
 		if r.whole.keys.Load()+r.part.keys.Load() > 0 {
 			fmt.Fprintf(w, "%s\t%d\t%d\t%d\t%d\n", r.name,
 				r.whole.keys.Load(), r.whole.bytes.Load(), r.part.keys.Load(), r.part.bytes.Load())

@@ -40,7 +40,7 @@
 // # Processors
 //
 // Seats bound memory and the disk's queue, but not CPU time: Go's scheduler does not distinguish classes. So
-// long lists are limited to half of the processors, with a minimum of one ([Visit.Compute]), and they yield
+// long lists are limited to half of the processors, with a minimum of one ([Visit.AcquireProcessor]), and they yield
 // periodically. On machines with few processors, cmd/pebbledash/app doubles GOMAXPROCS, so that the kernel's
 // scheduler helps to share the CPU.
 //

@@ -16,8 +16,8 @@ const (
 	// queueLength bounds the requests in one queue. So one flow may have up to handSize*queueLength waiting
 	// requests.
 	queueLength = 128
-	// firstGuess is the initial estimate of a request's duration.
-	firstGuess = time.Millisecond
+	// initialDurationEstimate is the starting value of fairQueues.guess.
+	initialDurationEstimate = time.Millisecond
 )
 
 var dealer = func() *shufflesharding.Dealer {
@@ -34,7 +34,7 @@ type waiter struct {
 	queue      *queue // nil after the request has left its queue
 	seats      int64
 	ticket     *Ticket
-	turn       turn
+	turn       queueCharge
 	// seq numbers the requests in order of arrival. It breaks ties between queues.
 	seq uint64
 }
@@ -74,8 +74,8 @@ type fairQueues struct {
 	arrivals uint64
 }
 
-// turn records what a queue was charged for a request.
-type turn struct {
+// queueCharge records what a queue was charged for a request.
+type queueCharge struct {
 	queue   *queue // nil for a request that did not wait
 	charged time.Duration
 	began   time.Time
@@ -129,7 +129,7 @@ func (f *fairQueues) dispatch(w *waiter, at time.Time) {
 	q := w.queue
 	f.now = max(f.now, q.start)
 	f.remove(w)
-	w.turn = turn{queue: q, charged: time.Duration(w.seats) * f.guess, began: at}
+	w.turn = queueCharge{queue: q, charged: time.Duration(w.seats) * f.guess, began: at}
 	q.executing++
 	q.seats += w.seats
 	f.charge(q, w.turn.charged)
@@ -163,7 +163,7 @@ func (f *fairQueues) remove(w *waiter) {
 }
 
 // settle replaces the estimated charge of a finished request with its actual cost.
-func (f *fairQueues) settle(t turn, seats int64, now time.Time) {
+func (f *fairQueues) settle(t queueCharge, seats int64, now time.Time) {
 	const weight = 16 // f.guess is a moving average, in which each new request counts for 1/weight.
 	took := now.Sub(t.began)
 	t.queue.executing--

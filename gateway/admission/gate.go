@@ -48,7 +48,7 @@ func seatsIn(state uint64) int64   { return int64(state & (oneWaiting - 1)) }
 
 // newGate returns a gate with limit seats. REQUIRES: limit > 0.
 func newGate(name string, limit int, clock clock.Clock) *gate {
-	return &gate{name: name, limit: int64(limit), clock: clock, fair: fairQueues{guess: firstGuess}}
+	return &gate{name: name, limit: int64(limit), clock: clock, fair: fairQueues{guess: initialDurationEstimate}}
 }
 
 // tryEnter takes seats without waiting. It returns false if too few are free or another request is waiting.
@@ -65,7 +65,7 @@ func (g *gate) tryEnter(seats int64) bool {
 }
 
 // leave frees the seats of a finished request, and passes them on to waiting requests.
-func (g *gate) leave(seats int64, t turn, h *Handoff) {
+func (g *gate) leave(seats int64, t queueCharge, h *Handoff) {
 	waiting := waitingIn(g.state.Add(^uint64(seats-1))) != 0
 	if !waiting && t.queue == nil {
 		return

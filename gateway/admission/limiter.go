@@ -67,12 +67,12 @@ const (
 	bytesFull
 	timeout
 	cancelled
-	reasons
+	numReasons
 	admitted
 )
 
 // reasonNames are the values of the metric label "reason", modeled on kube-apiserver's.
-var reasonNames = [reasons]string{"queue-full", "bytes-full", "time-out", "cancelled"}
+var reasonNames = [numReasons]string{"queue-full", "bytes-full", "time-out", "cancelled"}
 
 // A Limiter decides when requests may run. All methods may be called concurrently.
 type Limiter struct {
@@ -84,7 +84,7 @@ type Limiter struct {
 	healthKey  string
 	leaseRoots []string
 	// gates holds the gate of each class, or nil for a class without a limit.
-	gates    [classes]*gate
+	gates    [numClasses]*gate
 	maxWidth int
 
 	// cpuSem is a semaphore. It holds one token for each long list that is using a processor.
@@ -95,7 +95,7 @@ type Limiter struct {
 
 	resources atomic.Pointer[map[string]*resource]
 	other     *resource
-	waits     [classes]prometheus.Observer
+	waits     [numClasses]prometheus.Observer
 
 	// mu serializes updates of Limiter.resources. No other lock is taken while mu is held.
 	mu sync.Mutex

@@ -41,7 +41,7 @@ func newLimiter(t *testing.T, cfg Config) *Limiter {
 				require.Zero(t, g.fair.all[i].seats, g.name)
 			}
 		}
-		for _, r := range l.all() {
+		for _, r := range l.allResources() {
 			for c := range r.counts {
 				require.Zero(t, r.counts[c].executing.Load(), r.name)
 				require.Zero(t, r.counts[c].seats.Load(), r.name)
@@ -58,7 +58,7 @@ func pass(d time.Duration) { <-clock.Real{}.After(d) }
 // serve admits and runs a request, as the gateway does.
 func serve(ctx context.Context, l *Limiter, req any, run func()) error {
 	v := l.Arrive("", req)
-	if !v.Inside() {
+	if !v.Admitted() {
 		wait := v.Wait
 		if rand.IntN(2) == 0 {
 			wait = v.waitAsync
@@ -236,7 +236,7 @@ func TestLimitsHold(t *testing.T) {
 			put("/registry/events/a"), get("/registry/minions/a"), put("/registry/pods/a"),
 			put(leaseKey), get("/registry/pods/a"), all("/registry/small/"),
 		}
-		l.resourceOf([]byte("/registry/small/")).whole.learn(1, 1, 1)
+		l.resourceOf([]byte("/registry/small/")).whole.record(1, 1, 1)
 		var all sync.WaitGroup
 		for i := range 6 {
 			for range 100 {
@@ -344,7 +344,7 @@ func fill(t *testing.T, l *Limiter) (release func()) {
 	for _, req := range []any{put("/registry/pods/a"), get("/registry/pods/a"), all("/registry/pods/"), put(leaseKey)} {
 		for {
 			v := l.Arrive("", req)
-			if !v.Inside() {
+			if !v.Admitted() {
 				break
 			}
 			visits = append(visits, v)
@@ -414,7 +414,7 @@ func TestExempt(t *testing.T) {
 		&pb.MemberListRequest{}, &pb.LeaseRevokeRequest{},
 	} {
 		v := l.Arrive("", req)
-		require.True(t, v.Inside(), "%T", req)
+		require.True(t, v.Admitted(), "%T", req)
 		v.Leave()
 	}
 }
@@ -424,17 +424,17 @@ func TestLeasesHaveSeatsOfTheirOwn(t *testing.T) {
 	l := newLimiter(t, Config{MaxInflight: 20, MaxMutatingInflight: 10})
 	var visits []Visit
 	for _, req := range []any{put("/registry/events/a"), get("/registry/pods/a"), all("/registry/pods/")} {
-		for v := l.Arrive("", req); v.Inside(); v = l.Arrive("", req) {
+		for v := l.Arrive("", req); v.Admitted(); v = l.Arrive("", req) {
 			visits = append(visits, v)
 		}
 	}
 	for range 2 {
 		v := l.Arrive("", txn(leaseKey, putOp(leaseKey)))
-		require.True(t, v.Inside())
+		require.True(t, v.Admitted())
 		visits = append(visits, v)
 	}
 	v := l.Arrive("", txn(leaseKey, putOp(leaseKey)))
-	require.False(t, v.Inside())
+	require.False(t, v.Admitted())
 	for i := range visits {
 		visits[i].Leave()
 	}
@@ -445,8 +445,8 @@ func TestNoOvertaking(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := newLimiter(t, Config{MaxInflight: 80})
 		require.Equal(t, 10, l.maxWidth)
-		l.resourceOf([]byte("/registry/pods/")).whole.learn(1000, 1000, 1<<30) // Make this list take the most seats possible.
-		l.resourceOf([]byte("/registry/nodes/")).whole.learn(1, 1, 1)
+		l.resourceOf([]byte("/registry/pods/")).whole.record(1000, 1000, 1<<30) // Make this list take the most seats possible.
+		l.resourceOf([]byte("/registry/nodes/")).whole.record(1, 1, 1)
 		wide, narrow := all("/registry/pods/"), all("/registry/nodes/")
 		var inside []Visit
 		for range 3 {
@@ -456,7 +456,7 @@ func TestNoOvertaking(t *testing.T) {
 			inside = append(inside, l.Arrive("", narrow))
 		}
 		for i := range inside {
-			require.True(t, inside[i].Inside())
+			require.True(t, inside[i].Admitted())
 		}
 		var mu sync.Mutex // guards order
 		var order []string
@@ -489,8 +489,8 @@ func TestNoOvertaking(t *testing.T) {
 func TestGivingUp(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := newLimiter(t, Config{MaxInflight: 80})
-		l.resourceOf([]byte("/registry/pods/")).whole.learn(1000, 1000, 1<<30)
-		l.resourceOf([]byte("/registry/nodes/")).whole.learn(1, 1, 1)
+		l.resourceOf([]byte("/registry/pods/")).whole.record(1000, 1000, 1<<30)
+		l.resourceOf([]byte("/registry/nodes/")).whole.record(1, 1, 1)
 		var inside []Visit
 		for range 35 { // Take 35 of the 40 seats that lists may use.
 			inside = append(inside, l.Arrive("", all("/registry/nodes/")))
@@ -575,7 +575,7 @@ func TestWidth(t *testing.T) {
 	require.Equal(t, 50, l.maxWidth)
 	width := func(r *pb.RangeRequest) int {
 		v := l.Arrive("", r)
-		require.True(t, v.Inside())
+		require.True(t, v.Admitted())
 		defer v.Leave()
 		return v.width()
 	}
@@ -588,7 +588,7 @@ func TestWidth(t *testing.T) {
 	require.Equal(t, 2, width(page))
 
 	v := l.Arrive("", pods)
-	v.Learn(10_000, 10_000, 10_000<<10)
+	v.RecordListSize(10_000, 10_000, 10_000<<10)
 	v.Leave()
 	require.Equal(t, 1+10_000<<10/seatBytes, width(pods)) // The list is now estimated at ten megabytes.
 	require.Equal(t, 2, width(page))
@@ -597,12 +597,12 @@ func TestWidth(t *testing.T) {
 	require.Equal(t, unknownSeats, width(part)) // A part of a resource has its own estimate.
 
 	v = l.Arrive("", pods)
-	v.Learn(1_000_000, 10_000, 10_000<<10)
+	v.RecordListSize(1_000_000, 10_000, 10_000<<10)
 	v.Leave()
 	require.Equal(t, 50, width(pods)) // 50 seats is the maximum for a list.
 	for range 60 {
 		v = l.Arrive("", pods)
-		v.Learn(1, 1, 100)
+		v.RecordListSize(1, 1, 100)
 		v.Leave()
 	}
 	require.Equal(t, 1, width(pods))
@@ -640,7 +640,7 @@ func TestMetricsAndDump(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := newLimiter(t, Config{MaxInflight: 8, MaxMutatingInflight: 8, Resources: limits, Registerer: reg, MaxWait: time.Minute})
 		v := l.Arrive("", put("/registry/events/a"))
-		require.True(t, v.Inside())
+		require.True(t, v.Admitted())
 		var waiting sync.WaitGroup
 		waiting.Go(func() {
 			require.NoError(t, serve(from(t.Context(), "192.0.2.9"), l, put("/registry/events/b"), func() {}))

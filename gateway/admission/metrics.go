@@ -48,7 +48,7 @@ func (l *Limiter) register(reg prometheus.Registerer) {
 		Help:    "Time that requests waited in a queue before they could run. Requests that were admitted immediately are not counted.",
 		Buckets: []float64{.0002, .001, .005, .02, .05, .1, .2, .5, 1, 2, 5, 10, 15, 30},
 	}, byClass)
-	for c := Leases; c < classes; c++ {
+	for c := Leases; c < numClasses; c++ {
 		l.waits[c] = waits.WithLabelValues(c.String())
 	}
 	reg.MustRegister(collector{l})
@@ -73,7 +73,7 @@ func (c collector) Collect(to chan<- prometheus.Metric) {
 		to <- prometheus.MustNewConstMetric(d, prometheus.CounterValue, float64(n), labels...) //nolint:promlinter // The linter cannot follow a parameter.
 	}
 	kinds := map[string]int64{"mutating": 0, "readOnly": 0}
-	for _, r := range c.all() {
+	for _, r := range c.allResources() {
 		for class := range r.counts {
 			n, labels := &r.counts[class], []string{Class(class).String(), r.name}
 			if n.dispatched.Load() == 0 && n.waiting.Load() == 0 && n.rejectedAll() == 0 {

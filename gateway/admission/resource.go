@@ -26,7 +26,7 @@ type resource struct {
 	// part predicts the size of a list that covers only part of the resource.
 	part estimate
 
-	counts [classes]counts
+	counts [numClasses]counts
 	// requestsAtSweep is the resource's total request count at the last Sweep. Limiter.mu guards it.
 	requestsAtSweep int64
 }
@@ -35,7 +35,7 @@ type resource struct {
 type counts struct {
 	executing, seats, waiting atomic.Int64
 	dispatched                atomic.Int64
-	rejected                  [reasons]atomic.Int64
+	rejected                  [numReasons]atomic.Int64
 }
 
 // resourceOf returns the resource of a key. It allocates only for a new resource.

@@ -15,7 +15,7 @@ func TestSweep(t *testing.T) {
 	l := newLimiter(t, Config{Resources: limits})
 	request := func(resource string) {
 		v := l.Arrive("", put("/registry/"+resource+"/a"))
-		require.True(t, v.Inside())
+		require.True(t, v.Admitted())
 		v.Leave()
 	}
 	running := l.Arrive("", put("/registry/secrets/a"))

@@ -117,7 +117,7 @@ func (t *Ticket) Cancel(timedOut bool) bool {
 	if timedOut {
 		why = timeout
 	}
-	v.waited(t.began, why)
+	v.recordWait(t.began, why)
 	// If the gate has already given the request its seats, dequeue returns false. In that case the ticket is in a
 	// Handoff, and Ticket.onSeated will release the seats.
 	if g := v.gates[v.entered]; g.dequeue(&t.waiter, why, &h) {
@@ -141,7 +141,7 @@ func (t *Ticket) advanceLocked(h *Handoff) {
 		t.err = rpctypes.ErrGRPCRequestTooManyRequests
 	}
 	t.over = true
-	v.waited(t.began, why)
+	v.recordWait(t.began, why)
 	if t.done != nil {
 		t.done <- struct{}{}
 	} else {

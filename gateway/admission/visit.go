@@ -14,15 +14,15 @@ type Visit struct {
 	// gates lists the gates that the request must pass, in order. The request holds seats at gates[:entered].
 	gates   [2]*gate
 	seats   [2]int64
-	turns   [2]turn
+	turns   [2]queueCharge
 	count   uint8
 	entered uint8
 	class   Class
-	// inside is set while the request counts as executing.
-	inside bool
+	// admitted is set while the request counts as executing.
+	admitted bool
 }
 
-// Arrive classifies a request, and admits it if that is possible without waiting. Visit.Inside reports whether
+// Arrive classifies a request, and admits it if that is possible without waiting. Visit.Admitted reports whether
 // the request was admitted. If it was, the caller must later call Leave. If not, the caller must call Wait or
 // Ticket.
 func (l *Limiter) Arrive(method string, req any) Visit {
@@ -36,24 +36,24 @@ func (l *Limiter) Arrive(method string, req any) Visit {
 	}
 	if c.class != Exempt {
 		width := l.widthOf(&c, v.resource)
-		v.pass(v.resource.gate, width)
-		v.pass(l.gates[c.class], width)
+		v.addGate(v.resource.gate, width)
+		v.addGate(l.gates[c.class], width)
 	}
 	v.tryGates()
 	return v
 }
 
-func (v *Visit) pass(g *gate, width int) {
+func (v *Visit) addGate(g *gate, width int) {
 	if g != nil {
 		v.gates[v.count], v.seats[v.count] = g, min(int64(width), g.limit)
 		v.count++
 	}
 }
 
-// Inside reports whether the request is admitted.
-func (v *Visit) Inside() bool { return v.inside }
+// Admitted reports whether the request has passed all gates and counts as executing.
+func (v *Visit) Admitted() bool { return v.admitted }
 
-// IsList reports whether the request is a list. If so, the caller should pass the size of the answer to Learn.
+// IsList reports whether the request is a list. If so, the caller should pass the size of the answer to RecordListSize.
 func (v *Visit) IsList() bool { return v.list != nil }
 
 // width returns the number of seats that the request takes.
@@ -72,7 +72,7 @@ func (v *Visit) tryGates() bool {
 			return false
 		}
 	}
-	v.inside = true
+	v.admitted = true
 	n := &v.resource.counts[v.class]
 	n.executing.Add(1)
 	n.seats.Add(int64(v.width()))
@@ -90,8 +90,8 @@ func (v *Visit) Leave() {
 // LeaveTo is like Leave, but does not notify the requests that get the freed seats. It adds them to h, and the caller
 // must call h.Notify.
 func (v *Visit) LeaveTo(h *Handoff) {
-	if v.inside {
-		v.inside = false
+	if v.admitted {
+		v.admitted = false
 		n := &v.resource.counts[v.class]
 		n.executing.Add(-1)
 		n.seats.Add(-int64(v.width()))
@@ -102,14 +102,15 @@ func (v *Visit) LeaveTo(h *Handoff) {
 	}
 }
 
-// Long reports whether the request is a list that takes more than one seat.
-func (v *Visit) Long() bool { return v.list != nil && v.count > 0 && v.seats[v.count-1] > 1 }
+// IsLongList reports whether the request is a list that takes more than one seat.
+func (v *Visit) IsLongList() bool { return v.list != nil && v.count > 0 && v.seats[v.count-1] > 1 }
 
-// Compute waits until a long list may use a processor. On success, the caller must call Rest before sending data to the
-// client. Long lists share half of the processors, which leaves the other half for urgent requests.
+// AcquireProcessor waits until a long list may use a processor. On success, the caller must call ReleaseProcessor
+// before sending data to the client. Long lists share half of the processors, which leaves the other half for urgent
+// requests.
 //
-// REQUIRES: v.Long().
-func (v *Visit) Compute(ctx context.Context) error {
+// REQUIRES: v.IsLongList().
+func (v *Visit) AcquireProcessor(ctx context.Context) error {
 	select {
 	case v.limiter.cpuSem <- struct{}{}:
 		return nil
@@ -118,19 +119,19 @@ func (v *Visit) Compute(ctx context.Context) error {
 	}
 }
 
-// Rest gives back the processor that Compute has taken.
-func (v *Visit) Rest() { <-v.limiter.cpuSem }
+// ReleaseProcessor gives back the processor that AcquireProcessor has taken.
+func (v *Visit) ReleaseProcessor() { <-v.limiter.cpuSem }
 
-// Learn records the size of a list, for estimating later lists. The range had the given number of keys. The answer
-// carried sentKeys key-value pairs, with a total size of sentBytes.
-func (v *Visit) Learn(keys, sentKeys, sentBytes int64) {
+// RecordListSize records the size of a list, for estimating later lists. The range had the given number of keys. The
+// answer carried sentKeys key-value pairs, with a total size of sentBytes.
+func (v *Visit) RecordListSize(keys, sentKeys, sentBytes int64) {
 	if v.list != nil {
-		v.list.learn(keys, sentKeys, sentBytes)
+		v.list.record(keys, sentKeys, sentBytes)
 	}
 }
 
-// waited records the outcome of a wait.
-func (v *Visit) waited(began time.Time, why reason) {
+// recordWait adds the outcome of a wait to the metrics.
+func (v *Visit) recordWait(began time.Time, why reason) {
 	n := &v.resource.counts[v.class]
 	n.waiting.Add(-1)
 	if waits := v.limiter.waits[v.class]; waits != nil {

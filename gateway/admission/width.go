@@ -28,25 +28,25 @@ type estimate struct {
 	bytes atomic.Int64
 }
 
-// learn updates the estimate from one list. See Visit.Learn for the arguments.
-func (e *estimate) learn(keys, sent, sentBytes int64) {
-	settle(&e.keys, max(keys, 1))
+// record updates the estimate from one list. See Visit.RecordListSize for the arguments.
+func (e *estimate) record(keys, sent, sentBytes int64) {
+	updateEstimate(&e.keys, max(keys, 1))
 	if sent > 0 {
-		settle(&e.bytes, max(sentBytes/sent, 1))
+		updateEstimate(&e.bytes, max(sentBytes/sent, 1))
 	}
 }
 
-// settle moves an estimate towards an observed value. Concurrent updates may be lost.
-func settle(value *atomic.Int64, observed int64) {
+// updateEstimate moves an estimate towards an observed value. Concurrent updates may be lost.
+func updateEstimate(value *atomic.Int64, observed int64) {
 	if old := value.Load(); observed < old {
 		observed = old - max((old-observed)/4, 1)
 	}
 	value.Store(observed)
 }
 
-// Expected estimates the size of a list's answer, in bytes of keys and values. It returns 0 if there is no recent list
-// to estimate from.
-func (v *Visit) Expected(r *pb.RangeRequest) int {
+// EstimatedBytes estimates the size of a list's answer, in bytes of keys and values. It returns 0 if there is no recent
+// list to estimate from.
+func (v *Visit) EstimatedBytes(r *pb.RangeRequest) int {
 	if v.list == nil || v.list.keys.Load() == 0 {
 		return 0
 	}

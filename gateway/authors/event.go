@@ -89,11 +89,11 @@ func (e *event) requests(prefix route.Prefix) []*auditlog.Request {
 	if verb == "" || e.Stage != "ResponseComplete" || e.ResponseStatus.Code/100 != 2 || e.isDryRun(query) {
 		return nil
 	}
-	folder, ok := e.folder(prefix, path)
+	folder, ok := e.collectionPrefix(prefix, path)
 	if !ok {
 		return nil
 	}
-	r := e.caller()
+	r := e.baseRequest()
 	r.Verb, r.Manager = verb, cmp.Or(clip(query.Get("fieldManager"), maxManagerBytes), managerOfAgent(e.UserAgent))
 	name := e.ObjectRef.Name
 	switch {
@@ -196,8 +196,8 @@ func (e *event) isDryRun(query url.Values) bool {
 	return query.Has("dryRun") && len(e.ResponseObject) > 0
 }
 
-// folder returns the key prefix of the request's collection.
-func (e *event) folder(prefix route.Prefix, urlPath string) (string, bool) {
+// collectionPrefix returns the key prefix of the request's collection.
+func (e *event) collectionPrefix(prefix route.Prefix, urlPath string) (string, bool) {
 	ref := e.ObjectRef
 	if e.isBinding() {
 		ref.Resource = "pods"
@@ -216,8 +216,8 @@ func (e *event) folder(prefix route.Prefix, urlPath string) (string, bool) {
 	return folder, len(folder) <= maxKeyBytes
 }
 
-// caller returns a request with the event's user and times.
-func (e *event) caller() *auditlog.Request {
+// baseRequest returns a request with the event's user and times.
+func (e *event) baseRequest() *auditlog.Request {
 	r := &auditlog.Request{
 		Subresource: clip(e.ObjectRef.Subresource, maxTextBytes), HadBodies: len(e.ResponseObject) > 0,
 		Start: e.RequestReceivedTimestamp.UnixMilli(), End: e.StageTimestamp.UnixMilli(),

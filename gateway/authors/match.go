@@ -62,11 +62,11 @@ func (f Finder) Authors(before, after *historypb.Version) []*historypb.Author {
 	}
 	switch {
 	case len(proven) > 0:
-		return byUser(proven)
+		return mergeByUser(proven)
 	case err != nil && (c.Deleted || c.isMarked || c.cur == nil || c.isCreation() && c.hasGeneratedName()):
 		return nil
 	}
-	return byUser(fitting)
+	return mergeByUser(fitting)
 }
 
 // verdict is the degree of certainty that a request made a change.
@@ -104,7 +104,7 @@ func newChange(before, after *historypb.Version) *change {
 	}
 	if c.cur != nil && (c.prev != nil || c.isCreation()) {
 		c.managers = objects.Managers(c.prev, c.cur)
-		c.isMarked = c.prev != nil && objects.IsMarked(c.prev, c.cur)
+		c.isMarked = c.prev != nil && objects.MarksForDeletion(c.prev, c.cur)
 	}
 	return c
 }
@@ -114,7 +114,7 @@ func decode(v *historypb.Version) *unstructured.Unstructured {
 		return nil
 	}
 	obj, err := objects.Decode(v.Value)
-	if err != nil && !errors.Is(err, objects.ErrPartly) {
+	if err != nil && !errors.Is(err, objects.ErrMetadataOnly) {
 		return nil
 	}
 	return obj
@@ -124,8 +124,10 @@ func (c *change) isCreation() bool { return !c.Deleted && c.Version.Version == 1
 
 func (c *change) hasGeneratedName() bool { return c.cur == nil || c.cur.GetGenerateName() != "" }
 
-// wasMarked reports whether the object was being deleted before the change.
-func (c *change) wasMarked() bool { return c.prev != nil && c.prev.GetDeletionTimestamp() != nil }
+// wasMarkedForDeletion reports whether the object was being deleted before the change.
+func (c *change) wasMarkedForDeletion() bool {
+	return c.prev != nil && c.prev.GetDeletionTimestamp() != nil
+}
 
 func (c *change) match(r *auditlog.Request) verdict {
 	if obj := cmp.Or(c.cur, c.prev); obj != nil && !selects(r, obj) {
@@ -139,7 +141,7 @@ func (c *change) match(r *auditlog.Request) verdict {
 	case r.Verb == auditlog.Update:
 		return c.matchUpdate(r)
 	case r.Verb == auditlog.Delete:
-		return c.matchMark(r)
+		return c.matchDeletionMark(r)
 	}
 	return noMatch
 }
@@ -153,9 +155,9 @@ func selects(r *auditlog.Request, obj *unstructured.Unstructured) bool {
 	return err != nil || selector.Matches(labels.Set(obj.GetLabels()))
 }
 
-// byRevision compares the revision in r's response with the change's revision. A response without a revision is
+// matchRevision compares the revision in r's response with the change's revision. A response without a revision is
 // inconclusive.
-func (c *change) byRevision(r *auditlog.Request) verdict {
+func (c *change) matchRevision(r *auditlog.Request) verdict {
 	switch {
 	case r.Revision == 0:
 		return maybeMatch
@@ -172,7 +174,7 @@ func (c *change) matchCreation(r *auditlog.Request) verdict {
 	if r.Verb != auditlog.Create || isUnnamed && (!c.hasGeneratedName() || !c.allowsManager(r)) {
 		return noMatch
 	}
-	return c.byRevision(r)
+	return c.matchRevision(r)
 }
 
 func (c *change) matchUpdate(r *auditlog.Request) verdict {
@@ -184,9 +186,9 @@ func (c *change) matchUpdate(r *auditlog.Request) verdict {
 	case !c.managedFieldsConfirm(r):
 		// A patch that changes nothing also returns the current version, so a matching revision does not prove
 		// authorship.
-		return min(c.byRevision(r), maybeMatch)
+		return min(c.matchRevision(r), maybeMatch)
 	}
-	return c.byRevision(r)
+	return c.matchRevision(r)
 }
 
 // managedFieldsConfirm reports whether the object's managedFields attribute the change to r's field manager. It
@@ -223,12 +225,12 @@ func (c *change) allowsSubresource(r *auditlog.Request) bool {
 	return true
 }
 
-// matchMark matches a delete request against a change that did not remove the object. Such a change typically marks the
-// object for deletion.
-func (c *change) matchMark(r *auditlog.Request) verdict {
+// matchDeletionMark matches a delete request against a change that did not remove the object. Such a change typically
+// marks the object for deletion.
+func (c *change) matchDeletionMark(r *auditlog.Request) verdict {
 	switch {
 	case c.cur == nil || c.prev == nil && c.cur.GetDeletionTimestamp() != nil:
-		return min(c.byRevision(r), maybeMatch) // It is unknown whether the change marked the object for deletion.
+		return min(c.matchRevision(r), maybeMatch) // It is unknown whether the change marked the object for deletion.
 	case !c.isMarked:
 		// An eviction adds a condition to the pod's status before deleting the pod. So a change that affects
 		// only the status may come from this request.
@@ -246,13 +248,13 @@ func (c *change) matchMark(r *auditlog.Request) verdict {
 	case c.isListedBy(r):
 		return namedMatch
 	}
-	return c.byRevision(r)
+	return c.matchRevision(r)
 }
 
 // isListedBy reports whether r is a deletecollection request whose response lists the changed object. It
 // returns false if the object was already marked for deletion before the change.
 func (c *change) isListedBy(r *auditlog.Request) bool {
-	return r.Revision == 0 && r.UID != "" && c.prev != nil && !c.wasMarked()
+	return r.Revision == 0 && r.UID != "" && c.prev != nil && !c.wasMarkedForDeletion()
 }
 
 func (c *change) matchRemoval(r *auditlog.Request) verdict {
@@ -274,14 +276,14 @@ func (c *change) matchRemoval(r *auditlog.Request) verdict {
 		}
 		return maybeMatch
 	case auditlog.Update:
-		if r.Revision == 0 && c.wasMarked() && hadFinalizers {
+		if r.Revision == 0 && c.wasMarkedForDeletion() && hadFinalizers {
 			return maybeMatch
 		}
 	case auditlog.Delete:
 		switch {
 		case r.Revision != 0:
-			return c.byRevision(r)
-		case c.wasMarked() && hadFinalizers:
+			return c.matchRevision(r)
+		case c.wasMarkedForDeletion() && hadFinalizers:
 			return noMatch
 		case c.isListedBy(r):
 			return namedMatch
@@ -303,8 +305,8 @@ func authorOf(r *auditlog.Request, exact bool) *historypb.Author {
 	}
 }
 
-// byUser merges authors that have the same user and impersonator. It clears the fields in which they differ.
-func byUser(authors []*historypb.Author) (merged []*historypb.Author) {
+// mergeByUser merges authors that have the same user and impersonator. It clears the fields in which they differ.
+func mergeByUser(authors []*historypb.Author) (merged []*historypb.Author) {
 	common := func(a, b string) string {
 		if a != b {
 			return ""

@@ -26,8 +26,8 @@ func markProto(m backup.Mark) *backuppb.Mark {
 	return &backuppb.Mark{Revision: m.Revision, Sum: m.Sum, Lineage: m.Lineage}
 }
 
-// call starts the Changes RPC. It returns the stream, and the first message received from it.
-func call(ctx context.Context, client backuppb.BackupClient, r *backuppb.ChangesRequest) (backuppb.Backup_ChangesClient, *backuppb.ChangesResponse, error) {
+// startChanges starts the Changes RPC. It returns the stream, and the first message received from it.
+func startChanges(ctx context.Context, client backuppb.BackupClient, r *backuppb.ChangesRequest) (backuppb.Backup_ChangesClient, *backuppb.ChangesResponse, error) {
 	stream, err := client.Changes(ctx, r)
 	if err != nil {
 		return nil, nil, err
@@ -43,7 +43,7 @@ func call(ctx context.Context, client backuppb.BackupClient, r *backuppb.Changes
 func checkMark(ctx context.Context, client backuppb.BackupClient, m backup.Mark) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	_, _, err := call(ctx, client, &backuppb.ChangesRequest{After: markProto(m), CheckOnly: true})
+	_, _, err := startChanges(ctx, client, &backuppb.ChangesRequest{After: markProto(m), CheckOnly: true})
 	if errors.Is(err, io.EOF) {
 		return nil
 	}
@@ -71,7 +71,7 @@ func openChanges(ctx context.Context, client backuppb.BackupClient, after backup
 			cancel()
 		}
 	}()
-	stream, first, err := call(ctx, client, &backuppb.ChangesRequest{After: markProto(after), AllowGap: allowGap})
+	stream, first, err := startChanges(ctx, client, &backuppb.ChangesRequest{After: markProto(after), AllowGap: allowGap})
 	if err != nil {
 		return nil, err
 	}

@@ -22,7 +22,7 @@ func ExampleRun() {
 	defer os.RemoveAll(dir)
 
 	ctx := context.Background()
-	repository, err := backup.OpenOrMake(ctx, backup.Config{Dir: dir})
+	repository, err := backup.OpenOrCreate(ctx, backup.Config{Dir: dir})
 	if err != nil {
 		panic(err)
 	}

@@ -81,8 +81,8 @@ func NewFollower(cfg FollowConfig) *Follower {
 	return f
 }
 
-// Following reports whether the repository has caught up with the cluster at least once since f started.
-func (f *Follower) Following() bool {
+// HasCaughtUp reports whether the repository has caught up with the cluster at least once since f started.
+func (f *Follower) HasCaughtUp() bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	return f.caughtUp
@@ -95,7 +95,7 @@ func (f *Follower) Run(ctx context.Context) error {
 	var due time.Duration
 	for pause := f.cfg.Interval; ; pause = min(2*pause, maxBackoff) {
 		var err error
-		if repository, err = backup.OpenOrMake(ctx, f.cfg.Repository); err == nil {
+		if repository, err = backup.OpenOrCreate(ctx, f.cfg.Repository); err == nil {
 			due, err = f.resume(ctx, repository)
 		}
 		if err == nil {
@@ -104,7 +104,7 @@ func (f *Follower) Run(ctx context.Context) error {
 		if _, ok := errors.AsType[backup.MismatchError](err); ok {
 			return err
 		}
-		if f.failed(ctx, taskBackup, err); !f.sleep(ctx, pause, nil) {
+		if f.reportFailure(ctx, taskBackup, err); !f.sleep(ctx, pause, nil) {
 			return nil
 		}
 	}
@@ -117,7 +117,7 @@ func (f *Follower) Run(ctx context.Context) error {
 		if err == nil {
 			due, pause = f.cfg.IncrementalEvery-f.cfg.Clock.Since(began), f.cfg.Interval
 		} else {
-			f.failed(ctx, taskBackup, err)
+			f.reportFailure(ctx, taskBackup, err)
 			due, pause = pause, min(2*pause, maxBackoff)
 		}
 		// Skip pruning after a failed backup, so that the next attempt can reuse the files that are already stored.
@@ -183,7 +183,7 @@ func (f *Follower) backUp(ctx context.Context, began time.Time) (err error) {
 		return err
 	}
 	// Open the repository again, because an operator may have emptied it.
-	r, err := backup.OpenOrMake(ctx, f.cfg.Repository)
+	r, err := backup.OpenOrCreate(ctx, f.cfg.Repository)
 	if err != nil {
 		return err
 	}
@@ -212,7 +212,7 @@ func (f *Follower) backUp(ctx context.Context, began time.Time) (err error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.restorable, f.backedUpAt = f.next != nil, began
-	f.coverLocked(began)
+	f.markCaughtUpLocked(began)
 	f.extendLocked(m.Point())
 	return nil
 }
@@ -239,7 +239,7 @@ func (f *Follower) extendLocked(p backup.Point) {
 	}
 }
 
-func (f *Follower) coverLocked(t time.Time) {
+func (f *Follower) markCaughtUpLocked(t time.Time) {
 	if f.caughtUp = true; t.After(f.coveredAt) {
 		f.coveredAt = t
 	}
@@ -255,13 +255,13 @@ func (f *Follower) prune(ctx context.Context, r *backup.Repository) {
 		f.metrics.failures.WithLabelValues(taskPrune).Inc()
 		f.cfg.Logger.Info("cannot prune the repository now; will try again after the next backup", "error", err)
 	case err != nil:
-		f.failed(ctx, taskPrune, err)
+		f.reportFailure(ctx, taskPrune, err)
 	case p.Files > 0 || len(p.Removed) > 0:
 		f.cfg.Logger.Info("pruned the repository", "backups", len(p.Removed), "files", p.Files, "bytes", p.Bytes)
 	}
 }
 
-func (f *Follower) failed(ctx context.Context, task string, err error) {
+func (f *Follower) reportFailure(ctx context.Context, task string, err error) {
 	if ctx.Err() == nil {
 		f.metrics.failures.WithLabelValues(task).Inc()
 		f.cfg.Logger.Warn("a task failed; will try again", "task", task, "error", err)

@@ -76,7 +76,7 @@ func (s *segmenter) step(ctx context.Context) {
 	began := s.cfg.Clock.Now()
 	to, err := s.add(ctx, from, end)
 	if err != nil && !isDiverged(err) && !isCompacted(err) {
-		s.failure(ctx, err)
+		s.reportFailureThrottled(ctx, err)
 		return
 	}
 	if !s.loggedAt.IsZero() && err == nil {
@@ -91,7 +91,7 @@ func (s *segmenter) step(ctx context.Context) {
 	case err == nil:
 		s.extendLocked(backup.Point{Revision: s.last.To.Revision, Time: s.last.Time})
 		if s.next = (&position{from.line, to}); s.restorable {
-			s.coverLocked(began)
+			s.markCaughtUpLocked(began)
 			s.metrics.revision.Set(float64(to.Revision))
 		}
 	default:
@@ -110,10 +110,10 @@ func (s *segmenter) step(ctx context.Context) {
 	}
 }
 
-func (s *segmenter) failure(ctx context.Context, err error) {
+func (s *segmenter) reportFailureThrottled(ctx context.Context, err error) {
 	if s.loggedAt.IsZero() || s.cfg.Clock.Since(s.loggedAt) >= logInterval {
 		s.loggedAt = s.cfg.Clock.Now()
-		s.failed(ctx, taskSegment, err)
+		s.reportFailure(ctx, taskSegment, err)
 	} else {
 		s.metrics.failures.WithLabelValues(taskSegment).Inc()
 	}
@@ -143,7 +143,7 @@ func (s *segmenter) add(ctx context.Context, from *position, previous backup.Poi
 	}
 	defer changes.close()
 	// Make the new segment sort after the previous backup or segment.
-	head := changes.head.Following(previous)
+	head := changes.head.OrderedAfter(previous)
 	// Store an empty change set only once per idleInterval. A change set is empty if the mark and the tables' checksum
 	// are unchanged. Leases need no separate check: a change to a lease also changes the mark.
 	if head.To == head.After && head.To == s.last.To && head.TablesSum == s.last.TablesSum && s.cfg.Clock.Since(s.storedAt) < idleInterval {

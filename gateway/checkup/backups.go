@@ -49,14 +49,14 @@ func (c *Cluster) backups(now time.Time) []Finding {
 	}
 	age := now.Sub(knownSince)
 	due, f := defaultMaxAge, Finding{
-		Level: Warn, What: "No member has served a backup or a snapshot for " + Span(age) + ".",
+		Level: Warn, What: "No member has served a backup or a snapshot for " + FormatDuration(age) + ".",
 		Advice: "Check your backup job, or set one up with \"pebbledash backup\".",
 	}
 	if isFollowLast {
-		due, f.What, f.Advice = followPause, "The continuous backup has fetched nothing for "+Span(age)+".", `Check that "pebbledash backup follow" runs, and read its log.`
+		due, f.What, f.Advice = followPause, "The continuous backup has fetched nothing for "+FormatDuration(age)+".", `Check that "pebbledash backup follow" runs, and read its log.`
 	} else if interval := regularInterval(times); interval > 0 {
 		due = 2*interval + sampleInterval
-		f.What += " Before that, there was one every " + Span(interval) + "."
+		f.What += " Before that, there was one every " + FormatDuration(interval) + "."
 	}
 	if age <= due {
 		return nil

@@ -59,7 +59,7 @@ func (f *fake) Checks() []member.Check {
 }
 
 func (f *fake) AskReport(ctx context.Context, id uint64) ([]byte, error) {
-	return f.all[id-1].Encoded(ctx), f.all[id-1].askErr
+	return f.all[id-1].ReportJSON(ctx), f.all[id-1].askErr
 }
 
 func newCluster() *cluster {
@@ -222,11 +222,11 @@ func TestHangingDisk(t *testing.T) {
 		<-release
 		return 0, 0, nil
 	}
-	require.Empty(t, f.Encoded(ctx))
+	require.Empty(t, f.ReportJSON(ctx))
 	require.Len(t, f.reporting, 1)
-	require.Empty(t, f.Encoded(ctx))
+	require.Empty(t, f.ReportJSON(ctx))
 	close(release)
-	require.NotEmpty(t, f.Encoded(t.Context()))
+	require.NotEmpty(t, f.ReportJSON(t.Context()))
 }
 
 func TestDiskLog(t *testing.T) {
@@ -251,7 +251,7 @@ func TestDiskLog(t *testing.T) {
 	} {
 		out.Reset()
 		now = now.Add(step.after)
-		d.note(t.Context(), now, step.leftMiB<<20, 10_000<<20)
+		d.maybeWarn(t.Context(), now, step.leftMiB<<20, 10_000<<20)
 		_, line, _ := strings.Cut(out.String(), "level=")
 		level, _, _ := strings.Cut(line, " ")
 		require.Equal(t, step.want, level, "step %d", i)

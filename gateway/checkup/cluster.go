@@ -91,7 +91,7 @@ func (m *Monitor) collect(ctx context.Context) *Cluster {
 		if info.ID == self {
 			asking.Go(func() { one.Report = m.report(ctx) })
 		} else {
-			asking.Go(func() { m.ask(ctx, one) })
+			asking.Go(func() { m.fetchReport(ctx, one) })
 		}
 	}
 	asking.Wait()
@@ -109,17 +109,17 @@ func (m *Monitor) collect(ctx context.Context) *Cluster {
 		if one.ID == self {
 			one.Behind = max(0, newest-closed)
 		}
-		one.judge()
+		one.addFindings()
 		c.add(one)
 	}
 	slices.SortStableFunc(c.Findings, func(a, b Finding) int { return cmp.Compare(a.Level, b.Level) }) // "bad" < "warn"
 	return c
 }
 
-// ask fetches another member's report into other.Report. On failure it records the reason, if known.
-func (m *Monitor) ask(ctx context.Context, other *Member) {
+// fetchReport fetches another member's report into other.Report. On failure it records the reason, if known.
+func (m *Monitor) fetchReport(ctx context.Context, other *Member) {
 	if !m.cfg.Source.IsConnected(other.ID) {
-		other.absent("not connected", "The member is down, or cannot be reached from this one.",
+		other.markAbsent("not connected", "The member is down, or cannot be reached from this one.",
 			"The cluster works only while a majority of its members is available. Start the member, or check the network. "+
 				"If its data is lost, remove it and add it again.")
 		return
@@ -130,10 +130,10 @@ func (m *Monitor) ask(ctx context.Context, other *Member) {
 	var r Report
 	switch {
 	case errors.Is(err, member.ErrNoReports):
-		other.absent("older version", "The member runs an older version, which does not report its disk, certificates and clock.",
+		other.markAbsent("older version", "The member runs an older version, which does not report its disk, certificates and clock.",
 			"Upgrade it. Until then, use its own /readyz and metrics.")
 	case err != nil || json.Unmarshal(reply, &r) != nil:
-		// Member.judge adds a finding for the missing report.
+		// Member.addFindings adds a finding for the missing report.
 	default:
 		other.Report, other.Behind = &r, max(0, closed-r.Revision)
 		// If the clocks agreed, r.Time would lie between the request and the reply. The offset is how far r.Time lies
@@ -142,15 +142,15 @@ func (m *Monitor) ask(ctx context.Context, other *Member) {
 	}
 }
 
-func (m *Member) absent(absence, what, advice string) {
+func (m *Member) markAbsent(absence, what, advice string) {
 	m.Absence, m.Findings = absence, []Finding{{Level: Warn, What: what, Advice: advice}}
 }
 
-// judge adds the findings that follow from a member's report, or from its absence.
-func (m *Member) judge() {
+// addFindings adds the findings that follow from a member's report, or from its absence.
+func (m *Member) addFindings() {
 	if m.Report == nil {
 		if m.Absence == "" {
-			m.absent("no answer", "The member is running, but has not reported its status.",
+			m.markAbsent("no answer", "The member is running, but has not reported its status.",
 				"It may be starting or overloaded, or its disk may be unresponsive. Check its log and its /readyz endpoint.")
 		}
 		return
@@ -169,7 +169,7 @@ func (m *Member) judge() {
 		}
 		m.Findings = append(m.Findings, Finding{
 			Level: Warn, Topic: TopicClock, What: fmt.Sprintf("The member's clock is %s %s the clock of the member "+
-				"that ran this check.", Span(m.Offset.Abs().Round(time.Second)), direction),
+				"that ran this check.", FormatDuration(m.Offset.Abs().Round(time.Second)), direction),
 			Advice: "Times in the history and in the logs will be wrong. Synchronize the clocks of all machines with NTP.",
 		})
 	}

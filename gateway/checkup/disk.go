@@ -58,7 +58,7 @@ type diskLog struct {
 	at    time.Time
 }
 
-func (d *diskLog) note(ctx context.Context, now time.Time, left, total uint64) {
+func (d *diskLog) maybeWarn(ctx context.Context, now time.Time, left, total uint64) {
 	level := diskLevel(left, total)
 	if level == Good {
 		// Clear the warning only if the level would still be Good with 10% less free space. This keeps the warning

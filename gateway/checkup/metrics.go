@@ -182,8 +182,8 @@ func p99(newer, older map[float64]float64, minOutliers float64) (bound float64) 
 	return bound
 }
 
-// judge adds the findings from the metrics to a report. ago(d) returns the sample taken d earlier.
-func (s *sample) judge(r *Report, ago func(time.Duration) *sample) {
+// addFindings adds the findings from the metrics to a report. ago(d) returns the sample taken d earlier.
+func (s *sample) addFindings(r *Report, ago func(time.Duration) *sample) {
 	r.Sync = time.Duration(p99(s.syncs, ago(shortWindow).syncs, 0) * float64(time.Second))
 	if p99(s.syncs, ago(shortWindow).syncs, fewOutliers) > slowSync {
 		r.Findings = append(r.Findings, Finding{
@@ -216,7 +216,7 @@ func (s *sample) judge(r *Report, ago func(time.Duration) *sample) {
 		}
 		left := end.Sub(s.at)
 		f := Finding{
-			Level: Bad, Topic: TopicCertificate, What: fmt.Sprintf("The certificate for %s expires in %s.", c.side, Span(left)),
+			Level: Bad, Topic: TopicCertificate, What: fmt.Sprintf("The certificate for %s expires in %s.", c.side, FormatDuration(left)),
 			Advice: fmt.Sprintf("Once it expires, %s cannot connect. Replace the certificate file that %s points to. "+
 				"The member reloads it without a restart.", c.side, c.flag),
 		}

@@ -92,7 +92,7 @@ func (m *Monitor) Run(ctx context.Context) {
 	for sampled := m.started; ; {
 		now := m.cfg.Clock.Now()
 		if left, total, err := m.cfg.Space(); err == nil { // The "disk" health check reports any error.
-			disk.note(ctx, now, left, total)
+			disk.maybeWarn(ctx, now, left, total)
 		}
 		if now.Sub(sampled) >= sampleInterval {
 			sampled = now
@@ -121,7 +121,7 @@ func (m *Monitor) measure(r *Report) {
 		}
 		return m.samples[0]
 	}
-	s.judge(r, ago)
+	s.addFindings(r, ago)
 	if s.backups > m.latest.backups {
 		m.backups = append(m.backups[max(0, len(m.backups)+1-maxBackups):], s.at)
 	}
@@ -134,8 +134,8 @@ func (m *Monitor) measure(r *Report) {
 	}
 }
 
-// Encoded returns this member's Report as JSON, for use as member.Config.Report.
-func (m *Monitor) Encoded(ctx context.Context) []byte {
+// ReportJSON returns this member's Report as JSON, for use as member.Config.Report.
+func (m *Monitor) ReportJSON(ctx context.Context) []byte {
 	r := m.report(ctx)
 	if r == nil {
 		return nil
@@ -157,7 +157,7 @@ func (m *Monitor) report(ctx context.Context) *Report {
 	done := make(chan *Report, 1)
 	go func() {
 		defer func() { <-m.reporting }()
-		done <- m.examine(ctx)
+		done <- m.buildReport(ctx)
 	}()
 	select {
 	case r := <-done:
@@ -167,7 +167,7 @@ func (m *Monitor) report(ctx context.Context) *Report {
 	}
 }
 
-func (m *Monitor) examine(ctx context.Context) *Report {
+func (m *Monitor) buildReport(ctx context.Context) *Report {
 	r := &Report{Version: m.cfg.Version, Started: m.started}
 	r.DiskLeft, r.DiskTotal, _ = m.cfg.Space() // The "disk" health check reports any error.
 	r.Findings = diskFindings(r.DiskLeft, r.DiskTotal)

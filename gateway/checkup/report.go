@@ -59,8 +59,8 @@ type Report struct {
 	Findings []Finding `json:"findings,omitempty"`
 }
 
-// Span formats a duration in words, rounded down.
-func Span(d time.Duration) string {
+// FormatDuration formats a duration in words, rounded down.
+func FormatDuration(d time.Duration) string {
 	const day = 24 * time.Hour
 	switch {
 	case d >= 2*day:

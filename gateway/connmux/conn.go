@@ -15,7 +15,7 @@ import (
 type conn struct {
 	net.Conn // The TLS connection that wraps conn.raw, or conn.raw itself.
 	raw      net.Conn
-	guest    *entrance.Guest
+	slot     *entrance.Slot
 	// tls and tlsOptional are copied from the listener.
 	tls         *tls.Config
 	tlsOptional bool
@@ -63,7 +63,7 @@ func (c *conn) SetDeadline(t time.Time) error {
 		return nil // The HTTP server now controls the deadlines.
 	}
 	if t.IsZero() {
-		c.guest.Settle()
+		c.slot.MarkEstablished()
 	}
 	return c.Conn.SetDeadline(t)
 }
@@ -92,7 +92,7 @@ func (c *conn) CloseWrite() error {
 }
 
 func (c *conn) Close() error {
-	c.guest.Leave()
+	c.slot.Release()
 	return c.Conn.Close()
 }
 

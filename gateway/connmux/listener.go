@@ -10,8 +10,8 @@ func (m *Mux) Listener(l net.Listener) net.Listener {
 	return &listener{Listener: l, mux: m, tls: m.tls}
 }
 
-// EitherListener is like Listener, for a port that accepts both TLS and plain text. TLS connections use config.
-func (m *Mux) EitherListener(l net.Listener, config *tls.Config) net.Listener {
+// OptionalTLSListener is like Listener, for a port that accepts both TLS and plain text. TLS connections use config.
+func (m *Mux) OptionalTLSListener(l net.Listener, config *tls.Config) net.Listener {
 	return &listener{Listener: l, mux: m, tls: ServerTLS(config), tlsOptional: true}
 }
 
@@ -33,8 +33,8 @@ func (l *listener) Accept() (net.Conn, error) {
 		if err != nil {
 			return nil, err
 		}
-		if guest, ok := l.mux.entrance.Enter(c); ok {
-			return &conn{Conn: c, raw: c, guest: guest, tlsOptional: l.tlsOptional, tls: l.tls}, nil
+		if slot, ok := l.mux.limiter.Admit(c); ok {
+			return &conn{Conn: c, raw: c, slot: slot, tlsOptional: l.tlsOptional, tls: l.tls}, nil
 		}
 		_ = c.Close()
 	}

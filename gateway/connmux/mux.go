@@ -59,10 +59,10 @@ type Mux struct {
 	// its *conn.
 	http2Conns sync.Map
 
-	// entrance limits the number of connections. It also tracks the pending connections: those that neither the
+	// limiter limits the number of connections. It also tracks the pending connections: those that neither the
 	// gRPC server nor the HTTP server has taken over yet. Close closes them, because they would delay gRPC's
 	// shutdown.
-	entrance *entrance.Entrance
+	limiter *entrance.Limiter
 }
 
 var _ credentials.TransportCredentials = (*Mux)(nil)
@@ -75,7 +75,7 @@ func New(cfg Config) *Mux {
 		onlyGRPC: cfg.OnlyGRPC,
 		log:      cfg.Logger,
 		clock:    cfg.Clock,
-		entrance: entrance.New(entrance.Config{
+		limiter: entrance.New(entrance.Config{
 			MaxOpen: cfg.MaxConnections, MaxPending: cfg.MaxPending, Clock: cfg.Clock, Logger: cfg.Logger,
 		}),
 	}
@@ -88,11 +88,11 @@ func New(cfg Config) *Mux {
 // Close closes the pending connections and the HTTP listener. It must be called only once.
 func (m *Mux) Close() {
 	close(m.stopping)
-	m.entrance.Close()
+	m.limiter.Close()
 }
 
-// Connections returns the Entrance that counts the Mux's connections.
-func (m *Mux) Connections() *entrance.Entrance { return m.entrance }
+// Connections returns the Limiter that counts the Mux's connections.
+func (m *Mux) Connections() *entrance.Limiter { return m.limiter }
 
 // ServerHandshake prepares a connection for gRPC, or passes it to the HTTP server. gRPC has already set a deadline on
 // the connection.
@@ -149,7 +149,7 @@ func (m *Mux) ServerHandshake(accepted net.Conn) (net.Conn, credentials.AuthInfo
 // abandon its handshake.
 func (m *Mux) passToHTTP(c *conn, wrapped net.Conn) error {
 	c.passedToHTTP = true
-	c.guest.Settle()
+	c.slot.MarkEstablished()
 	_ = c.Conn.SetDeadline(time.Time{}) // This fails only on a closed connection, which the HTTP server will notice.
 	select {
 	case m.http <- wrapped:
@@ -166,7 +166,7 @@ func (m *Mux) ConnState(c net.Conn, state http.ConnState) {
 		return
 	}
 	if mixed, ok := m.http2Conns.LoadAndDelete(c); ok {
-		mixed.(*conn).guest.Leave()
+		mixed.(*conn).slot.Release()
 	}
 }
 

@@ -82,13 +82,13 @@ func (p *changesPage) arguments() (args []string) {
 // root returns kube-apiserver's --etcd-prefix with a trailing slash.
 func (c *console) root() string { return strings.TrimSuffix(string(c.Prefix), "/") + "/" }
 
-// changed builds the page that lists the changes between two moments.
-func (c *console) changed(r *http.Request) (string, any, error) {
+// changesBetween builds the page that lists the changes between two moments.
+func (c *console) changesBetween(r *http.Request) (string, any, error) {
 	q := r.URL.Query()
 	p := &changesPage{Of: strings.TrimSpace(q.Get("of")), From: cmp.Or(q.Get("from"), "5m"), To: q.Get("to"), Status: q.Get("status") == "yes"}
 	err := c.fillChanges(r, p)
 	if err != nil {
-		err = p.take(err)
+		err = p.capture(err)
 	}
 	return "What changed", p, err
 }
@@ -99,7 +99,7 @@ func (c *console) fillChanges(r *http.Request, p *changesPage) (err error) {
 	}
 	ask := c.request(p.scope)
 	var errs [2]error
-	ask.From, errs[0] = c.beginOf(p.From)
+	ask.From, errs[0] = c.parseStart(p.From)
 	ask.To, errs[1] = c.momentOf(p.To)
 	if err := errors.Join(errs[:]...); err != nil {
 		return err
@@ -136,7 +136,7 @@ func (c *console) fillChanges(r *http.Request, p *changesPage) (err error) {
 		return err
 	}
 	if p.Of != "" && p.scope.Namespace == "" && len(all.all) == 0 {
-		if ok, err := c.existed(r, p.scope, ask.From); !ok && err == nil {
+		if ok, err := c.hasVersions(r, p.scope, ask.From); !ok && err == nil {
 			return status.Errorf(codes.NotFound, "object or key %q did not exist at the selected time or at any time since", p.Of)
 		}
 	}
@@ -147,7 +147,7 @@ func (c *console) fillChanges(r *http.Request, p *changesPage) (err error) {
 	// Use revisions rather than times, so that the commands mean the same whenever and wherever they are run.
 	bounds := []string{"--from=" + strconv.FormatInt(p.Head.From, 10), "--to=" + strconv.FormatInt(p.Head.To, 10)}
 	p.Command = command("changes", slices.Concat(args, bounds)...)
-	p.BringBack = command("apply", append(args, at(p.Head.From))...)
+	p.BringBack = command("apply", append(args, atFlag(p.Head.From))...)
 	return nil
 }
 
@@ -278,18 +278,18 @@ func (c *console) addRows(ctx context.Context, p *changesPage, all *pairs) error
 		if err := c.loadPrevious(&one); err != nil {
 			return err
 		}
-		past := historyclient.Past{Plain: c.note}
+		past := historyclient.Describer{Plain: c.summarizeValue}
 		if one.before != nil {
-			past.Tell(one.before)
+			past.Describe(one.before)
 		}
 		if one.after.Time == 0 {
 			var err error
-			if one.after.Time, err = c.madeAt(ctx, one.after.Revision); err != nil {
+			if one.after.Time, err = c.revisionTime(ctx, one.after.Revision); err != nil {
 				return err
 			}
 		}
 		past.Authors = c.Authors
-		record := past.Tell(one.after)
+		record := past.Describe(one.after)
 		if !p.Status && record.OnlyStatus() {
 			p.Left++
 			continue

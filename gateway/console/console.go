@@ -48,8 +48,8 @@ type Source interface {
 	Read(ctx context.Context, op evaluate.Op, serializable bool, checked member.TableVersion) (evaluate.Result, error)
 	Changes(ctx context.Context, key, end []byte, from, to int64, fn func(*mvccpb.Event) error) error
 	Previous(key []byte, rev int64) (*mvccpb.KeyValue, error)
-	MadeAt(ctx context.Context, rev int64) (time.Time, error)
-	Replaced(ctx context.Context, fn func(begin time.Time, resource string, bytes int64)) (ok bool, err error)
+	RevisionTime(ctx context.Context, rev int64) (time.Time, error)
+	EachReplacedSize(ctx context.Context, fn func(begin time.Time, resource string, bytes int64)) (ok bool, err error)
 }
 
 // Config configures the console. All fields are required unless noted.
@@ -97,7 +97,7 @@ func New(cfg Config) (http.Handler, error) {
 			c.pages[r.page] = t
 			handler = c.page(r.page, r.fill)
 		case r.data != nil:
-			handler = c.data(r.data)
+			handler = c.jsonHandler(r.data)
 		default:
 			handler = http.HandlerFunc(func(w http.ResponseWriter, req *http.Request) { http.ServeFileFS(w, req, files, "pages/"+r.path) })
 		}
@@ -127,13 +127,13 @@ type routeSpec struct {
 
 var routes = []routeSpec{
 	{path: "", page: "overview", fill: (*console).overview},
-	{path: "store", page: "store", fill: (*console).fillers},
+	{path: "store", page: "store", fill: (*console).storeUsage},
 	{path: "find", page: "find", fill: (*console).find},
 	{path: "keys", page: "keys", fill: (*console).keys},
 	{path: "object", page: "object", fill: (*console).object},
 	{path: "versions", page: "versions", fill: (*console).versions},
 	{path: "diff", page: "diff", fill: (*console).diff},
-	{path: "changed", page: "changed", fill: (*console).changed},
+	{path: "changed", page: "changed", fill: (*console).changesBetween},
 	{path: "live", page: "live", fill: (*console).live},
 	{path: "live/changes", data: (*console).changes},
 	{path: "state", data: (*console).state},
@@ -216,8 +216,8 @@ var errForbidden = errors.New("you may not read these keys")
 var (
 	// errNotFound means that a key does not exist.
 	errNotFound = errors.New("there is no such key")
-	// errNotThen means that a key did not exist at the chosen moment.
-	errNotThen = errors.New("the key did not exist at that time")
+	// errNotFoundAtMoment means that a key did not exist at the chosen moment.
+	errNotFoundAtMoment = errors.New("the key did not exist at that time")
 	// errNoResource means that a resource has no objects, or that the caller may not read them.
 	errNoResource = errors.New("no such resource is stored, or you may not read it")
 )
@@ -238,7 +238,7 @@ func codeOf(err error) int {
 	switch {
 	case errors.Is(err, errForbidden):
 		return http.StatusForbidden
-	case errors.Is(err, errNotFound), errors.Is(err, errNotThen), errors.Is(err, errNoResource):
+	case errors.Is(err, errNotFound), errors.Is(err, errNotFoundAtMoment), errors.Is(err, errNoResource):
 		return http.StatusNotFound
 	case errors.As(err, &bad):
 		return http.StatusBadRequest
@@ -285,9 +285,9 @@ type problem struct {
 	code    int
 }
 
-// take handles an error that the user can correct: it stores the error in p and returns nil. It returns any other error
-// unchanged.
-func (p *problem) take(err error) error {
+// capture handles an error that the user can correct: it stores the error in p and returns nil. It returns any other
+// error unchanged.
+func (p *problem) capture(err error) error {
 	if code := codeOf(err); code == http.StatusBadRequest || code == http.StatusNotFound {
 		p.Problem, p.code = failureOf(err).Text, code
 		return nil

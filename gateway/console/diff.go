@@ -60,7 +60,7 @@ func (c *console) diff(r *http.Request) (string, any, error) {
 	key := []byte(q.Get("key"))
 	ask := &member.VersionsRequest{Key: key}
 	var errs [2]error
-	ask.From, errs[0] = c.beginOf(q.Get("from"))
+	ask.From, errs[0] = c.parseStart(q.Get("from"))
 	ask.To, errs[1] = c.momentOf(q.Get("to"))
 	if err := errors.Join(errs[:]...); err != nil {
 		return "", nil, err
@@ -82,12 +82,12 @@ func (c *console) diff(r *http.Request) (string, any, error) {
 		return "", nil, err
 	}
 	if p.After == nil {
-		return "", nil, notFound{errNotThen, p.Key}
+		return "", nil, notFound{errNotFoundAtMoment, p.Key}
 	}
 	p.compare(c.linesOf(&p))
 	if v := p.Before; v != nil {
 		if _, err := objects.Decode(v.Value); err == nil {
-			p.BringBack = commandFor(p.Key, "apply", at(v.Revision))
+			p.BringBack = commandFor(p.Key, "apply", atFlag(v.Revision))
 		}
 	}
 	return "What changed in " + c.short(p.Key), p, nil
@@ -141,7 +141,7 @@ func (c *console) contentOf(p *diffPage, v *historypb.Version) (obj *unstructure
 		p.Note = "These versions cannot be compared: " + err.Error() + "."
 		return nil, "", false
 	}
-	text, _ = plain(v.Value)
+	text, _ = textOrHexDump(v.Value)
 	return nil, text, isSecret
 }
 
@@ -163,9 +163,9 @@ func (p *diffPage) compare(a, b []string) {
 	if len(a)+len(b)-2*from > maxDiffLines {
 		// There are too many lines to compare. Show everything between the common prefix and suffix as changed.
 		around := behind - rest
-		p.same(a, b, from, from, first-from)
-		p.differ(a[first:len(a)-around], b[first:len(b)-around], first, first)
-		p.same(a, b, len(a)-around, len(b)-around, around)
+		p.addCommon(a, b, from, from, first-from)
+		p.addDiffering(a[first:len(a)-around], b[first:len(b)-around], first, first)
+		p.addCommon(a, b, len(a)-around, len(b)-around, around)
 		return
 	}
 	for i, group := range difflib.NewMatcher(a[from:], b[from:]).GetGroupedOpCodes(diffContext) {
@@ -174,16 +174,16 @@ func (p *diffPage) compare(a, b []string) {
 		}
 		for _, op := range group {
 			if op.Tag == 'e' {
-				p.same(a, b, from+op.I1, from+op.J1, op.I2-op.I1)
+				p.addCommon(a, b, from+op.I1, from+op.J1, op.I2-op.I1)
 				continue
 			}
-			p.differ(a[from+op.I1:from+op.I2], b[from+op.J1:from+op.J2], from+op.I1, from+op.J1)
+			p.addDiffering(a[from+op.I1:from+op.I2], b[from+op.J1:from+op.J2], from+op.I1, from+op.J1)
 		}
 	}
 }
 
-// same adds n common lines, which begin at a[i] and b[j].
-func (p *diffPage) same(a, b []string, i, j, n int) {
+// addCommon adds n common lines, which begin at a[i] and b[j].
+func (p *diffPage) addCommon(a, b []string, i, j, n int) {
 	for k := range n {
 		p.Lines = append(p.Lines, line{
 			Kind: same, BeforeClass: same, AfterClass: same, Before: strings.TrimSuffix(a[i+k], "\n"), BeforeLine: i + k + 1,
@@ -192,9 +192,9 @@ func (p *diffPage) same(a, b []string, i, j, n int) {
 	}
 }
 
-// differ appends the removed lines a and the added lines b to the page, either side by side or one block after
+// addDiffering appends the removed lines a and the added lines b to the page, either side by side or one block after
 // the other.
-func (p *diffPage) differ(a, b []string, i, j int) {
+func (p *diffPage) addDiffering(a, b []string, i, j int) {
 	if !p.Columns {
 		for n, text := range a {
 			p.Lines = append(p.Lines, line{Kind: removed, Before: strings.TrimSuffix(text, "\n"), BeforeLine: i + n + 1})

@@ -37,14 +37,14 @@ func (c *console) find(r *http.Request) (string, any, error) {
 	p := &findPage{Query: fields, Text: form.Get("q")}
 	q, err := search.Parse(fields.String() + " " + p.Text)
 	if err != nil {
-		return "Find", p, p.take(badRequest{err})
+		return "Find", p, p.capture(badRequest{err})
 	}
 	p.Query, p.Text = q, search.Query{Name: q.Name, Words: q.Words}.String()
 	p.Found, err = c.Find(r.Context(), callerOf(r), &searchpb.FindRequest{
 		Query: q.String(), Limit: pageLength, After: []byte(form.Get("after")), Serializable: true,
 	})
 	if err != nil {
-		return "Find", p, p.take(err)
+		return "Find", p, p.capture(err)
 	}
 	if all := p.Found.Objects; p.Found.More {
 		p.Next = Path + "find?" + url.Values{"q": {q.String()}, "after": {string(all[len(all)-1].Key)}}.Encode()

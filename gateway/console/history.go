@@ -50,8 +50,8 @@ func (c *console) isSecretKey(key []byte) bool {
 	return string(path) == "secrets"
 }
 
-// note summarizes a value that is not an object. It never quotes a value that may be a Secret.
-func (c *console) note(key, value []byte) string {
+// summarizeValue summarizes a value that is not an object. It never quotes a value that may be a Secret.
+func (c *console) summarizeValue(key, value []byte) string {
 	if c.isSecretKey(key) {
 		return "no object"
 	}
@@ -61,7 +61,7 @@ func (c *console) note(key, value []byte) string {
 // shorten truncates a value to one short line.
 func shorten(value []byte) string {
 	const most = 60
-	text, cut := plain(value[:min(len(value), most)])
+	text, cut := textOrHexDump(value[:min(len(value), most)])
 	text, _, more := strings.Cut(text, "\n")
 	if more || cut || len(value) > most {
 		text += "…"
@@ -105,22 +105,22 @@ func (c *console) versions(r *http.Request) (string, any, error) {
 	if err != nil {
 		return "", nil, err
 	}
-	before := historyclient.Past{Plain: c.note, Authors: c.Authors}
+	before := historyclient.Describer{Plain: c.summarizeValue, Authors: c.Authors}
 	for i, v := range last {
-		if t := c.rowOf(before.Tell(v)); i > 0 || !isCut {
+		if t := c.rowOf(before.Describe(v)); i > 0 || !isCut {
 			p.Versions = append(p.Versions, t)
 		}
 	}
 	if isCut {
 		p.Older = last[0].Revision
 	}
-	place(p.Versions)
+	placeOnTimeline(p.Versions)
 	slices.Reverse(p.Versions)
 	return "History of " + c.short(p.Key), p, nil
 }
 
-// place sets each row's X position on the timeline.
-func place(all []versionRow) {
+// placeOnTimeline sets each row's X position on the timeline.
+func placeOnTimeline(all []versionRow) {
 	if len(all) == 0 {
 		return
 	}
@@ -133,7 +133,7 @@ func place(all []versionRow) {
 	}
 }
 
-func at(revision int64) string { return "--at=" + strconv.FormatInt(revision, 10) }
+func atFlag(revision int64) string { return "--at=" + strconv.FormatInt(revision, 10) }
 
 // plainWord matches the words that need no quotes in a shell.
 var plainWord = regexp.MustCompile(`^[A-Za-z0-9/._:=-]+$`)
@@ -146,7 +146,7 @@ func shell(text string, args ...string) string {
 	for _, arg := range args {
 		switch {
 		case plainWord.MatchString(arg):
-		case terminal.Line(arg) == arg:
+		case terminal.EscapeLine(arg) == arg:
 			arg = "'" + strings.ReplaceAll(arg, "'", `'\''`) + "'"
 		case strings.Contains(arg, "\x00") || strings.HasSuffix(arg, "\n"):
 			return ""
@@ -183,8 +183,8 @@ func commandFor(key, name string, args ...string) string {
 }
 
 // versionAt returns the version of a key at a moment, or nil if the key did not exist then.
-func (c *console) versionAt(r *http.Request, key []byte, t *then) (found *historypb.Version, err error) {
-	err = c.History(r.Context(), callerOf(r), &member.VersionsRequest{Key: key, From: t.moment, To: t.moment, Few: true}, t.begin,
+func (c *console) versionAt(r *http.Request, key []byte, t *pageMoment) (found *historypb.Version, err error) {
+	err = c.History(r.Context(), callerOf(r), &member.VersionsRequest{Key: key, From: t.moment, To: t.moment, Few: true}, t.pin,
 		func(v *historypb.Version) error { found = v; return nil })
 	return found, err
 }

@@ -40,7 +40,7 @@ type keysPage struct {
 	Entries []entry
 	More    string // the name after which the next page begins
 	After   string
-	Then    then
+	Then    pageMoment
 	// Filters holds the initial values of the page's search form: the resource kind and the namespace that
 	// appear in Prefix.
 	Filters search.Query
@@ -69,7 +69,7 @@ func (c *console) keys(r *http.Request) (string, any, error) {
 		p.Prefix = c.root()
 	}
 	var err error
-	if p.Then, err = c.then(r, "keys", field{"prefix", p.Prefix}); err != nil {
+	if p.Then, err = c.parsePageMoment(r, "keys", field{"prefix", p.Prefix}); err != nil {
 		return "", nil, err
 	}
 	start, end := []byte(p.Prefix), endOf(p.Prefix)
@@ -89,9 +89,9 @@ func (c *console) keys(r *http.Request) (string, any, error) {
 	}
 	l := lister{prefix: p.Prefix, nextKey: at, end: end}
 	if p.Then.isNow() {
-		err = c.listNow(r.Context(), &l)
+		err = c.listCurrent(r.Context(), &l)
 	} else {
-		err = c.listThen(r, &p.Then, &l)
+		err = c.listAt(r, &p.Then, &l)
 	}
 	if err != nil {
 		return "", nil, err
@@ -99,7 +99,7 @@ func (c *console) keys(r *http.Request) (string, any, error) {
 	p.Entries, p.More = l.all, l.more
 	for i := range p.Entries {
 		e := &p.Entries[i]
-		if err := c.date(r.Context(), e); err != nil {
+		if err := c.fillTimes(r.Context(), e); err != nil {
 			return "", nil, err
 		}
 		p.HasKeys = p.HasKeys || !e.IsFolder
@@ -107,7 +107,7 @@ func (c *console) keys(r *http.Request) (string, any, error) {
 		p.Total.Bytes += e.Bytes
 		p.Total.IsPartly = p.Total.IsPartly || e.IsPartly
 	}
-	if at := search.PlaceOf(c.Prefix, []byte(p.Prefix)); at.Path != nil {
+	if at := search.ObjectRefOf(c.Prefix, []byte(p.Prefix)); at.Path != nil {
 		p.Filters = search.Query{Kinds: search.ResourceName(c.Prefix, string(at.Path)), Namespace: string(at.Namespace)}
 	}
 	return "Keys", p, nil
@@ -116,20 +116,20 @@ func (c *console) keys(r *http.Request) (string, any, error) {
 // describe fills in an entry's size, revisions and creation time from a version of its key.
 func (e *entry) describe(value []byte, create, mod int64) {
 	e.Count, e.Bytes, e.create, e.mod = 1, int64(len(value)), create, mod
-	plain, _ := objects.Plain(value) // If this fails, console.date uses the time of the create revision instead.
+	plain, _ := objects.Decompress(value) // If this fails, console.fillTimes uses the create revision's time instead.
 	if metadata, _ := objects.MetadataOf(plain); !metadata.Created.IsZero() {
 		e.Created = metadata.Created.UnixMilli()
 	}
 }
 
-// date sets e.Changed to the time of the entry's mod revision. If e.Created is not set yet, date sets it to the
-// time of the create revision.
-func (c *console) date(ctx context.Context, e *entry) (err error) {
+// fillTimes sets e.Changed to the time of the entry's mod revision. If e.Created is not set yet, fillTimes sets it to
+// the time of the create revision.
+func (c *console) fillTimes(ctx context.Context, e *entry) (err error) {
 	if e.mod > 0 {
-		e.Changed, err = c.madeAt(ctx, e.mod)
+		e.Changed, err = c.revisionTime(ctx, e.mod)
 	}
 	if err == nil && e.create > 0 && e.Created == 0 {
-		e.Created, err = c.madeAt(ctx, e.create)
+		e.Created, err = c.revisionTime(ctx, e.create)
 	}
 	return err
 }
@@ -183,8 +183,8 @@ const (
 	fewKeys = 250
 )
 
-// listNow lists the current keys. It does not read the values of keys inside folders.
-func (c *console) listNow(ctx context.Context, l *lister) error {
+// listCurrent lists the current keys. It does not read the values of keys inside folders.
+func (c *console) listCurrent(ctx context.Context, l *lister) error {
 	began := c.Clock.Now()
 	var kv mvccpb.KeyValue
 	next := func(cursor mvcc.Cursor) error {
@@ -193,7 +193,7 @@ func (c *console) listNow(ctx context.Context, l *lister) error {
 		}
 		e := &l.all[len(l.all)-1]
 		if !e.IsFolder {
-			err := cursor.Look(&kv, false)
+			err := cursor.BorrowKV(&kv, false)
 			e.describe(kv.Value, kv.CreateRevision, kv.ModRevision)
 			return err
 		}
@@ -201,7 +201,7 @@ func (c *console) listNow(ctx context.Context, l *lister) error {
 			return errEnough
 		}
 		e.Count++
-		e.Bytes += search.Size(cursor)
+		e.Bytes += search.ValueSize(cursor)
 		return nil
 	}
 	for l.nextKey != nil {
@@ -221,15 +221,15 @@ func (l *lister) isInLast(key []byte) bool {
 	return last.IsFolder && len(key) >= len(last.Key) && string(key[:len(last.Key)]) == last.Key
 }
 
-// maxSkipped limits how many keys listThen skips one by one inside a folder that it has already listed. If the
-// folder has more keys, listThen stops reading, and starts a new read at the first key after the folder.
+// maxSkipped limits how many keys listAt skips one by one inside a folder that it has already listed. If the
+// folder has more keys, listAt stops reading, and starts a new read at the first key after the folder.
 const maxSkipped = 20
 
-// listThen lists the keys that existed at the past moment t.
-func (c *console) listThen(r *http.Request, t *then, l *lister) error {
+// listAt lists the keys that existed at the past moment t.
+func (c *console) listAt(r *http.Request, t *pageMoment, l *lister) error {
 	for l.nextKey != nil {
 		ask, skipped := &member.VersionsRequest{Key: l.nextKey, End: l.end, From: t.moment, To: t.moment, Few: true}, 0
-		err := c.History(r.Context(), callerOf(r), ask, t.begin, func(v *historypb.Version) error {
+		err := c.History(r.Context(), callerOf(r), ask, t.pin, func(v *historypb.Version) error {
 			if l.nextKey != nil && bytes.Compare(v.Key, l.nextKey) < 0 {
 				if skipped++; skipped > maxSkipped {
 					return errEnough

@@ -49,13 +49,13 @@ func (c *console) live(r *http.Request) (string, any, error) {
 		p.Scope, err = c.scopeOf(r, p.Of)
 	}
 	if err == nil {
-		p.changes, err = c.since(r, p.Scope, 0)
+		p.changes, err = c.changesSince(r, p.Scope, 0)
 	}
 	if err != nil {
 		if p.Denied = codeOf(err) == http.StatusForbidden; p.Denied {
 			return "Live", p, nil
 		}
-		err = p.take(err)
+		err = p.capture(err)
 	}
 	slices.Reverse(p.Changes)
 	return "Live", p, err
@@ -87,11 +87,11 @@ var errEnough = errors.New("stopped reading early: enough results were found")
 func (c *console) changes(r *http.Request) (any, error) {
 	q := r.URL.Query()
 	from, _ := strconv.ParseInt(q.Get("from"), 10, 64)
-	return c.since(r, scope{Prefix: q.Get("prefix"), Namespace: q.Get("namespace"), Name: q.Get("name")}, from)
+	return c.changesSince(r, scope{Prefix: q.Get("prefix"), Namespace: q.Get("namespace"), Name: q.Get("name")}, from)
 }
 
-func (c *console) since(r *http.Request, of scope, from int64) (answer changes, err error) {
-	s := stretch{scope: of}
+func (c *console) changesSince(r *http.Request, of scope, from int64) (answer changes, err error) {
+	s := changeRange{scope: of}
 	s.start, s.end = of.keys()
 	if err := checkRange(r.Context(), s.start, s.end); err != nil {
 		return answer, err
@@ -136,15 +136,15 @@ func (c *console) since(r *http.Request, of scope, from int64) (answer changes, 
 			one.Millis = answer.Changes[i-1].Millis
 			continue
 		}
-		if one.Millis, err = c.madeAt(r.Context(), one.Revision); err != nil {
+		if one.Millis, err = c.revisionTime(r.Context(), one.Revision); err != nil {
 			return answer, err
 		}
 	}
 	return answer, nil
 }
 
-// stretch selects changes by a range of revisions and a range of keys.
-type stretch struct {
+// changeRange selects changes by a range of revisions and a range of keys.
+type changeRange struct {
 	scope           scope
 	start, end      []byte
 	from, to        int64
@@ -153,7 +153,7 @@ type stretch struct {
 
 // changesIn appends the changes selected by s to out.Changes. If some do not fit, it sets out.Next to the revision at
 // which to continue.
-func (c *console) changesIn(ctx context.Context, s *stretch, out *changes) error {
+func (c *console) changesIn(ctx context.Context, s *changeRange, out *changes) error {
 	err := c.eachChange(ctx, s.start, s.end, s.from, s.to, func(e *mvccpb.Event) error {
 		if !s.scope.has(c.Prefix, e.Kv.Key) || s.hidesHeartbeats && historyclient.IsHeartbeat(c.root(), string(e.Kv.Key)) {
 			return nil

@@ -102,5 +102,5 @@ func lastBackup(c *checkup.Cluster, now time.Time) string {
 	case c.LastBackup.IsZero():
 		return "none seen"
 	}
-	return checkup.Span(now.Sub(c.LastBackup)) + " ago"
+	return checkup.FormatDuration(now.Sub(c.LastBackup)) + " ago"
 }

@@ -49,11 +49,11 @@ func (c *console) momentOf(text string) (member.Moment, error) {
 	if strings.TrimSpace(text) == "now" {
 		return member.Moment{}, nil
 	}
-	return c.beginOf(text)
+	return c.parseStart(text)
 }
 
-// beginOf parses the start of a period. A zero result means the beginning of the history.
-func (c *console) beginOf(text string) (member.Moment, error) {
+// parseStart parses the start of a period. A zero result means the beginning of the history.
+func (c *console) parseStart(text string) (member.Moment, error) {
 	m, err := historyclient.MomentOf(text, c.Clock.Now().UTC())
 	if err != nil {
 		return member.Moment{}, badRequest{err}
@@ -61,8 +61,8 @@ func (c *console) beginOf(text string) (member.Moment, error) {
 	return m, nil
 }
 
-// then is the moment that a page shows.
-type then struct {
+// pageMoment is the moment that a page shows.
+type pageMoment struct {
 	// At is the moment as it appears in links. It is empty if the page shows the present.
 	At string
 	// Revision is the newest revision at the shown moment. Millis is the moment in Unix milliseconds, if the user
@@ -81,10 +81,10 @@ type then struct {
 
 type field struct{ Name, Value string }
 
-func (c *console) then(r *http.Request, action string, fields ...field) (then, error) {
+func (c *console) parsePageMoment(r *http.Request, action string, fields ...field) (pageMoment, error) {
 	text := strings.TrimSpace(r.URL.Query().Get("at"))
 	m, err := c.momentOf(text)
-	t := then{At: text, Action: Path + action, Fields: fields, moment: m}
+	t := pageMoment{At: text, Action: Path + action, Fields: fields, moment: m}
 	if m == (member.Moment{}) {
 		t.At = ""
 	} else if m.Revision == 0 {
@@ -94,11 +94,11 @@ func (c *console) then(r *http.Request, action string, fields ...field) (then, e
 }
 
 // isNow reports whether the page shows the present.
-func (t *then) isNow() bool { return t.At == "" }
+func (t *pageMoment) isNow() bool { return t.At == "" }
 
-// begin updates t from the head of a history response. It pins t to the revision h.From, so that later reads
+// pin updates t from the head of a history response. It pins t to the revision h.From, so that later reads
 // see the same revision.
-func (t *then) begin(h *historypb.Head) error {
+func (t *pageMoment) pin(h *historypb.Head) error {
 	t.Revision, t.Lacks, t.Since = h.From, h.From < h.Since, h
 	t.moment = member.Moment{Revision: h.From}
 	return nil

@@ -35,14 +35,14 @@ type objectPage struct {
 	Millis, Born int64
 	// BringBack is the command that restores this version.
 	BringBack string
-	Then      then
+	Then      pageMoment
 }
 
 func (c *console) object(r *http.Request) (string, any, error) {
 	key := r.URL.Query().Get("key")
 	p := objectPage{Key: key, Folder: folderOf(key)}
 	var err error
-	if p.Then, err = c.then(r, "object", field{"key", key}); err != nil {
+	if p.Then, err = c.parsePageMoment(r, "object", field{"key", key}); err != nil {
 		return "", nil, err
 	}
 	var value []byte
@@ -62,16 +62,16 @@ func (c *console) object(r *http.Request) (string, any, error) {
 			return "", nil, err
 		}
 		if v == nil {
-			return "", nil, notFound{errNotThen, key}
+			return "", nil, notFound{errNotFoundAtMoment, key}
 		}
 		value, lease, p.Create, p.Mod, p.Version, p.Millis = v.Value, v.Lease, v.CreateRevision, v.Revision, v.Version, v.Time
 	}
 	if p.Millis == 0 {
-		if p.Millis, err = c.madeAt(r.Context(), p.Mod); err != nil {
+		if p.Millis, err = c.revisionTime(r.Context(), p.Mod); err != nil {
 			return "", nil, err
 		}
 	}
-	if p.Born, err = c.madeAt(r.Context(), p.Create); err != nil {
+	if p.Born, err = c.revisionTime(r.Context(), p.Create); err != nil {
 		return "", nil, err
 	}
 	p.Bytes = int64(len(value))
@@ -81,14 +81,14 @@ func (c *console) object(r *http.Request) (string, any, error) {
 	p.IsSecret = c.isSecretKey([]byte(key))
 	p.show(value, r.URL.Query().Get("reveal") == "yes")
 	if p.Kind != "" && !p.Then.isNow() {
-		p.BringBack = commandFor(key, "apply", at(p.Mod))
+		p.BringBack = commandFor(key, "apply", atFlag(p.Mod))
 	}
 	return c.short(key), p, nil
 }
 
-// madeAt returns the approximate time of a revision in milliseconds since 1970, or 0 if it is unknown.
-func (c *console) madeAt(ctx context.Context, rev int64) (int64, error) {
-	at, err := c.Source.MadeAt(ctx, rev)
+// revisionTime returns the approximate time of a revision in milliseconds since 1970, or 0 if it is unknown.
+func (c *console) revisionTime(ctx context.Context, rev int64) (int64, error) {
+	at, err := c.Source.RevisionTime(ctx, rev)
 	if err != nil || at.IsZero() {
 		return 0, err
 	}
@@ -121,11 +121,11 @@ func (p *objectPage) show(value []byte, reveal bool) {
 			unstructured.RemoveNestedField(obj.Object, "metadata", "managedFields")
 		}
 		if p.Covered {
-			objects.Cover(obj)
+			objects.RedactSecret(obj)
 		}
 		p.Text = asYAML(obj.Object)
 	case !p.Covered:
-		p.Text, p.Cut = plain(value)
+		p.Text, p.Cut = textOrHexDump(value)
 	}
 }
 
@@ -137,8 +137,8 @@ func asYAML(v any) string {
 	return string(text)
 }
 
-// plain returns a value as text, or as a hex dump if it is not text.
-func plain(value []byte) (text string, cut bool) {
+// textOrHexDump returns a value as text, or as a hex dump if it is not text.
+func textOrHexDump(value []byte) (text string, cut bool) {
 	if len(value) > maxShown {
 		value, cut = value[:maxShown], true
 	}

@@ -14,8 +14,8 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/operators/v1alpha1"
 )
 
-// data returns a handler that sends the result of fill as JSON.
-func (c *console) data(fill func(*console, *http.Request) (any, error)) http.Handler {
+// jsonHandler returns a handler that sends the result of fill as JSON.
+func (c *console) jsonHandler(fill func(*console, *http.Request) (any, error)) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		data, err := fill(c, r)
 		if err != nil {
@@ -35,7 +35,7 @@ func (c *console) list(r *http.Request, resource string, into any) error {
 	ask.URL.RawPath, ask.URL.RawQuery, ask.RequestURI = "", "", ask.URL.Path
 	ask.Header.Set("Accept", "application/json")
 	ask.Header.Del("Accept-Encoding")
-	answer := &answer{header: http.Header{}, code: http.StatusOK}
+	answer := &responseRecorder{header: http.Header{}, code: http.StatusOK}
 	c.API.ServeHTTP(answer, ask)
 	if answer.code != http.StatusOK {
 		return fmt.Errorf("the operators' API returned status %d", answer.code)
@@ -43,30 +43,30 @@ func (c *console) list(r *http.Request, resource string, into any) error {
 	return json.Unmarshal(answer.body, into)
 }
 
-// answer is an http.ResponseWriter that keeps the response in memory.
-type answer struct {
+// responseRecorder is an http.ResponseWriter that keeps the response in memory.
+type responseRecorder struct {
 	header http.Header
 	code   int
 	body   []byte
 }
 
 // Header implements http.ResponseWriter.
-func (a *answer) Header() http.Header { return a.header }
+func (a *responseRecorder) Header() http.Header { return a.header }
 
 // WriteHeader implements http.ResponseWriter.
-func (a *answer) WriteHeader(code int) { a.code = code }
+func (a *responseRecorder) WriteHeader(code int) { a.code = code }
 
 // Write implements http.ResponseWriter.
-func (a *answer) Write(b []byte) (int, error) {
+func (a *responseRecorder) Write(b []byte) (int, error) {
 	a.body = append(a.body, b...)
 	return len(b), nil
 }
 
 // Flush implements http.Flusher, which k8s.io/apiserver requires.
-func (*answer) Flush() {}
+func (*responseRecorder) Flush() {}
 
 // CloseNotify implements http.CloseNotifier, which k8s.io/apiserver requires.
-func (*answer) CloseNotify() <-chan bool { return nil }
+func (*responseRecorder) CloseNotify() <-chan bool { return nil }
 
 type overview struct {
 	Members []v1alpha1.ClusterMember
@@ -121,18 +121,18 @@ func percent(part, of int64) share {
 
 func (c *console) overview(r *http.Request) (string, any, error) {
 	o := overview{Quota: max(0, c.QuotaBytes), Compacted: c.Source.Compacted()}
-	err := c.look(r, &o)
+	err := c.loadOverview(r, &o)
 	return "Overview", o, err
 }
 
 func (c *console) state(r *http.Request) (any, error) {
 	var o overview
-	err := c.look(r, &o)
+	err := c.loadOverview(r, &o)
 	return o.Now, err
 }
 
-// look fills o with the current state of the cluster.
-func (c *console) look(r *http.Request, o *overview) error {
+// loadOverview fills o with the current state of the cluster.
+func (c *console) loadOverview(r *http.Request, o *overview) error {
 	var members v1alpha1.ClusterMemberList
 	var groups v1alpha1.RaftGroupList
 	if err := c.list(r, "clustermembers", &members); err != nil {

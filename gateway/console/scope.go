@@ -33,7 +33,7 @@ func (s scope) keys() (key, end []byte) {
 
 // has reports whether the scope includes key. The key must lie in the range that s.keys returns.
 func (s scope) has(prefix route.Prefix, key []byte) bool {
-	at := search.PlaceOf(prefix, key)
+	at := search.ObjectRefOf(prefix, key)
 	if s.Name != "" && string(at.Name) != s.Name {
 		return false
 	}
@@ -51,8 +51,8 @@ func (c *console) request(s scope) *member.VersionsRequest {
 	return r
 }
 
-// existed reports whether the history has a version of any key in scope s, from the given moment on.
-func (c *console) existed(r *http.Request, s scope, since member.Moment) (bool, error) {
+// hasVersions reports whether the history has a version of any key in scope s, from the given moment on.
+func (c *console) hasVersions(r *http.Request, s scope, since member.Moment) (bool, error) {
 	ask := c.request(s)
 	ask.From, ask.Few = since, true
 	err := c.History(r.Context(), callerOf(r), ask, func(*historypb.Head) error { return nil }, func(*historypb.Version) error { return errEnough })
@@ -81,13 +81,13 @@ func (c *console) scopeOf(r *http.Request, of string) (scope, error) {
 	//   - Without a slash, it may be a namespace.
 	//   - With a slash, it may be a key that lacks kube-apiserver's prefix, such as services/specs/shop/web.
 	//     The History page shows keys in that form.
-	guess, at := scope{Prefix: c.root(), Namespace: of}, search.PlaceOf(c.Prefix, []byte(c.root()+of))
+	guess, at := scope{Prefix: c.root(), Namespace: of}, search.ObjectRefOf(c.Prefix, []byte(c.root()+of))
 	if hasSlash {
 		guess = scope{Prefix: c.root() + of, Name: string(at.Name)}
 	}
 	var denied error
 	if !hasSlash || strings.Contains(string(at.Path), "/") {
-		ok, err := c.existed(r, guess, member.Moment{})
+		ok, err := c.hasVersions(r, guess, member.Moment{})
 		if status.Code(err) == codes.PermissionDenied {
 			denied = err
 		} else if ok || err != nil {
@@ -102,7 +102,7 @@ func (c *console) scopeOf(r *http.Request, of string) (scope, error) {
 		return scope{}, err
 	}
 	// Clients other than kube-apiserver may use keys that do not begin with a slash.
-	if ok, _ := c.existed(r, scope{Prefix: of}, member.Moment{}); ok {
+	if ok, _ := c.hasVersions(r, scope{Prefix: of}, member.Moment{}); ok {
 		return scope{Prefix: of}, nil
 	}
 	switch {
@@ -125,7 +125,7 @@ func (c *console) resourcePath(r *http.Request, name string) (string, error) {
 	}
 	// The history may still contain a custom resource whose definition has been deleted.
 	if path, bad := route.PathOf(objects.Resource(name)); bad == nil && status.Code(err) == codes.NotFound {
-		if ok, _ := c.existed(r, scope{Prefix: c.root() + path + "/"}, member.Moment{}); ok {
+		if ok, _ := c.hasVersions(r, scope{Prefix: c.root() + path + "/"}, member.Moment{}); ok {
 			return path, nil
 		}
 	}
@@ -144,7 +144,7 @@ func (c *console) scopeIn(r *http.Request, path, rest string) (scope, error) {
 	}
 	s.Prefix, s.Name = s.Prefix+rest, name
 	// Check that the namespace exists. Ignore errors, because the user may have permission for this resource only.
-	if ok, err := c.existed(r, scope{Prefix: c.root(), Namespace: namespace}, member.Moment{}); !ok && err == nil {
+	if ok, err := c.hasVersions(r, scope{Prefix: c.root(), Namespace: namespace}, member.Moment{}); !ok && err == nil {
 		return s, status.Errorf(codes.NotFound, "no such namespace: %q", namespace)
 	}
 	return s, nil

@@ -18,8 +18,8 @@ import (
 // replacedSpan is the period covered by the plots of replaced or deleted bytes.
 const replacedSpan = 24 * time.Hour
 
-// filler is the table row for one stored resource.
-type filler struct {
+// resourceRow is the table row for one stored resource.
+type resourceRow struct {
 	v1alpha1.StoredResource
 	// Percent is the resource's share of the total. It is computed from the column that the table is sorted by.
 	Percent share
@@ -39,7 +39,7 @@ type storePage struct {
 	CountedAt int64
 	// HasPlots is set if any row has a plot.
 	HasPlots bool
-	Rows     []filler
+	Rows     []resourceRow
 	Total    v1alpha1.StoredResourceStatus
 	// Namespaces lists the largest namespaces, and Managers lists the busiest field managers. Both cover all rows.
 	Namespaces, Managers []v1alpha1.Share
@@ -131,8 +131,8 @@ func (c *console) storedResources(r *http.Request) (*v1alpha1.StoredResourceList
 	}
 }
 
-// fillers builds the page that shows which resources use the most space in the store.
-func (c *console) fillers(r *http.Request) (title string, data any, err error) {
+// storeUsage builds the page that shows which resources use the most space in the store.
+func (c *console) storeUsage(r *http.Request) (title string, data any, err error) {
 	q := r.URL.Query()
 	p := storePage{Of: q.Get("of")}
 	if title = "What fills the store"; p.Of != "" {
@@ -150,7 +150,7 @@ func (c *console) fillers(r *http.Request) (title string, data any, err error) {
 	})
 	now := c.Clock.Now()
 	replaced := map[string][]int64{}
-	_, err = c.Source.Replaced(r.Context(), func(begin time.Time, resource string, bytes int64) {
+	_, err = c.Source.EachReplacedSize(r.Context(), func(begin time.Time, resource string, bytes int64) {
 		const steps = int(replacedSpan / history.Step)
 		i := steps - 1 - int(now.Sub(begin)/history.Step)
 		if i < 0 || i >= steps {
@@ -171,7 +171,7 @@ func (c *console) fillers(r *http.Request) (title string, data any, err error) {
 		if p.Of != "" && p.Of != i.Name {
 			continue
 		}
-		f := filler{StoredResource: i, Prefix: c.keysOf(i.Name), Percent: percent(by.number(&i.Status), by.number(&p.Total))}
+		f := resourceRow{StoredResource: i, Prefix: c.keysOf(i.Name), Percent: percent(by.number(&i.Status), by.number(&p.Total))}
 		if all := replaced[strings.Trim(strings.TrimPrefix(f.Prefix, c.root()), "/")]; all != nil && f.Prefix != "" {
 			f.Plot, f.Most = plot(all)
 			p.HasPlots = true

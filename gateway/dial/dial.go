@@ -47,7 +47,7 @@ func First(ctx context.Context, cfg Config, onConnect func(ctx context.Context, 
 		if err != nil {
 			return nil, err
 		}
-		as, err := identify(ctx, cfg, conn)
+		as, err := logIn(ctx, cfg, conn)
 		if err == nil {
 			err = onConnect(as, conn)
 		}
@@ -93,9 +93,9 @@ func connect(cfg Config, endpoint string) (*grpc.ClientConn, error) {
 		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(maxMessage)))
 }
 
-// identify logs in and returns a context with the user's token. It waits up to DialTimeout for the
+// logIn logs in and returns a context with the user's token. It waits up to DialTimeout for the
 // server.
-func identify(ctx context.Context, cfg Config, conn *grpc.ClientConn) (context.Context, error) {
+func logIn(ctx context.Context, cfg Config, conn *grpc.ClientConn) (context.Context, error) {
 	asking, cancel := context.WithTimeout(ctx, cfg.DialTimeout)
 	defer cancel()
 	auth := pb.NewAuthClient(conn)

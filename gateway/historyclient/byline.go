@@ -29,7 +29,7 @@ func Byline(authors []*historypb.Author, managers []string) string {
 	if len(authors) == 0 {
 		return tools
 	}
-	text := alternatives(authors, describe)
+	text := joinWithOr(authors, describe)
 	if !slices.ContainsFunc(authors, (*historypb.Author).GetExact) {
 		text = "probably " + text
 	}
@@ -41,15 +41,15 @@ func Byline(authors []*historypb.Author, managers []string) string {
 
 // UserAgents returns the user agents of the authors.
 func UserAgents(authors []*historypb.Author) string {
-	return alternatives(authors, (*historypb.Author).GetUserAgent)
+	return joinWithOr(authors, (*historypb.Author).GetUserAgent)
 }
 
 // AuditIDs returns the IDs of the authors' requests.
 func AuditIDs(authors []*historypb.Author) string {
-	return alternatives(authors, (*historypb.Author).GetAuditId)
+	return joinWithOr(authors, (*historypb.Author).GetAuditId)
 }
 
-func alternatives(authors []*historypb.Author, text func(*historypb.Author) string) string {
+func joinWithOr(authors []*historypb.Author, text func(*historypb.Author) string) string {
 	var all []string
 	for _, a := range authors {
 		if s := text(a); s != "" {

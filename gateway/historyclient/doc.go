@@ -1,5 +1,5 @@
 // Package historyclient parses moments, and describes the versions that the History service sends: their
 // changes, times and authors. The command "pebbledash history", the console and the operators' API use it.
 //
-// A [Past] is for one goroutine. There is no other state.
+// A [Describer] is for one goroutine. There is no other state.
 package historyclient

@@ -35,9 +35,9 @@ func ParseMoment(text string, now time.Time) (*historypb.Moment, error) {
 	if rev, err := strconv.ParseInt(text, 10, 64); err == nil && rev > 0 {
 		return &historypb.Moment{At: &historypb.Moment_Revision{Revision: rev}}, nil
 	}
-	at, ok := ago(text, now)
+	at, ok := parseAgo(text, now)
 	if !ok {
-		at, ok = clockTime(text, now)
+		at, ok = parseClockTime(text, now)
 	}
 	if !ok || at.UnixMilli() < 0 {
 		return nil, fmt.Errorf("%q is not a time or a revision; use a value such as %s", text, MomentHelp)
@@ -60,8 +60,9 @@ func MomentOf(text string, now time.Time) (at member.Moment, err error) {
 	return at, nil
 }
 
-// ago parses a duration such as "1h30m", "10 minutes ago" or "1.5 hours", and returns the time that long before now.
-func ago(text string, now time.Time) (time.Time, bool) {
+// parseAgo parses a duration such as "1h30m", "10 minutes ago" or "1.5 hours", and returns the time that long before
+// now.
+func parseAgo(text string, now time.Time) (time.Time, bool) {
 	text = strings.TrimSpace(strings.TrimSuffix(text, "ago"))
 	if d, err := time.ParseDuration(text); err == nil && d >= 0 {
 		return now.Add(-d), true
@@ -89,8 +90,8 @@ func ago(text string, now time.Time) (time.Time, bool) {
 // zone matches a time zone after a time of day.
 var zone = regexp.MustCompile(`(:[0-9.]+) ?(Z|UTC|GMT|[+-][0-9]{2}:?[0-9]{2})$`)
 
-// clockTime parses a date or a time of day. If the text has no time zone, it uses now.Location().
-func clockTime(text string, now time.Time) (time.Time, bool) {
+// parseClockTime parses a date or a time of day. If the text has no time zone, it uses now.Location().
+func parseClockTime(text string, now time.Time) (time.Time, bool) {
 	if m := zone.FindStringSubmatchIndex(text); m != nil {
 		offset, err := time.Parse("-0700", strings.Replace(text[m[4]:], ":", "", 1))
 		if err != nil {

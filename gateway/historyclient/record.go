@@ -41,29 +41,31 @@ type Record struct {
 	Millis int64 `json:"-"`
 }
 
-// Past turns a sequence of versions into Records. It compares each version with the previous version of the same key.
-type Past struct {
+// Describer turns a sequence of versions into Records. It compares each version with the previous version of the same
+// key.
+type Describer struct {
 	// Plain returns the text of Record.Note for a value that is not a Kubernetes object.
 	Plain func(key, value []byte) string
 	// Authors looks up the authors of a change. It is set only by callers that run inside a member. If it is nil,
-	// Tell uses Version.Authors.
+	// Describe uses Version.Authors.
 	Authors AuthorsFunc
-	// Object is decoded from the version last passed to Tell. It is nil if that version is a deletion or unreadable.
+	// Object is decoded from the version last passed to Describe. It is nil if that version is a deletion or
+	// unreadable.
 	Object *unstructured.Unstructured
 	// Before is like Object, but for the key's previous version.
 	Before *unstructured.Unstructured
 
 	key string
-	// last is the version last passed to Tell.
+	// last is the version last passed to Describe.
 	last *historypb.Version
 	// lastKnown is set if the last version was a deletion or was decoded completely.
 	lastKnown bool
 }
 
-// Tell describes a version, and remembers it for the next call.
-func (p *Past) Tell(v *historypb.Version) *Record {
+// Describe returns the Record for a version, and remembers the version for the next call.
+func (p *Describer) Describe(v *historypb.Version) *Record {
 	if p.key != string(v.Key) {
-		*p = Past{Plain: p.Plain, Authors: p.Authors, key: string(v.Key)}
+		*p = Describer{Plain: p.Plain, Authors: p.Authors, key: string(v.Key)}
 	}
 	p.Before = p.Object
 	r := &Record{Revision: v.Revision, Key: string(v.Key), What: Changed, Millis: v.Time, Authors: v.Authors}
@@ -92,7 +94,7 @@ func (p *Past) Tell(v *historypb.Version) *Record {
 		r.Note = fmt.Sprintf("%d bytes, encrypted by kube-apiserver (%s)", len(v.Value), enc.By)
 	case errors.Is(err, objects.ErrNoObject):
 		r.Note = p.Plain(v.Key, v.Value)
-	case err != nil && !errors.Is(err, objects.ErrPartly):
+	case err != nil && !errors.Is(err, objects.ErrMetadataOnly):
 		r.Note = err.Error()
 	default:
 		if r.What == Created {
@@ -152,9 +154,9 @@ func weight(c objects.Change) int {
 	}
 }
 
-// IsHeartbeat reports whether key belongs to a lease or an event (route.Heartbeats). By default, "history changes"
-// omits such keys. root is --etcd-prefix with a trailing slash.
+// IsHeartbeat reports whether key belongs to a lease or an event (route.EphemeralResources). By default, "history
+// changes" omits such keys. root is --etcd-prefix with a trailing slash.
 func IsHeartbeat(root, key string) bool {
 	resource, _, _ := strings.Cut(strings.TrimPrefix(key, root), "/")
-	return slices.Contains(route.Heartbeats(), resource)
+	return slices.Contains(route.EphemeralResources(), resource)
 }

@@ -18,14 +18,14 @@ const (
 	forwardedFor = "x-forwarded-for"
 )
 
-// forwardedKeys lists the metadata keys that ActFor passes on: the token and the client's API version.
+// forwardedKeys lists the metadata keys that OnBehalfOf passes on: the token and the client's API version.
 var forwardedKeys = []string{
 	rpctypes.TokenFieldNameGRPC, rpctypes.TokenFieldNameSwagger, rpctypes.MetadataClientAPIVersionKey,
 }
 
-// ActFor returns a context for calls on the trusted connection, made on behalf of the client in ctx. The calls carry
-// that client's token, certificate and address until release is called.
-func (l *Loopback) ActFor(ctx context.Context) (outgoing context.Context, release func()) {
+// OnBehalfOf returns a context for calls on the trusted connection, made on behalf of the client in ctx. The calls
+// carry that client's token, certificate and address until release is called.
+func (l *Loopback) OnBehalfOf(ctx context.Context) (outgoing context.Context, release func()) {
 	md := metadata.MD{}
 	for _, key := range forwardedKeys {
 		md.Set(key, metadata.ValueFromIncomingContext(ctx, key)...)

@@ -72,7 +72,7 @@ func connect(ctx context.Context, e Endpoint, attempt int) (*cluster, error) {
 	options := []grpc.DialOption{
 		grpc.WithTransportCredentials(transport),
 		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(math.MaxInt32)),
-		grpc.WithUnaryInterceptor(repeatTimeouts),
+		grpc.WithUnaryInterceptor(retryOnTimeout),
 		// Send keepalives, because a host that loses power does not close its connections.
 		grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: 10 * time.Second, Timeout: 10 * time.Second}),
 	}
@@ -97,9 +97,9 @@ func connect(ctx context.Context, e Endpoint, attempt int) (*cluster, error) {
 // maxTimeouts is how many times a call may time out before the attempt fails.
 const maxTimeouts = 6
 
-// repeatTimeouts is an interceptor that retries calls that time out at a busy member. All calls of a migration are safe
+// retryOnTimeout is an interceptor that retries calls that time out at a busy member. All calls of a migration are safe
 // to repeat.
-func repeatTimeouts(ctx context.Context, method string, req, reply any, conn *grpc.ClientConn, call grpc.UnaryInvoker, opts ...grpc.CallOption) error {
+func retryOnTimeout(ctx context.Context, method string, req, reply any, conn *grpc.ClientConn, call grpc.UnaryInvoker, opts ...grpc.CallOption) error {
 	// A retry is cheaper than failing the migration attempt. A failed attempt discards the spool, and may require
 	// a new snapshot.
 	for n := 1; ; n++ {

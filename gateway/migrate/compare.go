@@ -14,7 +14,7 @@ const errCompactedMeanwhile = transientError("the source was compacted during th
 // compareKeys checks that both clusters have the same hash of all versions up to revision. The clusters must have the
 // same compacted revision.
 func (m *mirror) compareKeys(ctx context.Context, revision int64) (hash uint32, compacted int64, err error) {
-	if err := m.followOthers(ctx); err != nil {
+	if err := m.followLeasesAndCompactions(ctx); err != nil {
 		return 0, 0, err
 	}
 	var want, got *pb.HashKVResponse
@@ -86,7 +86,7 @@ func (m *mirror) compareLeases(ctx context.Context) (int, error) {
 			return 0, fmt.Errorf("source: %w", err)
 		}
 		if wanted > 0 && wanted != has {
-			return len(ids), fmt.Errorf("%w (lease %x has a TTL of %d s at the source, but %d s at the destination)", ErrStillWritten, id, wanted, has)
+			return len(ids), fmt.Errorf("%w (lease %x has a TTL of %d s at the source, but %d s at the destination)", ErrSourceWritten, id, wanted, has)
 		}
 	}
 	return len(ids), nil

@@ -14,15 +14,15 @@ import (
 	"github.com/pebbledash/pebbledash/storage/snapshot"
 )
 
-// ErrStillWritten means that a client has written to the source while the clusters were being compared.
-var ErrStillWritten = errors.New("the source is still receiving writes: stop its writers, and run \"pebbledash migrate finish\" again")
+// ErrSourceWritten means that a client has written to the source while the clusters were being compared.
+var ErrSourceWritten = errors.New("the source is still receiving writes: stop its writers, and run \"pebbledash migrate finish\" again")
 
-// Finished is the result of Finish.
-type Finished struct {
+// FinishResult describes a migration that Finish has completed.
+type FinishResult struct {
 	// Revision is the final revision of both clusters. Compacted is their compacted revision.
 	Revision, Compacted int64
 	// Hash is the hash that both clusters have at the revision in the field Compared. That revision may be below
-	// Finished.Revision, because leases may expire after the comparison.
+	// FinishResult.Revision, because leases may expire after the comparison.
 	Hash     uint32
 	Compared int64
 	Leases   int
@@ -39,7 +39,7 @@ type Finished struct {
 //
 // It fails if the clusters differ or the destination has no room. Unless force is set, it also fails if a client writes
 // to the source meanwhile. A lease expiry does not count as a write.
-func Finish(ctx context.Context, cfg Config, force bool) (done Finished, err error) {
+func Finish(ctx context.Context, cfg Config, force bool) (done FinishResult, err error) {
 	st, err := Status(ctx, cfg.To)
 	if err != nil {
 		return done, fmt.Errorf("destination: %w", err)
@@ -79,8 +79,8 @@ func (m *mirror) countLost(ctx context.Context, revision int64) int64 {
 	return w.count
 }
 
-func (m *mirror) finish(ctx context.Context, guard *writeGuard) (done Finished, err error) {
-	if err := refuseNoRoom(m.noRoom); err != nil {
+func (m *mirror) finish(ctx context.Context, guard *writeGuard) (done FinishResult, err error) {
+	if err := noSpaceError(m.noRoom); err != nil {
 		return done, err
 	}
 	// Reading the users is slow if it has to download a snapshot. Do it before catching up with the source,
@@ -97,7 +97,7 @@ func (m *mirror) finish(ctx context.Context, guard *writeGuard) (done Finished, 
 		return done, err
 	}
 	done.Compared = m.batch.lastAcked
-	if done.Leases, err = m.compareLeases(ctx); err != nil && (!guard.force || !errors.Is(err, ErrStillWritten)) {
+	if done.Leases, err = m.compareLeases(ctx); err != nil && (!guard.force || !errors.Is(err, ErrSourceWritten)) {
 		return done, err
 	}
 	if done.Hash, done.Compacted, err = m.compareKeys(ctx, done.Compared); err != nil {
@@ -109,14 +109,14 @@ func (m *mirror) finish(ctx context.Context, guard *writeGuard) (done Finished, 
 	if err := m.catchUp(ctx, guard.head, false); err != nil {
 		return done, err
 	}
-	if err := refuseNoRoom(noRoom(ctx, m.cfg.To)); err != nil {
+	if err := noSpaceError(checkSpace(ctx, m.cfg.To)); err != nil {
 		return done, err
 	}
 	switch revision, err := m.authRevision(ctx); {
 	case err != nil:
 		return done, err
 	case revision != users.revision:
-		return done, ErrStillWritten
+		return done, ErrSourceWritten
 	}
 	done.finishRequested = true
 	if done.Revision, err = m.end(ctx, guard, users.rows); err != nil {

@@ -36,7 +36,7 @@ const (
 // that stops with deletions left still sees a gap when it resumes, and finds the remaining keys again.
 type gap struct {
 	batch *batch
-	// snapshotKeys maps each key in the snapshot to its mod revision at the end of the gap. planAgain sets it to nil.
+	// snapshotKeys maps each key in the snapshot to its mod revision at the end of the gap. replan sets it to nil.
 	snapshotKeys map[string]int64
 	// toDelete lists the keys that still have to be deleted. They are deleted in batches of perRevision keys, one
 	// batch per revision.
@@ -108,16 +108,16 @@ func (g *gap) plan(have map[string]int64) {
 // the given revision.
 func (g *gap) advance(ctx context.Context, revision int64) error {
 	if last := g.end - 1; g.snapshotKeys != nil && revision >= last && g.batch.lastAdded < last {
-		if err := g.planAgain(ctx, last); err != nil {
+		if err := g.replan(ctx, last); err != nil {
 			return err
 		}
 	}
 	return g.deleteBefore(ctx, revision)
 }
 
-// planAgain fills the gap up to revision-1. It then lists the destination's keys again, and schedules the
+// replan fills the gap up to revision-1. It then lists the destination's keys again, and schedules the
 // remaining deletions, starting at the given revision.
-func (g *gap) planAgain(ctx context.Context, revision int64) error {
+func (g *gap) replan(ctx context.Context, revision int64) error {
 	err := g.deleteBefore(ctx, revision)
 	if err == nil && g.batch.lastAdded < revision-1 {
 		err = g.batch.startRevision(ctx, revision-1)

@@ -161,7 +161,7 @@ func attempt(ctx context.Context, cfg Config, n int, fn func(context.Context, *m
 		if failed != nil {
 			return fmt.Errorf("destination: %w", failed)
 		}
-		return cmp.Or(m.isFinished(st), err)
+		return cmp.Or(m.checkNotFinished(st), err)
 	}
 	return err
 }
@@ -183,7 +183,7 @@ func (m *mirror) prepare(ctx context.Context) error {
 	if err := m.begin(ctx); err != nil {
 		return err
 	}
-	m.noRoom = noRoom(ctx, m.cfg.To)
+	m.noRoom = checkSpace(ctx, m.cfg.To)
 	// The source may have advanced during a long copy.
 	head, err := m.src.head(ctx)
 	if err != nil {
@@ -244,7 +244,7 @@ func (m *mirror) begin(ctx context.Context) error {
 	if err != nil {
 		return fmt.Errorf("destination: %w", err)
 	}
-	if err := m.isFinished(st); err != nil {
+	if err := m.checkNotFinished(st); err != nil {
 		return err
 	}
 	if st.On && st.Source.GetClusterId() == m.source.ClusterId {
@@ -276,7 +276,7 @@ func (m *mirror) resume(ctx context.Context, dstRevision, base int64) error {
 		return fmt.Errorf("the source is at revision %d, behind the destination at %d: %w", m.head, dstRevision, errRestored)
 	}
 	// Prefer the snapshot of an earlier attempt, then the source's history. A new snapshot is the last resort.
-	if file := m.keptSnapshot(ctx, dstRevision); file != nil {
+	if file := m.openSavedSnapshot(ctx, dstRevision); file != nil {
 		return m.copySnapshot(ctx, file)
 	}
 	if dstRevision == mvcc.FirstRevision || dstRevision < m.compacted {
@@ -303,8 +303,8 @@ func (m *mirror) beginBatches(ctx context.Context, base int64) error {
 // ErrFinished means that the migration is already finished.
 var ErrFinished = errors.New("the migration already finished")
 
-// isFinished returns ErrFinished if the migration from this source is finished.
-func (m *mirror) isFinished(st *migrationpb.StatusResponse) error {
+// checkNotFinished returns ErrFinished if the migration from this source is finished.
+func (m *mirror) checkNotFinished(st *migrationpb.StatusResponse) error {
 	if st.On || st.FinishedRevision == 0 || st.Source.GetClusterId() != m.source.ClusterId {
 		return nil
 	}
@@ -352,7 +352,7 @@ func (m *mirror) follow(ctx context.Context, until int64) error {
 			}
 		}
 		if looks++; looks%pollsPerCheck == 0 {
-			if err := m.followOthers(ctx); err != nil {
+			if err := m.followLeasesAndCompactions(ctx); err != nil {
 				return err
 			}
 		}
@@ -399,17 +399,17 @@ func (m *mirror) mirrorWatched(ctx context.Context) error {
 	}
 }
 
-// followOthers mirrors leases and compactions, which produce no watch events.
-func (m *mirror) followOthers(ctx context.Context) error {
+// followLeasesAndCompactions mirrors leases and compactions, which produce no watch events.
+func (m *mirror) followLeasesAndCompactions(ctx context.Context) error {
 	st, err := m.dst.migration.Status(ctx, &migrationpb.StatusRequest{})
 	if err != nil {
 		return fmt.Errorf("destination: %w", err)
 	}
-	if err := m.isFinished(st); err != nil {
+	if err := m.checkNotFinished(st); err != nil {
 		return err
 	}
 	if st.NoRoom != "" || m.noRoom != "" {
-		m.noRoom = noRoom(ctx, m.cfg.To)
+		m.noRoom = checkSpace(ctx, m.cfg.To)
 	}
 	compacted, err := m.src.compacted(ctx, m.compacted)
 	if err != nil {

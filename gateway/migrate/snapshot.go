@@ -47,9 +47,9 @@ func (m *mirror) newSnapshot(ctx context.Context) (*snapshot.File, error) {
 	return snapshot.Open(ctx, m.snapshotPath(), false)
 }
 
-// keptSnapshot opens the snapshot that an earlier attempt has left behind. It also starts a watch for the
+// openSavedSnapshot opens the snapshot that an earlier attempt has left behind. It also starts a watch for the
 // changes that follow the snapshot. It returns nil if there is no usable snapshot.
-func (m *mirror) keptSnapshot(ctx context.Context, dstRevision int64) *snapshot.File {
+func (m *mirror) openSavedSnapshot(ctx context.Context, dstRevision int64) *snapshot.File {
 	file, err := snapshot.Open(ctx, m.snapshotPath(), false)
 	if err != nil {
 		return nil

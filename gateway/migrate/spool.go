@@ -51,7 +51,7 @@ func newSpool(dir string) (*spool, error) {
 
 func (s *spool) close() { _ = s.file.Close() }
 
-func (s *spool) tell() {
+func (s *spool) notify() {
 	select {
 	case s.news <- struct{}{}:
 	default:
@@ -66,7 +66,7 @@ func (s *spool) put(r *pb.WatchResponse, at time.Time) error {
 	}
 	binary.BigEndian.PutUint32(record, uint32(len(record)-spoolHead))
 	binary.BigEndian.PutUint64(record[4:], uint64(at.UnixNano()))
-	defer s.tell()
+	defer s.notify()
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if _, err := s.file.WriteAt(record, s.written); err != nil {
@@ -83,7 +83,7 @@ func (s *spool) end(err error) {
 	s.mu.Lock()
 	s.err = err
 	s.mu.Unlock()
-	s.tell()
+	s.notify()
 }
 
 // take removes and returns the oldest response. If no complete response is queued, it returns nil and the error that

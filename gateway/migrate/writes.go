@@ -34,9 +34,9 @@ func (g *writeGuard) check(ctx context.Context, m *mirror) error {
 	since, err := m.writesAfter(ctx, g.head)
 	switch {
 	case since.count > 0:
-		return fmt.Errorf("%w (%d writes after revision %d; the last was to key %q)", ErrStillWritten, since.count, g.head, since.key)
+		return fmt.Errorf("%w (%d writes after revision %d; the last was to key %q)", ErrSourceWritten, since.count, g.head, since.key)
 	case errors.Is(err, errLeftBehind): // Do not retry: the compacted changes can never be examined.
-		return fmt.Errorf("%w (the source changed after revision %d, and those changes are already compacted)", ErrStillWritten, g.head)
+		return fmt.Errorf("%w (the source changed after revision %d, and those changes are already compacted)", ErrSourceWritten, g.head)
 	case err != nil:
 		return fmt.Errorf("source: %w", err)
 	}

@@ -31,8 +31,8 @@ const maxInflated = 64 << 20
 var (
 	// ErrNoObject means that a value is not a Kubernetes object.
 	ErrNoObject = errors.New("not a Kubernetes object")
-	// ErrPartly means that only the metadata of an object can be read.
-	ErrPartly = errors.New("this binary does not know the object's kind, so it can read only the metadata")
+	// ErrMetadataOnly means that only the metadata of an object can be read.
+	ErrMetadataOnly = errors.New("this binary does not know the object's kind, so it can read only the metadata")
 )
 
 // EncryptedError means that kube-apiserver has encrypted a value.
@@ -45,7 +45,7 @@ func (e *EncryptedError) Error() string {
 	return "the value is encrypted by kube-apiserver (" + e.By + ")"
 }
 
-// Decode decodes a stored object. If the error is ErrPartly, the returned object holds only the metadata.
+// Decode decodes a stored object. If the error is ErrMetadataOnly, the returned object holds only the metadata.
 func Decode(value []byte) (*unstructured.Unstructured, error) {
 	if rest, ok := bytes.CutPrefix(value, encrypted); ok {
 		return nil, &EncryptedError{By: providerOf(rest)}
@@ -64,7 +64,7 @@ func Decode(value []byte) (*unstructured.Unstructured, error) {
 		err = utiljson.Unmarshal(value, &obj.Object)
 	}
 	switch {
-	case err != nil && !errors.Is(err, ErrPartly):
+	case err != nil && !errors.Is(err, ErrMetadataOnly):
 		return nil, fmt.Errorf("%w: %w", ErrNoObject, err)
 	case obj.Object == nil:
 		return nil, ErrNoObject
@@ -147,7 +147,7 @@ func fromProtobuf(value []byte) (*unstructured.Unstructured, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &unstructured.Unstructured{Object: content}, ErrPartly
+	return &unstructured.Unstructured{Object: content}, ErrMetadataOnly
 }
 
 // dropNulls removes null values that merely stand for absent fields. In a custom resource it cleans only the metadata,

@@ -50,7 +50,7 @@ func Managers(prev, obj *unstructured.Unstructured) (all []Manager) {
 	var old []metav1.ManagedFieldsEntry
 	since := obj.GetCreationTimestamp().Add(-maxCreateDelay)
 	if prev != nil {
-		if IsMarked(prev, obj) {
+		if MarksForDeletion(prev, obj) {
 			return nil // A delete request has no field manager.
 		}
 		old, since = prev.GetManagedFields(), time.Time{}
@@ -90,9 +90,9 @@ func Managers(prev, obj *unstructured.Unstructured) (all []Manager) {
 	return all
 }
 
-// IsMarked reports whether the change from prev to obj marked the object for deletion. A delete request only
+// MarksForDeletion reports whether the change from prev to obj marked the object for deletion. A delete request only
 // marks an object, instead of removing it at once, if the object has finalizers or a grace period.
-func IsMarked(prev, obj *unstructured.Unstructured) bool {
+func MarksForDeletion(prev, obj *unstructured.Unstructured) bool {
 	return !prev.GetDeletionTimestamp().Equal(obj.GetDeletionTimestamp()) ||
 		!reflect.DeepEqual(prev.GetDeletionGracePeriodSeconds(), obj.GetDeletionGracePeriodSeconds())
 }

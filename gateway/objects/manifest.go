@@ -80,7 +80,7 @@ func Manifest(obj *unstructured.Unstructured) *unstructured.Unstructured {
 	case "Pod/":
 		cleanPod(obj)
 	case "CustomResourceDefinition/apiextensions.k8s.io":
-		renewDefinition(obj)
+		convertCRDToV1(obj)
 	case "ClusterRole/rbac.authorization.k8s.io":
 		if obj.Object["aggregationRule"] != nil {
 			delete(obj.Object, "rules") // The rules are aggregated from other roles.
@@ -162,8 +162,8 @@ func dropToken(in map[string]any, list string) {
 	}
 }
 
-// IsMade reports whether the object's owner or the control plane would recreate the object by itself.
-func IsMade(obj *unstructured.Unstructured) bool {
+// IsAutoCreated reports whether the object's owner or the control plane would recreate the object by itself.
+func IsAutoCreated(obj *unstructured.Unstructured) bool {
 	// Objects without a name are internal to kube-apiserver.
 	if metav1.GetControllerOf(obj) != nil || obj.GetName() == "" {
 		return true
@@ -191,8 +191,8 @@ func IsMade(obj *unstructured.Unstructured) bool {
 	return false
 }
 
-// IsDone reports whether a Pod or Job has run to completion. If it were recreated, it would run again.
-func IsDone(obj *unstructured.Unstructured) bool {
+// HasCompleted reports whether a Pod or Job has run to completion. If it were recreated, it would run again.
+func HasCompleted(obj *unstructured.Unstructured) bool {
 	switch kindOf(obj) {
 	case "Pod/":
 		phase, _, _ := unstructured.NestedString(obj.Object, "status", "phase")
@@ -228,9 +228,9 @@ func rank(kind string) int {
 	return slices.Index(lastKinds, kind) + 1
 }
 
-// Compare orders objects so that each can be applied after those before it. For example, a Namespace comes
+// CompareApplyOrder orders objects so that each can be applied after those before it. For example, a Namespace comes
 // before a Pod.
-func Compare(a, b *unstructured.Unstructured) int {
+func CompareApplyOrder(a, b *unstructured.Unstructured) int {
 	return cmp.Or(
 		cmp.Compare(rank(a.GetKind()), rank(b.GetKind())), cmp.Compare(a.GetKind(), b.GetKind()),
 		cmp.Compare(a.GetNamespace(), b.GetNamespace()), cmp.Compare(a.GetName(), b.GetName()))

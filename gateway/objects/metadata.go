@@ -18,9 +18,9 @@ const (
 	mapValue    = 2
 )
 
-// Plain returns a value without kube-apiserver's compression. It fails if the value is encrypted or
+// Decompress returns a value without kube-apiserver's compression. It fails if the value is encrypted or
 // damaged.
-func Plain(value []byte) ([]byte, error) {
+func Decompress(value []byte) ([]byte, error) {
 	if rest, ok := bytes.CutPrefix(value, encrypted); ok {
 		return nil, &EncryptedError{By: providerOf(rest)}
 	}
@@ -35,7 +35,7 @@ type Metadata struct {
 	Created time.Time
 }
 
-// MetadataOf decodes the metadata of a value returned by Plain, and reports whether the value is an object. It is
+// MetadataOf decodes the metadata of a value returned by Decompress, and reports whether the value is an object. It is
 // much faster than Decode, and does not check the rest of the value.
 func MetadataOf(plain []byte) (Metadata, bool) {
 	if unknown, ok := bytes.CutPrefix(plain, protobufMagic); ok {

@@ -71,10 +71,10 @@ func Resources() map[string]schema.GroupResource {
 	return all
 }
 
-// IsOwn reports whether the resource at a path below --etcd-prefix is built into Kubernetes.
-func IsOwn(path string) bool {
+// IsBuiltin reports whether the resource at a path below --etcd-prefix is built into Kubernetes.
+func IsBuiltin(path string) bool {
 	_, ok := Resources()[path]
-	return ok || slices.Contains(clusterWide, path) || slices.Contains(route.Heartbeats(), path)
+	return ok || slices.Contains(clusterWide, path) || slices.Contains(route.EphemeralResources(), path)
 }
 
 // clusterWide lists the paths, below kube-apiserver's --etcd-prefix, of the built-in resources that are not
@@ -94,9 +94,9 @@ type Scope int
 
 // The values of Scope.
 const (
-	Namespaced  Scope = iota
-	ClusterWide       // in no namespace
-	Unknown           // a custom resource: namespaced or cluster-wide
+	Namespaced   Scope = iota
+	ClusterWide        // in no namespace
+	UnknownScope       // a custom resource: namespaced or cluster-wide
 )
 
 // ScopeOf returns the scope of the resource at a path below --etcd-prefix.
@@ -105,7 +105,7 @@ func ScopeOf(path string) Scope {
 	case slices.Contains(clusterWide, path):
 		return ClusterWide
 	case strings.Contains(path, "."):
-		return Unknown
+		return UnknownScope
 	default:
 		return Namespaced
 	}

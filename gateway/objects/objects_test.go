@@ -80,7 +80,7 @@ func TestDecode(t *testing.T) {
 	unknown, err := u.Marshal()
 	require.NoError(t, err)
 	obj, err := objects.Decode(append([]byte("k8s\x00"), unknown...))
-	require.ErrorIs(t, err, objects.ErrPartly)
+	require.ErrorIs(t, err, objects.ErrMetadataOnly)
 	require.Equal(t, "p", obj.GetName())
 
 	_, err = objects.Decode([]byte("k8s:enc:aescbc:v1:key1:\x01\x02:\x03"))
@@ -115,7 +115,7 @@ func FuzzDecode(f *testing.F) {
 		}
 		require.Empty(t, objects.Changes(obj, obj))
 		objects.Managers(nil, obj)
-		objects.IsMade(obj)
+		objects.IsAutoCreated(obj)
 		objects.Losses(value)
 		objects.Manifest(obj)
 		_, err = objects.Diff(nil, obj, "a", "b")
@@ -162,7 +162,7 @@ func TestChanges(t *testing.T) {
 	require.NoError(t, err)
 	require.Contains(t, diff, "-  b: '*** (before)'\n")
 	require.Contains(t, diff, "+  b: '*** (after)'\n")
-	objects.Cover(after)
+	objects.RedactSecret(after)
 	require.Equal(t, map[string]any{"a": "*** (6 bytes)", "b": "*** (6 bytes)", "d": "*** (6 bytes)"}, after.Object["data"])
 	require.Equal(t, "text", after.GetAnnotations()["plain"])
 	// "kubectl apply" keeps a copy of the data in an annotation.
@@ -320,7 +320,7 @@ func TestCopiesOfSecrets(t *testing.T) {
 	require.NotContains(t, diff+objects.Changes(before, after)[0].String(), "hunter")
 }
 
-func TestIsDone(t *testing.T) {
+func TestHasCompleted(t *testing.T) {
 	for object, want := range map[string]bool{
 		`{"apiVersion":"batch/v1","kind":"Job","metadata":{"name":"j"}}`:                                                                     false,
 		`{"apiVersion":"batch/v1","kind":"Job","metadata":{"name":"j"},"status":{"conditions":[{"type":"Complete","status":"True"}]}}`:       true,
@@ -329,7 +329,7 @@ func TestIsDone(t *testing.T) {
 		`{"apiVersion":"v1","kind":"Pod","metadata":{"name":"p"},"status":{"phase":"Failed"}}`:                                               true,
 		`{"apiVersion":"example.com/v1","kind":"Job","metadata":{"name":"j"},"status":{"conditions":[{"type":"Complete","status":"True"}]}}`: false,
 	} {
-		require.Equal(t, want, objects.IsDone(parse(t, object)), object)
+		require.Equal(t, want, objects.HasCompleted(parse(t, object)), object)
 	}
 }
 
@@ -343,23 +343,23 @@ func TestResource(t *testing.T) {
 	}
 }
 
-// CustomOf accepts every name that kubectl accepts for a custom resource.
-func TestCustomOf(t *testing.T) {
+// CustomResourceOf accepts every name that kubectl accepts for a custom resource.
+func TestCustomResourceOf(t *testing.T) {
 	definition := &unstructured.Unstructured{Object: map[string]any{"spec": map[string]any{
 		"group": "example.com", "scope": "Cluster",
 		"names": map[string]any{"plural": "widgets", "singular": "widget", "kind": "Widget", "shortNames": []any{"wd"}},
 	}}}
 	for _, name := range []string{"widgets", "Widget", "wd", "widgets.example.com", "wd.example.com", "widgets.v1.example.com"} {
-		c, ok := objects.CustomOf(definition, name)
+		c, ok := objects.CustomResourceOf(definition, name)
 		require.True(t, ok, name)
-		require.Equal(t, objects.Custom{Plural: "widgets", Group: "example.com", Scope: objects.ClusterWide}, c)
+		require.Equal(t, objects.CustomResource{Plural: "widgets", Group: "example.com", Scope: objects.ClusterWide}, c)
 		require.Equal(t, "widgets.example.com", c.String())
 	}
 	for _, name := range []string{"", "web", "widgets.example.org", "widgets.example.com.", ".example.com"} {
-		_, ok := objects.CustomOf(definition, name)
+		_, ok := objects.CustomResourceOf(definition, name)
 		require.False(t, ok, name)
 	}
-	_, ok := objects.CustomOf(&unstructured.Unstructured{Object: map[string]any{"spec": "x"}}, "widgets")
+	_, ok := objects.CustomResourceOf(&unstructured.Unstructured{Object: map[string]any{"spec": "x"}}, "widgets")
 	require.False(t, ok)
 }
 

@@ -64,8 +64,8 @@ func forEachHidden(fields [3]map[string]any, fn func(i int, name string)) {
 	}
 }
 
-// Cover replaces each value of a Secret by its length. It leaves other objects unchanged.
-func Cover(obj *unstructured.Unstructured) {
+// RedactSecret replaces each value of a Secret by its length. It leaves other objects unchanged.
+func RedactSecret(obj *unstructured.Unstructured) {
 	fields := secretFields(obj)
 	forEachHidden(fields, func(in int, name string) {
 		text, _ := fields[in][name].(string)

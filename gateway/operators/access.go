@@ -24,8 +24,8 @@ type caller struct {
 	seesValues bool
 }
 
-// direct authenticates users of the store who connect without kube-apiserver.
-type direct struct{ *Config }
+// directAuthenticator authenticates users of the store who connect without kube-apiserver.
+type directAuthenticator struct{ *Config }
 
 // proxiedUser is the header in which kube-apiserver names its user.
 const proxiedUser = "X-Remote-User"
@@ -36,7 +36,7 @@ var errAnonymous = errors.New("credentials are required because --operators-kube
 	"kube-apiserver, present a client certificate, or log in as a user of the store")
 
 // identify returns the caller of a direct request, for the API and the console.
-func (d direct) identify(r *http.Request) (gateway.Caller, error) {
+func (d directAuthenticator) identify(r *http.Request) (gateway.Caller, error) {
 	if err := d.Verify(r); err != nil {
 		return gateway.Caller{}, err
 	}
@@ -49,7 +49,7 @@ func (d direct) identify(r *http.Request) (gateway.Caller, error) {
 
 // refuseForeignPages refuses requests from web pages of other sites. A browser would let any page open a WebSocket to
 // this server with the user's credentials.
-func (d direct) refuseForeignPages(next http.Handler) http.Handler {
+func (d directAuthenticator) refuseForeignPages(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		// Skip the origin check for requests that kube-apiserver proxies, because it forwards its clients' Origin
 		// header. The exemption is safe, because a web page cannot forge the proxiedUser header.
@@ -62,7 +62,7 @@ func (d direct) refuseForeignPages(next http.Handler) http.Handler {
 }
 
 // AuthenticateRequest implements authenticator.Request.
-func (d direct) AuthenticateRequest(r *http.Request) (*authenticator.Response, bool, error) {
+func (d directAuthenticator) AuthenticateRequest(r *http.Request) (*authenticator.Response, bool, error) {
 	if _, proxied := r.Header[proxiedUser]; proxied {
 		// The request came through a kube-apiserver that this member does not trust, at least not yet. The users of
 		// that kube-apiserver have no rights in the store.

@@ -13,7 +13,7 @@
 //  3. If such a kube-apiserver is configured, a direct request is refused unless it has a user or a
 //     certificate.
 //  4. To see the versions of an object, a caller needs the right to read the object. The member checks
-//     this right for each key as it reads the key (rights.go).
+//     this right for each key as it reads the key (versionauthorizer.go).
 //  5. A watch is authenticated and authorized again before each batch of events (recheck.go).
 //  6. The API is read-only.
 //

@@ -57,8 +57,8 @@ func clusterMembers() kind {
 	}
 }
 
-// lookAtMembers returns a function that lists the members that source currently knows.
-func lookAtMembers(source Source) func(context.Context) ([]object, error) {
+// memberLoader returns a function that lists the members that source currently knows.
+func memberLoader(source Source) func(context.Context) ([]object, error) {
 	return func(context.Context) ([]object, error) {
 		status := source.Status()
 		var all []object
@@ -104,8 +104,8 @@ func raftGroups() kind {
 	}
 }
 
-// lookAtGroups returns a function that lists the raft groups that source currently knows.
-func lookAtGroups(source Source) func(context.Context) ([]object, error) {
+// groupLoader returns a function that lists the raft groups that source currently knows.
+func groupLoader(source Source) func(context.Context) ([]object, error) {
 	return func(context.Context) ([]object, error) {
 		var all []object
 		for _, s := range source.Groups() {

@@ -23,9 +23,9 @@ type gate struct {
 
 type originalKey struct{}
 
-// keepOriginal keeps a copy of each request in its context, because authentication removes the
+// withOriginalRequest keeps a copy of each request in its context, because authentication removes the
 // credentials from the headers.
-func keepOriginal(next http.Handler) http.Handler {
+func withOriginalRequest(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		ctx := r.Context()
 		next.ServeHTTP(w, r.WithContext(context.WithValue(ctx, originalKey{}, r.Clone(ctx))))
@@ -34,7 +34,7 @@ func keepOriginal(next http.Handler) http.Handler {
 
 // recheck repeats the authentication and authorization of the request that ctx belongs to. It returns a context
 // with the user's current rights.
-// REQUIRES: the request has gone through keepOriginal.
+// REQUIRES: the request has gone through withOriginalRequest.
 func (g *gate) recheck(ctx context.Context) (context.Context, error) {
 	answer, ok, err := g.authenticator.AuthenticateRequest(ctx.Value(originalKey{}).(*http.Request).Clone(ctx))
 	if err != nil || !ok {

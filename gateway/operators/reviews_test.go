@@ -16,10 +16,10 @@ func TestReviewsAreBounded(t *testing.T) {
 		reviews++
 		return authorizer.DecisionNoOpinion, "", nil
 	})
-	u := &kubeUser{rights: newRights("/registry", deny), known: map[place]bool{}}
+	u := &kubeUser{versionAuthorizer: newVersionAuthorizer("/registry", deny), known: map[objectRef]bool{}}
 	var err error
 	for i := 0; i < 2*maxReviews && err == nil; i++ {
-		_, err = u.mayReadAny(t.Context(), place{path: "secrets", namespace: strconv.Itoa(i)})
+		_, err = u.mayReadAny(t.Context(), objectRef{path: "secrets", namespace: strconv.Itoa(i)})
 	}
 	require.True(t, apierrors.IsBadRequest(err), err)
 	require.Equal(t, maxReviews, reviews)

@@ -52,7 +52,7 @@ func (s *versions) find(ctx context.Context, text string, options *internalversi
 	found, err := s.search(ctx, r, func(key []byte) (bool, error) {
 		// Hide the objects of other namespaces. Do not hide cluster-wide objects, because the search needs the
 		// CustomResourceDefinitions to resolve the names of custom resources.
-		if at := placeOf(s.prefix, key); at == nil || scope.Namespace != "" && at.namespace != "" && at.namespace != scope.Namespace {
+		if at := objectRefOf(s.prefix, key); at == nil || scope.Namespace != "" && at.namespace != "" && at.namespace != scope.Namespace {
 			return false, nil
 		}
 		return may(key)

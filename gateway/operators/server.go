@@ -44,9 +44,9 @@ type Source interface {
 // Config configures a Server. All fields are required unless noted.
 type Config struct {
 	Source Source
-	// HistoryTurn waits for a free slot for reading the history. The caller must call done to release the slot.
+	// AcquireHistorySlot waits for a free slot for reading the history. The caller must call done to release the slot.
 	// gateway.Server implements it.
-	HistoryTurn func(context.Context) (done func(), err error)
+	AcquireHistorySlot func(context.Context) (done func(), err error)
 	// Authors finds the authors of a change. It may be nil.
 	Authors historyclient.AuthorsFunc
 	// Search finds current objects. search.Searcher.Find implements it.
@@ -69,8 +69,8 @@ type Config struct {
 
 // Server serves the API.
 type Server struct {
-	direct      direct
-	connections *entrance.HTTP
+	direct      directAuthenticator
+	connections *entrance.HTTPLimiter
 	http        *http.Server
 	api         *genericapiserver.GenericAPIServer
 	pages       *http.ServeMux
@@ -93,7 +93,7 @@ const (
 
 // New returns a Server. The caller must call Stop, even if it never calls Serve.
 func New(cfg Config) (*Server, error) {
-	s := &Server{direct: direct{&cfg}}
+	s := &Server{direct: directAuthenticator{&cfg}}
 	s.ctx, s.stop = context.WithCancel(context.Background())
 	if err := s.build(&cfg); err != nil {
 		s.stop()
@@ -132,7 +132,7 @@ func (s *Server) build(cfg *Config) error {
 	server.OpenAPIConfig.Info.Title, server.OpenAPIV3Config.Info.Title = "Pebbledash", "Pebbledash"
 
 	g := &gate{s.direct, readOnly(nil)}
-	mayRead := newRights(cfg.Prefix, nil)
+	mayRead := newVersionAuthorizer(cfg.Prefix, nil)
 	if cfg.Kubeconfig != "" {
 		k, err := delegate(s.ctx, cfg.Kubeconfig, cfg.Logger)
 		if err != nil {
@@ -143,7 +143,7 @@ func (s *Server) build(cfg *Config) error {
 	}
 	server.Authentication.Authenticator, server.Authorization.Authorizer = g.authenticator, g.authorizer
 	server.BuildHandlerChainFunc = func(api http.Handler, c *genericapiserver.Config) http.Handler {
-		return keepOriginal(genericapiserver.DefaultBuildHandlerChain(api, c))
+		return withOriginalRequest(genericapiserver.DefaultBuildHandlerChain(api, c))
 	}
 
 	api, err := server.Complete(nil).New("pebbledash", genericapiserver.NewEmptyDelegate())
@@ -162,13 +162,13 @@ func (s *Server) build(cfg *Config) error {
 	return nil
 }
 
-func storages(cfg *Config, g *gate, mayRead *rights, count *counter) map[string]rest.Storage {
+func storages(cfg *Config, g *gate, mayRead *versionAuthorizer, count *counter) map[string]rest.Storage {
 	// Start the resource versions at the current time, so that they exceed those of any earlier process.
 	first := uint64(cfg.Clock.Now().UnixMilli())
 	all := map[string]rest.Storage{}
 	for _, s := range []*storage{
-		{kind: clusterMembers(), collection: newCollection(first, lookAtMembers(cfg.Source))},
-		{kind: raftGroups(), collection: newCollection(first, lookAtGroups(cfg.Source))},
+		{kind: clusterMembers(), collection: newCollection(first, memberLoader(cfg.Source))},
+		{kind: raftGroups(), collection: newCollection(first, groupLoader(cfg.Source))},
 		{kind: storedResources(), collection: newCollection(first, count.load), visible: count.mayRead},
 	} {
 		s.clock, s.gate = cfg.Clock, g
@@ -187,7 +187,7 @@ func (s *Server) API() http.Handler { return s.api.Handler }
 func (s *Server) Caller(r *http.Request) (gateway.Caller, error) { return s.direct.identify(r) }
 
 // Connections returns the number of open connections.
-func (s *Server) Connections() int { return s.connections.Open() }
+func (s *Server) Connections() int { return s.connections.NumOpen() }
 
 // Handle adds a handler beside the API. The handler must authenticate its own requests.
 // REQUIRES: Serve has not been called.

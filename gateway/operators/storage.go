@@ -79,7 +79,7 @@ func (s *storage) Get(ctx context.Context, name string, _ *metav1.GetOptions) (r
 		return nil, err
 	}
 	for _, o := range all {
-		if o.GetName() == name && s.shows(ctx, o) {
+		if o.GetName() == name && s.isVisible(ctx, o) {
 			return o.DeepCopyObject(), nil
 		}
 	}
@@ -94,7 +94,7 @@ func (s *storage) List(ctx context.Context, options *internalversion.ListOptions
 	}
 	var chosen []runtime.Object
 	for _, o := range all {
-		if selects(options, o) && s.shows(ctx, o) {
+		if selects(options, o) && s.isVisible(ctx, o) {
 			chosen = append(chosen, o.DeepCopyObject())
 		}
 	}
@@ -110,7 +110,7 @@ func (s *storage) List(ctx context.Context, options *internalversion.ListOptions
 	return list, nil
 }
 
-func (s *storage) shows(ctx context.Context, o object) bool {
+func (s *storage) isVisible(ctx context.Context, o object) bool {
 	return s.visible == nil || s.visible(ctx, o)
 }
 
@@ -225,7 +225,7 @@ func (w *watcher) follow(ctx context.Context, events []watch.Event) error {
 // selected or may not see.
 func (w *watcher) send(ctx context.Context, e watch.Event) bool {
 	if o, ok := e.Object.(object); ok {
-		if e.Type != watch.Bookmark && (!selects(w.options, o) || !w.storage.shows(ctx, o)) {
+		if e.Type != watch.Bookmark && (!selects(w.options, o) || !w.storage.isVisible(ctx, o)) {
 			return true
 		}
 		e.Object = o.DeepCopyObject()
@@ -251,7 +251,7 @@ func (k *kind) ConvertToTable(_ context.Context, in runtime.Object, options runt
 			cells := k.cells(one)
 			for i, cell := range cells {
 				if text, ok := cell.(string); ok {
-					cells[i] = terminal.Line(text) // kubectl escapes only some control characters.
+					cells[i] = terminal.EscapeLine(text) // kubectl escapes only some control characters.
 				}
 			}
 			table.Rows = append(table.Rows, metav1.TableRow{Cells: cells, Object: runtime.RawExtension{Object: o}})

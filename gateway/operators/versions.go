@@ -76,8 +76,8 @@ type versions struct {
 	source Source
 	prefix route.Prefix
 	clock  clock.Clock
-	rights *rights
-	// turn waits for a free slot for reading the history; see Config.HistoryTurn.
+	rights *versionAuthorizer
+	// turn waits for a free slot for reading the history; see Config.AcquireHistorySlot.
 	turn    func(context.Context) (done func(), err error)
 	authors historyclient.AuthorsFunc
 	search  gateway.SearchFunc
@@ -92,10 +92,10 @@ var _ interface {
 	rest.Lister
 } = (*versions)(nil)
 
-func newVersions(cfg *Config, r *rights) *versions {
+func newVersions(cfg *Config, r *versionAuthorizer) *versions {
 	return &versions{
 		kind: objectVersions(cfg.Clock.Now), source: cfg.Source, prefix: cfg.Prefix, clock: cfg.Clock, rights: r,
-		turn: cfg.HistoryTurn, authors: cfg.Authors, search: cfg.Search,
+		turn: cfg.AcquireHistorySlot, authors: cfg.Authors, search: cfg.Search,
 	}
 }
 
@@ -173,11 +173,11 @@ type query struct {
 	changed         bool
 	limit           int
 	selector        labels.Selector
-	after           *bookmark
+	after           *continueToken
 }
 
-// bookmark marks where the next page of a list starts. It comes from the client, so it is not trusted.
-type bookmark struct {
+// continueToken marks where the next page of a list starts. It comes from the client, so it is not trusted.
+type continueToken struct {
 	From int64  `json:"from"`
 	To   int64  `json:"to"`
 	Key  []byte `json:"key"`
@@ -260,27 +260,27 @@ func moment(text string, now time.Time) (m member.Moment, err error) {
 	return historyclient.MomentOf(text, now)
 }
 
-// place identifies an object by the resource, namespace and name in its key.
-type place struct {
+// objectRef identifies an object by the resource, namespace and name in its key.
+type objectRef struct {
 	path            string // the resource's path below the prefix
 	namespace, name string
 }
 
-// placeOf parses a key. It returns nil if the key does not belong to an object.
-func placeOf(prefix route.Prefix, key []byte) *place {
+// objectRefOf parses a key. It returns nil if the key does not belong to an object.
+func objectRefOf(prefix route.Prefix, key []byte) *objectRef {
 	path, isObject := prefix.ResourceOf(key)
 	if !isObject {
 		return nil
 	}
-	p := &place{path: string(path), name: string(key[len(prefix.ResourcePath(key)):])}
+	p := &objectRef{path: string(path), name: string(key[len(prefix.ResourcePath(key)):])}
 	if namespace, name, ok := strings.Cut(p.name, "/"); ok {
 		p.namespace, p.name = namespace, name
 	}
 	return p
 }
 
-// keys returns the key range of a place, in the form of a Range request. Empty fields of p match everything.
-func (p place) keys(prefix route.Prefix) (key, end []byte) {
+// keys returns the key range of p, in the form of a Range request. Empty fields of p match everything.
+func (p objectRef) keys(prefix route.Prefix) (key, end []byte) {
 	folder := strings.TrimSuffix(string(prefix), "/")
 	for _, part := range []string{p.path, p.namespace} {
 		if part != "" {
@@ -302,10 +302,10 @@ type page struct {
 	*query
 	may     func(key []byte) (bool, error)
 	list    v1alpha1.ObjectVersionList
-	past    historyclient.Past
+	past    historyclient.Describer
 	bytes   int
 	scanned int
-	marked  bookmark
+	marked  continueToken
 }
 
 // read returns one page of the versions that q selects.
@@ -319,7 +319,7 @@ func (s *versions) read(ctx context.Context, q *query) (*v1alpha1.ObjectVersionL
 		return nil, apierrors.NewTooManyRequests("too many concurrent reads of the history", 1)
 	}
 	defer done()
-	p := &page{versions: s, query: q, may: may, past: historyclient.Past{Authors: s.authors, Plain: func(_, value []byte) string {
+	p := &page{versions: s, query: q, may: may, past: historyclient.Describer{Authors: s.authors, Plain: func(_, value []byte) string {
 		return fmt.Sprintf("%d bytes (not a Kubernetes object)", len(value))
 	}}}
 	p.list.Items = []v1alpha1.ObjectVersion{}
@@ -352,10 +352,10 @@ func (s *versions) read(ctx context.Context, q *query) (*v1alpha1.ObjectVersionL
 // span returns the request for the keys that the query selects.
 func (p *page) span() member.VersionsRequest {
 	r := member.VersionsRequest{From: p.from, To: p.to, Changed: p.changed, Few: p.limit <= fewVersions, Visible: p.visible}
-	at := place{path: p.path, namespace: p.namespace, name: p.name}
+	at := objectRef{path: p.path, namespace: p.namespace, name: p.name}
 	switch {
 	case p.path == "":
-		r.Namespace, at = p.namespace, place{}
+		r.Namespace, at = p.namespace, objectRef{}
 	case p.namespace == "" && objects.ScopeOf(p.path) != objects.ClusterWide:
 		at.name = "" // Read all namespaces, because any of them may have an object with this name.
 	}
@@ -366,7 +366,7 @@ func (p *page) span() member.VersionsRequest {
 // visible reports whether the query selects key and the caller may read it. Keys that are not visible never
 // reach the page, so the continue token cannot reveal them.
 func (p *page) visible(key []byte) (bool, error) {
-	if at := placeOf(p.prefix, key); at == nil || !p.wants(at) {
+	if at := objectRefOf(p.prefix, key); at == nil || !p.wants(at) {
 		return false, nil
 	}
 	return p.may(key)
@@ -390,7 +390,7 @@ func microTime(t time.Time) *metav1.MicroTime {
 
 // wants reports whether the query selects an object. The bounds of the scan alone do not ensure this, because a
 // forged continue token can move the start of the scan.
-func (q *query) wants(at *place) bool {
+func (q *query) wants(at *objectRef) bool {
 	switch {
 	case q.path == "" && historyclient.IsHeartbeat("", at.path),
 		q.path != "" && q.path != at.path,
@@ -406,7 +406,7 @@ func (q *query) wants(at *place) bool {
 // is then needed only to compute the diff of the next version.
 func (p *page) add(v *member.PastVersion, alreadyListed bool) error {
 	p.scanned += len(v.Key) + len(v.Value)
-	item, matchesLabels, err := p.tell(v, placeOf(p.prefix, v.Key))
+	item, matchesLabels, err := p.toObjectVersion(v, objectRefOf(p.prefix, v.Key))
 	if err != nil {
 		return err
 	}
@@ -421,15 +421,16 @@ func (p *page) add(v *member.PastVersion, alreadyListed bool) error {
 	return nil
 }
 
-// tell converts v to the API's type. matchesLabels is true if v or the previous version matches the label selector.
-func (p *page) tell(v *member.PastVersion, at *place) (item *v1alpha1.ObjectVersion, matchesLabels bool, err error) {
+// toObjectVersion converts v to the API's type. matchesLabels is true if v or the previous version matches the label
+// selector.
+func (p *page) toObjectVersion(v *member.PastVersion, at *objectRef) (item *v1alpha1.ObjectVersion, matchesLabels bool, err error) {
 	version := &historypb.Version{
 		Key: v.Key, Value: v.Value, Revision: v.Rev.Main, Version: v.Head.Version, CreateRevision: v.Head.Create, Deleted: v.Tombstone,
 	}
 	if !v.Time.IsZero() {
 		version.Time = v.Time.UnixMilli()
 	}
-	told := p.past.Tell(version)
+	told := p.past.Describe(version)
 	resource := p.rights.resource(at.path).String()
 	if resource == allResources.String() {
 		resource = strings.ReplaceAll(at.path, "/", ".")

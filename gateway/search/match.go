@@ -61,7 +61,7 @@ func newMatcher(q Query, paths []string) (*matcher, error) {
 }
 
 // wants reports whether an object matches the query's resources, namespace and name.
-func (m *matcher) wants(at Place) bool {
+func (m *matcher) wants(at ObjectRef) bool {
 	if m.namespace != "" && string(at.Namespace) != m.namespace {
 		return false
 	}
@@ -88,7 +88,7 @@ func (m *matcher) needsValue(key []byte) bool {
 }
 
 // matches reports whether a value satisfies the label selector and contains all of m.missingWords. The value must
-// come from objects.Plain.
+// come from objects.Decompress.
 func (m *matcher) matches(plain []byte) bool {
 	if !m.selector.Empty() {
 		if slices.ContainsFunc(m.required, func(text []byte) bool { return !bytes.Contains(plain, text) }) {
@@ -111,7 +111,7 @@ func (m *matcher) matches(plain []byte) bool {
 }
 
 // isSecretKey reports whether key is the key of a Secret, under any --etcd-prefix.
-func isSecretKey(key []byte, at Place) bool {
+func isSecretKey(key []byte, at ObjectRef) bool {
 	return string(at.Path) == "secrets" || at.Path == nil && bytes.Contains(key, []byte("/secrets/"))
 }
 

@@ -25,20 +25,20 @@ var errStop = errors.New("search: stop")
 // Visible reports whether the caller may read a key. It must not keep the key.
 type Visible = func(key []byte) (bool, error)
 
-// Place is the identity of an object, as parsed from its key.
-type Place struct {
+// ObjectRef is the identity of an object, as parsed from its key.
+type ObjectRef struct {
 	// Path is the resource's path below kube-apiserver's --etcd-prefix. If the key does not belong to an
 	// object, Path is empty and Name is the whole key.
 	Path, Namespace, Name []byte
 }
 
-// PlaceOf parses key. The fields of the result alias key.
-func PlaceOf(prefix route.Prefix, key []byte) Place {
+// ObjectRefOf parses key. The fields of the result alias key.
+func ObjectRefOf(prefix route.Prefix, key []byte) ObjectRef {
 	folder := prefix.ResourcePath(key)
 	if folder == nil {
-		return Place{Name: key}
+		return ObjectRef{Name: key}
 	}
-	p := Place{Path: folder[len(strings.TrimSuffix(string(prefix), "/"))+1 : len(folder)-1], Name: key[len(folder):]}
+	p := ObjectRef{Path: folder[len(strings.TrimSuffix(string(prefix), "/"))+1 : len(folder)-1], Name: key[len(folder):]}
 	if namespace, name, ok := bytes.Cut(p.Name, []byte("/")); ok {
 		p.Namespace, p.Name = namespace, name
 	}
@@ -48,7 +48,7 @@ func PlaceOf(prefix route.Prefix, key []byte) Place {
 // builtinPath looks up a built-in resource by name, and returns its storage path.
 func builtinPath(name string) (string, bool) {
 	path, err := route.PathOf(objects.Resource(name))
-	return path, err == nil && objects.IsOwn(path)
+	return path, err == nil && objects.IsBuiltin(path)
 }
 
 // ResourceName returns kubectl's name for the resource that is stored at path below the prefix.
@@ -105,7 +105,7 @@ func (s *Searcher) storedPaths(ctx context.Context, name string, visible Visible
 	from, end := []byte(s.folder("")), endOf(s.folder(""))
 	for err = errStop; errors.Is(err, errStop); {
 		err = s.scan(ctx, from, end, visible, func(c mvcc.Cursor) error {
-			path := string(PlaceOf(s.prefix, c.Key()).Path)
+			path := string(ObjectRefOf(s.prefix, c.Key()).Path)
 			if path == "" {
 				return nil
 			}
@@ -128,16 +128,16 @@ func (s *Searcher) customPaths(ctx context.Context, name string, visible Visible
 	var folded []byte
 	folder := s.folder(definitionsPath)
 	err = s.scan(ctx, []byte(folder), endOf(folder), visible, func(c mvcc.Cursor) error {
-		if err := c.Look(&kv, false); err != nil {
+		if err := c.BorrowKV(&kv, false); err != nil {
 			return err
 		}
 		// Search the raw bytes first. Definitions are large, and this avoids decoding most of them.
-		plain, _ := objects.Plain(kv.Value)
+		plain, _ := objects.Decompress(kv.Value)
 		if folded = lowerASCII(folded, plain); !bytes.Contains(folded, needle) {
 			return nil
 		}
 		if definition, err := objects.Decode(plain); err == nil {
-			if custom, ok := objects.CustomOf(definition, name); ok {
+			if custom, ok := objects.CustomResourceOf(definition, name); ok {
 				paths = append(paths, custom.Group+"/"+custom.Plural)
 			}
 		}
@@ -150,7 +150,7 @@ func (s *Searcher) customPaths(ctx context.Context, name string, visible Visible
 // checkNamespace returns a NotFound error unless the caller can see the namespace or an object in it.
 func (s *Searcher) checkNamespace(ctx context.Context, name string, visible Visible) error {
 	inside := func(key []byte) (bool, error) {
-		at := PlaceOf(s.prefix, key)
+		at := ObjectRefOf(s.prefix, key)
 		if string(at.Namespace) != name && (string(at.Path) != "namespaces" || string(at.Name) != name) {
 			return false, nil
 		}

@@ -125,8 +125,8 @@ type finder struct {
 	// responseBytes is the size of the objects in the response so far; see maxResponseBytes.
 	// explainedBytes is the size of the values decoded so far to show which fields matched; see maxExplainedBytes.
 	responseBytes, explainedBytes int
-	// place is the parsed form of the current key.
-	place Place
+	// ref is the parsed form of the current key.
+	ref ObjectRef
 	// kv holds the current key's value, once that has been read.
 	kv mvccpb.KeyValue
 }
@@ -144,7 +144,7 @@ func (f *finder) run(ctx context.Context, q Query, visible Visible) (err error) 
 		return err
 	}
 	wanted := func(key []byte) (bool, error) {
-		if f.place = PlaceOf(f.prefix, key); !f.matcher.wants(f.place) {
+		if f.ref = ObjectRefOf(f.prefix, key); !f.matcher.wants(f.ref) {
 			return false, nil
 		}
 		return visible(key)
@@ -174,24 +174,24 @@ func (f *finder) span(paths []string, namespace string) (key, end []byte) {
 func (f *finder) consider(c mvcc.Cursor) error {
 	key := c.Key()
 	below := key
-	if f.place.Path != nil {
+	if f.ref.Path != nil {
 		below = key[len(strings.TrimSuffix(string(f.prefix), "/"))+1:] // Strip the prefix, or a search word in it would match every key.
 	}
 	decides := f.matcher.needsValue(below)
-	if len(f.matcher.missingWords) > 0 && isSecretKey(key, f.place) {
+	if len(f.matcher.missingWords) > 0 && isSecretKey(key, f.ref) {
 		return nil
 	}
 	isAfter := bytes.Compare(key, f.request.After) > 0
 	isListed := isAfter && int64(len(f.found.Objects)) < cmp.Or(f.request.Limit, DefaultLimit) && f.responseBytes < maxResponseBytes
-	size := Size(c)
+	size := ValueSize(c)
 	var plain []byte
 	if decides || isListed {
-		err := c.Look(&f.kv, false)
+		err := c.BorrowKV(&f.kv, false)
 		if err != nil {
 			return err
 		}
 		size = int64(len(f.kv.Value))
-		if plain, err = objects.Plain(f.kv.Value); err != nil && decides {
+		if plain, err = objects.Decompress(f.kv.Value); err != nil && decides {
 			f.found.Unreadable++
 			return nil
 		}
@@ -201,31 +201,31 @@ func (f *finder) consider(c mvcc.Cursor) error {
 	}
 	f.found.Count++
 	f.found.Bytes += size
-	f.resources.add(f.place.Path)
-	f.namespaces.add(f.place.Namespace)
+	f.resources.add(f.ref.Path)
+	f.namespaces.add(f.ref.Namespace)
 	if isListed {
-		f.list(plain)
+		f.addResult(plain)
 	} else if isAfter {
 		f.found.More = true
 	}
 	return nil
 }
 
-// Size returns the size of the cursor's value, or a few bytes more, without reading it.
-func Size(c mvcc.Cursor) int64 {
+// ValueSize returns the size of the cursor's value, or a few bytes more, without reading it.
+func ValueSize(c mvcc.Cursor) int64 {
 	const leastOverhead = 12 // minimum bytes for tags, lengths and revisions
 	return int64(max(0, c.MaxSize()-len(c.Key())-leastOverhead))
 }
 
-// list adds the current object to the response.
-func (f *finder) list(plain []byte) {
+// addResult adds the current object to the response.
+func (f *finder) addResult(plain []byte) {
 	text := func(b []byte) string { return strings.ToValidUTF8(string(b), "\ufffd") } // protobuf strings must be valid UTF-8
 	o := &searchpb.Object{
-		Key: bytes.Clone(f.kv.Key), Resource: text([]byte(f.nameOf(string(f.place.Path)))), Namespace: text(f.place.Namespace),
+		Key: bytes.Clone(f.kv.Key), Resource: text([]byte(f.nameOf(string(f.ref.Path)))), Namespace: text(f.ref.Namespace),
 		Bytes: int64(len(f.kv.Value)), Revision: f.kv.ModRevision,
 	}
-	if f.place.Path != nil {
-		o.Name = text(f.place.Name)
+	if f.ref.Path != nil {
+		o.Name = text(f.ref.Name)
 	}
 	if metadata, _ := objects.MetadataOf(plain); !metadata.Created.IsZero() {
 		o.Created = metadata.Created.UnixMilli()

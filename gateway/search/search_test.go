@@ -39,7 +39,7 @@ type store struct {
 func (s *store) Key() []byte  { return []byte(s.key) }
 func (s *store) MaxSize() int { return len(s.key) + len(s.values[s.key]) + 12 }
 
-func (s *store) Look(kv *mvccpb.KeyValue, _ bool) error {
+func (s *store) BorrowKV(kv *mvccpb.KeyValue, _ bool) error {
 	kv.Key, kv.Value, s.read = s.Key(), []byte(s.values[s.key]), append(s.read, s.key)
 	return nil
 }

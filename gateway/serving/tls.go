@@ -261,9 +261,9 @@ func (t *TLS) Server() *tls.Config {
 	return c
 }
 
-// Asking is like Server, but the handshake only asks for a client certificate. It neither requires nor verifies one.
-// The caller checks each HTTP request later, with Verify.
-func (t *TLS) Asking() *tls.Config {
+// ServerRequestingCert is like Server, but the handshake only asks for a client certificate. It neither requires nor
+// verifies one. The caller checks each HTTP request later, with Verify.
+func (t *TLS) ServerRequestingCert() *tls.Config {
 	if t.controller == nil {
 		return nil
 	}
@@ -314,8 +314,8 @@ func (t *TLS) Verify(r *http.Request) error {
 	return nil
 }
 
-// Dial returns the current configuration for one outgoing connection.
-func (t *TLS) Dial() *tls.Config {
+// ClientConfig returns the current configuration for one outgoing connection.
+func (t *TLS) ClientConfig() *tls.Config {
 	c := t.base()
 	c.InsecureSkipVerify = t.cfg.SelfSigned
 	c.ServerName = t.cfg.DialHost

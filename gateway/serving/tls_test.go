@@ -260,7 +260,7 @@ func TestDialFollows(t *testing.T) {
 	s := newSide(t, nil)
 	s.follow(t)
 	dial := func() error {
-		_, _, err := greet(t, s.addr, s.Dial())
+		_, _, err := greet(t, s.addr, s.ClientConfig())
 		return err
 	}
 	require.NoError(t, dial())
@@ -269,7 +269,7 @@ func TestDialFollows(t *testing.T) {
 	s.folder.put(t, "server", next.issue(t, "server", "127.0.0.1"))
 	s.folder.write(t, "ca.crt", next.pem())
 	require.Eventually(t, func() bool {
-		shown, _, err := greet(t, s.addr, s.Dial())
+		shown, _, err := greet(t, s.addr, s.ClientConfig())
 		return err == nil && shown.Issuer.CommonName == "next"
 	}, soon, often)
 	s.folder.put(t, "server", next.issue(t, "server", "127.0.0.2"))
@@ -415,7 +415,7 @@ func TestVersionsAndSuites(t *testing.T) {
 	client.RootCAs, client.MaxVersion = s.ca.pool(), tls.VersionTLS12
 	_, err = tls.Dial("tcp", s.addr, client)
 	require.ErrorContains(t, err, "protocol version")
-	require.EqualValues(t, tls.VersionTLS13, s.Dial().MinVersion)
+	require.EqualValues(t, tls.VersionTLS13, s.ClientConfig().MinVersion)
 }
 
 func TestFilesThatCannotBeLoaded(t *testing.T) {
@@ -449,7 +449,7 @@ func TestDial(t *testing.T) {
 	none, err := NewTLS(TLSConfig{}, slog.New(slog.DiscardHandler), clock.Real{})
 	require.NoError(t, err)
 	require.Nil(t, none.Server())
-	c := none.Dial()
+	c := none.ClientConfig()
 	require.Nil(t, c.RootCAs)
 	require.Nil(t, c.GetClientCertificate)
 	require.False(t, c.InsecureSkipVerify)
@@ -458,7 +458,7 @@ func TestDial(t *testing.T) {
 		c.DialCertFile, c.DialKeyFile = f.path("dial.crt"), f.path("dial.key")
 		f.put(t, "dial", newAuthority(t, "other").issue(t, "dial"))
 	})
-	shown, err := s.Dial().GetClientCertificate(nil)
+	shown, err := s.ClientConfig().GetClientCertificate(nil)
 	require.NoError(t, err)
 	require.Equal(t, "dial", shown.Leaf.Subject.CommonName)
 }

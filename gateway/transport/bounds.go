@@ -15,32 +15,33 @@ const (
 	maxHeaderList  = 64 << 10
 	// maxUploads limits the concurrent uploads. An upload is a request that is larger than a stream's window.
 	maxUploads = 64
-	// maxUnfinished limits the memory of all incomplete messages.
-	maxUnfinished = 128 << 20
-	// shortReserve is extra memory, beyond maxUnfinished, for messages that fit into one frame.
+	// maxIncompleteBytes limits the memory of all incomplete messages.
+	maxIncompleteBytes = 128 << 20
+	// shortReserve is extra memory, beyond maxIncompleteBytes, for messages that fit into one frame.
 	shortReserve = 8 << 20
-	// turnTicks is how many server ticks an upload may take to send a frame's worth of data. A slower upload loses
-	// its turn (see the type uploads). One tick would be too few, because the first tick may come immediately.
-	turnTicks = 2
+	// uploadStallTicks is how many server ticks an upload may take to send a frame's worth of data. A slower upload
+	// loses its turn (see the type uploads). One tick would be too few, because the first tick may come immediately.
+	uploadStallTicks = 2
 	// callBytes is the approximate memory of a call without its message.
 	callBytes = 1 << 10
-	// maxPages limits the concurrent plain HTTP requests, each of which may buffer a body. net/http has the same limit.
-	maxPages = 250
+	// maxHTTPRequests limits the concurrent plain HTTP requests, each of which may buffer a body. net/http has the same
+	// limit.
+	maxHTTPRequests = 250
 	// maxOrphans limits the calls that are still running although their client has canceled them.
 	maxOrphans = 1000
 	// maxUnsent limits the bytes of output that wait to be written to a connection. Above this limit, the server
 	// stops reading from the connection.
 	maxUnsent = 1 << 20
-	// maxUntaken limits the memory of a connection's unread answers. The limit applies to each kind of answer
+	// maxUnreadBytes limits the memory of a connection's unread answers. The limit applies to each kind of answer
 	// separately (budget.go).
-	maxUntaken = 64 << 20
+	maxUnreadBytes = 64 << 20
 	// maxCharge caps the number of bytes that one answer counts against a budget. The cap keeps a single large
 	// list from filling the budget and delaying other calls.
-	maxCharge = maxUntaken / 8
-	// maxOverdrawn is the hard limit of a budget. A budget can grow past maxUntaken, because some answers are
+	maxCharge = maxUnreadBytes / 8
+	// maxOverdrawn is the hard limit of a budget. A budget can grow past maxUnreadBytes, because some answers are
 	// queued even when it is full (see keptAnswers). Once a budget reaches maxOverdrawn, the server replaces long
 	// answers with errUnread.
-	maxOverdrawn = 4 * maxUntaken
+	maxOverdrawn = 4 * maxUnreadBytes
 	// streamQueue is the number of queued bytes at which a stream's handler blocks.
 	streamQueue = 16 << 10
 	// maxIdleFrames limits the number of consecutive frames that make no progress. One more closes the connection.

@@ -22,7 +22,7 @@ type budget struct {
 	waiting list.List // of *Call
 }
 
-func (b *budget) full() bool { return b.bytes >= maxUntaken }
+func (b *budget) full() bool { return b.bytes >= maxUnreadBytes }
 
 // These are the kinds of answers, each with its own budget. Clients behind a proxy share one connection. With separate
 // budgets, a slow client delays fewer of the other clients' calls.
@@ -89,9 +89,9 @@ func (c *conn) postponeLocked(s *Call, b *budget) bool {
 	s.copyBody()
 	// While the call waits, charge its request to c.unfinished, as if the request were an incomplete message.
 	s.heldBytes = int32(len(s.body) + callBytes)
-	if c.unfinished += int(s.heldBytes); c.unfinished > maxUnfinished {
+	if c.unfinished += int(s.heldBytes); c.unfinished > maxIncompleteBytes {
 		c.removeLocked(s)
-		c.sendResetLocked(s.id, codeCalm)
+		c.sendResetLocked(s.id, codeEnhanceYourCalm)
 		return false
 	}
 	s.budget, s.budgetElem = b, b.waiting.PushBack(s)

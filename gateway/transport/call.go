@@ -100,10 +100,10 @@ type Call struct {
 	// corked is set between Cork and Uncork. It may be read without the lock.
 	corked atomic.Bool
 	// longMessage is the message that SendLong began most recently.
-	longMessage *Long
+	longMessage *LongMessage
 	// onEnd is the callback passed to OnEnd. It is called at most once.
 	onEnd func(error)
-	// timeLimit is the time at which onEnd receives ErrLate.
+	// timeLimit is the time at which onEnd receives ErrTimeLimit.
 	timeLimit time.Time
 }
 
@@ -125,7 +125,7 @@ func (s *Call) copyBody() {
 func (s *Call) checkBody(maxSize int) *status.Status {
 	switch b := s.body; {
 	case len(b) == 0:
-		return cardinality("no request message")
+		return cardinalityViolation("no request message")
 	case len(b) < messagePrefix:
 		return status.New(codes.Internal, io.ErrUnexpectedEOF.Error())
 	default:
@@ -136,7 +136,7 @@ func (s *Call) checkBody(maxSize int) *status.Status {
 		case rest < n:
 			return status.New(codes.Internal, io.ErrUnexpectedEOF.Error())
 		case rest > n:
-			return cardinality(manyMessages)
+			return cardinalityViolation(manyMessages)
 		}
 		return nil
 	}
@@ -144,7 +144,7 @@ func (s *Call) checkBody(maxSize int) *status.Status {
 
 const manyMessages = "multiple request messages"
 
-func cardinality(received string) *status.Status {
+func cardinalityViolation(received string) *status.Status {
 	return status.Newf(codes.Internal, "cardinality violation: received %s from non-client-streaming RPC", received)
 }
 
@@ -183,7 +183,7 @@ func (s *Call) sendAnswer(answer any, err error) (again bool) {
 	if s.longMessage != nil { // No lock is needed, because only the handler sets the field.
 		c.mu.Lock()
 		defer c.mu.Unlock()
-		c.returnedLocked(s)
+		c.handlerReturnedLocked(s)
 		if !s.over {
 			s.endLongLocked(err)
 		}
@@ -199,7 +199,7 @@ func (s *Call) sendAnswer(answer any, err error) (again bool) {
 	large := size > streamQueue
 	repeatable := large && c.server.cfg.Repeatable != nil && c.server.cfg.Repeatable(answer)
 	c.mu.Lock()
-	c.returnedLocked(s)
+	c.handlerReturnedLocked(s)
 	switch b, wait := s.budgetLocked(size, repeatable); {
 	case s.over || err != nil:
 		s.endLocked(statusOf(err))
@@ -250,7 +250,7 @@ func (s *Call) answerShort(answer any) bool {
 	s.sendWindow -= int64(n)
 	c.sendWindow -= int64(n)
 	c.sentSincePing = true
-	c.returnedLocked(s)
+	c.handlerReturnedLocked(s)
 	s.endLocked(nil)
 	return true
 }
@@ -296,11 +296,11 @@ func (s *Call) sendHeaderLocked() {
 	}
 }
 
-// sendPageHeaderLocked begins a plain HTTP response.
-func (s *Call) sendPageHeaderLocked(status int, fields metadata.MD) {
+// sendHTTPHeaderLocked begins a plain HTTP response.
+func (s *Call) sendHTTPHeaderLocked(status int, fields metadata.MD) {
 	s.headerSent = true
 	out := s.conn.outLocked()
-	out.b = s.conn.encoder.page(out.b, s.id, status, fields)
+	out.b = s.conn.encoder.httpHeader(out.b, s.id, status, fields)
 }
 
 // endLocked ends the call as soon as the data in s.queue has been sent. A nil status means success.
@@ -348,7 +348,7 @@ func (s *Call) refuseLocked() {
 	if s.request.httpStatus == http.StatusMethodNotAllowed {
 		fields.Set("allow", http.MethodPost)
 	}
-	s.sendPageHeaderLocked(s.request.httpStatus, fields)
+	s.sendHTTPHeaderLocked(s.request.httpStatus, fields)
 	s.beginQueueLocked()
 	s.queuePiece(piece{data: []byte("This port speaks gRPC.\n")})
 	s.conn.sendQueueLocked(s)

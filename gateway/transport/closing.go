@@ -15,8 +15,8 @@ import (
 // closingPing is the payload of the ping that follows the first GOAWAY.
 const closingPing = "draining"
 
-// closingPatience limits the wait for the answer to closingPing.
-const closingPatience = 5 * time.Second
+// closingPingTimeout limits the wait for the answer to closingPing.
+const closingPingTimeout = 5 * time.Second
 
 // closing is the state of a graceful close. conn.mu guards it.
 type closing struct {
@@ -67,7 +67,7 @@ func (cl *closing) refuseLocked(c *conn) {
 }
 
 func (cl *closing) tickLocked(c *conn, now uint32) {
-	if cl.step == stepAnnounced && now-cl.waitStart >= c.server.inTicks(closingPatience) {
+	if cl.step == stepAnnounced && now-cl.waitStart >= c.server.inTicks(closingPingTimeout) {
 		cl.refuseLocked(c)
 	}
 	if cl.step != stepEmpty {

@@ -73,8 +73,8 @@ type conn struct {
 	room sync.Cond
 	// orphans counts the canceled calls that are still running.
 	orphans int
-	// pages counts the plain HTTP requests, which Config.HTTP serves.
-	pages int
+	// httpRequests counts the plain HTTP requests, which Config.HTTP serves.
+	httpRequests int
 	// unfinished is the memory held by incomplete unary requests.
 	unfinished int
 	large      uploads
@@ -105,8 +105,8 @@ func (s *Server) newConn(nc net.Conn, info credentials.AuthInfo) *conn {
 	return c
 }
 
-// greet sends the server's SETTINGS and opens the connection's window.
-func (c *conn) greet() {
+// sendPreface sends the server's SETTINGS and opens the connection's window.
+func (c *conn) sendPreface() {
 	c.mu.Lock()
 	out := c.outLocked()
 	at := len(out.b)
@@ -124,7 +124,7 @@ func (c *conn) greet() {
 
 // serve reads the connection until it ends. It calls onReady after the client's preface and first SETTINGS.
 func (c *conn) serve(onReady func()) {
-	c.greet()
+	c.sendPreface()
 	err := c.read(onReady)
 	var broken *connError
 	if errors.As(err, &broken) {
@@ -201,8 +201,8 @@ func (c *conn) removeLocked(s *Call) {
 		return
 	}
 	s.over = true
-	if s.isPage() && c.calls[s.id] == s {
-		c.pages--
+	if s.isPlainHTTP() && c.calls[s.id] == s {
+		c.httpRequests--
 	}
 	delete(c.calls, s.id)
 	c.uncorkLocked(s)
@@ -231,8 +231,8 @@ func (c *conn) releaseLocked(s *Call) {
 	c.large.endTurnLocked(c, s)
 }
 
-// returnedLocked records that the call's handler has returned.
-func (c *conn) returnedLocked(s *Call) {
+// handlerReturnedLocked records that the call's handler has returned.
+func (c *conn) handlerReturnedLocked(s *Call) {
 	if !s.running {
 		return
 	}
@@ -254,11 +254,11 @@ func (c *conn) abandon(s *Call, err error) {
 	}
 	c.removeLocked(s)
 	c.mu.Unlock()
-	s.giveUp(err)
+	s.cancelHandler(err)
 }
 
-// giveUp cancels the call and notifies its handler.
-func (s *Call) giveUp(err error) {
+// cancelHandler cancels the call and notifies its handler.
+func (s *Call) cancelHandler(err error) {
 	s.end(err)
 	if s.incoming != nil {
 		s.incoming.close(status.FromContextError(err).Err())

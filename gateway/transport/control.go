@@ -6,7 +6,7 @@ import (
 	"math"
 )
 
-func (c *conn) takeWindowUpdate(stream uint32, p []byte) error {
+func (c *conn) handleWindowUpdate(stream uint32, p []byte) error {
 	if len(p) != 4 {
 		return errFrameSize
 	}
@@ -41,13 +41,13 @@ func (c *conn) takeWindowUpdate(stream uint32, p []byte) error {
 	case s.sendWindow > maxWindow:
 		c.resetLocked(stream, codeFlowControl)
 	default:
-		c.lineUpLocked(s)
+		c.scheduleSendLocked(s)
 		c.pumpLocked()
 	}
 	return nil
 }
 
-func (c *conn) takeSettings(flags byte, p []byte) error {
+func (c *conn) handleSettings(flags byte, p []byte) error {
 	if flags&flagAck != 0 {
 		if len(p) != 0 {
 			return errFrameSize
@@ -110,12 +110,12 @@ func (c *conn) setInitialWindowLocked(n int64) error {
 		if s.sendWindow += grown; s.sendWindow > maxWindow {
 			return errWindow
 		}
-		c.lineUpLocked(s)
+		c.scheduleSendLocked(s)
 	}
 	return nil
 }
 
-func (c *conn) takeReset(stream uint32, p []byte) error {
+func (c *conn) handleReset(stream uint32, p []byte) error {
 	if stream == 0 {
 		return errStreamZero
 	}
@@ -151,7 +151,7 @@ func (c *conn) drop(s *Call) {
 	c.abandon(s, context.Canceled)
 }
 
-func (c *conn) takePriority(stream uint32, p []byte) error {
+func (c *conn) handlePriority(stream uint32, p []byte) error {
 	if stream == 0 {
 		return errStreamZero
 	}

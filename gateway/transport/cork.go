@@ -2,8 +2,8 @@ package transport
 
 import "time"
 
-// corkPatience limits how long a message may wait to share a write with the messages of other streams.
-const corkPatience = 5 * time.Millisecond
+// maxCorkDelay limits how long a message may wait to share a write with the messages of other streams.
+const maxCorkDelay = 5 * time.Millisecond
 
 // Corker is implemented by a Server's streams. When one event causes messages on many streams of a
 // connection, corking combines them into one write.
@@ -29,7 +29,7 @@ type corks struct {
 	count int
 	// holding is set while messages are held back in the output.
 	holding bool
-	// timer flushes the output after corkPatience at the latest.
+	// timer flushes the output after maxCorkDelay at the latest.
 	timer *time.Timer
 }
 
@@ -83,9 +83,9 @@ func (c *conn) holdLocked(s *Call) bool {
 	case k.count == 0:
 		return false
 	case k.timer == nil:
-		k.timer = time.AfterFunc(c.server.corkPatience, c.flushHeld)
+		k.timer = time.AfterFunc(c.server.maxCorkDelay, c.flushHeld)
 	case !k.holding:
-		k.timer.Reset(c.server.corkPatience)
+		k.timer.Reset(c.server.maxCorkDelay)
 	}
 	k.holding = true
 	return true

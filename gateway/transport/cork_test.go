@@ -20,7 +20,7 @@ func corkedStreams(t *testing.T, n int, patience time.Duration) (*proxy, []*serv
 		return nil
 	}
 	p := newProxy(t, cfg)
-	p.conn.server.corkPatience = patience
+	p.conn.server.maxCorkDelay = patience
 	p.ask(n, askStream, 0)
 	streams := make([]*serverStream, n)
 	for i := range streams {
@@ -40,7 +40,7 @@ func (p *proxy) awaitBytes(s *serverStream) {
 // everything is written then.
 func TestCorksMakeOneWrite(t *testing.T) {
 	srv, socket := New(blanks(func() {})), &script{}
-	srv.corkPatience = time.Hour
+	srv.maxCorkDelay = time.Hour
 	c := srv.newConn(socket, nil)
 	var streams []*serverStream
 	for id := range uint32(50) {
@@ -67,7 +67,7 @@ func TestCorksEnd(t *testing.T) {
 		patience time.Duration
 		end      func(*proxy, *serverStream)
 	}{
-		"silent":   {corkPatience, func(*proxy, *serverStream) {}},
+		"silent":   {maxCorkDelay, func(*proxy, *serverStream) {}},
 		"canceled": {time.Hour, func(p *proxy, s *serverStream) { p.cancel(s.call.id) }},
 		"unread":   {time.Hour, func(_ *proxy, s *serverStream) { _ = s.SendMsg(blank{size: mib}) }},
 	} {

@@ -60,13 +60,13 @@ func costs() []cost {
 			}
 			return append(appendFrame(nil, 1000, frameContinuation, 0, 1), make([]byte, 1000)...)
 		}},
-		{"large answers, a window of 0", 4, 2 * maxUntaken >> 10, false, func(r *raw, i int) []byte {
+		{"large answers, a window of 0", 4, 2 * maxUnreadBytes >> 10, false, func(r *raw, i int) []byte {
 			if i == 0 {
 				return ask(r, window(0))
 			}
 			return ask(r, nil)
 		}},
-		{"large answers, nothing is read", 4, 2 * maxUntaken >> 10, true, func(r *raw, i int) []byte {
+		{"large answers, nothing is read", 4, 2 * maxUnreadBytes >> 10, true, func(r *raw, i int) []byte {
 			if i == 0 {
 				return ask(r, appendWindowUpdate(window(maxWindow), 0, maxWindow-defaultWindow))
 			}
@@ -79,7 +79,7 @@ func costs() []cost {
 			}
 			return data(uint32(i%100)*2+1, 0, large)
 		}},
-		{"messages that do not end", 4, 2 * maxUnfinished >> 10, false, func(r *raw, _ int) []byte {
+		{"messages that do not end", 4, 2 * maxIncompleteBytes >> 10, false, func(r *raw, _ int) []byte {
 			b, id := r.request(pathUnary, 0)
 			return append(b, data(id, 0, append(binary.BigEndian.AppendUint32([]byte{0}, 1<<20), large...))...)
 		}},

@@ -47,7 +47,7 @@ func (d *deadlines) stopLocked() {
 }
 
 // expire ends the calls whose deadline has passed. It also checks the separate time limits that OnEnd sets. If
-// only a call's time limit has passed, the call continues, and its OnEnd callback receives ErrLate.
+// only a call's time limit has passed, the call continues, and its OnEnd callback receives ErrTimeLimit.
 func (c *conn) expire() {
 	present := now()
 	var expired, late []*Call
@@ -89,10 +89,10 @@ func (c *conn) expire() {
 	}
 	c.mu.Unlock()
 	for _, s := range expired {
-		s.giveUp(context.DeadlineExceeded)
+		s.cancelHandler(context.DeadlineExceeded)
 	}
 	for _, s := range late {
-		s.notifyEnded(ErrLate)
+		s.notifyEnded(ErrTimeLimit)
 	}
 	c.flushAsync()
 }

@@ -5,15 +5,15 @@ import (
 	"time"
 )
 
-// Direct registers a batch handler for the given methods. Calls that arrive in one socket read form one batch, and get
-// no goroutines of their own. The handler usually runs on the connection's reader, and must not block.
+// HandleDirect registers a batch handler for the given methods. Calls that arrive in one socket read form one batch,
+// and get no goroutines of their own. The handler usually runs on the connection's reader, and must not block.
 //
 // The handler must do one of two things with each call:
 //   - Pass the call on with Call.Serve.
 //   - Answer the call exactly once through Answers. This may happen later, on another goroutine.
 //
 // REQUIRES: Server.Serve has not been called.
-func (s *Server) Direct(handler func(calls []*Call), methods ...string) {
+func (s *Server) HandleDirect(handler func(calls []*Call), methods ...string) {
 	s.direct = handler
 	for _, name := range methods {
 		s.methods[name].direct = true
@@ -21,7 +21,7 @@ func (s *Server) Direct(handler func(calls []*Call), methods ...string) {
 }
 
 // Message returns the encoded request. The bytes are never overwritten, so the caller may keep
-// them. REQUIRES: the Direct handler has not returned.
+// them. REQUIRES: the direct handler has not returned.
 func (s *Call) Message() []byte {
 	s.copyBody()
 	return s.body[messagePrefix:]
@@ -30,17 +30,17 @@ func (s *Call) Message() []byte {
 // Len returns the size of the encoded request.
 func (s *Call) Len() int { return len(s.body) - messagePrefix }
 
-// Serve hands a call from a Direct handler over to the registered service.
+// Serve hands a call from a direct handler (see HandleDirect) over to the registered service.
 //
-// REQUIRES: the call is unanswered, and the Direct handler has not returned.
+// REQUIRES: the call is unanswered, and the direct handler has not returned.
 func (s *Call) Serve() { s.conn.server.assign(s) }
 
-// ErrLate reports that a call has outlasted the time limit given to OnEnd.
-var ErrLate = errors.New("transport: the call exceeded its time limit")
+// ErrTimeLimit reports that a call has outlasted the time limit given to OnEnd.
+var ErrTimeLimit = errors.New("transport: the call exceeded its time limit")
 
 // OnEnd registers a callback that runs at most once, on the first of these events:
 //   - The call is canceled or its deadline passes. The callback receives the context's error.
-//   - timeLimit passes. The callback receives ErrLate, and the context stays valid.
+//   - timeLimit passes. The callback receives ErrTimeLimit, and the context stays valid.
 //
 // If the context has already ended, OnEnd runs the callback at once. The callback may run while the call is being
 // answered.
@@ -57,7 +57,7 @@ func (s *Call) OnEnd(onEnd func(error), timeLimit time.Time) {
 
 func (s *Call) notifyEnded(err error) {
 	s.conn.mu.Lock()
-	if err == ErrLate && !s.timeLimit.IsZero() { //nolint:errorlint // The sentinel is never wrapped.
+	if err == ErrTimeLimit && !s.timeLimit.IsZero() { //nolint:errorlint // The sentinel is never wrapped.
 		s.conn.mu.Unlock()
 		return // OnEnd was called again with a different time limit.
 	}
@@ -72,7 +72,7 @@ func (s *Call) notifyEnded(err error) {
 // Flush writes all pending answers on the call's connection, from any batch of Answers. It does not block.
 func (s *Call) Flush() { s.conn.flushAsync() }
 
-// Answers batches the answers to Direct calls, so that each connection needs one write. It is not
+// Answers batches the answers to direct calls, so that each connection needs one write. It is not
 // safe for concurrent use.
 type Answers struct{ conns []*conn }
 

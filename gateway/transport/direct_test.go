@@ -18,7 +18,7 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
-// TestDirect checks a Direct handler that answers calls asynchronously, in batches. Some calls are canceled meanwhile.
+// TestDirect checks a direct handler that answers calls asynchronously, in batches. Some calls are canceled meanwhile.
 // Others are passed on to the registered gRPC service.
 func TestDirect(t *testing.T) {
 	type asked struct {
@@ -30,7 +30,7 @@ func TestDirect(t *testing.T) {
 	l := listen(t)
 	srv := New(Config{})
 	srv.RegisterService(&echoDesc, &echo{})
-	srv.Direct(func(calls []*Call) {
+	srv.HandleDirect(func(calls []*Call) {
 		for i, c := range calls {
 			if i%5 == 4 {
 				c.Serve()
@@ -103,7 +103,7 @@ func TestDirectEnds(t *testing.T) {
 	srv.RegisterService(&echoDesc, &echo{})
 	ended := make(chan error, 10)
 	begun := make(chan struct{}, 10)
-	srv.Direct(func(calls []*Call) {
+	srv.HandleDirect(func(calls []*Call) {
 		for _, c := range calls {
 			at := now().Add(time.Hour)
 			if string(c.Message()) == string(message("soon")[messagePrefix:]) {
@@ -122,7 +122,7 @@ func TestDirectEnds(t *testing.T) {
 	c := dial(t, l.Addr().String())
 	_, err := call(t.Context(), c, []byte("soon"))
 	require.Equal(t, codes.Aborted, status.Code(err))
-	require.ErrorIs(t, <-ended, ErrLate)
+	require.ErrorIs(t, <-ended, ErrTimeLimit)
 	<-begun
 	ctx, cancel := context.WithCancel(t.Context())
 	go func() {

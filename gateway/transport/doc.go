@@ -77,7 +77,7 @@
 //     them. If the client never reads, and all streams together queue more than 64 MiB, the stream is reset
 //     after the short timeout. Otherwise the stream stays open, and nothing waits for it. TestUnreadStreams,
 //     TestHTTP.
-//  5. Long.Wait waits as in 4, but a unary call is reset after the long timeout in any case.
+//  5. LongMessage.Wait waits as in 4, but a unary call is reset after the long timeout in any case.
 //     TestSendersAreWoken.
 //  6. A large upload waits for one of 64 turns. When an upload ends, or delivers less than 16 KiB in two ticks,
 //     endTurnLocked gives its turn to another upload. TestStalledUploads.
@@ -91,7 +91,7 @@
 //     timeout. TestSlowReader.
 //  10. The reader waits while 1 MiB is unwritten. The writer wakes it; see 9. TestReaderWaitsForWriter.
 //  11. The reader waits while 1,000 canceled calls are still running. Their contexts have ended, and
-//     returnedLocked wakes the reader. TestReaderWaitsForOrphans.
+//     handlerReturnedLocked wakes the reader. TestReaderWaitsForOrphans.
 //  12. The reader waits for the socket. If the client never sends, Config.HandshakeTimeout or an
 //     unanswered ping closes the connection. TestSilentClient.
 //  13. The answer to a ping waits for other output, or for a timer. TestLonePingIsAnswered. The answer to

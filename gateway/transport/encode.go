@@ -119,8 +119,8 @@ func (e *encoder) trailer(b []byte, s *Call, trailersOnly bool) []byte {
 	return endBlock(appendMetadata(b, s.trailer), at)
 }
 
-// page appends the HEADERS frame of a plain HTTP response.
-func (e *encoder) page(b []byte, stream uint32, status int, fields metadata.MD) []byte {
+// httpHeader appends the HEADERS frame of a plain HTTP response.
+func (e *encoder) httpHeader(b []byte, stream uint32, status int, fields metadata.MD) []byte {
 	at := len(b)
 	b = appendField(e.begin(b, 0, stream), ":status", strconv.Itoa(status))
 	for name, values := range fields {
@@ -131,14 +131,14 @@ func (e *encoder) page(b []byte, stream uint32, status int, fields metadata.MD) 
 	return endBlock(b, at)
 }
 
-// ownFields is the maximum size of the fields that the transport itself adds to a header list. It does not include the
-// values of content-type and grpc-message.
-const ownFields = len(":status200"+"content-type"+"grpc-status16"+"grpc-message") + 4*entryOverhead
+// ownFieldsBytes is the maximum size of the fields that the transport itself adds to a header list. It does not include
+// the values of content-type and grpc-message.
+const ownFieldsBytes = len(":status200"+"content-type"+"grpc-status16"+"grpc-message") + 4*entryOverhead
 
 // headerRoomLocked returns how many more bytes fit into a header list that contains md. The client sets the limit (RFC
 // 9113, section 6.5.2). Some clients close the connection if a list exceeds it.
 func (s *Call) headerRoomLocked(md metadata.MD) int {
-	room := s.conn.headerList - ownFields - len(s.request.contentType)
+	room := s.conn.headerList - ownFieldsBytes - len(s.request.contentType)
 	for name, values := range md {
 		for _, v := range values {
 			n := len(v)

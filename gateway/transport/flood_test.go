@@ -188,7 +188,7 @@ func TestUnfinishedMessages(t *testing.T) {
 	long := binary.BigEndian.AppendUint32([]byte{0}, 1<<20)
 	part := make([]byte, minMaxFrame)
 	var most int
-	for range 2 * maxUnfinished / streamWindow {
+	for range 2 * maxIncompleteBytes / streamWindow {
 		b, id := r.request(pathUnary, 0)
 		b = append(b, data(id, 0, long)...)
 		for range streamWindow/minMaxFrame - 1 {
@@ -202,18 +202,18 @@ func TestUnfinishedMessages(t *testing.T) {
 			c.mu.Unlock()
 		}
 	}
-	require.LessOrEqual(t, most, maxUnfinished+minMaxFrame)
-	require.Greater(t, most, maxUnfinished/2)
+	require.LessOrEqual(t, most, maxIncompleteBytes+minMaxFrame)
+	require.Greater(t, most, maxIncompleteBytes/2)
 	requireServed(t, srv)
 }
 
-// TestUntakenAnswers checks that the server stops serving a client once its unread answers fill their budget. Service
-// resumes when the client opens its flow control windows.
-func TestUntakenAnswers(t *testing.T) {
+// TestUnreadAnswersFillBudget checks that the server stops serving a client once its unread answers fill their budget.
+// Service resumes when the client opens its flow control windows.
+func TestUnreadAnswersFillBudget(t *testing.T) {
 	srv, _ := run(t, Config{})
 	r := dialRaw(t, srv, false)
 	value := strings.Repeat("v", 200_000)
-	calls := 3 * maxUntaken / 2 / len(value)
+	calls := 3 * maxUnreadBytes / 2 / len(value)
 	for range calls {
 		b, id := r.request(pathUnary, 0)
 		m := message(value)
@@ -228,7 +228,7 @@ func TestUntakenAnswers(t *testing.T) {
 	if len(connsOf(srv)) > 1 && c.queuedNow() == 0 {
 		c = connsOf(srv)[1]
 	}
-	require.Less(t, c.queuedNow(), 2*maxUntaken)
+	require.Less(t, c.queuedNow(), 2*maxUnreadBytes)
 	_, err := r.write(appendWindowUpdate(nil, 0, maxWindow-defaultWindow),
 		append(appendFrame(nil, 6, frameSettings, 0, 0), appendSetting(nil, settingInitialWindow, maxWindow)...))
 	require.NoError(t, err)

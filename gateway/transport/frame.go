@@ -63,16 +63,16 @@ type errorCode uint32
 
 // These are the error codes that this server sends.
 const (
-	codeNone        errorCode = 0x0
-	codeProtocol    errorCode = 0x1
-	codeInternal    errorCode = 0x2
-	codeFlowControl errorCode = 0x3
-	codeClosed      errorCode = 0x5
-	codeFrameSize   errorCode = 0x6
-	codeRefused     errorCode = 0x7
-	codeCancel      errorCode = 0x8
-	codeCompression errorCode = 0x9
-	codeCalm        errorCode = 0xb
+	codeNone            errorCode = 0x0
+	codeProtocol        errorCode = 0x1
+	codeInternal        errorCode = 0x2
+	codeFlowControl     errorCode = 0x3
+	codeClosed          errorCode = 0x5
+	codeFrameSize       errorCode = 0x6
+	codeRefused         errorCode = 0x7
+	codeCancel          errorCode = 0x8
+	codeCompression     errorCode = 0x9
+	codeEnhanceYourCalm errorCode = 0xb
 )
 
 // connError is a connection error. Its code and reason are sent in GOAWAY.
@@ -103,9 +103,9 @@ var (
 	errWindowZero   = &connError{codeProtocol, "WINDOW_UPDATE of zero"}
 	errOverrun      = &connError{codeFlowControl, "the client sent more data than the connection's flow control window allows"}
 	errHeaderBlock  = &connError{codeCompression, "a header block cannot be decoded"}
-	errHeaderSize   = &connError{codeCalm, "a header block is too large"}
-	errIdleFrames   = &connError{codeCalm, "too many consecutive frames that do not advance any request"}
-	errPings        = &connError{codeCalm, "too_many_pings"} // grpc-go's clients look for this text
+	errHeaderSize   = &connError{codeEnhanceYourCalm, "a header block is too large"}
+	errIdleFrames   = &connError{codeEnhanceYourCalm, "too many consecutive frames that do not advance any request"}
+	errPings        = &connError{codeEnhanceYourCalm, "too_many_pings"} // grpc-go's clients look for this text
 )
 
 // appendFrame appends a frame header that announces a payload of length bytes.

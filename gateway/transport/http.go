@@ -14,10 +14,10 @@ import (
 	"google.golang.org/grpc/peer"
 )
 
-// A proxy may send gRPC calls and plain HTTP requests over one connection. A plain request is called a page.
-// Config.HTTP serves each page as a stream of bytes, without gRPC's message framing.
+// A proxy may send gRPC calls and plain HTTP requests over one connection. Config.HTTP serves each plain
+// request as a stream of bytes, without gRPC's message framing.
 
-func (s *Call) isPage() bool { return s.request != nil && s.request.http }
+func (s *Call) isPlainHTTP() bool { return s.request != nil && s.request.http }
 
 // serveHTTP passes a request to Config.HTTP.
 func (s *Call) serveHTTP() {
@@ -124,7 +124,7 @@ func (w *responseWriter) sendHeader(body []byte) {
 	if s.headerRoomLocked(w.fields) < 0 {
 		w.err = errHeaderList
 	} else if !s.over {
-		s.sendPageHeaderLocked(w.status, w.fields)
+		s.sendHTTPHeaderLocked(w.status, w.fields)
 	}
 }
 

@@ -63,7 +63,7 @@ func TestHTTP(t *testing.T) {
 	require.Len(t, connsOf(srv), 1)
 }
 
-// TestTooManyPages checks that an HTTP request beyond maxPages is refused, that gRPC calls still pass, and
+// TestTooManyPages checks that an HTTP request beyond maxHTTPRequests is refused, that gRPC calls still pass, and
 // that a finished request makes room for another.
 func TestTooManyPages(t *testing.T) {
 	cfg := blanks(func() {})
@@ -76,7 +76,7 @@ func TestTooManyPages(t *testing.T) {
 		return id
 	}
 	first := get()
-	for range maxPages - 1 {
+	for range maxHTTPRequests - 1 {
 		get()
 	}
 	require.Equal(t, map[string]int{"REFUSED_STREAM": 1}, p.ends(get()))

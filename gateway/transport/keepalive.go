@@ -11,9 +11,9 @@ import (
 // maxStrikes is how many pings may arrive too early before the connection is closed.
 const maxStrikes = 2
 
-// ackPatience is how long a ping ack waits to share a write with other output. Clients ping after nearly every
+// maxAckDelay is how long a ping ack waits to share a write with other output. Clients ping after nearly every
 // response, to size their windows. A separate write for each ack would cost as much as a call.
-const ackPatience = 2 * time.Millisecond
+const maxAckDelay = 2 * time.Millisecond
 
 // ackBytes is the size of the answer to a ping.
 const ackBytes = frameHeader + 8
@@ -24,9 +24,9 @@ type pings struct {
 	strikes int
 }
 
-// take records a ping and reports whether it is allowed. If the server has sent anything for a call since the
-// previous ping, take resets the strike count. Otherwise, a ping that arrives too early counts as a strike.
-func (p *pings) take(now time.Time, sentSincePing bool, minInterval time.Duration) bool {
+// allow records a ping and reports whether it is allowed. If the server has sent anything for a call since the
+// previous ping, allow resets the strike count. Otherwise, a ping that arrives too early counts as a strike.
+func (p *pings) allow(now time.Time, sentSincePing bool, minInterval time.Duration) bool {
 	early := now.Sub(p.last) < minInterval
 	p.last = now
 	switch {
@@ -38,7 +38,7 @@ func (p *pings) take(now time.Time, sentSincePing bool, minInterval time.Duratio
 	return p.strikes <= maxStrikes
 }
 
-func (c *conn) takePing(flags byte, p []byte) error {
+func (c *conn) handlePing(flags byte, p []byte) error {
 	if len(p) != 8 {
 		return errFrameSize
 	}
@@ -59,7 +59,7 @@ func (c *conn) takePing(flags byte, p []byte) error {
 	}
 	busy := c.sentSincePing
 	c.sentSincePing = false
-	if !c.pings.take(c.server.cfg.Clock.Now(), busy, c.server.cfg.KeepaliveMinTime) {
+	if !c.pings.allow(c.server.cfg.Clock.Now(), busy, c.server.cfg.KeepaliveMinTime) {
 		return errPings
 	}
 	return nil
@@ -94,9 +94,9 @@ func (c *conn) flushBatch() {
 	wait := !c.writing && c.acks > 0 && c.outputLen() == c.acks*ackBytes
 	if wait {
 		if c.ackTimer == nil {
-			c.ackTimer = time.AfterFunc(ackPatience, c.flush)
+			c.ackTimer = time.AfterFunc(maxAckDelay, c.flush)
 		} else {
-			c.ackTimer.Reset(ackPatience)
+			c.ackTimer.Reset(maxAckDelay)
 		}
 	}
 	c.mu.Unlock()
@@ -109,7 +109,7 @@ func (c *conn) flushBatch() {
 func (c *conn) tick(now uint32) {
 	cfg := &c.server.cfg
 	c.mu.Lock()
-	reached := c.reachedLocked(now)
+	reached := c.deliveredOffsetLocked(now)
 	last := c.closing.step == stepEmpty && c.backlogBytes > 0
 	if (c.writing || last) && now-c.progressAt >= c.server.inTicks(cfg.WriteTimeout) {
 		c.mu.Unlock()
@@ -139,9 +139,9 @@ func (c *conn) tick(now uint32) {
 	c.flushAsync()
 }
 
-// reachedLocked returns the output offset up to which the client has received data. It records any progress in
+// deliveredOffsetLocked returns the output offset up to which the client has received data. It records any progress in
 // c.progressAt.
-func (c *conn) reachedLocked(now uint32) int64 {
+func (c *conn) deliveredOffsetLocked(now uint32) int64 {
 	if !c.writing && c.queued == 0 && c.closing.step != stepEmpty {
 		return c.flushed
 	}

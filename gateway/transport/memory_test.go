@@ -23,7 +23,7 @@ import (
 func TestEmptyFrameBeforeMessage(t *testing.T) {
 	srv := New(Config{})
 	srv.RegisterService(&echoDesc, &echo{})
-	srv.Direct(func(calls []*Call) {
+	srv.HandleDirect(func(calls []*Call) {
 		for _, c := range calls {
 			c.Serve()
 		}
@@ -54,7 +54,7 @@ func TestMessageIsKept(t *testing.T) {
 	srv := New(Config{})
 	srv.RegisterService(&echoDesc, &echo{})
 	taken := make(chan []byte, 1)
-	srv.Direct(func(calls []*Call) {
+	srv.HandleDirect(func(calls []*Call) {
 		require.Len(t, calls, 1)
 		m := calls[0].Message()
 		if in := &calls[0].conn.in; in.buffer != nil {
@@ -173,7 +173,7 @@ func TestPostponedBound(t *testing.T) {
 	require.NoError(t, err)
 	t.Cleanup(func() { _ = nc.Close() })
 	r := newRaw(t, nc, false)
-	for range maxUntaken/usedBytes + 2 {
+	for range maxUnreadBytes/usedBytes + 2 {
 		b, _ := r.call("large")
 		_, err = r.write(b)
 		require.NoError(t, err)
@@ -182,7 +182,7 @@ func TestPostponedBound(t *testing.T) {
 	require.Eventually(t, func() bool { return locked(c, c.budgets[keptAnswers].full) }, 10*time.Second, pollInterval)
 	value := string(make([]byte, 16<<10-20))
 	for _, resets := range []bool{true, false} {
-		for range 3 * maxUnfinished / 2 / len(value) {
+		for range 3 * maxIncompleteBytes / 2 / len(value) {
 			b, id := r.call(value)
 			if earlier := uint32(2 * 16); resets && id > earlier+200 {
 				b = appendReset(b, id-earlier, codeCancel) // Cancel a call that the server has already read.
@@ -200,7 +200,7 @@ func TestPostponedBound(t *testing.T) {
 		n := c.budgets[keptAnswers].waiting.Len()
 		c.mu.Unlock()
 		t.Logf("resets %v: %d calls hold %d MiB", resets, n, held>>20)
-		if held > maxUnfinished+1<<20 {
+		if held > maxIncompleteBytes+1<<20 {
 			t.Errorf("resets %v: %d calls hold %d MiB", resets, n, held>>20)
 		}
 	}

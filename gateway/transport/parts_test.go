@@ -17,7 +17,7 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// sendParts is an interceptor that sends the answer as a Long if possible.
+// sendParts is an interceptor that sends the answer as a LongMessage if possible.
 func sendParts(ctx context.Context, r any, _ *grpc.UnaryServerInfo, handle grpc.UnaryHandler) (any, error) {
 	answer, err := handle(ctx, r)
 	if err != nil || !CanSendLong(ctx) {
@@ -48,9 +48,9 @@ func (plainCredentials) ServerHandshake(raw net.Conn) (net.Conn, credentials.Aut
 	return struct{ net.Conn }{raw}, nil, nil
 }
 
-// TestLong checks that an answer sent as a Long arrives intact, with and without direct access to the
+// TestLongMessage checks that an answer sent as a LongMessage arrives intact, with and without direct access to the
 // socket.
-func TestLong(t *testing.T) {
+func TestLongMessage(t *testing.T) {
 	for name, cfg := range map[string]Config{"socket": {Unary: sendParts}, "copies": {Unary: sendParts, Credentials: plainCredentials{}}} {
 		t.Run(name, func(t *testing.T) {
 			_, _, address := serve(t, cfg)
@@ -64,8 +64,8 @@ func TestLong(t *testing.T) {
 	}
 }
 
-// TestLongFails checks that an incomplete Long fails its call, and that the connection stays usable.
-func TestLongFails(t *testing.T) {
+// TestLongMessageFails checks that an incomplete LongMessage fails its call, and that the connection stays usable.
+func TestLongMessageFails(t *testing.T) {
 	said, sent, fault := 0, 0, error(nil)
 	_, _, address := serve(t, Config{Unary: func(ctx context.Context, _ any, _ *grpc.UnaryServerInfo, _ grpc.UnaryHandler) (any, error) {
 		long, err := SendLong(ctx, said)

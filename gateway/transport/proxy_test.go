@@ -38,7 +38,7 @@ func (c blankCodec) Marshal(m any) (mem.BufferSlice, error) {
 const (
 	askRead  = 'r'
 	askWrite = 'w'
-	// askLong requests a Long with two parts, each of the requested size.
+	// askLong requests a LongMessage with two parts, each of the requested size.
 	askLong = 'l'
 	// askStream requests a stream of two messages, each of the requested size.
 	askStream = 's'

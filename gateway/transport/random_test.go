@@ -129,7 +129,7 @@ func requireInvariants(t *testing.T, c *conn, waitKinds map[string]bool) {
 		require.Equal(t, []int{charged[b], waiting[b]}, []int{b.bytes, b.waiting.Len()})
 		require.True(t, waiting[b] == 0 || b.full(), "a call waits while there is room")
 		if i != keptAnswers {
-			require.Less(t, b.bytes, maxUntaken+maxCharge)
+			require.Less(t, b.bytes, maxUnreadBytes+maxCharge)
 		}
 	}
 }

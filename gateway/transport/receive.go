@@ -30,7 +30,7 @@ func (c *conn) read(onReady func()) error {
 			return err
 		}
 		c.heardAt.Store(c.server.ticks.Load())
-		err := c.takeFrames()
+		err := c.handleFrames()
 		c.startOpened()
 		if err != nil {
 			return err
@@ -80,8 +80,8 @@ func (c *conn) waitForRoom() error {
 	return c.err
 }
 
-// takeFrames processes all complete frames in the input.
-func (c *conn) takeFrames() error {
+// handleFrames processes all complete frames in the input.
+func (c *conn) handleFrames() error {
 	for {
 		b := c.in.unparsed()
 		if len(b) < frameHeader {
@@ -96,13 +96,13 @@ func (c *conn) takeFrames() error {
 		}
 		c.in.from += frameHeader + n
 		stream := binary.BigEndian.Uint32(b[5:]) & maxStreamID
-		if err := c.takeFrame(b[3], b[4], stream, b[frameHeader:frameHeader+n:frameHeader+n]); err != nil {
+		if err := c.handleFrame(b[3], b[4], stream, b[frameHeader:frameHeader+n:frameHeader+n]); err != nil {
 			return err
 		}
 	}
 }
 
-func (c *conn) takeFrame(kind, flags byte, stream uint32, p []byte) error {
+func (c *conn) handleFrame(kind, flags byte, stream uint32, p []byte) error {
 	if !c.gotSettings && kind != frameSettings {
 		return errNoSettings
 	}
@@ -111,26 +111,26 @@ func (c *conn) takeFrame(kind, flags byte, stream uint32, p []byte) error {
 	}
 	switch kind {
 	case frameData:
-		return c.takeData(stream, flags, p)
+		return c.handleData(stream, flags, p)
 	case frameHeaders:
-		return c.takeHeaders(stream, flags, p)
+		return c.handleHeaders(stream, flags, p)
 	case frameContinuation:
-		return c.takeContinuation(stream, flags, p)
+		return c.handleContinuation(stream, flags, p)
 	case frameWindowUpdate:
-		return c.takeWindowUpdate(stream, p)
+		return c.handleWindowUpdate(stream, p)
 	case frameReset:
-		return c.takeReset(stream, p)
+		return c.handleReset(stream, p)
 	case framePriority:
-		return c.takePriority(stream, p)
+		return c.handlePriority(stream, p)
 	case frameSettings, framePing, frameGoAway:
 		if stream != 0 {
 			return errStreamZero
 		}
 		switch kind {
 		case frameSettings:
-			return c.takeSettings(flags, p)
+			return c.handleSettings(flags, p)
 		case framePing:
-			return c.takePing(flags, p)
+			return c.handlePing(flags, p)
 		}
 		return c.countIdle() // Clients send GOAWAY when they disconnect.
 	case framePushPromise:
@@ -155,7 +155,7 @@ func (c *conn) countIdle() error {
 func (c *conn) find(stream uint32) *Call {
 	if n := len(c.newCalls); n > 0 && stream >= c.newCalls[0].id {
 		if last := c.newCalls[n-1]; last.id == stream {
-			return living(last)
+			return nilIfEnded(last)
 		}
 		i, ok := slices.BinarySearchFunc(c.newCalls, stream, func(s *Call, id uint32) int {
 			return int(s.id) - int(id)
@@ -163,7 +163,7 @@ func (c *conn) find(stream uint32) *Call {
 		if !ok {
 			return nil
 		}
-		return living(c.newCalls[i])
+		return nilIfEnded(c.newCalls[i])
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -174,14 +174,14 @@ func (c *conn) find(stream uint32) *Call {
 // goroutine that reads the connection.
 func (c *conn) isNew(s *Call) bool { return len(c.newCalls) > 0 && s.id >= c.newCalls[0].id }
 
-func living(s *Call) *Call {
+func nilIfEnded(s *Call) *Call {
 	if s.over {
 		return nil
 	}
 	return s
 }
 
-func (c *conn) takeHeaders(stream uint32, flags byte, p []byte) error {
+func (c *conn) handleHeaders(stream uint32, flags byte, p []byte) error {
 	if stream == 0 {
 		return errStreamZero
 	}
@@ -203,10 +203,10 @@ func (c *conn) takeHeaders(stream uint32, flags byte, p []byte) error {
 		c.block = headerBlock{stream, flags, append(c.block.b[:0], p...)}
 		return nil
 	}
-	return c.takeBlock(stream, flags, p)
+	return c.handleHeaderBlock(stream, flags, p)
 }
 
-func (c *conn) takeContinuation(stream uint32, flags byte, p []byte) error {
+func (c *conn) handleContinuation(stream uint32, flags byte, p []byte) error {
 	if c.block.stream == 0 {
 		return errContinuation
 	}
@@ -225,11 +225,11 @@ func (c *conn) takeContinuation(stream uint32, flags byte, p []byte) error {
 	b := c.block.b
 	flags = c.block.flags
 	c.block = headerBlock{}
-	return c.takeBlock(stream, flags, b)
+	return c.handleHeaderBlock(stream, flags, b)
 }
 
-// takeBlock processes a header block, which opens a stream or holds the client's trailers.
-func (c *conn) takeBlock(stream uint32, flags byte, b []byte) error {
+// handleHeaderBlock processes a header block, which opens a stream or holds the client's trailers.
+func (c *conn) handleHeaderBlock(stream uint32, flags byte, b []byte) error {
 	err := c.decoder.decode(b, maxHeaderList)
 	if errors.Is(err, errMalformedBlock) {
 		return errHeaderBlock
@@ -242,7 +242,7 @@ func (c *conn) takeBlock(stream uint32, flags byte, b []byte) error {
 		c.idleFrames = 0
 		c.freeResets++
 		if err != nil {
-			c.reset(stream, codeCalm)
+			c.reset(stream, codeEnhanceYourCalm)
 			return nil
 		}
 		c.open(stream, flags&flagEndStream != 0)
@@ -250,7 +250,7 @@ func (c *conn) takeBlock(stream uint32, flags byte, b []byte) error {
 	}
 	s := c.find(stream)
 	switch {
-	case s == nil && c.wasForgotten(stream):
+	case s == nil && c.wasEndedEarly(stream):
 		return nil
 	case s == nil || s.complete:
 		return errClosedStream
@@ -264,7 +264,7 @@ func (c *conn) takeBlock(stream uint32, flags byte, b []byte) error {
 
 func isPseudo(f *field) bool { return f.name == "" || f.name[0] == ':' }
 
-func (c *conn) wasForgotten(stream uint32) bool {
+func (c *conn) wasEndedEarly(stream uint32) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.forgotten.has(stream)
@@ -385,14 +385,14 @@ func (c *conn) registerLocked(s *Call) {
 		s.over = true // GOAWAY has told the client that the call is not served.
 		c.releaseLocked(s)
 		return
-	case most > 0 && len(c.calls) >= int(most), s.isPage() && c.pages == maxPages:
+	case most > 0 && len(c.calls) >= int(most), s.isPlainHTTP() && c.httpRequests == maxHTTPRequests:
 		code = codeRefused
 	case s.sendWindow > maxWindow:
 		code = codeFlowControl
 	default:
 		c.calls[s.id] = s
-		if s.movedAt = c.server.ticks.Load(); s.isPage() {
-			c.pages++
+		if s.movedAt = c.server.ticks.Load(); s.isPlainHTTP() {
+			c.httpRequests++
 		}
 		c.closing.last = s.id
 		if !s.deadline.IsZero() {

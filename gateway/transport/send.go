@@ -97,11 +97,11 @@ func (c *conn) sendQueueLocked(s *Call) {
 			break
 		}
 	}
-	c.lineUpLocked(s)
+	c.scheduleSendLocked(s)
 }
 
-// lineUpLocked adds a call to c.line if it has queued data and its stream's window is open.
-func (c *conn) lineUpLocked(s *Call) {
+// scheduleSendLocked adds a call to c.line if it has queued data and its stream's window is open.
+func (c *conn) scheduleSendLocked(s *Call) {
 	if len(s.queue) > 0 && !s.inLine && s.sendWindow > 0 {
 		s.inLine, s.lineAt = true, int32(len(c.line))
 		c.line = append(c.line, s)
@@ -153,13 +153,13 @@ func (c *conn) pumpLocked() {
 			c.turn++
 			continue
 		}
-		c.leaveLineLocked(c.turn)
+		c.unscheduleSendLocked(c.turn)
 		c.sentLocked(s)
 	}
 }
 
-// leaveLineLocked removes the call at the given index from c.line.
-func (c *conn) leaveLineLocked(at int) {
+// unscheduleSendLocked removes the call at the given index from c.line.
+func (c *conn) unscheduleSendLocked(at int) {
 	last := len(c.line) - 1
 	c.line[at].inLine, c.line[last].lineAt = false, int32(at)
 	c.line[at], c.line[last] = c.line[last], nil
@@ -191,7 +191,7 @@ func (c *conn) dropQueueLocked(s *Call) {
 	c.queued -= s.queued
 	s.queue, s.queued = nil, 0
 	if s.inLine {
-		c.leaveLineLocked(int(s.lineAt))
+		c.unscheduleSendLocked(int(s.lineAt))
 	}
 }
 

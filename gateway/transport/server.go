@@ -97,14 +97,14 @@ func or[T comparable](field *T, value T) {
 // Server is a gRPC server. It implements the subset of grpc.Server's methods that services and programs
 // need.
 type Server struct {
-	// corkPatience is a copy of the constant of that name. Tests override it.
-	corkPatience time.Duration
+	// maxCorkDelay is a copy of the constant of that name. Tests override it.
+	maxCorkDelay time.Duration
 
 	cfg Config
 	// services and methods do not change after Serve is called.
 	services map[string]*service
 	methods  map[string]*method
-	// direct is the handler registered with Direct.
+	// direct is the handler registered with HandleDirect.
 	direct func([]*Call)
 	// streamKey is the context key under which gRPC looks up the transport's stream.
 	streamKey any
@@ -151,9 +151,9 @@ type method struct {
 func New(cfg Config) *Server {
 	cfg = cfg.withDefaults()
 	s := &Server{
-		corkPatience: corkPatience, cfg: cfg, services: map[string]*service{}, methods: map[string]*method{}, streamKey: findStreamKey(),
+		cfg: cfg, services: map[string]*service{}, methods: map[string]*method{}, streamKey: findStreamKey(),
 		work: make(chan *Call), stopping: make(chan struct{}), stopped: make(chan struct{}),
-		listeners: map[net.Listener]struct{}{}, conns: map[*conn]struct{}{},
+		listeners: map[net.Listener]struct{}{}, conns: map[*conn]struct{}{}, maxCorkDelay: maxCorkDelay,
 	}
 	s.gone.L = &s.mu
 	s.inputs.New = func() any { return new(inputBuffer) }
@@ -341,11 +341,12 @@ func (s *Server) assign(call *Call) {
 	}
 }
 
-// stackLife is the number of calls after which a worker goroutine is replaced. This frees the worker's grown stack.
-const stackLife = 1 << 16
+// maxCallsPerWorker is the number of calls after which a worker goroutine is replaced. This frees the worker's grown
+// stack.
+const maxCallsPerWorker = 1 << 16
 
 func (s *Server) serveWork() {
-	for range stackLife {
+	for range maxCallsPerWorker {
 		select {
 		case call := <-s.work:
 			call.run()

@@ -201,14 +201,14 @@ func TestStopEndsGracefulStop(t *testing.T) {
 	<-stopped
 }
 
-// TestArrivals runs a handler that waits for notifications from Arrivals.OnArrival. The handler must see every
-// message and the end of the stream.
-func TestArrivals(t *testing.T) {
+// TestAsyncReceiver runs a handler that waits for notifications from AsyncReceiver.OnArrival. The handler must see
+// every message and the end of the stream.
+func TestAsyncReceiver(t *testing.T) {
 	srv := New(Config{})
 	srv.RegisterService(&grpc.ServiceDesc{ServiceName: "test.Echo", HandlerType: (*any)(nil), Streams: []grpc.StreamDesc{{
 		StreamName: "Stream", ServerStreams: true, ClientStreams: true, Handler: func(_ any, s grpc.ServerStream) error {
 			news := make(chan struct{}, 1)
-			a := s.(Arrivals)
+			a := s.(AsyncReceiver)
 			a.OnArrival(func() {
 				select {
 				case news <- struct{}{}:

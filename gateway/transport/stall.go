@@ -2,19 +2,19 @@ package transport
 
 import "context"
 
-// crowdedDivisor shortens the timeout of a stalled call when memory is scarce. The timeout is then
-// Config.WriteTimeout / crowdedDivisor.
-const crowdedDivisor = 12
+// shortTimeoutDivisor shortens the timeout of a stalled call when memory is scarce. The timeout is then
+// Config.WriteTimeout / shortTimeoutDivisor.
+const shortTimeoutDivisor = 12
 
 // resetStalledLocked resets the calls whose client has stopped reading or sending, and returns them. deliveredOffset is
 // the offset up to which the client has received the output.
 func (c *conn) resetStalledLocked(deliveredOffset int64, now uint32) (stalled []*Call) {
 	long := c.server.inTicks(c.server.cfg.WriteTimeout)
-	short := max(long/crowdedDivisor, turnTicks)
+	short := max(long/shortTimeoutDivisor, uploadStallTicks)
 	streamed := 0 // bytes queued on unread streams
 	for _, s := range c.calls {
 		if len(s.queue) > 0 && c.unreadForLocked(s, deliveredOffset, now) >= short {
-			streamed += s.streamedLocked()
+			streamed += s.unbudgetedBytesLocked()
 		}
 	}
 	for _, s := range c.calls {
@@ -25,16 +25,16 @@ func (c *conn) resetStalledLocked(deliveredOffset int64, now uint32) (stalled []
 		case len(s.queue) > 0 && s.budget != nil:
 			idle, crowded = c.unreadForLocked(s, deliveredOffset, now), !s.inLine && s.budget.waiting.Len() > 0
 		case len(s.queue) > 0:
-			idle, crowded = c.unreadForLocked(s, deliveredOffset, now), streamed > maxUntaken
+			idle, crowded = c.unreadForLocked(s, deliveredOffset, now), streamed > maxUnreadBytes
 			mayStay = s.incoming != nil && !s.ending // As in etcd, a client may pause a watch.
 		case s.incoming == nil && !s.complete && !s.ending && s.budgetElem == nil && s.uploadElem == nil:
-			idle, crowded, code = now-s.movedAt, c.unfinished > maxUnfinished/2, codeRefused
-			if idle >= turnTicks {
+			idle, crowded, code = now-s.movedAt, c.unfinished > maxIncompleteBytes/2, codeRefused
+			if idle >= uploadStallTicks {
 				c.large.endTurnLocked(c, s)
 			}
 		}
 		if crowded && idle >= short || !mayStay && idle >= long {
-			streamed -= s.streamedLocked()
+			streamed -= s.unbudgetedBytesLocked()
 			c.sendResetLocked(s.id, code)
 			c.removeLocked(s)
 			stalled = append(stalled, s)
@@ -43,9 +43,9 @@ func (c *conn) resetStalledLocked(deliveredOffset int64, now uint32) (stalled []
 	return stalled
 }
 
-// streamedLocked returns how many of the call's queued bytes count against maxUntaken. That memory limit is
-// shared by all streams and Long messages. If the call is charged to a budget instead, the result is 0.
-func (s *Call) streamedLocked() int {
+// unbudgetedBytesLocked returns how many of the call's queued bytes count against maxUnreadBytes. That memory limit is
+// shared by all streams and LongMessages. If the call is charged to a budget instead, the result is 0.
+func (s *Call) unbudgetedBytesLocked() int {
 	if s.budget != nil {
 		return 0
 	}
@@ -69,7 +69,7 @@ func (c *conn) unreadForLocked(s *Call, deliveredOffset int64, now uint32) uint3
 // reportStalled cancels the calls that resetStalledLocked has reset, and reports them.
 func (c *conn) reportStalled(stalled []*Call) {
 	for _, s := range stalled {
-		s.giveUp(context.Canceled)
+		s.cancelHandler(context.Canceled)
 		if tell := c.server.cfg.Stalled; tell != nil && s.request.method != nil {
 			tell(s.Method())
 		}

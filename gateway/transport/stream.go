@@ -28,7 +28,7 @@ type incoming struct {
 	news    sync.Cond
 	arrived []byte
 	err     error
-	// onArrival is called when data arrives or the stream ends; see Arrivals.
+	// onArrival is called when data arrives or the stream ends; see AsyncReceiver.
 	onArrival func()
 	// window is the remaining receive window.
 	window int
@@ -161,7 +161,7 @@ func (s *Call) serveStream() {
 func (s *Call) endStream(err error, midMessage bool) {
 	c := s.conn
 	c.mu.Lock()
-	c.returnedLocked(s)
+	c.handlerReturnedLocked(s)
 	if midMessage && !s.over {
 		// Reset the stream, because clients ignore a status in the middle of a message.
 		c.sendResetLocked(s.id, codeInternal) // etcd's clients resume their watches if they get this error code.
@@ -288,9 +288,9 @@ func (ss *serverStream) receive(m any, wait bool) error {
 	return nil
 }
 
-// Arrivals is implemented by a Server's streams. It lets a handler receive messages without a
+// AsyncReceiver is implemented by a Server's streams. It lets a handler receive messages without a
 // goroutine that blocks in RecvMsg.
-type Arrivals interface {
+type AsyncReceiver interface {
 	// OnArrival registers a callback that runs whenever TryRecvMsg may have a new result. The callback must not block.
 	// It may run on any goroutine, even after the handler has returned.
 	OnArrival(onArrival func())
@@ -299,9 +299,9 @@ type Arrivals interface {
 	TryRecvMsg(m any) (bool, error)
 }
 
-var _ Arrivals = (*serverStream)(nil)
+var _ AsyncReceiver = (*serverStream)(nil)
 
-// OnArrival implements Arrivals.
+// OnArrival implements AsyncReceiver.
 func (ss *serverStream) OnArrival(onArrival func()) {
 	in := ss.call.incoming
 	in.mu.Lock()
@@ -309,7 +309,7 @@ func (ss *serverStream) OnArrival(onArrival func()) {
 	in.onArrival = onArrival
 }
 
-// TryRecvMsg implements Arrivals.
+// TryRecvMsg implements AsyncReceiver.
 func (ss *serverStream) TryRecvMsg(m any) (bool, error) {
 	err := ss.receive(m, false)
 	if err == errNoMessage { //nolint:errorlint // The sentinel is never wrapped.

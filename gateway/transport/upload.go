@@ -5,7 +5,7 @@ import (
 	"encoding/binary"
 )
 
-func (c *conn) takeData(stream uint32, flags byte, p []byte) error {
+func (c *conn) handleData(stream uint32, flags byte, p []byte) error {
 	if stream == 0 {
 		return errStreamZero
 	}
@@ -36,7 +36,7 @@ func (c *conn) takeData(stream uint32, flags byte, p []byte) error {
 	}
 	s := c.find(stream)
 	if s == nil || s.complete {
-		if !c.wasForgotten(stream) {
+		if !c.wasEndedEarly(stream) {
 			c.reset(stream, codeClosed)
 		}
 		return nil
@@ -82,7 +82,7 @@ func (c *conn) collect(s *Call, p []byte) bool {
 	if length > most {
 		s.refusal = tooLarge(uint64(length), most)
 	} else if n > length+messagePrefix {
-		s.refusal = cardinality(manyMessages)
+		s.refusal = cardinalityViolation(manyMessages)
 	}
 	if s.refusal != nil {
 		s.body = nil
@@ -120,7 +120,7 @@ func (c *conn) collect(s *Call, p []byte) bool {
 	// turn is free, the call does not queue for one until it has used half of its current window.
 	if s.neededWindow > 0 &&
 		(s.hasUploadTurn || c.large.active < maxUploads || s.recvWindow-s.neededWindow <= streamWindow/2) {
-		c.large.askLocked(c, s)
+		c.large.requestTurnLocked(c, s)
 	}
 	return true
 }
@@ -154,12 +154,12 @@ func (c *conn) makeRoom(s *Call, n, totalSize int) bool {
 	// Allocate nothing beyond the granted window.
 	room := max(n, min(totalSize, maxAllocRatio*n, n+s.recvWindow-s.neededWindow))
 	grown := room - int(s.heldBytes)
-	most := maxUnfinished
+	most := maxIncompleteBytes
 	if totalSize <= minMaxFrame {
 		most += shortReserve
 	}
 	if c.unfinished+grown > most {
-		c.resetLocked(s.id, codeCalm)
+		c.resetLocked(s.id, codeEnhanceYourCalm)
 		c.mu.Unlock()
 		return false
 	}
@@ -178,8 +178,8 @@ type uploads struct {
 	waiting list.List // of *Call
 }
 
-// askLocked gives s an upload turn and the window for the rest of its request. If no turn is free, it queues s.
-func (u *uploads) askLocked(c *conn, s *Call) {
+// requestTurnLocked gives s an upload turn and the window for the rest of its request. If no turn is free, it queues s.
+func (u *uploads) requestTurnLocked(c *conn, s *Call) {
 	if !s.hasUploadTurn {
 		if u.active >= maxUploads {
 			if s.uploadElem == nil {
@@ -212,6 +212,6 @@ func (u *uploads) endTurnLocked(c *conn, s *Call) {
 	for u.active < maxUploads && u.waiting.Len() > 0 {
 		s := u.waiting.Front().Value.(*Call)
 		u.leaveLocked(s)
-		u.askLocked(c, s)
+		u.requestTurnLocked(c, s)
 	}
 }

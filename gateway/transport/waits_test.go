@@ -41,7 +41,7 @@ func TestUnreadStreams(t *testing.T) {
 	p.pass(4)
 	require.Zero(t, stalled.Load())
 	p.pass(1)
-	require.Equal(t, maxUntaken, p.conn.queuedNow())
+	require.Equal(t, maxUnreadBytes, p.conn.queuedNow())
 	p.pass(200)
 	p.setWindows(maxWindow)
 	require.Equal(t, map[string]int{endOK: 64, "INTERNAL_ERROR": 36}, p.ends(ids...))
@@ -66,12 +66,12 @@ func burst(t *testing.T, n int, kind byte) (p *proxy, ids []uint32, runCount *at
 func TestBurstOfReads(t *testing.T) {
 	const n = 200
 	p, ids, runs := burst(t, n, askRead)
-	require.LessOrEqual(t, p.conn.queuedNow(), maxUntaken)
+	require.LessOrEqual(t, p.conn.queuedNow(), maxUnreadBytes)
 	p.requireOK(p.ask(1, askWrite, 10)...)
 	p.requireOK(p.ask(1, askRead, 50_000)...)
 	p.setWindows(maxWindow)
 	p.requireOK(ids...)
-	require.EqualValues(t, 2+n+n-maxUntaken/mib, runs.Load())
+	require.EqualValues(t, 2+n+n-maxUnreadBytes/mib, runs.Load())
 }
 
 // TestBurstOfWrites checks that a write never runs twice, and that its client gets an error if the answer
@@ -121,7 +121,7 @@ func TestSendersAreWoken(t *testing.T) {
 				p := newProxy(t, blanks(func() {}))
 				unread := p.ask(40, kind, 2*mib)
 				p.settle()
-				require.Greater(t, p.conn.queuedNow(), maxUntaken)
+				require.Greater(t, p.conn.queuedNow(), maxUnreadBytes)
 				other := p.ask(1, askWrite, 10)
 				end(p, unread...)
 				p.requireOK(other...)
@@ -165,7 +165,7 @@ func TestStalledUploadsGiveMemoryBack(t *testing.T) {
 	for range maxUploads {
 		p.upload(m[:len(m)-1])
 	}
-	p.until("the uploads did not use up the memory", func() bool { return p.conn.unfinished == maxUnfinished })
+	p.until("the uploads did not use up the memory", func() bool { return p.conn.unfinished == maxIncompleteBytes })
 	for _, m := range [][]byte{blankRequest(askWrite, 1, 0), m} {
 		id := p.upload(m)
 		p.send(data(id, flagEndStream, nil))

@@ -17,7 +17,7 @@ import (
 // Store is the part of *member.Member that an Authority uses.
 type Store interface {
 	Records(table string) (version int64, rows map[string][]byte, err error)
-	RecordsNow(ctx context.Context, table string) (version int64, rows map[string][]byte, err error)
+	LinearizableRecords(ctx context.Context, table string) (version int64, rows map[string][]byte, err error)
 	WriteRecords(ctx context.Context, table string, version int64, writes []mvcc.RecordWrite) (now int64, err error)
 	ReadIndex(ctx context.Context) (revision int64, err error)
 	LeaseKeys(id int64) ([][]byte, error)
@@ -87,7 +87,7 @@ func (a *Authority) Current() *auth.State {
 
 // latest is like Current, but includes every change that was acknowledged before the call.
 func (a *Authority) latest(ctx context.Context) (*auth.State, error) {
-	version, rows, err := a.cfg.Store.RecordsNow(ctx, auth.Table)
+	version, rows, err := a.cfg.Store.LinearizableRecords(ctx, auth.Table)
 	if err != nil {
 		return nil, err
 	}
@@ -103,7 +103,7 @@ func (a *Authority) load(version int64, rows map[string][]byte, err error) *auth
 	st, bad := auth.Load(version, rows)
 	if err = errors.Join(err, bad); err != nil {
 		a.cfg.Logger.Error("cannot read users and roles, refusing requests", slog.Any("error", err))
-		return auth.Closed(version)
+		return auth.DenyAll(version)
 	}
 	return st
 }

@@ -35,7 +35,7 @@ func (f *fakeStore) Records(string) (int64, map[string][]byte, error) {
 	return f.version, maps.Clone(f.rows), nil
 }
 
-func (f *fakeStore) RecordsNow(_ context.Context, table string) (int64, map[string][]byte, error) {
+func (f *fakeStore) LinearizableRecords(_ context.Context, table string) (int64, map[string][]byte, error) {
 	f.waits++
 	return f.Records(table)
 }
@@ -65,7 +65,7 @@ func (*fakeStore) HaveTokenKeys() bool               { return true }
 
 func newAuthority(t *testing.T) (*Authority, *fakeStore) {
 	t.Helper()
-	mint, err := auth.NewMint(auth.TokenConfig{Spec: "simple", Clock: clock.Real{}})
+	mint, err := auth.NewTokensFactory(auth.TokenConfig{Spec: "simple", Clock: clock.Real{}})
 	require.NoError(t, err)
 	store := &fakeStore{rows: map[string][]byte{}}
 	return New(Config{

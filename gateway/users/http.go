@@ -40,7 +40,7 @@ func (a *Authority) IdentifyHTTP(r *http.Request, logIn LogIn) (Caller, error) {
 	}
 	by, err := a.Identify(ctx)
 	if err == nil {
-		err = Known(by)
+		err = Authenticated(by)
 	}
 	if err == nil && by.State.Enabled() {
 		_, err = by.State.User(by.User()) // Check that the user still exists: a certificate or JSON Web Token can outlive its user.

@@ -60,7 +60,7 @@ func (a *Authority) Authenticate(ctx context.Context, name, password string) (to
 		if st.NeedsSecret() {
 			// After a restore from a snapshot there is no secret for signing tokens yet, so create one. Ignore
 			// ErrRecordsChanged: a concurrent login may have created the secret first.
-			if err := a.write(ctx, st, st.GiveSecret(NewSecret())); err != nil && !errors.Is(err, evaluate.ErrRecordsChanged) {
+			if err := a.write(ctx, st, st.SetSecret(NewSecret())); err != nil && !errors.Is(err, evaluate.ErrRecordsChanged) {
 				return "", err
 			}
 			continue

@@ -16,8 +16,8 @@ import (
 // A Rule returns an error unless it permits the caller's request.
 type Rule func(by Caller) error
 
-// Known is a Rule that permits every identified user.
-func Known(by Caller) error {
+// Authenticated is a Rule that permits every identified user.
+func Authenticated(by Caller) error {
 	if by.State.Enabled() && by.Identity.Revision == 0 {
 		return auth.ErrUserEmpty
 	}
@@ -126,7 +126,7 @@ func (a *Authority) CheckLease(ctx context.Context, by Caller, id int64) error {
 // CheckRenewal is like CheckLease, but it reads the lease's keys from this member's applied state, which may
 // be stale.
 func (a *Authority) CheckRenewal(by Caller, id int64) error {
-	if err := Known(by); err != nil {
+	if err := Authenticated(by); err != nil {
 		return err
 	}
 	if Admin(by) == nil {

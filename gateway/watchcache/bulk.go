@@ -100,7 +100,7 @@ func (h *Hub) PublishBulk(events []*mvccpb.Event, spans []mvcc.Span, revision in
 	}
 	h.window.publish(events, revision, b)
 	h.publishMu.Unlock()
-	h.rouse()
+	h.maybeWake()
 }
 
 // endBulkLocked ends every watched span that overlaps the keys deleted by b. The watchers of such a span need

@@ -137,7 +137,7 @@ func TestLargeRevisions(t *testing.T) {
 	require.NoError(t, err)
 	require.True(t, d.Large)
 	var chunks []int
-	_, err = past.Each(t.Context(), &d, func(some []*Event) error { chunks = append(chunks, len(some)); return nil })
+	_, err = past.ReadLarge(t.Context(), &d, func(some []*Event) error { chunks = append(chunks, len(some)); return nil })
 	require.NoError(t, err)
 	require.Equal(t, []int{2, 2, 1}, chunks)
 

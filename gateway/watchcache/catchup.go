@@ -98,13 +98,13 @@ func (s *Stream) addToChunk(w *Watcher, e *Event) bool {
 	return true
 }
 
-// herdSize is the number of lagging watchers at which it pays to sort a segment's events by key. Sorting saves each
-// watcher a scan of the whole segment.
-const herdSize = 16
+// minLaggingForSort is the number of lagging watchers at which it pays to sort a segment's events by key. Sorting saves
+// each watcher a scan of the whole segment.
+const minLaggingForSort = 16
 
 // readWindow fills the rest of the chunk from the window.
 func (s *Stream) readWindow(w *Watcher, p position) error {
-	sorted := s.hub.behind.Load() >= herdSize
+	sorted := s.hub.behind.Load() >= minLaggingForSort
 	next := w.next
 	var last, visited int64
 	for {

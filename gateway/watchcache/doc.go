@@ -1,6 +1,6 @@
 // Package watchcache keeps recent events in memory and delivers them to watchers (see [8] in
 // gateway/doc.go). It also keeps the objects of listed resources, for reads. The storage calls
-// [Hub.Publish], gateway/watch_stream.go calls [Stream.Next], and reads pass through [Hub.Through].
+// [Hub.Publish], gateway/watch_stream.go calls [Stream.Next], and reads pass through [Hub.CachingReader].
 //
 //	applier ── Publish ──> resources           a history of events for each, and its objects
 //	                         v

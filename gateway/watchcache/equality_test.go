@@ -81,7 +81,7 @@ func newHubPair(t *testing.T, rng *rand.Rand, limits watchcache.Config) *hubPair
 		Routes: routes, CacheBytes: 1 << 20, Logger: slog.New(slog.DiscardHandler), Events: b,
 		Formats: group.NewestFormats, MaxListed: 3,
 		Through: func(r evaluate.Reader) evaluate.Reader {
-			b.storeReader, b.cachedReader = r, b.cached.Through(r)
+			b.storeReader, b.cachedReader = r, b.cached.CachingReader(r)
 			return b.cachedReader
 		},
 	})

@@ -135,9 +135,9 @@ func (h *history) readFromSeq(seq int64, dst []*Event) (events []*Event, ok bool
 	return append(dst, h.events[h.head+int(seq-h.first):]...), true
 }
 
-// numberAfter returns the sequence number of the first event above revision. ok is false if that event may have been
+// seqAfter returns the sequence number of the first event above revision. ok is false if that event may have been
 // dropped.
-func (h *history) numberAfter(revision int64) (number int64, ok bool) {
+func (h *history) seqAfter(revision int64) (number int64, ok bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	at, ok := h.fromLocked(revision + 1)

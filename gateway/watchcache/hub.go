@@ -71,7 +71,7 @@ type Config struct {
 	// ChunkRevisions limits the work of one catch-up step. A step reads at most this many revisions from the store, or
 	// scans roughly this many events in the window. The default is 10,000.
 	ChunkRevisions int64
-	// MaxRevisionBytes is the size of the largest revision that is loaded from the store in one piece. Stream.Each
+	// MaxRevisionBytes is the size of the largest revision that is loaded from the store in one piece. Stream.ReadLarge
 	// delivers larger revisions in parts. The default is 16 MiB.
 	MaxRevisionBytes int
 }
@@ -205,12 +205,12 @@ func NewHub(cfg Config) *Hub {
 		reads:   make(chan struct{}, cfg.MaxStoreReads),
 		waiting: map[*Stream]int64{},
 	}
-	h.recent.follow(0)
+	h.recent.update(0)
 	h.previous.maxBytes, h.previous.recent = int64(cfg.PreviousBytes), &h.recent
 	h.window.maxBytes, h.window.maxEvents = cfg.WindowBytes, cfg.WindowEvents
 	h.window.recent, h.window.fanned = &h.recent, &h.fanned
 	h.resources.init(&cfg, &h.window.published)
-	h.window.onEvents, h.window.onBulk = h.resources.addEvents, h.resources.forget
+	h.window.onEvents, h.window.onBulk = h.resources.addEvents, h.resources.invalidate
 	h.attachments.maxBytes, h.attachments.total, h.attachments.recent = cfg.MaxBytes/4, &h.resources.bytes, &h.recent
 	h.resources.recent = &h.recent
 	if cfg.Registerer != nil {
@@ -242,7 +242,7 @@ func (h *Hub) Publish(events []*mvccpb.Event, revision int64) {
 	// NB: a concurrent Stream.Add cannot miss this batch. Add increments h.watchers before it loads the published
 	// revision. So either Add sees the batch, or the check of h.watchers below sees the new watcher.
 	if extended || h.watchers.Load() > 0 {
-		h.rouse()
+		h.maybeWake()
 	}
 }
 
@@ -252,10 +252,10 @@ func (h *Hub) Restored(revision int64) {
 	h.publishMu.Lock()
 	h.resetLocked(max(revision, h.window.published.Load()))
 	h.publishMu.Unlock()
-	h.rouse()
+	h.maybeWake()
 }
 
-func (h *Hub) rouse() {
+func (h *Hub) maybeWake() {
 	if h.asleep.Load() && h.asleep.CompareAndSwap(true, false) {
 		h.wake <- struct{}{}
 	}
@@ -356,7 +356,7 @@ func (h *Hub) bind(source Source, revision int64) {
 		panic("watchcache: started twice")
 	}
 	h.source = source
-	h.recent.follow(source.Bytes())
+	h.recent.update(source.Bytes())
 	h.publishMu.Lock()
 	if h.window.last == nil || h.window.published.Load() < revision {
 		h.resetLocked(revision)
@@ -430,7 +430,7 @@ func (h *Hub) skipToTailLocked() {
 // pass appends the next events to the spans and wakes their watchers. It reports whether more
 // events are waiting. It runs on the hub's goroutine.
 func (h *Hub) pass() (more bool) {
-	h.recent.follow(h.source.Bytes())
+	h.recent.update(h.source.Bytes())
 	more = h.advance()
 	h.wakeStreams()
 	h.resolveBulks()
@@ -617,9 +617,9 @@ func notify(idle []*Watcher, minRevision int64) {
 	}
 }
 
-// await arranges for s to be woken when h.fanned reaches revision. If s already waits for a lower revision, await has
-// no effect.
-func (h *Hub) await(s *Stream, revision int64) {
+// wakeAtRevision arranges for s to be woken when h.fanned reaches revision. If s already waits for a lower revision,
+// the call has no effect.
+func (h *Hub) wakeAtRevision(s *Stream, revision int64) {
 	h.waitMu.Lock()
 	defer h.waitMu.Unlock()
 	if earlier, ok := h.waiting[s]; !ok || revision < earlier {
@@ -628,7 +628,7 @@ func (h *Hub) await(s *Stream, revision int64) {
 	h.waitingCount.Store(int32(len(h.waiting)))
 }
 
-func (h *Hub) forget(s *Stream) {
+func (h *Hub) cancelWakeAtRevision(s *Stream) {
 	h.waitMu.Lock()
 	defer h.waitMu.Unlock()
 	delete(h.waiting, s)

@@ -285,7 +285,7 @@ func TestHerd(t *testing.T) {
 		alone, many := r.hub.NewStream(), r.hub.NewStream()
 		r.add(alone, span[0], span[1], start+5)
 		want := r.drain(alone)
-		for range herdSize {
+		for range minLaggingForSort {
 			r.add(many, span[0], span[1], start+5)
 		}
 		got := map[string]int{}
@@ -300,7 +300,7 @@ func TestHerd(t *testing.T) {
 			got[line]++
 		}
 		for _, line := range want {
-			require.Equal(t, herdSize+1, got[line], line)
+			require.Equal(t, minLaggingForSort+1, got[line], line)
 		}
 		require.Len(t, got, len(want))
 		alone.Close()
@@ -568,7 +568,7 @@ func TestPrevious(t *testing.T) {
 
 func TestPreviousValues(t *testing.T) {
 	p := previousValues{maxBytes: 10 * (eventOverhead + 2), recent: &recentLimit{}}
-	p.recent.follow(0)
+	p.recent.update(0)
 	rev := int64(1)
 	note := func(key string) *mvccpb.KeyValue {
 		rev++

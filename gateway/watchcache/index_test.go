@@ -60,7 +60,7 @@ func TestIndex(t *testing.T) {
 
 func TestWindow(t *testing.T) {
 	w := &window{maxBytes: 10 * eventOverhead, maxEvents: 1000, recent: &recentLimit{}, fanned: &atomic.Int64{}}
-	w.recent.follow(0)
+	w.recent.update(0)
 	event := func(rev int64) *mvccpb.Event {
 		return &mvccpb.Event{Kv: &mvccpb.KeyValue{ModRevision: rev}}
 	}

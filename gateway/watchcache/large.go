@@ -10,27 +10,27 @@ import (
 // A revision may be too large for memory: deleting ten million keys produces several gigabytes of events.
 // The watcher then gets a Delivery without events, and reads the events from the store in chunks.
 
-// giveLarge fills d with w's next revision, which is too large for memory. It sets d.Large and adds no events.
-func (s *Stream) giveLarge(w *Watcher, d *Delivery) {
+// fillLargeDelivery fills d with w's next revision, which is too large for memory. It sets d.Large and adds no events.
+func (s *Stream) fillLargeDelivery(w *Watcher, d *Delivery) {
 	d.Watcher, d.Revision, d.Large = w, w.large, true
 	s.maxShown = max(s.maxShown, w.large)
 	w.next, w.large = w.large+1, 0
 	s.nextWork = append(s.nextWork, w)
 }
 
-// Each calls fn with the events of a Large delivery, in order and in chunks. fn may keep the events but not the slice.
-// An error from fn stops Each, and is returned.
+// ReadLarge calls fn with the events of a Large delivery, in order and in chunks. fn may keep the events but not the
+// slice. An error from fn stops ReadLarge, and is returned.
 //
-// If the revision is already compacted, Each removes the watcher and returns the compacted revision.
-func (s *Stream) Each(ctx context.Context, d *Delivery, fn func([]*Event) error) (compacted int64, err error) {
-	return s.Preview(ctx, d, func(events []*Event) error {
+// If the revision is already compacted, ReadLarge removes the watcher and returns the compacted revision.
+func (s *Stream) ReadLarge(ctx context.Context, d *Delivery, fn func([]*Event) error) (compacted int64, err error) {
+	return s.PeekLarge(ctx, d, func(events []*Event) error {
 		s.hub.sent.Add(int64(len(events)))
 		return fn(events)
 	})
 }
 
-// Preview is like Each, but does not count the events as sent.
-func (s *Stream) Preview(ctx context.Context, d *Delivery, fn func([]*Event) error) (compacted int64, err error) {
+// PeekLarge is like ReadLarge, but does not count the events as sent.
+func (s *Stream) PeekLarge(ctx context.Context, d *Delivery, fn func([]*Event) error) (compacted int64, err error) {
 	w, h := d.Watcher, s.hub
 	var some []*Event
 	size, begun := 0, false

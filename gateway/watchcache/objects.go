@@ -70,11 +70,11 @@ func objectBytes(kv *mvccpb.KeyValue) int64 {
 func (o *objects) fill(tree *btree.BTreeG[*mvccpb.KeyValue], size, revision int64) (ok bool) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	next, ok := o.history.numberAfter(revision)
+	next, ok := o.history.seqAfter(revision)
 	if !ok {
 		return false
 	}
-	o.emptyLocked()
+	o.clearLocked()
 	o.tree, o.next, o.oldest = tree, next, next
 	o.growLocked(size)
 	o.hasTree.Store(true)
@@ -83,7 +83,7 @@ func (o *objects) fill(tree *btree.BTreeG[*mvccpb.KeyValue], size, revision int6
 
 // applyEvents applies all new events to the tree, so that the history may drop them.
 func (o *objects) applyEvents() {
-	if !o.isFull() {
+	if !o.isLoaded() {
 		return
 	}
 	o.mu.Lock()
@@ -91,14 +91,14 @@ func (o *objects) applyEvents() {
 	o.applyEventsLocked()
 }
 
-// empty drops the cached keys.
-func (o *objects) empty() {
+// clear drops the cached keys.
+func (o *objects) clear() {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	o.emptyLocked()
+	o.clearLocked()
 }
 
-func (o *objects) emptyLocked() {
+func (o *objects) clearLocked() {
 	o.growLocked(-o.bytes)
 	o.tree, o.replaced = nil, nil
 	o.hasTree.Store(false)
@@ -109,8 +109,8 @@ func (o *objects) growLocked(delta int64) {
 	o.total.Add(delta)
 }
 
-// isFull reports whether the keys are cached.
-func (o *objects) isFull() bool { return o.hasTree.Load() }
+// isLoaded reports whether the keys are cached.
+func (o *objects) isLoaded() bool { return o.hasTree.Load() }
 
 // count returns the number of cached keys, their size, and the number of events not applied yet.
 func (o *objects) count() (keys, size, lag int64) {
@@ -133,7 +133,7 @@ func (o *objects) applyEventsLocked() (ok bool) {
 	}
 	fresh, ok := o.history.readFromSeq(o.next, o.fresh[:0])
 	if !ok {
-		o.emptyLocked()
+		o.clearLocked()
 		return false
 	}
 	delta := int64(0)
@@ -159,7 +159,7 @@ func (o *objects) applyEventsLocked() (ok bool) {
 		o.forgetLocked((len(o.replaced) + 1) / 2)
 	}
 	if o.bytes > o.maxBytes {
-		o.emptyLocked()
+		o.clearLocked()
 		return false
 	}
 	return true
@@ -177,7 +177,7 @@ func (o *objects) forgetLocked(n int) {
 // undoLocked returns the events after revision, in order, and the version that each event replaced. ok is
 // false if some of them are no longer cached. REQUIRES: applyEventsLocked has succeeded.
 func (o *objects) undoLocked(revision int64) (changed []*Event, old []*mvccpb.KeyValue, ok bool) {
-	number, ok := o.history.numberAfter(revision)
+	number, ok := o.history.seqAfter(revision)
 	if !ok || number < o.oldest || o.next-number > maxUndo {
 		return nil, nil, false
 	}
@@ -195,7 +195,7 @@ func (o *objects) undoLocked(revision int64) (changed []*Event, old []*mvccpb.Ke
 // get returns a key as of revision, or nil if it did not exist. ok is false if the cache cannot answer.
 // REQUIRES: revision is published.
 func (o *objects) get(key []byte, revision int64) (kv *mvccpb.KeyValue, ok bool) {
-	if !o.isFull() {
+	if !o.isLoaded() {
 		return nil, false
 	}
 	o.mu.Lock()
@@ -222,7 +222,7 @@ func (o *objects) get(key []byte, revision int64) (kv *mvccpb.KeyValue, ok bool)
 // scan returns a view of a span at revision; ok is false if the cache cannot serve it. REQUIRES:
 // revision is published, and the span lies in the resource.
 func (o *objects) scan(ctx context.Context, span mvcc.Span, revision int64) (cur *cursor, ok bool) {
-	if !o.isFull() {
+	if !o.isLoaded() {
 		return nil, false
 	}
 	o.mu.Lock()
@@ -344,8 +344,8 @@ func (c *cursor) KV(keysOnly bool) (*mvccpb.KeyValue, error) {
 	return c.current, nil
 }
 
-// Look implements mvcc.Cursor.
-func (c *cursor) Look(kv *mvccpb.KeyValue, keysOnly bool) error {
+// BorrowKV implements mvcc.Cursor.
+func (c *cursor) BorrowKV(kv *mvccpb.KeyValue, keysOnly bool) error {
 	from := c.current
 	kv.Key, kv.Value = from.Key, from.Value
 	if keysOnly {

@@ -56,7 +56,7 @@ func (s *Stream) Synced(w *Watcher) (revision int64, ok bool) {
 // REQUIRES: minRevision >= w.start.
 func (s *Stream) Reached(w *Watcher, minRevision int64) (revision int64, ok bool) {
 	if s.hub.fanned.Load() < minRevision {
-		if s.hub.await(s, minRevision); s.hub.fanned.Load() < minRevision {
+		if s.hub.wakeAtRevision(s, minRevision); s.hub.fanned.Load() < minRevision {
 			return 0, false
 		}
 	}
@@ -71,7 +71,7 @@ func (s *Stream) maybeProgress(d *Delivery) bool {
 	need := max(s.minProgress, s.maxShown)
 	fanned := s.hub.fanned.Load() // Load fanned first; see invariant 4 in doc.go.
 	if fanned < need {
-		s.hub.await(s, need)
+		s.hub.wakeAtRevision(s, need)
 		fanned = s.hub.fanned.Load()
 	}
 	s.mu.Lock()

@@ -13,8 +13,8 @@ const (
 // all histories, and to the previous values.
 type recentLimit struct{ bytes atomic.Int64 }
 
-// follow recomputes the limit from the store's current size.
-func (r *recentLimit) follow(storeBytes int64) {
+// update recomputes the limit from the store's current size.
+func (r *recentLimit) update(storeBytes int64) {
 	r.bytes.Store(max(storeBytes/recentShare, minRecentBytes))
 }
 

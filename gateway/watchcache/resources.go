@@ -74,7 +74,7 @@ type resources struct {
 	events int
 	sizes  map[string]int
 
-	// store serves the reads that miss the cache. Hub.Through sets it.
+	// store serves the reads that miss the cache. Hub.CachingReader sets it.
 	store evaluate.Reader
 	// published points to window.published.
 	published *atomic.Int64
@@ -206,9 +206,9 @@ func (rs *resources) addEvents(events []*Event) {
 	}
 }
 
-// forget empties the cache of each resource that the bulk delete b touches. A bulk delete adds no events to the
-// resources' histories, so these caches would otherwise be stale. Only the publisher calls forget.
-func (rs *resources) forget(b *bulk) {
+// invalidate empties the cache of each resource that the bulk delete b touches. A bulk delete adds no events to the
+// resources' histories, so these caches would otherwise be stale. Only the publisher calls invalidate.
+func (rs *resources) invalidate(b *bulk) {
 	rs.mu.Lock()
 	defer rs.mu.Unlock()
 	// The bulk delete may also have touched resources that have no cache yet. If such a resource gets a cache
@@ -219,7 +219,7 @@ func (rs *resources) forget(b *bulk) {
 		end[len(end)-1]++
 		if b.touches([]byte(r.path), end) {
 			r.history.reset(b.revision)
-			r.objects.empty()
+			r.objects.clear()
 		}
 	}
 }
@@ -260,13 +260,13 @@ func (rs *resources) makeRoom(r *resource) {
 func (rs *resources) evict(r *resource) {
 	rs.evicted.Add(1)
 	r.missedLists.Store(0)
-	r.objects.empty()
+	r.objects.clear()
 }
 
 // leastRecentlyRead returns the resource whose cached objects have gone unread the longest. It never returns skip.
 func (rs *resources) leastRecentlyRead(skip *resource) (oldest *resource) {
 	for _, r := range *rs.byPath.Load() {
-		if r != skip && r.objects.isFull() && (oldest == nil || r.lastRead.Load() < oldest.lastRead.Load()) {
+		if r != skip && r.objects.isLoaded() && (oldest == nil || r.lastRead.Load() < oldest.lastRead.Load()) {
 			oldest = r
 		}
 	}
@@ -280,7 +280,7 @@ func (rs *resources) reset(revision int64) {
 	rs.origin = revision
 	for _, r := range *rs.byPath.Load() {
 		r.history.reset(revision)
-		r.objects.empty()
+		r.objects.clear()
 	}
 }
 
@@ -397,31 +397,31 @@ func (rs *resources) load(r *resource) bool {
 	return cur.Err() == nil && r.objects.fill(tree, size, revision)
 }
 
-// A through is a Reader that tries the cache before the store.
-type through struct {
+// cachingReader is a Reader that tries the cache before the store.
+type cachingReader struct {
 	evaluate.Reader
 	rs *resources
 }
 
-// Through returns a Reader that gives the same answers as store, from the cache where possible. It
+// CachingReader returns a Reader that gives the same answers as store, from the cache where possible. It
 // must be called before Start.
-func (h *Hub) Through(store evaluate.Reader) evaluate.Reader {
+func (h *Hub) CachingReader(store evaluate.Reader) evaluate.Reader {
 	h.resources.store = store
 	if h.resources.of == nil {
 		return store
 	}
-	return through{store, &h.resources}
+	return cachingReader{store, &h.resources}
 }
 
-// knows reports whether a read at the given revision may be served from the cache.
-func (t through) knows(revision int64) bool {
+// canServe reports whether a read at the given revision may be served from the cache.
+func (t cachingReader) canServe(revision int64) bool {
 	return revision <= t.rs.published.Load() && revision >= t.Compacted()
 }
 
 // Get implements evaluate.Reader.
-func (t through) Get(key []byte, revision int64) (*mvccpb.KeyValue, error) {
+func (t cachingReader) Get(key []byte, revision int64) (*mvccpb.KeyValue, error) {
 	if r := t.rs.get(t.rs.of.ResourcePath(key)); r != nil {
-		if t.knows(revision) {
+		if t.canServe(revision) {
 			if kv, ok := r.objects.get(key, revision); ok {
 				t.rs.hit(r)
 				return kv, nil
@@ -433,15 +433,15 @@ func (t through) Get(key []byte, revision int64) (*mvccpb.KeyValue, error) {
 }
 
 // Scan implements evaluate.Reader.
-func (t through) Scan(ctx context.Context, span mvcc.Span, revision int64) (mvcc.Cursor, error) {
+func (t cachingReader) Scan(ctx context.Context, span mvcc.Span, revision int64) (mvcc.Cursor, error) {
 	if r := t.rs.ofSpan(span); r != nil {
-		if t.knows(revision) {
+		if t.canServe(revision) {
 			if cur, ok := r.objects.scan(ctx, span, revision); ok {
 				t.rs.hit(r)
 				return cur, nil
 			}
 		}
-		if !evaluate.IsAgain(ctx) {
+		if !evaluate.IsRepeat(ctx) {
 			t.rs.recordListMiss(r)
 		}
 	}

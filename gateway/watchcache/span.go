@@ -60,7 +60,7 @@ func contains(start, end, key []byte) bool {
 	return bytes.Compare(start, key) <= 0 && (toInfinity(end) || bytes.Compare(key, end) < 0)
 }
 
-func (sp *span) endLocked() int64 { return sp.base + int64(len(sp.log)-sp.head) }
+func (sp *span) endSeqLocked() int64 { return sp.base + int64(len(sp.log)-sp.head) }
 
 // flush moves the events of the hub's current pass to the log, and returns the watchers that were idle until
 // now. The hub's goroutine calls it with Hub.mu held.
@@ -133,7 +133,7 @@ func (sp *span) dropLocked(n int) {
 // parkLocked makes w idle, and clears the log if all watchers are idle. REQUIRES: w has read the
 // whole log.
 func (sp *span) parkLocked(w *Watcher) {
-	w.cursor = sp.endLocked()
+	w.cursor = sp.endSeqLocked()
 	w.round, w.place = sp.round, len(sp.idle)
 	sp.idle = append(sp.idle, w)
 	sp.maybeClearLocked()

@@ -203,7 +203,7 @@ func (r *rig) add(s *Stream, key, end string, start int64) *Watcher {
 // readLarge reads the events of a Delivery, if it is large.
 func readLarge(ctx context.Context, s *Stream, d *Delivery) (err error) {
 	if d.Large {
-		d.Compacted, err = s.Each(ctx, d, func(some []*Event) error {
+		d.Compacted, err = s.ReadLarge(ctx, d, func(some []*Event) error {
 			d.Events = append(d.Events, some...)
 			return nil
 		})

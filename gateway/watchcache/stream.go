@@ -86,7 +86,7 @@ type Delivery struct {
 	// Events holds the events of whole revisions, in order. The slice is valid until the next call of Next.
 	Events []*Event
 	// Large is set if the events at Revision are too many to hold in memory. The caller must read them with
-	// Stream.Each before it calls Next again.
+	// Stream.ReadLarge before it calls Next again.
 	Large bool
 	// Revision is the revision up to which the watcher has received everything.
 	Revision int64
@@ -151,10 +151,10 @@ type Stream struct {
 	// bytes is the approximate size of those events.
 	bytes int
 	// pendingEvents is the number of events in the last Delivery. These events are included in the metric
-	// Hub.pending until Stream.settle counts them as sent and resets pendingEvents.
+	// Hub.pending until Stream.finishDelivery counts them as sent and resets pendingEvents.
 	pendingEvents int64
 	// hits and recent are scratch space.
-	hits   []keyed
+	hits   []keyedEvent
 	recent []*Event
 
 	// mu guards the fields below, Watcher.queued and Watcher.queuedFrom. No other lock is taken while it is held.
@@ -276,13 +276,13 @@ func (s *Stream) Close() {
 	s.inbox = nil
 	s.mu.Unlock()
 	h := s.hub
-	h.forget(s)
+	h.cancelWakeAtRevision(s)
 	h.behind.Add(-int64(s.behind))
 	for _, w := range s.watchers {
 		s.forget(w)
 	}
 	h.leave(s.watchers...)
-	s.settle()
+	s.finishDelivery()
 	h.streams.Add(-1)
 	s.watchers, s.work, s.nextWork, s.events = nil, nil, nil, nil
 }
@@ -290,7 +290,7 @@ func (s *Stream) Close() {
 // Next fills d with the next delivery: events, the end of a watch, or progress. It may block to read from the
 // store. An error ends the stream.
 func (s *Stream) Next(ctx context.Context, d *Delivery) (Status, error) {
-	s.settle()
+	s.finishDelivery()
 	select {
 	case <-s.hub.stop:
 		return Idle, ErrClosed
@@ -321,7 +321,7 @@ func (s *Stream) Next(ctx context.Context, d *Delivery) (Status, error) {
 		if w.span != nil {
 			d.Revision = s.read(w)
 		} else if w.large != 0 {
-			s.giveLarge(w, d)
+			s.fillLargeDelivery(w, d)
 			return Ready, nil
 		} else {
 			steps += maxSteps / 8
@@ -362,8 +362,8 @@ func (w *Watcher) check(d *Delivery) {
 	w.lastDelivered = max(last, d.Revision)
 }
 
-// settle counts the events of the last Delivery as sent, and drops the stream's references to them.
-func (s *Stream) settle() {
+// finishDelivery counts the events of the last Delivery as sent, and drops the stream's references to them.
+func (s *Stream) finishDelivery() {
 	if s.pendingEvents > 0 {
 		s.hub.pending.Add(-s.pendingEvents)
 		s.hub.sent.Add(s.pendingEvents)

@@ -23,7 +23,7 @@ func (h *Hub) Sweep() {
 		}
 		// If this path is cached again, its new history must start after the events that are dropped here.
 		rs.origin = max(rs.origin, r.history.retire())
-		r.objects.empty()
+		r.objects.clear()
 	}
 	rs.byPath.Store(&kept)
 }

@@ -42,14 +42,14 @@ type segment struct {
 	bytes, events int64
 }
 
-// keyed is an event with its position in its segment.
-type keyed struct {
+// keyedEvent is an event with its position in its segment.
+type keyedEvent struct {
 	event *Event
 	place int
 }
 
 // keyedEvents holds the events of a segment, sorted by key and then by position.
-type keyedEvents []keyed
+type keyedEvents []keyedEvent
 
 // byKey returns the segment's events sorted by key. REQUIRES: seg.next is set, so the segment is complete.
 func (seg *segment) byKey() keyedEvents {
@@ -59,7 +59,7 @@ func (seg *segment) byKey() keyedEvents {
 	sorted := make(keyedEvents, 0, seg.events)
 	for i := range seg.batches[:seg.n.Load()] {
 		for j := range seg.batches[i].events {
-			sorted = append(sorted, keyed{seg.batches[i].events[j], len(sorted)})
+			sorted = append(sorted, keyedEvent{seg.batches[i].events[j], len(sorted)})
 		}
 	}
 	sorted.sort()
@@ -68,7 +68,7 @@ func (seg *segment) byKey() keyedEvents {
 }
 
 func (k keyedEvents) sort() {
-	slices.SortFunc(k, func(a, b keyed) int {
+	slices.SortFunc(k, func(a, b keyedEvent) int {
 		if c := bytes.Compare(a.event.plain.Kv.Key, b.event.plain.Kv.Key); c != 0 {
 			return c
 		}
@@ -80,14 +80,14 @@ func (k keyedEvents) sort() {
 func sortEvents(events []*Event) keyedEvents {
 	sorted := make(keyedEvents, len(events))
 	for i, e := range events {
-		sorted[i] = keyed{e, i}
+		sorted[i] = keyedEvent{e, i}
 	}
 	sorted.sort()
 	return sorted
 }
 
 // find appends the events in the key range [start, end) to dst, in their original order.
-func (k keyedEvents) find(start, end []byte, dst []keyed) []keyed {
+func (k keyedEvents) find(start, end []byte, dst []keyedEvent) []keyedEvent {
 	from := sort.Search(len(k), func(i int) bool { return bytes.Compare(k[i].event.plain.Kv.Key, start) >= 0 })
 	keys := 0
 	for i := from; i < len(k); i++ {
@@ -101,7 +101,7 @@ func (k keyedEvents) find(start, end []byte, dst []keyed) []keyed {
 		dst = append(dst, k[i])
 	}
 	if keys > 1 {
-		slices.SortFunc(dst, func(a, b keyed) int { return a.place - b.place })
+		slices.SortFunc(dst, func(a, b keyedEvent) int { return a.place - b.place })
 	}
 	return dst
 }

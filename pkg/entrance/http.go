@@ -16,32 +16,32 @@ const (
 	filesPerHTTP = 8
 )
 
-// HTTP bounds the connections of an HTTP server. At the limit it closes an old connection to make room. It never
+// HTTPLimiter bounds the connections of an HTTP server. At the limit it closes an old connection to make room. It never
 // refuses a new connection, because that might be a health probe.
-type HTTP struct {
+type HTTPLimiter struct {
 	limit int
 
-	// mu guards the fields below, and all visitors. No other lock is taken while it is held.
-	mu       sync.Mutex
-	visitors map[net.Conn]*visitor
-	// idle and busy hold net.Conns, the oldest first. Invariant: each visitor is in one of them.
+	// mu guards the fields below, and all httpConns. No other lock is taken while it is held.
+	mu    sync.Mutex
+	conns map[net.Conn]*httpConn
+	// idle and busy hold net.Conns, the oldest first. Invariant: each connection is in one of them.
 	idle, busy list.List
 }
 
-// visitor is a connection of an HTTP server.
-type visitor struct {
+// httpConn is a connection of an HTTP server.
+type httpConn struct {
 	place    *list.Element
 	handlers int
 	// hijacked is set if a handler has taken over the connection. The server does not report the closing of such a
-	// connection, so the visitor is removed when the handler returns.
+	// connection, so it is removed when the handler returns.
 	hijacked bool
 }
 
 type connKey struct{}
 
 // LimitHTTP bounds the connections of s. It wraps s.Handler, and sets s.ConnContext and s.ConnState.
-func LimitHTTP(s *http.Server) *HTTP {
-	h := &HTTP{limit: maxHTTP, visitors: map[net.Conn]*visitor{}}
+func LimitHTTP(s *http.Server) *HTTPLimiter {
+	h := &HTTPLimiter{limit: maxHTTP, conns: map[net.Conn]*httpConn{}}
 	var files syscall.Rlimit
 	if syscall.Getrlimit(syscall.RLIMIT_NOFILE, &files) == nil {
 		h.limit = int(max(1, min(maxHTTP, files.Cur/filesPerHTTP)))
@@ -54,7 +54,7 @@ func LimitHTTP(s *http.Server) *HTTP {
 		next.ServeHTTP(w, r)
 	})
 	s.ConnContext = func(ctx context.Context, c net.Conn) context.Context {
-		if victim := h.enter(c); victim != nil {
+		if victim := h.admit(c); victim != nil {
 			_ = underlying(victim).Close()
 		}
 		return context.WithValue(ctx, connKey{}, c)
@@ -63,18 +63,18 @@ func LimitHTTP(s *http.Server) *HTTP {
 	return h
 }
 
-// Open returns the number of connections.
-func (h *HTTP) Open() int {
+// NumOpen returns the number of connections.
+func (h *HTTPLimiter) NumOpen() int {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	return len(h.visitors)
+	return len(h.conns)
 }
 
-// enter adds c. It returns the connection that must be closed to make room, if any.
-func (h *HTTP) enter(c net.Conn) (victim net.Conn) {
+// admit adds c. It returns the connection that must be closed to make room, if any.
+func (h *HTTPLimiter) admit(c net.Conn) (victim net.Conn) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if len(h.visitors) >= h.limit {
+	if len(h.conns) >= h.limit {
 		// Evict the connection that has been idle longest. But if busy connections exceed three quarters of the limit,
 		// evict the connection that has been busy longest.
 		oldest := h.idle.Front()
@@ -84,14 +84,14 @@ func (h *HTTP) enter(c net.Conn) (victim net.Conn) {
 		victim = oldest.Value.(net.Conn)
 		h.removeLocked(victim)
 	}
-	h.visitors[c] = &visitor{place: h.idle.PushBack(c)}
+	h.conns[c] = &httpConn{place: h.idle.PushBack(c)}
 	return victim
 }
 
-func (h *HTTP) noteState(c net.Conn, state http.ConnState) {
+func (h *HTTPLimiter) noteState(c net.Conn, state http.ConnState) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	switch v := h.visitors[c]; {
+	switch v := h.conns[c]; {
 	case v == nil:
 	case state == http.StateHijacked:
 		v.hijacked = true
@@ -100,10 +100,10 @@ func (h *HTTP) noteState(c net.Conn, state http.ConnState) {
 	}
 }
 
-func (h *HTTP) addHandlers(c net.Conn, n int) {
+func (h *HTTPLimiter) addHandlers(c net.Conn, n int) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	switch v := h.visitors[c]; {
+	switch v := h.conns[c]; {
 	case v == nil:
 	case v.hijacked:
 		h.removeLocked(c)
@@ -114,13 +114,13 @@ func (h *HTTP) addHandlers(c net.Conn, n int) {
 	}
 }
 
-func (h *HTTP) removeLocked(c net.Conn) {
-	v := h.visitors[c]
+func (h *HTTPLimiter) removeLocked(c net.Conn) {
+	v := h.conns[c]
 	h.listOf(v).Remove(v.place)
-	delete(h.visitors, c)
+	delete(h.conns, c)
 }
 
-func (h *HTTP) listOf(v *visitor) *list.List {
+func (h *HTTPLimiter) listOf(v *httpConn) *list.List {
 	if v.handlers > 0 {
 		return &h.busy
 	}

@@ -9,11 +9,11 @@ import (
 )
 
 func TestHTTPMakesRoom(t *testing.T) {
-	h := &HTTP{limit: 8, visitors: map[net.Conn]*visitor{}}
+	h := &HTTPLimiter{limit: 8, conns: map[net.Conn]*httpConn{}}
 	var all []net.Conn
 	enter := func() net.Conn {
 		all = append(all, &conn{})
-		return h.enter(all[len(all)-1])
+		return h.admit(all[len(all)-1])
 	}
 	for range h.limit {
 		require.Nil(t, enter())
@@ -30,9 +30,9 @@ func TestHTTPMakesRoom(t *testing.T) {
 	require.Same(t, all[0], enter(), "busy connections leave no room for new ones")
 
 	h.noteState(all[3], http.StateHijacked)
-	require.Equal(t, 8, h.Open())
+	require.Equal(t, 8, h.NumOpen())
 	h.addHandlers(all[3], -1)
 	h.noteState(all[1], http.StateClosed)
-	require.Equal(t, 6, h.Open())
+	require.Equal(t, 6, h.NumOpen())
 	require.Equal(t, 6, h.idle.Len()+h.busy.Len())
 }

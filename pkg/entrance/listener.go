@@ -12,7 +12,7 @@ import (
 // listener wraps each accepted connection, to record whether its client has sent data.
 type listener struct{ net.Listener }
 
-// Listen wraps l, so that an Entrance can tell which connections have sent no data. Call Listen before wrapping l in
+// Listen wraps l, so that a Limiter can tell which connections have sent no data. Call Listen before wrapping l in
 // TLS.
 func Listen(l net.Listener) net.Listener { return listener{l} }
 

@@ -13,20 +13,20 @@ import (
 
 // The errors of Check.
 var (
-	ErrMarked = errors.New("the file begins with a byte order mark, so its first PEM block cannot be read: save the " +
+	ErrByteOrderMark = errors.New("the file begins with a byte order mark, so its first PEM block cannot be read: save the " +
 		"file as UTF-8 without a byte order mark")
-	ErrWide      = errors.New("the file is encoded in UTF-16: save it as UTF-8 without a byte order mark")
+	ErrUTF16     = errors.New("the file is encoded in UTF-16: save it as UTF-8 without a byte order mark")
 	ErrEncrypted = errors.New("the private key is encrypted; store it without a password (openssl pkey -in ENCRYPTED -out KEY)")
 )
 
-// Check returns ErrMarked if content starts with a UTF-8 byte order mark, ErrWide if it starts with a UTF-16 one, and
-// ErrEncrypted if it holds an encrypted key. Otherwise it returns nil.
+// Check returns ErrByteOrderMark if content starts with a UTF-8 byte order mark, ErrUTF16 if it starts with a UTF-16
+// one, and ErrEncrypted if it holds an encrypted key. Otherwise it returns nil.
 func Check(content []byte) error {
 	switch {
 	case bytes.HasPrefix(content, []byte("\xef\xbb\xbf")):
-		return ErrMarked
+		return ErrByteOrderMark
 	case bytes.HasPrefix(content, []byte("\xff\xfe")), bytes.HasPrefix(content, []byte("\xfe\xff")):
-		return ErrWide
+		return ErrUTF16
 	}
 	for rest := content; ; {
 		var block *pem.Block
@@ -80,9 +80,9 @@ func read(file string) ([]byte, error) {
 	return content, nil
 }
 
-// Key returns the content of a key file without the PARAMETERS blocks at its start. OpenSSL writes such a block
-// before an elliptic curve key, but some parsers expect the key to be the first block.
-func Key(content []byte) []byte {
+// StripParameters returns the content of a key file without the PARAMETERS blocks at its start. OpenSSL writes such a
+// block before an elliptic curve key, but some parsers expect the key to be the first block.
+func StripParameters(content []byte) []byte {
 	for {
 		block, rest := pem.Decode(content)
 		if block == nil || !strings.HasSuffix(block.Type, "PARAMETERS") {

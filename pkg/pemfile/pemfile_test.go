@@ -18,8 +18,8 @@ func TestCheck(t *testing.T) {
 		"no PEM":                             nil,
 		certificate + key:                    nil,
 		"a note\n" + certificate:             nil,
-		"\ufeff" + certificate + certificate: ErrMarked,
-		"\xff\xfe-\x00-\x00":                 ErrWide,
+		"\ufeff" + certificate + certificate: ErrByteOrderMark,
+		"\xff\xfe-\x00-\x00":                 ErrUTF16,
 		certificate + "-----BEGIN ENCRYPTED PRIVATE KEY-----\nAAAA\n-----END ENCRYPTED PRIVATE KEY-----\n":                           ErrEncrypted,
 		"-----BEGIN RSA PRIVATE KEY-----\nProc-Type: 4,ENCRYPTED\nDEK-Info: AES-128-CBC,00\n\nAAAA\n-----END RSA PRIVATE KEY-----\n": ErrEncrypted,
 	} {
@@ -27,9 +27,9 @@ func TestCheck(t *testing.T) {
 	}
 }
 
-func TestKey(t *testing.T) {
-	require.Equal(t, key, string(Key([]byte(parameters+key))))
-	require.Equal(t, key, string(Key([]byte(key))))
-	require.Equal(t, "secret", string(Key([]byte("secret"))))
-	require.Empty(t, Key(nil))
+func TestStripParameters(t *testing.T) {
+	require.Equal(t, key, string(StripParameters([]byte(parameters+key))))
+	require.Equal(t, key, string(StripParameters([]byte(key))))
+	require.Equal(t, "secret", string(StripParameters([]byte("secret"))))
+	require.Empty(t, StripParameters(nil))
 }

@@ -5,10 +5,10 @@
 // polls during the write's sync. In a server that serves kube-apiserver, this polling takes a sixth of the
 // server's CPU time.
 //
-// If the monitor never sleeps, it backs off to one poll every 10 ms, as it does in any busy program. [Calm]
+// If the monitor never sleeps, it backs off to one poll every 10 ms, as it does in any busy program. [KeepAwake]
 // keeps the monitor awake by holding one P in a system call. The held P does not delay the garbage collector,
-// but it cannot run other goroutines. So when the load grows, Calm releases the P within a quarter of a second.
+// but it cannot run other goroutines. So when the load grows, KeepAwake releases the P within a quarter of a second.
 // If a future runtime behaves differently, only the saving is lost. BenchmarkSyscall shows the saving.
 //
-// cmd/pebbledash/app runs Calm. Package nonblock avoids waking the monitor for reads and writes of sockets.
+// cmd/pebbledash/app runs KeepAwake. Package nonblock avoids waking the monitor for reads and writes of sockets.
 package sysmon

@@ -10,17 +10,18 @@ import (
 	"unicode/utf8"
 )
 
-// Line returns s unchanged if it is one line of printable characters. Otherwise it returns s as a quoted Go string.
-func Line(s string) string {
+// EscapeLine returns s unchanged if it is one line of printable characters. Otherwise it returns s as a quoted Go
+// string.
+func EscapeLine(s string) string {
 	if !utf8.ValidString(s) || strings.ContainsFunc(s, func(r rune) bool { return !unicode.IsPrint(r) }) {
 		return strconv.Quote(s)
 	}
 	return s
 }
 
-// Text escapes invalid UTF-8 and all control characters except newline and tab, in Go's notation. If s is the output
-// of a JSON or YAML encoder, the escaping does not change its meaning.
-func Text(s string) string { return escape(s, nil) }
+// EscapeText escapes invalid UTF-8 and all control characters except newline and tab, in Go's notation. If s is the
+// output of a JSON or YAML encoder, the escaping does not change its meaning.
+func EscapeText(s string) string { return escape(s, nil) }
 
 func escape(s string, allowed []string) string {
 	var out []byte
@@ -45,7 +46,7 @@ func escape(s string, allowed []string) string {
 	return string(out) + s[copied:]
 }
 
-// Writer applies [Text] to each write. Do not wrap it in a buffer: if a character or an allowed sequence is split
+// Writer applies [EscapeText] to each write. Do not wrap it in a buffer: if a character or an allowed sequence is split
 // across two writes, Writer escapes it. The destination may be buffered.
 type Writer struct {
 	To io.Writer

@@ -30,11 +30,11 @@ func FuzzEscape(f *testing.F) {
 		f.Add(seed)
 	}
 	f.Fuzz(func(t *testing.T, s string) {
-		require.True(t, utf8.ValidString(Text(s)) && utf8.ValidString(Line(s)))
-		require.Regexp(t, `^[\P{Cc}\n\t]*$`, Text(s))
-		require.NotRegexp(t, `[\p{Cc}\p{Cf}]`, Line(s))
+		require.True(t, utf8.ValidString(EscapeText(s)) && utf8.ValidString(EscapeLine(s)))
+		require.Regexp(t, `^[\P{Cc}\n\t]*$`, EscapeText(s))
+		require.NotRegexp(t, `[\p{Cc}\p{Cf}]`, EscapeLine(s))
 		encoded, err := json.Marshal(s)
 		require.NoError(t, err)
-		require.JSONEq(t, string(encoded), Text(string(encoded)))
+		require.JSONEq(t, string(encoded), EscapeText(string(encoded)))
 	})
 }

@@ -15,5 +15,5 @@ func YAML(v any) ([]byte, error) {
 		return nil, err
 	}
 	// JSONToYAML parses the JSON as YAML, which rejects some characters that JSON allows. Escape them first.
-	return yaml.JSONToYAML([]byte(strings.NewReplacer("\ufffe", `\ufffe`, "\uffff", `\uffff`).Replace(Text(string(text)))))
+	return yaml.JSONToYAML([]byte(strings.NewReplacer("\ufffe", `\ufffe`, "\uffff", `\uffff`).Replace(EscapeText(string(text)))))
 }

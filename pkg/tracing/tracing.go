@@ -37,10 +37,10 @@ const (
 	Confirming
 	Confirmed
 
-	// Asked is when a read asks the sequencer which revision to read at.
-	Asked
-	// Pointed is when the sequencer's answer, the read point, arrives.
-	Pointed
+	// ReadPointRequested is when a read asks the sequencer which revision to read at.
+	ReadPointRequested
+	// ReadPointReceived is when the sequencer's answer, the read point, arrives.
+	ReadPointReceived
 	// Ready is when the local state has reached the revision that the sequencer returned. This step applies to
 	// forwarded requests as well as to reads.
 	Ready

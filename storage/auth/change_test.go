@@ -155,8 +155,8 @@ func TestLoadDamaged(t *testing.T) {
 	require.NoError(t, err)
 }
 
-func TestClosed(t *testing.T) {
-	st := Closed(7)
+func TestDenyAll(t *testing.T) {
+	st := DenyAll(7)
 	require.Equal(t, int64(7), st.Version())
 	who := Identity{User: Root, Revision: 100}
 	require.Error(t, st.CheckRange(who, []byte("a"), nil))

@@ -111,5 +111,5 @@ func IsSecret(row string) bool { return row == secretKey }
 // NeedsSecret reports whether authentication is on without a signing secret, as after a restore.
 func (st *State) NeedsSecret() bool { return st.enabled && st.secret == "" }
 
-// GiveSecret returns the write that sets the signing secret. secret must be a fresh random value.
-func (st *State) GiveSecret(secret []byte) []Write { return []Write{{secretKey, secret}} }
+// SetSecret returns the write that sets the signing secret. secret must be a fresh random value.
+func (st *State) SetSecret(secret []byte) []Write { return []Write{{secretKey, secret}} }

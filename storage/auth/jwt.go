@@ -30,11 +30,11 @@ type TokenConfig struct {
 	Clock clock.Clock
 }
 
-// A Mint returns the Tokens of the member with the given ID.
-type Mint func(member uint64, cluster Members) Tokens
+// TokensFactory returns the Tokens of the member with the given ID.
+type TokensFactory func(member uint64, cluster Members) Tokens
 
-// NewMint returns the Mint for a configuration.
-func NewMint(c TokenConfig) (Mint, error) {
+// NewTokensFactory returns the TokensFactory for a configuration.
+func NewTokensFactory(c TokenConfig) (TokensFactory, error) {
 	kind, options, err := ParseTokenSpec(c.Spec)
 	if err != nil {
 		return nil, err
@@ -145,14 +145,14 @@ func keys[Public publicKey, Private privateKey](
 		return fmt.Errorf("%w: %w", errOptions, err)
 	}
 	if len(private) > 0 {
-		key, err := parsePrivate(pemfile.Key(private))
+		key, err := parsePrivate(pemfile.StripParameters(private))
 		if err != nil {
 			return err
 		}
 		t.private, t.public = key, key.Public()
 	}
 	if len(public) > 0 {
-		key, err := parsePublic(pemfile.Key(public))
+		key, err := parsePublic(pemfile.StripParameters(public))
 		if err != nil {
 			return err
 		}

@@ -177,7 +177,7 @@ func (st *State) permittedKeys(a *account) (read, write spans) {
 	return a.read, a.write
 }
 
-// Closed returns a State that denies everything.
-func Closed(version int64) *State {
+// DenyAll returns a State that denies everything.
+func DenyAll(version int64) *State {
 	return &State{version: version, enabled: true, revision: firstRevision}
 }

@@ -26,7 +26,7 @@ var begin = time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC)
 // mint returns a function that creates a member's Tokens for an --auth-token value. All members share one clock.
 func mint(t *testing.T, spec string, c clock.Clock, files map[string][]byte) func(member uint64) Tokens {
 	t.Helper()
-	m, err := NewMint(TokenConfig{Spec: spec, SimpleTTL: time.Minute, Clock: c, ReadFile: reads(files)})
+	m, err := NewTokensFactory(TokenConfig{Spec: spec, SimpleTTL: time.Minute, Clock: c, ReadFile: reads(files)})
 	require.NoError(t, err)
 	return func(member uint64) Tokens { return m(member, fakeMembers{clock: c}) }
 }
@@ -175,7 +175,7 @@ func TestSimpleTokensAge(t *testing.T) {
 func TestSimpleTokensOfOtherTimes(t *testing.T) {
 	clk := clock.NewManual(begin)
 	times := fakeMembers{clock: clk, by: map[uint64]time.Duration{1: -time.Hour, 2: time.Hour}, unknownID: 9}
-	m, err := NewMint(TokenConfig{Spec: "simple", SimpleTTL: time.Minute, Clock: clk})
+	m, err := NewTokensFactory(TokenConfig{Spec: "simple", SimpleTTL: time.Minute, Clock: clk})
 	require.NoError(t, err)
 	st := population(t).do(t, enable)
 	for _, made := range []uint64{1, 2, 3} {
@@ -200,7 +200,7 @@ func TestSimpleTokensOfOtherTimes(t *testing.T) {
 // switch, the secret stored in a backup must be useless for forging tokens. Clients must not notice the switch.
 func TestSimpleTokensOfBackups(t *testing.T) {
 	clk, upgrading := clock.NewManual(begin), true
-	m, err := NewMint(TokenConfig{Spec: "simple", SimpleTTL: time.Minute, Clock: clk})
+	m, err := NewTokensFactory(TokenConfig{Spec: "simple", SimpleTTL: time.Minute, Clock: clk})
 	require.NoError(t, err)
 	st := population(t).do(t, enable)
 	members := fakeMembers{clock: clk, upgrading: &upgrading}
@@ -247,7 +247,7 @@ func TestSimpleTokensOfBackups(t *testing.T) {
 // with it. A token that is already in use at a member stays valid there.
 func TestSimpleTokensOfOldKeys(t *testing.T) {
 	clk := clock.NewManual(begin)
-	m, err := NewMint(TokenConfig{Spec: "simple", SimpleTTL: time.Minute, Clock: clk})
+	m, err := NewTokensFactory(TokenConfig{Spec: "simple", SimpleTTL: time.Minute, Clock: clk})
 	require.NoError(t, err)
 	st := population(t).do(t, enable)
 	maker := m(1, fakeMembers{clock: clk})
@@ -361,7 +361,7 @@ func TestJWTs(t *testing.T) {
 	}
 }
 
-func TestNewMintRefuses(t *testing.T) {
+func TestNewTokensFactoryRefuses(t *testing.T) {
 	files := keyFiles(t)
 	for spec, want := range map[string]error{
 		"jwt":                                                   errMethod,
@@ -381,7 +381,7 @@ func TestNewMintRefuses(t *testing.T) {
 		"jots": errOptions,
 	} {
 		t.Run(spec, func(t *testing.T) {
-			_, err := NewMint(TokenConfig{Spec: spec, Clock: clock.Real{}, ReadFile: reads(files)})
+			_, err := NewTokensFactory(TokenConfig{Spec: spec, Clock: clock.Real{}, ReadFile: reads(files)})
 			require.Error(t, err)
 			if want != nil {
 				require.ErrorIs(t, err, want)

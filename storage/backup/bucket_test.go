@@ -96,7 +96,7 @@ func (u *memUpload) Commit() error {
 	return nil
 }
 
-func (b *memBucket) Lock(_ context.Context, use backup.Use) (backup.Lock, error) {
+func (b *memBucket) Lock(_ context.Context, use backup.LockPurpose) (backup.Lock, error) {
 	b.request()
 	if use == backup.ToCreate {
 		b.creators++
@@ -305,7 +305,7 @@ func TestFormatOfFullBackups(t *testing.T) {
 // those files.
 func TestPruneBeforeFirstBackup(t *testing.T) {
 	cfg := backup.Config{Store: &memBucket{objects: map[string][]byte{}}}
-	_, err := backup.OpenOrMake(t.Context(), cfg)
+	_, err := backup.OpenOrCreate(t.Context(), cfg)
 	require.NoError(t, err)
 	c := content{"x": "1"}
 	require.NoError(t, begin(t, cfg, c).Close())

@@ -132,16 +132,16 @@ func (w *ChangesWriter) state(s *State) {
 	}
 }
 
-// Kept records that the version with revision rev still exists. rev is at or before ChangesHead.After.
+// AddKept records that the version with revision rev still exists. rev is at or before ChangesHead.After.
 // REQUIRES: the calls are in revision order.
-func (w *ChangesWriter) Kept(rev mvcc.Revision) error {
+func (w *ChangesWriter) AddKept(rev mvcc.Revision) error {
 	w.revision(rev)
 	w.record(kindKept, nil)
 	return w.err
 }
 
 // Version adds a change, with the TTL of its lease.
-// REQUIRES: Version is called in revision order, and only after the last call of w.Kept.
+// REQUIRES: Version is called in revision order, and only after the last call of w.AddKept.
 func (w *ChangesWriter) Version(v *mvcc.Version, leaseTTL int64) error {
 	w.revision(v.Rev)
 	w.numbers(v.Head.Create, v.Head.Version, v.Head.Lease, leaseTTL)

@@ -74,9 +74,9 @@ func NewChangesReader(in io.Reader) (*ChangesReader, error) {
 	return nil, r.err
 }
 
-// Kept returns the next revision that was written with ChangesWriter.Kept. Each such revision identifies a
+// NextKept returns the next revision that was written with ChangesWriter.AddKept. Each such revision identifies a
 // version that predates the change set and still exists. If no revisions are left, ok is false.
-func (r *ChangesReader) Kept() (rev mvcc.Revision, ok bool, err error) {
+func (r *ChangesReader) NextKept() (rev mvcc.Revision, ok bool, err error) {
 	if r.kind != kindKept || r.err != nil {
 		return rev, false, r.err
 	}

@@ -24,7 +24,7 @@ func sampleChanges(tb testing.TB) ([]byte, string) {
 	var out bytes.Buffer
 	w, err := backup.NewChangesWriter(&out, head, &state, moments)
 	require.NoError(tb, err)
-	require.NoError(tb, w.Kept(kept))
+	require.NoError(tb, w.AddKept(kept))
 	want := fmt.Sprint(state, moments, kept)
 	for _, v := range []mvcc.Version{
 		{Rev: mvcc.Revision{Main: 7}, Key: []byte("a"), Value: []byte("1"), Head: mvcc.Head{Mod: 7, Create: 2, Version: 4, Lease: -1}},
@@ -42,7 +42,7 @@ func describeChanges(data []byte) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	kept, _, err := r.Kept()
+	kept, _, err := r.NextKept()
 	if err != nil {
 		return "", err
 	}

@@ -58,7 +58,7 @@ func (c *Catalog) Find(id string) (*Plan, error) {
 			return nil, fmt.Errorf("repository %s has backups of several clusters (%s and %s): name a backup, or set --at; see \"pebbledash backup list\"", r, first, m.ClusterID)
 		}
 	}
-	return c.Now("")
+	return c.Newest("")
 }
 
 // lines returns the line with the given name, or all lines if name is empty.
@@ -75,9 +75,9 @@ func (c *Catalog) lines(name string) ([]*Line, error) {
 	return nil, fmt.Errorf("repository %s has no backup line named %q; run \"pebbledash backup list\" to see the names", c.repository, name)
 }
 
-// Now returns the plan for the newest moment of the named line. If line is empty, it considers all lines. Now fails if
-// the newest moment lies beyond a Hole.
-func (c *Catalog) Now(line string) (*Plan, error) {
+// Newest returns the plan for the newest moment of the named line. If line is empty, it considers all lines. Newest
+// fails if the newest moment lies beyond a Hole.
+func (c *Catalog) Newest(line string) (*Plan, error) {
 	if n := len(c.IDs); line == "" && n > 0 && c.Damaged[c.IDs[n-1]] != nil {
 		return nil, fmt.Errorf("%w; this is the newest backup, so the cluster's current history cannot be identified; "+
 			"choose a history with --line, or a time or revision with --at", c.Damaged[c.IDs[n-1]])

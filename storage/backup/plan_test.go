@@ -100,8 +100,8 @@ func TestPlans(t *testing.T) {
 	} {
 		require.Contains(t, describe(c.At(t.Context(), "", at)), want, at)
 	}
-	require.Equal(t, "99 from 99 partial=false", describe(c.Now("")))
-	require.Equal(t, "99 from 90,99 partial=false", describe(c.Now(backup.LineName("a"))))
+	require.Equal(t, "99 from 99 partial=false", describe(c.Newest("")))
+	require.Equal(t, "99 from 90,99 partial=false", describe(c.Newest(backup.LineName("a"))))
 }
 
 // TestRetention adds hourly backups for ten days, and prunes after each.
@@ -171,17 +171,18 @@ func TestRetentionKeepsTheFollowedLine(t *testing.T) {
 	require.Equal(t, "b:40-40 ", coverage(t, cfg))
 }
 
-// TestNowBehindDamage checks that Catalog.Now does not fall back to an older Line if the newest manifest is damaged.
-func TestNowBehindDamage(t *testing.T) {
+// TestNewestBehindDamage checks that Catalog.Newest does not fall back to an older Line if the newest manifest is
+// damaged.
+func TestNewestBehindDamage(t *testing.T) {
 	cfg := backup.Config{Dir: "r", FS: engine.NewMem()}
 	addToLine(t, cfg, "a", 10, second(0))
 	addToLine(t, cfg, "b", 20, second(10))
 	f, err := cfg.FS.Create("r/backups/"+list(t, cfg)[1]+".json", "test")
 	require.NoError(t, err)
 	require.NoError(t, f.Close())
-	_, err = catalog(t, cfg).Now("")
+	_, err = catalog(t, cfg).Newest("")
 	require.ErrorContains(t, err, "is damaged")
-	_, err = catalog(t, cfg).Now(backup.LineName("a"))
+	_, err = catalog(t, cfg).Newest(backup.LineName("a"))
 	require.NoError(t, err)
 }
 

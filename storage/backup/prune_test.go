@@ -26,7 +26,7 @@ func TestPruneWithoutOneKey(t *testing.T) {
 		require.NoError(t, err)
 		return backup.Config{Dir: "r", FS: mem, Key: key}
 	}
-	_, err = backup.OpenOrMake(t.Context(), with(first))
+	_, err = backup.OpenOrCreate(t.Context(), with(first))
 	require.NoError(t, err)
 	m, err := create(t.Context(), with(added+first), content{"x": "1"}, 5, epoch)
 	require.NoError(t, err)

@@ -73,8 +73,8 @@ type MismatchError struct{ error }
 // Open opens an existing repository.
 func Open(ctx context.Context, cfg Config) (*Repository, error) { return open(ctx, cfg, false) }
 
-// OpenOrMake opens a repository, and creates it if the store is empty.
-func OpenOrMake(ctx context.Context, cfg Config) (*Repository, error) { return open(ctx, cfg, true) }
+// OpenOrCreate opens a repository, and creates it if the store is empty.
+func OpenOrCreate(ctx context.Context, cfg Config) (*Repository, error) { return open(ctx, cfg, true) }
 
 func open(ctx context.Context, cfg Config, mayMake bool) (*Repository, error) {
 	r := &Repository{store: cfg.Store, key: cfg.Key, clock: cfg.Clock}
@@ -99,7 +99,7 @@ func open(ctx context.Context, cfg Config, mayMake bool) (*Repository, error) {
 	case !errors.Is(err, fs.ErrNotExist):
 		err = r.readError(err)
 	case mayMake:
-		err = r.make(ctx)
+		err = r.initialize(ctx)
 	default:
 		err = fmt.Errorf("%s is not a backup repository: the file %s is missing", r, labelName)
 	}
@@ -147,8 +147,8 @@ func (r *Repository) checkLabel(content []byte) error {
 	return nil
 }
 
-// make creates the repository by writing its REPOSITORY file. It fails if the store contains unrelated objects.
-func (r *Repository) make(ctx context.Context) error {
+// initialize creates the repository by writing its REPOSITORY file. It fails if the store contains unrelated objects.
+func (r *Repository) initialize(ctx context.Context) error {
 	err := r.store.List(ctx, "", func(name string, _ int64) error {
 		top, _, _ := strings.Cut(name, "/")
 		if slices.Contains([]string{labelName, lockName, createLockName, backupsName, filesName, changesName, tempName}, top) {
@@ -180,7 +180,7 @@ func (r *Repository) make(ctx context.Context) error {
 
 // Lock locks the repository, or returns ErrInUse. If the repository is a directory, a ToRead lock keeps Prune
 // from running. In a bucket, a ToRead lock has no effect.
-func (r *Repository) Lock(ctx context.Context, use Use) (Lock, error) {
+func (r *Repository) Lock(ctx context.Context, use LockPurpose) (Lock, error) {
 	lock, err := r.store.Lock(ctx, use)
 	if err != nil {
 		return nil, fmt.Errorf("cannot lock repository %s: %w", r, err)
@@ -201,7 +201,7 @@ func (r *Repository) get(ctx context.Context, name string, fn func(io.Reader) er
 		return err
 	}
 	defer func() { _ = in.Close() }()
-	stored := &watchedReader{Reader: in}
+	stored := &errorRecordingReader{Reader: in}
 	plain, err := r.key.decrypt(stored)
 	if err == nil {
 		err = fn(plain)
@@ -217,14 +217,14 @@ func (r *Repository) get(ctx context.Context, name string, fn func(io.Reader) er
 	return err
 }
 
-// watchedReader remembers a read error from the store. Decryption and decompression would otherwise make that
+// errorRecordingReader remembers a read error from the store. Decryption and decompression would otherwise make that
 // error look like damaged data.
-type watchedReader struct {
+type errorRecordingReader struct {
 	io.Reader
 	err error
 }
 
-func (w *watchedReader) Read(p []byte) (int, error) {
+func (w *errorRecordingReader) Read(p []byte) (int, error) {
 	n, err := w.Reader.Read(p)
 	if err != nil && err != io.EOF { // A wrapped io.EOF is an error, not the end of the object.
 		w.err = err

@@ -41,7 +41,7 @@ func create(ctx context.Context, cfg backup.Config, c content, revision int64, n
 
 func add(ctx context.Context, cfg backup.Config, c content, m *backup.Manifest, now time.Time, interval time.Duration) (_ *backup.Manifest, err error) {
 	cfg.Clock = clock.NewManual(now)
-	r, err := backup.OpenOrMake(ctx, cfg)
+	r, err := backup.OpenOrCreate(ctx, cfg)
 	if err != nil {
 		return nil, err
 	}
@@ -237,7 +237,7 @@ func TestEncryption(t *testing.T) {
 	for text, wrong := range map[string]backup.Config{
 		"is encrypted": {Dir: cfg.Dir}, "does not contain the key": {Dir: cfg.Dir, Key: newKey(t)}, "is not encrypted": {Dir: plain.Dir, Key: cfg.Key},
 	} {
-		_, err := backup.OpenOrMake(t.Context(), wrong)
+		_, err := backup.OpenOrCreate(t.Context(), wrong)
 		require.ErrorContains(t, err, text)
 		require.ErrorAs(t, err, new(backup.MismatchError))
 	}

@@ -205,7 +205,7 @@ func (rs *Restore) apply(ctx context.Context, changes *ChangesReader, upTo int64
 		upTo = head.To.Revision
 	}
 	if head.Gap {
-		if err := rs.replay.Retain(ctx, changes.Kept); err != nil {
+		if err := rs.replay.Retain(ctx, changes.NextKept); err != nil {
 			return err
 		}
 	}
@@ -217,7 +217,7 @@ func (rs *Restore) apply(ctx context.Context, changes *ChangesReader, upTo int64
 		}
 	}
 	for _, l := range changes.State.Leases {
-		rs.leases.mention(l)
+		rs.leases.addFallback(l)
 	}
 	// Find the checksum that the change set has for from.Revision. If that checksum is not from.Sum, the change
 	// set belongs to another history.
@@ -232,7 +232,7 @@ func (rs *Restore) apply(ctx context.Context, changes *ChangesReader, upTo int64
 		if v.Rev.Main <= from.Revision || v.Rev.Main > upTo {
 			return nil
 		}
-		rs.leases.mention(mvcc.Lease{ID: v.Head.Lease, TTL: leaseTTL})
+		rs.leases.addFallback(mvcc.Lease{ID: v.Head.Lease, TTL: leaseTTL})
 		return rs.replay.Version(v)
 	})
 	if err != nil {

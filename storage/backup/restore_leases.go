@@ -44,7 +44,7 @@ func (s *leaseSet) apply(changes []mvcc.Lease, allLeases bool) {
 	}
 	for _, l := range changes {
 		if l.TTL == RevokedTTL {
-			s.mention(s.live[l.ID])
+			s.addFallback(s.live[l.ID])
 			delete(s.live, l.ID)
 		} else {
 			s.live[l.ID] = l
@@ -52,8 +52,8 @@ func (s *leaseSet) apply(changes []mvcc.Lease, allLeases bool) {
 	}
 }
 
-// mention adds a lease to s.fallback, unless the lease is revoked.
-func (s *leaseSet) mention(l mvcc.Lease) {
+// addFallback adds a lease to s.fallback, unless the lease is revoked.
+func (s *leaseSet) addFallback(l mvcc.Lease) {
 	if l.ID != 0 && l.TTL != RevokedTTL {
 		s.fallback[l.ID] = l
 	}

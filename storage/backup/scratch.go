@@ -32,8 +32,8 @@ type Restored struct {
 	routes  *route.Table
 }
 
-// Visit restores the plan p into a scratch directory, and calls fn with the restored state.
-func (r *Repository) Visit(ctx context.Context, p *Plan, s Scratch, fn func(*Restored) error) (err error) {
+// WithRestored restores the plan p into a scratch directory, and calls fn with the restored state.
+func (r *Repository) WithRestored(ctx context.Context, p *Plan, s Scratch, fn func(*Restored) error) (err error) {
 	routes, err := route.Decode(p.Backup.Routes)
 	if err != nil {
 		return err

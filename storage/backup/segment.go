@@ -103,9 +103,9 @@ func (r *Repository) AddSegment(ctx context.Context, line string, head ChangesHe
 	return w.size, nil
 }
 
-// Following returns a copy of h, adjusted so that its segment sorts after the given point. To achieve this,
-// Following may advance the copy's Time.
-func (h ChangesHead) Following(previous Point) ChangesHead {
+// OrderedAfter returns a copy of h, adjusted so that its segment sorts after the given point. To achieve this,
+// OrderedAfter may advance the copy's Time.
+func (h ChangesHead) OrderedAfter(previous Point) ChangesHead {
 	// Points with equal revisions are ordered by time. If the member's clock is behind, the segment could sort
 	// before the previous point. A restore would then skip the segment and miss its lease changes.
 	if earliest := previous.Time.Add(time.Millisecond); h.To.Revision == previous.Revision && h.Time.Before(earliest) {

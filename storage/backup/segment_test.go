@@ -22,7 +22,7 @@ func TestSegmentsAfterClockWentBack(t *testing.T) {
 	var want []int64
 	for i, seconds := range []time.Duration{100, 97, 97, 98, 101} {
 		head := backup.ChangesHead{After: last.To, To: backup.Mark{Revision: 9}, Time: epoch.Add(seconds * time.Second)}
-		last = head.Following(backup.Point{Revision: last.To.Revision, Time: last.Time})
+		last = head.OrderedAfter(backup.Point{Revision: last.To.Revision, Time: last.Time})
 		// Give each segment a different size, so that the test can tell them apart.
 		size, err := r.AddSegment(t.Context(), m.Line, last, strings.NewReader("abcde"[:i+1]))
 		require.NoError(t, err)

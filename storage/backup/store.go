@@ -21,7 +21,7 @@ type Store interface {
 	// Remove removes objects durably. They need not exist.
 	Remove(ctx context.Context, names []string) error
 	// Lock locks the repository for the given purpose, or returns ErrInUse. It does not wait.
-	Lock(ctx context.Context, use Use) (Lock, error)
+	Lock(ctx context.Context, use LockPurpose) (Lock, error)
 	// LocksExpire reports whether locks expire. If they do, a frozen process can lose its lock without noticing.
 	LocksExpire() bool
 	// Clean removes the unfinished uploads of killed writers.
@@ -38,15 +38,15 @@ type Upload interface {
 	Abort()
 }
 
-// Use is the purpose of a lock. A ToPrune lock conflicts with every other ToPrune or ToCreate lock. In a
+// LockPurpose is the purpose of a lock. A ToPrune lock conflicts with every other ToPrune or ToCreate lock. In a
 // directory, it also conflicts with ToRead locks.
-type Use string
+type LockPurpose string
 
 // These are the purposes for which a repository can be locked. Adding a segment needs no lock.
 const (
-	ToRead   Use = "read"
-	ToCreate Use = "create"
-	ToPrune  Use = "prune"
+	ToRead   LockPurpose = "read"
+	ToCreate LockPurpose = "create"
+	ToPrune  LockPurpose = "prune"
 )
 
 // Lock is a held lock on a repository.

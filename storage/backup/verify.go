@@ -71,8 +71,8 @@ func (r *Repository) Verify(ctx context.Context, checks []Check, s Scratch, onRe
 	for _, c := range checks {
 		m := c.Plan.Backup
 		v := Verified{ID: m.ID, Revision: m.Revision}
-		err := r.Visit(ctx, m.Plan(), s, func(restored *Restored) (err error) {
-			if err := v.backup(ctx, restored, m, replayedHashes); err != nil || len(c.Plan.Segments) == 0 {
+		err := r.WithRestored(ctx, m.Plan(), s, func(restored *Restored) (err error) {
+			if err := v.checkBackup(ctx, restored, m, replayedHashes); err != nil || len(c.Plan.Segments) == 0 {
 				return err
 			}
 			if err := restored.advance(ctx, c.Plan); err != nil {
@@ -80,7 +80,7 @@ func (r *Repository) Verify(ctx context.Context, checks []Check, s Scratch, onRe
 			}
 			v.Segments, v.Reached = len(c.Plan.Segments), c.Plan.Revision
 			if c.next == nil {
-				_, err = v.rows(ctx, restored)
+				_, err = v.checkRows(ctx, restored)
 			} else if replayedHashes[c.next.ID], err = restored.Hash(ctx, c.next.Revision); err != nil {
 				delete(replayedHashes, c.next.ID)
 			}
@@ -114,8 +114,10 @@ func (v *Verified) damage(format string, args ...any) {
 	v.Damage = append(v.Damage, fmt.Sprintf(format, args...))
 }
 
-func (v *Verified) backup(ctx context.Context, restored *Restored, m *Manifest, replayed map[string]uint32) (err error) {
-	if v.Rows, err = v.rows(ctx, restored); err != nil {
+func (v *Verified) checkBackup(
+	ctx context.Context, restored *Restored, m *Manifest, replayed map[string]uint32,
+) (err error) {
+	if v.Rows, err = v.checkRows(ctx, restored); err != nil {
 		return err
 	}
 	if v.Hash, err = restored.Hash(ctx, m.Revision); err != nil {
@@ -139,7 +141,7 @@ func (v *Verified) backup(ctx context.Context, restored *Restored, m *Manifest, 
 // maxDamage limits the number of problems that are reported for one group.
 const maxDamage = 20
 
-func (v *Verified) rows(ctx context.Context, restored *Restored) (all mvcc.Rows, err error) {
+func (v *Verified) checkRows(ctx context.Context, restored *Restored) (all mvcc.Rows, err error) {
 	stores, err := restored.stores()
 	if err != nil {
 		return all, err

@@ -93,7 +93,7 @@ func (c *checker) take(id uint64) ([]byte, error) {
 	}
 	for more > 0 {
 		// A page may have a huge number of overflow pages, so read only the bytes that its elements refer to.
-		reach := min(reachOf(b), (1+more)*c.pageSize)
+		reach := min(usedBytes(b), (1+more)*c.pageSize)
 		if reach <= uint64(len(b)) {
 			break
 		}
@@ -105,9 +105,9 @@ func (c *checker) take(id uint64) ([]byte, error) {
 	return b, nil
 }
 
-// reachOf returns how many bytes of the page b are in use: the element headers, and the keys and values that they
+// usedBytes returns how many bytes of the page b are in use: the element headers, and the keys and values that they
 // refer to.
-func reachOf(b []byte) uint64 {
+func usedBytes(b []byte) uint64 {
 	kind, count := binary.LittleEndian.Uint16(b[8:]), int(binary.LittleEndian.Uint16(b[10:]))
 	end := headerLen + count*elementLen
 	reach := uint64(end)

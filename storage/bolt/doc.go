@@ -28,7 +28,7 @@
 // the leaves up. A page is written as soon as it is full, after its children. At most one page per level of a
 // tree is in memory.
 //
-// If rows are expensive to produce in order, Plan needs only their number and size ([Writer.Bulk]).
+// If rows are expensive to produce in order, Plan needs only their number and size ([Writer.Reserve]).
 // It then reserves pages for the worst case. The pages that stay unused are placed after all buckets,
 // as overflow pages of the last bucket's root page. They need no entry in a free list, because bbolt
 // frees them when it rewrites that root page.

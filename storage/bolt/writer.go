@@ -127,17 +127,17 @@ func (w *Writer) Set(key, value []byte) error {
 	return w.Put(key, len(value), func(dst []byte) []byte { return append(dst, value...) })
 }
 
-// maxBulkKey is the longest key that Bulk allows, so that several keys fit into a branch page.
-const maxBulkKey = 512
+// maxReserveKey is the longest key that Reserve allows, so that several keys fit into a branch page.
+const maxReserveKey = 512
 
-// Bulk reserves pages for a bucket's rows, so that the caller need not add each row during Plan. The arguments
+// Reserve reserves pages for a bucket's rows, so that the caller need not add each row during Plan. The arguments
 // are the number of rows, the total size of their keys and values, and the maximum key length.
-func (w *Writer) Bulk(rows, bytes int64, maxKey int) error {
+func (w *Writer) Reserve(rows, bytes int64, maxKey int) error {
 	switch {
 	case !w.inBucket || w.out != nil:
-		return errors.New("bolt: Bulk is allowed only inside a bucket, during Plan")
-	case maxKey > maxBulkKey:
-		return fmt.Errorf("bolt: keys of %d bytes are too long for Bulk", maxKey)
+		return errors.New("bolt: Reserve is allowed only inside a bucket, during Plan")
+	case maxKey > maxReserveKey:
+		return fmt.Errorf("bolt: keys of %d bytes are too long for Reserve", maxKey)
 	}
 	// Each leaf has a header and wastes at most 1/maxWaste of its space. The last leaf wastes less than a page.
 	const used = PageSize - PageSize/maxWaste - headerLen

@@ -189,9 +189,9 @@ func TestGoOn(t *testing.T) {
 	}
 }
 
-// TestBulk plans a bucket when only the number and size of its rows are known. The resulting file must be
+// TestReserve plans a bucket when only the number and size of its rows are known. The resulting file must be
 // valid, and not much larger than a file that was planned row by row.
-func TestBulk(t *testing.T) {
+func TestReserve(t *testing.T) {
 	rounds, first := 60, seeds.First()
 	if testing.Short() {
 		rounds = 10
@@ -202,7 +202,7 @@ func TestBulk(t *testing.T) {
 	for i := range rounds {
 		seed := first + uint64(i)
 		t.Run("", func(t *testing.T) {
-			t.Logf("go test ./storage/bolt -run TestBulk -seed=%d", seed)
+			t.Logf("go test ./storage/bolt -run TestReserve -seed=%d", seed)
 			rng := rand.New(rand.NewPCG(seed, 2))
 			big := bucket{name: "big"}
 			var bytes int64
@@ -228,7 +228,7 @@ func TestBulk(t *testing.T) {
 			layout, err := bolt.Plan(func(w *bolt.Writer) error {
 				require.NoError(t, fillWith(buckets[:1])(w))
 				require.NoError(t, w.Bucket("big"))
-				require.NoError(t, w.Bulk(int64(len(big.rows)), bytes, 18))
+				require.NoError(t, w.Reserve(int64(len(big.rows)), bytes, 18))
 				return fillWith(buckets[2:])(w)
 			})
 			require.NoError(t, err)
@@ -254,13 +254,13 @@ func TestBulk(t *testing.T) {
 	}
 	w := func(w *bolt.Writer) error {
 		_ = w.Bucket("b")
-		return w.Bulk(1, 1, 10_000)
+		return w.Reserve(1, 1, 10_000)
 	}
 	_, err := bolt.Plan(w)
-	require.ErrorContains(t, err, "too long for Bulk")
+	require.ErrorContains(t, err, "too long for Reserve")
 	layout, err := bolt.Plan(func(w *bolt.Writer) error {
 		_ = w.Bucket("b")
-		return w.Bulk(3, 3000, 17)
+		return w.Reserve(3, 3000, 17)
 	})
 	require.NoError(t, err)
 	many := bucket{name: "b"}

@@ -11,7 +11,7 @@ import (
 //   - A large cache would fill up with blocks that are read only once, such as the blocks of old versions.
 //   - A miss costs only a few microseconds, because the operating system also caches the files.
 const (
-	// maxHoldGrowth limits the cache's growth during Cache.Hold, in bytes. With a limit of 0, an empty cache
+	// maxHoldGrowth limits the cache's growth during Cache.LimitGrowth, in bytes. With a limit of 0, an empty cache
 	// would stay empty and be useless.
 	maxHoldGrowth = 16 << 20
 	// evictionStep is the minimum step by which shrinkLocked lowers the limit.
@@ -35,7 +35,7 @@ type Cache struct {
 	budget int64
 	// memTables is the number of bytes that Pebble typically reserves in the cache for memtables.
 	memTables int64
-	// holders counts the calls of Hold that are not released yet.
+	// holders counts the calls of LimitGrowth that are not released yet.
 	holders int
 	// sizeBeforeHold is the cache's size when holders last rose from 0 to 1.
 	sizeBeforeHold int64
@@ -71,9 +71,9 @@ func (c *Cache) limitLocked(bytes int64) {
 	c.unreserve = c.blocks.Reserve(int(max(c.blocks.MaxSize()-bytes, 0)))
 }
 
-// Hold limits the cache's growth to a small amount until release is called. Use it for a full scan, which reads
+// LimitGrowth limits the cache's growth to a small amount until release is called. Use it for a full scan, which reads
 // each block only once.
-func (c *Cache) Hold() (release func()) {
+func (c *Cache) LimitGrowth() (release func()) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.holders++; c.holders == 1 {

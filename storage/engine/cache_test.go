@@ -47,8 +47,8 @@ func TestCacheFollowsMisses(t *testing.T) {
 	}
 
 	require.LessOrEqual(t, scanAndFit(time.Minute), int64(least), "rare misses")
-	release := cache.Hold()
-	require.LessOrEqual(t, scanAndFit(time.Millisecond), int64(least), "frequent misses of a walk that holds the cache")
+	release := cache.LimitGrowth()
+	require.LessOrEqual(t, scanAndFit(time.Millisecond), int64(least), "frequent misses of a scan under LimitGrowth")
 	release()
 	require.GreaterOrEqual(t, scanAndFit(time.Millisecond), int64(rows*rowBytes), "frequent misses")
 
@@ -58,9 +58,9 @@ func TestCacheFollowsMisses(t *testing.T) {
 	require.LessOrEqual(t, db.Metrics().BlockCache.Size, int64(least), "no more misses")
 }
 
-// TestHoldAllowsForMemTables checks that large memtables leave room for blocks during a Hold. Pebble counts memtables
-// against the cache's size.
-func TestHoldAllowsForMemTables(t *testing.T) {
+// TestLimitGrowthAllowsForMemTables checks that large memtables leave room for blocks during LimitGrowth. Pebble counts
+// memtables against the cache's size.
+func TestLimitGrowthAllowsForMemTables(t *testing.T) {
 	const memTableBytes, rows, rowBytes = 16 << 20, 4500, 8 << 10
 	cache := engine.NewCache(128 << 20)
 	defer cache.Unref()
@@ -86,17 +86,17 @@ func TestHoldAllowsForMemTables(t *testing.T) {
 		require.NoError(t, it.Close())
 	}
 
-	release := cache.Hold()
+	release := cache.LimitGrowth()
 	read(rows / 4)
-	require.Greater(t, cached(), int64(rows/4*rowBytes), "an empty cache must grow during a Hold")
+	require.Greater(t, cached(), int64(rows/4*rowBytes), "an empty cache must grow during LimitGrowth")
 	release()
 
 	read(rows / 4)
 	before := cached()
-	cache.Hold()()
+	cache.LimitGrowth()()
 	require.Equal(t, before, cached(), "a walk that reads nothing evicts nothing")
 
-	release = cache.Hold()
+	release = cache.LimitGrowth()
 	read(rows)
 	require.Greater(t, cached(), 2*before)
 	release()

@@ -145,8 +145,8 @@ func Open(cfg Config) (*DB, error) {
 	// WithFSDefaults makes Pebble detect slow disk operations until the database is closed. Without this call,
 	// Pebble detects them only if opts.FS is nil.
 	opts.WithFSDefaults()
-	stop.FS = &longLogs{opts.FS}
-	manifests := &shortManifests{FS: &markerFS{&bufferedFS{stop}}, minBytes: cmp.Or(cfg.longManifest, longManifest)}
+	stop.FS = &preallocFS{opts.FS}
+	manifests := &shortManifestFS{FS: &markerFS{&bufferedFS{stop}}, minBytes: cmp.Or(cfg.longManifest, longManifest)}
 	opts.FS = manifests
 	if cfg.Cache != nil {
 		opts.Cache = cfg.Cache.blocks

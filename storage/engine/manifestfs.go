@@ -21,11 +21,11 @@ const (
 	longManifest = 4 * manifestBytes
 )
 
-// shortManifests is a file system that shortens a long manifest in memory while Pebble opens a database. The file on
+// shortManifestFS is a file system that shortens a long manifest in memory while Pebble opens a database. The file on
 // disk does not change. Pebble starts a new manifest as soon as the database is open.
 //
-// shortManifests is used as a pointer, because Pebble compares FS values with ==.
-type shortManifests struct {
+// shortManifestFS is used as a pointer, because Pebble compares FS values with ==.
+type shortManifestFS struct {
 	vfs.FS
 	// minBytes is the size below which a manifest is not shortened.
 	minBytes int64
@@ -35,7 +35,7 @@ type shortManifests struct {
 }
 
 // Open implements FS.
-func (fs *shortManifests) Open(name string, opts ...vfs.OpenOption) (vfs.File, error) {
+func (fs *shortManifestFS) Open(name string, opts ...vfs.OpenOption) (vfs.File, error) {
 	f, err := fs.FS.Open(name, opts...)
 	if err != nil || fs.opened.Load() || !strings.HasPrefix(fs.PathBase(name), manifestPrefix) {
 		return f, err

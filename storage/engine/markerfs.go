@@ -21,8 +21,8 @@ const markerPrefix = "marker."
 // markerFS is used as a pointer, because Pebble compares FS values with ==.
 type markerFS struct{ vfs.FS }
 
-// settle syncs the parent directory if name is a marker.
-func (fs *markerFS) settle(name string) error {
+// maybeSyncDir syncs the parent directory if name is a marker.
+func (fs *markerFS) maybeSyncDir(name string) error {
 	if !strings.HasPrefix(fs.PathBase(name), markerPrefix) {
 		return nil
 	}
@@ -31,7 +31,7 @@ func (fs *markerFS) settle(name string) error {
 
 // Create implements FS.
 func (fs *markerFS) Create(name string, category vfs.DiskWriteCategory) (vfs.File, error) {
-	if err := fs.settle(name); err != nil {
+	if err := fs.maybeSyncDir(name); err != nil {
 		return nil, err
 	}
 	return fs.FS.Create(name, category)
@@ -39,7 +39,7 @@ func (fs *markerFS) Create(name string, category vfs.DiskWriteCategory) (vfs.Fil
 
 // Remove implements FS.
 func (fs *markerFS) Remove(name string) error {
-	if err := fs.settle(name); err != nil {
+	if err := fs.maybeSyncDir(name); err != nil {
 		return err
 	}
 	return fs.FS.Remove(name)

@@ -41,18 +41,18 @@ func (s *Stalls) SlowDisk() {
 // Collector converts Pebble's Metrics to Prometheus metrics, for any number of databases. The caller fetches the
 // Metrics and passes them in, so one fetch can serve other purposes too.
 type Collector struct {
-	all []collected
+	all []metricDef
 	// levels holds the metrics that exist per LSM level.
-	levels []collectedLevel
+	levels []levelMetricDef
 }
 
-type collected struct {
+type metricDef struct {
 	desc  *prometheus.Desc
 	kind  prometheus.ValueType
 	value func(*Metrics, *Stalls) float64
 }
 
-type collectedLevel struct {
+type levelMetricDef struct {
 	desc  *prometheus.Desc
 	kind  prometheus.ValueType
 	value func(*Metrics, int) float64
@@ -64,11 +64,11 @@ func NewCollector() *Collector {
 	const gauge, counter = prometheus.GaugeValue, prometheus.CounterValue
 	add := func(kind prometheus.ValueType, name, help string, value func(*Metrics, *Stalls) float64) {
 		desc := prometheus.NewDesc(prometheus.BuildFQName("pebbledash", "engine", name), help, []string{"database"}, nil)
-		c.all = append(c.all, collected{desc, kind, value})
+		c.all = append(c.all, metricDef{desc, kind, value})
 	}
 	addLevel := func(kind prometheus.ValueType, name, help string, value func(*Metrics, int) float64) {
 		desc := prometheus.NewDesc(prometheus.BuildFQName("pebbledash", "engine", name), help, []string{"database", "level"}, nil)
-		c.levels = append(c.levels, collectedLevel{desc, kind, value})
+		c.levels = append(c.levels, levelMetricDef{desc, kind, value})
 	}
 	add(gauge, "disk_usage_bytes", "Size of the database on disk.",
 		func(m *Metrics, _ *Stalls) float64 { return float64(m.DiskSpaceUsage()) })

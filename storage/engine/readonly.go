@@ -38,7 +38,7 @@ func OpenReadOnly(cfg ReadConfig) (*DB, error) {
 		cfg.FS = vfs.Default
 	}
 	opts := &pebble.Options{
-		FS:                 &shortManifests{FS: ReadOnlyFS(cfg.FS), minBytes: cmp.Or(cfg.longManifest, longManifest)},
+		FS:                 &shortManifestFS{FS: ReadOnlyFS(cfg.FS), minBytes: cmp.Or(cfg.longManifest, longManifest)},
 		ReadOnly:           true,
 		FormatMajorVersion: formatVersion,
 		CacheSize:          cfg.CacheBytes,

@@ -25,13 +25,15 @@ func MaxAnswer(ctx context.Context) int {
 	return limit
 }
 
-type againKey struct{}
+type repeatKey struct{}
 
-// Again marks a read as a repeat, so that caches do not count the same request twice.
-func Again(ctx context.Context) context.Context { return context.WithValue(ctx, againKey{}, true) }
+// WithRepeat marks a read as a repeat, so that caches do not count the same request twice.
+func WithRepeat(ctx context.Context) context.Context {
+	return context.WithValue(ctx, repeatKey{}, true)
+}
 
-// IsAgain reports whether ctx is marked as a repeated read (see [Again]).
-func IsAgain(ctx context.Context) bool { return ctx.Value(againKey{}) != nil }
+// IsRepeat reports whether ctx is marked as a repeated read (see [WithRepeat]).
+func IsRepeat(ctx context.Context) bool { return ctx.Value(repeatKey{}) != nil }
 
 // answerFits reports whether res is within the size limit set by WithMaxAnswer.
 func (r *request) answerFits(res *Result) bool {

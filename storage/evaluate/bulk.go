@@ -12,19 +12,19 @@ import (
 // A request may delete any number of keys, and other requests wait while it is evaluated. So
 // evaluation lists at most Limits.Listed keys. If there are more:
 //
-//  1. Do returns an Uncounted. The request had no effect.
-//  2. The caller counts the keys (Uncounted.Count) while the group continues, and retries with the
+//  1. Do returns an UncountedError. The request had no effect.
+//  2. The caller counts the keys (UncountedError.Count) while the group continues, and retries with the
 //     counts in the context.
 //  3. Evaluation corrects the counts for any changes made meanwhile, and produces an effect that does not
 //     list its keys (mvcc.BulkDelete). If too much has changed, the caller counts again, which is
 //     faster each time.
 
-// Uncounted is the error for a request that deletes many keys. The request had no effect. The caller must call Count,
-// and retry with the resulting counts.
-type Uncounted struct{ need []*keyCount }
+// UncountedError is returned for a request that deletes many keys. The request had no effect. The caller must call
+// Count, and retry with the resulting counts.
+type UncountedError struct{ need []*keyCount }
 
 // Error implements error.
-func (*Uncounted) Error() string { return "evaluate: the keys to delete must be counted first" }
+func (*UncountedError) Error() string { return "evaluate: the keys to delete must be counted first" }
 
 // keyCount is the number of keys that a selection matches in one store.
 type keyCount struct {
@@ -68,7 +68,7 @@ func countsOf(ctx context.Context) Counts {
 
 // Count counts the keys that the request would delete. The result also includes the counts that ctx carries from
 // earlier attempts.
-func (u *Uncounted) Count(ctx context.Context) (Counts, error) {
+func (u *UncountedError) Count(ctx context.Context) (Counts, error) {
 	counts := Counts{}
 	maps.Copy(counts, countsOf(ctx))
 	for _, c := range u.need {
@@ -86,7 +86,7 @@ func (u *Uncounted) Count(ctx context.Context) (Counts, error) {
 
 // Unsettled reports whether Count had to skip a selection because of mvcc.ErrUnsettled. ctx must be the context
 // that was passed to Count, and counts must be the result of that call.
-func (u *Uncounted) Unsettled(ctx context.Context, counts Counts) bool {
+func (u *UncountedError) Unsettled(ctx context.Context, counts Counts) bool {
 	before := countsOf(ctx)
 	return slices.ContainsFunc(u.need, func(c *keyCount) bool { return counts[c.name()] == before[c.name()] })
 }
@@ -159,7 +159,7 @@ func (r *request) mustList(span mvcc.Span) bool {
 }
 
 // countFirst looks for DeleteRange ops in the transaction whose keys have not been counted yet. If it finds
-// any, it returns a single *Uncounted error that covers all of them.
+// any, it returns a single *UncountedError that covers all of them.
 func (r *request) countFirst() error {
 	var spans []mvcc.Span
 	for _, op := range r.ops {
@@ -181,7 +181,7 @@ func (r *request) countFirst() error {
 		need = append(need, more...)
 	}
 	if len(need) > 0 {
-		return &Uncounted{need}
+		return &UncountedError{need}
 	}
 	return nil
 }
@@ -203,18 +203,18 @@ func (r *request) areFew(spans []mvcc.Span) (bool, error) {
 	return true, nil
 }
 
-// deleteMany deletes a selection in bulk and returns its number of keys. It returns an *Uncounted
+// deleteBulk deletes a selection in bulk and returns its number of keys. It returns an *UncountedError
 // if that number is unknown.
-func (r *request) deleteMany(sel mvcc.Selection) (keys int64, err error) {
+func (r *request) deleteBulk(sel mvcc.Selection) (keys int64, err error) {
 	need, found, err := r.countAll(sel)
 	if err != nil {
 		return 0, err
 	}
 	if len(need) > 0 {
-		return 0, &Uncounted{need}
+		return 0, &UncountedError{need}
 	}
 	for _, d := range found {
-		r.changeMany(d)
+		r.addBulk(d)
 		keys += d.Keys
 	}
 	return keys, nil
@@ -224,7 +224,7 @@ func (r *request) deleteMany(sel mvcc.Selection) (keys int64, err error) {
 // holds a BulkDelete for each remaining part that has any keys, in key order.
 func (r *request) countAll(sel mvcc.Selection) (need []*keyCount, found []*mvcc.BulkDelete, err error) {
 	for _, seg := range r.s.state.StoresOf(sel.Span) {
-		if sel.Lease != 0 && !r.s.scope.takesPart(sel.Lease, seg.Store.Group()) {
+		if sel.Lease != 0 && !r.s.scope.mayHoldLeaseKeys(sel.Lease, seg.Store.Group()) {
 			continue
 		}
 		c := &keyCount{store: seg.Store, Selection: mvcc.Selection{Span: seg.Span, Lease: sel.Lease}}
@@ -261,7 +261,7 @@ func (r *request) recount(c *keyCount) (ok bool, err error) {
 			return false, ErrDrain
 		}
 	}
-	// Collect the unapplied keys before reading the store; see working.scan.
+	// Collect the unapplied keys before reading the store; see workingState.scan.
 	keys := map[string]struct{}{}
 	for _, k := range w.keysIn(c.Span) {
 		keys[k] = struct{}{}
@@ -293,8 +293,8 @@ func (r *request) recount(c *keyCount) (ok bool, err error) {
 	return true, nil
 }
 
-// changeMany adds a bulk delete to the request's changes.
-func (r *request) changeMany(d *mvcc.BulkDelete) {
+// addBulk adds a bulk delete to the request's changes.
+func (r *request) addBulk(d *mvcc.BulkDelete) {
 	r.assumeRevision()
 	d.Rev = mvcc.Revision{Main: r.main, Sub: r.sub}
 	r.sub += d.Keys
@@ -311,11 +311,11 @@ type bulkInFlight struct {
 }
 
 // hasBulk reports whether there is a BulkDelete that is not applied yet.
-func (w *working) hasBulk() bool { return len(w.bulk)+len(w.overlay.bulk) > 0 }
+func (w *workingState) hasBulk() bool { return len(w.bulk)+len(w.overlay.bulk) > 0 }
 
 // deletedInBulk reports whether an unapplied BulkDelete covers the version of key with the given mod revision. It calls
 // readHead only if it needs the key's lease.
-func (w *working) deletedInBulk(key []byte, mod int64, readHead func() (mvcc.Head, error)) (bool, error) {
+func (w *workingState) deletedInBulk(key []byte, mod int64, readHead func() (mvcc.Head, error)) (bool, error) {
 	by := func(d *mvcc.BulkDelete) (bool, error) {
 		if !d.Deletes(key, mvcc.Head{Mod: mod, Lease: d.Lease}) {
 			return false, nil
@@ -340,7 +340,7 @@ func (w *working) deletedInBulk(key []byte, mod int64, readHead func() (mvcc.Hea
 }
 
 // hides reports whether an unapplied BulkDelete covers the given version of key.
-func (w *working) hides(key []byte, h mvcc.Head) bool {
+func (w *workingState) hides(key []byte, h mvcc.Head) bool {
 	if !w.hasBulk() {
 		return false
 	}

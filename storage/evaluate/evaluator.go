@@ -72,7 +72,7 @@ type Limits struct {
 	Bytes    int
 	TooLarge error
 	// Listed is the maximum number of keys that a request deletes one by one, or 0 for no limit. For more keys, Do
-	// returns an *Uncounted.
+	// returns an *UncountedError.
 	Listed int
 }
 
@@ -215,8 +215,8 @@ func (e *Evaluator) recordTime() {
 // grow implements scope.
 func (e *Evaluator) grow(bytes int) { e.effects.Grow(bytes) }
 
-// jump implements scope. It panics, because only a MultiGroup evaluates a Mirror.
-func (e *Evaluator) jump(main int64) {
+// advanceRevision implements scope. It panics, because only a MultiGroup evaluates a Mirror.
+func (e *Evaluator) advanceRevision(main int64) {
 	panic(fmt.Sprintf("evaluate: a single-group evaluator cannot jump to revision %d", main))
 }
 
@@ -227,5 +227,5 @@ func (e *Evaluator) core() *mvcc.Effects { return e.effects }
 // group has joined.
 func (e *Evaluator) revoked(int64) {}
 
-// takesPart implements scope.
-func (e *Evaluator) takesPart(int64, mvcc.GroupID) bool { return true }
+// mayHoldLeaseKeys implements scope.
+func (e *Evaluator) mayHoldLeaseKeys(int64, mvcc.GroupID) bool { return true }

@@ -119,13 +119,13 @@ func TestUnsettled(t *testing.T) {
 	batch := b.store.NewBatch()
 	require.NoError(t, batch.Add(2, 1, b.entries[0]))
 
-	revoke := func(ctx context.Context) (uncounted *evaluate.Uncounted) {
+	revoke := func(ctx context.Context) (uncounted *evaluate.UncountedError) {
 		b.eval.Begin(nil)
 		_, err := b.eval.Do(ctx, &evaluate.LeaseRevoke{ID: b.lease})
 		require.True(t, err == nil || errors.As(err, &uncounted), err)
 		return uncounted
 	}
-	u := &evaluate.Uncounted{}
+	u := &evaluate.UncountedError{}
 	ctx := t.Context()
 	for range 2 {
 		u = revoke(ctx)
@@ -143,8 +143,8 @@ func TestUnsettled(t *testing.T) {
 	require.Nil(t, revoke(counts.With(ctx)))
 }
 
-// TestCountsTakeNoRevision checks that an attempt that fails with Uncounted takes no revision. An unused revision would
-// leave a gap.
+// TestCountsTakeNoRevision checks that an attempt that fails with an UncountedError takes no revision. An unused
+// revision would leave a gap.
 func TestCountsTakeNoRevision(t *testing.T) {
 	b := newBench(t)
 	b.maxListed = 3
@@ -166,7 +166,7 @@ func TestCountsTakeNoRevision(t *testing.T) {
 		b.eval.Begin(nil)
 		res, err := b.eval.Do(ctx, txn)
 		effects, _ := b.eval.Seal(0)
-		uncounted, ok := errors.AsType[*evaluate.Uncounted](err)
+		uncounted, ok := errors.AsType[*evaluate.UncountedError](err)
 		if !ok {
 			require.NoError(t, err)
 			require.Equal(t, []int64{0, 2, 2, 15}, []int64{

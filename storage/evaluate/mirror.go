@@ -192,9 +192,9 @@ func (r *request) mirrorChange(main int64, c *MirrorChange) error {
 	return nil
 }
 
-// takeMirrored reserves the mirrored revisions with Config.NextAt. A reserved revision is not published until it is
-// applied.
-func (r *request) takeMirrored() {
+// reserveMirroredRevisions reserves the mirrored revisions with Config.NextAt. A reserved revision is not published
+// until it is applied.
+func (r *request) reserveMirroredRevisions() {
 	if len(r.changes) > 0 {
 		r.s.cfg.NextAt(r.changes[0].main)
 	}

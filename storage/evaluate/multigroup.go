@@ -150,8 +150,8 @@ func (c *MultiGroup) setRevision(p *groupBuilder, main int64) {
 	}
 }
 
-// jump implements scope. It records a revision that has no changes. The core group stores such revisions.
-func (c *MultiGroup) jump(main int64) { c.setRevision(c.of(mvcc.CoreGroup), main) }
+// advanceRevision implements scope. It records a revision that has no changes. The core group stores such revisions.
+func (c *MultiGroup) advanceRevision(main int64) { c.setRevision(c.of(mvcc.CoreGroup), main) }
 
 // join records in core that group g has joined a lease, unless g has joined it before.
 func (c *MultiGroup) join(id int64, g mvcc.GroupID) {
@@ -163,8 +163,8 @@ func (c *MultiGroup) join(id int64, g mvcc.GroupID) {
 	c.core().LeaseJoin(id, g)
 }
 
-// takesPart implements scope.
-func (c *MultiGroup) takesPart(id int64, g mvcc.GroupID) bool {
+// mayHoldLeaseKeys implements scope.
+func (c *MultiGroup) mayHoldLeaseKeys(id int64, g mvcc.GroupID) bool {
 	return g == mvcc.CoreGroup || slices.Contains(c.Groups(id), g)
 }
 

@@ -99,9 +99,9 @@ func (o *overlay) reset() {
 	o.bulk = nil
 }
 
-// working is the state that a request sees. It has three layers: the applied state, the changes in flight, and
+// workingState is the state that a request sees. It has three layers: the applied state, the changes in flight, and
 // the request's own changes.
-type working struct {
+type workingState struct {
 	state State
 	heads heads
 	// overlay holds the changes in flight.
@@ -119,13 +119,13 @@ type working struct {
 }
 
 // note makes a change visible to the request's later ops.
-func (w *working) note(key string, v *version) {
+func (w *workingState) note(key string, v *version) {
 	w.own[key] = v
 	w.changed.add(key)
 }
 
 // forget discards the request's own changes.
-func (w *working) forget() {
+func (w *workingState) forget() {
 	w.bulk = nil
 	if len(w.own) == 0 {
 		return
@@ -139,7 +139,7 @@ func (w *working) forget() {
 }
 
 // unapplied returns the key's newest unapplied version, or nil.
-func (w *working) unapplied(key []byte) *version {
+func (w *workingState) unapplied(key []byte) *version {
 	v, ok := w.own[string(key)]
 	if !ok {
 		v = w.overlay.keys[string(key)]
@@ -151,7 +151,7 @@ func (w *working) unapplied(key []byte) *version {
 }
 
 // head returns the key's newest version without its value.
-func (w *working) head(key []byte) (mvcc.Head, bool, error) {
+func (w *workingState) head(key []byte) (mvcc.Head, bool, error) {
 	if v := w.unapplied(key); v != nil {
 		return v.head, !v.deleted, nil
 	}
@@ -169,7 +169,7 @@ func (w *working) head(key []byte) (mvcc.Head, bool, error) {
 	return h.head, h.ok, nil
 }
 
-func (w *working) get(key []byte) (*mvccpb.KeyValue, error) {
+func (w *workingState) get(key []byte) (*mvccpb.KeyValue, error) {
 	if v := w.unapplied(key); v != nil {
 		return v.keyValue(bytes.Clone(key)), nil
 	}
@@ -191,7 +191,7 @@ func (v *version) keyValue(key []byte) *mvccpb.KeyValue {
 	}
 }
 
-func (w *working) scan(ctx context.Context, span mvcc.Span) (mvcc.Cursor, error) {
+func (w *workingState) scan(ctx context.Context, span mvcc.Span) (mvcc.Cursor, error) {
 	// Collect the unapplied keys from the overlay first, and then read the store. This order cannot miss a key,
 	// because a key leaves the overlay only after the store has it, and only this goroutine removes keys from the
 	// overlay.
@@ -200,15 +200,15 @@ func (w *working) scan(ctx context.Context, span mvcc.Span) (mvcc.Cursor, error)
 	if err != nil {
 		return nil, err
 	}
-	return &merged{w: w, base: base, over: over}, nil
+	return &mergedCursor{w: w, base: base, over: over}, nil
 }
 
 // The working state caches no counts, because counts are valid only at applied revisions.
-func (w *working) knownCount(mvcc.Span) (int64, bool) { return 0, false }
-func (w *working) noteCount(mvcc.Span, int64)         {}
+func (w *workingState) knownCount(mvcc.Span) (int64, bool) { return 0, false }
+func (w *workingState) noteCount(mvcc.Span, int64)         {}
 
 // keysIn returns the keys of span that have an unapplied version, sorted.
-func (w *working) keysIn(span mvcc.Span) []string {
+func (w *workingState) keysIn(span mvcc.Span) []string {
 	keys := w.changed.appendIn(nil, span)
 	for i := range *w.entries {
 		keys = (*w.entries)[i].keys.appendIn(keys, span)
@@ -217,9 +217,9 @@ func (w *working) keysIn(span mvcc.Span) []string {
 	return slices.Compact(keys)
 }
 
-// merged iterates over the store's keys and the unapplied keys, in key order.
-type merged struct {
-	w    *working
+// mergedCursor iterates over the store's keys and the unapplied keys, in key order.
+type mergedCursor struct {
+	w    *workingState
 	base *mvcc.Scanner
 	over []string
 
@@ -233,7 +233,7 @@ type merged struct {
 }
 
 // Next moves to the next existing key.
-func (m *merged) Next() bool {
+func (m *mergedCursor) Next() bool {
 	for {
 		if !m.baseRead {
 			m.baseRead = true
@@ -273,7 +273,7 @@ func (m *merged) Next() bool {
 }
 
 // nextBase moves to the store's next key. It skips the keys that an unapplied BulkDelete covers.
-func (m *merged) nextBase() bool {
+func (m *mergedCursor) nextBase() bool {
 	for m.base.Next() {
 		if !m.w.hasBulk() {
 			return true
@@ -290,10 +290,10 @@ func (m *merged) nextBase() bool {
 }
 
 // Key returns the current key, valid until the next move.
-func (m *merged) Key() []byte { return m.currentKey }
+func (m *mergedCursor) Key() []byte { return m.currentKey }
 
 // KV returns the current key and value.
-func (m *merged) KV(keysOnly bool) (*mvccpb.KeyValue, error) {
+func (m *mergedCursor) KV(keysOnly bool) (*mvccpb.KeyValue, error) {
 	if m.current == nil {
 		return m.base.KV(keysOnly)
 	}
@@ -304,10 +304,10 @@ func (m *merged) KV(keysOnly bool) (*mvccpb.KeyValue, error) {
 	return kv, nil
 }
 
-// Look implements mvcc.Cursor.
-func (m *merged) Look(kv *mvccpb.KeyValue, keysOnly bool) error {
+// BorrowKV implements mvcc.Cursor.
+func (m *mergedCursor) BorrowKV(kv *mvccpb.KeyValue, keysOnly bool) error {
 	if m.current == nil {
-		return m.base.Look(kv, keysOnly)
+		return m.base.BorrowKV(kv, keysOnly)
 	}
 	v := m.current
 	kv.Key, kv.Value = m.currentKey, v.value
@@ -319,7 +319,7 @@ func (m *merged) Look(kv *mvccpb.KeyValue, keysOnly bool) error {
 }
 
 // MaxSize implements mvcc.Cursor.
-func (m *merged) MaxSize() int {
+func (m *mergedCursor) MaxSize() int {
 	if m.current == nil {
 		return m.base.MaxSize()
 	}
@@ -327,7 +327,7 @@ func (m *merged) MaxSize() int {
 }
 
 // CountRest counts the remaining keys and ends the scan.
-func (m *merged) CountRest() (int64, error) {
+func (m *mergedCursor) CountRest() (int64, error) {
 	var n int64
 	for m.Next() {
 		n++
@@ -336,7 +336,7 @@ func (m *merged) CountRest() (int64, error) {
 }
 
 // Err returns the error that ended the scan, if any.
-func (m *merged) Err() error {
+func (m *mergedCursor) Err() error {
 	if m.err != nil {
 		return m.err
 	}
@@ -344,4 +344,4 @@ func (m *merged) Err() error {
 }
 
 // Close releases the read view.
-func (m *merged) Close() error { return m.base.Close() }
+func (m *mergedCursor) Close() error { return m.base.Close() }

@@ -22,37 +22,39 @@ type source interface {
 	noteCount(span mvcc.Span, n int64)
 }
 
-// snapshot reads a state at one revision.
-type snapshot struct {
+// revisionView reads a state at one revision.
+type revisionView struct {
 	state Reader
 	rev   int64
 }
 
-func (s snapshot) get(key []byte) (*mvccpb.KeyValue, error) { return s.state.Get(key, s.rev) }
+func (s revisionView) get(key []byte) (*mvccpb.KeyValue, error) { return s.state.Get(key, s.rev) }
 
-func (s snapshot) scan(ctx context.Context, span mvcc.Span) (mvcc.Cursor, error) {
+func (s revisionView) scan(ctx context.Context, span mvcc.Span) (mvcc.Cursor, error) {
 	return s.state.Scan(ctx, span, s.rev)
 }
 
-func (s snapshot) knownCount(span mvcc.Span) (int64, bool) { return s.state.KnownCount(span, s.rev) }
-func (s snapshot) noteCount(span mvcc.Span, n int64)       { s.state.NoteCount(span, s.rev, n) }
+func (s revisionView) knownCount(span mvcc.Span) (int64, bool) {
+	return s.state.KnownCount(span, s.rev)
+}
+func (s revisionView) noteCount(span mvcc.Span, n int64) { s.state.NoteCount(span, s.rev, n) }
 
-// snapshotAt returns a snapshot at rev, or at head if rev is not positive. It runs its checks in etcd's order.
-func snapshotAt(state Reader, rev, head int64) (snapshot, error) {
+// viewAt returns a view at rev, or at head if rev is not positive. It runs its checks in etcd's order.
+func viewAt(state Reader, rev, head int64) (revisionView, error) {
 	switch {
 	case rev > head:
-		return snapshot{}, mvcc.ErrFutureRevision
+		return revisionView{}, mvcc.ErrFutureRevision
 	case rev <= 0:
 		rev = head
 	}
-	return snapshot{state, rev}, nil
+	return revisionView{state, rev}, nil
 }
 
 // Read answers a Range at r.Revision, which defaults to head. The Result always reports head as its revision.
 //
 // REQUIRES: head is visible to clients, and every group that r touches has applied all changes up to head.
 func Read(ctx context.Context, state Reader, head int64, r *Range) (Result, error) {
-	src, err := snapshotAt(state, r.Revision, head)
+	src, err := viewAt(state, r.Revision, head)
 	if err != nil {
 		return Result{Revision: head}, err
 	}
@@ -91,7 +93,7 @@ type Walk struct {
 // REQUIRES: r has no sort and no revision filters.
 func Stream(ctx context.Context, state Reader, head int64, r *Range, w *Walk) (Result, error) {
 	res := Result{Revision: head}
-	src, err := snapshotAt(state, r.Revision, head)
+	src, err := viewAt(state, r.Revision, head)
 	if err != nil {
 		return res, err
 	}
@@ -108,7 +110,7 @@ func Stream(ctx context.Context, state Reader, head int64, r *Range, w *Walk) (R
 	defer func() { _ = cur.Close() }()
 	var extent Extent
 	if w.Begin != nil {
-		if extent, err = measure(Again(ctx), src, span, r); err != nil {
+		if extent, err = measure(WithRepeat(ctx), src, span, r); err != nil {
 			return res, err
 		}
 		extent.Revision = head
@@ -121,7 +123,7 @@ func Stream(ctx context.Context, state Reader, head int64, r *Range, w *Walk) (R
 	var last []byte
 	for (r.Limit <= 0 || n < r.Limit) && cur.Next() {
 		Yield(int(n))
-		if err := cur.Look(&kv, r.KeysOnly); err != nil {
+		if err := cur.BorrowKV(&kv, r.KeysOnly); err != nil {
 			return res, err
 		}
 		if err := w.Take(&kv); err != nil {
@@ -203,7 +205,7 @@ func runGet(src source, r *Range) (Result, error) {
 		return Result{}, err
 	}
 	res := Result{Count: 1}
-	if r.CountOnly || !passes(r, kv) {
+	if r.CountOnly || !matchesFilters(r, kv) {
 		return res, nil
 	}
 	if r.KeysOnly {
@@ -253,7 +255,7 @@ func collect(src source, cur mvcc.Cursor, span mvcc.Span, r *Range, maxBytes int
 	}
 	res.More = res.Count > n
 	if filtered {
-		res.KVs = slices.DeleteFunc(res.KVs, func(kv *mvccpb.KeyValue) bool { return !passes(r, kv) })
+		res.KVs = slices.DeleteFunc(res.KVs, func(kv *mvccpb.KeyValue) bool { return !matchesFilters(r, kv) })
 	}
 	if sorted {
 		sortKVs(res.KVs, r)
@@ -302,7 +304,7 @@ func countAll(ctx context.Context, src source, span mvcc.Span) (int64, error) {
 	return n, err
 }
 
-func passes(r *Range, kv *mvccpb.KeyValue) bool {
+func matchesFilters(r *Range, kv *mvccpb.KeyValue) bool {
 	return (r.MinMod == 0 || kv.ModRevision >= r.MinMod) &&
 		(r.MaxMod == 0 || kv.ModRevision <= r.MaxMod) &&
 		(r.MinCreate == 0 || kv.CreateRevision >= r.MinCreate) &&

@@ -104,7 +104,7 @@ func (r *request) put(p *Put, res *Result) error {
 		v.head.Lease = before.Lease
 	}
 	r.change(p.Key, v, before.Lease)
-	res.Revision = r.now()
+	res.Revision = r.currentRevision()
 	return nil
 }
 
@@ -114,8 +114,8 @@ func (r *request) deleteRange(d *DeleteRange, res *Result) error {
 	}
 	kvs, err := r.list(d)
 	if errors.Is(err, errMany) {
-		if res.Deleted, err = r.deleteMany(mvcc.Selection{Span: mvcc.SpanOf(d.Key, d.End)}); err == nil {
-			res.Revision = r.now()
+		if res.Deleted, err = r.deleteBulk(mvcc.Selection{Span: mvcc.SpanOf(d.Key, d.End)}); err == nil {
+			res.Revision = r.currentRevision()
 		}
 		return err
 	}
@@ -126,7 +126,7 @@ func (r *request) deleteRange(d *DeleteRange, res *Result) error {
 	for _, kv := range kvs {
 		r.delete(kv, d.PrevKV, res)
 	}
-	res.Revision = r.now()
+	res.Revision = r.currentRevision()
 	return nil
 }
 
@@ -188,7 +188,7 @@ func (r *request) deleteKey(d *DeleteRange, res *Result) error {
 			r.delete(&mvccpb.KeyValue{Key: d.Key, Lease: h.Lease}, false, res)
 		}
 	}
-	res.Revision = r.now()
+	res.Revision = r.currentRevision()
 	return nil
 }
 
@@ -208,7 +208,7 @@ func (r *request) checkRange(g *Range) error {
 	// A read at an explicit revision sees only the applied state. So the read must wait until all changes up to
 	// that revision are applied. Only this stage needs to be checked: no other stage can have a change in flight at
 	// or below r.head.
-	if g.Revision > 0 && r.s.unsettled(g.Revision) {
+	if g.Revision > 0 && r.s.hasInflightUpTo(g.Revision) {
 		return ErrDrain
 	}
 	return nil
@@ -232,7 +232,7 @@ func checkRange(g *Range, head, compacted int64) error {
 func (r *request) readRange(g *Range, res *Result) error {
 	var src source = &r.s.w
 	if g.Revision > 0 {
-		src = snapshot{r.s.state, g.Revision}
+		src = revisionView{r.s.state, g.Revision}
 	}
 	if r.main != 0 && max(g.MinMod, g.MaxMod, g.MinCreate, g.MaxCreate) >= r.main {
 		r.deferredFilters = append(r.deferredFilters, deferredFilter{g, res})
@@ -243,7 +243,7 @@ func (r *request) readRange(g *Range, res *Result) error {
 		return err
 	}
 	*res = out
-	res.Revision = r.now()
+	res.Revision = r.currentRevision()
 	return nil
 }
 
@@ -270,7 +270,7 @@ func (r *request) loosen(g *Range) *Range {
 // finish applies the range's filters and limit once the revision is known.
 func (l *deferredFilter) finish() {
 	res := l.res
-	res.KVs = slices.DeleteFunc(res.KVs, func(kv *mvccpb.KeyValue) bool { return !passes(l.op, kv) })
+	res.KVs = slices.DeleteFunc(res.KVs, func(kv *mvccpb.KeyValue) bool { return !matchesFilters(l.op, kv) })
 	if most := l.op.Limit; most > 0 && int64(len(res.KVs)) > most {
 		res.KVs, res.More = res.KVs[:most], true
 	}
@@ -285,7 +285,7 @@ func (r *request) runCompact(c *Compact, res *Result) error {
 	}
 	r.afterChanges = append(r.afterChanges, func(e *mvcc.Effects) { e.Compact(c.Revision) })
 	r.compact = c.Revision
-	res.Revision = r.now()
+	res.Revision = r.currentRevision()
 	return nil
 }
 
@@ -303,7 +303,7 @@ func (r *request) grant(g *LeaseGrant, res *Result) error {
 	ttl := res.TTL
 	r.afterChanges = append(r.afterChanges, func(e *mvcc.Effects) { e.LeaseGrant(g.ID, ttl) })
 	r.lease(g.ID, true)
-	res.Revision = r.now()
+	res.Revision = r.currentRevision()
 	return nil
 }
 
@@ -317,7 +317,7 @@ func (r *request) revoke(g *LeaseRevoke, res *Result) error {
 	}
 	keys, err := r.someLeaseKeys(g.ID)
 	if errors.Is(err, errMany) {
-		_, err = r.deleteMany(mvcc.Selection{Lease: g.ID})
+		_, err = r.deleteBulk(mvcc.Selection{Lease: g.ID})
 	}
 	if err != nil {
 		return err
@@ -328,7 +328,7 @@ func (r *request) revoke(g *LeaseRevoke, res *Result) error {
 	}
 	r.afterChanges = append(r.afterChanges, func(e *mvcc.Effects) { e.LeaseRevoke(g.ID) })
 	r.lease(g.ID, false)
-	res.Revision = r.now()
+	res.Revision = r.currentRevision()
 	return nil
 }
 
@@ -389,7 +389,7 @@ func (r *request) checkpoint(g *LeaseCheckpoint, res *Result) error {
 			e.LeaseCheckpoint(l.ID, l.Seconds)
 		}
 	})
-	res.Revision = r.now()
+	res.Revision = r.currentRevision()
 	return nil
 }
 
@@ -412,6 +412,6 @@ func (r *request) records(c *Records, res *Result) error {
 	}
 	r.afterChanges = append(r.afterChanges, func(e *mvcc.Effects) { e.Records(c.Table, c.Version+1, c.Writes) })
 	r.table, r.version = c.Table, c.Version+1
-	res.Revision = r.now()
+	res.Revision = r.currentRevision()
 	return nil
 }

@@ -53,14 +53,14 @@ type scope interface {
 	change(c *change)
 	// grow reserves space for changes of the given size.
 	grow(bytes int)
-	// jump advances the revision to main without a change.
-	jump(main int64)
+	// advanceRevision advances the revision to main without a change.
+	advanceRevision(main int64)
 	// core returns the buffer for effects on leases, compaction and records.
 	core() *mvcc.Effects
 	// revoked is called after the effect that revokes the lease has been encoded.
 	revoked(lease int64)
-	// takesPart reports whether the group might hold keys of the lease.
-	takesPart(lease int64, group mvcc.GroupID) bool
+	// mayHoldLeaseKeys reports whether the group might hold keys of the lease.
+	mayHoldLeaseKeys(lease int64, group mvcc.GroupID) bool
 }
 
 // stage evaluates requests one after another. It holds the applied state, the changes in flight, and the
@@ -72,14 +72,14 @@ type stage struct {
 	recordsVersion func(table string) (int64, error)
 	// steps counts the keys processed since the last call of Config.Meanwhile.
 	steps int
-	// pace is the number of keys between two calls of Config.Meanwhile.
-	pace  int
-	scope scope
+	// yieldInterval is the number of keys between two calls of Config.Meanwhile.
+	yieldInterval int
+	scope         scope
 	// limits applies to the requests of the entry being built.
 	limits Limits
 
 	overlay overlay
-	w       working
+	w       workingState
 	// newest is the greatest revision that the state has applied or that this stage has assigned. In a MultiGroup,
 	// newest ignores applied revisions that clients cannot see yet.
 	newest int64
@@ -108,9 +108,12 @@ type entry struct {
 }
 
 func (s *stage) init(sc scope) {
-	s.scope, s.pace = sc, defaultPace
+	s.scope, s.yieldInterval = sc, defaultYieldInterval
 	s.overlay = newOverlay()
-	s.w = working{state: s.state, overlay: &s.overlay, entries: &s.entries, own: map[string]*version{}, tombstone: &version{deleted: true}}
+	s.w = workingState{
+		state: s.state, overlay: &s.overlay, entries: &s.entries,
+		own: map[string]*version{}, tombstone: &version{deleted: true},
+	}
 	if s.cfg.Compacted == nil {
 		s.cfg.Compacted = s.state.Compacted
 	}
@@ -137,16 +140,16 @@ func (s *stage) begin() {
 // maxReusedChanges is the capacity limit for reusing the buffer stage.changes. A larger buffer is dropped.
 const maxReusedChanges = 128
 
-// defaultPace is the number of keys processed between two calls of Config.Meanwhile. Processing them takes a
+// defaultYieldInterval is the number of keys processed between two calls of Config.Meanwhile. Processing them takes a
 // fraction of a millisecond.
-const defaultPace = 256
+const defaultYieldInterval = 256
 
-// SetPace sets the number of keys between two calls of Config.Meanwhile.
-func (s *stage) SetPace(n int) { s.pace = n }
+// SetYieldInterval sets the number of keys between two calls of Config.Meanwhile.
+func (s *stage) SetYieldInterval(n int) { s.yieldInterval = n }
 
 // step counts one key of a long operation, and calls Config.Meanwhile when it is due.
 func (s *stage) step() {
-	if s.steps++; s.steps >= s.pace {
+	if s.steps++; s.steps >= s.yieldInterval {
 		s.steps = 0
 		if s.cfg.Meanwhile != nil {
 			s.cfg.Meanwhile()
@@ -154,8 +157,8 @@ func (s *stage) step() {
 	}
 }
 
-// unsettled reports whether any change in flight has a revision of rev or lower.
-func (s *stage) unsettled(rev int64) bool {
+// hasInflightUpTo reports whether any change in flight has a revision of rev or lower.
+func (s *stage) hasInflightUpTo(rev int64) bool {
 	for i := range s.entries {
 		if first := s.entries[i].first; first != 0 {
 			return first <= rev
@@ -202,7 +205,7 @@ func (s *stage) Do(ctx context.Context, op Op) (Result, error) {
 		r.takeRevision(&res)
 	}
 	if r.jumpTo != 0 {
-		r.takeMirrored()
+		r.reserveMirroredRevisions()
 	}
 	r.commit()
 	return res, nil
@@ -232,7 +235,7 @@ func (r *request) takeRevision(res *Result) {
 			r.changes[i].renumber(assumed, r.main)
 		}
 	}
-	r.settle(res, assumed)
+	r.setResultRevisions(res, assumed)
 	for _, l := range r.deferredFilters {
 		l.finish()
 	}
@@ -251,8 +254,8 @@ func (c *change) renumber(from, to int64) {
 	}
 }
 
-// settle sets the final revisions in res and its nested results.
-func (r *request) settle(res *Result, assumed int64) {
+// setResultRevisions sets the final revisions in res and its nested results.
+func (r *request) setResultRevisions(res *Result, assumed int64) {
 	switch {
 	case res.Revision == assumed:
 		res.Revision = r.main
@@ -266,7 +269,7 @@ func (r *request) settle(res *Result, assumed int64) {
 		renumber(res.PrevKVs, assumed, r.main)
 	}
 	for i := range res.Responses {
-		r.settle(&res.Responses[i], assumed)
+		r.setResultRevisions(&res.Responses[i], assumed)
 	}
 }
 
@@ -429,7 +432,7 @@ func (r *request) commit() {
 	}
 	if r.jumpTo > s.newest {
 		s.noteRevisions(in, r.jumpTo, r.jumpTo)
-		s.scope.jump(r.jumpTo)
+		s.scope.advanceRevision(r.jumpTo)
 	}
 	for _, effect := range r.afterChanges {
 		effect(s.scope.core())
@@ -467,8 +470,8 @@ func (s *stage) noteRevisions(in *entry, first, last int64) {
 	}
 }
 
-// now returns the revision that an answer reports at this point of the request.
-func (r *request) now() int64 {
+// currentRevision returns the revision that an answer reports at this point of the request.
+func (r *request) currentRevision() int64 {
 	if r.main != 0 {
 		return r.main
 	}

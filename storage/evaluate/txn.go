@@ -86,7 +86,7 @@ func (r *request) txn(t *Txn, res *Result) error {
 	if err := r.runTxn(t, &b, res); err != nil {
 		return err
 	}
-	res.Revision = r.now()
+	res.Revision = r.currentRevision()
 	return nil
 }
 
@@ -230,7 +230,7 @@ func relation(order int, want CompareResult) bool {
 
 // ReadTxn answers a read-only transaction at revision head. It has the same requirements as Read.
 func ReadTxn(ctx context.Context, state Reader, head int64, t *Txn) (Result, error) {
-	src := snapshot{state, head}
+	src := revisionView{state, head}
 	b, err := decide(t, func(c *Compare) (bool, error) {
 		return holds(ctx, src, func(key []byte) (h mvcc.Head, ok bool, err error) {
 			kv, err := src.get(key)

@@ -16,7 +16,7 @@ import (
 // apply entries on the loop instead (applyNow).
 type applier struct {
 	g      *Group
-	flight flight
+	flight inflightQueue
 	// index is the index of the last applied entry.
 	index atomic.Uint64
 	// applyMu is held while entries are applied. It guards conf, entries and failed. Acquire it before mu.
@@ -257,10 +257,10 @@ func (a *applier) add(batch *mvcc.Batch, re *raftpb.Entry, note *appliedNote, co
 	if err != nil {
 		return fmt.Errorf("cannot decode entry %d: %w", index, err)
 	}
-	epoch, number, completed := batch.Place()
+	epoch, number, completed := batch.EpochPosition()
 	if e.kind == KindFence {
 		if e.epoch > epoch {
-			batch.SetPlace(e.epoch, 0)
+			batch.SetEpochPosition(e.epoch, 0)
 			note.fence, note.completed = e.epoch, completed
 			if err := batch.Unstage(); err != nil {
 				return fmt.Errorf("entry %d: %w", index, err)
@@ -286,7 +286,7 @@ func (a *applier) add(batch *mvcc.Batch, re *raftpb.Entry, note *appliedNote, co
 		e = whole
 	}
 	a.entries = append(a.entries, applied)
-	batch.SetPlace(e.epoch, e.number)
+	batch.SetEpochPosition(e.epoch, e.number)
 	switch e.kind {
 	case KindCompletion:
 		if e.id <= completed {

@@ -38,7 +38,7 @@ func BenchmarkEntry(b *testing.B) {
 				}
 				b.ReportAllocs()
 				for b.Loop() {
-					data := appendHeader(c.room(together*(size+128)), 1, 1)
+					data := appendHeader(c.buffer(together*(size+128)), 1, 1)
 					prefix := len(data)
 					eval.Begin(data)
 					for i := range ops {

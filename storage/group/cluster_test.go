@@ -37,7 +37,7 @@ type cluster struct {
 	roaming bool
 	// epoch is the greatest epoch so far in a roaming cluster.
 	epoch uint64
-	// asked holds the unanswered Confirm calls of a roaming cluster.
+	// asked holds the unanswered ConfirmLeadership calls of a roaming cluster.
 	asked []question
 	// cut holds the links that drop all messages. The key is from*10+to.
 	cut map[uint64]bool
@@ -138,16 +138,16 @@ func (n *node) open() {
 	n.group.handleReady()
 }
 
-// Sole implements Core.
-func (*node) Sole() bool { return false }
+// IsSoleVoter implements Core.
+func (*node) IsSoleVoter() bool { return false }
 
-// Confirm implements Core: it checks that this replica's epoch is still current.
-func (n *node) Confirm(answer func(error)) {
+// ConfirmLeadership implements Core: it checks that this replica's epoch is still current.
+func (n *node) ConfirmLeadership(answer func(error)) {
 	if n.c.roaming {
 		n.c.asked = append(n.c.asked, question{n.group.seq.epoch, answer})
 		return
 	}
-	n.group.Confirm(answer)
+	n.group.ConfirmLeadership(answer)
 }
 
 // Send implements Transport: it copies the messages, as a real network would.
@@ -245,15 +245,15 @@ func (n *node) Changed() {}
 // Configured implements Observer.
 func (n *node) Configured() {}
 
-// Leads implements Observer.
-func (n *node) Leads(term uint64) {
+// LeadershipChanged implements Observer.
+func (n *node) LeadershipChanged(term uint64) {
 	require.NotEqual(n.c.t, n.leads, term)
 	if n.leads = term; term != 0 {
 		n.c.tally.Elections++
 		require.Equal(n.c.t, n.group.rn.BasicStatus().GetTerm(), term)
 	}
 	if !n.c.roaming {
-		n.seq.Leads(term)
+		n.seq.LeadershipChanged(term)
 	}
 }
 
@@ -270,7 +270,7 @@ func (c *cluster) enthrone(n *node) {
 	n.seq.setEpoch(c.epoch)
 }
 
-// answerOne answers the oldest pending Confirm call.
+// answerOne answers the oldest pending ConfirmLeadership call.
 func (c *cluster) answerOne() {
 	q := c.asked[0]
 	c.asked = slices.Delete(c.asked, 0, 1)
@@ -497,7 +497,7 @@ func (c *cluster) request() {
 			k.readDone <- ErrNotSequencer
 			return
 		}
-		n.Confirm(func(err error) {
+		n.ConfirmLeadership(func(err error) {
 			if err == nil && n.line.Epoch() != epoch {
 				err = ErrNotSequencer
 			}

@@ -142,7 +142,7 @@ func (a *applier) configure(batch *mvcc.Batch, e *raftpb.Entry) error {
 		return err
 	}
 	forced := guard == forcedGuard
-	if epoch, _, _ := batch.Place(); !forced && (guard.epoch != epoch || guard.confDigest != replicasOf(a.conf).digest()) {
+	if epoch, _, _ := batch.EpochPosition(); !forced && (guard.epoch != epoch || guard.confDigest != replicasOf(a.conf).digest()) {
 		cc.NodeId = nil // tells raft to ignore the change
 	} else if _, err := nextConf(a.conf, cc); err != nil {
 		// Raft would panic on this change, now and after every restart.

@@ -84,8 +84,8 @@ func TestConfChange(t *testing.T) {
 	alone := Replicas{Voters: []uint64{1}}
 	require.True(t, alone.Equal(r.Replicas()))
 	r.change(t, alone, AddLearner, 2, "two")
-	require.True(t, r.Sole(), "a learner has no vote")
-	require.False(t, r.Learns())
+	require.True(t, r.IsSoleVoter(), "a learner has no vote")
+	require.False(t, r.IsLearner())
 	check := func() {
 		require.Equal(t, Replicas{[]uint64{1}, []uint64{2}}, r.conf(t))
 		require.Equal(t, r.conf(t), r.Replicas())
@@ -109,7 +109,7 @@ func TestConfChange(t *testing.T) {
 
 	// Once the group has a second voter that never answers, the epoch cannot be confirmed.
 	r.change(t, r.Replicas(), AddVoter, 3, "three")
-	require.False(t, r.Sole())
+	require.False(t, r.IsSoleVoter())
 	answered := make(chan error, 1)
 	go func() { answered <- r.confirm() }()
 	for r.inbox.reading.Load() == 0 {

@@ -19,7 +19,7 @@
 // after one sync.
 //
 // If the evaluation of a request takes long, the loop keeps ticking raft and handling its messages
-// (meanwhile.go). A long entry is logged in pieces, and entries of other groups pass between them
+// (yield.go). A long entry is logged in pieces, and entries of other groups pass between them
 // (pieces.go).
 //
 // # Invariants
@@ -38,7 +38,7 @@
 //
 // All methods of a Group may be called concurrently, but Start must be called once, and before
 // Stop. The methods of a Log and a LogWriter may be called concurrently too, except for those that
-// must be called before the group is opened: Bootstrap, BeginEmpty, Others and MakeSole.
+// must be called before the group is opened: Bootstrap, BeginEmpty, OtherReplicas and MakeSole.
 //
 // # Raft's duties
 //
@@ -60,7 +60,7 @@
 //	A leader has a majority, and is a voter               TestCutOff, TestRemovedLeaderStepsDown
 //	Lost proposals and ReadIndex requests are retried     TestForwardedIsLost, TestLostConfirmation
 //	Proposals wait during a leadership transfer           TestRefusedProposal
-//	Raft ticks while the loop is busy                     TestMeanwhile
+//	Raft ticks while the loop is busy                     TestYieldToRaft
 //	Local messages come from this replica only            TestStep
 //	Unanswered messages and entries are bounded           TestInFlightIsBounded, TestFlightIsBounded
 //

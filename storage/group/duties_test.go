@@ -292,7 +292,7 @@ func TestLostMemberIsSentLittle(t *testing.T) {
 	a, gone := c.elect(1), c.nodes[1]
 	r := &recorder{Transport: a}
 	a.group.cfg.Transport = r
-	a.group.Lost(gone.id, false)
+	a.group.ReportMemberDown(gone.id, false)
 	for i := range 10 {
 		p := a.propose(put("k", i))
 		c.calm(a, c.nodes[2])
@@ -319,7 +319,7 @@ func TestInFlightIsBounded(t *testing.T) {
 	a.onLoop(func(g *Group) {
 		g.lendFrom = 2 * maxMessageBytes
 		for range entries {
-			require.NoError(t, g.offer(make([]byte, maxMessageBytes)))
+			require.NoError(t, g.proposeToRaft(make([]byte, maxMessageBytes)))
 		}
 	})
 	sent := 0
@@ -383,7 +383,7 @@ func TestRemovedLeaderStepsDown(t *testing.T) {
 	require.Equal(t, raft.StateFollower, a.group.role)
 	require.Zero(t, a.leads)
 	answer := make(chan error, 1)
-	a.group.Confirm(func(err error) { answer <- err })
+	a.group.ConfirmLeadership(func(err error) { answer <- err })
 	a.turn()
 	require.ErrorIs(t, <-answer, ErrNotSequencer)
 }

@@ -48,8 +48,8 @@ type compressor struct{ spare, scratch []byte }
 // maxScratch limits the size of the buffers that a compressor keeps. It is enough for an entry of maxEntryBytes.
 const maxScratch = 2 * maxEntryBytes
 
-// room returns a buffer for an entry of the given size. The caller owns the buffer until it calls pack or free.
-func (c *compressor) room(bytes int) []byte {
+// buffer returns a buffer for an entry of the given size. The caller owns the buffer until it calls pack or free.
+func (c *compressor) buffer(bytes int) []byte {
 	if b := c.spare; cap(b) >= bytes {
 		c.spare = nil
 		return b[:0]

@@ -64,9 +64,9 @@ func OpenByHand(cfg Config, duringEval func()) (*Hand, error) {
 	// Create the evaluator as Open does, but make it also call duringEval.
 	evaluation := cfg.Evaluation
 	evaluation.Next = func() int64 { return cfg.Line.Next(cfg.ID) }
-	evaluation.Meanwhile = func() { duringEval(); g.meanwhile() }
+	evaluation.Meanwhile = func() { duringEval(); g.yieldToRaft() }
 	g.eval = evaluate.New(cfg.Store, cfg.ID, evaluation)
-	g.eval.SetPace(1)
+	g.eval.SetYieldInterval(1)
 	g.lendFrom = 0
 	h := &Hand{Group: g, ticks: make(chan time.Time, 1)}
 	g.ticks = h.ticks

@@ -53,7 +53,7 @@ const (
 	maxInflightMessages = 256
 	// maxInflightBytes limits the total size of the entries in unacknowledged messages. The limit is needed because
 	// all groups share one send queue per member, and a full queue drops messages (storage/peer). While raft has
-	// only a short placeholder for an entry (lent.go), the entry's real size is not counted.
+	// only a short placeholder for an entry (placeholder.go), the entry's real size is not counted.
 	maxInflightBytes = 16 << 20
 )
 
@@ -66,9 +66,9 @@ type Observer interface {
 	Restoring(floor int64)
 	// Restored is called instead of Applied after a snapshot.
 	Restored(applied mvcc.Applied)
-	// Leads is called on the loop when this replica starts or stops leading. A new leader first applies all entries of
-	// earlier terms, and then reports its term. A term of 0 means that the replica has stopped leading.
-	Leads(term uint64)
+	// LeadershipChanged is called on the loop when this replica starts or stops leading. A new leader first applies all
+	// entries of earlier terms, and then reports its term. A term of 0 means that the replica has stopped leading.
+	LeadershipChanged(term uint64)
 	// Fenced is called on the loop after the group applies an epoch's fence. The second argument is the ID of the
 	// last decision that the group has completed.
 	Fenced(epoch, completed uint64)
@@ -90,11 +90,12 @@ type Transport interface {
 
 // Core confirms that this member is still the sequencer. *Group implements it.
 type Core interface {
-	// Confirm runs the callback once a quorum has confirmed the epoch. Only replies to messages sent after this call
-	// count toward the quorum.
-	Confirm(answer func(error))
-	// Sole reports whether this member is the only voter, in which case no other member can have ended the epoch.
-	Sole() bool
+	// ConfirmLeadership runs the callback once a quorum has confirmed the epoch. Only replies to messages sent after
+	// this call count toward the quorum.
+	ConfirmLeadership(answer func(error))
+	// IsSoleVoter reports whether this member is the only voter, in which case no other member can have ended the
+	// epoch.
+	IsSoleVoter() bool
 }
 
 // Config configures a Group. All fields are required unless noted.
@@ -159,29 +160,29 @@ type Group struct {
 	// taken is the number of requests in the most recently evaluated batch.
 	taken      int
 	compressor compressor
-	// lent holds the entries for which raft has placeholders (lent.go).
+	// lent holds the entries for which raft has placeholders (placeholder.go).
 	lent [][]byte
 	// lentTerm is the term of the entries in Group.lent.
 	lentTerm uint64
 	// lentSize is the total size of the entries in Group.lent.
 	lentSize int
-	// lendFrom is the minimum size of an entry that is proposed as a placeholder, to avoid a copy (see lent.go).
+	// lendFrom is the minimum size of an entry that is proposed as a placeholder, to avoid a copy (see placeholder.go).
 	lendFrom int
 	role     raft.StateType
 	// leaderless counts the ticks for which no leader has been known.
 	leaderless int
 	// ticks is the ticker's channel. It is nil until the loop runs.
 	ticks <-chan time.Time
-	// meanwhileBox is scratch space for Group.meanwhile.
-	meanwhileBox inputs
-	// ledTerm is the term last passed to Observer.Leads.
+	// yieldBox is scratch space for Group.yieldToRaft.
+	yieldBox inputs
+	// ledTerm is the term last passed to Observer.LeadershipChanged.
 	ledTerm uint64
 	seq     seqState
 	reads   readQueue
 	queue   []*Proposal
 	// kept is the length of the queue after the last dropAbandoned.
 	kept int
-	// unconfirmed holds the requests that wait for Core.Confirm. failAll answers them if the loop ends first.
+	// unconfirmed holds the requests that wait for Core.ConfirmLeadership. failAll answers them if the loop ends first.
 	unconfirmed map[*unconfirmed]struct{}
 	conf        *raftpb.ConfState
 	// incoming holds the received snapshots that raft has not accepted yet.
@@ -248,7 +249,7 @@ func Open(cfg Config) (*Group, error) {
 	}
 	g.unwritten = cfg.Log.hard // Raft never asks us to write its initial hard state.
 	cfg.Log.setSnapshotSource(g.snapshotSource)
-	cfg.Log.unreadable = g.unreadable
+	cfg.Log.unreadable = g.handleReadError
 	cfg.Log.setRaftApplied(applied.Index)
 	g.rn, err = raft.NewRawNode(&raft.Config{
 		ID:                       cfg.Replica,
@@ -272,7 +273,7 @@ func Open(cfg Config) (*Group, error) {
 	}
 	evaluation := cfg.Evaluation
 	evaluation.Next = func() int64 { return cfg.Line.Next(cfg.ID) }
-	evaluation.Meanwhile = g.meanwhile
+	evaluation.Meanwhile = g.yieldToRaft
 	g.eval = evaluate.New(cfg.Store, cfg.ID, evaluation)
 	// Start at a random round number, so that a late answer from before a restart matches no new round.
 	g.reads.number = rand.Uint64()
@@ -286,8 +287,8 @@ func (g *Group) Start() {
 	go g.run()
 }
 
-// Learns reports whether this replica is a learner.
-func (g *Group) Learns() bool { return slices.Contains(g.replicas.Load().Learners, g.cfg.Replica) }
+// IsLearner reports whether this replica is a learner.
+func (g *Group) IsLearner() bool { return slices.Contains(g.replicas.Load().Learners, g.cfg.Replica) }
 
 // ID returns the group's id.
 func (g *Group) ID() mvcc.GroupID { return g.cfg.ID }
@@ -295,9 +296,9 @@ func (g *Group) ID() mvcc.GroupID { return g.cfg.ID }
 // Ready returns a channel that is closed when this replica becomes able to evaluate requests for the first time.
 func (g *Group) Ready() <-chan struct{} { return g.ready }
 
-// Sole reports whether this member is the sequencer and the only voter, in which case no other member can acknowledge a
-// request.
-func (g *Group) Sole() bool { return g.sole.Load() }
+// IsSoleVoter reports whether this member is the sequencer and the only voter, in which case no other member can
+// acknowledge a request.
+func (g *Group) IsSoleVoter() bool { return g.sole.Load() }
 
 // Queued returns the number of requests that wait for evaluation.
 func (g *Group) Queued() int64 { return g.inbox.queued.Load() }
@@ -334,7 +335,8 @@ func (g *Group) run() {
 	var box inputs
 	for {
 		g.handleReady()
-		g.inbox.rest(g.role == raft.StateLeader && g.appending > 0) // A leader does not evaluate during an append; see canEvaluate.
+		// A leader does not evaluate during an append; see canEvaluate.
+		g.inbox.setAwaitsAppend(g.role == raft.StateLeader && g.appending > 0)
 		select {
 		case <-g.stop:
 			return
@@ -425,7 +427,7 @@ func (g *Group) stored(m *raftpb.Message) {
 
 func (g *Group) step(m *raftpb.Message) {
 	switch {
-	case m.GetType() == raftpb.MsgTransferLeader && g.role == raft.StateLeader && !g.isNear(m.GetFrom()):
+	case m.GetType() == raftpb.MsgTransferLeader && g.role == raft.StateLeader && !g.isNearlyCaughtUp(m.GetFrom()):
 		return // The proposed leader lags, and all writes would wait until it has caught up.
 	case m.GetType() == raftpb.MsgTimeoutNow && g.cfg.Behind != nil && g.cfg.Behind():
 		return // This replica lags. As leader, it would give up the leadership at once.
@@ -460,7 +462,7 @@ func (g *Group) handleReady() {
 }
 
 func (g *Group) handleOne(rd raft.Ready) {
-	g.redeem(&rd)
+	g.resolvePlaceholders(&rd)
 	if rd.SoftState != nil {
 		g.role = rd.RaftState
 		g.reads.leaderChanged(g)
@@ -604,7 +606,7 @@ func (g *Group) noteApplied(a appliedNote) {
 		}
 		if a.own > 0 {
 			g.seq.quiet = 0
-			g.feed()
+			g.proposePending()
 		}
 	}
 	if a.response != nil {
@@ -625,12 +627,12 @@ func (g *Group) noteApplied(a appliedNote) {
 	if term := g.rn.BasicStatus().GetTerm(); g.role == raft.StateLeader && g.ledTerm != term && a.term == term {
 		g.setLeads(term)
 	}
-	g.drained()
+	g.resumeIfDrained()
 }
 
 func (g *Group) setLeads(term uint64) {
 	g.ledTerm = term
-	g.cfg.Observer.Leads(term)
+	g.cfg.Observer.LeadershipChanged(term)
 }
 
 func (g *Group) setSole() {
@@ -716,9 +718,9 @@ func Bootstrap(l *Log, store *mvcc.Store, voters []uint64, memberRows map[uint64
 	return l.Bootstrap(index, term)
 }
 
-// Confirm asks a quorum whether this replica still leads. The callback gets nil once the quorum has answered messages
-// sent after the call, or an error if the replica does not lead. The callback may run on any goroutine.
-func (g *Group) Confirm(answer func(error)) {
+// ConfirmLeadership asks a quorum whether this replica still leads. The callback gets nil once the quorum has answered
+// messages sent after the call, or an error if the replica does not lead. The callback may run on any goroutine.
+func (g *Group) ConfirmLeadership(answer func(error)) {
 	if g.sole.Load() {
 		answer(nil)
 		return

@@ -28,7 +28,7 @@ import (
 func TestAnswers(t *testing.T) {
 	r := startReplica(t, engine.NewMem())
 	defer r.stop(t)
-	require.True(t, r.Sole())
+	require.True(t, r.IsSoleVoter())
 	require.EqualValues(t, 2, r.do(t, put("a", 1)).Revision)
 	require.EqualValues(t, 3, r.do(t, put("b", 1)).Revision)
 	// A request that changes nothing returns the revision that it saw, and creates no entry.

@@ -96,8 +96,9 @@ func (in *inbox) enqueue(urgent bool, add func(*inputs) error) error {
 	return err
 }
 
-// rest records whether the loop is about to wait for a log append. The loop calls this method before it blocks.
-func (in *inbox) rest(awaitsAppend bool) {
+// setAwaitsAppend records whether the loop is about to wait for a log append. The loop calls this method before it
+// blocks.
+func (in *inbox) setAwaitsAppend(awaitsAppend bool) {
 	in.mu.Lock()
 	defer in.mu.Unlock()
 	in.awaitsAppend = awaitsAppend

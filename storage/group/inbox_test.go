@@ -26,13 +26,13 @@ func TestInboxWakes(t *testing.T) {
 		return in.enqueue(false, func(l *inputs) error { l.proposals = append(l.proposals, &Proposal{}); return nil })
 	}
 
-	in.rest(false)
+	in.setAwaitsAppend(false)
 	require.NoError(t, request())
 	require.True(t, wakes())
 	require.NoError(t, request(), "the loop is running, and may have checked the queue already")
 	require.True(t, wakes())
 
-	in.rest(true)
+	in.setAwaitsAppend(true)
 	require.NoError(t, request())
 	require.NoError(t, in.apply(appliedNote{epoch: 1, own: 1, evaluated: 1}))
 	require.False(t, wakes())
@@ -44,11 +44,11 @@ func TestInboxWakes(t *testing.T) {
 	for _, urgent := range []appliedNote{
 		{fence: 1}, {epoch: 1, own: 1, evaluated: 1, calls: []appliedCall{{}}}, {epoch: 1, own: 1}, // a piece
 	} {
-		in.rest(true)
+		in.setAwaitsAppend(true)
 		require.NoError(t, in.apply(urgent))
 		require.True(t, wakes())
 	}
-	in.rest(true)
+	in.setAwaitsAppend(true)
 	require.NoError(t, in.call(func() {}))
 	require.True(t, wakes())
 }

@@ -300,11 +300,11 @@ func TestLostConfirmation(t *testing.T) {
 	a := c.elect(1)
 	ask := func(n *node) chan error {
 		answer := make(chan error, 1)
-		n.group.Confirm(func(err error) { answer <- err })
+		n.group.ConfirmLeadership(func(err error) { answer <- err })
 		n.turn()
 		return answer
 	}
-	// Confirm fails at a follower.
+	// ConfirmLeadership fails at a follower.
 	require.ErrorIs(t, <-ask(c.nodes[1]), ErrNotSequencer)
 	first := ask(a)
 	require.NotEmpty(t, c.net)
@@ -339,7 +339,7 @@ func TestForgottenConfirmation(t *testing.T) {
 	defer c.end()
 	a := c.elect(1)
 	answer := make(chan error, 1)
-	a.group.Confirm(func(err error) { answer <- err })
+	a.group.ConfirmLeadership(func(err error) { answer <- err })
 	a.turn()
 	before := a.group.reads.number
 	a.group.reads.number += 5 // Simulate a lost request: raft has never received this round's number.
@@ -521,7 +521,7 @@ func TestFailedApply(t *testing.T) {
 }
 
 // TestManyLentEntries checks that messages do not grow much beyond their size limit when entries are long.
-// Raft cannot ensure this, because it sees only a short placeholder for each long entry (see lent.go).
+// Raft cannot ensure this, because it sees only a short placeholder for each long entry (see placeholder.go).
 func TestManyLentEntries(t *testing.T) {
 	const entries, size = 20, maxMessageBytes / 4
 	c := newCluster(t, 1, 3, false)
@@ -530,7 +530,7 @@ func TestManyLentEntries(t *testing.T) {
 	a.onLoop(func(g *Group) {
 		g.rn.ReportUnreachable(2) // Raft now sends replica 2 one message and waits for the answer.
 		for range entries {
-			require.NoError(t, g.offer(make([]byte, size)))
+			require.NoError(t, g.proposeToRaft(make([]byte, size)))
 		}
 		// Replica 2's answer arrives before the next Ready, as it can during a long evaluation.
 		g.step(&raftpb.Message{
@@ -610,10 +610,10 @@ func TestCommitIndexOfTheStart(t *testing.T) {
 	require.Equal(t, committed, log.hard.GetCommit())
 }
 
-// TestMarkAtANewLeader checks that a majority has the commit index on disk after Mark. The sequencer applies a put.
-// Another replica then becomes the raft leader, and does not know yet that the put is committed. At that point the
-// sequencer calls Mark.
-func TestMarkAtANewLeader(t *testing.T) {
+// TestSpreadCommitIndexAtANewLeader checks that a majority has the commit index on disk after SpreadCommitIndex. The
+// sequencer applies a put. Another replica then becomes the raft leader, and does not know yet that the put is
+// committed. At that point the sequencer calls SpreadCommitIndex.
+func TestSpreadCommitIndexAtANewLeader(t *testing.T) {
 	c := newCluster(t, 1, 3, true)
 	defer c.end()
 	a, b, d := c.elect(1), c.nodes[1], c.nodes[2]
@@ -657,12 +657,12 @@ func TestMarkAtANewLeader(t *testing.T) {
 		c.deliver(false)
 	}
 	marked := false
-	a.group.Mark(func() { marked = true })
+	a.group.SpreadCommitIndex(func() { marked = true })
 	a.turn()
 	for i := 0; i < 30 && !marked; i++ {
 		turn(b)
 		turn(d)
-		if i > 3 { // Delay member a, so that d logs the Mark entry before b commits anything in its term.
+		if i > 3 { // Delay member a, so that d logs the empty entry before b commits anything in its term.
 			turn(a)
 		}
 	}

@@ -30,8 +30,8 @@ type Logs interface {
 	// Write writes the changes atomically. If sync is set, they are durable when Write returns. If the disk fails,
 	// Write never returns.
 	Write(changes []raftlog.Change, sync bool) error
-	// Behind returns the disk space that cannot be freed while the entry at index is kept.
-	Behind(g mvcc.GroupID, index uint64) int64
+	// PinnedBytes returns the disk space that cannot be freed while the entry at index is kept.
+	PinnedBytes(g mvcc.GroupID, index uint64) int64
 }
 
 // Log is one group's raft log on this member. It implements raft.Storage on top of Logs, and caches the newest entries.
@@ -297,8 +297,8 @@ func (l *Log) BytesBehind(index uint64) int64 {
 	return l.bytes - before
 }
 
-// BytesKept returns the disk space that cannot be freed while the entry at index is kept.
-func (l *Log) BytesKept(index uint64) int64 { return l.logs.Behind(l.group, index) }
+// PinnedBytes returns the disk space that cannot be freed while the entry at index is kept.
+func (l *Log) PinnedBytes(index uint64) int64 { return l.logs.PinnedBytes(l.group, index) }
 
 // setApplied records the state's applied index. Entries up to it may be evicted from the tail.
 func (l *Log) setApplied(index uint64) {

@@ -27,8 +27,8 @@ type counts struct {
 	restoring atomic.Int64
 }
 
-// Worked returns a counter that keeps increasing during a long evaluation, which shows that the loop is not stuck.
-func (g *Group) Worked() int64 { return g.counts.worked.Load() }
+// WorkDone returns a counter that keeps increasing during a long evaluation, which shows that the loop is not stuck.
+func (g *Group) WorkDone() int64 { return g.counts.worked.Load() }
 
 // Refused returns how many entries raft has refused to log.
 func (g *Group) Refused() int64 { return g.counts.refused.Load() }
@@ -52,11 +52,11 @@ func (g *Group) InFlight() int64 {
 type Collector struct {
 	names  []string
 	groups []*Group
-	descs  []collected
+	descs  []metricDef
 }
 
-// collected is one metric and the function that computes it.
-type collected struct {
+// metricDef is one metric and the function that computes it.
+type metricDef struct {
 	desc  *prometheus.Desc
 	kind  prometheus.ValueType
 	value func(*sample) float64
@@ -77,7 +77,7 @@ func NewCollector(names []string, groups []*Group) *Collector {
 	c := &Collector{names: names, groups: groups}
 	add := func(kind prometheus.ValueType, name, help string, value func(*sample) float64) {
 		desc := prometheus.NewDesc(prometheus.BuildFQName("pebbledash", "group", name), help, []string{"group"}, nil)
-		c.descs = append(c.descs, collected{desc, kind, value})
+		c.descs = append(c.descs, metricDef{desc, kind, value})
 	}
 	gauge := func(name, help string, value func(*sample) float64) { add(prometheus.GaugeValue, name, help, value) }
 	counter := func(name, help string, value func(*sample) *atomic.Int64) {

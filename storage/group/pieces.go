@@ -62,15 +62,15 @@ func (g *Group) isLong(bytes int) bool {
 }
 
 // cut splits an entry into pieces. It proposes all pieces except the last, which it returns.
-func (g *Group) cut(e flying) flying {
+func (g *Group) cut(e inflightEntry) inflightEntry {
 	g.cfg.Logger.Info("splitting a large request into several raft entries", "bytes", len(e.data), "pieces", 1+(len(e.data)-1)/g.cfg.PieceBytes)
 	rest := e.data
 	for ; len(rest) > g.cfg.PieceBytes; rest = rest[g.cfg.PieceBytes:] {
 		data := g.compressor.encodePiece(KindPiece, e.epoch, e.number, e.piece, rest[:g.cfg.PieceBytes])
-		g.applier.flight.add(flying{epoch: e.epoch, number: e.number, piece: e.piece, cut: true, data: data})
+		g.applier.flight.add(inflightEntry{epoch: e.epoch, number: e.number, piece: e.piece, cut: true, data: data})
 		e.piece++
-		g.feed()
-		g.meanwhile()
+		g.proposePending()
+		g.yieldToRaft()
 	}
 	e.cut, e.data = true, g.compressor.encodePiece(KindEnd, e.epoch, e.number, e.piece, rest)
 	return e

@@ -126,17 +126,17 @@ func TestTooLarge(t *testing.T) {
 	}
 }
 
-// TestMeanwhile checks that a leader exchanges raft messages while its loop is busy.
-func TestMeanwhile(t *testing.T) {
+// TestYieldToRaft checks that a leader exchanges raft messages while its loop is busy.
+func TestYieldToRaft(t *testing.T) {
 	w := &scales{}
 	all := startThree(t, w, defaultPieceBytes)
 	r := all[0]
 	r.do(t, put("k", 1))
 	var confirmed atomic.Bool
 	r.inLoop(t, func() {
-		r.Confirm(func(err error) { confirmed.Store(err == nil) })
+		r.ConfirmLeadership(func(err error) { confirmed.Store(err == nil) })
 		for !confirmed.Load() {
-			r.meanwhile()
+			r.yieldToRaft()
 		}
 	})
 	require.True(t, confirmed.Load())

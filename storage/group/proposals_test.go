@@ -218,7 +218,7 @@ func TestFlightIsBounded(t *testing.T) {
 	c, a, _ := remote(t)
 	defer c.end()
 	require.True(t, a.group.canEvaluate())
-	a.group.applier.flight.add(flying{data: make([]byte, maxFlightBytes)})
+	a.group.applier.flight.add(inflightEntry{data: make([]byte, maxFlightBytes)})
 	require.False(t, a.group.canEvaluate())
 	a.group.applier.flight.fail(ErrStopped)
 	require.True(t, a.group.canEvaluate())

@@ -92,7 +92,7 @@ func (g *Group) Hold(epoch uint64, fn func()) {
 	g.post(func() {
 		if g.seq.epoch == epoch {
 			g.seq.hold = fn
-			g.drained()
+			g.resumeIfDrained()
 		}
 	})
 }
@@ -126,16 +126,16 @@ func (g *Group) Submit(epoch uint64, kind Kind, id uint64, effects, otherEffects
 		}
 		g.seq.number++
 		e := entry{kind: kind, epoch: epoch, number: g.seq.number, id: id, effects: effects, others: otherEffects}
-		g.propose(flying{epoch: epoch, number: e.number, data: e.encode(), applied: onApplied})
+		g.propose(inflightEntry{epoch: epoch, number: e.number, data: e.encode(), applied: onApplied})
 	})
 }
 
-// Mark proposes an empty entry in order to spread the commit index. When a member logs this entry, it also
+// SpreadCommitIndex proposes an empty entry in order to spread the commit index. When a member logs this entry, it also
 // stores a commit index that covers everything that this replica had applied before the call.
 //
-// The loop calls onApplied when the entry is applied, unless the epoch ends first. Mark does nothing if Begin
-// has not been called.
-func (g *Group) Mark(onApplied func()) {
+// The loop calls onApplied when the entry is applied, unless the epoch ends first. SpreadCommitIndex does nothing if
+// Begin has not been called.
+func (g *Group) SpreadCommitIndex(onApplied func()) {
 	g.post(func() {
 		if !g.seq.begun {
 			return
@@ -143,12 +143,12 @@ func (g *Group) Mark(onApplied func()) {
 		appliedTerm, _ := g.cfg.Log.Term(g.applier.index.Load())
 		g.seq.number++
 		e := entry{kind: KindEffects, epoch: g.seq.epoch, number: g.seq.number}
-		g.propose(flying{epoch: e.epoch, number: e.number, data: e.encode(), applied: func(index uint64) {
+		g.propose(inflightEntry{epoch: e.epoch, number: e.number, data: e.encode(), applied: func(index uint64) {
 			// Members learn the commit index from the leader's message that carries this entry. But a new leader may
 			// not know the commit index until it has committed an entry of its own term. So if the term has changed,
-			// call Mark again.
+			// call SpreadCommitIndex again.
 			if term, err := g.cfg.Log.Term(index); err != nil || term != appliedTerm {
-				g.Mark(onApplied)
+				g.SpreadCommitIndex(onApplied)
 				return
 			}
 			onApplied()
@@ -163,7 +163,7 @@ func (g *Group) proposeFence() {
 }
 
 // propose hands an entry to raft. The entry stays in flight until it is applied here.
-func (g *Group) propose(e flying) {
+func (g *Group) propose(e inflightEntry) {
 	if n, _ := g.applier.flight.size(); n == 0 {
 		s := g.rn.BasicStatus()
 		g.seq.lead, g.seq.term, g.seq.quiet = s.Lead, s.GetTerm(), 0
@@ -174,18 +174,18 @@ func (g *Group) propose(e flying) {
 		e.data = g.compressor.pack(e.data)
 	}
 	g.applier.flight.add(e)
-	g.feed()
+	g.proposePending()
 }
 
-// feed proposes, in order, the entries in flight that raft does not have yet. It pauses if the next piece of a split
-// entry would exceed maxFedBytes.
-func (g *Group) feed() {
+// proposePending proposes, in order, the entries in flight that raft does not have yet. It pauses if the next piece of
+// a split entry would exceed maxFedBytes.
+func (g *Group) proposePending() {
 	for !g.seq.dropped {
 		data, ok := g.applier.flight.next()
 		if !ok {
 			return
 		}
-		if err := g.offer(data); err != nil {
+		if err := g.proposeToRaft(data); err != nil {
 			g.counts.refused.Add(1)
 			g.seq.dropped = true
 			if !errors.Is(err, raft.ErrProposalDropped) {
@@ -211,7 +211,7 @@ func (g *Group) proposeAgain() {
 	}
 	g.seq.lead, g.seq.term, g.seq.quiet, g.seq.dropped = s.Lead, s.GetTerm(), 0, false
 	g.applier.flight.rewind()
-	g.feed()
+	g.proposePending()
 }
 
 // quietTicks is how long to wait for forwarded entries. If none is applied in that many ticks, they count as lost.
@@ -229,7 +229,7 @@ const (
 // canEvaluate reports whether another entry may be evaluated now.
 func (g *Group) canEvaluate() bool {
 	n, bytes := g.applier.flight.size()
-	if n >= maxFlight || bytes >= maxFlightBytes || g.applier.flight.hasUnfed() {
+	if n >= maxFlight || bytes >= maxFlightBytes || g.applier.flight.hasUnproposed() {
 		return false
 	}
 	if g.role == raft.StateLeader {
@@ -274,7 +274,7 @@ func (g *Group) evaluate() {
 	}
 	if len(g.queue) == 0 && g.seq.queueFirst {
 		g.seq.queueFirst = false
-		g.drained()
+		g.resumeIfDrained()
 	}
 }
 
@@ -295,7 +295,7 @@ func (g *Group) evaluateEntry() {
 		// Start small, and let append grow the buffer. A large preallocated buffer would be zeroed needlessly.
 		room = largeRequest / 64
 	}
-	data := appendHeader(g.compressor.room(room), g.seq.epoch, number)
+	data := appendHeader(g.compressor.buffer(room), g.seq.epoch, number)
 	prefix := len(data)
 	g.eval.Begin(data)
 	taken := 0
@@ -338,21 +338,21 @@ func (g *Group) evaluateEntry() {
 		g.compressor.free(data)
 		mark(changed, tracing.Confirming)
 		g.answerUnchanged(changed)
-		g.drained()
+		g.resumeIfDrained()
 		return
 	}
 	g.seq.number = number
 	if g.cfg.Traced {
 		g.noteTraced(changed)
 	}
-	g.propose(flying{epoch: g.seq.epoch, number: number, data: sealed, waiting: changed, evaluated: true})
+	g.propose(inflightEntry{epoch: g.seq.epoch, number: number, data: sealed, waiting: changed, evaluated: true})
 	g.handleReady()
 }
 
 // isRedirect reports whether err tells the caller to retry the request in another way. Such an error can be
 // returned at once, without waiting for the entries in flight.
 func isRedirect(err error) bool {
-	_, uncounted := errors.AsType[*evaluate.Uncounted](err)
+	_, uncounted := errors.AsType[*evaluate.UncountedError](err)
 	return uncounted || errors.Is(err, evaluate.ErrMultiGroup)
 }
 
@@ -362,7 +362,7 @@ func (g *Group) answerUnchanged(ps []*Proposal) {
 	if len(ps) == 0 {
 		return
 	}
-	if g.cfg.Core.Sole() {
+	if g.cfg.Core.IsSoleVoter() {
 		g.answerApplied(ps)
 		return
 	}
@@ -372,7 +372,7 @@ func (g *Group) answerUnchanged(ps []*Proposal) {
 	// Confirm the epoch with core even if an entry is in flight. The commit of that entry does not prove that the
 	// epoch is current: the entry can commit after a newer sequencer has acknowledged writes. The answers to ps
 	// would then not reflect those writes.
-	g.cfg.Core.Confirm(func(err error) {
+	g.cfg.Core.ConfirmLeadership(func(err error) {
 		g.post(func() {
 			delete(g.unconfirmed, u)
 			if err == nil && g.seq.epoch != epoch {
@@ -405,8 +405,8 @@ func (g *Group) answerApplied(ps []*Proposal) {
 	Finish(ps...)
 }
 
-// drained resumes evaluation, or starts a pending hold. If any entry is still in flight, it does nothing.
-func (g *Group) drained() {
+// resumeIfDrained resumes evaluation, or starts a pending hold. If any entry is still in flight, it does nothing.
+func (g *Group) resumeIfDrained() {
 	if n, _ := g.applier.flight.size(); n > 0 || g.eval.InFlight() > 0 {
 		return
 	}

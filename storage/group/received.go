@@ -24,9 +24,9 @@ func (g *Group) Step(m *raftpb.Message) {
 var (
 	errEmptyProposal = errors.New("the proposal is empty")
 	errLocalMessage  = errors.New("this message type must not be sent between members")
-	// errLent is the error for an entry that is only a placeholder (lent.go). An older version of this program could
-	// send one.
-	errLent = errors.New("an entry holds a placeholder instead of its data")
+	// errPlaceholder is the error for an entry that is only a placeholder (placeholder.go). An older version of this
+	// program could send one.
+	errPlaceholder = errors.New("an entry holds a placeholder instead of its data")
 )
 
 // check returns an error if a message is not safe to pass to raft.
@@ -51,8 +51,8 @@ func checkAppend(m *raftpb.Message) error {
 			return fmt.Errorf("got entry %d of term %d, expected entry %d with a term from %d to %d",
 				e.GetIndex(), e.GetTerm(), index, term, m.GetTerm())
 		}
-		if isLent(e) {
-			return errLent
+		if isPlaceholder(e) {
+			return errPlaceholder
 		}
 		term = e.GetTerm()
 	}
@@ -64,8 +64,8 @@ func checkProposal(entries []*raftpb.Entry) error {
 		return errEmptyProposal
 	}
 	for _, e := range entries {
-		if isLent(e) {
-			return errLent
+		if isPlaceholder(e) {
+			return errPlaceholder
 		}
 		if e.GetType() != raftpb.EntryNormal {
 			if _, _, _, err := decodeConf(e); err != nil {

@@ -83,7 +83,7 @@ type seen struct {
 	events []*mvccpb.Event
 	// batches counts the calls of Applied.
 	batches int
-	// leads holds the terms passed to Leads, and fences holds the epochs passed to Fenced.
+	// leads holds the terms passed to LeadershipChanged, and fences holds the epochs passed to Fenced.
 	leads, fences []uint64
 	leases        map[int64]bool
 }
@@ -115,8 +115,8 @@ func (s *seen) Restoring(int64) {}
 // Restored implements Observer.
 func (s *seen) Restored(mvcc.Applied) {}
 
-// Leads implements Observer.
-func (s *seen) Leads(term uint64) {
+// LeadershipChanged implements Observer.
+func (s *seen) LeadershipChanged(term uint64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.leads = append(s.leads, term)
@@ -169,9 +169,9 @@ func (c *testSequencer) Applied(index uint64, out *mvcc.Outcome) {
 	}
 }
 
-// Leads implements Observer.
-func (c *testSequencer) Leads(term uint64) {
-	c.seen.Leads(term)
+// LeadershipChanged implements Observer.
+func (c *testSequencer) LeadershipChanged(term uint64) {
+	c.seen.LeadershipChanged(term)
 	c.setEpoch(term)
 }
 
@@ -288,10 +288,10 @@ func replicaConfig(tb testing.TB, f files, id uint64, voters []uint64, s *seen) 
 	}
 }
 
-// confirm calls Confirm and waits for the answer.
+// confirm calls ConfirmLeadership and waits for the answer.
 func (r *replica) confirm() error {
 	done := make(chan error, 1)
-	r.Confirm(func(err error) { done <- err })
+	r.ConfirmLeadership(func(err error) { done <- err })
 	return <-done
 }
 

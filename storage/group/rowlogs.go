@@ -133,8 +133,8 @@ func (r RowLogs) Read(g mvcc.GroupID, lo, hi uint64, fn func(*raftpb.Entry) bool
 	return err
 }
 
-// Behind implements Logs. It returns 0, because rows are freed individually: keeping one entry pins no others.
-func (r RowLogs) Behind(mvcc.GroupID, uint64) int64 { return 0 }
+// PinnedBytes implements Logs. It returns 0, because rows are freed individually: keeping one entry pins no others.
+func (r RowLogs) PinnedBytes(mvcc.GroupID, uint64) int64 { return 0 }
 
 // Write implements Logs.
 func (r RowLogs) Write(changes []raftlog.Change, sync bool) error {

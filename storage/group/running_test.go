@@ -79,7 +79,7 @@ func TestRunningReplicas(t *testing.T) {
 			runtime.Gosched()
 		}
 		require.Equal(t, leader, r.Status().Leader)
-		require.False(t, r.Sole())
+		require.False(t, r.IsSoleVoter())
 		var acknowledged atomic.Int64
 		var clients sync.WaitGroup
 		for i := range 4 {

@@ -64,7 +64,7 @@ func (s *script) create(d *datadriven.TestData) {
 	s.act(c.members, everything)
 	s.tell()
 	for _, h := range c.members[0].groups {
-		h.TakeLead(true)
+		h.RequestLeadership(true)
 	}
 	s.act(c.members, everything)
 	s.tell()

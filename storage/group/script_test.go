@@ -158,7 +158,7 @@ func (s *script) fault(d *datadriven.TestData, members []*member, args []string)
 		// stand MEMBER [GROUP...]: the member campaigns in the named groups, or in all groups if none is named.
 		case "stand":
 			for _, g := range s.places(args) {
-				m.groups[g].TakeLead(true)
+				m.groups[g].RequestLeadership(true)
 			}
 
 		// tick MEMBER... [n=N]: N ticks pass at these members. An election starts after 10 ticks without a leader.

@@ -118,7 +118,7 @@ type tally struct {
 	RestoresCrashed int
 	// Bulk counts the bulk deletes that members have applied.
 	Bulk int
-	// Recounted counts the retries after an evaluate.Uncounted error.
+	// Recounted counts the retries after an evaluate.UncountedError.
 	Recounted int
 	// Outages counts the schedules with a power failure during membership changes.
 	Outages int
@@ -130,7 +130,7 @@ type tally struct {
 	FailedProposed, FailedLogged, FailedCommitted, FailedApplied, FailedAnswered int
 	// ReadsOfOwn counts the serializable reads that a former sequencer served at a revision from its own epoch.
 	ReadsOfOwn int
-	// ConfNotes counts the membership changes that were followed by a Group.Mark in every group.
+	// ConfNotes counts the membership changes that were followed by a Group.SpreadCommitIndex in every group.
 	ConfNotes int
 	// Overthrown counts the members that still acted as the sequencer after another member had replaced them.
 	Overthrown int

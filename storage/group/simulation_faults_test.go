@@ -257,16 +257,16 @@ func (c *cluster) moveLead() {
 	case 0:
 		gone := c.rng.IntN(2) == 0
 		c.trace("member %d takes the lead of group %d, gone %t", m.id, g, gone)
-		m.groups[g].TakeLead(gone)
+		m.groups[g].RequestLeadership(gone)
 	case 1:
 		if to := m.otherVoter(); to != 0 {
 			c.trace("member %d gives the lead of group %d to %d", m.id, g, to)
-			m.groups[g].GiveLead(to)
+			m.groups[g].TransferLeadership(to)
 		}
 	default:
 		if l := m.groups[g].Status().Leader; l != 0 && l != m.id {
 			c.trace("member %d loses the leader of group %d", m.id, g)
-			m.groups[g].Lost(l, c.rng.IntN(2) == 0)
+			m.groups[g].ReportMemberDown(l, c.rng.IntN(2) == 0)
 		}
 	}
 }
@@ -275,7 +275,7 @@ func (c *cluster) moveLead() {
 func (c *cluster) standForCore() {
 	if m := c.randomMember(func(m *member) bool { return m.up && !m.isSequencer }); m != nil {
 		c.trace("member %d stands for core", m.id)
-		m.core().TakeLead(c.rng.IntN(2) == 0)
+		m.core().RequestLeadership(c.rng.IntN(2) == 0)
 	}
 }
 
@@ -336,7 +336,7 @@ func (c *cluster) deposeNow(m *member) {
 	all := c.rng.IntN(4) > 0
 	for g, h := range other.groups {
 		if all || g == 0 || c.rng.IntN(2) == 0 {
-			h.TakeLead(true)
+			h.RequestLeadership(true)
 		}
 	}
 }
@@ -394,7 +394,7 @@ func (c *cluster) overtake(m *member) {
 	for ; c.now < began+2000 && c.epochs == epochs; c.step() {
 		if (c.now-began)%200 == 0 {
 			for _, h := range other.groups {
-				h.TakeLead(true) // This has no effect in groups that the member already leads.
+				h.RequestLeadership(true) // This has no effect in groups that the member already leads.
 			}
 		}
 		if other.core().Status().Leader == other.id {

@@ -76,7 +76,7 @@ func (m *member) retryAtSequencer(t *task, try func(tried func(error)), done fun
 // doHere executes a request at the sequencer.
 func (m *member) doHere(ctx context.Context, t *task, op evaluate.Op, done func(evaluate.Result, error)) {
 	m.tryHere(ctx, t, op, func(res evaluate.Result, err error) {
-		uncounted, ok := errors.AsType[*evaluate.Uncounted](err)
+		uncounted, ok := errors.AsType[*evaluate.UncountedError](err)
 		if !ok {
 			done(res, err)
 			return
@@ -133,7 +133,7 @@ func (m *member) doThere(ctx context.Context, t *task, op evaluate.Op, done func
 			return
 		}
 		res := k.reply.res
-		m.line.Saw(res.Revision)
+		m.line.ObserveRevision(res.Revision)
 		t.wait(func() bool { return m.line.Closed() >= res.Revision }, func() {
 			if compacts(op) == 0 {
 				done(res, nil)
@@ -179,7 +179,7 @@ func (m *member) readAt(op evaluate.Op, head int64) (evaluate.Result, error) {
 }
 
 func (m *member) readRevision(t *task, groups mvcc.GroupSet, serializable bool, done func(int64, error)) {
-	if m.isSequencer && (serializable || m.core().Sole()) {
+	if m.isSequencer && (serializable || m.core().IsSoleVoter()) {
 		if rev := m.line.Present(); m.line.IsSettled(groups, rev) {
 			done(rev, nil)
 			return
@@ -197,7 +197,8 @@ func (m *member) shownRevision(t *task, groups mvcc.GroupSet, done func(int64, e
 	closed := func() {
 		// A former sequencer has applied every write that it acknowledged, even those above its closed revision. So
 		// this member may be able to serve the read at a revision above the closed one.
-		if rev := m.line.Present(); rev > m.line.Closed() && rev >= m.space.Compacted() && m.line.HasOwn(groups, rev) {
+		if rev := m.line.Present(); rev > m.line.Closed() && rev >= m.space.Compacted() &&
+			m.line.HasAppliedOwnChanges(groups, rev) {
 			m.c.tally.ReadsOfOwn++
 			done(rev, nil)
 			return
@@ -212,7 +213,7 @@ func (m *member) shownRevision(t *task, groups mvcc.GroupSet, done func(int64, e
 	var err error
 	t.wait(func() bool {
 		err = m.line.WaitSettled(gaveUp, groups, rev)
-		return err == nil || errors.Is(err, revline.ErrEnded)
+		return err == nil || errors.Is(err, revline.ErrEpochEnded)
 	}, func() {
 		if err == nil {
 			done(rev, nil)
@@ -245,7 +246,7 @@ func (m *member) confirmed(t *task, groups mvcc.GroupSet, done func(int64, error
 			done(0, err)
 			return
 		}
-		m.line.Saw(p.Revision)
+		m.line.ObserveRevision(p.Revision)
 		isNew := p.Compacted > m.space.Compacted()
 		if isNew {
 			groups = groups.With(mvcc.CoreGroup) // Core decides compactions.
@@ -365,13 +366,13 @@ func (m *member) tick() {
 	m.meetRefusal()
 	m.promise()
 	m.checkSequencer()
-	m.followCore()
+	m.reconcileWithCore()
 	if m.campaignTicks > 0 {
 		m.campaignTicks--
 		if l := m.core().Status().Leader; l != 0 && l != m.lostMember {
 			m.campaignTicks = 0
 		} else if m.campaignTicks < m.c.electionTicks/2 {
-			m.core().Lost(m.lostMember, true)
+			m.core().ReportMemberDown(m.lostMember, true)
 		}
 	}
 }
@@ -392,10 +393,10 @@ func (m *member) look() {
 		case s.Leader == m.id:
 		case s.Leader == 0 || !m.connected[s.Leader]:
 			m.guide.since[i] = -2 * m.c.electionTicks
-			m.groups[i].TakeLead(true)
+			m.groups[i].RequestLeadership(true)
 		default:
 			m.guide.since[i] = 0
-			m.groups[i].TakeLead(false)
+			m.groups[i].RequestLeadership(false)
 		}
 	}
 }
@@ -411,7 +412,7 @@ func (m *member) checkSequencer() {
 	}
 	m.guide.waiting = 0
 	if to := m.otherVoter(); to != 0 {
-		m.core().GiveLead(to)
+		m.core().TransferLeadership(to)
 	}
 }
 
@@ -429,7 +430,7 @@ func (m *member) lost(id uint64) {
 	m.connected[id] = false
 	led := m.core().Status().Leader == id
 	for _, h := range m.groups {
-		h.Lost(id, false)
+		h.ReportMemberDown(id, false)
 	}
 	voters := m.core().Replicas().Voters
 	if !led || !slices.Contains(voters, m.id) {

@@ -56,7 +56,7 @@ type member struct {
 	line        *revline.Line
 	sequencer   *sequencer.Sequencer
 	leases      leases
-	compactions keyspace.Pending
+	compactions keyspace.PendingCompactions
 	isSequencer bool
 	// firstPromise is the first closed revision that a sequencer announced to this member.
 	firstPromise int64
@@ -222,14 +222,14 @@ func (m *member) openLine() {
 		m.loadPos(g)
 	}
 	m.line = revline.New(cfg)
-	multiGroup := m.evaluation()
+	multiGroup := m.evaluateConfig()
 	multiGroup.Next = m.line.NextMultiGroup
 	multiGroup.Meanwhile = func() { m.c.between(m, noGroup) }
 	m.published = m.line.Closed()
 	m.c.checkClosed(m, m.published, "the rows of a restart")
 	m.compact()
 	evaluation := evaluate.NewMultiGroup(m.space, multiGroup)
-	evaluation.SetPace(1)
+	evaluation.SetYieldInterval(1)
 	m.sequencer = sequencer.New(sequencer.Config{
 		Line: m.line, Core: m.stores[0], Logger: quietLog,
 		MultiGroup: evaluation,
@@ -238,8 +238,8 @@ func (m *member) openLine() {
 	})
 }
 
-// evaluation mirrors member.Member.evaluation.
-func (m *member) evaluation() evaluate.Config {
+// evaluateConfig mirrors member.Member.evaluateConfig.
+func (m *member) evaluateConfig() evaluate.Config {
 	return evaluate.Config{
 		Leases: &m.leases, MinTTL: 2, Present: m.line.Present, Compacted: func() int64 { return m.compactions.Decided }, Panicked: m.c.panicked,
 		Limits: func() evaluate.Limits {
@@ -279,7 +279,7 @@ func (m *member) openGroups() {
 	for i, g := range m.c.groups {
 		h, err := group.OpenByHand(group.Config{
 			ID: g, Replica: m.id, Log: m.logOf[i], Writer: m.writer, Store: m.stores[i],
-			Line: m.line, Evaluation: m.evaluation(),
+			Line: m.line, Evaluation: m.evaluateConfig(),
 			Observer: observer{m, i}, Core: core, Transport: m,
 			Clock: gate{m.c.clock, m, i}, Tick: 100 * time.Millisecond, ElectionTicks: m.c.electionTicks,
 			Logger: quietLog, Fatal: m.c.fatal, PieceBytes: m.c.pieceBytes,
@@ -456,15 +456,15 @@ func (m *member) check() {
 	m.checkOwn()
 }
 
-// checkOwn verifies the result of Line.HasOwn on a member whose epoch has ended. Such a member uses HasOwn to
-// decide whether it can serve serializable reads at the revision Line.Present.
+// checkOwn verifies the result of Line.HasAppliedOwnChanges on a member whose epoch has ended. Such a member uses that
+// result to decide whether it can serve serializable reads at the revision Line.Present.
 func (m *member) checkOwn() {
 	rev := m.line.Present()
 	if rev <= m.line.Closed() {
 		return
 	}
 	for g, id := range m.c.groups {
-		if m.line.HasOwn(mvcc.GroupSet(0).With(id), rev) {
+		if m.line.HasAppliedOwnChanges(mvcc.GroupSet(0).With(id), rev) {
 			m.c.hasAll(m, g, rev, "what it has made")
 		}
 	}
@@ -646,12 +646,12 @@ func (o observer) Restored(mvcc.Applied) {
 		return
 	}
 	o.m.leases.load(o.m.stores[0])
-	o.m.compactions.Add(o.m.stores[0].Decided(), maxPending)
+	o.m.compactions.Add(o.m.stores[0].DecidedCompaction(), maxPending)
 	o.m.compact()
 }
 
-// Leads implements group.Observer.
-func (o observer) Leads(term uint64) {
+// LeadershipChanged implements group.Observer.
+func (o observer) LeadershipChanged(term uint64) {
 	if term != 0 {
 		// The simulation usually detects a leader by the messages that it sends. A group's only replica sends no
 		// messages, so check the leader here too.
@@ -660,7 +660,7 @@ func (o observer) Leads(term uint64) {
 		o.m.c.trace("member %d leads group %d in term %d", o.m.id, o.place, term)
 	}
 	if o.place == 0 {
-		o.m.sequencer.Lead(term)
+		o.m.sequencer.SetLeaderTerm(term)
 	}
 	o.m.news++
 }

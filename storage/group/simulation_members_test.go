@@ -45,7 +45,7 @@ func (c *cluster) reconfigure() {
 		if id == m.id {
 			// A member does not remove itself. It hands over the leadership, and the operator
 			// retries.
-			m.core().GiveLead(m.otherVoter())
+			m.core().TransferLeadership(m.otherVoter())
 			return
 		}
 		c.change(m, memberChange{group.RemoveReplica, id})
@@ -76,12 +76,12 @@ func (c *cluster) change(m *member, change memberChange) {
 			done(err)
 			return
 		}
-		m.follow(t, m.core().Replicas(), func(err error) {
+		m.reconcileReplicas(t, m.core().Replicas(), func(err error) {
 			if err != nil {
 				done(err)
 				return
 			}
-			m.noteChange(t, done)
+			m.commitExtraEntry(t, done)
 		})
 	}
 	core := func(err error) {
@@ -95,9 +95,9 @@ func (c *cluster) change(m *member, change memberChange) {
 		}, last)
 	}
 	t.wait(always, func() {
-		m.follow(t, m.core().Replicas(), func(err error) {
+		m.reconcileReplicas(t, m.core().Replicas(), func(err error) {
 			if err == nil && change.kind == group.RemoveReplica {
-				m.follow(t, m.core().Replicas().Without(change.id), core)
+				m.reconcileReplicas(t, m.core().Replicas().Without(change.id), core)
 				return
 			}
 			core(err)
@@ -123,8 +123,8 @@ func (change memberChange) after(r group.Replicas) group.Replicas {
 	return without
 }
 
-// follow is the simulation's counterpart of reconfig.followInAll in package member.
-func (m *member) follow(t *task, to group.Replicas, done func(error)) {
+// reconcileReplicas is the simulation's counterpart of reconfig.reconcileReplicas in package member.
+func (m *member) reconcileReplicas(t *task, to group.Replicas, done func(error)) {
 	var next func(i int)
 	next = func(i int) {
 		if i == len(m.groups) {
@@ -149,8 +149,8 @@ func (m *member) follow(t *task, to group.Replicas, done func(error)) {
 	next(1)
 }
 
-// noteChange mirrors member.reconfig.noteChange.
-func (m *member) noteChange(t *task, done func(error)) {
+// commitExtraEntry mirrors member.reconfig.commitExtraEntry.
+func (m *member) commitExtraEntry(t *task, done func(error)) {
 	if len(m.core().Replicas().Voters) <= 2 {
 		done(nil)
 		return
@@ -165,7 +165,7 @@ func (m *member) noteChange(t *task, done func(error)) {
 		}
 		noted := false
 		m.until(t, until, func() bool { return noted }, func() {
-			m.groups[i].Mark(func() {
+			m.groups[i].SpreadCommitIndex(func() {
 				noted = true
 				m.confSteps++
 			})
@@ -233,8 +233,8 @@ func (c *cluster) admit(r group.Replicas) {
 	}
 }
 
-// followCore changes each group's configuration to match core's.
-func (m *member) followCore() {
+// reconcileWithCore changes each group's configuration to match core's.
+func (m *member) reconcileWithCore() {
 	if !m.isSequencer || m.changing {
 		return
 	}
@@ -243,7 +243,7 @@ func (m *member) followCore() {
 		if !h.Replicas().Equal(core) {
 			m.changing = true
 			t := m.newTask()
-			t.wait(always, func() { m.follow(t, core, func(error) { m.changing = false }) })
+			t.wait(always, func() { m.reconcileReplicas(t, core, func(error) { m.changing = false }) })
 			return
 		}
 	}

@@ -190,7 +190,7 @@ func (m *member) promise() {
 }
 
 func (m *member) promised(p revline.Promise) {
-	m.line.Promised(p)
+	m.line.AddPromise(p)
 	if m.firstPromise == 0 {
 		m.firstPromise = p.Closed
 	}

@@ -36,9 +36,9 @@ func (g *Group) snapshotSource() (index, term uint64, conf *raftpb.ConfState) {
 	return index, term, g.conf
 }
 
-// unreadable is called when raft cannot read the log at index. It returns the error that raft should see. It runs on
-// the loop.
-func (g *Group) unreadable(index uint64, err error) error {
+// handleReadError is called when raft cannot read the log at index. It returns the error that raft should see. It runs
+// on the loop.
+func (g *Group) handleReadError(index uint64, err error) error {
 	if index > g.rn.BasicStatus().Applied {
 		// This replica has not applied the unreadable entries yet, and cannot continue without them.
 		g.cfg.Fatal(err)
@@ -182,9 +182,9 @@ func (g *Group) SnapshotSent(to uint64, ok bool) {
 	})
 }
 
-// TakeLead tries to make this replica the leader. Normally it asks the current leader for a transfer. If leaderGone is
-// set or no leader is known, it starts an election at once.
-func (g *Group) TakeLead(leaderGone bool) {
+// RequestLeadership tries to make this replica the leader. Normally it asks the current leader for a transfer. If
+// leaderGone is set or no leader is known, it starts an election at once.
+func (g *Group) RequestLeadership(leaderGone bool) {
 	g.post(func() {
 		s := g.rn.BasicStatus()
 		switch {
@@ -201,20 +201,20 @@ func (g *Group) TakeLead(leaderGone bool) {
 	})
 }
 
-// GiveLead transfers leadership to the given member. It does nothing unless this replica is the leader and the
-// given member is nearly up to date.
-func (g *Group) GiveLead(to uint64) {
+// TransferLeadership asks raft to make the given member the leader. It does nothing unless this replica is the leader
+// and the given member is nearly up to date.
+func (g *Group) TransferLeadership(to uint64) {
 	g.post(func() {
-		if g.role == raft.StateLeader && g.isNear(to) {
+		if g.role == raft.StateLeader && g.isNearlyCaughtUp(to) {
 			g.rn.TransferLeader(to)
 		}
 	})
 }
 
-// Lost notifies the group that a member is known to be down. If this leaves the group without a known leader,
-// an election need not wait for the election timeout. If campaign is true, this replica then starts the
+// ReportMemberDown notifies the group that a member is known to be down. If this leaves the group without a known
+// leader, an election need not wait for the election timeout. If campaign is true, this replica then starts the
 // election.
-func (g *Group) Lost(member uint64, campaign bool) {
+func (g *Group) ReportMemberDown(member uint64, campaign bool) {
 	g.post(func() {
 		g.rn.ReportUnreachable(member) // A leader then sends that member only one message at a time.
 		if g.rn.BasicStatus().LeadTransferee == member {

@@ -20,11 +20,11 @@ var ErrNoReplica = errors.New("group: this member has no replica of the group")
 // always takes effect.
 var forcedGuard = confGuard{epoch: ^uint64(0)}
 
-// Others returns the other members that may have a replica, according to the state and the unapplied log entries. It
-// returns ErrNoReplica if the given member has no replica.
+// OtherReplicas returns the other members that may have a replica, according to the state and the unapplied log
+// entries. It returns ErrNoReplica if the given member has no replica.
 //
-// Others must be called before the group is opened.
-func (l *Log) Others(member uint64, store *mvcc.Store) ([]uint64, error) {
+// OtherReplicas must be called before the group is opened.
+func (l *Log) OtherReplicas(member uint64, store *mvcc.Store) ([]uint64, error) {
 	if err := l.finishRestore(store); err != nil {
 		return nil, err
 	}
@@ -40,7 +40,7 @@ func (l *Log) Others(member uint64, store *mvcc.Store) ([]uint64, error) {
 }
 
 // MakeSole durably makes the given member the only replica of the group. It appends configuration changes that remove
-// the other members, as listed by Log.Others. All entries in the log become committed.
+// the other members, as listed by Log.OtherReplicas. All entries in the log become committed.
 //
 // The removed members must never run again. MakeSole must be called before the group is opened.
 func (l *Log) MakeSole(member uint64, others []uint64) error {

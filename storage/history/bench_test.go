@@ -185,7 +185,7 @@ func BenchmarkObject(b *testing.B) {
 		}
 	}
 	require.NoError(b, a.Close())
-	a, err = history.Look(cfg)
+	a, err = history.OpenReadOnly(cfg)
 	require.NoError(b, err)
 	defer func() { require.NoError(b, a.Close()) }()
 	for _, key := range []string{"hourly", "often", "never"} {

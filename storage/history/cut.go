@@ -272,7 +272,7 @@ func (a *Store) findReplacing(prev *replacedRow, rows []replacedRow) error {
 		prev, before = row, key
 	}
 	for _, s := range a.stores {
-		if err := s.Newer(newest); err != nil {
+		if err := s.FillNewer(newest); err != nil {
 			return err
 		}
 	}

@@ -216,7 +216,7 @@ func BenchmarkDay(b *testing.B) {
 			now.Advance(5 * time.Minute)
 		}
 		require.NoError(b, a.Close())
-		a, err = history.Look(cfg) // Reopen, so that everything is on disk.
+		a, err = history.OpenReadOnly(cfg) // Reopen, so that everything is on disk.
 		require.NoError(b, err)
 		usage, disk, err := a.Usage(b.Context())
 		require.NoError(b, err)

@@ -35,14 +35,14 @@ type keeper struct {
 	slot slot
 	// minNextSlot is the lowest slot that a later batch may use.
 	minNextSlot slot
-	// nowSlot is the slot that was current when Begin was called.
+	// nowSlot is the slot that was current when BeginRound was called.
 	nowSlot slot
 	run     runWriter
 	piece   int
 }
 
-// Begin implements mvcc.Keeper.
-func (k *keeper) Begin(from, to int64) {
+// BeginRound implements mvcc.Keeper.
+func (k *keeper) BeginRound(from, to int64) {
 	a := k.a
 	if k.run.a != nil { // The previous round was too large, and is being retried.
 		_ = k.run.close()
@@ -59,9 +59,9 @@ func (k *keeper) Begin(from, to int64) {
 // maxScrubBytes limits the bytes that one round of a scrub passes to the history.
 const maxScrubBytes = 256 << 20
 
-// Most implements mvcc.Keeper. It limits the bytes of one round of a scrub, so that the history can be trimmed between
-// rounds.
-func (k *keeper) Most() int64 { return min(k.a.MaxBytes()/4, maxScrubBytes) }
+// MaxRoundBytes implements mvcc.Keeper. It limits the bytes of one round of a scrub, so that the history can be trimmed
+// between rounds.
+func (k *keeper) MaxRoundBytes() int64 { return min(k.a.MaxBytes()/4, maxScrubBytes) }
 
 // momentsPerRead is the number of recorded times to read at once.
 const momentsPerRead = 1 << 10
@@ -112,8 +112,8 @@ func (k *keeper) Keep(key []byte, rev mvcc.Revision, record []byte) {
 	}
 }
 
-// Kept implements mvcc.Keeper.
-func (k *keeper) Kept(to int64) {
+// EndRound implements mvcc.Keeper.
+func (k *keeper) EndRound(to int64) {
 	a := k.a
 	defer func() { k.run = runWriter{} }()
 	k.err = errors.Join(k.err, k.run.close())

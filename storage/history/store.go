@@ -37,7 +37,7 @@ type Config struct {
 	Closed func() int64
 }
 
-func (c *Config) complete() {
+func (c *Config) setDefaults() {
 	if c.FS == nil {
 		c.FS = engine.OSFS()
 	}
@@ -102,7 +102,7 @@ var ErrFailed = errors.New("the history is unavailable until the member restarts
 // Open opens a history, or creates an empty one. If the history is damaged, Open appends ".damaged" to the name
 // of its directory and creates a new one.
 func Open(cfg Config) (*Store, error) {
-	cfg.complete()
+	cfg.setDefaults()
 	a, err := open(cfg)
 	if err == nil || !engine.IsDamage(err) && !errors.Is(err, errBadCoverage) {
 		return a, err

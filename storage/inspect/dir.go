@@ -61,7 +61,7 @@ func Open(cfg Config) (*Dir, error) {
 	if cfg.FS == nil {
 		cfg.FS = engine.OSFS()
 	}
-	dir, err := member.LookIn(member.DataDirConfig{Dir: cfg.Dir, FS: cfg.FS})
+	dir, err := member.OpenForInspection(member.DataDirConfig{Dir: cfg.Dir, FS: cfg.FS})
 	if err != nil {
 		return nil, err
 	}
@@ -78,7 +78,9 @@ func Open(cfg Config) (*Dir, error) {
 	if err != nil {
 		return nil, errors.Join(&Damage{"", fmt.Sprintf("a database cannot be opened: %v", err)}, d.Close())
 	}
-	d.history, d.historyErr = history.Look(history.Config{Dir: dir.HistoryDir(), FS: cfg.FS, Prefix: route.Prefix(d.routes.EtcdPrefix())})
+	d.history, d.historyErr = history.OpenReadOnly(history.Config{
+		Dir: dir.HistoryDir(), FS: cfg.FS, Prefix: route.Prefix(d.routes.EtcdPrefix()),
+	})
 	if errors.Is(d.historyErr, fs.ErrNotExist) {
 		d.historyErr = nil
 	}

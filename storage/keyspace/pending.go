@@ -2,9 +2,9 @@ package keyspace
 
 import "slices"
 
-// Pending is a queue of compactions that are decided but not yet in effect. A compaction waits until this member has
-// applied everything up to its revision. Pending is not safe for concurrent use.
-type Pending struct {
+// PendingCompactions is a queue of compactions that are decided but not yet in effect. A compaction waits until this
+// member has applied everything up to its revision. PendingCompactions is not safe for concurrent use.
+type PendingCompactions struct {
 	// Decided is the greatest revision that was passed to Add.
 	Decided int64
 	// revisions holds the revisions of all pending compactions, in ascending order. Keeping only the newest
@@ -14,7 +14,7 @@ type Pending struct {
 
 // Add queues a compaction at rev, unless rev <= p.Decided. If the queue already has maxLen entries, rev replaces the
 // newest one.
-func (p *Pending) Add(rev int64, maxLen int) {
+func (p *PendingCompactions) Add(rev int64, maxLen int) {
 	if rev <= p.Decided {
 		return
 	}
@@ -26,7 +26,7 @@ func (p *Pending) Add(rev int64, maxLen int) {
 }
 
 // First returns the revision of the oldest pending compaction, or 0 if there is none.
-func (p *Pending) First() int64 {
+func (p *PendingCompactions) First() int64 {
 	if len(p.revisions) == 0 {
 		return 0
 	}
@@ -34,11 +34,11 @@ func (p *Pending) First() int64 {
 }
 
 // Len returns the number of pending compactions.
-func (p *Pending) Len() int { return len(p.revisions) }
+func (p *PendingCompactions) Len() int { return len(p.revisions) }
 
 // Take removes the compactions at or below upTo. It returns the revision of the newest removed one, or 0 if there
 // is none.
-func (p *Pending) Take(upTo int64) (rev int64) {
+func (p *PendingCompactions) Take(upTo int64) (rev int64) {
 	n := 0
 	for n < len(p.revisions) && p.revisions[n] <= upTo {
 		rev = p.revisions[n]

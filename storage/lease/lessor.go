@@ -365,7 +365,7 @@ func (le *Lessor) stopLocked() {
 		le.queues[q].items = nil
 	}
 	le.revoking = 0
-	le.settleAllLocked()
+	le.wakeAllRenewalsLocked()
 }
 
 // dropLocked removes l from the queues and the other bookkeeping. It leaves l in le.leases.
@@ -377,7 +377,7 @@ func (le *Lessor) dropLocked(l *lease) {
 		l.revoking = false
 		le.revoking--
 	}
-	le.settleLocked(l.id)
+	le.wakeRenewalsLocked(l.id)
 }
 
 // expireAtLocked schedules the lease's expiry.
@@ -396,16 +396,16 @@ func (le *Lessor) waitingLocked(id int64) <-chan struct{} {
 	return c
 }
 
-func (le *Lessor) settleLocked(id int64) {
+func (le *Lessor) wakeRenewalsLocked(id int64) {
 	if c := le.waiting[id]; c != nil {
 		close(c)
 		delete(le.waiting, id)
 	}
 }
 
-func (le *Lessor) settleAllLocked() {
+func (le *Lessor) wakeAllRenewalsLocked() {
 	for id := range le.waiting {
-		le.settleLocked(id)
+		le.wakeRenewalsLocked(id)
 	}
 }
 

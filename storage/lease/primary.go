@@ -192,7 +192,7 @@ func (le *Lessor) CheckpointDone(batch []Remaining, err error) {
 			le.planCheckpointLocked(l, now)
 		}
 		if !l.revoking {
-			le.settleLocked(l.id)
+			le.wakeRenewalsLocked(l.id)
 		}
 	}
 }

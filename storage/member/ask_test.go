@@ -26,7 +26,7 @@ func (a joinHandler) Call(ctx context.Context, _ uint64, _ byte, _ []byte) ([]by
 	case <-ctx.Done():
 		return nil, ctx.Err()
 	}
-	return json.Marshal(joinAnswer{Members: a.members})
+	return json.Marshal(joinResponse{Members: a.members})
 }
 
 // TestJoinPrefersInformedMember checks that askFirst prefers an answer that lists the joining member. A member that has

@@ -30,7 +30,7 @@ func (be *backend) withCopy(fn func(*engine.DB) error) (err error) {
 	if err != nil {
 		// Scan anyway. The copy can fail on a full disk, and an operator needs the scan most at such a time.
 		be.cfg.Logger.Warn("cannot copy the database for a scan; scanning the live database instead", "error", err)
-		defer be.cache.Hold()()
+		defer be.cache.LimitGrowth()()
 		return fn(be.state)
 	}
 	defer func() { err = errors.Join(err, db.Close(), remove()) }()

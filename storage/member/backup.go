@@ -76,7 +76,7 @@ func (bk *backups) checkpoint(ctx context.Context) (_ *Checkpoint, err error) {
 		return nil, group.ErrStopped
 	}
 	defer bk.release()
-	if !bk.enter() {
+	if !bk.tryReserveCheckpoint() {
 		return nil, ErrTooManyBackups
 	}
 	c := &Checkpoint{backups: bk, ClusterID: bk.id.ClusterID, MemberID: bk.id.MemberID, Name: bk.id.Name, Routes: bk.id.Routes}
@@ -104,7 +104,7 @@ func (bk *backups) checkpoint(ctx context.Context) (_ *Checkpoint, err error) {
 		} else if err != nil {
 			return nil, err
 		}
-		replaced := mvcc.ReplacedIn(bk.backend.stores())
+		replaced := mvcc.IngestCount(bk.backend.stores())
 		if err := bk.backend.finishDeletes(ctx, c.Revision); err != nil {
 			return nil, err
 		}
@@ -114,7 +114,7 @@ func (bk *backups) checkpoint(ctx context.Context) (_ *Checkpoint, err error) {
 		// Read the compacted revision only after the state's files are linked. Any compaction that has deleted
 		// versions from these files is then at or below c.Compacted.
 		c.Compacted = bk.backend.maxCompacted()
-		noBulkDeletes := bk.backend.noBulkDeleteAfter(c.Revision) && mvcc.ReplacedIn(bk.backend.stores()) == replaced
+		noBulkDeletes := bk.backend.noBulkDeleteAfter(c.Revision) && mvcc.IngestCount(bk.backend.stores()) == replaced
 		if c.Compacted <= c.Revision && (noBulkDeletes || tries >= maxBulkTries) {
 			return c, c.list()
 		}
@@ -141,7 +141,7 @@ func (bk *backups) revision(ctx context.Context) (int64, error) {
 	return rev, err
 }
 
-func (bk *backups) enter() bool {
+func (bk *backups) tryReserveCheckpoint() bool {
 	bk.mu.Lock()
 	defer bk.mu.Unlock()
 	if bk.open >= maxCheckpoints {

@@ -119,7 +119,7 @@ func (m *Member) CheckMark(ctx context.Context, mark backup.Mark) error {
 	if err != nil {
 		return err
 	}
-	return m.reading(ctx, func(ctx context.Context) error { return m.backups.checkMark(ctx, mark, head) })
+	return m.withDatabases(ctx, func(ctx context.Context) error { return m.backups.checkMark(ctx, mark, head) })
 }
 
 // WriteChanges writes a change set to out. The set starts at the given mark, and includes every write
@@ -136,7 +136,7 @@ func (m *Member) WriteChanges(ctx context.Context, after backup.Mark, allowGap b
 			return err
 		}
 		head := backup.ChangesHead{After: after, To: backup.Mark{Revision: to}, Time: m.cfg.Clock.Now().UTC()}
-		err = m.reading(ctx, func(ctx context.Context) error { return m.backups.writeChanges(ctx, head, leases, allowGap, out) })
+		err = m.withDatabases(ctx, func(ctx context.Context) error { return m.backups.writeChanges(ctx, head, leases, allowGap, out) })
 		if !errors.Is(err, errCompactedMeanwhile) {
 			return err
 		}
@@ -158,7 +158,7 @@ func (bk *backups) writeChanges(ctx context.Context, head backup.ChangesHead, le
 			return mvcc.ErrCompacted
 		}
 		from = 0
-		defer bk.backend.cache.Hold()()
+		defer bk.backend.cache.LimitGrowth()()
 	}
 	if head.To, err = bk.mark(ctx, to, leases); errors.Is(err, mvcc.ErrCompacted) {
 		return errCompactedMeanwhile
@@ -187,7 +187,7 @@ func (bk *backups) writeChanges(ctx context.Context, head backup.ChangesHead, le
 	var v mvcc.Version
 	for err == nil && d.Next() {
 		if d.Revision().Main <= after {
-			err = w.Kept(d.Revision())
+			err = w.AddKept(d.Revision())
 		} else if err = d.Read(&v); err == nil {
 			err = w.Version(&v, bk.leases.grantedTTL(v.Head.Lease))
 		}

@@ -84,7 +84,7 @@ func planAt(t *testing.T, r *backup.Repository, rev int64) (*backup.Plan, error)
 	c, err := r.Catalog(t.Context())
 	require.NoError(t, err)
 	if rev == 0 {
-		return c.Now("")
+		return c.Newest("")
 	}
 	return c.At(t.Context(), "", backup.Point{Revision: rev})
 }

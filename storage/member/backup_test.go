@@ -54,7 +54,7 @@ func backUp(t *testing.T, m *member.Member, fs engine.FS) *backup.Manifest {
 
 func repositoryOn(t *testing.T, fs engine.FS) *backup.Repository {
 	t.Helper()
-	r, err := backup.OpenOrMake(t.Context(), backup.Config{Dir: "repository", FS: fs})
+	r, err := backup.OpenOrCreate(t.Context(), backup.Config{Dir: "repository", FS: fs})
 	require.NoError(t, err)
 	return r
 }

@@ -55,7 +55,7 @@ func bindDir(ctx context.Context, dir *DataDir, cfg Config) (Identity, error) {
 	}
 	formats, began := group.FirstFormats, emptyOrigin()
 	if cfg.Join {
-		var answer joinAnswer
+		var answer joinResponse
 		if id, answer, err = join(ctx, cfg, initial, self); err != nil {
 			return Identity{}, err
 		}
@@ -72,7 +72,7 @@ func bindDir(ctx context.Context, dir *DataDir, cfg Config) (Identity, error) {
 	if _, _, err := dir.Bind(id, cfg.Version); err != nil {
 		return Identity{}, fmt.Errorf("member: %w", err)
 	}
-	if err := dir.Raise(formats); err != nil {
+	if err := dir.RaiseFormats(formats); err != nil {
 		return Identity{}, fmt.Errorf("member: %w", err)
 	}
 	return id, nil
@@ -116,7 +116,7 @@ func checkNew(ctx context.Context, cfg Config, initial InitialCluster, self Init
 //
 // If the new cluster can still form, checkNotMeantToJoin returns nil. In that case it may be another member
 // that has the wrong flags, and one misconfigured member must not keep the others from starting.
-func checkNotMeantToJoin(running joinAnswer, self InitialMember, others []string) error {
+func checkNotMeantToJoin(running joinResponse, self InitialMember, others []string) error {
 	if !slices.ContainsFunc(running.Members, hasServed) {
 		return nil
 	}
@@ -142,7 +142,7 @@ func checkNotMeantToJoin(running joinAnswer, self InitialMember, others []string
 }
 
 // sameRoutes returns an error if the configured routes differ from the cluster's.
-func sameRoutes(cfg Config, answer joinAnswer) error {
+func sameRoutes(cfg Config, answer joinResponse) error {
 	if flags := cfg.Routes.String(); answer.Routes != flags {
 		return fmt.Errorf("this member's --resource-groups or --etcd-prefix does not match the cluster: the cluster "+
 			"assigns keys to raft groups as %q, but the flags specify %q; use the same values on all members",

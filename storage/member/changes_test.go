@@ -141,8 +141,8 @@ var crashes = map[string]int{"killed": 0, "power lost": 100}
 func TestMajorityBehindAPromotion(t *testing.T) {
 	for name, lost := range crashes {
 		t.Run(name, func(t *testing.T) {
-			// Use a long election timeout. reconfig.noteChange gives up after one such timeout, and must have time to
-			// finish.
+			// Use a long election timeout. reconfig.commitExtraEntry gives up after one such timeout, and must have
+			// time to finish.
 			c := newMortals(t, lost, 1, steady)
 			a := c.nodes[0]
 			b := c.joined(a, true)

@@ -39,8 +39,8 @@ func (ck *clocks) timeOf(id uint64) (time.Time, bool) {
 	return ck.now().Add(ahead), ok
 }
 
-// learn asks a connected member for its time, and records the offset.
-func (ck *clocks) learn(ctx context.Context, id uint64) error {
+// fetchOffset asks a connected member for its time, and records the offset.
+func (ck *clocks) fetchOffset(ctx context.Context, id uint64) error {
 	ahead, err := ck.ask(ctx, id)
 	if err != nil {
 		return err

@@ -42,9 +42,9 @@ func TestTokensWhereClocksDiffer(t *testing.T) {
 	require.NoError(t, err)
 	tokens := map[*node]auth.Tokens{}
 	for _, n := range c.nodes {
-		mint, err := auth.NewMint(auth.TokenConfig{Spec: "simple", Clock: clocks[n.name]})
+		newTokens, err := auth.NewTokensFactory(auth.TokenConfig{Spec: "simple", Clock: clocks[n.name]})
 		require.NoError(t, err)
-		tokens[n] = mint(n.id(), n)
+		tokens[n] = newTokens(n.id(), n)
 	}
 	for _, n := range c.nodes {
 		token, err := tokens[n].Issue(st, "alice")

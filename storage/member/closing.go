@@ -15,8 +15,8 @@ const (
 	failedLimit = 3 * time.Second
 )
 
-// giveUp releases the resources of a member that could not be opened, and returns why opening failed.
-func (m *Member) giveUp(ctx context.Context, opened *task) error {
+// abortOpen releases the resources of a member that could not be opened, and returns why opening failed.
+func (m *Member) abortOpen(ctx context.Context, opened *task) error {
 	m.stop()
 	released := startTask(func() error {
 		// A hanging disk operation may still write to the data directory. Keep the directory locked until the operation

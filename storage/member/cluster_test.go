@@ -459,16 +459,16 @@ func TestClusterMembers(t *testing.T) {
 	}
 }
 
-// TestMembersNow checks that MembersNow includes all acknowledged changes, even on a member that has not applied
-// them yet.
-func TestMembersNow(t *testing.T) {
+// TestLinearizableMembers checks that LinearizableMembers includes all acknowledged changes, even on a member that has
+// not applied them yet.
+func TestLinearizableMembers(t *testing.T) {
 	c := newCluster(t, 3, nil)
 	leader := c.leader()
 	for i := range 20 {
 		info, _, err := leader.MemberAdd(t.Context(), []string{fmt.Sprintf("http://127.0.0.1:%d", 1+i)}, true)
 		require.NoError(t, err)
 		for j, n := range c.nodes {
-			members, err := n.MembersNow(t.Context())
+			members, err := n.LinearizableMembers(t.Context())
 			require.NoError(t, err)
 			require.True(t, slices.ContainsFunc(members, func(m member.Info) bool {
 				return m.ID == info.ID && m.IsLearner
@@ -477,7 +477,7 @@ func TestMembersNow(t *testing.T) {
 		_, err = leader.MemberRemove(t.Context(), info.ID)
 		require.NoError(t, err)
 		for j, n := range c.nodes {
-			members, err := n.MembersNow(t.Context())
+			members, err := n.LinearizableMembers(t.Context())
 			require.NoError(t, err)
 			require.Len(t, members, 3, "member %d does not have removal %d", j, i)
 		}

@@ -28,7 +28,7 @@ type compactions struct {
 	scrubDue chan struct{}
 
 	mu      sync.Mutex // guards pending; held while a compaction takes effect in the stores
-	pending keyspace.Pending
+	pending keyspace.PendingCompactions
 }
 
 // decide records a compaction that core has applied. It is idempotent.
@@ -63,8 +63,8 @@ func (c *compactions) advance() {
 	}
 }
 
-// compacts returns the revision at which a request compacts, or 0 if it is not a compaction.
-func compacts(op evaluate.Op) int64 {
+// compactionRevision returns the revision at which a request compacts, or 0 if it is not a compaction.
+func compactionRevision(op evaluate.Op) int64 {
 	switch op := op.(type) {
 	case *evaluate.Compact:
 		return op.Revision

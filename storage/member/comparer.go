@@ -140,8 +140,8 @@ func (cp *comparer) compareAt(
 	// Allow the other members twice this member's hashing time, plus the request timeout. One hashing time has
 	// already elapsed, so the timer covers only the remainder.
 	took := cp.cfg.Clock.Since(began)
-	again := recheck{limit: 2*took + cp.requestTime()}
-	limit := cp.cfg.Clock.NewTimer(took + cp.requestTime())
+	again := recheck{limit: 2*took + cp.requestTimeout()}
+	limit := cp.cfg.Clock.NewTimer(took + cp.requestTimeout())
 	defer limit.Stop()
 	hashes := map[uint64]uint32{cp.id.MemberID: own.Hash}
 	// Stop early once at least minAgreeing members agree, counting this member. A member with a different
@@ -203,7 +203,7 @@ func (cp *comparer) hashOf(ctx context.Context, id uint64, rev int64) (HashResul
 // serveHash handles the requests that hashOf and askLive send.
 func (cp *comparer) serveHash(ctx context.Context, payload []byte) ([]byte, error) {
 	var rev int64
-	var live liveQuestion
+	var live liveHashRequest
 	hash := cp.hasher.hashShared
 	if json.Unmarshal(payload, &rev) != nil && json.Unmarshal(payload, &live) == nil {
 		rev, hash = live.Revision, cp.hasher.hashLive
@@ -212,7 +212,7 @@ func (cp *comparer) serveHash(ctx context.Context, payload []byte) ([]byte, erro
 		return nil, errors.New("member: a hash request has an invalid revision")
 	}
 	// This member may lag behind the caller, so wait until it has reached rev.
-	wait, cancel := cp.bounded(ctx)
+	wait, cancel := cp.withRequestTimeout(ctx)
 	err := cp.backend.line.WaitClosed(wait, rev)
 	cancel()
 	if err != nil {

@@ -17,9 +17,9 @@ import (
 // the keys that are live at a chosen revision. This works because a compaction at or below that revision does
 // not affect those keys.
 
-// liveQuestion is a payload of methodHash. It asks for the checksum of the live keys. A member that runs an
+// liveHashRequest is a payload of methodHash. It asks for the checksum of the live keys. A member that runs an
 // older release answers with an error. The JSON encoding is part of the protocol between members.
-type liveQuestion struct {
+type liveHashRequest struct {
 	Revision int64 `json:"live_at"`
 }
 
@@ -77,7 +77,7 @@ func (cp *comparer) compareLive(ctx context.Context, c Comparison, ids []uint64,
 
 // askLive returns the result of hashLive from each member that answers within limit.
 func (cp *comparer) askLive(ctx context.Context, ids []uint64, rev int64, limit time.Duration) (map[uint64]HashResult, error) {
-	question, err := json.Marshal(liveQuestion{rev})
+	payload, err := json.Marshal(liveHashRequest{rev})
 	if err != nil {
 		return nil, err
 	}
@@ -89,7 +89,7 @@ func (cp *comparer) askLive(ctx context.Context, ids []uint64, rev int64, limit 
 	for _, id := range ids {
 		calls.Go(func() {
 			var res HashResult
-			if reply, err := cp.network.callMember(ctx, id, methodHash, question); err == nil && json.Unmarshal(reply, &res) == nil {
+			if reply, err := cp.network.callMember(ctx, id, methodHash, payload); err == nil && json.Unmarshal(reply, &res) == nil {
 				mu.Lock()
 				defer mu.Unlock()
 				answers[id] = res

@@ -97,7 +97,7 @@ type Config struct {
 	// RecordsChanged is called after a change to a table of records is applied. It must not wait for the
 	// member. May be nil.
 	RecordsChanged func(table string)
-	// ProgressWanted is called when another member calls WantProgress, with the same arguments. It must not block
+	// ProgressWanted is called when another member calls RequestProgress, with the same arguments. It must not block
 	// or retain the key. May be nil.
 	ProgressWanted func(key []byte, revision int64)
 	// Report returns the answer to another member's AskReport. May be nil.
@@ -177,4 +177,6 @@ func (c *Config) electionTimeout() time.Duration {
 	return time.Duration(c.ElectionTicks) * c.TickInterval
 }
 
-func (c *Config) origin() peer.Origin { return peer.Origin{TLS: c.PeerTLS, Addr: c.PeerLocalAddr} }
+func (c *Config) dialConfig() peer.DialConfig {
+	return peer.DialConfig{TLS: c.PeerTLS, Addr: c.PeerLocalAddr}
+}

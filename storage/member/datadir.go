@@ -185,7 +185,7 @@ func OpenDataDir(cfg DataDirConfig) (*DataDir, error) {
 		return nil, err
 	}
 	if len(d.others) > 0 {
-		cfg.Logger.Warn("ignoring unknown files in the data directory", "dir", d.dir, "files", enumerate(d.others))
+		cfg.Logger.Warn("ignoring unknown files in the data directory", "dir", d.dir, "files", summarizeNames(d.others))
 	}
 	d.warnOfMode(cfg.Logger)
 	if version == nil {
@@ -196,15 +196,15 @@ func OpenDataDir(cfg DataDirConfig) (*DataDir, error) {
 	if err := d.takeLock(); err != nil {
 		return nil, err
 	}
-	if err := d.settle(); err != nil {
+	if err := d.loadUnderLock(); err != nil {
 		_ = d.Close()
 		return nil, err
 	}
 	return d, nil
 }
 
-// settle inspects the directory a second time, now that this process holds the directory's lock.
-func (d *DataDir) settle() error {
+// loadUnderLock inspects the directory a second time, now that this process holds the directory's lock.
+func (d *DataDir) loadUnderLock() error {
 	if err := d.writeHolder(); err != nil {
 		return fmt.Errorf("cannot write to data directory %s: %w", d.dir, err)
 	}
@@ -283,12 +283,12 @@ func (d *DataDir) LogFiles() (dir string, there bool, err error) {
 	if _, err := d.fs.Stat(dir); errors.Is(err, fs.ErrNotExist) || err == nil && d.Formats() < group.LogFileFormats {
 		return dir, false, nil
 	}
-	files, err := d.holds(logFilesName)
+	files, err := d.listContents(logFilesName)
 	if err != nil || len(files) > 0 {
 		return dir, err == nil, err
 	}
 	// dir is empty, so it may be just a mount point. If LogDir is not empty, the logs have not been moved yet.
-	rows, err := d.holds(logName)
+	rows, err := d.listContents(logName)
 	return dir, err == nil && len(rows) == 0, err
 }
 
@@ -345,8 +345,8 @@ func (d *DataDir) inspect() (*versionFile, error) {
 		if err != nil {
 			return nil, err
 		}
-		rows, err := d.holds(logName)
-		state, serr := d.holds(stateName)
+		rows, err := d.listContents(logName)
+		state, serr := d.listContents(stateName)
 		if err := errors.Join(err, serr); err != nil {
 			return nil, fmt.Errorf("cannot read data directory %s: %w", d.dir, err)
 		}
@@ -388,9 +388,9 @@ func (d *DataDir) inspectNew(names []string) error {
 		switch name {
 		case tempName, lockName, holderName, peersName, originName, lostAndFound, FixturesName:
 		case logName, logFilesName, stateName, checkpointsName, historyName:
-			if data, err := d.holds(name); err != nil || len(data) > 0 {
+			if data, err := d.listContents(name); err != nil || len(data) > 0 {
 				return fmt.Errorf("cannot open data directory %s: the %s file is missing, but %s/ contains data (%s); "+
-					"if you no longer need the data, empty the data directory", d.dir, versionName, name, enumerate(data))
+					"if you no longer need the data, empty the data directory", d.dir, versionName, name, summarizeNames(data))
 			}
 		default:
 			d.others = append(d.others, name)
@@ -399,12 +399,12 @@ func (d *DataDir) inspectNew(names []string) error {
 	if len(d.others) > maxForeignFiles {
 		return fmt.Errorf("%s contains many unrelated files (%s), so it is probably the wrong directory: use a "+
 			"dedicated data directory, such as %s",
-			d.dir, enumerate(d.others), d.path("pebbledash"))
+			d.dir, summarizeNames(d.others), d.path("pebbledash"))
 	}
 	return nil
 }
 
-func enumerate(names []string) string {
+func summarizeNames(names []string) string {
 	const most = 5
 	slices.Sort(names)
 	if more := len(names) - most; more > 0 {
@@ -422,8 +422,8 @@ func (d *DataDir) list(sub string) ([]string, error) {
 	return names, err
 }
 
-// holds is like list, but omits lost+found, which even an empty mount point has.
-func (d *DataDir) holds(sub string) ([]string, error) {
+// listContents is like list, but omits lost+found, which even an empty mount point has.
+func (d *DataDir) listContents(sub string) ([]string, error) {
 	names, err := d.list(sub)
 	return slices.DeleteFunc(names, func(name string) bool { return name == lostAndFound }), err
 }
@@ -435,7 +435,7 @@ func (d *DataDir) checkRemoved(sub string, err error) error {
 		return nil
 	}
 	// A mount point cannot be removed, but does no harm if it is empty.
-	if left, lerr := d.holds(sub); lerr == nil && len(left) == 0 {
+	if left, lerr := d.listContents(sub); lerr == nil && len(left) == 0 {
 		return nil
 	}
 	return err
@@ -532,10 +532,9 @@ func (d *DataDir) Formats() group.Formats {
 	return d.version.format
 }
 
-// Raise durably raises the directory's format level. From then on, binaries that cannot read that level refuse the
-// directory.
-// REQUIRES: the directory is not new.
-func (d *DataDir) Raise(level group.Formats) error {
+// RaiseFormats durably raises the directory's format level. From then on, binaries that cannot read that level refuse
+// the directory. REQUIRES: the directory is not new.
+func (d *DataDir) RaiseFormats(level group.Formats) error {
 	if level > d.newest {
 		return fmt.Errorf("%w (format level %d, but this binary reads only up to level %d): upgrade the binary", errNewerFormat, level, d.newest)
 	}

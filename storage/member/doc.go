@@ -18,7 +18,7 @@
 //	sequencerLink    calls to the sequencer, wherever it is         sequencerlink.go, protocol.go
 //
 //	writePath        writes, here or forwarded                      writebatch.go, write.go, forward.go
-//	readPath         the revision of a read                         read*.go, points.go
+//	readPath         the revision of a read                         read*.go
 //	records          tables of cluster data                         records.go, tableversion.go
 //	leases           applied leases                                 leases.go
 //	leaseKeeper      renewal and expiry                             leasekeeper.go
@@ -26,8 +26,8 @@
 //	membership       the list of members                            membership.go, removed.go
 //	reconfig         adding, promoting and removing members         reconfig*.go
 //	formats          the formats that all members read              formats.go
-//	leadKeeper       places each group's leadership                 leads.go
-//	handover         transfers leadership to a successor            handover.go, reach.go
+//	leaderPlacer     places each group's leadership                 leaderplacer.go
+//	handover         transfers leadership to a successor            handover*.go
 //	raftTransport    raft messages and snapshots                    raft*.go, laggards.go, longmessages.go
 //	promises         sends the closed revision to the others        promises.go
 //	clocks           the other members' times                       clocks.go

@@ -89,8 +89,8 @@ func (e *env) hold() bool {
 // release undoes a successful call of hold.
 func (e *env) release() { e.workers.Done() }
 
-// reading calls fn and keeps the databases open until fn returns. fn's context ends when the member stops.
-func (e *env) reading(ctx context.Context, fn func(context.Context) error) error {
+// withDatabases calls fn and keeps the databases open until fn returns. fn's context ends when the member stops.
+func (e *env) withDatabases(ctx context.Context, fn func(context.Context) error) error {
 	if !e.hold() {
 		return group.ErrStopped
 	}
@@ -115,16 +115,16 @@ func (c untilStop) Err() error {
 
 func (e *env) untilStop(ctx context.Context) context.Context { return untilStop{ctx, e.stopCtx} }
 
-// bounded applies the request timeout to ctx, unless the request is exempt from it (see isPatient).
-func (e *env) bounded(ctx context.Context) (context.Context, context.CancelFunc) {
-	if isPatient(ctx) {
+// withRequestTimeout applies the request timeout to ctx, unless the request is exempt from it (see hasProgressTimeout).
+func (e *env) withRequestTimeout(ctx context.Context) (context.Context, context.CancelFunc) {
+	if hasProgressTimeout(ctx) {
 		return context.WithCancel(ctx)
 	}
-	return context.WithTimeoutCause(ctx, e.requestTime(), group.ErrTimeout)
+	return context.WithTimeoutCause(ctx, e.requestTimeout(), group.ErrTimeout)
 }
 
-// requestTime returns etcd's request timeout: five seconds, plus two election timeouts to survive a leader change.
-func (e *env) requestTime() time.Duration { return 5*time.Second + 2*e.cfg.electionTimeout() }
+// requestTimeout returns etcd's request timeout: five seconds, plus two election timeouts to survive a leader change.
+func (e *env) requestTimeout() time.Duration { return 5*time.Second + 2*e.cfg.electionTimeout() }
 
 // cause returns group.ErrStopped if the member has stopped, and otherwise the reason why ctx has ended.
 func (e *env) cause(ctx context.Context) error {

@@ -14,7 +14,7 @@ const MaxCatchUpBytes = maxCatchUpBytes
 
 // CatchUpBehind returns the index up to which the log may be truncated, given the applied index.
 func (c *Config) CatchUpBehind(log *group.Log, index uint64) uint64 {
-	return c.catchUpBehind(log, index)
+	return c.catchUpTruncateIndex(log, index)
 }
 
 // HeldBytes returns how many bytes of the log are kept for a replica that was sent a snapshot at the given
@@ -81,15 +81,17 @@ func (m *Member) Unshown() int {
 	return len(m.writes.pending.list)
 }
 
-// Patient returns a context for requests without a time limit.
-func Patient(ctx context.Context) context.Context { return context.WithValue(ctx, patienceKey{}, true) }
+// WithoutTimeout returns a context for requests without a time limit.
+func WithoutTimeout(ctx context.Context) context.Context {
+	return context.WithValue(ctx, progressTimeoutKey{}, true)
+}
 
 // LeadsAreSettled reports whether each group has the leader that it should have.
 func (m *Member) LeadsAreSettled() bool {
 	for _, r := range m.backend.replicas[1:] {
 		want := m.Leader()
 		if m.cfg.SpreadLeaders {
-			want = m.leads.home(r)
+			want = m.placer.preferredLeader(r)
 		}
 		if r.Status().Leader != want {
 			return false

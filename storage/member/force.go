@@ -24,7 +24,7 @@ func (be *backend) forceNewCluster() error {
 	others := make([][]uint64, len(be.replicas))
 	alone := true
 	for i, r := range be.replicas {
-		others[i], err = r.log.Others(be.id.MemberID, r.store)
+		others[i], err = r.log.OtherReplicas(be.id.MemberID, r.store)
 		if errors.Is(err, group.ErrNoReplica) {
 			return errNotSole
 		}

@@ -92,7 +92,7 @@ func (fm *formats) stored() (group.Formats, error) {
 func (fm *formats) bind(level group.Formats) error {
 	fm.bindMu.Lock()
 	defer fm.bindMu.Unlock()
-	if err := fm.backend.dir.Raise(level); err != nil {
+	if err := fm.backend.dir.RaiseFormats(level); err != nil {
 		return fmt.Errorf("member: %w", err)
 	}
 	return nil

@@ -36,7 +36,7 @@ type forwarded struct {
 
 // Abandoned implements group.Executor.
 func (f *forwarded) Abandoned() {
-	f.GiveUp()
+	f.Cancel()
 	f.pending.abandon(f)
 }
 
@@ -80,18 +80,18 @@ func (wp *writePath) forward(fs []*forwarded) {
 
 // onAnswers receives the sequencer's answers. It must not block, so it decodes each long answer on a new goroutine.
 func (wp *writePath) onAnswers(calls []*peer.AsyncCall) {
-	wp.takeAnswers(slices.DeleteFunc(calls, func(c *peer.AsyncCall) bool {
+	wp.handleAnswers(slices.DeleteFunc(calls, func(c *peer.AsyncCall) bool {
 		reply, _ := c.Outcome()
 		if len(reply) > maxInlineBytes {
-			go wp.takeAnswers([]*peer.AsyncCall{c})
+			go wp.handleAnswers([]*peer.AsyncCall{c})
 		}
 		return len(reply) > maxInlineBytes
 	}))
 }
 
-// takeAnswers decodes answers. It delivers a failure at once. It delivers a successful answer once this member has
+// handleAnswers decodes answers. It delivers a failure at once. It delivers a successful answer once this member has
 // applied the answer's revision.
-func (wp *writePath) takeAnswers(calls []*peer.AsyncCall) {
+func (wp *writePath) handleAnswers(calls []*peer.AsyncCall) {
 	var failed []*group.Proposal
 	done := make([]*forwarded, 0, len(calls))
 	var newest int64
@@ -119,7 +119,7 @@ func (wp *writePath) takeAnswers(calls []*peer.AsyncCall) {
 	}
 	group.Finish(failed...)
 	if len(done) > 0 {
-		wp.backend.line.Saw(newest)
+		wp.backend.line.ObserveRevision(newest)
 		wp.pending.add(done)
 		wp.releaseAnswers() // This member may already have reached the answers' revisions.
 		if wp.stopCtx.Err() != nil {
@@ -220,7 +220,7 @@ func (b *WriteBatch) addIncoming(c *peer.Incoming) bool {
 		return false
 	}
 	op, checked, err := decodeWrite(c.Method(), c.Payload())
-	if err != nil || !isShort(op) || !wp.records.knowsNewest(checked) {
+	if err != nil || !isShort(op) || !wp.records.isCurrentInCache(checked) {
 		return false
 	}
 	ctx := c.Context()
@@ -278,6 +278,6 @@ func (peerReplier) Finished(ps []*group.Proposal) {
 
 // needsGoroutine reports whether a write that failed with err must be retried with doLocal, on a separate goroutine.
 func needsGoroutine(err error) bool {
-	_, uncounted := errors.AsType[*evaluate.Uncounted](err)
+	_, uncounted := errors.AsType[*evaluate.UncountedError](err)
 	return uncounted || errors.Is(err, evaluate.ErrMultiGroup)
 }

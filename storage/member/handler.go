@@ -19,7 +19,7 @@ type handler struct{ m *Member }
 func (h handler) Raft(from uint64, g uint16, payload []byte) {
 	h.m.network.heardFrom(from)
 	if g == progressGroup {
-		h.m.takeProgressWanted(payload)
+		h.m.handleProgressRequest(payload)
 		return
 	}
 	i := int(g) - int(mvcc.CoreGroup)
@@ -40,7 +40,7 @@ func (h handler) Notice(_ uint64, payload []byte) {
 		return
 	}
 	h.m.promises.newest.Store(&p)
-	h.m.backend.line.Promised(p)
+	h.m.backend.line.AddPromise(p)
 	// The first promise gives the revision that this member must reach before it serves.
 	h.m.readiness.firstPromise.CompareAndSwap(0, p.Closed)
 	h.m.readiness.update()
@@ -60,8 +60,8 @@ func (h handler) Call(ctx context.Context, from uint64, method byte, payload []b
 	switch {
 	case method == methodHash:
 		reply, err = m.comparer.serveHash(ctx, payload)
-	case method == methodReach:
-		reply = m.handover.serveReach()
+	case method == methodAppliedIndexes:
+		reply = m.handover.serveAppliedIndexes()
 	case method == methodCaughtUp:
 		reply, err = m.reconfig.serveCaughtUp(ctx, payload)
 	case method == methodFormats:
@@ -92,7 +92,7 @@ func (m *Member) serveAsSequencer(ctx context.Context, method byte, payload []by
 	switch method {
 	case methodDo, methodDoChecked:
 		return m.writes.serveWrite(ctx, method, payload)
-	case methodWorked:
+	case methodWorkCounter:
 		return m.backend.serveWorkCounter(), nil
 	case methodPoint:
 		return m.seq.servePoint(ctx, payload)
@@ -104,8 +104,8 @@ func (m *Member) serveAsSequencer(ctx context.Context, method byte, payload []by
 		return m.reconfig.serveChange(ctx, payload)
 	case methodRecords:
 		return m.records.serveVersion(ctx, payload)
-	case methodMembersNow:
-		return m.reconfig.serveMembersNow(ctx)
+	case methodLinearizableMembers:
+		return m.reconfig.serveLinearizableMembers(ctx)
 	}
 	return nil, errors.New("member: unknown method; the caller may run a newer version")
 }
@@ -126,8 +126,8 @@ func (h handler) Admit(from uint64) error {
 // Connected implements peer.Handler.
 func (h handler) Connected(id uint64) {
 	h.m.network.noteConnected(id)
-	h.m.run(func(ctx context.Context) { h.m.network.untilAnswered(ctx, id, h.m.clocks.learn) })
-	h.m.run(func(ctx context.Context) { h.m.network.untilAnswered(ctx, id, h.m.tokenKeys.learn) })
+	h.m.run(func(ctx context.Context) { h.m.network.untilAnswered(ctx, id, h.m.clocks.fetchOffset) })
+	h.m.run(func(ctx context.Context) { h.m.network.untilAnswered(ctx, id, h.m.tokenKeys.fetch) })
 	h.m.promises.send()
 	h.m.seq.changed.notify()
 }
@@ -135,7 +135,7 @@ func (h handler) Connected(id uint64) {
 // Lost implements peer.Handler.
 func (h handler) Lost(id uint64) {
 	h.m.network.noteLost(id)
-	h.m.leads.onLost(id)
+	h.m.placer.onLost(id)
 }
 
 // Refused implements peer.Handler. The transport logs the reason.

@@ -32,23 +32,23 @@ func (ho *handover) beforeStop() {
 	ctx, cancel := context.WithTimeout(ho.stopCtx, handOverLimit)
 	defer cancel()
 	others := ho.backend.core.Replicas().Without(ho.id.MemberID)
-	heard := slices.DeleteFunc(slices.Concat(others.Voters, others.Learners), ho.network.isAway)
+	heard := slices.DeleteFunc(slices.Concat(others.Voters, others.Learners), ho.network.isUnreachable)
 	if ho.backend.leads(ho.backend.core) {
-		ho.giveCoreForGood(ctx)
+		ho.resignSequencer(ctx)
 	}
 	if !ho.backend.leads(ho.backend.core) {
 		ho.announceStop(ctx, heard)
-		ho.giveGroups(ctx)
+		ho.transferGroupLeadership(ctx)
 	}
 }
 
-// giveCoreForGood pauses the sequencer permanently, and transfers core's leadership to a successor.
-func (ho *handover) giveCoreForGood(ctx context.Context) {
+// resignSequencer pauses the sequencer permanently, and transfers core's leadership to a successor.
+func (ho *handover) resignSequencer(ctx context.Context) {
 	to := ho.successor(ctx)
 	// NB: pause the sequencer and never resume it, because the shutdown would interrupt any new write.
-	_, _ = ho.seq.local.Rest(ctx)
+	_, _ = ho.seq.local.Pause(ctx)
 	for to != 0 {
-		err := ho.giveLead(ctx, to)
+		err := ho.transferCoreLeadership(ctx, to)
 		switch {
 		case errors.Is(err, ErrUnhealthy):
 			to = ho.successor(ctx) // The chosen successor has stopped, too.
@@ -75,25 +75,26 @@ func (ho *handover) moveLeader(ctx context.Context, to uint64) error {
 		}
 		return ErrUnhealthy
 	}
-	return ho.moveLead(ctx, to)
+	return ho.pauseAndTransfer(ctx, to)
 }
 
-// moveLead pauses the sequencer, and transfers core's leadership to another voter. If the transfer fails, the
+// pauseAndTransfer pauses the sequencer, and transfers core's leadership to another voter. If the transfer fails, the
 // sequencer resumes.
-func (ho *handover) moveLead(ctx context.Context, to uint64) error {
+func (ho *handover) pauseAndTransfer(ctx context.Context, to uint64) error {
 	// Raft abandons a leadership transfer after one election timeout, so allow twice that time.
 	ctx, cancel := context.WithTimeoutCause(ctx, 2*ho.cfg.electionTimeout(), group.ErrTimeout)
 	defer cancel()
 	// Writes in flight at the end of an epoch have an unknown outcome. So let them finish first.
-	if resume, err := ho.seq.local.Rest(ctx); err == nil {
+	if resume, err := ho.seq.local.Pause(ctx); err == nil {
 		defer resume() // If the epoch has ended, resume does nothing.
 	}
-	return ho.giveLead(ctx, to)
+	return ho.transferCoreLeadership(ctx, to)
 }
 
-// giveLead transfers core's leadership to another voter, and waits until that voter leads. It returns ErrUnhealthy
-// if that voter or a quorum becomes unreachable, and group.ErrTimeout if a third member becomes the leader.
-func (ho *handover) giveLead(ctx context.Context, to uint64) error {
+// transferCoreLeadership transfers core's leadership to another voter, and waits until that voter leads. It returns
+// ErrUnhealthy if that voter or a quorum becomes unreachable, and group.ErrTimeout if a third member becomes the
+// leader.
+func (ho *handover) transferCoreLeadership(ctx context.Context, to uint64) error {
 	for {
 		news := ho.seq.changed.wait()
 		leader := ho.backend.core.Status().Leader
@@ -105,7 +106,7 @@ func (ho *handover) giveLead(ctx context.Context, to uint64) error {
 		case !ho.network.isConnected(to) || ho.network.isLeaving(to) || !ho.network.canElect():
 			return ErrUnhealthy
 		case leader != 0:
-			ho.backend.core.GiveLead(to)
+			ho.backend.core.TransferLeadership(to)
 		}
 		if err := ho.await(ctx, news, ho.cfg.TickInterval); err != nil {
 			return err
@@ -113,9 +114,9 @@ func (ho *handover) giveLead(ctx context.Context, to uint64) error {
 	}
 }
 
-// giveGroups transfers the leadership of this member's groups to core's new leader. It returns early if that leader
-// cannot take over.
-func (ho *handover) giveGroups(ctx context.Context) {
+// transferGroupLeadership transfers the leadership of this member's groups to core's new leader. It returns early if
+// that leader cannot take over.
+func (ho *handover) transferGroupLeadership(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, ho.cfg.electionTimeout())
 	defer cancel()
 	for {
@@ -129,7 +130,7 @@ func (ho *handover) giveGroups(ctx context.Context) {
 		for _, r := range ho.backend.replicas[1:] {
 			if leader := r.Status().Leader; leader == 0 || leader == ho.id.MemberID {
 				moved = false
-				r.GiveLead(to)
+				r.TransferLeadership(to)
 			}
 		}
 		if moved || ho.await(ctx, news, ho.cfg.TickInterval) != nil {
@@ -158,7 +159,7 @@ func (ho *handover) serveLeaving(ctx context.Context, id uint64) error {
 	ho.network.leaving.Store(id, true)
 	for {
 		news := ho.seq.changed.wait()
-		if ho.backend.core.Status().Leader != id && !ho.network.peers.Calling(id, isForSequencer) {
+		if ho.backend.core.Status().Leader != id && !ho.network.peers.HasPendingCall(id, isForSequencer) {
 			return nil
 		}
 		if err := ho.await(ctx, news, retryInterval); err != nil {
@@ -181,8 +182,8 @@ func (ho *handover) successor(ctx context.Context) uint64 {
 	return 0
 }
 
-// successorNow is like successor, but waits at most half an election timeout.
-func (ho *handover) successorNow() uint64 {
+// successorWithTimeout is like successor, but waits at most half an election timeout.
+func (ho *handover) successorWithTimeout() uint64 {
 	ctx, cancel := context.WithTimeout(ho.stopCtx, ho.cfg.electionTimeout()/2)
 	defer cancel()
 	return ho.successor(ctx)
@@ -199,9 +200,9 @@ func (ho *handover) candidates(ctx context.Context) []uint64 {
 	if err != nil {
 		return nil
 	}
-	// NB: use isAway, not the Active flag of raft's progress. That flag is briefly false after every election
+	// NB: use isUnreachable, not the Active flag of raft's progress. That flag is briefly false after every election
 	// timeout.
-	ids = slices.DeleteFunc(ids, ho.network.isAway)
+	ids = slices.DeleteFunc(ids, ho.network.isUnreachable)
 	slices.SortStableFunc(ids, func(a, b uint64) int { return cmp.Compare(all[b].Match, all[a].Match) })
 	return ids
 }

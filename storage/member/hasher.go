@@ -95,7 +95,7 @@ func (hs *hasher) hashAt(
 		rev = present
 	}
 	// Apply the timeout only to this wait. The hashing that follows reads all keys, and may take arbitrarily long.
-	wait, cancel := hs.bounded(ctx)
+	wait, cancel := hs.withRequestTimeout(ctx)
 	defer cancel()
 	if err := hs.backend.line.WaitClosed(wait, rev); err != nil {
 		return HashResult{}, hs.cause(wait)

@@ -42,7 +42,7 @@ type Check struct {
 // Alive reads a key from this member's state, even if the state is stale. It waits for no other member, so it
 // succeeds without a quorum and in the middle of a snapshot.
 func (m *Member) Alive(key []byte) error {
-	_, err := heldReader{m.backend.space, m.env}.Get(key, m.backend.line.Complete(m.backend.groups))
+	_, err := heldReader{m.backend.space, m.env}.Get(key, m.backend.line.CompleteRevision(m.backend.groups))
 	if errors.Is(err, mvcc.ErrCompacted) {
 		return nil // Not a failure: the revision is compacted because a snapshot put one group ahead.
 	}

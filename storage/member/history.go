@@ -123,16 +123,16 @@ func (kh *keyHistory) revisionAt(at Moment, fallback, head int64) (int64, error)
 	return rev, nil
 }
 
-// MadeAt returns the approximate time of a revision, or the zero time if it is unknown.
-func (m *Member) MadeAt(ctx context.Context, rev int64) (t time.Time, err error) {
-	err = m.reading(ctx, func(context.Context) (err error) {
+// RevisionTime returns the approximate time of a revision, or the zero time if it is unknown.
+func (m *Member) RevisionTime(ctx context.Context, rev int64) (t time.Time, err error) {
+	err = m.withDatabases(ctx, func(context.Context) (err error) {
 		t, err = m.history.timeOf(rev)
 		return err
 	})
 	return t, err
 }
 
-// timeOf implements MadeAt.
+// timeOf implements RevisionTime.
 // REQUIRES: the caller has called env.hold.
 func (kh *keyHistory) timeOf(rev int64) (t time.Time, err error) {
 	for _, r := range kh.backend.replicas {
@@ -177,9 +177,9 @@ func (kh *keyHistory) extent() (e extent) {
 	return e
 }
 
-// checkNotForgotten returns ErrForgotten if the response header h reports versions as available, but the
+// checkNotDropped returns ErrVersionsDropped if the response header h reports versions as available, but the
 // history has since lost them. oldExtent is the history's extent before the read began.
-func (kh *keyHistory) checkNotForgotten(oldExtent extent, span mvcc.Span, h *VersionsHead) error {
+func (kh *keyHistory) checkNotDropped(oldExtent extent, span mvcc.Span, h *VersionsHead) error {
 	if h.From == 0 || kh.extent() == oldExtent {
 		return nil
 	}
@@ -188,7 +188,7 @@ func (kh *keyHistory) checkNotForgotten(oldExtent extent, span mvcc.Span, h *Ver
 		return err
 	}
 	if now.Since > max(h.Since, h.From) {
-		return ErrForgotten
+		return ErrVersionsDropped
 	}
 	return nil
 }
@@ -223,13 +223,13 @@ func (kh *keyHistory) setSince(span mvcc.Span, h *VersionsHead) (err error) {
 	return err
 }
 
-// Replaced reports the size of the keys and values that were replaced or deleted, according to the history. It
+// EachReplacedSize reports the size of the keys and values that were replaced or deleted, according to the history. It
 // calls fn once for each resource and each time interval of length history.Step. fn receives the start of the
 // interval, the resource's path below --etcd-prefix, and the size in bytes.
 //
 // If the member has no usable history, ok is false.
-func (m *Member) Replaced(ctx context.Context, fn func(begin time.Time, resource string, bytes int64)) (ok bool, err error) {
-	err = m.reading(ctx, func(ctx context.Context) error {
+func (m *Member) EachReplacedSize(ctx context.Context, fn func(begin time.Time, resource string, bytes int64)) (ok bool, err error) {
+	err = m.withDatabases(ctx, func(ctx context.Context) error {
 		a := m.history.usable()
 		if a == nil {
 			return nil

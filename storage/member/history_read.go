@@ -67,8 +67,8 @@ var (
 	ErrNoTimestamps = errors.New("pebbledash: this member has no timestamps for its revisions; specify a revision instead of a time (timestamps are recorded once all members are upgraded)")
 	// ErrFromAfterTo means that From is after To.
 	ErrFromAfterTo = errors.New("pebbledash: the start of the interval is after its end")
-	// ErrForgotten means that requested versions were dropped while they were being read.
-	ErrForgotten = errors.New("pebbledash: the oldest versions were dropped from the history during the read; retry the request")
+	// ErrVersionsDropped means that requested versions were dropped while they were being read.
+	ErrVersionsDropped = errors.New("pebbledash: the oldest versions were dropped from the history during the read; retry the request")
 )
 
 const (
@@ -97,7 +97,7 @@ func (kh *keyHistory) versions(ctx context.Context, r *VersionsRequest, begin fu
 	// ensures that h.Since is valid for the versions in that window.
 	begun := !spans[0].Single() || len(r.Start) > 0 || r.Namespace != ""
 	var oldExtent extent
-	err = kh.reading(ctx, func(ctx context.Context) (err error) {
+	err = kh.withDatabases(ctx, func(ctx context.Context) (err error) {
 		if h.From, err = kh.revisionAt(r.From, 0, head); err == nil {
 			h.To, err = kh.revisionAt(r.To, head, head)
 		}
@@ -134,13 +134,13 @@ func (kh *keyHistory) versions(ctx context.Context, r *VersionsRequest, begin fu
 		if span.Empty() {
 			continue
 		}
-		w := window{head: h, changed: r.Changed, visible: r.Visible, limit: limit, lo: place{key: span.Key}}
+		w := window{head: h, changed: r.Changed, visible: r.Visible, limit: limit, lo: versionPosition{key: span.Key}}
 		for more := true; more; {
-			err := kh.reading(ctx, func(ctx context.Context) error {
+			err := kh.withDatabases(ctx, func(ctx context.Context) error {
 				if !r.Few && !span.Single() {
 					// This scan reads many blocks, which also hold the values of unrelated keys. Do not let these
 					// blocks fill the cache.
-					defer kh.backend.cache.Hold()()
+					defer kh.backend.cache.LimitGrowth()()
 				}
 				if err := kh.fill(ctx, &w, span); err != nil {
 					return err
@@ -149,7 +149,7 @@ func (kh *keyHistory) versions(ctx context.Context, r *VersionsRequest, begin fu
 					oldExtent = kh.extent()
 					return kh.setSince(span, &h)
 				}
-				return kh.checkNotForgotten(oldExtent, mvcc.SpanOf(r.Key, r.End), &h)
+				return kh.checkNotDropped(oldExtent, mvcc.SpanOf(r.Key, r.End), &h)
 			})
 			if err == nil && !begun {
 				begun, err = true, begin(&h)
@@ -174,7 +174,7 @@ func (kh *keyHistory) versions(ctx context.Context, r *VersionsRequest, begin fu
 // EachVersion calls fn for every version in the state, including compacted ones that are not deleted yet. The
 // versions of a key are consecutive, the newest first. fn must not retain its argument.
 func (m *Member) EachVersion(ctx context.Context, fn func(*mvcc.Version) error) error {
-	return m.reading(ctx, func(ctx context.Context) error {
+	return m.withDatabases(ctx, func(ctx context.Context) error {
 		upTo, rest := m.Closed(), m.backend.replicas
 		for {
 			if err := m.backend.finishDeletes(ctx, upTo); err != nil {

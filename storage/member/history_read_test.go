@@ -198,9 +198,9 @@ func TestEachVersion(t *testing.T) {
 	require.InDelta(t, before, n.CachedBytes(), 100_000, "the cache has grown")
 }
 
-// TestVersionsForgotten runs a compaction during a read of versions. If the member keeps a history, the reader
-// still gets every version. Otherwise the read fails with ErrForgotten.
-func TestVersionsForgotten(t *testing.T) {
+// TestVersionsDropped runs a compaction during a read of versions. If the member keeps a history, the reader
+// still gets every version. Otherwise the read fails with ErrVersionsDropped.
+func TestVersionsDropped(t *testing.T) {
 	for _, with := range []bool{true, false} {
 		c := newCluster(t, 1, func(cfg *member.Config) {
 			if with {
@@ -229,7 +229,7 @@ func TestVersionsForgotten(t *testing.T) {
 			require.NoError(t, err)
 			require.Equal(t, 101, count)
 		} else {
-			require.ErrorIs(t, err, member.ErrForgotten)
+			require.ErrorIs(t, err, member.ErrVersionsDropped)
 			require.Less(t, count, 100)
 		}
 	}

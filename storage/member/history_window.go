@@ -8,13 +8,13 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// place is a position in a list of versions that is sorted by key and then by revision.
-type place struct {
+// versionPosition is a position in a list of versions that is sorted by key and then by revision.
+type versionPosition struct {
 	key []byte
 	rev mvcc.Revision
 }
 
-func (p place) compare(key []byte, rev mvcc.Revision) int {
+func (p versionPosition) compare(key []byte, rev mvcc.Revision) int {
 	if c := bytes.Compare(p.key, key); c != 0 {
 		return c
 	}
@@ -30,10 +30,10 @@ type window struct {
 	visible func(key []byte) (bool, error)
 	// limit is the approximate capacity in bytes.
 	limit int
-	lo    place
+	lo    versionPosition
 	// hi is the exclusive end of the window. It is valid only if hasHi is set, which happens once the versions
 	// exceed the window's capacity.
-	hi    place
+	hi    versionPosition
 	hasHi bool
 	all   []PastVersion
 	bytes int
@@ -110,7 +110,7 @@ func (w *window) add(v *mvcc.Version) error {
 // shrink sorts the versions. It drops duplicates, and versions that were replaced at or before revision
 // w.head.From. If the remaining versions exceed w.limit, shrink drops the excess and lowers w.hi accordingly.
 func (w *window) shrink() {
-	slices.SortFunc(w.all, func(a, b PastVersion) int { return place{a.Key, a.Rev}.compare(b.Key, b.Rev) })
+	slices.SortFunc(w.all, func(a, b PastVersion) int { return versionPosition{a.Key, a.Rev}.compare(b.Key, b.Rev) })
 	kept := w.all[:0]
 	w.bytes = 0
 	for i := range w.all {
@@ -122,7 +122,7 @@ func (w *window) shrink() {
 			}
 		}
 		if len(kept) > 0 && w.bytes+v.size() > w.limit {
-			w.hi, w.hasHi = place{v.Key, v.Rev}, true
+			w.hi, w.hasHi = versionPosition{v.Key, v.Rev}, true
 			if v.Rev.Main <= w.head.From {
 				// v is at or before revision From, so it may be the key's version at From. But a later call to
 				// w.add may bring a newer version that is also at or before From, and that supersedes v. So leave

@@ -27,7 +27,7 @@ func TestWindow(t *testing.T) {
 				Value: make([]byte, rng.IntN(50)), Tombstone: rng.IntN(5) == 0,
 			})
 		}
-		slices.SortFunc(all, func(a, b mvcc.Version) int { return place{a.Key, a.Rev}.compare(b.Key, b.Rev) })
+		slices.SortFunc(all, func(a, b mvcc.Version) int { return versionPosition{a.Key, a.Rev}.compare(b.Key, b.Rev) })
 		runs := make([][]mvcc.Version, 1+rng.IntN(5))
 		for _, v := range all {
 			i := rng.IntN(len(runs))
@@ -54,7 +54,7 @@ func TestWindow(t *testing.T) {
 				want = append(want, fmt.Sprint(string(v.Key), v.Rev))
 			}
 		}
-		w := window{head: wanted, limit: 200 + rng.IntN(5000), lo: place{key: []byte("k")}}
+		w := window{head: wanted, limit: 200 + rng.IntN(5000), lo: versionPosition{key: []byte("k")}}
 		for more := true; more; more = w.next() {
 			windows++
 			for _, r := range runs {
@@ -85,7 +85,7 @@ func TestWindowOfChanges(t *testing.T) {
 		for rev := range int64(rng.IntN(100)) {
 			all = append(all, mvcc.Version{Key: fmt.Appendf(nil, "k%d", rng.IntN(20)), Rev: mvcc.Revision{Main: rev + 2}, Value: make([]byte, rng.IntN(50)), Tombstone: rng.IntN(5) == 0})
 		}
-		slices.SortFunc(all, func(a, b mvcc.Version) int { return place{a.Key, b.Rev}.compare(b.Key, a.Rev) })
+		slices.SortFunc(all, func(a, b mvcc.Version) int { return versionPosition{a.Key, b.Rev}.compare(b.Key, a.Rev) })
 		wanted := VersionsHead{From: int64(rng.IntN(100))}
 		wanted.To = wanted.From + int64(rng.IntN(100))
 		scrubbed := int64(rng.IntN(100))
@@ -115,7 +115,7 @@ func TestWindowOfChanges(t *testing.T) {
 		}
 		maps.DeleteFunc(want, func(_ string, shown bool) bool { return !shown })
 		got := map[string]bool{}
-		w := window{head: wanted, changed: true, limit: 200 + rng.IntN(3000), lo: place{key: []byte("k")}}
+		w := window{head: wanted, changed: true, limit: 200 + rng.IntN(3000), lo: versionPosition{key: []byte("k")}}
 		for more := true; more; more = w.next() {
 			for i := range state {
 				ok, err := w.wants(state[i].Key, state[i].Rev)

@@ -166,10 +166,10 @@ func sameEndpoints(ctx context.Context, a, b []string, resolve Resolver) error {
 		return fmt.Errorf("the two lists have different numbers of URLs: %d and %d", len(a), len(b))
 	}
 	plain := func(u *url.URL) (string, error) { return normalizeHost(u.Host), nil }
-	if differ(a, b, plain) == nil {
+	if checkSameURLs(a, b, plain) == nil {
 		return nil
 	}
-	return differ(a, b, func(u *url.URL) (string, error) {
+	return checkSameURLs(a, b, func(u *url.URL) (string, error) {
 		if strings.HasPrefix(u.Scheme, "unix") || u.Hostname() == "localhost" {
 			return u.Host, nil
 		}
@@ -181,8 +181,8 @@ func sameEndpoints(ctx context.Context, a, b []string, resolve Resolver) error {
 	})
 }
 
-// differ returns an error if two lists of URLs differ after mapHost has replaced each URL's host.
-func differ(a, b []string, mapHost func(*url.URL) (string, error)) error {
+// checkSameURLs returns an error if two lists of URLs differ after mapHost has replaced each URL's host.
+func checkSameURLs(a, b []string, mapHost func(*url.URL) (string, error)) error {
 	var lists [2][]string
 	for i, urls := range [][]string{a, b} {
 		for _, s := range urls {

@@ -14,8 +14,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/peer"
 )
 
-// joinAnswer describes the cluster to a joining member.
-type joinAnswer struct {
+// joinResponse describes the cluster to a joining member.
+type joinResponse struct {
 	ClusterID uint64 `json:"cluster_id"`
 	Routes    string `json:"routes"`
 	Members   []Info `json:"members"`
@@ -24,33 +24,35 @@ type joinAnswer struct {
 	Origin  origin        `json:"origin,omitzero"`
 }
 
-// joinQuestion selects which member list a joinAnswer contains. It is part of the protocol between members.
+// joinRequest selects which member list a joinResponse contains. It is part of the protocol between members.
 //
 // On the wire it is followed by a uvarint: the newest format level that the caller can read. A missing level means
 // group.FirstFormats.
-type joinQuestion byte
+type joinRequest byte
 
 const (
 	// knownMembers asks for the members that the callee knows.
-	knownMembers joinQuestion = iota
+	knownMembers joinRequest = iota
 	// currentMembers asks for the sequencer's member list, because the callee's own list may be too old to include
 	// the caller.
 	currentMembers
 )
 
 func (m *Member) serveJoin(ctx context.Context, payload []byte) ([]byte, error) {
-	answer := joinAnswer{ClusterID: m.id.ClusterID, Routes: m.id.Routes, Members: m.Members(), Origin: m.backend.origin}
+	answer := joinResponse{
+		ClusterID: m.id.ClusterID, Routes: m.id.Routes, Members: m.Members(), Origin: m.backend.origin,
+	}
 	theirs := group.FirstFormats
 	if len(payload) > 1 {
 		level, _ := binary.Uvarint(payload[1:])
 		theirs = group.Formats(level)
 	}
-	if len(payload) > 0 && joinQuestion(payload[0]) == currentMembers {
+	if len(payload) > 0 && joinRequest(payload[0]) == currentMembers {
 		// Do not wait long for the sequencer. If the caller is the cluster's second member, there may be no sequencer
 		// until the caller has joined.
 		ctx, cancel := context.WithTimeout(ctx, m.cfg.electionTimeout())
 		defer cancel()
-		if members, err := m.MembersNow(ctx); err == nil {
+		if members, err := m.LinearizableMembers(ctx); err == nil {
 			answer.Members = members
 		}
 		if err := m.formats.checkJoiner(ctx, theirs); err != nil {
@@ -65,14 +67,14 @@ func (m *Member) serveJoin(ctx context.Context, payload []byte) ([]byte, error) 
 const joinTimeout = 5 * time.Second
 
 // join asks a cluster for this member's identity. The cluster must have added the member.
-func join(ctx context.Context, cfg Config, initial InitialCluster, self InitialMember) (Identity, joinAnswer, error) {
+func join(ctx context.Context, cfg Config, initial InitialCluster, self InitialMember) (Identity, joinResponse, error) {
 	others := othersOf(initial, self)
 	if len(others) == 0 {
-		return Identity{}, joinAnswer{}, errors.New("--initial-cluster-state=existing, but --initial-cluster names no other member to ask")
+		return Identity{}, joinResponse{}, errors.New("--initial-cluster-state=existing, but --initial-cluster names no other member to ask")
 	}
 	answer, err := askFirst(ctx, cfg, others, currentMembers, self.PeerURLs)
 	if err != nil {
-		return Identity{}, joinAnswer{}, fmt.Errorf("cannot reach the cluster to join: %w", err)
+		return Identity{}, joinResponse{}, fmt.Errorf("cannot reach the cluster to join: %w", err)
 	}
 	// As in etcd, --initial-cluster must name exactly the cluster's members.
 	named := map[string]string{}
@@ -85,7 +87,7 @@ func join(ctx context.Context, cfg Config, initial InitialCluster, self InitialM
 	for i, m := range answer.Members {
 		for _, u := range m.PeerURLs {
 			if _, ok := named[u]; !ok {
-				return Identity{}, joinAnswer{}, fmt.Errorf("member %s (%s) has peer URL %s, which is missing from "+
+				return Identity{}, joinResponse{}, fmt.Errorf("member %s (%s) has peer URL %s, which is missing from "+
 					"--initial-cluster: the flag must list exactly the cluster's current members",
 					FormatID(m.ID), m.Name, u)
 			}
@@ -95,16 +97,16 @@ func join(ctx context.Context, cfg Config, initial InitialCluster, self InitialM
 		}
 	}
 	if me == nil {
-		return Identity{}, joinAnswer{}, fmt.Errorf("the cluster has no member with the peer URLs %v: add it first (etcdctl member add %s --peer-urls=...)", self.PeerURLs, cfg.Name)
+		return Identity{}, joinResponse{}, fmt.Errorf("the cluster has no member with the peer URLs %v: add it first (etcdctl member add %s --peer-urls=...)", self.PeerURLs, cfg.Name)
 	}
 	if hasServed(*me) {
-		return Identity{}, joinAnswer{}, errBootstrapped(*me)
+		return Identity{}, joinResponse{}, errBootstrapped(*me)
 	}
 	if err := sameRoutes(cfg, answer); err != nil {
-		return Identity{}, joinAnswer{}, err
+		return Identity{}, joinResponse{}, err
 	}
 	if len(named) != countURLs(answer.Members) {
-		return Identity{}, joinAnswer{}, errors.New("--initial-cluster lists a member that is not in the cluster: the " +
+		return Identity{}, joinResponse{}, errors.New("--initial-cluster lists a member that is not in the cluster: the " +
 			"flag must list exactly the cluster's current members")
 	}
 	return Identity{
@@ -113,14 +115,14 @@ func join(ctx context.Context, cfg Config, initial InitialCluster, self InitialM
 }
 
 // has reports whether any member in the answer has one of the given peer URLs.
-func (a joinAnswer) has(urls []string) bool {
+func (a joinResponse) has(urls []string) bool {
 	return slices.ContainsFunc(a.Members, func(m Info) bool {
 		return slices.ContainsFunc(m.PeerURLs, func(u string) bool { return slices.Contains(urls, u) })
 	})
 }
 
 // othersThan returns the peer URLs of all members except id.
-func (a joinAnswer) othersThan(id uint64) (urls []string) {
+func (a joinResponse) othersThan(id uint64) (urls []string) {
 	for _, m := range a.Members {
 		if m.ID != id {
 			urls = append(urls, m.PeerURLs...)
@@ -138,9 +140,9 @@ func othersOf(initial InitialCluster, self InitialMember) (urls []string) {
 	return urls
 }
 
-// meet connects this member to the others after it has joined. It returns once core's state, which includes the member
-// list, has arrived.
-func (ms *membership) meet(ctx context.Context) {
+// connectAfterJoin connects this member to the others after it has joined. It returns once core's state, which includes
+// the member list, has arrived.
+func (ms *membership) connectAfterJoin(ctx context.Context) {
 	if len(ms.list()) > 0 {
 		return
 	}
@@ -182,17 +184,17 @@ func countURLs(members []Info) int {
 
 // askFirst returns the first answer from any of urls. It prefers an answer that lists one of selfURLs, the caller's
 // peer URLs.
-func askFirst(ctx context.Context, cfg Config, urls []string, which joinQuestion, selfURLs []string) (joinAnswer, error) {
+func askFirst(ctx context.Context, cfg Config, urls []string, which joinRequest, selfURLs []string) (joinResponse, error) {
 	ctx, cancel := context.WithTimeout(ctx, joinTimeout)
 	defer cancel()
 	question := binary.AppendUvarint([]byte{byte(which)}, uint64(cfg.Formats))
-	answers := make(chan joinAnswer, len(urls))
+	answers := make(chan joinResponse, len(urls))
 	failures := make(chan error, len(urls))
 	// Ask all members at once, so that a silent member causes no delay.
 	for _, url := range urls {
 		go func() {
-			reply, err := peer.Ask(ctx, []string{url}, cfg.origin(), methodJoin, question)
-			var answer joinAnswer
+			reply, err := peer.Ask(ctx, []string{url}, cfg.dialConfig(), methodJoin, question)
+			var answer joinResponse
 			if err == nil {
 				err = json.Unmarshal(reply, &answer)
 			}
@@ -204,7 +206,7 @@ func askFirst(ctx context.Context, cfg Config, urls []string, which joinQuestion
 		}()
 	}
 	var errs []error
-	var other *joinAnswer
+	var other *joinResponse
 	for range urls {
 		select {
 		case answer := <-answers:
@@ -221,5 +223,5 @@ func askFirst(ctx context.Context, cfg Config, urls []string, which joinQuestion
 	if other != nil {
 		return *other, nil
 	}
-	return joinAnswer{}, errors.Join(errs...)
+	return joinResponse{}, errors.Join(errs...)
 }

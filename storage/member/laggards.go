@@ -18,8 +18,8 @@ import (
 const (
 	// defaultHeldLogBytes is enough for about ten minutes of a busy cluster's writes.
 	defaultHeldLogBytes = 1 << 30
-	// laggardPatience is how long the leader keeps the log for a silent laggard, in election timeouts.
-	laggardPatience = 10
+	// laggardSilenceTimeouts is how long the leader keeps the log for a silent laggard, in election timeouts.
+	laggardSilenceTimeouts = 10
 	// minPause and maxPause bound the exponential backoff after a failed snapshot.
 	minPause = 500 * time.Millisecond
 	maxPause = 5 * time.Second
@@ -120,9 +120,9 @@ func (ls *laggards) isEmpty() bool {
 	return len(ls.all) == 0
 }
 
-// keptBehind returns the highest index up to which the log can be truncated without dropping entries that a
+// maxTruncateIndex returns the highest index up to which the log can be truncated without dropping entries that a
 // lagging replica needs. It returns math.MaxUint64 if no replica needs any entries.
-func (ls *laggards) keptBehind() uint64 {
+func (ls *laggards) maxTruncateIndex() uint64 {
 	ls.mu.Lock()
 	defer ls.mu.Unlock()
 	behind := uint64(math.MaxUint64)
@@ -136,7 +136,7 @@ func (ls *laggards) keptBehind() uint64 {
 
 // needsSnapshot reports whether the last snapshot for a replica was sent in the given term and has failed.
 // While a snapshot is being sent, needsSnapshot returns false: the receiving member itself reports that it is
-// restoring (see serveReach).
+// restoring (see serveAppliedIndexes).
 func (ls *laggards) needsSnapshot(id, term uint64) bool {
 	ls.mu.Lock()
 	defer ls.mu.Unlock()
@@ -144,9 +144,9 @@ func (ls *laggards) needsSnapshot(id, term uint64) bool {
 	return l != nil && l.term == term && l.state == laggardFailed
 }
 
-// follow updates the laggards from raft's progress, and drops those that have caught up or are gone. A replica
+// updateProgress updates the laggards from raft's progress, and drops those that have caught up or are gone. A replica
 // that has reached caughtUpIndex can be dropped, because the leader keeps the later entries in any case.
-func (ls *laggards) follow(progress map[uint64]group.Progress, caughtUpIndex uint64, isGone func(uint64) bool) {
+func (ls *laggards) updateProgress(progress map[uint64]group.Progress, caughtUpIndex uint64, isGone func(uint64) bool) {
 	ls.mu.Lock()
 	defer ls.mu.Unlock()
 	for id, l := range ls.all {
@@ -165,9 +165,9 @@ func (ls *laggards) follow(progress map[uint64]group.Progress, caughtUpIndex uin
 	}
 }
 
-// giveUp stops keeping the log for the replicas that lag the most, and returns their IDs.
-func (ls *laggards) giveUp() (ids []uint64) {
-	behind := ls.keptBehind()
+// dropSlowest stops keeping the log for the replicas that lag the most, and returns their IDs.
+func (ls *laggards) dropSlowest() (ids []uint64) {
+	behind := ls.maxTruncateIndex()
 	ls.mu.Lock()
 	defer ls.mu.Unlock()
 	for id, l := range ls.all {
@@ -181,7 +181,7 @@ func (ls *laggards) giveUp() (ids []uint64) {
 
 // heldBytes returns how many bytes of the log are kept for laggards.
 func (r *replica) heldBytes() int64 {
-	behind := r.laggards.keptBehind()
+	behind := r.laggards.maxTruncateIndex()
 	if behind == math.MaxUint64 {
 		return 0
 	}

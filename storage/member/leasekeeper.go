@@ -70,7 +70,7 @@ func (lk *leaseKeeper) serveRenew(ctx context.Context, payload []byte) ([]byte, 
 		if _, err := lk.writes.doLocal(ctx, op, TableVersion{}); err != nil {
 			return nil, err
 		}
-	} else if !lk.backend.core.Sole() {
+	} else if !lk.backend.core.IsSoleVoter() {
 		if _, err = lk.seq.localPoint(ctx, mvcc.OnlyCore); err != nil {
 			return nil, err
 		}

@@ -59,13 +59,13 @@ func (l *leases) applied(changes []mvcc.LeaseChange) {
 		case mvcc.LeaseCheckpointed:
 			l.Checkpointed(c.ID, c.Remaining)
 		case mvcc.LeaseJoined, mvcc.LeaseLeft:
-			l.note(c)
+			l.updateGroups(c)
 		}
 		l.journalChange(c)
 	}
 }
 
-func (l *leases) note(c mvcc.LeaseChange) {
+func (l *leases) updateGroups(c mvcc.LeaseChange) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	groups := slices.DeleteFunc(slices.Clone(l.joined[c.ID]), func(g mvcc.GroupID) bool { return g == c.Group })

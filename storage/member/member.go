@@ -29,7 +29,7 @@ type Member struct {
 	membership *membership
 	reconfig   *reconfig
 	formats    *formats
-	leads      *leadKeeper
+	placer     *leaderPlacer
 	handover   *handover
 	transport  *raftTransport
 	promises   *promises
@@ -86,7 +86,7 @@ func newMember(cfg Config) *Member {
 	}
 	m.leaseKeeper = &leaseKeeper{env: e, backend: m.backend, seq: m.seq, leases: m.leases, writes: m.writes}
 	m.handover = &handover{env: e, backend: m.backend, network: m.network, seq: m.seq}
-	m.leads = &leadKeeper{
+	m.placer = &leaderPlacer{
 		env: e, backend: m.backend, network: m.network, seq: m.seq, promises: m.promises, health: m.health,
 		pauses: m.pauses, handover: m.handover,
 	}

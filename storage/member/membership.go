@@ -49,7 +49,7 @@ type membership struct {
 }
 
 // Members returns the cluster's members according to this member's state. Membership changes have no revision, so
-// the result may be stale even after a linearizable read. See MembersNow.
+// the result may be stale even after a linearizable read. See LinearizableMembers.
 func (m *Member) Members() []Info { return m.membership.list() }
 
 func (ms *membership) list() []Info {
@@ -71,9 +71,9 @@ func find(members []Info, id uint64) (Info, bool) {
 	return members[i], true
 }
 
-// MembersNow returns the cluster's members, including every change that was acknowledged before the call.
-func (m *Member) MembersNow(ctx context.Context) ([]Info, error) {
-	reply, err := m.seq.ask(ctx, methodMembersNow, nil)
+// LinearizableMembers returns the cluster's members, including every change that was acknowledged before the call.
+func (m *Member) LinearizableMembers(ctx context.Context) ([]Info, error) {
+	reply, err := m.seq.ask(ctx, methodLinearizableMembers, nil)
 	if err != nil {
 		return nil, err
 	}
@@ -111,8 +111,8 @@ func voters(members []Info) []Info {
 	return slices.DeleteFunc(slices.Clone(members), func(i Info) bool { return i.IsLearner })
 }
 
-// started counts the members that have published their client URLs.
-func started(members []Info) int {
+// countStarted counts the members that have published their client URLs.
+func countStarted(members []Info) int {
 	n := 0
 	for _, i := range members {
 		if len(i.ClientURLs) > 0 {

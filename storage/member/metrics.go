@@ -107,8 +107,8 @@ func (m *metrics) confirmation(err error) {
 	}
 }
 
-// answered counts the ranges and transactions in a successful request.
-func (m *metrics) answered(op evaluate.Op, res *evaluate.Result) {
+// countRequest counts the ranges and transactions in a successful request.
+func (m *metrics) countRequest(op evaluate.Op, res *evaluate.Result) {
 	switch op := op.(type) {
 	case *evaluate.Range:
 		m.ranges.Add(1)
@@ -198,25 +198,25 @@ func (m *Member) register(reg prometheus.Registerer) {
 	counter("etcd", "server", "read_indexes_failed_total",
 		"The total number of failed read indexes seen.", m.metrics.badReads.Load)
 
-	tally := func(value func(mvcc.Tally) int64) func() int64 {
-		return func() int64 { return int64(m.backend.sum(func(r *replica) int64 { return value(r.store.Tally()) })()) }
+	stat := func(value func(mvcc.Stats) int64) func() int64 {
+		return func() int64 { return int64(m.backend.sum(func(r *replica) int64 { return value(r.store.Stats()) })()) }
 	}
 	counter("etcd", "mvcc", "range_total", "Total number of ranges seen by this member.", m.metrics.ranges.Load)
 	counter("etcd", "mvcc", "txn_total", "Total number of txns seen by this member.", m.metrics.txns.Load)
 	counter("etcd", "mvcc", "put_total", "Total number of puts seen by this member.",
-		tally(func(t mvcc.Tally) int64 { return t.Puts }))
+		stat(func(t mvcc.Stats) int64 { return t.Puts }))
 	counter("etcd", "mvcc", "delete_total", "Total number of deletes seen by this member.",
-		tally(func(t mvcc.Tally) int64 { return t.Deletes }))
+		stat(func(t mvcc.Stats) int64 { return t.Deletes }))
 	gauge("etcd", "mvcc", "db_open_read_transactions", "The number of currently open read transactions",
 		func() float64 { return float64(m.metrics.reading.Load()) })
 	gauge("etcd_debugging", "mvcc", "total_put_size_in_bytes", "The total size of put kv pairs seen by this member.",
-		m.backend.sum(func(r *replica) int64 { return r.store.Tally().PutBytes }))
+		m.backend.sum(func(r *replica) int64 { return r.store.Stats().PutBytes }))
 	gauge("etcd_debugging", "mvcc", "current_revision", "The current revision of store.",
 		func() float64 { return float64(m.backend.line.Present()) })
 	gauge("etcd_debugging", "mvcc", "compact_revision", "The revision of the last compaction in store.",
 		func() float64 { return float64(m.Compacted()) })
 	counter("etcd_debugging", "mvcc", "db_compaction_keys_total", "Total number of db keys compacted.",
-		tally(func(t mvcc.Tally) int64 { return t.Scrubbed }))
+		stat(func(t mvcc.Stats) int64 { return t.Scrubbed }))
 	gauge("etcd_debugging", "mvcc", "db_compaction_last", "The unix time of the last db compaction. Resets to 0 on start.",
 		func() float64 { return float64(m.metrics.compacted.Load()) })
 

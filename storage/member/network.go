@@ -17,7 +17,7 @@ type network struct {
 
 	// peers is nil if the member has no peer listeners.
 	peers *peer.Transport
-	// ticks counts the ticks of leadKeeper.loop.
+	// ticks counts the ticks of leaderPlacer.loop.
 	ticks atomic.Uint64
 	// lastHeard maps each other member to the tick at which its last raft message arrived.
 	lastHeard sync.Map
@@ -84,8 +84,8 @@ func (nw *network) isConnected(id uint64) bool {
 	return ok || id == nw.id.MemberID
 }
 
-// isAway reports whether a member is disconnected or silent.
-func (nw *network) isAway(id uint64) bool { return !nw.isConnected(id) || nw.isSilent(id) }
+// isUnreachable reports whether a member is disconnected or silent.
+func (nw *network) isUnreachable(id uint64) bool { return !nw.isConnected(id) || nw.isSilent(id) }
 
 // heardFrom records that a raft message has arrived from a member.
 func (nw *network) heardFrom(id uint64) { nw.lastHeard.Store(id, nw.ticks.Load()) }
@@ -108,7 +108,7 @@ func (nw *network) silentTicks(id uint64) int {
 // isGone reports whether a member has been silent for so long that leaders no longer keep log entries for it.
 func (nw *network) isGone(id uint64) bool {
 	at, ok := nw.lastHeard.Load(id)
-	return !ok || nw.ticks.Load()-at.(uint64) > uint64(laggardPatience*nw.cfg.ElectionTicks)
+	return !ok || nw.ticks.Load()-at.(uint64) > uint64(laggardSilenceTimeouts*nw.cfg.ElectionTicks)
 }
 
 // isLeaving reports whether a member has announced that it is stopping.

@@ -49,14 +49,14 @@ func (o observer) Restored(at mvcc.Applied) {
 		return
 	}
 	o.m.recordsChanged(nil)
-	o.m.compactions.decide(store.Decided())
+	o.m.compactions.decide(store.DecidedCompaction())
 	o.m.compactions.advance()
 }
 
-// Leads implements group.Observer.
-func (o observer) Leads(term uint64) {
+// LeadershipChanged implements group.Observer.
+func (o observer) LeadershipChanged(term uint64) {
 	if o.isCore() {
-		o.m.seq.local.Lead(term)
+		o.m.seq.local.SetLeaderTerm(term)
 	}
 	o.m.seq.changed.notify()
 }

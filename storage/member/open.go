@@ -31,7 +31,7 @@ func Open(ctx context.Context, cfg Config) (*Member, error) {
 	if opened.finished() && opened.err == nil {
 		return m, nil
 	}
-	return nil, m.giveUp(ctx, opened)
+	return nil, m.abortOpen(ctx, opened)
 }
 
 func (m *Member) open(ctx context.Context) error {
@@ -152,8 +152,8 @@ func (m *Member) openLine() error {
 	m.compactions.wakeScrubber()
 	m.backend.line = revline.New(line)
 	m.compactions.advance()
-	cfg := m.evaluation()
-	cfg.Next, cfg.NextAt = m.backend.line.NextMultiGroup, m.backend.line.TakeMultiGroup
+	cfg := m.evaluateConfig()
+	cfg.Next, cfg.NextAt = m.backend.line.NextMultiGroup, m.backend.line.NextMultiGroupAt
 	m.seq.local = sequencer.New(sequencer.Config{
 		Line: m.backend.line, Core: m.backend.core.store, MultiGroup: evaluate.NewMultiGroup(m.backend.space, cfg), Logger: m.cfg.Logger,
 		Begun: m.onEpochBegin, Ended: m.onEpochEnd, Fatal: m.fail, Traced: m.cfg.Traced, Clock: m.cfg.Clock,
@@ -161,8 +161,8 @@ func (m *Member) openLine() error {
 	return nil
 }
 
-// evaluation returns the evaluate.Config that all groups share.
-func (m *Member) evaluation() evaluate.Config {
+// evaluateConfig returns the evaluate.Config that all groups share.
+func (m *Member) evaluateConfig() evaluate.Config {
 	return evaluate.Config{
 		Leases: m.leases, MinTTL: m.minTTL(), Present: m.backend.line.Present, Compacted: m.compactions.decided.Load,
 		Mirroring: m.mirroring.Load, Limits: m.formats.limits, Panicked: m.panicked,
@@ -175,7 +175,7 @@ func (m *Member) startGroups() error {
 	for i, r := range m.backend.replicas {
 		cfg := group.Config{
 			ID: r.id, Replica: m.id.MemberID, Log: r.log, Writer: m.backend.writer, Store: r.store,
-			Line: m.backend.line, Evaluation: m.evaluation(),
+			Line: m.backend.line, Evaluation: m.evaluateConfig(),
 			Observer: observer{m, i}, Transport: m.transport,
 			Clock: m.cfg.Clock, Tick: m.cfg.TickInterval, ElectionTicks: m.cfg.ElectionTicks,
 			Logger: m.cfg.Logger.With("group", r.name), Fatal: m.fail, ApplySeconds: m.metrics,
@@ -217,7 +217,7 @@ func (m *Member) startWorkers() {
 	if m.network.peers != nil {
 		m.run(m.network.serve)
 		if m.id.Joined {
-			m.run(m.membership.meet)
+			m.run(m.membership.connectAfterJoin)
 		}
 	}
 	m.run(m.publish)
@@ -229,8 +229,8 @@ func (m *Member) startWorkers() {
 	m.run(m.tombstones.loop)
 	m.run(m.truncator.loop)
 	m.run(m.leaseKeeper.expire)
-	m.run(m.leads.loop)
-	m.run(m.reconfig.followCore)
+	m.run(m.placer.loop)
+	m.run(m.reconfig.reconcileWithCore)
 	m.run(m.formats.raise)
 	m.run(m.tokenKeys.loop)
 }
@@ -264,7 +264,7 @@ func (m *Member) openPeers() error {
 	}
 	m.network.peers = peer.New(peer.Config{
 		ClusterID: m.id.ClusterID, MemberID: m.id.MemberID, Handler: handler{m}, HandleBatch: m.writes.serveBatch, Answered: m.writes.onAnswers,
-		Listeners: m.cfg.PeerListeners, TLSOnly: m.cfg.PeerTLSOnly, Origin: m.cfg.origin(),
+		Listeners: m.cfg.PeerListeners, TLSOnly: m.cfg.PeerTLSOnly, Origin: m.cfg.dialConfig(),
 		FirstState: string(m.backend.origin.encode()), AdmitFirstState: m.backend.origin.admit,
 		Logger: m.cfg.Logger, Clock: m.cfg.Clock, Registerer: m.cfg.Registerer,
 		// Tolerate a silent member for as long as a raft follower may wait for its leader, which is two election

@@ -83,7 +83,7 @@ func (be *backend) loadOrigin(core *replica) error {
 		}
 		// This member has never run, so core still has its initial state. ORIGIN is missing because an older release
 		// restored the member.
-		be.origin = origin{Revision: max(core.store.Applied().Revision, mvcc.FirstRevision), Compacted: core.store.Decided()}
+		be.origin = origin{Revision: max(core.store.Applied().Revision, mvcc.FirstRevision), Compacted: core.store.DecidedCompaction()}
 		return be.dir.writeOrigin(be.origin)
 	}
 	if err == nil {

@@ -35,7 +35,7 @@ func (p *pauses) isTickOverdue(now time.Duration) bool {
 // mayBeDeposed reports whether this member is the sequencer, but may have been replaced during a recent pause. Safety
 // does not depend on this check.
 func (p *pauses) mayBeDeposed() bool {
-	if !p.seq.isLocal.Load() || p.backend.core.Sole() {
+	if !p.seq.isLocal.Load() || p.backend.core.IsSoleVoter() {
 		return false
 	}
 	now := p.cfg.Clock.Since(p.began)

@@ -3,17 +3,17 @@ package member
 import "encoding/binary"
 
 const (
-	// progressGroup is the raft group number that marks a WantProgress message. No real group has this number, so older
-	// members ignore the message. The number is part of the protocol between members.
+	// progressGroup is the raft group number that marks a RequestProgress message. No real group has this number, so
+	// older members ignore the message. The number is part of the protocol between members.
 	progressGroup = 0
-	// maxProgressKey bounds the length of WantProgress's key. The key of a Kubernetes resource has at most about 320
+	// maxProgressKey bounds the length of RequestProgress's key. The key of a Kubernetes resource has at most about 320
 	// bytes.
 	maxProgressKey = 1024
 )
 
-// WantProgress calls Config.ProgressWanted on the other members. It does not block, and the
+// RequestProgress calls Config.ProgressWanted on the other members. It does not block, and the
 // message may be lost.
-func (m *Member) WantProgress(key []byte, revision int64) {
+func (m *Member) RequestProgress(key []byte, revision int64) {
 	r := m.backend.core.Replicas()
 	if m.network.peers == nil || r.Alone() || len(key) > maxProgressKey {
 		return
@@ -27,7 +27,7 @@ func (m *Member) WantProgress(key []byte, revision int64) {
 	}
 }
 
-func (m *Member) takeProgressWanted(payload []byte) {
+func (m *Member) handleProgressRequest(payload []byte) {
 	if revision, n := binary.Uvarint(payload); n > 0 && m.cfg.ProgressWanted != nil {
 		m.cfg.ProgressWanted(payload[n:], int64(revision))
 	}

@@ -20,7 +20,7 @@ const (
 	// methodJoin may be called on any member. The caller does not know the cluster yet.
 	methodJoin
 	methodRecords
-	methodMembersNow
+	methodLinearizableMembers
 	// methodHash may be called on any member.
 	methodHash
 	// methodDoChecked is like methodDo, but its payload begins with a TableVersion.
@@ -31,11 +31,11 @@ const (
 	methodFormats
 	// methodTime may be called on any member.
 	methodTime
-	// methodReach asks a member for the applied index of each of its groups. It may be called on any member.
-	methodReach
+	// methodAppliedIndexes asks a member for the applied index of each of its groups. It may be called on any member.
+	methodAppliedIndexes
 	// methodTokenKeys may be called on any member.
 	methodTokenKeys
-	methodWorked
+	methodWorkCounter
 	// methodLeaving may be called on any member. It announces that the caller is stopping.
 	methodLeaving
 	// methodReport may be called on any member.
@@ -47,8 +47,8 @@ const (
 // isForSequencer reports whether only the sequencer answers a method. It must agree with serveAsSequencer.
 func isForSequencer(method byte) bool {
 	switch method {
-	case methodDo, methodDoChecked, methodWorked, methodPoint, methodRenew, methodTimeToLive,
-		methodMembers, methodRecords, methodMembersNow:
+	case methodDo, methodDoChecked, methodWorkCounter, methodPoint, methodRenew, methodTimeToLive,
+		methodMembers, methodRecords, methodLinearizableMembers:
 		return true
 	}
 	return false

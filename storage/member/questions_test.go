@@ -98,8 +98,8 @@ func TestQuestionsOutliveTheLeader(t *testing.T) {
 			return err
 		},
 		"time to live": func() error { _, err := asker.LeaseTimeToLive(t.Context(), 7, false); return err },
-		"members":      func() error { _, err := asker.MembersNow(t.Context()); return err },
-		"records":      func() error { _, _, err := asker.RecordsNow(t.Context(), alarm.Table); return err },
+		"members":      func() error { _, err := asker.LinearizableMembers(t.Context()); return err },
+		"records":      func() error { _, _, err := asker.LinearizableRecords(t.Context(), alarm.Table); return err },
 		"read":         func() error { _, err := asker.ReadIndex(t.Context()); return err },
 	}
 	c.eventually(func() bool { return calls(t, registries[asker.name]) == 0 }, "calls are not answered")

@@ -43,7 +43,7 @@ func (rt *raftTransport) SendSnapshot(g mvcc.GroupID, msg *raftpb.Message) {
 			if news {
 				log.Warn("could not send a snapshot; retrying with backoff", "error", err)
 			}
-			rt.holdBack(ctx, r, l, max(pauseAfter(failures), min(rt.cfg.Clock.Since(began), maxCostlyPause)))
+			rt.waitBackoff(ctx, r, l, max(snapshotBackoff(failures), min(rt.cfg.Clock.Since(began), maxCostlyPause)))
 		}
 		// Raft applies the result of SnapshotSent to the last snapshot that it requested in the current term. So do
 		// not report the result of an older request.
@@ -85,8 +85,8 @@ func (rt *raftTransport) streamSnapshot(ctx context.Context, r *replica, msg *ra
 	})
 }
 
-// pauseAfter returns the backoff after a number of consecutive failures.
-func pauseAfter(failures int) time.Duration {
+// snapshotBackoff returns the backoff after a number of consecutive failures.
+func snapshotBackoff(failures int) time.Duration {
 	pause := minPause
 	for ; failures > 1 && pause < maxPause; failures-- {
 		pause *= 2
@@ -94,9 +94,9 @@ func pauseAfter(failures int) time.Duration {
 	return min(pause, maxPause)
 }
 
-// holdBack delays the next snapshot to a replica by d. If the replica's member reconnects, holdBack returns
+// waitBackoff delays the next snapshot to a replica by d. If the replica's member reconnects, waitBackoff returns
 // early, because the cause of the last failure may be gone. It also returns early if the raft term changes.
-func (rt *raftTransport) holdBack(ctx context.Context, r *replica, l *laggard, d time.Duration) {
+func (rt *raftTransport) waitBackoff(ctx context.Context, r *replica, l *laggard, d time.Duration) {
 	before := rt.network.connectedSince(l.to)
 	timer := rt.cfg.Clock.NewTimer(d)
 	defer timer.Stop()

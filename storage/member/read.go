@@ -46,7 +46,7 @@ func (m *Member) Read(ctx context.Context, op evaluate.Op, serializable bool, ch
 		err = m.records.checkVersion(checked)
 	}
 	if err == nil {
-		m.metrics.answered(op, &res)
+		m.metrics.countRequest(op, &res)
 	}
 	return res, err
 }
@@ -61,7 +61,7 @@ func (rp *readPath) atHead(
 	trace := rp.trace(ctx)
 	for {
 		compacted := rp.backend.space.Compacted()
-		trace.Mark(tracing.Asked)
+		trace.Mark(tracing.ReadPointRequested)
 		head, err := rp.revision(ctx, groups, serializable)
 		if err != nil {
 			return evaluate.Result{}, err
@@ -124,7 +124,7 @@ func (m *Member) RangeStream(
 // revision chooses the revision for a read, and waits until the given groups have applied that revision.
 func (rp *readPath) revision(ctx context.Context, groups mvcc.GroupSet, serializable bool) (int64, error) {
 	// The sequencer need not confirm its epoch if the read is serializable, or if there is no other voter.
-	if rp.seq.isLocal.Load() && (serializable || rp.backend.core.Sole()) {
+	if rp.seq.isLocal.Load() && (serializable || rp.backend.core.IsSoleVoter()) {
 		if rev := rp.backend.line.Present(); rp.backend.line.IsSettled(groups, rev) {
 			return rev, nil
 		}
@@ -138,16 +138,16 @@ func (rp *readPath) revision(ctx context.Context, groups mvcc.GroupSet, serializ
 // linearizableRevision returns a revision that includes every write acknowledged before the call. It waits until the
 // given groups have applied that revision on this member.
 func (rp *readPath) linearizableRevision(ctx context.Context, groups mvcc.GroupSet) (int64, error) {
-	ctx, cancel := rp.bounded(ctx)
+	ctx, cancel := rp.withRequestTimeout(ctx)
 	defer cancel()
 	var p revline.Point
 	err := rp.seq.retry(ctx, func(ctx context.Context) (err error) {
 		p, err = rp.point(ctx, groups)
 		return err
 	})
-	rp.trace(ctx).Mark(tracing.Pointed)
+	rp.trace(ctx).Mark(tracing.ReadPointReceived)
 	if err == nil {
-		rp.backend.line.Saw(p.Revision)
+		rp.backend.line.ObserveRevision(p.Revision)
 		isNew := p.Compacted > rp.backend.space.Compacted()
 		if isNew {
 			groups = groups.With(mvcc.CoreGroup) // Core decides compactions.
@@ -221,5 +221,5 @@ func (m *Member) Previous(key []byte, rev int64) (*mvccpb.KeyValue, error) {
 	return heldReader{m.backend.space, m.env}.Get(key, rev-1)
 }
 
-// ReadsAlone reports whether linearizable reads need no other member at the moment.
-func (m *Member) ReadsAlone() bool { return m.seq.isLocal.Load() && m.backend.core.Sole() }
+// CanReadLocally reports whether linearizable reads need no other member at the moment.
+func (m *Member) CanReadLocally() bool { return m.seq.isLocal.Load() && m.backend.core.IsSoleVoter() }

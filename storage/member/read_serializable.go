@@ -14,21 +14,21 @@ var errStuck = errors.New("member: cannot catch up to a revision that this membe
 // serializableRevision returns the revision for a serializable read of the groups. It asks no other member.
 func (rp *readPath) serializableRevision(ctx context.Context, groups mvcc.GroupSet) (int64, error) {
 	if rp.seq.isLocal.Load() {
-		wait, cancel := rp.bounded(ctx)
+		wait, cancel := rp.withRequestTimeout(ctx)
 		defer cancel()
 		rev := rp.backend.line.Present()
 		err := rp.unlessStuck(wait, func(ctx context.Context) error { return rp.backend.line.WaitSettled(ctx, groups, rev) })
 		if err == nil {
 			return rev, nil
 		}
-		if !errors.Is(err, revline.ErrEnded) && !errors.Is(err, errStuck) {
+		if !errors.Is(err, revline.ErrEpochEnded) && !errors.Is(err, errStuck) {
 			return 0, rp.cause(wait)
 		}
 	}
 	// A former sequencer may be able to read above its closed revision, because it has already applied every
 	// write that it acknowledged.
 	shown := rp.backend.line.Present()
-	if shown > rp.backend.line.Closed() && shown >= rp.backend.space.Compacted() && rp.backend.line.HasOwn(groups, shown) {
+	if shown > rp.backend.line.Closed() && shown >= rp.backend.space.Compacted() && rp.backend.line.HasAppliedOwnChanges(groups, shown) {
 		return shown, nil
 	}
 	rev, err := rp.closedRevision(ctx)
@@ -36,7 +36,7 @@ func (rp *readPath) serializableRevision(ctx context.Context, groups mvcc.GroupS
 		// This member has already shown a revision to clients, but has not caught up to that revision. Read at an older
 		// one instead. A client may then get a lower header revision than before. Even so, a read within one group
 		// never returns an older version of a key than before.
-		rev = rp.backend.line.Complete(groups)
+		rev = rp.backend.line.CompleteRevision(groups)
 	}
 	return rev, err
 }

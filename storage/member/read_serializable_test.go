@@ -83,7 +83,9 @@ func (l *lagging) decide(revisions ...int64) {
 
 // promise delivers a promise that the applied entries contain every change up to the given revision.
 func (l *lagging) promise(closed int64) {
-	l.backend.line.Promised(revline.Promise{Closed: closed, Indexes: []uint64{l.applied[0].Index, l.applied[1].Index}})
+	l.backend.line.AddPromise(revline.Promise{
+		Closed: closed, Indexes: []uint64{l.applied[0].Index, l.applied[1].Index},
+	})
 }
 
 // A former sequencer must still show every write that it has acknowledged, even before it learns of a
@@ -141,7 +143,7 @@ func TestShownWithoutPromise(t *testing.T) {
 	l.health.closing.ticks.Store(10)
 	l.apply(0, 2, &mvcc.Outcome{})
 	l.apply(1, 4, &mvcc.Outcome{})
-	l.backend.line.Saw(5)
+	l.backend.line.ObserveRevision(5)
 	pods := mvcc.GroupSet(0).With(mvcc.CoreGroup + 1)
 	for groups, want := range map[mvcc.GroupSet]int64{pods: 4, mvcc.OnlyCore: 2, pods | mvcc.OnlyCore: 2} {
 		rev, err := l.reads.revision(t.Context(), groups, true)

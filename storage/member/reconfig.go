@@ -99,7 +99,7 @@ func (m *Member) MemberPromote(ctx context.Context, id uint64) ([]Info, error) {
 
 // request asks the sequencer for a membership change, and returns the resulting members.
 func (rc *reconfig) request(ctx context.Context, change memberChange) ([]Info, error) {
-	ctx, cancel := rc.bounded(ctx)
+	ctx, cancel := rc.withRequestTimeout(ctx)
 	defer cancel()
 	var reply []byte
 	for {
@@ -112,7 +112,7 @@ func (rc *reconfig) request(ctx context.Context, change memberChange) ([]Info, e
 			break
 		}
 		if change.Kind == group.RemoveReplica && change.Info.ID == rc.id.MemberID &&
-			(rc.isMade(change) || errors.Is(rc.err(), ErrRemoved)) {
+			(rc.isApplied(change) || errors.Is(rc.err(), ErrRemoved)) {
 			// This member may never apply its own removal, because the other members no longer talk to it. So the
 			// local member list may still include this member. Leave this member out of the result.
 			isThis := func(i Info) bool { return i.ID == rc.id.MemberID }
@@ -128,9 +128,9 @@ func (rc *reconfig) request(ctx context.Context, change memberChange) ([]Info, e
 	return decodeMembers(reply)
 }
 
-// serveMembersNow implements MembersNow on the sequencer. It first confirms the sequencer's epoch. That
-// guarantees that the sequencer has applied every acknowledged membership change.
-func (rc *reconfig) serveMembersNow(ctx context.Context) ([]byte, error) {
+// serveLinearizableMembers implements LinearizableMembers on the sequencer. It first confirms the sequencer's epoch.
+// That guarantees that the sequencer has applied every acknowledged membership change.
+func (rc *reconfig) serveLinearizableMembers(ctx context.Context) ([]byte, error) {
 	if _, err := rc.seq.localPoint(ctx, 0); err != nil {
 		return nil, err
 	}
@@ -162,7 +162,7 @@ func (rc *reconfig) serveChange(ctx context.Context, payload []byte) ([]byte, er
 	if !rc.seq.isLocal.Load() {
 		return nil, group.ErrNotSequencer
 	}
-	if !change.Again || !rc.isMade(change) {
+	if !change.Again || !rc.isApplied(change) {
 		err := rc.makeChange(ctx, change)
 		if change.Promote {
 			rc.metrics.promotion(err)
@@ -171,22 +171,22 @@ func (rc *reconfig) serveChange(ctx context.Context, payload []byte) ([]byte, er
 			return nil, err
 		}
 	}
-	if err := rc.followInAll(ctx, rc.backend.core.Replicas()); err != nil {
+	if err := rc.reconcileReplicas(ctx, rc.backend.core.Replicas()); err != nil {
 		return nil, err
 	}
-	if err := rc.noteChange(ctx); err != nil {
+	if err := rc.commitExtraEntry(ctx); err != nil {
 		return nil, err
 	}
 	return rc.membership.encode()
 }
 
-// noteChange waits until each group has committed one more entry after the membership change. After a crash, a
+// commitExtraEntry waits until each group has committed one more entry after the membership change. After a crash, a
 // member that finds this extra entry in its log knows that the change is committed, and can use the new
 // membership. So even if all members are killed right after the change is acknowledged, any majority of the new
 // membership can elect a leader.
 //
-// If the quorum is lost during the wait, noteChange gives up after an election timeout.
-func (rc *reconfig) noteChange(ctx context.Context) error {
+// If the quorum is lost during the wait, commitExtraEntry gives up after an election timeout.
+func (rc *reconfig) commitExtraEntry(ctx context.Context) error {
 	// A cluster of two needs no extra entry, because its only majority is both members.
 	//
 	// Also skip the wait if the quorum is lost, for example because an added member has not started. The sequencer
@@ -203,7 +203,7 @@ func (rc *reconfig) noteChange(ctx context.Context) error {
 	err := rc.proposeUntil(ctx, all, func() {
 		for i, r := range rc.backend.replicas {
 			if !noted[i].Load() {
-				r.Mark(func() {
+				r.SpreadCommitIndex(func() {
 					noted[i].Store(true)
 					rc.membership.changed.notify()
 				})
@@ -216,9 +216,9 @@ func (rc *reconfig) noteChange(ctx context.Context) error {
 	return err
 }
 
-// isMade reports whether core has already applied the given membership change. If the change only updates a
-// member, isMade always returns false. That is safe, because repeating an update does no harm.
-func (rc *reconfig) isMade(change memberChange) bool {
+// isApplied reports whether core has already applied the given membership change. If the change only updates a
+// member, isApplied always returns false. That is safe, because repeating an update does no harm.
+func (rc *reconfig) isApplied(change memberChange) bool {
 	r, id := rc.backend.core.Replicas(), change.Info.ID
 	switch change.Kind {
 	case group.AddVoter:
@@ -244,8 +244,8 @@ func (rc *reconfig) makeChange(ctx context.Context, change memberChange) error {
 		// until the sequencer has applied the removal in every group. If it stopped earlier in a cluster of two, the
 		// remaining member might never learn that the removal is committed.
 		if to := rc.handover.successor(ctx); to != 0 {
-			if rc.handover.moveLead(ctx, to) == nil && !rc.cfg.SpreadLeaders {
-				rc.handover.giveGroups(ctx)
+			if rc.handover.pauseAndTransfer(ctx, to) == nil && !rc.cfg.SpreadLeaders {
+				rc.handover.transferGroupLeadership(ctx)
 			}
 			return group.ErrNotSequencer // The caller retries at the new leader.
 		}
@@ -259,13 +259,13 @@ func (rc *reconfig) makeChange(ctx context.Context, change memberChange) error {
 		return cmp.Or(rc.cause(ctx), err)
 	}
 	// Finish any interrupted change first.
-	if err := rc.followInAll(ctx, rc.backend.core.Replicas()); err != nil {
+	if err := rc.reconcileReplicas(ctx, rc.backend.core.Replicas()); err != nil {
 		return err
 	}
 	// A member joins core before the other groups, and leaves core after them. So core always knows every member
 	// that another group needs for a quorum (docs/protocol.md, 8).
 	if change.Kind == group.RemoveReplica {
-		if err := rc.followInAll(ctx, rc.backend.core.Replicas().Without(change.Info.ID)); err != nil {
+		if err := rc.reconcileReplicas(ctx, rc.backend.core.Replicas().Without(change.Info.ID)); err != nil {
 			return err
 		}
 	}
@@ -295,9 +295,9 @@ func (rc *reconfig) changeCore(ctx context.Context, change memberChange) error {
 	})
 }
 
-// followInAll changes the replicas of every group except core to match the given set. It proposes one
+// reconcileReplicas changes the replicas of every group except core to match the given set. It proposes one
 // configuration change at a time.
-func (rc *reconfig) followInAll(ctx context.Context, to group.Replicas) error {
+func (rc *reconfig) reconcileReplicas(ctx context.Context, to group.Replicas) error {
 	for _, r := range rc.backend.replicas[1:] {
 		err := rc.proposeUntil(ctx,
 			func() bool { return r.Replicas().Equal(to) },
@@ -338,7 +338,7 @@ func nextConfChange(from, to group.Replicas) (change group.ConfChange, id uint64
 // proposeUntil calls propose repeatedly until isDone returns true. One proposal may not be enough: raft drops a
 // configuration change while the previous change is not yet applied.
 func (rc *reconfig) proposeUntil(ctx context.Context, isDone func() bool, propose func()) error {
-	ctx, cancel := rc.bounded(ctx)
+	ctx, cancel := rc.withRequestTimeout(ctx)
 	defer cancel()
 	for {
 		changed := rc.membership.changed.wait()
@@ -358,13 +358,13 @@ func (rc *reconfig) proposeUntil(ctx context.Context, isDone func() bool, propos
 	}
 }
 
-// followCore completes changes that a crash has interrupted: it makes each group's replicas equal to
+// reconcileWithCore completes changes that a crash has interrupted: it makes each group's replicas equal to
 // core's.
-func (rc *reconfig) followCore(ctx context.Context) {
+func (rc *reconfig) reconcileWithCore(ctx context.Context) {
 	for {
 		news, changed := rc.seq.changed.wait(), rc.membership.changed.wait()
 		if rc.seq.isLocal.Load() && rc.begin(ctx) == nil {
-			if err := rc.followInAll(ctx, rc.backend.core.Replicas()); err != nil {
+			if err := rc.reconcileReplicas(ctx, rc.backend.core.Replicas()); err != nil {
 				rc.cfg.Logger.Debug("some groups do not have the same replicas as the core group yet", "error", err)
 			}
 			rc.end()

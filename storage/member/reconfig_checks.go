@@ -62,7 +62,7 @@ func (rc *reconfig) checkAdd(members []Info, learner bool) error {
 	v := voters(members)
 	if !learner {
 		// As in etcd, a cluster of one may always grow to two.
-		n, after := started(v), len(v)+1
+		n, after := countStarted(v), len(v)+1
 		if (n != 1 || after != 2) && n < after/2+1 {
 			return ErrNotEnoughStarted
 		}
@@ -85,10 +85,10 @@ func (rc *reconfig) checkRemove(members []Info, gone Info) error {
 		return nil
 	}
 	rest := slices.DeleteFunc(slices.Clone(v), func(i Info) bool { return i.ID == gone.ID })
-	if n, after := started(rest), len(rest); after == 0 || n < after/2+1 {
+	if n, after := countStarted(rest), len(rest); after == 0 || n < after/2+1 {
 		return ErrNotEnoughStarted
 	}
-	if gone.ID != rc.id.MemberID && rc.network.isAway(gone.ID) {
+	if gone.ID != rc.id.MemberID && rc.network.isUnreachable(gone.ID) {
 		return nil // The member is unreachable, so the quorum does not depend on it.
 	}
 	if rc.network.countHealthy(v, healthInterval)-1 < 1+(len(v)-1)/2 {

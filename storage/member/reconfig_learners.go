@@ -18,7 +18,7 @@ const (
 )
 
 func (rc *reconfig) checkPromote(ctx context.Context, learner Info) error {
-	ctx, cancel := rc.bounded(ctx)
+	ctx, cancel := rc.withRequestTimeout(ctx)
 	defer cancel()
 	err := rc.inSync(ctx, learner.ID)
 	// Retry while a group has no leader.
@@ -31,7 +31,7 @@ func (rc *reconfig) checkPromote(ctx context.Context, learner Info) error {
 		return err
 	}
 	v := voters(rc.membership.list())
-	if n := started(v) + 1; n < (len(v)+1)/2+1 {
+	if n := countStarted(v) + 1; n < (len(v)+1)/2+1 {
 		return ErrNotEnoughStarted
 	}
 	return nil
@@ -41,7 +41,7 @@ func (rc *reconfig) checkPromote(ctx context.Context, learner Info) error {
 // group.ErrNoLeader if a group has no leader to ask.
 func (rc *reconfig) inSync(ctx context.Context, learner uint64) error {
 	for i := range rc.backend.replicas {
-		if err := rc.askCaughtUp(ctx, caughtUpQuestion{Place: i, Learner: learner}); err != nil {
+		if err := rc.askCaughtUp(ctx, caughtUpRequest{Place: i, Learner: learner}); err != nil {
 			return err
 		}
 	}
@@ -59,8 +59,8 @@ func (rc *reconfig) waitInSync(ctx context.Context) {
 	}
 }
 
-// caughtUpQuestion asks a group's leader whether a learner is in sync in that group.
-type caughtUpQuestion struct {
+// caughtUpRequest asks a group's leader whether a learner is in sync in that group.
+type caughtUpRequest struct {
 	// Place is the group's index in the list of groups, sorted by ID.
 	Place   int    `json:"part"`
 	Learner uint64 `json:"learner"`
@@ -68,7 +68,7 @@ type caughtUpQuestion struct {
 
 // askCaughtUp is like inSync, but checks only one group. It asks the group's leader, because only the leader
 // tracks the learner's progress.
-func (rc *reconfig) askCaughtUp(ctx context.Context, q caughtUpQuestion) error {
+func (rc *reconfig) askCaughtUp(ctx context.Context, q caughtUpRequest) error {
 	leader := rc.backend.replicas[q.Place].Status().Leader
 	if leader == rc.id.MemberID {
 		return rc.isCaughtUp(ctx, q)
@@ -87,9 +87,9 @@ func (rc *reconfig) askCaughtUp(ctx context.Context, q caughtUpQuestion) error {
 	return err
 }
 
-// serveCaughtUp answers a caughtUpQuestion. It returns no error if the learner is in sync.
+// serveCaughtUp answers a caughtUpRequest. It returns no error if the learner is in sync.
 func (rc *reconfig) serveCaughtUp(ctx context.Context, payload []byte) ([]byte, error) {
-	var q caughtUpQuestion
+	var q caughtUpRequest
 	if err := json.Unmarshal(payload, &q); err != nil || q.Place < 0 || q.Place >= len(rc.backend.replicas) {
 		return nil, errors.New("member: received a malformed request to check whether a learner has caught up")
 	}
@@ -97,7 +97,7 @@ func (rc *reconfig) serveCaughtUp(ctx context.Context, payload []byte) ([]byte, 
 }
 
 // isCaughtUp implements askCaughtUp on the group's leader.
-func (rc *reconfig) isCaughtUp(ctx context.Context, q caughtUpQuestion) error {
+func (rc *reconfig) isCaughtUp(ctx context.Context, q caughtUpRequest) error {
 	all, err := rc.backend.replicas[q.Place].progress(ctx)
 	if err != nil {
 		return err

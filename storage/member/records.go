@@ -120,8 +120,10 @@ func (rs *records) read(name string) (version int64, rows map[string][]byte, err
 	return t.version, t.rows, nil
 }
 
-// RecordsNow is like Records, but includes every change acknowledged before the call.
-func (m *Member) RecordsNow(ctx context.Context, name string) (version int64, rows map[string][]byte, err error) {
+// LinearizableRecords is like Records, but includes every change acknowledged before the call.
+func (m *Member) LinearizableRecords(
+	ctx context.Context, name string,
+) (version int64, rows map[string][]byte, err error) {
 	return m.records.getLatest(ctx, name)
 }
 
@@ -173,7 +175,7 @@ func (wp *writePath) writeRecords(
 
 // wait blocks until this member has applied the given version of a table, or a later version.
 func (rs *records) wait(ctx context.Context, name string, least int64) error {
-	ctx, cancel := rs.bounded(ctx)
+	ctx, cancel := rs.withRequestTimeout(ctx)
 	defer cancel()
 	for {
 		changed := rs.changed.wait()

@@ -28,7 +28,7 @@ func TestRecords(t *testing.T) {
 		}
 	})
 	for _, n := range c.nodes {
-		version, rows, err := n.RecordsNow(t.Context(), "of-test")
+		version, rows, err := n.LinearizableRecords(t.Context(), "of-test")
 		require.NoError(t, err)
 		require.Zero(t, version)
 		require.Empty(t, rows)
@@ -46,18 +46,18 @@ func TestRecords(t *testing.T) {
 		version, err := c.nodes[i%3].WriteRecords(t.Context(), "of-test", int64(i), []mvcc.RecordWrite{w})
 		require.NoError(t, err)
 		require.EqualValues(t, i+1, version)
-		// On the member that wrote the change, Records returns it at once. The other members need RecordsNow.
+		// On the member that wrote the change, Records returns it at once. The other members need LinearizableRecords.
 		_, rows, err := c.nodes[i%3].Records("of-test")
 		require.NoError(t, err)
 		require.Equal(t, want, rows)
-		version, rows, err = c.nodes[(i+1)%3].RecordsNow(t.Context(), "of-test")
+		version, rows, err = c.nodes[(i+1)%3].LinearizableRecords(t.Context(), "of-test")
 		require.NoError(t, err)
 		require.EqualValues(t, i+1, version)
 		require.Equal(t, want, rows)
 		_, err = c.nodes[(i+2)%3].WriteRecords(t.Context(), "of-test", int64(i), []mvcc.RecordWrite{{Key: "late", Value: []byte("x")}})
 		require.ErrorIs(t, err, evaluate.ErrRecordsChanged)
 	}
-	_, rows, err := c.nodes[0].RecordsNow(t.Context(), "of-tes")
+	_, rows, err := c.nodes[0].LinearizableRecords(t.Context(), "of-tes")
 	require.NoError(t, err)
 	require.Empty(t, rows)
 	require.Equal(t, before, c.nodes[1].Revision(), "records must not take a revision")
@@ -72,7 +72,7 @@ func TestRecords(t *testing.T) {
 	}
 	c.open(c.nodes...)
 	for _, n := range c.nodes {
-		version, rows, err := n.RecordsNow(t.Context(), "of-test")
+		version, rows, err := n.LinearizableRecords(t.Context(), "of-test")
 		require.NoError(t, err)
 		require.EqualValues(t, 30, version)
 		require.Equal(t, want, rows)
@@ -109,7 +109,7 @@ func TestRecordsAreGuarded(t *testing.T) {
 	all.Wait()
 	require.NoError(t, errors.Join(errs...))
 	for _, n := range c.nodes {
-		version, rows, err := n.RecordsNow(t.Context(), "counter")
+		version, rows, err := n.LinearizableRecords(t.Context(), "counter")
 		require.NoError(t, err)
 		require.EqualValues(t, each*len(errs), version)
 		counts := map[byte]int{}

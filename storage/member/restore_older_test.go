@@ -47,7 +47,7 @@ func TestRestoreOfOlder(t *testing.T) {
 			require.NoError(t, os.WriteFile(path, unzip(t, file), 0o600))
 			m := restored(t, path, nil)
 			defer func() { require.NoError(t, m.Close()) }()
-			version, rows, err := m.RecordsNow(t.Context(), auth.Table)
+			version, rows, err := m.LinearizableRecords(t.Context(), auth.Table)
 			require.NoError(t, err)
 			users, err := auth.Load(version, rows)
 			require.NoError(t, err)

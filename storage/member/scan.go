@@ -25,7 +25,7 @@ func (m *Member) Scan(ctx context.Context, key, end []byte, serializable bool, f
 		defer func() { _ = cursor.Close() }() // cursor.Err below reports any failure.
 		for n := 0; cursor.Next(); n++ {
 			if n == cachedScanKeys {
-				defer m.backend.cache.Hold()()
+				defer m.backend.cache.LimitGrowth()()
 			}
 			evaluate.Yield(n)
 			if err := fn(cursor); err != nil {

@@ -58,7 +58,7 @@ func (s *scrubber) scrub(ctx context.Context) error {
 		return nil
 	}
 	// Keep the scrub from filling the block cache with versions that are about to be deleted.
-	defer s.backend.cache.Hold()()
+	defer s.backend.cache.LimitGrowth()()
 	for s.pending() && ctx.Err() == nil {
 		to := s.compactions.lastEffective()
 		// The scrub finds deleted keys by their tombstones, so write the missing tombstones first.

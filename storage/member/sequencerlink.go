@@ -37,7 +37,7 @@ func (sl *sequencerLink) retry(ctx context.Context, fn func(context.Context) err
 	if !errors.Is(err, group.ErrNotSequencer) {
 		return err
 	}
-	ctx, cancel := sl.bounded(ctx)
+	ctx, cancel := sl.withRequestTimeout(ctx)
 	defer cancel()
 	for {
 		news := sl.changed.wait()
@@ -83,7 +83,7 @@ func (sl *sequencerLink) callOnce(ctx context.Context, method byte, payload []by
 // ask is like sequencerLink.call, but retries at the next sequencer if the current one is lost. The method must be
 // idempotent.
 func (sl *sequencerLink) ask(ctx context.Context, method byte, payload []byte) (reply []byte, err error) {
-	ctx, cancel := sl.bounded(ctx)
+	ctx, cancel := sl.withRequestTimeout(ctx)
 	defer cancel()
 	err = sl.retry(ctx, func(ctx context.Context) error {
 		reply, err = sl.callOnce(ctx, method, payload)
@@ -121,7 +121,7 @@ func (sl *sequencerLink) callRemote(ctx context.Context, method byte, payload []
 	if leader == 0 || sl.network.peers == nil {
 		return nil, group.ErrNotSequencer
 	}
-	ctx, cancel := sl.bounded(ctx)
+	ctx, cancel := sl.withRequestTimeout(ctx)
 	defer cancel()
 	return sl.network.callMember(ctx, leader, method, payload)
 }

@@ -32,7 +32,7 @@ func (m *Member) Snapshot(
 		return group.ErrStopped
 	}
 	defer m.release()
-	defer m.backend.cache.Hold()()
+	defer m.backend.cache.LimitGrowth()()
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer context.AfterFunc(m.stopCtx, cancel)()

@@ -206,7 +206,7 @@ func TestSnapshotAlarms(t *testing.T) {
 	})
 	require.NoError(t, err)
 	again := restored(t, save(t, m), nil)
-	version, rows, err := again.RecordsNow(t.Context(), alarm.Table)
+	version, rows, err := again.LinearizableRecords(t.Context(), alarm.Table)
 	require.NoError(t, err)
 	require.EqualValues(t, 1, version)
 	require.Equal(t, map[string][]byte{"NOSPACE/ab": {}, "CORRUPT/1": {}}, rows)

@@ -44,7 +44,7 @@ func (m *Member) Leader() uint64 { return m.backend.core.Status().Leader }
 func (m *Member) Term() uint64 { return m.backend.core.Status().Term }
 
 // IsLearner reports whether the member is a learner.
-func (m *Member) IsLearner() bool { return m.backend.core.Learns() }
+func (m *Member) IsLearner() bool { return m.backend.core.IsLearner() }
 
 // GroupBytes is like Bytes, for one group.
 func (m *Member) GroupBytes(group mvcc.GroupID) int64 {

@@ -26,9 +26,9 @@ func (rs *records) checkVersion(v TableVersion) error {
 	return err
 }
 
-// knowsNewest is a non-blocking form of checkVersion. It reports whether checkVersion would return nil. If the
+// isCurrentInCache is a non-blocking form of checkVersion. It reports whether checkVersion would return nil. If the
 // table is not cached, it returns false.
-func (rs *records) knowsNewest(v TableVersion) bool {
+func (rs *records) isCurrentInCache(v TableVersion) bool {
 	t := rs.all()[v.Table]
 	return v.Table == "" || t != nil && t.version <= v.Version
 }

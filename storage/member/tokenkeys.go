@@ -115,14 +115,14 @@ func (k *tokenKeys) loop(ctx context.Context) {
 		k.renew(k.now())
 		for _, id := range k.network.connectedMembers() {
 			// After an error the next tick tries again.
-			_ = k.learn(ctx, id)
+			_ = k.fetch(ctx, id)
 		}
 	}
 }
 
-// learn fetches the token keys of another member. If that member runs Pebbledash's first release, it does not
+// fetch fetches the token keys of another member. If that member runs Pebbledash's first release, it does not
 // implement methodTokenKeys and has no keys.
-func (k *tokenKeys) learn(ctx context.Context, id uint64) error {
+func (k *tokenKeys) fetch(ctx context.Context, id uint64) error {
 	ctx, cancel := context.WithTimeout(ctx, k.cfg.electionTimeout())
 	defer cancel()
 	reply, err := k.network.peers.Call(ctx, id, methodTokenKeys, nil)
@@ -143,5 +143,5 @@ func (k *tokenKeys) learn(ctx context.Context, id uint64) error {
 	return nil
 }
 
-// serve returns this member's keys, concatenated. It handles the request that tokenKeys.learn sends.
+// serve returns this member's keys, concatenated. It handles the request that tokenKeys.fetch sends.
 func (k *tokenKeys) serve() []byte { return bytes.Join(k.ownKeys(k.now()), nil) }

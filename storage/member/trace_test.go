@@ -53,7 +53,7 @@ func TestTrace(t *testing.T) {
 		follow(func(ctx context.Context) error {
 			_, err := m.Read(ctx, &evaluate.Range{Key: put.Key}, false, member.TableVersion{})
 			return err
-		}, tracing.Asked, tracing.Ready, tracing.Reading, tracing.Read)
+		}, tracing.ReadPointRequested, tracing.Ready, tracing.Reading, tracing.Read)
 	}
 }
 

@@ -43,9 +43,9 @@ func (tr *truncator) loop(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		case <-tr.backend.flushed:
-			tr.followLaggards(ctx)
+			tr.updateLaggards(ctx)
 		case <-ticker.C():
-			tr.followLaggards(ctx)
+			tr.updateLaggards(ctx)
 			if !tr.isLogLong() {
 				continue
 			}
@@ -101,12 +101,12 @@ func (tr *truncator) truncatableUpTo(rep *replica, maxIndex uint64) uint64 {
 	if rep.Replicas().Alone() {
 		return maxIndex
 	}
-	return min(tr.cfg.catchUpBehind(rep.log, maxIndex), rep.laggards.keptBehind())
+	return min(tr.cfg.catchUpTruncateIndex(rep.log, maxIndex), rep.laggards.maxTruncateIndex())
 }
 
-// catchUpBehind returns the index up to which the log may be truncated. The result is at most maxIndex. It
+// catchUpTruncateIndex returns the index up to which the log may be truncated. The result is at most maxIndex. It
 // leaves enough entries in the log that a slightly lagging replica can catch up.
-func (c *Config) catchUpBehind(log *group.Log, maxIndex uint64) uint64 {
+func (c *Config) catchUpTruncateIndex(log *group.Log, maxIndex uint64) uint64 {
 	first, _ := log.FirstIndex()
 	from := min(max(maxIndex-min(maxIndex, c.CatchUpEntries), first-1), maxIndex)
 	return from + uint64(sort.Search(int(maxIndex-from), func(i int) bool {
@@ -117,13 +117,13 @@ func (c *Config) catchUpBehind(log *group.Log, maxIndex uint64) uint64 {
 // bytesFor returns the disk space needed to keep the entries after index. This is the size of the entries or
 // the size of the files that hold them, whichever is larger.
 func bytesFor(log *group.Log, index uint64) int64 {
-	return max(log.BytesBehind(index), log.BytesKept(index+1))
+	return max(log.BytesBehind(index), log.PinnedBytes(index+1))
 }
 
-// followLaggards releases the log entries that lagging replicas no longer need. The entries that remain held
-// for a group may still exceed Config.HeldLogBytes. In that case followLaggards stops holding entries for the
+// updateLaggards releases the log entries that lagging replicas no longer need. The entries that remain held
+// for a group may still exceed Config.HeldLogBytes. In that case updateLaggards stops holding entries for the
 // replicas that lag the most, until the rest fits.
-func (tr *truncator) followLaggards(ctx context.Context) {
+func (tr *truncator) updateLaggards(ctx context.Context) {
 	for _, r := range tr.backend.replicas {
 		if r.laggards.isEmpty() {
 			continue
@@ -133,9 +133,9 @@ func (tr *truncator) followLaggards(ctx context.Context) {
 			return // The member is stopping.
 		}
 		applied := r.AppliedIndex()
-		r.laggards.follow(all, applied-min(applied, tr.cfg.CatchUpEntries), tr.network.isGone)
+		r.laggards.updateProgress(all, applied-min(applied, tr.cfg.CatchUpEntries), tr.network.isGone)
 		for held := r.heldBytes(); held > tr.cfg.HeldLogBytes; held = r.heldBytes() {
-			for _, id := range r.laggards.giveUp() {
+			for _, id := range r.laggards.dropSlowest() {
 				tr.cfg.Logger.Warn("a member is too far behind to catch up from the raft log, and will need another "+
 					"snapshot; give it a faster network link, or reduce the write rate", "group", r.name, "member", FormatID(id), "log_bytes", held)
 			}

@@ -204,7 +204,7 @@ type farLogs struct {
 	first, upTo uint64
 }
 
-func (l *farLogs) Behind(_ mvcc.GroupID, index uint64) int64 {
+func (l *farLogs) PinnedBytes(_ mvcc.GroupID, index uint64) int64 {
 	if index < l.first || index > l.upTo {
 		return 0
 	}

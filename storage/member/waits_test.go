@@ -111,7 +111,7 @@ func TestVanishedLeader(t *testing.T) {
 	leader := c.leader()
 	asker, id := c.except(leader)[0], leader.id()
 	put := func(key string) error {
-		_, err := asker.Do(member.Patient(t.Context()), &evaluate.Put{Key: []byte(key), Value: []byte("v")}, member.TableVersion{})
+		_, err := asker.Do(member.WithoutTimeout(t.Context()), &evaluate.Put{Key: []byte(key), Value: []byte("v")}, member.TableVersion{})
 		return err
 	}
 	require.NoError(t, put("before"))
@@ -119,7 +119,7 @@ func TestVanishedLeader(t *testing.T) {
 	sent, read := make(chan error, 1), make(chan error, 1)
 	go func() { sent <- put("sent") }()
 	go func() {
-		_, err := asker.MembersNow(member.Patient(t.Context()))
+		_, err := asker.LinearizableMembers(member.WithoutTimeout(t.Context()))
 		read <- err
 	}()
 	c.eventually(func() bool { return asker.IsSilent(id) }, "the paused leader does not count as silent")
@@ -177,7 +177,7 @@ func TestFailedChangeStaysUndone(t *testing.T) {
 	}
 	unchanged := func() {
 		leader.put("core", "behind the change, if that was logged")
-		members, err := leader.MembersNow(t.Context())
+		members, err := leader.LinearizableMembers(t.Context())
 		require.NoError(t, err)
 		require.Len(t, members, 3)
 	}

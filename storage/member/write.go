@@ -58,20 +58,20 @@ func (wp *writePath) do(ctx context.Context, op evaluate.Op, checked TableVersio
 		return err
 	}
 	var err error
-	if evaluate.DeletesRanges(op) && !isPatient(ctx) {
-		err = wp.patiently(ctx, func(ctx context.Context) error { return wp.seq.retry(ctx, try) })
+	if evaluate.DeletesRanges(op) && !hasProgressTimeout(ctx) {
+		err = wp.withProgressTimeout(ctx, func(ctx context.Context) error { return wp.seq.retry(ctx, try) })
 	} else {
 		err = wp.seq.retry(ctx, try)
 	}
 	if err == nil {
-		wp.metrics.answered(op, &res)
+		wp.metrics.countRequest(op, &res)
 	}
 	return res, err
 }
 
 // doRemote forwards a request to the sequencer, and waits until this member has applied it.
 func (wp *writePath) doRemote(ctx context.Context, op evaluate.Op, checked TableVersion) (evaluate.Result, error) {
-	ctx, cancel := wp.bounded(ctx)
+	ctx, cancel := wp.withRequestTimeout(ctx)
 	defer cancel()
 	if ctx.Err() != nil {
 		return evaluate.Result{}, wp.cause(ctx) // Do not send a request whose caller has given up.
@@ -86,7 +86,7 @@ func (wp *writePath) doRemote(ctx context.Context, op evaluate.Op, checked Table
 	switch {
 	case err != nil && ctx.Err() != nil:
 		err = wp.cause(ctx)
-	case err == nil && compacts(op) > 0:
+	case err == nil && compactionRevision(op) > 0:
 		_, err = wp.reads.linearizableRevision(ctx, 0) // Wait until the compaction has taken effect on this member.
 	}
 	return res, err
@@ -101,7 +101,7 @@ func (wp *writePath) doLocal(ctx context.Context, op evaluate.Op, checked TableV
 			return evaluate.Result{}, err
 		}
 		res, err := wp.tryLocal(ctx, op)
-		uncounted, ok := errors.AsType[*evaluate.Uncounted](err)
+		uncounted, ok := errors.AsType[*evaluate.UncountedError](err)
 		if !ok {
 			return res, err
 		}
@@ -113,7 +113,7 @@ func (wp *writePath) doLocal(ctx context.Context, op evaluate.Op, checked TableV
 	}
 }
 
-// tryLocal is one attempt of doLocal. It returns an *evaluate.Uncounted if the request deletes many keys
+// tryLocal is one attempt of doLocal. It returns an *evaluate.UncountedError if the request deletes many keys
 // that have not been counted.
 func (wp *writePath) tryLocal(ctx context.Context, op evaluate.Op) (res evaluate.Result, err error) {
 	b, p := wp.newBatch(), new(group.Proposal)
@@ -126,7 +126,7 @@ func (wp *writePath) tryLocal(ctx context.Context, op evaluate.Op) (res evaluate
 	if errors.Is(err, evaluate.ErrMultiGroup) {
 		res, err = wp.seq.local.Do(ctx, op)
 	}
-	if rev := compacts(op); rev > 0 && err == nil {
+	if rev := compactionRevision(op); rev > 0 && err == nil {
 		err = wp.compactions.wait(ctx, rev)
 	}
 	return res, err
@@ -137,7 +137,7 @@ func (wp *writePath) tryLocal(ctx context.Context, op evaluate.Op) (res evaluate
 const unsettledPause = 10 * time.Millisecond
 
 // count counts the keys that a request would delete. The caller retries the request with these counts.
-func (wp *writePath) count(ctx context.Context, u *evaluate.Uncounted) (evaluate.Counts, error) {
+func (wp *writePath) count(ctx context.Context, u *evaluate.UncountedError) (evaluate.Counts, error) {
 	if !wp.hold() {
 		return nil, group.ErrStopped
 	}

@@ -36,7 +36,7 @@ func (b *WriteBatch) Add(p *group.Proposal, checked TableVersion) bool {
 	case !wp.seq.isLocal.Load():
 		return b.addRemote(p, checked)
 	}
-	return !wp.pauses.mayBeDeposed() && wp.records.knowsNewest(checked) && b.addLocal(p)
+	return !wp.pauses.mayBeDeposed() && wp.records.isCurrentInCache(checked) && b.addLocal(p)
 }
 
 // isShort reports whether op is a put, a delete of a single key, or a transaction without range deletes.
@@ -91,8 +91,8 @@ func (b *WriteBatch) Submit() {
 	}
 }
 
-// Answered updates the metrics for p, a write in a WriteBatch that has succeeded.
-func (m *Member) Answered(p *group.Proposal) {
+// ObserveWrite updates the metrics for p, a write in a WriteBatch that has succeeded.
+func (m *Member) ObserveWrite(p *group.Proposal) {
 	res, _ := p.Outcome()
-	m.metrics.answered(p.Op, res)
+	m.metrics.countRequest(p.Op, res)
 }

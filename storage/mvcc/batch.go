@@ -342,13 +342,13 @@ func (b *Batch) detach(lease int64, key []byte) error {
 	return b.rows.Delete(b.keyBuf, nil)
 }
 
-// Place returns Applied.Epoch, Applied.Number and Applied.Completed as of this batch.
-func (b *Batch) Place() (epoch, number, completed uint64) {
+// EpochPosition returns Applied.Epoch, Applied.Number and Applied.Completed as of this batch.
+func (b *Batch) EpochPosition() (epoch, number, completed uint64) {
 	return b.next.Epoch, b.next.Number, b.next.Completed
 }
 
-// SetPlace sets the group's epoch and the number of its last entry.
-func (b *Batch) SetPlace(epoch, number uint64) { b.next.Epoch, b.next.Number = epoch, number }
+// SetEpochPosition sets the group's epoch and the number of its last entry.
+func (b *Batch) SetEpochPosition(epoch, number uint64) { b.next.Epoch, b.next.Number = epoch, number }
 
 // SetCompleted records that the group has completed the decision with the given id.
 func (b *Batch) SetCompleted(id uint64) { b.next.Completed = id }
@@ -422,7 +422,7 @@ func (b *Batch) Commit() (Outcome, error) {
 	if len(b.staged)+len(s.staged) > 0 {
 		s.setStaged(b.staged)
 	}
-	s.tally.add(b)
+	s.stats.add(b)
 	if b.out.Compacted > 0 {
 		s.decided = b.out.Compacted
 		if !s.deferred {

@@ -335,11 +335,11 @@ func (in *Ingest) Drop() {
 	_ = in.fs.RemoveAll(in.dir)
 }
 
-// ReplacedIn returns the number of ingests that have replaced the stores' rows, or are about to replace them.
+// IngestCount returns the number of ingests that have replaced the stores' rows, or are about to replace them.
 //
-// An ingest may drop tombstones that FinishDeletes wrote. To detect this, call ReplacedIn before FinishDeletes,
+// An ingest may drop tombstones that FinishDeletes wrote. To detect this, call IngestCount before FinishDeletes,
 // and again after opening a view. If both calls return the same number, the view has the tombstones.
-func ReplacedIn(stores []*Store) (n int64) {
+func IngestCount(stores []*Store) (n int64) {
 	for _, s := range stores {
 		n += s.ingestCount.Load()
 	}

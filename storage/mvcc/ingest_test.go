@@ -165,7 +165,7 @@ func fill(t *testing.T, s *mvcc.Store, rng *rand.Rand, entries int) {
 			}
 			require.NoError(t, b.Stage(key()))
 		}
-		b.SetPlace(rng.Uint64N(9), rng.Uint64N(99))
+		b.SetEpochPosition(rng.Uint64N(9), rng.Uint64N(99))
 		require.NoError(t, b.Add(s.Applied().Index+1, 7, e.Bytes()))
 		_, err := b.Commit()
 		require.NoError(t, err)

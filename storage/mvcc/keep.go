@@ -12,12 +12,12 @@ import (
 //
 // The Keeper may receive a version twice, if the member crashes or ingests a snapshot before that version is deleted.
 type Keeper interface {
-	// Begin starts a round, which lasts until Keeper.Kept is called. The round covers the versions that were
+	// BeginRound starts a round, which lasts until Keeper.EndRound is called. The round covers the versions that were
 	// replaced at a revision in (from, to]. If the scrub abandons a round, later rounds deliver the same versions
 	// again.
-	Begin(from, to int64)
-	// Most returns the approximate size limit of a round, in bytes.
-	Most() int64
+	BeginRound(from, to int64)
+	// MaxRoundBytes returns the approximate size limit of a round, in bytes.
+	MaxRoundBytes() int64
 	// BatchEnd divides a round into batches: it returns the last revision of the batch that starts at rev.
 	// Within a batch, Keep receives the versions in key order, and each key's versions newest first.
 	BatchEnd(rev int64) (last int64)
@@ -28,10 +28,10 @@ type Keeper interface {
 	// Keep receives the key, the revision and the 'k' row of a version. key and record are valid only during
 	// the call.
 	Keep(key []byte, rev Revision, record []byte)
-	// Kept is called at the end of a round. By then, the Keep method has received every version that is freed at or
-	// before the given revision. The scrub may delete these versions as soon as Kept returns. So before returning,
+	// EndRound is called at the end of a round. By then, the Keep method has received every version that is freed at or
+	// before the given revision. The scrub may delete these versions as soon as EndRound returns. So before returning,
 	// the Keeper must make them durable, or accept that they may be lost.
-	Kept(to int64)
+	EndRound(to int64)
 }
 
 // SetKeeper sets the Keeper that receives the versions deleted by scrubs. It must be called before the first
@@ -46,9 +46,9 @@ type KeyRevision struct {
 	Newer int64
 }
 
-// Newer fills in KeyRevision.Newer for each element of the slice, by looking up the key's next version in the
+// FillNewer fills in KeyRevision.Newer for each element of the slice, by looking up the key's next version in the
 // store. It skips elements in which the field is already set.
-func (s *Store) Newer(all []KeyRevision) error {
+func (s *Store) FillNewer(all []KeyRevision) error {
 	lower, upper := s.group.bounds(tableData)
 	it, err := s.db.NewIter(&engine.IterOptions{LowerBound: lower, UpperBound: upper})
 	if err != nil {

@@ -22,7 +22,7 @@ type keeper struct {
 	from    int64
 	to      int64
 
-	maxBytes int64 // byte limit for one round (keeper.Begin to keeper.Kept)
+	maxBytes int64 // byte limit for one round (keeper.BeginRound to keeper.EndRound)
 	bytes    int64 // bytes received in this round
 	versions int   // versions received in this round
 	retries  int   // rounds that were retried
@@ -40,7 +40,7 @@ func newKeeper(t *testing.T) *keeper {
 	return &keeper{t: t, kept: map[mvcc.Revision]string{}, pending: map[mvcc.Revision]string{}, maxBytes: 1 << 30, rng: rand.New(rand.NewPCG(1, 2))}
 }
 
-func (k *keeper) Begin(from, to int64) {
+func (k *keeper) BeginRound(from, to int64) {
 	require.LessOrEqual(k.t, from, k.to, "the round skips revisions")
 	require.Less(k.t, from, to)
 	if len(k.pending) > 0 {
@@ -51,7 +51,7 @@ func (k *keeper) Begin(from, to int64) {
 	k.bytes, k.versions = 0, 0
 }
 
-func (k *keeper) Most() int64 { return k.maxBytes }
+func (k *keeper) MaxRoundBytes() int64 { return k.maxBytes }
 
 func (k *keeper) BatchEnd(rev int64) int64 {
 	require.Greater(k.t, rev, k.batchEnd)
@@ -81,7 +81,7 @@ func (k *keeper) Keep(key []byte, rev mvcc.Revision, record []byte) {
 	k.lastKey, k.lastRev = bytes.Clone(key), rev
 }
 
-func (k *keeper) Kept(to int64) {
+func (k *keeper) EndRound(to int64) {
 	for rev, text := range k.pending {
 		require.LessOrEqual(k.t, rev.Main, to)
 		if before, ok := k.kept[rev]; ok {
@@ -118,7 +118,7 @@ func TestKeeper(t *testing.T) {
 			for range 200 {
 				switch rng.IntN(12) {
 				case 0:
-					if at := 1 + rng.Int64N(rev); at > s.store.Decided() {
+					if at := 1 + rng.Int64N(rev); at > s.store.DecidedCompaction() {
 						s.apply([]string{fmt.Sprintf("compact %d", at)})
 					}
 				case 1:

@@ -165,7 +165,7 @@ func TestTombstonesAmidLongEntry(t *testing.T) {
 				require.NoError(t, err)
 				s.SetLongBytes(1)
 				b := add(s, 1)
-				require.Positive(t, s.Worked(), "no row of the long entry is written")
+				require.Positive(t, s.WorkDone(), "no row of the long entry is written")
 				if restart {
 					b.Drop()
 					s = openStore(t, db, mvcc.CoreGroup)

@@ -5,8 +5,8 @@ import (
 	"sync/atomic"
 )
 
-// Tally counts a store's activity since it was opened.
-type Tally struct {
+// Stats counts a store's activity since it was opened.
+type Stats struct {
 	// Puts and Deletes count the applied changes.
 	Puts, Deletes int64
 	// PutBytes is the total size of the keys and values that were put.
@@ -15,12 +15,12 @@ type Tally struct {
 	Scrubbed int64
 }
 
-// tally holds the counters behind Tally. They are updated once per batch.
-type tally struct {
+// statCounters holds the counters behind Stats. They are updated once per batch.
+type statCounters struct {
 	puts, deletes, putBytes, scrubbed atomic.Int64
 }
 
-func (t *tally) add(b *Batch) {
+func (t *statCounters) add(b *Batch) {
 	if b.puts > 0 {
 		t.puts.Add(b.puts)
 		t.putBytes.Add(b.putBytes)
@@ -30,10 +30,10 @@ func (t *tally) add(b *Batch) {
 	}
 }
 
-// Tally returns the store's counters.
-func (s *Store) Tally() Tally {
-	t := &s.tally
-	return Tally{
+// Stats returns the store's counters.
+func (s *Store) Stats() Stats {
+	t := &s.stats
+	return Stats{
 		Puts: t.puts.Load(), Deletes: t.deletes.Load(), PutBytes: t.putBytes.Load(), Scrubbed: t.scrubbed.Load(),
 	}
 }

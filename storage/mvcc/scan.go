@@ -26,8 +26,8 @@ type Cursor interface {
 	Key() []byte
 	// KV returns the current key and value; keysOnly leaves the value out.
 	KV(keysOnly bool) (*mvccpb.KeyValue, error)
-	// Look is like KV, but fills kv without copying. kv is valid until the cursor moves.
-	Look(kv *mvccpb.KeyValue, keysOnly bool) error
+	// BorrowKV is like KV, but fills kv without copying. kv is valid until the cursor moves.
+	BorrowKV(kv *mvccpb.KeyValue, keysOnly bool) error
 	// MaxSize returns an upper bound of the current KeyValue's protobuf size, without reading the
 	// value.
 	MaxSize() int
@@ -250,8 +250,8 @@ func (sc *Scanner) record() (h Head, value []byte, err error) {
 	return splitRecord(rec, sc.head.Mod)
 }
 
-// Look implements Cursor.
-func (sc *Scanner) Look(kv *mvccpb.KeyValue, keysOnly bool) error {
+// BorrowKV implements Cursor.
+func (sc *Scanner) BorrowKV(kv *mvccpb.KeyValue, keysOnly bool) error {
 	h, value, err := sc.record()
 	if err != nil {
 		return err

@@ -115,7 +115,7 @@ type scrubRound struct {
 	keeper Keeper
 	// from is the revision at which the previous round or compaction ended. to is the last revision of this round.
 	from, to int64
-	// keptUpTo is the revision that findAllReplaced reports to Keeper.Kept.
+	// keptUpTo is the revision that findAllReplaced reports to Keeper.EndRound.
 	keptUpTo int64
 	// changes holds the changes that remain to be scrubbed, in revision order. The list starts at the last
 	// revision of the previous round, because the tombstones of that revision have not been deleted yet.
@@ -178,7 +178,7 @@ func (r *scrubRound) withinKeeperLimit(limit int, fn func(limit int) error) erro
 	if r.keeper == nil {
 		return fn(limit)
 	}
-	s, bytes := r.store, r.keeper.Most()
+	s, bytes := r.store, r.keeper.MaxRoundBytes()
 	for n := limit; ; {
 		// Assume that the versions are as large as in the previous round.
 		if s.roundChanges > 0 {
@@ -211,7 +211,7 @@ func (r *scrubRound) findAllReplaced(it *engine.Iterator) error {
 	if r.keeper == nil {
 		return r.findReplaced(data, r.changes)
 	}
-	r.keeper.Begin(r.from, r.to)
+	r.keeper.BeginRound(r.from, r.to)
 	for rest := r.changes; len(rest) > 0; {
 		last := r.keeper.BatchEnd(rest[0].rev.Main)
 		n := 1
@@ -223,7 +223,7 @@ func (r *scrubRound) findAllReplaced(it *engine.Iterator) error {
 		}
 		rest = rest[n:]
 	}
-	r.keeper.Kept(r.keptUpTo)
+	r.keeper.EndRound(r.keptUpTo)
 	return nil
 }
 
@@ -434,7 +434,7 @@ func (s *Store) commitScrub(step *scrubStep, to int64) error {
 	}
 	s.bytes.Add(-step.freed)
 	s.freed = freed
-	s.tally.scrubbed.Add(int64(step.versions))
+	s.stats.scrubbed.Add(int64(step.versions))
 	s.scrubbed.Store(to)
 	return nil
 }

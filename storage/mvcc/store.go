@@ -55,7 +55,7 @@ type Store struct {
 	missingTombstones atomic.Int64
 	// lastBulk is an upper bound on the revisions of the store's BulkDeletes. See LastBulk.
 	lastBulk atomic.Int64
-	// worked is the progress counter that Worked returns.
+	// worked is the progress counter that WorkDone returns.
 	worked atomic.Int64
 
 	// applied records how far the log has been applied. The applying goroutine owns it.
@@ -80,7 +80,7 @@ type Store struct {
 	freed int64
 
 	counts Counts
-	tally  tally
+	stats  statCounters
 }
 
 // Open opens the group's state in db, which may be empty.
@@ -133,9 +133,9 @@ func (s *Store) DeferCompactions() (decided int64) {
 	return s.decided
 }
 
-// Decided returns the revision of the last compaction in the log. Only the applying goroutine may
+// DecidedCompaction returns the revision of the last compaction in the log. Only the applying goroutine may
 // call it.
-func (s *Store) Decided() int64 { return s.decided }
+func (s *Store) DecidedCompaction() int64 { return s.decided }
 
 // Compact makes a compaction at rev take effect: reads below rev are refused, and Scrub may delete the freed
 // versions. It does nothing if a later compaction is in effect.
@@ -149,8 +149,8 @@ func (s *Store) Compact(rev int64) {
 	}
 }
 
-// Worked returns a progress counter. It increases while the store counts many keys or applies a long entry.
-func (s *Store) Worked() int64 { return s.worked.Load() }
+// WorkDone returns a progress counter. It increases while the store counts many keys or applies a long entry.
+func (s *Store) WorkDone() int64 { return s.worked.Load() }
 
 // Group returns the store's group.
 func (s *Store) Group() GroupID { return s.group }

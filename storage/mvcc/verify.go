@@ -73,7 +73,7 @@ func (s *Store) Verify(ctx context.Context, ownsKey func(key []byte) bool, onDam
 	}
 	v := &verifier{Store: s, ctx: ctx, ownsKey: ownsKey, onDamage: onDamage}
 	if core, err := Open(s.db, CoreGroup); err == nil { // Ignore damage in core: verifying core's store reports it.
-		v.compacted = core.Decided()
+		v.compacted = core.DecidedCompaction()
 	}
 	revs, attached := int64(0), int64(0)
 	for _, step := range []func() error{
@@ -190,7 +190,7 @@ func (v *verifier) dataRow(key, row []byte) error {
 	}
 	switch {
 	case !first:
-		v.chain(this)
+		v.checkPredecessor(this)
 	case !this.tombstone:
 		v.rows.Keys++
 		if err := v.attachment(user, this.Lease); err != nil {
@@ -198,7 +198,7 @@ func (v *verifier) dataRow(key, row []byte) error {
 		}
 	}
 	v.newer = this
-	return v.pair(user, rev)
+	return v.checkHasRevsRow(user, rev)
 }
 
 // consistent reports whether the numbers in the version's head agree with each other.
@@ -207,8 +207,8 @@ func (v *version) consistent() bool {
 		(v.Version == 1) == (v.Create == v.Mod) && v.Version-1 <= v.Mod-v.Create
 }
 
-// chain checks that the given version is the direct predecessor of v.newer.
-func (v *verifier) chain(older version) {
+// checkPredecessor checks that the given version is the direct predecessor of v.newer.
+func (v *verifier) checkPredecessor(older version) {
 	newer := v.newer
 	if older.Mod == 0 && !older.tombstone || newer.Mod == 0 && !newer.tombstone {
 		return // a bad record, which was already reported
@@ -248,8 +248,8 @@ func (v *verifier) has(key []byte, fn func(row []byte)) (bool, error) {
 	return true, closer.Close()
 }
 
-// pair checks that a version has its 'r' row.
-func (v *verifier) pair(user []byte, rev Revision) error {
+// checkHasRevsRow checks that a version has its 'r' row.
+func (v *verifier) checkHasRevsRow(user []byte, rev Revision) error {
 	v.keyBuf = v.group.revsKey(v.keyBuf[:0], rev)
 	found, err := v.has(v.keyBuf, func(row []byte) {
 		if string(row) == string(user) {

@@ -50,11 +50,12 @@ func (s *Store) VersionsIn(ctx context.Context, db *engine.DB, span Span, upTo i
 	}, span, nil, fn)
 }
 
-// rowsOf opens an iterator.
-type rowsOf func(*engine.IterOptions) (*engine.Iterator, error)
+// iterOpener opens an iterator.
+type iterOpener func(*engine.IterOptions) (*engine.Iterator, error)
 
 func (s *Store) versionsIn(
-	ctx context.Context, rows rowsOf, span Span, filter func(key []byte, rev Revision) (bool, error), fn func(*Version) error,
+	ctx context.Context, rows iterOpener, span Span,
+	filter func(key []byte, rev Revision) (bool, error), fn func(*Version) error,
 ) error {
 	return s.eachRow(ctx, rows, span, func(it *engine.Iterator) (bool, error) {
 		user, rev, err := splitDataKey(it.Key())
@@ -96,7 +97,9 @@ func (s *Store) Skim(ctx context.Context, span Span, fn func(key []byte) (from [
 
 // eachRow positions an iterator on the first version in span, and calls step until step returns false. step
 // must advance the iterator.
-func (s *Store) eachRow(ctx context.Context, rows rowsOf, span Span, step func(*engine.Iterator) (more bool, err error)) (err error) {
+func (s *Store) eachRow(
+	ctx context.Context, rows iterOpener, span Span, step func(*engine.Iterator) (more bool, err error),
+) (err error) {
 	if span.Empty() {
 		return nil
 	}

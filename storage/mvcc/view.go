@@ -58,7 +58,7 @@ func NewView(ctx context.Context, stores []*Store, rev int64, compactedRev func(
 // which contains all tombstones up to rev.
 func wholeIters(ctx context.Context, stores []*Store, rev int64) ([]*engine.Iterator, error) {
 	for {
-		replaced := ReplacedIn(stores)
+		replaced := IngestCount(stores)
 		ranges := make([]engine.Range, len(stores))
 		for i, s := range stores {
 			if err := s.FinishDeletes(ctx, rev); err != nil {
@@ -70,7 +70,7 @@ func wholeIters(ctx context.Context, stores []*Store, rev int64) ([]*engine.Iter
 		if err != nil {
 			return nil, fmt.Errorf("mvcc: cannot open a read view of the store: %w", err)
 		}
-		if ReplacedIn(stores) == replaced {
+		if IngestCount(stores) == replaced {
 			return its, nil
 		}
 		// An ingest has replaced a store's rows, and the new rows may lack the tombstones that FinishDeletes has just

@@ -77,7 +77,7 @@ func (t *Transport) newServer() *grpc.Server {
 	s.RegisterService(&grpc.ServiceDesc{
 		ServiceName: serviceName,
 		HandlerType: (*any)(nil),
-		Streams:     []grpc.StreamDesc{streams("Talk", t.talk), streams("Snapshot", t.snapshot), streams("CallBack", t.takeCallback)},
+		Streams:     []grpc.StreamDesc{streams("Talk", t.serveTalk), streams("Snapshot", t.serveSnapshot), streams("CallBack", t.acceptCallback)},
 		Methods: []grpc.MethodDesc{
 			unary("Ask", t.answerAsk),
 			unary("Ping", func(context.Context, []byte) ([]byte, error) { return nil, nil }),
@@ -171,7 +171,7 @@ func (t *Transport) admit(s stream, raw net.Conn) (h hello, ok bool, err error) 
 		return hello{}, false, err
 	}
 	refused := h.check(t.cfg.ClusterID, t.cfg.MemberID)
-	if c, ok := s.(calledBack); ok && h.from != c.member {
+	if c, ok := s.(dialedCallback); ok && h.from != c.member {
 		refused = &failure{class: classMember, message: "wrong sender on this connection: expected member " + formatID(c.member)}
 	}
 	if refused == nil && h.firstState != "" && t.cfg.AdmitFirstState != nil {
@@ -217,8 +217,8 @@ type inbound struct {
 	count int
 }
 
-// talk serves a Talk stream from another member.
-func (t *Transport) talk(st stream, raw net.Conn) error {
+// serveTalk serves a Talk stream from another member.
+func (t *Transport) serveTalk(st stream, raw net.Conn) error {
 	h, ok, err := t.admit(st, raw)
 	if !ok {
 		return err
@@ -249,8 +249,8 @@ func (t *Transport) talk(st stream, raw net.Conn) error {
 		active:    map[uint64]*Incoming{},
 	}
 	defer in.cut()
-	defer t.leave(in)
-	if !t.enter(in) {
+	defer t.unregisterInbound(in)
+	if !t.registerInbound(in) {
 		return errClosed
 	}
 	if err := st.SendMsg(outgoing(h.welcome())); err != nil {
@@ -261,16 +261,16 @@ func (t *Transport) talk(st stream, raw net.Conn) error {
 	}
 	var writer sync.WaitGroup
 	writer.Go(func() { in.write(in.repliesTaken) })
-	err = in.read(in.take, in.handOver)
+	err = in.read(in.handleRecord, in.dispatchBatch)
 	in.cut()
 	in.out.close()
 	writer.Wait()
 	return err
 }
 
-// enter makes conn the current connection from conn.member. If that member has an older connection, enter cuts
-// it and waits until it has ended. enter returns false if the Transport is closed.
-func (t *Transport) enter(conn *inbound) bool {
+// registerInbound makes conn the current connection from conn.member. If that member has an older connection,
+// registerInbound cuts it and waits until it has ended. It returns false if the Transport is closed.
+func (t *Transport) registerInbound(conn *inbound) bool {
 	t.mu.Lock()
 	old := t.accepted[conn.member]
 	t.accepted[conn.member] = conn
@@ -282,7 +282,7 @@ func (t *Transport) enter(conn *inbound) bool {
 	return t.ctx.Err() == nil
 }
 
-func (t *Transport) leave(in *inbound) {
+func (t *Transport) unregisterInbound(in *inbound) {
 	close(in.finished)
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -291,8 +291,8 @@ func (t *Transport) leave(in *inbound) {
 	}
 }
 
-// take handles a record from the other member.
-func (s *inbound) take(r *record) error {
+// handleRecord handles a record from the other member.
+func (s *inbound) handleRecord(r *record) error {
 	h := s.t.cfg.Handler
 	switch r.kind {
 	case recordRaft:
@@ -337,8 +337,8 @@ func (s *inbound) begin(r *record) error {
 	return nil
 }
 
-// handOver passes the calls of a frame to Config.HandleBatch.
-func (s *inbound) handOver() {
+// dispatchBatch passes the calls of a frame to Config.HandleBatch.
+func (s *inbound) dispatchBatch() {
 	if len(s.batch) > 0 {
 		s.t.cfg.HandleBatch(s.member, s.batch)
 		clear(s.batch)
@@ -419,7 +419,7 @@ func (s *inbound) repliesTaken(batch []record) {
 // limitedListener closes connections that exceed Config.MaxConnections.
 type limitedListener struct {
 	net.Listener
-	entrance *entrance.Entrance
+	entrance *entrance.Limiter
 }
 
 func (l *limitedListener) Accept() (net.Conn, error) {
@@ -428,8 +428,8 @@ func (l *limitedListener) Accept() (net.Conn, error) {
 		if err != nil {
 			return nil, err
 		}
-		if guest, ok := l.entrance.Enter(c); ok {
-			return &limitedConn{Conn: c, guest: guest}, nil
+		if slot, ok := l.entrance.Admit(c); ok {
+			return &limitedConn{Conn: c, slot: slot}, nil
 		}
 		_ = c.Close()
 	}
@@ -437,19 +437,19 @@ func (l *limitedListener) Accept() (net.Conn, error) {
 
 type limitedConn struct {
 	net.Conn
-	guest *entrance.Guest
+	slot *entrance.Slot
 }
 
 // SetDeadline detects the end of the handshake: gRPC sets a deadline on an accepted connection, and
 // clears it once the connection is set up.
 func (c *limitedConn) SetDeadline(t time.Time) error {
 	if t.IsZero() {
-		c.guest.Settle()
+		c.slot.MarkEstablished()
 	}
 	return c.Conn.SetDeadline(t)
 }
 
 func (c *limitedConn) Close() error {
-	c.guest.Leave()
+	c.slot.Release()
 	return c.Conn.Close()
 }

@@ -14,7 +14,7 @@ import (
 
 // Ask makes an anonymous call: the receiving Handler sees 0 as the sender. Ask tries the URLs in order until a member
 // accepts the call. It returns the same errors as Transport.Call.
-func Ask(ctx context.Context, urls []string, origin Origin, method byte, payload []byte) ([]byte, error) {
+func Ask(ctx context.Context, urls []string, origin DialConfig, method byte, payload []byte) ([]byte, error) {
 	d := dialer{origin: origin, timeout: defaultDialTimeout, clock: clock.Real{}, buffers: new(bufferpool.Pool)}
 	if len(payload) > MaxPayloadBytes {
 		return nil, fmt.Errorf("%w: the payload of %d bytes is too large", ErrNotSent, len(payload))
@@ -40,7 +40,7 @@ func (d *dialer) ask(ctx context.Context, url string, method byte, payload []byt
 	}
 	defer l.close()
 	// Ping first, so that a connection failure can be reported as ErrNotSent.
-	if err := d.reach(ctx, l); err != nil {
+	if err := d.waitConnected(ctx, l); err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrNotSent, err)
 	}
 	request := append(append(make([]byte, 0, 1+len(payload)), method), payload...)
@@ -51,8 +51,8 @@ func (d *dialer) ask(ctx context.Context, url string, method byte, payload []byt
 	return decodeAnswer(m.take())
 }
 
-// reach waits until the link is connected, for at most the dial timeout.
-func (d *dialer) reach(ctx context.Context, l *link) error {
+// waitConnected waits until the link is connected, for at most the dial timeout.
+func (d *dialer) waitConnected(ctx context.Context, l *link) error {
 	bounded, cancel := context.WithCancel(ctx)
 	defer cancel()
 	timer := d.clock.NewTimer(d.timeout)

@@ -72,9 +72,9 @@ func (t *Transport) CallAsync(to uint64, calls []*AsyncCall) {
 	t.answered(failed)
 }
 
-// GiveUp cancels a call. If the call is not answered yet, the other side is notified, and Config.Answered does not
+// Cancel gives up on a call. If the call is not answered yet, the other side is notified, and Config.Answered does not
 // receive the call.
-func (c *AsyncCall) GiveUp() {
+func (c *AsyncCall) Cancel() {
 	s := c.via.Load()
 	if s == nil || s.calls.remove(c.id) == nil {
 		return

@@ -135,24 +135,24 @@ func passOn(incoming chan<- *peer.Incoming) func(*peer.Config) {
 	}
 }
 
-// TestLaterCallersGiveUp checks that GiveUp cancels the handler's context and suppresses the answer.
-func TestLaterCallersGiveUp(t *testing.T) {
+// TestAsyncCallCancel checks that AsyncCall.Cancel cancels the handler's context and suppresses the answer.
+func TestAsyncCallCancel(t *testing.T) {
 	var answers chan *peer.AsyncCall
 	came := make(chan *peer.Incoming, 10)
 	to := start(t, 2, &handler{}, passOn(came))
 	from := start(t, 1, &handler{}, func(c *peer.Config) { answers = collectAnswers(c) })
 	connect(t, from, to)
 	calls := asyncCalls(3)
-	calls[0].GiveUp() // This has no effect, because the call has not been sent yet.
+	calls[0].Cancel() // This has no effect, because the call has not been sent yet.
 	from.CallAsync(to.id, calls)
 	var incoming [3]*peer.Incoming
 	for i := range incoming {
 		incoming[i] = receive(t, came)
 		require.NoError(t, incoming[i].Context().Err())
 	}
-	calls[1].GiveUp()
+	calls[1].Cancel()
 	eventually(t, func() bool { return incoming[1].Context().Err() != nil })
-	calls[2].GiveUp()
+	calls[2].Cancel()
 	receive(t, incoming[2].Context().Done())
 	require.ErrorIs(t, incoming[2].Context().Err(), context.Canceled)
 	receive(t, incoming[1].Context().Done()) // Done must work even if first called after the cancellation.
@@ -163,7 +163,7 @@ func TestLaterCallersGiveUp(t *testing.T) {
 	all.Send()
 	l := receive(t, answers)
 	require.Equal(t, 0, l.Caller)
-	l.GiveUp() // No effect after the answer.
+	l.Cancel() // No effect after the answer.
 	eventually(t, func() bool { return from.gathered(t, "pebbledash_peer_calls") == 0 })
 	require.Empty(t, answers)
 }

@@ -26,7 +26,7 @@ var errNoCallback = errors.New("peer: the other member did not open a connection
 type callback struct {
 	stream
 	raw net.Conn
-	// release unblocks takeCallback, the gRPC handler that keeps the stream open.
+	// release unblocks acceptCallback, the gRPC handler that keeps the stream open.
 	release func()
 }
 
@@ -60,7 +60,7 @@ func (p *peer) askForCallback(ctx context.Context, method string) (*callback, er
 	defer context.AfterFunc(limit, c.cut)()
 	err := c.SendMsg(outgoing([]byte(method)))
 	if err == nil {
-		err = p.hello().say(c)
+		err = p.hello().handshake(c)
 	}
 	if err != nil {
 		c.close()
@@ -71,9 +71,9 @@ func (p *peer) askForCallback(ctx context.Context, method string) (*callback, er
 	return c, nil
 }
 
-// takeCallback serves a CallBack stream. It hands the stream to askForCallback, and blocks until the stream is
+// acceptCallback serves a CallBack stream. It hands the stream to askForCallback, and blocks until the stream is
 // released.
-func (t *Transport) takeCallback(st stream, raw net.Conn) error {
+func (t *Transport) acceptCallback(st stream, raw net.Conn) error {
 	h, ok, err := t.admit(st, raw)
 	if !ok {
 		return err
@@ -112,22 +112,22 @@ func (p *peer) callBack() {
 	})
 }
 
-// calledBack is a stream that this member has dialed at another member's request. The greeting on the stream must come
-// from the member that made the request.
-type calledBack struct {
+// dialedCallback is a stream that this member has dialed at another member's request. The greeting on the stream must
+// come from the member that made the request.
+type dialedCallback struct {
 	stream
 	member uint64
 }
 
-// evadesListeners reports whether a callback to rawURL would be unencrypted although all listeners require TLS.
-func (t *Transport) evadesListeners(rawURL string) bool {
+// bypassesTLS reports whether a callback to rawURL would be unencrypted although all listeners require TLS.
+func (t *Transport) bypassesTLS(rawURL string) bool {
 	u, err := url.Parse(rawURL)
 	return t.cfg.TLSOnly && (err != nil || !isSecure(u))
 }
 
 // serveCallback dials the member, and serves the gRPC method that the member requests.
 func (p *peer) serveCallback() error {
-	l, st, err := p.dial(p.ctx, slices.DeleteFunc(slices.Clone(p.routes()), p.t.evadesListeners), callBackMethod)
+	l, st, err := p.dial(p.ctx, slices.DeleteFunc(slices.Clone(p.routes()), p.t.bypassesTLS), callBackMethod)
 	if err != nil {
 		return err
 	}
@@ -141,9 +141,9 @@ func (p *peer) serveCallback() error {
 	}
 	switch string(m.take()) {
 	case talkMethod:
-		err = p.t.talk(calledBack{st, p.id}, l.conn.Load())
+		err = p.t.serveTalk(dialedCallback{st, p.id}, l.conn.Load())
 	case snapshotMethod:
-		err = p.t.snapshot(calledBack{st, p.id}, l.conn.Load())
+		err = p.t.serveSnapshot(dialedCallback{st, p.id}, l.conn.Load())
 	default:
 		err = ErrProtocol
 	}

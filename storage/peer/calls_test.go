@@ -63,7 +63,7 @@ func TestErrorsOfCalls(t *testing.T) {
 	from, to := pair(t, &handler{}, &handler{call: func(context.Context, uint64, byte, []byte) ([]byte, error) { return nil, fail }})
 	call := func() error {
 		_, err := from.Call(t.Context(), to.id, 1, []byte("x"))
-		_, asked := peer.Ask(t.Context(), []string{to.url}, peer.Origin{}, 1, []byte("x"))
+		_, asked := peer.Ask(t.Context(), []string{to.url}, peer.DialConfig{}, 1, []byte("x"))
 		if err == nil {
 			require.NoError(t, asked)
 			return nil
@@ -116,9 +116,9 @@ func TestSizes(t *testing.T) {
 	reply = tooLarge
 	_, err = from.Call(t.Context(), to.id, 1, nil)
 	require.ErrorIs(t, err, peer.ErrUnknown)
-	_, err = peer.Ask(t.Context(), []string{to.url}, peer.Origin{}, 1, nil)
+	_, err = peer.Ask(t.Context(), []string{to.url}, peer.DialConfig{}, 1, nil)
 	require.ErrorIs(t, err, peer.ErrUnknown)
-	_, err = peer.Ask(t.Context(), []string{to.url}, peer.Origin{}, 1, tooLarge)
+	_, err = peer.Ask(t.Context(), []string{to.url}, peer.DialConfig{}, 1, tooLarge)
 	require.ErrorIs(t, err, peer.ErrNotSent)
 	reply = []byte{}
 	_, err = from.Call(t.Context(), to.id, 1, nil)
@@ -267,7 +267,7 @@ func TestConnectionBreaksUnderCalls(t *testing.T) {
 func TestAskLeavesOutWhoIsStopped(t *testing.T) {
 	t.Parallel()
 	b := start(t, 2, &handler{})
-	reply, err := peer.Ask(t.Context(), []string{silent(t), b.url}, peer.Origin{}, 1, []byte("x"))
+	reply, err := peer.Ask(t.Context(), []string{silent(t), b.url}, peer.DialConfig{}, 1, []byte("x"))
 	require.NoError(t, err)
 	require.Equal(t, "x", string(reply))
 }
@@ -280,23 +280,24 @@ func TestAsk(t *testing.T) {
 	}})
 	nowhere := start(t, 3, &handler{})
 	nowhere.Close()
-	reply, err := peer.Ask(t.Context(), []string{nowhere.url, "nonsense", b.url}, peer.Origin{}, '!', []byte("hello"))
+	reply, err := peer.Ask(t.Context(), []string{nowhere.url, "nonsense", b.url}, peer.DialConfig{},
+		'!', []byte("hello"))
 	require.NoError(t, err)
 	require.Equal(t, "hello!", string(reply))
 	require.Zero(t, receive(t, from))
 
-	_, err = peer.Ask(t.Context(), []string{nowhere.url}, peer.Origin{}, 1, nil)
+	_, err = peer.Ask(t.Context(), []string{nowhere.url}, peer.DialConfig{}, 1, nil)
 	require.ErrorIs(t, err, peer.ErrNotSent)
 	no := start(t, 4, &handler{call: func(context.Context, uint64, byte, []byte) ([]byte, error) {
 		return nil, &peer.RemoteError{Code: 9}
 	}})
-	_, err = peer.Ask(t.Context(), []string{no.url, b.url}, peer.Origin{}, 1, nil)
+	_, err = peer.Ask(t.Context(), []string{no.url, b.url}, peer.DialConfig{}, 1, nil)
 	require.ErrorAs(t, err, new(*peer.RemoteError), "Ask does not try the next URL after a remote error")
-	_, err = peer.Ask(t.Context(), nil, peer.Origin{}, 1, nil)
+	_, err = peer.Ask(t.Context(), nil, peer.DialConfig{}, 1, nil)
 	require.ErrorIs(t, err, peer.ErrNotSent)
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
-	_, err = peer.Ask(ctx, []string{b.url}, peer.Origin{}, 1, nil)
+	_, err = peer.Ask(ctx, []string{b.url}, peer.DialConfig{}, 1, nil)
 	require.ErrorIs(t, err, peer.ErrNotSent)
 	require.ErrorIs(t, err, context.Canceled)
 }
@@ -309,13 +310,13 @@ func TestAskOfABusyMember(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	result := make(chan error, 1)
 	go func() {
-		_, err := peer.Ask(ctx, []string{b.url}, peer.Origin{}, 1, nil)
+		_, err := peer.Ask(ctx, []string{b.url}, peer.DialConfig{}, 1, nil)
 		result <- err
 	}()
 	receive(t, w.begun)
-	_, err := peer.Ask(t.Context(), []string{b.url}, peer.Origin{}, 1, nil)
+	_, err := peer.Ask(t.Context(), []string{b.url}, peer.DialConfig{}, 1, nil)
 	require.ErrorIs(t, err, peer.ErrBusy)
-	reply, err := peer.Ask(t.Context(), []string{b.url, c.url}, peer.Origin{}, 1, []byte("x"))
+	reply, err := peer.Ask(t.Context(), []string{b.url, c.url}, peer.DialConfig{}, 1, []byte("x"))
 	require.NoError(t, err)
 	require.Equal(t, "x", string(reply))
 

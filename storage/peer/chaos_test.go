@@ -161,7 +161,7 @@ func TestCloseLeavesNothing(t *testing.T) {
 		receive(t, snapshots)
 	}
 	callers.Go(func() {
-		_, err := peer.Ask(context.Background(), []string{b.url}, peer.Origin{}, 1, nil)
+		_, err := peer.Ask(context.Background(), []string{b.url}, peer.DialConfig{}, 1, nil)
 		if !errors.Is(err, peer.ErrUnknown) {
 			t.Errorf("ask: %v", err)
 		}

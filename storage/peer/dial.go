@@ -41,8 +41,8 @@ const (
 	pingMethod     = "/" + serviceName + "/Ping"
 )
 
-// Origin configures a member's outgoing connections.
-type Origin struct {
+// DialConfig configures a member's outgoing connections.
+type DialConfig struct {
 	// TLS, if set, returns the configuration for one connection to an https URL. ServerName
 	// defaults to the URL's host.
 	TLS func() *tls.Config
@@ -52,7 +52,7 @@ type Origin struct {
 
 // dialer opens links.
 type dialer struct {
-	origin  Origin
+	origin  DialConfig
 	timeout time.Duration
 	clock   clock.Clock
 	buffers *bufferpool.Pool
@@ -232,7 +232,7 @@ func (d *dialer) exchange(ctx context.Context, l *link, method string, h hello) 
 	if err != nil {
 		return nil, err
 	}
-	return s, h.say(s)
+	return s, h.handshake(s)
 }
 
 // unreachableError means that nothing listens at a URL.

@@ -93,8 +93,8 @@ func (h hello) welcome() []byte {
 	return binary.BigEndian.AppendUint64(b, h.to)
 }
 
-// say sends the greeting, and checks the answer.
-func (h hello) say(s stream) error {
+// handshake sends the greeting, and checks the answer.
+func (h hello) handshake(s stream) error {
 	if err := s.SendMsg(outgoing(h.encode())); err != nil {
 		return err
 	}

@@ -87,7 +87,7 @@ func newMetrics(reg prometheus.Registerer, t *Transport) *metrics {
 		help string
 		of   func() int
 	}{
-		"connections":       {"Accepted connections that are open.", t.entrance.Open},
+		"connections":       {"Accepted connections that are open.", t.entrance.NumOpen},
 		"connections_limit": {"Maximum number of accepted connections.", func() int { return t.cfg.MaxConnections }},
 	} {
 		with.NewGaugeFunc(prometheus.GaugeOpts{

@@ -306,7 +306,7 @@ func (p *peer) runSession(s *outbound) {
 	p.log.Info("connected to a member", slog.String("url", s.url))
 	p.t.cfg.Handler.Connected(p.id)
 
-	err := s.read(func(r *record) error { return p.take(s, r) }, func() {
+	err := s.read(func(r *record) error { return p.handleRecord(s, r) }, func() {
 		p.t.answered(s.answers)
 		s.answers = nil
 	})
@@ -345,8 +345,8 @@ func (p *peer) end(s *outbound, cause error) {
 	p.t.answered(s.calls.close(cause))
 }
 
-// take handles a record that the other member has sent on an outbound connection.
-func (p *peer) take(s *outbound, r *record) error {
+// handleRecord handles a record that the other member has sent on an outbound connection.
+func (p *peer) handleRecord(s *outbound, r *record) error {
 	switch r.kind {
 	case recordReply, recordFailure:
 		s.answered(r)

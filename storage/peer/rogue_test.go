@@ -248,7 +248,7 @@ func TestCallbackIsForOneMember(t *testing.T) {
 		c := <-r.other.peer(7).callbacks
 		t.Cleanup(c.close)
 		require.NoError(t, c.SendMsg(outgoing([]byte(method))))
-		require.ErrorIs(t, hello{version, oldestVersion, 1, 3, 7, ""}.say(c), ErrMemberMismatch)
+		require.ErrorIs(t, hello{version, oldestVersion, 1, 3, 7, ""}.handshake(c), ErrMemberMismatch)
 	}
 }
 
@@ -256,5 +256,5 @@ func TestCallbackIsAsStrictAsListeners(t *testing.T) {
 	tr := New(Config{ClusterID: 1, MemberID: 7, Handler: sink{}, TLSOnly: true})
 	defer tr.Close()
 	require.ErrorContains(t, newPeer(tr, 2, []string{newRogue(t, time.Minute).url}).serveCallback(), "no usable URL")
-	require.False(t, tr.evadesListeners("https://127.0.0.1:1"))
+	require.False(t, tr.bypassesTLS("https://127.0.0.1:1"))
 }

@@ -144,8 +144,8 @@ func (s *snapshotSender) send(kind byte, b []byte) error {
 	return nil
 }
 
-// snapshot serves a Snapshot stream.
-func (t *Transport) snapshot(st stream, raw net.Conn) error {
+// serveSnapshot serves a Snapshot stream.
+func (t *Transport) serveSnapshot(st stream, raw net.Conn) error {
 	h, ok, err := t.admit(st, raw)
 	if !ok {
 		return err
@@ -163,11 +163,11 @@ func (t *Transport) snapshot(st stream, raw net.Conn) error {
 	start := t.clock.Now()
 	m.inflight.WithLabelValues(id).Inc()
 	defer m.inflight.WithLabelValues(id).Dec()
-	err = t.takeSnapshot(st, h.from)
+	err = t.receiveSnapshot(st, h.from)
 	m.seconds.WithLabelValues(id).Observe(t.clock.Since(start).Seconds())
 	if err != nil {
 		m.failures.WithLabelValues(id).Inc()
-		if t.snapshotErrors.isNews(h.from, err, start) {
+		if t.snapshotErrors.shouldLog(h.from, err, start) {
 			t.log.Warn("cannot accept a snapshot", slog.String("peer", id), slog.Any("error", err))
 		}
 		return st.SendMsg(outgoing(failureOf(err).append(nil)))
@@ -192,9 +192,9 @@ type loggedError struct {
 	at   time.Time
 }
 
-// isNews reports whether err should be logged. It returns false if err repeats the last error logged for the
+// shouldLog reports whether err should be logged. It returns false if err repeats the last error logged for the
 // same sender, and that error is recent. Otherwise it records err as the sender's last error.
-func (s *snapshotErrors) isNews(from uint64, err error, now time.Time) bool {
+func (s *snapshotErrors) shouldLog(from uint64, err error, now time.Time) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if last := s.last[from]; last.text == err.Error() && now.Sub(last.at) < snapshotErrorInterval {
@@ -207,7 +207,7 @@ func (s *snapshotErrors) isNews(from uint64, err error, now time.Time) bool {
 	return true
 }
 
-func (t *Transport) takeSnapshot(st stream, from uint64) error {
+func (t *Transport) receiveSnapshot(st stream, from uint64) error {
 	in := snapshotReceiver{stream: st}
 	header, err := in.receive(snapshotHeader)
 	if err != nil {

@@ -76,7 +76,7 @@ type Config struct {
 	TLSOnly bool
 	// Listeners are plain or TLS listeners; the Transport closes them.
 	Listeners  []net.Listener
-	Origin     Origin
+	Origin     DialConfig
 	Logger     *slog.Logger
 	Clock      clock.Clock
 	Registerer prometheus.Registerer
@@ -178,7 +178,7 @@ type Transport struct {
 	asks    chan struct{}
 	snaps   chan struct{}
 	// entrance limits the incoming connections.
-	entrance *entrance.Entrance
+	entrance *entrance.Limiter
 	// snapshotErrors bounds the log lines about failed snapshots.
 	snapshotErrors snapshotErrors
 	// refusals bounds the log lines about refused connections.
@@ -363,9 +363,9 @@ func (t *Transport) Call(ctx context.Context, to uint64, method byte, payload []
 	return s.call(ctx, method, payload)
 }
 
-// Calling reports whether any call to the member is still unanswered. It considers only the methods for which matches
-// returns true.
-func (t *Transport) Calling(to uint64, matches func(method byte) bool) bool {
+// HasPendingCall reports whether any call to the member is still unanswered. It considers only the methods for which
+// matches returns true.
+func (t *Transport) HasPendingCall(to uint64, matches func(method byte) bool) bool {
 	s := t.session(to)
 	return s != nil && len(s.calls.find(matches)) > 0
 }

@@ -67,7 +67,7 @@ func TestEverythingOverTLS(t *testing.T) {
 	require.Equal(t, "2 9 what?", string(reply))
 	require.NoError(t, a.SendSnapshot(t.Context(), 2, nil, chunks(3, 10)))
 	_, client := certificate(t)
-	_, err = peer.Ask(t.Context(), []string{a.secureURL()}, peer.Origin{TLS: client.Clone}, 1, nil)
+	_, err = peer.Ask(t.Context(), []string{a.secureURL()}, peer.DialConfig{TLS: client.Clone}, 1, nil)
 	require.ErrorIs(t, err, peer.ErrNotSent, "the certificate is not trusted")
 
 	require.True(t, a.Connected(2))

@@ -130,8 +130,8 @@ func (l *groupLog) truncate(p Position) {
 	}
 }
 
-// settle records that the log on disk matches the log in memory.
-func (l *groupLog) settle() {
+// markWritten records that the log on disk matches the log in memory.
+func (l *groupLog) markWritten() {
 	l.truncatedOnDisk, l.oldestNeeded = l.Begins.Index, math.MaxUint64
 	if len(l.entries) > 0 {
 		l.oldestNeeded = l.entries[0].segment
@@ -228,9 +228,9 @@ func (f *Files) Load(g mvcc.GroupID, fn func(p Position, bytes int) error) (s St
 	return l.Stored, true, nil
 }
 
-// Behind returns how many bytes cannot be freed while the entry at index is needed. That is the total size of
+// PinnedBytes returns how many bytes cannot be freed while the entry at index is needed. That is the total size of
 // the entry's segment and all later segments. The newest segment does not count, because it is never freed.
-func (f *Files) Behind(g mvcc.GroupID, index uint64) int64 {
+func (f *Files) PinnedBytes(g mvcc.GroupID, index uint64) int64 {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	l := f.find(g)
@@ -476,7 +476,7 @@ func (f *Files) applyRecord(at *segment, changes []Change) error {
 	}
 	if !f.unsynced {
 		for _, l := range f.groups {
-			l.settle()
+			l.markWritten()
 		}
 	}
 	return nil

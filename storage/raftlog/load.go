@@ -60,7 +60,7 @@ func (f *Files) load() error {
 		if i := slices.IndexFunc(l.entries, func(p place) bool { return p.segment == 0 }); i >= 0 {
 			return fmt.Errorf("entry %d of group %d is missing", l.Begins.Index+1+uint64(i), l.id)
 		}
-		l.settle()
+		l.markWritten()
 	}
 	if f.cfg.ReadOnly || len(f.segments) == 0 {
 		return nil

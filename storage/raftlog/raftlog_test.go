@@ -514,7 +514,7 @@ func TestShortLogIsCarriedAlong(t *testing.T) {
 		write(t, f, Change{Group: 2, Entries: []*raftpb.Entry{entry(i+1, 1, strings.Repeat("x", 1000))}})
 		require.NoError(t, f.Write([]Change{{Group: 2, Truncate: &Position{i + 1, 1}}}, false))
 		require.LessOrEqual(t, len(f.segments), spareSegments+minCopyAge+1)
-		require.LessOrEqual(t, f.Behind(1, 1), int64(minCopyAge*(5<<10)))
+		require.LessOrEqual(t, f.PinnedBytes(1, 1), int64(minCopyAge*(5<<10)))
 		if i == 50 {
 			require.NoError(t, f.Write([]Change{{Group: 1, Truncate: &Position{1, 1}}}, false))
 		}
@@ -564,7 +564,7 @@ func TestReadWhileOthersWrite(t *testing.T) {
 	require.NoError(t, f.Close())
 }
 
-// TestDiskHangs checks that Behind, Load and Read return while another goroutine hangs in a file operation. Raft's
+// TestDiskHangs checks that PinnedBytes, Load and Read return while another goroutine hangs in a file operation. Raft's
 // heartbeat goroutine calls these methods.
 func TestDiskHangs(t *testing.T) {
 	var diskWorks atomic.Bool // File operations hang unless this is set.
@@ -597,7 +597,7 @@ func TestDiskHangs(t *testing.T) {
 		}
 	}()
 	ask := func() error {
-		f.Behind(1, 1)
+		f.PinnedBytes(1, 1)
 		last := uint64(0)
 		if _, _, err := f.Load(1, func(p Position, _ int) error {
 			last = p.Index

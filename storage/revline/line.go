@@ -131,8 +131,8 @@ func (l *Line) Epoch() uint64 {
 	return l.epoch
 }
 
-// place returns the index of g in Config.Groups.
-func (l *Line) place(g mvcc.GroupID) int {
+// groupIndex returns the index of g in Config.Groups.
+func (l *Line) groupIndex(g mvcc.GroupID) int {
 	for i := range l.groups {
 		if l.groups[i].id == g {
 			return i
@@ -199,7 +199,7 @@ func (l *Line) Next(g mvcc.GroupID) int64 {
 	l.lastRevision++
 	// Group g may ask for a revision although it has just applied the next sequencer's fence. Do not track such a
 	// revision: its change is never applied, and the next sequencer may hand out the same number again.
-	if s := &l.groups[l.place(g)]; s.epoch == l.lastEpoch {
+	if s := &l.groups[l.groupIndex(g)]; s.epoch == l.lastEpoch {
 		s.outstanding = append(s.outstanding, l.lastRevision)
 	}
 	return l.lastRevision
@@ -222,9 +222,9 @@ func (l *Line) NextMultiGroup() int64 {
 	return l.lastRevision
 }
 
-// TakeMultiGroup is like NextMultiGroup, but the caller chooses the revision. Later revisions continue from there.
+// NextMultiGroupAt is like NextMultiGroup, but the caller chooses the revision. Later revisions continue from there.
 // REQUIRES: nothing is outstanding in any group, and revision is above every applied revision.
-func (l *Line) TakeMultiGroup(revision int64) {
+func (l *Line) NextMultiGroupAt(revision int64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.lastRevision = revision
@@ -238,7 +238,7 @@ func (l *Line) TakeMultiGroup(revision int64) {
 func (l *Line) SettleMultiGroup() {
 	l.update(func() {
 		if n := len(l.multiOutstanding); n > 0 && l.epoch == 0 {
-			l.answeredLocked(min(l.multiOutstanding[n-1], l.revisionLocked()))
+			l.appliedAfterEpochLocked(min(l.multiOutstanding[n-1], l.revisionLocked()))
 		}
 		l.multiOutstanding = l.multiOutstanding[:0]
 	})
@@ -249,7 +249,7 @@ func (l *Line) SettleMultiGroup() {
 // REQUIRES: a fence that changes the epoch is the first entry of its batch.
 func (l *Line) Applied(g mvcc.GroupID, applied mvcc.Applied, out *mvcc.Outcome) {
 	l.mu.Lock()
-	at := l.place(g)
+	at := l.groupIndex(g)
 	l.appliedLocked(&l.groups[at], applied)
 	l.settleAndUnlock(at, out)
 }
@@ -258,7 +258,7 @@ func (l *Line) Applied(g mvcc.GroupID, applied mvcc.Applied, out *mvcc.Outcome) 
 // skipped.
 func (l *Line) Restored(g mvcc.GroupID, applied mvcc.Applied) {
 	l.update(func() {
-		l.appliedLocked(&l.groups[l.place(g)], applied)
+		l.appliedLocked(&l.groups[l.groupIndex(g)], applied)
 		l.merge.missed(applied.Revision, l.closed.Load())
 	})
 }
@@ -282,7 +282,7 @@ func (l *Line) appliedLocked(s *groupLine, applied mvcc.Applied) {
 		n++
 	}
 	if n > 0 && l.epoch == 0 {
-		l.answeredLocked(s.outstanding[n-1])
+		l.appliedAfterEpochLocked(s.outstanding[n-1])
 	}
 	if n == len(s.outstanding) {
 		s.outstanding = s.outstanding[:0]
@@ -291,9 +291,9 @@ func (l *Line) appliedLocked(s *groupLine, applied mvcc.Applied) {
 	}
 }
 
-// answeredLocked records a revision that was applied after the epoch had ended. The revision's request will
+// appliedAfterEpochLocked records a revision that was applied after the epoch had ended. The revision's request will
 // still be answered.
-func (l *Line) answeredLocked(revision int64) {
+func (l *Line) appliedAfterEpochLocked(revision int64) {
 	l.raisePresent(revision)
 	l.ownRevision = max(l.ownRevision, revision)
 }
@@ -322,7 +322,7 @@ func (l *Line) settleAndUnlock(group int, out *mvcc.Outcome) {
 	var dropped bool
 	if closed > before && l.cfg.Sink != nil {
 		var all []publication
-		all, dropped = l.merge.pass(group, out, closed)
+		all, dropped = l.merge.addAndTake(group, out, closed)
 		l.publishMu.Lock()
 		l.mu.Unlock()
 		for _, p := range all {
@@ -369,8 +369,9 @@ func (l *Line) publish(p publication) {
 	}
 }
 
-// Saw records a revision that the sequencer has reported, so that this member never responds with a lower one.
-func (l *Line) Saw(revision int64) {
+// ObserveRevision records a revision that the sequencer has reported, so that this member never responds with a lower
+// one.
+func (l *Line) ObserveRevision(revision int64) {
 	if revision <= l.present.Load() {
 		return
 	}

@@ -197,12 +197,12 @@ func TestPresent(t *testing.T) {
 	r := newRig(2, nil)
 	r.apply(0, 9)
 	require.EqualValues(t, 1, r.Present())
-	r.Saw(5)
-	r.Saw(3)
-	require.Equal(t, [2]int64{5, 1}, r.at(), "Saw raises the present revision")
-	r.Promised(Promise{Epoch: 1, Closed: 7, Indexes: []uint64{2, 1}})
+	r.ObserveRevision(5)
+	r.ObserveRevision(3)
+	require.Equal(t, [2]int64{5, 1}, r.at(), "ObserveRevision raises the present revision")
+	r.AddPromise(Promise{Epoch: 1, Closed: 7, Indexes: []uint64{2, 1}})
 	require.Equal(t, [2]int64{7, 7}, r.at())
-	r.Saw(6)
+	r.ObserveRevision(6)
 	require.Equal(t, [2]int64{7, 7}, r.at())
 	r.begin(t, 1)
 	require.Equal(t, [2]int64{9, 9}, r.at())
@@ -260,10 +260,10 @@ func TestNewerEpochEndsTheOlder(t *testing.T) {
 			r.apply(1, 3)
 			require.Equal(t, [2]int64{3, 1}, r.at())
 			var ended error
-			r.Settled(1, 0b010, 3, func(_ Point, err error) { ended = err })
+			r.WhenSettled(1, 0b010, 3, func(_ Point, err error) { ended = err })
 			require.NoError(t, ended)
 			apply(r)
-			require.ErrorIs(t, ended, ErrEnded)
+			require.ErrorIs(t, ended, ErrEpochEnded)
 			require.Zero(t, r.Epoch())
 			require.Equal(t, [2]int64{3, 1}, r.at(), "neither shown nor closed")
 			_, ok := r.Promise()
@@ -284,20 +284,20 @@ func TestAppliedBehindTheEpoch(t *testing.T) {
 		r.next(g)
 	}
 	r.apply(2, 5)
-	require.False(t, r.HasOwn(0b1000, 5), "HasOwn is false during the epoch")
+	require.False(t, r.HasAppliedOwnChanges(0b1000, 5), "HasAppliedOwnChanges is false during the epoch")
 	r.End()
 	require.Equal(t, [2]int64{5, 1}, r.at())
-	require.True(t, r.HasOwn(0b1000, 5))
-	require.False(t, r.HasOwn(0b1010, 5), "revisions 2 and 4 are outstanding in the first group")
+	require.True(t, r.HasAppliedOwnChanges(0b1000, 5))
+	require.False(t, r.HasAppliedOwnChanges(0b1010, 5), "revisions 2 and 4 are outstanding in the first group")
 	r.apply(0, 2, 4)
-	require.True(t, r.HasOwn(0b1010, 5))
-	require.False(t, r.HasOwn(0b0100, 5))
-	require.False(t, r.HasOwn(0b1010, 6), "revision 6 may be reused by the next sequencer")
+	require.True(t, r.HasAppliedOwnChanges(0b1010, 5))
+	require.False(t, r.HasAppliedOwnChanges(0b0100, 5))
+	require.False(t, r.HasAppliedOwnChanges(0b1010, 6), "revision 6 may be reused by the next sequencer")
 	// The second group has not noticed the end of the epoch. It obtains revision 7 and applies it.
 	require.EqualValues(t, 7, r.next(1))
 	r.apply(1, 3, 6, 7)
 	require.Equal(t, [2]int64{7, 1}, r.at())
-	require.True(t, r.HasOwn(0b1110, 7))
+	require.True(t, r.HasAppliedOwnChanges(0b1110, 7))
 
 	// Changes that the next sequencer has evaluated do not raise the revision that Line.Present returns.
 	require.EqualValues(t, 8, r.next(0))
@@ -306,10 +306,10 @@ func TestAppliedBehindTheEpoch(t *testing.T) {
 	r.groups[0].Epoch = 2
 	r.apply(0, 9, 20)
 	require.Equal(t, [2]int64{8, 1}, r.at())
-	require.False(t, r.HasOwn(0b0010, 9), "revision 9 belongs to the next sequencer")
+	require.False(t, r.HasAppliedOwnChanges(0b0010, 9), "revision 9 belongs to the next sequencer")
 	r.apply(0, 21)
 	require.Equal(t, [2]int64{8, 1}, r.at())
-	r.Promised(Promise{Epoch: 2, Closed: 21, Indexes: []uint64{r.groups[0].Index, r.groups[1].Index, r.groups[2].Index}})
+	r.AddPromise(Promise{Epoch: 2, Closed: 21, Indexes: []uint64{r.groups[0].Index, r.groups[1].Index, r.groups[2].Index}})
 	require.Equal(t, [2]int64{21, 21}, r.at())
 
 	r.begin(t, 3)
@@ -318,10 +318,10 @@ func TestAppliedBehindTheEpoch(t *testing.T) {
 	r.apply(0, 22)
 	r.End()
 	r.apply(1, 22)
-	require.False(t, r.HasOwn(0b0110, 22))
+	require.False(t, r.HasAppliedOwnChanges(0b0110, 22))
 	r.SettleMultiGroup()
 	require.Equal(t, [2]int64{22, 21}, r.at())
-	require.True(t, r.HasOwn(0b1110, 22))
+	require.True(t, r.HasAppliedOwnChanges(0b1110, 22))
 }
 
 // TestNextBehindTheFence calls Line.Next for a group after the next sequencer has fenced that group. The
@@ -337,19 +337,19 @@ func TestNextBehindTheFence(t *testing.T) {
 	// has not applied revision 3.
 	r.apply(0, 4)
 	require.Equal(t, [2]int64{2, 2}, r.at())
-	require.False(t, r.HasOwn(0b110, 3), "3 is missing in the second group")
+	require.False(t, r.HasAppliedOwnChanges(0b110, 3), "3 is missing in the second group")
 	r.apply(0, 5)
-	require.True(t, r.HasOwn(0b110, 2))
+	require.True(t, r.HasAppliedOwnChanges(0b110, 2))
 }
 
-// TestSawDuringTheEpoch calls Saw with a revision from a later sequencer, before that sequencer's fences
-// arrive. This member has not applied the revision. So the revision must not raise Present or Closed while
-// this member's epoch lasts.
-func TestSawDuringTheEpoch(t *testing.T) {
+// TestObserveRevisionDuringTheEpoch calls ObserveRevision with a revision from a later sequencer, before that
+// sequencer's fences arrive. This member has not applied the revision. So the revision must not raise Present or Closed
+// while this member's epoch lasts.
+func TestObserveRevisionDuringTheEpoch(t *testing.T) {
 	r := newRig(2, nil)
 	r.begin(t, 1)
 	r.next(0)
-	r.Saw(9)
+	r.ObserveRevision(9)
 	require.Equal(t, [2]int64{1, 1}, r.at())
 	r.apply(0, 2)
 	require.Equal(t, [2]int64{2, 2}, r.at())
@@ -357,7 +357,7 @@ func TestSawDuringTheEpoch(t *testing.T) {
 	require.EqualValues(t, 2, p.Closed, "the promise covers an unapplied revision")
 	r.fence(2, 1)
 	require.Equal(t, [2]int64{9, 2}, r.at())
-	require.False(t, r.HasOwn(0b110, 9))
+	require.False(t, r.HasAppliedOwnChanges(0b110, 9))
 }
 
 // TestPublished checks that Published reaches a revision only after the sink has received that revision.
@@ -419,19 +419,19 @@ func TestRestored(t *testing.T) {
 	r.Line.Restored(1, r.groups[0])
 	r.apply(1, 10)
 	require.Empty(t, r.hear())
-	r.Promised(Promise{Closed: 5, Indexes: []uint64{20, 5}})
+	r.AddPromise(Promise{Closed: 5, Indexes: []uint64{20, 5}})
 	require.Equal(t, []string{"restored 5"}, r.hear(), "revision 6 is not closed yet")
 	r.apply(0, 8)
-	r.Promised(Promise{Closed: 8, Indexes: []uint64{21, 5}})
+	r.AddPromise(Promise{Closed: 8, Indexes: []uint64{21, 5}})
 	require.Equal(t, []string{"restored 6", "publish 8: a@8"}, r.hear())
-	r.Promised(Promise{Closed: 10, Indexes: []uint64{21, 5}})
+	r.AddPromise(Promise{Closed: 10, Indexes: []uint64{21, 5}})
 	require.Equal(t, []string{"publish 10: b@9 b@10"}, r.hear())
 
 	// If all revisions in a snapshot are already closed, the line skips no events when the snapshot is restored.
 	r.groups[1].Index++
 	r.Line.Restored(2, r.groups[1])
 	r.apply(0, 11)
-	r.Promised(Promise{Closed: 11, Indexes: []uint64{22, 6}})
+	r.AddPromise(Promise{Closed: 11, Indexes: []uint64{22, 6}})
 	require.Equal(t, []string{"publish 11: a@11"}, r.hear())
 }
 
@@ -466,7 +466,9 @@ func TestWhoIsTold(t *testing.T) {
 	r.begin(t, 3)
 	require.Empty(t, r.hear())
 	r.next(0)
-	r.Settled(3, 0b10, 2, func(p Point, err error) { r.heard = append(r.heard, fmt.Sprintf("settled %+v %v", p, err)) })
+	r.WhenSettled(3, 0b10, 2, func(p Point, err error) {
+		r.heard = append(r.heard, fmt.Sprintf("settled %+v %v", p, err))
+	})
 	r.apply(0, 2)
 	require.Equal(t, []string{
 		"publish 2: a@2", "advanced 2, present 2", "settled {Revision:2 Indexes:[3] Compacted:0} <nil>",
@@ -475,13 +477,13 @@ func TestWhoIsTold(t *testing.T) {
 	// After End the member is no longer the sequencer, so it must not notify the other members.
 	r.End()
 	r.apply(0, 3)
-	r.Promised(Promise{Closed: 3, Indexes: []uint64{4}})
+	r.AddPromise(Promise{Closed: 3, Indexes: []uint64{4}})
 	require.Equal(t, []string{"publish 3: a@3", "advanced 3, present 3"}, r.hear())
 }
 
-// TestSettled checks that a read waits only for outstanding changes in the groups that it reads, and only up to the
+// TestWhenSettled checks that a read waits only for outstanding changes in the groups that it reads, and only up to the
 // read's revision.
-func TestSettled(t *testing.T) {
+func TestWhenSettled(t *testing.T) {
 	r := newRig(3, nil)
 	r.begin(t, 1)
 	for g := range 3 {
@@ -495,7 +497,7 @@ func TestSettled(t *testing.T) {
 	ask := func(epoch uint64, groups mvcc.GroupSet, revision int64) *answer {
 		var a *answer
 		got := new(answer)
-		r.Settled(epoch, groups, revision, func(p Point, err error) { *got = answer{p, err}; a = got })
+		r.WhenSettled(epoch, groups, revision, func(p Point, err error) { *got = answer{p, err}; a = got })
 		if a == nil {
 			got.err = context.Canceled // stands for a read that is not answered yet
 		}
@@ -513,8 +515,8 @@ func TestSettled(t *testing.T) {
 	for _, a := range []*answer{first, second, both} {
 		require.ErrorIs(t, a.err, context.Canceled)
 	}
-	require.ErrorIs(t, ask(2, 0b0010, 4).err, ErrEnded)
-	require.ErrorIs(t, ask(0, 0b0010, 4).err, ErrEnded)
+	require.ErrorIs(t, ask(2, 0b0010, 4).err, ErrEpochEnded)
+	require.ErrorIs(t, ask(0, 0b0010, 4).err, ErrEpochEnded)
 	r.next(0) // The read does not wait for later revisions.
 	r.apply(0, 2)
 	now(first, 4, 3, 2, 3)
@@ -526,9 +528,9 @@ func TestSettled(t *testing.T) {
 	ends := ask(1, 0b0010, 5)
 	require.ErrorIs(t, ends.err, context.Canceled)
 	r.End()
-	require.ErrorIs(t, ends.err, ErrEnded)
+	require.ErrorIs(t, ends.err, ErrEpochEnded)
 	r.begin(t, 2)
-	require.ErrorIs(t, ask(1, 0b0010, 4).err, ErrEnded)
+	require.ErrorIs(t, ask(1, 0b0010, 4).err, ErrEpochEnded)
 	now(ask(2, 0b0010, 4), 4, 4, 4, 4)
 }
 
@@ -623,7 +625,7 @@ func TestLineConcurrently(t *testing.T) {
 		for !stop.Load() {
 			rev := l.Present()
 			done := make(chan Point, 1)
-			l.Settled(1, 0b11110, rev, func(p Point, err error) {
+			l.WhenSettled(1, 0b11110, rev, func(p Point, err error) {
 				if err != nil {
 					t.Error(err)
 				}
@@ -678,14 +680,14 @@ func (s *ordered) PublishBulk(events []*mvccpb.Event, _ []mvcc.Span, revision in
 // Restored implements Sink.
 func (s *ordered) Restored(revision int64) { s.t.Errorf("restored at %d", revision) }
 
-// TestTakeMultiGroup checks that a revision chosen by the caller is treated like any other, and that later revisions
+// TestNextMultiGroupAt checks that a revision chosen by the caller is treated like any other, and that later revisions
 // are greater.
-func TestTakeMultiGroup(t *testing.T) {
+func TestNextMultiGroupAt(t *testing.T) {
 	r := newRig(3, nil)
 	r.begin(t, 1)
 	r.BeginMultiGroup(0b1110)
-	r.TakeMultiGroup(2)
-	r.TakeMultiGroup(9)
+	r.NextMultiGroupAt(2)
+	r.NextMultiGroupAt(9)
 	r.apply(0, 2)
 	r.apply(2, 9)
 	require.Equal(t, [2]int64{9, 1}, r.at(), "nothing is closed before all groups have it")

@@ -60,14 +60,14 @@ func (m *merge) missed(revision, closed int64) {
 	m.bulk = slices.DeleteFunc(m.bulk, func(d mvcc.BulkDelete) bool { return d.Rev.Main <= m.missingRev })
 	for i := range m.queues {
 		q := &m.queues[i]
-		q.drop(m, q.upTo(place{m.missingRev + 1, 0}))
+		q.drop(m, q.upTo(eventPosition{m.missingRev + 1, 0}))
 	}
-	m.gone(m.missingRev)
+	m.resetLargestUpTo(m.missingRev)
 }
 
-// pass adds a group's next events to the merge, and returns the publications up to the closed revision, in
+// addAndTake adds a group's next events to the merge, and returns the publications up to the closed revision, in
 // order. It also reports whether any events were dropped to stay within the size limit.
-func (m *merge) pass(group int, out *mvcc.Outcome, closed int64) (all []publication, dropped bool) {
+func (m *merge) addAndTake(group int, out *mvcc.Outcome, closed int64) (all []publication, dropped bool) {
 	n := len(out.Events)
 	if m.queuedBytes == 0 && m.missingRev == 0 && len(m.bulk)+len(out.Bulk) == 0 &&
 		(n == 0 || out.Events[n-1].Kv.ModRevision <= closed) {
@@ -116,8 +116,8 @@ func (m *merge) hold(e *mvccpb.Event) {
 	}
 }
 
-// gone records that all events up to the given revision have been removed from the queues.
-func (m *merge) gone(revision int64) {
+// resetLargestUpTo records that all events up to the given revision have been removed from the queues.
+func (m *merge) resetLargestUpTo(revision int64) {
 	if m.largest.revision <= revision {
 		m.largest = heldRevision{}
 	}
@@ -187,7 +187,7 @@ func (m *merge) take(closed int64) (events []*mvccpb.Event, missingRev int64) {
 	for {
 		q, end := m.next(closed)
 		if q == nil {
-			m.gone(closed)
+			m.resetLargestUpTo(closed)
 			return events, missingRev
 		}
 		n := q.upTo(end)
@@ -203,18 +203,22 @@ func (m *merge) take(closed int64) (events []*mvccpb.Event, missingRev int64) {
 	}
 }
 
-// place is the position of an event: its main revision and its sub revision.
-type place struct {
+// eventPosition is the position of an event: its main revision and its sub revision.
+type eventPosition struct {
 	main int64
 	sub  uint32
 }
 
-func (p place) less(q place) bool { return p.main < q.main || p.main == q.main && p.sub < q.sub }
+func (p eventPosition) less(q eventPosition) bool {
+	return p.main < q.main || p.main == q.main && p.sub < q.sub
+}
 
-func (q *eventQueue) at(i int) place { return place{q.events[i].Kv.ModRevision, q.subs[i]} }
+func (q *eventQueue) at(i int) eventPosition {
+	return eventPosition{q.events[i].Kv.ModRevision, q.subs[i]}
+}
 
 // upTo returns the number of events that sort before end.
-func (q *eventQueue) upTo(end place) int {
+func (q *eventQueue) upTo(end eventPosition) int {
 	n := 0
 	for n < len(q.events) && q.at(n).less(end) {
 		n++
@@ -236,10 +240,10 @@ func (q *eventQueue) drop(m *merge, n int) {
 
 // next returns the queue that holds the oldest event. It returns nil if no queued event is at or below the
 // closed revision. The caller may take events from the returned queue up to, but not including, position end.
-func (m *merge) next(closed int64) (oldest *eventQueue, end place) {
+func (m *merge) next(closed int64) (oldest *eventQueue, end eventPosition) {
 	// end starts at the first revision that is not closed. The loop lowers end to the earliest event in any queue
 	// other than the returned one.
-	end = place{closed + 1, 0}
+	end = eventPosition{closed + 1, 0}
 	for i := range m.queues {
 		q := &m.queues[i]
 		if len(q.events) == 0 {

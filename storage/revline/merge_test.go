@@ -182,7 +182,7 @@ func (h *history) promise() {
 		}
 		p.Indexes = append(p.Indexes, uint64(1+n))
 	}
-	h.line.Promised(p)
+	h.line.AddPromise(p)
 }
 
 func (h *history) check() {
@@ -237,7 +237,7 @@ func TestMerge(t *testing.T) {
 			for g := range h.applied {
 				p.Indexes = append(p.Indexes, h.applied[g].Index)
 			}
-			h.line.Promised(p)
+			h.line.AddPromise(p)
 			require.Equal(t, last, h.published)
 			h.check()
 			require.Zero(t, h.line.merge.queuedBytes)
@@ -284,7 +284,7 @@ func TestSequencersPublish(t *testing.T) {
 						g := mvcc.GroupID(1 + h.rng.IntN(len(h.entries)))
 						require.Equal(t, handedOut, h.line.Next(g))
 						h.line.mu.Lock()
-						s := &h.line.groups[h.line.place(g)]
+						s := &h.line.groups[h.line.groupIndex(g)]
 						s.outstanding = s.outstanding[:len(s.outstanding)-1]
 						h.line.mu.Unlock()
 					case 1:
@@ -332,7 +332,7 @@ func TestMergeOfTheSamePlace(t *testing.T) {
 		})
 	}
 	require.PanicsWithValue(t, "revline: two groups have an event at revision 5.3", func() {
-		r.Promised(Promise{Closed: 5, Indexes: []uint64{1, 1}})
+		r.AddPromise(Promise{Closed: 5, Indexes: []uint64{1, 1}})
 	})
 }
 
@@ -371,7 +371,7 @@ func TestOneRevisionIsLargerThanTheBound(t *testing.T) {
 	r.apply(0, 2)
 	r.apply(1, large...)
 	r.apply(0, 4)
-	r.Promised(Promise{Closed: 4, Indexes: []uint64{r.groups[0].Index, r.groups[1].Index}})
+	r.AddPromise(Promise{Closed: 4, Indexes: []uint64{r.groups[0].Index, r.groups[1].Index}})
 	require.Equal(t, many+2, published(r.hear()))
 	require.Zero(t, forgot)
 
@@ -380,6 +380,6 @@ func TestOneRevisionIsLargerThanTheBound(t *testing.T) {
 		r.apply(0, rev)
 	}
 	require.Positive(t, forgot)
-	r.Promised(Promise{Closed: 4 + many, Indexes: []uint64{r.groups[0].Index, r.groups[1].Index}})
+	r.AddPromise(Promise{Closed: 4 + many, Indexes: []uint64{r.groups[0].Index, r.groups[1].Index}})
 	require.Contains(t, strings.Join(r.hear(), "\n"), "restored")
 }

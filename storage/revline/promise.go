@@ -33,8 +33,8 @@ func (l *Line) Promise() (Promise, bool) {
 	return p, true
 }
 
-// Promised records a promise from the sequencer.
-func (l *Line) Promised(p Promise) {
+// AddPromise records a promise from the sequencer.
+func (l *Line) AddPromise(p Promise) {
 	if len(p.Indexes) != len(l.groups) {
 		return
 	}
@@ -59,7 +59,7 @@ func (l *Line) Promised(p Promise) {
 func (l *Line) closedByPromisesLocked() int64 {
 	var closed int64
 	for _, p := range l.promises {
-		if p.Closed > closed && l.hasLocked(p.Indexes) {
+		if p.Closed > closed && l.hasAppliedLocked(p.Indexes) {
 			closed = p.Closed
 		}
 	}
@@ -69,7 +69,7 @@ func (l *Line) closedByPromisesLocked() int64 {
 	return closed
 }
 
-func (l *Line) hasLocked(indexes []uint64) bool {
+func (l *Line) hasAppliedLocked(indexes []uint64) bool {
 	for i, index := range indexes {
 		if l.groups[i].index < index {
 			return false

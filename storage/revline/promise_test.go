@@ -36,24 +36,24 @@ func TestPromise(t *testing.T) {
 	require.False(t, ok)
 }
 
-// TestPromised checks that a promise raises the closed revision only once the promise's indexes are applied. The order
-// in which promises arrive must not matter.
-func TestPromised(t *testing.T) {
+// TestAddPromise checks that a promise raises the closed revision only once the promise's indexes are applied. The
+// order in which promises arrive must not matter.
+func TestAddPromise(t *testing.T) {
 	r := newRig(2, nil)
-	r.Promised(promise(9, 5, 5))
-	r.Promised(promise(4, 2, 1))
-	r.Promised(promise(6, 2, 3))
+	r.AddPromise(promise(9, 5, 5))
+	r.AddPromise(promise(4, 2, 1))
+	r.AddPromise(promise(6, 2, 3))
 	require.Equal(t, [2]int64{1, 1}, r.at())
 	r.apply(0, 3)
 	require.Equal(t, [2]int64{4, 4}, r.at())
 	require.Len(t, r.promises, 2, "reached promises are dropped")
-	r.Promised(promise(3, 9, 9)) // Revision 3 is already closed.
+	r.AddPromise(promise(3, 9, 9)) // Revision 3 is already closed.
 	require.Len(t, r.promises, 2)
 	r.apply(1, 5, 6)
 	require.Equal(t, [2]int64{6, 6}, r.at())
 	r.apply(0, 7, 8, 9)
 	require.Equal(t, [2]int64{6, 6}, r.at())
-	r.Promised(promise(7, 3, 3)) // These indexes are already applied.
+	r.AddPromise(promise(7, 3, 3)) // These indexes are already applied.
 	require.Equal(t, [2]int64{7, 7}, r.at())
 	r.apply(1, 10, 11)
 	require.Equal(t, [2]int64{9, 9}, r.at())
@@ -61,16 +61,16 @@ func TestPromised(t *testing.T) {
 
 	// A promise for a different number of groups is ignored. So is every promise that arrives while this member is
 	// the sequencer.
-	r.Promised(promise(50, 1))
-	r.Promised(promise(50, 1, 1, 1))
+	r.AddPromise(promise(50, 1))
+	r.AddPromise(promise(50, 1, 1, 1))
 	r.begin(t, 2)
 	require.Equal(t, [2]int64{11, 11}, r.at())
-	r.Promised(promise(50, 1, 1))
+	r.AddPromise(promise(50, 1, 1))
 	require.Equal(t, [2]int64{11, 11}, r.at())
 	r.End()
 	require.Equal(t, [2]int64{11, 11}, r.at())
 	// Beginning an epoch drops all earlier promises.
-	r.Promised(promise(60, 100, 100))
+	r.AddPromise(promise(60, 100, 100))
 	r.begin(t, 3)
 	require.Empty(t, r.promises)
 }
@@ -79,7 +79,7 @@ func TestPromised(t *testing.T) {
 func TestPromisesAreBounded(t *testing.T) {
 	r := newRig(1, nil)
 	for i := range uint64(200) {
-		r.Promised(promise(int64(10+i), 10+i))
+		r.AddPromise(promise(int64(10+i), 10+i))
 	}
 	require.Len(t, r.promises, maxPromises)
 	r.groups[0].Index = 10 + maxPromises - 2

@@ -206,13 +206,13 @@ func (s *script) run(t *testing.T, d *datadriven.TestData) {
 		s.promise = p
 		s.printf("%s promises: a member with %s has everything up to %d", m.name, s.indexes(p.Indexes), p.Closed)
 	case "promised":
-		m.line.Promised(s.promise)
+		m.line.AddPromise(s.promise)
 		m.show()
 
 	// saw MEMBER REVISION: the sequencer has answered with this revision, and the member has passed the answer to a
 	// client.
 	case "saw":
-		m.line.Saw(number(t, args[0]))
+		m.line.ObserveRevision(number(t, args[0]))
 		m.show()
 
 	// wait MEMBER REVISION waits until the member has every change up to the revision.
@@ -421,7 +421,7 @@ func (m *scriptMember) ask(groups []string) {
 		return
 	}
 	over := false
-	m.line.Settled(m.line.Epoch(), m.s.set(groups), rev, func(p Point, err error) {
+	m.line.WhenSettled(m.line.Epoch(), m.s.set(groups), rev, func(p Point, err error) {
 		over = true
 		if err != nil {
 			m.s.printf("%s can not say where to read %s: %v", m.name, what, err)

@@ -8,8 +8,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// ErrEnded means that the epoch ended during the wait.
-var ErrEnded = errors.New("revline: the sequencer's term ended while the request was waiting")
+// ErrEpochEnded means that the epoch ended during the wait.
+var ErrEpochEnded = errors.New("revline: the sequencer's term ended while the request was waiting")
 
 // Point specifies the state in which to serve a read.
 type Point struct {
@@ -88,13 +88,13 @@ func (l *Line) wait(ctx context.Context, isReady func(w *waiter) bool) error {
 	}
 }
 
-// Settled calls fn with a read point once the given groups have applied all their changes at or below revision.
-// If the epoch ends first, fn gets ErrEnded.
-func (l *Line) Settled(epoch uint64, groups mvcc.GroupSet, revision int64, fn func(Point, error)) {
+// WhenSettled calls fn with a read point once the given groups have applied all their changes at or below revision.
+// If the epoch ends first, fn gets ErrEpochEnded.
+func (l *Line) WhenSettled(epoch uint64, groups mvcc.GroupSet, revision int64, fn func(Point, error)) {
 	p := Point{Revision: revision}
 	l.when(func(w *waiter) bool {
 		if l.epoch != epoch {
-			w.err = ErrEnded
+			w.err = ErrEpochEnded
 			return true
 		}
 		if l.outstandingLocked(groups, revision) {
@@ -117,21 +117,21 @@ func (l *Line) IsSettled(groups mvcc.GroupSet, revision int64) bool {
 }
 
 // WaitSettled blocks until the given groups have no outstanding revision at or below the given one. It returns
-// ErrEnded if this member is no longer the sequencer.
+// ErrEpochEnded if this member is no longer the sequencer.
 func (l *Line) WaitSettled(ctx context.Context, groups mvcc.GroupSet, revision int64) error {
 	return l.wait(ctx, func(w *waiter) bool {
 		if l.epoch == 0 {
-			w.err = ErrEnded
+			w.err = ErrEpochEnded
 			return true
 		}
 		return !l.outstandingLocked(groups, revision)
 	})
 }
 
-// HasOwn reports whether this member, a former sequencer, has applied every change in the given groups up to
-// the given revision. It returns false while the member is still the sequencer. It also returns false if the
+// HasAppliedOwnChanges reports whether this member, a former sequencer, has applied every change in the given groups up
+// to the given revision. It returns false while the member is still the sequencer. It also returns false if the
 // revision is newer than the end of the member's last epoch.
-func (l *Line) HasOwn(groups mvcc.GroupSet, revision int64) bool {
+func (l *Line) HasAppliedOwnChanges(groups mvcc.GroupSet, revision int64) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	// A later sequencer hands out only revisions above l.ownRevision, so this member knows of every revision up to
@@ -139,9 +139,9 @@ func (l *Line) HasOwn(groups mvcc.GroupSet, revision int64) bool {
 	return l.epoch == 0 && revision <= l.ownRevision && !l.outstandingLocked(groups, revision)
 }
 
-// Complete returns a revision up to which this member has applied every change in the given groups. The result
-// lies between Closed and Present. Complete assumes that each group's revisions increase in log order.
-func (l *Line) Complete(groups mvcc.GroupSet) int64 {
+// CompleteRevision returns a revision up to which this member has applied every change in the given groups. The result
+// lies between Closed and Present. CompleteRevision assumes that each group's revisions increase in log order.
+func (l *Line) CompleteRevision(groups mvcc.GroupSet) int64 {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	rev := l.present.Load()

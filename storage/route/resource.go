@@ -78,6 +78,8 @@ func PathOf(resource string) (string, error) {
 	}
 }
 
-// Heartbeats returns the resources whose history is of little value, because their objects are liveness signals
+// EphemeralResources returns the resources whose history is of little value, because their objects are liveness signals
 // or expire soon.
-func Heartbeats() []string { return []string{"events", "leases", "masterleases", "peerserverleases"} }
+func EphemeralResources() []string {
+	return []string{"events", "leases", "masterleases", "peerserverleases"}
+}

@@ -184,8 +184,8 @@ func (o observer) Restoring(int64) {}
 // Restored implements group.Observer.
 func (o observer) Restored(mvcc.Applied) {}
 
-// Leads implements group.Observer.
-func (o observer) Leads(uint64) {
+// LeadershipChanged implements group.Observer.
+func (o observer) LeadershipChanged(uint64) {
 	if o.r.leading.Add(1) == int32(len(o.r.stores)) {
 		close(o.r.leads)
 	}
@@ -289,7 +289,7 @@ func (r *rig) openGroups(fatal func(error)) {
 // needs returns the groups that a request touches.
 func (r *rig) needs(op evaluate.Op) mvcc.GroupSet { return evaluate.Needs(op, r.routes, r.leases) }
 
-// lead calls Lead with an epoch greater than all earlier ones, and returns that epoch.
+// lead calls SetLeaderTerm with an epoch greater than all earlier ones, and returns that epoch.
 func (r *rig) lead() uint64 {
 	var epoch uint64
 	for place := range r.stores {
@@ -298,7 +298,7 @@ func (r *rig) lead() uint64 {
 	r.mu.Lock()
 	epoch = max(epoch, r.epoch)
 	r.mu.Unlock()
-	r.Lead(epoch + 1)
+	r.SetLeaderTerm(epoch + 1)
 	return epoch + 1
 }
 

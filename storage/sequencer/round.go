@@ -35,8 +35,8 @@ type call struct {
 	err  error
 	// trace is nil if the request is not traced.
 	trace *tracing.Request
-	// isRest is set if Sequencer.Rest created this call. Such a call has no op.
-	isRest bool
+	// isPause is set if Sequencer.Pause created this call. Such a call has no op.
+	isPause bool
 }
 
 func (c *call) fail(err error) {
@@ -66,9 +66,9 @@ type round struct {
 	stop    context.CancelFunc
 	// startTime is when the round began to hold groups. It is zero if Config.Clock is nil.
 	startTime time.Time
-	// rest is the Sequencer.Rest call that this round serves, or nil. A round for Rest holds all groups until the
+	// pause is the Sequencer.Pause call that this round serves, or nil. A round for Pause holds all groups until the
 	// caller resumes them or the epoch ends.
-	rest *call
+	pause *call
 }
 
 func (rd *round) fail(err error) {
@@ -114,30 +114,30 @@ func (s *Sequencer) enqueue(ctx context.Context, op evaluate.Op) (*call, error) 
 		return nil, group.ErrTooManyRequests
 	}
 	s.queue = append(s.queue, c)
-	s.stepLocked()
+	s.maybeStartRoundLocked()
 	return c, nil
 }
 
-// stepLocked begins the next round, if none is under way.
-func (s *Sequencer) stepLocked() {
+// maybeStartRoundLocked begins the next round, if none is under way.
+func (s *Sequencer) maybeStartRoundLocked() {
 	if !s.begun || s.round != nil || len(s.queue) == 0 {
 		return
 	}
 	rd := &round{epoch: s.epoch}
 	rd.evalCtx, rd.stop = context.WithCancel(context.Background())
 	size := 0
-	for len(s.queue) > 0 && len(rd.calls) < maxRound && size < maxRoundBytes && rd.rest == nil {
+	for len(s.queue) > 0 && len(rd.calls) < maxRound && size < maxRoundBytes && rd.pause == nil {
 		c := s.queue[0]
-		if c.isRest {
+		if c.isPause {
 			if len(rd.calls) > 0 {
 				break
 			}
-			rd.rest, rd.groups = c, s.all
+			rd.pause, rd.groups = c, s.all
 		}
 		s.queue[0] = nil
 		s.queue = s.queue[1:]
 		rd.calls = append(rd.calls, c)
-		if c.isRest {
+		if c.isPause {
 			break
 		}
 		// NB: call MultiGroup.Needs here, not at enqueue time. Its result depends on which groups have keys attached to
@@ -153,7 +153,7 @@ func (s *Sequencer) stepLocked() {
 	for _, g := range s.groups {
 		if rd.groups.Has(g.ID()) {
 			rd.pendingCallbacks++
-			g.Hold(rd.epoch, func() { s.next(rd, s.holdCoreLocked) })
+			g.Hold(rd.epoch, func() { s.callbackDone(rd, s.holdCoreLocked) })
 		}
 	}
 	if rd.pendingCallbacks == 0 {
@@ -164,11 +164,11 @@ func (s *Sequencer) stepLocked() {
 func (s *Sequencer) holdCoreLocked(rd *round) {
 	rd.groups = rd.groups.With(mvcc.CoreGroup)
 	rd.pendingCallbacks = 1
-	s.groups[0].Hold(rd.epoch, func() { s.next(rd, s.evaluateLocked) })
+	s.groups[0].Hold(rd.epoch, func() { s.callbackDone(rd, s.evaluateLocked) })
 }
 
-// next records that one of the round's callbacks has arrived. If no more are expected, it calls nextStep.
-func (s *Sequencer) next(rd *round, nextStep func(*round)) {
+// callbackDone records that one of the round's callbacks has arrived. If no more are expected, it calls nextStep.
+func (s *Sequencer) callbackDone(rd *round, nextStep func(*round)) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.round != rd {
@@ -181,9 +181,9 @@ func (s *Sequencer) next(rd *round, nextStep func(*round)) {
 
 // evaluateLocked starts the round's evaluation once its groups are held.
 func (s *Sequencer) evaluateLocked(rd *round) {
-	if rd.rest != nil {
+	if rd.pause != nil {
 		rd.answer()
-		rd.calls = nil // The round stays current until the caller of Rest resumes it.
+		rd.calls = nil // The round stays current until the caller of Pause resumes it.
 		return
 	}
 	s.cfg.Line.BeginMultiGroup(rd.groups)
@@ -275,8 +275,8 @@ func (s *Sequencer) proposeLocked(rd *round) {
 	case len(rd.effects) == 1:
 		p := rd.effects[0]
 		rd.pendingCallbacks = 1
-		s.groups[s.placeOf(p.Group)].Submit(rd.epoch, group.KindEffects, 0, p.Effects, nil, func(uint64) {
-			s.next(rd, s.finishLocked)
+		s.groups[s.groupIndex(p.Group)].Submit(rd.epoch, group.KindEffects, 0, p.Effects, nil, func(uint64) {
+			s.callbackDone(rd, s.finishLocked)
 		})
 	default:
 		s.decideLocked(rd)
@@ -287,7 +287,7 @@ func (s *Sequencer) proposeLocked(rd *round) {
 // the epoch.
 func (s *Sequencer) answerUnchangedLocked(rd *round) {
 	// Keep rd in s.round, so that endLocked can fail the round's calls if the epoch ends before it is confirmed.
-	s.groups[0].Confirm(func(err error) {
+	s.groups[0].ConfirmLeadership(func(err error) {
 		s.cfg.Go(func() { s.confirmed(rd, err) })
 	})
 }
@@ -319,8 +319,8 @@ func (s *Sequencer) decideLocked(rd *round) {
 		rd.pendingCallbacks = len(rd.otherEffects)
 		s.releaseCoreLocked(rd)
 		for _, p := range rd.otherEffects {
-			s.groups[s.placeOf(p.Group)].Submit(rd.epoch, group.KindCompletion, id, p.Effects, nil, func(uint64) {
-				s.next(rd, s.finishLocked)
+			s.groups[s.groupIndex(p.Group)].Submit(rd.epoch, group.KindCompletion, id, p.Effects, nil, func(uint64) {
+				s.callbackDone(rd, s.finishLocked)
 			})
 		}
 	})
@@ -353,7 +353,7 @@ func (s *Sequencer) releaseLocked(rd *round) {
 	}
 	s.noteReleaseLocked(rd)
 	s.round = nil
-	s.stepLocked()
+	s.maybeStartRoundLocked()
 }
 
 // encodeEffects encodes a decision's effects on the other groups, for core's log and state. Each item is a group

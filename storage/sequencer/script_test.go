@@ -91,9 +91,9 @@ func (s *script) run(t *testing.T, d *datadriven.TestData) {
 	case "lead":
 		epoch, err := strconv.ParseUint(args[0], 10, 64)
 		require.NoError(t, err)
-		s.rig.Lead(epoch)
+		s.rig.SetLeaderTerm(epoch)
 	case "lose":
-		s.rig.Lead(0)
+		s.rig.SetLeaderTerm(0)
 
 	// put KEY...: a client puts a key, or several in one transaction.
 	case "put":

@@ -100,9 +100,9 @@ func (s *Sequencer) Epoch() (epoch uint64, begun bool) {
 	return s.epoch, s.begun
 }
 
-// Lead records that this member leads core in a term, and has applied all entries of earlier terms.
+// SetLeaderTerm records that this member leads core in a term, and has applied all entries of earlier terms.
 // A term of 0 means that it no longer leads.
-func (s *Sequencer) Lead(term uint64) {
+func (s *Sequencer) SetLeaderTerm(term uint64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if term == s.epoch {
@@ -157,7 +157,7 @@ func (s *Sequencer) completeLocked() {
 func (s *Sequencer) proposeMissingLocked(id uint64, effects []evaluate.GroupEffects) {
 	epoch := s.epoch
 	for _, p := range effects {
-		i := s.placeOf(p.Group)
+		i := s.groupIndex(p.Group)
 		if i < 0 {
 			s.cfg.Fatal(fmt.Errorf("sequencer: decision %d changes group %d, which does not exist", id, p.Group))
 			return
@@ -179,7 +179,7 @@ func (s *Sequencer) proposeMissingLocked(id uint64, effects []evaluate.GroupEffe
 	s.maybeBeginLocked()
 }
 
-func (s *Sequencer) placeOf(id mvcc.GroupID) int {
+func (s *Sequencer) groupIndex(id mvcc.GroupID) int {
 	for i, g := range s.groups {
 		if g.ID() == id {
 			return i
@@ -204,7 +204,7 @@ func (s *Sequencer) maybeBeginLocked() {
 	if s.cfg.Begun != nil {
 		s.cfg.Begun(s.epoch)
 	}
-	s.stepLocked()
+	s.maybeStartRoundLocked()
 }
 
 // End ends the epoch, if there is one.
@@ -249,12 +249,12 @@ func (s *Sequencer) ReadPoint(groups mvcc.GroupSet, fn func(revline.Point, error
 	// The revision must cover every write that was acknowledged before this call. It must be read before raft is asked
 	// to confirm the epoch.
 	revision := s.cfg.Line.Present()
-	s.groups[0].Confirm(func(err error) {
+	s.groups[0].ConfirmLeadership(func(err error) {
 		if err != nil {
 			fn(revline.Point{}, err)
 			return
 		}
-		s.cfg.Line.Settled(epoch, groups, revision, func(p revline.Point, err error) {
+		s.cfg.Line.WhenSettled(epoch, groups, revision, func(p revline.Point, err error) {
 			if err != nil {
 				err = group.ErrNotSequencer
 			}

@@ -39,12 +39,12 @@ func TestSequencer(t *testing.T) {
 	require.EqualValues(t, 4, r.must(everywhere("x")).Revision)
 	require.Equal(t, same("x@4"), r.all())
 	require.EqualValues(t, 4, r.line.Closed())
-	// A second call of Lead with the same term has no effect.
-	r.Lead(epoch)
+	// A second call of SetLeaderTerm with the same term has no effect.
+	r.SetLeaderTerm(epoch)
 	require.EqualValues(t, 1, r.begins.Load())
 
-	r.Lead(0)
-	r.Lead(0)
+	r.SetLeaderTerm(0)
+	r.SetLeaderTerm(0)
 	require.EqualValues(t, 1, r.ends.Load())
 	_, begun = r.Epoch()
 	require.False(t, begun)
@@ -403,7 +403,7 @@ func TestQueueIsBounded(t *testing.T) {
 	}
 	_, err := r.Do(t.Context(), everywhere("z"))
 	require.ErrorIs(t, err, group.ErrTooManyRequests)
-	r.Lead(0)
+	r.SetLeaderTerm(0)
 	for range maxQueued {
 		require.ErrorIs(t, <-answers, group.ErrNotSequencer)
 	}
@@ -500,7 +500,7 @@ func TestEndInEachState(t *testing.T) {
 			queued := r.async(everywhere("queued"))
 			r.await(func() bool { return r.queued() == 1 })
 			c.reach(t, r)
-			r.Lead(0)
+			r.SetLeaderTerm(0)
 			require.ErrorIs(t, (<-multi).err, group.ErrLeaderChanged)
 			require.ErrorIs(t, (<-queued).err, group.ErrNotSequencer)
 			for _, f := range *r.deferred.Load() {
@@ -543,7 +543,7 @@ func TestEndBeforeItBegins(t *testing.T) {
 	// The transaction will be decided, but this sequencer will not propose the completions.
 	multi := r.async(everywhere("y"))
 	r.until(func() bool { return r.pastEvaluation() })
-	r.Lead(0)
+	r.SetLeaderTerm(0)
 	require.ErrorIs(t, (<-multi).err, group.ErrLeaderChanged)
 
 	// End an epoch while the sequencer is still fencing the groups.
@@ -551,7 +551,7 @@ func TestEndBeforeItBegins(t *testing.T) {
 	r.settle(func() bool { return false })
 	_, err := r.Do(t.Context(), everywhere("z"))
 	require.ErrorIs(t, err, group.ErrNotSequencer)
-	r.Lead(0)
+	r.SetLeaderTerm(0)
 	// End an epoch while the sequencer is completing the transaction that was decided above.
 	r.lead()
 	r.until(func() bool {
@@ -562,7 +562,7 @@ func TestEndBeforeItBegins(t *testing.T) {
 	_, err = r.Do(t.Context(), everywhere("z"))
 	require.ErrorIs(t, err, group.ErrNotSequencer)
 	for range 2 {
-		r.Lead(0)
+		r.SetLeaderTerm(0)
 	}
 	require.EqualValues(t, 1, r.ends.Load(), "only one epoch had begun")
 	r.gate.open()
@@ -713,7 +713,8 @@ func TestAnsweredBehindTheEpoch(t *testing.T) {
 		require.True(t, ended.Load())
 		require.Zero(t, r.line.Epoch())
 		require.Equal(t, res.Revision, r.line.Present())
-		require.True(t, r.line.HasOwn(r.Sequencer.all, res.Revision), "it can be read without the next sequencer")
+		require.True(t, r.line.HasAppliedOwnChanges(r.Sequencer.all, res.Revision),
+			"it can be read without the next sequencer")
 		r.End()
 	}
 }

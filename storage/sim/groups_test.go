@@ -81,7 +81,7 @@ type groupsTally struct {
 	drains int
 	// joins counts how often a group was added to a lease's set of groups. leaves counts the removals.
 	joins, leaves int
-	// countRetries is the number of evaluations that were retried after an evaluate.Uncounted error.
+	// countRetries is the number of evaluations that were retried after an evaluate.UncountedError.
 	countRetries int
 }
 
@@ -403,7 +403,7 @@ func (s *groupsTarget) Do(op evaluate.Op) (evaluate.Result, error) {
 		return evaluate.Read(ctx, s.space, s.lastRevision, op.(*evaluate.Range))
 	}
 	res, err := s.evaluate(ctx, op)
-	for uncounted := (*evaluate.Uncounted)(nil); errors.As(err, &uncounted); res, err = s.evaluate(ctx, op) {
+	for uncounted := (*evaluate.UncountedError)(nil); errors.As(err, &uncounted); res, err = s.evaluate(ctx, op) {
 		s.counts.countRetries++
 		counts, err := uncounted.Count(ctx)
 		if err != nil {

@@ -204,7 +204,7 @@ func (s *storeTarget) do(ctx context.Context, op evaluate.Op) (evaluate.Result, 
 		}
 		return s.do(ctx, op)
 	}
-	var uncounted *evaluate.Uncounted
+	var uncounted *evaluate.UncountedError
 	if errors.As(err, &uncounted) {
 		counts, err := uncounted.Count(ctx)
 		if err != nil {

@@ -29,7 +29,7 @@ func unpack(ctx context.Context, path string, limit int64) (plain string, cleanu
 		return "", none, fmt.Errorf("cannot open the snapshot: %w", err)
 	}
 	defer func() { _ = in.Close() }()
-	content, err := packedIn(in)
+	content, err := newDecompressor(in)
 	if content == nil || err != nil {
 		return path, none, wrap(path, err)
 	}
@@ -38,7 +38,7 @@ func unpack(ctx context.Context, path string, limit int64) (plain string, cleanu
 		return "", none, fmt.Errorf("cannot unpack the snapshot: %w", err)
 	}
 	cleanup = func() { _ = os.Remove(out.Name()) }
-	n, err := io.Copy(out, &untilDone{ctx, io.LimitReader(content, limit+1)})
+	n, err := io.Copy(out, &contextReader{ctx, io.LimitReader(content, limit+1)})
 	if n > limit {
 		err = fmt.Errorf("the unpacked snapshot exceeds the limit of %d bytes; if that size is expected, unpack the file yourself", limit)
 	}
@@ -56,8 +56,8 @@ func wrap(path string, err error) error {
 	return nil
 }
 
-// packedIn returns a reader of a compressed file's content, or nil if the file is not compressed.
-func packedIn(in *os.File) (io.Reader, error) {
+// newDecompressor returns a reader of a compressed file's content, or nil if the file is not compressed.
+func newDecompressor(in *os.File) (io.Reader, error) {
 	magic := make([]byte, 4)
 	if _, err := in.ReadAt(magic, 0); err != nil {
 		return nil, nil //nolint:nilerr // Open reports a file that is too short
@@ -92,13 +92,13 @@ func packedIn(in *os.File) (io.Reader, error) {
 	return found.Open()
 }
 
-// untilDone is a reader that fails once ctx is done.
-type untilDone struct {
+// contextReader is a reader that fails once ctx is done.
+type contextReader struct {
 	ctx context.Context
 	io.Reader
 }
 
-func (r *untilDone) Read(b []byte) (int, error) {
+func (r *contextReader) Read(b []byte) (int, error) {
 	if err := r.ctx.Err(); err != nil {
 		return 0, err
 	}

@@ -81,7 +81,7 @@ func checkHash(ctx context.Context, path string, skip bool) (size int64, hashed 
 		return size, hasHash(size), nil
 	}
 	sum := sha256.New()
-	if _, err := io.Copy(sum, io.LimitReader(&untilDone{ctx, in}, size-sha256.Size)); err != nil {
+	if _, err := io.Copy(sum, io.LimitReader(&contextReader{ctx, in}, size-sha256.Size)); err != nil {
 		return 0, false, fmt.Errorf("cannot read the snapshot: %w", err)
 	}
 	want := make([]byte, sha256.Size)

@@ -84,7 +84,7 @@ func New(ctx context.Context, src Source) (*Writer, error) {
 		return nil, fmt.Errorf("snapshot: %w", err)
 	}
 	wr.layout, err = bolt.Plan(func(w *bolt.Writer) error {
-		return wr.fill(w, func() error { return w.Bulk(wr.rows+1, wr.bytes+revisionLen+1, revisionLen+1) })
+		return wr.fill(w, func() error { return w.Reserve(wr.rows+1, wr.bytes+revisionLen+1, revisionLen+1) })
 	})
 	if err != nil {
 		return nil, fmt.Errorf("snapshot: %w", err)

@@ -21,7 +21,7 @@ import (
 
 // newBackupCommand returns the command "backup".
 func newBackupCommand(environ []string) *cobra.Command {
-	cmd := newOffline("backup", "Back up a cluster to a directory or an S3 bucket, and restore any moment")
+	cmd := newSubcommand("backup", "Back up a cluster to a directory or an S3 bucket, and restore any moment")
 	cmd.Long = `Keeps backups of a running cluster in a repository: a directory or an S3 bucket. "create" adds
 one backup. "follow" takes backups on a schedule and stores every change between them, so that
 "restore" can return to any moment. For etcd's own format, use "pebbledash snapshot".
@@ -30,7 +30,7 @@ S3 credentials come from AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, a web iden
 ~/.aws/credentials, or the role of the container or the instance, in this order.`
 	cmd.AddCommand(newBackupCreate(environ), newBackupFollow(environ), newBackupList(environ), newBackupVerify(environ),
 		newBackupRestore(environ), newBackupPrune(environ), newBackupKeygen())
-	refuseOthers(cmd, "use pebbledash backup create to take a backup")
+	refuseUnknownSubcommands(cmd, "use pebbledash backup create to take a backup")
 	return cmd
 }
 
@@ -118,7 +118,7 @@ func readBackupKey(path string) (*backup.Key, error) {
 	return backup.ParseKey(file)
 }
 
-// open opens the repository with the given function, which is backup.Open or backup.OpenOrMake.
+// open opens the repository with the given function, which is backup.Open or backup.OpenOrCreate.
 func (f *repositoryFlags) open(ctx context.Context, open func(context.Context, backup.Config) (*backup.Repository, error)) (*backup.Repository, error) {
 	cfg, err := f.config()
 	if err != nil {
@@ -168,7 +168,7 @@ func writeOut(cmd *cobra.Command, formats []string, run func(cmd *cobra.Command,
 }
 
 func newBackupKeygen() *cobra.Command {
-	cmd := newOffline("keygen <filename>", "Write a new key for --encryption-key-file")
+	cmd := newSubcommand("keygen <filename>", "Write a new key for --encryption-key-file")
 	cmd.Long = `Writes a new encryption key (an "age" identity) to a file. The file must not exist yet.
 Keep a copy of the key outside the cluster and the repository: without the key, the backups
 cannot be read.`
@@ -200,7 +200,7 @@ func addRetentionFlags(fs *pflag.FlagSet, r *backup.Retention) {
 }
 
 func newBackupPrune(environ []string) *cobra.Command {
-	cmd := newOffline("prune", "Delete old backups and changes from a repository")
+	cmd := newSubcommand("prune", "Delete old backups and changes from a repository")
 	cmd.Long = `Deletes the backups that no --keep flag selects. It also deletes the files and changes that no
 remaining backup needs. The newest backup is always kept. --keep-hourly, --keep-daily and
 --keep-weekly count only the hours, days and weeks that have a backup.`

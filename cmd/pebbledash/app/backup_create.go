@@ -14,7 +14,7 @@ import (
 )
 
 func newBackupCreate(environ []string) *cobra.Command {
-	cmd := newOffline("create", "Add a backup of a running cluster to a repository")
+	cmd := newSubcommand("create", "Add a backup of a running cluster to a repository")
 	cmd.Long = `Adds a backup to a repository, and creates the repository if needed. The backup contains the whole
 store at one revision, including all writes that were acknowledged before the backup began. It
 does not block writes.
@@ -36,7 +36,7 @@ backup, the next backup is a full backup.`
 			return err
 		}
 		began := time.Now()
-		r, err := where.open(cmd.Context(), backup.OpenOrMake)
+		r, err := where.open(cmd.Context(), backup.OpenOrCreate)
 		if err != nil {
 			return err
 		}

@@ -24,7 +24,7 @@ import (
 const minFollowInterval = 10 * time.Millisecond
 
 func newBackupFollow(environ []string) *cobra.Command {
-	cmd := newOffline("follow", "Back up a cluster continuously, so that the repository is only seconds behind")
+	cmd := newSubcommand("follow", "Back up a cluster continuously, so that the repository is only seconds behind")
 	cmd.Long = `Runs until it is stopped. It takes full and incremental backups on a schedule, and stores every
 change between backups. It deletes old backups unless a --keep flag retains them. If all --keep
 flags are 0, it deletes nothing. It retries after any failure, and keeps all its state in the
@@ -96,7 +96,7 @@ func followerServer(follower *backupclient.Follower, metrics prometheus.Gatherer
 	mux.Handle("GET /metrics", promhttp.HandlerFor(metrics, promhttp.HandlerOpts{MaxRequestsInFlight: 4}))
 	mux.HandleFunc("GET /livez", func(w http.ResponseWriter, _ *http.Request) { _, _ = io.WriteString(w, "ok\n") })
 	mux.HandleFunc("GET /readyz", func(w http.ResponseWriter, _ *http.Request) {
-		if !follower.Following() {
+		if !follower.HasCaughtUp() {
 			http.Error(w, "the repository has not caught up with the cluster yet", http.StatusServiceUnavailable)
 			return
 		}

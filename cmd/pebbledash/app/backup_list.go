@@ -60,7 +60,7 @@ type spanReport struct {
 }
 
 func newBackupList(environ []string) *cobra.Command {
-	cmd := newOffline("list", "List the backups in a repository, and the time ranges that can be restored")
+	cmd := newSubcommand("list", "List the backups in a repository, and the time ranges that can be restored")
 	cmd.Long = `Lists the backups, oldest first. A second table shows the time ranges that can be restored, and the
 gaps between them. Each backup belongs to a "line", which is one continuous history of a cluster.
 A new line begins when the cluster is restored or replaced.`

@@ -27,7 +27,7 @@ type backupRestoreFlags struct {
 }
 
 func newBackupRestore(environ []string) *cobra.Command {
-	cmd := newOffline("restore --at=MOMENT | <ID> | latest", "Restore a backup or a point in time into a data directory for a new cluster")
+	cmd := newSubcommand("restore --at=MOMENT | <ID> | latest", "Restore a backup or a point in time into a data directory for a new cluster")
 	cmd.Long = `Creates a data directory for a member of a new cluster. The new cluster has the backup's keys
 (with their revisions and history), leases, users, roles and raft groups. "latest" restores the
 newest moment; it works only if all backups in the repository are from the same cluster.
@@ -91,7 +91,7 @@ func (f *backupRestoreFlags) plan(cmd *cobra.Command, c *backup.Catalog, args []
 	case len(args) == 1:
 		return c.Find(args[0])
 	case at == nil || strings.TrimSpace(f.at) == "now":
-		return c.Now(f.line)
+		return c.Newest(f.line)
 	}
 	return c.At(cmd.Context(), f.line, backup.Point{Revision: at.GetRevision(), Time: time.UnixMilli(at.GetTime())})
 }
@@ -134,8 +134,8 @@ func (f *backupRestoreFlags) printNamespace(cmd *cobra.Command, environ []string
 	var all []*unstructured.Unstructured
 	var unreadable []string
 	err = withScratch(cmd, *f.scratch, p.Bytes(), func(s backup.Scratch, _ *progress) error {
-		return r.Visit(cmd.Context(), p, s, func(restored *backup.Restored) (err error) {
-			a := askHistory{head: &historypb.Head{From: p.Revision, To: p.Revision}}
+		return r.WithRestored(cmd.Context(), p, s, func(restored *backup.Restored) (err error) {
+			a := historyReader{head: &historypb.Head{From: p.Revision, To: p.Revision}}
 			a.local = func(t target, fn func(*historypb.Version) error) error {
 				return restored.Keys(cmd.Context(), mvcc.SpanOf([]byte(t.key), []byte(t.end)), inNamespace, func(v *mvcc.Version) error {
 					return fn(&historypb.Version{Key: bytes.Clone(v.Key), Value: bytes.Clone(v.Value), Revision: v.Rev.Main})

@@ -33,7 +33,7 @@ func withScratch(cmd *cobra.Command, parent string, total int64, fn func(backup.
 }
 
 func newBackupVerify(environ []string) *cobra.Command {
-	cmd := newOffline("verify [ID...]", "Check backups by restoring them into a scratch directory")
+	cmd := newSubcommand("verify [ID...]", "Check backups by restoring them into a scratch directory")
 	cmd.Long = `Restores each backup into a scratch directory, and applies the changes that were stored after it.
 If IDs are given, only those backups are verified. The repository is not modified. The exit code
 is 1 if anything is damaged or missing.
@@ -131,7 +131,7 @@ func verifyAgainstCluster(cmd *cobra.Command, r *backup.Repository, c *backup.Ca
 	if err != nil {
 		return err
 	}
-	p, err := c.Now("")
+	p, err := c.Newest("")
 	if err != nil {
 		return err
 	}
@@ -142,7 +142,7 @@ func verifyAgainstCluster(cmd *cobra.Command, r *backup.Repository, c *backup.Ca
 	}
 	var got uint32
 	err = withScratch(cmd, scratch, p.Bytes(), func(s backup.Scratch, _ *progress) error {
-		return r.Visit(cmd.Context(), p, s, func(restored *backup.Restored) (err error) {
+		return r.WithRestored(cmd.Context(), p, s, func(restored *backup.Restored) (err error) {
 			if want.Compacted < restored.Compacted() {
 				// The cluster was compacted at exactly p.Revision. For that revision a member returns the hash from
 				// before the compaction, as etcd does. The restored data is already compacted, so the hashes would

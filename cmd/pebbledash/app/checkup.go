@@ -9,9 +9,9 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// monitor starts the checkup monitor, which runs until the member stops.
+// startCheckup starts the checkup monitor, which runs until the member stops.
 // REQUIRES: the member is open.
-func (j *joined) monitor(version string) {
+func (j *memberServer) startCheckup(version string) {
 	env := j.env
 	m := checkup.New(checkup.Config{
 		Source: j.member,
@@ -26,11 +26,11 @@ func (j *joined) monitor(version string) {
 	j.background.Go(func() { m.Run(j.lifetime) })
 }
 
-// report returns this member's checkup report, encoded for another member. It returns nil if the monitor has not
+// checkupReport returns this member's checkup report, encoded for another member. It returns nil if the monitor has not
 // started yet.
-func (j *joined) report(ctx context.Context) []byte {
+func (j *memberServer) checkupReport(ctx context.Context) []byte {
 	if m := j.checkup.Load(); m != nil {
-		return m.Encoded(ctx)
+		return m.ReportJSON(ctx)
 	}
 	return nil
 }

@@ -119,7 +119,7 @@ It takes etcd's flags. Each flag can also be set as an environment variable,
 such as ETCD_DATA_DIR for --data-dir. A flag overrides its variable.`,
 		PersistentPreRun: func(cmd *cobra.Command, _ []string) {
 			if cmd.HasParent() {
-				createPrivately()
+				setPrivateUmask()
 			}
 		},
 		SilenceErrors: true,
@@ -177,7 +177,7 @@ such as ETCD_DATA_DIR for --data-dir. A flag overrides its variable.`,
 	}
 	cmd.AddCommand(newInspectCommands(environ)...)
 	cmd.AddCommand(newFind(environ))
-	cmd.AddCommand(newFrontCommands()...)
+	cmd.AddCommand(newProxyStubCommands()...)
 	cmd.AddCommand(newCompletionCommand(), newManualCommand(sections), newVersionCommand())
 	cmd.Long += commandList(cmd)
 	return cmd
@@ -202,7 +202,7 @@ func addSections(flags *pflag.FlagSet, o *options.Options) cliflag.NamedFlagSets
 	for _, name := range sections.Order {
 		flags.AddFlagSet(sections.FlagSets[name])
 	}
-	o.Former.AddFlags(flags)
+	o.Obsolete.AddFlags(flags)
 	return sections
 }
 

@@ -46,7 +46,7 @@ func TestVersion(t *testing.T) {
 }
 
 // A plain "go install" or "go build" sets no linker flags. The version then comes from Go's build information.
-func TestRecordedVersion(t *testing.T) {
+func TestVersionFromBuildInfo(t *testing.T) {
 	const sha = "3d5ef93abcde0123456789abcdef0123456789ab"
 	for _, c := range []struct {
 		module, revision, version, commit string
@@ -62,7 +62,7 @@ func TestRecordedVersion(t *testing.T) {
 		if c.revision != "" {
 			info.Settings = []debug.BuildSetting{{Key: "vcs.revision", Value: c.revision}}
 		}
-		ver, commit := recorded(info)
+		ver, commit := versionFromBuildInfo(info)
 		require.Equal(t, c.version, ver)
 		require.Equal(t, c.commit, commit)
 	}

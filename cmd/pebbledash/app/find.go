@@ -27,7 +27,7 @@ import (
 
 // newFind returns the "find" command.
 func newFind(environ []string) *cobra.Command {
-	cmd := newOffline("find [QUERY]...", "Find objects by kind, namespace, name, label or text")
+	cmd := newSubcommand("find [QUERY]...", "Find objects by kind, namespace, name, label or text")
 	cmd.Long = `Lists the current objects that match all parts of a query, as the console's search field does.
 
     pebbledash find nginx:1.27                  # text in a name or a value, in upper or lower case
@@ -80,7 +80,7 @@ Secrets are never searched. It fails if nothing matches.`
 	return cmd
 }
 
-func findAtMember(a *askHistory, q search.Query, limit int64) (*searchpb.FindResponse, error) {
+func findAtMember(a *historyReader, q search.Query, limit int64) (*searchpb.FindResponse, error) {
 	found, err := searchpb.NewSearchClient(a.conn).Find(a.ctx, &searchpb.FindRequest{Query: q.String(), Limit: limit, Serializable: a.serializable})
 	switch status.Code(err) {
 	case codes.Unimplemented:
@@ -135,7 +135,7 @@ type foundJSON struct {
 }
 
 func writeFound(out io.Writer, all []*searchpb.Object, format string) error {
-	table := newTabs(out)
+	table := newTableWriter(out)
 	if format == formatTable && len(all) > 0 {
 		table.row("NAMESPACE", "OBJECT", "SIZE", "AGE", "MATCH")
 	}

@@ -46,8 +46,8 @@ type pacer struct {
 	collections uint64
 }
 
-// look records a sample and returns the new GC percentage: how much the heap may grow before the next collection.
-func (p *pacer) look(elapsed time.Duration, collections, live uint64) int {
+// observe records a sample and returns the new GC percentage: how much the heap may grow before the next collection.
+func (p *pacer) observe(elapsed time.Duration, collections, live uint64) int {
 	p.elapsed += elapsed
 	p.collections += collections
 	p.live = live
@@ -66,13 +66,13 @@ func (p *pacer) look(elapsed time.Duration, collections, live uint64) int {
 	}
 	// minLiveBytes keeps a tiny heap from getting a huge percentage. Such a percentage would give far too much
 	// headroom if the heap grew before the next sample.
-	return int(max(p.headroom, p.least()) * 100 / max(live, minLiveBytes))
+	return int(max(p.headroom, p.headroomFloor()) * 100 / max(live, minLiveBytes))
 }
 
-func (p *pacer) least() uint64 { return max(minHeadroom, p.live/minShare) }
+func (p *pacer) headroomFloor() uint64 { return max(minHeadroom, p.live/minShare) }
 
 func (p *pacer) set(headroom uint64) {
-	p.headroom = max(min(headroom, p.live+extraHeadroom), p.least())
+	p.headroom = max(min(headroom, p.live+extraHeadroom), p.headroomFloor())
 	p.elapsed, p.collections = 0, 0
 }
 
@@ -82,7 +82,7 @@ func paceHeap(ctx context.Context, c clock.Clock, read func() (collections, live
 	defer ticker.Stop()
 	p := pacer{headroom: minHeadroom}
 	before, live := read()
-	percent := p.look(0, 0, live)
+	percent := p.observe(0, 0, live)
 	set(percent)
 	at := c.Now()
 	for {
@@ -93,7 +93,7 @@ func paceHeap(ctx context.Context, c clock.Clock, read func() (collections, live
 		}
 		now := c.Now()
 		collections, live := read()
-		wanted := p.look(now.Sub(at), collections-before, live)
+		wanted := p.observe(now.Sub(at), collections-before, live)
 		at, before = now, collections
 		// Setting the percentage briefly stops the world, so changes below 10% are skipped.
 		if wanted*10 < percent*9 || wanted*10 > percent*11 {
@@ -103,18 +103,18 @@ func paceHeap(ctx context.Context, c clock.Clock, read func() (collections, live
 	}
 }
 
-func readCollector() (collections, live uint64) {
+func readGCStats() (collections, live uint64) {
 	s := []metrics.Sample{{Name: "/gc/cycles/automatic:gc-cycles"}, {Name: "/gc/heap/live:bytes"}}
 	metrics.Read(s)
 	return s[0].Value.Uint64(), s[1].Value.Uint64()
 }
 
-// paceCollector runs paceHeap for this process, unless GOGC is set.
-func (j *joined) paceCollector() {
+// startGCPacer runs paceHeap for this process, unless GOGC is set.
+func (j *memberServer) startGCPacer() {
 	if os.Getenv("GOGC") != "" {
 		return
 	}
 	j.background.Go(func() {
-		paceHeap(j.lifetime, j.env.Clock, readCollector, func(percent int) { debug.SetGCPercent(percent) })
+		paceHeap(j.lifetime, j.env.Clock, readGCStats, func(percent int) { debug.SetGCPercent(percent) })
 	})
 }

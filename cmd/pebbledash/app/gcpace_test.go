@@ -18,7 +18,7 @@ func TestPacer(t *testing.T) {
 	p := pacer{headroom: 64 * mib}
 	look := func(times int, collections, live uint64) (percent int) {
 		for range times {
-			percent = p.look(paceInterval, collections, live)
+			percent = p.observe(paceInterval, collections, live)
 		}
 		return percent
 	}
@@ -79,8 +79,8 @@ func TestPaceHeap(t *testing.T) {
 	require.Empty(t, set)
 }
 
-func TestReadCollector(t *testing.T) {
-	collections, live := readCollector()
+func TestReadGCStats(t *testing.T) {
+	collections, live := readGCStats()
 	require.Less(t, collections, uint64(1<<40))
 	require.Less(t, live, uint64(1<<40))
 }

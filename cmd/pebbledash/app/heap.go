@@ -36,8 +36,8 @@ func readHeap() heapUse {
 	return heapUse{cycles, objects + free - min(live, objects)}
 }
 
-// returnMemory returns unused heap to the operating system when the process is idle.
-func returnMemory(ctx context.Context, c clock.Clock, read func() heapUse, free func()) {
+// scavengeWhenIdle returns unused heap to the operating system when the process is idle.
+func scavengeWhenIdle(ctx context.Context, c clock.Clock, read func() heapUse, free func()) {
 	ticker := c.NewTicker(restInterval)
 	defer ticker.Stop()
 	before := read()
@@ -58,7 +58,7 @@ func returnMemory(ctx context.Context, c clock.Clock, read func() heapUse, free 
 	}
 }
 
-// keepHeap runs returnMemory for this process.
-func (j *joined) keepHeap() {
-	j.background.Go(func() { returnMemory(j.lifetime, j.env.Clock, readHeap, debug.FreeOSMemory) })
+// startScavenger runs scavengeWhenIdle for this process.
+func (j *memberServer) startScavenger() {
+	j.background.Go(func() { scavengeWhenIdle(j.lifetime, j.env.Clock, readHeap, debug.FreeOSMemory) })
 }

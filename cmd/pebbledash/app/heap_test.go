@@ -12,14 +12,14 @@ import (
 )
 
 // An idle process returns its unused memory to the operating system, unless the amount is small.
-func TestReturnMemory(t *testing.T) {
+func TestScavengeWhenIdle(t *testing.T) {
 	clk := clock.NewManual(time.Unix(0, 0))
 	ctx, cancel := context.WithCancel(t.Context())
 	uses := make(chan heapUse)
 	freed := make(chan struct{}, 1)
 	var worker sync.WaitGroup
 	worker.Go(func() {
-		returnMemory(ctx, clk, func() heapUse { return <-uses }, func() { freed <- struct{}{} })
+		scavengeWhenIdle(ctx, clk, func() heapUse { return <-uses }, func() { freed <- struct{}{} })
 	})
 	uses <- heapUse{collections: 1, returnable: minReturnBytes}
 	clk.WaitForTimers(1)

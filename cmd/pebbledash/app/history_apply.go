@@ -20,7 +20,7 @@ import (
 
 // newHistoryApply returns the "history apply" command.
 func newHistoryApply(environ []string) *cobra.Command {
-	cmd := newOffline("apply [RESOURCE|OBJECT]...", "Restore Kubernetes objects to an earlier state, through "+
+	cmd := newSubcommand("apply [RESOURCE|OBJECT]...", "Restore Kubernetes objects to an earlier state, through "+
 		"kube-apiserver")
 	cmd.Long = `Restores objects to their state at an earlier time, through kube-apiserver. It first shows a plan
 with a reason for each object, and asks for confirmation. It deletes nothing.
@@ -32,7 +32,7 @@ It restores the fields that people set with kubectl, Helm, Argo CD, Flux and sim
 skips the following objects unless you name them: those that belong to a controller or a node,
 those that grant permissions, those that run only once, and those that refer to something outside
 the cluster. A PersistentVolumeClaim is restored only together with its volume.`
-	u := &undoing{cmd: cmd}
+	u := &undoRun{cmd: cmd}
 	u.flags.add(cmd, environ)
 	cmd.Flags().BoolVarP(&u.flags.allNamespaces, "all-namespaces", "A", false, "All namespaces, and cluster-wide objects.")
 	at := cmd.Flags().String("at", "", "Moment: "+historyclient.MomentHelp+".")
@@ -67,7 +67,7 @@ the cluster. A PersistentVolumeClaim is restored only together with its volume.`
 			return err
 		}
 		if *dryRun || plan.Count(undo.Create, undo.Update) == 0 {
-			return notRestored(plan.Count(undo.Refuse))
+			return notRestoredError(plan.Count(undo.Refuse))
 		}
 		if !*yes {
 			if err := u.confirm(plan, kube.Host); err != nil {
@@ -79,26 +79,26 @@ the cluster. A PersistentVolumeClaim is restored only together with its volume.`
 	return cmd
 }
 
-// undoing holds the state of one run of "history apply".
-type undoing struct {
+// undoRun holds the state of one run of "history apply".
+type undoRun struct {
 	cmd     *cobra.Command
 	flags   historyFlags
 	targets []target
-	history *askHistory
+	history *historyReader
 	config  undo.Config
 }
 
 // show writes one line for each object in the plan, followed by the diffs.
-func (u *undoing) show(out io.Writer, plan *undo.Plan) error {
+func (u *undoRun) show(out io.Writer, plan *undo.Plan) error {
 	if plan.Count(undo.Follow) == len(plan.Steps) {
 		_, err := fmt.Fprintln(out, "Nothing differs.")
 		return err
 	}
 	coloured := isColoured(u.cmd.OutOrStdout(), u.flags.environ)
-	table := newTabs(out)
+	table := newTableWriter(out)
 	table.row("PLAN", "OBJECT", "REASON")
 	for _, s := range plan.Steps {
-		action, reason := s.Action.String(), terminal.Line(s.Reason)
+		action, reason := s.Action.String(), terminal.EscapeLine(s.Reason)
 		if s.Risk != "" {
 			action, reason = action+" !", reason+"; CANNOT BE UNDONE: "+s.Risk
 		}
@@ -136,10 +136,10 @@ func (u *undoing) show(out io.Writer, plan *undo.Plan) error {
 	return err
 }
 
-func nameOf(ref undo.Ref) string { return terminal.Line(ref.String()) }
+func nameOf(ref undo.Ref) string { return terminal.EscapeLine(ref.String()) }
 
 // confirm asks whether to carry out the plan.
-func (u *undoing) confirm(plan *undo.Plan, server string) error {
+func (u *undoRun) confirm(plan *undo.Plan, server string) error {
 	fmt.Fprintf(u.cmd.ErrOrStderr(), "Create %d objects and change %d at %s? [y/N] ", plan.Count(undo.Create), plan.Count(undo.Update), server)
 	answer, err := readLine(u.cmd.Context(), u.cmd.InOrStdin())
 	if err != nil && !errors.Is(err, io.EOF) {
@@ -174,7 +174,7 @@ func readLine(ctx context.Context, in io.Reader) (string, error) {
 }
 
 // do carries out the plan, and writes a line for each object.
-func (u *undoing) do(plan *undo.Plan) error {
+func (u *undoRun) do(plan *undo.Plan) error {
 	stderr := u.cmd.ErrOrStderr()
 	if plan.Count(undo.Update) > 0 {
 		fmt.Fprintf(stderr, "note: the current state of the objects stays in the history; to return to it, use "+
@@ -188,7 +188,7 @@ func (u *undoing) do(plan *undo.Plan) error {
 		switch {
 		case err != nil:
 			failed++
-			fmt.Fprintf(stderr, "%s: %s\n", nameOf(s.Ref), terminal.Line(err.Error()))
+			fmt.Fprintf(stderr, "%s: %s\n", nameOf(s.Ref), terminal.EscapeLine(err.Error()))
 		case s.Action == undo.Create:
 			fmt.Fprintln(u.cmd.OutOrStdout(), nameOf(s.Ref), historyclient.Created)
 		default:
@@ -200,10 +200,10 @@ func (u *undoing) do(plan *undo.Plan) error {
 	if err != nil {
 		return err
 	}
-	return notRestored(failed)
+	return notRestoredError(failed)
 }
 
-func notRestored(n int) error {
+func notRestoredError(n int) error {
 	if n == 0 {
 		return nil
 	}

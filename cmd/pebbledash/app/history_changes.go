@@ -45,7 +45,7 @@ func (wide wideTable) header(cells ...any) []any {
 }
 
 func (wide wideTable) row(r *historyclient.Record, coloured bool, cells ...any) []any {
-	cell := func(text string) string { return terminal.Line(cmp.Or(text, "-")) }
+	cell := func(text string) string { return terminal.EscapeLine(cmp.Or(text, "-")) }
 	if cells = append(cells, cell(r.Byline())); wide {
 		cells = append(cells, cell(historyclient.UserAgents(r.Authors)), cell(historyclient.AuditIDs(r.Authors)))
 	}
@@ -54,7 +54,7 @@ func (wide wideTable) row(r *historyclient.Record, coloured bool, cells ...any) 
 
 // newHistoryVersions returns the "history versions" command.
 func newHistoryVersions(environ []string) *cobra.Command {
-	cmd := newOffline("versions OBJECT", "List the versions of an object: when, by whom, and what changed")
+	cmd := newSubcommand("versions OBJECT", "List the versions of an object: when, by whom, and what changed")
 	cmd.Long = `Lists the versions of an object, including compacted versions.
 
     pebbledash history versions deployments/web -n shop
@@ -80,11 +80,11 @@ func newHistoryVersions(environ []string) *cobra.Command {
 		a.withAuthors = true
 		return output(cmd, environ, func(out io.Writer) error {
 			found, coloured := false, isColoured(cmd.OutOrStdout(), environ)
-			var tabs *tabs
+			var tabs *tableWriter
 			if format == formatTable {
-				tabs = newTabs(out)
+				tabs = newTableWriter(out)
 			}
-			before := historyclient.Past{Plain: shortValue}
+			before := historyclient.Describer{Plain: shortValue}
 			err := a.versions(targets[0], func(v *historypb.Version) error {
 				if !found && tabs != nil {
 					tabs.row(wide.header("TIME", "REVISION")...)
@@ -93,7 +93,7 @@ func newHistoryVersions(environ []string) *cobra.Command {
 				if format == formatYAML {
 					return writeYAML(out, keyValue(v), false)
 				}
-				r := before.Tell(v)
+				r := before.Describe(v)
 				if format == formatJSON {
 					return json.NewEncoder(out).Encode(r)
 				}
@@ -128,7 +128,7 @@ func keyValue(v *historypb.Version) *mvccpb.KeyValue {
 
 // newHistoryChanges returns the "history changes" command.
 func newHistoryChanges(environ []string) *cobra.Command {
-	cmd := newOffline("changes [RESOURCE|OBJECT]...", "List what changed between two moments, by namespace or resource")
+	cmd := newSubcommand("changes [RESOURCE|OBJECT]...", "List what changed between two moments, by namespace or resource")
 	cmd.Long = `Lists what changed between two moments.
 
     pebbledash history changes -n shop --from="10 minutes ago"
@@ -162,12 +162,12 @@ name them.`
 		var all []*historyclient.Record
 		left := 0
 		for _, t := range targets {
-			before := historyclient.Past{Plain: shortValue}
+			before := historyclient.Describer{Plain: shortValue}
 			err := a.versions(t, func(v *historypb.Version) error {
 				if !t.explicit && historyclient.IsHeartbeat(t.key, string(v.Key)) {
 					return nil
 				}
-				r := before.Tell(v)
+				r := before.Describe(v)
 				switch {
 				case v.Revision <= a.head.From || !matches(selector, before.Object, before.Before):
 				case !*withStatus && r.OnlyStatus():
@@ -216,7 +216,7 @@ func writeRecords(out io.Writer, format, root string, all []*historyclient.Recor
 		_, err := fmt.Fprintln(out, "Nothing has changed.")
 		return err
 	}
-	tabs := newTabs(out)
+	tabs := newTableWriter(out)
 	tabs.row(wide.header("TIME", "REVISION", "OBJECT")...)
 	for _, r := range all {
 		tabs.row(wide.row(r, coloured, formatTime(r.Millis), r.Revision, printable([]byte(strings.TrimPrefix(r.Key, root))))...)

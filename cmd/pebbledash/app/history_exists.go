@@ -16,7 +16,7 @@ import (
 
 // mayExist reports whether the history may have a version of t. It returns true if it finds a version, or if
 // the user is not allowed to read t. When ok is false, hint may hold a note for the caller's error message.
-func (a *askHistory) mayExist(t target) (ok bool, hint string, err error) {
+func (a *historyReader) mayExist(t target) (ok bool, hint string, err error) {
 	ask, errFound := *a, errors.New("found")
 	ask.from, ask.to, ask.onlyChanged, ask.withAuthors = nil, nil, false, false
 	err = ask.versions(t, func(*historypb.Version) error { return errFound })
@@ -32,13 +32,13 @@ func (a *askHistory) mayExist(t target) (ok bool, hint string, err error) {
 
 // checkNames returns an error if a resource or namespace is not in the history. Without this check, a typo would look
 // like a period without changes.
-func (a *askHistory) checkNames(prefix route.Prefix, targets []target) error {
+func (a *historyReader) checkNames(prefix route.Prefix, targets []target) error {
 	checked := map[string]bool{"": true, "default": true}
 	for _, t := range targets {
 		// An unknown resource may still be valid, because an aggregated API server may serve it. So reject the
 		// resource only if the history has none of its objects.
-		if path, err := route.PathOf(objects.Resource(t.resource)); err == nil && !t.hasCRD && !objects.IsOwn(path) {
-			all := below(prefix.Join(path) + "/")
+		if path, err := route.PathOf(objects.Resource(t.resource)); err == nil && !t.hasCRD && !objects.IsBuiltin(path) {
+			all := prefixTarget(prefix.Join(path) + "/")
 			all.resource = t.resource
 			if err := a.checkExists(all, fmt.Errorf("no such resource: %q", t.resource)); err != nil {
 				return err
@@ -50,7 +50,7 @@ func (a *askHistory) checkNames(prefix route.Prefix, targets []target) error {
 		checked[t.kubeNamespace] = true
 		// The history may drop a Namespace object and still hold objects in that namespace. So if the Namespace
 		// object is missing, look for any object in the namespace.
-		namespace, contents := ofKey(prefix, prefix.Join("namespaces/"+t.kubeNamespace)), below(strings.TrimSuffix(string(prefix), "/")+"/")
+		namespace, contents := objectKeyTarget(prefix, prefix.Join("namespaces/"+t.kubeNamespace)), prefixTarget(strings.TrimSuffix(string(prefix), "/")+"/")
 		contents.namespace, contents.kubeNamespace, contents.explicit = t.kubeNamespace, t.kubeNamespace, false
 		namespace.fallback = &contents
 		if err := a.checkExists(namespace, fmt.Errorf("no such namespace: %q", t.kubeNamespace)); err != nil {
@@ -62,7 +62,7 @@ func (a *askHistory) checkNames(prefix route.Prefix, targets []target) error {
 
 // checkObjects writes a note for each target that names a single object that is not in the history. If all
 // targets are such missing objects, it returns an error instead.
-func (a *askHistory) checkObjects(notes io.Writer, targets []target) error {
+func (a *historyReader) checkObjects(notes io.Writer, targets []target) error {
 	var missing []string
 	var lastHint string
 	for _, t := range targets {
@@ -86,7 +86,7 @@ func (a *askHistory) checkObjects(notes io.Writer, targets []target) error {
 
 // checkExists checks that the target exists. If the target does not exist, checkExists appends a hint to the
 // error argument and returns the result.
-func (a *askHistory) checkExists(t target, missing error) error {
+func (a *historyReader) checkExists(t target, missing error) error {
 	ok, hint, err := a.mayExist(t)
 	if ok || err != nil {
 		return err

@@ -20,7 +20,7 @@ import (
 )
 
 // plan builds the plan of "history apply". It may wait for pending deletions.
-func (u *undoing) plan() (*undo.Plan, error) {
+func (u *undoRun) plan() (*undo.Plan, error) {
 	prefix, err := route.ParsePrefix(u.flags.etcdPrefix)
 	if err != nil {
 		return nil, usageError{err}
@@ -31,14 +31,14 @@ func (u *undoing) plan() (*undo.Plan, error) {
 		return nil, err
 	}
 	u.config.Volumes = func(fn func(*undo.Change)) error {
-		t := below(prefix.Join(volumes) + "/")
+		t := prefixTarget(prefix.Join(volumes) + "/")
 		t.resource = volumes
 		ask := *u.history
 		ask.to = nil
 		return ask.changes(prefix, t, fn)
 	}
 	// If several targets select the same object, the first target wins. Put the most specific targets first.
-	slices.SortStableFunc(u.targets, func(a, b target) int { return cmp.Compare(b.naming(), a.naming()) })
+	slices.SortStableFunc(u.targets, func(a, b target) int { return cmp.Compare(b.specificity(), a.specificity()) })
 
 	plan, err := u.planOnce(prefix)
 	if err != nil {
@@ -46,12 +46,12 @@ func (u *undoing) plan() (*undo.Plan, error) {
 	}
 	for _, s := range plan.Steps {
 		if s.Urgent {
-			fmt.Fprintf(u.cmd.ErrOrStderr(), "warning: %s: %s\n", nameOf(s.Ref), terminal.Line(s.Reason))
+			fmt.Fprintf(u.cmd.ErrOrStderr(), "warning: %s: %s\n", nameOf(s.Ref), terminal.EscapeLine(s.Reason))
 		}
 	}
 	// If a namespace or CustomResourceDefinition is being deleted, wait until it is gone, and then plan again.
 	waited, err := plan.AwaitDeletions(u.cmd.Context(), func(ref undo.Ref, remaining string) {
-		fmt.Fprintln(u.cmd.ErrOrStderr(), strings.TrimSuffix("waiting until "+nameOf(ref)+" is deleted: "+terminal.Line(remaining), ": "))
+		fmt.Fprintln(u.cmd.ErrOrStderr(), strings.TrimSuffix("waiting until "+nameOf(ref)+" is deleted: "+terminal.EscapeLine(remaining), ": "))
 	})
 	if err != nil || !waited {
 		return plan, err
@@ -61,7 +61,7 @@ func (u *undoing) plan() (*undo.Plan, error) {
 
 const volumes = "persistentvolumes"
 
-func (u *undoing) planOnce(prefix route.Prefix) (*undo.Plan, error) {
+func (u *undoRun) planOnce(prefix route.Prefix) (*undo.Plan, error) {
 	bar := newObjectBar(u.cmd.ErrOrStderr())
 	defer bar.erase()
 	plan, read, existed := undo.NewPlan(u.config), 0, false
@@ -69,14 +69,14 @@ func (u *undoing) planOnce(prefix route.Prefix) (*undo.Plan, error) {
 	for _, t := range u.targets {
 		before := read
 		err := u.history.changes(prefix, t, func(c *undo.Change) {
-			plan.Add(c, t.naming())
+			plan.Add(c, t.specificity())
 			read, existed = read+1, existed || c.Existed
 			bar.set("reading the history", read, 0)
 		})
 		if err != nil {
 			return nil, err
 		}
-		if read == before && t.naming() == undo.ByName {
+		if read == before && t.specificity() == undo.ByName {
 			plan.Add(&undo.Change{Ref: refOf(prefix, t.key)}, undo.ByName)
 		}
 	}
@@ -90,7 +90,7 @@ func (u *undoing) planOnce(prefix route.Prefix) (*undo.Plan, error) {
 
 // checkSelection returns an error if the selection matched no object at the requested moment. This lets the
 // user tell a mistyped selection from one whose objects simply have not changed.
-func (u *undoing) checkSelection() error {
+func (u *undoRun) checkSelection() error {
 	ask, found := *u.history, errors.New("found")
 	ask.to, ask.onlyChanged = ask.from, false
 	for _, t := range u.targets {
@@ -111,13 +111,13 @@ func (u *undoing) checkSelection() error {
 }
 
 // checkCluster returns an error if the kubeconfig and the members belong to different clusters.
-func (u *undoing) checkCluster(prefix route.Prefix) error {
+func (u *undoRun) checkCluster(prefix route.Prefix) error {
 	// The UID of the kube-system namespace identifies a cluster.
 	namespaces := corev1.SchemeGroupVersion.WithResource("namespaces")
 	live, err := u.config.Client.Resource(namespaces).Get(u.cmd.Context(), metav1.NamespaceSystem, metav1.GetOptions{})
 	if err == nil {
 		ask := *u.history
-		err = ask.versions(exactly(prefix.Join("namespaces/"+metav1.NamespaceSystem)), func(v *historypb.Version) error {
+		err = ask.versions(keyTarget(prefix.Join("namespaces/"+metav1.NamespaceSystem)), func(v *historypb.Version) error {
 			if stored, err := objects.Decode(v.Value); err == nil && stored.GetUID() != live.GetUID() {
 				return errors.New(`the kubeconfig and --endpoints point to different clusters; check --context (to copy objects between clusters, use "history manifests")`)
 			}
@@ -131,7 +131,7 @@ func (u *undoing) checkCluster(prefix route.Prefix) error {
 	return err
 }
 
-func (t *target) naming() undo.Naming {
+func (t *target) specificity() undo.Specificity {
 	switch {
 	case t.end == "":
 		return undo.ByName
@@ -142,14 +142,14 @@ func (t *target) naming() undo.Naming {
 }
 
 func refOf(prefix route.Prefix, key string) undo.Ref {
-	t := ofKey(prefix, key)
+	t := objectKeyTarget(prefix, key)
 	return undo.Ref{Resource: schema.ParseGroupResource(t.resource), Namespace: t.kubeNamespace, Name: cmp.Or(t.object, key)}
 }
 
 // changes calls fn for each object in t that has changed since a.from. If t names a single object, that object is
 // reported even if unchanged.
-func (a *askHistory) changes(prefix route.Prefix, t target, fn func(*undo.Change)) error {
-	a.onlyChanged = t.naming() != undo.ByName
+func (a *historyReader) changes(prefix route.Prefix, t target, fn func(*undo.Change)) error {
+	a.onlyChanged = t.specificity() != undo.ByName
 	root := strings.TrimSuffix(string(prefix), "/") + "/"
 	var c *undo.Change
 	var key string
@@ -162,7 +162,7 @@ func (a *askHistory) changes(prefix route.Prefix, t target, fn func(*undo.Change
 		if note := a.coverageNote(); note != "" {
 			return errors.New(note)
 		}
-		if t.naming() == undo.ByScope && historyclient.IsHeartbeat(root, string(v.Key)) {
+		if t.specificity() == undo.ByScope && historyclient.IsHeartbeat(root, string(v.Key)) {
 			return nil
 		}
 		if key != string(v.Key) {

@@ -38,7 +38,7 @@ func newDataDirCommand(
 	formats []string, // values of --write-out, with the default first
 	fn func(cmd *cobra.Command, dir *inspect.Dir, out io.Writer, format string, args []string) error,
 ) *cobra.Command {
-	cmd := newOffline(name+" "+strings.Join(args, " "), short)
+	cmd := newSubcommand(name+" "+strings.Join(args, " "), short)
 	cmd.Args = func(_ *cobra.Command, given []string) error {
 		if len(given) != len(args) {
 			return usageError{fmt.Errorf("pebbledash %s takes %s, but got %d arguments", name, strings.Join(args, " and "), len(given))}
@@ -68,8 +68,8 @@ func newDataDirCommand(
 	return cmd
 }
 
-// withoutPipe returns nil if err means that the reader closed the pipe. Otherwise it returns err.
-func withoutPipe(err error) error {
+// ignoreBrokenPipe returns nil if err means that the reader closed the pipe. Otherwise it returns err.
+func ignoreBrokenPipe(err error) error {
 	if errors.Is(err, syscall.EPIPE) {
 		return nil
 	}
@@ -97,8 +97,8 @@ func noteUnapplied(w io.Writer, dir *inspect.Dir) error {
 	return err
 }
 
-// tabs writes tables, and keeps a bounded number of rows in memory.
-type tabs struct {
+// tableWriter writes tables, and keeps a bounded number of rows in memory.
+type tableWriter struct {
 	*tabwriter.Writer
 	out  io.Writer
 	rows int
@@ -108,11 +108,11 @@ type tabs struct {
 // tabsRows is the number of rows that are aligned together.
 const tabsRows = 1000
 
-func newTabs(out io.Writer) *tabs {
-	return &tabs{Writer: tabwriter.NewWriter(out, 0, 8, 2, ' ', 0), out: out}
+func newTableWriter(out io.Writer) *tableWriter {
+	return &tableWriter{Writer: tabwriter.NewWriter(out, 0, 8, 2, ' ', 0), out: out}
 }
 
-func (t *tabs) row(cells ...any) {
+func (t *tableWriter) row(cells ...any) {
 	if t.rows++; t.rows%tabsRows == 0 && t.err == nil {
 		t.err = t.Flush()
 	}
@@ -128,7 +128,7 @@ func (t *tabs) row(cells ...any) {
 }
 
 // section writes an empty line, and starts new columns.
-func (t *tabs) section() {
+func (t *tableWriter) section() {
 	if t.err == nil {
 		t.err = t.Flush()
 	}
@@ -137,7 +137,7 @@ func (t *tabs) section() {
 	}
 }
 
-func (t *tabs) flush() error {
+func (t *tableWriter) flush() error {
 	if t.err != nil {
 		return t.err
 	}
@@ -145,7 +145,7 @@ func (t *tabs) flush() error {
 }
 
 // printable escapes a key or a value for display on one line of a terminal.
-func printable(b []byte) string { return terminal.Line(string(b)) }
+func printable(b []byte) string { return terminal.EscapeLine(string(b)) }
 
 // keyJSON is a key in etcdctl's JSON format. Byte slices are encoded in base64.
 type keyJSON struct {

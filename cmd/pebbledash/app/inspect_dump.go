@@ -46,13 +46,13 @@ type keyWriter struct {
 	out      io.Writer
 	format   string
 	keysOnly bool
-	tabs     *tabs
+	tabs     *tableWriter
 }
 
 func newKeyWriter(out io.Writer, format string, keysOnly bool) *keyWriter {
 	w := &keyWriter{out: out, format: format, keysOnly: keysOnly}
 	if format == formatTable {
-		w.tabs = newTabs(out)
+		w.tabs = newTableWriter(out)
 		if keysOnly {
 			w.tabs.row("KEY")
 		} else {

@@ -116,7 +116,7 @@ func formatIDs(ids []uint64) []string {
 }
 
 func (r *groupsReport) table(out io.Writer) error {
-	w := newTabs(out)
+	w := newTableWriter(out)
 	w.row("cluster", r.ClusterID)
 	w.row("member", r.MemberID)
 	w.row("name", r.Name)

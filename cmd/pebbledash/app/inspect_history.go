@@ -57,13 +57,13 @@ and a key: this prints every stored version of that key.`
 type versionWriter struct {
 	out    io.Writer
 	format string
-	tabs   *tabs
+	tabs   *tableWriter
 }
 
 func newVersionWriter(out io.Writer, format string) *versionWriter {
 	w := &versionWriter{out: out, format: format}
 	if format == formatTable {
-		w.tabs = newTabs(out)
+		w.tabs = newTableWriter(out)
 		w.tabs.row("REVISION", "CREATED", "VERSION", "LEASE", "SIZE", "VALUE")
 	}
 	return w

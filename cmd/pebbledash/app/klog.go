@@ -19,9 +19,9 @@ func routeKlog(logger *slog.Logger) {
 	grpclog.SetLoggerV2(grpclog.NewLoggerV2(io.Discard, io.Discard, errs.Writer()))
 }
 
-// Quiet discards gRPC's log, because subcommands report their own errors. When the program runs as a server,
+// DiscardGRPCLogs discards gRPC's log, because subcommands report their own errors. When the program runs as a server,
 // Run later redirects gRPC's log to the member's logger.
-func Quiet() {
+func DiscardGRPCLogs() {
 	grpclog.SetLoggerV2(grpclog.NewLoggerV2(io.Discard, io.Discard, io.Discard))
 }
 

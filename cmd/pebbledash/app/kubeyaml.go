@@ -37,7 +37,7 @@ func valueYAML(value []byte) []byte {
 	obj, err := objects.Decode(value)
 	note := ""
 	if err != nil && !errors.Is(err, objects.ErrNoObject) {
-		note = "# " + terminal.Line(err.Error()) + "\n"
+		note = "# " + terminal.EscapeLine(err.Error()) + "\n"
 	}
 	if obj != nil {
 		if doc, err := terminal.YAML(obj.Object); err == nil {
@@ -50,7 +50,7 @@ func valueYAML(value []byte) []byte {
 	}
 	doc, err := terminal.YAML(plain)
 	if err != nil {
-		return []byte("# cannot convert to YAML: " + terminal.Line(err.Error()) + "\n")
+		return []byte("# cannot convert to YAML: " + terminal.EscapeLine(err.Error()) + "\n")
 	}
 	return append([]byte(note), doc...)
 }

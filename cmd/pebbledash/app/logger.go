@@ -60,9 +60,9 @@ func newLogger(cfg options.LogConfig, stdout, stderr io.Writer) (*slog.Logger, i
 // newHandler returns a handler that writes each log line to w in a single Write.
 func newHandler(cfg options.LogConfig, w io.Writer) slog.Handler {
 	if cfg.JSON {
-		return newMachineHandler(w, cfg.Level)
+		return newJSONLogHandler(w, cfg.Level)
 	}
-	return newPersonHandler(w, cfg.Level)
+	return newTextLogHandler(w, cfg.Level)
 }
 
 // rotated returns a log file that is rotated as in etcd.
@@ -83,10 +83,10 @@ func (cs closers) Close() error {
 	return errors.Join(errs...)
 }
 
-// newMachineHandler returns a handler that writes JSON lines with etcd's keys:
+// newJSONLogHandler returns a handler that writes JSON lines with etcd's keys:
 //
 //	{"ts":"2026-01-02T15:04:05.678901Z","level":"info","caller":"member/member.go:42","msg":"..."}
-func newMachineHandler(w io.Writer, level slog.Level) slog.Handler {
+func newJSONLogHandler(w io.Writer, level slog.Level) slog.Handler {
 	return slog.NewJSONHandler(w, &slog.HandlerOptions{
 		Level: level, AddSource: true,
 		ReplaceAttr: func(groups []string, a slog.Attr) slog.Attr {
@@ -118,34 +118,34 @@ func newMachineHandler(w io.Writer, level slog.Level) slog.Handler {
 	})
 }
 
-// personHandler writes human-readable lines:
+// textLogHandler writes human-readable lines:
 //
 //	2026-01-02T15:04:05.678Z INFO  member started  name=default revision=42
 //
 // slog.TextHandler formats the attributes, and escapes characters that would break the line.
-type personHandler struct {
+type textLogHandler struct {
 	// attrs formats a record's attributes into shared.line, as " key=value" pairs followed by a newline.
 	attrs  slog.Handler
-	shared *personWriter
+	shared *textLogWriter
 }
 
-type personWriter struct {
+type textLogWriter struct {
 	w io.Writer
 	// mu guards line, which is written to w in a single call. No other lock is taken while it is held.
 	mu   sync.Mutex
 	line bytes.Buffer
 }
 
-func newPersonHandler(w io.Writer, level slog.Level) *personHandler {
-	shared := &personWriter{w: w}
-	return &personHandler{
+func newTextLogHandler(w io.Writer, level slog.Level) *textLogHandler {
+	shared := &textLogWriter{w: w}
+	return &textLogHandler{
 		shared: shared,
 		attrs: slog.NewTextHandler(&shared.line, &slog.HandlerOptions{
 			Level: level,
-			// Drop the built-in level and message: personHandler.Handle prints them at the start of the line.
+			// Drop the built-in level and message: textLogHandler.Handle prints them at the start of the line.
 			ReplaceAttr: func(groups []string, a slog.Attr) slog.Attr {
 				_, isLevel := a.Value.Any().(slog.Level)
-				// personHandler.Handle clears the record's built-in message and time. So the built-in message is an
+				// textLogHandler.Handle clears the record's built-in message and time. So the built-in message is an
 				// empty "msg" attribute. A non-empty "msg", or any "time" attribute, comes from the caller and must be
 				// kept.
 				isMessage := a.Key == slog.MessageKey && a.Value.Kind() == slog.KindString && a.Value.String() == ""
@@ -159,12 +159,12 @@ func newPersonHandler(w io.Writer, level slog.Level) *personHandler {
 }
 
 // Enabled implements slog.Handler.
-func (h *personHandler) Enabled(ctx context.Context, level slog.Level) bool {
+func (h *textLogHandler) Enabled(ctx context.Context, level slog.Level) bool {
 	return h.attrs.Enabled(ctx, level)
 }
 
 // Handle implements slog.Handler.
-func (h *personHandler) Handle(ctx context.Context, r slog.Record) error {
+func (h *textLogHandler) Handle(ctx context.Context, r slog.Record) error {
 	pairs := slog.Record{Level: r.Level}
 	r.Attrs(func(a slog.Attr) bool {
 		pairs.AddAttrs(a)
@@ -183,11 +183,11 @@ func (h *personHandler) Handle(ctx context.Context, r slog.Record) error {
 }
 
 // WithAttrs implements slog.Handler.
-func (h *personHandler) WithAttrs(attrs []slog.Attr) slog.Handler {
-	return &personHandler{attrs: h.attrs.WithAttrs(attrs), shared: h.shared}
+func (h *textLogHandler) WithAttrs(attrs []slog.Attr) slog.Handler {
+	return &textLogHandler{attrs: h.attrs.WithAttrs(attrs), shared: h.shared}
 }
 
 // WithGroup implements slog.Handler.
-func (h *personHandler) WithGroup(name string) slog.Handler {
-	return &personHandler{attrs: h.attrs.WithGroup(name), shared: h.shared}
+func (h *textLogHandler) WithGroup(name string) slog.Handler {
+	return &textLogHandler{attrs: h.attrs.WithGroup(name), shared: h.shared}
 }

@@ -23,9 +23,9 @@ func withoutTime(t *testing.T, line string) string {
 	return line[len("2026-01-02T15:04:05.678Z "):]
 }
 
-func TestPersonHandler(t *testing.T) {
+func TestTextLogHandler(t *testing.T) {
 	var out bytes.Buffer
-	logger := slog.New(newPersonHandler(&out, slog.LevelInfo))
+	logger := slog.New(newTextLogHandler(&out, slog.LevelInfo))
 	for _, c := range []struct {
 		log  func()
 		want string

@@ -19,29 +19,29 @@ import (
 // manyProcessors is the smallest number of processors for which GOMAXPROCS is not doubled.
 const manyProcessors = 8
 
-// shareProcessors doubles GOMAXPROCS on a machine with few processors. An explicit GOMAXPROCS variable takes
+// tuneGOMAXPROCS doubles GOMAXPROCS on a machine with few processors. An explicit GOMAXPROCS variable takes
 // precedence.
-func shareProcessors(logger *slog.Logger) {
+func tuneGOMAXPROCS(logger *slog.Logger) {
 	before := runtime.GOMAXPROCS(0)
-	n, why := threads(runtime.NumCPU(), before, os.Getenv("GOMAXPROCS") != "")
+	n, why := chooseGOMAXPROCS(runtime.NumCPU(), before, os.Getenv("GOMAXPROCS") != "")
 	if n != before {
 		runtime.GOMAXPROCS(n)
 	}
 	logger.Info("using GOMAXPROCS", "threads", n, "processors", runtime.NumCPU(), "reason", why)
 }
 
-// minCalmThreads is the lowest GOMAXPROCS at which calmMonitor runs. calmMonitor needs a spare thread.
-const minCalmThreads = 5
+// minKeepAwakeThreads is the lowest GOMAXPROCS at which startSysmonKeepAwake runs, because it needs a spare thread.
+const minKeepAwakeThreads = 5
 
-// calmMonitor keeps the runtime's monitor thread from polling during each sync of the log. See package sysmon.
-func (j *joined) calmMonitor() {
-	if runtime.GOMAXPROCS(0) >= minCalmThreads {
-		j.background.Go(func() { sysmon.Calm(j.lifetime, j.env.Clock, j.member.Revision) })
+// startSysmonKeepAwake keeps the runtime's monitor thread from polling during each sync of the log. See package sysmon.
+func (j *memberServer) startSysmonKeepAwake() {
+	if runtime.GOMAXPROCS(0) >= minKeepAwakeThreads {
+		j.background.Go(func() { sysmon.KeepAwake(j.lifetime, j.env.Clock, j.member.Revision) })
 	}
 }
 
-// threads chooses the value for GOMAXPROCS, and returns it with the reason.
-func threads(processors, goDefault int, given bool) (n int, why string) {
+// chooseGOMAXPROCS returns the value for GOMAXPROCS, and the reason for it.
+func chooseGOMAXPROCS(processors, goDefault int, given bool) (n int, why string) {
 	switch {
 	case given:
 		return goDefault, "GOMAXPROCS is set"
@@ -53,8 +53,8 @@ func threads(processors, goDefault int, given bool) (n int, why string) {
 		// A long task, such as a list or an LSM compaction, can run for ten milliseconds before Go preempts it.
 		// The kernel switches threads much sooner, so extra threads shorten the wait of other goroutines.
 		n = 2 * goDefault
-		if n+1 >= minCalmThreads {
-			n++ // an extra thread for the goroutine that calmMonitor starts
+		if n+1 >= minKeepAwakeThreads {
+			n++ // an extra thread for the goroutine that startSysmonKeepAwake starts
 		}
 		return n, "extra threads reduce latency when there are few processors"
 	}
@@ -79,9 +79,9 @@ const (
 	minHeapShare = 4
 )
 
-// useMemory sizes the caches and the heap to fit the control group's memory limit, to avoid an OOM kill.
+// applyMemoryLimit sizes the caches and the heap to fit the control group's memory limit, to avoid an OOM kill.
 // Explicit flags and GOMEMLIMIT take precedence.
-func useMemory(c *options.CompletedConfig, logger *slog.Logger) {
+func applyMemoryLimit(c *options.CompletedConfig, logger *slog.Logger) {
 	limit, err := memlimit.FromCgroup()
 	switch {
 	case errors.Is(err, memlimit.ErrNoLimit), errors.Is(err, memlimit.ErrNoCgroup), errors.Is(err, memlimit.ErrCgroupsNotSupported):

@@ -8,7 +8,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-func TestThreads(t *testing.T) {
+func TestChooseGOMAXPROCS(t *testing.T) {
 	for _, c := range []struct {
 		name            string
 		processors, now int
@@ -21,7 +21,7 @@ func TestThreads(t *testing.T) {
 		{"a container with a quota on a large one", 16, 2, false, 2},
 		{"GOMAXPROCS on a small one", 2, 2, true, 2},
 	} {
-		n, why := threads(c.processors, c.now, c.given)
+		n, why := chooseGOMAXPROCS(c.processors, c.now, c.given)
 		require.Equal(t, c.want, n, c.name)
 		require.NotEmpty(t, why)
 	}

@@ -18,7 +18,7 @@ func newCompletionCommand() *cobra.Command {
 		"fish": func(root *cobra.Command, w io.Writer) error { return root.GenFishCompletion(w, true) },
 		"zsh":  (*cobra.Command).GenZshCompletion,
 	}
-	cmd := newOffline("completion bash|fish|zsh", "Print a script that lets a shell complete commands and flags")
+	cmd := newSubcommand("completion bash|fish|zsh", "Print a script that lets a shell complete commands and flags")
 	cmd.Long = cmd.Short + `:
 
     source <(pebbledash completion bash)`
@@ -34,7 +34,7 @@ func newCompletionCommand() *cobra.Command {
 
 // newManualCommand returns the "man" command. The manual page lists the server's flags, which it takes from sections.
 func newManualCommand(sections cliflag.NamedFlagSets) *cobra.Command {
-	cmd := newOffline("man", "Print the manual page: pebbledash man | man -l -")
+	cmd := newSubcommand("man", "Print the manual page: pebbledash man | man -l -")
 	cmd.Args = noArguments
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		var m manual

@@ -133,10 +133,10 @@ func TestInitialCorruptCheck(t *testing.T) {
 			r := runner{clock: clock.Real{}, stdout: io.Discard, stderr: io.Discard, open: func(ctx context.Context, env *Env) (server, error) {
 				s, err := open(ctx, env)
 				require.NoError(t, err)
-				j := s.(*joined)
+				j := s.(*memberServer)
 				<-j.member.Ready()
 				j.end()
-				require.NoError(t, j.checkSelf())
+				require.NoError(t, j.checkInitialCorruption())
 				return nil, errors.Join(stopped, j.Stop(ctx))
 			}}
 			return r.run(ctx, cfg)

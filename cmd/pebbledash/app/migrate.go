@@ -96,7 +96,7 @@ func (f *migrateFlags) config(cmd *cobra.Command) (cfg migrate.Config, show *mig
 
 // newMigrateCommand returns the command "migrate".
 func newMigrateCommand() *cobra.Command {
-	cmd := newOffline("migrate", "Move a running etcd or Pebbledash into an empty, running Pebbledash")
+	cmd := newSubcommand("migrate", "Move a running etcd or Pebbledash into an empty, running Pebbledash")
 	cmd.Long = `Copies a live cluster into an empty, running Pebbledash cluster and keeps the copy in
 sync. It copies all keys with their revisions, the history since the last compaction,
 and leases. It runs until you stop it. Run it again to continue.
@@ -127,7 +127,7 @@ When it reports "in step", stop the clients that write to the old cluster, run
 }
 
 func newMigrateFinish() *cobra.Command {
-	cmd := newOffline("finish", "Compare the two clusters, and end the migration")
+	cmd := newSubcommand("finish", "Compare the two clusters, and end the migration")
 	cmd.Long = `Waits until the new cluster has received every change from the old cluster. Then it compares all
 key versions and leases, copies the users, and ends the migration. After that, the new cluster
 accepts writes.
@@ -169,9 +169,9 @@ It also fails if the data uses more than 90% of any quota in the new cluster.`
 // askTimeout is the timeout of "migrate status" and "migrate abort".
 const askTimeout = 10 * time.Second
 
-// newMigrateAsk returns a command that makes one request to the new cluster and prints the answer.
-func newMigrateAsk(use, short string, request func(context.Context, migrate.Endpoint) (string, error)) *cobra.Command {
-	cmd := newOffline(use, short)
+// newMigrateRequestCommand returns a command that makes one request to the new cluster and prints the answer.
+func newMigrateRequestCommand(use, short string, request func(context.Context, migrate.Endpoint) (string, error)) *cobra.Command {
+	cmd := newSubcommand(use, short)
 	cmd.Args = noArguments
 	var to sideFlags
 	to.add(cmd.Flags(), "to", "the destination Pebbledash cluster", "http://127.0.0.1:2379")
@@ -193,7 +193,7 @@ func newMigrateAsk(use, short string, request func(context.Context, migrate.Endp
 }
 
 func newMigrateStatus() *cobra.Command {
-	return newMigrateAsk("status", "Show the progress of a migration", func(ctx context.Context, to migrate.Endpoint) (string, error) {
+	return newMigrateRequestCommand("status", "Show the progress of a migration", func(ctx context.Context, to migrate.Endpoint) (string, error) {
 		st, err := migrate.Status(ctx, to)
 		if err != nil {
 			return "", err
@@ -214,7 +214,7 @@ func newMigrateStatus() *cobra.Command {
 }
 
 func newMigrateAbort() *cobra.Command {
-	return newMigrateAsk("abort", "Abort a migration. The new cluster keeps the data copied so far", func(ctx context.Context, to migrate.Endpoint) (string, error) {
+	return newMigrateRequestCommand("abort", "Abort a migration. The new cluster keeps the data copied so far", func(ctx context.Context, to migrate.Endpoint) (string, error) {
 		return "the migration was aborted; empty the new cluster before you start another migration", migrate.Abort(ctx, to)
 	})
 }

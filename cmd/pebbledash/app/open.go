@@ -35,8 +35,8 @@ import (
 // each call.
 const streamWorkers = 256
 
-// joined ties together a member, its gateway, and the watch hub between them.
-type joined struct {
+// memberServer ties together a member, its gateway, and the watch hub between them.
+type memberServer struct {
 	env     *Env
 	hub     *watchcache.Hub
 	member  *member.Member
@@ -73,7 +73,7 @@ func open(ctx context.Context, env *Env) (server, error) {
 	if c.History != nil {
 		c.History.Prefix = prefix
 	}
-	j := &joined{env: env, ready: make(chan struct{}), failed: make(chan error, 1)}
+	j := &memberServer{env: env, ready: make(chan struct{}), failed: make(chan error, 1)}
 	j.lifetime, j.end = context.WithCancel(context.Background())
 	limits, err := admission.New(admission.Config{
 		MaxInflight:         c.MaxRequestsInflight,
@@ -90,7 +90,7 @@ func open(ctx context.Context, env *Env) (server, error) {
 	if err != nil {
 		return nil, err
 	}
-	tokens, err := auth.NewMint(auth.TokenConfig{
+	tokens, err := auth.NewTokensFactory(auth.TokenConfig{
 		Spec: c.AuthToken, SimpleTTL: c.AuthTokenTTL, ReadFile: os.ReadFile, Clock: env.Clock,
 	})
 	if err != nil {
@@ -101,10 +101,10 @@ func open(ctx context.Context, env *Env) (server, error) {
 		return nil, err
 	}
 	j.traces = traces
-	j.paceCollector()
-	j.forgetUnusedCode()
-	shareProcessors(env.Logger)
-	useMemory(c, env.Logger)
+	j.startGCPacer()
+	j.startCodePageRelease()
+	tuneGOMAXPROCS(env.Logger)
+	applyMemoryLimit(c, env.Logger)
 	j.hub = newHub(env, prefix)
 	ver, _ := Version()
 	j.member, err = member.Open(ctx, j.memberConfig(ver))
@@ -123,29 +123,29 @@ func open(ctx context.Context, env *Env) (server, error) {
 	j.gateway = gateway.New(j.gatewayConfig(ver, prefix, limits, tokens), j.member)
 	j.atomicGateway.Store(j.gateway)
 	// Read the records now. They may have changed while there was no gateway to notify.
-	j.gateway.ReadRecords()
+	j.gateway.ReloadRecords()
 	if c.CompactionPeriod > 0 || c.CompactionRevisions > 0 {
-		j.compact()
+		j.startAutoCompaction()
 	}
-	j.monitor(ver)
+	j.startCheckup(ver)
 	if len(env.OperatorListeners) > 0 {
 		if err := j.openOperators(prefix); err != nil {
 			return nil, errors.Join(err, j.Stop(context.Background()))
 		}
 	}
 	env.Registry.MustRegister(operatorsConnections(j.operators))
-	j.keepHeap()
-	j.calmMonitor()
+	j.startScavenger()
+	j.startSysmonKeepAwake()
 	j.background.Go(func() { sweep(j.lifetime, env.Clock, j.hub.Sweep, limits.Sweep) })
 	serving.InstallPages(j.gateway.Ops(), c.Flags, ver, etcdversion.Version)
 	return j, nil
 }
 
 // openOperators creates the operators' API and the console.
-func (j *joined) openOperators(prefix route.Prefix) (err error) {
+func (j *memberServer) openOperators(prefix route.Prefix) (err error) {
 	env, c := j.env, j.env.Config
 	j.operators, err = operators.New(operators.Config{
-		Source: j.member, HistoryTurn: j.gateway.HistoryTurn, Caller: j.gateway.Caller, Verify: env.VerifyClient, Routes: c.Routes, Prefix: prefix,
+		Source: j.member, AcquireHistorySlot: j.gateway.AcquireHistorySlot, Caller: j.gateway.Caller, Verify: env.VerifyClient, Routes: c.Routes, Prefix: prefix,
 		Search: j.search.Find, Kubeconfig: c.OperatorsKubeconfig, CheckHost: j.gateway.CheckHost, Logger: env.Logger, Clock: env.Clock,
 		Authors: j.audit.authors,
 	})
@@ -174,7 +174,7 @@ func (j *joined) openOperators(prefix route.Prefix) (err error) {
 
 // memberConfig returns the member's configuration.
 // REQUIRES: j.hub and j.traces are set.
-func (j *joined) memberConfig(ver string) member.Config {
+func (j *memberServer) memberConfig(ver string) member.Config {
 	env, c := j.env, j.env.Config
 	return member.Config{
 		Dir:             c.DataDir,
@@ -208,17 +208,17 @@ func (j *joined) memberConfig(ver string) member.Config {
 		Traced:          j.traces != nil,
 		Events:          j.hub,
 		History:         c.History,
-		Through:         j.hub.Through,
+		Through:         j.hub.CachingReader,
 		RecordsChanged:  j.recordsChanged,
 		ProgressWanted:  j.progressWanted,
-		Report:          j.report,
+		Report:          j.checkupReport,
 		Fatal:           func(err error) { j.failed <- err },
 	}
 }
 
 // gatewayConfig returns the gateway's configuration.
 // REQUIRES: j.hub and j.traces are set.
-func (j *joined) gatewayConfig(ver string, prefix route.Prefix, limits *admission.Limiter, tokens auth.Mint) gateway.Config {
+func (j *memberServer) gatewayConfig(ver string, prefix route.Prefix, limits *admission.Limiter, tokens auth.TokensFactory) gateway.Config {
 	env, c := j.env, j.env.Config
 	return gateway.Config{
 		MaxRequestBytes:       c.MaxRequestBytes,
@@ -262,14 +262,14 @@ func (j *joined) gatewayConfig(ver string, prefix route.Prefix, limits *admissio
 }
 
 // recordsChanged notifies the gateway that a table has changed. It does nothing if the gateway does not exist yet.
-func (j *joined) recordsChanged(table string) {
+func (j *memberServer) recordsChanged(table string) {
 	if g := j.atomicGateway.Load(); g != nil {
 		g.RecordsChanged(table)
 	}
 }
 
-// compact starts automatic compaction, which runs only while this member is the leader.
-func (j *joined) compact() {
+// startAutoCompaction starts automatic compaction, which runs only while this member is the leader.
+func (j *memberServer) startAutoCompaction() {
 	c := j.env.Config
 	j.background.Go(func() {
 		autocompact.Run(j.lifetime, autocompact.Config{
@@ -285,7 +285,7 @@ func (j *joined) compact() {
 	})
 }
 
-func (j *joined) progressWanted(key []byte, revision int64) {
+func (j *memberServer) progressWanted(key []byte, revision int64) {
 	if g := j.atomicGateway.Load(); g != nil {
 		g.ProgressWanted(key, revision)
 	}
@@ -318,10 +318,10 @@ func netListeners(ls []Listener) []net.Listener {
 }
 
 // Ready implements server.
-func (j *joined) Ready() <-chan struct{} { return j.ready }
+func (j *memberServer) Ready() <-chan struct{} { return j.ready }
 
 // Serve implements server.
-func (j *joined) Serve() error {
+func (j *memberServer) Serve() error {
 	env := j.env
 	served := make(chan error, len(env.ClientListeners)+len(env.GroupListeners)+len(env.MetricsListeners)+len(env.OperatorListeners))
 	// Serve health and metrics right away, so that a member that is waiting for its peers passes liveness probes.
@@ -342,7 +342,7 @@ func (j *joined) Serve() error {
 			}
 		case <-ready:
 			ready = nil // A nil channel blocks, so this case runs only once.
-			if err := j.checkSelf(); err != nil {
+			if err := j.checkInitialCorruption(); err != nil {
 				return err
 			}
 			// Close j.ready before serving, so that probes on the client ports see the member as ready. A client that
@@ -352,7 +352,7 @@ func (j *joined) Serve() error {
 				for _, l := range ls {
 					go func() {
 						if l.Either != nil {
-							served <- j.gateway.ServeEither(l, l.Either)
+							served <- j.gateway.ServeOptionalTLS(l, l.Either)
 							return
 						}
 						served <- j.gateway.Serve(l)
@@ -376,7 +376,7 @@ func (j *joined) Serve() error {
 // missingMembersDelay is how long a starting member waits before it logs which members are missing.
 const missingMembersDelay = 10 * time.Second
 
-func (j *joined) logMissingMembers() {
+func (j *memberServer) logMissingMembers() {
 	var missing []string
 	members, self := j.member.Members(), j.member.Status().MemberID
 	for _, m := range members {
@@ -390,8 +390,8 @@ func (j *joined) logMissingMembers() {
 	}
 }
 
-// checkSelf returns an error if this member's data differs from that of the other members.
-func (j *joined) checkSelf() error {
+// checkInitialCorruption returns an error if this member's data differs from that of the other members.
+func (j *memberServer) checkInitialCorruption() error {
 	if !j.env.Config.InitialCorruptCheck {
 		return nil
 	}
@@ -413,7 +413,7 @@ func (j *joined) checkSelf() error {
 }
 
 // Stop implements server.
-func (j *joined) Stop(ctx context.Context) error {
+func (j *memberServer) Stop(ctx context.Context) error {
 	j.end()
 	// Close the hub, which ends watch streams, while the gateway drains its calls.
 	var wg sync.WaitGroup

@@ -98,7 +98,7 @@ func output(cmd *cobra.Command, environ []string, write func(io.Writer) error) e
 
 func buffered(to io.Writer, write func(*terminal.Writer) error) error {
 	out := bufio.NewWriterSize(terminal.Raw(to), 64<<10)
-	return errors.Join(withoutPipe(write(&terminal.Writer{To: out})), withoutPipe(out.Flush()))
+	return errors.Join(ignoreBrokenPipe(write(&terminal.Writer{To: out})), ignoreBrokenPipe(out.Flush()))
 }
 
 // page runs the pager until the user quits it or the command is stopped.

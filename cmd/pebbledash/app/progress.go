@@ -61,7 +61,7 @@ func (l *liveLine) show(now time.Time, fraction float64, text string) {
 	if fraction >= 0 {
 		text = withBar(fraction, text, columns)
 	}
-	text = terminal.Text(text)
+	text = terminal.EscapeText(text)
 	// \x1b[K clears the rest of the row. If the text fills its last row exactly, \x1b[K would erase the last
 	// character. Add a space in that case.
 	if utf8.RuneCountInString(text)%columns == 0 {

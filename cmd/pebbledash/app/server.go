@@ -126,8 +126,8 @@ func (r *runner) run(ctx context.Context, cfg *options.CompletedConfig) (err err
 	if err != nil {
 		return err
 	}
-	createPrivately()
-	stopFollowing := follow(certs)
+	setPrivateUmask()
+	stopFollowing := startCertReload(certs)
 	defer stopFollowing()
 	defer func() { err = errors.Join(err, env.closeListeners()) }()
 	for _, l := range env.PeerListeners {
@@ -167,8 +167,8 @@ func unlessStopped(ctx context.Context, logger *slog.Logger, err error) error {
 	return nil
 }
 
-// follow starts reloading certificates whenever their files change, until stop is called.
-func follow(cs *certificates) (stop func()) {
+// startCertReload starts reloading certificates whenever their files change, until stop is called.
+func startCertReload(cs *certificates) (stop func()) {
 	ctx, cancel := context.WithCancel(context.Background())
 	done := make(chan struct{})
 	go func() {

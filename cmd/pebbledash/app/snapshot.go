@@ -22,14 +22,14 @@ import (
 
 // newSnapshotCommand returns the "snapshot" command, whose flags match those of etcdutl.
 func newSnapshotCommand() *cobra.Command {
-	cmd := newOffline("snapshot", "Restore snapshots of etcd or Pebbledash, and show what they contain")
+	cmd := newSubcommand("snapshot", "Restore snapshots of etcd or Pebbledash, and show what they contain")
 	cmd.AddCommand(newSnapshotRestore(), newSnapshotStatus())
-	refuseOthers(cmd, "use etcdctl snapshot save to take a snapshot")
+	refuseUnknownSubcommands(cmd, "use etcdctl snapshot save to take a snapshot")
 	return cmd
 }
 
-// refuseOthers makes cmd fail if it is given an unknown subcommand.
-func refuseOthers(cmd *cobra.Command, hint string) {
+// refuseUnknownSubcommands makes cmd fail if it is given an unknown subcommand.
+func refuseUnknownSubcommands(cmd *cobra.Command, hint string) {
 	cmd.DisableFlagsInUseLine = true
 	cmd.SetFlagErrorFunc(func(given *cobra.Command, err error) error {
 		err = options.Explain(given.Flags(), err)
@@ -48,8 +48,8 @@ func refuseOthers(cmd *cobra.Command, hint string) {
 	}
 }
 
-// newOffline returns a subcommand whose help lists its own flags instead of the server's.
-func newOffline(use, short string) *cobra.Command {
+// newSubcommand returns a subcommand whose help lists its own flags instead of the server's.
+func newSubcommand(use, short string) *cobra.Command {
 	cmd := &cobra.Command{Use: use, Short: short, SilenceErrors: true, SilenceUsage: true}
 	plain := &cobra.Command{}
 	cmd.SetHelpFunc(plain.HelpFunc())
@@ -66,7 +66,7 @@ func oneFile(_ *cobra.Command, args []string) error {
 }
 
 func newSnapshotStatus() *cobra.Command {
-	cmd := newOffline("status <filename>", "Show the hash, revision, number of keys, size and version of a snapshot")
+	cmd := newSubcommand("status <filename>", "Show the hash, revision, number of keys, size and version of a snapshot")
 	cmd.Args = oneFile
 	format := cmd.Flags().StringP("write-out", "w", "simple", "Format of the output: fields, json, simple or table.")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
@@ -200,7 +200,7 @@ func (f *restoreFlags) config() (member.RestoreConfig, error) {
 }
 
 func newSnapshotRestore() *cobra.Command {
-	cmd := newOffline("restore <filename>", "Create a data directory for a member of a new cluster from a snapshot")
+	cmd := newSubcommand("restore <filename>", "Create a data directory for a member of a new cluster from a snapshot")
 	cmd.Long = `Creates a data directory for a member of a new cluster from a snapshot file. Use
 "etcdctl snapshot save" to take the snapshot from etcd or Pebbledash. The file may
 be a .zip or .gz.

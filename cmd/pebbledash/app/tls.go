@@ -82,7 +82,7 @@ func (cs *certificates) run(ctx context.Context) {
 // listen opens every socket. On error some sockets may remain open, and the caller must close them.
 func (e *Env) listen(cs *certificates) error {
 	clientTLS, peerTLS := cs.clients.Server(), cs.members.Server()
-	e.PeerDialTLS = cs.members.Dial
+	e.PeerDialTLS = cs.members.ClientConfig
 	var err error
 	if e.ClientListeners, err = listen(e.Config.ListenClientURLs, clientTLS); err != nil {
 		return err
@@ -93,7 +93,7 @@ func (e *Env) listen(cs *certificates) error {
 	if e.MetricsListeners, err = listen(e.Config.ListenMetricsURLs, clientTLS); err != nil {
 		return err
 	}
-	if e.OperatorListeners, err = listen(e.Config.ListenOperatorsURLs, cs.clients.Asking()); err != nil {
+	if e.OperatorListeners, err = listen(e.Config.ListenOperatorsURLs, cs.clients.ServerRequestingCert()); err != nil {
 		return err
 	}
 	e.VerifyClient = cs.clients.Verify

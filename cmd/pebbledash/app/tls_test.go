@@ -269,7 +269,7 @@ func TestTLSErrors(t *testing.T) {
 // Log lines from Kubernetes' libraries appear in the member's log, at a lower level.
 func TestLibraryLog(t *testing.T) {
 	var out bytes.Buffer
-	log := slog.New(libraryHandler{newPersonHandler(&out, slog.LevelInfo)}).With("from", "library")
+	log := slog.New(libraryHandler{newTextLogHandler(&out, slog.LevelInfo)}).With("from", "library")
 	log.Info("starting controller")
 	log.Error("Unhandled Error")
 	log.WithGroup("g").Error("failed", "why", "broken")

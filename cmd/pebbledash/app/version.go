@@ -24,14 +24,14 @@ func Version() (ver, commit string) {
 	if !ok {
 		info = &debug.BuildInfo{}
 	}
-	ver, commit = recorded(info)
+	ver, commit = versionFromBuildInfo(info)
 	return cmp.Or(version, ver), cmp.Or(gitSHA, commit)
 }
 
 // pseudoVersion matches the version that Go gives to an untagged commit.
 var pseudoVersion = regexp.MustCompile(`\d{14}-([0-9a-f]{12})(\+dirty)?$`)
 
-func recorded(info *debug.BuildInfo) (ver, commit string) {
+func versionFromBuildInfo(info *debug.BuildInfo) (ver, commit string) {
 	ver, commit = "unknown", "Not provided"
 	if v := info.Main.Version; v != "" && v != "(devel)" {
 		ver = v
@@ -48,7 +48,7 @@ func recorded(info *debug.BuildInfo) (ver, commit string) {
 }
 
 func newVersionCommand() *cobra.Command {
-	cmd := newOffline("version", "Print the version, as --version does")
+	cmd := newSubcommand("version", "Print the version, as --version does")
 	cmd.Args = noArguments
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error { return printVersion(cmd.OutOrStdout()) }
 	return cmd

@@ -152,7 +152,7 @@ func testLocks(t *testing.T, b *Bucket) {
 
 	pruning, err := other.Lock(t.Context(), backup.ToPrune)
 	require.NoError(t, err)
-	for _, use := range []backup.Use{backup.ToCreate, backup.ToPrune} {
+	for _, use := range []backup.LockPurpose{backup.ToCreate, backup.ToPrune} {
 		_, err = one.Lock(t.Context(), use)
 		require.ErrorIs(t, err, backup.ErrInUse)
 	}

@@ -133,15 +133,15 @@ func (b *Bucket) list(ctx context.Context, dir string, fn func(string, minio.Obj
 				}
 			}
 		}
-		if !isBrokenOff(err) || attempt == maxAttempts {
+		if !isTruncated(err) || attempt == maxAttempts {
 			// If the context is canceled, minio-go ends the listing without an error.
 			return cmp.Or(context.Cause(ctx), err)
 		}
 	}
 }
 
-// isBrokenOff reports whether the body of a response was cut short. minio-go does not retry such a request.
-func isBrokenOff(err error) bool {
+// isTruncated reports whether the body of a response was cut short. minio-go does not retry such a request.
+func isTruncated(err error) bool {
 	_, ofRequest := errors.AsType[*url.Error](err)
 	return !ofRequest && (errors.Is(err, io.ErrUnexpectedEOF) || errors.Is(err, syscall.ECONNRESET))
 }
@@ -153,7 +153,7 @@ type regionRetries struct{ http.RoundTripper }
 func (t regionRetries) RoundTrip(r *http.Request) (*http.Response, error) {
 	for attempt := 1; ; attempt++ {
 		answer, err := t.RoundTripper.RoundTrip(r)
-		broken := errors.Is(err, io.EOF) || isBrokenOff(err)
+		broken := errors.Is(err, io.EOF) || isTruncated(err)
 		if !broken || attempt == maxAttempts || !r.URL.Query().Has("location") {
 			return answer, err
 		}

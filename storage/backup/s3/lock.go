@@ -52,7 +52,7 @@ func (noLock) Err() error   { return nil }
 func (noLock) Close() error { return nil }
 
 // Lock implements backup.Store. Several processes may hold a ToCreate lock at the same time.
-func (b *Bucket) Lock(ctx context.Context, use backup.Use) (backup.Lock, error) {
+func (b *Bucket) Lock(ctx context.Context, use backup.LockPurpose) (backup.Lock, error) {
 	if use == backup.ToRead {
 		return noLock{}, nil
 	}
@@ -116,7 +116,7 @@ func (b *Bucket) listLocks(ctx context.Context) (map[string]time.Time, error) {
 
 // checkOthers returns backup.ErrInUse if another valid lock conflicts with l. It also removes expired locks.
 // firstListing is the result of a call of listLocks that was made before l was written.
-func (l *lock) checkOthers(ctx context.Context, use backup.Use, firstListing map[string]time.Time) error {
+func (l *lock) checkOthers(ctx context.Context, use backup.LockPurpose, firstListing map[string]time.Time) error {
 	written, err := l.b.listLocks(ctx)
 	if err != nil {
 		return err

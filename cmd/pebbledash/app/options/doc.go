@@ -1,6 +1,6 @@
 // Package options turns the command line and the ETCD_ variables into a [CompletedConfig]. The
 // flags have etcd's names, defaults and meanings, so a manifest for etcd works unchanged. The flags
-// of etcd that have no effect here are in inherited.go, each with the reason.
+// of etcd that have no effect here are in noop.go, each with the reason.
 //
 // Each section of flags has a file. A section adds its flags, derives missing values (Complete),
 // checks them (Validate), and writes its part of the configuration (applyTo). The order is

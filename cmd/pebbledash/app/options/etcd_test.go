@@ -106,7 +106,7 @@ func allFlags() (*Options, *pflag.FlagSet) {
 	for _, fs := range o.Flags().FlagSets {
 		flags.AddFlagSet(fs)
 	}
-	o.Former.AddFlags(flags)
+	o.Obsolete.AddFlags(flags)
 	return o, flags
 }
 
@@ -149,8 +149,8 @@ func normalize(v string) string {
 	return strings.Trim(v, "[]")
 }
 
-func TestInheritedFlagsAreSorted(t *testing.T) {
-	require.True(t, slices.IsSortedFunc(inheritedFlags, func(a, b inheritedFlag) int {
+func TestNoopFlagsAreSorted(t *testing.T) {
+	require.True(t, slices.IsSortedFunc(noopFlags, func(a, b noopFlag) int {
 		return strings.Compare(a.name, b.name)
 	}))
 }

@@ -39,7 +39,7 @@ func (o *HistoryOptions) AddFlags(fs *pflag.FlagSet) {
 		"Keep versions of keys after compactions, for \"pebbledash history\". With --history=false the member deletes its existing history.")
 	fs.StringVar(&o.Retention, "history-retention", o.Retention,
 		"How long to keep a version after it is replaced. Accepts per-resource overrides, as in "+
-			"24h,secrets#0,example.com/widgets#72h. A value of 0 keeps no old versions, and is the default for "+strings.Join(route.Heartbeats(), ", ")+".")
+			"24h,secrets#0,example.com/widgets#72h. A value of 0 keeps no old versions, and is the default for "+strings.Join(route.EphemeralResources(), ", ")+".")
 	fs.StringVar(&o.MaxBytes, "history-max-bytes", o.MaxBytes,
 		"Maximum size of the history on disk, in bytes. Add resource#bytes to give a resource its own limit. Example: "+
 			"1073741824,pods#268435456. The oldest versions are deleted first.")
@@ -85,7 +85,7 @@ func (o *HistoryOptions) config() (*member.HistoryConfig, []error) {
 	}
 	// Heartbeat resources, such as leases, have no history unless a flag names them.
 	retentions, sizes := map[string]time.Duration{}, map[string]int64{}
-	for _, name := range route.Heartbeats() {
+	for _, name := range route.EphemeralResources() {
 		retentions[name] = 0
 	}
 	var errs []error

@@ -28,8 +28,8 @@ type Options struct {
 	Tracing    *TracingOptions
 	Logging    *LoggingOptions
 	Checks     *CheckOptions
-	Inherited  *InheritedOptions
-	Former     *FormerOptions
+	Noop       *NoopOptions
+	Obsolete   *ObsoleteOptions
 	Global     *GlobalOptions
 
 	// HostAddress returns the address at which other hosts reach this machine, or "" if it is unknown. The
@@ -61,8 +61,8 @@ func New() *Options {
 		Tracing:    newTracingOptions(),
 		Logging:    newLoggingOptions(),
 		Checks:     newCheckOptions(),
-		Inherited:  &InheritedOptions{},
-		Former:     &FormerOptions{},
+		Noop:       &NoopOptions{},
+		Obsolete:   &ObsoleteOptions{},
 		Global:     &GlobalOptions{},
 	}
 }
@@ -90,9 +90,9 @@ func (o *Options) Flags() cliflag.NamedFlagSets {
 	add("monitoring", o.Monitoring.AddFlags)
 	add("traces", o.Tracing.AddFlags)
 	add("logging", o.Logging.AddFlags)
-	add("ignored etcd", o.Inherited.AddFlags)
+	add("ignored etcd", o.Noop.AddFlags)
 	add("global", o.Global.AddFlags)
-	classify(&fss)
+	markSecretFlags(&fss)
 	return fss
 }
 
@@ -101,7 +101,7 @@ const secretFlags = `
 auth-token discovery-auth-token discovery-password discovery-token discovery-user initial-cluster-token
 `
 
-func classify(fss *cliflag.NamedFlagSets) {
+func markSecretFlags(fss *cliflag.NamedFlagSets) {
 	for _, fs := range fss.FlagSets {
 		fs.VisitAll(func(f *pflag.Flag) {
 			if slices.Contains(strings.Fields(secretFlags), f.Name) {
@@ -117,7 +117,7 @@ type CompletedOptions struct{ o *Options }
 // Complete fills in the values that depend on other flags. wasSet reports whether a flag was given, on the command
 // line or in the environment.
 func (o *Options) Complete(wasSet func(flag string) bool) CompletedOptions {
-	o.Former.Complete()
+	o.Obsolete.Complete()
 	o.Member.Complete()
 	host := o.host()
 	if o.Cluster.InitialCluster == "" {
@@ -143,7 +143,7 @@ func (o *Options) host() string {
 // Validate returns all errors.
 func (c CompletedOptions) Validate() []error {
 	var errs []error
-	errs = append(errs, c.o.Former.Validate()...)
+	errs = append(errs, c.o.Obsolete.Validate()...)
 	errs = append(errs, c.o.Member.Validate()...)
 	errs = append(errs, c.o.Cluster.Validate(c.o.Member.Name)...)
 	old := c.o.HoldsMember != nil && c.o.HoldsMember(c.o.Member.DataDir)
@@ -161,7 +161,7 @@ func (c CompletedOptions) Validate() []error {
 	errs = append(errs, c.o.Tracing.Validate()...)
 	errs = append(errs, c.o.Logging.Validate()...)
 	errs = append(errs, c.o.Checks.Validate()...)
-	errs = append(errs, c.o.Inherited.Validate()...)
+	errs = append(errs, c.o.Noop.Validate()...)
 	errs = append(errs, c.validateListeners()...)
 	errs = append(errs, c.validateAuditWebhook()...)
 	return errs
@@ -221,7 +221,7 @@ func (c CompletedOptions) Config() *CompletedConfig {
 	c.o.Tracing.applyTo(cfg)
 	c.o.Logging.applyTo(cfg)
 	c.o.Checks.applyTo(cfg)
-	c.o.Inherited.applyTo(cfg)
-	c.o.Former.applyTo(cfg)
+	c.o.Noop.applyTo(cfg)
+	c.o.Obsolete.applyTo(cfg)
 	return cfg
 }

@@ -74,7 +74,7 @@ func parse(args, environ []string) (*CompletedConfig, []error) {
 	for _, section := range o.Flags().FlagSets {
 		fs.AddFlagSet(section)
 	}
-	o.Former.AddFlags(fs)
+	o.Obsolete.AddFlags(fs)
 	if err := fs.Parse(DoubleDash(fs, args)); err != nil {
 		return nil, []error{err}
 	}

@@ -40,7 +40,7 @@ func (p *Plan) claimUsers() claimUsers {
 		}
 		for _, template := range itemsAt(s.After, "spec", "volumeClaimTemplates") {
 			u.statefulSets[Ref{claims, s.Namespace, template.GetName() + "-" + s.Name + "-"}] = []*Step{s}
-			if s.grows() && (s.naming != ByScope || !p.Selector.Empty()) { // The user's selection may leave the claims out of the plan.
+			if s.grows() && (s.specificity != ByScope || !p.Selector.Empty()) { // The user's selection may leave the claims out of the plan.
 				s.Risk = "if any of its volume claims are missing, the StatefulSet creates new, empty ones"
 			}
 		}
@@ -82,7 +82,7 @@ func (p *Plan) resolveClaims(ctx context.Context) {
 			p.bindOrRefuse(ctx, s, past)
 		}
 		if errors.Is(s.refusal, errLeaving) {
-			p.protect(ctx, s, all)
+			p.guardDeletingClaim(ctx, s, all)
 		}
 		for _, maker := range makers {
 			switch {
@@ -90,7 +90,7 @@ func (p *Plan) resolveClaims(ctx context.Context) {
 			case s.Action == Create:
 				maker.needs = append(maker.needs, s)
 			case s.Action != Refuse || s.isBound:
-			case errors.Is(s.refusal, errDiskErased) || maker.naming == ByName:
+			case errors.Is(s.refusal, errDiskErased) || maker.specificity == ByName:
 				maker.Risk = "it will create new volume claims, without the old data"
 			default:
 				maker.skip(Refuse, fmt.Sprintf("it would start without the data of claim %s; to restore this workload "+
@@ -105,7 +105,7 @@ func (p *Plan) bindOrRefuse(ctx context.Context, s *Step, past func() (pastVolum
 	case err == nil:
 	case !errors.Is(err, errDiskErased) && !errors.Is(err, errDiskUnknown):
 		s.refuse(err)
-	case s.naming == ByName:
+	case s.specificity == ByName:
 		unstructured.RemoveNestedField(s.After.Object, "spec", "volumeName")
 		s.Reason, s.Risk = err.Error(), "the claim gets a different volume, without the old data"
 	default:
@@ -113,9 +113,9 @@ func (p *Plan) bindOrRefuse(ctx context.Context, s *Step, past func() (pastVolum
 	}
 }
 
-// protect handles a PersistentVolumeClaim that is being deleted. If the deletion will erase the claim's disk,
-// protect warns the user, and refuses updates to the workloads that use the claim.
-func (p *Plan) protect(ctx context.Context, claim *Step, users []*Step) {
+// guardDeletingClaim handles a PersistentVolumeClaim that is being deleted. If the deletion will erase the claim's
+// disk, it warns the user, and refuses updates to the workloads that use the claim.
+func (p *Plan) guardDeletingClaim(ctx context.Context, claim *Step, users []*Step) {
 	name := text(claim.newest, "spec", "volumeName")
 	if len(validation.IsDNS1123Subdomain(name)) > 0 { // The name is empty (no volume), or unsafe to print in a command.
 		return
@@ -136,9 +136,9 @@ func (p *Plan) protect(ctx context.Context, claim *Step, users []*Step) {
 	}
 }
 
-// keepBond makes the step keep the current volume and size of an existing claim. Kubernetes can neither rebind nor
-// shrink a claim.
-func (s *Step) keepBond() error {
+// keepVolumeBinding makes the step keep the current volume and size of an existing claim. Kubernetes can neither rebind
+// nor shrink a claim.
+func (s *Step) keepVolumeBinding() error {
 	was, is := text(s.old, "spec", "volumeName"), text(s.newest, "spec", "volumeName")
 	if s.isBound = was == "" || was == is; !s.isBound {
 		return fmt.Errorf("a newer claim has the same name but is not bound to the old volume %s; first stop the "+

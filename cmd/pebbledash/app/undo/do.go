@@ -21,7 +21,7 @@ var errChanged = errors.New("it has changed since the plan was made; try again")
 // the steps that depend on it are skipped.
 func (p *Plan) Do(ctx context.Context, report func(*Step, error)) error {
 	steps := p.writeSteps()
-	slices.SortFunc(steps, func(a, b *Step) int { return objects.Compare(a.After, b.After) })
+	slices.SortFunc(steps, func(a, b *Step) int { return objects.CompareApplyOrder(a.After, b.After) })
 	for len(steps) > 0 {
 		n := 1
 		for n < len(steps) && steps[n].Resource == steps[0].Resource {
@@ -52,21 +52,21 @@ func (p *Plan) do(ctx, retryCtx context.Context, s *Step) (err error) {
 	}
 	_ = wait.PollUntilContextCancel(retryCtx, pollInterval, true, func(context.Context) (bool, error) { // The outcome is stored in err.
 		err = write(ctx, s)
-		return !s.isEarly(err), nil
+		return !s.isNotReadyError(err), nil
 	})
 	if err != nil {
 		return err
 	}
-	if err := p.returnFields(ctx, s); err != nil {
+	if err := p.restoreFieldManagers(ctx, s); err != nil {
 		return fmt.Errorf("the object was put back, but its managed fields could not be restored: %w", err)
 	}
 	return nil
 }
 
-// isEarly reports whether err may mean that earlier steps have not taken effect yet. For example, a new
+// isNotReadyError reports whether err may mean that earlier steps have not taken effect yet. For example, a new
 // CustomResourceDefinition is not served at once, and a new namespace briefly lacks its service account and quota
 // status.
-func (s *Step) isEarly(err error) bool {
+func (s *Step) isNotReadyError(err error) bool {
 	return s.awaitsDefinition() && (apierrors.IsNotFound(err) || apierrors.IsBadRequest(err) || apierrors.IsInvalid(err) || apierrors.IsMethodNotSupported(err)) ||
 		apierrors.IsForbidden(err) && matchesAny([]string{"*status unknown for quota*", "*looking up service account*", "*being terminated*"}, err.Error())
 }
@@ -98,7 +98,7 @@ func (p *Plan) update(ctx context.Context, s *Step) error {
 		if is.GetDeletionTimestamp() != nil {
 			return errLeaving
 		}
-		if is.GetUID() != s.newest.GetUID() || !equal(s.view(is), s.Before) {
+		if is.GetUID() != s.newest.GetUID() || !equal(s.guardedFields(is), s.Before) {
 			return errChanged
 		}
 		obj := withChanges(is, s.Before, s.After)
@@ -113,10 +113,10 @@ func (p *Plan) update(ctx context.Context, s *Step) error {
 	})
 }
 
-// returnFields gives the fields that the step has written back to their former field managers. Otherwise the
+// restoreFieldManagers gives the fields that the step has written back to their former field managers. Otherwise the
 // next server-side apply by Helm, Flux or kubectl would conflict. Also, a later undo would mistake fields set
 // by controllers for fields set by the user.
-func (p *Plan) returnFields(ctx context.Context, s *Step) error {
+func (p *Plan) restoreFieldManagers(ctx context.Context, s *Step) error {
 	former := s.old.GetManagedFields()
 	var kept []metav1.ManagedFieldsEntry // entries of controllers, whose field values the recreated object keeps
 	if s.Action == Create && s.Resource != volumes && s.Resource != claims {

@@ -75,12 +75,12 @@ func (p *Plan) Count(actions ...Action) (n int) {
 
 // Add chooses a provisional action for an object from its history alone. If an object is added twice, the first
 // call wins.
-func (p *Plan) Add(c *Change, naming Naming) {
-	s := &Step{Ref: c.Ref, naming: naming}
+func (p *Plan) Add(c *Change, specificity Specificity) {
+	s := &Step{Ref: c.Ref, specificity: specificity}
 	if c.Existed {
-		p.judge(s, c)
+		p.chooseAction(s, c)
 	} else {
-		p.judgeNew(s, c)
+		p.chooseActionForNew(s, c)
 	}
 	if obj := cmp.Or(s.old, s.newest); obj != nil {
 		s.Resource.Group = obj.GroupVersionKind().Group
@@ -97,13 +97,13 @@ func (p *Plan) insert(s *Step) {
 	p.Steps, p.byRef[s.Ref] = append(p.Steps, s), s
 }
 
-// judgeNew chooses the action for an object that did not exist at the target moment.
-func (p *Plan) judgeNew(s *Step, c *Change) {
+// chooseActionForNew chooses the action for an object that did not exist at the target moment.
+func (p *Plan) chooseActionForNew(s *Step, c *Change) {
 	s.Action = same
-	if s.naming == ByName {
+	if s.specificity == ByName {
 		s.skip(Refuse, "it did not exist at that moment")
 	}
-	if c.Deleted || s.naming == ByName {
+	if c.Deleted || s.specificity == ByName {
 		return
 	}
 	if s.newest, _ = objects.Decode(c.Last); s.newest == nil {
@@ -112,13 +112,13 @@ func (p *Plan) judgeNew(s *Step, c *Change) {
 	if release := helmRelease(s.newest); release != "" {
 		p.releases[release] = true
 	}
-	if p.Selector.Matches(labels.Set(s.newest.GetLabels())) && !objects.IsMade(s.newest) && p.owners(s.newest).isDeclared(s.newest) {
+	if p.Selector.Matches(labels.Set(s.newest.GetLabels())) && !objects.IsAutoCreated(s.newest) && p.owners(s.newest).isDeclared(s.newest) {
 		s.skip(Leave, "it was created after the target time, and undo never deletes objects")
 	}
 }
 
-// judge chooses the action for an object that existed at the target moment.
-func (p *Plan) judge(s *Step, c *Change) {
+// chooseAction chooses the action for an object that existed at the target moment.
+func (p *Plan) chooseAction(s *Step, c *Change) {
 	if c.Was == nil {
 		s.skip(Refuse, "the history has no version of this object at the requested time; see --history-retention")
 		return
@@ -127,7 +127,7 @@ func (p *Plan) judge(s *Step, c *Change) {
 	s.old, unreadable = objects.Decode(c.Was)
 	switch {
 	case !c.Deleted && slices.Equal(c.Was, c.Last),
-		s.naming != ByName && errors.Is(unreadable, objects.ErrNoObject),
+		s.specificity != ByName && errors.Is(unreadable, objects.ErrNoObject),
 		s.old != nil && (s.old.GetName() == "" || !p.Selector.Matches(labels.Set(s.old.GetLabels()))):
 		s.Action = same
 		return
@@ -172,9 +172,9 @@ func (p *Plan) applyRules(s *Step, current *unstructured.Unstructured) {
 	}
 	switch {
 	case r == nil:
-	case s.naming >= r.override:
+	case s.specificity >= r.override:
 		s.Risk = cmp.Or(hazardOf(s.old, current), r).risk
-	case s.naming == ByName:
+	case s.specificity == ByName:
 		s.skip(Refuse, r.reason)
 	case r != &made:
 		s.skip(Leave, r.advice())
@@ -184,7 +184,7 @@ func (p *Plan) applyRules(s *Step, current *unstructured.Unstructured) {
 			s.Reason = fmt.Sprintf("%s %s controls it", by.Kind, by.Name)
 		}
 	}
-	if !s.Writes() || s.naming == ByName {
+	if !s.Writes() || s.specificity == ByName {
 		return
 	}
 	by, kind := p.owners(s.old), kindOf(s.old)
@@ -194,24 +194,24 @@ func (p *Plan) applyRules(s *Step, current *unstructured.Unstructured) {
 	case kind == kindNamespace, kind == kindDefinition, kind == kindClaim:
 		s.onDemand = true
 	default:
-		s.skip(Leave, undeclared(by))
+		s.skip(Leave, undeclaredReason(by))
 	}
 }
 
-func undeclared(by owners) string {
+func undeclaredReason(by owners) string {
 	return fmt.Sprintf("written by %s; to include this object, pass it as an argument or use --managers", by.names(false))
 }
 
 func (p *Plan) owners(obj *unstructured.Unstructured) owners { return ownersOf(obj, p.Managers) }
 
-// desire sets the manifest that a step will write, and the step's Reason. It returns the fields that keep their
-// current values.
-func (p *Plan) desire(s *Step) (kept []string) {
+// setDesiredManifest sets the manifest that a step will write, and the step's Reason. It returns the fields that keep
+// their current values.
+func (p *Plan) setDesiredManifest(s *Step) (kept []string) {
 	was, is, by := manifest(s.old), manifest(s.newest), p.owners(s.old)
 	s.After = was
 	// An object that the user named is restored as a whole. Nodes are the exception, because many controllers keep
 	// state in them.
-	if s.naming != ByName || kindOf(was) == "Node" {
+	if s.specificity != ByName || kindOf(was) == "Node" {
 		var m merger
 		merged := m.mergeMaps("", field{was.Object, true, by}, field{is.Object, true, p.owners(s.newest)})
 		fields, _ := merged.value.(map[string]any)
@@ -232,7 +232,7 @@ func (p *Plan) desire(s *Step) (kept []string) {
 		kept = append(kept, "the reclaim policy (the old one would erase the disk)")
 	}
 	switch {
-	case s.naming == ByName:
+	case s.specificity == ByName:
 		s.Reason = "you named it"
 	case by.hasPerson():
 		s.Reason = "declared with " + by.names(true)
@@ -249,10 +249,10 @@ func (p *Plan) desire(s *Step) (kept []string) {
 // prepareUpdate compares the object's version at the target moment with its newest version, and sets the step's
 // manifests.
 func (p *Plan) prepareUpdate(s *Step) {
-	kept := p.desire(s)
+	kept := p.setDesiredManifest(s)
 	s.Before = manifest(s.newest)
 	if kindOf(s.old) == kindClaim {
-		if err := s.keepBond(); err != nil {
+		if err := s.keepVolumeBinding(); err != nil {
 			s.refuse(err)
 			return
 		}
@@ -272,10 +272,10 @@ func (p *Plan) prepareUpdate(s *Step) {
 // number of replicas, keep their last values.
 func (p *Plan) prepareCreation(s *Step) {
 	s.Action, s.Before = Create, nil
-	p.desire(s)
+	p.setDesiredManifest(s)
 	by := p.owners(s.old)
 	forCreation(s.After, s.old, by)
-	if s.naming != ByName && by.isDeclared(s.old) {
+	if s.specificity != ByName && by.isDeclared(s.old) {
 		dropControllerAnnotations(s.After, slices.Concat(by, p.owners(s.newest)))
 	}
 	if s.Resource == volumes {

@@ -67,7 +67,7 @@ func (p *Plan) finish() {
 	}
 	for _, s := range p.writeSteps() {
 		if s.onDemand {
-			s.skip(Leave, undeclared(p.owners(s.old)))
+			s.skip(Leave, undeclaredReason(p.owners(s.old)))
 		}
 	}
 	p.Steps = slices.DeleteFunc(p.Steps, func(s *Step) bool { return s.Action == same })
@@ -82,13 +82,13 @@ func (p *Plan) finish() {
 func (p *Plan) leaveHelmRecords() {
 	for _, s := range p.writeSteps() {
 		release := helmRelease(s.old)
-		if release != "" && s.naming != ByName && matchesAny([]string{"pending-*", "uninstalling"}, s.old.GetLabels()["status"]) {
+		if release != "" && s.specificity != ByName && matchesAny([]string{"pending-*", "uninstalling"}, s.old.GetLabels()["status"]) {
 			p.releases[release] = p.releases[release] || s.Action == Update
 			s.skip(Leave, "a Helm operation on this release revision was in progress at that moment")
 		}
 	}
 	for _, s := range p.writeSteps() {
-		if release := helmRelease(s.old); p.releases[release] && s.naming != ByName {
+		if release := helmRelease(s.old); p.releases[release] && s.specificity != ByName {
 			s.skip(Leave, "Helm has recorded a later revision")
 			if labels := s.old.GetLabels(); labels["status"] == "deployed" {
 				s.Reason += fmt.Sprintf("; run \"helm rollback %s %s\" to bring Helm's release records up to date", release, labels["version"])

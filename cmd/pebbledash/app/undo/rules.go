@@ -12,14 +12,14 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/objects"
 )
 
-// Naming is how precisely the user selected an object.
-type Naming int
+// Specificity is how precisely the user selected an object.
+type Specificity int
 
-// The values of Naming, from the least to the most precise.
+// The values of Specificity, from the least to the most precise.
 const (
-	ByScope    Naming = iota // -n shop, -A
-	ByResource               // rolebindings
-	ByName                   // jobs/pay
+	ByScope    Specificity = iota // -n shop, -A
+	ByResource                    // rolebindings
+	ByName                        // jobs/pay
 	never
 )
 
@@ -38,9 +38,9 @@ const (
 // A rule keeps certain objects out of a plan, regardless of their field managers.
 type rule struct {
 	reason string
-	// override is the least precise Naming that overrides the rule. An object that the user selects at least this
+	// override is the least precise Specificity that overrides the rule. An object that the user selects at least this
 	// precisely is included despite the rule.
-	override Naming
+	override Specificity
 	// risk describes the irreversible effect of restoring an object that falls under the rule.
 	risk string
 	// kinds lists name patterns. An object whose kind matches one of them always falls under the rule.
@@ -107,7 +107,7 @@ func ruleFor(old, current *unstructured.Unstructured) *rule {
 		return nil // Restore the claim. Otherwise its controller would create an empty one.
 	case isDefaultAccount(old) && (current != nil || !isBare(old)):
 		return nil
-	case objects.IsMade(old):
+	case objects.IsAutoCreated(old):
 		return &made
 	}
 	if r := hazardOf(old, current); r != nil {
@@ -129,7 +129,7 @@ func hazardOf(old, current *unstructured.Unstructured) *rule {
 	}
 	switch {
 	case matchesAny(runsOnce.kinds, kind) && !matchesAny(schedulerKinds, kind), hasRun(old),
-		objects.IsDone(old), kind == kindPod && slices.Contains([]string{"Never", "OnFailure"}, text(old, "spec", "restartPolicy")):
+		objects.HasCompleted(old), kind == kindPod && slices.Contains([]string{"Never", "OnFailure"}, text(old, "spec", "restartPolicy")):
 		return &runsOnce
 	case kind == kindService && regainsAddress(old, current), old.GetAnnotations()["crossplane.io/external-name"] != "":
 		return &outside

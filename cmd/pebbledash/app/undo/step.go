@@ -57,7 +57,7 @@ type Step struct {
 	// Before and After are the object's manifests, if the step writes it. Before is nil for a creation.
 	Before, After *unstructured.Unstructured
 
-	naming Naming
+	specificity Specificity
 	// old is the object's version at the target moment.
 	old *unstructured.Unstructured
 	// newest is the object's last known version, even if the object has since been deleted.
@@ -89,8 +89,8 @@ func (s *Step) refuse(err error) {
 	s.skip(Refuse, err.Error())
 }
 
-// view returns the fields of the live object that must not change between planning and writing.
-func (s *Step) view(live *unstructured.Unstructured) *unstructured.Unstructured {
+// guardedFields returns the fields of the live object that must not change between planning and writing.
+func (s *Step) guardedFields(live *unstructured.Unstructured) *unstructured.Unstructured {
 	m := manifest(live)
 	if s.reserves {
 		copyField(m, live, "spec", "claimRef")

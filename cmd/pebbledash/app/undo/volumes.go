@@ -75,7 +75,7 @@ func (p *Plan) bind(ctx context.Context, claim *Step, readPast func() (pastVolum
 		return fmt.Errorf("cannot read the history of its volume %s: %w", name, err)
 	}
 	volume := cmp.Or(p.byRef[ref], &Step{Ref: ref, Action: same})
-	last, err := past.check(claim.Ref, name, live, volume.naming == ByName)
+	last, err := past.check(claim.Ref, name, live, volume.specificity == ByName)
 	if err != nil {
 		return fmt.Errorf("its volume %s %w", name, err)
 	}
@@ -88,7 +88,7 @@ func (p *Plan) bind(ctx context.Context, claim *Step, readPast func() (pastVolum
 	volume.Action, volume.Before, volume.After = Create, nil, manifest(last)
 	volume.Reason, volume.Risk = "it is the volume of "+claim.String(), outside.risk
 	if live != nil {
-		volume.Action, volume.Before, volume.Risk = Update, volume.view(live), ""
+		volume.Action, volume.Before, volume.Risk = Update, volume.guardedFields(live), ""
 	}
 	volume.reserve(claim.Ref)
 	volume.needs = slices.Clone(claim.needs) // Restore the namespace first, or someone who reuses its name could get the data.

@@ -1,0 +1,295 @@
+package app
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"io"
+	"path"
+	"slices"
+	"strings"
+
+	"github.com/spf13/cobra"
+	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
+	"k8s.io/apimachinery/pkg/labels"
+
+	"github.com/pebbledash/pebbledash/cmd/pebbledash/app/undo"
+	"github.com/pebbledash/pebbledash/gateway/historyclient"
+	"github.com/pebbledash/pebbledash/gateway/historypb"
+	"github.com/pebbledash/pebbledash/gateway/objects"
+	"github.com/pebbledash/pebbledash/pkg/terminal"
+)
+
+// newHistoryDiff returns the "history diff" command.
+func newHistoryDiff(environ []string) *cobra.Command {
+	cmd := newSubcommand("diff [RESOURCE|OBJECT]...", "Show how objects differ between two moments, as a diff of YAML")
+	cmd.Long = `Shows how objects differ between two moments. For Secrets, it shows whether the data changed, but
+not the data itself.
+
+    pebbledash history diff deployments/web -n shop --from="10 minutes ago"
+    pebbledash history diff -n shop --from=14:05 --to=14:10`
+	var f historyFlags
+	f.add(cmd, environ)
+	cmd.Flags().BoolVarP(&f.allNamespaces, "all-namespaces", "A", false, "All namespaces, and cluster-wide objects.")
+	from := cmd.Flags().String("from", "1h", "Start of the time range: "+historyclient.MomentHelp+".")
+	to := cmd.Flags().String("to", "", "End of the time range, in the same format as --from. Defaults to the current time.")
+	labelled := selectorFlag(cmd)
+	cmd.RunE = func(cmd *cobra.Command, args []string) error {
+		targets, selector, err := f.selection(args, *labelled)
+		if err != nil {
+			return err
+		}
+		a, err := f.open(cmd, *from, *to, targets)
+		if err != nil {
+			return err
+		}
+		defer a.close()
+		if err := a.checkObjects(cmd.ErrOrStderr(), targets); err != nil {
+			return err
+		}
+		a.onlyChanged = true
+		return output(cmd, environ, func(out io.Writer) error {
+			d := differ{a: a, out: out, coloured: isColoured(cmd.OutOrStdout(), environ)}
+			for _, t := range targets {
+				// Only the first and the last version of each object are compared.
+				var first, last *historypb.Version
+				show := func() error {
+					if last == nil || last.Revision <= a.head.From || !t.explicit && historyclient.IsHeartbeat(t.key, string(last.Key)) {
+						return nil
+					}
+					return d.show(first, last, func(versions ...*unstructured.Unstructured) bool { return matches(selector, versions...) })
+				}
+				err := a.versions(t, func(v *historypb.Version) error {
+					if note := a.coverageNote(); note != "" {
+						return errors.New(note)
+					}
+					if last != nil && string(last.Key) == string(v.Key) {
+						last = v
+						return nil
+					}
+					err := show()
+					first, last = v, v
+					return err
+				})
+				if err == nil {
+					err = show()
+				}
+				if err != nil {
+					return err
+				}
+			}
+			if a.head != nil && a.head.To <= 1 {
+				fmt.Fprintln(cmd.ErrOrStderr(), "note: the store was still empty at the end of this period")
+			}
+			if note := a.coverageNote(); note != "" {
+				return errors.New(note) // An empty diff would wrongly suggest that nothing changed.
+			}
+			return nil
+		})
+	}
+	return cmd
+}
+
+// differ writes diffs.
+type differ struct {
+	a        *historyReader
+	out      io.Writer
+	coloured bool
+}
+
+// show writes the diff of one object, given its oldest and newest versions in the time range.
+func (d *differ) show(oldest, newest *historypb.Version, filter func(...*unstructured.Unstructured) bool) error {
+	if oldest.Revision > d.a.head.From {
+		// The object did not exist at the start of the range.
+		oldest = nil
+	}
+	before, noteBefore := decodeVersion(oldest)
+	after, noteAfter := decodeVersion(newest)
+	name := printable(newest.Key)
+	if noteBefore+noteAfter != "" {
+		if string(oldest.GetValue()) == string(newest.GetValue()) {
+			return nil
+		}
+		_, err := fmt.Fprintf(d.out, "%s differs: %s\n", name, strings.TrimPrefix(noteBefore+", "+noteAfter, ", "))
+		return err
+	}
+	if before == nil && after == nil || !filter(before, after) {
+		return nil
+	}
+	text, err := objects.Diff(before, after, d.title(name, oldest, d.a.head.From), d.title(name, newest, d.a.head.To))
+	if err != nil {
+		return err
+	}
+	return writeDiff(d.out, text, d.coloured)
+}
+
+func writeDiff(out io.Writer, text string, coloured bool) error {
+	for line := range strings.Lines(text) {
+		if _, err := io.WriteString(out, diffLine(line, coloured)); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (d *differ) title(name string, v *historypb.Version, at int64) string {
+	if v == nil || v.Deleted {
+		return fmt.Sprintf("%s\tdid not exist at revision %d", name, at)
+	}
+	return fmt.Sprintf("%s\trevision %d, %s", name, v.Revision, formatTime(v.Time))
+}
+
+// decodeVersion decodes the object in v. If decoding fails, it returns the reason as a note.
+func decodeVersion(v *historypb.Version) (obj *unstructured.Unstructured, note string) {
+	if v == nil || v.Deleted {
+		return nil, ""
+	}
+	obj, err := objects.Decode(v.Value)
+	if err != nil && !errors.Is(err, objects.ErrMetadataOnly) {
+		return nil, terminal.EscapeLine(err.Error())
+	}
+	return obj, ""
+}
+
+// diffLine escapes and colours a line of a diff.
+func diffLine(line string, coloured bool) string {
+	// Escape control characters, so that stored text cannot control the terminal.
+	if text := strings.TrimSuffix(line, "\n"); strings.ContainsFunc(text, func(r rune) bool { return r < ' ' && r != '\t' || r == 0x7f || 0x80 <= r && r < 0xa0 }) {
+		line = text[:1] + printable([]byte(text[1:])) + "\n"
+	}
+	if !coloured {
+		return line
+	}
+	return colour(strings.TrimSuffix(line, "\n"), map[byte]string{'-': red, '+': green, '@': cyan}[line[0]]) + "\n"
+}
+
+// newHistoryManifests returns the "history manifests" command.
+func newHistoryManifests(environ []string) *cobra.Command {
+	cmd := newSubcommand("manifests [RESOURCE|OBJECT]...", "Print objects as they were at a moment, as manifests for kubectl apply")
+	cmd.Long = `Prints objects as they were at a given time, ordered so that kubectl can apply them. Fields that the
+server sets are omitted. Objects that controllers create are omitted too, unless you name them.
+To undo an accident, use "history apply", which runs many more checks.
+
+    pebbledash history manifests -n shop --at="10 minutes ago" > shop.yaml
+    pebbledash history manifests configmaps/settings -n shop --at=14:05`
+	var f historyFlags
+	f.add(cmd, environ)
+	cmd.Flags().BoolVarP(&f.allNamespaces, "all-namespaces", "A", false, "Include objects from all namespaces, and cluster-scoped objects.")
+	at := cmd.Flags().String("at", "now", "Moment: "+historyclient.MomentHelp+".")
+	labelled := selectorFlag(cmd)
+	cmd.RunE = func(cmd *cobra.Command, args []string) error {
+		targets, selector, err := f.selection(args, *labelled)
+		if err != nil {
+			return err
+		}
+		a, err := f.open(cmd, *at, *at, targets)
+		if err != nil {
+			return err
+		}
+		defer a.close()
+		all, unreadable, err := a.objectsAtMoment(targets, selector)
+		if err != nil {
+			return err
+		}
+		return printManifests(cmd, environ, all, unreadable)
+	}
+	return cmd
+}
+
+// printManifests prints the objects, and warns about any that are risky to apply. It fails if an object was unreadable.
+func printManifests(cmd *cobra.Command, environ []string, all []*unstructured.Unstructured, unreadable []string) error {
+	err := output(cmd, environ, func(out io.Writer) error { return writeManifests(out, all) })
+	for _, obj := range all {
+		if reason, _ := undo.Caution(obj); reason != "" {
+			name := path.Join(obj.GetKind(), obj.GetNamespace(), obj.GetName())
+			fmt.Fprintf(cmd.ErrOrStderr(), "note: check %s before you apply it: %s\n", terminal.EscapeLine(name), reason)
+		}
+	}
+	return cmp.Or(err, unreadableError(unreadable))
+}
+
+func unreadableError(unreadable []string) error {
+	if len(unreadable) == 0 {
+		return nil
+	}
+	return fmt.Errorf("%d objects were left out of the output:\n%s", len(unreadable), strings.Join(unreadable, "\n"))
+}
+
+// objectsAtMoment returns the objects as they were at the requested moment, sorted for kubectl apply.
+// It also returns a message for each unreadable object.
+func (a *historyReader) objectsAtMoment(targets []target, selector labels.Selector) (all []*unstructured.Unstructured, unreadable []string, err error) {
+	seen := map[string]bool{}
+	var missing []string
+	for _, t := range targets {
+		found := false
+		err := a.versions(t, func(v *historypb.Version) error {
+			if note := a.coverageNote(); note != "" {
+				return errors.New(note)
+			}
+			found = true
+			if seen[string(v.Key)] {
+				return nil
+			}
+			seen[string(v.Key)] = true
+			obj, err := objects.Decode(v.Value)
+			switch {
+			case err != nil && !t.explicit && errors.Is(err, objects.ErrNoObject):
+				// Skip values that are not objects. For example, kube-apiservers use such values to coordinate with
+				// each other.
+			case err != nil:
+				unreadable = append(unreadable, fmt.Sprintf("%s: %v", printable(v.Key), err))
+			case matches(selector, obj) && t.shouldPrint(obj):
+				if losses := objects.Losses(v.Value); len(losses) > 0 {
+					unreadable = append(unreadable, fmt.Sprintf("%s: cannot be printed as a manifest without losing "+
+						"data: %s", printable(v.Key), losses[0].Reason))
+				} else {
+					all = append(all, obj)
+				}
+			}
+			return nil
+		})
+		if note := a.coverageNote(); err == nil && note != "" {
+			err = errors.New(note) // The object may be older than the history.
+		}
+		if err != nil {
+			return nil, nil, err
+		}
+		if !found && t.end == "" {
+			missing = append(missing, fmt.Sprintf("%s: it did not exist at revision %d", &t, a.head.From))
+		}
+	}
+	if len(all)+len(unreadable) == 0 {
+		return nil, nil, a.noMatchError(targets)
+	}
+	unreadable = append(unreadable, missing...)
+	slices.SortStableFunc(all, objects.CompareApplyOrder)
+	return all, unreadable, nil
+}
+
+// shouldPrint reports whether "history manifests" should print obj, which is one of the target's objects.
+func (t *target) shouldPrint(obj *unstructured.Unstructured) bool {
+	_, omit := undo.Caution(obj)
+	return t.specificity() == undo.ByName || !objects.IsAutoCreated(obj) && !objects.HasCompleted(obj) && (!omit || t.specificity() == undo.ByResource)
+}
+
+// noMatchError returns the error to show when the targets matched no objects.
+func (a *historyReader) noMatchError(targets []target) error {
+	var names []string
+	for i := range targets {
+		names = append(names, targets[i].String())
+	}
+	return fmt.Errorf("there was no %s at revision %d", strings.Join(names, ", and no "), a.head.From)
+}
+
+func writeManifests(out io.Writer, all []*unstructured.Unstructured) error {
+	for _, obj := range all {
+		text, err := terminal.YAML(objects.Manifest(obj).Object)
+		if err != nil {
+			return fmt.Errorf("cannot write an object as YAML: %w", err)
+		}
+		if _, err := fmt.Fprintf(out, "---\n%s", text); err != nil {
+			return err
+		}
+	}
+	return nil
+}

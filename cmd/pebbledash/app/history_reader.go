@@ -1,0 +1,539 @@
+package app
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+	apierrors "k8s.io/apimachinery/pkg/api/errors"
+	"k8s.io/apimachinery/pkg/labels"
+
+	"github.com/pebbledash/pebbledash/gateway/dial"
+	"github.com/pebbledash/pebbledash/gateway/historyclient"
+	"github.com/pebbledash/pebbledash/gateway/historypb"
+	"github.com/pebbledash/pebbledash/gateway/objects"
+	"github.com/pebbledash/pebbledash/storage/route"
+)
+
+// historyFlags are the flags of the commands that read the history.
+type historyFlags struct {
+	client        clientFlags
+	kube          kubeFlags
+	set           *pflag.FlagSet
+	environ       []string
+	etcdPrefix    string
+	namespace     string
+	allNamespaces bool
+	consistency   string
+}
+
+func (f *historyFlags) add(cmd *cobra.Command, environ []string) {
+	fs := cmd.Flags()
+	f.environ, f.set = environ, fs
+	fs.StringVarP(&f.namespace, "namespace", "n", "", "Namespace of the objects. Defaults to \"default\" if you name "+
+		"objects or resources as arguments.")
+	fs.StringVar(&f.etcdPrefix, "etcd-prefix", "/registry", "kube-apiserver's --etcd-prefix.")
+	fs.StringVar(&f.consistency, "consistency", "l", "Read consistency: l (linearizable) or s (serializable). "+
+		"Serializable reads use the member's local state, and work without a quorum.")
+	f.client.add(fs)
+	f.kube.add(fs)
+}
+
+// PluginEnv is set in the environment when the program runs as a kubectl plugin.
+const PluginEnv = "PEBBLEDASH_KUBECTL_PLUGIN=1"
+
+// usesAPIServer reports whether the command reads the history through kube-apiserver.
+func (f *historyFlags) usesAPIServer() bool {
+	isSet := func(e string) bool { return strings.HasPrefix(e, clientEnv+"ENDPOINTS=") && !strings.HasSuffix(e, "=") }
+	if f.set.Changed("endpoints") || slices.ContainsFunc(f.environ, isSet) {
+		return false
+	}
+	return f.kube.kubeconfig != "" || f.kube.context != "" || slices.Contains(f.environ, PluginEnv)
+}
+
+// target is a range of keys that a command reads.
+type target struct {
+	key, end string
+	// namespace, if set, selects only that Namespace object and the objects in the namespace.
+	namespace string
+	// fallback is read instead if this target has no versions.
+	fallback *target
+	// isCustom is set if the resource is not built in. The name of such a resource must be looked up.
+	isCustom bool
+	// hasCRD is set if the resource has a CustomResourceDefinition. If the user lacks permission to read CRDs, a
+	// resource named as plural.group is assumed to have one.
+	hasCRD bool
+	// explicit is set if the user named a resource or a key, rather than whole namespaces.
+	explicit bool
+	// shallow limits the range to direct children: keys with no further slash after the prefix.
+	shallow bool
+
+	// These fields describe the target in requests to kube-apiserver. An empty field matches everything.
+	resource, object, kubeNamespace string
+}
+
+func keyTarget(key string) target { return target{key: key, explicit: true} }
+
+func prefixTarget(path string) target {
+	return target{key: path, end: path[:len(path)-1] + "0", explicit: true}
+}
+
+// targets parses a command's arguments: keys, or resources and objects as in kubectl. Without arguments the
+// target is a namespace, or all namespaces.
+func (f *historyFlags) targets(args []string) (all []target, err error) {
+	prefix, err := route.ParsePrefix(f.etcdPrefix)
+	if err != nil {
+		return nil, usageError{err}
+	}
+	if strings.Contains(f.namespace, "/") || f.namespace != "" && f.allNamespaces {
+		return nil, usageError{errors.New("--namespace takes one name, and cannot be combined with --all-namespaces")}
+	}
+	if f.consistency != "l" && f.consistency != "s" {
+		return nil, usageError{fmt.Errorf("--consistency must be \"l\" (linearizable) or \"s\" (serializable), not %q", f.consistency)}
+	}
+	if len(args) == 0 {
+		if f.namespace == "" && !f.allNamespaces {
+			return nil, usageError{errors.New("name a resource or an object, such as deployments/web, or set --namespace or --all-namespaces")}
+		}
+		t := prefixTarget(strings.TrimSuffix(string(prefix), "/") + "/")
+		t.namespace, t.kubeNamespace, t.explicit = f.namespace, f.namespace, false
+		return []target{t}, nil
+	}
+	if f.namespace == "" && !f.allNamespaces && f.usesAPIServer() {
+		if f.namespace, err = f.kube.namespace(); err != nil {
+			return nil, err
+		}
+	}
+	for i, arg := range args {
+		if strings.HasPrefix(arg, "/") {
+			if strings.HasSuffix(arg, "/") {
+				all = append(all, prefixTarget(arg))
+			} else {
+				all = append(all, objectKeyTarget(prefix, arg))
+			}
+			continue
+		}
+		resources, name, isObject := strings.Cut(arg, "/")
+		if isObject && (strings.HasSuffix(arg, "/") || strings.Contains(arg, "//")) {
+			return nil, usageError{fmt.Errorf("%q is not an object: use a name such as deployments/web, or a key that "+
+				"begins with a slash", arg)}
+		}
+		if strings.Contains(name, "/") { // resource/namespace/name, as "history changes" prints it
+			all = append(all, objectKeyTarget(prefix, keyOf(prefix, arg)))
+			continue
+		}
+		if !isObject && i == 0 {
+			names, err := namesOf(args)
+			if err != nil {
+				return nil, err
+			}
+			if len(names) > 0 { // such as "deployment web"
+				return f.objects(prefix, resources, names)
+			}
+		}
+		some, err := f.objects(prefix, resources, []string{name})
+		if err != nil {
+			return nil, err
+		}
+		all = append(all, some...)
+	}
+	return all, nil
+}
+
+// keyOf returns the key of an object. The object is written as resource/namespace/name, such as deployments/shop/web or
+// deploy/shop/web.
+func keyOf(prefix route.Prefix, object string) string {
+	key := prefix.Join(object)
+	if path, _ := prefix.ResourceOf([]byte(key)); !objects.IsBuiltin(string(path)) {
+		resource, name, _ := strings.Cut(object, "/")
+		if path, err := route.PathOf(objects.Resource(resource)); err == nil && objects.IsBuiltin(path) {
+			return prefix.Join(path + "/" + name)
+		}
+	}
+	return key
+}
+
+// objectKeyTarget returns a target for a single key, and fills in the resource, namespace and name from the key.
+func objectKeyTarget(prefix route.Prefix, key string) target {
+	t := keyTarget(key)
+	path := prefix.ResourcePath([]byte(key))
+	if path == nil {
+		return t
+	}
+	t.resource = prefix.ResourceName(string(path))
+	if group, resource, grouped := strings.Cut(t.resource, "/"); grouped {
+		t.resource = resource + "." + group
+	}
+	t.object = key[len(path):]
+	if namespace, name, ok := strings.Cut(t.object, "/"); ok {
+		t.kubeNamespace, t.object = namespace, name
+	}
+	return t
+}
+
+// namesOf returns the object names that follow the resource in args, as in kubectl. It rejects ambiguous names.
+func namesOf(args []string) ([]string, error) {
+	resource, names := args[0], args[1:]
+	if slices.ContainsFunc(names, func(name string) bool { return strings.ContainsAny(name, "/,") }) {
+		return nil, nil
+	}
+	for _, name := range names {
+		// "deployment ingress" may mean the deployment called ingress, or all deployments and all ingresses.
+		if path, err := route.PathOf(objects.Resource(name)); err == nil && objects.IsBuiltin(path) {
+			return nil, usageError{fmt.Errorf("%q could be an object name or a resource type: use %s/%s to select the "+
+				"object, or %s,%s to select both resource types",
+				name, resource, name, resource, name)}
+		}
+	}
+	return names, nil
+}
+
+// objects returns one target for each combination of a resource and a name. An empty name selects all objects
+// of the resource.
+func (f *historyFlags) objects(prefix route.Prefix, resources string, names []string) (all []target, err error) {
+	for resource := range strings.SplitSeq(resources, ",") {
+		path, err := route.PathOf(objects.Resource(resource))
+		if err != nil {
+			return nil, usageError{err}
+		}
+		for _, name := range names {
+			t := f.target(prefix.Join(path), objects.ScopeOf(path), name)
+			t.isCustom = !objects.IsBuiltin(path)
+			t.setResource(resource)
+			all = append(all, t)
+		}
+	}
+	return all, nil
+}
+
+func (t *target) setResource(resource string) {
+	if t.resource = resource; t.fallback != nil {
+		t.fallback.resource = resource
+	}
+}
+
+// String describes the target for messages.
+func (t *target) String() string {
+	text := t.key
+	switch {
+	case t.resource != "":
+		text = strings.TrimSuffix(t.resource+"/"+t.object, "/")
+	case !t.explicit:
+		text = "object"
+	}
+	if t.kubeNamespace != "" {
+		text += " in namespace " + t.kubeNamespace
+	}
+	return printable([]byte(text))
+}
+
+// selection parses a command's targets and its label selector.
+func (f *historyFlags) selection(args []string, labelled string) ([]target, labels.Selector, error) {
+	targets, err := f.targets(args)
+	if err != nil {
+		return nil, nil, err
+	}
+	selector, err := parseSelector(labelled)
+	return targets, selector, err
+}
+
+// target returns the target of an object, or of all objects of a resource if name is "".
+func (f *historyFlags) target(path string, scope objects.Scope, name string) target {
+	in := func(namespace string) target {
+		key := path + "/"
+		if namespace != "" {
+			key += namespace + "/"
+		}
+		t := prefixTarget(key)
+		if name != "" {
+			t = keyTarget(key + name)
+		}
+		t.kubeNamespace, t.object = namespace, name
+		return t
+	}
+	namespace := f.namespace
+	if namespace == "" {
+		namespace = "default"
+	}
+	switch {
+	case scope == objects.ClusterWide, name == "" && f.allNamespaces:
+		return in("")
+	case scope == objects.Namespaced:
+		return in(namespace)
+	}
+	t, fallback := in(namespace), in("")
+	fallback.shallow = true
+	t.fallback = &fallback
+	return t
+}
+
+// historyReader is a connection to a member, directly or through kube-apiserver.
+type historyReader struct {
+	conn *grpc.ClientConn
+	kube *kubeHistory // nil if conn is set
+	// local, if not nil, reads versions from a restored backup instead of a member.
+	local func(target, func(*historypb.Version) error) error
+	// ctx is the context for all calls to the member.
+	ctx          context.Context //nolint:containedctx // It carries the credentials.
+	serializable bool
+	// onlyChanged lets the server leave out keys that have not changed since the start of the time range.
+	onlyChanged bool
+	// withAuthors asks the server for the users who wrote each version.
+	withAuthors bool
+	// from and to are the start and end of the time range. After the first response, they hold the revisions
+	// that the server chose.
+	from, to *historypb.Moment
+	head     *historypb.Head
+}
+
+// open connects to a member, and then resolves and checks the names in the targets.
+// The bounds of the time range have the syntax of historyclient.ParseMoment.
+func (f *historyFlags) open(cmd *cobra.Command, from, to string, targets []target) (*historyReader, error) {
+	a, err := f.connect(cmd, from, to)
+	if err != nil {
+		return nil, err
+	}
+	for i := range targets {
+		if t := &targets[i]; t.isCustom {
+			if err := a.resolveCustomResource(f, t); err != nil {
+				a.close()
+				return nil, err
+			}
+		}
+	}
+	prefix, err := route.ParsePrefix(f.etcdPrefix)
+	if err == nil {
+		err = a.checkNames(prefix, targets)
+	}
+	if err != nil {
+		a.close()
+		return nil, err
+	}
+	return a, nil
+}
+
+func (f *historyFlags) connect(cmd *cobra.Command, from, to string) (*historyReader, error) {
+	a := &historyReader{serializable: f.consistency == "s"}
+	now := time.Now()
+	for _, m := range []struct {
+		text string
+		to   **historypb.Moment
+	}{{from, &a.from}, {to, &a.to}} {
+		var err error
+		if *m.to, err = historyclient.ParseMoment(m.text, now); err != nil {
+			return nil, usageError{err}
+		}
+	}
+	if f.usesAPIServer() {
+		prefix, err := route.ParsePrefix(f.etcdPrefix)
+		if err != nil {
+			return nil, usageError{err}
+		}
+		config, err := f.kube.config(cmd.ErrOrStderr())
+		if err != nil {
+			return nil, err
+		}
+		a.ctx = cmd.Context()
+		a.kube, err = newKubeHistory(config, prefix)
+		return a, err
+	}
+	if err := f.client.fromEnv(cmd.Flags(), f.environ); err != nil {
+		return nil, err
+	}
+	cfg, err := f.client.config(cmd.ErrOrStderr())
+	if err != nil {
+		return nil, err
+	}
+	a.conn, err = dial.First(cmd.Context(), cfg, func(ctx context.Context, _ *grpc.ClientConn) error {
+		a.ctx = ctx
+		return nil
+	})
+	return a, err
+}
+
+// resolveCustomResource updates t from the CustomResourceDefinition of t's resource. The lookup includes deleted
+// definitions.
+func (a *historyReader) resolveCustomResource(f *historyFlags, t *target) error {
+	all, err := a.definitions(f, t.resource)
+	isNamed := strings.Contains(t.resource, ".")
+	switch {
+	case isForbidden(err) && isNamed:
+		t.hasCRD = true // Assume that the user gave the full name, plural.group.
+		return nil
+	case isForbidden(err):
+		return fmt.Errorf("%q is not a built-in resource, and you are not allowed to read custom resource definitions "+
+			"(use the full name, plural.group, such as widgets.example.com): %w", t.resource, err)
+	case err != nil || len(all) == 0:
+		return err
+	case len(all) > 1:
+		var names []string
+		for _, c := range all {
+			names = append(names, c.String())
+		}
+		return usageError{fmt.Errorf("%s is ambiguous: it may be %s", t.resource, strings.Join(names, " or "))}
+	}
+	prefix, err := route.ParsePrefix(f.etcdPrefix)
+	if err != nil {
+		return usageError{err}
+	}
+	c := all[0]
+	*t = f.target(prefix.Join(c.Group+"/"+c.Plural), c.Scope, t.object)
+	t.setResource(c.String())
+	t.hasCRD = true
+	return nil
+}
+
+func isForbidden(err error) bool {
+	return status.Code(err) == codes.PermissionDenied || apierrors.IsForbidden(err)
+}
+
+// definitions returns the custom resources that have had the given name at any time since a.from.
+func (a *historyReader) definitions(f *historyFlags, name string) (found []objects.CustomResource, err error) {
+	prefix, err := route.ParsePrefix(f.etcdPrefix)
+	if err != nil {
+		return nil, usageError{err}
+	}
+	ask := *a // Copy a, so that its time range stays unchanged.
+	ask.to, ask.onlyChanged = nil, false
+	look := func(definition string) error {
+		of, err := f.objects(prefix, "customresourcedefinitions", []string{definition})
+		if err != nil {
+			return err
+		}
+		return ask.versions(of[0], func(v *historypb.Version) error {
+			if obj, err := objects.Decode(v.Value); err == nil {
+				if c, ok := objects.CustomResourceOf(obj, name); ok && !slices.Contains(found, c) {
+					found = append(found, c)
+				}
+			}
+			return nil
+		})
+	}
+	// The name of a CustomResourceDefinition has the form plural.group. If name may have this form, look it up
+	// directly first, because reading all definitions can be slow.
+	if strings.Contains(name, ".") {
+		err = look(strings.ToLower(name))
+	}
+	if err == nil && len(found) == 0 {
+		err = look("")
+	}
+	return found, err
+}
+
+func (a *historyReader) close() {
+	if a.conn != nil {
+		_ = a.conn.Close()
+	}
+}
+
+// versions calls fn for each version of each key in a target, in key order.
+func (a *historyReader) versions(t target, fn func(*historypb.Version) error) error {
+	found, err := a.versionsOf(t, fn)
+	if err == nil && !found && t.fallback != nil {
+		_, err = a.versionsOf(*t.fallback, fn)
+	}
+	return err
+}
+
+func (a *historyReader) versionsOf(t target, fn func(*historypb.Version) error) (found bool, err error) {
+	tell := func(v *historypb.Version) error {
+		if rest, ok := strings.CutPrefix(string(v.Key), t.key); t.shallow && (!ok || strings.Contains(rest, "/")) {
+			return nil
+		}
+		found = true
+		return fn(v)
+	}
+	if a.local != nil {
+		err = a.local(t, tell)
+		return found, err
+	}
+	if a.kube != nil {
+		err = a.kube.versions(a.ctx, &t, a.from, a.to, a.onlyChanged, a.pinRevisions, tell)
+		return found, err
+	}
+	ctx, cancel := context.WithCancel(a.ctx)
+	defer cancel()
+	r := &historypb.VersionsRequest{
+		Key: []byte(t.key), RangeEnd: []byte(t.end), Namespace: t.namespace, From: a.from, To: a.to, Serializable: a.serializable,
+		Changed: a.onlyChanged, Authors: a.withAuthors,
+	}
+	stream, err := historypb.NewHistoryClient(a.conn).Versions(ctx, r)
+	if err != nil {
+		return false, err
+	}
+	for {
+		msg, err := stream.Recv()
+		switch {
+		case errors.Is(err, io.EOF):
+			return found, nil
+		case status.Code(err) == codes.Unimplemented:
+			return found, fmt.Errorf("the server has no History service: it is etcd, or an older Pebbledash: %w", err)
+		case err != nil:
+			return found, memberError{err}
+		}
+		if msg.Head != nil {
+			a.pinRevisions(msg.Head)
+		}
+		for _, v := range msg.Versions {
+			if err := tell(v); err != nil {
+				return found, err
+			}
+		}
+	}
+}
+
+// pinRevisions sets a.from and a.to to the revisions that the first response reports. Later requests then read the
+// same range of revisions.
+func (a *historyReader) pinRevisions(h *historypb.Head) {
+	if a.head != nil {
+		h.Since, h.SinceTime = max(h.Since, a.head.Since), max(h.SinceTime, a.head.SinceTime)
+	}
+	a.head = h
+	if h.From > 0 {
+		a.from = &historypb.Moment{At: &historypb.Moment_Revision{Revision: h.From}}
+	}
+	a.to = &historypb.Moment{At: &historypb.Moment_Revision{Revision: max(h.To, 1)}}
+}
+
+// coverageNote returns a note for the user if the history begins too late for the requested range, or else "".
+func (a *historyReader) coverageNote() string {
+	h := a.head
+	if h == nil || h.From >= h.Since {
+		return ""
+	}
+	text := fmt.Sprintf("this member's history begins at revision %d", h.Since)
+	if h.SinceTime > 0 {
+		text += ", " + formatTime(h.SinceTime)
+	}
+	return text + "; other members may have older history (select one with --endpoints)"
+}
+
+// formatTime formats milliseconds since 1970 as local time.
+func formatTime(ms int64) string {
+	if ms == 0 {
+		return "-"
+	}
+	return time.UnixMilli(ms).Format(time.DateTime)
+}
+
+// selectorFlag adds --selector.
+func selectorFlag(cmd *cobra.Command) *string {
+	return cmd.Flags().StringP("selector", "l", "", "Label selector, as in kubectl.")
+}
+
+func parseSelector(text string) (labels.Selector, error) {
+	s, err := labels.Parse(text)
+	if err != nil {
+		return nil, usageError{fmt.Errorf("--selector: %w", err)}
+	}
+	return s, nil
+}

@@ -1,0 +1,35 @@
+package migrate
+
+import (
+	"context"
+	"fmt"
+	"time"
+)
+
+// memberTimeout limits a request to one member of the destination.
+const memberTimeout = 5 * time.Second
+
+// checkSpace returns the reason why the destination would soon refuse writes, or "" if the destination has room. It
+// skips unreachable members.
+func checkSpace(ctx context.Context, to Endpoint) string {
+	// Ask every member: each has its own quota, and an alarm on one stops all writes.
+	for _, url := range to.URLs {
+		one := to
+		one.URLs = []string{url}
+		bounded, cancel := context.WithTimeout(ctx, memberTimeout)
+		st, err := Status(bounded, one)
+		cancel()
+		if err == nil && st.NoRoom != "" {
+			return url + ": " + st.NoRoom
+		}
+	}
+	return ""
+}
+
+// noSpaceError converts a reason returned by checkSpace into an error. It returns nil for "".
+func noSpaceError(why string) error {
+	if why == "" {
+		return nil
+	}
+	return fmt.Errorf("the destination has no room: %s", why)
+}

@@ -1,0 +1,82 @@
+package objects
+
+import (
+	"slices"
+	"strings"
+
+	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
+)
+
+// CustomResource holds the name and scope of a resource that a CustomResourceDefinition defines.
+type CustomResource struct {
+	Plural, Group string
+	Scope         Scope
+}
+
+// String returns the name by which kubectl knows the resource. It is also the name of the resource's
+// CustomResourceDefinition.
+func (c CustomResource) String() string { return c.Plural + "." + c.Group }
+
+// CustomResourceOf returns the resource that a CustomResourceDefinition defines, and reports whether name refers to
+// that resource. name may be the resource's plural, singular, short name or kind, optionally followed by
+// ".group".
+func CustomResourceOf(definition *unstructured.Unstructured, name string) (c CustomResource, ok bool) {
+	text := func(fields ...string) string {
+		s, _, _ := unstructured.NestedString(definition.Object, append([]string{"spec"}, fields...)...)
+		return s
+	}
+	c = CustomResource{Plural: text("names", "plural"), Group: text("group"), Scope: Namespaced}
+	if text("scope") == "Cluster" {
+		c.Scope = ClusterWide
+	}
+	names, _, _ := unstructured.NestedStringSlice(definition.Object, "spec", "names", "shortNames")
+	names = append(names, c.Plural, text("names", "singular"), strings.ToLower(text("names", "kind")))
+	name, group, grouped := strings.Cut(strings.ToLower(name), ".")
+	ok = name != "" && slices.Contains(names, name) && (!grouped || version.ReplaceAllString(group, "") == c.Group)
+	return c, ok && c.Plural != "" && c.Group != ""
+}
+
+// convertCRDToV1 converts a CustomResourceDefinition from v1beta1 to v1. kube-apiserver stores v1beta1, but no longer
+// serves it.
+func convertCRDToV1(obj *unstructured.Unstructured) {
+	spec, ok := obj.Object["spec"].(map[string]any)
+	if !ok || obj.GetAPIVersion() != "apiextensions.k8s.io/v1beta1" {
+		return
+	}
+	obj.SetAPIVersion("apiextensions.k8s.io/v1")
+	versions, _ := spec["versions"].([]any)
+	if name, ok := spec["version"].(string); ok && len(versions) == 0 {
+		versions = []any{map[string]any{"name": name, "served": true, "storage": true}}
+		spec["versions"] = versions
+	}
+	delete(spec, "version")
+	// v1beta1 stores these fields once for all versions, whereas v1 repeats them in each version.
+	for field, in := range map[string]string{
+		"validation": "schema", "subresources": "subresources", "additionalPrinterColumns": "additionalPrinterColumns",
+		"selectableFields": "selectableFields",
+	} {
+		shared, ok := spec[field]
+		delete(spec, field)
+		for _, v := range versions {
+			if v, is := v.(map[string]any); is && ok && v[in] == nil {
+				v[in] = shared
+			}
+		}
+	}
+	for _, v := range versions {
+		v, _ := v.(map[string]any)
+		columns, _ := v["additionalPrinterColumns"].([]any)
+		for _, c := range columns {
+			if c, ok := c.(map[string]any); ok && c["JSONPath"] != nil {
+				c["jsonPath"] = c["JSONPath"]
+				delete(c, "JSONPath")
+			}
+		}
+	}
+	conversion, _ := spec["conversion"].(map[string]any)
+	if client, ok := conversion["webhookClientConfig"]; ok {
+		conversion["webhook"] = map[string]any{"clientConfig": client, "conversionReviewVersions": conversion["conversionReviewVersions"]}
+		delete(conversion, "webhookClientConfig")
+	}
+	delete(conversion, "conversionReviewVersions")
+}

@@ -1,0 +1,157 @@
+package operators
+
+import (
+	"context"
+	"errors"
+	"strings"
+
+	apierrors "k8s.io/apimachinery/pkg/api/errors"
+	"k8s.io/apimachinery/pkg/runtime/schema"
+	"k8s.io/apiserver/pkg/authentication/user"
+	"k8s.io/apiserver/pkg/authorization/authorizer"
+	"k8s.io/apiserver/pkg/endpoints/request"
+
+	"github.com/pebbledash/pebbledash/gateway/objects"
+	"github.com/pebbledash/pebbledash/gateway/operators/v1alpha1"
+	"github.com/pebbledash/pebbledash/storage/route"
+)
+
+// namespacesPath is the storage path of Namespace objects, below --etcd-prefix.
+const namespacesPath = "namespaces"
+
+// allResources is the wildcard resource "*". Reading it requires permission to read every resource.
+var allResources = schema.GroupResource{Group: "*", Resource: "*"}
+
+// versionAuthorizer decides which versions a user may read. A user may read the versions of an object only if they may
+// read the object itself.
+type versionAuthorizer struct {
+	prefix route.Prefix
+	// kube authorizes the users of kube-apiserver. It is nil without a kubeconfig.
+	kube authorizer.Authorizer
+	// resources holds Kubernetes' built-in resources, indexed by their paths below the prefix.
+	resources map[string]schema.GroupResource
+}
+
+func newVersionAuthorizer(prefix route.Prefix, kube authorizer.Authorizer) *versionAuthorizer {
+	return &versionAuthorizer{prefix: prefix, kube: kube, resources: objects.Resources()}
+}
+
+// resource returns the resource at a storage path, or allResources if the path is unknown. Permission checks
+// use this resource, not the resource that a request names. So a request cannot reveal other keys by giving a
+// misleading resource name.
+func (r *versionAuthorizer) resource(path string) schema.GroupResource {
+	if known, ok := r.resources[path]; ok {
+		return known
+	}
+	if group, name, ok := strings.Cut(path, "/"); ok && strings.Contains(group, ".") && name != "" && !strings.Contains(name, "/") {
+		return schema.GroupResource{Group: group, Resource: name}
+	}
+	return allResources
+}
+
+// check returns an error if q names a resource or object that the requesting user may not read. Otherwise it
+// returns a function that reports whether this user may read a given key.
+func (r *versionAuthorizer) check(ctx context.Context, q *query) (visible func(key []byte) (bool, error), err error) {
+	who, ok := request.UserFrom(ctx)
+	if !ok {
+		return nil, apierrors.NewUnauthorized("the request has no authenticated user")
+	}
+	named, allowed := objectRef{path: q.path, namespace: q.namespace, name: q.name}, q.path == ""
+	if by, ok := who.(*caller); ok {
+		if !by.seesValues {
+			return nil, apierrors.NewForbidden(v1alpha1.GroupVersion.WithResource("objectversions").GroupResource(), "",
+				errors.New("authentication is disabled, so only clients on the member's own machine may see objects: "+
+					"enable authentication, or require client certificates"))
+		}
+		visible, allowed = by.Visible, allowed || by.MayRead(named.keys(r.prefix))
+	} else {
+		by := &kubeUser{versionAuthorizer: r, who: who, known: map[objectRef]bool{}}
+		visible = func(key []byte) (bool, error) {
+			return by.mayReadAny(ctx, q.enclosingRefs(objectRefOf(r.prefix, key))...)
+		}
+		if !allowed {
+			allowed, err = by.mayReadAny(ctx, named)
+		}
+	}
+	// The function assigned to visible would hide the keys that the user may not read. But the resulting empty list
+	// would be misleading, so return an error.
+	if err == nil && !allowed {
+		err = apierrors.NewForbidden(r.resource(q.path), q.name, errors.New("you need permission to read the object in order to read its versions"))
+	}
+	return visible, err
+}
+
+// enclosingRefs returns the scopes that contain an object, such as its resource and its namespace. A user who
+// may read any of these scopes may see the object.
+func (q *query) enclosingRefs(at *objectRef) (all []objectRef) {
+	if at == nil {
+		return nil
+	}
+	// Put the widest scope first. Once the authorization for that scope is cached, most objects need no further
+	// check.
+	wide := objectRef{path: at.path}
+	if q.name != "" {
+		wide.name = at.name
+	}
+	if q.namespace == "" {
+		all = append(all, wide)
+	}
+	switch {
+	case at.namespace != "":
+		all = append(all, objectRef{path: at.path, namespace: at.namespace, name: wide.name})
+	case at.path == namespacesPath:
+		all = append(all, *at)
+	}
+	return all
+}
+
+// maxReviews limits the access reviews sent to kube-apiserver for one page of a list. The reviews run one by one, and
+// meanwhile the request occupies one of the few slots for reading the history.
+const maxReviews = 2000
+
+// A kubeUser represents a user of kube-apiserver for the duration of one request.
+type kubeUser struct {
+	*versionAuthorizer
+	who   user.Info
+	known map[objectRef]bool
+}
+
+// mayReadAny reports whether the user may read any of the scopes. It returns an error if kube-apiserver does not
+// answer. Returning false instead would silently omit objects from a list.
+func (u *kubeUser) mayReadAny(ctx context.Context, refs ...objectRef) (bool, error) {
+	for _, at := range refs {
+		allowed, ok := u.known[at]
+		if !ok {
+			if len(u.known) == maxReviews {
+				return false, apierrors.NewBadRequest("the request needs permission checks in too many namespaces; " +
+					"narrow it to a namespace or a resource")
+			}
+			decision, _, err := u.kube.Authorize(ctx, u.attributes(at))
+			if err != nil {
+				return false, err
+			}
+			allowed = decision == authorizer.DecisionAllow
+			u.known[at] = allowed
+		}
+		if allowed {
+			return true, nil
+		}
+	}
+	return false, nil
+}
+
+// attributes describes a read of the given scope, for authorization by kube-apiserver.
+func (u *kubeUser) attributes(at objectRef) authorizer.AttributesRecord {
+	resource := u.resource(at.path)
+	a := authorizer.AttributesRecord{
+		User: u.who, Verb: "list", Namespace: at.namespace, APIGroup: resource.Group, APIVersion: "*", Resource: resource.Resource,
+		ResourceRequest: true,
+	}
+	if at.name != "" {
+		a.Verb, a.Name = "get", at.name
+	}
+	if at.path == namespacesPath {
+		a.Namespace = at.name // kube-apiserver authorizes a Namespace object within that same namespace.
+	}
+	return a
+}

@@ -1,0 +1,163 @@
+package transport
+
+import (
+	"context"
+	"encoding/binary"
+	"math"
+	"sync"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/mem"
+	"google.golang.org/grpc/status"
+)
+
+// LongMessage is a message that is sent while it is being produced. Wait is its only method that may be called
+// concurrently with the others.
+//
+// The response that a unary handler returns after SendLong is ignored. If the handler returns an error, the
+// call ends after the parts already sent. The client may automatically retry a call that fails with
+// Unavailable, so a handler may return that code only if it has changed nothing.
+//
+// A stream may send any of its messages as a LongMessage. The stream is reset if its handler returns in the middle of
+// a message.
+type LongMessage struct {
+	call *Call
+	// left is the number of bytes still to be sent.
+	left int
+}
+
+// CanSendLong reports whether the handler of ctx may call SendLong.
+func CanSendLong(ctx context.Context) bool { return longCall(ctx) != nil }
+
+// longCall returns the call that ctx belongs to. It returns nil if the call uses compression or is not served by this
+// package.
+func longCall(ctx context.Context) *Call {
+	t, ok := grpc.ServerTransportStreamFromContext(ctx).(transportStream)
+	if !ok || t.call.compressor != nil {
+		return nil
+	}
+	return t.call
+}
+
+// SendLong begins an answer of size bytes. REQUIRES: CanSendLong(ctx) is true.
+func SendLong(ctx context.Context, size int) (*LongMessage, error) {
+	s := longCall(ctx)
+	if uint64(size) > math.MaxUint32 {
+		return nil, status.Errorf(codes.ResourceExhausted, "grpc: message too large (%d bytes)", size)
+	}
+	c := s.conn
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if s.over || s.expired {
+		return nil, s.endedErr()
+	}
+	s.longMessage = &LongMessage{call: s, left: size}
+	if s.drained == nil {
+		s.drained = sync.NewCond(&c.mu)
+	}
+	s.sendLocked(binary.BigEndian.AppendUint32([]byte{0}, uint32(size)), nil)
+	return s.longMessage, nil
+}
+
+// Send sends the next part, and takes ownership of it. It does not wait for the client.
+func (l *LongMessage) Send(part mem.Buffer) error {
+	if l.left -= part.Len(); l.left < 0 {
+		part.Free()
+		return status.Error(codes.Internal, "transport: the message is longer than its declared length")
+	}
+	return l.call.sendPart(part)
+}
+
+// sendPart continues an answer that has begun. It takes ownership of part.
+func (s *Call) sendPart(part mem.Buffer) error {
+	c := s.conn
+	c.mu.Lock()
+	if s.over || s.expired {
+		c.mu.Unlock()
+		part.Free()
+		return s.endedErr()
+	}
+	if part.Len() == 0 { // Do not queue an empty part: it would wait for a frame of its own.
+		c.mu.Unlock()
+		part.Free()
+		return nil
+	}
+	s.sendPartLocked(part)
+	c.mu.Unlock()
+	c.flush()
+	return nil
+}
+
+// Ready reports whether nearly all earlier parts have been sent. While Ready is false, Send buffers parts in memory.
+func (l *LongMessage) Ready() bool {
+	c := l.call.conn
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return l.call.readyLocked()
+}
+
+// Wait blocks until Ready is true or the call has ended.
+func (l *LongMessage) Wait() error {
+	l.call.waitReady()
+	return nil
+}
+
+func (s *Call) waitReady() {
+	s.conn.mu.Lock()
+	defer s.conn.mu.Unlock()
+	for !s.readyLocked() {
+		s.drained.Wait()
+	}
+}
+
+// readyLocked reports whether a sender may proceed: the queue is short, or the call has ended.
+func (s *Call) readyLocked() bool {
+	return s.queued < streamQueue || s.over || s.ending || s.expired
+}
+
+// endedErr returns the reason why the call has ended.
+func (s *Call) endedErr() error {
+	err := s.Err()
+	if err == nil {
+		err = context.Canceled
+	}
+	return status.FromContextError(err).Err()
+}
+
+// endLongLocked ends a unary call that has used SendLong.
+func (s *Call) endLongLocked(err error) {
+	if err == nil && s.longMessage.left > 0 {
+		err = status.Error(codes.Internal, "transport: the message is shorter than announced")
+	}
+	if err != nil {
+		// The message cannot be completed, so drop its queued parts.
+		s.conn.dropQueueLocked(s)
+		if s.expired {
+			// The deadline has expired. Send no reset, and let the client's own timer end the call. If a reset arrived
+			// first, the client would report a broken message instead of a timeout.
+			s.conn.forgotten.add(s.id)
+			s.conn.removeLocked(s)
+			return
+		}
+		// Reset the stream, because clients ignore a status in the middle of a message.
+		s.conn.sendResetLocked(s.id, resetCode(status.Code(err)))
+		s.conn.removeLocked(s)
+		return
+	}
+	s.endLocked(nil)
+}
+
+// resetCode returns the HTTP/2 error code that best matches a gRPC code.
+func resetCode(code codes.Code) errorCode {
+	switch code {
+	case codes.Unavailable:
+		return codeRefused
+	case codes.Canceled, codes.DeadlineExceeded:
+		return codeCancel
+	case codes.ResourceExhausted:
+		return codeEnhanceYourCalm
+	default:
+		return codeInternal
+	}
+}

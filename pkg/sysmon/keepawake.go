@@ -1,0 +1,70 @@
+package sysmon
+
+import (
+	"context"
+	"runtime"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/pebbledash/pebbledash/pkg/clock"
+)
+
+const (
+	// KeepAwake holds a P (a processor of Go's scheduler) only while the number of writes per second is between minRate
+	// and maxRate. Below minRate, holding a P costs more than it saves. Above maxRate, the process is rarely idle
+	// anyway.
+	minRate, maxRate = 50, 5000
+	// maxProcessors is a limit on the process's CPU use, in cores. Above this limit, KeepAwake does not hold a P,
+	// because the process may need all its Ps.
+	maxProcessors = 1
+	// sampleInterval is how often the load is measured.
+	sampleInterval = 250 * time.Millisecond
+
+	// holdMillis is the duration of the system call that holds a P. It must be below 10 ms. After 10 ms the monitor
+	// takes the P back and resumes its fast polling.
+	holdMillis = 8
+)
+
+// KeepAwake keeps one of the Go runtime's Ps (logical processors) in a system call whenever the server's load is
+// moderate. It runs until ctx ends. writeCount returns the number of writes that the server has made so far.
+func KeepAwake(ctx context.Context, c clock.Clock, writeCount func() int64) {
+	keepAwake(ctx, c, writeCount, CPUTime, hold)
+}
+
+func keepAwake(ctx context.Context, c clock.Clock, writes func() int64, cpuTime func() time.Duration, hold func()) {
+	for moderate := false; ctx.Err() == nil; {
+		began, writesBefore, cpuBefore := c.Now(), writes(), cpuTime()
+		if moderate {
+			for ctx.Err() == nil && c.Since(began) < sampleInterval {
+				hold()
+			}
+		} else {
+			timer := c.NewTimer(sampleInterval)
+			select {
+			case <-timer.C():
+			case <-ctx.Done():
+				timer.Stop()
+			}
+		}
+		elapsed := c.Since(began)
+		rate := float64(writes()-writesBefore) / elapsed.Seconds()
+		moderate = rate >= minRate && rate <= maxRate && cpuTime()-cpuBefore <= maxProcessors*elapsed
+	}
+}
+
+// CPUTime returns the CPU time that the process has used.
+func CPUTime() time.Duration {
+	var usage unix.Rusage
+	_ = unix.Getrusage(unix.RUSAGE_SELF, &usage) // It fails only for invalid arguments.
+	return time.Duration(usage.Utime.Nano() + usage.Stime.Nano())
+}
+
+// hold blocks in a system call for holdMillis. The calling goroutine keeps its P (the Go scheduler's processor)
+// during the call.
+func hold() {
+	_, _ = unix.Poll(nil, holdMillis) // An interruption only shortens the wait, which is harmless.
+	// Yield between system calls. Otherwise the monitor would see that one goroutine has run for 10 ms, and would
+	// take the P back.
+	runtime.Gosched()
+}

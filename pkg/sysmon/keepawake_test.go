@@ -1,0 +1,75 @@
+package sysmon
+
+import (
+	"context"
+	"fmt"
+	"runtime"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"golang.org/x/sys/unix"
+
+	"github.com/pebbledash/pebbledash/pkg/clock"
+)
+
+// TestKeepAwake checks that keepAwake holds a P (a processor of Go's scheduler) only under moderate load.
+// It must start to hold the P after an interval of moderate load, and stop when the load ends.
+func TestKeepAwake(t *testing.T) {
+	c := clock.NewManual(time.Unix(0, 0))
+	var writes, cpu atomic.Int64
+	holds := 0
+	// Each call advances the clock by a whole interval. Every third interval has no writes; the others have a moderate
+	// load.
+	hold := func() {
+		if holds++; holds%3 != 0 {
+			writes.Add(100)
+		}
+		c.Advance(sampleInterval)
+	}
+	ctx, cancel := context.WithCancel(t.Context())
+	var wg sync.WaitGroup
+	defer wg.Wait()
+	defer cancel()
+	wg.Go(func() {
+		keepAwake(ctx, c, writes.Load, func() time.Duration { return time.Duration(cpu.Load()) }, hold)
+	})
+	c.WaitForTimers(1)
+	for _, step := range []struct{ rate, processors, holds int }{{0, 0, 0}, {40, 0, 0}, {400, 0, 3}, {6000, 0, 3}, {400, 2, 3}, {4000, 1, 6}} {
+		cpu.Add(int64(step.processors) * int64(sampleInterval))
+		writes.Add(int64(float64(step.rate) * sampleInterval.Seconds()))
+		c.Advance(sampleInterval)
+		c.WaitForTimers(1)
+		require.Equal(t, step.holds, holds, "after %d writes a second on %d processors", step.rate, step.processors)
+	}
+}
+
+// BenchmarkSyscall counts context switches. The process repeatedly spends 1 ms in a system call, and then
+// sleeps for 1 ms. The count should drop sharply if a goroutine holds a P (a processor of the Go scheduler).
+func BenchmarkSyscall(b *testing.B) {
+	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(4))
+	switches := func() int64 {
+		var usage unix.Rusage
+		require.NoError(b, unix.Getrusage(unix.RUSAGE_SELF, &usage))
+		return usage.Nvcsw
+	}
+	for _, held := range []bool{false, true} {
+		b.Run(fmt.Sprint("held=", held), func(b *testing.B) {
+			ctx := b.Context()
+			go func() {
+				for held && ctx.Err() == nil {
+					hold()
+				}
+			}()
+			before := switches()
+			for b.Loop() {
+				runtime.Gosched() // Begin a new time slice, as a request from the network does.
+				_, _ = unix.Poll(nil, 1)
+				<-clock.Real{}.NewTimer(time.Millisecond).C()
+			}
+			b.ReportMetric(float64(switches()-before)/float64(b.N), "switches/op")
+		})
+	}
+}

@@ -1,7 +1,0 @@
-//go:build !linux
-
-package engine
-
-import "errors"
-
-func lengthen(uintptr, int64, int64) error { return errors.ErrUnsupported }

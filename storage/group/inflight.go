@@ -1,0 +1,138 @@
+package group
+
+import "sync"
+
+// inflightQueue is the queue of entries that this member has created in the current epoch and has not applied yet. It
+// also holds the requests that wait for these entries.
+type inflightQueue struct {
+	mu      sync.Mutex // guards the fields below. No other lock is taken while it is held
+	entries []inflightEntry
+	bytes   int
+	// fed counts the entries that have been proposed to raft since the last call of inflightQueue.rewind. These are
+	// entries[:fed].
+	fed int
+	// fedBytes is the total size of entries[:fed].
+	fedBytes int
+}
+
+type inflightEntry struct {
+	epoch, number uint64
+	// piece is the zero-based index of this piece, if the entry is cut into pieces.
+	piece uint64
+	cut   bool
+	data  []byte
+	// waiting holds the requests to answer once the entry is applied.
+	waiting []*Proposal
+	// evaluated is set if the evaluator produced the entry.
+	evaluated bool
+	// applied is an optional callback. The loop calls it with the entry's index once the entry is applied.
+	applied func(index uint64)
+}
+
+func (f *inflightQueue) add(e inflightEntry) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.entries = append(f.entries, e)
+	f.bytes += len(e.data)
+}
+
+// size returns the number of entries in flight and their total size in bytes.
+func (f *inflightQueue) size() (entries, bytes int) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return len(f.entries), f.bytes
+}
+
+// next returns the data of the next entry to propose, or false if no entry can be proposed now.
+func (f *inflightQueue) next() ([]byte, bool) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if f.fed == len(f.entries) {
+		return nil, false
+	}
+	e := &f.entries[f.fed]
+	// Hold back a piece that would raise fedBytes above maxFedBytes. The oldest entry is never held back.
+	if e.cut && f.fed > 0 && f.fedBytes+len(e.data) > maxFedBytes {
+		return nil, false
+	}
+	f.fed++
+	f.fedBytes += len(e.data)
+	return e.data, true
+}
+
+// hasUnproposed reports whether any entry has not been proposed yet.
+func (f *inflightQueue) hasUnproposed() bool {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return f.fed < len(f.entries)
+}
+
+// rewind marks all entries as not proposed, so that inflightQueue.next starts again at the oldest entry.
+func (f *inflightQueue) rewind() {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.fed, f.fedBytes = 0, 0
+}
+
+// wait attaches proposals to the newest entry. It returns false if no entry is in flight.
+func (f *inflightQueue) wait(ps []*Proposal) bool {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if len(f.entries) == 0 {
+		return false
+	}
+	last := &f.entries[len(f.entries)-1]
+	last.waiting = append(last.waiting, ps...)
+	return true
+}
+
+// take removes the oldest entry if it has the given epoch, number and piece.
+func (f *inflightQueue) take(epoch, number, piece uint64) (inflightEntry, bool) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if len(f.entries) == 0 || f.entries[0].epoch != epoch || f.entries[0].number != number || f.entries[0].piece != piece {
+		return inflightEntry{}, false
+	}
+	return f.takeLocked(), true
+}
+
+func (f *inflightQueue) takeLocked() inflightEntry {
+	e := f.entries[0]
+	f.entries[0] = inflightEntry{}
+	f.entries = f.entries[1:]
+	f.bytes -= len(e.data)
+	if f.fed > 0 {
+		f.fed--
+		f.fedBytes -= len(e.data)
+	}
+	return e
+}
+
+// takeUpTo removes the oldest entry if a snapshot covers it. The snapshot covers all entries up to and
+// including (epoch, number). It also covers the first stagedPieces pieces of the following entry.
+func (f *inflightQueue) takeUpTo(epoch, number uint64, stagedPieces int) (inflightEntry, bool) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if len(f.entries) == 0 || f.entries[0].epoch != epoch {
+		return inflightEntry{}, false
+	}
+	if e := &f.entries[0]; e.number > number && (e.number != number+1 || !e.cut || e.piece >= uint64(stagedPieces)) {
+		return inflightEntry{}, false
+	}
+	return f.takeLocked(), true
+}
+
+// fail drops all entries, fails their requests, and returns the number of failed requests.
+func (f *inflightQueue) fail(err error) (waited int) {
+	f.mu.Lock()
+	entries := f.entries
+	f.entries, f.bytes, f.fed, f.fedBytes = nil, 0, 0, 0
+	f.mu.Unlock()
+	for _, e := range entries {
+		for _, p := range e.waiting {
+			p.fail(err)
+		}
+		waited += len(e.waiting)
+	}
+	return waited
+}

@@ -1,0 +1,54 @@
+package group
+
+import (
+	"testing"
+
+	"github.com/stretchr/testify/require"
+)
+
+// isolate cuts all links between a replica and the others.
+func (c *cluster) isolate(n *node) {
+	for _, m := range c.nodes {
+		c.cut[n.id*10+m.id], c.cut[m.id*10+n.id] = true, true
+	}
+	c.net = nil
+}
+
+// TestStandsBack checks that a lagging member does not campaign at first. If no other member has campaigned
+// after a while, the lagging member must campaign itself.
+func TestStandsBack(t *testing.T) {
+	c := newCluster(t, 1, 3, false)
+	defer c.end()
+	c.isolate(c.elect(1))
+	behind, other := c.nodes[1], c.nodes[2]
+	behind.group.cfg.Behind = func() bool { return true }
+	require.NoError(t, other.group.rn.ForgetLeader())
+	ticks := 0
+	for ; behind.leads == 0 && ticks < 200; ticks++ {
+		behind.tick()
+		c.calm(behind, other)
+	}
+	require.NotZero(t, behind.leads, "nobody leads")
+	require.Greater(t, ticks, yieldTimeouts*behind.group.cfg.ElectionTicks)
+	clear(c.cut)
+}
+
+// TestNoTransferToALaggingReplica checks that leadership is not transferred to a replica that needs a snapshot. Such a
+// transfer would block the group.
+func TestNoTransferToALaggingReplica(t *testing.T) {
+	c := newCluster(t, 1, 3, false)
+	defer c.end()
+	a, far := c.elect(1), c.nodes[2]
+	c.isolate(far)
+	p := a.propose(put("missed", 1))
+	c.calm(c.nodes[:2]...)
+	p.succeeded(t)
+	require.NoError(t, a.group.cfg.Log.Truncate(a.group.AppliedIndex()))
+	a.group.TransferLeadership(far.id)
+	a.turn()
+	p = a.propose(put("next", 1))
+	c.calm(c.nodes[:2]...)
+	p.succeeded(t)
+	require.Zero(t, a.group.Refused())
+	clear(c.cut)
+}

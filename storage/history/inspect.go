@@ -1,0 +1,113 @@
+package history
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/pebbledash/pebbledash/storage/engine"
+)
+
+// OpenReadOnly opens the history of a stopped member read-only. It returns fs.ErrNotExist if there is none.
+func OpenReadOnly(cfg Config) (*Store, error) {
+	cfg.setDefaults()
+	if _, err := cfg.FS.Stat(cfg.Dir); err != nil {
+		return nil, err
+	}
+	a := newStore(cfg)
+	err := a.do(func() (err error) {
+		a.db, err = engine.OpenReadOnly(engine.ReadConfig{Dir: cfg.Dir, FS: cfg.FS, CacheBytes: cacheBytes, Fatal: a.fuse.Fatal})
+		return err
+	})
+	if err != nil {
+		return nil, err
+	}
+	if err := a.do(a.load); err != nil {
+		return nil, errors.Join(err, a.Close())
+	}
+	return a, nil
+}
+
+// Verified is the result of Verify.
+type Verified struct {
+	Versions, Bytes int64
+	// Disk is the size of the versions on disk.
+	Disk uint64
+	// Oldest is the start of the oldest slot, or the zero time if there are no versions.
+	Oldest time.Time
+}
+
+// Verify reads all rows, and calls report for each violation of the layout. It returns an error if it cannot
+// read something.
+func (a *Store) Verify(ctx context.Context, report func(damage string)) (v Verified, err error) {
+	err = a.do(func() error {
+		if err := engine.CheckLevels(a.db); err != nil {
+			return err
+		}
+		if err := a.verifyTables(report); err != nil {
+			return err
+		}
+		steps := 0
+		err := each(a.db, tableVersions, func(key, row []byte) error {
+			at, version, err := splitRow(key, row)
+			if err != nil {
+				report(err.Error())
+				return nil
+			}
+			if v.Versions == 0 {
+				v.Oldest = at.begin()
+			}
+			v.Versions++
+			v.Bytes += int64(len(version.Key) + len(row))
+			if h := version.Head; !version.Tombstone && (h.Create <= 0 || h.Create > version.Rev.Main || h.Version <= 0) {
+				report(fmt.Sprintf("key %q at revision %d has an impossible version (%d) or create revision (%d)", version.Key, version.Rev.Main, h.Version, h.Create))
+			}
+			if steps++; steps%stepsPerCheck == 0 {
+				return ctx.Err()
+			}
+			return nil
+		})
+		if err == nil {
+			err = each(a.db, tableUsage, func(key, row []byte) error {
+				if _, _, err := splitUsage(key, row); err != nil {
+					report(err.Error())
+				}
+				return nil
+			})
+		}
+		if err == nil {
+			v.Disk, err = a.diskUsage()
+		}
+		return err
+	})
+	return v, err
+}
+
+// verifyTables reports rows whose first byte names no known table (see doc.go), and coverage intervals that overlap or
+// are adjacent.
+func (a *Store) verifyTables(report func(damage string)) (err error) {
+	it, err := a.db.NewIter(nil)
+	if err != nil {
+		return err
+	}
+	defer func() { err = errors.Join(err, it.Close()) }()
+	for ok := it.First(); ok; {
+		table := it.Key()[0]
+		switch table {
+		case tableCoverage, tableForgotten, tableJournaled, tableUsage, tableVersions:
+		default:
+			report(fmt.Sprintf("unknown table %q", table))
+		}
+		ok = it.SeekGE(engine.AppendPrefix([]byte{table + 1}))
+	}
+	for g, of := range a.covered {
+		for i := 1; i < len(of); i++ {
+			if of[i].From <= of[i-1].To {
+				report(fmt.Sprintf("revisions %d to %d of group %d appear twice in the history's list of covered "+
+					"revisions", of[i].From, of[i-1].To, g))
+			}
+		}
+	}
+	return it.Error()
+}

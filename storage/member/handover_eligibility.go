@@ -1,0 +1,59 @@
+package member
+
+import (
+	"context"
+	"encoding/binary"
+	"errors"
+
+	"github.com/pebbledash/pebbledash/storage/group"
+	"github.com/pebbledash/pebbledash/storage/peer"
+)
+
+// A member should not lead core while it lags in a group or is receiving a snapshot. It would have to catch up in every
+// group before becoming the sequencer, and all requests would wait (docs/protocol.md, 3). So leadership is not
+// transferred to such a member, and the member delays its own campaigns.
+
+// serveAppliedIndexes returns the applied index of each group, ordered by group ID. If this member cannot be the
+// sequencer, serveAppliedIndexes returns nil. The encoding is part of the protocol between members.
+func (ho *handover) serveAppliedIndexes() []byte {
+	if !ho.backend.hasAllReplicas() || ho.backend.isRestoring() {
+		return nil
+	}
+	var out []byte
+	for _, r := range ho.backend.replicas {
+		out = binary.AppendUvarint(out, r.AppliedIndex())
+	}
+	return out
+}
+
+// canBeSequencer reports whether another member could become the sequencer soon: it has applied nearly everything
+// that this member has applied, and is not stopping.
+func (ho *handover) canBeSequencer(ctx context.Context, id uint64) bool {
+	if ho.network.isLeaving(id) {
+		return false
+	}
+	for _, r := range ho.backend.replicas {
+		if r.laggards.needsSnapshot(id, r.Status().Term) {
+			return false
+		}
+	}
+	// Limit the wait for the reply. A member that answers slowly, perhaps over a busy link, would be a slow
+	// sequencer.
+	ctx, cancel := context.WithTimeout(ctx, ho.cfg.electionTimeout())
+	defer cancel()
+	reply, err := ho.network.peers.Call(ctx, id, methodAppliedIndexes, nil)
+	if err != nil {
+		// A member that runs an older release rejects methodAppliedIndexes with a RemoteError. Assume that such a
+		// member can take over.
+		var remote *peer.RemoteError
+		return errors.As(err, &remote)
+	}
+	for _, r := range ho.backend.replicas {
+		index, n := binary.Uvarint(reply)
+		if n <= 0 || index+group.MaxLeadLag < r.AppliedIndex() {
+			return false
+		}
+		reply = reply[n:]
+	}
+	return true
+}

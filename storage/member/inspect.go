@@ -1,0 +1,70 @@
+package member
+
+import (
+	"cmp"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+
+	"github.com/pebbledash/pebbledash/storage/engine"
+	"github.com/pebbledash/pebbledash/storage/group"
+	"github.com/pebbledash/pebbledash/storage/mvcc"
+)
+
+// OpenForInspection opens the data directory of a stopped member read-only, and locks it so that the member cannot
+// start. It returns ErrLocked if the member is running.
+func OpenForInspection(cfg DataDirConfig) (*DataDir, error) {
+	if cfg.FS == nil {
+		cfg.FS = engine.OSFS()
+	}
+	if cfg.Dir == "" {
+		return nil, errors.New("no data directory specified")
+	}
+	d := &DataDir{fs: engine.ReadOnlyFS(cfg.FS), dir: cfg.Dir, newest: cmp.Or(cfg.Formats, group.NewestFormats)}
+	if _, err := d.fs.Stat(d.dir); errors.Is(err, fs.ErrNotExist) {
+		return nil, fmt.Errorf("there is no data directory %s", d.dir)
+	}
+	// As in OpenDataDir, inspect the directory twice: before touching the LOCK file, and again under the lock.
+	if err := d.loadExistingVersion(); err != nil {
+		return nil, err
+	}
+	if err := d.takeLock(); err != nil {
+		if errors.Is(err, ErrLocked) {
+			return nil, fmt.Errorf("%w: stop the member first, or inspect a copy of the directory", err)
+		}
+		return nil, err
+	}
+	if err := d.loadExistingVersion(); err != nil {
+		return nil, errors.Join(err, d.Close())
+	}
+	return d, nil
+}
+
+func (d *DataDir) loadExistingVersion() error {
+	version, err := d.inspect()
+	if err == nil && version == nil {
+		err = fmt.Errorf("%s is not a member's data directory (it has no %s file): set --data-dir to the data "+
+			"directory of a member", d.dir, versionName)
+	}
+	d.version = version
+	return err
+}
+
+// StoredMembers returns the members in core's state, and the IDs of removed ones.
+func StoredMembers(core *mvcc.Store) (members []Info, removed []uint64, err error) {
+	var bad error
+	err = core.Members(func(id uint64, row []byte) {
+		if len(row) == 0 {
+			removed = append(removed, id)
+			return
+		}
+		var info Info
+		if err := json.Unmarshal(row, &info); err != nil || info.ID != id {
+			bad = fmt.Errorf("member: the stored record of member %s is invalid: %q", FormatID(id), row)
+			return
+		}
+		members = append(members, info)
+	})
+	return members, removed, errors.Join(err, bad)
+}

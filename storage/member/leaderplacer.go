@@ -1,0 +1,237 @@
+package member
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"github.com/pebbledash/pebbledash/storage/mvcc"
+)
+
+// leaderPlacer moves the leadership of each group to the member that should lead it. Only the goroutine that runs loop
+// accesses its mutable fields.
+type leaderPlacer struct {
+	*env
+	backend  *backend
+	network  *network
+	seq      *sequencerLink
+	promises *promises
+	health   *health
+	pauses   *pauses
+	handover *handover
+
+	// ticksSinceMove counts, for each group, the ticks since the last attempt to move its leadership.
+	ticksSinceMove []int
+	// leader holds each group's last known leader, or 0 once that leader is lost.
+	leader []uint64
+	// electedAt is the tick at which core's leader last changed.
+	electedAt uint64
+	// ledCore reports whether this member led core at the last check.
+	ledCore bool
+	// waitTicks counts the ticks for which this member has led core without being the sequencer.
+	waitTicks int
+	// warnedSlow is true once the log write in progress has been reported as slow.
+	warnedSlow bool
+}
+
+// loop moves the leadership of every group to the member that leads core. If SpreadLeaders is set, it moves
+// the leadership to each group's preferred leader instead. loop also runs the member's periodic checks.
+func (g *leaderPlacer) loop(ctx context.Context) {
+	ticker := g.cfg.Clock.NewTicker(g.cfg.TickInterval)
+	defer ticker.Stop()
+	g.ticksSinceMove, g.leader = make([]int, len(g.backend.replicas)), make([]uint64, len(g.backend.replicas))
+	for {
+		news := g.seq.changed.wait()
+		select {
+		case <-ctx.Done():
+			return
+		case <-news:
+			g.placeLeaders()
+		case <-ticker.C():
+			g.network.ticks.Add(1)
+			for i := range g.ticksSinceMove {
+				g.ticksSinceMove[i]++
+			}
+			g.placeLeaders()
+			// Resend the sequencer's promise, in case it was lost.
+			g.promises.send()
+			g.pauses.tick()
+			g.health.tick()
+			g.checkDisk()
+			g.checkSequencer()
+		}
+	}
+}
+
+func (g *leaderPlacer) placeLeaders() {
+	leads := g.backend.core.Status().Leader == g.id.MemberID
+	if leads && !g.ledCore {
+		// This member has just become core's leader. Let it move the groups' leadership without the usual delay.
+		for i := range g.ticksSinceMove {
+			g.ticksSinceMove[i] = g.cfg.ElectionTicks
+		}
+	}
+	g.ledCore = leads
+	for i, r := range g.backend.replicas[1:] {
+		g.placeLeader(i+1, r, leads)
+	}
+	g.abandonDeposed()
+}
+
+// placeLeader moves the leadership of one group if necessary.
+func (g *leaderPlacer) placeLeader(i int, r *replica, leadsCore bool) {
+	s := r.Status()
+	isLost := func(id uint64) bool { return g.network.isUnreachable(id) || !r.Replicas().Has(id) }
+	leaderless := s.Leader == 0 || isLost(s.Leader)
+	if !leaderless {
+		g.leader[i], g.ticksSinceMove[i] = s.Leader, max(g.ticksSinceMove[i], 0) // A leader exists, so stop waiting for an election.
+	} else if last := g.leader[i]; last != 0 && isLost(last) {
+		// The leader is gone. If this member has asked it for a leadership transfer, stop waiting for that transfer.
+		g.leader[i], g.ticksSinceMove[i] = 0, g.cfg.ElectionTicks
+	}
+	if g.ticksSinceMove[i] < g.cfg.ElectionTicks/2 {
+		return
+	}
+	switch {
+	case s.Leader == g.id.MemberID && g.cfg.SpreadLeaders:
+		to := g.preferredLeader(r)
+		if to != g.id.MemberID && !g.network.isUnreachable(to) && !g.network.isLeaving(to) {
+			g.ticksSinceMove[i] = 0
+			r.TransferLeadership(to)
+		}
+	case !leadsCore || s.Leader == g.id.MemberID:
+	case leaderless:
+		// If this member's log is behind, it will lose the election. Delay the next attempt by two election timeouts,
+		// so that the other members have time to elect a leader.
+		g.ticksSinceMove[i] = -2 * g.cfg.ElectionTicks
+		if !g.promises.lagsIn(i) {
+			r.RequestLeadership(true)
+		}
+	case !g.cfg.SpreadLeaders:
+		g.ticksSinceMove[i] = 0
+		r.RequestLeadership(false)
+	}
+}
+
+// preferredLeader returns the member that should lead a group if SpreadLeaders is set.
+func (g *leaderPlacer) preferredLeader(r *replica) uint64 {
+	voters := g.backend.core.Replicas().Voters
+	if len(voters) == 0 || r.id == mvcc.CoreGroup {
+		return g.id.MemberID
+	}
+	core := max(slices.Index(voters, g.backend.core.Status().Leader), 0)
+	return voters[(core+int(r.id-mvcc.CoreGroup))%len(voters)]
+}
+
+// slowWrite is the threshold at which a write to the raft log is reported as slow.
+const slowWrite = 5 * time.Second
+
+// reportSlow warns once about a slow write to the raft log files, while the write is still in progress. If the
+// raft logs are stored in Pebble, it does not warn, because Pebble reports slow writes itself.
+func (g *leaderPlacer) reportSlow(took time.Duration) {
+	_, isFiles := g.backend.logs.(logFiles)
+	if slow := isFiles && took >= slowWrite; slow != g.warnedSlow {
+		g.warnedSlow = slow
+		if slow {
+			g.metrics.logStalls.SlowDisk()
+			g.cfg.Logger.Warn("disk is slow", "path", g.backend.dir.path(logFilesName), "operation", "write", "took", took)
+		}
+	}
+}
+
+// checkDisk transfers the leadership of all groups if a log write has taken an election timeout. The other members
+// would not notice the stall, because raft's heartbeats do not wait for the disk.
+func (g *leaderPlacer) checkDisk() {
+	stalled := g.backend.writer.Stalled()
+	g.reportSlow(stalled)
+	if stalled < g.cfg.electionTimeout() {
+		return
+	}
+	if to := g.handover.successorWithTimeout(); to != 0 {
+		for _, r := range g.backend.replicas {
+			if r.Status().Leader == g.id.MemberID {
+				g.cfg.Logger.Warn("a write to the raft log has stalled; transferring leadership", "group", r.name, "to", FormatID(to))
+				r.TransferLeadership(to)
+			}
+		}
+	}
+}
+
+// checkSequencer gives up core's leadership if this member cannot be the sequencer of all groups. This happens if the
+// member lags far behind in a group, or lacks a replica while joining or leaving the cluster.
+func (g *leaderPlacer) checkSequencer() {
+	if g.backend.core.Status().Leader != g.id.MemberID || g.seq.isLocal.Load() && g.backend.hasAllReplicas() {
+		g.waitTicks = 0
+		return
+	}
+	if g.waitTicks++; g.waitTicks < 3*g.cfg.ElectionTicks {
+		return
+	}
+	g.waitTicks = 0
+	if to := g.handover.successorWithTimeout(); to != 0 {
+		g.cfg.Logger.Warn("this member leads the core group but cannot become the sequencer, which evaluates writes "+
+			"for all groups; transferring leadership", "to", FormatID(to))
+		g.backend.core.TransferLeadership(to)
+	}
+}
+
+// onLost is called when another member's process has terminated. If that member led core, the remaining members
+// campaign one after another, without waiting for the election timeout.
+func (g *leaderPlacer) onLost(id uint64) {
+	led := g.backend.core.Status().Leader == id
+	for _, rep := range g.backend.replicas {
+		rep.ReportMemberDown(id, false)
+	}
+	r := g.backend.core.Replicas()
+	if !led || !slices.Contains(r.Voters, g.id.MemberID) {
+		return
+	}
+	rank := 0
+	for _, v := range r.Voters {
+		if v < g.id.MemberID && v != id && g.network.isConnected(v) {
+			rank++
+		}
+	}
+	g.run(func(ctx context.Context) { g.campaign(ctx, id, rank) })
+}
+
+// campaign starts elections in core until core has a leader other than lostLeader.
+func (g *leaderPlacer) campaign(ctx context.Context, lostLeader uint64, rank int) {
+	// Give the other members a moment to notice that the leader is lost. Then wait one tick for each member of
+	// lower rank (a connected voter with a lower ID), so that those members get the first chance to win.
+	wait := g.cfg.TickInterval / 10
+	wait += time.Duration(rank) * g.cfg.TickInterval
+	for range g.cfg.ElectionTicks / 2 {
+		timer := g.cfg.Clock.NewTimer(wait)
+		select {
+		case <-timer.C():
+		case <-ctx.Done():
+			timer.Stop()
+			return
+		}
+		if l := g.backend.core.Status().Leader; l != 0 && l != lostLeader {
+			return
+		}
+		g.backend.core.ReportMemberDown(lostLeader, true)
+		wait = g.cfg.TickInterval
+	}
+}
+
+// abandonDeposed aborts the pending calls to a former sequencer. It does so only if core has a new leader and
+// the former sequencer is silent. Idempotent calls are then retried at the new sequencer. A write that was
+// already sent fails with an error.
+func (g *leaderPlacer) abandonDeposed() {
+	leader, now := g.backend.core.Status().Leader, g.network.ticks.Load()
+	if leader != g.leader[0] {
+		g.leader[0], g.electedAt = leader, now
+	}
+	for _, id := range g.backend.core.Replicas().Voters {
+		// Count only the former sequencer's silence before the election. Later silence is normal: it is then a
+		// follower, and followers send each other no raft messages. If it was responsive until the election, keep
+		// waiting for its answers, because it knows which writes had no effect.
+		wasOverdue := g.network.silentTicks(id)-int(now-g.electedAt) > g.cfg.ElectionTicks/2
+		if leader != 0 && leader != id && wasOverdue && g.network.isSilent(id) {
+			g.network.peers.Abandon(id, isForSequencer)
+		}
+	}
+}

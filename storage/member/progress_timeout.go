@@ -1,0 +1,88 @@
+package member
+
+import (
+	"context"
+	"encoding/binary"
+	"errors"
+	"time"
+
+	"github.com/pebbledash/pebbledash/pkg/clock"
+	"github.com/pebbledash/pebbledash/storage/group"
+)
+
+// A request with a progress timeout has no fixed timeout: it waits as long as the sequencer makes progress on large
+// requests. Requests that may delete many keys have a progress timeout, because a fixed timeout could report a failure
+// for a delete that later succeeds. The context key progressTimeoutKey marks such a request.
+
+type progressTimeoutKey struct{}
+
+// hasProgressTimeout reports whether the request in ctx has no fixed timeout, and times out only if progress stops.
+func hasProgressTimeout(ctx context.Context) bool { return ctx.Value(progressTimeoutKey{}) != nil }
+
+// withProgressTimeout runs fn, and lets it exceed the request timeout while the sequencer is making progress. After the
+// timeout, fn's context is cancelled as soon as the progress stops.
+func (wp *writePath) withProgressTimeout(ctx context.Context, fn func(context.Context) error) error {
+	progressCtx, cancel := context.WithCancelCause(context.WithValue(ctx, progressTimeoutKey{}, true))
+	defer cancel(nil)
+	wp.run(func(stop context.Context) {
+		defer context.AfterFunc(stop, func() { cancel(group.ErrStopped) })()
+		step := wp.cfg.electionTimeout()
+		waitForIdle(progressCtx, wp.cfg.Clock, wp.requestTimeout()-step, step, wp.askWorkCounter)
+		cancel(group.ErrTimeout)
+	})
+	err := fn(progressCtx)
+	if err != nil && ctx.Err() == nil && progressCtx.Err() != nil {
+		return context.Cause(progressCtx)
+	}
+	return err
+}
+
+// waitForIdle polls the progress function until two consecutive results are equal. It also returns if a poll fails or
+// ctx ends.
+func waitForIdle(ctx context.Context, clk clock.Clock, initialDelay, interval time.Duration, progress func(context.Context) (int64, error)) {
+	timer := clk.NewTimer(initialDelay)
+	defer timer.Stop()
+	for last := int64(-1); ; {
+		select {
+		case <-timer.C():
+		case <-ctx.Done():
+			return
+		}
+		n, err := progress(ctx)
+		if err != nil || n == last {
+			return
+		}
+		last = n
+		timer.Reset(interval)
+	}
+}
+
+// workCounter returns a counter that grows while this member works on large requests.
+func (be *backend) workCounter() (n int64) {
+	for _, r := range be.replicas {
+		n += r.store.WorkDone() + r.WorkDone()
+	}
+	return n
+}
+
+// askWorkCounter returns the sequencer's workCounter.
+func (wp *writePath) askWorkCounter(ctx context.Context) (int64, error) {
+	if wp.seq.isLocal.Load() {
+		return wp.backend.workCounter(), nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, wp.cfg.electionTimeout())
+	defer cancel()
+	reply, err := wp.seq.callRemote(ctx, methodWorkCounter, nil)
+	if err != nil {
+		return 0, err
+	}
+	if len(reply) != 8 {
+		return 0, errors.New("member: the sequencer sent a malformed reply when asked for its progress")
+	}
+	return int64(binary.BigEndian.Uint64(reply)), nil
+}
+
+// serveWorkCounter handles the request that askWorkCounter sends.
+func (be *backend) serveWorkCounter() []byte {
+	return binary.BigEndian.AppendUint64(nil, uint64(be.workCounter()))
+}

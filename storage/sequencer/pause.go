@@ -1,0 +1,43 @@
+package sequencer
+
+import (
+	"context"
+	"slices"
+
+	"github.com/pebbledash/pebbledash/storage/group"
+)
+
+// Pause suspends evaluation in all groups, and returns once nothing is in flight. Another member can then become
+// the sequencer without leaving any request with an unknown outcome.
+//
+// New requests wait until resume is called. If the epoch ends first, they fail with group.ErrNotSequencer.
+// Do not call resume if Pause returns an error.
+func (s *Sequencer) Pause(ctx context.Context) (resume func(), err error) {
+	c := &call{ctx: ctx, done: make(chan struct{}), isPause: true}
+	s.mu.Lock()
+	if !s.begun {
+		s.mu.Unlock()
+		return nil, group.ErrNotSequencer
+	}
+	s.queue = append(s.queue, c)
+	s.maybeStartRoundLocked()
+	s.mu.Unlock()
+	resume = func() { s.resume(c) }
+	select {
+	case <-c.done:
+		return resume, c.err
+	case <-ctx.Done():
+		resume()
+		return nil, ctx.Err()
+	}
+}
+
+func (s *Sequencer) resume(c *call) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.round != nil && s.round.pause == c {
+		s.releaseLocked(s.round)
+		return
+	}
+	s.queue = slices.DeleteFunc(s.queue, func(other *call) bool { return other == c })
+}
