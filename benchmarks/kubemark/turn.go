@@ -22,7 +22,7 @@ type turn struct {
 	ledger  *ledger
 	load    *load
 	say     func(string)
-	before  reading // taken when the load began or kube-apiserver last restarted
+	before  reading // the metrics at the start of the load, or after a restart of kube-apiserver
 	result  *result
 }
 

@@ -16,7 +16,7 @@ import (
 // TestStrangers checks a store that has no users. Every route of the console must then refuse requests from
 // other machines, and from the pages of other web sites.
 func TestStrangers(t *testing.T) {
-	// Source is nil: the console must refuse a request before it reads anything.
+	// Leave Source nil, so that the test panics if the console reads anything before it refuses a request.
 	pages, err := New(Config{
 		API:    http.NotFoundHandler(),
 		Caller: func(*http.Request) (gateway.Caller, error) { return gateway.Caller{}, nil },

@@ -35,7 +35,7 @@ func (s *storedVersions) EachVersion(_ context.Context, fn func(*mvcc.Version) e
 	return nil
 }
 
-// TestCount counts keys in every state that a compaction at revision 10 can leave.
+// TestCount counts keys after a compaction at revision 10. It covers every state that a key can then be in.
 func TestCount(t *testing.T) {
 	const by = `{"metadata":{"managedFields":[{"manager":"m"}]}}`
 	version := func(key string, rev int64, value string) mvcc.Version {

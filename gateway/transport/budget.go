@@ -27,8 +27,8 @@ func (b *budget) full() bool { return b.bytes >= maxUnreadBytes }
 // These are the kinds of answers, each with its own budget. Clients behind a proxy share one connection. With separate
 // budgets, a slow client delays fewer of the other clients' calls.
 const (
-	// keptAnswers is the kind for short answers, and for the answers of calls that cannot be repeated. Such answers
-	// are queued even if their budget is used up. In that case, new calls have to wait.
+	// keptAnswers is the budget for short answers, and for the answers of calls that cannot be repeated. If this
+	// budget is used up, such answers are still queued, but new calls have to wait.
 	keptAnswers = iota
 	// fittingReads are read answers that fit into their stream's send window. They wait only for the connection's
 	// window.

@@ -11,7 +11,7 @@ import (
 // maxStrikes is how many pings may arrive too early before the connection is closed.
 const maxStrikes = 2
 
-// maxAckDelay is how long a ping ack waits to share a write with other output. Clients ping after nearly every
+// maxAckDelay is how long a ping ack waits for other data to be sent with. Clients ping after nearly every
 // response, to size their windows. A separate write for each ack would cost as much as a call.
 const maxAckDelay = 2 * time.Millisecond
 

@@ -56,7 +56,7 @@ type bulk struct {
 
 	// mu guards the fields below. No other lock is taken while it is held.
 	mu sync.Mutex
-	// view pins the changes of the revision. It is released once the events are loaded or turn out to be unwanted.
+	// view keeps the revision's events readable. It is released once they are loaded, or if nobody needs them.
 	view    *view
 	loading bool
 	// waiting holds the streams to wake when ready is set.
@@ -248,8 +248,8 @@ func bulkOf(seg *segment, batches []batch) *bulk {
 	return seg.bulk
 }
 
-// readBulk adds b's events for w to the next delivery. ok is false if w must wait, either for a later delivery or for
-// the events to be loaded.
+// readBulk adds a bulk delete's events to the watcher's next delivery. ok is false if the watcher must wait, either
+// for a later delivery or for the events to be loaded.
 func (s *Stream) readBulk(w *Watcher, b *bulk) (ok bool, err error) {
 	switch {
 	case s.fullAt(b.revision, 0):

@@ -73,7 +73,7 @@ type attachments struct {
 	// mu guards the fields below and the attachments of events. No other lock is taken while it is
 	// held.
 	mu sync.Mutex
-	// events[head:] are the events with attachments, oldest first.
+	// events[head:] are the events that have a previous value attached, oldest first.
 	events []*Event
 	head   int
 }

@@ -30,7 +30,7 @@ type Catalog struct {
 	Lines []*Line
 
 	repository *Repository
-	// orphans holds the segments whose line has no backup.
+	// orphans holds the segments whose Line has no backup left.
 	orphans []Segment
 	// vanishedErr is set if a manifest was listed, but was missing when it was read.
 	vanishedErr error

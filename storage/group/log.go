@@ -210,7 +210,7 @@ func (l *Log) change(m *raftpb.Message) (c raftlog.Change, ok bool) {
 	return c, c.HardState != nil || c.Restart != nil || len(c.Entries) > 0
 }
 
-// hardStateOf returns the hard state that raft asks to be written with m.
+// hardStateOf returns the hard state that the message m carries.
 func hardStateOf(m *raftpb.Message) *raftpb.HardState {
 	return &raftpb.HardState{Term: m.Term, Vote: m.Vote, Commit: m.Commit}
 }

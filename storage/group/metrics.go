@@ -27,7 +27,8 @@ type counts struct {
 	restoring atomic.Int64
 }
 
-// WorkDone returns a counter that keeps increasing during a long evaluation, which shows that the loop is not stuck.
+// WorkDone returns a counter that keeps increasing during a long evaluation. Its growth shows that the loop is
+// not stuck.
 func (g *Group) WorkDone() int64 { return g.counts.worked.Load() }
 
 // Refused returns how many entries raft has refused to log.

@@ -48,7 +48,7 @@ func checkAppend(m *raftpb.Message) error {
 	for _, e := range m.GetEntries() {
 		index++
 		if e.GetIndex() != index || e.GetTerm() < term || e.GetTerm() > m.GetTerm() {
-			return fmt.Errorf("got entry %d of term %d, expected entry %d with a term from %d to %d",
+			return fmt.Errorf("unexpected entry (index %d, term %d): the index must be %d, and the term must be between %d and %d",
 				e.GetIndex(), e.GetTerm(), index, term, m.GetTerm())
 		}
 		if isPlaceholder(e) {

@@ -126,7 +126,7 @@ func (s *script) look(m *member, g int) replicaState {
 	return now
 }
 
-// beginning describes a replica's state at its start.
+// beginning returns the lines that describe a replica that has just started.
 func beginning(now replicaState) []string {
 	if now.last() == 0 {
 		return []string{"knows nothing"}

@@ -221,8 +221,8 @@ func (c *cluster) endRefused(k *call) {
 			bad = bad || r.Revision <= 0 || r.Revision >= c.compacting
 		}
 	case errors.Is(err, mvcc.ErrFutureRevision):
-		// ErrFutureRevision is wrong if the requested revision, or a later one, had already appeared in an answer
-		// when this call began.
+		// The read must not fail with ErrFutureRevision if the store had already reported that revision, or a later
+		// one, before the read began.
 		if r, ok := k.op.(*evaluate.Range); ok && k.kind != readsSerializable {
 			bad = r.Revision <= k.maxAnswered
 		}

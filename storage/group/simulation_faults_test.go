@@ -457,8 +457,8 @@ func (c *cluster) truncate() {
 // minLag is how many entries a cut-off member must miss before leaveBehind reconnects it.
 const minLag = 5
 
-// leaveBehind makes a member need a snapshot. The first call cuts the member off. Later calls truncate the other
-// members' logs, and reconnect the member once it lags far enough.
+// leaveBehind lets a member fall so far behind that it needs a snapshot. The first call cuts the member off. Later
+// calls truncate the other members' logs. Once the member lags far enough, it is reconnected.
 func (c *cluster) leaveBehind() {
 	m := c.laggard
 	if m == nil || !m.up {

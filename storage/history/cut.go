@@ -26,7 +26,7 @@ func cutTarget(limit int64) int64 { return limit - limit/4 }
 // cut describes the partial deletion of a slot.
 type cut struct {
 	slot slot
-	// class is the class whose versions are cut, or -1 for all classes.
+	// class selects the versions to delete. It is -1 for all classes.
 	class int
 	// keep is the approximate number of bytes to keep on disk.
 	keep int64

@@ -87,8 +87,8 @@ func (tw *twins) restore(check func()) {
 
 func (tw *twins) key() string { return fmt.Sprintf("k%02d", tw.rng.IntN(30)) }
 
-// change makes one random change. It either puts a few keys, or deletes the keys of a range or of a lease. A
-// delete is sometimes followed by one put.
+// change makes one random change: it puts a few keys, deletes a range, or deletes a lease's keys. A delete is
+// sometimes followed by one put.
 func (tw *twins) change() {
 	named, bulk := mvcc.NewEffects(nil), mvcc.NewEffects(nil)
 	both := func(fn func(*mvcc.Effects)) { fn(named); fn(bulk) }

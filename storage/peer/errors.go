@@ -96,7 +96,7 @@ func (f failure) record(id uint64) record {
 	return record{kind: recordFailure, id: id, method: f.class, code: f.code, payload: []byte(f.message)}
 }
 
-// append appends the encoding of f, as used in answers and refusals, to b.
+// append appends the encoding of f to b. Answers and refusals use this encoding.
 func (f failure) append(b []byte) []byte {
 	return append(append(b, f.class, f.code), f.message...)
 }

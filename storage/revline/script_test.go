@@ -166,11 +166,12 @@ func (s *script) run(t *testing.T, d *datadriven.TestData) {
 		s.log(g, m.proposed[g][0])
 		m.proposed[g] = m.proposed[g][1:]
 
-	// release MEMBER GROUP...: core has applied its part of a multi-group transaction, and resumes evaluating requests.
-	// The named groups have not applied their parts yet.
-	// settle MEMBER: all groups have applied their parts.
+	// release MEMBER GROUP... tells the member that core has applied its part of a multi-group transaction. The
+	// named groups have not applied their parts yet.
 	case "release":
 		m.line.BeginMultiGroup(s.set(args))
+
+	// settle MEMBER tells the member that all groups have applied their parts.
 	case "settle":
 		m.line.SettleMultiGroup()
 		m.show()

@@ -52,8 +52,8 @@ func TestSequencer(t *testing.T) {
 	require.ErrorIs(t, err, group.ErrNotSequencer)
 	r.begin()
 	require.EqualValues(t, 5, r.must(everywhere("z")).Revision)
-	// Another member's fence in any group ends the epoch.
-	r.Fenced(2, epoch, 0) // A fence of an older epoch does not end the current epoch.
+	// Another member's fence in any group ends the epoch, unless the fence is from an older epoch.
+	r.Fenced(2, epoch, 0) // an older fence
 	require.EqualValues(t, 1, r.ends.Load())
 	r.Fenced(2, epoch+10, 0)
 	require.EqualValues(t, 2, r.ends.Load())

@@ -289,7 +289,7 @@ func (r *Replay) witnessed(revision int64) (done bool, err error) {
 }
 
 // place verifies each call that could have run at the model's current revision, and removes that call from its
-// worker's queue. It goes through each queue only as far as the first call that created a revision.
+// worker's queue. In each queue, it stops at the first call that created a revision.
 func (r *Replay) place() error {
 	for w := range r.queues {
 		for len(r.queues[w]) > 0 {

@@ -77,7 +77,7 @@ type target struct {
 	// shallow limits the range to direct children: keys with no further slash after the prefix.
 	shallow bool
 
-	// These fields describe the target in requests to kube-apiserver. An empty field matches everything.
+	// These fields are the selectors for requests to kube-apiserver. An empty selector matches everything.
 	resource, object, kubeNamespace string
 }
 

@@ -105,15 +105,15 @@ type tableWriter struct {
 	err  error
 }
 
-// tabsRows is the number of rows that are aligned together.
-const tabsRows = 1000
+// tableRows is the number of rows for which the column widths are computed at a time.
+const tableRows = 1000
 
 func newTableWriter(out io.Writer) *tableWriter {
 	return &tableWriter{Writer: tabwriter.NewWriter(out, 0, 8, 2, ' ', 0), out: out}
 }
 
 func (t *tableWriter) row(cells ...any) {
-	if t.rows++; t.rows%tabsRows == 0 && t.err == nil {
+	if t.rows++; t.rows%tableRows == 0 && t.err == nil {
 		t.err = t.Flush()
 	}
 	for i, c := range cells {

@@ -18,7 +18,7 @@ type link struct {
 	// If throttled is set, each connection pauses after every chunk until passChunk is called.
 	throttled atomic.Bool
 	turns     chan struct{}
-	// maxBack limits how many bytes the member may send back on one connection. When the limit is reached, the link
+	// maxBack limits how many bytes the member may send to the client on one connection. At the limit, the link
 	// closes the connection.
 	maxBack int64
 }
