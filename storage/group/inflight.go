@@ -122,7 +122,7 @@ func (f *inflightQueue) takeUpTo(epoch, number uint64, stagedPieces int) (inflig
 	return f.takeLocked(), true
 }
 
-// fail drops all entries, fails their requests, and returns the number of failed requests.
+// fail drops all entries, fails their requests, and returns the number of callers that were still waiting.
 func (f *inflightQueue) fail(err error) (waited int) {
 	f.mu.Lock()
 	entries := f.entries
@@ -130,9 +130,11 @@ func (f *inflightQueue) fail(err error) (waited int) {
 	f.mu.Unlock()
 	for _, e := range entries {
 		for _, p := range e.waiting {
+			if p.ctx.Err() == nil {
+				waited++
+			}
 			p.fail(err)
 		}
-		waited += len(e.waiting)
 	}
 	return waited
 }
