@@ -30,7 +30,7 @@ func (m *Member) abortOpen(ctx context.Context, opened *task) error {
 	switch err := m.Err(); {
 	case err != nil:
 		return err
-	case !opened.finished():
+	case !opened.finished() || opened.err == nil: // Opening may have succeeded just after Open gave up.
 		return fmt.Errorf("member: stopped while opening its data: %w", context.Cause(ctx))
 	case released.finished():
 		return errors.Join(opened.err, released.err)

@@ -1,10 +1,12 @@
 package member_test
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
 	"log/slog"
+	"runtime/debug"
 	"slices"
 	"strings"
 	"sync"
@@ -240,6 +242,47 @@ func TestStopWaitsForReads(t *testing.T) {
 	close(goOn)
 	require.NoError(t, <-closed)
 	require.ErrorIs(t, <-read, group.ErrStopped)
+}
+
+// evaluationBlocker is a context that blocks the sequencer when it evaluates the context's request.
+type evaluationBlocker struct {
+	context.Context //nolint:containedctx // It wraps a context.
+	*silence
+}
+
+func (b evaluationBlocker) Done() <-chan struct{} {
+	if bytes.Contains(debug.Stack(), []byte("Sequencer).evaluate(")) {
+		b.once.Do(func() { close(b.hung) })
+		<-b.over
+	}
+	return b.Context.Done()
+}
+
+// The evaluation of a multi-group request keeps the databases open, too.
+func TestStopWaitsForEvaluation(t *testing.T) {
+	routes, err := route.Parse(route.DefaultResourceGroups, "/registry")
+	require.NoError(t, err)
+	m, reads := start(t, engine.NewMem(), routes), newSilence()
+	txn := manyPuts(0, 1)
+	txn.Success = append(txn.Success, &evaluate.Put{Key: []byte("core")})
+	go func() { _, _ = m.Do(evaluationBlocker{t.Context(), reads}, txn, member.TableVersion{}) }()
+	<-reads.hung
+	closed := make(chan error, 1)
+	go func() { closed <- m.Close() }()
+	select {
+	case err := <-closed:
+		t.Fatalf("the databases were closed under an evaluation: %v", err)
+	case <-clock.Real{}.After(300 * time.Millisecond): // simulates the latency of the disk
+	}
+	close(reads.over)
+	require.NoError(t, <-closed)
+}
+
+// Open must return an error if it gives up just before opening succeeds.
+func TestOpenGivesUpAtTheLastMoment(t *testing.T) {
+	ctx, cancel := context.WithCancel(t.Context())
+	cancel()
+	require.ErrorIs(t, member.AbortAfterOpen(ctx, member.Config{}), context.Canceled)
 }
 
 func manyPuts(from, n int) *evaluate.Txn {

@@ -7,6 +7,7 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 
 	"github.com/pebbledash/pebbledash/storage/group"
+	"github.com/pebbledash/pebbledash/storage/revline"
 )
 
 // MaxCatchUpBytes exports maxCatchUpBytes.
@@ -104,3 +105,27 @@ func (m *Member) LeadsAreSettled() bool {
 func (m *Member) NoteLeaving(ctx context.Context, id uint64) error {
 	return m.handover.serveLeaving(ctx, id)
 }
+
+// HasUnsettledChange reports whether core's log may hold a membership change that has not been applied.
+func (m *Member) HasUnsettledChange() bool { return m.reconfig.unsettled.Load() }
+
+// ReceivePromise delivers a promise as if another member had sent it.
+func (m *Member) ReceivePromise(from uint64, p revline.Promise) {
+	handler{m}.Notice(from, p.Append(nil))
+}
+
+// ReadyRevision returns the revision that the member must reach to be ready, or 0 if that is not known yet.
+func (m *Member) ReadyRevision() int64 { return m.readiness.firstPromise.Load() }
+
+// IsBehind reports whether the member knows that it lags too far behind to become the sequencer.
+func (m *Member) IsBehind() bool { return m.promises.isBehind() }
+
+// AbortAfterOpen returns the error of an Open that gave up just before opening succeeded.
+func AbortAfterOpen(ctx context.Context, cfg Config) error {
+	opened := startTask(func() error { return nil })
+	<-opened.done
+	return newMember(cfg).abortOpen(ctx, opened)
+}
+
+// ForgetMessagesFrom makes it appear that another member has never sent a raft message.
+func (m *Member) ForgetMessagesFrom(id uint64) { m.network.lastHeard.Delete(id) }

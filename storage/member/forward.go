@@ -67,13 +67,19 @@ func (wp *writePath) forward(fs []*forwarded) {
 		size += f.proposal.Size() + overhead
 	}
 	buf := make([]byte, 0, size)
-	calls := make([]*peer.AsyncCall, len(fs))
-	for i, f := range fs {
+	calls := make([]*peer.AsyncCall, 0, len(fs))
+	for _, f := range fs {
+		// If the caller has already given up, nothing would cancel the write at the sequencer.
+		if err := f.proposal.Context().Err(); err != nil {
+			f.proposal.Answer(evaluate.Result{}, err)
+			group.Finish(f.proposal)
+			continue
+		}
 		start := len(buf)
 		f.Method, buf = appendWrite(buf, f.proposal.Op, f.checked)
 		f.Payload = buf[start:len(buf):len(buf)]
 		wp.trace(f.proposal.Context()).Mark(tracing.Forwarded)
-		calls[i] = &f.AsyncCall
+		calls = append(calls, &f.AsyncCall)
 	}
 	wp.network.peers.CallAsync(wp.seq.remote(), calls) // If no sequencer is known, the calls fail with peer.ErrNotSent.
 }

@@ -252,7 +252,7 @@ func TestAbandonedWritesAreDropped(t *testing.T) {
 
 // TestDoForwards calls Do on a member that is not the sequencer, and checks two things:
 //   - Once Do has returned, the change is readable on that member. This case uses a large answer.
-//   - If the context has already ended, Do does not send the request.
+//   - If the context has already ended, neither Do nor a WriteBatch sends the request.
 func TestDoForwards(t *testing.T) {
 	c := newCluster(t, 3, func(cfg *member.Config) {
 		steady(cfg)
@@ -276,5 +276,10 @@ func TestDoForwards(t *testing.T) {
 	require.ErrorIs(t, err, context.Canceled)
 	_, sent := trace.At(tracing.Forwarded)
 	require.False(t, sent)
+	var batch crowd
+	p := n.together(ended, &batch, &evaluate.Put{Key: []byte("a/2")})[0]
+	batch.Wait()
+	_, err = p.Outcome()
+	require.ErrorIs(t, err, context.Canceled)
 	require.Equal(t, res.Revision+1, n.put("a/3", ""))
 }

@@ -34,15 +34,18 @@ func (h handler) Raft(from uint64, g uint16, payload []byte) {
 }
 
 // Notice implements peer.Handler.
-func (h handler) Notice(_ uint64, payload []byte) {
+func (h handler) Notice(from uint64, payload []byte) {
 	p, err := revline.DecodePromise(payload, len(h.m.backend.replicas))
 	if err != nil {
 		return
 	}
-	h.m.promises.newest.Store(&p)
+	h.m.promises.note(&p)
 	h.m.backend.line.AddPromise(p)
-	// The first promise gives the revision that this member must reach before it serves.
-	h.m.readiness.firstPromise.CompareAndSwap(0, p.Closed)
+	// The leader's first promise gives the revision that this member must reach before it serves. Ignore other senders:
+	// a former sequencer may deliver an old promise when it reconnects.
+	if h.m.readiness.firstPromise.Load() == 0 && from == h.m.Leader() {
+		h.m.readiness.firstPromise.CompareAndSwap(0, p.Closed)
+	}
 	h.m.readiness.update()
 }
 

@@ -79,16 +79,22 @@ func (ho *handover) moveLeader(ctx context.Context, to uint64) error {
 }
 
 // pauseAndTransfer pauses the sequencer, and transfers core's leadership to another voter. If the transfer fails, the
-// sequencer resumes.
+// sequencer resumes. Once the transfer has begun, ctx is ignored, because raft cannot cancel a transfer.
 func (ho *handover) pauseAndTransfer(ctx context.Context, to uint64) error {
 	// Raft abandons a leadership transfer after one election timeout, so allow twice that time.
-	ctx, cancel := context.WithTimeoutCause(ctx, 2*ho.cfg.electionTimeout(), group.ErrTimeout)
-	defer cancel()
+	limit := 2 * ho.cfg.electionTimeout()
+	pauseCtx, cancelPause := context.WithTimeout(ctx, limit)
+	defer cancelPause()
+	transferCtx, cancelTransfer := context.WithTimeoutCause(context.WithoutCancel(ctx), limit, group.ErrTimeout)
+	defer cancelTransfer()
 	// Writes in flight at the end of an epoch have an unknown outcome. So let them finish first.
-	if resume, err := ho.seq.local.Pause(ctx); err == nil {
+	if resume, err := ho.seq.local.Pause(pauseCtx); err == nil {
 		defer resume() // If the epoch has ended, resume does nothing.
 	}
-	return ho.transferCoreLeadership(ctx, to)
+	if ctx.Err() != nil {
+		return ho.cause(ctx)
+	}
+	return ho.transferCoreLeadership(transferCtx, to)
 }
 
 // transferCoreLeadership transfers core's leadership to another voter, and waits until that voter leads. It returns

@@ -90,6 +90,14 @@ func (nw *network) isUnreachable(id uint64) bool { return !nw.isConnected(id) ||
 // heardFrom records that a raft message has arrived from a member.
 func (nw *network) heardFrom(id uint64) { nw.lastHeard.Store(id, nw.ticks.Load()) }
 
+// expectAll starts to measure the silence of connected members that have never sent a raft message. A new sequencer
+// calls it, because followers do not send each other such messages.
+func (nw *network) expectAll() {
+	for _, id := range nw.connectedMembers() {
+		nw.lastHeard.LoadOrStore(id, nw.ticks.Load())
+	}
+}
+
 // isSilent reports whether a member has sent nothing for about an election timeout. Such a member is partitioned or
 // paused, though its connection may still be open.
 func (nw *network) isSilent(id uint64) bool {

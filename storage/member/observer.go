@@ -12,11 +12,12 @@ type observer struct {
 func (o observer) isCore() bool { return o.place == 0 }
 
 // Applied implements group.Observer.
-func (o observer) Applied(_ uint64, out *mvcc.Outcome) {
+func (o observer) Applied(index uint64, out *mvcc.Outcome) {
 	if len(out.Leases) > 0 && o.isCore() {
 		o.m.leases.applied(out.Leases)
 	}
 	if len(out.Records) > 0 {
+		o.m.seq.recordsIndex.Store(index)
 		o.m.recordsChanged(out.Records)
 	}
 	if len(out.Bulk) > 0 {
@@ -48,6 +49,7 @@ func (o observer) Restored(at mvcc.Applied) {
 		o.m.fail(err)
 		return
 	}
+	o.m.seq.recordsIndex.Store(at.Index)
 	o.m.recordsChanged(nil)
 	o.m.compactions.decide(store.DecidedCompaction())
 	o.m.compactions.advance()
@@ -80,6 +82,7 @@ func (o observer) Configured() {
 
 // onEpochBegin is called when this member has become the sequencer.
 func (m *Member) onEpochBegin(uint64) {
+	m.network.expectAll()
 	m.seq.isLocal.Store(true)
 	// Clients could not renew their leases during the election. Extend the leases, so that none expires for
 	// that reason.

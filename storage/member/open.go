@@ -149,6 +149,7 @@ func (m *Member) openLine() error {
 		line.Applied = append(line.Applied, r.store.Applied())
 		line.Closed = max(line.Closed, closed)
 	}
+	m.seq.recordsIndex.Store(m.backend.core.store.Applied().Index)
 	m.compactions.wakeScrubber()
 	m.backend.line = revline.New(line)
 	m.compactions.advance()
@@ -157,6 +158,7 @@ func (m *Member) openLine() error {
 	m.seq.local = sequencer.New(sequencer.Config{
 		Line: m.backend.line, Core: m.backend.core.store, MultiGroup: evaluate.NewMultiGroup(m.backend.space, cfg), Logger: m.cfg.Logger,
 		Begun: m.onEpochBegin, Ended: m.onEpochEnd, Fatal: m.fail, Traced: m.cfg.Traced, Clock: m.cfg.Clock,
+		Evaluate: m.workers.Go, // An evaluation reads the state, so Close must wait for it.
 	})
 	return nil
 }

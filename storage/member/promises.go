@@ -38,6 +38,16 @@ func (ps *promises) send() {
 	}
 }
 
+// note records a promise as the newest, unless a promise of a later epoch has arrived.
+func (ps *promises) note(p *revline.Promise) {
+	for {
+		old := ps.newest.Load()
+		if old != nil && old.Epoch > p.Epoch || ps.newest.CompareAndSwap(old, p) {
+			return
+		}
+	}
+}
+
 // isBehind reports whether this member is known to lag too far behind to become the sequencer soon.
 func (ps *promises) isBehind() bool {
 	for i := range ps.backend.replicas {

@@ -32,14 +32,10 @@ type readPath struct {
 // set, that revision includes every write acknowledged before the call.
 //
 // After reading, Read compares checked.Version with this member's version of checked.Table. If the member's
-// version is newer, Read fails with evaluate.ErrRecordsChanged. For a linearizable read with a nonzero
-// checked.Version, the member's version includes every table change acknowledged before the call.
+// version is newer, Read fails with evaluate.ErrRecordsChanged. For a linearizable read, the member's version includes
+// every table change acknowledged before the call.
 func (m *Member) Read(ctx context.Context, op evaluate.Op, serializable bool, checked TableVersion) (evaluate.Result, error) {
-	groups := m.leases.groupsOf(op)
-	if checked.Version > 0 && !serializable {
-		groups = groups.With(mvcc.CoreGroup) // The records are stored in core.
-	}
-	res, err := m.reads.atHead(ctx, groups, serializable, func(head int64) (evaluate.Result, error) {
+	res, err := m.reads.atHead(ctx, m.leases.groupsOf(op), serializable, func(head int64) (evaluate.Result, error) {
 		return m.reads.readAt(ctx, op, head)
 	})
 	if err == nil {
@@ -94,10 +90,6 @@ func (m *Member) RangeStream(
 	ctx context.Context, r *evaluate.Range, serializable bool, checked TableVersion, w *evaluate.Walk,
 ) (evaluate.Result, error) {
 	m.metrics.ranges.Add(1)
-	groups := m.leases.groupsOf(r)
-	if checked.Version > 0 && !serializable {
-		groups = groups.With(mvcc.CoreGroup) // The records are stored in core.
-	}
 	// If w.Begin is set, check the table version just before calling it. Otherwise check the version after the
 	// read.
 	walk, begun := *w, false
@@ -110,7 +102,7 @@ func (m *Member) RangeStream(
 			return w.Begin(e)
 		}
 	}
-	res, err := m.reads.atHead(ctx, groups, serializable, func(head int64) (evaluate.Result, error) {
+	res, err := m.reads.atHead(ctx, m.leases.groupsOf(r), serializable, func(head int64) (evaluate.Result, error) {
 		// atHead may call this closure again, but only after ErrCompacted. That is safe: ErrCompacted cannot occur
 		// once w has received a key, so w never sees a key twice.
 		return evaluate.Stream(ctx, m.reads.reader, head, r, &walk)

@@ -77,10 +77,18 @@ func (rp *readPath) askPoints() {
 	}
 }
 
-// remotePoint asks the sequencer for a read point. The payload is a bit set of the groups, with core at bit 0.
-// This encoding is part of the protocol between members.
+// The encoding of methodPoint is part of the protocol between members. All fields are uvarints:
+//
+//	request:  groups (a bit set, with core at bit 0) [askMinCoreIndex]
+//	reply:    Revision Compacted Indexes... [MinCoreIndex]
+//
+// The reply has its last field only if the request has. Older releases neither ask for that field nor send it.
+const askMinCoreIndex = 1
+
+// remotePoint asks the sequencer for a read point.
 func (rp *readPath) remotePoint(groups mvcc.GroupSet) (revline.Point, error) {
-	reply, err := rp.seq.callRemote(rp.stopCtx, methodPoint, binary.AppendUvarint(nil, uint64(groups>>mvcc.CoreGroup)))
+	request := append(binary.AppendUvarint(nil, uint64(groups>>mvcc.CoreGroup)), askMinCoreIndex)
+	reply, err := rp.seq.callRemote(rp.stopCtx, methodPoint, request)
 	if err != nil {
 		return revline.Point{}, asRetryable(err)
 	}
@@ -100,6 +108,11 @@ func decodePoint(data []byte, groups int) (revline.Point, error) {
 		}
 		data = data[n:]
 		p.Indexes[i], n = binary.Uvarint(data)
+	}
+	p.MinCoreIndex = p.Indexes[0] // At an older sequencer, any applied entry may have changed the records.
+	if n > 0 && len(data) > n {
+		data = data[n:]
+		p.MinCoreIndex, n = binary.Uvarint(data)
 	}
 	if n <= 0 || len(data) != n || rev == 0 {
 		return p, errBadPoint
@@ -121,6 +134,10 @@ func (sl *sequencerLink) servePoint(ctx context.Context, payload []byte) ([]byte
 	reply = binary.AppendUvarint(reply, uint64(p.Compacted))
 	for _, index := range p.Indexes {
 		reply = binary.AppendUvarint(reply, index)
+	}
+	if len(payload) > n && payload[n] == askMinCoreIndex {
+		// Every read waits for the records, so that it sees the first users even on a member that lags in core.
+		reply = binary.AppendUvarint(reply, sl.recordsIndex.Load())
 	}
 	return reply, nil
 }

@@ -14,7 +14,7 @@ type readiness struct {
 	*env
 	backend *backend
 
-	// firstPromise is the closed revision of the first promise received.
+	// firstPromise is the closed revision of the first promise from core's leader.
 	firstPromise atomic.Int64
 	// wasSequencer is set once this member has been the sequencer.
 	wasSequencer atomic.Bool
@@ -71,18 +71,26 @@ func (m *Member) publish(ctx context.Context) {
 	}()
 	for ctx.Err() == nil {
 		sequencerChanged, membersChanged := m.seq.changed.wait(), m.membership.changed.wait()
-		self, found := find(m.Members(), m.id.MemberID)
-		if found && self.Name == m.cfg.Name && slices.Equal(self.ClientURLs, m.cfg.ClientURLs) {
-			return
-		}
-		self.ID, self.Name, self.ClientURLs = m.id.MemberID, m.cfg.Name, m.cfg.ClientURLs
-		change := memberChange{Kind: group.UpdateMember, Info: self, Publish: true}
-		change.Info.PeerURLs = nil
-		if _, err := m.reconfig.request(ctx, change); err == nil || ctx.Err() != nil {
+		if m.tryPublish(ctx) == nil {
 			return
 		}
 		if m.awaitEither(ctx, sequencerChanged, membersChanged, m.cfg.electionTimeout()) != nil {
 			return
 		}
 	}
+}
+
+// tryPublish records this member's name and client URLs in the cluster, unless the cluster already has them.
+func (m *Member) tryPublish(ctx context.Context) error {
+	// Ask the sequencer. After a crash, the local list may lack what the previous process published.
+	members, err := m.LinearizableMembers(ctx)
+	if err != nil {
+		return err
+	}
+	if self, found := find(members, m.id.MemberID); found && self.Name == m.cfg.Name && slices.Equal(self.ClientURLs, m.cfg.ClientURLs) {
+		return nil
+	}
+	self := Info{ID: m.id.MemberID, Name: m.cfg.Name, ClientURLs: m.cfg.ClientURLs}
+	_, err = m.reconfig.request(ctx, memberChange{Kind: group.UpdateMember, Info: self, Publish: true})
+	return err
 }

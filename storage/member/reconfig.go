@@ -47,6 +47,8 @@ type reconfig struct {
 
 	// changeSem serializes membership changes, because raft accepts only one at a time.
 	changeSem chan struct{}
+	// unsettled is set while core's log may hold a change that has not been applied yet.
+	unsettled atomic.Bool
 }
 
 // memberChange is one membership change. Its JSON is part of the protocol between members.
@@ -162,6 +164,9 @@ func (rc *reconfig) serveChange(ctx context.Context, payload []byte) ([]byte, er
 	if !rc.seq.isLocal.Load() {
 		return nil, group.ErrNotSequencer
 	}
+	if err := rc.settle(ctx); err != nil {
+		return nil, err
+	}
 	if !change.Again || !rc.isApplied(change) {
 		err := rc.makeChange(ctx, change)
 		if change.Promote {
@@ -178,6 +183,28 @@ func (rc *reconfig) serveChange(ctx context.Context, payload []byte) ([]byte, er
 		return nil, err
 	}
 	return rc.membership.encode()
+}
+
+// settle waits for the outcome of an earlier change whose caller gave up. That change may still be in core's log, and
+// the next change must be checked against its result.
+func (rc *reconfig) settle(ctx context.Context) error {
+	if !rc.unsettled.Load() {
+		return nil
+	}
+	// Entries are applied in order, so it is enough to wait for a new, empty entry.
+	var applied atomic.Bool
+	err := rc.proposeUntil(ctx, applied.Load, func() {
+		rc.backend.core.SpreadCommitIndex(func() {
+			applied.Store(true)
+			rc.membership.changed.notify()
+		})
+	})
+	if err == nil {
+		// The applier may not have reloaded the member list yet.
+		err = rc.withDatabases(ctx, func(context.Context) error { return rc.membership.load() })
+	}
+	rc.unsettled.Store(err != nil)
+	return err
 }
 
 // commitExtraEntry waits until each group has committed one more entry after the membership change. After a crash, a
@@ -290,9 +317,14 @@ func (rc *reconfig) changeCore(ctx context.Context, change memberChange) error {
 			return same
 		}
 	}
-	return rc.proposeUntil(ctx, done, func() {
+	err := rc.proposeUntil(ctx, done, func() {
+		rc.unsettled.Store(true)
 		rc.backend.core.ProposeConfChange(rc.backend.core.Replicas(), change.Kind, id, change.Info.row())
 	})
+	if err == nil {
+		rc.unsettled.Store(false)
+	}
+	return err
 }
 
 // reconcileReplicas changes the replicas of every group except core to match the given set. It proposes one

@@ -96,7 +96,12 @@ func (rs *records) get(name string) (version int64, rows map[string][]byte, err 
 		return 0, nil, group.ErrStopped
 	}
 	defer rs.release()
-	return rs.read(name)
+	rs.mu.Lock()
+	defer rs.mu.Unlock()
+	if t := rs.all()[name]; t != nil {
+		return t.version, t.rows, nil // Another caller has just read the table.
+	}
+	return rs.readLocked(name)
 }
 
 // read loads a table from core's state into the cache.
@@ -104,6 +109,10 @@ func (rs *records) get(name string) (version int64, rows map[string][]byte, err 
 func (rs *records) read(name string) (version int64, rows map[string][]byte, err error) {
 	rs.mu.Lock()
 	defer rs.mu.Unlock()
+	return rs.readLocked(name)
+}
+
+func (rs *records) readLocked(name string) (version int64, rows map[string][]byte, err error) {
 	// The read below may miss a concurrent change, but stale rows do not stay in the cache. After core applies a
 	// change, it takes rs.mu and invalidates the table, so the invalidation comes after this function returns.
 	t := new(table)

@@ -8,6 +8,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/pebbledash/pebbledash/storage/engine"
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 	"github.com/pebbledash/pebbledash/storage/member"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
@@ -119,5 +120,28 @@ func TestRecordsAreGuarded(t *testing.T) {
 		for w := range errs {
 			require.Equal(t, each, counts[byte(w)])
 		}
+	}
+}
+
+// After a change, concurrent callers share one read of the table. Otherwise core's applier would have to wait for all
+// their reads.
+func TestRecordsAreReadOnce(t *testing.T) {
+	m := start(t, engine.NewMem(), nil)
+	defer func() { require.NoError(t, m.Close()) }()
+	writes := make([]mvcc.RecordWrite, 10_000)
+	for i := range writes {
+		writes[i] = mvcc.RecordWrite{Key: fmt.Sprint(i), Value: []byte("v")}
+	}
+	_, err := m.WriteRecords(t.Context(), "of-test", 0, writes)
+	require.NoError(t, err)
+	m.Restored() // Drop the cached tables.
+	results := make([]map[string][]byte, 16)
+	var callers sync.WaitGroup
+	for i := range results {
+		callers.Go(func() { _, results[i], _ = m.Records("of-test") })
+	}
+	callers.Wait()
+	for _, rows := range results {
+		require.Same(t, &results[0]["0"][0], &rows["0"][0])
 	}
 }

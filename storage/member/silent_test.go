@@ -55,6 +55,13 @@ func (s *silentHost) Close() error {
 // A vanished host neither answers nor refuses connections. The quorum checks of membership changes must not count
 // it as connected.
 func TestVanishedHostIsNotConnected(t *testing.T) {
+	t.Parallel()
+	t.Run("same leader", func(t *testing.T) { testVanishedHost(t, false) })
+	t.Run("new leader that has never heard from it", func(t *testing.T) { testVanishedHost(t, true) })
+}
+
+func testVanishedHost(t *testing.T, moveLeader bool) {
+	t.Helper()
 	clk := steppedClock{by: new(atomic.Int64)}
 	c := newCluster(t, 3, func(cfg *member.Config) {
 		l := cfg.PeerListeners[0]
@@ -64,16 +71,17 @@ func TestVanishedHostIsNotConnected(t *testing.T) {
 		cfg.LaxReconfig, cfg.Clock, cfg.MaxLearners = false, clk, 3
 	})
 	leader := c.leader()
-	clk.by.Add(int64(time.Minute)) // Now all members have been connected for longer than healthInterval.
-	var others []*node
-	for _, n := range c.nodes {
-		if n != leader {
-			others = append(others, n)
-		}
-	}
+	others := c.except(leader)
 	gone, alive := others[0], others[1]
 	id := gone.id()
+	c.eventually(func() bool { return alive.IsConnected(id) && alive.IsConnected(leader.id()) }, "the members do not connect")
+	clk.by.Add(int64(time.Minute)) // Now all members have been connected for longer than healthInterval.
 	gone.close()
+	if moveLeader {
+		alive.ForgetMessagesFrom(id)
+		c.eventually(func() bool { return leader.MoveLeader(t.Context(), alive.id()) == nil }, "the leadership does not move")
+		leader, alive = alive, leader
+	}
 	c.eventually(func() bool { return leader.IsSilent(id) }, "the stopped member does not count as silent")
 	require.True(t, leader.IsConnected(id), "the host has refused a connection")
 

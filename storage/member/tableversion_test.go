@@ -1,8 +1,12 @@
 package member_test
 
 import (
+	"context"
 	"fmt"
+	"sync"
+	"sync/atomic"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -45,4 +49,38 @@ func TestTableVersion(t *testing.T) {
 		_, err = asker.Read(t.Context(), &evaluate.Range{Key: key}, true, b)
 		require.NoError(t, err)
 	}
+}
+
+// A linearizable read waits for the first change of a table, even if the read does not touch core. So a member that
+// lags in core cannot miss that authentication was enabled.
+func TestReadWaitsForFirstRecords(t *testing.T) {
+	var stalled atomic.Value // the name of the member whose replica of core stalls
+	release := make(chan struct{})
+	resume := sync.OnceFunc(func() { close(release) })
+	c := newCluster(t, 3, func(cfg *member.Config) {
+		steady(cfg)
+		cfg.RecordsChanged = func(table string) {
+			if table == "stall" && stalled.Load() == cfg.Name {
+				<-release
+			}
+		}
+	})
+	t.Cleanup(resume) // must run before the members are closed
+	leader := c.leader()
+	behind := c.except(leader)[0]
+	stalled.Store(behind.name)
+	checked := member.TableVersion{Table: "of-test"}
+	for _, table := range []string{"stall", checked.Table} {
+		_, err := leader.WriteRecords(t.Context(), table, 0, nil)
+		require.NoError(t, err)
+	}
+
+	pod := &evaluate.Range{Key: []byte("/registry/pods/p")}
+	ctx, cancel := context.WithTimeout(t.Context(), 300*time.Millisecond)
+	defer cancel()
+	_, err := behind.Read(ctx, pod, false, checked)
+	require.ErrorIs(t, err, context.DeadlineExceeded)
+	resume()
+	_, err = behind.Read(t.Context(), pod, false, checked)
+	require.ErrorIs(t, err, evaluate.ErrRecordsChanged)
 }

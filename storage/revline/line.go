@@ -164,6 +164,10 @@ func (l *Line) Begin(epoch uint64) (ok bool) {
 				return
 			}
 		}
+		if l.present.Load() > l.revisionLocked() {
+			// A later sequencer has reported a revision (ObserveRevision). Beginning would close it before it is applied.
+			return
+		}
 		ok = true
 		l.epoch, l.lastEpoch, l.lastRevision = epoch, epoch, l.revisionLocked()
 		l.promises = nil

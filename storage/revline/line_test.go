@@ -360,6 +360,16 @@ func TestObserveRevisionDuringTheEpoch(t *testing.T) {
 	require.False(t, r.HasAppliedOwnChanges(0b110, 9))
 }
 
+// An epoch must not begin once a later sequencer has reported a revision that is not applied yet.
+func TestObserveRevisionBeforeTheEpoch(t *testing.T) {
+	r := newRig(2, nil)
+	r.fence(1, 0)
+	r.fence(1, 1)
+	r.ObserveRevision(9)
+	require.False(t, r.Begin(1))
+	require.Equal(t, [2]int64{9, 1}, r.at())
+}
+
 // TestPublished checks that Published reaches a revision only after the sink has received that revision.
 func TestPublished(t *testing.T) {
 	var r *rig
@@ -471,7 +481,7 @@ func TestWhoIsTold(t *testing.T) {
 	})
 	r.apply(0, 2)
 	require.Equal(t, []string{
-		"publish 2: a@2", "advanced 2, present 2", "settled {Revision:2 Indexes:[3] Compacted:0} <nil>",
+		"publish 2: a@2", "advanced 2, present 2", "settled {Revision:2 Indexes:[3] Compacted:0 MinCoreIndex:0} <nil>",
 		"tell {Epoch:3 Closed:2 Indexes:[3]} true",
 	}, r.hear())
 	// After End the member is no longer the sequencer, so it must not notify the other members.

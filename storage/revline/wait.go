@@ -20,6 +20,8 @@ type Point struct {
 	Indexes []uint64
 	// Compacted is the compacted revision at the sequencer.
 	Compacted int64
+	// MinCoreIndex is an index that core must apply even if the read does not touch core.
+	MinCoreIndex uint64
 }
 
 // waiters holds the callers that wait for the line to advance.
@@ -165,7 +167,8 @@ func (l *Line) outstandingLocked(groups mvcc.GroupSet, revision int64) bool {
 	return false
 }
 
-// WaitPoint blocks until each of the given groups has applied its log up to its index in p.Indexes.
+// WaitPoint blocks until each of the given groups has applied its log up to its index in p.Indexes, and core has
+// applied p.MinCoreIndex.
 func (l *Line) WaitPoint(ctx context.Context, groups mvcc.GroupSet, p Point) error {
 	return l.wait(ctx, func(*waiter) bool {
 		for i, index := range p.Indexes {
@@ -173,7 +176,7 @@ func (l *Line) WaitPoint(ctx context.Context, groups mvcc.GroupSet, p Point) err
 				return false
 			}
 		}
-		return true
+		return l.groups[0].index >= p.MinCoreIndex
 	})
 }
 

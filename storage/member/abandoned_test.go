@@ -1,0 +1,78 @@
+package member_test
+
+import (
+	"context"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/pebbledash/pebbledash/pkg/clock"
+	"github.com/pebbledash/pebbledash/storage/evaluate"
+	"github.com/pebbledash/pebbledash/storage/member"
+)
+
+// stallFollowers blocks the log writes of all members except the leader, until resume is called or the test ends.
+func stallFollowers(t *testing.T, c *cluster, disks map[string]*silence) (resume func()) {
+	t.Helper()
+	followers := c.except(c.leader())
+	for _, n := range followers {
+		disks[n.name].on.Store(true)
+	}
+	resume = sync.OnceFunc(func() {
+		for _, n := range followers {
+			close(disks[n.name].over)
+		}
+	})
+	t.Cleanup(resume)
+	return resume
+}
+
+// A membership change stays in the log after its caller has given up. The next change must be checked against its
+// result. Otherwise a client that retries would add the same member twice.
+func TestChangeAfterAbandonedChange(t *testing.T) {
+	c, disks := onSilentLogs(t, steady)
+	leader := c.leader()
+	resume := stallFollowers(t, c, disks)
+	c.eventually(func() bool {
+		ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
+		defer cancel()
+		_, _, _ = leader.MemberAdd(ctx, []string{"unix://nowhere:1"}, true)
+		return leader.HasUnsettledChange()
+	}, "the first change does not reach the log")
+
+	// The second URL gives the new member another ID, as a retry in a later second would.
+	added := make(chan error, 1)
+	go func() {
+		_, _, err := leader.MemberAdd(member.WithoutTimeout(t.Context()), []string{"unix://nowhere:1", "unix://nowhere:2"}, true)
+		added <- err
+	}()
+	<-clock.Real{}.After(300 * time.Millisecond) // simulates the latency of the disks
+	resume()
+	require.ErrorIs(t, <-added, member.ErrPeerURLExists)
+	require.Len(t, leader.Members(), 4)
+	require.False(t, leader.HasUnsettledChange())
+}
+
+// If the caller of MoveLeader gives up while writes are in flight, the leader stays, and the writes succeed.
+func TestAbandonedMoveLeader(t *testing.T) {
+	c, disks := onSilentLogs(t, steady)
+	leader := c.leader()
+	to := c.except(leader)[0]
+	resume := stallFollowers(t, c, disks)
+	put := make(chan error, 1)
+	go func() {
+		_, err := leader.Do(t.Context(), &evaluate.Put{Key: []byte("k")}, member.TableVersion{})
+		put <- err
+	}()
+	<-disks[to.name].hung
+	ctx, cancel := context.WithTimeout(t.Context(), 500*time.Millisecond)
+	defer cancel()
+	require.ErrorIs(t, leader.MoveLeader(ctx, to.id()), context.DeadlineExceeded)
+
+	resume()
+	require.NoError(t, <-put)
+	to.put("k", "v")
+	require.Equal(t, leader.id(), c.leader().id())
+}

@@ -1,0 +1,57 @@
+package member_test
+
+import (
+	"slices"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/pebbledash/pebbledash/storage/engine"
+	"github.com/pebbledash/pebbledash/storage/member"
+	"github.com/pebbledash/pebbledash/storage/revline"
+)
+
+// A former sequencer may deliver an old promise to a restarted member. That promise must not make the member believe
+// that it has caught up.
+func TestOldPromiseIsIgnored(t *testing.T) {
+	c := newCluster(t, 3, nil)
+	restarted, others := c.nodes[0], c.nodes[1:]
+	restarted.close()
+	last := others[0].put("k", "v")
+	first, second := others[0].id(), others[1].id()
+	for _, n := range others {
+		n.close()
+	}
+	require.NoError(t, restarted.open())
+
+	far := slices.Repeat([]uint64{1 << 30}, len(groupKeys))
+	restarted.ReceivePromise(first, revline.Promise{Epoch: 1, Closed: 1, Indexes: make([]uint64, len(groupKeys))})
+	require.Zero(t, restarted.ReadyRevision())
+	restarted.ReceivePromise(second, revline.Promise{Epoch: 2, Closed: last, Indexes: far})
+	require.True(t, restarted.IsBehind())
+	restarted.ReceivePromise(first, revline.Promise{Epoch: 1, Closed: 1, Indexes: make([]uint64, len(groupKeys))})
+	require.True(t, restarted.IsBehind(), "an older epoch's promise has replaced a newer one")
+
+	c.open(others...)
+	restarted.ready()
+	require.GreaterOrEqual(t, restarted.Closed(), last)
+}
+
+// A crash can lose the member's own record of the client URLs that it has published. If the member then starts with
+// its previous URLs, it must publish them again.
+func TestPublishAfterCrash(t *testing.T) {
+	disk := engine.NewCrashableMem()
+	startAt := func(url string) *member.Member {
+		return start(t, disk, nil, func(cfg *member.Config) { cfg.ClientURLs = []string{url} })
+	}
+	require.NoError(t, startAt("http://first:1").Close())
+	m := startAt("http://second:1")
+	disk = disk.CrashClone(engine.CrashCloneCfg{})
+	require.NoError(t, m.Close())
+
+	m = startAt("http://first:1")
+	defer func() { require.NoError(t, m.Close()) }()
+	members, err := m.LinearizableMembers(t.Context())
+	require.NoError(t, err)
+	require.Equal(t, []string{"http://first:1"}, members[0].ClientURLs)
+}
