@@ -1,12 +1,16 @@
 package gateway
 
 import (
+	"bufio"
 	"context"
+	"fmt"
 	"io"
+	"net"
 	"net/http"
 	"strings"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	"github.com/gorilla/websocket"
 	"github.com/prometheus/client_golang/prometheus/testutil"
@@ -85,7 +89,7 @@ func TestJSONHasTheClientsAddress(t *testing.T) {
 }
 
 // The size limit applies to each message, not to the whole body, because a watch client may keep sending
-// requests in one body forever.
+// requests over one WebSocket forever.
 func TestJSONIsBounded(t *testing.T) {
 	addr := serveWatch(t, Config{MaxRequestBytes: 1000}, watchcache.Config{}).addr
 	limit := 2 * (1000 + recvOverhead)
@@ -196,4 +200,65 @@ func TestStopEndsJSON(t *testing.T) {
 	for err = nil; err == nil; { // An error message may come first.
 		_, _, err = ws.ReadMessage()
 	}
+}
+
+// A watch ignores a malformed request, as in etcd. The watch must still end when its client leaves.
+func TestMalformedJSONWatchEnds(t *testing.T) {
+	for name, send := range map[string]func(t *testing.T, addr string) io.Closer{
+		"WebSocket": func(t *testing.T, addr string) io.Closer {
+			t.Helper()
+			conn := openWebSocket(t, "ws://"+addr+"/v3/watch", nil)
+			for _, message := range []string{"x", "{}"} {
+				require.NoError(t, conn.WriteMessage(websocket.TextMessage, []byte(message)))
+			}
+			return conn
+		},
+		"HTTP": func(t *testing.T, addr string) io.Closer {
+			t.Helper()
+			conn, err := net.Dial("tcp", addr)
+			require.NoError(t, err)
+			_, err = fmt.Fprintf(conn, "POST /v3/watch HTTP/1.1\r\nHost: %s\r\nContent-Length: 2000\r\n\r\n%s", addr, strings.Repeat("x", 2000))
+			require.NoError(t, err)
+			return conn
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			w := serveWatch(t, Config{}, watchcache.Config{})
+			conn := send(t, w.addr)
+			started := w.server.metrics.methods[pb.Watch_Watch_FullMethodName].started
+			require.Eventually(t, func() bool { return testutil.ToFloat64(started) == 2 }, time.Minute, time.Millisecond,
+				"the watch does not start beside that of serveWatch")
+			open := w.server.mux.Connections().NumOpen()
+			require.NoError(t, conn.Close())
+			require.Eventually(t, func() bool { return w.server.mux.Connections().NumOpen() < open }, time.Minute, time.Millisecond)
+		})
+	}
+}
+
+// A call that takes one request starts after the WebSocket's first message.
+func TestUnaryCallOverWebSocket(t *testing.T) {
+	_, addr := serve(t, Config{}, newFakeStore())
+	conn := openWebSocket(t, "ws://"+addr+"/v3/kv/range", nil)
+	require.NoError(t, conn.WriteMessage(websocket.TextMessage, []byte(`{"key":"aw=="}`)))
+	_, answer, err := conn.ReadMessage()
+	require.NoError(t, err)
+	var r pb.RangeResponse
+	require.NoError(t, protojson.Unmarshal(answer, &r))
+	requireHeader(t, r.Header)
+}
+
+// A request for an unknown path is refused without waiting for the body that it has announced.
+func TestJSONRefusesBeforeTheBody(t *testing.T) {
+	_, addr := serve(t, Config{}, newFakeStore())
+	conn, err := net.Dial("tcp", addr)
+	require.NoError(t, err)
+	defer conn.Close()
+	end, _ := within(t).Deadline()
+	require.NoError(t, conn.SetDeadline(end))
+	_, err = fmt.Fprintf(conn, "POST /v3/nothing HTTP/1.1\r\nHost: %s\r\nContent-Type: application/json\r\n"+
+		"Content-Length: 9\r\nExpect: 100-continue\r\n\r\n", addr)
+	require.NoError(t, err)
+	line, err := bufio.NewReader(conn).ReadString('\n')
+	require.NoError(t, err)
+	require.Contains(t, line, "404")
 }

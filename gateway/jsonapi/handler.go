@@ -2,6 +2,7 @@ package jsonapi
 
 import (
 	"context"
+	"errors"
 	"io"
 	"log/slog"
 	"net/http"
@@ -107,9 +108,15 @@ func (h *Handler) init() {
 	}
 	limit := jsonGrowth * int64(h.cfg.MaxMessageBytes)
 	h.handler = h.webSockets(limit, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		r.Body = &boundedBody{ReadCloser: r.Body, max: limit, remaining: limit}
-		mux.ServeHTTP(w, r)
+		bounded := *r // A handler must not modify the request, because net/http inspects its body.
+		bounded.Body = &boundedBody{ReadCloser: r.Body, max: limit, remaining: limit, isStream: streamsRequests(r)}
+		mux.ServeHTTP(w, &bounded)
 	}))
+}
+
+// streamsRequests reports whether r calls a method that takes a stream of requests.
+func streamsRequests(r *http.Request) bool {
+	return r.URL.Path == Path+"watch" || r.URL.Path == Path+"lease/keepalive"
 }
 
 // boundedMarshaler limits the size of each message in a request body. It cannot limit the whole body, because a
@@ -125,7 +132,13 @@ func (m boundedMarshaler) NewDecoder(r io.Reader) runtime.Decoder {
 	}
 	return runtime.DecoderFunc(func(v any) error {
 		body.remaining = body.max
-		return d.Decode(v)
+		err := d.Decode(v)
+		if err != nil && body.isStream && !errors.Is(err, io.EOF) {
+			// As in etcd, the call ignores all further requests, but it does not end. Keep reading, or the server would
+			// never notice that the client has left.
+			go func() { _, _ = io.Copy(io.Discard, body.ReadCloser) }()
+		}
+		return err
 	})
 }
 
@@ -133,6 +146,8 @@ func (m boundedMarshaler) NewDecoder(r io.Reader) runtime.Decoder {
 type boundedBody struct {
 	io.ReadCloser
 	max, remaining int64
+	// isStream is set if the body holds a stream of requests.
+	isStream bool
 }
 
 func (b *boundedBody) Read(p []byte) (int, error) {

@@ -15,7 +15,8 @@ import (
 )
 
 // WebSockets let a browser stream requests and responses at the same time. As in etcd, the client's messages are joined
-// into the body of one POST request. Each line of the response is sent back as a message.
+// into the body of one POST request. A method that takes only one request ignores all later messages. Each line of the
+// response is sent back as a message.
 
 const (
 	// A browser cannot set headers on a WebSocket. It sends its token in a cookie instead, or by requesting the
@@ -73,15 +74,17 @@ func serveWebSocket(lifetime context.Context, conn *websocket.Conn, r *http.Requ
 	body, in := io.Pipe()
 	defer in.Close()
 	go func() {
-		defer cancel()
 		defer in.Close()
+		defer cancel()
+		// Read until the connection ends, even once the body is closed, in order to notice when the client leaves.
 		for {
 			_, message, err := conn.ReadMessage()
 			if err != nil {
 				return
 			}
-			if _, err := in.Write(append(message, '\n')); err != nil {
-				return
+			_, _ = in.Write(append(message, '\n'))
+			if !streamsRequests(r) {
+				_ = in.Close() // The handler starts the call only at the end of the body.
 			}
 		}
 	}()

@@ -20,7 +20,7 @@ func open(t *testing.T, header http.Header, handler http.HandlerFunc) *websocket
 	t.Helper()
 	server := httptest.NewServer(New(t.Context(), Config{Logger: slog.New(slog.DiscardHandler)}).webSockets(100, handler))
 	t.Cleanup(server.Close)
-	conn, _, err := websocket.DefaultDialer.DialContext(t.Context(), "ws://"+server.Listener.Addr().String()+"/", header)
+	conn, _, err := websocket.DefaultDialer.DialContext(t.Context(), "ws://"+server.Listener.Addr().String()+Path+"watch", header)
 	require.NoError(t, err)
 	t.Cleanup(func() { _ = conn.Close() })
 	require.NoError(t, conn.SetReadDeadline(clock.Real{}.Now().Add(20*time.Second)))
