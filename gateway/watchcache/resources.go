@@ -128,20 +128,23 @@ func (rs *resources) getOrCreate(path []byte) *resource {
 	if path == nil {
 		return nil
 	}
-	if r := rs.get(path); r != nil {
+	// The publisher skips an event if getOrCreate returns nil. Such a resource must not appear later with a history that
+	// claims the event. So check the limit on the same map as the lookup, and again under the lock.
+	all := *rs.byPath.Load()
+	if r := all[string(path)]; r != nil {
 		return r
 	}
 	size, ok := rs.sizes[string(path)]
 	if !ok {
 		size = rs.events
 	}
-	if size <= 0 || len(*rs.byPath.Load()) >= maxResources {
+	if size <= 0 || len(all) >= maxResources {
 		return nil
 	}
 	rs.mu.Lock()
 	defer rs.mu.Unlock()
-	all := *rs.byPath.Load()
-	if r := all[string(path)]; r != nil {
+	all = *rs.byPath.Load()
+	if r := all[string(path)]; r != nil || len(all) >= maxResources {
 		return r
 	}
 	rs.created++

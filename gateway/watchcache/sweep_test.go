@@ -2,7 +2,10 @@ package watchcache
 
 import (
 	"fmt"
+	"regexp"
+	"runtime"
 	"testing"
+	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/stretchr/testify/require"
@@ -90,4 +93,25 @@ func TestSweepFreesAPlace(t *testing.T) {
 	s := r.hub.NewStream()
 	r.add(s, "/registry/late/", "/registry/late0", 2)
 	require.Equal(t, []string{fmt.Sprintf("/registry/late/@%d: 2:/registry/late/a=1 3:/registry/late/a=2", r.store.Revision())}, r.drain(s))
+}
+
+// A resource must not be created once the limit is reached, even by a caller that began earlier. The publisher may
+// already have skipped one of its events.
+func TestLimitIsCheckedUnderTheLock(t *testing.T) {
+	rs := &newRig(t, Config{Resources: route.Prefix("/registry")}).hub.resources
+	rs.mu.Lock()
+	created := make(chan *resource)
+	go func() { created <- rs.getOrCreate([]byte("/registry/late/")) }()
+	require.Eventually(t, func() bool {
+		stacks := make([]byte, 1<<20)
+		return regexp.MustCompile(`Mutex\)\.Lock.*\n.*\n.*getOrCreate`).Match(stacks[:runtime.Stack(stacks, true)])
+	}, time.Minute, time.Millisecond, "getOrCreate does not wait for the lock")
+	before, full := rs.byPath.Load(), map[string]*resource{}
+	for i := range maxResources {
+		full[fmt.Sprint(i)] = new(resource)
+	}
+	rs.byPath.Store(&full)
+	defer rs.byPath.Store(before)
+	rs.mu.Unlock()
+	require.Nil(t, <-created)
 }

@@ -56,7 +56,11 @@ func (seg *segment) byKey() keyedEvents {
 	if sorted := seg.sorted.Load(); sorted != nil {
 		return *sorted
 	}
-	sorted := make(keyedEvents, 0, seg.events)
+	size := 0 // Do not read seg.events, which window.grow changes under the window's lock.
+	for i := range seg.batches[:seg.n.Load()] {
+		size += len(seg.batches[i].events)
+	}
+	sorted := make(keyedEvents, 0, size)
 	for i := range seg.batches[:seg.n.Load()] {
 		for j := range seg.batches[i].events {
 			sorted = append(sorted, keyedEvent{seg.batches[i].events[j], len(sorted)})
