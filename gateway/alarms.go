@@ -39,6 +39,9 @@ type alarms struct {
 	log    *slog.Logger
 	gauge  *prometheus.GaugeVec
 	now    atomic.Pointer[alarmSet]
+	// loadMu serializes calls to load, so that older alarms cannot replace newer ones. It is taken before the store's
+	// locks.
+	loadMu sync.Mutex
 	// raiseMu serializes calls to raise, so that concurrent requests raise an alarm only once.
 	raiseMu sync.Mutex
 }
@@ -52,6 +55,8 @@ func newAlarms(store Store, routes *route.Table, log *slog.Logger, gauge *promet
 
 // load refreshes the cache from the store. It is called after each change of the alarm table.
 func (a *alarms) load() {
+	a.loadMu.Lock()
+	defer a.loadMu.Unlock()
 	_, rows, err := a.store.Records(alarm.Table)
 	if err != nil {
 		a.log.Error("cannot read the alarms", slog.Any("error", err))

@@ -2,6 +2,7 @@ package gateway
 
 import (
 	"net/http"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -11,6 +12,8 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/pebbledash/pebbledash/pkg/clock"
+	"github.com/pebbledash/pebbledash/storage/alarm"
+	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
 func requireRefusal(t *testing.T, want, err error) {
@@ -134,4 +137,41 @@ func TestQuota(t *testing.T) {
 	})
 	require.NoError(t, err)
 	require.NoError(t, put())
+}
+
+// slowRecords is a store whose next read of records returns late.
+type slowRecords struct {
+	*fakeStore
+	afterRead atomic.Pointer[func()]
+}
+
+func (s *slowRecords) Records(table string) (int64, map[string][]byte, error) {
+	version, rows, err := s.fakeStore.Records(table)
+	if fn := s.afterRead.Swap(nil); fn != nil {
+		(*fn)()
+	}
+	return version, rows, err
+}
+
+// A starting member loads its alarms while it applies their changes. The older result must not replace the newer one.
+func TestAlarmsLoadInOrder(t *testing.T) {
+	store := &slowRecords{fakeStore: newFakeStore()}
+	s, _ := serve(t, Config{}, store)
+	loaded := make(chan struct{})
+	store.afterRead.Store(new(func() {
+		row := alarm.Alarm{Kind: alarm.NoSpace, Member: fakeMember}.Row()
+		_, err := store.WriteRecords(t.Context(), alarm.Table, 0, []mvcc.RecordWrite{{Key: row, Value: []byte{}}})
+		require.NoError(t, err)
+		go func() {
+			defer close(loaded)
+			s.RecordsChanged(alarm.Table)
+		}()
+		select {
+		case <-loaded:
+		case <-clock.Real{}.After(100 * time.Millisecond): // simulates a slow read
+		}
+	}))
+	s.RecordsChanged(alarm.Table)
+	<-loaded
+	require.True(t, s.alarms.quotaReached())
 }
