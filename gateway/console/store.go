@@ -120,8 +120,14 @@ func (c *console) storedResources(r *http.Request) (*v1alpha1.StoredResourceList
 	go func() {
 		defer func() { <-c.countSem }()
 		var of result
+		defer func() {
+			// net/http does not recover panics on this goroutine, and k8s.io/apiserver panics to abort a late response.
+			if p := recover(); p != nil {
+				of.err = fmt.Errorf("cannot count the stored resources: %v", p)
+			}
+			done <- &of
+		}()
 		of.err = c.list(r.WithContext(context.WithoutCancel(r.Context())), "storedresources", &of.list)
-		done <- &of
 	}()
 	select {
 	case of := <-done:

@@ -31,10 +31,12 @@ const (
 
 // counter counts the stored keys by resource.
 type counter struct {
-	source Source
-	routes *route.Table
-	prefix route.Prefix
-	clock  clock.Clock
+	// lifetime ends when the server stops.
+	lifetime context.Context //nolint:containedctx // It is the server's.
+	source   Source
+	routes   *route.Table
+	prefix   route.Prefix
+	clock    clock.Clock
 	// paths maps the name of each resource to the prefix of its keys.
 	paths sync.Map
 	// shares holds the result of the last count. For each resource name, it has the totals per namespace and the
@@ -56,14 +58,17 @@ type tally struct {
 
 // load returns a StoredResource for each resource. If it is too early to count the store again, load returns the
 // results of the last count.
-func (c *counter) load(ctx context.Context) ([]object, error) {
+//
+// A count continues after its caller has left. Otherwise a count that takes longer than the clients' timeout would
+// start over forever.
+func (c *counter) load(context.Context) ([]object, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	began := c.clock.Now()
 	if began.Before(c.again) {
 		return copies(c.last), nil
 	}
-	tallies, err := c.count(ctx)
+	tallies, err := c.count(c.lifetime)
 	if err != nil {
 		return nil, err
 	}

@@ -18,12 +18,18 @@ type storedVersions struct {
 	Source
 	all       []mvcc.Version
 	compacted int64
+	// counts is the number of calls of EachVersion.
+	counts int
 }
 
 func (s *storedVersions) Compacted() int64 { return s.compacted }
 
 // EachVersion implements Source. It overwrites each version after fn returns.
-func (s *storedVersions) EachVersion(_ context.Context, fn func(*mvcc.Version) error) error {
+func (s *storedVersions) EachVersion(ctx context.Context, fn func(*mvcc.Version) error) error {
+	s.counts++
+	if ctx.Err() != nil {
+		return ctx.Err()
+	}
 	for _, v := range s.all {
 		v.Key, v.Value = append([]byte(nil), v.Key...), append([]byte(nil), v.Value...)
 		if err := fn(&v); err != nil {
@@ -50,7 +56,7 @@ func TestCount(t *testing.T) {
 	}}
 	routes, err := route.Parse("", "/registry")
 	require.NoError(t, err)
-	c := &counter{source: source, routes: routes, prefix: "/registry", clock: clock.NewManual(time.Unix(1, 0))}
+	c := &counter{lifetime: t.Context(), source: source, routes: routes, prefix: "/registry", clock: clock.NewManual(time.Unix(1, 0))}
 	all, err := c.load(t.Context())
 	require.NoError(t, err)
 	require.Len(t, all, 1, "all versions of secrets are compacted")
@@ -69,4 +75,17 @@ func TestCount(t *testing.T) {
 		},
 		FieldManagers: []v1alpha1.Share{{Name: "m", Keys: 1, Bytes: same + value, Writes: 1}},
 	}, got.Status)
+}
+
+// A count whose caller has left still serves the next caller.
+func TestCountOutlivesItsCaller(t *testing.T) {
+	source := &storedVersions{all: []mvcc.Version{{Rev: mvcc.Revision{Main: 2}, Key: []byte("/registry/pods/a/b")}}}
+	c := &counter{lifetime: t.Context(), source: source, routes: route.CoreOnly(), prefix: "/registry", clock: clock.NewManual(time.Unix(1, 0))}
+	left, cancel := context.WithCancel(t.Context())
+	cancel()
+	_, _ = c.load(left)
+	all, err := c.load(t.Context())
+	require.NoError(t, err)
+	require.Len(t, all, 1)
+	require.Equal(t, 1, source.counts)
 }

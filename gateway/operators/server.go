@@ -151,7 +151,7 @@ func (s *Server) build(cfg *Config) error {
 		return err
 	}
 	group := genericapiserver.NewDefaultAPIGroupInfo(v1alpha1.GroupVersion.Group, scheme, metav1.ParameterCodec, codecs)
-	s.counter = &counter{source: cfg.Source, routes: cfg.Routes, prefix: cfg.Prefix, clock: cfg.Clock}
+	s.counter = &counter{lifetime: s.ctx, source: cfg.Source, routes: cfg.Routes, prefix: cfg.Prefix, clock: cfg.Clock}
 	group.VersionedResourcesStorageMap[v1alpha1.GroupVersion.Version] = storages(cfg, g, mayRead, s.counter)
 	if err := api.InstallAPIGroup(&group); err != nil {
 		return err
