@@ -2,21 +2,28 @@ package gateway
 
 import (
 	"context"
+	"io"
 	"testing"
 
 	"github.com/stretchr/testify/require"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"google.golang.org/grpc"
 
+	"github.com/pebbledash/pebbledash/gateway/backuppb"
+	"github.com/pebbledash/pebbledash/gateway/migrationpb"
 	"github.com/pebbledash/pebbledash/gateway/users"
 	"github.com/pebbledash/pebbledash/storage/auth"
+	"github.com/pebbledash/pebbledash/storage/backup"
+	"github.com/pebbledash/pebbledash/storage/engine"
 	"github.com/pebbledash/pebbledash/storage/evaluate"
+	"github.com/pebbledash/pebbledash/storage/member"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
 // switchOn adds root and enables authentication in the store, without notifying the server.
-func switchOn(t *testing.T, store *fakeStore) {
+func switchOn(t *testing.T, store Store) {
 	t.Helper()
 	for _, change := range []func(*auth.State) ([]auth.Write, error){
 		func(st *auth.State) ([]auth.Write, error) { return st.AddUser(auth.Root, nil, true) },
@@ -113,4 +120,84 @@ func TestReadOfMemberThatLags(t *testing.T) {
 			requireRPC(t, rpctypes.ErrGRPCUserEmpty, call(within(t), pb.NewKVClient(dial(t, addr))))
 		})
 	}
+}
+
+// catchingUp is a store that learns about users while it prepares a copy of its data.
+type catchingUp struct {
+	*member.Member
+	learn func()
+}
+
+func (s *catchingUp) Snapshot(ctx context.Context, storage, cluster string, begin func(size int64) io.Writer) error {
+	s.learn()
+	return s.Member.Snapshot(ctx, storage, cluster, begin)
+}
+
+func (s *catchingUp) Checkpoint(ctx context.Context) (*member.Checkpoint, error) {
+	s.learn()
+	return s.Member.Checkpoint(ctx)
+}
+
+func (s *catchingUp) WriteChanges(_ context.Context, _ backup.Mark, _ bool, w io.Writer) error {
+	s.learn()
+	_, err := w.Write([]byte("secret"))
+	return err
+}
+
+// A member waits until it has caught up before it copies its data. If it learns meanwhile that the caller is not an
+// administrator, it sends no data.
+func TestCopyOfMemberThatLags(t *testing.T) {
+	for name, receive := range map[string]func(context.Context, *grpc.ClientConn) (data []byte, err error){
+		"snapshot": func(ctx context.Context, conn *grpc.ClientConn) ([]byte, error) {
+			stream, err := pb.NewMaintenanceClient(conn).Snapshot(ctx, &pb.SnapshotRequest{})
+			require.NoError(t, err)
+			r, err := stream.Recv()
+			return r.GetBlob(), err
+		},
+		"backup": func(ctx context.Context, conn *grpc.ClientConn) (data []byte, _ error) {
+			stream, err := backuppb.NewBackupClient(conn).Create(ctx)
+			for err == nil && data == nil {
+				var r *backuppb.CreateResponse
+				if r, err = stream.Recv(); r.GetFiles() != nil {
+					_ = stream.Send(wantAll(r.GetFiles())) // If Send fails, the next Recv returns the error.
+				}
+				data = r.GetChunk()
+			}
+			return data, err
+		},
+		"changes": func(ctx context.Context, conn *grpc.ClientConn) (data []byte, _ error) {
+			stream, err := backuppb.NewBackupClient(conn).Changes(ctx, &backuppb.ChangesRequest{})
+			for err == nil && data == nil {
+				var r *backuppb.ChangesResponse
+				r, err = stream.Recv()
+				data = r.GetChunk()
+			}
+			return data, err
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			store := &catchingUp{Member: openMember(t, engine.NewMem(), nil)}
+			s, addr := serve(t, Config{}, store)
+			store.learn = func() {
+				switchOn(t, store)
+				s.RecordsChanged(auth.Table)
+			}
+			data, err := receive(within(t), dial(t, addr))
+			requireRPC(t, rpctypes.ErrGRPCUserEmpty, err)
+			require.Empty(t, data)
+		})
+	}
+}
+
+// A member that has not yet learned that authentication is enabled must not let anonymous callers control a migration.
+func TestMigrationAtMemberThatLags(t *testing.T) {
+	store := newFakeStore()
+	s, addr := serve(t, Config{}, store)
+	require.False(t, s.users.Current().Enabled())
+	switchOn(t, store)
+	client := migrationpb.NewMigrationClient(dial(t, addr))
+	_, err := client.Begin(within(t), &migrationpb.BeginRequest{Source: &migrationpb.Source{ClusterId: 1}})
+	requireRPC(t, rpctypes.ErrGRPCUserEmpty, err)
+	_, err = client.Status(within(t), &migrationpb.StatusRequest{})
+	requireRPC(t, rpctypes.ErrGRPCUserEmpty, err)
 }

@@ -11,7 +11,6 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/pebbledash/pebbledash/gateway/backuppb"
-	"github.com/pebbledash/pebbledash/gateway/users"
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
@@ -35,12 +34,13 @@ type backupStream = grpc.BidiStreamingServer[backuppb.CreateRequest, backuppb.Cr
 
 // Create takes a checkpoint, and sends the files that the client does not have yet.
 func (s *backupServer) Create(stream backupStream) error {
-	if err := s.checkPermission(stream.Context(), users.Admin); err != nil {
+	by, err := s.identifyAdmin(stream.Context())
+	if err != nil {
 		return err
 	}
 	start := s.clock.Now()
 	b := &backupSender{stream: stream, buf: make([]byte, backupChunk)}
-	err := s.backup(b)
+	err = s.backup(by, b)
 	if err != nil {
 		s.log.Warn("cannot send a backup to a client", slog.Int64("bytes_sent", b.sent), slog.Any("error", err))
 		return toGRPC(err)
@@ -50,7 +50,7 @@ func (s *backupServer) Create(stream backupStream) error {
 	return nil
 }
 
-func (s *backupServer) backup(b *backupSender) (err error) {
+func (s *backupServer) backup(by Caller, b *backupSender) (err error) {
 	// Read the alarms before taking the checkpoint. Otherwise an alarm could be disarmed between the two steps, and the
 	// backup would miss it.
 	alarms := s.activeAlarms()
@@ -67,7 +67,7 @@ func (s *backupServer) backup(b *backupSender) (err error) {
 	if err != nil {
 		return err
 	}
-	b.checkDeadline = s.newCopyDeadline(backuppb.Backup_Create_FullMethodName, b.bytes())
+	b.mayContinue = s.newCopyGuard(by, backuppb.Backup_Create_FullMethodName, b.bytes())
 	return b.sendAll()
 }
 
@@ -77,8 +77,8 @@ type backupSender struct {
 	stream backupStream
 	buf    []byte
 	sent   int64
-	// checkDeadline returns an error once the copy has taken too long (see newCopyDeadline).
-	checkDeadline func() error
+	// mayContinue returns an error once the copy must end (see newCopyGuard).
+	mayContinue func() error
 }
 
 func (b *backupSender) bytes() (n int64) {
@@ -141,7 +141,7 @@ func (b *backupSender) send(f member.CheckpointFile) (err error) {
 	}
 	defer func() { err = errors.Join(err, file.Close()) }()
 	for left := f.Size; left > 0; {
-		if err := b.checkDeadline(); err != nil {
+		if err := b.mayContinue(); err != nil {
 			return err
 		}
 		n, err := io.ReadFull(file, b.buf[:min(left, backupChunk)])

@@ -6,7 +6,6 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/pebbledash/pebbledash/gateway/backuppb"
-	"github.com/pebbledash/pebbledash/gateway/users"
 	"github.com/pebbledash/pebbledash/storage/backup"
 )
 
@@ -15,7 +14,8 @@ type changesStream = grpc.ServerStreamingServer[backuppb.ChangesResponse]
 // Changes streams the changes that were made after the position r.After.
 func (s *backupServer) Changes(r *backuppb.ChangesRequest, stream changesStream) error {
 	ctx := stream.Context()
-	if err := s.checkPermission(ctx, users.Admin); err != nil {
+	by, err := s.identifyAdmin(ctx)
+	if err != nil {
 		return err
 	}
 	after := backup.Mark{Revision: r.After.GetRevision(), Sum: r.After.GetSum(), Lineage: r.After.GetLineage()}
@@ -25,7 +25,7 @@ func (s *backupServer) Changes(r *backuppb.ChangesRequest, stream changesStream)
 	if err := stream.Send(&backuppb.ChangesResponse{Source: s.source()}); err != nil {
 		return err
 	}
-	out := changesSender{stream, s.newCopyDeadline(backuppb.Backup_Changes_FullMethodName, s.store.Bytes())}
+	out := changesSender{stream, s.newCopyGuard(by, backuppb.Backup_Changes_FullMethodName, s.store.Bytes())}
 	return toGRPC(s.store.WriteChanges(ctx, after, r.AllowGap, out))
 }
 
@@ -50,13 +50,13 @@ func (s *backupServer) activeAlarms() (alarms []string) {
 
 // changesSender is an io.Writer that sends its input to the stream in chunks.
 type changesSender struct {
-	stream        changesStream
-	checkDeadline func() error
+	stream      changesStream
+	mayContinue func() error
 }
 
 func (c changesSender) Write(p []byte) (int, error) {
 	for chunk := range slices.Chunk(p, backupChunk) {
-		if err := c.checkDeadline(); err != nil {
+		if err := c.mayContinue(); err != nil {
 			return 0, err
 		}
 		if err := c.stream.Send(&backuppb.ChangesResponse{Chunk: chunk}); err != nil {

@@ -25,7 +25,7 @@ func (c withoutTimers) NewTimer(time.Duration) clock.Timer {
 	return clock.NewManual(c.Now()).NewTimer(time.Hour)
 }
 
-// TestSlowCopiesEnd checks that the deadline from newCopyDeadline ends a backup and a snapshot whose clients read too
+// TestSlowCopiesEnd checks that the deadline from newCopyGuard ends a backup and a snapshot whose clients read too
 // slowly. The member must then release the files.
 func TestSlowCopiesEnd(t *testing.T) {
 	t.Parallel()
@@ -56,11 +56,7 @@ func TestSlowCopiesEnd(t *testing.T) {
 		for ; err == nil; manual.Advance(pause) {
 			var r *backuppb.CreateResponse
 			if r, err = stream.Recv(); r.GetFiles() != nil {
-				all := &backuppb.CreateRequest{}
-				for i := range r.GetFiles().Files {
-					all.Wanted = append(all.Wanted, uint32(i))
-				}
-				_ = stream.Send(all) // If Send fails, the next Recv returns the error.
+				_ = stream.Send(wantAll(r.GetFiles())) // If Send fails, the next Recv returns the error.
 			}
 		}
 		require.ErrorContains(t, err, errStalled.Error())
@@ -68,4 +64,13 @@ func TestSlowCopiesEnd(t *testing.T) {
 		require.NoError(t, err)
 		require.Empty(t, left)
 	})
+}
+
+// wantAll returns a request for all announced files.
+func wantAll(announced *backuppb.Files) *backuppb.CreateRequest {
+	all := &backuppb.CreateRequest{}
+	for i := range announced.Files {
+		all.Wanted = append(all.Wanted, uint32(i))
+	}
+	return all
 }

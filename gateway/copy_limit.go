@@ -1,6 +1,11 @@
 package gateway
 
-import "time"
+import (
+	"context"
+	"time"
+
+	"github.com/pebbledash/pebbledash/gateway/users"
+)
 
 // The time limit of a backup or snapshot is copyGrace + size/minCopyBytesPerSecond. Without this limit, a very slow
 // client could pin obsolete files for weeks. stallGuard does not prevent that, because it ends a call only if the
@@ -10,13 +15,22 @@ const (
 	minCopyBytesPerSecond = 256 << 10
 )
 
-// newCopyDeadline sets a deadline for sending a backup or snapshot of the given size. Once the deadline has passed,
-// the returned function returns an error.
-func (s *Server) newCopyDeadline(method string, size int64) (checkDeadline func() error) {
+// identifyAdmin returns the caller, or an error if the caller is not an administrator. It needs no quorum.
+func (s *Server) identifyAdmin(ctx context.Context) (Caller, error) {
+	by, err := s.users.Identify(ctx)
+	if err == nil {
+		err = users.Admin(by)
+	}
+	return by, toGRPC(err)
+}
+
+// newCopyGuard returns a function to call before each chunk of a backup or snapshot of the given size. The function
+// returns an error once the time limit has passed, or the caller is no longer an administrator.
+func (s *Server) newCopyGuard(by Caller, method string, size int64) (mayContinue func() error) {
 	began, limit := s.clock.Now(), copyGrace+time.Duration(size/minCopyBytesPerSecond)*time.Second
 	return func() error {
 		if s.clock.Since(began) <= limit {
-			return nil
+			return by.Recheck(users.Admin)
 		}
 		s.countStall(method)
 		return errStalled

@@ -11,6 +11,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"golang.org/x/crypto/bcrypt"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/credentials/insecure"
@@ -18,6 +20,7 @@ import (
 	"google.golang.org/grpc/peer"
 
 	"github.com/pebbledash/pebbledash/gateway/lockpb"
+	"github.com/pebbledash/pebbledash/storage/auth"
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 )
 
@@ -89,6 +92,28 @@ func TestCallsInTheNameOfTheCaller(t *testing.T) {
 		_, _ = pb.NewKVClient(conn).DeleteRange(metadata.AppendToOutgoingContext(ctx, callerKey, id), &pb.DeleteRangeRequest{Key: []byte("k")})
 	}()
 	require.Equal(t, "nobody", (<-calls).name)
+}
+
+// The certificate of a JSON proxy does not identify the proxy's clients. That also holds for the calls that the Lock
+// service makes on their behalf.
+func TestCertificateOfAProxy(t *testing.T) {
+	serverTLS, clientTLS := certify(t)
+	serverTLS.ClientAuth, serverTLS.ClientCAs = tls.RequireAndVerifyClientCert, clientTLS.RootCAs
+	clientTLS.Certificates = serverTLS.Certificates
+	s, addr := serve(t, Config{TLS: serverTLS, CommonNames: true, BcryptCost: bcrypt.MinCost}, newFakeStore())
+	conn := dial(t, addr, grpc.WithTransportCredentials(credentials.NewTLS(clientTLS)))
+	client := pb.NewAuthClient(conn)
+	_, err := client.UserAdd(within(t), &pb.AuthUserAddRequest{Name: "gateway", Password: "unused"})
+	require.NoError(t, err)
+	_, err = client.UserGrantRole(within(t), &pb.AuthUserGrantRoleRequest{User: "gateway", Role: auth.Root})
+	require.NoError(t, err)
+	populate(t, s, client)
+
+	locks, unlock := lockpb.NewLockClient(conn), &lockpb.UnlockRequest{Key: []byte("k")}
+	_, err = locks.Unlock(within(t), unlock)
+	require.NoError(t, err)
+	_, err = locks.Unlock(metadata.AppendToOutgoingContext(within(t), "grpcgateway-accept", "*/*"), unlock)
+	require.ErrorContains(t, err, rpctypes.ErrUserEmpty.Error())
 }
 
 // Loopback connections have no stream limit. Lock and JSON calls can therefore block without holding up other calls.

@@ -2,6 +2,7 @@ package gateway
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -132,8 +133,8 @@ func (s *migrationServer) writeRow(ctx context.Context, m migrations, name strin
 // retry checks that the caller is an administrator, and calls fn. It calls fn again if the migrations were changed
 // concurrently.
 func (s *migrationServer) retry(ctx context.Context, fn func(context.Context, migrations) error) error {
-	if err := s.checkPermission(ctx, users.Admin); err != nil {
-		return err
+	if err := s.users.CheckLatest(ctx, users.Admin); err != nil {
+		return toGRPC(err)
 	}
 	ctx, cancel := context.WithTimeout(ctx, s.cfg.RequestTimeout)
 	defer cancel()
@@ -161,6 +162,10 @@ func (s *migrationServer) Begin(ctx context.Context, r *migrationpb.BeginRequest
 	err := s.retry(ctx, func(ctx context.Context, m migrations) error {
 		switch {
 		case m.running == nil:
+			// The row below stops all other writes. Never write it to a cluster that is known to be in use.
+			if what, err := s.contents(ctx); err != nil || what != "" {
+				return cmp.Or(err, errNotEmpty(what))
+			}
 			m.running = &migration{ClusterID: from.ClusterId, Name: from.Name, Base: r.Base}
 			if err := s.writeRow(ctx, m, member.MirrorOn, m.running); err != nil {
 				return err
@@ -171,8 +176,8 @@ func (s *migrationServer) Begin(ctx context.Context, r *migrationpb.BeginRequest
 		case m.running.Empty:
 			return nil
 		}
-		// The cluster now refuses other writes. Wait for the writes in flight, and only then check that the cluster is
-		// empty.
+		// The cluster now refuses other writes. Wait for the writes in flight, and then check again that the cluster
+		// is empty.
 		if _, err := s.store.Do(ctx, &evaluate.Mirror{After: mvcc.FirstRevision}, member.TableVersion{}); err != nil {
 			return err
 		}
@@ -184,8 +189,7 @@ func (s *migrationServer) Begin(ctx context.Context, r *migrationpb.BeginRequest
 			if err := s.writeRow(ctx, m, member.MirrorOn, nil); err != nil {
 				return err
 			}
-			return status.Errorf(codes.FailedPrecondition, "pebbledash: cannot start the migration: the destination "+
-				"must be a new, unused cluster, but it has %s", what)
+			return errNotEmpty(what)
 		}
 		m.running.Empty = true
 		if err := s.writeRow(ctx, m, member.MirrorOn, m.running); err != nil {
@@ -198,6 +202,11 @@ func (s *migrationServer) Begin(ctx context.Context, r *migrationpb.BeginRequest
 		return nil, err
 	}
 	return s.Status(ctx, &migrationpb.StatusRequest{})
+}
+
+func errNotEmpty(contents string) error {
+	return status.Errorf(codes.FailedPrecondition, "pebbledash: cannot start the migration: the destination "+
+		"must be a new, unused cluster, but it has %s", contents)
 }
 
 // contents returns a short description of the data in the cluster, or "" if the cluster is empty.
@@ -226,8 +235,8 @@ func (s *migrationServer) contents(ctx context.Context) (string, error) {
 
 // Status returns the progress of the migration. It is linearizable.
 func (s *migrationServer) Status(ctx context.Context, _ *migrationpb.StatusRequest) (*migrationpb.StatusResponse, error) {
-	if err := s.checkPermission(ctx, users.Admin); err != nil {
-		return nil, err
+	if err := s.users.CheckLatest(ctx, users.Admin); err != nil {
+		return nil, toGRPC(err)
 	}
 	revision, err := s.store.ReadIndex(ctx)
 	if err != nil {

@@ -10,6 +10,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/pebbledash/pebbledash/gateway/migrationpb"
+	"github.com/pebbledash/pebbledash/storage/member"
 )
 
 // endless is a Mirror stream that sends a single, never-ending revision.
@@ -35,4 +36,16 @@ func TestMirrorIsBounded(t *testing.T) {
 	_, _, err := receiveMirror(e)
 	require.Equal(t, codes.ResourceExhausted, status.Code(err), "%v", err)
 	require.Equal(t, maxMirrorBytes>>20, e.messages)
+}
+
+// Begin must not stop the writes of a cluster that is in use, even briefly. If the call were then interrupted, the
+// cluster would refuse writes until someone aborted the migration.
+func TestBeginLeavesUsedClusterAlone(t *testing.T) {
+	store := newFakeStore()
+	_, addr := serve(t, Config{}, store)
+	_, err := migrationpb.NewMigrationClient(dial(t, addr)).Begin(within(t), &migrationpb.BeginRequest{Source: &migrationpb.Source{ClusterId: 1}})
+	require.ErrorContains(t, err, "must be a new, unused cluster")
+	changes, _, err := store.Records(member.MirrorTable)
+	require.NoError(t, err)
+	require.Zero(t, changes)
 }

@@ -7,8 +7,6 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc"
-
-	"github.com/pebbledash/pebbledash/gateway/users"
 )
 
 // snapshotChunk is the maximum number of snapshot bytes in one message. etcd's messages are half this size.
@@ -16,14 +14,15 @@ const snapshotChunk = 64 << 10
 
 // Snapshot sends a backup in etcd's file format. As in etcd, the final checksum is sent in a separate message.
 func (s *maintenanceServer) Snapshot(_ *pb.SnapshotRequest, stream grpc.ServerStreamingServer[pb.SnapshotResponse]) error {
-	if err := s.checkPermission(stream.Context(), users.Admin); err != nil {
+	by, err := s.identifyAdmin(stream.Context())
+	if err != nil {
 		return err
 	}
 	start := s.clock.Now()
 	out := &snapshotSender{stream: stream, version: s.cfg.StorageVersion, buf: make([]byte, 0, snapshotChunk)}
-	err := s.store.Snapshot(stream.Context(), s.cfg.StorageVersion, s.cfg.ClusterVersion, func(size int64) io.Writer {
+	err = s.store.Snapshot(stream.Context(), s.cfg.StorageVersion, s.cfg.ClusterVersion, func(size int64) io.Writer {
 		s.log.Info("sending a snapshot to a client", "bytes", size)
-		out.left, out.checkDeadline = size, s.newCopyDeadline(pb.Maintenance_Snapshot_FullMethodName, size)
+		out.left, out.mayContinue = size, s.newCopyGuard(by, pb.Maintenance_Snapshot_FullMethodName, size)
 		return out
 	})
 	if err == nil {
@@ -47,8 +46,8 @@ type snapshotSender struct {
 	buf     []byte
 	// left counts the bytes that are still to be sent.
 	left int64
-	// checkDeadline returns an error once the copy has taken too long (see newCopyDeadline).
-	checkDeadline func() error
+	// mayContinue returns an error once the copy must end (see newCopyGuard).
+	mayContinue func() error
 }
 
 // snapshotSum is the length of the checksum at the end of a snapshot.
@@ -92,7 +91,7 @@ func (s *snapshotSender) flush() error {
 
 // send sends blob as one message. The codec copies blob, so the caller may reuse it.
 func (s *snapshotSender) send(blob []byte) error {
-	if err := s.checkDeadline(); err != nil {
+	if err := s.mayContinue(); err != nil {
 		return err
 	}
 	s.left -= int64(len(blob))

@@ -55,7 +55,7 @@ func TestSnapshotMessages(t *testing.T) {
 			sum := sha256.Sum256(file)
 			file = append(file, sum[:]...)
 			sink := &snapshotSink{}
-			out := &snapshotSender{stream: sink, version: "3.7.0", left: int64(len(file)), checkDeadline: func() error { return nil }}
+			out := &snapshotSender{stream: sink, version: "3.7.0", left: int64(len(file)), mayContinue: func() error { return nil }}
 			for rest := file[:body]; len(rest) > 0; {
 				n := min(1+rng.IntN(piece), len(rest))
 				written, err := out.Write(rest[:n])

@@ -9,6 +9,8 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/peer"
+
+	"github.com/pebbledash/pebbledash/gateway/users"
 )
 
 const (
@@ -18,9 +20,10 @@ const (
 	forwardedFor = "x-forwarded-for"
 )
 
-// forwardedKeys lists the metadata keys that OnBehalfOf passes on: the token and the client's API version.
+// forwardedKeys lists the metadata keys that OnBehalfOf passes on. It must include every key that affects
+// authentication. Without users.JSONHeader, the certificate of a JSON proxy would identify the proxy's clients.
 var forwardedKeys = []string{
-	rpctypes.TokenFieldNameGRPC, rpctypes.TokenFieldNameSwagger, rpctypes.MetadataClientAPIVersionKey,
+	rpctypes.TokenFieldNameGRPC, rpctypes.TokenFieldNameSwagger, users.JSONHeader, rpctypes.MetadataClientAPIVersionKey,
 }
 
 // OnBehalfOf returns a context for calls on the trusted connection, made on behalf of the client in ctx. The calls

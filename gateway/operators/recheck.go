@@ -21,6 +21,8 @@ type gate struct {
 	authorizer    authorizer.Authorizer
 }
 
+var errRevoked = errors.New("the permission was revoked")
+
 type originalKey struct{}
 
 // withOriginalRequest keeps a copy of each request in its context, because authentication removes the
@@ -52,5 +54,5 @@ func (g *gate) recheck(ctx context.Context) (context.Context, error) {
 		return nil, err
 	}
 	return nil, apierrors.NewForbidden(v1alpha1.GroupVersion.WithResource(attributes.GetResource()).GroupResource(),
-		attributes.GetName(), errors.New("the permission was revoked"))
+		attributes.GetName(), errRevoked)
 }

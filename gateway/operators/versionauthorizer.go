@@ -63,7 +63,14 @@ func (r *versionAuthorizer) check(ctx context.Context, q *query) (visible func(k
 				errors.New("authentication is disabled, so only clients on the member's own machine may see objects: "+
 					"enable authentication, or require client certificates"))
 		}
-		visible, allowed = by.Visible, allowed || by.MayRead(named.keys(r.prefix))
+		allowed = allowed || by.MayRead(named.keys(r.prefix))
+		visible = func(key []byte) (bool, error) {
+			ok, err := by.Visible(key)
+			if err != nil {
+				return false, apierrors.NewForbidden(r.resource(q.path), q.name, errRevoked)
+			}
+			return ok, nil
+		}
 	} else {
 		by := &kubeUser{versionAuthorizer: r, who: who, known: map[objectRef]bool{}}
 		visible = func(key []byte) (bool, error) {

@@ -71,6 +71,9 @@ func (a *Authority) Current() *auth.State {
 	}
 	a.mu.Lock()
 	defer a.mu.Unlock()
+	if st := a.state.Load(); st != nil {
+		return st // Another caller has just read the table.
+	}
 	for {
 		before := a.invalidations.Load()
 		version, rows, err := a.cfg.Store.Records(auth.Table)
@@ -91,7 +94,7 @@ func (a *Authority) latest(ctx context.Context) (*auth.State, error) {
 	if err != nil {
 		return nil, err
 	}
-	if st := a.state.Load(); st != nil && st.Version() == version {
+	if st := a.Current(); st.Version() == version {
 		return st, nil
 	}
 	return a.load(version, rows, nil), nil
@@ -113,6 +116,15 @@ func (a *Authority) load(version int64, rows map[string][]byte, err error) *auth
 // Use it for requests that return only local data, and for requests that etcd also checks only once.
 func (a *Authority) Check(ctx context.Context, may Rule) error {
 	by, err := a.Identify(ctx)
+	if err != nil {
+		return err
+	}
+	return may(by)
+}
+
+// CheckLatest is like Check, but sees every change of users that was acknowledged before the call.
+func (a *Authority) CheckLatest(ctx context.Context, may Rule) error {
+	by, err := a.IdentifyLatest(ctx)
 	if err != nil {
 		return err
 	}

@@ -6,6 +6,7 @@ import (
 	"maps"
 	"net/http"
 	"net/http/httptest"
+	"sync"
 	"testing"
 	"time"
 
@@ -29,9 +30,14 @@ type fakeStore struct {
 	rows    map[string][]byte
 	// waits counts the calls that would wait for other members.
 	waits int
+	// onRead, if set, is called when the table is read.
+	onRead func()
 }
 
 func (f *fakeStore) Records(string) (int64, map[string][]byte, error) {
+	if f.onRead != nil {
+		f.onRead()
+	}
 	return f.version, maps.Clone(f.rows), nil
 }
 
@@ -223,4 +229,74 @@ func TestPasswordOverHTTPIsComparedOnce(t *testing.T) {
 	a.Invalidate()
 	_, err = identify("password")
 	require.Error(t, err, "the cached token outlives its password")
+}
+
+// After a change, concurrent requests share one read of the table.
+func TestUsersAreReadOnce(t *testing.T) {
+	a, store := newAuthority(t)
+	enable(t, a)
+	a.Invalidate()
+	const requests = 20
+	var started, finished sync.WaitGroup
+	started.Add(requests)
+	reads := 0
+	store.onRead = func() {
+		reads++
+		started.Wait()
+	}
+	for range requests {
+		finished.Go(func() {
+			started.Done()
+			a.Current()
+		})
+	}
+	finished.Wait()
+	require.Equal(t, 1, reads)
+}
+
+// A transaction waits for the other members only once, however many of its puts have a lease.
+func TestLeasesOfATransaction(t *testing.T) {
+	a, store := newAuthority(t)
+	enable(t, a)
+	ctx := logIn(t, a, "alice")
+	txn := &pb.TxnRequest{}
+	for i := range int64(100) {
+		put := &pb.PutRequest{Key: []byte("a"), Lease: 1 + i%2}
+		txn.Success = append(txn.Success, &pb.RequestOp{Request: &pb.RequestOp_RequestPut{RequestPut: put}})
+	}
+	check := func() error {
+		by, err := a.Identify(ctx)
+		require.NoError(t, err)
+		store.waits = 0
+		return a.CheckRequest(ctx, by, txn)
+	}
+	require.ErrorIs(t, check(), auth.ErrPermissionDenied, "the leases have the key b")
+	apply(t, a, grant("b"))
+	a.Invalidate()
+	require.NoError(t, check())
+	require.Equal(t, 1, store.waits)
+}
+
+// Visible notices a revocation that this member applies during the request.
+func TestVisibleAfterRevocation(t *testing.T) {
+	a, _ := newAuthority(t)
+	anonymous, err := a.Identify(t.Context())
+	require.NoError(t, err)
+	enable(t, a)
+	_, err = anonymous.Visible([]byte("a"))
+	require.ErrorIs(t, err, auth.ErrUserEmpty)
+
+	alice, err := a.Identify(logIn(t, a, "alice"))
+	require.NoError(t, err)
+	apply(t, a, grant("c"))
+	a.Invalidate()
+	for key, want := range map[string]bool{"a": true, "b": false} {
+		visible, err := alice.Visible([]byte(key))
+		require.NoError(t, err, "an unrelated change must not end the request")
+		require.Equal(t, want, visible)
+	}
+	apply(t, a, func(st *auth.State) ([]auth.Write, error) { return st.RevokeRole("alice", "role") })
+	a.Invalidate()
+	_, err = alice.Visible([]byte("a"))
+	require.ErrorIs(t, err, auth.ErrPermissionDenied)
 }

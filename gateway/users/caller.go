@@ -14,8 +14,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
-// jsonHeader is the metadata key that marks a call that arrived as JSON.
-const jsonHeader = "grpcgateway-accept"
+// JSONHeader is the metadata key that marks a call that arrived as JSON.
+const JSONHeader = "grpcgateway-accept"
 
 // errWouldBlock means that a check would have to block. It is returned by TryIdentify, and by later checks of a
 // Caller that TryIdentify has created.
@@ -28,6 +28,7 @@ type Caller struct {
 	// State holds the users and roles that were used to identify the caller.
 	State *auth.State
 
+	authority   *Authority
 	nonblocking bool
 }
 
@@ -76,13 +77,31 @@ func (a *Authority) IdentifyLatest(ctx context.Context) (Caller, error) {
 	return a.identify(ctx, st)
 }
 
+// Recheck applies a rule again if this member has applied a change of users since it identified the caller. A request
+// that waits after its first check must call Recheck before it sends data, because that data may be newer than c.State.
+//
+// Recheck does not verify the caller's token again, so a long request may outlive its token.
+func (c Caller) Recheck(may Rule) error {
+	if c.authority == nil {
+		return nil
+	}
+	st := c.authority.Current()
+	if st.Version() <= c.State.Version() {
+		return nil
+	}
+	if c.State = st; c.Identity.Revision != 0 {
+		c.Identity.Revision = st.Revision()
+	}
+	return may(c)
+}
+
 // PredatesUsers reports whether this member has applied its first user or role since it identified the caller.
 func (a *Authority) PredatesUsers(by Caller) bool {
 	return by.State.Version() == 0 && a.Current().Version() > 0
 }
 
 func (a *Authority) identify(ctx context.Context, st *auth.State) (Caller, error) {
-	by := Caller{State: st}
+	by := Caller{State: st, authority: a}
 	if !st.Enabled() {
 		return by, nil
 	}
@@ -111,7 +130,7 @@ func (a *Authority) commonName(ctx context.Context) (string, bool) {
 	}
 	p, ok := peer.FromContext(ctx)
 	// As in etcd, ignore the certificate of a JSON call. It may belong to a proxy.
-	if !ok || len(metadata.ValueFromIncomingContext(ctx, jsonHeader)) > 0 {
+	if !ok || len(metadata.ValueFromIncomingContext(ctx, JSONHeader)) > 0 {
 		return "", false
 	}
 	info, ok := p.AuthInfo.(credentials.TLSInfo)

@@ -8,8 +8,9 @@
 //
 // # Invariants
 //
-//  1. A write or linearizable read that begins after a revocation was acknowledged is refused, on every
-//     member. That includes a member that does not know yet that authentication is on.
+//  1. A write or linearizable read of keys that begins after a revocation was acknowledged is refused, on every
+//     member. That includes a member that does not know yet that authentication is on. Snapshots, backups,
+//     history and search never send data that is newer than the users they were checked against ([Caller.Recheck]).
 //  2. A revocation does not stop a write that was checked before it. As in etcd, it does not end
 //     watches either.
 //  3. If users and roles cannot be read, every request is refused.

@@ -2,6 +2,7 @@ package users
 
 import (
 	"context"
+	"slices"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
@@ -33,9 +34,15 @@ func (c Caller) CheckRange(key, end []byte) error { return c.State.CheckRange(c.
 // MayRead reports whether CheckRange returns nil.
 func (c Caller) MayRead(key, end []byte) bool { return c.CheckRange(key, end) == nil }
 
-// Visible reports whether the caller may read key. It wraps MayRead in the signature that
-// member.VersionsRequest needs.
-func (c Caller) Visible(key []byte) (bool, error) { return c.MayRead(key, nil), nil }
+// Visible reports whether the caller may read key. It returns an error if the permission was revoked during the
+// request, because omitting the key would silently make the response incomplete.
+func (c Caller) Visible(key []byte) (bool, error) {
+	if !c.MayRead(key, nil) {
+		return false, nil
+	}
+	err := c.Recheck(func(now Caller) error { return now.CheckRange(key, nil) })
+	return err == nil, err
+}
 
 // CheckRequest checks a Put, a DeleteRange or a Txn. A transaction needs the permissions for both
 // branches.
@@ -43,50 +50,61 @@ func (a *Authority) CheckRequest(ctx context.Context, by Caller, req any) error 
 	if !by.State.Enabled() {
 		return nil
 	}
+	c := requestCheck{by: by}
+	var err error
 	switch r := req.(type) {
 	case *pb.PutRequest:
-		return a.checkPut(ctx, by, r)
+		err = c.put(r)
 	case *pb.DeleteRangeRequest:
-		return checkDelete(by, r)
+		err = c.delete(r)
 	default:
-		return a.checkTxn(ctx, by, req.(*pb.TxnRequest))
+		err = c.txn(req.(*pb.TxnRequest))
 	}
-}
-
-func (a *Authority) checkPut(ctx context.Context, by Caller, r *pb.PutRequest) error {
-	if err := by.State.CheckPut(by.Identity, r.Key); err != nil {
+	if err != nil || len(c.leases) == 0 {
 		return err
 	}
-	if r.Lease != 0 {
-		if err := a.CheckLease(ctx, by, r.Lease); err != nil {
-			return err
-		}
+	slices.Sort(c.leases)
+	return a.CheckLease(ctx, by, slices.Compact(c.leases)...)
+}
+
+// requestCheck checks the keys of a request, and collects the leases that its puts use.
+type requestCheck struct {
+	by     Caller
+	leases []int64
+}
+
+func (c *requestCheck) put(r *pb.PutRequest) error {
+	if err := c.by.State.CheckPut(c.by.Identity, r.Key); err != nil {
+		return err
+	}
+	if r.Lease != 0 && Admin(c.by) != nil {
+		c.leases = append(c.leases, r.Lease)
 	}
 	if r.PrevKv {
-		return by.CheckRange(r.Key, nil)
+		return c.by.CheckRange(r.Key, nil)
 	}
 	return nil
 }
 
-func checkDelete(by Caller, r *pb.DeleteRangeRequest) error {
-	if err := by.State.CheckDelete(by.Identity, r.Key, r.RangeEnd); err != nil {
+func (c *requestCheck) delete(r *pb.DeleteRangeRequest) error {
+	if err := c.by.State.CheckDelete(c.by.Identity, r.Key, r.RangeEnd); err != nil {
 		return err
 	}
 	if r.PrevKv {
-		return by.CheckRange(r.Key, r.RangeEnd)
+		return c.by.CheckRange(r.Key, r.RangeEnd)
 	}
 	return nil
 }
 
-func (a *Authority) checkTxn(ctx context.Context, by Caller, r *pb.TxnRequest) error {
-	for _, c := range r.GetCompare() {
-		if err := by.CheckRange(c.Key, c.RangeEnd); err != nil {
+func (c *requestCheck) txn(r *pb.TxnRequest) error {
+	for _, cmp := range r.GetCompare() {
+		if err := c.by.CheckRange(cmp.Key, cmp.RangeEnd); err != nil {
 			return err
 		}
 	}
 	for _, branch := range [2][]*pb.RequestOp{r.GetSuccess(), r.GetFailure()} {
 		for _, op := range branch {
-			if err := a.checkOp(ctx, by, op); err != nil {
+			if err := c.op(op); err != nil {
 				return err
 			}
 		}
@@ -94,23 +112,23 @@ func (a *Authority) checkTxn(ctx context.Context, by Caller, r *pb.TxnRequest) e
 	return nil
 }
 
-func (a *Authority) checkOp(ctx context.Context, by Caller, op *pb.RequestOp) error {
+func (c *requestCheck) op(op *pb.RequestOp) error {
 	switch u := op.GetRequest().(type) {
 	case *pb.RequestOp_RequestRange:
-		return by.CheckRange(u.RequestRange.GetKey(), u.RequestRange.GetRangeEnd())
+		return c.by.CheckRange(u.RequestRange.GetKey(), u.RequestRange.GetRangeEnd())
 	case *pb.RequestOp_RequestPut:
-		return a.checkPut(ctx, by, u.RequestPut)
+		return c.put(u.RequestPut)
 	case *pb.RequestOp_RequestDeleteRange:
-		return checkDelete(by, u.RequestDeleteRange)
+		return c.delete(u.RequestDeleteRange)
 	case *pb.RequestOp_RequestTxn:
-		return a.checkTxn(ctx, by, u.RequestTxn)
+		return c.txn(u.RequestTxn)
 	}
 	return nil
 }
 
-// CheckLease checks that the caller may write all keys of a lease, since revoking the lease deletes them. The check
+// CheckLease checks that the caller may write all keys of the leases, since revoking a lease deletes its keys. The check
 // does not cover keys that are attached later.
-func (a *Authority) CheckLease(ctx context.Context, by Caller, id int64) error {
+func (a *Authority) CheckLease(ctx context.Context, by Caller, ids ...int64) error {
 	if Admin(by) == nil {
 		return nil
 	}
@@ -120,7 +138,12 @@ func (a *Authority) CheckLease(ctx context.Context, by Caller, id int64) error {
 	if _, err := a.cfg.Store.ReadIndex(ctx); err != nil {
 		return err
 	}
-	return a.CheckRenewal(by, id)
+	for _, id := range ids {
+		if err := a.CheckRenewal(by, id); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // CheckRenewal is like CheckLease, but it reads the lease's keys from this member's applied state, which may
