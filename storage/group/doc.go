@@ -45,6 +45,7 @@
 // The raft library requires the following of its user. The tests on the right check each requirement.
 //
 //	Votes and entries are on disk before answers go out   TestVoteIsStoredFirst, TestAnswersOutliveACrash
+//	A candidate's term is on disk before it campaigns     TestTermIsLedOnce
 //	The term and the commit index survive a crash         TestTermIsKept, TestCommitIndexIsStored
 //	A new entry replaces entries at or after its index    TestLogOverwritten, TestLogAtRandom
 //	The log and the state follow raft's order             TestAppendsAmongSnapshots, TestAppliedInOrder

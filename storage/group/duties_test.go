@@ -2,6 +2,7 @@ package group
 
 import (
 	"bytes"
+	"slices"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -97,8 +98,43 @@ func TestVoteIsStoredFirst(t *testing.T) {
 	require.False(t, refuses())
 }
 
-// auditor is a Transport that inspects the sender's disk. A vote must be durable before it is sent. Entries must be
-// durable before they are acknowledged. The auditor checks only every tenth acknowledgement.
+// TestTermIsLedOnce lets a candidate with a stalled disk campaign and then crash. The candidate must not lead a term that
+// the crash makes it forget. Otherwise it could lead that term again, and give one index and term to two entries.
+func TestTermIsLedOnce(t *testing.T) {
+	c := newCluster(t, 1, 3, true)
+	defer c.end()
+	candidate, follower, voter := c.nodes[0], c.nodes[1], c.nodes[2]
+	fence := func(epoch uint64) {
+		_ = candidate.group.rn.Propose((&entry{kind: KindFence, epoch: epoch}).encode()) // Only a leader accepts it.
+	}
+	// exchange delivers messages while the candidate's disk is stalled. The voter receives no entries.
+	exchange := func() {
+		for candidate.turn(); len(c.net) > 0; candidate.turn() {
+			c.net = slices.DeleteFunc(c.net, func(p packet) bool { return p.to == voter.id && p.message.GetType() == raftpb.MsgApp })
+			c.calm(follower, voter)
+		}
+	}
+	require.NoError(t, candidate.group.rn.Campaign())
+	exchange()
+	require.NotEmpty(t, candidate.writer.queue, "the candidate has not begun a new term")
+	fence(1)
+	exchange()
+
+	candidate.crash()
+	c.isolate(follower)
+	require.NoError(t, candidate.group.rn.Campaign())
+	candidate.turn()
+	c.calm(candidate, voter)
+	require.NotZero(t, candidate.leads)
+	fence(2)
+	clear(c.cut)
+	c.calmBut(nil)
+	require.EqualValues(t, 2, candidate.store.Applied().Epoch)
+	require.Equal(t, candidate.store.Applied(), follower.store.Applied())
+}
+
+// auditor is a Transport that inspects the sender's disk. A vote must be durable before it is sent or requested.
+// Entries must be durable before they are acknowledged. The auditor checks only every tenth acknowledgement.
 type auditor struct {
 	*node
 	votes, acks *int
@@ -109,6 +145,8 @@ func (a *auditor) Send(id mvcc.GroupID, ms []*raftpb.Message) {
 	for _, m := range ms {
 		switch {
 		case m.GetReject():
+		case m.GetType() == raftpb.MsgVote:
+			a.audit(m, func(l *Log) { require.Equal(a.c.t, m.GetFrom(), l.hard.GetVote()) })
 		case m.GetType() == raftpb.MsgVoteResp:
 			*a.votes++
 			a.audit(m, func(l *Log) { require.Equal(a.c.t, m.GetTo(), l.hard.GetVote()) })

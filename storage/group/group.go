@@ -476,10 +476,11 @@ func (g *Group) handleOne(rd raft.Ready) {
 			g.proposeAgain()
 		}
 	}
-	var out []*raftpb.Message
+	var out, voteRequests []*raftpb.Message
 	for _, m := range rd.Messages {
 		switch m.GetTo() {
 		case raft.LocalAppendThread:
+			m.Responses, voteRequests = append(m.Responses, voteRequests...), nil
 			switch {
 			case m.Snapshot != nil:
 				g.restore(m)
@@ -497,10 +498,17 @@ func (g *Group) handleOne(rd raft.Ready) {
 				g.cfg.Transport.SendSnapshot(g.cfg.ID, m)
 			case m.GetType() == raftpb.MsgPreVote && g.yieldsElection():
 				// Drop the pre-vote to let another replica win the election. This replica still votes for others.
+			case m.GetType() == raftpb.MsgVote:
+				// Ask for votes only once the new term is durable; raft does not wait for that. Otherwise this replica
+				// could win by the others' votes alone, crash, and lead the same term again (TestTermIsLedOnce).
+				voteRequests = append(voteRequests, m)
 			default:
 				out = append(out, m)
 			}
 		}
+	}
+	if len(voteRequests) > 0 {
+		panic("group: raft asks for votes, but does not ask to store the new term")
 	}
 	if len(out) > 0 {
 		g.send(out)
