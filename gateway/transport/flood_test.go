@@ -7,6 +7,7 @@ import (
 	"net"
 	"path/filepath"
 	"runtime"
+	"slices"
 	"strings"
 	"testing"
 
@@ -301,14 +302,9 @@ func TestSlowReader(t *testing.T) {
 	clk := clock.NewManual(now())
 	srv, _ := run(t, Config{Clock: clk})
 	clk.WaitForTimers(1)
-	l, err := net.Listen("unix", filepath.Join(t.TempDir(), "socket"))
-	require.NoError(t, err)
-	serveOn(t, srv, l)
-	nc, err := net.Dial("unix", l.Addr().String())
-	require.NoError(t, err)
-	t.Cleanup(func() { _ = nc.Close() })
+	nc := dialUnix(t, srv)
 	r := newRaw(t, nc, true)
-	_, err = r.write(append(appendFrame(nil, 6, frameSettings, 0, 0), appendSetting(nil, settingInitialWindow, maxWindow)...),
+	_, err := r.write(append(appendFrame(nil, 6, frameSettings, 0, 0), appendSetting(nil, settingInitialWindow, maxWindow)...),
 		appendWindowUpdate(nil, 0, maxWindow-defaultWindow))
 	require.NoError(t, err)
 	for range calls {
@@ -334,6 +330,42 @@ func TestSlowReader(t *testing.T) {
 		return len(connsOf(srv)) == 0
 	}, patience, pollInterval)
 	require.Less(t, srv.ticks.Load(), srv.inTicks(srv.cfg.KeepaliveInterval), "the connection was closed only by the keepalive")
+}
+
+// TestFrozenClient checks that a client is disconnected if it leaves data in the socket, even if no write blocks.
+func TestFrozenClient(t *testing.T) {
+	clk := clock.NewManual(now())
+	srv, _ := run(t, Config{Clock: clk})
+	clk.WaitForTimers(1)
+	r := newRaw(t, dialUnix(t, srv), true)
+	h, id := r.request(pathUnary, 0)
+	m := message(strings.Repeat("v", 2*defaultWindow))
+	for ; len(m) > minMaxFrame; m = m[minMaxFrame:] {
+		h = append(h, data(id, 0, m[:minMaxFrame])...)
+	}
+	_, err := r.write(h, data(id, flagEndStream, m))
+	require.NoError(t, err)
+	require.Eventually(t, func() bool {
+		return slices.ContainsFunc(connsOf(srv), func(c *conn) bool {
+			c.mu.Lock()
+			defer c.mu.Unlock()
+			return c.queued > 0 && c.flushed > defaultWindow && !c.writing
+		})
+	}, patience, pollInterval, "the socket does not take all that the window allows")
+	pass(srv, clk, 2*int(srv.inTicks(srv.cfg.WriteTimeout)))
+	require.Eventually(t, func() bool { return len(connsOf(srv)) == 0 }, patience, pollInterval)
+}
+
+// dialUnix connects over a Unix socket, where unread data stays in the sender's queue.
+func dialUnix(t *testing.T, srv *Server) net.Conn {
+	t.Helper()
+	l, err := net.Listen("unix", filepath.Join(t.TempDir(), "socket"))
+	require.NoError(t, err)
+	serveOn(t, srv, l)
+	nc, err := net.Dial("unix", l.Addr().String())
+	require.NoError(t, err)
+	t.Cleanup(func() { _ = nc.Close() })
+	return nc
 }
 
 func (c *conn) callsNow() map[uint32]*Call {

@@ -110,8 +110,9 @@ func (c *conn) tick(now uint32) {
 	cfg := &c.server.cfg
 	c.mu.Lock()
 	reached := c.deliveredOffsetLocked(now)
-	last := c.closing.step == stepEmpty && c.backlogBytes > 0
-	if (c.writing || last) && now-c.progressAt >= c.server.inTicks(cfg.WriteTimeout) {
+	// Even if no write is blocked, queued data or the connection's end may be waiting for the socket's send queue.
+	undelivered := (c.queued > 0 || c.closing.step == stepEmpty) && c.backlogBytes > 0
+	if (c.writing || undelivered) && now-c.progressAt >= c.server.inTicks(cfg.WriteTimeout) {
 		c.mu.Unlock()
 		go c.close(errStalled) // Closing may block, and all connections share this goroutine.
 		return
