@@ -24,7 +24,7 @@ func (s *Server) callAs(ctx context.Context) (client *clientv3.Client, bound con
 	stop := context.AfterFunc(s.lifetime, func() { cancel(rpctypes.ErrGRPCStopped) })
 	// The client outlives ctx, so that it can clean up after a cancelled call.
 	client = clientv3.NewCtxClient(context.WithoutCancel(ctx))
-	client.KV = detachedKV{clientv3.NewKVFromKVClient(pb.NewKVClient(conn), client)}
+	client.KV = retryingKV{clientv3.NewKVFromKVClient(pb.NewKVClient(conn), client)}
 	client.Lease = clientv3.NewLeaseFromLeaseClient(pb.NewLeaseClient(conn), client, time.Second)
 	client.Watcher = clientv3.NewWatchFromWatchClient(pb.NewWatchClient(conn), client)
 	cleanup = func() {
@@ -36,14 +36,14 @@ func (s *Server) callAs(ctx context.Context) (client *clientv3.Client, bound con
 	return client, bound, cleanup, nil
 }
 
-// detachedKV completes transactions even if the caller has cancelled. The server's own timeout still applies.
-type detachedKV struct{ clientv3.KV }
+// retryingKV is a KV whose transactions are retryingTxns.
+type retryingKV struct{ clientv3.KV }
 
 // Txn implements clientv3.KV.
-func (kv detachedKV) Txn(ctx context.Context) clientv3.Txn {
-	// Let the transaction finish even if the caller cancels. The transaction may add the caller to a lock's queue.
-	// A cancelled caller must then be removed from that queue, which requires the transaction's result.
-	return &retryingTxn{Txn: kv.KV.Txn(context.WithoutCancel(ctx))}
+func (kv retryingKV) Txn(ctx context.Context) clientv3.Txn {
+	// NB: the transaction must end with its call, although that may leave the caller's key in the queue, as in etcd. If
+	// the call went on to remove the key later, it could remove the key of the caller's next attempt.
+	return &retryingTxn{Txn: kv.KV.Txn(ctx)}
 }
 
 // maxJoinTries bounds the attempts to join the queue of a lock or an election.

@@ -3,7 +3,9 @@ package gateway
 import (
 	"context"
 	"testing"
+	"time"
 
+	"github.com/stretchr/testify/require"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
 	"github.com/pebbledash/pebbledash/gateway/electionpb"
@@ -36,4 +38,24 @@ func TestLocksWithoutQuorum(t *testing.T) {
 	timedOut(elections.Proclaim(ctx, &electionpb.ProclaimRequest{Leader: leader}))
 	timedOut(elections.Resign(ctx, &electionpb.ResignRequest{Leader: leader}))
 	timedOut(elections.Leader(ctx, &electionpb.LeaderRequest{Name: name}))
+}
+
+// A cancelled Campaign must not go on waiting for the store. It would later resign, and so delete the key with which the
+// client's next Campaign has become the leader.
+func TestCancelledCampaignEnds(t *testing.T) {
+	store := newFakeStore()
+	joining, ended := make(chan struct{}), make(chan error, 1)
+	store.do = func(ctx context.Context, _ evaluate.Op) (evaluate.Result, error) {
+		close(joining)
+		<-ctx.Done()
+		ended <- ctx.Err()
+		return evaluate.Result{}, ctx.Err()
+	}
+	_, addr := serve(t, Config{RequestTimeout: 20 * time.Second}, store)
+	elections := electionpb.NewElectionClient(dial(t, addr))
+	ctx, cancel := context.WithCancel(t.Context())
+	go func() { _, _ = elections.Campaign(ctx, &electionpb.CampaignRequest{Name: []byte("door"), Lease: 7}) }()
+	<-joining
+	cancel()
+	require.ErrorIs(t, <-ended, context.Canceled)
 }
