@@ -1,6 +1,7 @@
 package console
 
 import (
+	"cmp"
 	"context"
 
 	"go.etcd.io/etcd/api/v3/mvccpb"
@@ -16,7 +17,7 @@ import (
 
 // checkRange returns errForbidden unless the request's caller may read the keys from key to end.
 func checkRange(ctx context.Context, key, end []byte) error {
-	if by, ok := ctx.Value(callerKey{}).(gateway.Caller); !ok || !by.MayRead(key, end) {
+	if by, ok := ctx.Value(callerKey{}).(gateway.Caller); !ok || !by.MayRead(key, end) || by.RecheckRange(key, end) != nil {
 		return errForbidden
 	}
 	return nil
@@ -28,6 +29,9 @@ func (c *console) get(ctx context.Context, key []byte) (*mvccpb.KeyValue, error)
 		return nil, err
 	}
 	res, err := c.Source.Read(ctx, &evaluate.Range{Key: key}, true, member.TableVersion{})
+	if err == nil {
+		err = checkRange(ctx, key, nil) // The read may have waited for this member to catch up.
+	}
 	if err != nil || len(res.KVs) == 0 {
 		return nil, err
 	}
@@ -40,7 +44,7 @@ func (c *console) scan(ctx context.Context, key, end []byte, fn func(mvcc.Cursor
 		return err
 	}
 	_, err := c.Source.Scan(ctx, key, end, true, fn)
-	return err
+	return cmp.Or(checkRange(ctx, key, end), err) // The scan may have waited for this member to catch up.
 }
 
 // eachChange calls fn for each change in the key range [key, end) whose revision is in [from, to].

@@ -155,7 +155,7 @@ func asStatus(err error) error {
 	var known apierrors.APIStatus
 	switch {
 	case errors.As(err, &known):
-		return err
+		return &apierrors.StatusError{ErrStatus: known.Status()} // k8s.io/apiserver does not unwrap errors.
 	case errors.Is(err, member.ErrNoTimestamps), errors.Is(err, member.ErrFromAfterTo), errors.Is(err, mvcc.ErrFutureRevision):
 		return apierrors.NewBadRequest(err.Error())
 	default:

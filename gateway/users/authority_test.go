@@ -286,6 +286,13 @@ func TestVisibleAfterRevocation(t *testing.T) {
 	_, err = anonymous.Visible([]byte("a"))
 	require.ErrorIs(t, err, auth.ErrUserEmpty)
 
+	// Credentials that were ignored at first count once authentication is on.
+	early, err := a.identify(logIn(t, a, "alice"), anonymous.State)
+	require.NoError(t, err)
+	visible, err := early.Visible([]byte("a"))
+	require.NoError(t, err)
+	require.True(t, visible)
+
 	alice, err := a.Identify(logIn(t, a, "alice"))
 	require.NoError(t, err)
 	apply(t, a, grant("c"))

@@ -28,7 +28,9 @@ type Caller struct {
 	// State holds the users and roles that were used to identify the caller.
 	State *auth.State
 
-	authority   *Authority
+	authority *Authority
+	// call holds the credentials, for Recheck.
+	call        context.Context //nolint:containedctx // A Caller lives as long as its call.
 	nonblocking bool
 }
 
@@ -89,6 +91,14 @@ func (c Caller) Recheck(may Rule) error {
 	if st.Version() <= c.State.Version() {
 		return nil
 	}
+	if !c.State.Enabled() {
+		// The caller's credentials were ignored so far.
+		now, err := c.authority.identify(c.call, st)
+		if err != nil {
+			return err
+		}
+		return may(now)
+	}
 	if c.State = st; c.Identity.Revision != 0 {
 		c.Identity.Revision = st.Revision()
 	}
@@ -101,7 +111,7 @@ func (a *Authority) PredatesUsers(by Caller) bool {
 }
 
 func (a *Authority) identify(ctx context.Context, st *auth.State) (Caller, error) {
-	by := Caller{State: st, authority: a}
+	by := Caller{State: st, authority: a, call: ctx}
 	if !st.Enabled() {
 		return by, nil
 	}

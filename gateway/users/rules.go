@@ -40,8 +40,13 @@ func (c Caller) Visible(key []byte) (bool, error) {
 	if !c.MayRead(key, nil) {
 		return false, nil
 	}
-	err := c.Recheck(func(now Caller) error { return now.CheckRange(key, nil) })
+	err := c.RecheckRange(key, nil)
 	return err == nil, err
+}
+
+// RecheckRange applies Recheck to a read of the keys from key to end.
+func (c Caller) RecheckRange(key, end []byte) error {
+	return c.Recheck(func(now Caller) error { return now.CheckRange(key, end) })
 }
 
 // CheckRequest checks a Put, a DeleteRange or a Txn. A transaction needs the permissions for both

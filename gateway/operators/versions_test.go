@@ -1,0 +1,17 @@
+package operators
+
+import (
+	"errors"
+	"net/http"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+	apierrors "k8s.io/apimachinery/pkg/api/errors"
+	"k8s.io/apiserver/pkg/endpoints/handlers/responsewriters"
+)
+
+// The store wraps the errors of its callbacks. The client must still get their status, not 500.
+func TestWrappedStatus(t *testing.T) {
+	err := asStatus(errors.Join(apierrors.NewForbidden(allResources, "", errRevoked)))
+	require.EqualValues(t, http.StatusForbidden, responsewriters.ErrorToAPIStatus(err).Code)
+}
