@@ -66,7 +66,7 @@ func TestAbandonedMoveLeader(t *testing.T) {
 		_, err := leader.Do(t.Context(), &evaluate.Put{Key: []byte("k")}, member.TableVersion{})
 		put <- err
 	}()
-	<-disks[to.name].hung
+	c.eventually(func() bool { return leader.InFlightInCore() > 0 }, "the put is not proposed")
 	ctx, cancel := context.WithTimeout(t.Context(), 500*time.Millisecond)
 	defer cancel()
 	require.ErrorIs(t, leader.MoveLeader(ctx, to.id()), context.DeadlineExceeded)

@@ -53,6 +53,8 @@ type replica struct {
 	receiving atomic.Int64
 	// acknowledged is the log index in this replica's last response to a raft append.
 	acknowledged atomic.Uint64
+	// completed is the ID of the last decision that the group had completed at its last fence.
+	completed atomic.Uint64
 }
 
 // progress returns the replication progress of the other replicas. It is empty unless this replica is the leader.

@@ -129,3 +129,11 @@ func AbortAfterOpen(ctx context.Context, cfg Config) error {
 
 // ForgetMessagesFrom makes it appear that another member has never sent a raft message.
 func (m *Member) ForgetMessagesFrom(id uint64) { m.network.lastHeard.Delete(id) }
+
+// InFlightInCore returns the number of entries that this member has proposed to core and not yet applied.
+func (m *Member) InFlightInCore() int64 { return m.backend.core.InFlight() }
+
+// RevokeExpired revokes the leases that choose returns, as if they had expired when choose was called.
+func (m *Member) RevokeExpired(ctx context.Context, choose func(context.Context) []int64) {
+	m.leaseKeeper.revokeExpired(ctx, choose)
+}

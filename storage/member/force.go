@@ -60,6 +60,18 @@ func (be *backend) forceNewCluster() error {
 	return nil
 }
 
+// isHalfRestored reports whether --force-new-cluster has left a group ahead of core. Such a member must not serve: the
+// group would ignore its part of new multi-group changes, or all reads would be below the compacted revision.
+//
+// forceNewCluster sees only the states, because the logs are applied later. So this check runs when an epoch begins.
+func (be *backend) isHalfRestored() bool {
+	if len(be.core.Replicas().Voters) > 1 {
+		return false
+	}
+	return be.maxCompacted() > be.line.Present() ||
+		slices.ContainsFunc(be.replicas, func(r *replica) bool { return r.completed.Load() > be.core.AppliedIndex() })
+}
+
 var errHalfRestored = errors.New("cannot use --force-new-cluster on this member: an unfinished restore left its raft " +
 	"groups at different points in time; use the flag on another member, or restore a snapshot (pebbledash snapshot " +
 	"restore)")

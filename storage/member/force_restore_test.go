@@ -19,6 +19,38 @@ import (
 // multi-group change uses its index in core's log as its ID. Core is behind, so it would hand out IDs that the
 // other groups have already seen.
 func TestForceNewClusterAmidRestore(t *testing.T) {
+	txn := func(c *cluster) {
+		c.nodes[0].do(&evaluate.Txn{Success: []evaluate.Op{
+			&evaluate.Put{Key: []byte("core"), Value: []byte("v")},
+			&evaluate.Put{Key: []byte("/registry/pods/p"), Value: []byte("v")},
+		}})
+	}
+	nothing := func(*cluster) {}
+	t.Run("a multi-group change in the snapshot", func(t *testing.T) { testForceAmidRestore(t, txn, nothing) })
+	t.Run("a multi-group change in the log", func(t *testing.T) {
+		testForceAmidRestore(t, nothing, func(c *cluster) {
+			txn(c)
+			const pods = 3
+			want := c.nodes[0].Groups()[pods]
+			require.Equal(t, "pods", want.Name)
+			c.eventually(func() bool { return c.nodes[2].Groups()[pods].Applied >= want.Applied }, "the change is not applied")
+		})
+	})
+	t.Run("compacted above its own revision", func(t *testing.T) {
+		testForceAmidRestore(t, func(c *cluster) {
+			rev := c.nodes[0].put("core", "v")
+			c.nodes[0].do(&evaluate.Compact{Revision: rev})
+			for _, n := range c.nodes[:2] {
+				c.eventually(func() bool { return n.Compacted() == rev }, "the compaction does not take effect")
+				require.NoError(t, n.CompactWait(t.Context(), rev))
+			}
+		}, nothing)
+	})
+}
+
+// testForceAmidRestore calls before while the third member is down, and after once that member has restored pods.
+func testForceAmidRestore(t *testing.T, before, after func(*cluster)) {
+	t.Helper()
 	routes, err := route.Parse(route.DefaultResourceGroups, "/registry")
 	require.NoError(t, err)
 	force, holdsCore := "", false
@@ -50,18 +82,11 @@ func TestForceNewClusterAmidRestore(t *testing.T) {
 		first[group] = metricOf(t, registries["c"], "pebbledash_group_applied_index", group)
 	}
 	lags.close()
-	write := func(n int) {
-		for i := range n {
-			c.nodes[0].put(fmt.Sprintf("k%d", i%7), "x")
-			c.nodes[0].put(fmt.Sprintf("/registry/pods/%d", i%7), "x")
-		}
+	for i := range 210 {
+		c.nodes[0].put(fmt.Sprintf("k%d", i%7), "x")
+		c.nodes[0].put(fmt.Sprintf("/registry/pods/%d", i%7), "x")
 	}
-	write(150)
-	c.nodes[0].do(&evaluate.Txn{Success: []evaluate.Op{
-		&evaluate.Put{Key: []byte("core"), Value: []byte("v")},
-		&evaluate.Put{Key: []byte("/registry/pods/p"), Value: []byte("v")},
-	}})
-	write(60)
+	before(c)
 	for _, n := range c.nodes[:2] {
 		for group, index := range first {
 			c.eventually(func() bool {
@@ -75,6 +100,7 @@ func TestForceNewClusterAmidRestore(t *testing.T) {
 		return metricOf(t, registries["c"], "pebbledash_group_snapshots_restored_total", group)
 	}
 	c.eventually(func() bool { return restored("pods") >= 1 }, "pods are not restored")
+	after(c)
 	require.Zero(t, restored("core"))
 	crashed := lags.fs.CrashClone(engine.CrashCloneCfg{})
 	close(release)
@@ -82,5 +108,12 @@ func TestForceNewClusterAmidRestore(t *testing.T) {
 		n.close()
 	}
 	lags.fs, force, holdsCore = crashed, "c", false
-	require.ErrorContains(t, lags.open(), "an unfinished restore left its raft groups at different points in time")
+	if err = lags.open(); err == nil {
+		select {
+		case err = <-lags.failed:
+		case <-lags.Ready():
+		}
+		_ = lags.Close() // It returns the same error.
+	}
+	require.ErrorContains(t, err, "an unfinished restore left its raft groups at different points in time")
 }

@@ -83,7 +83,7 @@ func (ho *handover) moveLeader(ctx context.Context, to uint64) error {
 func (ho *handover) pauseAndTransfer(ctx context.Context, to uint64) error {
 	// Raft abandons a leadership transfer after one election timeout, so allow twice that time.
 	limit := 2 * ho.cfg.electionTimeout()
-	pauseCtx, cancelPause := context.WithTimeout(ctx, limit)
+	pauseCtx, cancelPause := context.WithTimeoutCause(ctx, limit, group.ErrTimeout)
 	defer cancelPause()
 	transferCtx, cancelTransfer := context.WithTimeoutCause(context.WithoutCancel(ctx), limit, group.ErrTimeout)
 	defer cancelTransfer()
@@ -91,8 +91,8 @@ func (ho *handover) pauseAndTransfer(ctx context.Context, to uint64) error {
 	if resume, err := ho.seq.local.Pause(pauseCtx); err == nil {
 		defer resume() // If the epoch has ended, resume does nothing.
 	}
-	if ctx.Err() != nil {
-		return ho.cause(ctx)
+	if pauseCtx.Err() != nil {
+		return ho.cause(pauseCtx)
 	}
 	return ho.transferCoreLeadership(transferCtx, to)
 }

@@ -5,6 +5,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"sync"
+	"sync/atomic"
 
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 	"github.com/pebbledash/pebbledash/storage/group"
@@ -29,6 +30,9 @@ type leaseKeeper struct {
 	seq     *sequencerLink
 	leases  *leases
 	writes  *writePath
+
+	// cancelRevocations cancels the current batch of revocations. It is nil before the first batch.
+	cancelRevocations atomic.Pointer[context.CancelFunc]
 }
 
 // LeaseInfo describes a lease.
@@ -62,6 +66,12 @@ func (lk *leaseKeeper) serveRenew(ctx context.Context, payload []byte) ([]byte, 
 		return nil, errBadLease
 	}
 	ttl, reset, err := lk.leases.Renew(ctx, id)
+	if errors.Is(err, lease.ErrNotFound) {
+		// A deposed sequencer does not know its successor's leases, and the client would stop renewing a live lease.
+		if _, err := lk.seq.localPoint(ctx, mvcc.OnlyCore); err != nil {
+			return nil, err
+		}
+	}
 	if err != nil {
 		return nil, asSequencer(err)
 	}
@@ -151,7 +161,7 @@ func (m *Member) Leases(ctx context.Context) ([]int64, error) {
 // expire revokes expired leases, and checkpoints the remaining time of long-lived leases.
 func (lk *leaseKeeper) expire(ctx context.Context) {
 	for lk.leases.Wait(ctx) == nil {
-		lk.revokeExpired(ctx)
+		lk.revokeExpired(ctx, lk.expired)
 		due := lk.leases.DueCheckpoints(checkpointBatch)
 		if len(due) == 0 {
 			continue
@@ -191,9 +201,12 @@ func revocationBatch(expired func(n int) []int64, keysOf func(id int64) int) (id
 
 // revokeExpired revokes a batch of expired leases concurrently, so that the revocations share a log entry. Each
 // gets its own revision.
-func (lk *leaseKeeper) revokeExpired(ctx context.Context) {
+func (lk *leaseKeeper) revokeExpired(ctx context.Context, expired func(context.Context) []int64) {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	lk.cancelRevocations.Store(&cancel)
 	var wg sync.WaitGroup
-	for _, id := range lk.expired(ctx) {
+	for _, id := range expired(ctx) {
 		wg.Go(func() {
 			_, err := lk.writes.doLocal(ctx, &evaluate.LeaseRevoke{ID: id}, TableVersion{})
 			if err == nil || errors.Is(err, lease.ErrNotFound) {
@@ -204,4 +217,13 @@ func (lk *leaseKeeper) revokeExpired(ctx context.Context) {
 		})
 	}
 	wg.Wait()
+}
+
+// demote stops the expiry of leases at the end of an epoch. It also cancels the pending revocations, because the next
+// epoch extends all leases and may renew them.
+func (lk *leaseKeeper) demote() {
+	lk.leases.Demote()
+	if cancel := lk.cancelRevocations.Load(); cancel != nil {
+		(*cancel)()
+	}
 }

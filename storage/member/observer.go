@@ -64,7 +64,10 @@ func (o observer) LeadershipChanged(term uint64) {
 }
 
 // Fenced implements group.Observer.
-func (o observer) Fenced(epoch, completed uint64) { o.m.seq.local.Fenced(o.place, epoch, completed) }
+func (o observer) Fenced(epoch, completed uint64) {
+	o.m.backend.replicas[o.place].completed.Store(completed)
+	o.m.seq.local.Fenced(o.place, epoch, completed)
+}
 
 // Changed implements group.Observer.
 func (o observer) Changed() { o.m.seq.changed.notify() }
@@ -82,6 +85,10 @@ func (o observer) Configured() {
 
 // onEpochBegin is called when this member has become the sequencer.
 func (m *Member) onEpochBegin(uint64) {
+	if m.backend.isHalfRestored() {
+		m.fail(errHalfRestored)
+		return
+	}
 	m.network.expectAll()
 	m.seq.isLocal.Store(true)
 	// Clients could not renew their leases during the election. Extend the leases, so that none expires for
@@ -99,6 +106,6 @@ func (m *Member) onEpochBegin(uint64) {
 // onEpochEnd is called when this member is no longer the sequencer.
 func (m *Member) onEpochEnd() {
 	m.seq.isLocal.Store(false)
-	m.leases.Demote()
+	m.leaseKeeper.demote()
 	m.seq.changed.notify()
 }

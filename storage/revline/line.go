@@ -68,8 +68,8 @@ type Line struct {
 	// ownRevision is the greatest revision that this member has applied from its own epoch, once that epoch has
 	// ended. It is 0 while this member is the sequencer. A later sequencer hands out only greater revisions.
 	ownRevision int64
-	// seenRevision is the greatest revision that a later sequencer has reported during this member's own epoch.
-	// Line.present is raised to seenRevision only when that epoch ends.
+	// seenRevision is the greatest revision that another sequencer has reported. During this member's own epoch,
+	// Line.present is not raised to seenRevision.
 	seenRevision int64
 	// multiOutstanding holds the outstanding revisions of multi-group requests. These requests concern the groups
 	// in multiGroups.
@@ -164,7 +164,7 @@ func (l *Line) Begin(epoch uint64) (ok bool) {
 				return
 			}
 		}
-		if l.present.Load() > l.revisionLocked() {
+		if l.seenRevision > l.revisionLocked() {
 			// A later sequencer has reported a revision (ObserveRevision). Beginning would close it before it is applied.
 			return
 		}
@@ -381,11 +381,11 @@ func (l *Line) ObserveRevision(revision int64) {
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
+	l.seenRevision = max(l.seenRevision, revision)
 	if l.epoch != 0 {
 		// The revision comes from a later sequencer, but this member's epoch has not ended yet. During the epoch,
 		// the closed revision is computed from l.present, so raising l.present could close revisions that this
-		// member has not applied. Save the revision until the epoch ends.
-		l.seenRevision = max(l.seenRevision, revision)
+		// member has not applied. Raise l.present only when the epoch ends.
 		return
 	}
 	l.raisePresent(revision)

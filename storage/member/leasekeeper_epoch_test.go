@@ -1,0 +1,50 @@
+package member_test
+
+import (
+	"context"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/pebbledash/pebbledash/storage/evaluate"
+	"github.com/pebbledash/pebbledash/storage/lease"
+)
+
+// A lease expires in one epoch, and is renewed in a later epoch of the same member. The first epoch's revocation must not
+// end the lease.
+func TestExpiryEndsWithItsEpoch(t *testing.T) {
+	c := newCluster(t, 3, steady)
+	leader := c.leader()
+	other := c.except(leader)[0]
+	leader.do(&evaluate.LeaseGrant{ID: 7, TTL: 600})
+	leader.RevokeExpired(t.Context(), func(context.Context) []int64 {
+		for _, to := range []*node{other, leader} {
+			c.eventually(func() bool { return c.leader().MoveLeader(t.Context(), to.id()) == nil }, "the leadership does not move")
+			_, err := to.LeaseRenew(t.Context(), 7)
+			require.NoError(t, err)
+		}
+		return []int64{7}
+	})
+	_, err := leader.LeaseRenew(t.Context(), 7)
+	require.NoError(t, err)
+}
+
+// A deposed sequencer does not know the leases that its successor has granted. It must not report them as gone.
+func TestRenewAtDeposedSequencer(t *testing.T) {
+	c, hosts := onHosts(t)
+	deposed := c.leader()
+	other, id := c.except(deposed)[0], deposed.id()
+	deposed.put("k", "v") // Wait until the epoch has begun.
+	resume := hosts[deposed.name].pause(t)
+	c.eventually(func() bool { return other.Leader() != 0 && other.Leader() != id }, "no other leader is elected")
+	other.do(&evaluate.LeaseGrant{ID: 7, TTL: 600})
+
+	ctx, cancel := context.WithTimeout(t.Context(), 300*time.Millisecond)
+	defer cancel()
+	_, err := deposed.LeaseRenew(ctx, 7)
+	require.NotErrorIs(t, err, lease.ErrNotFound)
+	resume()
+	_, err = deposed.LeaseRenew(t.Context(), 7)
+	require.NoError(t, err)
+}
