@@ -106,3 +106,23 @@ func TestAddAgain(t *testing.T) {
 		require.NoError(t, err)
 	}
 }
+
+// A member was down while another joined and became the leader. It must catch up, although it has no address for that
+// leader.
+func TestUnknownLeader(t *testing.T) {
+	c := newCluster(t, 3, steady)
+	away := c.except(c.leader())[0]
+	away.close()
+	added := c.add(true)
+	_, _, err := c.leader().MemberAdd(t.Context(), []string{added.url}, true)
+	require.NoError(t, err)
+	c.open(added)
+	_, err = c.leader().MemberPromote(t.Context(), added.id())
+	require.NoError(t, err)
+	c.eventually(func() bool { return c.leader().MoveLeader(t.Context(), added.id()) == nil }, "the leadership does not move")
+	added.put("k", "v")
+
+	c.open(away)
+	require.Equal(t, "v", away.get("k"))
+	require.Len(t, away.Members(), 4)
+}

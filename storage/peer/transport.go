@@ -267,13 +267,31 @@ func (t *Transport) SetPeer(id uint64, urls []string) {
 	if t.ctx.Err() != nil || id == t.cfg.MemberID {
 		return
 	}
-	old := *t.peers.Load()
-	if p, ok := old[id]; ok {
+	if p := t.peer(id); p != nil {
 		p.setURLs(urls)
 		return
 	}
+	t.addPeerLocked(id, urls)
+}
+
+// maxPeers is the number of peers at which addUnknownPeer stops adding any.
+const maxPeers = 256
+
+// addUnknownPeer adds a peer without URLs, which is reached only by callbacks until SetPeer gives it URLs.
+//
+// The peer is a member that joined the cluster while this member was away. If it has become the leader, this member
+// can learn its URLs only by answering it.
+func (t *Transport) addUnknownPeer(id uint64) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.ctx.Err() == nil && id != t.cfg.MemberID && t.peer(id) == nil && len(*t.peers.Load()) < maxPeers {
+		t.addPeerLocked(id, nil)
+	}
+}
+
+func (t *Transport) addPeerLocked(id uint64, urls []string) {
 	p := newPeer(t, id, urls)
-	peers := maps.Clone(old)
+	peers := maps.Clone(*t.peers.Load())
 	peers[id] = p
 	t.peers.Store(&peers)
 	t.background.Go(p.run)
