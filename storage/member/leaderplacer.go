@@ -201,6 +201,7 @@ func (g *leaderPlacer) campaign(ctx context.Context, lostLeader uint64, rank int
 	// lower rank (a connected voter with a lower ID), so that those members get the first chance to win.
 	wait := g.cfg.TickInterval / 10
 	wait += time.Duration(rank) * g.cfg.TickInterval
+	term := g.backend.core.Status().Term
 	for range g.cfg.ElectionTicks / 2 {
 		timer := g.cfg.Clock.NewTimer(wait)
 		select {
@@ -209,11 +210,16 @@ func (g *leaderPlacer) campaign(ctx context.Context, lostLeader uint64, rank int
 			timer.Stop()
 			return
 		}
-		if l := g.backend.core.Status().Leader; l != 0 && l != lostLeader {
+		switch s := g.backend.core.Status(); {
+		case s.Leader != 0 && s.Leader != lostLeader:
 			return
+		case s.Term != term:
+			// An election is under way. It takes two syncs in a row, and another campaign would abort it.
+			term, wait = s.Term, time.Duration(2+rank)*g.cfg.TickInterval
+		default:
+			g.backend.core.ReportMemberDown(lostLeader, true)
+			wait = g.cfg.TickInterval
 		}
-		g.backend.core.ReportMemberDown(lostLeader, true)
-		wait = g.cfg.TickInterval
 	}
 }
 
