@@ -60,16 +60,30 @@ func (be *backend) forceNewCluster() error {
 	return nil
 }
 
-// isHalfRestored reports whether --force-new-cluster has left a group ahead of core. Such a member must not serve: the
-// group would ignore its part of new multi-group changes, or all reads would be below the compacted revision.
+// checkNotHalfRestored returns errHalfRestored if --force-new-cluster has left this member with only part of a change,
+// or compacted above its own revision. Such a member must not serve.
 //
 // forceNewCluster sees only the states, because the logs are applied later. So this check runs when an epoch begins.
-func (be *backend) isHalfRestored() bool {
+func (be *backend) checkNotHalfRestored() error {
 	if len(be.core.Replicas().Voters) > 1 {
-		return false
+		return nil
 	}
-	return be.maxCompacted() > be.line.Present() ||
-		slices.ContainsFunc(be.replicas, func(r *replica) bool { return r.completed.Load() > be.core.AppliedIndex() })
+	decided, _, err := be.core.store.Decision()
+	if err != nil {
+		return err
+	}
+	for _, r := range be.replicas {
+		switch partly, err := r.store.IsPartlyApplied(); {
+		case err != nil:
+			return err
+		case partly || r.completed.Load() > decided:
+			return errHalfRestored
+		}
+	}
+	if be.maxCompacted() > be.line.Present() {
+		return errHalfRestored
+	}
+	return nil
 }
 
 var errHalfRestored = errors.New("cannot use --force-new-cluster on this member: an unfinished restore left its raft " +

@@ -85,8 +85,8 @@ func (o observer) Configured() {
 
 // onEpochBegin is called when this member has become the sequencer.
 func (m *Member) onEpochBegin(uint64) {
-	if m.backend.isHalfRestored() {
-		m.fail(errHalfRestored)
+	if err := m.backend.checkNotHalfRestored(); err != nil {
+		m.fail(err)
 		return
 	}
 	m.network.expectAll()

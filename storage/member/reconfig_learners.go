@@ -106,8 +106,8 @@ func (rc *reconfig) isCaughtUp(ctx context.Context, q caughtUpRequest) error {
 		return group.ErrNoLeader // Another member leads by now.
 	}
 	pr, ok := all[q.Learner]
-	// NB: check the connection and not raft's Active flag, which is false for a moment after every election timeout.
-	if !ok || pr.Match == 0 || !rc.network.isConnected(q.Learner) ||
+	// NB: do not use raft's Active flag, which is false for a moment after every election timeout.
+	if !ok || pr.Match == 0 || rc.network.isUnreachable(q.Learner) ||
 		pr.Match*100 < pr.Last*minCaughtUpPercent && pr.Last-pr.Match > maxInflightEntries {
 		return ErrLearnerNotReady
 	}

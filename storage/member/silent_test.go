@@ -94,6 +94,24 @@ func testVanishedHost(t *testing.T, moveLeader bool) {
 	leader.put("k", "v")
 }
 
+// A learner whose host has vanished must not be promoted, because the cluster would lose its quorum.
+func TestVanishedLearner(t *testing.T) {
+	c := newCluster(t, 1, func(cfg *member.Config) {
+		l := cfg.PeerListeners[0]
+		t.Cleanup(func() { _ = l.Close() })
+		cfg.PeerListeners = []net.Listener{newSilentHost(l)}
+	})
+	leader, learner := c.nodes[0], c.add(true)
+	info, _, err := leader.MemberAdd(t.Context(), []string{learner.url}, true)
+	require.NoError(t, err)
+	c.open(learner)
+	learner.close()
+	c.eventually(func() bool { return leader.IsSilent(info.ID) }, "the stopped learner does not count as silent")
+	require.True(t, leader.IsConnected(info.ID), "the host has refused a connection")
+	_, err = leader.MemberPromote(t.Context(), info.ID)
+	require.ErrorIs(t, err, member.ErrLearnerNotReady)
+}
+
 // TestJoinsWithoutItsFlags: a member joins, and stops before it has received any state. After a restart it must
 // find the other members although its flags no longer name them.
 func TestJoinsWithoutItsFlags(t *testing.T) {

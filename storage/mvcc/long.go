@@ -27,6 +27,12 @@ func (s *Store) SetLongBytes(n int) { s.longBytes = n }
 // IsLong reports whether effects of the given size need a Batch of their own.
 func (s *Store) IsLong(bytes int) bool { return bytes > s.longBytes }
 
+// IsPartlyApplied reports whether the store holds rows of a long entry that is not applied yet.
+func (s *Store) IsPartlyApplied() (bool, error) {
+	unfinished, err := s.readMetaRevision(metaUnfinished)
+	return unfinished > s.Revision(), err
+}
+
 func (b *Batch) beginLong() {
 	if b.indexed < len(b.out.Events) || b.long {
 		panic("mvcc: a long entry must precede all other changes in its batch")

@@ -79,7 +79,10 @@ func TestLongEntry(t *testing.T) {
 		kv, err := s.Get([]byte("key001"), s.Revision())
 		require.NoError(t, err)
 		require.Equal(t, "old", string(kv.Value))
-		if len(dump(t, db, mvcc.CoreGroup)) > before {
+		partly, err := s.IsPartlyApplied()
+		require.NoError(t, err)
+		require.Equal(t, len(dump(t, db, mvcc.CoreGroup)) > before, partly)
+		if partly {
 			unfinished++
 			_, err = s.Verify(ctx, owns, none)
 			require.ErrorContains(t, err, "start and stop the member, then try again")
@@ -87,6 +90,9 @@ func TestLongEntry(t *testing.T) {
 		s.SetLongBytes(bytes)
 		apply(s)
 		sameRows(t, want, dump(t, db, mvcc.CoreGroup))
+		partly, err = s.IsPartlyApplied()
+		require.NoError(t, err)
+		require.False(t, partly)
 		_, err = openStore(t, db, mvcc.CoreGroup).Verify(ctx, owns, none)
 		require.NoError(t, err)
 	}
