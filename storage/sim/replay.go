@@ -405,7 +405,8 @@ func (m *Model) Adopt(t Target, isUncertain func(lease int64) bool) error {
 		}
 	}
 	for _, id := range ids {
-		if _, ok := m.leases[id]; !ok && isUncertain(id) {
+		// Copy the TTL even if the model has the lease, which may have been revoked and granted again.
+		if isUncertain(id) {
 			if m.leases[id], _, err = t.Lease(id); err != nil {
 				return err
 			}
