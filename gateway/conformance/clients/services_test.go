@@ -2,11 +2,7 @@ package clients
 
 import (
 	"context"
-	"io"
-	"net/http"
-	"strings"
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/require"
 	clientv3 "go.etcd.io/etcd/client/v3"
@@ -32,22 +28,6 @@ func requireText(t *testing.T, want string, err error) {
 	require.Equal(t, want, status.Convert(err).Message())
 }
 
-// awaitWaiter waits until the server has two watches: the test's, and that of a Lock call that waits for its turn. A call
-// that is cancelled earlier may leave its key behind.
-func awaitWaiter(t *testing.T, c *clientv3.Client) {
-	t.Helper()
-	require.Eventually(t, func() bool {
-		req, err := http.NewRequestWithContext(t.Context(), http.MethodGet, c.Endpoints()[0]+"/metrics", http.NoBody)
-		require.NoError(t, err)
-		resp, err := http.DefaultClient.Do(req)
-		require.NoError(t, err)
-		defer resp.Body.Close()
-		metrics, err := io.ReadAll(resp.Body)
-		require.NoError(t, err)
-		return strings.Contains(string(metrics), "\netcd_debugging_mvcc_watcher_total 2\n")
-	}, patience, 10*time.Millisecond)
-}
-
 func TestLockService(t *testing.T) {
 	t.Parallel()
 	c := startMember(t)
@@ -70,7 +50,7 @@ func TestLockService(t *testing.T) {
 		left <- err
 	}()
 	require.True(t, queue().IsCreate())
-	awaitWaiter(t, c)
+	server.AwaitWatchers(t, c.Endpoints()[0], 2)
 	cancel()
 	require.Equal(t, codes.Canceled, status.Code(<-left))
 	require.Equal(t, clientv3.EventTypeDelete, queue().Type)
@@ -183,7 +163,7 @@ func TestUsersGiveUpTheirPlaces(t *testing.T) {
 		left <- err
 	}()
 	require.True(t, queue().IsCreate())
-	awaitWaiter(t, root)
+	server.AwaitWatchers(t, root.Endpoints()[0], 2)
 	cancel()
 	require.Equal(t, codes.Canceled, status.Code(<-left))
 	require.Equal(t, clientv3.EventTypeDelete, queue().Type)

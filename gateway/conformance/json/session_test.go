@@ -44,7 +44,7 @@ const patience = 30 * time.Second
 //	close      closes x.
 //	start      begins a post, named as=x, that is not answered at once.
 //	finish     prints the answer to x.
-//	abandon    cancels x before it is answered.
+//	abandon    cancels x before it is answered, once the server has watchers=n watches.
 //
 // JSON is printed without spaces. A value that differs from run to run is printed as a placeholder in angle
 // brackets. The placeholders <lease> and <token> stand for the last lease and the last token seen, and may
@@ -152,6 +152,9 @@ func (s *session) run(t *testing.T, d *datadriven.TestData) string {
 		go func() { p.answer <- s.ask(ctx, http.MethodPost, path, nil, body, "") }()
 		return ""
 	case "abandon":
+		var watchers int
+		d.ScanArgs(t, "watchers", &watchers)
+		server.AwaitWatchers(t, s.server.Endpoint(), watchers)
 		s.pending[as].leave()
 		<-s.pending[as].answer
 		return ""

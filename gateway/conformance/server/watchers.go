@@ -1,0 +1,32 @@
+package server
+
+import (
+	"bytes"
+	"fmt"
+	"io"
+	"net/http"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+)
+
+// AwaitWatchers waits until the server at endpoint has exactly n watches.
+//
+// A Lock or Campaign call watches its predecessor while it waits. If a test cancels the call before then, the call may
+// leave its key behind.
+func AwaitWatchers(tb testing.TB, endpoint string, n int) {
+	tb.Helper()
+	want := fmt.Appendf(nil, "\netcd_debugging_mvcc_watcher_total %d\n", n)
+	require.EventuallyWithT(tb, func(c *assert.CollectT) {
+		req, err := http.NewRequestWithContext(tb.Context(), http.MethodGet, endpoint+"/metrics", http.NoBody)
+		require.NoError(c, err)
+		resp, err := http.DefaultClient.Do(req)
+		require.NoError(c, err)
+		defer resp.Body.Close()
+		metrics, err := io.ReadAll(resp.Body)
+		require.NoError(c, err)
+		require.True(c, bytes.Contains(metrics, want), "the server does not have %d watches", n)
+	}, time.Minute, 10*time.Millisecond)
+}
