@@ -71,3 +71,20 @@ func TestBrokenCallbackIsNotLost(t *testing.T) {
 	p.refuse(false)
 	a.expect(t, "connected 2")
 }
+
+// A member reaches an unknown member by a callback. Its dialing has never failed, so once it has the URLs, it must
+// notice the other member's end without delay.
+func TestUnknownPeer(t *testing.T) {
+	unhurried := func(c *peer.Config) { c.DialTimeout, c.MaxSilence, c.RedialMax = patience, time.Hour, time.Hour }
+	a, b := start(t, 1, &handler{}, unhurried), start(t, 2, &handler{})
+	a.SetPeer(3, []string{"unix://nowhere:1"})
+	b.SetPeer(1, []string{a.url})
+	a.expect(t, "connected 2")
+	reply, err := a.Call(t.Context(), 2, 1, []byte("echo"))
+	require.NoError(t, err)
+	require.Equal(t, "echo", string(reply))
+
+	a.SetPeer(2, []string{b.url})
+	b.Close()
+	a.expect(t, "lost 2")
+}

@@ -137,6 +137,7 @@ func (p *peer) run() {
 		graceDeadline time.Time
 	)
 	for {
+		hadURLs := len(p.routes()) > 0
 		s, refused := p.connect()
 		switch {
 		case p.ctx.Err() != nil:
@@ -150,7 +151,7 @@ func (p *peer) run() {
 				return
 			}
 			broken = true
-			if s.url == callbackURL {
+			if s.url == callbackURL && hadURLs {
 				graceDeadline = p.t.clock.Now().Add(p.t.cfg.RedialMax)
 			}
 			if p.t.clock.Since(s.since) >= p.t.cfg.RedialMax {

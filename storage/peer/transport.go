@@ -284,7 +284,9 @@ const maxPeers = 256
 func (t *Transport) addUnknownPeer(id uint64) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if t.ctx.Err() == nil && id != t.cfg.MemberID && t.peer(id) == nil && len(*t.peers.Load()) < maxPeers {
+	// A member without any peers is still joining. It will get the URLs in a moment, and can then dial.
+	n := len(*t.peers.Load())
+	if t.ctx.Err() == nil && id != t.cfg.MemberID && t.peer(id) == nil && n > 0 && n < maxPeers {
 		t.addPeerLocked(id, nil)
 	}
 }
