@@ -36,9 +36,8 @@ const (
 	// Larger resources are left to the store's block cache, which is more compact. Caching them here would save a
 	// third of a list's CPU time, but it would more than double the memory use of a small store.
 	objectsShare = 8
-	// unusedAfter is a number of cache hits. A resource counts as unused once other resources have had this many
-	// hits since it was last read. When the cache needs room to load a resource, it evicts only the objects of
-	// unused resources.
+	// unusedAfter protects recently read resources from eviction. A resource is protected until the cache has served
+	// this many hits for other resources.
 	unusedAfter = 100
 )
 

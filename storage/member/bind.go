@@ -26,7 +26,7 @@ func bindDir(ctx context.Context, dir *DataDir, cfg Config) (Identity, error) {
 	initial, err := ParseInitialCluster(cfg.InitialCluster, cfg.ClusterToken)
 	if known, isOld := dir.Identity(); isOld {
 		if err == nil && !cfg.PresumedCluster && !known.Joined && initial.ID != known.ClusterID {
-			cfg.Logger.Warn("ignoring --initial-cluster, because the data directory belongs to another cluster",
+			cfg.Logger.Warn("--initial-cluster does not match the cluster in the data directory; ignoring the flag",
 				"data_dir", cfg.Dir, "cluster", FormatID(known.ClusterID),
 				"remedy", "if the first start had wrong flags and this member has never served clients, stop it and delete its data directory")
 		}

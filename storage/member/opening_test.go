@@ -56,7 +56,7 @@ func TestOtherInitialCluster(t *testing.T) {
 		require.NoError(t, m.Close()) // After Close it is safe to read log.
 		return log.String()
 	}
-	const warning = "belongs to another cluster"
+	const warning = "does not match the cluster in the data directory"
 	require.NotContains(t, start("a=http://127.0.0.1:2380", false), warning)
 	require.NotContains(t, start("a=http://localhost:2380", true), warning)
 	require.Contains(t, start("a=http://localhost:2380", false), warning)

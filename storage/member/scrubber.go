@@ -93,7 +93,7 @@ func (s *scrubber) saveHashTail(ctx context.Context, rev int64) error {
 	}
 	tail, err := mvcc.NewHashTail(ctx, s.backend.stores(), rev)
 	if err != nil && ctx.Err() == nil {
-		return fmt.Errorf("member: cannot compute the hash of the versions that compaction will delete: %w", err)
+		return fmt.Errorf("member: cannot hash the compacted versions before deleting them: %w", err)
 	}
 	if tail != nil && err == nil {
 		s.tail.Store(tail)
