@@ -76,3 +76,45 @@ func TestAbandonedMoveLeader(t *testing.T) {
 	to.put("k", "v")
 	require.Equal(t, leader.id(), c.leader().id())
 }
+
+// The caller of a removal gives up after the member has left all groups but core. The groups must not add the member
+// again while core's entry is pending. In a cluster of two, they would then wait forever for a member that has stopped.
+func TestAbandonedRemoval(t *testing.T) {
+	stalled, release := make(chan struct{}), make(chan struct{})
+	resume := sync.OnceFunc(func() { close(release) })
+	c := newCluster(t, 1, func(cfg *member.Config) {
+		steady(cfg)
+		cfg.RecordsChanged = func(table string) {
+			if table == "stall" && cfg.Name == "a" {
+				close(stalled)
+				<-release
+			}
+		}
+	})
+	t.Cleanup(resume) // must run before the members are closed
+	leader, other := c.nodes[0], c.add(true)
+	info, _, err := leader.MemberAdd(t.Context(), []string{other.url}, true)
+	require.NoError(t, err)
+	c.open(other)
+	_, err = leader.MemberPromote(t.Context(), info.ID)
+	require.NoError(t, err)
+	go func() { _, _ = leader.WriteRecords(t.Context(), "stall", 0, nil) }()
+	<-stalled // The leader applies nothing more in core.
+
+	ctx, cancel := context.WithCancel(member.WithoutTimeout(t.Context()))
+	removed := make(chan error, 1)
+	go func() {
+		_, err := leader.MemberRemove(ctx, info.ID)
+		removed <- err
+	}()
+	c.eventually(leader.HasUnsettledChange, "the removal is not proposed to core")
+	cancel()
+	require.ErrorIs(t, <-removed, context.Canceled)
+	require.Never(t, func() bool { return leader.Groups()[1].Has(info.ID) }, 300*time.Millisecond, time.Millisecond)
+
+	resume()
+	c.eventually(func() bool { return len(leader.Members()) == 1 }, "the removal is not applied")
+	for _, key := range groupKeys {
+		leader.put(key, "v")
+	}
+}

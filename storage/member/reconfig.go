@@ -396,7 +396,12 @@ func (rc *reconfig) reconcileWithCore(ctx context.Context) {
 	for {
 		news, changed := rc.seq.changed.wait(), rc.membership.changed.wait()
 		if rc.seq.isLocal.Load() && rc.begin(ctx) == nil {
-			if err := rc.reconcileReplicas(ctx, rc.backend.core.Replicas()); err != nil {
+			// Settle first. If core is about to apply a removal, the other groups must not add that member again.
+			err := rc.settle(ctx)
+			if err == nil {
+				err = rc.reconcileReplicas(ctx, rc.backend.core.Replicas())
+			}
+			if err != nil {
 				rc.cfg.Logger.Debug("some groups do not have the same replicas as the core group yet", "error", err)
 			}
 			rc.end()
