@@ -28,6 +28,7 @@ import (
 //	<dir>/LOCK.pid      the process that has the lock, for error messages
 //	<dir>/PEERS         the peer URLs of the cluster that this member has joined (peersfile.go)
 //	<dir>/ORIGIN        the state that the cluster began with (origin.go)
+//	<dir>/STARTED       exists once the member has had a state (started.go)
 //	<dir>/raft/         the raft logs (storage/raftlog); raft.tmp/ is an incomplete copy
 //	<dir>/log/          the raft logs in Pebble, in formats before group.LogFileFormats
 //	<dir>/state/        the state, in Pebble

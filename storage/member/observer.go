@@ -1,6 +1,10 @@
 package member
 
-import "github.com/pebbledash/pebbledash/storage/mvcc"
+import (
+	"errors"
+
+	"github.com/pebbledash/pebbledash/storage/mvcc"
+)
 
 // observer receives the events of one replica, backend.replicas[place], and passes them on to the member's
 // components.
@@ -45,7 +49,7 @@ func (o observer) Restored(at mvcc.Applied) {
 		return
 	}
 	store := o.m.backend.core.store
-	if err := o.m.leases.load(store); err != nil {
+	if err := errors.Join(o.m.backend.dir.markStarted(), o.m.leases.load(store)); err != nil {
 		o.m.fail(err)
 		return
 	}

@@ -103,6 +103,8 @@ func (m *Member) openReplicas() error {
 		}
 		if g.ID != mvcc.CoreGroup {
 			rows = nil
+		} else if err := m.backend.dir.checkNotEmptied(r); err != nil {
+			return err
 		} else if err := m.backend.loadOrigin(r); err != nil {
 			return err
 		} else if err := m.backend.checkRestored(r); err != nil {
@@ -123,6 +125,12 @@ func (m *Member) openReplicas() error {
 		m.backend.replicas, m.backend.groups = append(m.backend.replicas, r), m.backend.groups.With(g.ID)
 	}
 	m.backend.core = m.backend.replicas[0]
+	// A joining member has no state until it receives core's snapshot (observer.Restored).
+	if m.backend.core.store.Applied().Index > 0 {
+		if err := m.backend.dir.markStarted(); err != nil {
+			return err
+		}
+	}
 	m.health.applying, m.health.committing = make([]stallCounter, len(m.backend.replicas)), make([]stallCounter, len(m.backend.replicas))
 	m.backend.space = keyspace.New(m.backend.routes, stores)
 	m.reads.reader = heldReader{m.backend.space, m.env}

@@ -1,0 +1,42 @@
+package member
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+
+	"github.com/pebbledash/pebbledash/storage/mvcc"
+)
+
+// startedName is an empty file that is created once core's state is on disk. It tells a new member from one whose log
+// and state are gone, for example because their volumes are not mounted. Older releases ignore it.
+const startedName = "STARTED"
+
+// markStarted creates the file STARTED, unless it exists.
+// REQUIRES: core's state is durable.
+func (d *DataDir) markStarted() error {
+	_, err := d.readFile(startedName)
+	if errors.Is(err, fs.ErrNotExist) {
+		err = d.replaceFile(startedName, nil)
+	}
+	if err != nil {
+		return fmt.Errorf("member: cannot create %s: %w", d.path(startedName), err)
+	}
+	return nil
+}
+
+// checkNotEmptied refuses to start a member that has run before, but has neither a log nor a state. Such a member has
+// forgotten its votes and the writes that it acknowledged.
+func (d *DataDir) checkNotEmptied(core *replica) error {
+	if a := core.store.Applied(); core.log.Bootstrapped() || a.Index > 0 || a.Revision > mvcc.FirstRevision {
+		return nil
+	}
+	switch _, err := d.readFile(startedName); {
+	case errors.Is(err, fs.ErrNotExist):
+		return nil
+	case err != nil:
+		return fmt.Errorf("member: cannot read %s: %w", d.path(startedName), err)
+	}
+	return fmt.Errorf("the member in %s has run before, but its log and state are empty: check that all volumes are "+
+		"mounted; if the data is lost, remove the member and add it again with an empty data directory", d.dir)
+}
