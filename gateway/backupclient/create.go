@@ -51,6 +51,7 @@ func Run(ctx context.Context, cfg dial.Config, to *backup.Creation, opts Options
 			return nil, err
 		}
 	}
+	cfg.AllowNoQuorum = c.onBegin == nil // See isFatal.
 	conn, err := dial.First(ctx, cfg, c.begin)
 	if err != nil {
 		return nil, err

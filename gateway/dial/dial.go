@@ -29,6 +29,9 @@ type Config struct {
 	User, Password string
 	// DialTimeout is how long one endpoint may take to answer.
 	DialTimeout time.Duration
+	// AllowNoQuorum lets First fall back to a member without a quorum. It has no effect if User is set, because a login
+	// needs a quorum.
+	AllowNoQuorum bool
 }
 
 // The keepalive settings are those of etcd's clients. They detect a server that has vanished.
@@ -41,13 +44,32 @@ const maxMessage = 16 << 20
 //
 // The context passed to onConnect carries the user's token. Use that context for all RPCs on the connection.
 func First(ctx context.Context, cfg Config, onConnect func(ctx context.Context, conn *grpc.ClientConn) error) (*grpc.ClientConn, error) {
+	conn, err := first(ctx, cfg, logIn, onConnect)
+	if isUnreachable(err) && cfg.AllowNoQuorum && cfg.User == "" && ctx.Err() == nil {
+		if conn, failed := first(ctx, cfg, ping, onConnect); failed == nil {
+			return conn, nil
+		}
+	}
+	return conn, err
+}
+
+func isUnreachable(err error) bool {
+	c := status.Code(err)
+	return c == codes.Unavailable || c == codes.DeadlineExceeded
+}
+
+// first implements First. It calls greet on each new connection.
+func first(
+	ctx context.Context, cfg Config,
+	greet func(context.Context, Config, *grpc.ClientConn) (context.Context, error), onConnect func(context.Context, *grpc.ClientConn) error,
+) (*grpc.ClientConn, error) {
 	var errs []error
 	for _, endpoint := range cfg.Endpoints {
 		conn, err := connect(cfg, endpoint)
 		if err != nil {
 			return nil, err
 		}
-		as, err := logIn(ctx, cfg, conn)
+		as, err := greet(ctx, cfg, conn)
 		if err == nil {
 			err = onConnect(as, conn)
 		}
@@ -58,7 +80,7 @@ func First(ctx context.Context, cfg Config, onConnect func(ctx context.Context, 
 		err = fmt.Errorf("%s: %w", endpoint, err)
 		// Try the next endpoint only if this endpoint is unreachable. Other errors, such as a bad password, would
 		// recur.
-		if c := status.Code(err); c != codes.Unavailable && c != codes.DeadlineExceeded || ctx.Err() != nil {
+		if !isUnreachable(err) || ctx.Err() != nil {
 			return nil, err
 		}
 		errs = append(errs, err)
@@ -101,7 +123,7 @@ func logIn(ctx context.Context, cfg Config, conn *grpc.ClientConn) (context.Cont
 	auth := pb.NewAuthClient(conn)
 	if cfg.User == "" {
 		_, err := auth.AuthStatus(asking, &pb.AuthStatusRequest{})
-		if c := status.Code(err); c == codes.Unavailable || c == codes.DeadlineExceeded {
+		if isUnreachable(err) {
 			return nil, err
 		}
 		return ctx, nil // Any other answer shows that the server is up.
@@ -114,4 +136,14 @@ func logIn(ctx context.Context, cfg Config, conn *grpc.ClientConn) (context.Cont
 		return nil, err
 	}
 	return metadata.AppendToOutgoingContext(ctx, "token", r.Token), nil
+}
+
+// ping waits up to DialTimeout for an answer that needs no quorum.
+func ping(ctx context.Context, cfg Config, conn *grpc.ClientConn) (context.Context, error) {
+	asking, cancel := context.WithTimeout(ctx, cfg.DialTimeout)
+	defer cancel()
+	if _, err := pb.NewMaintenanceClient(conn).Status(asking, &pb.StatusRequest{}); isUnreachable(err) {
+		return nil, err
+	}
+	return ctx, nil
 }

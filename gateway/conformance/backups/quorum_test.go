@@ -1,0 +1,39 @@
+package backups
+
+import (
+	"errors"
+	"fmt"
+	"path/filepath"
+	"sync"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/pebbledash/pebbledash/gateway/conformance/server"
+)
+
+// After the other members are lost, "backup create" saves the data of the remaining member.
+func TestBackupWithoutQuorum(t *testing.T) {
+	t.Parallel()
+	urls, err := server.FreeURLs(2)
+	require.NoError(t, err)
+	members, errs := make([]*server.Server, 2), make([]error, 2)
+	var starting sync.WaitGroup
+	for i := range members {
+		cfg := server.Config{
+			Binary: program(t), Name: server.MemberName(i), PeerURL: urls[i], InitialCluster: server.InitialCluster(urls),
+			DataDir: filepath.Join(t.TempDir(), "data"),
+		}
+		starting.Go(func() { members[i], errs[i] = server.Start(t.Context(), cfg) })
+	}
+	starting.Wait()
+	require.NoError(t, errors.Join(errs...))
+	t.Cleanup(func() { _ = members[0].Kill() })
+	revision := mustPut(t, connect(t, clientv3.Config{}, members[0]), "k", "v")
+	require.NoError(t, members[1].Kill())
+
+	r := Repository{program(t), []string{"--repository=" + t.TempDir()}}
+	r.Run(t, "create", "--endpoints="+members[0].Endpoint())
+	require.Contains(t, r.Run(t, "verify"), fmt.Sprintf("at revision %d: 1 keys", revision))
+}
