@@ -135,14 +135,16 @@ build:
 #
 #   -dwarf=false   omits debugging information.
 #   pebblegozstd   makes Pebble use Zstandard in Go instead of C. Almost none of our data uses Zstandard.
-#   -N -l          does not optimise Kubernetes' packages. They are half of the build, and the
-#                  requests of etcd's clients spend almost no time in them.
+#   -N -l          does not optimise Kubernetes and the libraries that only it needs. They are half of
+#                  the build, and the requests of etcd's clients spend almost no time in them.
+UNOPTIMISED := k8s.io sigs.k8s.io github.com/google/cel-go github.com/google/gnostic-models github.com/antlr4-go \
+	github.com/go-openapi github.com/gogo go.uber.org/zap go.yaml.in
 DEV_GOFLAGS := $(strip $(shell go env GOFLAGS) -tags=pebblegozstd -gcflags=all=-dwarf=false \
-	'-gcflags=k8s.io/...=-dwarf=false -N -l')
+	$(UNOPTIMISED:%='-gcflags=%/...=-dwarf=false -N -l'))
 
 .PHONY: build-dev
 build-dev: export GOFLAGS := $(DEV_GOFLAGS)
-build-dev: LDFLAGS += -w
+build-dev: LDFLAGS += -s
 build-dev:
 	$(call compile,,4)
 
