@@ -98,6 +98,7 @@ func TestAbandonedRemoval(t *testing.T) {
 	c.open(other)
 	_, err = leader.MemberPromote(t.Context(), info.ID)
 	require.NoError(t, err)
+	leader.put("core", "v") // Apply any duplicate of the promotion, which would make raft drop the removal.
 	go func() { _, _ = leader.WriteRecords(t.Context(), "stall", 0, nil) }()
 	<-stalled // The leader applies nothing more in core.
 

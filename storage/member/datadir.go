@@ -221,8 +221,10 @@ func (d *DataDir) loadUnderLock() error {
 		}
 		return nil
 	}
-	if err := d.fs.Remove(d.path(tempName)); err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return fmt.Errorf("cannot write to data directory %s: %w", d.dir, err)
+	for _, leftover := range []string{tempName, startedName} {
+		if err := d.fs.Remove(d.path(leftover)); err != nil && !errors.Is(err, fs.ErrNotExist) {
+			return fmt.Errorf("cannot write to data directory %s: %w", d.dir, err)
+		}
 	}
 	return nil
 }
@@ -387,7 +389,7 @@ func (d *DataDir) inspectNew(names []string) error {
 	d.others = nil
 	for _, name := range names {
 		switch name {
-		case tempName, lockName, holderName, peersName, originName, lostAndFound, FixturesName:
+		case tempName, lockName, holderName, peersName, originName, startedName, lostAndFound, FixturesName:
 		case logName, logFilesName, stateName, checkpointsName, historyName:
 			if data, err := d.listContents(name); err != nil || len(data) > 0 {
 				return fmt.Errorf("cannot open data directory %s: the %s file is missing, but %s/ contains data (%s); "+

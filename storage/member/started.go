@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"io/fs"
 
+	"github.com/pebbledash/pebbledash/storage/engine"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
@@ -17,7 +18,8 @@ const startedName = "STARTED"
 func (d *DataDir) markStarted() error {
 	_, err := d.readFile(startedName)
 	if errors.Is(err, fs.ErrNotExist) {
-		err = d.replaceFile(startedName, nil)
+		// Do not use replaceFile: RaiseFormats may be using its temporary file at the same time.
+		err = errors.Join(d.writeFile(startedName, nil, true), engine.SyncDir(d.fs, d.dir))
 	}
 	if err != nil {
 		return fmt.Errorf("member: cannot create %s: %w", d.path(startedName), err)

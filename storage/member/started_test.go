@@ -22,4 +22,12 @@ func TestEmptiedMemberIsRefused(t *testing.T) {
 		}
 		n.refused("has run before, but its log and state are empty")
 	}
+
+	// Without VERSION the directory is new, even if STARTED is left.
+	require.NoError(t, founder.fs.Remove("data/VERSION"))
+	for _, dir := range []string{"data/raft", "data/state"} {
+		require.NoError(t, founder.fs.RemoveAll(dir))
+	}
+	c.nodes = c.nodes[:1]
+	c.open(founder)
 }
