@@ -28,13 +28,8 @@ func BenchmarkRequests(b *testing.B) {
 			said := appendFrame([]byte(preface), 0, frameSettings, 0, 0)
 			calls := max(4, min(100, (4<<20)/size))
 			for range calls {
-				h, id := r.request(pathUnary, 0)
-				said = append(said, h...)
-				m := message(strings.Repeat("v", size))
-				for ; len(m) > minMaxFrame; m = m[minMaxFrame:] {
-					said = append(said, data(id, 0, m[:minMaxFrame])...)
-				}
-				said = append(said, data(id, flagEndStream, m)...)
+				frames, _ := r.unaryCall(strings.Repeat("v", size))
+				said = append(said, frames...)
 			}
 			b.ReportAllocs()
 			b.ResetTimer()

@@ -216,12 +216,8 @@ func TestUnreadAnswersFillBudget(t *testing.T) {
 	value := strings.Repeat("v", 200_000)
 	calls := 3 * maxUnreadBytes / 2 / len(value)
 	for range calls {
-		b, id := r.request(pathUnary, 0)
-		m := message(value)
-		for ; len(m) > minMaxFrame; m = m[minMaxFrame:] {
-			b = append(b, data(id, 0, m[:minMaxFrame])...)
-		}
-		_, err := r.write(b, data(id, flagEndStream, m))
+		frames, _ := r.unaryCall(value)
+		_, err := r.write(frames)
 		require.NoError(t, err)
 	}
 	requireServed(t, srv)
@@ -255,12 +251,8 @@ func TestStalledAnswers(t *testing.T) {
 	pass := func(ticks int) { pass(srv, time, ticks) }
 	pass(100)
 	r := dialRaw(t, srv, true)
-	h, id := r.request(pathUnary, 0)
-	m := message(strings.Repeat("v", 2*defaultWindow))
-	for ; len(m) > minMaxFrame; m = m[minMaxFrame:] {
-		h = append(h, data(id, 0, m[:minMaxFrame])...)
-	}
-	_, err := r.write(h, data(id, flagEndStream, m))
+	frames, id := r.unaryCall(strings.Repeat("v", 2*defaultWindow))
+	_, err := r.write(frames)
 	require.NoError(t, err)
 	for taken := 0; taken < defaultWindow; { // Read all that the window allows.
 		kind, _, b := r.next()
@@ -308,12 +300,8 @@ func TestSlowReader(t *testing.T) {
 		appendWindowUpdate(nil, 0, maxWindow-defaultWindow))
 	require.NoError(t, err)
 	for range calls {
-		h, id := r.request(pathUnary, 0)
-		m := message(strings.Repeat("v", size))
-		for ; len(m) > minMaxFrame; m = m[minMaxFrame:] {
-			h = append(h, data(id, 0, m[:minMaxFrame])...)
-		}
-		_, err = r.write(h, data(id, flagEndStream, m))
+		frames, _ := r.unaryCall(strings.Repeat("v", size))
+		_, err = r.write(frames)
 		require.NoError(t, err)
 	}
 	taken := 0
@@ -338,12 +326,8 @@ func TestFrozenClient(t *testing.T) {
 	srv, _ := run(t, Config{Clock: clk})
 	clk.WaitForTimers(1)
 	r := newRaw(t, dialUnix(t, srv), true)
-	h, id := r.request(pathUnary, 0)
-	m := message(strings.Repeat("v", 2*defaultWindow))
-	for ; len(m) > minMaxFrame; m = m[minMaxFrame:] {
-		h = append(h, data(id, 0, m[:minMaxFrame])...)
-	}
-	_, err := r.write(h, data(id, flagEndStream, m))
+	frames, _ := r.unaryCall(strings.Repeat("v", 2*defaultWindow))
+	_, err := r.write(frames)
 	require.NoError(t, err)
 	require.Eventually(t, func() bool {
 		return slices.ContainsFunc(connsOf(srv), func(c *conn) bool {

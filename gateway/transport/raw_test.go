@@ -188,3 +188,13 @@ func (r *raw) next() (kind byte, stream uint32, payload []byte) {
 	_, _ = io.ReadFull(r, payload)
 	return h[3], binary.BigEndian.Uint32(h[5:]), payload
 }
+
+// unaryCall returns all frames of a unary call that sends value, and the ID of its stream.
+func (r *raw) unaryCall(value string) (frames []byte, id uint32) {
+	frames, id = r.request(pathUnary, 0)
+	m := message(value)
+	for ; len(m) > minMaxFrame; m = m[minMaxFrame:] {
+		frames = append(frames, data(id, 0, m[:minMaxFrame])...)
+	}
+	return append(frames, data(id, flagEndStream, m)...), id
+}
