@@ -205,3 +205,25 @@ func (g *Group) applyConfChange(cc *raftpb.ConfChange, conf *raftpb.ConfState) {
 	}
 	g.setConf(conf)
 }
+
+// isLastVoter reports whether id is the only voter, and this replica is no longer part of the group. Every committed
+// entry in this replica's log is then on that voter's disk, so this replica may vote for it whatever their logs hold.
+//
+// The voter asks for the vote if it does not know that the removal is committed. A refusal would leave the group
+// without a leader forever, because a removed replica never campaigns (testdata/last-voter.txt).
+func (g *Group) isLastVoter(id uint64) bool {
+	r := g.Replicas()
+	if !slices.Equal(r.Voters, []uint64{id}) || r.Has(g.cfg.Replica) {
+		return false
+	}
+	// The configuration is outdated if the log holds a later change, as the log of a joining member may. Entries that
+	// are not yet written cannot be checked. The candidate will ask again.
+	if g.rn.HasReady() || g.writing > 0 || g.restoring > 0 {
+		return false
+	}
+	last, _ := g.cfg.Log.LastIndex()
+	changed, err := g.cfg.Log.readEntries(g.rn.BasicStatus().Applied+1, last+1, func(e *raftpb.Entry) bool {
+		return e.GetType() != raftpb.EntryNormal
+	})
+	return err == nil && !changed
+}

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"math"
 	"math/rand/v2"
 	"slices"
 	"sync"
@@ -431,6 +432,9 @@ func (g *Group) step(m *raftpb.Message) {
 		return // The proposed leader lags, and all writes would wait until it has caught up.
 	case m.GetType() == raftpb.MsgTimeoutNow && g.cfg.Behind != nil && g.cfg.Behind():
 		return // This replica lags. As leader, it would give up the leadership at once.
+	case (m.GetType() == raftpb.MsgPreVote || m.GetType() == raftpb.MsgVote) && g.isLastVoter(m.GetFrom()):
+		// Make the candidate's log look newer than ours. Raft still grants only one vote per term.
+		m.LogTerm, m.Index = new(m.GetTerm()), new(uint64(math.MaxUint64))
 	}
 	if err := g.rn.Step(m); err != nil {
 		g.cfg.Logger.Debug("raft rejected a message", "type", m.GetType().String(), "error", err)
