@@ -413,7 +413,7 @@ func (s *migrationServer) importUsers(ctx context.Context, rows []*migrationpb.R
 			writes = append(writes, mvcc.RecordWrite{Key: row.Key, Value: append([]byte{}, row.Value...)})
 		}
 	}
-	if len(writes) == 0 {
+	if len(writes) == 0 && len(there) == len(next) {
 		return nil
 	}
 	if _, err := auth.Load(version+1, next); err != nil {

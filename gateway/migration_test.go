@@ -10,7 +10,9 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/pebbledash/pebbledash/gateway/migrationpb"
+	"github.com/pebbledash/pebbledash/storage/auth"
 	"github.com/pebbledash/pebbledash/storage/member"
+	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
 // endless is a Mirror stream that sends a single, never-ending revision.
@@ -48,4 +50,13 @@ func TestBeginLeavesUsedClusterAlone(t *testing.T) {
 	changes, _, err := store.Records(member.MirrorTable)
 	require.NoError(t, err)
 	require.Zero(t, changes)
+}
+
+// An interrupted Finish may have copied users that were then deleted at the source. They must not stay unnoticed.
+func TestImportFindsSurplusUsers(t *testing.T) {
+	store := newFakeStore()
+	s, _ := serve(t, Config{}, store)
+	_, err := store.WriteRecords(t.Context(), auth.Table, 0, []mvcc.RecordWrite{{Key: "surplus", Value: []byte("{}")}})
+	require.NoError(t, err)
+	require.ErrorContains(t, (&migrationServer{Server: s}).importUsers(t.Context(), nil), "differ from the source's")
 }

@@ -31,6 +31,10 @@ type FinishResult struct {
 	Lost int64
 	// Users is true if the users and roles were copied, along with the setting that enables authentication.
 	Users bool
+	// UsersChanged is true if the source's users or roles have changed since they were copied.
+	UsersChanged bool
+	// authRevision is the source's auth revision when the users were copied.
+	authRevision uint64
 	// finishRequested is set once the destination has been asked to finish.
 	finishRequested bool
 }
@@ -44,7 +48,7 @@ func Finish(ctx context.Context, cfg Config, force bool) (done FinishResult, err
 	if err != nil {
 		return done, fmt.Errorf("destination: %w", err)
 	}
-	if !st.On {
+	if !st.On && st.FinishedRevision == 0 {
 		return done, errors.New("no migration is running at the destination")
 	}
 	guard := &writeGuard{force: force}
@@ -52,31 +56,41 @@ func Finish(ctx context.Context, cfg Config, force bool) (done FinishResult, err
 		done, err = m.finish(ctx, guard)
 		return err
 	})
-	if errors.Is(err, ErrFinished) && done.finishRequested {
-		done.Lost, err = reconnectAndCountLost(ctx, cfg, done.Revision) // An earlier attempt succeeded, but its response was lost.
+	// ErrFinished can mean that an earlier attempt succeeded, but its response was lost.
+	if err != nil && (!errors.Is(err, ErrFinished) || !done.finishRequested) {
+		return done, err
 	}
-	return done, err
+	// A client may have written to the source since the last check. Ask each URL until one answers.
+	for n := range cfg.From.URLs {
+		if err = done.findLost(ctx, cfg, n); err == nil {
+			return done, nil
+		}
+	}
+	return done, fmt.Errorf("the migration was finished at revision %d, but the source cannot be checked for later writes: %w", done.Revision, err)
 }
 
-// reconnectAndCountLost calls mirror.countLost on new connections to the clusters.
-func reconnectAndCountLost(ctx context.Context, cfg Config, revision int64) (int64, error) {
-	m, ctx, err := open(ctx, cfg, 0)
+// findLost sets r.Lost and r.UsersChanged. It connects to the source's URL with index n.
+func (r *FinishResult) findLost(ctx context.Context, cfg Config, n int) error {
+	m, ctx, err := openSource(ctx, cfg, n)
 	if err != nil {
-		return 0, fmt.Errorf("the migration was finished at revision %d, but the source cannot be checked for later writes: %w", revision, err)
+		return err
 	}
 	defer m.close()
-	return m.countLost(ctx, revision), nil
+	if r.Lost, err = m.countLost(ctx, r.Revision); err != nil {
+		return err
+	}
+	revision, err := m.authRevision(ctx)
+	r.UsersChanged = revision != r.authRevision
+	return err
 }
 
-// countLost returns the number of revisions that clients wrote to the source after the given revision. It
-// returns 0 if the source is unreachable.
-func (m *mirror) countLost(ctx context.Context, revision int64) int64 {
+// countLost returns the number of revisions that clients wrote to the source after the given revision.
+func (m *mirror) countLost(ctx context.Context, revision int64) (int64, error) {
 	w, err := m.writesAfter(ctx, revision)
-	if err != nil {
-		// The revisions could not be examined, so count them all as client writes.
-		return max(w.head-revision, 0)
+	if errors.Is(err, errLeftBehind) {
+		return w.head - revision, nil // The revisions are compacted and cannot be examined, so count them all.
 	}
-	return w.count
+	return w.count, err
 }
 
 func (m *mirror) finish(ctx context.Context, guard *writeGuard) (done FinishResult, err error) {
@@ -89,7 +103,7 @@ func (m *mirror) finish(ctx context.Context, guard *writeGuard) (done FinishResu
 	if err != nil {
 		return done, err
 	}
-	done.Users = len(users.rows) > 0
+	done.Users, done.authRevision = len(users.rows) > 0, users.revision
 	if err := guard.check(ctx, m); err != nil {
 		return done, err
 	}
@@ -119,11 +133,8 @@ func (m *mirror) finish(ctx context.Context, guard *writeGuard) (done FinishResu
 		return done, ErrSourceWritten
 	}
 	done.finishRequested = true
-	if done.Revision, err = m.end(ctx, guard, users.rows); err != nil {
-		return done, err
-	}
-	done.Lost = m.countLost(ctx, done.Revision)
-	return done, nil
+	done.Revision, err = m.end(ctx, guard, users.rows)
+	return done, err
 }
 
 // catchUp mirrors the changes up to a revision, and then mirrors the leases. refreshTTLs is passed to followLeases.

@@ -147,11 +147,18 @@ func isTransient(err error) bool {
 }
 
 func attempt(ctx context.Context, cfg Config, n int, fn func(context.Context, *mirror) error) (err error) {
-	m, ctx, err := open(ctx, cfg, n)
+	m, ctx, err := openSource(ctx, cfg, n)
 	if err != nil {
 		return err
 	}
 	defer m.close()
+	if m.dst, err = connect(ctx, cfg.To, n); err != nil {
+		return fmt.Errorf("destination: %w", err)
+	}
+	m.dst.runsPebbledash = true
+	if m.spool, err = newSpool(cfg.WorkDir); err != nil {
+		return err
+	}
 	if err = m.prepare(ctx); err == nil {
 		err = fn(ctx, m)
 	}
@@ -161,7 +168,7 @@ func attempt(ctx context.Context, cfg Config, n int, fn func(context.Context, *m
 		if failed != nil {
 			return fmt.Errorf("destination: %w", failed)
 		}
-		return cmp.Or(m.checkNotFinished(st), err)
+		return cmp.Or(m.checkNotFinished(ctx, st), err)
 	}
 	return err
 }
@@ -193,35 +200,29 @@ func (m *mirror) prepare(ctx context.Context) error {
 	return m.follow(ctx, m.head)
 }
 
-// open connects to the source and the destination.
-func open(ctx context.Context, cfg Config, n int) (*mirror, context.Context, error) {
+// openSource returns a mirror that is connected only to the source.
+func openSource(ctx context.Context, cfg Config, n int) (*mirror, context.Context, error) {
 	m := &mirror{cfg: cfg}
 	ctx, m.cancel = context.WithCancel(ctx)
-	err := func() (err error) {
-		if m.src, err = connect(ctx, cfg.From, n); err != nil {
-			return fmt.Errorf("source: %w", err)
-		}
-		if m.dst, err = connect(ctx, cfg.To, n); err != nil {
-			return fmt.Errorf("destination: %w", err)
-		}
-		m.dst.runsPebbledash = true
-		head, err := m.src.head(ctx)
-		if err != nil {
-			return fmt.Errorf("source: %w", err)
-		}
-		m.head = head.Revision
-		m.source = &migrationpb.Source{ClusterId: head.ClusterId, Name: cfg.From.URLs[0]}
-		if m.src.runsPebbledash, err = m.src.isPebbledash(ctx); err != nil {
-			return fmt.Errorf("source: %w", err)
-		}
-		m.spool, err = newSpool(cfg.WorkDir)
-		return err
-	}()
-	if err != nil {
+	if err := m.connectSource(ctx, n); err != nil {
 		m.close()
-		return nil, nil, err
+		return nil, nil, fmt.Errorf("source: %w", err)
 	}
 	return m, ctx, nil
+}
+
+func (m *mirror) connectSource(ctx context.Context, n int) (err error) {
+	if m.src, err = connect(ctx, m.cfg.From, n); err != nil {
+		return err
+	}
+	head, err := m.src.head(ctx)
+	if err != nil {
+		return err
+	}
+	m.head = head.Revision
+	m.source = &migrationpb.Source{ClusterId: head.ClusterId, Name: m.cfg.From.URLs[0]}
+	m.src.runsPebbledash, err = m.src.isPebbledash(ctx)
+	return err
 }
 
 func (m *mirror) close() {
@@ -244,7 +245,7 @@ func (m *mirror) begin(ctx context.Context) error {
 	if err != nil {
 		return fmt.Errorf("destination: %w", err)
 	}
-	if err := m.checkNotFinished(st); err != nil {
+	if err := m.checkNotFinished(ctx, st); err != nil {
 		return err
 	}
 	if st.On && st.Source.GetClusterId() == m.source.ClusterId {
@@ -303,10 +304,18 @@ func (m *mirror) beginBatches(ctx context.Context, base int64) error {
 // ErrFinished means that the migration is already finished.
 var ErrFinished = errors.New("the migration already finished")
 
-// checkNotFinished returns ErrFinished if the migration from this source is finished.
-func (m *mirror) checkNotFinished(st *migrationpb.StatusResponse) error {
+// checkNotFinished returns ErrFinished if the migration from this source is finished. The error also reports any
+// later writes to the source, because a "migrate finish" that was killed could not report them.
+func (m *mirror) checkNotFinished(ctx context.Context, st *migrationpb.StatusResponse) error {
 	if st.On || st.FinishedRevision == 0 || st.Source.GetClusterId() != m.source.ClusterId {
 		return nil
+	}
+	switch lost, err := m.countLost(ctx, st.FinishedRevision); {
+	case err != nil:
+		return fmt.Errorf("source: %w", err)
+	case lost > 0:
+		return fmt.Errorf("%w at revision %d; clients have written to the source since, and the destination lacks these %d revisions",
+			ErrFinished, st.FinishedRevision, lost)
 	}
 	return fmt.Errorf("%w at revision %d, so there is nothing left to mirror", ErrFinished, st.FinishedRevision)
 }
@@ -405,7 +414,7 @@ func (m *mirror) followLeasesAndCompactions(ctx context.Context) error {
 	if err != nil {
 		return fmt.Errorf("destination: %w", err)
 	}
-	if err := m.checkNotFinished(st); err != nil {
+	if err := m.checkNotFinished(ctx, st); err != nil {
 		return err
 	}
 	if st.NoRoom != "" || m.noRoom != "" {

@@ -118,7 +118,7 @@ func (c *cluster) isExpiry(ctx context.Context, e *mvccpb.Event, leaseEnded map[
 		if err != nil {
 			return false, err
 		}
-		leaseEnded[id] = r.GetTTL() <= 0
+		leaseEnded[id] = r == nil // A TTL of 0 means less than a second.
 	}
 	return leaseEnded[id], nil
 }

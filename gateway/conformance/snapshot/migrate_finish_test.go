@@ -93,6 +93,61 @@ func testLeasesEnd(t *testing.T, b binaries, from, to string) {
 	require.Empty(t, left.Kvs)
 	do(t, source, clientv3.OpPut("late", "1"))
 	require.NoError(t, <-done, "a write after finish must not make the mirror fail")
+	waitForText(t, mirror.output, "the destination lacks these 1 revisions")
+}
+
+// TestFinishReportsLosses changes the source after the last check of "migrate finish", while the destination is being
+// asked to finish. The command must not report plain success.
+func TestFinishReportsLosses(t *testing.T) {
+	t.Parallel()
+	put := func(t *testing.T, c *clientv3.Client) error { _, err := c.Put(t.Context(), "late", "1"); return err }
+	for name, tc := range map[string]struct {
+		change      func(*testing.T, *clientv3.Client) error
+		killSource  bool
+		want, again string
+	}{
+		"put":                       {change: put, want: "1 revisions are lost", again: "the destination lacks these 1 revisions"},
+		"put, then the source dies": {change: put, killSource: true, want: "the source cannot be checked for later writes"},
+		"new role": {
+			change: func(t *testing.T, c *clientv3.Client) error { _, err := c.RoleAdd(t.Context(), "late"); return err },
+			want:   "users or roles changed", again: "there is nothing left to mirror",
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			b, from, to := resolve(t), places(t, 1), places(t, 1)
+			old, err := launch(t.Context(), b.etcd, t.TempDir(), from, 0)
+			require.NoError(t, err)
+			t.Cleanup(func() { _ = old.Kill() })
+			startNew(t, b.pebbledash, to)
+			source := client(t, from[0].client, "")
+			do(t, source, clientv3.OpPut("early", "1"))
+			mirror := newMigration(t, b, from[0].client, to[0].client)
+			kill, _ := mirror.start()
+			waitForText(t, mirror.output, "in step")
+			kill()
+
+			changed := make(chan error, 1)
+			out, err := newMigration(t, b, from[0].client, relay(t, to[0].client, func(method string, _ int) bool {
+				if method == "Finish" && len(changed) == 0 {
+					changed <- tc.change(t, source)
+					if tc.killSource {
+						_ = old.Kill()
+					}
+				}
+				return true
+			})).finish()
+			require.Len(t, changed, 1, out)
+			require.NoError(t, <-changed)
+			require.Error(t, err, out)
+			require.Contains(t, out, tc.want)
+			if !tc.killSource {
+				// The first command might have been killed before it could report anything.
+				out, err = mirror.finish()
+				require.Error(t, err, out)
+				require.Contains(t, out, tc.again)
+			}
+		})
+	}
 }
 
 // TestFinishNeedsRoom migrates to a member whose quotas are too small. The running migration must warn, and "migrate
