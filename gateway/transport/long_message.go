@@ -85,7 +85,7 @@ func (s *Call) sendPart(part mem.Buffer) error {
 	}
 	s.sendPartLocked(part)
 	c.mu.Unlock()
-	c.flush()
+	c.flushAsync()
 	return nil
 }
 

@@ -95,3 +95,22 @@ func TestLongMessageFails(t *testing.T) {
 		require.Equal(t, test.code, status.Code(err), "%+v: %v", test, err)
 	}
 }
+
+// TestSendDoesNotWaitForTheClient sends a short part to a client that does not read, over a connection without direct
+// access to its socket. The handler may hold resources that other clients need.
+func TestSendDoesNotWaitForTheClient(t *testing.T) {
+	sent := make(chan error, 1)
+	srv, _ := run(t, Config{Unary: func(ctx context.Context, _ any, _ *grpc.UnaryServerInfo, _ grpc.UnaryHandler) (any, error) {
+		long, err := SendLong(ctx, 100)
+		if err == nil {
+			err = long.Send(mem.SliceBuffer(make([]byte, 100)))
+		}
+		sent <- err
+		return nil, err
+	}})
+	r := dialRaw(t, srv, true)
+	frames, _ := r.call("")
+	_, err := r.write(frames)
+	require.NoError(t, err)
+	require.NoError(t, <-sent)
+}
