@@ -4,8 +4,10 @@ import (
 	"encoding/json"
 	"expvar"
 	"fmt"
+	"io"
 	"net/http"
 	"net/http/pprof"
+	"os"
 
 	"github.com/pebbledash/pebbledash/storage/member"
 )
@@ -28,11 +30,17 @@ func (e Etcd) install(m *Mux) {
 	m.Handle("/debug/vars", GetOnly(e.serveVars))
 	if e.Profiling {
 		m.Handle("/debug/pprof/", http.HandlerFunc(pprof.Index))
-		m.Handle("/debug/pprof/cmdline", http.HandlerFunc(pprof.Cmdline))
+		m.Handle("/debug/pprof/cmdline", http.HandlerFunc(serveProgramName))
 		m.Handle("/debug/pprof/profile", http.HandlerFunc(pprof.Profile))
 		m.Handle("/debug/pprof/symbol", http.HandlerFunc(pprof.Symbol))
 		m.Handle("/debug/pprof/trace", http.HandlerFunc(pprof.Trace))
 	}
+}
+
+// serveProgramName replaces pprof.Cmdline. It omits the arguments, which may contain secrets.
+func serveProgramName(w http.ResponseWriter, _ *http.Request) {
+	w.Header().Set("Content-Type", "text/plain; charset=utf-8")
+	_, _ = io.WriteString(w, os.Args[0])
 }
 
 // serveVars serves the process's expvars and the status of raft, as etcd does. It omits the command

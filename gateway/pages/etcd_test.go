@@ -4,6 +4,7 @@ import (
 	"encoding/json"
 	"net/http"
 	"net/http/httptest"
+	"os"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -28,6 +29,11 @@ func TestProfilesAreServedIfAskedFor(t *testing.T) {
 	for _, on := range []bool{false, true} {
 		require.Equal(t, on, ask(Etcd{Profiling: on}, http.MethodGet, "/debug/pprof/cmdline").Code == http.StatusOK)
 	}
+}
+
+func TestProfilesHideArguments(t *testing.T) {
+	require.Greater(t, len(os.Args), 1, "go test passes arguments")
+	require.Equal(t, os.Args[0], ask(Etcd{Profiling: true}, http.MethodGet, "/debug/pprof/cmdline").Body.String())
 }
 
 func TestVars(t *testing.T) {

@@ -342,7 +342,7 @@ func (j *memberServer) Serve() error {
 			}
 		case <-ready:
 			ready = nil // A nil channel blocks, so this case runs only once.
-			if err := j.checkInitialCorruption(); err != nil {
+			if err := j.checkInitialCorruption(); err != nil || j.lifetime.Err() != nil {
 				return err
 			}
 			// Close j.ready before serving, so that probes on the client ports see the member as ready. A client that

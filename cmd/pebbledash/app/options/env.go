@@ -16,14 +16,14 @@ const envPrefix = "ETCD_"
 // The returned error joins all errors. The warnings never contain a variable's value.
 func ApplyEnv(fs *pflag.FlagSet, environ []string) (warnings []string, err error) {
 	// If a flag or a variable names a configuration file, ignore all other environment variables.
-	if file := fs.Lookup(ConfigFileFlag); file != nil && !file.Changed {
+	if file := fs.Lookup(ConfigFileFlag); file != nil && file.Value.String() != "" {
+		return nil, nil
+	} else if file != nil && !file.Changed {
 		for _, kv := range environ {
 			if path, ok := strings.CutPrefix(kv, envName(ConfigFileFlag)+"="); ok && path != "" {
 				return nil, fs.Set(ConfigFileFlag, path)
 			}
 		}
-	} else if file != nil {
-		return nil, nil
 	}
 	var errs []error
 	for _, kv := range environ {
@@ -39,7 +39,7 @@ func ApplyEnv(fs *pflag.FlagSet, environ []string) (warnings []string, err error
 		flag := fs.Lookup(name)
 		switch {
 		case value == "": // An empty variable counts as unset.
-		case flag == nil || isCommandFlag(name) || key != envName(name):
+		case flag == nil || isCommandFlag(name) && !flag.Changed || key != envName(name):
 			warnings = append(warnings, "unrecognized environment variable "+key)
 		case flag.Changed:
 			warnings = append(warnings, fmt.Sprintf("environment variable %s is shadowed by flag --%s", key, name))

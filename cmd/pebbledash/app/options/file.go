@@ -58,6 +58,9 @@ var (
 				"allowed-cn": "peer-cert-allowed-cn", "allowed-hostname": "peer-cert-allowed-hostname",
 				"allowed-hostnames": "peer-cert-allowed-hostname",
 			}},
+			// etcd's sections above have no key for a revocation list, so its users name the Go fields.
+			"clienttlsinfo":  {flags: map[string]string{"crlfile": "client-crl-file"}},
+			"peertlsinfo":    {prefix: "peer-", flags: map[string]string{"crlfile": "peer-crl-file"}},
 			"socket-options": {prefix: "socket-"},
 			"discovery-config": {prefix: "discovery-", sections: map[string]section{
 				"client": {prefix: "discovery-", sections: discoveryParts, ignoredKeys: map[string]string{
@@ -257,9 +260,14 @@ func fileValue(flag *pflag.Flag, n *yaml.Node) (string, error) {
 			if element.Kind != yaml.ScalarNode {
 				return "", errors.New("list elements must be plain values")
 			}
-			if !isEmpty(element) {
-				parts = append(parts, scalar(flag, element))
+			if isEmpty(element) {
+				continue
 			}
+			text := scalar(flag, element)
+			if strings.HasSuffix(flag.Name, "-allowed-cn") { // A common name may contain a comma.
+				text = `"` + strings.ReplaceAll(text, `"`, `""`) + `"`
+			}
+			parts = append(parts, text)
 		}
 		return strings.Join(parts, ","), nil
 	case yaml.DocumentNode, yaml.MappingNode, yaml.AliasNode:

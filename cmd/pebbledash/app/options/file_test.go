@@ -235,3 +235,15 @@ func TestNearest(t *testing.T) {
 		require.Equal(t, want, nearest(given, names), given)
 	}
 }
+
+// A file must not admit more certificates than it does in etcd.
+func TestFileLimitsCertificates(t *testing.T) {
+	cfg := config(t, `
+listen-client-urls: https://127.0.0.1:2379
+advertise-client-urls: https://127.0.0.1:2379
+client-transport-security: {cert-file: a.crt, key-file: a.key, trusted-ca-file: ca.crt, allowed-cn: ["Acme, Inc.", 'the "other"']}
+ClientTLSInfo: {CRLFile: revoked.crl}
+`)
+	require.Equal(t, []string{"Acme, Inc.", `the "other"`}, cfg.TLS.AllowedNames)
+	require.Equal(t, "revoked.crl", cfg.TLS.CRLFile)
+}

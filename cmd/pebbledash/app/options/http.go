@@ -31,11 +31,14 @@ func (o *HTTPOptions) AddFlags(fs *pflag.FlagSet) {
 }
 
 // Validate returns all errors.
-func (o *HTTPOptions) Validate() []error {
+func (o *HTTPOptions) Validate() (errs []error) {
 	if _, err := o.origins(); err != nil {
-		return []error{fmt.Errorf("--cors: %w", err)}
+		errs = append(errs, fmt.Errorf("--cors: %w", err))
 	}
-	return nil
+	if _, err := elementsOf(o.HostWhitelist); err != nil {
+		errs = append(errs, fmt.Errorf("--host-whitelist must be a comma-separated list of host names: %w", err))
+	}
+	return errs
 }
 
 func (o *HTTPOptions) origins() ([]string, error) {
@@ -47,7 +50,7 @@ func (o *HTTPOptions) origins() ([]string, error) {
 }
 
 func (o *HTTPOptions) hosts() []string {
-	hosts, _ := elementsOf(o.HostWhitelist)
+	hosts, _ := elementsOf(o.HostWhitelist) // Validate has reported any error
 	if len(hosts) == 0 || slices.Contains(hosts, all) {
 		return nil
 	}
