@@ -7,11 +7,13 @@ import (
 	"crypto/x509/pkix"
 	"encoding/json"
 	"fmt"
+	"io"
 	"log/slog"
 	"net/http"
 	"net/http/httptest"
 	"strings"
 	"testing"
+	"testing/iotest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -135,6 +137,8 @@ func TestAuthors(t *testing.T) {
 		{"only a repeated delete", encrypted, encrypted, []call{{user: "bob", verb: "delete", response: pod(graceful, v20)}}, "probably bob"},
 		{"only the other's event", pod(), pod(labelled), []call{{user: "bob", verb: "patch", response: pod(v21)}}, ""},
 		{"two tools", pod(), pod(managed), []call{{user: "alice", verb: "patch", query: "fieldManager=edit"}, bob}, "probably alice"},
+		{"removal that blames a tool", pod(`"labels":{"a":"b","c":"d"}`), pod(managed), []call{{user: "mallory", verb: "patch", response: pod(v20)}}, "probably mallory"},
+		{"patch without effect beside a tool", pod(), pod(managed), []call{{user: "bob", verb: "patch", response: pod(v20)}}, ""},
 		{"manager of the agent", pod(), pod(managed), []call{alice, {user: "bob", verb: "patch", agent: "edit"}}, "probably bob"},
 		{"status", pod(), pod(managed), []call{{user: "bob", verb: "patch", agent: "edit", sub: "status"}}, ""},
 		{"another time", pod(), pod(labelled), []call{{user: "bob", verb: "patch", after: 3 * time.Second, response: pod(v20)}}, ""},
@@ -233,6 +237,8 @@ func TestWebhookRefusals(t *testing.T) {
 	small := call{user: "alice", verb: "patch"}
 	large, huge := small, small
 	large.request, huge.request = `"`+strings.Repeat("x", maxEventBytes*5/8)+`"`, `"`+strings.Repeat("x", 2*maxEventBytes)+`"`
+	deep := small
+	deep.request = strings.Repeat(`{"\"}":[`, 5000) + strings.Repeat("]}", 5000)
 	for _, c := range []struct {
 		name, body          string
 		code, kept, dropped int
@@ -245,6 +251,7 @@ func TestWebhookRefusals(t *testing.T) {
 		{"apiserver", `{"kind":"EventList","items":null}`, http.StatusOK, 0, 0},
 		{"apiserver", list(call{verb: "patch", after: time.Hour}, small), http.StatusOK, 1, 1},
 		{"apiserver", list(large, large), http.StatusOK, 2, 0},
+		{"apiserver", list(deep, small), http.StatusOK, 2, 0},
 		{"apiserver", list(small, huge), http.StatusRequestEntityTooLarge, 1, 1},
 	} {
 		var log memoryLog
@@ -262,6 +269,21 @@ func FuzzWebhook(f *testing.F) {
 		for _, r := range log.requests {
 			require.True(t, strings.HasPrefix(r.Key, "/registry/"), r.Key)
 			require.LessOrEqual(t, len(r.User), maxTextBytes)
+		}
+	})
+}
+
+// FuzzShallowReader checks that valid JSON stays valid at any depth, and is unchanged if it is shallow.
+func FuzzShallowReader(f *testing.F) {
+	f.Add(`{"a\\":["]\"[",{"b":1}]}`, uint8(0))
+	f.Add(`{"a\\":["]\"[",{"b":1}]}`, uint8(maxDepth-2))
+	f.Fuzz(func(t *testing.T, text string, depth uint8) {
+		text = strings.Repeat("[", int(depth)) + text + strings.Repeat("]", int(depth))
+		got, err := io.ReadAll(&shallowReader{r: iotest.OneByteReader(strings.NewReader(text))})
+		require.NoError(t, err)
+		require.True(t, json.Valid(got) || !json.Valid([]byte(text)), "%s", got)
+		if strings.Count(text, "[")+strings.Count(text, "{") < maxDepth {
+			require.Equal(t, text, string(got))
 		}
 	})
 }

@@ -181,7 +181,13 @@ func (c *change) matchUpdate(r *auditlog.Request) verdict {
 	switch {
 	case r.Wrote && r.Revision == c.Revision:
 		return certainMatch
-	case c.isMarked || !c.allowsManager(r) || r.Revision == 0 && !c.allowsSubresource(r):
+	case c.isMarked || r.Revision == 0 && !c.allowsSubresource(r):
+		return noMatch
+	case !c.allowsManager(r):
+		// A write that only removes fields adds no entry to managedFields, and its sender can edit the other entries.
+		if r.Revision == c.Revision && c.onlyRemoves() {
+			return maybeMatch
+		}
 		return noMatch
 	case !c.managedFieldsConfirm(r):
 		// A patch that changes nothing also returns the current version, so a matching revision does not prove
@@ -206,6 +212,11 @@ func (c *change) allowsManager(r *auditlog.Request) bool {
 	return len(c.managers) == 0 || slices.ContainsFunc(c.managers, func(m objects.Manager) bool {
 		return m.Name == r.Manager && m.Subresource == r.Subresource
 	})
+}
+
+// onlyRemoves reports whether the change sets no field.
+func (c *change) onlyRemoves() bool {
+	return !slices.ContainsFunc(objects.Changes(c.prev, c.cur), func(d objects.Change) bool { return d.After != nil })
 }
 
 // allowsSubresource reports whether a write to r's subresource could have made this change.

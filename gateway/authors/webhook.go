@@ -135,7 +135,7 @@ func (h *Webhook) receive(w http.ResponseWriter, r *http.Request) (code int, err
 // readEvents calls fn for each event of an EventList, and keeps only one event in memory at a time.
 func readEvents(body io.Reader, fn func(*event)) error {
 	limited := &io.LimitedReader{R: body, N: maxEventBytes}
-	err := decodeList(json.NewDecoder(limited), func(e *event) {
+	err := decodeList(json.NewDecoder(&shallowReader{r: limited}), func(e *event) {
 		limited.N = maxEventBytes
 		fn(e)
 	})

@@ -9,6 +9,7 @@
 //
 //	key                                                               value
 //	'c' member (8)                                                    cursor (8): the last entry copied from its outbox
+//	'f' 0 (8)                                                         minute (8): earlier requests were deleted for lack of room
 //	'o' sequence (8)                                                  requests as JSON, one a line
 //	'r' resource 0 minute (8) name 0 class (1) end (8) checksum (8)   a request as JSON
 //

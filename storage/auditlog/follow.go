@@ -75,7 +75,11 @@ func (l *Log) runFollower(ctx context.Context) {
 // follow copies the new requests in a member's outbox.
 func (l *Log) follow(ctx context.Context, member uint64) error {
 	key := numberKey(tableCursors, member)
-	cursor, err := l.readCursor(key)
+	var cursor []byte
+	err := l.do(func() (err error) {
+		cursor, err = l.readNumber(key)
+		return err
+	})
 	if err != nil {
 		return err
 	}
@@ -92,6 +96,10 @@ func (l *Log) follow(ctx context.Context, member uint64) error {
 		}
 		cursor = answer[:cursorLen]
 		if err := l.commit(rows, key, cursor); err != nil {
+			if skipped, ok := l.warned.Allow(l.cfg.Clock.Now()); ok {
+				l.cfg.Logger.Warn("cannot store another member's audit events; they will be lost unless this is fixed in time",
+					"within", l.cfg.CatchUp, "suppressed", skipped, "error", err)
+			}
 			return err
 		}
 		l.maybeTrim(ctx)
@@ -99,20 +107,17 @@ func (l *Log) follow(ctx context.Context, member uint64) error {
 	return nil
 }
 
-func (l *Log) readCursor(key []byte) ([]byte, error) {
-	cursor := make([]byte, cursorLen)
-	err := l.do(func() error {
-		value, closer, err := l.db.Get(key)
-		if errors.Is(err, engine.ErrNotFound) {
-			return nil
-		}
-		if err != nil {
-			return err
-		}
-		copy(cursor, value)
-		return closer.Close()
-	})
-	return cursor, err
+// readNumber returns the 8 bytes that are stored under key, or zeros if there are none.
+func (l *Log) readNumber(key []byte) ([]byte, error) {
+	number := make([]byte, 8)
+	value, closer, err := l.db.Get(key)
+	if err == nil {
+		copy(number, value)
+		err = closer.Close()
+	} else if errors.Is(err, engine.ErrNotFound) {
+		err = nil
+	}
+	return number, err
 }
 
 // decodeAnswer decodes the result of Outbox. It skips a request if this member keeps no history for its key.

@@ -49,8 +49,10 @@ const (
 	maxEntryBytes = 512 << 10
 	// minFreeBytes is the free disk space below which the log stops writing.
 	minFreeBytes = 512 << 20
-	// maxFound is the maximum number of requests that one call of Find decodes.
+	// maxFound is the maximum number of requests that one call of Find returns.
 	maxFound = 512
+	// maxDecoded is the maximum number of requests that it decodes. They include slow requests that began later.
+	maxDecoded = 16 * maxFound
 )
 
 var (
@@ -74,6 +76,8 @@ type Log struct {
 	warned  throttle.Throttle
 	// bytesSinceTrim counts the bytes written since the last trim.
 	bytesSinceTrim atomic.Int64
+	// floor is a Unix time in minutes. Requests that ended before it may have been deleted for lack of room.
+	floor atomic.Int64
 	// sequence is the sequence number of the last outbox entry. Only the writer uses it.
 	sequence uint64
 
@@ -128,6 +132,11 @@ func open(cfg Config) (*Log, error) {
 				l.sequence = binary.BigEndian.Uint64(it.Key()[1:])
 			}
 			err = it.Close()
+		}
+		if err == nil {
+			var floor []byte
+			floor, err = l.readNumber(numberKey(tableFloor, 0))
+			l.floor.Store(int64(binary.BigEndian.Uint64(floor)))
 		}
 		if err != nil {
 			return errors.Join(err, l.db.Close())
@@ -262,7 +271,7 @@ func (l *Log) commit(rows []row, key, value []byte) error {
 }
 
 // Find returns the requests for key that overlap the interval [from, to]. If the interval starts before the
-// beginning of the key's history (Config.Horizon), the result could be incomplete, so Find returns nothing.
+// beginning of the key's history (Config.Horizon) or of the log, the result could be incomplete, so Find returns nothing.
 func (l *Log) Find(key string, from, to time.Time) ([]*Request, error) {
 	resource := l.cfg.Prefix.ResourcePath([]byte(key))
 	if resource == nil || from.Before(l.cfg.Horizon([]byte(key))) {
@@ -282,7 +291,7 @@ func (l *Log) Find(key string, from, to time.Time) ([]*Request, error) {
 				it.SetBounds(engine.AppendPrefix(requestKey(resource, minute, name, class, first)),
 					engine.AppendPrefix(requestKey(resource, minute, name, class, last+1)))
 				for ok := it.First(); ok; ok = it.Next() {
-					if read++; read > maxFound {
+					if read++; read > maxDecoded {
 						return ErrTooMany
 					}
 					r := new(Request)
@@ -293,8 +302,11 @@ func (l *Log) Find(key string, from, to time.Time) ([]*Request, error) {
 					if err != nil {
 						return err
 					}
-					if r.Start <= to.UnixMilli() {
-						found = append(found, r)
+					if r.Start > to.UnixMilli() {
+						continue
+					}
+					if found = append(found, r); len(found) > maxFound {
+						return ErrTooMany
 					}
 				}
 				if err := it.Error(); err != nil {
@@ -304,7 +316,8 @@ func (l *Log) Find(key string, from, to time.Time) ([]*Request, error) {
 		}
 		return nil
 	})
-	if err != nil {
+	// Check the floor last, because a trim may have run meanwhile.
+	if err != nil || minuteOf(from.UnixMilli()) < l.floor.Load() {
 		return nil, err
 	}
 	return found, nil

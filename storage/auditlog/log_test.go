@@ -88,6 +88,12 @@ func TestFind(t *testing.T) {
 	require.Equal(t, []string{"collection"}, usersAt(t, l, "/registry/pods/shop/", at))
 
 	for i := range maxFound {
+		l.Add(request(pod, fmt.Sprint(i), at.Add(time.Minute), 3*time.Second))
+	}
+	l.writeQueue()
+	require.Len(t, usersAt(t, l, pod, at), 3, "slow requests that begin later do not count")
+
+	for i := range maxFound {
 		l.Add(request(pod, fmt.Sprint(i), at, 0))
 	}
 	l.writeQueue()
@@ -157,6 +163,25 @@ func TestAuditLogIsBounded(t *testing.T) {
 	}
 	require.LessOrEqual(t, l.queuedBytes, maxQueuedBytes)
 	require.Positive(t, testutil.ToFloat64(cfg.Metrics.dropped))
+}
+
+// If a trim has deleted one of two requests that may have made a change, Find must not return only the other.
+func TestFindAcrossTheFloor(t *testing.T) {
+	cfg, now := testConfig()
+	l, err := open(cfg)
+	require.NoError(t, err)
+	at := now.Now().Add(-100 * time.Millisecond)
+	l.Add(request(pod, "alice", at, 0))
+	l.Add(request(pod, "bob", now.Now(), 0))
+	l.writeQueue()
+	_, err = l.deleteBefore(t.Context(), minuteOf(now.Now().UnixMilli()))
+	require.NoError(t, err)
+	require.Empty(t, usersAt(t, l, pod, at))
+	require.NoError(t, l.Close())
+
+	l = openIdle(t, cfg)
+	require.Empty(t, usersAt(t, l, pod, at))
+	require.Equal(t, []string{"bob"}, usersAt(t, l, pod, now.Now()))
 }
 
 func TestFollow(t *testing.T) {

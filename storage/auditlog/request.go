@@ -60,6 +60,7 @@ type Request struct {
 // The first byte of a key selects one of these tables; see doc.go.
 const (
 	tableCursors  = 'c'
+	tableFloor    = 'f'
 	tableOutbox   = 'o'
 	tableRequests = 'r'
 )

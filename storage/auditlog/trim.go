@@ -67,6 +67,12 @@ func (l *Log) deleteBefore(ctx context.Context, floor int64) (oldest int64, err 
 	if err != nil {
 		return 0, err
 	}
+	if floor > l.floor.Load() {
+		l.floor.Store(floor)
+		if err := l.db.Set(numberKey(tableFloor, 0), binary.BigEndian.AppendUint64(nil, uint64(floor)), engine.NoSync); err != nil {
+			return 0, err
+		}
+	}
 	oldest = math.MaxInt64
 	for resource, first := range resources {
 		keep := max(floor, minuteOf(l.cfg.Horizon([]byte(resource)).UnixMilli()))
