@@ -8,6 +8,7 @@ import (
 	"strings"
 	"sync"
 
+	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	"k8s.io/apimachinery/pkg/api/resource"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
@@ -65,7 +66,7 @@ func (u claimUsers) makers(claim *Step) []*Step {
 
 // resolveClaims pairs each recreated claim with its volume, or refuses the claim. An unpaired claim could bind to any
 // free volume, even one that holds another claim's data.
-func (p *Plan) resolveClaims(ctx context.Context) {
+func (p *Plan) resolveClaims(ctx context.Context) error {
 	past, users := sync.OnceValues(p.readVolumes), p.claimUsers()
 	for _, s := range slices.Clone(p.Steps) {
 		if s.Resource != claims {
@@ -98,7 +99,49 @@ func (p *Plan) resolveClaims(ctx context.Context) {
 			}
 		}
 	}
+	return p.guardUnselectedClaims(ctx, users)
 }
+
+// guardUnselectedClaims calls guardDeletingClaim for the claims that are being deleted, but that the plan does not
+// restore. The user may have selected only the workload.
+func (p *Plan) guardUnselectedClaims(ctx context.Context, users claimUsers) error {
+	atRisk := map[string]bool{} // the namespaces in which the plan updates a workload with claims
+	for _, index := range []map[Ref][]*Step{users.workloads, users.statefulSets} {
+		for ref, steps := range index {
+			if ref.Name != "" && slices.ContainsFunc(steps, isUpdate) {
+				atRisk[ref.Namespace] = true
+			}
+		}
+	}
+	for namespace := range atRisk {
+		list, err := p.Client.Resource(claims.WithVersion("v1")).Namespace(namespace).List(ctx, metav1.ListOptions{})
+		if apierrors.IsForbidden(err) {
+			continue
+		}
+		if err != nil {
+			return fmt.Errorf("cannot list volume claims: %w", err)
+		}
+		for i, live := range list.Items {
+			claim := &Step{Ref: Ref{claims, namespace, live.GetName()}, Action: Refuse, newest: &list.Items[i]}
+			planned := p.byRef[claim.Ref]
+			all := slices.Concat(users.makers(claim), users.workloads[claim.Ref])
+			if live.GetDeletionTimestamp() == nil || len(all) == 0 || planned != nil && planned.Urgent {
+				continue
+			}
+			switch p.guardDeletingClaim(ctx, claim, all); {
+			case !claim.Urgent:
+			case planned == nil:
+				p.insert(claim)
+			default:
+				planned.skip(Refuse, claim.Reason)
+				planned.Urgent = true
+			}
+		}
+	}
+	return nil
+}
+
+func isUpdate(s *Step) bool { return s.Action == Update }
 
 func (p *Plan) bindOrRefuse(ctx context.Context, s *Step, past func() (pastVolumes, error)) {
 	switch err := p.bind(ctx, s, past); {
@@ -129,7 +172,7 @@ func (p *Plan) guardDeletingClaim(ctx context.Context, claim *Step, users []*Ste
 	// The claim will be deleted as soon as no running pod uses it. So refuse any update that would replace the pods
 	// that use the claim.
 	for _, s := range users {
-		if s.Action == Update {
+		if isUpdate(s) {
 			s.skip(Refuse, fmt.Sprintf("an update would replace its running pods, and the disk of claim %s would then "+
 				"be erased", claim.Name))
 		}

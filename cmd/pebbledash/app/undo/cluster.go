@@ -58,10 +58,9 @@ func (p *Plan) clientFor(s *Step) dynamic.ResourceInterface {
 	return p.Client.Resource(s.Resource.WithVersion(version)).Namespace(s.Namespace)
 }
 
-// get fetches a namespace, CustomResourceDefinition or volume from the cluster. It returns nil if the object does not
-// exist.
+// get fetches an object whose API version is v1. It returns nil if the object does not exist.
 func (p *Plan) get(ctx context.Context, ref Ref) (*unstructured.Unstructured, error) {
-	obj, err := p.Client.Resource(ref.Resource.WithVersion("v1")).Get(ctx, ref.Name, metav1.GetOptions{})
+	obj, err := p.Client.Resource(ref.Resource.WithVersion("v1")).Namespace(ref.Namespace).Get(ctx, ref.Name, metav1.GetOptions{})
 	if apierrors.IsNotFound(err) {
 		return nil, nil
 	}

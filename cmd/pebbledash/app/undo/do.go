@@ -78,12 +78,18 @@ func (p *Plan) create(ctx context.Context, s *Step) error {
 		return err
 	}
 	// Kubernetes has already created an empty default service account in the new namespace, so update that one.
-	is, err := client.Get(ctx, s.Name, metav1.GetOptions{})
-	if err != nil {
+	return retry.RetryOnConflict(conflictBackoff, func() error {
+		is, err := client.Get(ctx, s.Name, metav1.GetOptions{})
+		if err != nil {
+			return err
+		}
+		obj := withChanges(is, &unstructured.Unstructured{}, s.After)
+		if slices.ContainsFunc(objects.Changes(is, obj), func(c objects.Change) bool { return c.Before != nil }) {
+			return errChanged // Another client has already configured the account.
+		}
+		_, err = client.Update(ctx, obj, updateOptions())
 		return err
-	}
-	_, err = client.Update(ctx, withChanges(is, &unstructured.Unstructured{}, s.After), updateOptions())
-	return err
+	})
 }
 
 func (p *Plan) update(ctx context.Context, s *Step) error {

@@ -46,7 +46,9 @@ func (p *Plan) Resolve(ctx context.Context, progress func(done, total int)) erro
 		return err
 	}
 	inParallel(ctx, others, p.resolve, report)
-	p.resolveClaims(ctx)
+	if err := p.resolveClaims(ctx); err != nil {
+		return err
+	}
 	p.finish()
 	return ctx.Err()
 }
@@ -189,8 +191,12 @@ func (p *Plan) checkParent(s *Step, ref Ref, liveParent *unstructured.Unstructur
 	case liveParent.GetDeletionTimestamp() != nil:
 		p.deleting = append(p.deleting, ref)
 		s.skip(Refuse, fmt.Sprintf("%s is being deleted", ref))
-	case ref.Resource == namespaces && liveParent.GetCreationTimestamp().After(s.old.GetCreationTimestamp().Time) && p.owners(liveParent).names(true) != fieldManager:
+	case ref.Resource != namespaces || !liveParent.GetCreationTimestamp().After(s.old.GetCreationTimestamp().Time):
+	case p.owners(liveParent).names(true) != fieldManager:
 		s.Risk = cmp.Or(s.Risk, "its namespace was recreated, so users of the new namespace can read this object")
+	case s.Resource == claims:
+		// An earlier undo has restored the namespace, and was interrupted before it restored the claim.
+		s.onDemand = false
 	}
 }
 

@@ -34,6 +34,7 @@ import (
 //
 //	MANAGER API-VERSION KIND [NAMESPACE/]NAME [YAML]   creates the object, or merges the YAML into it
 //	delete NAME...
+//	unseen LINE                                        is like LINE, but comes too late for the history
 //	moment                                             marks the moment to go back to
 //
 // The commands are
@@ -87,6 +88,11 @@ func (c *model) play(line string) {
 	switch words := strings.Fields(line); words[0] {
 	case "moment":
 		c.changes = map[Ref]*Change{}
+	case "unseen":
+		changes := c.changes
+		c.changes = nil
+		c.play(strings.TrimPrefix(line, "unseen "))
+		c.changes = changes
 	case "delete":
 		before := len(c.live)
 		for ref := range c.live {
@@ -170,7 +176,9 @@ func (c *model) store(ref Ref, obj *unstructured.Unstructured, manager string) {
 
 func (c *model) plan(d *datadriven.TestData) *Plan {
 	client := fake.NewSimpleDynamicClientWithCustomListKinds(runtime.NewScheme(),
-		map[schema.GroupVersionResource]string{autoscalers.WithVersion("v2"): "HorizontalPodAutoscalerList"})
+		map[schema.GroupVersionResource]string{
+			autoscalers.WithVersion("v2"): "HorizontalPodAutoscalerList", claims.WithVersion("v1"): "PersistentVolumeClaimList",
+		})
 	client.PrependReactor("*", "*", func(action clienttesting.Action) (bool, runtime.Object, error) {
 		c.mu.Lock()
 		defer c.mu.Unlock()

@@ -70,6 +70,11 @@ func (p *Plan) bind(ctx context.Context, claim *Step, readPast func() (pastVolum
 	if err != nil {
 		return fmt.Errorf("cannot check its volume: %w", err)
 	}
+	// Read the claim after the volume. If another client has just restored the claim, the volume may be bound again,
+	// and reserving it would cut that claim off.
+	if restored, _ := p.get(ctx, claim.Ref); restored != nil {
+		return errChanged
+	}
 	past, err := readPast()
 	if err != nil {
 		return fmt.Errorf("cannot read the history of its volume %s: %w", name, err)
