@@ -10,7 +10,7 @@ groups:
       - record: pebbledash:request_seconds:p99_5m
         expr: histogram_quantile(0.99, sum by (job, instance, type, le) (rate(etcd_server_request_duration_seconds_bucket{job="pebbledash"}[5m])))
       - record: pebbledash:quota_used:ratio
-        expr: sum by (job, instance) (pebbledash_member_group_versions_bytes{job="pebbledash"}) / (etcd_server_quota_backend_bytes{job="pebbledash"} > 0)
+        expr: sum by (job, instance) (pebbledash_member_group_versions_bytes{job="pebbledash"}) / on (job, instance) (etcd_server_quota_backend_bytes{job="pebbledash"} > 0)
 
   - name: pebbledash.members
     rules:
@@ -21,8 +21,19 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} cannot be scraped."
           description: If it is lost, see docs/operations/replace-member.md.
+      # A pod without an address is not a target, so it has no series "up".
+      - alert: PebbledashMemberMissing
+        expr: count by (job) (up{job="pebbledash"}) < max by (job) (count by (job, instance) (etcd_network_known_peers{job="pebbledash"}))
+        for: 3m
+        labels: {severity: warning}
+        annotations:
+          summary: The cluster has more members than Prometheus has targets.
+          description: A pod may be pending, or a member was added and not started.
       - alert: PebbledashQuorumEndangered
-        expr: sum by (job) (up{job="pebbledash"}) < (count by (job) (up{job="pebbledash"}) + 1) / 2
+        expr: >-
+          sum by (job) (up{job="pebbledash"}) < (count by (job) (up{job="pebbledash"}) + 1) / 2
+          or sum by (job) (up{job="pebbledash"}) < max by (job) (count by (job, instance) (etcd_network_known_peers{job="pebbledash"})) / 2
+          or absent(up{job="pebbledash"})
         for: 1m
         labels: {severity: critical}
         annotations:
@@ -163,7 +174,8 @@ groups:
   - name: pebbledash.backup
     rules:
       - alert: PebbledashBackupDown
-        expr: max by (job) (up{job="pebbledash-backup"}) == 0
+        # A follower whose target has disappeared counts as down for a day.
+        expr: max by (job) (present_over_time(up{job="pebbledash-backup"}[1d])) unless max by (job) (up{job="pebbledash-backup"}) == 1
         for: 3m
         labels: {severity: critical}
         annotations:

@@ -58,6 +58,7 @@ func newStatefulSet(t *testing.T, program *server.Binary, size int) *statefulSet
 	}
 	require.Equal(t, appsv1.ParallelPodManagement, s.manifest.Spec.PodManagementPolicy)
 	require.Equal(t, appsv1.RollingUpdateStatefulSetStrategyType, s.manifest.Spec.UpdateStrategy.Type)
+	require.Equal(t, &appsv1.RollingUpdateStatefulSetStrategy{Partition: new(int32(0))}, s.manifest.Spec.UpdateStrategy.RollingUpdate)
 	if size > int(*s.manifest.Spec.Replicas) {
 		s.haste = 5
 	}

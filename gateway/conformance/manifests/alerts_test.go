@@ -1,9 +1,11 @@
 package manifests
 
 import (
+	"fmt"
 	"log/slog"
 	"maps"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -50,6 +52,7 @@ const healthy = `load 1m
 // ill maps each alert to the time series that must make it fire.
 var ill = map[string]string{
 	"PebbledashMemberDown":       `up{job="pebbledash",instance="m4"} 0+0x60`,
+	"PebbledashMemberMissing":    knownPeers(4),
 	"PebbledashQuorumEndangered": "up{job=\"pebbledash\",instance=\"m4\"} 0+0x60\n\tup{job=\"pebbledash\",instance=\"m5\"} 0+0x60\n\tup{job=\"pebbledash\",instance=\"m6\"} 0+0x60",
 	"PebbledashSequencerMissing": `pebbledash_reign_is_sequencer{job="pebbledash",instance="m3"} 1+0x60`,
 	"PebbledashNoLeader":         `pebbledash_group_has_leader{job="pebbledash",instance="m1",group="pods"} 0+0x60`,
@@ -85,20 +88,31 @@ var ill = map[string]string{
 	"PebbledashBackupPruneFails": `pebbledash_backup_failures_total{job="pebbledash-backup",instance="f1",task="prune"} 0+1x60`,
 }
 
+// knownPeers returns the series with which m1 reports a cluster of n members.
+func knownPeers(n int) string {
+	var series []string
+	for i := range n {
+		series = append(series, fmt.Sprintf(`etcd_network_known_peers{job="pebbledash",instance="m1",Remote="%d"} 1+0x60`, i))
+	}
+	return strings.Join(series, "\n\t")
+}
+
 // TestAlerts checks that no alert fires on a healthy cluster, and that each fault fires only its own alerts.
 func TestAlerts(t *testing.T) {
 	groups, errs := rulefmt.Parse([]byte(read(t, root+"/monitoring/rules.yaml")), false, model.LegacyValidation, language, slog.New(slog.DiscardHandler))
 	require.Empty(t, errs)
-	alerts := map[string]string{}
+	alerts, records := map[string]string{}, map[string]string{}
 	for _, g := range groups.Groups {
 		for _, r := range g.Rules {
 			if r.Alert != "" {
 				alerts[r.Alert] = r.Expr
+			} else {
+				records[r.Record] = r.Expr
 			}
 		}
 	}
 	require.ElementsMatch(t, slices.Collect(maps.Keys(alerts)), slices.Collect(maps.Keys(ill)))
-	require.Empty(t, firing(t, alerts, healthy))
+	require.Empty(t, firing(t, alerts, healthy+"\t"+knownPeers(3)+"\n"))
 	for name, series := range ill {
 		want := []string{name}
 		if name == "PebbledashQuorumEndangered" {
@@ -106,6 +120,18 @@ func TestAlerts(t *testing.T) {
 		}
 		require.ElementsMatch(t, want, firing(t, alerts, healthy+"\t"+series+"\n"), name)
 	}
+
+	// Pods that cannot be scheduled disappear from the targets.
+	require.ElementsMatch(t, []string{"PebbledashMemberMissing", "PebbledashQuorumEndangered"},
+		firing(t, alerts, "load 1m\n\t"+`up{job="pebbledash",instance="m1"} 1+0x60`+"\n\t"+knownPeers(3)))
+	require.ElementsMatch(t, []string{"PebbledashQuorumEndangered", "PebbledashBackupDown"}, firing(t, alerts, `load 1m
+	up{job="pebbledash",instance="m1"} 1+0x30 stale
+	up{job="pebbledash-backup",instance="f1"} 1+0x30 stale`))
+
+	// The Prometheus operator adds labels to every series.
+	require.Contains(t, firing(t, records, `load 1m
+	pebbledash_member_group_versions_bytes{job="pebbledash",instance="m1",pod="m1",group="core"} 9+0x60
+	etcd_server_quota_backend_bytes{job="pebbledash",instance="m1",pod="m1"} 10+0x60`), "pebbledash:quota_used:ratio")
 }
 
 // firing evaluates the alerts on the given series at the one-hour mark, and returns the names of those that fire.

@@ -42,6 +42,8 @@ spec:
   podManagementPolicy: Parallel
   updateStrategy:
     type: RollingUpdate
+    # Without a partition, Kubernetes may recreate a deleted pod from the old template.
+    rollingUpdate: {partition: 0}
   minReadySeconds: 5
   selector:
     matchLabels: {{- $selector | nindent 6 }}
