@@ -50,6 +50,11 @@ func (a *Store) Since(span mvcc.Span) (since time.Time, ok bool) {
 	return since, ok
 }
 
+// KeepsAny reports whether the history keeps the versions of any key in span.
+func (a *Store) KeepsAny(span mvcc.Span) bool {
+	return slices.ContainsFunc(a.classes.inSpan(span), func(i int) bool { return a.classes.all[i].keeps() })
+}
+
 // Horizon returns the time from which the history keeps the changes of a key. If the history keeps no changes
 // of that key, Horizon returns Latest.
 func (a *Store) Horizon(key []byte) time.Time {

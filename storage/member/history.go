@@ -61,8 +61,8 @@ func (kh *keyHistory) open() error {
 	return nil
 }
 
-// longestRetention returns how long the timestamps of revisions must be kept.
-func (kh *keyHistory) longestRetention() time.Duration {
+// timesHorizon returns the time before which the timestamps of revisions are deleted.
+func (kh *keyHistory) timesHorizon() time.Time {
 	longest := 24 * time.Hour
 	if c := kh.cfg.History; c != nil {
 		longest = max(longest, c.Retention)
@@ -70,7 +70,7 @@ func (kh *keyHistory) longestRetention() time.Duration {
 			longest = max(longest, l.Retention)
 		}
 	}
-	return longest
+	return kh.cfg.Clock.Now().Add(-longest - 2*time.Hour)
 }
 
 // makeRoom drops the oldest versions from the history if it has become too large.
@@ -86,6 +86,14 @@ func (kh *keyHistory) usable() *history.Store {
 		return nil
 	}
 	return kh.store
+}
+
+// usableFor is like usable, but also returns nil if the history keeps no key of span.
+func (kh *keyHistory) usableFor(span mvcc.Span) *history.Store {
+	if a := kh.usable(); a != nil && a.KeepsAny(span) {
+		return a
+	}
+	return nil
 }
 
 // revisionAt returns the revision at a Moment, or fallback for the zero Moment.
@@ -123,6 +131,27 @@ func (kh *keyHistory) revisionAt(at Moment, fallback, head int64) (int64, error)
 	return rev, nil
 }
 
+// noteUnknownTime marks h as incomplete if the member's timestamps begin after the requested time t. revisionAt has then
+// returned the last revision before the timestamps, which may be much later than t.
+func (kh *keyHistory) noteUnknownTime(t time.Time, h *VersionsHead) error {
+	if t.IsZero() || h.From <= mvcc.FirstRevision {
+		return nil
+	}
+	forgotten := kh.timesHorizon()
+	before, err := kh.timeOf(h.From)
+	for _, r := range kh.backend.replicas {
+		first, failed := r.store.Moments(0, 1)
+		if err = errors.Join(err, failed); len(first) == 0 || !first[0].Time.After(t) {
+			continue
+		}
+		// Either no timestamps were recorded at t, or this group's may have been deleted since.
+		if m := first[0]; m.Revision > h.Since && (before.IsZero() && m.Revision == h.From+1 || m.Time.Before(forgotten)) {
+			h.Since, h.SinceTime = m.Revision, m.Time
+		}
+	}
+	return err
+}
+
 // RevisionTime returns the approximate time of a revision, or the zero time if it is unknown.
 func (m *Member) RevisionTime(ctx context.Context, rev int64) (t time.Time, err error) {
 	err = m.withDatabases(ctx, func(context.Context) (err error) {
@@ -158,29 +187,37 @@ type extent struct {
 	droppedSlots int64
 }
 
-func (kh *keyHistory) extent() (e extent) {
-	a := kh.usable()
+// extentOf returns the extent of the history a, which may be nil.
+func (kh *keyHistory) extentOf(a *history.Store) (e extent) {
 	if a != nil {
 		e.droppedSlots = a.Slots.Load()
 	}
 	for _, r := range kh.backend.replicas {
-		from, at := r.store.Scrubbed(), time.Time{}
-		if a != nil {
-			if all := a.Covered(r.id); len(all) > 0 && all[len(all)-1].To >= from {
-				from, at = all[len(all)-1].From, all[len(all)-1].Since
-			}
-		}
-		if from > e.sinceRev {
+		if from, at, _ := completeFrom(a, r.id, r.store); from > e.sinceRev {
 			e.sinceRev, e.sinceTime = from, at
 		}
 	}
 	return e
 }
 
+// completeFrom returns the revision from which the member has seen all changes of a group, and its time if that is
+// known. afterGap reports whether the history, which may be nil, also holds older versions.
+func completeFrom(a *history.Store, g mvcc.GroupID, store *mvcc.Store) (rev int64, at time.Time, afterGap bool) {
+	rev = store.CompleteFrom()
+	if a == nil {
+		return rev, at, false
+	}
+	all := a.Covered(g)
+	if n := len(all); n > 0 && all[n-1].To >= rev {
+		return all[n-1].From, all[n-1].Since, n > 1
+	}
+	return rev, at, len(all) > 0
+}
+
 // checkNotDropped returns ErrVersionsDropped if the response header h reports versions as available, but the
 // history has since lost them. oldExtent is the history's extent before the read began.
 func (kh *keyHistory) checkNotDropped(oldExtent extent, span mvcc.Span, h *VersionsHead) error {
-	if h.From == 0 || kh.extent() == oldExtent {
+	if h.From == 0 || kh.extentOf(kh.usableFor(span)) == oldExtent {
 		return nil
 	}
 	now := VersionsHead{Revision: h.Revision}
@@ -195,7 +232,9 @@ func (kh *keyHistory) checkNotDropped(oldExtent extent, span mvcc.Span, h *Versi
 
 // setSince finds the point from which the history of span is complete, and stores it in h.Since and h.SinceTime.
 func (kh *keyHistory) setSince(span mvcc.Span, h *VersionsHead) (err error) {
-	a, e := kh.usable(), kh.extent()
+	a := kh.usableFor(span)
+	h.Partly = a != kh.usable()
+	e := kh.extentOf(a)
 	h.Since, h.SinceTime = e.sinceRev, e.sinceTime
 	if h.Since > 0 && h.SinceTime.IsZero() {
 		if h.SinceTime, err = kh.timeOf(h.Since); err != nil {

@@ -60,6 +60,8 @@ type VersionsHead struct {
 type PastVersion struct {
 	mvcc.Version
 	Time time.Time
+	// replaced is set if the version comes from the history, which holds no current versions.
+	replaced bool
 }
 
 var (
@@ -97,6 +99,12 @@ func (kh *keyHistory) versions(ctx context.Context, r *VersionsRequest, begin fu
 	// ensures that h.Since is valid for the versions in that window.
 	begun := !spans[0].Single() || len(r.Start) > 0 || r.Namespace != ""
 	var oldExtent extent
+	whole := spans[0]
+	// measure finds out how far back the history reaches.
+	measure := func() error {
+		oldExtent = kh.extentOf(kh.usableFor(whole))
+		return errors.Join(kh.setSince(whole, &h), kh.noteUnknownTime(r.From.Time, &h))
+	}
 	err = kh.withDatabases(ctx, func(ctx context.Context) (err error) {
 		if h.From, err = kh.revisionAt(r.From, 0, head); err == nil {
 			h.To, err = kh.revisionAt(r.To, head, head)
@@ -104,17 +112,13 @@ func (kh *keyHistory) versions(ctx context.Context, r *VersionsRequest, begin fu
 		if err == nil && h.From > h.To {
 			err = ErrFromAfterTo
 		}
-		if err != nil {
+		if err != nil || !begun {
 			return err
 		}
-		oldExtent = kh.extent()
-		if !begun {
-			return nil
-		}
-		if err := kh.setSince(spans[0], &h); err != nil || r.Namespace == "" {
+		if err := measure(); err != nil || r.Namespace == "" {
 			return err
 		}
-		spans, err = kh.namespace(ctx, spans[0], r.Namespace)
+		spans, err = kh.namespace(ctx, whole, r.Namespace)
 		return err
 	})
 	if err == nil && begun {
@@ -145,11 +149,13 @@ func (kh *keyHistory) versions(ctx context.Context, r *VersionsRequest, begin fu
 				if err := kh.fill(ctx, &w, span); err != nil {
 					return err
 				}
-				if !begun {
-					oldExtent = kh.extent()
-					return kh.setSince(span, &h)
+				if err := kh.hideStale(ctx, &w); err != nil {
+					return err
 				}
-				return kh.checkNotDropped(oldExtent, mvcc.SpanOf(r.Key, r.End), &h)
+				if !begun {
+					return measure()
+				}
+				return kh.checkNotDropped(oldExtent, whole, &h)
 			})
 			if err == nil && !begun {
 				begun, err = true, begin(&h)
@@ -267,7 +273,7 @@ func (kh *keyHistory) fill(ctx context.Context, w *window, span mvcc.Span) error
 		if err != nil {
 			return err
 		}
-		if err := a.ReadSince(ctx, span, since, w.add); err != nil {
+		if err := a.ReadSince(ctx, span, since, w.addReplaced); err != nil {
 			return fmt.Errorf("pebbledash: cannot read the history: %w", err)
 		}
 	}
@@ -282,6 +288,34 @@ func (kh *keyHistory) fill(ctx context.Context, w *window, span mvcc.Span) error
 			v.Time = at.Time
 		}
 	}
+	return nil
+}
+
+// hideStale removes versions that only seem to be current at w.head.From. Their keys were deleted during a gap in the
+// history, so the deletions are lost.
+func (kh *keyHistory) hideStale(ctx context.Context, w *window) error {
+	kept := w.all[:0]
+	for _, v := range w.all {
+		if v.replaced && !v.Tombstone && v.Rev.Main <= w.head.From {
+			g := kh.backend.space.Of(v.Key)
+			from, _, afterGap := completeFrom(kh.usable(), g, kh.backend.space.Store(g))
+			if afterGap && v.Rev.Main < from && from <= w.head.From {
+				// If v was current at From, it was replaced later, and the member has its successor.
+				next := window{
+					head: VersionsHead{From: w.head.From, To: kh.backend.line.Closed()}, limit: fewBytes,
+					lo: versionPosition{v.Key, mvcc.Revision{Main: w.head.From + 1}},
+				}
+				if err := kh.fill(ctx, &next, mvcc.SpanOf(v.Key, nil)); err != nil {
+					return err
+				}
+				if len(next.all) == 0 || !next.all[0].Tombstone && next.all[0].Head.Create != v.Head.Create {
+					continue
+				}
+			}
+		}
+		kept = append(kept, v)
+	}
+	w.all = kept
 	return nil
 }
 

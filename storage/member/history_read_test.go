@@ -7,6 +7,7 @@ import (
 	"math/rand/v2"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -15,6 +16,7 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/clock"
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 	"github.com/pebbledash/pebbledash/storage/group"
+	"github.com/pebbledash/pebbledash/storage/history"
 	"github.com/pebbledash/pebbledash/storage/member"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
@@ -284,4 +286,95 @@ func TestSinceWithinASecond(t *testing.T) {
 		return nil
 	}))
 	require.Greater(t, first, begin+100)
+}
+
+// compact compacts at rev, and waits until the versions are deleted.
+func (n *node) compact(rev int64) {
+	n.do(&evaluate.Compact{Revision: rev})
+	require.NoError(n.c.t, n.CompactWait(n.c.t.Context(), rev))
+}
+
+// TestDeletedDuringAGap deletes keys while the member keeps no history. Their older versions are still in the history,
+// and must not be shown as current after the gap.
+func TestDeletedDuringAGap(t *testing.T) {
+	c := newCluster(t, 1, withHistory)
+	n := c.nodes[0]
+	c.eventually(func() bool { return n.Formats() == group.NewestFormats }, "the level does not rise")
+	const gone, again, stays = "/registry/pods/a/gone", "/registry/pods/a/again", "/registry/pods/a/stays"
+	old := n.put(stays, "old")
+	for _, key := range []string{gone, again, gone, again} {
+		n.put(key, "old")
+	}
+	n.compact(n.put("other", ""))
+
+	reopen := func(configure func(*member.Config), from, to string) {
+		n.close()
+		require.NoError(t, n.fs.Rename(from, to))
+		c.configure = configure
+		c.open(n)
+	}
+	reopen(nil, "data/history", "aside")
+	n.do(&evaluate.DeleteRange{Key: []byte(again), End: []byte(stays)})
+	n.compact(n.put("other", ""))
+	reopen(withHistory, "aside", "data/history")
+
+	at := member.Moment{Revision: n.put("other", "")}
+	n.put(again, "new")
+	n.compact(n.put(stays, "new"))
+	h, got, err := n.versions(&member.VersionsRequest{Key: []byte("/registry/pods/"), End: []byte("/registry/pods0"), From: at, To: at})
+	require.NoError(t, err)
+	require.Equal(t, at.Revision-1, h.Since)
+	require.Equal(t, []string{fmt.Sprintf("%s@%d old", stays, old)}, got)
+}
+
+// The history of a resource with a retention of 0 begins at the last compaction.
+func TestSinceWithoutRetention(t *testing.T) {
+	c := newCluster(t, 1, func(cfg *member.Config) {
+		withHistory(cfg)
+		cfg.History.Resources = map[string]history.Limits{"secrets": {}}
+	})
+	n := c.nodes[0]
+	c.eventually(func() bool { return n.Formats() == group.NewestFormats }, "the level does not rise")
+	n.put("/registry/secrets/a/b", "1")
+	n.put("/registry/pods/a/b", "1")
+	last := n.put("/registry/secrets/a/b", "2")
+	n.compact(last)
+	for resource, since := range map[string]int64{"secrets": last, "pods": 0} {
+		h, _, err := n.versions(&member.VersionsRequest{Key: []byte("/registry/" + resource + "/"), End: []byte("/registry/" + resource + "0")})
+		require.NoError(t, err)
+		require.Equal(t, since, h.Since, resource)
+	}
+}
+
+// shifted is a clock that is ahead of the real one.
+type shifted struct {
+	clock.Real
+	by atomic.Int64
+}
+
+func (c *shifted) Now() time.Time { return c.Real.Now().Add(time.Duration(c.by.Load())) }
+
+func (c *shifted) Since(t time.Time) time.Duration { return c.Now().Sub(t) }
+
+// A time whose timestamps are deleted must not silently select a later state.
+func TestTimeBeforeTheTimestamps(t *testing.T) {
+	now := new(shifted)
+	c := newCluster(t, 1, func(cfg *member.Config) { cfg.Clock = now })
+	n := c.nodes[0]
+	c.eventually(func() bool { return n.Formats() == group.NewestFormats }, "the level does not rise")
+	first := n.put("/registry/idle/a", "")
+	began := now.Now()
+	for range 48 {
+		now.by.Add(int64(time.Hour))
+		n.put("/registry/pods/a/b", "")
+	}
+	n.compact(first)
+	isComplete := func(hours time.Duration) bool {
+		r := &member.VersionsRequest{Key: []byte("/registry/pods/a/c"), From: member.Moment{Time: began.Add(hours * time.Hour)}}
+		h, _, err := n.versions(r)
+		require.NoError(t, err)
+		return h.From >= h.Since
+	}
+	c.eventually(func() bool { return !isComplete(5) }, "the answer for a forgotten time is called complete")
+	require.True(t, isComplete(30))
 }

@@ -94,12 +94,18 @@ func (w *window) shows(i int) bool {
 
 // add adds v if it is inside the window. If v's key is past the end of the window, add returns
 // history.ErrNextSlot.
-func (w *window) add(v *mvcc.Version) error {
-	if ok, err := w.has(v.Key, v.Rev); err != nil || !ok {
+func (w *window) add(v *mvcc.Version) error { return w.insert(PastVersion{Version: *v}) }
+
+// addReplaced is like add, for a version from the history.
+func (w *window) addReplaced(v *mvcc.Version) error {
+	return w.insert(PastVersion{Version: *v, replaced: true})
+}
+
+func (w *window) insert(c PastVersion) error {
+	if ok, err := w.has(c.Key, c.Rev); err != nil || !ok {
 		return err
 	}
-	c := PastVersion{Version: *v}
-	c.Key, c.Value = bytes.Clone(v.Key), bytes.Clone(v.Value)
+	c.Key, c.Value = bytes.Clone(c.Key), bytes.Clone(c.Value)
 	w.all = append(w.all, c)
 	if w.bytes += c.size(); w.bytes > 2*w.limit {
 		w.shrink()

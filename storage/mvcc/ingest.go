@@ -305,6 +305,7 @@ func (in *Ingest) Commit(ctx context.Context, s *Store) error {
 	s.scrubMu.Lock()
 	defer s.scrubMu.Unlock()
 	s.Compact(in.scrubbed)
+	s.scrubbing.Store(in.scrubbed)
 	s.addIngestedBulk(in.bulk)
 	s.ingestCount.Add(1)
 	lower, upper := in.group.span()

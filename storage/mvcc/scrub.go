@@ -29,6 +29,10 @@ func (s *Store) HasScrubbed(rev int64) bool {
 // Scrubbed returns the revision up to which Scrub has run. Versions below it may be missing.
 func (s *Store) Scrubbed() int64 { return s.scrubbed.Load() }
 
+// CompleteFrom is like Scrubbed, but also counts a deletion that is in progress. A read that has ended before the call
+// has missed no version that was current at the returned revision or later.
+func (s *Store) CompleteFrom() int64 { return max(s.scrubbed.Load(), s.scrubbing.Load()) }
+
 // Scrub deletes the versions that compactions have freed. Its cost grows with the number of changes since the
 // previous compaction, not with the number of keys. Only one goroutine may scrub.
 //
@@ -421,6 +425,7 @@ func (r *scrubRound) delete(step *scrubStep, key []byte, rev Revision, size int)
 // commitScrub commits a step, and records the given revision as scrubbed.
 // REQUIRES: s.scrubMu is held.
 func (s *Store) commitScrub(step *scrubStep, to int64) error {
+	s.scrubbing.Store(to)
 	freed := s.freed + step.freed
 	err := step.batch.Set(s.group.metaKey(metaScrubbed), encodeRevision(to), nil)
 	if err == nil {

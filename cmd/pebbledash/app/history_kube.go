@@ -87,7 +87,8 @@ func newKubeHistory(config *rest.Config, prefix route.Prefix) (*kubeHistory, err
 	return &kubeHistory{client: client, params: runtime.NewParameterCodec(scheme), prefix: prefix}, err
 }
 
-// versions calls onHead once, and then calls fn for each version in the target.
+// versions calls fn for each version in the target. It calls onHead before each page, because the history may lose its
+// oldest versions between two pages.
 func (k *kubeHistory) versions(ctx context.Context, t *target, from, to *historypb.Moment, changed bool, onHead func(*historypb.Head), fn func(*historypb.Version) error) error {
 	if t.resource == "" && t.explicit {
 		return usageError{fmt.Errorf("cannot look up the raw key %s through kube-apiserver: name an object, such as "+
@@ -118,9 +119,8 @@ func (k *kubeHistory) versions(ctx context.Context, t *target, from, to *history
 		if err != nil {
 			return err
 		}
-		if h := list.History; first {
-			onHead(&historypb.Head{From: h.From, To: h.To, Since: h.Since, SinceTime: millisOf(h.SinceTime)})
-		}
+		h := list.History
+		onHead(&historypb.Head{From: h.From, To: h.To, Since: h.Since, SinceTime: millisOf(h.SinceTime)})
 		for i := range list.Items {
 			v, err := k.version(&list.Items[i])
 			if err == nil {
