@@ -97,13 +97,17 @@ func (be *backend) loadOrigin(core *replica) error {
 
 // checkRestored refuses to start a member that was restored a second time while its cluster kept running. Such a member
 // has forgotten its votes and the writes that it acknowledged. This happens if a volume is lost and an init container
-// repeats the restore.
+// repeats the restore. It also refuses a member whose restored state is gone before its first start.
 // REQUIRES: loadOrigin has been called.
 func (be *backend) checkRestored(core *replica) error {
-	others := othersOf(InitialCluster{Members: be.id.Voters}, InitialMember{ID: be.id.MemberID})
-	if core.log.Bootstrapped() || be.id.Joined || be.origin == emptyOrigin() || len(others) == 0 {
+	if core.log.Bootstrapped() || be.id.Joined || be.origin == emptyOrigin() {
 		return nil
 	}
+	if max(core.store.Applied().Revision, mvcc.FirstRevision) < be.origin.Revision {
+		return fmt.Errorf("%s was restored from %s, but %s does not hold that data: check that all volumes are mounted, "+
+			"or restore again", be.cfg.Dir, be.origin, be.dir.StateDir())
+	}
+	others := othersOf(InitialCluster{Members: be.id.Voters}, InitialMember{ID: be.id.MemberID})
 	ctx, cancel := context.WithTimeout(be.stopCtx, checkNewTimeout)
 	defer cancel()
 	answer, err := askFirst(ctx, be.cfg, others, knownMembers, nil)

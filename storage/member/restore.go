@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io/fs"
 	"log/slog"
+	"slices"
 
 	"github.com/pebbledash/pebbledash/storage/alarm"
 	"github.com/pebbledash/pebbledash/storage/auth"
@@ -93,6 +94,7 @@ func Restore(ctx context.Context, cfg RestoreConfig) (_ Restored, err error) {
 	if err := initial.CheckAdvertised(ctx, cfg.Name, cfg.PeerURLs, ResolveTCP); err != nil {
 		return Restored{}, err
 	}
+	cfg.Dir = cfg.FS.PathJoin(cfg.Dir) // Clean the path as DataDir does, so that both see the same directory.
 	remove, err := prepareCleanup(cfg.FS, cfg.Dir)
 	if err != nil {
 		return Restored{}, err
@@ -103,6 +105,10 @@ func Restore(ctx context.Context, cfg RestoreConfig) (_ Restored, err error) {
 	}
 	if err != nil {
 		return Restored{}, errors.Join(err, remove())
+	}
+	if _, isMember := dir.Identity(); isMember {
+		// Another process has filled the directory since it was found empty. Do not clean up.
+		return Restored{}, errors.Join(fmt.Errorf("data directory %s already holds a member", cfg.Dir), dir.Close())
 	}
 	defer func() {
 		err = errors.Join(err, dir.Close())
@@ -154,11 +160,16 @@ func prepareCleanup(fsys engine.FS, dir string) (remove func() error, err error)
 	// The restore may create parent directories, too. The cleanup removes these only if they are empty, because another
 	// process may have put files there.
 	var made []string
+	top := dir
 	for parent := fsys.PathDir(dir); parent != fsys.PathDir(parent); parent = fsys.PathDir(parent) {
 		if _, err := fsys.Stat(parent); err == nil {
 			break
 		}
-		made = append(made, parent)
+		made, top = append(made, parent), parent
+	}
+	// A name that is listed but does not exist is a broken link. The cleanup must not remove it.
+	if names, _ := fsys.List(fsys.PathDir(top)); slices.Contains(names, fsys.PathBase(top)) {
+		return nil, fmt.Errorf("%s is a broken symbolic link: check that all volumes are mounted", top)
 	}
 	return func() error {
 		err := fsys.RemoveAll(dir)

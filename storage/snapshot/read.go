@@ -11,8 +11,10 @@ import (
 	"io"
 	"os"
 	"runtime/debug"
+	"time"
 
 	"go.etcd.io/bbolt"
+	bolterrors "go.etcd.io/bbolt/errors"
 
 	"github.com/pebbledash/pebbledash/storage/bolt"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
@@ -102,7 +104,7 @@ func openPages(path string, size int64) (f *File, err error) {
 		if size < 4*bolt.PageSize {
 			return fmt.Errorf("it has only %d bytes", size)
 		}
-		db, err := bbolt.Open(path, 0, &bbolt.Options{ReadOnly: true})
+		db, err := bbolt.Open(path, 0, &bbolt.Options{ReadOnly: true, Timeout: time.Nanosecond})
 		if err != nil {
 			return err
 		}
@@ -115,6 +117,9 @@ func openPages(path string, size int64) (f *File, err error) {
 			return nil
 		})
 	})
+	if errors.Is(err, bolterrors.ErrTimeout) {
+		return nil, fmt.Errorf("another process has locked %s; if it is a running etcd, use \"etcdctl snapshot save\"", path)
+	}
 	if err != nil && f != nil {
 		_ = f.Close()
 	}

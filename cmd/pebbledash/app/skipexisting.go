@@ -7,6 +7,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"syscall"
 
 	"github.com/spf13/cobra"
 
@@ -52,10 +53,16 @@ func addSkipExisting(cmd *cobra.Command) {
 		}
 		// Restore into a staging directory, so that an interrupted restore is not mistaken for an existing member.
 		staging := dir + restoringSuffix
-		if err := errors.Join(os.RemoveAll(staging), flags.Set("data-dir", staging)); err != nil {
+		unlock, err := emptyAndLock(staging)
+		if err != nil {
+			return err
+		}
+		defer unlock()
+		if err := flags.Set("data-dir", staging); err != nil {
 			return err
 		}
 		if err := restore(cmd, args); err != nil {
+			_ = os.Remove(staging)
 			return err
 		}
 		if err := renameDurably(staging, dir); err != nil {
@@ -64,6 +71,33 @@ func addSkipExisting(cmd *cobra.Command) {
 		_, err = fmt.Fprintf(cmd.OutOrStdout(), "renamed %s to %s\n", staging, dir)
 		return err
 	}
+}
+
+// emptyAndLock creates a staging directory, or empties the one that a killed restore has left. It fails if another
+// restore is using the directory.
+func emptyAndLock(staging string) (unlock func(), err error) {
+	if err := os.MkdirAll(staging, 0o700); err != nil {
+		return nil, err
+	}
+	dir, err := os.Open(staging)
+	if err != nil {
+		return nil, err
+	}
+	unlock = func() { _ = dir.Close() }
+	// Ignore other errors, because some network file systems cannot lock a directory.
+	if errors.Is(syscall.Flock(int(dir.Fd()), syscall.LOCK_EX|syscall.LOCK_NB), syscall.EWOULDBLOCK) {
+		unlock()
+		return nil, fmt.Errorf("another restore is writing to %s", staging)
+	}
+	names, err := dir.Readdirnames(0)
+	for _, name := range names {
+		err = errors.Join(err, os.RemoveAll(filepath.Join(staging, name)))
+	}
+	if err != nil {
+		unlock()
+		return nil, err
+	}
+	return unlock, nil
 }
 
 // renameDurably renames a file within its directory, and syncs the directory.

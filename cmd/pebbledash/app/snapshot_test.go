@@ -6,6 +6,7 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"syscall"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -112,8 +113,14 @@ func TestRestoreSkipsExisting(t *testing.T) {
 	require.Equal(t, exitFailed, code)
 	require.NoError(t, os.Remove(stray))
 
-	// Simulate the staging directory that a killed restore leaves behind.
-	require.NoError(t, os.MkdirAll(dir+restoringSuffix+"/state", 0o700))
+	// The files of a running restore are kept, too. Those of a killed restore are not.
+	kill, err := emptyAndLock(dir + restoringSuffix)
+	require.NoError(t, err)
+	require.NoError(t, os.Mkdir(dir+restoringSuffix+"/state", 0o700))
+	_, _, stderr := restore(path)
+	require.Contains(t, stderr, "another restore is writing")
+	require.DirExists(t, dir+restoringSuffix+"/state")
+	kill()
 	code, stdout, stderr := restore(path)
 	require.Zero(t, code, stderr)
 	require.Contains(t, stdout, "revision 69,")
@@ -140,4 +147,32 @@ func TestRestoreSkipsExistingThroughLink(t *testing.T) {
 		require.NoError(t, err)
 		require.True(t, holds, dir)
 	}
+}
+
+// A restore that cannot use --data-dir must not change anything there.
+func TestRestoreLeavesOthersAlone(t *testing.T) {
+	path, dir := snapshotOf36(t), t.TempDir()
+	restore := func(to string) string {
+		_, _, stderr := runMain(t, nil, "snapshot", "restore", path, "--data-dir="+dir+to)
+		return stderr
+	}
+	require.NoError(t, os.Symlink(dir+"/unmounted/disk", dir+"/link"))
+	for _, to := range []string{"/link", "/link/below/data"} {
+		require.Contains(t, restore(to), "/link is a broken symbolic link")
+		_, err := os.Readlink(dir + "/link")
+		require.NoError(t, err)
+	}
+	restore("/data")
+	require.Contains(t, restore("/missing/../data"), "is not empty")
+}
+
+// The database of a running etcd is locked. Reading it must fail, not wait forever.
+func TestSnapshotInUse(t *testing.T) {
+	path := snapshotOf36(t)
+	held, err := os.Open(path)
+	require.NoError(t, err)
+	defer func() { require.NoError(t, held.Close()) }()
+	require.NoError(t, syscall.Flock(int(held.Fd()), syscall.LOCK_EX))
+	_, _, stderr := runMain(t, nil, "snapshot", "status", path)
+	require.Contains(t, stderr, "another process has locked")
 }
