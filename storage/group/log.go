@@ -137,6 +137,13 @@ func OpenLog(logs Logs, group mvcc.GroupID) (*Log, error) {
 // Bootstrapped reports whether the log has ever been written.
 func (l *Log) Bootstrapped() bool { return l.begun }
 
+// IsUnused reports whether the log is as the function Bootstrap has left it: it has no entries, and no later term.
+func (l *Log) IsUnused() bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.last <= 1 && l.hard.GetTerm() <= 1
+}
+
 // Bootstrap makes an empty log begin after the entry with the given index and term.
 func (l *Log) Bootstrap(index, term uint64) error {
 	begins := &raftlog.Position{Index: index, Term: term}

@@ -103,7 +103,9 @@ func checkNew(ctx context.Context, cfg Config, initial InitialCluster, self Init
 			return errBootstrapped(m)
 		}
 	}
-	if answer.ClusterID != initial.ID {
+	// If the cluster has this member's flags but does not list it, the member has been removed.
+	_, isListed := find(answer.Members, self.ID)
+	if answer.ClusterID != initial.ID || !isListed {
 		if err := checkNotMeantToJoin(answer, self, others); err != nil {
 			return err
 		}

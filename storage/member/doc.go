@@ -24,6 +24,7 @@
 //	leaseKeeper      renewal and expiry                             leasekeeper.go
 //
 //	membership       the list of members                            membership.go, removed.go
+//	amnesiaGuard     stops a member that has lost its data          amnesia.go
 //	reconfig         adding, promoting and removing members         reconfig*.go
 //	formats          the formats that all members read              formats.go
 //	leaderPlacer     places each group's leadership                 leaderplacer.go

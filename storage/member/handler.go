@@ -23,7 +23,7 @@ func (h handler) Raft(from uint64, g uint16, payload []byte) {
 		return
 	}
 	i := int(g) - int(mvcc.CoreGroup)
-	if i < 0 || i >= len(h.m.backend.replicas) {
+	if i < 0 || i >= len(h.m.backend.replicas) || h.m.amnesia.unconfirmed.Load() {
 		return
 	}
 	msg := &raftpb.Message{}
@@ -129,6 +129,7 @@ func (h handler) Admit(from uint64) error {
 // Connected implements peer.Handler.
 func (h handler) Connected(id uint64) {
 	h.m.network.noteConnected(id)
+	h.m.run(func(ctx context.Context) { h.m.network.untilAnswered(ctx, id, h.m.amnesia.confirm) })
 	h.m.run(func(ctx context.Context) { h.m.network.untilAnswered(ctx, id, h.m.clocks.fetchOffset) })
 	h.m.run(func(ctx context.Context) { h.m.network.untilAnswered(ctx, id, h.m.tokenKeys.fetch) })
 	h.m.promises.send()

@@ -39,6 +39,9 @@ const (
 )
 
 func (m *Member) serveJoin(ctx context.Context, payload []byte) ([]byte, error) {
+	if err := m.membership.awaitReplay(ctx); err != nil {
+		return nil, toRemote(err)
+	}
 	answer := joinResponse{
 		ClusterID: m.id.ClusterID, Routes: m.id.Routes, Members: m.Members(), Origin: m.backend.origin,
 	}
@@ -61,6 +64,18 @@ func (m *Member) serveJoin(ctx context.Context, payload []byte) ([]byte, error) 
 	}
 	answer.Formats = m.Formats()
 	return json.Marshal(answer)
+}
+
+// awaitReplay waits until the member list reflects the committed entries in core's log. After a crash the list may be
+// so old that it shows no member as having served.
+func (ms *membership) awaitReplay(ctx context.Context) error {
+	stored, _, _ := ms.backend.core.log.InitialState()
+	for ms.backend.core.AppliedIndex() < stored.GetCommit() {
+		if err := ms.await(ctx, ms.changed.wait(), ms.cfg.TickInterval); err != nil {
+			return err
+		}
+	}
+	return ms.withDatabases(ctx, func(context.Context) error { return ms.load() })
 }
 
 // joinTimeout bounds one round of requests to the members of a cluster.

@@ -27,6 +27,7 @@ type Member struct {
 
 	// The parts that manage the cluster.
 	membership *membership
+	amnesia    *amnesiaGuard
 	reconfig   *reconfig
 	formats    *formats
 	placer     *leaderPlacer
@@ -69,6 +70,7 @@ func newMember(cfg Config) *Member {
 	m.network = &network{env: e, backend: m.backend, connectedAt: map[uint64]time.Time{}}
 	m.seq = &sequencerLink{env: e, backend: m.backend, network: m.network, serve: m.serveAsSequencer}
 	m.membership = &membership{env: e, backend: m.backend, network: m.network}
+	m.amnesia = &amnesiaGuard{env: e, network: m.network}
 	m.readiness = &readiness{env: e, backend: m.backend, ready: make(chan struct{})}
 	m.promises = &promises{env: e, backend: m.backend, network: m.network}
 	m.health = &health{env: e, backend: m.backend}

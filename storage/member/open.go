@@ -125,6 +125,7 @@ func (m *Member) openReplicas() error {
 		m.backend.replicas, m.backend.groups = append(m.backend.replicas, r), m.backend.groups.With(g.ID)
 	}
 	m.backend.core = m.backend.replicas[0]
+	m.amnesia.arm(m.backend.core)
 	// A joining member has no state until it receives core's snapshot (observer.Restored).
 	if m.backend.core.store.Applied().Index > 0 {
 		if err := m.backend.dir.markStarted(); err != nil {
