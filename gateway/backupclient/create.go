@@ -44,7 +44,7 @@ func Run(ctx context.Context, cfg dial.Config, to *backup.Creation, opts Options
 	if opts.Progress == nil {
 		opts.Progress = func(Progress) {}
 	}
-	c := creator{to: to, Options: opts}
+	c := creator{to: to, cancel: cancel, Options: opts}
 	var err error
 	if p := to.Previous; p != nil && p.Line != "" {
 		if c.tip, err = to.Tip(ctx, p.Line, p); err != nil {
@@ -70,6 +70,8 @@ func Run(ctx context.Context, cfg dial.Config, to *backup.Creation, opts Options
 type creator struct {
 	Options
 	to *backup.Creation
+	// cancel ends all RPCs of the backup.
+	cancel context.CancelFunc
 	// tip is the newest mark in the previous backup's line (see backup.Line), or zero.
 	tip backup.Mark
 

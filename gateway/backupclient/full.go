@@ -45,7 +45,7 @@ func (c *creator) beginFull(ctx context.Context, conn *grpc.ClientConn) error {
 	go func() { hash <- askHash(ctx, conn, head) }()
 	c.manifest = m
 	c.transfer = func(ctx context.Context) error {
-		r := receiver{stream: stream, to: c.to, report: c.Progress, progress: Progress{Total: int64(head.Bytes)}}
+		r := receiver{stream: stream, cancel: c.cancel, to: c.to, report: c.Progress, progress: Progress{Total: int64(head.Bytes)}}
 		if err := r.run(ctx, head.Files); err != nil {
 			return err
 		}
@@ -67,6 +67,7 @@ func askHash(ctx context.Context, conn *grpc.ClientConn, head *backuppb.Head) *b
 // receiver receives the files of a checkpoint.
 type receiver struct {
 	stream   backuppb.Backup_CreateClient
+	cancel   context.CancelFunc
 	to       *backup.Creation
 	progress Progress
 	report   func(Progress)
@@ -92,7 +93,7 @@ func (r *receiver) run(ctx context.Context, total uint64) error {
 			return err
 		}
 	}
-	switch _, err := r.stream.Recv(); {
+	switch _, err := recvInTime(r.stream.Recv, r.cancel); {
 	case err == nil:
 		return errors.New("the server sent a message after the last file")
 	case !errors.Is(err, io.EOF):
@@ -102,7 +103,7 @@ func (r *receiver) run(ctx context.Context, total uint64) error {
 }
 
 func (r *receiver) recv() (*backuppb.CreateResponse, error) {
-	msg, err := r.stream.Recv()
+	msg, err := recvInTime(r.stream.Recv, r.cancel)
 	if errors.Is(err, io.EOF) {
 		err = io.ErrUnexpectedEOF
 	}

@@ -136,9 +136,7 @@ func (s *segmenter) add(ctx context.Context, from *position, previous backup.Poi
 		err = errNoHead
 	}
 	if err != nil {
-		// Reconnect, which also replaces an expired token.
-		s.disconnect()
-		s.firstEndpoint++
+		s.tryNextEndpoint()
 		return backup.Mark{}, err
 	}
 	defer changes.close()
@@ -150,6 +148,9 @@ func (s *segmenter) add(ctx context.Context, from *position, previous backup.Poi
 		return head.To, nil
 	}
 	size, err := s.repository.AddSegment(ctx, from.line, head, changes)
+	if errors.Is(err, errStalled) {
+		s.tryNextEndpoint()
+	}
 	if err != nil {
 		return backup.Mark{}, err
 	}
@@ -176,6 +177,12 @@ func (s *segmenter) connect(ctx context.Context) error {
 		s.firstEndpoint++
 	}
 	return err
+}
+
+// tryNextEndpoint makes the next segment use a new connection, which also replaces an expired token.
+func (s *segmenter) tryNextEndpoint() {
+	s.disconnect()
+	s.firstEndpoint++
 }
 
 func (s *segmenter) disconnect() {
