@@ -648,6 +648,7 @@ func TestReadersBesideAnIngest(t *testing.T) {
 				require.NoError(t, err)
 				require.EqualValues(t, 37, kv.ModRevision)
 				require.Equal(t, old, s.Revision())
+				require.Equal(t, scrubbed, s.CompleteFrom())
 				read(old, scrubbed)
 				require.True(t, s.Scrubbing(), "the ingest does not block scrubs")
 			})

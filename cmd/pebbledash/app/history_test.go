@@ -2,7 +2,10 @@ package app
 
 import (
 	"bytes"
+	"encoding/json"
 	"fmt"
+	"net/http"
+	"net/http/httptest"
 	"regexp"
 	"strings"
 	"testing"
@@ -10,8 +13,10 @@ import (
 	"github.com/cockroachdb/datadriven"
 	"github.com/stretchr/testify/require"
 	clientv3 "go.etcd.io/etcd/client/v3"
+	"k8s.io/client-go/rest"
 	"sigs.k8s.io/yaml"
 
+	"github.com/pebbledash/pebbledash/gateway/operators/v1alpha1"
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
@@ -130,4 +135,22 @@ func TestKeyOf(t *testing.T) {
 	} {
 		require.Equal(t, "/registry/"+want, keyOf(prefix, object), object)
 	}
+}
+
+// The history may lose its oldest versions between two pages from kube-apiserver.
+func TestHistoryShrinksBetweenPages(t *testing.T) {
+	api := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		page := v1alpha1.ObjectVersionList{History: v1alpha1.HistoryRange{From: 5, To: 5, Since: 9}}
+		if !r.URL.Query().Has("continue") {
+			page.History.Since, page.Continue = 2, "more"
+		}
+		w.Header().Set("Content-Type", "application/json")
+		_ = json.NewEncoder(w).Encode(page)
+	}))
+	defer api.Close()
+	k, err := newKubeHistory(&rest.Config{Host: api.URL}, "/registry")
+	require.NoError(t, err)
+	var reader historyReader
+	require.NoError(t, k.versions(t.Context(), &target{resource: "pods"}, nil, nil, false, reader.pinRevisions, nil))
+	require.Contains(t, reader.coverageNote(), "begins at revision 9")
 }
