@@ -27,9 +27,10 @@ var ErrTooManyBackups = fmt.Errorf("pebbledash: %d backups of this member are al
 // backups creates checkpoints, change sets and snapshot files of the running member.
 type backups struct {
 	*env
-	backend *backend
-	reads   *readPath
-	leases  *leases
+	backend    *backend
+	membership *membership
+	reads      *readPath
+	leases     *leases
 
 	mu sync.Mutex // guards the fields below; no other lock is taken while it is held
 	// open counts the open checkpoints.

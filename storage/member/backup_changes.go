@@ -31,6 +31,9 @@ type lineage struct {
 	// restored from the same backup, or for one cluster before and after a rollback. Moment tells such histories
 	// apart, even after a compaction.
 	Moment [2]int64 `json:"moment"`
+	// Voters are the cluster's voters when the mark was made. If most of them have been removed since, the cluster may
+	// have continued with --force-new-cluster. It may then lack changes from before the mark, in any group.
+	Voters []uint64 `json:"voters,omitempty"`
 	// Leases is the position in the member's leaseJournal at which the next change set starts. This field plays no
 	// part in identifying the cluster's history, so checkMark ignores it.
 	Leases leaseCursor `json:"leases"`
@@ -45,7 +48,10 @@ type lineage struct {
 // skips such sets.
 func (bk *backups) mark(ctx context.Context, rev int64, leases leaseCursor) (backup.Mark, error) {
 	mark := backup.Mark{Revision: rev}
-	l := lineage{Cluster: bk.id.ClusterID, Routes: bk.id.Routes, Origin: bk.backend.origin.encode(), Leases: leases}
+	l := lineage{
+		Cluster: bk.id.ClusterID, Routes: bk.id.Routes, Origin: bk.backend.origin.encode(),
+		Voters: bk.backend.core.Replicas().Voters, Leases: leases,
+	}
 	for _, s := range bk.backend.stores() {
 		at, ok, err := s.MomentOf(rev)
 		if err != nil {
@@ -94,6 +100,9 @@ func (bk *backups) checkMark(ctx context.Context, theirs backup.Mark, head int64
 	if json.Unmarshal([]byte(ours.Lineage), &a) != nil || json.Unmarshal([]byte(theirs.Lineage), &b) != nil ||
 		ours.Sum != theirs.Sum || a.Cluster != b.Cluster || a.Routes != b.Routes || a.Moment != b.Moment ||
 		bk.backend.origin.admit(string(b.Origin)) != nil {
+		return ErrDiverged
+	}
+	if left := slices.DeleteFunc(slices.Clone(b.Voters), bk.membership.isRemoved); 2*len(left) < len(b.Voters) {
 		return ErrDiverged
 	}
 	return nil

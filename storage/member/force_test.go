@@ -36,6 +36,8 @@ func TestForceNewCluster(t *testing.T) {
 				c.nodes[i%3].put(fmt.Sprintf("%s/%d", groupKeys[i%4], i), fmt.Sprint(i))
 			}
 			last := left.put("last", "of three")
+			mark := backUp(t, left.Member, engine.NewMem()).Mark
+			require.NoError(t, left.CheckMark(t.Context(), mark))
 			crashed := left.fs.CrashClone(engine.CrashCloneCfg{})
 			for _, n := range c.nodes {
 				n.close()
@@ -45,6 +47,7 @@ func TestForceNewCluster(t *testing.T) {
 			c.open(left)
 			require.Len(t, left.Members(), 1)
 			require.False(t, left.IsLearner())
+			require.ErrorIs(t, left.CheckMark(t.Context(), mark), member.ErrDiverged, "a backup may hold changes that are lost")
 			for i := range 20 {
 				require.Equal(t, fmt.Sprint(i), left.get(fmt.Sprintf("%s/%d", groupKeys[i%4], i)))
 			}
