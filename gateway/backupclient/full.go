@@ -122,7 +122,7 @@ func (r *receiver) receive(ctx context.Context, announced []*backuppb.File) erro
 			return fmt.Errorf("the server announced file %q with an invalid checksum of %d bytes", f.Name, len(f.Sha256))
 		}
 		files[i] = backup.File{Name: f.Name, Size: int64(f.Size), SHA: backup.Sum(f.Sha256)}
-		switch has, err := r.to.Has(files[i]); {
+		switch has, err := r.to.Has(ctx, files[i]); {
 		case err != nil:
 			return err
 		case has:

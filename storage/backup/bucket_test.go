@@ -315,3 +315,9 @@ func TestPruneBeforeFirstBackup(t *testing.T) {
 	require.NoError(t, err)
 	require.Zero(t, m.NewBytes)
 }
+
+// Another writer's lock is no sign that the location is used for something else.
+func TestCreateBesideALock(t *testing.T) {
+	_, err := backup.OpenOrCreate(t.Context(), backup.Config{Store: &memBucket{objects: map[string][]byte{"locks/create-x": nil}}})
+	require.NoError(t, err)
+}

@@ -111,10 +111,18 @@ func (c *Creation) has(f File) bool {
 }
 
 // Has reports whether the repository already contains f. If so, Has also adds f to the new backup.
-func (c *Creation) Has(f File) (bool, error) {
+func (c *Creation) Has(ctx context.Context, f File) (bool, error) {
 	f.Generation = c.generationOf(f)
 	if err := f.check(); err != nil || !c.has(f) {
 		return false, err
+	}
+	if _, inPrevious := c.generations[f.SHA]; c.key != nil && !inPrevious {
+		// Another writer may have encrypted the file with a key that this one lacks.
+		if err := c.get(ctx, f.object(), func(io.Reader) error { return nil }); isDamage(err) {
+			return false, nil
+		} else if err != nil {
+			return false, err
+		}
 	}
 	c.next.Files = append(c.next.Files, f)
 	return true, nil

@@ -151,6 +151,10 @@ func (u *fileUpload) Abort() {
 }
 
 func (d *directory) Remove(_ context.Context, names []string) error {
+	// A killed Prune may have removed manifests without a sync. They must not return after their files are gone.
+	if err := engine.SyncDir(d.fs, d.path(backupsName)); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
 	dirs := map[string]bool{}
 	for _, name := range names {
 		if err := d.fs.Remove(d.path(name)); err != nil && !errors.Is(err, fs.ErrNotExist) {

@@ -86,18 +86,23 @@ func (c *Catalog) Newest(line string) (*Plan, error) {
 	if err != nil {
 		return nil, err
 	}
-	// Choose the line with the newest backup, unless another line has a later state of the same cluster.
-	var newest lineEnd
-	for i, l := range lines {
-		if e := l.end(); i == 0 || !e.isBehind(newest) {
-			newest = e
-		}
-	}
+	newest := newestEnd(lines)
 	if p := newest.plan; newest.hole != nil {
 		return nil, fmt.Errorf("backup line %s is incomplete: %v. The latest restorable point is %v; to restore it, use --line=%s --at=%d",
 			p.Line, newest.hole, p.Point, p.Line, p.Revision)
 	}
 	return newest.plan, nil
+}
+
+// newestEnd returns the end of the line with the newest backup, unless another line has a later state of the same
+// cluster.
+func newestEnd(lines []*Line) (newest lineEnd) {
+	for i, l := range lines {
+		if e := l.end(); i == 0 || !e.isBehind(newest) {
+			newest = e
+		}
+	}
+	return newest
 }
 
 // lineEnd is the newest point of a line.

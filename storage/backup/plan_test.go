@@ -253,5 +253,11 @@ func TestLatestOfTwoLines(t *testing.T) {
 		p, err := catalog(t, cfg).Find(backup.Latest)
 		require.NoError(t, err, name)
 		require.Equal(t, c.want, p.Revision, name)
+
+		_, err = prune(t.Context(), cfg, 1)
+		require.NoError(t, err)
+		p, err = catalog(t, cfg).Find(backup.Latest)
+		require.NoError(t, err, name)
+		require.Equal(t, c.want, p.Revision, "%s, after a prune", name)
 	}
 }

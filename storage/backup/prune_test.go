@@ -30,8 +30,10 @@ func TestPruneWithoutOneKey(t *testing.T) {
 	require.NoError(t, err)
 	m, err := create(t.Context(), with(added+first), content{"x": "1"}, 5, epoch)
 	require.NoError(t, err)
-	_, err = create(t.Context(), with(first), content{"x": "2"}, 6, second(1))
+	// This backup must not reuse the file, which it cannot decrypt.
+	own, err := create(t.Context(), with(first), content{"x": "1"}, 6, second(1))
 	require.NoError(t, err)
+	check(t, with(first), own.ID, content{"x": "1"})
 
 	for _, rule := range []backup.Retention{{Last: 2}, {Within: time.Hour}, {Last: 1, Weekly: 4}} {
 		_, err = open(t, with(first)).Prune(t.Context(), rule)
@@ -41,6 +43,22 @@ func TestPruneWithoutOneKey(t *testing.T) {
 	p, err := prune(t.Context(), with(first), 1)
 	require.NoError(t, err)
 	require.Equal(t, []string{m.ID}, p.Removed)
+}
+
+// A killed Prune has removed a manifest without a sync. The next one removes its files, and then the power fails.
+func TestPruneAfterKilledPrune(t *testing.T) {
+	mem := engine.NewCrashableMem()
+	cfg := backup.Config{Dir: "r", FS: mem}
+	old, err := create(t.Context(), cfg, content{"x": "1"}, 5, epoch)
+	require.NoError(t, err)
+	kept, err := create(t.Context(), cfg, content{"x": "2"}, 6, second(1))
+	require.NoError(t, err)
+	require.NoError(t, mem.Remove("r/backups/"+old.ID+".json"))
+	p, err := prune(t.Context(), cfg, 1)
+	require.NoError(t, err)
+	require.Equal(t, 1, p.Files)
+	cfg.FS = mem.CrashClone(engine.CrashCloneCfg{})
+	require.Equal(t, []string{kept.ID}, catalog(t, cfg).IDs)
 }
 
 // TestPruneWithHiddenManifest makes a manifest appear in the directory listing, but fail to open with

@@ -147,11 +147,14 @@ func (r *Repository) checkLabel(content []byte) error {
 	return nil
 }
 
+// LocksName is the directory of the locks in a bucket. It is part of the file format.
+const LocksName = "locks"
+
 // initialize creates the repository by writing its REPOSITORY file. It fails if the store contains unrelated objects.
 func (r *Repository) initialize(ctx context.Context) error {
 	err := r.store.List(ctx, "", func(name string, _ int64) error {
 		top, _, _ := strings.Cut(name, "/")
-		if slices.Contains([]string{labelName, lockName, createLockName, backupsName, filesName, changesName, tempName}, top) {
+		if slices.Contains([]string{labelName, lockName, createLockName, LocksName, backupsName, filesName, changesName, tempName}, top) {
 			return nil // Another writer is creating the repository, or was killed while doing so.
 		}
 		return MismatchError{fmt.Errorf("the location is neither empty nor a backup repository (it contains %s): choose an empty directory or prefix", top)}

@@ -59,7 +59,7 @@ func add(ctx context.Context, cfg backup.Config, c content, m *backup.Manifest, 
 
 func addFiles(ctx context.Context, to *backup.Creation, c content) error {
 	for _, name := range slices.Sorted(maps.Keys(c)) {
-		has, err := to.Has(c.file(name))
+		has, err := to.Has(ctx, c.file(name))
 		if err == nil && !has {
 			err = to.Write(ctx, c.file(name), strings.NewReader(c[name]))
 		}

@@ -6,7 +6,7 @@ import (
 )
 
 // Retention selects the backups that Prune keeps. A backup is kept if any field selects it. The newest
-// backup is always kept.
+// backup and the newest state are always kept.
 type Retention struct {
 	// Last is the number of newest backups to keep. Every moment since the oldest of them also stays restorable.
 	Last int
@@ -87,5 +87,7 @@ func (rule Retention) keeps(c *Catalog) map[string]bool {
 			}
 		}
 	}
+	// The newest backup may come from a member that lagged. So also keep what "restore latest" would restore.
+	kept[newestEnd(c.Lines).plan.Backup.ID] = true
 	return kept
 }

@@ -32,7 +32,7 @@ func backUp(t *testing.T, m *member.Member, fs engine.FS) *backup.Manifest {
 		sum, _, err := cp.Sum(t.Context(), f)
 		require.NoError(t, err)
 		file := backup.File{Name: f.Name, Size: f.Size, SHA: sum}
-		has, err := to.Has(file)
+		has, err := to.Has(t.Context(), file)
 		require.NoError(t, err)
 		if has {
 			continue

@@ -22,7 +22,7 @@ import (
 // A process that is frozen for longer than lockLife loses its lock. The lock's Err method usually reports the loss,
 // but backup.Repository.Prune does not rely on that.
 const (
-	locksName = "locks"
+	locksName = backup.LocksName
 	// lockRefresh is the interval between two writes of a lock.
 	lockRefresh = 15 * time.Second
 	// lockTrust is how long the holder considers its lock valid after writing it.
