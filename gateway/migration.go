@@ -9,6 +9,8 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
+	"maps"
+	"slices"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
@@ -413,7 +415,9 @@ func (s *migrationServer) importUsers(ctx context.Context, rows []*migrationpb.R
 			writes = append(writes, mvcc.RecordWrite{Key: row.Key, Value: append([]byte{}, row.Value...)})
 		}
 	}
-	if len(writes) == 0 && len(there) == len(next) {
+	// A login adds the row with the signing secret, which the source does not send.
+	isSurplus := func(key string) bool { _, ok := next[key]; return !ok && !auth.IsSecret(key) }
+	if len(writes) == 0 && !slices.ContainsFunc(slices.Collect(maps.Keys(there)), isSurplus) {
 		return nil
 	}
 	if _, err := auth.Load(version+1, next); err != nil {

@@ -56,7 +56,12 @@ func TestBeginLeavesUsedClusterAlone(t *testing.T) {
 func TestImportFindsSurplusUsers(t *testing.T) {
 	store := newFakeStore()
 	s, _ := serve(t, Config{}, store)
-	_, err := store.WriteRecords(t.Context(), auth.Table, 0, []mvcc.RecordWrite{{Key: "surplus", Value: []byte("{}")}})
+	_, err := store.WriteRecords(t.Context(), auth.Table, 0, []mvcc.RecordWrite{{Key: "secret", Value: []byte("{}")}})
+	require.NoError(t, err)
+	require.True(t, auth.IsSecret("secret"))
+	require.NoError(t, (&migrationServer{Server: s}).importUsers(t.Context(), nil), "a login has added this row")
+
+	_, err = store.WriteRecords(t.Context(), auth.Table, 1, []mvcc.RecordWrite{{Key: "surplus", Value: []byte("{}")}})
 	require.NoError(t, err)
 	require.ErrorContains(t, (&migrationServer{Server: s}).importUsers(t.Context(), nil), "differ from the source's")
 }

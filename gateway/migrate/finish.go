@@ -1,6 +1,7 @@
 package migrate
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -48,8 +49,8 @@ func Finish(ctx context.Context, cfg Config, force bool) (done FinishResult, err
 	if err != nil {
 		return done, fmt.Errorf("destination: %w", err)
 	}
-	if !st.On && st.FinishedRevision == 0 {
-		return done, errors.New("no migration is running at the destination")
+	if !st.On {
+		return done, notRunningError(ctx, cfg, st)
 	}
 	guard := &writeGuard{force: force}
 	err = withRetries(ctx, cfg, func(ctx context.Context, m *mirror) error {
@@ -60,28 +61,49 @@ func Finish(ctx context.Context, cfg Config, force bool) (done FinishResult, err
 	if err != nil && (!errors.Is(err, ErrFinished) || !done.finishRequested) {
 		return done, err
 	}
-	// A client may have written to the source since the last check. Ask each URL until one answers.
-	for n := range cfg.From.URLs {
-		if err = done.findLost(ctx, cfg, n); err == nil {
-			return done, nil
+	// A client may have written to the source since the last check.
+	err = checkSource(ctx, cfg, done.Revision, func(ctx context.Context, m *mirror) (err error) {
+		if done.Lost, err = m.countLost(ctx, done.Revision); err != nil {
+			return err
 		}
-	}
-	return done, fmt.Errorf("the migration was finished at revision %d, but the source cannot be checked for later writes: %w", done.Revision, err)
+		revision, err := m.authRevision(ctx)
+		done.UsersChanged = revision != done.authRevision
+		return err
+	})
+	return done, err
 }
 
-// findLost sets r.Lost and r.UsersChanged. It connects to the source's URL with index n.
-func (r *FinishResult) findLost(ctx context.Context, cfg Config, n int) error {
-	m, ctx, err := openSource(ctx, cfg, n)
-	if err != nil {
-		return err
+// notRunningError explains why there is no migration to finish.
+func notRunningError(ctx context.Context, cfg Config, st *migrationpb.StatusResponse) error {
+	reason := errors.New("no migration is running at the destination")
+	if st.FinishedRevision == 0 {
+		return reason
 	}
-	defer m.close()
-	if r.Lost, err = m.countLost(ctx, r.Revision); err != nil {
+	err := checkSource(ctx, cfg, st.FinishedRevision, func(ctx context.Context, m *mirror) error {
+		err := m.checkNotFinished(ctx, st)
+		if errors.Is(err, ErrFinished) {
+			reason, err = err, nil
+		}
 		return err
+	})
+	return cmp.Or(err, reason)
+}
+
+// checkSource calls check for each URL of the source, until one call succeeds. The migration was finished at the given
+// revision. checkSource does not retry, because the operator may have stopped the source for good.
+func checkSource(ctx context.Context, cfg Config, revision int64, check func(context.Context, *mirror) error) (failed error) {
+	for n := range cfg.From.URLs {
+		m, ctx, err := openSource(ctx, cfg, n)
+		if err == nil {
+			err = check(ctx, m)
+			m.close()
+		}
+		if err == nil {
+			return nil
+		}
+		failed = fmt.Errorf("the migration was finished at revision %d, but the source cannot be checked for later writes: %w", revision, err)
 	}
-	revision, err := m.authRevision(ctx)
-	r.UsersChanged = revision != r.authRevision
-	return err
+	return failed
 }
 
 // countLost returns the number of revisions that clients wrote to the source after the given revision.

@@ -107,7 +107,7 @@ func TestFinishReportsLosses(t *testing.T) {
 		want, again string
 	}{
 		"put":                       {change: put, want: "1 revisions are lost", again: "the destination lacks these 1 revisions"},
-		"put, then the source dies": {change: put, killSource: true, want: "the source cannot be checked for later writes"},
+		"put, then the source dies": {change: put, killSource: true, want: "the source cannot be checked", again: "the source cannot be checked"},
 		"new role": {
 			change: func(t *testing.T, c *clientv3.Client) error { _, err := c.RoleAdd(t.Context(), "late"); return err },
 			want:   "users or roles changed", again: "there is nothing left to mirror",
@@ -140,12 +140,11 @@ func TestFinishReportsLosses(t *testing.T) {
 			require.NoError(t, <-changed)
 			require.Error(t, err, out)
 			require.Contains(t, out, tc.want)
-			if !tc.killSource {
-				// The first command might have been killed before it could report anything.
-				out, err = mirror.finish()
-				require.Error(t, err, out)
-				require.Contains(t, out, tc.again)
-			}
+
+			// The first command might have been killed before it could report anything.
+			out, err = mirror.finish()
+			require.Error(t, err, out)
+			require.Contains(t, out, tc.again)
 		})
 	}
 }
